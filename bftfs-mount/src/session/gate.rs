@@ -1,7 +1,7 @@
 //! Bounds the memory that a mount uses for requests without an answer.
 
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use super::Error;
 
@@ -26,6 +26,8 @@ pub(super) struct Gate {
 struct Load {
     requests: usize,
     bytes: usize,
+    /// Threads in [`Gate::wait_idle`]. Waking nobody would cost a system call, too.
+    waiting: usize,
 }
 
 /// The right to occupy memory for one call, until it is dropped.
@@ -55,14 +57,12 @@ impl Gate {
 
     /// Waits until no call has a permit; false if that takes longer than `timeout`.
     pub(super) fn wait_idle(&self, timeout: Duration) -> bool {
-        let end = Instant::now() + timeout;
         let mut inside = self.inside();
-        while inside.requests > 0 {
-            let Some(rest) = end.checked_duration_since(Instant::now()) else { return false };
-            let woken = self.left.wait_timeout(inside, rest);
-            inside = woken.unwrap_or_else(PoisonError::into_inner).0;
-        }
-        true
+        inside.waiting += 1;
+        let woken = self.left.wait_timeout_while(inside, timeout, |inside| inside.requests > 0);
+        let (mut inside, _) = woken.unwrap_or_else(PoisonError::into_inner);
+        inside.waiting -= 1;
+        inside.requests == 0
     }
 }
 
@@ -71,9 +71,9 @@ impl Drop for Permit {
         let mut inside = self.gate.inside();
         inside.requests -= 1;
         inside.bytes -= self.bytes;
-        let idle = inside.requests == 0;
+        let awaited = inside.requests == 0 && inside.waiting > 0;
         drop(inside);
-        if idle {
+        if awaited {
             self.gate.left.notify_all();
         }
     }
