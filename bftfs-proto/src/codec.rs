@@ -43,10 +43,15 @@ pub fn size<T: Serialize>(value: &T) -> usize {
 /// # Errors
 /// [`Malformed`] if the bytes are not one complete encoding of a `T`.
 pub fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, Malformed> {
-    match postcard::take_from_bytes(bytes) {
-        Ok((value, [])) => Ok(value),
+    match decode_first(bytes)? {
+        (value, []) => Ok(value),
         _ => Err(Malformed),
     }
+}
+
+/// Decodes the value with which `bytes` begin, and returns it with the rest.
+pub(crate) fn decode_first<T: DeserializeOwned>(bytes: &[u8]) -> Result<(T, &[u8]), Malformed> {
+    postcard::take_from_bytes(bytes).map_err(|_| Malformed)
 }
 
 #[cfg(test)]

@@ -1,7 +1,7 @@
 //! Frames: how messages travel between two principals.
 //!
-//! A frame is a MAC under the key of its link, then the encoded message. [`verify`] is the only way
-//! from bytes of the network to a message that a replica or a client accepts.
+//! A frame is a MAC under the key of its link, then one or more encoded messages. This module is
+//! the only way from bytes of the network to a message that a replica or a client accepts.
 
 use core::ops::Deref;
 
@@ -13,7 +13,7 @@ use crate::config::MESSAGE_BYTES_MAX;
 use crate::message::Message;
 use crate::types::Principal;
 
-/// A value whose sender and shape have been checked. Only [`verify`] creates one.
+/// A value whose sender and shape have been checked. Only this module creates one.
 #[derive(Clone, Debug)]
 pub struct Verified<T>(T);
 
@@ -32,15 +32,57 @@ impl<T> Deref for Verified<T> {
     }
 }
 
-/// Checks a frame received from `from` over the link with key `key`: its size, MAC, encoding and
-/// shape, and whether `from` may send this kind of message.
+/// The messages of a frame whose MAC is valid. They are decoded one at a time, so many small ones
+/// take no more memory than their frame.
+#[derive(Debug)]
+pub struct Opened<'a> {
+    from: Principal,
+    /// `None` after the last message, and after an invalid one.
+    rest: Option<&'a [u8]>,
+}
+
+impl Iterator for Opened<'_> {
+    /// A message and its size in bytes, or the first rule that it breaks: encoding, shape, or what
+    /// its sender may send.
+    type Item = Result<(Verified<Message>, usize), Reject>;
+
+    fn next(&mut self) -> Option<Self::Item> {
+        let bytes = self.rest.take()?;
+        let decoded = codec::decode_first::<Message>(bytes).map_err(|_| Reject::Malformed);
+        Some(decoded.and_then(|(message, rest)| {
+            let message = check(self.from, message)?;
+            self.rest = Some(rest).filter(|rest| !rest.is_empty());
+            Ok((message, bytes.len() - rest.len()))
+        }))
+    }
+}
+
+/// Checks size and MAC of a frame received from `from` over the link with key `key`.
 ///
-/// Does not check signatures inside the message. The core does: it knows the keys, and when a check
-/// is needed.
+/// Signatures inside the messages are not checked. The core does that: it knows the keys, and when
+/// a check is needed.
 ///
 /// # Errors
 /// The [`Reject`] of the first rule that the frame breaks. The caller drops and counts it.
+pub fn open<'a>(key: &MacKey, from: Principal, frame: &'a [u8]) -> Result<Opened<'a>, Reject> {
+    Ok(Opened { from, rest: Some(authenticate(key, frame)?) })
+}
+
+/// The same for a frame that must contain exactly one message.
+///
+/// # Errors
+/// As [`open`] and [`Opened`].
 pub fn verify(key: &MacKey, from: Principal, frame: &[u8]) -> Result<Verified<Message>, Reject> {
+    let message = codec::decode(authenticate(key, frame)?).map_err(|_| Reject::Malformed)?;
+    check(from, message)
+}
+
+fn check(from: Principal, message: Message) -> Result<Verified<Message>, Reject> {
+    message.check(from).map(|()| Verified(message))
+}
+
+/// Returns what follows the MAC, if that is valid.
+fn authenticate<'a>(key: &MacKey, frame: &'a [u8]) -> Result<&'a [u8], Reject> {
     if frame.len() > MAC_BYTES + MESSAGE_BYTES_MAX {
         return Err(Reject::Size);
     }
@@ -48,10 +90,5 @@ pub fn verify(key: &MacKey, from: Principal, frame: &[u8]) -> Result<Verified<Me
     // `blake3::Hash` compares in constant time, but only whole hashes. This MAC is half of one.
     let expected = key.tag(&Digest::of(encoded));
     let difference = mac.iter().zip(&expected).fold(0, |all, (a, b)| all | (a ^ b));
-    if difference != 0 {
-        return Err(Reject::Mac);
-    }
-    let message: Message = codec::decode(encoded).map_err(|_| Reject::Malformed)?;
-    message.check(from)?;
-    Ok(Verified(message))
+    if difference == 0 { Ok(encoded) } else { Err(Reject::Mac) }
 }

@@ -3,7 +3,7 @@
 use bftfs_proto::auth::{MAC_BYTES, Reject};
 use bftfs_proto::codec;
 use bftfs_proto::engine::Record;
-use bftfs_proto::frame::{Verified, verify};
+use bftfs_proto::frame::{Verified, open, verify};
 use bftfs_proto::message::{Data, Message};
 use bftfs_proto::types::Principal;
 
@@ -15,6 +15,7 @@ const TO: Principal = replica(1);
 pub fn run(data: &[u8]) {
     for from in [replica(0), client(1)] {
         receive(from, data);
+        receive_several(from, data);
     }
     if let Ok(record) = codec::decode::<Record>(data) {
         let again = codec::encode(&record);
@@ -46,6 +47,20 @@ fn receive(from: Principal, encoded: &[u8]) {
     let cut = verify(&key, from, &frame[..frame.len() - 1]).err();
     let expected = if frame.len() == MAC_BYTES { Reject::Size } else { Reject::Mac };
     assert_eq!(cut, Some(expected));
+}
+
+/// Each message of a shared frame is accepted as it would be alone, and none after a wrong one.
+fn receive_several(from: Principal, mut encoded: &[u8]) {
+    let key = cast::link(from, TO);
+    let frame = key.seal(encoded);
+    let Ok(mut messages) = open(&key, from, &frame) else { return };
+    while let Some(next) = messages.next() {
+        let Ok((message, bytes)) = next else { return assert!(messages.next().is_none()) };
+        let (own, rest) = encoded.split_at(bytes);
+        assert_eq!(verify(&key, from, &key.seal(own)).as_deref(), Ok(&*message));
+        encoded = rest;
+    }
+    assert!(encoded.is_empty(), "no byte is ignored");
 }
 
 /// An accepted message must survive forwarding unchanged, and must have no valid signature that

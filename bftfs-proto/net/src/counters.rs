@@ -7,7 +7,7 @@ use bftfs_proto::message::Message;
 use bftfs_proto::types::Principal;
 use serde::Serialize;
 
-/// Number and size of messages of one kind, including MAC and length.
+/// Number and size of messages of one kind, without MAC and length of their frames.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize)]
 pub struct Tally {
     /// Number of messages.

@@ -28,7 +28,7 @@ pub use crate::roots::TlsError;
 /// refused. Since version 2, a PRE-PREPARE is no vote; since version 3, replicas can be replaced,
 /// and answer before a batch is decided; since version 4, they can be added and removed, and answer
 /// before a batch is prepared.
-const ALPN: &str = "bftfs/4";
+const ALPN: &str = "bftfs/5";
 
 /// Why a valid certificate of the CA is refused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]

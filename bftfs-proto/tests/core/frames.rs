@@ -5,7 +5,7 @@ use bftfs_proto::config::{
     BATCH_REQUESTS_MAX, MESSAGE_BYTES_MAX, OPERATION_BYTES_MAX, REPLICAS_MAX, RESULT_BYTES_MAX,
     SESSION_SLOTS, WINDOW_SEQS,
 };
-use bftfs_proto::frame::{Verified, verify};
+use bftfs_proto::frame::{self, Verified, verify};
 use bftfs_proto::message::{
     Answer, Batch, Body, Data, Decided, Fetch, Message, Read, SlotStatus, Status, Tag,
 };
@@ -238,4 +238,21 @@ proptest! {
         let longer = [&frame[..], &tail[..]].concat();
         prop_assert_eq!(verify(&key, from, &longer).err(), Some(Reject::Mac));
     }
+}
+
+#[test]
+fn a_shared_frame_is_read_up_to_its_first_invalid_message() {
+    let (from, key) = (replica(0), link(replica(0), TO));
+    let read = |parts: &[&[u8]]| {
+        let frame = key.seal(&parts.concat());
+        let messages = frame::open(&key, from, &frame).expect("its MAC is valid");
+        messages.map(|next| next.map(|(message, _)| message.into_inner())).collect::<Vec<_>>()
+    };
+    let (one, two, of_client) = (status(1).encode(), decided(2).encode(), big_read(1).encode());
+    assert_eq!(read(&[&one, &two]), [Ok(status(1)), Ok(decided(2))]);
+    assert_eq!(read(&[&one, &of_client, &two]), [Ok(status(1)), Err(Reject::Role)]);
+    assert_eq!(read(&[&one, &two[..9]]), [Ok(status(1)), Err(Reject::Malformed)]);
+    assert_eq!(read(&[]), [Err(Reject::Malformed)]);
+    let extended = [&key.seal(&one)[..], &two].concat();
+    assert_eq!(frame::open(&key, from, &extended).err(), Some(Reject::Mac));
 }

@@ -8,10 +8,10 @@ use std::time::{Duration, Instant};
 
 use bftfs_proto::auth::{MacKey, Reject};
 use bftfs_proto::config::BULK_BYTES;
-use bftfs_proto::frame::verify;
+use bftfs_proto::frame::{Verified, open};
 use bftfs_proto::message::Message;
 use bftfs_proto::types::{Principal, ReplicaId};
-use bytes::{Bytes, BytesMut};
+use bytes::Bytes;
 use quinn::{ConnectionError, FrameStats, RecvStream, TransportErrorCode};
 use rustls::pki_types::CertificateDer;
 use tokio::sync::Notify;
@@ -22,7 +22,7 @@ use super::endpoint::{RECEIVE_WINDOW_BYTES, SEND_WINDOW_BYTES};
 use super::mounts::{LastTopics, Topic};
 use super::{Code, Event, Shared, silence};
 use crate::counters::kind;
-use crate::frame::{Decoder, Encoded, Frame, LENGTH_BYTES};
+use crate::frame::{Decoder, Encoded, Parcel, pack};
 use crate::members::Members;
 
 /// Label for deriving MAC keys from the TLS secrets (RFC 8446 section 7.5).
@@ -52,17 +52,17 @@ pub(super) enum Class {
 /// The outgoing messages of one stream.
 #[derive(Debug, Default)]
 struct Queue {
-    frames: VecDeque<Frame>,
+    parcels: VecDeque<Parcel>,
     bytes: usize,
     /// When the write in progress began.
     writing: Option<Instant>,
 }
 
 impl Queue {
-    fn pop(&mut self) -> Option<Frame> {
-        let frame = self.frames.pop_front()?;
-        self.bytes -= frame.len();
-        Some(frame)
+    fn pop(&mut self) -> Option<Parcel> {
+        let parcel = self.parcels.pop_front()?;
+        self.bytes -= parcel.len();
+        Some(parcel)
     }
 }
 
@@ -83,11 +83,11 @@ impl Lane {
         self.queue.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Queues a frame. Returns how many of the oldest frames were dropped for it.
-    fn push(&self, frame: Frame) -> u64 {
+    /// Queues a parcel. Returns how many of the oldest parcels were dropped for it.
+    fn push(&self, parcel: Parcel) -> u64 {
         let mut queue = self.queue();
-        queue.bytes += frame.len();
-        queue.frames.push_back(frame);
+        queue.bytes += parcel.len();
+        queue.parcels.push_back(parcel);
         let mut dropped = 0;
         while queue.bytes > self.bytes_max && queue.pop().is_some() {
             dropped += 1;
@@ -96,8 +96,8 @@ impl Lane {
         dropped
     }
 
-    /// Waits for frames and takes as many as fit in one write.
-    async fn take(&self) -> Vec<Frame> {
+    /// Waits for parcels and takes as many as fit in one write.
+    async fn take(&self) -> Vec<Parcel> {
         // The previous write is complete.
         self.queue().writing = None;
         loop {
@@ -109,14 +109,14 @@ impl Lane {
         }
     }
 
-    fn take_now(&self) -> Vec<Frame> {
+    fn take_now(&self) -> Vec<Parcel> {
         let mut queue = self.queue();
         let (mut taken, mut size) = (Vec::new(), 0);
         while size < WRITE_BYTES
-            && let Some(frame) = queue.pop()
+            && let Some(parcel) = queue.pop()
         {
-            size += frame.len();
-            taken.push(frame);
+            size += parcel.len();
+            taken.push(parcel);
         }
         queue.writing = (size > 0).then(Instant::now);
         taken
@@ -126,7 +126,7 @@ impl Lane {
 /// The effect of queueing a message.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Queued {
-    /// Size of the message on the wire.
+    /// Size of the encoded message.
     pub(super) bytes: usize,
     /// Older messages that were dropped for it.
     pub(super) dropped: u64,
@@ -227,15 +227,15 @@ impl Connection {
 
     /// Queues an encoded message. With `follows`, it must not overtake large messages.
     pub(super) fn enqueue(&self, encoded: &Encoded, follows: bool) -> Queued {
-        self.enqueue_frame(Frame::seal(&self.key_out, encoded), follows)
+        self.enqueue_parcel(Parcel::new(&self.key_out, encoded), follows)
     }
 
-    /// Queues a frame.
-    pub(super) fn enqueue_frame(&self, frame: Frame, follows: bool) -> Queued {
-        let bulk = follows || frame.encoded.len() > BULK_BYTES;
+    /// Queues a parcel.
+    pub(super) fn enqueue_parcel(&self, parcel: Parcel, follows: bool) -> Queued {
+        let bulk = follows || parcel.encoded.len() > BULK_BYTES;
         let lane = if bulk { &self.bulk } else { &self.control };
         self.speaks.notify_one();
-        Queued { bytes: frame.len(), dropped: lane.push(frame) }
+        Queued { bytes: parcel.encoded.len(), dropped: lane.push(parcel) }
     }
 
     /// Waits until a message was queued since the last call.
@@ -265,7 +265,7 @@ impl Connection {
             return u64::from(self.lanes().into_iter().any(|lane| lane.queue().pop().is_some()));
         }
         self.close(Code::Unread, "the answers on this connection are not read");
-        let clear = |lane: &Lane| std::mem::take(&mut *lane.queue()).frames.len() as u64;
+        let clear = |lane: &Lane| std::mem::take(&mut *lane.queue()).parcels.len() as u64;
         self.lanes().map(clear).iter().sum()
     }
 
@@ -312,11 +312,8 @@ impl Connection {
         let _ = stream.set_priority(-i32::from(class as u8));
         stream.write_all(&[class as u8]).await?;
         loop {
-            let frames = lane.take().await;
-            match class {
-                Class::Control => stream.write_chunk(join(&frames)).await?,
-                Class::Bulk => stream.write_all_chunks(&mut chain(frames)).await?,
-            }
+            let parcels = lane.take().await;
+            stream.write_all_chunks(&mut pack(&self.key_out, &parcels)).await?;
         }
     }
 
@@ -344,21 +341,24 @@ impl Connection {
         while let Ok(Some(count)) = stream.read_chunks(&mut chunks).await {
             chunks[..count].iter().for_each(|chunk| decoder.push(chunk));
             while let Some(frame) = decoder.next()? {
-                let message = verify(&self.key_in, self.peer, &frame)?;
-                if !self.may_say(&message) {
-                    continue;
-                }
-                shared.counters.received(kind(&message), LENGTH_BYTES + frame.len());
-                if let Some(topic) = Topic::of(&message) {
-                    self.last_topics().note(topic, shared.turns.fetch_add(1, Ordering::Relaxed));
-                }
-                let event = Event::Message(self.peer, message);
-                if !shared.events.send(self.peer, frame.len(), event).await {
-                    return Ok(());
+                for message in open(&self.key_in, self.peer, &frame)? {
+                    let (message, bytes) = message?;
+                    if self.may_say(&message) && !self.deliver(shared, message, bytes).await {
+                        return Ok(());
+                    }
                 }
             }
         }
         Ok(())
+    }
+
+    /// Passes a message of this size on. Returns false if its receiver is gone.
+    async fn deliver(&self, shared: &Shared, message: Verified<Message>, bytes: usize) -> bool {
+        shared.counters.received(kind(&message), bytes);
+        if let Some(topic) = Topic::of(&message) {
+            self.last_topics().note(topic, shared.turns.fetch_add(1, Ordering::Relaxed));
+        }
+        shared.events.send(self.peer, bytes, Event::Message(self.peer, message)).await
     }
 }
 
@@ -368,22 +368,6 @@ fn is_from(quic: &quinn::Connection, members: &Members, replica: ReplicaId) -> b
     let chain = chain.and_then(|any| any.downcast::<Vec<CertificateDer<'_>>>().ok());
     let leaf = chain.as_ref().and_then(|chain| chain.first());
     leaf.is_some_and(|leaf| members.is_of(leaf, replica))
-}
-
-/// Copies all frames into one chunk: QUIC searches the chunks in flight linearly.
-fn join(frames: &[Frame]) -> Bytes {
-    let mut joined = BytesMut::with_capacity(frames.iter().map(Frame::len).sum());
-    for frame in frames {
-        joined.extend_from_slice(&frame.header);
-        joined.extend_from_slice(&frame.encoded);
-    }
-    joined.freeze()
-}
-
-/// Large messages are not copied.
-fn chain(frames: Vec<Frame>) -> Vec<Bytes> {
-    let pieces = |frame: Frame| [Bytes::copy_from_slice(&frame.header), frame.encoded];
-    frames.into_iter().flat_map(pieces).collect()
 }
 
 /// Runs a connection until it is closed, and returns the reason.
@@ -520,13 +504,13 @@ mod tests {
     use super::*;
     use crate::frame::OVERHEAD_BYTES;
 
-    fn frame(bytes: usize) -> Frame {
+    fn parcel(bytes: usize) -> Parcel {
         let encoded = Bytes::from(vec![0; bytes - OVERHEAD_BYTES]);
-        Frame { header: [0; OVERHEAD_BYTES], encoded }
+        Parcel { header: None, encoded }
     }
 
-    fn message(byte: u8) -> Frame {
-        Frame { header: [byte; OVERHEAD_BYTES], encoded: Bytes::from(vec![byte; 4]) }
+    fn message(byte: u8) -> Parcel {
+        Parcel { header: None, encoded: Bytes::from(vec![byte; 4]) }
     }
 
     #[test]
@@ -537,7 +521,7 @@ mod tests {
         assert_eq!(lane.take_now(), [message(2), message(3)]);
         assert!(lane.take_now().is_empty());
         assert_eq!(
-            lane.push(frame(2 * message(0).len() + 1)),
+            lane.push(parcel(2 * message(0).len() + 1)),
             1,
             "what fits in no queue is dropped itself"
         );
@@ -565,7 +549,7 @@ mod tests {
     #[test]
     fn a_write_has_a_limit_and_the_rest_waits() {
         let lane = Lane::new(usize::MAX);
-        let half = frame(WRITE_BYTES / 2);
+        let half = parcel(WRITE_BYTES / 2);
         (0..5).for_each(|_| assert_eq!(lane.push(half.clone()), 0));
         assert_eq!([2, 2, 1, 0].map(|_| lane.take_now().len()), [2, 2, 1, 0]);
     }

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use tokio::sync::mpsc;
 
 use super::Links;
-use crate::frame::{Frame, LENGTH_BYTES};
+use crate::frame::{LENGTH_BYTES, OVERHEAD_BYTES, Parcel};
 
 /// Something that no correct replica sends.
 #[derive(Clone, Debug)]
@@ -23,13 +23,13 @@ pub enum Forged {
 }
 
 impl Forged {
-    fn frame(&self, key: &MacKey) -> Frame {
+    fn parcel(&self, key: &MacKey) -> Parcel {
         match self {
-            Self::Sealed(bytes) => Frame::seal(key, &bytes.clone().into()),
+            Self::Sealed(bytes) => raw(&key.seal(bytes).into()),
             Self::BadMac(bytes) => {
-                let mut frame = Frame::seal(key, &bytes.clone().into());
-                frame.header[LENGTH_BYTES] ^= 1;
-                frame
+                let mut frame = key.seal(bytes);
+                frame[0] ^= 1;
+                raw(&frame.into())
             }
             Self::Raw(bytes) => raw(bytes),
         }
@@ -38,14 +38,13 @@ impl Forged {
 
 /// Splits a frame where the MAC would end. The length covers only `bytes`, so the padding of a
 /// shorter one is not part of the frame.
-fn raw(bytes: &Bytes) -> Frame {
-    let mut frame = Frame { header: Default::default(), encoded: Bytes::new() };
+fn raw(bytes: &Bytes) -> Parcel {
+    let mut header = [0; OVERHEAD_BYTES];
     let length = u32::try_from(bytes.len()).unwrap_or(u32::MAX);
-    frame.header[..LENGTH_BYTES].copy_from_slice(&length.to_le_bytes());
+    header[..LENGTH_BYTES].copy_from_slice(&length.to_le_bytes());
     let mac = bytes.len().min(MAC_BYTES);
-    frame.header[LENGTH_BYTES..][..mac].copy_from_slice(&bytes[..mac]);
-    frame.encoded = bytes.slice(mac..);
-    frame
+    header[LENGTH_BYTES..][..mac].copy_from_slice(&bytes[..mac]);
+    Parcel { header: Some(header), encoded: bytes.slice(mac..) }
 }
 
 impl Links {
@@ -60,7 +59,7 @@ impl Links {
     /// Queues something that is not a message.
     pub fn send_forged(&self, to: Principal, forged: &Forged) {
         self.enqueue(To::One(to), None, "forged", |connection| {
-            connection.enqueue_frame(forged.frame(&connection.key_out), false)
+            connection.enqueue_parcel(forged.parcel(&connection.key_out), false)
         });
     }
 
@@ -84,7 +83,7 @@ mod tests {
             let bytes: Bytes = (0..=255).cycle().take(length).collect::<Vec<u8>>().into();
             let frame = raw(&bytes);
             let mut decoder = Decoder::default();
-            decoder.push(&frame.header);
+            decoder.push(&frame.header.unwrap());
             decoder.push(&frame.encoded);
             assert_eq!(decoder.next(), Ok(Some(bytes)), "{length} bytes");
         }

@@ -196,7 +196,7 @@ pub(crate) async fn dial(
         .with_root_certificates(roots(dir))
         .with_client_auth_cert(chain, PrivateKeyDer::from_pem_file(key).unwrap())
         .unwrap();
-    config.alpn_protocols = vec![format!("bftfs/4 {}", dir.file().id).into_bytes()];
+    config.alpn_protocols = vec![format!("bftfs/5 {}", dir.file().id).into_bytes()];
     let crypto = QuicClientConfig::try_from(config).unwrap();
     let endpoint = quinn::Endpoint::client(SocketAddr::from(([127, 0, 0, 1], 0))).unwrap();
     let address = dir.file().replicas[id as usize].address;
@@ -215,7 +215,7 @@ pub(crate) async fn loiter(dir: &Dir, id: u32, count: u32) -> tokio::task::JoinS
         .unwrap()
         .with_root_certificates(roots(dir))
         .with_no_client_auth();
-    config.alpn_protocols = vec![b"bftfs/4".to_vec()];
+    config.alpn_protocols = vec![b"bftfs/5".to_vec()];
     let config = quinn::ClientConfig::new(Arc::new(QuicClientConfig::try_from(config).unwrap()));
     let address = dir.file().replicas[id as usize].address;
     let mut strangers = tokio::task::JoinSet::new();
