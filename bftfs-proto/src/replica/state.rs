@@ -358,7 +358,7 @@ impl<S: Service> State<S> {
     ) -> bool {
         let sessions = decided.map_or(&self.sessions, |decided| &decided.sessions);
         match &request.body {
-            Body::Open(..) => true,
+            Body::Open(number, _) => *number <= last_opening_in(sessions, request.client),
             Body::Operation(id, ..) | Body::Close(id, ..) => {
                 id.0 <= opened_in(sessions) && session_in(sessions, *id).is_none()
             }
@@ -384,8 +384,7 @@ impl<S: Service> State<S> {
         if self.reopens {
             return 0;
         }
-        let last = self.sessions.get(&opening_key(client));
-        last.and_then(|bytes| codec::decode(&bytes).ok()).unwrap_or(0)
+        last_opening_in(&self.sessions, client)
     }
 
     /// The full answer to the last request of a slot, if it was small enough to be kept.
@@ -587,6 +586,10 @@ impl<S: Service> State<S> {
 
 fn opened_in(sessions: &Tree) -> u64 {
     sessions.get(&[3]).and_then(|bytes| codec::decode(&bytes).ok()).unwrap_or(0)
+}
+
+fn last_opening_in(sessions: &Tree, client: ClientId) -> u64 {
+    sessions.get(&opening_key(client)).and_then(|bytes| codec::decode(&bytes).ok()).unwrap_or(0)
 }
 
 fn session_in(sessions: &Tree, id: SessionId) -> Option<Session> {

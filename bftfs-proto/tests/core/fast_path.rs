@@ -29,7 +29,7 @@ fn fast(seq: u64, batch: &Batch) -> Message {
 }
 
 /// An answer of a replica that has accepted what it depends on.
-fn unprepared(tag: Tag, answer: Answer) -> Message {
+pub(super) fn unprepared(tag: Tag, answer: Answer) -> Message {
     let Message::Reply(mut reply) = reply(tag, answer) else { unreachable!("it is a reply") };
     reply.basis.phase = Phase::Accepted(View(0));
     Message::Reply(reply)
@@ -158,4 +158,17 @@ fn a_primary_uses_the_fast_path_while_all_replicas_confirm() {
         "an answer was missed"
     );
     assert!(order(&mut node, next.end, &[1, 2, 3]));
+}
+
+/// Otherwise the client would open again with a higher number, and a session that its first request
+/// opens in another undecided batch would be reported as decided.
+#[test]
+fn an_undecided_opening_outdates_no_other() {
+    let (mut node, ..) = ahead();
+    let (lower, higher) = (open(1, 20), open(1, 30));
+    node.ask(&higher);
+    node.receive(replica(0), &fast(4, &batch(&[&higher])));
+    assert_eq!(node.replica.reached(), Seq(4));
+    assert_eq!(answers(&node.ask(&lower)), []);
+    assert_eq!(answers(&node.ask(&open(1, 5))).len(), 1, "a decided one outdates that");
 }
