@@ -30,6 +30,8 @@ pub const FAST_AFTER_BATCHES: u32 = 16;
 pub const FAST_AFTER_BATCHES_MAX: u32 = 4096;
 /// Batches on the fast path after which that number is halved again.
 pub const FAST_FORGIVEN_BATCHES: u32 = 64;
+/// The minimum time that the last replicas have to confirm the answer of a quorum, in nanoseconds.
+pub const LAST_ANSWER_NANOS: u64 = 5_000_000;
 /// Requests in one batch.
 pub const BATCH_REQUESTS_MAX: usize = 256;
 /// Total size of the requests in one batch. A single larger request makes a batch of its own.

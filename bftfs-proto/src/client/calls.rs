@@ -98,8 +98,8 @@ pub(super) struct Call {
     pub(super) agreed: Option<Mono>,
     /// The size of the full answer while that is missing.
     pub(super) awaited: u32,
-    /// It is repeated early because replicas did not know yet that it was decided.
-    pub(super) hurried: bool,
+    /// When a quorum had answered, if that did not suffice.
+    pub(super) quorum_at: Option<Mono>,
     /// How many times other repliers were asked for the full answer.
     pub(super) asks: u32,
     /// Replicas that the request was offered to, and that may ask for it.
@@ -121,7 +121,7 @@ impl Call {
             answer: None,
             agreed: None,
             awaited: 0,
-            hurried: false,
+            quorum_at: None,
             asks: 0,
             offered: BTreeSet::new(),
             pause: 0,

@@ -3,7 +3,8 @@
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 
-use crate::types::ReplicaId;
+use crate::config::LAST_ANSWER_NANOS;
+use crate::types::{Mono, ReplicaId};
 
 /// The mean of a delay and its mean deviation (RFC 6298).
 #[derive(Clone, Copy, Debug, Default)]
@@ -47,7 +48,30 @@ impl Deliveries {
     }
 }
 
+/// How much longer recent operations took on the fast path than they would have taken without it,
+/// in nanoseconds. A timeout alone would let a replica be almost too late every time.
+#[derive(Debug, Default)]
+pub(super) struct Loss(u64);
+
+impl Loss {
+    /// Adds an operation. Another sync and hop would have added half of what the quorum took.
+    pub(super) fn measure(&mut self, sent: Mono, quorum: Mono, all: Mono) {
+        let (took, waited) = (quorum.0.saturating_sub(sent.0), all.0.saturating_sub(quorum.0));
+        self.0 = self.0.saturating_add(waited).saturating_sub(took / 2);
+    }
+
+    /// Whether it is more than chance explains. Then it begins anew.
+    pub(super) fn take_excess(&mut self) -> bool {
+        let is_excessive = self.0 > 2 * LAST_ANSWER_NANOS;
+        if is_excessive {
+            self.0 = 0;
+        }
+        is_excessive
+    }
+}
+
 #[cfg(test)]
+
 mod tests {
     use super::*;
 

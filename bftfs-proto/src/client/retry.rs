@@ -5,13 +5,13 @@
 //! a large answer that does not arrive, other replicas are asked for it, one after the other. The
 //! timeouts follow measured delays, which grow with the data that is queued.
 
-use crate::config::POSTPONED_NANOS;
+use crate::config::{LAST_ANSWER_NANOS, POSTPONED_NANOS};
 use crate::engine::To;
 use crate::message::{Answer, Message, Tag};
 use crate::types::{Mono, Principal, ReplicaId};
 
 use super::calls::Question;
-use super::delay::{Delay, Deliveries};
+use super::delay::{Delay, Deliveries, Loss};
 use super::{Client, ClientOutput};
 
 /// The minimum pause before a request is repeated, in nanoseconds. Doubles up to
@@ -30,9 +30,6 @@ const BYTE_NANOS: u64 = 85;
 /// The maximum of the whole time, however slow all replicas are.
 const REPLIER_NANOS_MAX: u64 = 16_000_000_000;
 
-/// The minimum time that the last replicas have to confirm the answer of a quorum, in nanoseconds.
-const OTHERS_NANOS: u64 = 5_000_000;
-
 /// How many times other replicas are asked for a full answer before it counts as lost. The last
 /// time, all are asked. Large answers are kept only in memory: after a power cut, no replica may
 /// have the answer.
@@ -48,6 +45,7 @@ pub(super) struct Delays {
     /// From a read to the agreement of a quorum.
     read: Delay,
     deliveries: Deliveries,
+    loss: Loss,
 }
 
 impl Client {
@@ -67,6 +65,10 @@ impl Client {
             return;
         };
         call.agreed = Some(self.now);
+        // After a repetition, the replicas have left the fast path already.
+        if let Some(quorum_at) = call.quorum_at.filter(|_| call.pause == 0) {
+            self.delays.loss.measure(call.sent_at, quorum_at, self.now);
+        }
         let took = self.now.0.saturating_sub(call.sent_at.0);
         match tag {
             Tag::Read(..) => self.delays.read.measure(took),
@@ -95,18 +97,24 @@ impl Client {
     /// A quorum answered, but others are needed, too: these replicas have only accepted what the
     /// answer depends on, one has fetched the state, or the view changed; or they read different
     /// states. Waits for the others as long again as the quorum took, or not at all if that is in
-    /// `vain`. Then repeats the request, which replicas answer once it is decided, or has the read
-    /// ordered.
+    /// `vain` or has cost too much. Then repeats the request, which replicas answer once it is
+    /// decided, or has the read ordered.
     pub(super) fn await_others(&mut self, tag: Tag, vain: bool) {
-        let Some(call) = self.calls.get_mut(&tag).filter(|call| !call.hurried) else { return };
+        let Some(call) = self.calls.get_mut(&tag).filter(|call| call.quorum_at.is_none()) else {
+            return;
+        };
         let took = self.now.0.saturating_sub(call.sent_at.0);
         let most = match tag {
             Tag::Read(..) => RETRY_NANOS_MAX,
             // By then, those who have answered know what was decided.
             Tag::Ordered(..) | Tag::Open(_) => 2 * POSTPONED_NANOS,
         };
-        let patience = if vain { 0 } else { took.clamp(OTHERS_NANOS, most) };
-        call.hurried = true;
+        let patience = if vain { 0 } else { took.clamp(LAST_ANSWER_NANOS, most) };
+        call.quorum_at = Some(self.now);
+        // Not by the timer, which a late replica might always beat.
+        if matches!(tag, Tag::Ordered(..)) && self.delays.loss.take_excess() {
+            return self.retry(tag);
+        }
         call.retry_at = call.retry_at.min(self.now.after(patience));
         self.calls.reschedule(tag);
     }
@@ -120,7 +128,7 @@ impl Client {
         }
         if matches!(tag, Tag::Read(..)) {
             let took = self.now.0.saturating_sub(call.sent_at.0);
-            if !call.hurried {
+            if call.quorum_at.is_none() {
                 self.delays.read.measure(took.min(RETRY_NANOS_MAX));
             }
             return self.order_read(tag);

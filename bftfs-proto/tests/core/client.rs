@@ -9,6 +9,7 @@ use bftfs_proto::message::{Answer, Basis, Body, Message, Promise, Reply, Tag};
 use bftfs_proto::types::{ClientId, Mono, Now, ReplicaId, SessionId, SlotIndex};
 use bytes::Bytes;
 
+use super::fast_path::unprepared;
 use super::support::*;
 
 const SECOND: u64 = 1_000_000_000;
@@ -607,4 +608,27 @@ fn requests_go_to_all_replicas() {
     let sent = client.poll_output();
     assert!(matches!(sent, Some(ClientOutput::Send { to: To::Replicas, .. })), "{sent:?}");
     assert!(client.poll_output().is_none());
+}
+
+/// Has three replicas accept each request after 1 ms, and the last one so many ns later. Returns
+/// the first of 1000 requests that is repeated, which closes the fast path.
+fn first_repeated(late: impl Fn(u64) -> u64) -> Option<u64> {
+    let mut mount = Mount::new();
+    (1..=1000).find(|number| {
+        mount.submit(*number, How::Ordered, b"x");
+        let answer = unprepared(ordered(*number), result(b"y"));
+        mount.now = at(mount.now.mono.0 + 1_000_000);
+        let sent: Vec<Sent> = (0..3).flat_map(|by| mount.receive(by, &answer)).collect();
+        mount.now = at(mount.now.mono.0 + late(*number));
+        assert_eq!(mount.receive(3, &answer), [done(*number, b"y")]);
+        sent == [operation(*number, b"x")]
+    })
+}
+
+#[test]
+fn a_replica_that_is_always_almost_too_late_closes_the_fast_path() {
+    assert_eq!(first_repeated(|_| 4_900_000), Some(4));
+    assert_eq!(first_repeated(|_| 1_000_000), Some(22));
+    assert_eq!(first_repeated(|_| 400_000), None, "the fast path still pays");
+    assert_eq!(first_repeated(|number| u64::from(number % 20 == 0) * 4_900_000), None);
 }
