@@ -11,6 +11,7 @@
 //!
 //! Release builds contain none of this: a node can play a role only if it was built for tests.
 
+mod answers;
 mod desertion;
 mod environment;
 mod floods;
@@ -192,5 +193,9 @@ fn lie_of(role: Role, env: &mut Environment) -> Box<dyn Lie> {
         Role::EmptyPromises => Box::new(reads::EmptyPromises::default()),
         Role::FalseMembers => Box::new(members::FalseMembers),
         Role::Turncoat => Box::new(turncoat::Turncoat::default()),
+        Role::Linger => Box::new(answers::Linger),
+        Role::Fickle => Box::new(answers::Fickle::default()),
+        Role::OneSided => Box::new(answers::OneSided),
+        Role::FalseBasis => Box::new(answers::FalseBasis::default()),
     }
 }

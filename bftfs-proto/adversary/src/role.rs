@@ -93,6 +93,14 @@ roles! {
     FalseMembers = "false-members",
     /// Helps everybody to a quorum, and reports no votes in view changes.
     Turncoat = "turncoat",
+    /// Answers clients shortly before they stop waiting for it.
+    Linger = "linger",
+    /// Withholds one answer whenever the last one that it withheld is forgiven.
+    Fickle = "fickle",
+    /// Sends nothing to clients, or nothing to replicas, in turns.
+    OneSided = "one-sided",
+    /// Right answers that name other phases, old views and foreign histories.
+    FalseBasis = "false-basis",
 }
 
 impl fmt::Display for Role {

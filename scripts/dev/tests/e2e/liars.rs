@@ -71,6 +71,10 @@ each_role! {
     empty_promises: EmptyPromises,
     false_members: FalseMembers,
     turncoat: Turncoat,
+    linger: Linger,
+    fickle: Fickle,
+    one_sided: OneSided,
+    false_basis: FalseBasis,
 }
 
 /// A workload on a cluster whose replica `liar` plays `role`.
