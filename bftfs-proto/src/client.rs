@@ -434,7 +434,7 @@ impl Client {
         if !self.is_of_epoch(&reply.basis) {
             return;
         }
-        let basis = self.counted_basis(reply.basis);
+        let (basis, mixes) = (self.counted_basis(reply.basis), self.has_fault(Fault::MixDecided));
         let Some(call) = self.calls.get_mut(&reply.tag) else { return };
         call.tally.promise(from, reply.tag, &reply.promise);
         let whole = reply.answer.filter(|a| a.digest(&self.cluster.id) == reply.digest);
@@ -443,6 +443,9 @@ impl Client {
         let asked = call.question.replier() == from || call.agreed.is_some();
         let delivered = whole.is_some() && asked;
         call.tally.add(from, (reply.digest, reply.size), basis, whole);
+        if mixes {
+            call.tally.mix_decided();
+        }
         if delivered {
             self.delivered(reply.tag, from);
         }

@@ -69,7 +69,7 @@ use crate::message::{Message, Tag};
 use crate::service::Service;
 use crate::types::{ClientId, Lsn, Mono, Now, Principal, ReplicaId, Seq, View, Wall};
 
-pub use choice::{Choice, choose};
+pub use choice::{Choice, choose, choose_breaking};
 pub use faults::{Fault, UnknownFault};
 pub use inspect::Sizes;
 pub use peers::PeerStatus;
@@ -437,13 +437,13 @@ impl<S: Service> Replica<S> {
     /// The service's tree after [`Self::executed`], for tools and checks.
     #[must_use]
     pub fn tree(&self) -> &Tree {
-        self.undecided.before().map_or_else(|| self.state.tree(), Savepoint::tree)
+        self.settled_state().map_or_else(|| self.state.tree(), Savepoint::tree)
     }
 
     /// The agreed time of the last operation up to [`Self::executed`].
     #[must_use]
     pub fn time(&self) -> Wall {
-        self.undecided.before().map_or_else(|| self.state.time(), Savepoint::time)
+        self.settled_state().map_or_else(|| self.state.time(), Savepoint::time)
     }
 
     /// The last sequence number that is decided and executed. Later batches may have been executed
@@ -462,7 +462,7 @@ impl<S: Service> Replica<S> {
     /// Computes the digest of the whole state from scratch. Slow: for checks only.
     #[must_use]
     pub fn digest_from_scratch(&self) -> Digest {
-        self.state.digest_from_scratch(&self.cluster.id, self.undecided.before())
+        self.state.digest_from_scratch(&self.cluster.id, self.settled_state())
     }
 
     fn is_primary(&self) -> bool {

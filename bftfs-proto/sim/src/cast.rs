@@ -90,12 +90,17 @@ impl Cast {
     }
 }
 
+/// The roles against the fast path. They play first, because it closes once others lie.
+pub(crate) const AGAINST_FAST_PATH: [Role; 4] =
+    [Role::Linger, Role::Fickle, Role::OneSided, Role::FalseBasis];
+
 /// [`Role::EmptyPromises`] only matters where clients cache, and [`Role::FalseMembers`] where
 /// replicas are replaced. [`Role::Turncoat`] has a network scheduler of its own. `World::new`
-/// chooses them.
+/// chooses them, and those against the fast path.
 fn any_role(rng: &mut Rng) -> Role {
     let special = [Role::EmptyPromises, Role::FalseMembers, Role::Turncoat];
-    let roles: Vec<_> = Role::ALL.iter().filter(|role| !special.contains(role)).collect();
+    let usual = |role: &&Role| !special.contains(role) && !AGAINST_FAST_PATH.contains(role);
+    let roles: Vec<_> = Role::ALL.iter().filter(usual).collect();
     rng.choice(roles).copied().unwrap_or(Role::Silent)
 }
 

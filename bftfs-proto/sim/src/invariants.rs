@@ -3,7 +3,9 @@
 //!
 //! Only correct replicas are judged: the claims of a Byzantine one prove nothing.
 
+mod answers;
 mod bounds;
+mod choices;
 mod epochs;
 mod views;
 mod votes;
@@ -14,8 +16,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use bftfs_proto::Digest;
 use bftfs_proto::config::Cluster;
 use bftfs_proto::message::Batch;
+use bftfs_proto::replica::Fault;
 use bftfs_proto::types::{ReplicaId, Seq};
 
+use answers::Beliefs;
+use choices::Testimony;
 use epochs::Epochs;
 use views::Views;
 use votes::Votes;
@@ -42,14 +47,16 @@ pub struct History {
     batches: BTreeMap<Digest, Vec<Digest>>,
     votes: Votes,
     views: Views,
+    testimony: Testimony,
+    beliefs: Beliefs,
     works: Works,
     epochs: Epochs,
 }
 
 impl History {
-    /// The history of a cluster of which `liars` replicas are not correct.
+    /// The history of a cluster of which `liars` replicas are not correct, and all have `fault`.
     #[must_use]
-    pub fn new(cluster: &Cluster, liars: usize) -> Self {
+    pub fn new(cluster: &Cluster, liars: usize, fault: Option<Fault>) -> Self {
         let null = Batch::null();
         Self {
             decided: BTreeMap::new(),
@@ -62,6 +69,8 @@ impl History {
             batches: [(null.digest(&cluster.id), null.requests)].into(),
             votes: Votes::new(cluster),
             views: Views::new(cluster, liars),
+            testimony: Testimony::new(cluster, liars, fault),
+            beliefs: Beliefs::default(),
             works: Works::default(),
             epochs: Epochs::default(),
         }
@@ -114,10 +123,11 @@ impl History {
         self.decided.get(&seq).copied()
     }
 
-    /// Returns when a replica was first observed to execute it, in nanoseconds of virtual time.
+    /// Returns when a replica was first observed to execute it, or else the next one, in
+    /// nanoseconds of virtual time.
     #[must_use]
     pub fn decided_at(&self, seq: Seq) -> Option<u64> {
-        self.times.get(&seq).copied()
+        self.times.range(seq..).next().map(|(_, at)| *at)
     }
 
     /// Returns the last sequence number that any correct replica decided.

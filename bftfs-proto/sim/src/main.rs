@@ -86,6 +86,8 @@ enum Load {
     Lists,
     /// Alternate one register between two values, and read it
     Flips,
+    /// The same with large values, and with ordered reads
+    Large,
     /// Use a file system
     Files,
     /// Append to files through mounts that write behind
@@ -267,6 +269,7 @@ fn run(arguments: &Arguments, seed: u64) -> RunReport {
     let once = || match arguments.workload.unwrap_or(by_turns) {
         Load::Lists => World::new(seed, &choices, ListsLoad::default()).run(),
         Load::Flips => World::new(seed, &choices, ListsLoad::flips()).run(),
+        Load::Large => World::new(seed, &choices, ListsLoad::large()).run(),
         Load::Files => World::new(seed, &choices, FilesLoad::of(seed)).run(),
         Load::Diaries => World::new(seed, &choices, DiariesLoad::of(seed)).run(),
     };

@@ -64,6 +64,14 @@ impl Tally {
         self.whole.retain(|digest, _| votes.values().any(|vote| vote.digest == *digest));
     }
 
+    /// Injected fault: decided answers count as if they had the history of an undecided one.
+    pub(super) fn mix_decided(&mut self) {
+        let undecided = self.votes.values().find(|vote| vote.basis.phase != Phase::Decided);
+        let Some(history) = undecided.map(|vote| vote.basis.history) else { return };
+        let decided = self.votes.values_mut().filter(|vote| vote.basis.phase == Phase::Decided);
+        decided.for_each(|vote| vote.basis.history = history);
+    }
+
     /// Notes the promise in the reply of `from`.
     pub(super) fn promise(&mut self, from: ReplicaId, tag: Tag, promise: &Promise) {
         self.promises.insert(from, (numbers(tag, promise), promise.known.clone()));

@@ -23,6 +23,7 @@ use crate::message::{Batch, NewView, ViewChange, Vote};
 use crate::types::{Seq, View};
 
 use super::checkpoint::is_certificate;
+use super::faults::Fault;
 
 /// How a new view begins.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -47,11 +48,16 @@ enum Finding {
 /// below the checkpoint with which the epoch does.
 #[must_use]
 pub fn choose(cluster: &Cluster, changes: &[ViewChange]) -> Option<Choice> {
-    choose_from(cluster, changes, true)
+    choose_breaking(cluster, changes, |_| false)
 }
 
-/// The same. Only a fault that is injected makes it ignore the `fast` path.
-pub(super) fn choose_from(cluster: &Cluster, changes: &[ViewChange], fast: bool) -> Option<Choice> {
+/// The same with injected faults, for tests.
+#[must_use]
+pub fn choose_breaking(
+    cluster: &Cluster,
+    changes: &[ViewChange],
+    has: impl Fn(Fault) -> bool + Copy,
+) -> Option<Choice> {
     if changes.len() < cluster.quorum() {
         return None;
     }
@@ -62,7 +68,7 @@ pub(super) fn choose_from(cluster: &Cluster, changes: &[ViewChange], fast: bool)
     let null = Batch::null().digest(&cluster.id);
     let (mut chosen, mut used) = (Vec::new(), 0);
     for seq in stable.0 + 1..=stable.0 + cluster.window {
-        match find(cluster, changes, Seq(seq), fast)? {
+        match find(cluster, changes, Seq(seq), has)? {
             Finding::Batch(digest) => {
                 chosen.push(digest);
                 used = chosen.len();
@@ -75,24 +81,32 @@ pub(super) fn choose_from(cluster: &Cluster, changes: &[ViewChange], fast: bool)
     Some(Choice { stable, chosen })
 }
 
-fn find(cluster: &Cluster, changes: &[ViewChange], seq: Seq, fast: bool) -> Option<Finding> {
+fn find(
+    cluster: &Cluster,
+    changes: &[ViewChange],
+    seq: Seq,
+    has: impl Fn(Fault) -> bool + Copy,
+) -> Option<Finding> {
     let accepted = |vote: &&Vote| {
         changes.iter().filter(|change| supports(change, vote)).count() >= cluster.weak()
     };
     let prepared_here = changes.iter().filter_map(|change| prepared(change, seq));
     let prepared_here = prepared_here.filter(accepted).map(|vote| (vote.view, true, vote.digest));
-    let answered = accepted_by_all(cluster, changes, seq).filter(|_| fast);
+    let answered =
+        accepted_by_all(cluster, changes, seq, has).filter(|_| !has(Fault::IgnoreAccepted));
     let answered = answered.map(|(view, digest)| (view, false, digest));
     let mut candidates: Vec<_> = prepared_here.chain(answered).collect();
     // The latest view first, and there a batch that prepared. If faulty replicas cause a tie, the
     // digest breaks it in the same way everywhere.
     candidates.sort_by_key(|(view, slow, digest)| (Reverse((*view, *slow)), *digest));
-    let best = candidates.iter().find(|(view, _, digest)| {
-        let agree = changes.iter().filter(|change| {
-            let other = prepared(change, seq);
-            other.is_none_or(|o| o.view < *view || (o.view, o.digest) == (*view, *digest))
-        });
-        agree.count() >= cluster.quorum()
+    if has(Fault::PreparedFirst) {
+        candidates.sort_by_key(|(_, slow, _)| !slow);
+    }
+    let best = candidates.iter().find(|(view, slow, digest)| {
+        let same = |o: &Vote| o.digest == *digest && (o.view == *view || has(Fault::AnyLater));
+        let agrees = |other: &Vote| other.view < *view || same(other);
+        let agree = changes.iter().filter(|change| prepared(change, seq).is_none_or(agrees));
+        agree.count() >= cluster.quorum() || !slow && has(Fault::SkipPrepared)
     });
     if let Some((.., digest)) = best {
         return Some(Finding::Batch(*digest));
@@ -128,6 +142,7 @@ fn accepted_by_all(
     cluster: &Cluster,
     changes: &[ViewChange],
     seq: Seq,
+    has: impl Fn(Fault) -> bool,
 ) -> impl Iterator<Item = (View, Digest)> {
     let votes = changes.iter().flat_map(move |change| accepted(change, seq));
     let digests: BTreeSet<Digest> = votes.map(|vote| vote.digest).collect();
@@ -139,7 +154,7 @@ fn accepted_by_all(
         let mut views: Vec<View> = views.collect();
         views.sort_unstable_by(|a, b| b.cmp(a));
         let view = views.get((changes.len() - cluster.f()).checked_sub(1)?)?;
-        Some((*view, digest))
+        (views.first() == Some(view) || !has(Fault::SameView)).then_some((*view, digest))
     })
 }
 

@@ -39,6 +39,11 @@ impl Answers {
         self.bytes
     }
 
+    /// The last batch of which an answer is kept.
+    pub(super) fn last(&self) -> Option<Seq> {
+        self.by_tag.values().map(|(_, seq, _)| *seq).max()
+    }
+
     fn keep(&mut self, key: AnswerKey, seq: Seq, answer: Answer) {
         self.bytes += answer.bytes();
         self.counter += 1;

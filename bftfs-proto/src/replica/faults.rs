@@ -8,11 +8,12 @@ use core::str::FromStr;
 
 use alloc::vec::Vec;
 
-use crate::message::{Batch, Tag, ViewChange};
+use crate::engine::To;
+use crate::message::{Batch, Checkpoint, Message, Tag, ViewChange};
 use crate::service::Service;
 
 use super::Replica;
-use super::choice::{Choice, choose_from};
+use super::choice::{Choice, choose_breaking};
 
 macro_rules! faults {
     ($($(#[$doc:meta])* $fault:ident = $name:literal $(, $predicate:ident)?;)*) => {
@@ -103,7 +104,27 @@ faults! {
     /// Clients believe a quorum that has only accepted a batch.
     BelieveAccepted = "believe-accepted";
     /// New views ignore batches that all replicas may have accepted and answered (Zyzzyva).
-    IgnoreAccepted = "ignore-accepted", ignores_accepted;
+    IgnoreAccepted = "ignore-accepted";
+    /// New views choose an accepted batch although too many replicas prepared another one.
+    SkipPrepared = "skip-prepared";
+    /// New views choose an accepted batch only if it was accepted in the same view everywhere.
+    SameView = "same-view";
+    /// New views prefer a prepared batch to one that all accepted in a later view (Zyzzyva).
+    PreparedFirst = "prepared-first";
+    /// Replicas that prepared a batch in a later view count for it in an earlier one.
+    AnyLater = "any-later";
+    /// Clients count a decided answer together with answers after other batches.
+    MixDecided = "mix-decided";
+    /// After a restart, fast reads wait only for what was prepared.
+    LowBarrier = "low-barrier", reads_before_accepted;
+    /// Large answers of batches that were undone are kept.
+    KeepUndone = "keep-undone", keeps_undone_answers;
+    /// Requests of batches that were undone count as executed.
+    LoseUndone = "lose-undone", loses_undone_requests;
+    /// A checkpoint is signed before its last batch is decided.
+    EarlyCheckpoint = "early-checkpoint", signs_undecided;
+    /// Links and tools see the state after undecided batches.
+    ShowUndecided = "show-undecided", shows_undecided;
     /// Clients count what was prepared in one epoch with the quorum of another.
     MixEpochs = "mix-epochs";
     /// Clients follow members that those before have not signed.
@@ -212,9 +233,23 @@ impl<S: Service> Replica<S> {
         }
     }
 
+    /// Whether view changes report prepared batches that a later view disproves. Omitting those
+    /// hides two faults of the choice.
+    pub(super) fn reports_disproved(&self) -> bool {
+        self.has_fault(Fault::PreparedFirst) || self.has_fault(Fault::AnyLater)
+    }
+
+    /// Signs the present state, although it may be undone.
+    pub(super) fn sign_undecided(&mut self) {
+        let (cluster, seq) = (&self.cluster.id, self.state.executed());
+        let state = self.state.digest_from_scratch(cluster, None);
+        let claim = Checkpoint::sign(cluster, &self.signer, self.me, seq, state);
+        self.send(To::Replicas, Message::Checkpoint(claim));
+    }
+
     /// The choice that follows from these view changes, as this replica computes it.
     pub(super) fn choice_from(&self, changes: &[ViewChange]) -> Option<Choice> {
-        let mut choice = choose_from(&self.cluster, changes, !self.ignores_accepted())?;
+        let mut choice = choose_breaking(&self.cluster, changes, |fault| self.has_fault(fault))?;
         if self.cuts_null_batches() {
             let null = Batch::null().digest(&self.cluster.id);
             let used = choice.chosen.iter().rposition(|digest| *digest != null);

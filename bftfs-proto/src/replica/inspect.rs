@@ -1,5 +1,7 @@
 //! Cheap observations of a replica, for checkers that run after every step.
 
+use bftfs_state::Digest;
+
 use crate::members::Members;
 use crate::service::Service;
 use crate::types::{Seq, View};
@@ -53,16 +55,28 @@ impl<S: Service> Replica<S> {
         self.state.executed()
     }
 
+    /// Identifies all batches up to [`Self::reached`].
+    #[must_use]
+    pub fn history(&self) -> Digest {
+        self.state.history()
+    }
+
     /// The number of batches that it undid since its start.
     #[must_use]
     pub fn undone(&self) -> u64 {
         self.undecided.undone
     }
 
+    /// The last batch of which it keeps a large answer.
+    #[must_use]
+    pub fn last_kept(&self) -> Option<Seq> {
+        self.answers.last()
+    }
+
     /// The number of sessions ever opened, as of the last decided batch.
     #[must_use]
     pub fn sessions_opened(&self) -> u64 {
-        let decided = self.undecided.before();
+        let decided = self.settled_state();
         decided.map_or_else(|| self.state.sessions_opened(), Savepoint::sessions_opened)
     }
 

@@ -89,7 +89,7 @@ impl<S: Service> Replica<S> {
             }
             // No later operation can change that, so the client need not wait for the primary.
             RequestState::Refused(answer)
-                if self.state.is_refused_permanently(request, self.undecided.before())
+                if self.state.is_refused_permanently(request, self.settled_state())
                     && !self.blocked.contains_key(&request.digest(&self.cluster.id)) =>
             {
                 let answer = CachedAnswer::Whole(answer);

@@ -319,7 +319,9 @@ impl<S: Service> Replica<S> {
     ) -> Result<(), Contradiction> {
         self.restore_bodies(seq, &batch, requests);
         // It may have been answered on the fast path.
-        self.read_barrier = self.read_barrier.max(seq);
+        if !self.reads_before_accepted() {
+            self.read_barrier = self.read_barrier.max(seq);
+        }
         let digest = batch.digest(&self.cluster.id);
         let me = self.me;
         let slot = self.log.restore(seq);

@@ -58,7 +58,7 @@ impl Undecided {
     }
 
     /// The state before the first undecided batch.
-    pub(super) fn before(&self) -> Option<&Savepoint> {
+    fn before(&self) -> Option<&Savepoint> {
         self.batches.front().map(|first| &first.before)
     }
 
@@ -74,6 +74,11 @@ impl<S: Service> Replica<S> {
     pub(super) fn settled(&self) -> Seq {
         let first = self.undecided.batches.front();
         first.map_or_else(|| self.state.executed(), |first| Seq(first.seq.0 - 1))
+    }
+
+    /// The state after [`Self::settled`], if later batches were executed.
+    pub(super) fn settled_state(&self) -> Option<&Savepoint> {
+        self.undecided.before().filter(|_| !self.shows_undecided())
     }
 
     /// Whether the last executed batch ends with a checkpoint that has not been taken. It contains
@@ -106,6 +111,9 @@ impl<S: Service> Replica<S> {
         let (fast, owed) = (voted != Some(digest), BTreeSet::new());
         let executed = Tentative { seq, digest, batch, before, until, history, fast, owed };
         self.undecided.batches.push_back(executed);
+        if self.signs_undecided() && self.awaits_checkpoint() {
+            self.sign_undecided();
+        }
     }
 
     /// What the answers to the requests of batch `seq` depend on, if that can be said now: this
@@ -250,12 +258,17 @@ impl<S: Service> Replica<S> {
         self.undecided.undone += undone.len() as u64;
         for digest in undone.iter().flat_map(|batch| &batch.batch.requests) {
             self.pool.wait_again(digest);
+            if self.loses_undone_requests() {
+                self.pool.executed(digest);
+            }
         }
         if let Some(first) = undone.into_iter().next() {
             assert!(first.seq == seq, "batches are undone from one on");
             self.state.roll_back(first.before);
         }
-        self.answers.forget_from(seq);
+        if !self.keeps_undone_answers() {
+            self.answers.forget_from(seq);
+        }
         self.considered_to = self.considered_to.min(self.state.executed());
         // What clients were promised was true in a state that never was.
         self.promises.recall_all(self.now.mono);

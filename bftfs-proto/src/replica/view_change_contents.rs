@@ -43,7 +43,7 @@ impl<S: Service> Replica<S> {
         let (mut prepared, mut accepted) = (Vec::new(), Vec::new());
         for (seq, slot) in self.log.iter().filter(|(seq, _)| open.contains(seq)) {
             let vote = slot.prepared.map(|(view, digest)| Vote { view, seq, digest });
-            let begun = self.views.new_view.as_ref();
+            let begun = self.views.new_view.as_ref().filter(|_| !self.reports_disproved());
             let disproved = |vote: &Vote| begun.is_some_and(|begun| self.disproves(begun, vote));
             prepared.extend(vote.filter(|vote| !disproved(vote)));
             let last = slot.accepted.as_ref();

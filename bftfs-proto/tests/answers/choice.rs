@@ -1,12 +1,11 @@
 //! How a view begins: with which batch, for one number.
 
-use std::cmp::Reverse;
 use std::collections::{BTreeMap, HashMap};
 
 use bftfs_proto::Digest;
 use bftfs_proto::auth::PublicKey;
 use bftfs_proto::config::Cluster;
-use bftfs_proto::replica::choose;
+use bftfs_proto::replica::choose_breaking;
 use bftfs_proto::types::ReplicaId;
 
 use super::said::{BATCHES, Batch, Digests, Said, lies};
@@ -68,67 +67,13 @@ impl Choice {
         }
     }
 
-    /// The batch that is chosen, if there is a choice. The program decides that, and a copy of its
-    /// rules if one of them is broken.
+    /// The batch that the program chooses, if there is a choice.
     fn choose(&self, said: &[Said]) -> Option<Option<Batch>> {
-        let copied = self.choose_breaking(said);
-        if self.rules.breaks_choice() {
-            return copied;
-        }
         let change = |(said, id)| self.digests.change(ReplicaId(id), self.rules.views, said);
-        let changes = said.iter().zip(0..).map(change);
-        let chosen = choose(&self.cluster, &changes.collect::<Vec<_>>()).map(|choice| {
-            let is = |batch: &Batch| choice.chosen.first() == Some(&self.digests.digest(*batch));
-            BATCHES.into_iter().find(is)
-        });
-        assert_eq!(chosen, copied, "the copy does the same: {said:?}");
-        chosen
+        let changes: Vec<_> = said.iter().zip(0..).map(change).collect();
+        let has = |fault| self.rules.is_broken(Broken::Choice(fault));
+        let choice = choose_breaking(&self.cluster, &changes, has)?;
+        let is = |batch: &Batch| choice.chosen.first() == Some(&self.digests.digest(*batch));
+        Some(BATCHES.into_iter().find(is))
     }
-
-    /// The rules of `bftfs_proto::replica::choose`, which can be broken here.
-    fn choose_breaking(&self, said: &[Said]) -> Option<Option<Batch>> {
-        let (quorum, weak) = (self.cluster.quorum(), self.cluster.weak());
-        let is_broken = |rule| self.rules.is_broken(rule);
-        let mut candidates = Vec::new();
-        for (view, batch) in said.iter().filter_map(|said| said.prepared) {
-            let supports = |said: &&Said| {
-                let votes = [said.prepared, said.accepted, said.chosen];
-                votes.into_iter().flatten().any(|(of, other)| of >= view && other == batch)
-            };
-            if said.iter().filter(supports).count() >= weak {
-                candidates.push((view, true, batch));
-            }
-        }
-        for batch in BATCHES.into_iter().filter(|_| !is_broken(Broken::OnlyPrepared)) {
-            let mut views: Vec<u8> = said.iter().filter_map(|said| last(said, batch)).collect();
-            views.sort_unstable_by_key(|view| Reverse(*view));
-            let needed = said.len() - self.cluster.f();
-            let view = views.get(needed - 1).copied();
-            let view = view.filter(|view| !is_broken(Broken::SameView) || views[0] == *view);
-            candidates.extend(view.map(|view| (view, false, batch)));
-        }
-        candidates.retain(|(view, prepared, batch)| {
-            let agrees = |(of, other): (u8, Batch)| {
-                let same = other == *batch && (of == *view || is_broken(Broken::AnyLater));
-                of < *view || same
-            };
-            let agree = said.iter().filter(|said| said.prepared.is_none_or(agrees));
-            agree.count() >= quorum || (!prepared && is_broken(Broken::SkipPrepared))
-        });
-        let order = |(view, prepared, batch): &(u8, bool, Batch)| {
-            let first = *prepared && is_broken(Broken::PreparedFirst);
-            (first, *view, *prepared, Reverse(self.digests.digest(*batch)))
-        };
-        if let Some((.., batch)) = candidates.into_iter().max_by_key(order) {
-            return Some(Some(batch));
-        }
-        let nothing = said.iter().filter(|said| said.prepared.is_none());
-        (nothing.count() >= quorum).then_some(None)
-    }
-}
-
-/// The last view in which the sender accepted the batch, as far as it says.
-fn last(said: &Said, batch: Batch) -> Option<u8> {
-    let votes = [said.prepared, said.accepted].into_iter().flatten();
-    votes.filter(|(_, other)| *other == batch).map(|(view, _)| view).max()
 }

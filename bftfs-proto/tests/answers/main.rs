@@ -21,8 +21,7 @@
 //! view begins, and in what an answer follows from. Those scenes have two numbers, and fewer
 //! proposals to keep them small.
 //!
-//! The program's own function `choose` begins the views. `choice.rs` has a copy whose rules can be
-//! broken, and checks that it does the same as long as none is.
+//! The program's own function `choose` begins the views.
 //!
 //! With `BFTFS_ALL_STATES=1`, the large scenes are explored, too. That takes two minutes.
 
@@ -32,6 +31,8 @@ mod replica;
 #[path = "../said/mod.rs"]
 mod said;
 mod steps;
+
+use bftfs_proto::replica::Fault;
 
 use explore::explore;
 
@@ -72,16 +73,8 @@ enum Broken {
     ForgetAccepted,
     /// A replica may forget in a crash what it prepared.
     ForgetPrepared,
-    /// Views begin only with batches that somebody prepared.
-    OnlyPrepared,
-    /// A prepared batch is chosen even if one of a later view was accepted by all (Zyzzyva).
-    PreparedFirst,
-    /// An accepted batch is chosen although too many replicas prepared another one.
-    SkipPrepared,
-    /// An accepted batch is chosen only if it was accepted in the same view everywhere.
-    SameView,
-    /// Replicas that prepared the batch in a later view are no argument against it.
-    AnyLater,
+    /// A rule of the choice with which a view begins.
+    Choice(Fault),
     /// Null batches at the end of a choice are treated as free numbers.
     CutNulls,
     /// After a crash, reads are answered at once.
@@ -117,12 +110,6 @@ impl Rules {
 
     fn is_broken(&self, rule: Broken) -> bool {
         self.broken == Some(rule)
-    }
-
-    fn breaks_choice(&self) -> bool {
-        use Broken::{AnyLater, OnlyPrepared, PreparedFirst, SameView, SkipPrepared};
-        let rules = [OnlyPrepared, PreparedFirst, SkipPrepared, SameView, AnyLater];
-        rules.into_iter().any(|rule| self.is_broken(rule))
     }
 }
 
@@ -161,11 +148,11 @@ fn each_broken_rule_is_noticed() {
         (accepted, Scene::Number, Broken::OneShort, undone),
         (accepted, Scene::Number, Broken::ForgetAccepted, undone),
         (accepted, Scene::Number, Broken::ForgetPrepared, undone),
-        (accepted, Scene::Number, Broken::OnlyPrepared, undone),
-        (accepted, Scene::Number, Broken::PreparedFirst, undone),
-        (accepted, Scene::Number, Broken::SkipPrepared, undone),
-        (accepted, Scene::Number, Broken::SameView, undone),
-        (accepted, Scene::Number, Broken::AnyLater, undone),
+        (accepted, Scene::Number, Broken::Choice(Fault::IgnoreAccepted), undone),
+        (accepted, Scene::Number, Broken::Choice(Fault::PreparedFirst), undone),
+        (accepted, Scene::Number, Broken::Choice(Fault::SkipPrepared), undone),
+        (accepted, Scene::Number, Broken::Choice(Fault::SameView), undone),
+        (accepted, Scene::Number, Broken::Choice(Fault::AnyLater), undone),
         (accepted, Scene::Gap, Broken::CutNulls, undone),
         (accepted, Scene::Numbers, Broken::AnyHistory, "number 2 follows from what"),
         (accepted, Scene::Reads, Broken::LowBarrier, old),

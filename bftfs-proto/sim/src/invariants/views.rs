@@ -8,14 +8,17 @@ use bftfs_proto::config::Cluster;
 use bftfs_proto::message::{NewView, Vote};
 use bftfs_proto::types::{ReplicaId, Seq, View};
 
+use crate::disk::DurableVote;
+
 use super::{History, Violation};
 
 /// Possible decisions, and the new views that must respect them.
 #[derive(Debug)]
 pub(super) struct Views {
-    /// Number of COMMITs of correct replicas with which a decision is possible, by epoch.
-    enough: BTreeMap<u64, usize>,
-    commits: BTreeMap<(View, Seq, Digest), BTreeSet<ReplicaId>>,
+    /// By epoch, how many correct replicas must have accepted a batch, or else prepared it, for a
+    /// client to believe it.
+    enough: BTreeMap<u64, [usize; 2]>,
+    voters: BTreeMap<DurableVote, BTreeSet<ReplicaId>>,
     /// The batch that may have been decided for each sequence number, and the first view in which.
     bound: BTreeMap<Seq, (View, Digest)>,
     accepted: BTreeMap<(View, Seq, Vec<Digest>), NewView>,
@@ -25,15 +28,15 @@ impl Views {
     pub(super) fn new(cluster: &Cluster, liars: usize) -> Self {
         Self {
             enough: [(0, enough(cluster, liars))].into(),
-            commits: BTreeMap::new(),
+            voters: BTreeMap::new(),
             bound: BTreeMap::new(),
             accepted: BTreeMap::new(),
         }
     }
 }
 
-fn enough(cluster: &Cluster, liars: usize) -> usize {
-    cluster.quorum().saturating_sub(liars).max(1)
+fn enough(cluster: &Cluster, liars: usize) -> [usize; 2] {
+    [cluster.n(), cluster.quorum()].map(|needed| needed.saturating_sub(liars).max(1))
 }
 
 impl History {
@@ -42,18 +45,13 @@ impl History {
         self.views.enough.insert(cluster.members.generation, enough(cluster, liars));
     }
 
-    /// A correct replica sent a COMMIT. With enough of them, Byzantine replicas could complete a
-    /// decision.
-    pub(super) fn prepared_by(
-        &mut self,
-        id: ReplicaId,
-        view: View,
-        seq: Seq,
-        digest: Digest,
-    ) -> Result<(), Violation> {
-        let by = self.views.commits.entry((view, seq, digest)).or_default();
-        by.insert(id);
-        if self.views.enough.get(&view.epoch()).is_none_or(|enough| by.len() < *enough) {
+    /// A correct replica sent a vote. With enough of them, Byzantine replicas could complete a
+    /// decision, or what a client needs to believe an answer.
+    pub(super) fn count_vote(&mut self, id: ReplicaId, vote: DurableVote) -> Result<(), Violation> {
+        let (phase, view, seq, digest) = vote;
+        let by = self.views.voters.entry(vote).or_default();
+        let enough = self.views.enough.get(&view.epoch()).map(|both| both[usize::from(phase)]);
+        if !by.insert(id) || enough.is_none_or(|enough| by.len() < enough) {
             return Ok(());
         }
         let bound = self.views.bound.entry(seq).or_insert((view, digest));
@@ -61,6 +59,12 @@ impl History {
             bound.0 = bound.0.min(view);
         }
         self.views.accepted.values().try_for_each(|new_view| self.respects(new_view, seq))
+    }
+
+    /// The batches above `stable` that a view before this one may have decided.
+    pub(super) fn bound_before(&self, view: View, stable: Seq) -> Vec<(Seq, Digest)> {
+        let earlier = self.views.bound.range(stable.next()..).filter(|(_, (of, _))| *of < view);
+        earlier.map(|(seq, (_, digest))| (*seq, *digest)).collect()
     }
 
     /// I6 (section 4.4, TOCS'02): a new view that a correct replica accepted chooses, for every

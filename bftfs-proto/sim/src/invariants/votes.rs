@@ -63,7 +63,11 @@ impl History {
     pub fn sent(&mut self, id: ReplicaId, message: &Message, disk: &Disk) -> Result<(), Violation> {
         if let Message::ViewChange(change) = message {
             self.promise(id, change, disk)?;
-            return self.reports_commits(id, change);
+            self.reports_commits(id, change)?;
+            return self.any_choice(change);
+        }
+        if let Message::Checkpoint(claim) = message {
+            return self.equal_states(id, claim.seq, claim.state);
         }
         let votes = votes_in(&self.votes.cluster, message);
         votes.into_iter().try_for_each(|vote| self.voted(id, vote, disk))
@@ -71,7 +75,7 @@ impl History {
 
     fn voted(&mut self, id: ReplicaId, vote: DurableVote, disk: &Disk) -> Result<(), Violation> {
         self.one_vote(id, vote)?;
-        let (phase, view, seq, digest) = vote;
+        let (phase, view, seq, _) = vote;
         if phase == PROPOSED {
             return Ok(());
         }
@@ -81,7 +85,7 @@ impl History {
         if !disk.votes.contains(&vote) {
             return Err(format!("I9: {id:?} sent {vote:?} before it was durable"));
         }
-        if phase == PREPARED { self.prepared_by(id, view, seq, digest) } else { Ok(()) }
+        self.count_vote(id, vote)
     }
 
     /// I2 (section 4.2): no replica proposes or votes for two digests with the same view and

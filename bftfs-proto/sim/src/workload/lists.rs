@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bftfs_proto::auth::PublicKey;
 use bftfs_proto::client::How;
+use bftfs_proto::config::RESULT_CACHED_BYTES_MAX;
 use bftfs_proto::service::Context;
 use bftfs_proto::types::{ReplicaId, SessionId};
 use bftfs_proto::{Tree, codec};
@@ -28,6 +29,8 @@ pub struct ListsLoad {
     calls: Calls,
     /// Clients only change one register back and forth, and read it without ordering.
     flips: bool,
+    /// Its values are too large for the session table, and half of the reads are ordered.
+    large: bool,
     /// The next operation.
     replacement: Option<Command>,
 }
@@ -39,12 +42,20 @@ impl ListsLoad {
     pub fn flips() -> Self {
         Self { flips: true, ..Self::default() }
     }
+
+    /// The same with answers that replicas keep apart from their state, and have to undo apart.
+    #[must_use]
+    pub fn large() -> Self {
+        Self { large: true, ..Self::flips() }
+    }
 }
 
-fn flip_or_read(rng: &mut Rng) -> (Command, How) {
+fn flip_or_read(rng: &mut Rng, large: bool) -> (Command, How) {
     let register = Bytes::from_static(&[3]);
+    let bytes = if large { RESULT_CACHED_BYTES_MAX } else { 1 };
     match rng.u8(0..6) {
-        value @ 0..2 => (Command::Put(register, Bytes::copy_from_slice(&[value])), How::Ordered),
+        value @ 0..2 => (Command::Put(register, vec![value; bytes].into()), How::Ordered),
+        2..4 if large => (Command::Get(register), How::Ordered),
         _ => (Command::Get(register), How::Read),
     }
 }
@@ -61,7 +72,7 @@ impl Workload for ListsLoad {
             return (self.calls.invoke(ticket, command.encode()), How::Ordered);
         }
         if self.flips {
-            let (command, how) = flip_or_read(rng);
+            let (command, how) = flip_or_read(rng, self.large);
             return (self.calls.invoke(ticket, command.encode()), how);
         }
         let name = |key: u8| Bytes::copy_from_slice(&[key]);
@@ -109,6 +120,11 @@ impl Workload for ListsLoad {
 
     fn complete(&mut self, ticket: u64, result: &Bytes) -> Result<(), Violation> {
         self.calls.complete(ticket, result)
+    }
+
+    fn may_be_lost(&self, ticket: u64) -> bool {
+        let command = self.calls.get(ticket).map(|call| codec::decode(&call.operation));
+        self.large && matches!(command, Some(Ok(Command::Get(_))))
     }
 
     fn judge(&self, order: &Order, state: &Tree) -> Result<(), Violation> {

@@ -4,8 +4,9 @@ use bftfs_fs::behind::WriteBehind;
 use bftfs_proto::client::{ClientInput, ClientOutput, Failure, How};
 use bftfs_proto::config::{SESSION_NANOS, VIEW_TIMEOUT_NANOS_MAX};
 use bftfs_proto::engine::To;
+use bftfs_proto::frame::Verified;
 use bftfs_proto::message::Message;
-use bftfs_proto::types::{ClientId, Mono, Now, Principal, Wall};
+use bftfs_proto::types::{ClientId, Mono, Now, Principal, ReplicaId, Wall};
 
 use bytes::Bytes;
 
@@ -55,6 +56,34 @@ impl<W: Workload> World<W> {
         }
         self.drain_client(id)?;
         self.feed(id)
+    }
+
+    /// Passes a message to a client, and notes what it believes because of that.
+    pub(super) fn tell_client(
+        &mut self,
+        id: Mount,
+        from: ReplicaId,
+        message: &Verified<Message>,
+    ) -> Result<(), Violation> {
+        let before = self.completed_by(id);
+        self.client_input(id, ClientInput::Message(from, message.clone()))?;
+        let Message::Reply(reply) = &**message else { return Ok(()) };
+        if self.is_correct(from) {
+            self.history.heard(from, reply);
+        }
+        // A run does not wait for decisions about what idle clients order at its end.
+        if self.completed_by(id) > before && !self.finished() {
+            let correct =
+                self.cluster.quorum().saturating_sub(self.cluster.f().max(self.cast.liars.len()));
+            // While members change, a client may know another quorum.
+            self.history.believed(from, reply, if self.machines.change { 1 } else { correct });
+        }
+        Ok(())
+    }
+
+    fn completed_by(&self, id: Mount) -> u64 {
+        let stats = self.clients.get(&id).map(|(client, _)| client.stats());
+        stats.map_or(0, |stats| stats.ordered + stats.reads)
     }
 
     pub(super) fn on_client_timer(&mut self, id: Mount) -> Result<(), Violation> {

@@ -16,11 +16,13 @@ impl<W: Workload> World<W> {
         let mut order = Order::new(self.cluster.session_nanos);
         order.strangers.extend(rogues);
         let null = Batch::null().digest(&self.cluster.id);
+        let mut decided = Vec::new();
         for seq in (1..=last.0).map(Seq) {
             let digest = self.history.decided(seq).or_else(|| self.alone(seq));
             let Some(digest) = digest else {
                 return Err(format!("I5: no replica knows the decision for {seq:?}"));
             };
+            decided.push(digest);
             let at = self.history.decided_at(seq).unwrap_or(self.now);
             let mut disks = self.correct().map(|id| self.node(id).disk());
             match disks.find_map(|disk| disk.batch(&digest)) {
@@ -29,6 +31,7 @@ impl<W: Workload> World<W> {
                 None => return Err(format!("I5: no replica has the batch decided for {seq:?}")),
             }
         }
+        self.history.beliefs_are_decided(&decided)?;
         Ok(order)
     }
 

@@ -9,7 +9,6 @@
 use std::collections::BTreeMap;
 
 use bftfs_adversary::Role;
-use bftfs_proto::client::ClientInput;
 use bftfs_proto::engine::Input;
 use bftfs_proto::frame::Verified;
 use bftfs_proto::message::{Message, Phase, Tag};
@@ -216,8 +215,6 @@ impl<W: Workload> World<W> {
             self.plot.has_answered |= is_undecided && self.plot.favourite == Some(from);
             senders.extend(self.liars.keys());
         }
-        let mut inputs =
-            senders.into_iter().map(|from| ClientInput::Message(from, message.clone()));
-        inputs.try_for_each(|input| self.client_input(mount, input))
+        senders.into_iter().try_for_each(|from| self.tell_client(mount, from, message))
     }
 }

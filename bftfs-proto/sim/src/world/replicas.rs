@@ -150,18 +150,29 @@ impl<W: Workload> World<W> {
     }
 
     pub(super) fn input(&mut self, id: ReplicaId, input: Input) -> Result<(), Violation> {
-        let now = self.clock(id);
+        let (now, vouched) = (self.clock(id), self.history.vouched(id));
         let Some(replica) = self.node_mut(id).replica_mut() else { return Ok(()) };
         let (before, transferring) = (replica.executed(), replica.is_transferring());
-        let undone_before = replica.undone();
+        let (undone_before, reached) = (replica.undone(), replica.reached());
+        let early = (reached < vouched && is_read(&input)).then(|| refused_by(replica));
         let shown = new_view_in(&input).map(|new_view| (new_view, refused_by(replica)));
         signatures::take_wrong();
         replica.handle(now, input);
         let wrong = signatures::take_wrong();
         let accepted = shown.filter(|(_, refused)| refused_by(replica) == *refused);
         let undone = replica.undone() - undone_before;
+        let returned = (undone > 0).then(|| (replica.reached(), replica.last_kept()));
+        let reads_early = early.is_some_and(|refused| refused_by(replica) == refused);
+        let ran = (replica.reached() > reached).then(|| (replica.history(), replica.reached()));
         self.counts.transfers += u64::from(transferring && !replica.is_transferring());
         self.counts.undone += undone;
+        if reads_early && self.is_correct(id) {
+            return Err(format!("I26: {id:?} answered for {vouched:?}, and reads at {reached:?}"));
+        }
+        ran.into_iter().for_each(|(history, seq)| self.history.executed_to(history, seq));
+        if let Some((reached, kept)) = returned {
+            self.history.undone(id, reached, kept)?;
+        }
         self.judge_work(id, &wrong)?;
         // The NEW-VIEW may only serve as a proof and not start a view here.
         if let Some((new_view, _)) = accepted.filter(|_| self.is_correct(id)) {
@@ -375,6 +386,10 @@ impl<W: Workload> World<W> {
         }
         self.history.time(id, accepted.time, SimClock::latest(self.now))
     }
+}
+
+fn is_read(input: &Input) -> bool {
+    matches!(input, Input::Message(_, message) if matches!(**message, Message::Read(_)))
 }
 
 fn new_view_in(input: &Input) -> Option<NewView> {

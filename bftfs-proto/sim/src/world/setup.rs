@@ -15,7 +15,7 @@ use bftfs_proto::types::{ClientId, Mono, Now, ReplicaId, Wall};
 use bftfs_state_memory::Memory;
 use fastrand::Rng;
 
-use crate::cast::{Cast, Choices};
+use crate::cast::{AGAINST_FAST_PATH, Cast, Choices};
 use crate::clock::{EPOCH, MILLI, SimClock};
 use crate::faults::{FaultPlan, Faulty, Sabotage};
 use crate::invariants::History;
@@ -138,15 +138,16 @@ fn warden(cluster: &Cluster, now: Now, seed: u64) -> Rogue {
     Rogue::new(cluster.clone(), ReplicaId(0).as_client(), signer(0, 0), now, seed)
 }
 
-/// A role that only matters where clients cache, or where replicas are changed; or the one that has
-/// a network scheduler of its own.
+/// A role that only matters where clients cache, or where replicas are changed; the one that has a
+/// network scheduler of its own; or one against the fast path.
 fn special_role(seed: u64, caches: bool, changes: bool) -> Option<Role> {
     if changes && seed.is_multiple_of(3) {
         Some(Role::FalseMembers)
     } else {
         let promises = caches && (seed / 32).is_multiple_of(4);
         let turns = (seed % 16 == 15).then_some(Role::Turncoat);
-        if promises { Some(Role::EmptyPromises) } else { turns }
+        let fast = AGAINST_FAST_PATH.get((seed % 37) as usize).copied();
+        if promises { Some(Role::EmptyPromises) } else { turns.or(fast) }
     }
 }
 
@@ -197,7 +198,7 @@ impl<W: Workload> World<W> {
         let first_victim = liars::first_victim(&plan, &cast).filter(|_| betrayed);
         Self {
             rogues,
-            history: History::new(&cluster, incorrect),
+            history: History::new(&cluster, incorrect, choices.fault),
             network: Network::new(cluster.id, Digest::of(b"links").0),
             now: 0,
             counter: 0,

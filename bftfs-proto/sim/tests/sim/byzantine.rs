@@ -52,6 +52,19 @@ fn a_client_need_not_wait_for_a_replica_that_fetched_its_state() {
     }
 }
 
+/// With `--workload large`. Seed 158 once failed for a fault of the checker.
+#[test]
+fn large_answers_are_undone() {
+    let run = |seed, role| {
+        let choices = Choices { role, ..Choices::default() };
+        let report = World::new(seed, &choices, ListsLoad::large()).run();
+        assert_eq!(report.violation, None, "seed {seed}");
+        report.undone
+    };
+    run(158, None);
+    assert!((1..=30).map(|seed| run(seed, Some(Role::Turncoat))).sum::<u64>() > 30);
+}
+
 /// Runs on lists, and returns how many replicas were replaced.
 fn replaced(seed: u64, choices: Choices) -> u64 {
     let choices = Choices { replace: true, faulty: Some(0), ..choices };
@@ -79,6 +92,12 @@ fn replicas_are_added_and_removed() {
     });
     let resized: u64 = resized.sum();
     assert!(resized >= 30, "only {resized}");
+}
+
+/// It once failed because an idle client believed an answer after the last decision of the run.
+#[test]
+fn seed_288_passes() {
+    passes(288, &Choices::default());
 }
 
 #[test]

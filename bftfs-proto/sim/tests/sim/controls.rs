@@ -29,7 +29,7 @@ const CONTROLS: &[Control] = &[
     Control(Fault::UnsignedTestimony, Some(Role::BadNewView), None, 10, "I6"),
     Control(Fault::FollowOne, Some(Role::VcLies), None, 70, "I14"),
     Control(Fault::HideNewView, Some(Role::Silent), None, 18, "I13"),
-    Control(Fault::LoseRequests, None, None, 2, "I13"),
+    Control(Fault::LoseRequests, None, None, 17, "I21"),
     Control(Fault::LoseBatch, None, None, 3, "I13"),
     Control(Fault::ForgetPromise, None, None, 7, "I8"),
     Control(Fault::HideStable, None, None, 3, "I13"),
@@ -48,7 +48,7 @@ const CONTROLS: &[Control] = &[
     Control(Fault::OpenTwice, Some(Role::Replay), None, 2, "I4"),
     Control(Fault::AnyAge, Some(Role::HeldTime), None, 2, "I18"),
     Control(Fault::AlwaysMakeWay, Some(Role::FalseAwaits), None, 3, "I21"),
-    Control(Fault::HideDecided, Some(Role::SilentToOne), None, 216, "I13"),
+    Control(Fault::HideDecided, Some(Role::SilentToOne), None, 553, "I13"),
     Control(Fault::BelieveOne, Some(Role::WrongVotes), None, 2, "I7"),
     Control(Fault::NeverLate, None, None, 1, "I14"),
     Control(Fault::NoBudget, Some(Role::Flood), None, 1, "I20"),
@@ -64,10 +64,21 @@ const CONTROLS: &[Control] = &[
     Control(Fault::FormerMembers, Some(Role::FalseMembers), None, 5, "I23"),
     Control(Fault::BelieveAccepted, Some(Role::Turncoat), None, 61, "I13"),
     Control(Fault::MixHistories, Some(Role::Turncoat), None, 377, "I13"),
-    Control(Fault::MixViews, Some(Role::Turncoat), None, 649, "I13"),
-    Control(Fault::NoBarrier, Some(Role::Turncoat), None, 1055, "I10"),
+    Control(Fault::MixViews, Some(Role::Turncoat), None, 5, "I24"),
+    Control(Fault::NoBarrier, Some(Role::Turncoat), None, 1055, "I26"),
     Control(Fault::CountProposal, Some(Role::Turncoat), None, 1235, "I13"),
-    Control(Fault::KeepRefuted, Some(Role::Turncoat), None, 438, "I13"),
+    Control(Fault::KeepRefuted, Some(Role::Turncoat), None, 934, "I13"),
+    Control(Fault::IgnoreAccepted, Some(Role::Turncoat), None, 1, "I6"),
+    Control(Fault::SkipPrepared, Some(Role::Turncoat), None, 10, "I6"),
+    Control(Fault::SameView, Some(Role::Turncoat), None, 1, "I6"),
+    Control(Fault::PreparedFirst, Some(Role::Turncoat), None, 8, "I6"),
+    Control(Fault::AnyLater, Some(Role::Turncoat), None, 8, "I6"),
+    Control(Fault::MixDecided, Some(Role::Turncoat), None, 707, "I24"),
+    Control(Fault::KeepUndone, Some(Role::Turncoat), None, 14, "I25"),
+    Control(Fault::LoseUndone, Some(Role::Turncoat), None, 288, "I13"),
+    Control(Fault::EarlyCheckpoint, Some(Role::Turncoat), None, 4, "I7"),
+    Control(Fault::ShowUndecided, Some(Role::Turncoat), None, 1, "I7"),
+    Control(Fault::LowBarrier, None, Some(0), 595, "I26"),
 ];
 
 /// Faults that this simulator does not find, or after thousands of seeds; `docs/testing.md` has the
@@ -75,13 +86,20 @@ const CONTROLS: &[Control] = &[
 const ELSEWHERE: &[Fault] = &[
     Fault::SameCheckpoint,
     Fault::NoVersions,
-    Fault::IgnoreAccepted,
     Fault::MixEpochs,
     Fault::ReadEarly,
     Fault::NoGrace,
     Fault::SilentTransfer,
     Fault::LateLease,
 ];
+
+fn workload(fault: Fault) -> ListsLoad {
+    match fault {
+        Fault::MixDecided | Fault::LowBarrier => ListsLoad::flips(),
+        Fault::KeepUndone => ListsLoad::large(),
+        _ => ListsLoad::default(),
+    }
+}
 
 #[test]
 fn every_fault_is_found_by_its_invariant() {
@@ -97,13 +115,18 @@ fn every_fault_is_found_by_its_invariant() {
             replace: *fault == Fault::CountFormer || *role == Some(Role::FalseMembers),
             resize: *fault == Fault::PassEpoch,
             no_caches: *role != Some(Role::EmptyPromises) && *fault != Fault::ExtendOwed,
+            // A liar would close the fast path.
+            liars: (*fault == Fault::LowBarrier).then_some(0),
+            replicas: (*fault == Fault::LowBarrier).then_some(4),
             ..Choices::default()
         };
-        let fails = |seed| World::new(seed, &choices, ListsLoad::default()).run().violation;
-        let failed = |seed| fails(seed).map(|violation| (seed, violation));
+        let fails = |seed, choices| World::new(seed, &choices, workload(*fault)).run().violation;
+        let failed = |seed| fails(seed, choices).map(|violation| (seed, violation));
         let (seed, found) = (*first..first + SEEDS).find_map(failed).unwrap_or_default();
         if !found.starts_with(invariant) {
             wrong.push(format!("{fault}, seed {seed}: {found:.200}"));
+        } else if let Some(found) = fails(seed, Choices { fault: None, ..choices }) {
+            wrong.push(format!("seed {seed} fails without {fault}, too: {found:.200}"));
         }
     }
     assert!(wrong.is_empty(), "{}", wrong.join("\n"));
