@@ -6,7 +6,8 @@ use std::path::Path;
 use std::rc::Rc;
 
 use anyhow::{Context as _, Result};
-use bftfs_dev::{DevCluster, Durability, MountGuard, MountMode, MountRequest, UpOptions};
+use bftfs_adversary::Role;
+use bftfs_dev::{DevCluster, Durability, Lie, MountGuard, MountMode, MountRequest, UpOptions};
 use bftfs_proto::config::REPLICAS_MAX;
 use serde_json::{Map, Value};
 
@@ -27,6 +28,31 @@ struct Kind {
     /// 1 for BFS-nr.
     replicas: u32,
     durability: Durability,
+    trouble: Option<Trouble>,
+}
+
+/// What is wrong with the last replica, a backup.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Trouble {
+    Down,
+    Plays(Role),
+}
+
+impl Trouble {
+    fn parse(name: &str) -> Option<Self> {
+        if name == Self::Down.name() {
+            Some(Self::Down)
+        } else {
+            name.parse().ok().map(Self::Plays)
+        }
+    }
+
+    fn name(self) -> &'static str {
+        match self {
+            Self::Down => "down",
+            Self::Plays(role) => role.name(),
+        }
+    }
 }
 
 /// Suffix of the columns whose votes do not wait for the disk.
@@ -39,6 +65,10 @@ pub(crate) const BFS_NR: &str = "nr";
 impl ClusterColumn {
     /// Parses the name of a column.
     pub(crate) fn parse(name: &str) -> Option<Self> {
+        let (name, trouble) = match name.split_once('+') {
+            Some((name, trouble)) => (name, Some(Trouble::parse(trouble)?)),
+            None => (name, None),
+        };
         let (base, durability) = match name.strip_suffix(REPLICATED) {
             Some(base) => (base, Durability::Replicated),
             None => (name, Durability::Sync),
@@ -51,13 +81,13 @@ impl ClusterColumn {
             "strict" => (grown, MountMode::Strict),
             "relatime" => (grown, MountMode::Relatime),
             "ro-lookup" => (grown, MountMode::RoLookup),
-            _ if grown != REPLICAS => return None,
+            _ if grown != REPLICAS || trouble.is_some() => return None,
             BFS_NR | "nr-strict" => (1, MountMode::Strict),
             "nr-relatime" => (1, MountMode::Relatime),
             "nr-ro-lookup" => (1, MountMode::RoLookup),
             _ => return None,
         };
-        Some(Self { kind: Kind { replicas, durability }, mode })
+        Some(Self { kind: Kind { replicas, durability, trouble }, mode })
     }
 
     /// Returns this column with each of these numbers of replicas. BFS-nr always has one.
@@ -79,10 +109,15 @@ impl ClusterColumn {
             (REPLICAS, mode) => mode.name().to_owned(),
             (replicas, mode) => format!("{}-n{replicas}", mode.name()),
         };
-        match self.kind.durability {
+        let name = match self.kind.durability {
             Durability::Sync => base,
             Durability::Replicated => base + REPLICATED,
-        }
+        };
+        name + &self.trouble_after("+")
+    }
+
+    fn trouble_after(self, text: &str) -> String {
+        self.kind.trouble.map(|trouble| [text, trouble.name()].concat()).unwrap_or_default()
     }
 
     /// Describes the column for the report.
@@ -93,6 +128,7 @@ impl ClusterColumn {
         };
         let (mode, durability) = (self.mode.name(), self.kind.durability.name());
         format!("bftfs: {replicas}, {mode}, durability {durability}")
+            + &self.trouble_after(", one backup: ")
     }
 }
 
@@ -160,13 +196,20 @@ impl Clusters {
             return Ok(Rc::clone(cluster));
         }
         let dir = clusters.join(format!("cluster-{}", self.up.len()));
-        let options = UpOptions {
+        let mut options = UpOptions {
             replicas: kind.replicas,
             durability: kind.durability,
             clients: CLIENTS.map(|mode| mode.name().to_owned()).into(),
             ..UpOptions::new(&dir)
         };
+        let last = kind.replicas - 1;
+        if let Some(Trouble::Plays(role)) = kind.trouble {
+            options.byzantine.insert(last, Lie { role: role.to_string(), on_signal: false });
+        }
         let cluster = Rc::new(DevCluster::up(&options)?);
+        if kind.trouble == Some(Trouble::Down) {
+            cluster.kill(last)?;
+        }
         self.up.push((kind, Rc::clone(&cluster)));
         Ok(cluster)
     }
@@ -241,14 +284,16 @@ mod tests {
     fn names_and_columns_are_one_to_one() {
         let bases = ["strict", "relatime", "ro-lookup", "nr", "nr-relatime", "nr-ro-lookup"];
         let names = bases.into_iter().flat_map(|b| [b.to_owned(), format!("{b}{REPLICATED}")]);
-        for name in names {
+        for name in names.chain(["strict+down", "relatime-n7-replicated+slow"].map(String::from)) {
             let column = ClusterColumn::parse(&name).expect("a column");
             assert_eq!(column.name(), name);
         }
         assert_eq!(ClusterColumn::parse("nr-strict").expect("a column").name(), "nr");
         let grown = ClusterColumn::parse("strict-n7-replicated").expect("a column");
         assert_eq!(grown.name(), "strict-n7-replicated");
-        for wrong in ["strictly", "strict-n8", "strict-n22", "strict-n", "nr-n7"] {
+        for wrong in
+            ["strictly", "strict-n8", "strict-n22", "strict-n", "nr-n7", "nr+down", "strict+"]
+        {
             assert_eq!(ClusterColumn::parse(wrong), None, "{wrong}");
         }
         assert_eq!(ClusterColumn::parse("-replicated"), None);

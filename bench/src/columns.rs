@@ -30,7 +30,7 @@ pub(crate) struct Chosen {
     pids: Vec<(String, String)>,
     /// Own columns: strict, relatime, ro-lookup, nr, nr-relatime, nr-ro-lookup, each also with the
     /// suffix -replicated (no fsync before votes); ext4, passthrough and passthrough-direct
-    /// (bypasses the page cache)
+    /// (bypasses the page cache). With +down or +ROLE at the end, one backup is down or Byzantine
     #[arg(
         long,
         value_name = "NAME,NAME",
