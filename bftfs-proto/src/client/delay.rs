@@ -71,7 +71,6 @@ impl Loss {
 }
 
 #[cfg(test)]
-
 mod tests {
     use super::*;
 
