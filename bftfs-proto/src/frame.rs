@@ -35,13 +35,13 @@ impl<T> Deref for Verified<T> {
 /// The messages of a frame whose MAC is valid. They are decoded one at a time, so many small ones
 /// take no more memory than their frame.
 #[derive(Debug)]
-pub struct Opened<'a> {
+pub struct Messages<'a> {
     from: Principal,
     /// `None` after the last message, and after an invalid one.
     rest: Option<&'a [u8]>,
 }
 
-impl Iterator for Opened<'_> {
+impl Iterator for Messages<'_> {
     /// A message and its size in bytes, or the first rule that it breaks: encoding, shape, or what
     /// its sender may send.
     type Item = Result<(Verified<Message>, usize), Reject>;
@@ -64,14 +64,14 @@ impl Iterator for Opened<'_> {
 ///
 /// # Errors
 /// The [`Reject`] of the first rule that the frame breaks. The caller drops and counts it.
-pub fn open<'a>(key: &MacKey, from: Principal, frame: &'a [u8]) -> Result<Opened<'a>, Reject> {
-    Ok(Opened { from, rest: Some(authenticate(key, frame)?) })
+pub fn open<'a>(key: &MacKey, from: Principal, frame: &'a [u8]) -> Result<Messages<'a>, Reject> {
+    Ok(Messages { from, rest: Some(authenticate(key, frame)?) })
 }
 
 /// The same for a frame that must contain exactly one message.
 ///
 /// # Errors
-/// As [`open`] and [`Opened`].
+/// As [`open`] and [`Messages`].
 pub fn verify(key: &MacKey, from: Principal, frame: &[u8]) -> Result<Verified<Message>, Reject> {
     let message = codec::decode(authenticate(key, frame)?).map_err(|_| Reject::Malformed)?;
     check(from, message)
