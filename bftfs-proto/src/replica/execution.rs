@@ -87,6 +87,7 @@ impl<S: Service> Replica<S> {
     /// Executes all batches that may be executed, are next in order, and complete with their
     /// requests.
     pub(super) fn execute_ready(&mut self) {
+        self.prefer_log();
         self.settle_decided();
         while self.transfer.is_none()
             && self.repair.stalled.is_none()

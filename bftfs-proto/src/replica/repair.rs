@@ -39,6 +39,16 @@ impl Repair {
         self.stalled = None;
     }
 
+    /// Whether this block is under repair.
+    pub(super) fn awaits(&self, digest: &Digest) -> bool {
+        self.damaged.contains(digest)
+    }
+
+    /// Drops the repair of a block that a state transfer has fetched.
+    pub(super) fn forget(&mut self, digest: &Digest) {
+        self.damaged.remove(digest);
+    }
+
     /// The number of blocks under repair.
     pub(super) fn len(&self) -> usize {
         self.damaged.len()
@@ -82,7 +92,7 @@ impl<S: Service> Replica<S> {
     /// A block of this replica's state arrived. It is used iff it is under repair and has that
     /// digest.
     pub(super) fn store_repaired(&mut self, digest: Digest, bytes: Bytes) -> Result<(), Reject> {
-        if !self.repair.damaged.contains(&digest) {
+        if !self.repair.awaits(&digest) {
             return Err(Reject::Unasked);
         }
         if !is_block(&digest, &bytes) && !self.accepts_any_block() {

@@ -164,14 +164,30 @@ impl<S: Service> Replica<S> {
         self.pool.pending().filter_map(due).collect()
     }
 
-    fn start_transfer(&mut self, certificate: Vec<Checkpoint>, root: StateRoot) {
-        if let Some(stalled) = self.transfer.take() {
-            let of_it = |what: &Fetch| match what {
-                Fetch::Block(digest) => stalled.missing.contains(digest),
-                _ => false,
-            };
-            self.fetches.retain(|what| !of_it(what));
+    /// Gives up a transfer if the log leads to its state after all, because a vote was only late.
+    /// The others serve a state once it is on their disks. A primary that waited for that would
+    /// propose nothing, and be replaced.
+    pub(super) fn prefer_log(&mut self) {
+        let Some(transfer) = &self.transfer else { return };
+        let is_complete = |seq| {
+            let batch = self.log.get(Seq(seq)).and_then(|slot| slot.batch(&slot.decided?));
+            batch.is_some_and(|batch| self.missing_of(batch).is_empty())
+        };
+        let mut between = self.settled().0 + 1..=transfer.root.seq.0;
+        if self.repair.stalled.is_none() && between.all(is_complete) {
+            self.learn_of_stable(transfer.certificate.clone());
+            self.abandon_transfer();
         }
+    }
+
+    fn abandon_transfer(&mut self) {
+        let Some(transfer) = self.transfer.take() else { return };
+        let needless = |digest| transfer.misses(&digest) && !self.repair.awaits(&digest);
+        self.fetches.retain(|what| !matches!(what, Fetch::Block(digest) if needless(*digest)));
+    }
+
+    fn start_transfer(&mut self, certificate: Vec<Checkpoint>, root: StateRoot) {
+        self.abandon_transfer();
         let (missing, came) = (BTreeSet::new(), [self.now.mono; SLOW.0]);
         let mut transfer = Transfer { certificate, root, missing, came };
         transfer.walk(&*self.source, root.sessions);
@@ -206,6 +222,7 @@ impl<S: Service> Replica<S> {
         transfer.note_progress(self.now.mono);
         transfer.missing.remove(&digest);
         self.fetches.remove(&Fetch::Block(digest));
+        self.repair.forget(&digest);
         self.source.keep(&Block { digest, bytes });
         let pages = transfer.pages_of(&*self.source, children);
         pages.into_iter().for_each(|page| transfer.walk(&*self.source, page));
