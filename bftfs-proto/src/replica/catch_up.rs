@@ -190,6 +190,7 @@ impl<S: Service> Replica<S> {
             if matching >= weak && slot.decided.is_none() {
                 self.decide(*seq, *digest);
             }
+            self.try_commit(*seq);
         }
         Ok(())
     }

@@ -97,10 +97,15 @@ impl Slot {
     }
 
     /// committed-local(v, s, d) of OSDI'99 section 4.2: prepared, and q matching commits.
+    ///
+    /// A claim that the batch is decided counts as a commit. A replica that knows the decision asks
+    /// for no more prepares, so it may never commit in this view. If it is correct, the batch is
+    /// decided. If it is faulty, it could as well have sent a commit.
     pub(super) fn is_committed_local(&self, cluster: &Cluster) -> bool {
-        self.prepared
-            .as_ref()
-            .is_some_and(|(view, digest)| self.commits.count(*view, digest) >= cluster.quorum())
+        let Some((view, digest)) = self.prepared else { return false };
+        let claims = self.claims.iter().filter(|(_, claimed)| **claimed == digest);
+        let others = claims.filter(|(id, _)| self.commits.0.get(id) != Some(&(view, digest)));
+        self.commits.count(view, &digest) + others.count() >= cluster.quorum()
     }
 
     /// The batch that may be executed before it is decided, and the view of the vote for it.
