@@ -251,10 +251,7 @@ impl<S: Service> Replica<S> {
         if !self.fetches.remove(&Fetch::Batch(digest)) {
             return Err(Reject::Unasked);
         }
-        let awaited = |slot: &Slot| {
-            slot.decided == Some(digest) || slot.chosen.is_some_and(|(_, d)| d == digest)
-        };
-        let open = self.log.iter().filter(|(_, slot)| awaited(slot));
+        let open = self.log.iter().filter(|(_, slot)| slot.needs(&digest));
         let seqs: Vec<Seq> = open.map(|(seq, _)| seq).collect();
         for seq in seqs {
             if let Some(slot) = self.log.get_mut(seq) {

@@ -281,10 +281,11 @@ impl<S: Service> Replica<S> {
             *seqs = seqs.split_off(&seq.next());
             !seqs.is_empty()
         });
-        let blocked = &self.blocked;
         self.fetches.retain(|what| match what {
-            Fetch::Request(digest) => blocked.contains_key(digest),
-            Fetch::Batch(_) | Fetch::Stable(_) | Fetch::Block(_) => true,
+            Fetch::Request(digest) => self.blocked.contains_key(digest),
+            Fetch::Batch(digest) => self.log.iter().any(|(_, slot)| slot.needs(digest)),
+            Fetch::Stable(wanted) => *wanted > seq,
+            Fetch::Block(_) => true,
         });
         self.next_seq.skip(seq);
     }

@@ -130,6 +130,11 @@ impl Slot {
             .or_else(|| self.learned.iter().find(|(of, _)| of == digest).map(|(_, batch)| batch))
     }
 
+    /// Whether this batch was decided or chosen.
+    pub(super) fn needs(&self, digest: &Digest) -> bool {
+        self.decided == Some(*digest) || self.chosen.is_some_and(|(_, chosen)| chosen == *digest)
+    }
+
     /// The digest of the batch that was proposed, accepted or chosen in `view`, if any.
     pub(super) fn known_in(&self, view: View) -> Option<Digest> {
         let accepted = self.accepted.iter().chain(&self.proposal);
