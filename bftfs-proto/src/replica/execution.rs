@@ -7,7 +7,9 @@ use bftfs_state::Digest;
 
 use crate::auth::Reject;
 use crate::caching::{Footprint, Scope};
-use crate::config::{NUDGE_BYTES_MAX, RESULT_CACHED_BYTES_MAX, RESULT_INLINE_BYTES_MAX};
+use crate::config::{
+    NUDGE_BYTES_MAX, PIPELINE_BATCHES, RESULT_CACHED_BYTES_MAX, RESULT_INLINE_BYTES_MAX,
+};
 use crate::engine::{Record, To};
 use crate::message::{
     Answer, Basis, Batch, Body, Fetch, Lease, Message, Promise, Read, Reply, Request, Tag,
@@ -97,6 +99,7 @@ impl<S: Service> Replica<S> {
             let missing = self.missing_of(&batch);
             if !missing.is_empty() {
                 self.block(seq, &missing);
+                self.fetch_after(seq);
                 return;
             }
             if !self.is_within_bytes(&batch) {
@@ -123,8 +126,22 @@ impl<S: Service> Replica<S> {
         let batch = slot.batch(&digest).cloned();
         if batch.is_none() {
             self.fetch(Fetch::Batch(digest));
+            self.fetch_after(seq);
         }
         Some((seq, digest, batch?))
+    }
+
+    /// While execution waits for the contents of `first`, fetches those of the decided batches
+    /// after it. The others order several batches at a time, so one at a time would not keep up.
+    fn fetch_after(&mut self, first: Seq) {
+        for seq in (first.0 + 1..first.0 + PIPELINE_BATCHES).map(Seq) {
+            let Some(slot) = self.log.get(seq) else { continue };
+            let Some(digest) = slot.decided else { continue };
+            match slot.batch(&digest).map(|batch| self.missing_of(batch)) {
+                Some(missing) => self.block(seq, &missing),
+                None => self.fetch(Fetch::Batch(digest)),
+            }
+        }
     }
 
     fn execute(&mut self, seq: Seq, digest: Digest, batch: Batch) {
