@@ -1,16 +1,12 @@
 //! STATUS, DECIDED, and fetching by digest.
 
 use bftfs_proto::Digest;
-use bftfs_proto::config::STATUS_BUSY_NANOS;
+use bftfs_proto::config::{PIPELINE_BATCHES, STATUS_BUSY_NANOS};
 use bftfs_proto::engine::{Record, To};
-use bftfs_proto::message::{Answer, Batch, Data, Decided, Fetch, Message, SlotStatus, Status, Tag};
+use bftfs_proto::message::{Answer, Data, Fetch, Message, SlotStatus, Status, Tag};
 use bftfs_proto::types::{Seq, SessionId, View};
 
 use super::support::*;
-
-fn decided(seq: u64, batch: &Batch) -> Message {
-    Message::Decided(Decided { batches: vec![(Seq(seq), batch.digest(&id()))] })
-}
 
 fn status(executed: u64, slots: &[SlotStatus]) -> Message {
     let (view, stable, executed) = (View(0), Seq(0), Seq(executed));
@@ -46,6 +42,36 @@ fn claims_of_w_replicas_decide_a_batch() {
             to_one(client(1), reply(Tag::Open(9), Answer::Opened(SessionId(1))), 1),
         ]
     );
+}
+
+#[test]
+fn a_claim_counts_as_the_commit_of_its_sender() {
+    let (mut node, nothing) = (Node::new(1), batch(&[]));
+    node.propose(1, &nothing);
+    node.receive(replica(2), &prepare(1, &nothing));
+    node.receive(replica(0), &commit(1, &nothing));
+    node.receive(replica(0), &decided(1, &nothing));
+    assert_eq!(node.replica.decided(Seq(1)), None, "each replica counts once");
+    node.receive(replica(0), &decided(1, &batch(&[&open(1, 8)])));
+    node.receive(replica(3), &decided(1, &batch(&[&open(1, 9)])));
+    assert_eq!(node.replica.decided(Seq(1)), None, "these are other batches");
+    node.receive(replica(2), &decided(1, &nothing));
+    assert_eq!(node.replica.executed(), Seq(1));
+}
+
+#[test]
+fn the_contents_of_several_decided_batches_are_fetched_at_once() {
+    let mut node = Node::new(1);
+    let batches: Vec<_> = (1..=L).map(|nonce| batch(&[&open(1, nonce)])).collect();
+    for (seq, batch) in (1..).zip(&batches) {
+        node.receive(replica(2), &decided(seq, batch));
+        node.receive(replica(3), &decided(seq, batch));
+    }
+    assert_eq!(fetches(node.tick()).len() as u64, PIPELINE_BATCHES, "batches");
+    for batch in batches {
+        node.receive(replica(2), &Message::Data(Data::Batch(batch)));
+    }
+    assert_eq!(fetches(node.tick()).len() as u64, PIPELINE_BATCHES, "their requests");
 }
 
 #[test]

@@ -4,6 +4,7 @@ use bftfs_proto::Digest;
 use bftfs_proto::engine::{Input, Record};
 use bftfs_proto::message::{Checkpoint, Data, Decided, Fetch, Message, StateRoot};
 use bftfs_proto::types::{Seq, View};
+use bftfs_state::Source as _;
 
 use super::support::*;
 
@@ -183,13 +184,6 @@ fn a_replica_behind_the_stable_checkpoint_fetches_the_state() {
     let certificate = [0, 2, 3].map(|by| claim(by, K, state)).to_vec();
     let stable = Message::Data(Data::Stable(certificate, root));
     assert_eq!(node.receive(replica(2), &stable), [], "its log may still lead there");
-    let fetches = |outputs: Vec<Out>| -> Vec<Fetch> {
-        let wanted = |out| match out {
-            Out::Send(_, Message::Fetch(wanted), _) => wanted,
-            _ => vec![],
-        };
-        outputs.into_iter().flat_map(wanted).collect()
-    };
     let asked = (0..3).find_map(|_| Some(fetches(node.tick())).filter(|f| !f.is_empty()));
     assert_eq!(asked, Some(vec![Fetch::Stable(Seq(K))]));
     node.receive(replica(2), &stable);
@@ -202,4 +196,59 @@ fn a_replica_behind_the_stable_checkpoint_fetches_the_state() {
     let lie = Data::Block(root.service, b"another"[..].into());
     node.refuses(replica(2), &Message::Data(lie), "Hash");
     assert_eq!(node.replica.executed(), Seq(0));
+}
+
+/// Shows `node` the stable checkpoint, and waits until it asks for it. Returns the answer.
+fn lags(node: &mut Node) -> Message {
+    let (root, state) = stable_root();
+    let certificate = [0, 2, 3].map(|by| claim(by, K, state)).to_vec();
+    let stable = Message::Data(Data::Stable(certificate, root));
+    node.receive(replica(2), &stable);
+    assert!((0..20).any(|_| fetches(node.tick()).contains(&Fetch::Stable(Seq(K)))));
+    stable
+}
+
+fn has_caught_up(node: &mut Node) {
+    let status = node.replica.status();
+    assert_eq!((status.last_stable, status.transferring), (K, false));
+    assert_eq!(fetches((0..20).flat_map(|_| node.tick()).collect()), []);
+}
+
+#[test]
+fn a_transfer_is_given_up_when_the_log_leads_to_its_state() {
+    let mut node = Node::new(1);
+    node.run_to(K - 2);
+    let stable = lags(&mut node);
+    node.receive(replica(2), &stable);
+    node.order_only(K - 1, &[&append(K - 2, b"x")]);
+    assert!(node.replica.is_transferring(), "the others may have dropped the last batch");
+    node.order(K, &[&append(K - 1, b"x")]);
+    has_caught_up(&mut node);
+}
+
+#[test]
+fn a_checkpoint_is_not_fetched_once_it_is_reached() {
+    let mut node = Node::new(1);
+    lags(&mut node);
+    node.run_to(K);
+    has_caught_up(&mut node);
+}
+
+#[test]
+fn a_batch_is_not_fetched_once_a_fetched_state_contains_it() {
+    let (mut source, state, _) = at_checkpoint();
+    let mut node = Node::new(1);
+    for other in [2, 3] {
+        source.receive(replica(other), &signed_claim(other, K, state));
+        node.receive(replica(other), &decided(1, &batch(&[&open(1, 9)])));
+    }
+    let stable = lags(&mut node);
+    node.receive(replica(2), &stable);
+    for what in fetches(node.tick()) {
+        if let Fetch::Block(digest) = what {
+            let block = Data::Block(digest, source.blocks.get(&digest).expect("of its state"));
+            node.receive(replica(2), &Message::Data(block));
+        }
+    }
+    has_caught_up(&mut node);
 }

@@ -12,8 +12,8 @@ use bftfs_proto::evidence::Evidence;
 use bftfs_proto::frame::{Verified, verify};
 use bftfs_proto::members::Members;
 use bftfs_proto::message::{
-    Answer, Basis, Batch, Body, Checkpoint, Message, Phase, PrePrepare, Promise, Read, Reply,
-    Request, StateRoot, Tag, Vote,
+    Answer, Basis, Batch, Body, Checkpoint, Decided, Fetch, Message, Phase, PrePrepare, Promise,
+    Read, Reply, Request, StateRoot, Tag, Vote,
 };
 use bftfs_proto::replica::{Replica, Setup};
 use bftfs_proto::service::{Context, Nudge, Reading, Service};
@@ -233,6 +233,10 @@ pub(crate) fn commit(seq: u64, batch: &Batch) -> Message {
     Message::Commit(vec![vote(seq, batch)])
 }
 
+pub(crate) fn decided(seq: u64, batch: &Batch) -> Message {
+    Message::Decided(Decided { batches: vec![(Seq(seq), batch.digest(&id()))] })
+}
+
 pub(crate) fn claim(by: u32, seq: u64, state: Digest) -> Checkpoint {
     Checkpoint::sign(&id(), &replica_signer(by), ReplicaId(by), Seq(seq), state)
 }
@@ -309,6 +313,15 @@ pub(crate) fn answers(outputs: &[Out]) -> Vec<(Tag, Option<Answer>)> {
         _ => None,
     };
     outputs.iter().filter_map(answer).collect()
+}
+
+/// What `outputs` fetch.
+pub(crate) fn fetches(outputs: Vec<Out>) -> Vec<Fetch> {
+    let wanted = |out| match out {
+        Out::Send(_, Message::Fetch(wanted), _) => wanted,
+        _ => vec![],
+    };
+    outputs.into_iter().flat_map(wanted).collect()
 }
 
 /// One replica, its clock and its journal.
