@@ -3,6 +3,7 @@
 use bftfs_state::Digest;
 
 use crate::members::Members;
+use crate::message::Fetch;
 use crate::service::Service;
 use crate::types::{Seq, View};
 
@@ -20,6 +21,8 @@ pub struct Sizes {
     pub pending: usize,
     /// Pending fetches.
     pub fetches: usize,
+    /// Those of them that are for batches.
+    pub fetched_batches: usize,
     /// Requests that batches wait for.
     pub blocked: usize,
     /// Unstable signed checkpoints.
@@ -147,6 +150,7 @@ impl<S: Service> Replica<S> {
             bodies: self.pool.len(),
             pending: self.pool.most_pending(),
             fetches: self.fetches.len(),
+            fetched_batches: self.fetches.iter().filter(|f| matches!(f, Fetch::Batch(_))).count(),
             blocked: self.blocked.len(),
             claims: self.checkpoints.claims(),
             view_changes: self.views.changes(),

@@ -89,6 +89,8 @@ impl History {
             bodies: cluster.clients.len() * pending + 2 * ordered,
             pending,
             fetches: ordered + slots + FETCH_BLOCKS_MAX + 1,
+            // Of each number, the batch that was chosen and the one that was decided.
+            fetched_batches: 2 * held.slots,
             blocked: ordered,
             claims: replicas * CLAIMS_EACH + slots,
             view_changes: replicas,
@@ -98,6 +100,7 @@ impl History {
             && held.bodies <= bound.bodies
             && held.pending <= bound.pending
             && held.fetches <= bound.fetches
+            && held.fetched_batches <= bound.fetched_batches
             && held.blocked <= bound.blocked
             && held.claims <= bound.claims
             && held.view_changes <= bound.view_changes
