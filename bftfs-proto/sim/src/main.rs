@@ -88,6 +88,8 @@ enum Load {
     Flips,
     /// The same with large values, and with ordered reads
     Large,
+    /// Append to lists, and revoke the Byzantine clients and admit them again
+    Revocations,
     /// Use a file system
     Files,
     /// Append to files through mounts that write behind
@@ -270,6 +272,7 @@ fn run(arguments: &Arguments, seed: u64) -> RunReport {
         Load::Lists => World::new(seed, &choices, ListsLoad::default()).run(),
         Load::Flips => World::new(seed, &choices, ListsLoad::flips()).run(),
         Load::Large => World::new(seed, &choices, ListsLoad::large()).run(),
+        Load::Revocations => World::new(seed, &choices, ListsLoad::revocations()).run(),
         Load::Files => World::new(seed, &choices, FilesLoad::of(seed)).run(),
         Load::Diaries => World::new(seed, &choices, DiariesLoad::of(seed)).run(),
     };

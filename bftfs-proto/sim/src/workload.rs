@@ -60,6 +60,12 @@ pub trait Workload {
         false
     }
 
+    /// How often the Byzantine clients were revoked or admitted again in this state. While the
+    /// number is odd, links drop what they send.
+    fn registry_changes(&self, _state: &Tree) -> usize {
+        0
+    }
+
     /// How mounts write behind, if they do.
     fn behind(&self) -> Option<BehindSettings> {
         None

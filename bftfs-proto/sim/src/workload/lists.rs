@@ -19,6 +19,8 @@ use crate::register::{Command, CommandResult, MEMBERS, Registers, change};
 
 /// Registers that are only appended to.
 const LISTS: [u8; 3] = [0, 1, 2];
+/// The register that stands for the registry of clients. It has a byte for each change.
+const REGISTRY: &[u8] = b"registry";
 
 /// Appends to a few lists, writes to a few registers, and reads of both.
 ///
@@ -31,6 +33,8 @@ pub struct ListsLoad {
     flips: bool,
     /// Its values are too large for the session table, and half of the reads are ordered.
     large: bool,
+    /// Clients also revoke the Byzantine clients, and admit them again.
+    revokes: bool,
     /// The next operation.
     replacement: Option<Command>,
 }
@@ -47,6 +51,12 @@ impl ListsLoad {
     #[must_use]
     pub fn large() -> Self {
         Self { large: true, ..Self::flips() }
+    }
+
+    /// Lists and registers, and among them changes of the registry that links follow.
+    #[must_use]
+    pub fn revocations() -> Self {
+        Self { revokes: true, ..Self::default() }
     }
 }
 
@@ -81,6 +91,7 @@ impl Workload for ListsLoad {
         let value = |rng: &mut Rng| Bytes::copy_from_slice(&[rng.u8(0..3)]);
         let read = if rng.bool() { How::Ordered } else { How::Read };
         let (command, how) = match rng.u8(0..12) {
+            0..2 if self.revokes => (Command::Append(REGISTRY.into(), value(rng)), How::Ordered),
             0..4 => (Command::Append(list, ticket.to_le_bytes().to_vec().into()), How::Ordered),
             4..7 => (Command::Get(list), How::Read),
             7..9 => (Command::Get(list), read),
@@ -120,6 +131,11 @@ impl Workload for ListsLoad {
 
     fn complete(&mut self, ticket: u64, result: &Bytes) -> Result<(), Violation> {
         self.calls.complete(ticket, result)
+    }
+
+    fn registry_changes(&self, state: &Tree) -> usize {
+        let registry = self.revokes.then(|| Registers::value(state, REGISTRY));
+        registry.flatten().map_or(0, |changes| changes.len())
     }
 
     fn may_be_lost(&self, ticket: u64) -> bool {

@@ -111,6 +111,7 @@ impl<W: Workload> World<W> {
             return Ok(());
         }
         match (from, to) {
+            (_, Principal::Replica(id)) if self.has_revoked(id, from) => Ok(()),
             (_, Principal::Replica(id)) if self.receives(id, from, &message) => {
                 self.input(id, Input::Message(from, message))
             }
@@ -136,6 +137,15 @@ impl<W: Workload> World<W> {
         is_rogue(who, self.plan.clients)
     }
 
+    fn has_revoked(&self, id: ReplicaId, who: Principal) -> bool {
+        self.is_rogue(who) && !self.registry_changes(id).is_multiple_of(2)
+    }
+
+    /// The changes of the registry that the links of a replica follow.
+    fn registry_changes(&self, id: ReplicaId) -> usize {
+        self.node(id).replica().map_or(0, |replica| self.workload.registry_changes(replica.tree()))
+    }
+
     fn on_refused(&mut self, from: Principal, to: Principal) -> Result<(), Violation> {
         self.counts.refused += 1;
         let lies = match from {
@@ -151,6 +161,7 @@ impl<W: Workload> World<W> {
 
     pub(super) fn input(&mut self, id: ReplicaId, input: Input) -> Result<(), Violation> {
         let (now, vouched) = (self.clock(id), self.history.vouched(id));
+        let followed = self.registry_changes(id);
         let Some(replica) = self.node_mut(id).replica_mut() else { return Ok(()) };
         let (before, transferring) = (replica.executed(), replica.is_transferring());
         let (undone_before, reached) = (replica.undone(), replica.reached());
@@ -168,6 +179,9 @@ impl<W: Workload> World<W> {
         self.counts.undone += undone;
         if reads_early && self.is_correct(id) {
             return Err(format!("I26: {id:?} answered for {vouched:?}, and reads at {reached:?}"));
+        }
+        if self.registry_changes(id) < followed && self.is_correct(id) {
+            return Err(format!("I27: the links of {id:?} followed a change that was undone"));
         }
         ran.into_iter().for_each(|(history, seq)| self.history.executed_to(history, seq));
         if let Some((reached, kept)) = returned {

@@ -65,6 +65,17 @@ fn large_answers_are_undone() {
     assert!((1..=30).map(|seed| run(seed, Some(Role::Turncoat))).sum::<u64>() > 30);
 }
 
+#[test]
+fn links_follow_no_revocation_that_is_undone() {
+    let choices = Choices { role: Some(Role::Turncoat), rogues: Some(1), ..Choices::default() };
+    let undone = (1..=30).map(|seed| {
+        let report = World::new(seed, &choices, ListsLoad::revocations()).run();
+        assert_eq!(report.violation, None, "seed {seed}");
+        report.undone
+    });
+    assert!(undone.sum::<u64>() > 30);
+}
+
 /// Runs on lists, and returns how many replicas were replaced.
 fn replaced(seed: u64, choices: Choices) -> u64 {
     let choices = Choices { replace: true, faulty: Some(0), ..choices };
@@ -98,6 +109,11 @@ fn replicas_are_added_and_removed() {
 #[test]
 fn seed_288_passes() {
     passes(288, &Choices::default());
+}
+
+#[test]
+fn seeds_in_which_a_replica_did_not_catch_up_pass() {
+    [20_072_300, 20_087_298, 20_089_669].iter().for_each(|seed| passes(*seed, &Choices::default()));
 }
 
 #[test]

@@ -77,7 +77,7 @@ const CONTROLS: &[Control] = &[
     Control(Fault::KeepUndone, Some(Role::Turncoat), None, 14, "I25"),
     Control(Fault::LoseUndone, Some(Role::Turncoat), None, 288, "I13"),
     Control(Fault::EarlyCheckpoint, Some(Role::Turncoat), None, 4, "I7"),
-    Control(Fault::ShowUndecided, Some(Role::Turncoat), None, 1, "I7"),
+    Control(Fault::ShowUndecided, Some(Role::Turncoat), None, 51, "I27"),
     Control(Fault::LowBarrier, None, Some(0), 595, "I26"),
 ];
 
@@ -97,6 +97,7 @@ fn workload(fault: Fault) -> ListsLoad {
     match fault {
         Fault::MixDecided | Fault::LowBarrier => ListsLoad::flips(),
         Fault::KeepUndone => ListsLoad::large(),
+        Fault::ShowUndecided => ListsLoad::revocations(),
         _ => ListsLoad::default(),
     }
 }
