@@ -23,13 +23,13 @@ const CONTROLS: &[Control] = &[
     Control(Fault::ResumeProposals, None, None, 17, "I2"),
     Control(Fault::NoPreparedRecord, None, None, 1, "I9"),
     Control(Fault::DropPrepared, None, None, 1, "I9"),
-    Control(Fault::TrustTestimony, Some(Role::VcLies), None, 17, "I6"),
+    Control(Fault::TrustTestimony, Some(Role::VcLies), None, 111, "I6"),
     Control(Fault::CutNulls, Some(Role::Gaps), None, 2, "I6"),
     Control(Fault::AnyChoice, Some(Role::BadNewView), None, 10, "I6"),
     Control(Fault::UnsignedTestimony, Some(Role::BadNewView), None, 10, "I6"),
     Control(Fault::FollowOne, Some(Role::VcLies), None, 70, "I14"),
     Control(Fault::HideNewView, Some(Role::Silent), None, 18, "I13"),
-    Control(Fault::LoseRequests, None, None, 17, "I21"),
+    Control(Fault::LoseRequests, None, None, 212, "I21"),
     Control(Fault::LoseBatch, None, None, 3, "I13"),
     Control(Fault::ForgetPromise, None, None, 7, "I8"),
     Control(Fault::HideStable, None, None, 3, "I13"),
@@ -78,7 +78,7 @@ const CONTROLS: &[Control] = &[
     Control(Fault::LoseUndone, Some(Role::Turncoat), None, 288, "I13"),
     Control(Fault::EarlyCheckpoint, Some(Role::Turncoat), None, 4, "I7"),
     Control(Fault::ShowUndecided, Some(Role::Turncoat), None, 51, "I27"),
-    Control(Fault::LowBarrier, None, Some(0), 595, "I26"),
+    Control(Fault::LowBarrier, None, Some(0), 683, "I26"),
 ];
 
 /// Faults that this simulator does not find, or after thousands of seeds; `docs/testing.md` has the
