@@ -27,7 +27,7 @@ pub use crate::roots::TlsError;
 /// The protocol name in ALPN, followed by the id of the cluster. Members of other versions are
 /// refused. Since version 2, a PRE-PREPARE is no vote; since version 3, replicas can be replaced,
 /// and answer before a batch is decided; since version 4, they can be added and removed, and answer
-/// before a batch is prepared.
+/// before a batch is prepared; since version 5, messages share frames.
 const ALPN: &str = "bftfs/5";
 
 /// Why a valid certificate of the CA is refused.
