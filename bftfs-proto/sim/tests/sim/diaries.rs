@@ -27,7 +27,7 @@ fn seeds_that_failed_once_pass() {
 /// One seed of several hundred finds these, and a change of the mount moves them all.
 #[test]
 fn broken_rules_of_mounts_are_found() {
-    let rules = [(Sabotage::TrustDelegation, 384), (Sabotage::HideLoans, 139)];
+    let rules = [(Sabotage::TrustDelegation, 2304), (Sabotage::HideLoans, 139)];
     for (rule, first) in rules {
         let (role, sabotage) = (Some(Role::SilentToOne), Some(rule));
         let choices = Choices { role, sabotage, ..Choices::default() };
