@@ -64,6 +64,7 @@ pub trait Caching {
 
     /// For how long answers that depend on these objects may be used outside of the client after it
     /// has dropped them, in nanoseconds. Without objects, any answers. Replicas are told later.
+    #[deprecated(note = "nothing outside of the client should keep answers")]
     fn outlives(&self, _recalled: &[Object]) -> u64 {
         0
     }

@@ -22,7 +22,9 @@ use bftfs_state::Digest;
 use bytes::Bytes;
 
 use crate::auth::Signer;
-use crate::config::{CLIENT_SESSIONS_MAX, Cluster, OPERATION_BYTES_MAX, SIGNED_TOGETHER_MAX};
+use crate::config::{
+    BULK_BYTES, CLIENT_SESSIONS_MAX, Cluster, OPERATION_BYTES_MAX, SIGNED_TOGETHER_MAX,
+};
 use crate::engine::To;
 use crate::frame::Verified;
 use crate::members::Members;
@@ -60,8 +62,8 @@ pub enum ClientInput {
         operation: Bytes,
         /// Whether to order it or to read.
         how: How,
-        /// When the user stops waiting. While an ordered operation is queued, the time until then
-        /// restarts whenever another operation completes.
+        /// When the user stops waiting. While an ordered operation is queued, or if it is large,
+        /// the time until then restarts whenever another operation completes.
         deadline: Mono,
     },
     /// The user of this ticket stops waiting, as if the deadline had passed.
@@ -605,6 +607,7 @@ impl Client {
 
     fn on_timeout(&mut self) {
         self.send_new();
+        self.calls.excuse_large(self.now, self.served, BULK_BYTES);
         for ticket in self.calls.expire(self.now) {
             self.complete(ticket, Err(Failure::Deadline));
         }

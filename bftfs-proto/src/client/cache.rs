@@ -50,6 +50,10 @@ struct Sponsor {
     until: Mono,
     /// When the last lease was asked for. Answers to earlier questions are outdated.
     asked: Mono,
+    /// How long its last answer about a lease took, in nanoseconds.
+    round_trip: u64,
+    /// Until when it is not asked for a new lease again: each question ends the lease before.
+    asking_until: Mono,
     /// The last recall of each object.
     recalls: BTreeMap<Object, u64>,
     /// The last recall that may concern any object.
@@ -113,10 +117,11 @@ impl Sponsor {
         (self.lease, self.until, self.asked) = (0, Mono(0), now);
     }
 
-    /// The lease to ask for.
+    /// The lease to ask for. One that has just run out may have an extension under way.
     fn wanted(&mut self, now: Mono) -> Lease {
-        if self.until <= now {
+        if self.lease == 0 || self.until.after(self.round_trip) <= now {
             self.end(now);
+            self.asking_until = now.after(self.round_trip + self.round_trip / 4);
         }
         Lease { number: self.lease, asked: now }
     }
@@ -391,7 +396,9 @@ impl Client {
         let mut due = self.now;
         if let Some(cache) = &mut self.cache {
             cache.stats.recalls += 1;
-            due = due.after(cache.service.outlives(what));
+            #[expect(deprecated, reason = "services of a release may rely on it")]
+            let outlives = cache.service.outlives(what);
+            due = due.after(outlives);
             let sponsor = cache.sponsors.entry(from).or_default();
             sponsor.recall(number, what);
             sponsor.owe(due, number);
@@ -428,6 +435,7 @@ impl Client {
         // Nobody can answer a question that was not asked yet.
         if lease.asked <= now {
             let before = (sponsor.lease, sponsor.until > now);
+            sponsor.round_trip = (now.0 - lease.asked.0).min(nanos / 4 * 3);
             sponsor.renewed(lease, begun, nanos);
             cache.stats.leases_lost += u64::from(before.1 && sponsor.lease != before.0);
         }
@@ -466,7 +474,12 @@ impl Client {
     /// Extends the leases if that is due.
     pub(super) fn renew_leases(&mut self) {
         if self.leases_due().is_some_and(|due| due <= self.now) {
-            self.cluster.ids().for_each(|id| self.renew_lease(id));
+            for id in self.cluster.ids() {
+                let sponsor = self.cache.as_ref().and_then(|cache| cache.sponsors.get(&id));
+                if !sponsor.is_some_and(|it| it.lease == 0 && self.now < it.asking_until) {
+                    self.renew_lease(id);
+                }
+            }
             let next = self.now.after(self.cluster.lease_nanos / RENEWAL_PART);
             self.cache.iter_mut().for_each(|cache| cache.renew_at = next);
         }

@@ -193,6 +193,19 @@ impl Calls {
         self.by_due.first().filter(|(due, _)| *due <= now).map(|(_, tag)| *tag)
     }
 
+    /// Restarts the time until the deadline at `served`, for operations of more than `bytes` that
+    /// would be late. A slow link takes long to carry them, while small ones overtake them.
+    pub(super) fn excuse_large(&mut self, now: Mono, served: Mono, bytes: usize) {
+        let due = self.by_due.iter().take_while(|(due, _)| *due <= now);
+        for tag in due.map(|(_, tag)| *tag).collect::<Vec<_>>() {
+            let submission = self.by_tag.get_mut(&tag).map(|call| &mut call.submission);
+            if let Some(large) = submission.filter(|it| it.operation.len() > bytes) {
+                large.extend_deadline(served);
+                self.reschedule(tag);
+            }
+        }
+    }
+
     /// Gives up the calls whose deadline has passed and returns their tickets. Reads are dropped;
     /// ordered requests continue without a user.
     pub(super) fn expire(&mut self, now: Mono) -> Vec<u64> {
