@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 
 use bftfs_fs::behind::{BehindOutput, BehindSettings, BehindStatus, CachedRead, WriteBehind};
 use bftfs_fs::{Ino, nudged_delegation};
+use bftfs_net::Clock;
 use bftfs_proto::client::{ClientEvent, Failure, How};
 use bftfs_proto::types::Mono;
 use bytes::Bytes;
@@ -19,7 +20,7 @@ use super::{Backend, Done};
 /// The pause between two looks whether everything was returned before an unmount.
 const LEAVE_PAUSE: Duration = Duration::from_millis(5);
 
-/// Called with what the replicas, or the files here, say without being asked.
+/// Called with what the replicas say without being asked.
 pub type EventListener = Box<dyn Fn(ClientEvent) + Send + Sync>;
 
 /// A backend that executes operations on delegated files itself. Clones share everything.
@@ -29,7 +30,7 @@ pub struct Behind<B> {
 
 struct Shared<B> {
     backend: B,
-    started: Instant,
+    clock: Clock,
     state: Mutex<State>,
     listener: Mutex<Option<Arc<EventListener>>>,
     timer: Timer,
@@ -71,7 +72,7 @@ impl<B: Backend> Behind<B> {
         };
         let shared = Shared {
             backend,
-            started: Instant::now(),
+            clock: Clock::default(),
             state: Mutex::new(state),
             listener: Mutex::default(),
             timer: Timer::default(),
@@ -79,7 +80,7 @@ impl<B: Backend> Behind<B> {
         Self { shared: Arc::new(shared) }
     }
 
-    /// Passes on what the replicas say, and nudges for files here, to `listener` from now on.
+    /// Passes on what the replicas say to `listener` from now on.
     pub fn listen(&self, listener: EventListener) {
         *self.shared.listener.lock().unwrap_or_else(PoisonError::into_inner) =
             Some(Arc::new(listener));
@@ -132,7 +133,9 @@ impl<B: Backend> Backend for Behind<B> {
         state.last_ticket += 1;
         let ticket = state.last_ticket;
         let known = shared.known();
-        let result = state.core.submit(shared.now(), ticket, operation, how, &known);
+        let now = shared.clock.now();
+        state.core.set_clock(now);
+        let result = state.core.submit(now.mono, ticket, operation, how, &known);
         let done = match result {
             Some(_) => Some(done),
             None => {
@@ -156,10 +159,11 @@ impl<B: Backend> Backend for Behind<B> {
     }
 
     fn withdraw(&self, ticket: u64) {
-        let state = self.shared.lock();
+        let mut state = self.shared.lock();
         let request = state.core.request_of(ticket);
         let sent = request.and_then(|request| state.sent.get(&request).copied());
-        drop(state);
+        state.core.withdraw(ticket);
+        self.shared.act(state);
         sent.into_iter().for_each(|sent| self.shared.backend.withdraw(sent));
     }
 
@@ -187,7 +191,7 @@ impl<B: Backend> Shared<B> {
     }
 
     fn now(&self) -> Mono {
-        Mono(u64::try_from(self.started.elapsed().as_nanos()).unwrap_or(u64::MAX))
+        self.clock.now().mono
     }
 
     fn tell(&self, event: ClientEvent) {
@@ -214,16 +218,16 @@ impl<B: Backend> Shared<B> {
         self.plan(&mut state);
         let mut done = Vec::new();
         let mut sends = Vec::new();
-        let mut events = Vec::new();
         for output in outputs {
             match output {
                 BehindOutput::Send { request, operation, how } => {
-                    sends.push((request, operation, how, state.core.is_log(request)));
+                    sends.push((request, operation, how, state.core.needs_answer(request)));
                 }
                 BehindOutput::Complete { ticket, result } => {
                     done.extend(state.calls.remove(&ticket).map(|call| (call, result)));
                 }
-                BehindOutput::Nudge(about) => events.push(ClientEvent::Nudge(about)),
+                #[expect(deprecated, reason = "it is never returned")]
+                BehindOutput::Nudge(_) | BehindOutput::Rescue(_) => {}
                 BehindOutput::Lost { name, changes, .. } => warn!(
                     "lost {changes} changes in the directory {:?}: the replicas gave it to others \
                      before this mount could send them, refused them, or did not confirm them. \
@@ -233,10 +237,10 @@ impl<B: Backend> Shared<B> {
             }
         }
         drop(state);
-        for (request, operation, how, is_log) in sends {
+        for (request, operation, how, needs_answer) in sends {
             let shared = Arc::clone(self);
             let answered = unnested(move |result| shared.answered(request, result));
-            let ticket = if is_log {
+            let ticket = if needs_answer {
                 self.backend.submit_without_deadline(operation, answered)
             } else {
                 self.backend.submit(operation, how, answered)
@@ -247,7 +251,6 @@ impl<B: Backend> Shared<B> {
             }
         }
         done.into_iter().for_each(|(call, result)| call(result));
-        events.into_iter().for_each(|event| self.tell(event));
     }
 
     fn answered(self: &Arc<Self>, request: u64, result: Result<Bytes, Failure>) {

@@ -66,6 +66,7 @@ impl Double {
         let service = FileSystem::new(bytes, CAPACITY.1);
         let mut tree = Tree::new();
         service.genesis(&mut tree);
+        service.begin_at_level(&mut tree, bftfs_fs::LEVEL);
         Self::connect(Arc::new(Shared {
             state: Mutex::new(State { service, tree, time: 0 }),
             sessions: AtomicU64::new(0),

@@ -141,7 +141,8 @@ pub(crate) fn query(state: &Tree, context: &Context, mut admitted: Admitted) -> 
     // accessible to ordered operations only.
     if let Err(errno) = admitted.check_place(state) {
         let kept = admitted.check_place_in(state, context.session).is_ok();
-        return (effect == Effect::Reads && !kept).then_some(Err(errno));
+        let is_final = effect == Effect::Reads && !kept && errno != Errno::EBUSY;
+        return is_final.then_some(Err(errno));
     }
     let reader = admitted.reader(state, context.session);
     let now = context.time.into();

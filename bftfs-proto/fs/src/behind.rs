@@ -9,7 +9,10 @@
 //! - Changes go into one log for the whole mount, which is sent after a while, when much was
 //!   changed, or when somebody waits for it. They are numbered and executed in order, so after a
 //!   crash the replicas have the changes up to some moment.
-//! - An operation that changes other files waits until the log before it was executed.
+//! - An operation that changes other files waits until the log before it was executed. So do
+//!   locks, which only the replicas keep.
+//! - No more is acknowledged than the link carries in about a second (`pace.rs`), and than the
+//!   budget allows that the replicas gave (`terms.rs`). Without a budget, nothing is.
 
 mod answers;
 mod existing;
@@ -17,31 +20,41 @@ mod held;
 mod lending;
 mod log;
 mod lost;
+mod pace;
+mod rescue;
+mod route;
+mod sending;
+mod terms;
+#[cfg(test)]
+mod tests;
+mod waits;
 
 use alloc::boxed::Box;
-use alloc::collections::{BTreeMap, VecDeque};
+use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
 use alloc::vec::Vec;
 
 use bftfs_proto::client::{Failure, How};
-use bftfs_proto::service::Nudge;
-use bftfs_proto::types::Mono;
+use bftfs_proto::config::BULK_BYTES;
+use bftfs_proto::types::{Mono, Now};
 use bytes::Bytes;
 
-use crate::attributes::{Ino, ROOT};
-use crate::caching::holds;
-use crate::call::{Call, Credentials, decode_outcome, encode_outcome};
-use crate::delegation::charge;
+use crate::attributes::Ino;
+use crate::call::{Call, Credentials, encode_outcome};
 use crate::errno::Errno;
-use crate::execute::Effect;
-use crate::operation::{Operation, Response, access};
+use crate::operation::Operation;
 
 #[expect(deprecated, reason = "released items keep their paths")]
 pub use self::lending::{LENDING_NANOS, LENT_NANOS};
+pub use self::log::CALL_BYTES_MAX;
+pub use self::rescue::Rescue;
 
 use self::existing::Wish;
-use self::held::{Held, Local, Missing};
-use self::log::{Entry, Log, Sent};
-use self::lost::{Lost, Stake};
+use self::held::Held;
+use self::log::{Log, Sent};
+use self::lost::Lost;
+use self::pace::Pace;
+use self::terms::Terms;
+use self::waits::Waiting;
 
 /// The answer to a read, if it is cached and still true.
 pub type CachedRead<'a> = &'a dyn Fn(&Bytes) -> Option<Bytes>;
@@ -53,7 +66,9 @@ pub struct BehindSettings {
     pub delegates: bool,
     /// How long a change may wait until it is sent, in nanoseconds.
     pub commit_nanos: u64,
-    /// How long to repeat an operation whose files another mount holds, in nanoseconds.
+    /// How long an operation waits here while the replicas order nothing for this mount, in
+    /// nanoseconds. While they do, it waits for a log or a delegation up to
+    /// [`RETURN_NANOS_MAX`](crate::RETURN_NANOS_MAX) longer.
     pub patience_nanos: u64,
     /// The bytes that files may take here. With more, the largest delegations are returned.
     pub bytes_max: u64,
@@ -78,7 +93,8 @@ pub enum BehindOutput {
         /// Its result.
         result: Result<Bytes, Failure>,
     },
-    /// A nudge from the files here.
+    /// Never returned.
+    #[deprecated(note = "only the replicas keep locks")]
     Nudge(Bytes),
     /// Acknowledged changes were lost: the replicas refused them, or had reclaimed the delegation.
     /// Changes also count as lost if the answer is lost that would have told.
@@ -88,6 +104,8 @@ pub enum BehindOutput {
         /// How many.
         changes: u64,
     },
+    /// What the [`Self::Lost`] before it concerns, to be saved for the user.
+    Rescue(Box<Rescue>),
 }
 
 /// A summary for operators.
@@ -101,6 +119,8 @@ pub struct BehindStatus {
     pub local: u64,
     /// Changes that were lost.
     pub lost: u64,
+    /// The size of the changes that the replicas have not confirmed.
+    pub unsent_bytes: u64,
 }
 
 /// An operation of the mount.
@@ -112,6 +132,13 @@ struct Submission {
     since: Mono,
 }
 
+impl Submission {
+    /// Its size, if it is sent in one queue with large logs. Otherwise 0.
+    fn bulk_bytes(&self) -> u64 {
+        if self.operation.len() > BULK_BYTES { self.operation.len() as u64 } else { 0 }
+    }
+}
+
 /// A request to the replicas.
 #[derive(Debug)]
 enum Request {
@@ -120,7 +147,7 @@ enum Request {
     /// A directory that may be delegated: its parent and name.
     Mkdir(Submission, Ino, Bytes),
     /// Whether the user of a lookup may search the directory that has a delegated one.
-    Search(Submission, Box<Credentials>, Ino),
+    Search(Submission, Ino),
     /// Whether a delegation still stands.
     Proof(Ino),
     /// The delegation of a directory that exists.
@@ -128,6 +155,10 @@ enum Request {
     /// Records of a delegation: of all files, or the contents of one.
     Copy(Ino, Option<Ino>),
     Log(Sent),
+    /// The budget and the time. Any answer shows that the replicas order requests.
+    Budget,
+    /// Orphans whose release was in a log that is lost.
+    Release,
 }
 
 impl Request {
@@ -137,17 +168,14 @@ impl Request {
             Self::Pass(submission) | Self::Mkdir(submission, ..) | Self::Search(submission, ..) => {
                 Some(submission)
             }
-            Self::Proof(_) | Self::Grant | Self::Copy(..) | Self::Log(_) => None,
+            Self::Proof(_)
+            | Self::Grant
+            | Self::Copy(..)
+            | Self::Log(_)
+            | Self::Budget
+            | Self::Release => None,
         }
     }
-}
-
-/// What waits until the log before it was executed.
-#[derive(Debug)]
-enum Waiting {
-    Operation(Submission),
-    /// Its ticket and its file.
-    Flush(u64, Ino),
 }
 
 /// See the module.
@@ -157,7 +185,12 @@ pub struct WriteBehind {
     now: Mono,
     /// Delegations by their last numbers.
     held: BTreeMap<Ino, Held>,
+    /// Directories to return that the replicas may have delegated without this mount knowing it.
+    /// `None` while that cannot have happened.
+    strays: Option<BTreeSet<Ino>>,
     log: Log,
+    pace: Pace,
+    terms: Terms,
     /// With the position in the log that must be executed before.
     waiting: VecDeque<(u64, Waiting)>,
     wish: Wish,
@@ -166,7 +199,8 @@ pub struct WriteBehind {
     /// Operations to repeat, and when.
     retries: Vec<(Mono, Submission)>,
     lost: Lost,
-    requests: BTreeMap<u64, Request>,
+    /// With the times at which they were sent.
+    requests: BTreeMap<u64, (Mono, Request)>,
     last_request: u64,
     outputs: VecDeque<BehindOutput>,
     status: BehindStatus,
@@ -180,7 +214,10 @@ impl WriteBehind {
             settings,
             now: Mono(0),
             held: BTreeMap::new(),
+            strays: None,
             log: Log::default(),
+            pace: Pace::default(),
+            terms: Terms::default(),
             waiting: VecDeque::new(),
             wish: Wish::default(),
             blocked: VecDeque::new(),
@@ -202,13 +239,20 @@ impl WriteBehind {
     #[must_use]
     pub fn poll_timeout(&self) -> Option<Mono> {
         let retries = self.retries.iter().map(|(due, _)| *due);
-        retries.chain(self.log.due(&self.settings)).min()
+        retries.chain(self.log.due(&self.settings)).chain(self.waits_due()).min()
     }
 
     /// The status for operators.
     #[must_use]
     pub fn status(&self) -> BehindStatus {
-        BehindStatus { delegations: self.held.len(), unsent: self.log.len(), ..self.status }
+        let (unsent, unsent_bytes) = (self.log.len(), self.log.bytes());
+        BehindStatus { delegations: self.held.len(), unsent, unsent_bytes, ..self.status }
+    }
+
+    /// The clocks of this machine. Changes get its time, as far as that agrees with the replicas'.
+    /// Without, their times trail by the time that an answer takes.
+    pub fn set_clock(&mut self, now: Now) {
+        self.terms.clock.set(now);
     }
 
     /// An operation of the mount. Returns the result if it is known at once.
@@ -221,6 +265,9 @@ impl WriteBehind {
         known: CachedRead<'_>,
     ) -> Option<Bytes> {
         self.now = now;
+        if how == How::Ordered {
+            self.renew_terms();
+        }
         let result = self.take(Submission { ticket, operation, how, since: now }, known);
         self.send_log();
         result
@@ -235,19 +282,20 @@ impl WriteBehind {
         known: CachedRead<'_>,
     ) {
         self.now = now;
-        match self.requests.remove(&request) {
-            Some(Request::Pass(submission)) => self.on_result(submission, result),
-            Some(Request::Mkdir(submission, parent, name)) => {
-                self.on_made(submission, (parent, name), result);
+        let Some((sent_at, request)) = self.requests.remove(&request) else { return };
+        self.measure(sent_at, &request, &result);
+        match request {
+            Request::Pass(submission) => self.on_result(submission, result),
+            Request::Mkdir(submission, parent, name) => {
+                self.on_made(submission, (parent, name), sent_at, result);
             }
-            Some(Request::Search(submission, who, last)) => {
-                self.on_search(submission, *who, last, result, known);
-            }
-            Some(Request::Proof(last)) => self.on_proof(last, result, known),
-            Some(Request::Grant) => self.on_granted(&result),
-            Some(Request::Copy(last, of)) => self.on_copied(last, of, &result, known),
-            Some(Request::Log(sent)) => self.on_log(sent, result, known),
-            None => {}
+            Request::Search(submission, last) => self.on_search(submission, last, result, known),
+            Request::Proof(last) => self.on_proof(last, sent_at, &result, known),
+            Request::Grant => self.on_granted(sent_at, &result),
+            Request::Copy(last, of) => self.on_copied(last, of, &result, known),
+            Request::Log(sent) => self.on_log(sent, result, known),
+            Request::Budget => self.on_budget(sent_at, &result),
+            Request::Release => {}
         }
         self.send_log();
     }
@@ -257,7 +305,7 @@ impl WriteBehind {
     pub fn request_of(&self, ticket: u64) -> Option<u64> {
         let carries =
             |request: &Request| request.submission().is_some_and(|it| it.ticket == ticket);
-        self.requests.iter().find(|(_, request)| carries(request)).map(|(number, _)| *number)
+        self.requests.iter().find(|(_, (_, request))| carries(request)).map(|(number, _)| *number)
     }
 
     /// Whether this request has no result yet.
@@ -266,11 +314,12 @@ impl WriteBehind {
         self.requests.contains_key(&request)
     }
 
-    /// Whether this request is a log. It should be submitted without a deadline: only its own
-    /// answer tells whether changes were refused, so after a deadline they count as lost.
+    /// Whether this request should be submitted without a deadline, because only its answer tells
+    /// what the replicas did. After a deadline, the changes of a log count as lost.
     #[must_use]
-    pub fn is_log(&self, request: u64) -> bool {
-        matches!(self.requests.get(&request), Some(Request::Log(_)))
+    pub fn needs_answer(&self, request: u64) -> bool {
+        let request = self.requests.get(&request).map(|(_, request)| request);
+        matches!(request, Some(Request::Log(_) | Request::Grant | Request::Budget))
     }
 
     /// Whether a file is delegated to this mount.
@@ -293,10 +342,9 @@ impl WriteBehind {
     pub fn flush(&mut self, now: Mono, ticket: u64, ino: Ino) {
         self.now = now;
         if self.lost.tell(ino) {
-            return self.complete(ticket, Ok(encode_outcome(&Err(Errno::EIO))));
+            return self.fail(ticket);
         }
-        self.log.hurry();
-        self.waiting.push_back((self.log.end(), Waiting::Flush(ticket, ino)));
+        self.wait_for_log(Waiting::Flush { ticket, ino, since: now });
         self.settle();
         self.send_log();
     }
@@ -306,20 +354,20 @@ impl WriteBehind {
         self.lost.tell(ino)
     }
 
-    /// How often changes of a file were lost. For the root, changes of all files count, except
-    /// those of locks.
-    #[must_use]
-    pub fn losses(&self, ino: Ino) -> u64 {
+    /// How often changes of a file were lost. For the root, changes of all files count. From a loss
+    /// until this is asked or the loss is told, writes to the file fail: whoever sent them may have
+    /// built on what is lost.
+    pub fn losses(&mut self, ino: Ino) -> u64 {
         self.lost.count(ino)
     }
 
     /// Others want files of a delegation.
     pub fn wanted(&mut self, now: Mono, top: Ino) {
         self.now = now;
-        let wanted = |held: &Held| held.top() == top && held.settled <= now;
-        let last = self.held.iter().find(|(_, held)| wanted(held)).map(|(last, _)| *last);
-        if let Some(last) = last {
-            self.give_back(last);
+        match self.held.iter().find(|(_, held)| held.top() == top) {
+            Some((&last, held)) if held.settled <= now => self.give_back(last),
+            Some(_) => {}
+            None => self.strays.iter_mut().for_each(|strays| strays.extend([top])),
         }
         self.send_log();
     }
@@ -336,6 +384,13 @@ impl WriteBehind {
     pub fn session_lost(&mut self, now: Mono, known: CachedRead<'_>) {
         self.now = now;
         self.lose_all(known);
+        self.terms.is_barred = false;
+    }
+
+    /// Gives up everything that the replicas have not confirmed, before the mount ends.
+    pub fn abandon(&mut self, now: Mono, known: CachedRead<'_>) {
+        (self.now, self.settings.delegates) = (now, false);
+        self.lose_all(known);
     }
 
     /// The time of [`Self::poll_timeout`] has come.
@@ -347,6 +402,7 @@ impl WriteBehind {
         for (_, submission) in due {
             self.again(submission, known);
         }
+        self.end_late_waits();
         self.send_log();
     }
 
@@ -361,34 +417,23 @@ impl WriteBehind {
         self.outputs.push_back(BehindOutput::Complete { ticket, result });
     }
 
+    /// Ends an operation that a loss concerns.
+    fn fail(&mut self, ticket: u64) {
+        self.complete(ticket, Ok(encode_outcome(&Err(Errno::EIO))));
+    }
+
     fn send(&mut self, request: Request, operation: Bytes, how: How) {
+        self.pace.passes(request.submission().map_or(0, Submission::bulk_bytes));
         self.last_request += 1;
-        self.requests.insert(self.last_request, request);
+        self.requests.insert(self.last_request, (self.now, request));
         let request = self.last_request;
         self.outputs.push_back(BehindOutput::Send { request, operation, how });
     }
 
-    /// Executes an operation here, or sends it on. Returns the result if there is one.
-    fn take(&mut self, submission: Submission, known: CachedRead<'_>) -> Option<Bytes> {
-        if !self.settings.delegates && self.held.is_empty() {
-            return self.pass(submission);
-        }
-        let Ok(mut call) = Call::decode(&submission.operation) else {
-            return self.pass(submission);
-        };
-        let files = call.operation.files().unwrap_or_default();
-        let homes = files.iter().map(|ino| self.home_of(*ino)).collect::<Vec<_>>();
-        match homes.iter().flatten().next() {
-            None => self.take_elsewhere(submission, call, files.first().copied()),
-            Some(&last) if homes.iter().all(|home| *home == Some(last)) => {
-                self.take_here(last, submission, call, known)
-            }
-            Some(&last) => {
-                homes.iter().flatten().for_each(|last| self.give_back(*last));
-                self.wait_for_return(last, submission);
-                None
-            }
-        }
+    /// Sends an operation that is not on behalf of a user.
+    fn ask(&mut self, request: Request, operation: Operation, how: How) {
+        let call = Call { credentials: Credentials::default(), operation };
+        self.send(request, call.encode(), how);
     }
 
     /// The delegation that a file belongs to.
@@ -396,149 +441,4 @@ impl WriteBehind {
         let (last, held) = self.held.range(ino..).next()?;
         (held.top() <= ino).then_some(*last)
     }
-
-    fn take_here(
-        &mut self,
-        last: Ino,
-        submission: Submission,
-        call: Call,
-        known: CachedRead<'_>,
-    ) -> Option<Bytes> {
-        let held = self.held.get_mut(&last)?;
-        let stands = || known(&holds(held.top())).is_some_and(|answer| is_done(&answer));
-        if held.is_returning || held.is_incomplete() || !stands() {
-            self.wait_for_return(last, submission);
-            return None;
-        }
-        self.execute(last, submission, call)
-    }
-
-    /// Has an operation wait until a delegation was returned, or is known to stand.
-    fn wait_for_return(&mut self, last: Ino, submission: Submission) {
-        let Some(held) = self.held.get_mut(&last) else { return };
-        held.waiting.push(submission);
-        if !held.is_returning && !held.is_asking {
-            held.is_asking = true;
-            let question = holds(held.top());
-            self.send(Request::Proof(last), question, How::Read);
-        }
-    }
-
-    fn execute(&mut self, last: Ino, submission: Submission, mut call: Call) -> Option<Bytes> {
-        let time = self.log.time(self.now);
-        let held = self.held.get_mut(&last)?;
-        let is_change = call.operation.effect() != Effect::Reads;
-        if is_change && self.log.is_full() {
-            self.log.hurry();
-            self.blocked.push_back(submission);
-            return None;
-        }
-        match held.missing(&call.operation) {
-            Missing::Nothing => {}
-            Missing::Contents(of) => {
-                self.wait_for_contents(last, of, submission);
-                return None;
-            }
-            Missing::TooMuch => {
-                self.wish.refused(self.now);
-                self.give_back(last);
-                self.wait_for_return(last, submission);
-                return None;
-            }
-        }
-        let charge = charge(&call.operation, &submission.operation);
-        let mut changed: Vec<Ino> = call.operation.inos().map(|ino| *ino).collect();
-        let (stake, mut nudges) = (Stake::of(&call.operation), Vec::new());
-        match held.execute(last, call, time, &mut nudges) {
-            Local::Elsewhere => {
-                self.wish.refused(self.now);
-                self.give_back(last);
-                self.wait_for_return(last, submission);
-                None
-            }
-            Local::Read(outcome) => {
-                self.status.local += 1;
-                Some(encode_outcome(&outcome))
-            }
-            Local::Changed(outcome) => {
-                self.status.local += 1;
-                if let Ok(Response::Attributes(made)) = &outcome {
-                    changed.push(made.ino);
-                }
-                let (call, fails) = (submission.operation, outcome.is_err());
-                let entry = Entry { last, time, call, charge, changed, stake, fails };
-                held.until = self.log.push(entry, self.now);
-                let about = nudges.into_iter().map(|Nudge { about, .. }| about);
-                self.outputs.extend(about.map(BehindOutput::Nudge));
-                Some(encode_outcome(&outcome))
-            }
-        }
-    }
-
-    /// An operation that uses no delegated files, unless it finds them by name. `first` is the
-    /// first file that it names.
-    fn take_elsewhere(
-        &mut self,
-        submission: Submission,
-        call: Call,
-        first: Option<Ino>,
-    ) -> Option<Bytes> {
-        let Call { credentials, operation } = call;
-        if let Operation::Lookup { parent, name } = &operation
-            && submission.how == How::Read
-            && let Some(last) = self.named(*parent, name)
-        {
-            let operation = Operation::Access { ino: *parent, mask: access::EXECUTE };
-            let question = Call { credentials: credentials.clone(), operation }.encode();
-            let request = Request::Search(submission, Box::new(credentials), last);
-            self.send(request, question, How::Read);
-            return None;
-        }
-        if let Operation::Rmdir { parent, name, .. } | Operation::Rename { parent, name, .. } =
-            &operation
-            && let Some(last) = self.named(*parent, name)
-        {
-            self.give_back(last);
-            self.wait_for_return(last, submission);
-            return None;
-        }
-        let changed = first.filter(|_| submission.how == How::Ordered);
-        let result = if changed.is_some() && !self.log.is_empty() {
-            self.log.hurry();
-            self.waiting.push_back((self.log.end(), Waiting::Operation(submission)));
-            None
-        } else {
-            self.pass(submission)
-        };
-        // The replicas order this change before they delegate its file.
-        changed.filter(|ino| *ino != ROOT).into_iter().for_each(|ino| self.wish(ino));
-        result
-    }
-
-    /// The delegation whose directory has this name.
-    fn named(&self, parent: Ino, name: &Bytes) -> Option<Ino> {
-        let mut all = self.held.iter();
-        all.find(|(_, held)| held.is_named(parent, name)).map(|(last, _)| *last)
-    }
-
-    /// Sends an operation on. A new directory may become a delegation.
-    fn pass(&mut self, submission: Submission) -> Option<Bytes> {
-        if self.settings.delegates
-            && submission.how == How::Ordered
-            && let Ok(Call { credentials, operation }) = Call::decode(&submission.operation)
-            && let Operation::Mkdir { parent, name, mode } = operation
-        {
-            let operation = Operation::MkdirDelegated { parent, name: name.clone(), mode };
-            let operation = Call { credentials, operation }.encode();
-            self.send(Request::Mkdir(submission, parent, name), operation, How::Ordered);
-            return None;
-        }
-        let (operation, how) = (submission.operation.clone(), submission.how);
-        self.send(Request::Pass(submission), operation, how);
-        None
-    }
-}
-
-fn is_done(answer: &Bytes) -> bool {
-    decode_outcome(answer) == Ok(Ok(Response::Done))
 }

@@ -25,6 +25,7 @@ impl Caching for FileSystem {
                 | Operation::ListReplicas
                 | Operation::ListRequests
                 | Operation::GetLock { .. }
+                | Operation::GetLockAsHolder { .. }
                 | Operation::Statfs
                 | Operation::Records { .. }
         );
@@ -232,6 +233,9 @@ fn scope(operation: &Operation) -> Scope {
         | Operation::ListRequests
         | Operation::Withdraw
         | Operation::RaiseLevel { .. }
+        | Operation::Budget
+        | Operation::SetLockAsHolder { .. }
+        | Operation::GetLockAsHolder { .. }
         | Operation::Holds { .. }
         | Operation::Records { .. }
         | Operation::Reclaim { .. } => Vec::new(),

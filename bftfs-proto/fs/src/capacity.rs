@@ -23,7 +23,7 @@ use crate::delegation::want_all;
 use crate::errno::Errno;
 use crate::layout::{self, DISK_KEY, MEMORY_KEY, Superblock, table};
 use crate::operation::{Capacity, DiskSpace, Outcome, Response};
-use crate::state::{Reach, Reader, Writer};
+use crate::state::{Delegated, Reach, Reader, Writer};
 
 /// Sets the bound on memory; `u64::MAX` removes it.
 pub(crate) fn bound_memory(tree: &mut Tree, bytes: u64) {
@@ -87,7 +87,8 @@ impl Reader<'_> {
         match self.reach {
             Reach::Shared if grows => self.check_room_beside_holders(bytes, inodes),
             // What a holder has acknowledged has its room.
-            Reach::Shared | Reach::Delegated(..) => self.check_capacity(bytes, inodes),
+            Reach::Delegated(Delegated { room: Some(room), .. }) if bytes <= room => Ok(()),
+            Reach::Shared | Reach::Delegated(_) => self.check_capacity(bytes, inodes),
         }
     }
 

@@ -2,12 +2,12 @@
 //! them.
 //!
 //! The holder executes its operations on these files itself (`behind.rs`) and sends them later, in
-//! logs, from which the replicas execute them again. New files get their numbers from a range that
-//! belongs to the delegation. So the holder knows the numbers in advance, and each number tells
-//! whether its file is delegated.
+//! logs, from which the replicas execute them again (`replay.rs`). New files get their numbers from
+//! a range that belongs to the delegation. So the holder knows the numbers in advance, and each
+//! number tells whether its file is delegated.
 //!
-//! Only logs can use delegated files. Any other operation is refused with EBUSY, also one of the
-//! holder, and the holder is nudged to return the delegation. If it does not, the replicas reclaim
+//! Only the holder's logs and locks can use delegated files. Any other operation is refused with
+//! EBUSY, and the holder is nudged to return the delegation. If it does not, the replicas reclaim
 //! it. No agreed clock decides that, because a faulty primary could advance it: each replica waits
 //! by its own clock and then says so in an ordered operation, and a quorum of them decides.
 //!
@@ -16,42 +16,37 @@
 //! learns of a change before the holder has stopped.
 //!
 //! What a holder has acknowledged must fit into the file system later. So room is set aside for
-//! each, and not shown to others as free.
+//! each (`budget.rs`).
 
 use alloc::vec::Vec;
 
 use bftfs_proto::config::quorum;
 use bftfs_proto::service::Nudge;
-use bftfs_proto::types::{ReplicaId, SessionId, Wall};
+use bftfs_proto::types::{ReplicaId, SessionId};
 use bftfs_state::Tree;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use crate::apply::{Circumstances, execute};
 use crate::attributes::{Attributes, Ino, Time};
+use crate::budget::{UNSENT_BYTES_MAX, UNSENT_INODES_MAX, limit};
 use crate::errno::Errno;
 use crate::layout::{self, HOLDERS_KEY, Inode, SUPERBLOCK_KEY, Superblock, mark, table};
+use crate::level::has_level;
 use crate::objects;
-use crate::operation::{
-    COPY_BYTES_MAX, DiskSpace, Logged, OPERATION_STEPS_MAX, Operation, Outcome, Response,
-};
-use crate::rules::admit;
-use crate::state::{Reach, Reader, Writer};
+use crate::operation::{DiskSpace, Outcome, Response};
+use crate::state::{Delegated, Reach, Reader, Writer};
 
 /// Numbers for the files of one delegation.
-const NUMBERS: u64 = 1 << 20;
+const NUMBERS: u64 = limit(1 << 20, 256);
 /// The most numbers that one operation takes.
 pub(crate) const NUMBERS_AT_ONCE: u64 = 8;
 /// Delegations of one session.
-pub(crate) const DELEGATIONS_MAX: u32 = 64;
-/// The most bytes that a holder may have acknowledged and not sent, counted by [`charge`].
-pub(crate) const UNSENT_BYTES_MAX: u64 = 64 << 20;
-/// The most inodes that it may have made and not sent.
-pub(crate) const UNSENT_INODES_MAX: u64 = 8 << 10;
-/// The most numbers that it may have used for them.
+pub(crate) const DELEGATIONS_MAX: u32 = if cfg!(test) { 3 } else { 64 };
+/// The most numbers that a holder may have used for files that it has not sent.
 const UNSENT_NUMBERS_MAX: u64 = UNSENT_INODES_MAX * NUMBERS_AT_ONCE;
-/// Bytes that a logged operation takes of the room set aside, in addition to its own.
-const CHARGE_BYTES: u64 = 1 << 10;
+/// The longest time that replicas wait for a delegation that others want, in nanoseconds. A holder
+/// needs 50 s for a second's work if its link slows fiftyfold, and may have to send a part again.
+pub const RETURN_NANOS_MAX: u64 = 150_000_000_000;
 
 /// A delegation. Its key has the last number of the range.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -62,7 +57,7 @@ pub(crate) struct Delegation {
     /// The next number for a file.
     pub(crate) next: u64,
     /// When it was granted.
-    since: Time,
+    pub(crate) since: Time,
     /// When others first asked for a file, if they did.
     wanted: Option<Time>,
     /// The replicas that want to reclaim it, one bit for each.
@@ -77,17 +72,11 @@ pub(crate) struct Holder {
     /// Number of its delegations.
     pub(crate) delegations: u32,
     /// Number of operations from its logs that were executed.
-    executed: u64,
+    pub(crate) executed: u64,
     /// The time of the last of them.
-    last: Time,
+    pub(crate) last: Time,
     /// Bytes that it may still send while there is no room for others.
-    spare: u64,
-}
-
-/// The bytes that a logged operation takes of the room set aside, at least as many as it stores.
-pub(crate) fn charge(operation: &Operation, call: &[u8]) -> u64 {
-    let copied = if let Operation::Copy { length, .. } = operation { *length } else { 0 };
-    CHARGE_BYTES + call.len() as u64 + copied.min(COPY_BYTES_MAX)
+    pub(crate) spare: u64,
 }
 
 /// The delegation that a file belongs to, and its key.
@@ -180,7 +169,7 @@ impl Reader<'_> {
                 self.note_home(ino);
                 find(self.tree, ino).is_none()
             }
-            Reach::Delegated(first, last) => first <= ino && ino <= last,
+            Reach::Delegated(Delegated { top, last, .. }) => top <= ino && ino <= last,
         };
         if !is_reachable {
             self.tree.note_read(objects::refusal(ino).0);
@@ -220,12 +209,44 @@ impl Reader<'_> {
         find(self.tree, ino)
     }
 
+    /// A reader of delegated files too, as the replicas have them; below level 2 this one. For what
+    /// a holder cannot change: whether a file has lost its last name, and where.
+    pub(crate) fn anywhere(self) -> Self {
+        let all = Reach::Delegated(Delegated::numbers(Ino(0), Ino(u64::MAX)));
+        Self { reach: if has_level(self.tree, 2) { all } else { self.reach }, ..self }
+    }
+
+    /// A reader that can use this file also if it is delegated to this session.
+    pub(crate) fn as_holder(self, ino: Ino) -> Self {
+        let own = find(self.tree, ino).filter(|(_, found)| found.session == self.session);
+        let reach = own.map(|(last, own)| Reach::Delegated(Delegated::numbers(own.top, last)));
+        Self { reach: reach.unwrap_or(self.reach), ..self }
+    }
+
     pub(crate) fn holder(&self) -> Option<Holder> {
         layout::load(self.tree, &layout::holder_key(self.session))
     }
 }
 
 impl Writer<'_> {
+    /// Does something with a file that may be delegated to this session.
+    pub(crate) fn as_holder<T>(&mut self, ino: Ino, act: impl FnOnce(&mut Self) -> T) -> T {
+        let reach = self.reader().as_holder(ino).reach;
+        let before = core::mem::replace(&mut self.reach, reach);
+        let result = act(self);
+        self.reach = before;
+        result
+    }
+
+    /// A rule was narrowed. Nothing tells whose sessions the holders are, so all of them ask again
+    /// before they use their delegations, and return them.
+    pub(crate) fn stop_holders(&mut self) {
+        for (_, delegation) in all(self.tree) {
+            self.tree.note_changed(objects::delegation(delegation.top).0);
+        }
+        want_all(self.tree, self.now, self.nudges);
+    }
+
     /// mkdir(2) of a directory that is delegated to this session, if there is room for that.
     pub(crate) fn mkdir_delegated(&mut self, parent: Ino, name: &[u8], mode: u32) -> Outcome {
         let outcome = self.mkdir(parent, name, mode)?;
@@ -256,7 +277,8 @@ impl Writer<'_> {
         layout::store(self.tree, &layout::delegation_key(last), &delegation);
         let after = Holder {
             delegations: holder.delegations + 1,
-            last: holder.last.max(self.now),
+            // From level 2 on, unsent changes in other directories keep their times.
+            last: if has_level(self.tree, 2) { holder.last } else { holder.last.max(self.now) },
             spare: UNSENT_BYTES_MAX,
             ..holder
         };
@@ -264,7 +286,7 @@ impl Writer<'_> {
         self.tree.note_changed(objects::delegation(top).0);
     }
 
-    fn save_holder(&mut self, before: Holder, after: Holder) {
+    pub(crate) fn save_holder(&mut self, before: Holder, after: Holder) {
         layout::store(self.tree, &layout::holder_key(self.session), &after);
         let holders = holders(self.tree) + u64::from(after.delegations > 0)
             - u64::from(before.delegations > 0);
@@ -272,7 +294,7 @@ impl Writer<'_> {
     }
 
     /// Ends a delegation of this session, which may have changes that were not sent.
-    fn end_delegation(&mut self, last: Ino, ended: &Delegation, is_returned: bool) {
+    pub(crate) fn end_delegation(&mut self, last: Ino, ended: &Delegation, is_returned: bool) {
         self.tree.remove(&layout::delegation_key(last));
         let unknown = if is_returned && !ended.is_torn { 0 } else { UNSENT_NUMBERS_MAX };
         self.come_home(last, (ended.top, ended.next + unknown), ended.since, ended.wanted);
@@ -290,7 +312,7 @@ impl Writer<'_> {
     }
 
     /// Notes that the session uses numbers which the replicas do not know.
-    fn tear_delegations(&mut self) {
+    pub(crate) fn tear_delegations(&mut self) {
         let own = all(self.tree).filter(|(_, delegation)| delegation.session == self.session);
         for (last, delegation) in own.collect::<Vec<_>>() {
             let torn = Delegation { is_torn: true, ..delegation };
@@ -302,100 +324,6 @@ impl Writer<'_> {
     pub(crate) fn forget_holder(&mut self) {
         self.end_delegations();
         self.tree.remove(&layout::holder_key(self.session));
-    }
-
-    /// Executes the operations of a log that were not executed yet, as far as one operation may.
-    /// When all are, ends the delegations that the session returns.
-    pub(crate) fn replay(
-        &mut self,
-        first: u64,
-        entries: &[Logged],
-        data: &Bytes,
-        returned: &[Ino],
-    ) -> Outcome {
-        let before = self.reader().holder().ok_or(Errno::ESTALE)?;
-        let mut holder = before;
-        let (mut refused, mut calls) = (0, data.clone());
-        let is_short = !self.reader().has_room(0);
-        if !is_short {
-            holder.spare = UNSENT_BYTES_MAX;
-        }
-        for (number, entry) in (first..).zip(entries) {
-            let length = entry.bytes as usize;
-            if length > calls.len() {
-                return Err(Errno::EINVAL);
-            }
-            let call = calls.split_to(length);
-            if number < holder.executed {
-                continue;
-            }
-            // An earlier log is missing, or this one is too much for one operation.
-            if number > holder.executed || self.tree.steps() - self.began > OPERATION_STEPS_MAX / 4
-            {
-                break;
-            }
-            holder.last = self.time_of(entry, holder.last);
-            holder.executed += 1;
-            let spare = is_short.then_some(&mut holder.spare);
-            refused += u32::from(self.replay_one(&call, holder.last, spare).is_err());
-        }
-        self.save_holder(before, holder);
-        if refused > 0 {
-            self.tear_delegations();
-        }
-        if holder.executed >= first.saturating_add(entries.len() as u64) {
-            for &top in returned {
-                if let Some((last, delegation)) = find(self.tree, top)
-                    && (delegation.top, delegation.session) == (top, self.session)
-                {
-                    self.end_delegation(last, &delegation, true);
-                }
-            }
-        }
-        Ok(Response::Replayed { executed: holder.executed, refused, is_short })
-    }
-
-    /// The time of a logged operation: what the holder says, within what is possible. It is later
-    /// than that of the operation before, and not later than now. So it is never the time of
-    /// another change that anybody has seen.
-    fn time_of(&self, entry: &Logged, last: Time) -> Time {
-        let after_last = Time::from(Wall(last.to_wall().0.saturating_add(1)));
-        Time::from(entry.time).max(after_last).min(self.now)
-    }
-
-    /// Executes a logged operation. It takes its bytes from `spare`, if there is no other room.
-    fn replay_one(&mut self, call: &Bytes, time: Time, spare: Option<&mut u64>) -> Outcome {
-        let mut admitted = admit(self.tree, self.client, call, Operation::level)?;
-        if let Some(spare) = spare {
-            let rest = spare.checked_sub(charge(&admitted.call.operation, call));
-            *spare = rest.ok_or(Errno::ENOSPC)?;
-        }
-        let files = admitted.call.operation.files().ok_or(Errno::EINVAL)?;
-        let first = files.first().ok_or(Errno::EINVAL)?;
-        let (last, mut delegation) = find(self.tree, *first).ok_or(Errno::ESTALE)?;
-        if delegation.session != self.session {
-            return Err(Errno::ESTALE);
-        }
-        if delegation.next + NUMBERS_AT_ONCE > last.0 {
-            return Err(Errno::ENOSPC);
-        }
-        admitted.call.operation.only_touch();
-        admitted.reach = Reach::Delegated(delegation.top, last);
-        let shared = swap_next_number(self.tree, delegation.next);
-        let circumstances = Circumstances {
-            client: self.client,
-            session: self.session,
-            now: time,
-            seq: self.seq,
-            founders: self.founders,
-        };
-        let outcome = execute(self.tree, &circumstances, admitted, self.nudges);
-        let next = swap_next_number(self.tree, shared);
-        if next != delegation.next {
-            delegation.next = next;
-            layout::store(self.tree, &layout::delegation_key(last), &delegation);
-        }
-        outcome
     }
 
     /// A replica finds that the holder of a wanted delegation does not return it. When a quorum of

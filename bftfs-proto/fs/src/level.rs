@@ -88,6 +88,11 @@ pub(crate) fn peek(tree: &Tree) -> u32 {
     Levels::peek(tree).agreed
 }
 
+/// Whether what was added at `level` applies. Asking takes no step, as in a program of level 1.
+pub(crate) fn has_level(tree: &Tree, level: u32) -> bool {
+    level <= tree.uncounted(|| peek(tree))
+}
+
 /// Writes the level of a new cluster. Its replicas need not report it: no older program takes
 /// part. An archive may bring a higher level, and the reports of other replicas.
 pub(crate) fn begin(tree: &mut Tree, level: u32, founders: usize) {

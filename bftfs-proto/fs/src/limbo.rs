@@ -109,8 +109,11 @@ impl Reader<'_> {
 
     /// Whether another subscriber may have the file open.
     pub(crate) fn concerns_others(&self, inode: &Inode) -> bool {
-        // Nobody else can have opened a delegated file.
-        let is_shared = self.reach == Reach::Shared;
+        // Nobody else can have opened a file that was made under its present delegation.
+        let is_shared = match self.reach {
+            Reach::Shared => true,
+            Reach::Delegated(delegated) => inode.btime < delegated.since,
+        };
         let others =
             || self.subscriptions().sessions - u64::from(self.subscriber(self.session).is_some());
         is_shared && inode.kind == FileType::Regular && others() > 0
@@ -155,7 +158,8 @@ impl Reader<'_> {
 
     /// The directories above what is in `directory`. Empty if no client is confined to a directory.
     fn above(&self, directory: Ino) -> Vec<Ino> {
-        let parent = |ino: &Ino| self.inode(*ino).map_or(ROOT, |inode| inode.parent);
+        let anywhere = self.anywhere();
+        let parent = |ino: &Ino| anywhere.inode(*ino).map_or(ROOT, |inode| inode.parent);
         let above = core::iter::successors(Some(directory), |ino| Some(parent(ino)));
         let deep = if self.is_indexed() { ABOVE_MAX } else { 0 };
         above.take_while(|ino| *ino != ROOT).take(deep).collect()
@@ -278,7 +282,7 @@ impl Writer<'_> {
         if self.tree.get(&key).is_some() {
             return true;
         }
-        let Ok(inode) = self.reader().inode(ino) else { return false };
+        let Ok(inode) = self.reader().anywhere().inode(ino) else { return false };
         let is_unnamed = inode.nlink == 0 && inode.kind == FileType::Regular;
         if !is_unnamed || !self.reader().has_memory() {
             return false;

@@ -514,4 +514,25 @@ pub enum Operation {
         /// The level.
         level: u32,
     },
+    /// Asks how much a holder may acknowledge before it is sent, and for the agreed time. Returns
+    /// [`Response::Budget`]. Replicas that execute this refuse no change within that budget, and
+    /// wait for a holder while it makes progress.
+    Budget,
+    /// As [`Self::SetLock`], also for a file that is delegated to this session. For holders that
+    /// keep no locks themselves.
+    SetLockAsHolder {
+        /// The file.
+        ino: Ino,
+        /// The lock that the owner gets in this range.
+        lock: Lock,
+        /// Whether to wait for conflicting locks.
+        wait: bool,
+    },
+    /// As [`Self::GetLock`], also for a file that is delegated to this session.
+    GetLockAsHolder {
+        /// The file.
+        ino: Ino,
+        /// The lock to test.
+        lock: Lock,
+    },
 }

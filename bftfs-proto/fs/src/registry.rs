@@ -13,6 +13,7 @@ use crate::approvals;
 use crate::attributes::Time;
 use crate::errno::Errno;
 use crate::layout::{self, REGISTRY_KEY, table};
+use crate::level::has_level;
 use crate::objects;
 use crate::operation::{Operation, Outcome, RegisteredClient, Response, Rule};
 use crate::state::{Reader, Writer};
@@ -176,7 +177,7 @@ impl Writer<'_> {
         if old.as_ref() == Some(new) {
             return Response::Done;
         }
-        if new.is_admin() || old.is_some_and(|old| old.is_admin()) {
+        if new.is_admin() || old.as_ref().is_some_and(RegisteredClient::is_admin) {
             let change = Operation::SetClient { client: id, record: new.clone() };
             if let Some(answer) = self.ask(&change) {
                 return answer;
@@ -184,6 +185,10 @@ impl Writer<'_> {
         }
         self.end_requests_of(id);
         put(self.tree, id, new, self.now);
+        let is_free = |client: &RegisteredClient| client.rule.as_ref().is_some_and(Rule::is_free);
+        if old.is_none_or(|old| is_free(&old)) && !is_free(new) && has_level(self.tree, 2) {
+            self.stop_holders();
+        }
         Response::Done
     }
 }

@@ -52,8 +52,8 @@ impl Reader<'_> {
                 return Err(Errno::EINVAL);
             }
             // Nothing above a delegated directory lies within it.
-            if let Reach::Delegated(top, _) = self.reach
-                && directory < top
+            if let Reach::Delegated(delegated) = self.reach
+                && directory < delegated.top
             {
                 return Ok(());
             }

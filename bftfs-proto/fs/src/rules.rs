@@ -16,7 +16,7 @@ use crate::call::{Call, Credentials, GROUPS_MAX};
 use crate::errno::Errno;
 use crate::execute::{Classifier, Effect};
 use crate::layout::{self, COOKIE_PARENT};
-use crate::level::{LevelOf, check_level};
+use crate::level::{LevelOf, check_level, has_level};
 use crate::operation::{
     IdRange, LockKind, Operation, Outcome, RELEASES_MAX, Response, Rule, Touch, access,
 };
@@ -28,6 +28,11 @@ fn allows(ranges: &[IdRange], id: u32) -> bool {
 }
 
 impl Rule {
+    /// Whether the client may act for all users and change everything.
+    pub(crate) fn is_free(&self) -> bool {
+        Self { admin: false, ..self.clone() } == Self::default()
+    }
+
     /// Maps the credentials of a call. EPERM if the client may not act as this user or group. Drops
     /// supplementary groups that it may not have.
     fn map(&self, who: Credentials) -> Result<Credentials, Errno> {
@@ -87,6 +92,8 @@ impl Rule {
             | Operation::Seek { .. }
             | Operation::Holds { .. }
             | Operation::Records { .. }
+            | Operation::Budget
+            | Operation::GetLockAsHolder { .. }
             | Operation::GetLock { .. } => true,
             // A client releases what it held before it became read-only. It subscribes, which
             // renews its session, but keeps no file that it did not keep before.
@@ -97,7 +104,9 @@ impl Rule {
             | Operation::CancelLock { .. }
             | Operation::ReleaseLocks { .. } => true,
             // Readers may lock out writers, but not other readers.
-            Operation::SetLock { ref lock, .. } => lock.kind != LockKind::Write,
+            Operation::SetLock { ref lock, .. } | Operation::SetLockAsHolder { ref lock, .. } => {
+                lock.kind != LockKind::Write
+            }
             Operation::Setattr { .. }
             | Operation::Create { .. }
             | Operation::Mknod { .. }
@@ -160,11 +169,18 @@ pub(crate) fn admit(
         Some(_) => rule.map(call.credentials)?,
         None => Credentials::default(),
     };
-    rule.check_operation(&call.operation)?;
+    let is_free = rule.is_free();
+    // A holder whose rule was narrowed must stop at once, and may still send what it has.
+    let is_narrowed = || !is_free && has_level(tree, 2);
+    if matches!(call.operation, Operation::Holds { .. }) && is_narrowed() {
+        return Err(Errno::ESTALE);
+    }
+    if !(matches!(call.operation, Operation::Log { .. }) && is_narrowed()) {
+        rule.check_operation(&call.operation)?;
+    }
     if let Some(top) = rule.subtree {
         call.operation.inos().filter(|ino| **ino == ROOT).for_each(|ino| *ino = top);
     }
-    let is_free = Rule { admin: false, ..rule.clone() } == Rule::default();
     let (read_only, top) = (rule.read_only, rule.subtree);
     Ok(Admitted { call, reach: Reach::Shared, read_only, is_free, top })
 }
@@ -177,10 +193,13 @@ fn decode(tree: &Tree, bytes: &Bytes, level_of: LevelOf) -> Result<Call, Errno> 
 }
 
 impl Admitted {
-    /// A call of a session on files that it holds. Nobody else's rule applies.
-    pub(crate) fn by_holder(call: Call, first: Ino, last: Ino) -> Self {
-        let reach = Reach::Delegated(first, last);
-        Self { call, reach, read_only: false, is_free: true, top: None }
+    /// A call of a session on files that it holds. The rule of the grant applies, which is a free
+    /// one.
+    pub(crate) fn by_holder(call: Call, reach: Reach) -> Result<Self, Errno> {
+        if call.credentials.groups.len() > GROUPS_MAX {
+            return Err(Errno::EINVAL);
+        }
+        Ok(Self { call, reach, read_only: false, is_free: true, top: None })
     }
 }
 
@@ -214,7 +233,8 @@ impl Admitted {
         self.call.operation.execute(Classifier { read_only: self.read_only })
     }
 
-    /// ESTALE if the call names an inode outside of the client's subtree.
+    /// ESTALE if the call names an inode outside of the client's subtree. EBUSY if it is within,
+    /// unless the holder of a delegation has moved it.
     pub(crate) fn check_place(&mut self, tree: &Tree) -> Result<(), Errno> {
         self.check_place_but(tree, |_| false)
     }
@@ -244,7 +264,15 @@ impl Admitted {
             inos.retain(|&ino| reader.was_within(ino, top) || is_kept(ino));
         }
         let all = operation.inos().all(|&mut ino| is_in(ino));
-        if all { Ok(()) } else { Err(Errno::ESTALE) }
+        if all {
+            return Ok(());
+        }
+        // Only a delegation may be in the way. That of a file outside is none of its business.
+        let anywhere = reader.anywhere();
+        let mut inos = operation.inos();
+        let is_held =
+            has_level(tree, 2) && inos.all(|&mut ino| anywhere.is_within(ino, top) || is_kept(ino));
+        Err(if is_held { Errno::EBUSY } else { Errno::ESTALE })
     }
 
     /// Translates an outcome to the client's view of its subtree.
@@ -275,6 +303,7 @@ impl Admitted {
             Response::Unlinked { inos, .. } => {
                 let who = &Credentials::default();
                 let reader = Reader { tree, who, session: NO_SESSION, reach: self.reach };
+                let reader = reader.anywhere();
                 inos.retain(|&ino| reader.is_within(ino, top));
             }
             // These name no inodes, or only files without a name.
@@ -293,6 +322,7 @@ impl Admitted {
             | Response::Requested { .. }
             | Response::Requests { .. }
             | Response::Level { .. }
+            | Response::Budget { .. }
             | Response::Held { .. }
             | Response::Capacity(_)
             | Response::Delegated { .. }

@@ -18,8 +18,27 @@ use crate::operation::OPERATION_STEPS_MAX;
 pub(crate) enum Reach {
     /// All that are not delegated.
     Shared,
-    /// Those of one delegation, from the first number to the last.
-    Delegated(Ino, Ino),
+    /// Those of one delegation.
+    Delegated(Delegated),
+}
+
+/// The files of a delegation, and what an operation may do with them.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Delegated {
+    /// The first number.
+    pub(crate) top: Ino,
+    pub(crate) last: Ino,
+    /// Other sessions may have files open that were made before this.
+    pub(crate) since: Time,
+    /// The bytes of the holder's budget that the operation may take, whatever the quota is.
+    pub(crate) room: Option<u64>,
+}
+
+impl Delegated {
+    /// These numbers, without a budget.
+    pub(crate) fn numbers(top: Ino, last: Ino) -> Self {
+        Self { top, last, since: Time::default(), room: None }
+    }
 }
 
 /// Reads the state on behalf of a caller.

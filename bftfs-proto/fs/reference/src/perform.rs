@@ -108,6 +108,9 @@ impl Reference {
             | Operation::ListRequests
             | Operation::Withdraw
             | Operation::RaiseLevel { .. }
+            | Operation::Budget
+            | Operation::SetLockAsHolder { .. }
+            | Operation::GetLockAsHolder { .. }
             | Operation::SetCapacity { .. }
             | Operation::ReportDisk { .. }
             | Operation::ReportLevel { .. }

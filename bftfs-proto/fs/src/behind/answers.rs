@@ -1,12 +1,14 @@
 //! What follows from the replicas' answers.
 
 use bftfs_proto::client::Failure;
+use bftfs_proto::types::Mono;
 use bytes::Bytes;
 
 use crate::attributes::Ino;
-use crate::call::{Call, Credentials, decode_outcome, encode_outcome};
+use crate::call::{Call, decode_outcome, encode_outcome};
+use crate::delegation::RETURN_NANOS_MAX;
 use crate::errno::Errno;
-use crate::operation::{Operation, Outcome, Response};
+use crate::operation::{Outcome, Response};
 
 use super::held::Held;
 use super::{CachedRead, Submission, WriteBehind};
@@ -31,7 +33,8 @@ impl WriteBehind {
 
     /// Another mount still uses the files of an operation alone. It was told to return them.
     fn retry(&mut self, submission: Submission) {
-        if self.now >= submission.since.after(self.settings.patience_nanos) {
+        if self.now >= submission.since.after(self.settings.patience_nanos).after(RETURN_NANOS_MAX)
+        {
             return self.complete(submission.ticket, Err(Failure::Deadline));
         }
         let waited = self.now.0.saturating_sub(submission.since.0);
@@ -43,18 +46,35 @@ impl WriteBehind {
         &mut self,
         submission: Submission,
         (parent, name): (Ino, Bytes),
+        sent_at: Mono,
         result: Result<Bytes, Failure>,
     ) {
         let Some(Ok(Response::Delegated { attributes, last })) = outcome_of(&result) else {
+            if result.is_err() {
+                self.expect_strays();
+            }
             return self.on_result(submission, result);
         };
-        self.log.learn_time(attributes.ctime.to_wall(), self.now);
-        self.held.insert(last, Held::new(&attributes, (parent, name)));
+        self.learn_time(attributes.ctime, sent_at);
+        self.hold(last, Held::new(&attributes, (parent, name)));
         let made = encode_outcome(&Ok(Response::Attributes(attributes)));
         self.complete(submission.ticket, Ok(made));
-        if !self.settings.delegates {
+    }
+
+    /// The replicas granted a delegation. Returns whether it is kept.
+    pub(super) fn hold(&mut self, last: Ino, held: Held) -> bool {
+        let is_stray = self.strays.as_mut().is_some_and(|strays| strays.remove(&held.top()));
+        self.held.insert(last, held);
+        let is_kept = self.may_hold() && !is_stray;
+        if !is_kept {
             self.give_back(last);
         }
+        is_kept
+    }
+
+    /// From now on the replicas may have granted delegations that this mount does not know.
+    pub(super) fn expect_strays(&mut self) {
+        self.strays.get_or_insert_default();
     }
 
     /// The directory of a delegation has its name as long as it is held. Only the right to look it
@@ -62,7 +82,6 @@ impl WriteBehind {
     pub(super) fn on_search(
         &mut self,
         submission: Submission,
-        credentials: Credentials,
         last: Ino,
         result: Result<Bytes, Failure>,
         known: CachedRead<'_>,
@@ -70,19 +89,21 @@ impl WriteBehind {
         if !matches!(outcome_of(&result), Some(Ok(_))) {
             return self.on_result(submission, result);
         }
-        let Some(held) = self.held.get(&last) else { return self.again(submission, known) };
-        if held.is_returning {
-            return self.wait_for_return(last, submission);
-        }
-        let operation = Operation::Getattr { ino: held.top() };
-        let operation = Call { credentials, operation }.encode();
-        self.again(Submission { operation, ..submission }, known);
+        let ticket = submission.ticket;
+        let result = match Call::decode(&submission.operation) {
+            Ok(call) if self.named_by(&call.operation) == Some(last) => {
+                self.take_here(last, submission, call, known)
+            }
+            _ => self.take(submission, known),
+        };
+        result.into_iter().for_each(|result| self.complete(ticket, Ok(result)));
     }
 
     pub(super) fn on_proof(
         &mut self,
         last: Ino,
-        result: Result<Bytes, Failure>,
+        sent_at: Mono,
+        result: &Result<Bytes, Failure>,
         known: CachedRead<'_>,
     ) {
         let Some(held) = self.held.get_mut(&last) else { return };
@@ -90,27 +111,21 @@ impl WriteBehind {
         if held.is_returning {
             return;
         }
-        let waiting = core::mem::take(&mut held.waiting);
-        let outcome = match result {
-            Ok(bytes) => decode_outcome(&bytes),
-            Err(failure) => {
-                let tickets = waiting.into_iter().map(|submission| submission.ticket);
-                return tickets.for_each(|ticket| self.complete(ticket, Err(failure)));
-            }
-        };
-        if outcome != Ok(Ok(Response::Done)) {
-            self.lose(last);
-            return waiting.into_iter().for_each(|submission| self.again(submission, known));
+        // Only the answer to the log tells whether anything is lost.
+        if result.is_ok() && outcome_of(result) != Some(Ok(Response::Done)) {
+            return self.give_all_back();
         }
-        for submission in waiting {
+        for submission in core::mem::take(&mut held.waiting) {
             let ticket = submission.ticket;
-            let result = match Call::decode(&submission.operation) {
-                Ok(call) if self.held.get(&last).is_some_and(|held| !held.is_returning) => {
-                    self.execute(last, submission, call)
-                }
-                _ => self.take(submission, known),
+            let is_kept = self.held.get(&last).is_some_and(|held| !held.is_returning);
+            // The answer may be older than an operation that came after the question.
+            let is_covered = is_kept && submission.since <= sent_at;
+            let result = match (result, Call::decode(&submission.operation)) {
+                (Err(failure), _) if is_covered => Some(Err(*failure)),
+                (_, Ok(call)) if is_covered => self.execute(last, submission, call).map(Ok),
+                _ => self.take(submission, known).map(Ok),
             };
-            result.into_iter().for_each(|result| self.complete(ticket, Ok(result)));
+            result.into_iter().for_each(|result| self.complete(ticket, result));
         }
     }
 }

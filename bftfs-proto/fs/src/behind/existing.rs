@@ -8,7 +8,6 @@ use bftfs_proto::types::Mono;
 use bytes::Bytes;
 
 use crate::attributes::Ino;
-use crate::call::{Call, Credentials};
 use crate::errno::Errno;
 use crate::home::{TURN_NANOS, decode_records};
 use crate::operation::{Operation, Response};
@@ -34,6 +33,8 @@ pub(super) struct Wish {
     not_before: Mono,
     /// Has asked once, and will ask again when the turn of the others is over.
     has_asked: bool,
+    /// A request has no answer yet.
+    is_asking: bool,
 }
 
 impl Wish {
@@ -43,8 +44,9 @@ impl Wish {
             (self.changes, self.since) = (0, now);
         }
         self.changes += 1;
-        let asks = self.changes >= CHANGES && now >= self.not_before;
+        let asks = self.changes >= CHANGES && now >= self.not_before && !self.is_asking;
         if asks {
+            self.is_asking = true;
             self.not_before = now.after(if self.has_asked { PAUSE_NANOS } else { TURN_NANOS });
             self.has_asked = !self.has_asked;
         }
@@ -58,32 +60,23 @@ impl Wish {
 }
 
 impl WriteBehind {
-    /// A change of this file is sent to the replicas. Changes from a delegation that was taken away
-    /// must be refused before there is a new one, which would accept them.
+    /// A change of this file is sent to the replicas.
     pub(super) fn wish(&mut self, ino: Ino) {
-        let is_due = self.settings.delegates && self.wish.grows(self.now);
-        if is_due && self.log.is_only_of(&self.held) {
+        if self.may_hold() && self.wish.grows(self.now) {
             self.ask(Request::Grant, Operation::Delegate { ino }, How::Ordered);
         }
     }
 
-    fn ask(&mut self, request: Request, operation: Operation, how: How) {
-        let call = Call { credentials: Credentials::default(), operation };
-        self.send(request, call.encode(), how);
-    }
-
-    pub(super) fn on_granted(&mut self, result: &Result<Bytes, Failure>) {
+    pub(super) fn on_granted(&mut self, sent_at: Mono, result: &Result<Bytes, Failure>) {
+        self.wish.is_asking = false;
         let (attributes, last, next, parent, name, time) = match outcome_of(result) {
             Some(Ok(Response::Granted { attributes, last, next, parent, name, time })) => {
                 (attributes, last, next, parent, name, time)
             }
-            Some(Err(Errno::EAGAIN)) | None => return,
+            Some(Err(Errno::EAGAIN)) => return,
+            None => return self.expect_strays(),
             Some(_) => return self.wish.refused(self.now),
         };
-        if !self.settings.delegates {
-            // The session ends, and the delegation with it.
-            return;
-        }
         self.wish = Wish::default();
         // What is said of an earlier delegation does not concern this one.
         let is_earlier = |request: &Request| match request {
@@ -92,18 +85,21 @@ impl WriteBehind {
             | Request::Mkdir(..)
             | Request::Search(..)
             | Request::Grant
+            | Request::Budget
+            | Request::Release
             | Request::Log(_) => false,
         };
-        self.requests.retain(|_, request| !is_earlier(request));
-        self.lost.begin_anew(last, next);
-        self.log.learn_time(time.to_wall(), self.now);
+        self.requests.retain(|_, (_, request)| !is_earlier(request));
+        self.lost.begin_anew(attributes.ino, last, next);
+        self.learn_time(time, sent_at);
         let mut held = Held::again(attributes.ino, next, (parent, name));
-        let mut passed = self.requests.values().filter_map(Request::submission);
+        let mut passed = self.requests.values().filter_map(|(_, request)| request.submission());
         if passed.next().is_some() || !self.retries.is_empty() {
             held.settled = self.now.after(LATE_NANOS);
         }
-        self.held.insert(last, held);
-        self.copy(last, None, Bytes::new());
+        if self.hold(last, held) {
+            self.copy(last, None, Bytes::new());
+        }
     }
 
     /// Copies records after `after`: of all files, or the contents of one.
@@ -146,9 +142,8 @@ impl WriteBehind {
         }
         held.is_here(of);
         held.is_asking = false;
-        if !held.is_returning {
-            let waiting = core::mem::take(&mut held.waiting);
-            waiting.into_iter().for_each(|submission| self.again(submission, known));
-        }
+        let waiting = core::mem::take(&mut held.waiting);
+        self.make_room();
+        waiting.into_iter().for_each(|submission| self.again(submission, known));
     }
 }

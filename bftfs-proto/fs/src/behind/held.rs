@@ -3,20 +3,22 @@
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 
-use bftfs_proto::service::{Context, Nudge, Service};
+use bftfs_proto::service::{Context, Service};
 use bftfs_proto::types::{ClientId, Mono, Seq, SessionId, Wall};
 use bftfs_state::Tree;
 use bytes::Bytes;
 
-use crate::apply::{Circumstances, execute, query};
+use crate::apply::{Circumstances, query};
 use crate::attributes::{Attributes, FileType, Ino, ROOT};
+use crate::budget::execute_within;
 use crate::call::Call;
-use crate::delegation::{NUMBERS_AT_ONCE, UNSENT_BYTES_MAX, new_top, swap_next_number};
+use crate::delegation::{NUMBERS_AT_ONCE, new_top, swap_next_number};
 use crate::errno::Errno;
 use crate::layout::{self, Dentry, Inode, SUPERBLOCK_KEY, Superblock, table};
-use crate::operation::{Allocation, Operation, Outcome, SetAttributes};
+use crate::operation::{Operation, Outcome, SetAttributes};
 use crate::rules::Admitted;
 use crate::service::FileSystem;
+use crate::state::{Delegated, Reach};
 
 use super::Submission;
 
@@ -26,12 +28,14 @@ const CLIENT: ClientId = ClientId(0);
 /// Larger files are not copied from the replicas, but used there.
 const CONTENTS_BYTES_MAX: u64 = 8 << 20;
 
-/// What came of executing an operation here.
-pub(super) enum Local {
-    /// It needs the replicas.
-    Elsewhere,
-    Read(Outcome),
-    Changed(Outcome),
+/// What came of executing a change here.
+pub(super) struct Executed {
+    /// EBUSY if it needs the replicas, ENOSPC if it needs more of the budget.
+    pub(super) outcome: Outcome,
+    /// The bytes that it took of the budget.
+    pub(super) charge: u64,
+    /// The steps that it took in the tree.
+    pub(super) steps: u64,
 }
 
 /// What an operation needs that is not here.
@@ -63,6 +67,8 @@ pub(super) struct Held {
     /// Files whose contents were not copied, with their bytes, and the sum of these.
     absent: BTreeMap<Ino, u64>,
     absent_bytes: u64,
+    /// The memory that the files take.
+    bytes: u64,
     /// Before this, nobody else can have wanted it.
     pub(super) settled: Mono,
 }
@@ -80,7 +86,8 @@ impl Held {
     /// An existing directory. Its records must be copied.
     pub(super) fn again(top: Ino, next: u64, name: (Ino, Bytes)) -> Self {
         let mut tree = Tree::new();
-        FileSystem::new(u64::MAX, u64::MAX).genesis(&mut tree);
+        // There is no room here but that of the budget.
+        FileSystem::new(0, 0).genesis(&mut tree);
         swap_next_number(&mut tree, next);
         Self {
             top,
@@ -93,6 +100,7 @@ impl Held {
             is_incomplete: true,
             absent: BTreeMap::new(),
             absent_bytes: 0,
+            bytes: 0,
             settled: Mono(0),
         }
     }
@@ -110,9 +118,14 @@ impl Held {
 
     /// The records of all files are here, or the contents of one.
     pub(super) fn is_here(&mut self, of: Option<Ino>) {
-        if let Some(ino) = of {
-            return self.forget_absent(ino);
+        match of {
+            Some(ino) => self.forget_absent(ino),
+            None => self.count_files(),
         }
+        self.weigh();
+    }
+
+    fn count_files(&mut self) {
         let (mut files, mut bytes) = (0, 0);
         for (key, record) in self.tree.prefix(&[table::INODE]) {
             let ino = Ino(layout::number_of(key).expect("an inode's key has a number"));
@@ -201,32 +214,47 @@ impl Held {
         layout::load(&self.tree, SUPERBLOCK_KEY).expect("a file system has a superblock")
     }
 
-    /// Bytes that the files take.
+    /// The memory that the files take.
     pub(super) fn bytes(&self) -> u64 {
-        self.superblock().used_bytes.saturating_sub(self.absent_bytes)
+        self.bytes
     }
 
-    /// Executes an operation whose files all belong to this delegation.
-    pub(super) fn execute(
+    fn weigh(&mut self) {
+        let contents = self.superblock().used_bytes.saturating_sub(self.absent_bytes);
+        self.bytes = contents + self.tree.memory();
+    }
+
+    /// Its files, and those of them whose contents are only at the replicas.
+    pub(super) fn files(&self) -> (&Tree, impl Fn(Ino) -> bool) {
+        (&self.tree, |ino| self.absent.contains_key(&ino))
+    }
+
+    fn admit(&self, last: Ino, call: Call) -> Result<Admitted, Errno> {
+        // Nobody caches what is read here.
+        self.tree.objects();
+        Admitted::by_holder(call, Reach::Delegated(Delegated::numbers(self.top, last)))
+    }
+
+    /// The answer to an operation that changes nothing, if its files are here.
+    pub(super) fn read(&self, last: Ino, call: &Call, time: Wall) -> Option<Outcome> {
+        if !call.operation.effect().allows_fast_read() {
+            return None;
+        }
+        let context = Context { client: CLIENT, session: SESSION, time, seq: Seq(0) };
+        query(&self.tree, &context, self.admit(last, call.clone()).ok()?)
+    }
+
+    /// Executes a change with this charge, for which so much of the budget is left.
+    pub(super) fn change(
         &mut self,
         last: Ino,
         call: Call,
         time: Wall,
-        nudges: &mut Vec<Nudge>,
-    ) -> Local {
-        let operation = &call.operation;
-        if operation.effect().allows_fast_read() {
-            let context = Context { client: CLIENT, session: SESSION, time, seq: Seq(0) };
-            let admitted = Admitted::by_holder(call.clone(), self.top, last);
-            if let Some(outcome) = query(&self.tree, &context, admitted) {
-                return Local::Read(outcome);
-            }
-        }
-        // Only the replicas know how much room there is.
-        let reserves = matches!(operation, Operation::Allocate { length, how, .. }
-            if *how != Allocation::Punch && *length > UNSENT_BYTES_MAX);
-        if reserves || self.superblock().next_number + NUMBERS_AT_ONCE > last.0 {
-            return Local::Elsewhere;
+        budget: (u64, u64),
+    ) -> Executed {
+        let failed = |errno| Executed { outcome: Err(errno), charge: 0, steps: 0 };
+        if self.superblock().next_number + NUMBERS_AT_ONCE > last.0 {
+            return failed(Errno::EBUSY);
         }
         let circumstances = Circumstances {
             client: CLIENT,
@@ -235,17 +263,18 @@ impl Held {
             seq: Seq(0),
             founders: 1,
         };
-        let removed = self.removes_absent(operation);
-        let admitted = Admitted::by_holder(call, self.top, last);
-        let outcome = execute(&mut self.tree, &circumstances, admitted, nudges);
+        let (removed, before) = (self.removes_absent(&call.operation), self.tree.steps());
+        let admitted = match self.admit(last, call) {
+            Ok(admitted) => admitted,
+            Err(errno) => return failed(errno),
+        };
+        let (outcome, charge) =
+            execute_within(&mut self.tree, &circumstances, admitted, budget, &mut Vec::new());
+        let steps = self.tree.steps() - before;
         if let Some(ino) = removed.filter(|ino| self.inode(*ino).is_none()) {
             self.forget_absent(ino);
         }
-        match outcome {
-            Err(Errno::EBUSY) => Local::Elsewhere,
-            // A failed request for a lock may end a wait. Nothing else that fails changes anything.
-            Err(errno) if errno != Errno::EDEADLK => Local::Read(Err(errno)),
-            outcome => Local::Changed(outcome),
-        }
+        self.weigh();
+        Executed { outcome, charge, steps }
     }
 }

@@ -1,83 +1,24 @@
 //! Changes that were acknowledged and lost, and who is told.
 
+use alloc::boxed::Box;
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
 
+use bftfs_proto::client::How;
 use bytes::Bytes;
 
-use crate::attributes::Ino;
+use crate::attributes::{Ino, ROOT};
 use crate::call::Call;
 use crate::operation::Operation;
 
-/// What is lost with an operation.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Stake {
-    /// Nothing that a flush promises: a time of last access, or the end of an orphan.
-    Nothing,
-    /// Locks. That concerns only their file.
-    Locks,
-    /// A change that a flush of any file promises.
-    Durable,
-}
+use super::log::Entry;
+use super::waits::Waiting;
+use super::{BehindOutput, CachedRead, Request, Rescue, Submission, WriteBehind};
 
-impl Stake {
-    pub(super) fn of(operation: &Operation) -> Self {
-        match operation {
-            Operation::Read { .. }
-            | Operation::Readdir { .. }
-            | Operation::Readlink { .. }
-            | Operation::Release { .. } => Self::Nothing,
-            Operation::SetLock { .. }
-            | Operation::CancelLock { .. }
-            | Operation::ReleaseLocks { .. } => Self::Locks,
-            Operation::Null
-            | Operation::Lookup { .. }
-            | Operation::Getattr { .. }
-            | Operation::Access { .. }
-            | Operation::Statfs
-            | Operation::Open { .. }
-            | Operation::Setattr { .. }
-            | Operation::Create { .. }
-            | Operation::Mknod { .. }
-            | Operation::Mkdir { .. }
-            | Operation::Symlink { .. }
-            | Operation::Link { .. }
-            | Operation::Unlink { .. }
-            | Operation::Rmdir { .. }
-            | Operation::Rename { .. }
-            | Operation::Write { .. }
-            | Operation::Setxattr { .. }
-            | Operation::Getxattr { .. }
-            | Operation::Listxattr { .. }
-            | Operation::Removexattr { .. }
-            | Operation::Seek { .. }
-            | Operation::Allocate { .. }
-            | Operation::Copy { .. }
-            | Operation::GetLock { .. }
-            | Operation::SetClient { .. }
-            | Operation::RevokeClient { .. }
-            | Operation::ListClients { .. }
-            | Operation::SetReplica { .. }
-            | Operation::ListReplicas
-            | Operation::ReportVoting
-            | Operation::SetApprovals { .. }
-            | Operation::ListRequests
-            | Operation::Withdraw
-            | Operation::Subscribe { .. }
-            | Operation::Hold { .. }
-            | Operation::WriteBack { .. }
-            | Operation::SetCapacity { .. }
-            | Operation::ReportDisk { .. }
-            | Operation::ReportLevel { .. }
-            | Operation::MkdirDelegated { .. }
-            | Operation::Log { .. }
-            | Operation::Holds { .. }
-            | Operation::Reclaim { .. }
-            | Operation::Delegate { .. }
-            | Operation::Records { .. }
-            | Operation::RaiseLevel { .. } => Self::Durable,
-        }
-    }
+/// Whether a flush promises a change. Not so a time of last access, or who keeps an orphan.
+pub(super) fn is_durable(operation: &Operation) -> bool {
+    let keeps = matches!(operation, Operation::Release { .. } | Operation::Hold { .. });
+    !keeps && !operation.effect().allows_fast_read() && !operation.reads_contents()
 }
 
 /// Files whose last changes were lost.
@@ -85,30 +26,52 @@ impl Stake {
 pub(super) struct Lost {
     /// The numbers of delegations that ended with unsent changes. Files that do not exist any more
     /// were lost, not removed.
-    ranges: Vec<(Ino, Ino)>,
+    ranges: BTreeSet<(Ino, Ino)>,
     /// Files that were changed. The next flush fails, like after a failed write to a disk.
     /// The root stands for all files: its fsync is the way to sync a whole mount.
-    files: BTreeSet<Ino>,
+    untold: BTreeSet<Ino>,
+    /// Those of them that nobody has even asked about.
+    unseen: BTreeSet<Ino>,
     /// How often each file lost changes, whoever was told.
     counts: BTreeMap<Ino, u64>,
 }
 
 impl Lost {
-    pub(super) fn add(&mut self, range: (Ino, Ino), files: BTreeSet<Ino>) {
-        self.ranges.push(range);
+    fn add(&mut self, range: (Ino, Ino), files: BTreeSet<Ino>) {
+        self.ranges.insert(range);
         for ino in files {
-            self.files.insert(ino);
+            self.untold.insert(ino);
+            self.unseen.insert(ino);
             *self.counts.entry(ino).or_default() += 1;
         }
     }
 
-    pub(super) fn count(&self, ino: Ino) -> u64 {
+    pub(super) fn count(&mut self, ino: Ino) -> u64 {
+        self.unseen.remove(&ino);
         self.counts.get(&ino).copied().unwrap_or(0)
     }
 
     /// Whether changes of a file were lost and nobody was told yet.
     pub(super) fn tell(&mut self, ino: Ino) -> bool {
-        self.files.remove(&ino)
+        self.unseen.remove(&ino);
+        self.untold.remove(&ino)
+    }
+
+    pub(super) fn is_seen(&self) -> bool {
+        self.unseen.is_empty()
+    }
+
+    /// Whether an operation writes to a file of whose loss its caller cannot know. It would leave a
+    /// hole where the lost bytes were.
+    pub(super) fn forbids(&self, operation: &Operation) -> bool {
+        let (Operation::Write { ino, .. }
+        | Operation::WriteBack { ino, .. }
+        | Operation::Allocate { ino, .. }
+        | Operation::Copy { target: ino, .. }) = operation
+        else {
+            return false;
+        };
+        self.unseen.contains(ino)
     }
 
     /// Whether an operation names a file of a delegation that lost changes.
@@ -119,9 +82,83 @@ impl Lost {
     }
 
     /// These numbers are delegated again. Those from `next` on were never used.
-    pub(super) fn begin_anew(&mut self, last: Ino, next: u64) {
-        self.ranges.iter_mut().filter(|range| range.1 == last).for_each(|range| {
-            range.1 = Ino(next - 1);
-        });
+    pub(super) fn begin_anew(&mut self, top: Ino, last: Ino, next: u64) {
+        if self.ranges.remove(&(top, last)) {
+            self.ranges.insert((top, Ino(next - 1)));
+        }
     }
+}
+
+impl WriteBehind {
+    /// The first `among` changes in the log are lost, or may be. Returns the numbers of the
+    /// delegations concerned.
+    pub(super) fn note_losses(&mut self, among: usize) -> Vec<(Ino, Ino)> {
+        let mut ranges = Vec::new();
+        for (last, held) in &self.held {
+            let is_own = |entry: &&Entry| entry.last == *last && entry.is_durable;
+            let own: Vec<&Entry> = self.log.entries().take(among).filter(is_own).collect();
+            if own.is_empty() {
+                continue;
+            }
+            let files = own.iter().flat_map(|entry| entry.changed.iter().copied());
+            self.lost.add((held.top(), *last), files.chain([ROOT]).collect());
+            ranges.push((held.top(), *last));
+            let changes = own.len() as u64;
+            self.status.lost += changes;
+            self.outputs.push_back(BehindOutput::Lost { name: held.name().clone(), changes });
+            self.outputs.push_back(BehindOutput::Rescue(Box::new(Rescue::new(held, &own))));
+        }
+        if !ranges.is_empty() {
+            self.fail_waits();
+        }
+        ranges
+    }
+
+    /// Changes were lost: the flushes that wait for the log fail, whatever their files are.
+    fn fail_waits(&mut self) {
+        for (position, waiting) in core::mem::take(&mut self.waiting) {
+            match waiting {
+                Waiting::Flush { ticket, ino, .. } => {
+                    self.lost.tell(ino);
+                    self.fail(ticket);
+                }
+                Waiting::Answer { ticket, .. } => self.fail(ticket),
+                Waiting::Operation(_) => self.waiting.push_back((position, waiting)),
+            }
+        }
+    }
+
+    /// The session has no delegations any more, and what is in the log is lost. Changes that wait
+    /// in a delegation with such a loss fail: they were made for files as they are no longer.
+    pub(super) fn lose_all(&mut self, known: CachedRead<'_>) {
+        let damaged = self.note_losses(usize::MAX);
+        let releases = self.log.entries().filter_map(|entry| {
+            let call = (!entry.is_durable).then(|| Call::decode(&entry.call).ok())??;
+            matches!(call.operation, Operation::Release { .. }).then(|| entry.call.clone())
+        });
+        let releases: Vec<Bytes> = releases.collect();
+        self.log.clear();
+        self.strays = Some(BTreeSet::new());
+        let held = core::mem::take(&mut self.held);
+        let blocked = core::mem::take(&mut self.blocked);
+        for submission in blocked.into_iter().chain(held.into_values().flat_map(|it| it.waiting)) {
+            if builds_on(&submission, &damaged) {
+                self.fail(submission.ticket);
+            } else {
+                self.again(submission, known);
+            }
+        }
+        self.settle();
+        // Otherwise the replicas would keep these orphans until the session ends.
+        for release in releases {
+            self.send(Request::Release, release, How::Ordered);
+        }
+    }
+}
+
+/// Whether an operation changes files with these numbers.
+fn builds_on(submission: &Submission, ranges: &[(Ino, Ino)]) -> bool {
+    let Ok(Call { mut operation, .. }) = Call::decode(&submission.operation) else { return false };
+    let is_in = |ino: &mut Ino| ranges.iter().any(|(top, last)| top <= ino && &*ino <= last);
+    is_durable(&operation) && operation.inos().any(is_in)
 }

@@ -145,6 +145,15 @@ pub enum Response {
         /// The replicas that are not known to run a program of that level.
         below: Vec<ReplicaId>,
     },
+    /// What a holder may have acknowledged and not sent.
+    Budget {
+        /// The bytes that these changes may take.
+        bytes: u64,
+        /// Their number.
+        changes: u64,
+        /// The agreed time.
+        time: Time,
+    },
 }
 
 /// A change that an administrator asks for.

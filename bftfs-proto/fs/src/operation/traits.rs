@@ -58,6 +58,9 @@ impl Operation {
             | Self::ListRequests
             | Self::Withdraw
             | Self::RaiseLevel { .. }
+            | Self::Budget
+            | Self::SetLockAsHolder { .. }
+            | Self::GetLockAsHolder { .. }
             | Self::Subscribe { .. }
             | Self::Hold { .. }
             | Self::WriteBack { .. }
@@ -119,6 +122,9 @@ impl Operation {
             | Self::ListRequests
             | Self::Withdraw
             | Self::RaiseLevel { .. }
+            | Self::Budget
+            | Self::SetLockAsHolder { .. }
+            | Self::GetLockAsHolder { .. }
             | Self::Subscribe { .. }
             | Self::Hold { .. }
             | Self::SetCapacity { .. }
@@ -183,6 +189,9 @@ impl Operation {
             Self::ListRequests => "list requests",
             Self::Withdraw => "withdraw",
             Self::RaiseLevel { .. } => "raise level",
+            Self::Budget => "budget",
+            Self::SetLockAsHolder { .. } => "set-lock-as-holder",
+            Self::GetLockAsHolder { .. } => "get-lock-as-holder",
             Self::MkdirDelegated { .. } => "mkdir-delegated",
             Self::Log { .. } => "log",
             Self::Holds { .. } => "holds",
@@ -249,7 +258,10 @@ impl Operation {
             | Self::Reclaim { .. }
             | Self::Delegate { .. }
             | Self::Records { .. } => 1,
-            Self::RaiseLevel { .. } => 2,
+            Self::RaiseLevel { .. }
+            | Self::Budget
+            | Self::SetLockAsHolder { .. }
+            | Self::GetLockAsHolder { .. } => 2,
         }
     }
 
@@ -283,6 +295,8 @@ impl Operation {
             | Self::Seek { ino, .. }
             | Self::Allocate { ino, .. }
             | Self::SetLock { ino, .. }
+            | Self::SetLockAsHolder { ino, .. }
+            | Self::GetLockAsHolder { ino, .. }
             | Self::GetLock { ino, .. } => (Some(ino), None),
             Self::Copy { ino, target, .. } => (Some(ino), Some(target)),
             Self::Link { ino, parent, .. } => (Some(ino), Some(parent)),
@@ -302,6 +316,7 @@ impl Operation {
             | Self::ListRequests
             | Self::Withdraw
             | Self::RaiseLevel { .. }
+            | Self::Budget
             | Self::Subscribe { .. }
             | Self::Hold { .. }
             | Self::SetCapacity { .. }

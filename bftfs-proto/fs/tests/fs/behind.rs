@@ -1,22 +1,28 @@
 //! Mounts that execute operations on delegated files themselves.
 
+mod absence;
+mod answers;
 mod deeds;
 mod flushes;
+mod links;
 
 use std::collections::BTreeMap;
 
-use bftfs_fs::behind::{BehindOutput, BehindSettings, CachedRead, WriteBehind};
+use bftfs_fs::behind::{BehindOutput, BehindSettings, CachedRead, Rescue, WriteBehind};
 use bftfs_fs::{
-    Call, Credentials, DiskSpace, Errno, FileSystem, IdRange, Ino, Operation, Outcome, ROOT,
+    Call, Credentials, DiskSpace, Errno, FileSystem, IdRange, Ino, LEVEL, Operation, Outcome, ROOT,
     RegisteredClient, Response, Rule, Touch, decode_outcome, encode_outcome, nudged_delegation,
 };
-use bftfs_proto::client::How;
+use bftfs_proto::client::{Failure, How};
+use bftfs_proto::service::Service;
 use bftfs_proto::types::{Mono, ReplicaId, SessionId};
 use bytes::Bytes;
 
 use super::harness::{ADMIN, Host, chmod, create, errno, lookup, mkdir, name, rmdir, root, write};
 
 const SECOND: u64 = 1_000_000_000;
+/// The agreed time at which a test begins.
+const EPOCH: u64 = 1_700_000_000 * SECOND;
 /// Enough simulated time to repeat an operation a few times.
 const SOON: u64 = SECOND / 100;
 
@@ -24,8 +30,9 @@ const SOON: u64 = SECOND / 100;
 struct Mount {
     behind: WriteBehind,
     session: SessionId,
-    results: BTreeMap<u64, Bytes>,
+    results: BTreeMap<u64, Result<Bytes, Failure>>,
     lost: u64,
+    rescues: Vec<Rescue>,
 }
 
 /// Mounts of one file system.
@@ -40,25 +47,36 @@ struct World {
     unanswered: Option<Vec<(u64, Bytes)>>,
 }
 
-fn settings() -> BehindSettings {
-    BehindSettings {
-        delegates: true,
-        commit_nanos: SECOND,
-        patience_nanos: 30 * SECOND,
-        bytes_max: 1 << 20,
-    }
+/// Brings a new file system to the level at which mounts write behind.
+fn latest(mut host: Host) -> Host {
+    host.service.begin_at_level(&mut host.tree, LEVEL);
+    host
 }
 
 impl World {
     fn new(mounts: u64) -> Self {
+        Self::with_memory(mounts, 1 << 20)
+    }
+
+    fn with_memory(mounts: u64, bytes_max: u64) -> Self {
+        let (commit_nanos, patience_nanos) = (SECOND, 30 * SECOND);
+        let settings = BehindSettings { delegates: true, commit_nanos, patience_nanos, bytes_max };
         let mount = |session| Mount {
-            behind: WriteBehind::new(settings()),
+            behind: WriteBehind::new(settings),
             session: SessionId(session),
             results: BTreeMap::new(),
             lost: 0,
+            rescues: Vec::new(),
         };
         let mounts = (1..=mounts).map(mount).collect();
-        Self { host: Host::new(), mounts, now: 0, tickets: 0, trusting: true, unanswered: None }
+        Self {
+            host: latest(Host::new()),
+            mounts,
+            now: 0,
+            tickets: 0,
+            trusting: true,
+            unanswered: None,
+        }
     }
 
     /// Steps a mount, then everybody until nothing is left to do at once.
@@ -85,18 +103,18 @@ impl World {
                     });
                 }
                 BehindOutput::Complete { ticket, result } => {
-                    let result = result.expect("replicas answer");
                     self.mounts[at].results.insert(ticket, result);
                 }
                 BehindOutput::Lost { changes, .. } => self.mounts[at].lost += changes,
-                BehindOutput::Nudge(_) => {}
+                BehindOutput::Rescue(rescue) => self.mounts[at].rescues.push(*rescue),
+                other => panic!("{other:?}"),
             }
         }
     }
 
     /// Executes an operation at the replicas, and nudges those who hold its files.
     fn replicas(&mut self, at: usize, operation: &Bytes, how: How) -> Bytes {
-        self.host.time = self.host.time.max(1_700_000_000 * SECOND + self.now);
+        self.host.time = self.host.time.max(EPOCH + self.now);
         self.host.session = self.mounts[at].session;
         let read = (how == How::Read).then(|| self.host.query(operation)).flatten();
         let result = read.unwrap_or_else(|| self.host.execute(operation));
@@ -117,8 +135,8 @@ impl World {
         }
     }
 
-    /// An operation of a mount, to its end.
-    fn call(&mut self, at: usize, who: &Credentials, operation: Operation) -> Outcome {
+    /// Submits an operation of a mount, and returns its ticket.
+    fn begin_as(&mut self, at: usize, who: &Credentials, operation: Operation) -> u64 {
         self.tickets += 1;
         self.now += 1000;
         let ticket = self.tickets;
@@ -126,18 +144,40 @@ impl World {
         let call = Call { credentials: who.clone(), operation }.encode();
         let mut done = None;
         self.step(at, |behind, now, known| done = behind.submit(now, ticket, call, how, known));
-        let result = done.or_else(|| self.wait(at, ticket)).expect("every operation ends");
-        decode_outcome(&result).expect("outcomes are well-formed")
+        self.mounts[at].results.extend(done.map(|result| (ticket, Ok(result))));
+        ticket
     }
 
-    fn wait(&mut self, at: usize, ticket: u64) -> Option<Bytes> {
+    fn begin(&mut self, at: usize, operation: Operation) -> u64 {
+        self.begin_as(at, &root(), operation)
+    }
+
+    fn begin_flush(&mut self, at: usize, ino: Ino) -> u64 {
+        self.tickets += 1;
+        let ticket = self.tickets;
+        self.step(at, |behind, now, _| behind.flush(now, ticket, ino));
+        ticket
+    }
+
+    fn result(&self, at: usize, ticket: u64) -> Option<Outcome> {
+        let result = self.mounts[at].results.get(&ticket)?.as_ref().expect("replicas answer");
+        Some(decode_outcome(result).expect("outcomes are well-formed"))
+    }
+
+    /// An operation of a mount, to its end.
+    fn call(&mut self, at: usize, who: &Credentials, operation: Operation) -> Outcome {
+        let ticket = self.begin_as(at, who, operation);
+        self.wait(at, ticket)
+    }
+
+    fn wait(&mut self, at: usize, ticket: u64) -> Outcome {
         for _ in 0..1000 {
-            if let Some(result) = self.mounts[at].results.remove(&ticket) {
-                return Some(result);
+            if let Some(outcome) = self.result(at, ticket) {
+                return outcome;
             }
             self.pass_time();
         }
-        None
+        panic!("an operation does not end");
     }
 
     /// Time passes until something is due.
@@ -150,10 +190,8 @@ impl World {
     }
 
     fn flush(&mut self, at: usize, ino: Ino) -> Outcome {
-        self.tickets += 1;
-        let ticket = self.tickets;
-        self.step(at, |behind, now, _| behind.flush(now, ticket, ino));
-        decode_outcome(&self.wait(at, ticket).expect("a flush ends")).expect("well-formed")
+        let ticket = self.begin_flush(at, ino);
+        self.wait(at, ticket)
     }
 
     fn root(&mut self, at: usize, operation: Operation) -> Outcome {
@@ -164,6 +202,13 @@ impl World {
         match self.root(at, operation) {
             Ok(Response::Attributes(attributes)) => attributes.ino,
             other => panic!("{other:?}"),
+        }
+    }
+
+    /// The first mount makes files with these numbers as names.
+    fn fill(&mut self, directory: Ino, names: std::ops::Range<u32>) {
+        for at in names {
+            self.make(0, create(directory, &format!("{at}"), 0o644));
         }
     }
 
@@ -185,7 +230,7 @@ fn what_is_made_in_a_new_directory_is_sent_later_and_together() {
     let top = world.make(0, mkdir(ROOT, "top", 0o755));
     for at in 0..100 {
         let file = world.make(0, create(top, &format!("{at}"), 0o644));
-        world.root(0, write(file, 0, vec![7; 100])).unwrap();
+        world.root(0, write(file, 0, vec![7; 10])).unwrap();
         assert_eq!(world.make(0, lookup(top, &format!("{at}"))), file);
     }
     assert_eq!(world.unsent(0), 200);
@@ -402,7 +447,7 @@ fn a_quorum_of_replicas_reclaims_what_a_silent_mount_holds() {
 #[test]
 fn without_room_for_what_is_not_sent_there_are_no_delegations() {
     let mut world = World::new(1);
-    world.host = Host::with(FileSystem::new(64 << 20, 1 << 20));
+    world.host = latest(Host::with(FileSystem::new(64 << 20, 1 << 20)));
     let top = world.make(0, mkdir(ROOT, "top", 0o755));
     world.make(0, create(top, "file", 0o644));
     assert_eq!(world.mounts[0].behind.status(), bftfs_fs::behind::BehindStatus::default());
@@ -412,7 +457,7 @@ fn without_room_for_what_is_not_sent_there_are_no_delegations() {
 fn a_client_whose_users_are_restricted_gets_no_delegations() {
     let mut world = World::new(1);
     let service = FileSystem { administrators: vec![ADMIN], ..world.host.service.clone() };
-    world.host = Host::with(service);
+    world.host = latest(Host::with(service));
     let all = Rule::default();
     let some = Rule { uids: vec![IdRange { first: 0, last: 9 }], ..Rule::default() };
     for (rule, at, delegations) in [(all, "free", 1), (some, "restricted", 1)] {

@@ -132,6 +132,9 @@ pub(super) fn aim(operation: &mut Operation, model: &Reference) {
         | Operation::ListRequests
         | Operation::Withdraw
         | Operation::RaiseLevel { .. }
+        | Operation::Budget
+        | Operation::SetLockAsHolder { .. }
+        | Operation::GetLockAsHolder { .. }
         | Operation::SetCapacity { .. }
         | Operation::ReportDisk { .. }
         | Operation::ReportLevel { .. }

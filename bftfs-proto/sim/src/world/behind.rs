@@ -87,7 +87,8 @@ impl<W: Workload> World<W> {
                     self.submit_to_client(id, REQUESTS + request, operation, how)?;
                 }
                 BehindOutput::Complete { ticket, result } => self.complete(ticket, result)?,
-                BehindOutput::Nudge(_) => {}
+                #[expect(deprecated, reason = "it is never returned")]
+                BehindOutput::Nudge(_) | BehindOutput::Rescue(_) => {}
                 BehindOutput::Lost { changes, .. } => self.workload.lost(id.0, changes),
             }
         }

@@ -10,6 +10,7 @@ use bftfs_proto::auth::Signer;
 use bftfs_proto::caching::Caching;
 use bftfs_proto::client::Client;
 use bftfs_proto::config::{Cluster, SESSION_LEAP_NANOS};
+use bftfs_proto::level::{LEVEL, LEVEL_MIN, cluster_id};
 use bftfs_proto::replica::{Fault, Setup};
 use bftfs_proto::types::{ClientId, Mono, Now, ReplicaId, Wall};
 use bftfs_state_memory::Memory;
@@ -47,11 +48,12 @@ pub(super) fn signer(kind: u8, index: u32) -> Signer {
 }
 
 /// The cluster of a run, identified by its seed. The clients after those of the plan are Byzantine.
-fn cluster_of(seed: u64, plan: &FaultPlan, cast: &Cast, caches: bool) -> Cluster {
+fn cluster_of(seed: u64, level: u32, plan: &FaultPlan, cast: &Cast, caches: bool) -> Cluster {
     let n = u32::try_from(plan.replicas).unwrap_or(1);
     let keys = (0..n).map(|i| signer(0, i).public()).collect();
     let clients = (1..=plan.clients + cast.rogues).map(|i| (ClientId(i), signer(1, i).public()));
-    let mut cluster = Cluster::new(Digest::of(&seed.to_le_bytes()), keys, clients.collect());
+    let id = cluster_id(Digest::of(&seed.to_le_bytes()).0, level);
+    let mut cluster = Cluster::new(id, keys, clients.collect());
     cluster.checkpoint_interval = plan.checkpoint_interval;
     cluster.window = 2 * plan.checkpoint_interval;
     // In some runs, a few requests fill a batch.
@@ -151,6 +153,11 @@ fn special_role(seed: u64, caches: bool, changes: bool) -> Option<Role> {
     }
 }
 
+/// The level at which the cluster begins. Mounts write behind only at the latest.
+fn level_of<W: Workload>(workload: &W) -> u32 {
+    if workload.behind().is_some() { LEVEL } else { LEVEL_MIN }
+}
+
 /// Write-behind for all mounts, if the workload wants it.
 fn behind<W: Workload>(workload: &W, plan: &FaultPlan) -> BTreeMap<Mount, WriteBehind> {
     let all = (0..plan.clients * plan.mounts).map(Mount);
@@ -175,7 +182,7 @@ impl<W: Workload> World<W> {
         if choices.role.is_none() {
             special_role(seed, caches, changes).into_iter().for_each(|role| cast.begin_with(role));
         }
-        let cluster = cluster_of(seed, &plan, &cast, caches);
+        let cluster = cluster_of(seed, level_of(&workload), &plan, &cast, caches);
         let incorrect = cluster.ids().filter(|id| !cast.is_correct(*id)).count();
         let node = |me| node_of(me, &cluster, (&plan, &cast), &mut rng, &workload, choices);
         let nodes = cluster.ids().map(node).collect();

@@ -1,6 +1,6 @@
 //! A flush succeeds only if the replicas have the changes, whatever happens while it waits.
 
-use bftfs_fs::{Errno, Ino, Lock, LockKind, Operation, Outcome, ROOT, Response, decode_outcome};
+use bftfs_fs::{Errno, Ino, Lock, LockKind, Operation, Outcome, ROOT, Response};
 use bftfs_proto::client::{Failure, How};
 use bftfs_proto::types::{ReplicaId, SessionId};
 use bytes::Bytes;
@@ -13,14 +13,14 @@ const DONE: Option<Outcome> = Some(Ok(Response::Done));
 
 /// A mount with a file in a delegated directory. The replicas have both, and from now on get only
 /// the requests that the test passes on.
-struct Scene {
-    world: World,
-    top: Ino,
-    file: Ino,
+pub(super) struct Scene {
+    pub(super) world: World,
+    pub(super) top: Ino,
+    pub(super) file: Ino,
 }
 
 impl Scene {
-    fn new() -> Self {
+    pub(super) fn new() -> Self {
         let mut world = World::new(1);
         let top = world.make(0, mkdir(ROOT, "top", 0o755));
         let file = world.make(0, create(top, "file", 0o644));
@@ -29,7 +29,7 @@ impl Scene {
         Self { world, top, file }
     }
 
-    fn write(&mut self, bytes: usize) {
+    pub(super) fn write(&mut self, bytes: usize) {
         self.world.root(0, write(self.file, 0, vec![7; bytes])).unwrap();
     }
 
@@ -40,28 +40,25 @@ impl Scene {
     }
 
     fn begin_flush(&mut self, ino: Ino) -> u64 {
-        self.world.tickets += 1;
-        let ticket = self.world.tickets;
-        self.world.step(0, |behind, now, _| behind.flush(now, ticket, ino));
-        ticket
+        self.world.begin_flush(0, ino)
     }
 
-    fn result(&self, ticket: u64) -> Option<Outcome> {
-        self.world.mounts[0].results.get(&ticket).map(|result| decode_outcome(result).unwrap())
+    pub(super) fn result(&self, ticket: u64) -> Option<Outcome> {
+        self.world.result(0, ticket)
     }
 
     /// Executes the oldest request. Returns its number and its answer.
-    fn execute(&mut self) -> (u64, Bytes) {
+    pub(super) fn execute(&mut self) -> (u64, Bytes) {
         let (request, operation) = self.world.unanswered.as_mut().unwrap().remove(0);
         (request, self.world.replicas(0, &operation, How::Ordered))
     }
 
-    fn answer(&mut self, request: u64, result: Result<Bytes, Failure>) {
+    pub(super) fn answer(&mut self, request: u64, result: Result<Bytes, Failure>) {
         self.world.step(0, |behind, now, known| behind.answered(now, request, result, known));
     }
 
     /// Executes and answers requests until there are none.
-    fn serve(&mut self) {
+    pub(super) fn serve(&mut self) {
         while self.world.unanswered.as_ref().is_some_and(|requests| !requests.is_empty()) {
             let (request, result) = self.execute();
             self.answer(request, Ok(result));
@@ -69,7 +66,7 @@ impl Scene {
     }
 
     /// The replicas take the directory away. The mount does not hear of it.
-    fn reclaim(&mut self) {
+    pub(super) fn reclaim(&mut self) {
         let host = &mut self.world.host;
         host.session = SessionId(9);
         assert_eq!(errno(host.order(rmdir(ROOT, "top"))), Errno::EBUSY);
@@ -96,9 +93,9 @@ fn a_flush_fails_if_the_mount_learns_meanwhile_that_the_directory_is_gone() {
     scene.write(1);
     let flush = scene.begin_flush(scene.file);
     scene.reclaim();
-    let log = scene.world.unanswered.take();
-    scene.world.root(0, Operation::Getattr { ino: scene.file }).unwrap();
-    scene.world.unanswered = log;
+    scene.world.begin(0, Operation::Getattr { ino: scene.file });
+    // The question overtakes the log.
+    scene.world.unanswered.as_mut().unwrap().reverse();
     scene.serve();
     assert_eq!(scene.result(flush), LOST);
 }
@@ -122,9 +119,9 @@ fn the_answer_to_a_later_log_does_not_confirm_an_earlier_one() {
     for is_refused in [false, true] {
         let mut scene = Scene::new();
         // Each write is a log, and both are under way at once.
-        scene.write(600 << 10);
+        scene.write(1);
         let flush = scene.begin_flush(scene.file);
-        scene.write(600 << 10);
+        scene.write(20 << 10);
         if is_refused {
             scene.reclaim();
         }
@@ -165,24 +162,13 @@ fn a_loss_is_told_to_the_directories_and_the_targets_of_changes_and_to_the_root(
 #[test]
 fn a_deadlock_is_no_loss() {
     let mut scene = Scene::new();
+    scene.world.unanswered = None;
     for (owner, byte) in [(1, 1), (2, 2), (1, 2)] {
         scene.lock(owner, byte).unwrap();
     }
     assert_eq!(scene.lock(2, 1), Err(Errno::EDEADLK));
     scene.write(1);
     let flushes = [scene.file, ROOT].map(|ino| scene.begin_flush(ino));
-    scene.serve();
     assert_eq!(flushes.map(|flush| scene.result(flush)), [DONE; 2]);
     assert_eq!(scene.world.mounts[0].lost, 0);
-}
-
-#[test]
-fn lost_locks_are_told_only_to_their_file() {
-    let mut scene = Scene::new();
-    scene.lock(1, 1).unwrap();
-    let waiting = scene.begin_flush(scene.top);
-    scene.reclaim();
-    scene.serve();
-    let [root, file] = [ROOT, scene.file].map(|ino| scene.begin_flush(ino));
-    assert_eq!([waiting, root, file].map(|flush| scene.result(flush)), [DONE, DONE, LOST]);
 }

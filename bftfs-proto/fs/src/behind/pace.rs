@@ -1,0 +1,108 @@
+//! How much a mount may acknowledge before it is sent: what its link has carried in the last second.
+//!
+//! That needs no model of the link. It begins small, doubles with each round trip while the link
+//! keeps up, and is forgotten after a pause, in which the link may have changed.
+
+use alloc::collections::VecDeque;
+
+use bftfs_proto::client::{Failure, How};
+use bftfs_proto::types::Mono;
+use bytes::Bytes;
+
+use crate::budget::limit;
+
+use super::{Request, Submission, WriteBehind};
+
+/// The time in which the link should carry what is acknowledged, in nanoseconds. A round trip is
+/// added, up to as much again.
+const BACKLOG_NANOS: u64 = 1_000_000_000;
+/// What a link of 1 Mbit/s carries to four replicas in that time.
+const BACKLOG_BYTES_MIN: u64 = limit(32 << 10, 4 << 10);
+/// Answers within this time are counted together, in nanoseconds.
+const GRAIN_NANOS: u64 = BACKLOG_NANOS / 16;
+
+/// What is known of the link to the replicas.
+#[derive(Debug, Default)]
+pub(super) struct Pace {
+    /// Bytes that the replicas confirmed, and when. The oldest first.
+    carried: VecDeque<(Mono, u64)>,
+    /// The time that a small request takes, in nanoseconds.
+    round_trip: u64,
+    /// Bytes of large operations under way that are not logs. A log may queue behind them.
+    passing: u64,
+    /// Such an operation was given up, and may occupy the link until a later one arrives.
+    is_clogged: bool,
+    /// When the replicas last answered an ordered request.
+    pub(super) heard: Mono,
+}
+
+impl Pace {
+    fn horizon(&self) -> u64 {
+        BACKLOG_NANOS + self.round_trip
+    }
+
+    /// The bytes that may be acknowledged and not sent.
+    pub(super) fn window(&self, now: Mono) -> u64 {
+        let recent = self.carried.iter().filter(|(at, _)| now < at.after(self.horizon()));
+        recent.map(|(_, bytes)| bytes).sum::<u64>().max(BACKLOG_BYTES_MIN)
+    }
+
+    /// Whether the link can be expected to carry a log of this size in time.
+    pub(super) fn carries(&self, now: Mono, bytes: u64) -> bool {
+        let window = if self.is_clogged { BACKLOG_BYTES_MIN / 4 } else { self.window(now) };
+        self.passing + bytes <= window
+    }
+
+    pub(super) fn is_passing(&self) -> bool {
+        self.passing > 0
+    }
+
+    /// A large operation is sent that is not a log.
+    pub(super) fn passes(&mut self, bytes: u64) {
+        self.passing += bytes;
+    }
+
+    /// A small request took so long, with nothing queued before it.
+    pub(super) fn set_round_trip(&mut self, nanos: u64) {
+        self.round_trip = nanos.min(BACKLOG_NANOS);
+    }
+
+    /// The replicas confirmed these bytes. If that took longer than the horizon, only a part of
+    /// them was carried within it.
+    fn confirmed(&mut self, bytes: u64, sent_at: Mono, now: Mono) {
+        let horizon = self.horizon();
+        let took = now.0.saturating_sub(sent_at.0).max(horizon);
+        self.is_clogged &= bytes < BACKLOG_BYTES_MIN;
+        let bytes = bytes * horizon / took;
+        while self.carried.pop_front_if(|(at, _)| at.after(horizon) <= now).is_some() {}
+        match self.carried.back_mut() {
+            Some((at, sum)) if now < at.after(GRAIN_NANOS) => *sum += bytes,
+            _ => self.carried.push_back((now, bytes)),
+        }
+    }
+}
+
+impl WriteBehind {
+    /// Learns about the link from the result of a request.
+    pub(super) fn measure(
+        &mut self,
+        sent_at: Mono,
+        request: &Request,
+        result: &Result<Bytes, Failure>,
+    ) {
+        let (bytes, is_ordered) = match request {
+            Request::Log(sent) => (sent.bytes, true),
+            Request::Grant | Request::Budget | Request::Release | Request::Mkdir(..) => (0, true),
+            Request::Pass(passed) => (passed.bulk_bytes(), passed.how == How::Ordered),
+            Request::Search(..) | Request::Proof(_) | Request::Copy(..) => (0, false),
+        };
+        let passed = request.submission().map_or(0, Submission::bulk_bytes);
+        self.pace.passing -= passed;
+        if result.is_err() {
+            self.pace.is_clogged |= passed > 0;
+        } else if is_ordered {
+            self.pace.heard = self.now;
+            self.pace.confirmed(bytes, sent_at, self.now);
+        }
+    }
+}

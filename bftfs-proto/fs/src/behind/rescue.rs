@@ -1,0 +1,95 @@
+//! What a mount still has of lost changes.
+
+use alloc::collections::{BTreeMap, BTreeSet};
+use alloc::vec::Vec;
+
+use bftfs_state::Tree;
+use bytes::Bytes;
+
+use crate::attributes::{Attributes, FileType, Ino, Time};
+use crate::call::Call;
+use crate::layout::{self, BLOCK_BYTES, Inode, Slot, table};
+
+use super::held::Held;
+use super::log::Entry;
+
+/// The changes in one delegated directory that never reached the replicas, and its files as
+/// programs on this mount last saw them.
+#[derive(Debug)]
+pub struct Rescue {
+    name: Bytes,
+    top: Ino,
+    tree: Tree,
+    changes: Vec<(Time, Bytes)>,
+    /// The files that they changed, except those whose contents are only at the replicas.
+    files: BTreeSet<Ino>,
+    /// The directory and a name of each file.
+    names: BTreeMap<Ino, (Ino, Bytes)>,
+}
+
+impl Rescue {
+    pub(super) fn new(held: &Held, lost: &[&Entry]) -> Self {
+        let (tree, is_absent) = held.files();
+        let changed = lost.iter().flat_map(|entry| entry.changed.iter().copied());
+        let names = tree.prefix(&[table::SLOT]).map(|(key, slot)| {
+            let (directory, _) = layout::split_two(key).expect("a slot's key has two numbers");
+            let slot: Slot =
+                postcard::from_bytes(&slot.read()).expect("records are as they were written");
+            (slot.ino, (Ino(directory), slot.name))
+        });
+        Self {
+            name: held.name().clone(),
+            top: held.top(),
+            tree: tree.clone(),
+            changes: lost.iter().map(|entry| (entry.time.into(), entry.call.clone())).collect(),
+            files: changed.filter(|ino| !is_absent(*ino)).collect(),
+            names: names.collect(),
+        }
+    }
+
+    /// The name of the delegated directory, and its inode.
+    #[must_use]
+    pub fn directory(&self) -> (&Bytes, Ino) {
+        (&self.name, self.top)
+    }
+
+    /// The lost changes in their order, with their times.
+    pub fn changes(&self) -> impl Iterator<Item = (Time, Call)> {
+        self.changes.iter().filter_map(|(time, call)| Some((*time, Call::decode(call).ok()?)))
+    }
+
+    /// The names that lead from the delegated directory to a file, after the last change. `None` if
+    /// it has no name there.
+    #[must_use]
+    pub fn path(&self, mut ino: Ino) -> Option<Vec<Bytes>> {
+        let mut path = Vec::new();
+        while ino != self.top {
+            let (directory, name) =
+                self.names.get(&ino).filter(|_| path.len() < self.names.len())?;
+            path.push(name.clone());
+            ino = *directory;
+        }
+        path.reverse();
+        Some(path)
+    }
+
+    fn inode(&self, ino: Ino) -> Option<Inode> {
+        layout::load(&self.tree, &layout::inode_key(ino))
+    }
+
+    /// The regular files that the lost changes made or changed, and that still existed.
+    pub fn files(&self) -> impl Iterator<Item = Attributes> {
+        let all = self.files.iter().filter_map(|ino| Some(self.inode(*ino)?.attributes(*ino)));
+        all.filter(|attributes| attributes.kind == FileType::Regular)
+    }
+
+    /// The whole contents of such a file: offsets and bytes. What lies between them is zeros.
+    pub fn contents(&self, ino: Ino) -> impl Iterator<Item = (u64, Vec<u8>)> {
+        let fork = self.inode(ino).map_or(0, |inode| inode.fork);
+        let blocks = self.tree.prefix(&layout::one(table::BLOCK, fork));
+        blocks.map(|(key, block)| {
+            let (_, index) = layout::split_two(key).expect("a block's key has two numbers");
+            (index * BLOCK_BYTES as u64, Vec::from(&*block.read()))
+        })
+    }
+}

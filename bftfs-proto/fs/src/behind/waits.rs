@@ -1,0 +1,133 @@
+//! Operations that wait here, and for how long.
+//!
+//! On a slow link one log may take longer than the user's patience, which is meant for a cluster
+//! without a quorum. So that time counts from the last ordered answer, and a mount that has heard
+//! nothing for a while asks something small.
+
+use alloc::vec::Vec;
+
+use bftfs_proto::client::Failure;
+use bftfs_proto::types::Mono;
+use bytes::Bytes;
+
+use crate::attributes::Ino;
+use crate::call::encode_outcome;
+use crate::delegation::RETURN_NANOS_MAX;
+use crate::operation::Response;
+
+use super::{Submission, WriteBehind};
+
+/// After this part of its patience without an answer, the mount asks.
+const SILENT_PART: u64 = 4;
+
+/// What waits until the log before it was executed.
+#[derive(Debug)]
+pub(super) enum Waiting {
+    /// It is sent on then.
+    Operation(Submission),
+    Flush {
+        ticket: u64,
+        ino: Ino,
+        since: Mono,
+    },
+    /// The result of the last change in that log.
+    Answer {
+        ticket: u64,
+        result: Bytes,
+        since: Mono,
+    },
+}
+
+impl Waiting {
+    /// Its ticket, and when it was submitted.
+    fn caller(&self) -> (u64, Mono) {
+        match *self {
+            Self::Operation(Submission { ticket, since, .. })
+            | Self::Flush { ticket, since, .. }
+            | Self::Answer { ticket, since, .. } => (ticket, since),
+        }
+    }
+}
+
+impl WriteBehind {
+    /// Ends an operation as if its deadline had passed, unless a request carries it
+    /// ([`Self::request_of`]). If it was not executed, it never is.
+    pub fn withdraw(&mut self, ticket: u64) {
+        self.end_waits(|(waiting, _)| waiting == ticket);
+        if let Some(at) = self.retries.iter().position(|(_, retry)| retry.ticket == ticket) {
+            self.retries.remove(at);
+            self.complete(ticket, Err(Failure::Deadline));
+        }
+    }
+
+    pub(super) fn wait_for_log(&mut self, waiting: Waiting) {
+        self.log.hurry();
+        self.waiting.push_back((self.log.end(), waiting));
+    }
+
+    /// Completes what waited for the part of the log that was executed.
+    pub(super) fn settle(&mut self) {
+        while let Some((_, waiting)) =
+            self.waiting.pop_front_if(|(position, _)| *position <= self.log.first())
+        {
+            match waiting {
+                Waiting::Flush { ticket, .. } => {
+                    self.complete(ticket, Ok(encode_outcome(&Ok(Response::Done))));
+                }
+                Waiting::Answer { ticket, result, .. } => self.complete(ticket, Ok(result)),
+                Waiting::Operation(submission) => drop(self.pass(submission)),
+            }
+        }
+    }
+
+    /// The tickets of all that wait for a log or a delegation of this mount, and since when.
+    fn callers(&self) -> impl Iterator<Item = (u64, Mono)> {
+        let submissions = self.held.values().flat_map(|held| &held.waiting).chain(&self.blocked);
+        let submitted = submissions.map(|submission| (submission.ticket, submission.since));
+        submitted.chain(self.waiting.iter().map(|(_, waiting)| waiting.caller()))
+    }
+
+    fn deadline(&self, since: Mono) -> Mono {
+        let start = self.pace.heard.clamp(since, since.after(RETURN_NANOS_MAX));
+        start.after(self.settings.patience_nanos)
+    }
+
+    /// When to ask the replicas something small. The answer extends the deadlines of large
+    /// operations that pass through, too.
+    fn question_due(&self, oldest: Option<Mono>) -> Option<Mono> {
+        let requests = self.pace.is_passing().then(|| self.requests.values()).into_iter().flatten();
+        let passed = requests.filter_map(|(_, request)| request.submission());
+        let large = passed.filter(|passed| passed.bulk_bytes() > 0).map(|passed| passed.since);
+        let since = large.chain(oldest).min()?;
+        let silent = since.max(self.pace.heard).max(self.terms.answered_since()?);
+        Some(silent.after((self.settings.patience_nanos / SILENT_PART).max(1)))
+    }
+
+    /// When [`Self::end_late_waits`] is due.
+    pub(super) fn waits_due(&self) -> Option<Mono> {
+        let oldest = self.callers().map(|(_, since)| since).min();
+        let deadline = oldest.map(|since| self.deadline(since));
+        deadline.into_iter().chain(self.question_due(oldest)).min()
+    }
+
+    pub(super) fn end_late_waits(&mut self) {
+        let callers = self.callers().map(|(_, since)| since);
+        let late = callers.filter(|since| self.deadline(*since) <= self.now).max();
+        if let Some(late) = late {
+            self.end_waits(|(_, since)| since <= late);
+        }
+        let oldest = self.callers().map(|(_, since)| since).min();
+        if self.question_due(oldest).is_some_and(|due| due <= self.now) {
+            self.ask_for_terms();
+        }
+    }
+
+    fn end_waits(&mut self, ends: impl Fn((u64, Mono)) -> bool) {
+        let ended: Vec<_> = self.callers().filter(|caller| ends(*caller)).collect();
+        let stays = |submission: &Submission| !ends((submission.ticket, submission.since));
+        self.held.values_mut().for_each(|held| held.waiting.retain(stays));
+        self.blocked.retain(stays);
+        self.waiting.retain(|(_, waiting)| !ends(waiting.caller()));
+        ended.into_iter().for_each(|(ticket, _)| self.complete(ticket, Err(Failure::Deadline)));
+    }
+}

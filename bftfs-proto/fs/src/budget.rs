@@ -1,0 +1,64 @@
+//! The budget of a holder: what it may acknowledge before the replicas have it.
+//!
+//! The replicas set room aside for each holder, and renew it with each log while they have enough.
+//! When they have not, they say so, and the holder returns its delegations. It hears that one log
+//! late, so its budget is half of the room. Both count with [`execute_within`].
+
+use alloc::vec::Vec;
+
+use bftfs_proto::service::Nudge;
+use bftfs_state::Tree;
+
+use crate::apply::{Circumstances, execute};
+use crate::attributes::Time;
+use crate::layout::{self, SUPERBLOCK_KEY, Superblock};
+use crate::operation::{COPY_BYTES_MAX, Operation, Outcome, Response};
+use crate::rules::Admitted;
+use crate::state::{Delegated, Reach};
+
+/// A limit, or a small one in the unit tests of this package, whose random calls must reach it.
+pub(crate) const fn limit(usual: u64, small: u64) -> u64 {
+    if cfg!(test) { small } else { usual }
+}
+
+/// The bytes that are set aside for each holder.
+pub(crate) const UNSENT_BYTES_MAX: u64 = limit(64 << 20, 256 << 10);
+/// The inodes that are set aside for each holder.
+pub(crate) const UNSENT_INODES_MAX: u64 = limit(8 << 10, 16);
+/// Bytes that a logged operation takes of the room set aside, in addition to its own.
+const CHARGE_BYTES: u64 = 1 << 10;
+
+/// The answer to [`Operation::Budget`].
+pub(crate) fn budget(time: Time) -> Response {
+    Response::Budget { bytes: UNSENT_BYTES_MAX / 2, changes: UNSENT_INODES_MAX / 2, time }
+}
+
+/// The least bytes that a logged operation takes of the room set aside.
+pub(crate) fn charge(operation: &Operation, call: &[u8]) -> u64 {
+    let copied = if let Operation::Copy { length, .. } = operation { *length } else { 0 };
+    CHARGE_BYTES + call.len() as u64 + copied.min(COPY_BYTES_MAX)
+}
+
+fn superblock(tree: &Tree) -> Superblock {
+    layout::load(tree, SUPERBLOCK_KEY).expect("a file system has a superblock")
+}
+
+/// Executes a change of delegated files for which `left` bytes of a budget are left. Returns the
+/// bytes that it took of them: its `charge`, or more if it stored more.
+/// What fits into the budget is never refused for the quota.
+pub(crate) fn execute_within(
+    tree: &mut Tree,
+    circumstances: &Circumstances,
+    mut admitted: Admitted,
+    (charge, left): (u64, u64),
+    nudges: &mut Vec<Nudge>,
+) -> (Outcome, u64) {
+    if let Reach::Delegated(delegated) = admitted.reach {
+        let room = left.checked_sub(CHARGE_BYTES);
+        admitted.reach = Reach::Delegated(Delegated { room, ..delegated });
+    }
+    let before = superblock(tree).used_bytes;
+    let outcome = execute(tree, circumstances, admitted, nudges);
+    let stored = superblock(tree).used_bytes.saturating_sub(before);
+    (outcome, charge.max(CHARGE_BYTES + stored))
+}

@@ -1,0 +1,189 @@
+//! The replicas execute the log of a holder (`behind.rs`).
+//!
+//! From level 2 on, a change that is refused ends all delegations of its session. So the replicas
+//! always have the changes up to some moment: no later one is applied without those before it.
+
+use bftfs_proto::types::Wall;
+use bytes::Bytes;
+
+use crate::apply::{Circumstances, execute};
+use crate::attributes::{Ino, Time};
+use crate::budget::{UNSENT_BYTES_MAX, charge, execute_within, limit};
+use crate::call::Call;
+use crate::delegation::{Delegation, NUMBERS_AT_ONCE, swap_next_number};
+use crate::errno::Errno;
+use crate::layout;
+use crate::level::has_level;
+use crate::operation::{Logged, OPERATION_STEPS_MAX, Operation, Outcome, Response};
+use crate::rules::{Admitted, admit};
+use crate::state::{Delegated, Reach, Writer};
+
+/// After so many steps, the rest of a log is left to be sent again.
+pub(crate) const LOG_STEPS_MAX: u64 = limit(OPERATION_STEPS_MAX / 4, 128);
+
+/// The first time after this one.
+fn after(time: Time) -> Time {
+    Wall(time.to_wall().0.saturating_add(1)).into()
+}
+
+impl Writer<'_> {
+    /// Executes the operations of a log that were not executed yet, as far as one operation may.
+    /// When all are, ends the delegations that the session returns.
+    pub(crate) fn replay(
+        &mut self,
+        first: u64,
+        entries: &[Logged],
+        data: &Bytes,
+        returned: &[Ino],
+    ) -> Outcome {
+        let before = self.reader().holder().ok_or(Errno::ESTALE)?;
+        let mut holder = before;
+        let (mut refused, mut is_broken, mut calls) = (0, false, data.clone());
+        let has_budget = has_level(self.tree, 2);
+        let is_short = !self.reader().has_room(0) || has_budget && !self.is_free;
+        if !is_short {
+            holder.spare = UNSENT_BYTES_MAX;
+        }
+        let lengths = entries.iter().map(|entry| u64::from(entry.bytes));
+        if has_budget && lengths.sum::<u64>() > data.len() as u64 {
+            return Err(Errno::EINVAL);
+        }
+        for (number, entry) in (first..=u64::MAX).zip(entries) {
+            let length = entry.bytes as usize;
+            if length > calls.len() {
+                return Err(Errno::EINVAL);
+            }
+            let call = calls.split_to(length);
+            if number < holder.executed {
+                continue;
+            }
+            // An earlier log is missing, or this one is too much for one operation.
+            if number > holder.executed || self.tree.steps() - self.began > LOG_STEPS_MAX {
+                break;
+            }
+            // The time is what the holder says, within what is possible.
+            holder.last = Time::from(entry.time).max(after(holder.last)).min(self.now);
+            holder.executed += 1;
+            let outcome = if is_broken {
+                Err(Errno::ESTALE)
+            } else if has_budget {
+                self.replay_within(&call, holder.last, &mut holder.spare, is_short)
+            } else {
+                self.replay_at_level_1(&call, holder.last, is_short.then_some(&mut holder.spare))
+            };
+            // Mounts of release da18de4 log locks. No later change depends on one.
+            let is_of_lock = matches!(outcome, Err(Errno::EAGAIN | Errno::EDEADLK | Errno::ENOLCK));
+            is_broken |= has_budget && outcome.is_err() && !is_of_lock;
+            refused += u32::from(outcome.is_err());
+        }
+        self.save_holder(before, holder);
+        if has_budget && is_short {
+            // An administrator may have lowered the quota below what was acknowledged.
+            self.set_capacity(None, None, None)?;
+        }
+        if is_broken {
+            self.end_delegations();
+        } else if refused > 0 {
+            self.tear_delegations();
+        }
+        if holder.executed >= first.saturating_add(entries.len() as u64) {
+            returned.iter().for_each(|top| self.take_back(*top));
+        }
+        Ok(Response::Replayed { executed: holder.executed, refused, is_short })
+    }
+
+    fn take_back(&mut self, top: Ino) {
+        if let Some((last, delegation)) = self.reader().delegation(top)
+            && (delegation.top, delegation.session) == (top, self.session)
+        {
+            self.end_delegation(last, &delegation, true);
+        }
+    }
+
+    /// Executes a logged operation, and takes its bytes from `spare`. While there is room for all
+    /// holders, it may take more.
+    fn replay_within(
+        &mut self,
+        call: &Bytes,
+        time: Time,
+        spare: &mut u64,
+        is_short: bool,
+    ) -> Outcome {
+        let mut decoded = Call::decode(call).map_err(|_| Errno::EOPNOTSUPP)?;
+        // Holders execute only what level 1 knows.
+        if decoded.operation.level() > 1 {
+            return Err(Errno::EOPNOTSUPP);
+        }
+        let charge = charge(&decoded.operation, call);
+        if is_short && charge > *spare {
+            return Err(Errno::ENOSPC);
+        }
+        let (last, delegation) = self.delegation_of(&mut decoded.operation)?;
+        let since = delegation.since;
+        let reach = Reach::Delegated(Delegated { top: delegation.top, last, since, room: None });
+        let admitted = Admitted::by_holder(decoded, reach)?;
+        // So it is never the time of another change that anybody has seen.
+        let circumstances = self.circumstances(time.max(after(since)).min(self.now));
+        self.with_numbers_of((last, delegation), |fs| {
+            let budget = (charge, *spare);
+            let (outcome, taken) =
+                execute_within(fs.tree, &circumstances, admitted, budget, fs.nudges);
+            *spare = spare.saturating_sub(taken);
+            outcome
+        })
+    }
+
+    /// Executes a logged operation as release da18de4 does. It takes its bytes from `spare`, if
+    /// there is no other room.
+    fn replay_at_level_1(&mut self, call: &Bytes, time: Time, spare: Option<&mut u64>) -> Outcome {
+        let mut admitted = admit(self.tree, self.client, call, Operation::level)?;
+        if let Some(spare) = spare {
+            let rest = spare.checked_sub(charge(&admitted.call.operation, call));
+            *spare = rest.ok_or(Errno::ENOSPC)?;
+        }
+        let (last, delegation) = self.delegation_of(&mut admitted.call.operation)?;
+        admitted.reach = Reach::Delegated(Delegated::numbers(delegation.top, last));
+        let circumstances = self.circumstances(time);
+        self.with_numbers_of((last, delegation), |fs| {
+            execute(fs.tree, &circumstances, admitted, fs.nudges)
+        })
+    }
+
+    /// The delegation of this session in which a logged operation is executed. Of a read, only its
+    /// update of atime is left.
+    fn delegation_of(&self, operation: &mut Operation) -> Result<(Ino, Delegation), Errno> {
+        let files = operation.files().ok_or(Errno::EINVAL)?;
+        let first = files.first().ok_or(Errno::EINVAL)?;
+        let (last, delegation) = self.reader().delegation(*first).ok_or(Errno::ESTALE)?;
+        if delegation.session != self.session {
+            return Err(Errno::ESTALE);
+        }
+        if delegation.next + NUMBERS_AT_ONCE > last.0 {
+            return Err(Errno::ENOSPC);
+        }
+        operation.only_touch();
+        Ok((last, delegation))
+    }
+
+    fn circumstances(&self, now: Time) -> Circumstances {
+        let &Self { client, session, seq, founders, .. } = self;
+        Circumstances { client, session, now, seq, founders }
+    }
+
+    /// Gives new files the numbers of a delegation.
+    fn with_numbers_of(
+        &mut self,
+        (last, delegation): (Ino, Delegation),
+        change: impl FnOnce(&mut Self) -> Outcome,
+    ) -> Outcome {
+        let shared = swap_next_number(self.tree, delegation.next);
+        let outcome = change(self);
+        let next = swap_next_number(self.tree, shared);
+        if next != delegation.next {
+            let mut moved = delegation;
+            moved.next = next;
+            layout::store(self.tree, &layout::delegation_key(last), &moved);
+        }
+        outcome
+    }
+}

@@ -1,0 +1,168 @@
+//! Delegations change no answer.
+
+use bftfs_fs::{
+    Call, Errno, FileSystem, Logged, Operation, ROOT, RegisteredClient, Response, Rule, Touch,
+};
+use bftfs_proto::types::{ClientId, Mono, Now, SessionId, Wall};
+
+use super::{EPOCH, SECOND, World, latest};
+use crate::harness::{
+    ADMIN, Host, attributes, create, errno, lookup, mkdir, name, root, unlink, write,
+};
+
+fn administered(mounts: u64) -> World {
+    let mut world = World::new(mounts);
+    let service = FileSystem { administrators: vec![ADMIN], ..world.host.service.clone() };
+    world.host = latest(Host::with(service));
+    world
+}
+
+fn set_rule(host: &mut Host, client: ClientId, rule: Rule) {
+    let record = RegisteredClient { rule: Some(rule), ..RegisteredClient::default() };
+    host.order_as(ADMIN, &Operation::SetClient { client, record });
+}
+
+#[test]
+fn below_level_2_no_change_is_acknowledged_before_it_is_sent() {
+    let mut world = World::new(1);
+    world.host = Host::new();
+    let top = world.make(0, mkdir(ROOT, "top", 0o755));
+    for at in 0..10 {
+        world.make(0, create(top, &format!("{at}"), 0o644));
+        assert_eq!(world.host.names(top).len(), at + 1);
+    }
+    // The directory can be delegated once the level has risen.
+    world.host = latest(world.host);
+    world.now += 31 * SECOND;
+    world.fill(top, 10..20);
+    assert!(world.unsent(0) > 0);
+}
+
+#[test]
+fn the_replicas_execute_nothing_after_a_change_that_they_refuse() {
+    let mut host = latest(Host::new());
+    let made =
+        host.order(Operation::MkdirDelegated { parent: ROOT, name: name("top"), mode: 0o755 });
+    let Ok(Response::Delegated { attributes: top, .. }) = made else { panic!("{made:?}") };
+    let calls = [create(top.ino, "a", 0o644), unlink(top.ino, "x"), create(top.ino, "b", 0o644)];
+    let calls = calls.map(|operation| Call { credentials: root(), operation }.encode());
+    let logged =
+        |call: &bytes::Bytes| Logged { time: Wall(0), bytes: call.len().try_into().unwrap() };
+    let (entries, data) = (calls.iter().map(logged).collect(), calls.concat().into());
+    let replayed = host.order(Operation::Log { first: 0, entries, returned: Vec::new(), data });
+    assert_eq!(replayed, Ok(Response::Replayed { executed: 3, refused: 2, is_short: false }));
+    assert_eq!(host.names(top.ino), [name("a")]);
+}
+
+#[test]
+fn free_space_counts_what_is_not_sent() {
+    let mut world = World::new(1);
+    let top = world.make(0, mkdir(ROOT, "top", 0o755));
+    let file = world.make(0, create(top, "file", 0o644));
+    world.root(0, write(file, 0, vec![7; 5000])).unwrap();
+    let Ok(Response::Statistics(found)) = world.root(0, Operation::Statfs) else { panic!() };
+    assert!(found.used_bytes > 5000 && found.used_inodes == 3, "{found:?}");
+}
+
+#[test]
+fn a_change_has_the_time_of_the_machine_if_that_agrees_with_the_replicas() {
+    // The answer that tells the agreed time takes half a second, after a quarter for the request.
+    for (skew, error) in
+        [(0, 0), (9 * SECOND, SECOND / 4), (0_u64.wrapping_sub(9 * SECOND), SECOND / 2)]
+    {
+        let mut world = World::new(1);
+        world.make(0, create(ROOT, "first", 0o644));
+        world.unanswered = Some(Vec::new());
+        let ticket = world.begin(0, mkdir(ROOT, "top", 0o755));
+        let (request, call) = world.unanswered.take().unwrap().remove(0);
+        world.now += SECOND / 4;
+        let made = world.replicas(0, &call, bftfs_proto::client::How::Ordered);
+        world.now += SECOND / 2;
+        world.step(0, |behind, now, known| behind.answered(now, request, Ok(made), known));
+        let top = attributes(world.result(0, ticket).unwrap()).ino;
+        let (mono, present) = (Mono(world.now), EPOCH + world.now);
+        world.mounts[0].behind.set_clock(Now { mono, wall: Wall(present.wrapping_add(skew)) });
+        let time = attributes(world.root(0, create(top, "file", 0o644))).mtime;
+        let time = time.sec.cast_unsigned() * SECOND + u64::from(time.nsec);
+        assert!(
+            time.abs_diff(present).abs_diff(error) < SECOND / 1000,
+            "{skew}: {time} at {present}"
+        );
+    }
+}
+
+#[test]
+fn a_file_that_its_holder_unlinks_lives_while_another_mount_has_it_open() {
+    let mut world = World::new(2);
+    let top = world.make(0, mkdir(ROOT, "top", 0o755));
+    let ino = world.make(1, create(top, "open", 0o644));
+    world.root(1, write(ino, 0, "text")).unwrap();
+    world.root(1, Operation::Subscribe { seen: u64::MAX }).unwrap();
+    world.now += 6 * SECOND;
+    world.fill(top, 0..8);
+    for at in ["open", "7"] {
+        world.root(0, unlink(top, at)).unwrap();
+    }
+    assert!(world.unsent(0) >= 2);
+    assert_eq!(world.flush(0, ROOT), Ok(Response::Done));
+    let heard = world.root(1, Operation::Subscribe { seen: 0 });
+    assert_eq!(heard, Ok(Response::Unlinked { seen: 1, inos: vec![ino], more: false }));
+    let held = world.root(1, Operation::Hold { inos: vec![ino] });
+    assert_eq!(held, Ok(Response::Held { inos: vec![ino] }));
+    world.root(1, Operation::Subscribe { seen: 1 }).unwrap();
+    let read = Operation::Read { ino, offset: 0, length: 9, touch: Touch::Never };
+    assert_eq!(world.root(1, read), Ok(Response::Data("text".into())));
+}
+
+#[test]
+fn a_confined_client_finds_its_files_while_another_mount_holds_them() {
+    let mut world = administered(1);
+    let [top, other] = ["top", "other"].map(|at| world.make(0, mkdir(ROOT, at, 0o755)));
+    let file = world.make(0, create(top, "file", 0o644));
+    world.step(0, |behind, now, _| behind.wanted(now, top));
+    set_rule(&mut world.host, ClientId(2), Rule { subtree: Some(top), ..Rule::default() });
+    world.nudge();
+    for directory in [top, other] {
+        world.now += 6 * SECOND;
+        world.fill(directory, 0..8);
+    }
+    assert_eq!(world.mounts[0].behind.status().delegations, 2);
+    let confined = |world: &mut World, operation| {
+        (world.host.client, world.host.session) = (ClientId(2), SessionId(9));
+        let call = Call { credentials: root(), operation: Operation::clone(&operation) }.encode();
+        let (answered, outcome) = (world.host.query(&call).is_some(), world.host.order(operation));
+        world.host.client = ClientId(1);
+        (answered, outcome)
+    };
+    let outside = confined(&mut world, Operation::Getattr { ino: other });
+    assert_eq!((outside, world.host.nudges.len()), ((true, Err(Errno::ESTALE)), 0));
+    assert_eq!(confined(&mut world, lookup(ROOT, "file")), (false, Err(Errno::EBUSY)));
+    world.nudge();
+    assert_eq!(attributes(confined(&mut world, lookup(ROOT, "file")).1).ino, file);
+}
+
+#[test]
+fn a_narrower_rule_holds_at_once_and_loses_nothing() {
+    let mut world = administered(1);
+    let top = world.make(0, mkdir(ROOT, "top", 0o755));
+    world.make(0, create(top, "before", 0o644));
+    set_rule(&mut world.host, ClientId(1), Rule { read_only: true, ..Rule::default() });
+    // The mount does not even get the nudge.
+    assert_eq!(std::mem::take(&mut world.host.nudges).len(), 1);
+    assert_eq!(errno(world.root(0, create(top, "after", 0o644))), Errno::EROFS);
+    assert_eq!((world.host.names(top), world.mounts[0].lost), (vec![name("before")], 0));
+}
+
+#[test]
+fn empty_files_count_for_the_memory_of_a_mount() {
+    let mut world = World::with_memory(1, 100_000);
+    world.host.checked = false;
+    let top = world.make(0, mkdir(ROOT, "top", 0o755));
+    let is_held = |at: &u32| {
+        world.make(0, create(top, &format!("{at}"), 0o644));
+        world.mounts[0].behind.status().delegations == 1
+    };
+    let held = (0..2000).take_while(is_held).count();
+    // A name takes 67 bytes of the quota, and a file more than 100 of memory.
+    assert!((100..600).contains(&held), "{held} files");
+}

@@ -1,0 +1,179 @@
+//! A mount acknowledges what its link carries, and calls wait as long as the replicas answer.
+
+use std::collections::VecDeque;
+
+use bftfs_fs::{Call, Ino, Operation, RETURN_NANOS_MAX, ROOT, Response, decode_outcome};
+use bftfs_proto::client::{Failure, How};
+use bftfs_proto::config::BULK_BYTES;
+use bytes::Bytes;
+
+use super::{SECOND, World};
+use crate::harness::{create, mkdir, root, write};
+
+/// Bytes a second that a link of 1 Mbit/s carries to each of four replicas.
+const MBIT: u64 = 1_000_000 / 8 / 4;
+const TICK: u64 = SECOND / 200;
+
+/// A mount with a file in a delegated directory, behind a link that small requests pass at once.
+struct Link {
+    world: World,
+    file: Ino,
+    /// Bytes a second; 0 if nothing passes.
+    rate: u64,
+    /// Large requests, with the bytes of each that are left.
+    queue: VecDeque<(u64, Bytes, u64)>,
+    small: Vec<(u64, Bytes)>,
+    /// Bytes of writes that have returned.
+    acknowledged: u64,
+    /// Bytes of all requests.
+    sent: u64,
+}
+
+impl Link {
+    fn new(rate: u64) -> Self {
+        let mut world = World::with_memory(1, u64::MAX);
+        let top = world.make(0, mkdir(ROOT, "top", 0o755));
+        let file = world.make(0, create(top, "file", 0o644));
+        assert_eq!(world.flush(0, file), Ok(Response::Done));
+        (world.unanswered, world.host.checked) = (Some(Vec::new()), false);
+        let (queue, small) = (VecDeque::new(), Vec::new());
+        Self { world, file, rate, queue, small, acknowledged: 0, sent: 0 }
+    }
+
+    fn tick(&mut self) {
+        self.world.now += TICK;
+        for (request, call) in self.world.unanswered.replace(Vec::new()).unwrap() {
+            self.sent += call.len() as u64;
+            match call.len() {
+                0..=BULK_BYTES => self.small.push((request, call)),
+                bytes => self.queue.push_back((request, call, bytes as u64)),
+            }
+        }
+        let mut arrived = if self.rate > 0 { std::mem::take(&mut self.small) } else { Vec::new() };
+        let mut bytes = self.rate * TICK / SECOND;
+        while let Some((request, call, left)) = self.queue.pop_front_if(|it| it.2 <= bytes) {
+            bytes -= left;
+            arrived.push((request, call));
+        }
+        self.queue.front_mut().into_iter().for_each(|(.., left)| *left -= bytes);
+        for (request, call) in arrived {
+            let result = self.world.replicas(0, &call, How::Ordered);
+            self.world
+                .step(0, |behind, now, known| behind.answered(now, request, Ok(result), known));
+        }
+        self.world.step(0, |behind, now, known| {
+            if behind.poll_timeout().is_some_and(|due| due <= now) {
+                behind.on_timeout(now, known);
+            }
+        });
+    }
+
+    fn begin(&mut self, operation: Operation) -> u64 {
+        self.world.begin(0, operation)
+    }
+
+    fn end(&mut self, ticket: u64) -> Result<Bytes, Failure> {
+        loop {
+            if let Some(result) = self.world.mounts[0].results.remove(&ticket) {
+                return result;
+            }
+            self.tick();
+        }
+    }
+
+    /// Writes for so long. Returns the most bytes that were acknowledged and not at the replicas.
+    fn write(&mut self, bytes: usize, nanos: u64) -> u64 {
+        let (end, mut most) = (self.world.now + nanos, 0);
+        while self.world.now < end {
+            let ticket = self.begin(write(self.file, 0, vec![7; bytes]));
+            assert!(decode_outcome(&self.end(ticket).unwrap()).unwrap().is_ok());
+            self.acknowledged += bytes as u64;
+            most = most.max(self.world.mounts[0].behind.status().unsent_bytes);
+        }
+        most
+    }
+}
+
+#[test]
+fn a_mount_acknowledges_what_its_link_carries_in_about_a_second_and_keeps_the_link_busy() {
+    for (mbit, bytes) in
+        [(1, 4 << 10), (1, 1 << 20), (20, 128 << 10), (50, 1 << 20), (200, 64 << 10)]
+    {
+        let mut link = Link::new(mbit * MBIT);
+        let (most, took) = (link.write(bytes, 20 * SECOND), link.world.now);
+        assert!(most <= link.rate * 2, "{mbit} Mbit/s, writes of {bytes}: {most} bytes unsent");
+        let carried = link.rate * took / SECOND;
+        assert!(link.acknowledged >= carried * 3 / 4, "{mbit} Mbit/s, writes of {bytes}");
+        assert_eq!(link.world.mounts[0].lost, 0);
+    }
+}
+
+#[test]
+fn a_mount_begins_small_and_again_after_a_pause() {
+    let mut link = Link::new(MBIT);
+    assert!(link.write(1024, SECOND / 2) <= 32 << 10);
+    link.rate = 400 * MBIT;
+    assert!(link.write(64 << 10, 2 * SECOND) > 4 << 20);
+    (0..3 * SECOND / TICK).for_each(|_| link.tick());
+    link.rate = MBIT;
+    assert!(link.write(1024, SECOND / 2) <= 32 << 10);
+}
+
+#[test]
+fn a_flush_outlasts_its_patience_while_a_link_that_slowed_fiftyfold_carries_the_log() {
+    let mut link = Link::new(50 * MBIT);
+    link.write(1 << 20, 5 * SECOND);
+    link.rate = MBIT;
+    let (began, ticket) = (link.world.now, link.world.begin_flush(0, ROOT));
+    assert_eq!(decode_outcome(&link.end(ticket).unwrap()), Ok(Ok(Response::Done)));
+    let took = link.world.now - began;
+    assert!((30 * SECOND..RETURN_NANOS_MAX / 2).contains(&took), "{took} ns");
+}
+
+#[test]
+fn without_a_quorum_every_call_that_waits_for_the_log_fails_in_time() {
+    let mut link = Link::new(0);
+    let file = link.file;
+    let (began, large) = (link.world.now, write(file, 0, vec![7; 100_000]));
+    let tickets = [
+        link.begin(large.clone()),
+        link.begin(large),
+        link.world.begin_flush(0, file),
+        link.begin(create(ROOT, "elsewhere", 0o644)),
+        link.begin(Operation::Statfs),
+        link.begin(crate::harness::rmdir(ROOT, "top")),
+    ];
+    assert_eq!(tickets.map(|ticket| link.end(ticket)), [const { Err(Failure::Deadline) }; 6]);
+    assert!((30 * SECOND..31 * SECOND).contains(&(link.world.now - began)));
+    // What was executed is still sent, and nothing else.
+    link.rate = 100 * MBIT;
+    let ticket = link.world.begin_flush(0, file);
+    assert_eq!(decode_outcome(&link.end(ticket).unwrap()), Ok(Ok(Response::Done)));
+    assert_eq!((link.world.host.names(ROOT).len(), link.sent / 100_000), (1, 1));
+}
+
+#[test]
+fn a_call_that_is_withdrawn_while_it_waits_is_not_executed() {
+    let mut link = Link::new(MBIT);
+    link.begin(write(link.file, 0, "text"));
+    let ticket = link.begin(create(ROOT, "elsewhere", 0o644));
+    link.world.step(0, |behind, _, _| behind.withdraw(ticket));
+    assert_eq!(link.end(ticket), Err(Failure::Deadline));
+    (0..SECOND / TICK).for_each(|_| link.tick());
+    assert_eq!((link.world.unsent(0), link.world.host.names(ROOT).len()), (0, 1));
+}
+
+#[test]
+fn small_changes_are_sent_once() {
+    let mut link = Link::new(1000 * MBIT);
+    let (top, mut bytes) = (Ino(link.file.0 - 1), 0);
+    for at in 0..10_000 {
+        let operation = create(top, &format!("{at:0100}"), 0o644);
+        bytes += Call { credentials: root(), operation: operation.clone() }.encode().len() as u64;
+        let ticket = link.begin(operation);
+        link.end(ticket).unwrap();
+    }
+    let ticket = link.world.begin_flush(0, ROOT);
+    link.end(ticket).unwrap();
+    assert!(link.sent < bytes * 5 / 4, "{} bytes for {bytes}", link.sent);
+}
