@@ -1,6 +1,6 @@
-//! A testbed: hosts with addresses of their own on this machine, connected by links whose delay and
-//! rate can be chosen and which can be cut. Four replicas and two clients, deployed by the commands
-//! of `docs/deploy.md`.
+//! A testbed: hosts with addresses of their own on this machine, connected by links whose delay,
+//! rate and packet loss can be chosen and which can be cut. Four replicas and two clients, deployed
+//! by the commands of `docs/deploy.md`, and a host for a third client.
 //!
 //! One process owns the hosts and forwards their packets. When it ends, the hosts end.
 //!
@@ -30,19 +30,19 @@ use crate::process::{Daemon, wait_until};
 use crate::{find, interrupt};
 
 pub use forward::run as run_switch;
-pub(crate) use host::in_network;
-pub use host::{HostReport, Isolation};
+pub use host::{HostReport, Isolation, in_network};
 pub use switch::{Link, parse_rate};
 
-/// The hosts: four replicas, and the machines of two users. The addresses are those of examples
-/// (RFC 5737); nothing outside of the testbed can reach them.
-const HOSTS: [(&str, Ipv4Addr); 6] = [
+/// The hosts: four replicas, and the machines of three users. The addresses are those of
+/// examples (RFC 5737); nothing outside of the testbed can reach them.
+const HOSTS: [(&str, Ipv4Addr); 7] = [
     ("replica-0", Ipv4Addr::new(192, 0, 2, 10)),
     ("replica-1", Ipv4Addr::new(192, 0, 2, 11)),
     ("replica-2", Ipv4Addr::new(192, 0, 2, 12)),
     ("replica-3", Ipv4Addr::new(192, 0, 2, 13)),
     ("alice", Ipv4Addr::new(192, 0, 2, 20)),
     ("bob", Ipv4Addr::new(192, 0, 2, 21)),
+    ("carol", Ipv4Addr::new(192, 0, 2, 22)),
 ];
 /// The hosts that are meant for replicas: the first ones.
 pub const REPLICA_HOSTS: u32 = 4;
@@ -57,6 +57,8 @@ enum Request {
     Status,
     /// Changes the link of a host.
     Link(String, Link),
+    /// Sets how many of a thousand packets the link of a host loses.
+    Loss(String, u16),
 }
 
 /// A testbed in a directory. Dropping one that was [`start`](Self::start)ed stops it.
@@ -167,6 +169,15 @@ impl Testbed {
         let HostReport { name, mut link, .. } = self.host(host)?;
         change(&mut link);
         self.ask(&Request::Link(name, link)).map(drop)
+    }
+
+    /// Makes the link of a host lose `permille` of a thousand packets, at random, in each
+    /// direction. Datagrams that the kernel hands over together are lost together.
+    ///
+    /// # Errors
+    /// If there is no such host, or the testbed is not running.
+    pub fn set_loss(&self, host: &str, permille: u16) -> Result<()> {
+        self.ask(&Request::Loss(self.host(host)?.name, permille)).map(drop)
     }
 
     /// A command that runs `program` on a host.

@@ -38,18 +38,21 @@ enum Command {
     },
     /// Run a command on a host
     Run {
-        /// replica-0 to replica-3, alice or bob
+        /// replica-0 to replica-3, alice, bob or carol (who has no mount)
         host: String,
         /// The command
         #[arg(trailing_var_arg = true, required = true)]
         command: Vec<String>,
     },
-    /// Change the delay or the rate of a host's link
+    /// Change the delay, the rate or the packet loss of a host's link
     Link {
         /// The host
         host: String,
         #[command(flatten)]
         link: LinkOptions,
+        /// How many of a thousand packets are lost, in each direction
+        #[arg(long, value_name = "N", value_parser = clap::value_parser!(u16).range(..=1000))]
+        loss: Option<u16>,
     },
     /// Cut the link of a host: nothing reaches it or leaves it
     Cut {
@@ -120,8 +123,10 @@ fn run() -> Result<()> {
             let mut program = Testbed::open(&dir)?.command(&host, &command[0])?;
             Err(program.args(&command[1..]).exec()).context("cannot run nsenter(1)")
         }
-        Command::Link { host, link } => {
-            Testbed::open(&dir)?.change_link(&host, |old| link.apply(old))
+        Command::Link { host, link, loss } => {
+            let testbed = Testbed::open(&dir)?;
+            testbed.change_link(&host, |old| link.apply(old))?;
+            loss.map_or(Ok(()), |permille| testbed.set_loss(&host, permille))
         }
         Command::Cut { host } => Testbed::open(&dir)?.change_link(&host, |link| link.cut = true),
         Command::Restore { host } => {

@@ -120,12 +120,11 @@ fn serve(mut stream: UnixStream, switch: &Shared, hosts: &[Host]) -> Result<()> 
     let mut line = String::new();
     BufReader::new(&stream).read_line(&mut line)?;
     let mut switch = lock(switch);
+    let port = |host: String| hosts.iter().position(|one| one.name == host).context("no such host");
     match serde_json::from_str(&line)? {
         Request::Status => {}
-        Request::Link(host, link) => {
-            let host = hosts.iter().position(|one| one.name == host).context("no such host")?;
-            *switch.link(host) = link;
-        }
+        Request::Link(host, link) => *switch.link(port(host)?) = link,
+        Request::Loss(host, permille) => switch.set_loss(port(host)?, permille),
     }
     let report = |(at, host): (usize, &Host)| HostReport {
         name: host.name.to_owned(),

@@ -64,7 +64,8 @@ fn enter(pid: u32) -> Command {
 
 /// Makes `command` run in the network of the host with the first process `host`, if one is given.
 /// nsenter(1) replaces itself by the program, so the PID is the program's.
-pub(crate) fn in_network(host: Option<u32>, command: Command) -> Command {
+#[must_use]
+pub fn in_network(host: Option<u32>, command: Command) -> Command {
     let Some(host) = host else { return command };
     let mut entered = Command::new("nsenter");
     entered.args(["--target", &host.to_string(), "--net", "--"]);

@@ -44,6 +44,9 @@ struct Port {
     link: Link,
     /// When the last packet from the host, and to the host, has passed the link.
     free_at: [Instant; 2],
+    /// How many of a thousand packets are lost.
+    loss_permille: u16,
+    random: fastrand::Rng,
 }
 
 const FROM_HOST: usize = 0;
@@ -52,7 +55,7 @@ const TO_HOST: usize = 1;
 impl Port {
     /// When the last bit of a packet that arrives at `at` has passed. `None` if it is lost.
     fn pass(&mut self, direction: usize, at: Instant, bytes: usize) -> Option<Instant> {
-        if self.link.cut {
+        if self.link.cut || self.random.u16(..1000) < self.loss_permille {
             return None;
         }
         let Some(rate) = self.link.rate else { return Some(at) };
@@ -87,12 +90,20 @@ pub(crate) struct Switch {
 
 impl Switch {
     pub(crate) fn new(hosts: usize, link: Link, now: Instant) -> Self {
-        let ports = (0..hosts).map(|_| Port { link, free_at: [now; 2] }).collect();
+        let port = |host| {
+            let random = fastrand::Rng::with_seed(host as u64);
+            Port { link, free_at: [now; 2], loss_permille: 0, random }
+        };
+        let ports = (0..hosts).map(port).collect();
         Self { ports, under_way: BinaryHeap::new(), packets: 0 }
     }
 
     pub(crate) fn link(&mut self, host: usize) -> &mut Link {
         &mut self.ports[host].link
+    }
+
+    pub(crate) fn set_loss(&mut self, host: usize, permille: u16) {
+        self.ports[host].loss_permille = permille;
     }
 
     /// A host sends a packet.
@@ -175,6 +186,19 @@ mod tests {
         assert_eq!(parse_rate("1gbit").map(NonZeroU64::get), Ok(1_000_000_000));
         for wrong in ["100", "0mbit", "mbit", "99999999999999gbit", "1 mbit", "-1mbit"] {
             assert!(parse_rate(wrong).is_err(), "{wrong}");
+        }
+    }
+
+    #[test]
+    fn a_lossy_link_loses_its_share_in_each_direction() {
+        let start = Instant::now();
+        for host in [0, 1] {
+            let mut switch = Switch::new(2, Link::default(), start);
+            switch.set_loss(host, 100);
+            let arrived = arrivals(&mut switch, start, &[100; 10_000]).len();
+            assert!((8_900..9_100).contains(&arrived), "{arrived}");
+            switch.set_loss(host, 0);
+            assert_eq!(arrivals(&mut switch, start, &[100; 1000]).len(), 1000);
         }
     }
 
