@@ -1,0 +1,93 @@
+//! Each program that uses a mount is a process, which takes operations as lines of JSON. So it owns
+//! its locks, and a call that hangs does not keep the run from reporting that.
+
+use std::env;
+use std::io::{self, BufRead as _, BufReader, Write as _};
+use std::process::{Child, ChildStdin, Command, Stdio};
+use std::sync::atomic::Ordering;
+use std::sync::mpsc::{Receiver, RecvTimeoutError, channel};
+use std::thread;
+use std::time::Duration;
+
+use anyhow::{Context as _, Result, ensure};
+
+use crate::calls::Program;
+use crate::cluster::Cluster;
+use crate::history::{Action, Call, Kind, Op, Outcome, Span};
+
+/// An operation that takes longer hangs. Faults end with their round, after less than a minute, and
+/// a call may wait 150 s for a slow holder, and 30 s for the replicas.
+const PATIENCE: Duration = Duration::from_secs(240);
+
+/// The process: performs what its standard input says.
+pub(crate) fn serve(program: &Program) -> Result<()> {
+    for line in io::stdin().lines() {
+        let outcome = program.perform(&serde_json::from_str(&line?)?);
+        writeln!(io::stdout(), "{}", serde_json::to_string(&outcome)?)?;
+    }
+    Ok(())
+}
+
+/// A process on a mount, and what it has done.
+pub(crate) struct Agent<'a> {
+    cluster: &'a Cluster,
+    pub(crate) mount: usize,
+    pub(crate) calls: Vec<Call>,
+    process: Child,
+    input: ChildStdin,
+    output: Receiver<io::Result<String>>,
+}
+
+impl<'a> Agent<'a> {
+    pub(crate) fn start(cluster: &'a Cluster, mount: usize) -> Result<Self> {
+        let mut command = Command::new(env::current_exe()?);
+        command.arg("agent").arg(cluster.root(mount)).arg(&cluster.dir);
+        command.arg(cluster.clock.origin.to_string());
+        let mut process = command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn()?;
+        let input = process.stdin.take().context("it was piped")?;
+        let lines = BufReader::new(process.stdout.take().context("it was piped")?).lines();
+        let (sender, output) = channel();
+        thread::spawn(move || lines.into_iter().try_for_each(|line| sender.send(line)));
+        Ok(Self { cluster, mount, calls: Vec::new(), process, input, output })
+    }
+
+    /// Performs and records an operation. Once a call hangs, nothing more is begun.
+    pub(crate) fn call(&mut self, kind: Kind, path: &str, action: Action) -> Result<&Call> {
+        let op = Op { kind, path: path.to_owned(), action };
+        let _mounted = self.cluster.use_mount(self.mount);
+        ensure!(!self.cluster.hangs.load(Ordering::Relaxed), "a call hangs");
+        let start = self.cluster.clock.now();
+        self.input.write_all(format!("{}\n", serde_json::to_string(&op)?).as_bytes())?;
+        let outcome = match self.output.recv_timeout(PATIENCE) {
+            Err(RecvTimeoutError::Timeout) => {
+                self.cluster.hangs.store(true, Ordering::Relaxed);
+                Outcome::Hung
+            }
+            line => serde_json::from_str(&line.context("a program of the workload ended")??)?,
+        };
+        let span = Span { start, end: self.cluster.clock.now() };
+        self.calls.push(Call { mount: self.mount, op, span, outcome });
+        Ok(&self.calls[self.calls.len() - 1])
+    }
+
+    /// As [`call`](Self::call), and again if it fails: an earlier loss may be told only now. The
+    /// checker judges the failures.
+    pub(crate) fn insist(&mut self, kind: Kind, path: &str, action: Action) -> Result<&Call> {
+        for _ in 0..3 {
+            if !matches!(self.call(kind, path, action)?.outcome, Outcome::Failed(_)) {
+                break;
+            }
+            thread::sleep(Duration::from_millis(500));
+        }
+        Ok(&self.calls[self.calls.len() - 1])
+    }
+}
+
+impl Drop for Agent<'_> {
+    fn drop(&mut self) {
+        // One that hangs in the kernel ends only with its mount.
+        if self.process.kill().is_ok() && !self.cluster.hangs.load(Ordering::Relaxed) {
+            let _killed = self.process.wait();
+        }
+    }
+}

@@ -1,0 +1,157 @@
+//! Judges the history of a round. It knows what programs saw and what the nemesis did, and nothing
+//! that the file system says about itself.
+//!
+//! Every value is written once, so a read names its write and no search is needed. Rounds share no
+//! files and have a bounded length: the cost of a run is linear in its length.
+
+mod excuses;
+mod lists;
+mod registers;
+#[cfg(test)]
+mod tests;
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde::Serialize;
+
+use crate::history::{Call, Effect, Episode, Kind, MOUNTS, Outcome};
+use excuses::Excuses;
+
+/// The promise that is broken.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum Breach {
+    /// An acknowledged change is gone, and nothing excuses that.
+    Lost,
+    /// Something was read that never existed.
+    Garbled,
+    /// No order of the calls explains their results.
+    NotLinearizable,
+    /// Two programs had one lock.
+    LockShared,
+    /// A call failed on a healthy mount of a cluster with a quorum.
+    Error,
+    Hang,
+    /// Files that nobody used, or their backup, are not as they were.
+    Changed,
+}
+
+#[derive(Clone, Debug, Serialize)]
+pub(crate) struct Violation {
+    pub(crate) breach: Breach,
+    pub(crate) path: String,
+    pub(crate) text: String,
+}
+
+#[derive(Debug, Default)]
+pub(crate) struct Verdict {
+    pub(crate) violations: Vec<Violation>,
+    /// Acknowledged appends and trees that are gone with an excuse. A register does not show that.
+    pub(crate) excused_losses: usize,
+    pub(crate) excused_errors: usize,
+}
+
+impl Verdict {
+    fn add(&mut self, breach: Breach, call: &Call, text: String) {
+        self.violations.push(Violation { breach, path: call.op.path.clone(), text });
+    }
+}
+
+/// Judges the calls of a round, in the order of their start. `episodes` are all of the run so far.
+pub(crate) fn round(calls: &[Call], episodes: &[Episode]) -> Verdict {
+    let excuses = Excuses::new(calls, episodes);
+    let mut verdict = Verdict::default();
+    let mut objects: BTreeMap<(&str, Kind), Vec<&Call>> = BTreeMap::new();
+    for call in calls {
+        objects.entry((&call.op.path, call.op.kind)).or_default().push(call);
+        match &call.outcome {
+            Outcome::Hung => verdict.add(Breach::Hang, call, format!("{call} did not return")),
+            Outcome::Garbled(what) => verdict.add(Breach::Garbled, call, format!("{call}: {what}")),
+            Outcome::Failed(failure) if excuses.may_fail(call, failure) => {
+                verdict.excused_errors += 1;
+            }
+            Outcome::Failed(failure) => {
+                let text = format!("{call}: {}: {}", failure.call, failure.text);
+                verdict.add(Breach::Error, call, text);
+            }
+            _ => {}
+        }
+    }
+    for ((_, kind), calls) in objects {
+        match kind {
+            Kind::Log | Kind::Names | Kind::Database => {
+                lists::check(&calls, &excuses, &mut verdict);
+            }
+            Kind::Flocked | Kind::Locked => {
+                lists::check(&calls, &excuses, &mut verdict);
+                locks(&calls, &excuses, &mut verdict);
+            }
+            Kind::Contents | Kind::Replaced | Kind::Symlink | Kind::Attribute | Kind::Size => {
+                registers::check(&calls, &excuses, &mut verdict);
+            }
+            Kind::Tree => tree(&calls, &excuses, &mut verdict),
+            Kind::Directory => {}
+        }
+    }
+    verdict
+}
+
+fn locks(calls: &[&Call], excuses: &Excuses<'_>, verdict: &mut Verdict) {
+    let mut holds = Vec::new();
+    for call in calls.iter().filter(|call| !excuses.may_lose_locks(call)) {
+        if let Outcome::Held(span) = call.outcome {
+            holds.push((span, *call));
+        }
+    }
+    holds.sort_by_key(|(span, _)| span.start);
+    for ((first, one), (second, other)) in holds.iter().zip(holds.iter().skip(1)) {
+        if second.start < first.end {
+            let text = format!("{one} had the lock from {first}, and {other} from {second}");
+            verdict.add(Breach::LockShared, one, text);
+        }
+    }
+}
+
+/// A tree is whole once its copy has returned, or another mount has seen it whole.
+fn tree(calls: &[&Call], excuses: &Excuses<'_>, verdict: &mut Verdict) {
+    let Some(copy) = calls.iter().find(|call| call.id().is_some()) else { return };
+    let seen = calls.iter().filter(|c| c.outcome == Outcome::Whole && c.mount != copy.mount);
+    let seen = seen.map(|look| look.span.end).min();
+    let mut excused = false;
+    for look in calls {
+        let Outcome::Partial(what) = &look.outcome else { continue };
+        let was_seen = seen.is_some_and(|seen| seen < look.span.start);
+        if was_seen || copy.effective() < look.span.start {
+            if was_seen || !excuses.may_lose(copy, look.span.end) {
+                let text = format!("the copy, {copy}, is not whole at the {look}: {what}");
+                return verdict.add(Breach::Lost, copy, text);
+            }
+            excused = true;
+        }
+    }
+    verdict.excused_losses += usize::from(excused);
+}
+
+/// The exit status of a mount tells of a loss, which needs an excuse in the life of its process.
+pub(crate) fn exit(unmount: &Episode, episodes: &[Episode]) -> Option<Violation> {
+    let Effect::Unmounted { mount, since, clean: false } = unmount.effect else { return None };
+    let mut in_its_life =
+        episodes.iter().filter(|episode| (since..unmount.span.end).contains(&episode.span.start));
+    let excused = in_its_life.any(|episode| excuses::is_long_absence(episode, mount));
+    let text = format!("the healthy mount ended with an error status ({})", unmount.span);
+    (!excused).then(|| Violation { breach: Breach::Error, path: MOUNTS[mount].to_owned(), text })
+}
+
+/// Compares two descriptions of the files below `path`.
+pub(crate) fn same_files(
+    path: &str,
+    before: &[String],
+    after: &[String],
+    when: &str,
+) -> Option<Violation> {
+    let (before, after) = (BTreeSet::from_iter(before), BTreeSet::from_iter(after));
+    let (was, is) = (before.difference(&after).next(), after.difference(&before).next());
+    let [was, is] = [was, is].map(|line| line.map_or("nothing", |line| line.as_str()));
+    let text = format!("{when}, there is [{is}] in place of [{was}]");
+    (before != after).then(|| Violation { breach: Breach::Changed, path: path.to_owned(), text })
+}

@@ -1,0 +1,271 @@
+//! Small histories: each violation is found, and each excuse excuses only its case.
+
+use rustix::io::Errno;
+
+use super::Breach::{Changed, Error, Garbled, Hang, LockShared, Lost, NotLinearizable};
+use super::*;
+use crate::history::{Action, Failure, Op, SECOND, Span};
+
+const ALICE: usize = 0;
+const BOB: usize = 1;
+
+fn span(start: u64, end: u64) -> Span {
+    Span { start: start * SECOND, end: end * SECOND }
+}
+
+/// A call of one second. [`judge`] gives it its kind.
+fn call(mount: usize, at: u64, action: Action, outcome: Outcome) -> Call {
+    let op = Op { kind: Kind::Log, path: "file".to_owned(), action };
+    Call { mount, op, span: span(at, at + 1), outcome }
+}
+
+fn change(mount: usize, at: u64, id: u32) -> Call {
+    call(mount, at, Action::Change { id, sync: false, wait: false }, Outcome::Done)
+}
+
+fn synced(mount: usize, at: u64, id: u32) -> Call {
+    call(mount, at, Action::Change { id, sync: true, wait: false }, Outcome::Done)
+}
+
+fn sync(mount: usize, at: u64) -> Call {
+    call(mount, at, Action::Sync, Outcome::Done)
+}
+
+fn read(mount: usize, at: u64, outcome: Outcome) -> Call {
+    call(mount, at, Action::Read, outcome)
+}
+
+fn list(mount: usize, at: u64, ids: &[u32]) -> Call {
+    read(mount, at, Outcome::List(ids.to_vec()))
+}
+
+fn value(mount: usize, at: u64, id: u32) -> Call {
+    read(mount, at, Outcome::Value(Some(id)))
+}
+
+fn failed(call: Call, name: &str, errno: Errno) -> Call {
+    let errno = Some(errno.raw_os_error());
+    let failure = Failure { call: name.to_owned(), errno, text: String::new() };
+    Call { outcome: Outcome::Failed(failure), ..call }
+}
+
+fn until(end: u64, call: Call) -> Call {
+    Call { span: Span { end: end * SECOND, ..call.span }, ..call }
+}
+
+fn fault(effect: Effect, start: u64, end: u64) -> Episode {
+    Episode { kind: "fault", detail: String::new(), span: span(start, end), effect }
+}
+
+fn judge(kind: Kind, calls: &[Call], episodes: &[Episode]) -> Vec<Breach> {
+    let mut calls = calls.to_vec();
+    calls.iter_mut().for_each(|call| call.op.kind = kind);
+    round(&calls, episodes).violations.iter().map(|violation| violation.breach).collect()
+}
+
+fn log(calls: &[Call], episodes: &[Episode]) -> Vec<Breach> {
+    judge(Kind::Log, calls, episodes)
+}
+
+fn register(calls: &[Call], episodes: &[Episode]) -> Vec<Breach> {
+    judge(Kind::Contents, calls, episodes)
+}
+
+#[test]
+fn only_the_death_or_long_absence_of_its_own_mount_excuses_a_loss() {
+    let partial = read(BOB, 99, Outcome::Partial(String::new()));
+    let cases = [
+        (Kind::Log, list(BOB, 99, &[]), Lost),
+        (Kind::Database, list(BOB, 99, &[]), Lost),
+        (Kind::Tree, partial, Lost),
+        (Kind::Contents, read(BOB, 99, Outcome::Value(None)), NotLinearizable),
+    ];
+    for (kind, gone, breach) in cases {
+        let history = [change(ALICE, 40, 1), gone];
+        for excuse in [fault(Effect::Killed(ALICE), 50, 51), fault(Effect::Away(ALICE), 50, 61)] {
+            assert_eq!(judge(kind, &history, &[excuse]), []);
+        }
+        for no_excuse in [
+            fault(Effect::None, 30, 90),
+            fault(Effect::Outage, 30, 90),
+            fault(Effect::Away(ALICE), 50, 60),
+            fault(Effect::Away(ALICE), 1, 20),
+            fault(Effect::Away(BOB), 50, 90),
+            fault(Effect::Killed(ALICE), 38, 39),
+            fault(Effect::Killed(BOB), 50, 51),
+            fault(Effect::Unmounted { mount: ALICE, since: 0, clean: false }, 50, 51),
+        ] {
+            let found = judge(kind, &history, std::slice::from_ref(&no_excuse));
+            assert_eq!(found, [breach], "{kind:?}, {no_excuse:?}");
+        }
+    }
+}
+
+#[test]
+fn nothing_excuses_the_loss_of_what_was_synced() {
+    let killed = [fault(Effect::Killed(ALICE), 10, 11)];
+    let (one, gone) = (|| change(ALICE, 2, 1), || list(BOB, 20, &[]));
+    assert_eq!(log(&[synced(ALICE, 10, 1), gone()], &killed), [Lost]);
+    assert_eq!(log(&[one(), sync(ALICE, 4), gone()], &killed), [Lost]);
+    // These syncs do not cover the change.
+    let broken = failed(sync(ALICE, 10), "fsync", Errno::NOTCONN);
+    for other in [sync(BOB, 4), sync(ALICE, 2), sync(ALICE, 12), broken] {
+        assert_eq!(log(&[one(), other, gone()], &killed), []);
+    }
+}
+
+#[test]
+fn a_mount_loses_only_the_end_of_its_changes() {
+    let killed = [fault(Effect::Killed(ALICE), 10, 11)];
+    let left = |ids| [change(ALICE, 1, 1), change(ALICE, 3, 2), list(BOB, 20, ids)];
+    assert_eq!(log(&left(&[1]), &killed), []);
+    assert_eq!(round(&left(&[]), &killed).excused_losses, 2);
+    assert_eq!(log(&left(&[2]), &killed), [Lost]);
+}
+
+#[test]
+fn what_another_mount_has_seen_cannot_be_lost() {
+    let killed = [fault(Effect::Killed(ALICE), 10, 11)];
+    for (reader, safe) in [(ALICE, false), (BOB, true)] {
+        let found = |breach| Vec::from_iter(safe.then_some(breach));
+        let appended = [change(ALICE, 1, 1), list(reader, 3, &[1]), list(BOB, 20, &[])];
+        assert_eq!(log(&appended, &killed), found(NotLinearizable));
+        let stored =
+            [synced(BOB, 0, 1), change(ALICE, 2, 2), value(reader, 4, 2), value(BOB, 20, 1)];
+        assert_eq!(register(&stored, &killed), found(NotLinearizable));
+        let partial = read(BOB, 20, Outcome::Partial(String::new()));
+        let copied = [change(ALICE, 1, 1), read(reader, 3, Outcome::Whole), partial];
+        assert_eq!(judge(Kind::Tree, &copied, &killed), found(Lost));
+    }
+}
+
+#[test]
+fn a_tree_may_be_partial_while_it_is_copied() {
+    let partial = read(BOB, 3, Outcome::Partial(String::new()));
+    let history = [until(9, change(ALICE, 1, 1)), partial, read(BOB, 10, Outcome::Whole)];
+    assert_eq!(judge(Kind::Tree, &history, &[]), []);
+}
+
+#[test]
+fn lists_follow_real_time() {
+    let (one, two) = (|| change(ALICE, 1, 1), || change(BOB, 3, 2));
+    let slow = || until(8, one());
+    assert_eq!(log(&[one(), two(), list(BOB, 5, &[1, 2])], &[]), []);
+    assert_eq!(log(&[slow(), two(), list(BOB, 5, &[2]), list(BOB, 9, &[2, 1])], &[]), []);
+    for wrong in [
+        vec![one(), two(), list(BOB, 9, &[2, 1])],
+        vec![one(), list(BOB, 3, &[]), list(BOB, 9, &[1])],
+        vec![slow(), list(BOB, 2, &[1]), list(ALICE, 4, &[]), list(BOB, 9, &[1])],
+        vec![slow(), two(), list(BOB, 5, &[2]), list(BOB, 9, &[1, 2])],
+        vec![list(BOB, 1, &[2]), two(), list(BOB, 9, &[2])],
+    ] {
+        assert_eq!(log(&wrong, &[]), [NotLinearizable], "{wrong:?}");
+    }
+    assert_eq!(log(&[list(BOB, 0, &[]), one()], &[]), [Error], "nothing was read at the end");
+}
+
+#[test]
+fn registers_follow_real_time() {
+    let (one, two) = (|| change(ALICE, 1, 1), || change(BOB, 3, 2));
+    let slow = || until(20, two());
+    assert_eq!(register(&[one(), slow(), value(BOB, 5, 1), value(ALICE, 7, 2)], &[]), []);
+    assert_eq!(register(&[until(9, one()), two(), value(BOB, 10, 1)], &[]), []);
+    for wrong in [
+        vec![one(), two(), value(ALICE, 5, 1)],
+        vec![one(), slow(), value(BOB, 5, 2), value(ALICE, 7, 1)],
+        vec![until(9, one()), two(), value(BOB, 10, 1), value(BOB, 12, 2)],
+    ] {
+        assert_eq!(register(&wrong, &[]), [NotLinearizable], "{wrong:?}");
+    }
+}
+
+#[test]
+fn nothing_excuses_a_state_that_never_existed_or_a_hang() {
+    let killed = [fault(Effect::Killed(ALICE), 0, 99)];
+    let one = || change(ALICE, 3, 1);
+    assert_eq!(log(&[read(ALICE, 1, Outcome::Garbled(String::new()))], &killed), [Garbled]);
+    assert_eq!(log(&[one(), list(ALICE, 5, &[1, 1])], &killed), [Garbled]);
+    assert_eq!(log(&[one(), list(ALICE, 5, &[1, 7])], &killed), [Garbled]);
+    assert_eq!(register(&[one(), value(ALICE, 5, 7)], &killed), [Garbled]);
+    assert_eq!(register(&[value(ALICE, 1, 1), one()], &killed), [Garbled]);
+    assert_eq!(log(&[read(ALICE, 1, Outcome::Hung)], &killed), [Hang]);
+}
+
+#[test]
+fn a_change_that_timed_out_takes_effect_at_any_time_or_never() {
+    let outage = [fault(Effect::Outage, 0, 2)];
+    let unknown = || failed(change(ALICE, 1, 1), "write", Errno::TIMEDOUT);
+    for order in [&[2][..], &[1, 2], &[2, 1]] {
+        assert_eq!(log(&[unknown(), change(BOB, 3, 2), list(BOB, 9, order)], &outage), []);
+    }
+    let undone = [unknown(), list(ALICE, 3, &[1]), list(BOB, 9, &[])];
+    assert_eq!(log(&undone, &outage), [NotLinearizable]);
+    for last in [1, 2] {
+        let history = [unknown(), change(BOB, 3, 2), value(BOB, 5, 2), value(BOB, 7, last)];
+        assert_eq!(register(&history, &outage), []);
+    }
+}
+
+#[test]
+fn a_healthy_mount_fails_only_by_timeouts_and_only_without_a_quorum() {
+    let fails = |errno, effect, start, end| {
+        log(&[failed(list(ALICE, 50, &[]), "read", errno)], &[fault(effect, start, end)])
+    };
+    for effect in [Effect::Outage, Effect::Away(ALICE)] {
+        assert_eq!(fails(Errno::TIMEDOUT, effect, 45, 52), []);
+        assert_eq!(fails(Errno::TIMEDOUT, effect, 42, 49), [Error]);
+        assert_eq!(fails(Errno::IO, effect, 45, 52), [Error]);
+    }
+    for effect in [Effect::None, Effect::Away(BOB), Effect::Killed(BOB)] {
+        assert_eq!(fails(Errno::TIMEDOUT, effect, 30, 60), [Error]);
+    }
+    assert_eq!(fails(Errno::NOTCONN, Effect::Killed(ALICE), 49, 52), []);
+    assert_eq!(fails(Errno::STALE, Effect::Away(ALICE), 20, 45), []);
+    assert_eq!(fails(Errno::STALE, Effect::Away(ALICE), 1, 30), [Error]);
+}
+
+#[test]
+fn a_loss_is_told_late_only_by_the_next_sync() {
+    let away = [fault(Effect::Away(ALICE), 1, 30)];
+    let late = |name| failed(sync(ALICE, 90), name, Errno::IO);
+    assert_eq!(log(&[sync(ALICE, 0), late("fsync")], &away), []);
+    assert_eq!(log(&[sync(ALICE, 0), late("open")], &away), [Error]);
+    assert_eq!(log(&[sync(ALICE, 0), sync(ALICE, 80), late("fsync")], &away), [Error]);
+    assert_eq!(log(&[sync(ALICE, 0), late("fsync")], &[]), [Error]);
+}
+
+#[test]
+fn locks_exclude_while_their_session_lasts() {
+    let held = |mount, start, end| Call {
+        outcome: Outcome::Held(span(start, end)),
+        ..until(end, change(mount, start, u32::from(mount == BOB)))
+    };
+    let history = |second| [held(ALICE, 1, 5), held(BOB, second, 6), list(BOB, 99, &[0, 1])];
+    assert_eq!(judge(Kind::Flocked, &history(5), &[]), []);
+    for (absence, found) in [(45, &[LockShared][..]), (90, &[])] {
+        let away = [fault(Effect::Away(ALICE), 2, 2 + absence)];
+        assert_eq!(judge(Kind::Locked, &history(4), &away), found);
+    }
+}
+
+#[test]
+fn an_error_status_needs_a_long_absence_of_that_process() {
+    let ended =
+        |clean| fault(Effect::Unmounted { mount: ALICE, since: 40 * SECOND, clean }, 90, 91);
+    let after = |mount, start, end| exit(&ended(false), &[fault(Effect::Away(mount), start, end)]);
+    assert!(exit(&ended(true), &[]).is_none());
+    assert!(after(ALICE, 50, 70).is_none());
+    for found in [after(ALICE, 50, 58), after(ALICE, 10, 30), after(BOB, 50, 70)] {
+        assert_eq!(found.map(|violation| violation.breach), Some(Error));
+    }
+}
+
+#[test]
+fn a_backup_has_the_same_files() {
+    let files = ["a: 1 byte", "b: 2 bytes", "b: 3 bytes"].map(str::to_owned);
+    let compared = |after| same_files("top", &files[..2], after, "then").map(|found| found.breach);
+    assert_eq!(compared(&files[..2]), None);
+    for other in [&files[..1], &files[1..], &files[..]] {
+        assert_eq!(compared(other), Some(Changed));
+    }
+}

@@ -1,0 +1,269 @@
+//! Four replicas and three mounts on a testbed, run with the commands that users have.
+//!
+//! ```text
+//! DIR/keys/  testbed/  data/replica-N/  mnt/NAME/  logs/HOST.log
+//! ```
+
+use std::collections::BTreeMap;
+use std::fs::{self, File};
+use std::num::NonZeroU64;
+use std::path::{Path, PathBuf};
+use std::process::{Child, Command, ExitStatus, Stdio};
+use std::sync::atomic::AtomicBool;
+use std::sync::{Mutex, MutexGuard, PoisonError, RwLock};
+use std::thread;
+use std::time::Duration;
+
+use anyhow::{Context as _, Result, bail, ensure};
+use bftfs_dev::testbed::{Isolation, Link, Testbed, in_network};
+use bftfs_dev::{is_mounted, query, wait_until};
+use rustix::mount::UnmountFlags;
+use rustix::process::{Pid, Signal, kill_process};
+
+use crate::history::{Clock, Effect, MOUNTS, Micros};
+
+pub(crate) const REPLICAS: [&str; 4] = ["replica-0", "replica-1", "replica-2", "replica-3"];
+/// A link without faults. It is not faster, so that no fault slows it fiftyfold.
+pub(crate) const GOOD_LINK: Link =
+    Link { delay: Duration::from_millis(1), rate: NonZeroU64::new(100_000_000), cut: false };
+/// The mount whose client is confined to [`SUBTREE`], in which all work is done.
+pub(crate) const CONFINED: usize = 2;
+const SUBTREE: &str = "work";
+/// Time that a process has to mount, or to send what it has and end.
+const PATIENCE: Duration = Duration::from_secs(180);
+
+pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+pub(crate) struct Cluster {
+    pub(crate) dir: PathBuf,
+    pub(crate) clock: Clock,
+    /// Whether a call has not returned.
+    pub(crate) hangs: AtomicBool,
+    programs: PathBuf,
+    testbed: Mutex<Testbed>,
+    /// The process on each host, and when it was started.
+    processes: Mutex<BTreeMap<&'static str, (Child, Micros)>>,
+    /// Keeps programs from the directory below a mount while that is not mounted.
+    gates: [RwLock<()>; MOUNTS.len()],
+}
+
+impl Cluster {
+    pub(crate) fn start(dir: &Path, programs: &Path, clock: Clock) -> Result<Self> {
+        let testbed = Testbed::start_with(&dir.join("testbed"), GOOD_LINK, Isolation::Network)?;
+        let addresses = REPLICAS.map(|host| Ok(testbed.host(host)?.address.to_string()));
+        let addresses = addresses.into_iter().collect::<Result<Vec<_>>>()?;
+        let cluster = Self {
+            dir: dir.to_owned(),
+            clock,
+            hangs: AtomicBool::new(false),
+            programs: programs.to_owned(),
+            testbed: Mutex::new(testbed),
+            processes: Mutex::default(),
+            gates: Default::default(),
+        };
+        fs::create_dir(dir.join("logs"))?;
+        let mut init = cluster.program("bftfs-certs", &["init", "--dir", "keys", "--host"]);
+        init.args(addresses).arg("--client").args(MOUNTS);
+        cluster.run("alice", init)?;
+        cluster.format(&[])?;
+        cluster.confine()?;
+        (0..MOUNTS.len()).try_for_each(|mount| cluster.mount(mount))?;
+        Ok(cluster)
+    }
+
+    /// Where a mount has the directory that all mounts see.
+    pub(crate) fn root(&self, mount: usize) -> PathBuf {
+        if mount == CONFINED { self.point(mount) } else { self.point(mount).join(SUBTREE) }
+    }
+
+    /// While this is held, the mount stays in place, alive or not.
+    pub(crate) fn use_mount(&self, mount: usize) -> impl Sized {
+        self.gates[mount].read().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Waits for the calls on a mount. While this is held, no other begins.
+    pub(crate) fn reserve_mount(&self, mount: usize) -> impl Sized {
+        self.gates[mount].write().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(crate) fn testbed(&self) -> MutexGuard<'_, Testbed> {
+        lock(&self.testbed)
+    }
+
+    pub(crate) fn signal(&self, host: &str, signal: Signal) -> Result<()> {
+        let mut processes = lock(&self.processes);
+        let (process, _) = processes.get_mut(host).context("nothing runs there")?;
+        if let Some(status) = process.try_wait()? {
+            bail!("the process on {host} ended by itself ({status})");
+        }
+        Ok(kill_process(Pid::from_child(process), signal)?)
+    }
+
+    /// Fails if a process has ended that nobody ended.
+    pub(crate) fn ensure_alive(&self) -> Result<()> {
+        REPLICAS.iter().chain(&MOUNTS).try_for_each(|host| self.signal(host, Signal::CONT))
+    }
+
+    pub(crate) fn kill(&self, host: &str) -> Result<()> {
+        self.signal(host, Signal::KILL)?;
+        self.wait(host).map(drop)
+    }
+
+    pub(crate) fn start_replica(&self, host: &'static str) -> Result<()> {
+        self.spawn(host, self.node("run", host))
+    }
+
+    /// Mounts with the default options, in place of a dead mount if there is one.
+    pub(crate) fn mount(&self, mount: usize) -> Result<()> {
+        let (host, point) = (MOUNTS[mount], self.point(mount));
+        if is_mounted(&point) {
+            rustix::mount::unmount(&point, UnmountFlags::DETACH)?;
+        }
+        fs::create_dir_all(&point)?;
+        // Without a quorum the program gives up after some seconds.
+        let began = self.clock.now();
+        while Duration::from_micros(self.clock.now() - began) < PATIENCE {
+            let mut command = self.program("bftfs-mount", &[]);
+            command.args(credentials(&format!("client-{host}"), "client")).arg(&point);
+            self.spawn(host, command)?;
+            wait_until(PATIENCE, || is_mounted(&point) || self.status(host).is_some());
+            if is_mounted(&point) {
+                return Ok(());
+            }
+            self.wait(host)?;
+            thread::sleep(Duration::from_secs(1));
+        }
+        bail!("{host} cannot mount: see logs/{host}.log")
+    }
+
+    /// Unmounts as umount(2) does, and waits until the process has ended.
+    pub(crate) fn unmount(&self, mount: usize) -> Result<Effect> {
+        let point = self.point(mount);
+        let unmounted = || rustix::mount::unmount(&point, UnmountFlags::empty()).is_ok();
+        ensure!(wait_until(PATIENCE, unmounted), "{} cannot be unmounted", point.display());
+        let (status, since) = self.wait(MOUNTS[mount])?;
+        Ok(Effect::Unmounted { mount, since, clean: status.success() })
+    }
+
+    /// Makes a backup of the unmounted cluster, and replaces it by one that starts from that.
+    pub(crate) fn back_up_and_restore(&self) -> Result<()> {
+        // An archive is as old as its replica, and up to f replicas may lag.
+        let executed = |id: &usize| {
+            let socket = self.dir.join("data").join(REPLICAS[*id]).join("status.sock");
+            query(&socket).ok().map(|counters| counters.last_executed)
+        };
+        let id = (0..REPLICAS.len()).max_by_key(executed).context("there are replicas")?;
+        for host in REPLICAS.iter().cycle().skip(id).take(REPLICAS.len()) {
+            self.signal(host, Signal::TERM)?;
+            self.wait(host)?;
+        }
+        let mut export = self.program("bftfs-node", &["export", "--cluster", "keys/cluster.toml"]);
+        export.args(["--id", &id.to_string(), "--out", "archive", "--data"]);
+        export.arg(Path::new("data").join(REPLICAS[id]));
+        self.run(REPLICAS[id], export)?;
+        fs::rename(self.dir.join("data"), self.dir.join("data-before-restore"))?;
+        self.run("alice", self.program("bftfs-certs", &["new-id", "--dir", "keys"]))?;
+        self.format(&["--import", "archive"])
+    }
+
+    /// Ends all processes, and leaves nothing mounted.
+    pub(crate) fn stop(&self) -> Result<()> {
+        for (process, _) in lock(&self.processes).values_mut() {
+            process.kill()?;
+            process.wait()?;
+        }
+        for point in (0..MOUNTS.len()).map(|mount| self.point(mount)).filter(|p| is_mounted(p)) {
+            rustix::mount::unmount(&point, UnmountFlags::DETACH)?;
+        }
+        Ok(())
+    }
+
+    fn point(&self, mount: usize) -> PathBuf {
+        self.dir.join("mnt").join(MOUNTS[mount])
+    }
+
+    /// Makes the data directories, and starts the replicas.
+    fn format(&self, options: &[&str]) -> Result<()> {
+        fs::create_dir(self.dir.join("data"))?;
+        for host in REPLICAS {
+            let mut format = self.node("format", host);
+            format.args(options);
+            self.run(host, format)?;
+        }
+        REPLICAS.into_iter().try_for_each(|host| self.start_replica(host))
+    }
+
+    /// Makes the subtree, and confines a client to it. That client makes it, under a rule that gets
+    /// no delegations: a directory that was once delegated is only ever delegated as a whole.
+    fn confine(&self) -> Result<()> {
+        self.set_rule(&["--uids", "0", "--gids", "0"])?;
+        self.mount(CONFINED)?;
+        fs::create_dir(self.point(CONFINED).join(SUBTREE))?;
+        self.unmount(CONFINED)?;
+        self.set_rule(&["--subtree", &format!("/{SUBTREE}")])
+    }
+
+    fn set_rule(&self, rule: &[&str]) -> Result<()> {
+        let mut admin = self.program("bftfs-node", &["admin"]);
+        admin.args(credentials("client-admin", "client"));
+        admin.args(["set", MOUNTS[CONFINED]]).args(rule);
+        self.run("alice", admin)
+    }
+
+    fn node(&self, verb: &str, host: &str) -> Command {
+        let mut command = self.program("bftfs-node", &[verb, "--data", &format!("data/{host}")]);
+        command.args(credentials(host, "replica"));
+        command
+    }
+
+    fn program(&self, name: &str, arguments: &[&str]) -> Command {
+        let mut command = Command::new(self.programs.join(name));
+        command.args(arguments);
+        command
+    }
+
+    /// Starts a command in the network of a host, with that host's log.
+    fn launch(&self, host: &str, command: Command) -> Result<Child> {
+        let log = self.dir.join(format!("logs/{host}.log"));
+        let log = File::options().create(true).append(true).open(log)?;
+        let mut command = in_network(Some(self.testbed().host(host)?.pid), command);
+        command.current_dir(&self.dir).env("HOME", &self.dir).env_remove("XDG_STATE_HOME");
+        command.stdin(Stdio::null()).stdout(log.try_clone()?).stderr(log);
+        command.spawn().context("cannot run nsenter(1)")
+    }
+
+    fn run(&self, host: &str, command: Command) -> Result<()> {
+        let text = format!("{command:?}");
+        let status = self.launch(host, command)?.wait()?;
+        ensure!(status.success(), "{text} failed ({status}): see logs/{host}.log");
+        Ok(())
+    }
+
+    fn spawn(&self, host: &'static str, command: Command) -> Result<()> {
+        let started = (self.launch(host, command)?, self.clock.now());
+        lock(&self.processes).insert(host, started);
+        Ok(())
+    }
+
+    /// If the process on a host has ended: how, and when it was started.
+    fn status(&self, host: &str) -> Option<(ExitStatus, Micros)> {
+        let mut processes = lock(&self.processes);
+        let (process, since) = processes.get_mut(host)?;
+        Some((process.try_wait().ok()??, *since))
+    }
+
+    fn wait(&self, host: &str) -> Result<(ExitStatus, Micros)> {
+        wait_until(PATIENCE, || self.status(host).is_some());
+        self.status(host).with_context(|| format!("the process on {host} does not end"))
+    }
+}
+
+fn credentials(folder: &str, name: &str) -> [String; 3] {
+    [
+        "--cluster=keys/cluster.toml".to_owned(),
+        format!("--cert=keys/{folder}/{name}.crt"),
+        format!("--key=keys/{folder}/{name}.key"),
+    ]
+}

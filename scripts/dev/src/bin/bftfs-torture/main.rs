@@ -1,0 +1,154 @@
+//! Works on three mounts while links and processes fail, and checks what programs saw, in the
+//! manner of Jepsen. Start with `run.rs`: `workload.rs` works, `plan.rs` and `nemesis.rs` make
+//! faults, and `check.rs` judges the `history.rs` of both.
+
+mod agent;
+mod calls;
+mod check;
+mod cluster;
+mod contents;
+mod history;
+mod nemesis;
+mod plan;
+mod report;
+mod run;
+mod workload;
+
+use std::path::{Path, PathBuf};
+use std::process::{self, Command, ExitCode, Stdio};
+use std::time::{Duration, SystemTime};
+use std::{env, fs, io, thread};
+
+use anyhow::{Context as _, Result, ensure};
+use bftfs_dev::{find, say};
+use clap::{Parser, Subcommand};
+
+use crate::calls::Program;
+use crate::cluster::Cluster;
+use crate::history::{Clock, Micros, SECOND};
+use crate::report::Report;
+use crate::run::Run;
+
+/// The exit status if this machine cannot run the test, as in Automake.
+const CANNOT_RUN: u8 = 77;
+
+/// Works on three mounts with the default options while links, mounts and replicas fail, and checks
+/// that programs saw one correct file system. Needs root
+#[derive(Debug, Parser)]
+#[command(name = "bftfs-torture", version)]
+#[command(after_help = "Exit status: 0 passed, 1 failed, 2 wrong usage, 77 not run as root.")]
+struct Cli {
+    /// Determines the faults and the choices of the programs, but not their timing [default: any]
+    #[arg(long)]
+    seed: Option<u64>,
+    /// How long to work. The backup at the end takes some more
+    #[arg(long, default_value = "3", value_name = "N", value_parser = parse_minutes)]
+    minutes: Micros,
+    /// The directory with bftfs-node, bftfs-mount and bftfs-certs [default: those of this build]
+    #[arg(long, value_name = "DIR")]
+    programs: Option<PathBuf>,
+    /// Where the directory of the run is made. It is kept if the run fails [default: /tmp]
+    #[arg(long, value_name = "DIR")]
+    dir: Option<PathBuf>,
+    /// Print the report as JSON
+    #[arg(long)]
+    json: bool,
+    #[command(subcommand)]
+    role: Option<Role>,
+}
+
+#[derive(Debug, Subcommand)]
+enum Role {
+    /// The run, in its namespaces
+    #[command(hide = true)]
+    Inside,
+    /// A program that uses a mount
+    #[command(hide = true)]
+    Agent { root: PathBuf, scratch: PathBuf, origin: u64 },
+}
+
+fn parse_minutes(text: &str) -> Result<Micros, String> {
+    let minutes = text.parse::<f64>().ok().filter(|minutes| (0.5..=100_000.0).contains(minutes));
+    let minutes = minutes.ok_or("it must be a number from 0.5 to 100000")?;
+    Ok(Duration::from_secs_f64(minutes * 60.0).as_secs() * SECOND)
+}
+
+fn main() -> ExitCode {
+    let mut cli = Cli::parse();
+    let ended = match cli.role.take() {
+        None => isolate(),
+        Some(Role::Inside) => torture(cli),
+        Some(Role::Agent { root, scratch, origin }) => {
+            let program = Program { root, scratch, clock: Clock { origin } };
+            agent::serve(&program).map(|()| ExitCode::SUCCESS)
+        }
+    };
+    ended.unwrap_or_else(|error| {
+        eprintln!("bftfs-torture: {error:#}");
+        ExitCode::FAILURE
+    })
+}
+
+/// Runs this program again in namespaces for processes and mounts. However this process ends, that
+/// one sees the end of its input and exits, and the kernel removes all that it has started.
+fn isolate() -> Result<ExitCode> {
+    if !rustix::process::geteuid().is_root() {
+        eprintln!("bftfs-torture: only root may make the namespaces of a testbed: run it as root");
+        return Ok(CANNOT_RUN.into());
+    }
+    let mut unshare = Command::new("unshare");
+    unshare.args(["--mount", "--pid", "--fork", "--mount-proc", "--"]).arg(env::current_exe()?);
+    unshare.args(env::args_os().skip(1)).arg("inside").stdin(Stdio::piped());
+    let mut inside = unshare.spawn().context("cannot run unshare(1)")?;
+    let _alive = inside.stdin.take();
+    Ok(if inside.wait()?.success() { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+}
+
+fn torture(cli: Cli) -> Result<ExitCode> {
+    thread::spawn(|| {
+        let _ended = io::copy(&mut io::stdin(), &mut io::sink());
+        process::exit(1)
+    });
+    let programs = programs(cli.programs)?;
+    let sqlite = Command::new("sqlite3").arg("-version").output();
+    sqlite.context("cannot run sqlite3: apt-get install sqlite3")?;
+    let seed = cli.seed.unwrap_or_else(|| fastrand::u64(..1_000_000));
+    let parent = cli.dir.unwrap_or_else(env::temp_dir);
+    let dir = parent.join(format!("bftfs-torture-{seed}-{:06x}", fastrand::u32(..1 << 24)));
+    fs::create_dir(&dir).with_context(|| format!("cannot make {}", dir.display()))?;
+    let dir = fs::canonicalize(dir)?;
+    eprintln!("seed {seed}, programs of {}, in {}", programs.display(), dir.display());
+
+    let began = humantime::format_rfc3339_millis(SystemTime::now()).to_string();
+    let clock = Clock::start();
+    let mut report = Report { seed, began, ..Report::default() };
+    let ran = Cluster::start(&dir, &programs, clock).and_then(|cluster| {
+        let ran = Run::new(&cluster, &mut report).and_then(|mut run| run.torture(cli.minutes));
+        let stopped = cluster.stop();
+        ran.and(stopped)
+    });
+    report.seconds = clock.now() / SECOND;
+    report.error = ran.err().map(|error| format!("{error:#}"));
+    report.passed = report.error.is_none() && report.violations.is_empty();
+    report.kept = (!report.passed).then(|| dir.clone());
+    let json = serde_json::to_string_pretty(&report)?;
+    say(if cli.json { json.clone() } else { report.to_string() });
+    if report.passed {
+        fs::remove_dir_all(&dir).with_context(|| format!("cannot remove {}", dir.display()))?;
+        return Ok(ExitCode::SUCCESS);
+    }
+    fs::write(dir.join("report.json"), json)?;
+    Ok(ExitCode::FAILURE)
+}
+
+fn programs(chosen: Option<PathBuf>) -> Result<PathBuf> {
+    let folder = match chosen {
+        Some(folder) => folder,
+        None => find("bftfs-node")?.parent().map(Path::to_owned).context("it is in a folder")?,
+    };
+    for name in ["bftfs-node", "bftfs-mount", "bftfs-certs"] {
+        let found = folder.join(name).is_file();
+        ensure!(found, "{} has no {name}: give a directory of built programs", folder.display());
+    }
+    Ok(fs::canonicalize(folder)?)
+}

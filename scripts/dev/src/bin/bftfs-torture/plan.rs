@@ -1,0 +1,153 @@
+//! The faults of a round, drawn from a seed. A *lane* is a sequence of faults; lanes run at once.
+//!
+//! A new fault is a variant of [`Fault`], drawn in a lane here and made in `nemesis.rs`. Faults of
+//! replicas share one lane, so that only an outage affects more than f of them.
+
+use std::ops::Range;
+
+use fastrand::Rng;
+use serde::Serialize;
+
+use crate::cluster::{CONFINED, REPLICAS};
+use crate::history::MOUNTS;
+
+/// How long an uplink is slow at the start of a round.
+const SLOW_START_MS: u64 = 15_000;
+
+/// How a process is taken away.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum Means {
+    Stop,
+    Cut,
+    Kill,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum Fault {
+    /// A link that is bad, but healthy.
+    Link {
+        host: &'static str,
+        mbit: u64,
+        delay_ms: u64,
+        loss_permille: u16,
+    },
+    Mount(usize, Means),
+    Unmount(usize),
+    /// One replica, or more in an outage.
+    Replicas(Vec<&'static str>, Means),
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+pub(crate) struct Step {
+    /// Since the fault before it was mended.
+    pub(crate) pause_ms: u64,
+    pub(crate) fault: Fault,
+    pub(crate) length_ms: u64,
+}
+
+pub(crate) type Lane = Vec<Step>;
+
+/// The lanes of a round of this length.
+pub(crate) fn draw(random: &mut Rng, round_ms: u64) -> Vec<Lane> {
+    let mut lanes = vec![
+        lane(random, round_ms, 4000..8000, mount_fault),
+        lane(random, round_ms, 4000..10_000, replica_fault),
+        lane(random, round_ms, 2000..10_000, replica_link),
+    ];
+    // The first trees are copied at once, one of them over the slowest uplink.
+    let slow = MOUNTS[random.usize(..CONFINED)];
+    for host in MOUNTS {
+        let fault = Fault::Link { host, mbit: 5, delay_ms: 5, loss_permille: 0 };
+        let first = (host == slow).then_some(Step { pause_ms: 0, fault, length_ms: SLOW_START_MS });
+        let left_ms = round_ms - first.as_ref().map_or(0, |step| step.length_ms);
+        let rest = lane(random, left_ms, 0..4000, |random| mount_link(random, host));
+        lanes.push(first.into_iter().chain(rest).collect());
+    }
+    lanes
+}
+
+/// Whether a mount may die with a lock, which then blocks others for longer than a round.
+pub(crate) fn kills_a_mount(lanes: &[Lane]) -> bool {
+    lanes.iter().flatten().any(|step| matches!(step.fault, Fault::Mount(_, Means::Kill)))
+}
+
+fn lane(
+    random: &mut Rng,
+    mut left_ms: u64,
+    pauses_ms: Range<u64>,
+    fault: impl Fn(&mut Rng) -> (Fault, Range<u64>),
+) -> Lane {
+    let mut steps = Vec::new();
+    for _ in 0..20 {
+        let (fault, lengths_ms) = fault(random);
+        let (pause_ms, length_ms) = (random.u64(pauses_ms.clone()), random.u64(lengths_ms));
+        if let Some(left) = left_ms.checked_sub(pause_ms + length_ms) {
+            left_ms = left;
+            steps.push(Step { pause_ms, fault, length_ms });
+        }
+    }
+    steps
+}
+
+pub(crate) fn pick<T: Copy>(random: &mut Rng, choices: &[T]) -> T {
+    choices[random.usize(..choices.len())]
+}
+
+fn mount_fault(random: &mut Rng) -> (Fault, Range<u64>) {
+    let mount = random.usize(..MOUNTS.len());
+    let away = Fault::Mount(mount, pick(random, &[Means::Stop, Means::Cut]));
+    match random.u8(..10) {
+        0..4 => (away, 1000..8000),
+        // Long enough to lose its directories, and too short to lose its session.
+        4..6 => (away, 22_000..36_000),
+        6..8 => (Fault::Mount(mount, Means::Kill), 0..2000),
+        _ => (Fault::Unmount(mount), 0..1000),
+    }
+}
+
+fn replica_fault(random: &mut Rng) -> (Fault, Range<u64>) {
+    let mut hosts = REPLICAS.to_vec();
+    random.shuffle(&mut hosts);
+    let (count, lengths_ms) = match random.u8(..12) {
+        0..9 => (1, 1000..15_000),
+        9..11 => (random.usize(2..=4), 2000..12_000),
+        // Longer than the timeout of a call.
+        _ => (random.usize(2..=4), 31_000..36_000),
+    };
+    hosts.truncate(count);
+    (Fault::Replicas(hosts, pick(random, &[Means::Stop, Means::Cut, Means::Kill])), lengths_ms)
+}
+
+fn mount_link(random: &mut Rng, host: &'static str) -> (Fault, Range<u64>) {
+    // Congestion control carries about 1 / (delay × √loss). With these pairs that stays well above
+    // the 1 Mbit/s of a healthy link.
+    let (delay_ms, loss_max) =
+        pick(random, &[(1, 20), (2, 20), (5, 20), (10, 10), (20, 5), (40, 3), (150, 1)]);
+    let loss_permille = if random.bool() { random.u16(1..=loss_max) } else { 0 };
+    let mbit = pick(random, &[5, 5, 10, 20, 50, 100]);
+    (Fault::Link { host, mbit, delay_ms, loss_permille }, 6000..25_000)
+}
+
+fn replica_link(random: &mut Rng) -> (Fault, Range<u64>) {
+    let (host, mbit) = (pick(random, &REPLICAS), pick(random, &[20, 50, 100]));
+    let (delay_ms, loss_permille) = (random.u64(1..=20), random.u16(..=3));
+    (Fault::Link { host, mbit, delay_ms, loss_permille }, 4000..15_000)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_seed_determines_a_plan_that_fits_its_round() {
+        let plan = |seed| draw(&mut Rng::with_seed(seed), 55_000);
+        assert_eq!(plan(1), plan(1));
+        assert_ne!(plan(1), plan(2));
+        for lane in (0..100).flat_map(plan) {
+            let length: u64 = lane.iter().map(|step| step.pause_ms + step.length_ms).sum();
+            assert!((1..=55_000).contains(&length), "{lane:?}");
+        }
+    }
+}

@@ -1,0 +1,125 @@
+//! What happened in a run, for people and as JSON.
+
+use std::collections::BTreeMap;
+use std::fmt;
+use std::path::PathBuf;
+
+use serde::Serialize;
+
+use crate::check::{Breach, Verdict, Violation};
+use crate::history::{Action, Call, Kind, SECOND};
+use crate::workload;
+
+/// Violations of one kind that are printed. The kept directory has all.
+const PRINTED_MAX: usize = 10;
+
+/// Operations that succeeded while the nemesis was at work.
+#[derive(Clone, Copy, Debug, Default, Serialize)]
+pub(crate) struct Work {
+    changes: usize,
+    reads: usize,
+}
+
+#[derive(Debug, Default, Serialize)]
+pub(crate) struct Report {
+    pub(crate) seed: u64,
+    pub(crate) passed: bool,
+    pub(crate) seconds: u64,
+    /// When the run began, in UTC as in the logs. Times of calls and faults count from it.
+    pub(crate) began: String,
+    pub(crate) rounds: usize,
+    pub(crate) calls: usize,
+    pub(crate) syncs: usize,
+    pub(crate) commits: usize,
+    pub(crate) longest_call_seconds: u64,
+    pub(crate) work: BTreeMap<Kind, Work>,
+    pub(crate) faults: BTreeMap<&'static str, usize>,
+    pub(crate) excused_losses: usize,
+    pub(crate) excused_errors: usize,
+    /// Files that were compared after the backup was restored.
+    pub(crate) restored_files: usize,
+    pub(crate) violations: Vec<Violation>,
+    /// Why the run could not go on, or proves nothing.
+    pub(crate) error: Option<String>,
+    /// The directory with the history, the faults and the logs, if the run failed.
+    pub(crate) kept: Option<PathBuf>,
+}
+
+impl Report {
+    pub(crate) fn count_work(&mut self, calls: &[Call]) {
+        for call in calls.iter().filter(|call| call.succeeded()) {
+            match call.op.action {
+                Action::Change { .. } => {
+                    self.work.entry(call.op.kind).or_default().changes += 1;
+                    self.commits += usize::from(call.op.kind == Kind::Database);
+                }
+                Action::Read => self.work.entry(call.op.kind).or_default().reads += 1,
+                _ => {}
+            }
+            self.syncs += usize::from(call.synced());
+        }
+    }
+
+    pub(crate) fn add(&mut self, calls: &[Call], verdict: Verdict) {
+        self.calls += calls.len();
+        let seconds = calls.iter().map(|call| call.span.length() / SECOND);
+        self.longest_call_seconds = seconds.fold(self.longest_call_seconds, u64::max);
+        self.excused_losses += verdict.excused_losses;
+        self.excused_errors += verdict.excused_errors;
+        self.violations.extend(verdict.violations);
+    }
+
+    /// The kinds that were never changed, or never read.
+    pub(crate) fn idle(&self) -> Vec<Kind> {
+        let idle = |work: &Work| work.changes == 0 || work.reads == 0;
+        workload::kinds().filter(|kind| self.work.get(kind).is_none_or(idle)).collect()
+    }
+
+    pub(crate) fn progress(&self) -> String {
+        format!(
+            "{} calls, {} syncs, {} commits, {} faults, {} excused losses, {} excused errors",
+            self.calls,
+            self.syncs,
+            self.commits,
+            self.faults.values().sum::<usize>(),
+            self.excused_losses,
+            self.excused_errors
+        )
+    }
+}
+
+impl fmt::Display for Report {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        writeln!(f, "{} rounds in {} s: {}", self.rounds, self.seconds, self.progress())?;
+        writeln!(f, "{:<18}{:>8}{:>8}", "work", "changes", "reads")?;
+        for (kind, Work { changes, reads }) in &self.work {
+            writeln!(f, "  {:<16}{changes:>8}{reads:>8}", format!("{kind:?}").to_lowercase())?;
+        }
+        writeln!(f, "faults")?;
+        for (kind, count) in &self.faults {
+            writeln!(f, "  {kind:<16}{count:>8}")?;
+        }
+        writeln!(f, "longest call: {} s", self.longest_call_seconds)?;
+        writeln!(f, "files compared after the restore: {}", self.restored_files)?;
+        let mut breaches: BTreeMap<Breach, Vec<&Violation>> = BTreeMap::new();
+        for violation in &self.violations {
+            breaches.entry(violation.breach).or_default().push(violation);
+        }
+        for (breach, violations) in breaches {
+            for Violation { path, text, .. } in violations.iter().take(PRINTED_MAX) {
+                writeln!(f, "VIOLATION {breach:?}: {path}: {text}")?;
+            }
+            if violations.len() > PRINTED_MAX {
+                writeln!(f, "and {} more of this kind", violations.len() - PRINTED_MAX)?;
+            }
+        }
+        if let Some(error) = &self.error {
+            writeln!(f, "ERROR: {error}")?;
+        }
+        if let Some(kept) = &self.kept {
+            writeln!(f, "times count from {}", self.began)?;
+            writeln!(f, "report, history, faults and logs are in {}", kept.display())?;
+        }
+        write!(f, "seed {}: {}", self.seed, if self.passed { "passed" } else { "FAILED" })
+    }
+}

@@ -1,0 +1,183 @@
+//! A run: rounds of work and faults, each judged when it ends, and then a backup.
+
+use std::fs::File;
+use std::io::{BufWriter, Write as _};
+use std::{mem, thread};
+
+use anyhow::{Result, anyhow, bail, ensure};
+use fastrand::Rng;
+use serde::Serialize;
+
+use crate::agent::Agent;
+use crate::check;
+use crate::cluster::{Cluster, lock};
+use crate::history::{Action, Call, Episode, Kind, MOUNTS, Micros, Outcome, SECOND};
+use crate::nemesis::{self, Nemesis};
+use crate::plan::{self, Lane};
+use crate::report::Report;
+use crate::workload::{JOBS, Round};
+
+/// The faults of a round take this long at most.
+const ROUND: Micros = 55 * SECOND;
+/// After so many rounds, the session of a killed mount has ended, whatever outages there were.
+const SESSION_ROUNDS: usize = 6;
+
+pub(crate) struct Run<'a> {
+    cluster: &'a Cluster,
+    report: &'a mut Report,
+    /// An agent on each mount, for the work before and after the faults.
+    auditors: Vec<Agent<'a>>,
+    /// The calls of other agents that are not judged yet.
+    calls: Vec<Call>,
+    /// All faults so far, and how many of them are judged.
+    episodes: Vec<Episode>,
+    judged: usize,
+    /// The rounds that are over, with the files that each left.
+    past: Vec<(Round, Vec<String>)>,
+}
+
+impl<'a> Run<'a> {
+    pub(crate) fn new(cluster: &'a Cluster, report: &'a mut Report) -> Result<Self> {
+        let auditors = (0..MOUNTS.len()).map(|mount| Agent::start(cluster, mount));
+        let auditors = auditors.collect::<Result<_>>()?;
+        let (calls, episodes, past) = Default::default();
+        Ok(Self { cluster, report, auditors, calls, episodes, judged: 0, past })
+    }
+
+    /// Runs for about `length`, or until a round has a violation.
+    pub(crate) fn torture(&mut self, length: Micros) -> Result<()> {
+        let mut random = Rng::with_seed(self.report.seed);
+        let clock = self.cluster.clock;
+        let left = || length.checked_sub(clock.now()).filter(|it| *it > ROUND / 4);
+        while let Some(left) = left() {
+            let done = self.round(random.fork(), ROUND.min(left));
+            self.report.rounds += 1;
+            self.judge()?;
+            let (seconds, all) = (clock.now() / SECOND, length / SECOND);
+            eprintln!("{seconds:>5} of {all} s: {}", self.report.progress());
+            done?;
+            if !self.report.violations.is_empty() {
+                return Ok(());
+            }
+        }
+        eprintln!("comparing all files, before a backup and after its restore");
+        let done = self.back_up();
+        self.judge()?;
+        done?;
+        let idle = self.report.idle();
+        ensure!(idle.is_empty(), "changes or reads of {idle:?} never succeeded during the faults");
+        Ok(())
+    }
+
+    fn round(&mut self, mut random: Rng, length: Micros) -> Result<()> {
+        let lanes = plan::draw(&mut random, ROUND / 1000);
+        self.append("plan.jsonl", &[&lanes])?;
+        let round = Round::new(self.past.len() + 1, !plan::kills_a_mount(&lanes));
+        round.prepare(&mut self.auditors)?;
+        self.work(&round, &lanes, &mut random, self.cluster.clock.now() + length)?;
+        self.cluster.ensure_alive()?;
+        round.audit(&mut self.auditors)?;
+        self.judge()?;
+        if self.report.violations.is_empty() {
+            // Not the confined mount, whose changes all wait.
+            let mount = round.number % 2;
+            if let Some((old, _)) = self.past.iter().rev().nth(SESSION_ROUNDS) {
+                old.take_locks(&mut self.auditors[mount])?;
+            }
+            round.remove_trees(&mut self.auditors[mount])?;
+            let files = describe(&mut self.auditors[1 - mount], &round)?;
+            self.past.push((round, files));
+        }
+        Ok(())
+    }
+
+    /// Runs all programs and all lanes of the nemesis at once.
+    fn work(
+        &mut self,
+        round: &Round,
+        lanes: &[Lane],
+        random: &mut Rng,
+        until: Micros,
+    ) -> Result<()> {
+        let (cluster, nemesis) = (self.cluster, &Nemesis::new(self.cluster, until));
+        let mut workers = Vec::new();
+        for mount in 0..MOUNTS.len() {
+            for job in JOBS {
+                workers.push((job, Agent::start(cluster, mount)?));
+            }
+        }
+        let results: Vec<_> = thread::scope(|scope| {
+            let mut threads = Vec::new();
+            for (job, agent) in &mut workers {
+                let random = random.fork();
+                threads
+                    .push(scope.spawn(|| round.work(job, agent, random, (cluster.clock, until))));
+            }
+            threads.extend(lanes.iter().map(|lane| scope.spawn(|| nemesis.follow(lane))));
+            threads.into_iter().map(thread::ScopedJoinHandle::join).collect()
+        });
+        for (_, agent) in &mut workers {
+            self.report.count_work(&agent.calls);
+            self.calls.append(&mut agent.calls);
+        }
+        let mut episodes = mem::take(&mut *lock(&nemesis.episodes));
+        episodes.sort_by_key(|episode| episode.span.start);
+        for episode in &episodes {
+            *self.report.faults.entry(episode.kind).or_default() += 1;
+        }
+        self.episodes.extend(episodes);
+        results.into_iter().try_for_each(|ended| ended.map_err(|_| anyhow!("a thread panicked"))?)
+    }
+
+    /// Writes down and judges what has happened since the last time.
+    fn judge(&mut self) -> Result<()> {
+        let mut calls = mem::take(&mut self.calls);
+        self.auditors.iter_mut().for_each(|auditor| calls.append(&mut auditor.calls));
+        calls.sort_by_key(|call| call.span.start);
+        let judged = mem::replace(&mut self.judged, self.episodes.len());
+        let new = &self.episodes[judged..];
+        self.append("history.jsonl", &calls)?;
+        self.append("faults.jsonl", new)?;
+        let mut verdict = check::round(&calls, &self.episodes);
+        verdict.violations.extend(new.iter().filter_map(|new| check::exit(new, &self.episodes)));
+        self.report.add(&calls, verdict);
+        Ok(())
+    }
+
+    fn back_up(&mut self) -> Result<()> {
+        for mount in 0..MOUNTS.len() {
+            self.episodes.push(nemesis::unmount(self.cluster, mount)?);
+        }
+        self.compare("at the end of the run")?;
+        self.cluster.back_up_and_restore()?;
+        self.report.restored_files = self.compare("in the restored backup")?;
+        Ok(())
+    }
+
+    /// Compares the files with what their rounds left, through a new mount. Returns their number.
+    fn compare(&mut self, when: &str) -> Result<usize> {
+        self.cluster.mount(0)?;
+        for (round, before) in &self.past {
+            let after = describe(&mut self.auditors[0], round)?;
+            self.report.violations.extend(check::same_files(&round.top(), before, &after, when));
+        }
+        self.episodes.push(nemesis::unmount(self.cluster, 0)?);
+        Ok(self.past.iter().map(|(_, files)| files.len()).sum())
+    }
+
+    fn append(&self, name: &str, lines: &[impl Serialize]) -> Result<()> {
+        let file = File::options().create(true).append(true).open(self.cluster.dir.join(name))?;
+        let mut file = BufWriter::new(file);
+        for line in lines {
+            writeln!(file, "{}", serde_json::to_string(line)?)?;
+        }
+        Ok(file.flush()?)
+    }
+}
+
+fn describe(agent: &mut Agent<'_>, round: &Round) -> Result<Vec<String>> {
+    match &agent.insist(Kind::Directory, &round.top(), Action::Describe)?.outcome {
+        Outcome::Files(files) => Ok(files.clone()),
+        other => bail!("{} cannot be read: {other:?}", round.top()),
+    }
+}
