@@ -7,6 +7,7 @@
 use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::num::NonZeroU64;
+use std::os::unix::process::CommandExt as _;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Stdio};
 use std::sync::atomic::AtomicBool;
@@ -231,7 +232,8 @@ impl Cluster {
         let mut command = in_network(Some(self.testbed().host(host)?.pid), command);
         command.current_dir(&self.dir).env("HOME", &self.dir).env_remove("XDG_STATE_HOME");
         command.stdin(Stdio::null()).stdout(log.try_clone()?).stderr(log);
-        command.spawn().context("cannot run nsenter(1)")
+        // Linux hangs up a whole group if it has a stopped process when its shell ends.
+        command.process_group(0).spawn().context("cannot run nsenter(1)")
     }
 
     fn run(&self, host: &str, command: Command) -> Result<()> {

@@ -104,11 +104,14 @@ impl<'a> Nemesis<'a> {
             Means::Kill => cluster.kill(host),
         })?;
         self.pause(length_ms);
-        hosts.iter().try_for_each(|host| match means {
+        let mend = |host: &&'static str| match means {
             Means::Stop => cluster.signal(host, Signal::CONT),
             Means::Cut => cluster.testbed().change_link(host, |link| link.cut = false),
             Means::Kill => cluster.start_replica(host),
-        })
+        };
+        // All of them, even if one fails.
+        let mended: Vec<_> = hosts.iter().map(mend).collect();
+        mended.into_iter().collect()
     }
 
     fn shape(

@@ -1,5 +1,6 @@
 //! A run: rounds of work and faults, each judged when it ends, and then a backup.
 
+use std::collections::BTreeSet;
 use std::fs::File;
 use std::io::{BufWriter, Write as _};
 use std::{mem, thread};
@@ -126,7 +127,11 @@ impl<'a> Run<'a> {
             *self.report.faults.entry(episode.kind).or_default() += 1;
         }
         self.episodes.extend(episodes);
-        results.into_iter().try_for_each(|ended| ended.map_err(|_| anyhow!("a thread panicked"))?)
+        // One may be the cause of the others.
+        let ends = results.into_iter().map(|end| end.map_err(|_| anyhow!("a thread panicked"))?);
+        let errors: BTreeSet<_> = ends.filter_map(Result::err).map(|e| format!("{e:#}")).collect();
+        ensure!(errors.is_empty(), "{}", Vec::from_iter(errors).join("; "));
+        Ok(())
     }
 
     /// Writes down and judges what has happened since the last time.
