@@ -438,7 +438,7 @@ impl Session {
     }
 
     /// Writes a client's record. Repeats the request while the replicas still index the file
-    /// system.
+    /// system, or a mount returns the subtree.
     fn write_client(&self, client: ClientId, record: &RegisteredClient) -> anyhow::Result<()> {
         let mut waiting = false;
         loop {
@@ -446,7 +446,10 @@ impl Session {
             match self.request(operation)? {
                 Err(Errno::EBUSY) if waiting => {}
                 Err(Errno::EBUSY) => {
-                    eprintln!("the replicas are indexing the file system; this may take a while");
+                    eprintln!(
+                        "the replicas are indexing the file system, or a mount has to return the \
+                         subtree; this may take a while"
+                    );
                     waiting = true;
                 }
                 outcome => return check_outcome(&record.name, &outcome),

@@ -2,13 +2,19 @@
 
 use std::path::{Path, PathBuf};
 use std::str::FromStr;
+use std::time::{Duration, Instant};
 
 use anyhow::{bail, ensure};
-use bftfs_fs::{IdRange, Ino, Operation, ROOT, Response, Rule};
+use bftfs_fs::{Errno, IdRange, Ino, Operation, Outcome, RETURN_NANOS_MAX, ROOT, Response, Rule};
 use bytes::Bytes;
 use clap::Args;
 
 use super::Session;
+
+/// The pause before a lookup is repeated in a directory that a mount uses alone.
+const PAUSE: Duration = Duration::from_millis(20);
+/// After so long, the user is told what the command waits for.
+const QUIET: Duration = Duration::from_secs(1);
 
 /// An access rule. A new client may do everything except administer, unless restricted here.
 #[derive(Args)]
@@ -118,7 +124,7 @@ impl Session {
         let mut at = ROOT;
         for part in path.iter().filter(|part| *part != "/") {
             let name = Bytes::copy_from_slice(part.as_bytes());
-            match self.request(Operation::Lookup { parent: at, name })? {
+            match self.look_up(at, &name)? {
                 Ok(Response::Attributes(found)) => at = found.ino,
                 Err(errno) => {
                     let (part, path) = (part.display(), path.display());
@@ -128,5 +134,25 @@ impl Session {
             }
         }
         Ok(at)
+    }
+
+    /// Looks up a name. Waits as mounts do while another one returns the directory.
+    fn look_up(&self, parent: Ino, name: &Bytes) -> anyhow::Result<Outcome> {
+        let (start, mut has_told) = (Instant::now(), false);
+        let patience = self.timeout.saturating_add(Duration::from_nanos(RETURN_NANOS_MAX));
+        loop {
+            let outcome = self.request(Operation::Lookup { parent, name: name.clone() })?;
+            if outcome != Err(Errno::EBUSY) {
+                return Ok(outcome);
+            }
+            ensure!(
+                start.elapsed() < patience,
+                "a mount has not returned the subtree within {patience:?}: try again"
+            );
+            if start.elapsed() >= QUIET && !std::mem::replace(&mut has_told, true) {
+                eprintln!("waiting for a mount that has to return the subtree");
+            }
+            std::thread::sleep(PAUSE);
+        }
     }
 }
