@@ -10,7 +10,8 @@ use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, ensure};
-use bftfs_fs::{FileSystem, level_report, replicas_below, voting_report};
+use bftfs_fs::policy::{Lapse, Policy, PolicyOutput, TICK_NANOS};
+use bftfs_fs::{FileSystem, replicas_below};
 use bftfs_net::identity::days_left;
 use bftfs_net::{Clock, Event, Events, Identity, Links};
 use bftfs_ops::{OperatorCommand, notify_ready};
@@ -24,14 +25,12 @@ use tokio::time::MissedTickBehavior;
 use tracing::{error, info, warn};
 
 use crate::clients::ClientWatch;
-use crate::disk_space::{self, SpaceMonitor};
+use crate::disk_space;
 use crate::evidence::Witness;
 use crate::last_run::promises_ended;
 use crate::level::levels;
 use crate::members::MemberWatch;
 use crate::ops::{Order, Reception, StatusReport, caught, cpu_us};
-use crate::overdue::Overdue;
-use crate::reporter::Reporter;
 use crate::startup::Node;
 use crate::store::StoreBlocks;
 use crate::writer::{BlockServer, Done, JournalWriter, StoreWriter};
@@ -128,9 +127,7 @@ struct Driver {
     storing: usize,
     block_server: BlockServer,
     blocks: StoreBlocks,
-    disk_space: SpaceMonitor,
-    overdue: Overdue,
-    reporter: Reporter,
+    policy: Policy,
     /// Its data directory.
     data: PathBuf,
     /// When it was told to stop.
@@ -158,8 +155,7 @@ impl Driver {
     ) -> io::Result<(Self, mpsc::UnboundedReceiver<Done>, mpsc::UnboundedReceiver<Digest>)> {
         let (done, receiver) = mpsc::unbounded_channel();
         let signer = node.identity.signer();
-        let disk_space = SpaceMonitor::new(&node.data, node.reserve_bytes);
-        let reporter = Reporter::new(node.me, node.file.id, signer);
+        let policy = Policy::new(node.me, node.file.id, signer, levels().0, node.reserve_bytes);
         let mut driver = Self {
             me: node.me,
             cluster: node.file.name.clone(),
@@ -176,11 +172,9 @@ impl Driver {
             writing: false,
             store: StoreWriter::start(node.store, done)?,
             storing: 0,
-            disk_space,
+            policy,
             data: node.data.clone(),
             stopping_since: None,
-            overdue: Overdue::default(),
-            reporter,
             journalled: node.unstored_bytes,
             journalled_at: VecDeque::new(),
             stored: 0,
@@ -204,7 +198,7 @@ impl Driver {
     ) -> anyhow::Result<()> {
         let timer = tokio::time::sleep(Duration::ZERO);
         tokio::pin!(timer);
-        let mut checks = tokio::time::interval(disk_space::PERIOD);
+        let mut checks = tokio::time::interval(Duration::from_nanos(TICK_NANOS));
         checks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let mut armed: Option<Mono> = None;
         let result = loop {
@@ -239,7 +233,7 @@ impl Driver {
                 Some(order) = orders.recv() => self.on_order(order),
                 _ = checks.tick() => {
                     self.check_divergence();
-                    self.report_to_others();
+                    self.follow_policy();
                 }
                 Some(digest) = damaged.recv(), if self.replica.accepts_damage_reports() => {
                     self.step(Input::Damaged(digest));
@@ -353,8 +347,8 @@ impl Driver {
         }
         for release in self.outbox.release() {
             match release {
-                Release::Send(To::One(to), message) if self.reporter.is_client(to) => {
-                    self.reporter.on_reply(&message);
+                Release::Send(To::One(to), message) if to == self.policy.client() => {
+                    self.policy.on_reply(&message);
                 }
                 Release::Send(to, message) => self.links.send(to, &message),
                 Release::Truncate(seq) => self.journal.truncate(seq),
@@ -383,25 +377,28 @@ impl Driver {
         }
     }
 
-    /// Reports to the other replicas what only this one can tell: a shortage of disk space and its
-    /// end, and mounts that do not answer.
-    fn report_to_others(&mut self) {
-        let unstored = self.journalled - self.stored;
-        let report = self.disk_space.check(unstored, self.replica.tree(), self.me);
-        if self.reporter.is_free() {
-            let level = || level_report(self.replica.tree(), self.me, self.level);
-            let report = report.or_else(level);
-            let votes = self.replica.is_voting();
-            let known = self.replica.members().generation;
-            let voting =
-                || votes.then(|| voting_report(self.replica.tree(), self.me, known)).flatten();
-            let report = report.or_else(voting);
-            let report = report.or_else(|| self.overdue.check(self.replica.tree()));
-            report.into_iter().for_each(|report| self.reporter.report(report));
-        }
-        if let Some(report) = self.reporter.next(self.clock.now().wall) {
-            let me = Principal::Client(self.me.as_client());
-            self.step(Input::Message(me, report));
+    /// Tells others what only this replica can: how its disk is, and which mounts it misses.
+    fn follow_policy(&mut self) {
+        let disk = disk_space::measure(&self.data, self.journalled - self.stored);
+        for output in self.policy.tick(self.clock.now(), &self.replica, disk) {
+            match output {
+                PolicyOutput::Submit(report) => {
+                    self.step(Input::Message(self.policy.client(), *report));
+                }
+                PolicyOutput::Nudge(client, nudge) => {
+                    self.links.send(To::One(Principal::Client(client)), &nudge);
+                }
+                PolicyOutput::Reclaims(ino, lapse) => {
+                    let does = match lapse {
+                        Lapse::Silent => "gives no sign of life",
+                        Lapse::Slow => "takes too long",
+                    };
+                    info!("others want directory {ino}, and its mount {does}: taking it back");
+                }
+                PolicyOutput::DiskChanged(before) => {
+                    disk_space::log_change(&self.data, before, self.policy.disk());
+                }
+            }
         }
         self.witness
             .note(|| caught(&self.replica.status().rejects_by, &self.links.counters().rejects));
@@ -451,7 +448,7 @@ impl Driver {
             fsyncs: self.journal.syncs(),
             cpu_us: cpu_us(),
             certificate_days: self.identity.days_left().min(days_left(&self.ca)),
-            disk: self.disk_space.report(),
+            disk: self.policy.disk(),
             store: self.blocks.report(),
             caught: caught(&replica.rejects_by, &counters.rejects),
             proofs: self.witness.proofs().clone(),

@@ -21,8 +21,6 @@ mod last_run;
 mod level;
 mod members;
 pub mod ops;
-mod overdue;
-mod reporter;
 pub mod startup;
 pub mod store;
 pub mod tools;

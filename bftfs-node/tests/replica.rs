@@ -18,6 +18,8 @@ use serde_json::Value;
 
 #[path = "replica/admin.rs"]
 mod admin;
+#[path = "replica/holders.rs"]
+mod holders;
 #[path = "replica/sessions.rs"]
 mod sessions;
 #[path = "replica/tools.rs"]

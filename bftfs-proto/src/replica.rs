@@ -15,6 +15,7 @@
 //! - `transfer` fetches a stable state, and `repair` damaged blocks of the own state;
 //! - `restart` restores a replica from its disk, and `recovery` one that has lost its state;
 //! - `promises` tells clients that cache before others learn of a change;
+//! - `presence` tells whether the client of a session is there;
 //! - `members` follows replicas that get another key or address;
 //! - `budget` limits the work that other members can cause, and `evidence` proves who is faulty.
 //!
@@ -37,6 +38,7 @@ mod ordering;
 mod peers;
 mod pool;
 mod postponed;
+mod presence;
 mod promises;
 mod recovery;
 mod repair;

@@ -16,7 +16,7 @@ fn admin(cluster: &Cluster, who: &str, arguments: &[&str]) -> Output {
     command.args(arguments).stdin(Stdio::null()).output().unwrap()
 }
 
-fn done(cluster: &Cluster, arguments: &[&str]) -> String {
+pub(super) fn done(cluster: &Cluster, arguments: &[&str]) -> String {
     let output = admin(cluster, "admin", arguments);
     let said = String::from_utf8_lossy(&output.stderr);
     assert!(output.status.success(), "{arguments:?}: {said}");

@@ -22,7 +22,7 @@ use alloc::vec::Vec;
 
 use bftfs_proto::config::quorum;
 use bftfs_proto::service::Nudge;
-use bftfs_proto::types::{ReplicaId, SessionId};
+use bftfs_proto::types::{ReplicaId, SessionId, Wall};
 use bftfs_state::Tree;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -109,7 +109,27 @@ pub fn unsent_bytes(tree: &Tree) -> u64 {
 
 /// The delegations that others have asked for, by their directories.
 pub fn wanted_delegations(tree: &Tree) -> impl Iterator<Item = Ino> {
-    all(tree).filter_map(|(_, delegation)| delegation.wanted.map(|_| delegation.top))
+    wanted(tree).map(|wanted| wanted.top)
+}
+
+/// A delegation that others have asked for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Wanted {
+    pub(crate) top: Ino,
+    pub(crate) session: SessionId,
+    /// When it was granted. That tells it from other delegations of the directory.
+    pub(crate) since: Wall,
+}
+
+pub(crate) fn wanted(tree: &Tree) -> impl Iterator<Item = Wanted> {
+    all(tree).filter_map(|(_, Delegation { top, session, since, wanted, .. })| {
+        wanted.map(|_| Wanted { top, session, since: since.to_wall() })
+    })
+}
+
+/// Encodes the nudge for the delegation of a directory.
+pub(crate) fn nudge_about(top: Ino) -> Bytes {
+    Bytes::copy_from_slice(&top.0.to_le_bytes())
 }
 
 /// Decodes a nudge: the directory of a delegation that others want.
@@ -145,8 +165,7 @@ fn recall(
     wanted: Option<Time>,
     nudges: &mut Vec<Nudge>,
 ) {
-    let about = Bytes::copy_from_slice(&delegation.top.0.to_le_bytes());
-    nudges.push(Nudge { session: delegation.session, about });
+    nudges.push(Nudge { session: delegation.session, about: nudge_about(delegation.top) });
     if wanted.is_some() && delegation.wanted.is_none() {
         let delegation = Delegation { wanted, ..delegation };
         layout::store(tree, &layout::delegation_key(last), &delegation);

@@ -29,6 +29,16 @@ pub(crate) fn sessions(tree: &Tree) -> BTreeSet<SessionId> {
     keys.map(SessionId).chain(of_replicas).collect()
 }
 
+/// The sessions that have locks or wait for some. One that was closed may still have some.
+pub(crate) fn lockers(tree: &Tree) -> impl Iterator<Item = SessionId> {
+    let from = |first: u64| {
+        let first = layout::session_locks_key(SessionId(first));
+        let (key, _) = tree.range(&first, &[table::SESSION_LOCKS + 1]).next()?;
+        layout::number_of(key.get(..9)?)
+    };
+    core::iter::successors(from(0), move |last| from(last.checked_add(1)?)).map(SessionId)
+}
+
 impl Writer<'_> {
     /// Releases files that this session kept. If that is too much work for one operation, the
     /// following ones free the rest.

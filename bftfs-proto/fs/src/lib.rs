@@ -37,6 +37,7 @@ mod names;
 mod objects;
 mod operation;
 mod permissions;
+pub mod policy;
 mod raise;
 pub mod registry;
 mod rename;

@@ -517,6 +517,11 @@ impl Pool {
         self.bodies.iter().map(|(digest, body)| (digest, &body.request))
     }
 
+    /// The earliest arrival of such a request.
+    pub(super) fn first_arrival(&self, such: impl Fn(&Request) -> bool) -> Option<Mono> {
+        self.bodies.values().filter(|body| such(&body.request)).map(|body| body.since).min()
+    }
+
     /// The requests that were not executed.
     pub(super) fn pending(&self) -> impl Iterator<Item = &Request> {
         let bodies = self.pending.iter().filter_map(|(_, digest)| self.bodies.get(digest));

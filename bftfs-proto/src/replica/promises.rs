@@ -136,6 +136,15 @@ impl Promises {
         oldest.is_some_and(|recall| recall.since.after(WAIT_NANOS) <= now)
     }
 
+    pub(super) fn has_lease(&self, session: SessionId, now: Mono) -> bool {
+        self.holders.get(&session).is_some_and(|holder| now < holder.until)
+    }
+
+    /// Whether nobody gets an answer yet after the start.
+    pub(super) fn is_silent(&self, now: Mono) -> bool {
+        now < self.silent_until
+    }
+
     /// Extends the lease of a session, or begins a new one if the client has none.
     pub(super) fn renew(
         &mut self,

@@ -386,6 +386,17 @@ impl<S: Service> State<S> {
         }
     }
 
+    pub(super) fn client_of(&self, id: SessionId) -> Option<ClientId> {
+        self.session(id).map(|session| session.client)
+    }
+
+    /// The number of requests that were executed in a session.
+    pub(super) fn requests_of(&self, id: SessionId) -> u64 {
+        let slots = self.sessions.prefix(&tagged(1, &[&id.0.to_be_bytes()]));
+        let lasts = slots.filter_map(|(_, record)| codec::decode::<Last>(&record.read()).ok());
+        lasts.map(|last| last.number).sum()
+    }
+
     /// The number of sessions ever opened. They are numbered from 1.
     pub(super) fn sessions_opened(&self) -> u64 {
         opened_in(&self.sessions)

@@ -234,6 +234,7 @@ fn databases_and_repositories_are_sound_after_their_mount_was_killed() {
             ("wal", INSERT_ROWS, "WAL", CHECK_ROWS),
             ("git", COMMIT_FILES, "", CHECK_FILES),
         ];
+        let mut copies = Vec::new();
         for (name, work, argument, check) in jobs {
             let mount = lab.mount(name, MountMode::Relatime)?;
             let dir = mount.point().join(name);
@@ -247,8 +248,12 @@ fn databases_and_repositories_are_sound_after_their_mount_was_killed() {
             // The locks of the mount last until its session expires, but not in a copy.
             let copy = lab.directory(&format!("copy-{name}"))?;
             let from = witness.point().join(name).join(".");
-            let copied = Command::new("cp").arg("-a").arg(from).arg(&copy).status()?;
-            ensure!(copied.success(), "{name} cannot be copied");
+            // It waits until the replicas take the directory back. The next job runs meanwhile.
+            let copying = Command::new("cp").arg("-a").arg(from).arg(&copy).spawn()?;
+            copies.push((name, check, done, copy, copying));
+        }
+        for (name, check, done, copy, mut copying) in copies {
+            ensure!(copying.wait()?.success(), "{name} cannot be copied");
             let found = shell(&copy, check, "").output()?;
             let said = String::from_utf8_lossy(&found.stdout).into_owned();
             ensure!(found.status.success(), "{name} is damaged: {said}");

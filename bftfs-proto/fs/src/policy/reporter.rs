@@ -1,15 +1,18 @@
 //! Reports of this replica to the others: ordered requests that it sends as a client, in a session
 //! of its own.
 
-use bftfs_fs::{Call, Credentials, Operation};
 use bftfs_proto::Digest;
 use bftfs_proto::auth::{MacKey, Signer};
 use bftfs_proto::frame::{Verified, verify};
 use bftfs_proto::message::{Answer, Body, Message, Reply, Request, Tag};
 use bftfs_proto::types::{Principal, ReplicaId, SessionId, SlotIndex, Wall};
 
+use crate::call::{Call, Credentials};
+use crate::operation::Operation;
+
 /// Sends one report at a time.
-pub(crate) struct Reporter {
+#[derive(Debug)]
+pub(super) struct Reporter {
     me: ReplicaId,
     cluster: Digest,
     signer: Signer,
@@ -19,56 +22,36 @@ pub(crate) struct Reporter {
     last_opening: u64,
     /// Number of requests in this session that were executed.
     answered: u64,
-    /// What to report. Stays until it is executed.
-    operation: Option<Operation>,
     /// The request that awaits its reply.
     pending: Option<Request>,
 }
 
 impl Reporter {
-    pub(crate) fn new(me: ReplicaId, cluster: Digest, signer: Signer) -> Self {
-        Self {
-            me,
-            cluster,
-            signer,
-            session: None,
-            last_opening: 0,
-            answered: 0,
-            operation: None,
-            pending: None,
-        }
+    pub(super) fn new(me: ReplicaId, cluster: Digest, signer: Signer) -> Self {
+        Self { me, cluster, signer, session: None, last_opening: 0, answered: 0, pending: None }
     }
 
-    /// Whether a message is addressed to this replica as a client.
-    pub(crate) fn is_client(&self, principal: Principal) -> bool {
-        principal == Principal::Client(self.me.as_client())
+    /// Whether the last request was answered.
+    pub(super) fn is_free(&self) -> bool {
+        self.pending.is_none()
     }
 
-    /// Whether the last report was executed.
-    pub(crate) fn is_free(&self) -> bool {
-        self.operation.is_none()
+    /// Has an operation executed. Without a session, only opens one: by then the report may be out
+    /// of date, so the caller decides again.
+    pub(super) fn report(&mut self, now: Wall, operation: Operation) {
+        let body = match self.session {
+            None => Body::Open(now.0.max(self.last_opening.saturating_add(1)), now.0),
+            Some(session) => {
+                let call = Call { credentials: Credentials::default(), operation };
+                Body::Operation(session, SlotIndex(0), self.answered + 1, call.encode())
+            }
+        };
+        self.pending = Some(self.sign(body));
     }
 
-    /// Has an operation executed. The previous one must be.
-    pub(crate) fn report(&mut self, operation: Operation) {
-        self.operation = Some(operation);
-    }
-
-    /// The request to submit now, repeatedly until it is executed.
-    pub(crate) fn next(&mut self, now: Wall) -> Option<Verified<Message>> {
-        let operation = self.operation.clone()?;
-        if self.pending.is_none() {
-            let body = match self.session {
-                None => Body::Open(now.0.max(self.last_opening + 1), now.0),
-                Some(session) => {
-                    let call = Call { credentials: Credentials::default(), operation };
-                    Body::Operation(session, SlotIndex(0), self.answered + 1, call.encode())
-                }
-            };
-            self.pending = Some(self.sign(body));
-        }
-        let request = self.pending.clone()?;
-        Some(self.send(&Message::Request(request)))
+    /// The request to submit, repeatedly until it is answered.
+    pub(super) fn pending(&self) -> Option<Verified<Message>> {
+        Some(self.send(&Message::Request(self.pending.clone()?)))
     }
 
     fn sign(&self, body: Body) -> Request {
@@ -83,7 +66,7 @@ impl Reporter {
     }
 
     /// Handles a reply of this replica itself: it has executed the request.
-    pub(crate) fn on_reply(&mut self, message: &Message) {
+    pub(super) fn on_reply(&mut self, message: &Message) {
         let (Message::Reply(Reply { tag, answer: Some(answer), .. }), Some(request)) =
             (message, &self.pending)
         else {
@@ -96,10 +79,7 @@ impl Reporter {
             (Tag::Open(_), Answer::Opened(session)) => {
                 (self.session, self.answered) = (Some(*session), 0);
             }
-            (Tag::Ordered(..), Answer::Result(_)) => {
-                self.operation = None;
-                self.answered += 1;
-            }
+            (Tag::Ordered(..), Answer::Result(_)) => self.answered += 1,
             (_, Answer::Outdated(last)) => self.last_opening = *last,
             // The session was closed, and its reports are void.
             _ => self.session = None,

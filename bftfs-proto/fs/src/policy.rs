@@ -1,0 +1,207 @@
+//! The policy of a replica: what it tells the others and its clients by its own clock and disk.
+//!
+//! Execution must not depend on either. So a replica reports what it sees in ordered operations
+//! (`reporter.rs`), and the file service acts when enough replicas have. A [`Policy`] is stepped
+//! beside the replica, by the node and by the simulator alike.
+//!
+//! - `disk` reports a shortage of space, and its end.
+//! - `overdue` nudges the holders of delegations that others want, and reclaims what they keep.
+//!   `ordering_time` is its clock.
+//! - `absent` finds sessions that have locks and seem dead. They expire only while batches are
+//!   executed, so an idle cluster then orders some.
+
+mod absent;
+mod disk;
+mod ordering_time;
+mod overdue;
+mod reporter;
+
+use alloc::boxed::Box;
+use alloc::vec::Vec;
+
+use bftfs_proto::Digest;
+use bftfs_proto::auth::Signer;
+use bftfs_proto::config::SESSION_STEP_NANOS;
+use bftfs_proto::frame::Verified;
+use bftfs_proto::message::Message;
+use bftfs_proto::replica::Replica;
+use bftfs_proto::service::Service;
+use bftfs_proto::types::{ClientId, Mono, Now, Principal, ReplicaId, SessionId};
+
+use crate::attributes::Ino;
+use crate::capacity::reported_disk;
+use crate::delegation::{nudge_about, unsent_bytes, wanted};
+use crate::garbage::lockers;
+use crate::level::level_report;
+use crate::operation::{DiskSpace, Operation};
+use crate::replicas::voting_report;
+
+pub use self::disk::{DiskReport, DiskUse};
+pub use self::overdue::{Lapse, SILENCE_NANOS_MAX};
+
+use self::absent::Absent;
+use self::disk::Disk;
+use self::ordering_time::OrderingTime;
+use self::overdue::{Holder, Overdue};
+use self::reporter::Reporter;
+
+/// Interval between two calls of [`Policy::tick`], in nanoseconds.
+pub const TICK_NANOS: u64 = 200_000_000;
+/// How long a replica that needs batches waits for those of others, in nanoseconds. With the time
+/// until its own is decided, no gap is longer than one batch counts for.
+const IDLE_NANOS: u64 = SESSION_STEP_NANOS / 2;
+
+/// What the driver of a replica has to do.
+#[derive(Debug)]
+pub enum PolicyOutput {
+    /// Give this request to the replica, as a message of [`Policy::client`].
+    Submit(Box<Verified<Message>>),
+    /// Send this nudge to a client. It depends on no record.
+    Nudge(ClientId, Box<Message>),
+    /// For the log: the replica begins to report that this directory is not returned.
+    Reclaims(Ino, Lapse),
+    /// For the log: [`Policy::disk`] has changed from this.
+    DiskChanged(DiskSpace),
+}
+
+/// What shows that the client of a session is there.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Sign {
+    /// It has a lease at this replica.
+    Lease,
+    /// It has none. So many of its requests were executed.
+    Requests(u64),
+}
+
+impl Sign {
+    fn of<S: Service>(replica: &Replica<S>, session: SessionId, now: Mono) -> Self {
+        if replica.has_lease(session, now) {
+            Self::Lease
+        } else {
+            Self::Requests(replica.requests_of(session))
+        }
+    }
+}
+
+/// See the module. A replica that starts gets a new one.
+#[derive(Debug)]
+pub struct Policy {
+    me: ReplicaId,
+    /// The level of this program.
+    level: u32,
+    reporter: Reporter,
+    disk: Disk,
+    time: OrderingTime,
+    overdue: Overdue,
+    absent: Absent,
+}
+
+impl Policy {
+    /// The policy of replica `me`, whose program has this level. It keeps `reserve_bytes` of its
+    /// disk free; if `None`, that depends on the size of the disk.
+    #[must_use]
+    pub fn new(
+        me: ReplicaId,
+        cluster: Digest,
+        signer: Signer,
+        level: u32,
+        reserve_bytes: Option<u64>,
+    ) -> Self {
+        Self {
+            me,
+            level,
+            reporter: Reporter::new(me, cluster, signer),
+            disk: Disk::new(reserve_bytes),
+            time: OrderingTime::default(),
+            overdue: Overdue::default(),
+            absent: Absent::default(),
+        }
+    }
+
+    /// Has it wait so long for a holder that makes progress, in place of
+    /// [`RETURN_NANOS_MAX`](crate::RETURN_NANOS_MAX). For tests: with less, healthy mounts lose
+    /// changes.
+    #[must_use]
+    pub fn with_patience(mut self, nanos: u64) -> Self {
+        self.overdue.patience = nanos;
+        self
+    }
+
+    /// The replica as a client. What the replica sends there belongs to [`Self::on_reply`].
+    #[must_use]
+    pub fn client(&self) -> Principal {
+        Principal::Client(self.me.as_client())
+    }
+
+    /// Takes a message that the replica has sent to [`Self::client`].
+    pub fn on_reply(&mut self, message: &Message) {
+        self.reporter.on_reply(message);
+    }
+
+    /// What follows from the last measurement of the disk.
+    #[must_use]
+    pub fn disk(&self) -> DiskReport {
+        self.disk.report()
+    }
+
+    /// Looks at the replica and its disk, if that could be measured. Due every [`TICK_NANOS`].
+    pub fn tick<S: Service>(
+        &mut self,
+        now: Now,
+        replica: &Replica<S>,
+        disk: Option<DiskUse>,
+    ) -> Vec<PolicyOutput> {
+        let (mut outputs, tree) = (Vec::new(), replica.tree());
+        let before = disk.and_then(|disk| self.disk.measure(disk, unsent_bytes(tree)));
+        outputs.extend(before.map(PolicyOutput::DiskChanged));
+        let votes = replica.is_voting() && !replica.is_diverged();
+        self.watch(now.mono, replica, votes);
+        if votes {
+            let nudges = self.overdue.nudges(now.mono).filter_map(|(session, top)| {
+                let nudge = Message::Nudge(session, nudge_about(top));
+                Some(PolicyOutput::Nudge(replica.client_of(session)?, Box::new(nudge)))
+            });
+            outputs.extend(nudges);
+        }
+        if self.reporter.is_free() {
+            let (me, known) = (self.me, replica.members().generation);
+            let reported = reported_disk(tree, me);
+            let report = (disk.and_then(|_| self.disk.due(now.mono, reported)))
+                .or_else(|| level_report(tree, me, self.level))
+                .or_else(|| votes.then(|| voting_report(tree, me, known)).flatten())
+                .or_else(|| votes.then(|| self.reclaim(now.mono, &mut outputs)).flatten())
+                // Saying the same again changes nothing.
+                .or_else(|| {
+                    let is_due = votes && self.needs_batch(now.mono);
+                    is_due.then_some(Operation::ReportDisk { space: reported })
+                });
+            report.into_iter().for_each(|report| self.reporter.report(now.wall, report));
+        }
+        outputs.extend(self.reporter.pending().map(Box::new).map(PolicyOutput::Submit));
+        outputs
+    }
+
+    /// Follows the sessions that others may wait for.
+    fn watch<S: Service>(&mut self, now: Mono, replica: &Replica<S>, votes: bool) {
+        let view = (votes && !replica.is_silent(now)).then(|| replica.view());
+        let passed = self.time.tick(now, view, replica.executed());
+        let sign = |session| Sign::of(replica, session, now);
+        let holder =
+            |session| Holder { sign: sign(session), unserved: replica.unserved_since(session) };
+        self.overdue.watch(now, passed, wanted(replica.tree()), holder);
+        self.absent.watch(now, lockers(replica.tree()).map(|session| (session, sign(session))));
+    }
+
+    fn reclaim(&mut self, now: Mono, outputs: &mut Vec<PolicyOutput>) -> Option<Operation> {
+        // A report cannot be taken back, so none is made that would wait for the end of an outage.
+        let (ino, first) = self.time.is_running(now).then(|| self.overdue.due(now))??;
+        outputs.extend(first.map(|lapse| PolicyOutput::Reclaims(ino, lapse)));
+        Some(Operation::Reclaim { ino })
+    }
+
+    /// Whether time has to pass that only batches count, and nobody else orders any.
+    fn needs_batch(&self, now: Mono) -> bool {
+        let waits = self.overdue.is_waiting() || self.absent.is_any(now);
+        waits && self.time.decided_at().after(IDLE_NANOS) <= now
+    }
+}
