@@ -380,9 +380,11 @@ impl WriteBehind {
         self.send_log();
     }
 
-    /// The replicas closed the session: it holds nothing any more.
+    /// The replicas closed the session: it holds nothing any more. Changes that wait here fail like
+    /// those under way: they may rely on its locks.
     pub fn session_lost(&mut self, now: Mono, known: CachedRead<'_>) {
         self.now = now;
+        self.fail_changes(|_| true);
         self.lose_all(known);
         self.terms.is_barred = false;
     }

@@ -90,9 +90,9 @@ impl Lost {
 }
 
 impl WriteBehind {
-    /// The first `among` changes in the log are lost, or may be. Returns the numbers of the
-    /// delegations concerned.
-    pub(super) fn note_losses(&mut self, among: usize) -> Vec<(Ino, Ino)> {
+    /// The first `among` changes in the log are lost, or may be. Changes that wait in a delegation
+    /// with such a loss fail: they were made for files as they are no longer.
+    pub(super) fn note_losses(&mut self, among: usize) {
         let mut ranges = Vec::new();
         for (last, held) in &self.held {
             let is_own = |entry: &&Entry| entry.last == *last && entry.is_durable;
@@ -110,8 +110,29 @@ impl WriteBehind {
         }
         if !ranges.is_empty() {
             self.fail_waits();
+            self.fail_changes(|ino| ranges.iter().any(|(top, last)| *top <= ino && ino <= *last));
         }
-        ranges
+    }
+
+    /// Ends the changes that were neither executed nor sent, if they concern one of these files.
+    pub(super) fn fail_changes(&mut self, concerns: impl Fn(Ino) -> bool) {
+        let mut failed = Vec::new();
+        let mut stays = |submission: &Submission| {
+            let fails =
+                Call::decode(&submission.operation).is_ok_and(|Call { mut operation, .. }| {
+                    is_durable(&operation) && operation.inos().any(|ino| concerns(*ino))
+                });
+            failed.extend(fails.then_some(submission.ticket));
+            !fails
+        };
+        self.blocked.retain(&mut stays);
+        self.held.values_mut().for_each(|held| held.waiting.retain(&mut stays));
+        self.retries.retain(|(_, retry)| stays(retry));
+        self.waiting.retain(|(_, waiting)| match waiting {
+            Waiting::Operation(submission) => stays(submission),
+            Waiting::Flush { .. } | Waiting::Answer { .. } => true,
+        });
+        failed.into_iter().for_each(|ticket| self.fail(ticket));
     }
 
     /// Changes were lost: the flushes that wait for the log fail, whatever their files are.
@@ -128,10 +149,9 @@ impl WriteBehind {
         }
     }
 
-    /// The session has no delegations any more, and what is in the log is lost. Changes that wait
-    /// in a delegation with such a loss fail: they were made for files as they are no longer.
+    /// The session has no delegations any more, and what is in the log is lost.
     pub(super) fn lose_all(&mut self, known: CachedRead<'_>) {
-        let damaged = self.note_losses(usize::MAX);
+        self.note_losses(usize::MAX);
         let releases = self.log.entries().filter_map(|entry| {
             let call = (!entry.is_durable).then(|| Call::decode(&entry.call).ok())??;
             matches!(call.operation, Operation::Release { .. }).then(|| entry.call.clone())
@@ -142,11 +162,7 @@ impl WriteBehind {
         let held = core::mem::take(&mut self.held);
         let blocked = core::mem::take(&mut self.blocked);
         for submission in blocked.into_iter().chain(held.into_values().flat_map(|it| it.waiting)) {
-            if builds_on(&submission, &damaged) {
-                self.fail(submission.ticket);
-            } else {
-                self.again(submission, known);
-            }
+            self.again(submission, known);
         }
         self.settle();
         // Otherwise the replicas would keep these orphans until the session ends.
@@ -154,11 +170,4 @@ impl WriteBehind {
             self.send(Request::Release, release, How::Ordered);
         }
     }
-}
-
-/// Whether an operation changes files with these numbers.
-fn builds_on(submission: &Submission, ranges: &[(Ino, Ino)]) -> bool {
-    let Ok(Call { mut operation, .. }) = Call::decode(&submission.operation) else { return false };
-    let is_in = |ino: &mut Ino| ranges.iter().any(|(top, last)| top <= ino && &*ino <= last);
-    is_durable(&operation) && operation.inos().any(is_in)
 }
