@@ -52,7 +52,7 @@ pub use listing::Listing;
 pub use open::OpenHow;
 pub use policy::Policy;
 
-use crate::session::client::Client;
+use crate::session::client::{Client, Request};
 use crate::session::wire::Answer;
 use crate::session::{Backend, Completion, Error, Session};
 use groups::Groups;
@@ -134,6 +134,30 @@ impl<C: Backend> Volume<C> {
     /// Sends an operation on behalf of `process` and finishes `call` with the answer.
     fn ask<T: Answer>(&self, process: Requester, operation: Operation, call: Completion<T>) {
         self.client().ask(self.credentials(process), operation, call, Completion::finish);
+    }
+
+    /// Sends a change of the times of `ino`, after the updates of atime that earlier reads caused.
+    fn change<T: 'static, A: Answer>(
+        &self,
+        ino: Ino,
+        request: Request<T>,
+        next: impl FnOnce(Completion<T>, Result<A, Error>) + Send + 'static,
+    ) {
+        let volume = self.clone();
+        self.inner.session.after_touches(ino, move || volume.client().send(request, next));
+    }
+
+    /// Sends a change of the contents of an open file, for a program that knows of so many `losses`
+    /// of it. After a further one it gives EIO: it could leave zeros in place of the lost bytes.
+    fn change_contents<T: 'static, A: Answer>(
+        &self,
+        (file, losses): (&Handle, u64),
+        operation: Operation,
+        call: Completion<T>,
+        next: impl FnOnce(Completion<T>, Result<A, Error>) + Send + 'static,
+    ) {
+        let request = self.client().prepare(file.who.clone(), operation, call);
+        self.change(file.ino, request.unless_lost(Some((file.ino, losses))), next);
     }
 
     /// Updates atime after a read that did not, if the policy says so.

@@ -55,7 +55,7 @@ use locks::Locks;
 use releases::Releases;
 use renewal::Renewal;
 use timer::Ticket;
-use touches::Touches;
+use touches::{Touches, Update};
 
 /// An error number as system calls return them.
 pub type Error = rustix::io::Errno;
@@ -138,8 +138,9 @@ impl<C: Backend> Session<C> {
         self.touches.start(ino);
         let reader = who.clone();
         let next = move |found: Result<Attributes, Error>| {
-            if found.is_ok_and(|attributes| attributes.is_access_due(now())) {
-                session.touches.plan(ino, reader, read, || session.touch_all_later());
+            if let Some(found) = found.ok().filter(|found| found.is_access_due(now())) {
+                let update = Update { who: reader, read, times: touches::times(&found) };
+                session.touches.plan(ino, update, || session.touch_all_later());
             }
             session.touched(ino);
         };
@@ -149,11 +150,15 @@ impl<C: Backend> Session<C> {
     fn touch_all_later(&self) -> Ticket {
         let touches = Arc::clone(&self.touches);
         self.client.later(&self.client, touches::PAUSE, move |client| {
-            for (ino, who, read) in touches.take() {
+            for (ino, Update { who, read, times }) in touches.take() {
                 let (touches, again) = (Arc::clone(&touches), Arc::clone(client));
-                client.touch(who, read, move || {
-                    touches.end(ino).into_iter().for_each(|next| again.hasten(next));
-                });
+                let end = move || touches.end(ino).into_iter().for_each(|next| again.hasten(next));
+                let (again, reader) = (Arc::clone(client), who.clone());
+                let next = move |found: Result<Attributes, Error>| match found {
+                    Ok(found) if touches::times(&found) == times => again.touch(reader, read, end),
+                    _ => end(),
+                };
+                client.ask_for_mount(who, Operation::Getattr { ino }, next);
             }
         })
     }

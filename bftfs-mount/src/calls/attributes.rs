@@ -5,8 +5,20 @@ use bftfs_fs::{
 };
 use bytes::Bytes;
 
+use super::handles::Handle;
 use super::{Requester, Volume, truncate};
 use crate::session::{Backend, Completion, Error};
+
+/// A change of attributes.
+struct Change {
+    who: Credentials,
+    ino: Ino,
+    set: SetAttributes,
+    /// It is made through an open file.
+    open: bool,
+    /// For ftruncate(2), the losses of the file that its program knows.
+    told: Option<u64>,
+}
 
 impl<C: Backend> Volume<C> {
     /// Returns the attributes of a file.
@@ -40,8 +52,9 @@ impl<C: Backend> Volume<C> {
         call: Completion<Attributes>,
     ) {
         let file = handle.and_then(|handle| self.inner.handles.get(handle).ok());
-        let operation = Operation::Setattr { ino: Ino(ino), set, open: file.is_some() };
-        let synced = file.clone().filter(|file| file.is_synced && set.size.is_some());
+        let cut = file.as_ref().filter(|_| set.size.is_some());
+        let (synced, told) = (cut.and_then(Handle::if_synced), cut.map(|file| file.told()));
+        let open = file.is_some();
         let who = match file {
             Some(_) if handle.is_some_and(|handle| self.inner.session.locks.is_lost(handle)) => {
                 return call.finish(Err(Error::IO));
@@ -57,26 +70,25 @@ impl<C: Backend> Volume<C> {
             Some(file) => file.who.clone(),
             None => self.credentials(process),
         };
-        self.set(who, operation, set.size, call, self.ending(synced));
+        self.set(Change { who, ino: Ino(ino), set, open, told }, call, self.ending(synced));
     }
 
-    /// Sets attributes, in as many operations as it takes to cut the file to `size`.
+    /// Sets attributes, in as many operations as it takes to cut the file.
     fn set(
         &self,
-        who: Credentials,
-        operation: Operation,
-        size: Option<u64>,
+        change: Change,
         call: Completion<Attributes>,
         end: impl FnOnce(Completion<Attributes>, Result<Attributes, Error>) + Send + 'static,
     ) {
-        let (volume, again) = (self.clone(), (who.clone(), operation.clone()));
-        self.client().ask(who, operation, call, move |call, answer: Result<Attributes, Error>| {
-            match answer {
-                Ok(attributes) if size.is_some_and(|size| attributes.size > size) => {
-                    volume.set(again.0, again.1, size, call, end);
-                }
-                answer => end(call, answer),
+        let (volume, &Change { ino, set, open, told, .. }) = (self.clone(), &change);
+        let request =
+            self.client().prepare(change.who.clone(), Operation::Setattr { ino, set, open }, call);
+        let request = request.unless_lost(told.map(|told| (ino, told)));
+        self.change(ino, request, move |call, answer: Result<Attributes, Error>| match answer {
+            Ok(attributes) if set.size.is_some_and(|size| attributes.size > size) => {
+                volume.set(change, call, end);
             }
+            answer => end(call, answer),
         });
     }
 

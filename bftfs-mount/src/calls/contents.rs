@@ -10,7 +10,7 @@ use tracing::warn;
 use super::handles::Handle;
 use super::{Ino, Policy, Requester, Volume};
 use crate::session::pages::{self, Changes, Pages};
-use crate::session::wire::Written;
+use crate::session::wire::{self, Written};
 use crate::session::{Backend, Completion, Error};
 
 /// Where to write.
@@ -103,7 +103,7 @@ impl<C: Backend> Volume<C> {
         }
     }
 
-    /// Writes an open file, all bytes or none, and returns their number.
+    /// Writes an open file, and returns the number of bytes. Up to 1020 KiB these are all or none.
     pub fn write(&self, handle: u64, to: WriteTo, data: &[u8], call: Completion<u32>) {
         self.write_as(handle, to, data, false, call);
     }
@@ -124,55 +124,71 @@ impl<C: Backend> Volume<C> {
             WriteTo::End => (0, true),
             WriteTo::Mapping(offset) => return self.write_mapping(file, offset, data, call),
         };
-        let ino = file.ino;
-        let data = Bytes::copy_from_slice(data);
-        let operation = Operation::Write { ino, offset, append, data };
-        let call = self.write_starts(ino, call);
+        let bytes_max = wire::write_bytes_max(&file.who);
+        let part = |at: usize| {
+            let data = Bytes::copy_from_slice(&data[at..data.len().min(at + bytes_max)]);
+            Operation::Write { ino: file.ino, offset: offset + at as u64, append, data }
+        };
+        let parts: Vec<_> = (0..data.len().max(1)).step_by(bytes_max).map(part).collect();
+        let call = self.write_starts(file.ino, call);
         let end = self.ending((synced || file.is_synced).then(|| Arc::clone(&file)));
-        let next = move |call, answer: Result<Written, Error>| end(call, answer.map(|it| it.0));
-        self.client().ask(file.who.clone(), operation, call, next);
+        let told = file.told();
+        self.write_parts((file, told), parts.into_iter(), 0, call, |call, written, result| {
+            end(call, if written > 0 { Ok(written) } else { result.map(|()| 0) });
+        });
     }
 
     fn write_mapping(&self, file: Arc<Handle>, offset: u64, data: &[u8], call: Completion<u32>) {
         let (ino, length, files) = (file.ino, data.len(), &self.inner.session.files);
         let losses = self.client().losses(ino);
-        let before = files.with_pages(ino, |pages| pages.baseline(offset, data, losses));
-        let runs = pages::runs(&before.unwrap_or_default(), data);
-        let parts = pages::changes(&runs, data).into_iter();
+        let known =
+            files.with_pages(ino, |pages| (pages.baseline(offset, data, losses), pages.told));
+        let (before, told) = known.unwrap_or_default();
+        let (runs, told) = (pages::runs(&before, data), told.max(file.told()));
+        let part =
+            |Changes { runs, data }| Operation::WriteBack { ino, offset, runs, data: data.into() };
+        let changes = pages::changes(&runs, data, wire::write_bytes_max(&file.who));
+        let parts: Vec<_> = changes.into_iter().map(part).collect();
         // At once, because a call that the kernel makes meanwhile may change the pages again.
         files.hold_pages(ino, offset, length, data);
         files.with_pages(ino, |pages| pages.writes_back(offset, &runs));
         let (volume, call) = (self.clone(), self.write_starts(ino, call));
-        let end = move |call: Completion<_>, answer: Result<(), Error>| {
-            if let Err(error) = &answer {
+        let end = move |call: Completion<_>, _, mut answer: Result<(), Error>| {
+            if let Err(error) = answer {
                 volume.inner.session.files.with_pages(ino, |pages| pages.failed(offset, &runs));
                 // Only msync, fsync and close report this error to the program.
                 warn!(
                     "inode {ino}: lost {length} bytes at offset {offset} that a mapping changed: \
                      {error}"
                 );
+                // After an error the kernel ends msync itself, and the mount would never learn that
+                // the program knows of the loss. So the mount has these calls fail.
+                if volume.client().losses(ino) > told {
+                    volume.inner.handles.miss(ino);
+                    answer = Ok(());
+                }
             }
             let length = u32::try_from(length).expect("a request of the kernel");
             call.finish(answer.map(|()| length));
         };
-        self.write_parts(file, offset, parts, call, end);
+        self.write_parts((file, told), parts.into_iter(), 0, call, end);
     }
 
-    /// Writes what a mapping changed, one part after the other, until one fails.
+    /// Sends the parts of a write one after the other, until one fails. `end` gets the number of
+    /// bytes that were `written` by then.
     fn write_parts(
         &self,
-        file: Arc<Handle>,
-        offset: u64,
-        mut parts: IntoIter<Changes>,
+        (file, told): (Arc<Handle>, u64),
+        mut parts: IntoIter<Operation>,
+        written: u32,
         call: Completion<u32>,
-        end: impl FnOnce(Completion<u32>, Result<(), Error>) + Send + 'static,
+        end: impl FnOnce(Completion<u32>, u32, Result<(), Error>) + Send + 'static,
     ) {
-        let Some(Changes { runs, data }) = parts.next() else { return end(call, Ok(())) };
-        let operation = Operation::WriteBack { ino: file.ino, offset, runs, data: data.into() };
-        let volume = self.clone();
-        self.client().ask(file.who.clone(), operation, call, move |call, answer| match answer {
-            Ok(Written(_)) => volume.write_parts(file, offset, parts, call, end),
-            Err(error) => end(call, Err(error)),
+        let Some(part) = parts.next() else { return end(call, written, Ok(())) };
+        let (volume, again) = (self.clone(), (Arc::clone(&file), told));
+        self.change_contents((&file, told), part, call, move |call, answer| match answer {
+            Ok(Written(more)) => volume.write_parts(again, parts, written + more, call, end),
+            Err(error) => end(call, written, Err(error)),
         });
     }
 

@@ -31,7 +31,7 @@ pub(super) struct Handle {
     pub(super) writes: bool,
     /// The losses of the file that came before it was opened, or that a sync through it has told.
     pub(super) losses: AtomicU64,
-    /// A synchronous change met a loss, and no fsync has told that.
+    /// A synchronous change or a mapping met a loss, and no fsync has told that.
     pub(super) missed: AtomicBool,
 }
 
@@ -61,6 +61,11 @@ impl Handle {
             losses: AtomicU64::new(losses),
             missed: AtomicBool::new(false),
         }
+    }
+
+    /// How many losses of the file its program knows.
+    pub(super) fn told(&self) -> u64 {
+        self.losses.load(Ordering::Relaxed)
     }
 
     /// Itself, if changes through it are synchronous.
@@ -115,6 +120,13 @@ impl Handles {
         let table = self.lock();
         let opened = table.handles.values().find(|handle| handle.ino == ino)?.opened?;
         Some(Attributes { nlink: 0, size: 0, ..opened })
+    }
+
+    /// What a mapping changed in a file was not written: the next sync of each writer fails.
+    pub(super) fn miss(&self, ino: Ino) {
+        let table = self.lock();
+        let writers = table.handles.values().filter(|handle| handle.ino == ino && handle.writes);
+        writers.for_each(|writer| writer.missed.store(true, Ordering::Relaxed));
     }
 
     pub(super) fn remove(&self, number: u64) -> Option<Arc<Handle>> {

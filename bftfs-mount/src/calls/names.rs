@@ -140,7 +140,7 @@ impl<C: Backend> Volume<C> {
     ) {
         let Some(kind) = kind(mode) else { return call.finish(Err(Error::INVAL)) };
         let (parent, name) = (Ino(parent), copied(name));
-        self.make(process, Operation::Mknod { parent, name, kind, mode, rdev }, call);
+        self.make(process, parent, Operation::Mknod { parent, name, kind, mode, rdev }, call);
     }
 
     /// Makes a directory.
@@ -153,7 +153,7 @@ impl<C: Backend> Volume<C> {
         call: Completion<Attributes>,
     ) {
         let (parent, name) = (Ino(parent), copied(name));
-        self.make(process, Operation::Mkdir { parent, name, mode }, call);
+        self.make(process, parent, Operation::Mkdir { parent, name, mode }, call);
     }
 
     /// Makes a symbolic link to `target`.
@@ -166,7 +166,7 @@ impl<C: Backend> Volume<C> {
         call: Completion<Attributes>,
     ) {
         let (parent, name, target) = (Ino(parent), copied(name), copied(target));
-        self.make(process, Operation::Symlink { parent, name, target }, call);
+        self.make(process, parent, Operation::Symlink { parent, name, target }, call);
     }
 
     /// Gives a file another name.
@@ -179,14 +179,24 @@ impl<C: Backend> Volume<C> {
         call: Completion<Attributes>,
     ) {
         let (ino, parent, name) = (Ino(ino), Ino(parent), copied(name));
-        self.make(process, Operation::Link { ino, parent, name }, call);
+        self.make(process, parent, Operation::Link { ino, parent, name }, call);
     }
 
-    fn make(&self, process: Requester, operation: Operation, call: Completion<Attributes>) {
+    fn make(
+        &self,
+        process: Requester,
+        parent: Ino,
+        operation: Operation,
+        call: Completion<Attributes>,
+    ) {
         let next = |call: Completion<_>, made: Result<Attributes, Error>| {
             call.finish(made.map_err(in_removed));
         };
-        self.client().ask(self.credentials(process), operation, call, next);
+        self.change(
+            parent,
+            self.client().prepare(self.credentials(process), operation, call),
+            next,
+        );
     }
 
     /// Removes a name of anything but a directory. A file that is open here becomes an orphan.
@@ -200,11 +210,16 @@ impl<C: Backend> Volume<C> {
     /// Removes an empty directory. An open one need not be kept: the kernel itself refuses to list
     /// a directory that it saw removed.
     pub fn rmdir(&self, process: Requester, parent: u64, name: &[u8], call: Completion<()>) {
-        let operation = Operation::Rmdir { parent: Ino(parent), name: copied(name), keep: false };
+        let parent = Ino(parent);
+        let operation = Operation::Rmdir { parent, name: copied(name), keep: false };
         let next = |call: Completion<_>, removed: Result<Removed, Error>| {
             call.finish(removed.map(drop).map_err(in_removed));
         };
-        self.client().ask(self.credentials(process), operation, call, next);
+        self.change(
+            parent,
+            self.client().prepare(self.credentials(process), operation, call),
+            next,
+        );
     }
 
     /// Moves a name to another, as the flags of `renameat2(2)` say. A file that is replaced and
@@ -227,8 +242,12 @@ impl<C: Backend> Volume<C> {
         let (parent, name) = (Ino(from.0), copied(from.1));
         let (new_parent, new_name) = (Ino(to.0), copied(to.1));
         let taken = (new_parent, new_name.clone());
-        let rename = |keep| Operation::Rename { parent, name, new_parent, new_name, mode, keep };
-        self.remove(process, taken, rename, call);
+        let rename =
+            move |keep| Operation::Rename { parent, name, new_parent, new_name, mode, keep };
+        let volume = self.clone();
+        self.inner
+            .session
+            .after_touches(parent, move || volume.remove(process, taken, rename, call));
     }
 
     /// Sends an operation that may take the last name of a file: the one that is called `taken`.
@@ -241,7 +260,7 @@ impl<C: Backend> Volume<C> {
     ) {
         let awaited = self.inner.lookups.is_awaited(process, taken.0, &taken.1);
         let keep = self.inner.session.files.unlink_starts(&taken, awaited);
-        let volume = self.clone();
+        let (volume, parent) = (self.clone(), taken.0);
         let next = move |mut call: Completion<_>, removed: Result<Removed, Error>| {
             let files = &volume.inner.session.files;
             let kept = removed.as_ref().ok().and_then(|removed| removed.0);
@@ -255,7 +274,8 @@ impl<C: Backend> Volume<C> {
             }
             call.finish(removed.map(drop).map_err(in_removed));
         };
-        self.client().ask(self.credentials(process), operation(keep), call, next);
+        let request = self.client().prepare(self.credentials(process), operation(keep), call);
+        self.change(parent, request, next);
     }
 
     /// Releases an orphan that is not open here; a little later if another thread has looked it up

@@ -32,7 +32,10 @@ impl<C: Backend> Volume<C> {
             answer => volume.opened(ino, who, how, answer.map(|found| found.size), call),
         };
         let volume = self.clone();
-        let send = move || volume.client().send(request, next);
+        let send = move || match how.truncate {
+            true => volume.change(ino, request, next),
+            false => volume.client().send(request, next),
+        };
         self.inner.session.files.open(ino, Box::new(send));
         self.inner.lookups.opened(process);
     }
@@ -111,7 +114,7 @@ impl<C: Backend> Volume<C> {
                 Err(error) => call.finish(Err(error)),
             }
         };
-        self.client().ask(who, operation, call, next);
+        self.change(parent, self.client().prepare(who, operation, call), next);
     }
 
     /// Finds out why a file was not created. Either its directory was removed, or the name is one

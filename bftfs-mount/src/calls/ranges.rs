@@ -21,7 +21,7 @@ impl<C: Backend> Volume<C> {
         let operation = move |offset| Operation::Seek { ino, offset, sought };
         let mapped = self.inner.session.files.mapped(ino);
         if offset >= mapped {
-            return self.in_steps(file, offset, operation, call, Completion::finish);
+            return self.in_steps((file, None), offset, operation, call, Completion::finish);
         }
         // Only the kernel knows where a mapping wrote, so all that it may have counts as data.
         // Having the kernel write back and drop the pages would lose what calls read into them.
@@ -33,7 +33,7 @@ impl<C: Backend> Volume<C> {
             (Ok(size), _) if offset >= size => call.finish(Err(Error::NXIO)),
             (Ok(_), Sought::Data) => call.finish(Ok(offset)),
             (Ok(size), Sought::Hole) if mapped < size => {
-                volume.in_steps(file, mapped, operation, call, Completion::finish);
+                volume.in_steps((file, None), mapped, operation, call, Completion::finish);
             }
             (size, _) => call.finish(size),
         };
@@ -49,7 +49,7 @@ impl<C: Backend> Volume<C> {
         how: Allocation,
         call: Completion<()>,
     ) {
-        let file = match self.inner.handles.get(handle) {
+        let file = match self.usable(handle) {
             Ok(file) => file,
             Err(error) => return call.finish(Err(error)),
         };
@@ -59,15 +59,16 @@ impl<C: Backend> Volume<C> {
             Operation::Allocate { ino, offset, length, how }
         };
         let call = self.write_starts(ino, call);
-        let end = self.ending(file.if_synced());
-        self.in_steps(file, offset, operation, call, |call, found| end(call, found.map(drop)));
+        let (end, told) = (self.ending(file.if_synced()), Some(file.told()));
+        self.in_steps((file, told), offset, operation, call, |call, found| {
+            end(call, found.map(drop));
+        });
     }
 
     /// Copies from one open file to another, or within one. Returns the number of bytes: fewer than
     /// `length` at the end of the file, and if it is more than one operation copies.
     pub fn copy(&self, from: (u64, u64), to: (u64, u64), length: u64, call: Completion<u32>) {
-        let handles = &self.inner.handles;
-        let (source, target) = match (handles.get(from.0), handles.get(to.0)) {
+        let (source, target) = match (self.usable(from.0), self.usable(to.0)) {
             (Ok(source), Ok(target)) => (source, target),
             (Err(error), _) | (_, Err(error)) => return call.finish(Err(error)),
         };
@@ -86,25 +87,26 @@ impl<C: Backend> Volume<C> {
         };
         let call = self.write_starts(target.ino, call);
         let end = self.ending(target.if_synced());
-        self.client().ask(target.who.clone(), operation, call, |call, answer| {
+        self.change_contents((&target, target.told()), operation, call, |call, answer| {
             end(call, answer.map(|copied: Written| copied.0));
         });
     }
 
     /// Sends `operation` for `offset`, and again for each offset that the replicas reached, until
-    /// it is complete: one operation does a bounded amount of work.
+    /// it is complete: one operation does a bounded amount of work. One that changes the file has
+    /// the losses that were `told` when the call began.
     fn in_steps<T: 'static>(
         &self,
-        file: Arc<Handle>,
+        (file, told): (Arc<Handle>, Option<u64>),
         offset: u64,
         operation: impl Fn(u64) -> Operation + Send + 'static,
         call: Completion<T>,
         end: impl FnOnce(Completion<T>, Result<u64, Error>) + Send + 'static,
     ) {
-        let (volume, step) = (self.clone(), operation(offset));
-        self.client().ask(file.who.clone(), step, call, move |call, answer| match answer {
+        let (volume, step, again) = (self.clone(), operation(offset), (Arc::clone(&file), told));
+        let next = move |call, answer| match answer {
             Ok(Progress::Reached(reached)) if reached > offset => {
-                volume.in_steps(file, reached, operation, call, end);
+                volume.in_steps(again, reached, operation, call, end);
             }
             Ok(Progress::Reached(_)) => {
                 warn!("a quorum of replicas makes no progress; do they run another version?");
@@ -112,6 +114,10 @@ impl<C: Backend> Volume<C> {
             }
             Ok(Progress::Ended(found)) => end(call, Ok(found)),
             Err(error) => end(call, Err(error)),
-        });
+        };
+        match told {
+            Some(told) => self.change_contents((&file, told), step, call, next),
+            None => self.client().ask(file.who.clone(), step, call, next),
+        }
     }
 }

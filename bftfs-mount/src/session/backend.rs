@@ -1,11 +1,17 @@
 //! The interface to the cluster, or to what replaces it in tests.
 
-use bftfs_fs::{Ino, Response, encode_outcome};
+use bftfs_fs::{Errno, Ino, Response, encode_outcome};
 use bftfs_proto::client::{Failure, How};
 use bytes::Bytes;
 
 /// Called once with the result of an operation.
 pub type Done = Box<dyn FnOnce(Result<Bytes, Failure>) + Send>;
+
+/// Ends an operation with EIO, and returns a ticket that no request has.
+pub(super) fn refuse(done: Done) -> u64 {
+    done(Ok(encode_outcome(&Err(Errno::EIO))));
+    0
+}
 
 /// Executes operations: the replicas in production, one file service in memory in tests.
 pub trait Backend: Send + Sync + 'static {
@@ -15,6 +21,15 @@ pub trait Backend: Send + Sync + 'static {
 
     /// Sends an ordered operation, and waits for its result however long that takes.
     fn submit_without_deadline(&self, operation: Bytes, done: Done) -> u64 {
+        self.submit(operation, How::Ordered, done)
+    }
+
+    /// Sends a change of a file, unless that has lost changes more than `losses` times
+    /// ([`Self::losses`]). Then the result is EIO. No loss comes between the two.
+    fn submit_unless_lost(&self, operation: Bytes, (ino, losses): (Ino, u64), done: Done) -> u64 {
+        if self.losses(ino) > losses {
+            return refuse(done);
+        }
         self.submit(operation, How::Ordered, done)
     }
 

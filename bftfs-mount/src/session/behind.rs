@@ -95,7 +95,9 @@ impl<B: Backend> Behind<B> {
                 }
             }
             ClientEvent::SessionLost => {
-                self.shared.step(|core, now, known| core.session_lost(now, known));
+                // First, so that no change under a lost lock follows those that fail here.
+                self.shared.tell(event);
+                return self.shared.step(|core, now, known| core.session_lost(now, known));
             }
             ClientEvent::Late(_) => {}
         }
@@ -126,10 +128,15 @@ impl<B: Backend> Behind<B> {
     }
 }
 
-impl<B: Backend> Backend for Behind<B> {
-    fn submit(&self, operation: Bytes, how: How, done: Done) -> u64 {
+impl<B: Backend> Behind<B> {
+    fn take(
+        &self,
+        mut state: MutexGuard<'_, State>,
+        operation: Bytes,
+        how: How,
+        done: Done,
+    ) -> u64 {
         let shared = &self.shared;
-        let mut state = shared.lock();
         state.last_ticket += 1;
         let ticket = state.last_ticket;
         let known = shared.known();
@@ -148,6 +155,21 @@ impl<B: Backend> Backend for Behind<B> {
             done(Ok(result));
         }
         ticket
+    }
+}
+
+impl<B: Backend> Backend for Behind<B> {
+    fn submit(&self, operation: Bytes, how: How, done: Done) -> u64 {
+        self.take(self.shared.lock(), operation, how, done)
+    }
+
+    fn submit_unless_lost(&self, operation: Bytes, (ino, losses): (Ino, u64), done: Done) -> u64 {
+        let mut state = self.shared.lock();
+        if state.core.losses(ino) > losses {
+            drop(state);
+            return super::backend::refuse(done);
+        }
+        self.take(state, operation, How::Ordered, done)
     }
 
     fn knows(&self, operation: &Bytes) -> bool {

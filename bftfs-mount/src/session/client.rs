@@ -30,9 +30,16 @@ pub(crate) struct Request<T> {
     call: Completion<T>,
     /// The error of the gate if it had no room.
     admitted: Result<(), Error>,
+    /// The file that it changes, and the losses of that file that its caller knows.
+    known: Option<(Ino, u64)>,
 }
 
 impl<T: 'static> Request<T> {
+    /// See [`Backend::submit_unless_lost`].
+    pub(crate) fn unless_lost(self, known: Option<(Ino, u64)>) -> Self {
+        Self { known, ..self }
+    }
+
     /// Ends the call with an error instead of sending the operation.
     pub(super) fn fail(self, error: Error) {
         self.call.finish(Err(error));
@@ -83,7 +90,7 @@ impl<C: Backend> Client<C> {
         } else {
             self.gate.enter(bytes.len()).map(|permit| call.set_permit(Some(permit)))
         };
-        Request { bytes, how, call, admitted }
+        Request { bytes, how, call, admitted, known: None }
     }
 
     /// Whether the answer to this read is cached.
@@ -112,13 +119,16 @@ impl<C: Backend> Client<C> {
         request: Request<T>,
         next: impl FnOnce(Completion<T>, Result<A, Error>) + Send + 'static,
     ) {
-        let Request { bytes, how, call, admitted } = request;
+        let Request { bytes, how, call, admitted, known } = request;
         if let Err(full) = admitted {
             return next(call, Err(full));
         }
         let caller = call.watched();
         let done = unnested(move |result| next(call, wire::decode(result)));
-        let ticket = self.backend.submit(bytes, how, done);
+        let ticket = match known {
+            Some(known) => self.backend.submit_unless_lost(bytes, known, done),
+            None => self.backend.submit(bytes, how, done),
+        };
         // The process may have been killed before there was a ticket to withdraw.
         if caller.upgrade().is_some_and(|caller| !caller.sent(ticket)) {
             self.backend.withdraw(ticket);

@@ -151,8 +151,7 @@ impl<C: Backend> Locks<C> {
 
     fn unlock_all(self: &Arc<Self>, owner: Owner, call: Option<Completion<()>>) {
         self.owners.unlock_starts(owner);
-        let operation = Operation::ReleaseLocks { ino: owner.ino, owner: owner.number };
-        self.unlock(owner, Unlock { who: Credentials::default(), operation }, call);
+        self.unlock(owner, Unlock::all(owner), call);
     }
 
     /// Releases locks of an owner. The call ends with the first answer; after an error the unlock

@@ -10,7 +10,7 @@
 use std::collections::BTreeMap;
 use std::ops::Range;
 
-use bftfs_fs::{Allocation, RUNS_MAX, WRITE_BYTES_MAX};
+use bftfs_fs::{Allocation, RUNS_MAX};
 use bytes::Bytes;
 
 /// The size of the smallest page; the sizes of others are multiples of it.
@@ -32,6 +32,9 @@ pub(crate) struct Pages {
     write_backs: u64,
     /// How often the file had lost changes when that was last looked at.
     losses: u64,
+    /// How many of its losses a sync has told to a writer. Mappings share their pages, and the
+    /// kernel writes them back through any of their open files.
+    pub(crate) told: u64,
 }
 
 /// Some bytes of a file: for each page number, a bit for each byte.
@@ -196,16 +199,19 @@ impl Pages {
     }
 }
 
-/// The `runs` of `data`, in as many parts as it takes operations: at least one. Each counts from
-/// the start of `data`.
-pub(crate) fn changes(runs: &[(usize, usize)], data: &[u8]) -> Vec<Changes> {
+/// The `runs` of `data`, in as many parts as it takes operations of `bytes_max`: at least one. Each
+/// counts from the start of `data`.
+pub(crate) fn changes(runs: &[(usize, usize)], data: &[u8], bytes_max: usize) -> Vec<Changes> {
     let short = |length| u32::try_from(length).expect("a write is at most a mebibyte");
     let (mut parts, mut part, mut last) = (Vec::new(), Changes::default(), 0);
-    for &(start, end) in runs {
+    let pieces = |&(start, end): &(usize, usize)| {
+        (start..end).step_by(bytes_max).map(move |start| (start, end.min(start + bytes_max)))
+    };
+    for (start, end) in runs.iter().flat_map(pieces) {
         // A run takes a few bytes of its own, and a request has room for little more than whole
         // pages.
         let bytes = part.data.len() + part.runs.len() * RUN_BYTES + (end - start);
-        if part.runs.len() == RUNS_MAX || bytes > WRITE_BYTES_MAX {
+        if part.runs.len() == RUNS_MAX || bytes > bytes_max {
             parts.push(std::mem::take(&mut part));
             last = 0;
         }
@@ -245,11 +251,16 @@ pub(crate) fn runs(before: &[Option<Bytes>], data: &[u8]) -> Vec<(usize, usize)>
 #[cfg(test)]
 mod tests {
     use super::*;
-    use bftfs_fs::{Call, Credentials, Ino, Operation};
-    use bftfs_proto::config::OPERATION_BYTES_MAX;
+    use crate::session::wire::write_bytes_max;
+    use bftfs_fs::behind::CALL_BYTES_MAX;
+    use bftfs_fs::{Call, Credentials, GROUPS_MAX, Ino, Operation};
+
+    fn largest_user() -> Credentials {
+        Credentials { uid: u32::MAX, gid: u32::MAX, groups: vec![u32::MAX; GROUPS_MAX] }
+    }
 
     fn changes(before: &[Option<Bytes>], data: &[u8]) -> Vec<Changes> {
-        super::changes(&runs(before, data), data)
+        super::changes(&runs(before, data), data, write_bytes_max(&largest_user()))
     }
 
     #[test]
@@ -289,9 +300,8 @@ mod tests {
                 }
                 let (ino, offset) = (Ino(u64::MAX), u64::MAX);
                 let operation = Operation::WriteBack { ino, offset, runs, data: data.into() };
-                let credentials = Credentials { uid: u32::MAX, gid: u32::MAX, groups: vec![] };
-                let length = Call { credentials, operation }.encode().len();
-                assert!(length < OPERATION_BYTES_MAX, "{distance}: {length}");
+                let length = Call { credentials: largest_user(), operation }.encode().len();
+                assert!(length <= CALL_BYTES_MAX, "{distance}: {length}");
             }
             assert!(written == data, "{distance}");
         }

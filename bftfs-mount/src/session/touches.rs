@@ -3,13 +3,15 @@
 //! A read need not wait for them. Those that are due are sent together some seconds later: so the
 //! replicas order many at once, and a program that reads and writes a file in turn causes one, not
 //! one for each read. But a process that reads a file and then asks for its attributes must see the
-//! new time, as on a local file system: then the updates are sent at once.
+//! new time, as on a local file system: then the updates are sent at once. So they are before this
+//! mount changes the file. If another one has changed its times meanwhile, the update is dropped:
+//! it would overwrite a time that was set, or make new contents look as if they had been read.
 
 use std::collections::HashMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use bftfs_fs::{Credentials, Ino, Operation};
+use bftfs_fs::{Attributes, Credentials, Ino, Operation, Time};
 
 use super::timer::{Action, Ticket};
 
@@ -29,10 +31,22 @@ struct Table {
     send: Option<Ticket>,
 }
 
+/// A read that will update the time.
+pub(super) struct Update {
+    pub(super) who: Credentials,
+    pub(super) read: Operation,
+    /// The [`times`] of the file when it was read.
+    pub(super) times: [Time; 2],
+}
+
+/// The times that an update must follow.
+pub(super) fn times(attributes: &Attributes) -> [Time; 2] {
+    [attributes.atime, attributes.mtime]
+}
+
 #[derive(Default)]
 struct Touched {
-    /// The read that will update it, and its user.
-    planned: Option<(Credentials, Operation)>,
+    planned: Option<Update>,
     /// Updates under way, and checks whether one is due.
     running: usize,
     waiting: Vec<Action>,
@@ -49,26 +63,20 @@ impl Touches {
     }
 
     /// An update is due. `send` has [`Touches::take`] called later; it is called for the first one.
-    pub(super) fn plan(
-        &self,
-        ino: Ino,
-        who: Credentials,
-        read: Operation,
-        send: impl FnOnce() -> Ticket,
-    ) {
+    pub(super) fn plan(&self, ino: Ino, update: Update, send: impl FnOnce() -> Ticket) {
         let mut table = self.lock();
-        table.files.entry(ino).or_default().planned = Some((who, read));
+        table.files.entry(ino).or_default().planned = Some(update);
         table.send.get_or_insert_with(send);
     }
 
     /// Begins all planned updates.
-    pub(super) fn take(&self) -> Vec<(Ino, Credentials, Operation)> {
+    pub(super) fn take(&self) -> Vec<(Ino, Update)> {
         let mut table = self.lock();
         table.send = None;
         let begin = |(ino, file): (&Ino, &mut Touched)| {
-            let (who, read) = file.planned.take()?;
+            let update = file.planned.take()?;
             file.running += 1;
-            Some((*ino, who, read))
+            Some((*ino, update))
         };
         table.files.iter_mut().filter_map(begin).collect()
     }
@@ -145,7 +153,8 @@ mod tests {
         let mut plans = 0;
         for ino in [Ino(7), Ino(8), Ino(7)] {
             touches.start(ino);
-            touches.plan(ino, Credentials::default(), Operation::Getattr { ino }, || {
+            let (who, read) = (Credentials::default(), Operation::Getattr { ino });
+            touches.plan(ino, Update { who, read, times: Default::default() }, || {
                 plans += 1;
                 timer.later(&owner, PAUSE, |_| {})
             });

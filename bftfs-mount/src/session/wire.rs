@@ -1,8 +1,9 @@
 //! Encodes operations and decodes their answers.
 
+use bftfs_fs::behind::CALL_BYTES_MAX;
 use bftfs_fs::{
     Attributes, Call, Credentials, DirectoryEntry, Ino, Lock, Operation, Outcome, Response,
-    Statistics, decode_outcome,
+    Statistics, WRITE_BYTES_MAX, decode_outcome,
 };
 use bftfs_proto::client::Failure;
 use bytes::Bytes;
@@ -13,6 +14,14 @@ use super::Error;
 /// Encodes an operation for the cluster.
 pub(super) fn encode(credentials: Credentials, operation: Operation) -> Bytes {
     Call { credentials, operation }.encode()
+}
+
+/// The most bytes that one write of a user can carry: the groups take room in the request, too.
+pub(crate) fn write_bytes_max(who: &Credentials) -> usize {
+    /// More than the numbers of a write take.
+    const NUMBERS_BYTES: usize = 64;
+    let empty = encode(who.clone(), Operation::Null).len();
+    WRITE_BYTES_MAX.min(CALL_BYTES_MAX - empty - NUMBERS_BYTES)
 }
 
 /// The type of an answer that an operation has. Another one is an error of a quorum of replicas.

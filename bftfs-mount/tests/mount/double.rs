@@ -9,6 +9,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use bftfs_fs::{Call, Credentials, FileSystem, Ino, Operation, SetAttributes};
 use bftfs_mount::session::{Backend, Done};
 use bftfs_proto::client::{ClientEvent, Failure, How};
+use bftfs_proto::config::OPERATION_BYTES_MAX;
 use bftfs_proto::service::{Context, Nudge, Service};
 use bftfs_proto::types::{ClientId, ReplicaId, Seq, SessionId, Wall};
 use bftfs_state::Tree;
@@ -174,6 +175,9 @@ impl Shared {
     }
 
     fn execute(&self, session: &AtomicU64, operation: &Bytes, how: How) -> Result<Bytes, Failure> {
+        if operation.len() > OPERATION_BYTES_MAX {
+            return Err(Failure::TooLarge);
+        }
         let failure = *self.failure.lock().expect("lock");
         if let Some(failure) = failure {
             thread::sleep(Duration::from_millis(50));

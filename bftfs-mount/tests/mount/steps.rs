@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::mpsc;
 
 use bftfs_fs::{
-    Allocation, Attributes, Call, Operation, Response, SetAttributes, Sought, access,
+    Allocation, Attributes, Call, Ino, Operation, Response, SetAttributes, Sought, access,
     encode_outcome,
 };
 use bftfs_mount::calls::{OpenHow, Requester, Volume};
@@ -23,10 +23,14 @@ const SIZE: u64 = 100_000;
 struct Bytewise {
     file: Attributes,
     size: AtomicU64,
+    /// The operations so far, and after how many the file loses changes.
+    steps: AtomicU64,
+    lost_after: u64,
 }
 
 impl Backend for Bytewise {
     fn submit(&self, operation: Bytes, _: How, done: Done) -> u64 {
+        self.steps.fetch_add(1, Ordering::SeqCst);
         let operation = Call::decode(&operation).expect("a call").operation;
         let response = if let Operation::Seek { offset, .. } | Operation::Allocate { offset, .. } =
             operation
@@ -41,6 +45,10 @@ impl Backend for Bytewise {
         0
     }
 
+    fn losses(&self, _: Ino) -> u64 {
+        u64::from(self.steps.load(Ordering::SeqCst) > self.lost_after)
+    }
+
     fn withdraw(&self, _: u64) {}
 }
 
@@ -50,16 +58,38 @@ fn call<T: Send + 'static>(begin: impl FnOnce(Completion<T>)) -> Result<T, Error
     receiver.recv().expect("the call ends")
 }
 
-#[test]
-fn the_stack_does_not_grow_with_the_steps_of_a_call() {
+/// The file, open: its volume, number and handle.
+fn open(lost_after: u64) -> (Volume<Bytewise>, u64, u64) {
     let real = Volume::new(Double::default(), Mode::RoLookup);
     let file = call(|then| real.mknod(ROOT, 1, b"f", 0o644, 0, then)).expect("mknod");
-    let volume = Volume::new(Bytewise { file, size: AtomicU64::new(SIZE) }, Mode::RoLookup);
+    let bytewise = Bytewise { file, size: SIZE.into(), steps: 0.into(), lost_after };
+    let volume = Volume::new(bytewise, Mode::RoLookup);
     let how = OpenHow { mask: access::READ | access::WRITE, ..OpenHow::default() };
     let handle = call(|then| volume.open(ROOT, file.ino.0, how, then)).expect("open");
-    assert_eq!(call(|then| volume.seek(handle, 0, Sought::Hole, then)), Ok(SIZE));
-    assert_eq!(call(|then| volume.allocate(handle, 0, SIZE, Allocation::Punch, then)), Ok(()));
+    (volume, file.ino.0, handle)
+}
+
+fn punch(volume: &Volume<Bytewise>, handle: u64) -> Result<(), Error> {
+    call(|then| volume.allocate(handle, 0, SIZE, Allocation::Punch, then))
+}
+
+fn cut(volume: &Volume<Bytewise>, ino: u64, handle: u64) -> Result<u64, Error> {
     let set = SetAttributes { size: Some(1), ..SetAttributes::default() };
-    let cut = call(|then| volume.setattr(ROOT, file.ino.0, Some(handle), set, then));
-    assert_eq!(cut.map(|attributes| attributes.size), Ok(1));
+    call(|then| volume.setattr(ROOT, ino, Some(handle), set, then)).map(|cut| cut.size)
+}
+
+#[test]
+fn the_stack_does_not_grow_with_the_steps_of_a_call() {
+    let (volume, ino, handle) = open(u64::MAX);
+    assert_eq!(call(|then| volume.seek(handle, 0, Sought::Hole, then)), Ok(SIZE));
+    assert_eq!(punch(&volume, handle), Ok(()));
+    assert_eq!(cut(&volume, ino, handle), Ok(1));
+}
+
+#[test]
+fn a_call_ends_if_its_first_steps_are_lost() {
+    let (volume, _, handle) = open(10);
+    assert_eq!(punch(&volume, handle), Err(Error::IO));
+    let (volume, ino, handle) = open(10);
+    assert_eq!(cut(&volume, ino, handle), Err(Error::IO));
 }

@@ -20,7 +20,7 @@ use crate::mounted::{Mounted, has_fuse};
 /// As in Linux's `asm-generic/fcntl.h`. In rustix, `OFlags::DSYNC` is `O_SYNC`.
 pub(crate) const O_DSYNC: OFlags = OFlags::from_bits_retain(0o10000);
 
-fn open(path: &Path, flags: OFlags) -> File {
+pub(crate) fn open(path: &Path, flags: OFlags) -> File {
     let mut open = OpenOptions::new();
     open.read(true).write(true).create(true).truncate(false);
     open.custom_flags(flags.bits().cast_signed()).open(path).expect("open")
@@ -33,24 +33,25 @@ fn write_with(file: &File, flags: ReadWriteFlags) -> Result<usize, Errno> {
 /// A call that changes contents.
 type Change = (&'static str, fn(&File) -> Result<(), Errno>);
 
+pub(crate) const CHANGES: [Change; 5] = [
+    ("write", |file| pwrite(file, b"some text", 0).map(drop)),
+    ("copy", |file| copy_file_range(file, Some(&mut 0), file, Some(&mut 20), 4).map(drop)),
+    ("allocate", |file| fallocate(file, FallocateFlags::empty(), 0, 100)),
+    ("zero", |file| fallocate(file, FallocateFlags::ZERO_RANGE, 1, 2)),
+    ("cut", |file| ftruncate(file, 5)),
+];
+
 #[test]
 fn synchronous_changes_are_at_the_replicas_when_they_return() {
     if !has_fuse() {
         return;
     }
-    let changes: [Change; 5] = [
-        ("write", |file| pwrite(file, b"some text", 0).map(drop)),
-        ("copy", |file| copy_file_range(file, Some(&mut 0), file, Some(&mut 20), 4).map(drop)),
-        ("allocate", |file| fallocate(file, FallocateFlags::empty(), 0, 100)),
-        ("zero", |file| fallocate(file, FallocateFlags::ZERO_RANGE, 1, 2)),
-        ("cut", |file| ftruncate(file, 5)),
-    ];
     let (mount, behind) = Mounted::by_default(&Double::default());
     for name in ["f", "new/f"] {
         for flags in [OFlags::empty(), O_DSYNC, OFlags::SYNC, O_DSYNC | OFlags::DIRECT] {
             let file = open(&mount.at(name), flags);
             let is_sent = name == "f" || !flags.is_empty();
-            for (what, change) in changes {
+            for (what, change) in CHANGES {
                 change(&file).expect(what);
                 assert_eq!(behind.status().unsent == 0, is_sent, "{what} {name} {flags:?}");
             }

@@ -36,6 +36,14 @@ pub(super) struct Unlock {
     pub(crate) operation: Operation,
 }
 
+impl Unlock {
+    /// Releases all locks of an owner.
+    pub(super) fn all(owner: Owner) -> Self {
+        let operation = Operation::ReleaseLocks { ino: owner.ino, owner: owner.number };
+        Self { who: Credentials::default(), operation }
+    }
+}
+
 /// What is known of one owner.
 #[derive(Default)]
 struct Known {
@@ -96,7 +104,13 @@ impl Owners {
     /// Returns the overdue unlocks of an owner, which are sent now.
     #[must_use]
     pub(super) fn retry(&self, owner: Owner) -> Vec<Unlock> {
-        self.lock().get_mut(&owner).map(Known::retry).unwrap_or_default()
+        let mut table = self.lock();
+        let Some(known) = table.get_mut(&owner) else { return Vec::new() };
+        // The unlock of a range fails for ever if its file is gone. The release of all does not.
+        if known.handles.is_empty() && !known.overdue.is_empty() {
+            known.overdue = vec![Unlock::all(owner)];
+        }
+        known.retry()
     }
 
     /// An unlock is about to be sent.
@@ -220,8 +234,7 @@ mod tests {
     }
 
     fn unlock() -> Unlock {
-        let operation = Operation::ReleaseLocks { ino: OWNER.ino, owner: OWNER.number };
-        Unlock { who: Credentials::default(), operation }
+        Unlock::all(OWNER)
     }
 
     fn unlocked(owners: &Owners, failed: bool) -> bool {
@@ -243,6 +256,20 @@ mod tests {
         assert!(!owners.answered(OWNER, Holds::Nothing));
         assert!(!owners.may_hold(OWNER));
         assert_eq!(owners.close(OWNER.ino, 3), []);
+    }
+
+    #[test]
+    fn an_unlock_that_keeps_failing_ends_with_the_last_handle() {
+        let owners = Owners::default();
+        assert!(lock(&owners, OWNER, 3));
+        assert!(!owners.answered(OWNER, Holds::Possibly));
+        let failing = Unlock { operation: Operation::Null, ..unlock() };
+        owners.unlock_starts(OWNER);
+        owners.unlock_ends(OWNER, Some(failing));
+        assert!(!owners.answered(OWNER, Holds::Unchanged));
+        assert_eq!(owners.close(OWNER.ino, 3), [OWNER]);
+        assert_eq!(owners.retry(OWNER), [unlock()]);
+        assert!(!unlocked(&owners, false) && !owners.may_hold(OWNER));
     }
 
     #[test]
