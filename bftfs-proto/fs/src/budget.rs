@@ -10,11 +10,10 @@ use bftfs_proto::service::Nudge;
 use bftfs_state::Tree;
 
 use crate::apply::{Circumstances, execute};
-use crate::attributes::Time;
 use crate::layout::{self, SUPERBLOCK_KEY, Superblock};
-use crate::operation::{COPY_BYTES_MAX, Operation, Outcome, Response};
+use crate::operation::{COPY_BYTES_MAX, Operation, Outcome, RenameMode, Response};
 use crate::rules::Admitted;
-use crate::state::{Delegated, Reach};
+use crate::state::{Delegated, Reach, Writer};
 
 /// A limit, or a small one in the unit tests of this package, whose random calls must reach it.
 pub(crate) const fn limit(usual: u64, small: u64) -> u64 {
@@ -27,16 +26,37 @@ pub(crate) const UNSENT_BYTES_MAX: u64 = limit(64 << 20, 256 << 10);
 pub(crate) const UNSENT_INODES_MAX: u64 = limit(8 << 10, 16);
 /// Bytes that a logged operation takes of the room set aside, in addition to its own.
 const CHARGE_BYTES: u64 = 1 << 10;
+/// Bytes that a new inode takes of it at least, so that no more are made than are set aside.
+const INODE_BYTES: u64 = UNSENT_BYTES_MAX / UNSENT_INODES_MAX;
 
-/// The answer to [`Operation::Budget`].
-pub(crate) fn budget(time: Time) -> Response {
-    Response::Budget { bytes: UNSENT_BYTES_MAX / 2, changes: UNSENT_INODES_MAX / 2, time }
+impl Writer<'_> {
+    /// The answer to [`Operation::Budget`].
+    pub(crate) fn budget(&self) -> Response {
+        let (bytes, changes) = (UNSENT_BYTES_MAX / 2, UNSENT_INODES_MAX / 2);
+        Response::Budget { bytes, changes, time: self.now }
+    }
 }
 
 /// The least bytes that a logged operation takes of the room set aside.
 pub(crate) fn charge(operation: &Operation, call: &[u8]) -> u64 {
     let copied = if let Operation::Copy { length, .. } = operation { *length } else { 0 };
     CHARGE_BYTES + call.len() as u64 + copied.min(COPY_BYTES_MAX)
+}
+
+fn may_make_inode(operation: &Operation) -> bool {
+    matches!(
+        operation,
+        Operation::Create { .. }
+            | Operation::Mknod { .. }
+            | Operation::Mkdir { .. }
+            | Operation::Symlink { .. }
+            | Operation::Rename { mode: RenameMode::Whiteout, .. }
+    )
+}
+
+/// The least bytes that must be left of a budget for an operation with this charge.
+pub(crate) fn needed(operation: &Operation, charge: u64) -> u64 {
+    if may_make_inode(operation) { charge.max(INODE_BYTES) } else { charge }
 }
 
 fn superblock(tree: &Tree) -> Superblock {
@@ -54,11 +74,13 @@ pub(crate) fn execute_within(
     nudges: &mut Vec<Nudge>,
 ) -> (Outcome, u64) {
     if let Reach::Delegated(delegated) = admitted.reach {
-        let room = left.checked_sub(CHARGE_BYTES);
+        let room = left.checked_sub(CHARGE_BYTES).map(|bytes| (bytes, left / INODE_BYTES));
         admitted.reach = Reach::Delegated(Delegated { room, ..delegated });
     }
-    let before = superblock(tree).used_bytes;
+    let (before, may_make) = (superblock(tree), may_make_inode(&admitted.call.operation));
     let outcome = execute(tree, circumstances, admitted, nudges);
-    let stored = superblock(tree).used_bytes.saturating_sub(before);
-    (outcome, charge.max(CHARGE_BYTES + stored))
+    let after = superblock(tree);
+    let stored = after.used_bytes.saturating_sub(before.used_bytes);
+    let made = if may_make && outcome.is_ok() { INODE_BYTES } else { 0 };
+    (outcome, charge.max(CHARGE_BYTES + stored).max(made))
 }

@@ -87,7 +87,11 @@ impl Reader<'_> {
         match self.reach {
             Reach::Shared if grows => self.check_room_beside_holders(bytes, inodes),
             // What a holder has acknowledged has its room.
-            Reach::Delegated(Delegated { room: Some(room), .. }) if bytes <= room => Ok(()),
+            Reach::Delegated(Delegated { room: Some(room), .. })
+                if bytes <= room.0 && inodes <= room.1 =>
+            {
+                Ok(())
+            }
             Reach::Shared | Reach::Delegated(_) => self.check_capacity(bytes, inodes),
         }
     }
@@ -138,6 +142,14 @@ impl Writer<'_> {
         if before == DiskSpace::Enough && agreed.is_some() {
             want_all(self.tree, self.now, self.nudges);
         }
+    }
+
+    /// Raises the quota to what is in use, if it is lower.
+    pub(crate) fn fit_capacity(&mut self) {
+        self.edit_superblock(|superblock| {
+            superblock.capacity_bytes = superblock.capacity_bytes.max(superblock.used_bytes);
+            superblock.capacity_inodes = superblock.capacity_inodes.max(superblock.used_inodes);
+        });
     }
 
     /// Changes the capacity; `None` leaves a bound unchanged. No bound becomes lower than what is

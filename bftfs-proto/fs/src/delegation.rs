@@ -207,6 +207,12 @@ impl Reader<'_> {
         if self.has_memory() && !self.is_disk_scarce() { Ok(()) } else { Err(Errno::ENOSPC) }
     }
 
+    /// Whether the quota has what is set aside for the holders.
+    pub(crate) fn has_quota_for_holders(&self) -> bool {
+        let inodes = holders(self.tree).saturating_mul(UNSENT_INODES_MAX);
+        self.check_capacity(unsent_bytes(self.tree), inodes).is_ok()
+    }
+
     /// Whether everything that the holders have not sent fits, and that of so many more.
     pub(crate) fn has_room(&self, more: u64) -> bool {
         let (bytes, inodes) = (more * UNSENT_BYTES_MAX, more * UNSENT_INODES_MAX);
@@ -264,6 +270,14 @@ impl Writer<'_> {
             self.tree.note_changed(objects::delegation(delegation.top).0);
         }
         want_all(self.tree, self.now, self.nudges);
+    }
+
+    /// Has this session return its delegations, or lose them.
+    pub(crate) fn want_own(&mut self) {
+        let own = all(self.tree).filter(|(_, delegation)| delegation.session == self.session);
+        for (last, delegation) in own.collect::<Vec<_>>() {
+            recall(self.tree, last, delegation, Some(self.now), self.nudges);
+        }
     }
 
     /// mkdir(2) of a directory that is delegated to this session, if there is room for that.

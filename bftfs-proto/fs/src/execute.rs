@@ -5,7 +5,6 @@
 
 use crate::approvals::withdraw;
 use crate::attributes::Ino;
-use crate::budget::budget;
 use crate::operation::{Operation, Outcome, Response, Touch};
 use crate::replicas::report_voting;
 use crate::state::{Reader, Writer};
@@ -191,7 +190,7 @@ impl Operation {
             Self::ListRequests => on.read(|fs| fs.list_requests()),
             Self::Withdraw => on.change(withdraw),
             Self::RaiseLevel { level } => on.change(|fs| fs.raise_level(level)),
-            Self::Budget => on.change(|fs| Ok(budget(fs.now))),
+            Self::Budget => on.change(|fs| Ok(fs.budget())),
             Self::SetLockAsHolder { ino, ref lock, wait } => {
                 on.change(|fs| fs.as_holder(ino, |fs| fs.set_lock(ino, lock, wait)))
             }

@@ -282,7 +282,10 @@ impl Writer<'_> {
         if self.tree.get(&key).is_some() {
             return true;
         }
-        let Ok(inode) = self.reader().anywhere().inode(ino) else { return false };
+        // A log is not checked against the subtree of its client.
+        let reader = self.reader();
+        let reader = if self.reach == Reach::Shared { reader.anywhere() } else { reader };
+        let Ok(inode) = reader.inode(ino) else { return false };
         let is_unnamed = inode.nlink == 0 && inode.kind == FileType::Regular;
         if !is_unnamed || !self.reader().has_memory() {
             return false;

@@ -24,6 +24,12 @@ struct New<'a> {
     target: &'a [u8],
 }
 
+const WHITEOUT: New<'static> = New { kind: FileType::CharDevice, mode: 0, rdev: 0, target: &[] };
+
+fn acl_bytes(acls: &[(AclKind, Vec<u8>)]) -> u64 {
+    acls.iter().map(|(kind, acl)| xattr_bytes(kind.name(), acl.len())).sum()
+}
+
 /// EMLINK if the directory has the maximum number of subdirectories.
 pub(crate) fn check_subdirectory(directory: &Inode, kind: FileType) -> Result<(), Errno> {
     let full = kind == FileType::Directory && directory.nlink == u32::MAX;
@@ -31,6 +37,11 @@ pub(crate) fn check_subdirectory(directory: &Inode, kind: FileType) -> Result<()
 }
 
 impl Reader<'_> {
+    /// The bytes of the ACL that a whiteout inherits in this directory.
+    pub(crate) fn whiteout_acl_bytes(&self, parent: Ino, directory: &Inode) -> u64 {
+        acl_bytes(&self.inherit(parent, directory, &WHITEOUT).2)
+    }
+
     /// The group, mode and ACLs that a new file inherits from its directory.
     fn inherit(
         &self,
@@ -107,20 +118,37 @@ impl Writer<'_> {
         }
     }
 
-    /// Creates a whiteout in place of a name that this operation moved.
+    /// Creates a whiteout in place of a name that this operation moved. That cannot be taken back,
+    /// so the quota grows if it must: at level 1, the rename has not counted inherited ACLs.
     pub(crate) fn leave_whiteout(&mut self, parent: Ino, name: &[u8]) {
-        let whiteout = New { kind: FileType::CharDevice, mode: 0, rdev: 0, target: &[] };
-        self.make(parent, name, whiteout).expect("there is room and the right to make it");
+        let mut fits = true;
+        let made = self.make_if(parent, name, WHITEOUT, |room| {
+            fits = room.is_ok();
+            Ok(())
+        });
+        made.expect("there is the right to make it");
+        if !fits {
+            self.fit_capacity();
+        }
     }
 
     fn make(&mut self, parent: Ino, name: &[u8], new: New<'_>) -> Outcome {
+        self.make_if(parent, name, new, |room| room)
+    }
+
+    /// Makes a file, unless `decide` fails. That is told whether there is room.
+    fn make_if(
+        &mut self,
+        parent: Ino,
+        name: &[u8],
+        new: New<'_>,
+        decide: impl FnOnce(Result<(), Errno>) -> Result<(), Errno>,
+    ) -> Outcome {
         let directory = self.reader().find_free(parent, name)?;
         check_subdirectory(&directory, new.kind)?;
         let (gid, mode, acls) = self.reader().inherit(parent, &directory, &new);
         let held = new.target.len() as u64;
-        let of_acls = acls.iter().map(|(kind, acl)| xattr_bytes(kind.name(), acl.len()));
-        let needed = held + entry_bytes(name) + of_acls.sum::<u64>();
-        self.reader().check_room(needed, 1)?;
+        decide(self.reader().check_room(held + entry_bytes(name) + acl_bytes(&acls), 1))?;
 
         let ino = self.allocate(parent, held + entry_bytes(name));
         let mut inode = self.new_inode(ino, parent, (gid, mode), new);

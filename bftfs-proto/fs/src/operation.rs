@@ -435,7 +435,8 @@ pub enum Operation {
         first: u64,
         /// The operations, in order.
         entries: Vec<Logged>,
-        /// Directories whose delegations the session returns after that.
+        /// Directories whose delegations the session returns after that. From level 2 on, the
+        /// number after that of a directory returns it with files that are lost.
         returned: Vec<Ino>,
         /// The encoded calls, one after the other.
         #[serde(skip)]

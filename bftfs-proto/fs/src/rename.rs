@@ -4,9 +4,10 @@ use crate::attributes::{FileType, Ino, ROOT};
 use crate::directory::entry_bytes;
 use crate::errno::Errno;
 use crate::layout::{Dentry, Inode};
+use crate::level::has_level;
 use crate::names::check_subdirectory;
 use crate::operation::{Outcome, RenameMode, Response, access};
-use crate::state::{Reach, Reader, Writer};
+use crate::state::{Delegated, Reach, Reader, Writer};
 
 /// Maximum depth of a directory that another one is moved to. No path can name so many.
 const DEPTH_MAX: usize = 1 << 12;
@@ -51,19 +52,31 @@ impl Reader<'_> {
             if directory == above {
                 return Err(Errno::EINVAL);
             }
-            // Nothing above a delegated directory lies within it.
-            if let Reach::Delegated(delegated) = self.reach
-                && directory < delegated.top
-            {
-                return Ok(());
-            }
-            let parent = self.directory(directory)?.parent;
+            let parent = match self.reach {
+                Reach::Shared => self.directory(directory)?.parent,
+                Reach::Delegated(delegated) => match self.parent_within(directory, delegated)? {
+                    Some(parent) => parent,
+                    None => return Ok(()),
+                },
+            };
             if directory == ROOT || parent == directory {
                 return Ok(());
             }
             directory = parent;
         }
         Err(Errno::ELOOP)
+    }
+
+    /// The parent of a directory; `None` where the way leads out of a delegation.
+    fn parent_within(&self, directory: Ino, within: Delegated) -> Result<Option<Ino>, Errno> {
+        if !has_level(self.tree, 2) {
+            let is_within = directory >= within.top;
+            return is_within.then(|| Ok(self.directory(directory)?.parent)).transpose();
+        }
+        // A directory of another range may lie in between. Only the replicas have that.
+        let parent = self.anywhere().directory(directory).map_err(|_| Errno::EBUSY)?.parent;
+        let leaves = directory == within.top && !(within.top..=within.last).contains(&parent);
+        Ok((!leaves).then_some(parent))
     }
 
     /// Whether a file of this type may replace the one at `to`.
@@ -113,7 +126,10 @@ impl Writer<'_> {
         let (old, new) = (entry_bytes(from.name), entry_bytes(to.name));
         let (more, is_new) = (mode == RenameMode::Whiteout, to.there.is_none());
         let added = if is_new { new.saturating_sub(if more { 0 } else { old }) } else { 0 };
-        if more || is_new {
+        if more && has_level(reader.tree, 2) {
+            reader
+                .check_room(added + reader.whiteout_acl_bytes(from.parent, &from.directory), 1)?;
+        } else if more || is_new {
             reader.check_room(added, u64::from(more))?;
         }
         let kept = self.apply_rename(dentry, &from, &to, mode, keep);

@@ -79,7 +79,11 @@ impl Writer<'_> {
         self.save_holder(before, holder);
         if has_budget && is_short {
             // An administrator may have lowered the quota below what was acknowledged.
-            self.set_capacity(None, None, None)?;
+            self.fit_capacity();
+        }
+        if has_budget && !self.is_free {
+            // Its rule may have been narrowed at level 1.
+            self.want_own();
         }
         if is_broken {
             self.end_delegations();
@@ -92,11 +96,14 @@ impl Writer<'_> {
         Ok(Response::Replayed { executed: holder.executed, refused, is_short })
     }
 
-    fn take_back(&mut self, top: Ino) {
-        if let Some((last, delegation)) = self.reader().delegation(top)
-            && (delegation.top, delegation.session) == (top, self.session)
+    /// Ends a delegation that the session returns by the number of its directory, or by the next
+    /// one if it may have used numbers for files that it has not sent.
+    fn take_back(&mut self, ino: Ino) {
+        if let Some((last, delegation)) = self.reader().delegation(ino)
+            && delegation.session == self.session
+            && (delegation.top == ino || delegation.top.0 + 1 == ino.0 && has_level(self.tree, 2))
         {
-            self.end_delegation(last, &delegation, true);
+            self.end_delegation(last, &delegation, delegation.top == ino);
         }
     }
 
@@ -128,6 +135,8 @@ impl Writer<'_> {
             let budget = (charge, *spare);
             let (outcome, taken) =
                 execute_within(fs.tree, &circumstances, admitted, budget, fs.nudges);
+            // Mounts of release da18de4 count only the charge. The rest matters for the quota.
+            let taken = if fs.reader().has_quota_for_holders() { charge } else { taken };
             *spare = spare.saturating_sub(taken);
             outcome
         })

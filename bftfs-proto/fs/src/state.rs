@@ -30,8 +30,9 @@ pub(crate) struct Delegated {
     pub(crate) last: Ino,
     /// Other sessions may have files open that were made before this.
     pub(crate) since: Time,
-    /// The bytes of the holder's budget that the operation may take, whatever the quota is.
-    pub(crate) room: Option<u64>,
+    /// The bytes and inodes of the holder's budget that the operation may take, whatever the quota
+    /// is.
+    pub(crate) room: Option<(u64, u64)>,
 }
 
 impl Delegated {

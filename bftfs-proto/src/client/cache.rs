@@ -364,7 +364,7 @@ impl Client {
                 if !new.changed.is_empty() && !keeps_changed {
                     sponsor.recall(new.number, &new.changed);
                 }
-            } else if sponsor.until > now {
+            } else if sponsor.lease != 0 {
                 sponsor.end(now);
                 cache.stats.leases_lost += 1;
                 cache.renew_at = now;

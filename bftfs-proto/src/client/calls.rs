@@ -11,6 +11,9 @@ use crate::types::{Mono, ReplicaId};
 
 use super::tally::Tally;
 
+/// The most that the deadline of a large operation is extended by, in nanoseconds.
+const EXCUSED_NANOS_MAX: u64 = 150_000_000_000;
+
 /// An operation that was submitted by the user or by the client itself.
 #[derive(Debug)]
 pub(super) struct Submission {
@@ -198,9 +201,11 @@ impl Calls {
     pub(super) fn excuse_large(&mut self, now: Mono, served: Mono, bytes: usize) {
         let due = self.by_due.iter().take_while(|(due, _)| *due <= now);
         for tag in due.map(|(_, tag)| *tag).collect::<Vec<_>>() {
-            let submission = self.by_tag.get_mut(&tag).map(|call| &mut call.submission);
-            if let Some(large) = submission.filter(|it| it.operation.len() > bytes) {
-                large.extend_deadline(served);
+            let call = self.by_tag.get_mut(&tag);
+            if let Some(large) = call.filter(|call| call.submission.operation.len() > bytes) {
+                large
+                    .submission
+                    .extend_deadline(served.min(large.sent_at.after(EXCUSED_NANOS_MAX)));
                 self.reschedule(tag);
             }
         }

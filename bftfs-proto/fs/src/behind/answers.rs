@@ -56,16 +56,17 @@ impl WriteBehind {
             return self.on_result(submission, result);
         };
         self.learn_time(attributes.ctime, sent_at);
-        self.hold(last, Held::new(&attributes, (parent, name)));
+        self.hold(last, Held::new(&attributes, (parent, name)), sent_at);
         let made = encode_outcome(&Ok(Response::Attributes(attributes)));
         self.complete(submission.ticket, Ok(made));
     }
 
     /// The replicas granted a delegation. Returns whether it is kept.
-    pub(super) fn hold(&mut self, last: Ino, held: Held) -> bool {
+    pub(super) fn hold(&mut self, last: Ino, held: Held, asked_at: Mono) -> bool {
         let is_stray = self.strays.as_mut().is_some_and(|strays| strays.remove(&held.top()));
         self.held.insert(last, held);
-        let is_kept = self.may_hold() && !is_stray;
+        let has_room = self.terms.short_at.is_none_or(|short_at| short_at < asked_at);
+        let is_kept = self.may_hold() && has_room && !is_stray;
         if !is_kept {
             self.give_back(last);
         }

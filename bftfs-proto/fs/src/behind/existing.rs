@@ -97,7 +97,7 @@ impl WriteBehind {
         if passed.next().is_some() || !self.retries.is_empty() {
             held.settled = self.now.after(LATE_NANOS);
         }
-        if self.hold(last, held) {
+        if self.hold(last, held, sent_at) {
             self.copy(last, None, Bytes::new());
         }
     }

@@ -87,7 +87,9 @@ impl Held {
     pub(super) fn again(top: Ino, next: u64, name: (Ino, Bytes)) -> Self {
         let mut tree = Tree::new();
         // There is no room here but that of the budget.
-        FileSystem::new(0, 0).genesis(&mut tree);
+        let service = FileSystem::new(0, 0);
+        service.genesis(&mut tree);
+        service.begin_at_level(&mut tree, 2);
         swap_next_number(&mut tree, next);
         Self {
             top,
@@ -159,14 +161,20 @@ impl Held {
         self.absent_bytes -= self.absent.remove(&ino).unwrap_or(0);
     }
 
-    /// The file without contents here that an operation may remove.
-    fn removes_absent(&self, operation: &Operation) -> Option<Ino> {
-        let (Operation::Unlink { parent, name, .. }
-        | Operation::Rename { new_parent: parent, new_name: name, .. }) = operation
-        else {
-            return None;
+    /// The files without contents here that an operation may remove.
+    fn removes_absent(&self, operation: &Operation) -> Vec<Ino> {
+        let mut removed = if let Operation::Unlink { parent, name, .. }
+        | Operation::Rename { new_parent: parent, new_name: name, .. } =
+            operation
+        {
+            self.named(*parent, name).into_iter().collect()
+        } else if let Operation::Release { inos } = operation {
+            inos.clone()
+        } else {
+            Vec::new()
         };
-        self.named(*parent, name).filter(|ino| self.absent.contains_key(ino))
+        removed.retain(|ino| self.absent.contains_key(ino));
+        removed
     }
 
     /// Whether an operation uses contents that were not copied.
@@ -271,8 +279,16 @@ impl Held {
         let (outcome, charge) =
             execute_within(&mut self.tree, &circumstances, admitted, budget, &mut Vec::new());
         let steps = self.tree.steps() - before;
-        if let Some(ino) = removed.filter(|ino| self.inode(*ino).is_none()) {
-            self.forget_absent(ino);
+        for ino in removed {
+            if self.inode(ino).is_none() {
+                self.forget_absent(ino);
+            }
+        }
+        // A whiteout may have raised the quota.
+        let superblock = self.superblock();
+        if superblock.capacity_bytes > 0 {
+            let superblock = Superblock { capacity_bytes: 0, capacity_inodes: 0, ..superblock };
+            layout::store(&mut self.tree, SUPERBLOCK_KEY, &superblock);
         }
         self.weigh();
         Executed { outcome, charge, steps }

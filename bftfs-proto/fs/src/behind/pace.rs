@@ -1,4 +1,4 @@
-//! How much a mount may acknowledge before it is sent: what its link has carried in the last second.
+//! How much a mount may acknowledge before it is sent: what its link carried in the last second.
 //!
 //! That needs no model of the link. It begins small, doubles with each round trip while the link
 //! keeps up, and is forgotten after a pause, in which the link may have changed.

@@ -6,7 +6,7 @@ use bftfs_proto::client::How;
 use bytes::Bytes;
 
 use crate::attributes::{Ino, ROOT};
-use crate::budget::charge;
+use crate::budget::{charge, needed};
 use crate::caching::holds;
 use crate::call::{Call, decode_outcome, encode_outcome};
 use crate::errno::Errno;
@@ -89,6 +89,7 @@ impl WriteBehind {
         let held = self.held.get(&last)?;
         if let Operation::Lookup { parent, name } = &call.operation
             && held.is_named(*parent, name)
+            && !(held.top()..=last).contains(parent)
         {
             call.operation = Operation::Getattr { ino: held.top() };
         }
@@ -121,7 +122,7 @@ impl WriteBehind {
         let (charge, left) = (charge(&call.operation, &submission.operation), self.budget_left());
         let (mut changed, is_durable) = (changed(&mut call.operation), is_durable(&call.operation));
         let (time, held) = (self.terms.clock.time(self.now), self.held.get_mut(&last)?);
-        let Executed { outcome, charge, steps } = if charge <= left {
+        let Executed { outcome, charge, steps } = if needed(&call.operation, charge) <= left {
             held.change(last, call, time, (charge, left))
         } else {
             Executed { outcome: Err(Errno::ENOSPC), charge: 0, steps: 0 }

@@ -7,7 +7,7 @@ use bytes::Bytes;
 
 use crate::attributes::Ino;
 use crate::delegation::DELEGATIONS_MAX;
-use crate::operation::Response;
+use crate::operation::{Operation, Response};
 
 use super::answers::outcome_of;
 use super::held::Held;
@@ -19,10 +19,17 @@ impl WriteBehind {
     pub(super) fn send_log(&mut self) {
         while self.is_log_ready() {
             let (held, strays) = (&self.held, self.strays.iter().flatten().copied());
-            let (sent, operation) = self.log.send(|position| {
+            let (sent, mut operation) = self.log.send(|position| {
                 let done = held.values().filter(|held| held.is_returning && held.until <= position);
                 done.map(Held::top).chain(strays).take(DELEGATIONS_MAX as usize).collect()
             });
+            if let Operation::Log { returned, .. } = &mut operation {
+                // Programs may know numbers of files there that the replicas never saw.
+                let with_losses = returned
+                    .iter_mut()
+                    .filter(|top| self.home_of(**top).is_none() && self.terms.has_budget());
+                with_losses.for_each(|top| top.0 += 1);
+            }
             self.ask(Request::Log(sent), operation, How::Ordered);
         }
     }
@@ -76,6 +83,9 @@ impl WriteBehind {
         self.settle();
         if refused > 0 {
             return self.lose_all(known);
+        }
+        if is_short {
+            self.terms.short_at = Some(self.now);
         }
         if is_short || doubtful > 0 {
             self.give_all_back();

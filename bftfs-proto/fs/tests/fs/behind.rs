@@ -5,6 +5,7 @@ mod answers;
 mod deeds;
 mod flushes;
 mod links;
+mod together;
 
 use std::collections::BTreeMap;
 

@@ -1,0 +1,296 @@
+//! Where two mechanisms of write-behind meet.
+
+use bftfs_fs::{
+    COPY_BYTES_MAX, Call, DiskSpace, Errno, FileSystem, Ino, Lock, LockKind, Logged, Operation,
+    ROOT, RegisteredClient, RenameMode, Response, Rule, Touch, wanted_delegations,
+};
+use bftfs_proto::types::{ClientId, ReplicaId, SessionId, Wall};
+use bytes::Bytes;
+
+use super::flushes::Scene;
+use super::{SECOND, World, latest};
+use crate::harness::{
+    ADMIN, Host, acl_bytes, attributes, create, errno, lookup, mkdir, name, rename, root, setxattr,
+    unlink_kept, user, write,
+};
+
+/// What the replicas set aside for a holder. Its budget is half of that.
+const ROOM_BYTES: u64 = 64 << 20;
+/// What a logged call takes of it besides its own bytes.
+const CHARGE_BYTES: u64 = 1 << 10;
+const OTHER: SessionId = SessionId(9);
+
+fn encode(operation: &Operation) -> Bytes {
+    Call { credentials: root(), operation: operation.clone() }.encode()
+}
+
+/// A file system of level 1 with an administrator.
+fn administered() -> Host {
+    Host::with(FileSystem { administrators: vec![ADMIN], ..Host::new().service })
+}
+
+fn narrow(host: &mut Host, rule: Rule) {
+    let record = RegisteredClient { rule: Some(rule), ..RegisteredClient::default() };
+    host.order_as(ADMIN, &Operation::SetClient { client: ClientId(1), record });
+}
+
+fn set_quota(host: &mut Host, bytes: Option<u64>, inodes: Option<u64>) {
+    host.order_as(ADMIN, &Operation::SetCapacity { bytes, inodes, memory_bytes: None });
+}
+
+fn report_low_disk(host: &mut Host) {
+    let session = std::mem::replace(&mut host.session, OTHER);
+    host.order_as(ReplicaId(0).as_client(), &Operation::ReportDisk { space: DiskSpace::Low });
+    host.session = session;
+}
+
+/// Makes a delegated directory, and returns it with the number of its first file.
+fn delegate(host: &mut Host) -> (Ino, Ino) {
+    match host.order(Operation::MkdirDelegated { parent: ROOT, name: name("top"), mode: 0o755 }) {
+        Ok(Response::Delegated { attributes, .. }) => (attributes.ino, Ino(attributes.ino.0 + 1)),
+        other => panic!("{other:?}"),
+    }
+}
+
+/// Sends the first changes of a session in logs. Returns how many are refused.
+fn replay(host: &mut Host, changes: &[Operation]) -> Result<u32, Errno> {
+    let (mut first, mut all_refused) = (0, 0);
+    while first < changes.len() {
+        let calls: Vec<Bytes> = changes[first..].iter().take(400).map(encode).collect();
+        let logged = |call: &Bytes| Logged { time: Wall(0), bytes: call.len().try_into().unwrap() };
+        let (entries, data) = (calls.iter().map(logged).collect(), calls.concat().into());
+        let log = Operation::Log { first: first as u64, entries, returned: Vec::new(), data };
+        let Response::Replayed { executed, refused, .. } = host.order(log)? else { panic!() };
+        (first, all_refused) = (executed.try_into().unwrap(), all_refused + refused);
+    }
+    Ok(all_refused)
+}
+
+/// Copies of an empty file that take just so many bytes of a budget, and store none.
+fn spend(ino: Ino, mut bytes: u64) -> Vec<Operation> {
+    let touch = Touch::Never;
+    let copy =
+        |length| Operation::Copy { ino, offset: 0, target: ino, target_offset: 0, length, touch };
+    let fixed = CHARGE_BYTES + encode(&copy(COPY_BYTES_MAX)).len() as u64;
+    let mut copies = Vec::new();
+    while bytes > 0 {
+        let length = (bytes - fixed).min(COPY_BYTES_MAX);
+        copies.push(copy(length));
+        bytes -= fixed + length;
+    }
+    copies
+}
+
+/// A name whose whiteout takes more bytes than the call that leaves it.
+fn long() -> String {
+    "n".repeat(100)
+}
+
+#[test]
+fn a_whiteout_at_the_end_of_the_room_stops_no_replica() {
+    let mut host = latest(administered());
+    let (top, file) = delegate(&mut host);
+    set_quota(&mut host, Some(0), Some(0));
+    let made = create(top, &long(), 0o644);
+    // An inode takes this much.
+    let taken = 8 << 10;
+    let moved = rename((top, &long()), (top, "b"), RenameMode::Whiteout);
+    let spent = spend(file, ROOM_BYTES - taken - (CHARGE_BYTES + 140));
+    let refused = replay(&mut host, &[vec![made], spent, vec![moved]].concat());
+    assert!(matches!(refused, Ok(0 | 1)), "{refused:?}");
+}
+
+#[test]
+fn a_whiteout_at_the_end_of_the_budget_stops_no_mount() {
+    let mut scene = Scene::new();
+    let top = scene.top;
+    scene.world.make(0, create(top, &long(), 0o644));
+    scene.world.begin_flush(0, ROOT);
+    scene.serve();
+    for copy in spend(scene.file, ROOM_BYTES / 2 - (CHARGE_BYTES + 140)) {
+        scene.world.root(0, copy).unwrap();
+    }
+    let moved = scene.world.begin(0, rename((top, &long()), (top, "b"), RenameMode::Whiteout));
+    scene.serve();
+    assert_eq!(scene.result(moved), Some(Ok(Response::Removed { kept: None })));
+}
+
+#[test]
+fn a_whiteout_whose_acl_exceeds_the_quota_stops_no_replica() {
+    let mut host = latest(administered());
+    host.make(create(ROOT, "a", 0o644));
+    let none = u32::MAX;
+    let acl = acl_bytes(&[(1, 7, none), (2, 7, 5), (4, 7, none), (16, 7, none), (32, 7, none)]);
+    host.root(setxattr(ROOT, "system.posix_acl_default", acl)).unwrap();
+    let used = host.statistics().used_bytes;
+    set_quota(&mut host, Some(used + 65), None);
+    let moved = host.order(rename((ROOT, "a"), (ROOT, "b"), RenameMode::Whiteout));
+    assert_eq!(moved, Err(Errno::ENOSPC));
+}
+
+#[test]
+fn the_number_of_a_lost_file_is_never_that_of_another() {
+    let mut scene = Scene::new();
+    let made = scene.world.begin(0, mkdir(ROOT, "new", 0o755));
+    scene.write(1);
+    scene.world.begin_flush(0, ROOT);
+    scene.reclaim();
+    // The log is refused before the grant, and the mount hears of the grant first.
+    scene.world.unanswered.as_mut().unwrap().reverse();
+    let (log, grant) = (scene.execute(), scene.execute());
+    scene.answer(grant.0, Ok(grant.1));
+    let new = attributes(scene.result(made).unwrap()).ino;
+    let own = scene.world.make(0, create(new, "own", 0o644));
+    scene.answer(log.0, Ok(log.1));
+    scene.world.host.session = OTHER;
+    assert_eq!(errno(scene.world.host.order(lookup(ROOT, "new"))), Errno::EBUSY);
+    scene.world.nudge();
+    scene.serve();
+    scene.world.host.session = OTHER;
+    assert_ne!(scene.world.host.make(create(new, "foreign", 0o644)).ino, own);
+}
+
+#[test]
+fn a_grant_that_is_heard_after_the_room_became_short_brings_no_new_budget() {
+    let mut scene = Scene::new();
+    let made = scene.world.begin(0, mkdir(ROOT, "new", 0o755));
+    let grant = scene.execute();
+    for is_short in [false, true] {
+        for copy in spend(scene.file, 30 << 20) {
+            scene.world.root(0, copy).unwrap();
+        }
+        if is_short {
+            report_low_disk(&mut scene.world.host);
+            scene.world.nudge();
+        }
+        scene.world.begin_flush(0, ROOT);
+        scene.serve();
+    }
+    scene.answer(grant.0, Ok(grant.1));
+    scene.serve();
+    let (new, world) = (attributes(scene.result(made).unwrap()).ino, &mut scene.world);
+    world.unanswered = None;
+    let file = world.make(0, create(new, "file", 0o644));
+    for copy in spend(file, 30 << 20) {
+        world.root(0, copy).unwrap();
+    }
+    assert_eq!((world.flush(0, ROOT), world.mounts[0].lost), (Ok(Response::Done), 0));
+}
+
+#[test]
+fn a_holder_cannot_raise_the_quota() {
+    const INODES: u64 = 8200;
+    let mut host = latest(Host::with(FileSystem::new(1 << 40, INODES)));
+    host.checked = false;
+    let (top, _) = delegate(&mut host);
+    let files: Vec<_> = (0..INODES + 300).map(|at| create(top, &format!("{at}"), 0o644)).collect();
+    replay(&mut host, &files).unwrap();
+    assert_eq!(host.statistics().capacity_inodes, INODES);
+}
+
+#[test]
+fn a_log_keeps_no_file_outside_of_its_delegation_for_a_confined_client() {
+    let mut host = latest(administered());
+    let inside = host.make(mkdir(ROOT, "inside", 0o755)).ino;
+    let (top, _) = delegate(&mut host);
+    narrow(&mut host, Rule { subtree: Some(inside), ..Rule::default() });
+    (host.client, host.session) = (ClientId(2), OTHER);
+    let ino = host.make(create(ROOT, "outside", 0o600)).ino;
+    host.root(write(ino, 0, "private")).unwrap();
+    host.root(unlink_kept(ROOT, "outside")).unwrap();
+    (host.client, host.session) = (ClientId(1), SessionId(1));
+    let read = Operation::Read { ino, offset: 0, length: 9, touch: Touch::Never };
+    assert_eq!(host.order(read.clone()), Err(Errno::ESTALE));
+    replay(&mut host, &[Operation::Hold { inos: vec![top, ino] }]).unwrap();
+    assert_eq!(host.order(read), Err(Errno::ESTALE));
+}
+
+#[test]
+fn a_rule_that_was_narrowed_at_level_1_still_holds_at_level_2() {
+    let mut host = administered();
+    let (top, _) = delegate(&mut host);
+    narrow(&mut host, Rule { read_only: true, ..Rule::default() });
+    let changes = [create(top, "file", 0o4755)];
+    assert_eq!(replay(&mut host, &changes), Err(Errno::EROFS));
+    let mut host = latest(host);
+    let is_executed = replay(&mut host, &changes) == Ok(0);
+    let is_reclaimed_soon = wanted_delegations(&host.tree).count() == 1;
+    assert!(!is_executed || is_reclaimed_soon);
+}
+
+/// Such a mount counts the bytes of its calls, and may have 4096 of them unsent.
+#[test]
+fn sparse_writes_of_a_released_mount_that_level_1_accepts_are_accepted_at_level_2() {
+    let refused = [Host::new(), latest(Host::new())].map(|mut host| {
+        host.checked = false;
+        let (top, file) = delegate(&mut host);
+        report_low_disk(&mut host);
+        let writes = (1..2100).map(|block| write(file, (block << 15) - 1, "x"));
+        let changes: Vec<_> = [create(top, "file", 0o644)].into_iter().chain(writes).collect();
+        replay(&mut host, &changes)
+    });
+    assert_eq!(refused, [Ok(0); 2]);
+}
+
+#[test]
+fn level_1_answers_a_read_of_level_2_as_a_program_that_cannot_decode_it() {
+    let host = Host::new();
+    let lock = Lock { start: 0, end: 0, kind: LockKind::Write, owner: 1, pid: 1 };
+    let calls = [encode(&Operation::GetLockAsHolder { ino: ROOT, lock }), vec![0xff; 9].into()];
+    let [known, unknown] = calls.map(|call| {
+        host.tree.objects();
+        (host.query(&call), host.tree.objects())
+    });
+    assert_eq!(known, unknown);
+}
+
+fn moved(world: &mut World, from: (Ino, &str), parent: Ino) -> Result<Response, Errno> {
+    world.root(0, rename(from, (parent, from.1), RenameMode::Replace))
+}
+
+fn delegate_again(world: &mut World, top: Ino) {
+    world.now += 6 * SECOND;
+    world.fill(top, 0..8);
+    assert!(world.mounts[0].behind.owns(top));
+}
+
+#[test]
+fn a_holder_moves_no_directory_into_itself() {
+    let mut world = World::new(1);
+    let older = world.host.make(mkdir(ROOT, "older", 0o755)).ino;
+    let top = world.make(0, mkdir(ROOT, "top", 0o755));
+    let [outer, inner] = ["outer", "inner"].map(|at| world.make(0, mkdir(top, at, 0o755)));
+    moved(&mut world, (ROOT, "older"), outer).unwrap();
+    moved(&mut world, (top, "inner"), older).unwrap();
+    delegate_again(&mut world, top);
+    assert_eq!(moved(&mut world, (top, "outer"), inner), Err(Errno::EINVAL));
+}
+
+#[test]
+fn the_name_of_a_delegated_directory_needs_the_right_to_search_its_parent() {
+    let mut world = World::new(1);
+    let top = world.make(0, mkdir(ROOT, "top", 0o755));
+    let private = world.make(0, mkdir(top, "private", 0o700));
+    moved(&mut world, (top, "private"), ROOT).unwrap();
+    moved(&mut world, (ROOT, "top"), private).unwrap();
+    delegate_again(&mut world, top);
+    assert_eq!(world.call(0, &user(5, 5, &[]), lookup(private, "top")), Err(Errno::EACCES));
+}
+
+#[test]
+fn contents_that_were_never_copied_free_no_memory() {
+    let mut world = World::with_memory(2, 1 << 20);
+    let top = world.make(0, mkdir(ROOT, "top", 0o755));
+    let old = world.make(1, create(top, "old", 0o644));
+    for at in 0..4 {
+        world.host.order(write(old, at << 20, vec![7; 1 << 20])).unwrap();
+    }
+    delegate_again(&mut world, top);
+    world.root(0, unlink_kept(top, "old")).unwrap();
+    world.root(0, Operation::Release { inos: vec![old] }).unwrap();
+    let new = world.make(0, create(top, "new", 0o644));
+    for at in 0..6 {
+        world.root(0, write(new, at << 19, vec![7; 1 << 19])).unwrap();
+    }
+    assert!(!world.mounts[0].behind.owns(top), "it keeps 3 MiB, and may keep 1");
+}
