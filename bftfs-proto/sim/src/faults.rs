@@ -28,6 +28,8 @@ pub enum Sabotage {
     TrustReboot,
     /// Mounts serve delegated files although nobody promises to say when that ends.
     TrustDelegation,
+    /// Replicas take a delegation after 5 s, whatever its holder does.
+    ReclaimEarly,
 }
 
 /// Faults of a replica other than crashes. At most f replicas have one.

@@ -115,6 +115,8 @@ enum Broken {
     TrustReboot,
     /// Mounts serve delegated files although nobody promises to say when that ends
     TrustDelegation,
+    /// Replicas take a delegation after 5 s, whatever its holder does
+    ReclaimEarly,
     /// Breaks nothing: kernels keep no answers
     #[value(hide = true)]
     HideLoans,
@@ -131,6 +133,7 @@ impl Broken {
             Self::DropTail => Sabotage::DropTail,
             Self::TrustReboot => Sabotage::TrustReboot,
             Self::TrustDelegation => Sabotage::TrustDelegation,
+            Self::ReclaimEarly => Sabotage::ReclaimEarly,
             Self::HideLoans => return None,
         })
     }

@@ -25,6 +25,9 @@ pub trait Workload {
     /// The service that it uses.
     type Service: Service + Clone + Send + Sync + 'static;
 
+    /// Learns the number of replicas, before the service is asked for.
+    fn set_founders(&mut self, _replicas: usize) {}
+
     /// Returns the service.
     fn service(&self) -> Self::Service;
 
@@ -74,8 +77,11 @@ pub trait Workload {
     /// A mount reports that acknowledged changes were lost.
     fn lost(&mut self, _mount: u32, _changes: u64) {}
 
-    /// Whether a replica takes delegations back at random.
-    fn has_warden(&self) -> bool {
+    /// The run has made a mount unhealthy, so that it may lose changes which were not flushed.
+    fn excuse(&mut self, _mount: u32) {}
+
+    /// Whether mounts have uplinks of limited rates, which slow down and fail.
+    fn is_far(&self) -> bool {
         false
     }
 

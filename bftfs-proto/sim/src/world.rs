@@ -11,11 +11,13 @@ mod machines;
 mod node;
 mod order;
 mod plot;
+mod policy;
 mod replicas;
 mod report;
 mod scheme;
 mod setup;
 mod trouble;
+mod uplinks;
 mod work;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -23,6 +25,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use bftfs_adversary::Adversary;
 use bftfs_fs::behind::WriteBehind;
+use bftfs_fs::policy::Policy;
 use bftfs_proto::Digest;
 use bftfs_proto::auth::MAC_BYTES;
 use bftfs_proto::client::Client;
@@ -50,6 +53,7 @@ use plot::Plot;
 use report::Counts;
 pub use report::RunReport;
 use scheme::Scheme;
+use uplinks::Uplinks;
 
 /// Maximum number of events in a run, a hundred times as many as most have.
 const STEPS_MAX: u64 = 2_000_000;
@@ -89,6 +93,8 @@ pub struct World<W: Workload> {
     clients: BTreeMap<Mount, (Client, Option<u64>)>,
     /// For mounts that write behind.
     behind: BTreeMap<Mount, WriteBehind>,
+    policies: BTreeMap<ReplicaId, Policy>,
+    uplinks: Uplinks,
     workload: W,
     submitted: BTreeMap<Mount, u64>,
     outstanding: BTreeMap<u64, Mount>,
@@ -290,7 +296,7 @@ impl<W: Workload> World<W> {
     }
 
     fn step_before(&mut self, bound: u64) -> Result<(), Violation> {
-        if self.now > bound {
+        if self.now > bound + self.uplinks.trouble_nanos {
             return Err(self.stuck());
         }
         self.judge_unrest()?;
@@ -368,6 +374,9 @@ impl<W: Workload> World<W> {
             Event::LoseDisk(id) => return self.lose_disk(id),
             Event::Betray(id) => self.betray(id),
             Event::Replace => return self.change_next(),
+            Event::Policy(id, life) => return self.tick_policy(id, life),
+            Event::Slice(id) => self.on_slice(id),
+            Event::Mended(id) => return self.mend_uplink(id),
             Event::Free(_) => {}
         }
         Ok(())
@@ -377,6 +386,7 @@ impl<W: Workload> World<W> {
     fn waits_to_run(&mut self, event: &Event) -> Option<u64> {
         let (Event::Frame { to: Principal::Replica(id), .. }
         | Event::Timer(id, _)
+        | Event::Policy(id, _)
         | Event::Synced(id, _)
         | Event::Stored(id, _)) = event
         else {
@@ -413,13 +423,16 @@ impl<W: Workload> World<W> {
         }
     }
 
-    fn send(&mut self, from: Principal, to: To, message: &Message) {
-        let encoded = message.encode();
-        let receivers = match to {
+    fn receivers(&self, to: To) -> Vec<Principal> {
+        match to {
             To::One(one) => vec![one],
             To::Replicas => self.machines().map(Principal::Replica).collect(),
-        };
-        for to in receivers.into_iter().filter(|to| *to != from) {
+        }
+    }
+
+    fn send(&mut self, from: Principal, to: To, message: &Message) {
+        let encoded = message.encode();
+        for to in self.receivers(to).into_iter().filter(|to| *to != from) {
             let frame = self.network.key(from, to).seal(&encoded);
             self.put_on_link(from, to, 0, &frame);
         }

@@ -8,8 +8,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bftfs_fs::behind::BehindSettings;
 use bftfs_fs::{
-    Attributes, Call, Credentials, FileSystem, FileType, Ino, Operation, ROOT, Response, Touch,
-    decode_outcome,
+    Attributes, Call, Credentials, Errno, FileSystem, FileType, Ino, Operation, Outcome, ROOT,
+    Response, Touch, decode_outcome,
 };
 use bftfs_proto::Tree;
 use bftfs_proto::client::How;
@@ -26,6 +26,10 @@ use crate::order::Order;
 
 /// Bytes of a file that a read returns: all.
 const READ_BYTES: u32 = 1 << 16;
+/// The largest write that only loads a link.
+const BALLAST_BYTES_MAX: usize = 96 << 10;
+/// In one seed of so many, the mounts are far from the replicas.
+const FAR_SEEDS: u64 = 3;
 
 /// Mounts that make directories and files, and append to their own and to those of others.
 #[derive(Debug)]
@@ -35,10 +39,16 @@ pub struct DiariesLoad {
     /// What each mount made.
     files: Vec<(u64, Ino)>,
     directories: Vec<(u64, Ino)>,
+    /// Files that are overwritten and never read, to load the links.
+    ballast: Vec<(u64, Ino)>,
     /// Changes that each mount reported as lost.
     lost: Vec<(u64, u64)>,
-    /// A replica takes delegations back as soon as others want them.
-    reclaims: bool,
+    /// For each operation that returned, how many losses its mount had reported by then. Each one
+    /// ends all delegations of the mount.
+    eras: BTreeMap<u64, usize>,
+    /// The mounts that the run has made unhealthy.
+    excused: BTreeSet<u64>,
+    is_far: bool,
 }
 
 impl DiariesLoad {
@@ -51,7 +61,10 @@ impl DiariesLoad {
             files: Vec::new(),
             directories: Vec::new(),
             lost: Vec::new(),
-            reclaims: seed.is_multiple_of(3),
+            ballast: Vec::new(),
+            eras: BTreeMap::new(),
+            excused: BTreeSet::new(),
+            is_far: seed.is_multiple_of(FAR_SEEDS),
         }
     }
 
@@ -65,9 +78,13 @@ impl DiariesLoad {
         let Some(&parent) = rng.choice(&directories).filter(|_| rng_one_in(rng, 12)) else {
             return Operation::Mkdir { parent: ROOT, name, mode: 0o777 };
         };
+        if let Some(&ino) = rng.choice(&own(&self.ballast)).filter(|_| !rng_one_in(rng, 4)) {
+            let data = vec![0xba; rng.usize(1..=BALLAST_BYTES_MAX)].into();
+            return Operation::Write { ino, offset: 0, append: false, data };
+        }
         let (own, all) = (own(&self.files), self.files.iter().map(|(_, ino)| *ino));
         // Mounts meet more often where delegations are taken back.
-        let visits = rng.u8(0..8) < if self.reclaims { 4 } else { 1 };
+        let visits = rng.u8(0..8) < if self.is_far { 3 } else { 1 };
         let among = if visits { all.collect() } else { own };
         let Some(&ino) = rng.choice(&among).filter(|_| rng_one_in(rng, 8)) else {
             let (exclusive, truncate) = (true, false);
@@ -81,6 +98,54 @@ impl DiariesLoad {
             }
             _ => read(ino),
         }
+    }
+
+    /// I28: a healthy mount loses nothing, and no call of it fails as if it had.
+    fn judge_health(&self, missing: &[u64], state: &Tree) -> Result<(), Violation> {
+        let is_healthy = |mount: u64| !self.excused.contains(&mount);
+        if let Some(ticket) = missing.iter().find(|ticket| is_healthy(mount_of(**ticket))) {
+            return Err(format!("I28: append {ticket} of a healthy mount is lost"));
+        }
+        let mut made = self.files.iter().chain(&self.ballast).filter(|(by, _)| is_healthy(*by));
+        if let Some((by, ino)) = made.find(|(_, ino)| self.contents(*ino, state).is_none()) {
+            return Err(format!("I28: file {ino} of the healthy mount {by} is lost"));
+        }
+        let failed = |(ticket, call): &(u64, &Invocation)| {
+            is_healthy(mount_of(*ticket)) && outcome_of(call) == Some(Err(Errno::EIO))
+        };
+        match self.calls.iter().find(failed) {
+            Some((ticket, _)) => Err(format!("I28: call {ticket} of a healthy mount got EIO")),
+            None => Ok(()),
+        }
+    }
+
+    /// I29: no lost append is followed by a kept one, until the mount has other delegations. In one
+    /// file none ever is, because nobody here asks about its losses.
+    fn judge_holes(&self, missing: &[u64], kept: &[u64]) -> Result<(), Violation> {
+        let is_hole = |lost: u64, later: u64| {
+            let Some((first, second)) = self.calls.get(lost).zip(self.calls.get(later)) else {
+                return false;
+            };
+            let follows = mount_of(lost) == mount_of(later) && responded_at(first) < second.invoked;
+            let is_together = || self.eras.get(&lost) == self.eras.get(&later);
+            follows && (is_together() || file_of(first) == file_of(second))
+        };
+        let mut pairs = missing.iter().flat_map(|lost| kept.iter().map(|later| (*lost, *later)));
+        match pairs.find(|(lost, later)| is_hole(*lost, *later)) {
+            Some((lost, later)) => Err(format!("I29: append {lost} is lost, and {later} is kept")),
+            None => Ok(()),
+        }
+    }
+
+    /// The start of a file in a state without delegations, unless the file is lost.
+    fn contents(&self, ino: Ino, state: &Tree) -> Option<Bytes> {
+        let (client, session, time) = (ClientId(1), SessionId(0), Wall(u64::MAX / 2));
+        let context = Context { client, session, time, seq: Seq(0) };
+        let reading = self.service.query(state, &context, &encode(read(ino)))?;
+        let Ok(Ok(Response::Data(contents))) = decode_outcome(&reading.result.to_bytes()) else {
+            return None;
+        };
+        Some(contents.to_bytes())
     }
 }
 
@@ -108,6 +173,10 @@ fn tickets(contents: &[u8]) -> Vec<u64> {
 
 impl Workload for DiariesLoad {
     type Service = FileSystem;
+
+    fn set_founders(&mut self, replicas: usize) {
+        self.service.founders = replicas;
+    }
 
     fn service(&self) -> FileSystem {
         self.service.clone()
@@ -143,10 +212,15 @@ impl Workload for DiariesLoad {
             && makes
         {
             let made = (mount_of(ticket), ino);
-            let all =
-                if kind == FileType::Directory { &mut self.directories } else { &mut self.files };
+            let all = match kind {
+                FileType::Directory => &mut self.directories,
+                _ if self.is_far && ticket.is_multiple_of(4) => &mut self.ballast,
+                _ => &mut self.files,
+            };
             all.push(made);
         }
+        let era = self.lost.iter().filter(|(by, _)| *by == mount_of(ticket)).count();
+        self.eras.insert(ticket, era);
         self.calls.complete(ticket, result)
     }
 
@@ -157,10 +231,16 @@ impl Workload for DiariesLoad {
         // An idle mount keeps its delegations, and nobody else can read them.
         let mut state = state.clone();
         self.service.begin_anew(&mut state, Wall(u64::MAX / 2));
-        let mut lost = BTreeMap::new();
+        let (mut missing, mut kept) = (Vec::new(), Vec::new());
         for (_, ino) in &self.files {
-            Diary::of(self, *ino, &state).judge(&mut lost)?;
+            let diary = Diary::of(self, *ino, &state);
+            diary.judge(&mut missing)?;
+            kept.extend(diary.list);
         }
+        self.judge_health(&missing, &state)?;
+        self.judge_holes(&missing, &kept)?;
+        let mut lost = BTreeMap::<u64, u64>::new();
+        missing.iter().for_each(|ticket| *lost.entry(mount_of(*ticket)).or_default() += 1);
         let reported = |mount: u64| {
             let own = self.lost.iter().filter(move |(by, ..)| *by == mount);
             own.map(|(_, changes)| changes).sum::<u64>()
@@ -184,8 +264,12 @@ impl Workload for DiariesLoad {
         self.lost.push((mount.into(), changes));
     }
 
-    fn has_warden(&self) -> bool {
-        self.reclaims
+    fn excuse(&mut self, mount: u32) {
+        self.excused.insert(mount.into());
+    }
+
+    fn is_far(&self) -> bool {
+        self.is_far
     }
 }
 
@@ -206,21 +290,19 @@ fn responded_at(call: &Invocation) -> u64 {
     call.response.as_ref().map_or(u64::MAX, |(_, at)| *at)
 }
 
+fn outcome_of(call: &Invocation) -> Option<Outcome> {
+    decode_outcome(&call.response.as_ref()?.0).ok()
+}
+
+/// The file that a call writes to.
+fn file_of(call: &Invocation) -> Option<Ino> {
+    let operation = Call::decode(&call.operation).ok()?.operation;
+    if let Operation::Write { ino, .. } = operation { Some(ino) } else { None }
+}
+
 impl<'a> Diary<'a> {
     fn of(load: &'a DiariesLoad, ino: Ino, state: &Tree) -> Self {
-        let context = Context {
-            client: ClientId(1),
-            session: SessionId(0),
-            time: Wall(u64::MAX / 2),
-            seq: Seq(0),
-        };
-        let found = load.service.query(state, &context, &encode(read(ino)));
-        let found = found.and_then(|reading| decode_outcome(&reading.result.to_bytes()).ok());
-        // The file itself may be lost.
-        let list = match found {
-            Some(Ok(Response::Data(contents))) => tickets(&contents.to_bytes()),
-            _ => Vec::new(),
-        };
+        let list = tickets(&load.contents(ino, state).unwrap_or_default());
         let (appends, reads, flushes) = (BTreeMap::new(), Vec::new(), Vec::new());
         let mut diary = Self { ino, list, appends, reads, flushes, failures: Vec::new() };
         for (ticket, call) in load.calls.iter() {
@@ -230,7 +312,7 @@ impl<'a> Diary<'a> {
     }
 
     fn add(&mut self, ticket: u64, call: &'a Invocation) {
-        let result = call.response.as_ref().and_then(|(result, _)| decode_outcome(result).ok());
+        let result = outcome_of(call);
         let operation = Call::decode(&call.operation).map(|call| call.operation);
         let Ok(operation) = operation else { return };
         if let Operation::Write { ino, .. } = operation
@@ -250,8 +332,8 @@ impl<'a> Diary<'a> {
         }
     }
 
-    /// Counts the appends that were acknowledged and are missing, by mount.
-    fn judge(&self, lost: &mut BTreeMap<u64, u64>) -> Result<(), Violation> {
+    /// Collects the appends that were acknowledged and are missing.
+    fn judge(&self, lost: &mut Vec<u64>) -> Result<(), Violation> {
         let (ino, list) = (self.ino, &self.list);
         let kept: BTreeSet<u64> = list.iter().copied().collect();
         if kept.len() != list.len() || !kept.iter().all(|ticket| self.appends.contains_key(ticket))
@@ -261,7 +343,7 @@ impl<'a> Diary<'a> {
         let missing = |ticket: &&u64| !kept.contains(ticket);
         for (ticket, call) in &self.appends {
             if call.response.is_some() && missing(&ticket) {
-                *lost.entry(mount_of(*ticket)).or_default() += 1;
+                lost.push(*ticket);
                 // After a flush has failed, later ones do not tell of the same loss.
                 let reported = |until| {
                     self.failures.iter().any(|(flush, of)| {
@@ -312,5 +394,35 @@ impl<'a> Diary<'a> {
             Some(early) => Err(format!("I10: read {ticket} of {ino} saw {early}, invoked later")),
             None => Ok(()),
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use bftfs_fs::encode_outcome;
+
+    use super::*;
+
+    /// The verdict if a mount's append to file 5 is lost, and its next one to `file` is kept.
+    fn verdict(file: u64, is_reported_between: bool) -> Result<(), Violation> {
+        let mut load = DiariesLoad::of(1);
+        for (ticket, ino) in [(1_000_001, Ino(5)), (1_000_002, Ino(file))] {
+            let append = Operation::Write { ino, offset: 0, append: true, data: Bytes::new() };
+            load.calls.invoke(ticket, encode(append));
+            load.complete(ticket, &encode_outcome(&Ok(Response::Done)))?;
+            if is_reported_between {
+                load.lost(0, 1);
+            }
+        }
+        load.judge_holes(&[1_000_002], &[1_000_001]).expect("the last changes may be lost");
+        load.judge_holes(&[1_000_001], &[1_000_002])
+    }
+
+    #[test]
+    fn a_kept_append_must_not_follow_a_lost_one() {
+        let hole = Err("I29: append 1000001 is lost, and 1000002 is kept".into());
+        assert_eq!(verdict(6, false), hole);
+        assert_eq!(verdict(5, true), hole);
+        assert_eq!(verdict(6, true), Ok(()));
     }
 }

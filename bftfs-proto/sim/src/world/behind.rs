@@ -107,6 +107,10 @@ impl<W: Workload> World<W> {
     }
 
     pub(super) fn tell_behind(&mut self, id: Mount, event: &ClientEvent) -> Result<(), Violation> {
+        // Such sessions end sooner than a healthy mount may be away.
+        if matches!(event, ClientEvent::SessionLost) && self.sessions_are_short() {
+            self.workload.excuse(id.0);
+        }
         self.step_behind(id, |behind, now, known| match event {
             ClientEvent::Nudge(about) => {
                 let top = nudged_delegation(about);

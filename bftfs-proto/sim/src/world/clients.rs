@@ -105,7 +105,7 @@ impl<W: Workload> World<W> {
             match output {
                 ClientOutput::Send { to, message } => {
                     self.note_issued(&message);
-                    self.send(Principal::Client(self.client_of(id)), to, &message);
+                    self.send_up(id, to, &message);
                 }
                 ClientOutput::Event(event) => self.tell_behind(id, &event)?,
                 ClientOutput::Members(members) => {
@@ -148,17 +148,17 @@ impl<W: Workload> World<W> {
         let waited = self.submitted_at.remove(&ticket).map_or(0, |submitted| self.now - submitted);
         self.longest_wait = self.longest_wait.max(waited);
         let liars = self.cast.liars.len().max(1) as u64;
-        if waited <= WAIT_NANOS_MAX + liars * VIEW_TIMEOUT_NANOS_MAX {
+        if waited <= WAIT_NANOS_MAX + liars * VIEW_TIMEOUT_NANOS_MAX + self.uplinks.trouble_nanos {
             return Ok(());
         }
         Err(format!("I22: {ticket} took {} ms", waited / MILLI))
     }
 
-    fn sessions_are_short(&self) -> bool {
+    pub(super) fn sessions_are_short(&self) -> bool {
         self.cluster.session_nanos < SESSION_NANOS
     }
 
-    fn note_issued(&mut self, message: &Message) {
+    pub(super) fn note_issued(&mut self, message: &Message) {
         if let Message::Request(request) = message {
             self.history.issued(request.digest(&self.cluster.id));
         }
@@ -223,6 +223,7 @@ impl<W: Workload> World<W> {
             }
             let (operation, how) = self.next_operation(id, ticket);
             self.submit(id, ticket, operation, how)?;
+            self.trouble_uplink(id);
         }
     }
 

@@ -48,6 +48,12 @@ pub(super) enum Event {
     Replace,
     /// A replica has finished its work.
     Free(ReplicaId),
+    /// The policy of a replica looks at it.
+    Policy(ReplicaId, u64),
+    /// The uplink of a mount has carried some bytes.
+    Slice(Mount),
+    /// Its trouble ends.
+    Mended(Mount),
 }
 
 impl Event {
@@ -66,6 +72,7 @@ impl Event {
         match self {
             Self::Frame { to: Principal::Replica(id), .. }
             | Self::Timer(id, _)
+            | Self::Policy(id, _)
             | Self::Synced(id, _)
             | Self::Stored(id, _) => Some(*id),
             _ => None,

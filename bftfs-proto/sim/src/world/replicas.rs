@@ -85,6 +85,7 @@ impl<W: Workload> World<W> {
         if self.node(id).is_damaged() {
             self.on_damaged(id);
         }
+        self.start_policy(id);
         self.judge_durable(id)?;
         self.pump(id)?;
         self.note(id, None)
@@ -124,6 +125,7 @@ impl<W: Workload> World<W> {
             (Principal::Replica(replica), Principal::Client(id)) => {
                 // All mounts with this certificate receive it.
                 let mounts = self.clients.keys().filter(|mount| self.client_of(**mount) == id);
+                let mounts = mounts.filter(|mount| !self.uplinks.is_away(**mount));
                 for mount in mounts.copied().collect::<Vec<_>>() {
                     self.answer(mount, replica, &message)?;
                 }
@@ -326,7 +328,9 @@ impl<W: Workload> World<W> {
                         let node = &self.nodes[id.0 as usize];
                         self.history.sent(id, &message, node.disk())?;
                     }
-                    self.send_from(id, to, &message);
+                    if !self.tell_policy(id, to, &message) {
+                        self.send_from(id, to, &message);
+                    }
                 }
                 Release::Checkpoint(snapshots) => {
                     self.node_mut(id).store(*snapshots);

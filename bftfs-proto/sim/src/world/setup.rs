@@ -31,6 +31,7 @@ use super::node::Node;
 use super::plot::Plot;
 use super::report::Counts;
 use super::scheme::Scheme;
+use super::uplinks::Uplinks;
 use super::{Mount, World, liars};
 
 /// Separates the random choices of Byzantine members from those of faults, so that the faults of a
@@ -47,8 +48,19 @@ pub(super) fn signer(kind: u8, index: u32) -> Signer {
     Signer::simulated(&seed, signatures::sign)
 }
 
+fn plan_of(rng: &mut Rng, choices: &Choices) -> FaultPlan {
+    let plan = FaultPlan::of(rng, choices.replicas);
+    if choices.starved { FaultPlan { work_takes_time: false, ..plan.calm() } } else { plan }
+}
+
 /// The cluster of a run, identified by its seed. The clients after those of the plan are Byzantine.
-fn cluster_of(seed: u64, level: u32, plan: &FaultPlan, cast: &Cast, caches: bool) -> Cluster {
+fn cluster_of(
+    seed: u64,
+    level: u32,
+    plan: &FaultPlan,
+    cast: &Cast,
+    (caches, is_far): (bool, bool),
+) -> Cluster {
     let n = u32::try_from(plan.replicas).unwrap_or(1);
     let keys = (0..n).map(|i| signer(0, i).public()).collect();
     let clients = (1..=plan.clients + cast.rogues).map(|i| (ClientId(i), signer(1, i).public()));
@@ -62,6 +74,7 @@ fn cluster_of(seed: u64, level: u32, plan: &FaultPlan, cast: &Cast, caches: bool
     }
     // In some runs, clients that are disconnected for a while lose their sessions.
     match seed % 4 {
+        _ if is_far => {}
         0 => cluster.session_nanos = 2_000_000_000,
         1 => {}
         _ => cluster.session_nanos = SESSION_LEAP_NANOS + SESSION_LEAP_NANOS / 5,
@@ -135,11 +148,6 @@ fn known_to_clients(cluster: &Cluster, plan: &FaultPlan) -> Cluster {
     known
 }
 
-/// A Byzantine client with the identity of a replica, which takes delegations back.
-fn warden(cluster: &Cluster, now: Now, seed: u64) -> Rogue {
-    Rogue::new(cluster.clone(), ReplicaId(0).as_client(), signer(0, 0), now, seed)
-}
-
 /// A role that only matters where clients cache, or where replicas are changed; the one that has a
 /// network scheduler of its own; or one against the fast path.
 fn special_role(seed: u64, caches: bool, changes: bool) -> Option<Role> {
@@ -168,21 +176,21 @@ fn behind<W: Workload>(workload: &W, plan: &FaultPlan) -> BTreeMap<Mount, WriteB
 impl<W: Workload> World<W> {
     /// Creates the world of `seed`, with the given overrides.
     #[must_use]
-    pub fn new(seed: u64, choices: &Choices, workload: W) -> Self {
+    pub fn new(seed: u64, choices: &Choices, mut workload: W) -> Self {
         let mut rng = Rng::with_seed(seed);
-        let mut plan = FaultPlan::of(&mut rng, choices.replicas);
-        if choices.starved {
-            plan = FaultPlan { work_takes_time: false, ..plan.calm() };
-        }
+        let mut plan = plan_of(&mut rng, choices);
+        workload.set_founders(plan.replicas);
         let mut cast_rng = Rng::with_seed(seed ^ CAST_SEED);
         let mut cast = Cast::of(&mut cast_rng, plan.replicas, choices);
-        let caches = !choices.no_caches && !(seed / 8).is_multiple_of(4);
+        // Its lease is what shows that a mount is there while its link carries a log.
+        let is_far = workload.is_far() && !choices.no_caches;
+        let caches = is_far || !choices.no_caches && !(seed / 8).is_multiple_of(4);
         (plan.sabotage, plan.stops) = (choices.sabotage, caches && (seed / 16).is_multiple_of(3));
         let changes = choices.replace || choices.resize;
         if choices.role.is_none() {
             special_role(seed, caches, changes).into_iter().for_each(|role| cast.begin_with(role));
         }
-        let cluster = cluster_of(seed, level_of(&workload), &plan, &cast, caches);
+        let cluster = cluster_of(seed, level_of(&workload), &plan, &cast, (caches, is_far));
         let incorrect = cluster.ids().filter(|id| !cast.is_correct(*id)).count();
         let node = |me| node_of(me, &cluster, (&plan, &cast), &mut rng, &workload, choices);
         let nodes = cluster.ids().map(node).collect();
@@ -199,8 +207,7 @@ impl<W: Workload> World<W> {
             let rogue = Rogue::new(cluster.clone(), id, signer(1, id.0), now, cast_rng.u64(..));
             if caches { rogue.with_cache(Arc::new(workload.service())) } else { rogue }
         });
-        let warden = workload.has_warden().then(|| warden(&cluster, now, seed));
-        let rogues = rogues.chain(warden).collect();
+        let rogues = rogues.collect();
         let betrayed = cast_rng.u8(0..4) == 0 && choices.role.is_none() && !changes;
         let first_victim = liars::first_victim(&plan, &cast).filter(|_| betrayed);
         Self {
@@ -214,6 +221,8 @@ impl<W: Workload> World<W> {
             liars: BTreeMap::new(),
             clients: mounts.collect(),
             behind: behind(&workload, &plan),
+            policies: BTreeMap::new(),
+            uplinks: Uplinks::new(seed, if is_far { plan.clients * plan.mounts } else { 0 }),
             workload,
             submitted: BTreeMap::new(),
             outstanding: BTreeMap::new(),

@@ -24,15 +24,28 @@ fn seeds_that_failed_once_pass() {
     }
 }
 
-/// One seed of several hundred finds this, and a change of the mount moves it.
+/// What the first seed from `first` on finds if a rule is broken. With the rule, it must pass. Only
+/// every third seed has links that fail, and a change of the mount may move the one that finds it.
+fn found(first: u64, role: Option<Role>, sabotage: Sabotage) -> String {
+    let fails = |seed, sabotage| {
+        let choices = Choices { role, sabotage, ..Choices::default() };
+        World::new(seed, &choices, DiariesLoad::of(seed)).run().violation
+    };
+    let mut seeds = (first..).step_by(3).take(300);
+    let failed = |seed| Some((seed, fails(seed, Some(sabotage))?));
+    let (seed, found) = seeds.find_map(failed).expect("a seed finds it");
+    assert_eq!(fails(seed, None), None, "seed {seed}");
+    found
+}
+
 #[test]
 fn broken_rules_of_mounts_are_found() {
-    const FIRST: u64 = 2304;
-    let (role, sabotage) = (Some(Role::SilentToOne), Some(Sabotage::TrustDelegation));
-    let choices = Choices { role, sabotage, ..Choices::default() };
-    let fails = |seed| World::new(seed, &choices, DiariesLoad::of(seed)).run().violation;
-    let failed = |seed| Some((seed, fails(seed)?));
-    let (seed, found) = (FIRST..FIRST + 1500).find_map(failed).expect("a seed finds it");
-    assert!(found.starts_with("I10: read"), "seed {seed}: {found:.200}");
-    assert_eq!(run(seed), None, "seed {seed}");
+    let found = found(27, Some(Role::SilentToOne), Sabotage::TrustDelegation);
+    assert!(found.starts_with("I10: read"), "{found:.200}");
+}
+
+#[test]
+fn replicas_that_reclaim_after_five_seconds_are_found() {
+    let found = found(42, None, Sabotage::ReclaimEarly);
+    assert!(found.starts_with("I28"), "{found:.200}");
 }

@@ -1,0 +1,63 @@
+//! The policies of the replicas, where mounts write behind: they nudge holders, and reclaim.
+
+use bftfs_fs::policy::{Policy, PolicyOutput, TICK_NANOS};
+use bftfs_proto::engine::{Input, To};
+use bftfs_proto::level::LEVEL;
+use bftfs_proto::message::Message;
+use bftfs_proto::types::{Principal, ReplicaId};
+
+use crate::clock::MILLI;
+use crate::faults::Sabotage;
+use crate::invariants::Violation;
+use crate::workload::Workload;
+
+use super::{Event, World};
+
+/// How long replicas of release da18de4 wait for a holder, in nanoseconds.
+const EARLY_NANOS: u64 = 5_000 * MILLI;
+
+impl<W: Workload> World<W> {
+    /// A replica has started. A Byzantine one reports every holder at once.
+    pub(super) fn start_policy(&mut self, id: ReplicaId) {
+        if self.behind.is_empty() {
+            return;
+        }
+        let mut policy = Policy::new(id, self.cluster.id, self.signer_of(id), LEVEL, None);
+        if self.cast.liars.contains_key(&id) {
+            policy = policy.with_patience(0);
+        } else if self.plan.sabotage == Some(Sabotage::ReclaimEarly) {
+            policy = policy.with_patience(EARLY_NANOS);
+        }
+        self.policies.insert(id, policy);
+        self.after(TICK_NANOS, Event::Policy(id, self.node(id).life()));
+    }
+
+    pub(super) fn tick_policy(&mut self, id: ReplicaId, life: u64) -> Result<(), Violation> {
+        let (now, node) = (self.clock(id), &self.nodes[id.0 as usize]);
+        let replica = node.replica().filter(|_| node.life() == life);
+        let Some((replica, policy)) = replica.zip(self.policies.get_mut(&id)) else {
+            return Ok(());
+        };
+        let (outputs, me) = (policy.tick(now, replica, None), policy.client());
+        self.after(TICK_NANOS, Event::Policy(id, life));
+        for output in outputs {
+            match output {
+                PolicyOutput::Submit(report) => {
+                    self.note_issued(&report);
+                    self.input(id, Input::Message(me, *report))?;
+                }
+                PolicyOutput::Nudge(client, nudge) => {
+                    self.send_from(id, To::One(Principal::Client(client)), &nudge);
+                }
+                PolicyOutput::Reclaims(..) | PolicyOutput::DiskChanged(_) => {}
+            }
+        }
+        Ok(())
+    }
+
+    /// Gives a message of a replica to its own policy, if it is for that.
+    pub(super) fn tell_policy(&mut self, id: ReplicaId, to: To, message: &Message) -> bool {
+        let policy = self.policies.get_mut(&id).filter(|policy| to == To::One(policy.client()));
+        policy.map(|policy| policy.on_reply(message)).is_some()
+    }
+}
