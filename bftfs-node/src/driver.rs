@@ -10,7 +10,7 @@ use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, ensure};
-use bftfs_fs::policy::{Lapse, Policy, PolicyOutput, TICK_NANOS};
+use bftfs_fs::policy::{Lapse, PolicyOutput, ReplicaPolicy, TICK_NANOS};
 use bftfs_fs::{FileSystem, replicas_below};
 use bftfs_net::identity::days_left;
 use bftfs_net::{Clock, Event, Events, Identity, Links};
@@ -127,7 +127,7 @@ struct Driver {
     storing: usize,
     block_server: BlockServer,
     blocks: StoreBlocks,
-    policy: Policy,
+    policy: ReplicaPolicy,
     /// Its data directory.
     data: PathBuf,
     /// When it was told to stop.
@@ -155,7 +155,8 @@ impl Driver {
     ) -> io::Result<(Self, mpsc::UnboundedReceiver<Done>, mpsc::UnboundedReceiver<Digest>)> {
         let (done, receiver) = mpsc::unbounded_channel();
         let signer = node.identity.signer();
-        let policy = Policy::new(node.me, node.file.id, signer, levels().0, node.reserve_bytes);
+        let policy =
+            ReplicaPolicy::new(node.me, node.file.id, signer, levels().0, node.reserve_bytes);
         let mut driver = Self {
             me: node.me,
             cluster: node.file.name.clone(),

@@ -1,8 +1,8 @@
 //! The policy of a replica: what it tells the others and its clients by its own clock and disk.
 //!
 //! Execution must not depend on either. So a replica reports what it sees in ordered operations
-//! (`reporter.rs`), and the file service acts when enough replicas have. A [`Policy`] is stepped
-//! beside the replica, by the node and by the simulator alike.
+//! (`reporter.rs`), and the file service acts when enough replicas have. A [`ReplicaPolicy`] is
+//! stepped beside the replica, by the node and by the simulator alike.
 //!
 //! - `disk` reports a shortage of space, and its end.
 //! - `overdue` nudges the holders of delegations that others want, and reclaims what they keep.
@@ -45,7 +45,7 @@ use self::ordering_time::OrderingTime;
 use self::overdue::{Holder, Overdue};
 use self::reporter::Reporter;
 
-/// Interval between two calls of [`Policy::tick`], in nanoseconds.
+/// Interval between two calls of [`ReplicaPolicy::tick`], in nanoseconds.
 pub const TICK_NANOS: u64 = 200_000_000;
 /// How long a replica that needs batches waits for those of others, in nanoseconds. With the time
 /// until its own is decided, no gap is longer than one batch counts for.
@@ -54,13 +54,13 @@ const IDLE_NANOS: u64 = SESSION_STEP_NANOS / 2;
 /// What the driver of a replica has to do.
 #[derive(Debug)]
 pub enum PolicyOutput {
-    /// Give this request to the replica, as a message of [`Policy::client`].
+    /// Give this request to the replica, as a message of [`ReplicaPolicy::client`].
     Submit(Box<Verified<Message>>),
     /// Send this nudge to a client. It depends on no record.
     Nudge(ClientId, Box<Message>),
     /// For the log: the replica begins to report that this directory is not returned.
     Reclaims(Ino, Lapse),
-    /// For the log: [`Policy::disk`] has changed from this.
+    /// For the log: [`ReplicaPolicy::disk`] has changed from this.
     DiskChanged(DiskSpace),
 }
 
@@ -85,7 +85,7 @@ impl Sign {
 
 /// See the module. A replica that starts gets a new one.
 #[derive(Debug)]
-pub struct Policy {
+pub struct ReplicaPolicy {
     me: ReplicaId,
     /// The level of this program.
     level: u32,
@@ -96,7 +96,7 @@ pub struct Policy {
     absent: Absent,
 }
 
-impl Policy {
+impl ReplicaPolicy {
     /// The policy of replica `me`, whose program has this level. It keeps `reserve_bytes` of its
     /// disk free; if `None`, that depends on the size of the disk.
     #[must_use]

@@ -25,7 +25,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use bftfs_adversary::Adversary;
 use bftfs_fs::behind::WriteBehind;
-use bftfs_fs::policy::Policy;
+use bftfs_fs::policy::ReplicaPolicy;
 use bftfs_proto::Digest;
 use bftfs_proto::auth::MAC_BYTES;
 use bftfs_proto::client::Client;
@@ -93,7 +93,7 @@ pub struct World<W: Workload> {
     clients: BTreeMap<Mount, (Client, Option<u64>)>,
     /// For mounts that write behind.
     behind: BTreeMap<Mount, WriteBehind>,
-    policies: BTreeMap<ReplicaId, Policy>,
+    policies: BTreeMap<ReplicaId, ReplicaPolicy>,
     uplinks: Uplinks,
     workload: W,
     submitted: BTreeMap<Mount, u64>,

@@ -1,6 +1,6 @@
 //! The policies of the replicas, where mounts write behind: they nudge holders, and reclaim.
 
-use bftfs_fs::policy::{Policy, PolicyOutput, TICK_NANOS};
+use bftfs_fs::policy::{PolicyOutput, ReplicaPolicy, TICK_NANOS};
 use bftfs_proto::engine::{Input, To};
 use bftfs_proto::level::LEVEL;
 use bftfs_proto::message::Message;
@@ -22,7 +22,7 @@ impl<W: Workload> World<W> {
         if self.behind.is_empty() {
             return;
         }
-        let mut policy = Policy::new(id, self.cluster.id, self.signer_of(id), LEVEL, None);
+        let mut policy = ReplicaPolicy::new(id, self.cluster.id, self.signer_of(id), LEVEL, None);
         if self.cast.liars.contains_key(&id) {
             policy = policy.with_patience(0);
         } else if self.plan.sabotage == Some(Sabotage::ReclaimEarly) {
