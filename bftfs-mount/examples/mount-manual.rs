@@ -15,5 +15,6 @@ fn main() -> io::Result<()> {
     for shell in [Shell::Bash, Shell::Fish, Shell::Zsh] {
         clap_complete::generate_to(shell, &mut command, "bftfs-mount", &directory)?;
     }
+    clap_mangen::generate_to(bftfs_mount::sync::SyncCli::command(), &directory)?;
     clap_mangen::generate_to(command, &directory)
 }

@@ -13,9 +13,12 @@ use crate::session::Mode;
 /// Mounts a bftfs cluster on a directory.
 #[derive(Parser, Clone, Debug)]
 #[command(name = "bftfs-mount", version)]
-#[command(after_help = "Unmount with `fusermount3 -u MOUNTPOINT` or with SIGTERM.\n\
+#[command(
+    after_help = "Unmount with `umount MOUNTPOINT`, `fusermount3 -u MOUNTPOINT` or SIGTERM. \
+    The process ends when it has sent all changes.\n\
     Exit status: 0 unmounted (with --daemon: mounted), 1 wrong usage, 2 system error, \
-    32 the mount failed.")]
+    32 the mount failed, 74 changes were lost."
+)]
 pub struct Cli {
     /// The cluster file: the addresses and keys of the replicas.
     #[arg(long, value_name = "FILE", default_value = "/etc/bftfs/cluster.toml")]
@@ -61,7 +64,13 @@ pub struct Cli {
     /// Serve metrics, health and status over HTTP, on 127.0.0.1 if this is only a port.
     #[arg(long, value_name = "[IP:]PORT", value_parser = parse_http)]
     pub http: Option<SocketAddr>,
-    /// Append the log to this file instead of standard error (RUST_LOG selects what is logged).
+    /// Save lost changes in this local directory, which is made when it is needed. The default is
+    /// bftfs-rescue in $XDG_STATE_HOME, or else in /var/lib for the superuser and in ~/.local/state
+    /// for others.
+    #[arg(long, value_name = "DIR")]
+    pub rescue_dir: Option<PathBuf>,
+    /// Append the log to this file instead of standard error, or with --daemon instead of syslog
+    /// (RUST_LOG selects what is logged).
     #[arg(long, value_name = "FILE")]
     pub log: Option<PathBuf>,
     /// Mount nothing, but report which replicas answer, and how fast the cluster and a mount on
@@ -135,7 +144,7 @@ impl Cli {
     }
 }
 
-fn duration(text: &str) -> Result<Duration, String> {
+pub(crate) fn duration(text: &str) -> Result<Duration, String> {
     let duration = humantime::parse_duration(text).map_err(|error| error.to_string())?;
     if duration.is_zero() || duration > Duration::from_secs(24 * 3600) {
         return Err("it must be between 1ns and 24h".to_owned());

@@ -50,7 +50,7 @@ pub fn detach() -> anyhow::Result<()> {
 }
 
 /// Reports to the waiting process that the file system is mounted, and closes the terminal.
-/// Standard error is discarded from now on; the log has a file of its own.
+/// Standard error is discarded from now on; the log goes to its file, or to syslog.
 ///
 /// # Errors
 /// The pipe is gone or the null device cannot be opened.

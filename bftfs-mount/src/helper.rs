@@ -100,6 +100,8 @@ mod tests {
         assert_eq!(translated(call).as_deref(), Some(expected));
         let arguments = expected.split(' ');
         assert!(Cli::try_parse_from(arguments).expect("it is one").settle().is_ok());
+        let rescue = translated("mount.bftfs /a /srv -o rescue_dir=/b").expect("a command");
+        assert!(rescue.contains(" --rescue-dir=/b "), "{rescue}");
         let file = translated("mount.bftfs /a/c.toml /srv").expect("a command");
         assert!(file.contains("--cluster /a/c.toml --cert /a/client.crt"), "{file}");
     }

@@ -14,17 +14,29 @@
 //! [`run`] puts the parts together, [`mountpoint`] mounts and unmounts, [`serve`] waits for the
 //! end, [`daemon`] runs it in the background, [`stats`] counts, [`ops`] reports to operators, and
 //! [`check`] finds out why a mount does not work.
+//!
+//! Changes that the replicas do not have yet are the `backlog`. After an unmount, `ending` sends
+//! it, and `rescue` saves what is lost. The commands [`umount`] and [`sync`] wait for that from
+//! outside, through the socket of `control`.
 
+mod backlog;
 pub mod calls;
 pub mod check;
 pub mod cli;
+mod control;
 pub mod daemon;
+mod ending;
 pub mod fuse;
 pub mod helper;
+mod log;
+mod mount_table;
 pub mod mountpoint;
 pub mod ops;
 pub mod options;
+mod rescue;
 pub mod run;
 pub mod serve;
 pub mod session;
 pub mod stats;
+pub mod sync;
+pub mod umount;

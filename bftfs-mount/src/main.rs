@@ -1,12 +1,25 @@
 //! `bftfs-mount`: mounts a cluster of replicas on a directory.
 
+use std::path::PathBuf;
 use std::process::ExitCode;
 
 use bftfs_mount::cli::Cli;
+use bftfs_mount::sync::{self, SyncCli};
+use bftfs_mount::umount::{self, UmountCli};
 use bftfs_mount::{check, daemon, helper, run};
 use clap::Parser;
 
 fn main() -> ExitCode {
+    let program = PathBuf::from(std::env::args_os().next().unwrap_or_default());
+    let status = match program.file_name().and_then(|name| name.to_str()) {
+        Some(umount::NAME) => UmountCli::try_parse().map(UmountCli::run),
+        Some(sync::NAME) => SyncCli::try_parse().map(SyncCli::run),
+        _ => Ok(mount()),
+    };
+    status.unwrap_or_else(|error| explain(&error))
+}
+
+fn mount() -> ExitCode {
     let arguments = match helper::translate(std::env::args_os().collect()) {
         Ok(Some(arguments)) => arguments,
         Ok(None) => return ExitCode::SUCCESS,

@@ -15,6 +15,7 @@ use rustix::time::{ClockId, clock_gettime};
 use serde::Serialize;
 
 use crate::calls::Volume;
+use crate::rescue::{RescueStatus, Rescuer};
 use crate::session::{Backend, Behind};
 use crate::stats::{CallReport, Stats};
 
@@ -55,6 +56,8 @@ pub struct MountReport {
     cache: Option<CacheStats>,
     /// Changes that are sent later.
     behind: BehindStatus,
+    /// Where lost changes are.
+    rescue: RescueStatus,
     fuse: BTreeMap<&'static str, CallReport>,
     messages_sent: u64,
     messages_received: u64,
@@ -82,6 +85,7 @@ pub(crate) struct OperatedMount<B> {
     pub(crate) client: ClientHandle,
     pub(crate) volume: Volume<Behind<B>>,
     pub(crate) behind: Behind<B>,
+    pub(crate) rescuer: Rescuer,
     pub(crate) stats: Arc<Stats>,
 }
 
@@ -119,6 +123,7 @@ impl<B: Backend> Operated for OperatedMount<B> {
             },
             cache: client.cache,
             behind: self.behind.status(),
+            rescue: self.rescuer.status(),
             fuse: self.stats.report(),
             messages_sent: sent.messages,
             messages_received: received.messages,

@@ -1,33 +1,32 @@
 //! Runs the command: from its arguments to the end of the mount.
 
-use std::fs::OpenOptions;
-use std::io::{IsTerminal, stderr};
-use std::path::{Path, PathBuf, absolute};
-use std::sync::{Arc, Mutex, mpsc};
+use std::path::{PathBuf, absolute};
+use std::sync::{Arc, mpsc};
 use std::time::Duration;
 
 use anyhow::{Context, anyhow, bail};
 use bftfs_fs::FileSystem;
 use bftfs_fs::behind::BehindSettings;
-use bftfs_net::log::Lines;
 use bftfs_net::{AnswerCache, ClientHandle, ClusterFile, Durability, Identity};
 use bftfs_ops::Desk;
 use bftfs_proto::client::{self, How};
 use bftfs_proto::config::SESSION_NANOS;
 use bytes::Bytes;
-use tracing::{info, warn};
-use tracing_subscriber::EnvFilter;
+use tracing::{error, info, warn};
 
+use crate::backlog::Backlog;
 use crate::calls::{Requester, Volume};
 use crate::cli::Cli;
-use crate::daemon;
+use crate::control::{Control, Followers};
+use crate::ending::Ending;
 use crate::fuse::Fuse;
-use crate::mountpoint;
 use crate::ops::{MountFacts, OperatedMount};
 use crate::options::{CacheLevel, MountOptions};
+use crate::rescue::{RescuePlaces, Rescuer};
 use crate::serve::Watch;
 use crate::session::{Backend, Behind, Completion, Done, Error, Mode};
 use crate::stats::Stats;
+use crate::{daemon, log, mount_table, mountpoint};
 
 /// Exit status for wrong usage (mount(8)).
 pub const EXIT_USAGE: u8 = 1;
@@ -35,9 +34,9 @@ pub const EXIT_USAGE: u8 = 1;
 pub const EXIT_SYSTEM: u8 = 2;
 /// Exit status if only the mount itself failed (mount(8)).
 pub const EXIT_MOUNT: u8 = 32;
+/// Exit status of a mount that has lost changes (`EX_IOERR` of sysexits.h).
+pub const EXIT_LOST: u8 = 74;
 
-/// The log filter without `RUST_LOG`.
-const LOG: &str = "info,fuser=error";
 /// The part of the machine's memory that files may take which only this mount uses.
 const OWN_PART: u64 = 8;
 /// How long an unmount waits for calls without an answer.
@@ -96,11 +95,17 @@ impl Backend for Replicas {
 pub fn run(cli: Cli) -> Result<(), MountError> {
     let (mode, options) = cli.settle().or_status(EXIT_USAGE)?;
     let cli = with_absolute_paths(cli).or_status(EXIT_SYSTEM)?;
-    start_log(cli.log.as_deref()).or_status(EXIT_SYSTEM)?;
+    log::start(cli.log.as_deref(), cli.background).or_status(EXIT_SYSTEM)?;
     if cli.background {
         daemon::detach().or_status(EXIT_SYSTEM)?;
     }
     let mountpoint = mountpoint::check(&cli.mountpoint).or_status(EXIT_MOUNT)?;
+    let places = RescuePlaces::new(cli.rescue_dir.as_deref(), &mountpoint);
+    if let Some(chosen) = &cli.rescue_dir {
+        let wrong = |why| anyhow!("--rescue-dir {}: {why}; choose a local one", chosen.display());
+        places.check(chosen).map_err(wrong).or_status(EXIT_USAGE)?;
+    }
+    let rescuer = Rescuer::start(places).context("cannot start a thread").or_status(EXIT_SYSTEM)?;
     let cluster = ClusterFile::load(&cli.cluster).or_status(EXIT_SYSTEM)?;
     let caching = options.caching(mode);
     let cache = (caching != CacheLevel::None).then(|| AnswerCache {
@@ -112,11 +117,22 @@ pub fn run(cli: Cli) -> Result<(), MountError> {
     let replicas = Replicas { client: client.clone(), timeout: cli.timeout };
     let behind = Behind::new(replicas, behind(&cli, &options, caching));
     let volume = Volume::new(behind.clone(), options.policy(mode));
-    let stats = Arc::default();
-    let mount = Mount { mode, options, mountpoint, cluster, client, behind, volume, stats };
-    let served = mount.serve(&cli);
-    mount.leave(cli.timeout);
-    served
+    let backlog = Arc::new(Backlog { behind, rescuer });
+    let (stats, followers) = Default::default();
+    let mount =
+        Mount { mode, options, mountpoint, cluster, client, backlog, volume, stats, followers };
+    let (desk, watch) = mount.prepare(&cli).inspect_err(|_| mount.close())?;
+    let control = mount.begin(&cli, &watch).inspect_err(|_| mount.close())?;
+    let served = mount.serve(&watch);
+    // The next mount may want the same sockets.
+    drop((desk, control));
+    let left = mount.leave(&watch);
+    served.and(left).inspect_err(|failure| {
+        // The caller prints it on standard error.
+        if cli.background || cli.log.is_some() {
+            error!("{:#}", failure.error);
+        }
+    })
 }
 
 /// A mount and its parts.
@@ -126,9 +142,10 @@ struct Mount {
     mountpoint: PathBuf,
     cluster: ClusterFile,
     client: ClientHandle,
-    behind: Behind<Replicas>,
+    backlog: Arc<Backlog<Replicas>>,
     volume: Volume<Behind<Replicas>>,
     stats: Arc<Stats>,
+    followers: Followers,
 }
 
 /// How changes are sent later, if they are.
@@ -147,21 +164,41 @@ fn behind(cli: &Cli, options: &MountOptions, caching: CacheLevel) -> BehindSetti
 }
 
 impl Mount {
-    /// Waits for the replicas, mounts, and serves until the mount ends.
-    fn serve(&self, cli: &Cli) -> Result<(), MountError> {
+    /// Connects the parts, and waits for the replicas.
+    fn prepare(&self, cli: &Cli) -> Result<(Desk, Watch), MountError> {
+        let (behind, rescuer) = (self.backlog.behind.clone(), self.backlog.rescuer.clone());
         let volume = self.volume.clone();
-        self.behind.listen(Box::new(move |news| volume.session().handle(news)));
-        let behind = self.behind.clone();
+        behind.listen(Box::new(move |news| volume.session().handle(news)));
+        behind.rescue_with(move |rescue| rescuer.save(rescue));
         self.client.listen(Box::new(move |news| behind.handle(news)));
         reach(&self.client, &self.volume, cli.connect_timeout).or_status(EXIT_MOUNT)?;
         keep_session(&self.volume, cli.renewal, cli.connect_timeout);
-        let _desk = self.open_desk(cli).or_status(EXIT_SYSTEM)?;
-        let watch = Watch::start().or_status(EXIT_SYSTEM)?;
-        self.start(&watch).or_status(EXIT_MOUNT)?;
-        self.announce();
-        if cli.background {
-            daemon::notify_ready().inspect_err(|_| self.unmount()).or_status(EXIT_SYSTEM)?;
+        let desk = self.open_desk(cli).or_status(EXIT_SYSTEM)?;
+        Ok((desk, Watch::start().or_status(EXIT_SYSTEM)?))
+    }
+
+    /// Mounts, and says so.
+    fn begin(&self, cli: &Cli, watch: &Watch) -> Result<Option<Control>, MountError> {
+        self.start(watch).or_status(EXIT_MOUNT)?;
+        let control = mount_table::find(&self.mountpoint).and_then(|mounted| {
+            Control::open(&mounted, Arc::clone(&self.backlog), self.followers.clone())
+        });
+        if let Err(why) = &control {
+            warn!("umount and bftfs-sync will show no progress: cannot open their socket: {why}");
         }
+        self.announce();
+        // If nobody waits any more, the mount ends in the usual way: it may have changes already.
+        if cli.background
+            && let Err(why) = daemon::notify_ready()
+        {
+            error!("{why:#}");
+            self.unmount();
+        }
+        Ok(control.ok())
+    }
+
+    /// Serves until the mount ends.
+    fn serve(&self, watch: &Watch) -> Result<(), MountError> {
         let served = watch.wait(&self.mountpoint);
         let broken = mountpoint::clear_stale(&self.mountpoint);
         info!("{} is unmounted", self.mountpoint.display());
@@ -230,22 +267,29 @@ impl Mount {
             identity: Identity::load(&cli.cert, &cli.key)?,
             client: self.client.clone(),
             volume: self.volume.clone(),
-            behind: self.behind.clone(),
+            behind: self.backlog.behind.clone(),
+            rescuer: self.backlog.rescuer.clone(),
             stats: Arc::clone(&self.stats),
         };
         Ok(Desk::open(mount, cli.stats_socket.as_deref(), cli.http)?)
     }
 
-    /// Waits for the last answers and closes the session. The replicas then release the locks and
-    /// orphans of this mount at once.
-    fn leave(&self, patience: Duration) {
+    /// Waits for the last answers, sends or saves what is left, and closes the session. Fails if
+    /// the mount has ever lost changes.
+    fn leave(&self, watch: &Watch) -> Result<(), MountError> {
+        let mut ending = Ending::begin(&self.backlog, watch, &self.followers);
         if !self.volume.session().wait_idle(IDLE_TIMEOUT) {
             warn!("some requests were not answered before the session was closed");
         }
-        if !self.behind.leave(patience) {
-            let lost = self.behind.status().unsent;
-            warn!("lost {lost} changes: no quorum of replicas took them before the mount ended");
-        }
+        ending.send();
+        self.close();
+        ending.save();
+        let lost = |loss| anyhow!("the mount on {} has {loss}", self.mountpoint.display());
+        ending.finish().map(lost).map_or(Ok(()), Err).or_status(EXIT_LOST)
+    }
+
+    /// Closes the session. The replicas then release the locks and orphans of this mount at once.
+    fn close(&self) {
         if !self.client.close_blocking() {
             warn!(
                 "cannot close the session: the replicas keep its locks, and unlinked files that it \
@@ -321,26 +365,11 @@ fn with_absolute_paths(cli: Cli) -> anyhow::Result<Cli> {
         cert: full(cli.cert)?,
         key: full(cli.key)?,
         stats_socket: cli.stats_socket.map(full).transpose()?,
+        rescue_dir: cli.rescue_dir.map(full).transpose()?,
         log: cli.log.map(full).transpose()?,
         mountpoint: full(cli.mountpoint)?,
         ..cli
     })
-}
-
-fn start_log(path: Option<&Path>) -> anyhow::Result<()> {
-    let filter = EnvFilter::try_from_default_env().unwrap_or_else(|_| EnvFilter::new(LOG));
-    let log = tracing_subscriber::fmt().with_env_filter(filter).with_target(false);
-    match path {
-        None => {
-            log.with_ansi(stderr().is_terminal()).with_writer(|| Lines(stderr())).init();
-        }
-        Some(path) => {
-            let file = OpenOptions::new().append(true).create(true).open(path);
-            let file = file.with_context(|| format!("cannot log to {}", path.display()))?;
-            log.with_ansi(false).with_writer(Mutex::new(Lines(file))).init();
-        }
-    }
-    Ok(())
 }
 
 #[cfg(test)]

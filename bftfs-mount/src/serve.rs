@@ -3,7 +3,7 @@
 use std::path::Path;
 use std::sync::mpsc::{self, Receiver, RecvTimeoutError, Sender};
 use std::thread;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use anyhow::Context;
 use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
@@ -20,8 +20,9 @@ pub const LINGER: Duration = Duration::from_secs(10);
 enum Event {
     /// The kernel has released the mount.
     Ended,
-    /// A signal asks for an unmount.
-    Signal,
+    /// A signal asks for an unmount. It insists if it is a second one. SIGHUP does not count:
+    /// systemd sends it together with SIGTERM when a user logs out.
+    Signal { insists: bool },
 }
 
 /// Receives SIGTERM, SIGINT and SIGHUP, and the end of the mount.
@@ -42,8 +43,10 @@ impl Watch {
             Signals::new([SIGTERM, SIGINT, SIGHUP]).context("cannot watch for signals")?;
         let to_main = sender.clone();
         thread::Builder::new().name("signals".to_owned()).spawn(move || {
-            for _ in signals.forever() {
-                if to_main.send(Event::Signal).is_err() {
+            let mut is_asked = false;
+            for signal in signals.forever() {
+                let insists = signal != SIGHUP && std::mem::replace(&mut is_asked, true);
+                if to_main.send(Event::Signal { insists }).is_err() {
                     return;
                 }
             }
@@ -65,14 +68,21 @@ impl Watch {
     ///
     /// # Errors
     /// The thread that serves the mount is gone.
-    pub fn wait(self, mountpoint: &Path) -> anyhow::Result<()> {
+    pub fn wait(&self, mountpoint: &Path) -> anyhow::Result<()> {
         loop {
             match self.events.recv().context("the thread that serves the mount is gone")? {
                 Event::Ended => return Ok(()),
-                Event::Signal if end(&self.events, mountpoint) => return Ok(()),
-                Event::Signal => {}
+                Event::Signal { .. } if end(&self.events, mountpoint) => return Ok(()),
+                Event::Signal { .. } => {}
             }
         }
+    }
+
+    /// After [`Self::wait`]: whether a second signal has come, or comes within this time.
+    pub(crate) fn insists_within(&self, time: Duration) -> bool {
+        let end = Instant::now() + time;
+        let next = || self.events.recv_timeout(end.saturating_duration_since(Instant::now())).ok();
+        std::iter::from_fn(next).any(|event| matches!(event, Event::Signal { insists: true }))
     }
 }
 
@@ -93,7 +103,7 @@ fn end(events: &Receiver<Event>, mountpoint: &Path) -> bool {
     }
     match events.recv_timeout(LINGER) {
         Ok(Event::Ended) | Err(RecvTimeoutError::Disconnected) => {}
-        Ok(Event::Signal) | Err(RecvTimeoutError::Timeout) => {
+        Ok(Event::Signal { .. }) | Err(RecvTimeoutError::Timeout) => {
             warn!("{shown} was still in use: its open files fail from now on");
         }
     }

@@ -35,3 +35,27 @@ tests:
           - exp_labels: {severity: warning, instance: b, job: bftfs-node}
             exp_annotations:
               summary: The certificate at b expires in 29d 0h 0m 0s
+  # A mount loses changes and dies. Another one misses a single scrape.
+  - interval: 1m
+    input_series:
+      - series: bftfs_lost_changes_total{instance="a", job="bftfs-mount"}
+        values: 0x4 7x2 stale
+      - series: up{instance="a", job="bftfs-mount"}
+        values: 1x7 0x10
+      - series: up{instance="c", job="bftfs-mount"}
+        values: 1x9 0 1x7
+    alert_rule_test:
+      - eval_time: 4m
+        alertname: BftfsChangesLost
+      - eval_time: 15m
+        alertname: BftfsChangesLost
+        exp_alerts:
+          - exp_labels: {severity: critical, instance: a, job: bftfs-mount}
+            exp_annotations:
+              summary: The mount at a has lost 7 changes
+      - eval_time: 10m
+        alertname: BftfsMountDown
+        exp_alerts:
+          - exp_labels: {severity: critical, instance: a, job: bftfs-mount}
+            exp_annotations:
+              summary: The mount at a does not answer

@@ -40,6 +40,17 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: The mount at {{ $labels.instance }} reaches no quorum, so its calls fail
+      - alert: BftfsChangesLost
+        expr: max_over_time(bftfs_lost_changes_total[1h]) > 0
+        labels: {severity: critical}
+        annotations:
+          summary: The mount at {{ $labels.instance }} has lost {{ $value }} changes
+      - alert: BftfsMountDown
+        expr: up{job="bftfs-mount"} == 0
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: The mount at {{ $labels.instance }} does not answer
       - alert: BftfsViewsChange
         expr: increase(bftfs_view_changes_total[10m]) > 3
         labels: {severity: warning}

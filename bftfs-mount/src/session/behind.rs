@@ -5,13 +5,15 @@ use std::fmt;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
-use bftfs_fs::behind::{BehindOutput, BehindSettings, BehindStatus, CachedRead, WriteBehind};
+use bftfs_fs::behind::{
+    BehindOutput, BehindSettings, BehindStatus, CachedRead, Rescue, WriteBehind,
+};
 use bftfs_fs::{Ino, nudged_delegation};
 use bftfs_net::Clock;
 use bftfs_proto::client::{ClientEvent, Failure, How};
 use bftfs_proto::types::Mono;
 use bytes::Bytes;
-use tracing::warn;
+use tracing::error;
 
 use super::timer::Timer;
 use super::unnested::unnested;
@@ -45,6 +47,8 @@ struct State {
     sent: HashMap<u64, u64>,
     /// When the timer calls next.
     planned: Option<Mono>,
+    /// Takes what is left of lost changes.
+    rescuer: Option<Box<dyn Fn(Box<Rescue>) + Send>>,
 }
 
 impl<B> Clone for Behind<B> {
@@ -69,6 +73,7 @@ impl<B: Backend> Behind<B> {
             calls: HashMap::new(),
             sent: HashMap::new(),
             planned: None,
+            rescuer: None,
         };
         let shared = Shared {
             backend,
@@ -84,6 +89,17 @@ impl<B: Backend> Behind<B> {
     pub fn listen(&self, listener: EventListener) {
         *self.shared.listener.lock().unwrap_or_else(PoisonError::into_inner) =
             Some(Arc::new(listener));
+    }
+
+    /// Passes what is left of lost changes to `rescuer` from now on, before the status counts them.
+    /// All calls wait meanwhile.
+    pub(crate) fn rescue_with(&self, rescuer: impl Fn(Box<Rescue>) + Send + 'static) {
+        self.shared.lock().rescuer = Some(Box::new(rescuer));
+    }
+
+    /// Gives up what the replicas have not confirmed: it is lost.
+    pub(crate) fn abandon(&self) {
+        self.shared.step(|core, now, known| core.abandon(now, known));
     }
 
     /// Handles a message that the replicas sent without a request.
@@ -249,8 +265,13 @@ impl<B: Backend> Shared<B> {
                     done.extend(state.calls.remove(&ticket).map(|call| (call, result)));
                 }
                 #[expect(deprecated, reason = "it is never returned")]
-                BehindOutput::Nudge(_) | BehindOutput::Rescue(_) => {}
-                BehindOutput::Lost { name, changes, .. } => warn!(
+                BehindOutput::Nudge(_) => {}
+                BehindOutput::Rescue(rescue) => {
+                    if let Some(rescuer) = &state.rescuer {
+                        rescuer(rescue);
+                    }
+                }
+                BehindOutput::Lost { name, changes, .. } => error!(
                     "lost {changes} changes in the directory {:?}: the replicas gave it to others \
                      before this mount could send them, refused them, or did not confirm them. \
                      Programs that use its files get EIO",

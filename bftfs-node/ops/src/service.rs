@@ -3,6 +3,7 @@
 use std::convert::Infallible;
 use std::future::pending;
 use std::sync::Arc;
+use std::time::Duration;
 
 use sd_notify::NotifyState;
 use tokio::time::sleep;
@@ -13,6 +14,12 @@ use crate::{Operated, OperatorCommand};
 /// Reports that the process does its work from now on.
 pub fn notify_ready(status: &str) {
     notify(&[NotifyState::Ready, NotifyState::Status(status)]);
+}
+
+/// Reports that the process is about to end, and asks not to be killed within `more` from now.
+pub fn notify_stopping(status: &str, more: Duration) {
+    let more = NotifyState::ExtendTimeoutUsec(more.as_micros().try_into().unwrap_or(u32::MAX));
+    notify(&[NotifyState::Stopping, NotifyState::Status(status), more]);
 }
 
 /// Resets the watchdog as long as the process answers. If it hangs, it is restarted.

@@ -157,6 +157,8 @@ impl MountGuard {
         mount.args(["--mode", options.mode.name()]);
         mount.arg("--stats-socket").arg(self.socket());
         mount.args(&options.extra).arg(&self.point);
+        // For lost changes. Older programs would refuse --rescue-dir.
+        mount.env("XDG_STATE_HOME", &self.folder);
         mount.envs(source.log.map(|log| ("RUST_LOG", log)));
         Ok(in_network(source.host, mount))
     }

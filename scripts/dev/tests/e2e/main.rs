@@ -9,6 +9,7 @@ mod behind;
 mod bench;
 mod crashes;
 mod damage;
+mod ending;
 mod evidence;
 mod failover;
 mod full_disk;

@@ -16,7 +16,7 @@ const PATIENCE: Duration = Duration::from_secs(60);
 const TAIL_BYTES: usize = 2048;
 
 /// Runs `test` on a cluster that was deployed as the document says.
-fn with_testbed(link: Link, test: impl FnOnce(&Testbed) -> Result<()>) {
+pub(crate) fn with_testbed(link: Link, test: impl FnOnce(&Testbed) -> Result<()>) {
     let (_alone, dir) = alone();
     let testbed = Testbed::start(dir.path(), link).expect("hosts can be made here");
     if let Err(error) = testbed.deploy().and_then(|()| test(&testbed)) {

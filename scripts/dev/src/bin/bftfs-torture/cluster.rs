@@ -230,7 +230,7 @@ impl Cluster {
         let log = self.dir.join(format!("logs/{host}.log"));
         let log = File::options().create(true).append(true).open(log)?;
         let mut command = in_network(Some(self.testbed().host(host)?.pid), command);
-        command.current_dir(&self.dir).env("HOME", &self.dir).env_remove("XDG_STATE_HOME");
+        command.current_dir(&self.dir).env("HOME", &self.dir).env("XDG_STATE_HOME", &self.dir);
         command.stdin(Stdio::null()).stdout(log.try_clone()?).stderr(log);
         // Linux hangs up a whole group if it has a stopped process when its shell ends.
         command.process_group(0).spawn().context("cannot run nsenter(1)")

@@ -1,0 +1,117 @@
+//! After the unmount: sends what is left, saves what cannot be sent, and says how far that is.
+
+use std::sync::mpsc::RecvTimeoutError;
+use std::time::Duration;
+
+use tracing::{error, info, warn};
+
+use crate::backlog::{Backlog, TICK};
+use crate::control::{Followers, News};
+use crate::serve::Watch;
+use crate::session::Backend;
+
+/// How long the return of delegations may take. Otherwise they end with the session.
+const RETURN_TIMEOUT: Duration = Duration::from_secs(5);
+/// The pause between two attempts to save lost changes.
+const SAVE_PAUSE: Duration = Duration::from_secs(5);
+/// What the service manager is asked to wait after each sign of life.
+const EXTENSION: Duration = Duration::from_secs(30);
+/// After the first sign of life, the log has one of so many.
+const LOGGED_PART: u32 = 5;
+
+/// A mount that is unmounted.
+#[derive(Debug)]
+pub(crate) struct Ending<'a, B> {
+    backlog: &'a Backlog<B>,
+    watch: &'a Watch,
+    followers: &'a Followers,
+    ticks: u32,
+}
+
+impl<'a, B: Backend> Ending<'a, B> {
+    pub(crate) fn begin(
+        backlog: &'a Backlog<B>,
+        watch: &'a Watch,
+        followers: &'a Followers,
+    ) -> Self {
+        followers.tell(&News::Ending);
+        bftfs_ops::notify_stopping("unmounted", EXTENSION);
+        Self { backlog, watch, followers, ticks: 0 }
+    }
+
+    /// Sends while the replicas take changes. The rest is lost.
+    pub(crate) fn send(&mut self) {
+        let (backlog, behind) = (self.backlog, &self.backlog.behind);
+        // From here on, files that are still open add nothing.
+        if behind.leave(Duration::ZERO) {
+            return;
+        }
+        let mut is_wanted = true;
+        let is_sent = backlog.send(|left| {
+            self.show(format!("{left}; a second signal gives them up"));
+            is_wanted = !self.watch.insists_within(Duration::ZERO);
+            is_wanted
+        });
+        self.followers.tell(&News::Ending);
+        if !is_wanted {
+            warn!("a second signal ends the wait for the replicas");
+        } else if !is_sent {
+            warn!("no quorum of replicas took changes within --timeout: the mount gives up");
+        } else if behind.leave(RETURN_TIMEOUT) {
+            return;
+        }
+        behind.abandon();
+        self.followers.tell(&News::Ending);
+    }
+
+    /// Waits until lost changes are on a local disk. Only a second signal gives them up.
+    pub(crate) fn save(&mut self) {
+        let rescuer = &self.backlog.rescuer;
+        let mut is_told = false;
+        while rescuer.status().unsaved > 0 {
+            let tried = rescuer.retry();
+            while tried.recv_timeout(TICK) == Err(RecvTimeoutError::Timeout) {
+                if !is_told {
+                    self.show("saving lost changes".to_owned());
+                }
+            }
+            if rescuer.status().unsaved == 0 {
+                return;
+            }
+            // No more time is asked for: a full disk must not keep the machine from stopping.
+            if !std::mem::replace(&mut is_told, true) {
+                let stuck = format!(
+                    "lost changes cannot be saved (the log says why); process {} tries on until a \
+                     second signal",
+                    std::process::id()
+                );
+                error!("{stuck}");
+                bftfs_ops::notify_stopping(&stuck, EXTENSION);
+                self.tell_last(&News::Stalled(stuck));
+            }
+            if self.watch.insists_within(SAVE_PAUSE) {
+                return;
+            }
+        }
+    }
+
+    /// Returns what the mount has lost, if anything.
+    pub(crate) fn finish(self) -> Option<String> {
+        self.tell_last(&News::Done);
+        self.backlog.loss()
+    }
+
+    fn tell_last(&self, last: &News) {
+        self.backlog.loss().into_iter().for_each(|loss| self.followers.tell(&News::Lost(loss)));
+        self.followers.tell(last);
+    }
+
+    fn show(&mut self, progress: String) {
+        if self.ticks.is_multiple_of(LOGGED_PART) {
+            info!("{progress}");
+        }
+        self.ticks += 1;
+        bftfs_ops::notify_stopping(&progress, EXTENSION);
+        self.followers.tell(&News::Waiting(progress));
+    }
+}

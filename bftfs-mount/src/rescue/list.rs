@@ -1,0 +1,179 @@
+//! `changes.txt`: lost changes for a person to read, one on each line.
+
+use std::ffi::OsStr;
+use std::fs::File;
+use std::io::{self, BufWriter, Write as _};
+use std::os::unix::ffi::OsStrExt as _;
+use std::path::Path;
+use std::time::{Duration, UNIX_EPOCH};
+
+use bftfs_fs::behind::Rescue;
+use bftfs_fs::{Attributes, Ino, Operation, SetAttributes, SetTime, Time};
+
+use super::files::Saved;
+
+/// The first second of the year 10000.
+const SECONDS_MAX: u64 = 253_402_300_800;
+
+/// Bytes in quotes, with escapes for all that is not printable text.
+pub(super) fn quoted(bytes: &[u8]) -> String {
+    format!("{:?}", OsStr::from_bytes(bytes))
+}
+
+pub(super) fn write(
+    list: File,
+    rescue: &Rescue,
+    saved: &[(Attributes, Saved)],
+    mountpoint: &Path,
+) -> io::Result<()> {
+    let mut list = BufWriter::new(list);
+    let (name, Ino(top)) = rescue.directory();
+    writeln!(
+        list,
+        "Lost changes in the directory {} (inode {top}) of {mountpoint:?}.",
+        quoted(name)
+    )?;
+    writeln!(list, "Paths begin in that directory, and are those after the last change.")?;
+    writeln!(list, "If only the answer of the replicas was lost, they have the first changes.")?;
+    writeln!(list, "\nChanges:")?;
+    for (at, call) in rescue.changes() {
+        let (uid, what) = (call.credentials.uid, call.operation.name());
+        let arguments = arguments(rescue, &call.operation);
+        writeln!(list, "{} uid {uid} {what} {arguments}", time(at))?;
+    }
+    writeln!(list, "\nSaved files:")?;
+    for (file, Saved { path, is_split }) in saved {
+        let Attributes { ino: Ino(ino), size, mode, uid, gid, .. } = file;
+        let path = quoted(path);
+        write!(list, "{path} inode {ino}, {size} bytes, mode {mode:04o}, owner {uid}:{gid}")?;
+        if *is_split {
+            write!(list, "; too large for this disk: the rest is in inodes/{ino}+OFFSET")?;
+        }
+        writeln!(list)?;
+    }
+    list.flush()
+}
+
+fn time(Time { sec, nsec }: Time) -> String {
+    let since = u64::try_from(sec).ok().filter(|sec| *sec < SECONDS_MAX);
+    since.map_or_else(
+        || format!("@{sec}"),
+        |sec| humantime::format_rfc3339_millis(UNIX_EPOCH + Duration::new(sec, nsec)).to_string(),
+    )
+}
+
+/// The path of a file, or of a name in it.
+fn path(rescue: &Rescue, ino: Ino, name: Option<&[u8]>) -> String {
+    match (rescue.path(ino), name) {
+        (Some(names), None) if names.is_empty() => quoted(b"."),
+        (Some(names), name) => {
+            let names: Vec<&[u8]> = names.iter().map(|name| &name[..]).chain(name).collect();
+            quoted(&names.join(&b'/'))
+        }
+        (None, None) => format!("inode {}", ino.0),
+        (None, Some(name)) => format!("{} in inode {}", quoted(name), ino.0),
+    }
+}
+
+fn arguments(rescue: &Rescue, operation: &Operation) -> String {
+    use Operation as O;
+    let file = |ino: &Ino| path(rescue, *ino, None);
+    let entry = |parent: &Ino, name: &[u8]| path(rescue, *parent, Some(name));
+    let truncated = |truncate: &bool| if *truncate { ", truncated" } else { "" };
+    // The umask is in the higher bits.
+    let bits = |mode: &u32| format!("mode {:04o}", mode & 0o7777);
+    match operation {
+        O::Create { parent, name, mode, truncate, .. } => {
+            format!("{}, {}{}", entry(parent, name), bits(mode), truncated(truncate))
+        }
+        O::Mkdir { parent, name, mode } | O::MkdirDelegated { parent, name, mode } => {
+            format!("{}, {}", entry(parent, name), bits(mode))
+        }
+        O::Mknod { parent, name, kind, mode, rdev } => {
+            format!("{}, {kind:?}, {}, device {rdev}", entry(parent, name), bits(mode))
+        }
+        O::Symlink { parent, name, target } => {
+            format!("{} to {}", entry(parent, name), quoted(target))
+        }
+        O::Link { ino, parent, name } => format!("{} to {}", entry(parent, name), file(ino)),
+        O::Unlink { parent, name, .. } | O::Rmdir { parent, name, .. } => entry(parent, name),
+        O::Rename { parent, name, new_parent, new_name, mode, .. } => {
+            format!("{} to {}, {mode:?}", entry(parent, name), entry(new_parent, new_name))
+        }
+        O::Open { ino, truncate, .. } => format!("{}{}", file(ino), truncated(truncate)),
+        O::Setattr { ino, set, .. } => format!("{}{}", file(ino), attributes(set)),
+        O::Write { ino, append: true, data, .. } => {
+            format!("{}, {} bytes at the end", file(ino), data.len())
+        }
+        O::Write { ino, offset, data, .. } | O::WriteBack { ino, offset, data, .. } => {
+            format!("{}, {} bytes at {offset}", file(ino), data.len())
+        }
+        O::Allocate { ino, offset, length, how } => {
+            format!("{}, {length} bytes at {offset}, {how:?}", file(ino))
+        }
+        O::Copy { ino, offset, target, target_offset, length, .. } => {
+            let (from, to) = (file(ino), file(target));
+            format!("{from} at {offset} to {to} at {target_offset}, up to {length} bytes")
+        }
+        O::Setxattr { ino, name, value, .. } => {
+            format!("{}, {} = {}", file(ino), quoted(name), quoted(value))
+        }
+        O::Removexattr { ino, name } => format!("{}, {}", file(ino), quoted(name)),
+        // These change no file, or are never written behind.
+        O::Null
+        | O::Lookup { .. }
+        | O::Getattr { .. }
+        | O::Access { .. }
+        | O::Readlink { .. }
+        | O::Read { .. }
+        | O::Readdir { .. }
+        | O::Statfs
+        | O::Release { .. }
+        | O::Getxattr { .. }
+        | O::Listxattr { .. }
+        | O::Seek { .. }
+        | O::SetLock { .. }
+        | O::GetLock { .. }
+        | O::CancelLock { .. }
+        | O::ReleaseLocks { .. }
+        | O::SetClient { .. }
+        | O::RevokeClient { .. }
+        | O::ListClients { .. }
+        | O::Subscribe { .. }
+        | O::Hold { .. }
+        | O::SetCapacity { .. }
+        | O::ReportDisk { .. }
+        | O::Log { .. }
+        | O::Holds { .. }
+        | O::Reclaim { .. }
+        | O::Delegate { .. }
+        | O::Records { .. }
+        | O::ReportLevel { .. }
+        | O::SetReplica { .. }
+        | O::ListReplicas
+        | O::ReportVoting
+        | O::SetApprovals { .. }
+        | O::ListRequests
+        | O::Withdraw
+        | O::RaiseLevel { .. }
+        | O::Budget
+        | O::SetLockAsHolder { .. }
+        | O::GetLockAsHolder { .. } => String::new(),
+    }
+}
+
+fn attributes(set: &SetAttributes) -> String {
+    let when = |set| match set {
+        SetTime::Now => "now".to_owned(),
+        SetTime::At(at) => time(at),
+    };
+    let all = [
+        set.mode.map(|mode| format!(", mode {:04o}", mode & 0o7777)),
+        set.uid.map(|uid| format!(", owner {uid}")),
+        set.gid.map(|gid| format!(", group {gid}")),
+        set.size.map(|size| format!(", size {size}")),
+        set.atime.map(|atime| format!(", atime {}", when(atime))),
+        set.mtime.map(|mtime| format!(", mtime {}", when(mtime))),
+    ];
+    all.into_iter().flatten().collect()
+}

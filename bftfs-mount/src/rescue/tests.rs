@@ -1,0 +1,176 @@
+//! Rescues of a holder whose log never reaches the file service.
+
+use std::ffi::OsStr;
+use std::fs;
+use std::os::unix::ffi::OsStrExt as _;
+use std::os::unix::fs::{FileExt as _, MetadataExt as _, symlink};
+
+use bftfs_fs::behind::{BehindOutput, BehindSettings, WriteBehind};
+use bftfs_fs::{
+    Call, Credentials, FileSystem, Ino, LEVEL, Operation, ROOT, Response, decode_outcome,
+};
+use bftfs_proto::client::How;
+use bftfs_proto::service::{Context, Service as _};
+use bftfs_proto::types::{ClientId, Mono, Seq, SessionId, Wall};
+use bftfs_state::Tree;
+use bytes::Bytes;
+use rustix::fs::{Mode, OFlags, openat};
+
+use super::*;
+
+struct Holder {
+    service: FileSystem,
+    tree: Tree,
+    mount: WriteBehind,
+    top: Ino,
+}
+
+impl Holder {
+    fn new() -> Self {
+        let (service, mut tree) = (FileSystem::new(1 << 34, 1 << 20), Tree::new());
+        service.genesis(&mut tree);
+        service.begin_at_level(&mut tree, LEVEL);
+        let (commit_nanos, patience_nanos, bytes_max) = (1 << 40, 1 << 40, 1 << 30);
+        let settings = BehindSettings { delegates: true, commit_nanos, patience_nanos, bytes_max };
+        let mut holder = Self { service, tree, mount: WriteBehind::new(settings), top: ROOT };
+        holder.call(Operation::Null);
+        holder.top = holder.mkdir(ROOT, b"top");
+        holder
+    }
+
+    /// No time passes, so the log is not sent.
+    fn call(&mut self, operation: Operation) -> Response {
+        let (client, session, time) = (ClientId(1), SessionId(1), Wall(1 << 60));
+        let context = Context { client, session, time, seq: Seq(0) };
+        let Self { service, tree, mount, .. } = self;
+        let before = tree.clone();
+        let known = |read: &Bytes| Some(service.query(&before, &context, read)?.result.to_bytes());
+        let call = Call { credentials: Credentials::default(), operation }.encode();
+        let mut answer = mount.submit(Mono(1), 1, call, How::Ordered, &known);
+        while let Some(output) = mount.poll_output() {
+            if let BehindOutput::Send { request, operation, .. } = output {
+                let result = service.execute(tree, &context, &operation, &mut Vec::new());
+                mount.answered(Mono(1), request, Ok(result.to_bytes()), &known);
+            } else if let BehindOutput::Complete { result, .. } = output {
+                answer = result.ok();
+            }
+        }
+        decode_outcome(&answer.expect("an answer")).unwrap().unwrap()
+    }
+
+    fn make(&mut self, operation: Operation) -> Ino {
+        let Response::Attributes(made) = self.call(operation) else { panic!("no attributes") };
+        made.ino
+    }
+
+    fn mkdir(&mut self, parent: Ino, name: &[u8]) -> Ino {
+        self.make(Operation::Mkdir { parent, name: name.to_vec().into(), mode: 0o755 })
+    }
+
+    fn file(&mut self, parent: Ino, name: &[u8], mode: u32, offset: u64) -> Ino {
+        let (name, exclusive, truncate) = (name.to_vec().into(), true, false);
+        let ino = self.make(Operation::Create { parent, name, mode, exclusive, mask: 0, truncate });
+        self.call(Operation::Write { ino, offset, append: false, data: "text".into() });
+        ino
+    }
+
+    fn lose(mut self) -> Box<Rescue> {
+        self.mount.abandon(Mono(1), &|_| None);
+        let mut outputs = std::iter::from_fn(|| self.mount.poll_output());
+        let rescue = outputs.find_map(|output| match output {
+            BehindOutput::Rescue(rescue) => Some(rescue),
+            _ => None,
+        });
+        rescue.expect("changes were not sent")
+    }
+}
+
+#[test]
+fn files_are_saved_whatever_their_names_and_sizes_are() {
+    let (mut holder, place) = (Holder::new(), tempfile::tempdir().unwrap());
+    let (top, long) = (holder.top, [b'n'; 255]);
+    holder.file(top, b"a\n\xff\"b", 0o6751, 0);
+    holder.file(top, b"sparse", 0, 1 << 30);
+    let vast = holder.file(top, b"vast", 0o644, 1 << 62);
+    let nameless = holder.file(top, b"gone", 0o644, 0);
+    holder.call(Operation::Unlink { parent: top, name: "gone".into(), keep: true });
+    holder.call(Operation::Symlink { parent: top, name: "link".into(), target: "/etc".into() });
+    let deep = (0..20).fold(top, |parent, _| holder.mkdir(parent, &long));
+    holder.file(deep, &long, 0o644, 0);
+    let saved = write(&holder.lose(), place.path(), Path::new("/mnt")).unwrap();
+
+    assert_eq!(fs::metadata(&saved).unwrap().mode() & 0o7777, 0o700);
+    let odd = saved.join(OsStr::from_bytes(b"files/a\n\xff\"b"));
+    assert_eq!(fs::read(&odd).unwrap(), b"text");
+    assert_eq!(fs::metadata(&odd).unwrap().mode() & 0o7700, 0o700);
+    let (sparse, mut end) = (File::open(saved.join("files/sparse")).unwrap(), [0; 5]);
+    assert_eq!((sparse.read_at(&mut end, 1 << 30).unwrap(), &end), (4, b"text\0"));
+    assert!(sparse.metadata().unwrap().blocks() < 1 << 14, "the hole takes no room");
+    let whole = File::open(saved.join("files/vast")).unwrap();
+    let piece = File::open(saved.join(format!("inodes/{}+{}", vast.0, 1_u64 << 62)));
+    let (file, offset) = piece.map_or((whole, 1 << 62), |piece| (piece, 0));
+    assert_eq!((file.read_at(&mut end, offset).unwrap(), &end), (4, b"text\0"));
+    assert_eq!(fs::read(saved.join(format!("inodes/{}", nameless.0))).unwrap(), b"text");
+    assert!(!saved.join("files/link").is_symlink());
+    let enter = |at, _| openat(at, &long[..], OFlags::RDONLY, Mode::empty()).unwrap().into();
+    let deep: File = (0..21).fold(File::open(saved.join("files")).unwrap(), enter);
+    assert_eq!(io::read_to_string(deep).unwrap(), "text");
+
+    let list = fs::read_to_string(saved.join("changes.txt")).unwrap();
+    let changes: Vec<&str> =
+        list.lines().filter_map(|l| Some(l.split_once(" uid 0 ")?.1)).collect();
+    assert_eq!(changes[0], r#"create "a\n\xFF\"b", mode 6751"#);
+    assert_eq!(changes[3], r#"write "sparse", 4 bytes at 1073741824"#);
+    assert_eq!(changes[7], format!("write inode {}, 4 bytes at 0", nameless.0));
+    assert_eq!(changes[8..10], [r#"unlink "gone""#, r#"symlink "link" to "/etc""#]);
+    assert_eq!(changes.len(), 32);
+}
+
+#[test]
+fn no_name_and_no_link_leads_out_of_the_directory() {
+    let outside = tempfile::tempdir().unwrap();
+    let inside = outside.path().join("inside");
+    fs::create_dir(&inside).unwrap();
+    symlink("..", inside.join("up")).unwrap();
+    symlink("../x", inside.join("dangling")).unwrap();
+    let top = File::open(&inside).unwrap();
+    for path in [&[&b".."[..], b"x"][..], &[b"../x"], &[b"up", b"x"], &[b"dangling"]] {
+        assert!(files::create(&top, path, 0).is_err(), "{path:?}");
+    }
+    assert_eq!(fs::read_dir(outside.path()).unwrap().count(), 1);
+}
+
+#[test]
+fn what_cannot_be_saved_is_kept_until_a_place_outside_the_mount_works() {
+    let directory = tempfile::tempdir().unwrap();
+    let here = directory.path().canonicalize().unwrap();
+    let [mountpoint, link, first, second] = ["mnt", "link", "1", "2"].map(|name| here.join(name));
+    fs::create_dir(&mountpoint).unwrap();
+    symlink("mnt", &link).unwrap();
+    [&first, &second].into_iter().for_each(|place| fs::write(place, "no directory").unwrap());
+    let all = vec![link.join("a"), here.join("new/../mnt/b"), first, second.clone()];
+    let rescuer = Rescuer::start(RescuePlaces { all, mountpoint: mountpoint.clone() }).unwrap();
+    let mut holder = Holder::new();
+    holder.file(holder.top, b"file", 0o644, 0);
+    rescuer.save(holder.lose());
+    rescuer.retry().recv().unwrap();
+    assert_eq!((rescuer.status().unsaved, fs::read_dir(mountpoint).unwrap().count()), (1, 0));
+
+    fs::remove_file(&second).unwrap();
+    rescuer.retry().recv().unwrap();
+    let RescueStatus { directories, unsaved } = rescuer.status();
+    assert_eq!((unsaved, directories.len()), (0, 1));
+    assert!(Path::new(&directories[0]).starts_with(second));
+    assert_eq!(fs::read(Path::new(&directories[0]).join("files/file")).unwrap(), b"text");
+}
+
+#[test]
+fn the_default_place_depends_on_the_user() {
+    let default = |is_root, state: &str| {
+        let variable = |name: &str| Some(if name == "HOME" { "/home/a" } else { state }.into());
+        places::default(is_root, variable).unwrap()
+    };
+    assert_eq!(default(true, ""), Path::new("/var/lib/bftfs-rescue"));
+    assert_eq!(default(false, ""), Path::new("/home/a/.local/state/bftfs-rescue"));
+    assert_eq!(default(true, "/state"), Path::new("/state/bftfs-rescue"));
+}

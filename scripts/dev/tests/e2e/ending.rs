@@ -1,0 +1,225 @@
+//! The end of a mount with unsent changes: umount(8) and its helper, signals, and rescues.
+
+use std::fs;
+use std::io::{BufRead as _, BufReader, Read};
+use std::os::unix::net::UnixDatagram;
+use std::process::{Child, Stdio};
+use std::sync::mpsc::{self, Receiver};
+use std::thread;
+use std::time::Duration;
+
+use anyhow::{Context as _, Result, ensure};
+use bftfs_dev::testbed::{Link, Testbed};
+use bftfs_dev::wait_until;
+use tempfile::TempDir;
+
+use crate::testbed::with_testbed;
+
+const PATIENCE: Duration = Duration::from_secs(120);
+/// The exit status after a loss.
+const LOST: i32 = 74;
+
+/// Puts the names that the package has, and a /dev/log of the test, into alice's mount namespace.
+const INSTALL: &str = r#"
+    mkdir /mnt/own /mnt/m; mount -t tmpfs tmpfs /mnt/own; cd /mnt/own; mkdir sbin dev
+    for name in mount.bftfs umount.fuse.bftfs bftfs-sync; do
+        ln -s "$(command -v bftfs-mount)" sbin/$name
+    done
+    ln -s "$SOCKET" dev/log
+    mount -t overlay -o lowerdir=sbin:/sbin overlay /sbin
+    mount -t overlay -o lowerdir=dev:/dev overlay /dev
+"#;
+
+/// The host alice. With `commit=3600` her small changes stay unsent until somebody waits for them.
+struct Alice<'a> {
+    testbed: &'a Testbed,
+    /// What her programs tell syslog and the service manager.
+    told: Receiver<String>,
+    sockets: TempDir,
+}
+
+fn with_alice(test: impl FnOnce(&Alice<'_>) -> Result<()>) {
+    with_testbed(Link::default(), |testbed| {
+        let (sockets, (tell, told)) = (tempfile::tempdir()?, mpsc::channel());
+        let path = sockets.path().join("socket");
+        let socket = UnixDatagram::bind(&path)?;
+        thread::spawn(move || {
+            let mut bytes = [0; 8192];
+            while let Ok(length) = socket.recv(&mut bytes) {
+                let _heard = tell.send(String::from_utf8_lossy(&bytes[..length]).into_owned());
+            }
+        });
+        let alice = Alice { testbed, told, sockets };
+        alice.run(&format!("SOCKET={}\n{INSTALL}", path.display()))?;
+        test(&alice)
+    });
+}
+
+impl Alice<'_> {
+    fn run(&self, commands: &str) -> Result<String> {
+        self.testbed.shell("alice", &format!("unset XDG_STATE_HOME\n{commands}"))
+    }
+
+    fn start(&self, commands: &str) -> Result<Child> {
+        let mut shell = self.testbed.command("alice", "sh")?;
+        shell.env_remove("XDG_STATE_HOME").env("NOTIFY_SOCKET", self.sockets.path().join("socket"));
+        Ok(shell.args(["-e", "-c", commands]).stderr(Stdio::piped()).spawn()?)
+    }
+
+    /// Starts a mount on /mnt/m as a service. Its PID is in /mnt/pid.
+    fn serve(&self, options: &str) -> Result<Child> {
+        // A shell stays between: nsenter(1) would stop together with its child.
+        let mount = format!("sh -c 'echo $$ >/mnt/pid; exec bftfs-mount {options} /mnt/m'; exit");
+        let mount = self.start(&mount)?;
+        self.tells("READY=1").map(|_| mount)
+    }
+
+    fn tells(&self, words: &str) -> Result<String> {
+        let mut told = std::iter::from_fn(|| self.told.recv_timeout(PATIENCE).ok());
+        told.find(|text| text.contains(words)).with_context(|| format!("nobody tells {words:?}"))
+    }
+
+    fn write(&self, directory: &str) -> Result<()> {
+        self.run(&format!("mkdir /mnt/m/{directory}; echo text >/mnt/m/{directory}/f")).map(drop)
+    }
+
+    fn cut(&self, cut: bool) -> Result<()> {
+        self.testbed.change_link("alice", |link| link.cut = cut)
+    }
+
+    fn has_sent(&self, directory: &str) -> Result<()> {
+        self.testbed.shell("bob", &format!("grep -x text /mnt/bftfs/{directory}/f")).map(drop)
+    }
+}
+
+/// Waits for the end, and returns what it said.
+fn ends_with(status: i32, child: Child) -> Result<String> {
+    let output = child.wait_with_output()?;
+    let said = String::from_utf8_lossy(&output.stderr).into_owned();
+    ensure!(output.status.code() == Some(status), "{} instead of {status}: {said}", output.status);
+    Ok(said)
+}
+
+fn first_line(said: impl Read) -> Result<String> {
+    BufReader::new(said).lines().next().context("it says nothing")?.map_err(Into::into)
+}
+
+#[test]
+fn after_umount_or_a_sync_the_power_may_fail() {
+    with_alice(|alice| {
+        let mount = alice.serve("-o commit=3600")?;
+        alice.write("unmounted")?;
+        alice.cut(true)?;
+        // As systemd calls it. Without -c, its statfs would wait for the changes too.
+        let mut umount = alice.start("umount -c /mnt/m; kill -KILL $(cat /mnt/pid) || true")?;
+        let progress = first_line(umount.stderr.as_mut().context("it is piped")?)?;
+        ensure!(progress.contains("waiting for the replicas to take 2 changes"), "{progress}");
+        alice.cut(false)?;
+        ends_with(0, umount)?;
+        mount.wait_with_output()?;
+        alice.has_sent("unmounted")?;
+
+        // From another network namespace, the process can be reached only through the kernel.
+        for (directory, sync) in [("synced", "bftfs-sync"), ("afar", "unshare --net bftfs-sync")] {
+            let mount = alice.serve("-o commit=3600")?;
+            alice.write(directory)?;
+            alice.run(&format!("{sync}; kill -STOP $(cat /mnt/pid)"))?;
+            ends_with(75, alice.start(&format!("{sync} --within 200ms /mnt/m"))?)?;
+            alice.run("kill -KILL $(cat /mnt/pid)")?;
+            mount.wait_with_output()?;
+            let said = ends_with(0, alice.start("umount /mnt/m")?)?;
+            ensure!(said.contains("its process is gone"), "{said}");
+        }
+        // Side by side, because each waits until the replicas have taken its directory back.
+        thread::scope(|scope| {
+            let read = |name| format!("grep -x text /mnt/bftfs/{name}/f");
+            let testbed = alice.testbed;
+            let reads =
+                ["synced", "afar"].map(|it| scope.spawn(move || testbed.shell("bob", &read(it))));
+            reads.into_iter().try_for_each(|read| read.join().expect("no panic").map(drop))
+        })
+    });
+}
+
+#[test]
+fn an_unmounted_mount_goes_on_sending_and_shows_it() {
+    with_alice(|alice| {
+        let mount = alice.serve("")?;
+        alice.testbed.change_link("alice", |link| link.rate = 20_000_000.try_into().ok())?;
+        alice.run("mkdir /mnt/m/slow; seq 300000 >/mnt/m/slow/f; fusermount3 -u /mnt/m")?;
+        ends_with(0, mount)?;
+        alice.testbed.shell("bob", "seq 300000 | cmp - /mnt/bftfs/slow/f")?;
+
+        let ways = [("lazy", "umount -l /mnt/m"), ("logout", "kill $PID; kill -HUP $PID")];
+        for (directory, end) in ways {
+            let mount = alice.serve("-o commit=3600")?;
+            alice.write(directory)?;
+            alice.cut(true)?;
+            alice.run(&format!("PID=$(cat /mnt/pid); {end}"))?;
+            let told = alice.tells("STATUS=waiting for the replicas to take 2 changes")?;
+            ensure!(told.contains("EXTEND_TIMEOUT_USEC="), "{told}");
+            alice.cut(false)?;
+            let log = ends_with(0, mount)?;
+            ensure!(log.contains("waiting for the replicas") && !log.contains("lost 0"), "{log}");
+            alice.has_sent(directory)?;
+        }
+        alice.run("test ! -e /var/lib/bftfs-rescue").map(drop)
+    });
+}
+
+#[test]
+fn a_mount_that_gives_up_saves_its_changes_and_fails() {
+    with_alice(|alice| {
+        let mount = alice.serve("-o commit=3600 --timeout 3s --rescue-dir /proc/none")?;
+        alice.write("late")?;
+        alice.cut(true)?;
+        let said = ends_with(LOST, alice.start("umount -c /mnt/m")?)?;
+        ensure!(said.contains("lost 2 changes; see \"/var/lib/bftfs-rescue/bftfs-"), "{said}");
+        alice.run("grep -x text /var/lib/bftfs-rescue/*/files/f")?;
+        let log = ends_with(LOST, mount)?;
+        ensure!(log.contains("cannot save lost changes in \"/proc/none\""), "{log}");
+
+        alice.cut(false)?;
+        let mount = alice.serve("-o commit=3600 --timeout 1h --rescue-dir /mnt/saved")?;
+        alice.write("impatient")?;
+        alice.cut(true)?;
+        alice.run("kill $(cat /mnt/pid)")?;
+        alice.tells("STATUS=waiting for the replicas")?;
+        alice.run("kill $(cat /mnt/pid)")?;
+        ends_with(LOST, mount)?;
+        alice.run("grep -x text /mnt/saved/*/files/f").map(drop)
+    });
+}
+
+#[test]
+fn changes_that_a_long_absence_lost_are_saved_and_told_to_syslog_and_umount() {
+    with_alice(|alice| {
+        let socket = alice.sockets.path().join("status");
+        let options =
+            format!("commit=3600,rescue_dir=/mnt/saved,stats_socket={}", socket.display());
+        alice.run(&format!("mount -t bftfs -o {options} /etc/bftfs /mnt/m"))?;
+        alice.write("away")?;
+        alice.cut(true)?;
+        let is_taken = || alice.testbed.shell("bob", "ls /mnt/bftfs/away").is_ok();
+        ensure!(wait_until(PATIENCE, is_taken), "the replicas do not take the directory back");
+        alice.cut(false)?;
+        ends_with(LOST, alice.start("bftfs-sync /mnt/m")?)?;
+        let logged = alice.tells("lost 2 changes in the directory \"away\"")?;
+        ensure!(logged.starts_with("<27>") && logged.contains("bftfs-mount["), "{logged}");
+        alice.tells("are saved in \"/mnt/saved/bftfs-")?;
+
+        let status = || bftfs_ops::ask(&socket, bftfs_ops::OperatorCommand::Status);
+        let is_named = || status().is_ok_and(|it| it.contains("\"directories\":[\"/mnt/saved/"));
+        ensure!(wait_until(PATIENCE, is_named), "{}", status()?);
+        let list = alice.run("grep -x text /mnt/saved/*/files/f; cat /mnt/saved/*/changes.txt")?;
+        ensure!(list.contains(" write \"f\", 5 bytes at 0\n"), "{list}");
+        // The sync has left the loss to be told, and the mount goes on serving.
+        ends_with(1, alice.start("sync /mnt/m")?)?;
+        alice.run("test ! -e /mnt/m/away/f")?;
+        alice.write("back")?;
+        ends_with(LOST, alice.start("umount /mnt/m")?)?;
+        alice.tells("the mount on /mnt/m has lost 2 changes")?;
+        ensure!(fs::metadata(socket).is_err(), "the socket is left");
+        alice.has_sent("back")
+    });
+}
