@@ -12,7 +12,7 @@ use clap::Parser;
 fn main() -> ExitCode {
     let program = PathBuf::from(std::env::args_os().next().unwrap_or_default());
     let status = match program.file_name().and_then(|name| name.to_str()) {
-        Some(umount::NAME) => UmountCli::try_parse().map(UmountCli::run),
+        Some(umount::NAME | umount::FUSE_NAME) => UmountCli::try_parse().map(UmountCli::run),
         Some(sync::NAME) => SyncCli::try_parse().map(SyncCli::run),
         _ => Ok(mount()),
     };

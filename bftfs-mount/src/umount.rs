@@ -1,5 +1,7 @@
 //! `umount.fuse.bftfs`, the program that umount(8) runs in place of unmounting. It is this program
 //! under another name. The name follows the type in the mount table, not that in /etc/fstab.
+//! If root names a mount by its absolute path, umount(8) may take the type from statfs(2), which
+//! has no subtype. So this is also `umount.fuse`, and passes other FUSE mounts on at once.
 //!
 //! The kernel does not let a FUSE process delay an unmount, and systemd stops the network as soon
 //! as umount(8) has returned. So this waits for the replicas before it unmounts, and for the end of
@@ -16,6 +18,9 @@ use crate::sync::{self, Wait, say};
 
 /// The name under which umount(8) runs this program.
 pub const NAME: &str = "umount.fuse.bftfs";
+
+/// The name that it tries for all FUSE mounts.
+pub const FUSE_NAME: &str = "umount.fuse";
 
 /// Sends the changes of a bftfs mount to the replicas and unmounts it; run by umount(8).
 #[derive(Parser, Debug)]
@@ -49,8 +54,10 @@ impl UmountCli {
     #[must_use]
     pub fn run(self) -> ExitCode {
         let waits = !self.lazy && !self.force && self.namespace.is_none();
-        let found = waits.then(|| sync::find(&self.mountpoint));
-        let Some(Ok(mounted)) = found else { return self.unmount().into() };
+        let found = waits.then(|| sync::find(&self.mountpoint).ok()).flatten();
+        let Some(mounted) = found.filter(|mounted| mounted.is_bftfs) else {
+            return self.unmount().into();
+        };
         let mut wait = Wait::begin(&mounted, None);
         let unmounted = self.unmount();
         if unmounted == 0 {

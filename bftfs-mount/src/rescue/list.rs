@@ -75,6 +75,7 @@ fn path(rescue: &Rescue, ino: Ino, name: Option<&[u8]>) -> String {
     }
 }
 
+#[expect(clippy::too_many_lines, reason = "a table: one arm for each operation")]
 fn arguments(rescue: &Rescue, operation: &Operation) -> String {
     use Operation as O;
     let file = |ino: &Ino| path(rescue, *ino, None);

@@ -21,8 +21,8 @@ const LOST: i32 = 74;
 
 /// Puts the names that the package has, and a /dev/log of the test, into alice's mount namespace.
 const INSTALL: &str = r#"
-    mkdir /mnt/own /mnt/m; mount -t tmpfs tmpfs /mnt/own; cd /mnt/own; mkdir sbin dev
-    for name in mount.bftfs umount.fuse.bftfs bftfs-sync; do
+    mkdir /mnt/own /mnt/m; mount -t tmpfs tmpfs /mnt/own; cd /mnt/own; mkdir -p sbin/fs.d dev
+    for name in mount.bftfs umount.fuse.bftfs fs.d/umount.fuse bftfs-sync; do
         ln -s "$(command -v bftfs-mount)" sbin/$name
     done
     ln -s "$SOCKET" dev/log
@@ -163,6 +163,12 @@ fn an_unmounted_mount_goes_on_sending_and_shows_it() {
             ensure!(log.contains("waiting for the replicas") && !log.contains("lost 0"), "{log}");
             alice.has_sent(directory)?;
         }
+        // Other FUSE mounts are not waited for.
+        let other = alice.serve("-o subtype=other")?;
+        let said = ends_with(0, alice.start("kill -STOP $(cat /mnt/pid); umount -c /mnt/m")?)?;
+        ensure!(said.is_empty(), "{said}");
+        alice.run("kill -CONT $(cat /mnt/pid)")?;
+        ends_with(0, other)?;
         alice.run("test ! -e /var/lib/bftfs-rescue").map(drop)
     });
 }
