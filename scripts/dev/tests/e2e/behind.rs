@@ -239,12 +239,16 @@ fn databases_and_repositories_are_sound_after_their_mount_was_killed() {
             let mount = lab.mount(name, MountMode::Relatime)?;
             let dir = mount.point().join(name);
             fs::create_dir(&dir)?;
-            let worker = shell(&dir, work, argument).stdout(Stdio::piped()).spawn()?;
-            thread::sleep(Duration::from_secs(3));
+            let mut worker = shell(&dir, work, argument).stdout(Stdio::piped()).spawn()?;
+            // The kill comes at any moment after the first step, however long that takes.
+            let mut first = [0];
+            let steps = worker.stdout.as_mut().context("its output is a pipe")?;
+            io::Read::read_exact(steps, &mut first).context("the first step fails")?;
+            thread::sleep(Duration::from_secs(2));
             mount.process().signal(Signal::KILL)?;
-            let done = String::from_utf8(worker.wait_with_output()?.stdout)?;
+            let done =
+                String::from_utf8([&first[..], &worker.wait_with_output()?.stdout].concat())?;
             let done = done.lines().last().unwrap_or("0").parse::<u32>()?;
-            ensure!(done > 0, "{name}: nothing was done before the mount was killed");
             // The locks of the mount last until its session expires, but not in a copy.
             let copy = lab.directory(&format!("copy-{name}"))?;
             let from = witness.point().join(name).join(".");
