@@ -11,6 +11,11 @@ use crate::double::Double;
 use crate::kernel::{as_user, chmod};
 use crate::mounted::{Mounted, has_fuse};
 use crate::script::xattr::acl;
+use crate::setting::{Setting, in_every_setting};
+
+in_every_setting! {
+    users_get_what_acls_grant_as_on_a_local_file_system,
+}
 
 const NO_ID: u32 = u32::MAX;
 
@@ -70,8 +75,7 @@ const SCRIPT: &str = r#"
     done
 "#;
 
-#[test]
-fn users_get_what_acls_grant_as_on_a_local_file_system() {
+fn users_get_what_acls_grant_as_on_a_local_file_system(setting: Setting) {
     if !has_fuse() {
         return;
     }
@@ -79,10 +83,12 @@ fn users_get_what_acls_grant_as_on_a_local_file_system() {
     lay_out(local.path());
     let expected = as_user(local.path(), SCRIPT);
     assert!(expected.lines().count() > 70, "{expected}");
-    for (mode, option) in
-        [(Mode::Strict, "rw"), (Mode::RoLookup, "rw"), (Mode::RoLookup, "default_permissions")]
-    {
-        let mount = Mounted::with_option(&Double::default(), mode, option);
+    for (mode, option) in setting.variants(&[
+        (Mode::Strict, "rw"),
+        (Mode::RoLookup, "rw"),
+        (Mode::RoLookup, "default_permissions"),
+    ]) {
+        let mount = Mounted::with_option(&setting.double(), mode, option);
         lay_out(mount.path());
         let seen = as_user(mount.path(), SCRIPT);
         for (expected, seen) in expected.lines().zip(seen.lines()) {

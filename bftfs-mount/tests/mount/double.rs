@@ -15,6 +15,8 @@ use bftfs_proto::types::{ClientId, ReplicaId, Seq, SessionId, Wall};
 use bftfs_state::Tree;
 use bytes::Bytes;
 
+use crate::setting::Setting;
+
 /// The capacity in bytes and inodes, more than the tests need.
 const CAPACITY: (u64, u64) = (64 << 30, 1 << 20);
 
@@ -30,6 +32,7 @@ pub(crate) struct Double {
     shared: Arc<Shared>,
     jobs: Sender<(Bytes, How, Done)>,
     session: Arc<AtomicU64>,
+    pub(crate) setting: Setting,
 }
 
 struct Shared {
@@ -82,7 +85,7 @@ impl Double {
 
 impl Clone for Double {
     fn clone(&self) -> Self {
-        Self::connect(Arc::clone(&self.shared))
+        Self::connect(Arc::clone(&self.shared)).in_setting(self.setting)
     }
 }
 
@@ -99,7 +102,12 @@ impl Double {
                 done(replicas.execute(&own, &operation, how));
             }
         });
-        Self { shared, jobs, session }
+        Self { shared, jobs, session, setting: Setting::Uncached }
+    }
+
+    /// Its mounts have this setting.
+    pub(crate) fn in_setting(self, setting: Setting) -> Self {
+        Self { setting, ..self }
     }
 
     /// The session of this clone.
@@ -157,6 +165,11 @@ impl Session {
         listeners.lock().expect("lock").push((Arc::clone(&self.number), listener));
     }
 
+    /// Whether operations are executed.
+    pub(crate) fn is_served(&self) -> bool {
+        self.shared.is_served()
+    }
+
     /// Closes the session. Its mount learns that with the next ordered operation.
     pub(crate) fn lose(&self) {
         let lost = SessionId(self.number.swap(LOST, Ordering::SeqCst));
@@ -170,6 +183,10 @@ impl Session {
 }
 
 impl Shared {
+    fn is_served(&self) -> bool {
+        !self.silent.load(Ordering::SeqCst) && self.failure.lock().expect("lock").is_none()
+    }
+
     fn new_session(&self) -> u64 {
         1 + self.sessions.fetch_add(1, Ordering::SeqCst)
     }
@@ -246,8 +263,12 @@ impl Backend for Double {
         0
     }
 
-    /// A cache that has everything, and is never stale.
+    /// A cache that has everything, and is never stale. Its promises end with an outage, except in
+    /// tests that make their mounts themselves: these have one write behind meanwhile.
     fn known(&self, operation: &Bytes) -> Option<Bytes> {
+        if self.setting != Setting::Uncached && !self.shared.is_served() {
+            return None;
+        }
         let state = self.shared.state.lock().expect("lock");
         let (session, time) = (SessionId(self.session.load(Ordering::SeqCst)), Wall(state.time));
         let context = Context { client: ClientId(1), session, time, seq: Seq(0) };

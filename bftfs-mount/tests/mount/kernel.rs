@@ -15,26 +15,42 @@ use rustix::fs::{AtFlags, CWD, Timespec, Timestamps};
 use crate::double::Double;
 use crate::mounted::{Mounted, has_fuse};
 use crate::script;
+use crate::setting::{Setting, in_every_setting};
 
-pub(crate) const MODES: [Mode; 3] = [Mode::Strict, Mode::Relatime, Mode::RoLookup];
+in_every_setting! {
+    every_call_does_what_it_does_on_a_local_file_system,
+    permissions_of_others_are_those_of_a_local_file_system,
+    changes_of_one_mount_are_seen_by_another_at_once,
+    a_listing_ends_while_its_entries_are_renamed,
+    a_program_that_another_mount_replaced_runs_in_its_new_version,
+    the_earliest_and_the_latest_times_are_kept,
+    appends_of_two_mounts_do_not_overwrite_each_other,
+    appends_of_two_mounts_are_whole,
+    atime_moves_as_the_mode_says,
+    nodiratime_leaves_the_atime_of_directories,
+    nothing_changes_through_a_read_only_mount,
+    programs_are_compiled_run_and_map_files,
+    unlinked_files_are_released_at_the_last_close,
+    calls_time_out_without_replicas_and_work_again_afterwards,
+    a_mount_point_in_use_is_refused_and_unmounted_lazily,
+}
 
-#[test]
-fn every_call_does_what_it_does_on_a_local_file_system() {
+fn every_call_does_what_it_does_on_a_local_file_system(setting: Setting) {
     if !has_fuse() {
         return;
     }
     let local = tempfile::tempdir().expect("temporary directory");
     fs::set_permissions(local.path(), fs::Permissions::from_mode(0o755)).expect("chmod");
     let expected = script::run(local.path());
-    for (mode, option) in [
+    for (mode, option) in setting.variants(&[
         (Mode::Strict, "rw"),
         (Mode::Relatime, "rw"),
         (Mode::RoLookup, "rw"),
         (Mode::Strict, "rdirplus"),
         (Mode::RoLookup, "rdirplus"),
         (Mode::RoLookup, "default_permissions"),
-    ] {
-        let mount = Mounted::with_option(&Double::default(), mode, option);
+    ]) {
+        let mount = Mounted::with_option(&setting.double(), mode, option);
         let seen = script::run(mount.path());
         for (expected, seen) in expected.iter().zip(&seen) {
             assert_eq!(expected, seen, "left: local file system, right: {mode} mount, {option}");
@@ -104,19 +120,18 @@ fn lay_out(root: &Path) {
     fs::write(root.join("sticky/root"), b"").expect("write");
 }
 
-#[test]
-fn permissions_of_others_are_those_of_a_local_file_system() {
+fn permissions_of_others_are_those_of_a_local_file_system(setting: Setting) {
     if !has_fuse() {
         return;
     }
     let both = [PERMISSIONS, KERNEL_PERMISSIONS].concat();
-    for (script, mode, option) in [
-        (PERMISSIONS, Mode::Strict, "rw"),
-        (PERMISSIONS, Mode::RoLookup, "rw"),
-        (&both, Mode::RoLookup, "default_permissions"),
-    ] {
+    for (mode, (script, option)) in setting.variants(&[
+        (Mode::Strict, (PERMISSIONS, "rw")),
+        (Mode::RoLookup, (PERMISSIONS, "rw")),
+        (Mode::RoLookup, (&both, "default_permissions")),
+    ]) {
         let local = tempfile::tempdir().expect("temporary directory");
-        let mount = Mounted::with_option(&Double::default(), mode, option);
+        let mount = Mounted::with_option(&setting.double(), mode, option);
         lay_out(local.path());
         lay_out(mount.path());
         let (expected, seen) = (as_user(local.path(), script), as_user(mount.path(), script));
@@ -132,13 +147,12 @@ pub(crate) fn chmod(path: &Path, mode: u32) {
     fs::set_permissions(path, fs::Permissions::from_mode(mode)).expect("chmod");
 }
 
-#[test]
-fn changes_of_one_mount_are_seen_by_another_at_once() {
+fn changes_of_one_mount_are_seen_by_another_at_once(setting: Setting) {
     if !has_fuse() {
         return;
     }
-    for mode in MODES {
-        let double = Double::default();
+    for mode in setting.modes() {
+        let double = setting.double();
         let (here, there) = (Mounted::new(&double, mode), Mounted::new(&double, mode));
         fs::write(here.at("file"), [0; 8192]).expect("write");
         let writer = OpenOptions::new().write(true).open(here.at("file")).expect("open");
@@ -160,15 +174,14 @@ fn changes_of_one_mount_are_seen_by_another_at_once() {
     }
 }
 
-#[test]
-fn a_listing_ends_while_its_entries_are_renamed() {
+fn a_listing_ends_while_its_entries_are_renamed(setting: Setting) {
     // More names than the mount fetches at once.
     const NAMES: usize = 5000;
     if !has_fuse() {
         return;
     }
-    for mode in MODES {
-        let mount = Mounted::new(&Double::default(), mode);
+    for mode in setting.modes() {
+        let mount = Mounted::new(&setting.double(), mode);
         for i in 0..NAMES {
             fs::write(mount.at(&format!("old-{i}")), b"").expect("create");
         }
@@ -188,13 +201,12 @@ fn a_listing_ends_while_its_entries_are_renamed() {
     }
 }
 
-#[test]
-fn a_program_that_another_mount_replaced_runs_in_its_new_version() {
+fn a_program_that_another_mount_replaced_runs_in_its_new_version(setting: Setting) {
     if !has_fuse() {
         return;
     }
-    for mode in MODES {
-        let double = Double::default();
+    for mode in setting.modes() {
+        let double = setting.double();
         let (here, there) = (Mounted::new(&double, mode), Mounted::new(&double, mode));
         for round in 0..6 {
             let program = if round % 2 == 0 { "/bin/true" } else { "/bin/false" };
@@ -207,12 +219,11 @@ fn a_program_that_another_mount_replaced_runs_in_its_new_version() {
     }
 }
 
-#[test]
-fn the_earliest_and_the_latest_times_are_kept() {
+fn the_earliest_and_the_latest_times_are_kept(setting: Setting) {
     if !has_fuse() {
         return;
     }
-    let mount = Mounted::new(&Double::default(), Mode::RoLookup);
+    let mount = Mounted::new(&setting.double(), Mode::RoLookup);
     fs::write(mount.at("f"), b"x").expect("write");
     for tv_sec in [i64::MIN, i64::MIN + 1, i64::MAX] {
         let time = Timespec { tv_sec, tv_nsec: 999_999_999 };
@@ -223,12 +234,11 @@ fn the_earliest_and_the_latest_times_are_kept() {
     }
 }
 
-#[test]
-fn appends_of_two_mounts_do_not_overwrite_each_other() {
+fn appends_of_two_mounts_do_not_overwrite_each_other(setting: Setting) {
     if !has_fuse() {
         return;
     }
-    let double = Double::default();
+    let double = setting.double();
     let mounts = [Mode::Strict, Mode::RoLookup].map(|mode| Mounted::new(&double, mode));
     fs::write(mounts[0].at("log"), b"").expect("create");
     thread::scope(|scope| {
@@ -247,14 +257,13 @@ fn appends_of_two_mounts_do_not_overwrite_each_other() {
     assert!(log.chunks(10).all(|line| line.iter().all(|byte| *byte == line[0])));
 }
 
-#[test]
-fn appends_of_two_mounts_are_whole() {
+fn appends_of_two_mounts_are_whole(setting: Setting) {
     if !has_fuse() {
         return;
     }
     // Whatever its alignment, it covers no more pages than fit into one request.
     const RECORD: usize = 255 * 4096;
-    let double = Double::default();
+    let double = setting.double();
     let mounts = [Mode::Relatime, Mode::RoLookup].map(|mode| Mounted::new(&double, mode));
     fs::write(mounts[0].at("log"), b"").expect("create");
     thread::scope(|scope| {
@@ -273,13 +282,12 @@ fn appends_of_two_mounts_are_whole() {
     assert!(log.chunks(RECORD).all(|record| record.iter().all(|byte| *byte == record[0])));
 }
 
-#[test]
-fn atime_moves_as_the_mode_says() {
+fn atime_moves_as_the_mode_says(setting: Setting) {
     if !has_fuse() {
         return;
     }
-    for mode in MODES {
-        let mount = Mounted::new(&Double::default(), mode);
+    for mode in setting.modes() {
+        let mount = Mounted::new(&setting.double(), mode);
         fs::create_dir(mount.at("d")).expect("mkdir");
         fs::write(mount.at("d/f"), b"x").expect("write");
         std::os::unix::fs::symlink("f", mount.at("d/l")).expect("symlink");
@@ -317,12 +325,11 @@ fn atime_moves_as_the_mode_says() {
     }
 }
 
-#[test]
-fn nodiratime_leaves_the_atime_of_directories() {
+fn nodiratime_leaves_the_atime_of_directories(setting: Setting) {
     if !has_fuse() {
         return;
     }
-    let mount = Mounted::with_option(&Double::default(), Mode::Strict, "nodiratime");
+    let mount = Mounted::with_option(&setting.double(), Mode::Strict, "nodiratime");
     fs::create_dir(mount.at("d")).expect("mkdir");
     fs::write(mount.at("d/f"), b"x").expect("write");
     let atime = |name: &str| {
@@ -336,21 +343,19 @@ fn nodiratime_leaves_the_atime_of_directories() {
     assert!(atime("d/f") > before[1]);
 }
 
-#[test]
-fn nothing_changes_through_a_read_only_mount() {
+fn nothing_changes_through_a_read_only_mount(setting: Setting) {
     if !has_fuse() {
         return;
     }
-    for mode in MODES {
-        nothing_changes_through_a_read_only_mount_in(mode);
+    for mode in setting.modes() {
+        nothing_changes_through_a_read_only_mount_in(&setting.double(), mode);
     }
 }
 
-fn nothing_changes_through_a_read_only_mount_in(mode: Mode) {
-    let double = Double::default();
-    let writable = Mounted::new(&double, Mode::Strict);
+fn nothing_changes_through_a_read_only_mount_in(double: &Double, mode: Mode) {
+    let writable = Mounted::new(double, Mode::Strict);
     fs::write(writable.at("f"), b"x").expect("write");
-    let mount = Mounted::with_option(&double, mode, "ro");
+    let mount = Mounted::with_option(double, mode, "ro");
     let atime = || fs::metadata(mount.at("f")).map(|m| (m.atime(), m.atime_nsec())).expect("stat");
     let before = atime();
     assert_eq!(fs::read(mount.at("f")).expect("read"), b"x");
@@ -387,13 +392,12 @@ int main(void) {
 }
 "#;
 
-#[test]
-fn programs_are_compiled_run_and_map_files() {
+fn programs_are_compiled_run_and_map_files(setting: Setting) {
     if !has_fuse() {
         return;
     }
-    for mode in MODES {
-        let mount = Mounted::new(&Double::default(), mode);
+    for mode in setting.modes() {
+        let mount = Mounted::new(&setting.double(), mode);
         fs::write(mount.at("p.c"), PROGRAM).expect("write");
         let run = |program: &str, arguments: &[&str]| {
             let output = Command::new(program).args(arguments).current_dir(mount.path()).output();
@@ -411,12 +415,11 @@ fn programs_are_compiled_run_and_map_files() {
     }
 }
 
-#[test]
-fn unlinked_files_are_released_at_the_last_close() {
+fn unlinked_files_are_released_at_the_last_close(setting: Setting) {
     if !has_fuse() {
         return;
     }
-    let mount = Mounted::new(&Double::default(), Mode::RoLookup);
+    let mount = Mounted::new(&setting.double(), Mode::RoLookup);
     let used = || rustix::fs::statvfs(mount.path()).map(|s| s.f_files - s.f_ffree).expect("statfs");
     let before = used();
     let keep_open = File::create(mount.at("open")).expect("create");
@@ -443,12 +446,11 @@ pub(crate) fn eventually(what: &str, holds: impl Fn() -> bool) {
     }
 }
 
-#[test]
-fn calls_time_out_without_replicas_and_work_again_afterwards() {
+fn calls_time_out_without_replicas_and_work_again_afterwards(setting: Setting) {
     if !has_fuse() {
         return;
     }
-    let double = Double::default();
+    let double = setting.double();
     let mount = Mounted::new(&double, Mode::RoLookup);
     fs::write(mount.at("f"), b"kept").expect("write");
     let mut file = File::open(mount.at("f")).expect("open");
@@ -468,13 +470,12 @@ fn calls_time_out_without_replicas_and_work_again_afterwards() {
     assert_eq!(fs::read(mount.at("f")).expect("read"), b"kept");
 }
 
-#[test]
-fn a_mount_point_in_use_is_refused_and_unmounted_lazily() {
+fn a_mount_point_in_use_is_refused_and_unmounted_lazily(setting: Setting) {
     if !has_fuse() {
         return;
     }
-    let mount = Mounted::new(&Double::default(), Mode::RoLookup);
-    let taken = mountpoint::check(mount.path()).expect_err("taken");
+    let mount = Mounted::new(&setting.double(), Mode::RoLookup);
+    let taken = mountpoint::check(mount.point()).expect_err("taken");
     assert!(matches!(taken, MountPointError::AlreadyMounted(_)), "{taken}");
     fs::write(mount.at("f"), b"in use").expect("write");
     let mut file = File::open(mount.at("f")).expect("open");

@@ -15,6 +15,12 @@ use crate::double::Double;
 use crate::kernel::eventually;
 use crate::locker::Locker;
 use crate::mounted::{Mounted, has_fuse};
+use crate::setting::{Setting, in_every_setting};
+
+in_every_setting! {
+    killed_processes_end_without_answers_and_others_keep_waiting,
+    a_killed_process_with_locks_ends_without_answers,
+}
 
 /// The longest time until a killed process has ended.
 const SOON: Duration = Duration::from_secs(4);
@@ -58,13 +64,12 @@ fn gone(child: &mut Child) -> bool {
     false
 }
 
-#[test]
-fn killed_processes_end_without_answers_and_others_keep_waiting() {
+fn killed_processes_end_without_answers_and_others_keep_waiting(setting: Setting) {
     if !has_fuse() {
         return;
     }
-    for mode in [Mode::Strict, Mode::RoLookup] {
-        let double = Double::default();
+    for (mode, ()) in setting.variants(&[(Mode::Strict, ()), (Mode::RoLookup, ())]) {
+        let double = setting.double();
         let mount = Mounted::new(&double, mode);
         fs::write(mount.at("f"), b"text").expect("write");
         fs::create_dir(mount.at("d")).expect("mkdir");
@@ -137,12 +142,11 @@ fn calls_do_not_wait_for_many_writes_of_others() {
     writers.into_iter().for_each(|writer| writer.join().expect("no panic").expect("write"));
 }
 
-#[test]
-fn a_killed_process_with_locks_ends_without_answers() {
+fn a_killed_process_with_locks_ends_without_answers(setting: Setting) {
     if !has_fuse() {
         return;
     }
-    let double = Double::default();
+    let double = setting.double();
     let mount = Mounted::new(&double, Mode::RoLookup);
     fs::write(mount.at("f"), b"text").expect("write");
     let [mut holder, mut other] = [(); 2].map(|()| Locker::with(&mount.at("f")));

@@ -11,6 +11,24 @@ use rustix::process::Signal;
 use crate::double::Double;
 use crate::locker::Locker;
 use crate::mounted::{Mounted, has_fuse};
+use crate::setting::{Setting, in_every_setting};
+
+in_every_setting! {
+    every_kind_of_lock_excludes_processes_on_this_and_other_mounts,
+    ranges_are_locked_separately_and_conflicting_locks_are_reported,
+    a_waiting_call_gets_the_lock_as_soon_as_it_is_released,
+    a_posix_lock_is_released_when_its_process_closes_any_descriptor_of_the_file,
+    locks_of_open_files_are_released_with_the_last_descriptor,
+    a_killed_process_leaves_no_lock_and_no_wait,
+    a_signal_ends_or_restarts_the_wait_as_its_handler_says,
+    deadlocks_are_reported,
+    files_that_had_locks_fail_after_the_session_was_lost,
+    a_wait_survives_an_outage_and_can_be_killed_during_it,
+    a_failed_unlock_is_repeated_when_the_replicas_are_back,
+    an_overdue_unlock_does_not_release_a_new_lock,
+    counting_under_locks_loses_nothing,
+    files_without_locks_cost_no_lock_operations,
+}
 
 const BRIEFLY: Duration = Duration::from_millis(150);
 /// The longest time until a signal ends a wait.
@@ -29,11 +47,11 @@ struct Two {
 }
 
 impl Two {
-    fn mount() -> Option<Self> {
+    fn mount(setting: Setting) -> Option<Self> {
         if !has_fuse() {
             return None;
         }
-        let double = Double::default();
+        let double = setting.double();
         let here = Mounted::new(&double, Mode::Strict);
         let there = Mounted::new(&double, Mode::RoLookup);
         fs::write(here.at("f"), b"contents").expect("write");
@@ -56,9 +74,8 @@ const WHOLE: [[&str; 3]; 3] = [
     ["flock 3 6", "flock 3 2", "flock 3 8"],
 ];
 
-#[test]
-fn every_kind_of_lock_excludes_processes_on_this_and_other_mounts() {
-    let Some(two) = Two::mount() else { return };
+fn every_kind_of_lock_excludes_processes_on_this_and_other_mounts(setting: Setting) {
+    let Some(two) = Two::mount(setting) else { return };
     for [take, _, release] in WHOLE {
         let (mut holder, mut neighbour, mut other) = (two.here(), two.here(), two.there());
         assert_eq!(holder.ask(take), "ok", "{take}");
@@ -73,9 +90,8 @@ fn every_kind_of_lock_excludes_processes_on_this_and_other_mounts() {
     }
 }
 
-#[test]
-fn ranges_are_locked_separately_and_conflicting_locks_are_reported() {
-    let Some(two) = Two::mount() else { return };
+fn ranges_are_locked_separately_and_conflicting_locks_are_reported(setting: Setting) {
+    let Some(two) = Two::mount(setting) else { return };
     let (mut one, mut neighbour, mut other) = (two.here(), two.here(), two.there());
     assert_eq!(one.ask("set 3 w 10 10"), "ok");
     assert_eq!(one.ask("set 3 r 15 2"), "ok");
@@ -95,9 +111,8 @@ fn ranges_are_locked_separately_and_conflicting_locks_are_reported() {
     assert_eq!(neighbour.ask("set 3 w 0 15"), "ok");
 }
 
-#[test]
-fn a_waiting_call_gets_the_lock_as_soon_as_it_is_released() {
-    let Some(two) = Two::mount() else { return };
+fn a_waiting_call_gets_the_lock_as_soon_as_it_is_released(setting: Setting) {
+    let Some(two) = Two::mount(setting) else { return };
     for [take, wait, release] in WHOLE {
         let (mut holder, mut waiter) = (two.here(), two.there());
         assert_eq!(holder.ask(take), "ok");
@@ -109,9 +124,8 @@ fn a_waiting_call_gets_the_lock_as_soon_as_it_is_released() {
     }
 }
 
-#[test]
-fn a_posix_lock_is_released_when_its_process_closes_any_descriptor_of_the_file() {
-    let Some(two) = Two::mount() else { return };
+fn a_posix_lock_is_released_when_its_process_closes_any_descriptor_of_the_file(setting: Setting) {
+    let Some(two) = Two::mount(setting) else { return };
     let (mut one, mut other) = (two.here(), two.there());
     let again = format!("open {}", two.here.at("f").display());
     for by in [again.as_str(), "dup 3"] {
@@ -126,9 +140,8 @@ fn a_posix_lock_is_released_when_its_process_closes_any_descriptor_of_the_file()
     }
 }
 
-#[test]
-fn locks_of_open_files_are_released_with_the_last_descriptor() {
-    let Some(two) = Two::mount() else { return };
+fn locks_of_open_files_are_released_with_the_last_descriptor(setting: Setting) {
+    let Some(two) = Two::mount(setting) else { return };
     for [take, wait, _] in &WHOLE[1..] {
         let (mut one, mut other) = (two.here(), two.there());
         assert_eq!(one.ask(take), "ok");
@@ -144,9 +157,8 @@ fn locks_of_open_files_are_released_with_the_last_descriptor() {
     }
 }
 
-#[test]
-fn a_killed_process_leaves_no_lock_and_no_wait() {
-    let Some(two) = Two::mount() else { return };
+fn a_killed_process_leaves_no_lock_and_no_wait(setting: Setting) {
+    let Some(two) = Two::mount(setting) else { return };
     for [take, wait, _] in WHOLE {
         let (mut holder, mut waiter, mut last) = (two.here(), two.there(), two.there());
         assert_eq!(holder.ask(take), "ok");
@@ -162,9 +174,8 @@ fn a_killed_process_leaves_no_lock_and_no_wait() {
     }
 }
 
-#[test]
-fn a_signal_ends_or_restarts_the_wait_as_its_handler_says() {
-    let Some(two) = Two::mount() else { return };
+fn a_signal_ends_or_restarts_the_wait_as_its_handler_says(setting: Setting) {
+    let Some(two) = Two::mount(setting) else { return };
     let (mut holder, mut waiter, mut third) = (two.here(), two.there(), two.here());
     assert_eq!(holder.ask("set 3 w 0 0"), "ok");
     waiter.tell("wait 3 w 0 0");
@@ -184,9 +195,8 @@ fn a_signal_ends_or_restarts_the_wait_as_its_handler_says() {
     assert_eq!(waiter.answer(), "ok");
 }
 
-#[test]
-fn deadlocks_are_reported() {
-    let Some(two) = Two::mount() else { return };
+fn deadlocks_are_reported(setting: Setting) {
+    let Some(two) = Two::mount(setting) else { return };
     let (mut one, mut other) = (two.here(), two.there());
     assert_eq!(one.ask("set 3 w 0 1"), "ok");
     assert_eq!(other.ask("set 3 w 1 1"), "ok");
@@ -197,9 +207,8 @@ fn deadlocks_are_reported() {
     assert_eq!(one.answer(), "ok");
 }
 
-#[test]
-fn files_that_had_locks_fail_after_the_session_was_lost() {
-    let Some(two) = Two::mount() else { return };
+fn files_that_had_locks_fail_after_the_session_was_lost(setting: Setting) {
+    let Some(two) = Two::mount(setting) else { return };
     let (mut one, mut neighbour, mut other) = (two.here(), two.here(), two.there());
     assert_eq!(one.ask("set 3 w 0 0"), "ok");
     two.here.replicas.lose();
@@ -217,9 +226,8 @@ fn files_that_had_locks_fail_after_the_session_was_lost() {
     assert_eq!(one.ask("set 4 w 0 0"), "ok");
 }
 
-#[test]
-fn a_wait_survives_an_outage_and_can_be_killed_during_it() {
-    let Some(two) = Two::mount() else { return };
+fn a_wait_survives_an_outage_and_can_be_killed_during_it(setting: Setting) {
+    let Some(two) = Two::mount(setting) else { return };
     let (mut holder, mut waiter, mut victim) = (two.here(), two.there(), two.there());
     assert_eq!(holder.ask("set 3 w 0 0"), "ok");
     for waits in [&mut waiter, &mut victim] {
@@ -237,9 +245,8 @@ fn a_wait_survives_an_outage_and_can_be_killed_during_it() {
     assert_eq!(waiter.answer(), "ok");
 }
 
-#[test]
-fn a_failed_unlock_is_repeated_when_the_replicas_are_back() {
-    let Some(two) = Two::mount() else { return };
+fn a_failed_unlock_is_repeated_when_the_replicas_are_back(setting: Setting) {
+    let Some(two) = Two::mount(setting) else { return };
     for (failure, error) in [
         (Failure::Deadline, "error 110"),
         (Failure::Refused, "error 13"),
@@ -256,9 +263,8 @@ fn a_failed_unlock_is_repeated_when_the_replicas_are_back() {
     }
 }
 
-#[test]
-fn an_overdue_unlock_does_not_release_a_new_lock() {
-    let Some(two) = Two::mount() else { return };
+fn an_overdue_unlock_does_not_release_a_new_lock(setting: Setting) {
+    let Some(two) = Two::mount(setting) else { return };
     let (mut one, mut other) = (two.here(), two.there());
     assert_eq!(one.ask("set 3 w 0 0"), "ok");
     two.double.set_dead(true);
@@ -272,7 +278,7 @@ fn an_overdue_unlock_does_not_release_a_new_lock() {
 
 #[test]
 fn the_cost_of_a_lock_does_not_grow_with_the_calls_that_wait() {
-    let Some(two) = Two::mount() else { return };
+    let Some(two) = Two::mount(Setting::Uncached) else { return };
     const WAITERS: usize = 40;
     let mut holder = two.here();
     assert_eq!(holder.ask("set 3 w 0 0"), "ok");
@@ -291,9 +297,8 @@ fn the_cost_of_a_lock_does_not_grow_with_the_calls_that_wait() {
     assert!((own..own + 20).contains(&asked), "{asked} operations for {WAITERS} waiting calls");
 }
 
-#[test]
-fn counting_under_locks_loses_nothing() {
-    let Some(two) = Two::mount() else { return };
+fn counting_under_locks_loses_nothing(setting: Setting) {
+    let Some(two) = Two::mount(setting) else { return };
     for how in ["fcntl", "flock"] {
         fs::write(two.here.at("f"), b"0").expect("write");
         let mut lockers = [two.here(), two.there(), two.there()];
@@ -307,9 +312,8 @@ fn counting_under_locks_loses_nothing() {
     }
 }
 
-#[test]
-fn files_without_locks_cost_no_lock_operations() {
-    let Some(two) = Two::mount() else { return };
+fn files_without_locks_cost_no_lock_operations(setting: Setting) {
+    let Some(two) = Two::mount(setting) else { return };
     let (mut one, mut other) = (two.here(), two.there());
     assert_eq!(other.ask("set 3 w 0 0"), "ok");
     let (before, flushes) = (two.double.counts(), two.here.stats.count(Kind::Flush));

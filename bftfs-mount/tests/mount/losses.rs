@@ -20,7 +20,7 @@ const EIO: &str = "error 5";
 /// A mount with the file `new/f`, which the replicas have.
 struct Holder {
     double: Double,
-    mount: Mounted<Behind<Double>>,
+    mount: Mounted,
     behind: Behind<Double>,
     directory: Ino,
 }

@@ -16,6 +16,7 @@ mod races;
 mod ranges;
 mod rights;
 mod script;
+mod setting;
 mod steps;
 mod submounts;
 mod syncs;

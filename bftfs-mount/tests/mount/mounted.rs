@@ -2,27 +2,44 @@
 
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
+use std::sync::atomic::{AtomicU32, Ordering};
+use std::sync::{Arc, mpsc};
 use std::thread::{self, JoinHandle};
+use std::time::Duration;
 
 use bftfs_fs::behind::BehindSettings;
+use bftfs_fs::{Call, Credentials, Ino, Operation, ROOT, Response, decode_outcome};
 use bftfs_mount::calls::Volume;
 use bftfs_mount::fuse::Fuse;
 use bftfs_mount::mountpoint;
 use bftfs_mount::options::MountOptions;
 use bftfs_mount::session::{Backend, Behind, Mode};
 use bftfs_mount::stats::Stats;
+use bftfs_proto::client::{ClientEvent, How};
 use tempfile::TempDir;
 
 use crate::double::{Double, Session};
+use crate::setting::Setting;
+
+const SECOND_NANOS: u64 = 1_000_000_000;
+const DAY_NANOS: u64 = 86_400 * SECOND_NANOS;
+/// The directory in which tests work with the default options.
+const WORK: &str = "work";
+/// Time to return all delegations.
+const LEAVING: Duration = Duration::from_secs(60);
 
 /// A mounted test double.
 #[derive(Debug)]
-pub(crate) struct Mounted<C = Double> {
-    directory: TempDir,
+pub(crate) struct Mounted {
+    point: TempDir,
+    /// Where the test works.
+    path: PathBuf,
+    /// That directory, if it is delegated again and again, and the number of paths made in it.
+    existing: Option<(Ino, AtomicU32)>,
     session: Option<JoinHandle<io::Result<()>>>,
+    behind: Behind<Double>,
     pub(crate) stats: Arc<Stats>,
-    pub(crate) volume: Volume<C>,
+    pub(crate) volume: Volume<Behind<Double>>,
     pub(crate) replicas: Session,
 }
 
@@ -37,81 +54,134 @@ pub(crate) fn has_fuse() -> bool {
     false
 }
 
+/// A new session of `double`. It writes behind if it has a time after which it sends changes.
+fn connect(double: &Double, commit_nanos: Option<u64>) -> (Behind<Double>, Session) {
+    let double = double.clone();
+    let replicas = double.session();
+    let settings = BehindSettings {
+        delegates: commit_nanos.is_some(),
+        commit_nanos: commit_nanos.unwrap_or(DAY_NANOS),
+        patience_nanos: DAY_NANOS,
+        bytes_max: 1 << 30,
+    };
+    let behind = Behind::new(double, settings);
+    let listener = behind.clone();
+    replicas.listen(Box::new(move |news| listener.handle(news)));
+    (behind, replicas)
+}
+
+/// Has an operation ordered. `None` if it fails.
+fn order(behind: &Behind<Double>, operation: Operation) -> Option<Response> {
+    let (done, result) = mpsc::channel();
+    let call = Call { credentials: Credentials::default(), operation }.encode();
+    behind.submit(call, How::Ordered, Box::new(move |it| done.send(it).expect("the test waits")));
+    decode_outcome(&result.recv().ok()?.ok()?).ok()?.ok()
+}
+
+/// Makes the directory for the test, unless an earlier mount has.
+fn make_work(behind: &Behind<Double>) -> Option<Ino> {
+    match order(behind, Operation::Mkdir { parent: ROOT, name: WORK.into(), mode: 0o755 })? {
+        Response::Attributes(made) => Some(made.ino),
+        other => panic!("mkdir returns {other:?}"),
+    }
+}
+
 impl Mounted {
-    /// Mounts a session of `double` on a new directory.
+    /// Mounts a session of `double` on a new directory, as its [`Setting`] says.
     pub(crate) fn new(double: &Double, mode: Mode) -> Self {
         Self::with_option(double, mode, "rw")
     }
 
     /// The same with one more mount option.
     pub(crate) fn with_option(double: &Double, mode: Mode, option: &str) -> Self {
-        let options = MountOptions::parse(["allow_other", "dev", "suid", "cache=none", option])
-            .expect("options");
-        let double = double.clone();
-        let replicas = double.session();
-        let volume = Volume::new(double, options.policy(mode));
-        let listener = volume.clone();
-        replicas.listen(Box::new(move |news| listener.session().handle(news)));
-        Self::serve(volume, replicas, &options)
+        let (setting, options) = (double.setting, ["dev", "suid", option]);
+        if setting == Setting::Uncached {
+            return Self::serve(double, mode, &[&options[..], &["cache=none"]].concat(), None);
+        }
+        let mut mount = Self::serve(double, setting.mode(mode), &options, Some(SECOND_NANOS));
+        mount.path.push(WORK);
+        let made = if setting == Setting::New {
+            make_work(&mount.behind)
+        } else {
+            let (earlier, _) = connect(double, Some(SECOND_NANOS));
+            let made = make_work(&earlier);
+            assert!(earlier.leave(LEAVING));
+            made.inspect(|work| mount.ask_for(*work));
+            mount.existing = made.map(|work| (work, AtomicU32::new(0)));
+            made
+        };
+        assert!(made.is_none_or(|work| mount.behind.owns(work)), "the first mount writes behind");
+        mount
     }
-}
 
-impl Mounted<Behind<Double>> {
     /// A mount with the default options: it caches and writes behind. It has a delegated directory
     /// `new`. Time alone sends no change, so a test can tell what a call has sent.
     pub(crate) fn by_default(double: &Double) -> (Self, Behind<Double>) {
-        const DAY_NANOS: u64 = 86_400_000_000_000;
-        let options = MountOptions::parse(["allow_other"]).expect("options");
-        let double = double.clone();
-        let replicas = double.session();
-        let settings = BehindSettings {
-            delegates: true,
-            commit_nanos: DAY_NANOS,
-            patience_nanos: DAY_NANOS,
-            bytes_max: 1 << 30,
-        };
-        let behind = Behind::new(double, settings);
-        let volume = Volume::new(behind.clone(), options.policy(Mode::Relatime));
-        let (session, listener) = (volume.session().clone(), behind.clone());
-        behind.listen(Box::new(move |news| session.handle(news)));
-        replicas.listen(Box::new(move |news| listener.handle(news)));
-        let mount = Self::serve(volume, replicas, &options);
+        let mount = Self::serve(double, Mode::Relatime, &[], Some(DAY_NANOS));
         std::fs::create_dir(mount.at("new")).expect("mkdir");
+        let behind = mount.behind.clone();
         assert_eq!(behind.status().delegations, 1);
         (mount, behind)
     }
-}
 
-impl<C: Backend> Mounted<C> {
-    fn serve(volume: Volume<C>, replicas: Session, options: &MountOptions) -> Self {
-        let directory = tempfile::tempdir().expect("temporary directory");
-        let (stats, mode) = (Arc::<Stats>::default(), volume.policy().mode);
+    fn serve(double: &Double, mode: Mode, options: &[&str], commit_nanos: Option<u64>) -> Self {
+        let options = MountOptions::parse([&["allow_other"], options].concat()).expect("options");
+        let (behind, replicas) = connect(double, commit_nanos);
+        let volume = Volume::new(behind.clone(), options.policy(mode));
+        let listener = volume.session().clone();
+        behind.listen(Box::new(move |news| listener.handle(news)));
+        let (point, stats) = (tempfile::tempdir().expect("a directory"), Arc::<Stats>::default());
         let fuse = Fuse::new(volume.clone(), Arc::clone(&stats), || {});
-        let served = mountpoint::mount(directory.path(), options, mode, fuse);
-        let session = served.expect("mounts");
-        let session = Some(thread::spawn(move || session.run()));
-        Self { directory, session, stats, volume, replicas }
+        let session = mountpoint::mount(point.path(), &options, mode, fuse).expect("mounts");
+        let (session, path) = (Some(thread::spawn(move || session.run())), point.path().to_owned());
+        Self { point, path, existing: None, session, behind, stats, volume, replicas }
+    }
+
+    /// Has the mount ask for the delegation of a directory, as after some changes in it.
+    fn ask_for(&self, ino: Ino) {
+        // Twice as many as it takes: they may fall into two seconds.
+        for _ in 0..8 {
+            order(&self.behind, Operation::Access { ino, mask: 0 });
+        }
     }
 
     /// The mount point.
-    pub(crate) fn path(&self) -> &Path {
-        self.directory.path()
+    pub(crate) fn point(&self) -> &Path {
+        self.point.path()
     }
 
-    /// A path in the mount.
+    /// The directory in which the test works.
+    pub(crate) fn path(&self) -> &Path {
+        &self.path
+    }
+
+    /// A path in that directory. An existing one is delegated anew first, later only now and then.
     pub(crate) fn at(&self, name: &str) -> PathBuf {
-        self.path().join(name)
+        if let Some((work, paths)) = &self.existing {
+            let paths = paths.fetch_add(1, Ordering::Relaxed);
+            let is_due = paths < 16 || paths.is_power_of_two();
+            if is_due && self.behind.owns(*work) && self.replicas.is_served() {
+                self.behind.handle(ClientEvent::Nudge(work.0.to_le_bytes().to_vec().into()));
+                self.ask_for(*work);
+            }
+        }
+        self.path.join(name)
     }
 }
 
-impl<C> Drop for Mounted<C> {
+impl Drop for Mounted {
     fn drop(&mut self) {
-        mountpoint::unmount(self.directory.path()).expect("unmounts");
+        mountpoint::unmount(self.point()).expect("unmounts");
         let ended = self.session.take().expect("session").join().expect("no panic");
         // The kernel says so if a request is taken at the moment of the unmount.
         let unmounted = |error: &io::Error| error.kind() == io::ErrorKind::ConnectionAborted;
         if !thread::panicking() && !ended.as_ref().is_err_and(unmounted) {
             ended.expect("the session ends without an error");
+        }
+        if !thread::panicking() && self.replicas.is_served() {
+            assert!(self.behind.leave(LEAVING), "it returns its delegations");
+            let is_in_a_setting = self.path != self.point();
+            assert!(!is_in_a_setting || self.behind.status().lost == 0, "it has lost nothing");
         }
     }
 }

@@ -10,9 +10,17 @@ use bftfs_mount::session::Mode;
 use rustix::io::{Errno, ReadWriteFlags};
 
 use crate::double::Double;
-use crate::kernel::MODES;
 use crate::locker::Locker;
 use crate::mounted::{Mounted, has_fuse};
+use crate::setting::{Setting, in_every_setting};
+
+in_every_setting! {
+    a_mapping_does_not_overwrite_bytes_that_others_wrote,
+    every_byte_has_the_value_of_its_only_writer,
+    times_and_modes_set_after_a_mapped_write_stay,
+    sendfile_from_an_open_file_sends_what_the_kernel_last_saw,
+    the_kernel_uses_the_end_of_file_that_it_last_saw,
+}
 
 fn append(path: &Path, data: &[u8]) {
     let open = OpenOptions::new().append(true).open(path);
@@ -34,7 +42,7 @@ fn a_failed_write_removes_nothing_that_others_appended() {
     if !has_fuse() {
         return;
     }
-    for mode in MODES {
+    for mode in Setting::Uncached.modes() {
         let double = Double::with_capacity(200_000);
         let (here, there) = (Mounted::new(&double, mode), Mounted::new(&double, mode));
         let mut program = Locker::with(&here.at("f"));
@@ -54,8 +62,7 @@ fn a_failed_write_removes_nothing_that_others_appended() {
 /// the expected contents.
 type Change = (&'static str, fn(&Path), fn(&mut [u8]));
 
-#[test]
-fn a_mapping_does_not_overwrite_bytes_that_others_wrote() {
+fn a_mapping_does_not_overwrite_bytes_that_others_wrote(setting: Setting) {
     if !has_fuse() {
         return;
     }
@@ -64,8 +71,8 @@ fn a_mapping_does_not_overwrite_bytes_that_others_wrote() {
         ("write", |path| write_at(path, b"B", 50), |all| all[50] = b'B'),
         ("cut", |path| cut(path, 40), |_| {}),
     ];
-    for mode in MODES {
-        let double = Double::default();
+    for mode in setting.modes() {
+        let double = setting.double();
         let (here, there) = (Mounted::new(&double, mode), Mounted::new(&double, mode));
         for (what, change, expect) in changes {
             for then in ["msync", "munmap", "fstat 3", "aio-read 3 0 400"] {
@@ -95,15 +102,14 @@ fn a_mapping_does_not_overwrite_bytes_that_others_wrote() {
     }
 }
 
-#[test]
-fn every_byte_has_the_value_of_its_only_writer() {
+fn every_byte_has_the_value_of_its_only_writer(setting: Setting) {
     // The bytes that a process here changes in its mapping, and those that another mount writes.
     const SIZE: usize = 5 * 4096 + 100;
     if !has_fuse() {
         return;
     }
     for mut random in 1..=4_u64 {
-        let double = Double::default();
+        let double = setting.double();
         let (here, there) =
             (Mounted::new(&double, Mode::Relatime), Mounted::new(&double, Mode::RoLookup));
         let mut expected = vec![b'.'; SIZE];
@@ -157,12 +163,11 @@ fn a_mapped_write_without_space_is_reported_by_msync_and_close() {
     }
 }
 
-#[test]
-fn times_and_modes_set_after_a_mapped_write_stay() {
+fn times_and_modes_set_after_a_mapped_write_stay(setting: Setting) {
     if !has_fuse() {
         return;
     }
-    let mount = Mounted::new(&Double::default(), Mode::Relatime);
+    let mount = Mounted::new(&setting.double(), Mode::Relatime);
     fs::write(mount.at("f"), [0; 8192]).expect("write");
     let mut program = Locker::with(&mount.at("f"));
     for order in ["map 3 8192", "poke 5000 A", "set-time 3 1000000", "munmap", "close 3"] {
@@ -183,13 +188,12 @@ fn send(file: &File) -> Vec<u8> {
     sent
 }
 
-#[test]
-fn sendfile_from_an_open_file_sends_what_the_kernel_last_saw() {
+fn sendfile_from_an_open_file_sends_what_the_kernel_last_saw(setting: Setting) {
     if !has_fuse() {
         return;
     }
-    for mode in MODES {
-        let double = Double::default();
+    for mode in setting.modes() {
+        let double = setting.double();
         let (here, there) = (Mounted::new(&double, mode), Mounted::new(&double, mode));
         fs::write(here.at("f"), b"first").expect("write");
         let file = File::open(here.at("f")).expect("open");
@@ -208,12 +212,11 @@ fn sendfile_from_an_open_file_sends_what_the_kernel_last_saw() {
     }
 }
 
-#[test]
-fn the_kernel_uses_the_end_of_file_that_it_last_saw() {
+fn the_kernel_uses_the_end_of_file_that_it_last_saw(setting: Setting) {
     if !has_fuse() {
         return;
     }
-    let double = Double::default();
+    let double = setting.double();
     let (here, there) =
         (Mounted::new(&double, Mode::Relatime), Mounted::new(&double, Mode::Relatime));
     // This is the present behaviour. Coherent caches will notify the kernel.

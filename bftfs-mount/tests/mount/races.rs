@@ -11,8 +11,15 @@ use std::thread;
 use bftfs_mount::session::{Completion, Mode};
 use rustix::io::Errno;
 
-use crate::double::Double;
 use crate::mounted::{Mounted, has_fuse};
+use crate::setting::{Setting, in_every_setting};
+
+in_every_setting! {
+    no_handle_is_stale_when_names_change_on_one_mount,
+    no_handle_is_stale_when_names_change_on_two_mounts,
+    two_mounts_remove_one_tree_at_once,
+    a_removed_directory_that_is_open_is_empty,
+}
 
 /// How often each thread repeats its action.
 const ROUNDS: usize = 400;
@@ -112,21 +119,19 @@ fn race_all(mounts: [&Path; 2]) {
     );
 }
 
-#[test]
-fn no_handle_is_stale_when_names_change_on_one_mount() {
+fn no_handle_is_stale_when_names_change_on_one_mount(setting: Setting) {
     if !has_fuse() {
         return;
     }
-    let mount = Mounted::new(&Double::default(), Mode::Relatime);
+    let mount = Mounted::new(&setting.double(), Mode::Relatime);
     race_all([mount.path(); 2]);
 }
 
-#[test]
-fn no_handle_is_stale_when_names_change_on_two_mounts() {
+fn no_handle_is_stale_when_names_change_on_two_mounts(setting: Setting) {
     if !has_fuse() {
         return;
     }
-    let double = Double::default();
+    let double = setting.double();
     let [here, there] = [(); 2].map(|()| {
         let mount = Mounted::new(&double, Mode::Relatime);
         mount.volume.session().keep(std::time::Duration::from_secs(1), Completion::new(drop));
@@ -135,12 +140,11 @@ fn no_handle_is_stale_when_names_change_on_two_mounts() {
     race_all([here.path(), there.path()]);
 }
 
-#[test]
-fn two_mounts_remove_one_tree_at_once() {
+fn two_mounts_remove_one_tree_at_once(setting: Setting) {
     if !has_fuse() {
         return;
     }
-    let double = Double::default();
+    let double = setting.double();
     let (here, there) =
         (Mounted::new(&double, Mode::Relatime), Mounted::new(&double, Mode::RoLookup));
     for round in 0..5 {
@@ -168,12 +172,11 @@ fn two_mounts_remove_one_tree_at_once() {
     }
 }
 
-#[test]
-fn a_removed_directory_that_is_open_is_empty() {
+fn a_removed_directory_that_is_open_is_empty(setting: Setting) {
     if !has_fuse() {
         return;
     }
-    let double = Double::default();
+    let double = setting.double();
     let (here, there) =
         (Mounted::new(&double, Mode::Relatime), Mounted::new(&double, Mode::RoLookup));
     fs::create_dir(here.at("d")).expect("mkdir");

@@ -13,7 +13,16 @@ use rustix::io::Errno;
 
 use crate::double::Double;
 use crate::mounted::{Mounted, has_fuse};
+use crate::setting::{Setting, in_every_setting};
 use crate::syncs::O_DSYNC;
+
+in_every_setting! {
+    data_and_holes_are_found,
+    operations_without_a_fuse_request_are_not_supported,
+    direct_and_synchronous_files_work,
+    files_are_as_large_as_offsets_go,
+    mappings_and_reads_show_each_others_writes,
+}
 
 const BLOCK: u64 = 32 << 10;
 const MOST: u64 = i64::MAX as u64;
@@ -24,12 +33,11 @@ fn create(path: &Path) -> File {
     open.expect("create")
 }
 
-#[test]
-fn data_and_holes_are_found() {
+fn data_and_holes_are_found(setting: Setting) {
     if !has_fuse() {
         return;
     }
-    let mount = Mounted::new(&Double::default(), Mode::Relatime);
+    let mount = Mounted::new(&setting.double(), Mode::Relatime);
     let file = create(&mount.at("f"));
     file.write_all_at(b"data", 3 * BLOCK).expect("write");
     file.set_len(10 * BLOCK).expect("grow");
@@ -91,12 +99,11 @@ fn a_long_file_is_cut_in_its_middle_in_several_operations() {
     assert_eq!(seek(&file, SeekFrom::Data(299 * BLOCK + 1)), Err(Errno::NXIO), "nothing is left");
 }
 
-#[test]
-fn operations_without_a_fuse_request_are_not_supported() {
+fn operations_without_a_fuse_request_are_not_supported(setting: Setting) {
     if !has_fuse() {
         return;
     }
-    let mount = Mounted::new(&Double::default(), Mode::Relatime);
+    let mount = Mounted::new(&setting.double(), Mode::Relatime);
     let file = create(&mount.at("f"));
     file.write_all_at(&[1; 1 << 17], 0).expect("write");
     let ranges = [
@@ -144,13 +151,12 @@ fn copies_are_made_by_the_replicas() {
     assert_eq!(overlap, Err(Errno::INVAL));
 }
 
-#[test]
-fn direct_and_synchronous_files_work() {
+fn direct_and_synchronous_files_work(setting: Setting) {
     if !has_fuse() {
         return;
     }
-    for mode in [Mode::Strict, Mode::Relatime, Mode::RoLookup] {
-        let mount = Mounted::new(&Double::default(), mode);
+    for mode in setting.modes() {
+        let mount = Mounted::new(&setting.double(), mode);
         for flags in [OFlags::DIRECT, OFlags::SYNC, O_DSYNC, OFlags::DIRECT | OFlags::SYNC] {
             let name = format!("{flags:?}");
             let mut open = OpenOptions::new();
@@ -169,12 +175,11 @@ fn direct_and_synchronous_files_work() {
     }
 }
 
-#[test]
-fn files_are_as_large_as_offsets_go() {
+fn files_are_as_large_as_offsets_go(setting: Setting) {
     if !has_fuse() {
         return;
     }
-    let mount = Mounted::new(&Double::default(), Mode::Relatime);
+    let mount = Mounted::new(&setting.double(), Mode::Relatime);
     let file = create(&mount.at("f"));
     file.set_len(MOST).expect("the largest size");
     assert_eq!(file.metadata().expect("stat").len(), MOST);
@@ -235,8 +240,7 @@ int main(void) {
 }
 "#;
 
-#[test]
-fn mappings_and_reads_show_each_others_writes() {
+fn mappings_and_reads_show_each_others_writes(setting: Setting) {
     if !has_fuse() {
         return;
     }
@@ -244,8 +248,8 @@ fn mappings_and_reads_show_each_others_writes() {
     fs::write(tools.path().join("p.c"), MAPPINGS).expect("write");
     let compiled = Command::new("cc").args(["p.c", "-o", "p"]).current_dir(tools.path()).status();
     assert!(compiled.expect("cc runs").success());
-    for mode in [Mode::Strict, Mode::Relatime, Mode::RoLookup] {
-        let double = Double::default();
+    for mode in setting.modes() {
+        let double = setting.double();
         let mount = Mounted::new(&double, mode);
         let file = create(&mount.at("file"));
         file.write_all_at(b"first", 0).expect("write");

@@ -7,9 +7,13 @@ use std::path::Path;
 use bftfs_mount::session::Mode;
 use rustix::fs::{XattrFlags, getxattr, setxattr};
 
-use crate::double::Double;
 use crate::kernel::{as_user, chmod};
 use crate::mounted::{Mounted, has_fuse};
+use crate::setting::{Setting, in_every_setting};
+
+in_every_setting! {
+    programs_lose_their_rights_as_on_a_local_file_system,
+}
 
 const CAPABILITY: &str = "security.capability";
 /// CAP_NET_RAW, permitted and effective (`struct vfs_cap_data`).
@@ -45,13 +49,12 @@ fn lose(root: &Path, owner: u32, mode: u32, change: &str) -> (String, u32, bool)
     (said, after, has)
 }
 
-#[test]
-fn programs_lose_their_rights_as_on_a_local_file_system() {
+fn programs_lose_their_rights_as_on_a_local_file_system(setting: Setting) {
     if !has_fuse() {
         return;
     }
     let local = tempfile::tempdir().expect("temporary directory");
-    let mount = Mounted::new(&Double::default(), Mode::Relatime);
+    let mount = Mounted::new(&setting.double(), Mode::Relatime);
     let roots = [local.path(), mount.path()];
     for root in roots {
         chmod(root, 0o777);

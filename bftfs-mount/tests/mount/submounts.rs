@@ -8,9 +8,15 @@ use std::path::PathBuf;
 use bftfs_mount::session::Mode;
 use rustix::mount::{MountFlags, UnmountFlags, mount, mount_bind, unmount};
 
-use crate::double::Double;
 use crate::locker::Locker;
 use crate::mounted::{Mounted, has_fuse};
+use crate::setting::{Setting, in_every_setting};
+
+in_every_setting! {
+    overlayfs_keeps_its_changes_on_a_mount,
+    files_are_found_by_handles_that_the_kernel_forgot,
+    mounts_on_a_mount_survive_an_outage,
+}
 
 /// A mount point that is unmounted when this is dropped.
 struct Submount(PathBuf);
@@ -22,8 +28,7 @@ impl Drop for Submount {
     }
 }
 
-#[test]
-fn overlayfs_keeps_its_changes_on_a_mount() {
+fn overlayfs_keeps_its_changes_on_a_mount(setting: Setting) {
     if !has_fuse() {
         return;
     }
@@ -33,7 +38,7 @@ fn overlayfs_keeps_its_changes_on_a_mount() {
     for name in ["kept", "removed", "moved", "dir/inside"] {
         fs::write(local.path().join("lower").join(name), name).expect("write");
     }
-    let here = Mounted::new(&Double::default(), Mode::Relatime);
+    let here = Mounted::new(&setting.double(), Mode::Relatime);
     for name in ["upper", "work"] {
         fs::create_dir(here.at(name)).expect("mkdir");
     }
@@ -61,12 +66,11 @@ fn overlayfs_keeps_its_changes_on_a_mount() {
     assert_eq!(fs::read(local.path().join("lower/dir/inside")).expect("read"), b"dir/inside");
 }
 
-#[test]
-fn files_are_found_by_handles_that_the_kernel_forgot() {
+fn files_are_found_by_handles_that_the_kernel_forgot(setting: Setting) {
     if !has_fuse() {
         return;
     }
-    let double = Double::default();
+    let double = setting.double();
     let here = Mounted::new(&double, Mode::Relatime);
     fs::create_dir_all(here.at("a/b")).expect("mkdir");
     fs::write(here.at("a/b/f"), "text").expect("write");
@@ -83,12 +87,11 @@ fn files_are_found_by_handles_that_the_kernel_forgot() {
     }
 }
 
-#[test]
-fn mounts_on_a_mount_survive_an_outage() {
+fn mounts_on_a_mount_survive_an_outage(setting: Setting) {
     if !has_fuse() {
         return;
     }
-    let double = Double::default();
+    let double = setting.double();
     let here = Mounted::new(&double, Mode::Relatime);
     fs::create_dir_all(here.at("a/memory")).expect("mkdir");
     fs::write(here.at("a/file"), "hidden").expect("write");

@@ -11,8 +11,16 @@ use bftfs_mount::calls::{OpenHow, Requester, Volume};
 use bftfs_mount::session::{Completion, Error, Mode};
 
 use crate::double::Double;
-use crate::kernel::{MODES, eventually};
+use crate::kernel::eventually;
 use crate::mounted::{Mounted, has_fuse};
+use crate::setting::{Setting, in_every_setting};
+
+in_every_setting! {
+    a_file_that_another_mount_unlinks_lives_until_it_is_closed,
+    a_file_that_another_mount_replaces_lives_until_it_is_closed_on_all,
+    an_orphan_is_freed_when_the_session_that_keeps_it_ends,
+    many_files_that_another_mount_unlinks_are_freed_soon,
+}
 
 /// The interval at which the mounts of these tests renew their sessions.
 const RENEWAL: Duration = Duration::from_millis(40);
@@ -39,13 +47,12 @@ fn call<T: Send + 'static>(ask: impl FnOnce(Completion<T>)) -> Result<T, Error> 
     receiver.recv_timeout(Duration::from_secs(10)).expect("an answer")
 }
 
-#[test]
-fn a_file_that_another_mount_unlinks_lives_until_it_is_closed() {
+fn a_file_that_another_mount_unlinks_lives_until_it_is_closed(setting: Setting) {
     if !has_fuse() {
         return;
     }
-    for mode in MODES {
-        let double = Double::default();
+    for mode in setting.modes() {
+        let double = setting.double();
         let (here, there, open) = two_mounts(&double, mode);
         let before = used(&here);
         fs::remove_file(here.at("f")).expect("unlink");
@@ -67,12 +74,11 @@ fn a_file_that_another_mount_unlinks_lives_until_it_is_closed() {
     }
 }
 
-#[test]
-fn a_file_that_another_mount_replaces_lives_until_it_is_closed_on_all() {
+fn a_file_that_another_mount_replaces_lives_until_it_is_closed_on_all(setting: Setting) {
     if !has_fuse() {
         return;
     }
-    let double = Double::default();
+    let double = setting.double();
     let (here, there, open) = two_mounts(&double, Mode::Relatime);
     let own = File::open(here.at("f")).expect("open");
     fs::write(there.at("new"), b"new").expect("write");
@@ -89,12 +95,11 @@ fn a_file_that_another_mount_replaces_lives_until_it_is_closed_on_all() {
     eventually("its space is free", || used(&here) == before - 1);
 }
 
-#[test]
-fn an_orphan_is_freed_when_the_session_that_keeps_it_ends() {
+fn an_orphan_is_freed_when_the_session_that_keeps_it_ends(setting: Setting) {
     if !has_fuse() {
         return;
     }
-    let double = Double::default();
+    let double = setting.double();
     let (here, there, open) = two_mounts(&double, Mode::RoLookup);
     let before = used(&here);
     fs::remove_file(here.at("f")).expect("unlink");
@@ -113,12 +118,11 @@ fn an_orphan_is_freed_when_the_session_that_keeps_it_ends() {
     open.read_exact_at(&mut [0; 4], 0).expect("read");
 }
 
-#[test]
-fn many_files_that_another_mount_unlinks_are_freed_soon() {
+fn many_files_that_another_mount_unlinks_are_freed_soon(setting: Setting) {
     if !has_fuse() {
         return;
     }
-    let double = Double::default();
+    let double = setting.double();
     let (here, there, open) = two_mounts(&double, Mode::RoLookup);
     let before = used(&here);
     for i in 0..700 {

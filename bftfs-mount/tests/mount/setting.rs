@@ -1,0 +1,72 @@
+//! The settings in which a test of mounts runs.
+
+use bftfs_mount::session::Mode;
+
+use crate::double::Double;
+
+/// How the mounts of a [`Double`] are made, and where a test works in them.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Setting {
+    /// With `cache=none`, in the root.
+    Uncached,
+    /// With the default options, in a directory that the first mount has just made.
+    New,
+    /// With the default options, in a directory that an earlier mount has made. It is returned and
+    /// delegated again while the test runs, so the holder has to copy the files in it.
+    Existing,
+}
+
+impl Setting {
+    /// A new cluster.
+    pub(crate) fn double(self) -> Double {
+        Double::default().in_setting(self)
+    }
+
+    /// The mode of a mount for which a test has chosen this one.
+    pub(crate) fn mode(self, chosen: Mode) -> Mode {
+        if self == Self::Uncached { chosen } else { Mode::Relatime }
+    }
+
+    /// Those of these choices that differ in this setting.
+    pub(crate) fn variants<T: PartialEq + Copy>(self, chosen: &[(Mode, T)]) -> Vec<(Mode, T)> {
+        let mut variants = Vec::new();
+        for variant in chosen.iter().map(|&(mode, more)| (self.mode(mode), more)) {
+            if !variants.contains(&variant) {
+                variants.push(variant);
+            }
+        }
+        variants
+    }
+
+    /// All modes that it has.
+    pub(crate) fn modes(self) -> Vec<Mode> {
+        let all = [Mode::Strict, Mode::Relatime, Mode::RoLookup];
+        all.into_iter().filter(|mode| self.mode(*mode) == *mode).collect()
+    }
+}
+
+/// Makes a test for each setting of each of these functions.
+macro_rules! in_every_setting {
+    ($($name:ident,)*) => {
+        $(mod $name {
+            use $crate::setting::Setting;
+
+            #[test]
+            fn uncached() {
+                super::$name(Setting::Uncached);
+            }
+
+            #[test]
+            fn new_directory() {
+                super::$name(Setting::New);
+            }
+
+            #[test]
+            fn existing_directory() {
+                super::$name(Setting::Existing);
+            }
+        })*
+    };
+}
+
+pub(crate) use in_every_setting;
