@@ -10,8 +10,9 @@ use bftfs_dev::{Counters, MountMode};
 use rustix::process::Signal;
 
 use crate::crashes::backup;
+use crate::holder::Holder;
 use crate::lab::{Lab, with_cluster};
-use crate::workload::{Ledger, Load};
+use crate::workload::Load;
 
 /// Time in which a view change is done, and what was missed is caught up with.
 const PATIENCE: Duration = Duration::from_secs(30);
@@ -22,7 +23,8 @@ const ROUNDS: u64 = 20;
 fn work_goes_on_without_the_primary_and_without_the_next_one() {
     with_cluster(4, |lab| {
         let mount = lab.mount("mnt", MountMode::Strict)?;
-        let load = Load::start(mount.point());
+        let holder = Holder::mount(lab)?;
+        let load = Load::with_holder(mount.point(), &holder);
         goes_on(&load)?;
         for _ in 0..2 {
             let primary = primary(lab)?;
@@ -32,7 +34,7 @@ fn work_goes_on_without_the_primary_and_without_the_next_one() {
             lab.cluster.restart(primary)?;
             catches_up(lab, primary)?;
         }
-        nothing_is_lost(lab, &load.stop(), mount.point())
+        nothing_is_lost(lab, load, holder, mount.point())
     });
 }
 
@@ -48,21 +50,23 @@ fn work_goes_on_while_a_backup_is_stopped() {
 
 pub(crate) fn goes_on_while_stopped(lab: &Lab, id: u32) -> Result<()> {
     let mount = lab.mount("mnt", MountMode::Strict)?;
-    let load = Load::start(mount.point());
+    let holder = Holder::mount(lab)?;
+    let load = Load::with_holder(mount.point(), &holder);
     goes_on(&load)?;
     lab.cluster.replica(id)?.signal(Signal::STOP)?;
     goes_on(&load)?;
     lab.cluster.replica(id)?.signal(Signal::CONT)?;
     catches_up(lab, id)?;
     goes_on(&load)?;
-    nothing_is_lost(lab, &load.stop(), mount.point())
+    nothing_is_lost(lab, load, holder, mount.point())
 }
 
 #[test]
 fn a_replica_that_restarts_in_a_view_change_stays_in_it() {
     with_cluster(4, |lab| {
         let mount = lab.mount("mnt", MountMode::Strict)?;
-        let load = Load::start(mount.point());
+        let holder = Holder::mount(lab)?;
+        let load = Load::with_holder(mount.point(), &holder);
         goes_on(&load)?;
         let further = fs::File::create(mount.point().join("further"))?;
         // Two are enough to leave a view, and too few to begin one.
@@ -93,7 +97,7 @@ fn a_replica_that_restarts_in_a_view_change_stays_in_it() {
         for id in 0..4 {
             catches_up(lab, id)?;
         }
-        nothing_is_lost(lab, &load.stop(), mount.point())
+        nothing_is_lost(lab, load, holder, mount.point())
     });
 }
 
@@ -121,11 +125,14 @@ pub(crate) fn catches_up(lab: &Lab, id: u32) -> Result<()> {
         .with_context(|| format!("replica {id} catches up to {target}: {:?}", counters(lab, id)))
 }
 
-pub(crate) fn nothing_is_lost(lab: &Lab, ledger: &Ledger, point: &Path) -> Result<()> {
+pub(crate) fn nothing_is_lost(lab: &Lab, load: Load, holder: Holder, point: &Path) -> Result<()> {
+    let ledger = load.stop();
     assert_eq!(ledger.failures, [""; 0], "requests wait, and do not fail");
+    holder.wrote_behind()?;
     let executed = lab.executed().into_iter().flatten().max().context("replicas answer")?;
     lab.wait_until_level(executed, PATIENCE)?;
-    ledger.verify(point)
+    ledger.verify(point)?;
+    holder.leave()
 }
 
 fn wait_until(done: impl Fn() -> bool) -> Result<()> {

@@ -1,12 +1,15 @@
 //! One replica lies, in every way that is known: nobody who uses the mount can tell.
 
-use std::time::Duration;
+use std::path::Path;
+use std::thread;
+use std::time::{Duration, Instant};
 
 use anyhow::{Result, ensure};
 use bftfs_adversary::Role;
 use bftfs_dev::{Lie, MountMode};
 use rustix::process::Signal;
 
+use crate::holder::{self, Holder, PLACES};
 use crate::lab::{Lab, refused, with_options};
 use crate::mirror;
 use crate::workload::Load;
@@ -82,9 +85,26 @@ fn nobody_can_tell(role: Role, liar: u32) {
     with_liar(role, liar, |lab| {
         let local = lab.directory("local")?;
         let mount = lab.mount("mnt", MountMode::Strict)?;
-        mirror::work(&local, mount.point(), WORK)?;
-        all_is_well(lab, liar, &local)
+        let holder = Holder::mount(lab)?;
+        work(&local, mount.point(), &holder, WORK)?;
+        all_is_well(lab, liar, &local, holder)
     });
+}
+
+/// Works below `point` and in the directories of `holder` at once, and does the same in `local`.
+fn work(local: &Path, point: &Path, holder: &Holder, time: Duration) -> Result<()> {
+    holder::lay_out(local)?;
+    thread::scope(|scope| {
+        let held = PLACES.map(|place| {
+            scope.spawn(move || {
+                let mounted = holder.point().join(place);
+                mirror::work_alone(0, &local.join(place), &mounted, Instant::now() + time)
+            })
+        });
+        mirror::work(local, point, time)?;
+        held.into_iter().try_for_each(|work| work.join().expect("no panic").map(drop))
+    })?;
+    holder.wrote_behind()
 }
 
 #[test]
@@ -102,18 +122,18 @@ fn next_primary_lies(role: Role) {
     with_liar(role, 1, |lab| {
         let local = lab.directory("local")?;
         let mount = lab.mount("mnt", MountMode::Strict)?;
-        let point = mount.point().to_owned();
+        let (point, holder) = (mount.point().to_owned(), Holder::mount(lab)?);
         let primary = lab.cluster.replica(0)?;
-        let worked = std::thread::scope(|scope| {
-            let work = scope.spawn(|| mirror::work(&local, &point, 2 * HELD_UP));
-            std::thread::sleep(HELD_UP / 2);
+        let worked = thread::scope(|scope| {
+            let work = scope.spawn(|| work(&local, &point, &holder, 2 * HELD_UP));
+            thread::sleep(HELD_UP / 2);
             primary.signal(Signal::STOP)?;
-            std::thread::sleep(HELD_UP);
+            thread::sleep(HELD_UP);
             primary.signal(Signal::CONT)?;
             work.join().expect("no panic")
         });
         worked?;
-        all_is_well(lab, 1, &local)
+        all_is_well(lab, 1, &local, holder)
     });
 }
 
@@ -121,18 +141,21 @@ fn next_primary_lies(role: Role) {
 fn state_that_a_liar_poisons_is_fetched_from_others() {
     with_liar(Role::PoisonTransfer, 2, |lab| {
         let mount = lab.mount("mnt", MountMode::Strict)?;
+        let holder = Holder::mount(lab)?;
         lab.cluster.kill(3)?;
         // More sequence numbers than the log of the others keeps.
         let enough = 3 * bftfs_proto::config::WINDOW_SEQS;
-        let load = Load::start(mount.point());
+        let load = Load::with_holder(mount.point(), &holder);
         while lab.executed().into_iter().flatten().max() < Some(enough) {
-            std::thread::sleep(Duration::from_millis(100));
+            thread::sleep(Duration::from_millis(100));
         }
         let ledger = load.stop();
         assert_eq!(ledger.failures, [""; 0], "the workload notices nothing");
         lab.cluster.restart(3)?;
         lab.wait_until_level_but(Some(2), enough, LEVEL_PATIENCE)?;
-        ledger.verify(mount.point())
+        holder.wrote_behind()?;
+        ledger.verify(mount.point())?;
+        holder.leave()
     });
 }
 
@@ -163,9 +186,10 @@ fn with_liar(role: Role, liar: u32, test: impl FnOnce(&Lab) -> Result<()>) {
 }
 
 /// What the mount shows is what it should be, and the correct replicas agree.
-fn all_is_well(lab: &Lab, liar: u32, local: &std::path::Path) -> Result<()> {
+fn all_is_well(lab: &Lab, liar: u32, local: &Path, holder: Holder) -> Result<()> {
     let fresh = lab.mount("fresh", MountMode::RoLookup)?;
     mirror::compare(local, fresh.point())?;
+    holder.leave()?;
     lab.wait_until_level_but(Some(liar), 1, LEVEL_PATIENCE)?;
     for replica in lab.cluster.status().into_iter().filter(|replica| replica.id != liar) {
         let diverged = replica.counters.is_none_or(|c| c.other["diverged"] != false);

@@ -14,6 +14,7 @@ mod evidence;
 mod failover;
 mod full_disk;
 mod histories;
+mod holder;
 mod lab;
 mod liars;
 // The process that locks is the same as in the tests of the mount.

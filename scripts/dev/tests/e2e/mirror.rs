@@ -43,7 +43,13 @@ pub(crate) fn work(local: &Path, mounted: &Path, time: Duration) -> Result<u32> 
     })
 }
 
-fn work_alone(number: u64, local: &Path, mounted: &Path, deadline: Instant) -> Result<u32> {
+/// The same as the one worker with this number.
+pub(crate) fn work_alone(
+    number: u64,
+    local: &Path,
+    mounted: &Path,
+    deadline: Instant,
+) -> Result<u32> {
     let place = format!("worker-{number}");
     let places = [local, mounted].map(|dir| dir.join(&place));
     for place in &places {

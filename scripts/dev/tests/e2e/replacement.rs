@@ -10,6 +10,7 @@ use bftfs_dev::MountMode;
 
 use crate::admin::admin;
 use crate::failover::{goes_on, nothing_is_lost};
+use crate::holder::Holder;
 use crate::lab::{Lab, refused, with_cluster};
 use crate::workload::Load;
 
@@ -68,7 +69,8 @@ fn all_replicas_are_replaced_under_a_mount() {
         let first = members(lab)?;
         let mount = lab.mount("mnt", MountMode::Relatime)?;
         let process = mount.process().pid();
-        let load = Load::start(mount.point());
+        let holder = Holder::mount(lab)?;
+        let load = Load::with_holder(mount.point(), &holder);
         for id in 0..4 {
             goes_on(&load)?;
             let paused = longest_pause(&load, || lab.cluster.replace(id))?;
@@ -76,7 +78,7 @@ fn all_replicas_are_replaced_under_a_mount() {
         }
         goes_on(&load)?;
         ensure!(mount.process().pid() == process, "the mount is the same");
-        nothing_is_lost(lab, &load.stop(), mount.point())?;
+        nothing_is_lost(lab, load, holder, mount.point())?;
         let now = members(lab)?;
         ensure!(!now.iter().any(|member| first.contains(member)), "none is left: {now:?}");
 
@@ -91,7 +93,8 @@ fn a_cluster_grows_to_seven_and_back_under_a_mount() {
     with_cluster(4, |lab| {
         let mount = lab.mount("mnt", MountMode::Relatime)?;
         let process = mount.process().pid();
-        let load = Load::start(mount.point());
+        let holder = Holder::mount(lab)?;
+        let load = Load::with_holder(mount.point(), &holder);
         for id in 4..7 {
             goes_on(&load)?;
             let paused = longest_pause(&load, || lab.cluster.add(id))?;
@@ -105,7 +108,7 @@ fn a_cluster_grows_to_seven_and_back_under_a_mount() {
         }
         goes_on(&load)?;
         ensure!(mount.process().pid() == process, "the mount is the same");
-        nothing_is_lost(lab, &load.stop(), mount.point())?;
+        nothing_is_lost(lab, load, holder, mount.point())?;
         ensure!(members(lab)?.len() == 2 * 4, "none is left");
 
         // Everybody knows after a restart how many there are.
@@ -118,14 +121,15 @@ fn a_cluster_grows_to_seven_and_back_under_a_mount() {
 fn a_replica_gets_another_key_under_a_mount() {
     with_cluster(4, |lab| {
         let mount = lab.mount("mnt", MountMode::Relatime)?;
-        let load = Load::start(mount.point());
+        let holder = Holder::mount(lab)?;
+        let load = Load::with_holder(mount.point(), &holder);
         for id in 0..4 {
             goes_on(&load)?;
             let paused = longest_pause(&load, || lab.cluster.rotate_key(id))?;
             eprintln!("replica {id} has another key: the longest round took {paused:?}");
         }
         goes_on(&load)?;
-        nothing_is_lost(lab, &load.stop(), mount.point())
+        nothing_is_lost(lab, load, holder, mount.point())
     });
 }
 
@@ -134,7 +138,8 @@ fn all_replicas_are_refreshed_under_a_mount() {
     with_cluster(4, |lab| {
         let (first, known) = (keys(lab)?, fs::read(lab.cluster.cluster_file())?);
         let mount = lab.mount("mnt", MountMode::Relatime)?;
-        let load = Load::start(mount.point());
+        let holder = Holder::mount(lab)?;
+        let load = Load::with_holder(mount.point(), &holder);
         goes_on(&load)?;
         let started = Instant::now();
         let refresh = || lab.cluster.refresh("", &[]).map(drop);
@@ -144,7 +149,7 @@ fn all_replicas_are_refreshed_under_a_mount() {
             started.elapsed()
         );
         goes_on(&load)?;
-        nothing_is_lost(lab, &load.stop(), mount.point())?;
+        nothing_is_lost(lab, load, holder, mount.point())?;
         let now = keys(lab)?;
         ensure!(!now.iter().any(|key| first.contains(key)), "none is left: {now:?}");
 

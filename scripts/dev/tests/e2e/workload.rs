@@ -10,6 +10,11 @@ use std::thread::{self, JoinHandle};
 
 use anyhow::{Context as _, Result, ensure};
 
+use crate::holder::{Holder, PLACES};
+
+/// Rounds after which a delegated directory is synced.
+const SYNC_ROUNDS: u64 = 4;
+
 /// Numbers that look random and are the same every time (Knuth's MMIX generator).
 #[derive(Debug)]
 pub(crate) struct Numbers(u64);
@@ -102,11 +107,22 @@ impl Drop for Load {
 impl Load {
     /// Begins to work in the directory `dir`.
     pub(crate) fn start(dir: &Path) -> Self {
+        Self::in_places(vec![(dir.to_owned(), "")])
+    }
+
+    /// The same, and in the directories of `holder`, whose mount point shows `dir`.
+    pub(crate) fn with_holder(dir: &Path, holder: &Holder) -> Self {
+        let held = PLACES.map(|place| (holder.point().to_owned(), place));
+        Self::in_places([(dir.to_owned(), "")].into_iter().chain(held).collect())
+    }
+
+    /// Each round works in all of these: a directory, and the path below it.
+    fn in_places(places: Vec<(PathBuf, &'static str)>) -> Self {
         let (stop, rounds) = (Arc::new(AtomicBool::new(false)), Arc::new(AtomicU64::new(0)));
         let worker =
-            Worker { dir: dir.to_owned(), numbers: Numbers::new(1), ledger: Ledger::default() };
+            Worker { dir: PathBuf::new(), numbers: Numbers::new(1), ledger: Ledger::default() };
         let (stopped, count) = (Arc::clone(&stop), Arc::clone(&rounds));
-        let thread = Some(thread::spawn(move || worker.work(&stopped, &count)));
+        let thread = Some(thread::spawn(move || worker.work(&places, &stopped, &count)));
         Self { stop, rounds, thread }
     }
 
@@ -131,25 +147,37 @@ struct Worker {
 }
 
 impl Worker {
-    fn work(mut self, stop: &AtomicBool, rounds: &AtomicU64) -> Ledger {
+    fn work(mut self, places: &[(PathBuf, &str)], stop: &AtomicBool, rounds: &AtomicU64) -> Ledger {
         let mut round = 0;
         while !stop.load(Ordering::Relaxed) {
-            self.round(round);
+            for (dir, place) in places {
+                self.dir.clone_from(dir);
+                self.round(&Path::new(place).join(format!("file-{round}")));
+                // Work in a delegated directory needs no replicas otherwise.
+                if !place.is_empty() && round % SYNC_ROUNDS == 0 {
+                    self.sync(Path::new(place));
+                }
+            }
             round += 1;
             rounds.store(round, Ordering::Relaxed);
         }
         self.ledger
     }
 
-    fn round(&mut self, round: u64) {
-        let name = PathBuf::from(format!("file-{round}"));
+    fn sync(&mut self, place: &Path) {
+        if let Err(error) = fs::File::open(self.dir.join(place)).and_then(|it| it.sync_all()) {
+            self.ledger.failed("fsync", &[place], &error);
+        }
+    }
+
+    fn round(&mut self, name: &Path) {
         let size = self.numbers.below(20_000);
         let contents: Vec<u8> = (0..size).map(|_| self.numbers.byte()).collect();
-        if let Err(error) = fs::write(self.dir.join(&name), &contents) {
-            return self.ledger.failed("write", &[&name], &error);
+        if let Err(error) = fs::write(self.dir.join(name), &contents) {
+            return self.ledger.failed("write", &[name], &error);
         }
-        self.ledger.known(name.clone(), Some(contents.clone()));
-        match fs::read(self.dir.join(&name)) {
+        self.ledger.known(name.to_owned(), Some(contents.clone()));
+        match fs::read(self.dir.join(name)) {
             Ok(found) if found == contents => {}
             Ok(found) => {
                 let what = format!("{} of {size} bytes are read of", found.len());
@@ -159,8 +187,8 @@ impl Worker {
             Err(error) => self.ledger.failures.push(format!("read {}: {error}", name.display())),
         }
         match self.numbers.below(4) {
-            0 => self.rename(&name, contents),
-            1 => self.remove(&name),
+            0 => self.rename(name, contents),
+            1 => self.remove(name),
             _ => {}
         }
     }
