@@ -30,6 +30,7 @@ mod contents;
 mod directories;
 mod groups;
 mod handles;
+mod known;
 mod listing;
 mod locks;
 mod lookups;
@@ -57,6 +58,7 @@ use crate::session::wire::Answer;
 use crate::session::{Backend, Completion, Error, Session};
 use groups::Groups;
 use handles::{Handle, Handles};
+use known::Known;
 use lookups::Lookups;
 
 /// The file system of one cluster, seen through one mount. Clones share everything.
@@ -69,6 +71,7 @@ struct Inner<C> {
     policy: Policy,
     groups: Groups,
     handles: Handles,
+    known: Known,
     lookups: Lookups,
 }
 
@@ -97,6 +100,7 @@ impl<C: Backend> Volume<C> {
             policy,
             groups: Groups::default(),
             handles: Handles::default(),
+            known: Known::default(),
             lookups: Lookups::default(),
         };
         Self { inner: Arc::new(inner) }
@@ -121,6 +125,11 @@ impl<C: Backend> Volume<C> {
         self.inner.lookups.used(process);
         self.client().watch(process.pid, &call);
         call
+    }
+
+    /// The directories that the kernel knows.
+    pub(crate) fn known(&self) -> &Known {
+        &self.inner.known
     }
 
     fn client(&self) -> &Client<C> {

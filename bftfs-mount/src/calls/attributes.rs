@@ -35,11 +35,10 @@ impl<C: Backend> Volume<C> {
         self.inner.session.after_touches(ino, ask);
     }
 
-    /// The attributes of a removed file, if `process` has just looked it up or if it is an open
-    /// directory.
+    /// The attributes of a removed file, if it is a directory or `process` has just looked it up.
     fn last_known(&self, process: Requester, ino: Ino) -> Option<Attributes> {
-        let found = self.inner.lookups.last(process, ino).map(|(_, _, found)| found);
-        found.or_else(|| self.inner.handles.removed_directory(ino))
+        let found = || self.inner.lookups.last(process, ino).map(|(_, _, found)| found);
+        self.inner.known.removed(ino).or_else(found)
     }
 
     /// Changes attributes of a file, through an open one if there is a handle (ftruncate).
@@ -113,7 +112,12 @@ impl<C: Backend> Volume<C> {
         call: Completion<()>,
     ) {
         let (name, value) = (Bytes::copy_from_slice(name), Bytes::copy_from_slice(value));
-        self.ask(process, Operation::Setxattr { ino: Ino(ino), name, value, mode }, call);
+        self.change_xattr(
+            process,
+            Ino(ino),
+            Operation::Setxattr { ino: Ino(ino), name, value, mode },
+            call,
+        );
     }
 
     /// Returns the value of an extended attribute.
@@ -163,6 +167,11 @@ impl<C: Backend> Volume<C> {
     /// Removes an extended attribute.
     pub fn removexattr(&self, process: Requester, ino: u64, name: &[u8], call: Completion<()>) {
         let name = Bytes::copy_from_slice(name);
-        self.ask(process, Operation::Removexattr { ino: Ino(ino), name }, call);
+        self.change_xattr(process, Ino(ino), Operation::Removexattr { ino: Ino(ino), name }, call);
+    }
+
+    fn change_xattr(&self, process: Requester, ino: Ino, change: Operation, call: Completion<()>) {
+        let request = self.client().prepare(self.credentials(process), change, call);
+        self.change(ino, request, Completion::finish);
     }
 }

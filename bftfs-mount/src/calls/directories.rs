@@ -18,10 +18,10 @@ impl<C: Backend> Volume<C> {
     pub fn opendir(&self, process: Requester, ino: u64, call: Completion<u64>) {
         let (ino, who) = (Ino(ino), self.credentials(process));
         let (volume, opener) = (self.clone(), who.clone());
-        let opened = move |call: Completion<_>, found: Result<Option<Attributes>, Error>| {
-            let found = if found == Err(Error::STALE) { Ok(None) } else { found };
+        let opened = move |call: Completion<_>, found: Result<(), Error>| {
+            let found = if found == Err(Error::STALE) { Ok(()) } else { found };
             let losses = volume.client().losses(ino);
-            let directory = found.map(|found| Handle::directory(ino, opener, found, losses));
+            let directory = found.map(|()| Handle::directory(ino, opener, losses));
             call.finish(directory.map(|directory| volume.inner.handles.insert(directory)));
         };
         if self.inner.policy.caches && !self.client().owns(ino) {
@@ -29,12 +29,12 @@ impl<C: Backend> Volume<C> {
             // finds it for as long as it is true.
             let list = self.list(&who, ino, 0);
             self.client().ask(who, list, call, |call, part: Result<Part, Error>| {
-                opened(call, part.map(|part| part.entries.first()?.attributes));
+                opened(call, part.map(drop));
             });
         } else {
             let open = Operation::Open { ino, mask: access::READ, truncate: false };
             self.client().ask(who, open, call, |call, found: Result<Attributes, Error>| {
-                opened(call, found.map(Some));
+                opened(call, found.map(drop));
             });
         }
     }

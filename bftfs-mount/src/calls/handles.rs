@@ -4,7 +4,7 @@ use std::collections::HashMap;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use bftfs_fs::{Attributes, Credentials, Ino, access};
+use bftfs_fs::{Credentials, Ino, access};
 
 use super::listing::Directory;
 use super::reading::Reading;
@@ -21,8 +21,6 @@ pub(super) struct Handle {
     pub(super) directory: Directory,
     /// The thread whose write through the handle failed last, plus 1; 0 if none did.
     failed: AtomicU64,
-    /// The attributes that a directory had when it was opened.
-    opened: Option<Attributes>,
     /// How the file is read.
     pub(super) reading: Reading,
     /// Each change of contents is at the replicas before it returns (`O_DSYNC`).
@@ -39,22 +37,16 @@ impl Handle {
     /// An open file that had `size` bytes, and had lost changes so often.
     pub(super) fn file(ino: Ino, who: Credentials, size: u64, how: OpenHow, losses: u64) -> Self {
         let (reading, writes) = (Reading::new(size), how.mask & access::WRITE != 0);
-        Self { reading, is_synced: how.synced, writes, ..Self::directory(ino, who, None, losses) }
+        Self { reading, is_synced: how.synced, writes, ..Self::directory(ino, who, losses) }
     }
 
-    pub(super) fn directory(
-        ino: Ino,
-        who: Credentials,
-        opened: Option<Attributes>,
-        losses: u64,
-    ) -> Self {
+    pub(super) fn directory(ino: Ino, who: Credentials, losses: u64) -> Self {
         let (failed, reading) = (AtomicU64::new(0), Reading::default());
         Self {
             ino,
             who,
             directory: Directory::default(),
             failed,
-            opened,
             reading,
             is_synced: false,
             writes: false,
@@ -112,14 +104,6 @@ impl Handles {
 
     pub(super) fn get(&self, number: u64) -> Result<Arc<Handle>, Error> {
         self.lock().handles.get(&number).cloned().ok_or(Error::BADF)
-    }
-
-    /// The attributes of a removed directory that is open: as when it was opened, but without
-    /// names.
-    pub(super) fn removed_directory(&self, ino: Ino) -> Option<Attributes> {
-        let table = self.lock();
-        let opened = table.handles.values().find(|handle| handle.ino == ino)?.opened?;
-        Some(Attributes { nlink: 0, size: 0, ..opened })
     }
 
     /// What a mapping changed in a file was not written: the next sync of each writer fails.

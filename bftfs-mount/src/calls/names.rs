@@ -179,7 +179,8 @@ impl<C: Backend> Volume<C> {
         call: Completion<Attributes>,
     ) {
         let (ino, parent, name) = (Ino(ino), Ino(parent), copied(name));
-        self.make(process, parent, Operation::Link { ino, parent, name }, call);
+        let (volume, link) = (self.clone(), Operation::Link { ino, parent, name });
+        self.inner.session.after_touches(ino, move || volume.make(process, parent, link, call));
     }
 
     fn make(

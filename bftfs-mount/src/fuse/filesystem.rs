@@ -6,7 +6,7 @@ use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
 use std::time::{Instant, SystemTime};
 
-use bftfs_fs::{Attributes, masked};
+use bftfs_fs::{Attributes, Ino, masked};
 use fuser::{
     AccessFlags, BsdFileFlags, CopyFileRangeFlags, Errno, FileHandle, Filesystem, FopenFlags,
     INodeNo, KernelConfig, LockOwner, OpenFlags, RenameFlags, ReplyAttr, ReplyCreate, ReplyData,
@@ -42,8 +42,8 @@ impl<C: Backend> Filesystem for Fuse<C> {
         self.volume.lookup(process(request), parent.0, name.as_bytes(), call);
     }
 
-    fn forget(&self, _request: &Request, _ino: INodeNo, _nlookup: u64) {
-        // The mount keeps no inodes, so there is nothing to forget.
+    fn forget(&self, _request: &Request, ino: INodeNo, nlookup: u64) {
+        self.volume.known().forget(Ino(ino.0), nlookup);
         self.stats.note(Kind::Forget, Instant::now(), false);
     }
 

@@ -20,6 +20,7 @@ pub(super) fn process(request: &Request) -> Requester {
 /// Tells the kernel what a name stands for.
 pub(super) fn entry<C: Backend>(volume: &Volume<C>, reply: ReplyEntry, attributes: &Attributes) {
     volume.follow_kernel(attributes.ino.0, |pages| pages.sized(attributes.size));
+    volume.known().found(attributes);
     reply.entry(&NOT_KEPT, &convert::attributes(attributes), GENERATION);
 }
 

@@ -19,6 +19,7 @@ in_every_setting! {
     no_handle_is_stale_when_names_change_on_two_mounts,
     two_mounts_remove_one_tree_at_once,
     a_removed_directory_that_is_open_is_empty,
+    a_removed_working_directory_is_empty,
 }
 
 /// How often each thread repeats its action.
@@ -189,4 +190,19 @@ fn a_removed_directory_that_is_open_is_empty(setting: Setting) {
     assert_eq!(rustix::fs::fstat(&open).expect("fstat").st_nlink, 0);
     let mut listing = rustix::fs::Dir::read_from(&open).expect("opened again by itself");
     assert!(listing.next().is_none_or(|entry| entry.is_err_and(|errno| errno == Errno::NOENT)));
+}
+
+fn a_removed_working_directory_is_empty(setting: Setting) {
+    if !has_fuse() {
+        return;
+    }
+    let double = setting.double();
+    let [here, there] = [(); 2].map(|()| Mounted::new(&double, Mode::Relatime));
+    for remover in [&here, &there] {
+        fs::create_dir(here.at("d")).expect("mkdir");
+        let mut shell = Command::new("sh");
+        shell.args(["-c", r#"rmdir "$0" && stat -c %h . && ls"#]).arg(remover.at("d"));
+        let output = shell.current_dir(here.at("d")).output().expect("sh runs");
+        assert!(output.status.success() && output.stdout == b"0\n", "{output:?}");
+    }
 }

@@ -1,0 +1,45 @@
+//! The directories that the kernel knows.
+//!
+//! A removed directory exists while it is open or a working directory. The replicas do not keep it,
+//! so the mount remembers its attributes until the kernel forgets it.
+
+use std::collections::HashMap;
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
+use bftfs_fs::{Attributes, FileType, Ino};
+
+/// For each, how often the kernel was told of it, and what it was told last.
+#[derive(Debug, Default)]
+pub(crate) struct Known {
+    directories: Mutex<HashMap<Ino, (u64, Attributes)>>,
+}
+
+impl Known {
+    fn lock(&self) -> MutexGuard<'_, HashMap<Ino, (u64, Attributes)>> {
+        self.directories.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// The kernel is told what a name stands for.
+    pub(crate) fn found(&self, attributes: &Attributes) {
+        if attributes.kind == FileType::Directory {
+            let mut directories = self.lock();
+            let known = directories.entry(attributes.ino).or_insert((0, *attributes));
+            *known = (known.0 + 1, *attributes);
+        }
+    }
+
+    /// The kernel forgets so many of these answers.
+    pub(crate) fn forget(&self, ino: Ino, answers: u64) {
+        let mut directories = self.lock();
+        let Some((left, _)) = directories.get_mut(&ino) else { return };
+        *left = left.saturating_sub(answers);
+        if *left == 0 {
+            directories.remove(&ino);
+        }
+    }
+
+    /// The attributes of a removed directory: as at its last lookup, but without names.
+    pub(super) fn removed(&self, ino: Ino) -> Option<Attributes> {
+        self.lock().get(&ino).map(|(_, last)| Attributes { nlink: 0, size: 0, ..*last })
+    }
+}
