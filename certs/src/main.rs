@@ -338,17 +338,15 @@ Now, on every machine of the cluster:
 Clients with a cluster file of their own (`bftfs-node admin add --out`) need a new one, too:
 bftfs-node admin list, then admin set NAME --out";
 
-/// Asks for confirmation before a client gets full access.
+/// Asks for confirmation before a client gets full access. A script is only warned.
 fn confirm(name: &str) -> anyhow::Result<()> {
     eprintln!(
         "With an entry in the cluster file, \"{name}\" may read and change the whole file system, \
          as any user including root, until an administrator restricts it."
     );
     if !stdin().is_terminal() {
-        bail!(
-            "no client was added: confirm it with --yes, or give --unlisted and admit the client \
-             with an access rule"
-        );
+        eprintln!("--yes omits this warning; with --unlisted, it gets an access rule first.");
+        return Ok(());
     }
     eprint!("Add it? [y/N] ");
     let mut answer = String::new();

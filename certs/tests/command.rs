@@ -15,21 +15,15 @@ fn done(dir: &Path, arguments: &[&str]) -> String {
     String::from_utf8(output.stdout).unwrap()
 }
 
-fn refused(dir: &Path, arguments: &[&str]) -> String {
-    let output = certs(dir, arguments);
-    assert_eq!(output.status.code(), Some(1), "{arguments:?}");
-    String::from_utf8(output.stderr).unwrap()
-}
-
 #[test]
-fn full_access_needs_a_confirmation() {
+fn a_script_is_warned_of_full_access() {
     let dir = tempfile::tempdir().unwrap();
     done(dir.path(), &["init"]);
-    let said = refused(dir.path(), &["client", "carol"]);
+    let output = certs(dir.path(), &["client", "carol"]);
+    let said = String::from_utf8_lossy(&output.stderr);
+    assert!(output.status.success(), "{said}");
     assert!(said.contains("\"carol\" may read and change the whole file system, as any"), "{said}");
-    assert!(said.contains("confirm it with --yes, or give --unlisted"), "{said}");
-    assert!(!dir.path().join("client-carol").exists());
-    done(dir.path(), &["client", "carol", "--yes"]);
+    assert_eq!(certs(dir.path(), &["client", "erin", "--yes"]).stderr, b"");
     done(dir.path(), &["client", "dave", "--unlisted"]);
     let listed = done(dir.path(), &["show"]);
     assert!(listed.contains("\"carol\"") && !listed.contains("\"dave\""), "{listed}");

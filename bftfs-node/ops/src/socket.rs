@@ -1,4 +1,5 @@
-//! The socket: a connection carries one command and its reply, each a line of JSON.
+//! The socket: a connection carries one command and its reply, each a line of JSON. Whoever sends
+//! nothing gets the status.
 
 use std::convert::Infallible;
 use std::fs;
@@ -9,9 +10,11 @@ use std::os::unix::fs::FileTypeExt as _;
 use std::os::unix::net::UnixStream as StdStream;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::time::Duration;
 
 use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader};
 use tokio::net::{UnixListener, UnixStream};
+use tokio::time::timeout;
 use tracing::debug;
 
 use crate::{DeskError, Operated, OperatorCommand, Refusal, TIMEOUT, accept, to_json};
@@ -20,6 +23,8 @@ use crate::{DeskError, Operated, OperatorCommand, Refusal, TIMEOUT, accept, to_j
 const COMMAND_BYTES_MAX: u64 = 1 << 10;
 /// Maximum size of a reply, in bytes.
 const REPLY_BYTES_MAX: u64 = 16 << 20;
+/// A reader that has sent nothing for so long gets the status.
+const SILENCE: Duration = Duration::from_millis(100);
 /// What to say about a malformed command.
 const EXAMPLE: &str = r#"send a line such as {"command":"status"}"#;
 
@@ -81,15 +86,25 @@ pub(crate) async fn serve<P: Operated>(
 }
 
 async fn answer<P: Operated>(mut stream: UnixStream, process: Arc<P>) {
-    let mut command = String::new();
-    let limited = (&mut stream).take(COMMAND_BYTES_MAX);
-    let read = BufReader::new(limited).read_line(&mut command).await;
-    let mut reply = match read.and_then(|_| Ok(serde_json::from_str(&command)?)) {
-        Ok(command) => to_json(process.perform(command).await),
-        Err(error) => Refusal::to_json(format_args!("{EXAMPLE}: {error}")),
+    let (reader, mut writer) = stream.split();
+    let mut reader = BufReader::new(reader.take(COMMAND_BYTES_MAX));
+    let is_silent = matches!(timeout(SILENCE, reader.fill_buf()).await, Err(_) | Ok(Ok([])));
+    let mut reply = async |mut line: Vec<u8>| {
+        line.push(b'\n');
+        if let Err(error) = writer.write_all(&line).await.and(writer.shutdown().await) {
+            debug!("an operator left before the reply: {error}");
+        }
     };
-    reply.push(b'\n');
-    if let Err(error) = stream.write_all(&reply).await {
-        debug!("an operator left before the reply: {error}");
+    if is_silent {
+        reply(to_json(process.perform(OperatorCommand::Status).await)).await;
+    }
+    let mut line = String::new();
+    let read = reader.read_line(&mut line).await;
+    match read.and_then(|_| Ok(serde_json::from_str(&line)?)) {
+        // It came late. Its reply, the report from before it, is sent.
+        Ok(command) if is_silent => drop(process.perform(command).await),
+        Err(_) if is_silent => {}
+        Ok(command) => reply(to_json(process.perform(command).await)).await,
+        Err(error) => reply(Refusal::to_json(format!("{EXAMPLE}: {error}"))).await,
     }
 }

@@ -70,6 +70,23 @@ fn a_socket_carries_out_commands_and_replaces_only_a_stale_one() {
     assert!(matches!(file, Err(DeskError::NoSocket(_))), "{file:?}");
 }
 
+#[test]
+fn a_reader_that_sends_nothing_gets_the_status_and_a_late_command_is_carried_out() {
+    let directory = tempfile::tempdir().expect("temporary directory");
+    let path = directory.path().join("s");
+    let _desk = Desk::open(Toy::default(), Some(&path), None).expect("opens");
+    let connect = || std::os::unix::net::UnixStream::connect(&path).expect("connects");
+    let mut silent = connect();
+    assert_eq!(io::read_to_string(&silent).expect("reads"), "[]\n");
+    silent.write_all(b"{\"command\":\"scrub\"}\n").expect("writes");
+    let has_scrubbed = |_| {
+        let closed = connect();
+        closed.shutdown(std::net::Shutdown::Write).expect("closes");
+        io::read_to_string(closed).expect("reads").contains("scrub")
+    };
+    assert!((0..1000).any(has_scrubbed));
+}
+
 fn over_http(toy: Toy) -> (Desk, SocketAddr) {
     let desk = Desk::open(toy, None, Some(([127, 0, 0, 1], 0).into())).expect("opens");
     let address = desk.http().expect("it serves HTTP");
