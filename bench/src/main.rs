@@ -39,7 +39,7 @@ const EXIT_SKIPPED: u8 = 77;
 
 /// Benchmarks and conformance suites for bftfs mounts and other file systems
 #[derive(Debug, Parser)]
-#[command(version)]
+#[command(version = bftfs_net::VERSION)]
 struct Cli {
     #[command(subcommand)]
     command: Command,

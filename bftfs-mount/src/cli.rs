@@ -12,7 +12,7 @@ use crate::session::Mode;
 
 /// Mounts a bftfs cluster on a directory.
 #[derive(Parser, Clone, Debug)]
-#[command(name = "bftfs-mount", version)]
+#[command(name = "bftfs-mount", version = bftfs_net::VERSION)]
 #[command(
     after_help = "Unmount with `umount MOUNTPOINT`, `fusermount3 -u MOUNTPOINT` or SIGTERM. \
     The process ends when it has sent all changes.\n\

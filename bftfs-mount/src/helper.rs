@@ -13,7 +13,7 @@ const NAME: &str = "mount.bftfs";
 
 /// Mounts a bftfs cluster; run by mount(8).
 #[derive(Parser)]
-#[command(name = NAME, version)]
+#[command(name = NAME, version = bftfs_net::VERSION)]
 struct HelperCli {
     /// The directory with cluster.toml, client.crt and client.key, as `bftfs-certs` made it, or the
     /// cluster file beside the other two.

@@ -23,7 +23,7 @@ use signal_hook::flag::register_conditional_default;
 
 /// Creates and shows the certificates of a bftfs cluster.
 #[derive(Parser)]
-#[command(version)]
+#[command(version = bftfs_net::VERSION)]
 struct Cli {
     #[command(subcommand)]
     command: Command,

@@ -15,6 +15,7 @@ mod members;
 mod presented;
 mod roots;
 pub mod tls;
+mod version;
 
 pub use client::{AnswerCache, ClientHandle};
 pub use clock::Clock;
@@ -24,3 +25,4 @@ pub use identity::Identity;
 pub use links::Forged;
 pub use links::{Event, Events, Links};
 pub use members::Standing;
+pub use version::VERSION;

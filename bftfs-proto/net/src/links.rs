@@ -42,6 +42,7 @@ use crate::identity::{Identity, IdentityError};
 use crate::members::{Members, Standing};
 use crate::presented;
 use crate::tls::{TlsError, Trust};
+use crate::version;
 
 use connection::{Connection, Queued};
 pub use events::{EventSender, Events, event_queue};
@@ -65,6 +66,7 @@ enum Code {
     TooMany = 3,
     Revoked = 4,
     Unread = 5,
+    Mismatch = 6,
 }
 
 impl From<Code> for quinn::VarInt {
@@ -387,6 +389,13 @@ impl Links {
 }
 
 impl Shared {
+    /// Closes a new connection unless its ends share a wire version and the cluster.
+    fn check_version(&self, quic: quinn::Connection) -> Result<quinn::Connection, String> {
+        let Some(reason) = version::mismatch(&quic, &self.cluster) else { return Ok(quic) };
+        quic.close(Code::Mismatch.into(), reason.as_bytes());
+        Err(reason)
+    }
+
     fn peers(&self) -> MutexGuard<'_, Peers> {
         self.peers.lock().unwrap_or_else(PoisonError::into_inner)
     }

@@ -21,14 +21,9 @@ use crate::identity::{Identity, replica_named};
 use crate::members::{Members, Unknown};
 use crate::presented::Presented;
 use crate::roots::Roots;
+use crate::version;
 
 pub use crate::roots::TlsError;
-
-/// The protocol name in ALPN, followed by the id of the cluster. Members of other versions are
-/// refused. Since version 2, a PRE-PREPARE is no vote; since version 3, replicas can be replaced,
-/// and answer before a batch is decided; since version 4, they can be added and removed, and answer
-/// before a batch is prepared; since version 5, messages share frames.
-const ALPN: &str = "bftfs/5";
 
 /// Why a valid certificate of the CA is refused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -62,9 +57,8 @@ pub(crate) struct Trust {
     roots: Arc<Roots>,
     members: Arc<Members>,
     counters: Arc<Counters>,
-    /// Contains the cluster's id, so that a peer with another cluster's file is refused with a
-    /// clear reason.
-    protocol: Vec<u8>,
+    /// The names for ALPN.
+    protocols: Vec<Vec<u8>>,
 }
 
 impl Trust {
@@ -75,8 +69,7 @@ impl Trust {
     ) -> Result<Self, TlsError> {
         let provider = Arc::new(rustls::crypto::ring::default_provider());
         let roots = Arc::new(Roots::load(file.ca_path(), provider.clone())?);
-        let protocol = format!("{ALPN} {}", file.id).into_bytes();
-        Ok(Self { provider, roots, members, counters, protocol })
+        Ok(Self { provider, roots, members, counters, protocols: version::offered(&file.id) })
     }
 
     /// The TLS configuration for accepting connections as replica `me`.
@@ -95,7 +88,7 @@ impl Trust {
             .with_protocol_versions(&[&rustls::version::TLS13])?
             .with_client_cert_verifier(Arc::new(verifier))
             .with_cert_resolver(Arc::new(Presented::new(identity, &self.provider)?));
-        config.alpn_protocols = vec![self.protocol.clone()];
+        config.alpn_protocols = self.protocols.clone();
         // Neither tickets nor early data: every connection authenticates anew.
         config.send_tls13_tickets = 0;
         config.max_early_data_size = 0;
@@ -119,7 +112,7 @@ impl Trust {
             .dangerous()
             .with_custom_certificate_verifier(Arc::new(verifier))
             .with_client_cert_resolver(Arc::new(Presented::new(identity, &self.provider)?));
-        config.alpn_protocols = vec![self.protocol.clone()];
+        config.alpn_protocols = self.protocols.clone();
         config.resumption = Resumption::disabled();
         config.enable_early_data = false;
         config.try_into().map_err(|_| TlsError::Cipher)

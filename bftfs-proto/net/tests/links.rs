@@ -507,6 +507,30 @@ async fn a_client_with_the_file_of_another_cluster_is_told() {
 }
 
 #[tokio::test]
+async fn a_replica_chooses_a_wire_version_and_tells_the_first_release_what_to_do() {
+    let dir = Dir::new(1);
+    let _zero = Node::replica(&dir, 0);
+    let alice = support::files(dir.path(), &Subject::Client("alice".into()));
+    let [later, today] = [6, 5].map(|version| format!("bftfs/{version} {}", dir.file().id));
+    support::dial_offering(&dir, &alice, 0, &[&later, &today, "bftfs/1"]).await.unwrap();
+    let told = support::dial_offering(&dir, &alice, 0, &["bftfs/1"]).await.unwrap_err();
+    assert!(told.contains("speaks bftfs/1 (release 0905bbe) and the other bftfs/5"), "{told}");
+    assert!(told.contains("docs/upgrading.md"), "{told}");
+}
+
+#[tokio::test]
+async fn a_client_tells_the_first_release_from_another_cluster() {
+    let of_da18de4 = format!("bftfs/5 {}", Digest::ZERO);
+    for (name, told) in [("bftfs/1", "bftfs/1 (release 0905bbe)"), (&of_da18de4, "another id")] {
+        let dir = Dir::new(1);
+        let _zero = support::accept_only(&dir, name);
+        let mut alice = Node::client(&dir, "alice");
+        support::until(|| alice.links.failures().values().any(|why| why.contains(told))).await;
+        assert!(alice.events.try_recv().is_none(), "there was no link");
+    }
+}
+
+#[tokio::test]
 async fn a_client_added_to_a_running_cluster_is_let_in() {
     let dir = Dir::new(1);
     let mut zero = Node::replica(&dir, 0);

@@ -53,7 +53,7 @@ async fn serve(shared: Arc<Shared>, incoming: Incoming, mut slot: Slot) {
         }
     };
     drop(slot);
-    let quic = match connected {
+    let quic = match connected.and_then(|quic| shared.check_version(quic)) {
         Ok(quic) => quic,
         Err(reason) if shared.refusals.is_due() => {
             return warn!("refused a connection from {address}: {reason}");

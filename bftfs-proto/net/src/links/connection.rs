@@ -24,6 +24,7 @@ use super::{Code, Event, Shared, silence};
 use crate::counters::kind;
 use crate::frame::{Decoder, Encoded, Parcel, pack};
 use crate::members::Members;
+use crate::version::OTHER_ID;
 
 /// Label for deriving MAC keys from the TLS secrets (RFC 8446 section 7.5).
 const EXPORTER_LABEL: &[u8] = b"bftfs/1 link";
@@ -457,7 +458,7 @@ fn quoted(words: &[u8]) -> String {
     format!("{:?}{more}", words.chars().take(QUOTED_CHARS).collect::<String>())
 }
 
-/// The TLS alert of a peer that belongs to another cluster (RFC 7301 section 3.2).
+/// The TLS alert of a peer of release da18de4 in another cluster (RFC 7301 section 3.2).
 const NO_APPLICATION_PROTOCOL: u8 = 120;
 
 /// The TLS alerts about a certificate of an unknown CA, and of another one with the same name (RFC
@@ -477,7 +478,7 @@ pub(super) fn explain(error: &ConnectionError) -> String {
         ConnectionError::ConnectionClosed(close)
             if close.error_code == TransportErrorCode::crypto(NO_APPLICATION_PROTOCOL) =>
         {
-            "its cluster has another id: one of the two has an old cluster file".into()
+            OTHER_ID.into()
         }
         ConnectionError::ConnectionClosed(close) if is_about_ca(close.error_code) => {
             "it does not trust the CA of our certificate: compare ca.crt on both machines".into()

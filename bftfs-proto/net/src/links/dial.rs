@@ -105,6 +105,7 @@ impl Dialler {
         let connecting = self.shared.endpoint.connect_with(self.config.clone(), address, &name);
         let connecting = connecting.map_err(|error| error.to_string())?;
         let quic = timeout(patience, connecting).await.map_err(|_| "no answer".to_owned())??;
+        let quic = self.shared.check_version(quic)?;
         Ok(Connection::new(&self.shared, quic, Principal::Replica(self.target)))
     }
 

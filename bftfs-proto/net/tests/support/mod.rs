@@ -13,7 +13,7 @@ use bftfs_net::{ClusterFile, Event, Events, Identity, Links};
 use bftfs_proto::message::{Answer, Basis, Message, Promise, Reply, Tag};
 use bftfs_proto::types::{ClientId, Principal, ReplicaId};
 use bytes::Bytes;
-use quinn::crypto::rustls::QuicClientConfig;
+use quinn::crypto::rustls::{QuicClientConfig, QuicServerConfig};
 use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::{ClientConfig, RootCertStore};
@@ -171,8 +171,18 @@ fn provider() -> Arc<rustls::crypto::CryptoProvider> {
 /// connection.
 pub(crate) async fn dial(
     dir: &Dir,
+    files: &(PathBuf, PathBuf),
+    id: u32,
+) -> Result<(quinn::Endpoint, quinn::Connection), String> {
+    dial_offering(dir, files, id, &[&format!("bftfs/5 {}", dir.file().id)]).await
+}
+
+/// The same with these names in ALPN.
+pub(crate) async fn dial_offering(
+    dir: &Dir,
     (certificate, key): &(PathBuf, PathBuf),
     id: u32,
+    names: &[&str],
 ) -> Result<(quinn::Endpoint, quinn::Connection), String> {
     let chain = vec![CertificateDer::from_pem_file(certificate).unwrap()];
     let mut config = ClientConfig::builder_with_provider(provider())
@@ -181,7 +191,7 @@ pub(crate) async fn dial(
         .with_root_certificates(roots(dir))
         .with_client_auth_cert(chain, PrivateKeyDer::from_pem_file(key).unwrap())
         .unwrap();
-    config.alpn_protocols = vec![format!("bftfs/5 {}", dir.file().id).into_bytes()];
+    config.alpn_protocols = names.iter().map(|name| name.as_bytes().to_vec()).collect();
     let crypto = QuicClientConfig::try_from(config).unwrap();
     let endpoint = quinn::Endpoint::client(SocketAddr::from(([127, 0, 0, 1], 0))).unwrap();
     let address = dir.file().replicas[id as usize].address;
@@ -190,6 +200,31 @@ pub(crate) async fn dial(
     let connection = connecting.unwrap().await.map_err(|error| error.to_string())?;
     connection.accept_uni().await.map_err(|error| error.to_string())?;
     Ok((endpoint, connection))
+}
+
+/// Completes handshakes at the address of replica 0, with only this name in ALPN.
+pub(crate) fn accept_only(dir: &Dir, name: &str) -> tokio::task::JoinSet<()> {
+    let (certificate, key) = files(dir.path(), &Subject::Replica(ReplicaId(0)));
+    let chain = vec![CertificateDer::from_pem_file(certificate).unwrap()];
+    let mut config = rustls::ServerConfig::builder_with_provider(provider())
+        .with_protocol_versions(&[&rustls::version::TLS13])
+        .unwrap()
+        .with_no_client_auth()
+        .with_single_cert(chain, PrivateKeyDer::from_pem_file(key).unwrap())
+        .unwrap();
+    config.alpn_protocols = vec![name.into()];
+    let crypto = Arc::new(QuicServerConfig::try_from(config).unwrap());
+    let config = quinn::ServerConfig::with_crypto(crypto);
+    let endpoint = quinn::Endpoint::server(config, dir.file().replicas[0].address).unwrap();
+    let mut task = tokio::task::JoinSet::new();
+    task.spawn(async move {
+        while let Some(incoming) = endpoint.accept().await {
+            if let Ok(connection) = incoming.await {
+                connection.closed().await;
+            }
+        }
+    });
+    task
 }
 
 /// Starts `count` handshakes with replica `id` from one address and completes none: the replica's

@@ -16,7 +16,7 @@ use comfy_table::{Table, presets};
 /// A cluster on hosts of its own, all on this machine: four replicas and the machines of two users,
 /// alice and bob, connected by links whose delay and rate you choose and which you can cut
 #[derive(Debug, Parser)]
-#[command(name = "bftfs-testbed", version)]
+#[command(name = "bftfs-testbed", version = bftfs_net::VERSION)]
 struct Cli {
     /// The testbed's directory [default: run/testbed, or what BFTFS_TESTBED_DIR says]
     #[arg(long, global = true, value_name = "DIR")]
