@@ -35,7 +35,7 @@ const LOG: &str = "info,quinn=warn,quinn_proto=warn,quinn_udp=error";
 
 /// One replica of a bftfs cluster.
 #[derive(Parser)]
-#[command(version)]
+#[command(version = bftfs_net::VERSION)]
 struct Cli {
     #[command(subcommand)]
     command: Command,
@@ -63,7 +63,7 @@ enum Command {
     /// 1 if something is damaged, 2 if it cannot be checked
     Verify(Look),
     /// Write the file system of a stopped replica to an archive: a backup, from which `format
-    /// --import` starts a new cluster
+    /// --import` starts a new cluster. It reads the data directories of every release
     Export {
         #[command(flatten)]
         which: Stopped,

@@ -15,7 +15,8 @@ use tracing::warn;
 
 pub use crate::disk::{DataError, DataOptions, FORMAT, Owner};
 use crate::disk::{
-    Disk, IdentityFile, Lock, Seal, exists, keep_out_others, lock, make_directory, sync_directory,
+    Disk, IdentityFile, Lock, Seal, UNFINISHED, exists, keep_out_others, lock, make_directory,
+    sync_directory,
 };
 use crate::journal::{self, Entry, Gap, Journal, Kept};
 use crate::store::{self, LoadedCheckpoint, Store};
@@ -203,7 +204,11 @@ fn create(
     let options = &DataOptions { durability: Durability::Sync, ..*options };
     let journal = Disk::new(&path.join("journal"), options.durability);
     journal::create(&journal, options)?;
-    store::create(&path.join("store"), &seal)?;
+    let store = path.join("store");
+    if exists(&path.join(UNFINISHED))? && exists(&store)? {
+        fs::remove_dir_all(&store).map_err(DataError::io("remove", &store))?;
+    }
+    store::create(&store, &seal)?;
     if let Some(fill) = fill {
         create_filled(path, seal, *options, &lock, fill)?;
     }
@@ -240,6 +245,9 @@ fn create_filled(
         fs::remove_dir_all(&new).map_err(DataError::io("remove", &new))?;
         return Err(DataError::io("fill the store in", path)(error));
     }
+    // Without this, the next attempt would take the store for one whose `identity` is lost.
+    File::create(path.join(UNFINISHED)).map_err(DataError::io("write in", path))?;
+    sync_directory(path)?;
     fs::remove_dir_all(&dir).map_err(DataError::io("replace", &dir))?;
     fs::rename(&new, &dir).map_err(DataError::io("replace", &dir))?;
     sync_directory(path)

@@ -26,9 +26,9 @@ use bftfs_net::Durability;
 pub(crate) use self::blob::Blob;
 pub(crate) use self::directory::{Lock, exists, lock, make_directory, sync_directory};
 pub use self::error::DataError;
-pub(crate) use self::identity::IdentityFile;
 #[cfg(test)]
 pub(crate) use self::identity::open_identity_for_tests;
+pub(crate) use self::identity::{FIRST_FORMAT, IdentityFile, UNFINISHED};
 pub use self::identity::{FORMAT, Owner};
 pub use self::options::DataOptions;
 pub(crate) use self::options::SEGMENT_BYTES;

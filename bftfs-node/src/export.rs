@@ -20,8 +20,10 @@ use bftfs_state::{Block, Part, Source};
 use bytes::Bytes;
 
 use crate::archive;
+use crate::data::Owner;
+use crate::migrate::{OldDirectory, Replayed};
 use crate::startup;
-use crate::store::{LoadedCheckpoint, StoreBlocks};
+use crate::store::{LoadedCheckpoint, Store, StoreBlocks};
 use crate::tools::{StoppedReplica, progress_bar};
 
 const DAMAGED: &str = "part of the file system is damaged: export it from another replica";
@@ -65,11 +67,19 @@ impl Source for Overlay {
 }
 
 /// Exports the file system of a stopped replica, as it was after the last batch that the replica
-/// executed.
+/// executed. The directory may be of any release.
 ///
 /// # Errors
 /// If something is damaged, or if the archive exists already or cannot be written.
 pub fn export(cluster: &Path, me: ReplicaId, data: &Path, out: &Path) -> anyhow::Result<Exported> {
+    let file = ClusterFile::load(cluster)?;
+    if let Some(old) = OldDirectory::open(data, &Owner { cluster: file.id, replica: me.0 })? {
+        let source: Arc<dyn Source> =
+            Arc::new(Overlay { store: old.store.blocks(), new: Mutex::default() });
+        let replayed = old.replay(&startup::service(&file), &source);
+        let replayed = replayed.with_context(|| format!("cannot export {}", data.display()))?;
+        return write(replayed, &file, &old.store, &source, out);
+    }
     let StoppedReplica { file, stored_data } = match StoppedReplica::open(cluster, me, data)? {
         Ok(site) => site,
         Err(damage) => bail!("{damage}"),
@@ -92,9 +102,19 @@ pub fn export(cluster: &Path, me: ReplicaId, data: &Path, out: &Path) -> anyhow:
     let replica = execute_again(&file, me, &source, stored.as_ref(), records)?;
     ensure!(replica.status().lacking == 0, DAMAGED);
     let last_vote = last_vote.max(replica.executed());
-    let mut tree = replica.tree().clone();
-    let (time, root) = (replica.time().0, tree.seal().root);
-    let head = archive::Head { time, root, cluster: Some(file.id) };
+    let (tree, time, seq) = (replica.tree().clone(), replica.time(), replica.executed());
+    write(Replayed { tree, time, seq, last_vote }, &file, &store, &source, out)
+}
+
+/// Writes the archive. `source` has the blocks of the file system.
+fn write(
+    Replayed { mut tree, time, seq, last_vote }: Replayed,
+    file: &ClusterFile,
+    store: &Store,
+    source: &Arc<dyn Source>,
+    out: &Path,
+) -> anyhow::Result<Exported> {
+    let head = archive::Head { time: time.0, root: tree.seal().root, cluster: Some(file.id) };
 
     let failed = || format!("cannot write {}", out.display());
     let mut writer = archive::Writer::create(out, &head).with_context(failed)?;
@@ -125,8 +145,7 @@ pub fn export(cluster: &Path, me: ReplicaId, data: &Path, out: &Path) -> anyhow:
         return Err(error);
     }
     writer.finish().with_context(failed)?;
-    let seq = replica.executed().0;
-    Ok(Exported { seq, last_vote: last_vote.0, blocks: written.len(), bytes })
+    Ok(Exported { seq: seq.0, last_vote: last_vote.0, blocks: written.len(), bytes })
 }
 
 /// Recovers the replica and executes every batch that it had accepted last. Only those can have

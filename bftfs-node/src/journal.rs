@@ -20,6 +20,7 @@ use std::thread::{self, JoinHandle};
 use tracing::warn;
 
 use self::group::Hash;
+pub(crate) use self::group::parse as parse_entries;
 pub(crate) use self::kept::Kept;
 #[cfg(test)]
 pub(crate) use self::kept::pretend_reboot;

@@ -20,6 +20,7 @@ pub mod journal;
 mod last_run;
 mod level;
 mod members;
+mod migrate;
 pub mod ops;
 pub mod startup;
 pub mod store;

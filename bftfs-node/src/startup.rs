@@ -23,6 +23,7 @@ use crate::disk_space;
 use crate::journal::{Entry, Journal};
 use crate::last_run::take_promises_ended;
 use crate::level::levels;
+use crate::migrate;
 use crate::store::{LoadedCheckpoint, Store, StoreBlocks};
 use crate::used_ids;
 use crate::writer::entry;
@@ -260,7 +261,8 @@ pub fn import(paths: &Paths, me: ReplicaId, archive: &Path) -> anyhow::Result<()
         let (checkpoint, blocks) = pieces.take().expect("the store is filled once");
         store.import(checkpoint.clone(), blocks)?;
         let source: Arc<dyn Source> = Arc::new(store.blocks());
-        let loaded = Loaded::open(root, &source).map_err(io::Error::other)?;
+        let mut loaded = Loaded::open(root, &source).map_err(io::Error::other)?;
+        migrate::convert_imported(store, &mut loaded)?;
         // Level 1 keeps the level of the archive and the reports of its replicas. These would
         // raise the level, and stop the older programs for which the cluster begins so low.
         if file.level() == LEVEL_MIN && highest_level(&loaded.service) > LEVEL_MIN {

@@ -75,7 +75,7 @@ impl Blob {
             .filter(|payload| hash(&header[..32], payload, seal) == header[32..64])
             .ok_or_else(|| DataError::damaged(path, "its hash does not match"))?;
         match u32_at(header, 8) {
-            FORMAT => Ok(payload.to_vec()),
+            found if found == seal.format => Ok(payload.to_vec()),
             found => Err(DataError::Format { path: path.to_owned(), found }),
         }
     }

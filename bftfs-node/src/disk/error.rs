@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 
 use thiserror::Error;
 
-use super::{FORMAT, Owner};
+use super::{FIRST_FORMAT, FORMAT, Owner};
 
 /// The reason why a data directory cannot be used.
 #[derive(Debug, Error)]
@@ -45,9 +45,8 @@ pub enum DataError {
     Taken(PathBuf),
     /// Written by another version of this program.
     #[error(
-        "{} has format {found}, this program knows format {FORMAT}: use the program that wrote it. \
-         To upgrade, export an archive with that program (`bftfs-node export`) and create a new \
-         cluster from it (`bftfs-node format --import`)", path.display()
+        "{} has format {found}, this program knows format {FORMAT}: {}",
+        path.display(), way_on(*found)
     )]
     Format {
         /// The file.
@@ -80,6 +79,17 @@ pub enum DataError {
         /// The kind of damage.
         reason: String,
     },
+}
+
+/// What to do with a directory of another format.
+fn way_on(format: u32) -> &'static str {
+    if format == FIRST_FORMAT {
+        "it is of release 0905bbe. Write it to an archive with this program (`bftfs-node export`), \
+         and start a new cluster from that, as docs/upgrading.md describes"
+    } else {
+        "use the program that wrote it. To upgrade, export an archive with that program \
+         (`bftfs-node export`) and create a new cluster from it (`bftfs-node format --import`)"
+    }
 }
 
 impl DataError {

@@ -12,6 +12,8 @@ use super::{Blob, DataError, Disk, Seal};
 
 /// Version of everything in the data directory, including the journal's records.
 pub const FORMAT: u32 = 4;
+/// The format of release 0905bbe, which is only exported.
+pub(crate) const FIRST_FORMAT: u32 = 2;
 
 /// The owner of a data directory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -34,6 +36,9 @@ pub(crate) struct IdentityFile {
     pub(crate) secret: [u8; 32],
 }
 
+/// Becomes `identity` when the directory is complete. No replica has run where it exists.
+pub(crate) const UNFINISHED: &str = "identity.new";
+
 const IDENTITY_MAGIC: [u8; 8] = *b"bftfs-ID";
 /// Maximum size of the payload, in bytes.
 const IDENTITY_MAX: usize = 1 << 10;
@@ -41,8 +46,13 @@ const IDENTITY_MAX: usize = 1 << 10;
 impl IdentityFile {
     /// Reads the identity of the data directory `path`, which must belong to `expected`.
     pub(crate) fn read(path: &Path, expected: &Owner) -> Result<Self, DataError> {
-        let file = path.join("identity");
-        let payload = Blob::read(&file, &IDENTITY_MAGIC, &Seal::OPEN, IDENTITY_MAX)?;
+        Self::read_as(FORMAT, path, expected)
+    }
+
+    /// The same for a directory of this format.
+    pub(crate) fn read_as(format: u32, path: &Path, expected: &Owner) -> Result<Self, DataError> {
+        let (file, seal) = (path.join("identity"), Seal { format, ..Seal::OPEN });
+        let payload = Blob::read(&file, &IDENTITY_MAGIC, &seal, IDENTITY_MAX)?;
         let kept: Self = postcard::from_bytes(&payload)
             .map_err(|_| DataError::damaged(&file, "its contents cannot be read"))?;
         if kept.identity != *expected {
@@ -58,10 +68,10 @@ impl IdentityFile {
         let disk = Disk::new(path, Durability::Sync);
         let write = || -> io::Result<()> {
             let bytes = Blob::encode(&IDENTITY_MAGIC, &Seal::OPEN, &payload, IDENTITY_MAX)?;
-            let file = disk.create("identity.new")?;
+            let file = disk.create(UNFINISHED)?;
             disk.write(&file, &bytes, 0)?;
             disk.sync(&file)?;
-            disk.rename("identity.new", "identity")?;
+            disk.rename(UNFINISHED, "identity")?;
             disk.sync_names()
         };
         write().map_err(DataError::io("write `identity` in", path))

@@ -1,5 +1,7 @@
 //! Keys that mark data as written by this replica into this directory.
 
+use super::FORMAT;
+
 /// Derived from the directory's secret.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Seal {
@@ -7,11 +9,13 @@ pub(crate) struct Seal {
     pub(crate) key: [u8; 32],
     /// Distinguishes files of another directory from damaged ones.
     pub(crate) tag: [u8; 16],
+    /// The format that small files must have when they are read.
+    pub(crate) format: u32,
 }
 
 impl Seal {
     /// For `identity` itself, which contains the secret.
-    pub(crate) const OPEN: Self = Self { key: [0; 32], tag: [0; 16] };
+    pub(crate) const OPEN: Self = Self { key: [0; 32], tag: [0; 16], format: FORMAT };
 
     pub(crate) fn new(secret: &[u8; 32]) -> Self {
         let mut tag = [0; 16];
@@ -19,6 +23,6 @@ impl Seal {
             .update(secret)
             .finalize_xof()
             .fill(&mut tag);
-        Self { key: blake3::derive_key("bftfs data directory key v1", secret), tag }
+        Self { key: blake3::derive_key("bftfs data directory key v1", secret), tag, format: FORMAT }
     }
 }

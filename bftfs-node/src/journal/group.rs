@@ -117,7 +117,7 @@ impl Header {
 }
 
 /// Decodes the records of a group; `None` if they are malformed.
-pub(super) fn parse(mut rest: &[u8]) -> Option<Vec<Entry>> {
+pub(crate) fn parse(mut rest: &[u8]) -> Option<Vec<Entry>> {
     let mut entries = Vec::new();
     while !rest.is_empty() {
         let (head, after) = rest.split_first_chunk::<ENTRY_HEADER>()?;

@@ -1,0 +1,291 @@
+//! Clusters that the programs of each release really ran (`clusters/README.md`).
+
+use std::fs;
+use std::os::unix::process::ExitStatusExt as _;
+use std::path::PathBuf;
+use std::process::{Child, Command, Stdio};
+use std::time::Duration;
+
+use bftfs_certs::{Subject, cluster_path, leaf_paths, renew_id};
+use bftfs_dev::free_ports;
+use bftfs_fs::{Call, Credentials, FileSystem, Operation, decode_outcome};
+use bftfs_net::{ClientHandle, ClusterFile};
+use bftfs_node::startup::{Node, Paths};
+use bftfs_node::tools::verify;
+use bftfs_proto::client::How;
+use bftfs_proto::service::{Context, Service as _};
+use bftfs_proto::types::{ReplicaId, Seq, SessionId};
+use tempfile::TempDir;
+
+use crate::disk::files;
+use crate::listing::Seen;
+
+const NODE: &str = env!("CARGO_BIN_EXE_bftfs-node");
+const PATIENCE: Duration = Duration::from_secs(60);
+/// The replicas that were stopped and killed, with the archives that the release made of them.
+const EXPORTED: [(u32, &str); 2] = [(0, "stopped.archive"), (2, "killed.archive")];
+
+/// The rules at the last checkpoint, and at the end.
+const EARLIER_RULES: [&str; 3] = [" admin", "carol read-only confined", "dave"];
+const RULES: [&str; 4] =
+    [" admin", "carol read-only confined", "dave revoked", "erin 1000-1999 as 1000:1000"];
+
+/// The unpacked files of a cluster.
+struct Recorded(TempDir);
+
+impl Recorded {
+    fn unpack(release: &str) -> Self {
+        let place = tempfile::tempdir().unwrap();
+        let packed = crate::folder("clusters").join(format!("{release}.tar.xz"));
+        succeed(Command::new("tar").arg("-xJf").arg(packed).current_dir(place.path()));
+        Self(place)
+    }
+
+    fn path(&self, name: &str) -> PathBuf {
+        self.0.path().join(name)
+    }
+
+    /// The lines of the listing that begin so.
+    fn listing(&self, prefix: &str) -> Vec<String> {
+        let listing = fs::read_to_string(self.path("listing.txt")).unwrap();
+        listing.lines().filter(|line| line.starts_with(prefix)).map(str::to_owned).collect()
+    }
+
+    fn paths(&self, id: u32, data: &str) -> Paths {
+        let ca = self.path("ca");
+        let (certificate, key) = leaf_paths(&ca, &Subject::Replica(ReplicaId(id)));
+        Paths { cluster: cluster_path(&ca), certificate, key, data: self.path(data) }
+    }
+
+    fn node(&self, verb: &str, id: u32, data: &str) -> Command {
+        let Paths { cluster, certificate, key, data } = self.paths(id, data);
+        let mut command = Command::new(NODE);
+        command.args([verb, "--id", &id.to_string()]).current_dir(self.0.path());
+        command.arg("--cluster").arg(cluster).arg("--data").arg(data);
+        if verb != "export" {
+            command.arg("--cert").arg(certificate).arg("--key").arg(key);
+        }
+        command
+    }
+
+    fn export(&self, id: u32, archive: &str) -> Command {
+        let mut command = self.node("export", id, &format!("data/{id}"));
+        command.args(["--out", archive]);
+        command
+    }
+
+    fn import(&self, archive: &str, data: &str) -> Command {
+        let mut command = self.node("format", 0, data);
+        command.args(["--import", archive]);
+        command
+    }
+
+    /// What a replica of a new cluster has that starts from this archive.
+    fn restore(&self, archive: &str) -> Seen {
+        let data = format!("{archive}.data");
+        succeed(&mut self.import(archive, &data));
+        let seen = self.open(&data);
+        assert!(!seen.is_locked, "locks end with their sessions");
+        assert_eq!(seen.unnamed, 0, "so do files without names");
+        seen
+    }
+
+    fn open(&self, data: &str) -> Seen {
+        let paths = self.paths(0, data);
+        let damage = verify(&paths.cluster, ReplicaId(0), &paths.data).unwrap();
+        assert!(damage.is_empty(), "{damage:?}");
+        let Node { replica, file, .. } = &Node::open(&paths, ReplicaId(0), 0).unwrap();
+        let (client, time) = (file.administrators()[0], replica.time());
+        let context = Context { client, session: SessionId(0), time, seq: Seq(0) };
+        Seen::through(&|operation| {
+            let reading = FileSystem::new(0, 0).query(replica.tree(), &context, &call(operation));
+            decode_outcome(&reading.unwrap().result.to_bytes()).unwrap().unwrap()
+        })
+    }
+
+    fn assert_whole(&self, seen: &Seen) {
+        assert_eq!(seen.listing, self.listing("."));
+        assert_eq!(seen.rules, RULES);
+    }
+}
+
+fn call(operation: Operation) -> bytes::Bytes {
+    Call { credentials: Credentials::default(), operation }.encode()
+}
+
+fn succeed(command: &mut Command) {
+    let output = command.output().unwrap_or_else(|error| panic!("{command:?}: {error}"));
+    assert!(output.status.success(), "{command:?}: {}", String::from_utf8_lossy(&output.stderr));
+}
+
+fn refusal(command: &mut Command) -> String {
+    let output = command.output().unwrap();
+    assert_eq!(output.status.code(), Some(1), "{command:?}");
+    String::from_utf8(output.stderr).unwrap()
+}
+
+/// A process that ends with the test.
+struct Running(Child);
+
+impl Drop for Running {
+    fn drop(&mut self) {
+        let _ = self.0.kill();
+        let _ = self.0.wait();
+    }
+}
+
+#[test]
+fn the_directories_of_every_release_are_exported_whole_and_stay_unchanged() {
+    for release in ["0905bbe", "da18de4"] {
+        let cluster = Recorded::unpack(release);
+        for (id, _) in EXPORTED {
+            let data = cluster.path(&format!("data/{id}"));
+            let before = files(&data);
+            succeed(&mut cluster.export(id, &format!("{id}.archive")));
+            assert!(files(&data) == before, "the export changed a directory of {release}");
+        }
+        renew_id(&cluster.path("ca")).unwrap();
+        for (id, _) in EXPORTED {
+            cluster.assert_whole(&cluster.restore(&format!("{id}.archive")));
+        }
+    }
+}
+
+#[test]
+fn the_archives_of_0905bbe_bring_its_last_checkpoint() {
+    let cluster = Recorded::unpack("0905bbe");
+    renew_id(&cluster.path("ca")).unwrap();
+    for (_, archive) in EXPORTED {
+        let Seen { mut listing, rules, .. } = cluster.restore(archive);
+        assert!(!listing.iter().any(|line| line.starts_with("./recent/a")), "only in the journal");
+        listing.retain(|line| line.starts_with("./stored"));
+        assert_eq!(listing, cluster.listing("./stored"));
+        assert_eq!(rules, EARLIER_RULES);
+    }
+}
+
+#[test]
+fn the_archives_of_da18de4_bring_everything() {
+    let cluster = Recorded::unpack("da18de4");
+    renew_id(&cluster.path("ca")).unwrap();
+    for (_, archive) in EXPORTED {
+        cluster.assert_whole(&cluster.restore(archive));
+    }
+}
+
+#[test]
+fn the_cluster_of_da18de4_goes_on_in_place() {
+    let cluster = Recorded::unpack("da18de4");
+    let (ca, first) = (cluster.path("ca"), free_ports(4).unwrap());
+    let mut file = ClusterFile::load(&cluster_path(&ca)).unwrap();
+    (first..).zip(&mut file.replicas).for_each(|(port, replica)| replica.address.set_port(port));
+    fs::write(cluster_path(&ca), file.to_toml()).unwrap();
+    let run = |id| Running(cluster.node("run", id, &format!("data/{id}")).spawn().unwrap());
+    let _replicas: Vec<_> = (0..4).map(run).collect();
+
+    let (certificate, key) = leaf_paths(&ca, &Subject::Client("admin".into()));
+    let client = ClientHandle::spawn(&cluster_path(&ca), &certificate, &key).unwrap();
+    let readiness = client.ready_blocking(PATIENCE);
+    assert!(readiness.is_ready(), "{readiness}");
+    let seen = Seen::through(&|operation| {
+        let result = client.call_blocking(call(operation), How::Read, PATIENCE).unwrap();
+        decode_outcome(&result).unwrap().unwrap()
+    });
+    cluster.assert_whole(&seen);
+    assert!(seen.is_locked && seen.unnamed == 1, "the sessions go on");
+}
+
+#[test]
+fn a_directory_of_0905bbe_is_not_run_nor_exported_while_in_use_or_damaged() {
+    let cluster = Recorded::unpack("0905bbe");
+    let said = refusal(&mut cluster.node("run", 0, "data/0"));
+    assert!(said.contains("it is of release 0905bbe. Write it to an archive with this"), "{said}");
+
+    let lock = fs::File::open(cluster.path("data/0/lock")).unwrap();
+    lock.lock().unwrap();
+    let said = refusal(&mut cluster.export(0, "archive"));
+    assert!(said.contains("is in use by another process"), "{said}");
+
+    // A group far from the last, a block that a batch of the journal reads, and a page.
+    for (id, file, near, expected) in [
+        (1, "journal/0000000000.segment", "nowhere/", "is lost"),
+        (2, "store/0000000001.pack", "stays", "cannot be executed again: a block is damaged"),
+        (3, "store/0000000001.pack", "a long name", "damaged: export from another replica"),
+    ] {
+        let path = cluster.path(&format!("data/{id}/{file}"));
+        let mut bytes = fs::read(&path).unwrap();
+        let at = bytes.windows(near.len()).position(|bytes| bytes == near.as_bytes()).unwrap();
+        bytes[at] ^= 1;
+        fs::write(path, bytes).unwrap();
+        let said = refusal(&mut cluster.export(id, "archive"));
+        assert!(said.contains(expected), "{said}");
+    }
+    assert!(!cluster.path("archive").exists());
+}
+
+/// The system calls that change names or end a run of writes.
+const STEPS: [&str; 5] = ["fsync", "fdatasync", "/^rename", "/^mkdir", "/^(unlink|rmdir)"];
+
+/// Kills a command before each of its steps in turn, until it succeeds. `after` is told the number
+/// of the attempt, as `command` is. Returns how often it was killed.
+fn kill_at_every_step(command: impl Fn(u32) -> Command, after: impl Fn(u32)) -> u32 {
+    let (mut attempt, mut kills) = (0, 0);
+    for step in STEPS {
+        for when in 1.. {
+            attempt += 1;
+            let (inner, mut traced) = (command(attempt), Command::new("strace"));
+            traced.arg(format!("--trace={step}")).stdout(Stdio::null()).stderr(Stdio::null());
+            traced.arg(format!("--inject={step}:signal=KILL:when={when}"));
+            traced.arg(inner.get_program()).args(inner.get_args());
+            traced.current_dir(inner.get_current_dir().unwrap());
+            let status = traced.status().expect("this test needs strace");
+            if status.success() {
+                break;
+            }
+            assert_eq!(status.signal(), Some(9), "{traced:?}: {status}");
+            after(attempt);
+            kills += 1;
+        }
+    }
+    kills
+}
+
+#[test]
+fn a_migration_that_is_killed_at_any_step_is_run_again() {
+    let cluster = Recorded::unpack("0905bbe");
+    succeed(&mut cluster.export(2, "archive"));
+    let (whole, source) = (fs::read(cluster.path("archive")).unwrap(), cluster.path("data/2"));
+    let before = files(&source);
+    let export = |attempt| cluster.export(2, &format!("{attempt}.archive"));
+    let kills = kill_at_every_step(export, |attempt| {
+        let archive = cluster.path(&format!("{attempt}.archive"));
+        if !archive.exists() {
+            succeed(&mut export(attempt));
+        }
+        assert!(fs::read(archive).unwrap() == whole, "attempt {attempt}");
+    });
+    assert!(kills >= 3 && files(&source) == before, "{kills} kills");
+
+    renew_id(&cluster.path("ca")).unwrap();
+    let import = |attempt| cluster.import("archive", &format!("new/{attempt}"));
+    let kills = kill_at_every_step(import, |attempt| {
+        let data = format!("new/{attempt}");
+        if !cluster.path(&data).join("identity").exists() {
+            succeed(&mut import(attempt));
+        }
+        cluster.assert_whole(&cluster.open(&data));
+        fs::remove_dir_all(cluster.path(&data)).unwrap();
+    });
+    assert!(kills >= 20, "{kills} kills");
+}
+
+#[test]
+fn the_version_names_the_formats_that_are_written() {
+    let cluster = Recorded::unpack("0905bbe");
+    succeed(&mut cluster.export(0, "archive"));
+    let archive = fs::read(cluster.path("archive")).unwrap()[8];
+    let said = Command::new(NODE).arg("--version").output().unwrap().stdout;
+    let formats = format!(" (disk {}, archive {archive}, wire ", bftfs_node::data::FORMAT);
+    let said = String::from_utf8(said).unwrap();
+    assert!(said.starts_with("bftfs-node 0.") && said.contains(&formats), "{said}");
+}
