@@ -37,6 +37,13 @@ MESSAGE
         sed -n 's/.*"target_directory":"\([^"]*\)".*/\1/p')
 }
 
+# need_commit COMMIT: ends the script, as one that cannot run here, if the clone lacks this commit.
+need_commit() {
+    git -C "$root" rev-parse --quiet --verify "$1^{commit}" >/dev/null && return
+    echo "${0##*/}: this clone has no commit $1; try git fetch --unshallow" >&2
+    exit 77
+}
+
 # release ARGUMENT...: builds these targets of the workspace in the release profile.
 release() {
     cargo build --release --locked --workspace --manifest-path "$root/Cargo.toml" "$@"

@@ -18,6 +18,8 @@ jobs:
     timeout-minutes: 60
     steps:
       - uses: actions/checkout@v4
+        with:
+          fetch-depth: 0 # the examples of the last release
       - uses: dtolnay/rust-toolchain@1.95
         with:
           components: rustfmt, clippy

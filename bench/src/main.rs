@@ -1,3 +1,5 @@
+//! The inside of a program, not a library: any release may change it.
+//!
 //! Benchmarks and conformance suites for bftfs mounts and other file systems.
 
 use std::process::ExitCode;

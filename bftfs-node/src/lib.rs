@@ -1,3 +1,5 @@
+//! The inside of a program, not a library: any release may change it.
+//!
 //! A replica: the protocol of `bftfs-proto` over the links of `bftfs-net`, with a disk.
 //!
 //! [`data::open`] opens the replica's data directory, which holds the journal of its votes and the

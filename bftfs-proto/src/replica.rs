@@ -71,6 +71,7 @@ use crate::message::{Message, Tag};
 use crate::service::Service;
 use crate::types::{ClientId, Lsn, Mono, Now, Principal, ReplicaId, Seq, View, Wall};
 
+pub use crate::deprecated::replica::*;
 pub use choice::{Choice, choose, choose_breaking};
 pub use faults::{Fault, UnknownFault};
 pub use inspect::Sizes;

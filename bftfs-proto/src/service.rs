@@ -81,8 +81,11 @@ pub trait Service: Caching {
     fn query(&self, state: &Tree, context: &Context, operation: &Bytes) -> Option<Reading>;
 
     /// The result of an operation that needs a part of the state which is damaged and which no
-    /// other replica has. Such an operation changes nothing.
-    fn unreadable(&self) -> Bytes;
+    /// other replica has. Such an operation changes nothing. The default has no bytes: a service
+    /// that also has such results must return an error of its own.
+    fn unreadable(&self) -> Bytes {
+        Bytes::new()
+    }
 
     /// Called when a session ends: releases everything that the session held. Appends the nudges to
     /// send to `nudges`.

@@ -11,6 +11,7 @@
 //! So the directory of a member is all that its machine needs.
 
 mod authority;
+mod deprecated;
 mod files;
 
 use std::collections::BTreeMap;
@@ -30,6 +31,7 @@ use bftfs_proto::members::Members;
 use bftfs_proto::types::{ClientId, ReplicaId};
 
 pub use authority::{Authority, Key, Period, Subject};
+pub use deprecated::*;
 
 /// Maximum number of days for which a certificate is valid.
 pub const DAYS_MAX: u32 = 36_500;

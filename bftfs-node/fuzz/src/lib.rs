@@ -1,3 +1,5 @@
+//! The inside of tests, not a library: any release may change it.
+//!
 //! Fuzz targets for all code that processes data from outside.
 //!
 //! Each module is a target: a function of arbitrary bytes that panics when a rule is broken. The

@@ -1,3 +1,5 @@
+//! The inside of a program, not a library: any release may change it.
+//!
 //! What every process of bftfs offers its operator: a Unix socket that carries out commands, and
 //! over HTTP its metrics and its health. `docs/operations.md` describes both.
 //!

@@ -7,6 +7,7 @@ mod clusters;
 mod disk;
 mod encodings;
 mod listing;
+mod names;
 mod player;
 mod recorder;
 mod stream;

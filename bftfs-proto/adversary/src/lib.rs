@@ -1,3 +1,5 @@
+//! The inside of tests, not a library: any release may change it.
+//!
 //! Byzantine replicas: a library of lies, one for each way to be faulty.
 //!
 //! An [`Adversary`] sits between a correct inner replica and the network. It filters the messages

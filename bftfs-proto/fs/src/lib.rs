@@ -22,6 +22,7 @@ mod check;
 mod copy;
 mod data;
 mod delegation;
+mod deprecated;
 mod directory;
 mod errno;
 mod execute;
@@ -54,6 +55,8 @@ pub use call::{BadEncoding, Call, Credentials, GROUPS_MAX, decode_outcome, encod
 pub use capacity::reported_disk;
 pub use check::{Inconsistency, check};
 pub use delegation::{RETURN_NANOS_MAX, nudged_delegation, unsent_bytes, wanted_delegations};
+pub use deprecated::clients::*;
+pub use deprecated::*;
 pub use errno::Errno;
 pub use execute::Effect;
 pub use level::{LEVEL, LevelOf, agreed_level, highest_level, level_report};

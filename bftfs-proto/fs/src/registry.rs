@@ -18,6 +18,8 @@ use crate::objects;
 use crate::operation::{Operation, Outcome, RegisteredClient, Response, Rule};
 use crate::state::{Reader, Writer};
 
+pub use crate::deprecated::clients::*;
+
 /// Maximum number of clients that have a record.
 pub const CLIENTS_MAX: u32 = 4096;
 /// Maximum number of clients in one [`Response::Clients`].

@@ -1,3 +1,5 @@
+//! The inside of tests, not a library: any release may change it.
+//!
 //! The simulator: the real core, codec, MACs and signatures, on virtual time.
 //!
 //! A seed determines everything: delays, losses, crashes, the operations of clients. Equal seeds

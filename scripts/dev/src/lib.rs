@@ -1,3 +1,5 @@
+//! The inside of a program, not a library: any release may change it.
+//!
 //! A development cluster on this machine: one process per replica, and mounts over them.
 //!
 //! Everything that is needed to find and stop a cluster is in its directory: certificates and

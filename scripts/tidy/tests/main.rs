@@ -1,3 +1,5 @@
+//! The inside of tests, not a library: any release may change it.
+//!
 //! The house rules that a machine can check. Each violation is one line: file, line, what to do.
 //!
 //! A rule that has exceptions names them beside it, with the reason. Run `cargo test -p

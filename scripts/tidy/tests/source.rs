@@ -10,7 +10,7 @@ pub(crate) struct Text {
     pub(crate) text: String,
 }
 
-/// A module of a crate that is released: no test, benchmark or example.
+/// A module of a crate that is released: no test, benchmark or example, nor the former names.
 pub(crate) struct Source {
     /// Relative to the project's root.
     pub(crate) path: String,
@@ -57,7 +57,7 @@ impl Source {
     pub(crate) fn parse(file: &Text) -> Option<Self> {
         let (package, inner) = file.path.split_once("/src/")?;
         let inner = inner.strip_suffix(".rs")?;
-        let not_released = ["tests", "fuzz", "examples", "bin"];
+        let not_released = ["tests", "fuzz", "examples", "bin", "deprecated"];
         let mut parts = package.split('/').chain(inner.split('/'));
         if parts.any(|part| not_released.contains(&part)) {
             return None;

@@ -1,3 +1,5 @@
+//! The inside of tests, not a library: any release may change it.
+//!
 //! A reference model of the file service, written for clarity alone.
 //!
 //! It keeps plain values in maps, recomputes links, sizes and free space whenever they are needed,

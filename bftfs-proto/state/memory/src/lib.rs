@@ -1,3 +1,5 @@
+//! The inside of tests, not a library: any release may change it.
+//!
 //! A block store in memory, in place of a replica's store on disk, for the simulator and tests.
 
 use std::collections::{BTreeMap, BTreeSet};
