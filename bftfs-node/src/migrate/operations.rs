@@ -14,6 +14,8 @@ use bytes::Bytes;
 /// The tag of [`Operation::Hold`], the last operation of that release.
 const LAST_TAG: u8 = 35;
 
+const CAPABILITY: &str = "security.capability";
+
 pub(super) const DAMAGED: &str = "a block is damaged: export from another replica";
 const UNSURE: &str = "this program cannot tell how it ended. Start the cluster with the old \
                       programs, make 256 unimportant changes such as `mkdir`, and export again";
@@ -108,7 +110,7 @@ fn changed_nothing(operation: &Operation, is_root: bool) -> bool {
     let is_empty =
         matches!(operation, Operation::Setattr { set, .. } if *set == SetAttributes::default());
     let was_for_root = matches!(operation, Operation::Mknod { kind: FileType::CharDevice, .. })
-        || matches!(operation, Operation::Removexattr { name, .. } if name == "security.capability");
+        || matches!(operation, Operation::Removexattr { name, .. } if name == CAPABILITY);
     is_empty || was_for_root && !is_root
 }
 

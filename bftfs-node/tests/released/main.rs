@@ -3,10 +3,8 @@
 //! Each folder here that is named after a commit holds the data of that release. It is never
 //! edited. `recorder` makes the folder of a new release.
 
-mod clusters;
 mod disk;
 mod encodings;
-mod listing;
 mod names;
 mod player;
 mod recorder;

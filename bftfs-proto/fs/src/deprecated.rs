@@ -48,12 +48,13 @@ impl Operation {
     #[deprecated(note = "use `effect`")]
     #[must_use]
     pub const fn touch(&self) -> Touch {
-        let (Self::Readlink { touch, .. } | Self::Read { touch, .. } | Self::Readdir { touch, .. }) =
-            self
-        else {
-            return Touch::Never;
-        };
-        *touch
+        if let Self::Readlink { touch, .. }
+        | Self::Read { touch, .. }
+        | Self::Readdir { touch, .. } = self
+        {
+            return *touch;
+        }
+        Touch::Never
     }
 }
 

@@ -1,8 +1,11 @@
-//! Clusters that the programs of each release really ran (`clusters/README.md`).
+//! Clusters that the programs of each release really ran (`README.md`).
 
+mod listing;
+
+use std::collections::BTreeMap;
 use std::fs;
 use std::os::unix::process::ExitStatusExt as _;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
@@ -11,13 +14,11 @@ use bftfs_dev::free_ports;
 use bftfs_fs::{Call, Credentials, FileSystem, Operation, decode_outcome};
 use bftfs_net::{ClientHandle, ClusterFile};
 use bftfs_node::startup::{Node, Paths};
-use bftfs_node::tools::verify;
 use bftfs_proto::client::How;
 use bftfs_proto::service::{Context, Service as _};
 use bftfs_proto::types::{ReplicaId, Seq, SessionId};
 use tempfile::TempDir;
 
-use crate::disk::files;
 use crate::listing::Seen;
 
 const NODE: &str = env!("CARGO_BIN_EXE_bftfs-node");
@@ -36,7 +37,7 @@ struct Recorded(TempDir);
 impl Recorded {
     fn unpack(release: &str) -> Self {
         let place = tempfile::tempdir().unwrap();
-        let packed = crate::folder("clusters").join(format!("{release}.tar.xz"));
+        let packed = format!("{}/tests/clusters/{release}.tar.xz", env!("CARGO_MANIFEST_DIR"));
         succeed(Command::new("tar").arg("-xJf").arg(packed).current_dir(place.path()));
         Self(place)
     }
@@ -62,7 +63,7 @@ impl Recorded {
         let mut command = Command::new(NODE);
         command.args([verb, "--id", &id.to_string()]).current_dir(self.0.path());
         command.arg("--cluster").arg(cluster).arg("--data").arg(data);
-        if verb != "export" {
+        if !["export", "verify"].contains(&verb) {
             command.arg("--cert").arg(certificate).arg("--key").arg(key);
         }
         command
@@ -92,8 +93,8 @@ impl Recorded {
 
     fn open(&self, data: &str) -> Seen {
         let paths = self.paths(0, data);
-        let damage = verify(&paths.cluster, ReplicaId(0), &paths.data).unwrap();
-        assert!(damage.is_empty(), "{damage:?}");
+        // Not in this process: a child of another test could inherit the lock for a moment.
+        succeed(&mut self.node("verify", 0, data));
         let Node { replica, file, .. } = &Node::open(&paths, ReplicaId(0), 0).unwrap();
         let (client, time) = (file.administrators()[0], replica.time());
         let context = Context { client, session: SessionId(0), time, seq: Seq(0) };
@@ -113,9 +114,17 @@ fn call(operation: Operation) -> bytes::Bytes {
     Call { credentials: Credentials::default(), operation }.encode()
 }
 
+/// All files below a directory, with their contents.
+fn files(path: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
+    if !path.is_dir() {
+        return [(path.to_owned(), fs::read(path).unwrap())].into();
+    }
+    fs::read_dir(path).unwrap().flat_map(|entry| files(&entry.unwrap().path())).collect()
+}
+
 fn succeed(command: &mut Command) {
     let output = command.output().unwrap_or_else(|error| panic!("{command:?}: {error}"));
-    assert!(output.status.success(), "{command:?}: {}", String::from_utf8_lossy(&output.stderr));
+    assert!(output.status.success(), "{command:?}: {output:?}");
 }
 
 fn refusal(command: &mut Command) -> String {
