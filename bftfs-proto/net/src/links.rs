@@ -368,7 +368,9 @@ impl Links {
     /// connected.
     #[must_use]
     pub fn failures(&self) -> BTreeMap<ReplicaId, String> {
-        self.shared.peers().failures.clone()
+        let mut failures = self.shared.peers().failures.clone();
+        failures.extend(self.shared.members.out_of_reach());
+        failures
     }
 
     /// Returns the local address.

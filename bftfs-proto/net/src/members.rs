@@ -6,7 +6,9 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use bftfs_proto::auth::PublicKey;
+use bftfs_proto::config::{CHAIN_STEPS_MAX, MESSAGE_STEPS_MAX};
 use bftfs_proto::members::Members as Replicas;
+use bftfs_proto::message::Succession;
 use bftfs_proto::types::{ClientId, Principal, ReplicaId};
 use rustls::pki_types::CertificateDer;
 use tokio::sync::watch;
@@ -48,6 +50,8 @@ struct State {
     standings: BTreeMap<ClientId, Standing>,
     added: Vec<(ClientId, PublicKey)>,
     reloaded: Option<Instant>,
+    /// The replicas whose chain begins too late for this node, and what to say about it.
+    out_of_reach: BTreeMap<ReplicaId, String>,
 }
 
 impl State {
@@ -95,7 +99,9 @@ impl Members {
         let keys = replicas.chain(clients).collect();
         let (standings, added) = (BTreeMap::new(), Vec::new());
         let (file, count) = (file.clone(), watch::Sender::new(file.replicas.len()));
-        Self { state: Mutex::new(State { file, keys, standings, added, reloaded: None }), count }
+        let out_of_reach = BTreeMap::new();
+        let state = State { file, keys, standings, added, reloaded: None, out_of_reach };
+        Self { state: Mutex::new(state), count }
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
@@ -105,6 +111,9 @@ impl Members {
     /// Takes over later keys and addresses of replicas. Returns the replicas that differ.
     pub(crate) fn follow(&self, members: &Replicas) -> Vec<ReplicaId> {
         let mut state = self.state();
+        if members.generation > state.file.members.generation {
+            state.out_of_reach.clear();
+        }
         let changed = state.file.follow(members);
         for &id in &changed {
             let owner = Principal::Replica(id);
@@ -124,6 +133,31 @@ impl Members {
     /// The generation of the members that are known.
     pub(crate) fn generation(&self) -> u64 {
         self.state().file.members.generation
+    }
+
+    /// A replica shows changes of the members. Warns if those that lead there are forgotten, since
+    /// only a person can help then. A single step is news, and no answer to a question.
+    pub(crate) fn note_chain(&self, from: ReplicaId, steps: &[Succession]) {
+        let mut state = self.state();
+        let known = state.file.members.generation;
+        let first = steps.first().map_or(0, |step| step.generation);
+        if steps.len() < MESSAGE_STEPS_MAX || first <= known + 1 {
+            return;
+        }
+        let why = format!(
+            "it says that the replicas have changed more than {CHAIN_STEPS_MAX} times since {} was \
+             written, so that it cannot prove who they are now: replace that file with the one of \
+             another member, and start again",
+            state.file.path.display()
+        );
+        if state.out_of_reach.insert(from, why.clone()).is_none() {
+            warn!("replica {from} cannot be followed: {why}");
+        }
+    }
+
+    /// The replicas that cannot be followed, each with the reason.
+    pub(crate) fn out_of_reach(&self) -> BTreeMap<ReplicaId, String> {
+        self.state().out_of_reach.clone()
     }
 
     /// Returns the address of a replica, if it is a member.

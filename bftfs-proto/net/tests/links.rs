@@ -6,15 +6,17 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bftfs_certs::{Authority, Period, Subject, add_client, make_client, renew, replace_replica};
+use bftfs_net::cluster_file::ReplicaMember;
 use bftfs_net::identity::{Certificate, public_key};
 use bftfs_net::links::LinksError;
 use bftfs_net::{ClientHandle, ClusterFile, Event, Standing};
 use bftfs_proto::Digest;
 use bftfs_proto::client::{Failure, How};
+use bftfs_proto::config::MESSAGE_STEPS_MAX;
 use bftfs_proto::engine::To;
 use bftfs_proto::members::{Change, Former, Members};
-use bftfs_proto::message::{Data, Message, Read, Tag, Vote};
-use bftfs_proto::types::{ClientId, Principal, ReplicaId, Seq, SessionId, View};
+use bftfs_proto::message::{Data, Message, Read, StateRoot, Succession, Tag, Vote};
+use bftfs_proto::types::{ClientId, Principal, ReplicaId, Seq, SessionId, View, Wall};
 use bytes::Bytes;
 use support::{Dir, Node, PERIOD, next, next_message};
 
@@ -292,6 +294,30 @@ async fn a_replica_with_an_unknown_key_may_only_show_how_it_came() {
         node.links.follow(&members);
         // The second answer was to no question, and nothing else came either.
         assert!(matches!(next(node).await, Event::Connected(R1)));
+    }
+}
+
+#[tokio::test]
+async fn who_has_slept_longer_than_the_chain_reaches_is_told_what_to_do() {
+    let dir = Dir::new(4);
+    let (mut zero, mut alice) = (Node::replica(&dir, 0), Node::client(&dir, "alice"));
+    zero.connected(&[ALICE]).await;
+    let ReplicaMember { address, key } = dir.file().replicas[1];
+    let former = Former { key: Some(key), until: Seq(9) };
+    let change = Change { replica: ReplicaId(1), key: Some(key), address, former };
+    let (before, time) = (Digest::ZERO, Wall(0));
+    let root =
+        StateRoot { seq: Seq(384), time, sessions: before, service: before, members: before };
+    let step =
+        |generation| Succession { generation, before, change, root, certificate: Vec::new() };
+    for (first, count, is_told) in
+        [(1, MESSAGE_STEPS_MAX, false), (9, 1, false), (2, MESSAGE_STEPS_MAX, true)]
+    {
+        zero.links
+            .send(To::One(ALICE), &Message::Members((first..).take(count).map(step).collect()));
+        next_message(&mut alice).await;
+        let said = alice.links.failures().remove(&ReplicaId(0)).unwrap_or_default();
+        assert_eq!(said.contains("more than 1024 times") && said.contains("replace"), is_told);
     }
 }
 

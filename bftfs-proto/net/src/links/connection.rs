@@ -356,6 +356,9 @@ impl Connection {
     /// Passes a message of this size on. Returns false if its receiver is gone.
     async fn deliver(&self, shared: &Shared, message: Verified<Message>, bytes: usize) -> bool {
         shared.counters.received(kind(&message), bytes);
+        if let (Principal::Replica(from), Message::Members(steps)) = (self.peer, &*message) {
+            shared.members.note_chain(from, steps);
+        }
         if let Some(topic) = Topic::of(&message) {
             self.last_topics().note(topic, shared.turns.fetch_add(1, Ordering::Relaxed));
         }
