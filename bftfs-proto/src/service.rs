@@ -97,6 +97,13 @@ pub trait Service: Caching {
         nudges: &mut Vec<Nudge>,
     );
 
+    /// Selects the keys whose values a replica [keeps in memory](Tree::keep_in_memory). They must
+    /// include all that [`Self::members`] and [`Self::level`] read: only an operation can wait for a
+    /// damaged value to be repaired.
+    fn resident(&self) -> fn(&[u8]) -> bool {
+        |_| false
+    }
+
     /// The members of the cluster, if they changed after this generation. A service without
     /// administrators has no such changes.
     fn members(&self, _state: &Tree, _known: u64) -> Option<Members> {

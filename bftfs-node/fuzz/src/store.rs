@@ -85,7 +85,9 @@ impl World {
         for (root, tree) in found.roots.iter().zip(trees) {
             let read = read(&opened.store.reader(), *root);
             let all = |tree: &Tree| -> Vec<(Vec<u8>, Vec<u8>)> {
-                tree.prefix(&[]).map(|(key, value)| (key.to_vec(), value.read().to_vec())).collect()
+                tree.prefix(&[])
+                    .map(|(key, value)| (key.to_vec(), value.try_read().unwrap().to_vec()))
+                    .collect()
             };
             let same = |read: &Tree| all(read) == all(tree);
             assert!(read.as_ref().map_or(!whole, same), "the trees are the written ones");

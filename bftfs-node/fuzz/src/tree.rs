@@ -136,11 +136,12 @@ fn open(root: Digest, blocks: &Blocks) {
         return;
     };
     assert_eq!(tree.digest_from_scratch(), root);
-    let pairs: Vec<_> = tree.prefix(&[]).map(|(k, v)| (k.to_vec(), v.read().to_vec())).collect();
+    let pairs: Vec<_> =
+        tree.prefix(&[]).map(|(k, v)| (k.to_vec(), v.try_read().unwrap().to_vec())).collect();
     assert_eq!(tree.len(), pairs.len() as u64);
     assert!(pairs.is_sorted_by(|(one, _), (next, _)| one < next), "keys ascend");
     for (key, value) in &pairs {
-        assert_eq!(tree.get(key).as_deref(), Some(&value[..]));
+        assert_eq!(tree.try_get(key).unwrap().as_deref(), Some(&value[..]));
     }
     tree.insert(b"0", vec![1; 600]);
     for (key, _) in &pairs {
@@ -183,7 +184,7 @@ fn work(pick: &mut Pick<'_>) {
     kept.push((tree.snapshot(), model));
     for (snapshot, model) in kept {
         let pairs = snapshot.tree().prefix(&[]);
-        let pairs = pairs.map(|(key, value)| (key.to_vec(), value.read().to_vec()));
+        let pairs = pairs.map(|(key, value)| (key.to_vec(), value.try_read().unwrap().to_vec()));
         assert!(pairs.eq(model), "a snapshot does not change");
         assert_eq!(snapshot.root(), snapshot.tree().digest_from_scratch());
     }

@@ -34,7 +34,9 @@ fn open(dir: &Path) -> Result<(Store, Option<LoadedCheckpoint>), DataError> {
 pub(crate) type Contents = BTreeMap<Vec<u8>, Vec<u8>>;
 
 pub(crate) fn contents_of(tree: &Tree) -> Contents {
-    tree.prefix(&[]).map(|(key, value)| (key.to_vec(), value.read().to_vec())).collect()
+    tree.prefix(&[])
+        .map(|(key, value)| (key.to_vec(), value.try_read().unwrap().to_vec()))
+        .collect()
 }
 
 pub(crate) fn load(store: &Store, checkpoint: &LoadedCheckpoint) -> Vec<Tree> {

@@ -40,7 +40,8 @@ fn load(tree: &Tree) -> Approvals {
 }
 
 /// The number of administrators who have to ask for a change.
-pub(crate) fn needed(tree: &Tree) -> u32 {
+#[must_use]
+pub fn needed(tree: &Tree) -> u32 {
     load(tree).needed
 }
 

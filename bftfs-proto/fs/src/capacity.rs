@@ -37,8 +37,7 @@ pub(crate) fn bound_memory(tree: &mut Tree, bytes: u64) {
 /// The reports of replicas whose disks have not enough space, by their keys.
 pub(crate) fn reports(tree: &Tree) -> impl Iterator<Item = (&[u8], DiskSpace, SessionId)> {
     tree.range(&layout::disk_key(ReplicaId(0)), &[table::DISK + 1]).map(|(key, report)| {
-        let report = postcard::from_bytes(&report.read());
-        let (space, session) = report.expect("records are as they were written");
+        let (space, session) = layout::decode(report);
         (key, space, session)
     })
 }

@@ -7,11 +7,12 @@ mod locks;
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::format;
 use alloc::string::String;
+use alloc::sync::Arc;
 use alloc::vec::Vec;
 use core::fmt;
 
 use bftfs_proto::types::{ClientId, SessionId};
-use bftfs_state::{Tree, TreeEntry};
+use bftfs_state::{Digest, Source, Tree, TreeEntry};
 use serde::de::DeserializeOwned;
 
 use crate::acl::{Acl, AclKind};
@@ -51,7 +52,10 @@ pub fn check(tree: &Tree) -> Vec<Inconsistency> {
     let mut tables = Tables::default();
     for (key, record) in tree.prefix(&[]) {
         if tables.read(key, record).is_none() {
-            tables.damage(format!("key {key:02x?} or its record is malformed"));
+            tables.damage(match record.try_read() {
+                Ok(_) => format!("key {key:02x?} or its record is malformed"),
+                Err(missing) => format!("key {key:02x?} cannot be read: {missing}"),
+            });
         }
     }
     tables.check_names();
@@ -66,6 +70,17 @@ pub fn check(tree: &Tree) -> Vec<Inconsistency> {
     tables.check_index();
     tables.check_delegations();
     tables.damages
+}
+
+/// Opens the file system with this root, and checks it.
+///
+/// # Errors
+/// The first inconsistency, which may be that a page or a record cannot be read.
+pub fn open_checked(root: Digest, source: Arc<dyn Source>) -> Result<Tree, Inconsistency> {
+    let unreadable = |error: &dyn fmt::Display| Inconsistency(format!("{error}"));
+    let mut tree = Tree::open_over(root, source).map_err(|error| unreadable(&error))?;
+    tree.keep_in_memory(layout::is_resident).map_err(|error| unreadable(&error))?;
+    check(&tree).into_iter().next().map_or(Ok(tree), Err)
 }
 
 #[derive(Default)]
@@ -126,20 +141,22 @@ fn record<T: DeserializeOwned>(bytes: &[u8]) -> Option<T> {
 }
 
 impl Tables {
-    /// Reads one record. `None` if its key belongs to no table or the record is malformed.
+    /// Reads one record. `None` if its key belongs to no table or the record is missing or
+    /// malformed.
     fn read(&mut self, key: &[u8], entry: TreeEntry<'_>) -> Option<()> {
+        let read = || entry.try_read().ok();
         match *key.first()? {
-            table::SUPERBLOCK if key.len() == 1 => self.superblock = Some(record(&entry.read())?),
+            table::SUPERBLOCK if key.len() == 1 => self.superblock = Some(record(&read()?)?),
             table::INODE => {
-                self.inodes.insert(Ino(layout::number_of(key)?), record(&entry.read())?);
+                self.inodes.insert(Ino(layout::number_of(key)?), record(&read()?)?);
             }
             table::DENTRY => {
                 let (directory, name) = layout::split_named(key)?;
-                self.dentries.insert((directory, name.into()), record(&entry.read())?);
+                self.dentries.insert((directory, name.into()), record(&read()?)?);
             }
             table::SLOT => {
                 let (directory, cookie) = layout::split_two(key)?;
-                self.slots.insert((Ino(directory), cookie), record(&entry.read())?);
+                self.slots.insert((Ino(directory), cookie), record(&read()?)?);
             }
             table::BLOCK if (1..=BLOCK_BYTES).contains(&entry.len()) => {
                 let (fork, index) = layout::split_two(key)?;
@@ -160,37 +177,37 @@ impl Tables {
             }
             table::XATTR if entry.len() <= VALUE_BYTES_MAX => self.read_xattr(key, entry)?,
             table::LOCKS => {
-                self.locks.insert(Ino(layout::number_of(key)?), FileLocks::decode(&entry.read())?);
+                self.locks.insert(Ino(layout::number_of(key)?), FileLocks::decode(&read()?)?);
             }
             table::SESSION_LOCKS if key.len() == 9 => {
-                let locks = SessionLocks::decode(&entry.read())?;
+                let locks = SessionLocks::decode(&read()?)?;
                 self.session_locks.insert(SessionId(layout::number_of(key)?), locks);
             }
             table::SESSION_LOCKS if entry.is_empty() => {
                 let (session, ino) = layout::split_two(key)?;
                 self.locked.insert((SessionId(session), Ino(ino)));
             }
-            table::MEMORY | table::DISK => self.read_capacity(key, &entry.read())?,
-            table::LEVEL if key.len() == 1 => drop(record::<Levels>(&entry.read())?),
-            table::REPLICAS if key.len() == 1 => drop(record::<Replicas>(&entry.read())?),
-            table::APPROVALS if key.len() == 1 => self.approvals = record(&entry.read())?,
-            table::CLIENT if key == REGISTRY_KEY => self.registry = Some(record(&entry.read())?),
+            table::MEMORY | table::DISK => self.read_capacity(key, &read()?)?,
+            table::LEVEL if key.len() == 1 => drop(record::<Levels>(&read()?)?),
+            table::REPLICAS if key.len() == 1 => drop(record::<Replicas>(&read()?)?),
+            table::APPROVALS if key.len() == 1 => self.approvals = record(&read()?)?,
+            table::CLIENT if key == REGISTRY_KEY => self.registry = Some(record(&read()?)?),
             table::CLIENT => {
-                let (client, _) = registry::decode(&entry.read())?;
+                let (client, _) = registry::decode(&read()?)?;
                 self.clients.insert(layout::client_of(key)?, client);
             }
             table::INDEX if key == INDEX_KEY && !entry.is_empty() => {
-                self.indexed_below = Some(entry.read().to_vec());
+                self.indexed_below = Some(read()?.to_vec());
             }
             table::INDEX if entry.is_empty() => {
                 self.named.insert(layout::split_indexed(key)?);
             }
             table::SUBSCRIPTION | table::LIMBO | table::UNNAMED => {
-                self.read_limbo(key, &entry.read())?;
+                self.read_limbo(key, &read()?)?;
             }
-            table::DELEGATION | table::HOLDER => self.read_delegation(key, &entry.read())?,
+            table::DELEGATION | table::HOLDER => self.read_delegation(key, &read()?)?,
             table::HOME => {
-                self.homes.insert(Ino(layout::number_of(key)?), record(&entry.read())?);
+                self.homes.insert(Ino(layout::number_of(key)?), record(&read()?)?);
             }
             _ => return None,
         }
@@ -218,7 +235,7 @@ impl Tables {
         xattrs.marks |= mark_of(name);
         xattrs.has_others |= mark_of(name) == 0;
         if let Some(kind) = AclKind::of(name) {
-            let bytes = entry.read();
+            let bytes = entry.try_read().ok()?;
             let acl = Acl::decode(&bytes).ok().filter(|acl| acl.encode() == *bytes)?;
             if kind == AclKind::Access {
                 xattrs.mode = Some(acl.mode()).filter(|_| !acl.is_minimal());

@@ -42,19 +42,25 @@ impl Reader<'_> {
 
     /// The block of `target` that contains the piece, after copying from `source` at `offset` into
     /// it. Holes of the source become holes here.
-    fn copied_into(&self, piece: Piece, target: &Inode, source: &Inode, offset: u64) -> Vec<u8> {
+    fn copied_into(
+        &self,
+        piece: Piece,
+        target: &Inode,
+        source: &Inode,
+        offset: u64,
+    ) -> Result<Vec<u8>, Errno> {
         let key = layout::block_key(target.fork, piece.index);
-        let mut block = self.tree.get(&key).map_or_else(Vec::new, |block| Vec::from(&*block));
+        let mut block = self.tree.try_get(&key)?.map_or_else(Vec::new, |block| Vec::from(&*block));
         erase(&mut block, piece.start, piece.end());
         let mut at = piece.start;
         for part in pieces(offset, piece.length) {
-            if let Some(bytes) = self.tree.get(&layout::block_key(source.fork, part.index)) {
+            if let Some(bytes) = self.tree.try_get(&layout::block_key(source.fork, part.index))? {
                 let there = part.start.min(bytes.len())..part.end().min(bytes.len());
                 overlay(&mut block, at, &bytes[there]);
             }
             at += part.length;
         }
-        block
+        Ok(block)
     }
 }
 
@@ -73,7 +79,7 @@ impl Writer<'_> {
         let mut blocks = Vec::new();
         let (mut offset, mut added, mut removed) = (from.1, 0, 0);
         for piece in pieces(to.1, length) {
-            let block = self.reader().copied_into(piece, &target, &source, offset);
+            let block = self.reader().copied_into(piece, &target, &source, offset)?;
             added += block.len() as u64;
             removed += self.reader().block_len(target.fork, piece.index) as u64;
             blocks.push((layout::block_key(target.fork, piece.index), block));

@@ -62,7 +62,7 @@ impl Reader<'_> {
             data.reserve(BLOCK_BYTES * blocks.len() + piece.length);
             blocks.drain(..).for_each(|block: Shared| data.extend_from_slice(&block.bytes));
             let end = data.len() + piece.length;
-            if let Some(block) = block.map(TreeEntry::read) {
+            if let Some(block) = block.map(TreeEntry::try_read).transpose()? {
                 let there = piece.start.min(block.len())..piece.end().min(block.len());
                 data.extend_from_slice(&block[there]);
             }
@@ -251,8 +251,9 @@ impl Writer<'_> {
         self.edit_superblock(|superblock| superblock.next_number += 1);
         let mut held = self.reader().held_by_xattrs(ino);
         let kept = self.tree.range(&layout::block_key(old, 0), &layout::block_key(old, first));
-        let kept = kept.map(|(key, block)| (Vec::from(key), Vec::from(&*block.read())));
-        let kept: Vec<_> = kept.collect();
+        let kept = kept.map(|(key, block)| Ok((Vec::from(key), Vec::from(&*block.try_read()?))));
+        // The replica discards an operation that misses a block.
+        let Ok(kept) = kept.collect::<Result<Vec<_>, Errno>>() else { return };
         for (key, block) in kept {
             let (_, index) = layout::split_two(&key).expect("a block's key has two numbers");
             held += block.len() as u64;

@@ -83,13 +83,13 @@ pub(crate) struct Holder {
 fn find(tree: &Tree, ino: Ino) -> Option<(Ino, Delegation)> {
     let (key, record) =
         tree.range(&layout::delegation_key(ino), &[table::DELEGATION + 1]).next()?;
-    let (last, delegation) = decode(key, &record.read());
+    let (last, delegation) = decode(key, &layout::resident(record));
     (delegation.top <= ino).then_some((last, delegation))
 }
 
 /// All delegations, with their keys.
 fn all(tree: &Tree) -> impl Iterator<Item = (Ino, Delegation)> {
-    tree.prefix(&[table::DELEGATION]).map(|(key, record)| decode(key, &record.read()))
+    tree.prefix(&[table::DELEGATION]).map(|(key, record)| decode(key, &layout::resident(record)))
 }
 
 fn decode(key: &[u8], record: &[u8]) -> (Ino, Delegation) {

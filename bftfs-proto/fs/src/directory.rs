@@ -145,8 +145,7 @@ impl Reader<'_> {
         let slots =
             self.tree.range(&from, &layout::slot_key(ino, u64::MAX)).map(|(key, record)| {
                 let (_, cookie) = layout::split_two(key).expect("a slot's key has two numbers");
-                let Slot { ino, kind, name } =
-                    postcard::from_bytes(&record.read()).expect("records are as they were written");
+                let Slot { ino, kind, name } = layout::decode(record);
                 DirectoryEntry { cookie, ino, kind, name, attributes: None }
             });
         dots.filter(move |dot| dot.cookie > cookie).chain(slots)

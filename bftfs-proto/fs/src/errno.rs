@@ -79,3 +79,10 @@ errno! {
     /// A part of the state is damaged on this replica, and no other replica has it.
     EIO = 5, "input/output error";
 }
+
+/// A replica discards this answer, and executes the operation again when the value is repaired.
+impl From<bftfs_state::MissingValue> for Errno {
+    fn from(_: bftfs_state::MissingValue) -> Self {
+        Self::EIO
+    }
+}

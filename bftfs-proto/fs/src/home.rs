@@ -54,8 +54,7 @@ pub(crate) struct Home {
 fn find(tree: &Tree, ino: Ino) -> Option<(Ino, Home)> {
     let (key, record) = tree.range(&layout::home_key(ino), &[table::HOME + 1]).next()?;
     let last = layout::number_of(key).expect("a home's key has a number");
-    let home: Home =
-        postcard::from_bytes(&record.read()).expect("records are as they were written");
+    let home: Home = layout::decode(record);
     (home.top <= ino).then_some((Ino(last), home))
 }
 
@@ -101,7 +100,7 @@ impl Reader<'_> {
                 if bytes >= RECORDS_BYTES {
                     break;
                 }
-                let value = Vec::from(&*value.read());
+                let value = Vec::from(&*value.try_read()?);
                 bytes += key.len() + value.len() + 8;
                 records.push((Vec::from(key), value));
             }
@@ -113,20 +112,14 @@ impl Reader<'_> {
     /// The name of a directory in its parent. Scans a bounded number of names.
     fn name_of(&self, directory: Ino, parent: Ino) -> Option<Bytes> {
         let names = self.tree.prefix(&one(table::SLOT, parent.0)).take(SIBLINGS_MAX);
-        let mut slots = names.map(|(_, slot)| -> Slot {
-            postcard::from_bytes(&slot.read()).expect("records are as they were written")
-        });
+        let mut slots = names.map(|(_, slot)| -> Slot { layout::decode(slot) });
         slots.find(|slot| slot.ino == directory).map(|slot| slot.name)
     }
 
     /// Whether the files of a range are few, and nobody keeps or locks any of them.
     fn is_quiet(&self, top: Ino, last: Ino) -> bool {
         let within = |table| self.tree.range(&one(table, top.0), &one(table, last.0 + 1));
-        let inodes = || {
-            within(table::INODE).map(|(_, inode)| -> Inode {
-                postcard::from_bytes(&inode.read()).expect("records are as they were written")
-            })
-        };
+        let inodes = || within(table::INODE).map(|(_, inode)| -> Inode { layout::decode(inode) });
         let [mut locks, mut unnamed] = [table::LOCKS, table::UNNAMED].map(within);
         locks.next().is_none()
             && unnamed.next().is_none()

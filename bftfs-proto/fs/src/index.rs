@@ -23,7 +23,7 @@ const END: [u8; 1] = [table::DENTRY + 1];
 impl Reader<'_> {
     /// Whether the index is complete.
     pub(crate) fn is_indexed(&self) -> bool {
-        self.tree.get(INDEX_KEY).is_some_and(|cursor| *cursor == END)
+        self.tree.entry(INDEX_KEY).map(layout::resident).is_some_and(|cursor| *cursor == END)
     }
 
     /// Whether an inode is the directory `top` or lies within it: a directory by its parents, a
@@ -69,7 +69,7 @@ impl Reader<'_> {
 impl Writer<'_> {
     /// Starts the index if there is none.
     pub(crate) fn start_index(&mut self) {
-        if self.tree.get(INDEX_KEY).is_none() {
+        if !self.tree.contains(INDEX_KEY) {
             self.tree.insert(INDEX_KEY, [table::DENTRY].to_vec());
             self.build_index();
         }
@@ -77,7 +77,11 @@ impl Writer<'_> {
 
     /// Adds the next names to an index that is being built.
     pub(crate) fn build_index(&mut self) {
-        let Some(cursor) = self.tree.get(INDEX_KEY).map(|cursor| cursor.to_vec()) else { return };
+        let Some(cursor) =
+            self.tree.entry(INDEX_KEY).map(layout::resident).map(|cursor| cursor.to_vec())
+        else {
+            return;
+        };
         if cursor == END {
             return;
         }
@@ -85,10 +89,7 @@ impl Writer<'_> {
             .tree
             .range(&cursor, &END)
             .take(INDEXED_MAX)
-            .map(|(key, record)| {
-                let dentry = postcard::from_bytes(&record.read());
-                (key.into(), dentry.expect("records are as they were written"))
-            })
+            .map(|(key, record)| (key.into(), layout::decode(record)))
             .collect();
         // The first possible key after the last one visited.
         let cursor = match next.last() {
@@ -124,7 +125,7 @@ impl Writer<'_> {
     }
 
     fn has_index_reached(&self, directory: Ino, name: &[u8]) -> bool {
-        let cursor = self.tree.get(INDEX_KEY);
+        let cursor = self.tree.entry(INDEX_KEY).map(layout::resident);
         cursor.is_some_and(|cursor| *layout::dentry_key(directory, name) < *cursor)
     }
 }

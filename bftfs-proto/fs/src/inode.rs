@@ -82,7 +82,7 @@ impl Reader<'_> {
 
     pub(crate) fn readlink(&self, ino: Ino) -> Outcome {
         self.inode(ino)?;
-        let target = self.tree.get(&layout::target_key(ino)).ok_or(Errno::EINVAL)?;
+        let target = self.tree.try_get(&layout::target_key(ino))?.ok_or(Errno::EINVAL)?;
         Ok(Response::Target(Bytes::copy_from_slice(&target)))
     }
 

@@ -51,7 +51,7 @@
 use alloc::vec::Vec;
 
 use bftfs_proto::types::{ClientId, ReplicaId, SessionId};
-use bftfs_state::Tree;
+use bftfs_state::{Found, Tree, TreeEntry};
 use bytes::Bytes;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -452,10 +452,27 @@ pub(crate) fn split_two(key: &[u8]) -> Option<(u64, u64)> {
     Some((u64::from_be_bytes(*first), u64::from_be_bytes(second.try_into().ok()?)))
 }
 
-/// Reads a record. Only this crate writes to the tree, so records are well-formed.
+/// Whether the value of a key stays in memory, however long it is, so that it is never missing.
+/// The others can take much space, and only operations read them.
+pub(crate) fn is_resident(key: &[u8]) -> bool {
+    use table::{BLOCK, LOCKS, SESSION_LOCKS, TARGET, XATTR};
+    !matches!(key, [BLOCK | TARGET | XATTR | LOCKS | SESSION_LOCKS, ..])
+}
+
+/// The value of a [resident](is_resident) key.
+pub(crate) fn resident(entry: TreeEntry<'_>) -> Found<'_> {
+    entry.try_read().expect("the value is kept in memory")
+}
+
+/// Decodes a resident record. Only this crate writes to the tree, so records are well-formed.
+pub(crate) fn decode<T: DeserializeOwned>(entry: TreeEntry<'_>) -> T {
+    postcard::from_bytes(&resident(entry)).expect("records are as they were written")
+}
+
+/// Reads a resident record.
 pub(crate) fn load<T: DeserializeOwned>(tree: &Tree, key: &[u8]) -> Option<T> {
-    let bytes = tree.get(key)?;
-    Some(postcard::from_bytes(&bytes).expect("records are as they were written"))
+    debug_assert!(is_resident(key), "the value of {key:02x?} can be missing");
+    tree.entry(key).map(decode)
 }
 
 /// Writes a record.

@@ -135,8 +135,7 @@ impl Reader<'_> {
         let from = layout::limbo_key(after.saturating_add(1));
         self.tree.range(&from, &[table::LIMBO + 1]).map(|(key, record)| {
             let number = layout::number_of(key).expect("a key of limbo has a number");
-            let limbo = postcard::from_bytes(&record.read());
-            (number, limbo.expect("records are as they were written"))
+            (number, layout::decode(record))
         })
     }
 
@@ -151,8 +150,7 @@ impl Reader<'_> {
         let from = layout::subscriber_key(SessionId(from));
         self.tree.range(&from, &[table::SUBSCRIPTION + 1]).map(|(key, record)| {
             let session = layout::number_of(key).expect("an subscriber's key has a number");
-            let subscriber = postcard::from_bytes(&record.read());
-            (session, subscriber.expect("records are as they were written"))
+            (session, layout::decode(record))
         })
     }
 
@@ -279,7 +277,7 @@ impl Writer<'_> {
 
     fn hold_one(&mut self, ino: Ino) -> bool {
         let key = layout::orphan_key(self.session, ino);
-        if self.tree.get(&key).is_some() {
+        if self.tree.contains(&key) {
             return true;
         }
         // A log is not checked against the subtree of its client.

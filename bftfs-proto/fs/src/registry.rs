@@ -51,7 +51,7 @@ pub fn clients(tree: &Tree) -> impl Iterator<Item = (ClientId, RegisteredClient)
 #[must_use]
 pub fn client(tree: &Tree, id: ClientId) -> Option<RegisteredClient> {
     tree.note_read(objects::client(id).0);
-    Some(read(tree, &tree.get(&layout::client_key(id))?))
+    Some(read(tree, &layout::resident(tree.entry(&layout::client_key(id))?)))
 }
 
 /// Decodes a record and notes its version.
@@ -85,7 +85,7 @@ fn clients_after(
     let from = next.map_or_else(|| end.to_vec(), |id| layout::client_key(ClientId(id)).to_vec());
     tree.range(&from, &end).map(|(key, record)| {
         let id = layout::client_of(key).expect("a client's key has a number");
-        (id, read(tree, &record.read()))
+        (id, read(tree, &layout::resident(record)))
     })
 }
 

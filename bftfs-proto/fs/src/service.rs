@@ -10,6 +10,7 @@ use bftfs_state::{Seen, Tree};
 use bytes::Bytes;
 
 use crate::apply::{Circumstances, execute, query};
+use crate::approvals::{self, Approvals};
 use crate::attributes::{FileType, ROOT, Time};
 use crate::call::{Credentials, encode_outcome, encode_result};
 use crate::capacity::bound_memory;
@@ -180,6 +181,10 @@ impl Service for FileSystem {
         writer.sweep();
     }
 
+    fn resident(&self) -> fn(&[u8]) -> bool {
+        layout::is_resident
+    }
+
     fn members(&self, state: &Tree, known: u64) -> Option<Members> {
         replicas::members(state, known)
     }
@@ -202,6 +207,17 @@ impl FileSystem {
         state.remove(layout::APPROVALS_KEY);
         for session in sessions(state) {
             self.session_closed(state, session, time, &mut Vec::new());
+        }
+    }
+
+    /// Like [`Self::begin_anew`], but changes need as many administrators as before. What they had
+    /// asked for is forgotten.
+    pub fn begin_restored(&self, state: &mut Tree, time: Wall) {
+        let needed = approvals::needed(state);
+        self.begin_anew(state, time);
+        if needed > 1 {
+            let approvals = Approvals { needed, ..Approvals::default() };
+            layout::store(state, layout::APPROVALS_KEY, &approvals);
         }
     }
 }

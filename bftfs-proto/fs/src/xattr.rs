@@ -81,7 +81,7 @@ impl Reader<'_> {
             Namespace::Acl(_) if inode.kind == FileType::Symlink => return Err(Errno::EOPNOTSUPP),
             Namespace::Trusted | Namespace::Security | Namespace::Acl(_) => {}
         }
-        let value = self.tree.get(&layout::xattr_key(ino, name)).ok_or(Errno::ENODATA)?;
+        let value = self.tree.try_get(&layout::xattr_key(ino, name))?.ok_or(Errno::ENODATA)?;
         Ok(Response::Data(Bytes::copy_from_slice(&value).into()))
     }
 

@@ -102,6 +102,10 @@ impl<S: Service> Service for Marked<S> {
         self.0.session_closed(state, session, time, nudges);
     }
 
+    fn resident(&self) -> fn(&[u8]) -> bool {
+        self.0.resident()
+    }
+
     fn members(&self, state: &Tree, known: u64) -> Option<Members> {
         self.0.members(state, known)
     }

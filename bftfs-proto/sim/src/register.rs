@@ -117,7 +117,8 @@ impl Registers {
     /// registers are never removed.
     #[must_use]
     pub fn read(state: &Tree, name: &[u8]) -> (Option<Bytes>, Wall) {
-        let record = state.get(name);
+        // The replica discards an operation that misses a block.
+        let record = state.try_get(name).ok().flatten();
         match record.as_deref().and_then(|record| record.split_first_chunk()) {
             Some((time, value)) => {
                 (Some(Bytes::copy_from_slice(value)), Wall(u64::from_le_bytes(*time)))

@@ -1,9 +1,11 @@
 //! Cheap observations of a replica, for checkers that run after every step.
 
+use alloc::vec::Vec;
+
 use bftfs_state::Digest;
 
 use crate::members::Members;
-use crate::message::Fetch;
+use crate::message::{Checkpoint, Fetch, StateRoot, Succession};
 use crate::service::Service;
 use crate::types::{Seq, View};
 
@@ -50,6 +52,19 @@ impl<S: Service> Replica<S> {
     #[must_use]
     pub fn stable(&self) -> Seq {
         self.log.low()
+    }
+
+    /// The parts of that checkpoint and its certificate. The initial state has none.
+    #[must_use]
+    pub fn stable_certificate(&self) -> Option<(StateRoot, &[Checkpoint])> {
+        let certificate = &self.checkpoints.stable;
+        Some((*self.checkpoints.own(certificate.first()?.seq)?, certificate))
+    }
+
+    /// The latest changes of the members with their proofs, the oldest first.
+    #[must_use]
+    pub fn successions(&self) -> Vec<Succession> {
+        self.chain.steps()
     }
 
     /// The last sequence number it executed, whether or not that is decided.

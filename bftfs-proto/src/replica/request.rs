@@ -70,7 +70,7 @@ impl<S: Service> Replica<S> {
             return Err(Reject::Quota);
         }
         self.add_request(digest, request, Signed::Claimed)?;
-        self.forward_at_once(&digest);
+        self.forward_at_once(from, &digest);
         self.propose_next = true;
         Ok(())
     }

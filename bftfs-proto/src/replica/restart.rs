@@ -4,7 +4,7 @@ use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 
-use bftfs_state::{OpenError, Source, Tree};
+use bftfs_state::{MissingValue, OpenError, Source, Tree};
 use thiserror::Error;
 
 use crate::auth::Signer;
@@ -71,6 +71,15 @@ impl Loaded {
         let service = Tree::open_over(root.service, source.clone())?;
         Ok(Self { root, sessions, service })
     }
+
+    /// Also reads the values that the service [keeps in memory](Service::resident).
+    ///
+    /// # Errors
+    /// If one of them is missing or damaged.
+    pub fn with_resident(mut self, service: &impl Service) -> Result<Self, OpenError> {
+        let kept = self.service.keep_in_memory(service.resident());
+        kept.map(|()| self).map_err(|MissingValue(digest)| OpenError::Missing(digest))
+    }
 }
 
 /// The journal contains records that no correct replica writes, so the disk has lost or changed
@@ -85,6 +94,9 @@ type Proven = (Vec<Checkpoint>, StateRoot);
 impl<S: Service> Replica<S> {
     /// Creates a replica from its disk: the state of `loaded` (or the initial state), and every
     /// vote of `records`. Executes everything that is known to be decided.
+    ///
+    /// A checkpoint for which [`Loaded::with_resident`] fails is not used: the state is fetched
+    /// from other replicas. Where there are none, the caller has to try that first.
     ///
     /// # Errors
     /// If no correct replica can have written `records`.
@@ -147,6 +159,7 @@ impl<S: Service> Replica<S> {
         loaded: Option<Loaded>,
         records: &[Record],
     ) -> (Self, Option<StateRoot>, Option<Proven>) {
+        let loaded = loaded.and_then(|loaded| loaded.with_resident(&service).ok());
         let root = loaded.as_ref().map(|loaded| loaded.root);
         let stable = last_stable(records);
         let patience = setup.cluster.session_nanos;

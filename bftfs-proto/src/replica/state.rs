@@ -8,8 +8,9 @@ use alloc::collections::BTreeSet;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 
-use bftfs_state::{Digest, Objects, Snapshot, Source, Tree};
+use bftfs_state::{Digest, Objects, Snapshot, Source, Tree, TreeEntry};
 use bytes::Bytes;
+use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use crate::caching::{Footprint, Scope};
@@ -137,6 +138,8 @@ impl<S: Service> State<S> {
 
     pub(super) fn genesis(service: S, patience: u64, source: &Arc<dyn Source>) -> Self {
         let mut tree = Tree::over(source.clone());
+        let kept = tree.keep_in_memory(service.resident());
+        assert!(kept.is_ok(), "an empty tree lacks no value");
         service.genesis(&mut tree);
         let root = StateRoot {
             seq: Seq(0),
@@ -205,6 +208,10 @@ impl<S: Service> State<S> {
         self.executed
     }
 
+    pub(super) fn service(&self) -> &S {
+        &self.service
+    }
+
     /// The service's tree.
     pub(super) fn tree(&self) -> &Tree {
         &self.tree
@@ -212,8 +219,7 @@ impl<S: Service> State<S> {
 
     /// Identifies all batches that led to this state.
     pub(super) fn history(&self) -> Digest {
-        let kept = self.sessions.get(&[6]).and_then(|bytes| codec::decode(&bytes).ok());
-        kept.unwrap_or(Digest::ZERO)
+        record(self.sessions.entry(&[6])).unwrap_or(Digest::ZERO)
     }
 
     /// Begins the execution of batch `seq` and returns the agreed time of its first request: the
@@ -253,8 +259,8 @@ impl<S: Service> State<S> {
         }
         let unused = |session: &Session| after.0.saturating_sub(session.active.0) > self.patience;
         let table = self.sessions.prefix(&[0]);
-        let all = table.filter_map(|(key, record)| {
-            let session: Session = codec::decode(&record.read()).ok()?;
+        let all = table.filter_map(|(key, entry)| {
+            let session: Session = record(Some(entry))?;
             unused(&session).then(|| key.last_chunk().copied().map(u64::from_be_bytes))?
         });
         let ids: Vec<SessionId> = all.map(SessionId).collect();
@@ -263,8 +269,7 @@ impl<S: Service> State<S> {
 
     /// The time on the sessions' clock. States from before this clock existed use the agreed time.
     fn sessions_clock(&self) -> Wall {
-        let kept = self.sessions.get(&[4]).and_then(|bytes| codec::decode(&bytes).ok());
-        kept.unwrap_or(self.time)
+        record(self.sessions.entry(&[4])).unwrap_or(self.time)
     }
 
     /// Executes a read-only operation. Returns the missing block if there is one.
@@ -551,7 +556,7 @@ impl<S: Service> State<S> {
     }
 
     fn last(&self, session: SessionId, slot: SlotIndex) -> Option<Last> {
-        codec::decode(&self.sessions.get(&slot_key(session, slot))?).ok()
+        record(self.sessions.entry(&slot_key(session, slot)))
     }
 
     fn sessions_of(&self, client: ClientId) -> Vec<(SessionId, Session)> {
@@ -608,16 +613,23 @@ impl<S: Service> State<S> {
     }
 }
 
+/// Decodes a record of the session table.
+fn record<T: DeserializeOwned>(entry: Option<TreeEntry<'_>>) -> Option<T> {
+    let bytes = entry?.try_read();
+    assert!(bytes.is_ok(), "the session table is in memory");
+    codec::decode(&bytes.ok()?).ok()
+}
+
 fn opened_in(sessions: &Tree) -> u64 {
-    sessions.get(&[3]).and_then(|bytes| codec::decode(&bytes).ok()).unwrap_or(0)
+    record(sessions.entry(&[3])).unwrap_or(0)
 }
 
 fn last_opening_in(sessions: &Tree, client: ClientId) -> u64 {
-    sessions.get(&opening_key(client)).and_then(|bytes| codec::decode(&bytes).ok()).unwrap_or(0)
+    record(sessions.entry(&opening_key(client))).unwrap_or(0)
 }
 
 fn session_in(sessions: &Tree, id: SessionId) -> Option<Session> {
-    codec::decode(&sessions.get(&session_key(id))?).ok()
+    record(sessions.entry(&session_key(id)))
 }
 
 fn sorted(mut objects: Vec<u64>) -> Vec<Object> {

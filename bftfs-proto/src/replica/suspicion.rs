@@ -10,7 +10,7 @@ use crate::auth::Reject;
 use crate::config::PIPELINE_BATCHES;
 use crate::message::{Answer, Data, Message};
 use crate::service::Service;
-use crate::types::{Mono, ReplicaId, Seq, View};
+use crate::types::{ClientId, Mono, ReplicaId, Seq, View};
 
 use super::Replica;
 use super::log::Slot;
@@ -378,10 +378,15 @@ impl<S: Service> Replica<S> {
         next.into_iter().all(|seq| seq > high || busy(seq))
     }
 
-    /// Forwards a request on arrival if the primary has overlooked its client.
-    pub(super) fn forward_at_once(&mut self, digest: &Digest) {
+    /// Forwards a request on arrival if the primary has overlooked its client, or if it is this
+    /// replica's own, which nobody else is sent.
+    pub(super) fn forward_at_once(&mut self, client: ClientId, digest: &Digest) {
         let backup = self.views.active && !self.is_primary() && self.may_vote();
-        if backup && self.pool.take_forward_credit(digest) && self.must_be_served(digest) {
+        let is_own = client == self.me.as_client();
+        if backup
+            && (is_own || self.pool.take_forward_credit(digest))
+            && self.must_be_served(digest)
+        {
             self.forward(digest);
             self.pool.mark_forwarded(digest, self.now.mono);
         }

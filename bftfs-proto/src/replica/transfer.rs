@@ -247,7 +247,9 @@ impl<S: Service> Replica<S> {
     fn finish_transfer(&mut self) {
         let Some(mut transfer) = self.transfer.take() else { return };
         let (root, seq) = (transfer.root, transfer.root.seq);
-        let Loaded { sessions, service, .. } = match Loaded::open(root, &self.source) {
+        let loaded = Loaded::open(root, &self.source);
+        let loaded = loaded.and_then(|loaded| loaded.with_resident(self.state.service()));
+        let Loaded { sessions, service, .. } = match loaded {
             Ok(loaded) => loaded,
             Err(OpenError::Missing(digest) | OpenError::Mismatch(digest)) => {
                 // The block was here a moment ago: this disk damages its data.

@@ -16,7 +16,7 @@ mod tree;
 
 pub use deprecated::*;
 pub use digest::Digest;
-pub use source::{Found, Source};
+pub use source::{Found, MissingValue, Source};
 pub use tree::{
     Block, Blocks, Children, MAX_KEY, MAX_VALUE, Objects, OpenError, Part, Parts, Range, Sealed,
     Seen, Shared, Snapshot, Touched, Tree, TreeEntry, block_children, is_block, value_digest,

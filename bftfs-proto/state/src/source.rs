@@ -24,6 +24,11 @@ pub trait Source: fmt::Debug + Send + Sync {
     }
 }
 
+/// A value cannot be read, because its block is missing or damaged in the source.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("block {0} is missing or damaged")]
+pub struct MissingValue(pub Digest);
+
 /// A value read from a tree.
 #[derive(Clone, Debug)]
 pub enum Found<'a> {

@@ -21,9 +21,9 @@ use core::fmt;
 
 use bytes::Bytes;
 
-use self::node::{Leaf, Node};
+use self::node::{Away, Leaf, Node};
 use self::notes::Notes;
-use crate::{Digest, Found, Source};
+use crate::{Digest, Found, MissingValue, Source};
 
 pub use self::entry::{Shared, TreeEntry};
 pub use self::load::{Children, OpenError, block_children, is_block};
@@ -62,8 +62,9 @@ pub struct Sealed {
 /// A clone takes constant time and shares everything with the original until either changes.
 ///
 /// A tree with a [`Source`] moves long values there whenever it is sealed, and keeps its pages and
-/// later changes in memory. If the source lacks a value that is read, the tree returns an empty one
-/// and [`Tree::missed`] names the block: the caller must discard all results computed from it.
+/// later changes in memory. If the source lacks a value, reading it fails, changing it in place has
+/// no effect, and [`Tree::missed`] names the block: a replica then discards the whole operation.
+/// Values that must never be missing are [kept in memory](Tree::keep_in_memory).
 ///
 /// # Panics
 /// Insertions panic on keys and values out of these bounds. Callers check untrusted input first.
@@ -76,6 +77,8 @@ pub struct Tree {
     memory: u64,
     freed: Vec<Digest>,
     source: Option<Arc<dyn Source>>,
+    /// The keys whose values stay in memory.
+    resident: fn(&[u8]) -> bool,
     missed: Cell<Option<Digest>>,
     notes: Notes,
 }
@@ -102,6 +105,7 @@ impl Tree {
             memory,
             freed: Vec::new(),
             source,
+            resident: |_| false,
             missed: Cell::new(None),
             notes: Notes::default(),
         }
@@ -130,6 +134,18 @@ impl Tree {
         let mut fetch = load::Fetch { block: &mut block, values: false };
         let (node, len) = load::open(root, &mut fetch)?;
         Ok(Self::with(node, root, len, Some(source)))
+    }
+
+    /// Reads the values of the keys that `resident` selects, and keeps them in memory from now on,
+    /// so that reading them cannot fail. Takes time in proportion to the number of keys. Changes
+    /// neither digests nor [steps](Self::steps).
+    ///
+    /// # Errors
+    /// If one of them is missing in the source.
+    pub fn keep_in_memory(&mut self, resident: fn(&[u8]) -> bool) -> Result<(), MissingValue> {
+        self.resident = resident;
+        let away = self.source.as_deref().map(|source| Away { source, resident });
+        away.map_or(Ok(()), |away| Node::fetch_resident(&mut self.root, away))
     }
 
     /// Returns and resets the first value that was read but missing in the source.
@@ -204,13 +220,22 @@ impl Tree {
         self.len == 0
     }
 
-    /// The value of `key`.
-    #[must_use]
-    pub fn get(&self, key: &[u8]) -> Option<Found<'_>> {
-        self.entry(key).map(TreeEntry::read)
+    /// The value of `key`, if it has one.
+    ///
+    /// # Errors
+    /// As [`TreeEntry::try_read`].
+    pub fn try_get(&self, key: &[u8]) -> Result<Option<Found<'_>>, MissingValue> {
+        self.entry(key).map(TreeEntry::try_read).transpose()
     }
 
-    /// The entry of `key`. Its value is not read until [`TreeEntry::read`] is called.
+    /// Like [`Self::try_get`], but a value that is missing in the source is empty.
+    #[must_use]
+    #[deprecated(since = "0.2.0", note = "a missing value passes for an empty one: use `try_get`")]
+    pub fn get(&self, key: &[u8]) -> Option<Found<'_>> {
+        self.try_get(key).unwrap_or(Some(Found::Here(&[])))
+    }
+
+    /// The entry of `key`. Its value is not read until [`TreeEntry::try_read`] is called.
     #[must_use]
     pub fn entry(&self, key: &[u8]) -> Option<TreeEntry<'_>> {
         self.notes.read(key);
@@ -250,7 +275,8 @@ impl Tree {
         found
     }
 
-    /// Changes the value of `key` in place, starting from an empty one if it has none.
+    /// Changes the value of `key` in place, starting from an empty one if it has none. If the
+    /// value is missing in the source, `change` is not called.
     ///
     /// # Panics
     /// If the key is out of bounds or the value becomes too long.
@@ -307,7 +333,9 @@ impl Tree {
     pub fn seal(&mut self) -> Sealed {
         let mut added = Vec::new();
         if self.digest == Digest::ZERO {
-            let reference = Node::seal(&mut self.root, self.source.as_deref(), &mut added);
+            let resident = self.resident;
+            let away = self.source.as_deref().map(|source| Away { source, resident });
+            let reference = Node::seal(&mut self.root, away, &mut added);
             assert_eq!(reference.weight, self.len, "the tree counts its keys");
             self.digest = reference.digest;
         }
@@ -373,11 +401,15 @@ impl fmt::Debug for Tree {
     }
 }
 
-/// Reads a value from the source. If it is missing there, records that and returns an empty value.
-fn fetch(source: Option<&dyn Source>, digest: &Digest, missed: &Cell<Option<Digest>>) -> Bytes {
-    source.and_then(|source| source.get(digest)).unwrap_or_else(|| {
+/// Reads a value from the source. If it is missing there, records that.
+fn fetch(
+    source: Option<&dyn Source>,
+    digest: &Digest,
+    missed: &Cell<Option<Digest>>,
+) -> Result<Bytes, MissingValue> {
+    source.and_then(|source| source.get(digest)).ok_or_else(|| {
         missed.set(missed.get().or(Some(*digest)));
-        Bytes::new()
+        MissingValue(*digest)
     })
 }
 

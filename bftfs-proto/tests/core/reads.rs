@@ -37,8 +37,9 @@ impl Service for Register {
     }
 
     fn query(&self, state: &Tree, _: &Context, _: &Bytes) -> Option<Reading> {
-        let result = Bytes::copy_from_slice(&state.get(b"value")?);
-        let version = u64::from_le_bytes(state.get(b"time")?.as_ref().try_into().ok()?);
+        let result = Bytes::copy_from_slice(&state.try_get(b"value").unwrap()?);
+        let version =
+            u64::from_le_bytes(state.try_get(b"time").unwrap()?.as_ref().try_into().ok()?);
         Some(Reading { result: result.into(), version: Wall(version) })
     }
 

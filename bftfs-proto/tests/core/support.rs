@@ -40,7 +40,8 @@ pub(crate) struct Appends;
 
 impl Appends {
     pub(crate) fn text(tree: &Tree) -> Vec<u8> {
-        tree.get(b"text").map(|text| text.to_vec()).unwrap_or_default()
+        // The replica discards what follows from a missing value.
+        tree.try_get(b"text").ok().flatten().map(|text| text.to_vec()).unwrap_or_default()
     }
 }
 
@@ -98,8 +99,13 @@ impl Service for Appends {
 
     fn session_closed(&self, _: &mut Tree, _: SessionId, _: Wall, _: &mut Vec<Nudge>) {}
 
+    fn resident(&self) -> fn(&[u8]) -> bool {
+        |key| key == MEMBERS
+    }
+
     fn members(&self, state: &Tree, known: u64) -> Option<Members> {
-        let members: Members = codec::decode(&state.get(MEMBERS)?).expect("as written");
+        let members: Members =
+            codec::decode(&state.try_get(MEMBERS).expect("resident")?).expect("as written");
         (members.generation > known).then_some(members)
     }
 }

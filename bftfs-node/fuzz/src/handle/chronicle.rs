@@ -54,7 +54,12 @@ impl Service for Appends {
 }
 
 fn text(state: &Tree) -> Bytes {
-    state.get(b"text").map(|text| Bytes::copy_from_slice(&text)).unwrap_or_default()
+    state
+        .try_get(b"text")
+        .ok()
+        .flatten()
+        .map(|text| Bytes::copy_from_slice(&text))
+        .unwrap_or_default()
 }
 
 /// The file service of the history.

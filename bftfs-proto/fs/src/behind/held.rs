@@ -131,8 +131,7 @@ impl Held {
         let (mut files, mut bytes) = (0, 0);
         for (key, record) in self.tree.prefix(&[table::INODE]) {
             let ino = Ino(layout::number_of(key).expect("an inode's key has a number"));
-            let inode: Inode =
-                postcard::from_bytes(&record.read()).expect("a quorum agreed on this record");
+            let inode: Inode = layout::decode(record);
             if ino != ROOT {
                 (files, bytes) = (files + 1, bytes + inode.held);
             }

@@ -33,8 +33,7 @@ impl Rescue {
         let changed = lost.iter().flat_map(|entry| entry.changed.iter().copied());
         let names = tree.prefix(&[table::SLOT]).map(|(key, slot)| {
             let (directory, _) = layout::split_two(key).expect("a slot's key has two numbers");
-            let slot: Slot =
-                postcard::from_bytes(&slot.read()).expect("records are as they were written");
+            let slot: Slot = layout::decode(slot);
             (slot.ino, (Ino(directory), slot.name))
         });
         Self {
@@ -89,7 +88,8 @@ impl Rescue {
         let blocks = self.tree.prefix(&layout::one(table::BLOCK, fork));
         blocks.map(|(key, block)| {
             let (_, index) = layout::split_two(key).expect("a block's key has two numbers");
-            (index * BLOCK_BYTES as u64, Vec::from(&*block.read()))
+            let block = block.try_read().expect("the tree of a mount is in memory");
+            (index * BLOCK_BYTES as u64, Vec::from(&*block))
         })
     }
 }

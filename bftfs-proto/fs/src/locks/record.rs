@@ -44,14 +44,12 @@ pub(crate) trait Record: Default {
         encoded.expect("records serialise into memory")
     }
 
-    /// Reads a record. If it is damaged in this replica's store, the tree returns an empty value,
-    /// and the replica discards the result of the operation: any record will do.
+    /// Reads a record. If it is damaged in this replica's store, the replica discards the
+    /// operation: any record will do.
     fn load(tree: &Tree, key: &[u8]) -> Self {
-        match tree.get(key) {
-            Some(bytes) if !bytes.is_empty() => {
-                Self::decode(&bytes).expect("records are as they were written")
-            }
-            _ => Self::default(),
+        match tree.try_get(key) {
+            Ok(Some(bytes)) => Self::decode(&bytes).expect("records are as they were written"),
+            Ok(None) | Err(_) => Self::default(),
         }
     }
 }

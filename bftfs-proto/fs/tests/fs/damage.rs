@@ -4,11 +4,7 @@
 use bftfs_fs::{
     FileSystem, Lock, LockKind, Operation, ROOT, RegisteredClient, Response, Rule, check,
 };
-use bftfs_proto::Tree;
-use bftfs_proto::auth::Signer;
-use bftfs_proto::service::Service as _;
-use bftfs_proto::types::{ClientId, ReplicaId, SessionId};
-use bftfs_state_memory::Memory;
+use bftfs_proto::types::{ClientId, SessionId};
 
 use super::harness::{Host, acl_bytes, create, mkdir, setxattr, symlink, unlink_kept, write};
 
@@ -63,7 +59,7 @@ fn a_changed_byte_of_a_name_is_found_and_others_do_no_harm() {
     let keys: Vec<Vec<u8>> = host.tree.prefix(&[]).map(|(key, _)| key.into()).collect();
     // Every byte of a name or slot matters.
     for key in keys.iter().filter(|key| [3, 4].contains(&key[0])) {
-        for at in 0..host.tree.get(key).expect("there").len() {
+        for at in 0..host.tree.try_get(key).unwrap().expect("there").len() {
             let mut tree = host.tree.clone();
             tree.update(key, |record| record[at] ^= 1);
             assert_ne!(check(&tree), [], "byte {at} of {key:02x?}");
@@ -71,7 +67,7 @@ fn a_changed_byte_of_a_name_is_found_and_others_do_no_harm() {
     }
     // The check must not panic, whatever the bytes are.
     for key in keys {
-        for at in 0..host.tree.get(&key).expect("there").len().min(100) {
+        for at in 0..host.tree.try_get(&key).unwrap().expect("there").len().min(100) {
             for bits in [1, 0x40, 0xff] {
                 let mut tree = host.tree.clone();
                 tree.update(&key, |record| record[at] ^= bits);
@@ -123,7 +119,7 @@ fn attributes_that_contradict_their_inode_are_found() {
     let host = full();
     let xattrs: Vec<Vec<u8>> = host.tree.prefix(&[9]).map(|(key, _)| key.into()).collect();
     let access = xattrs.iter().find(|key| key.ends_with(b"posix_acl_access")).expect("there");
-    let value = Vec::from(&host.tree.get(access).expect("there")[..]);
+    let value = Vec::from(&host.tree.try_get(access).unwrap().expect("there")[..]);
     // Another attribute of the same size, so that only the mark is wrong.
     let mut tree = host.tree.clone();
     tree.remove(access);
@@ -135,42 +131,5 @@ fn attributes_that_contradict_their_inode_are_found() {
         let mut tree = host.tree.clone();
         tree.update(access, |acl| acl[at] ^= bits);
         assert_ne!(check(&tree), [], "byte {at}");
-    }
-}
-
-#[test]
-fn records_that_are_too_long_for_a_page_are_read_and_checked() {
-    let (administrators, memory) = ((1..=16).map(ClientId).collect(), Memory::new());
-    let plain = FileSystem::new(1 << 40, 1 << 20);
-    let mut host = Host::with(FileSystem { founders: 4, administrators, ..plain });
-    host.tree = Tree::over(memory.clone());
-    host.service.genesis(&mut host.tree);
-    let change = |replica: u8, turn: u8| {
-        let key = |turn| Some(Signer::from_seed(&[4 * turn + replica; 32]).public());
-        let address = ([192, 0, 2, replica], 1).into();
-        let (replica, key, former) = (ReplicaId(replica.into()), key(turn + 1), key(turn));
-        Operation::SetReplica { replica, key, address, former }
-    };
-    for (turn, replica) in (0..4).flat_map(|turn| (0..4).map(move |replica| (turn, replica))) {
-        host.order_as(ClientId(1), &change(replica, turn));
-        host.order_as(ReplicaId(replica.into()).as_client(), &Operation::ReportVoting);
-        host.seq.0 += 1000;
-    }
-    host.order_as(ClientId(1), &Operation::SetApprovals { needed: 16 });
-    (1..16).for_each(|administrator| host.order_as(ClientId(administrator), &change(0, 4)));
-    let users = (1..100).map(|uid| (2, 7, uid));
-    let rest = [(4, 5, 0), (16, 7, 0), (32, 5, 0)];
-    let acl: Vec<_> = [(1, 7, 0)].into_iter().chain(users).chain(rest).collect();
-    host.root(setxattr(ROOT, "system.posix_acl_access", acl_bytes(&acl))).expect("set");
-
-    host.tree.seal();
-    let all = host.tree.prefix(&[]);
-    let away: Vec<_> = all.filter_map(|(key, entry)| Some((key[0], entry.away()?))).collect();
-    assert_eq!(away.len(), 3, "the ACL, the replicas and the approvals: {away:?}");
-    assert_eq!(check(&host.tree), []);
-    for (broken, (table, digest)) in (1..).zip(away) {
-        memory.damage(digest);
-        let malformed = check(&host.tree).into_iter().map(|found| found.to_string());
-        assert_eq!(malformed.filter(|found| found.starts_with("key ")).count(), broken, "{table}");
     }
 }

@@ -483,7 +483,9 @@ fn no_user_takes_all_locks_of_a_session() {
         locks.host.order(Operation::Null).expect("the rest is removed");
     }
     assert_eq!(check(&locks.host.tree), []);
-    assert!(locks.host.tree.get(&[&[10][..], &ino.0.to_be_bytes()].concat()).is_none());
+    assert!(
+        locks.host.tree.try_get(&[&[10][..], &ino.0.to_be_bytes()].concat()).unwrap().is_none()
+    );
 }
 
 #[test]

@@ -13,6 +13,7 @@ mod keeping;
 mod level;
 mod limbo;
 mod locks;
+mod long;
 mod model;
 mod names;
 mod ranges;

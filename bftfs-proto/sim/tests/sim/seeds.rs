@@ -135,7 +135,8 @@ impl Service for Stale {
         nudges: &mut Vec<Nudge>,
     ) -> Contents {
         if let Ok(Command::Append(name, _) | Command::Put(name, _)) = codec::decode(operation) {
-            let value = state.get(&name).map(|value| value.to_vec()).unwrap_or_default();
+            let value =
+                state.try_get(&name).ok().flatten().map(|value| value.to_vec()).unwrap_or_default();
             state.insert(&before(&name), value);
         }
         Registers.execute(state, context, operation, nudges)

@@ -5,7 +5,7 @@ use bytes::Bytes;
 use super::node::{Leaf, value_digest};
 use super::page::Reference;
 use super::{Tree, fetch};
-use crate::{Digest, Found};
+use crate::{Digest, Found, MissingValue};
 
 /// A long value that is shared with a tree.
 #[derive(Clone, Debug)]
@@ -60,11 +60,19 @@ impl<'a> TreeEntry<'a> {
         self.value().err().map(|reference| reference.digest)
     }
 
-    /// Reads the value. If it is missing in the source, the result is empty and [`Tree::missed`]
-    /// names the block.
+    /// Reads the value.
+    ///
+    /// # Errors
+    /// If it is not in memory and missing in the source. [`Tree::missed`] then names the block, too.
+    pub fn try_read(self) -> Result<Found<'a>, MissingValue> {
+        self.value().map(Found::Here).or_else(|away| self.fetch(away).map(Found::Fetched))
+    }
+
+    /// Like [`Self::try_read`], but a value that is missing in the source is empty.
     #[must_use]
+    #[deprecated(since = "0.2.0", note = "a missing value passes for an empty one: use `try_read`")]
     pub fn read(self) -> Found<'a> {
-        self.value().map_or_else(|away| Found::Fetched(self.fetch(away)), Found::Here)
+        self.try_read().unwrap_or(Found::Here(&[]))
     }
 
     /// Reads a value that is too long for its page, without copying it. `None` if it is short, or
@@ -72,12 +80,12 @@ impl<'a> TreeEntry<'a> {
     #[must_use]
     pub fn share(self) -> Option<Shared> {
         let reference = self.leaf.reference(self.at)?;
-        let bytes = self.leaf.link(self.at).clone().unwrap_or_else(|| self.fetch(reference));
+        let bytes = self.leaf.link(self.at).clone().or_else(|| self.fetch(reference).ok())?;
         let digest = Some(reference.digest).filter(|_| reference != Reference::DIRTY);
-        (bytes.len() == self.len()).then_some(Shared { bytes, digest })
+        Some(Shared { bytes, digest })
     }
 
-    fn fetch(self, away: Reference) -> Bytes {
+    fn fetch(self, away: Reference) -> Result<Bytes, MissingValue> {
         fetch(self.tree.source.as_deref(), &away.digest, &self.tree.missed)
     }
 }

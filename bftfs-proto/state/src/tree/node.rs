@@ -7,7 +7,7 @@ use bytes::Bytes;
 
 use super::Block;
 use super::page::{MAX_INLINE, MAX_PAGE, MAX_VALUE, MIN_PAGE, Page, Payload, Reference};
-use crate::{Digest, Source};
+use crate::{Digest, MissingValue, Source};
 
 /// Keys and values. An entry links to its value if that is too long for the page and in memory.
 pub(super) type Leaf = Page<Option<Bytes>>;
@@ -27,6 +27,14 @@ pub(super) fn page_digest(bytes: &[u8]) -> Digest {
 #[must_use]
 pub fn value_digest(bytes: &[u8]) -> Digest {
     Digest(*blake3::keyed_hash(VALUE_KEY, bytes).as_bytes())
+}
+
+/// Where long values are once they are sealed.
+#[derive(Clone, Copy)]
+pub(super) struct Away<'a> {
+    pub(super) source: &'a dyn Source,
+    /// The keys whose values are in memory as well.
+    pub(super) resident: fn(&[u8]) -> bool,
 }
 
 /// A node of the tree. All nodes except the root have between [`MIN_PAGE`] and [`MAX_PAGE`] bytes.
@@ -127,18 +135,36 @@ impl Node {
     /// moves the sealed values there.
     pub(super) fn seal(
         this: &mut Arc<Self>,
-        source: Option<&dyn Source>,
+        away: Option<Away<'_>>,
         added: &mut Vec<Block>,
     ) -> Reference {
         let node = Arc::make_mut(this);
         let weight = match node {
-            Self::Leaf(page) => page.seal_values(source, added),
-            Self::Inner(page) => page.seal_children(source, added),
+            Self::Leaf(page) => page.seal_values(away, added),
+            Self::Inner(page) => page.seal_children(away, added),
         };
         let bytes = Bytes::copy_from_slice(node.bytes());
         let digest = page_digest(&bytes);
         added.push(Block { digest, bytes });
         Reference { digest, weight }
+    }
+
+    /// Reads the resident values at and below this node that are not in memory.
+    pub(super) fn fetch_resident(this: &mut Arc<Self>, away: Away<'_>) -> Result<(), MissingValue> {
+        match Arc::make_mut(this) {
+            Self::Inner(page) => {
+                (0..page.len()).try_for_each(|at| Self::fetch_resident(page.link_mut(at), away))
+            }
+            Self::Leaf(page) => (0..page.len()).try_for_each(|at| {
+                if let Err(Reference { digest, .. }) = page.value(at)
+                    && (away.resident)(page.key(at))
+                {
+                    *page.link_mut(at) =
+                        Some(away.source.get(&digest).ok_or(MissingValue(digest))?);
+                }
+                Ok(())
+            }),
+        }
     }
 
     /// The reference to this node, with all digests below it recomputed.
@@ -185,20 +211,23 @@ impl Leaf {
     }
 
     /// Changes the value at `at` in place, without a copy if it is long and not shared. Calls
-    /// `fetch` for a value that is not in memory.
+    /// `fetch` for a value that is not in memory, and changes nothing if that fails.
     pub(super) fn modify(
         &mut self,
         at: usize,
         freed: &mut Vec<Digest>,
-        fetch: impl FnOnce(&Digest) -> Bytes,
+        fetch: impl FnOnce(&Digest) -> Result<Bytes, MissingValue>,
         change: impl FnOnce(&mut Vec<u8>),
     ) {
-        free(self.reference(at), freed);
         let mut value = match (self.link_mut(at).take(), self.reference(at)) {
             (Some(value), _) => value.into(),
-            (None, Some(reference)) => fetch(&reference.digest).into(),
+            (None, Some(reference)) => match fetch(&reference.digest) {
+                Ok(value) => value.into(),
+                Err(_) => return,
+            },
             (None, None) => self.payload(at).to_vec(),
         };
+        free(self.reference(at), freed);
         change(&mut value);
         check_value(&value);
         self.set(at, value);
@@ -220,7 +249,7 @@ impl Leaf {
         }
     }
 
-    fn seal_values(&mut self, source: Option<&dyn Source>, added: &mut Vec<Block>) -> u64 {
+    fn seal_values(&mut self, away: Option<Away<'_>>, added: &mut Vec<Block>) -> u64 {
         for at in 0..self.len() {
             if self.reference(at) != Some(Reference::DIRTY) {
                 continue;
@@ -230,9 +259,11 @@ impl Leaf {
             let reference = Reference { digest, weight: bytes.len() as u64 };
             self.set_payload(at, Payload::Reference(reference));
             let block = Block { digest, bytes };
-            if let Some(source) = source {
+            if let Some(Away { source, resident }) = away {
                 source.keep(&block);
-                *self.link_mut(at) = None;
+                if !resident(self.key(at)) {
+                    *self.link_mut(at) = None;
+                }
             }
             added.push(block);
         }
@@ -300,12 +331,12 @@ impl Inner {
         self.child_mut(at, freed).absorb(Arc::unwrap_or_clone(right));
     }
 
-    fn seal_children(&mut self, source: Option<&dyn Source>, added: &mut Vec<Block>) -> u64 {
+    fn seal_children(&mut self, away: Option<Away<'_>>, added: &mut Vec<Block>) -> u64 {
         let mut weight = 0;
         for at in 0..self.len() {
             let mut reference = self.child_reference(at);
             if reference == Reference::DIRTY {
-                reference = Node::seal(self.link_mut(at), source, added);
+                reference = Node::seal(self.link_mut(at), away, added);
                 self.set_payload(at, Payload::Reference(reference));
             }
             weight += reference.weight;

@@ -196,14 +196,14 @@ fn assert_equal(tree: &Tree, model: &Model) {
     assert_eq!(tree.len(), model.len() as u64);
     assert_eq!(tree.memory(), model.iter().map(memory).sum::<u64>());
     for (key, value) in model {
-        assert_eq!(tree.get(key).as_deref(), Some(value.as_slice()));
+        assert_eq!(tree.try_get(key).unwrap().as_deref(), Some(value.as_slice()));
         assert_eq!(tree.entry(key).map(|entry| entry.len()), Some(value.len()));
     }
     assert_eq!(tree.missed(), None);
 }
 
 fn read<'a>(range: Range<'a>) -> impl Iterator<Item = (&'a [u8], Vec<u8>)> {
-    range.map(|(key, entry)| (key, entry.read().to_vec()))
+    range.map(|(key, entry)| (key, entry.try_read().unwrap().to_vec()))
 }
 
 /// The sizes that the module promises, and levels that all end in leaves.
@@ -285,7 +285,8 @@ fn check_walks(tree: &Tree, model: &Model, from: &[u8], below: &[u8]) -> Result<
     let expected = model.iter().filter(|(key, _)| key.starts_with(&from[..1])).map(pair);
     prop_assert!(read(tree.prefix(&from[..1])).eq(expected));
     let expected = model.iter().find(|(key, _)| key.as_slice() >= from).map(pair);
-    let first = tree.first_at_or_after(from).map(|(key, entry)| (key, entry.read().to_vec()));
+    let first =
+        tree.first_at_or_after(from).map(|(key, entry)| (key, entry.try_read().unwrap().to_vec()));
     prop_assert_eq!(first, expected);
     Ok(())
 }
@@ -349,7 +350,7 @@ fn a_change_seals_one_path() {
     let sealed = tree.seal();
     assert_eq!(sealed.added.len(), 4, "value, leaf, inner, root");
     assert_eq!(sealed.freed.len(), 4);
-    assert_eq!(before.tree().get(b"long").map(|value| value[5]), Some(2));
+    assert_eq!(before.tree().try_get(b"long").unwrap().map(|value| value[5]), Some(2));
     assert!(tree.seal().added.is_empty());
 }
 
@@ -365,13 +366,22 @@ fn a_value_that_the_source_lost_is_told_of_and_can_be_brought_back() {
     let digest = tree.entry(b"long").and_then(|entry| entry.away()).expect("it is a block");
     let bytes = source.lose(&digest);
     assert_eq!(tree.entry(b"long").map(|entry| entry.len()), Some(32 << 10));
-    assert_eq!((tree.get(b"short").as_deref(), tree.missed()), (Some(&[3; 32][..]), None));
-    assert_eq!((tree.get(b"long").as_deref(), tree.missed()), (Some(&[][..]), Some(digest)));
-    assert_eq!(tree.missed(), None, "it tells once");
-    let before = tree.clone();
-    tree.update(b"long", |value| value.push(1));
+    assert_eq!(
+        (tree.try_get(b"short").unwrap().as_deref(), tree.missed()),
+        (Some(&[3; 32][..]), None)
+    );
+    assert_eq!(
+        (tree.try_get(b"long").err(), tree.missed()),
+        (Some(MissingValue(digest)), Some(digest))
+    );
+    #[expect(deprecated, reason = "programs of earlier releases rely on this")]
+    let (value, entry) = (tree.get(b"long"), tree.entry(b"long").map(TreeEntry::read));
+    assert!(value.unwrap().is_empty() && entry.unwrap().is_empty());
     assert_eq!(tree.missed(), Some(digest));
-    *tree = before;
+    assert_eq!(tree.clone().keep_in_memory(|_| true), Err(MissingValue(digest)));
+    assert_eq!(tree.missed(), None, "it tells once");
+    tree.update(b"long", |_| panic!("there is no value to change"));
+    assert_eq!(tree.missed(), Some(digest));
     source.keep(&Block { digest, bytes });
     assert_equal(tree, &world.model);
 }
@@ -380,9 +390,9 @@ fn a_value_that_the_source_lost_is_told_of_and_can_be_brought_back() {
 fn an_open_value_is_changed_in_place() {
     let (mut tree, _) = sample();
     tree.update(b"long", |value| value[0] = 1);
-    let address = tree.get(b"long").unwrap().as_ptr();
+    let address = tree.try_get(b"long").unwrap().unwrap().as_ptr();
     tree.update(b"long", |value| value[1] = 1);
-    assert_eq!(tree.get(b"long").unwrap().as_ptr(), address);
+    assert_eq!(tree.try_get(b"long").unwrap().unwrap().as_ptr(), address);
 }
 
 #[test]
@@ -420,7 +430,7 @@ fn values_of_every_length_around_the_limits() {
     let mut tree = Tree::new();
     for len in [0, 1, MAX_INLINE - 1, MAX_INLINE, MAX_INLINE + 1, MAX_VALUE] {
         tree.upsert(b"key", |value| value.resize(len, 3));
-        assert_eq!(tree.get(b"key").as_deref(), Some(vec![3; len].as_slice()));
+        assert_eq!(tree.try_get(b"key").unwrap().as_deref(), Some(vec![3; len].as_slice()));
         let mut store = Store::default();
         let root = tree.seal().root;
         tree.snapshot().blocks().for_each(|block| {
