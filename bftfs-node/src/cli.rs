@@ -22,6 +22,7 @@ use signal_hook::flag::register_conditional_default;
 use tracing_subscriber::EnvFilter;
 
 use crate::admin::{self, Admin, Refresh};
+use crate::backup::{self, Backup, Restore};
 #[cfg(feature = "byzantine")]
 use crate::byzantine;
 use crate::evidence;
@@ -32,6 +33,10 @@ use crate::{driver, tools};
 
 /// The default log filter; `RUST_LOG` overrides it.
 const LOG: &str = "info,quinn=warn,quinn_proto=warn,quinn_udp=error";
+
+const UNSIGNED: &str = "is not signed: whoever has kept it can have changed it. Clients have the \
+                        access of its time, and one administrator suffices for every change. \
+                        `bftfs-node backup` makes backups that are signed";
 
 /// One replica of a bftfs cluster.
 #[derive(Parser)]
@@ -47,8 +52,8 @@ enum Command {
     Format {
         #[command(flatten)]
         which: Which,
-        /// Start with the file system in this archive. All replicas must start with the same
-        /// archive
+        /// Start with the file system in this archive, which is not signed. All replicas must start
+        /// with the same archive
         #[arg(long)]
         import: Option<PathBuf>,
     },
@@ -62,8 +67,18 @@ enum Command {
     /// Check a stopped replica's data directory, without changing it. Exit code 0 if it is intact,
     /// 1 if something is damaged, 2 if it cannot be checked
     Verify(Look),
-    /// Write the file system of a stopped replica to an archive: a backup, from which `format
-    /// --import` starts a new cluster. It reads the data directories of every release
+    /// Add a signed backup to a directory, beside a running replica: everything that the cluster has
+    /// acknowledged so far. Only what is new is copied
+    Backup(Backup),
+    /// Check a backup, and create from it the data directory of a replica of a new cluster
+    Restore {
+        #[command(flatten)]
+        what: Restore,
+        #[command(flatten)]
+        which: Which,
+    },
+    /// Write the file system of a stopped replica to an archive, from which `format --import` starts
+    /// a new cluster. It needs no quorum, is not signed, and reads the directories of every release
     Export {
         #[command(flatten)]
         which: Stopped,
@@ -227,7 +242,8 @@ pub fn main() -> ExitCode {
         // The replica's files contain the data of all users.
         umask(Mode::RWXG | Mode::RWXO);
     }
-    let unchecked = matches!(command, Command::Verify(_));
+    let unchecked = matches!(command, Command::Verify(_))
+        || matches!(&command, Command::Backup(backup) if backup.is_check());
     match execute(command) {
         Ok(code) => code,
         Err(error) => {
@@ -252,8 +268,16 @@ fn execute(command: Command) -> anyhow::Result<ExitCode> {
             let (paths, id) = which.split()?;
             match import {
                 None => startup::format(&paths, id, false)?,
-                Some(archive) => startup::import(&paths, id, &archive)?,
+                Some(archive) => {
+                    startup::import(&paths, id, &archive)?;
+                    eprintln!("{} {UNSIGNED}", archive.display());
+                }
             }
+        }
+        Command::Backup(options) => return backup::run(&options),
+        Command::Restore { what, which } => {
+            let (paths, id) = which.split()?;
+            backup::run_restore(&paths, id, &what)?;
         }
         Command::Export { which, out } => {
             let id = ReplicaId(which.id);

@@ -18,12 +18,13 @@ use bftfs_ops::{OperatorCommand, notify_ready};
 use bftfs_proto::Digest;
 use bftfs_proto::engine::{Input, Outbox, Release, To};
 use bftfs_proto::replica::Replica;
-use bftfs_proto::types::{Mono, Principal, ReplicaId, View};
+use bftfs_proto::types::{Mono, Principal, ReplicaId, Seq, View};
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::sync::mpsc;
 use tokio::time::MissedTickBehavior;
 use tracing::{error, info, warn};
 
+use crate::certifier::Certifier;
 use crate::clients::ClientWatch;
 use crate::disk_space;
 use crate::evidence::Witness;
@@ -128,6 +129,7 @@ struct Driver {
     block_server: BlockServer,
     blocks: StoreBlocks,
     policy: ReplicaPolicy,
+    certifier: Certifier,
     /// Its data directory.
     data: PathBuf,
     /// When it was told to stop.
@@ -159,6 +161,7 @@ impl Driver {
             ReplicaPolicy::new(node.me, node.file.id, signer, levels().0, node.reserve_bytes);
         let mut driver = Self {
             me: node.me,
+            certifier: Certifier::new(node.me, node.file.id, node.identity.signer()),
             cluster: node.file.name.clone(),
             identity: node.identity,
             ca: node.file.ca_path(),
@@ -235,7 +238,9 @@ impl Driver {
                 _ = checks.tick() => {
                     self.check_divergence();
                     self.follow_policy();
+                    self.serve_backups();
                 }
+                () = std::future::ready(()), if self.certifier.is_due() => self.serve_backups(),
                 Some(digest) = damaged.recv(), if self.replica.accepts_damage_reports() => {
                     self.step(Input::Damaged(digest));
                 }
@@ -301,6 +306,7 @@ impl Driver {
         self.replica.handle(self.clock.now(), input);
         self.log_view();
         self.update_clients();
+        self.certifier.watch(&self.replica);
     }
 
     /// Makes the links and the core accept the clients that administrators admitted, and
@@ -350,6 +356,7 @@ impl Driver {
             match release {
                 Release::Send(To::One(to), message) if to == self.policy.client() => {
                     self.policy.on_reply(&message);
+                    self.certifier.on_reply(&message);
                 }
                 Release::Send(to, message) => self.links.send(to, &message),
                 Release::Truncate(seq) => self.journal.truncate(seq),
@@ -405,12 +412,23 @@ impl Driver {
             .note(|| caught(&self.replica.status().rejects_by, &self.links.counters().rejects));
     }
 
+    fn serve_backups(&mut self) {
+        if let Some(request) = self.certifier.next(&self.replica, self.clock.now().wall) {
+            self.step(Input::Message(Principal::Client(self.me.as_client()), request));
+        }
+    }
+
     /// Reports to an operator, then carries out the command.
     fn on_order(&mut self, order: Order) {
+        let mut report = self.report();
+        if let OperatorCommand::Certificate { seq } = order.command {
+            report.certified = self.certifier.certify(&self.replica, Seq(seq));
+        }
         // The operator may have left.
-        let _ = order.report.send(self.report());
+        let _ = order.report.send(report);
         match order.command {
-            OperatorCommand::Status => {}
+            OperatorCommand::Status | OperatorCommand::Certificate { .. } => {}
+            OperatorCommand::Checkpoint => self.certifier.request(),
             OperatorCommand::Scrub => {
                 info!("an operator has the store scrubbed");
                 self.blocks.scrub();
@@ -455,6 +473,9 @@ impl Driver {
             proofs: self.witness.proofs().clone(),
             replica,
             counters,
+            recovering: self.replica.is_recovering(),
+            checkpoints: self.certifier.requests(),
+            certified: None,
         }
         .judged()
     }

@@ -1,4 +1,4 @@
-//! A backup: the file system of a stopped replica after the last batch that it executed.
+//! An archive: the file system of a stopped replica after the last batch that it executed.
 //!
 //! The store contains the last checkpoint and the journal the later batches. The replica's core
 //! executes them again in memory; the data directory is not changed.
@@ -70,7 +70,8 @@ impl Source for Overlay {
 /// executed. The directory may be of any release.
 ///
 /// # Errors
-/// If something is damaged, or if the archive exists already or cannot be written.
+/// If something is damaged, if the archive exists already or cannot be written, or if it
+/// could not be imported.
 pub fn export(cluster: &Path, me: ReplicaId, data: &Path, out: &Path) -> anyhow::Result<Exported> {
     let file = ClusterFile::load(cluster)?;
     if let Some(old) = OldDirectory::open(data, &Owner { cluster: file.id, replica: me.0 })? {
@@ -145,6 +146,14 @@ fn write(
         return Err(error);
     }
     writer.finish().with_context(failed)?;
+    // It may be all that is left of the files, so it is written even then.
+    if let Some(broken) = bftfs_fs::check(&tree).first() {
+        bail!(
+            "{} was written, but `format --import` will refuse it, because its file system breaks \
+             a rule: {broken}. Export from another replica",
+            out.display()
+        );
+    }
     Ok(Exported { seq: seq.0, last_vote: last_vote.0, blocks: written.len(), bytes })
 }
 
@@ -160,10 +169,9 @@ fn execute_again(
     let service = startup::service(file);
     let open = |checkpoint: &LoadedCheckpoint| {
         let root: StateRoot = codec::decode(&checkpoint.meta)?;
-        let mut loaded = Loaded::open(root, source).context(DAMAGED)?;
-        if root.seq == Seq(0) {
-            service.begin_anew(&mut loaded.service, root.time);
-        }
+        let loaded = Loaded::open(root, source).and_then(|loaded| loaded.with_resident(&service));
+        let mut loaded = loaded.context(DAMAGED)?;
+        startup::begin(&service, &mut loaded);
         anyhow::Ok(loaded)
     };
     let loaded = stored.map(open).transpose()?;

@@ -8,8 +8,11 @@
 
 mod admin;
 mod archive;
+mod backup;
 #[cfg(feature = "byzantine")]
 mod byzantine;
+mod certified;
+mod certifier;
 pub mod cli;
 mod clients;
 pub mod data;

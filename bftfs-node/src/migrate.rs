@@ -118,7 +118,9 @@ impl OldDirectory {
 /// The record of subscriptions got two numbers in its middle, for a pass over the subscribers. No
 /// record of today has only five numbers.
 fn convert(tree: &mut Tree) -> bool {
-    let old = tree.get(SUBSCRIPTIONS_KEY).and_then(|bytes| codec::decode(&bytes).ok());
+    // The old record is so short that it is in its page, and cannot be missing.
+    let record = tree.try_get(SUBSCRIPTIONS_KEY).ok().flatten();
+    let old = record.and_then(|bytes| codec::decode(&bytes).ok());
     let Some::<(u64, u64, u64, u64, i64)>((sessions, last, heard, clock, moved)) = old else {
         return false;
     };

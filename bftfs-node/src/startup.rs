@@ -108,7 +108,7 @@ impl Node {
                 let unknown =
                     || unusable("the journal, which has no record of the checkpoint,", &paths.data);
                 ensure!(known || lost.is_some(), unknown());
-                let loaded = load(root, &source, !alone);
+                let loaded = load(root, &source, &service(&file), !alone);
                 loaded.with_context(|| unusable("the checkpoint", &paths.data))?.filter(|_| known)
             }
             None => None,
@@ -117,9 +117,7 @@ impl Node {
         let (cluster, signer) = (file.cluster(), identity.signer());
         let service = service(&file);
         let setup = Setup { cluster, me, signer, source };
-        if let Some(imported) = loaded.as_mut().filter(|loaded| loaded.root.seq == Seq(0)) {
-            service.begin_anew(&mut imported.service, imported.root.time);
-        }
+        loaded.iter_mut().for_each(|loaded| begin(&service, loaded));
         let clock = Clock::default();
         let replica = Replica::recover(setup, service, clock.now(), loaded, records);
         let mut replica = replica.with_context(|| unusable("the journal", &paths.data))?;
@@ -200,6 +198,17 @@ fn restart_listening(
     let entries: Vec<Entry> = kept.iter().map(entry).collect();
     journal.restart(&entries).context("the journal cannot be restarted")?;
     Ok(kept)
+}
+
+/// Prepares a checkpoint for a new cluster, if it comes from another one. That of a backup has the
+/// digest of the backup in place of the members, and that of an archive has zeros.
+pub(crate) fn begin(service: &FileSystem, loaded: &mut Loaded) {
+    let StateRoot { seq, time, members, .. } = loaded.root;
+    match (seq, members) {
+        (Seq(0), Digest::ZERO) => service.begin_anew(&mut loaded.service, time),
+        (Seq(0), _) => service.begin_restored(&mut loaded.service, time),
+        _ => {}
+    }
 }
 
 /// The file service with the limits of a cluster.
@@ -285,15 +294,15 @@ pub fn import(paths: &Paths, me: ReplicaId, archive: &Path) -> anyhow::Result<()
 }
 
 /// The configuration of a replica.
-struct Member {
-    file: ClusterFile,
+pub(crate) struct Member {
+    pub(crate) file: ClusterFile,
     identity: Identity,
-    owner: data::Owner,
-    options: DataOptions,
+    pub(crate) owner: data::Owner,
+    pub(crate) options: DataOptions,
 }
 
 impl Member {
-    fn load(paths: &Paths, me: ReplicaId) -> anyhow::Result<Self> {
+    pub(crate) fn load(paths: &Paths, me: ReplicaId) -> anyhow::Result<Self> {
         let file = ClusterFile::load(&paths.cluster)?;
         let n = file.replicas.len();
         if me.0 as usize >= n {
@@ -324,14 +333,20 @@ fn unusable(what: &str, data: &Path) -> String {
     )
 }
 
-/// Opens the trees of a checkpoint and verifies each page. If pages are damaged and there are other
-/// replicas, returns `None`: the replica fetches their state, and its votes are in the journal.
-fn load(root: StateRoot, source: &Arc<dyn Source>, others: bool) -> anyhow::Result<Option<Loaded>> {
-    match Loaded::open(root, source) {
+/// Opens the trees of a checkpoint and verifies each page and each record that stays in memory. If
+/// one is damaged and there are other replicas, returns `None`: the replica fetches their state,
+/// and its votes are in the journal.
+fn load(
+    root: StateRoot,
+    source: &Arc<dyn Source>,
+    service: &FileSystem,
+    others: bool,
+) -> anyhow::Result<Option<Loaded>> {
+    match Loaded::open(root, source).and_then(|loaded| loaded.with_resident(service)) {
         Ok(loaded) => Ok(Some(loaded)),
         Err(error @ (OpenError::Missing(_) | OpenError::Mismatch(_))) if others => {
             warn!(
-                "checkpoint {} is damaged: {error}; the missing pages are fetched from other \
+                "checkpoint {} is damaged: {error}; the missing blocks are fetched from other \
                  replicas",
                 root.seq.0
             );

@@ -12,6 +12,7 @@ mod clean;
 mod index;
 mod open;
 mod pack;
+mod pinned;
 mod scrub;
 mod superblock;
 #[cfg(test)]
@@ -35,6 +36,7 @@ use tracing::warn;
 use self::blocks::Shared;
 pub use self::blocks::{Reader, StoreBlocks, StoreContents, StoreReport};
 use self::pack::BlockPlace;
+pub(crate) use self::pinned::{Pinned, PinnedBlocks};
 pub use self::scrub::ScrubReport;
 use self::superblock::Superblock;
 pub use self::verify::Damage;

@@ -18,6 +18,10 @@ use serde_json::Value;
 
 #[path = "replica/admin.rs"]
 mod admin;
+#[path = "replica/aged.rs"]
+mod aged;
+#[path = "replica/backups.rs"]
+mod backups;
 #[path = "replica/holders.rs"]
 mod holders;
 #[path = "replica/sessions.rs"]

@@ -473,7 +473,7 @@ fn with_level(text: &str, id: &Digest) -> String {
 
 /// Gives the cluster a new id. Signatures under the old id become invalid, so a replica with old
 /// data cannot bring it into a cluster that starts again, empty or from an archive. That one
-/// begins at the newest level.
+/// begins at the newest level. The old file is kept at [`former_cluster_path`].
 ///
 /// # Errors
 /// If the cluster file breaks a rule, or if the disk fails.
@@ -489,6 +489,8 @@ pub fn renew_id_at_level(dir: &Path, level: u32) -> Result<ClusterFile, CertsErr
     let _lock = files::lock(dir)?;
     let mut file = ClusterFile::load(&cluster_path(dir))?;
     let id = new_id(level)?;
+    let former = former_cluster_path(dir, &file.id);
+    files::replace(&former, &files::read(&file.path)?, files::PUBLIC)?;
     if file.members.generation == 0 {
         return publish(dir, &with_level(&replace_digits(dir, &file.id, &id)?, &id));
     }
@@ -521,6 +523,12 @@ pub fn make_client(dir: &Path, name: &str, days: u32) -> Result<(), CertsError> 
 #[must_use]
 pub fn cluster_path(dir: &Path) -> PathBuf {
     dir.join("cluster.toml")
+}
+
+/// Where [`renew_id`] keeps the cluster file with this id, which proves the backups of that time.
+#[must_use]
+pub fn former_cluster_path(dir: &Path, id: &Digest) -> PathBuf {
+    dir.join(format!("cluster-{}.toml", &id.to_string()[..12]))
 }
 
 /// The paths of the certificate and the key of `subject` in `dir`.

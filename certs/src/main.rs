@@ -9,8 +9,9 @@ use std::sync::atomic::AtomicBool;
 
 use anyhow::{Context as _, bail};
 use bftfs_certs::{
-    ClusterPlan, Subject, add_client, cluster_path, finish_new_ca, init_at_level, leaf_paths,
-    make_client, new_ca, renew, renew_id_at_level, replace_key, replace_replica, subjects,
+    ClusterPlan, Subject, add_client, cluster_path, finish_new_ca, former_cluster_path,
+    init_at_level, leaf_paths, make_client, new_ca, renew, renew_id_at_level, replace_key,
+    replace_replica, subjects,
 };
 use bftfs_net::cluster_file::{ClusterFile, Durability, parse_bytes};
 use bftfs_net::identity::Certificate;
@@ -226,8 +227,10 @@ fn run(command: Command) -> anyhow::Result<()> {
             new_replica(&dir, days, address, ReplicaId(replica))?;
         }
         Command::NewId { dir, level } => {
+            let old = former_cluster_path(&dir, &ClusterFile::load(&cluster_path(&dir))?.id);
             let file = renew_id_at_level(&dir, level).context("the cluster keeps its id")?;
             println!("cluster \"{}\" has the new id {}", file.name, file.id);
+            println!("its former cluster file is kept as {}", old.display());
             println!("{}", AFTER_NEW_ID.replace("FILE", &file.path.display().to_string()));
         }
         Command::Show { dir } => show(&dir, &ClusterFile::load(&cluster_path(&dir))?),
@@ -332,7 +335,8 @@ const AFTER_NEW_ID: &str = "\
 Now, on every machine of the cluster:
   1. unmount the file system, stop the replicas, and move their data directories away
   2. replace the old cluster file with FILE, unless it is the same file
-  3. for each replica: bftfs-node format --import ARCHIVE ..., all with the same archive
+  3. for each replica: bftfs-node restore --from BACKUPS --signed-by FORMER-FILE ...
+     or bftfs-node format --import ARCHIVE ..., all with the same backup or archive
      (without --import, the cluster starts empty)
   4. start the replicas and mount again. Certificates and keys stay valid
 Clients with a cluster file of their own (`bftfs-node admin add --out`) need a new one, too:

@@ -47,6 +47,13 @@ pub enum OperatorCommand {
     Scrub,
     /// Ask the other replicas for another primary.
     Rotate,
+    /// Have the cluster reach a checkpoint with everything that it has acknowledged so far.
+    Checkpoint,
+    /// Add the signatures of a recent checkpoint to the report.
+    Certificate {
+        /// Its sequence number.
+        seq: u64,
+    },
 }
 
 /// Why a command was not carried out.

@@ -46,7 +46,7 @@ impl Sessions {
         let mut sessions = Self { open: BTreeMap::new(), ever_opened: 0, clock: time.0, time };
         let id = |key: &[u8]| Some(SessionId(u64::from_be_bytes(*key.first_chunk()?)));
         for (key, _) in table.prefix(&[]) {
-            let record = table.get(key)?;
+            let record = table.try_get(key).ok()??;
             match key {
                 [0, key @ ..] => drop(sessions.open.insert(id(key)?, codec::decode(&record).ok()?)),
                 [1, key @ ..] => {

@@ -8,6 +8,8 @@ use bftfs_proto::replica::ReplicaStatus;
 use rustix::time::{ClockId, clock_gettime};
 use serde::Serialize;
 
+use crate::certified::Certified;
+use crate::certifier::CheckpointRequests;
 use crate::disk_space::DiskReport;
 use crate::store::StoreReport;
 
@@ -51,6 +53,13 @@ pub struct StatusReport {
     /// The names of the proofs against members that `bftfs-node evidence` shows.
     pub(crate) proofs: BTreeSet<String>,
     pub(crate) counters: CounterReport,
+    /// Whether it recovers without its state. `listening` is null until it knows its bounds.
+    pub(crate) recovering: bool,
+    /// The checkpoints that backups have asked for.
+    pub(crate) checkpoints: CheckpointRequests,
+    /// Only for the command `certificate`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) certified: Option<Certified>,
 }
 
 impl StatusReport {

@@ -204,7 +204,7 @@ fn resume(
 }
 
 /// Every pack is an open file, so the limit is raised as far as the system allows.
-fn raise_file_limit() {
+pub(super) fn raise_file_limit() {
     use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
     let limit = getrlimit(Resource::Nofile);
     if limit.current < limit.maximum || limit.maximum.is_none() {

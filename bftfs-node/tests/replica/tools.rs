@@ -24,7 +24,7 @@ fn files(dir: &Path) -> BTreeMap<PathBuf, (Vec<u8>, std::time::SystemTime)> {
     files
 }
 
-fn write_file(client: &ClientHandle, name: &str, contents: &[u8]) {
+pub(super) fn write_file(client: &ClientHandle, name: &str, contents: &[u8]) {
     let name = Bytes::copy_from_slice(name.as_bytes());
     let (mode, mask, exclusive, truncate) = (0o644, 0, true, false);
     let create = Operation::Create { parent: ROOT, name, mode, mask, exclusive, truncate };
@@ -319,14 +319,10 @@ fn no_replica_starts_from_a_damaged_archive() {
     }
     // The remains of a failed attempt must not prevent the next one.
     fs::write(&archive, whole).unwrap();
-    assert!(
-        old.command_with("format", 0, &data)
-            .arg("--import")
-            .arg(&archive)
-            .status()
-            .unwrap()
-            .success()
-    );
+    let mut format = old.command_with("format", 0, &data);
+    let output = format.arg("--import").arg(&archive).stderr(Stdio::piped()).output().unwrap();
+    let said = String::from_utf8_lossy(&output.stderr);
+    assert!(output.status.success() && said.contains("is not signed"), "{said}");
 }
 
 #[test]
@@ -383,7 +379,7 @@ fn a_replica_serves_metrics_health_and_a_page() {
 }
 
 /// Exports the file system of a stopped replica. Returns the archive, or why there is none.
-fn exported(cluster: &Cluster, id: usize) -> Result<PathBuf, String> {
+pub(super) fn exported(cluster: &Cluster, id: usize) -> Result<PathBuf, String> {
     let archive = cluster.dir.path().join(format!("archive-of-{id}"));
     let mut export = Command::new(env!("CARGO_BIN_EXE_bftfs-node"));
     export.arg("export").arg("--cluster").arg(cluster_path(cluster.dir.path()));

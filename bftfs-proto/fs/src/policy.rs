@@ -43,7 +43,7 @@ use self::absent::Absent;
 use self::disk::Disk;
 use self::ordering_time::OrderingTime;
 use self::overdue::{Holder, Overdue};
-use self::reporter::Reporter;
+pub use self::reporter::Reporter;
 
 /// Interval between two calls of [`ReplicaPolicy::tick`], in nanoseconds.
 pub const TICK_NANOS: u64 = 200_000_000;

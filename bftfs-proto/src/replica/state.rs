@@ -398,7 +398,7 @@ impl<S: Service> State<S> {
     /// The number of requests that were executed in a session.
     pub(super) fn requests_of(&self, id: SessionId) -> u64 {
         let slots = self.sessions.prefix(&tagged(1, &[&id.0.to_be_bytes()]));
-        let lasts = slots.filter_map(|(_, record)| codec::decode::<Last>(&record.read()).ok());
+        let lasts = slots.filter_map(|(_, entry)| record::<Last>(Some(entry)));
         lasts.map(|last| last.number).sum()
     }
 

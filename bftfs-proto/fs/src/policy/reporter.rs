@@ -12,7 +12,7 @@ use crate::operation::Operation;
 
 /// Sends one report at a time.
 #[derive(Debug)]
-pub(super) struct Reporter {
+pub struct Reporter {
     me: ReplicaId,
     cluster: Digest,
     signer: Signer,
@@ -27,18 +27,21 @@ pub(super) struct Reporter {
 }
 
 impl Reporter {
-    pub(super) fn new(me: ReplicaId, cluster: Digest, signer: Signer) -> Self {
+    /// A reporter without a session.
+    #[must_use]
+    pub fn new(me: ReplicaId, cluster: Digest, signer: Signer) -> Self {
         Self { me, cluster, signer, session: None, last_opening: 0, answered: 0, pending: None }
     }
 
     /// Whether the last request was answered.
-    pub(super) fn is_free(&self) -> bool {
+    #[must_use]
+    pub fn is_free(&self) -> bool {
         self.pending.is_none()
     }
 
     /// Has an operation executed. Without a session, only opens one: by then the report may be out
     /// of date, so the caller decides again.
-    pub(super) fn report(&mut self, now: Wall, operation: Operation) {
+    pub fn report(&mut self, now: Wall, operation: Operation) {
         let body = match self.session {
             None => Body::Open(now.0.max(self.last_opening.saturating_add(1)), now.0),
             Some(session) => {
@@ -50,7 +53,8 @@ impl Reporter {
     }
 
     /// The request to submit, repeatedly until it is answered.
-    pub(super) fn pending(&self) -> Option<Verified<Message>> {
+    #[must_use]
+    pub fn pending(&self) -> Option<Verified<Message>> {
         Some(self.send(&Message::Request(self.pending.clone()?)))
     }
 
@@ -66,7 +70,7 @@ impl Reporter {
     }
 
     /// Handles a reply of this replica itself: it has executed the request.
-    pub(super) fn on_reply(&mut self, message: &Message) {
+    pub fn on_reply(&mut self, message: &Message) {
         let (Message::Reply(Reply { tag, answer: Some(answer), .. }), Some(request)) =
             (message, &self.pending)
         else {

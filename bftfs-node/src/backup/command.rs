@@ -1,0 +1,201 @@
+//! The command line of `bftfs-node backup`, and what it prints.
+
+use std::path::{Path, PathBuf};
+use std::process::ExitCode;
+use std::time::Duration;
+
+use bftfs_net::ClusterFile;
+use bftfs_proto::types::ReplicaId;
+use clap::{Args, Subcommand};
+use indicatif::HumanBytes;
+use serde::Serialize;
+use serde_json::json;
+
+use super::directory::{Access, Directory};
+use super::prune::{Policy, Pruned, prune};
+use super::restore::{Restore, restore};
+use super::summary::Summary;
+use super::take::{Taken, fresh_checkpoint, previous, take};
+use super::verify::{Verdict, verify};
+use crate::startup::Paths;
+
+/// The arguments of `bftfs-node backup`.
+#[derive(Args)]
+#[command(args_conflicts_with_subcommands = true, subcommand_negates_reqs = true)]
+pub(crate) struct Backup {
+    #[command(subcommand)]
+    command: Option<Command>,
+    /// The directory of backups. It is created if necessary
+    #[arg(long, value_name = "DIR", required = true)]
+    to: Option<PathBuf>,
+    /// The cluster file
+    #[arg(long, default_value = "/etc/bftfs/cluster.toml")]
+    cluster: PathBuf,
+    /// The replica's data directory
+    #[arg(long, default_value = "/var/lib/bftfs")]
+    data: PathBuf,
+    /// The replica's status socket [default: status.sock in the data directory]
+    #[arg(long)]
+    socket: Option<PathBuf>,
+    /// How long to wait for a quorum to sign a checkpoint
+    #[arg(long, value_name = "TIME", default_value = "2min")]
+    #[arg(value_parser = humantime::parse_duration)]
+    patience: Duration,
+    /// Read the blocks that the directory has already, and copy damaged ones again
+    #[arg(long)]
+    recheck: bool,
+    /// Print one line of JSON
+    #[arg(long)]
+    json: bool,
+}
+
+#[derive(Subcommand)]
+enum Command {
+    /// List the backups in a directory, without checking their signatures
+    List(Common),
+    /// Check signatures, blocks and file systems, as a restore does. Exit code 0 if all is intact,
+    /// 1 if something is damaged or forged, 2 if it cannot be checked
+    Verify {
+        #[command(flatten)]
+        common: Common,
+        /// Check only this backup
+        name: Option<String>,
+        /// The cluster file with whose keys the signatures are checked. It must not come from
+        /// whoever keeps the backups
+        #[arg(long, value_name = "FILE", default_value = "/etc/bftfs/cluster.toml")]
+        #[arg(visible_alias = "cluster")]
+        signed_by: PathBuf,
+    },
+    /// Remove backups, and the blocks that no other one needs
+    Prune {
+        #[command(flatten)]
+        common: Common,
+        #[command(flatten)]
+        policy: Policy,
+    },
+}
+
+#[derive(Args)]
+struct Common {
+    /// The directory of backups
+    dir: PathBuf,
+    /// Print one line of JSON
+    #[arg(long)]
+    json: bool,
+}
+
+impl Backup {
+    /// Whether exit code 1 is a verdict, so that a failure needs another.
+    pub(crate) fn is_check(&self) -> bool {
+        matches!(self.command, Some(Command::Verify { .. }))
+    }
+}
+
+/// Runs `bftfs-node backup`.
+pub(crate) fn run(backup: &Backup) -> anyhow::Result<ExitCode> {
+    let is_intact = match &backup.command {
+        None => {
+            make(backup, backup.to.as_ref().expect("it is required without a command"))?;
+            true
+        }
+        Some(Command::List(common)) => list(common)?,
+        Some(Command::Verify { common, name, signed_by }) => {
+            check(common, name.as_deref(), signed_by)?
+        }
+        Some(Command::Prune { common, policy }) => {
+            remove(common, policy)?;
+            true
+        }
+    };
+    Ok(if is_intact { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+}
+
+/// Runs `bftfs-node restore`.
+pub(crate) fn run_restore(paths: &Paths, me: ReplicaId, what: &Restore) -> anyhow::Result<()> {
+    let restored = restore(paths, me, what)?;
+    if what.json {
+        return print_json(&restored);
+    }
+    print!("{restored}");
+    Ok(())
+}
+
+fn print_json(report: &impl Serialize) -> anyhow::Result<()> {
+    println!("{}", serde_json::to_string(report)?);
+    Ok(())
+}
+
+fn make(options: &Backup, to: &Path) -> anyhow::Result<()> {
+    let file = ClusterFile::load(&options.cluster)?;
+    let socket = options.socket.clone().unwrap_or_else(|| options.data.join("status.sock"));
+    let dir = Directory::open(to, Access::Create)?;
+    let previous = previous(&dir, &file)?;
+    let (mut backup, store) = fresh_checkpoint(&file, (&options.data, &socket), options.patience)?;
+    previous.iter().for_each(|previous| backup.inherit_chain(previous));
+    let taken = take(&dir, &backup, &store, options.recheck)?;
+    if options.json {
+        return print_json(&taken);
+    }
+    let Taken { backup: Summary { name, digest, .. }, bytes, written_bytes } = taken;
+    let (bytes, written) = (HumanBytes(bytes), HumanBytes(written_bytes));
+    println!("backup {name} has {bytes}; {written} were added to {}", to.display());
+    println!("digest {digest}");
+    Ok(())
+}
+
+/// Returns whether the files of all backups can be read.
+fn list(common: &Common) -> anyhow::Result<bool> {
+    let dir = Directory::open(&common.dir, Access::Read)?;
+    let (mut backups, mut damages) = (Vec::new(), Vec::new());
+    for name in dir.names()? {
+        match dir.read(&name) {
+            Ok(backup) => backups.push(Summary::of(&backup)),
+            Err(error) => damages.push(format!("{error:#}")),
+        }
+    }
+    if common.json {
+        print_json(&json!({ "backups": backups, "damages": damages }))?;
+    } else {
+        backups.iter().for_each(|Summary { name, digest, .. }| println!("{name:<28} {digest}"));
+        damages.iter().for_each(|damage| eprintln!("{damage}"));
+    }
+    Ok(damages.is_empty())
+}
+
+/// Returns whether all is intact.
+fn check(common: &Common, name: Option<&str>, signed_by: &Path) -> anyhow::Result<bool> {
+    let file = ClusterFile::load(signed_by)?;
+    let found = verify(&Directory::open(&common.dir, Access::Read)?, &file, name)?;
+    if common.json {
+        return print_json(&found).map(|()| found.is_intact());
+    }
+    found.damages.iter().for_each(|damage| println!("{damage}"));
+    for Verdict { name, signed, error } in &found.backups {
+        let has_former = signed.as_ref().is_some_and(|signed| signed.former_keys);
+        match error {
+            Some(error) => println!("{name}: CANNOT BE RESTORED: {error}"),
+            None if has_former => println!("{name}: intact, signed with former keys"),
+            None => println!("{name}: intact and signed"),
+        }
+    }
+    if !found.damages.is_empty() {
+        println!(
+            "`bftfs-node backup --recheck` copies again what the cluster still has. `bftfs-node \
+             backup prune --compact` then removes the damaged copies"
+        );
+    }
+    Ok(found.is_intact())
+}
+
+fn remove(common: &Common, policy: &Policy) -> anyhow::Result<()> {
+    let access = if policy.dry_run { Access::Read } else { Access::Change };
+    let pruned = prune(&Directory::open(&common.dir, access)?, policy)?;
+    if common.json {
+        return print_json(&pruned);
+    }
+    let Pruned { removed, kept, freed_bytes } = pruned;
+    let verb = if policy.dry_run { "would remove" } else { "removed" };
+    removed.iter().for_each(|name| println!("{verb} {name}"));
+    println!("backups kept: {}; freed: {}", kept.len(), HumanBytes(freed_bytes));
+    Ok(())
+}

@@ -1,0 +1,149 @@
+//! Creating the data directory of a new cluster's replica from a backup.
+
+use std::collections::HashSet;
+use std::fmt;
+use std::io;
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use anyhow::{Context as _, ensure};
+use bftfs_fs::open_checked;
+use bftfs_net::ClusterFile;
+use bftfs_proto::level::LEVEL_MIN;
+use bftfs_proto::message::StateRoot;
+use bftfs_proto::types::{ReplicaId, Seq};
+use bftfs_proto::{Tree, codec};
+use bftfs_state::Block;
+use serde::Serialize;
+
+use super::directory::{Access, Directory};
+use super::packs::{Packs, blocks_of};
+use super::summary::{Admitted, Summary};
+use crate::certified::{Certified, Signers};
+use crate::startup::{Member, Paths};
+use crate::store::{LoadedCheckpoint, Store};
+use crate::tools::progress_bar;
+use crate::{data, used_ids};
+
+/// Which backup to restore, and whom to believe.
+#[derive(Clone, Debug, clap::Args)]
+pub(crate) struct Restore {
+    /// The directory of backups
+    #[arg(long, value_name = "DIR")]
+    pub(super) from: PathBuf,
+    /// The backup. All replicas must start with the same one [default: the newest]
+    #[arg(long, value_name = "NAME")]
+    pub(super) backup: Option<String>,
+    /// A cluster file from before `bftfs-certs new-id`, with whose keys the signatures are checked.
+    /// It must not come from whoever keeps the backups
+    #[arg(long, value_name = "FILE")]
+    pub(super) signed_by: PathBuf,
+    /// Also restore a backup that was signed with keys which the replicas no longer had by then.
+    /// Whoever has collected these keys can have forged it
+    #[arg(long)]
+    pub(super) accept_former_keys: bool,
+    /// Print one line of JSON
+    #[arg(long)]
+    pub(super) json: bool,
+}
+
+/// What was restored.
+#[derive(Debug, Serialize)]
+pub(super) struct Restored {
+    /// The name of the cluster, from the cluster file that was believed.
+    cluster_name: String,
+    #[serde(flatten)]
+    backup: Summary,
+    #[serde(flatten)]
+    signed: Signers,
+    #[serde(flatten)]
+    pub(super) admitted: Admitted,
+}
+
+/// Checks a backup and creates a data directory with its file system. After an error there is none.
+pub(super) fn restore(paths: &Paths, me: ReplicaId, what: &Restore) -> anyhow::Result<Restored> {
+    let member = Member::load(paths, me)?;
+    let old = ClusterFile::load(&what.signed_by)?;
+    let dir = Directory::open(&what.from, Access::Read)?;
+    let name = dir.find(what.backup.as_deref())?;
+    let refused = || format!("backup {name} is not restored");
+    let backup = dir.read(&name).with_context(refused)?;
+    ensure!(
+        backup.cluster != member.file.id,
+        "backup {name} was made under this cluster's id: a replica that still has the old data \
+         could undo the restore. Give the cluster a new id first with `bftfs-certs new-id`, which \
+         prints the next steps"
+    );
+    // Programs of that level would forget the approvals.
+    ensure!(
+        member.file.level() > LEVEL_MIN,
+        "a cluster that begins at level {LEVEL_MIN} cannot be restored from a backup: run \
+         `bftfs-certs new-id` of this release again, without `--level`"
+    );
+    used_ids::check(&paths.data, &member.owner)?;
+    let signed = backup.check(&old).with_context(refused)?;
+    ensure!(
+        !signed.former_keys || what.accept_former_keys,
+        "{}: its signers have other keys by now, and whoever has collected the former ones can \
+         have forged it. If these were destroyed, or if its digest {} is the one that `bftfs-node \
+         backup` printed, add --accept-former-keys",
+        refused(),
+        backup.digest()
+    );
+    let admitted = create(paths, &member, &backup, &dir.packs()?).with_context(refused)?;
+    used_ids::note(&paths.data, &member.owner);
+    Ok(Restored { cluster_name: old.name, backup: Summary::of(&backup), signed, admitted })
+}
+
+fn create(
+    paths: &Paths,
+    member: &Member,
+    backup: &Certified,
+    packs: &Packs,
+) -> anyhow::Result<Admitted> {
+    let StateRoot { time, service, .. } = backup.root;
+    let digests = blocks_of(service, &mut HashSet::new(), |page| packs.read(page))?;
+    // The new cluster has no sessions. For `members`, see `startup::begin`.
+    let sessions = Tree::new().seal();
+    let members = backup.digest();
+    let root = StateRoot { seq: Seq(0), time, sessions: sessions.root, service, members };
+    let (meta, roots) = (codec::encode(&root), vec![sessions.root, service]);
+    let checkpoint = LoadedCheckpoint { seq: 0, meta, roots };
+    let bar = progress_bar("restoring");
+    bar.set_length(digests.iter().map(|digest| packs.size(digest)).sum());
+    let mut admitted = None;
+    let mut fill = |store: &mut Store| {
+        let blocks = digests.iter().map(|&digest| {
+            let bytes = packs.read(&digest).map_err(|why| io::Error::other(format!("{why:#}")))?;
+            bar.inc(bytes.len() as u64);
+            Ok(Block { digest, bytes })
+        });
+        store.import(checkpoint.clone(), sessions.added.iter().cloned().map(Ok).chain(blocks))?;
+        let tree = open_checked(service, Arc::new(store.blocks()));
+        let tree = tree.map_err(|why| io::Error::other(format!("it breaks a rule: {why}")))?;
+        admitted = Some(Admitted::of(&tree, &member.file));
+        Ok(())
+    };
+    data::format_with(&paths.data, &member.owner, &member.options, &[], Some(&mut fill))?;
+    Ok(admitted.expect("the store was filled"))
+}
+
+impl fmt::Display for Restored {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Summary { name, cluster, time, batch, digest } = &self.backup;
+        let signers: Vec<_> = self.signed.signers.iter().map(u32::to_string).collect();
+        let keys = if self.signed.former_keys { ", with former keys" } else { "" };
+        writeln!(f, "restored   {name}")?;
+        writeln!(f, "cluster    {:?}, which had the id {cluster}", self.cluster_name)?;
+        writeln!(f, "time       {time}, after batch {batch}")?;
+        writeln!(f, "digest     {digest}")?;
+        writeln!(f, "signed by  replicas {}{keys}", signers.join(", "))?;
+        writeln!(f, "approvals  {}", self.admitted.approvals)?;
+        self.admitted.clients.iter().try_for_each(|client| writeln!(f, "client     {client}"))?;
+        writeln!(
+            f,
+            "All replicas must print the same digest. Clients have the access of that time: revoke \
+             again those that were revoked since"
+        )
+    }
+}

@@ -1,0 +1,115 @@
+//! A checkpoint with the proof that a cluster agreed on it. Whoever has a cluster file can check
+//! that, without trusting whoever shows it.
+
+use std::collections::BTreeSet;
+
+use bftfs_net::ClusterFile;
+use bftfs_proto::Digest;
+use bftfs_proto::config::{CHAIN_STEPS_MAX, Cluster};
+use bftfs_proto::message::{Checkpoint, StateRoot, Succession};
+use serde::{Deserialize, Serialize};
+
+/// A stable checkpoint, its certificate, and the chain of members that leads to the signers.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Certified {
+    /// The id of the cluster.
+    pub(crate) cluster: Digest,
+    pub(crate) root: StateRoot,
+    /// The signatures of a quorum.
+    pub(crate) certificate: Vec<Checkpoint>,
+    /// The changes of the members before the checkpoint, the oldest first. The first ones may be
+    /// missing.
+    pub(crate) chain: Vec<Succession>,
+}
+
+/// Who has signed a checkpoint.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+pub(crate) struct Signers {
+    pub(crate) signers: BTreeSet<u32>,
+    /// Too few of them still have these keys to rule out a forgery: whoever has collected former
+    /// keys can sign any past.
+    pub(crate) former_keys: bool,
+}
+
+/// Why a cluster file does not prove a checkpoint.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub(crate) enum Unproven {
+    #[error(
+        "it is of the cluster with the id {found}, and the cluster file has the id {expected}: use \
+         a cluster file from before `bftfs-certs new-id`"
+    )]
+    Foreign { found: Digest, expected: Digest },
+    #[error(
+        "the cluster file knows {known} changes of the replicas, and the proofs of later ones \
+         begin after change {first}, since replicas keep only the last {CHAIN_STEPS_MAX}: use a \
+         newer cluster file"
+    )]
+    TooOld { known: u64, first: u64 },
+    #[error("change {0} of the replicas is not signed by a quorum of those before: it is forged")]
+    Step(u64),
+    #[error(
+        "it is not signed by a quorum of the replicas that the cluster file names for its time. \
+         Either it is forged, or a replica has changed so often since that the file has forgotten \
+         its key: then use an older cluster file"
+    )]
+    Unsigned,
+}
+
+impl Certified {
+    /// What the replicas have signed.
+    pub(crate) fn digest(&self) -> Digest {
+        self.root.digest(&self.cluster)
+    }
+
+    /// Checks the signatures with the keys in `file`, or with those that provably follow them.
+    pub(crate) fn check(&self, file: &ClusterFile) -> Result<Signers, Unproven> {
+        if self.cluster != file.id {
+            return Err(Unproven::Foreign { found: self.cluster, expected: file.id });
+        }
+        let cluster = self.follow(file.cluster())?;
+        let (seq, state) = (self.root.seq, self.digest());
+        let is_valid = |claim: &Checkpoint| {
+            (claim.seq, claim.state) == (seq, state) && cluster.verify_checkpoint(claim).is_ok()
+        };
+        let signers: BTreeSet<u32> = self.certificate.iter().map(|claim| claim.replica.0).collect();
+        if signers.len() != self.certificate.len()
+            || signers.len() < cluster.quorum_at(seq)
+            || !self.certificate.iter().all(is_valid)
+        {
+            return Err(Unproven::Unsigned);
+        }
+        let is_present = |claim: &&Checkpoint| {
+            cluster.key_at(claim.replica, seq) == cluster.replicas.get(claim.replica.0 as usize)
+        };
+        let present = self.certificate.iter().filter(is_present).count();
+        Ok(Signers { signers, former_keys: present < cluster.weak() })
+    }
+
+    /// Takes the steps of the chain that `cluster` does not know.
+    fn follow(&self, mut cluster: Cluster) -> Result<Cluster, Unproven> {
+        let known = cluster.members.generation;
+        for step in self.chain.iter().skip_while(|step| step.generation <= known) {
+            let mut members = cluster.members.clone();
+            if members.generation == known && step.generation > known + 1 {
+                return Err(Unproven::TooOld { known, first: step.generation - 1 });
+            }
+            if (step.generation, step.before) != (members.generation + 1, members.history)
+                || step.check(&cluster, &cluster.replicas).is_err()
+            {
+                return Err(Unproven::Step(step.generation));
+            }
+            members.change(&step.change);
+            cluster.follow(members);
+        }
+        Ok(cluster)
+    }
+
+    /// Takes over the steps from an earlier checkpoint that the replicas have forgotten since.
+    pub(crate) fn inherit_chain(&mut self, earlier: &Self) {
+        let Some(first) = self.chain.first() else { return };
+        let leads = |step: &Succession| step.change.history(&step.before) == first.before;
+        if let Some(last) = earlier.chain.iter().position(leads) {
+            self.chain.splice(..0, earlier.chain[..=last].iter().cloned());
+        }
+    }
+}

@@ -1,0 +1,141 @@
+//! What a running replica does for a backup: it has the cluster reach a checkpoint that contains
+//! everything acknowledged so far, and shows the certificate.
+//!
+//! The replica orders an operation that does nothing. Whatever was acknowledged before comes before
+//! it, also if this replica lags or the primary lies. More such operations lead an idle cluster to
+//! its next checkpoint. Replicas of every release execute them.
+
+use std::collections::VecDeque;
+
+use bftfs_fs::policy::Reporter;
+use bftfs_fs::{FileSystem, Operation};
+use bftfs_proto::Digest;
+use bftfs_proto::auth::Signer;
+use bftfs_proto::config::CHECKPOINT_INTERVAL_SEQS;
+use bftfs_proto::frame::Verified;
+use bftfs_proto::message::{Answer, Checkpoint, Message, Phase, StateRoot, Tag};
+use bftfs_proto::replica::Replica;
+use bftfs_proto::types::{ReplicaId, Seq, Wall};
+use serde::{Deserialize, Serialize};
+
+use crate::certified::Certified;
+
+/// Stable checkpoints whose certificates are kept. The store is a few behind the last one.
+const RECENT_MAX: usize = 64;
+
+/// The requests for a checkpoint since the replica started.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct CheckpointRequests {
+    pub(crate) requested: u64,
+    /// For so many of them, `seq` is known.
+    pub(crate) served: u64,
+    /// A checkpoint from this one on has everything that was acknowledged before them.
+    pub(crate) seq: u64,
+}
+
+/// Serves the requests of backups.
+pub(crate) struct Certifier {
+    cluster: Digest,
+    /// Orders the operations, in a session of its own.
+    client: Reporter,
+    requests: CheckpointRequests,
+    /// The number of requests that came before the operation that is under way, if it is their
+    /// first.
+    serving: Option<u64>,
+    /// That operation is decided.
+    is_placed: bool,
+    is_due: bool,
+    recent: VecDeque<(StateRoot, Vec<Checkpoint>)>,
+}
+
+impl Certifier {
+    pub(crate) fn new(me: ReplicaId, cluster: Digest, signer: Signer) -> Self {
+        let (client, requests) =
+            (Reporter::new(me, cluster, signer), CheckpointRequests::default());
+        Self {
+            cluster,
+            client,
+            requests,
+            serving: None,
+            is_placed: false,
+            is_due: false,
+            recent: VecDeque::new(),
+        }
+    }
+
+    pub(crate) fn requests(&self) -> CheckpointRequests {
+        self.requests
+    }
+
+    /// Somebody wants a checkpoint.
+    pub(crate) fn request(&mut self) {
+        self.requests.requested += 1;
+        self.is_due = true;
+    }
+
+    /// Whether [`Self::next`] is to be called at once. Otherwise now and then suffices.
+    pub(crate) fn is_due(&self) -> bool {
+        self.is_due
+    }
+
+    /// The request to submit now, if any.
+    pub(crate) fn next(
+        &mut self,
+        replica: &Replica<FileSystem>,
+        now: Wall,
+    ) -> Option<Verified<Message>> {
+        self.is_due = false;
+        if self.client.is_free() {
+            let requests = &mut self.requests;
+            if std::mem::take(&mut self.is_placed)
+                && let Some(served) = self.serving
+            {
+                requests.served = served;
+                requests.seq = replica.executed().0.next_multiple_of(CHECKPOINT_INTERVAL_SEQS);
+            }
+            self.serving = (requests.requested > requests.served).then_some(requests.requested);
+            if self.serving.is_some() || replica.reached().0 < requests.seq {
+                self.client.report(now, Operation::Null);
+            }
+        }
+        self.client.pending()
+    }
+
+    /// Handles a reply of this replica to itself.
+    pub(crate) fn on_reply(&mut self, message: &Message) {
+        let Message::Reply(reply) = message else { return };
+        // The place of the first operation is certain only once it is decided. The request is
+        // repeated until the reply says so.
+        let is_first = self.serving.is_some() && matches!(reply.tag, Tag::Ordered(..));
+        if self.client.is_free() || is_first && reply.basis.phase != Phase::Decided {
+            return;
+        }
+        self.client.on_reply(message);
+        if self.client.is_free() {
+            let is_executed = matches!(reply.answer, Some(Answer::Result(_)));
+            self.is_placed = is_first && is_executed;
+            // After a refusal there is a pause.
+            self.is_due |= is_executed || matches!(reply.answer, Some(Answer::Opened(_)));
+        }
+    }
+
+    /// Remembers the certificate of the last stable checkpoint.
+    pub(crate) fn watch(&mut self, replica: &Replica<FileSystem>) {
+        if self.recent.back().is_some_and(|(root, _)| root.seq == replica.stable()) {
+            return;
+        }
+        let Some((root, certificate)) = replica.stable_certificate() else { return };
+        if self.recent.len() == RECENT_MAX {
+            self.recent.pop_front();
+        }
+        self.recent.push_back((root, certificate.to_vec()));
+    }
+
+    /// The proof of a checkpoint, if that was stable here of late.
+    pub(crate) fn certify(&self, replica: &Replica<FileSystem>, seq: Seq) -> Option<Certified> {
+        let (root, certificate) = self.recent.iter().find(|(root, _)| root.seq == seq)?.clone();
+        let mut chain = replica.successions();
+        chain.retain(|step| step.root.seq < seq);
+        Some(Certified { cluster: self.cluster, root, certificate, chain })
+    }
+}

@@ -1,0 +1,183 @@
+//! Tests `backup` beside running replicas, and `restore`.
+
+use std::fs;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+
+use bftfs_certs::{former_cluster_path, renew_id};
+use bftfs_fs::{RegisteredClient, Response, Rule};
+use bftfs_net::ClusterFile;
+use bftfs_proto::types::ClientId;
+
+use super::*;
+
+/// The output of a command, or its exit code and its error.
+fn run(command: &mut Command) -> Result<String, (i32, String)> {
+    let output = command.stdin(Stdio::null()).stderr(Stdio::piped()).output().unwrap();
+    let [out, error] = [output.stdout, output.stderr].map(|text| String::from_utf8(text).unwrap());
+    if output.status.success() {
+        Ok(out)
+    } else {
+        Err((output.status.code().unwrap(), error + &out))
+    }
+}
+
+impl Cluster {
+    fn backups(&self) -> PathBuf {
+        self.dir.path().join("kept")
+    }
+
+    pub(super) fn back_up(&self, id: usize, patience: &str) -> Result<Value, String> {
+        let mut command = Command::new(env!("CARGO_BIN_EXE_bftfs-node"));
+        command.args(["backup", "--json", "--patience", patience, "--to"]).arg(self.backups());
+        command
+            .arg("--cluster")
+            .arg(cluster_path(self.dir.path()))
+            .arg("--data")
+            .arg(self.data(id));
+        Ok(serde_json::from_str(&run(&mut command).map_err(|(_, said)| said)?).unwrap())
+    }
+
+    /// Runs a subcommand of `backup`.
+    pub(super) fn keep(&self, verb: &str, more: &[&str]) -> Result<String, (i32, String)> {
+        let mut command = Command::new(env!("CARGO_BIN_EXE_bftfs-node"));
+        run(command.args(["backup", verb]).arg(self.backups()).args(more))
+    }
+
+    fn restore(&self, id: usize, from: &Path, trusted: &Path) -> Result<String, String> {
+        let mut command = self.command_with("restore", id, &self.data(id));
+        run(command.arg("--from").arg(from).arg("--signed-by").arg(trusted))
+            .map_err(|(_, said)| said)
+    }
+
+    /// Ends the replicas and removes their data.
+    pub(super) fn lose_all(&mut self) {
+        for id in 0..self.replicas.len() {
+            self.kill(id);
+            fs::remove_dir_all(self.data(id)).unwrap();
+        }
+    }
+
+    /// Starts all replicas from the newest backup. Returns what each has printed.
+    pub(super) fn restore_all(&mut self, trusted: &Path) -> String {
+        let restore = |id| self.restore(id, &self.backups(), trusted).unwrap();
+        let said: Vec<String> = (0..self.replicas.len()).map(restore).collect();
+        assert!(said.iter().all(|other| *other == said[0]), "{said:?}");
+        self.start_all();
+        said[0].clone()
+    }
+
+    /// Gives the cluster a new id, and returns its former file.
+    fn renew(&self) -> PathBuf {
+        let id = ClusterFile::load(&cluster_path(self.dir.path())).unwrap().id;
+        renew_id(self.dir.path()).unwrap();
+        former_cluster_path(self.dir.path(), &id)
+    }
+}
+
+#[test]
+fn an_idle_cluster_is_restored_with_all_that_it_acknowledged() {
+    let mut cluster = Cluster::start(4);
+    let bob = add_client(cluster.dir.path(), "bob", 1).unwrap();
+    let (alice, admin) = (cluster.client("alice"), cluster.client("admin"));
+    let rule = Some(Rule { admin: true, ..Rule::default() });
+    let record = RegisteredClient { rule, ..RegisteredClient::default() };
+    for change in [
+        Operation::SetClient { client: ClientId(1), record },
+        Operation::RevokeClient { client: bob },
+        Operation::SetApprovals { needed: 2 },
+    ] {
+        assert_eq!(call(&admin, change, How::Ordered), Ok(Response::Done));
+    }
+    mkdir(&alice, "first").unwrap();
+    cluster.back_up(0, "1min").unwrap();
+    // This replica lags when the backup begins, and is not the primary.
+    cluster.kill(2);
+    tools::write_file(&alice, "last", &[7; 50_000]);
+    cluster.start_one(2);
+    let made = cluster.back_up(2, "1min").unwrap();
+    mkdir(&alice, "regretted").unwrap();
+    drop((alice, admin));
+
+    cluster.lose_all();
+    let present = cluster_path(cluster.dir.path());
+    let refusal = |from: &Path, trusted: &Path| cluster.restore(0, from, trusted).unwrap_err();
+    assert!(refusal(&cluster.backups(), &present).contains("under this cluster's id"));
+    let former = cluster.renew();
+    assert!(refusal(&cluster.backups(), &present).contains("from before `bftfs-certs new-id`"));
+    assert!(refusal(&present, &former).contains("only `bftfs-node format --import` takes it"));
+    let said = cluster.restore_all(&former);
+    let facts = ["cluster", "time", "digest"].map(|field| made[field].as_str().unwrap());
+    let clients =
+        ["approvals  2", "1 alice: reads and writes everything, administers", "bob: revoked"];
+    assert!(facts.iter().chain(&clients).all(|fact| said.contains(fact)), "{said}");
+
+    let alice = cluster.client("alice");
+    assert!(lookup(&alice, "first").is_ok());
+    assert!(
+        matches!(lookup(&alice, "last"), Ok(Response::Attributes(file)) if file.size == 50_000)
+    );
+    assert_eq!(lookup(&alice, "regretted"), Err(Errno::ENOENT));
+    let alone = call(&alice, Operation::SetApprovals { needed: 1 }, How::Ordered);
+    assert_eq!(alone, Ok(Response::Requested { asked: 1, needed: 2 }));
+    assert!(cluster.back_up(1, "1min").unwrap_err().contains("use a new directory"));
+}
+
+#[test]
+fn backups_under_load_are_listed_verified_and_pruned() {
+    let mut cluster = Cluster::start(1);
+    let (alice, made, is_done) =
+        (cluster.client("alice"), AtomicU64::new(0), AtomicBool::new(false));
+    let (acknowledged, backups) = std::thread::scope(|scope| {
+        scope.spawn(|| {
+            while !is_done.load(Ordering::SeqCst) {
+                tools::write_file(&alice, &made.load(Ordering::SeqCst).to_string(), &[1; 600]);
+                made.fetch_add(1, Ordering::SeqCst);
+            }
+        });
+        let mut backups = vec![cluster.back_up(0, "1min"), cluster.back_up(0, "1min")];
+        let acknowledged = made.load(Ordering::SeqCst);
+        backups.push(cluster.back_up(0, "1min"));
+        is_done.store(true, Ordering::SeqCst);
+        (acknowledged, backups)
+    });
+    let names: Vec<Value> = backups.into_iter().map(|made| made.unwrap()["name"].clone()).collect();
+    let json = |verb, more: &[&str]| -> Value {
+        serde_json::from_str(&cluster.keep(verb, &[more, &["--json"]].concat()).unwrap()).unwrap()
+    };
+    assert_eq!(json("list", &[])["backups"][2]["name"], names[2]);
+    assert_eq!(json("prune", &["--keep", "1"])["removed"], Value::from(&names[..2]));
+    let file = cluster_path(cluster.dir.path());
+    let trusted = ["--signed-by", file.to_str().unwrap()];
+    assert_eq!(json("verify", &trusted)["backups"][0]["signers"], Value::from([0]));
+    assert_eq!(cluster.keep("verify", &["--signed-by", "/nonexistent"]).unwrap_err().0, 2);
+
+    cluster.lose_all();
+    let former = cluster.renew();
+    assert_eq!(cluster.keep("verify", &trusted).unwrap_err().0, 1, "it has another id now");
+    cluster.restore_all(&former);
+    let alice = cluster.client("alice");
+    assert!((0..acknowledged).all(|number| lookup(&alice, &number.to_string()).is_ok()));
+}
+
+#[test]
+fn no_backup_is_made_without_a_replica_a_state_or_a_quorum() {
+    let mut cluster = Cluster::format(4, None, LEVEL);
+    let said = cluster.back_up(0, "1min").unwrap_err();
+    assert!(said.contains("needs a running replica") && said.contains("export"), "{said}");
+    // Its cluster may have been restored, so its empty state may never have been the agreed one.
+    fs::remove_dir_all(cluster.data(3)).unwrap();
+    assert!(cluster.command_with("recover", 3, &cluster.data(3)).status().unwrap().success());
+    [0, 3].into_iter().for_each(|id| cluster.start_one(id));
+    let said = cluster.back_up(3, "1min").unwrap_err();
+    assert!(said.contains("cannot be backed up, because it recovers without its state"), "{said}");
+    let said = cluster.back_up(0, "100ms").unwrap_err();
+    assert!(said.contains("no quorum has signed a new checkpoint within 100ms"), "{said}");
+    assert_eq!(cluster.keep("list", &[]), Ok(String::new()));
+}
+
+impl Cluster {
+    pub(super) fn start_one(&mut self, id: usize) {
+        self.replicas[id] = Some(self.command(id).spawn().unwrap());
+        self.wait_until(id, |_| true);
+    }
+}
