@@ -21,6 +21,8 @@ const FILTER: &str = "info,fuser=error";
 pub(crate) fn start(path: Option<&Path>, is_background: bool) -> anyhow::Result<()> {
     let filter = EnvFilter::try_from_default_env().unwrap_or_else(|_| EnvFilter::new(FILTER));
     let log = tracing_subscriber::fmt().with_env_filter(filter).with_target(false);
+    // They would go to standard error, with a panic if that is a closed terminal or pipe.
+    let log = log.log_internal_errors(false);
     if let Some(path) = path {
         let file = OpenOptions::new().append(true).create(true).open(path);
         let file = file.with_context(|| format!("cannot log to {}", path.display()))?;

@@ -1,5 +1,6 @@
 //! `bftfs-mount`: mounts a cluster of replicas on a directory.
 
+use std::io::{self, Write as _};
 use std::path::PathBuf;
 use std::process::ExitCode;
 
@@ -31,7 +32,7 @@ fn mount() -> ExitCode {
     };
     if cli.daemon {
         return daemon::start(&arguments[1..]).unwrap_or_else(|error| {
-            eprintln!("bftfs-mount: {error:#}");
+            complain(&error);
             ExitCode::from(run::EXIT_SYSTEM)
         });
     }
@@ -40,7 +41,7 @@ fn mount() -> ExitCode {
             Ok(true) => ExitCode::SUCCESS,
             Ok(false) => ExitCode::from(run::EXIT_MOUNT),
             Err(error) => {
-                eprintln!("bftfs-mount: {error:#}");
+                complain(&error);
                 ExitCode::from(run::EXIT_SYSTEM)
             }
         };
@@ -48,10 +49,15 @@ fn mount() -> ExitCode {
     match run::run(cli) {
         Ok(()) => ExitCode::SUCCESS,
         Err(failure) => {
-            eprintln!("bftfs-mount: {:#}", failure.error);
+            complain(&failure.error);
             ExitCode::from(failure.status)
         }
     }
+}
+
+fn complain(error: &anyhow::Error) {
+    // If it cannot be printed, the exit status is enough.
+    let _printed = writeln!(io::stderr(), "bftfs-mount: {error:#}");
 }
 
 /// Prints why there is no command to run: wrong usage, or a request for help.
