@@ -8,20 +8,19 @@
 //! | `files/` | the files that they changed, under their paths in that directory |
 //! | `inodes/` | those without a path that can be used here, by number |
 
+mod attempt;
 mod files;
 mod list;
+mod paths;
 mod places;
 #[cfg(test)]
 mod tests;
 
-use std::fs::{DirBuilder, File, Permissions};
 use std::io;
-use std::os::unix::fs::{DirBuilderExt as _, PermissionsExt as _};
-use std::path::{Path, PathBuf};
 use std::sync::mpsc::{self, Receiver, RecvTimeoutError, Sender};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::thread;
-use std::time::{Duration, SystemTime};
+use std::time::Duration;
 
 use bftfs_fs::behind::Rescue;
 use serde::Serialize;
@@ -96,7 +95,7 @@ fn work(places: &RescuePlaces, jobs: &Receiver<Job>, status: &Mutex<RescueStatus
     let is_saved = |rescue: &Rescue, is_new: bool| {
         let name = list::quoted(rescue.directory().0);
         for place in places.all() {
-            match places.check(place).and_then(|()| write(rescue, place, places.mountpoint())) {
+            match attempt::save(rescue, place, places) {
                 Ok(directory) => {
                     warn!("the lost changes of the directory {name} are saved in {directory:?}");
                     let mut status = lock(status);
@@ -130,21 +129,4 @@ fn work(places: &RescuePlaces, jobs: &Receiver<Job>, status: &Mutex<RescueStatus
             Err(RecvTimeoutError::Disconnected) => return,
         }
     }
-}
-
-/// Writes a new directory in `place` and syncs it. After an error, it is removed.
-fn write(rescue: &Rescue, place: &Path, mountpoint: &Path) -> io::Result<PathBuf> {
-    DirBuilder::new().recursive(true).mode(PRIVATE).create(place)?;
-    let time = humantime::format_rfc3339_seconds(SystemTime::now()).to_string().replace(':', "");
-    let directory = tempfile::Builder::new()
-        .prefix(&format!("bftfs-{time}-"))
-        .permissions(Permissions::from_mode(PRIVATE))
-        .tempdir_in(place)?;
-    let top = File::open(directory.path())?;
-    let saved = rescue.files().map(|file| Ok((file, files::save(&top, rescue, &file)?)));
-    let saved = saved.collect::<io::Result<Vec<_>>>()?;
-    list::write(files::create(&top, &[b"changes.txt"], 0)?, rescue, &saved, mountpoint)?;
-    // One call for thousands of files, and for the directories that lead to them.
-    rustix::fs::syncfs(&top)?;
-    Ok(directory.keep())
 }

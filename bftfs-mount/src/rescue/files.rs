@@ -5,11 +5,14 @@ use std::io::{self, Write as _};
 use std::os::unix::fs::FileExt as _;
 
 use bftfs_fs::Attributes;
-use bftfs_fs::behind::Rescue;
+use bytes::Bytes;
 use rustix::fs::{Mode, OFlags, Timespec, Timestamps, futimens, mkdirat, openat};
 use rustix::io::Errno;
 
 use super::PRIVATE;
+
+/// An offset in a file, and the bytes there.
+pub(super) type Piece = (u64, Vec<u8>);
 
 /// Where a file was saved.
 #[derive(Debug)]
@@ -21,9 +24,14 @@ pub(super) struct Saved {
 }
 
 /// Saves a file under its path, or under its number. Holes stay holes.
-pub(super) fn save(top: &File, rescue: &Rescue, file: &Attributes) -> io::Result<Saved> {
-    let (names, number) = (rescue.path(file.ino), file.ino.0.to_string());
-    let by_path = names.as_ref().and_then(|names| {
+pub(super) fn save(
+    top: &File,
+    file: &Attributes,
+    names: Option<&[Bytes]>,
+    next_piece: impl Fn() -> io::Result<Option<Piece>>,
+) -> io::Result<Saved> {
+    let number = file.ino.0.to_string();
+    let by_path = names.and_then(|names| {
         let path: Vec<&[u8]> =
             [&b"files"[..]].into_iter().chain(names.iter().map(|n| &n[..])).collect();
         // This file system may refuse a name, or take two for the same.
@@ -37,7 +45,7 @@ pub(super) fn save(top: &File, rescue: &Rescue, file: &Attributes) -> io::Result
         }
     };
     let mut is_split = !fits(copy.set_len(file.size))?;
-    for (offset, bytes) in rescue.contents(file.ino) {
+    while let Some((offset, bytes)) = next_piece()? {
         if bytes.iter().any(|byte| *byte != 0) && !fits(copy.write_all_at(&bytes, offset))? {
             let name = format!("{number}+{offset}");
             create(top, &[b"inodes", name.as_bytes()], 0)?.write_all(&bytes)?;

@@ -1,5 +1,7 @@
 //! `changes.txt`: lost changes for a person to read, one on each line.
 
+use std::cell::RefCell;
+use std::collections::BTreeSet;
 use std::ffi::OsStr;
 use std::fs::File;
 use std::io::{self, BufWriter, Write as _};
@@ -11,6 +13,7 @@ use bftfs_fs::behind::Rescue;
 use bftfs_fs::{Attributes, Ino, Operation, SetAttributes, SetTime, Time};
 
 use super::files::Saved;
+use super::paths::Paths;
 
 /// The first second of the year 10000.
 const SECONDS_MAX: u64 = 253_402_300_800;
@@ -20,27 +23,38 @@ pub(super) fn quoted(bytes: &[u8]) -> String {
     format!("{:?}", OsStr::from_bytes(bytes))
 }
 
-pub(super) fn write(
-    list: File,
-    rescue: &Rescue,
-    saved: &[(Attributes, Saved)],
-    mountpoint: &Path,
-) -> io::Result<()> {
-    let mut list = BufWriter::new(list);
-    let (name, Ino(top)) = rescue.directory();
-    writeln!(
-        list,
-        "Lost changes in the directory {} (inode {top}) of {mountpoint:?}.",
-        quoted(name)
-    )?;
-    writeln!(list, "Paths begin in that directory, and are those after the last change.")?;
-    writeln!(list, "If only the answer of the replicas was lost, they have the first changes.")?;
-    writeln!(list, "\nChanges:")?;
-    for (at, call) in rescue.changes() {
-        let (uid, what) = (call.credentials.uid, call.operation.name());
-        let arguments = arguments(rescue, &call.operation);
-        writeln!(list, "{} uid {uid} {what} {arguments}", time(at))?;
+/// The first part of the list.
+pub(super) fn changes(rescue: &Rescue, mountpoint: &Path) -> String {
+    let (changes, named): (Vec<_>, _) = (rescue.changes().collect(), RefCell::new(BTreeSet::new()));
+    let note = |ino, _: Option<&[u8]>| {
+        named.borrow_mut().insert(ino);
+        String::new()
+    };
+    for (_, call) in &changes {
+        arguments(&note, &call.operation);
     }
+    let (mut paths, mut lines) = (Paths::new(rescue, named.take()), Vec::new());
+    for (at, call) in changes.iter().rev() {
+        paths.undo(&call.operation);
+        let (uid, what) = (call.credentials.uid, call.operation.name());
+        let arguments = arguments(&|ino, name| path(&paths, ino, name), &call.operation);
+        lines.push(format!("{} uid {uid} {what} {arguments}\n", time(*at)));
+    }
+    lines.reverse();
+    let (name, Ino(top)) = rescue.directory();
+    format!(
+        "Lost changes in the directory {} (inode {top}) of {mountpoint:?}.\n\
+         Paths begin in that directory. A change has those of its time, a saved file its last.\n\
+         If only the answer of the replicas was lost, they have the first changes.\n\n\
+         Changes:\n{}",
+        quoted(name),
+        lines.concat()
+    )
+}
+
+pub(super) fn write(list: File, changes: &str, saved: &[(Attributes, Saved)]) -> io::Result<()> {
+    let mut list = BufWriter::new(list);
+    list.write_all(changes.as_bytes())?;
     writeln!(list, "\nSaved files:")?;
     for (file, Saved { path, is_split }) in saved {
         let Attributes { ino: Ino(ino), size, mode, uid, gid, .. } = file;
@@ -63,9 +77,9 @@ fn time(Time { sec, nsec }: Time) -> String {
 }
 
 /// The path of a file, or of a name in it.
-fn path(rescue: &Rescue, ino: Ino, name: Option<&[u8]>) -> String {
-    match (rescue.path(ino), name) {
-        (Some(names), None) if names.is_empty() => quoted(b"."),
+fn path(paths: &Paths, ino: Ino, name: Option<&[u8]>) -> String {
+    match (paths.of(ino), name) {
+        (Some([]), None) => quoted(b"."),
         (Some(names), name) => {
             let names: Vec<&[u8]> = names.iter().map(|name| &name[..]).chain(name).collect();
             quoted(&names.join(&b'/'))
@@ -76,10 +90,10 @@ fn path(rescue: &Rescue, ino: Ino, name: Option<&[u8]>) -> String {
 }
 
 #[expect(clippy::too_many_lines, reason = "a table: one arm for each operation")]
-fn arguments(rescue: &Rescue, operation: &Operation) -> String {
+fn arguments(path: &dyn Fn(Ino, Option<&[u8]>) -> String, operation: &Operation) -> String {
     use Operation as O;
-    let file = |ino: &Ino| path(rescue, *ino, None);
-    let entry = |parent: &Ino, name: &[u8]| path(rescue, *parent, Some(name));
+    let file = |ino: &Ino| path(*ino, None);
+    let entry = |parent: &Ino, name: &[u8]| path(*parent, Some(name));
     let truncated = |truncate: &bool| if *truncate { ", truncated" } else { "" };
     // The umask is in the higher bits.
     let bits = |mode: &u32| format!("mode {:04o}", mode & 0o7777);

@@ -4,11 +4,13 @@ use std::env;
 use std::io;
 use std::path::{Component, Path, PathBuf};
 
+use crate::mount_table;
+
 /// The place of the superuser. /var/lib/bftfs belongs to a replica.
 const SYSTEM: &str = "/var/lib/bftfs-rescue";
 
 /// Local directories, the best first.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(crate) struct RescuePlaces {
     pub(super) all: Vec<PathBuf>,
     pub(super) mountpoint: PathBuf,
@@ -38,8 +40,13 @@ impl RescuePlaces {
         &self.mountpoint
     }
 
-    /// Refuses a place in the mount, also one that a symbolic link leads to.
+    /// Refuses a place in this or another bftfs mount, also one that a symbolic link leads to.
+    /// syncfs(2) does not reach those, and they may lose their changes for the same reason.
     pub(crate) fn check(&self, place: &Path) -> io::Result<()> {
+        let mounts = mount_table::all().unwrap_or_default();
+        let points = mounts.iter().filter(|it| it.is_bftfs).map(|it| &it.point);
+        let is_inside =
+            |path: &Path| points.clone().chain([&self.mountpoint]).any(|it| path.starts_with(it));
         let mut real = PathBuf::new();
         for part in place.components() {
             if part == Component::ParentDir {
@@ -47,13 +54,13 @@ impl RescuePlaces {
             } else {
                 real.push(part);
             }
-            // The mount itself is not asked: it may not answer.
-            if !real.starts_with(&self.mountpoint) {
+            // The mounts are not asked: they may not answer.
+            if !is_inside(&real) {
                 real = real.canonicalize().unwrap_or(real);
             }
         }
-        if real.starts_with(&self.mountpoint) {
-            return Err(io::Error::other("it is inside the mount"));
+        if is_inside(&real) {
+            return Err(io::Error::other("it is inside a bftfs mount"));
         }
         Ok(())
     }

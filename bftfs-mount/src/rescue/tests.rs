@@ -1,13 +1,15 @@
 //! Rescues of a holder whose log never reaches the file service.
 
 use std::ffi::OsStr;
-use std::fs;
+use std::fs::{self, File};
 use std::os::unix::ffi::OsStrExt as _;
 use std::os::unix::fs::{FileExt as _, MetadataExt as _, symlink};
+use std::path::{Path, PathBuf};
 
 use bftfs_fs::behind::{BehindOutput, BehindSettings, WriteBehind};
 use bftfs_fs::{
-    Call, Credentials, FileSystem, Ino, LEVEL, Operation, ROOT, Response, decode_outcome,
+    Call, Credentials, FileSystem, Ino, LEVEL, Operation, ROOT, RenameMode, Response,
+    decode_outcome,
 };
 use bftfs_proto::client::How;
 use bftfs_proto::service::{Context, Service as _};
@@ -85,6 +87,47 @@ impl Holder {
     }
 }
 
+fn write(rescue: &Rescue, place: &Path) -> PathBuf {
+    let places = RescuePlaces { all: Vec::new(), mountpoint: "/mnt".into() };
+    attempt::save(rescue, place, &places).unwrap()
+}
+
+#[test]
+fn each_change_is_listed_with_the_paths_of_its_time() {
+    let (mut holder, place) = (Holder::new(), tempfile::tempdir().unwrap());
+    let top = holder.top;
+    let (a, b) = (holder.mkdir(top, b"a"), holder.mkdir(top, b"b"));
+    holder.file(a, b"f", 0o644, 0);
+    let linked = holder.file(b, b"f", 0o644, 0);
+    holder.call(Operation::Unlink { parent: a, name: "f".into(), keep: false });
+    let mut rename = |parent, from: &'static str, to: &'static str, mode| {
+        let (name, new_parent, new_name) = (from.into(), parent, to.into());
+        holder.call(Operation::Rename { parent, name, new_parent, new_name, mode, keep: false });
+    };
+    rename(top, "a", "b", RenameMode::Exchange);
+    rename(b, "f", "g", RenameMode::Replace);
+    rename(top, "a", "c", RenameMode::Replace);
+    let last = holder.file(b, b"h", 0o644, 0);
+    holder.call(Operation::Link { ino: last, parent: b, name: "i".into() });
+    holder.call(Operation::Write { ino: linked, offset: 4, append: false, data: "s".into() });
+    let list = fs::read_to_string(write(&holder.lose(), place.path()).join("changes.txt")).unwrap();
+    let changes: Vec<&str> =
+        list.lines().filter_map(|l| Some(l.split_once(" uid 0 ")?.1)).collect();
+    let expected = [
+        r#"create "b/f", mode 0644"#,
+        r#"write "b/f", 4 bytes at 0"#,
+        r#"unlink "a/f""#,
+        r#"rename "a" to "b", Exchange"#,
+        r#"rename "a/f" to "a/g", Replace"#,
+        r#"rename "a" to "c", Replace"#,
+        r#"create "c/h", mode 0644"#,
+        &format!("write inode {}, 4 bytes at 0", last.0),
+        &format!(r#"link "c/i" to inode {}"#, last.0),
+        r#"write "c/g", 1 bytes at 4"#,
+    ];
+    assert_eq!(changes[4..], expected);
+}
+
 #[test]
 fn files_are_saved_whatever_their_names_and_sizes_are() {
     let (mut holder, place) = (Holder::new(), tempfile::tempdir().unwrap());
@@ -97,7 +140,7 @@ fn files_are_saved_whatever_their_names_and_sizes_are() {
     holder.call(Operation::Symlink { parent: top, name: "link".into(), target: "/etc".into() });
     let deep = (0..20).fold(top, |parent, _| holder.mkdir(parent, &long));
     holder.file(deep, &long, 0o644, 0);
-    let saved = write(&holder.lose(), place.path(), Path::new("/mnt")).unwrap();
+    let saved = write(&holder.lose(), place.path());
 
     assert_eq!(fs::metadata(&saved).unwrap().mode() & 0o7777, 0o700);
     let odd = saved.join(OsStr::from_bytes(b"files/a\n\xff\"b"));

@@ -1,0 +1,85 @@
+//! One attempt to save lost changes in one place.
+//!
+//! A disk or a network file system may never answer. So only a thread that can be left behind
+//! touches the place, and it asks for the contents piece by piece.
+
+use std::fs::{DirBuilder, File, Permissions};
+use std::io;
+use std::os::unix::fs::{DirBuilderExt as _, PermissionsExt as _};
+use std::path::{Path, PathBuf};
+use std::sync::mpsc::{self, Sender};
+use std::thread;
+use std::time::{Duration, SystemTime};
+
+use bftfs_fs::Attributes;
+use bftfs_fs::behind::Rescue;
+use bytes::Bytes;
+use tempfile::TempDir;
+
+use super::files::{self, Piece};
+use super::{PRIVATE, RescuePlaces, list};
+
+/// How long a place may take for one file or one piece of it.
+const STEP_TIMEOUT: Duration = Duration::from_secs(20);
+/// How long it may take to make everything durable, with what others have written there.
+const SYNC_TIMEOUT: Duration = Duration::from_secs(300);
+
+/// What the thread that writes says.
+enum Step {
+    /// It wants the next piece of the current file, or `None` at its end.
+    Wants(Sender<Option<Piece>>),
+    Syncs,
+    /// If nobody receives the directory, it is removed.
+    Ended(io::Result<TempDir>),
+}
+
+/// All but the contents.
+struct Plan {
+    files: Vec<(Attributes, Option<Vec<Bytes>>)>,
+    changes: String,
+}
+
+/// Writes a new directory in `place` and syncs it. After an error, it is removed.
+pub(super) fn save(rescue: &Rescue, place: &Path, places: &RescuePlaces) -> io::Result<PathBuf> {
+    let files = rescue.files().map(|file| (file, rescue.path(file.ino))).collect();
+    let plan = Plan { files, changes: list::changes(rescue, places.mountpoint()) };
+    let (place, places, (tell, steps)) = (place.to_owned(), places.clone(), mpsc::channel());
+    thread::Builder::new().name("rescue-disk".into()).spawn(move || {
+        let written = places.check(&place).and_then(|()| write(&plan, &place, &tell));
+        let _heard = tell.send(Step::Ended(written));
+    })?;
+    let pieces = |file: Attributes| rescue.contents(file.ino).map(Some).chain([None]);
+    let (mut pieces, mut timeout) = (rescue.files().flat_map(pieces), STEP_TIMEOUT);
+    loop {
+        match steps.recv_timeout(timeout) {
+            Ok(Step::Wants(writer)) => drop(writer.send(pieces.next().flatten())),
+            Ok(Step::Syncs) => timeout = SYNC_TIMEOUT,
+            Ok(Step::Ended(written)) => return written.map(TempDir::keep),
+            Err(_) => return Err(io::Error::other("it does not answer")),
+        }
+    }
+}
+
+fn write(plan: &Plan, place: &Path, tell: &Sender<Step>) -> io::Result<TempDir> {
+    DirBuilder::new().recursive(true).mode(PRIVATE).create(place)?;
+    let time = humantime::format_rfc3339_seconds(SystemTime::now()).to_string().replace(':', "");
+    let directory = tempfile::Builder::new()
+        .prefix(&format!("bftfs-{time}-"))
+        .permissions(Permissions::from_mode(PRIVATE))
+        .tempdir_in(place)?;
+    let top = File::open(directory.path())?;
+    let next_piece = || {
+        let (answer, piece) = mpsc::channel();
+        drop(tell.send(Step::Wants(answer)));
+        piece.recv().map_err(io::Error::other)
+    };
+    let mut saved = Vec::new();
+    for (file, names) in &plan.files {
+        saved.push((*file, files::save(&top, file, names.as_deref(), next_piece)?));
+    }
+    list::write(files::create(&top, &[b"changes.txt"], 0)?, &plan.changes, &saved)?;
+    drop(tell.send(Step::Syncs));
+    // One call for thousands of files, and for the directories that lead to them.
+    rustix::fs::syncfs(&top)?;
+    Ok(directory)
+}
