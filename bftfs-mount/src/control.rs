@@ -6,11 +6,15 @@
 //! The socket has an abstract name (unix(7)) with the mount's device number, so no file is left.
 //! Anybody can use such a name: each side accepts only the mount's user and the superuser. To
 //! connect asks for a sync. The mount answers with lines of [`News`], and again when it ends.
+//!
+//! After the unmount, the next mount may get the same number. So the name then has the process ID.
 
+use std::collections::BTreeSet;
 use std::io::{self, Read as _, Write as _};
 use std::os::fd::AsRawFd as _;
 use std::os::linux::net::SocketAddrExt as _;
 use std::os::unix::net::{SocketAddr, UnixListener, UnixStream};
+use std::path::PathBuf;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::thread;
 use std::time::{Duration, Instant};
@@ -21,6 +25,10 @@ use crate::backlog::Backlog;
 use crate::mount_table::Mounted;
 use crate::session::Backend;
 
+/// How all names begin.
+const PREFIX: &str = "bftfs-mount/";
+/// The most mounts that are synced although they are not in the mount table.
+const UNLISTED_MAX: usize = 256;
 /// How long the mount that had the same device number may take to give up the name.
 const BIND_TIMEOUT: Duration = Duration::from_secs(1);
 /// The pause before the system is asked again for the name or for a connection.
@@ -103,14 +111,33 @@ impl Control {
         backlog: Arc<Backlog<B>>,
         followers: Followers,
     ) -> io::Result<Self> {
-        let (address, began) = (SocketAddr::from_abstract_name(name(mounted))?, Instant::now());
+        Self::listen(&mounted.device, mounted.uid, backlog, followers)
+    }
+
+    /// For a process whose mount is unmounted.
+    pub(crate) fn open_ending<B: Backend>(
+        backlog: Arc<Backlog<B>>,
+        followers: Followers,
+    ) -> io::Result<Self> {
+        let owner = rustix::process::getuid().as_raw();
+        Self::listen(&format!("process-{}", std::process::id()), owner, backlog, followers)
+    }
+
+    fn listen<B: Backend>(
+        name: &str,
+        owner: u32,
+        backlog: Arc<Backlog<B>>,
+        followers: Followers,
+    ) -> io::Result<Self> {
+        let address = SocketAddr::from_abstract_name(format!("{PREFIX}{name}"))?;
+        let began = Instant::now();
         let listener = loop {
             match UnixListener::bind_addr(&address) {
                 Err(_) if began.elapsed() < BIND_TIMEOUT => thread::sleep(PAUSE),
                 bound => break Arc::new(bound?),
             }
         };
-        let (control, owner) = (Self(Arc::clone(&listener)), mounted.uid);
+        let control = Self(Arc::clone(&listener));
         let accept = move || {
             loop {
                 match listener.accept() {
@@ -159,18 +186,37 @@ pub(crate) fn connect(mounted: &Mounted) -> Option<UnixStream> {
     if !user.is_root() && user.as_raw() != mounted.uid {
         return None;
     }
+    dial(&mounted.device).filter(|stream| is_trusted(stream, mounted.uid))
+}
+
+/// Asks all other processes of this user for a sync; the superuser asks those of all users. Their
+/// mounts are unmounted, in other mount namespaces, or of another subtype. Each has a name for
+/// messages.
+pub(crate) fn connect_unlisted(listed: &[Mounted]) -> Vec<(PathBuf, UnixStream)> {
+    let table = std::fs::read("/proc/self/net/unix").unwrap_or_default();
+    let (table, start) = (String::from_utf8_lossy(&table), format!(" @{PREFIX}"));
+    let names = table.lines().filter_map(|line| Some(line.split_once(&start)?.1));
+    let is_unlisted = |name: &&str| listed.iter().all(|mounted| mounted.device != *name);
+    let user = rustix::process::geteuid();
+    let connect = |name| {
+        let stream = dial(name)?;
+        let peer = socket::getsockopt(&stream, sockopt::PeerCredentials).ok()?;
+        let is_ours = user.is_root() || user.as_raw() == peer.uid();
+        is_ours.then(|| (format!("process {}", peer.pid()).into(), stream))
+    };
+    let names: BTreeSet<&str> = names.filter(is_unlisted).collect();
+    names.into_iter().filter_map(connect).take(UNLISTED_MAX).collect()
+}
+
+fn dial(name: &str) -> Option<UnixStream> {
     // It would block for ever at a socket that accepts nothing.
     let flags = SockFlag::SOCK_NONBLOCK | SockFlag::SOCK_CLOEXEC;
     let socket = socket::socket(AddressFamily::Unix, SockType::Stream, flags, None).ok()?;
-    let address = UnixAddr::new_abstract(name(mounted).as_bytes()).ok()?;
+    let address = UnixAddr::new_abstract(format!("{PREFIX}{name}").as_bytes()).ok()?;
     socket::connect(socket.as_raw_fd(), &address).ok()?;
     let stream = UnixStream::from(socket);
     stream.set_nonblocking(false).ok()?;
-    is_trusted(&stream, mounted.uid).then_some(stream)
-}
-
-fn name(mounted: &Mounted) -> String {
-    format!("bftfs-mount/{}", mounted.device)
+    Some(stream)
 }
 
 fn is_trusted(stream: &UnixStream, owner: u32) -> bool {

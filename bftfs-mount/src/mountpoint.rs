@@ -147,6 +147,14 @@ pub fn unmount(path: &Path) -> io::Result<Unmounted> {
     }
 }
 
+/// Whether `path` is in the file system with this device number (`MAJOR:MINOR`), which is not
+/// asked. It is not if another mount hides that.
+pub(crate) fn leads_to(path: &Path, device: &str) -> bool {
+    let flags = AtFlags::STATX_DONT_SYNC | AtFlags::NO_AUTOMOUNT;
+    let seen = rustix::fs::statx(CWD, path, flags, StatxFlags::empty());
+    seen.is_ok_and(|seen| format!("{}:{}", seen.stx_dev_major, seen.stx_dev_minor) == device)
+}
+
 /// Unmounts `path` if its process is gone. True if it was unmounted.
 #[must_use]
 pub fn clear_stale(path: &Path) -> bool {

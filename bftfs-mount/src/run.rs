@@ -123,11 +123,14 @@ pub fn run(cli: Cli) -> Result<(), MountError> {
         Mount { mode, options, mountpoint, cluster, client, backlog, volume, stats, followers };
     let (desk, watch) = mount.prepare(&cli).inspect_err(|_| mount.close())?;
     let control = mount.begin(&cli, &watch).inspect_err(|_| mount.close())?;
-    let served = mount.serve(&watch);
+    let served = watch.wait(&mount.mountpoint).or_status(EXIT_SYSTEM);
+    let last_control = Control::open_ending(Arc::clone(&mount.backlog), mount.followers.clone());
     // The next mount may want the same sockets.
     drop((desk, control));
+    let cleared = mount.clear(&watch);
     let left = mount.leave(&watch);
-    served.and(left).inspect_err(|failure| {
+    drop(last_control);
+    left.and(served).and(cleared).inspect_err(|failure| {
         // The caller prints it on standard error.
         if cli.background || cli.log.is_some() {
             error!("{:#}", failure.error);
@@ -181,6 +184,7 @@ impl Mount {
     fn begin(&self, cli: &Cli, watch: &Watch) -> Result<Option<Control>, MountError> {
         self.start(watch).or_status(EXIT_MOUNT)?;
         let control = mount_table::find(&self.mountpoint).and_then(|mounted| {
+            watch.mounted(mounted.device.clone());
             Control::open(&mounted, Arc::clone(&self.backlog), self.followers.clone())
         });
         if let Err(why) = &control {
@@ -197,14 +201,15 @@ impl Mount {
         Ok(control.ok())
     }
 
-    /// Serves until the mount ends.
-    fn serve(&self, watch: &Watch) -> Result<(), MountError> {
-        let served = watch.wait(&self.mountpoint);
-        let broken = mountpoint::clear_stale(&self.mountpoint);
+    /// Fails if the mount has ended without an unmount.
+    fn clear(&self, watch: &Watch) -> Result<(), MountError> {
+        let broken = watch.clear_stale(&self.mountpoint);
         info!("{} is unmounted", self.mountpoint.display());
-        served.or_status(EXIT_SYSTEM)?;
         if broken {
-            let error = anyhow!("the thread that served the kernel failed; the mount was cleared");
+            let error = anyhow!(
+                "the connection to the kernel was aborted (umount -f), or its thread failed; the \
+                 mount was cleared"
+            );
             return Err(MountError { status: EXIT_SYSTEM, error });
         }
         Ok(())

@@ -16,12 +16,15 @@ use rustix::io::Errno;
 use crate::cli::duration;
 use crate::control::{self, News};
 use crate::mount_table::{self, Mounted};
+use crate::mountpoint;
 use crate::run::{EXIT_LOST, EXIT_SYSTEM, EXIT_USAGE};
 
 /// The name under which this program is that command.
 pub const NAME: &str = "bftfs-sync";
 /// Exit status if it is not known that the replicas have everything (`EX_TEMPFAIL`).
 const EXIT_UNSURE: u8 = 75;
+/// Exit status of `--fsync` if the path does not lead to the mount. No error has this number.
+const EXIT_HIDDEN: u8 = 254;
 
 /// A process that says nothing for so long is stopped or hangs.
 const SILENCE_MAX: Duration = Duration::from_secs(10);
@@ -45,6 +48,9 @@ pub struct SyncCli {
     /// Only fsync this directory, and exit with the number of the error.
     #[arg(long, hide = true)]
     fsync: Option<PathBuf>,
+    /// The device number that it must have.
+    #[arg(long, hide = true)]
+    device: Option<String>,
     /// The mounts. Without any, all of this user; for the superuser, those of all users.
     #[arg(value_name = "MOUNTPOINT")]
     mountpoints: Vec<PathBuf>,
@@ -55,6 +61,9 @@ impl SyncCli {
     #[must_use]
     pub fn run(self) -> ExitCode {
         if let Some(directory) = &self.fsync {
+            if self.device.is_some_and(|device| !mountpoint::leads_to(directory, &device)) {
+                return EXIT_HIDDEN.into();
+            }
             let error = File::open(directory).and_then(|directory| directory.sync_all()).err();
             let number = error.map_or(Some(0), |error| error.raw_os_error()?.try_into().ok());
             return number.unwrap_or(u8::MAX).into();
@@ -64,9 +73,14 @@ impl SyncCli {
             Err(status) => return status.into(),
         };
         let end = self.within.map(|within| Instant::now() + within);
+        let unlisted = self.mountpoints.is_empty().then(|| control::connect_unlisted(&mounts));
         let statuses: Vec<u8> = thread::scope(|scope| {
             let wait = |mounted| scope.spawn(move || Wait::begin(mounted, end).report());
-            let waits: Vec<_> = mounts.iter().map(wait).collect();
+            let hear = |(name, process): (PathBuf, UnixStream)| {
+                scope.spawn(move || Wait::hear(&name, Some(process), end).report())
+            };
+            let unlisted = unlisted.into_iter().flatten().map(hear);
+            let waits: Vec<_> = mounts.iter().map(wait).chain(unlisted).collect();
             waits.into_iter().map(|wait| wait.join().unwrap_or(EXIT_SYSTEM)).collect()
         });
         let worst = statuses.iter().copied().max_by_key(|status| (*status == EXIT_LOST, *status));
@@ -102,7 +116,8 @@ pub(crate) fn say(point: &Path, text: impl std::fmt::Display) {
 /// What is known of the changes of a mount.
 #[derive(Debug)]
 pub(crate) struct Wait<'a> {
-    mounted: &'a Mounted,
+    /// What messages call the mount.
+    name: &'a Path,
     end: Option<Instant>,
     /// The connection to its process, while that answers.
     process: Option<BufReader<UnixStream>>,
@@ -116,26 +131,40 @@ pub(crate) struct Wait<'a> {
 impl<'a> Wait<'a> {
     /// Waits while the mount sends, but not beyond `end`, and shows how far it is.
     pub(crate) fn begin(mounted: &'a Mounted, end: Option<Instant>) -> Self {
-        let process = control::connect(mounted).map(BufReader::new);
-        let mut wait = Self { mounted, end, process, lost: None, doubt: None, is_dead: false };
-        if wait.process.is_some() {
-            wait.listen();
-        } else {
-            wait.fsync();
+        let process = control::connect(mounted);
+        let is_reached = process.is_some();
+        let mut wait = Self::hear(&mounted.point, process, end);
+        if !is_reached {
+            wait.fsync(mounted);
         }
         wait
     }
 
-    /// After an unmount, waits for the process to end, unless it is mounted elsewhere too.
-    pub(crate) fn follow(&mut self) {
-        if let Ok(News::Ending) = self.next(NOTICE_TIMEOUT) {
-            self.listen();
+    fn hear(name: &'a Path, process: Option<UnixStream>, end: Option<Instant>) -> Self {
+        let process = process.map(BufReader::new);
+        let mut wait = Self { name, end, process, lost: None, doubt: None, is_dead: false };
+        if wait.process.is_some() {
+            wait.listen();
         }
+        wait
+    }
+
+    /// After an unmount, waits for the process to end. If it is mounted elsewhere too, waits for
+    /// what programs changed during the first wait.
+    pub(crate) fn follow(&mut self, mounted: &Mounted) {
+        if self.next(NOTICE_TIMEOUT) != Ok(News::Ending) {
+            if self.process.is_none() || self.doubt.is_some() {
+                return;
+            }
+            // If it does not listen any more, it is about to say that it ends.
+            self.process = control::connect(mounted).map(BufReader::new).or(self.process.take());
+        }
+        self.listen();
     }
 
     /// Says what went wrong, and returns the exit status.
     pub(crate) fn report(self) -> u8 {
-        self.doubt.iter().chain(&self.lost).for_each(|text| say(&self.mounted.point, text));
+        self.doubt.iter().chain(&self.lost).for_each(|text| say(self.name, text));
         match (self.lost, self.doubt) {
             (Some(_), _) => EXIT_LOST,
             (None, Some(_)) => EXIT_UNSURE,
@@ -146,7 +175,7 @@ impl<'a> Wait<'a> {
     fn listen(&mut self) {
         self.doubt = loop {
             match self.next(SILENCE_MAX) {
-                Ok(News::Waiting(left)) => say(&self.mounted.point, left),
+                Ok(News::Waiting(left)) => say(self.name, left),
                 Ok(News::Ending) => {}
                 Ok(News::Lost(loss)) => self.lost = Some(loss),
                 Ok(News::Stalled(why)) => break Some(why),
@@ -183,8 +212,8 @@ impl<'a> Wait<'a> {
     }
 
     /// For a process of an older release or in another network namespace, and for a dead one.
-    fn fsync(&mut self) {
-        match fsync_as_owner(self.mounted, self.patience(FSYNC_TIMEOUT)) {
+    fn fsync(&mut self, mounted: &Mounted) {
+        match fsync_as_owner(mounted, self.patience(FSYNC_TIMEOUT)) {
             Ok(()) => {}
             Err(error) => match Errno::from_io_error(&error) {
                 Some(Errno::IO) => self.lost = Some("lost changes; see its log".to_owned()),
@@ -203,6 +232,7 @@ impl<'a> Wait<'a> {
 fn fsync_as_owner(mounted: &Mounted, patience: Duration) -> io::Result<()> {
     let mut command = Command::new("/proc/self/exe");
     command.arg0(NAME).arg("--fsync").arg(&mounted.point).env_clear();
+    command.arg("--device").arg(&mounted.device);
     if rustix::process::geteuid().is_root() {
         command.uid(mounted.uid).gid(mounted.gid);
     }
@@ -212,6 +242,9 @@ fn fsync_as_owner(mounted: &Mounted, patience: Duration) -> io::Result<()> {
         match child.try_wait()?.map(|status| status.code()) {
             None => thread::sleep(FSYNC_PAUSE),
             Some(Some(0)) => return Ok(()),
+            Some(Some(status)) if status == i32::from(EXIT_HIDDEN) => {
+                return Err(io::Error::other("its path does not lead to it"));
+            }
             Some(Some(number)) => return Err(io::Error::from_raw_os_error(number)),
             Some(None) => return Err(io::ErrorKind::Interrupted.into()),
         }

@@ -61,7 +61,7 @@ impl UmountCli {
         let mut wait = Wait::begin(&mounted, None);
         let unmounted = self.unmount();
         if unmounted == 0 {
-            wait.follow();
+            wait.follow(&mounted);
         }
         // To clear a stale mount is a success.
         let is_decided = unmounted != 0 || wait.is_dead;

@@ -20,7 +20,9 @@ const PATIENCE: Duration = Duration::from_secs(120);
 const LOST: i32 = 74;
 
 /// Puts the names that the package has, and a /dev/log of the test, into alice's mount namespace.
+/// Its copies of the machine's mounts go, or `bftfs-sync` would sync those too.
 const INSTALL: &str = r#"
+    findmnt -nlo TARGET -t fuse.bftfs | grep -vx /mnt/bftfs | xargs -rd '\n' umount -cil || true
     mkdir /mnt/own /mnt/m; mount -t tmpfs tmpfs /mnt/own; cd /mnt/own; mkdir -p sbin/fs.d dev
     for name in mount.bftfs umount.fuse.bftfs fs.d/umount.fuse bftfs-sync; do
         ln -s "$(command -v bftfs-mount)" sbin/$name
@@ -227,5 +229,184 @@ fn changes_that_a_long_absence_lost_are_saved_and_told_to_syslog_and_umount() {
         alice.tells("the mount on /mnt/m has lost 2 changes")?;
         ensure!(fs::metadata(socket).is_err(), "the socket is left");
         alice.has_sent("back")
+    });
+}
+
+#[test]
+fn a_mount_whose_log_cannot_be_written_sends_or_saves_its_changes() {
+    with_alice(|alice| {
+        // As when its terminal is closed.
+        let mut mount = alice.serve("-o commit=3600")?;
+        alice.write("hangup")?;
+        drop(mount.stderr.take());
+        alice.run("kill -HUP $(cat /mnt/pid)")?;
+        ends_with(0, mount)?;
+        alice.has_sent("hangup")?;
+
+        let mut mount = alice.serve("-o commit=3600 --timeout 3s --rescue-dir /mnt/saved")?;
+        alice.write("mute")?;
+        drop(mount.stderr.take());
+        alice.cut(true)?;
+        alice.run("kill $(cat /mnt/pid)")?;
+        ends_with(LOST, mount)?;
+        alice.run("grep -x text /mnt/saved/*/files/f").map(drop)
+    });
+}
+
+#[test]
+fn a_signal_ends_the_mount_wherever_it_is_and_unmounts_no_other() {
+    with_alice(|alice| {
+        let mount = alice.serve("-o commit=3600")?;
+        alice.write("bound")?;
+        alice.run("mkdir /mnt/b; mount --bind /mnt/m /mnt/b; umount -l /mnt/m")?;
+        let other = "mount -t tmpfs tmpfs /mnt/m; echo other >/mnt/m/f";
+        alice.run(&format!("{other}; kill $(cat /mnt/pid)"))?;
+        ends_with(0, mount)?;
+        alice.run("grep -x other /mnt/m/f; umount /mnt/m; rmdir /mnt/b")?;
+        alice.has_sent("bound")?;
+
+        let mount = alice.serve("-o commit=3600")?;
+        alice.write("hidden")?;
+        alice.run(other)?;
+        // Only through the kernel, it cannot be reached.
+        ends_with(75, alice.start("unshare --net bftfs-sync /mnt/m")?)?;
+        alice.run("kill $(cat /mnt/pid)")?;
+        ends_with(0, mount)?;
+        alice.run("grep -x other /mnt/m/f; umount -c /mnt/m; umount -c /mnt/m")?;
+        alice.has_sent("hidden")
+    });
+}
+
+#[test]
+fn a_mount_ends_while_its_successor_does_not_answer() {
+    with_alice(|alice| {
+        let mount = alice.serve("-o commit=3600")?;
+        alice.write("old")?;
+        alice.run(
+            "exec 3</mnt/m/old/f; umount -cl /mnt/m
+            bftfs-mount /mnt/m 3<&- >/dev/null 2>&1 & echo $! >/mnt/next.pid
+            until mountpoint -q /mnt/m; do sleep 0.1; done; kill -STOP $!; sleep 1",
+        )?;
+        let ends = alice.tells("STOPPING=1");
+        alice.run("kill -CONT $(cat /mnt/next.pid)")?;
+        ends?;
+        ends_with(0, mount)?;
+        alice.has_sent("old")
+    });
+}
+
+#[test]
+fn a_logout_leaves_open_files_their_time() {
+    with_alice(|alice| {
+        let mount = alice.serve("-o commit=3600")?;
+        alice.run(
+            "mkdir /mnt/m/open; exec 3>/mnt/m/open/f; kill $(cat /mnt/pid)
+            while grep -q ' /mnt/m ' /proc/mounts; do sleep 0.1; done
+            kill -HUP $(cat /mnt/pid); sleep 2; echo text >&3",
+        )?;
+        ends_with(0, mount)?;
+        alice.has_sent("open")
+    });
+}
+
+#[test]
+fn syncs_reach_mounts_that_have_no_path_and_late_changes() {
+    with_alice(|alice| {
+        let socket = alice.sockets.path().join("status");
+        let options = format!("-o commit=3600 --timeout 1h --stats-socket {}", socket.display());
+        let is_sent = || {
+            let status = bftfs_ops::ask(&socket, bftfs_ops::OperatorCommand::Status)?;
+            ensure!(status.contains("\"unsent\":0,"), "{status}");
+            Ok(())
+        };
+        let mount = alice.serve(&options)?;
+        alice.write("lazy")?;
+        let mut user = alice.start(
+            "exec 3</mnt/m/lazy/f; umount -cl /mnt/m; bftfs-sync 2>&1; echo >&2
+            while test ! -e /mnt/closed; do sleep 0.1; done",
+        )?;
+        first_line(user.stderr.as_mut().context("it is piped")?)?;
+        is_sent()?;
+        alice.run("touch /mnt/closed")?;
+        ends_with(0, user)?;
+        ends_with(0, mount)?;
+
+        // A program writes between the helper's wait and its unmount, and another path is left.
+        let mount = alice.serve(&options)?;
+        alice.write("late")?;
+        alice.run(
+            r#"mkdir /mnt/b /mnt/bin; mount --bind /mnt/m /mnt/b
+            printf '#!/bin/sh\necho 2 >>/mnt/m/late/f; exec /bin/umount "$@"' >/mnt/bin/umount
+            chmod +x /mnt/bin/umount; PATH=/mnt/bin /sbin/umount.fuse.bftfs /mnt/m"#,
+        )?;
+        is_sent()?;
+
+        alice.run("echo last >>/mnt/b/late/f")?;
+        alice.cut(true)?;
+        alice.run("umount -cl /mnt/b")?;
+        alice.tells("STATUS=waiting for the replicas")?;
+        ends_with(75, alice.start("bftfs-sync --within 2s")?)?;
+        alice.cut(false)?;
+        ends_with(0, mount).map(drop)
+    });
+}
+
+#[test]
+fn a_loss_decides_the_status_after_a_forced_unmount() {
+    with_alice(|alice| {
+        let mount = alice.serve("-o commit=3600 --timeout 3s")?;
+        alice.write("forced")?;
+        alice.run("mkfifo /mnt/go")?;
+        let mut user = alice.start("cd /mnt/m; echo >&2; read -r _ </mnt/go; umount -cf /mnt/m")?;
+        first_line(user.stderr.as_mut().context("it is piped")?)?;
+        alice.cut(true)?;
+        alice.run("echo >/mnt/go")?;
+        user.wait_with_output()?;
+        ends_with(LOST, mount).map(drop)
+    });
+}
+
+#[test]
+fn lost_changes_are_not_saved_in_a_bftfs_mount() {
+    with_alice(|alice| {
+        let mount = alice.serve("-o commit=3600 --timeout 3s --rescue-dir /mnt/b/saved")?;
+        alice.write("lost")?;
+        alice.run("mkdir /mnt/b; mount --bind /mnt/bftfs /mnt/b")?;
+        alice.cut(true)?;
+        alice.run("kill $(cat /mnt/pid)")?;
+        let log = ends_with(LOST, mount)?;
+        ensure!(log.contains("\"/mnt/b/saved\": it is inside a bftfs mount"), "{log}");
+        alice.run("grep -x text /var/lib/bftfs-rescue/*/files/f").map(drop)
+    });
+}
+
+#[test]
+fn lost_changes_are_saved_although_a_place_hangs() {
+    with_alice(|alice| {
+        alice.run(
+            "mkdir /mnt/b; bftfs-mount -o subtype=other /mnt/b >/dev/null 2>&1 & echo $! >/mnt/b.pid
+            until mountpoint -q /mnt/b; do sleep 0.1; done",
+        )?;
+        let mount = alice.serve("-o commit=3600 --timeout 3s --rescue-dir /mnt/b/saved")?;
+        alice.write("lost")?;
+        alice.run("kill -STOP $(cat /mnt/b.pid)")?;
+        alice.cut(true)?;
+        alice.run("kill $(cat /mnt/pid)")?;
+        let is_saved = || alice.run("grep -x text /var/lib/bftfs-rescue/*/files/f").is_ok();
+        ensure!(wait_until(PATIENCE, is_saved), "it waits for the first place");
+        ends_with(LOST, mount).map(drop)
+    });
+}
+
+#[test]
+fn lost_changes_are_saved_beyond_the_limit_of_file_sizes() {
+    with_alice(|alice| {
+        let mount = alice.serve("-o commit=3600 --timeout 3s")?;
+        alice.run("prlimit --pid $(cat /mnt/pid) --fsize=100000")?;
+        alice.run("mkdir /mnt/m/vast; truncate -s 1M /mnt/m/vast/f; echo text >>/mnt/m/vast/f")?;
+        alice.cut(true)?;
+        alice.run("kill $(cat /mnt/pid)")?;
+        ends_with(LOST, mount)?;
+        alice.run("grep -x text /var/lib/bftfs-rescue/*/inodes/*+1048576").map(drop)
     });
 }
