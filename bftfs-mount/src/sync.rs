@@ -157,7 +157,9 @@ impl<'a> Wait<'a> {
                 return;
             }
             // If it does not listen any more, it is about to say that it ends.
-            self.process = control::connect(mounted).map(BufReader::new).or(self.process.take());
+            if let Some(again) = control::connect(mounted) {
+                self.process = Some(BufReader::new(again));
+            }
         }
         self.listen();
     }
