@@ -1,10 +1,10 @@
 //! A replica: the state machine of PBFT (Castro & Liskov, OSDI'99).
 //!
 //! Each duty has a file:
-//! - `request` admits requests and proposes batches;
+//! - `request` admits requests, and `proposal` puts them into batches;
 //! - `ordering` contains the three phases;
-//! - `execution` executes batches and replies to clients, and `tentative` undoes those that are not
-//!   decided after all;
+//! - `execution` executes batches, and `tentative` undoes those that are not decided after all;
+//! - `replies` answers clients;
 //! - `checkpoint` makes checkpoints stable;
 //! - `suspicion` decides when the primary must be replaced, and `scheduling` when this replica
 //!   cannot judge that because it was delayed itself;
@@ -19,8 +19,8 @@
 //! - `members` follows replicas that get another key or address;
 //! - `budget` limits the work that other members can cause, and `evidence` proves who is faulty.
 //!
-//! `log`, `pool`, `state` and `peers` are the data that they share. `faults` injects faults in
-//! tests.
+//! `log`, `pool`, `state`, `views` and `peers` are the data that they share. `faults` injects
+//! faults in tests.
 
 mod budget;
 mod catch_up;
@@ -39,9 +39,12 @@ mod peers;
 mod pool;
 mod postponed;
 mod presence;
+mod primary_stats;
 mod promises;
+mod proposal;
 mod recovery;
 mod repair;
+mod replies;
 mod request;
 mod restart;
 mod scheduling;
@@ -51,37 +54,32 @@ mod tentative;
 mod transfer;
 mod view_change;
 mod view_change_contents;
+mod views;
 
-use alloc::borrow::ToOwned as _;
 use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
-use alloc::format;
-use alloc::string::{String, ToString as _};
 use alloc::sync::Arc;
-use alloc::vec::Vec;
 
-use bftfs_state::{Digest, Source, Tree};
-use serde::Serialize;
+use bftfs_state::{Digest, Source};
 
 use crate::auth::{Reject, Signer};
 use crate::chain::Chain;
 use crate::codec;
 use crate::config::{Cluster, RECORD_BYTES_MAX};
 use crate::engine::{Input, Output, Record, To};
-use crate::message::{Message, Tag};
+use crate::message::Message;
 use crate::service::Service;
 use crate::types::{ClientId, Lsn, Mono, Now, Principal, ReplicaId, Seq, View, Wall};
 
 pub use crate::deprecated::replica::*;
 pub use choice::{Choice, choose, choose_breaking};
 pub use faults::{Fault, UnknownFault};
-pub use inspect::Sizes;
+pub use inspect::{ReplicaStatus, Sizes};
 pub use peers::PeerStatus;
 pub use promises::PromiseStatus;
 pub use restart::{Contradiction, Loaded, Setup};
 
 use checkpoint::Checkpoints;
 pub(crate) use checkpoint::is_certificate;
-use execution::Answers;
 use fast_path::FastPath;
 use fetch::Fetches;
 use log::Log;
@@ -90,14 +88,16 @@ use peers::Peers;
 use pool::Pool;
 use postponed::Postponed;
 use promises::Promises;
+use proposal::NextSeq;
 use recovery::Recovering;
 use repair::Repair;
-use request::{NextSeq, Signatures};
+use replies::Answers;
+use request::Signatures;
 use scheduling::Scheduling;
-use state::{Savepoint, State};
+use state::State;
 use tentative::Undecided;
 use transfer::Transfer;
-use view_change::Views;
+use views::Views;
 
 /// One replica. Step it with `handle`, once or for all inputs that are there, then drain
 /// `poll_output`.
@@ -189,55 +189,6 @@ struct Start {
     at: Mono,
     /// The latest agreed or proposed time that the replica found on its disk.
     last_time: Wall,
-}
-
-/// The status of a replica, for operators and tests.
-#[derive(Clone, Debug, Serialize)]
-pub struct ReplicaStatus {
-    /// The replica's id.
-    pub id: u32,
-    /// Its view.
-    pub view: u64,
-    /// The primary of that view.
-    pub primary: u32,
-    /// Whether the view has begun on this replica. Otherwise it waits for the NEW-VIEW.
-    pub active: bool,
-    /// Whether it suspects that primary.
-    pub suspects: bool,
-    /// Views that it has left since its start.
-    pub view_changes: u64,
-    /// The last sequence number it executed that is decided.
-    pub last_executed: u64,
-    /// Batches that it undid since its start, because others were decided.
-    pub undone: u64,
-    /// Its last stable checkpoint.
-    pub last_stable: u64,
-    /// Whether it fetches a stable state because its log does not reach back far enough.
-    pub transferring: bool,
-    /// Set if it recovers without its state and does not vote: the stable checkpoint and the view
-    /// after which it votes again, once it knows them.
-    pub listening: Option<Option<(u64, u64)>>,
-    /// Whether its state differs from the one that a quorum agreed on.
-    pub diverged: bool,
-    /// Whether it has stopped because it was removed, or has another key now, on this machine or
-    /// another one.
-    pub replaced: bool,
-    /// Damaged blocks of its state that it is fetching.
-    pub lacking: usize,
-    /// Damaged blocks that were replaced.
-    pub mended: u64,
-    /// Requests that wait to be ordered.
-    pub waiting: usize,
-    /// Promises to clients that cache.
-    pub promises: PromiseStatus,
-    /// How often it suspected a primary since its start, by reason.
-    pub suspicions: BTreeMap<String, u64>,
-    /// Rejected messages by reason.
-    pub rejects: BTreeMap<String, u64>,
-    /// The same by sender and reason. `nobody` if the sender is not known.
-    pub rejects_by: BTreeMap<String, BTreeMap<String, u64>>,
-    /// What the other replicas last said of themselves.
-    pub peers: Vec<PeerStatus>,
 }
 
 impl<S: Service> Replica<S> {
@@ -365,6 +316,34 @@ impl<S: Service> Replica<S> {
         }
     }
 
+    fn on_timeout(&mut self) {
+        if self.postponed.due().is_some_and(|due| due <= self.now.mono) {
+            self.send_votes();
+        }
+        self.send_fetches();
+        self.review_primary();
+        self.fetches.halve_unanswered(self.now.mono);
+        if self.now.mono >= self.status_due() {
+            self.forgeries.clear();
+            self.consider_transfer();
+            self.observe_primary();
+            self.propose_empty_batches();
+            self.change_view_for_recovering();
+            self.try_finish_recovery();
+            self.complete_chain();
+            self.send_status();
+        }
+    }
+
+    /// Ends the promises to clients and, as the primary, the view: the others follow at once.
+    fn prepare_to_stop(&mut self) {
+        self.promises.end_all(self.now.mono);
+        self.send_votes();
+        if self.leads() && self.cluster.n() > 1 {
+            self.leave_view(self.view.next());
+        }
+    }
+
     fn count_reject(&mut self, from: Option<Principal>, reject: Reject) {
         *self.rejects.entry((from, reject)).or_default() += 1;
     }
@@ -395,83 +374,6 @@ impl<S: Service> Replica<S> {
         let due = [self.fetches.due(), status, self.suspicion_due(), self.promises.due()];
         let due = due.into_iter().chain([self.postponed.due()]);
         due.flatten().min()
-    }
-
-    /// Returns the replica's status.
-    #[must_use]
-    pub fn status(&self) -> ReplicaStatus {
-        let mut rejects = BTreeMap::<String, u64>::new();
-        let mut rejects_by = BTreeMap::<String, BTreeMap<String, u64>>::new();
-        for ((from, why), n) in &self.rejects {
-            let why = format!("{why:?}");
-            *rejects.entry(why.clone()).or_default() += n;
-            let from = from.map_or_else(|| "nobody".to_owned(), |from| from.to_string());
-            rejects_by.entry(from).or_default().insert(why, *n);
-        }
-        let suspicions = self.views.suspicions.iter().map(|(why, n)| (format!("{why:?}"), *n));
-        ReplicaStatus {
-            id: self.me.0,
-            view: self.view.0,
-            primary: self.cluster.primary(self.view).0,
-            active: self.views.active,
-            suspects: self.views.suspects,
-            view_changes: self.views.left,
-            last_executed: self.settled().0,
-            undone: self.undecided.undone,
-            last_stable: self.log.low().0,
-            transferring: self.transfer.is_some(),
-            listening: self
-                .recovering
-                .as_ref()
-                .map(|recovering| recovering.bounds.map(|(seq, view)| (seq.0, view.0))),
-            diverged: self.is_diverged(),
-            replaced: self.is_replaced(),
-            lacking: self.repair.len(),
-            mended: self.repair.repaired,
-            waiting: self.pool.waiting(),
-            promises: self.promises.status(self.now.mono),
-            suspicions: suspicions.collect(),
-            rejects,
-            rejects_by,
-            peers: self.peers.status(),
-        }
-    }
-
-    /// The service's tree after [`Self::executed`], for tools and checks.
-    #[must_use]
-    pub fn tree(&self) -> &Tree {
-        self.settled_state().map_or_else(|| self.state.tree(), Savepoint::tree)
-    }
-
-    /// The agreed [level](crate::level) after [`Self::executed`].
-    #[must_use]
-    pub fn level(&self) -> u32 {
-        self.state.level_of(self.tree())
-    }
-
-    /// The agreed time of the last operation up to [`Self::executed`].
-    #[must_use]
-    pub fn time(&self) -> Wall {
-        self.settled_state().map_or_else(|| self.state.time(), Savepoint::time)
-    }
-
-    /// The last sequence number that is decided and executed. Later batches may have been executed
-    /// that can still be undone.
-    #[must_use]
-    pub fn executed(&self) -> Seq {
-        self.settled()
-    }
-
-    /// The digest of the batch that was decided for `seq`, while it is in the log.
-    #[must_use]
-    pub fn decided(&self, seq: Seq) -> Option<Digest> {
-        self.log.get(seq).and_then(|slot| slot.decided)
-    }
-
-    /// Computes the digest of the whole state from scratch. Slow: for checks only.
-    #[must_use]
-    pub fn digest_from_scratch(&self) -> Digest {
-        self.state.digest_from_scratch(&self.cluster.id, self.settled_state())
     }
 
     fn is_primary(&self) -> bool {
@@ -521,6 +423,3 @@ impl<S: Service> Replica<S> {
         );
     }
 }
-
-/// The client and the request under which a large answer is kept.
-type AnswerKey = (ClientId, Tag);

@@ -9,45 +9,19 @@ use bftfs_state::Digest;
 
 use crate::auth::Reject;
 use crate::config::{STATUS_BUSY_NANOS, STATUS_IDLE_NANOS};
-use crate::engine::{Output, To};
-use crate::message::{
-    Batch, Data, Decided, Fetch, Message, PrePrepare, Request, SlotStatus, Status, Vote,
-};
+use crate::engine::{Input, Output, To};
+use crate::message::{Batch, Data, Decided, Fetch, Message, PrePrepare, SlotStatus, Status, Vote};
 use crate::service::Service;
-use crate::types::{Mono, Principal, ReplicaId, Seq};
+use crate::types::{Lsn, Mono, Principal, ReplicaId, Seq};
 
 use super::Replica;
 use super::budget::Work;
 use super::log::Slot;
-use super::pool::{HeldRequest, Signed};
-use super::state::RequestState;
 
 /// Sequence numbers for which votes are resent in reply to one STATUS.
 const RESEND_SEQS_MAX: usize = 32;
 
-/// Requests without a valid signature that a replica may forward in one STATUS period.
-const FORGERIES_MAX: u32 = 16;
-
 impl<S: Service> Replica<S> {
-    pub(super) fn on_timeout(&mut self) {
-        if self.postponed.due().is_some_and(|due| due <= self.now.mono) {
-            self.send_votes();
-        }
-        self.send_fetches();
-        self.review_primary();
-        self.fetches.halve_unanswered(self.now.mono);
-        if self.now.mono >= self.status_due() {
-            self.forgeries.clear();
-            self.consider_transfer();
-            self.observe_primary();
-            self.propose_empty_batches();
-            self.change_view_for_recovering();
-            self.try_finish_recovery();
-            self.complete_chain();
-            self.send_status();
-        }
-    }
-
     pub(super) fn status_due(&self) -> Mono {
         let open = self.log.iter().next_back().is_some_and(|(seq, _)| seq > self.settled());
         let recovering = self.recovering.is_some() || self.peers.recovering().next().is_some();
@@ -118,10 +92,24 @@ impl<S: Service> Replica<S> {
     }
 
     /// The last stable checkpoint with its certificate, if this replica has that state.
-    pub(super) fn stable_data(&self) -> Option<Message> {
+    fn stable_data(&self) -> Option<Message> {
         let root = *self.checkpoints.own(self.log.low())?;
         let certificate = self.checkpoints.stable.clone();
         (!certificate.is_empty()).then_some(Message::Data(Data::Stable(certificate, root)))
+    }
+
+    /// A replica that has stopped because it was replaced or removed still shows the others the
+    /// proof. It may be the only correct one that has it.
+    pub(super) fn part(&mut self, input: &Input) {
+        let Input::Message(Principal::Replica(from), message) = input else { return };
+        let low = self.log.low();
+        let lags = matches!(&**message, Message::Status(status) if status.stable < low);
+        if self.is_replaced()
+            && lags
+            && let Some(data) = self.stable_data()
+        {
+            self.send_after(Lsn(0), To::One(Principal::Replica(*from)), data);
+        }
     }
 
     fn send_decided(&mut self, to: ReplicaId, executed: Seq) {
@@ -262,48 +250,5 @@ impl<S: Service> Replica<S> {
         self.advance_view_change();
         self.execute_ready();
         Ok(())
-    }
-
-    /// Accepts a forwarded request iff
-    /// - a batch here needs it, or this replica is the primary and a backup forwards it;
-    /// - a correct replica is known to have accepted it, or its client signed it. Signatures are
-    ///   checked only while the sender has forwarded few invalid ones in this STATUS period: a
-    ///   faulty client and a faulty primary together could make correct replicas forward any number
-    ///   of them.
-    fn on_request_body(&mut self, from: ReplicaId, request: Request) -> Result<(), Reject> {
-        let digest = request.digest(&self.cluster.id);
-        let vouched = |seq: &Seq| {
-            let slot = self.log.get(*seq);
-            slot.is_some_and(|slot| slot.decided.is_some() || slot.chosen.is_some())
-        };
-        match self.blocked.get(&digest) {
-            Some(seqs) if seqs.iter().any(vouched) => {
-                return self.add_request(digest, request, Signed::Unknown);
-            }
-            Some(_) => {}
-            None => self.admit_forwarded(&digest, &request)?,
-        }
-        let forged = self.forgeries.get(&Principal::Replica(from));
-        if forged.is_some_and(|forged| *forged >= FORGERIES_MAX) {
-            return Err(Reject::Quota);
-        }
-        if !self.signatures.is_signed(&self.cluster, &digest, &request) {
-            *self.forgeries.entry(Principal::Replica(from)).or_default() += 1;
-            return Err(Reject::Signature);
-        }
-        self.add_request(digest, request, Signed::Checked)?;
-        self.propose_next = true;
-        Ok(())
-    }
-
-    fn admit_forwarded(&self, digest: &Digest, request: &Request) -> Result<(), Reject> {
-        if !self.is_primary() || !self.views.active {
-            return Err(Reject::Unasked);
-        }
-        let known = self.pool.get(digest).is_some_and(HeldRequest::is_checked);
-        if known || !matches!(self.state.request_state(request), RequestState::Fresh) {
-            return Err(Reject::Stale);
-        }
-        if self.pool.has_room(request) { Ok(()) } else { Err(Reject::Quota) }
     }
 }

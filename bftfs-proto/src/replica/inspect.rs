@@ -1,16 +1,72 @@
-//! Cheap observations of a replica, for checkers that run after every step.
+//! What a replica shows of itself, to operators and to checkers that run after every step.
 
+use alloc::borrow::ToOwned as _;
+use alloc::collections::BTreeMap;
+use alloc::format;
+use alloc::string::{String, ToString as _};
 use alloc::vec::Vec;
 
-use bftfs_state::Digest;
+use bftfs_state::{Digest, Tree};
+use serde::Serialize;
 
 use crate::members::Members;
 use crate::message::{Checkpoint, Fetch, StateRoot, Succession};
 use crate::service::Service;
-use crate::types::{Seq, View};
+use crate::types::{Seq, View, Wall};
 
+use super::peers::PeerStatus;
+use super::promises::PromiseStatus;
 use super::state::Savepoint;
 use super::{Halt, Replica};
+
+/// The status of a replica, for operators and tests.
+#[derive(Clone, Debug, Serialize)]
+pub struct ReplicaStatus {
+    /// The replica's id.
+    pub id: u32,
+    /// Its view.
+    pub view: u64,
+    /// The primary of that view.
+    pub primary: u32,
+    /// Whether the view has begun on this replica. Otherwise it waits for the NEW-VIEW.
+    pub active: bool,
+    /// Whether it suspects that primary.
+    pub suspects: bool,
+    /// Views that it has left since its start.
+    pub view_changes: u64,
+    /// The last sequence number it executed that is decided.
+    pub last_executed: u64,
+    /// Batches that it undid since its start, because others were decided.
+    pub undone: u64,
+    /// Its last stable checkpoint.
+    pub last_stable: u64,
+    /// Whether it fetches a stable state because its log does not reach back far enough.
+    pub transferring: bool,
+    /// Set if it recovers without its state and does not vote: the stable checkpoint and the view
+    /// after which it votes again, once it knows them.
+    pub listening: Option<Option<(u64, u64)>>,
+    /// Whether its state differs from the one that a quorum agreed on.
+    pub diverged: bool,
+    /// Whether it has stopped because it was removed, or has another key now, on this machine or
+    /// another one.
+    pub replaced: bool,
+    /// Damaged blocks of its state that it is fetching.
+    pub lacking: usize,
+    /// Damaged blocks that were replaced.
+    pub mended: u64,
+    /// Requests that wait to be ordered.
+    pub waiting: usize,
+    /// Promises to clients that cache.
+    pub promises: PromiseStatus,
+    /// How often it suspected a primary since its start, by reason.
+    pub suspicions: BTreeMap<String, u64>,
+    /// Rejected messages by reason.
+    pub rejects: BTreeMap<String, u64>,
+    /// The same by sender and reason. `nobody` if the sender is not known.
+    pub rejects_by: BTreeMap<String, BTreeMap<String, u64>>,
+    /// What the other replicas last said of themselves.
+    pub peers: Vec<PeerStatus>,
+}
 
 /// The amounts of data that other members can cause a replica to hold.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -36,6 +92,83 @@ pub struct Sizes {
 }
 
 impl<S: Service> Replica<S> {
+    /// Returns the replica's status.
+    #[must_use]
+    pub fn status(&self) -> ReplicaStatus {
+        let mut rejects = BTreeMap::<String, u64>::new();
+        let mut rejects_by = BTreeMap::<String, BTreeMap<String, u64>>::new();
+        for ((from, why), n) in &self.rejects {
+            let why = format!("{why:?}");
+            *rejects.entry(why.clone()).or_default() += n;
+            let from = from.map_or_else(|| "nobody".to_owned(), |from| from.to_string());
+            rejects_by.entry(from).or_default().insert(why, *n);
+        }
+        let suspicions = self.views.suspicions.iter().map(|(why, n)| (format!("{why:?}"), *n));
+        ReplicaStatus {
+            id: self.me.0,
+            view: self.view.0,
+            primary: self.cluster.primary(self.view).0,
+            active: self.views.active,
+            suspects: self.views.suspects,
+            view_changes: self.views.left,
+            last_executed: self.settled().0,
+            undone: self.undecided.undone,
+            last_stable: self.log.low().0,
+            transferring: self.transfer.is_some(),
+            listening: self
+                .recovering
+                .as_ref()
+                .map(|recovering| recovering.bounds.map(|(seq, view)| (seq.0, view.0))),
+            diverged: self.is_diverged(),
+            replaced: self.is_replaced(),
+            lacking: self.repair.len(),
+            mended: self.repair.repaired,
+            waiting: self.pool.waiting(),
+            promises: self.promises.status(self.now.mono),
+            suspicions: suspicions.collect(),
+            rejects,
+            rejects_by,
+            peers: self.peers.status(),
+        }
+    }
+
+    /// The service's tree after [`Self::executed`], for tools and checks.
+    #[must_use]
+    pub fn tree(&self) -> &Tree {
+        self.settled_state().map_or_else(|| self.state.tree(), Savepoint::tree)
+    }
+
+    /// The agreed [level](crate::level) after [`Self::executed`].
+    #[must_use]
+    pub fn level(&self) -> u32 {
+        self.state.level_of(self.tree())
+    }
+
+    /// The agreed time of the last operation up to [`Self::executed`].
+    #[must_use]
+    pub fn time(&self) -> Wall {
+        self.settled_state().map_or_else(|| self.state.time(), Savepoint::time)
+    }
+
+    /// The last sequence number that is decided and executed. Later batches may have been executed
+    /// that can still be undone.
+    #[must_use]
+    pub fn executed(&self) -> Seq {
+        self.settled()
+    }
+
+    /// The digest of the batch that was decided for `seq`, while it is in the log.
+    #[must_use]
+    pub fn decided(&self, seq: Seq) -> Option<Digest> {
+        self.log.get(seq).and_then(|slot| slot.decided)
+    }
+
+    /// Computes the digest of the whole state from scratch. Slow: for checks only.
+    #[must_use]
+    pub fn digest_from_scratch(&self) -> Digest {
+        self.state.digest_from_scratch(&self.cluster.id, self.settled_state())
+    }
+
     /// The replica's view, or the one to which it has promised to move.
     #[must_use]
     pub fn view(&self) -> View {

@@ -13,10 +13,10 @@ use bftfs_state::Tree;
 use crate::auth::Reject;
 use crate::codec;
 use crate::config::MESSAGE_STEPS_MAX;
-use crate::engine::{Input, Record, To};
-use crate::message::{Checkpoint, Message, NewView, StateRoot, Succession};
+use crate::engine::{Record, To};
+use crate::message::{Checkpoint, Message, StateRoot, Succession};
 use crate::service::Service;
-use crate::types::{Lsn, Principal, ReplicaId, Seq, View};
+use crate::types::{Principal, ReplicaId, Seq};
 
 use super::budget::Work;
 use super::checkpoint::is_certificate;
@@ -179,15 +179,6 @@ impl<S: Service> Replica<S> {
         self.last_of_epoch().is_some_and(|last| seq > last) && !self.ignores_end_of_epoch()
     }
 
-    /// The view after the present one, or the one after that if its primary cannot begin the next,
-    /// because it recovers without its state. Replicas that do not know that yet follow.
-    pub(super) fn next_view(&self) -> View {
-        let next = self.view.next();
-        let primary = self.cluster.primary(next);
-        let listens = self.peers.recovering().any(|(id, ..)| id == primary);
-        if listens && self.cluster.n() > 1 { next.next() } else { next }
-    }
-
     /// Another replica sent changes of the members with their proofs. Those that lead on from here
     /// take effect at the end of this step, and those that led here are kept for others.
     pub(super) fn on_members(
@@ -240,26 +231,5 @@ impl<S: Service> Replica<S> {
         }
         self.send(To::One(from), message);
         Ok(())
-    }
-
-    /// Verifies that the primary of its view signed a NEW-VIEW.
-    pub(super) fn check_signer(&self, new_view: &NewView) -> Result<(), Reject> {
-        let primary = self.cluster.primary(new_view.view);
-        let key = self.cluster.replicas.get(primary.0 as usize).ok_or(Reject::Role)?;
-        new_view.verify(&self.cluster, key)
-    }
-
-    /// A replica that has stopped because it was replaced or removed still shows the others the
-    /// proof. It may be the only correct one that has it.
-    pub(super) fn part(&mut self, input: &Input) {
-        let Input::Message(Principal::Replica(from), message) = input else { return };
-        let low = self.log.low();
-        let lags = matches!(&**message, Message::Status(status) if status.stable < low);
-        if self.is_replaced()
-            && lags
-            && let Some(data) = self.stable_data()
-        {
-            self.send_after(Lsn(0), To::One(Principal::Replica(*from)), data);
-        }
     }
 }

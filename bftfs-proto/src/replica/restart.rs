@@ -19,7 +19,6 @@ use crate::types::{Lsn, Now, ReplicaId, Seq, View};
 #[cfg(feature = "faults")]
 use super::Fault;
 use super::checkpoint::Checkpoints;
-use super::execution::Answers;
 use super::fast_path::FastPath;
 use super::fetch::Fetches;
 use super::log::{Accepted, Log, Slot};
@@ -28,12 +27,15 @@ use super::peers::Peers;
 use super::pool::Pool;
 use super::postponed::Postponed;
 use super::promises::Promises;
+use super::proposal::NextSeq;
 use super::repair::Repair;
-use super::request::{NextSeq, Signatures};
+use super::replies::Answers;
+use super::request::Signatures;
 use super::scheduling::Scheduling;
 use super::state::State;
 use super::tentative::Undecided;
-use super::view_change::{Views, certificate_of, last_chosen};
+use super::view_change::{certificate_of, last_chosen};
+use super::views::Views;
 use super::{Replica, Start};
 
 /// The identity and environment of a replica.

@@ -33,17 +33,6 @@ const OVERLOOKED_BATCHES: u64 = 2 * PIPELINE_BATCHES;
 const BAD_TIME_NANOS: u64 = 1_000_000_000;
 /// How long the speed of a new primary does not count.
 const GRACE_NANOS: u64 = 2_000_000_000;
-/// The number of batches after which the mean counts.
-const MEASURED_MIN: u64 = 16;
-/// The mean time for which a primary may always let requests wait.
-const SLOW_NANOS: u64 = 20_000_000;
-/// It may also let them wait for this many times the duration of the rest of the protocol.
-const SLOW_FACTOR: u64 = 4;
-/// The longest wait that counts, as a multiple of the permitted mean. Three such waits within eight
-/// batches make the primary slow; a single one never does.
-const OUTLIER_FACTOR: u64 = 4;
-/// Requests are executed fast if they take less than this fraction of the view timeout in the mean.
-const FAST_PART: u64 = 8;
 
 /// Why a replica suspects its primary.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -60,58 +49,6 @@ pub(super) enum Suspicion {
     Unfair,
     /// It proposes times that are far from this replica's clock.
     Clock,
-}
-
-/// How well the primary of a view has served so far, as measured by one backup.
-#[derive(Clone, Copy, Debug, Default)]
-pub(super) struct PrimaryStats {
-    /// The mean time from the arrival of a request to its pre-prepare, in nanoseconds.
-    waited: u64,
-    /// The mean time from there to the execution, for which the primary is not responsible.
-    rest: u64,
-    measured: u64,
-    /// It signed an invalid message, or the operator wants another primary.
-    rejected: bool,
-    /// When it last proposed a time that is too far from this replica's clock.
-    bad_time_at: Option<Mono>,
-    /// When it sent the latest of the proposals that were executed so far.
-    proposed: Mono,
-    /// Until when its pipeline was full, as far as this replica knows. The primary had to wait
-    /// itself.
-    full_until: Mono,
-}
-
-impl PrimaryStats {
-    /// Marks the primary as one that must be replaced.
-    pub(super) fn reject(&mut self) {
-        self.rejected = true;
-    }
-
-    /// Adds a measurement. The `rest` is not known of a batch that was executed early.
-    fn measure(&mut self, waited: u64, rest: Option<u64>) {
-        let mean = |old: u64, new: u64| old - old / 8 + new / 8;
-        // Limits the effect of a single long wait, which may have any cause.
-        self.waited = mean(self.waited, waited.min(self.slow().saturating_mul(OUTLIER_FACTOR)));
-        self.rest = rest.map_or(self.rest, |rest| mean(self.rest, rest));
-        self.measured += 1;
-    }
-
-    /// Whether requests are executed so fast that half the timeout would be plenty. True at most
-    /// once in [`MEASURED_MIN`] batches.
-    fn is_fast(&self, timeout: u64) -> bool {
-        self.measured.is_multiple_of(MEASURED_MIN)
-            && self.waited.saturating_add(self.rest) < timeout / FAST_PART
-    }
-
-    fn is_slow(&self) -> bool {
-        self.measured >= MEASURED_MIN && self.waited > self.slow()
-    }
-
-    /// The mean time for which the primary may let requests wait. Grows with the load, so that the
-    /// backups of a busy cluster do not forward what the primary has.
-    fn slow(&self) -> u64 {
-        SLOW_NANOS.max(self.rest.saturating_mul(SLOW_FACTOR))
-    }
 }
 
 impl<S: Service> Replica<S> {
@@ -188,15 +125,6 @@ impl<S: Service> Replica<S> {
     pub(super) fn reject_primary(&mut self) {
         self.views.primary_stats.reject();
         self.review_primary();
-    }
-
-    /// Ends the promises to clients and, as the primary, the view: the others follow at once.
-    pub(super) fn prepare_to_stop(&mut self) {
-        self.promises.end_all(self.now.mono);
-        self.send_votes();
-        if self.leads() && self.cluster.n() > 1 {
-            self.leave_view(self.view.next());
-        }
     }
 
     /// Called once in a STATUS period: withdraws a suspicion if the primary serves after all,
@@ -448,46 +376,5 @@ fn holds_requests(slot: &Slot, view: View) -> bool {
     match known.next() {
         Some(known) => !known.batch.requests.is_empty(),
         None => slot.chosen.is_some_and(|(of, _)| of == view),
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use alloc::vec::Vec;
-
-    use super::*;
-
-    /// The batches after which the timeout is halved, if each of `batches` takes this long.
-    fn halvings(batches: u64, waited: u64, rest: u64, timeout: u64) -> Vec<u64> {
-        let mut primary_stats = PrimaryStats::default();
-        let mut halves = || {
-            primary_stats.measure(waited, Some(rest));
-            primary_stats.is_fast(timeout)
-        };
-        (1..=batches).filter(|_| halves()).collect()
-    }
-
-    #[test]
-    fn a_fast_view_halves_the_timeout() {
-        assert_eq!(halvings(50, 10, 80, 1000), [16, 32, 48]);
-        assert_eq!(halvings(50, 100, 80, 1000), [0; 0], "the primary takes too long");
-        assert_eq!(halvings(50, 10, 180, 1000), [0; 0], "all that follows takes too long");
-        assert_eq!(halvings(15, 0, 0, 1000), [0; 0], "it has not shown it yet");
-    }
-
-    /// Whether a primary is slow after this many recent batches have waited for `waited`.
-    fn is_slow_after(outliers: usize, waited: u64) -> bool {
-        let mut primary_stats = PrimaryStats::default();
-        (0..64).for_each(|_| primary_stats.measure(1_000_000, Some(2_000_000)));
-        (0..outliers).for_each(|_| primary_stats.measure(waited, Some(2_000_000)));
-        primary_stats.is_slow()
-    }
-
-    #[test]
-    fn a_primary_is_slow_after_repeated_delays_but_not_after_one() {
-        assert!(!is_slow_after(1, 3_600_000_000_000), "a whole hour");
-        assert!(is_slow_after(3, 100_000_000));
-        assert!(!is_slow_after(64, SLOW_NANOS), "as long as it may");
-        assert!(is_slow_after(64, SLOW_NANOS * 2));
     }
 }

@@ -22,7 +22,7 @@ use crate::types::{ReplicaId, Seq};
 
 use super::Replica;
 use super::choice::disproves;
-use super::view_change::Proof;
+use super::views::Proof;
 
 impl<S: Service> Replica<S> {
     /// Sends a view change, after the promise to leave the view is durable.

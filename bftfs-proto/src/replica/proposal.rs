@@ -1,0 +1,143 @@
+//! The primary proposes batches (OSDI'99 section 4.2).
+
+use alloc::collections::BTreeMap;
+use alloc::vec::Vec;
+
+use bftfs_state::Digest;
+
+use crate::config::PIPELINE_BATCHES;
+use crate::engine::{Record, To};
+use crate::message::{Batch, Message, PrePrepare, Tag};
+use crate::service::Service;
+use crate::types::{ClientId, Lsn, Seq};
+
+use super::Replica;
+use super::pool::Signed;
+
+/// The sequence number that the primary assigns next. Only these methods change it.
+#[derive(Debug)]
+pub(super) struct NextSeq(Seq);
+
+impl NextSeq {
+    /// The number after the last executed one.
+    pub(super) fn after(executed: Seq) -> Self {
+        Self(executed.next())
+    }
+
+    pub(super) fn get(&self) -> Seq {
+        self.0
+    }
+
+    fn take(&mut self) -> Seq {
+        let seq = self.0;
+        self.0 = seq.next();
+        seq
+    }
+
+    /// Skips the numbers up to `seq`, which are in use.
+    pub(super) fn skip(&mut self, seq: Seq) {
+        self.0 = self.0.max(seq.next());
+    }
+
+    /// Begins a view in which `last` is the highest number in use. Numbers above it that earlier
+    /// views assigned are free again.
+    pub(super) fn begin_view(&mut self, last: Seq) {
+        self.0 = last.next();
+    }
+}
+
+impl<S: Service> Replica<S> {
+    /// Proposes batches while the pipeline has room. Requests that arrive in the meantime are
+    /// collected for the next batch, so batches grow with the load and no timer is needed.
+    pub(super) fn propose(&mut self) {
+        if !self.may_propose() {
+            return;
+        }
+        let last = self.last_to_propose();
+        while self.next_seq.get() <= last {
+            let trusting = self.proposes_unsigned();
+            let patient = self.checks_all_of_forgers();
+            let (cluster, state, signatures) = (&self.cluster, &self.state, &mut self.signatures);
+            let mut forgers: BTreeMap<ClientId, Tag> = BTreeMap::new();
+            let requests = self.pool.next_batch(cluster.batch_bytes, |digest, body| {
+                let request = &body.request;
+                if state.is_done(request) {
+                    return false;
+                }
+                // After one invalid signature of a client, its other signatures are not checked.
+                let known = !patient && forgers.contains_key(&request.client);
+                let good = body.is_checked()
+                    || trusting
+                    || (!known && signatures.is_signed(cluster, digest, request));
+                if !good && body.signed == Signed::Claimed {
+                    forgers.entry(request.client).or_insert_with(|| request.tag());
+                }
+                good
+            });
+            forgers.into_iter().for_each(|(client, tag)| self.reject_forger(client, tag));
+            if requests.is_empty() {
+                return;
+            }
+            let fast = requests.len() == 1 && self.may_hurry();
+            self.propose_batch(requests, fast);
+        }
+    }
+
+    /// Whether a single request may take the fast path: all replicas take part, and at most one
+    /// batch is in flight, so that batches grow with the load. A client that waits for each answer
+    /// may have the last one before this replica has executed it.
+    fn may_hurry(&self) -> bool {
+        self.fast_path.is_open() && self.next_seq.get().0 <= self.state.executed().0 + 2
+    }
+
+    fn last_to_propose(&mut self) -> Seq {
+        let last = Seq(self.state.executed().0 + PIPELINE_BATCHES).min(self.log.high());
+        let end = self.last_of_epoch().filter(|_| !self.ignores_end_of_epoch());
+        end.map_or(last, |end| last.min(end))
+    }
+
+    fn may_propose(&self) -> bool {
+        self.leads() && self.transfer.is_none()
+    }
+
+    /// Proposes a batch at once, while the journal is written. The proposal is no vote: this
+    /// replica votes like the others, once the batch is durable.
+    fn propose_batch(&mut self, requests: Vec<Digest>, fast: bool) {
+        let batch = Batch { requests, time: self.now.wall };
+        let (view, seq) = (self.view, self.next_seq.take());
+        let after = self.name_view();
+        let message = Message::PrePrepare(PrePrepare { view, seq, batch: batch.clone(), fast });
+        self.send_after(after, To::Replicas, message);
+        self.accept(seq, batch, fast);
+    }
+
+    /// Returns the record after which this replica may propose: one that names its view. If it
+    /// finds that after a restart, it proposes nothing more in that view.
+    fn name_view(&mut self) -> Lsn {
+        if let Some(named) = self.views.named {
+            return named;
+        }
+        if self.cluster.n() > 1 {
+            self.append(Record::View(self.view));
+        }
+        *self.views.named.insert(self.appended)
+    }
+
+    /// Called once in a STATUS period: proposes empty batches while another replica needs them to
+    /// recover without its state, or new members wait for a stable checkpoint. A replica cannot ask
+    /// for more than the windows that it missed.
+    pub(super) fn propose_empty_batches(&mut self) {
+        let low = self.log.low();
+        let near = Seq(low.0 + 2 * self.cluster.window);
+        let awaited = self.peers.recovering().any(|(_, _, (seq, _))| low < seq && seq <= near);
+        if !(awaited || self.last_of_epoch().is_some()) || !self.may_propose() {
+            return;
+        }
+        // Those who wait come first.
+        self.propose();
+        let last = self.last_to_propose();
+        while self.next_seq.get() <= last {
+            self.propose_batch(Vec::new(), false);
+        }
+    }
+}

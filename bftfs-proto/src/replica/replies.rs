@@ -1,0 +1,256 @@
+//! What clients are told: replies, fast reads (OSDI'99 sections 4.2, 5.1), recalls and leases.
+
+use alloc::collections::BTreeMap;
+use alloc::vec::Vec;
+
+use bftfs_state::Digest;
+
+use crate::auth::Reject;
+use crate::config::RESULT_INLINE_BYTES_MAX;
+use crate::engine::To;
+use crate::message::{Answer, Basis, Lease, Message, Promise, Read, Reply, Tag};
+use crate::service::Service;
+use crate::types::{ClientId, Lsn, Principal, ReplicaId, Seq, SessionId, Wall};
+
+use super::Replica;
+use super::state::CachedAnswer;
+
+/// Total size of the large answers that are kept.
+const ANSWERS_BYTES_MAX: usize = 64 << 20;
+
+/// The client and the request under which a large answer is kept.
+type AnswerKey = (ClientId, Tag);
+
+/// The most recent large answers.
+#[derive(Debug, Default)]
+pub(super) struct Answers {
+    by_tag: BTreeMap<AnswerKey, (u64, Seq, Answer)>,
+    by_age: BTreeMap<u64, AnswerKey>,
+    counter: u64,
+    bytes: usize,
+}
+
+impl Answers {
+    pub(super) fn get(&self, key: &AnswerKey) -> Option<Answer> {
+        self.by_tag.get(key).map(|(.., answer)| answer.clone())
+    }
+
+    pub(super) fn bytes(&self) -> usize {
+        self.bytes
+    }
+
+    /// The last batch of which an answer is kept.
+    pub(super) fn last(&self) -> Option<Seq> {
+        self.by_tag.values().map(|(_, seq, _)| *seq).max()
+    }
+
+    pub(super) fn keep(&mut self, key: AnswerKey, seq: Seq, answer: Answer) {
+        self.bytes += answer.bytes();
+        self.counter += 1;
+        self.by_age.insert(self.counter, key);
+        if let Some((age, _, old)) = self.by_tag.insert(key, (self.counter, seq, answer)) {
+            self.by_age.remove(&age);
+            self.bytes -= old.bytes();
+        }
+        while self.bytes > ANSWERS_BYTES_MAX
+            && let Some((_, key)) = self.by_age.pop_first()
+        {
+            if let Some((.., answer)) = self.by_tag.remove(&key) {
+                self.bytes -= answer.bytes();
+            }
+        }
+    }
+
+    /// Drops the answers of batch `seq` and later ones, which were undone.
+    pub(super) fn forget_from(&mut self, seq: Seq) {
+        let undone = |(_, (_, of, _)): &(&AnswerKey, &(u64, Seq, Answer))| *of >= seq;
+        let undone: Vec<AnswerKey> =
+            self.by_tag.iter().filter(undone).map(|(key, _)| *key).collect();
+        for (age, _, answer) in undone.iter().filter_map(|key| self.by_tag.remove(key)) {
+            self.by_age.remove(&age);
+            self.bytes -= answer.bytes();
+        }
+    }
+}
+
+impl<S: Service> Replica<S> {
+    pub(super) fn answer(
+        &mut self,
+        client: ClientId,
+        tag: Tag,
+        replier: ReplicaId,
+        basis: Basis,
+        answer: Answer,
+        promise: Promise,
+    ) {
+        let digest = answer.digest(&self.cluster.id);
+        let size = answer.size();
+        let whole = answer.bytes() <= RESULT_INLINE_BYTES_MAX || replier == self.me;
+        let answer = whole.then_some(answer);
+        self.reply(client, Reply { tag, basis, digest, answer, size, promise });
+    }
+
+    /// Sends an answer, or withholds it until clients have dropped what was recalled. All answers
+    /// to clients pass here.
+    fn reply(&mut self, client: ClientId, reply: Reply) {
+        let (tag, reply) = (reply.tag, Message::Reply(reply));
+        let after = if self.answers_before_sync() { Lsn(0) } else { self.executed_lsn };
+        let reply = if self.answers_before_recalls(tag) {
+            Some(reply)
+        } else {
+            self.promises.pass(client, after, reply, self.now.mono)
+        };
+        if let Some(reply) = reply {
+            self.send_after(after, To::One(Principal::Client(client)), reply);
+        }
+    }
+
+    /// Repeats the reply to a request that was executed before and is decided, with the full answer
+    /// if it is still here. It bears no promise, since the first one may be lost: the client must
+    /// not rely on earlier ones.
+    pub(super) fn answer_again(
+        &mut self,
+        client: ClientId,
+        tag: Tag,
+        kept: CachedAnswer,
+        basis: Basis,
+    ) {
+        let (digest, answer) = match (kept, self.answers.get(&(client, tag))) {
+            (CachedAnswer::Whole(answer), _) | (CachedAnswer::Digest(_), Some(answer)) => {
+                (answer.digest(&self.cluster.id), Some(answer))
+            }
+            (CachedAnswer::Digest(digest), None) => (digest, None),
+        };
+        // A forgotten answer may have had any size.
+        let size = answer.as_ref().map_or(u32::MAX, Answer::size);
+        let promise = Promise::default();
+        self.reply(client, Reply { tag, basis, digest, answer, size, promise });
+    }
+
+    /// Repeats the reply to a request that was executed, at once or when that is decided. Other
+    /// batches may be undecided, but the answer does not depend on them.
+    pub(super) fn answer_when_decided(
+        &mut self,
+        client: ClientId,
+        tag: Tag,
+        digest: &Digest,
+        kept: CachedAnswer,
+    ) {
+        if !self.owe(digest) {
+            self.answer_again(client, tag, kept, Basis::DECIDED);
+        }
+    }
+
+    /// Answers a fast read iff
+    /// - the client belongs to the cluster and owns the session (else the reply says so);
+    /// - this replica has executed everything again that it had executed before a restart;
+    /// - it can say what the answer depends on ([`Self::basis`]);
+    /// - the service considers the operation read-only in the present state (else the reply says
+    ///   so).
+    ///
+    /// The answer contains the version of the state that was read. Without it, two replicas could
+    /// agree on equal bytes from before a change and after it was reverted.
+    pub(super) fn on_read(&mut self, from: ClientId, read: &Read) -> Result<(), Reject> {
+        if !self.cluster.clients.contains_key(&from) {
+            return Err(Reject::Role);
+        }
+        let early = self.state.executed() < self.read_barrier && !self.ignores_read_barrier();
+        if early || self.transfer.is_some() || !self.has_begun() {
+            return Err(Reject::Stale);
+        }
+        let answer = match self.state.has_session(from, read.session) {
+            Some(true) => self.state.query(from, read.session, &read.operation),
+            Some(false) => Ok(Answer::NoSession),
+            None => return Err(Reject::Stale),
+        };
+        let answer = match answer {
+            Ok(Answer::Read(result, _, objects)) if self.omits_versions() => {
+                Answer::Read(result, Wall(0), objects)
+            }
+            Ok(answer) => answer,
+            Err(_) if self.cluster.n() == 1 => self.state.unreadable(),
+            Err(damaged) => {
+                self.repair_block(damaged);
+                return Err(Reject::Damaged);
+            }
+        };
+        let basis = self.basis_of_read(&answer).ok_or(Reject::Stale)?;
+        let objects = if let Answer::Read(_, _, objects) = &answer { &objects[..] } else { &[] };
+        let promise = self.promises.promise(read.session, objects, self.now.mono);
+        let tag = Tag::Read(read.session, read.number);
+        self.answer(from, tag, read.replier, basis, answer, promise);
+        Ok(())
+    }
+
+    /// A client without an answer to a large request offers the request again. A replica that has
+    /// the request does not need it twice; it replies if the request was refused permanently. A
+    /// replica that has executed it repeats its reply.
+    pub(super) fn on_offer(
+        &mut self,
+        from: ClientId,
+        tag: Tag,
+        digest: &Digest,
+    ) -> Result<(), Reject> {
+        let body = self.pool.get(digest).filter(|body| !body.is_executed());
+        if let Some(request) = body.map(|body| body.request.clone()) {
+            self.answer_if_final(from, &request);
+        } else if let Some(answer) = self.known_answer(from, tag) {
+            self.answer_when_decided(from, tag, digest, CachedAnswer::Whole(answer));
+        } else {
+            let to = To::One(Principal::Client(from));
+            self.send_after(self.executed_lsn, to, Message::Want(tag));
+        }
+        Ok(())
+    }
+
+    fn known_answer(&self, client: ClientId, tag: Tag) -> Option<Answer> {
+        self.answers.get(&(client, tag)).or_else(|| self.state.cached_answer(client, tag))
+    }
+
+    /// A client asks for the full answer of which it has the digest. It believes that already.
+    pub(super) fn on_ask(&mut self, from: ClientId, tag: Tag) -> Result<(), Reject> {
+        let answer = self.known_answer(from, tag).ok_or(Reject::Stale)?;
+        let basis = self.basis(self.state.executed()).ok_or(Reject::Stale)?;
+        let (digest, size) = (answer.digest(&self.cluster.id), answer.size());
+        let (answer, promise) = (Some(answer), Promise::default());
+        self.reply(from, Reply { tag, basis, digest, answer, size, promise });
+        Ok(())
+    }
+
+    /// Sends recalls, and the answers that need not wait for them any longer.
+    pub(super) fn keep_promises(&mut self) {
+        let now = self.now.mono;
+        for (client, message) in self.promises.recalls(now) {
+            // A recall reveals nothing, so it need not wait for the journal.
+            self.send_after(Lsn(0), To::One(Principal::Client(client)), message);
+        }
+        for held in self.promises.release(now) {
+            self.send_after(held.after, To::One(Principal::Client(held.to)), held.message);
+        }
+    }
+
+    /// Extends the lease of a session iff this replica knows the session and it belongs to the
+    /// client.
+    pub(super) fn on_renew(
+        &mut self,
+        from: ClientId,
+        session: SessionId,
+        wanted: Lease,
+    ) -> Result<(), Reject> {
+        let nanos = self.cluster.lease_nanos;
+        if nanos == 0 || self.state.has_session(from, session) != Some(true) {
+            return Err(Reject::Stale);
+        }
+        // Who has not answered a recall must do so first. Otherwise others could wait for ever.
+        let now = self.now.mono;
+        if wanted.number != 0 && self.promises.owes(session, now) && !self.extends_owed_leases() {
+            return Err(Reject::Stale);
+        }
+        let lease = self.promises.renew(session, from, wanted, now, nanos);
+        let lease = lease.ok_or(Reject::Stale)?;
+        let message = Message::Renewed(session, lease);
+        // After a restart, the journal must show that there may be promises.
+        self.send_after(self.executed_lsn, To::One(Principal::Client(from)), message);
+        Ok(())
+    }
+}
