@@ -81,6 +81,7 @@ pub use restart::{Contradiction, Loaded, Setup};
 use checkpoint::Checkpoints;
 pub(crate) use checkpoint::is_certificate;
 use fast_path::FastPath;
+use faults::Faults;
 use fetch::Fetches;
 use log::Log;
 use members::NextEpoch;
@@ -170,8 +171,7 @@ pub struct Replica<S> {
     outputs: VecDeque<Output>,
     /// The number of the last record appended.
     appended: Lsn,
-    #[cfg(feature = "faults")]
-    fault: Option<Fault>,
+    faults: Faults,
 }
 
 /// Why a replica stops for good.

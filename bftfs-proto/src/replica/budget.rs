@@ -72,7 +72,7 @@ impl<S: Service> Replica<S> {
     /// # Errors
     /// [`Reject::Quota`] if the replica has no budget left. The work must not be done then.
     pub(super) fn charge(&mut self, from: ReplicaId, work: Work) -> Result<(), Reject> {
-        if self.ignores_budgets() {
+        if self.faults.ignores_budgets() {
             return Ok(());
         }
         let part = FAULTY_PART * self.cluster.f().max(1) as u64;
@@ -84,7 +84,7 @@ impl<S: Service> Replica<S> {
     pub(super) fn reject_forger(&mut self, client: ClientId, tag: Tag) {
         self.count_reject(Some(Principal::Client(client)), Reject::Signature);
         self.outputs.push_back(Output::Close(client, tag));
-        if !self.checks_all_of_forgers() {
+        if !self.faults.checks_all_of_forgers() {
             *self.forgeries.entry(Principal::Client(client)).or_default() += 1;
             self.pool.discard_unchecked(client);
         }

@@ -86,7 +86,7 @@ impl<S: Service> Replica<S> {
     }
 
     fn send_stable(&mut self, to: ReplicaId) {
-        if let Some(data) = self.stable_data().filter(|_| !self.hides_stable()) {
+        if let Some(data) = self.stable_data().filter(|_| !self.faults.hides_stable()) {
             self.send_to(to, data);
         }
     }
@@ -116,7 +116,7 @@ impl<S: Service> Replica<S> {
         let decided = |(seq, slot): (Seq, &Slot)| Some((seq, slot.decided?));
         let after = self.log.iter().filter(|(seq, _)| *seq > executed);
         let batches: Vec<(Seq, Digest)> = after.filter_map(decided).collect();
-        if !batches.is_empty() && !self.hides_decided() {
+        if !batches.is_empty() && !self.faults.hides_decided() {
             self.send_to(to, Message::Decided(Decided { batches }));
         }
     }
@@ -126,7 +126,7 @@ impl<S: Service> Replica<S> {
     /// quorum, if the faulty replica does not answer.
     pub(super) fn notify_out_of_view(&mut self, seq: Seq) {
         let decided = self.log.get(seq).and_then(|slot| slot.decided);
-        let sends = self.views.active && !self.hides_decided();
+        let sends = self.views.active && !self.faults.hides_decided();
         let Some(digest) = decided.filter(|_| sends) else { return };
         for id in self.peers.out_of_view() {
             self.send_to(id, Message::Decided(Decided { batches: alloc::vec![(seq, digest)] }));
@@ -167,7 +167,7 @@ impl<S: Service> Replica<S> {
 
     /// Decides a batch that w replicas claim was committed. One of them is correct.
     pub(super) fn on_decided(&mut self, from: ReplicaId, decided: &Decided) -> Result<(), Reject> {
-        let weak = if self.believes_one_claim() { 1 } else { self.cluster.weak() };
+        let weak = if self.faults.believes_one_claim() { 1 } else { self.cluster.weak() };
         for (seq, digest) in &decided.batches {
             if *seq <= self.settled() || self.is_beyond_epoch(*seq) {
                 continue;

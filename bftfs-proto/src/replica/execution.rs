@@ -185,7 +185,8 @@ impl<S: Service> Replica<S> {
     ) -> Result<Executed, Digest> {
         // A damaged block is only noticed while the batch is being executed.
         let before = self.state.savepoint();
-        let proposed = if self.executes_at_local_time() { self.now.wall } else { batch.time };
+        let proposed =
+            if self.faults.executes_at_local_time() { self.now.wall } else { batch.time };
         self.state.footprint();
         let first = self.state.begin(seq, digest, proposed, requests.len());
         let expired = self.state.footprint().changed;

@@ -37,9 +37,9 @@ macro_rules! faults {
         }
 
         /// One predicate for each fault, for the rule that it breaks.
-        impl<S: Service> Replica<S> {
-            $($(pub(super) fn $predicate(&self) -> bool {
-                self.has_fault(Fault::$fault)
+        impl Faults {
+            $($(pub(super) fn $predicate(self) -> bool {
+                self.has(Fault::$fault)
             })?)*
         }
     };
@@ -210,22 +210,29 @@ impl FromStr for Fault {
     }
 }
 
-impl<S: Service> Replica<S> {
+/// The fault that is injected into a replica, if any.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Faults {
+    #[cfg(feature = "faults")]
+    pub(super) injected: Option<Fault>,
+}
+
+impl Faults {
     /// Whether this fault is injected.
     #[cfg(feature = "faults")]
-    pub(super) fn has_fault(&self, fault: Fault) -> bool {
-        self.fault == Some(fault)
+    fn has(self, fault: Fault) -> bool {
+        self.injected == Some(fault)
     }
 
     /// Whether this fault is injected: none is.
     #[cfg(not(feature = "faults"))]
     #[expect(clippy::unused_self, reason = "with the feature it depends on the replica")]
-    pub(super) const fn has_fault(&self, _: Fault) -> bool {
+    const fn has(self, _: Fault) -> bool {
         false
     }
 
     /// Whether the answer with this tag does not wait for recalls.
-    pub(super) fn answers_before_recalls(&self, tag: Tag) -> bool {
+    pub(super) fn answers_before_recalls(self, tag: Tag) -> bool {
         if matches!(tag, Tag::Read(..)) {
             self.answers_reads_early()
         } else {
@@ -235,10 +242,12 @@ impl<S: Service> Replica<S> {
 
     /// Whether view changes report prepared batches that a later view disproves. Omitting those
     /// hides two faults of the choice.
-    pub(super) fn reports_disproved(&self) -> bool {
-        self.has_fault(Fault::PreparedFirst) || self.has_fault(Fault::AnyLater)
+    pub(super) fn reports_disproved(self) -> bool {
+        self.has(Fault::PreparedFirst) || self.has(Fault::AnyLater)
     }
+}
 
+impl<S: Service> Replica<S> {
     /// Signs the present state, although it may be undone.
     pub(super) fn sign_undecided(&mut self) {
         let (cluster, seq) = (&self.cluster.id, self.state.executed());
@@ -249,8 +258,8 @@ impl<S: Service> Replica<S> {
 
     /// The choice that follows from these view changes, as this replica computes it.
     pub(super) fn choice_from(&self, changes: &[ViewChange]) -> Option<Choice> {
-        let mut choice = choose_breaking(&self.cluster, changes, |fault| self.has_fault(fault))?;
-        if self.cuts_null_batches() {
+        let mut choice = choose_breaking(&self.cluster, changes, |fault| self.faults.has(fault))?;
+        if self.faults.cuts_null_batches() {
             let null = Batch::null().digest(&self.cluster.id);
             let used = choice.chosen.iter().rposition(|digest| *digest != null);
             choice.chosen.truncate(used.map_or(0, |last| last + 1));
@@ -260,11 +269,11 @@ impl<S: Service> Replica<S> {
 
     /// The view changes as a faulty primary reads them.
     pub(super) fn with_faulty_reading(&self, mut changes: Vec<ViewChange>) -> Vec<ViewChange> {
-        if self.ignores_other_checkpoints() {
+        if self.faults.ignores_other_checkpoints() {
             let stable = changes.iter().map(|change| change.stable).max();
             changes.retain(|change| Some(change.stable) == stable);
         }
-        if self.trusts_latest_claim() {
+        if self.faults.trusts_latest_claim() {
             let mut said: Vec<_> = changes.iter().flat_map(|c| c.prepared.clone()).collect();
             said.sort_by_key(|vote| (vote.seq, core::cmp::Reverse(vote.view)));
             said.dedup_by_key(|vote| vote.seq);

@@ -62,7 +62,9 @@ impl<S: Service> Replica<S> {
         let members = self.state.members_of(state, self.cluster.members.generation);
         match members.filter(|members| self.cluster.is_followed_by(members, root.seq)) {
             Some(members) => self.chain.prove(&self.cluster, &members, certificate, root).is_ok(),
-            None => is_certificate(certificate, &self.cluster) || self.accepts_any_certificate(),
+            None => {
+                is_certificate(certificate, &self.cluster) || self.faults.accepts_any_certificate()
+            }
         }
     }
 
@@ -116,7 +118,7 @@ impl<S: Service> Replica<S> {
             return;
         }
         self.next_epoch.last = (None, None);
-        if !self.counts_former_votes() {
+        if !self.faults.counts_former_votes() {
             self.forget_former(&changed.into_keys().collect::<Vec<_>>());
         }
         let last = self.cluster.members.generation - 1;
@@ -176,7 +178,7 @@ impl<S: Service> Replica<S> {
 
     /// Whether this batch belongs to the next epoch, among other members.
     pub(super) fn is_beyond_epoch(&mut self, seq: Seq) -> bool {
-        self.last_of_epoch().is_some_and(|last| seq > last) && !self.ignores_end_of_epoch()
+        self.last_of_epoch().is_some_and(|last| seq > last) && !self.faults.ignores_end_of_epoch()
     }
 
     /// Another replica sent changes of the members with their proofs. Those that lead on from here

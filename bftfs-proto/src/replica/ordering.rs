@@ -31,7 +31,7 @@ impl<S: Service> Replica<S> {
         if view != self.view || !self.views.active {
             return Err(Reject::View);
         }
-        if from != self.cluster.primary(view) && !self.accepts_any_proposer() {
+        if from != self.cluster.primary(view) && !self.faults.accepts_any_proposer() {
             return Err(Reject::Role);
         }
         if seq <= self.views.base() {
@@ -53,7 +53,7 @@ impl<S: Service> Replica<S> {
         }
         let proposed = (self.now.mono, self.waited(&batch.requests));
         self.observe_service(&batch.requests);
-        let counts_as_vote = self.counts_proposals();
+        let counts_as_vote = self.faults.counts_proposals();
         let fast = fast && self.fast_path.may_follow();
         if let Some(slot) = self.log.get_mut(seq) {
             if counts_as_vote {
@@ -81,10 +81,14 @@ impl<S: Service> Replica<S> {
         let restarted = self.now.mono.0.saturating_sub(self.start.at.0) < TIME_RESUME_NANOS;
         let last = self.start.last_time.0;
         let near = last.saturating_sub(TIME_LAG_NANOS)..=last.saturating_add(TIME_BOUND_NANOS);
-        let resumes = restarted && (near.contains(&proposed.0) || self.accepts_any_age());
+        let resumes = restarted && (near.contains(&proposed.0) || self.faults.accepts_any_age());
         let ahead = proposed.0 > wall.saturating_add(TIME_BOUND_NANOS);
         let behind = proposed.0 < wall.saturating_sub(TIME_LAG_NANOS) && !resumes;
-        if (ahead || behind) && !self.accepts_any_time() { Err(Reject::Time) } else { Ok(()) }
+        if (ahead || behind) && !self.faults.accepts_any_time() {
+            Err(Reject::Time)
+        } else {
+            Ok(())
+        }
     }
 
     /// Accepts the proposal for `seq` when it is within the pipeline and all of its requests are
@@ -130,7 +134,7 @@ impl<S: Service> Replica<S> {
     /// executed everything below them. The replicas whose votes it needs have prepared that before.
     /// A replica that lags accepts the proposal when it has caught up.
     fn is_within_pipeline(&self, seq: Seq) -> bool {
-        seq.0 <= self.prepared_to().0 + PIPELINE_BATCHES || self.accepts_any_distance()
+        seq.0 <= self.prepared_to().0 + PIPELINE_BATCHES || self.faults.accepts_any_distance()
     }
 
     /// The highest sequence number up to which every batch is prepared or decided here.
@@ -232,7 +236,7 @@ impl<S: Service> Replica<S> {
     /// The vote as it is counted: unchanged, unless a fault is injected.
     fn counted_vote(&self, vote: Vote) -> Vote {
         let accepted = self.log.get(vote.seq).and_then(|slot| slot.accepted.as_ref());
-        match accepted.filter(|_| self.counts_any_digest()) {
+        match accepted.filter(|_| self.faults.counts_any_digest()) {
             Some(accepted) => Vote { digest: accepted.digest, ..vote },
             None => vote,
         }
@@ -265,11 +269,11 @@ impl<S: Service> Replica<S> {
         if view != self.view || !self.views.active || slot.prepared == Some((view, digest)) {
             return;
         }
-        if !slot.is_prepared(&self.cluster) && !self.skips_prepare_quorum() {
+        if !slot.is_prepared(&self.cluster) && !self.faults.skips_prepare_quorum() {
             return;
         }
         // Before the commit: a replica that has sent it must not forget it.
-        if !self.skips_prepared_record() {
+        if !self.faults.skips_prepared_record() {
             self.append(Record::Prepared { view, seq, digest });
         }
         let (me, lsn) = (self.me, self.appended);
@@ -311,7 +315,7 @@ impl<S: Service> Replica<S> {
     /// If the batch is committed locally, it is decided. Then executes everything that is ready.
     pub(super) fn try_commit(&mut self, seq: Seq) {
         let Some(slot) = self.log.get(seq) else { return };
-        let committed = slot.is_committed_local(&self.cluster) || self.skips_commit_quorum();
+        let committed = slot.is_committed_local(&self.cluster) || self.faults.skips_commit_quorum();
         if slot.decided.is_some() || !committed {
             return;
         }
@@ -335,7 +339,7 @@ impl<S: Service> Replica<S> {
         let requests = &batch.requests;
         requests.len() <= 1
             || self.pool.bytes_of(requests) <= self.cluster.batch_bytes
-            || self.accepts_any_size()
+            || self.faults.accepts_any_size()
     }
 
     /// The requests of `batch` that this replica does not have.

@@ -55,8 +55,8 @@ impl<S: Service> Replica<S> {
         }
         let last = self.last_to_propose();
         while self.next_seq.get() <= last {
-            let trusting = self.proposes_unsigned();
-            let patient = self.checks_all_of_forgers();
+            let trusting = self.faults.proposes_unsigned();
+            let patient = self.faults.checks_all_of_forgers();
             let (cluster, state, signatures) = (&self.cluster, &self.state, &mut self.signatures);
             let mut forgers: BTreeMap<ClientId, Tag> = BTreeMap::new();
             let requests = self.pool.next_batch(cluster.batch_bytes, |digest, body| {
@@ -92,7 +92,7 @@ impl<S: Service> Replica<S> {
 
     fn last_to_propose(&mut self) -> Seq {
         let last = Seq(self.state.executed().0 + PIPELINE_BATCHES).min(self.log.high());
-        let end = self.last_of_epoch().filter(|_| !self.ignores_end_of_epoch());
+        let end = self.last_of_epoch().filter(|_| !self.faults.ignores_end_of_epoch());
         end.map_or(last, |end| last.min(end))
     }
 

@@ -66,7 +66,7 @@ impl<S: Service> Replica<S> {
         let due = self.peers.recovering().find(|(_, peer, (seq, wanted))| {
             let recent = peer.granted_view.is_some_and(|(at, _)| now < at.after(GRANTED_NANOS));
             let within = peer.granted_view.is_some_and(|(_, last)| *wanted <= last);
-            let may = !recent || within || self.grants_any_view();
+            let may = !recent || within || self.faults.grants_any_view();
             *seq <= low && (view.next()..=near).contains(wanted) && may
         });
         let Some((id, _, (_, wanted))) = due else { return };

@@ -95,7 +95,7 @@ impl<S: Service> Replica<S> {
         if !self.repair.awaits(&digest) {
             return Err(Reject::Unasked);
         }
-        if !is_block(&digest, &bytes) && !self.accepts_any_block() {
+        if !is_block(&digest, &bytes) && !self.faults.accepts_any_block() {
             return Err(Reject::Hash);
         }
         self.repair.damaged.remove(&digest);

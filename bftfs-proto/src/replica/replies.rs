@@ -94,8 +94,8 @@ impl<S: Service> Replica<S> {
     /// to clients pass here.
     fn reply(&mut self, client: ClientId, reply: Reply) {
         let (tag, reply) = (reply.tag, Message::Reply(reply));
-        let after = if self.answers_before_sync() { Lsn(0) } else { self.executed_lsn };
-        let reply = if self.answers_before_recalls(tag) {
+        let after = if self.faults.answers_before_sync() { Lsn(0) } else { self.executed_lsn };
+        let reply = if self.faults.answers_before_recalls(tag) {
             Some(reply)
         } else {
             self.promises.pass(client, after, reply, self.now.mono)
@@ -154,7 +154,8 @@ impl<S: Service> Replica<S> {
         if !self.cluster.clients.contains_key(&from) {
             return Err(Reject::Role);
         }
-        let early = self.state.executed() < self.read_barrier && !self.ignores_read_barrier();
+        let early =
+            self.state.executed() < self.read_barrier && !self.faults.ignores_read_barrier();
         if early || self.transfer.is_some() || !self.has_begun() {
             return Err(Reject::Stale);
         }
@@ -164,7 +165,7 @@ impl<S: Service> Replica<S> {
             None => return Err(Reject::Stale),
         };
         let answer = match answer {
-            Ok(Answer::Read(result, _, objects)) if self.omits_versions() => {
+            Ok(Answer::Read(result, _, objects)) if self.faults.omits_versions() => {
                 Answer::Read(result, Wall(0), objects)
             }
             Ok(answer) => answer,
@@ -243,7 +244,10 @@ impl<S: Service> Replica<S> {
         }
         // Who has not answered a recall must do so first. Otherwise others could wait for ever.
         let now = self.now.mono;
-        if wanted.number != 0 && self.promises.owes(session, now) && !self.extends_owed_leases() {
+        if wanted.number != 0
+            && self.promises.owes(session, now)
+            && !self.faults.extends_owed_leases()
+        {
             return Err(Reject::Stale);
         }
         let lease = self.promises.renew(session, from, wanted, now, nanos);

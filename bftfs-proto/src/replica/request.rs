@@ -33,7 +33,7 @@ impl<S: Service> Replica<S> {
             return Err(Reject::Stale);
         }
         let digest = request.digest(&self.cluster.id);
-        let room = self.pool.has_room(&request) || self.ignores_quota();
+        let room = self.pool.has_room(&request) || self.faults.ignores_quota();
         let room = room && !self.is_forger(from);
         if !self.blocked.contains_key(&digest) && !room {
             return Err(Reject::Quota);
@@ -50,7 +50,7 @@ impl<S: Service> Replica<S> {
         match self.state.request_state(request) {
             RequestState::Executed(kept) => {
                 self.fast_path.miss();
-                if !self.answers_only_once() {
+                if !self.faults.answers_only_once() {
                     let digest = request.digest(&self.cluster.id);
                     self.answer_when_decided(from, request.tag(), &digest, kept);
                 }

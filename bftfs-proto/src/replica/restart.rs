@@ -20,6 +20,7 @@ use crate::types::{Lsn, Now, ReplicaId, Seq, View};
 use super::Fault;
 use super::checkpoint::Checkpoints;
 use super::fast_path::FastPath;
+use super::faults::Faults;
 use super::fetch::Fetches;
 use super::log::{Accepted, Log, Slot};
 use super::members::NextEpoch;
@@ -119,7 +120,7 @@ impl<S: Service> Replica<S> {
     /// may be valid. Only a replica without a checkpoint and without records is new: a checkpoint
     /// may have emptied the journal.
     fn respect_earlier_promises(&mut self, is_new: bool) {
-        if !is_new && !self.ignores_earlier_promises() {
+        if !is_new && !self.faults.ignores_earlier_promises() {
             self.promises = Promises::starting_at(self.now, self.cluster.lease_nanos);
         }
     }
@@ -146,7 +147,7 @@ impl<S: Service> Replica<S> {
         records: Vec<Record>,
     ) -> Result<Self, Contradiction> {
         let (mut replica, root, stable) = Self::load(setup, service, now, loaded, &records);
-        replica.fault = Some(fault);
+        replica.faults.injected = Some(fault);
         replica.respect_earlier_promises(root.is_none() && records.is_empty());
         replica.state.reopens = fault == Fault::OpenTwice;
         replica.restore(records, root, stable)?;
@@ -271,8 +272,7 @@ impl<S: Service> Replica<S> {
             rejects: BTreeMap::new(),
             outputs: VecDeque::new(),
             appended: Lsn(0),
-            #[cfg(feature = "faults")]
-            fault: None,
+            faults: Faults::default(),
         }
     }
 
@@ -281,7 +281,7 @@ impl<S: Service> Replica<S> {
             return Ok(());
         }
         match record {
-            Record::View(_) if self.forgets_promised_view() => {}
+            Record::View(_) if self.faults.forgets_promised_view() => {}
             Record::View(view) => {
                 self.view = self.view.max(view);
                 self.views.named = Some(Lsn(0));
@@ -336,7 +336,7 @@ impl<S: Service> Replica<S> {
     ) -> Result<(), Contradiction> {
         self.restore_bodies(seq, &batch, requests);
         // It may have been answered on the fast path.
-        if !self.reads_before_accepted() {
+        if !self.faults.reads_before_accepted() {
             self.read_barrier = self.read_barrier.max(seq);
         }
         let digest = batch.digest(&self.cluster.id);
@@ -452,7 +452,7 @@ impl<S: Service> Replica<S> {
     /// proposals are sent before they are durable. It must not propose others for their numbers.
     fn may_have_forgotten_proposals(&self) -> bool {
         let proposed = self.leads() && self.views.named.is_some();
-        proposed && self.cluster.n() > 1 && !self.resumes_proposals()
+        proposed && self.cluster.n() > 1 && !self.faults.resumes_proposals()
     }
 
     /// Requests of batches that this view has not reached must be proposed again.

@@ -65,7 +65,7 @@ impl<S: Service> Replica<S> {
             return None;
         }
         let due = |since, patience| {
-            if self.ignores_own_delays() {
+            if self.faults.ignores_own_delays() {
                 return Mono::after(since, patience);
             }
             self.scheduling.due(since, patience)
@@ -82,7 +82,7 @@ impl<S: Service> Replica<S> {
 
     /// Whether this replica was itself delayed, so that it cannot judge its primary.
     fn is_late(&self) -> bool {
-        self.scheduling.is_late(self.now.mono) && !self.ignores_own_delays()
+        self.scheduling.is_late(self.now.mono) && !self.faults.ignores_own_delays()
     }
 
     /// Whether this replica lags, so that it cannot judge its primary.
@@ -211,7 +211,7 @@ impl<S: Service> Replica<S> {
                 self.judge_request(digest);
                 self.pool.executed(digest);
             }
-            RequestState::Refused(answer) if !self.suspects_for_refused() => {
+            RequestState::Refused(answer) if !self.faults.suspects_for_refused() => {
                 if answer == Answer::Forgotten {
                     self.pool.executed(digest);
                 } else {
@@ -220,7 +220,7 @@ impl<S: Service> Replica<S> {
             }
             RequestState::Fresh | RequestState::Refused(_)
                 if body.is_checked()
-                    || self.suspects_for_unsigned()
+                    || self.faults.suspects_for_unsigned()
                     || self.signatures.is_signed(&self.cluster, digest, &body.request) =>
             {
                 self.pool.mark_verified(digest);

@@ -78,7 +78,7 @@ impl<S: Service> Replica<S> {
 
     /// The state after [`Self::settled`], if later batches were executed.
     pub(super) fn settled_state(&self) -> Option<&Savepoint> {
-        self.undecided.before().filter(|_| !self.shows_undecided())
+        self.undecided.before().filter(|_| !self.faults.shows_undecided())
     }
 
     /// Whether the last executed batch ends with a checkpoint that has not been taken. It contains
@@ -111,7 +111,7 @@ impl<S: Service> Replica<S> {
         let (fast, owed) = (voted != Some(digest), BTreeSet::new());
         let executed = Tentative { seq, digest, batch, before, until, history, fast, owed };
         self.undecided.batches.push_back(executed);
-        if self.signs_undecided() && self.awaits_checkpoint() {
+        if self.faults.signs_undecided() && self.awaits_checkpoint() {
             self.sign_undecided();
         }
     }
@@ -258,7 +258,7 @@ impl<S: Service> Replica<S> {
         self.undecided.undone += undone.len() as u64;
         for digest in undone.iter().flat_map(|batch| &batch.batch.requests) {
             self.pool.wait_again(digest);
-            if self.loses_undone_requests() {
+            if self.faults.loses_undone_requests() {
                 self.pool.executed(digest);
             }
         }
@@ -266,7 +266,7 @@ impl<S: Service> Replica<S> {
             assert!(first.seq == seq, "batches are undone from one on");
             self.state.roll_back(first.before);
         }
-        if !self.keeps_undone_answers() {
+        if !self.faults.keeps_undone_answers() {
             self.answers.forget_from(seq);
         }
         self.considered_to = self.considered_to.min(self.state.executed());

@@ -135,7 +135,7 @@ impl<S: Service> Replica<S> {
             return Err(Reject::Stale);
         }
         self.charge(from, Work::Signatures(certificate.len()))?;
-        if !is_certificate(&certificate, &self.cluster) && !self.accepts_any_certificate() {
+        if !is_certificate(&certificate, &self.cluster) && !self.faults.accepts_any_certificate() {
             return Err(Reject::Signature);
         }
         if !wanted {
@@ -211,7 +211,7 @@ impl<S: Service> Replica<S> {
     }
 
     fn take_block(&mut self, digest: Digest, bytes: Bytes) -> Result<(), Reject> {
-        let accepts_all = self.accepts_any_block();
+        let accepts_all = self.faults.accepts_any_block();
         let transfer = self.transfer.as_mut().filter(|t| t.missing.contains(&digest));
         let Some(transfer) = transfer else { return self.store_repaired(digest, bytes) };
         let children = match block_children(&digest, &bytes) {
@@ -275,7 +275,7 @@ impl<S: Service> Replica<S> {
         self.executed_since = seq;
         self.checkpoints.install(root, transfer.certificate);
         self.cut_log(seq);
-        if !self.transfers_silently() {
+        if !self.faults.transfers_silently() {
             self.promises.recall_all(self.now.mono);
         }
         // Before the requests are dropped from the pool, which knows who waits for them.

@@ -94,7 +94,7 @@ impl<S: Service> Replica<S> {
         let beyond = self.views.changes.values().map(|change| change.view);
         let mut beyond: Vec<View> = beyond.filter(|to| *to > view).collect();
         beyond.sort_unstable_by(|a, b| b.cmp(a));
-        let enough = if self.follows_one_change() { 1 } else { self.cluster.weak() };
+        let enough = if self.faults.follows_one_change() { 1 } else { self.cluster.weak() };
         if let Some(target) = beyond.get(enough - 1) {
             self.leave_view(*target);
             return;
@@ -214,14 +214,15 @@ impl<S: Service> Replica<S> {
         let signatures = 1 + unchecked.map(ViewChange::signatures).sum::<usize>();
         self.charge(from, Work::Signatures(signatures))?;
         self.check_signer(&new_view)?;
-        let known =
-            |change: &ViewChange| self.views.has_checked(change) || self.accepts_unsigned_changes();
+        let known = |change: &ViewChange| {
+            self.views.has_checked(change) || self.faults.accepts_unsigned_changes()
+        };
         let checked =
             check_new_view(&new_view, &self.cluster, known, |changes| self.choice_from(changes));
         if checked == Err(Reject::Stale) {
             return checked;
         }
-        let accepts_all = self.accepts_any_choice() || self.trusts_latest_claim();
+        let accepts_all = self.faults.accepts_any_choice() || self.faults.trusts_latest_claim();
         if checked.is_err() && !accepts_all {
             self.accuse(Evidence::NewViews(vec![new_view]));
             if view == self.view {
@@ -264,7 +265,7 @@ impl<S: Service> Replica<S> {
         self.views.new_view = Some(new_view.clone());
         // The view is not active yet, so nothing is proposed before the choice is adopted.
         self.on_stable(certificate);
-        if !self.loses_requests() {
+        if !self.faults.loses_requests() {
             self.pool.requeue();
         }
         self.views.active = true;
@@ -324,7 +325,7 @@ impl<S: Service> Replica<S> {
                 }
                 self.try_accept(seq);
             }
-            None if self.loses_chosen_batch() => {}
+            None if self.faults.loses_chosen_batch() => {}
             None => self.fetch(crate::message::Fetch::Batch(digest)),
         }
     }
@@ -359,7 +360,9 @@ impl<S: Service> Replica<S> {
     }
 
     pub(super) fn send_new_view(&mut self, to: ReplicaId) {
-        if let Some(new_view) = self.views.new_view.clone().filter(|_| !self.hides_new_view()) {
+        if let Some(new_view) =
+            self.views.new_view.clone().filter(|_| !self.faults.hides_new_view())
+        {
             self.send_to(to, Message::NewView(new_view));
         }
     }

@@ -43,14 +43,14 @@ impl<S: Service> Replica<S> {
         let (mut prepared, mut accepted) = (Vec::new(), Vec::new());
         for (seq, slot) in self.log.iter().filter(|(seq, _)| open.contains(seq)) {
             let vote = slot.prepared.map(|(view, digest)| Vote { view, seq, digest });
-            let begun = self.views.new_view.as_ref().filter(|_| !self.reports_disproved());
+            let begun = self.views.new_view.as_ref().filter(|_| !self.faults.reports_disproved());
             let disproved = |vote: &Vote| begun.is_some_and(|begun| self.disproves(begun, vote));
             prepared.extend(vote.filter(|vote| !disproved(vote)));
             let last = slot.accepted.as_ref();
             accepted.extend(last.map(|a| Vote { view: a.view, seq, digest: a.digest }));
         }
         let chosen = self.chosen_by_last_view().filter(|vote| open.contains(&vote.seq)).collect();
-        prepared.retain(|_| !self.omits_prepared());
+        prepared.retain(|_| !self.faults.omits_prepared());
         let (certificate, signature) = (certificate.clone(), Signature::NONE);
         let change = ViewChange {
             replica: self.me,
@@ -85,7 +85,7 @@ impl<S: Service> Replica<S> {
     pub(super) fn send_refutation(&mut self, from: ReplicaId, change: &ViewChange) {
         let Some(begun) = &self.views.new_view else { return };
         let wrong = change.prepared.iter().any(|vote| self.disproves(begun, vote));
-        let shows = wrong && !self.hides_disproof();
+        let shows = wrong && !self.faults.hides_disproof();
         if shows && self.views.admit(from, Proof::Refutation, self.now.mono).is_ok() {
             self.send_new_view(from);
         }
