@@ -35,6 +35,7 @@ mod inspect;
 mod log;
 mod members;
 mod ordering;
+mod outputs;
 mod peers;
 mod pool;
 mod postponed;
@@ -56,16 +57,15 @@ mod view_change;
 mod view_change_contents;
 mod views;
 
-use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
+use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::sync::Arc;
 
 use bftfs_state::{Digest, Source};
 
 use crate::auth::{Reject, Signer};
 use crate::chain::Chain;
-use crate::codec;
-use crate::config::{Cluster, RECORD_BYTES_MAX};
-use crate::engine::{Input, Output, Record, To};
+use crate::config::Cluster;
+use crate::engine::{Input, Output, To};
 use crate::message::Message;
 use crate::service::Service;
 use crate::types::{ClientId, Lsn, Mono, Now, Principal, ReplicaId, Seq, View, Wall};
@@ -85,6 +85,7 @@ use faults::Faults;
 use fetch::Fetches;
 use log::Log;
 use members::NextEpoch;
+use outputs::Outputs;
 use peers::Peers;
 use pool::Pool;
 use postponed::Postponed;
@@ -168,9 +169,7 @@ pub struct Replica<S> {
     next_epoch: NextEpoch,
     /// By sender, if it is known.
     rejects: BTreeMap<(Option<Principal>, Reject), u64>,
-    outputs: VecDeque<Output>,
-    /// The number of the last record appended.
-    appended: Lsn,
+    outputs: Outputs,
     faults: Faults,
 }
 
@@ -360,7 +359,7 @@ impl<S: Service> Replica<S> {
             self.propose();
             self.settle();
         }
-        self.outputs.pop_front()
+        self.outputs.pop()
     }
 
     /// When [`Input::Timeout`] is due.
@@ -385,26 +384,16 @@ impl<S: Service> Replica<S> {
         self.is_primary() && self.views.active && self.may_vote()
     }
 
-    fn append(&mut self, record: Record) {
-        assert!(codec::size(&record) <= RECORD_BYTES_MAX, "a record fits the journal");
-        self.appended.0 += 1;
-        self.outputs.push_back(Output::Append(record));
+    /// Sends a message to the other replicas after everything appended so far is durable.
+    fn broadcast(&mut self, message: Message) {
+        self.broadcast_after(self.outputs.appended(), message);
     }
 
-    /// Sends a message after everything appended so far is durable.
-    fn send(&mut self, to: To, message: Message) {
-        self.send_after(self.appended, to, message);
-    }
-
-    fn send_after(&mut self, after: Lsn, to: To, message: Message) {
+    fn broadcast_after(&mut self, after: Lsn, message: Message) {
         // A cluster of one has no other replicas.
-        if to != To::Replicas || self.cluster.n() > 1 {
-            self.outputs.push_back(Output::Send { to, message, after });
+        if self.cluster.n() > 1 {
+            self.outputs.push(Output::Send { to: To::Replicas, message, after });
         }
-    }
-
-    fn send_to(&mut self, to: ReplicaId, message: Message) {
-        self.send(To::One(Principal::Replica(to)), message);
     }
 
     /// Invariants of `docs/protocol.md` that concern one replica.

@@ -83,7 +83,7 @@ impl<S: Service> Replica<S> {
     /// sent, and drops the client's other unchecked requests.
     pub(super) fn reject_forger(&mut self, client: ClientId, tag: Tag) {
         self.count_reject(Some(Principal::Client(client)), Reject::Signature);
-        self.outputs.push_back(Output::Close(client, tag));
+        self.outputs.push(Output::Close(client, tag));
         if !self.faults.checks_all_of_forgers() {
             *self.forgeries.entry(Principal::Client(client)).or_default() += 1;
             self.pool.discard_unchecked(client);

@@ -9,7 +9,7 @@ use bftfs_state::Digest;
 
 use crate::auth::Reject;
 use crate::config::{STATUS_BUSY_NANOS, STATUS_IDLE_NANOS};
-use crate::engine::{Input, Output, To};
+use crate::engine::{Input, Output};
 use crate::message::{Batch, Data, Decided, Fetch, Message, PrePrepare, SlotStatus, Status, Vote};
 use crate::service::Service;
 use crate::types::{Lsn, Mono, Principal, ReplicaId, Seq};
@@ -49,7 +49,7 @@ impl<S: Service> Replica<S> {
             executed,
             slots,
         };
-        self.send(To::Replicas, Message::Status(status));
+        self.broadcast(Message::Status(status));
     }
 
     /// Sends a peer what it has missed, at most once in a STATUS period.
@@ -74,7 +74,7 @@ impl<S: Service> Replica<S> {
         }
         let known = self.cluster.members.generation;
         if status.view.epoch() > known {
-            self.send_to(from, Message::AskMembers(known));
+            self.outputs.send_to(from, Message::AskMembers(known));
         }
         if status.stable < self.log.low() {
             self.send_stable(from);
@@ -87,7 +87,7 @@ impl<S: Service> Replica<S> {
 
     fn send_stable(&mut self, to: ReplicaId) {
         if let Some(data) = self.stable_data().filter(|_| !self.faults.hides_stable()) {
-            self.send_to(to, data);
+            self.outputs.send_to(to, data);
         }
     }
 
@@ -108,7 +108,7 @@ impl<S: Service> Replica<S> {
             && lags
             && let Some(data) = self.stable_data()
         {
-            self.send_after(Lsn(0), To::One(Principal::Replica(*from)), data);
+            self.outputs.send_after(Lsn(0), Principal::Replica(*from), data);
         }
     }
 
@@ -117,7 +117,7 @@ impl<S: Service> Replica<S> {
         let after = self.log.iter().filter(|(seq, _)| *seq > executed);
         let batches: Vec<(Seq, Digest)> = after.filter_map(decided).collect();
         if !batches.is_empty() && !self.faults.hides_decided() {
-            self.send_to(to, Message::Decided(Decided { batches }));
+            self.outputs.send_to(to, Message::Decided(Decided { batches }));
         }
     }
 
@@ -129,7 +129,8 @@ impl<S: Service> Replica<S> {
         let sends = self.views.active && !self.faults.hides_decided();
         let Some(digest) = decided.filter(|_| sends) else { return };
         for id in self.peers.out_of_view() {
-            self.send_to(id, Message::Decided(Decided { batches: alloc::vec![(seq, digest)] }));
+            self.outputs
+                .send_to(id, Message::Decided(Decided { batches: alloc::vec![(seq, digest)] }));
         }
     }
 
@@ -162,7 +163,7 @@ impl<S: Service> Replica<S> {
         }
         messages.extend((!prepares.is_empty()).then_some(Message::Prepare(prepares)));
         messages.extend((!commits.is_empty()).then_some(Message::Commit(commits)));
-        messages.into_iter().for_each(|message| self.send_to(to, message));
+        messages.into_iter().for_each(|message| self.outputs.send_to(to, message));
     }
 
     /// Decides a batch that w replicas claim was committed. One of them is correct.
@@ -196,20 +197,20 @@ impl<S: Service> Replica<S> {
                 Fetch::Request(digest) => {
                     if let Some(body) = self.pool.get(digest) {
                         let request = body.request.clone();
-                        self.send_to(from, Message::Data(Data::Request(request)));
+                        self.outputs.send_to(from, Message::Data(Data::Request(request)));
                     }
                 }
                 Fetch::Batch(digest) => {
                     let found = self.log.iter().find_map(|(_, slot)| slot.batch(digest));
                     if let Some(batch) = found.cloned() {
-                        self.send_to(from, Message::Data(Data::Batch(batch)));
+                        self.outputs.send_to(from, Message::Data(Data::Batch(batch)));
                     }
                 }
                 Fetch::Stable(seq) if self.log.low() >= *seq => self.send_stable(from),
                 Fetch::Stable(_) => {}
                 Fetch::Block(digest) => {
                     let to = Principal::Replica(from);
-                    self.outputs.push_back(Output::Serve(to, *digest));
+                    self.outputs.push(Output::Serve(to, *digest));
                 }
             }
         }

@@ -7,7 +7,7 @@ use alloc::vec::Vec;
 
 use crate::auth::Reject;
 use crate::config::Cluster;
-use crate::engine::{Output, Record, Snapshots, To};
+use crate::engine::{Output, Record, Snapshots};
 use crate::evidence::Evidence;
 use crate::message::{Checkpoint, Fetch, Message, StateRoot};
 use crate::service::Service;
@@ -159,8 +159,8 @@ impl<S: Service> Replica<S> {
         self.checkpoints.own.insert(seq, root);
         self.checkpoints.unstored.insert(seq, snapshots);
         let claim = self.claim_checkpoint(&root);
-        self.append(Record::Claimed(claim.clone(), self.executed_since));
-        self.send(To::Replicas, Message::Checkpoint(claim));
+        self.outputs.append(Record::Claimed(claim.clone(), self.executed_since));
+        self.broadcast(Message::Checkpoint(claim));
         // A cluster of one may have certified a state with a block that was damaged since. It signs
         // the present state again.
         let proven = self.checkpoints.ahead.first().is_some_and(|claim| claim.seq == seq);
@@ -185,7 +185,7 @@ impl<S: Service> Replica<S> {
         let own = self.checkpoints.claims.get(&self.me).into_iter().flatten();
         let claims: Vec<_> =
             own.filter(|(seq, _)| **seq > stable).map(|(_, c)| c.clone()).collect();
-        claims.into_iter().for_each(|claim| self.send_to(to, Message::Checkpoint(claim)));
+        claims.into_iter().for_each(|claim| self.outputs.send_to(to, Message::Checkpoint(claim)));
     }
 
     /// Stores a checkpoint iff its sequence number is a multiple of K above the stable one and its
@@ -244,7 +244,7 @@ impl<S: Service> Replica<S> {
         }
         let root = *own;
         // Before the log and the journal are truncated: the certificate replaces what they drop.
-        self.append(Record::Stable(certificate.clone(), root));
+        self.outputs.append(Record::Stable(certificate.clone(), root));
         self.checkpoints.stable = certificate;
         for claim in self.checkpoints.claims_at(seq) {
             // Whoever has used up its budget is judged another time.
@@ -266,7 +266,7 @@ impl<S: Service> Replica<S> {
     fn store_checkpoints(&mut self, stable: Seq) {
         let later = self.checkpoints.unstored.split_off(&stable.next());
         let now = core::mem::replace(&mut self.checkpoints.unstored, later);
-        self.outputs.extend(now.into_values().map(Box::new).map(Output::Checkpoint));
+        now.into_values().for_each(|own| self.outputs.push(Output::Checkpoint(Box::new(own))));
     }
 
     /// Stops permanently, because the state of this replica cannot be correct.
@@ -305,16 +305,16 @@ impl<S: Service> Replica<S> {
         self.checkpoints.truncated = seq;
         // These records have no sequence number. They must be written again before the journal
         // drops the segment that contains them.
-        self.append(Record::View(self.view));
+        self.outputs.append(Record::View(self.view));
         if let Some(new_view) = self.views.new_view.clone() {
-            self.append(Record::NewView(new_view));
+            self.outputs.append(Record::NewView(new_view));
         }
         if let Some(claim) = self.checkpoints.claimed(self.me) {
-            self.append(Record::Claimed(claim, self.executed_since));
+            self.outputs.append(Record::Claimed(claim, self.executed_since));
         }
         if let Some(root) = self.checkpoints.own(self.log.low()).copied() {
-            self.append(Record::Stable(self.checkpoints.stable.clone(), root));
+            self.outputs.append(Record::Stable(self.checkpoints.stable.clone(), root));
         }
-        self.outputs.push_back(Output::Truncate(seq));
+        self.outputs.push(Output::Truncate(seq));
     }
 }

@@ -111,7 +111,7 @@ impl<S: Service> Replica<S> {
         let offence = (accused, evidence.name());
         if !self.accused.contains(&offence) && evidence.holds(&self.cluster) {
             self.accused.insert(offence);
-            self.outputs.push_back(Output::Accuse(accused, Box::new(evidence)));
+            self.outputs.push(Output::Accuse(accused, Box::new(evidence)));
         }
     }
 

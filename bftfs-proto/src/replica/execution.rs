@@ -6,7 +6,7 @@ use bftfs_state::Digest;
 
 use crate::caching::{Footprint, Scope};
 use crate::config::{NUDGE_BYTES_MAX, PIPELINE_BATCHES, RESULT_CACHED_BYTES_MAX};
-use crate::engine::{Record, To};
+use crate::engine::Record;
 use crate::message::{Answer, Batch, Body, Fetch, Message, Promise, Request};
 use crate::service::{Nudge, Service};
 use crate::types::{Lsn, Object, Principal, Seq, Wall};
@@ -151,8 +151,8 @@ impl<S: Service> Replica<S> {
     fn nudge(&mut self) {
         for (client, Nudge { session, about }) in self.state.nudged() {
             assert!(about.len() <= NUDGE_BYTES_MAX, "a nudge is small");
-            let to = To::One(Principal::Client(client));
-            self.send_after(self.executed_lsn, to, Message::Nudge(session, about));
+            let to = Principal::Client(client);
+            self.outputs.send_after(self.executed_lsn, to, Message::Nudge(session, about));
         }
     }
 
@@ -216,7 +216,11 @@ impl<S: Service> Replica<S> {
         if let Some(slot) = own {
             return slot.voted_lsn.max(self.executed_lsn);
         }
-        self.append(Record::Learned { seq, batch: batch.clone(), requests: requests.to_vec() });
-        self.appended
+        self.outputs.append(Record::Learned {
+            seq,
+            batch: batch.clone(),
+            requests: requests.to_vec(),
+        });
+        self.outputs.appended()
     }
 }

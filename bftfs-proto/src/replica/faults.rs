@@ -3,12 +3,10 @@
 //! Each is a fault that an implementation of the protocol once had, or the omission of a rule that
 //! looks unnecessary. Without the feature `faults`, none can be injected.
 
+use alloc::vec::Vec;
 use core::fmt;
 use core::str::FromStr;
 
-use alloc::vec::Vec;
-
-use crate::engine::To;
 use crate::message::{Batch, Checkpoint, Message, Tag, ViewChange};
 use crate::service::Service;
 
@@ -253,7 +251,7 @@ impl<S: Service> Replica<S> {
         let (cluster, seq) = (&self.cluster.id, self.state.executed());
         let state = self.state.digest_from_scratch(cluster, None);
         let claim = Checkpoint::sign(cluster, &self.signer, self.me, seq, state);
-        self.send(To::Replicas, Message::Checkpoint(claim));
+        self.broadcast(Message::Checkpoint(claim));
     }
 
     /// The choice that follows from these view changes, as this replica computes it.

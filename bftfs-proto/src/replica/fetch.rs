@@ -223,7 +223,7 @@ impl<S: Service> Replica<S> {
         self.fetches.add_unanswered(silent);
         for (id, wanted) in wanted {
             for part in wanted.chunks(BATCH_REQUESTS_MAX) {
-                self.send_to(id, Message::Fetch(part.to_vec()));
+                self.outputs.send_to(id, Message::Fetch(part.to_vec()));
             }
         }
     }

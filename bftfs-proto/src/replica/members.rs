@@ -13,7 +13,7 @@ use bftfs_state::Tree;
 use crate::auth::Reject;
 use crate::codec;
 use crate::config::MESSAGE_STEPS_MAX;
-use crate::engine::{Record, To};
+use crate::engine::Record;
 use crate::message::{Checkpoint, Message, StateRoot, Succession};
 use crate::service::Service;
 use crate::types::{Principal, ReplicaId, Seq};
@@ -123,7 +123,7 @@ impl<S: Service> Replica<S> {
         }
         let last = self.cluster.members.generation - 1;
         for client in self.state.clients() {
-            self.send(To::One(Principal::Client(client)), Message::Members(self.chain.after(last)));
+            self.outputs.send(Principal::Client(client), Message::Members(self.chain.after(last)));
         }
         self.enter_epoch();
         for (from, message) in core::mem::take(&mut self.next_epoch.early) {
@@ -133,7 +133,7 @@ impl<S: Service> Replica<S> {
     }
 
     fn append_members(&mut self) {
-        self.append(Record::Members(self.cluster.members.clone(), self.chain.steps()));
+        self.outputs.append(Record::Members(self.cluster.members.clone(), self.chain.steps()));
     }
 
     /// Keeps a message of a later epoch until this replica follows.
@@ -200,7 +200,7 @@ impl<S: Service> Replica<S> {
         if let Some(next) = if follows { Some(last) } else { lacks }
             && is_full
         {
-            self.send_to(from, Message::AskMembers(next));
+            self.outputs.send_to(from, Message::AskMembers(next));
         }
         Ok(())
     }
@@ -213,7 +213,7 @@ impl<S: Service> Replica<S> {
         let others: Vec<ReplicaId> = others.collect();
         self.next_epoch.asked += 1;
         if let Some(to) = others.get(self.next_epoch.asked % others.len().max(1)) {
-            self.send_to(*to, Message::AskMembers(lacks));
+            self.outputs.send_to(*to, Message::AskMembers(lacks));
         }
     }
 
@@ -231,7 +231,7 @@ impl<S: Service> Replica<S> {
         if let Principal::Replica(id) = from {
             self.charge(id, Work::Answer(codec::size(&message)))?;
         }
-        self.send(To::One(from), message);
+        self.outputs.send(from, message);
         Ok(())
     }
 }

@@ -178,12 +178,12 @@ impl<S: Service> Replica<S> {
         }
         // The record of an earlier view already contains the requests.
         let known = self.log.get(seq).is_some_and(|slot| slot.has_accepted(&digest));
-        self.append(if known {
+        self.outputs.append(if known {
             Record::Reaccepted(vote)
         } else {
             Record::Accepted { view, seq, batch: batch.clone(), requests }
         });
-        let lsn = self.appended;
+        let lsn = self.outputs.appended();
         if seq <= self.state.executed() {
             // Answers name the latest view in which it was accepted.
             self.executed_lsn = lsn;
@@ -274,9 +274,9 @@ impl<S: Service> Replica<S> {
         }
         // Before the commit: a replica that has sent it must not forget it.
         if !self.faults.skips_prepared_record() {
-            self.append(Record::Prepared { view, seq, digest });
+            self.outputs.append(Record::Prepared { view, seq, digest });
         }
-        let (me, lsn) = (self.me, self.appended);
+        let (me, lsn) = (self.me, self.outputs.appended());
         if seq <= self.state.executed() {
             // Answers name the latest view in which it was prepared.
             self.executed_lsn = lsn;

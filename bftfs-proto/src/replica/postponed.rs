@@ -7,7 +7,6 @@ use alloc::vec::Vec;
 use core::mem;
 
 use crate::config::{POSTPONED_NANOS, POSTPONED_VOTES};
-use crate::engine::To;
 use crate::message::{Message, Vote};
 use crate::service::Service;
 use crate::types::{Mono, Seq};
@@ -59,14 +58,14 @@ impl<S: Service> Replica<S> {
         self.send_prepares();
         let commits = mem::take(&mut self.postponed.commits);
         if !commits.is_empty() {
-            self.send(To::Replicas, Message::Commit(commits));
+            self.broadcast(Message::Commit(commits));
         }
     }
 
     fn send_prepares(&mut self) {
         let prepares = mem::take(&mut self.postponed.prepares);
         if !prepares.is_empty() {
-            self.send(To::Replicas, Message::Prepare(prepares));
+            self.broadcast(Message::Prepare(prepares));
         }
     }
 }

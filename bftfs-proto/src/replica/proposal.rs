@@ -6,7 +6,7 @@ use alloc::vec::Vec;
 use bftfs_state::Digest;
 
 use crate::config::PIPELINE_BATCHES;
-use crate::engine::{Record, To};
+use crate::engine::Record;
 use crate::message::{Batch, Message, PrePrepare, Tag};
 use crate::service::Service;
 use crate::types::{ClientId, Lsn, Seq};
@@ -107,7 +107,7 @@ impl<S: Service> Replica<S> {
         let (view, seq) = (self.view, self.next_seq.take());
         let after = self.name_view();
         let message = Message::PrePrepare(PrePrepare { view, seq, batch: batch.clone(), fast });
-        self.send_after(after, To::Replicas, message);
+        self.broadcast_after(after, message);
         self.accept(seq, batch, fast);
     }
 
@@ -118,9 +118,9 @@ impl<S: Service> Replica<S> {
             return named;
         }
         if self.cluster.n() > 1 {
-            self.append(Record::View(self.view));
+            self.outputs.append(Record::View(self.view));
         }
-        *self.views.named.insert(self.appended)
+        *self.views.named.insert(self.outputs.appended())
     }
 
     /// Called once in a STATUS period: proposes empty batches while another replica needs them to

@@ -103,7 +103,7 @@ impl<S: Service> Replica<S> {
         recovering.bounds = Some(bounds);
         // What this replica executed and answered reads from lies below as well.
         self.read_barrier = bounds.0;
-        self.append(Record::Recovery(Recovery::Until(bounds.0, bounds.1)));
+        self.outputs.append(Record::Recovery(Recovery::Until(bounds.0, bounds.1)));
     }
 
     /// Votes again once both bounds are reached.
@@ -116,7 +116,7 @@ impl<S: Service> Replica<S> {
             return;
         }
         self.recovering = None;
-        self.append(Record::Recovery(Recovery::Done));
+        self.outputs.append(Record::Recovery(Recovery::Done));
         self.adopt_choice();
         let open: alloc::vec::Vec<Seq> = self.log.iter().map(|(seq, _)| seq).collect();
         open.into_iter().for_each(|seq| self.try_accept(seq));

@@ -7,7 +7,6 @@ use bftfs_state::Digest;
 
 use crate::auth::Reject;
 use crate::config::RESULT_INLINE_BYTES_MAX;
-use crate::engine::To;
 use crate::message::{Answer, Basis, Lease, Message, Promise, Read, Reply, Tag};
 use crate::service::Service;
 use crate::types::{ClientId, Lsn, Principal, ReplicaId, Seq, SessionId, Wall};
@@ -101,7 +100,7 @@ impl<S: Service> Replica<S> {
             self.promises.pass(client, after, reply, self.now.mono)
         };
         if let Some(reply) = reply {
-            self.send_after(after, To::One(Principal::Client(client)), reply);
+            self.outputs.send_after(after, Principal::Client(client), reply);
         }
     }
 
@@ -198,8 +197,8 @@ impl<S: Service> Replica<S> {
         } else if let Some(answer) = self.known_answer(from, tag) {
             self.answer_when_decided(from, tag, digest, CachedAnswer::Whole(answer));
         } else {
-            let to = To::One(Principal::Client(from));
-            self.send_after(self.executed_lsn, to, Message::Want(tag));
+            let to = Principal::Client(from);
+            self.outputs.send_after(self.executed_lsn, to, Message::Want(tag));
         }
         Ok(())
     }
@@ -223,10 +222,10 @@ impl<S: Service> Replica<S> {
         let now = self.now.mono;
         for (client, message) in self.promises.recalls(now) {
             // A recall reveals nothing, so it need not wait for the journal.
-            self.send_after(Lsn(0), To::One(Principal::Client(client)), message);
+            self.outputs.send_after(Lsn(0), Principal::Client(client), message);
         }
         for held in self.promises.release(now) {
-            self.send_after(held.after, To::One(Principal::Client(held.to)), held.message);
+            self.outputs.send_after(held.after, Principal::Client(held.to), held.message);
         }
     }
 
@@ -254,7 +253,7 @@ impl<S: Service> Replica<S> {
         let lease = lease.ok_or(Reject::Stale)?;
         let message = Message::Renewed(session, lease);
         // After a restart, the journal must show that there may be promises.
-        self.send_after(self.executed_lsn, To::One(Principal::Client(from)), message);
+        self.outputs.send_after(self.executed_lsn, Principal::Client(from), message);
         Ok(())
     }
 }

@@ -1,6 +1,6 @@
 //! Restart from the disk: a checkpoint, then the journal (`docs/protocol.md`, restart).
 
-use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
+use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 
@@ -24,6 +24,7 @@ use super::faults::Faults;
 use super::fetch::Fetches;
 use super::log::{Accepted, Log, Slot};
 use super::members::NextEpoch;
+use super::outputs::Outputs;
 use super::peers::Peers;
 use super::pool::Pool;
 use super::postponed::Postponed;
@@ -270,8 +271,7 @@ impl<S: Service> Replica<S> {
             halted: None,
             next_epoch: NextEpoch::default(),
             rejects: BTreeMap::new(),
-            outputs: VecDeque::new(),
-            appended: Lsn(0),
+            outputs: Outputs::default(),
             faults: Faults::default(),
         }
     }

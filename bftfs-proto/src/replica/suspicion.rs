@@ -324,7 +324,7 @@ impl<S: Service> Replica<S> {
         let waiting = self.pool.get(digest).filter(|body| body.is_waiting());
         if let (Some(body), false) = (waiting, self.is_primary()) {
             let message = Message::Data(Data::Request(body.request.clone()));
-            self.send_to(self.cluster.primary(self.view), message);
+            self.outputs.send_to(self.cluster.primary(self.view), message);
         }
     }
 

@@ -204,7 +204,7 @@ impl<S: Service> Replica<S> {
         if decided.fast && prepared != Some(decided.digest) {
             let requests = self.pool.copies(&decided.batch.requests);
             let (seq, batch) = (decided.seq, decided.batch.clone());
-            self.append(Record::Learned { seq, batch, requests });
+            self.outputs.append(Record::Learned { seq, batch, requests });
         }
     }
 

@@ -270,8 +270,8 @@ impl<S: Service> Replica<S> {
         self.repair.drop_all();
         self.undo_undecided();
         self.state.install(&root, sessions, service);
-        self.append(Record::Stable(transfer.certificate.clone(), root));
-        self.executed_lsn = self.appended;
+        self.outputs.append(Record::Stable(transfer.certificate.clone(), root));
+        self.executed_lsn = self.outputs.appended();
         self.executed_since = seq;
         self.checkpoints.install(root, transfer.certificate);
         self.cut_log(seq);
@@ -285,7 +285,7 @@ impl<S: Service> Replica<S> {
         self.pool.discard_if(|request| self.state.is_done(request));
         let mut snapshots = self.state.seal();
         snapshots.rewrite = true;
-        self.outputs.push_back(Output::Checkpoint(Box::new(snapshots)));
+        self.outputs.push(Output::Checkpoint(Box::new(snapshots)));
         self.adopt_choice();
         self.execute_ready();
     }

@@ -14,7 +14,7 @@ use bftfs_state::Digest;
 
 use crate::auth::{Reject, Signature};
 use crate::config::VIEW_TIMEOUT_NANOS_MAX;
-use crate::engine::{Record, To};
+use crate::engine::Record;
 use crate::evidence::Evidence;
 use crate::message::{Batch, Checkpoint, Message, NewView, ViewChange, Vote};
 use crate::service::Service;
@@ -37,7 +37,7 @@ impl<S: Service> Replica<S> {
         self.views.timeout = self.views.timeout.saturating_mul(2).min(VIEW_TIMEOUT_NANOS_MAX);
         self.views.reset(self.now.mono);
         // Before the view change: messages are sent after all records that precede them.
-        self.append(Record::View(target));
+        self.outputs.append(Record::View(target));
         self.forget_proposals();
         if self.may_vote() {
             self.send_view_change();
@@ -253,7 +253,7 @@ impl<S: Service> Replica<S> {
         assert!(view >= self.view, "views only go forward");
         self.send_votes();
         self.keep_chosen(&new_view);
-        self.append(Record::NewView(new_view.clone()));
+        self.outputs.append(Record::NewView(new_view.clone()));
         self.view = view;
         self.views.active = false;
         self.views.reset(self.now.mono);
@@ -272,9 +272,9 @@ impl<S: Service> Replica<S> {
         self.adopt_choice();
         // Sent after the chosen batches are durable here, too.
         if self.is_primary() {
-            self.send(To::Replicas, Message::NewView(new_view));
+            self.broadcast(Message::NewView(new_view));
         }
-        self.views.named = Some(self.appended);
+        self.views.named = Some(self.outputs.appended());
         self.execute_ready();
     }
 
@@ -355,7 +355,7 @@ impl<S: Service> Replica<S> {
         if self.views.active {
             self.send_new_view(to);
         } else if let Some(change) = self.views.changes.get(&self.me).cloned() {
-            self.send_to(to, Message::ViewChange(change));
+            self.outputs.send_to(to, Message::ViewChange(change));
         }
     }
 
@@ -363,7 +363,7 @@ impl<S: Service> Replica<S> {
         if let Some(new_view) =
             self.views.new_view.clone().filter(|_| !self.faults.hides_new_view())
         {
-            self.send_to(to, Message::NewView(new_view));
+            self.outputs.send_to(to, Message::NewView(new_view));
         }
     }
 }

@@ -15,7 +15,6 @@
 use alloc::vec::Vec;
 
 use crate::auth::Signature;
-use crate::engine::To;
 use crate::message::{Message, NewView, ViewChange, Vote};
 use crate::service::Service;
 use crate::types::{ReplicaId, Seq};
@@ -29,7 +28,7 @@ impl<S: Service> Replica<S> {
     pub(super) fn send_view_change(&mut self) {
         let change = self.view_change();
         self.views.store(change.clone());
-        self.send(To::Replicas, Message::ViewChange(change));
+        self.broadcast(Message::ViewChange(change));
     }
 
     /// The view change of this replica for the present view.
