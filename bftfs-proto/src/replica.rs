@@ -34,6 +34,7 @@ mod fetch;
 mod inspect;
 mod log;
 mod members;
+mod offences;
 mod ordering;
 mod outputs;
 mod peers;
@@ -85,6 +86,7 @@ use faults::Faults;
 use fetch::Fetches;
 use log::Log;
 use members::NextEpoch;
+use offences::Offences;
 use outputs::Outputs;
 use peers::Peers;
 use pool::Pool;
@@ -122,10 +124,9 @@ pub struct Replica<S> {
     log: Log,
     pool: Pool,
     signatures: Signatures,
-    next_seq: NextSeq,
-    /// A request arrived, or the pipeline has room again, since the last proposal.
-    propose_next: bool,
+    pipeline: Pipeline,
     state: State<S>,
+    execution: Execution,
     /// Holds the blocks of the state.
     source: Arc<dyn Source>,
     checkpoints: Checkpoints,
@@ -143,32 +144,13 @@ pub struct Replica<S> {
     promises: Promises,
     /// Requests that accepted or decided batches lack, and the sequence numbers of these batches.
     blocked: BTreeMap<Digest, BTreeSet<Seq>>,
-    /// The highest sequence number up to which all batches were prepared or decided when deferred
-    /// proposals were last reconsidered.
-    considered_to: Seq,
-    /// The state from which this replica began, at its start or by state transfer. It has executed
-    /// every batch after that itself.
-    executed_since: Seq,
-    /// The record that the executed state depends on.
-    executed_lsn: Lsn,
-    /// The stable checkpoint of the journal at the start. The votes up to there were dropped, so
-    /// this replica must not vote there again, even if its state is lost and it begins from an
-    /// older one.
-    votes_dropped_to: Seq,
-    /// Fast reads are answered only after this was executed (`docs/protocol.md`, restart).
-    read_barrier: Seq,
     last_status: Mono,
-    /// Wrong signatures that each member sent since this replica's last STATUS.
-    forgeries: BTreeMap<Principal, u32>,
-    /// Members against which evidence was output, and the offences.
-    accused: BTreeSet<(Principal, &'static str)>,
+    offences: Offences,
     /// Why this replica has stopped, if it has.
     halted: Option<Halt>,
     /// The members with the proofs of their changes.
     chain: Chain,
     next_epoch: NextEpoch,
-    /// By sender, if it is known.
-    rejects: BTreeMap<(Option<Principal>, Reject), u64>,
     outputs: Outputs,
     faults: Faults,
 }
@@ -182,12 +164,39 @@ enum Halt {
     Replaced,
 }
 
-/// The last start of a replica.
+/// The last start of a replica, and what it must not do because of the time before.
 #[derive(Debug)]
 struct Start {
     at: Mono,
     /// The latest agreed or proposed time that the replica found on its disk.
     last_time: Wall,
+    /// The stable checkpoint of the journal at the start. The votes up to there were dropped, so
+    /// this replica must not vote there again, even if its state is lost and it begins from an
+    /// older one.
+    votes_dropped_to: Seq,
+    /// Fast reads are answered only after this was executed (`docs/protocol.md`, restart).
+    read_barrier: Seq,
+}
+
+/// The batches in flight.
+#[derive(Debug)]
+struct Pipeline {
+    next_seq: NextSeq,
+    /// A request arrived, or the pipeline has room again, since the last proposal.
+    propose_next: bool,
+    /// The highest sequence number up to which all batches were prepared or decided when deferred
+    /// proposals were last reconsidered.
+    considered_to: Seq,
+}
+
+/// How this replica came to its executed state.
+#[derive(Debug)]
+struct Execution {
+    /// The state from which this replica began, at its start or by state transfer. It has executed
+    /// every batch after that itself.
+    since: Seq,
+    /// The record that the executed state depends on.
+    lsn: Lsn,
 }
 
 impl<S: Service> Replica<S> {
@@ -202,7 +211,7 @@ impl<S: Service> Replica<S> {
         match input {
             Input::Message(from, message) => {
                 if let Err(reject) = self.on_message(from, message.into_inner()) {
-                    self.count_reject(Some(from), reject);
+                    self.offences.count_reject(Some(from), reject);
                 }
             }
             Input::BadFrame(from)
@@ -323,7 +332,7 @@ impl<S: Service> Replica<S> {
         self.review_primary();
         self.fetches.halve_unanswered(self.now.mono);
         if self.now.mono >= self.status_due() {
-            self.forgeries.clear();
+            self.offences.forget_forgeries();
             self.consider_transfer();
             self.observe_primary();
             self.propose_empty_batches();
@@ -343,10 +352,6 @@ impl<S: Service> Replica<S> {
         }
     }
 
-    fn count_reject(&mut self, from: Option<Principal>, reject: Reject) {
-        *self.rejects.entry((from, reject)).or_default() += 1;
-    }
-
     /// The next output, in order. Drain to `None` before waiting for further inputs.
     ///
     /// A primary proposes here, after all inputs that were handled at once, so that the requests
@@ -354,7 +359,7 @@ impl<S: Service> Replica<S> {
     pub fn poll_output(&mut self) -> Option<Output> {
         while self.halted.is_none()
             && self.outputs.is_empty()
-            && core::mem::take(&mut self.propose_next)
+            && core::mem::take(&mut self.pipeline.propose_next)
         {
             self.propose();
             self.settle();
@@ -407,7 +412,7 @@ impl<S: Service> Replica<S> {
         assert!(executed <= known, "nothing above the high watermark is executed");
         assert!(high.0 - low.0 == self.cluster.window);
         assert!(
-            self.next_seq.get() > executed || !self.is_primary(),
+            self.pipeline.next_seq.get() > executed || !self.is_primary(),
             "a primary proposes new numbers"
         );
     }

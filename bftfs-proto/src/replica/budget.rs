@@ -5,15 +5,10 @@
 //! work, in time of this replica's thread, and work is charged before it is done. The f replicas
 //! that may be faulty get a quarter of that time in total. Messages over budget are dropped as if
 //! they had been lost; their sender repeats them.
-//!
-//! A client that sent an invalid signature is faulty: a correct client never does. Its other
-//! requests with unchecked signatures are ignored until the next STATUS period.
 
 use crate::auth::Reject;
-use crate::engine::Output;
-use crate::message::Tag;
 use crate::service::Service;
-use crate::types::{ClientId, Mono, Principal, ReplicaId};
+use crate::types::{Mono, ReplicaId};
 
 use super::Replica;
 
@@ -77,22 +72,6 @@ impl<S: Service> Replica<S> {
         }
         let part = FAULTY_PART * self.cluster.f().max(1) as u64;
         self.peers.get_mut(from).budget.take(work, part, self.now.mono)
-    }
-
-    /// A request of this client has an invalid signature. Closes the connection on which it was
-    /// sent, and drops the client's other unchecked requests.
-    pub(super) fn reject_forger(&mut self, client: ClientId, tag: Tag) {
-        self.count_reject(Some(Principal::Client(client)), Reject::Signature);
-        self.outputs.push(Output::Close(client, tag));
-        if !self.faults.checks_all_of_forgers() {
-            *self.forgeries.entry(Principal::Client(client)).or_default() += 1;
-            self.pool.discard_unchecked(client);
-        }
-    }
-
-    /// Whether this client has sent an invalid signature since the last STATUS.
-    pub(super) fn is_forger(&self, client: ClientId) -> bool {
-        self.forgeries.contains_key(&Principal::Client(client))
     }
 }
 

@@ -159,7 +159,7 @@ impl<S: Service> Replica<S> {
         self.checkpoints.own.insert(seq, root);
         self.checkpoints.unstored.insert(seq, snapshots);
         let claim = self.claim_checkpoint(&root);
-        self.outputs.append(Record::Claimed(claim.clone(), self.executed_since));
+        self.outputs.append(Record::Claimed(claim.clone(), self.execution.since));
         self.broadcast(Message::Checkpoint(claim));
         // A cluster of one may have certified a state with a block that was damaged since. It signs
         // the present state again.
@@ -258,7 +258,7 @@ impl<S: Service> Replica<S> {
         self.views.halve_timeout();
         // The window has moved: it may contain more of what the view chose, and room to propose.
         self.adopt_choice();
-        self.propose_next = true;
+        self.pipeline.propose_next = true;
     }
 
     /// Has this replica's checkpoints up to `stable` written in the background, each with the
@@ -287,7 +287,7 @@ impl<S: Service> Replica<S> {
             Fetch::Stable(wanted) => *wanted > seq,
             Fetch::Block(_) => true,
         });
-        self.next_seq.skip(seq);
+        self.pipeline.next_seq.skip(seq);
     }
 
     pub(super) fn on_checkpoint_durable(&mut self, seq: Seq) {
@@ -310,7 +310,7 @@ impl<S: Service> Replica<S> {
             self.outputs.append(Record::NewView(new_view));
         }
         if let Some(claim) = self.checkpoints.claimed(self.me) {
-            self.outputs.append(Record::Claimed(claim, self.executed_since));
+            self.outputs.append(Record::Claimed(claim, self.execution.since));
         }
         if let Some(root) = self.checkpoints.own(self.log.low()).copied() {
             self.outputs.append(Record::Stable(self.checkpoints.stable.clone(), root));

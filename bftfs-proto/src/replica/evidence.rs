@@ -8,7 +8,6 @@ use bftfs_state::Digest;
 
 use crate::auth::Reject;
 use crate::config::Cluster;
-use crate::engine::Output;
 use crate::evidence::Evidence;
 use crate::message::{Body, Checkpoint, NewView, Request, ViewChange};
 use crate::service::Service;
@@ -105,14 +104,8 @@ fn contradict(one: &ViewChange, other: &ViewChange) -> bool {
 }
 
 impl<S: Service> Replica<S> {
-    /// Outputs evidence, unless there was some for the same offence, or it does not hold.
     pub(super) fn accuse(&mut self, evidence: Evidence) {
-        let Some(accused) = evidence.accused(&self.cluster) else { return };
-        let offence = (accused, evidence.name());
-        if !self.accused.contains(&offence) && evidence.holds(&self.cluster) {
-            self.accused.insert(offence);
-            self.outputs.push(Output::Accuse(accused, Box::new(evidence)));
-        }
+        self.offences.accuse(evidence, &self.cluster, &mut self.outputs);
     }
 
     /// Compares a checkpoint with the last stable one.

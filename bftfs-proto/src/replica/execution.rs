@@ -50,7 +50,7 @@ impl<S: Service> Replica<S> {
             self.settle_decided();
         }
         // Each executed batch makes room in the pipeline.
-        self.propose_next = true;
+        self.pipeline.propose_next = true;
     }
 
     /// The batch after the last executed one, if it may be executed. Fetches it if it is missing.
@@ -91,7 +91,7 @@ impl<S: Service> Replica<S> {
             Err(damaged) => return self.stall_for(damaged),
         };
         // Before the replies, which are sent once this record is durable.
-        self.executed_lsn = self.executed_mark(seq, &batch, &requests);
+        self.execution.lsn = self.executed_mark(seq, &batch, &requests);
         self.push_undecided(seq, digest, batch, executed.before);
         let basis = self.basis(seq);
         self.promises.change(None, &executed.expired, || Scope::Everything, self.now.mono);
@@ -111,7 +111,7 @@ impl<S: Service> Replica<S> {
         }
         self.nudge();
         self.measure_primary(seq);
-        self.next_seq.skip(seq);
+        self.pipeline.next_seq.skip(seq);
     }
 
     /// Recalls what a request changed from clients that have promises. Returns the promise for its
@@ -152,7 +152,7 @@ impl<S: Service> Replica<S> {
         for (client, Nudge { session, about }) in self.state.nudged() {
             assert!(about.len() <= NUDGE_BYTES_MAX, "a nudge is small");
             let to = Principal::Client(client);
-            self.outputs.send_after(self.executed_lsn, to, Message::Nudge(session, about));
+            self.outputs.send_after(self.execution.lsn, to, Message::Nudge(session, about));
         }
     }
 
@@ -214,7 +214,7 @@ impl<S: Service> Replica<S> {
             slot.decided.is_none_or(|decided| prepared == Some(decided))
         });
         if let Some(slot) = own {
-            return slot.voted_lsn.max(self.executed_lsn);
+            return slot.voted_lsn.max(self.execution.lsn);
         }
         self.outputs.append(Record::Learned {
             seq,

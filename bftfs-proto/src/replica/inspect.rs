@@ -97,7 +97,7 @@ impl<S: Service> Replica<S> {
     pub fn status(&self) -> ReplicaStatus {
         let mut rejects = BTreeMap::<String, u64>::new();
         let mut rejects_by = BTreeMap::<String, BTreeMap<String, u64>>::new();
-        for ((from, why), n) in &self.rejects {
+        for ((from, why), n) in self.offences.rejects() {
             let why = format!("{why:?}");
             *rejects.entry(why.clone()).or_default() += n;
             let from = from.map_or_else(|| "nobody".to_owned(), |from| from.to_string());

@@ -150,9 +150,7 @@ impl<S: Service> Replica<S> {
         self.views.forget_changes();
         for id in changed {
             self.peers.forget(*id);
-            let who = Principal::Replica(*id);
-            self.accused.retain(|(accused, _)| *accused != who);
-            self.rejects.retain(|(from, _), _| *from != Some(who));
+            self.offences.forget(Principal::Replica(*id));
             self.pool.discard_if(|request| request.client == id.as_client());
         }
     }

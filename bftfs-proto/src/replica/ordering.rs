@@ -111,7 +111,7 @@ impl<S: Service> Replica<S> {
         }
         if !self.is_within_bytes(&proposal.batch) {
             let primary = self.cluster.primary(self.view);
-            self.count_reject(Some(Principal::Replica(primary)), Reject::Size);
+            self.offences.count_reject(Some(Principal::Replica(primary)), Reject::Size);
             self.reject_primary();
             return;
         }
@@ -127,7 +127,7 @@ impl<S: Service> Replica<S> {
     /// The sequence number up to which this replica votes for nothing, even if its log begins
     /// lower.
     fn closed_to(&self) -> Seq {
-        self.votes_dropped_to.max(self.views.base())
+        self.start.votes_dropped_to.max(self.views.base())
     }
 
     /// Whether a correct primary can have proposed `seq`. It has few batches in flight, so it has
@@ -150,11 +150,11 @@ impl<S: Service> Replica<S> {
     /// Accepts the proposals that were deferred because they were too far ahead and no longer are.
     pub(super) fn accept_deferred(&mut self) {
         loop {
-            let (before, now) = (self.considered_to, self.prepared_to());
+            let (before, now) = (self.pipeline.considered_to, self.prepared_to());
             if now <= before {
                 return;
             }
-            self.considered_to = now;
+            self.pipeline.considered_to = now;
             let first = (before.0 + PIPELINE_BATCHES).max(self.log.low().0);
             for seq in first + 1..=now.0 + PIPELINE_BATCHES {
                 self.try_accept(Seq(seq));
@@ -186,7 +186,7 @@ impl<S: Service> Replica<S> {
         let lsn = self.outputs.appended();
         if seq <= self.state.executed() {
             // Answers name the latest view in which it was accepted.
-            self.executed_lsn = lsn;
+            self.execution.lsn = lsn;
         }
         if let Ok(slot) = self.log.slot(seq) {
             let earlier = slot.accepted.as_ref().map(|accepted| accepted.view);
@@ -279,7 +279,7 @@ impl<S: Service> Replica<S> {
         let (me, lsn) = (self.me, self.outputs.appended());
         if seq <= self.state.executed() {
             // Answers name the latest view in which it was prepared.
-            self.executed_lsn = lsn;
+            self.execution.lsn = lsn;
         }
         let vote = Vote { view, seq, digest };
         if let Some(slot) = self.log.get_mut(seq) {

@@ -54,7 +54,7 @@ impl<S: Service> Replica<S> {
             return;
         }
         let last = self.last_to_propose();
-        while self.next_seq.get() <= last {
+        while self.pipeline.next_seq.get() <= last {
             let trusting = self.faults.proposes_unsigned();
             let patient = self.faults.checks_all_of_forgers();
             let (cluster, state, signatures) = (&self.cluster, &self.state, &mut self.signatures);
@@ -74,7 +74,10 @@ impl<S: Service> Replica<S> {
                 }
                 good
             });
-            forgers.into_iter().for_each(|(client, tag)| self.reject_forger(client, tag));
+            for (client, tag) in forgers {
+                let (pool, outputs) = (&mut self.pool, &mut self.outputs);
+                self.offences.reject_forger(client, tag, pool, outputs, self.faults);
+            }
             if requests.is_empty() {
                 return;
             }
@@ -87,7 +90,7 @@ impl<S: Service> Replica<S> {
     /// batch is in flight, so that batches grow with the load. A client that waits for each answer
     /// may have the last one before this replica has executed it.
     fn may_hurry(&self) -> bool {
-        self.fast_path.is_open() && self.next_seq.get().0 <= self.state.executed().0 + 2
+        self.fast_path.is_open() && self.pipeline.next_seq.get().0 <= self.state.executed().0 + 2
     }
 
     fn last_to_propose(&mut self) -> Seq {
@@ -104,7 +107,7 @@ impl<S: Service> Replica<S> {
     /// replica votes like the others, once the batch is durable.
     fn propose_batch(&mut self, requests: Vec<Digest>, fast: bool) {
         let batch = Batch { requests, time: self.now.wall };
-        let (view, seq) = (self.view, self.next_seq.take());
+        let (view, seq) = (self.view, self.pipeline.next_seq.take());
         let after = self.name_view();
         let message = Message::PrePrepare(PrePrepare { view, seq, batch: batch.clone(), fast });
         self.broadcast_after(after, message);
@@ -136,7 +139,7 @@ impl<S: Service> Replica<S> {
         // Those who wait come first.
         self.propose();
         let last = self.last_to_propose();
-        while self.next_seq.get() <= last {
+        while self.pipeline.next_seq.get() <= last {
             self.propose_batch(Vec::new(), false);
         }
     }

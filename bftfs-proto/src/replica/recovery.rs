@@ -102,7 +102,7 @@ impl<S: Service> Replica<S> {
         let bounds = (Seq(proven.0 + 2 * self.cluster.window), last.next().next());
         recovering.bounds = Some(bounds);
         // What this replica executed and answered reads from lies below as well.
-        self.read_barrier = bounds.0;
+        self.start.read_barrier = bounds.0;
         self.outputs.append(Record::Recovery(Recovery::Until(bounds.0, bounds.1)));
     }
 

@@ -93,7 +93,7 @@ impl<S: Service> Replica<S> {
     /// to clients pass here.
     fn reply(&mut self, client: ClientId, reply: Reply) {
         let (tag, reply) = (reply.tag, Message::Reply(reply));
-        let after = if self.faults.answers_before_sync() { Lsn(0) } else { self.executed_lsn };
+        let after = if self.faults.answers_before_sync() { Lsn(0) } else { self.execution.lsn };
         let reply = if self.faults.answers_before_recalls(tag) {
             Some(reply)
         } else {
@@ -154,7 +154,7 @@ impl<S: Service> Replica<S> {
             return Err(Reject::Role);
         }
         let early =
-            self.state.executed() < self.read_barrier && !self.faults.ignores_read_barrier();
+            self.state.executed() < self.start.read_barrier && !self.faults.ignores_read_barrier();
         if early || self.transfer.is_some() || !self.has_begun() {
             return Err(Reject::Stale);
         }
@@ -198,7 +198,7 @@ impl<S: Service> Replica<S> {
             self.answer_when_decided(from, tag, digest, CachedAnswer::Whole(answer));
         } else {
             let to = Principal::Client(from);
-            self.outputs.send_after(self.executed_lsn, to, Message::Want(tag));
+            self.outputs.send_after(self.execution.lsn, to, Message::Want(tag));
         }
         Ok(())
     }
@@ -253,7 +253,7 @@ impl<S: Service> Replica<S> {
         let lease = lease.ok_or(Reject::Stale)?;
         let message = Message::Renewed(session, lease);
         // After a restart, the journal must show that there may be promises.
-        self.outputs.send_after(self.executed_lsn, Principal::Client(from), message);
+        self.outputs.send_after(self.execution.lsn, Principal::Client(from), message);
         Ok(())
     }
 }

@@ -34,13 +34,13 @@ impl<S: Service> Replica<S> {
         }
         let digest = request.digest(&self.cluster.id);
         let room = self.pool.has_room(&request) || self.faults.ignores_quota();
-        let room = room && !self.is_forger(from);
+        let room = room && self.offences.forgeries(Principal::Client(from)) == 0;
         if !self.blocked.contains_key(&digest) && !room {
             return Err(Reject::Quota);
         }
         self.add_request(digest, request, Signed::Claimed)?;
         self.forward_at_once(from, &digest);
-        self.propose_next = true;
+        self.pipeline.propose_next = true;
         Ok(())
     }
 
@@ -93,16 +93,15 @@ impl<S: Service> Replica<S> {
             Some(_) => {}
             None => self.admit_forwarded(&digest, &request)?,
         }
-        let forged = self.forgeries.get(&Principal::Replica(from));
-        if forged.is_some_and(|forged| *forged >= FORGERIES_MAX) {
+        if self.offences.forgeries(Principal::Replica(from)) >= FORGERIES_MAX {
             return Err(Reject::Quota);
         }
         if !self.signatures.is_signed(&self.cluster, &digest, &request) {
-            *self.forgeries.entry(Principal::Replica(from)).or_default() += 1;
+            self.offences.count_forgery(Principal::Replica(from));
             return Err(Reject::Signature);
         }
         self.add_request(digest, request, Signed::Checked)?;
-        self.propose_next = true;
+        self.pipeline.propose_next = true;
         Ok(())
     }
 

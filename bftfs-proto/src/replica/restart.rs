@@ -1,6 +1,6 @@
 //! Restart from the disk: a checkpoint, then the journal (`docs/protocol.md`, restart).
 
-use alloc::collections::{BTreeMap, BTreeSet};
+use alloc::collections::BTreeMap;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 
@@ -24,6 +24,7 @@ use super::faults::Faults;
 use super::fetch::Fetches;
 use super::log::{Accepted, Log, Slot};
 use super::members::NextEpoch;
+use super::offences::Offences;
 use super::outputs::Outputs;
 use super::peers::Peers;
 use super::pool::Pool;
@@ -38,7 +39,7 @@ use super::state::State;
 use super::tentative::Undecided;
 use super::view_change::{certificate_of, last_chosen};
 use super::views::Views;
-use super::{Replica, Start};
+use super::{Execution, Pipeline, Replica, Start};
 
 /// The identity and environment of a replica.
 #[derive(Clone, Debug)]
@@ -181,7 +182,7 @@ impl<S: Service> Replica<S> {
         let mut replica = Self::fresh(setup, now, state, low);
         replica.restore_members(records, stable.as_ref());
         replica.check_own_key();
-        (replica.votes_dropped_to, replica.read_barrier) = (stable_seq, stable_seq);
+        (replica.start.votes_dropped_to, replica.start.read_barrier) = (stable_seq, stable_seq);
         replica.checkpoints = Checkpoints::starting_at(root);
         (replica, root, stable)
     }
@@ -235,7 +236,12 @@ impl<S: Service> Replica<S> {
             me: setup.me,
             signer: setup.signer,
             now,
-            start: Start { at: now.mono, last_time: state.time() },
+            start: Start {
+                at: now.mono,
+                last_time: state.time(),
+                votes_dropped_to: Seq(0),
+                read_barrier: Seq(0),
+            },
             view: View(0),
             views: Views::starting_at(now.mono),
             scheduling: Scheduling::default(),
@@ -244,9 +250,13 @@ impl<S: Service> Replica<S> {
             cluster: setup.cluster,
             pool: Pool::default(),
             signatures: Signatures::default(),
-            next_seq: NextSeq::after(executed),
-            propose_next: false,
+            pipeline: Pipeline {
+                next_seq: NextSeq::after(executed),
+                propose_next: false,
+                considered_to: executed,
+            },
             state,
+            execution: Execution { since: executed, lsn: Lsn(0) },
             source: setup.source,
             checkpoints: Checkpoints::default(),
             peers: Peers::default(),
@@ -260,17 +270,10 @@ impl<S: Service> Replica<S> {
             undecided: Undecided::default(),
             promises: Promises::starting_at(now, 0),
             blocked: BTreeMap::new(),
-            considered_to: executed,
-            executed_since: executed,
-            executed_lsn: Lsn(0),
-            votes_dropped_to: Seq(0),
-            read_barrier: Seq(0),
             last_status: now.mono,
-            forgeries: BTreeMap::new(),
-            accused: BTreeSet::new(),
             halted: None,
             next_epoch: NextEpoch::default(),
-            rejects: BTreeMap::new(),
+            offences: Offences::default(),
             outputs: Outputs::default(),
             faults: Faults::default(),
         }
@@ -307,7 +310,7 @@ impl<S: Service> Replica<S> {
             }
             Record::Prepared { view, seq, digest } => {
                 let me = self.me;
-                self.read_barrier = self.read_barrier.max(seq);
+                self.start.read_barrier = self.start.read_barrier.max(seq);
                 let slot = self.log.restore(seq);
                 if slot.prepared.is_none_or(|(earlier, _)| earlier < view)
                     && slot.commits.add(me, &Vote { view, seq, digest }).is_ok()
@@ -316,7 +319,7 @@ impl<S: Service> Replica<S> {
                 }
             }
             Record::Learned { seq, batch, requests } => {
-                self.read_barrier = self.read_barrier.max(seq);
+                self.start.read_barrier = self.start.read_barrier.max(seq);
                 self.restore_bodies(seq, &batch, requests);
                 let digest = batch.digest(&self.cluster.id);
                 let slot = self.log.restore(seq);
@@ -337,7 +340,7 @@ impl<S: Service> Replica<S> {
         self.restore_bodies(seq, &batch, requests);
         // It may have been answered on the fast path.
         if !self.faults.reads_before_accepted() {
-            self.read_barrier = self.read_barrier.max(seq);
+            self.start.read_barrier = self.start.read_barrier.max(seq);
         }
         let digest = batch.digest(&self.cluster.id);
         let me = self.me;
@@ -384,7 +387,7 @@ impl<S: Service> Replica<S> {
         let here = |slot: &Slot| slot.accepted.as_ref().is_some_and(|a| a.view == self.view);
         let last = self.log.iter().rfind(|(_, slot)| here(slot));
         let accepted = last.map_or(Seq(0), |(seq, _)| seq);
-        self.next_seq.skip(accepted.max(self.votes_dropped_to));
+        self.pipeline.next_seq.skip(accepted.max(self.start.votes_dropped_to));
         if let Some(root) = own.filter(|root| root.seq > self.log.low()) {
             self.claim_checkpoint(&root);
         }
@@ -399,7 +402,7 @@ impl<S: Service> Replica<S> {
         let claimed = self.checkpoints.claimed(self.me).map_or(Seq(0), |claim| claim.seq);
         let executed = self.state.executed().max(claimed);
         if let Some(recovering) = &self.recovering {
-            self.read_barrier = recovering.bounds.map_or(Seq(u64::MAX), |(seq, _)| seq);
+            self.start.read_barrier = recovering.bounds.map_or(Seq(u64::MAX), |(seq, _)| seq);
         }
         let seqs: Vec<Seq> = self.log.iter().map(|(seq, _)| seq).collect();
         for seq in seqs.iter().filter(|seq| **seq <= executed) {
@@ -436,7 +439,7 @@ impl<S: Service> Replica<S> {
     fn resume_view(&mut self) {
         let begun = self.views.new_view.as_ref().filter(|new_view| new_view.view == self.view);
         self.views.active = begun.is_some() || self.view == View(0);
-        self.next_seq.skip(begun.map_or(Seq(0), last_chosen));
+        self.pipeline.next_seq.skip(begun.map_or(Seq(0), last_chosen));
         if self.view.epoch() < self.cluster.members.generation {
             self.enter_epoch();
         } else if self.may_have_forgotten_proposals() {

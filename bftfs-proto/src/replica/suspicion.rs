@@ -230,9 +230,15 @@ impl<S: Service> Replica<S> {
                 let (client, tag, signed) = (body.request.client, body.request.tag(), body.signed);
                 self.pool.discard(digest);
                 if signed == Signed::Claimed {
-                    self.reject_forger(client, tag);
+                    self.offences.reject_forger(
+                        client,
+                        tag,
+                        &mut self.pool,
+                        &mut self.outputs,
+                        self.faults,
+                    );
                 } else {
-                    self.count_reject(None, Reject::Signature);
+                    self.offences.count_reject(None, Reject::Signature);
                 }
             }
         }

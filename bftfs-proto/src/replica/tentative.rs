@@ -269,7 +269,7 @@ impl<S: Service> Replica<S> {
         if !self.faults.keeps_undone_answers() {
             self.answers.forget_from(seq);
         }
-        self.considered_to = self.considered_to.min(self.state.executed());
+        self.pipeline.considered_to = self.pipeline.considered_to.min(self.state.executed());
         // What clients were promised was true in a state that never was.
         self.promises.recall_all(self.now.mono);
         self.promises.forget_undecided();

@@ -271,8 +271,8 @@ impl<S: Service> Replica<S> {
         self.undo_undecided();
         self.state.install(&root, sessions, service);
         self.outputs.append(Record::Stable(transfer.certificate.clone(), root));
-        self.executed_lsn = self.outputs.appended();
-        self.executed_since = seq;
+        self.execution.lsn = self.outputs.appended();
+        self.execution.since = seq;
         self.checkpoints.install(root, transfer.certificate);
         self.cut_log(seq);
         if !self.faults.transfers_silently() {

@@ -259,8 +259,9 @@ impl<S: Service> Replica<S> {
         self.views.reset(self.now.mono);
         self.views.changes.retain(|_, change| change.view > view);
         self.forget_proposals();
-        let last = last_chosen(&new_view).max(self.votes_dropped_to).max(self.state.executed());
-        self.next_seq.begin_view(last);
+        let last =
+            last_chosen(&new_view).max(self.start.votes_dropped_to).max(self.state.executed());
+        self.pipeline.next_seq.begin_view(last);
         let certificate = certificate_of(&new_view.changes, stable);
         self.views.new_view = Some(new_view.clone());
         // The view is not active yet, so nothing is proposed before the choice is adopted.
