@@ -37,6 +37,7 @@ mod members;
 mod offences;
 mod ordering;
 mod outputs;
+mod parts;
 mod peers;
 mod pool;
 mod postponed;
@@ -97,8 +98,8 @@ use recovery::Recovering;
 use repair::Repair;
 use replies::Answers;
 use request::Signatures;
-use scheduling::Scheduling;
 use state::State;
+use suspicion::Suspicions;
 use tentative::Undecided;
 use transfer::Transfer;
 use views::Views;
@@ -120,7 +121,7 @@ pub struct Replica<S> {
     /// The present view, or the one to which this replica moves.
     view: View,
     views: Views,
-    scheduling: Scheduling,
+    suspicions: Suspicions,
     log: Log,
     pool: Pool,
     signatures: Signatures,
@@ -203,7 +204,7 @@ impl<S: Service> Replica<S> {
     /// Handles one input. Never fails and never blocks. Afterwards, drain [`Self::poll_output`].
     pub fn handle(&mut self, now: Now, input: Input) {
         let (due, patience) = (self.poll_timeout(), self.views.timeout);
-        self.scheduling.on_run(self.now.mono, due, now.mono, patience);
+        self.suspicions.scheduling.on_run(self.now.mono, due, now.mono, patience);
         self.now = now;
         if self.halted.is_some() {
             return self.part(&input);
@@ -375,7 +376,8 @@ impl<S: Service> Replica<S> {
             return None;
         }
         let status = Some(self.status_due());
-        let due = [self.fetches.due(), status, self.suspicion_due(), self.promises.due()];
+        let suspicion = self.suspicions.due(&self.standing(), &self.pool);
+        let due = [self.fetches.due(), status, suspicion, self.promises.due()];
         let due = due.into_iter().chain([self.postponed.due()]);
         due.flatten().min()
     }

@@ -43,7 +43,7 @@ impl<S: Service> Replica<S> {
         let status = Status {
             view: self.view,
             active: self.views.active,
-            suspects: self.views.suspects,
+            suspects: self.suspicions.suspects(),
             recovery_bounds: self.recovery_bounds(),
             stable: self.log.low(),
             executed,
@@ -62,7 +62,9 @@ impl<S: Service> Replica<S> {
         peer.note(status);
         peer.recovery_bounds = status.recovery_bounds;
         peer.out_of_view = status.view != view || !status.active;
-        self.on_suspicion(from, status.view, status.suspects);
+        if self.suspicions.note(from, status.view == view && status.suspects) {
+            self.consider_leaving();
+        }
         let now = self.now.mono;
         let peer = self.peers.get_mut(from);
         if peer.status_answered.is_some_and(|last| now < last.after(STATUS_BUSY_NANOS / 2)) {

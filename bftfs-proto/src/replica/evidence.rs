@@ -17,6 +17,7 @@ use super::Replica;
 use super::budget::Work;
 use super::checkpoint::is_certificate;
 use super::choice::{check_change, check_new_view, choose};
+use super::pool::Pool;
 use super::request::Signatures;
 
 impl Evidence {
@@ -103,6 +104,14 @@ fn contradict(one: &ViewChange, other: &ViewChange) -> bool {
         })
 }
 
+/// This request waits although its number was executed: its client may have signed two.
+pub(super) fn twins(pool: &Pool, digest: &Digest) -> Option<Evidence> {
+    let one = &pool.get(digest)?.request;
+    let same = |other: &Request| (other.client, other.tag()) == (one.client, one.tag());
+    let (_, other) = pool.requests().find(|(other, request)| *other != digest && same(request))?;
+    Some(Evidence::Requests(Box::new([one.clone(), other.clone()])))
+}
+
 impl<S: Service> Replica<S> {
     pub(super) fn accuse(&mut self, evidence: Evidence) {
         self.offences.accuse(evidence, &self.cluster, &mut self.outputs);
@@ -139,16 +148,6 @@ impl<S: Service> Replica<S> {
             && self.charge(from, Work::Signatures(2)).is_ok()
         {
             self.accuse(Evidence::NewViews(vec![begun, new_view.clone()]));
-        }
-    }
-
-    /// This request waits although its number was executed: its client may have signed two.
-    pub(super) fn judge_request(&mut self, digest: &Digest) {
-        let Some(one) = self.pool.get(digest).map(|body| body.request.clone()) else { return };
-        let same = |other: &Request| (other.client, other.tag()) == (one.client, one.tag());
-        let twin = self.pool.requests().find(|(other, request)| *other != digest && same(request));
-        if let Some(other) = twin.map(|(_, request)| request.clone()) {
-            self.accuse(Evidence::Requests(Box::new([one, other])));
         }
     }
 }

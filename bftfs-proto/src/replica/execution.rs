@@ -110,7 +110,9 @@ impl<S: Service> Replica<S> {
             }
         }
         self.nudge();
-        self.measure_primary(seq);
+        if self.suspicion().measure_primary(seq) {
+            self.views.halve_timeout();
+        }
         self.pipeline.next_seq.skip(seq);
     }
 

@@ -103,13 +103,13 @@ impl<S: Service> Replica<S> {
             let from = from.map_or_else(|| "nobody".to_owned(), |from| from.to_string());
             rejects_by.entry(from).or_default().insert(why, *n);
         }
-        let suspicions = self.views.suspicions.iter().map(|(why, n)| (format!("{why:?}"), *n));
+        let suspicions = self.suspicions.counts().iter().map(|(why, n)| (format!("{why:?}"), *n));
         ReplicaStatus {
             id: self.me.0,
             view: self.view.0,
             primary: self.cluster.primary(self.view).0,
             active: self.views.active,
-            suspects: self.views.suspects,
+            suspects: self.suspicions.suspects(),
             view_changes: self.views.left,
             last_executed: self.settled().0,
             undone: self.undecided.undone,

@@ -48,11 +48,12 @@ impl<S: Service> Replica<S> {
             return Err(Reject::Stale);
         }
         if let Err(reject) = self.check_time(batch.time) {
-            self.suspect_for_time();
+            if self.suspicion().on_bad_time() {
+                self.report_suspicion();
+            }
             return Err(reject);
         }
-        let proposed = (self.now.mono, self.waited(&batch.requests));
-        self.observe_service(&batch.requests);
+        let proposed = (self.now.mono, self.suspicion().on_proposal(&batch.requests));
         let counts_as_vote = self.faults.counts_proposals();
         let fast = fast && self.fast_path.may_follow();
         if let Some(slot) = self.log.get_mut(seq) {

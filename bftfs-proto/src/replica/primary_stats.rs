@@ -34,11 +34,6 @@ pub(super) struct PrimaryStats {
 }
 
 impl PrimaryStats {
-    /// Marks the primary as one that must be replaced.
-    pub(super) fn reject(&mut self) {
-        self.rejected = true;
-    }
-
     /// Adds a measurement. The `rest` is not known of a batch that was executed early.
     pub(super) fn measure(&mut self, waited: u64, rest: Option<u64>) {
         let mean = |old: u64, new: u64| old - old / 8 + new / 8;

@@ -58,7 +58,7 @@ impl<S: Service> Replica<S> {
     /// but not its view, the others change theirs, although the primary is not faulty. A faulty
     /// replica can ask for that, too, so each gets only a few views, and then none for a long time.
     pub(super) fn change_view_for_recovering(&mut self) {
-        if !self.views.active || self.views.suspects || !self.may_vote() {
+        if !self.views.active || self.suspicions.suspects() || !self.may_vote() {
             return;
         }
         let (low, view, now) = (self.log.low(), self.view, self.now.mono);

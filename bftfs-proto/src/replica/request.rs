@@ -39,7 +39,7 @@ impl<S: Service> Replica<S> {
             return Err(Reject::Quota);
         }
         self.add_request(digest, request, Signed::Claimed)?;
-        self.forward_at_once(from, &digest);
+        self.suspicion().forward_at_once(from, &digest);
         self.pipeline.propose_next = true;
         Ok(())
     }

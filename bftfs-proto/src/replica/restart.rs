@@ -34,8 +34,8 @@ use super::proposal::NextSeq;
 use super::repair::Repair;
 use super::replies::Answers;
 use super::request::Signatures;
-use super::scheduling::Scheduling;
 use super::state::State;
+use super::suspicion::Suspicions;
 use super::tentative::Undecided;
 use super::view_change::{certificate_of, last_chosen};
 use super::views::Views;
@@ -244,7 +244,7 @@ impl<S: Service> Replica<S> {
             },
             view: View(0),
             views: Views::starting_at(now.mono),
-            scheduling: Scheduling::default(),
+            suspicions: Suspicions::default(),
             log: Log::new(low, setup.cluster.window),
             chain: Chain::new(&setup.cluster, Vec::new()),
             cluster: setup.cluster,

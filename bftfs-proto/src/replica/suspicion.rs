@@ -4,18 +4,27 @@
 //! A suspicion is only reported, in STATUS messages. The view changes when w replicas suspect the
 //! primary. So no single replica can cause a view change, or leave a view in which all others work.
 
+use alloc::collections::{BTreeMap, BTreeSet};
+
 use bftfs_state::Digest;
 
 use crate::auth::Reject;
-use crate::config::PIPELINE_BATCHES;
+use crate::config::{Cluster, PIPELINE_BATCHES};
 use crate::message::{Answer, Data, Message};
 use crate::service::Service;
 use crate::types::{ClientId, Mono, ReplicaId, Seq, View};
 
-use super::Replica;
-use super::log::Slot;
-use super::pool::Signed;
-use super::state::RequestState;
+use super::evidence::twins;
+use super::faults::Faults;
+use super::log::{Log, Slot};
+use super::offences::Offences;
+use super::outputs::Outputs;
+use super::pool::{Pool, Signed};
+use super::primary_stats::PrimaryStats;
+use super::request::Signatures;
+use super::scheduling::Scheduling;
+use super::state::{RequestState, State};
+use super::tentative::Undecided;
 
 /// A request that is not executed after this time is forwarded to the primary, which may not have
 /// received it. The time that counts against the primary starts then.
@@ -36,7 +45,7 @@ const GRACE_NANOS: u64 = 2_000_000_000;
 
 /// Why a replica suspects its primary.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Suspicion {
+pub(super) enum Reason {
     /// It sent an invalid message, or an operator or a recovering replica needs another view.
     Rejected,
     /// It lets requests wait for longer than the rest of the protocol takes.
@@ -51,143 +60,214 @@ pub(super) enum Suspicion {
     Clock,
 }
 
-impl<S: Service> Replica<S> {
+/// What matters about a replica when it judges its primary, at one moment.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Standing {
+    pub(super) now: Mono,
+    pub(super) primary: ReplicaId,
+    /// Whether this replica is the primary.
+    pub(super) is_primary: bool,
+    /// Whether the primary acknowledges nothing.
+    pub(super) is_gone: bool,
+    /// Whether the cluster has no other replica.
+    pub(super) is_alone: bool,
+    pub(super) may_vote: bool,
+    /// Whether this replica lags, so that it cannot judge its primary.
+    pub(super) is_catching_up: bool,
+    /// This and the next three are those of [`Views`](super::views::Views).
+    pub(super) active: bool,
+    pub(super) since: Mono,
+    pub(super) waiting: Option<Mono>,
+    pub(super) timeout: u64,
+    pub(super) faults: Faults,
+}
+
+/// Who suspects the primary of the present view, and what this replica has observed of it.
+#[derive(Debug, Default)]
+pub(super) struct Suspicions {
+    suspects: bool,
+    /// Other replicas that suspect it.
+    others: BTreeSet<ReplicaId>,
+    /// How well it has served so far.
+    stats: PrimaryStats,
+    counts: BTreeMap<Reason, u64>,
+    pub(super) scheduling: Scheduling,
+}
+
+impl Suspicions {
+    /// Whether this replica suspects the primary.
+    pub(super) fn suspects(&self) -> bool {
+        self.suspects
+    }
+
+    pub(super) fn is_suspected_by(&self, other: ReplicaId) -> bool {
+        self.others.contains(&other)
+    }
+
+    /// How often this replica suspected a primary since its start.
+    pub(super) fn counts(&self) -> &BTreeMap<Reason, u64> {
+        &self.counts
+    }
+
+    /// Another replica reports whether it suspects the primary. Returns whether it has begun to.
+    #[must_use]
+    pub(super) fn note(&mut self, from: ReplicaId, suspects: bool) -> bool {
+        if !suspects {
+            self.others.remove(&from);
+        }
+        suspects && self.others.insert(from)
+    }
+
+    /// Marks the primary as one that must be replaced.
+    pub(super) fn reject(&mut self) {
+        self.stats.rejected = true;
+    }
+
+    /// Forgets everything about the primary, because its view is over.
+    pub(super) fn reset(&mut self) {
+        self.suspects = false;
+        self.others.clear();
+        self.stats = PrimaryStats::default();
+    }
+
     /// When this replica will suspect the primary if nothing happens until then.
-    pub(super) fn suspicion_due(&self) -> Option<Mono> {
-        let views = &self.views;
-        if views.suspects || self.cluster.n() == 1 || !self.may_vote() {
+    pub(super) fn due(&self, at: &Standing, pool: &Pool) -> Option<Mono> {
+        if self.suspects || at.is_alone || !at.may_vote {
             return None;
         }
-        if self.must_be_replaced() {
-            return Some(views.since);
+        if self.must_be_replaced(at) {
+            return Some(at.since);
         }
-        if self.is_catching_up() {
+        if at.is_catching_up {
             return None;
         }
         let due = |since, patience| {
-            if self.faults.ignores_own_delays() {
+            if at.faults.ignores_own_delays() {
                 return Mono::after(since, patience);
             }
             self.scheduling.due(since, patience)
         };
-        if views.active {
+        if at.active {
             // A primary that is gone needs no more time.
-            let gone = self.peers.is_silent(self.cluster.primary(self.view));
-            let rest = if gone { 0 } else { views.timeout.saturating_sub(FORWARD_NANOS) };
-            self.pool.oldest_forwarded().map(|oldest| due(oldest.since, rest))
+            let rest = if at.is_gone { 0 } else { at.timeout.saturating_sub(FORWARD_NANOS) };
+            pool.oldest_forwarded().map(|oldest| due(oldest.since, rest))
         } else {
-            views.waiting.map(|since| due(since, views.timeout))
+            at.waiting.map(|since| due(since, at.timeout))
         }
     }
 
+    /// Whether the primary must be replaced even if no request waits.
+    fn must_be_replaced(&self, at: &Standing) -> bool {
+        let past_grace = at.active && at.now >= at.since.after(GRACE_NANOS);
+        let judges = past_grace && !at.is_primary && !at.is_catching_up && !self.is_late(at);
+        self.stats.rejected || (judges && self.stats.is_slow())
+    }
+
     /// Whether this replica was itself delayed, so that it cannot judge its primary.
-    fn is_late(&self) -> bool {
-        self.scheduling.is_late(self.now.mono) && !self.faults.ignores_own_delays()
+    fn is_late(&self, at: &Standing) -> bool {
+        self.scheduling.is_late(at.now) && !at.faults.ignores_own_delays()
     }
+}
 
-    /// Whether this replica lags, so that it cannot judge its primary.
-    fn is_catching_up(&self) -> bool {
-        let next = self.log.get(self.settled().next());
-        self.transfer.is_some()
-            || !self.checkpoints.ahead.is_empty()
-            || next.is_some_and(|slot| slot.decided.is_some())
-    }
+/// The part that judges the primary. It blames the primary only for valid requests that it has
+/// forwarded, so it checks and drops requests. It never leaves a view.
+pub(super) struct Suspicion<'a, S> {
+    pub(super) at: Standing,
+    pub(super) me: ReplicaId,
+    pub(super) view: View,
+    pub(super) cluster: &'a Cluster,
+    pub(super) log: &'a Log,
+    pub(super) state: &'a State<S>,
+    pub(super) undecided: &'a Undecided,
+    pub(super) suspicions: &'a mut Suspicions,
+    pub(super) pool: &'a mut Pool,
+    pub(super) signatures: &'a mut Signatures,
+    pub(super) offences: &'a mut Offences,
+    pub(super) outputs: &'a mut Outputs,
+}
 
-    /// Suspects the primary if that is due, and reports it at once.
-    pub(super) fn review_primary(&mut self) {
-        let now = self.now.mono;
-        let due = |replica: &Self| replica.suspicion_due().is_some_and(|due| due <= now);
-        while due(self) {
-            if self.views.active
-                && !self.must_be_replaced()
+impl<S: Service> Suspicion<'_, S> {
+    /// Suspects the primary if that is due. Returns whether it does so from now on.
+    #[must_use]
+    pub(super) fn review(&mut self) -> bool {
+        while self.is_due() {
+            let must_be_replaced = self.suspicions.must_be_replaced(&self.at);
+            if self.at.active
+                && !must_be_replaced
                 && let Some(oldest) = self.pool.oldest_forwarded()
                 && (!self.must_be_served(&oldest.digest) || self.pool.awaits_turn(&oldest.digest))
             {
                 continue;
             }
             self.suspect(match () {
-                () if self.views.primary_stats.rejected => Suspicion::Rejected,
-                () if self.must_be_replaced() => Suspicion::Slow,
-                () if self.views.active => Suspicion::Overdue,
-                () => Suspicion::Absent,
+                () if self.suspicions.stats.rejected => Reason::Rejected,
+                () if must_be_replaced => Reason::Slow,
+                () if self.at.active => Reason::Overdue,
+                () => Reason::Absent,
             });
+            return true;
         }
+        false
     }
 
-    fn suspect(&mut self, why: Suspicion) {
-        self.views.suspects = true;
-        *self.views.suspicions.entry(why).or_default() += 1;
-        self.send_status();
-        self.consider_leaving();
+    fn is_due(&self) -> bool {
+        self.suspicions.due(&self.at, self.pool).is_some_and(|due| due <= self.at.now)
     }
 
-    /// The primary must be replaced: it did what no correct one does, or its operator asks for it.
-    pub(super) fn reject_primary(&mut self) {
-        self.views.primary_stats.reject();
-        self.review_primary();
+    fn is_late(&self) -> bool {
+        self.suspicions.is_late(&self.at)
     }
 
-    /// Called once in a STATUS period: withdraws a suspicion if the primary serves after all,
-    /// suspects a primary that is unfair, and forwards requests that the primary may not have
-    /// received.
-    pub(super) fn observe_primary(&mut self) {
-        if self.cluster.n() == 1 || !self.may_vote() {
-            return;
+    fn suspect(&mut self, why: Reason) {
+        self.suspicions.suspects = true;
+        *self.suspicions.counts.entry(why).or_default() += 1;
+    }
+
+    /// Withdraws a suspicion if the primary serves after all, and suspects a primary that is
+    /// unfair. Returns whether it suspects the primary from now on.
+    #[must_use]
+    pub(super) fn observe(&mut self) -> bool {
+        if self.suspicions.suspects {
+            self.suspicions.suspects = false;
+            self.suspicions.suspects = self.is_due() || self.bad_service().is_some();
+            return false;
         }
-        if self.views.suspects {
-            self.views.suspects = false;
-            let due = self.suspicion_due().is_some_and(|due| due <= self.now.mono);
-            self.views.suspects = due || self.bad_service().is_some();
-        } else if let Some(why) = self.bad_service() {
-            self.suspect(why);
-        }
-        self.forward_overdue();
+        let Some(why) = self.bad_service() else { return false };
+        self.suspect(why);
+        true
     }
 
-    /// The link to another replica reports that it acknowledges nothing. If it is the primary, what
-    /// has waited for long enough counts against it now, not at the next STATUS.
-    pub(super) fn on_silence(&mut self, id: ReplicaId) {
-        self.peers.get_mut(id).silent = true;
-        if id == self.cluster.primary(self.view) && self.may_vote() {
-            self.forward_overdue();
-            self.review_primary();
-        }
-    }
-
-    fn bad_service(&mut self) -> Option<Suspicion> {
-        let now = self.now.mono;
-        if !self.views.active || self.is_catching_up() || self.is_primary() || self.is_late() {
+    fn bad_service(&mut self) -> Option<Reason> {
+        let now = self.at.now;
+        if !self.at.active || self.at.is_catching_up || self.at.is_primary || self.is_late() {
             return None;
         }
         let bad_time =
-            self.views.primary_stats.bad_time_at.is_some_and(|at| now < at.after(BAD_TIME_NANOS));
+            self.suspicions.stats.bad_time_at.is_some_and(|at| now < at.after(BAD_TIME_NANOS));
         if bad_time {
-            return Some(Suspicion::Clock);
+            return Some(Reason::Clock);
         }
-        self.is_unfair().then_some(Suspicion::Unfair)
-    }
-
-    /// Whether the primary must be replaced even if no request waits.
-    fn must_be_replaced(&self) -> bool {
-        let (views, now) = (&self.views, self.now.mono);
-        let past_grace = views.active && now >= views.since.after(GRACE_NANOS);
-        let judges = past_grace && !self.is_primary() && !self.is_catching_up() && !self.is_late();
-        views.primary_stats.rejected || (judges && views.primary_stats.is_slow())
+        self.is_unfair().then_some(Reason::Unfair)
     }
 
     /// The primary proposed a time that this replica cannot accept. Either clock may be wrong; if w
-    /// replicas agree, it is the primary's. There is no reason to wait.
-    pub(super) fn suspect_for_time(&mut self) {
-        self.views.primary_stats.bad_time_at = Some(self.now.mono);
-        if !self.views.suspects && self.may_vote() && !self.is_catching_up() && !self.is_late() {
-            self.suspect(Suspicion::Clock);
+    /// replicas agree, it is the primary's. There is no reason to wait. Returns whether this
+    /// replica suspects the primary from now on.
+    #[must_use]
+    pub(super) fn on_bad_time(&mut self) -> bool {
+        self.suspicions.stats.bad_time_at = Some(self.at.now);
+        let judges = self.at.may_vote && !self.at.is_catching_up && !self.is_late();
+        let suspects = judges && !self.suspicions.suspects;
+        if suspects {
+            self.suspect(Reason::Clock);
         }
+        suspects
     }
 
     /// Whether a client waits while many batches are executed without it.
     fn is_unfair(&mut self) -> bool {
         let served = Seq(self.state.executed().0.saturating_sub(NEGLECT_BATCHES));
-        let until = Mono(self.now.mono.0.saturating_sub(NEGLECT_NANOS));
+        let until = Mono(self.at.now.0.saturating_sub(NEGLECT_NANOS));
         while let Some(digest) = self.pool.neglected(served, until) {
             if self.must_be_served(&digest) {
                 return true;
@@ -203,25 +283,27 @@ impl<S: Service> Replica<S> {
     /// depose a primary that rightly ignores it.
     fn must_be_served(&mut self, digest: &Digest) -> bool {
         let Some(body) = self.pool.get(digest) else { return false };
-        if self.awaits_decision(digest) {
+        if self.undecided.contains(digest) {
             return true;
         }
         match self.state.request_state(&body.request) {
             RequestState::Executed(_) => {
-                self.judge_request(digest);
+                if let Some(evidence) = twins(self.pool, digest) {
+                    self.offences.accuse(evidence, self.cluster, self.outputs);
+                }
                 self.pool.executed(digest);
             }
-            RequestState::Refused(answer) if !self.faults.suspects_for_refused() => {
+            RequestState::Refused(answer) if !self.at.faults.suspects_for_refused() => {
                 if answer == Answer::Forgotten {
                     self.pool.executed(digest);
                 } else {
-                    self.pool.postpone(digest, self.now.mono);
+                    self.pool.postpone(digest, self.at.now);
                 }
             }
             RequestState::Fresh | RequestState::Refused(_)
                 if body.is_checked()
-                    || self.faults.suspects_for_unsigned()
-                    || self.signatures.is_signed(&self.cluster, digest, &body.request) =>
+                    || self.at.faults.suspects_for_unsigned()
+                    || self.signatures.is_signed(self.cluster, digest, &body.request) =>
             {
                 self.pool.mark_verified(digest);
                 return true;
@@ -230,13 +312,8 @@ impl<S: Service> Replica<S> {
                 let (client, tag, signed) = (body.request.client, body.request.tag(), body.signed);
                 self.pool.discard(digest);
                 if signed == Signed::Claimed {
-                    self.offences.reject_forger(
-                        client,
-                        tag,
-                        &mut self.pool,
-                        &mut self.outputs,
-                        self.faults,
-                    );
+                    let faults = self.at.faults;
+                    self.offences.reject_forger(client, tag, self.pool, self.outputs, faults);
                 } else {
                     self.offences.count_reject(None, Reject::Signature);
                 }
@@ -247,9 +324,9 @@ impl<S: Service> Replica<S> {
 
     /// Forwards requests that the primary may not have received, a few of each client. Also repeats
     /// the one that was forwarded first, in case it was lost.
-    fn forward_overdue(&mut self) {
-        let now = self.now.mono;
-        if !self.views.active || now < self.views.since.after(FORWARD_NANOS) {
+    pub(super) fn forward_overdue(&mut self) {
+        let now = self.at.now;
+        if !self.at.active || now < self.at.since.after(FORWARD_NANOS) {
             return;
         }
         self.pool.oldest_forwarded().into_iter().for_each(|oldest| self.forward(&oldest.digest));
@@ -268,10 +345,10 @@ impl<S: Service> Replica<S> {
     fn consider_overlooked(&mut self, digest: &Digest) {
         let Some(body) = self.pool.get(digest) else { return };
         let client = body.request.client;
-        let waited = body.waited_here(self.free(), self.now.mono);
+        let waited = body.waited_here(self.free(), self.at.now);
         let executed = self.state.executed();
         let served = self.pool.served(client).unwrap_or(executed);
-        let may_wait = self.views.primary_stats.slow();
+        let may_wait = self.suspicions.stats.slow();
         if waited > may_wait || executed.0.saturating_sub(served.0) > OVERLOOKED_BATCHES {
             self.pool.forward_more_of(client);
         }
@@ -279,9 +356,11 @@ impl<S: Service> Replica<S> {
 
     /// Checks, for the requests of a proposal that were not forwarded, whether the primary proposed
     /// them in time. If not, it may not receive this client's requests.
-    pub(super) fn observe_service(&mut self, requests: &[Digest]) {
-        let (free, now) = (self.free(), self.now.mono);
-        let may_wait = self.views.primary_stats.slow();
+    ///
+    /// Returns how long the primary has had the others and could have proposed them.
+    pub(super) fn on_proposal(&mut self, requests: &[Digest]) -> u64 {
+        let (free, now) = (self.free(), self.at.now);
+        let may_wait = self.suspicions.stats.slow();
         for digest in requests {
             let Some(body) = self.pool.get(digest).filter(|body| !body.is_forwarded()) else {
                 continue;
@@ -293,14 +372,16 @@ impl<S: Service> Replica<S> {
                 self.pool.forward_fewer_of(client);
             }
         }
+        let bodies = requests.iter().filter_map(|digest| self.pool.get(digest));
+        bodies.map(|body| body.waited(free, now)).max().unwrap_or(0)
     }
 
     /// The time since when the primary could propose the requests that are not proposed yet.
     fn free(&self) -> Mono {
         if self.is_full_after(self.state.executed()) {
-            return self.now.mono;
+            return self.at.now;
         }
-        self.views.primary_stats.full_until.max(self.views.since)
+        self.suspicions.stats.full_until.max(self.at.since)
     }
 
     /// Whether the primary had to wait after executing `executed`, because its pipeline was full or
@@ -315,62 +396,45 @@ impl<S: Service> Replica<S> {
     /// Forwards a request on arrival if the primary has overlooked its client, or if it is this
     /// replica's own, which nobody else is sent.
     pub(super) fn forward_at_once(&mut self, client: ClientId, digest: &Digest) {
-        let backup = self.views.active && !self.is_primary() && self.may_vote();
+        let backup = self.at.active && !self.at.is_primary && self.at.may_vote;
         let is_own = client == self.me.as_client();
         if backup
             && (is_own || self.pool.take_forward_credit(digest))
             && self.must_be_served(digest)
         {
             self.forward(digest);
-            self.pool.mark_forwarded(digest, self.now.mono);
+            self.pool.mark_forwarded(digest, self.at.now);
         }
     }
 
     fn forward(&mut self, digest: &Digest) {
         let waiting = self.pool.get(digest).filter(|body| body.is_waiting());
-        if let (Some(body), false) = (waiting, self.is_primary()) {
+        if let (Some(body), false) = (waiting, self.at.is_primary) {
             let message = Message::Data(Data::Request(body.request.clone()));
-            self.outputs.send_to(self.cluster.primary(self.view), message);
+            self.outputs.send_to(self.at.primary, message);
         }
     }
 
     /// Measures the primary when a batch of this view was executed. It is responsible for the time
-    /// before its pre-prepare.
-    pub(super) fn measure_primary(&mut self, seq: Seq) {
+    /// before its pre-prepare. Returns whether half the view timeout would be plenty.
+    #[must_use]
+    pub(super) fn measure_primary(&mut self, seq: Seq) -> bool {
         let view = self.view;
         if self.is_full_after(Seq(seq.0 - 1)) {
-            self.views.primary_stats.full_until = self.now.mono;
+            self.suspicions.stats.full_until = self.at.now;
         }
         let here = |slot: &&Slot| slot.accepted.as_ref().is_some_and(|a| a.view == view);
-        let Some(slot) = self.log.get(seq).filter(here) else { return };
+        let Some(slot) = self.log.get(seq).filter(here) else { return false };
         let fast = slot.accepted.as_ref().is_some_and(|accepted| accepted.fast);
-        if let Some((proposed, waited)) = slot.proposed.filter(|_| !self.is_late()) {
-            let stats = &mut self.views.primary_stats;
-            // A batch that was proposed early may have waited for one that was proposed late.
-            stats.proposed = stats.proposed.max(proposed);
-            let rest = self.now.mono.0.saturating_sub(stats.proposed.0);
-            stats.measure(waited, (!fast).then_some(rest));
-            if stats.is_fast(self.views.timeout) {
-                self.views.halve_timeout();
-            }
-        }
-    }
-
-    /// Another replica reports whether it suspects the primary of this view.
-    pub(super) fn on_suspicion(&mut self, from: ReplicaId, view: View, suspects: bool) {
-        if view == self.view && suspects {
-            if self.views.suspecting.insert(from) {
-                self.consider_leaving();
-            }
-        } else {
-            self.views.suspecting.remove(&from);
-        }
-    }
-
-    /// How long the primary has had the requests of a batch and could have proposed them.
-    pub(super) fn waited(&self, requests: &[Digest]) -> u64 {
-        let bodies = requests.iter().filter_map(|digest| self.pool.get(digest));
-        bodies.map(|body| body.waited(self.free(), self.now.mono)).max().unwrap_or(0)
+        let Some((proposed, waited)) = slot.proposed.filter(|_| !self.is_late()) else {
+            return false;
+        };
+        let stats = &mut self.suspicions.stats;
+        // A batch that was proposed early may have waited for one that was proposed late.
+        stats.proposed = stats.proposed.max(proposed);
+        let rest = self.at.now.0.saturating_sub(stats.proposed.0);
+        stats.measure(waited, (!fast).then_some(rest));
+        stats.is_fast(self.at.timeout)
     }
 }
 

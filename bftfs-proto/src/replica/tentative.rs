@@ -57,6 +57,11 @@ impl Undecided {
         self.batches.iter().any(|batch| batch.seq == seq && !batch.owed.is_empty())
     }
 
+    /// Whether this request was executed and is not known to be decided.
+    pub(super) fn contains(&self, digest: &Digest) -> bool {
+        self.batches.iter().any(|batch| batch.batch.requests.contains(digest))
+    }
+
     /// The state before the first undecided batch.
     fn before(&self) -> Option<&Savepoint> {
         self.batches.front().map(|first| &first.before)
@@ -218,11 +223,6 @@ impl<S: Service> Replica<S> {
         batch.owed.insert(*digest);
         self.postponed.hurry(self.now.mono);
         true
-    }
-
-    /// Whether this request was executed and is not known to be decided.
-    pub(super) fn awaits_decision(&self, digest: &Digest) -> bool {
-        self.undecided.batches.iter().any(|batch| batch.batch.requests.contains(digest))
     }
 
     /// A view begins. Undoes the first batch for which it did not choose the same one, and all

@@ -36,6 +36,7 @@ impl<S: Service> Replica<S> {
         self.views.active = false;
         self.views.timeout = self.views.timeout.saturating_mul(2).min(VIEW_TIMEOUT_NANOS_MAX);
         self.views.reset(self.now.mono);
+        self.suspicions.reset();
         // Before the view change: messages are sent after all records that precede them.
         self.outputs.append(Record::View(target));
         self.forget_proposals();
@@ -100,9 +101,9 @@ impl<S: Service> Replica<S> {
             return;
         }
         let gone = |id: &ReplicaId| self.views.changes.get(id).is_some_and(|c| c.view > view);
-        let against = |id: &ReplicaId| gone(id) || self.views.suspecting.contains(id);
+        let against = |id: &ReplicaId| gone(id) || self.suspicions.is_suspected_by(*id);
         let others = self.cluster.ids().filter(against).count();
-        let enough = others + usize::from(self.views.suspects) >= self.cluster.weak();
+        let enough = others + usize::from(self.suspicions.suspects()) >= self.cluster.weak();
         if enough || gone(&self.cluster.primary(view)) {
             self.leave_view(self.next_view());
         }
@@ -226,8 +227,7 @@ impl<S: Service> Replica<S> {
         if checked.is_err() && !accepts_all {
             self.accuse(Evidence::NewViews(vec![new_view]));
             if view == self.view {
-                self.views.primary_stats.reject();
-                self.review_primary();
+                self.reject_primary();
             }
             return checked;
         }
@@ -257,6 +257,7 @@ impl<S: Service> Replica<S> {
         self.view = view;
         self.views.active = false;
         self.views.reset(self.now.mono);
+        self.suspicions.reset();
         self.views.changes.retain(|_, change| change.view > view);
         self.forget_proposals();
         let last =

@@ -1,14 +1,11 @@
 //! What a replica knows of its view and of later ones.
 
-use alloc::collections::{BTreeMap, BTreeSet};
+use alloc::collections::BTreeMap;
 
 use crate::auth::Reject;
 use crate::config::{STATUS_BUSY_NANOS, VIEW_TIMEOUT_NANOS};
 use crate::message::{NewView, ViewChange};
 use crate::types::{Lsn, Mono, ReplicaId, Seq};
-
-use super::primary_stats::PrimaryStats;
-use super::suspicion::Suspicion;
 
 /// The state of the present view, and view changes for later ones.
 #[derive(Debug)]
@@ -26,18 +23,10 @@ pub(super) struct Views {
     pub(super) changes: BTreeMap<ReplicaId, ViewChange>,
     /// When a message of each kind from each replica was last processed, or last sent to it.
     processed: BTreeMap<(ReplicaId, Proof), Mono>,
-    /// Other replicas that suspect the primary of the present view.
-    pub(super) suspecting: BTreeSet<ReplicaId>,
-    /// Whether this replica suspects it.
-    pub(super) suspects: bool,
-    /// How often it suspected a primary since its start.
-    pub(super) suspicions: BTreeMap<Suspicion, u64>,
     /// Since when a quorum has been waiting for this view to begin.
     pub(super) waiting: Option<Mono>,
     /// The view timeout in nanoseconds: how long a request may wait, and a quorum for a new view.
     pub(super) timeout: u64,
-    /// How well the primary of the present view has served so far.
-    pub(super) primary_stats: PrimaryStats,
     /// Views that this replica has left since its start.
     pub(super) left: u64,
 }
@@ -60,12 +49,8 @@ impl Views {
             named: None,
             changes: BTreeMap::new(),
             processed: BTreeMap::new(),
-            suspecting: BTreeSet::new(),
-            suspects: false,
-            suspicions: BTreeMap::new(),
             waiting: None,
             timeout: VIEW_TIMEOUT_NANOS,
-            primary_stats: PrimaryStats::default(),
             left: 0,
         }
     }
@@ -118,10 +103,7 @@ impl Views {
 
     pub(super) fn reset(&mut self, now: Mono) {
         self.since = now;
-        self.suspecting.clear();
-        self.suspects = false;
         self.waiting = None;
-        self.primary_stats = PrimaryStats::default();
     }
 
     /// Limits how often such a message of one replica is processed, because verifying signatures
