@@ -59,10 +59,9 @@ mod view_change;
 mod view_change_contents;
 mod views;
 
-use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::sync::Arc;
 
-use bftfs_state::{Digest, Source};
+use bftfs_state::Source;
 
 use crate::auth::{Reject, Signer};
 use crate::chain::Chain;
@@ -143,8 +142,6 @@ pub struct Replica<S> {
     fast_path: FastPath,
     undecided: Undecided,
     promises: Promises,
-    /// Requests that accepted or decided batches lack, and the sequence numbers of these batches.
-    blocked: BTreeMap<Digest, BTreeSet<Seq>>,
     last_status: Mono,
     offences: Offences,
     /// Why this replica has stopped, if it has.
@@ -227,7 +224,7 @@ impl<S: Service> Replica<S> {
             Input::Client(id, key) => {
                 self.cluster.clients.insert(id, key);
             }
-            Input::Damaged(digest) => self.repair_block(digest),
+            Input::Damaged(digest) => self.fetching().repair_block(digest),
             Input::Stop => self.prepare_to_stop(),
             Input::Rotate => self.reject_primary(),
         }
@@ -329,7 +326,7 @@ impl<S: Service> Replica<S> {
         if self.postponed.due().is_some_and(|due| due <= self.now.mono) {
             self.send_votes();
         }
-        self.send_fetches();
+        self.fetching().send_due();
         self.review_primary();
         self.fetches.halve_unanswered(self.now.mono);
         if self.now.mono >= self.status_due() {

@@ -9,7 +9,7 @@ use crate::auth::Reject;
 use crate::config::Cluster;
 use crate::engine::{Output, Record, Snapshots};
 use crate::evidence::Evidence;
-use crate::message::{Checkpoint, Fetch, Message, StateRoot};
+use crate::message::{Checkpoint, Message, StateRoot};
 use crate::service::Service;
 use crate::types::{ReplicaId, Seq};
 
@@ -277,16 +277,7 @@ impl<S: Service> Replica<S> {
     pub(super) fn cut_log(&mut self, seq: Seq) {
         self.log.truncate(seq);
         self.pool.release(seq);
-        self.blocked.retain(|_, seqs| {
-            *seqs = seqs.split_off(&seq.next());
-            !seqs.is_empty()
-        });
-        self.fetches.retain(|what| match what {
-            Fetch::Request(digest) => self.blocked.contains_key(digest),
-            Fetch::Batch(digest) => self.log.iter().any(|(_, slot)| slot.needs(digest)),
-            Fetch::Stable(wanted) => *wanted > seq,
-            Fetch::Block(_) => true,
-        });
+        self.fetching().forget_up_to(seq);
         self.pipeline.next_seq.skip(seq);
     }
 

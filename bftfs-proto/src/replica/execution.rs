@@ -5,7 +5,7 @@ use alloc::vec::Vec;
 use bftfs_state::Digest;
 
 use crate::caching::{Footprint, Scope};
-use crate::config::{NUDGE_BYTES_MAX, PIPELINE_BATCHES, RESULT_CACHED_BYTES_MAX};
+use crate::config::{NUDGE_BYTES_MAX, RESULT_CACHED_BYTES_MAX};
 use crate::engine::Record;
 use crate::message::{Answer, Batch, Body, Fetch, Message, Promise, Request};
 use crate::service::{Nudge, Service};
@@ -35,10 +35,10 @@ impl<S: Service> Replica<S> {
             && self.halted.is_none()
             && let Some((seq, digest, batch)) = self.next_batch()
         {
-            let missing = self.missing_of(&batch);
+            let missing = self.pool.missing_of(&batch);
             if !missing.is_empty() {
-                self.block(seq, &missing);
-                self.fetch_after(seq);
+                self.fetching().block(seq, &missing);
+                self.fetching().fetch_after(seq);
                 return;
             }
             if !self.is_within_bytes(&batch) {
@@ -64,23 +64,10 @@ impl<S: Service> Replica<S> {
         let digest = slot.decided.or_else(|| early.map(|(_, digest)| digest))?;
         let batch = slot.batch(&digest).cloned();
         if batch.is_none() {
-            self.fetch(Fetch::Batch(digest));
-            self.fetch_after(seq);
+            self.fetching().fetch(Fetch::Batch(digest));
+            self.fetching().fetch_after(seq);
         }
         Some((seq, digest, batch?))
-    }
-
-    /// While execution waits for the contents of `first`, fetches those of the decided batches
-    /// after it. The others order several batches at a time, so one at a time would not keep up.
-    fn fetch_after(&mut self, first: Seq) {
-        for seq in (first.0 + 1..first.0 + PIPELINE_BATCHES).map(Seq) {
-            let Some(slot) = self.log.get(seq) else { continue };
-            let Some(digest) = slot.decided else { continue };
-            match slot.batch(&digest).map(|batch| self.missing_of(batch)) {
-                Some(missing) => self.block(seq, &missing),
-                None => self.fetch(Fetch::Batch(digest)),
-            }
-        }
     }
 
     fn execute(&mut self, seq: Seq, digest: Digest, batch: Batch) {
@@ -88,7 +75,7 @@ impl<S: Service> Replica<S> {
         assert!(requests.len() == batch.requests.len(), "a batch is executed with its requests");
         let executed = match self.run(seq, &digest, &batch, &requests) {
             Ok(executed) => executed,
-            Err(damaged) => return self.stall_for(damaged),
+            Err(damaged) => return self.fetching().stall_for(damaged),
         };
         // Before the replies, which are sent once this record is durable.
         self.execution.lsn = self.executed_mark(seq, &batch, &requests);

@@ -1,14 +1,22 @@
 //! Fetching missing content by its hash, from one replica after the other.
 
-use alloc::collections::BTreeMap;
+use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
 
-use crate::config::{BATCH_REQUESTS_MAX, FETCH_BLOCK_PAUSE_NANOS, FETCH_PAUSE_NANOS};
-use crate::message::{Fetch, Message};
-use crate::service::Service;
-use crate::types::{Mono, ReplicaId};
+use bftfs_state::{Digest, Source};
 
-use super::Replica;
+use crate::config::{
+    BATCH_REQUESTS_MAX, Cluster, FETCH_BLOCK_PAUSE_NANOS, FETCH_PAUSE_NANOS, PIPELINE_BATCHES,
+};
+use crate::message::{Fetch, Message};
+use crate::types::{Mono, ReplicaId, Seq, View};
+
+use super::faults::Faults;
+use super::log::Log;
+use super::outputs::Outputs;
+use super::pool::Pool;
+use super::repair::Repair;
+use super::transfer::Transfer;
 
 /// Unanswered fetches, minus answered ones, above which a replica is asked last.
 const UNANSWERED_MAX: u32 = 3;
@@ -32,6 +40,8 @@ struct Pending {
 #[derive(Debug, Default)]
 pub(super) struct Fetches {
     pending: BTreeMap<Fetch, Pending>,
+    /// Requests that accepted or decided batches lack, and the sequence numbers of these batches.
+    blocked: BTreeMap<Digest, BTreeSet<Seq>>,
     /// For each replica, by how much its unanswered fetches exceeded its answers recently.
     unanswered: BTreeMap<ReplicaId, u32>,
     /// When `unanswered` was last halved.
@@ -57,6 +67,33 @@ impl Fetches {
 
     pub(super) fn iter(&self) -> impl Iterator<Item = &Fetch> {
         self.pending.keys()
+    }
+
+    /// The requests that batches lack, and the sequence numbers of these batches.
+    pub(super) fn blocked(&self) -> &BTreeMap<Digest, BTreeSet<Seq>> {
+        &self.blocked
+    }
+
+    /// Fetches `what`, unless it is being fetched. A request is fetched after a pause, in which its
+    /// client's own message may arrive.
+    pub(super) fn add(&mut self, what: Fetch, now: Mono) {
+        let due = match what {
+            Fetch::Request(_) => now.after(FETCH_PAUSE_NANOS),
+            Fetch::Batch(_) | Fetch::Stable(_) | Fetch::Block(_) => now,
+        };
+        self.pending.entry(what).or_insert_with(|| Pending { due, ..Pending::default() });
+    }
+
+    /// A request arrived. Returns the sequence numbers that waited for it.
+    pub(super) fn on_request(&mut self, digest: &Digest) -> Option<BTreeSet<Seq>> {
+        self.remove(&Fetch::Request(*digest));
+        self.blocked.remove(digest)
+    }
+
+    /// Stops fetching batches and requests, because their view is over.
+    pub(super) fn forget_proposals(&mut self) {
+        self.blocked.clear();
+        self.retain(|what| matches!(what, Fetch::Stable(_) | Fetch::Block(_)));
     }
 
     /// Stops fetching `what`. Returns whether it was being fetched.
@@ -191,20 +228,69 @@ impl Sources {
     }
 }
 
-impl<S: Service> Replica<S> {
-    /// Fetches `what`, unless it is being fetched. A request is fetched after a pause, in which its
-    /// client's own message may arrive.
+/// The part that fetches missing content, and repairs damaged blocks ([`super::repair`]). It never
+/// votes or executes.
+pub(super) struct Fetching<'a> {
+    pub(super) now: Mono,
+    pub(super) me: ReplicaId,
+    pub(super) view: View,
+    pub(super) faults: Faults,
+    pub(super) cluster: &'a Cluster,
+    pub(super) log: &'a Log,
+    pub(super) pool: &'a Pool,
+    pub(super) transfer: Option<&'a Transfer>,
+    /// Repaired blocks are added to it.
+    pub(super) source: &'a dyn Source,
+    pub(super) fetches: &'a mut Fetches,
+    pub(super) repair: &'a mut Repair,
+    pub(super) outputs: &'a mut Outputs,
+}
+
+impl Fetching<'_> {
     pub(super) fn fetch(&mut self, what: Fetch) {
-        let due = match what {
-            Fetch::Request(_) => self.now.mono.after(FETCH_PAUSE_NANOS),
-            Fetch::Batch(_) | Fetch::Stable(_) | Fetch::Block(_) => self.now.mono,
-        };
-        self.fetches.pending.entry(what).or_insert_with(|| Pending { due, ..Pending::default() });
+        self.fetches.add(what, self.now);
+    }
+
+    /// Defers `seq` until these requests arrive, and fetches them if they do not arrive by
+    /// themselves.
+    pub(super) fn block(&mut self, seq: Seq, missing: &[Digest]) {
+        for digest in missing {
+            self.fetches.blocked.entry(*digest).or_default().insert(seq);
+            self.fetch(Fetch::Request(*digest));
+        }
+    }
+
+    /// While execution waits for the contents of `first`, fetches those of the decided batches
+    /// after it. The others order several batches at a time, so one at a time would not keep up.
+    pub(super) fn fetch_after(&mut self, first: Seq) {
+        for seq in (first.0 + 1..first.0 + PIPELINE_BATCHES).map(Seq) {
+            let Some(slot) = self.log.get(seq) else { continue };
+            let Some(digest) = slot.decided else { continue };
+            match slot.batch(&digest).map(|batch| self.pool.missing_of(batch)) {
+                Some(missing) => self.block(seq, &missing),
+                None => self.fetch(Fetch::Batch(digest)),
+            }
+        }
+    }
+
+    /// Stops fetching what only the log up to `seq` needed, which was dropped.
+    pub(super) fn forget_up_to(&mut self, seq: Seq) {
+        let Fetches { pending, blocked, .. } = self.fetches;
+        blocked.retain(|_, seqs| {
+            *seqs = seqs.split_off(&seq.next());
+            !seqs.is_empty()
+        });
+        pending.retain(|what, _| match what {
+            Fetch::Request(digest) => blocked.contains_key(digest),
+            Fetch::Batch(digest) => self.log.iter().any(|(_, slot)| slot.needs(digest)),
+            Fetch::Stable(wanted) => *wanted > seq,
+            Fetch::Block(_) => true,
+        });
     }
 
     /// Asks for everything that is due.
-    pub(super) fn send_fetches(&mut self) {
-        let now = self.now.mono;
+    pub(super) fn send_due(&mut self) {
+        let now = self.now;
         let n = u32::try_from(self.cluster.n()).unwrap_or(u32::MAX);
         let sources = Sources { n, me: self.me, primary: self.cluster.primary(self.view) };
         let due = self.fetches.due_by(now);
@@ -233,7 +319,7 @@ impl<S: Service> Replica<S> {
     pub(super) fn fetch_elsewhere(&mut self, from: ReplicaId, what: &Fetch) {
         let asked = |pending: &&mut Pending| pending.asked.last() == Some(&from);
         if let Some(pending) = self.fetches.pending.get_mut(what).filter(asked) {
-            pending.due = self.now.mono;
+            pending.due = self.now;
         }
     }
 }

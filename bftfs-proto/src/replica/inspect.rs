@@ -272,6 +272,12 @@ impl<S: Service> Replica<S> {
         self.transfer.is_some()
     }
 
+    /// Whether this replica can repair another block now.
+    #[must_use]
+    pub fn accepts_damage_reports(&self) -> bool {
+        self.repair.has_room()
+    }
+
     /// Whether its state differs from that of a quorum.
     #[must_use]
     pub fn is_diverged(&self) -> bool {
@@ -299,7 +305,7 @@ impl<S: Service> Replica<S> {
             pending: self.pool.most_pending(),
             fetches: self.fetches.len(),
             fetched_batches: self.fetches.iter().filter(|f| matches!(f, Fetch::Batch(_))).count(),
-            blocked: self.blocked.len(),
+            blocked: self.fetches.blocked().len(),
             claims: self.checkpoints.claims(),
             view_changes: self.views.changes(),
             answers_bytes: self.answers.bytes(),

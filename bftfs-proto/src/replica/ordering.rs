@@ -1,13 +1,11 @@
 //! The three phases: pre-prepare, prepare, commit (OSDI'99 section 4.2).
 
-use alloc::vec::Vec;
-
 use bftfs_state::Digest;
 
 use crate::auth::Reject;
 use crate::config::{PIPELINE_BATCHES, TIME_BOUND_NANOS, TIME_LAG_NANOS, TIME_RESUME_NANOS};
 use crate::engine::Record;
-use crate::message::{Batch, Fetch, PrePrepare, Vote};
+use crate::message::{Batch, PrePrepare, Vote};
 use crate::service::Service;
 use crate::types::{Principal, ReplicaId, Seq, Wall};
 
@@ -105,9 +103,9 @@ impl<S: Service> Replica<S> {
         if !chosen && !self.is_within_pipeline(seq) {
             return;
         }
-        let missing = self.missing_of(&proposal.batch);
+        let missing = self.pool.missing_of(&proposal.batch);
         if !missing.is_empty() {
-            self.block(seq, &missing);
+            self.fetching().block(seq, &missing);
             return;
         }
         if !self.is_within_bytes(&proposal.batch) {
@@ -343,25 +341,9 @@ impl<S: Service> Replica<S> {
             || self.faults.accepts_any_size()
     }
 
-    /// The requests of `batch` that this replica does not have.
-    pub(super) fn missing_of(&self, batch: &Batch) -> Vec<Digest> {
-        let absent = |digest: &&Digest| self.pool.get(digest).is_none();
-        batch.requests.iter().filter(absent).copied().collect()
-    }
-
-    /// Defers `seq` until these requests arrive, and fetches them if they do not arrive by
-    /// themselves.
-    pub(super) fn block(&mut self, seq: Seq, missing: &[Digest]) {
-        for digest in missing {
-            self.blocked.entry(*digest).or_default().insert(seq);
-            self.fetch(Fetch::Request(*digest));
-        }
-    }
-
     /// Continues with the sequence numbers that waited for this request.
     pub(super) fn unblock(&mut self, digest: &Digest) {
-        self.fetches.remove(&Fetch::Request(*digest));
-        let Some(seqs) = self.blocked.remove(digest) else { return };
+        let Some(seqs) = self.fetches.on_request(digest) else { return };
         for seq in seqs {
             if !self.awaits_last_of(seq) {
                 self.try_accept(seq);
@@ -376,7 +358,7 @@ impl<S: Service> Replica<S> {
     fn awaits_last_of(&self, seq: Seq) -> bool {
         let proposal = self.log.get(seq).and_then(|slot| slot.proposal.as_ref());
         let last = proposal.and_then(|proposal| proposal.batch.requests.last());
-        let awaited = last.and_then(|last| self.blocked.get(last));
+        let awaited = last.and_then(|last| self.fetches.blocked().get(last));
         awaited.is_some_and(|seqs| seqs.contains(&seq))
     }
 }

@@ -7,6 +7,7 @@ use crate::service::Service;
 use crate::types::ReplicaId;
 
 use super::Replica;
+use super::fetch::Fetching;
 use super::suspicion::{Standing, Suspicion};
 
 impl<S: Service> Replica<S> {
@@ -85,6 +86,23 @@ impl<S: Service> Replica<S> {
         if id == self.cluster.primary(self.view) && self.may_vote() {
             self.suspicion().forward_overdue();
             self.review_primary();
+        }
+    }
+
+    pub(super) fn fetching(&mut self) -> Fetching<'_> {
+        Fetching {
+            now: self.now.mono,
+            me: self.me,
+            view: self.view,
+            faults: self.faults,
+            cluster: &self.cluster,
+            log: &self.log,
+            pool: &self.pool,
+            transfer: self.transfer.as_ref(),
+            source: &*self.source,
+            fetches: &mut self.fetches,
+            repair: &mut self.repair,
+            outputs: &mut self.outputs,
         }
     }
 }

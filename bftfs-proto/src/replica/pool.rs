@@ -8,7 +8,7 @@ use bftfs_state::Digest;
 
 use crate::auth::Reject;
 use crate::config::{BATCH_REQUESTS_MAX, CLIENT_PENDING_BYTES_MAX, CLIENT_PENDING_REQUESTS_MAX};
-use crate::message::Request;
+use crate::message::{Batch, Request};
 use crate::types::{ClientId, Mono, Seq};
 
 /// The progress of a request.
@@ -148,6 +148,11 @@ impl Pool {
     pub(super) fn copies<'a>(&self, digests: impl IntoIterator<Item = &'a Digest>) -> Vec<Request> {
         let bodies = digests.into_iter().filter_map(|digest| self.get(digest));
         bodies.map(|body| body.request.clone()).collect()
+    }
+
+    /// The requests of `batch` that are not here.
+    pub(super) fn missing_of(&self, batch: &Batch) -> Vec<Digest> {
+        batch.requests.iter().filter(|digest| self.get(digest).is_none()).copied().collect()
     }
 
     /// The total size of these requests, as far as they are here.

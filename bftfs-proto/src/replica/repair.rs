@@ -11,9 +11,8 @@ use bytes::Bytes;
 
 use crate::auth::Reject;
 use crate::message::Fetch;
-use crate::service::Service;
 
-use super::Replica;
+use super::fetch::Fetching;
 
 /// The maximum number of blocks under repair. Further damage is reported again later.
 const DAMAGED_MAX: usize = 32;
@@ -53,28 +52,27 @@ impl Repair {
     pub(super) fn len(&self) -> usize {
         self.damaged.len()
     }
+
+    /// Whether another block can be repaired now.
+    pub(super) fn has_room(&self) -> bool {
+        self.damaged.len() < DAMAGED_MAX
+    }
 }
 
-impl<S: Service> Replica<S> {
+impl Fetching<'_> {
     /// Fetches a damaged block.
     pub(super) fn repair_block(&mut self, digest: Digest) {
-        if self.cluster.n() > 1 && self.accepts_damage_reports() {
+        if self.cluster.n() > 1 && self.repair.has_room() {
             self.repair.damaged.insert(digest);
             self.fetch(Fetch::Block(digest));
         }
-    }
-
-    /// Whether this replica can repair another block now.
-    #[must_use]
-    pub fn accepts_damage_reports(&self) -> bool {
-        self.repair.damaged.len() < DAMAGED_MAX
     }
 
     /// Whether to stop fetching `what`: a damaged block that no replica seems to have and that
     /// nothing waits for.
     pub(super) fn gives_up_on(&mut self, what: &Fetch, attempts: u32) -> bool {
         let Fetch::Block(digest) = what else { return false };
-        let fetched = self.transfer.as_ref().is_some_and(|transfer| transfer.misses(digest));
+        let fetched = self.transfer.is_some_and(|transfer| transfer.misses(digest));
         if attempts < ATTEMPTS_MAX || fetched || self.repair.stalled == Some(*digest) {
             return false;
         }
@@ -90,8 +88,8 @@ impl<S: Service> Replica<S> {
     }
 
     /// A block of this replica's state arrived. It is used iff it is under repair and has that
-    /// digest.
-    pub(super) fn store_repaired(&mut self, digest: Digest, bytes: Bytes) -> Result<(), Reject> {
+    /// digest. Returns whether execution waited for it.
+    pub(super) fn store_repaired(&mut self, digest: Digest, bytes: Bytes) -> Result<bool, Reject> {
         if !self.repair.awaits(&digest) {
             return Err(Reject::Unasked);
         }
@@ -102,10 +100,6 @@ impl<S: Service> Replica<S> {
         self.repair.repaired += 1;
         self.fetches.remove(&Fetch::Block(digest));
         self.source.keep(&Block { digest, bytes });
-        if self.repair.stalled == Some(digest) {
-            self.repair.stalled = None;
-            self.execute_ready();
-        }
-        Ok(())
+        Ok(self.repair.stalled.take_if(|stalled| *stalled == digest).is_some())
     }
 }

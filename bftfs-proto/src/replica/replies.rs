@@ -170,7 +170,7 @@ impl<S: Service> Replica<S> {
             Ok(answer) => answer,
             Err(_) if self.cluster.n() == 1 => self.state.unreadable(),
             Err(damaged) => {
-                self.repair_block(damaged);
+                self.fetching().repair_block(damaged);
                 return Err(Reject::Damaged);
             }
         };

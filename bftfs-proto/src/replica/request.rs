@@ -35,7 +35,7 @@ impl<S: Service> Replica<S> {
         let digest = request.digest(&self.cluster.id);
         let room = self.pool.has_room(&request) || self.faults.ignores_quota();
         let room = room && self.offences.forgeries(Principal::Client(from)) == 0;
-        if !self.blocked.contains_key(&digest) && !room {
+        if !self.fetches.blocked().contains_key(&digest) && !room {
             return Err(Reject::Quota);
         }
         self.add_request(digest, request, Signed::Claimed)?;
@@ -59,7 +59,7 @@ impl<S: Service> Replica<S> {
             // No later operation can change that, so the client need not wait for the primary.
             RequestState::Refused(answer)
                 if self.state.is_refused_permanently(request, self.settled_state())
-                    && !self.blocked.contains_key(&request.digest(&self.cluster.id)) =>
+                    && !self.fetches.blocked().contains_key(&request.digest(&self.cluster.id)) =>
             {
                 let answer = CachedAnswer::Whole(answer);
                 self.answer_again(from, request.tag(), answer, Basis::DECIDED);
@@ -86,7 +86,7 @@ impl<S: Service> Replica<S> {
             let slot = self.log.get(*seq);
             slot.is_some_and(|slot| slot.decided.is_some() || slot.chosen.is_some())
         };
-        match self.blocked.get(&digest) {
+        match self.fetches.blocked().get(&digest) {
             Some(seqs) if seqs.iter().any(vouched) => {
                 return self.add_request(digest, request, Signed::Unknown);
             }

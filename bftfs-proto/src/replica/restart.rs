@@ -1,6 +1,5 @@
 //! Restart from the disk: a checkpoint, then the journal (`docs/protocol.md`, restart).
 
-use alloc::collections::BTreeMap;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 
@@ -269,7 +268,6 @@ impl<S: Service> Replica<S> {
             fast_path: FastPath::default(),
             undecided: Undecided::default(),
             promises: Promises::starting_at(now, 0),
-            blocked: BTreeMap::new(),
             last_status: now.mono,
             halted: None,
             next_epoch: NextEpoch::default(),

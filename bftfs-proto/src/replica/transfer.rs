@@ -101,7 +101,7 @@ impl<S: Service> Replica<S> {
         if executed >= ahead {
             self.checkpoints.ahead.clear();
         } else if executed == self.checkpoints.ahead_since && self.transfer.is_none() {
-            self.fetch(Fetch::Stable(ahead));
+            self.fetching().fetch(Fetch::Stable(ahead));
         }
         self.checkpoints.ahead_since = executed;
     }
@@ -171,7 +171,7 @@ impl<S: Service> Replica<S> {
         let Some(transfer) = &self.transfer else { return };
         let is_complete = |seq| {
             let batch = self.log.get(Seq(seq)).and_then(|slot| slot.batch(&slot.decided?));
-            batch.is_some_and(|batch| self.missing_of(batch).is_empty())
+            batch.is_some_and(|batch| self.pool.missing_of(batch).is_empty())
         };
         let mut between = self.settled().0 + 1..=transfer.root.seq.0;
         if self.repair.stalled.is_none() && between.all(is_complete) {
@@ -205,7 +205,7 @@ impl<S: Service> Replica<S> {
     ) -> Result<(), Reject> {
         let taken = self.take_block(digest, bytes);
         if taken == Err(Reject::Hash) {
-            self.fetch_elsewhere(from, &Fetch::Block(digest));
+            self.fetching().fetch_elsewhere(from, &Fetch::Block(digest));
         }
         taken
     }
@@ -213,7 +213,12 @@ impl<S: Service> Replica<S> {
     fn take_block(&mut self, digest: Digest, bytes: Bytes) -> Result<(), Reject> {
         let accepts_all = self.faults.accepts_any_block();
         let transfer = self.transfer.as_mut().filter(|t| t.missing.contains(&digest));
-        let Some(transfer) = transfer else { return self.store_repaired(digest, bytes) };
+        let Some(transfer) = transfer else {
+            if self.fetching().store_repaired(digest, bytes)? {
+                self.execute_ready();
+            }
+            return Ok(());
+        };
         let children = match block_children(&digest, &bytes) {
             Ok(children) => children,
             Err(_) if accepts_all => Children::Values(Vec::new()),
@@ -241,7 +246,7 @@ impl<S: Service> Replica<S> {
         let next = transfer.missing.iter().map(|digest| Fetch::Block(*digest));
         let next = next.filter(|what| !self.fetches.contains(what)).take(room);
         let next: Vec<Fetch> = next.collect();
-        next.into_iter().for_each(|what| self.fetch(what));
+        next.into_iter().for_each(|what| self.fetching().fetch(what));
     }
 
     fn finish_transfer(&mut self) {

@@ -16,7 +16,7 @@ use crate::auth::{Reject, Signature};
 use crate::config::VIEW_TIMEOUT_NANOS_MAX;
 use crate::engine::Record;
 use crate::evidence::Evidence;
-use crate::message::{Batch, Checkpoint, Message, NewView, ViewChange, Vote};
+use crate::message::{Batch, Checkpoint, Fetch, Message, NewView, ViewChange, Vote};
 use crate::service::Service;
 use crate::types::{ReplicaId, Seq, View};
 
@@ -175,7 +175,7 @@ impl<S: Service> Replica<S> {
         let open = chosen.filter(|(seq, _)| *seq > self.log.low());
         let is_here = |seq: Seq, digest: &Digest| {
             let batch = self.find_batch(seq, digest).filter(|_| seq <= self.log.high());
-            batch.is_some_and(|batch| self.missing_of(&batch).is_empty())
+            batch.is_some_and(|batch| self.pool.missing_of(&batch).is_empty())
         };
         open.filter(|(seq, digest)| !is_here(*seq, digest)).collect()
     }
@@ -328,7 +328,7 @@ impl<S: Service> Replica<S> {
                 self.try_accept(seq);
             }
             None if self.faults.loses_chosen_batch() => {}
-            None => self.fetch(crate::message::Fetch::Batch(digest)),
+            None => self.fetching().fetch(Fetch::Batch(digest)),
         }
     }
 
@@ -344,11 +344,7 @@ impl<S: Service> Replica<S> {
     /// them.
     fn forget_proposals(&mut self) {
         self.log.forget_proposals();
-        self.blocked.clear();
-        self.fetches.retain(|what| {
-            use crate::message::Fetch;
-            matches!(what, Fetch::Stable(_) | Fetch::Block(_))
-        });
+        self.fetches.forget_proposals();
     }
 
     /// Sends a replica that lags the proof of the present view, or this replica's view change if
