@@ -79,6 +79,7 @@ pub use peers::PeerStatus;
 pub use promises::PromiseStatus;
 pub use restart::{Contradiction, Loaded, Setup};
 
+use budget::{Budgets, Work};
 use checkpoint::Checkpoints;
 pub(crate) use checkpoint::is_certificate;
 use fast_path::FastPath;
@@ -100,7 +101,7 @@ use request::Signatures;
 use state::State;
 use suspicion::Suspicions;
 use tentative::Undecided;
-use transfer::Transfer;
+use transfer::Lag;
 use views::Views;
 
 /// One replica. Step it with `handle`, once or for all inputs that are there, then drain
@@ -132,7 +133,7 @@ pub struct Replica<S> {
     checkpoints: Checkpoints,
     peers: Peers,
     fetches: Fetches,
-    transfer: Option<Transfer>,
+    lag: Lag,
     repair: Repair,
     /// Set while this replica recovers without its state: it does not vote.
     recovering: Option<Recovering>,
@@ -331,7 +332,7 @@ impl<S: Service> Replica<S> {
         self.fetches.halve_unanswered(self.now.mono);
         if self.now.mono >= self.status_due() {
             self.offences.forget_forgeries();
-            self.consider_transfer();
+            self.transfer().consider();
             self.observe_primary();
             self.propose_empty_batches();
             self.change_view_for_recovering();
@@ -388,6 +389,11 @@ impl<S: Service> Replica<S> {
         self.is_primary() && self.views.active && self.may_vote()
     }
 
+    /// See [`Budgets::charge`].
+    fn charge(&mut self, from: ReplicaId, work: Work) -> Result<(), Reject> {
+        Budgets::of(&mut self.peers, &self.cluster, self.now.mono, self.faults).charge(from, work)
+    }
+
     /// Sends a message to the other replicas after everything appended so far is durable.
     fn broadcast(&mut self, message: Message) {
         self.broadcast_after(self.outputs.appended(), message);
@@ -406,7 +412,7 @@ impl<S: Service> Replica<S> {
         assert!(low <= self.settled(), "the log is cut only below what was executed");
         // While this replica catches up, a stable checkpoint proven by others opens the window
         // above it.
-        let ahead = self.checkpoints.ahead.first().map_or(low, |claim| claim.seq.max(low));
+        let ahead = self.lag.ahead().map_or(low, |ahead| ahead.max(low));
         let known = Seq(ahead.0 + self.cluster.window);
         assert!(executed <= known, "nothing above the high watermark is executed");
         assert!(high.0 - low.0 == self.cluster.window);

@@ -7,10 +7,11 @@
 //! they had been lost; their sender repeats them.
 
 use crate::auth::Reject;
-use crate::service::Service;
+use crate::config::Cluster;
 use crate::types::{Mono, ReplicaId};
 
-use super::Replica;
+use super::faults::Faults;
+use super::peers::Peers;
 
 /// Time to verify a signature, in nanoseconds.
 const SIGNATURE_NANOS: u64 = 40_000;
@@ -61,7 +62,20 @@ impl Budget {
     }
 }
 
-impl<S: Service> Replica<S> {
+/// Borrows the other replicas to charge them, and for nothing else.
+pub(super) struct Budgets<'a> {
+    peers: &'a mut Peers,
+    /// Each may use this fraction of the time.
+    part: u64,
+    now: Mono,
+    faults: Faults,
+}
+
+impl<'a> Budgets<'a> {
+    pub(super) fn of(peers: &'a mut Peers, cluster: &Cluster, now: Mono, faults: Faults) -> Self {
+        Self { peers, part: FAULTY_PART * cluster.f().max(1) as u64, now, faults }
+    }
+
     /// Charges work to another replica.
     ///
     /// # Errors
@@ -70,8 +84,7 @@ impl<S: Service> Replica<S> {
         if self.faults.ignores_budgets() {
             return Ok(());
         }
-        let part = FAULTY_PART * self.cluster.f().max(1) as u64;
-        self.peers.get_mut(from).budget.take(work, part, self.now.mono)
+        self.peers.get_mut(from).budget.take(work, self.part, self.now)
     }
 }
 

@@ -26,8 +26,7 @@ impl<S: Service> Replica<S> {
         let open = self.log.iter().next_back().is_some_and(|(seq, _)| seq > self.settled());
         let recovering = self.recovering.is_some() || self.peers.recovering().next().is_some();
         let waits = !self.views.active || !self.pool.is_idle() || recovering;
-        let lags = self.transfer.is_some() || !self.checkpoints.ahead.is_empty();
-        let busy = open || waits || lags || !self.fetches.is_empty();
+        let busy = open || waits || self.lag.is_behind() || !self.fetches.is_empty();
         self.last_status.after(if busy { STATUS_BUSY_NANOS } else { STATUS_IDLE_NANOS })
     }
 
@@ -227,7 +226,10 @@ impl<S: Service> Replica<S> {
         match data {
             Data::Request(request) => self.on_request_body(from, request),
             Data::Batch(batch) => self.on_batch(&batch),
-            Data::Stable(certificate, root) => self.on_stable_data(from, certificate, &root),
+            Data::Stable(certificate, root) => {
+                let progress = self.transfer().on_stable_data(from, certificate, &root);
+                progress.map(|progress| self.on_progress(progress))
+            }
             Data::Block(digest, bytes) => self.on_block(from, digest, bytes),
         }?;
         if answers {

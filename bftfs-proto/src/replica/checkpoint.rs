@@ -36,10 +36,6 @@ pub(super) struct Checkpoints {
     durable: Seq,
     /// The sequence number up to which the journal was last truncated.
     truncated: Seq,
-    /// The certificate of a stable checkpoint that this replica has not reached.
-    pub(super) ahead: Vec<Checkpoint>,
-    /// The last sequence number executed when `ahead` was last considered.
-    pub(super) ahead_since: Seq,
 }
 
 impl Checkpoints {
@@ -57,9 +53,6 @@ impl Checkpoints {
     pub(super) fn install(&mut self, root: StateRoot, certificate: Vec<Checkpoint>) {
         self.own.insert(root.seq, root);
         self.stable = certificate;
-        if self.ahead.first().is_some_and(|claim| claim.seq <= root.seq) {
-            self.ahead.clear();
-        }
         self.unstored.clear();
         self.forget_up_to(root.seq);
     }
@@ -115,12 +108,9 @@ impl Checkpoints {
         Some(claim.clone())
     }
 
-    /// Forgets what these replicas signed, and a certificate that is not valid in this epoch.
-    pub(super) fn forget_claims(&mut self, cluster: &Cluster, replicas: &[ReplicaId]) {
+    /// Forgets what these replicas signed.
+    pub(super) fn forget_claims(&mut self, replicas: &[ReplicaId]) {
         self.claims.retain(|id, _| !replicas.contains(id));
-        if !is_certificate(&self.ahead, cluster) {
-            self.ahead.clear();
-        }
     }
 
     fn forget_up_to(&mut self, seq: Seq) {
@@ -163,9 +153,8 @@ impl<S: Service> Replica<S> {
         self.broadcast(Message::Checkpoint(claim));
         // A cluster of one may have certified a state with a block that was damaged since. It signs
         // the present state again.
-        let proven = self.checkpoints.ahead.first().is_some_and(|claim| claim.seq == seq);
-        if proven && self.cluster.n() > 1 {
-            let certificate = core::mem::take(&mut self.checkpoints.ahead);
+        if self.lag.ahead() == Some(seq) && self.cluster.n() > 1 {
+            let certificate = self.lag.take_certificate();
             self.on_stable(certificate);
         } else {
             self.try_stable(seq);
@@ -234,7 +223,7 @@ impl<S: Service> Replica<S> {
             return;
         }
         let Some(own) = self.checkpoints.own(seq) else {
-            self.learn_of_stable(certificate);
+            self.transfer().learn_of_stable(certificate);
             return;
         };
         if own.digest(&self.cluster.id) != state {

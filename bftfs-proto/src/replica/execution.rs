@@ -28,9 +28,9 @@ impl<S: Service> Replica<S> {
     /// Executes all batches that may be executed, are next in order, and complete with their
     /// requests.
     pub(super) fn execute_ready(&mut self) {
-        self.prefer_log();
+        self.transfer().prefer_log();
         self.settle_decided();
-        while self.transfer.is_none()
+        while !self.lag.is_transferring()
             && self.repair.stalled.is_none()
             && self.halted.is_none()
             && let Some((seq, digest, batch)) = self.next_batch()

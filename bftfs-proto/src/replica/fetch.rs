@@ -16,7 +16,7 @@ use super::log::Log;
 use super::outputs::Outputs;
 use super::pool::Pool;
 use super::repair::Repair;
-use super::transfer::Transfer;
+use super::transfer::Lag;
 
 /// Unanswered fetches, minus answered ones, above which a replica is asked last.
 const UNANSWERED_MAX: u32 = 3;
@@ -238,7 +238,7 @@ pub(super) struct Fetching<'a> {
     pub(super) cluster: &'a Cluster,
     pub(super) log: &'a Log,
     pub(super) pool: &'a Pool,
-    pub(super) transfer: Option<&'a Transfer>,
+    pub(super) lag: &'a Lag,
     /// Repaired blocks are added to it.
     pub(super) source: &'a dyn Source,
     pub(super) fetches: &'a mut Fetches,

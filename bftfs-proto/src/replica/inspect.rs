@@ -114,7 +114,7 @@ impl<S: Service> Replica<S> {
             last_executed: self.settled().0,
             undone: self.undecided.undone,
             last_stable: self.log.low().0,
-            transferring: self.transfer.is_some(),
+            transferring: self.lag.is_transferring(),
             listening: self
                 .recovering
                 .as_ref()
@@ -241,7 +241,7 @@ impl<S: Service> Replica<S> {
     /// the present epoch began, and takes part in its view.
     #[must_use]
     pub fn is_voting(&self) -> bool {
-        self.may_vote() && self.has_begun() && self.views.active && self.transfer.is_none()
+        self.may_vote() && self.has_begun() && self.views.active && !self.lag.is_transferring()
     }
 
     /// Whether it has prepared a batch that is not decided here.
@@ -269,7 +269,7 @@ impl<S: Service> Replica<S> {
     /// Whether it is fetching a state.
     #[must_use]
     pub fn is_transferring(&self) -> bool {
-        self.transfer.is_some()
+        self.lag.is_transferring()
     }
 
     /// Whether this replica can repair another block now.

@@ -146,7 +146,8 @@ impl<S: Service> Replica<S> {
     /// machine may be correct, and the old one is not one of the f replicas any more that may lie.
     fn forget_former(&mut self, changed: &[ReplicaId]) {
         self.log.forget_votes(self.cluster.first_view(), changed);
-        self.checkpoints.forget_claims(&self.cluster, changed);
+        self.checkpoints.forget_claims(changed);
+        self.lag.forget_unproven(&self.cluster);
         self.views.forget_changes();
         for id in changed {
             self.peers.forget(*id);

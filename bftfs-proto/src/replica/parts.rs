@@ -3,12 +3,25 @@
 //! A part is made for one call. It borrows what it may touch, and calls no other duty: it returns
 //! what happened. So everything that leads from a part to another duty is here, or at the call.
 
+use alloc::boxed::Box;
+use alloc::vec::Vec;
+
+use bftfs_state::Digest;
+use bytes::Bytes;
+
+use crate::auth::Reject;
+use crate::engine::{Output, Record};
+use crate::message::{Basis, Checkpoint, Fetch, Request, Tag};
 use crate::service::Service;
-use crate::types::ReplicaId;
+use crate::types::{ClientId, ReplicaId};
 
 use super::Replica;
+use super::budget::Budgets;
 use super::fetch::Fetching;
+use super::restart::Loaded;
+use super::state::{CachedAnswer, RequestState};
 use super::suspicion::{Standing, Suspicion};
+use super::transfer::{Progress, Transfer};
 
 impl<S: Service> Replica<S> {
     pub(super) fn suspicion(&mut self) -> Suspicion<'_, S> {
@@ -31,7 +44,6 @@ impl<S: Service> Replica<S> {
     pub(super) fn standing(&self) -> Standing {
         let primary = self.cluster.primary(self.view);
         let next = self.log.get(self.settled().next());
-        let lags = self.transfer.is_some() || !self.checkpoints.ahead.is_empty();
         Standing {
             now: self.now.mono,
             primary,
@@ -39,7 +51,7 @@ impl<S: Service> Replica<S> {
             is_gone: self.peers.is_silent(primary),
             is_alone: self.cluster.n() == 1,
             may_vote: self.may_vote(),
-            is_catching_up: lags || next.is_some_and(|slot| slot.decided.is_some()),
+            is_catching_up: self.lag.is_behind() || next.is_some_and(|slot| slot.decided.is_some()),
             active: self.views.active,
             since: self.views.since,
             waiting: self.views.waiting,
@@ -98,11 +110,103 @@ impl<S: Service> Replica<S> {
             cluster: &self.cluster,
             log: &self.log,
             pool: &self.pool,
-            transfer: self.transfer.as_ref(),
+            lag: &self.lag,
             source: &*self.source,
             fetches: &mut self.fetches,
             repair: &mut self.repair,
             outputs: &mut self.outputs,
         }
+    }
+
+    pub(super) fn transfer(&mut self) -> Transfer<'_, S> {
+        Transfer {
+            now: self.now.mono,
+            settled: self.settled(),
+            faults: self.faults,
+            cluster: &self.cluster,
+            log: &self.log,
+            pool: &self.pool,
+            checkpoints: &self.checkpoints,
+            service: self.state.service(),
+            source: &self.source,
+            lag: &mut self.lag,
+            fetches: &mut self.fetches,
+            repair: &mut self.repair,
+            budgets: Budgets::of(&mut self.peers, &self.cluster, self.now.mono, self.faults),
+        }
+    }
+
+    /// A block arrived, of the state that is being fetched or of this replica's own.
+    pub(super) fn on_block(
+        &mut self,
+        from: ReplicaId,
+        digest: Digest,
+        bytes: Bytes,
+    ) -> Result<(), Reject> {
+        let taken = self.take_block(digest, bytes);
+        if taken == Err(Reject::Hash) {
+            self.fetching().fetch_elsewhere(from, &Fetch::Block(digest));
+        }
+        taken
+    }
+
+    fn take_block(&mut self, digest: Digest, bytes: Bytes) -> Result<(), Reject> {
+        if self.lag.misses(&digest) {
+            let progress = self.transfer().on_block(digest, bytes)?;
+            self.on_progress(progress);
+        } else if self.fetching().store_repaired(digest, bytes)? {
+            self.execute_ready();
+        }
+        Ok(())
+    }
+
+    pub(super) fn on_progress(&mut self, progress: Progress) {
+        match progress {
+            Progress::Waiting => {}
+            Progress::Stable(certificate) => self.on_stable(certificate),
+            Progress::Fetched(loaded, certificate) => self.install(*loaded, certificate),
+            Progress::Malformed => self.halt(),
+        }
+    }
+
+    /// Replaces the state by a fetched one, and continues from there.
+    fn install(&mut self, loaded: Loaded, certificate: Vec<Checkpoint>) {
+        let Loaded { root, sessions, service } = loaded;
+        let seq = root.seq;
+        if !self.knows_members_of(&service, &certificate, root) {
+            return;
+        }
+        self.repair.drop_all();
+        self.undo_undecided();
+        self.state.install(&root, sessions, service);
+        self.outputs.append(Record::Stable(certificate.clone(), root));
+        self.execution.lsn = self.outputs.appended();
+        self.execution.since = seq;
+        self.checkpoints.install(root, certificate);
+        self.lag.forget_up_to(seq);
+        self.cut_log(seq);
+        if !self.faults.transfers_silently() {
+            self.promises.recall_all(self.now.mono);
+        }
+        // Before the requests are dropped from the pool, which knows who waits for them.
+        for (client, tag, kept) in self.answers_due() {
+            self.answer_again(client, tag, kept, Basis::DECIDED);
+        }
+        self.pool.discard_if(|request| self.state.is_done(request));
+        let mut snapshots = self.state.seal();
+        snapshots.rewrite = true;
+        self.outputs.push(Output::Checkpoint(Box::new(snapshots)));
+        self.adopt_choice();
+        self.execute_ready();
+    }
+
+    /// Replies for clients whose requests wait here but were executed by others. The fetched state
+    /// contains them.
+    fn answers_due(&self) -> Vec<(ClientId, Tag, CachedAnswer)> {
+        let due = |request: &Request| match self.state.request_state(request) {
+            RequestState::Executed(kept) => Some((request.client, request.tag(), kept)),
+            RequestState::Fresh | RequestState::Refused(_) => None,
+        };
+        self.pool.pending().filter_map(due).collect()
     }
 }

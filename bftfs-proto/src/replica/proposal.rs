@@ -100,7 +100,7 @@ impl<S: Service> Replica<S> {
     }
 
     fn may_propose(&self) -> bool {
-        self.leads() && self.transfer.is_none()
+        self.leads() && !self.lag.is_transferring()
     }
 
     /// Proposes a batch at once, while the journal is written. The proposal is no vote: this

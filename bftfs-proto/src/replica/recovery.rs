@@ -81,7 +81,7 @@ impl<S: Service> Replica<S> {
     /// checkpoint and its view are proven here, so that a faulty replica cannot prolong the
     /// recovery.
     pub(super) fn learn_recovery_bounds(&mut self, from: ReplicaId, status: &Status) {
-        let ahead = self.checkpoints.ahead.first().map_or(Seq(0), |claim| claim.seq);
+        let ahead = self.lag.ahead().unwrap_or(Seq(0));
         let proven = self.log.low().max(ahead);
         let Some(recovering) =
             self.recovering.as_mut().filter(|recovering| recovering.bounds.is_none())

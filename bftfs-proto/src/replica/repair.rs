@@ -72,7 +72,7 @@ impl Fetching<'_> {
     /// nothing waits for.
     pub(super) fn gives_up_on(&mut self, what: &Fetch, attempts: u32) -> bool {
         let Fetch::Block(digest) = what else { return false };
-        let fetched = self.transfer.is_some_and(|transfer| transfer.misses(digest));
+        let fetched = self.lag.misses(digest);
         if attempts < ATTEMPTS_MAX || fetched || self.repair.stalled == Some(*digest) {
             return false;
         }

@@ -155,7 +155,7 @@ impl<S: Service> Replica<S> {
         }
         let early =
             self.state.executed() < self.start.read_barrier && !self.faults.ignores_read_barrier();
-        if early || self.transfer.is_some() || !self.has_begun() {
+        if early || self.lag.is_transferring() || !self.has_begun() {
             return Err(Reject::Stale);
         }
         let answer = match self.state.has_session(from, read.session) {

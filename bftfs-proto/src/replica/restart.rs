@@ -36,6 +36,7 @@ use super::request::Signatures;
 use super::state::State;
 use super::suspicion::Suspicions;
 use super::tentative::Undecided;
+use super::transfer::Lag;
 use super::view_change::{certificate_of, last_chosen};
 use super::views::Views;
 use super::{Execution, Pipeline, Replica, Start};
@@ -260,7 +261,7 @@ impl<S: Service> Replica<S> {
             checkpoints: Checkpoints::default(),
             peers: Peers::default(),
             fetches: Fetches::starting_at(now.mono),
-            transfer: None,
+            lag: Lag::default(),
             repair: Repair::default(),
             recovering: None,
             answers: Answers::default(),
@@ -393,7 +394,7 @@ impl<S: Service> Replica<S> {
             Some((stable, root)) if root.seq == self.log.low() => {
                 self.checkpoints.restore(root, stable);
             }
-            Some((stable, _)) => self.learn_of_stable(stable),
+            Some((stable, _)) => self.transfer().learn_of_stable(stable),
             None => {}
         }
         self.recall_base_of_view();
@@ -428,7 +429,8 @@ impl<S: Service> Replica<S> {
         let generation = self.cluster.members.generation;
         let begun = self.views.new_view.as_ref().filter(|begun| begun.view.epoch() == generation);
         if let Some(begun) = begun.filter(|begun| begun.stable > self.state.executed()) {
-            self.learn_of_stable(certificate_of(&begun.changes, begun.stable));
+            let certificate = certificate_of(&begun.changes, begun.stable);
+            self.transfer().learn_of_stable(certificate);
         }
     }
 

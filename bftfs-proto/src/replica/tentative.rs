@@ -164,7 +164,7 @@ impl<S: Service> Replica<S> {
     /// Notes which executed batches are decided by now. Undoes those for which others are. During a
     /// state transfer nothing moves: the fetched state must be a later one.
     pub(super) fn settle_decided(&mut self) {
-        while self.transfer.is_none()
+        while !self.lag.is_transferring()
             && self.halted.is_none()
             && let Some(first) = self.undecided.batches.front()
             && let Some(decided) = self.log.get(first.seq).and_then(|slot| slot.decided)

@@ -8,29 +8,34 @@
 
 use alloc::boxed::Box;
 use alloc::collections::BTreeSet;
+use alloc::sync::Arc;
 use alloc::vec::Vec;
+use core::mem;
 
 use bftfs_state::{Block, Children, Digest, OpenError, Source, block_children};
 use bytes::Bytes;
 
 use crate::auth::Reject;
-use crate::config::{FETCH_BLOCKS_MAX, STATUS_BUSY_NANOS};
-use crate::engine::{Output, Record};
-use crate::message::{Basis, Checkpoint, Fetch, Request, StateRoot, Tag};
+use crate::config::{Cluster, FETCH_BLOCKS_MAX, STATUS_BUSY_NANOS};
+use crate::message::{Checkpoint, Fetch, StateRoot};
 use crate::service::Service;
-use crate::types::{ClientId, Mono, ReplicaId, Seq};
+use crate::types::{Mono, ReplicaId, Seq};
 
-use super::budget::Work;
-use super::checkpoint::is_certificate;
-use super::state::{CachedAnswer, RequestState};
-use super::{Loaded, Replica};
+use super::budget::{Budgets, Work};
+use super::checkpoint::{Checkpoints, is_certificate};
+use super::faults::Faults;
+use super::fetch::Fetches;
+use super::log::Log;
+use super::pool::Pool;
+use super::repair::Repair;
+use super::restart::Loaded;
 
 /// A transfer stalls if fewer than this many blocks arrive in this time, in nanoseconds.
 const SLOW: (usize, u64) = (8, 500_000_000);
 
 /// A state that is being fetched.
 #[derive(Debug)]
-pub(super) struct Transfer {
+struct PartialState {
     certificate: Vec<Checkpoint>,
     root: StateRoot,
     /// Blocks of the new state that are missing.
@@ -39,7 +44,7 @@ pub(super) struct Transfer {
     came: [Mono; SLOW.0],
 }
 
-impl Transfer {
+impl PartialState {
     fn note_progress(&mut self, now: Mono) {
         self.came.rotate_left(1);
         self.came[SLOW.0 - 1] = now;
@@ -50,11 +55,6 @@ impl Transfer {
     fn is_stalled(&self, now: Mono) -> bool {
         let [first, .., last] = self.came;
         last.after(STATUS_BUSY_NANOS) < now || first.after(SLOW.1) < now
-    }
-
-    /// Whether this block of the new state is missing.
-    pub(super) fn misses(&self, digest: &Digest) -> bool {
-        self.missing.contains(digest)
     }
 
     /// Visits the tree below the page `digest` as far as its blocks are here, and notes the missing
@@ -83,27 +83,111 @@ impl Transfer {
     }
 }
 
-impl<S: Service> Replica<S> {
+/// How far this replica is behind the stable checkpoint of the others.
+#[derive(Debug, Default)]
+pub(super) struct Lag {
+    certificate: Vec<Checkpoint>,
+    /// The last sequence number executed when the certificate was last considered.
+    since: Seq,
+    partial: Option<PartialState>,
+}
+
+impl Lag {
+    /// A stable checkpoint that this replica has not reached.
+    pub(super) fn ahead(&self) -> Option<Seq> {
+        self.certificate.first().map(|claim| claim.seq)
+    }
+
+    /// The certificate of that checkpoint. Empty if there is none.
+    pub(super) fn certificate(&self) -> &[Checkpoint] {
+        &self.certificate
+    }
+
+    pub(super) fn take_certificate(&mut self) -> Vec<Checkpoint> {
+        mem::take(&mut self.certificate)
+    }
+
+    pub(super) fn is_transferring(&self) -> bool {
+        self.partial.is_some()
+    }
+
+    pub(super) fn is_behind(&self) -> bool {
+        self.is_transferring() || self.ahead().is_some()
+    }
+
+    /// Whether this block of the state that is being fetched is missing.
+    pub(super) fn misses(&self, digest: &Digest) -> bool {
+        self.partial.as_ref().is_some_and(|partial| partial.missing.contains(digest))
+    }
+
+    /// The state at `seq` was installed.
+    pub(super) fn forget_up_to(&mut self, seq: Seq) {
+        if self.ahead().is_some_and(|ahead| ahead <= seq) {
+            self.certificate.clear();
+        }
+    }
+
+    /// Forgets a certificate that is not valid in this epoch.
+    pub(super) fn forget_unproven(&mut self, cluster: &Cluster) {
+        if !is_certificate(&self.certificate, cluster) {
+            self.certificate.clear();
+        }
+    }
+}
+
+/// What a certificate or a block has led to.
+#[must_use]
+pub(super) enum Progress {
+    /// Blocks are missing.
+    Waiting,
+    /// This certificate is valid, and its state is not fetched.
+    Stable(Vec<Checkpoint>),
+    /// The state is complete. It comes with its certificate.
+    Fetched(Box<Loaded>, Vec<Checkpoint>),
+    /// A quorum certified a root without a valid tree: more than f replicas are faulty.
+    Malformed,
+}
+
+/// The part that fetches a stable state. It does not install it.
+pub(super) struct Transfer<'a, S> {
+    pub(super) now: Mono,
+    /// The last sequence number that was executed and decided.
+    pub(super) settled: Seq,
+    pub(super) faults: Faults,
+    pub(super) cluster: &'a Cluster,
+    pub(super) log: &'a Log,
+    pub(super) pool: &'a Pool,
+    pub(super) checkpoints: &'a Checkpoints,
+    pub(super) service: &'a S,
+    /// Fetched blocks are added to it.
+    pub(super) source: &'a Arc<dyn Source>,
+    pub(super) lag: &'a mut Lag,
+    pub(super) fetches: &'a mut Fetches,
+    pub(super) repair: &'a mut Repair,
+    pub(super) budgets: Budgets<'a>,
+}
+
+impl<S: Service> Transfer<'_, S> {
     /// The others have a stable checkpoint that this replica has not reached. If its log does not
     /// bring it closer within a STATUS period, it fetches the state.
     pub(super) fn learn_of_stable(&mut self, certificate: Vec<Checkpoint>) {
         let seq = |certificate: &[Checkpoint]| certificate.first().map_or(Seq(0), |c| c.seq);
-        if seq(&certificate) > seq(&self.checkpoints.ahead) {
-            self.checkpoints.ahead = certificate;
-            self.checkpoints.ahead_since = self.settled();
+        if seq(&certificate) > seq(&self.lag.certificate) {
+            self.lag.certificate = certificate;
+            self.lag.since = self.settled;
         }
     }
 
     /// Called once in a STATUS period.
-    pub(super) fn consider_transfer(&mut self) {
-        let Some(ahead) = self.checkpoints.ahead.first().map(|claim| claim.seq) else { return };
-        let executed = self.settled();
+    pub(super) fn consider(&mut self) {
+        let Some(ahead) = self.lag.ahead() else { return };
+        let executed = self.settled;
         if executed >= ahead {
-            self.checkpoints.ahead.clear();
-        } else if executed == self.checkpoints.ahead_since && self.transfer.is_none() {
-            self.fetching().fetch(Fetch::Stable(ahead));
+            self.lag.certificate.clear();
+        } else if executed == self.lag.since && self.lag.partial.is_none() {
+            self.fetches.add(Fetch::Stable(ahead), self.now);
         }
-        self.checkpoints.ahead_since = executed;
+        self.lag.since = executed;
     }
 
     /// A stable checkpoint arrived with its certificate. It is used iff it is newer than the stable
@@ -113,7 +197,7 @@ impl<S: Service> Replica<S> {
         from: ReplicaId,
         certificate: Vec<Checkpoint>,
         root: &StateRoot,
-    ) -> Result<(), Reject> {
+    ) -> Result<Progress, Reject> {
         if root.seq <= self.log.low() {
             return Err(Reject::Stale);
         }
@@ -123,57 +207,45 @@ impl<S: Service> Replica<S> {
         }
         // Any later state will do: the others may no longer have the one that was asked for.
         let asked = |what: &Fetch| matches!(what, Fetch::Stable(_));
-        let wanted = root.seq > self.settled()
-            && match &self.transfer {
+        let wanted = root.seq > self.settled
+            && match &self.lag.partial {
                 Some(transfer) => self.is_better(transfer, root.seq),
                 None => self.fetches.iter().any(asked),
             };
-        let ahead = self.checkpoints.ahead.first().is_some_and(|claim| claim.seq >= root.seq);
+        let ahead = self.lag.ahead().is_some_and(|ahead| ahead >= root.seq);
         if !wanted
-            && (self.transfer.is_some() || (ahead && self.checkpoints.own(root.seq).is_none()))
+            && (self.lag.partial.is_some() || (ahead && self.checkpoints.own(root.seq).is_none()))
         {
             return Err(Reject::Stale);
         }
-        self.charge(from, Work::Signatures(certificate.len()))?;
-        if !is_certificate(&certificate, &self.cluster) && !self.faults.accepts_any_certificate() {
+        self.budgets.charge(from, Work::Signatures(certificate.len()))?;
+        if !is_certificate(&certificate, self.cluster) && !self.faults.accepts_any_certificate() {
             return Err(Reject::Signature);
         }
         if !wanted {
-            self.on_stable(certificate);
-            return Ok(());
+            return Ok(Progress::Stable(certificate));
         }
         self.fetches.retain(|what| !asked(what));
-        self.start_transfer(certificate, *root);
-        Ok(())
+        Ok(self.start_transfer(certificate, *root))
     }
 
     /// Whether the state at `seq` should replace the one that is being fetched. Peers keep two
     /// checkpoints, so they may have dropped that one. Blocks that have arrived are not fetched
     /// again.
-    fn is_better(&self, transfer: &Transfer, seq: Seq) -> bool {
-        transfer.root.seq < seq && transfer.is_stalled(self.now.mono)
-    }
-
-    /// Replies for clients whose requests wait here but were executed by others. The fetched state
-    /// contains them.
-    fn answers_due(&self) -> Vec<(ClientId, Tag, CachedAnswer)> {
-        let due = |request: &Request| match self.state.request_state(request) {
-            RequestState::Executed(kept) => Some((request.client, request.tag(), kept)),
-            RequestState::Fresh | RequestState::Refused(_) => None,
-        };
-        self.pool.pending().filter_map(due).collect()
+    fn is_better(&self, transfer: &PartialState, seq: Seq) -> bool {
+        transfer.root.seq < seq && transfer.is_stalled(self.now)
     }
 
     /// Gives up a transfer if the log leads to its state after all, because a vote was only late.
     /// The others serve a state once it is on their disks. A primary that waited for that would
     /// propose nothing, and be replaced.
     pub(super) fn prefer_log(&mut self) {
-        let Some(transfer) = &self.transfer else { return };
+        let Some(transfer) = &self.lag.partial else { return };
         let is_complete = |seq| {
             let batch = self.log.get(Seq(seq)).and_then(|slot| slot.batch(&slot.decided?));
             batch.is_some_and(|batch| self.pool.missing_of(batch).is_empty())
         };
-        let mut between = self.settled().0 + 1..=transfer.root.seq.0;
+        let mut between = self.settled.0 + 1..=transfer.root.seq.0;
         if self.repair.stalled.is_none() && between.all(is_complete) {
             self.learn_of_stable(transfer.certificate.clone());
             self.abandon_transfer();
@@ -181,117 +253,66 @@ impl<S: Service> Replica<S> {
     }
 
     fn abandon_transfer(&mut self) {
-        let Some(transfer) = self.transfer.take() else { return };
-        let needless = |digest| transfer.misses(&digest) && !self.repair.awaits(&digest);
+        let Some(transfer) = self.lag.partial.take() else { return };
+        let needless = |digest| transfer.missing.contains(&digest) && !self.repair.awaits(&digest);
         self.fetches.retain(|what| !matches!(what, Fetch::Block(digest) if needless(*digest)));
     }
 
-    fn start_transfer(&mut self, certificate: Vec<Checkpoint>, root: StateRoot) {
+    fn start_transfer(&mut self, certificate: Vec<Checkpoint>, root: StateRoot) -> Progress {
         self.abandon_transfer();
-        let (missing, came) = (BTreeSet::new(), [self.now.mono; SLOW.0]);
-        let mut transfer = Transfer { certificate, root, missing, came };
-        transfer.walk(&*self.source, root.sessions);
-        transfer.walk(&*self.source, root.service);
-        self.transfer = Some(transfer);
-        self.continue_transfer();
+        let (missing, came) = (BTreeSet::new(), [self.now; SLOW.0]);
+        let mut transfer = PartialState { certificate, root, missing, came };
+        transfer.walk(&**self.source, root.sessions);
+        transfer.walk(&**self.source, root.service);
+        self.lag.partial = Some(transfer);
+        self.continue_transfer()
     }
 
     /// A block of a state arrived. It is used iff it is missing here and has that digest.
-    pub(super) fn on_block(
-        &mut self,
-        from: ReplicaId,
-        digest: Digest,
-        bytes: Bytes,
-    ) -> Result<(), Reject> {
-        let taken = self.take_block(digest, bytes);
-        if taken == Err(Reject::Hash) {
-            self.fetching().fetch_elsewhere(from, &Fetch::Block(digest));
-        }
-        taken
-    }
-
-    fn take_block(&mut self, digest: Digest, bytes: Bytes) -> Result<(), Reject> {
-        let accepts_all = self.faults.accepts_any_block();
-        let transfer = self.transfer.as_mut().filter(|t| t.missing.contains(&digest));
-        let Some(transfer) = transfer else {
-            if self.fetching().store_repaired(digest, bytes)? {
-                self.execute_ready();
-            }
-            return Ok(());
-        };
+    pub(super) fn on_block(&mut self, digest: Digest, bytes: Bytes) -> Result<Progress, Reject> {
+        let transfer = self.lag.partial.as_mut().filter(|t| t.missing.contains(&digest));
+        let transfer = transfer.ok_or(Reject::Unasked)?;
         let children = match block_children(&digest, &bytes) {
             Ok(children) => children,
-            Err(_) if accepts_all => Children::Values(Vec::new()),
+            Err(_) if self.faults.accepts_any_block() => Children::Values(Vec::new()),
             Err(_) => return Err(Reject::Hash),
         };
-        transfer.note_progress(self.now.mono);
+        transfer.note_progress(self.now);
         transfer.missing.remove(&digest);
         self.fetches.remove(&Fetch::Block(digest));
         self.repair.forget(&digest);
         self.source.keep(&Block { digest, bytes });
-        let pages = transfer.pages_of(&*self.source, children);
-        pages.into_iter().for_each(|page| transfer.walk(&*self.source, page));
-        self.continue_transfer();
-        Ok(())
+        let pages = transfer.pages_of(&**self.source, children);
+        pages.into_iter().for_each(|page| transfer.walk(&**self.source, page));
+        Ok(self.continue_transfer())
     }
 
-    fn continue_transfer(&mut self) {
-        let Some(transfer) = &self.transfer else { return };
+    fn continue_transfer(&mut self) -> Progress {
+        let Some(transfer) = &self.lag.partial else { return Progress::Waiting };
         if transfer.missing.is_empty() {
-            self.finish_transfer();
-            return;
+            return self.finish_transfer();
         }
         let asked = self.fetches.iter().filter(|what| matches!(what, Fetch::Block(_))).count();
         let room = FETCH_BLOCKS_MAX.saturating_sub(asked);
         let next = transfer.missing.iter().map(|digest| Fetch::Block(*digest));
         let next = next.filter(|what| !self.fetches.contains(what)).take(room);
         let next: Vec<Fetch> = next.collect();
-        next.into_iter().for_each(|what| self.fetching().fetch(what));
+        next.into_iter().for_each(|what| self.fetches.add(what, self.now));
+        Progress::Waiting
     }
 
-    fn finish_transfer(&mut self) {
-        let Some(mut transfer) = self.transfer.take() else { return };
-        let (root, seq) = (transfer.root, transfer.root.seq);
-        let loaded = Loaded::open(root, &self.source);
-        let loaded = loaded.and_then(|loaded| loaded.with_resident(self.state.service()));
-        let Loaded { sessions, service, .. } = match loaded {
-            Ok(loaded) => loaded,
+    fn finish_transfer(&mut self) -> Progress {
+        let Some(mut transfer) = self.lag.partial.take() else { return Progress::Waiting };
+        let loaded = Loaded::open(transfer.root, self.source);
+        match loaded.and_then(|loaded| loaded.with_resident(self.service)) {
+            Ok(loaded) => Progress::Fetched(Box::new(loaded), transfer.certificate),
             Err(OpenError::Missing(digest) | OpenError::Mismatch(digest)) => {
                 // The block was here a moment ago: this disk damages its data.
                 transfer.missing.insert(digest);
-                self.transfer = Some(transfer);
-                self.continue_transfer();
-                return;
+                self.lag.partial = Some(transfer);
+                self.continue_transfer()
             }
-            Err(OpenError::Malformed { .. }) => {
-                // A quorum certified a root without a valid tree: more than f replicas are faulty.
-                self.halt();
-                return;
-            }
-        };
-        if !self.knows_members_of(&service, &transfer.certificate, root) {
-            return;
+            Err(OpenError::Malformed { .. }) => Progress::Malformed,
         }
-        self.repair.drop_all();
-        self.undo_undecided();
-        self.state.install(&root, sessions, service);
-        self.outputs.append(Record::Stable(transfer.certificate.clone(), root));
-        self.execution.lsn = self.outputs.appended();
-        self.execution.since = seq;
-        self.checkpoints.install(root, transfer.certificate);
-        self.cut_log(seq);
-        if !self.faults.transfers_silently() {
-            self.promises.recall_all(self.now.mono);
-        }
-        // Before the requests are dropped from the pool, which knows who waits for them.
-        for (client, tag, kept) in self.answers_due() {
-            self.answer_again(client, tag, kept, Basis::DECIDED);
-        }
-        self.pool.discard_if(|request| self.state.is_done(request));
-        let mut snapshots = self.state.seal();
-        snapshots.rewrite = true;
-        self.outputs.push(Output::Checkpoint(Box::new(snapshots)));
-        self.adopt_choice();
-        self.execute_ready();
     }
 }

@@ -35,7 +35,7 @@ impl<S: Service> Replica<S> {
     fn view_change(&self) -> ViewChange {
         // The certificate of a later checkpoint than the own one is equally valid: the state is
         // agreed.
-        let ahead = &self.checkpoints.ahead;
+        let ahead = self.lag.certificate();
         let certificate = if ahead.is_empty() { &self.checkpoints.stable } else { ahead };
         let stable = certificate.first().map_or(Seq(0), |claim| claim.seq);
         let open = stable.next()..=Seq(stable.0 + self.cluster.window);
@@ -50,7 +50,7 @@ impl<S: Service> Replica<S> {
         }
         let chosen = self.chosen_by_last_view().filter(|vote| open.contains(&vote.seq)).collect();
         prepared.retain(|_| !self.faults.omits_prepared());
-        let (certificate, signature) = (certificate.clone(), Signature::NONE);
+        let (certificate, signature) = (certificate.to_vec(), Signature::NONE);
         let change = ViewChange {
             replica: self.me,
             view: self.view,
