@@ -64,7 +64,6 @@ use alloc::sync::Arc;
 use bftfs_state::Source;
 
 use crate::auth::{Reject, Signer};
-use crate::chain::Chain;
 use crate::config::Cluster;
 use crate::engine::{Input, Output, To};
 use crate::message::Message;
@@ -86,7 +85,7 @@ use fast_path::FastPath;
 use faults::Faults;
 use fetch::Fetches;
 use log::Log;
-use members::NextEpoch;
+use members::{Epochs, is_replica};
 use offences::Offences;
 use outputs::Outputs;
 use peers::Peers;
@@ -147,9 +146,7 @@ pub struct Replica<S> {
     offences: Offences,
     /// Why this replica has stopped, if it has.
     halted: Option<Halt>,
-    /// The members with the proofs of their changes.
-    chain: Chain,
-    next_epoch: NextEpoch,
+    epochs: Epochs,
     outputs: Outputs,
     faults: Faults,
 }
@@ -205,7 +202,7 @@ impl<S: Service> Replica<S> {
         self.suspicions.scheduling.on_run(self.now.mono, due, now.mono, patience);
         self.now = now;
         if self.halted.is_some() {
-            return self.part(&input);
+            return self.take_leave(&input);
         }
         match input {
             Input::Message(from, message) => {
@@ -251,7 +248,8 @@ impl<S: Service> Replica<S> {
             // Whoever came while this replica slept may show it how.
             Principal::Replica(id)
                 if id == self.me
-                    || !self.is_replica(id) && !matches!(message, Message::Members(_)) =>
+                    || !is_replica(&self.cluster, id)
+                        && !matches!(message, Message::Members(_)) =>
             {
                 Err(Reject::Role)
             }
@@ -267,7 +265,7 @@ impl<S: Service> Replica<S> {
             Message::Offer(tag, digest) => self.on_offer(client, tag, &digest),
             Message::Renew(session, lease) => self.on_renew(client, session, lease),
             Message::AskMembers(generation) => {
-                self.on_ask_members(Principal::Client(client), generation)
+                self.membership().on_ask_members(Principal::Client(client), generation)
             }
             Message::Dropped(session, number) => {
                 self.promises.dropped(session, client, number, self.now.mono);
@@ -305,9 +303,9 @@ impl<S: Service> Replica<S> {
             Message::Decided(decided) => self.on_decided(replica, &decided),
             Message::Fetch(wanted) => self.on_fetch(replica, &wanted),
             Message::Data(data) => self.on_data(replica, data),
-            Message::Members(steps) => self.on_members(replica, steps),
+            Message::Members(steps) => self.membership().on_members(replica, steps),
             Message::AskMembers(generation) => {
-                self.on_ask_members(Principal::Replica(replica), generation)
+                self.membership().on_ask_members(Principal::Replica(replica), generation)
             }
             Message::Request(_)
             | Message::Read(_)
@@ -337,7 +335,7 @@ impl<S: Service> Replica<S> {
             self.propose_empty_batches();
             self.change_view_for_recovering();
             self.try_finish_recovery();
-            self.complete_chain();
+            self.membership().complete_chain();
             self.send_status();
         }
     }
@@ -387,6 +385,17 @@ impl<S: Service> Replica<S> {
     /// Whether it is the primary of a view that has begun, and may vote.
     fn leads(&self) -> bool {
         self.is_primary() && self.views.active && self.may_vote()
+    }
+
+    /// Whether this replica belongs to the cluster. One that will be added does not yet.
+    fn is_member(&self) -> bool {
+        is_replica(&self.cluster, self.me)
+    }
+
+    /// Whether this replica has the state with which the present epoch began. An older one may lack
+    /// what was answered before, by replicas that are gone.
+    fn has_begun(&self) -> bool {
+        self.is_member() && self.state.executed() >= self.cluster.begun()
     }
 
     /// See [`Budgets::charge`].

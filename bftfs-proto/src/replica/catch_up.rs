@@ -101,7 +101,7 @@ impl<S: Service> Replica<S> {
 
     /// A replica that has stopped because it was replaced or removed still shows the others the
     /// proof. It may be the only correct one that has it.
-    pub(super) fn part(&mut self, input: &Input) {
+    pub(super) fn take_leave(&mut self, input: &Input) {
         let Input::Message(Principal::Replica(from), message) = input else { return };
         let low = self.log.low();
         let lags = matches!(&**message, Message::Status(status) if status.stable < low);
@@ -171,7 +171,7 @@ impl<S: Service> Replica<S> {
     pub(super) fn on_decided(&mut self, from: ReplicaId, decided: &Decided) -> Result<(), Reject> {
         let weak = if self.faults.believes_one_claim() { 1 } else { self.cluster.weak() };
         for (seq, digest) in &decided.batches {
-            if *seq <= self.settled() || self.is_beyond_epoch(*seq) {
+            if *seq <= self.settled() || self.membership().is_beyond_epoch(*seq) {
                 continue;
             }
             let slot = self.log.slot(*seq)?;

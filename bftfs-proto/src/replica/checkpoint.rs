@@ -205,7 +205,7 @@ impl<S: Service> Replica<S> {
     }
 
     fn try_stable(&mut self, seq: Seq) {
-        if seq <= self.log.low() || self.is_beyond_epoch(seq) {
+        if seq <= self.log.low() || self.membership().is_beyond_epoch(seq) {
             return;
         }
         if let Some(certificate) = self.checkpoints.certificate(seq, &self.cluster) {
@@ -243,7 +243,7 @@ impl<S: Service> Replica<S> {
         self.store_checkpoints(seq);
         self.cut_log(seq);
         self.truncate_journal();
-        self.follow_stable(seq);
+        self.membership().follow_stable(seq);
         self.views.halve_timeout();
         // The window has moved: it may contain more of what the view chose, and room to propose.
         self.adopt_choice();

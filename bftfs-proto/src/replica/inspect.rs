@@ -197,7 +197,7 @@ impl<S: Service> Replica<S> {
     /// The latest changes of the members with their proofs, the oldest first.
     #[must_use]
     pub fn successions(&self) -> Vec<Succession> {
-        self.chain.steps()
+        self.epochs.steps()
     }
 
     /// The last sequence number it executed, whether or not that is decided.

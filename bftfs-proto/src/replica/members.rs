@@ -7,24 +7,31 @@
 
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
+use core::mem;
 
 use bftfs_state::Tree;
 
-use crate::auth::Reject;
+use crate::auth::{PublicKey, Reject};
+use crate::chain::Chain;
 use crate::codec;
-use crate::config::MESSAGE_STEPS_MAX;
+use crate::config::{Cluster, MESSAGE_STEPS_MAX};
 use crate::engine::Record;
 use crate::message::{Checkpoint, Message, StateRoot, Succession};
 use crate::service::Service;
 use crate::types::{Principal, ReplicaId, Seq};
 
-use super::budget::Work;
-use super::checkpoint::is_certificate;
-use super::{Halt, Replica};
+use super::budget::{Budgets, Work};
+use super::checkpoint::{Checkpoints, is_certificate};
+use super::faults::Faults;
+use super::outputs::Outputs;
+use super::restart::Proven;
+use super::state::State;
 
-/// What this replica has of the next epoch.
-#[derive(Debug, Default)]
-pub(super) struct NextEpoch {
+/// What this replica has of earlier epochs and of the next one.
+#[derive(Debug)]
+pub(super) struct Epochs {
+    /// The members with the proofs of their changes.
+    chain: Chain,
     /// The last VIEW-CHANGE or NEW-VIEW of a later epoch from each replica. They need not send it
     /// again when this one follows, perhaps a moment later.
     early: BTreeMap<ReplicaId, Message>,
@@ -35,7 +42,60 @@ pub(super) struct NextEpoch {
     asked: usize,
 }
 
-impl<S: Service> Replica<S> {
+impl Epochs {
+    pub(super) fn new(cluster: &Cluster) -> Self {
+        let chain = Chain::new(cluster, Vec::new());
+        Self { chain, early: BTreeMap::new(), last: (None, None), asked: 0 }
+    }
+
+    /// The latest changes of the members with their proofs, the oldest first.
+    pub(super) fn steps(&self) -> Vec<Succession> {
+        self.chain.steps()
+    }
+}
+
+/// Whether there is a replica with this id.
+pub(super) fn is_replica(cluster: &Cluster, id: ReplicaId) -> bool {
+    (id.0 as usize) < cluster.n()
+}
+
+/// The part that follows changes of the members. Nothing else changes the replicas of the cluster.
+/// It forgets no vote, and leaves no view.
+pub(super) struct Membership<'a, S> {
+    pub(super) me: ReplicaId,
+    pub(super) faults: Faults,
+    pub(super) state: &'a State<S>,
+    pub(super) checkpoints: &'a Checkpoints,
+    pub(super) budgets: Budgets<'a>,
+    pub(super) cluster: &'a mut Cluster,
+    pub(super) epochs: &'a mut Epochs,
+    pub(super) outputs: &'a mut Outputs,
+}
+
+impl<S: Service> Membership<'_, S> {
+    /// Takes the members from the last record of them. The state may have later ones, if the record
+    /// of these was lost in a crash.
+    pub(super) fn restore(&mut self, records: &[Record], stable: Option<&Proven>) {
+        let known = records.iter().rev().find_map(|record| match record {
+            Record::Members(members, steps) => Some((members.clone(), steps.clone())),
+            _ => None,
+        });
+        let (members, steps) = known.unwrap_or_default();
+        self.cluster.follow(members);
+        self.epochs.chain = Chain::new(self.cluster, steps);
+        let executed = self.state.executed();
+        let state = self.state.members(self.cluster.members.generation);
+        if let Some(members) = state.filter(|of| self.cluster.is_followed_by(of, executed)) {
+            let proven = stable.is_some_and(|(certificate, root)| {
+                self.epochs.chain.prove(self.cluster, &members, certificate, *root).is_ok()
+            });
+            self.cluster.follow(members);
+            if !proven {
+                self.epochs.chain = Chain::new(self.cluster, Vec::new());
+            }
+        }
+    }
+
     /// Takes over the members of a stable checkpoint at the end of this step. Its certificate can
     /// convince every replica that missed the change, so none is left behind, however few know of
     /// it.
@@ -47,7 +107,8 @@ impl<S: Service> Replica<S> {
         {
             // A machine that is new may have signed this with a key that counts from now on. Then
             // the others send it their proof.
-            let _ = self.chain.prove(&self.cluster, &members, &self.checkpoints.stable, *root);
+            let certificate = &self.checkpoints.stable;
+            let _ = self.epochs.chain.prove(self.cluster, &members, certificate, *root);
         }
     }
 
@@ -61,118 +122,78 @@ impl<S: Service> Replica<S> {
     ) -> bool {
         let members = self.state.members_of(state, self.cluster.members.generation);
         match members.filter(|members| self.cluster.is_followed_by(members, root.seq)) {
-            Some(members) => self.chain.prove(&self.cluster, &members, certificate, root).is_ok(),
+            Some(members) => {
+                self.epochs.chain.prove(self.cluster, &members, certificate, root).is_ok()
+            }
             None => {
-                is_certificate(certificate, &self.cluster) || self.faults.accepts_any_certificate()
+                is_certificate(certificate, self.cluster) || self.faults.accepts_any_certificate()
             }
         }
     }
 
-    /// Stops if this replica has another key now, on this machine or another one, or was removed. A
-    /// key that the state does not know yet is the next one.
-    pub(super) fn check_own_key(&mut self) {
-        let own = self.signer.public();
+    /// Takes this replica's key into the cluster. Returns false instead if it has another key now,
+    /// on this machine or another one, or was removed. A key that the state does not know yet is
+    /// the next one.
+    #[must_use]
+    pub(super) fn keep_key(&mut self, own: PublicKey) -> bool {
         if self.cluster.members.is_former(self.me, &own) {
-            self.halted = Some(Halt::Replaced);
-        } else if self.is_member() {
+            return false;
+        }
+        if is_replica(self.cluster, self.me) {
             self.cluster.set_key(self.me, Some(own));
             let listed = self.cluster.members.replicas.contains_key(&self.me);
             self.cluster.unlisted = (!listed).then_some(self.me);
         }
+        true
     }
 
-    /// Whether this replica belongs to the cluster. One that will be added does not yet.
-    pub(super) fn is_member(&self) -> bool {
-        self.is_replica(self.me)
-    }
-
-    /// Whether there is a replica with this id.
-    pub(super) fn is_replica(&self, id: ReplicaId) -> bool {
-        (id.0 as usize) < self.cluster.n()
-    }
-
-    /// Whether this replica has the state with which the present epoch began. An older one may lack
-    /// what was answered before, by replicas that are gone.
-    pub(super) fn has_begun(&self) -> bool {
-        self.is_member() && self.state.executed() >= self.cluster.begun()
-    }
-
-    /// Begins the next epoch if it is due. As long as it waits for a checkpoint, this becomes
-    /// stable although nobody has requests.
-    pub(super) fn begin_epoch(&mut self) {
-        if self.chain.members().generation > self.cluster.members.generation {
-            self.follow_chain();
+    /// Takes over later members, if they are proven. Returns the replicas that came, went or have
+    /// another key then.
+    pub(super) fn follow_chain(&mut self) -> Option<Vec<ReplicaId>> {
+        if self.epochs.chain.members().generation <= self.cluster.members.generation {
+            return None;
         }
-        if self.last_of_epoch().is_some() {
-            self.propose_empty_batches();
-        }
-    }
-
-    fn follow_chain(&mut self) {
-        let members = self.chain.members().clone();
-        let Some(changed) = self.cluster.follow(members) else { return };
+        let changed = self.cluster.follow(self.epochs.chain.members().clone())?;
         // Before anything that this replica says in the new epoch.
         self.append_members();
-        self.check_own_key();
-        if self.halted.is_some() {
-            return;
-        }
-        self.next_epoch.last = (None, None);
-        if !self.faults.counts_former_votes() {
-            self.forget_former(&changed.into_keys().collect::<Vec<_>>());
-        }
+        Some(changed.into_keys().collect())
+    }
+
+    /// Begins the epoch of the members that were taken over, and shows them to the clients.
+    pub(super) fn open_epoch(&mut self) {
+        self.epochs.last = (None, None);
         let last = self.cluster.members.generation - 1;
         for client in self.state.clients() {
-            self.outputs.send(Principal::Client(client), Message::Members(self.chain.after(last)));
-        }
-        self.enter_epoch();
-        for (from, message) in core::mem::take(&mut self.next_epoch.early) {
-            // Nobody waits for a reply.
-            let _ = self.on_message(Principal::Replica(from), message);
+            let steps = self.epochs.chain.after(last);
+            self.outputs.send(Principal::Client(client), Message::Members(steps));
         }
     }
 
     fn append_members(&mut self) {
-        self.outputs.append(Record::Members(self.cluster.members.clone(), self.chain.steps()));
+        let steps = self.epochs.chain.steps();
+        self.outputs.append(Record::Members(self.cluster.members.clone(), steps));
     }
 
     /// Keeps a message of a later epoch until this replica follows.
     pub(super) fn keep_early(&mut self, from: ReplicaId, message: Message) -> Result<(), Reject> {
-        self.next_epoch.early.insert(from, message);
+        self.epochs.early.insert(from, message);
         Err(Reject::Stale)
     }
 
-    /// Forgets what counted in the former epoch, and everything that these replicas said. A new
-    /// machine may be correct, and the old one is not one of the f replicas any more that may lie.
-    fn forget_former(&mut self, changed: &[ReplicaId]) {
-        self.log.forget_votes(self.cluster.first_view(), changed);
-        self.checkpoints.forget_claims(changed);
-        self.lag.forget_unproven(&self.cluster);
-        self.views.forget_changes();
-        for id in changed {
-            self.peers.forget(*id);
-            self.offences.forget(Principal::Replica(*id));
-            self.pool.discard_if(|request| request.client == id.as_client());
-        }
-    }
-
-    /// Leaves the views of the former epoch.
-    pub(super) fn enter_epoch(&mut self) {
-        let first = self.cluster.first_view();
-        if self.view.epoch() < first.epoch() {
-            self.leave_view(first);
-        }
+    /// The messages that were kept for this epoch or a later one.
+    pub(super) fn take_early(&mut self) -> BTreeMap<ReplicaId, Message> {
+        mem::take(&mut self.epochs.early)
     }
 
     /// The last batch of this epoch, if the state has members that are not in effect yet.
     pub(super) fn last_of_epoch(&mut self) -> Option<Seq> {
         let executed = Some(self.state.executed());
-        if self.next_epoch.last.1 != executed {
+        if self.epochs.last.1 != executed {
             let members = self.state.members(self.cluster.members.generation);
             let last = members.and_then(|members| self.cluster.last_before(members));
-            self.next_epoch.last = (last, executed);
+            self.epochs.last = (last, executed);
         }
-        self.next_epoch.last.0
+        self.epochs.last.0
     }
 
     /// Whether this batch belongs to the next epoch, among other members.
@@ -188,10 +209,10 @@ impl<S: Service> Replica<S> {
         steps: Vec<Succession>,
     ) -> Result<(), Reject> {
         let signatures = steps.iter().map(|step| step.certificate.len()).sum();
-        self.charge(from, Work::Signatures(signatures))?;
-        let (is_full, lacked) = (steps.len() == MESSAGE_STEPS_MAX, self.chain.lacks());
-        self.chain.add(&self.cluster, steps)?;
-        let (last, lacks) = (self.chain.members().generation, self.chain.lacks());
+        self.budgets.charge(from, Work::Signatures(signatures))?;
+        let (is_full, lacked) = (steps.len() == MESSAGE_STEPS_MAX, self.epochs.chain.lacks());
+        self.epochs.chain.add(self.cluster, steps)?;
+        let (last, lacks) = (self.epochs.chain.members().generation, self.epochs.chain.lacks());
         if lacked.is_some() && lacks.is_none() {
             self.append_members();
         }
@@ -207,11 +228,11 @@ impl<S: Service> Replica<S> {
     /// Asks for changes of the members from before this machine came. Those who slept may need them
     /// when nobody else is left who was there. Each time it asks another replica.
     pub(super) fn complete_chain(&mut self) {
-        let Some(lacks) = self.chain.lacks() else { return };
+        let Some(lacks) = self.epochs.chain.lacks() else { return };
         let others = self.cluster.ids().filter(|id| *id != self.me);
         let others: Vec<ReplicaId> = others.collect();
-        self.next_epoch.asked += 1;
-        if let Some(to) = others.get(self.next_epoch.asked % others.len().max(1)) {
+        self.epochs.asked += 1;
+        if let Some(to) = others.get(self.epochs.asked % others.len().max(1)) {
             self.outputs.send_to(*to, Message::AskMembers(lacks));
         }
     }
@@ -222,13 +243,13 @@ impl<S: Service> Replica<S> {
         from: Principal,
         generation: u64,
     ) -> Result<(), Reject> {
-        let steps = self.chain.after(generation);
+        let steps = self.epochs.chain.after(generation);
         if steps.is_empty() {
             return Err(Reject::Stale);
         }
         let message = Message::Members(steps);
         if let Principal::Replica(id) = from {
-            self.charge(id, Work::Answer(codec::size(&message)))?;
+            self.budgets.charge(id, Work::Answer(codec::size(&message)))?;
         }
         self.outputs.send(from, message);
         Ok(())

@@ -94,7 +94,7 @@ impl<S: Service> Replica<S> {
     /// here. Only then is the size of the batch known. A replica that recovers without its state
     /// cannot vote; it keeps the proposal until the batch is decided.
     pub(super) fn try_accept(&mut self, seq: Seq) {
-        if !self.may_vote() || seq <= self.closed_to() || self.is_beyond_epoch(seq) {
+        if !self.may_vote() || seq <= self.closed_to() || self.membership().is_beyond_epoch(seq) {
             return;
         }
         let Some(slot) = self.log.get(seq) else { return };

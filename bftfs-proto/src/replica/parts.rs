@@ -13,15 +13,16 @@ use crate::auth::Reject;
 use crate::engine::{Output, Record};
 use crate::message::{Basis, Checkpoint, Fetch, Request, Tag};
 use crate::service::Service;
-use crate::types::{ClientId, ReplicaId};
+use crate::types::{ClientId, Principal, ReplicaId};
 
-use super::Replica;
 use super::budget::Budgets;
 use super::fetch::Fetching;
+use super::members::Membership;
 use super::restart::Loaded;
 use super::state::{CachedAnswer, RequestState};
 use super::suspicion::{Standing, Suspicion};
 use super::transfer::{Progress, Transfer};
+use super::{Halt, Replica};
 
 impl<S: Service> Replica<S> {
     pub(super) fn suspicion(&mut self) -> Suspicion<'_, S> {
@@ -173,7 +174,7 @@ impl<S: Service> Replica<S> {
     fn install(&mut self, loaded: Loaded, certificate: Vec<Checkpoint>) {
         let Loaded { root, sessions, service } = loaded;
         let seq = root.seq;
-        if !self.knows_members_of(&service, &certificate, root) {
+        if !self.membership().knows_members_of(&service, &certificate, root) {
             return;
         }
         self.repair.drop_all();
@@ -208,5 +209,76 @@ impl<S: Service> Replica<S> {
             RequestState::Fresh | RequestState::Refused(_) => None,
         };
         self.pool.pending().filter_map(due).collect()
+    }
+
+    pub(super) fn membership(&mut self) -> Membership<'_, S> {
+        Membership {
+            me: self.me,
+            faults: self.faults,
+            state: &self.state,
+            checkpoints: &self.checkpoints,
+            budgets: Budgets::of(&mut self.peers, &self.cluster, self.now.mono, self.faults),
+            cluster: &mut self.cluster,
+            epochs: &mut self.epochs,
+            outputs: &mut self.outputs,
+        }
+    }
+
+    /// Begins the next epoch if it is due. As long as it waits for a checkpoint, this becomes
+    /// stable although nobody has requests.
+    pub(super) fn begin_epoch(&mut self) {
+        if let Some(changed) = self.membership().follow_chain() {
+            self.on_other_members(&changed);
+        }
+        if self.membership().last_of_epoch().is_some() {
+            self.propose_empty_batches();
+        }
+    }
+
+    /// These replicas came, went or have another key now.
+    fn on_other_members(&mut self, changed: &[ReplicaId]) {
+        self.check_own_key();
+        if self.halted.is_some() {
+            return;
+        }
+        if !self.faults.counts_former_votes() {
+            self.forget_former(changed);
+        }
+        self.membership().open_epoch();
+        self.enter_epoch();
+        for (from, message) in self.membership().take_early() {
+            // Nobody waits for a reply.
+            let _ = self.on_message(Principal::Replica(from), message);
+        }
+    }
+
+    /// Stops if this replica has another key now, or was removed.
+    pub(super) fn check_own_key(&mut self) {
+        let own = self.signer.public();
+        if !self.membership().keep_key(own) {
+            self.halted = Some(Halt::Replaced);
+        }
+    }
+
+    /// Forgets what counted in the former epoch, and everything that these replicas said. A new
+    /// machine may be correct, and the old one is not one of the f replicas any more that may lie.
+    fn forget_former(&mut self, changed: &[ReplicaId]) {
+        self.log.forget_votes(self.cluster.first_view(), changed);
+        self.checkpoints.forget_claims(changed);
+        self.lag.forget_unproven(&self.cluster);
+        self.views.forget_changes();
+        for id in changed {
+            self.peers.forget(*id);
+            self.offences.forget(Principal::Replica(*id));
+            self.pool.discard_if(|request| request.client == id.as_client());
+        }
+    }
+
+    /// Leaves the views of the former epoch.
+    pub(super) fn enter_epoch(&mut self) {
+        let first = self.cluster.first_view();
+        if self.view.epoch() < first.epoch() {
+            self.leave_view(first);
+        }
     }
 }

@@ -95,7 +95,7 @@ impl<S: Service> Replica<S> {
 
     fn last_to_propose(&mut self) -> Seq {
         let last = Seq(self.state.executed().0 + PIPELINE_BATCHES).min(self.log.high());
-        let end = self.last_of_epoch().filter(|_| !self.faults.ignores_end_of_epoch());
+        let end = self.membership().last_of_epoch().filter(|_| !self.faults.ignores_end_of_epoch());
         end.map_or(last, |end| last.min(end))
     }
 
@@ -133,7 +133,7 @@ impl<S: Service> Replica<S> {
         let low = self.log.low();
         let near = Seq(low.0 + 2 * self.cluster.window);
         let awaited = self.peers.recovering().any(|(_, _, (seq, _))| low < seq && seq <= near);
-        if !(awaited || self.last_of_epoch().is_some()) || !self.may_propose() {
+        if !(awaited || self.membership().last_of_epoch().is_some()) || !self.may_propose() {
             return;
         }
         // Those who wait come first.

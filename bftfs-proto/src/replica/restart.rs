@@ -7,7 +7,6 @@ use bftfs_state::{MissingValue, OpenError, Source, Tree};
 use thiserror::Error;
 
 use crate::auth::Signer;
-use crate::chain::Chain;
 use crate::config::Cluster;
 use crate::engine::Record;
 use crate::level::first_level;
@@ -22,7 +21,7 @@ use super::fast_path::FastPath;
 use super::faults::Faults;
 use super::fetch::Fetches;
 use super::log::{Accepted, Log, Slot};
-use super::members::NextEpoch;
+use super::members::Epochs;
 use super::offences::Offences;
 use super::outputs::Outputs;
 use super::peers::Peers;
@@ -94,7 +93,7 @@ impl Loaded {
 pub struct Contradiction(&'static str);
 
 /// A stable checkpoint and its certificate.
-type Proven = (Vec<Checkpoint>, StateRoot);
+pub(super) type Proven = (Vec<Checkpoint>, StateRoot);
 
 impl<S: Service> Replica<S> {
     /// Creates a replica from its disk: the state of `loaded` (or the initial state), and every
@@ -180,34 +179,11 @@ impl<S: Service> Replica<S> {
         let stable_seq = stable.as_ref().map_or(Seq(0), |(_, root)| root.seq);
         let low = stable_seq.min(state.executed());
         let mut replica = Self::fresh(setup, now, state, low);
-        replica.restore_members(records, stable.as_ref());
+        replica.membership().restore(records, stable.as_ref());
         replica.check_own_key();
         (replica.start.votes_dropped_to, replica.start.read_barrier) = (stable_seq, stable_seq);
         replica.checkpoints = Checkpoints::starting_at(root);
         (replica, root, stable)
-    }
-
-    /// Takes the members from the last record of them. The state may have later ones, if the record
-    /// of these was lost in a crash.
-    fn restore_members(&mut self, records: &[Record], stable: Option<&Proven>) {
-        let known = records.iter().rev().find_map(|record| match record {
-            Record::Members(members, steps) => Some((members.clone(), steps.clone())),
-            _ => None,
-        });
-        let (members, steps) = known.unwrap_or_default();
-        self.cluster.follow(members);
-        self.chain = Chain::new(&self.cluster, steps);
-        let executed = self.state.executed();
-        let state = self.state.members(self.cluster.members.generation);
-        if let Some(members) = state.filter(|of| self.cluster.is_followed_by(of, executed)) {
-            let proven = stable.is_some_and(|(certificate, root)| {
-                self.chain.prove(&self.cluster, &members, certificate, *root).is_ok()
-            });
-            self.cluster.follow(members);
-            if !proven {
-                self.chain = Chain::new(&self.cluster, Vec::new());
-            }
-        }
     }
 
     fn restore(
@@ -246,7 +222,7 @@ impl<S: Service> Replica<S> {
             views: Views::starting_at(now.mono),
             suspicions: Suspicions::default(),
             log: Log::new(low, setup.cluster.window),
-            chain: Chain::new(&setup.cluster, Vec::new()),
+            epochs: Epochs::new(&setup.cluster),
             cluster: setup.cluster,
             pool: Pool::default(),
             signatures: Signatures::default(),
@@ -271,7 +247,6 @@ impl<S: Service> Replica<S> {
             promises: Promises::starting_at(now, 0),
             last_status: now.mono,
             halted: None,
-            next_epoch: NextEpoch::default(),
             offences: Offences::default(),
             outputs: Outputs::default(),
             faults: Faults::default(),

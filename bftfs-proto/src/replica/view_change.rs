@@ -56,7 +56,7 @@ impl<S: Service> Replica<S> {
         change: ViewChange,
     ) -> Result<(), Reject> {
         if change.view.epoch() > self.cluster.members.generation {
-            return self.keep_early(from, Message::ViewChange(change));
+            return self.membership().keep_early(from, Message::ViewChange(change));
         }
         if change.view < self.view {
             return Err(Reject::Stale);
@@ -200,7 +200,9 @@ impl<S: Service> Replica<S> {
         match view.epoch().cmp(&self.cluster.members.generation) {
             Ordering::Less => return Err(Reject::Stale),
             Ordering::Equal => {}
-            Ordering::Greater => return self.keep_early(from, Message::NewView(new_view)),
+            Ordering::Greater => {
+                return self.membership().keep_early(from, Message::NewView(new_view));
+            }
         }
         let begins = view > self.view || (view == self.view && !self.views.active);
         let may_withdraw = !self.views.active && self.may_vote();
