@@ -31,6 +31,7 @@ mod execution;
 mod fast_path;
 mod faults;
 mod fetch;
+mod forwarding;
 mod inspect;
 mod log;
 mod members;

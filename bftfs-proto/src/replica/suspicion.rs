@@ -10,12 +10,13 @@ use bftfs_state::Digest;
 
 use crate::auth::Reject;
 use crate::config::{Cluster, PIPELINE_BATCHES};
-use crate::message::{Answer, Data, Message};
+use crate::message::Answer;
 use crate::service::Service;
-use crate::types::{ClientId, Mono, ReplicaId, Seq, View};
+use crate::types::{Mono, ReplicaId, Seq, View};
 
 use super::evidence::twins;
 use super::faults::Faults;
+use super::forwarding::FORWARD_NANOS;
 use super::log::{Log, Slot};
 use super::offences::Offences;
 use super::outputs::Outputs;
@@ -26,18 +27,11 @@ use super::scheduling::Scheduling;
 use super::state::{RequestState, State};
 use super::tentative::Undecided;
 
-/// A request that is not executed after this time is forwarded to the primary, which may not have
-/// received it. The time that counts against the primary starts then.
-const FORWARD_NANOS: u64 = 100_000_000;
-/// Requests that are forwarded to the primary in one STATUS period, divided among the clients.
-const FORWARDED_PER_STATUS_MAX: usize = 8;
 /// A client that has waited for longer, and had no request in [`NEGLECT_BATCHES`], is treated
 /// unfairly.
 const NEGLECT_NANOS: u64 = 300_000_000;
 /// The number of batches without a request of a waiting client after which that is unfair.
 const NEGLECT_BATCHES: u64 = 64;
-/// The number of batches without a request of a waiting client after which it counts as overlooked.
-const OVERLOOKED_BATCHES: u64 = 2 * PIPELINE_BATCHES;
 /// How long a proposal with an invalid time counts against its primary.
 const BAD_TIME_NANOS: u64 = 1_000_000_000;
 /// How long the speed of a new primary does not count.
@@ -89,7 +83,7 @@ pub(super) struct Suspicions {
     /// Other replicas that suspect it.
     others: BTreeSet<ReplicaId>,
     /// How well it has served so far.
-    stats: PrimaryStats,
+    pub(super) stats: PrimaryStats,
     counts: BTreeMap<Reason, u64>,
     pub(super) scheduling: Scheduling,
 }
@@ -281,7 +275,7 @@ impl<S: Service> Suspicion<'_, S> {
     ///
     /// Signatures are only checked here. With an invalid request, a client must not be able to
     /// depose a primary that rightly ignores it.
-    fn must_be_served(&mut self, digest: &Digest) -> bool {
+    pub(super) fn must_be_served(&mut self, digest: &Digest) -> bool {
         let Some(body) = self.pool.get(digest) else { return false };
         if self.undecided.contains(digest) {
             return true;
@@ -322,62 +316,8 @@ impl<S: Service> Suspicion<'_, S> {
         false
     }
 
-    /// Forwards requests that the primary may not have received, a few of each client. Also repeats
-    /// the one that was forwarded first, in case it was lost.
-    pub(super) fn forward_overdue(&mut self) {
-        let now = self.at.now;
-        if !self.at.active || now < self.at.since.after(FORWARD_NANOS) {
-            return;
-        }
-        self.pool.oldest_forwarded().into_iter().for_each(|oldest| self.forward(&oldest.digest));
-        let until = Mono(now.0.saturating_sub(FORWARD_NANOS));
-        for digest in self.pool.not_forwarded(until, FORWARDED_PER_STATUS_MAX) {
-            if self.must_be_served(&digest) {
-                self.forward(&digest);
-                self.pool.mark_forwarded(&digest, now);
-                self.consider_overlooked(&digest);
-            }
-        }
-    }
-
-    /// Checks whether the primary ignores the client of this request: the request has waited for
-    /// longer than it may although the pipeline had room, or although other clients were served.
-    fn consider_overlooked(&mut self, digest: &Digest) {
-        let Some(body) = self.pool.get(digest) else { return };
-        let client = body.request.client;
-        let waited = body.waited_here(self.free(), self.at.now);
-        let executed = self.state.executed();
-        let served = self.pool.served(client).unwrap_or(executed);
-        let may_wait = self.suspicions.stats.slow();
-        if waited > may_wait || executed.0.saturating_sub(served.0) > OVERLOOKED_BATCHES {
-            self.pool.forward_more_of(client);
-        }
-    }
-
-    /// Checks, for the requests of a proposal that were not forwarded, whether the primary proposed
-    /// them in time. If not, it may not receive this client's requests.
-    ///
-    /// Returns how long the primary has had the others and could have proposed them.
-    pub(super) fn on_proposal(&mut self, requests: &[Digest]) -> u64 {
-        let (free, now) = (self.free(), self.at.now);
-        let may_wait = self.suspicions.stats.slow();
-        for digest in requests {
-            let Some(body) = self.pool.get(digest).filter(|body| !body.is_forwarded()) else {
-                continue;
-            };
-            let (client, waited) = (body.request.client, body.waited_here(free, now));
-            if waited > may_wait {
-                self.pool.forward_more_of(client);
-            } else {
-                self.pool.forward_fewer_of(client);
-            }
-        }
-        let bodies = requests.iter().filter_map(|digest| self.pool.get(digest));
-        bodies.map(|body| body.waited(free, now)).max().unwrap_or(0)
-    }
-
     /// The time since when the primary could propose the requests that are not proposed yet.
-    fn free(&self) -> Mono {
+    pub(super) fn free(&self) -> Mono {
         if self.is_full_after(self.state.executed()) {
             return self.at.now;
         }
@@ -391,28 +331,6 @@ impl<S: Service> Suspicion<'_, S> {
         let next = (1..=PIPELINE_BATCHES).map(|ahead| Seq(executed.0 + ahead));
         let busy = |seq: Seq| self.log.get(seq).is_some_and(|slot| holds_requests(slot, view));
         next.into_iter().all(|seq| seq > high || busy(seq))
-    }
-
-    /// Forwards a request on arrival if the primary has overlooked its client, or if it is this
-    /// replica's own, which nobody else is sent.
-    pub(super) fn forward_at_once(&mut self, client: ClientId, digest: &Digest) {
-        let backup = self.at.active && !self.at.is_primary && self.at.may_vote;
-        let is_own = client == self.me.as_client();
-        if backup
-            && (is_own || self.pool.take_forward_credit(digest))
-            && self.must_be_served(digest)
-        {
-            self.forward(digest);
-            self.pool.mark_forwarded(digest, self.at.now);
-        }
-    }
-
-    fn forward(&mut self, digest: &Digest) {
-        let waiting = self.pool.get(digest).filter(|body| body.is_waiting());
-        if let (Some(body), false) = (waiting, self.at.is_primary) {
-            let message = Message::Data(Data::Request(body.request.clone()));
-            self.outputs.send_to(self.at.primary, message);
-        }
     }
 
     /// Measures the primary when a batch of this view was executed. It is responsible for the time
