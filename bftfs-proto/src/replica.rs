@@ -1,26 +1,30 @@
 //! A replica: the state machine of PBFT (Castro & Liskov, OSDI'99).
 //!
-//! Each duty has a file:
+//! These duties lead to each other, and are methods of [`Replica`]:
 //! - `request` admits requests, and `proposal` puts them into batches;
 //! - `ordering` contains the three phases;
 //! - `execution` executes batches, and `tentative` undoes those that are not decided after all;
-//! - `replies` answers clients;
+//! - `replies` answers clients, and `promises` tells those that cache before others learn of a
+//!   change;
 //! - `checkpoint` makes checkpoints stable;
-//! - `suspicion` decides when the primary must be replaced, and `scheduling` when this replica
-//!   cannot judge that because it was delayed itself;
 //! - `view_change` leaves a view and begins the next, `view_change_contents` builds the VIEW-CHANGE
 //!   message, and `choice` computes the first batches of the new view;
-//! - `catch_up` sends other replicas what they have missed, and `fetch` requests what is missing
-//!   here;
-//! - `transfer` fetches a stable state, and `repair` damaged blocks of the own state;
+//! - `catch_up` sends other replicas what they have missed;
 //! - `restart` restores a replica from its disk, and `recovery` one that has lost its state;
-//! - `promises` tells clients that cache before others learn of a change;
-//! - `presence` tells whether the client of a session is there;
-//! - `members` follows replicas that get another key or address;
-//! - `budget` limits the work that other members can cause, and `evidence` proves who is faulty.
+//! - `presence` tells whether the client of a session is there, and `evidence` proves who is
+//!   faulty.
 //!
-//! `log`, `pool`, `state`, `views` and `peers` are the data that they share. `faults` injects
-//! faults in tests.
+//! Four duties are parts that borrow what they may touch. `parts` makes them, and acts on their
+//! results:
+//! - `suspicion` decides when the primary must be replaced. `forwarding` sends the primary what it
+//!   may lack, `primary_stats` measures it, and `scheduling` tells when this replica cannot judge
+//!   it because it was delayed itself;
+//! - `fetch` requests what is missing here, and `repair` damaged blocks of the own state;
+//! - `transfer` fetches a stable state;
+//! - `members` follows replicas that come, go, or get another key or address.
+//!
+//! `log`, `pool`, `state`, `views`, `peers`, `offences` and `outputs` are the data that they share.
+//! `budget` limits the work that other replicas can cause. `faults` injects faults in tests.
 
 mod budget;
 mod catch_up;
@@ -107,10 +111,10 @@ use views::Views;
 /// One replica. Step it with `handle`, once or for all inputs that are there, then drain
 /// `poll_output`.
 ///
-/// Its duties are `impl` blocks of this one struct, each in a file of its own. They are not structs
-/// of their own, because each step of the protocol leads to the next: a commit executes a batch,
-/// which makes a checkpoint stable, which moves the window, which lets the primary propose. Data
-/// that only one duty needs is grouped, with the methods that keep it consistent.
+/// The steps of the protocol are `impl` blocks of this one struct, each in a file of its own,
+/// because each leads to the next: a commit executes a batch, which makes a checkpoint stable,
+/// which moves the window, which lets the primary propose. Suspicion, fetching, state transfer and
+/// members are outside that circle. They are parts that borrow some of these fields for one call.
 #[derive(Debug)]
 pub struct Replica<S> {
     cluster: Cluster,
