@@ -160,6 +160,7 @@ fn arguments(path: &dyn Fn(Ino, Option<&[u8]>) -> String, operation: &Operation)
         | O::ReportDisk { .. }
         | O::Log { .. }
         | O::Holds { .. }
+        | O::ReclaimGrant { .. }
         | O::Reclaim { .. }
         | O::Delegate { .. }
         | O::Records { .. }

@@ -5,7 +5,7 @@ use std::str::FromStr;
 use std::time::{Duration, Instant};
 
 use anyhow::{bail, ensure};
-use bftfs_fs::{Errno, IdRange, Ino, Operation, Outcome, RETURN_NANOS_MAX, ROOT, Response, Rule};
+use bftfs_fs::{Errno, IdRange, Ino, Operation, Outcome, WANTED_NANOS_MAX, ROOT, Response, Rule};
 use bytes::Bytes;
 use clap::Args;
 
@@ -139,7 +139,7 @@ impl Session {
     /// Looks up a name. Waits as mounts do while another one returns the directory.
     fn look_up(&self, parent: Ino, name: &Bytes) -> anyhow::Result<Outcome> {
         let (start, mut has_told) = (Instant::now(), false);
-        let patience = self.timeout.saturating_add(Duration::from_nanos(RETURN_NANOS_MAX));
+        let patience = self.timeout.saturating_add(Duration::from_nanos(WANTED_NANOS_MAX));
         loop {
             let outcome = self.request(Operation::Lookup { parent, name: name.clone() })?;
             if outcome != Err(Errno::EBUSY) {

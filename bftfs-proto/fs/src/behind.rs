@@ -68,7 +68,7 @@ pub struct BehindSettings {
     pub commit_nanos: u64,
     /// How long an operation waits here while the replicas order nothing for this mount, in
     /// nanoseconds. While they do, it waits for a log or a delegation up to
-    /// [`RETURN_NANOS_MAX`](crate::RETURN_NANOS_MAX) longer.
+    /// [`WANTED_NANOS_MAX`](crate::WANTED_NANOS_MAX) longer.
     pub patience_nanos: u64,
     /// The bytes that files may take here. With more, the largest delegations are returned.
     pub bytes_max: u64,

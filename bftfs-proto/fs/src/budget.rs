@@ -10,7 +10,7 @@ use bftfs_proto::service::Nudge;
 use bftfs_state::Tree;
 
 use crate::apply::{Circumstances, execute};
-use crate::layout::{self, SUPERBLOCK_KEY, Superblock};
+use crate::layout::Superblock;
 use crate::operation::{COPY_BYTES_MAX, Operation, Outcome, RenameMode, Response};
 use crate::rules::Admitted;
 use crate::state::{Delegated, Reach, Writer};
@@ -59,10 +59,6 @@ pub(crate) fn needed(operation: &Operation, charge: u64) -> u64 {
     if may_make_inode(operation) { charge.max(INODE_BYTES) } else { charge }
 }
 
-fn superblock(tree: &Tree) -> Superblock {
-    layout::load(tree, SUPERBLOCK_KEY).expect("a file system has a superblock")
-}
-
 /// Executes a change of delegated files for which `left` bytes of a budget are left. Returns the
 /// bytes that it took of them: its `charge`, or more if it stored more.
 /// What fits into the budget is never refused for the quota.
@@ -77,9 +73,9 @@ pub(crate) fn execute_within(
         let room = left.checked_sub(CHARGE_BYTES).map(|bytes| (bytes, left / INODE_BYTES));
         admitted.reach = Reach::Delegated(Delegated { room, ..delegated });
     }
-    let (before, may_make) = (superblock(tree), may_make_inode(&admitted.call.operation));
+    let (before, may_make) = (Superblock::of(tree), may_make_inode(&admitted.call.operation));
     let outcome = execute(tree, circumstances, admitted, nudges);
-    let after = superblock(tree);
+    let after = Superblock::of(tree);
     let stored = after.used_bytes.saturating_sub(before.used_bytes);
     let made = if may_make && outcome.is_ok() { INODE_BYTES } else { 0 };
     (outcome, charge.max(CHARGE_BYTES + stored).max(made))

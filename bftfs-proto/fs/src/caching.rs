@@ -238,6 +238,7 @@ fn scope(operation: &Operation) -> Scope {
         | Operation::GetLockAsHolder { .. }
         | Operation::Holds { .. }
         | Operation::Records { .. }
+        | Operation::ReclaimGrant { .. }
         | Operation::Reclaim { .. } => Vec::new(),
         Operation::Delegate { .. } => return Scope::Everything,
         // The answers about delegated files do not come from the replicas.

@@ -20,7 +20,7 @@
 
 use alloc::vec::Vec;
 
-use bftfs_proto::config::quorum;
+use bftfs_proto::config::{VIEW_TIMEOUT_NANOS_MAX, quorum};
 use bftfs_proto::service::Nudge;
 use bftfs_proto::types::{ReplicaId, SessionId, Wall};
 use bftfs_state::Tree;
@@ -33,7 +33,7 @@ use crate::errno::Errno;
 use crate::layout::{self, HOLDERS_KEY, Inode, SUPERBLOCK_KEY, Superblock, mark, table};
 use crate::level::has_level;
 use crate::objects;
-use crate::operation::{DiskSpace, Outcome, Response};
+use crate::operation::{DiskSpace, Operation, Outcome, Response};
 use crate::state::{Delegated, Reach, Reader, Writer};
 
 /// Numbers for the files of one delegation.
@@ -47,6 +47,11 @@ const UNSENT_NUMBERS_MAX: u64 = UNSENT_INODES_MAX * NUMBERS_AT_ONCE;
 /// The longest time that replicas wait for a delegation that others want, in nanoseconds. A holder
 /// needs 50 s for a second's work if its link slows fiftyfold, and may have to send a part again.
 pub const RETURN_NANOS_MAX: u64 = 150_000_000_000;
+/// The most time in addition while they hold up the holder's requests themselves, in nanoseconds. A
+/// primary that passes over a request is replaced in half of it.
+pub(crate) const EXCUSED_NANOS_MAX: u64 = 2 * VIEW_TIMEOUT_NANOS_MAX;
+/// The longest time that others wait for a delegation while the replicas work, in nanoseconds.
+pub const WANTED_NANOS_MAX: u64 = RETURN_NANOS_MAX + EXCUSED_NANOS_MAX;
 
 /// A delegation. Its key has the last number of the range.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -121,6 +126,18 @@ pub(crate) struct Wanted {
     pub(crate) since: Wall,
 }
 
+impl Wanted {
+    /// The report that its holder does not return it.
+    pub(crate) fn report(self, tree: &Tree) -> Operation {
+        let (ino, since) = (self.top, self.since.into());
+        if has_level(tree, 2) {
+            Operation::ReclaimGrant { ino, since }
+        } else {
+            Operation::Reclaim { ino }
+        }
+    }
+}
+
 pub(crate) fn wanted(tree: &Tree) -> impl Iterator<Item = Wanted> {
     all(tree).filter_map(|(_, Delegation { top, session, since, wanted, .. })| {
         wanted.map(|_| Wanted { top, session, since: since.to_wall() })
@@ -174,8 +191,7 @@ fn recall(
 
 /// Sets the number of the next file, and returns the previous one.
 pub(crate) fn swap_next_number(tree: &mut Tree, next: u64) -> u64 {
-    let superblock: Superblock =
-        layout::load(tree, SUPERBLOCK_KEY).expect("a file system has a superblock");
+    let superblock = Superblock::of(tree);
     layout::store(tree, SUPERBLOCK_KEY, &Superblock { next_number: next, ..superblock });
     superblock.next_number
 }
@@ -272,10 +288,13 @@ impl Writer<'_> {
         want_all(self.tree, self.now, self.nudges);
     }
 
+    fn own_delegations(&self) -> Vec<(Ino, Delegation)> {
+        all(self.tree).filter(|(_, delegation)| delegation.session == self.session).collect()
+    }
+
     /// Has this session return its delegations, or lose them.
     pub(crate) fn want_own(&mut self) {
-        let own = all(self.tree).filter(|(_, delegation)| delegation.session == self.session);
-        for (last, delegation) in own.collect::<Vec<_>>() {
+        for (last, delegation) in self.own_delegations() {
             recall(self.tree, last, delegation, Some(self.now), self.nudges);
         }
     }
@@ -338,16 +357,14 @@ impl Writer<'_> {
 
     /// Ends all delegations of this session. What it has not sent is lost.
     pub(crate) fn end_delegations(&mut self) {
-        let own = all(self.tree).filter(|(_, delegation)| delegation.session == self.session);
-        for (last, delegation) in own.collect::<Vec<_>>() {
+        for (last, delegation) in self.own_delegations() {
             self.end_delegation(last, &delegation, false);
         }
     }
 
     /// Notes that the session uses numbers which the replicas do not know.
     pub(crate) fn tear_delegations(&mut self) {
-        let own = all(self.tree).filter(|(_, delegation)| delegation.session == self.session);
-        for (last, delegation) in own.collect::<Vec<_>>() {
+        for (last, delegation) in self.own_delegations() {
             let torn = Delegation { is_torn: true, ..delegation };
             layout::store(self.tree, &layout::delegation_key(last), &torn);
         }
@@ -361,11 +378,13 @@ impl Writer<'_> {
 
     /// A replica finds that the holder of a wanted delegation does not return it. When a quorum of
     /// them does, all delegations of that session end: others shall not wait for each.
-    pub(crate) fn reclaim(&mut self, top: Ino) -> Outcome {
+    /// `since` names the grant, from level 2 on.
+    pub(crate) fn reclaim(&mut self, top: Ino, since: Option<Time>) -> Outcome {
         let ReplicaId(replica) = self.client.as_replica().ok_or(Errno::EPERM)?;
         let (last, mut delegation) = find(self.tree, top).ok_or(Errno::ESTALE)?;
         let bit = 1_u32.checked_shl(replica).unwrap_or(0);
-        if delegation.top != top || delegation.wanted.is_none() || bit == 0 {
+        let is_another = delegation.top != top || since.is_some_and(|it| it != delegation.since);
+        if is_another || delegation.wanted.is_none() || bit == 0 {
             return Err(Errno::ESTALE);
         }
         delegation.reclaiming |= bit;

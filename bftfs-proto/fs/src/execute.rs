@@ -133,7 +133,8 @@ impl Operation {
                 on.change(|fs| fs.replay(first, entries, data, returned))
             }
             Self::Holds { ino } => on.read(|fs| fs.holds(ino)),
-            Self::Reclaim { ino } => on.change(|fs| fs.reclaim(ino)),
+            Self::Reclaim { ino } => on.change(|fs| fs.reclaim(ino, None)),
+            Self::ReclaimGrant { ino, since } => on.change(|fs| fs.reclaim(ino, Some(since))),
             Self::Delegate { ino } => on.change(|fs| fs.delegate(ino)),
             Self::Records { top, of, ref after } => on.read(|fs| fs.records(top, of, after)),
             Self::Symlink { parent, ref name, ref target } => {

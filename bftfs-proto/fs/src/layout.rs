@@ -150,6 +150,12 @@ pub(crate) struct Superblock {
     pub(crate) next_number: u64,
 }
 
+impl Superblock {
+    pub(crate) fn of(tree: &Tree) -> Self {
+        load(tree, SUPERBLOCK_KEY).expect("a file system has a superblock")
+    }
+}
+
 /// An inode: a file of any type.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Inode {

@@ -536,4 +536,11 @@ pub enum Operation {
         /// The lock to test.
         lock: Lock,
     },
+    /// As [`Self::Reclaim`], but only of one grant: the report may be executed much later.
+    ReclaimGrant {
+        /// The directory.
+        ino: Ino,
+        /// When it was delegated.
+        since: Time,
+    },
 }

@@ -7,10 +7,7 @@
 //! - `disk` reports a shortage of space, and its end.
 //! - `overdue` nudges the holders of delegations that others want, and reclaims what they keep.
 //!   `ordering_time` is its clock.
-//! - `absent` finds sessions that have locks and seem dead. They expire only while batches are
-//!   executed, so an idle cluster then orders some.
 
-mod absent;
 mod disk;
 mod ordering_time;
 mod overdue;
@@ -30,7 +27,7 @@ use bftfs_proto::types::{ClientId, Mono, Now, Principal, ReplicaId, SessionId};
 
 use crate::attributes::Ino;
 use crate::capacity::reported_disk;
-use crate::delegation::{nudge_about, unsent_bytes, wanted};
+use crate::delegation::{Wanted, nudge_about, unsent_bytes, wanted};
 use crate::garbage::lockers;
 use crate::level::level_report;
 use crate::operation::{DiskSpace, Operation};
@@ -39,7 +36,6 @@ use crate::replicas::voting_report;
 pub use self::disk::{DiskReport, DiskUse};
 pub use self::overdue::{Lapse, SILENCE_NANOS_MAX};
 
-use self::absent::Absent;
 use self::disk::Disk;
 use self::ordering_time::OrderingTime;
 use self::overdue::{Holder, Overdue};
@@ -93,7 +89,6 @@ pub struct ReplicaPolicy {
     disk: Disk,
     time: OrderingTime,
     overdue: Overdue,
-    absent: Absent,
 }
 
 impl ReplicaPolicy {
@@ -114,7 +109,6 @@ impl ReplicaPolicy {
             disk: Disk::new(reserve_bytes),
             time: OrderingTime::default(),
             overdue: Overdue::default(),
-            absent: Absent::default(),
         }
     }
 
@@ -169,10 +163,10 @@ impl ReplicaPolicy {
             let report = (disk.and_then(|_| self.disk.due(now.mono, reported)))
                 .or_else(|| level_report(tree, me, self.level))
                 .or_else(|| votes.then(|| voting_report(tree, me, known)).flatten())
-                .or_else(|| votes.then(|| self.reclaim(now.mono, &mut outputs)).flatten())
+                .or_else(|| Some(votes.then(|| self.overdue(now.mono, &mut outputs))??.report(tree)))
                 // Saying the same again changes nothing.
                 .or_else(|| {
-                    let is_due = votes && self.needs_batch(now.mono);
+                    let is_due = votes && self.needs_batch(now.mono, replica);
                     is_due.then_some(Operation::ReportDisk { space: reported })
                 });
             report.into_iter().for_each(|report| self.reporter.report(now.wall, report));
@@ -185,23 +179,27 @@ impl ReplicaPolicy {
     fn watch<S: Service>(&mut self, now: Mono, replica: &Replica<S>, votes: bool) {
         let view = (votes && !replica.is_silent(now)).then(|| replica.view());
         let passed = self.time.tick(now, view, replica.executed());
-        let sign = |session| Sign::of(replica, session, now);
-        let holder =
-            |session| Holder { sign: sign(session), unserved: replica.unserved_since(session) };
+        let holder = |session| Holder {
+            sign: Sign::of(replica, session, now),
+            unserved: replica.unserved_since(session),
+        };
         self.overdue.watch(now, passed, wanted(replica.tree()), holder);
-        self.absent.watch(now, lockers(replica.tree()).map(|session| (session, sign(session))));
     }
 
-    fn reclaim(&mut self, now: Mono, outputs: &mut Vec<PolicyOutput>) -> Option<Operation> {
+    fn overdue(&mut self, now: Mono, outputs: &mut Vec<PolicyOutput>) -> Option<Wanted> {
         // A report cannot be taken back, so none is made that would wait for the end of an outage.
-        let (ino, first) = self.time.is_running(now).then(|| self.overdue.due(now))??;
-        outputs.extend(first.map(|lapse| PolicyOutput::Reclaims(ino, lapse)));
-        Some(Operation::Reclaim { ino })
+        let (wanted, first) = self.time.is_running(now).then(|| self.overdue.due(now))??;
+        outputs.extend(first.map(|lapse| PolicyOutput::Reclaims(wanted.top, lapse)));
+        Some(wanted)
     }
 
     /// Whether time has to pass that only batches count, and nobody else orders any.
-    fn needs_batch(&self, now: Mono) -> bool {
-        let waits = self.overdue.is_waiting() || self.absent.is_any(now);
-        waits && self.time.decided_at().after(IDLE_NANOS) <= now
+    ///
+    /// A batch ages sessions by a second at most, so that an outage closes none. On an idle cluster
+    /// the locks of a dead mount would therefore stay. A living one uses its session in time.
+    fn needs_batch<S: Service>(&self, now: Mono, replica: &Replica<S>) -> bool {
+        let may_be_dead = |session| !replica.has_lease(session, now);
+        self.time.decided_at().after(IDLE_NANOS) <= now
+            && (self.overdue.is_waiting() || lockers(replica.tree()).any(may_be_dead))
     }
 }

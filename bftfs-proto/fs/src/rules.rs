@@ -76,6 +76,7 @@ impl Rule {
             Operation::ReportDisk { .. }
             | Operation::ReportLevel { .. }
             | Operation::ReportVoting
+            | Operation::ReclaimGrant { .. }
             | Operation::Reclaim { .. } => {
                 return Err(Errno::EPERM);
             }
@@ -210,6 +211,7 @@ fn admit_replica(Call { operation, .. }: Call) -> Result<Admitted, Errno> {
         Operation::ReportDisk { .. }
             | Operation::ReportLevel { .. }
             | Operation::ReportVoting
+            | Operation::ReclaimGrant { .. }
             | Operation::Reclaim { .. }
     );
     if !is_report {

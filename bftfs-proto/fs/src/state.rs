@@ -80,7 +80,7 @@ pub(crate) struct Writer<'a> {
 
 impl Reader<'_> {
     pub(crate) fn superblock(&self) -> Superblock {
-        layout::load(self.tree, SUPERBLOCK_KEY).expect("a file system has a superblock")
+        Superblock::of(self.tree)
     }
 
     /// Reads an inode that a client named.

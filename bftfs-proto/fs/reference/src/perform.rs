@@ -117,6 +117,7 @@ impl Reference {
             | Operation::MkdirDelegated { .. }
             | Operation::Log { .. }
             | Operation::Holds { .. }
+            | Operation::ReclaimGrant { .. }
             | Operation::Reclaim { .. }
             | Operation::Delegate { .. }
             | Operation::Records { .. } => panic!("the model has no {}", operation.name()),

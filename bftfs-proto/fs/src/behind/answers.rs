@@ -6,7 +6,7 @@ use bytes::Bytes;
 
 use crate::attributes::Ino;
 use crate::call::{Call, decode_outcome, encode_outcome};
-use crate::delegation::RETURN_NANOS_MAX;
+use crate::delegation::WANTED_NANOS_MAX;
 use crate::errno::Errno;
 use crate::operation::{Outcome, Response};
 
@@ -33,7 +33,7 @@ impl WriteBehind {
 
     /// Another mount still uses the files of an operation alone. It was told to return them.
     fn retry(&mut self, submission: Submission) {
-        if self.now >= submission.since.after(self.settings.patience_nanos).after(RETURN_NANOS_MAX)
+        if self.now >= submission.since.after(self.settings.patience_nanos).after(WANTED_NANOS_MAX)
         {
             return self.complete(submission.ticket, Err(Failure::Deadline));
         }

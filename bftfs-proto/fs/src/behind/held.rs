@@ -140,7 +140,7 @@ impl Held {
                 self.absent_bytes += inode.held;
             }
         }
-        let superblock = self.superblock();
+        let superblock = Superblock::of(&self.tree);
         let (used_inodes, used_bytes) = (superblock.used_inodes + files, bytes);
         let superblock = Superblock { used_inodes, used_bytes, ..superblock };
         layout::store(&mut self.tree, SUPERBLOCK_KEY, &superblock);
@@ -217,17 +217,13 @@ impl Held {
         (self.name.0, &self.name.1) == (parent, name)
     }
 
-    fn superblock(&self) -> Superblock {
-        layout::load(&self.tree, SUPERBLOCK_KEY).expect("a file system has a superblock")
-    }
-
     /// The memory that the files take.
     pub(super) fn bytes(&self) -> u64 {
         self.bytes
     }
 
     fn weigh(&mut self) {
-        let contents = self.superblock().used_bytes.saturating_sub(self.absent_bytes);
+        let contents = Superblock::of(&self.tree).used_bytes.saturating_sub(self.absent_bytes);
         self.bytes = contents + self.tree.memory();
     }
 
@@ -260,7 +256,7 @@ impl Held {
         budget: (u64, u64),
     ) -> Executed {
         let failed = |errno| Executed { outcome: Err(errno), charge: 0, steps: 0 };
-        if self.superblock().next_number + NUMBERS_AT_ONCE > last.0 {
+        if Superblock::of(&self.tree).next_number + NUMBERS_AT_ONCE > last.0 {
             return failed(Errno::EBUSY);
         }
         let circumstances = Circumstances {
@@ -284,7 +280,7 @@ impl Held {
             }
         }
         // A whiteout may have raised the quota.
-        let superblock = self.superblock();
+        let superblock = Superblock::of(&self.tree);
         if superblock.capacity_bytes > 0 {
             let superblock = Superblock { capacity_bytes: 0, capacity_inodes: 0, ..superblock };
             layout::store(&mut self.tree, SUPERBLOCK_KEY, &superblock);

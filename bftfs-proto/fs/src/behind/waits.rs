@@ -12,7 +12,7 @@ use bytes::Bytes;
 
 use crate::attributes::Ino;
 use crate::call::encode_outcome;
-use crate::delegation::RETURN_NANOS_MAX;
+use crate::delegation::WANTED_NANOS_MAX;
 use crate::operation::Response;
 
 use super::{Submission, WriteBehind};
@@ -88,7 +88,7 @@ impl WriteBehind {
     }
 
     fn deadline(&self, since: Mono) -> Mono {
-        let start = self.pace.heard.clamp(since, since.after(RETURN_NANOS_MAX));
+        let start = self.pace.heard.clamp(since, since.after(WANTED_NANOS_MAX));
         start.after(self.settings.patience_nanos)
     }
 

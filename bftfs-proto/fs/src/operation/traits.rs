@@ -70,6 +70,7 @@ impl Operation {
             | Self::MkdirDelegated { .. }
             | Self::Log { .. }
             | Self::Holds { .. }
+            | Self::ReclaimGrant { .. }
             | Self::Reclaim { .. }
             | Self::Delegate { .. }
             | Self::Records { .. } => false,
@@ -132,6 +133,7 @@ impl Operation {
             | Self::ReportLevel { .. }
             | Self::MkdirDelegated { .. }
             | Self::Holds { .. }
+            | Self::ReclaimGrant { .. }
             | Self::Reclaim { .. }
             | Self::Delegate { .. }
             | Self::Records { .. } => None,
@@ -195,7 +197,7 @@ impl Operation {
             Self::MkdirDelegated { .. } => "mkdir-delegated",
             Self::Log { .. } => "log",
             Self::Holds { .. } => "holds",
-            Self::Reclaim { .. } => "reclaim",
+            Self::Reclaim { .. } | Self::ReclaimGrant { .. } => "reclaim",
             Self::Delegate { .. } => "delegate",
             Self::Records { .. } => "records",
         }
@@ -261,7 +263,8 @@ impl Operation {
             Self::RaiseLevel { .. }
             | Self::Budget
             | Self::SetLockAsHolder { .. }
-            | Self::GetLockAsHolder { .. } => 2,
+            | Self::GetLockAsHolder { .. }
+            | Self::ReclaimGrant { .. } => 2,
         }
     }
 
@@ -324,6 +327,7 @@ impl Operation {
             | Self::ReportLevel { .. }
             | Self::Log { .. }
             | Self::Holds { .. }
+            | Self::ReclaimGrant { .. }
             | Self::Reclaim { .. }
             | Self::Delegate { .. }
             | Self::Records { .. } => (None, None),

@@ -6,11 +6,10 @@
 
 use alloc::collections::BTreeMap;
 
-use bftfs_proto::config::VIEW_TIMEOUT_NANOS_MAX;
 use bftfs_proto::types::{Mono, SessionId};
 
 use crate::attributes::Ino;
-use crate::delegation::{RETURN_NANOS_MAX, Wanted};
+use crate::delegation::{EXCUSED_NANOS_MAX, RETURN_NANOS_MAX, Wanted};
 
 use super::Sign;
 use super::ordering_time::Passed;
@@ -20,9 +19,6 @@ use super::ordering_time::Passed;
 pub const SILENCE_NANOS_MAX: u64 = 15_000_000_000;
 /// A request that has waited longer is held up by the replicas, in nanoseconds.
 const UNSERVED_NANOS: u64 = 1_000_000_000;
-/// The most time that does not count for that reason, in nanoseconds. A primary that passes over a
-/// request is replaced in half of it.
-const EXCUSED_NANOS_MAX: u64 = 2 * VIEW_TIMEOUT_NANOS_MAX;
 /// The pause between two nudges, and between two reports on one delegation, in nanoseconds.
 const PAUSE_NANOS: u64 = 1_000_000_000;
 
@@ -132,9 +128,9 @@ impl Overdue {
         })
     }
 
-    /// The directory to report now; the first time with the reason. Overdue ones take turns: other
+    /// The delegation to report now; the first time with the reason. Overdue ones take turns: other
     /// replicas may never agree about some.
-    pub(super) fn due(&mut self, now: Mono) -> Option<(Ino, Option<Lapse>)> {
+    pub(super) fn due(&mut self, now: Mono) -> Option<(Wanted, Option<Lapse>)> {
         let patience = self.patience;
         let overdue = self.waits.iter_mut().filter(|(_, wait)| wait.lapse(patience).is_some());
         let (wanted, wait) = overdue.min_by_key(|(_, wait)| wait.reported_at)?;
@@ -142,7 +138,7 @@ impl Overdue {
             return None;
         }
         let is_first = wait.reported_at.replace(now).is_none();
-        Some((wanted.top, wait.lapse(patience).filter(|_| is_first)))
+        Some((*wanted, wait.lapse(patience).filter(|_| is_first)))
     }
 }
 

@@ -141,6 +141,7 @@ pub(super) fn aim(operation: &mut Operation, model: &Reference) {
         | Operation::MkdirDelegated { .. }
         | Operation::Log { .. }
         | Operation::Holds { .. }
+        | Operation::ReclaimGrant { .. }
         | Operation::Reclaim { .. }
         | Operation::Delegate { .. }
         | Operation::Records { .. } => {}

@@ -39,7 +39,7 @@ impl Run {
     fn tick(&mut self, passed: Passed, holder: Holder) -> Option<(Ino, Option<Lapse>)> {
         self.now = self.now.after(TICK_NANOS);
         self.watch(passed, holder);
-        self.overdue.due(self.now)
+        self.overdue.due(self.now).map(|(wanted, lapse)| (wanted.top, lapse))
     }
 
     /// The second of the first report within so many, and its reason.
