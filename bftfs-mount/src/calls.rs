@@ -55,7 +55,7 @@ pub use policy::Policy;
 
 use crate::session::client::{Client, Request};
 use crate::session::wire::Answer;
-use crate::session::{Backend, Completion, Error, Session};
+use crate::session::{Backend, Completion, Error, Premise, Session};
 use groups::Groups;
 use handles::{Handle, Handles};
 use known::Known;
@@ -166,7 +166,13 @@ impl<C: Backend> Volume<C> {
         next: impl FnOnce(Completion<T>, Result<A, Error>) + Send + 'static,
     ) {
         let request = self.client().prepare(file.who.clone(), operation, call);
-        self.change(file.ino, request.unless_lost(Some((file.ino, losses))), next);
+        self.change(file.ino, request.unless_lost(Some(self.premise(file, losses))), next);
+    }
+
+    /// What a change through an open file relies on, if its program knows of so many `losses`.
+    fn premise(&self, file: &Handle, losses: u64) -> Premise {
+        let locks = (file.lost_locks, Arc::clone(&self.inner.session.locks.lost));
+        Premise { ino: file.ino, losses, locks }
     }
 
     /// Updates atime after a read that did not, if the policy says so.
@@ -185,7 +191,12 @@ impl<C: Backend> Volume<C> {
     /// The open file behind a handle, to read or write through.
     fn usable(&self, handle: u64) -> Result<Arc<Handle>, Error> {
         let file = self.inner.handles.get(handle)?;
-        if self.inner.session.locks.is_lost(handle) { Err(Error::IO) } else { Ok(file) }
+        if self.has_lost_locks(&file) { Err(Error::IO) } else { Ok(file) }
+    }
+
+    /// Whether locks of a file were lost with the session since it was opened.
+    fn has_lost_locks(&self, file: &Handle) -> bool {
+        self.inner.session.locks.lost.count(file.ino) > file.lost_locks
     }
 }
 

@@ -24,7 +24,9 @@ mod backend;
 mod behind;
 mod events;
 mod gate;
+mod in_progress;
 mod mode;
+mod premise;
 mod releases;
 mod renewal;
 mod signals;
@@ -46,6 +48,7 @@ pub use behind::{Behind, EventListener};
 pub use completion::Completion;
 pub use gate::BYTES_MAX;
 pub use mode::Mode;
+pub use premise::Premise;
 
 use ahead::Ahead;
 use client::Client;
@@ -135,14 +138,15 @@ impl<C: Backend> Session<C> {
     /// attributes that tell are usually cached.
     pub(crate) fn touch(&self, ino: Ino, who: Credentials, read: Operation) {
         let session = self.clone();
-        self.touches.start(ino);
+        let begun = (ino, self.touches.start(ino));
         let reader = who.clone();
         let next = move |found: Result<Attributes, Error>| {
-            if let Some(found) = found.ok().filter(|found| found.is_access_due(now())) {
-                let update = Update { who: reader, read, times: touches::times(&found) };
-                session.touches.plan(ino, update, || session.touch_all_later());
-            }
-            session.touched(ino);
+            let Some(found) = found.ok().filter(|found| found.is_access_due(now())) else {
+                return session.touches.end(begun);
+            };
+            let update = Update { who: reader, read, times: touches::times(&found) };
+            let planned = session.touches.plan(begun, update, || session.touch_all_later());
+            planned.into_iter().for_each(|planned| session.client.hasten(planned));
         };
         self.client.ask_for_mount(who, Operation::Getattr { ino }, next);
     }
@@ -150,9 +154,9 @@ impl<C: Backend> Session<C> {
     fn touch_all_later(&self) -> Ticket {
         let touches = Arc::clone(&self.touches);
         self.client.later(&self.client, touches::PAUSE, move |client| {
-            for (ino, Update { who, read, times }) in touches.take() {
-                let (touches, again) = (Arc::clone(&touches), Arc::clone(client));
-                let end = move || touches.end(ino).into_iter().for_each(|next| again.hasten(next));
+            for (begun @ (ino, _), Update { who, read, times }) in touches.take() {
+                let touches = Arc::clone(&touches);
+                let end = move || touches.end(begun);
                 let (again, reader) = (Arc::clone(client), who.clone());
                 let next = move |found: Result<Attributes, Error>| match found {
                     Ok(found) if touches::times(&found) == times => again.touch(reader, read, end),
@@ -161,10 +165,6 @@ impl<C: Backend> Session<C> {
                 client.ask_for_mount(who, Operation::Getattr { ino }, next);
             }
         })
-    }
-
-    fn touched(&self, ino: Ino) {
-        self.touches.end(ino).into_iter().for_each(|planned| self.client.hasten(planned));
     }
 
     /// Calls `action` once the time of last access of `ino` is that of the last read.

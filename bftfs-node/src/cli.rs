@@ -232,7 +232,8 @@ pub fn main() -> ExitCode {
     let filter = EnvFilter::try_from_default_env().unwrap_or_else(|_| EnvFilter::new(log));
     let colours = stderr().is_terminal();
     let log = tracing_subscriber::fmt().with_env_filter(filter).with_ansi(colours);
-    log.with_writer(|| Lines(stderr())).init();
+    // Otherwise a line that cannot be written, as on a full disk, would end the program.
+    log.log_internal_errors(false).with_writer(|| Lines(stderr())).init();
     abort_on_panic();
     if !matches!(command, Command::Run(_)) {
         // When a reader such as head(1) closes the pipe, a tool ends silently. A replica must not.

@@ -49,6 +49,9 @@ pub enum How {
     Ordered,
     /// Answered by a quorum of replicas without being ordered, or ordered if they do not agree.
     Read,
+    /// Ordered, and not sent while an operation that was given up may still be executed. For
+    /// releasing a lock under which that operation was submitted.
+    Fenced,
 }
 
 /// An event that a client handles.
@@ -343,10 +346,11 @@ impl Client {
             self.complete(ticket, Ok(result));
             return;
         }
-        let submission = Submission::new(Some(ticket), operation, Some(deadline), self.now);
+        let mut submission = Submission::new(Some(ticket), operation, Some(deadline), self.now);
+        submission.is_fenced = how == How::Fenced;
         match (how, self.session) {
             (How::Read, Some(session)) => self.start_read(submission, session),
-            (How::Ordered, _) | (How::Read, None) => {
+            (How::Ordered | How::Fenced, _) | (How::Read, None) => {
                 self.queue.push(submission);
                 self.fill_slots();
             }
@@ -367,7 +371,7 @@ impl Client {
     fn fill_slots(&mut self) {
         while let Some(session) = self.session
             && let Some(slot) = self.free_slot()
-            && let Some(mut submission) = self.queue.pop()
+            && let Some(mut submission) = self.queue.pop(|| self.calls.is_any_given_up())
         {
             let number = self.take_slot(slot);
             let operation = submission.operation.clone();
@@ -563,7 +567,7 @@ impl Client {
                 let result = result.to_bytes();
                 let known: Vec<Object> = call.tally.known().into_iter().collect();
                 self.keep_answer(call, &result, &known);
-                if call.submission.ticket.is_none() && !call.submission.operation.is_empty() {
+                if call.submission.is_given_up() {
                     self.outputs.push_back(ClientOutput::Event(ClientEvent::Late(result)));
                 } else {
                     self.complete_submission(&call.submission, Ok(result));

@@ -7,7 +7,7 @@ use bytes::Bytes;
 
 use super::handles::Handle;
 use super::{Requester, Volume, truncate};
-use crate::session::{Backend, Completion, Error};
+use crate::session::{Backend, Completion, Error, Premise};
 
 /// A change of attributes.
 struct Change {
@@ -16,8 +16,8 @@ struct Change {
     set: SetAttributes,
     /// It is made through an open file.
     open: bool,
-    /// For ftruncate(2), the losses of the file that its program knows.
-    told: Option<u64>,
+    /// For ftruncate(2), what its program relies on.
+    premise: Option<Premise>,
 }
 
 impl<C: Backend> Volume<C> {
@@ -52,10 +52,11 @@ impl<C: Backend> Volume<C> {
     ) {
         let file = handle.and_then(|handle| self.inner.handles.get(handle).ok());
         let cut = file.as_ref().filter(|_| set.size.is_some());
-        let (synced, told) = (cut.and_then(Handle::if_synced), cut.map(|file| file.told()));
+        let synced = cut.and_then(Handle::if_synced);
+        let premise = cut.map(|file| self.premise(file, file.told()));
         let open = file.is_some();
         let who = match file {
-            Some(_) if handle.is_some_and(|handle| self.inner.session.locks.is_lost(handle)) => {
+            Some(file) if self.has_lost_locks(&file) => {
                 return call.finish(Err(Error::IO));
             }
             // If it is an ftruncate(2) after all, the program repeats it, and it is sent then.
@@ -69,7 +70,7 @@ impl<C: Backend> Volume<C> {
             Some(file) => file.who.clone(),
             None => self.credentials(process),
         };
-        self.set(Change { who, ino: Ino(ino), set, open, told }, call, self.ending(synced));
+        self.set(Change { who, ino: Ino(ino), set, open, premise }, call, self.ending(synced));
     }
 
     /// Sets attributes, in as many operations as it takes to cut the file.
@@ -79,10 +80,10 @@ impl<C: Backend> Volume<C> {
         call: Completion<Attributes>,
         end: impl FnOnce(Completion<Attributes>, Result<Attributes, Error>) + Send + 'static,
     ) {
-        let (volume, &Change { ino, set, open, told, .. }) = (self.clone(), &change);
+        let (volume, &Change { ino, set, open, .. }) = (self.clone(), &change);
         let request =
             self.client().prepare(change.who.clone(), Operation::Setattr { ino, set, open }, call);
-        let request = request.unless_lost(told.map(|told| (ino, told)));
+        let request = request.unless_lost(change.premise.clone());
         self.change(ino, request, move |call, answer: Result<Attributes, Error>| match answer {
             Ok(attributes) if set.size.is_some_and(|size| attributes.size > size) => {
                 volume.set(change, call, end);

@@ -29,6 +29,8 @@ pub(super) struct Handle {
     pub(super) writes: bool,
     /// The losses of the file that came before it was opened, or that a sync through it has told.
     pub(super) losses: AtomicU64,
+    /// How often the file had lost its locks when it was opened.
+    pub(super) lost_locks: u64,
     /// A synchronous change or a mapping met a loss, and no fsync has told that.
     pub(super) missed: AtomicBool,
 }
@@ -51,6 +53,7 @@ impl Handle {
             is_synced: false,
             writes: false,
             losses: AtomicU64::new(losses),
+            lost_locks: 0,
             missed: AtomicBool::new(false),
         }
     }

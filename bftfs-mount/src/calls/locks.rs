@@ -1,6 +1,6 @@
 //! Calls about locks. The session keeps them; here a handle becomes an open file.
 
-use bftfs_fs::{Ino, Lock, Operation};
+use bftfs_fs::{Ino, Lock, LockKind, Operation};
 
 use super::{Requester, Volume};
 use crate::session::locks::LockRequest;
@@ -17,7 +17,9 @@ impl<C: Backend> Volume<C> {
         wait: bool,
         call: Completion<()>,
     ) {
-        let file = match self.inner.handles.get(handle) {
+        let unlocks = lock.kind == LockKind::Unlock;
+        let file = match if unlocks { self.inner.handles.get(handle) } else { self.usable(handle) }
+        {
             Ok(file) => file,
             Err(error) => return call.finish(Err(error)),
         };

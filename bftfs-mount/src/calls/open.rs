@@ -55,7 +55,8 @@ impl<C: Backend> Volume<C> {
     }
 
     fn new_handle(&self, ino: Ino, who: Credentials, size: u64, how: OpenHow) -> u64 {
-        let file = Handle::file(ino, who, size, how, self.client().losses(ino));
+        let mut file = Handle::file(ino, who, size, how, self.client().losses(ino));
+        file.lost_locks = self.inner.session.locks.lost.count(ino);
         if file.writes {
             self.inner.session.files.opened_for_writing(ino, size, how.truncate);
         }

@@ -4,6 +4,8 @@ use bftfs_fs::{Errno, Ino, Response, encode_outcome};
 use bftfs_proto::client::{Failure, How};
 use bytes::Bytes;
 
+use super::Premise;
+
 /// Called once with the result of an operation.
 pub type Done = Box<dyn FnOnce(Result<Bytes, Failure>) + Send>;
 
@@ -24,10 +26,10 @@ pub trait Backend: Send + Sync + 'static {
         self.submit(operation, How::Ordered, done)
     }
 
-    /// Sends a change of a file, unless that has lost changes more than `losses` times
-    /// ([`Self::losses`]). Then the result is EIO. No loss comes between the two.
-    fn submit_unless_lost(&self, operation: Bytes, (ino, losses): (Ino, u64), done: Done) -> u64 {
-        if self.losses(ino) > losses {
+    /// Sends a change of a file, unless that had a loss which its caller does not know. Then the
+    /// result is EIO. No loss comes between the two.
+    fn submit_unless_lost(&self, operation: Bytes, premise: &Premise, done: Done) -> u64 {
+        if !premise.holds(|ino| self.losses(ino)) {
             return refuse(done);
         }
         self.submit(operation, How::Ordered, done)

@@ -17,7 +17,7 @@ use tracing::error;
 
 use super::timer::Timer;
 use super::unnested::unnested;
-use super::{Backend, Done};
+use super::{Backend, Done, Premise};
 
 /// The pause between two looks whether everything was returned before an unmount.
 const LEAVE_PAUSE: Duration = Duration::from_millis(5);
@@ -113,7 +113,12 @@ impl<B: Backend> Behind<B> {
             ClientEvent::SessionLost => {
                 // First, so that no change under a lost lock follows those that fail here.
                 self.shared.tell(event);
-                return self.shared.step(|core, now, known| core.session_lost(now, known));
+                self.shared.step(|core, now, known| core.session_lost(now, known));
+                let state = self.shared.lock();
+                let void = state.sent.iter().filter(|(request, _)| state.core.is_void(**request));
+                let void: Vec<u64> = void.map(|(_, ticket)| *ticket).collect();
+                drop(state);
+                return void.into_iter().for_each(|ticket| self.shared.backend.withdraw(ticket));
             }
             ClientEvent::Late(_) => {}
         }
@@ -179,9 +184,9 @@ impl<B: Backend> Backend for Behind<B> {
         self.take(self.shared.lock(), operation, how, done)
     }
 
-    fn submit_unless_lost(&self, operation: Bytes, (ino, losses): (Ino, u64), done: Done) -> u64 {
+    fn submit_unless_lost(&self, operation: Bytes, premise: &Premise, done: Done) -> u64 {
         let mut state = self.shared.lock();
-        if state.core.losses(ino) > losses {
+        if !premise.holds(|ino| state.core.losses(ino)) {
             drop(state);
             return super::backend::refuse(done);
         }
@@ -255,7 +260,7 @@ impl<B: Backend> Shared<B> {
         let outputs: Vec<BehindOutput> = std::iter::from_fn(|| state.core.poll_output()).collect();
         self.plan(&mut state);
         let mut done = Vec::new();
-        let mut sends = Vec::new();
+        let (mut sends, mut late) = (Vec::new(), Vec::new());
         for output in outputs {
             match output {
                 BehindOutput::Send { request, operation, how } => {
@@ -266,6 +271,7 @@ impl<B: Backend> Shared<B> {
                 }
                 #[expect(deprecated, reason = "it is never returned")]
                 BehindOutput::Nudge(_) => {}
+                BehindOutput::Late(result) => late.push(result),
                 BehindOutput::Rescue(rescue) => {
                     if let Some(rescuer) = &state.rescuer {
                         rescuer(rescue);
@@ -292,7 +298,12 @@ impl<B: Backend> Shared<B> {
             if state.core.is_under_way(request) {
                 state.sent.insert(request, ticket);
             }
+            if state.core.is_void(request) {
+                drop(state);
+                self.backend.withdraw(ticket);
+            }
         }
+        late.into_iter().for_each(|result| self.tell(ClientEvent::Late(result)));
         done.into_iter().for_each(|(call, result)| call(result));
     }
 

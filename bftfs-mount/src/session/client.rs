@@ -12,7 +12,7 @@ use super::timer::{Action, Ticket, Timer};
 use super::unnested::unnested;
 use super::watch::{Interruption, ThreadWatch};
 use super::wire::{self, Answer};
-use super::{Backend, Completion, Error, Mode};
+use super::{Backend, Completion, Error, Mode, Premise};
 
 /// The way to the cluster.
 pub(crate) struct Client<C> {
@@ -30,14 +30,13 @@ pub(crate) struct Request<T> {
     call: Completion<T>,
     /// The error of the gate if it had no room.
     admitted: Result<(), Error>,
-    /// The file that it changes, and the losses of that file that its caller knows.
-    known: Option<(Ino, u64)>,
+    premise: Option<Premise>,
 }
 
 impl<T: 'static> Request<T> {
     /// See [`Backend::submit_unless_lost`].
-    pub(crate) fn unless_lost(self, known: Option<(Ino, u64)>) -> Self {
-        Self { known, ..self }
+    pub(crate) fn unless_lost(self, premise: Option<Premise>) -> Self {
+        Self { premise, ..self }
     }
 
     /// Ends the call with an error instead of sending the operation.
@@ -90,7 +89,7 @@ impl<C: Backend> Client<C> {
         } else {
             self.gate.enter(bytes.len()).map(|permit| call.set_permit(Some(permit)))
         };
-        Request { bytes, how, call, admitted, known: None }
+        Request { bytes, how, call, admitted, premise: None }
     }
 
     /// Whether the answer to this read is cached.
@@ -119,14 +118,14 @@ impl<C: Backend> Client<C> {
         request: Request<T>,
         next: impl FnOnce(Completion<T>, Result<A, Error>) + Send + 'static,
     ) {
-        let Request { bytes, how, call, admitted, known } = request;
+        let Request { bytes, how, call, admitted, premise } = request;
         if let Err(full) = admitted {
             return next(call, Err(full));
         }
         let caller = call.watched();
         let done = unnested(move |result| next(call, wire::decode(result)));
-        let ticket = match known {
-            Some(known) => self.backend.submit_unless_lost(bytes, known, done),
+        let ticket = match &premise {
+            Some(premise) => self.backend.submit_unless_lost(bytes, premise, done),
             None => self.backend.submit(bytes, how, done),
         };
         // The process may have been killed before there was a ticket to withdraw.

@@ -14,13 +14,14 @@
 //! Pages of mapped files are remembered here too, because they must be forgotten at the last close,
 //! under the same lock.
 
-use std::collections::{BTreeSet, HashMap};
+use std::collections::HashMap;
 use std::fmt;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use bftfs_fs::Ino;
 use bytes::Bytes;
 
+use super::in_progress::InProgress;
 use super::pages::{self, Pages};
 use super::timer::Action;
 
@@ -61,40 +62,6 @@ struct Open {
     mapped: u64,
     /// What the kernel's page cache holds of it.
     pages: Pages,
-}
-
-/// Operations in progress, and actions that wait until those that had started by then have ended.
-#[derive(Default)]
-struct InProgress {
-    last: u64,
-    running: BTreeSet<u64>,
-    waiting: Vec<(u64, Action)>,
-}
-
-impl InProgress {
-    fn start(&mut self) -> u64 {
-        self.last += 1;
-        self.running.insert(self.last);
-        self.last
-    }
-
-    /// Returns the actions that need not wait any longer.
-    fn end(&mut self, ticket: u64) -> Vec<Action> {
-        self.running.remove(&ticket);
-        let oldest = self.running.first().copied().unwrap_or(u64::MAX);
-        let (ready, waiting) = std::mem::take(&mut self.waiting)
-            .into_iter()
-            .partition::<Vec<_>, _>(|(last, _)| *last < oldest);
-        self.waiting = waiting;
-        ready.into_iter().map(|(_, action)| action).collect()
-    }
-
-    /// Returns the action if it need not wait.
-    fn after(&mut self, action: Action) -> Option<Action> {
-        let Some(last) = self.running.last().copied() else { return Some(action) };
-        self.waiting.push((last, action));
-        None
-    }
 }
 
 impl fmt::Debug for Table {

@@ -11,13 +11,13 @@
 mod owners;
 mod wait;
 
-use std::collections::BTreeSet;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use bftfs_fs::{Credentials, Ino, Lock, LockKind, Operation};
 use tracing::warn;
 
 use super::client::Client;
+use super::premise::LostLocks;
 use super::wire::{Granted, Unlocked};
 use super::{Backend, Completion, Error, RETRY_PAUSE};
 
@@ -31,9 +31,7 @@ pub(crate) struct Locks<C> {
     client: Arc<Client<C>>,
     owners: Owners,
     waits: Waits,
-    /// The handles through which locks were held when the replicas closed the session. Handle
-    /// numbers are never reused.
-    lost: Mutex<BTreeSet<u64>>,
+    pub(crate) lost: Arc<LostLocks>,
 }
 
 /// A lock request of a process.
@@ -63,16 +61,7 @@ fn holds(answer: &Result<Granted, Error>) -> Holds {
 impl<C: Backend> Locks<C> {
     pub(super) fn new(client: &Arc<Client<C>>) -> Self {
         let (owners, waits) = (Owners::default(), Waits::default());
-        Self { client: Arc::clone(client), owners, waits, lost: Mutex::default() }
-    }
-
-    fn lost(&self) -> MutexGuard<'_, BTreeSet<u64>> {
-        self.lost.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    /// Whether locks that were held through this handle were lost with the session.
-    pub(crate) fn is_lost(&self, handle: u64) -> bool {
-        self.lost().contains(&handle)
+        Self { client: Arc::clone(client), owners, waits, lost: Arc::default() }
     }
 
     /// Takes, changes or releases a lock.
@@ -86,9 +75,6 @@ impl<C: Backend> Locks<C> {
             }
             self.owners.unlock_starts(owner);
             return self.unlock(owner, Unlock { who, operation }, Some(call));
-        }
-        if self.is_lost(handle) {
-            return call.finish(Err(Error::IO));
         }
         let request = self.client.prepare(who.clone(), operation, call);
         let this = Arc::clone(self);
@@ -125,21 +111,21 @@ impl<C: Backend> Locks<C> {
         for owner in self.owners.close(ino, handle) {
             self.unlock_all(owner, None);
         }
-        self.lost().remove(&handle);
     }
 
     /// The replicas closed the session and released its locks. What the locks protected may have
-    /// changed since, so reads and writes through the handles that had some fail from now on.
+    /// changed since, so reads and writes fail through all handles that these files have now:
+    /// a POSIX lock belongs to the process, whichever descriptor took it.
     pub(super) fn session_lost(&self) {
-        let handles = self.owners.session_lost();
-        if !handles.is_empty() {
+        let files = self.owners.session_lost();
+        if !files.is_empty() {
             warn!(
                 "the replicas closed this mount's session and released its locks: {} open files \
                  had some and give EIO until they are closed",
-                handles.len()
+                files.len()
             );
         }
-        self.lost().extend(handles);
+        self.lost.add(files);
     }
 
     /// Notes what an answer said about an owner, and releases what nothing else would release.

@@ -13,6 +13,7 @@ use std::time::Duration;
 
 use bftfs_fs::{Attributes, Credentials, Ino, Operation, Time};
 
+use super::in_progress::InProgress;
 use super::timer::{Action, Ticket};
 
 /// How long updates are put off. Other mounts see an atime that is older by this.
@@ -46,10 +47,16 @@ pub(super) fn times(attributes: &Attributes) -> [Time; 2] {
 
 #[derive(Default)]
 struct Touched {
-    planned: Option<Update>,
-    /// Updates under way, and checks whether one is due.
-    running: usize,
-    waiting: Vec<Action>,
+    /// With the number of the oldest read that it stands for.
+    planned: Option<(u64, Update)>,
+    /// Reads whose updates are being checked, planned or under way.
+    reads: InProgress,
+}
+
+impl Touched {
+    fn is_plan_awaited(&self) -> bool {
+        self.planned.as_ref().is_some_and(|(read, _)| self.reads.is_awaited(*read))
+    }
 }
 
 impl Touches {
@@ -57,63 +64,66 @@ impl Touches {
         self.table.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// The check whether an update is due begins.
-    pub(super) fn start(&self, ino: Ino) {
-        self.lock().files.entry(ino).or_default().running += 1;
+    /// The check whether a read needs an update begins. Returns the number of the read.
+    pub(super) fn start(&self, ino: Ino) -> u64 {
+        self.lock().files.entry(ino).or_default().reads.start()
     }
 
     /// An update is due. `send` has [`Touches::take`] called later; it is called for the first one.
-    pub(super) fn plan(&self, ino: Ino, update: Update, send: impl FnOnce() -> Ticket) {
+    /// Returns the ticket to hasten if somebody waits.
+    #[must_use]
+    pub(super) fn plan(
+        &self,
+        (ino, read): (Ino, u64),
+        update: Update,
+        send: impl FnOnce() -> Ticket,
+    ) -> Option<Ticket> {
         let mut table = self.lock();
-        table.files.entry(ino).or_default().planned = Some(update);
-        table.send.get_or_insert_with(send);
+        let file = table.files.get_mut(&ino)?;
+        let other = file.planned.take().map(|(other, _)| other);
+        // Whoever waits for the later read waits for the earlier one too.
+        let ready = other.map(|other| file.reads.end(other.max(read)));
+        debug_assert!(ready.is_none_or(|ready| ready.is_empty()));
+        file.planned = Some((other.map_or(read, |other| other.min(read)), update));
+        let is_awaited = file.is_plan_awaited();
+        Some(*table.send.get_or_insert_with(send)).filter(|_| is_awaited)
     }
 
     /// Begins all planned updates.
-    pub(super) fn take(&self) -> Vec<(Ino, Update)> {
+    pub(super) fn take(&self) -> Vec<((Ino, u64), Update)> {
         let mut table = self.lock();
         table.send = None;
         let begin = |(ino, file): (&Ino, &mut Touched)| {
-            let update = file.planned.take()?;
-            file.running += 1;
-            Some((*ino, update))
+            file.planned.take().map(|(read, update)| ((*ino, read), update))
         };
         table.files.iter_mut().filter_map(begin).collect()
     }
 
-    /// A check or an update has ended. Returns the ticket to hasten if somebody waits for what is
-    /// planned.
-    #[must_use]
-    pub(super) fn end(&self, ino: Ino) -> Option<Ticket> {
+    /// A read needs no update, or has had it.
+    pub(super) fn end(&self, (ino, read): (Ino, u64)) {
         let mut table = self.lock();
-        let file = table.files.get_mut(&ino)?;
-        file.running -= 1;
-        if file.running > 0 {
-            return None;
+        let Some(file) = table.files.get_mut(&ino) else { return };
+        let ready = file.reads.end(read);
+        if file.reads.is_empty() {
+            table.files.remove(&ino);
         }
-        if file.planned.is_some() {
-            let is_awaited = !file.waiting.is_empty();
-            return table.send.filter(|_| is_awaited);
-        }
-        let done = table.files.remove(&ino);
         drop(table);
-        done.into_iter().flat_map(|done| done.waiting).for_each(|action| action());
-        None
+        ready.into_iter().for_each(|action| action());
     }
 
-    /// Calls `action` once no update of the file is planned or under way. Returns the ticket to
-    /// hasten.
+    /// Calls `action` once the reads of the file that have begun have had their updates. Returns
+    /// the ticket to hasten.
     #[must_use]
     pub(super) fn after(&self, ino: Ino, action: Action) -> Option<Ticket> {
         let mut table = self.lock();
-        if let Some(file) = table.files.get_mut(&ino) {
-            file.waiting.push(action);
-            let is_planned = file.planned.is_some() && file.running == 0;
-            return table.send.filter(|_| is_planned);
-        }
+        let (ready, is_awaited) = match table.files.get_mut(&ino) {
+            Some(file) => (file.reads.after(action), file.is_plan_awaited()),
+            None => (Some(action), false),
+        };
+        let send = table.send.filter(|_| is_awaited);
         drop(table);
-        action();
-        None
+        ready.into_iter().for_each(|action| action());
+        send
     }
 
     /// The files of which updates are planned or under way.
@@ -129,20 +139,21 @@ mod tests {
     use std::sync::{Arc, mpsc};
 
     #[test]
-    fn attributes_wait_for_updates_of_the_same_file() {
+    fn attributes_wait_for_earlier_reads_of_the_same_file_and_not_for_later_ones() {
         let (touches, (done, steps)) = (Touches::default(), mpsc::channel());
         let note = |step: u8| -> Action {
             let done = done.clone();
             Box::new(move || done.send(step).expect("the test listens"))
         };
-        touches.start(Ino(7));
-        touches.start(Ino(7));
+        let [first, second] = [(); 2].map(|()| (Ino(7), touches.start(Ino(7))));
         assert_eq!(touches.after(Ino(7), note(3)), None);
         assert_eq!(touches.after(Ino(8), note(1)), None);
-        assert_eq!(touches.end(Ino(7)), None);
+        let later = (Ino(7), touches.start(Ino(7)));
+        touches.end(second);
         note(2)();
-        assert_eq!(touches.end(Ino(7)), None);
-        assert_eq!(touches.after(Ino(7), note(4)), None);
+        touches.end(first);
+        note(4)();
+        touches.end(later);
         assert_eq!(steps.try_iter().collect::<Vec<_>>(), [1, 2, 3, 4]);
     }
 
@@ -152,20 +163,22 @@ mod tests {
         let (done, asked) = mpsc::channel();
         let mut plans = 0;
         for ino in [Ino(7), Ino(8), Ino(7)] {
-            touches.start(ino);
+            let number = touches.start(ino);
             let (who, read) = (Credentials::default(), Operation::Getattr { ino });
-            touches.plan(ino, Update { who, read, times: Default::default() }, || {
+            let update = Update { who, read, times: Default::default() };
+            let send = touches.plan((ino, number), update, || {
                 plans += 1;
                 timer.later(&owner, PAUSE, |_| {})
             });
-            assert_eq!(touches.end(ino), None, "nobody asks yet");
+            assert_eq!(send, None, "nobody asks yet");
         }
         assert_eq!(plans, 1);
         let answer = Box::new(move || done.send(()).expect("the test listens"));
         let send = touches.after(Ino(7), answer).expect("it is planned");
         assert!(timer.take(send).is_some() && asked.try_recv().is_err());
-        assert_eq!(touches.take().len(), 2, "one for each file");
-        assert_eq!((touches.end(Ino(7)), touches.end(Ino(8))), (None, None));
+        let updates = touches.take();
+        assert_eq!(updates.len(), 2, "one for each file");
+        updates.into_iter().for_each(|(read, _)| touches.end(read));
         asked.try_recv().expect("the update is over");
         assert!(touches.pending().is_empty());
     }

@@ -106,6 +106,19 @@ fn nothing_changes_under_a_lock_that_was_lost_with_the_session() {
 }
 
 #[test]
+fn nor_does_a_write_that_waits_for_an_update_of_atime_or_uses_another_descriptor() {
+    let Some((holder, _)) = Holder::new() else { return };
+    // Outside of a delegation, the replicas update atime.
+    fs::write(holder.mount.at("f"), b"....").expect("write");
+    let [file, second] = [(); 2].map(|()| open(&holder.mount.at("f"), OFlags::empty()));
+    rustix::fs::flock(&file, rustix::fs::FlockOperation::LockExclusive).expect("flock");
+    file.read_exact_at(&mut [0; 4], 0).expect("read");
+    holder.mount.replicas.lose();
+    assert_eq!([&file, &second].map(|file| pwrite(file, b"x", 0)), [Err(Errno::IO); 2]);
+    assert_eq!(fs::read(holder.mount.at("f")).expect("it is opened again"), b"....");
+}
+
+#[test]
 fn locks_are_taken_and_released_after_the_changes_before_them() {
     let Some((holder, file)) = Holder::new() else { return };
     for name in ["lock", "new/lock"] {

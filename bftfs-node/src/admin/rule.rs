@@ -5,7 +5,7 @@ use std::str::FromStr;
 use std::time::{Duration, Instant};
 
 use anyhow::{bail, ensure};
-use bftfs_fs::{Errno, IdRange, Ino, Operation, Outcome, WANTED_NANOS_MAX, ROOT, Response, Rule};
+use bftfs_fs::{Errno, IdRange, Ino, Operation, Outcome, ROOT, Response, Rule, WANTED_NANOS_MAX};
 use bytes::Bytes;
 use clap::Args;
 

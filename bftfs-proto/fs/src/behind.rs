@@ -17,6 +17,7 @@
 mod answers;
 mod existing;
 mod held;
+mod knocks;
 mod lending;
 mod log;
 mod lost;
@@ -50,6 +51,7 @@ pub use self::rescue::Rescue;
 
 use self::existing::Wish;
 use self::held::Held;
+use self::knocks::Knocks;
 use self::log::{Log, Sent};
 use self::lost::Lost;
 use self::pace::Pace;
@@ -106,6 +108,9 @@ pub enum BehindOutput {
     },
     /// What the [`Self::Lost`] before it concerns, to be saved for the user.
     Rescue(Box<Rescue>),
+    /// The result of an operation that was executed here, and then ended with a failure because its
+    /// deadline had passed. It is sent all the same.
+    Late(Bytes),
 }
 
 /// A summary for operators.
@@ -159,6 +164,8 @@ enum Request {
     Budget,
     /// Orphans whose release was in a log that is lost.
     Release,
+    /// A look at the files of an operation that was refused.
+    Knock,
 }
 
 impl Request {
@@ -173,7 +180,8 @@ impl Request {
             | Self::Copy(..)
             | Self::Log(_)
             | Self::Budget
-            | Self::Release => None,
+            | Self::Release
+            | Self::Knock => None,
         }
     }
 }
@@ -196,12 +204,17 @@ pub struct WriteBehind {
     wish: Wish,
     /// Operations that wait for room in the log.
     blocked: VecDeque<Submission>,
+    /// Large operations that wait for room on the link.
+    large: VecDeque<Submission>,
     /// Operations to repeat, and when.
     retries: Vec<(Mono, Submission)>,
+    knocks: Knocks,
     lost: Lost,
     /// With the times at which they were sent.
     requests: BTreeMap<u64, (Mono, Request)>,
     last_request: u64,
+    /// The last request of a session that was closed.
+    void_until: u64,
     outputs: VecDeque<BehindOutput>,
     status: BehindStatus,
 }
@@ -221,10 +234,13 @@ impl WriteBehind {
             waiting: VecDeque::new(),
             wish: Wish::default(),
             blocked: VecDeque::new(),
+            large: VecDeque::new(),
             retries: Vec::new(),
+            knocks: Knocks::default(),
             lost: Lost::default(),
             requests: BTreeMap::new(),
             last_request: 0,
+            void_until: 0,
             outputs: VecDeque::new(),
             status: BehindStatus::default(),
         }
@@ -239,7 +255,8 @@ impl WriteBehind {
     #[must_use]
     pub fn poll_timeout(&self) -> Option<Mono> {
         let retries = self.retries.iter().map(|(due, _)| *due);
-        retries.chain(self.log.due(&self.settings)).chain(self.waits_due()).min()
+        let others = [self.log.due(&self.settings), self.waits_due(), self.knocks.due()];
+        retries.chain(others.into_iter().flatten()).min()
     }
 
     /// The status for operators.
@@ -296,8 +313,10 @@ impl WriteBehind {
             Request::Log(sent) => self.on_log(sent, result, known),
             Request::Budget => self.on_budget(sent_at, &result),
             Request::Release => {}
+            Request::Knock => self.knocks.answered(),
         }
         self.send_log();
+        self.pass_large();
     }
 
     /// The request that carries an operation of the mount to the replicas.
@@ -383,7 +402,7 @@ impl WriteBehind {
     /// The replicas closed the session: it holds nothing any more. Changes that wait here fail like
     /// those under way: they may rely on its locks.
     pub fn session_lost(&mut self, now: Mono, known: CachedRead<'_>) {
-        self.now = now;
+        (self.now, self.void_until) = (now, self.last_request);
         self.fail_changes(|_| true);
         self.lose_all(known);
         self.terms.is_barred = false;
@@ -404,6 +423,7 @@ impl WriteBehind {
         for (_, submission) in due {
             self.again(submission, known);
         }
+        self.knock();
         self.end_late_waits();
         self.send_log();
     }
@@ -416,6 +436,7 @@ impl WriteBehind {
     }
 
     fn complete(&mut self, ticket: u64, result: Result<Bytes, Failure>) {
+        self.knocks.end(ticket);
         self.outputs.push_back(BehindOutput::Complete { ticket, result });
     }
 

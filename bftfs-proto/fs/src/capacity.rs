@@ -22,6 +22,7 @@ use bftfs_state::Tree;
 use crate::delegation::want_all;
 use crate::errno::Errno;
 use crate::layout::{self, DISK_KEY, MEMORY_KEY, Superblock, table};
+use crate::level::has_level;
 use crate::operation::{Capacity, DiskSpace, Outcome, Response};
 use crate::state::{Delegated, Reach, Reader, Writer};
 
@@ -84,7 +85,7 @@ impl Reader<'_> {
     pub(crate) fn check_room(&self, bytes: u64, inodes: u64) -> Result<(), Errno> {
         let grows = bytes > 0 || inodes > 0;
         match self.reach {
-            Reach::Shared if grows => self.check_room_beside_holders(bytes, inodes),
+            Reach::Shared if grows => self.check_shared_room(bytes, inodes),
             // What a holder has acknowledged has its room.
             Reach::Delegated(Delegated { room: Some(room), .. })
                 if bytes <= room.0 && inodes <= room.1 =>
@@ -167,6 +168,9 @@ impl Writer<'_> {
         });
         if let Some(memory_bytes) = memory_bytes {
             bound_memory(self.tree, memory_bytes);
+        }
+        if has_level(self.tree, 2) && !self.reader().has_room(0) {
+            self.stop_holders();
         }
         Ok(Response::Capacity(self.reader().capacity()))
     }

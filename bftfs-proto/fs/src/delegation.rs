@@ -18,11 +18,12 @@
 //! What a holder has acknowledged must fit into the file system later. So room is set aside for
 //! each (`budget.rs`).
 
+use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
 
 use bftfs_proto::config::{VIEW_TIMEOUT_NANOS_MAX, quorum};
 use bftfs_proto::service::Nudge;
-use bftfs_proto::types::{ReplicaId, SessionId, Wall};
+use bftfs_proto::types::{ClientId, ReplicaId, SessionId, Wall};
 use bftfs_state::Tree;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -158,6 +159,9 @@ pub fn nudged_delegation(about: &[u8]) -> Option<Ino> {
 /// Nudges the holders of the files that an operation was refused.
 pub(crate) fn want(tree: &mut Tree, by: SessionId, now: Time, nudges: &mut Vec<Nudge>) {
     let read = tree.objects().read;
+    if read.contains(&objects::ROOM.0) {
+        return want_all(tree, now, nudges);
+    }
     let wanted = read.into_iter().filter_map(objects::refused);
     for (last, delegation) in wanted.filter_map(|ino| find(tree, ino)).collect::<Vec<_>>() {
         // A holder that needs the replicas returns it by itself.
@@ -166,7 +170,7 @@ pub(crate) fn want(tree: &mut Tree, by: SessionId, now: Time, nudges: &mut Vec<N
     }
 }
 
-/// Nudges all holders, because disks have no room for what they may still send.
+/// Nudges all holders, because there is no room for what they may still send.
 pub(crate) fn want_all(tree: &mut Tree, now: Time, nudges: &mut Vec<Nudge>) {
     for (last, delegation) in all(tree).collect::<Vec<_>>() {
         recall(tree, last, delegation, Some(now), nudges);
@@ -214,11 +218,27 @@ impl Reader<'_> {
         if is_reachable { Ok(()) } else { Err(Errno::EBUSY) }
     }
 
+    /// ENOSPC if this does not fit. From level 2 on, EBUSY if it fits once the holders have returned
+    /// the room that is set aside for them.
+    pub(crate) fn check_shared_room(&self, bytes: u64, inodes: u64) -> Result<(), Errno> {
+        let beside = self.check_room_beside_holders(bytes, inodes);
+        if beside.is_err() && has_level(self.tree, 2) && self.check_all_room(bytes, inodes).is_ok()
+        {
+            self.tree.note_read(objects::ROOM.0);
+            return Err(Errno::EBUSY);
+        }
+        beside
+    }
+
     /// ENOSPC if this does not fit beside what is set aside for the holders.
-    pub(crate) fn check_room_beside_holders(&self, bytes: u64, inodes: u64) -> Result<(), Errno> {
+    fn check_room_beside_holders(&self, bytes: u64, inodes: u64) -> Result<(), Errno> {
         let holders = holders(self.tree);
         let bytes = holders.saturating_mul(UNSENT_BYTES_MAX).saturating_add(bytes);
         let inodes = holders.saturating_mul(UNSENT_INODES_MAX).saturating_add(inodes);
+        self.check_all_room(bytes, inodes)
+    }
+
+    fn check_all_room(&self, bytes: u64, inodes: u64) -> Result<(), Errno> {
         self.check_capacity(bytes, inodes)?;
         if self.has_memory() && !self.is_disk_scarce() { Ok(()) } else { Err(Errno::ENOSPC) }
     }
@@ -279,8 +299,8 @@ impl Writer<'_> {
         result
     }
 
-    /// A rule was narrowed. Nothing tells whose sessions the holders are, so all of them ask again
-    /// before they use their delegations, and return them.
+    /// A rule was narrowed, or the capacity lowered. All holders ask again before they use their
+    /// delegations, and return them.
     pub(crate) fn stop_holders(&mut self) {
         for (_, delegation) in all(self.tree) {
             self.tree.note_changed(objects::delegation(delegation.top).0);
@@ -335,6 +355,9 @@ impl Writer<'_> {
             ..holder
         };
         self.save_holder(holder, after);
+        if has_level(self.tree, 2) {
+            layout::store(self.tree, &layout::holder_client_key(session), &self.client);
+        }
         self.tree.note_changed(objects::delegation(top).0);
     }
 
@@ -374,6 +397,26 @@ impl Writer<'_> {
     pub(crate) fn forget_holder(&mut self) {
         self.end_delegations();
         self.tree.remove(&layout::holder_key(self.session));
+        if has_level(self.tree, 2) {
+            self.tree.remove(&layout::holder_client_key(self.session));
+        }
+    }
+
+    /// Ends the delegations of a client that the replicas refuse from now on. Its mounts give up
+    /// what they have not sent, so a log that arrives when it has access again must be refused.
+    pub(crate) fn end_delegations_of(&mut self, client: ClientId) {
+        let sessions: BTreeSet<_> = all(self.tree).map(|(_, held)| held.session).collect();
+        for session in sessions {
+            if layout::load(self.tree, &layout::holder_client_key(session)) == Some(client) {
+                self.end_delegations_in(session);
+            }
+        }
+    }
+
+    fn end_delegations_in(&mut self, session: SessionId) {
+        let own = core::mem::replace(&mut self.session, session);
+        self.end_delegations();
+        self.session = own;
     }
 
     /// A replica finds that the holder of a wanted delegation does not return it. When a quorum of
@@ -392,9 +435,7 @@ impl Writer<'_> {
             layout::store(self.tree, &layout::delegation_key(last), &delegation);
             return Ok(Response::Done);
         }
-        let own = core::mem::replace(&mut self.session, delegation.session);
-        self.end_delegations();
-        self.session = own;
+        self.end_delegations_in(delegation.session);
         Ok(Response::Done)
     }
 }

@@ -17,6 +17,7 @@ use crate::attributes::{Ino, Time};
 use crate::delegation::{DELEGATIONS_MAX, NUMBERS_AT_ONCE};
 use crate::errno::Errno;
 use crate::layout::{self, Inode, Slot, one, table};
+use crate::level::has_level;
 use crate::objects;
 use crate::operation::{Outcome, Response};
 use crate::state::{Reader, Writer};
@@ -33,7 +34,8 @@ pub(crate) const TURN_NANOS: u64 = 50_000_000;
 /// The same if the last holder had it for less than [`USED_NANOS`], so that handovers cost more
 /// than they save, or took longer than [`RETURN_NANOS`] to return it.
 const CALM_NANOS: u64 = 5_000_000_000;
-const USED_NANOS: u64 = 20_000_000;
+pub(crate) const USED_NANOS: u64 = 250_000_000;
+const USED_NANOS_AT_LEVEL_1: u64 = 20_000_000;
 const RETURN_NANOS: u64 = 500_000_000;
 
 /// Tables that a holder copies. Their keys begin with the number of a file.
@@ -165,8 +167,9 @@ impl Writer<'_> {
         if next + NUMBERS_AT_ONCE < last.0 {
             let after =
                 |time: Time, nanos| Time::from(Wall(time.to_wall().0.saturating_add(nanos)));
+            let used = if has_level(self.tree, 2) { USED_NANOS } else { USED_NANOS_AT_LEVEL_1 };
             let shared_until = wanted.map(|wanted| {
-                let was_used = wanted >= after(since, USED_NANOS);
+                let was_used = wanted >= after(since, used);
                 let was_returned = self.now <= after(wanted, RETURN_NANOS);
                 after(self.now, if was_used && was_returned { TURN_NANOS } else { CALM_NANOS })
             });

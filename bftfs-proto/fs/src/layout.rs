@@ -414,6 +414,13 @@ pub(crate) fn holder_key(session: SessionId) -> [u8; 9] {
     one(table::HOLDER, session.0)
 }
 
+/// The client of a holder, from level 2 on.
+pub(crate) fn holder_client_key(session: SessionId) -> [u8; 10] {
+    let mut key = [0; 10];
+    key[..9].copy_from_slice(&holder_key(session));
+    key
+}
+
 /// The registry of clients as a whole.
 pub(crate) const REGISTRY_KEY: &[u8] = &[table::CLIENT];
 /// The cursor of the index of names.
@@ -461,8 +468,7 @@ pub(crate) fn split_two(key: &[u8]) -> Option<(u64, u64)> {
 /// Whether the value of a key stays in memory, however long it is, so that it is never missing.
 /// The others can take much space, and only operations read them.
 pub(crate) fn is_resident(key: &[u8]) -> bool {
-    use table::{BLOCK, LOCKS, SESSION_LOCKS, TARGET, XATTR};
-    !matches!(key, [BLOCK | TARGET | XATTR | LOCKS | SESSION_LOCKS, ..])
+    !matches!(key, [table::BLOCK | table::TARGET | table::XATTR, ..])
 }
 
 /// The value of a [resident](is_resident) key.

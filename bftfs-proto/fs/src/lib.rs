@@ -54,7 +54,9 @@ pub use attributes::{Attributes, FileType, Ino, ROOT, SetTime, Statistics, Time}
 pub use call::{BadEncoding, Call, Credentials, GROUPS_MAX, decode_outcome, encode_outcome};
 pub use capacity::reported_disk;
 pub use check::{Inconsistency, check, open_checked};
-pub use delegation::{RETURN_NANOS_MAX, WANTED_NANOS_MAX, nudged_delegation, unsent_bytes, wanted_delegations};
+pub use delegation::{
+    RETURN_NANOS_MAX, WANTED_NANOS_MAX, nudged_delegation, unsent_bytes, wanted_delegations,
+};
 pub use deprecated::clients::*;
 pub use deprecated::*;
 pub use errno::Errno;

@@ -63,6 +63,9 @@ pub(crate) fn refused(object: u64) -> Option<Ino> {
     (kind(Object(object)) == 6).then_some(Ino(object >> KIND_BITS))
 }
 
+/// The room that is set aside for the holders was refused. No file has the number 0.
+pub(crate) const ROOM: Object = refusal(Ino(0));
+
 /// What all replicas can do. No directory has the number 0.
 pub(crate) const LEVEL: Object = Object(7);
 

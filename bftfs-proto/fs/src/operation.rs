@@ -13,7 +13,7 @@ use bftfs_proto::types::{ClientId, ReplicaId};
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use crate::attributes::{FileType, Ino};
+use crate::attributes::{FileType, Ino, Time};
 
 pub(crate) use arguments::unmasked;
 pub use arguments::{

@@ -163,7 +163,9 @@ impl ReplicaPolicy {
             let report = (disk.and_then(|_| self.disk.due(now.mono, reported)))
                 .or_else(|| level_report(tree, me, self.level))
                 .or_else(|| votes.then(|| voting_report(tree, me, known)).flatten())
-                .or_else(|| Some(votes.then(|| self.overdue(now.mono, &mut outputs))??.report(tree)))
+                .or_else(|| {
+                    Some(votes.then(|| self.overdue(now.mono, &mut outputs))??.report(tree))
+                })
                 // Saying the same again changes nothing.
                 .or_else(|| {
                     let is_due = votes && self.needs_batch(now.mono, replica);

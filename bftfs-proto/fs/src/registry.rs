@@ -188,7 +188,14 @@ impl Writer<'_> {
         self.end_requests_of(id);
         put(self.tree, id, new, self.now);
         let is_free = |client: &RegisteredClient| client.rule.as_ref().is_some_and(Rule::is_free);
-        if old.is_none_or(|old| is_free(&old)) && !is_free(new) && has_level(self.tree, 2) {
+        if !has_level(self.tree, 2) {
+            return Response::Done;
+        }
+        let keys = old.as_ref().and_then(|old| old.key).zip(new.key);
+        if new.rule.is_none() || keys.is_some_and(|(old, new)| old != new) {
+            self.end_delegations_of(id);
+        }
+        if old.is_none_or(|old| is_free(&old)) && !is_free(new) {
             self.stop_holders();
         }
         Response::Done

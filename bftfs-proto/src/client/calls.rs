@@ -25,6 +25,8 @@ pub(super) struct Submission {
     pub(super) deadline: Option<Mono>,
     /// The time from the submission to the deadline, in nanoseconds.
     patience: u64,
+    /// See [`How::Fenced`](super::How::Fenced).
+    pub(super) is_fenced: bool,
 }
 
 impl Submission {
@@ -35,12 +37,17 @@ impl Submission {
         now: Mono,
     ) -> Self {
         let patience = deadline.map_or(0, |deadline| deadline.0.saturating_sub(now.0));
-        Self { ticket, operation, deadline, patience }
+        Self { ticket, operation, deadline, patience, is_fenced: false }
     }
 
     /// An operation of the client itself, without a deadline.
     pub(super) fn own(operation: Bytes) -> Self {
-        Self { ticket: None, operation, deadline: None, patience: 0 }
+        Self { ticket: None, operation, deadline: None, patience: 0, is_fenced: false }
+    }
+
+    /// Whether it is the user's, who does not wait for it any more.
+    pub(super) fn is_given_up(&self) -> bool {
+        self.ticket.is_none() && !self.operation.is_empty()
     }
 
     /// Restarts the time until the deadline at `served`, when another operation was last completed.
@@ -184,6 +191,11 @@ impl Calls {
     /// The total size of the answers that are agreed on but have not arrived in full.
     pub(super) fn awaited(&self) -> u64 {
         self.by_tag.values().map(|call| u64::from(call.awaited)).sum()
+    }
+
+    /// Whether an operation may still be executed that nobody waits for.
+    pub(super) fn is_any_given_up(&self) -> bool {
+        self.by_tag.values().any(|call| call.submission.is_given_up())
     }
 
     /// When the next call is due.

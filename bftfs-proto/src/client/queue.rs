@@ -27,8 +27,11 @@ impl Queue {
         self.submissions.insert(place, submission);
     }
 
-    pub(super) fn pop(&mut self) -> Option<Submission> {
-        self.remove(*self.submissions.first_key_value()?.0)
+    /// Removes the oldest submission. Fenced ones stay while `is_closed`.
+    pub(super) fn pop(&mut self, is_closed: impl Fn() -> bool) -> Option<Submission> {
+        let mut all = self.submissions.iter();
+        let (place, _) = all.find(|(_, next)| !next.is_fenced || !is_closed())?;
+        self.remove(*place)
     }
 
     fn remove(&mut self, place: u64) -> Option<Submission> {

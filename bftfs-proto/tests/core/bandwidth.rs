@@ -176,7 +176,7 @@ impl World {
         let answer = match (tag, self.how) {
             (Tag::Open(_), _) => Answer::Opened(SessionId(1)),
             (_, How::Read) => Answer::Read(vec![7; PIECE].into(), Wall(1), Vec::new()),
-            (_, How::Ordered) => Answer::Result("done".into()),
+            (_, How::Ordered | How::Fenced) => Answer::Result("done".into()),
         };
         let digest = answer.digest(&id());
         let (size, whole) = (answer.size(), answer.bytes() < BULK_BYTES || by == replier);

@@ -262,7 +262,7 @@ fn replicas_are_asked_for_a_large_answer_in_turn() {
         mount.submit(1, how, GET);
         let (tag, answer) = match how {
             How::Read => (read_tag(1), reading(b"x", 7)),
-            How::Ordered => (ordered(1), result(b"x")),
+            How::Ordered | How::Fenced => (ordered(1), result(b"x")),
         };
         let digest = answer.digest(&id());
         let without = Message::Reply(Reply {
@@ -402,6 +402,19 @@ fn an_operation_past_its_deadline_still_occupies_its_slot() {
     let late = Sent::Event(ClientEvent::Late(Bytes::from_static(b"x")));
     assert_eq!(mount.receive(2, &answer), [late], "a late result is reported");
     assert_eq!(mount.submit(3, How::Ordered, b"z"), [operation(2, b"z")], "free again");
+}
+
+#[test]
+fn a_fenced_operation_waits_for_those_that_were_given_up() {
+    let mut mount = Mount::new();
+    assert_eq!(mount.submit(1, How::Fenced, b"x"), [operation(1, b"x")]);
+    assert_eq!(mount.input(ClientInput::Withdraw(1)), [Sent::Done(1, Err(Failure::Deadline))]);
+    assert_eq!(mount.submit(2, How::Fenced, b"unlock"), []);
+    assert_eq!(mount.submit(3, How::Ordered, b"y").len(), 1, "others pass it");
+    let answer = reply(ordered(1), result(b"x"));
+    let outputs: Vec<Sent> = (0..3).flat_map(|by| mount.receive(by, &answer)).collect();
+    let late = Sent::Event(ClientEvent::Late(Bytes::from_static(b"x")));
+    assert_eq!(outputs, [late, operation(2, b"unlock")]);
 }
 
 /// A client with requests in all its slots, submitted at once with a deadline in one second, and

@@ -171,17 +171,17 @@ impl Owners {
         gone
     }
 
-    /// The replicas released all locks. Returns the handles through which some may have been held.
-    pub(super) fn session_lost(&self) -> BTreeSet<u64> {
+    /// The replicas released all locks. Returns the open files that may have had some.
+    pub(super) fn session_lost(&self) -> BTreeSet<Ino> {
         let mut table = self.lock();
-        let mut handles = BTreeSet::new();
-        for known in table.values_mut().filter(|known| known.holds) {
-            handles.append(&mut known.handles.clone());
+        let mut files = BTreeSet::new();
+        for (owner, known) in table.iter_mut().filter(|(_, known)| known.holds) {
+            files.extend((!known.handles.is_empty()).then_some(owner.ino));
             known.holds = false;
             known.overdue.clear();
         }
         table.retain(|_, known| known.requests > 0);
-        handles
+        files
     }
 }
 
@@ -345,12 +345,12 @@ mod tests {
     }
 
     #[test]
-    fn a_lost_session_returns_the_handles_that_had_locks() {
+    fn a_lost_session_returns_the_files_that_had_locks() {
         let owners = Owners::default();
         let other = Owner { ino: Ino(8), number: 1 };
         assert!(lock(&owners, OWNER, 3) && lock(&owners, other, 5));
         assert!(!owners.answered(OWNER, Holds::Possibly));
-        assert_eq!(owners.session_lost(), BTreeSet::from([3]), "the other held nothing yet");
+        assert_eq!(owners.session_lost(), [OWNER.ino].into(), "the other held nothing yet");
         assert!(!owners.may_hold(OWNER) && owners.may_hold(other));
     }
 }

@@ -37,6 +37,7 @@ impl WriteBehind {
         {
             return self.complete(submission.ticket, Err(Failure::Deadline));
         }
+        self.knocks.refused(&submission, self.now);
         let waited = self.now.0.saturating_sub(submission.since.0);
         let pause = (waited / 4).clamp(RETRY_NANOS, RETRY_NANOS_MAX);
         self.retries.push((self.now.after(pause), submission));

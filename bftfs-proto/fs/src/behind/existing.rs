@@ -62,7 +62,8 @@ impl Wish {
 impl WriteBehind {
     /// A change of this file is sent to the replicas.
     pub(super) fn wish(&mut self, ino: Ino) {
-        if self.may_hold() && self.wish.grows(self.now) {
+        // A refused operation may need the directory itself.
+        if self.may_hold() && self.knocks.is_empty() && self.wish.grows(self.now) {
             self.ask(Request::Grant, Operation::Delegate { ino }, How::Ordered);
         }
     }
@@ -87,10 +88,10 @@ impl WriteBehind {
             | Request::Grant
             | Request::Budget
             | Request::Release
+            | Request::Knock
             | Request::Log(_) => false,
         };
         self.requests.retain(|_, (_, request)| !is_earlier(request));
-        self.lost.begin_anew(attributes.ino, last, next);
         self.learn_time(time, sent_at);
         let mut held = Held::again(attributes.ino, next, (parent, name));
         let mut passed = self.requests.values().filter_map(|(_, request)| request.submission());

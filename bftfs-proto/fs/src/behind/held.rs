@@ -2,6 +2,7 @@
 
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
+use core::ops::Range;
 
 use bftfs_proto::service::{Context, Service};
 use bftfs_proto::types::{ClientId, Mono, Seq, SessionId, Wall};
@@ -36,6 +37,14 @@ pub(super) struct Executed {
     pub(super) charge: u64,
     /// The steps that it took in the tree.
     pub(super) steps: u64,
+    /// The numbers that it gave to new files.
+    pub(super) made: Range<u64>,
+}
+
+impl Executed {
+    pub(super) fn failed(errno: Errno) -> Self {
+        Self { outcome: Err(errno), charge: 0, steps: 0, made: 0..0 }
+    }
 }
 
 /// What an operation needs that is not here.
@@ -255,9 +264,9 @@ impl Held {
         time: Wall,
         budget: (u64, u64),
     ) -> Executed {
-        let failed = |errno| Executed { outcome: Err(errno), charge: 0, steps: 0 };
-        if Superblock::of(&self.tree).next_number + NUMBERS_AT_ONCE > last.0 {
-            return failed(Errno::EBUSY);
+        let next = Superblock::of(&self.tree).next_number;
+        if next + NUMBERS_AT_ONCE > last.0 {
+            return Executed::failed(Errno::EBUSY);
         }
         let circumstances = Circumstances {
             client: CLIENT,
@@ -269,7 +278,7 @@ impl Held {
         let (removed, before) = (self.removes_absent(&call.operation), self.tree.steps());
         let admitted = match self.admit(last, call) {
             Ok(admitted) => admitted,
-            Err(errno) => return failed(errno),
+            Err(errno) => return Executed::failed(errno),
         };
         let (outcome, charge) =
             execute_within(&mut self.tree, &circumstances, admitted, budget, &mut Vec::new());
@@ -286,6 +295,6 @@ impl Held {
             layout::store(&mut self.tree, SUPERBLOCK_KEY, &superblock);
         }
         self.weigh();
-        Executed { outcome, charge, steps }
+        Executed { outcome, charge, steps, made: next..superblock.next_number }
     }
 }

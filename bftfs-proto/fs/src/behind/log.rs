@@ -2,6 +2,7 @@
 
 use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
 use alloc::vec::Vec;
+use core::ops::Range;
 
 use bftfs_proto::client::Failure;
 use bftfs_proto::config::OPERATION_BYTES_MAX;
@@ -49,6 +50,8 @@ pub(super) struct Entry {
     pub(super) steps: u64,
     /// The files and directories that it changed or made.
     pub(super) changed: Vec<Ino>,
+    /// The numbers that it gave to new files.
+    pub(super) made: Range<u64>,
     /// A flush promises it.
     pub(super) is_durable: bool,
 }

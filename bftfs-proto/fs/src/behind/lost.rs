@@ -24,9 +24,8 @@ pub(super) fn is_durable(operation: &Operation) -> bool {
 /// Files whose last changes were lost.
 #[derive(Debug, Default)]
 pub(super) struct Lost {
-    /// The numbers of delegations that ended with unsent changes. Files that do not exist any more
-    /// were lost, not removed.
-    ranges: BTreeSet<(Ino, Ino)>,
+    /// Files that lost changes made. If they do not exist, they were lost, not removed.
+    made: BTreeSet<Ino>,
     /// Files that were changed. The next flush fails, like after a failed write to a disk.
     /// The root stands for all files: its fsync is the way to sync a whole mount.
     untold: BTreeSet<Ino>,
@@ -37,9 +36,10 @@ pub(super) struct Lost {
 }
 
 impl Lost {
-    fn add(&mut self, range: (Ino, Ino), files: BTreeSet<Ino>) {
-        self.ranges.insert(range);
-        for ino in files {
+    fn add(&mut self, entries: &[&Entry]) {
+        self.made.extend(entries.iter().flat_map(|entry| entry.made.clone().map(Ino)));
+        let changed = entries.iter().flat_map(|entry| entry.changed.iter().copied());
+        for ino in changed.chain([ROOT]).collect::<BTreeSet<_>>() {
             self.untold.insert(ino);
             self.unseen.insert(ino);
             *self.counts.entry(ino).or_default() += 1;
@@ -74,22 +74,29 @@ impl Lost {
         self.unseen.contains(ino)
     }
 
-    /// Whether an operation names a file of a delegation that lost changes.
+    /// Whether an operation names a file whose creation was lost.
     pub(super) fn concerns(&self, operation: &Bytes) -> bool {
         let files = Call::decode(operation).ok().and_then(|mut call| call.operation.files());
-        let is_lost = |ino| self.ranges.iter().any(|(top, last)| *top <= ino && ino <= *last);
-        files.into_iter().flatten().any(is_lost)
-    }
-
-    /// These numbers are delegated again. Those from `next` on were never used.
-    pub(super) fn begin_anew(&mut self, top: Ino, last: Ino, next: u64) {
-        if self.ranges.remove(&(top, last)) {
-            self.ranges.insert((top, Ino(next - 1)));
-        }
+        files.into_iter().flatten().any(|ino| self.made.contains(&ino))
     }
 }
 
+/// Whether an operation is a change that concerns one of these files.
+fn changes(submission: &Submission, concerns: impl Fn(Ino) -> bool) -> bool {
+    Call::decode(&submission.operation).is_ok_and(|Call { mut operation, .. }| {
+        is_durable(&operation) && operation.inos().any(|ino| concerns(*ino))
+    })
+}
+
 impl WriteBehind {
+    /// Whether this request is a change from a session that the replicas have closed. It should be
+    /// withdrawn: the client would send it in the next one, which has none of the locks.
+    #[must_use]
+    pub fn is_void(&self, request: u64) -> bool {
+        let submission = || self.requests.get(&request)?.1.submission();
+        request <= self.void_until && submission().is_some_and(|it| changes(it, |_| true))
+    }
+
     /// The first `among` changes in the log are lost, or may be. Changes that wait in a delegation
     /// with such a loss fail: they were made for files as they are no longer.
     pub(super) fn note_losses(&mut self, among: usize) {
@@ -100,8 +107,7 @@ impl WriteBehind {
             if own.is_empty() {
                 continue;
             }
-            let files = own.iter().flat_map(|entry| entry.changed.iter().copied());
-            self.lost.add((held.top(), *last), files.chain([ROOT]).collect());
+            self.lost.add(&own);
             ranges.push((held.top(), *last));
             let changes = own.len() as u64;
             self.status.lost += changes;
@@ -118,14 +124,12 @@ impl WriteBehind {
     pub(super) fn fail_changes(&mut self, concerns: impl Fn(Ino) -> bool) {
         let mut failed = Vec::new();
         let mut stays = |submission: &Submission| {
-            let fails =
-                Call::decode(&submission.operation).is_ok_and(|Call { mut operation, .. }| {
-                    is_durable(&operation) && operation.inos().any(|ino| concerns(*ino))
-                });
+            let fails = changes(submission, &concerns);
             failed.extend(fails.then_some(submission.ticket));
             !fails
         };
         self.blocked.retain(&mut stays);
+        self.large.retain(&mut stays);
         self.held.values_mut().for_each(|held| held.waiting.retain(&mut stays));
         self.retries.retain(|(_, retry)| stays(retry));
         self.waiting.retain(|(_, waiting)| match waiting {

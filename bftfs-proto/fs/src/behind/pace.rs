@@ -34,6 +34,8 @@ pub(super) struct Pace {
     is_clogged: bool,
     /// When the replicas last answered an ordered request.
     pub(super) heard: Mono,
+    /// When they last took a large operation, or changes from the log.
+    pub(super) moved: Mono,
 }
 
 impl Pace {
@@ -83,6 +85,30 @@ impl Pace {
 }
 
 impl WriteBehind {
+    /// Returns an operation if it may be sent now. Otherwise it waits: a log would queue behind all
+    /// large operations under way, and the replicas do not wait for a holder without end.
+    pub(super) fn in_turn(&mut self, submission: Submission) -> Option<Submission> {
+        let bytes = submission.bulk_bytes();
+        if bytes == 0 || !self.settings.delegates || self.large.is_empty() && self.may_pass(bytes) {
+            return Some(submission);
+        }
+        self.large.push_back(submission);
+        None
+    }
+
+    fn may_pass(&self, bytes: u64) -> bool {
+        !self.pace.is_passing() || self.pace.carries(self.now, bytes)
+    }
+
+    /// Sends the large operations for which the link has room by now.
+    pub(super) fn pass_large(&mut self) {
+        while self.large.front().is_some_and(|next| self.may_pass(next.bulk_bytes()))
+            && let Some(next) = self.large.pop_front()
+        {
+            self.pass_now(next);
+        }
+    }
+
     /// Learns about the link from the result of a request.
     pub(super) fn measure(
         &mut self,
@@ -92,8 +118,12 @@ impl WriteBehind {
     ) {
         let (bytes, is_ordered) = match request {
             Request::Log(sent) => (sent.bytes, true),
-            Request::Grant | Request::Budget | Request::Release | Request::Mkdir(..) => (0, true),
-            Request::Pass(passed) => (passed.bulk_bytes(), passed.how == How::Ordered),
+            Request::Grant
+            | Request::Budget
+            | Request::Release
+            | Request::Knock
+            | Request::Mkdir(..) => (0, true),
+            Request::Pass(passed) => (passed.bulk_bytes(), passed.how != How::Read),
             Request::Search(..) | Request::Proof(_) | Request::Copy(..) => (0, false),
         };
         let passed = request.submission().map_or(0, Submission::bulk_bytes);
@@ -102,6 +132,9 @@ impl WriteBehind {
             self.pace.is_clogged |= passed > 0;
         } else if is_ordered {
             self.pace.heard = self.now;
+            if passed > 0 {
+                self.pace.moved = self.now;
+            }
             self.pace.confirmed(bytes, sent_at, self.now);
         }
     }

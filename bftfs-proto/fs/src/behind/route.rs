@@ -122,10 +122,10 @@ impl WriteBehind {
         let (charge, left) = (charge(&call.operation, &submission.operation), self.budget_left());
         let (mut changed, is_durable) = (changed(&mut call.operation), is_durable(&call.operation));
         let (time, held) = (self.terms.clock.time(self.now), self.held.get_mut(&last)?);
-        let Executed { outcome, charge, steps } = if needed(&call.operation, charge) <= left {
+        let Executed { outcome, charge, steps, made } = if needed(&call.operation, charge) <= left {
             held.change(last, call, time, (charge, left))
         } else {
-            Executed { outcome: Err(Errno::ENOSPC), charge: 0, steps: 0 }
+            Executed::failed(Errno::ENOSPC)
         };
         match &outcome {
             Err(Errno::ENOSPC) if !self.log.is_empty() => return self.block(submission),
@@ -139,7 +139,7 @@ impl WriteBehind {
             return Some(result);
         }
         let Submission { ticket, operation: call, since, .. } = submission;
-        let entry = Entry { last, time, call, charge, steps, changed, is_durable };
+        let entry = Entry { last, time, call, charge, steps, changed, made, is_durable };
         held.until = self.log.push(entry, self.now);
         self.terms.clock.used(time);
         self.make_room();
@@ -209,24 +209,34 @@ impl WriteBehind {
         None
     }
 
-    /// Sends an operation on. A new directory may become a delegation, and a lock ends none.
+    /// Sends an operation on when the link has room for it.
     pub(super) fn pass(&mut self, submission: Submission) -> Option<Bytes> {
-        let (mut encoded, how) = (submission.operation.clone(), submission.how);
-        let call = self.settings.delegates.then(|| Call::decode(&encoded).ok()).flatten();
-        if let Some(Call { credentials, operation }) = call {
-            if let (Operation::Mkdir { parent, name, mode }, How::Ordered) = (&operation, how) {
+        let submission = self.in_turn(submission)?;
+        self.pass_now(submission);
+        None
+    }
+
+    /// A new directory may become a delegation, and a lock ends none.
+    pub(super) fn pass_now(&mut self, submission: Submission) {
+        let (mut encoded, mut how) = (submission.operation.clone(), submission.how);
+        let call = (how == How::Ordered || self.settings.delegates).then(|| Call::decode(&encoded));
+        if let Some(Ok(Call { credentials, operation })) = call {
+            if how == How::Ordered && is_of_locks(&operation) {
+                how = How::Fenced;
+            }
+            if let (Operation::Mkdir { parent, name, mode }, How::Ordered) = (&operation, how)
+                && self.settings.delegates
+            {
                 let (parent, mode) = (*parent, *mode);
                 let operation = Operation::MkdirDelegated { parent, name: name.clone(), mode };
                 let request = Request::Mkdir(submission, parent, name.clone());
-                self.send(request, Call { credentials, operation }.encode(), how);
-                return None;
+                return self.send(request, Call { credentials, operation }.encode(), how);
             }
             if let Some(operation) = as_holder(&operation).filter(|_| self.terms.has_budget()) {
                 encoded = Call { credentials, operation }.encode();
             }
         }
         self.send(Request::Pass(submission), encoded, how);
-        None
     }
 }
 

@@ -79,7 +79,11 @@ impl WriteBehind {
         if doubtful > 0 {
             self.note_losses(doubtful);
         }
+        let before = self.log.first();
         self.log.confirm(sent, accepted, self.now);
+        if self.log.first() > before {
+            self.pace.moved = self.now;
+        }
         self.settle();
         if refused > 0 {
             return self.lose_all(known);

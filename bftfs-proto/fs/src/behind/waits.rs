@@ -2,7 +2,8 @@
 //!
 //! On a slow link one log may take longer than the user's patience, which is meant for a cluster
 //! without a quorum. So that time counts from the last ordered answer, and a mount that has heard
-//! nothing for a while asks something small.
+//! nothing for a while asks something small. All that wait here are served in order, so there is no
+//! other limit while the link carries what is before them.
 
 use alloc::vec::Vec;
 
@@ -15,7 +16,7 @@ use crate::call::encode_outcome;
 use crate::delegation::WANTED_NANOS_MAX;
 use crate::operation::Response;
 
-use super::{Submission, WriteBehind};
+use super::{BehindOutput, Submission, WriteBehind};
 
 /// After this part of its patience without an answer, the mount asks.
 const SILENT_PART: u64 = 4;
@@ -83,12 +84,14 @@ impl WriteBehind {
     /// The tickets of all that wait for a log or a delegation of this mount, and since when.
     fn callers(&self) -> impl Iterator<Item = (u64, Mono)> {
         let submissions = self.held.values().flat_map(|held| &held.waiting).chain(&self.blocked);
-        let submitted = submissions.map(|submission| (submission.ticket, submission.since));
+        let submitted =
+            submissions.chain(&self.large).map(|submission| (submission.ticket, submission.since));
         submitted.chain(self.waiting.iter().map(|(_, waiting)| waiting.caller()))
     }
 
     fn deadline(&self, since: Mono) -> Mono {
-        let start = self.pace.heard.clamp(since, since.after(WANTED_NANOS_MAX));
+        let start =
+            self.pace.heard.clamp(since, since.max(self.pace.moved).after(WANTED_NANOS_MAX));
         start.after(self.settings.patience_nanos)
     }
 
@@ -127,7 +130,14 @@ impl WriteBehind {
         let stays = |submission: &Submission| !ends((submission.ticket, submission.since));
         self.held.values_mut().for_each(|held| held.waiting.retain(stays));
         self.blocked.retain(stays);
-        self.waiting.retain(|(_, waiting)| !ends(waiting.caller()));
+        self.large.retain(stays);
+        self.waiting.retain(|(_, waiting)| {
+            let stays = !ends(waiting.caller());
+            if let (Waiting::Answer { result, .. }, false) = (waiting, stays) {
+                self.outputs.push_back(BehindOutput::Late(result.clone()));
+            }
+            stays
+        });
         ended.into_iter().for_each(|(ticket, _)| self.complete(ticket, Err(Failure::Deadline)));
     }
 }

@@ -3,16 +3,21 @@
 use alloc::collections::BTreeMap;
 use alloc::format;
 
-use bftfs_proto::types::SessionId;
+use bftfs_proto::types::{ClientId, SessionId};
 
 use super::{Tables, record};
 use crate::attributes::Ino;
-use crate::layout::{self, HOLDERS_KEY};
+use crate::layout::{self, HOLDERS_KEY, table};
 
 impl Tables {
     pub(super) fn read_delegation(&mut self, key: &[u8], bytes: &[u8]) -> Option<()> {
         if key == HOLDERS_KEY {
             self.holders_count = Some(record(bytes)?);
+        } else if let ([table::HOLDER, .., 0], Some(holder)) = (key, key.get(..9))
+            && key.len() == 10
+        {
+            record::<ClientId>(bytes)?;
+            self.holders.get(&SessionId(layout::number_of(holder)?))?;
         } else if key.starts_with(HOLDERS_KEY) {
             self.holders.insert(SessionId(layout::number_of(key)?), record(bytes)?);
         } else {

@@ -9,6 +9,7 @@ use serde::de::DeserializeOwned;
 
 use super::{Claim, FileLocks, Owner, SessionLocks};
 use crate::attributes::Ino;
+use crate::layout;
 
 /// A record of locks. Users come last and are omitted if there are none, so that records from
 /// before users were counted remain valid.
@@ -44,13 +45,10 @@ pub(crate) trait Record: Default {
         encoded.expect("records serialise into memory")
     }
 
-    /// Reads a record. If it is damaged in this replica's store, the replica discards the
-    /// operation: any record will do.
     fn load(tree: &Tree, key: &[u8]) -> Self {
-        match tree.try_get(key) {
-            Ok(Some(bytes)) => Self::decode(&bytes).expect("records are as they were written"),
-            Ok(None) | Err(_) => Self::default(),
-        }
+        tree.entry(key).map(layout::resident).map_or_else(Self::default, |bytes| {
+            Self::decode(&bytes).expect("records are as they were written")
+        })
     }
 }
 

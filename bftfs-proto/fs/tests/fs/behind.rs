@@ -6,6 +6,7 @@ mod deeds;
 mod flushes;
 mod links;
 mod together;
+mod turns;
 
 use std::collections::BTreeMap;
 
@@ -34,6 +35,7 @@ struct Mount {
     results: BTreeMap<u64, Result<Bytes, Failure>>,
     lost: u64,
     rescues: Vec<Rescue>,
+    late: Vec<Bytes>,
 }
 
 /// Mounts of one file system.
@@ -68,6 +70,7 @@ impl World {
             results: BTreeMap::new(),
             lost: 0,
             rescues: Vec::new(),
+            late: Vec::new(),
         };
         let mounts = (1..=mounts).map(mount).collect();
         Self {
@@ -108,6 +111,7 @@ impl World {
                 }
                 BehindOutput::Lost { changes, .. } => self.mounts[at].lost += changes,
                 BehindOutput::Rescue(rescue) => self.mounts[at].rescues.push(*rescue),
+                BehindOutput::Late(result) => self.mounts[at].late.push(result),
                 other => panic!("{other:?}"),
             }
         }

@@ -155,7 +155,7 @@ fn a_missing_value_is_an_error_and_not_empty() {
 }
 
 #[test]
-fn long_acls_and_locks_are_read_from_their_blocks() {
+fn long_acls_are_read_from_their_blocks_and_long_locks_stay_in_memory() {
     for (users, waits) in [(64, 300), (507, SESSION_WAITS_MAX.min(FILE_LOCKS_MAX - 1))] {
         let (mut host, memory) = stored(4);
         let users = (1..=users).map(|uid| (2, 7, uid));
@@ -175,8 +175,10 @@ fn long_acls_and_locks_are_read_from_their_blocks() {
         let (tree, root) = (host.tree.clone(), host.tree.seal().root);
         host.close(SessionId(2));
         assert_eq!(check(&host.tree), []);
-        for (broken, (table, digest)) in (1..).zip(long) {
+        let mut broken = 0;
+        for (table, digest) in long {
             memory.damage(digest);
+            broken += usize::from(table == XATTR);
             let found = check(&tree).into_iter().map(|found| found.to_string());
             let unread = found.filter(|found| found.contains("cannot be read"));
             assert_eq!(unread.count(), broken, "table {table} of {root}");

@@ -88,7 +88,7 @@ impl<W: Workload> World<W> {
                 }
                 BehindOutput::Complete { ticket, result } => self.complete(ticket, result)?,
                 #[expect(deprecated, reason = "it is never returned")]
-                BehindOutput::Nudge(_) | BehindOutput::Rescue(_) => {}
+                BehindOutput::Nudge(_) | BehindOutput::Rescue(_) | BehindOutput::Late(_) => {}
                 BehindOutput::Lost { changes, .. } => self.workload.lost(id.0, changes),
             }
         }

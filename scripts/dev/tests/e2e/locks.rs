@@ -124,3 +124,20 @@ fn who_dies_lets_go_of_locks_and_waits() {
         Ok(())
     });
 }
+
+/// Sessions age only by batches, and a mount without a lease looks like a dead one.
+#[test]
+fn time_passes_on_an_idle_cluster_while_a_mount_that_may_be_dead_has_a_lock() {
+    with_cluster(4, |lab| {
+        let mount = lab.mount("mnt", MountMode::Strict)?;
+        let file = mount.point().join("f");
+        fs::write(&file, "0")?;
+        let mut holder = Locker::with(&file);
+        ensure!(holder.ask("set 3 w 0 0") == "ok");
+        mount.process().signal(Signal::KILL)?;
+        let before = lab.executed().into_iter().flatten().max().context("a replica answers")?;
+        let has_passed = || lab.executed().iter().all(|seq| *seq > Some(before + 5));
+        ensure!(wait_until(4 * SOON, has_passed), "{:?} after {before}", lab.executed());
+        Ok(())
+    });
+}

@@ -123,3 +123,31 @@ fn a_directory_whose_grant_was_not_heard_is_returned_when_others_want_it() {
     scene.world.host.order(lookup(ROOT, "late")).unwrap();
     assert_eq!(scene.world.mounts[0].behind.status().delegations, 1, "it keeps the other");
 }
+
+#[test]
+fn only_files_whose_creation_was_lost_give_eio_in_place_of_estale() {
+    let mut scene = Scene::new();
+    let (top, old) = (scene.top, scene.file);
+    let lost = scene.world.make(0, create(top, "lost", 0o644));
+    scene.reclaim();
+    scene.world.begin_flush(0, ROOT);
+    scene.serve();
+    let world = &mut scene.world;
+    world.unanswered = None;
+    let later = world.host.make(create(top, "later", 0o644)).ino;
+    ["file", "later"].into_iter().for_each(|at| drop(world.host.order(unlink(top, at)).unwrap()));
+    let found = [lost, old, later].map(|ino| errno(world.root(0, Operation::Getattr { ino })));
+    assert_eq!(found, [Errno::EIO, Errno::ESTALE, Errno::ESTALE]);
+}
+
+#[test]
+fn changes_that_are_under_way_when_the_session_is_lost_are_void() {
+    let mut scene = Scene::new();
+    let before = [create(ROOT, "before", 0o644), lookup(ROOT, "other")];
+    let before = before.map(|operation| scene.world.begin(0, operation));
+    scene.world.step(0, |behind, now, known| behind.session_lost(now, known));
+    let after = scene.world.begin(0, create(ROOT, "after", 0o644));
+    let behind = &scene.world.mounts[0].behind;
+    let is_void = |ticket| behind.is_void(behind.request_of(ticket).unwrap());
+    assert_eq!([before[0], before[1], after].map(is_void), [true, false, false]);
+}

@@ -3,6 +3,7 @@
 use bftfs_fs::{
     Call, Errno, FileSystem, Logged, Operation, ROOT, RegisteredClient, Response, Rule, Touch,
 };
+use bftfs_proto::client::{Failure, How};
 use bftfs_proto::types::{ClientId, Mono, Now, SessionId, Wall};
 
 use super::{EPOCH, SECOND, World, latest};
@@ -76,7 +77,7 @@ fn a_change_has_the_time_of_the_machine_if_that_agrees_with_the_replicas() {
         let ticket = world.begin(0, mkdir(ROOT, "top", 0o755));
         let (request, call) = world.unanswered.take().unwrap().remove(0);
         world.now += SECOND / 4;
-        let made = world.replicas(0, &call, bftfs_proto::client::How::Ordered);
+        let made = world.replicas(0, &call, How::Ordered);
         world.now += SECOND / 2;
         world.step(0, |behind, now, known| behind.answered(now, request, Ok(made), known));
         let top = attributes(world.result(0, ticket).unwrap()).ino;
@@ -165,4 +166,47 @@ fn empty_files_count_for_the_memory_of_a_mount() {
     let held = (0..2000).take_while(is_held).count();
     // A name takes 67 bytes of the quota, and a file more than 100 of memory.
     assert!((100..600).contains(&held), "{held} files");
+}
+
+#[test]
+fn room_that_is_set_aside_for_a_holder_is_there_for_others() {
+    let mut world = administered(2);
+    let capacity =
+        Operation::SetCapacity { bytes: Some(66 << 20), inodes: None, memory_bytes: None };
+    world.host.order_as(ADMIN, &capacity);
+    world.make(0, mkdir(ROOT, "top", 0o755));
+    assert_eq!(world.mounts[0].behind.status().delegations, 1);
+    let file = world.make(1, create(ROOT, "file", 0o644));
+    world.host.checked = false;
+    let fits = |at: &u64| world.root(1, write(file, at * 1_000_000, vec![7; 1_000_000])).is_ok();
+    assert_eq!((0..100).take_while(fits).count(), (66 << 20) / 1_000_000);
+}
+
+#[test]
+fn a_lower_quota_holds_at_once() {
+    let mut world = administered(1);
+    let top = world.make(0, mkdir(ROOT, "top", 0o755));
+    let file = world.make(0, create(top, "file", 0o644));
+    let capacity = Operation::SetCapacity { bytes: Some(1000), inodes: None, memory_bytes: None };
+    world.host.order_as(ADMIN, &capacity);
+    world.host.nudges.clear();
+    assert_eq!(errno(world.root(0, write(file, 0, vec![7; 2000]))), Errno::ENOSPC);
+    assert_eq!((world.host.names(top), world.mounts[0].lost), (vec![name("file")], 0));
+}
+
+#[test]
+fn a_log_that_was_given_up_at_a_revocation_is_refused_when_access_is_back() {
+    let mut world = administered(1);
+    let top = world.make(0, mkdir(ROOT, "top", 0o755));
+    world.make(0, create(top, "lost", 0o644));
+    world.unanswered = Some(Vec::new());
+    world.begin_flush(0, ROOT);
+    let (request, log) = world.unanswered.take().unwrap().remove(0);
+    world.host.order_as(ADMIN, &Operation::RevokeClient { client: ClientId(1) });
+    world.host.nudges.clear();
+    world.step(0, |behind, now, known| behind.answered(now, request, Err(Failure::Refused), known));
+    assert_eq!(world.mounts[0].lost, 1);
+    set_rule(&mut world.host, ClientId(1), Rule::default());
+    world.replicas(0, &log, How::Ordered);
+    assert_eq!(errno(world.root(0, lookup(top, "lost"))), Errno::ENOENT);
 }

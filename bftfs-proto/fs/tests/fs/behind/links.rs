@@ -8,7 +8,7 @@ use bftfs_proto::config::BULK_BYTES;
 use bytes::Bytes;
 
 use super::{SECOND, World};
-use crate::harness::{create, mkdir, root, write};
+use crate::harness::{create, mkdir, name, root, write};
 
 /// Bytes a second that a link of 1 Mbit/s carries to each of four replicas.
 const MBIT: u64 = 1_000_000 / 8 / 4;
@@ -70,6 +70,11 @@ impl Link {
 
     fn begin(&mut self, operation: Operation) -> u64 {
         self.world.begin(0, operation)
+    }
+
+    /// Makes a file that is not delegated.
+    fn outside(&mut self) -> Ino {
+        self.world.host.make(create(ROOT, "outside", 0o644)).ino
     }
 
     fn end(&mut self, ticket: u64) -> Result<Bytes, Failure> {
@@ -176,4 +181,42 @@ fn small_changes_are_sent_once() {
     let ticket = link.world.begin_flush(0, ROOT);
     link.end(ticket).unwrap();
     assert!(link.sent < bytes * 5 / 4, "{} bytes for {bytes}", link.sent);
+}
+
+#[test]
+fn writes_that_come_at_once_wait_as_long_as_the_link_carries_those_before_them() {
+    for is_delegated in [true, false] {
+        let mut link = Link::new(MBIT);
+        let file = if is_delegated { link.file } else { link.outside() };
+        let tickets: Vec<_> =
+            (0..128).map(|_| link.begin(write(file, 0, vec![7; 1 << 16]))).collect();
+        for ticket in tickets {
+            assert!(link.end(ticket).is_ok(), "delegated: {is_delegated}, write {ticket}");
+        }
+        assert!(link.world.now > 250 * SECOND);
+    }
+}
+
+#[test]
+fn a_log_does_not_queue_behind_many_large_writes_to_other_files() {
+    let mut link = Link::new(4 * MBIT);
+    let outside = link.outside();
+    link.begin(write(link.file, 0, "first"));
+    (0..32).for_each(|_| _ = link.begin(write(outside, 0, vec![7; 1_000_000])));
+    link.tick();
+    (0..2).for_each(|_| _ = link.begin(write(link.file, 0, vec![7; BULK_BYTES + 1])));
+    let (began, ticket) = (link.world.now, link.world.begin_flush(0, ROOT));
+    assert_eq!(decode_outcome(&link.end(ticket).unwrap()), Ok(Ok(Response::Done)));
+    assert!(link.world.now - began < 20 * SECOND, "two of them take 16 s");
+}
+
+#[test]
+fn the_result_of_a_change_that_was_executed_and_timed_out_comes_late() {
+    let mut link = Link::new(0);
+    let (outside, top) = (link.outside(), Ino(link.file.0 - 1));
+    link.begin(write(outside, 0, vec![7; 1_000_000]));
+    let ticket = link.begin(Operation::Unlink { parent: top, name: name("file"), keep: true });
+    assert_eq!(link.end(ticket), Err(Failure::Deadline));
+    let late: Vec<_> = link.world.mounts[0].late.iter().map(decode_outcome).collect();
+    assert_eq!(late, [Ok(Ok(Response::Removed { kept: Some(link.file) }))]);
 }
