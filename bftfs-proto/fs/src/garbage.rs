@@ -29,6 +29,16 @@ pub(crate) fn sessions(tree: &Tree) -> BTreeSet<SessionId> {
     keys.map(SessionId).chain(of_replicas).collect()
 }
 
+/// A closed session whose files and locks are still to be released.
+pub(crate) fn unswept_session(tree: &Tree) -> Option<SessionId> {
+    let first = Garbage::Session(SessionId(0)).key();
+    let (key, _) = tree.range(&first, &[table::GARBAGE + 1]).next()?;
+    match Garbage::from_key(key)? {
+        Garbage::Session(session) => Some(session),
+        Garbage::Fork(_) | Garbage::Xattrs(_) => None,
+    }
+}
+
 /// The sessions that have locks or wait for some. One that was closed may still have some.
 pub(crate) fn lockers(tree: &Tree) -> impl Iterator<Item = SessionId> {
     let from = |first: u64| {

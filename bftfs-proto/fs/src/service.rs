@@ -16,7 +16,7 @@ use crate::call::{Credentials, encode_outcome, encode_result};
 use crate::capacity::bound_memory;
 use crate::delegation;
 use crate::errno::Errno;
-use crate::garbage::sessions;
+use crate::garbage::{sessions, unswept_session};
 use crate::inode::mode_bits;
 use crate::layout::{
     self, COOKIE_FIRST, Inode, REMOVED_BLOCKS_MAX, SUPERBLOCK_KEY, Superblock, mark, table,
@@ -195,6 +195,10 @@ impl Service for FileSystem {
 
     fn begin_at_level(&self, state: &mut Tree, level: u32) {
         level::begin(state, level, self.founders);
+        // A later sweep would take the locks and files of a new session with the same number.
+        while let Some(session) = unswept_session(state) {
+            self.session_closed(state, session, Wall(0), &mut Vec::new());
+        }
     }
 }
 

@@ -4,6 +4,7 @@ use bftfs_fs::{
     Errno, FileSystem, Ino, Lock, LockKind, Operation, RELEASES_MAX, ROOT, RegisteredClient,
     RenameMode, Response, Rule,
 };
+use bftfs_proto::service::Service as _;
 use bftfs_proto::types::{ClientId, SessionId};
 
 use super::harness::{
@@ -340,6 +341,28 @@ fn a_new_cluster_releases_what_sessions_of_the_old_one_held() {
     let again = by(&mut host, 1).make(create(ROOT, "f", 0o644)).ino;
     host.root(unlink(ROOT, "f")).expect("removed");
     assert!(!exists(&mut host, again), "there is no subscriber");
+}
+
+#[test]
+fn no_session_of_a_new_cluster_is_swept_for_one_of_the_old() {
+    let mut host = Host::new();
+    host.checked = false;
+    let [locked, large, _] =
+        ["locked", "large", "kept"].map(|name| host.make(create(ROOT, name, 0o644)).ino);
+    for block in 0..8 * PAGE as u64 {
+        host.order(write(large, block << 15, "x")).expect("written");
+    }
+    host.order(unlink_kept(ROOT, "kept")).expect("removed");
+    host.order(unlink(ROOT, "large")).expect("removed");
+    host.begin_anew();
+    host.service.begin_at_level(&mut host.tree, 2);
+
+    let lock = Lock { start: 0, end: 9, kind: LockKind::Write, owner: 5, pid: 7 };
+    let take = |host: &mut Host| host.order(Operation::SetLock { ino: locked, lock, wait: false });
+    assert_eq!(take(by(&mut host, 1)), Ok(Response::Locked { any: true }));
+    for _ in 0..8 {
+        assert_eq!(take(by(&mut host, 2)), Err(Errno::EAGAIN));
+    }
 }
 
 #[test]
