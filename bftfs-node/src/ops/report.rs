@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bftfs_net::counters::CounterReport;
-use bftfs_proto::config::CHECKPOINT_INTERVAL_SEQS;
+use bftfs_proto::config::{CHECKPOINT_INTERVAL_SEQS, quorum};
 use bftfs_proto::replica::ReplicaStatus;
 use rustix::time::{ClockId, clock_gettime};
 use serde::Serialize;
@@ -75,6 +75,7 @@ impl StatusReport {
             () if *diverged => "its state differs from that of a quorum",
             () if listening.is_some() => "it recovers without its state and does not vote",
             () if *transferring => "it fetches the state from other replicas",
+            () if !self.hears_quorum() => "it hears fewer replicas than a quorum",
             () if !active => return Some(format!("view {view} has not begun")),
             () if lag > LAG_MAX => return Some(format!("it is {lag} batches behind")),
             () if self.replica.promises.silent_ms > 0 => {
@@ -83,6 +84,14 @@ impl StatusReport {
             () => return None,
         };
         Some(why.to_owned())
+    }
+
+    /// Whether a quorum, including this replica, is connected and has said how far it is. Without,
+    /// the lag is unknown.
+    fn hears_quorum(&self) -> bool {
+        let peers = self.replica.peers.iter();
+        let heard = peers.filter(|peer| self.connected.contains(&format!("replica {}", peer.id)));
+        heard.count() + 1 >= quorum(self.replicas)
     }
 
     /// The number of batches that this replica has not executed although others have. At least one

@@ -10,13 +10,15 @@ use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
 use bftfs_certs::{Subject, cluster_path, leaf_paths, renew_id};
-use bftfs_dev::free_ports;
+use bftfs_dev::{free_ports, wait_until};
 use bftfs_fs::{Call, Credentials, FileSystem, Operation, decode_outcome};
 use bftfs_net::{ClientHandle, ClusterFile};
 use bftfs_node::startup::{Node, Paths};
+use bftfs_ops::{OperatorCommand, ask};
 use bftfs_proto::client::How;
 use bftfs_proto::service::{Context, Service as _};
 use bftfs_proto::types::{ReplicaId, Seq, SessionId};
+use serde_json::Value;
 use tempfile::TempDir;
 
 use crate::listing::Seen;
@@ -153,6 +155,9 @@ fn the_directories_of_every_release_are_exported_whole_and_stay_unchanged() {
             succeed(&mut cluster.export(id, &format!("{id}.archive")));
             assert!(files(&data) == before, "the export changed a directory of {release}");
         }
+        let [stopped, killed] = EXPORTED.map(|(id, _)| cluster.path(&format!("{id}.archive")));
+        let are_equal = fs::read(stopped).unwrap() == fs::read(killed).unwrap();
+        assert!(are_equal, "operators find the right archive of {release} by comparing them");
         renew_id(&cluster.path("ca")).unwrap();
         for (id, _) in EXPORTED {
             cluster.assert_whole(&cluster.restore(&format!("{id}.archive")));
@@ -190,7 +195,7 @@ fn the_cluster_of_da18de4_goes_on_in_place() {
     (first..).zip(&mut file.replicas).for_each(|(port, replica)| replica.address.set_port(port));
     fs::write(cluster_path(&ca), file.to_toml()).unwrap();
     let run = |id| Running(cluster.node("run", id, &format!("data/{id}")).spawn().unwrap());
-    let _replicas: Vec<_> = (0..4).map(run).collect();
+    let replicas: Vec<_> = (0..4).map(run).collect();
 
     let (certificate, key) = leaf_paths(&ca, &Subject::Client("admin".into()));
     let client = ClientHandle::spawn(&cluster_path(&ca), &certificate, &key).unwrap();
@@ -202,6 +207,18 @@ fn the_cluster_of_da18de4_goes_on_in_place() {
     });
     cluster.assert_whole(&seen);
     assert!(seen.is_locked && seen.unnamed == 1, "the sessions go on");
+
+    // Whoever upgrades stops the next replica when the last one is ready.
+    let is_ready = |id| {
+        let status = ask(&cluster.path(&format!("data/{id}/status.sock")), OperatorCommand::Status);
+        let status: Value = serde_json::from_str(&status.ok()?).unwrap();
+        (status["promises"]["silent_ms"] == 0).then(|| status["unready"].is_null())
+    };
+    assert!(wait_until(PATIENCE, || (0..4).all(|id| is_ready(id) == Some(true))));
+    drop(replicas);
+    let _alone = run(0);
+    assert!(wait_until(PATIENCE, || is_ready(0).is_some()));
+    assert_eq!(is_ready(0), Some(false), "it reaches no other replica");
 }
 
 #[test]
