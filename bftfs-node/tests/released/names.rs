@@ -1,7 +1,8 @@
-//! Code that was written for release 0905bbe.
-#![expect(deprecated, reason = "these are its names")]
+//! Code that was written for the releases.
+#![expect(deprecated, reason = "these are the names of 0905bbe")]
 
 use bftfs_certs::Plan;
+use bftfs_fs::behind::BehindSettings;
 use bftfs_fs::{
     Call, Damage, Entry, FileSystem, Ino, Malformed, Operation, ROOT, Reply, Touch, check,
     decode_outcome, encode_outcome, nudged_file, registry,
@@ -20,6 +21,22 @@ const _: [fn(&Replica<FileSystem>) -> bool; 2] = [Replica::is_listening, Replica
 const _: Record = Record::Recovery(Recovery::Begun);
 const _: () = assert!(VIEW_CHANGE_ACCEPTED_MAX == ACCEPTED_PER_SEQ_MAX * WINDOW_SLOTS);
 const _: () = assert!(VIEW_MAX.0 == 1 << 62 && size_of_val(&verify) == 0);
+
+// Programs of da18de4 build these, so they must not grow. scripts/semver lets the structs of
+// bftfs-fs grow; the others that programs build are encoded, and `released` has their bytes.
+const _: BehindSettings =
+    BehindSettings { delegates: true, commit_nanos: 0, patience_nanos: 0, bytes_max: 0 };
+const _: FileSystem = FileSystem {
+    capacity_bytes: 0,
+    capacity_inodes: 0,
+    memory_bytes: 0,
+    root_uid: 0,
+    root_gid: 0,
+    root_mode: 0,
+    administrators: Vec::new(),
+    founders: 1,
+    level_of: Operation::level,
+};
 
 #[test]
 fn the_names_of_0905bbe_keep_their_meaning() {
