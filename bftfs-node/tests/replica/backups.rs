@@ -159,6 +159,17 @@ fn backups_under_load_are_listed_verified_and_pruned() {
     assert!((0..acknowledged).all(|number| lookup(&alice, &number.to_string()).is_ok()));
 }
 
+/// No client has a request for which the other replicas would give up the primary.
+#[test]
+fn an_idle_cluster_is_backed_up_without_its_primary() {
+    let mut cluster = Cluster::start(4);
+    cluster.back_up(0, "1min").unwrap();
+    let primary = cluster.wait_until(0, |_| true)["primary"].as_u64().unwrap();
+    let primary = usize::try_from(primary).unwrap();
+    cluster.kill(primary);
+    cluster.back_up((primary + 2) % 4, "1min").unwrap();
+}
+
 #[test]
 fn no_backup_is_made_without_a_replica_a_state_or_a_quorum() {
     let mut cluster = Cluster::format(4, None, LEVEL);
