@@ -231,7 +231,8 @@ fn run(command: Command) -> anyhow::Result<()> {
             let file = renew_id_at_level(&dir, level).context("the cluster keeps its id")?;
             println!("cluster \"{}\" has the new id {}", file.name, file.id);
             println!("its former cluster file is kept as {}", old.display());
-            println!("{}", AFTER_NEW_ID.replace("FILE", &file.path.display().to_string()));
+            let steps = AFTER_NEW_ID.replace("FILE", &file.path.display().to_string());
+            println!("{}", steps.replace("by FORMER", &format!("by {}", old.display())));
         }
         Command::Show { dir } => show(&dir, &ClusterFile::load(&cluster_path(&dir))?),
     }
@@ -335,7 +336,7 @@ const AFTER_NEW_ID: &str = "\
 Now, on every machine of the cluster:
   1. unmount the file system, stop the replicas, and move their data directories away
   2. replace the old cluster file with FILE, unless it is the same file
-  3. for each replica: bftfs-node restore --from BACKUPS --signed-by FORMER-FILE ...
+  3. for each replica: bftfs-node restore --from BACKUPS --signed-by FORMER ...
      or bftfs-node format --import ARCHIVE ..., all with the same backup or archive
      (without --import, the cluster starts empty)
   4. start the replicas and mount again. Certificates and keys stay valid

@@ -28,3 +28,13 @@ fn a_script_is_warned_of_full_access() {
     let listed = done(dir.path(), &["show"]);
     assert!(listed.contains("\"carol\"") && !listed.contains("\"dave\""), "{listed}");
 }
+
+#[test]
+fn new_id_names_the_file_that_proves_backups() {
+    let dir = tempfile::tempdir().unwrap();
+    done(dir.path(), &["init"]);
+    let former = std::fs::read(dir.path().join("cluster.toml")).unwrap();
+    let said = done(dir.path(), &["new-id"]);
+    let named = said.split_whitespace().skip_while(|word| *word != "--signed-by").nth(1);
+    assert_eq!(std::fs::read(named.unwrap()).ok(), Some(former), "{said}");
+}
