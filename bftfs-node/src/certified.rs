@@ -104,12 +104,19 @@ impl Certified {
         Ok(cluster)
     }
 
-    /// Takes over the steps from an earlier checkpoint that the replicas have forgotten since.
+    /// Takes over the steps from an earlier checkpoint that the replicas have forgotten since, as far
+    /// as they lead to the known ones: `earlier` may be forged.
     pub(crate) fn inherit_chain(&mut self, earlier: &Self) {
-        let Some(first) = self.chain.first() else { return };
-        let leads = |step: &Succession| step.change.history(&step.before) == first.before;
-        if let Some(last) = earlier.chain.iter().position(leads) {
-            self.chain.splice(..0, earlier.chain[..=last].iter().cloned());
+        let Some(mut first) = self.chain.first() else { return };
+        let mut inherited = Vec::new();
+        for step in earlier.chain.iter().rev() {
+            if first.generation.checked_sub(1) == Some(step.generation)
+                && step.change.history(&step.before) == first.before
+            {
+                inherited.push(step.clone());
+                first = step;
+            }
         }
+        self.chain.splice(..0, inherited.into_iter().rev());
     }
 }

@@ -4,6 +4,7 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::time::Duration;
 
+use anyhow::ensure;
 use bftfs_net::ClusterFile;
 use bftfs_proto::types::ReplicaId;
 use clap::{Args, Subcommand};
@@ -16,7 +17,7 @@ use super::prune::{Policy, Pruned, prune};
 use super::restore::{Restore, restore};
 use super::summary::Summary;
 use super::take::{Taken, fresh_checkpoint, previous, take};
-use super::verify::{Verdict, verify};
+use super::verify::{Verdict, Verified, verify};
 use crate::startup::Paths;
 
 /// The arguments of `bftfs-node backup`.
@@ -65,6 +66,10 @@ enum Command {
         #[arg(long, value_name = "FILE", default_value = "/etc/bftfs/cluster.toml")]
         #[arg(visible_alias = "cluster")]
         signed_by: PathBuf,
+        /// Also accept backups that were signed with keys which the replicas no longer have. Whoever
+        /// has collected these keys can have forged them
+        #[arg(long)]
+        accept_former_keys: bool,
     },
     /// Remove backups, and the blocks that no other one needs
     Prune {
@@ -99,8 +104,8 @@ pub(crate) fn run(backup: &Backup) -> anyhow::Result<ExitCode> {
             true
         }
         Some(Command::List(common)) => list(common)?,
-        Some(Command::Verify { common, name, signed_by }) => {
-            check(common, name.as_deref(), signed_by)?
+        Some(Command::Verify { common, name, signed_by, accept_former_keys }) => {
+            check(common, name.as_deref(), signed_by, *accept_former_keys)?
         }
         Some(Command::Prune { common, policy }) => {
             remove(common, policy)?;
@@ -163,18 +168,36 @@ fn list(common: &Common) -> anyhow::Result<bool> {
 }
 
 /// Returns whether all is intact.
-fn check(common: &Common, name: Option<&str>, signed_by: &Path) -> anyhow::Result<bool> {
+fn check(
+    common: &Common,
+    name: Option<&str>,
+    signed_by: &Path,
+    accept_former_keys: bool,
+) -> anyhow::Result<bool> {
     let file = ClusterFile::load(signed_by)?;
     let found = verify(&Directory::open(&common.dir, Access::Read)?, &file, name)?;
     if common.json {
-        return print_json(&found).map(|()| found.is_intact());
+        print_json(&found)?;
+    } else {
+        print_verdicts(&found);
     }
+    let is_unproven = !accept_former_keys && found.backups.iter().any(Verdict::has_former_keys);
+    ensure!(
+        !(is_unproven && found.is_intact()),
+        "whoever has collected former keys can have forged the backups that are signed with them. \
+         If these keys were destroyed, add --accept-former-keys"
+    );
+    Ok(found.is_intact())
+}
+
+fn print_verdicts(found: &Verified) {
     found.damages.iter().for_each(|damage| println!("{damage}"));
-    for Verdict { name, signed, error } in &found.backups {
-        let has_former = signed.as_ref().is_some_and(|signed| signed.former_keys);
+    for verdict @ Verdict { name, error, .. } in &found.backups {
         match error {
             Some(error) => println!("{name}: CANNOT BE RESTORED: {error}"),
-            None if has_former => println!("{name}: intact, signed with former keys"),
+            None if verdict.has_former_keys() => {
+                println!("{name}: intact, signed with former keys");
+            }
             None => println!("{name}: intact and signed"),
         }
     }
@@ -184,7 +207,6 @@ fn check(common: &Common, name: Option<&str>, signed_by: &Path) -> anyhow::Resul
              backup prune --compact` then removes the damaged copies"
         );
     }
-    Ok(found.is_intact())
 }
 
 fn remove(common: &Common, policy: &Policy) -> anyhow::Result<()> {

@@ -135,8 +135,12 @@ impl Directory {
 /// NFS locks only files, and exclusively only those that are open for writing.
 fn lock(dir: &Path, access: Access) -> io::Result<Option<File>> {
     let writes = access != Access::Read;
-    let mut options = File::options();
-    let file = match options.read(true).write(writes).create(writes).open(dir.join("lock")) {
+    let (path, mut options) = (dir.join("lock"), File::options());
+    // Opening a named pipe would wait for ever.
+    if fs::symlink_metadata(&path).is_ok_and(|found| !found.is_file()) {
+        return Err(io::Error::other(format!("{} is not a regular file", path.display())));
+    }
+    let file = match options.read(true).write(writes).create(writes).open(path) {
         // A copy, which no command has changed.
         Err(error) if error.kind() == io::ErrorKind::NotFound && !writes => return Ok(None),
         opened => opened?,

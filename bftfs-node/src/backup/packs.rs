@@ -94,10 +94,15 @@ impl Packs {
                 Err(error) => failure = Some(error),
             }
         }
-        Err(failure.unwrap_or_else(|| match self.unusable.first() {
+        Err(failure.unwrap_or_else(|| self.missing(digest)))
+    }
+
+    /// The error for a block of which there is no copy.
+    pub(super) fn missing(&self, digest: &Digest) -> anyhow::Error {
+        match self.unusable.first() {
             Some((_, why)) => anyhow!("block {digest} is missing, and {why}"),
             None => anyhow!("block {digest} is missing"),
-        }))
+        }
     }
 
     /// The length of a block in bytes; 0 if it is missing.

@@ -6,19 +6,20 @@
 use std::collections::HashSet;
 use std::time::Duration;
 
-use anyhow::Context as _;
+use anyhow::{Context as _, ensure};
 use bftfs_state::Digest;
 use serde::Serialize;
 
 use super::directory::Directory;
 use super::packs::{Packs, Place, blocks_of, remove_unfinished};
+use crate::certified::Certified;
 use crate::tools::progress_bar;
 
 /// A pack is written anew when more than one in so many of its bytes are dead.
 const DEAD_PART: u64 = 5;
 
-const UNKNOWN: &str = "nothing was removed, because it is unknown which blocks this backup needs. \
-                       Name it to have it removed";
+const BROKEN: &str = "nothing was removed, because this backup is not whole. Bring back what it \
+                      lacks, or name it to have it removed";
 
 /// What to remove.
 #[derive(Clone, Debug, Default, clap::Args)]
@@ -58,13 +59,20 @@ pub(super) fn prune(dir: &Directory, policy: &Policy) -> anyhow::Result<Pruned> 
     let packs = dir.packs()?;
     let (mut kept, mut live, mut newest) = (Vec::new(), HashSet::new(), None);
     for (place, name) in (0..).zip(rest.into_iter().rev()) {
-        let unknown = || format!("backup {name}: {UNKNOWN}");
-        let root = dir.read(&name).with_context(unknown)?.root;
-        let age = newest.get_or_insert(root.time).0.saturating_sub(root.time.0);
+        let broken = || format!("backup {name}: {BROKEN}");
+        let Certified { cluster, root, .. } = dir.read(&name).with_context(broken)?;
+        let (id, time) = *newest.get_or_insert((cluster, root.time));
+        // Backups are ordered by their batches, and each id counts those anew.
+        ensure!(
+            cluster == id || (policy.keep, policy.keep_within) == (None, None),
+            "nothing was removed, because backup {name} is of another cluster than the last one \
+             in `bftfs-node backup list`: name the backups to remove"
+        );
+        let age = time.0.saturating_sub(root.time.0);
         let by_count = policy.keep.map(|keep| place < keep);
         let by_age = policy.keep_within.map(|within| Duration::from_nanos(age) <= within);
         if by_count.into_iter().chain(by_age).max().unwrap_or(true) {
-            blocks_of(root.service, &mut live, |page| packs.read(page)).with_context(unknown)?;
+            keep_blocks(&packs, root.service, &mut live).with_context(broken)?;
             kept.push(name);
         } else {
             removed.push(name);
@@ -79,6 +87,14 @@ pub(super) fn prune(dir: &Directory, policy: &Policy) -> anyhow::Result<Pruned> 
     dir.remove(&removed)?;
     let freed_bytes = sweep(dir, &packs, &live, policy.compact)?;
     Ok(Pruned { removed, kept, freed_bytes })
+}
+
+/// Adds the blocks of a backup to `live`. One that lacks a block must not displace a whole one, and
+/// the block may be in a pack that only seems unusable.
+fn keep_blocks(packs: &Packs, root: Digest, live: &mut HashSet<Digest>) -> anyhow::Result<()> {
+    let blocks = blocks_of(root, live, |page| packs.read(page))?;
+    let missing = blocks.iter().find(|digest| packs.copies(digest).is_empty());
+    missing.map_or(Ok(()), |digest| Err(packs.missing(digest)))
 }
 
 /// The blocks of a pack.

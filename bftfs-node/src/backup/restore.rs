@@ -82,6 +82,7 @@ pub(super) fn restore(paths: &Paths, me: ReplicaId, what: &Restore) -> anyhow::R
     );
     used_ids::check(&paths.data, &member.owner)?;
     let signed = backup.check(&old).with_context(refused)?;
+    check_clients(&old, &member.file).with_context(refused)?;
     ensure!(
         !signed.former_keys || what.accept_former_keys,
         "{}: its signers have other keys by now, and whoever has collected the former ones can \
@@ -93,6 +94,21 @@ pub(super) fn restore(paths: &Paths, me: ReplicaId, what: &Restore) -> anyhow::R
     let admitted = create(paths, &member, &backup, &dir.packs()?).with_context(refused)?;
     used_ids::note(&paths.data, &member.owner);
     Ok(Restored { cluster_name: old.name, backup: Summary::of(&backup), signed, admitted })
+}
+
+/// Rules belong to the ids of clients, and `bftfs-certs init` assigns those by order.
+fn check_clients(old: &ClusterFile, new: &ClusterFile) -> anyhow::Result<()> {
+    for (id, client) in &old.clients {
+        let found = new.clients.iter().find(|(_, other)| other.name == client.name);
+        ensure!(
+            found.is_none_or(|(now, _)| now == id),
+            "client {} had the id {id}, and has another one in {}, so it would not get its own \
+             rule: give it that id there, on all machines",
+            client.name,
+            new.path.display()
+        );
+    }
+    Ok(())
 }
 
 fn create(

@@ -2,9 +2,12 @@
 
 mod crashes;
 mod forgeries;
+mod pruning;
 
 use std::fs;
 use std::path::{Path, PathBuf};
+use std::sync::Barrier;
+use std::thread;
 use std::time::Duration;
 
 use bftfs_certs::{ClusterPlan, Subject, cluster_path, init, leaf_paths, renew_id};
@@ -251,32 +254,29 @@ fn damaged_and_lost_blocks_are_copied_again() {
     assert!(world.verify(&world.backups()).is_intact());
 }
 
+/// The keys of the replicas were lost, so `bftfs-certs init` has made a new cluster file.
 #[test]
-fn prune_keeps_what_any_option_keeps_and_frees_the_rest() {
+fn no_client_gets_the_rule_of_another() {
     let mut world = World::new();
-    let mut names = Vec::new();
-    for _ in 0..6 {
-        (0..10).for_each(|block| world.write(block, BLOCK));
-        names.push(world.back_up().backup.name);
-    }
-    let kept = |policy: &Policy| prune(&world.open(&world.backups()), policy).unwrap().kept;
-    let (whole, none) = (world.size(), Policy::default());
-    let hours = |hours| Some(Duration::from_hours(hours));
-    assert_eq!(kept(&none), names);
-    assert_eq!(kept(&Policy { keep: Some(1), dry_run: true, ..none.clone() }), names[5..]);
-    assert_eq!(world.size(), whole);
-    assert_eq!(
-        kept(&Policy { keep: Some(1), keep_within: hours(100), ..none.clone() }),
-        names[1..]
-    );
-    assert_eq!(kept(&Policy { keep: Some(4), keep_within: hours(1), ..none.clone() }), names[2..]);
+    world.back_up();
+    let mut former = world.first.clone();
+    let clients = former.clients.keys().zip(former.clients.values().rev());
+    former.clients = clients.map(|(id, client)| (*id, client.clone())).collect();
+    let said = world.restore(&former, false).unwrap_err();
+    assert!(said.contains("client admin had the id 1"), "{said}");
+}
 
-    flip(&world.backups().join("backups").join(&names[5]), 20);
-    let (before, two) = (world.size(), Policy { keep: Some(2), ..none.clone() });
-    let said = prune(&world.open(&world.backups()), &two).unwrap_err().to_string();
-    assert!(said.contains("nothing was removed") && world.size() == before, "{said}");
-    assert_eq!(kept(&Policy { names: names[5..].to_vec(), ..two }), names[3..5]);
-    assert!(world.size() < whole / 3 + 1000 && world.verify(&world.backups()).is_intact());
-    let outside = Policy { names: vec!["../lock".into()], ..none };
-    assert!(prune(&world.open(&world.backups()), &outside).is_err());
+#[test]
+fn commands_that_begin_at_once_share_a_new_directory() {
+    let (top, barrier) = (record::memory(), Barrier::new(4));
+    let open = |round: u32| {
+        barrier.wait();
+        Directory::open(&top.path().join(format!("{round}/a/b/c")), Access::Create).err()
+    };
+    let errors: Vec<_> = thread::scope(|scope| {
+        let all = || (0..200).filter_map(open).collect::<Vec<_>>();
+        let threads = [(); 4].map(|()| scope.spawn(all));
+        threads.into_iter().flat_map(|thread| thread.join().unwrap()).collect()
+    });
+    assert!(errors.is_empty(), "{:#}", errors[0]);
 }

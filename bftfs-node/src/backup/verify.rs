@@ -33,6 +33,12 @@ pub(super) struct Verdict {
     pub(super) error: Option<String>,
 }
 
+impl Verdict {
+    pub(super) fn has_former_keys(&self) -> bool {
+        self.signed.as_ref().is_some_and(|signed| signed.former_keys)
+    }
+}
+
 impl Verified {
     pub(super) fn is_intact(&self) -> bool {
         self.damages.is_empty() && self.backups.iter().all(|backup| backup.error.is_none())
@@ -64,15 +70,14 @@ pub(super) fn verify(
 /// Reads each value once, however many backups have it.
 struct Reading {
     packs: Arc<Packs>,
-    /// The offsets that were read, each with its pack.
-    read: HashSet<(usize, u64)>,
+    read: HashSet<Place>,
     damaged: HashSet<Place>,
 }
 
 impl Reading {
     /// Reads copies in the order in which they are on the disk, and describes the damaged ones.
     fn read(&mut self, mut places: Vec<Place>) -> Vec<String> {
-        places.retain(|place| self.read.insert((place.pack, place.at)));
+        places.retain(|place| self.read.insert(*place));
         places.sort_unstable_by_key(|place| (place.pack, place.at));
         let bar = progress_bar("checking");
         bar.set_length(places.iter().map(|place| u64::from(place.len)).sum());

@@ -27,7 +27,8 @@ pub(crate) fn make_directory(path: &Path) -> Result<(), DataError> {
     let parent = parent.unwrap_or_else(|| Path::new("."));
     if !exists(path)? {
         make_directory(parent)?;
-        fs::create_dir(path).map_err(DataError::io("create the directory", path))?;
+        // Another command may create it at the same time.
+        fs::create_dir_all(path).map_err(DataError::io("create the directory", path))?;
     }
     match sync_directory(parent) {
         // A parent that this user cannot read was not created here.

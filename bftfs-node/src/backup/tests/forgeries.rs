@@ -1,8 +1,14 @@
 //! What the keeper of the backups can do to them.
 
+use std::process::ExitCode;
+
 use bftfs_proto::members::FORMER_KEYS_MAX;
+use bftfs_state::value_digest;
+use clap::Parser;
+use rustix::fs::{CWD, FileType, Mode, mknodat};
 
 use super::*;
+use crate::backup::{Backup, run};
 use crate::certified::Unproven;
 
 fn with_backup() -> World {
@@ -63,6 +69,43 @@ fn a_changed_file_with_new_hashes_is_refused() {
     }
 }
 
+/// An empty block is valid, and begins where the next one does.
+#[test]
+fn an_empty_block_hides_no_altered_one() {
+    let mut world = World::new();
+    (0..30).for_each(|block| world.write(block, BLOCK));
+    world.back_up();
+    let (dir, empty) = (world.open(&world.backups()), value_digest(&[]));
+    let (packs, mut writer) = (dir.packs().unwrap(), dir.writer());
+    let last = packs.places.iter().rfind(|place| place.len as usize == BLOCK).unwrap();
+    assert!(last.digest > empty);
+    for place in &packs.places {
+        let mut bytes = packs.read_at(place).unwrap().to_vec();
+        if place == last {
+            writer.add(&empty, &[]).unwrap();
+            bytes[0] ^= 1;
+        }
+        writer.add(&place.digest, &bytes).unwrap();
+    }
+    writer.finish().unwrap();
+    packs.names.iter().for_each(|name| packs.disk.remove(name).unwrap());
+    let found = verify(&dir, &world.first, None).unwrap();
+    assert!(found.damages.len() == 1 && found.backups[0].error.is_some(), "{found:?}");
+}
+
+#[test]
+fn a_named_pipe_is_not_taken_for_the_lock() {
+    let world = with_backup();
+    let lock = world.backups().join("lock");
+    fs::remove_file(&lock).unwrap();
+    mknodat(CWD, &lock, FileType::Fifo, Mode::RWXU, 0).unwrap();
+    // Opening it only for reading would wait for ever.
+    for access in [Access::Change, Access::Read] {
+        let said = format!("{:#}", Directory::open(&world.backups(), access).unwrap_err());
+        assert!(said.contains("is not a regular file"), "{said}");
+    }
+}
+
 #[test]
 fn an_old_backup_does_not_pass_for_a_new_one() {
     let world = with_backup();
@@ -112,6 +155,38 @@ fn a_backup_with_former_keys_is_restored_only_on_request() {
     let said = world.restore(&world.file, true).unwrap_err();
     assert!(said.contains("use an older cluster file"), "{said}");
     world.restore(&world.first, false).unwrap();
+}
+
+#[test]
+fn verify_accepts_former_keys_only_on_request() {
+    #[derive(Parser)]
+    struct Line {
+        #[command(flatten)]
+        backup: Backup,
+    }
+    let mut world = with_backup();
+    (0..4).for_each(|_| world.refresh());
+    let (dir, file) = (world.backups(), world.dir.path().join("present.toml"));
+    fs::write(&file, world.file.to_toml()).unwrap();
+    let line = ["backup", "verify", dir.to_str().unwrap(), "--signed-by", file.to_str().unwrap()];
+    let check = |more: &[&str]| run(&Line::parse_from([&line, more].concat()).backup);
+    let said = check(&[]).unwrap_err().to_string();
+    assert!(said.contains("--accept-former-keys"), "{said}");
+    assert_eq!(check(&["--accept-former-keys"]).unwrap(), ExitCode::SUCCESS);
+}
+
+#[test]
+fn an_altered_backup_does_not_spoil_the_next_one() {
+    let mut world = World::new();
+    (0..5).for_each(|_| world.refresh());
+    let (mut earlier, file) = (world.checkpoint(), world.file.clone());
+    (0..5).for_each(|_| world.refresh());
+    let whole = world.checkpoint();
+    earlier.chain[1].generation = 99;
+    let mut backup = Certified { chain: whole.chain[4..].to_vec(), ..whole.clone() };
+    backup.inherit_chain(&earlier);
+    assert_eq!(backup.check(&file).map(drop), Ok(()));
+    assert_eq!(backup.chain, whole.chain[2..]);
 }
 
 #[test]
