@@ -240,27 +240,24 @@ fn revoke_a_client(testbed: &Testbed) -> Result<()> {
     mount.unmount()
 }
 
-/// Exports the file system of one replica, and makes the data directory of a new cluster from it.
+/// Makes a backup beside a replica, and the data directory of a new cluster from it.
 fn back_up(testbed: &Testbed) -> Result<()> {
     let cluster = &testbed.cluster;
-    let (own, archive) = (cluster.replica_dir(BROKEN), cluster.dir().join("backup"));
-    cluster.replica(BROKEN)?.stop()?;
+    let (own, backups) = (cluster.replica_dir(BROKEN), cluster.dir().join("backups"));
     let node = |verb: &str, cluster_file: &Path, data: &Path| -> Result<Command> {
         let mut node = Command::new(find("bftfs-node")?);
-        node.arg(verb).arg("--cluster").arg(cluster_file);
-        node.arg("--id").arg(BROKEN.to_string()).arg("--data").arg(data);
+        node.arg(verb).arg("--cluster").arg(cluster_file).arg("--data").arg(data);
         Ok(node)
     };
-    let export = &mut node("export", &cluster.cluster_file(), &own.join("data"))?;
-    run_command(export.arg("--out").arg(&archive))?;
-    cluster.restart(BROKEN)?;
+    let mut backup = node("backup", &cluster.cluster_file(), &own.join("data"))?;
+    run_command(backup.arg("--to").arg(&backups))?;
     let new = cluster.dir().join("new");
     fs::create_dir(&new)?;
     for name in ["cluster.toml", "ca.crt", "ca.key"] {
         fs::copy(cluster.dir().join(name), new.join(name)).with_context(|| name.to_owned())?;
     }
     run_command(Command::new(find("bftfs-certs")?).args(["new-id", "--dir"]).arg(&new))?;
-    let mut format = node("format", &new.join("cluster.toml"), &new.join("data"))?;
-    format.arg("--cert").arg(own.join("replica.crt")).arg("--key").arg(own.join("replica.key"));
-    run_command(format.arg("--import").arg(&archive))
+    let mut restore = node("restore", &new.join("cluster.toml"), &new.join("data"))?;
+    restore.arg("--cert").arg(own.join("replica.crt")).arg("--key").arg(own.join("replica.key"));
+    run_command(restore.arg("--from").arg(&backups).arg("--signed-by").arg(cluster.cluster_file()))
 }

@@ -68,7 +68,7 @@ impl Cluster {
         let mut init = cluster.program("bftfs-certs", &["init", "--dir", "keys", "--host"]);
         init.args(addresses).arg("--client").args(MOUNTS);
         cluster.run("alice", init)?;
-        cluster.format(&[])?;
+        cluster.format(&["format"])?;
         cluster.confine()?;
         (0..MOUNTS.len()).try_for_each(|mount| cluster.mount(mount))?;
         Ok(cluster)
@@ -113,7 +113,7 @@ impl Cluster {
     }
 
     pub(crate) fn start_replica(&self, host: &'static str) -> Result<()> {
-        self.spawn(host, self.node("run", host))
+        self.spawn(host, self.node(&["run"], host))
     }
 
     /// Mounts with the default options, in place of a dead mount if there is one.
@@ -150,23 +150,50 @@ impl Cluster {
 
     /// Makes a backup of the unmounted cluster, and replaces it by one that starts from that.
     pub(crate) fn back_up_and_restore(&self) -> Result<()> {
+        // The programs of da18de4 only have archives.
+        let has_backups =
+            self.program("bftfs-node", &["help", "backup"]).output()?.status.success();
+        let restore = if has_backups {
+            self.back_up()?;
+            &["restore", "--from", "backups", "--signed-by", "former.toml"][..]
+        } else {
+            self.export()?;
+            &["format", "--import", "archive"]
+        };
+        fs::rename(self.dir.join("data"), self.dir.join("data-before-restore"))?;
+        fs::copy(self.dir.join("keys/cluster.toml"), self.dir.join("former.toml"))?;
+        self.run("alice", self.program("bftfs-certs", &["new-id", "--dir", "keys"]))?;
+        self.format(restore)
+    }
+
+    /// Makes a backup beside a running replica, and stops all.
+    fn back_up(&self) -> Result<()> {
+        let mut backup = self.program("bftfs-node", &["backup", "--cluster", "keys/cluster.toml"]);
+        backup.args(["--to", "backups", "--data"]).arg(Path::new("data").join(REPLICAS[0]));
+        self.run(REPLICAS[0], backup)?;
+        self.stop_replicas(0)
+    }
+
+    /// Stops all replicas, and exports an archive.
+    fn export(&self) -> Result<()> {
         // An archive is as old as its replica, and up to f replicas may lag.
         let executed = |id: &usize| {
             let socket = self.dir.join("data").join(REPLICAS[*id]).join("status.sock");
             query(&socket).ok().map(|counters| counters.last_executed)
         };
         let id = (0..REPLICAS.len()).max_by_key(executed).context("there are replicas")?;
-        for host in REPLICAS.iter().cycle().skip(id).take(REPLICAS.len()) {
-            self.signal(host, Signal::TERM)?;
-            self.wait(host)?;
-        }
+        self.stop_replicas(id)?;
         let mut export = self.program("bftfs-node", &["export", "--cluster", "keys/cluster.toml"]);
         export.args(["--id", &id.to_string(), "--out", "archive", "--data"]);
         export.arg(Path::new("data").join(REPLICAS[id]));
-        self.run(REPLICAS[id], export)?;
-        fs::rename(self.dir.join("data"), self.dir.join("data-before-restore"))?;
-        self.run("alice", self.program("bftfs-certs", &["new-id", "--dir", "keys"]))?;
-        self.format(&["--import", "archive"])
+        self.run(REPLICAS[id], export)
+    }
+
+    fn stop_replicas(&self, first: usize) -> Result<()> {
+        REPLICAS.iter().cycle().skip(first).take(REPLICAS.len()).try_for_each(|host| {
+            self.signal(host, Signal::TERM)?;
+            self.wait(host).map(drop)
+        })
     }
 
     /// Ends all processes, and leaves nothing mounted.
@@ -185,13 +212,11 @@ impl Cluster {
         self.dir.join("mnt").join(MOUNTS[mount])
     }
 
-    /// Makes the data directories, and starts the replicas.
-    fn format(&self, options: &[&str]) -> Result<()> {
+    /// Makes the data directories with this command, and starts the replicas.
+    fn format(&self, command: &[&str]) -> Result<()> {
         fs::create_dir(self.dir.join("data"))?;
         for host in REPLICAS {
-            let mut format = self.node("format", host);
-            format.args(options);
-            self.run(host, format)?;
+            self.run(host, self.node(command, host))?;
         }
         REPLICAS.into_iter().try_for_each(|host| self.start_replica(host))
     }
@@ -213,9 +238,9 @@ impl Cluster {
         self.run("alice", admin)
     }
 
-    fn node(&self, verb: &str, host: &str) -> Command {
-        let mut command = self.program("bftfs-node", &[verb, "--data", &format!("data/{host}")]);
-        command.args(credentials(host, "replica"));
+    fn node(&self, arguments: &[&str], host: &str) -> Command {
+        let mut command = self.program("bftfs-node", arguments);
+        command.args(["--data", &format!("data/{host}")]).args(credentials(host, "replica"));
         command
     }
 
