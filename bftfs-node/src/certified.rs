@@ -104,8 +104,8 @@ impl Certified {
         Ok(cluster)
     }
 
-    /// Takes over the steps from an earlier checkpoint that the replicas have forgotten since, as far
-    /// as they lead to the known ones: `earlier` may be forged.
+    /// Takes over the steps from an earlier checkpoint that the replicas have forgotten since, as
+    /// far as they lead to the known ones: `earlier` may be forged.
     pub(crate) fn inherit_chain(&mut self, earlier: &Self) {
         let Some(mut first) = self.chain.first() else { return };
         let mut inherited = Vec::new();

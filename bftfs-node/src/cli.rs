@@ -67,8 +67,8 @@ enum Command {
     /// Check a stopped replica's data directory, without changing it. Exit code 0 if it is intact,
     /// 1 if something is damaged, 2 if it cannot be checked
     Verify(Look),
-    /// Add a signed backup to a directory, beside a running replica: everything that the cluster has
-    /// acknowledged so far. Only what is new is copied
+    /// Add a signed backup to a directory, beside a running replica: everything that the cluster
+    /// has acknowledged so far. Only what is new is copied
     Backup(Backup),
     /// Check a backup, and create from it the data directory of a replica of a new cluster
     Restore {
@@ -77,8 +77,9 @@ enum Command {
         #[command(flatten)]
         which: Which,
     },
-    /// Write the file system of a stopped replica to an archive, from which `format --import` starts
-    /// a new cluster. It needs no quorum, is not signed, and reads the directories of every release
+    /// Write the file system of a stopped replica to an archive, from which `format --import`
+    /// starts a new cluster. It needs no quorum, is not signed, and reads the directories of every
+    /// release
     Export {
         #[command(flatten)]
         which: Stopped,

@@ -66,8 +66,8 @@ enum Command {
         #[arg(long, value_name = "FILE", default_value = "/etc/bftfs/cluster.toml")]
         #[arg(visible_alias = "cluster")]
         signed_by: PathBuf,
-        /// Also accept backups that were signed with keys which the replicas no longer have. Whoever
-        /// has collected these keys can have forged them
+        /// Also accept backups that were signed with keys which the replicas no longer have.
+        /// Whoever has collected these keys can have forged them
         #[arg(long)]
         accept_former_keys: bool,
     },

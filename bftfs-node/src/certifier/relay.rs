@@ -2,8 +2,8 @@
 //!
 //! The core forwards a replica's own request only to the primary, and one replica alone cannot
 //! change the view. So in an idle cluster, nobody would replace a primary that is down or ignores
-//! it. The others therefore take a repeated request as they would from a client. Replicas of da18de4
-//! ignore it.
+//! it. The others therefore take a repeated request as they would from a client. Replicas of
+//! da18de4 ignore it.
 
 use std::collections::BTreeMap;
 

@@ -77,7 +77,7 @@ fn a_needed_pack_that_cannot_be_read_at_the_moment_stays() {
     assert!(world.verify(&path).is_intact());
 }
 
-/// After a restore, the numbers of batches begin again. A copy may then get the backups of both ids.
+/// After a restore, the numbers of batches begin again. A copy may get the backups of both ids.
 #[test]
 fn backups_of_another_cluster_do_not_displace_the_newest() {
     let (world, _) = two_backups();
