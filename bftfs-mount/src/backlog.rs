@@ -1,10 +1,13 @@
 //! What a mount has acknowledged and the replicas do not have: the wait for it, and its loss.
 
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::mpsc::{self, RecvTimeoutError};
 use std::time::{Duration, Instant};
 
 use bftfs_fs::{Ino, RETURN_NANOS_MAX, decode_outcome};
+use tracing::error;
 
+use crate::fuse::Extent;
 use crate::rescue::{RescueStatus, Rescuer};
 use crate::session::{Backend, Behind};
 
@@ -20,9 +23,25 @@ const NAMED_MAX: usize = 3;
 pub(crate) struct Backlog<B> {
     pub(crate) behind: Behind<B>,
     pub(crate) rescuer: Rescuer,
+    /// The extents of mapped files that could not be written at the end. Each is one change.
+    lost_extents: AtomicU64,
 }
 
 impl<B: Backend> Backlog<B> {
+    pub(crate) fn new(behind: Behind<B>, rescuer: Rescuer) -> Self {
+        Self { behind, rescuer, lost_extents: AtomicU64::new(0) }
+    }
+
+    /// Counts these pages as lost, and has them saved.
+    pub(crate) fn lose_pages(&self, extents: Vec<Extent>) {
+        let count = extents.len() as u64;
+        if count > 0 {
+            error!("lost {count} changes in mapped files: the replicas did not confirm them");
+            self.rescuer.save_pages(extents);
+            self.lost_extents.fetch_add(count, Ordering::Relaxed);
+        }
+    }
+
     /// Waits until each change so far is at the replicas or lost. Every [`TICK`], `goes_on` is told
     /// what is left. False if that ends the wait, or if the replicas take nothing for `--timeout`.
     pub(crate) fn send(&self, mut goes_on: impl FnMut(String) -> bool) -> bool {
@@ -57,7 +76,7 @@ impl<B: Backend> Backlog<B> {
 
     /// What was lost since the mount began, and where it is. `None` if nothing was.
     pub(crate) fn loss(&self) -> Option<String> {
-        let lost = self.behind.status().lost;
+        let lost = self.behind.status().lost + self.lost_extents.load(Ordering::Relaxed);
         let RescueStatus { directories, unsaved } = self.rescuer.status();
         let mut text = format!("lost {lost} changes");
         let (older, named) = directories.split_at(directories.len().saturating_sub(NAMED_MAX));

@@ -1,12 +1,14 @@
 //! After the unmount: sends what is left, saves what cannot be sent, and says how far that is.
 
 use std::sync::mpsc::RecvTimeoutError;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use tracing::{error, info, warn};
 
 use crate::backlog::{Backlog, TICK};
+use crate::calls::Volume;
 use crate::control::{Followers, News};
+use crate::mappings::Mappings;
 use crate::serve::Watch;
 use crate::session::Backend;
 
@@ -26,6 +28,8 @@ pub(crate) struct Ending<'a, B> {
     watch: &'a Watch,
     followers: &'a Followers,
     ticks: u32,
+    /// No second signal has ended the wait for the replicas.
+    is_wanted: bool,
 }
 
 impl<'a, B: Backend> Ending<'a, B> {
@@ -36,7 +40,19 @@ impl<'a, B: Backend> Ending<'a, B> {
     ) -> Self {
         followers.tell(&News::Ending);
         bftfs_ops::notify_stopping("unmounted", EXTENSION);
-        Self { backlog, watch, followers, ticks: 0 }
+        Self { backlog, watch, followers, ticks: 0, is_wanted: true }
+    }
+
+    /// Writes what mappings have changed. It comes first: a delegation may take it.
+    pub(crate) fn write(&mut self, mappings: &mut Mappings<'_>, volume: &Volume<impl Backend>) {
+        let mut shown = Instant::now();
+        mappings.write(volume, || {
+            if shown.elapsed() >= TICK {
+                shown = Instant::now();
+                self.show("writing what mappings changed; a second signal gives it up".to_owned());
+            }
+            self.goes_on()
+        });
     }
 
     /// Sends while the replicas take changes. The rest is lost.
@@ -46,14 +62,12 @@ impl<'a, B: Backend> Ending<'a, B> {
         if behind.leave(Duration::ZERO) {
             return;
         }
-        let mut is_wanted = true;
         let is_sent = backlog.send(|left| {
             self.show(format!("{left}; a second signal gives them up"));
-            is_wanted = !self.watch.insists_within(Duration::ZERO);
-            is_wanted
+            self.goes_on()
         });
         self.followers.tell(&News::Ending);
-        if !is_wanted {
+        if !self.is_wanted {
             warn!("a second signal ends the wait for the replicas");
         } else if !is_sent {
             warn!("no quorum of replicas took changes within --timeout: the mount gives up");
@@ -99,6 +113,11 @@ impl<'a, B: Backend> Ending<'a, B> {
     pub(crate) fn finish(self) -> Option<String> {
         self.tell_last(&News::Done);
         self.backlog.loss()
+    }
+
+    fn goes_on(&mut self) -> bool {
+        self.is_wanted = self.is_wanted && !self.watch.insists_within(Duration::ZERO);
+        self.is_wanted
     }
 
     fn tell_last(&self, last: &News) {

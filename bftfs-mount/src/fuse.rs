@@ -12,6 +12,7 @@
 mod convert;
 mod filesystem;
 mod kernel;
+mod last_pages;
 mod replies;
 
 use std::fmt;
@@ -25,7 +26,8 @@ use crate::calls::{Policy, Volume};
 use crate::session::Backend;
 use crate::stats::Stats;
 
-use kernel::Kernel;
+pub(crate) use kernel::Kernel;
+pub(crate) use last_pages::Extent;
 
 /// The kernel asks for names and attributes each time (decision 0020).
 const NOT_KEPT: Duration = Duration::ZERO;

@@ -31,6 +31,7 @@ mod ending;
 pub mod fuse;
 pub mod helper;
 mod log;
+mod mappings;
 mod mount_table;
 pub mod mountpoint;
 pub mod ops;

@@ -7,6 +7,8 @@
 //! | `changes.txt` | the lost changes in their order, and where each file is saved |
 //! | `files/` | the files that they changed, under their paths in that directory |
 //! | `inodes/` | those without a path that can be used here, by number |
+//!
+//! Pages of mapped files that could not be written at the end get one too, without `files/`.
 
 mod attempt;
 mod files;
@@ -26,6 +28,8 @@ use bftfs_fs::behind::Rescue;
 use serde::Serialize;
 use tracing::{error, warn};
 
+use crate::fuse::Extent;
+
 pub(crate) use places::RescuePlaces;
 
 /// After this time, what could not be saved is tried again.
@@ -42,9 +46,27 @@ pub(crate) struct RescueStatus {
     pub(crate) unsaved: usize,
 }
 
+/// What one local directory gets.
+#[derive(Debug)]
+enum Loss {
+    Directory(Box<Rescue>),
+    Pages(Arc<[Extent]>),
+}
+
+impl Loss {
+    fn name(&self) -> String {
+        match self {
+            Self::Directory(rescue) => {
+                format!("the directory {}", list::quoted(rescue.directory().0))
+            }
+            Self::Pages(_) => "mapped files".to_owned(),
+        }
+    }
+}
+
 #[derive(Debug)]
 enum Job {
-    Save(Box<Rescue>),
+    Save(Loss),
     Retry(Sender<()>),
 }
 
@@ -69,9 +91,18 @@ impl Rescuer {
 
     /// Has this saved, and returns at once.
     pub(crate) fn save(&self, rescue: Box<Rescue>) {
+        self.add(Loss::Directory(rescue));
+    }
+
+    /// Has pages of mapped files saved, and returns at once.
+    pub(crate) fn save_pages(&self, extents: Vec<Extent>) {
+        self.add(Loss::Pages(extents.into()));
+    }
+
+    fn add(&self, loss: Loss) {
         lock(&self.status).unsaved += 1;
         // If the thread is gone, it counts as unsaved.
-        let _sent = self.jobs.send(Job::Save(rescue));
+        let _sent = self.jobs.send(Job::Save(loss));
     }
 
     /// Has everything tried again that is not saved. The receiver hears when that is over.
@@ -92,12 +123,15 @@ fn lock(status: &Mutex<RescueStatus>) -> MutexGuard<'_, RescueStatus> {
 
 fn work(places: &RescuePlaces, jobs: &Receiver<Job>, status: &Mutex<RescueStatus>) {
     // Only the first failures of each are logged.
-    let is_saved = |rescue: &Rescue, is_new: bool| {
-        let name = list::quoted(rescue.directory().0);
+    let is_saved = |loss: &Loss, is_new: bool| {
         for place in places.all() {
-            match attempt::save(rescue, place, places) {
+            let saved = match loss {
+                Loss::Directory(rescue) => attempt::save(rescue, place, places),
+                Loss::Pages(extents) => attempt::save_pages(extents, place, places),
+            };
+            match saved {
                 Ok(directory) => {
-                    warn!("the lost changes of the directory {name} are saved in {directory:?}");
+                    warn!("the lost changes of {} are saved in {directory:?}", loss.name());
                     let mut status = lock(status);
                     status.directories.push(directory.to_string_lossy().into_owned());
                     status.unsaved -= 1;
@@ -109,23 +143,23 @@ fn work(places: &RescuePlaces, jobs: &Receiver<Job>, status: &Mutex<RescueStatus
         }
         false
     };
-    let mut kept: Vec<Rescue> = Vec::new();
+    let mut kept: Vec<Loss> = Vec::new();
     loop {
         match jobs.recv_timeout(RETRY_PAUSE) {
-            Ok(Job::Save(rescue)) if is_saved(&rescue, true) => {}
-            Ok(Job::Save(rescue)) => {
+            Ok(Job::Save(loss)) if is_saved(&loss, true) => {}
+            Ok(Job::Save(loss)) => {
                 error!(
-                    "the lost changes of the directory {} are only in the memory of this process: \
-                     make room in one of those places. They are tried again every minute",
-                    list::quoted(rescue.directory().0)
+                    "the lost changes of {} are only in the memory of this process: make room in \
+                     one of those places. They are tried again every minute",
+                    loss.name()
                 );
-                kept.push(*rescue);
+                kept.push(loss);
             }
             Ok(Job::Retry(done)) => {
-                kept.retain(|rescue| !is_saved(rescue, false));
+                kept.retain(|loss| !is_saved(loss, false));
                 let _heard = done.send(());
             }
-            Err(RecvTimeoutError::Timeout) => kept.retain(|rescue| !is_saved(rescue, false)),
+            Err(RecvTimeoutError::Timeout) => kept.retain(|loss| !is_saved(loss, false)),
             Err(RecvTimeoutError::Disconnected) => return,
         }
     }

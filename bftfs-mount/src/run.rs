@@ -19,7 +19,8 @@ use crate::calls::{Requester, Volume};
 use crate::cli::Cli;
 use crate::control::{Control, Followers};
 use crate::ending::Ending;
-use crate::fuse::Fuse;
+use crate::fuse::{Fuse, Kernel};
+use crate::mappings::Mappings;
 use crate::ops::{MountFacts, OperatedMount};
 use crate::options::{CacheLevel, MountOptions};
 use crate::rescue::{RescuePlaces, Rescuer};
@@ -117,18 +118,18 @@ pub fn run(cli: Cli) -> Result<(), MountError> {
     let replicas = Replicas { client: client.clone(), timeout: cli.timeout };
     let behind = Behind::new(replicas, behind(&cli, &options, caching));
     let volume = Volume::new(behind.clone(), options.policy(mode));
-    let backlog = Arc::new(Backlog { behind, rescuer });
+    let backlog = Arc::new(Backlog::new(behind, rescuer));
     let (stats, followers) = Default::default();
     let mount =
         Mount { mode, options, mountpoint, cluster, client, backlog, volume, stats, followers };
     let (desk, watch) = mount.prepare(&cli).inspect_err(|_| mount.close())?;
-    let control = mount.begin(&cli, &watch).inspect_err(|_| mount.close())?;
+    let (kernel, control) = mount.begin(&cli, &watch).inspect_err(|_| mount.close())?;
     let served = watch.wait(&mount.mountpoint).or_status(EXIT_SYSTEM);
     let last_control = Control::open_ending(Arc::clone(&mount.backlog), mount.followers.clone());
     // The next mount may want the same sockets.
     drop((desk, control));
     let cleared = mount.clear(&watch);
-    let left = mount.leave(&watch);
+    let left = mount.leave(&watch, &kernel);
     drop(last_control);
     left.and(served).and(cleared).inspect_err(|failure| {
         // The caller prints it on standard error.
@@ -181,8 +182,8 @@ impl Mount {
     }
 
     /// Mounts, and says so.
-    fn begin(&self, cli: &Cli, watch: &Watch) -> Result<Option<Control>, MountError> {
-        self.start(watch).or_status(EXIT_MOUNT)?;
+    fn begin(&self, cli: &Cli, watch: &Watch) -> Result<(Kernel, Option<Control>), MountError> {
+        let kernel = self.start(watch).or_status(EXIT_MOUNT)?;
         let control = mount_table::find(&self.mountpoint).and_then(|mounted| {
             watch.mounted(mounted.device.clone());
             Control::open(&mounted, Arc::clone(&self.backlog), self.followers.clone())
@@ -198,7 +199,7 @@ impl Mount {
             error!("{why:#}");
             self.unmount();
         }
-        Ok(control.ok())
+        Ok((kernel, control.ok()))
     }
 
     /// Fails if the mount has ended without an unmount.
@@ -217,9 +218,10 @@ impl Mount {
 
     /// Mounts, and serves on a thread of its own. The first request of the kernel is answered when
     /// this returns.
-    fn start(&self, watch: &Watch) -> anyhow::Result<()> {
+    fn start(&self, watch: &Watch) -> anyhow::Result<Kernel> {
         let stats = Arc::clone(&self.stats);
         let fuse = Fuse::new(self.volume.clone(), stats, watch.ended());
+        let kernel = fuse.kernel();
         let hint = if rustix::process::geteuid().is_root() {
             "is /dev/fuse there? (modprobe fuse)"
         } else {
@@ -231,7 +233,7 @@ impl Mount {
         let serving = session.spawn().context("cannot start the thread that serves the kernel")?;
         // When dropped, it would unmount whatever is mounted there at that time.
         std::mem::forget(serving);
-        Ok(())
+        Ok(kernel)
     }
 
     fn unmount(&self) {
@@ -281,13 +283,16 @@ impl Mount {
 
     /// Waits for the last answers, sends or saves what is left, and closes the session. Fails if
     /// the mount has ever lost changes.
-    fn leave(&self, watch: &Watch) -> Result<(), MountError> {
+    fn leave(&self, watch: &Watch, kernel: &Kernel) -> Result<(), MountError> {
         let mut ending = Ending::begin(&self.backlog, watch, &self.followers);
+        let mut mappings = Mappings::fetch(&self.volume, kernel);
+        ending.write(&mut mappings, &self.volume);
         if !self.volume.session().wait_idle(IDLE_TIMEOUT) {
             warn!("some requests were not answered before the session was closed");
         }
         ending.send();
         self.close();
+        self.backlog.lose_pages(mappings.unwritten());
         ending.save();
         let lost = |loss| anyhow!("the mount on {} has {loss}", self.mountpoint.display());
         ending.finish().map(lost).map_or(Ok(()), Err).or_status(EXIT_LOST)

@@ -15,8 +15,8 @@ use fuser::{
 };
 
 use super::replies::{self, process};
-use super::{FILE_FLAGS, Fuse, GENERATION, NOT_KEPT, configure, convert};
-use crate::calls::Listing;
+use super::{Extent, FILE_FLAGS, Fuse, GENERATION, NOT_KEPT, configure, convert};
+use crate::calls::{Listing, WriteTo};
 use crate::session::{Backend, Error};
 use crate::stats::Kind;
 
@@ -215,6 +215,8 @@ impl<C: Backend> Filesystem for Fuse<C> {
         // A read for the page cache has no lock owner.
         if owner.is_some() {
             self.volume.read(handle.0, offset, size, call);
+        } else if self.kernel.last_pages.is_ending() {
+            call.finish(Err(Error::NOTCONN));
         } else {
             self.volume.read_pages(handle.0, offset, size, call);
         }
@@ -232,18 +234,31 @@ impl<C: Backend> Filesystem for Fuse<C> {
         _owner: Option<LockOwner>,
         reply: ReplyWrite,
     ) {
+        let to = convert::write_to(offset, flags, write_flags);
+        let mut started = None;
+        if matches!(to, WriteTo::Mapping(_)) {
+            let extent = Extent { ino: Ino(ino.0), handle: handle.0, offset, data: data.to_vec() };
+            let Some(ticket) = self.kernel.last_pages.write_starts(extent) else {
+                return reply.error(Errno::ENOTCONN);
+            };
+            started = Some((self.kernel.last_pages.clone(), ticket));
+        }
         let (volume, who) = (self.volume.clone(), process(request));
-        let call = self.call(request, Kind::Write, move |result: Result<u32, _>| match result {
-            Ok(written) => {
-                volume.follow_kernel(ino.0, |pages| pages.written(offset + u64::from(written)));
-                reply.written(written);
+        let call = self.call(request, Kind::Write, move |result: Result<u32, _>| {
+            if let Some((last_pages, ticket)) = started {
+                last_pages.write_ends(ticket, result.is_ok());
             }
-            Err(errno) => {
-                volume.write_failed(handle.0, who);
-                reply.error(errno);
+            match result {
+                Ok(written) => {
+                    volume.follow_kernel(ino.0, |pages| pages.written(offset + u64::from(written)));
+                    reply.written(written);
+                }
+                Err(errno) => {
+                    volume.write_failed(handle.0, who);
+                    reply.error(errno);
+                }
             }
         });
-        let to = convert::write_to(offset, flags, write_flags);
         if convert::is_synced(flags) {
             self.volume.write_synced(handle.0, to, data, call);
         } else {
@@ -315,7 +330,10 @@ impl<C: Backend> Filesystem for Fuse<C> {
         _flush: bool,
         reply: ReplyEmpty,
     ) {
-        self.volume.release(handle.0);
+        // The last pages are written through it.
+        if !self.kernel.last_pages.is_ending() {
+            self.volume.release(handle.0);
+        }
         self.empty(request, Kind::Release, reply).finish(Ok(()));
     }
 

@@ -8,10 +8,13 @@ use std::thread;
 use fuser::{Errno, INodeNo, Notifier};
 use tracing::warn;
 
+use super::last_pages::LastPages;
+
 /// The kernel, once the file system is mounted. Clones share everything.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Kernel {
     mount: Arc<OnceLock<(PathBuf, Notifier)>>,
+    pub(crate) last_pages: LastPages,
 }
 
 impl Kernel {
@@ -23,7 +26,7 @@ impl Kernel {
     /// Has the kernel write back and drop its pages of a file, then calls `next`. The notification
     /// blocks until the pages are written, and the calling thread has to serve those writes, so it
     /// runs on a thread of its own.
-    pub(super) fn write_back(&self, ino: INodeNo, next: impl FnOnce() + Send + 'static) {
+    pub(crate) fn write_back(&self, ino: INodeNo, next: impl FnOnce() + Send + 'static) {
         let kernel = self.clone();
         let written = thread::Builder::new().name("write-back".to_owned()).spawn(move || {
             if let Some((_, notifier)) = kernel.mount.get()

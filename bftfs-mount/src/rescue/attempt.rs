@@ -4,9 +4,10 @@
 //! touches the place, and it asks for the contents piece by piece.
 
 use std::fs::{DirBuilder, File, Permissions};
-use std::io;
+use std::io::{self, Write as _};
 use std::os::unix::fs::{DirBuilderExt as _, PermissionsExt as _};
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::sync::mpsc::{self, Sender};
 use std::thread;
 use std::time::{Duration, SystemTime};
@@ -18,6 +19,7 @@ use tempfile::TempDir;
 
 use super::files::{self, Piece};
 use super::{PRIVATE, RescuePlaces, list};
+use crate::fuse::Extent;
 
 /// How long a place may take for one file or one piece of it.
 const STEP_TIMEOUT: Duration = Duration::from_secs(20);
@@ -28,31 +30,56 @@ const SYNC_TIMEOUT: Duration = Duration::from_secs(300);
 enum Step {
     /// It wants the next piece of the current file, or `None` at its end.
     Wants(Sender<Option<Piece>>),
+    /// It has written an extent.
+    Wrote,
     Syncs,
     /// If nobody receives the directory, it is removed.
     Ended(io::Result<TempDir>),
 }
 
-/// All but the contents.
+/// All but the contents of the files.
 struct Plan {
     files: Vec<(Attributes, Option<Vec<Bytes>>)>,
+    extents: Arc<[Extent]>,
     changes: String,
 }
 
 /// Writes a new directory in `place` and syncs it. After an error, it is removed.
 pub(super) fn save(rescue: &Rescue, place: &Path, places: &RescuePlaces) -> io::Result<PathBuf> {
     let files = rescue.files().map(|file| (file, rescue.path(file.ino))).collect();
-    let plan = Plan { files, changes: list::changes(rescue, places.mountpoint()) };
+    let changes = list::changes(rescue, places.mountpoint());
+    let pieces = |file: Attributes| rescue.contents(file.ino).map(Some).chain([None]);
+    let plan = Plan { files, extents: Arc::default(), changes };
+    carry_out(plan, rescue.files().flat_map(pieces), place, places)
+}
+
+/// The same for pages of mapped files.
+pub(super) fn save_pages(
+    extents: &Arc<[Extent]>,
+    place: &Path,
+    places: &RescuePlaces,
+) -> io::Result<PathBuf> {
+    let changes = list::pages(places.mountpoint());
+    let plan = Plan { files: Vec::new(), extents: Arc::clone(extents), changes };
+    carry_out(plan, std::iter::empty(), place, places)
+}
+
+fn carry_out(
+    plan: Plan,
+    mut pieces: impl Iterator<Item = Option<Piece>>,
+    place: &Path,
+    places: &RescuePlaces,
+) -> io::Result<PathBuf> {
     let (place, places, (tell, steps)) = (place.to_owned(), places.clone(), mpsc::channel());
     thread::Builder::new().name("rescue-disk".into()).spawn(move || {
         let written = places.check(&place).and_then(|()| write(&plan, &place, &tell));
         let _heard = tell.send(Step::Ended(written));
     })?;
-    let pieces = |file: Attributes| rescue.contents(file.ino).map(Some).chain([None]);
-    let (mut pieces, mut timeout) = (rescue.files().flat_map(pieces), STEP_TIMEOUT);
+    let mut timeout = STEP_TIMEOUT;
     loop {
         match steps.recv_timeout(timeout) {
             Ok(Step::Wants(writer)) => drop(writer.send(pieces.next().flatten())),
+            Ok(Step::Wrote) => {}
             Ok(Step::Syncs) => timeout = SYNC_TIMEOUT,
             Ok(Step::Ended(written)) => return written.map(TempDir::keep),
             Err(_) => return Err(io::Error::other("it does not answer")),
@@ -77,7 +104,16 @@ fn write(plan: &Plan, place: &Path, tell: &Sender<Step>) -> io::Result<TempDir> 
     for (file, names) in &plan.files {
         saved.push((*file, files::save(&top, file, names.as_deref(), next_piece)?));
     }
-    list::write(files::create(&top, &[b"changes.txt"], 0)?, &plan.changes, &saved)?;
+    let mut list = files::create(&top, &[b"changes.txt"], 0)?;
+    list::write(list.try_clone()?, &plan.changes, &saved)?;
+    // The same pages may have been written back twice.
+    for (number, Extent { ino, offset, data, .. }) in plan.extents.iter().enumerate() {
+        let (ino, length) = (ino.0, data.len());
+        let name = format!("{ino}+{offset}.{number}");
+        files::create(&top, &[b"inodes", name.as_bytes()], 0)?.write_all(data)?;
+        writeln!(list, "\"inodes/{name}\" inode {ino}, {length} bytes at {offset}")?;
+        drop(tell.send(Step::Wrote));
+    }
     drop(tell.send(Step::Syncs));
     // One call for thousands of files, and for the directories that lead to them.
     rustix::fs::syncfs(&top)?;

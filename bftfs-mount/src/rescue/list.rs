@@ -52,6 +52,14 @@ pub(super) fn changes(rescue: &Rescue, mountpoint: &Path) -> String {
     )
 }
 
+/// The first part of the list of lost pages.
+pub(super) fn pages(mountpoint: &Path) -> String {
+    format!(
+        "Pages that shared mappings had changed when the mount on {mountpoint:?} ended.\n\
+         The rest of each file is at the replicas: look for it with `find -inum`.\n"
+    )
+}
+
 pub(super) fn write(list: File, changes: &str, saved: &[(Attributes, Saved)]) -> io::Result<()> {
     let mut list = BufWriter::new(list);
     list.write_all(changes.as_bytes())?;

@@ -231,6 +231,11 @@ impl Files {
         self.mapped(ino) > 0
     }
 
+    /// The files that a mapping may have changed.
+    pub(crate) fn all_mapped(&self) -> Vec<Ino> {
+        self.lock().open.iter().filter(|(_, open)| open.mapped > 0).map(|(ino, _)| *ino).collect()
+    }
+
     /// The offset from which no mapping has changed a file.
     pub(crate) fn mapped(&self, ino: Ino) -> u64 {
         self.lock().open.get(&ino).map_or(0, |open| open.mapped)

@@ -32,6 +32,22 @@ const INSTALL: &str = r#"
     mount -t overlay -o lowerdir=dev:/dev overlay /dev
 "#;
 
+/// Changes each page of a file through a shared mapping, says so, and keeps the mapping.
+const MAPPER: &str = r#"
+    #include <fcntl.h>
+    #include <string.h>
+    #include <sys/mman.h>
+    #include <unistd.h>
+    int main(int count, char **words) {
+        int fd = open(words[1], O_RDWR);
+        off_t size = lseek(fd, 0, SEEK_END);
+        char *map = mmap(0, size, PROT_READ | PROT_WRITE, MAP_SHARED, fd, 0);
+        for (off_t at = 0; at < size; at += 4096) memcpy(map + at, "\nmapped\n", 8);
+        write(2, "mapped\n", 7);
+        while (access("/mnt/closed", F_OK)) usleep(100000);
+    }
+"#;
+
 /// The host alice. With `commit=3600` her small changes stay unsent until somebody waits for them.
 struct Alice<'a> {
     testbed: &'a Testbed,
@@ -83,6 +99,19 @@ impl Alice<'_> {
 
     fn write(&self, directory: &str) -> Result<()> {
         self.run(&format!("mkdir /mnt/m/{directory}; echo text >/mnt/m/{directory}/f")).map(drop)
+    }
+
+    /// Makes a file of 600 pages, and keeps them changed in a mapping until `end` has returned.
+    fn with_mapping<T>(&self, directory: &str, end: impl FnOnce() -> Result<T>) -> Result<T> {
+        let file = format!("/mnt/m/{directory}/f");
+        self.run(&format!("rm -f /mnt/closed; cc -xc -o /mnt/own/mapper - <<'END'{MAPPER}END"))?;
+        self.run(&format!("mkdir /mnt/m/{directory}; truncate -s 2400K {file}; sync {file}"))?;
+        let mut mapper = self.start(&format!("/mnt/own/mapper {file}"))?;
+        let said = first_line(mapper.stderr.as_mut().context("it is piped")?)?;
+        ensure!(said == "mapped", "{said}");
+        let ended = end();
+        self.run("touch /mnt/closed")?;
+        ends_with(0, mapper).and(ended)
     }
 
     fn cut(&self, cut: bool) -> Result<()> {
@@ -306,6 +335,50 @@ fn a_logout_leaves_open_files_their_time() {
         )?;
         ends_with(0, mount)?;
         alice.has_sent("open")
+    });
+}
+
+#[test]
+fn a_signal_sends_what_a_mapping_has_changed() {
+    with_alice(|alice| {
+        for (directory, options) in [("delegated", "-o commit=3600"), ("direct", "-o cache=none")] {
+            let mount = alice.serve(options)?;
+            alice.with_mapping(directory, || {
+                alice.run("kill $(cat /mnt/pid)")?;
+                ends_with(0, mount)
+            })?;
+            let count = format!("grep -acx mapped /mnt/bftfs/{directory}/f || true");
+            let pages = alice.testbed.shell("bob", &count)?;
+            ensure!(pages == "600\n", "{directory}: the replicas have {pages:?} pages");
+        }
+        Ok(())
+    });
+}
+
+#[test]
+fn without_a_quorum_a_signal_saves_what_a_mapping_has_changed() {
+    with_alice(|alice| {
+        let ways = [
+            ("delegated", "-o commit=3600 --timeout 3s"),
+            ("direct", "-o cache=none --timeout 3s"),
+            ("impatient", "-o cache=none --timeout 1h"),
+        ];
+        for (directory, options) in ways {
+            let mount = alice.serve(&format!("{options} --rescue-dir /mnt/{directory}"))?;
+            let log = alice.with_mapping(directory, || {
+                alice.cut(true)?;
+                alice.run("kill $(cat /mnt/pid)")?;
+                if directory == "impatient" {
+                    alice.tells("STOPPING=1")?;
+                    alice.run("kill $(cat /mnt/pid)")?;
+                }
+                ends_with(LOST, mount)
+            })?;
+            let pages = alice.run(&format!("grep -rahx mapped /mnt/{directory} | wc -l"))?;
+            ensure!(pages == "600\n", "{directory}: {pages:?} pages are saved: {log}");
+            alice.cut(false)?;
+        }
+        Ok(())
     });
 }
 

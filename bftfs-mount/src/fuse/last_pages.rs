@@ -1,0 +1,94 @@
+//! The pages that shared mappings have changed when a mount ends while it is in use.
+//!
+//! A thread that has the kernel write back cannot be killed until those writes are answered, and
+//! the process would never end. So they do not wait for the replicas: their pages are kept here,
+//! and they fail at once, because no msync may take them for written.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use bftfs_fs::Ino;
+
+use super::WRITE_BYTES_MAX;
+
+/// Adjacent pages of a file, as the kernel wrote them back.
+#[derive(Clone, Debug)]
+pub(crate) struct Extent {
+    pub(crate) ino: Ino,
+    pub(crate) handle: u64,
+    pub(crate) offset: u64,
+    pub(crate) data: Vec<u8>,
+}
+
+/// What the kernel has written back and the mount has not written. Clones share everything.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct LastPages {
+    state: Arc<Mutex<State>>,
+}
+
+#[derive(Debug, Default)]
+struct State {
+    is_ending: bool,
+    last_ticket: u64,
+    /// Write-backs from before the end that are under way, or have failed since it began.
+    started: BTreeMap<u64, Extent>,
+    kept: VecDeque<Extent>,
+}
+
+impl LastPages {
+    fn lock(&self) -> MutexGuard<'_, State> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// From now on, pages are kept, no page is read, and files stay open.
+    pub(crate) fn begin(&self) {
+        self.lock().is_ending = true;
+    }
+
+    pub(super) fn is_ending(&self) -> bool {
+        self.lock().is_ending
+    }
+
+    /// The kernel writes back. Returns a ticket for the write, or `None` if the pages are kept.
+    pub(super) fn write_starts(&self, new: Extent) -> Option<u64> {
+        let state = &mut *self.lock();
+        if !state.is_ending {
+            state.last_ticket += 1;
+            state.started.insert(state.last_ticket, new);
+            return Some(state.last_ticket);
+        }
+        // They come one by one.
+        match state.kept.back_mut() {
+            Some(last)
+                if (last.handle, last.offset + last.data.len() as u64)
+                    == (new.handle, new.offset)
+                    && last.data.len() + new.data.len() <= WRITE_BYTES_MAX as usize =>
+            {
+                last.data.extend(new.data);
+            }
+            _ => state.kept.push_back(new),
+        }
+        None
+    }
+
+    pub(super) fn write_ends(&self, ticket: u64, is_written: bool) {
+        let mut state = self.lock();
+        if is_written || !state.is_ending {
+            state.started.remove(&ticket);
+        }
+    }
+
+    /// Takes the oldest pages that were kept.
+    pub(crate) fn take(&self) -> Option<Extent> {
+        self.lock().kept.pop_front()
+    }
+
+    /// Takes all that is not known to be written, once the mount is ending.
+    pub(crate) fn take_rest(&self) -> Vec<Extent> {
+        let state = &mut *self.lock();
+        if !state.is_ending {
+            return Vec::new();
+        }
+        std::mem::take(&mut state.started).into_values().chain(state.kept.drain(..)).collect()
+    }
+}
