@@ -84,12 +84,17 @@ impl Writer<'_> {
         if len <= start {
             return;
         }
-        if start == 0 && len <= end {
+        // A missing block keeps its length, and the batch goes on before it is discarded.
+        let mut is_erased = start == 0 && len <= end;
+        if is_erased {
             self.tree.remove(&key);
         } else {
-            self.tree.update(&key, |block| erase(block, start, end));
+            self.tree.update(&key, |block| {
+                erase(block, start, end);
+                is_erased = true;
+            });
         }
-        let removed = if len <= end { len - start } else { 0 };
+        let removed = if is_erased && len <= end { len - start } else { 0 };
         self.resize_held(inode, 0, removed as u64);
     }
 

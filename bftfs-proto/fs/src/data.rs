@@ -228,8 +228,13 @@ impl Writer<'_> {
         if end == 0 || len <= end {
             return 0;
         }
-        self.tree.update(&layout::block_key(fork, index), |block| block.truncate(end));
-        (len - end) as u64
+        // A missing block keeps its length, and the batch goes on before it is discarded.
+        let mut removed = 0;
+        self.tree.update(&layout::block_key(fork, index), |block| {
+            block.truncate(end);
+            removed = len - end;
+        });
+        removed as u64
     }
 
     /// Removes the blocks of a file from `first` on. False if some are left.

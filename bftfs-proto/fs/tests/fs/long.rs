@@ -185,3 +185,28 @@ fn long_acls_are_read_from_their_blocks_and_long_locks_stay_in_memory() {
         }
     }
 }
+
+/// A replica discards a batch that has missed a value only at its end.
+#[test]
+fn a_batch_goes_on_after_changing_a_missing_block() {
+    let (mut host, memory) = stored(4);
+    let ino = host.make(create(ROOT, "f", 0o644)).ino;
+    host.make(write(ino, 0, vec![1; 30_000]));
+    let long = reopen(&mut host, &memory);
+    memory.damage(long[0].1);
+    let how = bftfs_fs::Allocation::Punch;
+    let changes = [
+        truncate(ino, 1000),
+        truncate(ino, 500),
+        Operation::Allocate { ino, offset: 700, length: 30_000, how },
+        write(ino, 29_999, vec![2; 9]),
+    ];
+    let tree = host.tree.clone();
+    for (first, second) in changes.iter().flat_map(|a| changes.iter().map(move |b| (a, b))) {
+        host.tree = tree.clone();
+        for change in [first, second, &truncate(ino, 0), &unlink(ROOT, "f")] {
+            host.order(change.clone()).expect("the answer is discarded");
+        }
+        assert_eq!(host.tree.missed(), Some(long[0].1));
+    }
+}
