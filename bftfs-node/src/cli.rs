@@ -291,8 +291,8 @@ fn execute(command: Command) -> anyhow::Result<ExitCode> {
             );
             if last_vote > seq {
                 println!(
-                    "This replica did not execute batches {} to {last_vote}; others may have. If \
-                     their export names a later batch, keep that one",
+                    "This replica did not execute batches {} to {last_vote}; others may have. \
+                     Keep an archive that f+1 replicas wrote alike, and without this line",
                     seq + 1
                 );
             }

@@ -87,6 +87,7 @@ impl OldDirectory {
                     codec::decode(&checkpoint.meta).context("the checkpoint cannot be read")?;
                 let table = Tree::open(table, &mut |digest| source.get(digest)).context(DAMAGED)?;
                 let mut tree = Tree::open_over(files, source.clone()).context(DAMAGED)?;
+                tree.keep_in_memory(service.resident()).context(DAMAGED)?;
                 convert(&mut tree);
                 if seq == Seq(0) {
                     service.begin_anew(&mut tree, time);

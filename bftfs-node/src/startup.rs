@@ -335,13 +335,14 @@ fn unusable(what: &str, data: &Path) -> String {
 
 /// Opens the trees of a checkpoint and verifies each page and each record that stays in memory. If
 /// one is damaged and there are other replicas, returns `None`: the replica fetches their state,
-/// and its votes are in the journal.
+/// and its votes are in the journal. Nobody serves checkpoint 0, that of a restore or an import.
 fn load(
     root: StateRoot,
     source: &Arc<dyn Source>,
     service: &FileSystem,
     others: bool,
 ) -> anyhow::Result<Option<Loaded>> {
+    let others = others && root.seq > Seq(0);
     match Loaded::open(root, source).and_then(|loaded| loaded.with_resident(service)) {
         Ok(loaded) => Ok(Some(loaded)),
         Err(error @ (OpenError::Missing(_) | OpenError::Mismatch(_))) if others => {

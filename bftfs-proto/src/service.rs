@@ -98,8 +98,8 @@ pub trait Service: Caching {
     );
 
     /// Selects the keys whose values a replica [keeps in memory](Tree::keep_in_memory). They must
-    /// include all that [`Self::members`] and [`Self::level`] read: only an operation can wait for a
-    /// damaged value to be repaired.
+    /// include all that [`Self::members`] and [`Self::level`] read: only an operation can wait for
+    /// a damaged value to be repaired.
     fn resident(&self) -> fn(&[u8]) -> bool {
         |_| false
     }

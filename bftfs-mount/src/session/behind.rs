@@ -278,9 +278,9 @@ impl<B: Backend> Shared<B> {
                     }
                 }
                 BehindOutput::Lost { name, changes, .. } => error!(
-                    "lost {changes} changes in the directory {:?}: the replicas gave it to others \
-                     before this mount could send them, refused them, or did not confirm them. \
-                     Programs that use its files get EIO",
+                    "lost {changes} changes in the directory {:?}: the replicas did not confirm \
+                     them in time, refused them, or gave the directory to others. While the mount \
+                     runs, programs that use its files get EIO",
                     String::from_utf8_lossy(&name)
                 ),
             }

@@ -123,6 +123,26 @@ fn an_idle_cluster_is_restored_with_all_that_it_acknowledged() {
 }
 
 #[test]
+fn a_replica_whose_restored_state_is_damaged_does_not_start_with_an_empty_one() {
+    let mut cluster = Cluster::start(4);
+    mkdir(&cluster.client("alice"), "a name to find").unwrap();
+    cluster.back_up(0, "1min").unwrap();
+    cluster.lose_all();
+    let former = cluster.renew();
+    cluster.restore(3, &cluster.backups(), &former).unwrap();
+    let pack = cluster.data(3).join("store/0000000001.pack");
+    let mut bytes = fs::read(&pack).unwrap();
+    let at = bytes.windows(14).position(|name| name == b"a name to find").unwrap();
+    bytes[at] ^= 1;
+    fs::write(pack, bytes).unwrap();
+    let mut command = Command::new("timeout");
+    let replica = cluster.command(3);
+    command.arg("60").arg(replica.get_program()).args(replica.get_args());
+    let (_, said) = run(&mut command).unwrap_err();
+    assert!(said.contains("bftfs-node recover"), "{said}");
+}
+
+#[test]
 fn backups_under_load_are_listed_verified_and_pruned() {
     let mut cluster = Cluster::start(1);
     let (alice, made, is_done) =

@@ -170,7 +170,7 @@ impl Writer<'_> {
             bound_memory(self.tree, memory_bytes);
         }
         if has_level(self.tree, 2) && !self.reader().has_room(0) {
-            self.stop_holders();
+            want_all(self.tree, self.now, self.nudges);
         }
         Ok(Response::Capacity(self.reader().capacity()))
     }

@@ -299,8 +299,8 @@ impl Writer<'_> {
         result
     }
 
-    /// A rule was narrowed, or the capacity lowered. All holders ask again before they use their
-    /// delegations, and return them.
+    /// A rule was narrowed. All holders ask again before they use their delegations, and return
+    /// them.
     pub(crate) fn stop_holders(&mut self) {
         for (_, delegation) in all(self.tree) {
             self.tree.note_changed(objects::delegation(delegation.top).0);

@@ -317,7 +317,7 @@ fn a_directory_goes_to_and_fro_if_each_mount_uses_it_for_a_while() {
     let top = world.make(0, mkdir(ROOT, "top", 0o755));
     let file = world.make(0, create(top, "file", 0o644));
     let work = |world: &mut World, at: usize, rest: u64| {
-        for _ in 0..40 {
+        for _ in 0..140 {
             world.root(at, write(file, 0, "text")).unwrap();
             world.now += TURN / 20;
         }

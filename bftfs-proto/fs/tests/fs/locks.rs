@@ -4,10 +4,7 @@ use bftfs_fs::{
     Call, Errno, FILE_LOCKS_MAX, Ino, Lock, LockKind, Operation, Outcome, ROOT, Response,
     SESSION_LOCKS_MAX, SESSION_WAITS_MAX, check, decode_outcome, nudged_owner,
 };
-use bftfs_proto::Tree;
-use bftfs_proto::service::Service;
 use bftfs_proto::types::SessionId;
-use bftfs_state_memory::Memory;
 
 use super::harness::{Host, chmod, create, errno, mkdir, root, unlink, unlink_kept, user};
 use LockKind::{Read, Unlock, Write};
@@ -486,46 +483,6 @@ fn no_user_takes_all_locks_of_a_session() {
     assert!(
         locks.host.tree.try_get(&[&[10][..], &ino.0.to_be_bytes()].concat()).unwrap().is_none()
     );
-}
-
-#[test]
-fn damaged_records_of_locks_are_reported_missing_without_a_panic() {
-    let memory = Memory::new();
-    let mut locks = Locks::new();
-    locks.host.tree = Tree::over(memory.clone());
-    locks.host.service.genesis(&mut locks.host.tree);
-    locks.ino = locks.host.make(create(ROOT, "f", 0o644)).ino;
-    locks.host.checked = false;
-    locks.order(A, Read, 0, END);
-    for number in 0..300 {
-        assert_eq!(locks.wait((2, number), Write, 0, END), Ok(Response::Waiting));
-    }
-    locks.host.tree.seal();
-    assert_eq!(check(&locks.host.tree), [], "long records are read for that");
-    let away: Vec<_> = [11, 10]
-        .into_iter()
-        .flat_map(|table| locks.host.tree.prefix(&[table]))
-        .filter_map(|(_, entry)| entry.away())
-        .collect();
-    assert_eq!(away.len(), 2, "the waits of session 2, and the file's locks");
-    let (ino, claim) = (locks.ino, lock((2, 7), Write, 0, END));
-    for digest in away {
-        memory.damage(digest);
-        for operation in [
-            Operation::CancelLock { ino, lock: claim },
-            Operation::ReleaseLocks { ino, owner: claim.owner },
-            Operation::SetLock { ino, lock: Lock { owner: 999, ..claim }, wait: true },
-        ] {
-            let mut host = Host { tree: locks.host.tree.clone(), ..Host::new() };
-            (host.checked, host.session) = (false, SessionId(2));
-            host.execute(&Call { credentials: root(), operation: operation.clone() }.encode());
-            assert!(host.tree.missed().is_some(), "{operation:?}");
-        }
-        let mut host = Host { tree: locks.host.tree.clone(), ..Host::new() };
-        host.checked = false;
-        host.close(SessionId(2));
-        assert!(host.tree.missed().is_some());
-    }
 }
 
 #[test]

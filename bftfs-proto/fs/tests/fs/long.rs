@@ -182,6 +182,8 @@ fn long_acls_are_read_from_their_blocks_and_long_locks_stay_in_memory() {
             let found = check(&tree).into_iter().map(|found| found.to_string());
             let unread = found.filter(|found| found.contains("cannot be read"));
             assert_eq!(unread.count(), broken, "table {table} of {root}");
+            let opened = open_checked(root, memory.clone());
+            assert!(table == XATTR || opened.is_err(), "a replica does not start without it");
         }
     }
 }

@@ -63,7 +63,7 @@ impl<'a> TreeEntry<'a> {
     /// Reads the value.
     ///
     /// # Errors
-    /// If it is not in memory and missing in the source. [`Tree::missed`] then names the block, too.
+    /// If it is not in memory and missing in the source. [`Tree::missed`] then names the block.
     pub fn try_read(self) -> Result<Found<'a>, MissingValue> {
         self.value().map(Found::Here).or_else(|away| self.fetch(away).map(Found::Fetched))
     }

@@ -183,13 +183,13 @@ fn room_that_is_set_aside_for_a_holder_is_there_for_others() {
 }
 
 #[test]
-fn a_lower_quota_holds_at_once() {
+fn a_holder_is_told_of_a_lower_quota() {
     let mut world = administered(1);
     let top = world.make(0, mkdir(ROOT, "top", 0o755));
     let file = world.make(0, create(top, "file", 0o644));
     let capacity = Operation::SetCapacity { bytes: Some(1000), inodes: None, memory_bytes: None };
     world.host.order_as(ADMIN, &capacity);
-    world.host.nudges.clear();
+    world.nudge();
     assert_eq!(errno(world.root(0, write(file, 0, vec![7; 2000]))), Errno::ENOSPC);
     assert_eq!((world.host.names(top), world.mounts[0].lost), (vec![name("file")], 0));
 }
