@@ -22,9 +22,9 @@ impl<'a> Mappings<'a> {
     /// Has the kernel write back. A program that uses such a mapping afterwards gets SIGBUS.
     pub(crate) fn fetch(volume: &Volume<impl Backend>, kernel: &'a Kernel) -> Self {
         let (busy, fetching) = mpsc::channel();
+        kernel.last_pages.begin();
         for ino in volume.session().files.all_mapped() {
             let busy = busy.clone();
-            kernel.last_pages.begin();
             kernel.write_back(INodeNo(ino.0), move || drop(busy));
         }
         Self { kernel, fetching, failed: Vec::new() }

@@ -215,8 +215,6 @@ impl<C: Backend> Filesystem for Fuse<C> {
         // A read for the page cache has no lock owner.
         if owner.is_some() {
             self.volume.read(handle.0, offset, size, call);
-        } else if self.kernel.last_pages.is_ending() {
-            call.finish(Err(Error::NOTCONN));
         } else {
             self.volume.read_pages(handle.0, offset, size, call);
         }
@@ -275,7 +273,11 @@ impl<C: Backend> Filesystem for Fuse<C> {
         reply: ReplyEmpty,
     ) {
         // Closing a file sends no data. It releases the locks of the process, and reports losses.
-        self.volume.flush(ino.0, handle.0, owner.0, self.empty(request, Kind::Flush, reply));
+        // At the end, locks cover the last pages until the session is closed.
+        let call = self.empty(request, Kind::Flush, reply);
+        if !self.kernel.last_pages.is_ending() {
+            self.volume.flush(ino.0, handle.0, owner.0, call);
+        }
     }
 
     fn getlk(
@@ -315,6 +317,7 @@ impl<C: Backend> Filesystem for Fuse<C> {
     ) {
         let call = self.empty(request, Kind::Setlk, reply);
         match convert::lock(owner, (start, end), kind, pid) {
+            Some(_) if self.kernel.last_pages.is_ending() => {}
             Some(lock) => self.volume.set_lock(process(request), handle.0, lock, wait, call),
             None => call.finish(Err(Error::INVAL)),
         }

@@ -40,7 +40,7 @@ impl LastPages {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// From now on, pages are kept, no page is read, and files stay open.
+    /// From now on, pages are kept, calls fail, and files stay open and locked.
     pub(crate) fn begin(&self) {
         self.lock().is_ending = true;
     }

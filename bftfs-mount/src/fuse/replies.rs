@@ -34,6 +34,10 @@ impl<C: Backend> Fuse<C> {
     ) -> Completion<T> {
         let reply = move |result: Result<T, Error>| reply(result.map_err(convert::errno));
         let call = Completion::new(reply).measured(&self.stats, kind);
+        // The last pages of mappings would undo what it changes.
+        if self.kernel.last_pages.is_ending() {
+            call.refuse(Error::NOTCONN);
+        }
         self.volume.begin(process(request), call)
     }
 

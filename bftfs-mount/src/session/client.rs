@@ -122,6 +122,10 @@ impl<C: Backend> Client<C> {
         if let Err(full) = admitted {
             return next(call, Err(full));
         }
+        // Its process was killed while it waited here, and may have released its locks since.
+        if call.is_answered() {
+            return next(call, Err(Error::INTR));
+        }
         let caller = call.watched();
         let done = unnested(move |result| next(call, wire::decode(result)));
         let ticket = match &premise {

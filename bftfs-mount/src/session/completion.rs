@@ -94,13 +94,22 @@ impl<T: 'static> Completion<T> {
     ///    and everything above may still need the session.
     pub fn finish(self, result: Result<T, Error>) {
         let Self { caller, unclaimed, afterwards, permit } = self;
-        if let Err(Ok(result)) = caller.answer(result)
+        if let Err(Ok(result)) = caller.answer(result, drop)
             && let Some(unclaimed) = unclaimed
         {
             unclaimed(result);
         }
         afterwards.into_iter().for_each(|action| action());
         drop(permit);
+    }
+
+    /// Answers with an error at once, as for a killed process. Nothing is sent for the call.
+    pub(crate) fn refuse(&self, error: Error) {
+        let _answered = self.caller.answer(Err(error), drop);
+    }
+
+    pub(super) fn is_answered(&self) -> bool {
+        self.caller.lock().reply.is_none()
     }
 
     pub(super) fn watched(&self) -> Weak<dyn Watched> {
@@ -124,11 +133,17 @@ impl<T> Caller<T> {
     }
 
     /// Steps 1 to 3 of [`Completion::finish`]. Gives the result back if the call was answered.
-    fn answer(&self, result: Result<T, Error>) -> Result<(), Result<T, Error>> {
+    /// `first` gets the ticket of its latest request before the kernel has the reply.
+    fn answer(
+        &self,
+        result: Result<T, Error>,
+        first: impl FnOnce(Option<u64>),
+    ) -> Result<(), Result<T, Error>> {
         let mut call = self.lock();
-        let (reply, meter) = (call.reply.take(), call.meter.take());
+        let (reply, meter, ticket) = (call.reply.take(), call.meter.take(), call.ticket.take());
         drop(call);
         let Some(reply) = reply else { return Err(result) };
+        first(ticket);
         if let Some(Meter { stats, kind, start }) = meter {
             stats.note(kind, start, result.is_err());
         }
@@ -138,11 +153,10 @@ impl<T> Caller<T> {
 }
 
 impl<T> Watched for Caller<T> {
-    fn kill(&self) -> Option<u64> {
-        let ticket = self.lock().ticket.take();
+    fn kill(&self, withdraw: &dyn Fn(u64)) {
         // It may have been answered in this moment.
-        let _answered = self.answer(Err(Error::INTR));
-        ticket
+        let _answered =
+            self.answer(Err(Error::INTR), |ticket| ticket.into_iter().for_each(withdraw));
     }
 
     fn sent(&self, ticket: u64) -> bool {
@@ -182,16 +196,16 @@ mod tests {
     #[test]
     fn the_result_of_a_killed_call_is_returned_and_what_follows_is_done() {
         let (steps, done) = mpsc::channel();
-        let [replied, unclaimed, afterwards] = [(); 3].map(|()| steps.clone());
+        let [replied, unclaimed, afterwards, withdrawn] = [(); 4].map(|()| steps.clone());
         drop(steps);
         let call = Completion::new(move |result| replied.send(result).expect("waits"))
             .if_killed(move |result| unclaimed.send(Ok(result)).expect("waits"))
             .afterwards(move || afterwards.send(Ok(0)).expect("waits"));
         let caller = call.watched().upgrade().expect("unanswered");
         assert!(caller.sent(5));
-        assert_eq!(caller.kill(), Some(5));
+        caller.kill(&move |ticket| withdrawn.send(Ok(ticket)).expect("waits"));
         assert!(!caller.sent(6), "nobody waits for it");
         call.finish(Ok(7));
-        assert_eq!(done.iter().collect::<Vec<_>>(), [Err(Error::INTR), Ok(7), Ok(0)]);
+        assert_eq!(done.iter().collect::<Vec<_>>(), [Ok(5), Err(Error::INTR), Ok(7), Ok(0)]);
     }
 }

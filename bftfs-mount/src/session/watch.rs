@@ -28,8 +28,9 @@ const PAUSE_EACH: Duration = Duration::from_millis(2);
 
 /// A call that may end early. It is answered when the last strong reference is gone.
 pub(super) trait Watched: Send + Sync {
-    /// Answers with EINTR, unless the call was answered. Returns the ticket of its request.
-    fn kill(&self) -> Option<u64>;
+    /// Answers with EINTR, unless the call was answered. Its request is withdrawn first: the
+    /// release of the process's locks follows the answer.
+    fn kill(&self, withdraw: &dyn Fn(u64));
 
     /// The thread has a signal that does not end it.
     fn interrupt(&self) {}
@@ -102,9 +103,8 @@ impl Table {
 pub(super) struct Interruption(Mutex<Option<Action>>);
 
 impl Watched for Interruption {
-    fn kill(&self) -> Option<u64> {
+    fn kill(&self, _: &dyn Fn(u64)) {
         self.interrupt();
-        None
     }
 
     fn interrupt(&self) {
@@ -182,10 +182,7 @@ impl<C: Backend> ThreadWatch<C> {
         for Waiting { thread, call, .. } in late {
             let Some(call) = call.upgrade() else { continue };
             match threads.get(&thread) {
-                Some(Attention::End) => {
-                    let ticket = call.kill();
-                    ticket.into_iter().for_each(|ticket| self.backend.withdraw(ticket));
-                }
+                Some(Attention::End) => call.kill(&|ticket| self.backend.withdraw(ticket)),
                 // A signal that was there at the last look too. One to the process may still go to
                 // another of its threads, which takes no time.
                 Some(Attention::Signal) if before.contains(&thread) => call.interrupt(),

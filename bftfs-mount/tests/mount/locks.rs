@@ -210,11 +210,13 @@ fn deadlocks_are_reported(setting: Setting) {
 fn files_that_had_locks_fail_after_the_session_was_lost(setting: Setting) {
     let Some(two) = Two::mount(setting) else { return };
     let (mut one, mut neighbour, mut other) = (two.here(), two.here(), two.there());
+    let mut unlocked = Locker::with(&two.here.path().join("unlocked"));
     assert_eq!(one.ask("set 3 w 0 0"), "ok");
     two.here.replicas.lose();
     assert_eq!(other.ask("set 3 w 0 0"), "ok", "the lock is gone");
     assert_eq!(neighbour.ask("write 3"), EIO, "the first call learns that the session was closed");
-    assert_eq!(neighbour.ask("write 3"), "ok", "files without locks still work");
+    assert_eq!(neighbour.ask("write 3"), EIO, "the lock may have covered any descriptor");
+    assert_eq!(unlocked.ask("write 3"), "ok", "files without locks still work");
     for refused in ["read 3", "write 3", "set 3 w 0 0", "flock 3 6"] {
         assert_eq!(one.ask(refused), EIO, "{refused}");
     }

@@ -403,6 +403,21 @@ fn only_requests_of_killed_calls_are_withdrawn() {
 }
 
 #[test]
+fn nothing_is_sent_for_a_call_after_its_process_was_killed() {
+    let (held, volume) = Held::new();
+    let (_, handle) = create(&volume, b"f");
+    held.hold(true);
+    let mut child = Command::new("sleep").arg("1000").spawn().expect("sleep runs");
+    let (then, answer) = slot();
+    let then = volume.begin(Requester { pid: child.id(), uid: 0, gid: 0 }, then);
+    child.kill().expect("killed");
+    assert_eq!(answer.recv_timeout(Duration::from_secs(10)), Ok(Err(Error::INTR)));
+    child.wait().expect("reaped");
+    volume.write(handle, WriteTo::Offset(0), b"data", then);
+    assert_eq!(held.asked(), []);
+}
+
+#[test]
 fn the_session_is_renewed_periodically() {
     let (held, volume) = Held::new();
     let before = held.double.counts().0;

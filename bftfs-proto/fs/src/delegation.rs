@@ -31,7 +31,8 @@ use serde::{Deserialize, Serialize};
 use crate::attributes::{Attributes, Ino, Time};
 use crate::budget::{UNSENT_BYTES_MAX, UNSENT_INODES_MAX, limit};
 use crate::errno::Errno;
-use crate::layout::{self, HOLDERS_KEY, Inode, SUPERBLOCK_KEY, Superblock, mark, table};
+use crate::home::CALM_NANOS;
+use crate::layout::{self, HOLDERS_KEY, Inode, ROOM_KEY, SUPERBLOCK_KEY, Superblock, mark, table};
 use crate::level::has_level;
 use crate::objects;
 use crate::operation::{DiskSpace, Operation, Outcome, Response};
@@ -160,6 +161,7 @@ pub fn nudged_delegation(about: &[u8]) -> Option<Ino> {
 pub(crate) fn want(tree: &mut Tree, by: SessionId, now: Time, nudges: &mut Vec<Nudge>) {
     let read = tree.objects().read;
     if read.contains(&objects::ROOM.0) {
+        layout::store(tree, ROOM_KEY, &Wall(now.to_wall().0.saturating_add(CALM_NANOS)));
         return want_all(tree, now, nudges);
     }
     let wanted = read.into_iter().filter_map(objects::refused);
@@ -218,8 +220,8 @@ impl Reader<'_> {
         if is_reachable { Ok(()) } else { Err(Errno::EBUSY) }
     }
 
-    /// ENOSPC if this does not fit. From level 2 on, EBUSY if it fits once the holders have returned
-    /// the room that is set aside for them.
+    /// ENOSPC if this does not fit. From level 2 on, EBUSY if it fits once the holders have
+    /// returned the room that is set aside for them.
     pub(crate) fn check_shared_room(&self, bytes: u64, inodes: u64) -> Result<(), Errno> {
         let beside = self.check_room_beside_holders(bytes, inodes);
         if beside.is_err() && has_level(self.tree, 2) && self.check_all_room(bytes, inodes).is_ok()
@@ -328,8 +330,7 @@ impl Writer<'_> {
         let inode = self.reader().inode(top)?;
         // The holder must know everything about the directory, and no rule that maps users.
         let is_plain = self.is_free && inode.mode & mark::ATTRIBUTES == 0;
-        let more = u64::from(holder.delegations == 0);
-        let has_room = self.reader().has_room(more);
+        let has_room = self.has_room_for_grant(holder);
         // Otherwise it belongs to the home of its parent, and is delegated with that.
         let is_new = !self.reader().has_home(parent);
         if !is_plain || !is_new || !has_room || holder.delegations == DELEGATIONS_MAX {
@@ -339,6 +340,13 @@ impl Writer<'_> {
         swap_next_number(self.tree, last.0 + 1);
         self.grant(last, top, top.0 + 1, holder);
         Ok(Response::Delegated { attributes, last })
+    }
+
+    /// Whether there is room for this session as a holder, which no other operation waits for.
+    pub(crate) fn has_room_for_grant(&self, holder: Holder) -> bool {
+        let is_needed = || layout::load(self.tree, ROOM_KEY) > Some(self.now.to_wall());
+        self.reader().has_room(u64::from(holder.delegations == 0))
+            && !(has_level(self.tree, 2) && is_needed())
     }
 
     /// Delegates a range of numbers to this session.

@@ -33,7 +33,7 @@ const RECORDS_BYTES: usize = 900 << 10;
 pub(crate) const TURN_NANOS: u64 = 50_000_000;
 /// The same if the last holder had it for less than [`USED_NANOS`], so that handovers cost more
 /// than they save, or took longer than [`RETURN_NANOS`] to return it.
-const CALM_NANOS: u64 = 5_000_000_000;
+pub(crate) const CALM_NANOS: u64 = 5_000_000_000;
 pub(crate) const USED_NANOS: u64 = 250_000_000;
 const USED_NANOS_AT_LEVEL_1: u64 = 20_000_000;
 const RETURN_NANOS: u64 = 500_000_000;
@@ -139,7 +139,7 @@ impl Writer<'_> {
             return Err(Errno::EAGAIN);
         }
         let holder = self.reader().holder().unwrap_or_default();
-        let has_room = self.reader().has_room(u64::from(holder.delegations == 0));
+        let has_room = self.has_room_for_grant(holder);
         let has_numbers = home.next + NUMBERS_AT_ONCE < last.0;
         let may_hold = self.is_free && has_room && holder.delegations < DELEGATIONS_MAX;
         if !may_hold || !has_numbers || !self.reader().is_quiet(home.top, last) {

@@ -409,6 +409,8 @@ pub(crate) fn home_key(last: Ino) -> [u8; 9] {
 
 /// The number of sessions that have delegations.
 pub(crate) const HOLDERS_KEY: &[u8] = &[table::HOLDER];
+/// Until when no room is set aside for holders, because another operation needs it.
+pub(crate) const ROOM_KEY: &[u8] = &[table::HOLDER, 0];
 
 pub(crate) fn holder_key(session: SessionId) -> [u8; 9] {
     one(table::HOLDER, session.0)

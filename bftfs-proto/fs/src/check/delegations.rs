@@ -3,16 +3,18 @@
 use alloc::collections::BTreeMap;
 use alloc::format;
 
-use bftfs_proto::types::{ClientId, SessionId};
+use bftfs_proto::types::{ClientId, SessionId, Wall};
 
 use super::{Tables, record};
 use crate::attributes::Ino;
-use crate::layout::{self, HOLDERS_KEY, table};
+use crate::layout::{self, HOLDERS_KEY, ROOM_KEY, table};
 
 impl Tables {
     pub(super) fn read_delegation(&mut self, key: &[u8], bytes: &[u8]) -> Option<()> {
         if key == HOLDERS_KEY {
             self.holders_count = Some(record(bytes)?);
+        } else if key == ROOM_KEY {
+            record::<Wall>(bytes)?;
         } else if let ([table::HOLDER, .., 0], Some(holder)) = (key, key.get(..9))
             && key.len() == 10
         {

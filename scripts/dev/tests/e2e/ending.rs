@@ -383,6 +383,30 @@ fn without_a_quorum_a_signal_saves_what_a_mapping_has_changed() {
 }
 
 #[test]
+fn nothing_is_changed_or_unlocked_while_the_last_pages_of_a_mapping_are_sent() {
+    with_alice(|alice| {
+        let mount = alice.serve("-o cache=none --timeout 1h")?;
+        alice.with_mapping("direct", || {
+            let mut user = alice.start(
+                "exec 3>>/mnt/m/direct/f; flock 3; echo >&2
+                while test ! -e /mnt/ending; do sleep 0.1; done
+                timeout -s KILL 20 sh -c 'env echo late >&3; flock -u 3'",
+            )?;
+            first_line(user.stderr.as_mut().context("it is piped")?)?;
+            alice.cut(true)?;
+            alice.run("kill $(cat /mnt/pid)")?;
+            alice.tells("STOPPING=1")?;
+            alice.run("touch /mnt/ending")?;
+            let said = String::from_utf8(user.wait_with_output()?.stderr)?;
+            ensure!(said.matches("not connected").count() == 2, "{said}");
+            alice.cut(false)?;
+            ends_with(0, mount)
+        })?;
+        alice.testbed.shell("bob", "! grep -aq late /mnt/bftfs/direct/f").map(drop)
+    });
+}
+
+#[test]
 fn syncs_reach_mounts_that_have_no_path_and_late_changes() {
     with_alice(|alice| {
         let socket = alice.sockets.path().join("status");

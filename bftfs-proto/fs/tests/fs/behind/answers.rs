@@ -1,7 +1,8 @@
 //! Delegations change no answer.
 
 use bftfs_fs::{
-    Call, Errno, FileSystem, Logged, Operation, ROOT, RegisteredClient, Response, Rule, Touch,
+    Allocation, Call, Errno, FileSystem, Logged, Operation, ROOT, RegisteredClient, Response, Rule,
+    Touch,
 };
 use bftfs_proto::client::{Failure, How};
 use bftfs_proto::types::{ClientId, Mono, Now, SessionId, Wall};
@@ -180,6 +181,26 @@ fn room_that_is_set_aside_for_a_holder_is_there_for_others() {
     world.host.checked = false;
     let fits = |at: &u64| world.root(1, write(file, at * 1_000_000, vec![7; 1_000_000])).is_ok();
     assert_eq!((0..100).take_while(fits).count(), (66 << 20) / 1_000_000);
+}
+
+#[test]
+fn room_that_was_returned_for_another_operation_is_not_set_aside_again_at_once() {
+    let mut world = administered(1);
+    let capacity =
+        Operation::SetCapacity { bytes: Some(80 << 20), inodes: None, memory_bytes: None };
+    world.host.order_as(ADMIN, &capacity);
+    let ino = world.make(0, create(ROOT, "file", 0o644));
+    world.make(0, mkdir(ROOT, "first", 0o755));
+    let how = Allocation::Reserve { keep_size: false };
+    let large = Operation::Allocate { ino, offset: 0, length: 30 << 20, how };
+    world.host.session = SessionId(9);
+    assert_eq!(world.host.order(large), Err(Errno::EBUSY));
+    world.nudge();
+    for (name, pause, held) in [("second", SECOND, 0), ("third", 5 * SECOND, 1)] {
+        world.now += pause;
+        world.make(0, mkdir(ROOT, name, 0o755));
+        assert_eq!(world.mounts[0].behind.status().delegations, held, "{name}");
+    }
 }
 
 #[test]
