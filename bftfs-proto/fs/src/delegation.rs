@@ -31,7 +31,6 @@ use serde::{Deserialize, Serialize};
 use crate::attributes::{Attributes, Ino, Time};
 use crate::budget::{UNSENT_BYTES_MAX, UNSENT_INODES_MAX, limit};
 use crate::errno::Errno;
-use crate::home::CALM_NANOS;
 use crate::layout::{self, HOLDERS_KEY, Inode, ROOM_KEY, SUPERBLOCK_KEY, Superblock, mark, table};
 use crate::level::has_level;
 use crate::objects;
@@ -46,6 +45,8 @@ pub(crate) const NUMBERS_AT_ONCE: u64 = 8;
 pub(crate) const DELEGATIONS_MAX: u32 = if cfg!(test) { 3 } else { 64 };
 /// The most numbers that a holder may have used for files that it has not sent.
 const UNSENT_NUMBERS_MAX: u64 = UNSENT_INODES_MAX * NUMBERS_AT_ONCE;
+/// How long nothing is delegated after an operation needed the holders' room, in nanoseconds.
+const ROOM_NANOS: u64 = 5_000_000_000;
 /// The longest time that replicas wait for a delegation that others want, in nanoseconds. A holder
 /// needs 50 s for a second's work if its link slows fiftyfold, and may have to send a part again.
 pub const RETURN_NANOS_MAX: u64 = 150_000_000_000;
@@ -161,7 +162,7 @@ pub fn nudged_delegation(about: &[u8]) -> Option<Ino> {
 pub(crate) fn want(tree: &mut Tree, by: SessionId, now: Time, nudges: &mut Vec<Nudge>) {
     let read = tree.objects().read;
     if read.contains(&objects::ROOM.0) {
-        layout::store(tree, ROOM_KEY, &Wall(now.to_wall().0.saturating_add(CALM_NANOS)));
+        layout::store(tree, ROOM_KEY, &Wall(now.to_wall().0.saturating_add(ROOM_NANOS)));
         return want_all(tree, now, nudges);
     }
     let wanted = read.into_iter().filter_map(objects::refused);

@@ -33,7 +33,7 @@ const RECORDS_BYTES: usize = 900 << 10;
 pub(crate) const TURN_NANOS: u64 = 50_000_000;
 /// The same if the last holder had it for less than [`USED_NANOS`], so that handovers cost more
 /// than they save, or took longer than [`RETURN_NANOS`] to return it.
-pub(crate) const CALM_NANOS: u64 = 5_000_000_000;
+const CALM_NANOS: u64 = 5_000_000_000;
 pub(crate) const USED_NANOS: u64 = 250_000_000;
 const USED_NANOS_AT_LEVEL_1: u64 = 20_000_000;
 const RETURN_NANOS: u64 = 500_000_000;
