@@ -19,18 +19,39 @@ use super::log::Entry;
 pub struct Rescue {
     name: Bytes,
     top: Ino,
-    tree: Tree,
     changes: Vec<(Time, Bytes)>,
     /// The files that they changed, except those whose contents are only at the replicas.
-    files: BTreeSet<Ino>,
+    files: BTreeMap<Ino, File>,
     /// The directory and a name of each file.
     names: BTreeMap<Ino, (Ino, Bytes)>,
+}
+
+/// A copy of a regular file. A tree would keep [`BehindOutput`](super::BehindOutput) from being
+/// `Sync`.
+#[derive(Debug)]
+struct File {
+    attributes: Attributes,
+    blocks: Vec<(u64, Vec<u8>)>,
+}
+
+impl File {
+    fn copy(tree: &Tree, ino: Ino) -> Option<Self> {
+        let inode: Inode = layout::load(tree, &layout::inode_key(ino))?;
+        let blocks = tree.prefix(&layout::one(table::BLOCK, inode.fork)).map(|(key, block)| {
+            let (_, index) = layout::split_two(key).expect("a block's key has two numbers");
+            let block = block.try_read().expect("the tree of a mount is in memory");
+            (index * BLOCK_BYTES as u64, Vec::from(&*block))
+        });
+        (inode.kind == FileType::Regular)
+            .then(|| Self { attributes: inode.attributes(ino), blocks: blocks.collect() })
+    }
 }
 
 impl Rescue {
     pub(super) fn new(held: &Held, lost: &[&Entry]) -> Self {
         let (tree, is_absent) = held.files();
         let changed = lost.iter().flat_map(|entry| entry.changed.iter().copied());
+        let changed: BTreeSet<Ino> = changed.filter(|ino| !is_absent(*ino)).collect();
         let names = tree.prefix(&[table::SLOT]).map(|(key, slot)| {
             let (directory, _) = layout::split_two(key).expect("a slot's key has two numbers");
             let slot: Slot = layout::decode(slot);
@@ -39,9 +60,8 @@ impl Rescue {
         Self {
             name: held.name().clone(),
             top: held.top(),
-            tree: tree.clone(),
             changes: lost.iter().map(|entry| (entry.time.into(), entry.call.clone())).collect(),
-            files: changed.filter(|ino| !is_absent(*ino)).collect(),
+            files: changed.iter().filter_map(|ino| Some((*ino, File::copy(tree, *ino)?))).collect(),
             names: names.collect(),
         }
     }
@@ -72,24 +92,13 @@ impl Rescue {
         Some(path)
     }
 
-    fn inode(&self, ino: Ino) -> Option<Inode> {
-        layout::load(&self.tree, &layout::inode_key(ino))
-    }
-
     /// The regular files that the lost changes made or changed, and that still existed.
     pub fn files(&self) -> impl Iterator<Item = Attributes> {
-        let all = self.files.iter().filter_map(|ino| Some(self.inode(*ino)?.attributes(*ino)));
-        all.filter(|attributes| attributes.kind == FileType::Regular)
+        self.files.values().map(|file| file.attributes)
     }
 
     /// The whole contents of such a file: offsets and bytes. What lies between them is zeros.
     pub fn contents(&self, ino: Ino) -> impl Iterator<Item = (u64, Vec<u8>)> {
-        let fork = self.inode(ino).map_or(0, |inode| inode.fork);
-        let blocks = self.tree.prefix(&layout::one(table::BLOCK, fork));
-        blocks.map(|(key, block)| {
-            let (_, index) = layout::split_two(key).expect("a block's key has two numbers");
-            let block = block.try_read().expect("the tree of a mount is in memory");
-            (index * BLOCK_BYTES as u64, Vec::from(&*block))
-        })
+        self.files.get(&ino).into_iter().flat_map(|file| file.blocks.iter().cloned())
     }
 }

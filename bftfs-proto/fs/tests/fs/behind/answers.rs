@@ -219,6 +219,8 @@ fn a_holder_is_told_of_a_lower_quota() {
 fn a_log_that_was_given_up_at_a_revocation_is_refused_when_access_is_back() {
     let mut world = administered(1);
     let top = world.make(0, mkdir(ROOT, "top", 0o755));
+    world.make(0, create(top, "kept", 0o644));
+    assert_eq!(world.flush(0, ROOT), Ok(Response::Done));
     world.make(0, create(top, "lost", 0o644));
     world.unanswered = Some(Vec::new());
     world.begin_flush(0, ROOT);
