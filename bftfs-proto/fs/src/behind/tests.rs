@@ -113,6 +113,7 @@ impl World {
                 other => panic!("{other:?}"),
             }
         }
+        assert!(self.mount.log.charged() <= UNSENT_BYTES_MAX / 2, "the budget is exceeded");
         let situations = [
             (self.mount.held.len() > 1, "several delegations"),
             (!self.mount.blocked.is_empty(), "a full log"),
