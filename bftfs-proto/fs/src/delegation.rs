@@ -302,13 +302,22 @@ impl Writer<'_> {
         result
     }
 
-    /// A rule was narrowed. All holders ask again before they use their delegations, and return
-    /// them.
-    pub(crate) fn stop_holders(&mut self) {
-        for (_, delegation) in all(self.tree) {
+    /// The rule of a client was narrowed. Its holders ask again before they use their delegations,
+    /// and return them.
+    pub(crate) fn stop_holders_of(&mut self, client: ClientId) {
+        for (last, delegation) in self.delegations_of(client) {
             self.tree.note_changed(objects::delegation(delegation.top).0);
+            recall(self.tree, last, delegation, Some(self.now), self.nudges);
         }
-        want_all(self.tree, self.now, self.nudges);
+    }
+
+    /// The delegations that a client may hold: its own, and those from below level 2, whose client
+    /// is not recorded.
+    fn delegations_of(&self, client: ClientId) -> Vec<(Ino, Delegation)> {
+        let holder = |session| layout::load(self.tree, &layout::holder_client_key(session));
+        all(self.tree)
+            .filter(|(_, held)| holder(held.session).is_none_or(|it: ClientId| it == client))
+            .collect()
     }
 
     fn own_delegations(&self) -> Vec<(Ino, Delegation)> {

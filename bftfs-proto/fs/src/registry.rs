@@ -196,7 +196,7 @@ impl Writer<'_> {
             self.end_delegations_of(id);
         }
         if old.is_none_or(|old| is_free(&old)) && !is_free(new) {
-            self.stop_holders();
+            self.stop_holders_of(id);
         }
         Response::Done
     }

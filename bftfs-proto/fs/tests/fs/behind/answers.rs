@@ -2,7 +2,7 @@
 
 use bftfs_fs::{
     Allocation, Call, Errno, FileSystem, Logged, Operation, ROOT, RegisteredClient, Response, Rule,
-    Touch,
+    Touch, wanted_delegations,
 };
 use bftfs_proto::client::{Failure, How};
 use bftfs_proto::types::{ClientId, Mono, Now, SessionId, Wall};
@@ -153,6 +153,14 @@ fn a_narrower_rule_holds_at_once_and_loses_nothing() {
     assert_eq!(std::mem::take(&mut world.host.nudges).len(), 1);
     assert_eq!(errno(world.root(0, create(top, "after", 0o644))), Errno::EROFS);
     assert_eq!((world.host.names(top), world.mounts[0].lost), (vec![name("before")], 0));
+}
+
+#[test]
+fn a_narrower_rule_leaves_other_clients_their_delegations() {
+    let mut world = administered(1);
+    world.make(0, mkdir(ROOT, "top", 0o755));
+    set_rule(&mut world.host, ClientId(2), Rule { read_only: true, ..Rule::default() });
+    assert_eq!((world.host.nudges.len(), wanted_delegations(&world.host.tree).count()), (0, 0));
 }
 
 #[test]
