@@ -42,6 +42,7 @@ use std::time::{Duration, Instant, UNIX_EPOCH};
 
 use bftfs_fs::{Attributes, Credentials, Ino, Operation, Time};
 use bftfs_proto::client::ClientEvent;
+use bytes::Bytes;
 
 pub use backend::{Backend, Done};
 pub use behind::{Behind, EventListener};
@@ -78,7 +79,7 @@ pub struct Session<C> {
     pub(crate) releases: Arc<Releases<C>>,
     pub(crate) renewal: Arc<Renewal<C>>,
     pub(crate) locks: Arc<Locks<C>>,
-    touches: Arc<Touches>,
+    pub(crate) touches: Arc<Touches>,
     pub(crate) ahead: Arc<Ahead>,
 }
 
@@ -144,7 +145,7 @@ impl<C: Backend> Session<C> {
             let Some(found) = found.ok().filter(|found| found.is_access_due(now())) else {
                 return session.touches.end(begun);
             };
-            let update = Update { who: reader, read, times: touches::times(&found) };
+            let update = Update { who: reader, read, ctime: found.ctime };
             let planned = session.touches.plan(begun, update, || session.touch_all_later());
             planned.into_iter().for_each(|planned| session.client.hasten(planned));
         };
@@ -154,15 +155,9 @@ impl<C: Backend> Session<C> {
     fn touch_all_later(&self) -> Ticket {
         let touches = Arc::clone(&self.touches);
         self.client.later(&self.client, touches::PAUSE, move |client| {
-            for (begun @ (ino, _), Update { who, read, times }) in touches.take() {
+            for (begun @ (ino, _), update) in touches.take() {
                 let touches = Arc::clone(&touches);
-                let end = move || touches.end(begun);
-                let (again, reader) = (Arc::clone(client), who.clone());
-                let next = move |found: Result<Attributes, Error>| match found {
-                    Ok(found) if touches::times(&found) == times => again.touch(reader, read, end),
-                    _ => end(),
-                };
-                client.ask_for_mount(who, Operation::Getattr { ino }, next);
+                update.send(client, ino, move || touches.end(begun));
             }
         })
     }
@@ -171,6 +166,18 @@ impl<C: Backend> Session<C> {
     pub(crate) fn after_touches(&self, ino: Ino, action: impl FnOnce() + Send + 'static) {
         let planned = self.touches.after(ino, Box::new(action));
         planned.into_iter().for_each(|planned| self.client.hasten(planned));
+    }
+
+    /// As [`Self::after_touches`], for the file that the kernel has just found by this name.
+    pub(crate) fn after_touches_of_name(
+        &self,
+        name: &(Ino, Bytes),
+        action: impl FnOnce() + Send + 'static,
+    ) {
+        match self.touches.named(name) {
+            Some(ino) => self.after_touches(ino, action),
+            None => action(),
+        }
     }
 
     /// The number of files that are open.

@@ -44,8 +44,11 @@ impl<C: Backend> Volume<C> {
         let taken = (parent, name.clone());
         let operation = Operation::Lookup { parent, name };
         let request = self.client().prepare(self.credentials(process), operation, call);
-        let volume = self.clone();
+        let (volume, name) = (self.clone(), taken.clone());
         let next = move |call: Completion<_>, answer: Result<Attributes, Error>| {
+            if let Ok(found) = &answer {
+                volume.inner.session.touches.found(name, found.ino);
+            }
             volume.inner.lookups.found(process, answer.as_ref().ok().copied());
             call.finish(answer.map_err(in_removed));
         };
@@ -242,13 +245,15 @@ impl<C: Backend> Volume<C> {
         };
         let (parent, name) = (Ino(from.0), copied(from.1));
         let (new_parent, new_name) = (Ino(to.0), copied(to.1));
-        let taken = (new_parent, new_name.clone());
+        let (moved, taken) = ((parent, name.clone()), (new_parent, new_name.clone()));
         let rename =
             move |keep| Operation::Rename { parent, name, new_parent, new_name, mode, keep };
         let volume = self.clone();
+        let (session, send) =
+            (self.inner.session.clone(), move || volume.remove(process, taken, rename, call));
         self.inner
             .session
-            .after_touches(parent, move || volume.remove(process, taken, rename, call));
+            .after_touches(parent, move || session.after_touches_of_name(&moved, send));
     }
 
     /// Sends an operation that may take the last name of a file: the one that is called `taken`.
@@ -261,7 +266,7 @@ impl<C: Backend> Volume<C> {
     ) {
         let awaited = self.inner.lookups.is_awaited(process, taken.0, &taken.1);
         let keep = self.inner.session.files.unlink_starts(&taken, awaited);
-        let (volume, parent) = (self.clone(), taken.0);
+        let (volume, name) = (self.clone(), taken.clone());
         let next = move |mut call: Completion<_>, removed: Result<Removed, Error>| {
             let files = &volume.inner.session.files;
             let kept = removed.as_ref().ok().and_then(|removed| removed.0);
@@ -276,7 +281,9 @@ impl<C: Backend> Volume<C> {
             call.finish(removed.map(drop).map_err(in_removed));
         };
         let request = self.client().prepare(self.credentials(process), operation(keep), call);
-        self.change(parent, request, next);
+        let (volume, parent) = (self.clone(), name.0);
+        let send = move || volume.change(parent, request, next);
+        self.inner.session.after_touches_of_name(&name, send);
     }
 
     /// Releases an orphan that is not open here; a little later if another thread has looked it up

@@ -182,6 +182,7 @@ fn arguments(path: &dyn Fn(Ino, Option<&[u8]>) -> String, operation: &Operation)
         | O::RaiseLevel { .. }
         | O::Budget
         | O::SetLockAsHolder { .. }
+        | O::Accessed { .. }
         | O::GetLockAsHolder { .. } => String::new(),
     }
 }

@@ -4,17 +4,20 @@
 //! replicas order many at once, and a program that reads and writes a file in turn causes one, not
 //! one for each read. But a process that reads a file and then asks for its attributes must see the
 //! new time, as on a local file system: then the updates are sent at once. So they are before this
-//! mount changes the file. If another one has changed its times meanwhile, the update is dropped:
-//! it would overwrite a time that was set, or make new contents look as if they had been read.
+//! mount changes the file. If another one has changed it meanwhile, the update is dropped: it
+//! would overwrite a time that was set, or make new contents look as if they had been read.
 
 use std::collections::HashMap;
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use bftfs_fs::{Attributes, Credentials, Ino, Operation, Time};
+use bytes::Bytes;
 
+use super::client::Client;
 use super::in_progress::InProgress;
 use super::timer::{Action, Ticket};
+use super::{Backend, Error};
 
 /// How long updates are put off. Other mounts see an atime that is older by this.
 pub(super) const PAUSE: Duration = Duration::from_secs(5);
@@ -28,6 +31,8 @@ pub(crate) struct Touches {
 #[derive(Default)]
 struct Table {
     files: HashMap<Ino, Touched>,
+    /// The names by which they were last found.
+    names: HashMap<(Ino, Bytes), Ino>,
     /// When the planned updates are sent, if there are any.
     send: Option<Ticket>,
 }
@@ -36,13 +41,39 @@ struct Table {
 pub(super) struct Update {
     pub(super) who: Credentials,
     pub(super) read: Operation,
-    /// The [`times`] of the file when it was read.
-    pub(super) times: [Time; 2],
+    /// That of the file when it was read.
+    pub(super) ctime: Time,
 }
 
-/// The times that an update must follow.
-pub(super) fn times(attributes: &Attributes) -> [Time; 2] {
-    [attributes.atime, attributes.mtime]
+impl Update {
+    /// Updates the time unless the file has changed, and then calls `end`.
+    pub(super) fn send<C: Backend>(
+        self,
+        client: &Arc<Client<C>>,
+        ino: Ino,
+        end: impl FnOnce() + Send + 'static,
+    ) {
+        let (again, accessed) =
+            (Arc::clone(client), Operation::Accessed { ino, ctime: Some(self.ctime) });
+        client.ask_for_mount(self.who.clone(), accessed, move |answer: Result<(), Error>| {
+            if answer == Err(Error::OPNOTSUPP) { self.repeat_read(&again, ino, end) } else { end() }
+        });
+    }
+
+    /// Below level 2 only a read updates the time, so the mount has to compare.
+    fn repeat_read<C: Backend>(
+        self,
+        client: &Arc<Client<C>>,
+        ino: Ino,
+        end: impl FnOnce() + Send + 'static,
+    ) {
+        let (again, who) = (Arc::clone(client), self.who.clone());
+        let next = move |found: Result<Attributes, Error>| match found {
+            Ok(found) if found.ctime == self.ctime => again.touch(self.who, self.read, end),
+            _ => end(),
+        };
+        client.ask_for_mount(who, Operation::Getattr { ino }, next);
+    }
 }
 
 #[derive(Default)]
@@ -51,6 +82,17 @@ struct Touched {
     planned: Option<(u64, Update)>,
     /// Reads whose updates are being checked, planned or under way.
     reads: InProgress,
+    /// Its key in [`Table::names`].
+    name: Option<(Ino, Bytes)>,
+}
+
+impl Table {
+    fn forget_name(&mut self, ino: Ino) {
+        let name = self.files.get_mut(&ino).and_then(|file| file.name.take());
+        if let Some(name) = name.filter(|name| self.names.get(name) == Some(&ino)) {
+            self.names.remove(&name);
+        }
+    }
 }
 
 impl Touched {
@@ -105,6 +147,7 @@ impl Touches {
         let Some(file) = table.files.get_mut(&ino) else { return };
         let ready = file.reads.end(read);
         if file.reads.is_empty() {
+            table.forget_name(ino);
             table.files.remove(&ino);
         }
         drop(table);
@@ -126,6 +169,21 @@ impl Touches {
         send
     }
 
+    /// A lookup has found a file. The kernel looks a name up before it moves or removes it.
+    pub(crate) fn found(&self, name: (Ino, Bytes), ino: Ino) {
+        let mut table = self.lock();
+        table.forget_name(ino);
+        if let Some(file) = table.files.get_mut(&ino) {
+            file.name = Some(name.clone());
+            table.names.insert(name, ino);
+        }
+    }
+
+    /// The file that was last found by this name, if an update of it is planned or under way.
+    pub(super) fn named(&self, name: &(Ino, Bytes)) -> Option<Ino> {
+        self.lock().names.get(name).copied()
+    }
+
     /// The files of which updates are planned or under way.
     pub(super) fn pending(&self) -> Vec<Ino> {
         self.lock().files.keys().copied().collect()
@@ -136,7 +194,7 @@ impl Touches {
 mod tests {
     use super::super::timer::Timer;
     use super::*;
-    use std::sync::{Arc, mpsc};
+    use std::sync::mpsc;
 
     #[test]
     fn attributes_wait_for_earlier_reads_of_the_same_file_and_not_for_later_ones() {
@@ -165,7 +223,7 @@ mod tests {
         for ino in [Ino(7), Ino(8), Ino(7)] {
             let number = touches.start(ino);
             let (who, read) = (Credentials::default(), Operation::Getattr { ino });
-            let update = Update { who, read, times: Default::default() };
+            let update = Update { who, read, ctime: Time::default() };
             let send = touches.plan((ino, number), update, || {
                 plans += 1;
                 timer.later(&owner, PAUSE, |_| {})

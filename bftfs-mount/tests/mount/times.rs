@@ -2,6 +2,7 @@
 
 use std::fs::{self, File, FileTimes};
 use std::io::Write as _;
+use std::os::unix::fs::{FileExt as _, MetadataExt as _, PermissionsExt as _};
 use std::path::Path;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
@@ -27,6 +28,10 @@ fn times(path: &Path) -> (SystemTime, SystemTime) {
 
 fn append(path: &Path) {
     File::options().append(true).open(path).and_then(|mut it| it.write_all(b"x")).expect("append");
+}
+
+fn make_private(path: &Path) {
+    fs::set_permissions(path, fs::Permissions::from_mode(0o600)).expect("chmod");
 }
 
 #[test]
@@ -60,13 +65,41 @@ fn a_read_is_older_than_the_changes_that_follow_it() {
 }
 
 #[test]
+fn a_read_is_older_than_the_changes_of_names_that_follow_it() {
+    if !has_fuse() {
+        return;
+    }
+    let (mount, _) = Mounted::by_default(&Double::default());
+    for directory in [mount.at(""), mount.at("new")] {
+        let [first, second, other] = ["first", "second", "other"].map(|it| directory.join(it));
+        fs::write(&first, b"x").expect("write");
+        let file = File::open(&first).expect("open");
+        let changes: [&dyn Fn() -> std::io::Result<()>; 5] = [
+            &|| fs::rename(&first, &second),
+            &|| fs::hard_link(&second, &first),
+            &|| fs::remove_file(&second),
+            &|| fs::hard_link(&first, &second),
+            &|| fs::write(&other, b"").and_then(|()| fs::rename(&other, &second)),
+        ];
+        for (number, change) in changes.into_iter().enumerate() {
+            file.set_times(FileTimes::new().set_accessed(long_ago())).expect("futimens");
+            file.read_exact_at(&mut [0], 0).expect("read");
+            change().expect("change");
+            let seen = file.metadata().expect("fstat");
+            let is_older = (seen.atime(), seen.atime_nsec()) < (seen.ctime(), seen.ctime_nsec());
+            assert!(seen.atime() > 1000 && is_older, "{directory:?}, change {number}");
+        }
+    }
+}
+
+#[test]
 fn a_read_does_not_undo_what_another_mount_does_to_the_times_afterwards() {
     if !has_fuse() {
         return;
     }
     let double = Double::default();
     let ((here, _), there) = (Mounted::by_default(&double), Mounted::new(&double, Mode::Relatime));
-    for change in [set_atime, append] {
+    for change in [set_atime, append, make_private] {
         fs::write(here.at("f"), b"x").expect("write");
         fs::read(here.at("f")).expect("read");
         // Its answer follows that to the question whether an update is due.

@@ -17,19 +17,7 @@ use crate::service::FileSystem;
 
 impl Caching for FileSystem {
     fn key(&self, operation: &Bytes) -> Option<Bytes> {
-        let call = Call::decode(operation).ok()?;
-        // These depend on more than the objects that they read.
-        let others = matches!(
-            call.operation,
-            Operation::ListClients { .. }
-                | Operation::ListReplicas
-                | Operation::ListRequests
-                | Operation::GetLock { .. }
-                | Operation::GetLockAsHolder { .. }
-                | Operation::Statfs
-                | Operation::Records { .. }
-        );
-        (call.operation.effect().allows_fast_read() && !others).then(|| operation.clone())
+        Call::decode(operation).ok()?.operation.is_cached().then(|| operation.clone())
     }
 
     fn scope(&self, operation: &Bytes) -> Scope {
@@ -244,6 +232,7 @@ fn scope(operation: &Operation) -> Scope {
         // The answers about delegated files do not come from the replicas.
         Operation::Log { returned, .. } => returned.iter().map(|top| delegation(*top)).collect(),
         Operation::Readlink { ino, .. }
+        | Operation::Accessed { ino, .. }
         | Operation::Read { ino, .. }
         | Operation::Readdir { ino, .. } => Vec::from([atime(*ino)]),
         Operation::Write { ino, .. }

@@ -198,6 +198,9 @@ impl Operation {
             Self::GetLockAsHolder { ino, ref lock } => {
                 on.read(|fs| fs.as_holder(ino).get_lock(ino, lock))
             }
+            Self::Accessed { ino, ctime } => {
+                on.access(Some(ino), Touch::Relative, |fs| fs.accessed(ino, ctime))
+            }
         }
     }
 }

@@ -53,6 +53,20 @@ impl Reader<'_> {
         }
     }
 
+    /// Whether the caller may have read the file, and it has not changed since it had this `ctime`.
+    pub(crate) fn accessed(&self, ino: Ino, ctime: Option<Time>) -> Outcome {
+        let inode = self.inode(ino)?;
+        if ctime.is_some_and(|ctime| ctime != inode.ctime) {
+            return Err(Errno::ESTALE);
+        }
+        match inode.kind {
+            FileType::Regular | FileType::Directory => self.check_read_open(ino, &inode)?,
+            FileType::Symlink => {}
+            _ => return Err(Errno::EINVAL),
+        }
+        Ok(Response::Done)
+    }
+
     pub(crate) fn getattr(&self, ino: Ino) -> Outcome {
         Ok(Response::Attributes(self.attributes(ino, &self.inode(ino)?)))
     }

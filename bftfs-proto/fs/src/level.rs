@@ -111,11 +111,7 @@ pub fn level_report(tree: &Tree, replica: ReplicaId, level: u32) -> Option<Opera
 pub(crate) fn check_level(tree: &Tree, operation: &Operation, level: u32) -> Result<(), Errno> {
     // The refusal of a read may be cached, until the level rises. That of a change never is, and
     // stays exactly the answer of a program that cannot decode it.
-    let is_cached = || {
-        operation.effect().allows_fast_read()
-            && !matches!(operation, Operation::GetLockAsHolder { .. })
-    };
-    let agreed = || if is_cached() { agreed_level(tree) } else { peek(tree) };
+    let agreed = || if operation.is_cached() { agreed_level(tree) } else { peek(tree) };
     // Such a program takes no step for it, and steps decide how much of a log is executed.
     if level <= LEVEL_MIN || level <= tree.uncounted(agreed) {
         Ok(())

@@ -543,4 +543,12 @@ pub enum Operation {
         /// When it was delegated.
         since: Time,
     },
+    /// The file was read earlier: updates its time of last access as [`Touch::Relative`] does.
+    /// Returns [`Response::Done`], or [`crate::Errno::ESTALE`] if the file has changed since.
+    Accessed {
+        /// The file.
+        ino: Ino,
+        /// Its time of last change when it was read. With `None`, any.
+        ctime: Option<Time>,
+    },
 }

@@ -117,8 +117,7 @@ impl Writer<'_> {
         is_short: bool,
     ) -> Outcome {
         let mut decoded = Call::decode(call).map_err(|_| Errno::EOPNOTSUPP)?;
-        // Holders execute only what level 1 knows.
-        if decoded.operation.level() > 1 {
+        if !decoded.operation.may_be_logged() {
             return Err(Errno::EOPNOTSUPP);
         }
         let charge = charge(&decoded.operation, call);

@@ -95,6 +95,7 @@ impl Rule {
             | Operation::Records { .. }
             | Operation::Budget
             | Operation::GetLockAsHolder { .. }
+            | Operation::Accessed { .. }
             | Operation::GetLock { .. } => true,
             // A client releases what it held before it became read-only. It subscribes, which
             // renews its session, but keeps no file that it did not keep before.

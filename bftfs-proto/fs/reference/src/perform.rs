@@ -111,6 +111,7 @@ impl Reference {
             | Operation::Budget
             | Operation::SetLockAsHolder { .. }
             | Operation::GetLockAsHolder { .. }
+            | Operation::Accessed { .. }
             | Operation::SetCapacity { .. }
             | Operation::ReportDisk { .. }
             | Operation::ReportLevel { .. }

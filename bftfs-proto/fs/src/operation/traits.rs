@@ -61,6 +61,7 @@ impl Operation {
             | Self::Budget
             | Self::SetLockAsHolder { .. }
             | Self::GetLockAsHolder { .. }
+            | Self::Accessed { .. }
             | Self::Subscribe { .. }
             | Self::Hold { .. }
             | Self::WriteBack { .. }
@@ -126,6 +127,7 @@ impl Operation {
             | Self::Budget
             | Self::SetLockAsHolder { .. }
             | Self::GetLockAsHolder { .. }
+            | Self::Accessed { .. }
             | Self::Subscribe { .. }
             | Self::Hold { .. }
             | Self::SetCapacity { .. }
@@ -194,6 +196,7 @@ impl Operation {
             Self::Budget => "budget",
             Self::SetLockAsHolder { .. } => "set-lock-as-holder",
             Self::GetLockAsHolder { .. } => "get-lock-as-holder",
+            Self::Accessed { .. } => "accessed",
             Self::MkdirDelegated { .. } => "mkdir-delegated",
             Self::Log { .. } => "log",
             Self::Holds { .. } => "holds",
@@ -264,8 +267,30 @@ impl Operation {
             | Self::Budget
             | Self::SetLockAsHolder { .. }
             | Self::GetLockAsHolder { .. }
+            | Self::Accessed { .. }
             | Self::ReclaimGrant { .. } => 2,
         }
+    }
+
+    /// Whether a holder may log the operation, if it uses only delegated files.
+    pub(crate) const fn may_be_logged(&self) -> bool {
+        self.level() == 1 || matches!(self, Self::Accessed { .. })
+    }
+
+    /// Whether clients cache its answer: it reads, and depends only on the objects that it notes.
+    pub(crate) fn is_cached(&self) -> bool {
+        let depends_on_more = matches!(
+            self,
+            Self::ListClients { .. }
+                | Self::ListReplicas
+                | Self::ListRequests
+                | Self::GetLock { .. }
+                | Self::GetLockAsHolder { .. }
+                | Self::Accessed { .. }
+                | Self::Statfs
+                | Self::Records { .. }
+        );
+        self.effect().allows_fast_read() && !depends_on_more
     }
 
     /// The inodes that the operation names and that must lie in the client's subtree.
@@ -300,6 +325,7 @@ impl Operation {
             | Self::SetLock { ino, .. }
             | Self::SetLockAsHolder { ino, .. }
             | Self::GetLockAsHolder { ino, .. }
+            | Self::Accessed { ino, .. }
             | Self::GetLock { ino, .. } => (Some(ino), None),
             Self::Copy { ino, target, .. } => (Some(ino), Some(target)),
             Self::Link { ino, parent, .. } => (Some(ino), Some(parent)),
@@ -354,6 +380,9 @@ impl Operation {
             *length = (*length).min(1);
         } else if let Self::Readdir { bytes_max, .. } = self {
             *bytes_max = (*bytes_max).min(TOUCH_BYTES);
+        } else if let Self::Accessed { ctime, .. } = self {
+            // The holder has compared it, and the replicas may have corrected its times.
+            *ctime = None;
         }
     }
 }

@@ -135,6 +135,7 @@ pub(super) fn aim(operation: &mut Operation, model: &Reference) {
         | Operation::Budget
         | Operation::SetLockAsHolder { .. }
         | Operation::GetLockAsHolder { .. }
+        | Operation::Accessed { .. }
         | Operation::SetCapacity { .. }
         | Operation::ReportDisk { .. }
         | Operation::ReportLevel { .. }

@@ -1,15 +1,15 @@
 //! Delegations change no answer.
 
 use bftfs_fs::{
-    Allocation, Call, Errno, FileSystem, Logged, Operation, ROOT, RegisteredClient, Response, Rule,
-    Touch, wanted_delegations,
+    Allocation, Attributes, Call, Errno, FileSystem, Logged, Operation, ROOT, RegisteredClient,
+    Response, Rule, Touch, wanted_delegations,
 };
 use bftfs_proto::client::{Failure, How};
 use bftfs_proto::types::{ClientId, Mono, Now, SessionId, Wall};
 
 use super::{EPOCH, SECOND, World, latest};
 use crate::harness::{
-    ADMIN, Host, attributes, create, errno, lookup, mkdir, name, root, unlink, write,
+    ADMIN, Host, attributes, chmod, create, errno, lookup, mkdir, name, root, unlink, user, write,
 };
 
 fn administered(mounts: u64) -> World {
@@ -161,6 +161,26 @@ fn a_narrower_rule_leaves_other_clients_their_delegations() {
     world.make(0, mkdir(ROOT, "top", 0o755));
     set_rule(&mut world.host, ClientId(2), Rule { read_only: true, ..Rule::default() });
     assert_eq!((world.host.nudges.len(), wanted_delegations(&world.host.tree).count()), (0, 0));
+}
+
+#[test]
+fn a_late_update_of_atime_counts_only_if_the_file_has_not_changed() {
+    let mut world = World::new(1);
+    let top = world.make(0, mkdir(ROOT, "top", 0o755));
+    for parent in [top, ROOT] {
+        let ino = world.make(0, create(parent, "file", 0o600));
+        let read = attributes(world.root(0, Operation::Getattr { ino }));
+        let changed = attributes(world.root(0, chmod(ino, 0o640)));
+        let accessed = |seen: Attributes| Operation::Accessed { ino, ctime: Some(seen.ctime) };
+        assert_eq!(world.root(0, accessed(read)), Err(Errno::ESTALE));
+        assert_eq!(world.call(0, &user(7, 7, &[]), accessed(changed)), Err(Errno::EACCES));
+        assert_eq!(attributes(world.root(0, Operation::Getattr { ino })), changed);
+        assert_eq!(world.root(0, accessed(changed)), Ok(Response::Done));
+        let touched = attributes(world.root(0, Operation::Getattr { ino }));
+        assert!(touched.atime > changed.ctime, "{touched:?}");
+        assert_eq!(world.mounts[0].behind.status().delegations, 1);
+        assert_eq!((world.flush(0, ROOT), world.mounts[0].lost), (Ok(Response::Done), 0));
+    }
 }
 
 #[test]
