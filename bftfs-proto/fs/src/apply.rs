@@ -3,7 +3,6 @@
 use alloc::vec::Vec;
 
 use bftfs_proto::service::{Context, Nudge};
-use bftfs_proto::types::{ClientId, Seq, SessionId};
 use bftfs_state::Tree;
 
 use crate::attributes::{Ino, Time};
@@ -12,19 +11,7 @@ use crate::execute::{Effect, Executor};
 use crate::layout::REMOVED_BLOCKS_MAX;
 use crate::operation::{Outcome, Touch};
 use crate::rules::Admitted;
-use crate::state::{Reach, Reader, Writer};
-
-/// Who has an operation executed, and when.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct Circumstances {
-    pub(crate) client: ClientId,
-    pub(crate) session: SessionId,
-    pub(crate) now: Time,
-    /// The sequence number of the batch.
-    pub(crate) seq: Seq,
-    /// The number of replicas with which the cluster was made.
-    pub(crate) founders: usize,
-}
+use crate::state::{Circumstances, Reach, Reader, Writer};
 
 /// Executes a call in the agreed order, or that of the session that holds its files.
 pub(crate) fn execute(

@@ -9,21 +9,13 @@ use alloc::vec::Vec;
 use bftfs_proto::service::Nudge;
 use bftfs_state::Tree;
 
-use crate::apply::{Circumstances, execute};
+use crate::apply::execute;
+use crate::delegation::{UNSENT_BYTES_MAX, UNSENT_INODES_MAX};
 use crate::layout::Superblock;
 use crate::operation::{COPY_BYTES_MAX, Operation, Outcome, RenameMode, Response};
 use crate::rules::Admitted;
-use crate::state::{Delegated, Reach, Writer};
+use crate::state::{Circumstances, Delegated, Reach, Writer};
 
-/// A limit, or a small one in the unit tests of this package, whose random calls must reach it.
-pub(crate) const fn limit(usual: u64, small: u64) -> u64 {
-    if cfg!(test) { small } else { usual }
-}
-
-/// The bytes that are set aside for each holder.
-pub(crate) const UNSENT_BYTES_MAX: u64 = limit(64 << 20, 256 << 10);
-/// The inodes that are set aside for each holder.
-pub(crate) const UNSENT_INODES_MAX: u64 = limit(8 << 10, 16);
 /// Bytes that a logged operation takes of the room set aside, in addition to its own.
 const CHARGE_BYTES: u64 = 1 << 10;
 /// Bytes that a new inode takes of it at least, so that no more are made than are set aside.

@@ -29,13 +29,12 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use crate::attributes::{Attributes, Ino, Time};
-use crate::budget::{UNSENT_BYTES_MAX, UNSENT_INODES_MAX, limit};
 use crate::errno::Errno;
 use crate::layout::{self, HOLDERS_KEY, Inode, ROOM_KEY, SUPERBLOCK_KEY, Superblock, mark, table};
 use crate::level::has_level;
 use crate::objects;
 use crate::operation::{DiskSpace, Operation, Outcome, Response};
-use crate::state::{Delegated, Reach, Reader, Writer};
+use crate::state::{Delegated, Reach, Reader, Writer, limit};
 
 /// Numbers for the files of one delegation.
 const NUMBERS: u64 = limit(1 << 20, 256);
@@ -43,6 +42,10 @@ const NUMBERS: u64 = limit(1 << 20, 256);
 pub(crate) const NUMBERS_AT_ONCE: u64 = 8;
 /// Delegations of one session.
 pub(crate) const DELEGATIONS_MAX: u32 = if cfg!(test) { 3 } else { 64 };
+/// The bytes that are set aside for each holder.
+pub(crate) const UNSENT_BYTES_MAX: u64 = limit(64 << 20, 256 << 10);
+/// The inodes that are set aside for each holder.
+pub(crate) const UNSENT_INODES_MAX: u64 = limit(8 << 10, 16);
 /// The most numbers that a holder may have used for files that it has not sent.
 const UNSENT_NUMBERS_MAX: u64 = UNSENT_INODES_MAX * NUMBERS_AT_ONCE;
 /// How long nothing is delegated after an operation needed the holders' room, in nanoseconds.

@@ -8,19 +8,15 @@ use alloc::format;
 use alloc::vec::Vec;
 
 use bftfs_proto::config::faulty;
-use bftfs_proto::level::LEVEL_MIN;
 use bftfs_proto::types::{ClientId, ReplicaId, Seq};
 use bftfs_state::Tree;
-use bytes::Bytes;
 
-use crate::apply::Circumstances;
 use crate::approvals;
 use crate::errno::Errno;
 use crate::level::{Levels, agreed_level};
 use crate::operation::{AdminRequest, Operation, Outcome, RegisteredClient, Response};
 use crate::replicas;
-use crate::rules::{Admitted, admit};
-use crate::state::Writer;
+use crate::state::{Circumstances, Writer};
 
 const APPROVAL: &str = "asks-for-level-";
 
@@ -56,24 +52,13 @@ pub fn replicas_below(tree: &Tree, founders: usize, seq: Seq, level: u32) -> Vec
 }
 
 /// Whether all but f replicas have reported this level, and enough administrators ask for it.
-fn is_due(tree: &Tree, circumstances: &Circumstances, level: u32) -> bool {
+pub(crate) fn is_due(tree: &Tree, circumstances: &Circumstances, level: u32) -> bool {
     let &Circumstances { client, now, seq, founders, .. } = circumstances;
     let approves = |request: &AdminRequest| approved_level(request) == Some(level);
     level > agreed_level(tree)
         && replicas_below(tree, founders, seq, level).len()
             <= faulty(replicas::count(tree, founders))
         && approvals::suffice(tree, client, now, approves)
-}
-
-/// Admits a call that is above the agreed level, if it raises that level.
-pub(crate) fn admit_raise(
-    tree: &Tree,
-    circumstances: &Circumstances,
-    call: &Bytes,
-) -> Option<Admitted> {
-    let admitted = admit(tree, circumstances.client, call, |_| LEVEL_MIN).ok()?;
-    let Operation::RaiseLevel { level } = admitted.call.operation else { return None };
-    is_due(tree, circumstances, level).then_some(admitted)
 }
 
 impl Writer<'_> {

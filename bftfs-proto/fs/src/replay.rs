@@ -6,17 +6,17 @@
 use bftfs_proto::types::Wall;
 use bytes::Bytes;
 
-use crate::apply::{Circumstances, execute};
+use crate::apply::execute;
 use crate::attributes::{Ino, Time};
-use crate::budget::{UNSENT_BYTES_MAX, charge, execute_within, limit};
+use crate::budget::{charge, execute_within};
 use crate::call::Call;
-use crate::delegation::{Delegation, NUMBERS_AT_ONCE, swap_next_number};
+use crate::delegation::{Delegation, NUMBERS_AT_ONCE, UNSENT_BYTES_MAX, swap_next_number};
 use crate::errno::Errno;
 use crate::layout;
 use crate::level::has_level;
 use crate::operation::{Logged, OPERATION_STEPS_MAX, Operation, Outcome, Response};
 use crate::rules::{Admitted, admit};
-use crate::state::{Delegated, Reach, Writer};
+use crate::state::{Circumstances, Delegated, Reach, Writer, limit};
 
 /// After so many steps, the rest of a log is left to be sent again.
 pub(crate) const LOG_STEPS_MAX: u64 = limit(OPERATION_STEPS_MAX / 4, 128);

@@ -3,13 +3,14 @@
 use alloc::vec::Vec;
 
 use bftfs_proto::contents::Contents;
+use bftfs_proto::level::LEVEL_MIN;
 use bftfs_proto::members::Members;
 use bftfs_proto::service::{Context, Nudge, Reading, Service};
 use bftfs_proto::types::{ClientId, Seq, SessionId, Wall};
 use bftfs_state::{Seen, Tree};
 use bytes::Bytes;
 
-use crate::apply::{Circumstances, execute, query};
+use crate::apply::{execute, query};
 use crate::approvals::{self, Approvals};
 use crate::attributes::{FileType, ROOT, Time};
 use crate::call::{Credentials, encode_outcome, encode_result};
@@ -23,11 +24,11 @@ use crate::layout::{
 };
 use crate::level::{self, LevelOf};
 use crate::operation::Operation;
-use crate::raise::admit_raise;
+use crate::raise;
 use crate::registry;
 use crate::replicas;
-use crate::rules::admit;
-use crate::state::{Reach, Writer};
+use crate::rules::{Admitted, admit};
+use crate::state::{Circumstances, Reach, Writer};
 
 /// The file service. All of its state is in the tree; these are the parameters of a new file
 /// system.
@@ -231,4 +232,11 @@ impl FileSystem {
 /// time of the state.
 fn version(seen: Seen, now: Wall) -> Wall {
     if seen.tables & !table::VERSIONED == 0 { now.min(Wall(seen.newest)) } else { now }
+}
+
+/// Admits a call that is above the agreed level, if it raises that level.
+fn admit_raise(tree: &Tree, circumstances: &Circumstances, call: &Bytes) -> Option<Admitted> {
+    let admitted = admit(tree, circumstances.client, call, |_| LEVEL_MIN).ok()?;
+    let Operation::RaiseLevel { level } = admitted.call.operation else { return None };
+    raise::is_due(tree, circumstances, level).then_some(admitted)
 }

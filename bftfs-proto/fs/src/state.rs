@@ -13,6 +13,23 @@ use crate::layout::{self, Inode, SUPERBLOCK_KEY, Superblock};
 use crate::objects;
 use crate::operation::OPERATION_STEPS_MAX;
 
+/// A limit, or a small one in the unit tests of this package, whose random calls must reach it.
+pub(crate) const fn limit(usual: u64, small: u64) -> u64 {
+    if cfg!(test) { small } else { usual }
+}
+
+/// Who has an operation executed, and when.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Circumstances {
+    pub(crate) client: ClientId,
+    pub(crate) session: SessionId,
+    pub(crate) now: Time,
+    /// The sequence number of the batch.
+    pub(crate) seq: Seq,
+    /// The number of replicas with which the cluster was made.
+    pub(crate) founders: usize,
+}
+
 /// The files that an operation can use. Others are refused with EBUSY.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Reach {

@@ -9,7 +9,7 @@ use bftfs_proto::types::{ClientId, Mono, Seq, SessionId, Wall};
 use bftfs_state::Tree;
 use bytes::Bytes;
 
-use crate::apply::{Circumstances, query};
+use crate::apply::query;
 use crate::attributes::{Attributes, FileType, Ino, ROOT};
 use crate::budget::execute_within;
 use crate::call::Call;
@@ -19,7 +19,7 @@ use crate::layout::{self, Dentry, Inode, SUPERBLOCK_KEY, Superblock, table};
 use crate::operation::{Operation, Outcome, SetAttributes};
 use crate::rules::Admitted;
 use crate::service::FileSystem;
-use crate::state::{Delegated, Reach};
+use crate::state::{Circumstances, Delegated, Reach};
 
 use super::Submission;
 

@@ -9,7 +9,7 @@ use bftfs_proto::client::{Failure, How};
 use bftfs_proto::types::Mono;
 use bytes::Bytes;
 
-use crate::budget::limit;
+use crate::state::limit;
 
 use super::{Request, Submission, WriteBehind};
 

@@ -1,5 +1,5 @@
 //! What a holder accepts, the replicas accept: random calls in several delegations, with all limits
-//! made small (`budget::limit`), a neighbour who fills the quota, and requests and answers that
+//! made small (`state::limit`), a neighbour who fills the quota, and requests and answers that
 //! overtake each other.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -14,7 +14,7 @@ use bytes::Bytes;
 use fastrand::Rng;
 
 use super::{BehindOutput, BehindSettings, CachedRead, WriteBehind};
-use crate::budget::UNSENT_BYTES_MAX;
+use crate::delegation::UNSENT_BYTES_MAX;
 use crate::{
     Allocation, Call, Credentials, Errno, FileSystem, FileType, GROUPS_MAX, Ino, LEVEL, Lock,
     LockKind, Operation, Outcome, ROOT, RenameMode, Response, SetAttributes, Touch, XattrMode,
