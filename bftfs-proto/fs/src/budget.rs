@@ -10,10 +10,10 @@ use bftfs_proto::service::Nudge;
 use bftfs_state::Tree;
 
 use crate::apply::execute;
-use crate::delegation::{UNSENT_BYTES_MAX, UNSENT_INODES_MAX};
 use crate::layout::Superblock;
 use crate::operation::{COPY_BYTES_MAX, Operation, Outcome, RenameMode, Response};
 use crate::rules::Admitted;
+use crate::sessions::delegation::{UNSENT_BYTES_MAX, UNSENT_INODES_MAX};
 use crate::state::{Circumstances, Delegated, Reach, Writer};
 
 /// Bytes that a logged operation takes of the room set aside, in addition to its own.

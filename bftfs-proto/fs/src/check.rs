@@ -15,23 +15,23 @@ use bftfs_proto::types::{ClientId, SessionId};
 use bftfs_state::{Digest, Source, Tree, TreeEntry};
 use serde::de::DeserializeOwned;
 
-use crate::acl::{Acl, AclKind};
-use crate::approvals::{Approvals, REQUESTS_MAX};
+use crate::admin::approvals::{Approvals, REQUESTS_MAX};
+use crate::admin::registry::{self, Registry};
+use crate::admin::replicas::Replicas;
 use crate::attributes::{FileType, Ino, ROOT};
-use crate::delegation::{Delegation, Holder};
-use crate::directory::entry_bytes;
-use crate::home::Home;
+use crate::files::acl::{Acl, AclKind};
+use crate::files::directory::entry_bytes;
+use crate::files::xattr::{VALUE_BYTES_MAX, XATTRS_MAX, mark_of, xattr_bytes};
 use crate::layout::{
     self, BLOCK_BYTES, COOKIE_FIRST, DISK_KEY, Dentry, FILE_BYTES_MAX, Garbage, INDEX_KEY, Inode,
     MEMORY_KEY, NAME_BYTES_MAX, REGISTRY_KEY, Slot, Superblock, TARGET_BYTES_MAX, mark, table,
 };
 use crate::level::Levels;
-use crate::limbo::{Limbo, Subscriber, Subscriptions, Unnamed};
-use crate::locks::{FileLocks, Record as _, SessionLocks};
 use crate::operation::{AdminRequest, DiskSpace, RegisteredClient};
-use crate::registry::{self, Registry};
-use crate::replicas::Replicas;
-use crate::xattr::{VALUE_BYTES_MAX, XATTRS_MAX, mark_of, xattr_bytes};
+use crate::sessions::delegation::{Delegation, Holder};
+use crate::sessions::home::Home;
+use crate::sessions::limbo::{Limbo, Subscriber, Subscriptions, Unnamed};
+use crate::sessions::locks::{FileLocks, Record as _, SessionLocks};
 
 /// A description of a broken invariant.
 #[derive(Clone, Debug, PartialEq, Eq)]

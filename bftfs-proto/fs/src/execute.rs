@@ -3,10 +3,10 @@
 //! [`Operation::execute`] is the only place that decides whether an operation reads or changes, and
 //! types enforce it: a reading operation gets a [`Reader`], which cannot change anything.
 
-use crate::approvals::withdraw;
+use crate::admin::approvals::withdraw;
+use crate::admin::replicas::report_voting;
 use crate::attributes::Ino;
 use crate::operation::{Operation, Outcome, Response, Touch};
-use crate::replicas::report_voting;
 use crate::state::{Reader, Writer};
 
 /// The effect of an operation on the state. Clients choose by it how to send the operation.

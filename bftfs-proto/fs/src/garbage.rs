@@ -6,8 +6,8 @@ use alloc::vec::Vec;
 use bftfs_proto::types::SessionId;
 use bftfs_state::Tree;
 
+use crate::admin::capacity::reports;
 use crate::attributes::Ino;
-use crate::capacity::reports;
 use crate::errno::Errno;
 use crate::layout::{self, Garbage, table};
 use crate::operation::{Outcome, RELEASES_MAX, Response};

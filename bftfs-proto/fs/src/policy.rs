@@ -25,13 +25,13 @@ use bftfs_proto::replica::Replica;
 use bftfs_proto::service::Service;
 use bftfs_proto::types::{ClientId, Mono, Now, Principal, ReplicaId, SessionId};
 
+use crate::admin::capacity::reported_disk;
+use crate::admin::replicas::voting_report;
 use crate::attributes::Ino;
-use crate::capacity::reported_disk;
-use crate::delegation::{Wanted, nudge_about, unsent_bytes, wanted};
 use crate::garbage::lockers;
 use crate::level::level_report;
 use crate::operation::{DiskSpace, Operation};
-use crate::replicas::voting_report;
+use crate::sessions::delegation::{Wanted, nudge_about, unsent_bytes, wanted};
 
 pub use self::disk::{DiskReport, DiskUse};
 pub use self::overdue::{Lapse, SILENCE_NANOS_MAX};

@@ -10,12 +10,14 @@ use crate::apply::execute;
 use crate::attributes::{Ino, Time};
 use crate::budget::{charge, execute_within};
 use crate::call::Call;
-use crate::delegation::{Delegation, NUMBERS_AT_ONCE, UNSENT_BYTES_MAX, swap_next_number};
 use crate::errno::Errno;
 use crate::layout;
 use crate::level::has_level;
 use crate::operation::{Logged, OPERATION_STEPS_MAX, Operation, Outcome, Response};
 use crate::rules::{Admitted, admit};
+use crate::sessions::delegation::{
+    Delegation, NUMBERS_AT_ONCE, UNSENT_BYTES_MAX, swap_next_number,
+};
 use crate::state::{Circumstances, Delegated, Reach, Writer, limit};
 
 /// After so many steps, the rest of a log is left to be sent again.

@@ -11,6 +11,7 @@ use bftfs_proto::types::{ClientId, SessionId};
 use bftfs_state::Tree;
 use bytes::Bytes;
 
+use crate::admin::registry;
 use crate::attributes::{Attributes, Ino, ROOT};
 use crate::call::{Call, Credentials, GROUPS_MAX};
 use crate::errno::Errno;
@@ -20,7 +21,6 @@ use crate::level::{LevelOf, check_level, has_level};
 use crate::operation::{
     IdRange, LockKind, Operation, Outcome, RELEASES_MAX, Response, Rule, Touch, access,
 };
-use crate::registry;
 use crate::state::{Reach, Reader};
 
 fn allows(ranges: &[IdRange], id: u32) -> bool {

@@ -10,24 +10,24 @@ use bftfs_proto::types::{ClientId, Seq, SessionId, Wall};
 use bftfs_state::{Seen, Tree};
 use bytes::Bytes;
 
+use crate::admin::approvals::{self, Approvals};
+use crate::admin::capacity::bound_memory;
+use crate::admin::raise;
+use crate::admin::registry;
+use crate::admin::replicas;
 use crate::apply::{execute, query};
-use crate::approvals::{self, Approvals};
 use crate::attributes::{FileType, ROOT, Time};
 use crate::call::{Credentials, encode_outcome, encode_result};
-use crate::capacity::bound_memory;
-use crate::delegation;
 use crate::errno::Errno;
+use crate::files::inode::mode_bits;
 use crate::garbage::{sessions, unswept_session};
-use crate::inode::mode_bits;
 use crate::layout::{
     self, COOKIE_FIRST, Inode, REMOVED_BLOCKS_MAX, SUPERBLOCK_KEY, Superblock, mark, table,
 };
 use crate::level::{self, LevelOf};
 use crate::operation::Operation;
-use crate::raise;
-use crate::registry;
-use crate::replicas;
 use crate::rules::{Admitted, admit};
+use crate::sessions::delegation;
 use crate::state::{Circumstances, Reach, Writer};
 
 /// The file service. All of its state is in the tree; these are the parameters of a new file

@@ -6,9 +6,9 @@ use bytes::Bytes;
 
 use crate::attributes::Ino;
 use crate::call::{Call, decode_outcome, encode_outcome};
-use crate::delegation::WANTED_NANOS_MAX;
 use crate::errno::Errno;
 use crate::operation::{Outcome, Response};
+use crate::sessions::delegation::WANTED_NANOS_MAX;
 
 use super::held::Held;
 use super::{CachedRead, Submission, WriteBehind};

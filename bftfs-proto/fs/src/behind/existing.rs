@@ -9,8 +9,8 @@ use bytes::Bytes;
 
 use crate::attributes::Ino;
 use crate::errno::Errno;
-use crate::home::{TURN_NANOS, decode_records};
 use crate::operation::{Operation, Response};
+use crate::sessions::home::{TURN_NANOS, decode_records};
 
 use super::answers::outcome_of;
 use super::held::Held;

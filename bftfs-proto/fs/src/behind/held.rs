@@ -13,12 +13,12 @@ use crate::apply::query;
 use crate::attributes::{Attributes, FileType, Ino, ROOT};
 use crate::budget::execute_within;
 use crate::call::Call;
-use crate::delegation::{NUMBERS_AT_ONCE, new_top, swap_next_number};
 use crate::errno::Errno;
 use crate::layout::{self, Dentry, Inode, SUPERBLOCK_KEY, Superblock, table};
 use crate::operation::{Operation, Outcome, SetAttributes};
 use crate::rules::Admitted;
 use crate::service::FileSystem;
+use crate::sessions::delegation::{NUMBERS_AT_ONCE, new_top, swap_next_number};
 use crate::state::{Circumstances, Delegated, Reach};
 
 use super::Submission;

@@ -13,8 +13,8 @@ use bftfs_proto::types::Mono;
 use bytes::Bytes;
 
 use crate::call::Call;
-use crate::home::USED_NANOS;
 use crate::operation::Operation;
+use crate::sessions::home::USED_NANOS;
 
 use super::{Request, Submission, WriteBehind};
 

@@ -6,8 +6,8 @@ use bftfs_proto::client::{Failure, How};
 use bytes::Bytes;
 
 use crate::attributes::Ino;
-use crate::delegation::DELEGATIONS_MAX;
 use crate::operation::{Operation, Response};
+use crate::sessions::delegation::DELEGATIONS_MAX;
 
 use super::answers::outcome_of;
 use super::held::Held;

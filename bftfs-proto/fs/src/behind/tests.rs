@@ -14,7 +14,7 @@ use bytes::Bytes;
 use fastrand::Rng;
 
 use super::{BehindOutput, BehindSettings, CachedRead, WriteBehind};
-use crate::delegation::UNSENT_BYTES_MAX;
+use crate::sessions::delegation::UNSENT_BYTES_MAX;
 use crate::{
     Allocation, Call, Credentials, Errno, FileSystem, FileType, GROUPS_MAX, Ino, LEVEL, Lock,
     LockKind, Operation, Outcome, ROOT, RenameMode, Response, SetAttributes, Touch, XattrMode,

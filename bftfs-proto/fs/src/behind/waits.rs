@@ -13,8 +13,8 @@ use bytes::Bytes;
 
 use crate::attributes::Ino;
 use crate::call::encode_outcome;
-use crate::delegation::WANTED_NANOS_MAX;
 use crate::operation::Response;
+use crate::sessions::delegation::WANTED_NANOS_MAX;
 
 use super::{BehindOutput, Submission, WriteBehind};
 

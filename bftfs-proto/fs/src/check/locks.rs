@@ -9,7 +9,7 @@ use bftfs_proto::types::SessionId;
 use super::Tables;
 use crate::attributes::FileType;
 use crate::layout::FILE_BYTES_MAX;
-use crate::locks::{Claim, FileLocks, SessionLocks};
+use crate::sessions::locks::{Claim, FileLocks, SessionLocks};
 
 impl FileLocks {
     /// Whether ranges are valid and sorted, and locks of one owner do not overlap.

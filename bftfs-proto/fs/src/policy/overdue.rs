@@ -9,7 +9,7 @@ use alloc::collections::BTreeMap;
 use bftfs_proto::types::{Mono, SessionId};
 
 use crate::attributes::Ino;
-use crate::delegation::{EXCUSED_NANOS_MAX, RETURN_NANOS_MAX, Wanted};
+use crate::sessions::delegation::{EXCUSED_NANOS_MAX, RETURN_NANOS_MAX, Wanted};
 
 use super::Sign;
 use super::ordering_time::Passed;

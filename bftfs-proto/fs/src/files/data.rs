@@ -8,7 +8,7 @@ use bytes::Bytes;
 
 use crate::attributes::Ino;
 use crate::errno::Errno;
-use crate::inode::check_regular;
+use crate::files::inode::check_regular;
 use crate::layout::{self, BLOCK_BYTES, FILE_BYTES_MAX, Garbage, Inode, REMOVED_BLOCKS_MAX};
 use crate::operation::{Outcome, READ_BYTES_MAX, RUNS_MAX, Response, WRITE_BYTES_MAX};
 use crate::state::{Reader, Writer};

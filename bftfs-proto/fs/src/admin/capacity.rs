@@ -19,11 +19,11 @@ use bftfs_proto::config::weak;
 use bftfs_proto::types::{ReplicaId, SessionId};
 use bftfs_state::Tree;
 
-use crate::delegation::want_all;
 use crate::errno::Errno;
 use crate::layout::{self, DISK_KEY, MEMORY_KEY, Superblock, table};
 use crate::level::has_level;
 use crate::operation::{Capacity, DiskSpace, Outcome, Response};
+use crate::sessions::delegation::want_all;
 use crate::state::{Delegated, Reach, Reader, Writer};
 
 /// Sets the bound on memory; `u64::MAX` removes it.

@@ -2,7 +2,7 @@
 
 use crate::attributes::Ino;
 use crate::errno::Errno;
-use crate::inode::check_regular;
+use crate::files::inode::check_regular;
 use crate::layout::{self, BLOCK_BYTES, Inode};
 use crate::operation::{Outcome, Response, Sought};
 use crate::state::Reader;

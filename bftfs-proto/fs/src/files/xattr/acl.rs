@@ -2,11 +2,11 @@
 
 use alloc::vec::Vec;
 
-use crate::acl::{Acl, AclKind};
 use crate::attributes::{FileType, Ino};
+use crate::files::acl::{Acl, AclKind};
+use crate::files::permissions;
 use crate::layout::{Inode, mark};
 use crate::operation::{Outcome, Response};
-use crate::permissions;
 use crate::state::{Reader, Writer};
 
 impl Reader<'_> {

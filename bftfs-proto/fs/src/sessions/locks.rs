@@ -19,7 +19,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::attributes::Ino;
 use crate::errno::Errno;
-use crate::inode::check_regular;
+use crate::files::inode::check_regular;
 use crate::layout::{self, FILE_BYTES_MAX, Inode};
 use crate::operation::{Lock, LockKind, Outcome, Response};
 use crate::state::{Reader, Writer};

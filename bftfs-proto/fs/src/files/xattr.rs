@@ -6,13 +6,13 @@ use alloc::vec::Vec;
 
 use bytes::Bytes;
 
-use crate::acl::AclKind;
 use crate::attributes::{FileType, Ino};
-use crate::directory::entry_bytes;
 use crate::errno::Errno;
+use crate::files::acl::AclKind;
+use crate::files::directory::entry_bytes;
+use crate::files::permissions::S_ISVTX;
 use crate::layout::{self, Inode, NAME_BYTES_MAX, mark};
 use crate::operation::{Outcome, Response, XattrMode, access};
-use crate::permissions::S_ISVTX;
 use crate::state::{Reader, Writer};
 
 /// Maximum length of a value in bytes (`XATTR_SIZE_MAX`).

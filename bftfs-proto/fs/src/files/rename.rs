@@ -1,11 +1,11 @@
 //! renameat2(2).
 
 use crate::attributes::{FileType, Ino, ROOT};
-use crate::directory::entry_bytes;
 use crate::errno::Errno;
+use crate::files::directory::entry_bytes;
+use crate::files::names::check_subdirectory;
 use crate::layout::{Dentry, Inode};
 use crate::level::has_level;
-use crate::names::check_subdirectory;
 use crate::operation::{Outcome, RenameMode, Response, access};
 use crate::state::{Delegated, Reach, Reader, Writer};
 

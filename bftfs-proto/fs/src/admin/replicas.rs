@@ -13,11 +13,11 @@ use bftfs_proto::types::{ReplicaId, Seq};
 use bftfs_state::Tree;
 use serde::{Deserialize, Serialize};
 
+use crate::admin::registry;
 use crate::attributes::Time;
 use crate::errno::Errno;
 use crate::layout::{self, REPLICAS_KEY};
 use crate::operation::{Operation, Outcome, Response};
-use crate::registry;
 use crate::state::{Reader, Writer};
 
 /// The fewest replicas that tolerate a faulty one. A cluster does not become smaller.

@@ -14,12 +14,12 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use crate::attributes::{Ino, Time};
-use crate::delegation::{DELEGATIONS_MAX, NUMBERS_AT_ONCE};
 use crate::errno::Errno;
 use crate::layout::{self, Inode, Slot, one, table};
 use crate::level::has_level;
 use crate::objects;
 use crate::operation::{Outcome, Response};
+use crate::sessions::delegation::{DELEGATIONS_MAX, NUMBERS_AT_ONCE};
 use crate::state::{Reader, Writer};
 
 /// Files of a directory that can be delegated again.

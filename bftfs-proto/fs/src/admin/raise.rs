@@ -11,11 +11,11 @@ use bftfs_proto::config::faulty;
 use bftfs_proto::types::{ClientId, ReplicaId, Seq};
 use bftfs_state::Tree;
 
-use crate::approvals;
+use crate::admin::approvals;
+use crate::admin::replicas;
 use crate::errno::Errno;
 use crate::level::{Levels, agreed_level};
 use crate::operation::{AdminRequest, Operation, Outcome, RegisteredClient, Response};
-use crate::replicas;
 use crate::state::{Circumstances, Writer};
 
 const APPROVAL: &str = "asks-for-level-";

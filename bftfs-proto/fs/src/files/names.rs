@@ -4,16 +4,16 @@ use alloc::vec::Vec;
 
 use bytes::Bytes;
 
-use crate::acl::AclKind;
 use crate::attributes::{FileType, Ino};
-use crate::directory::entry_bytes;
 use crate::errno::Errno;
-use crate::inode::mode_bits;
+use crate::files::acl::AclKind;
+use crate::files::directory::entry_bytes;
+use crate::files::inode::mode_bits;
+use crate::files::permissions;
+use crate::files::xattr::xattr_bytes;
 use crate::layout::{self, COOKIE_FIRST, Inode, LINKS_MAX, TARGET_BYTES_MAX, mark};
 use crate::operation::{Outcome, Response, unmasked};
-use crate::permissions;
 use crate::state::{Reader, Writer};
-use crate::xattr::xattr_bytes;
 
 /// A file to create.
 #[derive(Clone, Copy)]

@@ -4,10 +4,10 @@
 //! changed. As on NFS servers, the owner of a file may always read and write it when it is open,
 //! and a user who may execute a file may read it.
 
-use crate::acl::AclKind;
 use crate::attributes::{FileType, Ino, SetTime};
 use crate::call::Credentials;
 use crate::errno::Errno;
+use crate::files::acl::AclKind;
 use crate::layout::{Inode, mark};
 use crate::operation::{SetAttributes, access};
 use crate::state::Reader;

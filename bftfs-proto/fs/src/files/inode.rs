@@ -6,12 +6,12 @@ use bytes::Bytes;
 
 use crate::attributes::{FileType, Ino, SetTime, Statistics, Time};
 use crate::errno::Errno;
+use crate::files::permissions;
 use crate::layout::{
     self, BLOCK_BYTES, FILE_BYTES_MAX, Garbage, Inode, NAME_BYTES_MAX, Superblock, mark,
 };
 use crate::objects;
 use crate::operation::{Outcome, Response, SetAttributes, Touch, access};
-use crate::permissions;
 use crate::state::{Reader, Writer};
 
 /// The permission bits of a mode that a client sent.

@@ -2,11 +2,11 @@
 
 use alloc::vec::Vec;
 
-use crate::allocate::erase;
 use crate::attributes::Ino;
-use crate::data::{Piece, pieces};
 use crate::errno::Errno;
-use crate::inode::check_regular;
+use crate::files::allocate::erase;
+use crate::files::data::{Piece, pieces};
+use crate::files::inode::check_regular;
 use crate::layout::{self, FILE_BYTES_MAX, Inode};
 use crate::operation::{COPY_BYTES_MAX, Outcome, Response, Touch};
 use crate::state::{Reader, Writer};

@@ -9,7 +9,7 @@ use bftfs_proto::types::ClientId;
 use bftfs_state::Tree;
 use serde::{Deserialize, Serialize};
 
-use crate::approvals;
+use crate::admin::approvals;
 use crate::attributes::Time;
 use crate::errno::Errno;
 use crate::layout::{self, REGISTRY_KEY, table};

@@ -7,7 +7,7 @@ use alloc::vec::Vec;
 
 use crate::attributes::Ino;
 use crate::errno::Errno;
-use crate::inode::check_regular;
+use crate::files::inode::check_regular;
 use crate::layout::{self, BLOCK_BYTES, FILE_BYTES_MAX, Inode};
 use crate::operation::{Allocation, Outcome, Response};
 use crate::state::Writer;

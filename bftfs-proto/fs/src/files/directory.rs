@@ -4,13 +4,13 @@ use alloc::vec::Vec;
 
 use crate::attributes::{FileType, Ino};
 use crate::errno::Errno;
+use crate::files::permissions;
 use crate::layout::{
     self, COOKIE_FIRST, COOKIE_PARENT, COOKIE_SELF, Dentry, ENTRY_BYTES, Inode, NAME_BYTES_MAX,
     Slot,
 };
 use crate::objects;
 use crate::operation::{DirectoryEntry, Outcome, READDIR_BYTES_MAX, Response, access};
-use crate::permissions;
 use crate::state::{Reader, Writer};
 
 /// Size of struct `fuse_dirent` without the name, in bytes.

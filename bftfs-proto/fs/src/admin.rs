@@ -1,0 +1,7 @@
+//! Administration: clients, replicas, capacity, raising the level, and approvals for these.
+
+pub mod approvals;
+pub(crate) mod capacity;
+pub(crate) mod raise;
+pub mod registry;
+pub(crate) mod replicas;

@@ -1,0 +1,6 @@
+//! What the state keeps for sessions: locks, open files without a name, and delegations.
+
+pub(crate) mod delegation;
+pub(crate) mod home;
+pub(crate) mod limbo;
+pub(crate) mod locks;
