@@ -4,8 +4,8 @@
 use std::collections::HashMap;
 use std::ffi::OsString;
 use std::path::Path;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::thread;
 use std::time::Duration;
 
@@ -14,6 +14,7 @@ use fuser::{
     Config, Errno, FileAttr, FileHandle, FileType, Filesystem, Generation, INodeNo, MountOption,
     ReplyAttr, ReplyDirectory, ReplyEmpty, ReplyEntry, Session, SessionUnmounter,
 };
+use parking_lot::Mutex;
 use rustix::mount::UnmountFlags;
 use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
 use signal_hook::iterator::Signals;
@@ -88,7 +89,7 @@ impl<N> Default for References<N> {
 impl<N> References<N> {
     /// Returns the node with the number `ino`.
     pub(crate) fn get(&self, ino: INodeNo) -> Option<Arc<N>> {
-        lock(&self.0).get(&ino.0).map(|(node, _)| Arc::clone(node))
+        self.0.lock().get(&ino.0).map(|(node, _)| Arc::clone(node))
     }
 
     /// Counts one more reference. The known node is kept if it `is_same` as the one found now.
@@ -98,7 +99,7 @@ impl<N> References<N> {
         found: N,
         is_same: impl FnOnce(&N, &N) -> bool,
     ) {
-        let mut known = lock(&self.0);
+        let mut known = self.0.lock();
         let found = Arc::new(found);
         let (node, references) = known.entry(ino.0).or_insert_with(|| (Arc::clone(&found), 0));
         *references += 1;
@@ -109,7 +110,7 @@ impl<N> References<N> {
 
     /// Drops `count` references, and the node with the last one.
     pub(crate) fn forget(&self, ino: INodeNo, count: u64) {
-        let mut known = lock(&self.0);
+        let mut known = self.0.lock();
         if let Some((_, references)) = known.get_mut(&ino.0) {
             *references = references.saturating_sub(count);
             if *references == 0 {
@@ -129,7 +130,7 @@ pub(crate) fn reply_listing(
     offset: u64,
     list: impl FnOnce() -> Result<Listing, Errno>,
 ) {
-    let mut listing = lock(listing);
+    let mut listing = listing.lock();
     if offset == 0 {
         match list() {
             Ok(fresh) => *listing = fresh,
@@ -197,22 +198,17 @@ impl<T> Handles<T> {
     /// Stores `thing` until [`Self::close`].
     pub(crate) fn open(&self, thing: T) -> FileHandle {
         let handle = self.next.fetch_add(1, Ordering::Relaxed);
-        lock(&self.open).insert(handle, Arc::new(thing));
+        self.open.lock().insert(handle, Arc::new(thing));
         FileHandle(handle)
     }
 
     /// Returns what `handle` refers to.
     pub(crate) fn get(&self, handle: FileHandle) -> rustix::io::Result<Arc<T>> {
-        lock(&self.open).get(&handle.0).cloned().ok_or(rustix::io::Errno::BADF)
+        self.open.lock().get(&handle.0).cloned().ok_or(rustix::io::Errno::BADF)
     }
 
     /// Drops `handle`.
     pub(crate) fn close(&self, handle: FileHandle) {
-        lock(&self.open).remove(&handle.0);
+        self.open.lock().remove(&handle.0);
     }
-}
-
-/// Locks a mutex. Poisoning is ignored: no holder can panic in the middle of a change.
-pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

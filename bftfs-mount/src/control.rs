@@ -15,11 +15,12 @@ use std::os::fd::AsRawFd as _;
 use std::os::linux::net::SocketAddrExt as _;
 use std::os::unix::net::{SocketAddr, UnixListener, UnixStream};
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::thread;
 use std::time::{Duration, Instant};
 
 use nix::sys::socket::{self, AddressFamily, Shutdown, SockFlag, SockType, UnixAddr, sockopt};
+use parking_lot::Mutex;
 
 use crate::backlog::Backlog;
 use crate::mount_table::Mounted;
@@ -82,22 +83,18 @@ pub(crate) struct Followers(Arc<Mutex<Vec<UnixStream>>>);
 
 impl Followers {
     pub(crate) fn tell(&self, news: &News) {
-        self.lock().retain(|stream| news.send(stream));
+        self.0.lock().retain(|stream| news.send(stream));
     }
 
     /// Adds one and ends its sync, in one step: it may unmount as soon as it hears of that.
     fn add(&self, stream: UnixStream, last: &News) {
-        let mut all = self.lock();
+        let mut all = self.0.lock();
         let is_open = |mut stream: &UnixStream| {
             stream.read(&mut [0]).is_err_and(|error| error.kind() == io::ErrorKind::WouldBlock)
         };
         all.retain(is_open);
         last.send(&stream);
         all.push(stream);
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Vec<UnixStream>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

@@ -19,12 +19,13 @@ mod places;
 mod tests;
 
 use std::io;
+use std::sync::Arc;
 use std::sync::mpsc::{self, Receiver, RecvTimeoutError, Sender};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::thread;
 use std::time::Duration;
 
 use bftfs_fs::behind::Rescue;
+use parking_lot::Mutex;
 use serde::Serialize;
 use tracing::{error, warn};
 
@@ -100,7 +101,7 @@ impl Rescuer {
     }
 
     fn add(&self, loss: Loss) {
-        lock(&self.status).unsaved += 1;
+        self.status.lock().unsaved += 1;
         // If the thread is gone, it counts as unsaved.
         let _sent = self.jobs.send(Job::Save(loss));
     }
@@ -113,12 +114,8 @@ impl Rescuer {
     }
 
     pub(crate) fn status(&self) -> RescueStatus {
-        lock(&self.status).clone()
+        self.status.lock().clone()
     }
-}
-
-fn lock(status: &Mutex<RescueStatus>) -> MutexGuard<'_, RescueStatus> {
-    status.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 fn work(places: &RescuePlaces, jobs: &Receiver<Job>, status: &Mutex<RescueStatus>) {
@@ -132,7 +129,7 @@ fn work(places: &RescuePlaces, jobs: &Receiver<Job>, status: &Mutex<RescueStatus
             match saved {
                 Ok(directory) => {
                     warn!("the lost changes of {} are saved in {directory:?}", loss.name());
-                    let mut status = lock(status);
+                    let mut status = status.lock();
                     status.directories.push(directory.to_string_lossy().into_owned());
                     status.unsaved -= 1;
                     return true;

@@ -1,11 +1,11 @@
 //! Counts the requests of the kernel and measures their latencies.
 
 use std::collections::BTreeMap;
-use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use bftfs_ops::metrics::Durations;
 use hdrhistogram::Histogram;
+use parking_lot::Mutex;
 use serde::Serialize;
 
 macro_rules! kinds {
@@ -84,7 +84,7 @@ impl Stats {
     pub fn note(&self, kind: Kind, start: Instant, failed: bool) {
         let micros = u64::try_from(start.elapsed().as_micros()).unwrap_or(u64::MAX);
         let meter = &self.meters[kind as usize];
-        let mut meter = meter.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut meter = meter.lock();
         meter.micros.saturating_record(micros);
         meter.errors += u64::from(failed);
         meter.sum_micros = meter.sum_micros.saturating_add(micros);
@@ -94,7 +94,7 @@ impl Stats {
     #[must_use]
     pub fn count(&self, kind: Kind) -> u64 {
         let meter = &self.meters[kind as usize];
-        meter.lock().unwrap_or_else(PoisonError::into_inner).micros.len()
+        meter.lock().micros.len()
     }
 
     /// Time since the start, in milliseconds.
@@ -107,7 +107,7 @@ impl Stats {
     #[must_use]
     pub fn report(&self) -> BTreeMap<&'static str, CallReport> {
         let report = |((_, name), meter): (&(Kind, &'static str), &Mutex<Meter>)| {
-            let meter = meter.lock().unwrap_or_else(PoisonError::into_inner);
+            let meter = meter.lock();
             (!meter.micros.is_empty()).then(|| (*name, meter.report()))
         };
         KINDS.iter().zip(&self.meters).filter_map(report).collect()

@@ -5,7 +5,7 @@
 
 use std::collections::{BTreeMap, HashSet};
 use std::path::Path;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use anyhow::{Context as _, bail, ensure};
 use bftfs_fs::FileSystem;
@@ -18,6 +18,7 @@ use bftfs_proto::types::{Now, ReplicaId, Seq, View};
 use bftfs_proto::{Digest, codec};
 use bftfs_state::{Block, Part, Source};
 use bytes::Bytes;
+use parking_lot::Mutex;
 
 use crate::archive;
 use crate::data::Owner;
@@ -49,20 +50,14 @@ struct Overlay {
     new: Mutex<BTreeMap<Digest, Bytes>>,
 }
 
-impl Overlay {
-    fn new_blocks(&self) -> MutexGuard<'_, BTreeMap<Digest, Bytes>> {
-        self.new.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-}
-
 impl Source for Overlay {
     fn get(&self, digest: &Digest) -> Option<Bytes> {
-        let new = self.new_blocks().get(digest).cloned();
+        let new = self.new.lock().get(digest).cloned();
         new.or_else(|| self.store.get(digest))
     }
 
     fn keep(&self, block: &Block) {
-        self.new_blocks().insert(block.digest, block.bytes.clone());
+        self.new.lock().insert(block.digest, block.bytes.clone());
     }
 }
 

@@ -4,12 +4,13 @@ use std::fs::{self, File};
 use std::io;
 use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
 use anyhow::{Result, ensure};
+use parking_lot::Mutex;
 
 use super::testbed::wait_for;
 
@@ -72,7 +73,7 @@ impl Load {
     /// Waits for a successful call that started at `moment` or later. Returns the time from
     /// `moment` to its end.
     pub(super) fn resumed(&self, moment: Instant) -> Result<Duration> {
-        wait_for("no call succeeds", || resumed(&lock(&self.log).done, moment))
+        wait_for("no call succeeds", || resumed(&self.log.lock().done, moment))
     }
 
     /// Stops the load and returns the successful calls in order.
@@ -81,7 +82,7 @@ impl Load {
     /// If a call failed.
     pub(super) fn stop(mut self) -> Result<Vec<Done>> {
         self.end();
-        let mut log = lock(&self.log);
+        let mut log = self.log.lock();
         let failures = std::mem::take(&mut log.failures);
         ensure!(failures.is_empty(), "{} calls failed, first {}", failures.len(), failures[0]);
         Ok(std::mem::take(&mut log.done))
@@ -100,10 +101,6 @@ impl Drop for Load {
     fn drop(&mut self) {
         self.end();
     }
-}
-
-fn lock(log: &Mutex<CallLog>) -> MutexGuard<'_, CallLog> {
-    log.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 #[derive(Debug)]
@@ -126,7 +123,7 @@ impl Worker {
     fn call<T>(&self, what: &str, call: impl FnOnce() -> io::Result<T>) -> Option<T> {
         let begin = Instant::now();
         let result = call();
-        let mut log = lock(&self.log);
+        let mut log = self.log.lock();
         // Taken under the lock, so that the entries are in order.
         let end = Instant::now();
         match &result {

@@ -3,7 +3,6 @@
 use std::io::{self, Read as _, Write as _};
 use std::net::{SocketAddr, TcpStream};
 use std::pin::pin;
-use std::sync::Mutex;
 use std::task::{Context, Poll, Waker};
 
 use anyhow::Context as _;
@@ -13,9 +12,9 @@ use nfs3_client::net::Connector;
 use nfs3_client::nfs3_types::nfs3::{Nfs3Result, nfs_fh3};
 use nfs3_client::nfs3_types::rpc::{auth_unix, opaque_auth};
 use nfs3_client::{Nfs3Client, Nfs3ConnectionBuilder, RpcError};
+use parking_lot::Mutex;
 
 use super::convert;
-use crate::fuse::lock;
 
 /// A connection with blocking reads and writes. One thread uses it at a time.
 #[derive(Debug)]
@@ -105,13 +104,13 @@ impl Pool {
         &self,
         call: impl AsyncFnOnce(&mut Nfs3Client<Socket>) -> Result<Nfs3Result<T, E>, RpcError>,
     ) -> Result<T, Errno> {
-        let idle = lock(&self.idle).pop();
+        let idle = self.idle.lock().pop();
         let mut client = match idle {
             Some(client) => client,
             None => self.another().map_err(|error| lost(&error))?,
         };
         let result = block_on(call(&mut client)).map_err(|error| lost(&error))?;
-        lock(&self.idle).push(client);
+        self.idle.lock().push(client);
         match result {
             Nfs3Result::Ok(value) => Ok(value),
             Nfs3Result::Err((status, _)) => Err(convert::errno(status)),

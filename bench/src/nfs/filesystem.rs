@@ -3,7 +3,6 @@
 use std::ffi::OsStr;
 use std::io;
 use std::path::Path;
-use std::sync::Mutex;
 use std::time::SystemTime;
 
 use fuser::{
@@ -14,6 +13,7 @@ use fuser::{
 use nfs3_client::nfs3_types::nfs3::{
     FSSTAT3args, LINK3args, Nfs3Option, READLINK3args, REMOVE3args, RENAME3args, RMDIR3args, sattr3,
 };
+use parking_lot::Mutex;
 use rustix::fs::OFlags;
 
 use super::convert;

@@ -1,10 +1,10 @@
 //! The credentials of a process: user, group and supplementary groups.
 
 use std::collections::VecDeque;
-use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use bftfs_fs::{Credentials, GROUPS_MAX};
+use parking_lot::Mutex;
 
 /// How long the supplementary groups of a process are cached. If a process changes them and keeps
 /// its user and group, calls may have the old ones for this long.
@@ -42,7 +42,7 @@ impl Groups {
             return Vec::new();
         }
         let now = Instant::now();
-        let mut recent = self.recent.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut recent = self.recent.lock();
         recent.retain(|(_, since, _)| now.duration_since(*since) < GROUPS_TTL);
         if let Some((_, _, groups)) = recent.iter().find(|(known, _, _)| *known == process) {
             return groups.clone();
@@ -89,6 +89,6 @@ mod tests {
             groups.of(Requester { pid, uid: 1, gid: 1 });
             groups.of(Requester { pid, uid: 0, gid: 1 });
         }
-        assert!(groups.recent.lock().expect("lock").len() <= PROCESSES_MAX);
+        assert!(groups.recent.lock().len() <= PROCESSES_MAX);
     }
 }

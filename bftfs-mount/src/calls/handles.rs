@@ -1,10 +1,11 @@
 //! File handles: the numbers that the kernel gives back with each request on an open file.
 
 use std::collections::HashMap;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use bftfs_fs::{Credentials, Ino, access};
+use parking_lot::Mutex;
 
 use super::listing::Directory;
 use super::reading::Reading;
@@ -93,12 +94,8 @@ struct Table {
 }
 
 impl Handles {
-    fn lock(&self) -> MutexGuard<'_, Table> {
-        self.table.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     pub(super) fn insert(&self, handle: Handle) -> u64 {
-        let mut table = self.lock();
+        let mut table = self.table.lock();
         table.last += 1;
         let number = table.last;
         table.handles.insert(number, Arc::new(handle));
@@ -106,17 +103,17 @@ impl Handles {
     }
 
     pub(super) fn get(&self, number: u64) -> Result<Arc<Handle>, Error> {
-        self.lock().handles.get(&number).cloned().ok_or(Error::BADF)
+        self.table.lock().handles.get(&number).cloned().ok_or(Error::BADF)
     }
 
     /// What a mapping changed in a file was not written: the next sync of each writer fails.
     pub(super) fn miss(&self, ino: Ino) {
-        let table = self.lock();
+        let table = self.table.lock();
         let writers = table.handles.values().filter(|handle| handle.ino == ino && handle.writes);
         writers.for_each(|writer| writer.missed.store(true, Ordering::Relaxed));
     }
 
     pub(super) fn remove(&self, number: u64) -> Option<Arc<Handle>> {
-        self.lock().handles.remove(&number)
+        self.table.lock().handles.remove(&number)
     }
 }

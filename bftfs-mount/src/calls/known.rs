@@ -4,9 +4,9 @@
 //! so the mount remembers its attributes until the kernel forgets it.
 
 use std::collections::HashMap;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use bftfs_fs::{Attributes, FileType, Ino};
+use parking_lot::Mutex;
 
 /// For each, how often the kernel was told of it, and what it was told last.
 #[derive(Debug, Default)]
@@ -15,14 +15,10 @@ pub(crate) struct Known {
 }
 
 impl Known {
-    fn lock(&self) -> MutexGuard<'_, HashMap<Ino, (u64, Attributes)>> {
-        self.directories.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// The kernel is told what a name stands for.
     pub(crate) fn found(&self, attributes: &Attributes) {
         if attributes.kind == FileType::Directory {
-            let mut directories = self.lock();
+            let mut directories = self.directories.lock();
             let known = directories.entry(attributes.ino).or_insert((0, *attributes));
             *known = (known.0 + 1, *attributes);
         }
@@ -30,7 +26,7 @@ impl Known {
 
     /// The kernel forgets so many of these answers.
     pub(crate) fn forget(&self, ino: Ino, answers: u64) {
-        let mut directories = self.lock();
+        let mut directories = self.directories.lock();
         let Some((left, _)) = directories.get_mut(&ino) else { return };
         *left = left.saturating_sub(answers);
         if *left == 0 {
@@ -40,6 +36,6 @@ impl Known {
 
     /// The attributes of a removed directory: as at its last lookup, but without names.
     pub(super) fn removed(&self, ino: Ino) -> Option<Attributes> {
-        self.lock().get(&ino).map(|(_, last)| Attributes { nlink: 0, size: 0, ..*last })
+        self.directories.lock().get(&ino).map(|(_, last)| Attributes { nlink: 0, size: 0, ..*last })
     }
 }

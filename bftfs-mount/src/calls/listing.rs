@@ -8,9 +8,10 @@
 //! all the time come first. Otherwise a program that renames what it lists would never reach the
 //! end.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use bftfs_fs::DirectoryEntry;
+use parking_lot::Mutex;
 
 /// `.` and `..`, which the size of a directory does not count.
 const DOTS: usize = 2;
@@ -67,14 +68,14 @@ impl Part {
 impl Directory {
     /// Keeps the part after `cookie`, and returns it.
     pub(super) fn fetched(&self, cookie: u64, entries: Vec<DirectoryEntry>, end: bool) -> Listing {
-        let mut part = self.part.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut part = self.part.lock();
         *part = Part::new(&part, cookie, entries, end);
         Listing { entries: Arc::clone(&part.entries), from: 0 }
     }
 
     /// The entries after `cookie`; `None` if they have to be fetched.
     pub(super) fn after(&self, cookie: u64) -> Option<Listing> {
-        let part = self.part.lock().unwrap_or_else(PoisonError::into_inner);
+        let part = self.part.lock();
         let from = if cookie == part.after && cookie != 0 {
             0
         } else {

@@ -7,11 +7,11 @@
 //! gone are answered from the lookup.
 
 use std::collections::HashMap;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use bftfs_fs::{Attributes, Ino};
 use bytes::Bytes;
+use parking_lot::Mutex;
 
 use super::Requester;
 
@@ -37,17 +37,13 @@ struct Lookup {
 }
 
 impl Lookups {
-    fn lock(&self) -> MutexGuard<'_, HashMap<u32, Lookup>> {
-        self.threads.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// A thread looks up a name. Threads of other PID namespaces cannot be told apart.
     pub(super) fn start(&self, process: Requester, parent: Ino, name: &Bytes) {
         if process.pid == 0 {
             return;
         }
         let now = Instant::now();
-        let mut threads = self.lock();
+        let mut threads = self.threads.lock();
         if threads.len() >= THREADS_MAX {
             threads.retain(|_, lookup| now.duration_since(lookup.since) < LIFETIME);
         }
@@ -60,7 +56,7 @@ impl Lookups {
 
     /// The answer to the lookup of a thread.
     pub(super) fn found(&self, process: Requester, attributes: Option<Attributes>) {
-        if let Some(lookup) = self.lock().get_mut(&process.pid) {
+        if let Some(lookup) = self.threads.lock().get_mut(&process.pid) {
             lookup.found = attributes;
             lookup.used |= attributes.is_none();
         }
@@ -68,14 +64,14 @@ impl Lookups {
 
     /// A thread sends a request: it uses what it looked up before.
     pub(super) fn used(&self, process: Requester) {
-        if let Some(lookup) = self.lock().get_mut(&process.pid) {
+        if let Some(lookup) = self.threads.lock().get_mut(&process.pid) {
             lookup.used = true;
         }
     }
 
     /// A thread asks for the attributes of what it found: it may still be about to open it.
     pub(super) fn examined(&self, process: Requester, ino: Ino) {
-        let mut threads = self.lock();
+        let mut threads = self.threads.lock();
         let lookup = threads.get_mut(&process.pid);
         let lookup = lookup.filter(|lookup| lookup.found.is_some_and(|found| found.ino == ino));
         lookup.into_iter().for_each(|lookup| lookup.used = false);
@@ -83,12 +79,12 @@ impl Lookups {
 
     /// A thread has opened what it found. From now on the open file counts.
     pub(super) fn opened(&self, process: Requester) {
-        self.lock().remove(&process.pid);
+        self.threads.lock().remove(&process.pid);
     }
 
     /// Whether a thread has found this file and is about to use it.
     pub(super) fn is_sought(&self, ino: Ino) -> bool {
-        self.lock().values().any(|lookup| {
+        self.threads.lock().values().any(|lookup| {
             !lookup.used
                 && lookup.found.is_some_and(|found| found.ino == ino)
                 && lookup.since.elapsed() < LIFETIME
@@ -112,7 +108,7 @@ impl Lookups {
         name: &[u8],
         is_meant: impl Fn(&Lookup) -> bool,
     ) -> bool {
-        self.lock().iter().any(|(thread, lookup)| {
+        self.threads.lock().iter().any(|(thread, lookup)| {
             *thread != process.pid
                 && is_meant(lookup)
                 && (lookup.parent, &lookup.name[..]) == (parent, name)
@@ -122,7 +118,7 @@ impl Lookups {
 
     /// The name by which `process` has just looked up a file, and the attributes that it had.
     pub(super) fn last(&self, process: Requester, ino: Ino) -> Option<(Ino, Bytes, Attributes)> {
-        let threads = self.lock();
+        let threads = self.threads.lock();
         let lookup = threads.get(&process.pid)?;
         let found = lookup.found.filter(|found| found.ino == ino)?;
         let is_recent = lookup.since.elapsed() < LIFETIME;
@@ -163,7 +159,7 @@ mod tests {
             lookups.start(thread(pid), Ino(1), &Bytes::new());
         }
         // Fewer if this took so long that the first ones expired.
-        let remembered = lookups.lock().len();
+        let remembered = lookups.threads.lock().len();
         assert!((1..=THREADS_MAX).contains(&remembered), "{remembered}");
     }
 }

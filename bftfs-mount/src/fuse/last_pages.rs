@@ -5,9 +5,10 @@
 //! and they fail at once, because no msync may take them for written.
 
 use std::collections::{BTreeMap, VecDeque};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use bftfs_fs::Ino;
+use parking_lot::Mutex;
 
 use super::WRITE_BYTES_MAX;
 
@@ -36,22 +37,18 @@ struct State {
 }
 
 impl LastPages {
-    fn lock(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// From now on, pages are kept, calls fail, and files stay open and locked.
     pub(crate) fn begin(&self) {
-        self.lock().is_ending = true;
+        self.state.lock().is_ending = true;
     }
 
     pub(super) fn is_ending(&self) -> bool {
-        self.lock().is_ending
+        self.state.lock().is_ending
     }
 
     /// The kernel writes back. Returns a ticket for the write, or `None` if the pages are kept.
     pub(super) fn write_starts(&self, new: Extent) -> Option<u64> {
-        let state = &mut *self.lock();
+        let state = &mut *self.state.lock();
         if !state.is_ending {
             state.last_ticket += 1;
             state.started.insert(state.last_ticket, new);
@@ -72,7 +69,7 @@ impl LastPages {
     }
 
     pub(super) fn write_ends(&self, ticket: u64, is_written: bool) {
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         if is_written || !state.is_ending {
             state.started.remove(&ticket);
         }
@@ -80,12 +77,12 @@ impl LastPages {
 
     /// Takes the oldest pages that were kept.
     pub(crate) fn take(&self) -> Option<Extent> {
-        self.lock().kept.pop_front()
+        self.state.lock().kept.pop_front()
     }
 
     /// Takes all that is not known to be written, once the mount is ending.
     pub(crate) fn take_rest(&self) -> Vec<Extent> {
-        let state = &mut *self.lock();
+        let state = &mut *self.state.lock();
         if !state.is_ending {
             return Vec::new();
         }

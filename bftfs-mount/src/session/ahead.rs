@@ -4,9 +4,9 @@
 //! under way: a read of the same contents waits for them and then finds them cached, or asks again.
 
 use std::collections::HashMap;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use bftfs_fs::Ino;
+use parking_lot::Mutex;
 
 use super::timer::Action;
 
@@ -20,14 +20,10 @@ pub(crate) struct Ahead {
 }
 
 impl Ahead {
-    fn lock(&self) -> MutexGuard<'_, HashMap<Range, Vec<Action>>> {
-        self.ranges.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Contents are about to be fetched. False if they already are.
     #[must_use]
     pub(crate) fn start(&self, range: Range) -> bool {
-        let mut ranges = self.lock();
+        let mut ranges = self.ranges.lock();
         let is_new = !ranges.contains_key(&range);
         ranges.entry(range).or_default();
         is_new
@@ -35,13 +31,13 @@ impl Ahead {
 
     /// They have arrived, or will not.
     pub(crate) fn end(&self, range: Range) {
-        let waiting = self.lock().remove(&range);
+        let waiting = self.ranges.lock().remove(&range);
         waiting.into_iter().flatten().for_each(|read| read());
     }
 
     /// Calls `read` at once, or when these contents have arrived.
     pub(crate) fn after(&self, range: Range, read: Action) {
-        let mut ranges = self.lock();
+        let mut ranges = self.ranges.lock();
         if let Some(waiting) = ranges.get_mut(&range) {
             waiting.push(read);
             return;

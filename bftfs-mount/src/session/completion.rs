@@ -1,8 +1,10 @@
 //! The end of a call: everything that is done once its result is known, in one order.
 
 use std::fmt;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 use std::time::Instant;
+
+use parking_lot::{Mutex, MutexGuard};
 
 use super::Error;
 use super::gate::Permit;
@@ -129,7 +131,7 @@ impl<T: 'static> Completion<T> {
 
 impl<T> Caller<T> {
     fn lock(&self) -> MutexGuard<'_, Unanswered<T>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 
     /// Steps 1 to 3 of [`Completion::finish`]. Gives the result back if the call was answered.

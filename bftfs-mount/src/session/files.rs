@@ -16,10 +16,10 @@
 
 use std::collections::HashMap;
 use std::fmt;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use bftfs_fs::Ino;
 use bytes::Bytes;
+use parking_lot::{Mutex, MutexGuard};
 
 use super::in_progress::InProgress;
 use super::pages::{self, Pages};
@@ -73,7 +73,7 @@ impl fmt::Debug for Table {
 // Actions are called without the lock: they send requests and answer calls.
 impl Files {
     fn lock(&self) -> MutexGuard<'_, Table> {
-        self.table.lock().unwrap_or_else(PoisonError::into_inner)
+        self.table.lock()
     }
 
     /// Counts `ino` as open, then calls `request`: at once, or after the unlinks that may remove

@@ -1,7 +1,9 @@
 //! Bounds the memory that a mount uses for requests without an answer.
 
-use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
+
+use parking_lot::{Condvar, Mutex};
 
 use super::Error;
 
@@ -38,14 +40,10 @@ pub(super) struct Permit {
 }
 
 impl Gate {
-    fn inside(&self) -> MutexGuard<'_, Load> {
-        self.inside.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Admits a request of `bytes`, or returns ENOMEM.
     pub(super) fn enter(self: &Arc<Self>, bytes: usize) -> Result<Permit, Error> {
         let bytes = bytes.saturating_add(REQUEST_BYTES);
-        let mut inside = self.inside();
+        let mut inside = self.inside.lock();
         if inside.bytes.saturating_add(bytes) > BYTES_MAX {
             return Err(Error::NOMEM);
         }
@@ -57,10 +55,9 @@ impl Gate {
 
     /// Waits until no call has a permit; false if that takes longer than `timeout`.
     pub(super) fn wait_idle(&self, timeout: Duration) -> bool {
-        let mut inside = self.inside();
+        let mut inside = self.inside.lock();
         inside.waiting += 1;
-        let woken = self.left.wait_timeout_while(inside, timeout, |inside| inside.requests > 0);
-        let (mut inside, _) = woken.unwrap_or_else(PoisonError::into_inner);
+        self.left.wait_while_for(&mut inside, |inside| inside.requests > 0, timeout);
         inside.waiting -= 1;
         inside.requests == 0
     }
@@ -68,7 +65,7 @@ impl Gate {
 
 impl Drop for Permit {
     fn drop(&mut self) {
-        let mut inside = self.gate.inside();
+        let mut inside = self.gate.inside.lock();
         inside.requests -= 1;
         inside.bytes -= self.bytes;
         let awaited = inside.requests == 0 && inside.waiting > 0;
@@ -97,6 +94,6 @@ mod tests {
         assert!(small.len() < 1 << 18, "small ones are bounded too: {}", small.len());
         drop(small);
         assert!(gate.wait_idle(Duration::ZERO));
-        assert_eq!(*gate.inside(), Load::default());
+        assert_eq!(*gate.inside.lock(), Load::default());
     }
 }

@@ -3,9 +3,10 @@
 //! An orphan is a file without a name that exists because it is open. Nothing else would free it
 //! while the session lasts, so a release that fails is sent again until it succeeds.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use bftfs_fs::{Credentials, Ino, Operation, RELEASES_MAX};
+use parking_lot::Mutex;
 use tracing::warn;
 
 use super::client::Client;
@@ -32,13 +33,9 @@ impl<C: Backend> Releases<C> {
         Self { client: Arc::clone(client), queue: Mutex::default() }
     }
 
-    fn queue(&self) -> MutexGuard<'_, Queue> {
-        self.queue.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Releases an orphan in the background.
     pub(crate) fn release(self: &Arc<Self>, ino: Ino) {
-        let mut queue = self.queue();
+        let mut queue = self.queue.lock();
         queue.waiting.push(ino);
         if !queue.busy {
             queue.busy = true;
@@ -48,7 +45,7 @@ impl<C: Backend> Releases<C> {
     }
 
     fn send(self: &Arc<Self>) {
-        let mut queue = self.queue();
+        let mut queue = self.queue.lock();
         let keep = queue.waiting.len().saturating_sub(RELEASES_MAX);
         let inos = queue.waiting.split_off(keep);
         queue.busy = !inos.is_empty();
@@ -63,7 +60,7 @@ impl<C: Backend> Releases<C> {
             operation,
             move |released| match released {
                 Ok(()) => {
-                    this.queue().failed = false;
+                    this.queue.lock().failed = false;
                     this.send();
                 }
                 Err(error) => this.retry(inos, error),
@@ -72,7 +69,7 @@ impl<C: Backend> Releases<C> {
     }
 
     fn retry(self: &Arc<Self>, mut inos: Vec<Ino>, error: Error) {
-        let mut queue = self.queue();
+        let mut queue = self.queue.lock();
         queue.waiting.append(&mut inos);
         if !std::mem::replace(&mut queue.failed, true) {
             warn!("cannot release unlinked files: {error}; trying again");

@@ -4,10 +4,11 @@
 //! renewal asks which files were unlinked. The mount has those kept that are open here, and
 //! acknowledges the answer with the next renewal.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bftfs_fs::{Credentials, Ino, Operation};
+use parking_lot::Mutex;
 use tracing::warn;
 
 use super::client::Client;
@@ -64,24 +65,20 @@ impl<C: Backend> Renewal<C> {
         }
     }
 
-    fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// See [`Session::keep`](super::Session::keep).
     pub(super) fn start(self: &Arc<Self>, interval: Duration, first: Completion<()>) {
-        self.state().interval = interval;
+        self.state.lock().interval = interval;
         self.renew(Some(first));
     }
 
     /// Renews at once: the replicas tell a new session nothing before it asks.
     pub(super) fn restart(&self) {
-        let next = self.state().next.take();
+        let next = self.state.lock().next.take();
         next.into_iter().for_each(|next| self.client.hasten(next));
     }
 
     fn renew(self: &Arc<Self>, first: Option<Completion<()>>) {
-        let seen = self.state().seen;
+        let seen = self.state.lock().seen;
         let this = Arc::clone(self);
         let next = move |answer: Result<Unlinked, Error>| {
             if let Some(first) = first {
@@ -105,7 +102,7 @@ impl<C: Backend> Renewal<C> {
 
     /// Plans the next renewal; `heard` is `None` after a failure.
     fn renew_later(self: &Arc<Self>, heard: Option<Heard>) {
-        let mut state = self.state();
+        let mut state = self.state.lock();
         let any = heard.is_some_and(|heard| heard.any);
         let was_busy = std::mem::replace(&mut state.is_busy, any);
         let pause = match heard {
@@ -125,7 +122,7 @@ impl<C: Backend> Renewal<C> {
         let this = Arc::clone(self);
         let next = move |held: Result<Vec<Ino>, Error>| match held {
             Ok(_) => {
-                this.state().seen = seen;
+                this.state.lock().seen = seen;
                 this.renew_later(Some(Heard { any, more }));
             }
             // Not acknowledged, so the replicas report these files again.

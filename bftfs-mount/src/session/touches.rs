@@ -8,11 +8,12 @@
 //! would overwrite a time that was set, or make new contents look as if they had been read.
 
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bftfs_fs::{Attributes, Credentials, Ino, Operation, Time};
 use bytes::Bytes;
+use parking_lot::Mutex;
 
 use super::client::Client;
 use super::in_progress::InProgress;
@@ -102,13 +103,9 @@ impl Touched {
 }
 
 impl Touches {
-    fn lock(&self) -> MutexGuard<'_, Table> {
-        self.table.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// The check whether a read needs an update begins. Returns the number of the read.
     pub(super) fn start(&self, ino: Ino) -> u64 {
-        self.lock().files.entry(ino).or_default().reads.start()
+        self.table.lock().files.entry(ino).or_default().reads.start()
     }
 
     /// An update is due. `send` has [`Touches::take`] called later; it is called for the first one.
@@ -120,7 +117,7 @@ impl Touches {
         update: Update,
         send: impl FnOnce() -> Ticket,
     ) -> Option<Ticket> {
-        let mut table = self.lock();
+        let mut table = self.table.lock();
         let file = table.files.get_mut(&ino)?;
         let other = file.planned.take().map(|(other, _)| other);
         // Whoever waits for the later read waits for the earlier one too.
@@ -133,7 +130,7 @@ impl Touches {
 
     /// Begins all planned updates.
     pub(super) fn take(&self) -> Vec<((Ino, u64), Update)> {
-        let mut table = self.lock();
+        let mut table = self.table.lock();
         table.send = None;
         let begin = |(ino, file): (&Ino, &mut Touched)| {
             file.planned.take().map(|(read, update)| ((*ino, read), update))
@@ -143,7 +140,7 @@ impl Touches {
 
     /// A read needs no update, or has had it.
     pub(super) fn end(&self, (ino, read): (Ino, u64)) {
-        let mut table = self.lock();
+        let mut table = self.table.lock();
         let Some(file) = table.files.get_mut(&ino) else { return };
         let ready = file.reads.end(read);
         if file.reads.is_empty() {
@@ -158,7 +155,7 @@ impl Touches {
     /// the ticket to hasten.
     #[must_use]
     pub(super) fn after(&self, ino: Ino, action: Action) -> Option<Ticket> {
-        let mut table = self.lock();
+        let mut table = self.table.lock();
         let (ready, is_awaited) = match table.files.get_mut(&ino) {
             Some(file) => (file.reads.after(action), file.is_plan_awaited()),
             None => (Some(action), false),
@@ -171,7 +168,7 @@ impl Touches {
 
     /// A lookup has found a file. The kernel looks a name up before it moves or removes it.
     pub(crate) fn found(&self, name: (Ino, Bytes), ino: Ino) {
-        let mut table = self.lock();
+        let mut table = self.table.lock();
         table.forget_name(ino);
         if let Some(file) = table.files.get_mut(&ino) {
             file.name = Some(name.clone());
@@ -181,12 +178,12 @@ impl Touches {
 
     /// The file that was last found by this name, if an update of it is planned or under way.
     pub(super) fn named(&self, name: &(Ino, Bytes)) -> Option<Ino> {
-        self.lock().names.get(name).copied()
+        self.table.lock().names.get(name).copied()
     }
 
     /// The files of which updates are planned or under way.
     pub(super) fn pending(&self) -> Vec<Ino> {
-        self.lock().files.keys().copied().collect()
+        self.table.lock().files.keys().copied().collect()
     }
 }
 

@@ -11,8 +11,10 @@
 //! so the load does not grow with their number.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
+
+use parking_lot::{Mutex, MutexGuard};
 
 use super::Backend;
 use super::signals::{self, Attention};
@@ -108,7 +110,7 @@ impl Watched for Interruption {
     }
 
     fn interrupt(&self) {
-        let action = self.0.lock().unwrap_or_else(PoisonError::into_inner).take();
+        let action = self.0.lock().take();
         action.into_iter().for_each(|action| action());
     }
 
@@ -123,7 +125,7 @@ impl<C: Backend> ThreadWatch<C> {
     }
 
     fn lock(&self) -> MutexGuard<'_, Table> {
-        self.table.lock().unwrap_or_else(PoisonError::into_inner)
+        self.table.lock()
     }
 
     /// Watches `thread`, which waits for `call`. 0 stands for threads that cannot be seen: those of

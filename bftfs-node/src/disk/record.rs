@@ -6,8 +6,8 @@ use std::fs;
 use std::io;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
+use parking_lot::{Mutex, MutexGuard};
 use tempfile::TempDir;
 
 use super::{Defect, Op, SECTOR};
@@ -71,7 +71,7 @@ static WATCHES: Mutex<BTreeMap<PathBuf, Watch>> = Mutex::new(BTreeMap::new());
 type Watches = BTreeMap<PathBuf, Watch>;
 
 fn watches() -> MutexGuard<'static, Watches> {
-    WATCHES.lock().unwrap_or_else(PoisonError::into_inner)
+    WATCHES.lock()
 }
 
 fn find<'a>(watches: &'a mut Watches, path: &Path) -> Option<&'a mut Watch> {

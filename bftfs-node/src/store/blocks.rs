@@ -1,10 +1,11 @@
 //! Reading, storing and repairing blocks by digest, from any thread.
 
 use std::io;
-use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use bftfs_state::{Block, Digest, Source};
 use bytes::Bytes;
+use parking_lot::{Condvar, Mutex, MutexGuard};
 use quick_cache::Weighter;
 use quick_cache::sync::Cache;
 use serde::Serialize;
@@ -72,11 +73,11 @@ impl Shared {
     }
 
     pub(super) fn index(&self) -> MutexGuard<'_, Index> {
-        self.index.lock().unwrap_or_else(PoisonError::into_inner)
+        self.index.lock()
     }
 
     pub(super) fn appender(&self) -> MutexGuard<'_, Appender> {
-        self.appender.lock().unwrap_or_else(PoisonError::into_inner)
+        self.appender.lock()
     }
 
     /// Reads and verifies a block; `None` if no checkpoint needs it.
@@ -134,7 +135,7 @@ impl Shared {
         loop {
             let mut index = self.index();
             while index.queued() == 0 && !index.closing {
-                index = self.work.wait(index).unwrap_or_else(PoisonError::into_inner);
+                self.work.wait(&mut index);
             }
             if index.closing {
                 return;

@@ -1,9 +1,9 @@
 //! Scrubbing: reads all live blocks slowly, to find damage while other replicas still have intact
 //! copies.
 
-use std::sync::{Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
+use parking_lot::{Condvar, Mutex};
 use serde::{Deserialize, Serialize};
 
 use super::blocks::Shared;
@@ -56,36 +56,31 @@ impl State {
 }
 
 impl Scrub {
-    fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     pub(super) fn report(&self) -> ScrubReport {
-        self.state().report
+        self.state.lock().report
     }
 
     /// Requests a new pass.
     pub(super) fn request(&self) {
-        self.state().report.requested += 1;
+        self.state.lock().report.requested += 1;
         self.changed.notify_all();
     }
 
     pub(super) fn close(&self) {
-        self.state().closing = true;
+        self.state.lock().closing = true;
         self.changed.notify_all();
     }
 
     /// Waits for `pause`. Returns false if the pass for `request` must be abandoned.
     fn pause(&self, request: u64, pause: Duration) -> bool {
         let end = Instant::now() + pause;
-        let mut state = self.state();
+        let mut state = self.state.lock();
         while !state.is_overtaken(request) {
             let rest = end.saturating_duration_since(Instant::now());
             if rest.is_zero() {
                 return true;
             }
-            let waited = self.changed.wait_timeout(state, rest);
-            state = waited.unwrap_or_else(PoisonError::into_inner).0;
+            self.changed.wait_for(&mut state, rest);
         }
         false
     }
@@ -96,13 +91,13 @@ pub(super) fn run(shared: &Shared) {
     let scrub = &shared.scrub;
     let rate = shared.options.scrub_bytes_per_second;
     loop {
-        let last = scrub.state().report.finished;
+        let last = scrub.state.lock().report.finished;
         // A rate of 0 disables automatic passes.
         let by_itself = scrub.pause(last, if rate == 0 { NEVER } else { PAUSE });
-        if scrub.state().closing {
+        if scrub.state.lock().closing {
             return;
         }
-        let request = if by_itself { last } else { scrub.state().report.requested };
+        let request = if by_itself { last } else { scrub.state.lock().report.requested };
         pass(shared, request, rate);
     }
 }
@@ -112,13 +107,13 @@ fn pass(shared: &Shared, request: u64, rate: u64) {
     let scrub = &shared.scrub;
     let ids: Vec<u32> = shared.index().packs.keys().copied().collect();
     let (_, total) = shared.index().bytes();
-    let mut state = scrub.state();
+    let mut state = scrub.state.lock();
     let report = state.report;
     state.report =
         ScrubReport { running: true, done_bytes: 0, total_bytes: total, damaged: 0, ..report };
     drop(state);
     let whole = ids.into_iter().all(|id| scrub_pack(shared, id, request, rate));
-    let mut state = scrub.state();
+    let mut state = scrub.state.lock();
     state.report.running = false;
     if whole {
         state.report.passes += 1;
@@ -144,7 +139,7 @@ fn scrub_pack(shared: &Shared, id: u32, request: u64, rate: u64) -> bool {
             continue;
         }
         let result = pack::read_block(&file, block.at, block.len, &block.digest);
-        let mut state = shared.scrub.state();
+        let mut state = shared.scrub.state.lock();
         state.report.done_bytes += pack::size(block.len);
         if state.is_overtaken(request) {
             return false;
@@ -154,11 +149,11 @@ fn scrub_pack(shared: &Shared, id: u32, request: u64, rate: u64) -> bool {
             match result {
                 Ok(_) if pack::has_header(&file, &block) => {}
                 Ok(bytes) => {
-                    shared.scrub.state().report.damaged += 1;
+                    shared.scrub.state.lock().report.damaged += 1;
                     shared.write_again(block.digest, bytes);
                 }
                 Err(error) => {
-                    shared.scrub.state().report.damaged += 1;
+                    shared.scrub.state.lock().report.damaged += 1;
                     shared.mark_damaged(block.digest, &error.to_string());
                 }
             }

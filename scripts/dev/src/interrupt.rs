@@ -2,10 +2,10 @@
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::thread;
 
 use anyhow::{Context as _, Result};
+use parking_lot::Mutex;
 use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
 use signal_hook::iterator::Signals;
 use signal_hook::low_level::emulate_default_handler;
@@ -28,7 +28,7 @@ pub fn stop_clusters_on_signals() -> Result<()> {
     thread::spawn(move || {
         for signal in signals.forever() {
             // The lock is held until the process ends, so that nothing new is started.
-            let owned = lock();
+            let owned = OWNED.lock();
             for (dir, stop) in owned.iter() {
                 if let Err(error) = stop(dir) {
                     eprintln!("cannot stop the cluster in {}: {error:#}", dir.display());
@@ -44,17 +44,13 @@ pub fn stop_clusters_on_signals() -> Result<()> {
 
 /// Delays the effect of a signal while the returned guard is held.
 pub(crate) fn hold() -> impl Drop {
-    lock()
+    OWNED.lock()
 }
 
 pub(crate) fn own(dir: &Path, stop: Stop) {
-    lock().insert(dir.to_owned(), stop);
+    OWNED.lock().insert(dir.to_owned(), stop);
 }
 
 pub(crate) fn disown(dir: &Path) {
-    lock().remove(dir);
-}
-
-fn lock() -> MutexGuard<'static, BTreeMap<PathBuf, Stop>> {
-    OWNED.lock().unwrap_or_else(PoisonError::into_inner)
+    OWNED.lock().remove(dir);
 }

@@ -4,9 +4,9 @@ use std::net::{Ipv4Addr, UdpSocket};
 use std::ops::Range;
 use std::os::linux::net::SocketAddrExt as _;
 use std::os::unix::net::{SocketAddr, UnixDatagram};
-use std::sync::{Mutex, PoisonError};
 
 use anyhow::{Context as _, Result, ensure};
+use parking_lot::Mutex;
 
 /// The first port. All are below the kernel's ephemeral ports, which clients take at any moment.
 const FIRST: u16 = 20_000;
@@ -26,7 +26,7 @@ static RESERVED: Mutex<(Vec<UnixDatagram>, Range<u16>)> = Mutex::new((Vec::new()
 pub fn free_ports(count: u32) -> Result<u16> {
     ensure!(count <= BLOCK_PORTS.into(), "{count} ports are more than any cluster needs");
     let count = u16::try_from(count)?;
-    let (blocks, unused) = &mut *RESERVED.lock().unwrap_or_else(PoisonError::into_inner);
+    let (blocks, unused) = &mut *RESERVED.lock();
     loop {
         if unused.len() < count.into() {
             let (block, ports) = reserve().context("no UDP ports are free on loopback")?;

@@ -5,9 +5,9 @@
 
 use std::collections::{BTreeSet, HashMap};
 use std::fmt;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use bftfs_fs::{Credentials, Ino, Operation};
+use parking_lot::{Mutex, MutexGuard};
 
 /// An owner of locks on one file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -76,7 +76,7 @@ impl fmt::Debug for Owners {
 
 impl Owners {
     fn lock(&self) -> MutexGuard<'_, HashMap<Owner, Known>> {
-        self.table.lock().unwrap_or_else(PoisonError::into_inner)
+        self.table.lock()
     }
 
     /// Whether an owner may hold a lock or wait for one.

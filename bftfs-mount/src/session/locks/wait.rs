@@ -8,10 +8,11 @@
 //! A wait has no deadline. It ends when the lock is granted, or when its process has a signal.
 
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bftfs_fs::{Credentials, Ino, Lock, Operation};
+use parking_lot::{Mutex, MutexGuard};
 
 use super::super::client::Request;
 use super::super::watch::Interruption;
@@ -71,7 +72,7 @@ pub(super) struct Waits {
 
 impl Waits {
     fn lock(&self) -> MutexGuard<'_, HashMap<Ino, Crowd>> {
-        self.table.lock().unwrap_or_else(PoisonError::into_inner)
+        self.table.lock()
     }
 
     fn insert(&self, wait: &Arc<Wait>) {
@@ -124,7 +125,7 @@ impl Wait {
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 
     /// Ends the call, unless it has ended.

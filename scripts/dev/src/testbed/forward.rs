@@ -5,12 +5,13 @@ use std::io::{BufRead as _, BufReader, Write as _};
 use std::net::Ipv4Addr;
 use std::os::unix::net::{UnixListener, UnixStream};
 use std::path::Path;
+use std::sync::Arc;
 use std::sync::mpsc::{Receiver, RecvTimeoutError, SyncSender, sync_channel};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::thread;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result};
+use parking_lot::Mutex;
 use tun_rs::{DeviceBuilder, SyncDevice, VIRTIO_NET_HDR_LEN};
 
 use super::host::{Host, HostReport, Isolation};
@@ -57,10 +58,6 @@ pub fn run(dir: &Path, link: Link, isolation: Isolation) -> Result<()> {
     answer(dir, &switch, &hosts)
 }
 
-fn lock(switch: &Shared) -> MutexGuard<'_, Switch> {
-    switch.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
 /// Takes what a host sends. The kernel hands over bursts of datagrams as one packet, and takes them
 /// back as one.
 fn receive(device: &SyncDevice, from: usize, arrivals: &SyncSender<Arrival>) {
@@ -75,7 +72,7 @@ fn receive(device: &SyncDevice, from: usize, arrivals: &SyncSender<Arrival>) {
 fn forward(switch: &Shared, received: &Receiver<Arrival>, devices: &[Arc<SyncDevice>]) {
     loop {
         let due = {
-            let mut switch = lock(switch);
+            let mut switch = switch.lock();
             while let Some((to, packet)) = switch.deliver(Instant::now()) {
                 // A host may refuse a packet, as a network card does when it is overrun.
                 let _lost = devices[to].send(&packet);
@@ -86,7 +83,7 @@ fn forward(switch: &Shared, received: &Receiver<Arrival>, devices: &[Arc<SyncDev
         match received.recv_timeout(wait) {
             Ok((at, from, packet)) => {
                 if let Some(to) = receiver(&packet) {
-                    lock(switch).send(at, from, to, packet);
+                    switch.lock().send(at, from, to, packet);
                 }
             }
             Err(RecvTimeoutError::Timeout) => {}
@@ -119,7 +116,7 @@ fn answer(dir: &Path, switch: &Shared, hosts: &[Host]) -> Result<()> {
 fn serve(mut stream: UnixStream, switch: &Shared, hosts: &[Host]) -> Result<()> {
     let mut line = String::new();
     BufReader::new(&stream).read_line(&mut line)?;
-    let mut switch = lock(switch);
+    let mut switch = switch.lock();
     let port = |host: String| hosts.iter().position(|one| one.name == host).context("no such host");
     match serde_json::from_str(&line)? {
         Request::Status => {}

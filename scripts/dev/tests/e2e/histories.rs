@@ -10,7 +10,6 @@ use std::io::{self, Write as _};
 use std::os::unix::fs::{FileExt as _, MetadataExt as _};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Mutex, PoisonError};
 use std::thread;
 
 use anyhow::{Context as _, Result, ensure};
@@ -20,6 +19,7 @@ use bftfs_proto::types::{ClientId, Seq, SessionId, Wall};
 use bftfs_sim::linear::{Calls, Model, mark};
 use bftfs_sim::order::{Order, Step};
 use bytes::Bytes;
+use parking_lot::Mutex;
 
 use crate::lab::with_cluster;
 use crate::workload::Numbers;
@@ -168,9 +168,9 @@ fn work(kind: Kind, paths: &[PathBuf]) -> Result<Calls> {
     let (calls, tickets) = (Mutex::new(Calls::default()), AtomicU64::new(1));
     let call = |path: &Path, act: Act| -> Result<()> {
         let ticket = tickets.fetch_add(1, Ordering::Relaxed);
-        lock(&calls).invoke(ticket, act.operation(ticket));
+        calls.lock().invoke(ticket, act.operation(ticket));
         let told = kind.perform(path, act, ticket)?;
-        lock(&calls).complete(ticket, &told).map_err(anyhow::Error::msg)
+        calls.lock().complete(ticket, &told).map_err(anyhow::Error::msg)
     };
     thread::scope(|scope| {
         let seeds = 0..WORKERS * paths.len() as u64;
@@ -191,11 +191,7 @@ fn work(kind: Kind, paths: &[PathBuf]) -> Result<Calls> {
             .collect();
         workers.into_iter().try_for_each(|worker| worker.join().expect("no panic"))
     })?;
-    Ok(calls.into_inner().unwrap_or_else(PoisonError::into_inner))
-}
-
-fn lock(calls: &Mutex<Calls>) -> impl std::ops::DerefMut<Target = Calls> {
-    calls.lock().unwrap_or_else(PoisonError::into_inner)
+    Ok(calls.into_inner())
 }
 
 fn judge(calls: &Calls, tickets: &[u64]) -> Result<()> {

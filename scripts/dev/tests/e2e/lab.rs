@@ -4,8 +4,8 @@ use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::path::{Path, PathBuf};
+use std::sync::Once;
 use std::sync::mpsc::{self, RecvTimeoutError};
-use std::sync::{Mutex, MutexGuard, Once, PoisonError};
 use std::thread;
 use std::time::{Duration, Instant};
 
@@ -13,6 +13,7 @@ use anyhow::{Context as _, Result, ensure};
 use bftfs_dev::{
     Daemon, DevCluster, MountGuard, MountMode, MountRequest, UpOptions, find, interrupt,
 };
+use parking_lot::{Mutex, MutexGuard};
 use tempfile::TempDir;
 
 /// Time that a test may take before it is taken for hung.
@@ -83,7 +84,7 @@ pub(crate) fn with_options(
 
 /// Waits until no other test runs in this process. Returns a directory for this one.
 pub(crate) fn alone() -> (MutexGuard<'static, ()>, TempDir) {
-    let alone = ONE_AT_A_TIME.lock().unwrap_or_else(PoisonError::into_inner);
+    let alone = ONE_AT_A_TIME.lock();
     SIGNALS.call_once(|| interrupt::stop_clusters_on_signals().expect("signals can be handled"));
     (alone, new_directory())
 }

@@ -11,13 +11,13 @@ use std::os::unix::process::CommandExt as _;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Stdio};
 use std::sync::atomic::AtomicBool;
-use std::sync::{Mutex, MutexGuard, PoisonError, RwLock};
 use std::thread;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail, ensure};
 use bftfs_dev::testbed::{Isolation, Link, Testbed, in_network};
 use bftfs_dev::{is_mounted, query, wait_until};
+use parking_lot::{Mutex, MutexGuard, RwLock};
 use rustix::mount::UnmountFlags;
 use rustix::process::{Pid, Signal, kill_process};
 
@@ -32,10 +32,6 @@ pub(crate) const CONFINED: usize = 2;
 const SUBTREE: &str = "work";
 /// Time that a process has to mount, or to send what it has and end.
 const PATIENCE: Duration = Duration::from_secs(180);
-
-pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
 
 pub(crate) struct Cluster {
     pub(crate) dir: PathBuf,
@@ -81,20 +77,20 @@ impl Cluster {
 
     /// While this is held, the mount stays in place, alive or not.
     pub(crate) fn use_mount(&self, mount: usize) -> impl Sized {
-        self.gates[mount].read().unwrap_or_else(PoisonError::into_inner)
+        self.gates[mount].read()
     }
 
     /// Waits for the calls on a mount. While this is held, no other begins.
     pub(crate) fn reserve_mount(&self, mount: usize) -> impl Sized {
-        self.gates[mount].write().unwrap_or_else(PoisonError::into_inner)
+        self.gates[mount].write()
     }
 
     pub(crate) fn testbed(&self) -> MutexGuard<'_, Testbed> {
-        lock(&self.testbed)
+        self.testbed.lock()
     }
 
     pub(crate) fn signal(&self, host: &str, signal: Signal) -> Result<()> {
-        let mut processes = lock(&self.processes);
+        let mut processes = self.processes.lock();
         let (process, _) = processes.get_mut(host).context("nothing runs there")?;
         if let Some(status) = process.try_wait()? {
             bail!("the process on {host} ended by itself ({status})");
@@ -198,7 +194,7 @@ impl Cluster {
 
     /// Ends all processes, and leaves nothing mounted.
     pub(crate) fn stop(&self) -> Result<()> {
-        for (process, _) in lock(&self.processes).values_mut() {
+        for (process, _) in self.processes.lock().values_mut() {
             process.kill()?;
             process.wait()?;
         }
@@ -270,13 +266,13 @@ impl Cluster {
 
     fn spawn(&self, host: &'static str, command: Command) -> Result<()> {
         let started = (self.launch(host, command)?, self.clock.now());
-        lock(&self.processes).insert(host, started);
+        self.processes.lock().insert(host, started);
         Ok(())
     }
 
     /// If the process on a host has ended: how, and when it was started.
     fn status(&self, host: &str) -> Option<(ExitStatus, Micros)> {
-        let mut processes = lock(&self.processes);
+        let mut processes = self.processes.lock();
         let (process, since) = processes.get_mut(host)?;
         Some((process.try_wait().ok()??, *since))
     }

@@ -1,14 +1,14 @@
 //! Makes and mends the faults of a plan, and records when they really happened.
 
 use std::num::NonZeroU64;
-use std::sync::Mutex;
 use std::thread;
 use std::time::Duration;
 
 use anyhow::Result;
+use parking_lot::Mutex;
 use rustix::process::Signal;
 
-use crate::cluster::{Cluster, GOOD_LINK, lock};
+use crate::cluster::{Cluster, GOOD_LINK};
 use crate::history::{Effect, Episode, MOUNTS, Micros, Span};
 use crate::plan::{Fault, Means, Step};
 
@@ -63,9 +63,9 @@ impl<'a> Nemesis<'a> {
             }
             Fault::Unmount(mount) => {
                 let _reserved = cluster.reserve_mount(mount);
-                let _quorum = lock(&self.quorum);
+                let _quorum = self.quorum.lock();
                 let episode = unmount(cluster, mount)?;
-                lock(&self.episodes).push(episode);
+                self.episodes.lock().push(episode);
                 self.pause(length_ms);
                 cluster.mount(mount)
             }
@@ -76,7 +76,7 @@ impl<'a> Nemesis<'a> {
                     (1, Means::Kill) => ("replica killed", Effect::None),
                     _ => ("outage", Effect::Outage),
                 };
-                let _quorum = (effect == Effect::Outage).then(|| lock(&self.quorum));
+                let _quorum = (effect == Effect::Outage).then(|| self.quorum.lock());
                 self.record(kind, fault, effect, || self.take_away(hosts, means, length_ms))
             }
         }
@@ -92,7 +92,7 @@ impl<'a> Nemesis<'a> {
         let start = self.cluster.clock.now();
         let made = make();
         let span = Span { start, end: self.cluster.clock.now() };
-        lock(&self.episodes).push(Episode { kind, detail: format!("{fault:?}"), span, effect });
+        self.episodes.lock().push(Episode { kind, detail: format!("{fault:?}"), span, effect });
         made
     }
 

@@ -11,7 +11,7 @@ use serde::Serialize;
 
 use crate::agent::Agent;
 use crate::check;
-use crate::cluster::{Cluster, lock};
+use crate::cluster::Cluster;
 use crate::history::{Action, Call, Episode, Kind, MOUNTS, Micros, Outcome, SECOND};
 use crate::nemesis::{self, Nemesis};
 use crate::plan::{self, Lane};
@@ -121,7 +121,7 @@ impl<'a> Run<'a> {
             self.report.count_work(&agent.calls);
             self.calls.append(&mut agent.calls);
         }
-        let mut episodes = mem::take(&mut *lock(&nemesis.episodes));
+        let mut episodes = mem::take(&mut *nemesis.episodes.lock());
         episodes.sort_by_key(|episode| episode.span.start);
         for episode in &episodes {
             *self.report.faults.entry(episode.kind).or_default() += 1;

@@ -7,16 +7,16 @@
 //! ```
 
 use std::ops::Range;
-use std::sync::Mutex;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::thread;
 use std::time::Duration;
 
 use anyhow::Result;
 use fastrand::Rng;
+use parking_lot::Mutex;
 
 use crate::agent::Agent;
-use crate::cluster::{CONFINED, lock};
+use crate::cluster::CONFINED;
 use crate::history::{Action, Clock, Kind, MOUNTS, Micros};
 use crate::plan::pick;
 
@@ -116,7 +116,7 @@ impl Round {
             for kind in LOCKED {
                 agent.insist(kind, &self.path(SHARED, kind), Action::Inspect)?;
             }
-            for (number, tree) in lock(&self.trees).iter().enumerate() {
+            for (number, tree) in self.trees.lock().iter().enumerate() {
                 let thorough = number % MOUNTS.len() == agent.mount;
                 let action = if thorough { Action::Inspect } else { Action::Read };
                 agent.insist(Kind::Tree, tree, action)?;
@@ -127,7 +127,7 @@ impl Round {
 
     /// Removes the trees, but for one in some rounds, so that a long run stays small.
     pub(crate) fn remove_trees(&self, agent: &mut Agent<'_>) -> Result<()> {
-        for tree in lock(&self.trees).iter().skip(usize::from(self.number % 4 == 1)) {
+        for tree in self.trees.lock().iter().skip(usize::from(self.number % 4 == 1)) {
             agent.insist(Kind::Tree, tree, Action::Remove)?;
         }
         agent.insist(Kind::Directory, &self.top(), Action::Sync).map(drop)
@@ -202,9 +202,9 @@ impl Round {
         let tree = format!("{place}/tree-{id}");
         // A look ends the delegation. Most come after the copy, when much of it is not sent.
         let early = random.u8(..4) == 0;
-        lock(&self.trees).extend(early.then(|| tree.clone()));
+        self.trees.lock().extend(early.then(|| tree.clone()));
         agent.call(Kind::Tree, &tree, Action::Change { id, sync: false, wait: false })?;
-        lock(&self.trees).extend((!early).then_some(tree));
+        self.trees.lock().extend((!early).then_some(tree));
         if random.bool() {
             agent.call(Kind::Directory, &place, Action::Sync)?;
         }
@@ -213,7 +213,7 @@ impl Round {
 
     /// At one of the latest, which may be under way.
     fn look_at_a_tree(&self, agent: &mut Agent<'_>, random: &mut Rng) -> Result<()> {
-        let tree = lock(&self.trees).iter().rev().nth(pick(random, &[0, 0, 1])).cloned();
+        let tree = self.trees.lock().iter().rev().nth(pick(random, &[0, 0, 1])).cloned();
         let action = if random.u8(..10) == 0 { Action::Inspect } else { Action::Read };
         tree.map_or(Ok(()), |tree| agent.call(Kind::Tree, &tree, action).map(drop))
     }
