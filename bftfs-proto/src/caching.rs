@@ -49,12 +49,27 @@ pub struct Footprint {
     pub changed: Vec<Object>,
 }
 
+/// A client's cache at one moment. All that it returns is true at that moment, so it is of one
+/// state of the service.
+pub trait CacheView {
+    /// The result that is kept under a key.
+    fn get(&mut self, key: &[u8]) -> Option<Bytes>;
+
+    /// The last key from `first` to `last`, and its result. `None` if that one is no longer true.
+    fn last_within(&mut self, first: &[u8], last: &[u8]) -> Option<(Bytes, Bytes)>;
+}
+
 /// Answers in a client's cache, by operation. The defaults cache nothing.
 pub trait Caching {
     /// The key under which the answer to a read is cached. Equal only for operations with equal
     /// answers.
     fn key(&self, _operation: &Bytes) -> Option<Bytes> {
         None
+    }
+
+    /// The answer to a read, if it follows from what [`Self::known`] had the cache keep.
+    fn answer(&self, operation: &Bytes, cache: &mut dyn CacheView) -> Option<Bytes> {
+        cache.get(&self.key(operation)?)
     }
 
     /// What an ordered operation may change. Replicas and the client itself must agree.

@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use bftfs_proto::caching::Caching;
+use bftfs_proto::caching::{CacheView, Caching};
 use bftfs_proto::client::{
     CacheStats, Client, ClientEvent, ClientInput, ClientOutput, ClientStats, Failure, How,
 };
@@ -238,14 +238,19 @@ impl ClientHandle {
     /// May be called from any thread. If the result is cached, `done` is called before this
     /// returns.
     pub fn submit(&self, operation: Bytes, how: How, deadline: Duration, done: Callback) -> u64 {
-        let ticket = self.tickets.fetch_add(1, Ordering::Relaxed);
         if how == How::Read {
             let known = lock(&self.core).cached(self.clock.now().mono, &operation);
             if let Some(result) = known {
                 done(Ok(result));
-                return ticket;
+                return self.tickets.fetch_add(1, Ordering::Relaxed);
             }
         }
+        self.send(operation, how, deadline, done)
+    }
+
+    /// [`Self::submit`] for a caller that has looked into the cache itself.
+    pub fn send(&self, operation: Bytes, how: How, deadline: Duration, done: Callback) -> u64 {
+        let ticket = self.tickets.fetch_add(1, Ordering::Relaxed);
         let deadline = self.clock.now().mono.after(nanos(deadline));
         let job = Job::Submit { ticket, operation, how, deadline, done };
         if let Err(refused) = self.jobs.send(job)
@@ -260,6 +265,17 @@ impl ClientHandle {
     #[must_use]
     pub fn known(&self, operation: &Bytes, lasting: Duration) -> Option<Bytes> {
         lock(&self.core).known(self.clock.now().mono.after(nanos(lasting)), operation)
+    }
+
+    /// See [`Client::lookup`].
+    #[must_use]
+    pub fn lookup(&self, key: &[u8]) -> Option<Bytes> {
+        lock(&self.core).lookup(self.clock.now().mono, key)
+    }
+
+    /// See [`Client::read_cache`]. The network's thread waits while `read` runs.
+    pub fn read_cache<T>(&self, read: impl FnOnce(&mut dyn CacheView) -> Option<T>) -> Option<T> {
+        lock(&self.core).read_cache(self.clock.now().mono, read)
     }
 
     /// Gives up on the operation with this ticket, as if its deadline had passed. If it was already

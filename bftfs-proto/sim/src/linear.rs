@@ -10,7 +10,7 @@
 
 use std::collections::BTreeMap;
 
-use bftfs_proto::caching::{Caching, Known, Scope};
+use bftfs_proto::caching::{CacheView, Caching, Known, Scope};
 use bftfs_proto::contents::Contents;
 use bftfs_proto::members::Members;
 use bftfs_proto::service::{Context, Nudge, Reading, Service};
@@ -58,6 +58,10 @@ fn unmark(operation: &Bytes) -> (u64, Bytes) {
 impl<S: Caching> Caching for Marked<S> {
     fn key(&self, operation: &Bytes) -> Option<Bytes> {
         self.0.key(&unmark(operation).1)
+    }
+
+    fn answer(&self, operation: &Bytes, cache: &mut dyn CacheView) -> Option<Bytes> {
+        self.0.answer(&unmark(operation).1, cache)
     }
 
     fn scope(&self, operation: &Bytes) -> Scope {

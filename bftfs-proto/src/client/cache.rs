@@ -4,6 +4,8 @@
 //! numbers its leases, promises and recalls on one scale. So whether a promise stands is a
 //! comparison, and recalls need not look for the answers that they concern.
 
+mod view;
+
 use alloc::collections::{BTreeMap, VecDeque};
 use alloc::sync::Arc;
 use alloc::vec::Vec;
@@ -244,38 +246,6 @@ impl Cache {
     pub(super) fn forget(&mut self, replica: ReplicaId) {
         self.sponsors.remove(&replica);
     }
-
-    fn stands(&self, entry: &Entry, quorum: usize, now: Mono) -> bool {
-        let stands = |(from, numbers): &&(ReplicaId, Numbers)| {
-            let sponsor = self.sponsors.get(from);
-            sponsor.is_some_and(|sponsor| sponsor.stands(*numbers, &entry.objects, now))
-        };
-        entry.promises.iter().filter(stands).count() >= quorum
-    }
-
-    /// What is known of the reads with this key, if it is true at `now`.
-    fn find(
-        &mut self,
-        key: &Bytes,
-        quorum: usize,
-        now: Mono,
-        changing: bool,
-    ) -> Option<KnownResult> {
-        let entry = self.answers.known.get(key)?;
-        if !self.stands(entry, quorum, now) || self.is_changing(&entry.objects) && !changing {
-            return None;
-        }
-        let entry = self.answers.known.get_mut(key)?;
-        entry.used = true;
-        Some(entry.result.clone())
-    }
-
-    fn is_changing(&self, objects: &[Object]) -> bool {
-        self.changing.values().any(|scope| match scope {
-            Scope::Everything => true,
-            Scope::Objects(within) => within.iter().any(|object| objects.contains(object)),
-        })
-    }
 }
 
 impl Client {
@@ -293,36 +263,6 @@ impl Client {
             stats: CacheStats::default(),
         });
         self
-    }
-
-    /// As [`Self::cached`], for those who only want to know: it does not count as a read. If `now`
-    /// is later than it is, the answer is true until then unless it is recalled.
-    pub fn known(&mut self, now: Mono, operation: &Bytes) -> Option<Bytes> {
-        self.find(now, operation)
-    }
-
-    /// The answer to a read, if it is cached and still true. May be called between inputs, to
-    /// answer without one.
-    pub fn cached(&mut self, now: Mono, operation: &Bytes) -> Option<Bytes> {
-        let result = self.find(now, operation)?;
-        self.cache.iter_mut().for_each(|cache| cache.stats.hits += 1);
-        Some(result)
-    }
-
-    fn find(&mut self, now: Mono, operation: &Bytes) -> Option<Bytes> {
-        let required = self.cluster.quorum() - usize::from(self.has_fault(Fault::FewPromises));
-        let serves_changing = self.has_fault(Fault::ServeChanging);
-        let cache = self.cache.as_mut()?;
-        let key = cache.service.key(operation)?;
-        let mut find = |key| cache.find(key, required, now, serves_changing);
-        let found = match find(&key) {
-            Some(KnownResult::SameAs(other)) => find(&other),
-            found => found,
-        };
-        found.and_then(|found| match found {
-            KnownResult::Bytes(result) => Some(result),
-            KnownResult::SameAs(_) => None,
-        })
     }
 
     /// Statistics of the cache, if there is one.
