@@ -1,8 +1,8 @@
 //! Write-behind: a mount executes operations on delegated files itself, and sends them later.
 //!
-//! A [`WriteBehind`] stands between a mount and its client. It is stepped like the client: inputs
-//! go in, outputs come out. Operations that it does not execute itself pass through. The replicas'
-//! side, and why this is safe, is in `delegation.rs`.
+//! A [`WriteBehind`] is the part of a [`FileClient`](crate::client::FileClient) that keeps the
+//! delegations. Operations that it does not execute itself pass through. The replicas' side, and
+//! why this is safe, is in `delegation.rs`.
 //!
 //! - An operation is executed here if all its files belong to one delegation, and a quorum promises
 //!   to say when that ends. Otherwise it waits until the delegation was returned.
@@ -15,12 +15,14 @@
 //!   budget allows that the replicas gave (`terms.rs`). Without a budget, nothing is.
 
 mod answers;
+mod encoded;
 mod existing;
 mod held;
 mod knocks;
 mod lending;
 mod log;
 mod lost;
+pub(crate) mod output;
 mod pace;
 mod rescue;
 mod route;
@@ -30,7 +32,6 @@ mod terms;
 mod tests;
 mod waits;
 
-use alloc::boxed::Box;
 use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
 use alloc::vec::Vec;
 
@@ -40,20 +41,23 @@ use bftfs_proto::types::{Mono, Now};
 use bytes::Bytes;
 
 use crate::attributes::Ino;
-use crate::call::{Call, Credentials, encode_outcome};
+use crate::call::{Call, Credentials};
 use crate::errno::Errno;
-use crate::operation::Operation;
+use crate::operation::{Operation, Outcome};
 
+pub use self::encoded::BehindOutput;
 #[expect(deprecated, reason = "released items keep their paths")]
 pub use self::lending::{LENDING_NANOS, LENT_NANOS};
 pub use self::log::CALL_BYTES_MAX;
 pub use self::rescue::Rescue;
+pub(crate) use self::route::Route;
 
 use self::existing::Wish;
 use self::held::Held;
 use self::knocks::Knocks;
 use self::log::{Log, Sent};
 use self::lost::Lost;
+use self::output::FileOutput;
 use self::pace::Pace;
 use self::terms::Terms;
 use self::waits::Waiting;
@@ -76,43 +80,6 @@ pub struct BehindSettings {
     pub bytes_max: u64,
 }
 
-/// What the mount has to do.
-#[derive(Debug)]
-pub enum BehindOutput {
-    /// Submit this operation to the replicas, and pass on the result with this number.
-    Send {
-        /// The number of the request.
-        request: u64,
-        /// The operation.
-        operation: Bytes,
-        /// How to submit it.
-        how: How,
-    },
-    /// An operation of the mount is complete.
-    Complete {
-        /// The mount's name for it.
-        ticket: u64,
-        /// Its result.
-        result: Result<Bytes, Failure>,
-    },
-    /// Never returned.
-    #[deprecated(note = "only the replicas keep locks")]
-    Nudge(Bytes),
-    /// Acknowledged changes were lost: the replicas refused them, or had reclaimed the delegation.
-    /// Changes also count as lost if the answer is lost that would have told.
-    Lost {
-        /// The name of the delegated directory.
-        name: Bytes,
-        /// How many.
-        changes: u64,
-    },
-    /// What the [`Self::Lost`] before it concerns, to be saved for the user.
-    Rescue(Box<Rescue>),
-    /// The result of an operation that was executed here, and then ended with a failure because its
-    /// deadline had passed. It is sent all the same.
-    Late(Bytes),
-}
-
 /// A summary for operators.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, serde::Serialize)]
 pub struct BehindStatus {
@@ -130,9 +97,11 @@ pub struct BehindStatus {
 
 /// An operation of the mount.
 #[derive(Debug)]
-struct Submission {
+pub(crate) struct Submission {
     ticket: u64,
-    operation: Bytes,
+    pub(crate) call: Call,
+    /// The length of its encoding.
+    bytes: usize,
     how: How,
     since: Mono,
 }
@@ -140,7 +109,7 @@ struct Submission {
 impl Submission {
     /// Its size, if it is sent in one queue with large logs. Otherwise 0.
     fn bulk_bytes(&self) -> u64 {
-        if self.operation.len() > BULK_BYTES { self.operation.len() as u64 } else { 0 }
+        if self.bytes > BULK_BYTES { self.bytes as u64 } else { 0 }
     }
 }
 
@@ -215,7 +184,7 @@ pub struct WriteBehind {
     last_request: u64,
     /// The last request of a session that was closed.
     void_until: u64,
-    outputs: VecDeque<BehindOutput>,
+    pub(crate) outputs: VecDeque<FileOutput>,
     status: BehindStatus,
 }
 
@@ -246,11 +215,6 @@ impl WriteBehind {
         }
     }
 
-    /// The next output, in order. Drain to `None` after each input.
-    pub fn poll_output(&mut self) -> Option<BehindOutput> {
-        self.outputs.pop_front()
-    }
-
     /// When [`Self::on_timeout`] is due.
     #[must_use]
     pub fn poll_timeout(&self) -> Option<Mono> {
@@ -272,22 +236,13 @@ impl WriteBehind {
         self.terms.clock.set(now);
     }
 
-    /// An operation of the mount. Returns the result if it is known at once.
-    pub fn submit(
-        &mut self,
-        now: Mono,
-        ticket: u64,
-        operation: Bytes,
-        how: How,
-        known: CachedRead<'_>,
-    ) -> Option<Bytes> {
+    /// A call arrives. It must be routed next, and then the log sent.
+    pub(crate) fn begin(&mut self, now: Mono, ticket: u64, call: Call, how: How) -> Submission {
         self.now = now;
         if how == How::Ordered {
             self.renew_terms();
         }
-        let result = self.take(Submission { ticket, operation, how, since: now }, known);
-        self.send_log();
-        result
+        Submission { ticket, bytes: call.encoded_len(), call, how, since: now }
     }
 
     /// The result of a request to the replicas.
@@ -302,11 +257,18 @@ impl WriteBehind {
         let Some((sent_at, request)) = self.requests.remove(&request) else { return };
         self.measure(sent_at, &request, &result);
         match request {
-            Request::Pass(submission) => self.on_result(submission, result),
+            Request::Pass(submission) => {
+                let result = self.decode(result);
+                self.on_result(submission, result);
+            }
             Request::Mkdir(submission, parent, name) => {
+                let result = self.decode(result);
                 self.on_made(submission, (parent, name), sent_at, result);
             }
-            Request::Search(submission, last) => self.on_search(submission, last, result, known),
+            Request::Search(submission, last) => {
+                let result = self.decode(result);
+                self.on_search(submission, last, result, known);
+            }
             Request::Proof(last) => self.on_proof(last, sent_at, &result, known),
             Request::Grant => self.on_granted(sent_at, &result),
             Request::Copy(last, of) => self.on_copied(last, of, &result, known),
@@ -325,6 +287,11 @@ impl WriteBehind {
         let carries =
             |request: &Request| request.submission().is_some_and(|it| it.ticket == ticket);
         self.requests.iter().find(|(_, (_, request))| carries(request)).map(|(number, _)| *number)
+    }
+
+    /// The requests that have no result yet.
+    pub(crate) fn requests(&self) -> impl Iterator<Item = u64> {
+        self.requests.keys().copied()
     }
 
     /// Whether this request has no result yet.
@@ -348,9 +315,8 @@ impl WriteBehind {
     }
 
     /// Whether the files of an operation are delegated to this mount.
-    #[must_use]
-    pub fn holds(&self, operation: &Bytes) -> bool {
-        let files = || Call::decode(operation).ok().and_then(|mut call| call.operation.files());
+    pub(crate) fn has_files(&self, operation: &Operation) -> bool {
+        let files = || operation.clone().files();
         !self.held.is_empty()
             && files().is_some_and(|files| files.iter().all(|ino| self.home_of(*ino).is_some()))
     }
@@ -435,14 +401,14 @@ impl WriteBehind {
         }
     }
 
-    fn complete(&mut self, ticket: u64, result: Result<Bytes, Failure>) {
+    fn complete(&mut self, ticket: u64, result: Result<Outcome, Failure>) {
         self.knocks.end(ticket);
-        self.outputs.push_back(BehindOutput::Complete { ticket, result });
+        self.outputs.push_back(FileOutput::Complete { ticket, result });
     }
 
     /// Ends an operation that a loss concerns.
     fn fail(&mut self, ticket: u64) {
-        self.complete(ticket, Ok(encode_outcome(&Err(Errno::EIO))));
+        self.complete(ticket, Ok(Err(Errno::EIO)));
     }
 
     fn send(&mut self, request: Request, operation: Bytes, how: How) {
@@ -450,7 +416,8 @@ impl WriteBehind {
         self.last_request += 1;
         self.requests.insert(self.last_request, (self.now, request));
         let request = self.last_request;
-        self.outputs.push_back(BehindOutput::Send { request, operation, how });
+        let needs_answer = self.needs_answer(request);
+        self.outputs.push_back(FileOutput::Send { request, operation, how, needs_answer });
     }
 
     /// Sends an operation that is not on behalf of a user.
@@ -461,7 +428,11 @@ impl WriteBehind {
 
     /// The delegation that a file belongs to.
     fn home_of(&self, ino: Ino) -> Option<Ino> {
-        let (last, held) = self.held.range(ino..).next()?;
-        (held.top() <= ino).then_some(*last)
+        home_of(&self.held, ino)
     }
+}
+
+fn home_of(held: &BTreeMap<Ino, Held>, ino: Ino) -> Option<Ino> {
+    let (last, held) = held.range(ino..).next()?;
+    (held.top() <= ino).then_some(*last)
 }

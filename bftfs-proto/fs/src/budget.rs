@@ -30,9 +30,9 @@ impl Writer<'_> {
 }
 
 /// The least bytes that a logged operation takes of the room set aside.
-pub(crate) fn charge(operation: &Operation, call: &[u8]) -> u64 {
+pub(crate) fn charge(operation: &Operation, call_bytes: usize) -> u64 {
     let copied = if let Operation::Copy { length, .. } = operation { *length } else { 0 };
-    CHARGE_BYTES + call.len() as u64 + copied.min(COPY_BYTES_MAX)
+    CHARGE_BYTES + call_bytes as u64 + copied.min(COPY_BYTES_MAX)
 }
 
 fn may_make_inode(operation: &Operation) -> bool {

@@ -1,14 +1,16 @@
 //! What mounts may cache, and what their own operations may change.
 
+pub(crate) mod pieces;
+
 use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
 
-use bftfs_proto::caching::{Caching, Known, KnownResult, Scope};
+use bftfs_proto::caching::{CacheView, Caching, Known, KnownResult, Scope};
 use bftfs_proto::types::Object;
 use bytes::Bytes;
 
 use crate::attributes::{Attributes, Ino};
-use crate::call::{Call, Credentials, decode_outcome, encode_outcome};
+use crate::call::{Call, Credentials, decode_outcome, encode_call, encode_outcome};
 use crate::errno::Errno;
 use crate::layout::{COOKIE_FIRST, COOKIE_SELF};
 use crate::objects::{self, atime, delegation, file, name, rights};
@@ -18,6 +20,10 @@ use crate::service::FileSystem;
 impl Caching for FileSystem {
     fn key(&self, operation: &Bytes) -> Option<Bytes> {
         Call::decode(operation).ok()?.operation.is_cached().then(|| operation.clone())
+    }
+
+    fn answer(&self, operation: &Bytes, cache: &mut dyn CacheView) -> Option<Bytes> {
+        find(&Call::decode(operation).ok()?, cache).map(|outcome| encode_outcome(&outcome))
     }
 
     fn scope(&self, operation: &Bytes) -> Scope {
@@ -32,6 +38,10 @@ impl Caching for FileSystem {
         };
         if let Ok(Response::Delegated { attributes, .. }) = &outcome {
             return Vec::from([held(attributes.ino)]);
+        }
+        if let (Some(range), Ok(Response::Data(data))) = (pieces::range(&call.operation), &outcome)
+        {
+            return pieces::known(&call.credentials, range, data.to_bytes(), objects);
         }
         let seen = Seen::new(&call.credentials, objects);
         let attributes = match &outcome {
@@ -60,6 +70,16 @@ impl Caching for FileSystem {
         let listed = seen.listed(&call.operation, outcome);
         attributes.into_iter().chain(own).chain(listed).collect()
     }
+}
+
+/// The cached answer to a call. Contents are kept in pieces, all other answers under their calls.
+pub(crate) fn find(call: &Call, cache: &mut dyn CacheView) -> Option<Outcome> {
+    let range = pieces::range(&call.operation);
+    if let Some(data) = range.and_then(|range| pieces::read(&call.credentials, range, cache)) {
+        return Some(Ok(Response::Data(data.into())));
+    }
+    let key = call.operation.is_cached().then(|| call.encode())?;
+    decode_outcome(&cache.get(&key)?).ok()
 }
 
 /// That this session holds the delegation of a directory.
@@ -118,8 +138,8 @@ impl<'a> Seen<'a> {
         Self { who, access: access.collect(), objects: objects.iter().copied().collect() }
     }
 
-    fn key(&self, operation: Operation) -> Bytes {
-        Call { credentials: self.who.clone(), operation }.encode()
+    fn key(&self, operation: &Operation) -> Bytes {
+        encode_call(self.who, operation)
     }
 
     /// The objects about access, and others.
@@ -132,7 +152,7 @@ impl<'a> Seen<'a> {
     fn attributes(&self, attributes: &Attributes) -> Option<Known> {
         let own = [file(attributes.ino), atime(attributes.ino)];
         self.objects.contains(&own[0]).then(|| Known {
-            key: self.key(Operation::Getattr { ino: attributes.ino }),
+            key: self.key(&Operation::Getattr { ino: attributes.ino }),
             result: KnownResult::Bytes(encode_outcome(&Ok(Response::Attributes(*attributes)))),
             objects: self.access_and(own),
         })
@@ -142,7 +162,7 @@ impl<'a> Seen<'a> {
     fn name(&self, parent: Ino, name: &Bytes, result: KnownResult) -> Known {
         let names = self.objects.iter().copied().filter(|object| objects::is_name(*object));
         Known {
-            key: self.key(Operation::Lookup { parent, name: name.clone() }),
+            key: self.key(&Operation::Lookup { parent, name: name.clone() }),
             result,
             objects: self.access_and(names),
         }
@@ -168,7 +188,7 @@ impl<'a> Seen<'a> {
                     let lookup = Operation::Lookup { parent: ino, name: entry.name.clone() };
                     let result = KnownResult::SameAs(attributes.key.clone());
                     let objects = self.access_and([own]);
-                    known.push(Known { key: self.key(lookup), result, objects });
+                    known.push(Known { key: self.key(&lookup), result, objects });
                 }
                 known.push(attributes);
             }
@@ -179,7 +199,11 @@ impl<'a> Seen<'a> {
             let plain = Operation::Readdir { ino, cookie, bytes_max, plus: false, touch };
             let result = encode_outcome(&Ok(Response::Entries { entries, end }));
             let objects = self.access_and([file(ino), atime(ino)]);
-            known.push(Known { key: self.key(plain), result: KnownResult::Bytes(result), objects });
+            known.push(Known {
+                key: self.key(&plain),
+                result: KnownResult::Bytes(result),
+                objects,
+            });
         }
         known
     }

@@ -9,6 +9,7 @@ use alloc::vec::Vec;
 
 use bftfs_proto::contents::Contents;
 use bytes::Bytes;
+use postcard::ser_flavors::Size;
 use serde::{Deserialize, Serialize};
 
 use crate::operation::{Operation, Outcome, Response};
@@ -48,10 +49,40 @@ impl Call {
     /// Encodes the call.
     #[must_use]
     pub fn encode(&self) -> Bytes {
-        let data = self.operation.data().map_or(&[][..], |data| data);
-        let mut bytes = encode(self, data.len());
-        bytes.extend_from_slice(data);
-        bytes.into()
+        encode_call(&self.credentials, &self.operation)
+    }
+
+    /// The length of its encoding.
+    #[must_use]
+    pub fn encoded_len(&self) -> usize {
+        let head = postcard::serialize_with_flavor(self, Size::default());
+        head.expect("our own types serialise") + self.operation.data().map_or(0, Bytes::len)
+    }
+
+    /// Appends its encoding to `bytes`.
+    pub(crate) fn encode_after(&self, bytes: Vec<u8>) -> Vec<u8> {
+        let mut bytes = append(self, bytes);
+        bytes.extend_from_slice(self.operation.data().map_or(&[], |data| data));
+        bytes
+    }
+
+    /// Encodes a call that is kept. Its data then shares memory with the encoding.
+    pub(crate) fn encode_shared(&mut self) -> Bytes {
+        let bytes = self.encode();
+        if let Some(data) = self.data_mut() {
+            *data = bytes.slice(bytes.len() - data.len()..);
+        }
+        bytes
+    }
+
+    fn data_mut(&mut self) -> Option<&mut Bytes> {
+        let (Operation::Write { data, .. }
+        | Operation::WriteBack { data, .. }
+        | Operation::Log { data, .. }) = &mut self.operation
+        else {
+            return None;
+        };
+        Some(data)
     }
 
     /// Decodes a call from a client. Written data shares memory with `bytes`.
@@ -61,16 +92,21 @@ impl Call {
     pub fn decode(bytes: &Bytes) -> Result<Self, BadEncoding> {
         let (mut call, rest): (Self, _) =
             postcard::take_from_bytes(bytes).map_err(|_| BadEncoding)?;
-        if let Operation::Write { data, .. }
-        | Operation::WriteBack { data, .. }
-        | Operation::Log { data, .. } = &mut call.operation
-        {
+        if let Some(data) = call.data_mut() {
             *data = bytes.slice_ref(rest);
         } else if !rest.is_empty() {
             return Err(BadEncoding);
         }
         Ok(call)
     }
+}
+
+/// Encodes a call from its parts.
+pub(crate) fn encode_call(credentials: &Credentials, operation: &Operation) -> Bytes {
+    let data = operation.data().map_or(&[][..], |data| data);
+    let mut bytes = encode(&(credentials, operation), data.len());
+    bytes.extend_from_slice(data);
+    bytes.into()
 }
 
 /// Encodes an outcome.
@@ -104,6 +140,9 @@ pub fn decode_outcome(bytes: &Bytes) -> Result<Outcome, BadEncoding> {
 
 /// Encodes a value, with room for so many bytes after it.
 fn encode<T: Serialize>(value: &T, room: usize) -> Vec<u8> {
-    let bytes = Vec::with_capacity(192 + room);
+    append(value, Vec::with_capacity(192 + room))
+}
+
+fn append<T: Serialize>(value: &T, bytes: Vec<u8>) -> Vec<u8> {
     postcard::to_extend(value, bytes).expect("our own types serialise to memory")
 }

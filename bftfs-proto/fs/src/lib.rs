@@ -16,6 +16,7 @@ mod budget;
 mod caching;
 mod call;
 mod check;
+pub mod client;
 mod deprecated;
 mod errno;
 mod execute;

@@ -122,7 +122,7 @@ impl Writer<'_> {
         if !decoded.operation.may_be_logged() {
             return Err(Errno::EOPNOTSUPP);
         }
-        let charge = charge(&decoded.operation, call);
+        let charge = charge(&decoded.operation, call.len());
         if is_short && charge > *spare {
             return Err(Errno::ENOSPC);
         }
@@ -148,7 +148,7 @@ impl Writer<'_> {
     fn replay_at_level_1(&mut self, call: &Bytes, time: Time, spare: Option<&mut u64>) -> Outcome {
         let mut admitted = admit(self.tree, self.client, call, Operation::level)?;
         if let Some(spare) = spare {
-            let rest = spare.checked_sub(charge(&admitted.call.operation, call));
+            let rest = spare.checked_sub(charge(&admitted.call.operation, call.len()));
             *spare = rest.ok_or(Errno::ENOSPC)?;
         }
         let (last, delegation) = self.delegation_of(&mut admitted.call.operation)?;

@@ -24,7 +24,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use bftfs_adversary::Adversary;
-use bftfs_fs::behind::WriteBehind;
+use bftfs_fs::client::FileClient;
 use bftfs_fs::policy::ReplicaPolicy;
 use bftfs_proto::Digest;
 use bftfs_proto::auth::MAC_BYTES;
@@ -92,7 +92,7 @@ pub struct World<W: Workload> {
     rogues: Vec<Rogue>,
     clients: BTreeMap<Mount, (Client, Option<u64>)>,
     /// For mounts that write behind.
-    behind: BTreeMap<Mount, WriteBehind>,
+    behind: BTreeMap<Mount, FileClient>,
     policies: BTreeMap<ReplicaId, ReplicaPolicy>,
     uplinks: Uplinks,
     workload: W,
@@ -265,7 +265,7 @@ impl<W: Workload> World<W> {
 
     fn finished(&self) -> bool {
         let all = |id: &Mount| self.submitted.get(id).copied().unwrap_or(0) >= self.operations(*id);
-        let unsent = |behind: &WriteBehind| behind.status().unsent > 0;
+        let unsent = |behind: &FileClient| behind.status().unsent > 0;
         self.outstanding.is_empty()
             && self.clients.keys().all(all)
             && self.clients.keys().all(|id| self.left.contains(id) || self.idles(*id))

@@ -5,12 +5,13 @@ use bftfs_proto::types::Mono;
 use bytes::Bytes;
 
 use crate::attributes::Ino;
-use crate::call::{Call, decode_outcome, encode_outcome};
+use crate::call::decode_outcome;
 use crate::errno::Errno;
 use crate::operation::{Outcome, Response};
 use crate::sessions::delegation::WANTED_NANOS_MAX;
 
 use super::held::Held;
+use super::output::FileOutput;
 use super::{CachedRead, Submission, WriteBehind};
 
 /// The first pause before an operation is repeated whose files another mount holds. Later it is a
@@ -20,15 +21,37 @@ const RETRY_NANOS: u64 = 1_000_000;
 const RETRY_NANOS_MAX: u64 = 32_000_000;
 
 impl WriteBehind {
-    pub(super) fn on_result(&mut self, submission: Submission, result: Result<Bytes, Failure>) {
-        let result = match outcome_of(&result) {
-            Some(Err(Errno::EBUSY)) => return self.retry(submission),
-            Some(Err(Errno::ESTALE)) if self.lost.concerns(&submission.operation) => {
-                Ok(encode_outcome(&Err(Errno::EIO)))
+    /// The outcome in the answer to a call.
+    pub(super) fn decode(&mut self, result: Result<Bytes, Failure>) -> Result<Outcome, Failure> {
+        Ok(decode_outcome(&result?).unwrap_or_else(|_| {
+            self.outputs.push_back(FileOutput::Undecodable);
+            Err(Errno::EIO)
+        }))
+    }
+
+    pub(super) fn on_result(&mut self, submission: Submission, result: Result<Outcome, Failure>) {
+        let ticket = submission.ticket;
+        if let Some(result) = result.map(|outcome| self.judge(submission, outcome)).transpose() {
+            self.complete(ticket, result);
+        }
+    }
+
+    /// What the caller is told if the replicas answer this. `None` if the operation is repeated.
+    pub(crate) fn judge(
+        &mut self,
+        mut submission: Submission,
+        outcome: Outcome,
+    ) -> Option<Outcome> {
+        match outcome {
+            Err(Errno::EBUSY) => {
+                self.retry(submission);
+                None
             }
-            _ => result,
-        };
-        self.complete(submission.ticket, result);
+            Err(Errno::ESTALE) if self.lost.concerns(&mut submission.call.operation) => {
+                Some(Err(Errno::EIO))
+            }
+            outcome => Some(outcome),
+        }
     }
 
     /// Another mount still uses the files of an operation alone. It was told to return them.
@@ -48,9 +71,9 @@ impl WriteBehind {
         submission: Submission,
         (parent, name): (Ino, Bytes),
         sent_at: Mono,
-        result: Result<Bytes, Failure>,
+        result: Result<Outcome, Failure>,
     ) {
-        let Some(Ok(Response::Delegated { attributes, last })) = outcome_of(&result) else {
+        let Ok(Ok(Response::Delegated { attributes, last })) = result else {
             if result.is_err() {
                 self.expect_strays();
             }
@@ -58,8 +81,7 @@ impl WriteBehind {
         };
         self.learn_time(attributes.ctime, sent_at);
         self.hold(last, Held::new(&attributes, (parent, name)), sent_at);
-        let made = encode_outcome(&Ok(Response::Attributes(attributes)));
-        self.complete(submission.ticket, Ok(made));
+        self.complete(submission.ticket, Ok(Ok(Response::Attributes(attributes))));
     }
 
     /// The replicas granted a delegation. Returns whether it is kept.
@@ -79,26 +101,34 @@ impl WriteBehind {
         self.strays.get_or_insert_default();
     }
 
-    /// The directory of a delegation has its name as long as it is held. Only the right to look it
-    /// up had to be asked for.
     pub(super) fn on_search(
         &mut self,
         submission: Submission,
         last: Ino,
-        result: Result<Bytes, Failure>,
+        result: Result<Outcome, Failure>,
         known: CachedRead<'_>,
     ) {
-        if !matches!(outcome_of(&result), Some(Ok(_))) {
-            return self.on_result(submission, result);
-        }
         let ticket = submission.ticket;
-        let result = match Call::decode(&submission.operation) {
-            Ok(call) if self.named_by(&call.operation) == Some(last) => {
-                self.take_here(last, submission, call, known)
-            }
-            _ => self.take(submission, known),
-        };
-        result.into_iter().for_each(|result| self.complete(ticket, Ok(result)));
+        let result = result.map(|right| self.searched(submission, last, right, known));
+        result.transpose().into_iter().for_each(|result| self.complete(ticket, result));
+    }
+
+    /// The directory of a delegation has its name as long as it is held. Only the right to look it
+    /// up had to be asked for.
+    pub(crate) fn searched(
+        &mut self,
+        submission: Submission,
+        last: Ino,
+        right: Outcome,
+        known: CachedRead<'_>,
+    ) -> Option<Outcome> {
+        if right.is_err() {
+            self.judge(submission, right)
+        } else if self.named_by(&submission.call.operation) == Some(last) {
+            self.take_here(last, submission, known)
+        } else {
+            self.take(submission, known)
+        }
     }
 
     pub(super) fn on_proof(
@@ -122,9 +152,9 @@ impl WriteBehind {
             let is_kept = self.held.get(&last).is_some_and(|held| !held.is_returning);
             // The answer may be older than an operation that came after the question.
             let is_covered = is_kept && submission.since <= sent_at;
-            let result = match (result, Call::decode(&submission.operation)) {
-                (Err(failure), _) if is_covered => Some(Err(*failure)),
-                (_, Ok(call)) if is_covered => self.execute(last, submission, call).map(Ok),
+            let result = match result {
+                Err(failure) if is_covered => Some(Err(*failure)),
+                Ok(_) if is_covered => self.execute(last, submission).map(Ok),
                 _ => self.take(submission, known).map(Ok),
             };
             result.into_iter().for_each(|result| self.complete(ticket, result));

@@ -10,7 +10,6 @@ use alloc::vec::Vec;
 
 use bftfs_proto::client::How;
 use bftfs_proto::types::Mono;
-use bytes::Bytes;
 
 use crate::call::Call;
 use crate::operation::Operation;
@@ -28,7 +27,7 @@ const UNDER_WAY_MAX: usize = 16;
 #[derive(Debug, Default)]
 pub(super) struct Knocks {
     /// By their tickets: when they were submitted, and the reads that use the same files.
-    refused: BTreeMap<u64, (Mono, Vec<Bytes>)>,
+    refused: BTreeMap<u64, (Mono, Vec<Call>)>,
     next: Mono,
     under_way: usize,
 }
@@ -42,7 +41,7 @@ impl Knocks {
         if self.is_empty() {
             self.next = now.after(PAUSE_NANOS);
         }
-        let new = || (submission.since, looks(&submission.operation));
+        let new = || (submission.since, looks(submission.call.clone()));
         self.refused.entry(submission.ticket).or_insert_with(new);
     }
 
@@ -60,10 +59,7 @@ impl Knocks {
 }
 
 /// Small reads that are refused as long as the operation is.
-fn looks(operation: &Bytes) -> Vec<Bytes> {
-    let Ok(Call { credentials, mut operation }) = Call::decode(operation) else {
-        return Vec::new();
-    };
+fn looks(Call { credentials, mut operation }: Call) -> Vec<Call> {
     let looks = if let Operation::Lookup { parent, name }
     | Operation::Unlink { parent, name, .. }
     | Operation::Rmdir { parent, name, .. } = operation
@@ -75,8 +71,10 @@ fn looks(operation: &Bytes) -> Vec<Bytes> {
     } else {
         operation.inos().map(|ino| Operation::Getattr { ino: *ino }).collect::<Vec<_>>()
     };
-    let encode = |operation| Call { credentials: credentials.clone(), operation }.encode();
-    looks.into_iter().map(encode).collect()
+    looks
+        .into_iter()
+        .map(|operation| Call { credentials: credentials.clone(), operation })
+        .collect()
 }
 
 impl WriteBehind {
@@ -89,9 +87,9 @@ impl WriteBehind {
         let oldest = self.knocks.refused.values().min_by_key(|(since, _)| *since);
         for look in oldest.map(|(_, looks)| looks.clone()).unwrap_or_default() {
             // Otherwise it would end the delegation in which the operation can be executed.
-            if !self.holds(&look) {
+            if !self.has_files(&look.operation) {
                 self.knocks.under_way += 1;
-                self.send(Request::Knock, look, How::Ordered);
+                self.send(Request::Knock, look.encode(), How::Ordered);
             }
         }
     }

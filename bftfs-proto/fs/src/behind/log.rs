@@ -7,9 +7,10 @@ use core::ops::Range;
 use bftfs_proto::client::Failure;
 use bftfs_proto::config::OPERATION_BYTES_MAX;
 use bftfs_proto::types::{Mono, Wall};
-use bytes::{Bytes, BytesMut};
+use bytes::Bytes;
 
 use crate::attributes::Ino;
+use crate::call::{Call, Credentials};
 use crate::operation::{Logged, Operation};
 use crate::replay::LOG_STEPS_MAX;
 
@@ -34,9 +35,9 @@ const LOGS_MAX: u32 = 3;
 /// After this part of the time that a change may wait, without further ones, the log is sent.
 const QUIET_PART: u64 = 10;
 
-/// The bytes that a call takes in a log.
-pub(super) fn size_in_log(call: &Bytes) -> u64 {
-    call.len() as u64 + ENTRY_BYTES
+/// The bytes that a call takes in a log, if its encoding has these.
+pub(super) fn size_in_log(call_bytes: usize) -> u64 {
+    call_bytes as u64 + ENTRY_BYTES
 }
 
 #[derive(Debug)]
@@ -44,7 +45,9 @@ pub(super) struct Entry {
     /// The last number of its delegation.
     pub(super) last: Ino,
     pub(super) time: Wall,
-    pub(super) call: Bytes,
+    pub(super) call: Call,
+    /// The length of its encoding.
+    pub(super) bytes: usize,
     /// What it took of the budget.
     pub(super) charge: u64,
     pub(super) steps: u64,
@@ -155,7 +158,7 @@ impl Log {
             self.since = now;
         }
         self.newest = now;
-        self.bytes += size_in_log(&entry.call);
+        self.bytes += size_in_log(entry.bytes);
         self.charged += entry.charge;
         self.entries.push_back(entry);
         self.end()
@@ -179,12 +182,17 @@ impl Log {
         }
     }
 
-    /// Takes the changes that fit into one operation. `returned` is asked for the directories that
-    /// can be returned when the log was executed up to a position.
-    pub(super) fn send(&mut self, returned: impl FnOnce(u64) -> Vec<Ino>) -> (Sent, Operation) {
-        let (entries, data) = if self.is_synced { self.part() } else { Default::default() };
-        let first = self.number + self.sent as u64;
-        let bytes = data.len() as u64 + ENTRY_BYTES * entries.len() as u64;
+    /// Takes the changes that fit into one operation, and encodes it. `returned` is asked for the
+    /// directories that can be returned when the log was executed up to a position, and `number`
+    /// for the number by which each is.
+    pub(super) fn send(
+        &mut self,
+        returned: impl FnOnce(u64) -> Vec<Ino>,
+        number: impl Fn(Ino) -> Ino,
+    ) -> (Sent, Bytes) {
+        let entries = if self.is_synced { self.part() } else { Vec::new() };
+        let (first, part) = (self.number + self.sent as u64, self.sent..self.sent + entries.len());
+        let bytes = self.entries.range(part.clone()).map(|entry| size_in_log(entry.bytes)).sum();
         self.sent += entries.len();
         self.sent_bytes += bytes;
         let position = self.first + self.sent as u64;
@@ -195,29 +203,34 @@ impl Log {
         let sent = Sent { turn: self.turns, bytes, end, returned: returned.clone() };
         self.under_way += 1;
         self.turns += 1;
-        (sent, Operation::Log { first, entries, returned, data })
+        let returned = returned.into_iter().map(number).collect();
+        let operation = Operation::Log { first, entries, returned, data: Bytes::new() };
+        (sent, self.encode(operation, part))
     }
 
-    /// The next changes that the replicas execute at once: times and lengths, and the calls.
-    fn part(&self) -> (Vec<Logged>, Bytes) {
+    /// Encodes a log without data, and then these changes as its data.
+    fn encode(&self, operation: Operation, part: Range<usize>) -> Bytes {
+        let (log, part) =
+            (Call { credentials: Credentials::default(), operation }, self.entries.range(part));
+        let length = log.encoded_len() + part.clone().map(|entry| entry.bytes).sum::<usize>();
+        let head = log.encode_after(Vec::with_capacity(length));
+        part.fold(head, |bytes, entry| entry.call.encode_after(bytes)).into()
+    }
+
+    /// The next changes that the replicas execute at once: their times and lengths.
+    fn part(&self) -> Vec<Logged> {
         let (mut bytes, mut steps) = (0, 0);
         let fits = |entry: &&Entry| {
             let has_steps = steps <= LOG_STEPS_MAX;
-            bytes += size_in_log(&entry.call);
+            bytes += size_in_log(entry.bytes);
             steps += entry.steps + entry.steps / ENTRY_STEPS.0 + ENTRY_STEPS.1;
             has_steps && bytes <= CALL_BYTES_MAX as u64 + ENTRY_BYTES
         };
-        let some: Vec<&Entry> = self.entries.iter().skip(self.sent).take_while(fits).collect();
-        let logged = some.iter().map(|entry| Logged {
+        let logged = |entry: &Entry| Logged {
             time: entry.time,
-            bytes: u32::try_from(entry.call.len()).expect("an operation is small"),
-        });
-        if let [one] = &some[..] {
-            return (logged.collect(), one.call.clone());
-        }
-        let mut data = BytesMut::with_capacity(some.iter().map(|entry| entry.call.len()).sum());
-        some.iter().for_each(|entry| data.extend_from_slice(&entry.call));
-        (logged.collect(), data.freeze())
+            bytes: u32::try_from(entry.bytes).expect("an operation is small"),
+        };
+        self.entries.iter().skip(self.sent).take_while(fits).map(logged).collect()
     }
 
     pub(super) fn add_answer(&mut self, sent: Sent, result: Result<Bytes, Failure>) {
@@ -263,11 +276,11 @@ impl Log {
         {
             self.first += 1;
             self.number += 1;
-            self.bytes -= size_in_log(&entry.call);
+            self.bytes -= size_in_log(entry.bytes);
             self.charged -= entry.charge;
             if self.sent > 0 {
                 self.sent -= 1;
-                self.sent_bytes -= size_in_log(&entry.call);
+                self.sent_bytes -= size_in_log(entry.bytes);
             }
         }
         self.since = now;

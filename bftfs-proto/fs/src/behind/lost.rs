@@ -12,8 +12,9 @@ use crate::call::Call;
 use crate::operation::Operation;
 
 use super::log::Entry;
+use super::output::FileOutput;
 use super::waits::Waiting;
-use super::{BehindOutput, CachedRead, Request, Rescue, Submission, WriteBehind};
+use super::{CachedRead, Request, Rescue, Submission, WriteBehind};
 
 /// Whether a flush promises a change. Not so a time of last access, or who keeps an orphan.
 pub(super) fn is_durable(operation: &Operation) -> bool {
@@ -75,17 +76,15 @@ impl Lost {
     }
 
     /// Whether an operation names a file whose creation was lost.
-    pub(super) fn concerns(&self, operation: &Bytes) -> bool {
-        let files = Call::decode(operation).ok().and_then(|mut call| call.operation.files());
-        files.into_iter().flatten().any(|ino| self.made.contains(&ino))
+    pub(super) fn concerns(&self, operation: &mut Operation) -> bool {
+        operation.files().into_iter().flatten().any(|ino| self.made.contains(&ino))
     }
 }
 
 /// Whether an operation is a change that concerns one of these files.
 fn changes(submission: &Submission, concerns: impl Fn(Ino) -> bool) -> bool {
-    Call::decode(&submission.operation).is_ok_and(|Call { mut operation, .. }| {
-        is_durable(&operation) && operation.inos().any(|ino| concerns(*ino))
-    })
+    let operation = &submission.call.operation;
+    is_durable(operation) && operation.clone().inos().any(|ino| concerns(*ino))
 }
 
 impl WriteBehind {
@@ -111,8 +110,8 @@ impl WriteBehind {
             ranges.push((held.top(), *last));
             let changes = own.len() as u64;
             self.status.lost += changes;
-            self.outputs.push_back(BehindOutput::Lost { name: held.name().clone(), changes });
-            self.outputs.push_back(BehindOutput::Rescue(Box::new(Rescue::new(held, &own))));
+            self.outputs.push_back(FileOutput::Lost { name: held.name().clone(), changes });
+            self.outputs.push_back(FileOutput::Rescue(Box::new(Rescue::new(held, &own))));
         }
         if !ranges.is_empty() {
             self.fail_waits();
@@ -156,11 +155,9 @@ impl WriteBehind {
     /// The session has no delegations any more, and what is in the log is lost.
     pub(super) fn lose_all(&mut self, known: CachedRead<'_>) {
         self.note_losses(usize::MAX);
-        let releases = self.log.entries().filter_map(|entry| {
-            let call = (!entry.is_durable).then(|| Call::decode(&entry.call).ok())??;
-            matches!(call.operation, Operation::Release { .. }).then(|| entry.call.clone())
-        });
-        let releases: Vec<Bytes> = releases.collect();
+        let calls = self.log.entries().map(|entry| &entry.call);
+        let releases = calls.filter(|call| matches!(call.operation, Operation::Release { .. }));
+        let releases: Vec<Bytes> = releases.map(Call::encode).collect();
         self.log.clear();
         self.strays = Some(BTreeSet::new());
         let held = core::mem::take(&mut self.held);

@@ -85,15 +85,10 @@ impl Pace {
 }
 
 impl WriteBehind {
-    /// Returns an operation if it may be sent now. Otherwise it waits: a log would queue behind all
+    /// Whether an operation with these bulk bytes may be sent now. A log would queue behind all
     /// large operations under way, and the replicas do not wait for a holder without end.
-    pub(super) fn in_turn(&mut self, submission: Submission) -> Option<Submission> {
-        let bytes = submission.bulk_bytes();
-        if bytes == 0 || !self.settings.delegates || self.large.is_empty() && self.may_pass(bytes) {
-            return Some(submission);
-        }
-        self.large.push_back(submission);
-        None
+    pub(super) fn is_in_turn(&self, bytes: u64) -> bool {
+        bytes == 0 || !self.settings.delegates || self.large.is_empty() && self.may_pass(bytes)
     }
 
     fn may_pass(&self, bytes: u64) -> bool {

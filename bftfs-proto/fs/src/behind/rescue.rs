@@ -19,7 +19,7 @@ use super::log::Entry;
 pub struct Rescue {
     name: Bytes,
     top: Ino,
-    changes: Vec<(Time, Bytes)>,
+    changes: Vec<(Time, Call)>,
     /// The files that they changed, except those whose contents are only at the replicas.
     files: BTreeMap<Ino, File>,
     /// The directory and a name of each file.
@@ -74,7 +74,7 @@ impl Rescue {
 
     /// The lost changes in their order, with their times.
     pub fn changes(&self) -> impl Iterator<Item = (Time, Call)> {
-        self.changes.iter().filter_map(|(time, call)| Some((*time, Call::decode(call).ok()?)))
+        self.changes.iter().cloned()
     }
 
     /// The names that lead from the delegated directory to a file, after the last change. `None` if

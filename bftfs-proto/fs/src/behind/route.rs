@@ -8,9 +8,9 @@ use bytes::Bytes;
 use crate::attributes::{Ino, ROOT};
 use crate::budget::{charge, needed};
 use crate::caching::holds;
-use crate::call::{Call, decode_outcome, encode_outcome};
+use crate::call::{Call, decode_outcome, encode_call};
 use crate::errno::Errno;
-use crate::operation::{Operation, Response, access};
+use crate::operation::{Operation, Outcome, Response, access};
 
 use super::held::{Executed, Missing};
 use super::log::{CALL_BYTES_MAX, Entry, size_in_log};
@@ -18,50 +18,74 @@ use super::lost::is_durable;
 use super::waits::Waiting;
 use super::{CachedRead, Request, Submission, WriteBehind};
 
+/// What the delegations make of a call.
+pub(crate) enum Route {
+    /// They have taken it. Without an outcome, it waits or is under way.
+    Taken(Option<Outcome>),
+    /// It concerns none of them.
+    Replicas(Submission),
+    /// It looks up the directory of the one with this last number. The call asks for the right to.
+    Search(Submission, Ino, Call),
+}
+
 impl WriteBehind {
-    /// Executes an operation here, or sends it on. Returns the result if there is one.
-    pub(super) fn take(&mut self, submission: Submission, known: CachedRead<'_>) -> Option<Bytes> {
+    /// Executes an operation here, or sends it on. Returns the outcome if there is one.
+    pub(super) fn take(
+        &mut self,
+        submission: Submission,
+        known: CachedRead<'_>,
+    ) -> Option<Outcome> {
+        match self.route(submission, known) {
+            Route::Taken(outcome) => return outcome,
+            Route::Replicas(submission) => self.pass(submission),
+            Route::Search(submission, last, question) => self.search(submission, last, &question),
+        }
+        None
+    }
+
+    /// Takes an operation if it concerns a delegation, or must wait for the log.
+    pub(crate) fn route(&mut self, mut submission: Submission, known: CachedRead<'_>) -> Route {
         if !self.settings.delegates && self.held.is_empty() && self.lost.is_seen() {
-            return self.pass(submission);
+            return Route::Replicas(submission);
         }
-        let Ok(mut call) = Call::decode(&submission.operation) else {
-            return self.pass(submission);
-        };
-        if self.lost.forbids(&call.operation) {
-            return Some(encode_outcome(&Err(Errno::EIO)));
+        let operation = &mut submission.call.operation;
+        if self.lost.forbids(operation) {
+            return Route::Taken(Some(Err(Errno::EIO)));
         }
-        let files = call.operation.files().unwrap_or_default();
+        let files = operation.files().unwrap_or_default();
         let homes = files.iter().map(|ino| self.home_of(*ino)).collect::<Vec<_>>();
-        match homes.iter().flatten().next() {
-            None => self.take_elsewhere(submission, call, files.first().copied()),
-            Some(_) if is_of_locks(&call.operation) => self.pass_after_log(submission),
+        Route::Taken(match homes.iter().flatten().next() {
+            None => return self.route_elsewhere(submission, files.first().copied()),
+            Some(_) if is_of_locks(operation) => {
+                self.pass_after_log(submission);
+                None
+            }
             Some(&last) if homes.iter().all(|home| *home == Some(last)) => {
-                self.take_here(last, submission, call, known)
+                self.take_here(last, submission, known)
             }
             Some(&last) => {
                 homes.iter().flatten().for_each(|last| self.give_back(*last));
                 self.wait_for_return(last, submission)
             }
-        }
+        })
     }
 
     pub(super) fn take_here(
         &mut self,
         last: Ino,
         submission: Submission,
-        call: Call,
         known: CachedRead<'_>,
-    ) -> Option<Bytes> {
+    ) -> Option<Outcome> {
         let held = self.held.get_mut(&last)?;
         let stands = || known(&holds(held.top())).is_some_and(|answer| is_done(&answer));
         if held.is_returning || held.is_incomplete() || !stands() {
             return self.wait_for_return(last, submission);
         }
-        self.execute(last, submission, call)
+        self.execute(last, submission)
     }
 
     /// Has an operation wait until a delegation was returned, or is known to stand.
-    fn wait_for_return(&mut self, last: Ino, submission: Submission) -> Option<Bytes> {
+    fn wait_for_return(&mut self, last: Ino, submission: Submission) -> Option<Outcome> {
         let held = self.held.get_mut(&last)?;
         held.waiting.push(submission);
         if !held.is_returning && !held.is_asking {
@@ -73,20 +97,15 @@ impl WriteBehind {
     }
 
     /// Returns a delegation for an operation that only the replicas can execute.
-    fn leave_to_replicas(&mut self, last: Ino, submission: Submission) -> Option<Bytes> {
+    fn leave_to_replicas(&mut self, last: Ino, submission: Submission) -> Option<Outcome> {
         self.wish.refused(self.now);
         self.give_back(last);
         self.wait_for_return(last, submission)
     }
 
     /// Executes an operation in a delegation that stands.
-    pub(super) fn execute(
-        &mut self,
-        last: Ino,
-        submission: Submission,
-        mut call: Call,
-    ) -> Option<Bytes> {
-        let held = self.held.get(&last)?;
+    pub(super) fn execute(&mut self, last: Ino, submission: Submission) -> Option<Outcome> {
+        let (held, mut call) = (self.held.get(&last)?, submission.call.clone());
         if let Operation::Lookup { parent, name } = &call.operation
             && held.is_named(*parent, name)
             && !(held.top()..=last).contains(parent)
@@ -105,21 +124,21 @@ impl WriteBehind {
             return self.change(last, submission, call);
         };
         self.status.local += 1;
-        Some(encode_outcome(&outcome))
+        Some(outcome)
     }
 
     /// Executes a change and logs it, once there is room for it. One that is too large for the link
     /// is answered when the replicas have it.
-    fn change(&mut self, last: Ino, submission: Submission, mut call: Call) -> Option<Bytes> {
-        if submission.operation.len() > CALL_BYTES_MAX {
+    fn change(&mut self, last: Ino, submission: Submission, mut call: Call) -> Option<Outcome> {
+        if submission.bytes > CALL_BYTES_MAX {
             return self.leave_to_replicas(last, submission);
         }
-        let unsent = self.log.bytes() + size_in_log(&submission.operation);
+        let unsent = self.log.bytes() + size_in_log(submission.bytes);
         let is_carried = self.pace.carries(self.now, unsent);
         if !self.blocked.is_empty() || !is_carried && !self.log.is_empty() {
             return self.block(submission);
         }
-        let (charge, left) = (charge(&call.operation, &submission.operation), self.budget_left());
+        let (charge, left) = (charge(&call.operation, submission.bytes), self.budget_left());
         let (mut changed, is_durable) = (changed(&mut call.operation), is_durable(&call.operation));
         let (time, held) = (self.terms.clock.time(self.now), self.held.get_mut(&last)?);
         let Executed { outcome, charge, steps, made } = if needed(&call.operation, charge) <= left {
@@ -134,24 +153,23 @@ impl WriteBehind {
             Ok(_) | Err(_) => {}
         }
         self.status.local += 1;
-        let result = encode_outcome(&outcome);
         if outcome.is_err() {
-            return Some(result);
+            return Some(outcome);
         }
-        let Submission { ticket, operation: call, since, .. } = submission;
-        let entry = Entry { last, time, call, charge, steps, changed, made, is_durable };
+        let Submission { ticket, call, bytes, since, .. } = submission;
+        let entry = Entry { last, time, call, bytes, charge, steps, changed, made, is_durable };
         held.until = self.log.push(entry, self.now);
         self.terms.clock.used(time);
         self.make_room();
         if is_carried {
-            return Some(result);
+            return Some(outcome);
         }
-        self.wait_for_log(Waiting::Answer { ticket, result, since });
+        self.wait_for_log(Waiting::Answer { ticket, outcome, since });
         None
     }
 
     /// Has a change wait for room in the log.
-    fn block(&mut self, submission: Submission) -> Option<Bytes> {
+    fn block(&mut self, submission: Submission) -> Option<Outcome> {
         self.log.hurry();
         self.blocked.push_back(submission);
         None
@@ -159,34 +177,33 @@ impl WriteBehind {
 
     /// An operation that uses no delegated files, unless it finds them by name. `first` is the
     /// first file that it names.
-    fn take_elsewhere(
-        &mut self,
-        submission: Submission,
-        Call { credentials, operation }: Call,
-        first: Option<Ino>,
-    ) -> Option<Bytes> {
-        if let (Some(last), Some(parent)) = (self.named_by(&operation), first) {
+    fn route_elsewhere(&mut self, submission: Submission, first: Option<Ino>) -> Route {
+        let Call { credentials, operation } = &submission.call;
+        if let (Some(last), Some(parent)) = (self.named_by(operation), first) {
             if !matches!(operation, Operation::Lookup { .. }) {
                 self.give_back(last);
-                return self.wait_for_return(last, submission);
+                return Route::Taken(self.wait_for_return(last, submission));
             }
             if submission.how == How::Read {
                 let operation = Operation::Access { ino: parent, mask: access::EXECUTE };
-                let question = Call { credentials, operation }.encode();
-                self.send(Request::Search(submission, last), question, How::Read);
-                return None;
+                let question = Call { credentials: credentials.clone(), operation };
+                return Route::Search(submission, last, question);
             }
         }
         let changed = first.filter(|_| submission.how == How::Ordered);
         // Free space counts what this mount has written.
-        if changed.is_some() || operation == Operation::Statfs {
-            self.pass_after_log(submission);
-        } else {
-            self.pass(submission);
+        if changed.is_none() && *operation != Operation::Statfs {
+            return Route::Replicas(submission);
         }
+        self.pass_after_log(submission);
         // The replicas order this change before they delegate its file.
         changed.filter(|ino| *ino != ROOT).into_iter().for_each(|ino| self.wish(ino));
-        None
+        Route::Taken(None)
+    }
+
+    /// Asks the replicas the question of a [`Route::Search`].
+    pub(crate) fn search(&mut self, submission: Submission, last: Ino, question: &Call) {
+        self.send(Request::Search(submission, last), question.encode(), How::Read);
     }
 
     /// The delegation whose directory an operation looks up, removes or moves by its name.
@@ -201,41 +218,44 @@ impl WriteBehind {
         all.find(|(_, held)| held.is_named(*parent, name)).map(|(last, _)| *last)
     }
 
-    fn pass_after_log(&mut self, submission: Submission) -> Option<Bytes> {
+    fn pass_after_log(&mut self, submission: Submission) {
         if self.log.is_empty() {
-            return self.pass(submission);
+            self.pass(submission);
+        } else {
+            self.wait_for_log(Waiting::Operation(submission));
         }
-        self.wait_for_log(Waiting::Operation(submission));
-        None
     }
 
     /// Sends an operation on when the link has room for it.
-    pub(super) fn pass(&mut self, submission: Submission) -> Option<Bytes> {
-        let submission = self.in_turn(submission)?;
-        self.pass_now(submission);
-        None
+    pub(crate) fn pass(&mut self, submission: Submission) {
+        if self.is_in_turn(submission.bulk_bytes()) {
+            self.pass_now(submission);
+        } else {
+            self.large.push_back(submission);
+        }
     }
 
     /// A new directory may become a delegation, and a lock ends none.
-    pub(super) fn pass_now(&mut self, submission: Submission) {
-        let (mut encoded, mut how) = (submission.operation.clone(), submission.how);
-        let call = (how == How::Ordered || self.settings.delegates).then(|| Call::decode(&encoded));
-        if let Some(Ok(Call { credentials, operation })) = call {
-            if how == How::Ordered && is_of_locks(&operation) {
-                how = How::Fenced;
-            }
-            if let (Operation::Mkdir { parent, name, mode }, How::Ordered) = (&operation, how)
-                && self.settings.delegates
-            {
-                let (parent, mode) = (*parent, *mode);
-                let operation = Operation::MkdirDelegated { parent, name: name.clone(), mode };
-                let request = Request::Mkdir(submission, parent, name.clone());
-                return self.send(request, Call { credentials, operation }.encode(), how);
-            }
-            if let Some(operation) = as_holder(&operation).filter(|_| self.terms.has_budget()) {
-                encoded = Call { credentials, operation }.encode();
-            }
+    pub(super) fn pass_now(&mut self, mut submission: Submission) {
+        let (Call { credentials, operation }, mut how) = (&submission.call, submission.how);
+        let is_ordered = how == How::Ordered;
+        if let Operation::Mkdir { parent, name, mode } = operation
+            && is_ordered
+            && self.settings.delegates
+        {
+            let (parent, name, mode) = (*parent, name.clone(), *mode);
+            let operation = Operation::MkdirDelegated { parent, name: name.clone(), mode };
+            let encoded = encode_call(credentials, &operation);
+            return self.send(Request::Mkdir(submission, parent, name), encoded, how);
         }
+        if is_ordered && is_of_locks(operation) {
+            how = How::Fenced;
+        }
+        let may_hold = self.terms.has_budget() && (is_ordered || self.settings.delegates);
+        let encoded = match as_holder(operation).filter(|_| may_hold) {
+            Some(operation) => encode_call(credentials, &operation),
+            None => submission.call.encode_shared(),
+        };
         self.send(Request::Pass(submission), encoded, how);
     }
 }

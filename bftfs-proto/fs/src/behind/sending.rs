@@ -6,31 +6,28 @@ use bftfs_proto::client::{Failure, How};
 use bytes::Bytes;
 
 use crate::attributes::Ino;
-use crate::operation::{Operation, Response};
+use crate::operation::Response;
 use crate::sessions::delegation::DELEGATIONS_MAX;
 
 use super::answers::outcome_of;
 use super::held::Held;
 use super::log::Sent;
-use super::{CachedRead, Request, WriteBehind};
+use super::{CachedRead, Request, WriteBehind, home_of};
 
 impl WriteBehind {
     /// Sends the parts of the log that are due, and returns delegations.
-    pub(super) fn send_log(&mut self) {
+    pub(crate) fn send_log(&mut self) {
         while self.is_log_ready() {
             let (held, strays) = (&self.held, self.strays.iter().flatten().copied());
-            let (sent, mut operation) = self.log.send(|position| {
+            let returned = |position| {
                 let done = held.values().filter(|held| held.is_returning && held.until <= position);
                 done.map(Held::top).chain(strays).take(DELEGATIONS_MAX as usize).collect()
-            });
-            if let Operation::Log { returned, .. } = &mut operation {
-                // Programs may know numbers of files there that the replicas never saw.
-                let with_losses = returned
-                    .iter_mut()
-                    .filter(|top| self.home_of(**top).is_none() && self.terms.has_budget());
-                with_losses.for_each(|top| top.0 += 1);
-            }
-            self.ask(Request::Log(sent), operation, How::Ordered);
+            };
+            // Programs may know numbers of files in a stray that the replicas never saw.
+            let has_losses = |top| home_of(held, top).is_none() && self.terms.has_budget();
+            let number = |top: Ino| Ino(top.0 + u64::from(has_losses(top)));
+            let (sent, operation) = self.log.send(returned, number);
+            self.send(Request::Log(sent), operation, How::Ordered);
         }
     }
 

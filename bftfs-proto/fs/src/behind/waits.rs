@@ -9,14 +9,14 @@ use alloc::vec::Vec;
 
 use bftfs_proto::client::Failure;
 use bftfs_proto::types::Mono;
-use bytes::Bytes;
 
 use crate::attributes::Ino;
 use crate::call::encode_outcome;
-use crate::operation::Response;
+use crate::operation::{Outcome, Response};
 use crate::sessions::delegation::WANTED_NANOS_MAX;
 
-use super::{BehindOutput, Submission, WriteBehind};
+use super::output::FileOutput;
+use super::{Submission, WriteBehind};
 
 /// After this part of its patience without an answer, the mount asks.
 const SILENT_PART: u64 = 4;
@@ -31,10 +31,10 @@ pub(super) enum Waiting {
         ino: Ino,
         since: Mono,
     },
-    /// The result of the last change in that log.
+    /// The outcome of the last change in that log.
     Answer {
         ticket: u64,
-        result: Bytes,
+        outcome: Outcome,
         since: Mono,
     },
 }
@@ -72,11 +72,9 @@ impl WriteBehind {
             self.waiting.pop_front_if(|(position, _)| *position <= self.log.first())
         {
             match waiting {
-                Waiting::Flush { ticket, .. } => {
-                    self.complete(ticket, Ok(encode_outcome(&Ok(Response::Done))));
-                }
-                Waiting::Answer { ticket, result, .. } => self.complete(ticket, Ok(result)),
-                Waiting::Operation(submission) => drop(self.pass(submission)),
+                Waiting::Flush { ticket, .. } => self.complete(ticket, Ok(Ok(Response::Done))),
+                Waiting::Answer { ticket, outcome, .. } => self.complete(ticket, Ok(outcome)),
+                Waiting::Operation(submission) => self.pass(submission),
             }
         }
     }
@@ -133,8 +131,8 @@ impl WriteBehind {
         self.large.retain(stays);
         self.waiting.retain(|(_, waiting)| {
             let stays = !ends(waiting.caller());
-            if let (Waiting::Answer { result, .. }, false) = (waiting, stays) {
-                self.outputs.push_back(BehindOutput::Late(result.clone()));
+            if let (Waiting::Answer { outcome, .. }, false) = (waiting, stays) {
+                self.outputs.push_back(FileOutput::Late(encode_outcome(outcome)));
             }
             stays
         });

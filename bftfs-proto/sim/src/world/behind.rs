@@ -1,11 +1,12 @@
-//! Mounts that write behind: between the workload and their clients.
+//! Mounts that write behind: a file client between the workload and their clients.
 
 use std::cell::RefCell;
 
-use bftfs_fs::behind::{BehindOutput, CachedRead, WriteBehind};
-use bftfs_fs::{Call, Operation, ROOT, Response, encode_outcome, nudged_delegation};
-use bftfs_proto::client::{ClientEvent, ClientInput, Failure, How};
-use bftfs_proto::types::Mono;
+use bftfs_fs::client::{AnswerStore, FileClient, FileOutput};
+use bftfs_fs::{Call, Operation, ROOT, Response, encode_outcome};
+use bftfs_proto::caching::CacheView;
+use bftfs_proto::client::{Client, ClientEvent, ClientInput, Failure, How};
+use bftfs_proto::types::{Mono, Now};
 use bytes::Bytes;
 
 use crate::faults::Sabotage;
@@ -22,22 +23,37 @@ pub(super) fn request_of(ticket: u64) -> Option<u64> {
     ticket.checked_sub(REQUESTS)
 }
 
+/// The cache of a mount's client.
+struct Cache<'a> {
+    client: RefCell<&'a mut Client>,
+    now: Mono,
+    /// See [`Sabotage::TrustDelegation`].
+    trusts: bool,
+}
+
+impl AnswerStore for Cache<'_> {
+    fn lookup(&self, key: &Bytes) -> Option<Bytes> {
+        let trust = self.trusts.then(|| encode_outcome(&Ok(Response::Done)));
+        trust.or_else(|| self.client.borrow_mut().lookup(self.now, key))
+    }
+
+    fn read_cache<T>(&self, read: impl FnOnce(&mut dyn CacheView) -> Option<T>) -> Option<T> {
+        self.client.borrow_mut().read_cache(self.now, read)
+    }
+}
+
 impl<W: Workload> World<W> {
-    /// Steps the write-behind of a mount. It may look into the cache of the mount's client.
+    /// Steps the file client of a mount.
     fn step_behind<T>(
         &mut self,
         id: Mount,
-        step: impl FnOnce(&mut WriteBehind, Mono, CachedRead<'_>) -> T,
+        step: impl FnOnce(&mut FileClient, Now, &Cache<'_>) -> T,
     ) -> Option<T> {
-        let now = self.client_clock(id).mono;
+        let now = self.client_clock(id);
         let trusts = self.plan.sabotage == Some(Sabotage::TrustDelegation);
         let (client, _) = self.clients.get_mut(&id)?;
-        let client = RefCell::new(client);
-        let known = |question: &Bytes| {
-            let trust = trusts.then(|| encode_outcome(&Ok(Response::Done)));
-            trust.or_else(|| client.borrow_mut().known(now, question))
-        };
-        self.behind.get_mut(&id).map(|behind| step(behind, now, &known))
+        let cache = Cache { client: RefCell::new(client), now: now.mono, trusts };
+        self.behind.get_mut(&id).map(|files| step(files, now, &cache))
     }
 
     /// Submits an operation of the workload: to write-behind, if the mount has it.
@@ -51,17 +67,17 @@ impl<W: Workload> World<W> {
         if !self.behind.contains_key(&id) {
             return self.submit_to_client(id, ticket, operation, how);
         }
-        let call = Call::decode(&operation).map(|call| call.operation);
-        let result = self.step_behind(id, |behind, now, known| {
+        let call = Call::decode(&operation).expect("a workload that writes behind makes calls");
+        let outcome = self.step_behind(id, |files, now, cache| {
             // The workload has no other word for fsync.
-            if call == Ok(Operation::Null) {
-                behind.flush(now, ticket, ROOT);
+            if call.operation == Operation::Null {
+                files.flush(now.mono, ticket, ROOT);
                 return None;
             }
-            behind.submit(now, ticket, operation, how, known)
+            files.submit(now, ticket, (call, how), cache)
         });
-        if let Some(result) = result.flatten() {
-            self.complete(ticket, Ok(result))?;
+        if let Some(outcome) = outcome.flatten() {
+            self.complete(ticket, Ok(encode_outcome(&outcome)))?;
         }
         self.drain_behind(id)
     }
@@ -73,23 +89,33 @@ impl<W: Workload> World<W> {
         operation: Bytes,
         how: How,
     ) -> Result<(), Violation> {
-        let (now, deadline) = (self.client_clock(id), Mono(u64::MAX));
+        let deadline = Mono(u64::MAX);
+        self.step_client(id, ClientInput::Submit { ticket, operation, how, deadline })
+    }
+
+    pub(super) fn step_client(&mut self, id: Mount, input: ClientInput) -> Result<(), Violation> {
+        let now = self.client_clock(id);
         if let Some((client, _)) = self.clients.get_mut(&id) {
-            client.handle(now, ClientInput::Submit { ticket, operation, how, deadline });
+            client.handle(now, input);
         }
         self.drain_client(id)
     }
 
     fn drain_behind(&mut self, id: Mount) -> Result<(), Violation> {
-        while let Some(output) = self.behind.get_mut(&id).and_then(WriteBehind::poll_output) {
+        while let Some(output) = self.behind.get_mut(&id).and_then(FileClient::poll_output) {
             match output {
-                BehindOutput::Send { request, operation, how } => {
+                FileOutput::Send { request, operation, how, .. } => {
                     self.submit_to_client(id, REQUESTS + request, operation, how)?;
                 }
-                BehindOutput::Complete { ticket, result } => self.complete(ticket, result)?,
-                #[expect(deprecated, reason = "it is never returned")]
-                BehindOutput::Nudge(_) | BehindOutput::Rescue(_) | BehindOutput::Late(_) => {}
-                BehindOutput::Lost { changes, .. } => self.workload.lost(id.0, changes),
+                FileOutput::Withdraw(request) => {
+                    self.step_client(id, ClientInput::Withdraw(REQUESTS + request))?;
+                }
+                FileOutput::Complete { ticket, result } => {
+                    self.complete(ticket, result.map(|outcome| encode_outcome(&outcome)))?;
+                }
+                FileOutput::Undecodable => return Err("I13: an answer is malformed".into()),
+                FileOutput::Rescue(_) | FileOutput::Late(_) => {}
+                FileOutput::Lost { changes, .. } => self.workload.lost(id.0, changes),
             }
         }
         self.arm_client(id);
@@ -102,7 +128,7 @@ impl<W: Workload> World<W> {
         request: u64,
         result: Result<Bytes, Failure>,
     ) -> Result<(), Violation> {
-        self.step_behind(id, |behind, now, known| behind.answered(now, request, result, known));
+        self.step_behind(id, |files, now, cache| files.answered(now.mono, request, result, cache));
         self.drain_behind(id)
     }
 
@@ -111,24 +137,15 @@ impl<W: Workload> World<W> {
         if matches!(event, ClientEvent::SessionLost) && self.sessions_are_short() {
             self.workload.excuse(id.0);
         }
-        self.step_behind(id, |behind, now, known| match event {
-            ClientEvent::Nudge(about) => {
-                let top = nudged_delegation(about);
-                if let Some(top) = top {
-                    behind.wanted(now, top);
-                }
-            }
-            ClientEvent::SessionLost => behind.session_lost(now, known),
-            ClientEvent::Late(_) => {}
-        });
+        self.step_behind(id, |files, now, cache| files.handle(now.mono, event, cache));
         self.drain_behind(id)
     }
 
     /// Has write-behind handle what is due.
     pub(super) fn wake_behind(&mut self, id: Mount) -> Result<(), Violation> {
-        self.step_behind(id, |behind, now, known| {
-            if behind.poll_timeout().is_some_and(|due| due <= now) {
-                behind.on_timeout(now, known);
+        self.step_behind(id, |files, now, cache| {
+            if files.poll_timeout().is_some_and(|due| due <= now.mono) {
+                files.on_timeout(now.mono, cache);
             }
         });
         self.drain_behind(id)
@@ -136,9 +153,9 @@ impl<W: Workload> World<W> {
 
     /// Has a mount return its delegations before its session is closed. False while it has some.
     pub(super) fn has_returned(&mut self, id: Mount) -> Result<bool, Violation> {
-        self.step_behind(id, |behind, now, _| behind.leave(now));
+        self.step_behind(id, |files, now, _| files.leave(now.mono));
         self.drain_behind(id)?;
-        let status = self.behind.get(&id).map(WriteBehind::status).unwrap_or_default();
+        let status = self.behind.get(&id).map(FileClient::status).unwrap_or_default();
         Ok(status.delegations == 0 && status.unsent == 0)
     }
 }

@@ -1,6 +1,6 @@
 //! Correct and Byzantine clients.
 
-use bftfs_fs::behind::WriteBehind;
+use bftfs_fs::client::FileClient;
 use bftfs_proto::client::{ClientInput, ClientOutput, Failure, How};
 use bftfs_proto::config::{SESSION_NANOS, VIEW_TIMEOUT_NANOS_MAX};
 use bftfs_proto::engine::To;
@@ -50,11 +50,7 @@ impl<W: Workload> World<W> {
     }
 
     pub(super) fn client_input(&mut self, id: Mount, input: ClientInput) -> Result<(), Violation> {
-        let now = self.client_clock(id);
-        if let Some((client, _)) = self.clients.get_mut(&id) {
-            client.handle(now, input);
-        }
-        self.drain_client(id)?;
+        self.step_client(id, input)?;
         self.feed(id)
     }
 
@@ -138,6 +134,10 @@ impl<W: Workload> World<W> {
             Err(Failure::ResultLost) if self.workload.may_be_lost(ticket) => Ok(()),
             // The operation may have been executed. Its result ended with the session.
             Err(Failure::SessionLost | Failure::ResultLost) if self.sessions_are_short() => Ok(()),
+            // The file client withdraws the changes of a session that is lost.
+            Err(Failure::Deadline) if self.sessions_are_short() && !self.behind.is_empty() => {
+                Ok(())
+            }
             Err(why) => Err(format!("I13: {ticket} failed: {why}")),
         }
     }
@@ -166,7 +166,7 @@ impl<W: Workload> World<W> {
 
     pub(super) fn arm_client(&mut self, id: Mount) {
         let local = self.local_time(id, self.now);
-        let behind = self.behind.get(&id).and_then(WriteBehind::poll_timeout);
+        let behind = self.behind.get(&id).and_then(FileClient::poll_timeout);
         let Some((client, armed)) = self.clients.get_mut(&id) else { return };
         let Some(due) = client.poll_timeout().into_iter().chain(behind).min() else { return };
         let wait = due.0.saturating_sub(local);
@@ -252,11 +252,7 @@ impl<W: Workload> World<W> {
             return Ok(());
         }
         self.outstanding.insert(leaving(id), id);
-        let now = self.client_clock(id);
-        if let Some((client, _)) = self.clients.get_mut(&id) {
-            client.handle(now, ClientInput::Leave);
-        }
-        self.drain_client(id)
+        self.step_client(id, ClientInput::Leave)
     }
 
     pub(super) fn tick_rogue(&mut self, index: usize) {

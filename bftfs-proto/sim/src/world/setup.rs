@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use bftfs_adversary::Role;
-use bftfs_fs::behind::WriteBehind;
+use bftfs_fs::client::FileClient;
 use bftfs_proto::Digest;
 use bftfs_proto::auth::Signer;
 use bftfs_proto::caching::Caching;
@@ -167,9 +167,9 @@ fn level_of<W: Workload>(workload: &W) -> u32 {
 }
 
 /// Write-behind for all mounts, if the workload wants it.
-fn behind<W: Workload>(workload: &W, plan: &FaultPlan) -> BTreeMap<Mount, WriteBehind> {
+fn behind<W: Workload>(workload: &W, plan: &FaultPlan) -> BTreeMap<Mount, FileClient> {
     let all = (0..plan.clients * plan.mounts).map(Mount);
-    let equip = |settings| all.map(move |id| (id, WriteBehind::new(settings))).collect();
+    let equip = |settings| all.map(move |id| (id, FileClient::new(settings))).collect();
     workload.behind().map(equip).unwrap_or_default()
 }
 
