@@ -4,12 +4,12 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::mpsc::{self, RecvTimeoutError};
 use std::time::{Duration, Instant};
 
-use bftfs_fs::{Ino, RETURN_NANOS_MAX, decode_outcome};
+use bftfs_fs::{Ino, RETURN_NANOS_MAX};
 use tracing::error;
 
 use crate::fuse::Extent;
 use crate::rescue::{RescueStatus, Rescuer};
-use crate::session::{Backend, Behind};
+use crate::session::{Backend, Connection};
 
 /// How often a wait says how far it is.
 pub(crate) const TICK: Duration = Duration::from_secs(1);
@@ -21,15 +21,15 @@ const NAMED_MAX: usize = 3;
 /// The unsent and the lost changes of a mount.
 #[derive(Debug)]
 pub(crate) struct Backlog<B> {
-    pub(crate) behind: Behind<B>,
+    pub(crate) connection: Connection<B>,
     pub(crate) rescuer: Rescuer,
     /// The extents of mapped files that could not be written at the end. Each is one change.
     lost_extents: AtomicU64,
 }
 
 impl<B: Backend> Backlog<B> {
-    pub(crate) fn new(behind: Behind<B>, rescuer: Rescuer) -> Self {
-        Self { behind, rescuer, lost_extents: AtomicU64::new(0) }
+    pub(crate) fn new(connection: Connection<B>, rescuer: Rescuer) -> Self {
+        Self { connection, rescuer, lost_extents: AtomicU64::new(0) }
     }
 
     /// Counts these pages as lost, and has them saved.
@@ -46,9 +46,9 @@ impl<B: Backend> Backlog<B> {
     /// what is left. False if that ends the wait, or if the replicas take nothing for `--timeout`.
     pub(crate) fn send(&self, mut goes_on: impl FnMut(String) -> bool) -> bool {
         loop {
-            let (began, before) = (Instant::now(), self.behind.status().unsent_bytes);
+            let (began, before) = (Instant::now(), self.connection.status().unsent_bytes);
             let (done, flushed) = mpsc::channel();
-            self.behind.flush(NO_FILE, Box::new(move |result| drop(done.send(result))));
+            self.connection.flush(NO_FILE, move |result| drop(done.send(result)));
             let result = loop {
                 match flushed.recv_timeout(TICK) {
                     Ok(result) => break result,
@@ -58,25 +58,25 @@ impl<B: Backend> Backlog<B> {
             };
             // One flush also ends while the replicas answer, but not before this time.
             let is_slow = began.elapsed() >= Duration::from_nanos(RETURN_NANOS_MAX);
-            match result.as_ref().map(decode_outcome) {
-                Ok(Ok(Ok(_))) => return true,
+            match result {
+                Ok(Ok(_)) => return true,
                 // Changes were lost meanwhile. Others may be left.
                 Ok(_) => {}
-                Err(_) if is_slow && self.behind.status().unsent_bytes < before => {}
+                Err(_) if is_slow && self.connection.status().unsent_bytes < before => {}
                 Err(_) => return false,
             }
         }
     }
 
     fn left(&self) -> String {
-        let status = self.behind.status();
+        let status = self.connection.status();
         let (changes, kib) = (status.unsent, status.unsent_bytes.div_ceil(1024));
         format!("waiting for the replicas to take {changes} changes ({kib} KiB)")
     }
 
     /// What was lost since the mount began, and where it is. `None` if nothing was.
     pub(crate) fn loss(&self) -> Option<String> {
-        let lost = self.behind.status().lost + self.lost_extents.load(Ordering::Relaxed);
+        let lost = self.connection.status().lost + self.lost_extents.load(Ordering::Relaxed);
         let RescueStatus { directories, unsaved } = self.rescuer.status();
         let mut text = format!("lost {lost} changes");
         let (older, named) = directories.split_at(directories.len().saturating_sub(NAMED_MAX));

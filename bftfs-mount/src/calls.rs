@@ -55,7 +55,7 @@ pub use policy::Policy;
 
 use crate::session::client::{Client, Request};
 use crate::session::wire::Answer;
-use crate::session::{Backend, Completion, Error, Premise, Session};
+use crate::session::{Backend, Completion, Connection, Error, Premise, Session};
 use groups::Groups;
 use handles::{Handle, Handles};
 use known::Known;
@@ -91,12 +91,12 @@ impl<C> fmt::Debug for Volume<C> {
 }
 
 impl<C: Backend> Volume<C> {
-    /// The file system of the cluster behind `backend`. A mode alone is a policy, too.
+    /// The file system of the cluster behind `connection`. A mode alone is a policy, too.
     #[must_use]
-    pub fn new(backend: C, policy: impl Into<Policy>) -> Self {
+    pub fn new(connection: Connection<C>, policy: impl Into<Policy>) -> Self {
         let policy = policy.into();
         let inner = Inner {
-            session: Session::new(backend, policy.mode),
+            session: Session::new(connection, policy.mode),
             policy,
             groups: Groups::default(),
             handles: Handles::default(),

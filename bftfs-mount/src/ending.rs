@@ -57,9 +57,9 @@ impl<'a, B: Backend> Ending<'a, B> {
 
     /// Sends while the replicas take changes. The rest is lost.
     pub(crate) fn send(&mut self) {
-        let (backlog, behind) = (self.backlog, &self.backlog.behind);
+        let (backlog, connection) = (self.backlog, &self.backlog.connection);
         // From here on, files that are still open add nothing.
-        if behind.leave(Duration::ZERO) {
+        if connection.leave(Duration::ZERO) {
             return;
         }
         let is_sent = backlog.send(|left| {
@@ -71,10 +71,10 @@ impl<'a, B: Backend> Ending<'a, B> {
             warn!("a second signal ends the wait for the replicas");
         } else if !is_sent {
             warn!("no quorum of replicas took changes within --timeout: the mount gives up");
-        } else if behind.leave(RETURN_TIMEOUT) {
+        } else if connection.leave(RETURN_TIMEOUT) {
             return;
         }
-        behind.abandon();
+        connection.abandon();
         self.followers.tell(&News::Ending);
     }
 

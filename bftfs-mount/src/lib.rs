@@ -10,7 +10,7 @@
 //! | [`calls`] | the POSIX calls: which operations a call takes, handles, permissions |
 //! | [`session`] | what the mount keeps with the replicas: requests, open files, locks |
 //!
-//! Answers to reads are cached by the client core below `session` (`bftfs_proto::client`).
+//! Below `session` is the file client (`bftfs_client`), which tries delegation, cache and replicas.
 //!
 //! The other modules are the command: [`cli`], [`options`] and [`helper`] read its arguments,
 //! [`run`] puts the parts together, [`mountpoint`] mounts and unmounts, [`serve`] waits for the

@@ -16,7 +16,7 @@ use serde::Serialize;
 
 use crate::calls::Volume;
 use crate::rescue::{RescueStatus, Rescuer};
-use crate::session::{Backend, Behind};
+use crate::session::{Backend, Connection};
 use crate::stats::{CallReport, Stats};
 
 /// What does not change while something is mounted.
@@ -83,8 +83,8 @@ pub(crate) struct OperatedMount<B> {
     pub(crate) facts: MountFacts,
     pub(crate) identity: Identity,
     pub(crate) client: ClientHandle,
-    pub(crate) volume: Volume<Behind<B>>,
-    pub(crate) behind: Behind<B>,
+    pub(crate) volume: Volume<B>,
+    pub(crate) connection: Connection<B>,
     pub(crate) rescuer: Rescuer,
     pub(crate) stats: Arc<Stats>,
 }
@@ -122,7 +122,7 @@ impl<B: Backend> Operated for OperatedMount<B> {
                 mismatches: done.mismatches.into_iter().map(|(id, n)| (id.0, n)).collect(),
             },
             cache: client.cache,
-            behind: self.behind.status(),
+            behind: self.connection.status(),
             rescue: self.rescuer.status(),
             fuse: self.stats.report(),
             messages_sent: sent.messages,

@@ -5,13 +5,13 @@ use std::sync::{Arc, mpsc};
 use std::time::Duration;
 
 use anyhow::{Context, anyhow, bail};
+use bftfs_client::Replicas;
 use bftfs_fs::FileSystem;
 use bftfs_fs::behind::BehindSettings;
 use bftfs_net::{AnswerCache, ClientHandle, ClusterFile, Durability, Identity};
 use bftfs_ops::Desk;
-use bftfs_proto::client::{self, How};
+use bftfs_proto::client;
 use bftfs_proto::config::SESSION_NANOS;
-use bytes::Bytes;
 use tracing::{error, info, warn};
 
 use crate::backlog::Backlog;
@@ -25,7 +25,7 @@ use crate::ops::{MountFacts, OperatedMount};
 use crate::options::{CacheLevel, MountOptions};
 use crate::rescue::{RescuePlaces, Rescuer};
 use crate::serve::Watch;
-use crate::session::{Backend, Behind, Completion, Done, Error, Mode};
+use crate::session::{Backend, Completion, Connection, Error, Mode};
 use crate::stats::Stats;
 use crate::{daemon, log, mount_table, mountpoint};
 
@@ -64,31 +64,6 @@ impl<T, E: Into<anyhow::Error>> OrStatus<T> for Result<T, E> {
     }
 }
 
-/// The replicas. The request of a call has a deadline.
-#[derive(Clone, Debug)]
-pub struct Replicas {
-    client: ClientHandle,
-    timeout: Duration,
-}
-
-impl Backend for Replicas {
-    fn submit(&self, operation: Bytes, how: How, done: Done) -> u64 {
-        self.client.submit(operation, how, self.timeout, done)
-    }
-
-    fn submit_without_deadline(&self, operation: Bytes, done: Done) -> u64 {
-        self.client.submit(operation, How::Ordered, Duration::MAX, done)
-    }
-
-    fn known(&self, operation: &Bytes) -> Option<Bytes> {
-        self.client.known(operation, Duration::ZERO)
-    }
-
-    fn withdraw(&self, ticket: u64) {
-        self.client.withdraw(ticket);
-    }
-}
-
 /// Mounts the cluster and serves it until the mount ends.
 ///
 /// # Errors
@@ -115,10 +90,9 @@ pub fn run(cli: Cli) -> Result<(), MountError> {
     });
     let client = ClientHandle::spawn_with(&cli.cluster, &cli.cert, &cli.key, cache);
     let client = client.or_status(EXIT_SYSTEM)?;
-    let replicas = Replicas { client: client.clone(), timeout: cli.timeout };
-    let behind = Behind::new(replicas, behind(&cli, &options, caching));
-    let volume = Volume::new(behind.clone(), options.policy(mode));
-    let backlog = Arc::new(Backlog::new(behind, rescuer));
+    let connection = Connection::new(&client, cli.timeout, behind(&cli, &options, caching));
+    let volume = Volume::new(connection.clone(), options.policy(mode));
+    let backlog = Arc::new(Backlog::new(connection, rescuer));
     let (stats, followers) = Default::default();
     let mount =
         Mount { mode, options, mountpoint, cluster, client, backlog, volume, stats, followers };
@@ -147,7 +121,7 @@ struct Mount {
     cluster: ClusterFile,
     client: ClientHandle,
     backlog: Arc<Backlog<Replicas>>,
-    volume: Volume<Behind<Replicas>>,
+    volume: Volume<Replicas>,
     stats: Arc<Stats>,
     followers: Followers,
 }
@@ -170,11 +144,9 @@ fn behind(cli: &Cli, options: &MountOptions, caching: CacheLevel) -> BehindSetti
 impl Mount {
     /// Connects the parts, and waits for the replicas.
     fn prepare(&self, cli: &Cli) -> Result<(Desk, Watch), MountError> {
-        let (behind, rescuer) = (self.backlog.behind.clone(), self.backlog.rescuer.clone());
-        let volume = self.volume.clone();
-        behind.listen(Box::new(move |news| volume.session().handle(news)));
-        behind.rescue_with(move |rescue| rescuer.save(rescue));
-        self.client.listen(Box::new(move |news| behind.handle(news)));
+        let (volume, rescuer) = (self.volume.clone(), self.backlog.rescuer.clone());
+        self.backlog.connection.listen(Box::new(move |news| volume.session().handle(news)));
+        self.backlog.connection.rescue_with(move |rescue| rescuer.save(rescue));
         reach(&self.client, &self.volume, cli.connect_timeout).or_status(EXIT_MOUNT)?;
         keep_session(&self.volume, cli.renewal, cli.connect_timeout);
         let desk = self.open_desk(cli).or_status(EXIT_SYSTEM)?;
@@ -274,7 +246,7 @@ impl Mount {
             identity: Identity::load(&cli.cert, &cli.key)?,
             client: self.client.clone(),
             volume: self.volume.clone(),
-            behind: self.backlog.behind.clone(),
+            connection: self.backlog.connection.clone(),
             rescuer: self.backlog.rescuer.clone(),
             stats: Arc::clone(&self.stats),
         };

@@ -20,8 +20,6 @@ pub(crate) mod wire;
 
 pub(crate) mod locks;
 
-mod backend;
-mod behind;
 mod events;
 mod gate;
 mod in_progress;
@@ -30,9 +28,7 @@ mod premise;
 mod releases;
 mod renewal;
 mod signals;
-mod timer;
 mod touches;
-mod unnested;
 mod watch;
 
 use std::fmt;
@@ -40,16 +36,16 @@ use std::sync::Arc;
 use std::sync::mpsc::{self, RecvTimeoutError};
 use std::time::{Duration, Instant, UNIX_EPOCH};
 
+use bftfs_client::timer;
 use bftfs_fs::{Attributes, Credentials, Ino, Operation, Time};
 use bftfs_proto::client::ClientEvent;
 use bytes::Bytes;
 
-pub use backend::{Backend, Done};
-pub use behind::{Behind, EventListener};
+pub use bftfs_client::{Backend, Connection};
 pub use completion::Completion;
 pub use gate::BYTES_MAX;
 pub use mode::Mode;
-pub use premise::Premise;
+pub(crate) use premise::Premise;
 
 use ahead::Ahead;
 use client::Client;
@@ -104,8 +100,8 @@ impl<C> fmt::Debug for Session<C> {
 }
 
 impl<C: Backend> Session<C> {
-    pub(crate) fn new(backend: C, mode: Mode) -> Self {
-        let (client, files) = (Arc::new(Client::new(backend, mode)), Arc::<Files>::default());
+    pub(crate) fn new(connection: Connection<C>, mode: Mode) -> Self {
+        let (client, files) = (Arc::new(Client::new(connection, mode)), Arc::<Files>::default());
         let releases = Arc::new(Releases::new(&client));
         let renewal = Arc::new(Renewal::new(&client, &files, &releases));
         let locks = Arc::new(Locks::new(&client));

@@ -59,7 +59,30 @@ impl<C: Backend> Volume<C> {
     ) {
         let (ino, length) = (file.ino, length.min(READ_BYTES_MAX));
         let Policy { touch, caches, .. } = self.inner.policy;
-        let caches = caches && !self.client().owns(ino);
+        let who = &file.who;
+        let cached = caches.then(|| self.client().cached_contents(who, (ino, offset, length)));
+        if let Some(data) = cached.flatten() {
+            next(call, Ok(data));
+            self.read_ahead(file, offset, length);
+        } else {
+            self.fetch(file, (offset, length), call, next);
+        }
+        if length > 0 {
+            let read = |touch| Operation::Read { ino, offset: 0, length: 1, touch };
+            self.touch_later(ino, who, touch, read);
+        }
+    }
+
+    /// Submits a read. If answers are cached, it asks for more than the program does.
+    fn fetch<T: 'static>(
+        &self,
+        file: &Handle,
+        (offset, length): (u64, u32),
+        call: Completion<T>,
+        next: impl FnOnce(Completion<T>, Result<Bytes, Error>) + Send + 'static,
+    ) {
+        let ino = file.ino;
+        let caches = self.inner.policy.caches && !self.client().owns(ino);
         let range = if caches { file.reading.wanted(offset, length) } else { (offset, length) };
         let skip = usize::try_from(offset - range.0).expect("less than a piece");
         let next = move |call: Completion<T>, found: Result<Bytes, Error>| {
@@ -77,10 +100,6 @@ impl<C: Backend> Volume<C> {
             self.read_ahead(file, offset, length);
         } else {
             self.client().ask(file.who.clone(), operation, call, next);
-        }
-        if length > 0 {
-            let read = |touch| Operation::Read { ino, offset: 0, length: 1, touch };
-            self.touch_later(ino, &file.who, touch, read);
         }
     }
 

@@ -1,8 +1,8 @@
 //! Which contents are fetched for a read, if answers are cached.
 //!
-//! Programs read in steps of a few kilobytes, and the cache knows whole answers only. So small
-//! reads are answered from aligned pieces, which they share. A program that reads a large file at
-//! random places gets just what it asks for.
+//! Programs read in steps of a few kilobytes. So a small read fetches an aligned piece, in which
+//! the next ones find their bytes. A program that reads a large file at random places gets just
+//! what it asks for.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 

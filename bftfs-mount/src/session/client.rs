@@ -3,20 +3,19 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use bftfs_fs::{Credentials, Ino, Operation};
+use bftfs_fs::{Call, Credentials, Ino, Operation};
 use bftfs_proto::client::How;
 use bytes::Bytes;
 
 use super::gate::Gate;
 use super::timer::{Action, Ticket, Timer};
-use super::unnested::unnested;
 use super::watch::{Interruption, ThreadWatch};
 use super::wire::{self, Answer};
-use super::{Backend, Completion, Error, Mode, Premise};
+use super::{Backend, Completion, Connection, Error, Mode, Premise};
 
 /// The way to the cluster.
 pub(crate) struct Client<C> {
-    backend: Arc<C>,
+    connection: Connection<C>,
     mode: Mode,
     gate: Arc<Gate>,
     timer: Arc<Timer>,
@@ -25,7 +24,7 @@ pub(crate) struct Client<C> {
 
 /// An operation that can be sent, for a call.
 pub(crate) struct Request<T> {
-    bytes: Bytes,
+    asked: Call,
     how: How,
     call: Completion<T>,
     /// The error of the gate if it had no room.
@@ -34,7 +33,7 @@ pub(crate) struct Request<T> {
 }
 
 impl<T: 'static> Request<T> {
-    /// See [`Backend::submit_unless_lost`].
+    /// See [`Connection::submit_unless_lost`].
     pub(crate) fn unless_lost(self, premise: Option<Premise>) -> Self {
         Self { premise, ..self }
     }
@@ -46,10 +45,10 @@ impl<T: 'static> Request<T> {
 }
 
 impl<C: Backend> Client<C> {
-    pub(super) fn new(backend: C, mode: Mode) -> Self {
-        let (backend, timer) = (Arc::new(backend), Arc::<Timer>::default());
-        let watch = Arc::new(ThreadWatch::new(&backend, &timer));
-        Self { backend, mode, gate: Arc::default(), timer, watch }
+    pub(super) fn new(connection: Connection<C>, mode: Mode) -> Self {
+        let timer = Arc::<Timer>::default();
+        let watch = Arc::new(ThreadWatch::new(&connection, &timer));
+        Self { connection, mode, gate: Arc::default(), timer, watch }
     }
 
     /// Ends `call` with EINTR soon after `thread`, which waits for it, was killed.
@@ -74,8 +73,8 @@ impl<C: Backend> Client<C> {
         self.send(self.prepare(who, operation, call), next);
     }
 
-    /// Encodes an operation and takes a permit for its call, unless the call has one. A request
-    /// that is deferred between this and [`Client::send`] occupies memory, so it counts already.
+    /// Takes a permit for the call of an operation, unless the call has one. A request that is
+    /// deferred between this and [`Client::send`] occupies memory, so it counts already.
     pub(crate) fn prepare<T: 'static>(
         &self,
         who: Credentials,
@@ -83,33 +82,42 @@ impl<C: Backend> Client<C> {
         mut call: Completion<T>,
     ) -> Request<T> {
         let how = self.mode.how(&operation);
-        let bytes = wire::encode(who, operation);
+        let asked = Call { credentials: who, operation };
         let admitted = if call.has_permit() {
             Ok(())
         } else {
-            self.gate.enter(bytes.len()).map(|permit| call.set_permit(Some(permit)))
+            self.gate.enter(asked.encoded_len()).map(|permit| call.set_permit(Some(permit)))
         };
-        Request { bytes, how, call, admitted, premise: None }
+        Request { asked, how, call, admitted, premise: None }
     }
 
     /// Whether the answer to this read is cached.
     pub(crate) fn knows(&self, who: &Credentials, operation: &Operation) -> bool {
-        self.backend.knows(&wire::encode(who.clone(), operation.clone()))
+        self.connection.knows(&Call { credentials: who.clone(), operation: operation.clone() })
     }
 
-    /// See [`Backend::tell_lost`].
+    /// See [`Connection::cached_contents`].
+    pub(crate) fn cached_contents(
+        &self,
+        who: &Credentials,
+        range: (Ino, u64, u32),
+    ) -> Option<Bytes> {
+        self.connection.cached_contents(who, range)
+    }
+
+    /// See [`Connection::tell_lost`].
     pub(crate) fn tell_lost(&self, ino: Ino) -> bool {
-        self.backend.tell_lost(ino)
+        self.connection.tell_lost(ino)
     }
 
-    /// See [`Backend::losses`].
+    /// See [`Connection::losses`].
     pub(crate) fn losses(&self, ino: Ino) -> u64 {
-        self.backend.losses(ino)
+        self.connection.losses(ino)
     }
 
     /// Whether reads of a file are answered by this mount.
     pub(crate) fn owns(&self, ino: Ino) -> bool {
-        self.backend.owns(ino)
+        self.connection.owns(ino)
     }
 
     /// Sends what [`Client::prepare`] returned.
@@ -118,7 +126,7 @@ impl<C: Backend> Client<C> {
         request: Request<T>,
         next: impl FnOnce(Completion<T>, Result<A, Error>) + Send + 'static,
     ) {
-        let Request { bytes, how, call, admitted, premise } = request;
+        let Request { asked, how, call, admitted, premise } = request;
         if let Err(full) = admitted {
             return next(call, Err(full));
         }
@@ -127,20 +135,23 @@ impl<C: Backend> Client<C> {
             return next(call, Err(Error::INTR));
         }
         let caller = call.watched();
-        let done = unnested(move |result| next(call, wire::decode(result)));
+        let done = move |result| next(call, wire::answer(result));
         let ticket = match &premise {
-            Some(premise) => self.backend.submit_unless_lost(bytes, premise, done),
-            None => self.backend.submit(bytes, how, done),
+            Some(premise) => {
+                let holds = |losses| premise.holds(losses);
+                self.connection.submit_unless_lost(asked, (premise.ino, holds), done)
+            }
+            None => self.connection.submit(asked, how, done),
         };
         // The process may have been killed before there was a ticket to withdraw.
         if caller.upgrade().is_some_and(|caller| !caller.sent(ticket)) {
-            self.backend.withdraw(ticket);
+            self.connection.withdraw(ticket);
         }
     }
 
     /// Calls `next` once everything that was acknowledged is at the replicas.
     pub(crate) fn flush(&self, ino: Ino, next: impl FnOnce(Result<(), Error>) + Send + 'static) {
-        self.backend.flush(ino, unnested(move |flushed| next(wire::decode(flushed))));
+        self.connection.flush(ino, move |flushed| next(wire::answer(flushed)));
     }
 
     /// Sends an operation of the mount itself. It is not withdrawn when a process is killed, and
@@ -152,8 +163,8 @@ impl<C: Backend> Client<C> {
         next: impl FnOnce(Result<A, Error>) + Send + 'static,
     ) {
         let how = self.mode.how(&operation);
-        let done = unnested(move |result| next(wire::decode(result)));
-        self.backend.submit(wire::encode(who, operation), how, done);
+        let done = move |result| next(wire::answer(result));
+        self.connection.submit(Call { credentials: who, operation }, how, done);
     }
 
     /// Sends a read for its effect on atime. `next` is called when that is over, whatever the
@@ -165,7 +176,7 @@ impl<C: Backend> Client<C> {
         next: impl FnOnce() + Send + 'static,
     ) {
         let how = self.mode.how(&read);
-        self.backend.submit(wire::encode(who, read), how, unnested(move |_| next()));
+        self.connection.submit(Call { credentials: who, operation: read }, how, move |_| next());
     }
 
     /// Calls `action` after `pause`, unless `owner` is gone by then.

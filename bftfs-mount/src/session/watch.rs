@@ -16,9 +16,9 @@ use std::time::{Duration, Instant};
 
 use parking_lot::{Mutex, MutexGuard};
 
-use super::Backend;
 use super::signals::{self, Attention};
 use super::timer::{Action, Ticket, Timer};
+use super::{Backend, Connection};
 
 /// The age at which a call is late. Most are answered earlier, and their threads are never looked
 /// at.
@@ -43,7 +43,7 @@ pub(super) trait Watched: Send + Sync {
 
 /// Calls without an answer.
 pub(super) struct ThreadWatch<C> {
-    backend: Arc<C>,
+    connection: Connection<C>,
     timer: Arc<Timer>,
     table: Mutex<Table>,
 }
@@ -120,8 +120,8 @@ impl Watched for Interruption {
 }
 
 impl<C: Backend> ThreadWatch<C> {
-    pub(super) fn new(backend: &Arc<C>, timer: &Arc<Timer>) -> Self {
-        Self { backend: Arc::clone(backend), timer: Arc::clone(timer), table: Mutex::default() }
+    pub(super) fn new(connection: &Connection<C>, timer: &Arc<Timer>) -> Self {
+        Self { connection: connection.clone(), timer: Arc::clone(timer), table: Mutex::default() }
     }
 
     fn lock(&self) -> MutexGuard<'_, Table> {
@@ -184,7 +184,7 @@ impl<C: Backend> ThreadWatch<C> {
         for Waiting { thread, call, .. } in late {
             let Some(call) = call.upgrade() else { continue };
             match threads.get(&thread) {
-                Some(Attention::End) => call.kill(&|ticket| self.backend.withdraw(ticket)),
+                Some(Attention::End) => call.kill(&|ticket| self.connection.withdraw(ticket)),
                 // A signal that was there at the last look too. One to the process may still go to
                 // another of its threads, which takes no time.
                 Some(Attention::Signal) if before.contains(&thread) => call.interrupt(),

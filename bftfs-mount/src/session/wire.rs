@@ -1,9 +1,9 @@
-//! Encodes operations and decodes their answers.
+//! The types of the answers to operations.
 
 use bftfs_fs::behind::CALL_BYTES_MAX;
 use bftfs_fs::{
     Attributes, Call, Credentials, DirectoryEntry, Ino, Lock, Operation, Outcome, Response,
-    Statistics, WRITE_BYTES_MAX, decode_outcome,
+    Statistics, WRITE_BYTES_MAX,
 };
 use bftfs_proto::client::Failure;
 use bytes::Bytes;
@@ -11,16 +11,11 @@ use tracing::warn;
 
 use super::Error;
 
-/// Encodes an operation for the cluster.
-pub(super) fn encode(credentials: Credentials, operation: Operation) -> Bytes {
-    Call { credentials, operation }.encode()
-}
-
 /// The most bytes that one write of a user can carry: the groups take room in the request, too.
 pub(crate) fn write_bytes_max(who: &Credentials) -> usize {
     /// More than the numbers of a write take.
     const NUMBERS_BYTES: usize = 64;
-    let empty = encode(who.clone(), Operation::Null).len();
+    let empty = Call { credentials: who.clone(), operation: Operation::Null }.encoded_len();
     WRITE_BYTES_MAX.min(CALL_BYTES_MAX - empty - NUMBERS_BYTES)
 }
 
@@ -212,9 +207,9 @@ impl Answer for Option<Lock> {
     }
 }
 
-/// Decodes the result of an operation; failures become error numbers.
-pub(super) fn decode<T: Answer>(result: Result<Bytes, Failure>) -> Result<T, Error> {
-    let bytes = result.map_err(|failure| match failure {
+/// The answer in the result of an operation; failures become error numbers.
+pub(super) fn answer<T: Answer>(result: Result<Outcome, Failure>) -> Result<T, Error> {
+    let outcome = result.map_err(|failure| match failure {
         Failure::Deadline => Error::TIMEDOUT,
         Failure::Refused => Error::ACCESS,
         Failure::TooManySessions => Error::USERS,
@@ -222,13 +217,6 @@ pub(super) fn decode<T: Answer>(result: Result<Bytes, Failure>) -> Result<T, Err
             warn!("request failed: {other}");
             Error::IO
         }
-    })?;
-    let outcome: Outcome = decode_outcome(&bytes).map_err(|error| {
-        warn!(
-            "a quorum of replicas sent an answer that cannot be decoded: {error}; do they run \
-             another version?"
-        );
-        Error::IO
     })?;
     let response = outcome.map_err(|errno| Error::from_raw_os_error(errno.code()))?;
     T::of(response).ok_or_else(|| {
@@ -242,20 +230,18 @@ pub(super) fn decode<T: Answer>(result: Result<Bytes, Failure>) -> Result<T, Err
 #[cfg(test)]
 mod tests {
     use super::*;
-    use bftfs_fs::{Errno, encode_outcome};
+    use bftfs_fs::Errno;
 
     #[test]
     fn answers_of_another_type_and_failures_are_errors() {
-        let answer = |outcome: Outcome| Ok(encode_outcome(&outcome));
-        assert_eq!(decode::<()>(answer(Ok(Response::Done))), Ok(()));
-        assert_eq!(decode::<()>(answer(Err(Errno::ENOTEMPTY))), Err(Error::NOTEMPTY));
-        assert_eq!(decode::<Bytes>(answer(Ok(Response::Done))), Err(Error::IO));
+        assert_eq!(answer::<()>(Ok(Ok(Response::Done))), Ok(()));
+        assert_eq!(answer::<()>(Ok(Err(Errno::ENOTEMPTY))), Err(Error::NOTEMPTY));
+        assert_eq!(answer::<Bytes>(Ok(Ok(Response::Done))), Err(Error::IO));
         let data = Bytes::from_static(b"data");
-        assert_eq!(decode::<Bytes>(answer(Ok(Response::Data(data.clone().into())))), Ok(data));
-        assert_eq!(decode::<()>(Ok(Bytes::from_static(b"\xff\xff"))), Err(Error::IO));
-        assert_eq!(decode::<()>(Err(Failure::Deadline)), Err(Error::TIMEDOUT));
-        assert_eq!(decode::<()>(Err(Failure::Refused)), Err(Error::ACCESS));
-        assert_eq!(decode::<()>(Err(Failure::TooManySessions)), Err(Error::USERS));
-        assert_eq!(decode::<()>(Err(Failure::SessionLost)), Err(Error::IO));
+        assert_eq!(answer::<Bytes>(Ok(Ok(Response::Data(data.clone().into())))), Ok(data));
+        assert_eq!(answer::<()>(Err(Failure::Deadline)), Err(Error::TIMEDOUT));
+        assert_eq!(answer::<()>(Err(Failure::Refused)), Err(Error::ACCESS));
+        assert_eq!(answer::<()>(Err(Failure::TooManySessions)), Err(Error::USERS));
+        assert_eq!(answer::<()>(Err(Failure::SessionLost)), Err(Error::IO));
     }
 }

@@ -6,8 +6,9 @@ use std::sync::{Arc, Mutex};
 use std::thread;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
+use bftfs_client::{Backend, Connection, Done, undelegated};
+use bftfs_fs::client::AnswerStore;
 use bftfs_fs::{Call, Credentials, FileSystem, Ino, Operation, SetAttributes};
-use bftfs_mount::session::{Backend, Done};
 use bftfs_proto::client::{ClientEvent, Failure, How};
 use bftfs_proto::config::OPERATION_BYTES_MAX;
 use bftfs_proto::service::{Context, Nudge, Service};
@@ -25,6 +26,11 @@ const LOST: u64 = 0;
 
 /// Called with messages that are not answers.
 type Listener = Box<dyn Fn(ClientEvent) + Send>;
+
+/// A connection to `backend` that sends every call to it.
+pub(crate) fn direct<B: Backend>(backend: B) -> Connection<B> {
+    Connection::with_backend(backend, undelegated(Duration::from_secs(86_400)))
+}
 
 /// A cluster. Each clone has a session of its own, like the mounts of several machines.
 #[derive(Debug)]
@@ -263,9 +269,15 @@ impl Backend for Double {
         0
     }
 
+    fn withdraw(&self, _: u64) {
+        // Operations that were sent are executed all the same.
+    }
+}
+
+impl AnswerStore for Double {
     /// A cache that has everything, and is never stale. Its promises end with an outage, except in
     /// tests that make their mounts themselves: these have one write behind meanwhile.
-    fn known(&self, operation: &Bytes) -> Option<Bytes> {
+    fn lookup(&self, operation: &Bytes) -> Option<Bytes> {
         if self.setting != Setting::Uncached && !self.shared.is_served() {
             return None;
         }
@@ -273,9 +285,5 @@ impl Backend for Double {
         let (session, time) = (SessionId(self.session.load(Ordering::SeqCst)), Wall(state.time));
         let context = Context { client: ClientId(1), session, time, seq: Seq(0) };
         Some(state.service.query(&state.tree, &context, operation)?.result.to_bytes())
-    }
-
-    fn withdraw(&self, _: u64) {
-        // Operations that were sent are executed all the same.
     }
 }

@@ -5,7 +5,7 @@ use std::os::unix::fs::{FileExt, MetadataExt};
 use std::process::Command;
 
 use bftfs_fs::{GROUPS_MAX, Ino};
-use bftfs_mount::session::{Backend, Behind, Mode};
+use bftfs_mount::session::{Connection, Mode};
 use rustix::fs::{OFlags, fsync};
 use rustix::io::{Errno, pwrite};
 
@@ -21,7 +21,7 @@ const EIO: &str = "error 5";
 struct Holder {
     double: Double,
     mount: Mounted,
-    behind: Behind<Double>,
+    behind: Connection<Double>,
     directory: Ino,
 }
 

@@ -2,18 +2,18 @@
 
 use std::io;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
-use std::sync::{Arc, mpsc};
 use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
 use bftfs_fs::behind::BehindSettings;
-use bftfs_fs::{Call, Credentials, Ino, Operation, ROOT, Response, decode_outcome};
+use bftfs_fs::{Call, Credentials, Ino, Operation, ROOT, Response};
 use bftfs_mount::calls::Volume;
 use bftfs_mount::fuse::Fuse;
 use bftfs_mount::mountpoint;
 use bftfs_mount::options::MountOptions;
-use bftfs_mount::session::{Backend, Behind, Mode};
+use bftfs_mount::session::{Connection, Mode};
 use bftfs_mount::stats::Stats;
 use bftfs_proto::client::{ClientEvent, How};
 use tempfile::TempDir;
@@ -37,9 +37,9 @@ pub(crate) struct Mounted {
     /// That directory, if it is delegated again and again, and the number of paths made in it.
     existing: Option<(Ino, AtomicU32)>,
     session: Option<JoinHandle<io::Result<()>>>,
-    behind: Behind<Double>,
+    behind: Connection<Double>,
     pub(crate) stats: Arc<Stats>,
-    pub(crate) volume: Volume<Behind<Double>>,
+    pub(crate) volume: Volume<Double>,
     pub(crate) replicas: Session,
 }
 
@@ -55,7 +55,7 @@ pub(crate) fn has_fuse() -> bool {
 }
 
 /// A new session of `double`. It writes behind if it has a time after which it sends changes.
-fn connect(double: &Double, commit_nanos: Option<u64>) -> (Behind<Double>, Session) {
+fn connect(double: &Double, commit_nanos: Option<u64>) -> (Connection<Double>, Session) {
     let double = double.clone();
     let replicas = double.session();
     let settings = BehindSettings {
@@ -64,22 +64,19 @@ fn connect(double: &Double, commit_nanos: Option<u64>) -> (Behind<Double>, Sessi
         patience_nanos: DAY_NANOS,
         bytes_max: 1 << 30,
     };
-    let behind = Behind::new(double, settings);
+    let behind = Connection::with_backend(double, settings);
     let listener = behind.clone();
-    replicas.listen(Box::new(move |news| listener.handle(news)));
+    replicas.listen(Box::new(move |news| listener.handle(&news)));
     (behind, replicas)
 }
 
 /// Has an operation ordered. `None` if it fails.
-fn order(behind: &Behind<Double>, operation: Operation) -> Option<Response> {
-    let (done, result) = mpsc::channel();
-    let call = Call { credentials: Credentials::default(), operation }.encode();
-    behind.submit(call, How::Ordered, Box::new(move |it| done.send(it).expect("the test waits")));
-    decode_outcome(&result.recv().ok()?.ok()?).ok()?.ok()
+fn order(behind: &Connection<Double>, operation: Operation) -> Option<Response> {
+    behind.call(Call { credentials: Credentials::default(), operation }, How::Ordered).ok()?.ok()
 }
 
 /// Makes the directory for the test, unless an earlier mount has.
-fn make_work(behind: &Behind<Double>) -> Option<Ino> {
+fn make_work(behind: &Connection<Double>) -> Option<Ino> {
     match order(behind, Operation::Mkdir { parent: ROOT, name: WORK.into(), mode: 0o755 })? {
         Response::Attributes(made) => Some(made.ino),
         other => panic!("mkdir returns {other:?}"),
@@ -116,7 +113,7 @@ impl Mounted {
 
     /// A mount with the default options: it caches and writes behind. It has a delegated directory
     /// `new`. Time alone sends no change, so a test can tell what a call has sent.
-    pub(crate) fn by_default(double: &Double) -> (Self, Behind<Double>) {
+    pub(crate) fn by_default(double: &Double) -> (Self, Connection<Double>) {
         let mount = Self::serve(double, Mode::Relatime, &[], Some(DAY_NANOS));
         std::fs::create_dir(mount.at("new")).expect("mkdir");
         let behind = mount.behind.clone();
@@ -161,7 +158,7 @@ impl Mounted {
             let paths = paths.fetch_add(1, Ordering::Relaxed);
             let is_due = paths < 16 || paths.is_power_of_two();
             if is_due && self.behind.owns(*work) && self.replicas.is_served() {
-                self.behind.handle(ClientEvent::Nudge(work.0.to_le_bytes().to_vec().into()));
+                self.behind.handle(&ClientEvent::Nudge(work.0.to_le_bytes().to_vec().into()));
                 self.ask_for(*work);
             }
         }

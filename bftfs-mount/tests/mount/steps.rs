@@ -2,18 +2,22 @@
 //! directory.
 
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::mpsc;
+use std::sync::{Arc, OnceLock, mpsc};
+use std::time::Duration;
 
+use bftfs_client::{Backend, Connection, Done, undelegated};
+use bftfs_fs::behind::BehindSettings;
+use bftfs_fs::client::AnswerStore;
 use bftfs_fs::{
-    Allocation, Attributes, Call, Ino, Operation, Response, SetAttributes, Sought, access,
-    encode_outcome,
+    Allocation, Attributes, Call, Credentials, Ino, Operation, Response, SetAttributes, Sought,
+    access, encode_outcome,
 };
 use bftfs_mount::calls::{OpenHow, Requester, Volume};
-use bftfs_mount::session::{Backend, Completion, Done, Error, Mode};
+use bftfs_mount::session::{Completion, Error, Mode};
 use bftfs_proto::client::How;
 use bytes::Bytes;
 
-use crate::double::Double;
+use crate::double::{Double, direct};
 
 const ROOT: Requester = Requester { pid: 0, uid: 0, gid: 0 };
 /// The size of the file. No stack has room for a frame for each of its bytes.
@@ -26,27 +30,56 @@ struct Bytewise {
     /// The operations so far, and after how many the file loses changes.
     steps: AtomicU64,
     lost_after: u64,
+    connection: Arc<OnceLock<Connection<Self>>>,
+}
+
+impl Bytewise {
+    /// Has a change of the file's number acknowledged in a delegation, and given up.
+    fn lose(&self, then: impl FnOnce() + Send + 'static) {
+        let connection = self.connection.get().expect("it is connected").clone();
+        let call = |operation| Call { credentials: Credentials::default(), operation };
+        let mkdir = call(Operation::Mkdir { parent: Ino(1), name: "d".into(), mode: 0o755 });
+        let set = SetAttributes { mode: Some(0o700), ..SetAttributes::default() };
+        let chmod = call(Operation::Setattr { ino: self.file.ino, set, open: false });
+        connection.clone().submit(mkdir, How::Ordered, move |_| {
+            connection.submit(chmod, How::Ordered, drop);
+            connection.abandon();
+            assert_eq!(connection.status().lost, 1);
+            then();
+        });
+    }
+}
+
+impl AnswerStore for Bytewise {
+    /// Every delegation stands.
+    fn lookup(&self, _: &Bytes) -> Option<Bytes> {
+        Some(encode_outcome(&Ok(Response::Done)))
+    }
 }
 
 impl Backend for Bytewise {
     fn submit(&self, operation: Bytes, _: How, done: Done) -> u64 {
-        self.steps.fetch_add(1, Ordering::SeqCst);
         let operation = Call::decode(&operation).expect("a call").operation;
         let response = if let Operation::Seek { offset, .. } | Operation::Allocate { offset, .. } =
             operation
         {
             if offset < SIZE { Response::Reached(offset + 1) } else { Response::Found(offset) }
+        } else if operation == Operation::Budget {
+            Response::Budget { bytes: 1 << 20, changes: 9, time: self.file.ctime }
+        } else if let Operation::MkdirDelegated { .. } = operation {
+            Response::Delegated { attributes: self.file, last: Ino(1 << 20) }
         } else {
             let cut = u64::from(matches!(operation, Operation::Setattr { .. }));
             let size = self.size.fetch_sub(cut, Ordering::SeqCst) - cut;
             Response::Attributes(Attributes { size, ..self.file })
         };
-        done(Ok(encode_outcome(&Ok(response))));
+        let answer = move || done(Ok(encode_outcome(&Ok(response))));
+        if self.steps.fetch_add(1, Ordering::SeqCst) == self.lost_after {
+            self.lose(answer);
+        } else {
+            answer();
+        }
         0
-    }
-
-    fn losses(&self, _: Ino) -> u64 {
-        u64::from(self.steps.load(Ordering::SeqCst) > self.lost_after)
     }
 
     fn withdraw(&self, _: u64) {}
@@ -60,10 +93,19 @@ fn call<T: Send + 'static>(begin: impl FnOnce(Completion<T>)) -> Result<T, Error
 
 /// The file, open: its volume, number and handle.
 fn open(lost_after: u64) -> (Volume<Bytewise>, u64, u64) {
-    let real = Volume::new(Double::default(), Mode::RoLookup);
+    let real = Volume::new(direct(Double::default()), Mode::RoLookup);
     let file = call(|then| real.mknod(ROOT, 1, b"f", 0o644, 0, then)).expect("mknod");
-    let bytewise = Bytewise { file, size: SIZE.into(), steps: 0.into(), lost_after };
-    let volume = Volume::new(bytewise, Mode::RoLookup);
+    let (size, steps, shared) = (SIZE.into(), 0.into(), Arc::<OnceLock<_>>::default());
+    let bytewise = Bytewise { file, size, steps, lost_after, connection: Arc::clone(&shared) };
+    let (commit_nanos, bytes_max) = (1 << 50, u64::MAX);
+    let settings = BehindSettings {
+        delegates: true,
+        commit_nanos,
+        bytes_max,
+        ..undelegated(Duration::from_secs(86_400))
+    };
+    let connection = shared.get_or_init(|| Connection::with_backend(bytewise, settings));
+    let volume = Volume::new(connection.clone(), Mode::RoLookup);
     let how = OpenHow { mask: access::READ | access::WRITE, ..OpenHow::default() };
     let handle = call(|then| volume.open(ROOT, file.ino.0, how, then)).expect("open");
     (volume, file.ino.0, handle)

@@ -8,7 +8,6 @@ use std::thread;
 use std::time::Duration;
 
 use bftfs_fs::Ino;
-use bftfs_mount::session::Backend;
 use rustix::fs::{FallocateFlags, OFlags, copy_file_range, fallocate, ftruncate};
 use rustix::io::{Errno, ReadWriteFlags, pwrite, pwritev2};
 

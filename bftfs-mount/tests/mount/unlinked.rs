@@ -10,7 +10,7 @@ use bftfs_fs::access;
 use bftfs_mount::calls::{OpenHow, Requester, Volume};
 use bftfs_mount::session::{Completion, Error, Mode};
 
-use crate::double::Double;
+use crate::double::{Double, direct};
 use crate::kernel::eventually;
 use crate::mounted::{Mounted, has_fuse};
 use crate::setting::{Setting, in_every_setting};
@@ -146,7 +146,7 @@ fn a_file_opened_while_another_mount_unlinks_it_is_kept_or_stale() {
         call(|then| volume.session().keep(Duration::from_secs(1000), then)).expect("renewed");
         thread::sleep(4 * RENEWAL);
     };
-    let [here, there] = [(); 2].map(|()| Volume::new(double.clone(), Mode::RoLookup));
+    let [here, there] = [(); 2].map(|()| Volume::new(direct(double.clone()), Mode::RoLookup));
     renew(&here);
     renew(&there);
     let (file, handle) = call(|then| here.create(ROOT, 1, b"f", 0o644, how, then)).expect("create");

@@ -7,13 +7,15 @@ use std::sync::{Arc, Mutex};
 use std::thread;
 use std::time::{Duration, Instant};
 
+use bftfs_client::{Backend, Done};
+use bftfs_fs::client::AnswerStore;
 use bftfs_fs::{Call, Ino, Operation, Response, SetAttributes, Sought, access};
 use bftfs_mount::calls::{OpenHow, Requester, Volume, WriteTo};
-use bftfs_mount::session::{Backend, Completion, Done, Error, Mode};
+use bftfs_mount::session::{Completion, Error, Mode};
 use bftfs_proto::client::{ClientEvent, Failure, How};
 use bytes::Bytes;
 
-use crate::double::Double;
+use crate::double::{Double, direct};
 use crate::kernel::eventually;
 
 const ROOT: Requester = Requester { pid: 0, uid: 0, gid: 0 };
@@ -44,6 +46,8 @@ impl std::fmt::Debug for Queue {
     }
 }
 
+impl AnswerStore for Held {}
+
 impl Backend for Held {
     fn submit(&self, operation: Bytes, how: How, done: Done) -> u64 {
         let mut queue = self.queue.lock().expect("lock");
@@ -66,7 +70,7 @@ impl Backend for Held {
 impl Held {
     fn new() -> (Self, Volume<Self>) {
         let held = Self { double: Arc::default(), queue: Arc::default() };
-        (held.clone(), Volume::new(held, Mode::RoLookup))
+        (held.clone(), Volume::new(direct(held), Mode::RoLookup))
     }
 
     fn hold(&self, holding: bool) {
@@ -351,7 +355,7 @@ fn unknown_handles_and_invalid_arguments_are_refused() {
 fn a_listing_is_read_ahead_and_read_again_after_a_rewind() {
     for mode in [Mode::Strict, Mode::RoLookup] {
         let double = Double::default();
-        let volume = Volume::new(double.clone(), mode);
+        let volume = Volume::new(direct(double.clone()), mode);
         for i in 0..3000 {
             let name = format!("{i:016}");
             call(|then| volume.mknod(ROOT, 1, name.as_bytes(), 0o644, 0, then)).expect("mknod");

@@ -1,26 +1,36 @@
-//! Actions to do later, on one thread that sleeps in between.
+//! Actions to do later, on one thread that sleeps in between. The mount uses it, too: it is
+//! no part of the library, and any release may change it.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
+use std::fmt;
+use std::sync::Arc;
 use std::thread;
 use std::time::{Duration, Instant};
 
+use parking_lot::{Condvar, Mutex, MutexGuard};
+
 /// Something to do later.
-pub(super) type Action = Box<dyn FnOnce() + Send>;
+pub type Action = Box<dyn FnOnce() + Send>;
 
 /// Calls actions when they are due, one after the other. None may block for long. Dropping the
 /// timer drops the actions that are not due yet.
-pub(super) struct Timer {
+pub struct Timer {
     shared: Arc<Shared>,
+}
+
+impl fmt::Debug for Timer {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Timer").finish_non_exhaustive()
+    }
 }
 
 /// Names an action.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct Ticket(Instant, u64);
+pub struct Ticket(Instant, u64);
 
 impl Ticket {
     /// When the action is due.
-    pub(super) fn due(self) -> Instant {
+    pub fn due(self) -> Instant {
         self.0
     }
 }
@@ -49,7 +59,7 @@ impl Default for Timer {
 
 impl Drop for Timer {
     fn drop(&mut self) {
-        let mut plan = self.shared.lock();
+        let mut plan = self.shared.plan.lock();
         plan.ended = true;
         let actions = std::mem::take(&mut plan.actions);
         drop(plan);
@@ -62,7 +72,7 @@ impl Drop for Timer {
 impl Timer {
     /// Calls `action` after `pause`, unless `owner` is gone by then. The owner often owns the
     /// timer, so the action must not own it.
-    pub(super) fn later<T: Send + Sync + 'static>(
+    pub fn later<T: Send + Sync + 'static>(
         &self,
         owner: &Arc<T>,
         pause: Duration,
@@ -78,7 +88,7 @@ impl Timer {
     }
 
     fn after(&self, pause: Duration, action: Action) -> Ticket {
-        let mut plan = self.shared.lock();
+        let mut plan = self.shared.plan.lock();
         plan.last += 1;
         let ticket = Ticket(Instant::now() + pause, plan.last);
         plan.actions.insert(ticket, action);
@@ -88,34 +98,25 @@ impl Timer {
     }
 
     /// Cancels an action and returns it, unless it was called already.
-    pub(super) fn take(&self, ticket: Ticket) -> Option<Action> {
-        self.shared.lock().actions.remove(&ticket)
+    pub fn take(&self, ticket: Ticket) -> Option<Action> {
+        self.shared.plan.lock().actions.remove(&ticket)
     }
 }
 
 impl Shared {
-    fn lock(&self) -> MutexGuard<'_, Plan> {
-        self.plan.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     fn run(&self) {
-        let mut plan = self.lock();
+        let mut plan = self.plan.lock();
         while !plan.ended {
-            let now = Instant::now();
-            let next = plan.actions.keys().next().copied();
-            plan = match next {
-                None => self.changed.wait(plan).unwrap_or_else(PoisonError::into_inner),
-                Some(Ticket(due, _)) if due > now => {
-                    let woken = self.changed.wait_timeout(plan, due - now);
-                    woken.unwrap_or_else(PoisonError::into_inner).0
+            match plan.actions.keys().next().copied() {
+                None => self.changed.wait(&mut plan),
+                Some(Ticket(due, _)) if due > Instant::now() => {
+                    self.changed.wait_until(&mut plan, due);
                 }
                 Some(ticket) => {
                     let action = plan.actions.remove(&ticket);
-                    drop(plan);
-                    action.into_iter().for_each(|action| action());
-                    self.lock()
+                    MutexGuard::unlocked(&mut plan, || action.into_iter().for_each(|it| it()));
                 }
-            };
+            }
         }
     }
 }

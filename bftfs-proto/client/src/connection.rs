@@ -1,0 +1,371 @@
+//! Drives a [`FileClient`] for any number of threads.
+
+use std::collections::HashMap;
+use std::fmt;
+use std::sync::{Arc, mpsc};
+use std::time::{Duration, Instant};
+
+use bftfs_fs::behind::{BehindSettings, BehindStatus, Rescue};
+use bftfs_fs::client::{FileClient, FileOutput};
+use bftfs_fs::{Call, Credentials, Errno, Ino, Outcome};
+use bftfs_net::{ClientHandle, Clock};
+use bftfs_proto::client::{ClientEvent, Failure, How};
+use bftfs_proto::types::Mono;
+use bytes::Bytes;
+use parking_lot::{Mutex, MutexGuard};
+use tracing::{error, warn};
+
+use crate::backend::{Backend, Done, Replicas};
+use crate::timer::Timer;
+use crate::unnested::unnested;
+
+/// The pause between two looks whether everything was returned before the end.
+const LEAVE_PAUSE: Duration = Duration::from_millis(5);
+
+/// Called with what the replicas say without being asked.
+pub type EventListener = Box<dyn Fn(ClientEvent) + Send + Sync>;
+
+/// What waits for the result of a call.
+type Caller = Box<dyn FnOnce(Result<Outcome, Failure>) + Send>;
+
+/// Settings with which every change is at the replicas when its call ends. A call waits so long
+/// for replicas that do not answer.
+#[must_use]
+pub fn undelegated(patience: Duration) -> BehindSettings {
+    let patience_nanos = u64::try_from(patience.as_nanos()).unwrap_or(u64::MAX);
+    BehindSettings { delegates: false, commit_nanos: 0, patience_nanos, bytes_max: 0 }
+}
+
+/// One session with the replicas, for calls on files. Clones share everything.
+///
+/// Callbacks run on the caller's thread if the outcome is known at once, and otherwise on a thread
+/// of the connection. They may submit further calls, but must not block.
+pub struct Connection<B = Replicas> {
+    shared: Arc<Shared<B>>,
+}
+
+struct Shared<B> {
+    backend: B,
+    clock: Clock,
+    state: Mutex<State>,
+    listener: Mutex<Option<Arc<EventListener>>>,
+    timer: Timer,
+}
+
+struct State {
+    files: FileClient,
+    last_ticket: u64,
+    /// By ticket.
+    callers: HashMap<u64, Caller>,
+    /// The backend's tickets for requests under way.
+    sent: HashMap<u64, u64>,
+    /// When the timer calls next.
+    planned: Option<Mono>,
+    /// Takes what is left of lost changes.
+    rescuer: Option<Box<dyn Fn(Box<Rescue>) + Send>>,
+}
+
+impl<B> Clone for Connection<B> {
+    fn clone(&self) -> Self {
+        Self { shared: Arc::clone(&self.shared) }
+    }
+}
+
+impl<B> fmt::Debug for Connection<B> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Connection").finish_non_exhaustive()
+    }
+}
+
+impl Connection {
+    /// Uses the session of `client`, and becomes its listener. A request fails after `timeout`.
+    /// Changes are sent later only if `settings` delegate and `client` has a cache.
+    #[must_use]
+    pub fn new(client: &ClientHandle, timeout: Duration, settings: BehindSettings) -> Self {
+        let connection = Self::with_backend(Replicas { client: client.clone(), timeout }, settings);
+        // Otherwise the client would keep itself from being dropped.
+        let shared = Arc::downgrade(&connection.shared);
+        client.listen(Box::new(move |event| {
+            if let Some(shared) = shared.upgrade() {
+                Self { shared }.handle(&event);
+            }
+        }));
+        connection
+    }
+}
+
+impl<B: Backend> Connection<B> {
+    /// Stands before `backend`, whose events must be passed to [`Self::handle`].
+    #[must_use]
+    pub fn with_backend(backend: B, settings: BehindSettings) -> Self {
+        let state = State {
+            files: FileClient::new(settings),
+            last_ticket: 0,
+            callers: HashMap::new(),
+            sent: HashMap::new(),
+            planned: None,
+            rescuer: None,
+        };
+        let shared = Shared {
+            backend,
+            clock: Clock::default(),
+            state: Mutex::new(state),
+            listener: Mutex::default(),
+            timer: Timer::default(),
+        };
+        Self { shared: Arc::new(shared) }
+    }
+
+    /// Has a call executed as `how` says, and returns a ticket for [`Self::withdraw`] at once.
+    pub fn submit(
+        &self,
+        call: Call,
+        how: How,
+        done: impl FnOnce(Result<Outcome, Failure>) + Send + 'static,
+    ) -> u64 {
+        self.shared.submit(self.shared.state.lock(), (call, how), done)
+    }
+
+    /// Submits a change if `may` agrees, which is given the [`Self::losses`] of a file. Otherwise
+    /// the outcome is EIO. No loss comes between the two.
+    pub fn submit_unless_lost(
+        &self,
+        call: Call,
+        (ino, may): (Ino, impl FnOnce(u64) -> bool),
+        done: impl FnOnce(Result<Outcome, Failure>) + Send + 'static,
+    ) -> u64 {
+        let mut state = self.shared.state.lock();
+        if may(state.files.losses(ino)) {
+            return self.shared.submit(state, (call, How::Ordered), done);
+        }
+        drop(state);
+        unnested(move || done(Ok(Err(Errno::EIO))));
+        // No call has it.
+        0
+    }
+
+    /// Submits a call and waits for its outcome. Not for callbacks.
+    ///
+    /// # Errors
+    /// Why the replicas gave none.
+    pub fn call(&self, call: Call, how: How) -> Result<Outcome, Failure> {
+        let (done, result) = mpsc::channel();
+        self.submit(call, how, move |result| drop(done.send(result)));
+        result.recv().unwrap_or(Err(Failure::Deadline))
+    }
+
+    /// Calls `done` once everything that was acknowledged is at the replicas. The outcome is EIO if
+    /// changes of `ino` were lost, or if any are lost meanwhile.
+    pub fn flush(&self, ino: Ino, done: impl FnOnce(Result<Outcome, Failure>) + Send + 'static) {
+        let mut state = self.shared.state.lock();
+        let ticket = state.next_ticket();
+        state.callers.insert(ticket, Box::new(done));
+        state.files.flush(self.shared.now(), ticket, ino);
+        self.shared.act(state);
+    }
+
+    /// Ends the call with this ticket as if its deadline had passed.
+    pub fn withdraw(&self, ticket: u64) {
+        self.shared.step(|files, _, _| files.withdraw(ticket));
+    }
+
+    /// See [`FileClient::cached_contents`].
+    #[must_use]
+    pub fn cached_contents(&self, who: &Credentials, range: (Ino, u64, u32)) -> Option<Bytes> {
+        self.shared.state.lock().files.cached_contents(who, range, &self.shared.backend)
+    }
+
+    /// Whether a read of names or attributes needs no replicas.
+    #[must_use]
+    pub fn knows(&self, call: &Call) -> bool {
+        self.shared.state.lock().files.knows(call, &self.shared.backend)
+    }
+
+    /// Whether reads of a file are answered here, so that asking for more than needed costs time.
+    #[must_use]
+    pub fn owns(&self, ino: Ino) -> bool {
+        self.shared.state.lock().files.owns(ino)
+    }
+
+    /// Whether acknowledged changes of a file were lost, and nobody was told yet.
+    #[must_use]
+    pub fn tell_lost(&self, ino: Ino) -> bool {
+        self.shared.state.lock().files.tell_lost(ino)
+    }
+
+    /// How often acknowledged changes of a file were lost; for the root, of any file.
+    #[must_use]
+    pub fn losses(&self, ino: Ino) -> u64 {
+        self.shared.state.lock().files.losses(ino)
+    }
+
+    /// The status for operators.
+    #[must_use]
+    pub fn status(&self) -> BehindStatus {
+        self.shared.state.lock().files.status()
+    }
+
+    /// Passes on what the replicas say to `listener` from now on.
+    pub fn listen(&self, listener: EventListener) {
+        *self.shared.listener.lock() = Some(Arc::new(listener));
+    }
+
+    /// Passes what is left of lost changes to `rescuer` from now on, before the status counts them.
+    /// All calls wait meanwhile.
+    pub fn rescue_with(&self, rescuer: impl Fn(Box<Rescue>) + Send + 'static) {
+        self.shared.state.lock().rescuer = Some(Box::new(rescuer));
+    }
+
+    /// Handles a message that the replicas sent without a request.
+    pub fn handle(&self, event: &ClientEvent) {
+        self.shared.tell(event.clone());
+        self.shared.step(|files, now, cache| files.handle(now, event, cache));
+    }
+
+    /// Sends everything and returns all delegations; false if that takes longer than `timeout`.
+    #[must_use]
+    pub fn leave(&self, timeout: Duration) -> bool {
+        let began = Instant::now();
+        self.shared.step(|files, now, _| files.leave(now));
+        loop {
+            let BehindStatus { delegations, unsent, .. } = self.status();
+            if delegations == 0 && unsent == 0 {
+                return true;
+            }
+            if began.elapsed() >= timeout {
+                return false;
+            }
+            std::thread::sleep(LEAVE_PAUSE);
+        }
+    }
+
+    /// Gives up what the replicas have not confirmed: it is lost.
+    pub fn abandon(&self) {
+        self.shared.step(FileClient::abandon);
+    }
+}
+
+impl State {
+    fn next_ticket(&mut self) -> u64 {
+        self.last_ticket += 1;
+        self.last_ticket
+    }
+}
+
+impl<B: Backend> Shared<B> {
+    fn now(&self) -> Mono {
+        self.clock.now().mono
+    }
+
+    fn tell(&self, event: ClientEvent) {
+        let listener = self.listener.lock().clone();
+        if let Some(listener) = listener {
+            listener(event);
+        }
+    }
+
+    fn submit(
+        self: &Arc<Self>,
+        mut state: MutexGuard<'_, State>,
+        call: (Call, How),
+        done: impl FnOnce(Result<Outcome, Failure>) + Send + 'static,
+    ) -> u64 {
+        let ticket = state.next_ticket();
+        if let Some(outcome) = state.files.submit(self.clock.now(), ticket, call, &self.backend) {
+            self.act(state);
+            unnested(move || done(Ok(outcome)));
+        } else {
+            state.callers.insert(ticket, Box::new(done));
+            self.act(state);
+        }
+        ticket
+    }
+
+    fn step(self: &Arc<Self>, input: impl FnOnce(&mut FileClient, Mono, &B)) {
+        let mut state = self.state.lock();
+        input(&mut state.files, self.now(), &self.backend);
+        self.act(state);
+    }
+
+    /// Carries out the outputs, without the lock: callbacks may submit further calls.
+    fn act(self: &Arc<Self>, mut state: MutexGuard<'_, State>) {
+        self.plan(&mut state);
+        let (mut sends, mut withdrawn) = (Vec::new(), Vec::new());
+        let (mut late, mut done) = (Vec::new(), Vec::new());
+        while let Some(output) = state.files.poll_output() {
+            match output {
+                FileOutput::Send { request, operation, how, needs_answer } => {
+                    sends.push((request, operation, how, needs_answer));
+                }
+                FileOutput::Withdraw(request) => {
+                    withdrawn.extend(state.sent.get(&request).copied());
+                }
+                FileOutput::Complete { ticket, result } => {
+                    done.extend(state.callers.remove(&ticket).map(|caller| (caller, result)));
+                }
+                FileOutput::Late(result) => late.push(result),
+                FileOutput::Rescue(rescue) => {
+                    if let Some(rescuer) = &state.rescuer {
+                        rescuer(rescue);
+                    }
+                }
+                FileOutput::Undecodable => warn!(
+                    "a quorum of replicas sent an answer that cannot be decoded; do they run \
+                     another version?"
+                ),
+                FileOutput::Lost { name, changes } => error!(
+                    "lost {changes} changes in the directory {:?}: the replicas did not confirm \
+                     them in time, refused them, or gave the directory to others. While the mount \
+                     runs, programs that use its files get EIO",
+                    String::from_utf8_lossy(&name)
+                ),
+            }
+        }
+        drop(state);
+        for (request, operation, how, needs_answer) in sends {
+            self.send(request, operation, how, needs_answer);
+        }
+        late.into_iter().for_each(|result| self.tell(ClientEvent::Late(result)));
+        done.into_iter().for_each(|(caller, result)| unnested(move || caller(result)));
+        withdrawn.into_iter().for_each(|ticket| self.backend.withdraw(ticket));
+    }
+
+    fn send(self: &Arc<Self>, request: u64, operation: Bytes, how: How, needs_answer: bool) {
+        let shared = Arc::clone(self);
+        let done: Done = Box::new(move |result| unnested(move || shared.answered(request, result)));
+        let ticket = if needs_answer {
+            self.backend.submit_without_deadline(operation, done)
+        } else {
+            self.backend.submit(operation, how, done)
+        };
+        let mut state = self.state.lock();
+        if state.files.is_under_way(request) {
+            state.sent.insert(request, ticket);
+        }
+        if state.files.is_void(request) {
+            drop(state);
+            self.backend.withdraw(ticket);
+        }
+    }
+
+    fn answered(self: &Arc<Self>, request: u64, result: Result<Bytes, Failure>) {
+        let mut state = self.state.lock();
+        state.sent.remove(&request);
+        state.files.answered(self.now(), request, result, &self.backend);
+        self.act(state);
+    }
+
+    /// Has the timer call when something is due.
+    fn plan(self: &Arc<Self>, state: &mut State) {
+        let Some(due) = state.files.poll_timeout() else { return };
+        if state.planned.is_some_and(|planned| planned <= due) {
+            return;
+        }
+        state.planned = Some(due);
+        let pause = Duration::from_nanos(due.0.saturating_sub(self.now().0));
+        self.timer.later(self, pause, move |shared| {
+            shared.state.lock().planned.take_if(|planned| *planned == due);
+            shared.step(FileClient::on_timeout);
+        });
+    }
+}
