@@ -30,6 +30,8 @@ pub(crate) const GOOD_LINK: Link =
 /// The mount whose client is confined to [`SUBTREE`], in which all work is done.
 pub(crate) const CONFINED: usize = 2;
 const SUBTREE: &str = "work";
+/// The program of replicas that lie.
+pub(crate) const LIAR: &str = "bftfs-node-byzantine";
 /// Time that a process has to mount, or to send what it has and end.
 const PATIENCE: Duration = Duration::from_secs(180);
 
@@ -110,6 +112,28 @@ impl Cluster {
 
     pub(crate) fn start_replica(&self, host: &'static str) -> Result<()> {
         self.spawn(host, self.node(&["run"], host))
+    }
+
+    pub(crate) fn start_liar(&self, host: &'static str, role: &str) -> Result<()> {
+        let mut command = self.program(LIAR, &["run", "--byzantine", role]);
+        command.args(self.node(&[], host).get_args());
+        self.spawn(host, command)
+    }
+
+    /// Gives a replica a new key on its machine, as docs/operations.md says, and waits until it
+    /// votes.
+    pub(crate) fn change_key(&self, host: &'static str) -> Result<()> {
+        let id = host.trim_start_matches("replica-");
+        self.run(host, self.program("bftfs-certs", &["replica", "--dir", "keys", id]))?;
+        let mut admin = self.admin(&["--timeout", &PATIENCE.as_secs().to_string()]);
+        admin.args(["replica", "set", id, "--unchecked", "--certificate"]);
+        admin.arg(format!("keys/{host}/replica.crt"));
+        thread::scope(|scope| {
+            let set = scope.spawn(|| self.run(host, admin));
+            self.wait(host)?;
+            self.start_replica(host)?;
+            set.join().expect("it does not panic")
+        })
     }
 
     /// Mounts with the default options, in place of a dead mount if there is one.
@@ -211,6 +235,11 @@ impl Cluster {
     /// Makes the data directories with this command, and starts the replicas.
     fn format(&self, command: &[&str]) -> Result<()> {
         fs::create_dir(self.dir.join("data"))?;
+        let folders = MOUNTS.map(|host| format!("client-{host}"));
+        for folder in REPLICAS.into_iter().chain(folders.iter().map(String::as_str)) {
+            let own = self.dir.join(format!("keys/{folder}/cluster.toml"));
+            fs::copy(self.dir.join("keys/cluster.toml"), own)?;
+        }
         for host in REPLICAS {
             self.run(host, self.node(command, host))?;
         }
@@ -228,10 +257,15 @@ impl Cluster {
     }
 
     fn set_rule(&self, rule: &[&str]) -> Result<()> {
-        let mut admin = self.program("bftfs-node", &["admin"]);
-        admin.args(credentials("client-admin", "client"));
-        admin.args(["set", MOUNTS[CONFINED]]).args(rule);
+        let mut admin = self.admin(&["set", MOUNTS[CONFINED]]);
+        admin.args(rule);
         self.run("alice", admin)
+    }
+
+    fn admin(&self, arguments: &[&str]) -> Command {
+        let mut admin = self.program("bftfs-node", &["admin", "--cluster=keys/cluster.toml"]);
+        admin.args(&credentials("client-admin", "client")[1..]).args(arguments);
+        admin
     }
 
     fn node(&self, arguments: &[&str], host: &str) -> Command {
@@ -283,9 +317,10 @@ impl Cluster {
     }
 }
 
+/// Each host has a cluster file of its own, which its program keeps up to date.
 fn credentials(folder: &str, name: &str) -> [String; 3] {
     [
-        "--cluster=keys/cluster.toml".to_owned(),
+        format!("--cluster=keys/{folder}/cluster.toml"),
         format!("--cert=keys/{folder}/{name}.crt"),
         format!("--key=keys/{folder}/{name}.key"),
     ]

@@ -24,7 +24,7 @@ use bftfs_dev::{find, say};
 use clap::{Parser, Subcommand};
 
 use crate::calls::Program;
-use crate::cluster::Cluster;
+use crate::cluster::{Cluster, LIAR};
 use crate::history::{Clock, Micros, SECOND};
 use crate::report::Report;
 use crate::run::Run;
@@ -44,6 +44,9 @@ struct Cli {
     /// How long to work. The backup at the end takes some more
     #[arg(long, default_value = "3", value_name = "N", value_parser = parse_minutes)]
     minutes: Micros,
+    /// Replicas also lie, and get new keys. Needs the program bftfs-node-byzantine
+    #[arg(long)]
+    hostile: bool,
     /// The directory with bftfs-node, bftfs-mount and bftfs-certs [default: those of this build]
     #[arg(long, value_name = "DIR")]
     programs: Option<PathBuf>,
@@ -109,7 +112,7 @@ fn torture(cli: Cli) -> Result<ExitCode> {
         let _ended = io::copy(&mut io::stdin(), &mut io::sink());
         process::exit(1)
     });
-    let programs = programs(cli.programs)?;
+    let programs = programs(cli.programs, cli.hostile)?;
     let sqlite = Command::new("sqlite3").arg("-version").output();
     sqlite.context("cannot run sqlite3: apt-get install sqlite3")?;
     let seed = cli.seed.unwrap_or_else(|| fastrand::u64(..1_000_000));
@@ -123,7 +126,8 @@ fn torture(cli: Cli) -> Result<ExitCode> {
     let clock = Clock::start();
     let mut report = Report { seed, began, ..Report::default() };
     let ran = Cluster::start(&dir, &programs, clock).and_then(|cluster| {
-        let ran = Run::new(&cluster, &mut report).and_then(|mut run| run.torture(cli.minutes));
+        let ran = Run::new(&cluster, &mut report, cli.hostile)
+            .and_then(|mut run| run.torture(cli.minutes));
         let stopped = cluster.stop();
         ran.and(stopped)
     });
@@ -141,12 +145,14 @@ fn torture(cli: Cli) -> Result<ExitCode> {
     Ok(ExitCode::FAILURE)
 }
 
-fn programs(chosen: Option<PathBuf>) -> Result<PathBuf> {
+fn programs(chosen: Option<PathBuf>, hostile: bool) -> Result<PathBuf> {
     let folder = match chosen {
         Some(folder) => folder,
         None => find("bftfs-node")?.parent().map(Path::to_owned).context("it is in a folder")?,
     };
-    for name in ["bftfs-node", "bftfs-mount", "bftfs-certs"] {
+    for name in
+        ["bftfs-node", "bftfs-mount", "bftfs-certs"].into_iter().chain(hostile.then_some(LIAR))
+    {
         let found = folder.join(name).is_file();
         ensure!(found, "{} has no {name}: give a directory of built programs", folder.display());
     }

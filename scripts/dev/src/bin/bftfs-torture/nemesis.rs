@@ -79,6 +79,16 @@ impl<'a> Nemesis<'a> {
                 let _quorum = (effect == Effect::Outage).then(|| self.quorum.lock());
                 self.record(kind, fault, effect, || self.take_away(hosts, means, length_ms))
             }
+            Fault::Lie(host, role) => self.record("replica lies", fault, Effect::None, || {
+                cluster.kill(host)?;
+                cluster.start_liar(host, role)?;
+                self.pause(length_ms);
+                cluster.kill(host)?;
+                cluster.start_replica(host)
+            }),
+            Fault::NewKey(host) => {
+                self.record("replica gets a key", fault, Effect::None, || cluster.change_key(host))
+            }
         }
     }
 

@@ -5,6 +5,7 @@
 
 use std::ops::Range;
 
+use bftfs_adversary::Role;
 use fastrand::Rng;
 use serde::Serialize;
 
@@ -37,6 +38,10 @@ pub(crate) enum Fault {
     Unmount(usize),
     /// One replica, or more in an outage.
     Replicas(Vec<&'static str>, Means),
+    /// A replica plays this role of the adversary.
+    Lie(&'static str, &'static str),
+    /// A replica gets another key, which ends an epoch.
+    NewKey(&'static str),
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
@@ -49,11 +54,12 @@ pub(crate) struct Step {
 
 pub(crate) type Lane = Vec<Step>;
 
-/// The lanes of a round of this length.
-pub(crate) fn draw(random: &mut Rng, round_ms: u64) -> Vec<Lane> {
+/// The lanes of a round of this length. If it is `hostile`, replicas also lie and change.
+pub(crate) fn draw(random: &mut Rng, round_ms: u64, hostile: bool) -> Vec<Lane> {
+    let of_replicas = if hostile { hostile_fault } else { replica_fault };
     let mut lanes = vec![
         lane(random, round_ms, 4000..8000, mount_fault),
-        lane(random, round_ms, 4000..10_000, replica_fault),
+        lane(random, round_ms, 4000..10_000, of_replicas),
         lane(random, round_ms, 2000..10_000, replica_link),
     ];
     // The first trees are copied at once, one of them over the slowest uplink.
@@ -120,6 +126,16 @@ fn replica_fault(random: &mut Rng) -> (Fault, Range<u64>) {
     (Fault::Replicas(hosts, pick(random, &[Means::Stop, Means::Cut, Means::Kill])), lengths_ms)
 }
 
+fn hostile_fault(random: &mut Rng) -> (Fault, Range<u64>) {
+    let host = pick(random, &REPLICAS);
+    match random.u8(..6) {
+        0..3 => (Fault::Lie(host, pick(random, Role::ALL).name()), 10_000..30_000),
+        // It lasts until the replica votes again.
+        3 => (Fault::NewKey(host), 10_000..10_001),
+        _ => replica_fault(random),
+    }
+}
+
 fn mount_link(random: &mut Rng, host: &'static str) -> (Fault, Range<u64>) {
     // Congestion control carries about 1 / (delay × √loss). With these pairs that stays well above
     // the 1 Mbit/s of a healthy link.
@@ -142,7 +158,7 @@ mod tests {
 
     #[test]
     fn a_seed_determines_a_plan_that_fits_its_round() {
-        let plan = |seed| draw(&mut Rng::with_seed(seed), 55_000);
+        let plan = |seed| draw(&mut Rng::with_seed(seed), 55_000, seed % 2 == 1);
         assert_eq!(plan(1), plan(1));
         assert_ne!(plan(1), plan(2));
         for lane in (0..100).flat_map(plan) {

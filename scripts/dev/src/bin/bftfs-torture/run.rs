@@ -26,6 +26,8 @@ const SESSION_ROUNDS: usize = 6;
 pub(crate) struct Run<'a> {
     cluster: &'a Cluster,
     report: &'a mut Report,
+    /// Whether replicas also lie and change.
+    hostile: bool,
     /// An agent on each mount, for the work before and after the faults.
     auditors: Vec<Agent<'a>>,
     /// The calls of other agents that are not judged yet.
@@ -38,11 +40,11 @@ pub(crate) struct Run<'a> {
 }
 
 impl<'a> Run<'a> {
-    pub(crate) fn new(cluster: &'a Cluster, report: &'a mut Report) -> Result<Self> {
+    pub(crate) fn new(cluster: &'a Cluster, report: &'a mut Report, hostile: bool) -> Result<Self> {
         let auditors = (0..MOUNTS.len()).map(|mount| Agent::start(cluster, mount));
         let auditors = auditors.collect::<Result<_>>()?;
         let (calls, episodes, past) = Default::default();
-        Ok(Self { cluster, report, auditors, calls, episodes, judged: 0, past })
+        Ok(Self { cluster, report, hostile, auditors, calls, episodes, judged: 0, past })
     }
 
     /// Runs for about `length`, or until a round has a violation.
@@ -71,7 +73,7 @@ impl<'a> Run<'a> {
     }
 
     fn round(&mut self, mut random: Rng, length: Micros) -> Result<()> {
-        let lanes = plan::draw(&mut random, ROUND / 1000);
+        let lanes = plan::draw(&mut random, ROUND / 1000, self.hostile);
         self.append("plan.jsonl", &[&lanes])?;
         let round = Round::new(self.past.len() + 1, !plan::kills_a_mount(&lanes));
         round.prepare(&mut self.auditors)?;
