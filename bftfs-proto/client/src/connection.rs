@@ -154,6 +154,15 @@ impl<B: Backend> Connection<B> {
         result.recv().unwrap_or(Err(Failure::Deadline))
     }
 
+    /// As [`Self::call`]: a fast read if the operation allows that, and otherwise ordered.
+    ///
+    /// # Errors
+    /// Why the replicas gave no outcome.
+    pub fn ask(&self, call: Call) -> Result<Outcome, Failure> {
+        let how = if call.operation.effect().allows_fast_read() { How::Read } else { How::Ordered };
+        self.call(call, how)
+    }
+
     /// Calls `done` once everything that was acknowledged is at the replicas. The outcome is EIO if
     /// changes of `ino` were lost, or if any are lost meanwhile.
     pub fn flush(&self, ino: Ino, done: impl FnOnce(Result<Outcome, Failure>) + Send + 'static) {

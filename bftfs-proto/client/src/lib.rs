@@ -1,14 +1,22 @@
 //! Access to the files of a bftfs cluster from a program.
 //!
-//! A [`Connection`] takes calls from any thread. It drives a
+//! [`Files`] reads and writes by path, without FUSE and without root:
+//!
+//! ```no_run
+#![doc = include_str!("../examples/journal.rs")]
+//! ```
+//!
+//! Below it, a [`Connection`] takes calls from any thread. It drives a
 //! [`FileClient`](bftfs_fs::client::FileClient), which tries delegation, cache and replicas in
 //! turn.
 
 mod backend;
 mod connection;
+mod files;
 #[doc(hidden)]
 pub mod timer;
 mod unnested;
 
 pub use backend::{Backend, Done, Replicas};
 pub use connection::{Connection, EventListener, undelegated};
+pub use files::{Cause, ConnectError, FileError, Files};

@@ -17,6 +17,7 @@ mod histories;
 mod holder;
 mod lab;
 mod liars;
+mod library;
 // The process that locks is the same as in the tests of the mount.
 #[path = "../../../../bftfs-mount/tests/mount/locker.rs"]
 mod locker;

@@ -1,0 +1,303 @@
+//! Files by path, for programs.
+
+mod error;
+mod paths;
+
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bftfs_fs::{
+    Attributes, Call, Credentials, DirectoryEntry, Errno, FileSystem, FileType, Ino, Operation,
+    READ_BYTES_MAX, READDIR_BYTES_MAX, RenameMode, Response, SetAttributes, Touch, WRITE_BYTES_MAX,
+    access,
+};
+use bftfs_net::{AnswerCache, ClientHandle};
+use bftfs_proto::client::How;
+use bftfs_proto::config::SESSION_NANOS;
+use bytes::Bytes;
+
+use crate::connection::{Connection, undelegated};
+use crate::timer::Timer;
+
+pub use error::{Cause, ConnectError, FileError};
+
+/// How long a request waits for a quorum.
+const TIMEOUT: Duration = Duration::from_secs(30);
+/// The memory for answers of the replicas, in bytes.
+const CACHE_BYTES: usize = 64 << 20;
+/// The interval at which the session is renewed.
+const RENEWAL: Duration = Duration::from_nanos(SESSION_NANOS / 4);
+/// Reads leave the time of last access alone.
+const TOUCH: Touch = Touch::Never;
+
+/// The files of a cluster, by path. It needs neither FUSE nor root.
+///
+/// A change is on the disks of a quorum when its call returns, and a read sees every change that
+/// has returned anywhere. Paths begin at the client's root, with or without a slash, and so do the
+/// targets of absolute symbolic links. Calls block; any number of threads may make them.
+///
+/// Clones share one session, which ends when the last is dropped. That waits for up to 2 s.
+#[derive(Clone, Debug)]
+pub struct Files {
+    session: Arc<Session>,
+    who: Credentials,
+}
+
+#[derive(Debug)]
+struct Session {
+    client: ClientHandle,
+    connection: Connection,
+    _timer: Arc<Timer>,
+}
+
+impl Drop for Session {
+    fn drop(&mut self) {
+        // On a thread of its own, since this one may belong to a runtime.
+        let close = || self.client.close_blocking();
+        std::thread::scope(|scope| drop(std::thread::Builder::new().spawn_scoped(scope, close)));
+    }
+}
+
+/// The replicas close a session that sends nothing.
+fn renew(timer: &Arc<Timer>, connection: Connection) {
+    timer.later(timer, RENEWAL, move |timer| {
+        let call = Call { credentials: Credentials::default(), operation: Operation::Null };
+        connection.submit(call, How::Ordered, drop);
+        renew(timer, connection);
+    });
+}
+
+impl Files {
+    /// Connects as the client with this certificate and key, and acts as user 0 as far as the
+    /// client's rule allows that.
+    ///
+    /// # Errors
+    /// If a file cannot be used, or no quorum of replicas answers within 30 s.
+    pub fn connect(
+        cluster: impl AsRef<Path>,
+        certificate: impl AsRef<Path>,
+        key: impl AsRef<Path>,
+    ) -> Result<Self, ConnectError> {
+        let cache =
+            AnswerCache { service: Arc::new(FileSystem::new(0, 0)), bytes_max: CACHE_BYTES };
+        let (cluster, certificate, key) = (cluster.as_ref(), certificate.as_ref(), key.as_ref());
+        let client = ClientHandle::spawn_with(cluster, certificate, key, Some(cache))?;
+        let readiness = std::thread::scope(|scope| {
+            scope.spawn(|| client.ready_blocking(TIMEOUT)).join().expect("it only waits")
+        });
+        if !readiness.is_ready() {
+            return Err(ConnectError::NoQuorum(readiness));
+        }
+        let (connection, timer) =
+            (Connection::new(&client, TIMEOUT, undelegated(TIMEOUT)), Arc::default());
+        renew(&timer, connection.clone());
+        let session = Arc::new(Session { client, connection, _timer: timer });
+        Ok(Self { session, who: Credentials::default() })
+    }
+
+    /// The same files for another user.
+    #[must_use]
+    pub fn as_user(&self, who: Credentials) -> Self {
+        Self { session: Arc::clone(&self.session), who }
+    }
+
+    /// The attributes of a file, as stat(2) gives them.
+    ///
+    /// # Errors
+    /// As stat(2), or if no quorum answers. So it is with all calls.
+    pub fn metadata(&self, path: impl AsRef<Path>) -> Result<Attributes, FileError> {
+        let path = path.as_ref();
+        self.find(path).map_err(FileError::about("examine", path))
+    }
+
+    /// The contents of a file. Each mebibyte is from one moment.
+    ///
+    /// # Errors
+    /// As open(2) and read(2). ESTALE if the file is removed meanwhile.
+    pub fn read(&self, path: impl AsRef<Path>) -> Result<Vec<u8>, FileError> {
+        self.read_at(path, 0, u64::MAX)
+    }
+
+    /// So many bytes of a file from `offset` on; fewer only at its end.
+    ///
+    /// # Errors
+    /// As [`Self::read`].
+    pub fn read_at(
+        &self,
+        path: impl AsRef<Path>,
+        offset: u64,
+        length: u64,
+    ) -> Result<Vec<u8>, FileError> {
+        let path = path.as_ref();
+        let read = || {
+            let (ino, mut contents) = (self.open(path, access::READ)?, Vec::new());
+            loop {
+                let done = contents.len() as u64;
+                let length = u32::try_from(length - done).unwrap_or(u32::MAX).min(READ_BYTES_MAX);
+                let offset = offset.saturating_add(done);
+                let read = Operation::Read { ino, offset, length, touch: TOUCH };
+                let Response::Data(data) = self.ask(read)? else { return Err(Cause::Unexpected) };
+                let data = data.to_bytes();
+                contents.extend_from_slice(&data);
+                if data.len() < READ_BYTES_MAX as usize {
+                    return Ok(contents);
+                }
+            }
+        };
+        read().map_err(FileError::about("read", path))
+    }
+
+    /// Replaces the contents of a file, or creates it with mode 644. Others may see it empty or
+    /// partly written meanwhile: to avoid that, write another file and [rename](Self::rename) it.
+    ///
+    /// # Errors
+    /// As open(2) and write(2).
+    pub fn write(&self, path: impl AsRef<Path>, data: impl AsRef<[u8]>) -> Result<(), FileError> {
+        self.put(path.as_ref(), data.as_ref(), false)
+    }
+
+    /// Adds to the end of a file, or creates it with mode 644. Up to a mebibyte is added in one
+    /// piece or not at all, whoever else appends.
+    ///
+    /// # Errors
+    /// As open(2) and write(2).
+    pub fn append(&self, path: impl AsRef<Path>, data: impl AsRef<[u8]>) -> Result<(), FileError> {
+        self.put(path.as_ref(), data.as_ref(), true)
+    }
+
+    /// The entries of a directory, without `.` and `..`.
+    ///
+    /// # Errors
+    /// As opendir(3).
+    pub fn list(&self, path: impl AsRef<Path>) -> Result<Vec<DirectoryEntry>, FileError> {
+        let path = path.as_ref();
+        let list = || {
+            let (ino, mut all) = (self.open(path, access::READ)?, Vec::<DirectoryEntry>::new());
+            loop {
+                let (cookie, bytes_max) = (all.last().map_or(0, |it| it.cookie), READDIR_BYTES_MAX);
+                let list = Operation::Readdir { ino, cookie, bytes_max, plus: false, touch: TOUCH };
+                let Response::Entries { entries, end } = self.ask(list)? else {
+                    return Err(Cause::Unexpected);
+                };
+                all.extend(entries);
+                if end {
+                    all.retain(|entry| !paths::is_dots(&entry.name));
+                    return Ok(all);
+                }
+            }
+        };
+        list().map_err(FileError::about("list", path))
+    }
+
+    /// Creates a directory with mode 755.
+    ///
+    /// # Errors
+    /// As mkdir(2).
+    pub fn create_dir(&self, path: impl AsRef<Path>) -> Result<(), FileError> {
+        let path = path.as_ref();
+        let made = self.place(path).and_then(|place| {
+            let (parent, name) = place.named(Errno::EEXIST)?;
+            self.ask(Operation::Mkdir { parent, name, mode: 0o755 })
+        });
+        made.map(drop).map_err(FileError::about("create", path))
+    }
+
+    /// Removes a name of anything but a directory.
+    ///
+    /// # Errors
+    /// As unlink(2).
+    pub fn remove_file(&self, path: impl AsRef<Path>) -> Result<(), FileError> {
+        let path = path.as_ref();
+        let removed = self.place(path).and_then(|place| {
+            let is_slashed = place.is_slashed;
+            let (parent, name) = place.named(Errno::EISDIR)?;
+            if is_slashed {
+                self.look_up_directory(parent, &name)?;
+                return Err(Errno::EISDIR.into());
+            }
+            self.ask(Operation::Unlink { parent, name, keep: false })
+        });
+        removed.map(drop).map_err(FileError::about("remove", path))
+    }
+
+    /// Removes an empty directory.
+    ///
+    /// # Errors
+    /// As rmdir(2).
+    pub fn remove_dir(&self, path: impl AsRef<Path>) -> Result<(), FileError> {
+        let path = path.as_ref();
+        let removed = self.place(path).and_then(|place| {
+            let (parent, name) = place.named(Errno::EINVAL)?;
+            self.ask(Operation::Rmdir { parent, name, keep: false })
+        });
+        removed.map(drop).map_err(FileError::about("remove", path))
+    }
+
+    /// Moves a name in one step, and replaces what has the new one.
+    ///
+    /// # Errors
+    /// As rename(2).
+    pub fn rename(&self, from: impl AsRef<Path>, to: impl AsRef<Path>) -> Result<(), FileError> {
+        let (from, to) = (from.as_ref(), to.as_ref());
+        let old = self.place(from).map_err(FileError::about("rename", from))?;
+        let new = self.place(to).map_err(FileError::about("rename to", to))?;
+        let rename = || {
+            let is_slashed = old.is_slashed || new.is_slashed;
+            let (parent, name) = old.named(Errno::EINVAL)?;
+            let (new_parent, new_name) = new.named(Errno::EINVAL)?;
+            if is_slashed {
+                self.look_up_directory(parent, &name)?;
+            }
+            let (mode, keep) = (RenameMode::Replace, false);
+            self.ask(Operation::Rename { parent, name, new_parent, new_name, mode, keep })
+        };
+        rename().map(drop).map_err(FileError::about("rename", from))
+    }
+
+    fn put(&self, path: &Path, data: &[u8], append: bool) -> Result<(), FileError> {
+        let put = || {
+            let (parent, name) = self.place_of_file(path)?;
+            let (mode, exclusive, mask, truncate) = (0o644, false, access::WRITE, !append);
+            let create = Operation::Create { parent, name, mode, exclusive, mask, truncate };
+            let Attributes { ino, mut size, .. } = self.attributes(create)?;
+            // A large file is cut in steps.
+            while truncate && size > 0 {
+                let set = SetAttributes { size: Some(0), ..SetAttributes::default() };
+                size = self.attributes(Operation::Setattr { ino, set, open: true })?.size;
+            }
+            for (offset, part) in (0..).step_by(WRITE_BYTES_MAX).zip(data.chunks(WRITE_BYTES_MAX)) {
+                let data = Bytes::copy_from_slice(part);
+                self.ask(Operation::Write { ino, offset, append, data })?;
+            }
+            Ok(())
+        };
+        put().map_err(FileError::about("write", path))
+    }
+
+    /// Finds a file and checks the rights in `mask`.
+    fn open(&self, path: &Path, mask: u8) -> Result<Ino, Cause> {
+        let ino = self.find(path)?.ino;
+        self.ask(Operation::Open { ino, mask, truncate: false }).map(|_| ino)
+    }
+
+    fn look_up(&self, parent: Ino, name: &Bytes) -> Result<Attributes, Cause> {
+        self.attributes(Operation::Lookup { parent, name: name.clone() })
+    }
+
+    fn look_up_directory(&self, parent: Ino, name: &Bytes) -> Result<(), Cause> {
+        let is_directory = self.look_up(parent, name)?.kind == FileType::Directory;
+        if is_directory { Ok(()) } else { Err(Errno::ENOTDIR.into()) }
+    }
+
+    fn attributes(&self, operation: Operation) -> Result<Attributes, Cause> {
+        let Response::Attributes(attributes) = self.ask(operation)? else {
+            return Err(Cause::Unexpected);
+        };
+        Ok(attributes)
+    }
+
+    fn ask(&self, operation: Operation) -> Result<Response, Cause> {
+        Ok(self.session.connection.ask(Call { credentials: self.who.clone(), operation })??)
+    }
+}

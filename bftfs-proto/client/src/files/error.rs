@@ -1,0 +1,64 @@
+//! What can go wrong.
+
+use std::io;
+use std::path::{Path, PathBuf};
+
+use bftfs_fs::Errno;
+use bftfs_net::client::{ClientError, Readiness};
+use bftfs_proto::client::Failure;
+
+/// Why there is no connection.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum ConnectError {
+    /// The cluster file, the certificate or the key cannot be used.
+    #[error(transparent)]
+    Client(#[from] ClientError),
+    /// Too few replicas answered.
+    #[error("no quorum: {0}")]
+    NoQuorum(Readiness),
+}
+
+/// Why a call failed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum Cause {
+    /// The file system refused it.
+    #[error(transparent)]
+    Refused(#[from] Errno),
+    /// The replicas gave no answer. A change may have been made, or may still be.
+    #[error(transparent)]
+    NoAnswer(#[from] Failure),
+    /// A quorum gave an answer of the wrong kind.
+    #[error("the replicas sent an unexpected answer; do they run another version?")]
+    Unexpected,
+}
+
+/// A call that failed.
+#[derive(Debug, thiserror::Error)]
+#[error("cannot {action} {path:?}: {cause}")]
+#[non_exhaustive]
+pub struct FileError {
+    action: &'static str,
+    /// The path that the call was given.
+    pub path: PathBuf,
+    /// Why it failed.
+    pub cause: Cause,
+}
+
+impl FileError {
+    pub(super) fn about(action: &'static str, path: &Path) -> impl FnOnce(Cause) -> Self {
+        move |cause| Self { action, path: path.to_owned(), cause }
+    }
+}
+
+impl From<FileError> for io::Error {
+    fn from(error: FileError) -> Self {
+        let kind = match error.cause {
+            Cause::Refused(errno) => Self::from_raw_os_error(errno.code()).kind(),
+            Cause::NoAnswer(Failure::Deadline) => io::ErrorKind::TimedOut,
+            Cause::NoAnswer(_) | Cause::Unexpected => io::ErrorKind::Other,
+        };
+        Self::new(kind, error)
+    }
+}
