@@ -13,16 +13,15 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use anyhow::{Context as _, anyhow, bail, ensure};
+use bftfs_client::{Connection, undelegated};
 use bftfs_fs::{
     Call, Credentials, Errno, IdRange, LEVEL, Operation, Outcome, RegisteredClient, Response, Rule,
-    decode_outcome,
 };
 use bftfs_net::cluster_file::{ClientMember, client_entry, is_client_name, parse_bytes};
 use bftfs_net::identity::Certificate;
 use bftfs_net::{ClientHandle, ClusterFile, Identity};
 use bftfs_proto::Digest;
 use bftfs_proto::auth::PublicKey;
-use bftfs_proto::client::How;
 use bftfs_proto::types::{ClientId, Principal};
 use bytes::Bytes;
 use clap::{Args, Subcommand};
@@ -173,6 +172,7 @@ struct KnownClient {
 struct Session {
     file: ClusterFile,
     client: ClientHandle,
+    connection: Connection,
     timeout: Duration,
 }
 
@@ -187,7 +187,8 @@ impl Session {
         let client = ClientHandle::spawn(cluster, certificate, key)?;
         let readiness = client.ready_blocking(timeout);
         ensure!(readiness.is_ready(), "no quorum within {timeout:?}: {readiness}");
-        Ok(Self { file, client, timeout })
+        let connection = Connection::new(&client, timeout, undelegated(timeout));
+        Ok(Self { file, client, connection, timeout })
     }
 
     /// Closes the session.
@@ -198,12 +199,10 @@ impl Session {
 
     /// Has an operation executed. An error says so if other administrators have to ask for it, too.
     fn request(&self, operation: Operation) -> anyhow::Result<Outcome> {
-        let how = if operation.effect().allows_fast_read() { How::Read } else { How::Ordered };
-        let call = encode(operation);
-        let answer = self.client.call_blocking(call.clone(), how, self.timeout)?;
-        match decode_outcome(&answer).context("the replicas run another version")? {
+        let call = Call { credentials: Credentials::default(), operation };
+        match self.connection.ask(call.clone())? {
             Ok(Response::Requested { asked, needed }) => {
-                Err(Requested { asked, needed, change: Digest::of(&call) }.into())
+                Err(Requested { asked, needed, change: Digest::of(&call.encode()) }.into())
             }
             outcome => Ok(outcome),
         }

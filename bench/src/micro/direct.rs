@@ -2,8 +2,9 @@
 
 use std::time::Duration;
 
-use anyhow::{Context as _, Result, anyhow, bail, ensure};
-use bftfs_fs::{Credentials, Operation, Outcome, ROOT, Response, decode_outcome};
+use anyhow::{Context as _, Result, bail, ensure};
+use bftfs_client::{Connection, undelegated};
+use bftfs_fs::{Credentials, Operation, Outcome, ROOT, Response};
 use bftfs_net::ClientHandle;
 use bftfs_proto::client::How;
 
@@ -57,6 +58,7 @@ impl ClientOp {
 #[derive(Debug)]
 pub(crate) struct Direct {
     client: ClientHandle,
+    connection: Connection,
     /// The replicas and this process, for their CPU time and messages.
     pub target: Target,
 }
@@ -81,19 +83,15 @@ impl Direct {
             dir: target.dir.clone(),
             backing: Box::new(backing),
         };
-        Ok(Some(Self { client, target }))
+        let connection = Connection::new(&client, DEADLINE, undelegated(DEADLINE));
+        Ok(Some(Self { client, connection, target }))
     }
 
     /// Returns the step that one thread repeats.
     pub(crate) fn step(&self, call: ClientOp) -> Step {
-        let client = self.client.clone();
-        let (operation, how) = call.operation();
-        let body = bftfs_fs::Call { credentials: Credentials::default(), operation }.encode();
-        Box::new(move |_| {
-            let outcome = client.call_blocking(body.clone(), how, DEADLINE)?;
-            let outcome = decode_outcome(&outcome).map_err(|_| anyhow!("a malformed outcome"))?;
-            call.check(&outcome)
-        })
+        let (connection, (operation, how)) = (self.connection.clone(), call.operation());
+        let body = bftfs_fs::Call { credentials: Credentials::default(), operation };
+        Box::new(move |_| call.check(&connection.call(body.clone(), how)?))
     }
 
     /// Returns the number of fast reads that had to be ordered.

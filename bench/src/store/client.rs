@@ -4,8 +4,9 @@ use std::fmt::Debug;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, anyhow, bail, ensure};
+use bftfs_client::{Connection, undelegated};
 use bftfs_dev::DevCluster;
-use bftfs_fs::{Call, Credentials, Ino, Operation, Response, Touch, access, decode_outcome};
+use bftfs_fs::{Call, Credentials, Ino, Operation, Response, Touch, access};
 use bftfs_net::ClientHandle;
 use bftfs_proto::client::How;
 
@@ -14,7 +15,7 @@ const DEADLINE: Duration = Duration::from_secs(120);
 
 /// A client of the replicas with root's credentials.
 #[derive(Clone, Debug)]
-pub(super) struct Client(ClientHandle);
+pub(super) struct Client(Connection);
 
 impl Client {
     /// Connects, and waits until the replicas answer.
@@ -27,7 +28,7 @@ impl Client {
         let client = ClientHandle::spawn(&cluster.cluster_file(), &certificate, &key)?;
         let readiness = client.ready_blocking(DEADLINE);
         ensure!(readiness.is_ready(), "{readiness}");
-        Ok(Self(client))
+        Ok(Self(Connection::new(&client, DEADLINE, undelegated(DEADLINE))))
     }
 
     /// Executes an ordered null operation.
@@ -89,9 +90,7 @@ impl Client {
 
     fn ask(&self, operation: Operation, how: How) -> Result<Response> {
         let call = Call { credentials: Credentials::default(), operation };
-        let outcome = self.0.call_blocking(call.encode(), how, DEADLINE)?;
-        let outcome = decode_outcome(&outcome).map_err(|_| anyhow!("a malformed outcome"))?;
-        outcome.map_err(|errno| anyhow!("the replica returned {errno:?}"))
+        self.0.call(call, how)?.map_err(|errno| anyhow!("the replica returned {errno:?}"))
     }
 }
 

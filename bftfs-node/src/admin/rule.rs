@@ -2,17 +2,17 @@
 
 use std::path::{Path, PathBuf};
 use std::str::FromStr;
-use std::time::{Duration, Instant};
+use std::sync::mpsc::{self, RecvTimeoutError};
+use std::thread;
+use std::time::Duration;
 
 use anyhow::{bail, ensure};
-use bftfs_fs::{Errno, IdRange, Ino, Operation, Outcome, ROOT, Response, Rule, WANTED_NANOS_MAX};
+use bftfs_fs::{IdRange, Ino, Operation, Outcome, ROOT, Response, Rule};
 use bytes::Bytes;
 use clap::Args;
 
 use super::Session;
 
-/// The pause before a lookup is repeated in a directory that a mount uses alone.
-const PAUSE: Duration = Duration::from_millis(20);
 /// After so long, the user is told what the command waits for.
 const QUIET: Duration = Duration::from_secs(1);
 
@@ -138,21 +138,14 @@ impl Session {
 
     /// Looks up a name. Waits as mounts do while another one returns the directory.
     fn look_up(&self, parent: Ino, name: &Bytes) -> anyhow::Result<Outcome> {
-        let (start, mut has_told) = (Instant::now(), false);
-        let patience = self.timeout.saturating_add(Duration::from_nanos(WANTED_NANOS_MAX));
-        loop {
-            let outcome = self.request(Operation::Lookup { parent, name: name.clone() })?;
-            if outcome != Err(Errno::EBUSY) {
-                return Ok(outcome);
-            }
-            ensure!(
-                start.elapsed() < patience,
-                "a mount has not returned the subtree within {patience:?}: try again"
-            );
-            if start.elapsed() >= QUIET && !std::mem::replace(&mut has_told, true) {
+        let (waits, answered) = mpsc::channel::<()>();
+        thread::spawn(move || {
+            if answered.recv_timeout(QUIET) == Err(RecvTimeoutError::Timeout) {
                 eprintln!("waiting for a mount that has to return the subtree");
             }
-            std::thread::sleep(PAUSE);
-        }
+        });
+        let outcome = self.request(Operation::Lookup { parent, name: name.clone() });
+        drop(waits);
+        outcome
     }
 }

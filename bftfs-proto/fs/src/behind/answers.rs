@@ -7,7 +7,7 @@ use bytes::Bytes;
 use crate::attributes::Ino;
 use crate::call::decode_outcome;
 use crate::errno::Errno;
-use crate::operation::{Outcome, Response};
+use crate::operation::{Operation, Outcome, Response};
 use crate::sessions::delegation::WANTED_NANOS_MAX;
 
 use super::held::Held;
@@ -43,7 +43,10 @@ impl WriteBehind {
         outcome: Outcome,
     ) -> Option<Outcome> {
         match outcome {
-            Err(Errno::EBUSY) => {
+            // For this one it may mean that an index is being built, which has no bound.
+            Err(Errno::EBUSY)
+                if !matches!(submission.call.operation, Operation::SetClient { .. }) =>
+            {
                 self.retry(submission);
                 None
             }
