@@ -9,6 +9,5 @@ mod caches;
 mod controls;
 mod diaries;
 mod drip;
-mod scripted;
 mod seeds;
 mod twins;
