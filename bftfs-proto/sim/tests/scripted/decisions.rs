@@ -8,6 +8,7 @@ use bftfs_proto::engine::Input;
 use bftfs_proto::message::{Data, Decided, Fetch, Message, ViewChange};
 use bftfs_proto::types::{ReplicaId, Seq, View};
 
+use super::liar::Liar;
 use super::net::End::Machine;
 use super::net::*;
 
@@ -48,7 +49,7 @@ fn number_twice(stores: bool) {
     net.rule(|_| Fate::Pass);
     assert!(net.until(5 * SECOND, |net| net.hosts[2].transfers == 1));
     decide_before(net, one, 256, 3);
-    net.restart(2);
+    net.restart(2, key(2));
     net.rule(|packet| match packet.message {
         _ if concerns(packet, 0) => Fate::Lose,
         Message::ViewChange(_) | Message::NewView(_) => Fate::Pass,
@@ -104,7 +105,7 @@ fn a_primary_that_proposes_below_its_view_gets_no_vote_and_is_suspected() {
         let net = &mut Net::new(4);
         let mount = net.mount(1);
         let mut liar = show_view_to_laggard(net, mount);
-        net.restart(2);
+        net.restart(2, key(2));
         liar.seq = Seq(seq);
         let vote = liar.propose(net, &[2], &[], false);
         net.run(MILLI);
@@ -128,7 +129,7 @@ fn a_restart_keeps_the_certificate_from_which_the_view_began() {
     let net = &mut Net::new(4);
     let mount = net.mount(1);
     show_view_to_laggard(net, mount);
-    net.restart(2);
+    net.restart(2, key(2));
     let asked = |packet: &Packet| {
         packet.from == Machine(2) && packet.message == Message::Fetch(vec![Fetch::Stable(Seq(128))])
     };
@@ -146,7 +147,7 @@ fn false_support(restarts: bool) {
     let other = liar.propose(net, &[2], &[], false);
     net.run(MILLI);
     if restarts {
-        net.restart(2);
+        net.restart(2, key(2));
     }
     let honest = net.last(|packet| match &packet.message {
         Message::ViewChange(change) if packet.from == Machine(0) => Some(change.clone()),
@@ -180,8 +181,9 @@ fn restarts_around_a_proposal_below_the_view_do_no_harm() {
         let mount = net.mount(1);
         let mut liar = show_view_to_laggard(net, mount);
         let restart = |net: &mut Net| {
-            let chosen = [0, 2, 3].into_iter().enumerate().filter(|(bit, _)| mask >> bit & 1 == 1);
-            chosen.for_each(|(_, at)| net.restart(at));
+            let chosen =
+                [0_u8, 2, 3].into_iter().enumerate().filter(|(bit, _)| mask >> bit & 1 == 1);
+            chosen.for_each(|(_, at)| net.restart(at.into(), key(at.into())));
         };
         restart(net);
         liar.seq = Seq(seq);
@@ -202,7 +204,7 @@ fn restarts_around_a_proposal_below_the_view_do_no_harm() {
 /// The next primary is correct and lags below the checkpoint from which its view begins.
 #[test]
 fn a_correct_primary_that_lags_is_not_suspected() {
-    for restarts in [None, Some(1), Some(2)] {
+    for restarts in [None, Some(1_u8), Some(2)] {
         let net = &mut Net::new(4);
         let mount = net.mount(1);
         order_to(net, mount, 126);
@@ -213,7 +215,7 @@ fn a_correct_primary_that_lags_is_not_suspected() {
         [1, 2, 3].into_iter().for_each(|at| net.step(at, Input::Rotate));
         assert!(net.until(SECOND, |net| net.hosts[2].replica.view() == View(1)));
         net.run(MILLI);
-        restarts.into_iter().for_each(|at| net.restart(at));
+        restarts.into_iter().for_each(|at| net.restart(at.into(), key(at.into())));
         (0..140).for_each(|_| drop(net.call(mount, Operation::Null).unwrap()));
         let below = net.sent.iter().any(|packet| {
             let Message::PrePrepare(proposal) = &packet.message else { return false };

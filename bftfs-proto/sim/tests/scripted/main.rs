@@ -3,5 +3,10 @@
 //!
 //! Tests whose names begin with `control_` run a script without its decisive step.
 
+mod admin;
+mod answers;
 mod decisions;
+mod liar;
+mod members;
 mod net;
+mod primary;

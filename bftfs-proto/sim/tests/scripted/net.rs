@@ -1,18 +1,23 @@
 //! Machines, mounts and the links between them. Journals are instant and lose nothing.
 
 use std::collections::BTreeMap;
+use std::mem;
 use std::sync::Arc;
 
-use bftfs_fs::{Call, Credentials, FileSystem, Ino, Operation, Outcome, decode_outcome};
+use bftfs_fs::policy::{PolicyOutput, ReplicaPolicy, Reporter, SILENCE_NANOS_MAX, TICK_NANOS};
+use bftfs_fs::{
+    Call, Credentials, FileSystem, Ino, Logged, Operation, Outcome, ROOT, Response, decode_outcome,
+};
 use bftfs_proto::Digest;
 use bftfs_proto::auth::{MacKey, Signer};
 use bftfs_proto::client::{Client, ClientInput, ClientOutput, How};
 use bftfs_proto::config::Cluster;
 use bftfs_proto::engine::{Input, Output, Record, To};
 use bftfs_proto::frame::{Verified, verify};
-use bftfs_proto::message::{Batch, Data, Message, PrePrepare, Request, StateRoot, Vote};
+use bftfs_proto::level::{LEVEL_MIN, cluster_id, first_level};
+use bftfs_proto::message::{Body, Data, Message, Request, StateRoot};
 use bftfs_proto::replica::{Loaded, Replica, Setup};
-use bftfs_proto::types::{ClientId, Mono, Now, Principal, ReplicaId, Seq, View, Wall};
+use bftfs_proto::types::{ClientId, Mono, Now, Principal, ReplicaId, Wall};
 use bftfs_state::Source;
 use bftfs_state_memory::Memory;
 use bytes::Bytes;
@@ -21,8 +26,10 @@ pub(crate) const MILLI: u64 = 1_000_000;
 pub(crate) const SECOND: u64 = 1000 * MILLI;
 /// The time that a message takes.
 const HOP: u64 = MILLI / 10;
+/// The time that a mount has to return a delegation, whether or not it gives signs of life.
+pub(crate) const PATIENCE: u64 = SILENCE_NANOS_MAX;
 
-/// One end of a link. Machines have the numbers of their replicas.
+/// One end of a link. The first machines have the numbers of their replicas.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum End {
     Machine(usize),
@@ -41,14 +48,24 @@ pub(crate) struct Packet {
 pub(crate) enum Fate {
     Pass,
     Lose,
+    Delay(u64),
+    /// Until the next rule is set.
+    Hold,
 }
 
 pub(crate) struct Host {
     id: ReplicaId,
+    signer: Signer,
     pub(crate) replica: Replica<FileSystem>,
+    /// The members that its links know.
+    known: Cluster,
     blocks: Arc<Memory>,
     records: Vec<Record>,
     stored: Option<StateRoot>,
+    /// If there is none, it reports only what the script has it report.
+    pub(crate) policy: Option<ReplicaPolicy>,
+    /// For [`Net::report`].
+    reporter: Reporter,
     /// If not, only the script speaks for it.
     pub(crate) runs: bool,
     /// If not, its store is still busy with the last checkpoint.
@@ -57,23 +74,30 @@ pub(crate) struct Host {
     pub(crate) transfers: u64,
 }
 
-struct User {
+pub(crate) struct User {
     id: ClientId,
-    client: Client,
+    pub(crate) client: Client,
+    known: Cluster,
 }
 
 pub(crate) struct Net {
     pub(crate) nanos: u64,
     pub(crate) cluster: Cluster,
     service: FileSystem,
+    /// The level that machines report which start from now on. At first, that of the cluster.
+    pub(crate) level: u32,
     pub(crate) hosts: Vec<Host>,
-    users: Vec<User>,
+    pub(crate) users: Vec<User>,
     under_way: BTreeMap<(u64, u64), Packet>,
+    held: Vec<Packet>,
     rule: Box<dyn Fn(&Packet) -> Fate>,
     /// Everything that was sent, whatever its fate.
     pub(crate) sent: Vec<Packet>,
     pub(crate) outcomes: BTreeMap<u64, Outcome>,
+    /// Those against whom any replica has evidence.
+    pub(crate) accused: Vec<Principal>,
     counter: u64,
+    report_at: u64,
 }
 
 /// Replica k begins with key k, client k with key 100 + k.
@@ -99,25 +123,35 @@ fn verified(from: Principal, message: &Message) -> Verified<Message> {
 }
 
 impl Net {
-    /// n replicas, and clients 1 to 3, which are administrators.
+    /// A cluster that begins at the first level, and stays there.
     pub(crate) fn new(n: u32) -> Self {
+        Self::at_level(n, LEVEL_MIN)
+    }
+
+    /// n replicas, and clients 1 to 3, which are administrators.
+    pub(crate) fn at_level(n: u32, level: u32) -> Self {
+        let id = cluster_id(Digest::of(b"cluster").0, level);
         let replicas = (0..n).map(|id| key(id).public()).collect();
         let clients = (1..=3).map(|id| (ClientId(id), key(100 + id).public())).collect();
         let (founders, administrators) = (n as usize, (1..=3).map(ClientId).collect());
         let mut net = Self {
             nanos: SECOND,
-            cluster: Cluster::new(Digest::of(b"cluster"), replicas, clients),
+            cluster: Cluster::new(id, replicas, clients),
+            level: first_level(&id),
             service: FileSystem { founders, administrators, ..FileSystem::new(1 << 40, 1 << 30) },
             hosts: Vec::new(),
             users: Vec::new(),
             under_way: BTreeMap::new(),
+            held: Vec::new(),
             rule: Box::new(|_| Fate::Pass),
             sent: Vec::new(),
             outcomes: BTreeMap::new(),
+            accused: Vec::new(),
             counter: 0,
+            report_at: 0,
         };
         for id in 0..n {
-            net.hosts.push(net.boot(ReplicaId(id), Memory::new(), Vec::new(), None));
+            net.start(id, key(id), Vec::new());
         }
         net
     }
@@ -126,40 +160,72 @@ impl Net {
         Now { mono: Mono(self.nanos), wall: Wall(1_800_000_000 * SECOND + self.nanos) }
     }
 
-    /// Starts a machine again, with its disk.
-    pub(crate) fn restart(&mut self, at: usize) {
-        let Host { id, blocks, records, stored, .. } = &self.hosts[at];
-        self.hosts[at] = self.boot(*id, blocks.clone(), records.clone(), *stored);
+    /// Starts a new machine for a replica.
+    pub(crate) fn start(&mut self, id: u32, signer: Signer, records: Vec<Record>) -> usize {
+        let disk = (Memory::new(), records, None);
+        self.hosts.push(self.boot(ReplicaId(id), signer, self.cluster.clone(), disk));
+        self.hosts.len() - 1
+    }
+
+    /// Starts a machine again, with its disk and its cluster file.
+    pub(crate) fn restart(&mut self, at: usize, signer: Signer) {
+        let Host { id, known, blocks, records, stored, .. } = &self.hosts[at];
+        let disk = (blocks.clone(), records.clone(), *stored);
+        self.hosts[at] = self.boot(*id, signer, known.clone(), disk);
     }
 
     fn boot(
         &self,
         id: ReplicaId,
-        blocks: Arc<Memory>,
-        records: Vec<Record>,
-        stored: Option<StateRoot>,
+        signer: Signer,
+        known: Cluster,
+        (blocks, records, stored): (Arc<Memory>, Vec<Record>, Option<StateRoot>),
     ) -> Host {
         let source: Arc<dyn Source> = blocks.clone();
         let loaded = stored.map(|root| Loaded::open(root, &source).expect("as stored"));
-        let setup = Setup { cluster: self.cluster.clone(), me: id, signer: key(id.0), source };
+        let setup = Setup { cluster: known.clone(), me: id, signer: signer.clone(), source };
         let (service, now) = (self.service.clone(), self.now());
         let replica = Replica::recover(setup, service, now, loaded, records.clone()).unwrap();
-        Host { id, replica, blocks, records, stored, runs: true, stores: true, transfers: 0 }
+        let reporter = Reporter::new(id, known.id, signer.clone());
+        let policy = ReplicaPolicy::new(id, known.id, signer.clone(), self.level, None);
+        let (policy, runs, transfers) = (Some(policy.with_patience(PATIENCE)), true, 0);
+        Host {
+            id,
+            signer,
+            replica,
+            known,
+            blocks,
+            records,
+            stored,
+            reporter,
+            policy,
+            runs,
+            stores: true,
+            transfers,
+        }
     }
 
     /// Starts a mount of a client, and gives it the time to open its session.
     pub(crate) fn mount(&mut self, client: u32) -> usize {
-        let (id, signer, at) = (ClientId(client), key(100 + client), self.users.len());
-        let client = Client::new(self.cluster.clone(), id, signer, 1000 * at as u64, self.now());
-        self.users.push(User { id, client });
+        self.mount_with(client, key(100 + client), false)
+    }
+
+    pub(crate) fn mount_with(&mut self, client: u32, signer: Signer, caches: bool) -> usize {
+        let (id, known, at) = (ClientId(client), self.cluster.clone(), self.users.len());
+        let mut client = Client::new(known.clone(), id, signer, 1000 * at as u64, self.now());
+        if caches {
+            client = client.with_cache(Arc::new(self.service.clone()), 1 << 20);
+        }
+        self.users.push(User { id, client, known });
         self.tell(at, ClientInput::Timeout);
         self.run(50 * MILLI);
         at
     }
 
-    /// Sets the rule for packets.
+    /// Sets the rule for packets, also for those that are held.
     pub(crate) fn rule(&mut self, rule: impl Fn(&Packet) -> Fate + 'static) {
         self.rule = Box::new(rule);
+        mem::take(&mut self.held).into_iter().for_each(|packet| self.route(packet));
     }
 
     /// Submits an operation without a deadline. Returns its key in `outcomes`.
@@ -187,6 +253,18 @@ impl Net {
         outcome
     }
 
+    /// The mount makes a delegated directory, and `new` in it. Returns the directory, and the log
+    /// with which the mount returns it.
+    pub(crate) fn work_alone(&mut self, mount: usize) -> (Ino, Operation) {
+        let make = Operation::MkdirDelegated { parent: ROOT, name: "top".into(), mode: 0o755 };
+        let Ok(Response::Delegated { attributes, .. }) = self.call(mount, make) else { panic!() };
+        let (top, time) = (attributes.ino, self.now().wall);
+        let data = encode(mkdir(top, "new"));
+        let entries = vec![Logged { time, bytes: data.len().try_into().unwrap() }];
+        self.run(50 * MILLI);
+        (top, Operation::Log { first: 0, entries, returned: vec![top], data })
+    }
+
     pub(crate) fn summary(&self) -> String {
         let line = |host: &Host| {
             let (s, generation) = (host.replica.status(), host.replica.members().generation);
@@ -211,7 +289,7 @@ impl Net {
             let timers = hosts.map(|host| host.replica.poll_timeout());
             let timers = timers.chain(self.users.iter().map(|user| user.client.poll_timeout()));
             let packet = self.under_way.keys().next().map(|(at, _)| *at);
-            let due = timers.flatten().map(|at| at.0).chain(packet);
+            let due = timers.flatten().map(|at| at.0).chain(packet).chain([self.report_at]);
             self.nanos = due.fold(end, u64::min).max(self.nanos + HOP);
             self.tick();
         }
@@ -220,9 +298,7 @@ impl Net {
 
     fn tick(&mut self) {
         let later = self.under_way.split_off(&(self.nanos + 1, 0));
-        std::mem::replace(&mut self.under_way, later)
-            .values()
-            .for_each(|packet| self.deliver(packet));
+        mem::replace(&mut self.under_way, later).values().for_each(|packet| self.deliver(packet));
         let now = self.now().mono;
         for at in 0..self.hosts.len() {
             if self.hosts[at].replica.poll_timeout().is_some_and(|due| due <= now) {
@@ -234,6 +310,43 @@ impl Net {
                 self.tell(at, ClientInput::Timeout);
             }
         }
+        if self.report_at <= self.nanos {
+            self.report_at = self.nanos + TICK_NANOS;
+            (0..self.hosts.len()).for_each(|at| self.follow_policy(at));
+        }
+    }
+
+    fn follow_policy(&mut self, at: usize) {
+        let now = self.now();
+        let Host { policy: Some(policy), replica, runs: true, .. } = &mut self.hosts[at] else {
+            return;
+        };
+        let me = policy.client();
+        for output in policy.tick(now, replica, None) {
+            match output {
+                PolicyOutput::Submit(report) => self.step(at, Input::Message(me, *report)),
+                PolicyOutput::Nudge(client, nudge) => {
+                    self.send(Machine(at), To::One(Principal::Client(client)), &nudge);
+                }
+                PolicyOutput::Reclaims(..) | PolicyOutput::DiskChanged(_) => {}
+            }
+        }
+    }
+
+    /// Has a machine report something beside its policy, and runs until that is executed.
+    pub(crate) fn report(&mut self, at: usize, operation: &Operation) {
+        let me = Principal::Client(self.hosts[at].id.as_client());
+        loop {
+            let wall = self.now().wall;
+            self.hosts[at].reporter.report(wall, operation.clone());
+            let request = self.hosts[at].reporter.pending().expect("it was just made");
+            let opens = matches!(&*request, Message::Request(Request { body: Body::Open(..), .. }));
+            self.step(at, Input::Message(me, request));
+            assert!(self.until(5 * SECOND, |net| net.hosts[at].reporter.is_free()));
+            if !opens {
+                return self.run(SECOND);
+            }
+        }
     }
 
     fn name(&self, end: End) -> Principal {
@@ -243,15 +356,39 @@ impl Net {
         }
     }
 
+    fn known_by(&self, who: End) -> &Cluster {
+        match who {
+            Machine(at) => &self.hosts[at].known,
+            Mount(at) => &self.users[at].known,
+        }
+    }
+
+    fn knows(&self, who: End, of: End) -> bool {
+        let Machine(other) = of else { return true };
+        self.known_by(who).key(self.name(of)) == Some(&self.hosts[other].signer.public())
+    }
+
+    /// Links carry what they do in the simulator (`Machines::carries`). They ask a stranger
+    /// for the members.
     fn deliver(&mut self, Packet { from, to, message }: &Packet) {
+        let carries = match (self.knows(*from, *to), self.knows(*to, *from)) {
+            (true, true) => true,
+            (true, false) if matches!(message, Message::Status(_)) => {
+                let message = Message::AskMembers(self.known_by(*to).members.generation);
+                return self.route(Packet { from: *to, to: *from, message });
+            }
+            (true, false) => matches!(message, Message::Members(_)),
+            (false, true) => matches!(message, Message::AskMembers(_)),
+            (false, false) => false,
+        };
         match (*to, self.name(*from)) {
-            (Machine(at), from) => {
+            (Machine(at), from) if carries => {
                 self.step(at, Input::Message(from, verified(from, message)));
             }
-            (Mount(at), from @ Principal::Replica(id)) => {
+            (Mount(at), from @ Principal::Replica(id)) if carries => {
                 self.tell(at, ClientInput::Message(id, verified(from, message)));
             }
-            (Mount(_), Principal::Client(_)) => panic!("mounts do not talk to each other"),
+            _ => {}
         }
     }
 
@@ -262,10 +399,16 @@ impl Net {
             return;
         }
         host.replica.handle(now, input);
+        host.known.follow(host.replica.members().clone());
+        let own = Principal::Client(host.id.as_client());
         while let Some(output) = self.hosts[at].replica.poll_output() {
             let host = &mut self.hosts[at];
             match output {
                 Output::Append(record) => host.records.push(record),
+                Output::Send { to: To::One(to), message, .. } if to == own => {
+                    host.policy.iter_mut().for_each(|policy| policy.on_reply(&message));
+                    host.reporter.on_reply(&message);
+                }
                 Output::Send { to, message, .. } => self.send(Machine(at), to, &message),
                 Output::Checkpoint(snapshots) => {
                     snapshots.added.iter().for_each(|block| host.blocks.keep(block));
@@ -281,7 +424,7 @@ impl Net {
                         self.send(Machine(at), To::One(to), &block);
                     }
                 }
-                Output::Accuse(whom, _) => println!("replica {} accuses {whom}", host.id),
+                Output::Accuse(whom, _) => self.accused.push(whom),
                 Output::Truncate(_) | Output::Close(..) => {}
             }
         }
@@ -293,13 +436,11 @@ impl Net {
         while let Some(output) = self.users[at].client.poll_output() {
             match output {
                 ClientOutput::Send { to, message } => self.send(Mount(at), to, &message),
+                ClientOutput::Members(members) => drop(self.users[at].known.follow(members)),
                 ClientOutput::Complete { ticket, result: Ok(result) } => {
                     self.outcomes.insert(ticket, decode_outcome(&result).expect("an outcome"));
                 }
-                ClientOutput::Complete { .. }
-                | ClientOutput::Members(_)
-                | ClientOutput::Event(_)
-                | ClientOutput::Left => {}
+                ClientOutput::Complete { .. } | ClientOutput::Event(_) | ClientOutput::Left => {}
             }
         }
     }
@@ -313,21 +454,28 @@ impl Net {
             if is_meant {
                 let packet = Packet { from, to, message: message.clone() };
                 self.sent.push(packet.clone());
-                if let Fate::Pass = (self.rule)(&packet) {
-                    self.enqueue(packet);
-                }
+                self.route(packet);
             }
         }
     }
 
-    fn enqueue(&mut self, packet: Packet) {
+    fn route(&mut self, packet: Packet) {
+        match (self.rule)(&packet) {
+            Fate::Pass => self.enqueue(HOP, packet),
+            Fate::Delay(nanos) => self.enqueue(nanos, packet),
+            Fate::Hold => self.held.push(packet),
+            Fate::Lose => {}
+        }
+    }
+
+    fn enqueue(&mut self, delay: u64, packet: Packet) {
         self.counter += 1;
-        self.under_way.insert((self.nanos + HOP, self.counter), packet);
+        self.under_way.insert((self.nanos + delay, self.counter), packet);
     }
 
     /// Sends a message, whatever the rule is.
     pub(crate) fn say(&mut self, from: End, to: End, message: Message) {
-        self.enqueue(Packet { from, to, message });
+        self.enqueue(HOP, Packet { from, to, message });
     }
 
     /// The last message that `pick` accepts.
@@ -343,66 +491,10 @@ impl Net {
         });
         request.expect("it sent one")
     }
-}
 
-/// A faulty primary. It says what the script has it say, and nothing else.
-pub(crate) struct Liar {
-    me: usize,
-    view: View,
-    /// The number of its present proposal.
-    pub(crate) seq: Seq,
-    /// What it proposed last.
-    pub(crate) last_batch: Batch,
-}
-
-impl Liar {
-    pub(crate) fn take_over(net: &mut Net, me: usize) -> Self {
-        net.run(50 * MILLI);
-        let host = &mut net.hosts[me];
-        host.runs = false;
-        Self {
-            me,
-            view: host.replica.view(),
-            seq: host.replica.reached().next(),
-            last_batch: Batch::null(),
-        }
-    }
-
-    pub(crate) fn say(&self, net: &mut Net, to: &[usize], message: &Message) {
-        to.iter().for_each(|to| net.say(Machine(self.me), Machine(*to), message.clone()));
-    }
-
-    /// Proposes a batch for the present number to these replicas.
-    pub(crate) fn propose(
-        &mut self,
-        net: &mut Net,
-        to: &[usize],
-        of: &[&Request],
-        fast: bool,
-    ) -> Vote {
-        let (view, seq, id) = (self.view, self.seq, net.cluster.id);
-        let requests = of.iter().map(|request| request.digest(&id)).collect();
-        let batch = Batch { requests, time: net.now().wall };
-        let digest = batch.digest(&id);
-        self.last_batch = batch.clone();
-        self.say(net, to, &Message::PrePrepare(PrePrepare { view, seq, batch, fast }));
-        Vote { view, seq, digest }
-    }
-
-    /// Proposes a batch, votes for it, and goes on to the next number.
-    pub(crate) fn order(&mut self, net: &mut Net, to: &[usize], of: &[&Request]) {
-        let vote = self.propose(net, to, of, false);
-        self.say(net, to, &Message::Prepare(vec![vote]));
-        self.say(net, to, &Message::Commit(vec![vote]));
-        self.seq = self.seq.next();
-    }
-
-    /// Gives a mount the same reply as another replica did last. It could compute that itself.
-    pub(crate) fn echo(&self, net: &mut Net, other: usize, mount: usize) {
-        let reply = net.last(|Packet { from, to, message }| {
-            let is_it = (*from, *to) == (Machine(other), Mount(mount));
-            (is_it && matches!(message, Message::Reply(_))).then(|| message.clone())
-        });
-        net.say(Machine(self.me), Mount(mount), reply.expect("it has replied"));
+    /// A request that a replica signs as its own client.
+    pub(crate) fn request_of(&self, at: usize, body: Body) -> Request {
+        let Host { id, signer, .. } = &self.hosts[at];
+        Request::new(id.as_client(), body, *id).sign(&self.cluster.id, signer)
     }
 }

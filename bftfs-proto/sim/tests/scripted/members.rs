@@ -1,0 +1,169 @@
+//! Changes of the members, with one faulty replica or none.
+
+use bftfs_fs::{Errno, Operation, ROOT, Response};
+use bftfs_proto::engine::Record;
+use bftfs_proto::message::{Body, Data, Message};
+use bftfs_proto::types::Seq;
+
+use super::admin::{awaited, recovered, set};
+use super::net::End::{Machine, Mount};
+use super::net::*;
+
+/// The checkpoint with which a change in one of the first batches takes effect.
+const END: Seq = Seq(384);
+
+/// The last replica is removed or gets a new key, and its last CHECKPOINT takes 5 ms. Replica 2 is
+/// faulty: it keeps its own CHECKPOINT, perhaps `shows` the proof of the change, and falls silent.
+fn end_of_epoch(n: u32, new: Option<u32>, shows: bool) {
+    let (net, last) = (&mut Net::new(n), n as usize - 1);
+    let admin = net.mount(1);
+    net.rule(move |packet| match (packet.from, &packet.message) {
+        (Machine(2), Message::Checkpoint(claim)) if claim.seq == END => Fate::Lose,
+        (Machine(2), Message::ViewChange(_) | Message::Members(_)) => Fate::Lose,
+        (from, Message::Checkpoint(_)) if from == Machine(last) => Fate::Delay(5 * MILLI),
+        _ => Fate::Pass,
+    });
+    net.call(admin, set(n - 1, n - 1, new)).unwrap();
+    assert!(net.until(10 * SECOND, |net| net.hosts[2].replica.members().generation == 1));
+    net.hosts[2].runs = false;
+    let proof = net.last(|packet| {
+        let is_it = packet.from == Machine(2) && matches!(packet.message, Message::Members(_));
+        is_it.then(|| packet.message.clone())
+    });
+    for to in (0..last).filter(|_| shows) {
+        net.say(Machine(2), Machine(to), proof.clone().expect("it tells its clients"));
+    }
+    net.rule(|_| Fate::Pass);
+    net.run(2 * SECOND);
+    assert!(net.hosts[last].replica.is_replaced());
+    new.into_iter().for_each(|new| net.restart(last, key(new)));
+    let ticket = net.submit(admin, mkdir(ROOT, "a"));
+    assert!(net.wait(ticket).is_some(), "no answer in 60 s{}", net.summary());
+    assert_eq!(net.accused, []);
+}
+
+#[test]
+fn control_an_epoch_begins_with_a_silent_replica() {
+    end_of_epoch(4, Some(13), false);
+    end_of_epoch(5, None, false);
+}
+
+/// Nobody lies. Replica 2 is down, and replica 3 gets a new key. It is the last to reach the end of
+/// the epoch. Its links may fail for the 2 s after which its program ends.
+fn last_signer(links_fail: bool) {
+    let net = &mut Net::new(4);
+    let admin = net.mount(1);
+    net.hosts[2].runs = false;
+    net.rule(|packet| match (packet.to, &packet.message) {
+        (Machine(3), Message::Commit(_)) => Fate::Delay(MILLI),
+        _ => Fate::Pass,
+    });
+    net.call(admin, set(3, 3, Some(13))).unwrap();
+    assert!(net.until(10 * SECOND, |net| net.hosts[3].replica.is_replaced()));
+    let is_lost = move |packet: &Packet| links_fail && packet.from == Machine(3);
+    net.rule(move |packet| if is_lost(packet) { Fate::Lose } else { Fate::Pass });
+    net.run(2 * SECOND);
+    net.rule(|_| Fate::Pass);
+    net.restart(3, key(13));
+    net.call(admin, mkdir(ROOT, "a")).unwrap();
+}
+
+#[test]
+fn control_a_replica_shows_the_proof_while_it_parts() {
+    last_signer(false);
+}
+
+fn change_with_former(former: u32) {
+    let net = &mut Net::new(4);
+    let admin = net.mount(1);
+    // It may be refused.
+    let _ = net.call(admin, set(3, former, Some(13)));
+    net.run(5 * SECOND);
+    net.call(admin, mkdir(ROOT, "a")).unwrap();
+}
+
+#[test]
+fn control_the_former_key_is_right() {
+    change_with_former(3);
+}
+
+/// Replica 3 opens a session with this number, and is replaced.
+fn successor_after_opening(number: u64) {
+    let net = &mut Net::new(4);
+    let admin = net.mount(1);
+    net.report(3, &Operation::ReportVoting);
+    let open = net.request_of(3, Body::Open(number, 1));
+    net.say(Machine(3), Machine(0), Message::Data(Data::Request(open)));
+    net.run(SECOND);
+    net.hosts[3].runs = false;
+    let new = net.start(3, key(13), recovered());
+    net.call(admin, set(3, 3, Some(13))).unwrap();
+    assert!(net.until(60 * SECOND, |net| net.hosts[new].replica.is_voting()));
+    net.run(10 * SECOND);
+    assert_eq!(awaited(net, admin), None);
+}
+
+#[test]
+fn control_a_successor_reports_that_it_votes() {
+    successor_after_opening(u64::MAX / 2);
+}
+
+/// Replica 3 is refreshed. Replica 2 is faulty: it sends the new machine no STATUS.
+fn refresh_beside_an_intruder(journal: Vec<Record>) {
+    let net = &mut Net::new(4);
+    let admin = net.mount(1);
+    net.hosts[3].runs = false;
+    let new = net.start(3, key(13), journal);
+    net.rule(move |packet| match (packet.from, &packet.message) {
+        (Machine(2), Message::Status(_)) if packet.to == Machine(new) => Fate::Lose,
+        _ => Fate::Pass,
+    });
+    net.call(admin, set(3, 3, Some(13))).unwrap();
+    for _ in 0..120 {
+        net.run(SECOND);
+        net.call(admin, Operation::Null).unwrap();
+    }
+    let votes = net.hosts[new].replica.is_voting();
+    assert_eq!((votes, net.call(admin, set(2, 2, Some(12)))), (true, Ok(Response::Done)));
+}
+
+#[test]
+fn control_a_machine_with_a_new_key_begins_like_an_added_one() {
+    refresh_beside_an_intruder(Vec::new());
+}
+
+/// A mount has promises of replicas 0, 2 and 3, and is cut off. Replica 3 may be `replaced`. When
+/// all four vote again, replica 2 turns faulty: it answers without waiting for its recall.
+fn cached_read(replaced: bool) {
+    let net = &mut Net::new(4);
+    let (writer, reader) = (net.mount(1), net.mount_with(2, key(102), true));
+    let new = net.start(3, key(13), recovered());
+    net.rule(move |packet| match (packet.from, packet.to) {
+        (from, Machine(1)) if from == Mount(reader) => Fate::Lose,
+        _ => Fate::Pass,
+    });
+    net.run(3 * SECOND);
+    assert_eq!(net.call(reader, lookup(ROOT, "a")), Err(Errno::ENOENT));
+    let is_cut = move |packet: &Packet| [packet.from, packet.to].contains(&Mount(reader));
+    net.rule(move |packet| if is_cut(packet) { Fate::Hold } else { Fate::Pass });
+    if replaced {
+        net.call(writer, set(3, 3, Some(13))).unwrap();
+        while !net.hosts[new].replica.is_voting() {
+            net.call(writer, Operation::Null).unwrap();
+        }
+    }
+    let made = net.submit(writer, mkdir(ROOT, "a"));
+    net.run(10 * MILLI);
+    // Has the program of replica 2 act the lie.
+    let session = net.users[reader].client.session().unwrap();
+    net.say(Mount(reader), Machine(2), Message::Dropped(session, u64::MAX));
+    net.wait(made).expect("an answer").unwrap();
+    let found = net.submit(reader, lookup(ROOT, "a"));
+    net.rule(|_| Fate::Pass);
+    assert_eq!(net.wait(found).expect("an answer").map(drop), Ok(()), "mkdir had returned");
+}
+
+#[test]
+fn control_one_broken_promise_does_no_harm() {
+    cached_read(false);
+}
