@@ -77,6 +77,12 @@ pub trait Caching {
         Scope::Everything
     }
 
+    /// Whether this object says that others cannot be read for the time being. When it changes,
+    /// answers may become possible that do not name it. So every fast read depends on that change.
+    fn hides_others(&self, _object: Object) -> bool {
+        false
+    }
+
     /// For how long answers that depend on these objects may be used outside of the client after it
     /// has dropped them, in nanoseconds. Without objects, any answers. Replicas are told later.
     #[deprecated(note = "nothing outside of the client should keep answers")]

@@ -4,6 +4,7 @@
 //! - `request` admits requests, and `proposal` puts them into batches;
 //! - `ordering` contains the three phases;
 //! - `execution` executes batches, and `tentative` undoes those that are not decided after all;
+//!   `changes` tells which of them a fast read depends on;
 //! - `replies` answers clients, and `promises` tells those that cache before others learn of a
 //!   change;
 //! - `checkpoint` makes checkpoints stable;
@@ -28,6 +29,7 @@
 
 mod budget;
 mod catch_up;
+mod changes;
 mod checkpoint;
 mod choice;
 mod evidence;

@@ -30,6 +30,11 @@ impl Caching for FileSystem {
         Call::decode(operation).map_or(Scope::Everything, |call| scope(&call.operation))
     }
 
+    /// Nothing that a file's reader looks at records the end of its delegation.
+    fn hides_others(&self, object: Object) -> bool {
+        objects::is_delegation(object)
+    }
+
     /// Names lead to the attributes of their files, which are kept once for each user. So neither
     /// writing nor reading a file makes a mount forget the way to it.
     fn known(&self, operation: &Bytes, result: &Bytes, objects: &[Object]) -> Vec<Known> {

@@ -79,6 +79,11 @@ pub(crate) const fn is_about_access(object: Object) -> bool {
     matches!(kind(object), 2 | 3 | 7)
 }
 
+/// Whether it is a [`delegation`].
+pub(crate) const fn is_delegation(object: Object) -> bool {
+    kind(object) == 5
+}
+
 /// Whether it is a name.
 pub(crate) const fn is_name(object: Object) -> bool {
     kind(object) == 4

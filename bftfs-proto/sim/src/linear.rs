@@ -68,6 +68,10 @@ impl<S: Caching> Caching for Marked<S> {
         self.0.scope(&unmark(operation).1)
     }
 
+    fn hides_others(&self, object: Object) -> bool {
+        self.0.hides_others(object)
+    }
+
     fn known(&self, operation: &Bytes, result: &Bytes, objects: &[Object]) -> Vec<Known> {
         self.0.known(&unmark(operation).1, result, objects)
     }

@@ -12,7 +12,8 @@ use crate::service::{Nudge, Service};
 use crate::types::{Lsn, Object, Principal, Seq, Wall};
 
 use super::Replica;
-use super::state::Savepoint;
+use super::changes::Changes;
+use super::state::{Savepoint, State};
 
 /// What the execution of a batch gave.
 struct Executed {
@@ -22,6 +23,15 @@ struct Executed {
     expired: Vec<Object>,
     /// For each request its answer, unless it was executed before, and its footprint.
     requests: Vec<(Option<Answer>, Footprint)>,
+}
+
+impl Executed {
+    /// What the batch changed. It led to `state`.
+    fn changes(&self, state: &State<impl Service>) -> Changes {
+        let changed = self.requests.iter().flat_map(|(_, footprint)| &footprint.changed);
+        let objects = changed.chain(&self.expired).copied().collect();
+        Changes::new(state.service(), (self.before.time(), state.time()), objects)
+    }
 }
 
 impl<S: Service> Replica<S> {
@@ -79,7 +89,8 @@ impl<S: Service> Replica<S> {
         };
         // Before the replies, which are sent once this record is durable.
         self.execution.lsn = self.executed_mark(seq, &batch, &requests);
-        self.push_undecided(seq, digest, batch, executed.before);
+        let changes = executed.changes(&self.state);
+        self.push_undecided(seq, digest, batch, executed.before, changes);
         let basis = self.basis(seq);
         self.promises.change(None, &executed.expired, || Scope::Everything, self.now.mono);
         for (request, (answer, footprint)) in requests.iter().zip(executed.requests) {

@@ -6,7 +6,7 @@ use alloc::vec::Vec;
 use bftfs_state::Digest;
 
 use crate::auth::Reject;
-use crate::config::RESULT_INLINE_BYTES_MAX;
+use crate::config::{READ_OBJECTS_MAX, RESULT_INLINE_BYTES_MAX};
 use crate::message::{Answer, Basis, Lease, Message, Promise, Read, Reply, Tag};
 use crate::service::Service;
 use crate::types::{ClientId, Lsn, Principal, ReplicaId, Seq, SessionId, Wall};
@@ -163,7 +163,7 @@ impl<S: Service> Replica<S> {
             Some(false) => Ok(Answer::NoSession),
             None => return Err(Reject::Stale),
         };
-        let answer = match answer {
+        let mut answer = match answer {
             Ok(Answer::Read(result, _, objects)) if self.faults.omits_versions() => {
                 Answer::Read(result, Wall(0), objects)
             }
@@ -175,6 +175,11 @@ impl<S: Service> Replica<S> {
             }
         };
         let basis = self.basis_of_read(&answer).ok_or(Reject::Stale)?;
+        if let Answer::Read(_, _, objects) = &mut answer
+            && objects.len() > READ_OBJECTS_MAX
+        {
+            objects.clear();
+        }
         let objects = if let Answer::Read(_, _, objects) = &answer { &objects[..] } else { &[] };
         let promise = self.promises.promise(read.session, objects, self.now.mono);
         let tag = Tag::Read(read.session, read.number);

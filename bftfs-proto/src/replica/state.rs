@@ -272,7 +272,8 @@ impl<S: Service> State<S> {
         record(self.sessions.entry(&[4])).unwrap_or(self.time)
     }
 
-    /// Executes a read-only operation. Returns the missing block if there is one.
+    /// Executes a read-only operation. The answer names all objects that it read, however many.
+    /// Returns the missing block if there is one.
     pub(super) fn query(
         &self,
         client: ClientId,
@@ -282,10 +283,7 @@ impl<S: Service> State<S> {
         let context = Context { client, session, time: self.time, seq: self.executed };
         self.tree.objects();
         let reading = self.service.query(&self.tree, &context, operation);
-        let mut objects = sorted(self.tree.objects().read);
-        if objects.len() > READ_OBJECTS_MAX {
-            objects.clear();
-        }
+        let objects = sorted(self.tree.objects().read);
         let answer = |Reading { result, version }| Answer::Read(result, version, objects);
         self.missed().map_or(Ok(reading.map_or(Answer::NotRead, answer)), Err)
     }

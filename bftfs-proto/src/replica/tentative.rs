@@ -17,9 +17,10 @@ use crate::config::UNDECIDED_BATCHES_MAX;
 use crate::engine::Record;
 use crate::message::{Answer, Basis, Batch, NewView, Phase};
 use crate::service::Service;
-use crate::types::{Seq, View, Wall};
+use crate::types::{Seq, View};
 
 use super::Replica;
+use super::changes::Changes;
 use super::state::{RequestState, Savepoint};
 
 /// A batch that was executed and is not known to be decided.
@@ -30,8 +31,7 @@ struct Tentative {
     batch: Batch,
     /// The state before it.
     before: Savepoint,
-    /// The agreed time after it.
-    until: Wall,
+    changes: Changes,
     /// Identifies it and all batches before it.
     history: Digest,
     /// It was neither prepared nor decided, so no record says that it may be executed again.
@@ -44,9 +44,9 @@ struct Tentative {
 #[derive(Debug, Default)]
 pub(super) struct Undecided {
     batches: VecDeque<Tentative>,
-    /// The agreed time after each of the last decided batches, and what identifies them: others may
-    /// not know yet that they are decided.
-    decided: VecDeque<(Wall, Digest)>,
+    /// What each of the last decided batches changed, and what identifies it: others may not know
+    /// yet that it is decided.
+    decided: VecDeque<(Changes, Digest)>,
     /// Batches that were undone since the start.
     pub(super) undone: u64,
 }
@@ -65,12 +65,6 @@ impl Undecided {
     /// The state before the first undecided batch.
     fn before(&self) -> Option<&Savepoint> {
         self.batches.front().map(|first| &first.before)
-    }
-
-    /// The undecided batch during which it was this time, if there is one.
-    fn changed_at(&self, time: Wall) -> Option<&Tentative> {
-        self.before().filter(|before| time > before.time())?;
-        self.batches.iter().find(|batch| time <= batch.until)
     }
 }
 
@@ -109,12 +103,13 @@ impl<S: Service> Replica<S> {
         digest: Digest,
         batch: Batch,
         before: Savepoint,
+        changes: Changes,
     ) {
-        let (until, history) = (self.state.time(), self.state.history());
+        let history = self.state.history();
         let voted =
             self.log.get(seq).and_then(|slot| slot.decided.or_else(|| Some(slot.prepared?.1)));
         let (fast, owed) = (voted != Some(digest), BTreeSet::new());
-        let executed = Tentative { seq, digest, batch, before, until, history, fast, owed };
+        let executed = Tentative { seq, digest, batch, before, changes, history, fast, owed };
         self.undecided.batches.push_back(executed);
         if self.faults.signs_undecided() && self.awaits_checkpoint() {
             self.sign_undecided();
@@ -142,23 +137,20 @@ impl<S: Service> Replica<S> {
         Some(basis)
     }
 
-    /// What the answer to a fast read depends on. The version of a reading tells which batches do
-    /// not matter.
+    /// What the answer to a fast read depends on: the last batch that may have changed it.
     pub(super) fn basis_of_read(&self, answer: &Answer) -> Option<Basis> {
         // The client has the operation ordered if it cannot be read. If that is wrong, it costs no
         // more.
-        let Answer::Read(_, version, _) = answer else { return Some(Basis::DECIDED) };
-        if let Some(batch) = self.undecided.changed_at(*version) {
+        let Answer::Read(_, version, objects) = answer else { return Some(Basis::DECIDED) };
+        let matter = |changes: &Changes| changes.concern(*version, objects);
+        if let Some(batch) = self.undecided.batches.iter().rfind(|batch| matter(&batch.changes)) {
             return self.basis(batch.seq);
         }
-        let mut decided = self.undecided.decided.iter();
-        let last = decided.find(|(until, _)| version <= until);
-        Some(
-            last.map_or(Basis::DECIDED, |(_, history)| Basis {
-                history: *history,
-                ..Basis::DECIDED
-            }),
-        )
+        let last = self.undecided.decided.iter().rfind(|(changes, _)| matter(changes));
+        Some(Basis {
+            history: last.map_or(Digest::ZERO, |(_, history)| *history),
+            ..Basis::DECIDED
+        })
     }
 
     /// Notes which executed batches are decided by now. Undoes those for which others are. During a
@@ -172,15 +164,15 @@ impl<S: Service> Replica<S> {
             if first.digest != decided {
                 self.undo(first.seq);
             } else if let Some(first) = self.undecided.batches.pop_front() {
-                self.on_settled(&first);
+                self.on_settled(first);
             }
         }
     }
 
-    fn on_settled(&mut self, decided: &Tentative) {
+    fn on_settled(&mut self, decided: Tentative) {
         let seq = decided.seq;
-        self.record_decision(decided);
-        self.undecided.decided.push_back((decided.until, decided.history));
+        self.record_decision(&decided);
+        self.undecided.decided.push_back((decided.changes, decided.history));
         if self.undecided.decided.len() > UNDECIDED_BATCHES_MAX {
             self.undecided.decided.pop_front();
         }
