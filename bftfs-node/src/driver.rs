@@ -321,7 +321,7 @@ impl Driver {
     fn update_clients(&mut self) {
         let Some(standings) = self.clients.poll(&self.replica) else { return };
         for (&id, standing) in &standings {
-            if let Some(key) = standing.key.filter(|_| !standing.revoked) {
+            if let Some(key) = standing.key {
                 self.replica.handle(self.clock.now(), Input::Client(id, key));
             }
         }

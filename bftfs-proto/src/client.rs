@@ -182,6 +182,8 @@ pub struct Client {
     /// have executed; other mounts may use the same certificate, so a replica's answer can raise
     /// it.
     opening: u64,
+    /// How many of these in a row were outdated.
+    outdated: u64,
     session: Option<SessionId>,
     /// The client has the maximum number of sessions. It retries from time to time.
     session_refused: bool,
@@ -223,6 +225,7 @@ impl Client {
             signer,
             nonce,
             opening: 0,
+            outdated: 0,
             session: None,
             session_refused: false,
             slots: BTreeMap::new(),
@@ -523,10 +526,7 @@ impl Client {
         self.change_ends(tag);
         match (tag, answer) {
             (Tag::Open(_), Answer::Opened(session)) => self.opened(session),
-            (Tag::Open(_), Answer::Outdated(last)) => {
-                self.opening = self.opening.max(last);
-                self.open_session();
-            }
+            (Tag::Open(_), Answer::Outdated(last)) => self.on_outdated(last),
             (Tag::Open(_), Answer::TooManySessions) => self.on_too_many_sessions(),
             (Tag::Read(..), Answer::Read(result, _, objects)) => {
                 self.stats.reads += 1;

@@ -5,6 +5,7 @@
 //! votes count, and a sequence number under which members a checkpoint is signed.
 
 use alloc::collections::BTreeMap;
+use alloc::vec::Vec;
 use core::iter;
 
 use crate::auth::{PublicKey, Reject};
@@ -54,6 +55,11 @@ impl Cluster {
         before.set_key(id, former.key);
         before.members = self.members.before()?;
         Some(before)
+    }
+
+    /// The keys with which the cluster was made.
+    pub(crate) fn founders(&self) -> Vec<PublicKey> {
+        (0..).map_while(|id| self.key_at(ReplicaId(id), Seq(0)).copied()).collect()
     }
 
     /// The cluster with its present members, with those before, and so on.

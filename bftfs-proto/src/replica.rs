@@ -226,9 +226,7 @@ impl<S: Service> Replica<S> {
             Input::Silent(id) => self.on_silence(id),
             Input::Timeout => self.on_timeout(),
             Input::CheckpointDurable(seq) => self.on_checkpoint_durable(seq),
-            Input::Client(id, key) => {
-                self.cluster.clients.insert(id, key);
-            }
+            Input::Client(id, key) => self.set_client_key(id, key),
             Input::Damaged(digest) => self.fetching().repair_block(digest),
             Input::Stop => self.prepare_to_stop(),
             Input::Rotate => self.reject_primary(),

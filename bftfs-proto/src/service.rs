@@ -5,6 +5,7 @@ use alloc::vec::Vec;
 use bftfs_state::Tree;
 use bytes::Bytes;
 
+use crate::auth::PublicKey;
 use crate::caching::Caching;
 use crate::contents::Contents;
 use crate::level::LEVEL_MIN;
@@ -23,6 +24,25 @@ pub struct Context {
     pub time: Wall,
     /// The sequence number of its batch. In a query: that of the last batch.
     pub seq: Seq,
+}
+
+/// What the core and an operation tell each other about the keys of members.
+#[derive(Debug, Default)]
+#[non_exhaustive]
+pub struct Keys<'a> {
+    /// The keys with which the cluster was made, by replica. The same on all replicas.
+    pub founders: &'a [PublicKey],
+    /// The operation appends each client that it gives another key, with that key if the state
+    /// has it. The core then closes the client's sessions.
+    pub changed: Vec<(ClientId, Option<PublicKey>)>,
+}
+
+impl<'a> Keys<'a> {
+    /// For an operation in a cluster that was made with these keys.
+    #[must_use]
+    pub const fn new(founders: &'a [PublicKey]) -> Self {
+        Self { founders, changed: Vec::new() }
+    }
 }
 
 /// Tells a session that what it waits for may have happened, so that it asks at once.
@@ -74,6 +94,18 @@ pub trait Service: Caching {
         operation: &Bytes,
         nudges: &mut Vec<Nudge>,
     ) -> Contents;
+
+    /// Like [`Self::execute`], for a service whose operations change keys. The core calls this.
+    fn execute_with_keys(
+        &self,
+        state: &mut Tree,
+        context: &Context,
+        operation: &Bytes,
+        nudges: &mut Vec<Nudge>,
+        _keys: &mut Keys<'_>,
+    ) -> Contents {
+        self.execute(state, context, operation, nudges)
+    }
 
     /// Executes an operation without changing anything; returns `None` if the operation would
     /// change the state. The replica decides that from the operation and the state, not from what

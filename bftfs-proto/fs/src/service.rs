@@ -5,7 +5,7 @@ use alloc::vec::Vec;
 use bftfs_proto::contents::Contents;
 use bftfs_proto::level::LEVEL_MIN;
 use bftfs_proto::members::Members;
-use bftfs_proto::service::{Context, Nudge, Reading, Service};
+use bftfs_proto::service::{Context, Keys, Nudge, Reading, Service};
 use bftfs_proto::types::{ClientId, Seq, SessionId, Wall};
 use bftfs_state::{Seen, Tree};
 use bytes::Bytes;
@@ -114,6 +114,17 @@ impl Service for FileSystem {
         operation: &Bytes,
         nudges: &mut Vec<Nudge>,
     ) -> Contents {
+        self.execute_with_keys(state, context, operation, nudges, &mut Keys::default())
+    }
+
+    fn execute_with_keys(
+        &self,
+        state: &mut Tree,
+        context: &Context,
+        operation: &Bytes,
+        nudges: &mut Vec<Nudge>,
+        keys: &mut Keys<'_>,
+    ) -> Contents {
         let circumstances = Circumstances {
             client: context.client,
             session: context.session,
@@ -127,8 +138,14 @@ impl Service for FileSystem {
             }
             other => other,
         };
-        let outcome =
-            admitted.and_then(|admitted| execute(state, &circumstances, admitted, nudges));
+        let outcome = admitted.and_then(|admitted| {
+            let operation = &admitted.call.operation;
+            replicas::check_former(state, operation, keys.founders)?;
+            let before = registry::key_before(state, operation);
+            let outcome = execute(state, &circumstances, admitted, nudges);
+            keys.changed.extend(before.and_then(|before| registry::new_key(state, before)));
+            outcome
+        });
         if outcome == Err(Errno::EBUSY) {
             delegation::want(state, context.session, circumstances.now, nudges);
         }

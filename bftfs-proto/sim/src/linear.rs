@@ -13,7 +13,7 @@ use std::collections::BTreeMap;
 use bftfs_proto::caching::{CacheView, Caching, Known, Scope};
 use bftfs_proto::contents::Contents;
 use bftfs_proto::members::Members;
-use bftfs_proto::service::{Context, Nudge, Reading, Service};
+use bftfs_proto::service::{Context, Keys, Nudge, Reading, Service};
 use bftfs_proto::types::{Object, SessionId, Wall};
 use bftfs_proto::{Tree, codec};
 use bytes::Bytes;
@@ -90,6 +90,17 @@ impl<S: Service> Service for Marked<S> {
         nudges: &mut Vec<Nudge>,
     ) -> Contents {
         self.0.execute(state, context, &unmark(operation).1, nudges)
+    }
+
+    fn execute_with_keys(
+        &self,
+        state: &mut Tree,
+        context: &Context,
+        operation: &Bytes,
+        nudges: &mut Vec<Nudge>,
+        keys: &mut Keys<'_>,
+    ) -> Contents {
+        self.0.execute_with_keys(state, context, &unmark(operation).1, nudges, keys)
     }
 
     fn query(&self, state: &Tree, context: &Context, operation: &Bytes) -> Option<Reading> {

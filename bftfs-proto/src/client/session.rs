@@ -12,12 +12,18 @@ use crate::message::{Body, Tag};
 use crate::types::{Mono, SessionId, SlotIndex};
 
 use super::calls::{Call, Submission};
-use super::retry::RETRY_NANOS_MAX;
+use super::retry::{RETRY_NANOS, RETRY_NANOS_MAX};
 use super::{Client, ClientEvent, ClientOutput, Failure};
 
 /// The fraction of the session timeout after which an idle client uses its session.
 const USE_PART: (u64, u64) = (3, 8);
 const _: () = assert!(SESSION_USE_NANOS == SESSION_NANOS / USE_PART.1 * USE_PART.0);
+
+/// So many outdated openings are followed by the next at once: a client begins with a low number,
+/// and another mount may take the next one.
+const OUTDATED_AT_ONCE: u64 = 2;
+/// The pause before the next opening grows by this with each further one, in nanoseconds.
+const OUTDATED_NANOS: u64 = 5_000_000;
 
 /// The progress of closing the session.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -50,9 +56,27 @@ impl Client {
     pub(super) fn opened(&mut self, session: SessionId) {
         self.session = Some(session);
         self.session_refused = false;
+        self.outdated = 0;
         self.used = self.now;
         self.reset_cache();
         self.renew_leases();
+    }
+
+    /// The replicas refuse the number of an opening. Late refusals count for the next attempt, so
+    /// without a pause a client that is always refused would try ever faster.
+    pub(super) fn on_outdated(&mut self, last: u64) {
+        self.opening = self.opening.max(last);
+        self.outdated += 1;
+        match self.outdated.saturating_sub(OUTDATED_AT_ONCE) {
+            0 => self.open_session(),
+            further => self.open_after(OUTDATED_NANOS.saturating_mul(further).min(RETRY_NANOS)),
+        }
+    }
+
+    fn open_after(&mut self, nanos: u64) {
+        let mut call = self.next_opening();
+        call.retry_at = self.now.after(nanos);
+        self.calls.insert(call);
     }
 
     /// The replicas refuse another session. Fails the queued operations, and retries later.
@@ -64,9 +88,7 @@ impl Client {
         for submission in self.queue.drain() {
             self.complete_submission(&submission, Err(Failure::TooManySessions));
         }
-        let mut call = self.next_opening();
-        call.retry_at = self.now.after(RETRY_NANOS_MAX);
-        self.calls.insert(call);
+        self.open_after(RETRY_NANOS_MAX);
     }
 
     /// The replicas closed the session. Its outstanding operations may have been executed, so they

@@ -19,7 +19,7 @@ use super::state::{Savepoint, State};
 struct Executed {
     /// The state before it.
     before: Savepoint,
-    /// Objects that changed because sessions expired.
+    /// Objects that changed because sessions expired, or ended with an epoch.
     expired: Vec<Object>,
     /// For each request its answer, unless it was executed before, and its footprint.
     requests: Vec<(Option<Answer>, Footprint)>,
@@ -189,13 +189,17 @@ impl<S: Service> Replica<S> {
             if self.faults.executes_at_local_time() { self.now.wall } else { batch.time };
         self.state.footprint();
         let first = self.state.begin(seq, digest, proposed, requests.len());
-        let expired = self.state.footprint().changed;
+        let mut expired = self.state.footprint().changed;
         let mut answers = Vec::with_capacity(requests.len());
         for (k, request) in (0_u64..).zip(requests) {
             let time = Wall(first.0.saturating_add(k));
             let answer = self.state.execute(&self.cluster.id, request, time);
             answers.push((answer, self.state.footprint()));
         }
+        self.state.finish(&self.cluster);
+        expired.extend(self.state.footprint().changed);
+        expired.sort_unstable();
+        expired.dedup();
         match self.state.missed() {
             Some(damaged) => {
                 self.state.roll_back(before);

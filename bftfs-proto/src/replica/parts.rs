@@ -244,6 +244,7 @@ impl<S: Service> Replica<S> {
         if !self.faults.counts_former_votes() {
             self.forget_former(changed);
         }
+        changed.iter().for_each(|id| self.void_former_requests(id.as_client()));
         self.membership().open_epoch();
         self.enter_epoch();
         for (from, message) in self.membership().take_early() {

@@ -512,6 +512,20 @@ impl Pool {
         claimed.iter().for_each(|digest| self.discard(digest));
     }
 
+    /// Forgets that these requests were signed. Those that wait do so no longer, and are held until
+    /// `seq` is stable.
+    pub(super) fn void_if(&mut self, seq: Seq, mut void: impl FnMut(&Digest, &Request) -> bool) {
+        for (_, digest) in self.pending.clone() {
+            let body = self.bodies.get_mut(&digest);
+            let Some(body) = body.filter(|body| void(&digest, &body.request)) else { continue };
+            body.signed = Signed::Unknown;
+            if body.is_waiting() {
+                body.held = body.held.max(Some(seq));
+                self.executed(&digest);
+            }
+        }
+    }
+
     /// Marks requests as executed. They are held for replicas that lag.
     pub(super) fn mark_executed_if(&mut self, done: impl Fn(&Request) -> bool) {
         self.pending_that(done).iter().for_each(|digest| self.executed(digest));

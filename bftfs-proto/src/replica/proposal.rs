@@ -50,7 +50,8 @@ impl<S: Service> Replica<S> {
     /// Proposes batches while the pipeline has room. Requests that arrive in the meantime are
     /// collected for the next batch, so batches grow with the load and no timer is needed.
     pub(super) fn propose(&mut self) {
-        if !self.may_propose() {
+        // Until a new key is decided, nobody can tell which requests have a valid signature.
+        if !self.may_propose() || self.undecided.changes_keys() {
             return;
         }
         let last = self.last_to_propose();

@@ -5,7 +5,7 @@ use alloc::collections::BTreeMap;
 use bftfs_state::Digest;
 
 use crate::auth::{PublicKey, Reject, Signature};
-use crate::config::Cluster;
+use crate::config::{Cluster, PIPELINE_BATCHES};
 use crate::message::{Basis, Request};
 use crate::service::Service;
 use crate::types::{ClientId, Principal, ReplicaId, Seq};
@@ -114,6 +114,22 @@ impl<S: Service> Replica<S> {
             return Err(Reject::Stale);
         }
         if self.pool.has_room(request) { Ok(()) } else { Err(Reject::Quota) }
+    }
+
+    /// A client has this key from now on.
+    pub(super) fn set_client_key(&mut self, client: ClientId, key: PublicKey) {
+        if self.cluster.clients.insert(client, key).is_some_and(|former| former != key) {
+            self.void_former_requests(client);
+        }
+    }
+
+    /// Stops waiting for the requests that a client made under another key than it has now. No
+    /// correct primary proposes them any more, but it may have some in flight.
+    pub(super) fn void_former_requests(&mut self, client: ClientId) {
+        let in_flight = Seq(self.state.executed().0 + PIPELINE_BATCHES);
+        self.pool.void_if(in_flight, |digest, request| {
+            request.client == client && !self.signatures.is_signed(&self.cluster, digest, request)
+        });
     }
 
     /// Adds a request to the pool and continues with what waited for it.

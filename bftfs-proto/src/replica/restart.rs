@@ -174,6 +174,8 @@ impl<S: Service> Replica<S> {
             None => State::genesis(service, patience, &setup.source),
         };
         state.begin_at_level(first_level(&setup.cluster.id));
+        // Before this replica puts its own key into the cluster, which may not be agreed on yet.
+        state.founders = setup.cluster.founders();
         // The votes above the stable checkpoint count even if this replica's own checkpoint is
         // newer.
         let stable_seq = stable.as_ref().map_or(Seq(0), |(_, root)| root.seq);

@@ -4,6 +4,8 @@
 //! part of the checkpoint, so a replica that skipped the execution by state transfer can still
 //! reply, and nothing is executed twice (OSDI'99 section 4.1, at-most-once semantics).
 
+mod openings;
+
 use alloc::collections::BTreeSet;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
@@ -13,19 +15,23 @@ use bytes::Bytes;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
+use crate::auth::PublicKey;
 use crate::caching::{Footprint, Scope};
 use crate::codec;
 use crate::config::{
-    CLIENT_SESSIONS_MAX, READ_OBJECTS_MAX, RESULT_CACHED_BYTES_MAX, SESSION_LEAP_NANOS,
-    SESSION_NANOS, SESSION_STEP_NANOS, SESSION_USE_NANOS, VIEW_TIMEOUT_NANOS_MAX,
+    READ_OBJECTS_MAX, RESULT_CACHED_BYTES_MAX, SESSION_LEAP_NANOS, SESSION_NANOS,
+    SESSION_STEP_NANOS, SESSION_USE_NANOS, VIEW_TIMEOUT_NANOS_MAX,
 };
 use crate::contents::Contents;
 use crate::engine::Snapshots;
 use crate::level::LEVEL_MIN;
 use crate::members::Members;
 use crate::message::{Answer, Body, Request, StateRoot, Tag};
-use crate::service::{Context, Nudge, Reading, Service};
+use crate::service::{Context, Keys, Nudge, Reading, Service};
 use crate::types::{ClientId, Object, Seq, SessionId, SlotIndex, Wall};
+
+pub(super) use openings::NewKey;
+use openings::last_opening_in;
 
 /// The recorded time of a session's last use may be out of date by this fraction of the session
 /// timeout, so that not every request rewrites it.
@@ -87,6 +93,10 @@ pub(super) struct State<S> {
     patience: u64,
     /// The nudges of the operations executed since [`Self::begin`].
     nudges: Vec<Nudge>,
+    /// The keys that they gave to clients.
+    pub(super) new_keys: Vec<NewKey>,
+    /// The keys with which the cluster was made.
+    pub(super) founders: Vec<PublicKey>,
     /// No other replica can repair this state. Operations that need a missing block fail without
     /// changing anything, and all others are executed.
     pub(super) unrepairable: bool,
@@ -166,6 +176,8 @@ impl<S: Service> State<S> {
             time: root.time,
             patience,
             nudges: Vec::new(),
+            new_keys: Vec::new(),
+            founders: Vec::new(),
             unrepairable: false,
             #[cfg(feature = "faults")]
             reopens: false,
@@ -237,6 +249,7 @@ impl<S: Service> State<S> {
         assert!(seq == self.executed.next(), "batches are executed in order, without gaps");
         let first = Wall(proposed.0.max(self.time.0.saturating_add(1)));
         self.nudges.clear();
+        self.new_keys.clear();
         self.age_sessions(first);
         self.executed = seq;
         self.time = Wall(first.0.saturating_add(requests as u64));
@@ -326,7 +339,7 @@ impl<S: Service> State<S> {
                     Some(session) => {
                         RequestState::Executed(CachedAnswer::Whole(Answer::Opened(session)))
                     }
-                    None if *number > last => RequestState::Fresh,
+                    None if self.may_follow(last, *number) => RequestState::Fresh,
                     None => RequestState::Refused(Answer::Outdated(last)),
                 }
             }
@@ -405,15 +418,6 @@ impl<S: Service> State<S> {
         opened_in(&self.sessions)
     }
 
-    /// The number of the last request of this client to open a session.
-    fn last_opening(&self, client: ClientId) -> u64 {
-        #[cfg(feature = "faults")]
-        if self.reopens {
-            return 0;
-        }
-        last_opening_in(&self.sessions, client)
-    }
-
     /// The full answer to the last request of a slot, if it was small enough to be kept.
     pub(super) fn cached_answer(&self, client: ClientId, tag: Tag) -> Option<Answer> {
         let Tag::Ordered(session, slot, number) = tag else { return None };
@@ -469,10 +473,7 @@ impl<S: Service> State<S> {
             Body::Operation(session, slot, number, operation) => {
                 let (client, session, seq) = (request.client, *session, self.executed);
                 let context = Context { client, session, time, seq };
-                let result = self.change(|service, tree, nudges| {
-                    service.execute(tree, &context, operation, nudges)
-                });
-                let answer = result.map_or_else(|| self.unreadable(), Answer::Result);
+                let (answer, new_keys) = self.operate(&context, operation);
                 self.touch(session);
                 let kept = if answer.bytes() <= RESULT_CACHED_BYTES_MAX {
                     CachedAnswer::Whole(answer.clone())
@@ -481,9 +482,23 @@ impl<S: Service> State<S> {
                 };
                 let last = Last { number: *number, kept };
                 self.sessions.insert(&slot_key(session, *slot), codec::encode(&last));
+                // Last, because this very session may be closed.
+                new_keys.into_iter().for_each(|new| self.give_key(new, time));
                 answer
             }
         }
+    }
+
+    /// Has the service execute an operation. Also returns the keys that it gave to clients.
+    fn operate(&mut self, context: &Context, operation: &Bytes) -> (Answer, Vec<NewKey>) {
+        let founders = core::mem::take(&mut self.founders);
+        let done = self.change(|service, tree, nudges| {
+            let mut keys = Keys::new(&founders);
+            let result = service.execute_with_keys(tree, context, operation, nudges, &mut keys);
+            (Answer::Result(result), keys.changed)
+        });
+        self.founders = founders;
+        done.unwrap_or_else(|| (self.unreadable(), Vec::new()))
     }
 
     /// Takes the nudges of the last batch, each with its client.
@@ -491,21 +506,6 @@ impl<S: Service> State<S> {
         let nudges = core::mem::take(&mut self.nudges);
         let client = |nudge: &Nudge| Some(self.session(nudge.session)?.client);
         nudges.into_iter().filter_map(|nudge| Some((client(&nudge)?, nudge))).collect()
-    }
-
-    /// Refuses a session if the client has the maximum number: all others may be in use. Unused
-    /// ones expire.
-    fn open(&mut self, client: ClientId, number: u64, nonce: u64) -> Answer {
-        self.sessions.insert(&opening_key(client), codec::encode(&number));
-        if self.sessions_of(client).len() >= CLIENT_SESSIONS_MAX {
-            return Answer::TooManySessions;
-        }
-        let id = self.sessions_opened() + 1;
-        self.sessions.insert(&[3], codec::encode(&id));
-        let session = Session { client, nonce, active: self.sessions_clock() };
-        self.sessions.insert(&session_key(SessionId(id)), codec::encode(&session));
-        self.sessions.insert(&client_key(client, SessionId(id)), Vec::new());
-        Answer::Opened(SessionId(id))
     }
 
     fn close(&mut self, id: SessionId, time: Wall) {
@@ -622,10 +622,6 @@ fn opened_in(sessions: &Tree) -> u64 {
     record(sessions.entry(&[3])).unwrap_or(0)
 }
 
-fn last_opening_in(sessions: &Tree, client: ClientId) -> u64 {
-    record(sessions.entry(&opening_key(client))).unwrap_or(0)
-}
-
 fn session_in(sessions: &Tree, id: SessionId) -> Option<Session> {
     record(sessions.entry(&session_key(id)))
 }
@@ -649,11 +645,6 @@ fn session_key(id: SessionId) -> Vec<u8> {
 
 fn slot_key(session: SessionId, slot: SlotIndex) -> Vec<u8> {
     tagged(1, &[&session.0.to_be_bytes(), &slot.0.to_be_bytes()])
-}
-
-/// The key of the number of a client's last request to open a session.
-fn opening_key(client: ClientId) -> Vec<u8> {
-    tagged(5, &[&client.0.to_be_bytes()])
 }
 
 fn client_key(client: ClientId, session: SessionId) -> Vec<u8> {

@@ -10,6 +10,7 @@
 //! links, and what is final about a session.
 
 use alloc::collections::{BTreeSet, VecDeque};
+use alloc::vec::Vec;
 
 use bftfs_state::Digest;
 
@@ -21,7 +22,7 @@ use crate::types::{Seq, View};
 
 use super::Replica;
 use super::changes::Changes;
-use super::state::{RequestState, Savepoint};
+use super::state::{NewKey, RequestState, Savepoint};
 
 /// A batch that was executed and is not known to be decided.
 #[derive(Debug)]
@@ -32,6 +33,8 @@ struct Tentative {
     /// The state before it.
     before: Savepoint,
     changes: Changes,
+    /// The keys that it gave to clients.
+    new_keys: Vec<NewKey>,
     /// Identifies it and all batches before it.
     history: Digest,
     /// It was neither prepared nor decided, so no record says that it may be executed again.
@@ -60,6 +63,11 @@ impl Undecided {
     /// Whether this request was executed and is not known to be decided.
     pub(super) fn contains(&self, digest: &Digest) -> bool {
         self.batches.iter().any(|batch| batch.batch.requests.contains(digest))
+    }
+
+    /// Whether a client has another key unless a batch is undone.
+    pub(super) fn changes_keys(&self) -> bool {
+        self.batches.iter().any(|batch| !batch.new_keys.is_empty())
     }
 
     /// The state before the first undecided batch.
@@ -105,11 +113,12 @@ impl<S: Service> Replica<S> {
         before: Savepoint,
         changes: Changes,
     ) {
-        let history = self.state.history();
+        let (history, new_keys) = (self.state.history(), core::mem::take(&mut self.state.new_keys));
         let voted =
             self.log.get(seq).and_then(|slot| slot.decided.or_else(|| Some(slot.prepared?.1)));
         let (fast, owed) = (voted != Some(digest), BTreeSet::new());
-        let executed = Tentative { seq, digest, batch, before, changes, history, fast, owed };
+        let executed =
+            Tentative { seq, digest, batch, before, changes, new_keys, history, fast, owed };
         self.undecided.batches.push_back(executed);
         if self.faults.signs_undecided() && self.awaits_checkpoint() {
             self.sign_undecided();
@@ -179,6 +188,9 @@ impl<S: Service> Replica<S> {
         for digest in &decided.batch.requests {
             self.pool.order(digest, seq, self.now.mono);
             self.pool.executed(digest);
+        }
+        for (client, key) in decided.new_keys {
+            key.into_iter().for_each(|key| self.set_client_key(client, key));
         }
         self.notify_out_of_view(seq);
         for request in self.pool.copies(&decided.owed) {

@@ -5,6 +5,7 @@
 
 use alloc::vec::Vec;
 
+use bftfs_proto::auth::PublicKey;
 use bftfs_proto::types::ClientId;
 use bftfs_state::Tree;
 use serde::{Deserialize, Serialize};
@@ -52,6 +53,22 @@ pub fn clients(tree: &Tree) -> impl Iterator<Item = (ClientId, RegisteredClient)
 pub fn client(tree: &Tree, id: ClientId) -> Option<RegisteredClient> {
     tree.note_read(objects::client(id).0);
     Some(read(tree, &layout::resident(tree.entry(&layout::client_key(id))?)))
+}
+
+/// A client, and its key unless only the cluster file has that.
+type ClientKey = (ClientId, Option<PublicKey>);
+
+/// From level 2 on, the client to which this operation may give another key.
+pub(crate) fn key_before(tree: &Tree, operation: &Operation) -> Option<ClientKey> {
+    let &Operation::SetClient { client: id, .. } = operation else { return None };
+    has_level(tree, 2).then(|| (id, client(tree, id).and_then(|client| client.key)))
+}
+
+/// The client with its present key, if it had another one, whether or not it has access. The first
+/// key in its record counts as new: replicas may differ about what the cluster file says.
+pub(crate) fn new_key(tree: &Tree, (id, before): ClientKey) -> Option<ClientKey> {
+    let key = client(tree, id)?.key;
+    (key != before).then_some((id, key))
 }
 
 /// Decodes a record and notes its version.

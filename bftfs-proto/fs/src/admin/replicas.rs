@@ -17,6 +17,7 @@ use crate::admin::registry;
 use crate::attributes::Time;
 use crate::errno::Errno;
 use crate::layout::{self, REPLICAS_KEY};
+use crate::level::has_level;
 use crate::operation::{Operation, Outcome, Response};
 use crate::state::{Reader, Writer};
 
@@ -67,6 +68,22 @@ pub fn voting_report(tree: &Tree, replica: ReplicaId, known: u64) -> Option<Oper
     let Replicas { members, awaited, .. } = load(tree);
     let owes = awaited == Some(replica) && members.generation == known;
     owes.then_some(Operation::ReportVoting)
+}
+
+/// From level 2 on, ESTALE if this changes a founder for the first time and names another key than
+/// the founder has. The state does not have that key, and the proof of such a change would fail.
+pub(crate) fn check_former(
+    tree: &Tree,
+    operation: &Operation,
+    founders: &[PublicKey],
+) -> Result<(), Errno> {
+    let Operation::SetReplica { replica, former: Some(former), .. } = operation else {
+        return Ok(());
+    };
+    let is_wrong = has_level(tree, 2)
+        && founders.get(replica.0 as usize).is_some_and(|key| key != former)
+        && !load(tree).members.replicas.contains_key(replica);
+    if is_wrong { Err(Errno::ESTALE) } else { Ok(()) }
 }
 
 impl Reader<'_> {
