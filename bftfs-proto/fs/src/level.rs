@@ -17,8 +17,7 @@ use crate::attributes::Time;
 use crate::errno::Errno;
 use crate::layout::{self, LEVEL_KEY};
 use crate::objects;
-use crate::operation::{Operation, Outcome, Response};
-use crate::state::Writer;
+use crate::operation::Operation;
 
 /// The level of this program: that of its latest operations.
 pub const LEVEL: u32 = bftfs_proto::level::LEVEL;
@@ -33,7 +32,7 @@ pub(crate) struct Levels {
     /// When that was reached.
     since: Time,
     /// By replica; [`LEVEL_MIN`] if it reported none.
-    reported: BTreeMap<u32, u32>,
+    pub(crate) reported: BTreeMap<u32, u32>,
 }
 
 impl Default for Levels {
@@ -66,6 +65,11 @@ impl Levels {
 
     pub(crate) fn of(&self, ReplicaId(replica): ReplicaId) -> u32 {
         self.reported.get(&replica).copied().unwrap_or(LEVEL_MIN)
+    }
+
+    /// The lowest level of so many replicas.
+    pub(crate) fn lowest(&self, replicas: usize) -> u32 {
+        (0_u32..).take(replicas).map(|id| self.of(ReplicaId(id))).min().unwrap_or(LEVEL_MIN)
     }
 }
 
@@ -117,22 +121,5 @@ pub(crate) fn check_level(tree: &Tree, operation: &Operation, level: u32) -> Res
         Ok(())
     } else {
         Err(Errno::EOPNOTSUPP)
-    }
-}
-
-impl Writer<'_> {
-    /// Records the level of the replica that asks. When all have reported a higher one than the
-    /// agreed level, that rises.
-    pub(crate) fn report_level(&mut self, level: u32) -> Outcome {
-        let ReplicaId(replica) = self.client.as_replica().ok_or(Errno::EPERM)?;
-        let mut levels = Levels::load(self.tree);
-        levels.reported.insert(replica, level);
-        let all = (0_u32..).take(self.replicas()).map(|id| levels.of(ReplicaId(id)));
-        let lowest = all.min().unwrap_or(LEVEL_MIN);
-        if lowest > levels.agreed {
-            levels.raise(self.tree, lowest, self.now);
-        }
-        levels.store(self.tree);
-        Ok(Response::Done)
     }
 }

@@ -26,6 +26,7 @@ use bftfs_proto::service::Service;
 use bftfs_proto::types::{ClientId, Mono, Now, Principal, ReplicaId, SessionId};
 
 use crate::admin::capacity::reported_disk;
+use crate::admin::raise::recount;
 use crate::admin::replicas::voting_report;
 use crate::attributes::Ino;
 use crate::garbage::lockers;
@@ -159,10 +160,11 @@ impl ReplicaPolicy {
         }
         if self.reporter.is_free() {
             let (me, known) = (self.me, replica.members().generation);
-            let reported = reported_disk(tree, me);
+            let (reported, next) = (reported_disk(tree, me), replica.executed().next());
             let report = (disk.and_then(|_| self.disk.due(now.mono, reported)))
                 .or_else(|| level_report(tree, me, self.level))
                 .or_else(|| votes.then(|| voting_report(tree, me, known)).flatten())
+                .or_else(|| recount(tree, replica.replicas(), next, self.level).filter(|_| votes))
                 .or_else(|| {
                     Some(votes.then(|| self.overdue(now.mono, &mut outputs))??.report(tree))
                 })

@@ -296,6 +296,12 @@ impl<S: Service> Replica<S> {
         &self.cluster.members
     }
 
+    /// The number of replicas in the present epoch.
+    #[must_use]
+    pub fn replicas(&self) -> usize {
+        self.cluster.n()
+    }
+
     /// How much data the replica holds.
     #[must_use]
     pub fn sizes(&self) -> Sizes {

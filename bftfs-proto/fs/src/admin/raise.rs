@@ -1,4 +1,5 @@
-//! Administrators raise the level without the last f replicas, which may never report.
+//! The level rises when all replicas have reported it. Administrators raise it without the last f,
+//! which may never report.
 //!
 //! Replicas of level 1 do not know [`Operation::RaiseLevel`]. Until it takes effect they must stay
 //! in step, so the others refuse it as they do, and it cannot leave a request for approval behind.
@@ -12,7 +13,7 @@ use bftfs_proto::types::{ClientId, ReplicaId, Seq};
 use bftfs_state::Tree;
 
 use crate::admin::approvals;
-use crate::admin::replicas;
+use crate::admin::replicas::{self, is_settled};
 use crate::errno::Errno;
 use crate::level::{Levels, agreed_level};
 use crate::operation::{AdminRequest, Operation, Outcome, RegisteredClient, Response};
@@ -61,7 +62,31 @@ pub(crate) fn is_due(tree: &Tree, circumstances: &Circumstances, level: u32) -> 
         && approvals::suffice(tree, client, now, approves)
 }
 
+/// The report with which a replica has the levels counted again, if those of all `replicas` are
+/// above the agreed one in batch `seq`. That follows a change of the members: the last old program
+/// was removed, or the level had to wait for a new machine.
+pub(crate) fn recount(tree: &Tree, replicas: usize, seq: Seq, level: u32) -> Option<Operation> {
+    let levels = Levels::peek(tree);
+    let is_due = levels.lowest(replicas) > levels.agreed && is_settled(tree, seq);
+    is_due.then_some(Operation::ReportLevel { level })
+}
+
 impl Writer<'_> {
+    /// Records the level of the replica that asks. When all have reported a higher one than the
+    /// agreed level, that rises. From level 2 on it waits during a change of the members: a report
+    /// may be that of a former machine until the new one votes, which reports its level first.
+    pub(crate) fn report_level(&mut self, level: u32) -> Outcome {
+        let ReplicaId(replica) = self.client.as_replica().ok_or(Errno::EPERM)?;
+        let mut levels = Levels::load(self.tree);
+        levels.reported.insert(replica, level);
+        let lowest = levels.lowest(self.replicas());
+        if lowest > levels.agreed && (levels.agreed < 2 || is_settled(self.tree, self.seq)) {
+            levels.raise(self.tree, lowest, self.now);
+        }
+        levels.store(self.tree);
+        Ok(Response::Done)
+    }
+
     /// Raises the agreed level, unless it is reached. EAGAIN if that is not due.
     pub(crate) fn raise_level(&mut self, level: u32) -> Outcome {
         let &mut Self { client, session, now, seq, founders, .. } = self;

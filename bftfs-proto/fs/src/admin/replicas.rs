@@ -40,6 +40,11 @@ fn load(tree: &Tree) -> Replicas {
     layout::load(tree, REPLICAS_KEY).unwrap_or_default()
 }
 
+/// The last batch before a change in this batch takes effect, as in `Cluster::in_effect`.
+fn end(change: Seq) -> Seq {
+    Seq((change.0 + WINDOW_SEQS).next_multiple_of(CHECKPOINT_INTERVAL_SEQS))
+}
+
 /// The members, if they changed after this generation.
 pub(crate) fn members(tree: &Tree, known: u64) -> Option<Members> {
     let members = load(tree).members;
@@ -55,10 +60,14 @@ pub(crate) fn count(tree: &Tree, founders: usize) -> usize {
 /// in effect yet; and the one that was changed and does not vote yet.
 pub(crate) fn places(tree: &Tree, founders: usize, seq: Seq) -> (usize, Option<ReplicaId>) {
     let Replicas { members, awaited, .. } = load(tree);
-    // As `Cluster::in_effect` computes it.
-    let end = |change: Seq| (change.0 + WINDOW_SEQS).next_multiple_of(CHECKPOINT_INTERVAL_SEQS);
-    let leaves = |changed: &Changed| changed.key.is_none() && seq.0 <= end(changed.since());
+    let leaves = |changed: &Changed| changed.key.is_none() && seq <= end(changed.since());
     (members.count(founders) + usize::from(members.replicas.values().any(leaves)), awaited)
+}
+
+/// Whether all changes are in effect in batch `seq`, and all replicas have voted since.
+pub(crate) fn is_settled(tree: &Tree, seq: Seq) -> bool {
+    let Replicas { members, awaited, .. } = load(tree);
+    awaited.is_none() && (members.generation == 0 || seq > end(members.since()))
 }
 
 /// The report that a replica owes the others when it votes again after it was changed. It knows the
@@ -193,11 +202,13 @@ impl Writer<'_> {
     }
 }
 
-/// The replica that asks votes again.
+/// The replica that asks votes again. Until the change is in effect, the machine that it replaces
+/// can say so, too; from level 2 on that does not count.
 pub(crate) fn report_voting(fs: &mut Writer<'_>) -> Outcome {
     let replica = fs.client.as_replica().ok_or(Errno::EPERM)?;
     let mut replicas = load(fs.tree);
-    if replicas.awaited == Some(replica) {
+    let is_early = has_level(fs.tree, 2) && fs.seq <= end(replicas.members.since());
+    if replicas.awaited == Some(replica) && !is_early {
         (replicas.awaited, replicas.since) = (None, fs.now);
         layout::store(fs.tree, REPLICAS_KEY, &replicas);
     }
