@@ -12,10 +12,15 @@ use bftfs_proto::config::weak;
 use bftfs_proto::replica::Replica;
 use bftfs_proto::types::{Principal, ReplicaId};
 use tokio::task::spawn_blocking;
-use tracing::info;
+use tracing::{error, info};
 
 /// How long a replica that was removed or replaced shows the proof to others that do not know yet.
 const PARTING: Duration = Duration::from_secs(2);
+
+const UNPROVEN: &str = "\
+    the last change of the replicas cannot be proven here, and nothing is ordered until another \
+    replica proves it. If all say this, the change named a wrong former key: export the file \
+    system and create a new cluster from it";
 
 /// What the links and the cluster file know.
 #[derive(Debug)]
@@ -30,6 +35,8 @@ pub(crate) struct MemberWatch {
     refusing: BTreeSet<ReplicaId>,
     /// Since when this one knows that it was removed or replaced.
     parting: Option<Instant>,
+    /// Whether the log says that the next members are not proven.
+    unproven: bool,
 }
 
 impl MemberWatch {
@@ -37,7 +44,15 @@ impl MemberWatch {
         let address = file.replicas[me.0 as usize].address;
         // Its file may be older.
         let (refusing, parting) = (BTreeSet::new(), None);
-        Self { me, address, file: file.path.clone(), generation: 0, refusing, parting }
+        Self {
+            me,
+            address,
+            file: file.path.clone(),
+            generation: 0,
+            refusing,
+            parting,
+            unproven: false,
+        }
     }
 
     /// Another replica reports that this one has another key now. Its own state may never tell,
@@ -67,6 +82,10 @@ impl MemberWatch {
         let is_known = self.refusing.len() >= weak(links.replicas());
         let parted = self.parting.is_some_and(|since| since.elapsed() >= PARTING);
         ensure!(!is_known && !parted, identity.replaced(self.me));
+        let was_unproven = std::mem::replace(&mut self.unproven, replica.lacks_proof_of_members());
+        if self.unproven && !was_unproven {
+            error!("{UNPROVEN}");
+        }
         let members = replica.members();
         if members.generation == self.generation {
             return Ok(());

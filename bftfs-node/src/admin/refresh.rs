@@ -126,7 +126,10 @@ impl<'a> Visit<'a> {
         let session = Session::start(&cluster, &certificate, &key, TIMEOUT)?;
         let agreed = session.agreed()?;
         // The new replicas get a copy.
-        ClusterFile::update(&cluster, &agreed.file.members);
+        ensure!(
+            session.write_members(&agreed.file.members),
+            "the last change of a replica is not in effect yet: run the round again"
+        );
         Ok(Self { options, identity, session, agreed })
     }
 

@@ -26,6 +26,10 @@ const PATIENCE: Duration = Duration::from_secs(5);
 /// How often to ask whether the changed replica votes.
 const PERIOD: Duration = Duration::from_millis(200);
 
+const OTHER_KEY: &str = "the replica has another key than this change replaces: another \
+                         administrator has just changed it, or a cluster file is wrong. Nothing \
+                         was changed";
+
 #[derive(Subcommand)]
 pub(super) enum Command {
     /// List the replicas, with their keys and addresses
@@ -213,6 +217,7 @@ impl Session {
     fn set_replica(&self, change: &Change, identity: &Identity) -> anyhow::Result<()> {
         let Agreed { file, awaited } = self.agreed()?;
         let replica = ReplicaId(change.replica);
+        check_file(&file)?;
         let n = file.replicas.len();
         let known = file.replicas.get(change.replica as usize).copied();
         let known =
@@ -248,8 +253,22 @@ impl Session {
         self.await_vote(replica)
     }
 
-    /// Has the replicas agree on a change, and writes it into the cluster file. The one before may
-    /// still have to take effect.
+    /// Waits until these members are in effect, and writes them into the cluster file. Returns
+    /// false if that takes too long. A replica may use the same file, and one that starts with
+    /// members before their time leaves an epoch that the others have yet to end.
+    pub(super) fn write_members(&self, agreed: &Members) -> bool {
+        let started = Instant::now();
+        let is_in_effect = || self.client.members().generation >= agreed.generation;
+        while !is_in_effect() && started.elapsed() < self.timeout {
+            sleep(PERIOD);
+        }
+        let in_effect = self.client.members();
+        ClusterFile::update(&self.file.path, &in_effect);
+        in_effect.generation >= agreed.generation
+    }
+
+    /// Has the replicas agree on a change, and waits for it to take effect. The one before may
+    /// still have to.
     pub(super) fn submit(
         &self,
         replica: ReplicaId,
@@ -257,6 +276,9 @@ impl Session {
         address: SocketAddr,
         former: Option<PublicKey>,
     ) -> anyhow::Result<()> {
+        let Agreed { file, .. } = self.agreed()?;
+        check_file(&file)?;
+        ensure!(file.cluster().replicas.get(replica.0 as usize) == former.as_ref(), OTHER_KEY);
         let (change, started) =
             (Operation::SetReplica { replica, key, address, former }, Instant::now());
         let outcome = loop {
@@ -267,12 +289,18 @@ impl Session {
         };
         match outcome {
             Ok(_) => {
-                ClusterFile::update(&self.file.path, &self.agreed()?.file.members);
+                if !self.write_members(&self.agreed()?.file.members) {
+                    eprintln!(
+                        "the change is agreed, but not in effect yet. The next command that finds \
+                         it in effect writes it to {}",
+                        self.file.path.display()
+                    );
+                }
                 Ok(())
             }
             Err(Errno::EPERM) => bail!(NO_ADMINISTRATOR),
             Err(Errno::EAGAIN) => bail!("another replica is being changed, or this one was often"),
-            Err(Errno::ESTALE) => bail!("another administrator has just changed it"),
+            Err(Errno::ESTALE) => bail!(OTHER_KEY),
             Err(Errno::EEXIST) => bail!("a member has or had this key, or has this address"),
             Err(Errno::EOPNOTSUPP) => bail!(
                 "the only replica cannot be replaced, nor any while some run an older version"
@@ -307,6 +335,19 @@ impl Session {
             sleep(PERIOD);
         }
         Ok(true)
+    }
+}
+
+/// Refuses the cluster file of a machine that has no place yet. Its key would be taken for the
+/// present one, and at level 1 the replicas do not notice that.
+fn check_file(file: &ClusterFile) -> anyhow::Result<()> {
+    match file.replaces.keys().next() {
+        Some(replica) => bail!(
+            "{} is for the next machine of replica {replica}, and has a key that the cluster does \
+             not know: use the cluster file in the directory above. Nothing was changed",
+            file.path.display()
+        ),
+        None => Ok(()),
     }
 }
 

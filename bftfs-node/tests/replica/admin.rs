@@ -2,16 +2,21 @@
 
 use std::process::Output;
 
-use bftfs_certs::{make_client, replace_key};
+use bftfs_certs::{make_client, replace_key, replace_replica};
 use bftfs_proto::client::Failure;
 
 use super::*;
 
 /// Runs `bftfs-node admin` as a client.
 fn admin(cluster: &Cluster, who: &str, arguments: &[&str]) -> Output {
+    admin_with(cluster, &cluster_path(cluster.dir.path()), who, arguments)
+}
+
+/// The same with another cluster file.
+fn admin_with(cluster: &Cluster, file: &Path, who: &str, arguments: &[&str]) -> Output {
     let (certificate, key) = leaf_paths(cluster.dir.path(), &Subject::Client(who.into()));
     let mut command = Command::new(env!("CARGO_BIN_EXE_bftfs-node"));
-    command.arg("admin").arg("--cluster").arg(cluster_path(cluster.dir.path()));
+    command.arg("admin").arg("--cluster").arg(file);
     command.arg("--cert").arg(certificate).arg("--key").arg(key);
     command.args(arguments).stdin(Stdio::null()).output().unwrap()
 }
@@ -253,4 +258,17 @@ fn two_administrators_raise_the_level_without_a_replica_that_never_reports() {
     cluster.replicas[3] = Some(cluster.command(3).spawn().unwrap());
     cluster.wait_until(3, |status| status["agreed_level"] == 2);
     cluster.wait_until(0, |status| status["below_level"] == Value::Array(Vec::new()));
+}
+
+#[test]
+fn the_cluster_file_of_a_new_machine_changes_no_replica() {
+    let cluster = Cluster::start(4);
+    let (dir, before) = (cluster.dir.path(), done(&cluster, &["replica", "list"]));
+    replace_replica(dir, ReplicaId(3), None, 1).unwrap();
+    let (file, address) = (dir.join("replica-3/cluster.toml"), free_ports(1).unwrap());
+    let change = ["replica", "set", "3", "--address", &format!("127.0.0.1:{address}")];
+    let output = admin_with(&cluster, &file, "admin", &change);
+    let said = String::from_utf8_lossy(&output.stderr);
+    assert!(said.contains("is for the next machine of replica 3"), "{output:?}");
+    assert_eq!(done(&cluster, &["replica", "list"]), before);
 }

@@ -354,6 +354,12 @@ impl ClientHandle {
         lock(&self.core).session()
     }
 
+    /// The last members that this client knows to be in effect.
+    #[must_use]
+    pub fn members(&self) -> Members {
+        lock(&self.core).members().clone()
+    }
+
     /// Returns the statistics of this client.
     pub async fn report(&self) -> ClientReport {
         self.ask_report().await.unwrap_or_default()

@@ -4,6 +4,7 @@
 use crate::chain::Proven;
 use crate::config::MESSAGE_STEPS_MAX;
 use crate::engine::To;
+use crate::members::Members;
 use crate::message::{Basis, Message, Succession};
 use crate::replica::{Fault, is_certificate};
 use crate::types::{Principal, ReplicaId};
@@ -11,6 +12,12 @@ use crate::types::{Principal, ReplicaId};
 use super::{Client, ClientOutput};
 
 impl Client {
+    /// The last members that this client knows to be in effect.
+    #[must_use]
+    pub fn members(&self) -> &Members {
+        &self.cluster.members
+    }
+
     /// Asks for the members, if they changed since this client learnt them.
     pub(super) fn ask_members(&mut self, to: To) {
         let message = Message::AskMembers(self.cluster.members.generation);

@@ -302,6 +302,13 @@ impl<S: Service> Replica<S> {
         self.cluster.n()
     }
 
+    /// Whether the epoch has ended and its last checkpoint does not prove the next members. Nothing
+    /// is ordered until another replica shows a proof.
+    #[must_use]
+    pub fn lacks_proof_of_members(&self) -> bool {
+        self.epochs.unproven > self.cluster.members.generation
+    }
+
     /// How much data the replica holds.
     #[must_use]
     pub fn sizes(&self) -> Sizes {

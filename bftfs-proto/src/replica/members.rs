@@ -40,12 +40,14 @@ pub(super) struct Epochs {
     last: (Option<Seq>, Option<Seq>),
     /// How often others were asked for earlier members.
     asked: usize,
+    /// The last generation of members that a stable checkpoint had and did not prove.
+    pub(super) unproven: u64,
 }
 
 impl Epochs {
     pub(super) fn new(cluster: &Cluster) -> Self {
         let chain = Chain::new(cluster, Vec::new());
-        Self { chain, early: BTreeMap::new(), last: (None, None), asked: 0 }
+        Self { chain, early: BTreeMap::new(), last: (None, None), asked: 0, unproven: 0 }
     }
 
     /// The latest changes of the members with their proofs, the oldest first.
@@ -108,7 +110,9 @@ impl<S: Service> Membership<'_, S> {
             // A machine that is new may have signed this with a key that counts from now on. Then
             // the others send it their proof.
             let certificate = &self.checkpoints.stable;
-            let _ = self.epochs.chain.prove(self.cluster, &members, certificate, *root);
+            if self.epochs.chain.prove(self.cluster, &members, certificate, *root).is_err() {
+                self.epochs.unproven = members.generation;
+            }
         }
     }
 

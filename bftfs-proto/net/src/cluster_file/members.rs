@@ -6,6 +6,7 @@ use std::fs::{self, OpenOptions};
 use std::io::{self, Write as _};
 use std::os::unix::fs::{OpenOptionsExt as _, PermissionsExt as _};
 use std::path::Path;
+use std::sync::{Mutex, PoisonError};
 
 use bftfs_proto::Digest;
 use bftfs_proto::auth::PublicKey;
@@ -62,6 +63,9 @@ impl ClusterFile {
 }
 
 fn update(path: &Path, members: &Members) -> io::Result<bool> {
+    // The threads of a process share the name of the new file.
+    static WRITING: Mutex<()> = Mutex::new(());
+    let _alone = WRITING.lock().unwrap_or_else(PoisonError::into_inner);
     // Clients may have been added to the file meanwhile.
     let mut file = ClusterFile::load(path).map_err(io::Error::other)?;
     if members.generation <= file.members.generation {
