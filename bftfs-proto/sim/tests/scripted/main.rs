@@ -6,7 +6,11 @@
 mod admin;
 mod answers;
 mod decisions;
+mod keys;
+mod levels;
 mod liar;
 mod members;
 mod net;
 mod primary;
+mod reads;
+mod successors;

@@ -1,0 +1,206 @@
+//! A client gets a new key. Nothing of whoever had the former one outlives that.
+
+use bftfs_fs::{Errno, Operation, ROOT, RegisteredClient, Response, Rule};
+use bftfs_proto::config::PIPELINE_BATCHES;
+use bftfs_proto::engine::Input;
+use bftfs_proto::message::{Body, Data, Message, Request};
+use bftfs_proto::types::{ClientId, ReplicaId};
+
+use super::liar::Liar;
+use super::net::End::{Machine, Mount};
+use super::net::*;
+
+/// Client 2 gets the key of this number. Without a rule it is revoked.
+fn new_key(number: u32, rule: Option<Rule>) -> Operation {
+    let record = RegisteredClient { name: "two".into(), key: Some(key(number).public()), rule };
+    Operation::SetClient { client: ClientId(2), record }
+}
+
+fn plain() -> Rule {
+    Rule::default()
+}
+
+/// A request of client 2 to open a session, under its first key.
+fn opening(net: &Net, number: u64) -> Request {
+    let request = Request::new(ClientId(2), Body::Open(number, number), ReplicaId(0));
+    request.sign(&net.cluster.id, &key(102))
+}
+
+fn send_to_all(net: &mut Net, mount: usize, request: &Request) {
+    (0..4).for_each(|at| net.say(Mount(mount), Machine(at), Message::Request(request.clone())));
+}
+
+/// The links refuse this mount from now on.
+fn cut_off(net: &mut Net, mount: usize) {
+    net.rule(move |packet| if packet.from == Mount(mount) { Fate::Lose } else { Fate::Pass });
+}
+
+/// A thief asks for a session with the highest number. The cluster reaches level 2, if it is not
+/// there, and the owner gets a new key.
+fn after_the_highest_number(level: u32) {
+    let net = &mut Net::at_level(4, level);
+    let (admin, thief) = (net.mount(1), net.mount(2));
+    send_to_all(net, thief, &opening(net, u64::MAX));
+    net.run(SECOND);
+    assert_eq!(net.hosts[0].replica.sessions_opened(), if level == 1 { 3 } else { 2 });
+    net.hosts.iter_mut().for_each(|host| host.policy = None);
+    (0..4).for_each(|at| net.report(at, &Operation::ReportLevel { level: 2 }));
+    net.call(admin, new_key(202, Some(plain()))).unwrap();
+    cut_off(net, thief);
+    let owner = net.mount_with(2, key(202), false);
+    net.call(owner, mkdir(ROOT, "a")).unwrap();
+}
+
+#[test]
+fn a_client_with_a_new_key_can_open_a_session() {
+    after_the_highest_number(2);
+}
+
+#[test]
+fn a_new_key_gives_back_the_numbers_that_were_used_up_at_level_1() {
+    after_the_highest_number(1);
+}
+
+#[test]
+fn a_client_that_is_always_refused_pauses_between_its_openings() {
+    let net = &mut Net::new(4);
+    let thief = net.mount(2);
+    send_to_all(net, thief, &opening(net, u64::MAX));
+    net.run(SECOND);
+    // Without a pause, the fourth refusal of each attempt would make the test run for ever.
+    net.hosts[3].runs = false;
+    let owner = net.mount(2);
+    net.run(SECOND);
+    let is_attempt = |packet: &&Packet| {
+        (packet.from, packet.to) == (Mount(owner), Machine(0))
+            && matches!(packet.message, Message::Request(_))
+    };
+    let attempts = net.sent.iter().filter(is_attempt).count();
+    assert!((3..30).contains(&attempts), "{attempts} attempts in a second");
+}
+
+#[test]
+fn a_request_under_a_former_key_is_no_approval() {
+    let net = &mut Net::at_level(4, 2);
+    let (one, thief, three) = (net.mount(1), net.mount(2), net.mount(3));
+    net.call(one, Operation::SetApprovals { needed: 2 }).unwrap();
+    let change = new_key(202, Some(Rule { admin: true, ..plain() }));
+    net.call(one, change.clone()).unwrap();
+    let mut liar = Liar::take_over(net, 0);
+    let expelled = net.submit(three, change);
+    net.submit(thief, Operation::SetApprovals { needed: 1 });
+    liar.order(net, &[1, 2, 3], &[&net.last_request(three), &net.last_request(thief)]);
+    assert_eq!(net.wait(expelled), Some(Ok(Response::Done)));
+    cut_off(net, thief);
+    net.run(SECOND);
+    let none = Response::Requests { needed: 2, requests: Vec::new() };
+    assert_eq!(net.call(one, Operation::ListRequests), Ok(none));
+}
+
+/// The backups know the new key when the batches arrive that the primary had in flight.
+#[test]
+fn requests_in_flight_under_a_former_key_are_ordered_and_open_no_session() {
+    let net = &mut Net::at_level(4, 2);
+    let (admin, thief) = (net.mount(1), net.mount(2));
+    let mut liar = Liar::take_over(net, 0);
+    let openings: Vec<_> = (1..PIPELINE_BATCHES).map(|k| opening(net, 10 + k)).collect();
+    openings.iter().for_each(|opening| send_to_all(net, thief, opening));
+    net.submit(admin, new_key(202, Some(plain())));
+    liar.order(net, &[1, 2, 3], &[&net.last_request(admin)]);
+    net.run(50 * MILLI);
+    openings.iter().for_each(|opening| liar.order(net, &[1, 2, 3], &[opening]));
+    net.run(50 * MILLI);
+    for host in &net.hosts[1..] {
+        assert_eq!((host.replica.executed().next(), host.replica.sessions_opened()), (liar.seq, 2));
+    }
+}
+
+#[test]
+fn a_thief_who_keeps_asking_gets_no_session_after_the_new_key() {
+    let net = &mut Net::at_level(4, 2);
+    let (admin, thief) = (net.mount(1), net.mount(2));
+    let changed = net.submit(admin, new_key(202, Some(plain())));
+    for number in 10..50 {
+        send_to_all(net, thief, &opening(net, number));
+        net.run(MILLI);
+    }
+    assert_eq!(net.wait(changed), Some(Ok(Response::Done)));
+    net.run(SECOND);
+    assert_eq!(net.hosts[0].replica.sessions_opened(), 2);
+}
+
+/// Only the backups have the client's requests. They have checked and forwarded them in vain.
+#[test]
+fn a_new_key_of_a_busy_client_deposes_no_primary() {
+    for level in [1, 2] {
+        let net = &mut Net::at_level(4, level);
+        let (admin, busy) = (net.mount(1), net.mount(2));
+        net.rule(move |packet| match (packet.to, &packet.message) {
+            (Machine(0), Message::Data(Data::Request(_))) => Fate::Lose,
+            (Machine(0), _) if packet.from == Mount(busy) => Fate::Lose,
+            _ => Fate::Pass,
+        });
+        for number in 0..8 {
+            net.submit(busy, mkdir(ROOT, &number.to_string()));
+        }
+        let open = Message::Request(opening(net, 10));
+        (1..4).for_each(|at| net.say(Mount(busy), Machine(at), open.clone()));
+        let has_forwarded = |net: &Net, at| {
+            let forwards = |packet: &Packet| matches!(packet.message, Message::Data(_));
+            net.sent.iter().any(|packet| packet.from == Machine(at) && forwards(packet))
+        };
+        assert!(net.until(SECOND, |net| (1..4).all(|at| has_forwarded(net, at))));
+        net.call(admin, new_key(202, Some(plain()))).unwrap();
+        // As the node does. From level 2 on, the core knows it from the operation.
+        for at in (0..4).filter(|_| level == 1) {
+            net.step(at, Input::Client(ClientId(2), key(202).public()));
+        }
+        cut_off(net, busy);
+        net.run(5 * SECOND);
+        for host in &net.hosts {
+            let (status, pending) = (host.replica.status(), host.replica.sizes().pending);
+            assert!(status.suspicions.is_empty() && pending == 0, "{pending}{}", net.summary());
+        }
+    }
+}
+
+/// The mount has acknowledged a change when these are made. Returns whether it has its session
+/// after it has sent the change, and whether the change is there.
+fn log_after(changes: &[Operation]) -> (bool, bool) {
+    let net = &mut Net::at_level(4, 2);
+    let admin = net.mount(1);
+    net.call(admin, new_key(102, Some(plain()))).unwrap();
+    let holder = net.mount(2);
+    let (top, log) = net.work_alone(holder);
+    let session = net.users[holder].client.session();
+    changes.iter().for_each(|change| drop(net.call(admin, change.clone()).unwrap()));
+    net.submit(holder, log);
+    net.run(SECOND);
+    let found = net.call(admin, lookup(top, "new"));
+    assert!(matches!(found, Ok(_) | Err(Errno::ENOENT)), "{found:?}");
+    (net.users[holder].client.session() == session, found.is_ok())
+}
+
+/// A mount that loses its session reports and saves its changes.
+#[test]
+fn a_holder_is_told_that_its_session_ended_with_its_key() {
+    assert_eq!(log_after(&[new_key(202, Some(plain()))]), (false, false));
+}
+
+#[test]
+fn a_key_that_changes_while_its_client_is_revoked_is_new() {
+    let revoked = [new_key(102, None), new_key(202, None), new_key(202, Some(plain()))];
+    assert_eq!(log_after(&revoked), (false, false));
+}
+
+#[test]
+fn control_another_rule_with_the_same_key_closes_no_session() {
+    assert_eq!(log_after(&[new_key(102, Some(Rule { admin: true, ..plain() }))]), (true, true));
+}
+
+#[test]
+fn an_administrator_who_changes_its_own_key_is_answered() {
+    let net = &mut Net::at_level(4, 2);
+    let own = net.mount(2);
+    assert_eq!(net.call(own, new_key(202, Some(plain()))), Ok(Response::Done));
+}

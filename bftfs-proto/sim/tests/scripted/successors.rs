@@ -1,0 +1,102 @@
+//! A replica is replaced. Neither its key nor what it did stands in the way of its successor.
+
+use bftfs_fs::{Call, Credentials, Errno, Operation, ROOT, Response};
+use bftfs_proto::config::CLIENT_SESSIONS_MAX;
+use bftfs_proto::message::{Body, Data, Message};
+use bftfs_proto::types::{ReplicaId, SessionId, SlotIndex};
+
+use super::admin::{awaited, recovered, set};
+use super::net::End::Machine;
+use super::net::*;
+
+#[test]
+fn a_wrong_former_key_of_a_founder_does_not_stop_the_cluster() {
+    let net = &mut Net::at_level(4, 2);
+    let admin = net.mount(1);
+    assert_eq!(net.call(admin, set(3, 77, Some(13))), Err(Errno::ESTALE));
+    assert_eq!(net.call(admin, set(3, 2, Some(13))), Err(Errno::ESTALE), "that of another");
+    net.run(5 * SECOND);
+    net.call(admin, mkdir(ROOT, "a")).unwrap();
+}
+
+/// The replica has its next key already, and executes its own change again from its journal.
+#[test]
+fn a_replica_with_its_next_key_agrees_that_the_former_one_was_right() {
+    let net = &mut Net::at_level(4, 2);
+    let admin = net.mount(1);
+    net.rule(|packet| match packet.message {
+        Message::Checkpoint(_) => Fate::Lose,
+        _ => Fate::Pass,
+    });
+    assert_eq!(net.call(admin, set(3, 3, Some(13))), Ok(Response::Done));
+    net.run(SECOND);
+    let tag = net.last_request(admin).tag();
+    let answer = |net: &Net| {
+        net.last(|packet| match (packet.from, &packet.message) {
+            (Machine(3), Message::Reply(reply)) if reply.tag == tag => reply.answer.clone(),
+            _ => None,
+        })
+    };
+    let first = answer(net).expect("it has answered");
+    net.sent.clear();
+    net.restart(3, key(13));
+    net.run(3 * SECOND);
+    assert_eq!(answer(net), Some(first));
+}
+
+#[test]
+fn at_level_1_replicas_tell_that_they_cannot_prove_a_change() {
+    for (former, is_wrong) in [(3, false), (77, true)] {
+        let net = &mut Net::new(4);
+        let admin = net.mount(1);
+        net.call(admin, set(3, former, Some(13))).unwrap();
+        net.run(5 * SECOND);
+        assert_eq!(net.hosts[0].replica.lacks_proof_of_members(), is_wrong);
+    }
+}
+
+/// Replica 3 has the primary order a request of its own.
+fn request(net: &mut Net, body: Body) {
+    let request = net.request_of(3, body);
+    net.say(Machine(3), Machine(0), Message::Data(Data::Request(request)));
+}
+
+/// Replica 3 asks for sessions with these numbers, when its replacement is agreed on already.
+fn successor_after_openings(numbers: impl Iterator<Item = u64>) {
+    let net = &mut Net::at_level(4, 2);
+    let admin = net.mount(1);
+    net.hosts[3].runs = false;
+    let new = net.start(3, key(13), recovered());
+    net.call(admin, set(3, 3, Some(13))).unwrap();
+    numbers.for_each(|number| request(net, Body::Open(number, number)));
+    assert!(net.until(60 * SECOND, |net| net.hosts[new].replica.is_voting()));
+    net.run(10 * SECOND);
+    assert_eq!(awaited(net, admin), None);
+}
+
+#[test]
+fn a_faulty_replica_leaves_its_successor_numbers_for_sessions() {
+    successor_after_openings([u64::MAX / 2, u64::MAX].into_iter());
+}
+
+#[test]
+fn a_faulty_replica_leaves_its_successor_room_for_a_session() {
+    successor_after_openings((1..).take(CLIENT_SESSIONS_MAX));
+}
+
+#[test]
+fn the_old_machine_cannot_report_that_the_new_one_votes() {
+    let net = &mut Net::at_level(4, 2);
+    let admin = net.mount(1);
+    net.hosts[3].runs = false;
+    request(net, Body::Open(1, 1));
+    net.run(SECOND);
+    let session = SessionId(net.hosts[0].replica.sessions_opened());
+    net.call(admin, set(3, 3, Some(13))).unwrap();
+    let call = Call { credentials: Credentials::default(), operation: Operation::ReportVoting };
+    request(net, Body::Operation(session, SlotIndex(0), 1, call.encode()));
+    assert!(net.until(SECOND, |net| net.hosts[0].replica.requests_of(session) == 1));
+    net.run(5 * SECOND);
+    assert_eq!(awaited(net, admin), Some(ReplicaId(3)), "no new machine was even started");
+    assert_eq!(net.hosts[0].replica.client_of(session), None, "nor can it report later");
+}
