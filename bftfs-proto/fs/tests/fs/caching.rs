@@ -2,10 +2,11 @@
 //! is valid until one of the objects that it was read from changes.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Bound::Included;
 
 use bftfs_fs::{Call, Credentials, FileSystem, Ino, Operation, ROOT, Sought, Touch, access};
 use bftfs_fs_reference::{Circumstances, Reference};
-use bftfs_proto::caching::{Caching as _, Known, KnownResult, Scope};
+use bftfs_proto::caching::{CacheView, Caching as _, Known, KnownResult, Scope};
 use bftfs_proto::service::{Context, Reading, Service as _};
 use bftfs_proto::types::{Object, Seq, SessionId, Wall};
 use bftfs_state::Objects;
@@ -69,33 +70,46 @@ fn check(before: &Readings, after: &Readings, changed: &BTreeSet<u64>) {
 
 /// What a client knows that caches everything that it can.
 #[derive(Default)]
-struct Cache(BTreeMap<Bytes, Known>);
+pub(crate) struct Cache(pub(crate) BTreeMap<Bytes, Known>);
+
+impl CacheView for Cache {
+    fn get(&mut self, key: &[u8]) -> Option<Bytes> {
+        match self.0.get(key)?.result.clone() {
+            KnownResult::Bytes(result) => Some(result),
+            KnownResult::SameAs(other) => self.get(&other),
+        }
+    }
+
+    fn last_within(&mut self, first: &[u8], last: &[u8]) -> Option<(Bytes, Bytes)> {
+        let key = self.0.range::<[u8], _>((Included(first), Included(last))).next_back()?.0.clone();
+        self.get(&key).map(|result| (key, result))
+    }
+}
 
 impl Cache {
-    fn learn(&mut self, host: &Host, call: &Bytes, result: &Bytes, objects: &BTreeSet<u64>) {
+    pub(crate) fn learn(
+        &mut self,
+        host: &Host,
+        call: &Bytes,
+        result: &Bytes,
+        objects: &BTreeSet<u64>,
+    ) {
         let objects: Vec<Object> = objects.iter().copied().map(Object).collect();
         let known = host.service.known(call, result, &objects);
         self.0.extend(known.into_iter().map(|known| (known.key.clone(), known)));
     }
 
-    fn forget(&mut self, changed: &BTreeSet<u64>) {
+    pub(crate) fn forget(&mut self, changed: &BTreeSet<u64>) {
         self.0.retain(|_, known| !known.objects.iter().any(|object| changed.contains(&object.0)));
     }
 
-    fn result(&self, key: &Bytes) -> Option<&Bytes> {
-        match &self.0.get(key)?.result {
-            KnownResult::Bytes(result) => Some(result),
-            KnownResult::SameAs(other) => self.result(other),
-        }
-    }
-
     /// Whatever is known is true.
-    fn check(&self, now: &Readings) {
+    fn check(&mut self, host: &Host, now: &Readings) {
         for (call, (reading, _)) in now {
-            let known = self.result(call);
+            let known = host.service.answer(call, self);
             let what = Call::decode(call);
             assert!(
-                known.is_none_or(|known| *known == reading.result.to_bytes()),
+                known.is_none_or(|known| known == reading.result.to_bytes()),
                 "{what:?}: {reading:?}"
             );
         }
@@ -143,9 +157,9 @@ proptest! {
             }
             let after = look(&host, &model);
             check(&before, &after, &changed);
-            cache.check(&after);
+            cache.check(&host, &after);
             for (call, (reading, objects)) in &after {
-                if cache.result(call).is_none() {
+                if host.service.answer(call, &mut cache).is_none() {
                     cache.learn(&host, call, &reading.result.to_bytes(), objects);
                 }
             }

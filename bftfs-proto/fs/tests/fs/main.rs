@@ -16,6 +16,7 @@ mod locks;
 mod long;
 mod model;
 mod names;
+mod pieces;
 mod ranges;
 mod replicas;
 mod rights;
