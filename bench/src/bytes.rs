@@ -17,15 +17,7 @@ impl FromStr for Bytes {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        let digits = text.bytes().take_while(u8::is_ascii_digit).count();
-        let (number, unit) = text.split_at(digits);
-        let factor = match unit {
-            "" => Some(1),
-            unit => UNITS.iter().find(|(name, _)| *name == unit).map(|(_, factor)| *factor),
-        };
-        let number: Option<u64> = number.parse().ok();
-        let bytes = number.zip(factor).and_then(|(number, factor)| number.checked_mul(factor));
-        bytes.map(Self).ok_or_else(|| "expected a number of bytes, as in 512MiB or 4GiB".to_owned())
+        bftfs_net::cluster_file::parse_bytes(text).map(Self)
     }
 }
 

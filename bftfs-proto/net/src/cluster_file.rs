@@ -17,6 +17,7 @@ use bftfs_proto::config::{Cluster, REPLICAS_MAX};
 use bftfs_proto::level::{LEVEL_MIN, first_level};
 use bftfs_proto::members::Members;
 use bftfs_proto::types::{ClientId, Principal, ReplicaId};
+use bytesize::ByteSize;
 use serde::{Deserialize, Serialize};
 
 use members::{former_schema, removed_schema};
@@ -601,18 +602,17 @@ fn check(schema: &Schema, path: &Path) -> Result<ClusterFile, Vec<Problem>> {
     }
 }
 
-/// Parses a size such as `1500000`, `200M` or `1T`, with units of 1024.
+/// Parses a size such as `1500000`, `200M` or `1TiB`, with units of 1024.
 ///
 /// # Errors
 /// With an explanation, if it is not a size.
 pub fn parse_bytes(text: &str) -> Result<u64, String> {
-    let (number, unit) = match text.find(|c: char| !c.is_ascii_digit()) {
-        Some(end) => text.split_at(end),
-        None => (text, ""),
-    };
-    let shift = ["", "K", "M", "G", "T", "P"].iter().position(|known| *known == unit);
-    let bytes = shift.zip(number.parse::<u64>().ok());
-    let bytes = bytes.and_then(|(shift, number)| number.checked_mul(1 << (10 * shift)));
+    let bare = text.ends_with(['K', 'M', 'G', 'T', 'P']);
+    let full = if bare { format!("{text}iB") } else { text.to_owned() };
+    // `bytesize` would also take fractions, and make 1GB less than 1G.
+    let unit = full.trim_start_matches(|c: char| c.is_ascii_digit());
+    let is_binary = matches!(unit.as_bytes(), [] | [b'B'] | [_, b'i', b'B']);
+    let bytes = full.parse().ok().filter(|_| is_binary).map(|ByteSize(bytes)| bytes);
     // TOML integers are signed.
     let bytes = bytes.filter(|bytes| i64::try_from(*bytes).is_ok());
     bytes.ok_or_else(|| format!("\"{text}\" is no number of bytes like 1500000, 200M or 1T"))

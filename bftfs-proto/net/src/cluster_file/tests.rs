@@ -129,6 +129,8 @@ fn sizes_with_units_are_parsed() {
         assert_eq!(parse_bytes(text), Ok(bytes));
     }
     assert_eq!(parse_bytes("1T"), Ok(1 << 40));
+    assert_eq!(parse_bytes("1TiB"), Ok(1 << 40));
+    assert_eq!(parse_bytes("8191P"), Ok(8191 << 50));
     for wrong in ["", "G", "-1", "1.5G", "10 M", "1g", "1GB", "8192P", "99999999999999999999"] {
         assert!(parse_bytes(wrong).unwrap_err().contains("like 1500000, 200M or 1T"), "{wrong}");
     }
