@@ -12,6 +12,7 @@ use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
 use anyhow::{Result, anyhow, ensure};
+use fastrand::Rng;
 use rustix::mount::UnmountFlags;
 use rustix::process::Signal;
 use serde::Serialize;
@@ -57,22 +58,22 @@ pub(super) fn measure(dir: &Path, kills: u32) -> Result<Disks> {
     fs::create_dir(&work)?;
     let writers: Vec<Writer> = (0..WRITERS).map(|id| Writer::start(&work, id)).collect();
     let progress = Progress::new(kills as usize);
-    let (mut random, mut all_at_once) = (Random(0x5eed), 0);
+    let (mut random, mut all_at_once) = (Rng::with_seed(0x5eed), 0);
     for kill in 1..=kills {
         interrupt::check()?;
         let n = testbed.cluster.replicas();
         // Every fifth time all processes die, as in a power failure.
         let set =
-            if kill.is_multiple_of(5) { (1 << n) - 1 } else { 1 + random.below((1 << n) - 1) };
+            if kill.is_multiple_of(5) { (1 << n) - 1 } else { 1 + random.u64(..(1 << n) - 1) };
         let victims: Vec<u32> = (0..n).filter(|id| set & (1 << id) != 0).collect();
         let label = format!("kill {kill}: replicas {victims:?}");
         progress.begin(&label);
-        thread::sleep(Duration::from_millis(random.below(400)));
+        thread::sleep(Duration::from_millis(random.u64(..400)));
         for id in &victims {
             testbed.cluster.replica(*id)?.signal(Signal::KILL)?;
         }
         all_at_once += u32::from(victims.len() == n as usize);
-        thread::sleep(Duration::from_millis(random.below(200)));
+        thread::sleep(Duration::from_millis(random.u64(..200)));
         for id in &victims {
             testbed.cluster.restart(*id)?;
         }
@@ -305,16 +306,5 @@ impl Drop for SmallDisk {
         if let Err(error) = rustix::mount::unmount(&self.0, UnmountFlags::DETACH) {
             eprintln!("cannot unmount {}: {error}", self.0.display());
         }
-    }
-}
-
-/// A pseudorandom generator with a fixed seed.
-struct Random(u64);
-
-impl Random {
-    fn below(&mut self, bound: u64) -> u64 {
-        self.0 =
-            self.0.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
-        (self.0 >> 33) % bound
     }
 }

@@ -7,6 +7,7 @@ use std::io;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 
+use fastrand::Rng;
 use parking_lot::{Mutex, MutexGuard};
 use tempfile::TempDir;
 
@@ -213,29 +214,6 @@ pub(super) fn perform<T>(op: &Op<'_>, act: impl FnOnce() -> io::Result<T>) -> io
     Ok(done)
 }
 
-/// A deterministic pseudorandom number generator.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct Dice(u64);
-
-impl Dice {
-    pub(crate) fn new(seed: u64) -> Self {
-        // The first numbers of neighbouring seeds are similar, so they are skipped.
-        let mut dice = Self(seed.wrapping_mul(0x9e37_79b9_7f4a_7c15) | 1);
-        for _ in 0..4 {
-            dice.roll(2);
-        }
-        dice
-    }
-
-    /// Returns a number below `sides`.
-    pub(crate) fn roll(&mut self, sides: u64) -> u64 {
-        self.0 ^= self.0 << 13;
-        self.0 ^= self.0 >> 7;
-        self.0 ^= self.0 << 17;
-        (self.0 >> 11) % sides
-    }
-}
-
 /// The fate of changes that were not synced when the power fails.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Fate {
@@ -355,13 +333,13 @@ impl Disks {
             let done = match fate {
                 Fate::Lost => false,
                 Fate::Kept => true,
-                Fate::Torn(_) => dice.roll(2) == 0,
+                Fate::Torn(_) => dice.u64(..2) == 0,
             };
             if done {
                 naming.apply(&mut names);
             }
         }
-        let content = |inode: usize, dice: &mut Dice| {
+        let content = |inode: usize, dice: &mut Rng| {
             let Inode { durable, pending } = &self.inodes[inode];
             let mut bytes = durable.clone();
             write_some(&mut bytes, pending, fate, dice);
@@ -407,22 +385,22 @@ pub(crate) fn files(dir: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
     files
 }
 
-fn dice(fate: Fate) -> Dice {
-    Dice::new(match fate {
+fn dice(fate: Fate) -> Rng {
+    Rng::with_seed(match fate {
         Fate::Torn(seed) => seed,
         Fate::Lost | Fate::Kept => 0,
     })
 }
 
 /// Applies changes to a file according to their fate.
-fn write_some(file: &mut Vec<u8>, changes: &[Change], fate: Fate, dice: &mut Dice) {
+fn write_some(file: &mut Vec<u8>, changes: &[Change], fate: Fate, dice: &mut Rng) {
     for change in changes {
-        match (fate, dice.roll(3)) {
+        match (fate, dice.u64(..3)) {
             (Fate::Lost, _) | (Fate::Torn(_), 0) => {}
             (Fate::Kept, _) | (Fate::Torn(_), 1) => change_bytes(file, change, |_| true),
             (Fate::Torn(_), _) => {
-                let mut dice = Dice::new(dice.roll(1 << 40));
-                change_bytes(file, change, |_| dice.roll(2) == 0);
+                let mut dice = Rng::with_seed(dice.u64(..1 << 40));
+                change_bytes(file, change, |_| dice.u64(..2) == 0);
             }
         }
     }

@@ -9,11 +9,12 @@ use std::path::PathBuf;
 
 use bftfs_net::Durability;
 use bftfs_state::{Digest, Tree};
+use fastrand::Rng;
 use tempfile::TempDir;
 
 use crate::data::{self, DataOptions, Opened, Owner};
 use crate::disk::Defect;
-use crate::disk::record::{self, Dice, Disks, Failure, Fate};
+use crate::disk::record::{self, Disks, Failure, Fate};
 use crate::journal::tests::{Model, entry, latest};
 use crate::store::tests::{Contents, World, load};
 
@@ -36,7 +37,7 @@ fn options() -> DataOptions {
 struct Site {
     dir: TempDir,
     disks: Disks,
-    dice: Dice,
+    dice: Rng,
     journal: Model,
     /// The number of the next record.
     next: u64,
@@ -54,7 +55,7 @@ impl Site {
         record::start(dir.path());
         record::put_back(dir.path(), defect);
         let (journal, checkpoints) = (Model::default(), BTreeMap::new());
-        Self { dir, disks, dice: Dice::new(seed), journal, next: 1, checkpoints, reported: 0 }
+        Self { dir, disks, dice: Rng::with_seed(seed), journal, next: 1, checkpoints, reported: 0 }
     }
 
     fn open(&self) -> Result<Opened, data::DataError> {
@@ -85,11 +86,11 @@ impl Site {
     /// Appends records, writes checkpoints and truncates the journal until something fails.
     fn work(&mut self, opened: Opened, mut world: World) {
         let Opened { mut journal, mut store, .. } = opened;
-        for _ in 0..self.dice.roll(12) {
+        for _ in 0..self.dice.u64(..12) {
             let mut entries = Vec::new();
-            for _ in 0..=self.dice.roll(3) {
-                let len = usize::try_from(self.dice.roll(9000)).unwrap();
-                entries.push(match self.dice.roll(5) {
+            for _ in 0..=self.dice.u64(..3) {
+                let len = self.dice.usize(..9000);
+                entries.push(match self.dice.u64(..5) {
                     0 => latest(0, self.next),
                     1 => latest(1, self.next),
                     _ => entry(self.next, len),
@@ -101,10 +102,10 @@ impl Site {
                 return;
             }
             self.journal.acknowledge();
-            if self.dice.roll(4) == 0 && journal.mark_durable().is_err() {
+            if self.dice.u64(..4) == 0 && journal.mark_durable().is_err() {
                 return;
             }
-            if self.dice.roll(3) > 0 {
+            if self.dice.u64(..3) > 0 {
                 continue;
             }
             let covered = self.next - 1;
@@ -118,7 +119,7 @@ impl Site {
             self.journal.truncated = covered;
             self.journal.acknowledge();
         }
-        if self.dice.roll(2) == 0 {
+        if self.dice.u64(..2) == 0 {
             drop(store);
             let _ = journal.close();
         }
@@ -127,14 +128,14 @@ impl Site {
     /// One process lifetime. It ends with a disk failure, the end of the process or a power
     /// failure.
     fn run_process(&mut self) {
-        let failure = match self.dice.roll(6) {
+        let failure = match self.dice.u64(..6) {
             0 => None,
             1 => Some(Failure::Halt),
             2 => Some(Failure::Full),
-            _ => Some(Failure::Once(self.dice.roll(1 << 30))),
+            _ => Some(Failure::Once(self.dice.u64(..1 << 30))),
         };
         if let Some(failure) = failure {
-            record::fail_after(self.dir.path(), self.dice.roll(70), failure);
+            record::fail_after(self.dir.path(), self.dice.u64(..70), failure);
         }
         match self.open() {
             Ok(opened) => {
@@ -150,8 +151,8 @@ impl Site {
         for change in record::drain(self.dir.path()) {
             self.disks.apply(&change);
         }
-        if self.dice.roll(2) == 0 {
-            let fate = Fate::Torn(self.dice.roll(1 << 30));
+        if self.dice.u64(..2) == 0 {
+            let fate = Fate::Torn(self.dice.u64(..1 << 30));
             self.disks.restore(self.dir.path(), fate);
             self.disks = Disks::of(self.dir.path());
         }
@@ -162,7 +163,7 @@ impl Site {
         let opened = self.open().unwrap();
         self.check(&opened);
         let Opened { mut journal, store, .. } = opened;
-        for _ in 0..=self.dice.roll(20) {
+        for _ in 0..=self.dice.u64(..20) {
             self.journal.pending = vec![entry(self.next, 9000)];
             self.next += 1;
             journal.append(&self.journal.pending).unwrap();
@@ -203,8 +204,8 @@ impl Site {
             .into_iter()
             .filter(|path| path.extension().unwrap().len() == 1)
             .collect();
-        let victim = &superblocks[usize::try_from(self.dice.roll(2)).unwrap()];
-        if self.dice.roll(2) == 0 {
+        let victim = &superblocks[self.dice.usize(..2)];
+        if self.dice.u64(..2) == 0 {
             record::spoil(self.dir.path(), victim, 0..512);
             assert!(self.open().is_err(), "an unreadable superblock may be the newest");
             record::forget_spoiled(self.dir.path());
@@ -226,13 +227,13 @@ impl Site {
 
     /// Flips, clears, truncates or removes one of these files.
     fn damage(&mut self, files: &[PathBuf], whole: &BTreeMap<PathBuf, Vec<u8>>) {
-        let path = &files[usize::try_from(self.dice.roll(files.len() as u64)).unwrap()];
+        let path = &files[self.dice.usize(..files.len())];
         let mut bytes = whole[path].clone();
-        for _ in 0..=self.dice.roll(3) {
-            let mut place = || usize::try_from(self.dice.roll(bytes.len() as u64)).unwrap();
+        for _ in 0..=self.dice.u64(..3) {
+            let mut place = || self.dice.usize(..bytes.len());
             let (at, to) = (place(), place());
-            match self.dice.roll(5) {
-                0 => bytes[at] ^= 1 << self.dice.roll(8),
+            match self.dice.u64(..5) {
+                0 => bytes[at] ^= 1 << self.dice.u64(..8),
                 1 => bytes[at.min(to)..at.max(to)].fill(0),
                 2 => bytes[at.min(to)..at.max(to)].iter_mut().for_each(|byte| *byte ^= 0x55),
                 3 => bytes.truncate(at.max(1)),
@@ -246,7 +247,7 @@ impl Site {
 /// Runs one seed. Panics if anything was lost silently.
 fn run(seed: u64, defect: Option<Defect>) {
     let mut site = Site::new(seed, defect);
-    for _ in 0..2 + site.dice.roll(5) {
+    for _ in 0..2 + site.dice.u64(..5) {
         site.run_process();
     }
     site.lose_newest_segment();

@@ -7,11 +7,11 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use anyhow::{Result, ensure};
 use bftfs_dev::{MountMode, find};
+use fastrand::Rng;
 
 use crate::crashes::backup;
 use crate::failover::catches_up;
 use crate::lab::{Lab, with_cluster};
-use crate::workload::Numbers;
 
 const PHASES: [&str; 5] = ["mkdir", "copy", "stat", "read", "make"];
 
@@ -34,14 +34,14 @@ fn the_andrew_benchmark_completes_although_a_backup_is_killed() {
 fn the_andrew_benchmark_completes_although_any_node_is_killed_at_any_moment() {
     let seed = SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |since| since.subsec_nanos());
     println!("moments and victims are those of seed {seed}");
-    let mut numbers = Numbers::new(seed.into());
+    let mut numbers = Rng::with_seed(seed.into());
     with_cluster(4, |lab| {
         run_phases(lab, MountMode::Strict, |bench| {
             while bench.try_wait()?.is_none() {
-                thread::sleep(Duration::from_millis(numbers.below(2000)));
-                let victim = u32::try_from(numbers.below(4))?;
+                thread::sleep(Duration::from_millis(numbers.u64(..2000)));
+                let victim = numbers.u32(..4);
                 lab.cluster.kill(victim)?;
-                thread::sleep(Duration::from_millis(numbers.below(2000)));
+                thread::sleep(Duration::from_millis(numbers.u64(..2000)));
                 lab.cluster.restart(victim)?;
                 // One at a time: until it has caught up, it is one of the f.
                 catches_up(lab, victim)?;

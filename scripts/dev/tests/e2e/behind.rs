@@ -10,11 +10,11 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
 use bftfs_dev::{MountGuard, MountMode, MountRequest, UpOptions};
+use fastrand::Rng;
 use rustix::process::Signal;
 
 use crate::lab::{with_cluster, with_options};
 use crate::mirror::{Call, compare};
-use crate::workload::Numbers;
 
 /// Mounts that are killed at once.
 const KILLED: u64 = 10;
@@ -68,14 +68,14 @@ fn a_killed_mount_leaves_what_it_did_up_to_some_moment_after_its_last_fsync() {
 /// Makes numbered files and records each in a log, until the mount is killed. `synced` is the
 /// number of files before the last fsync that returned.
 fn write_until_it_fails(dir: &Path, synced: &AtomicU32, seed: u64) {
-    let mut numbers = Numbers::new(seed);
+    let mut numbers = Rng::with_seed(seed);
     let mut work = || -> io::Result<()> {
         fs::create_dir(dir)?;
         let mut log = File::create(dir.join("log"))?;
         for number in 0.. {
             fs::write(dir.join(number.to_string()), number.to_string())?;
             log.write_all(format!("{number}\n").as_bytes())?;
-            if numbers.below(40) == 0 {
+            if numbers.u64(..40) == 0 {
                 log.sync_all()?;
                 synced.store(number + 1, Ordering::SeqCst);
             }
@@ -125,10 +125,10 @@ fn a_mount_that_writes_behind_and_a_visitor_do_what_one_local_directory_does() {
             let place = format!("seed-{seed}");
             fs::create_dir(local.join(&place))?;
             fs::create_dir(mount.point().join(&place))?;
-            let mut numbers = Numbers::new(1000 + seed);
+            let mut numbers = Rng::with_seed(1000 + seed);
             for number in 0..150 {
                 let call = Call::any(&mut numbers);
-                let by = if numbers.below(50) == 0 { &visitor } else { &mount };
+                let by = if numbers.u64(..50) == 0 { &visitor } else { &mount };
                 let here = call.perform(&local.join(&place));
                 let there = call.perform(&by.point().join(&place));
                 ensure!(
@@ -158,7 +158,7 @@ fn work_goes_on_in_directories_that_another_mount_has_made() {
                     fs::create_dir(local.join(&place))?;
                     fs::create_dir(mount.point().join(&place))?;
                 }
-                let mut numbers = Numbers::new(seed * 10 + round as u64);
+                let mut numbers = Rng::with_seed(seed * 10 + round as u64);
                 for number in 0..150 {
                     let call = Call::any(&mut numbers);
                     let here = call.perform(&local.join(&place));

@@ -10,11 +10,12 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, ensure};
 use bftfs_dev::{MountMode, find};
+use fastrand::Rng;
 use serde_json::Value;
 
 use crate::lab::{Lab, with_cluster};
 use crate::small_disk::{SmallDisk, run, said};
-use crate::workload::{Load, Numbers};
+use crate::workload::Load;
 
 /// Time that a replica has for what it must do by itself.
 const PATIENCE: Duration = Duration::from_secs(60);
@@ -52,10 +53,10 @@ fn damage_of_every_kind_is_repaired_under_load() {
 
 /// A scrub of the running replica finds what is damaged, and it comes back from the others.
 fn bits_flip_in_a_running_store(lab: &Lab) -> Result<()> {
-    let mut numbers = Numbers::new(7);
+    let mut numbers = Rng::with_seed(7);
     for pack in packs(lab, 0) {
         for _ in 0..20 {
-            flip(&pack, numbers.below(bytes(&pack)))?;
+            flip(&pack, numbers.u64(..bytes(&pack)))?;
         }
     }
     let socket = data(lab, 0).join("status.sock");

@@ -19,10 +19,10 @@ use bftfs_proto::types::{ClientId, Seq, SessionId, Wall};
 use bftfs_sim::linear::{Calls, Model, mark};
 use bftfs_sim::order::{Order, Step};
 use bytes::Bytes;
+use fastrand::Rng;
 use parking_lot::Mutex;
 
 use crate::lab::with_cluster;
-use crate::workload::Numbers;
 
 const MODES: [MountMode; 3] = [MountMode::Strict, MountMode::RoLookup, MountMode::Strict];
 /// Threads that work through each mount at once.
@@ -179,10 +179,10 @@ fn work(kind: Kind, paths: &[PathBuf]) -> Result<Calls> {
             .map(|(seed, path)| {
                 let call = &call;
                 scope.spawn(move || -> Result<()> {
-                    let mut numbers = Numbers::new(seed);
+                    let mut numbers = Rng::with_seed(seed);
                     for _ in 0..CALLS {
                         let acts = kind.acts();
-                        let act = usize::try_from(numbers.below(acts.len() as u64))?;
+                        let act = numbers.usize(..acts.len());
                         call(path, acts[act])?;
                     }
                     Ok(())

@@ -6,10 +6,10 @@ use std::path::Path;
 
 use anyhow::{Context as _, Result, ensure};
 use bftfs_dev::{MountGuard, MountMode};
+use fastrand::Rng;
 
 use crate::lab::with_cluster;
 use crate::mirror::{Call, compare, look};
-use crate::workload::Numbers;
 
 const MOUNTS: [(&str, MountMode); 3] =
     [("one", MountMode::Strict), ("two", MountMode::RoLookup), ("three", MountMode::Strict)];
@@ -40,11 +40,8 @@ fn several_mounts_together_do_what_one_local_directory_does() {
 
 /// Each call is made through any mount, and what it has changed is looked at through any other.
 fn work(seed: u64, local: &Path, points: &[impl AsRef<Path>]) -> Result<()> {
-    let mut numbers = Numbers::new(seed);
-    let mut any = |bound: usize| {
-        let number = numbers.below(bound as u64);
-        (usize::try_from(number).expect("it is small"), Call::any(&mut numbers))
-    };
+    let mut numbers = Rng::with_seed(seed);
+    let mut any = |bound: usize| (numbers.usize(..bound), Call::any(&mut numbers));
     for number in 0..CALLS {
         let (by, call) = any(points.len());
         let (further, _) = any(points.len() - 1);

@@ -10,6 +10,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, ensure};
+use fastrand::Rng;
 use rustix::fs::{
     AtFlags, CWD, FileType, Gid, Mode, OFlags, Stat, Timespec, Timestamps, Uid, chmodat, chownat,
     linkat, mkdirat, openat, readlinkat, renameat, statat, symlinkat, unlinkat, utimensat,
@@ -17,7 +18,6 @@ use rustix::fs::{
 use rustix::io::{self, pread, pwrite};
 
 use crate::transcript::attributes;
-use crate::workload::Numbers;
 
 /// Threads that work at once, each in a directory of its own.
 const WORKERS: u64 = 3;
@@ -55,7 +55,7 @@ pub(crate) fn work_alone(
     for place in &places {
         fs::create_dir(place).with_context(|| format!("cannot make {}", place.display()))?;
     }
-    let mut numbers = Numbers::new(number);
+    let mut numbers = Rng::with_seed(number);
     let mut calls = 0;
     while calls < CALLS_MIN || Instant::now() < deadline {
         let call = Call::any(&mut numbers);
@@ -88,11 +88,11 @@ pub(crate) enum Call {
 }
 
 impl Call {
-    pub(crate) fn any(numbers: &mut Numbers) -> Self {
+    pub(crate) fn any(numbers: &mut Rng) -> Self {
         let (path, other) = (path(numbers), path(numbers));
-        let (offset, bytes) = (numbers.below(FILE_BYTES), usize::from(numbers.byte()) * 120);
-        match numbers.below(24) {
-            0..6 => Self::Write { file: path, offset, byte: numbers.byte(), bytes },
+        let (offset, bytes) = (numbers.u64(..FILE_BYTES), usize::from(numbers.u8(..)) * 120);
+        match numbers.u64(..24) {
+            0..6 => Self::Write { file: path, offset, byte: numbers.u8(..), bytes },
             6 => Self::Truncate { file: path, size: offset },
             7..10 => Self::Read { file: path, offset, bytes },
             10..12 => Self::Mkdir(directory(numbers)),
@@ -101,8 +101,8 @@ impl Call {
             14..16 => Self::Rename(path, other),
             16 => Self::Link(path, other),
             17 => Self::Symlink(path, other),
-            18 => Self::Chmod(path, 0o400 | numbers.byte() as u32),
-            19 => Self::Chown(path, numbers.byte().into(), numbers.byte().into()),
+            18 => Self::Chmod(path, 0o400 | numbers.u8(..) as u32),
+            19 => Self::Chown(path, numbers.u8(..).into(), numbers.u8(..).into()),
             20 => Self::SetTimes(path, time(numbers), time(numbers)),
             21..23 => Self::Stat(path),
             _ => Self::List(directory(numbers)),
@@ -178,17 +178,17 @@ pub(crate) fn look(path: &Path) -> Result<String> {
     }
 }
 
-fn directory(numbers: &mut Numbers) -> String {
-    format!("dir-{}", numbers.below(3))
+fn directory(numbers: &mut Rng) -> String {
+    format!("dir-{}", numbers.u64(..3))
 }
 
-fn path(numbers: &mut Numbers) -> String {
-    let name = format!("name-{}", numbers.below(6));
-    if numbers.below(2) == 0 { name } else { directory(numbers) + "/" + &name }
+fn path(numbers: &mut Rng) -> String {
+    let name = format!("name-{}", numbers.u64(..6));
+    if numbers.u64(..2) == 0 { name } else { directory(numbers) + "/" + &name }
 }
 
-fn time(numbers: &mut Numbers) -> i64 {
-    i64::try_from(numbers.below(SET_BEFORE as u64)).expect("it is below")
+fn time(numbers: &mut Rng) -> i64 {
+    numbers.i64(0..SET_BEFORE)
 }
 
 fn times(atime: i64, mtime: i64) -> Timestamps {

@@ -10,9 +10,10 @@ use anyhow::{Context as _, Result, ensure};
 use bftfs_certs::{Authority, ClusterPlan, Key, Period, Subject};
 use bftfs_dev::{MountGuard, MountMode, find};
 use bftfs_proto::config::CLIENT_SESSIONS_MAX;
+use fastrand::Rng;
 
 use crate::lab::{Lab, refused, refused_with_status, with_cluster};
-use crate::workload::{Load, Numbers};
+use crate::workload::Load;
 
 /// The unit in which a journal is written.
 const PAGE: usize = 4096;
@@ -309,8 +310,8 @@ fn a_torn_end_of_a_journal_is_no_harm() {
         let written = bytes.chunks(PAGE).rposition(|page| page.iter().any(|byte| *byte != 0));
         let end = written.map_or(0, |last| (last + 1) * PAGE);
         ensure!(end + 2 * PAGE <= bytes.len(), "the segment has room for a torn write");
-        let mut numbers = Numbers::new(99);
-        let torn: Vec<u8> = (0..PAGE + 100).map(|_| numbers.byte()).collect();
+        let mut numbers = Rng::with_seed(99);
+        let torn: Vec<u8> = (0..PAGE + 100).map(|_| numbers.u8(..)).collect();
         fs::OpenOptions::new().write(true).open(&newest)?.write_all_at(&torn, end as u64)?;
         lab.cluster.restart(3)?;
         level_soon(lab, 3)

@@ -9,37 +9,12 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread::{self, JoinHandle};
 
 use anyhow::{Context as _, Result, ensure};
+use fastrand::Rng;
 
 use crate::holder::{Holder, PLACES};
 
 /// Rounds after which a delegated directory is synced.
 const SYNC_ROUNDS: u64 = 4;
-
-/// Numbers that look random and are the same every time (Knuth's MMIX generator).
-#[derive(Debug)]
-pub(crate) struct Numbers(u64);
-
-impl Numbers {
-    pub(crate) fn new(seed: u64) -> Self {
-        Self(seed)
-    }
-
-    /// The next number, from 0 to `bound` - 1.
-    pub(crate) fn below(&mut self, bound: u64) -> u64 {
-        (self.next() >> 16) % bound
-    }
-
-    /// The next byte.
-    pub(crate) fn byte(&mut self) -> u8 {
-        self.next().to_be_bytes()[0]
-    }
-
-    fn next(&mut self) -> u64 {
-        self.0 =
-            self.0.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
-        self.0
-    }
-}
 
 /// What was acknowledged: the contents of a file, or `None` if it was removed. What failed or was
 /// not answered is not in it.
@@ -120,7 +95,7 @@ impl Load {
     fn in_places(places: Vec<(PathBuf, &'static str)>) -> Self {
         let (stop, rounds) = (Arc::new(AtomicBool::new(false)), Arc::new(AtomicU64::new(0)));
         let worker =
-            Worker { dir: PathBuf::new(), numbers: Numbers::new(1), ledger: Ledger::default() };
+            Worker { dir: PathBuf::new(), numbers: Rng::with_seed(1), ledger: Ledger::default() };
         let (stopped, count) = (Arc::clone(&stop), Arc::clone(&rounds));
         let thread = Some(thread::spawn(move || worker.work(&places, &stopped, &count)));
         Self { stop, rounds, thread }
@@ -142,7 +117,7 @@ impl Load {
 #[derive(Debug)]
 struct Worker {
     dir: PathBuf,
-    numbers: Numbers,
+    numbers: Rng,
     ledger: Ledger,
 }
 
@@ -171,8 +146,8 @@ impl Worker {
     }
 
     fn round(&mut self, name: &Path) {
-        let size = self.numbers.below(20_000);
-        let contents: Vec<u8> = (0..size).map(|_| self.numbers.byte()).collect();
+        let size = self.numbers.u64(..20_000);
+        let contents: Vec<u8> = (0..size).map(|_| self.numbers.u8(..)).collect();
         if let Err(error) = fs::write(self.dir.join(name), &contents) {
             return self.ledger.failed("write", &[name], &error);
         }
@@ -186,7 +161,7 @@ impl Worker {
             // A read that fails has changed nothing.
             Err(error) => self.ledger.failures.push(format!("read {}: {error}", name.display())),
         }
-        match self.numbers.below(4) {
+        match self.numbers.u64(..4) {
             0 => self.rename(name, contents),
             1 => self.remove(name),
             _ => {}

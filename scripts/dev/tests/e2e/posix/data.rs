@@ -3,6 +3,7 @@
 use std::os::fd::OwnedFd;
 
 use anyhow::Result;
+use fastrand::Rng;
 use rustix::fs::{
     AtFlags, FallocateFlags, FileType, Mode, OFlags, SeekFrom, copy_file_range, fallocate,
     fdatasync, fstat, fsync, ftruncate, mkdirat, mknodat, openat, renameat, seek, unlinkat,
@@ -11,7 +12,6 @@ use rustix::io::{pread, pwrite, read, write};
 
 use super::same_as_local;
 use crate::transcript::Script;
-use crate::workload::Numbers;
 
 const FILE: Mode = Mode::from_bits_retain(0o644);
 
@@ -114,12 +114,12 @@ fn files_may_be_larger_than_four_gibibytes_and_have_holes() {
 fn random_writes_read_back_as_on_a_local_directory() {
     same_as_local(|s| {
         let file = create(s, "file", OFlags::RDWR)?;
-        let mut numbers = Numbers::new(42);
+        let mut numbers = Rng::with_seed(42);
         for round in 0..150_u8 {
-            let offset = numbers.below(300_000);
-            let length = usize::try_from(numbers.below(70_000))?;
+            let offset = numbers.u64(..300_000);
+            let length = numbers.usize(..70_000);
             let bytes = length as u64;
-            match numbers.below(8) {
+            match numbers.u64(..8) {
                 0 => s.run("cut", |_| ftruncate(&file, offset)),
                 1 => s.run("punch", |_| {
                     let mode = FallocateFlags::PUNCH_HOLE | FallocateFlags::KEEP_SIZE;
@@ -127,7 +127,7 @@ fn random_writes_read_back_as_on_a_local_directory() {
                 }),
                 2 => s.run("zero", |_| fallocate(&file, FallocateFlags::ZERO_RANGE, offset, bytes)),
                 3 => s.run("copy", |_| {
-                    let (mut from, mut to) = (offset, numbers.below(300_000));
+                    let (mut from, mut to) = (offset, numbers.u64(..300_000));
                     copy_file_range(&file, Some(&mut from), &file, Some(&mut to), length)
                         .map(|_| ())
                 }),
@@ -152,8 +152,8 @@ fn random_writes_read_back_as_on_a_local_directory() {
 fn large_writes_arrive_whole() {
     same_as_local(|s| {
         let file = create(s, "large", OFlags::RDWR)?;
-        let mut numbers = Numbers::new(7);
-        let bytes: Vec<u8> = (0..5 << 20).map(|_| numbers.byte()).collect();
+        let mut numbers = Rng::with_seed(7);
+        let bytes: Vec<u8> = (0..5 << 20).map(|_| numbers.u8(..)).collect();
         let mut written = 0;
         while written < bytes.len() {
             written += write(&file, &bytes[written..])?;
