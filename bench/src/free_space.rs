@@ -1,9 +1,9 @@
 //! Checks for free disk space and memory, before and during large writes.
 
-use std::fs;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, Result, bail, ensure};
+use procfs::{Current as _, Meminfo};
 
 use crate::bytes::Bytes;
 
@@ -66,10 +66,7 @@ fn disk_free(dir: &Path) -> Result<u64> {
 
 /// Returns the memory available to programs without swapping (proc_meminfo(5)).
 fn memory_free() -> Result<u64> {
-    let text = fs::read_to_string("/proc/meminfo").context("cannot read /proc/meminfo")?;
-    let line = text.lines().find_map(|line| line.strip_prefix("MemAvailable:"));
-    let kibibytes = line.and_then(|line| line.split_whitespace().next()?.parse::<u64>().ok());
-    Ok(kibibytes.context("/proc/meminfo has no MemAvailable")? << 10)
+    Meminfo::current()?.mem_available.context("/proc/meminfo has no MemAvailable")
 }
 
 #[cfg(test)]

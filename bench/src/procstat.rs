@@ -1,8 +1,4 @@
 //! CPU time, memory and written bytes of processes and disks.
-//!
-//! `/proc/PID/stat` counts CPU time in ticks of 10 ms, too coarse for a phase of 20 ms. The process
-//! clock (clock_getcpuclockid(3)) measures the same user and system time of all threads in
-//! nanoseconds.
 
 use std::fs;
 use std::os::unix::fs::MetadataExt as _;
@@ -10,8 +6,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result};
-use nix::time::clock_getcpuclockid;
-use nix::unistd::Pid;
+use procfs::process::Process;
 
 /// Returns the CPU time that the processes `pids` have used since they started, over all threads.
 ///
@@ -19,25 +14,21 @@ use nix::unistd::Pid;
 /// If one of them has ended, which invalidates the measurement.
 pub(crate) fn cpu_time(pids: &[u32]) -> Result<Duration> {
     pids.iter().try_fold(Duration::ZERO, |sum, &pid| {
-        let used = cpu_time_of(pid).with_context(|| {
+        let used = bftfs_dev::cpu_time(pid).with_context(|| {
             format!("process {pid} cannot be measured; a server or mount may have ended")
         })?;
         Ok(sum + used)
     })
 }
 
-fn cpu_time_of(pid: u32) -> Result<Duration> {
-    let clock = clock_getcpuclockid(Pid::from_raw(i32::try_from(pid)?))?;
-    Ok(Duration::from(clock.now()?))
-}
-
-/// Returns the memory of the process `pid` in bytes: the line `name` of `/proc/PID/status`, such as
-/// `VmRSS`.
+/// Returns the resident memory of the process `pid` in bytes: now, and at its peak.
 ///
 /// # Errors
 /// If it has ended.
-pub(crate) fn memory(pid: u32, name: &str) -> Result<u64> {
-    Ok(field(pid, "status", name)? << 10)
+pub(crate) fn memory(pid: u32) -> Result<(u64, u64)> {
+    let status = Process::new(pid.try_into()?)?.status()?;
+    let (resident, peak) = status.vmrss.zip(status.vmhwm).context("the process has ended")?;
+    Ok((resident << 10, peak << 10))
 }
 
 /// Returns the bytes that the process `pid` has written by system calls: `wchar` of `/proc/PID/io`.
@@ -49,7 +40,7 @@ pub(crate) fn memory(pid: u32, name: &str) -> Result<u64> {
 /// # Errors
 /// If the process has ended or belongs to another user.
 pub(crate) fn written(pid: u32) -> Result<u64> {
-    field(pid, "io", "wchar")
+    Ok(Process::new(pid.try_into()?)?.io()?.wchar)
 }
 
 /// Returns a counter that grows whenever the process `pid` modifies pages of files, by system calls
@@ -58,7 +49,7 @@ pub(crate) fn written(pid: u32) -> Result<u64> {
 /// # Errors
 /// If the process has ended or belongs to another user.
 pub(crate) fn dirtied(pid: u32) -> Result<u64> {
-    field(pid, "io", "write_bytes")
+    Ok(Process::new(pid.try_into()?)?.io()?.write_bytes)
 }
 
 /// Returns the bytes that the disk of `dir` has written since the machine started, for all
@@ -82,15 +73,6 @@ fn disk_count(dir: &Path, field: usize) -> Option<u64> {
     stat.split_whitespace().nth(field)?.parse().ok()
 }
 
-/// Returns a number from a file of `name: number` lines.
-fn field(pid: u32, file: &str, name: &str) -> Result<u64> {
-    let path = format!("/proc/{pid}/{file}");
-    let text = fs::read_to_string(&path).with_context(|| format!("cannot read {path}"))?;
-    let value = text.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(':'));
-    let number = value.and_then(|value| value.split_whitespace().next()?.parse().ok());
-    number.with_context(|| format!("{path} has no {name}"))
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -112,8 +94,8 @@ mod tests {
     #[test]
     fn memory_and_written_bytes_are_known_for_running_processes() {
         let own = std::process::id();
-        let resident = memory(own, "VmRSS").expect("own process is alive");
-        assert!(resident > 1 << 20 && resident <= memory(own, "VmHWM").expect("it is alive"));
+        let (resident, peak) = memory(own).expect("own process is alive");
+        assert!(resident > 1 << 20 && resident <= peak);
         let before = written(own).expect("own process is alive");
         let mut file = tempfile::tempfile().expect("a file");
         std::io::Write::write_all(&mut file, &[7; 1 << 16]).expect("there is room");

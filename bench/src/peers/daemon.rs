@@ -136,24 +136,9 @@ impl Drop for Daemon {
 
 /// Returns the parent of every running process.
 fn parents() -> BTreeMap<u32, u32> {
-    let entries = fs::read_dir("/proc").into_iter().flatten().flatten();
-    entries
-        .filter_map(|entry| {
-            let pid = entry.file_name().to_str()?.parse().ok()?;
-            let stat = fs::read_to_string(entry.path().join("stat")).ok()?;
-            Some((pid, parent(&stat)?))
-        })
-        .collect()
-}
-
-/// Returns the parent according to `/proc/PID/stat`; `None` for a zombie.
-fn parent(stat: &str) -> Option<u32> {
-    // The name in front may contain anything, including brackets and spaces.
-    let (_, rest) = stat.rsplit_once(')')?;
-    let mut fields = rest.split_whitespace();
-    let state = fields.next()?;
-    let parent = fields.next()?.parse().ok()?;
-    (state != "Z").then_some(parent)
+    let processes = procfs::process::all_processes().into_iter().flatten().flatten();
+    let running = processes.filter_map(|it| it.stat().ok()).filter(|stat| stat.state != 'Z');
+    running.map(|stat| (stat.pid.cast_unsigned(), stat.ppid.cast_unsigned())).collect()
 }
 
 /// Returns `root` and all its descendants.
@@ -211,9 +196,7 @@ mod tests {
     }
 
     #[test]
-    fn a_process_name_may_contain_brackets() {
-        assert_eq!(parent("7 (a) S 3 (b)) R 12 7 7"), Some(12));
-        assert_eq!(parent("7 (a) Z 12 7 7"), None);
-        assert_eq!(parent("7"), None);
+    fn the_parent_of_a_process_is_known() {
+        assert_eq!(parents()[&std::process::id()], std::os::unix::process::parent_id());
     }
 }

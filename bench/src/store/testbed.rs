@@ -174,8 +174,8 @@ impl Testbed {
 
     pub(super) fn memory(&self) -> Result<Memory> {
         let pid = self.pid()?;
-        let resident = Bytes(procstat::memory(pid, "VmRSS")?);
-        Ok(Memory { resident, peak: Bytes(procstat::memory(pid, "VmHWM")?) })
+        let (resident, peak) = procstat::memory(pid)?;
+        Ok(Memory { resident: Bytes(resident), peak: Bytes(peak) })
     }
 
     /// Returns the bytes written since the replica and the machine started, after writing back all

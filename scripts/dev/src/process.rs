@@ -8,7 +8,8 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, ensure};
-use rustix::param::clock_ticks_per_second;
+use nix::time::clock_getcpuclockid;
+use procfs::process::{Process, Stat};
 use rustix::process::{Pid, Signal, kill_process};
 
 use crate::interrupt;
@@ -176,12 +177,14 @@ pub fn wait_until(patience: Duration, mut done: impl FnMut() -> bool) -> bool {
     }
 }
 
-/// CPU time that the process `pid` has used, user and system, all threads; in ticks of 10 ms.
-/// `None` if it has ended.
+/// CPU time that the process `pid` has used, user and system, all threads. `None` if it has ended.
+///
+/// `/proc/PID/stat` counts in ticks of 10 ms, too coarse for a phase of 20 ms. The process clock
+/// (clock_getcpuclockid(3)) counts nanoseconds.
 #[must_use]
 pub fn cpu_time(pid: u32) -> Option<Duration> {
-    let stat = Stat::of(pid)?;
-    Some(Duration::from_millis(stat.cpu_ticks * 1000 / clock_ticks_per_second()))
+    let clock = clock_getcpuclockid(nix::unistd::Pid::from_raw(pid.try_into().ok()?)).ok()?;
+    clock.now().ok().map(Duration::from)
 }
 
 /// What tells a process from a later one of the same PID.
@@ -192,16 +195,16 @@ struct Identity {
 
 impl Identity {
     fn of(pid: u32) -> Option<Self> {
-        let stat = Stat::of(pid)?;
+        let stat = stat(pid)?;
         // A zombie does nothing any more, once its other threads are gone too: until then they
         // may hold files and locks.
-        let ended = matches!(stat.state.as_str(), "Z" | "X") && stat.threads <= 1;
-        (!ended).then_some(Self { pid, start_ticks: stat.start_ticks })
+        let ended = matches!(stat.state, 'Z' | 'X') && stat.num_threads <= 1;
+        (!ended).then_some(Self { pid, start_ticks: stat.starttime })
     }
 
     /// Of a process that may be a zombie.
     fn recorded(pid: u32) -> Option<Self> {
-        Some(Self { pid, start_ticks: Stat::of(pid)?.start_ticks })
+        Some(Self { pid, start_ticks: stat(pid)?.starttime })
     }
 }
 
@@ -211,27 +214,8 @@ impl std::fmt::Display for Identity {
     }
 }
 
-/// What is used of `/proc/PID/stat`, proc_pid_stat(5).
-struct Stat {
-    state: String,
-    cpu_ticks: u64,
-    threads: u64,
-    start_ticks: u64,
-}
-
-impl Stat {
-    fn of(pid: u32) -> Option<Self> {
-        let text = fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
-        // The name in brackets may hold anything; the fields after it are counted from the third.
-        let fields: Vec<&str> = text.rsplit_once(')')?.1.split_whitespace().collect();
-        let number = |field: usize| fields.get(field - 3)?.parse::<u64>().ok();
-        Some(Self {
-            state: (*fields.first()?).to_owned(),
-            cpu_ticks: number(14)? + number(15)?,
-            threads: number(20)?,
-            start_ticks: number(22)?,
-        })
-    }
+fn stat(pid: u32) -> Option<Stat> {
+    Process::new(pid.try_into().ok()?).ok()?.stat().ok()
 }
 
 #[cfg(test)]
