@@ -10,7 +10,6 @@ use bftfs_adversary::Role;
 use bftfs_dev::testbed::Testbed;
 use bftfs_dev::{DevCluster, Durability, Lie, MountGuard, MountMode, MountRequest, UpOptions};
 use bftfs_proto::config::REPLICAS_MAX;
-use serde_json::{Map, Value};
 
 use crate::guarantees::Guarantees;
 use crate::replicas::{CLIENTS, Replicas};
@@ -291,7 +290,7 @@ impl Backing for ClusterMount {
     fn counters(&self) -> Result<Option<Counters>> {
         let mount = self.mounted()?.counters()?;
         let messages = mount.messages_sent + self.replicas.messages();
-        let operations = operations(&mount.other).context("the mount counts no operations")?;
+        let operations = mount.operations().context("the mount counts no operations")?;
         Ok(Some(Counters { messages, operations }))
     }
 
@@ -314,24 +313,9 @@ impl Backing for ClusterMount {
     }
 }
 
-/// Returns the number of operations that the replicas executed for a mount, ordered or as fast
-/// reads.
-pub(crate) fn operations(mount: &Map<String, Value>) -> Option<u64> {
-    let count = |how| mount.get("operations")?.get(how)?.as_u64();
-    Some(count("ordered")? + count("reads")?)
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-    use serde_json::json;
-
-    #[test]
-    fn operations_are_ordered_or_fast_reads() {
-        let mount = json!({"operations": {"ordered": 3, "reads": 2, "fallbacks": 1}});
-        assert_eq!(operations(mount.as_object().expect("an object")), Some(5));
-        assert_eq!(operations(&Map::new()), None);
-    }
 
     #[test]
     fn names_and_columns_are_one_to_one() {

@@ -5,33 +5,27 @@
 use std::process::ExitCode;
 
 use anyhow::Result;
+use bftfs_dev::harness::{
+    bytes, fill, free_space, interrupt, local_disk, machine, output, progress, stats,
+};
 use clap::{Parser, Subcommand};
 
 mod andrew;
-mod bytes;
 mod caches;
 mod clusters;
 mod columns;
 mod faults;
-mod fill;
-mod free_space;
 mod fuse;
 mod guarantees;
-mod interrupt;
 mod links;
-mod local_disk;
-mod machine;
 mod micro;
 mod nfs;
-mod output;
 mod passthrough;
 mod peers;
 mod procstat;
 mod programs;
-mod progress;
 mod replicas;
 mod setting;
-mod stats;
 mod store;
 mod suites;
 mod target;

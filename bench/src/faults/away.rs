@@ -11,7 +11,6 @@ use serde::Serialize;
 
 use super::load::Load;
 use super::testbed::{Testbed, wait_for};
-use crate::clusters::operations;
 use crate::progress::Progress;
 use crate::stats::Summary;
 
@@ -48,7 +47,7 @@ fn once(dir: &Path, missed: u64) -> Result<(f64, u64)> {
     let testbed = Testbed::new(dir, [].into())?;
     testbed.settle()?;
     testbed.cluster.kill(AWAY)?;
-    let asked = || operations(&testbed.mount.counters().ok()?.other);
+    let asked = || testbed.mount.counters().ok()?.operations();
     let before = asked().context("the mount counts no operations")?;
     let load = Load::start(testbed.mount.point())?;
     // However long it takes.

@@ -14,6 +14,7 @@
 
 mod binaries;
 mod cluster;
+pub mod harness;
 pub mod interrupt;
 mod mount;
 mod ports;

@@ -37,6 +37,15 @@ pub struct Counters {
     pub other: Map<String, Value>,
 }
 
+impl Counters {
+    /// The operations that the replicas executed for a mount, ordered or as fast reads.
+    #[must_use]
+    pub fn operations(&self) -> Option<u64> {
+        let count = |how| self.other.get("operations")?.get(how)?.as_u64();
+        Some(count("ordered")? + count("reads")?)
+    }
+}
+
 /// Asks the process behind a socket.
 ///
 /// # Errors
@@ -74,6 +83,13 @@ mod tests {
         let counters = answered("{\"view\":3,\"last_executed\":7,\"new\":1}\n").expect("JSON");
         assert_eq!((counters.view, counters.last_executed, counters.last_stable), (3, 7, 0));
         assert_eq!(counters.other["new"], 1);
+    }
+
+    #[test]
+    fn operations_are_ordered_or_fast_reads() {
+        let mount = r#"{"operations": {"ordered": 3, "reads": 2, "fallbacks": 1}}"#;
+        assert_eq!(serde_json::from_str::<Counters>(mount).expect("JSON").operations(), Some(5));
+        assert_eq!(Counters::default().operations(), None);
     }
 
     #[test]

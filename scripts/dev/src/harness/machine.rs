@@ -14,7 +14,7 @@ use serde_json::{Value, json};
 ///
 /// # Errors
 /// If there is no such CPU.
-pub(crate) fn pin(cpus: &[usize]) -> Result<()> {
+pub fn pin(cpus: &[usize]) -> Result<()> {
     let mut set = CpuSet::new();
     for &cpu in cpus {
         if cpu >= CpuSet::MAX_CPU {
@@ -26,7 +26,7 @@ pub(crate) fn pin(cpus: &[usize]) -> Result<()> {
 }
 
 /// Describes the pinning for the report.
-pub(crate) fn pinning(pin: Option<&[usize]>) -> String {
+pub fn pinning(pin: Option<&[usize]>) -> String {
     match (pin, sched_getaffinity(None)) {
         (Some(cpus), _) => format!("all processes on CPUs {cpus:?}"),
         (None, Ok(set)) => format!("unpinned, {} CPUs", set.count()),
@@ -35,12 +35,12 @@ pub(crate) fn pinning(pin: Option<&[usize]>) -> String {
 }
 
 /// Returns the number of CPUs that this process may use.
-pub(crate) fn cpus() -> usize {
+pub fn cpus() -> usize {
     std::thread::available_parallelism().map_or(0, std::num::NonZero::get)
 }
 
 /// Returns the machine and the versions of the software.
-pub(crate) fn describe() -> BTreeMap<&'static str, Value> {
+pub fn describe() -> BTreeMap<&'static str, Value> {
     BTreeMap::from([
         ("kernel", json!(read_line("/proc/sys/kernel/osrelease"))),
         ("cpu", json!(field("/proc/cpuinfo", "model name"))),
@@ -64,7 +64,7 @@ fn field(path: &str, name: &str) -> Option<String> {
 }
 
 /// Returns the C compiler: `$CC`, or else cc.
-pub(crate) fn compiler() -> OsString {
+pub fn compiler() -> OsString {
     env::var_os("CC").filter(|cc| !cc.is_empty()).unwrap_or_else(|| "cc".into())
 }
 

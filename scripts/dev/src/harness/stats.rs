@@ -4,7 +4,7 @@ use serde::Serialize;
 
 /// Statistics of repeated measurements, in their unit.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize)]
-pub(crate) struct Summary {
+pub struct Summary {
     /// The median; with an even number of samples, the mean of the two in the middle.
     pub median: f64,
     /// The smallest.
@@ -17,7 +17,7 @@ pub(crate) struct Summary {
 
 impl Summary {
     /// Summarizes `samples`; returns `None` if there are none.
-    pub(crate) fn of(samples: &[f64]) -> Option<Self> {
+    pub fn of(samples: &[f64]) -> Option<Self> {
         let mut sorted = samples.to_vec();
         sorted.sort_by(f64::total_cmp);
         Some(Self {
@@ -43,18 +43,18 @@ fn ratio(part: usize, whole: usize) -> f64 {
 }
 
 /// Returns the median of `samples`; `None` if there are none.
-pub(crate) fn median(samples: &[f64]) -> Option<f64> {
+pub fn median(samples: &[f64]) -> Option<f64> {
     Summary::of(samples).map(|summary| summary.median)
 }
 
 /// Returns `value` in percent of `base`, rounded; `None` if that is undefined.
-pub(crate) fn percent(value: f64, base: f64) -> Option<f64> {
+pub fn percent(value: f64, base: f64) -> Option<f64> {
     let percent = (value / base * 100.0).round();
     (base > 0.0 && percent.is_finite()).then_some(percent)
 }
 
 /// Formats a table cell: `64.48 (126 %)`, without the brackets if there is no base.
-pub(crate) fn cell(value: f64, base: Option<f64>) -> String {
+pub fn cell(value: f64, base: Option<f64>) -> String {
     match base.and_then(|base| percent(value, base)) {
         Some(percent) => format!("{} ({percent} %)", digits(value)),
         None => digits(value),
@@ -62,7 +62,7 @@ pub(crate) fn cell(value: f64, base: Option<f64>) -> String {
 }
 
 /// Formats a time in seconds with about four significant digits.
-pub(crate) fn digits(value: f64) -> String {
+pub fn digits(value: f64) -> String {
     match value {
         10.0.. => format!("{value:.2}"),
         1.0.. => format!("{value:.3}"),

@@ -11,7 +11,7 @@ const UNITS: [(&str, u64); 5] =
 
 /// A number of bytes: `4GiB` on the command line, 4294967296 in JSON.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize)]
-pub(crate) struct Bytes(pub(crate) u64);
+pub struct Bytes(pub u64);
 
 impl FromStr for Bytes {
     type Err = String;
@@ -28,7 +28,7 @@ impl fmt::Display for Bytes {
 }
 
 /// Formats a number of bytes in the largest unit that does not exceed it.
-pub(crate) fn show(bytes: f64) -> String {
+pub fn show(bytes: f64) -> String {
     let fits = UNITS.iter().find(|(_, factor)| bytes >= *factor as f64);
     let (unit, factor) = fits.unwrap_or(&UNITS[UNITS.len() - 1]);
     let number = bytes / *factor as f64;

@@ -10,7 +10,7 @@ use rustix::fs::{IFlags, ioctl_getflags, ioctl_setflags};
 ///
 /// Otherwise all runs share a block group, in which ext4 avoids the inodes that were deleted in the
 /// last minutes. After a few runs, the search for a free inode makes a create 100 times slower.
-pub(crate) fn spread_subdirectories(dir: &Path) {
+pub fn spread_subdirectories(dir: &Path) {
     let spread = || {
         let dir = File::open(dir)?;
         let flags = ioctl_getflags(&dir)?;
@@ -24,12 +24,12 @@ pub(crate) fn spread_subdirectories(dir: &Path) {
 }
 
 /// Returns whether `dir` is in a file system that is known to be on a disk of this machine.
-pub(crate) fn is_local(dir: &Path) -> bool {
+pub fn is_local(dir: &Path) -> bool {
     ["ext4", "xfs", "btrfs"].contains(&file_system(dir).as_str())
 }
 
 /// Returns the type of the file system that contains `dir`, for the report.
-pub(crate) fn file_system(dir: &Path) -> String {
+pub fn file_system(dir: &Path) -> String {
     match rustix::fs::statfs(dir) {
         Ok(statfs) => match u64::from_ne_bytes(statfs.f_type.to_ne_bytes()) {
             0xef53 => "ext4".to_owned(),

@@ -12,7 +12,7 @@ const REMINDER_INTERVAL: Duration = Duration::from_secs(30);
 
 /// Shows the progress over a known number of steps.
 #[derive(Debug)]
-pub(crate) struct Progress {
+pub struct Progress {
     bar: Option<ProgressBar>,
     /// Without a bar: tells the thread that reminds of long steps which one starts.
     begun: Option<Sender<String>>,
@@ -20,7 +20,7 @@ pub(crate) struct Progress {
 
 impl Progress {
     /// Starts at none of `steps` steps.
-    pub(crate) fn new(steps: usize) -> Self {
+    pub fn new(steps: usize) -> Self {
         let bar = std::io::stderr().is_terminal().then(|| {
             let template = "{spinner} {msg:48} {bar:12} {pos}/{len} {elapsed_precise}";
             let style = ProgressStyle::with_template(template);
@@ -36,7 +36,7 @@ impl Progress {
     }
 
     /// Shows that a step starts.
-    pub(crate) fn begin(&self, what: &str) {
+    pub fn begin(&self, what: &str) {
         if let Some(bar) = &self.bar {
             bar.set_message(what.to_owned());
         }
@@ -46,7 +46,7 @@ impl Progress {
     }
 
     /// Shows that a step has ended, with the result `what`.
-    pub(crate) fn end(&self, what: &str) {
+    pub fn end(&self, what: &str) {
         match &self.bar {
             Some(bar) => {
                 bar.println(what);

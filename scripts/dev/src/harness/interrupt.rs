@@ -9,7 +9,7 @@ use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
 static REQUESTED: OnceLock<Arc<AtomicBool>> = OnceLock::new();
 
 /// Makes [`check`] fail on SIGINT, SIGTERM and SIGHUP, which no longer end the process.
-pub(crate) fn install() -> Result<()> {
+pub fn install() -> Result<()> {
     let flag = REQUESTED.get_or_init(Arc::default);
     for signal in [SIGINT, SIGTERM, SIGHUP] {
         signal_hook::flag::register(signal, Arc::clone(flag))
@@ -19,7 +19,7 @@ pub(crate) fn install() -> Result<()> {
 }
 
 /// Fails after the user has interrupted the program.
-pub(crate) fn check() -> Result<()> {
+pub fn check() -> Result<()> {
     if REQUESTED.get().is_some_and(|flag| flag.load(Ordering::Relaxed)) {
         bail!("interrupted: the results of this run are not reported");
     }

@@ -8,12 +8,12 @@ use std::time::Instant;
 
 use anyhow::{Context as _, Result, anyhow};
 
-use crate::free_space::FreeSpace;
-use crate::interrupt;
-use crate::progress::Progress;
+use super::free_space::FreeSpace;
+use super::interrupt;
+use super::progress::Progress;
 
 /// Size of a chunk, and of the files that only take space.
-pub(crate) const CHUNK_BYTES: usize = 1 << 20;
+pub const CHUNK_BYTES: usize = 1 << 20;
 /// Threads that write such files.
 const THREADS: usize = 4;
 /// Number of such files per directory.
@@ -23,12 +23,13 @@ const PROGRESS_MESSAGES: usize = 20;
 
 /// Generates chunks. The same number gives the same chunk; different numbers share no data.
 #[derive(Debug)]
-pub(crate) struct Noise {
+pub struct Noise {
     base: Vec<u8>,
 }
 
 impl Noise {
-    pub(crate) fn new(seed: u64) -> Self {
+    /// A generator whose chunks depend on `seed`.
+    pub fn new(seed: u64) -> Self {
         let mut base = vec![0; CHUNK_BYTES];
         blake3::Hasher::new().update(&seed.to_le_bytes()).finalize_xof().fill(&mut base);
         Self { base }
@@ -36,7 +37,7 @@ impl Noise {
 
     /// Fills `chunk` with the beginning of chunk `number`. This is much faster than any disk, so
     /// generating data does not affect measurements.
-    pub(crate) fn fill(&self, number: u64, chunk: &mut [u8]) {
+    pub fn fill(&self, number: u64, chunk: &mut [u8]) {
         let key = mix(number);
         for (to, from) in chunk.chunks_mut(8).zip(self.base.chunks_exact(8)) {
             let word = u64::from_le_bytes(from.try_into().expect("eight bytes")) ^ key;
@@ -45,7 +46,7 @@ impl Noise {
     }
 
     /// Returns the first `bytes` bytes of chunk `number`.
-    pub(crate) fn chunk(&self, number: u64, bytes: usize) -> Vec<u8> {
+    pub fn chunk(&self, number: u64, bytes: usize) -> Vec<u8> {
         let mut chunk = vec![0; bytes];
         self.fill(number, &mut chunk);
         chunk
@@ -53,7 +54,7 @@ impl Noise {
 }
 
 /// Maps each number to a distinct pseudorandom one (the finalizer of SplitMix64).
-pub(crate) fn mix(number: u64) -> u64 {
+pub fn mix(number: u64) -> u64 {
     let mut mixed = number.wrapping_add(0x9e37_79b9_7f4a_7c15);
     mixed = (mixed ^ (mixed >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
     mixed = (mixed ^ (mixed >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
@@ -64,7 +65,7 @@ pub(crate) fn mix(number: u64) -> u64 {
 ///
 /// # Errors
 /// As [`run_parallel`].
-pub(crate) fn run_parallel_with_progress(
+pub fn run_parallel_with_progress(
     label: &str,
     count: usize,
     threads: usize,
@@ -88,7 +89,7 @@ pub(crate) fn run_parallel_with_progress(
 ///
 /// # Errors
 /// The first failure of a step, after which no other starts; or an interrupt by the user.
-pub(crate) fn run_parallel(
+pub fn run_parallel(
     count: usize,
     threads: usize,
     step: impl Fn(usize) -> Result<()> + Sync,
@@ -120,7 +121,7 @@ pub(crate) fn run_parallel(
 ///
 /// # Errors
 /// If a file cannot be written, or there is not enough space.
-pub(crate) fn chunk_files(
+pub fn chunk_files(
     label: &str,
     dir: &Path,
     files: std::ops::Range<usize>,

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context as _, Result, bail, ensure};
 use procfs::{Current as _, Meminfo};
 
-use crate::bytes::Bytes;
+use super::bytes::Bytes;
 
 /// Disk space that is always left free, for other users of the disk.
 const DISK_SPARED: u64 = 2 << 30;
@@ -14,18 +14,18 @@ const MEMORY_SPARED: u64 = 1 << 30;
 
 /// The free space on the disk of a directory, and the machine's free memory.
 #[derive(Debug)]
-pub(crate) struct FreeSpace {
+pub struct FreeSpace {
     dir: PathBuf,
 }
 
 impl FreeSpace {
     /// Watches the disk of `dir`.
-    pub(crate) fn of(dir: &Path) -> Self {
+    pub fn of(dir: &Path) -> Self {
         Self { dir: dir.to_owned() }
     }
 
     /// Fails before anything is written if `what`, which needs about `disk` bytes, does not fit.
-    pub(crate) fn require(&self, disk: u64, what: &str) -> Result<()> {
+    pub fn require(&self, disk: u64, what: &str) -> Result<()> {
         let free = disk_free(&self.dir)?;
         ensure!(
             disk.saturating_add(DISK_SPARED) <= free,
@@ -40,7 +40,7 @@ impl FreeSpace {
     }
 
     /// Fails shortly before the disk or the memory is exhausted.
-    pub(crate) fn check(&self) -> Result<()> {
+    pub fn check(&self) -> Result<()> {
         let free = disk_free(&self.dir)?;
         if free < DISK_SPARED {
             bail!(

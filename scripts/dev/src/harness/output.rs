@@ -7,7 +7,7 @@ use anyhow::{Context as _, Result, ensure};
 use comfy_table::{CellAlignment, Table, presets};
 
 /// An empty table with these titles.
-pub(crate) fn table(titles: impl IntoIterator<Item = impl Into<String>>) -> Table {
+pub fn table(titles: impl IntoIterator<Item = impl Into<String>>) -> Table {
     let mut table = Table::new();
     table.load_style(presets::UTF8_FULL_CONDENSED);
     table.set_header(titles.into_iter().map(Into::<String>::into));
@@ -15,7 +15,7 @@ pub(crate) fn table(titles: impl IntoIterator<Item = impl Into<String>>) -> Tabl
 }
 
 /// Aligns the columns from `first` on to the right.
-pub(crate) fn right(mut table: Table, first: usize) -> Table {
+pub fn right(mut table: Table, first: usize) -> Table {
     for column in table.column_iter_mut().skip(first) {
         column.set_cell_alignment(CellAlignment::Right);
     }
@@ -23,7 +23,7 @@ pub(crate) fn right(mut table: Table, first: usize) -> Table {
 }
 
 /// Fails before the measurements if a report could not be written after them.
-pub(crate) fn check_writable(file: &Path) -> Result<()> {
+pub fn check_writable(file: &Path) -> Result<()> {
     let parent = file.parent().filter(|dir| !dir.as_os_str().is_empty());
     let dir = parent.unwrap_or_else(|| Path::new("."));
     ensure!(dir.is_dir(), "cannot write {}: {} is not a directory", file.display(), dir.display());
@@ -32,7 +32,7 @@ pub(crate) fn check_writable(file: &Path) -> Result<()> {
 }
 
 /// Writes a report and prints its path.
-pub(crate) fn write(file: &Path, text: &str) -> Result<()> {
+pub fn write(file: &Path, text: &str) -> Result<()> {
     fs::write(file, text).with_context(|| format!("cannot write {}", file.display()))?;
     eprintln!("written: {}", file.display());
     Ok(())

@@ -1,0 +1,11 @@
+//! What benchmarks and test suites share: data to write, progress, and reports.
+
+pub mod bytes;
+pub mod fill;
+pub mod free_space;
+pub mod interrupt;
+pub mod local_disk;
+pub mod machine;
+pub mod output;
+pub mod progress;
+pub mod stats;
