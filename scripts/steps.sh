@@ -117,7 +117,7 @@ no_std() {
 shell_scripts() {
     local scripts
     mapfile -t scripts < <(grep -lE '^#(!.*\bbash\b| shellcheck shell=bash)' \
-        .ci/* scripts/* scripts/debian/* bench/assets/workloads/* 2>/dev/null)
+        .ci/* scripts/* scripts/debian/* scripts/suites/workloads/* 2>/dev/null)
     shellcheck --external-sources "${scripts[@]}"
 }
 export -f no_std shell_scripts

@@ -8,13 +8,13 @@ use anyhow::Result;
 use bftfs_dev::harness::{
     bytes, fill, free_space, interrupt, local_disk, machine, output, progress, stats,
 };
+use bftfs_suites::{Unavailable, faults, fsx, pjdfstest, workloads};
 use clap::{Parser, Subcommand};
 
 mod andrew;
 mod caches;
 mod clusters;
 mod columns;
-mod faults;
 mod fuse;
 mod guarantees;
 mod links;
@@ -27,7 +27,6 @@ mod programs;
 mod replicas;
 mod setting;
 mod store;
-mod suites;
 mod target;
 
 /// Exit code for a suite that cannot run on this machine, as in Automake.
@@ -50,17 +49,17 @@ enum Command {
     /// Programs that read a tree of files, with cold and with warm caches
     Programs(programs::Options),
     /// Effects on a mount when replicas crash, lie or return
-    Faults(faults::Options),
+    Faults(faults::FaultsOptions),
     /// The bad days of docs/operations.md: what operators do, and what users notice
-    Rehearse(faults::rehearse::Options),
+    Rehearse(faults::rehearse::RehearseOptions),
     /// Cost of a replica's store: many files, large files, checkpoints and starts
     Store(store::Options),
     /// pjdfstest on ext4 and on a mount: POSIX conformance
-    Pjdfstest(suites::pjdfstest::Options),
+    Pjdfstest(pjdfstest::PjdfstestOptions),
     /// fsx on mounts: random operations on a file whose every byte is known
-    Fsx(suites::fsx::Options),
+    Fsx(fsx::FsxOptions),
     /// Real workloads on a mount and in a local directory: git, databases, compilers and more
-    Workloads(suites::workloads::Options),
+    Workloads(workloads::WorkloadsOptions),
     /// Mount a FUSE file system that passes all calls to a directory: the minimum cost of FUSE
     Passthrough(passthrough::Options),
     /// Mount an NFSv3 export without the kernel's client
@@ -73,7 +72,7 @@ fn main() -> ExitCode {
         Err(error) => {
             eprintln!("error: {error:#}");
             match error.downcast_ref() {
-                Some(suites::Unavailable(_)) => ExitCode::from(EXIT_SKIPPED),
+                Some(Unavailable { .. }) => ExitCode::from(EXIT_SKIPPED),
                 None => ExitCode::FAILURE,
             }
         }
@@ -92,9 +91,11 @@ fn run(command: Command) -> Result<()> {
         Command::Faults(options) => faults::run(&options),
         Command::Rehearse(options) => faults::rehearse::run(&options),
         Command::Store(options) => store::run(&options),
-        Command::Pjdfstest(options) => suites::pjdfstest::run_both(&options),
-        Command::Fsx(options) => suites::fsx::exercise(&options),
-        Command::Workloads(options) => suites::workloads::run(&options),
+        Command::Pjdfstest(options) => pjdfstest::run_both(&options),
+        Command::Fsx(options) => fsx::exercise(&options),
+        Command::Workloads(options) => {
+            workloads::run(&options, |dir| andrew::Tree::lua().write(dir))
+        }
         Command::Passthrough(options) => passthrough::run(&options),
         Command::Nfs(options) => nfs::run(&options),
     }

@@ -10,7 +10,7 @@ use serde::Serialize;
 
 /// A feature that some workloads need and not every mount has.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
-pub(super) enum Feature {
+pub(crate) enum Feature {
     /// Extended attributes in the namespace `user`.
     #[serde(rename = "extended attributes")]
     Xattrs,
@@ -34,7 +34,7 @@ const ACL: [u8; 44] = [
 ];
 
 impl Feature {
-    pub(super) const fn name(self) -> &'static str {
+    pub(crate) const fn name(self) -> &'static str {
         match self {
             Self::Xattrs => "extended attributes",
             Self::Acls => "ACLs",
@@ -47,7 +47,7 @@ impl Feature {
     ///
     /// # Errors
     /// If the answer is neither yes nor no.
-    pub(super) fn is_supported(self, one: &Path, two: &Path) -> Result<bool> {
+    pub(crate) fn is_supported(self, one: &Path, two: &Path) -> Result<bool> {
         let name = "feature";
         let file = File::create(one.join(name))?;
         let answer = match self {

@@ -12,14 +12,14 @@ use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
 use anyhow::{Result, anyhow, ensure};
+use bftfs_dev::harness::interrupt;
+use bftfs_dev::harness::progress::Progress;
 use fastrand::Rng;
 use rustix::mount::UnmountFlags;
 use rustix::process::Signal;
 use serde::Serialize;
 
 use super::testbed::{Testbed, run_command, wait_for};
-use crate::interrupt;
-use crate::progress::Progress;
 
 /// Number of writing threads.
 const WRITERS: u64 = 4;

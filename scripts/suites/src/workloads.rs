@@ -7,14 +7,13 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Result, bail, ensure};
+use bftfs_dev::harness::progress::Progress;
+use bftfs_dev::harness::{local_disk, machine};
 use bftfs_dev::{MountGuard, MountMode, say};
 use clap::Args;
 use serde_json::json;
 
-use super::{CommonOptions, Testbed};
-use crate::andrew::Tree;
-use crate::progress::Progress;
-use crate::{local_disk, machine};
+use crate::common::{CommonOptions, Testbed};
 
 mod catalog;
 mod contents;
@@ -30,7 +29,7 @@ const PREPARE_LIMIT: Duration = Duration::from_secs(120);
 
 /// Options of `bftfs-bench workloads`.
 #[derive(Debug, Args)]
-pub(crate) struct Options {
+pub struct WorkloadsOptions {
     /// Run only these workloads
     #[arg(long, value_name = "NAME,NAME", value_delimiter = ',', value_parser = catalog::find)]
     only: Vec<&'static Workload>,
@@ -50,17 +49,18 @@ pub(crate) struct Options {
     common: CommonOptions,
 }
 
-impl Options {
+impl WorkloadsOptions {
     fn chosen(&self) -> Vec<&'static Workload> {
         if self.only.is_empty() { ALL.iter().collect() } else { self.only.clone() }
     }
 }
 
-/// Runs the workloads, prints a table of the results and writes the report.
+/// Runs the workloads, prints a table of the results and writes the report. `write_lua` writes the
+/// sources of Lua, which the workloads use, to a new directory.
 ///
 /// # Errors
 /// If the set-up fails, or a workload fails.
-pub(crate) fn run(options: &Options) -> Result<()> {
+pub fn run(options: &WorkloadsOptions, write_lua: fn(&Path) -> Result<()>) -> Result<()> {
     let chosen = options.chosen();
     if options.list {
         let list = chosen.iter().map(|workload| format!("{}: {}", workload.name, workload.about));
@@ -71,7 +71,7 @@ pub(crate) fn run(options: &Options) -> Result<()> {
         catalog::packages(&chosen).iter().for_each(say);
         return Ok(());
     }
-    let workspace = Workspace::new(options)?;
+    let workspace = Workspace::new(options, write_lua)?;
     let mut settings = machine::describe();
     settings.extend([
         ("mode", json!(options.mode.name())),
@@ -104,10 +104,10 @@ struct Workspace {
 }
 
 impl Workspace {
-    fn new(options: &Options) -> Result<Self> {
+    fn new(options: &WorkloadsOptions, write_lua: fn(&Path) -> Result<()>) -> Result<Self> {
         let testbed = options.common.testbed()?;
         let input = testbed.directory("input")?;
-        Tree::lua().write(&input.join("lua"))?;
+        write_lua(&input.join("lua"))?;
         let shell = Shell::new(&input, &testbed.directory("logs")?, options.full)?;
         let mounts =
             [testbed.mount("mnt", options.mode)?, testbed.mount("mnt-other", options.mode)?];

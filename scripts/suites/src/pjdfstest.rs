@@ -8,15 +8,17 @@ use std::process::Command;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
+use bftfs_dev::harness::machine;
+use bftfs_dev::harness::output::table;
 use bftfs_dev::{MountMode, say};
 use clap::Args;
 use serde::Serialize;
 use serde_json::{Value, json};
 
-use super::ext4::Ext4;
-use super::limited::run;
-use super::{CommonOptions, Testbed, table, tool};
-use crate::machine;
+use crate::common::{CommonOptions, Testbed};
+use crate::ext4::Ext4;
+use crate::limited::run;
+use crate::tool;
 
 mod cases;
 
@@ -42,7 +44,7 @@ const REMOUNTER: &str = "#!/bin/sh\nexec mount --internal-only \"$@\"\n";
 
 /// Options of `bftfs-bench pjdfstest`.
 #[derive(Debug, Args)]
-pub(crate) struct Options {
+pub struct PjdfstestOptions {
     /// Run only cases whose names contain this
     filter: Option<String>,
     /// How the mount executes reads
@@ -71,7 +73,7 @@ struct Report {
 ///
 /// # Errors
 /// If it cannot run, or a case passes on ext4 and not on bftfs.
-pub(crate) fn run_both(options: &Options) -> Result<()> {
+pub fn run_both(options: &PjdfstestOptions) -> Result<()> {
     let program = tool::installed("pjdfstest", VERSION)?;
     let testbed = options.common.testbed()?;
     let suite = Suite { program, filter: options.filter.clone(), minutes: options.minutes };
@@ -93,7 +95,7 @@ pub(crate) fn run_both(options: &Options) -> Result<()> {
     settings.extend([
         ("pjdfstest", json!(VERSION)),
         ("mode", json!(options.mode.name())),
-        ("compared_with", json!(crate::local_disk::file_system(&local))),
+        ("compared_with", json!(bftfs_dev::harness::local_disk::file_system(&local))),
         ("remounts", json!(own.is_ok())),
     ]);
     let mut worse = bftfs.worse_than(&ext4);
@@ -159,7 +161,7 @@ impl Suite {
     /// Runs the suite in a directory of `root`. Tests may remount the file system if `remount` is
     /// set.
     fn run_on(&self, root: &Path, remount: bool, logs: &Path) -> Result<Cases> {
-        eprintln!("pjdfstest on {}", crate::local_disk::file_system(root));
+        eprintln!("pjdfstest on {}", bftfs_dev::harness::local_disk::file_system(root));
         let dir = root.join("pjdfstest");
         fs::create_dir(&dir)?;
         fs::set_permissions(root, fs::Permissions::from_mode(0o755))?;

@@ -7,6 +7,11 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, anyhow, bail, ensure};
+use bftfs_dev::harness::bytes::Bytes;
+use bftfs_dev::harness::fill::{self, CHUNK_BYTES};
+use bftfs_dev::harness::free_space::FreeSpace;
+use bftfs_dev::harness::interrupt;
+use bftfs_dev::harness::stats::Summary;
 use bftfs_dev::{Counters, ReplicaReport};
 use bftfs_proto::config::CHECKPOINT_INTERVAL_SEQS;
 use serde::Serialize;
@@ -15,11 +20,6 @@ use serde_json::Value;
 use super::away::check_participation;
 use super::load::{Load, rate};
 use super::testbed::{Testbed, wait_for};
-use crate::bytes::Bytes;
-use crate::fill::{self, CHUNK_BYTES};
-use crate::free_space::FreeSpace;
-use crate::interrupt;
-use crate::stats::Summary;
 
 /// The replica that loses its disk, and one that is then stopped to prove that the first
 /// participates.

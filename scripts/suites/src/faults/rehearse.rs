@@ -9,6 +9,8 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result};
+use bftfs_dev::harness::output::{self, right, table};
+use bftfs_dev::harness::progress::Progress;
 use bftfs_dev::{Lie, MountMode, MountRequest, find, say};
 use clap::{Args, ValueEnum};
 use rustix::io::Errno;
@@ -19,8 +21,6 @@ use serde_json::Value;
 use super::disk::fill_one;
 use super::load::{Load, longest_pause};
 use super::testbed::{Testbed, run_command, wait_for};
-use crate::output::{self, right, table};
-use crate::progress::Progress;
 
 /// Time in which users work undisturbed, before and after.
 const CALM: Duration = Duration::from_secs(1);
@@ -31,7 +31,7 @@ const BROKEN: u32 = 3;
 
 /// Options of `bftfs-bench rehearse`.
 #[derive(Debug, Args)]
-pub(crate) struct Options {
+pub struct RehearseOptions {
     /// Rehearse only these days
     #[arg(value_name = "DAY", value_enum)]
     days: Vec<Day>,
@@ -93,7 +93,7 @@ struct Notice {
 ///
 /// # Errors
 /// If a call of a user failed, or the cluster is not whole in the end.
-pub(crate) fn run(options: &Options) -> Result<()> {
+pub fn run(options: &RehearseOptions) -> Result<()> {
     if let Some(file) = &options.json {
         output::check_writable(file)?;
     }

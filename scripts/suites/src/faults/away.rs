@@ -6,13 +6,13 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result};
+use bftfs_dev::harness::progress::Progress;
+use bftfs_dev::harness::stats::Summary;
 use rustix::process::Signal;
 use serde::Serialize;
 
 use super::load::Load;
 use super::testbed::{Testbed, wait_for};
-use crate::progress::Progress;
-use crate::stats::Summary;
 
 /// The replica that is absent, and one that is then stopped to prove that the first participates.
 const AWAY: u32 = 3;
@@ -52,7 +52,7 @@ fn once(dir: &Path, missed: u64) -> Result<(f64, u64)> {
     let load = Load::start(testbed.mount.point())?;
     // However long it takes.
     while asked().is_some_and(|now| now < before + missed) {
-        crate::interrupt::check()?;
+        bftfs_dev::harness::interrupt::check()?;
         thread::sleep(Duration::from_millis(100));
     }
     load.stop()?;

@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Result, bail};
 use bftfs_adversary::Role;
 use bftfs_dev::Lie;
+use bftfs_dev::harness::interrupt;
 use rustix::process::Signal;
 use serde::Serialize;
 
@@ -15,7 +16,6 @@ use super::Position;
 use super::kill::ms;
 use super::load::{Load, longest_pause, rate};
 use super::testbed::Testbed;
-use crate::interrupt;
 
 /// Time for caches and connections to warm up.
 const WARM_UP: Duration = Duration::from_secs(1);

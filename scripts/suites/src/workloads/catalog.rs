@@ -1,9 +1,9 @@
-//! The available workloads. Their scripts are in `bench/assets/workloads`.
+//! The available workloads. Their scripts are in `scripts/suites/workloads`.
 
 use std::collections::BTreeSet;
 
 use super::shell::Shell;
-use crate::suites::features::Feature;
+use crate::features::Feature;
 
 /// A program and the Debian package that contains it.
 #[derive(Clone, Copy, Debug)]
@@ -34,7 +34,7 @@ const SQLITE: &[Need] = &[need("sqlite3", "sqlite3")];
 
 macro_rules! script {
     ($($name:literal),+) => {
-        concat!($(include_str!(concat!("../../../assets/workloads/", $name, ".sh"))),+)
+        concat!($(include_str!(concat!("../../workloads/", $name, ".sh"))),+)
     };
 }
 

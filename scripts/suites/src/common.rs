@@ -1,7 +1,4 @@
-//! External test suites and real workloads: does a mount behave like a local file system?
-//!
-//! Each suite runs on a mount and in a local directory, and compares the results. Features that a
-//! mount does not support are detected at run time and reported, neither as failures nor as passes.
+//! What the suites have in common: options, a cluster with mounts, and the error of a missing tool.
 
 use std::fmt;
 use std::fs;
@@ -9,25 +6,15 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, Result};
+use bftfs_dev::harness::output;
 use bftfs_dev::{DevCluster, MountGuard, MountMode, MountRequest, UpOptions};
 use clap::Args;
-use comfy_table::{Table, presets};
 use serde::Serialize;
 use tempfile::TempDir;
 
-use crate::output;
-
-mod ext4;
-mod features;
-pub(crate) mod fsx;
-mod limited;
-pub(crate) mod pjdfstest;
-mod tool;
-pub(crate) mod workloads;
-
 /// A missing requirement that cannot be installed, so that a suite cannot run at all.
 #[derive(Debug)]
-pub(crate) struct Unavailable(pub(crate) String);
+pub struct Unavailable(pub(crate) String);
 
 impl fmt::Display for Unavailable {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -39,10 +26,10 @@ impl std::error::Error for Unavailable {}
 
 /// Options of every suite.
 #[derive(Debug, Args)]
-struct CommonOptions {
+pub(crate) struct CommonOptions {
     /// Data directory of the cluster, on a disk
     #[arg(long, value_name = "DIR", default_value = "/var/tmp")]
-    dir: PathBuf,
+    pub(crate) dir: PathBuf,
     /// Write the report as JSON
     #[arg(long, value_name = "FILE")]
     json: Option<PathBuf>,
@@ -50,12 +37,12 @@ struct CommonOptions {
 
 impl CommonOptions {
     /// Starts a cluster, after checking that the report can be written.
-    fn testbed(&self) -> Result<Testbed> {
+    pub(crate) fn testbed(&self) -> Result<Testbed> {
         self.json.as_deref().map_or(Ok(()), output::check_writable)?;
         Testbed::new(&self.dir)
     }
 
-    fn write(&self, report: &impl Serialize) -> Result<()> {
+    pub(crate) fn write(&self, report: &impl Serialize) -> Result<()> {
         let Some(file) = &self.json else { return Ok(()) };
         output::write(file, &(serde_json::to_string_pretty(report)? + "\n"))
     }
@@ -63,15 +50,15 @@ impl CommonOptions {
 
 /// A cluster, and a directory for the files of a suite.
 #[derive(Debug)]
-struct Testbed {
+pub(crate) struct Testbed {
     // Stopped before its directory is removed.
-    cluster: DevCluster,
-    dir: TempDir,
+    pub(crate) cluster: DevCluster,
+    pub(crate) dir: TempDir,
 }
 
 impl Testbed {
     /// Starts four replicas in a new directory below `parent`, which every user may enter.
-    fn new(parent: &Path) -> Result<Self> {
+    pub(crate) fn new(parent: &Path) -> Result<Self> {
         let dir = tempfile::Builder::new().prefix("bftfs-bench-").tempdir_in(parent);
         let dir = dir.with_context(|| format!("--dir {}", parent.display()))?;
         fs::set_permissions(dir.path(), fs::Permissions::from_mode(0o755))?;
@@ -80,7 +67,7 @@ impl Testbed {
     }
 
     /// Creates a local directory.
-    fn directory(&self, name: &str) -> Result<PathBuf> {
+    pub(crate) fn directory(&self, name: &str) -> Result<PathBuf> {
         let path = self.dir.path().join(name);
         fs::create_dir(&path).with_context(|| format!("cannot make {}", path.display()))?;
         Ok(path)
@@ -88,22 +75,20 @@ impl Testbed {
 
     /// Mounts the cluster on a new directory with the options of a local disk: for all users, with
     /// devices and set-user-ID programs.
-    fn mount(&self, name: &str, mode: MountMode) -> Result<MountGuard> {
+    pub(crate) fn mount(&self, name: &str, mode: MountMode) -> Result<MountGuard> {
         self.mount_as(name, mode, "bftfs")
     }
 
     /// Mounts with this subtype, by which mount(8) finds the helper program.
-    fn mount_as(&self, name: &str, mode: MountMode, subtype: &str) -> Result<MountGuard> {
+    pub(crate) fn mount_as(
+        &self,
+        name: &str,
+        mode: MountMode,
+        subtype: &str,
+    ) -> Result<MountGuard> {
         let mut options = MountRequest::new(&self.directory(name)?, mode);
         let words = format!("allow_other,suid,dev,subtype={subtype}");
         options.extra = vec!["-o".to_owned(), words];
         self.cluster.mount(&options)
     }
-}
-
-/// Returns an empty table.
-fn table<const N: usize>(titles: [&str; N]) -> Table {
-    let mut table = Table::new();
-    table.load_style(presets::UTF8_FULL_CONDENSED).set_header(titles);
-    table
 }

@@ -11,10 +11,10 @@ use anyhow::Result;
 
 use super::catalog::Workload;
 use super::{PREPARE_LIMIT, contents};
-use crate::suites::limited::run;
+use crate::limited::run;
 
 /// Prelude of every script.
-const COMMON: &str = include_str!("../../../assets/workloads/common.sh");
+const COMMON: &str = include_str!("../../workloads/common.sh");
 /// The directory whose contents are compared, if a script creates it.
 const KEPT: &str = "keep";
 /// Debian's directory for the programs of a PostgreSQL server, which is not in PATH.

@@ -8,10 +8,9 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, bail};
+use bftfs_dev::harness::interrupt;
 use bftfs_dev::wait_until;
 use rustix::process::{Pid, Signal, kill_process_group};
-
-use crate::interrupt;
 
 /// Interval between two checks of a program.
 const POLL: Duration = Duration::from_millis(5);
@@ -22,29 +21,29 @@ const QUOTED_LINES: [usize; 2] = [8, 24];
 
 /// A program that has ended or was killed.
 #[derive(Debug)]
-pub(super) struct Finished {
+pub(crate) struct Finished {
     /// The exit status; `None` if the time limit was reached.
-    pub(super) status: Option<ExitStatus>,
+    pub(crate) status: Option<ExitStatus>,
     /// Running time.
-    pub(super) took: Duration,
+    pub(crate) took: Duration,
     out: PathBuf,
     err: PathBuf,
 }
 
 impl Finished {
     /// Returns whether the program succeeded.
-    pub(super) fn success(&self) -> bool {
+    pub(crate) fn success(&self) -> bool {
         self.status.is_some_and(|status| status.success())
     }
 
     /// Returns the standard output.
-    pub(super) fn out(&self) -> Result<String> {
+    pub(crate) fn out(&self) -> Result<String> {
         let bytes = fs::read(&self.out).with_context(|| format!("{}", self.out.display()))?;
         Ok(String::from_utf8_lossy(&bytes).into_owned())
     }
 
     /// Describes the exit status and quotes the output.
-    pub(super) fn failure_message(&self) -> String {
+    pub(crate) fn failure_message(&self) -> String {
         let how = match self.status {
             Some(status) => status.to_string(),
             None => format!("not finished after {:.0} s", self.took.as_secs_f64()),
@@ -72,7 +71,7 @@ fn quote(file: &Path) -> String {
 ///
 /// # Errors
 /// If it cannot be started, or the user interrupts the run.
-pub(super) fn run(command: &mut Command, log: &Path, limit: Duration) -> Result<Finished> {
+pub(crate) fn run(command: &mut Command, log: &Path, limit: Duration) -> Result<Finished> {
     let [out, err] = ["out", "err"].map(|stream| log.with_extension(stream));
     command.stdin(Stdio::null()).stdout(File::create(&out)?).stderr(File::create(&err)?);
     let started = Instant::now();
@@ -97,7 +96,7 @@ pub(super) fn run(command: &mut Command, log: &Path, limit: Duration) -> Result<
 ///
 /// # Errors
 /// As [`run`], and if the program fails.
-pub(super) fn run_well(command: &mut Command, log: &Path, limit: Duration) -> Result<String> {
+pub(crate) fn run_well(command: &mut Command, log: &Path, limit: Duration) -> Result<String> {
     let finished = run(command, log, limit)?;
     if !finished.success() {
         bail!("{}: {}", command.get_program().display(), finished.failure_message());

@@ -6,13 +6,13 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result};
+use bftfs_dev::harness::interrupt;
+use bftfs_dev::harness::progress::Progress;
 use serde::Serialize;
 
 use super::kill::ms;
 use super::load::{Load, longest_pause};
 use super::testbed::Testbed;
-use crate::interrupt;
-use crate::progress::Progress;
 
 /// The results.
 #[derive(Debug, Serialize)]

@@ -9,15 +9,17 @@ use std::thread;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
+use bftfs_dev::harness::machine;
+use bftfs_dev::harness::output::table;
+use bftfs_dev::harness::progress::Progress;
 use bftfs_dev::{MountGuard, MountMode, say};
 use clap::{Args, ValueEnum as _};
 use serde::Serialize;
 use serde_json::{Value, json};
 
-use super::limited::{Finished, run};
-use super::{CommonOptions, Testbed, table, tool};
-use crate::machine;
-use crate::progress::Progress;
+use crate::common::{CommonOptions, Testbed};
+use crate::limited::{Finished, run};
+use crate::tool;
 
 /// Version of the crate. With the same version, a seed always gives the same operations.
 const VERSION: &str = "0.3.2";
@@ -39,7 +41,7 @@ const UNSUPPORTED_MESSAGES: [&str; 4] = ["EOPNOTSUPP", "ENOSYS", "ENODEV", "does
 
 /// Options of `bftfs-bench fsx`.
 #[derive(Debug, Args)]
-pub(crate) struct Options {
+pub struct FsxOptions {
     /// Operations per mode
     #[arg(long, default_value_t = 1_000_000, value_parser = clap::value_parser!(u64).range(1..))]
     operations: u64,
@@ -77,7 +79,7 @@ struct Exercise {
 ///
 /// # Errors
 /// If fsx cannot run, or it failed in a mode.
-pub(crate) fn exercise(options: &Options) -> Result<()> {
+pub fn exercise(options: &FsxOptions) -> Result<()> {
     let program = tool::installed("fsx", VERSION)?;
     let testbed = options.common.testbed()?;
     let modes = if options.modes.is_empty() { MountMode::value_variants() } else { &options.modes };
@@ -151,7 +153,7 @@ impl<'a> Fsx<'a> {
         Ok(Self { program, dir, logs: testbed.directory(&format!("log-{mode}"))? })
     }
 
-    fn exercise(&self, options: &Options, progress: &Progress, mode: &str) -> Result<Exercise> {
+    fn exercise(&self, options: &FsxOptions, progress: &Progress, mode: &str) -> Result<Exercise> {
         let mut done = Exercise::default();
         let mut supported = ALWAYS.to_vec();
         for operation in IF_OFFERED {

@@ -8,10 +8,9 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, bail, ensure};
+use bftfs_dev::harness::interrupt;
 use bftfs_dev::{Counters, DevCluster, Lie, MountGuard, MountMode, MountRequest, UpOptions};
 use tempfile::TempDir;
-
-use crate::interrupt;
 
 /// Time after which a wait fails.
 const TIMEOUT: Duration = Duration::from_secs(60);

@@ -3,12 +3,12 @@
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
 
+use bftfs_dev::harness::output::table;
 use comfy_table::CellAlignment;
 use serde::Serialize;
 use serde_json::Value;
 
 use super::shell::Done;
-use crate::suites::table;
 
 /// The result of a workload.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]

@@ -6,13 +6,12 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result};
 use bftfs_adversary::Role;
+use bftfs_dev::harness::bytes::Bytes;
+use bftfs_dev::harness::progress::Progress;
+use bftfs_dev::harness::{machine, output};
 use bftfs_dev::say;
 use clap::Args;
 use serde_json::json;
-
-use crate::bytes::Bytes;
-use crate::progress::Progress;
-use crate::{machine, output};
 
 mod away;
 mod calm;
@@ -20,7 +19,7 @@ mod disk;
 mod kill;
 mod lie;
 mod load;
-pub(crate) mod rehearse;
+pub mod rehearse;
 mod report;
 mod testbed;
 mod wiped;
@@ -29,7 +28,7 @@ use report::Report;
 
 /// Options of `bftfs-bench faults`.
 #[derive(Debug, Args)]
-pub(crate) struct Options {
+pub struct FaultsOptions {
     /// Measure only these parts
     #[arg(long, value_name = "PART,PART", value_delimiter = ',', value_enum)]
     only: Vec<Part>,
@@ -110,7 +109,7 @@ impl fmt::Display for Position {
     }
 }
 
-impl Options {
+impl FaultsOptions {
     fn wants(&self, part: Part) -> bool {
         self.only.is_empty() || self.only.contains(&part)
     }
@@ -127,7 +126,7 @@ impl Options {
 ///
 /// # Errors
 /// If a cluster cannot be set up, does not recover, or the file cannot be written.
-pub(crate) fn run(options: &Options) -> Result<()> {
+pub fn run(options: &FaultsOptions) -> Result<()> {
     if let Some(file) = &options.json {
         output::check_writable(file)?;
     }
@@ -170,7 +169,7 @@ pub(crate) fn run(options: &Options) -> Result<()> {
 }
 
 /// Measures every behaviour once in each position per round.
-fn measure_lies(options: &Options, dir: &Path, report: &mut Report) -> Result<()> {
+fn measure_lies(options: &FaultsOptions, dir: &Path, report: &mut Report) -> Result<()> {
     let (scenarios, window) = (options.scenarios(), Duration::from_secs(options.seconds.into()));
     let progress = Progress::new(scenarios.len() * usize::from(options.rounds));
     for round in 1..=options.rounds {

@@ -3,6 +3,9 @@
 use std::collections::BTreeMap;
 
 use bftfs_adversary::Role;
+use bftfs_dev::harness::bytes::Bytes;
+use bftfs_dev::harness::output::{right, table};
+use bftfs_dev::harness::stats::Summary;
 use comfy_table::Table;
 use serde::Serialize;
 use serde_json::Value;
@@ -14,9 +17,6 @@ use super::disk::Disks;
 use super::kill::Killed;
 use super::lie::Sample;
 use super::wiped::Wiped;
-use crate::bytes::Bytes;
-use crate::output::{right, table};
-use crate::stats::Summary;
 
 /// The whole report, as written to JSON.
 #[derive(Debug, Default, Serialize)]

@@ -5,14 +5,14 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use anyhow::Result;
+use bftfs_dev::harness::progress::Progress;
+use bftfs_dev::harness::stats::Summary;
 use bftfs_proto::config::LEASE_NANOS;
 use rustix::process::Signal;
 use serde::Serialize;
 
 use super::load::{Load, longest_pause};
 use super::testbed::Testbed;
-use crate::progress::Progress;
-use crate::stats::Summary;
 
 /// Time without faults between two kills.
 const RECOVERY_TIME: Duration = Duration::from_millis(500);

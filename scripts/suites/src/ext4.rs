@@ -8,7 +8,7 @@ use std::time::Duration;
 use anyhow::Result;
 use rustix::mount::UnmountFlags;
 
-use super::limited::run_well;
+use crate::limited::run_well;
 
 /// Size of the file system. Its image is sparse.
 const BYTES: u64 = 1 << 30;
@@ -17,7 +17,7 @@ const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// ext4 on a loop device. Dropping it unmounts.
 #[derive(Debug)]
-pub(super) struct Ext4 {
+pub(crate) struct Ext4 {
     point: PathBuf,
 }
 
@@ -27,7 +27,7 @@ impl Ext4 {
     ///
     /// # Errors
     /// If mkfs.ext4(8) or loop devices are missing, or this process may not mount.
-    pub(super) fn mount(point: &Path) -> Result<Self> {
+    pub(crate) fn mount(point: &Path) -> Result<Self> {
         let (image, log) = (point.with_extension("image"), point.with_extension("log"));
         File::create(&image)?.set_len(BYTES)?;
         run_well(Command::new("mkfs.ext4").args(["-q", "-F"]).arg(&image), &log, TIMEOUT)?;

@@ -6,13 +6,13 @@ use std::process::{Command, Stdio};
 
 use anyhow::{Context as _, Result};
 
-use super::Unavailable;
+use crate::common::Unavailable;
 
 /// Returns the program of the crate `name`. Installs it if it is missing.
 ///
 /// # Errors
 /// [`Unavailable`] if it cannot be installed.
-pub(super) fn installed(name: &str, version: &str) -> Result<PathBuf> {
+pub(crate) fn installed(name: &str, version: &str) -> Result<PathBuf> {
     let tools = folder()?;
     let program = tools.join("bin").join(name);
     let found = Command::new(&program).arg("--version").output();
