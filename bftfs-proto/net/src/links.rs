@@ -6,6 +6,7 @@
 //! the core asks again.
 
 mod accept;
+mod closed;
 mod connection;
 mod dial;
 mod endpoint;

@@ -14,9 +14,8 @@ use bftfs_proto::members::{Changed, Former, Members, place};
 use bftfs_proto::types::{ReplicaId, Seq};
 use tracing::{info, warn};
 
-use super::{
-    Checker, ClusterFile, FormerSchema, Problem, RemovedSchema, ReplicaMember, Schema, hex,
-};
+use super::check::Checker;
+use super::{ClusterFile, FormerSchema, Problem, RemovedSchema, ReplicaMember, Schema, hex};
 
 /// More changes than any cluster has.
 const GENERATION_MAX: u64 = 1 << 32;

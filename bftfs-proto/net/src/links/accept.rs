@@ -12,7 +12,8 @@ use rustls::pki_types::CertificateDer;
 use tokio::sync::oneshot;
 use tracing::{debug, warn};
 
-use super::connection::{self, Connection, explain};
+use super::closed::explain;
+use super::connection::{self, Connection};
 use super::{Event, Shared, strangers};
 use crate::identity::replica_named;
 use crate::members::Unknown;

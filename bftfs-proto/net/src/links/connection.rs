@@ -12,19 +12,19 @@ use bftfs_proto::frame::{Verified, open};
 use bftfs_proto::message::Message;
 use bftfs_proto::types::{Principal, ReplicaId};
 use bytes::Bytes;
-use quinn::{ConnectionError, FrameStats, RecvStream, TransportErrorCode};
+use quinn::{ConnectionError, FrameStats, RecvStream};
 use rustls::pki_types::CertificateDer;
 use tokio::sync::Notify;
 use tokio::task::JoinSet;
 use tracing::{debug, info, warn};
 
+use super::closed::{explain, is_revoked};
 use super::endpoint::{RECEIVE_WINDOW_BYTES, SEND_WINDOW_BYTES};
 use super::mounts::{LastTopics, Topic};
 use super::{Code, Event, Shared, silence};
 use crate::counters::kind;
 use crate::frame::{Decoder, Encoded, Parcel, pack};
 use crate::members::Members;
-use crate::version::OTHER_ID;
 
 /// Label for deriving MAC keys from the TLS secrets (RFC 8446 section 7.5).
 const EXPORTER_LABEL: &[u8] = b"bftfs/1 link";
@@ -35,8 +35,6 @@ const CONTROL_QUEUE_BYTES: usize = 8 << 20;
 const REPLICA_BULK_BYTES: usize = 96 << 20;
 /// A client that is over its limit and reads nothing for this long is disconnected.
 const UNREAD: Duration = Duration::from_secs(2);
-/// Characters of a peer's text that are quoted.
-const QUOTED_CHARS: usize = 200;
 /// Bytes after which a write is made, even if more is queued.
 const WRITE_BYTES: usize = 256 << 10;
 /// Chunks of a stream that are read at once.
@@ -441,68 +439,6 @@ async fn register(shared: &Shared, connection: &Arc<Connection>) -> bool {
     true
 }
 
-/// Whether the peer reports that our access was revoked, either by closing a connection or by a TLS
-/// alert during the handshake (RFC 9001 section 4.8).
-pub(super) fn is_revoked(error: &ConnectionError) -> bool {
-    match error {
-        ConnectionError::ApplicationClosed(close) => close.error_code == Code::Revoked.into(),
-        ConnectionError::ConnectionClosed(close) => {
-            let alert = u8::from(rustls::AlertDescription::CertificateRevoked);
-            u64::from(close.error_code) == 0x100 + u64::from(alert)
-        }
-        _ => false,
-    }
-}
-
-/// Quotes and escapes a peer's text, so that it cannot be mistaken for ours.
-fn quoted(words: &[u8]) -> String {
-    let words = String::from_utf8_lossy(words);
-    let more = if words.chars().count() > QUOTED_CHARS { " ..." } else { "" };
-    format!("{:?}{more}", words.chars().take(QUOTED_CHARS).collect::<String>())
-}
-
-/// The TLS alert of a peer of release da18de4 in another cluster (RFC 7301 section 3.2).
-const NO_APPLICATION_PROTOCOL: u8 = 120;
-
-/// The TLS alerts about a certificate of an unknown CA, and of another one with the same name (RFC
-/// 8446 section 6.2).
-const OTHER_CA: [u8; 2] = [48, 51];
-
-fn is_about_ca(code: TransportErrorCode) -> bool {
-    OTHER_CA.into_iter().any(|alert| code == TransportErrorCode::crypto(alert))
-}
-
-/// Explains to people why a connection was closed or not established.
-pub(super) fn explain(error: &ConnectionError) -> String {
-    match error {
-        ConnectionError::ApplicationClosed(close) => {
-            format!("the peer closed it: {}", quoted(&close.reason))
-        }
-        ConnectionError::ConnectionClosed(close)
-            if close.error_code == TransportErrorCode::crypto(NO_APPLICATION_PROTOCOL) =>
-        {
-            OTHER_ID.into()
-        }
-        ConnectionError::ConnectionClosed(close) if is_about_ca(close.error_code) => {
-            "it does not trust the CA of our certificate: compare ca.crt on both machines".into()
-        }
-        ConnectionError::TransportError(error) if is_about_ca(error.code) => {
-            "its certificate is of a CA that we do not trust: compare ca.crt on both machines"
-                .into()
-        }
-        ConnectionError::ConnectionClosed(close) => {
-            format!("the peer refused it: {}", quoted(&close.reason))
-        }
-        ConnectionError::TransportError(error) => {
-            format!("refused by us: {}", quoted(error.reason.as_bytes()))
-        }
-        ConnectionError::TimedOut => "no answer".into(),
-        ConnectionError::Reset => "the peer restarted".into(),
-        ConnectionError::LocallyClosed => "closed by us".into(),
-        other => other.to_string(),
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -531,23 +467,6 @@ mod tests {
         );
         assert_eq!(lane.push(message(4)), 0);
         assert_eq!(lane.take_now(), [message(4)]);
-    }
-
-    #[test]
-    fn a_peers_words_are_quoted_on_one_line_and_cut() {
-        let close = |reason: &str| {
-            let (error_code, reason) = (Code::Shutdown.into(), reason.to_owned().into());
-            explain(&ConnectionError::ApplicationClosed(quinn::ApplicationClose {
-                error_code,
-                reason,
-            }))
-        };
-        let forged = "bye\n2026-12-17 ERROR replica 0's state \"differs\"\u{1b}[2J";
-        let expected =
-            r#"the peer closed it: "bye\n2026-12-17 ERROR replica 0's state \"differs\"\u{1b}[2J""#;
-        assert_eq!(close(forged), expected);
-        let long = close(&"x".repeat(100_000));
-        assert_eq!(long, format!("the peer closed it: \"{}\" ...", "x".repeat(QUOTED_CHARS)));
     }
 
     #[test]

@@ -8,7 +8,8 @@ use bftfs_proto::types::{Principal, ReplicaId};
 use quinn::ConnectionError;
 use tokio::time::{sleep, timeout};
 
-use super::connection::{self, Connection, explain, is_revoked};
+use super::closed::{explain, is_revoked};
+use super::connection::{self, Connection};
 use super::{Code, Event, Shared, silence, strangers};
 use crate::clock::nanos;
 use crate::tls::replica_name;
