@@ -81,7 +81,7 @@ impl Writer<'_> {
         self.save_holder(before, holder);
         if has_budget && is_short {
             // An administrator may have lowered the quota below what was acknowledged.
-            self.fit_capacity();
+            self.set_quota(None, None);
         }
         if has_budget && !self.is_free {
             // Its rule may have been narrowed at level 1.

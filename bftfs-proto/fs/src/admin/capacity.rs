@@ -144,11 +144,13 @@ impl Writer<'_> {
         }
     }
 
-    /// Raises the quota to what is in use, if it is lower.
-    pub(crate) fn fit_capacity(&mut self) {
+    /// Sets the bounds that are given, and raises both to what is in use if they are lower.
+    pub(crate) fn set_quota(&mut self, bytes: Option<u64>, inodes: Option<u64>) {
         self.edit_superblock(|superblock| {
-            superblock.capacity_bytes = superblock.capacity_bytes.max(superblock.used_bytes);
-            superblock.capacity_inodes = superblock.capacity_inodes.max(superblock.used_inodes);
+            let Superblock { capacity_bytes, capacity_inodes, used_bytes, used_inodes, .. } =
+                superblock;
+            *capacity_bytes = bytes.unwrap_or(*capacity_bytes).max(*used_bytes);
+            *capacity_inodes = inodes.unwrap_or(*capacity_inodes).max(*used_inodes);
         });
     }
 
@@ -160,12 +162,7 @@ impl Writer<'_> {
         inodes: Option<u64>,
         memory_bytes: Option<u64>,
     ) -> Outcome {
-        self.edit_superblock(|superblock| {
-            let Superblock { capacity_bytes, capacity_inodes, used_bytes, used_inodes, .. } =
-                superblock;
-            *capacity_bytes = bytes.unwrap_or(*capacity_bytes).max(*used_bytes);
-            *capacity_inodes = inodes.unwrap_or(*capacity_inodes).max(*used_inodes);
-        });
+        self.set_quota(bytes, inodes);
         if let Some(memory_bytes) = memory_bytes {
             bound_memory(self.tree, memory_bytes);
         }

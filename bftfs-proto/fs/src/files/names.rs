@@ -128,7 +128,7 @@ impl Writer<'_> {
         });
         made.expect("there is the right to make it");
         if !fits {
-            self.fit_capacity();
+            self.set_quota(None, None);
         }
     }
 
