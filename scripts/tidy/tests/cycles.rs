@@ -9,39 +9,32 @@ use crate::source::Source;
 
 type Graph = BTreeMap<String, BTreeSet<String>>;
 
-/// Circles that stay, each with its reason. A package's folder and the modules of the circle,
-/// sorted.
-const ALLOWED: &[(&str, &[&str])] = &[];
-
-/// Circles among the top modules of each package. Files below a top module are one room with it.
+/// Circles among the top modules of each package. Files below a module are one room with it, unless
+/// it only lists them: then they must not form a circle either.
 pub(crate) fn violations(sources: &[Source]) -> Vec<String> {
-    let packages: BTreeSet<_> = sources.iter().map(|source| source.package.as_str()).collect();
+    let only_lists =
+        |source: &&Source| source.syntax.items.iter().all(|item| matches!(item, syn::Item::Mod(_)));
+    let roots = sources.iter().map(|source| (source.package.as_str(), &[][..]));
+    let lists = sources.iter().filter(only_lists).map(|it| (it.package.as_str(), &it.module[..]));
     let mut violations = Vec::new();
-    for package in packages {
-        let modules: Vec<_> = sources.iter().filter(|source| source.package == package).collect();
-        for circle in circles(&imports(&modules)) {
-            let names: Vec<_> = circle.iter().map(String::as_str).collect();
-            let known = |(of, circle): &(&str, &[&str])| {
-                *of == package && names.iter().all(|name| circle.contains(name))
-            };
-            if !ALLOWED.iter().any(known) {
-                violations.push(format!("{package}/src: break the circle {}", names.join(", ")));
-            }
+    for (package, parent) in roots.chain(lists).collect::<BTreeSet<_>>() {
+        let modules = sources.iter().filter(|source| source.package == package);
+        for circle in circles(&imports(modules, parent)) {
+            violations.push(format!("{package}/src: break the circle {}", circle.join(", ")));
         }
     }
     violations
 }
 
-/// Which top module imports which.
-fn imports(modules: &[&Source]) -> Graph {
-    let tops: BTreeSet<_> = modules.iter().filter_map(|source| source.module.first()).collect();
+/// Which child of `parent` imports which.
+fn imports<'a>(modules: impl Iterator<Item = &'a Source>, parent: &[String]) -> Graph {
+    let child = |path: &[String]| path.strip_prefix(parent)?.first().cloned();
     let mut graph = Graph::new();
     for source in modules {
-        let Some(top) = source.module.first() else { continue };
+        let Some(own) = child(&source.module) else { continue };
         let mut found = Imports { module: &source.module, found: BTreeSet::new() };
         found.visit_file(&source.syntax);
-        let others = found.found.into_iter().filter(|other| other != top && tops.contains(other));
-        graph.entry(top.clone()).or_default().extend(others);
+        graph.entry(own).or_default().extend(found.found.iter().filter_map(|path| child(path)));
     }
     graph
 }
@@ -70,19 +63,21 @@ fn circles(graph: &Graph) -> Vec<Vec<String>> {
 
 struct Imports<'a> {
     module: &'a [String],
-    found: BTreeSet<String>,
+    found: BTreeSet<Vec<String>>,
 }
 
 impl Imports<'_> {
-    /// Notes the top module that a path leads to, if it leads into this crate.
+    /// Notes a path from the root of this crate, if it leads into it.
     fn note(&mut self, path: &[String]) {
         let ups = path.iter().take_while(|name| *name == "super").count();
         let inner = match path.first().map(String::as_str) {
-            Some("crate") => path.get(1),
-            Some("super") if ups == self.module.len() => path.get(ups),
-            _ => None,
+            Some("crate") => path[1..].to_vec(),
+            Some("super") if ups <= self.module.len() => {
+                [&self.module[..self.module.len() - ups], &path[ups..]].concat()
+            }
+            _ => return,
         };
-        self.found.extend(inner.cloned());
+        self.found.insert(inner);
     }
 
     fn note_tree(&mut self, before: &mut Vec<String>, tree: &UseTree) {
@@ -135,4 +130,18 @@ fn a_circle_over_three_modules_is_found() {
         example("p/src/d.rs", "use crate::a::A;"),
     ];
     assert_eq!(violations(&sources), ["p/src: break the circle a, b, c"]);
+}
+
+#[test]
+fn a_circle_below_a_list_of_modules_is_found() {
+    use crate::source::example;
+    let below = |parent| {
+        violations(&[
+            example("p/src/a.rs", parent),
+            example("p/src/a/b.rs", "use crate::a::c::C;"),
+            example("p/src/a/c.rs", "use super::b::B;"),
+        ])
+    };
+    assert_eq!(below("mod b; mod c;"), ["p/src: break the circle b, c"]);
+    assert!(below("mod b; mod c; struct A;").is_empty());
 }
