@@ -136,9 +136,7 @@ impl Plan {
 /// # Errors
 /// If a target cannot be set up or fails, or the file cannot be written.
 pub(crate) fn run(options: &Options) -> Result<()> {
-    if let Some(file) = &options.json {
-        output::check_writable(file)?;
-    }
+    options.json.as_deref().map_or(Ok(()), output::check_writable)?;
     let plan = Plan::new(options)?;
     let pinning = options.chosen.pin()?;
     let setup = columns::set_up(&options.chosen)?;
@@ -172,10 +170,7 @@ pub(crate) fn run(options: &Options) -> Result<()> {
     say(report.tables());
     unlike.into_iter().for_each(say);
     say(format_args!("{rounds} rounds of {} operations, {pinning}", plan.count));
-    if let Some(file) = &options.json {
-        output::write(file, &(serde_json::to_string_pretty(&report)? + "\n"))?;
-    }
-    Ok(())
+    output::write_json(options.json.as_deref(), &report)
 }
 
 /// Returns every operation with every meaningful number in flight.

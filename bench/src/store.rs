@@ -192,9 +192,7 @@ impl Options {
 /// If a replica cannot be set up or fails, there is not enough space, or the report cannot be
 /// written.
 pub(crate) fn run(options: &Options) -> Result<()> {
-    if let Some(file) = &options.json {
-        output::check_writable(file)?;
-    }
+    options.json.as_deref().map_or(Ok(()), output::check_writable)?;
     ensure!(
         options.replicas == 1 || !options.wants(Part::Start),
         "--replicas {}: start measures a single replica, because others would answer in its place; \
@@ -223,9 +221,7 @@ pub(crate) fn run(options: &Options) -> Result<()> {
     let mut report = Report::new(settings);
     let measured = measure(options, &plan, &mut report);
     say(report.tables());
-    if let Some(file) = &options.json {
-        output::write(file, &(serde_json::to_string_pretty(&report)? + "\n"))?;
-    }
+    output::write_json(options.json.as_deref(), &report)?;
     measured
 }
 

@@ -43,8 +43,7 @@ impl CommonOptions {
     }
 
     pub(crate) fn write(&self, report: &impl Serialize) -> Result<()> {
-        let Some(file) = &self.json else { return Ok(()) };
-        output::write(file, &(serde_json::to_string_pretty(report)? + "\n"))
+        output::write_json(self.json.as_deref(), report)
     }
 }
 

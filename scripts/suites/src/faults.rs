@@ -127,9 +127,7 @@ impl FaultsOptions {
 /// # Errors
 /// If a cluster cannot be set up, does not recover, or the file cannot be written.
 pub fn run(options: &FaultsOptions) -> Result<()> {
-    if let Some(file) = &options.json {
-        output::check_writable(file)?;
-    }
+    options.json.as_deref().map_or(Ok(()), output::check_writable)?;
     let mut settings = machine::describe();
     settings.extend([
         ("pinning", json!(machine::pinning(None))),
@@ -162,10 +160,7 @@ pub fn run(options: &FaultsOptions) -> Result<()> {
         measure_lies(options, dir.path(), &mut report)?;
     }
     say(report.tables());
-    if let Some(file) = &options.json {
-        output::write(file, &(serde_json::to_string_pretty(&report)? + "\n"))?;
-    }
-    Ok(())
+    output::write_json(options.json.as_deref(), &report)
 }
 
 /// Measures every behaviour once in each position per round.

@@ -5,6 +5,7 @@ use std::path::Path;
 
 use anyhow::{Context as _, Result, ensure};
 use comfy_table::{CellAlignment, Table, presets};
+use serde::Serialize;
 
 /// An empty table with these titles.
 pub fn table(titles: impl IntoIterator<Item = impl Into<String>>) -> Table {
@@ -36,4 +37,10 @@ pub fn write(file: &Path, text: &str) -> Result<()> {
     fs::write(file, text).with_context(|| format!("cannot write {}", file.display()))?;
     eprintln!("written: {}", file.display());
     Ok(())
+}
+
+/// Writes a report as JSON, if a file was asked for.
+pub fn write_json(file: Option<&Path>, report: &impl Serialize) -> Result<()> {
+    let Some(file) = file else { return Ok(()) };
+    write(file, &(serde_json::to_string_pretty(report)? + "\n"))
 }

@@ -94,9 +94,7 @@ struct Notice {
 /// # Errors
 /// If a call of a user failed, or the cluster is not whole in the end.
 pub fn run(options: &RehearseOptions) -> Result<()> {
-    if let Some(file) = &options.json {
-        output::check_writable(file)?;
-    }
+    options.json.as_deref().map_or(Ok(()), output::check_writable)?;
     let dir = tempfile::Builder::new().prefix("bftfs-bench-").tempdir_in(&options.dir);
     let dir = dir.with_context(|| format!("--dir {}", options.dir.display()))?;
     let days = if options.days.is_empty() { Day::value_variants() } else { &options.days };
@@ -115,10 +113,7 @@ pub fn run(options: &RehearseOptions) -> Result<()> {
         rows.add_row([day.name(), format!("{waited_ms:.0}"), format!("{mended_s:.1}")]);
     }
     say(right(rows, 1));
-    if let Some(file) = &options.json {
-        output::write(file, &(serde_json::to_string_pretty(&notices)? + "\n"))?;
-    }
-    Ok(())
+    output::write_json(options.json.as_deref(), &notices)
 }
 
 fn rehearse(dir: &Path, day: Day, old: Option<PathBuf>) -> Result<Notice> {
