@@ -9,7 +9,7 @@ use std::thread;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
-use bftfs_dev::{MountGuard, MountMode, MountRequest, UpOptions};
+use bftfs_dev::{MountGuard, MountMode, MountRequest, UpOptions, wait_until};
 use fastrand::Rng;
 use rustix::process::Signal;
 
@@ -20,6 +20,8 @@ use crate::mirror::{Call, compare};
 const KILLED: u64 = 10;
 /// How many mounts are killed in all, unless the environment variable `BFTFS_KILLS` says so.
 const KILLS: u64 = 20;
+/// The longest wait for the first fsync of a mount.
+const FIRST_SYNC: Duration = Duration::from_secs(60);
 
 /// Clients. One may have 16 mounts, and those that were killed count for two minutes.
 fn clients() -> Vec<String> {
@@ -45,6 +47,8 @@ fn a_killed_mount_leaves_what_it_did_up_to_some_moment_after_its_last_fsync() {
                     let dir = mount.point().join(format!("{client}-{id}"));
                     scope.spawn(move || write_until_it_fails(&dir, synced, round * KILLED + id));
                     scope.spawn(move || {
+                        // However slow the machine is, every other one has synced something.
+                        wait_until(FIRST_SYNC, || id % 2 == 0 || synced.load(Ordering::SeqCst) > 0);
                         thread::sleep(Duration::from_millis(300 + 170 * id));
                         mount.process().signal(Signal::KILL).expect("it runs");
                     });
