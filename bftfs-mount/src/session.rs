@@ -136,9 +136,10 @@ impl<C: Backend> Session<C> {
     pub(crate) fn touch(&self, ino: Ino, who: Credentials, read: Operation) {
         let session = self.clone();
         let begun = (ino, self.touches.start(ino));
-        let reader = who.clone();
+        let (reader, read_at) = (who.clone(), now());
         let next = move |found: Result<Attributes, Error>| {
-            let Some(found) = found.ok().filter(|found| found.is_access_due(now())) else {
+            let Some(found) = found.ok().filter(|found| touches::is_due(found, read_at, now()))
+            else {
                 return session.touches.end(begun);
             };
             let update = Update { who: reader, read, ctime: found.ctime };

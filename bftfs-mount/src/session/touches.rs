@@ -46,6 +46,12 @@ pub(super) struct Update {
     pub(super) ctime: Time,
 }
 
+/// Whether a read needs an update, by attributes that have come `now`. If they were not cached,
+/// they may be those of a change that followed the read.
+pub(super) fn is_due(found: &Attributes, read_at: Time, now: Time) -> bool {
+    found.is_access_due(now) && !(read_at..now).contains(&found.ctime)
+}
+
 impl Update {
     /// Updates the time unless the file has changed, and then calls `end`.
     pub(super) fn send<C: Backend>(
@@ -210,6 +216,30 @@ mod tests {
         note(4)();
         touches.end(later);
         assert_eq!(steps.try_iter().collect::<Vec<_>>(), [1, 2, 3, 4]);
+    }
+
+    #[test]
+    fn attributes_of_a_change_that_followed_the_read_cause_no_update() {
+        let at = |sec| Time { sec, nsec: 0 };
+        let changed = |ctime| Attributes {
+            ino: Ino(7),
+            kind: bftfs_fs::FileType::Regular,
+            mode: 0,
+            nlink: 1,
+            uid: 0,
+            gid: 0,
+            rdev: 0,
+            size: 0,
+            blocks: 0,
+            atime: at(1),
+            mtime: at(1),
+            ctime: at(ctime),
+            btime: at(1),
+            has_xattrs: false,
+        };
+        // The last is from replicas whose clocks are ahead.
+        let due = [9, 11, 13].map(|ctime| is_due(&changed(ctime), at(10), at(12)));
+        assert_eq!(due, [true, false, true]);
     }
 
     #[test]
