@@ -55,8 +55,8 @@ pub trait CacheView {
     /// The result that is kept under a key.
     fn get(&mut self, key: &[u8]) -> Option<Bytes>;
 
-    /// The last key from `first` to `last`, and its result. `None` if that one is no longer true.
-    fn last_within(&mut self, first: &[u8], last: &[u8]) -> Option<(Bytes, Bytes)>;
+    /// The last key from `first` to `last`, with its result if that is still true.
+    fn last_within(&mut self, first: &[u8], last: &[u8]) -> Option<(Bytes, Option<Bytes>)>;
 }
 
 /// Answers in a client's cache, by operation. The defaults cache nothing.

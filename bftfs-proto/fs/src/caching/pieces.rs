@@ -102,9 +102,17 @@ pub(crate) fn read(
     if parts.len() == 1 { parts.pop() } else { Some(parts.concat().into()) }
 }
 
-/// The bytes from `at` on of the last piece that begins there or before, if it has any.
+/// The bytes from `at` on of a piece that has them. Short pieces may lie within that.
 fn rest_of_piece(ino: Ino, at: u64, cache: &mut dyn CacheView) -> Option<Bytes> {
-    let (key, piece) = cache.last_within(&piece_key(ino, 0), &piece_key(ino, at))?;
-    let skipped = usize::try_from(at - u64::from_be_bytes(*key.last_chunk()?)).ok()?;
-    (skipped < piece.len()).then(|| piece.slice(skipped..))
+    let mut latest = at;
+    for _ in 0..PIECES_MAX {
+        let (key, piece) = cache.last_within(&piece_key(ino, 0), &piece_key(ino, latest))?;
+        let start = u64::from_be_bytes(*key.last_chunk()?);
+        let skipped = usize::try_from(at - start).ok()?;
+        if let Some(piece) = piece.filter(|piece| skipped < piece.len()) {
+            return Some(piece.slice(skipped..));
+        }
+        latest = start.checked_sub(1).filter(|_| skipped < READ_BYTES_MAX as usize)?;
+    }
+    None
 }

@@ -80,9 +80,10 @@ impl CacheView for Cache {
         }
     }
 
-    fn last_within(&mut self, first: &[u8], last: &[u8]) -> Option<(Bytes, Bytes)> {
+    fn last_within(&mut self, first: &[u8], last: &[u8]) -> Option<(Bytes, Option<Bytes>)> {
         let key = self.0.range::<[u8], _>((Included(first), Included(last))).next_back()?.0.clone();
-        self.get(&key).map(|result| (key, result))
+        let result = self.get(&key);
+        Some((key, result))
     }
 }
 

@@ -142,6 +142,16 @@ fn users_and_ranges_share_one_copy_but_not_the_right_to_read() {
 }
 
 #[test]
+fn a_short_piece_does_not_hide_a_long_one() {
+    let mut reader = Reader::new();
+    let ino = reader.host.make(create(ROOT, "f", 0o644)).ino;
+    reader.change(write(ino, 0, vec![7; 10_000]));
+    drop(reader.read(&root(), ino, 0, 1 << 16));
+    drop(reader.read(&user(1, 0, &[]), ino, 100, 16));
+    assert_eq!((data(reader.read(&root(), ino, 5000, 9)).len(), reader.sent), (9, 2));
+}
+
+#[test]
 fn a_read_that_the_replicas_shorten_is_no_end_of_file() {
     let mut reader = Reader::new();
     let ino = reader.host.make(create(ROOT, "f", 0o644)).ino;

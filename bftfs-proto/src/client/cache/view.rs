@@ -64,10 +64,10 @@ impl CacheView for Moment<'_> {
         }
     }
 
-    fn last_within(&mut self, first: &[u8], last: &[u8]) -> Option<(Bytes, Bytes)> {
+    fn last_within(&mut self, first: &[u8], last: &[u8]) -> Option<(Bytes, Option<Bytes>)> {
         let keys = (first <= last).then_some((Included(first), Included(last)))?;
         let key = self.cache.answers.known.range::<[u8], _>(keys).next_back()?.0.clone();
-        let result = self.get(&key)?;
+        let result = self.get(&key);
         Some((key, result))
     }
 }
