@@ -40,6 +40,9 @@ pub fn undelegated(patience: Duration) -> BehindSettings {
 ///
 /// Callbacks run on the caller's thread if the outcome is known at once, and otherwise on a thread
 /// of the connection. They may submit further calls, but must not block.
+///
+/// Its owner renews the session and closes it, as [`Files`](crate::Files) does. If the settings
+/// delegate, changes are lost that no [`Self::flush`] or [`Self::leave`] has followed.
 pub struct Connection<B = Replicas> {
     shared: Arc<Shared<B>>,
 }

@@ -28,12 +28,14 @@ const TIMEOUT: Duration = Duration::from_secs(30);
 const CACHE_BYTES: usize = 64 << 20;
 /// The interval at which the session is renewed.
 const RENEWAL: Duration = Duration::from_nanos(SESSION_NANOS / 4);
+/// The most bytes of one write. They fit into a request beside any number of groups.
+const PART_BYTES: usize = WRITE_BYTES_MAX - 4096;
 /// Reads leave the time of last access alone.
 const TOUCH: Touch = Touch::Never;
 
 /// The files of a cluster, by path. It needs neither FUSE nor root.
 ///
-/// A change is on the disks of a quorum when its call returns, and a read sees every change that
+/// A quorum of replicas has a change when its call returns, and a read sees every change that
 /// has returned anywhere. Paths begin at the client's root, with or without a slash, and so do the
 /// targets of absolute symbolic links. Calls block; any number of threads may make them.
 ///
@@ -157,7 +159,7 @@ impl Files {
         self.put(path.as_ref(), data.as_ref(), false)
     }
 
-    /// Adds to the end of a file, or creates it with mode 644. Up to a mebibyte is added in one
+    /// Adds to the end of a file, or creates it with mode 644. Up to 1020 KiB are added in one
     /// piece or not at all, whoever else appends.
     ///
     /// # Errors
@@ -255,6 +257,14 @@ impl Files {
         rename().map(drop).map_err(FileError::about("rename", from))
     }
 
+    /// Has any operation executed in this session, which lasts as long as these files do.
+    ///
+    /// # Errors
+    /// Those of the operation, or if no quorum answers.
+    pub fn ask(&self, operation: Operation) -> Result<Response, Cause> {
+        Ok(self.session.connection.ask(Call { credentials: self.who.clone(), operation })??)
+    }
+
     fn put(&self, path: &Path, data: &[u8], append: bool) -> Result<(), FileError> {
         let put = || {
             let (parent, name) = self.place_of_file(path)?;
@@ -266,7 +276,7 @@ impl Files {
                 let set = SetAttributes { size: Some(0), ..SetAttributes::default() };
                 size = self.attributes(Operation::Setattr { ino, set, open: true })?.size;
             }
-            for (offset, part) in (0..).step_by(WRITE_BYTES_MAX).zip(data.chunks(WRITE_BYTES_MAX)) {
+            for (offset, part) in (0..).step_by(PART_BYTES).zip(data.chunks(PART_BYTES)) {
                 let data = Bytes::copy_from_slice(part);
                 self.ask(Operation::Write { ino, offset, append, data })?;
             }
@@ -295,9 +305,5 @@ impl Files {
             return Err(Cause::Unexpected);
         };
         Ok(attributes)
-    }
-
-    fn ask(&self, operation: Operation) -> Result<Response, Cause> {
-        Ok(self.session.connection.ask(Call { credentials: self.who.clone(), operation })??)
     }
 }

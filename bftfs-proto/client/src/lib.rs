@@ -17,6 +17,8 @@ mod files;
 pub mod timer;
 mod unnested;
 
+pub use bftfs_fs::{Attributes, Credentials, DirectoryEntry, Errno, FileType, Operation, Response};
+
 pub use backend::{Backend, Done, Replicas};
 pub use connection::{Connection, EventListener, undelegated};
 pub use files::{Cause, ConnectError, FileError, Files};

@@ -21,9 +21,31 @@ pub(crate) fn unnested(callback: impl FnOnce() + Send + 'static) {
         return DUE.with_borrow_mut(|due| due.get_or_insert_default().push_back(later));
     }
     DUE.set(Some(VecDeque::new()));
+    let _running = Running;
     callback();
     while let Some(next) = DUE.with_borrow_mut(|due| due.as_mut()?.pop_front()) {
         next();
     }
-    DUE.set(None);
+}
+
+/// Ends the run of callbacks, also if one panics: later ones would otherwise wait for it.
+struct Running;
+
+impl Drop for Running {
+    fn drop(&mut self) {
+        DUE.set(None);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn callbacks_run_after_one_has_panicked() {
+        std::panic::catch_unwind(|| unnested(|| panic!("on purpose"))).expect_err("it panics");
+        let (done, called) = std::sync::mpsc::channel();
+        unnested(move || done.send(()).expect("the test listens"));
+        assert_eq!(called.try_recv(), Ok(()));
+    }
 }

@@ -48,10 +48,14 @@ impl Files {
     }
 
     /// The directory and name of the file that a path leads to, or would if it were created.
+    /// EINVAL for a pipe, a socket or a device.
     pub(super) fn place_of_file(&self, path: &Path) -> Result<(Ino, Bytes), Cause> {
         let mut walk = Walk::new(self);
         let place = walk.place(path.as_os_str().as_bytes())?;
-        let (place, _) = walk.follow(place)?;
+        let (place, found) = walk.follow(place)?;
+        if found.is_some_and(|it| !matches!(it.kind, FileType::Regular | FileType::Directory)) {
+            return Err(Errno::EINVAL.into());
+        }
         if place.is_slashed { Err(Errno::EISDIR.into()) } else { place.named(Errno::EISDIR) }
     }
 

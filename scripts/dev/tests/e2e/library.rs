@@ -6,9 +6,8 @@ use std::os::unix::fs::symlink;
 use std::path::Path;
 
 use anyhow::Result;
-use bftfs_client::{Cause, Files};
+use bftfs_client::{Cause, Credentials, Errno, Files};
 use bftfs_dev::MountMode;
-use bftfs_fs::{Credentials, Errno};
 
 use crate::lab::{Lab, with_cluster};
 
@@ -34,6 +33,8 @@ fn a_program_and_a_mount_see_each_others_changes() {
         files.append("new/f", "b")?;
         assert_eq!((files.read("new/f")?, fs::read(&shared)?), (b"ab".into(), b"ab".into()));
 
+        let groups = (1 << 30..).take(1024).collect();
+        files.as_user(Credentials { groups, ..Credentials::default() }).write("new/g", &large)?;
         let stranger = files.as_user(Credentials { uid: 7, gid: 7, groups: Vec::new() });
         let error = stranger.append("new/f", "c").expect_err("it is root's");
         assert_eq!(error.cause, Cause::Refused(Errno::EACCES));
