@@ -99,6 +99,10 @@ impl<S: Service> Replica<S> {
         }
         let Some(slot) = self.log.get(seq) else { return };
         let Some(proposal) = &slot.proposal else { return };
+        // Its requests would count as ordered, and never be executed.
+        if slot.decided.is_some_and(|decided| decided != proposal.digest) {
+            return;
+        }
         let chosen = slot.chosen == Some((proposal.view, proposal.digest));
         if !chosen && !self.is_within_pipeline(seq) {
             return;
@@ -172,7 +176,7 @@ impl<S: Service> Replica<S> {
         assert!(requests.len() == batch.requests.len(), "a batch is accepted with its requests");
         let now = self.now.mono;
         batch.requests.iter().for_each(|digest| self.pool.order(digest, seq, now));
-        if seq <= self.settled() {
+        if seq <= self.settled() && self.decided(seq) == Some(digest) {
             batch.requests.iter().for_each(|digest| self.pool.executed(digest));
         }
         // The record of an earlier view already contains the requests.

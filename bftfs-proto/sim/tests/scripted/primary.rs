@@ -38,6 +38,11 @@ fn buried_request(completes: bool) {
 }
 
 #[test]
+fn a_request_in_a_batch_that_lost_is_still_served() {
+    buried_request(true);
+}
+
+#[test]
 fn control_a_proposal_stays_incomplete() {
     buried_request(false);
 }
@@ -53,6 +58,11 @@ fn buried_log(completes: bool) {
     net.run(2 * PATIENCE);
     let found = net.call(reader, lookup(top, "new"));
     assert!(found.is_ok(), "the holder sent its log at once, but: {found:?}{}", net.summary());
+}
+
+#[test]
+fn a_primary_cannot_take_changes_from_a_living_holder() {
+    buried_log(true);
 }
 
 #[test]
