@@ -90,7 +90,14 @@ impl<S: Service> Replica<S> {
         // Before the replies, which are sent once this record is durable.
         self.execution.lsn = self.executed_mark(seq, &batch, &requests);
         let changes = executed.changes(&self.state);
-        self.push_undecided(seq, digest, batch, executed.before, changes);
+        let answered = requests.iter().zip(&batch.requests).zip(&executed.requests);
+        let fresh = answered.filter_map(|((request, digest), (answer, _))| {
+            let took_effect =
+                matches!(answer, Some(Answer::Result(_) | Answer::Opened(_) | Answer::Closed));
+            took_effect.then(|| (request.client, request.tag(), *digest))
+        });
+        let fresh = fresh.collect();
+        self.push_undecided(seq, digest, batch, executed.before, changes, fresh);
         let basis = self.basis(seq);
         self.promises.change(None, &executed.expired, || Scope::Everything, self.now.mono);
         for (request, (answer, footprint)) in requests.iter().zip(executed.requests) {
@@ -103,7 +110,7 @@ impl<S: Service> Replica<S> {
             match basis {
                 Some(basis) => self.answer(client, tag, request.replier, basis, answer, promise),
                 None => {
-                    self.owe(&request.digest(&self.cluster.id));
+                    self.owe(client, tag);
                 }
             }
         }

@@ -128,14 +128,8 @@ impl<S: Service> Replica<S> {
 
     /// Repeats the reply to a request that was executed, at once or when that is decided. Other
     /// batches may be undecided, but the answer does not depend on them.
-    pub(super) fn answer_when_decided(
-        &mut self,
-        client: ClientId,
-        tag: Tag,
-        digest: &Digest,
-        kept: CachedAnswer,
-    ) {
-        if !self.owe(digest) {
+    pub(super) fn answer_when_decided(&mut self, client: ClientId, tag: Tag, kept: CachedAnswer) {
+        if !self.owe(client, tag) {
             self.answer_again(client, tag, kept, Basis::DECIDED);
         }
     }
@@ -200,7 +194,7 @@ impl<S: Service> Replica<S> {
         if let Some(request) = body.map(|body| body.request.clone()) {
             self.answer_if_final(from, &request);
         } else if let Some(answer) = self.known_answer(from, tag) {
-            self.answer_when_decided(from, tag, digest, CachedAnswer::Whole(answer));
+            self.answer_when_decided(from, tag, CachedAnswer::Whole(answer));
         } else {
             let to = Principal::Client(from);
             self.outputs.send_after(self.execution.lsn, to, Message::Want(tag));

@@ -51,8 +51,7 @@ impl<S: Service> Replica<S> {
             RequestState::Executed(kept) => {
                 self.fast_path.miss();
                 if !self.faults.answers_only_once() {
-                    let digest = request.digest(&self.cluster.id);
-                    self.answer_when_decided(from, request.tag(), &digest, kept);
+                    self.answer_when_decided(from, request.tag(), kept);
                 }
                 true
             }

@@ -16,13 +16,17 @@ use bftfs_state::Digest;
 
 use crate::config::UNDECIDED_BATCHES_MAX;
 use crate::engine::Record;
-use crate::message::{Answer, Basis, Batch, NewView, Phase};
+use crate::message::{Answer, Basis, Batch, NewView, Phase, Tag};
 use crate::service::Service;
-use crate::types::{Seq, View};
+use crate::types::{ClientId, Seq, View};
 
 use super::Replica;
 use super::changes::Changes;
 use super::state::{NewKey, RequestState, Savepoint};
+
+/// The client, tag and digest of a request. Sessions know it by the first two: requests with
+/// different digests may get one answer.
+pub(super) type Fresh = (ClientId, Tag, Digest);
 
 /// A batch that was executed and is not known to be decided.
 #[derive(Debug)]
@@ -39,7 +43,9 @@ struct Tentative {
     history: Digest,
     /// It was neither prepared nor decided, so no record says that it may be executed again.
     fast: bool,
-    /// Requests whose answers are sent once it is decided.
+    /// The requests that took effect in it: they were neither refused nor executed before.
+    fresh: Vec<Fresh>,
+    /// Those of them whose answers are sent once it is decided.
     owed: BTreeSet<Digest>,
 }
 
@@ -112,13 +118,14 @@ impl<S: Service> Replica<S> {
         batch: Batch,
         before: Savepoint,
         changes: Changes,
+        fresh: Vec<Fresh>,
     ) {
         let (history, new_keys) = (self.state.history(), core::mem::take(&mut self.state.new_keys));
         let voted =
             self.log.get(seq).and_then(|slot| slot.decided.or_else(|| Some(slot.prepared?.1)));
         let (fast, owed) = (voted != Some(digest), BTreeSet::new());
         let executed =
-            Tentative { seq, digest, batch, before, changes, new_keys, history, fast, owed };
+            Tentative { seq, digest, batch, before, changes, new_keys, history, fast, fresh, owed };
         self.undecided.batches.push_back(executed);
         if self.faults.signs_undecided() && self.awaits_checkpoint() {
             self.sign_undecided();
@@ -217,14 +224,16 @@ impl<S: Service> Replica<S> {
         }
     }
 
-    /// If this request was executed and is not known to be decided, has it answered once it is.
-    /// Returns whether that is the case.
-    pub(super) fn owe(&mut self, digest: &Digest) -> bool {
-        let mut batches = self.undecided.batches.iter_mut();
-        let Some(batch) = batches.find(|batch| batch.batch.requests.contains(digest)) else {
-            return false;
-        };
-        batch.owed.insert(*digest);
+    /// If an undecided batch gave this request its answer, has that sent once the batch is decided.
+    /// Returns whether that is the case. A batch that only repeats the request may never be.
+    pub(super) fn owe(&mut self, client: ClientId, tag: Tag) -> bool {
+        let mut batches = self.undecided.batches.iter_mut().rev();
+        let found = batches.find_map(|batch| {
+            let (.., digest) = *batch.fresh.iter().find(|of| (of.0, of.1) == (client, tag))?;
+            Some((batch, digest))
+        });
+        let Some((batch, digest)) = found else { return false };
+        batch.owed.insert(digest);
         self.postponed.hurry(self.now.mono);
         true
     }
@@ -244,7 +253,7 @@ impl<S: Service> Replica<S> {
             self.undo(first);
         }
         for batch in &mut self.undecided.batches {
-            batch.owed.extend(&batch.batch.requests);
+            batch.owed.extend(batch.fresh.iter().map(|(.., digest)| digest));
         }
     }
 

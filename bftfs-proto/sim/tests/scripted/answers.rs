@@ -2,7 +2,8 @@
 
 use bftfs_fs::{Errno, Operation};
 use bftfs_proto::auth::Signature;
-use bftfs_proto::message::{Message, ViewChange};
+use bftfs_proto::engine::Input;
+use bftfs_proto::message::{Body, Message, ViewChange};
 use bftfs_proto::types::{ClientId, ReplicaId, Seq, View};
 
 use super::liar::Liar;
@@ -53,4 +54,53 @@ fn read_of_a_log(late: bool) {
 #[test]
 fn control_a_logged_change_has_the_time_of_its_batch() {
     read_of_a_log(true);
+}
+
+/// Two mounts of a client start at once. The second is told to try the next number. The view
+/// changes in between. Its faulty primary shows the second request to two replicas only.
+/// Perhaps the first request `comes_again`, which the network had delayed.
+fn second_opening(comes_again: bool) {
+    let net = &mut Net::new(4);
+    net.rule(|_| Fate::Hold);
+    let (_, second) = (net.mount(1), net.mount(1));
+    let first = Message::Request(net.last_request(second));
+    net.rule(|packet| match &packet.message {
+        Message::Commit(_) => Fate::Hold,
+        Message::Request(request)
+            if matches!(request.body, Body::Open(2, _)) && matches!(packet.to, Machine(0 | 1)) =>
+        {
+            Fate::Lose
+        }
+        _ => Fate::Pass,
+    });
+    net.run(MILLI);
+    [2, 3].into_iter().for_each(|at| net.step(at, Input::Rotate));
+    let mut liar = Liar::take_over(net, 1);
+    liar.propose(net, &[2, 3], &[&net.last_request(second)], true);
+    net.run(MILLI);
+    net.rule(|packet| match packet.message {
+        Message::Prepare(_) => Fate::Hold,
+        _ => Fate::Pass,
+    });
+    net.run(MILLI);
+    for to in [2, 3].into_iter().filter(|_| comes_again) {
+        net.say(Mount(second), Machine(to), first.clone());
+    }
+    net.run(MILLI);
+    liar.echo(net, 2, second);
+    net.run(MILLI);
+    assert_eq!(net.hosts[2].replica.reached(), liar.seq, "the script has it executed");
+    assert!(net.hosts.iter().all(|host| !host.runs || !host.replica.is_undecided()));
+    assert!(net.hosts.iter().all(|host| !host.runs || host.replica.sessions_opened() == 1));
+    assert_eq!(net.users[second].client.session(), None, "two accepted it, nobody prepared it");
+}
+
+#[test]
+fn an_owed_answer_comes_from_the_decided_state() {
+    second_opening(false);
+}
+
+#[test]
+fn an_earlier_attempt_gets_no_answer_of_an_undecided_one() {
+    second_opening(true);
 }

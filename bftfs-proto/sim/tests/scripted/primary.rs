@@ -95,6 +95,11 @@ fn repeated_request(again_to: &[usize]) {
 }
 
 #[test]
+fn a_decided_request_is_answered_although_it_is_proposed_again() {
+    repeated_request(&[1]);
+}
+
+#[test]
 fn control_a_request_is_proposed_once() {
     repeated_request(&[]);
 }
