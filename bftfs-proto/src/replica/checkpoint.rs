@@ -148,9 +148,10 @@ impl<S: Service> Replica<S> {
         let (root, seq) = (snapshots.root, snapshots.root.seq);
         self.checkpoints.own.insert(seq, root);
         self.checkpoints.unstored.insert(seq, snapshots);
-        let claim = self.claim_checkpoint(&root);
-        self.outputs.append(Record::Claimed(claim.clone(), self.execution.since));
-        self.broadcast(Message::Checkpoint(claim));
+        if let Some(claim) = self.claim_checkpoint(&root) {
+            self.outputs.append(Record::Claimed(claim.clone(), self.execution.since));
+            self.broadcast(Message::Checkpoint(claim));
+        }
         // A cluster of one may have certified a state with a block that was damaged since. It signs
         // the present state again.
         if self.lag.ahead() == Some(seq) && self.cluster.n() > 1 {
@@ -161,12 +162,16 @@ impl<S: Service> Replica<S> {
         }
     }
 
-    /// Signs a checkpoint of this replica.
-    pub(super) fn claim_checkpoint(&mut self, root: &StateRoot) -> Checkpoint {
+    /// Signs a checkpoint of this replica, unless it had another key at that time, or none. Such a
+    /// signature would make its certificate invalid.
+    pub(super) fn claim_checkpoint(&mut self, root: &StateRoot) -> Option<Checkpoint> {
+        if self.cluster.key_at(self.me, root.seq) != Some(&self.signer.public()) {
+            return None;
+        }
         let state = root.digest(&self.cluster.id);
         let claim = Checkpoint::sign(&self.cluster.id, &self.signer, self.me, root.seq, state);
         self.checkpoints.add(claim.clone());
-        claim
+        Some(claim)
     }
 
     /// Resends the checkpoints of this replica that the other has not seen become stable.

@@ -54,6 +54,13 @@ impl Epochs {
     pub(super) fn steps(&self) -> Vec<Succession> {
         self.chain.steps()
     }
+
+    /// The certificate of the checkpoint with which the latest epoch began. Empty if there is none.
+    /// It may be the only one that there will ever be: a signer may be gone, and another faulty.
+    pub(super) fn base(&self) -> Vec<Checkpoint> {
+        let last = self.chain.after(self.chain.members().generation.saturating_sub(1)).pop();
+        last.map(|step| step.certificate).unwrap_or_default()
+    }
 }
 
 /// Whether there is a replica with this id.

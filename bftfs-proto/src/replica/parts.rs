@@ -238,13 +238,15 @@ impl<S: Service> Replica<S> {
     /// These replicas came, went or have another key now.
     fn on_other_members(&mut self, changed: &[ReplicaId]) {
         self.check_own_key();
-        if self.halted.is_some() {
-            return;
-        }
         if !self.faults.counts_former_votes() {
             self.forget_former(changed);
         }
         changed.iter().for_each(|id| self.void_former_requests(id.as_client()));
+        // No view of the epoch begins below it.
+        self.on_stable(self.epochs.base());
+        if self.halted.is_some() {
+            return;
+        }
         self.membership().open_epoch();
         self.enter_epoch();
         for (from, message) in self.membership().take_early() {

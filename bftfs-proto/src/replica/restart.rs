@@ -374,6 +374,7 @@ impl<S: Service> Replica<S> {
             Some((stable, _)) => self.transfer().learn_of_stable(stable),
             None => {}
         }
+        self.recall_base_of_epoch();
         self.recall_base_of_view();
         let claimed = self.checkpoints.claimed(self.me).map_or(Seq(0), |claim| claim.seq);
         let executed = self.state.executed().max(claimed);
@@ -398,6 +399,14 @@ impl<S: Service> Replica<S> {
         }
         self.execute_ready();
         self.check_invariants();
+    }
+
+    /// The checkpoint with which the epoch began may be proven by the record of its members alone.
+    fn recall_base_of_epoch(&mut self) {
+        if self.cluster.begun() > self.state.executed() {
+            let certificate = self.epochs.base();
+            self.transfer().learn_of_stable(certificate);
+        }
     }
 
     /// The checkpoint from which the last view began may be proven by its NEW-VIEW alone. This

@@ -1,7 +1,7 @@
 //! Changes of the members, with one faulty replica or none.
 
 use bftfs_fs::{Errno, Operation, ROOT, Response};
-use bftfs_proto::engine::Record;
+use bftfs_proto::engine::{Input, Record};
 use bftfs_proto::message::{Body, Data, Message};
 use bftfs_proto::types::Seq;
 
@@ -43,9 +43,46 @@ fn end_of_epoch(n: u32, new: Option<u32>, shows: bool) {
 }
 
 #[test]
+fn an_epoch_begins_after_a_new_key_if_the_proof_comes_first() {
+    end_of_epoch(4, Some(13), true);
+}
+
+#[test]
+fn an_epoch_begins_after_a_removal_if_the_proof_comes_first() {
+    end_of_epoch(5, None, true);
+}
+
+#[test]
 fn control_an_epoch_begins_with_a_silent_replica() {
     end_of_epoch(4, Some(13), false);
     end_of_epoch(5, None, false);
+}
+
+/// Replica 1 lags. It is shown nothing but the proof, and restarts.
+#[test]
+fn a_restart_keeps_the_certificate_with_which_the_epoch_began() {
+    let net = &mut Net::new(4);
+    let admin = net.mount(1);
+    net.rule(|packet| match &packet.message {
+        Message::Checkpoint(claim) if claim.seq == END && packet.to != Machine(2) => Fate::Lose,
+        Message::ViewChange(_) | Message::Members(_) | Message::Data(_) => Fate::Lose,
+        _ if packet.to == Machine(1) => Fate::Lose,
+        _ => Fate::Pass,
+    });
+    net.call(admin, set(3, 3, Some(13))).unwrap();
+    assert!(net.until(10 * SECOND, |net| net.hosts[2].replica.members().generation == 1));
+    let proof = Message::Members(net.hosts[2].replica.successions());
+    net.say(Machine(2), Machine(1), proof);
+    net.run(MILLI);
+    net.restart(1, key(1));
+    net.sent.clear();
+    net.run(MILLI);
+    net.step(1, Input::Timeout);
+    let stable = net.last(|packet| match &packet.message {
+        Message::ViewChange(change) if packet.from == Machine(1) => Some(change.stable),
+        _ => None,
+    });
+    assert_eq!((net.hosts[1].replica.stable(), stable), (Seq(0), Some(END)));
 }
 
 /// Nobody lies. Replica 2 is down, and replica 3 gets a new key. It is the last to reach the end of
