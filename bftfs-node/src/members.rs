@@ -15,7 +15,8 @@ use tokio::task::spawn_blocking;
 use tracing::{error, info};
 
 /// How long a replica that was removed or replaced shows the proof to others that do not know yet.
-const PARTING: Duration = Duration::from_secs(2);
+/// It ends sooner when w of them refuse its key: one that is correct has the proof then.
+const PARTING: Duration = Duration::from_secs(6);
 
 const UNPROVEN: &str = "\
     the last change of the replicas cannot be proven here, and nothing is ordered until another \

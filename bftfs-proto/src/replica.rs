@@ -241,8 +241,9 @@ impl<S: Service> Replica<S> {
         self.accept_deferred();
         self.keep_promises();
         self.check_invariants();
-        if self.halted.is_some() {
-            // This includes what the input caused that made it stop.
+        if self.is_diverged() {
+            // This includes what the input caused that made it stop. One that was replaced was
+            // correct to the end, and may have given the last signature of its epoch just now.
             self.outputs.clear();
         }
     }

@@ -12,7 +12,7 @@ use crate::config::{STATUS_BUSY_NANOS, STATUS_IDLE_NANOS};
 use crate::engine::{Input, Output};
 use crate::message::{Batch, Data, Decided, Fetch, Message, PrePrepare, SlotStatus, Status, Vote};
 use crate::service::Service;
-use crate::types::{Lsn, Mono, Principal, ReplicaId, Seq};
+use crate::types::{Mono, Principal, ReplicaId, Seq};
 
 use super::Replica;
 use super::budget::Work;
@@ -109,7 +109,7 @@ impl<S: Service> Replica<S> {
             && lags
             && let Some(data) = self.stable_data()
         {
-            self.outputs.send_after(Lsn(0), Principal::Replica(*from), data);
+            self.outputs.send_to(*from, data);
         }
     }
 

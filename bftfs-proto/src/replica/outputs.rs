@@ -52,7 +52,9 @@ impl Outputs {
         self.queue.is_empty()
     }
 
+    /// Drops what the driver has not taken, also the records.
     pub(super) fn clear(&mut self) {
-        self.queue.clear();
+        let records = self.queue.drain(..).filter(|output| matches!(output, Output::Append(_)));
+        self.appended.0 -= records.count() as u64;
     }
 }

@@ -207,7 +207,9 @@ fn a_replaced_replica_only_shows_the_proof() {
     let other = becomes(1, Some(&replica_signer(1)), Some(&replica_signer(14)), 2);
     let other = after(&[other]);
     let mut node = changed(&other);
-    assert_eq!(take_effect(&mut node), []);
+    let outputs = take_effect(&mut node);
+    assert!(outputs.iter().any(|out| matches!(out, Out::Append(Record::Members(..)))));
+    assert!(!outputs.iter().any(|out| matches!(out, Out::Send(..))), "{outputs:?}");
     assert!(node.replica.is_replaced());
     assert_eq!(node.replica.poll_timeout(), None);
     let told = node.receive(replica(0), &status(0, true, true));

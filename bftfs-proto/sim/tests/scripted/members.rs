@@ -86,13 +86,16 @@ fn a_restart_keeps_the_certificate_with_which_the_epoch_began() {
 }
 
 /// Nobody lies. Replica 2 is down, and replica 3 gets a new key. It is the last to reach the end of
-/// the epoch. Its links may fail for the 2 s after which its program ends.
+/// the epoch. Its links may fail from then until its program has ended.
 fn last_signer(links_fail: bool) {
     let net = &mut Net::new(4);
     let admin = net.mount(1);
     net.hosts[2].runs = false;
-    net.rule(|packet| match (packet.to, &packet.message) {
+    net.rule(move |packet| match (packet.to, &packet.message) {
         (Machine(3), Message::Commit(_)) => Fate::Delay(MILLI),
+        (_, Message::Checkpoint(claim)) if links_fail && claim.seq == END => {
+            if packet.from == Machine(3) { Fate::Lose } else { Fate::Pass }
+        }
         _ => Fate::Pass,
     });
     net.call(admin, set(3, 3, Some(13))).unwrap();
@@ -103,6 +106,11 @@ fn last_signer(links_fail: bool) {
     net.rule(|_| Fate::Pass);
     net.restart(3, key(13));
     net.call(admin, mkdir(ROOT, "a")).unwrap();
+}
+
+#[test]
+fn the_last_signature_of_an_epoch_is_not_lost() {
+    last_signer(true);
 }
 
 #[test]
