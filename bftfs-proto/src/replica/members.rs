@@ -170,6 +170,13 @@ impl<S: Service> Membership<'_, S> {
         Some(changed.into_keys().collect())
     }
 
+    /// Whether this replica got its key in place of another by a change after this batch.
+    pub(super) fn has_succeeded_since(&self, seq: Seq) -> bool {
+        let Some(own) = self.cluster.members.replicas.get(&self.me) else { return false };
+        let later = own.former.iter().filter(|former| former.until > seq);
+        later.filter_map(|former| former.key).any(|key| Some(key) != own.key)
+    }
+
     /// Begins the epoch of the members that were taken over, and shows them to the clients.
     pub(super) fn open_epoch(&mut self) {
         self.epochs.last = (None, None);
@@ -210,6 +217,12 @@ impl<S: Service> Membership<'_, S> {
     /// Whether this batch belongs to the next epoch, among other members.
     pub(super) fn is_beyond_epoch(&mut self, seq: Seq) -> bool {
         self.last_of_epoch().is_some_and(|last| seq > last) && !self.faults.ignores_end_of_epoch()
+    }
+
+    /// Whether this replica has executed all of its epoch. The next one may be under way among
+    /// others, and change what it takes for the present state.
+    pub(super) fn has_ended(&mut self) -> bool {
+        self.last_of_epoch().is_some_and(|last| self.state.executed() >= last)
     }
 
     /// Another replica sent changes of the members with their proofs. Those that lead on from here

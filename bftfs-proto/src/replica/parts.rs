@@ -227,7 +227,11 @@ impl<S: Service> Replica<S> {
     /// Begins the next epoch if it is due. As long as it waits for a checkpoint, this becomes
     /// stable although nobody has requests.
     pub(super) fn begin_epoch(&mut self) {
+        let known = self.cluster.members.since();
         if let Some(changed) = self.membership().follow_chain() {
+            if self.membership().has_succeeded_since(known) {
+                self.promises.keep_silent(self.now.mono.after(self.cluster.lease_nanos));
+            }
             self.on_other_members(&changed);
         }
         if self.membership().last_of_epoch().is_some() {

@@ -81,7 +81,7 @@ pub(super) struct Promises {
     /// The number of the last lease or recall. It begins with the time of the start, so that no
     /// lease has the number of one of an earlier run.
     number: u64,
-    /// Nobody gets an answer before: an earlier run may have made promises.
+    /// Nobody gets an answer before: an earlier run or machine may have made promises.
     silent_until: Mono,
     withheld: VecDeque<Withheld>,
     /// Which answers these are. Clients ask again for those that are late.
@@ -259,6 +259,11 @@ impl Promises {
     pub(super) fn are_over(&self, now: Mono) -> bool {
         let relies = |holder: &Holder| now < holder.until && !holder.recalls.is_empty();
         self.is_ending && !self.holders.values().any(relies)
+    }
+
+    /// Answers nobody before this time: another machine may have made promises in its name.
+    pub(super) fn keep_silent(&mut self, until: Mono) {
+        self.silent_until = self.silent_until.max(until);
     }
 
     /// The last run has ended its promises, so nobody has to wait for them.

@@ -137,6 +137,7 @@ impl<S: Service> Replica<S> {
     /// Answers a fast read iff
     /// - the client belongs to the cluster and owns the session (else the reply says so);
     /// - this replica has executed everything again that it had executed before a restart;
+    /// - its state is of its epoch, and that has not ended;
     /// - it can say what the answer depends on ([`Self::basis`]);
     /// - the service considers the operation read-only in the present state (else the reply says
     ///   so).
@@ -149,7 +150,8 @@ impl<S: Service> Replica<S> {
         }
         let early =
             self.state.executed() < self.start.read_barrier && !self.faults.ignores_read_barrier();
-        if early || self.lag.is_transferring() || !self.has_begun() {
+        let is_within_epoch = self.has_begun() && !self.membership().has_ended();
+        if early || self.lag.is_transferring() || !is_within_epoch {
             return Err(Reject::Stale);
         }
         let answer = match self.state.has_session(from, read.session) {
@@ -228,8 +230,8 @@ impl<S: Service> Replica<S> {
         }
     }
 
-    /// Extends the lease of a session iff this replica knows the session and it belongs to the
-    /// client.
+    /// Extends the lease of a session iff this replica knows the session, it belongs to the client,
+    /// and the epoch has not ended.
     pub(super) fn on_renew(
         &mut self,
         from: ClientId,
@@ -237,7 +239,8 @@ impl<S: Service> Replica<S> {
         wanted: Lease,
     ) -> Result<(), Reject> {
         let nanos = self.cluster.lease_nanos;
-        if nanos == 0 || self.state.has_session(from, session) != Some(true) {
+        let is_known = self.state.has_session(from, session) == Some(true);
+        if nanos == 0 || !is_known || self.membership().has_ended() {
             return Err(Reject::Stale);
         }
         // Who has not answered a recall must do so first. Otherwise others could wait for ever.

@@ -1,6 +1,7 @@
 //! Changes of the members, with one faulty replica or none.
 
 use bftfs_fs::{Errno, Operation, ROOT, Response};
+use bftfs_proto::config::LEASE_NANOS;
 use bftfs_proto::engine::{Input, Record};
 use bftfs_proto::message::{Body, Data, Message};
 use bftfs_proto::types::Seq;
@@ -209,6 +210,36 @@ fn cached_read(replaced: bool) {
 }
 
 #[test]
+fn a_successor_respects_the_promises_of_the_old_machine() {
+    cached_read(true);
+}
+
+#[test]
 fn control_one_broken_promise_does_no_harm() {
     cached_read(false);
+}
+
+/// The last signatures of an epoch are late. For all that a replica knows, a faulty one has them,
+/// and has begun the next epoch with another replica and the new machine.
+#[test]
+fn those_who_wait_at_the_end_of_an_epoch_vouch_for_nothing() {
+    for caches in [false, true] {
+        let net = &mut Net::new(4);
+        let (admin, reader) = (net.mount(1), net.mount_with(2, key(102), caches));
+        assert_eq!(net.call(reader, lookup(ROOT, "a")), Err(Errno::ENOENT));
+        net.rule(|packet| match &packet.message {
+            Message::Checkpoint(claim) if claim.seq == END => Fate::Lose,
+            _ => Fate::Pass,
+        });
+        net.call(admin, set(3, 3, Some(13))).unwrap();
+        assert!(
+            net.until(10 * SECOND, |net| net.hosts.iter().all(|h| h.replica.executed() == END))
+        );
+        net.run(LEASE_NANOS);
+        let ticket = net.submit(reader, lookup(ROOT, "a"));
+        net.run(SECOND);
+        assert_eq!(net.outcomes.get(&ticket), None, "{caches}");
+        net.rule(|_| Fate::Pass);
+        assert_eq!(net.wait(ticket), Some(Err(Errno::ENOENT)), "{}", net.summary());
+    }
 }
