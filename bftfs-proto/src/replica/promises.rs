@@ -255,10 +255,10 @@ impl Promises {
         self.recall_all(now);
     }
 
-    /// Whether no client relies on a promise any more.
+    /// Whether no client relies on a promise any more, also none from before the start.
     pub(super) fn are_over(&self, now: Mono) -> bool {
         let relies = |holder: &Holder| now < holder.until && !holder.recalls.is_empty();
-        self.is_ending && !self.holders.values().any(relies)
+        self.is_ending && !self.is_silent(now) && !self.holders.values().any(relies)
     }
 
     /// Answers nobody before this time: another machine may have made promises in its name.
@@ -359,10 +359,13 @@ impl Promises {
 
     /// The answers that need not wait any longer.
     pub(super) fn release(&mut self, now: Mono) -> Vec<Withheld> {
-        if self.withheld.is_empty() || now < self.silent_until {
+        if self.is_silent(now) {
             return Vec::new();
         }
         self.silent_until = Mono(0);
+        if self.withheld.is_empty() {
+            return Vec::new();
+        }
         let open = self.holders.values().filter_map(|holder| Some(holder.recalls.front()?.number));
         let open = open.min().unwrap_or(u64::MAX);
         let free = self.withheld.iter().take_while(|held| held.number < open).count();
@@ -395,11 +398,11 @@ impl Promises {
         messages.collect()
     }
 
-    /// When answers may be released or recalls must be repeated.
+    /// When answers may be released, the replica may stop, or recalls must be repeated.
     pub(super) fn due(&self) -> Option<Mono> {
         let recalled = self.holders.values().filter(|holder| !holder.recalls.is_empty());
         let recalled = recalled.map(|holder| holder.until.min(holder.repeat_at));
-        let silent = !self.withheld.is_empty() && self.silent_until > Mono(0);
+        let silent = (self.is_ending || !self.withheld.is_empty()) && self.silent_until > Mono(0);
         recalled.chain(silent.then_some(self.silent_until)).min()
     }
 

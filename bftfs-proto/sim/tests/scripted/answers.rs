@@ -2,6 +2,7 @@
 
 use bftfs_fs::{Errno, Operation};
 use bftfs_proto::auth::Signature;
+use bftfs_proto::config::LEASE_NANOS;
 use bftfs_proto::engine::Input;
 use bftfs_proto::message::{Body, Message, ViewChange};
 use bftfs_proto::types::{ClientId, ReplicaId, Seq, View};
@@ -103,4 +104,16 @@ fn an_owed_answer_comes_from_the_decided_state() {
 #[test]
 fn an_earlier_attempt_gets_no_answer_of_an_undecided_one() {
     second_opening(true);
+}
+
+#[test]
+fn a_stop_soon_after_a_crash_does_not_end_the_promises_from_before() {
+    let net = &mut Net::new(4);
+    let mount = net.mount_with(1, key(101), true);
+    net.call(mount, Operation::Getattr { ino: bftfs_fs::ROOT }).unwrap();
+    assert!(net.hosts[1].replica.status().promises.promises > 0);
+    net.restart(1, key(1));
+    net.step(1, Input::Stop);
+    assert!(!net.hosts[1].replica.are_promises_over(), "the next start would answer at once");
+    assert!(net.until(LEASE_NANOS + MILLI, |net| net.hosts[1].replica.is_ready_to_stop()));
 }
