@@ -234,9 +234,13 @@ impl<S: Service> Replica<S> {
             }
             self.on_other_members(&changed);
         }
-        if self.membership().last_of_epoch().is_some() {
+        let last = self.membership().last_of_epoch();
+        if last.is_some() {
             self.propose_empty_batches();
         }
+        let judges = self.views.active && self.may_vote() && !self.is_primary();
+        let has_room = last.is_some_and(|last| self.settled() < last.min(self.log.high()));
+        self.suspicions.watch_ending(judges && has_room, self.settled(), self.now.mono);
     }
 
     /// These replicas came, went or have another key now.

@@ -36,6 +36,9 @@ const NEGLECT_BATCHES: u64 = 64;
 const BAD_TIME_NANOS: u64 = 1_000_000_000;
 /// How long the speed of a new primary does not count.
 const GRACE_NANOS: u64 = 2_000_000_000;
+/// In so many view timeouts, a primary must bring an epoch that ends one pipeline closer to its
+/// end. More than a request gets: the contents of these batches may still be on their way.
+const ENDING_TIMEOUTS: u64 = 4;
 
 /// Why a replica suspects its primary.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -44,7 +47,7 @@ pub(super) enum Reason {
     Rejected,
     /// It lets requests wait for longer than the rest of the protocol takes.
     Slow,
-    /// A request was not executed in time.
+    /// A request was not executed in time, or an epoch does not reach its end.
     Overdue,
     /// It did not begin its view in time.
     Absent,
@@ -84,6 +87,9 @@ pub(super) struct Suspicions {
     others: BTreeSet<ReplicaId>,
     /// How well it has served so far.
     pub(super) stats: PrimaryStats,
+    /// While it owes the batches up to the end of an epoch: what was decided when it last made
+    /// enough progress, and when that was.
+    ending: Option<(Seq, Mono)>,
     counts: BTreeMap<Reason, u64>,
     pub(super) scheduling: Scheduling,
 }
@@ -122,6 +128,13 @@ impl Suspicions {
         self.suspects = false;
         self.others.clear();
         self.stats = PrimaryStats::default();
+        self.ending = None;
+    }
+
+    /// Notes how far batches are decided, and whether the primary owes more to end the epoch.
+    pub(super) fn watch_ending(&mut self, owes: bool, settled: Seq, now: Mono) {
+        let last = self.ending.filter(|(last, _)| settled.0 < last.0 + PIPELINE_BATCHES);
+        self.ending = owes.then(|| last.unwrap_or((settled, now)));
     }
 
     /// When this replica will suspect the primary if nothing happens until then.
@@ -144,7 +157,9 @@ impl Suspicions {
         if at.active {
             // A primary that is gone needs no more time.
             let rest = if at.is_gone { 0 } else { at.timeout.saturating_sub(FORWARD_NANOS) };
-            pool.oldest_forwarded().map(|oldest| due(oldest.since, rest))
+            let request = pool.oldest_forwarded().map(|oldest| due(oldest.since, rest));
+            let ending = self.ending.map(|(_, since)| due(since, ENDING_TIMEOUTS * at.timeout));
+            request.into_iter().chain(ending).min()
         } else {
             at.waiting.map(|since| due(since, at.timeout))
         }

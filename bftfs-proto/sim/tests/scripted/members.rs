@@ -7,6 +7,7 @@ use bftfs_proto::message::{Body, Data, Message};
 use bftfs_proto::types::Seq;
 
 use super::admin::{awaited, recovered, set};
+use super::liar::Liar;
 use super::net::End::{Machine, Mount};
 use super::net::*;
 
@@ -152,6 +153,49 @@ fn successor_after_opening(number: u64) {
 #[test]
 fn control_a_successor_reports_that_it_votes() {
     successor_after_opening(u64::MAX / 2);
+}
+
+/// The primary orders its own replacement and a request every second, but no empty batches.
+#[test]
+fn a_primary_cannot_put_off_its_own_replacement() {
+    let net = &mut Net::new(4);
+    let admin = net.mount(1);
+    let mut liar = Liar::take_over(net, 0);
+    for operation in [set(0, 0, Some(10))].into_iter().chain(vec![Operation::Null; 10]) {
+        let ticket = net.submit(admin, operation);
+        liar.order(net, &[1, 2, 3], &[&net.last_request(admin)]);
+        net.wait(ticket).expect("it is ordered").unwrap();
+        net.run(SECOND);
+    }
+    assert_eq!(net.hosts[1].replica.members().generation, 1, "after 10 s{}", net.summary());
+}
+
+#[test]
+fn a_silent_primary_cannot_put_off_its_replacement_in_an_idle_cluster() {
+    let net = &mut Net::new(4);
+    let admin = net.mount(1);
+    let mut liar = Liar::take_over(net, 0);
+    net.submit(admin, set(0, 0, Some(10)));
+    liar.order(net, &[1, 2, 3], &[&net.last_request(admin)]);
+    let has_followed = |net: &Net| net.hosts[1].replica.members().generation == 1;
+    assert!(net.until(5 * SECOND, has_followed), "{}", net.summary());
+}
+
+#[test]
+fn a_correct_primary_ends_an_epoch_over_slow_links() {
+    for (near, far) in [(0, 150), (150, 150)] {
+        let net = &mut Net::new(4);
+        let admin = net.mount(1);
+        net.rule(move |packet| match (packet.from, packet.to) {
+            (Mount(_), _) | (_, Mount(_)) => Fate::Pass,
+            (Machine(0), _) | (_, Machine(0)) => Fate::Delay(far * MILLI),
+            _ => Fate::Delay(near * MILLI),
+        });
+        net.call(admin, set(3, 3, Some(13))).unwrap();
+        assert!(net.until(120 * SECOND, |net| net.hosts[1].replica.executed() == END));
+        let suspicions = net.hosts.iter().map(|host| host.replica.status().suspicions.len());
+        assert_eq!(suspicions.sum::<usize>(), 0, "{near} {far}{}", net.summary());
+    }
 }
 
 /// Replica 3 is refreshed. Replica 2 is faulty: it sends the new machine no STATUS.
