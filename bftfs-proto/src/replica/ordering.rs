@@ -332,6 +332,10 @@ impl<S: Service> Replica<S> {
         let Some(slot) = self.log.get_mut(seq) else { return };
         let before = slot.decided.replace(digest);
         assert!(before.is_none_or(|before| before == digest), "one decision for a number");
+        // The primary proposed two batches for this number, or its view is over.
+        if self.views.active && slot.known_in(self.view).is_some_and(|known| known != digest) {
+            self.suspicions.reject();
+        }
         self.execute_ready();
     }
 

@@ -152,6 +152,11 @@ fn undo_in_turn(misleads: bool) -> u64 {
 }
 
 #[test]
+fn a_primary_that_makes_every_backup_undo_is_replaced() {
+    assert!(undo_in_turn(true) < 50 * MILLI);
+}
+
+#[test]
 fn control_a_primary_only_does_not_answer() {
     assert!(undo_in_turn(false) < MILLI);
 }
