@@ -10,7 +10,7 @@
 //! - `checkpoint` makes checkpoints stable;
 //! - `view_change` leaves a view and begins the next, `view_change_contents` builds the VIEW-CHANGE
 //!   message, and `choice` computes the first batches of the new view;
-//! - `catch_up` sends other replicas what they have missed;
+//! - `catch_up` sends other replicas what they have missed, also from the `tail` of the log;
 //! - `restart` restores a replica from its disk, and `recovery` one that has lost its state;
 //! - `presence` tells whether the client of a session is there, and `evidence` proves who is
 //!   faulty.
@@ -60,6 +60,7 @@ mod restart;
 mod scheduling;
 mod state;
 mod suspicion;
+mod tail;
 mod tentative;
 mod transfer;
 mod view_change;
@@ -106,6 +107,7 @@ use replies::Answers;
 use request::Signatures;
 use state::State;
 use suspicion::Suspicions;
+use tail::Tail;
 use tentative::Undecided;
 use transfer::Lag;
 use views::Views;
@@ -129,6 +131,7 @@ pub struct Replica<S> {
     views: Views,
     suspicions: Suspicions,
     log: Log,
+    tail: Tail,
     pool: Pool,
     signatures: Signatures,
     pipeline: Pipeline,

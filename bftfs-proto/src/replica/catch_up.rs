@@ -10,7 +10,9 @@ use bftfs_state::Digest;
 use crate::auth::Reject;
 use crate::config::{STATUS_BUSY_NANOS, STATUS_IDLE_NANOS};
 use crate::engine::{Input, Output};
-use crate::message::{Batch, Data, Decided, Fetch, Message, PrePrepare, SlotStatus, Status, Vote};
+use crate::message::{
+    Batch, Data, Decided, Fetch, Message, PrePrepare, Request, SlotStatus, Status, Vote,
+};
 use crate::service::Service;
 use crate::types::{Mono, Principal, ReplicaId, Seq};
 
@@ -189,21 +191,20 @@ impl<S: Service> Replica<S> {
     pub(super) fn on_fetch(&mut self, from: ReplicaId, wanted: &[Fetch]) -> Result<(), Reject> {
         for what in wanted {
             let bytes = match what {
-                Fetch::Request(digest) => self.pool.get(digest).map_or(0, |b| b.request.bytes()),
+                Fetch::Request(digest) => self.find_request(digest).map_or(0, Request::bytes),
                 // A separate thread reads and sends blocks, as fast as the receiver takes them.
                 Fetch::Batch(_) | Fetch::Stable(_) | Fetch::Block(_) => 0,
             };
             self.charge(from, Work::Answer(bytes))?;
             match what {
                 Fetch::Request(digest) => {
-                    if let Some(body) = self.pool.get(digest) {
-                        let request = body.request.clone();
+                    if let Some(request) = self.find_request(digest).cloned() {
                         self.outputs.send_to(from, Message::Data(Data::Request(request)));
                     }
                 }
                 Fetch::Batch(digest) => {
                     let found = self.log.iter().find_map(|(_, slot)| slot.batch(digest));
-                    if let Some(batch) = found.cloned() {
+                    if let Some(batch) = found.or_else(|| self.tail.batches.get(digest)).cloned() {
                         self.outputs.send_to(from, Message::Data(Data::Batch(batch)));
                     }
                 }
@@ -216,6 +217,10 @@ impl<S: Service> Replica<S> {
             }
         }
         Ok(())
+    }
+
+    fn find_request(&self, digest: &Digest) -> Option<&Request> {
+        self.pool.get(digest).map(|body| &body.request).or_else(|| self.tail.requests.get(digest))
     }
 
     /// Content arrived. It is used iff it was fetched and matches the digest by which it was

@@ -14,6 +14,7 @@ use crate::service::Service;
 use crate::types::{ReplicaId, Seq};
 
 use super::budget::Work;
+use super::tail::Tail;
 use super::{Halt, Replica};
 
 /// Unstable checkpoints that are kept for each other replica.
@@ -269,6 +270,7 @@ impl<S: Service> Replica<S> {
     }
 
     pub(super) fn cut_log(&mut self, seq: Seq) {
+        self.tail = Tail::up_to(seq, &self.log, &self.pool);
         self.log.truncate(seq);
         self.pool.release(seq);
         self.fetching().forget_up_to(seq);

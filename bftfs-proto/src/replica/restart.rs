@@ -34,6 +34,7 @@ use super::replies::Answers;
 use super::request::Signatures;
 use super::state::State;
 use super::suspicion::Suspicions;
+use super::tail::Tail;
 use super::tentative::Undecided;
 use super::transfer::Lag;
 use super::view_change::{certificate_of, last_chosen};
@@ -224,6 +225,7 @@ impl<S: Service> Replica<S> {
             views: Views::starting_at(now.mono),
             suspicions: Suspicions::default(),
             log: Log::new(low, setup.cluster.window),
+            tail: Tail::default(),
             epochs: Epochs::new(&setup.cluster),
             cluster: setup.cluster,
             pool: Pool::default(),

@@ -178,6 +178,11 @@ fn transfers(faulty: usize, victim: usize, withholds: fn(&Message) -> bool) -> u
 }
 
 #[test]
+fn a_backup_that_the_primary_leaves_out_follows_by_the_log() {
+    assert_eq!(transfers(0, 3, |_| true), 0);
+}
+
+#[test]
 fn control_a_backup_is_only_far_away() {
     assert_eq!(transfers(0, 3, |_| false), 0);
 }
