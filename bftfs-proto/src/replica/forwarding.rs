@@ -53,8 +53,10 @@ impl<S: Service> Suspicion<'_, S> {
     /// Checks, for the requests of a proposal that were not forwarded, whether the primary proposed
     /// them in time. If not, it may not receive this client's requests.
     ///
-    /// Returns how long the primary has had the others and could have proposed them.
-    pub(super) fn on_proposal(&mut self, requests: &[Digest]) -> u64 {
+    /// Returns how long the primary has had the others and could have proposed them, or `None` if
+    /// that is in time but the proposal passes over a request that is not. Batches that are empty,
+    /// or have requests of a faulty primary's own, must not make up for those that it holds back.
+    pub(super) fn on_proposal(&mut self, requests: &[Digest]) -> Option<u64> {
         let (free, now) = (self.free(), self.at.now);
         let may_wait = self.suspicions.stats.slow();
         for digest in requests {
@@ -69,7 +71,9 @@ impl<S: Service> Suspicion<'_, S> {
             }
         }
         let bodies = requests.iter().filter_map(|digest| self.pool.get(digest));
-        bodies.map(|body| body.waited(free, now)).max().unwrap_or(0)
+        let waited = bodies.map(|body| body.waited(free, now)).max().unwrap_or(0);
+        let is_late = self.pool.next_due().is_some_and(|body| body.waited(free, now) > may_wait);
+        (waited > may_wait || !is_late).then_some(waited)
     }
 
     /// Forwards a request on arrival if the primary has overlooked its client, or if it is this

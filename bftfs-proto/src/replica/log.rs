@@ -70,8 +70,8 @@ pub(super) struct Slot {
     /// The one accepted before that, if this replica prepared it: others may need the batch.
     pub(super) earlier: Option<Accepted>,
     /// When the primary proposed the batch, and how long its oldest request had waited at that
-    /// time.
-    pub(super) proposed: Option<(Mono, u64)>,
+    /// time, unless the batch passes over a late one.
+    pub(super) proposed: Option<(Mono, Option<u64>)>,
     pub(super) prepares: Votes,
     pub(super) commits: Votes,
     /// The latest view in which this replica prepared a batch, and the batch: its entry in P.

@@ -187,6 +187,12 @@ impl Pool {
         Some(Forwarded { digest, since })
     }
 
+    /// The same of those that are not proposed yet.
+    pub(super) fn next_due(&self) -> Option<&HeldRequest> {
+        let mut bodies = self.forwarded.iter().filter_map(|(_, digest)| self.get(digest));
+        bodies.find(|body| body.is_waiting())
+    }
+
     /// Notes that the primary has this request from now on.
     pub(super) fn mark_forwarded(&mut self, digest: &Digest, now: Mono) {
         let Some(body) = self.bodies.get_mut(digest) else { return };

@@ -34,11 +34,13 @@ pub(super) struct PrimaryStats {
 }
 
 impl PrimaryStats {
-    /// Adds a measurement. The `rest` is not known of a batch that was executed early.
-    pub(super) fn measure(&mut self, waited: u64, rest: Option<u64>) {
+    /// Adds a measurement. The wait does not count of a batch that passes over a late request, and
+    /// the `rest` is not known of one that was executed early.
+    pub(super) fn measure(&mut self, waited: Option<u64>, rest: Option<u64>) {
         let mean = |old: u64, new: u64| old - old / 8 + new / 8;
         // Limits the effect of a single long wait, which may have any cause.
-        self.waited = mean(self.waited, waited.min(self.slow().saturating_mul(OUTLIER_FACTOR)));
+        let most = self.slow().saturating_mul(OUTLIER_FACTOR);
+        self.waited = waited.map_or(self.waited, |waited| mean(self.waited, waited.min(most)));
         self.rest = rest.map_or(self.rest, |rest| mean(self.rest, rest));
         self.measured += 1;
     }
@@ -71,7 +73,7 @@ mod tests {
     fn halvings(batches: u64, waited: u64, rest: u64, timeout: u64) -> Vec<u64> {
         let mut primary_stats = PrimaryStats::default();
         let mut halves = || {
-            primary_stats.measure(waited, Some(rest));
+            primary_stats.measure(Some(waited), Some(rest));
             primary_stats.is_fast(timeout)
         };
         (1..=batches).filter(|_| halves()).collect()
@@ -88,8 +90,8 @@ mod tests {
     /// Whether a primary is slow after this many recent batches have waited for `waited`.
     fn is_slow_after(outliers: usize, waited: u64) -> bool {
         let mut primary_stats = PrimaryStats::default();
-        (0..64).for_each(|_| primary_stats.measure(1_000_000, Some(2_000_000)));
-        (0..outliers).for_each(|_| primary_stats.measure(waited, Some(2_000_000)));
+        (0..64).for_each(|_| primary_stats.measure(Some(1_000_000), Some(2_000_000)));
+        (0..outliers).for_each(|_| primary_stats.measure(Some(waited), Some(2_000_000)));
         primary_stats.is_slow()
     }
 

@@ -344,7 +344,7 @@ impl<S: Service> Suspicion<'_, S> {
     fn is_full_after(&self, executed: Seq) -> bool {
         let (view, high) = (self.view, self.log.high());
         let next = (1..=PIPELINE_BATCHES).map(|ahead| Seq(executed.0 + ahead));
-        let busy = |seq: Seq| self.log.get(seq).is_some_and(|slot| holds_requests(slot, view));
+        let busy = |seq: Seq| self.log.get(seq).is_some_and(|slot| fills_pipeline(slot, view));
         next.into_iter().all(|seq| seq > high || busy(seq))
     }
 
@@ -371,9 +371,12 @@ impl<S: Service> Suspicion<'_, S> {
     }
 }
 
-/// Whether the batch of this slot in `view` contains requests. A chosen batch that is missing is
-/// assumed to.
-fn holds_requests(slot: &Slot, view: View) -> bool {
+/// Whether the batch of this slot in `view` contains requests, and passes over no late one. A
+/// chosen batch that is missing is assumed to.
+fn fills_pipeline(slot: &Slot, view: View) -> bool {
+    if slot.proposed.is_some_and(|(_, waited)| waited.is_none()) {
+        return false;
+    }
     let known = slot.accepted.iter().chain(&slot.proposal);
     let mut known = known.filter(|known| known.view == view);
     match known.next() {

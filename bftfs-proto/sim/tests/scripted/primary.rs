@@ -105,8 +105,9 @@ fn control_a_request_is_proposed_once() {
 }
 
 /// A mount sends 64 requests. The primary orders one every 350 ms, the oldest last, and so many
-/// empty batches after each. Returns how long the oldest waits.
-fn drip(padding: usize) -> u64 {
+/// batches after each, which are empty or have a request of its `own`. Returns how long the oldest
+/// waits.
+fn drip(padding: usize, own: bool) -> u64 {
     let net = &mut Net::new(4);
     let mount = net.mount(1);
     net.run(3 * SECOND);
@@ -121,15 +122,28 @@ fn drip(padding: usize) -> u64 {
             break;
         }
         liar.order(net, &BACKUPS, &[request]);
-        (0..padding).for_each(|_| liar.order(net, &BACKUPS, &[]));
+        let filler = net.request_of(0, Body::Open(1, 1));
+        let fillers = if own { vec![&filler] } else { Vec::new() };
+        (0..padding).for_each(|_| liar.order(net, &BACKUPS, &fillers));
+        liar.say(net, &BACKUPS, &Message::Data(Data::Request(filler)));
     }
     net.wait(oldest).expect("it is ordered").unwrap();
     net.nanos - began
 }
 
 #[test]
+fn empty_batches_do_not_excuse_a_slow_primary() {
+    assert!(drip(8, false) < 5 * SECOND);
+}
+
+#[test]
+fn requests_of_its_own_do_not_excuse_a_slow_primary() {
+    assert!(drip(8, true) < 5 * SECOND);
+}
+
+#[test]
 fn control_a_slow_primary_is_replaced() {
-    assert!(drip(0) < 5 * SECOND);
+    assert!(drip(0, false) < 5 * SECOND);
 }
 
 /// The primary orders each request at once and answers none. If it `misleads`, one backup after the
