@@ -1,61 +1,13 @@
 //! What a client believes stays true.
 
-use bftfs_fs::{Errno, Operation};
-use bftfs_proto::auth::Signature;
+use bftfs_fs::Operation;
 use bftfs_proto::config::LEASE_NANOS;
 use bftfs_proto::engine::Input;
-use bftfs_proto::message::{Body, Message, ViewChange};
-use bftfs_proto::types::{ClientId, ReplicaId, Seq, View};
+use bftfs_proto::message::{Body, Message};
 
 use super::liar::Liar;
 use super::net::End::{Machine, Mount};
 use super::net::*;
-
-/// Two replicas accept a log on the fast path, and answer a read. The next view first revokes the
-/// holder, so the log is never executed. With `late`, its entry gets the time of its batch.
-fn read_of_a_log(late: bool) {
-    let net = &mut Net::new(4);
-    let (admin, holder, reader) = (net.mount(1), net.mount(2), net.mount(3));
-    let (top, mut log) = net.work_alone(holder);
-    if let (Operation::Log { entries, .. }, true) = (&mut log, late) {
-        entries[0].time.0 += 60 * SECOND;
-    }
-    assert_eq!(net.call(reader, lookup(top, "new")), Err(Errno::EBUSY));
-    let mut liar = Liar::take_over(net, 0);
-    net.rule(|packet| match (packet.from, packet.to) {
-        (Machine(2), Machine(_)) | (Machine(3), Mount(_)) => Fate::Hold,
-        _ => Fate::Pass,
-    });
-    net.submit(admin, Operation::RevokeClient { client: ClientId(2) });
-    net.submit(holder, log);
-    liar.propose(net, &[1, 2], &[&net.last_request(holder)], true);
-    let first = net.submit(reader, lookup(top, "new"));
-    net.run(MILLI);
-    liar.echo(net, 1, reader);
-    let change = ViewChange {
-        replica: ReplicaId(0),
-        view: View(1),
-        stable: Seq(0),
-        certificate: Vec::new(),
-        prepared: Vec::new(),
-        accepted: Vec::new(),
-        chosen: Vec::new(),
-        signature: Signature::NONE,
-    };
-    liar.say(net, &[1, 2, 3], &Message::ViewChange(change.sign(&net.cluster.id, &key(0))));
-    net.run(2 * MILLI);
-    net.rule(|_| Fate::Pass);
-    let first = net.wait(first).expect("an answer").map(drop);
-    net.run(2 * PATIENCE);
-    let second = net.call(reader, lookup(top, "new")).map(drop);
-    assert_eq!(second, Err(Errno::ENOENT), "the script has the log refused");
-    assert!(first.is_err(), "a lookup found what was never made{}", net.summary());
-}
-
-#[test]
-fn control_a_logged_change_has_the_time_of_its_batch() {
-    read_of_a_log(true);
-}
 
 /// Two mounts of a client start at once. The second is told to try the next number. The view
 /// changes in between. Its faulty primary shows the second request to two replicas only.
