@@ -6,6 +6,8 @@
 mod admin;
 mod answers;
 mod decisions;
+#[cfg(feature = "faults")]
+mod faults;
 mod keys;
 mod levels;
 mod liar;

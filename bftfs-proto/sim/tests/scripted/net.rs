@@ -16,7 +16,7 @@ use bftfs_proto::engine::{Input, Output, Record, To};
 use bftfs_proto::frame::{Verified, verify};
 use bftfs_proto::level::{LEVEL_MIN, cluster_id, first_level};
 use bftfs_proto::message::{Body, Data, Message, Request, StateRoot};
-use bftfs_proto::replica::{Loaded, Replica, Setup};
+use bftfs_proto::replica::{Fault, Loaded, Replica, Setup};
 use bftfs_proto::types::{ClientId, Mono, Now, Principal, ReplicaId, Wall};
 use bftfs_state::Source;
 use bftfs_state_memory::Memory;
@@ -59,7 +59,7 @@ pub(crate) struct Host {
     pub(crate) replica: Replica<FileSystem>,
     /// The members that its links know.
     known: Cluster,
-    blocks: Arc<Memory>,
+    pub(crate) blocks: Arc<Memory>,
     records: Vec<Record>,
     stored: Option<StateRoot>,
     /// If there is none, it reports only what the script has it report.
@@ -86,6 +86,8 @@ pub(crate) struct Net {
     service: FileSystem,
     /// The level that machines report which start from now on. At first, that of the cluster.
     pub(crate) level: u32,
+    /// What machines and mounts do wrong that start from now on. Needs the feature `faults`.
+    pub(crate) fault: Option<Fault>,
     pub(crate) hosts: Vec<Host>,
     pub(crate) users: Vec<User>,
     under_way: BTreeMap<(u64, u64), Packet>,
@@ -138,6 +140,7 @@ impl Net {
             nanos: SECOND,
             cluster: Cluster::new(id, replicas, clients),
             level: first_level(&id),
+            fault: None,
             service: FileSystem { founders, administrators, ..FileSystem::new(1 << 40, 1 << 30) },
             hosts: Vec::new(),
             users: Vec::new(),
@@ -185,7 +188,14 @@ impl Net {
         let loaded = stored.map(|root| Loaded::open(root, &source).expect("as stored"));
         let setup = Setup { cluster: known.clone(), me: id, signer: signer.clone(), source };
         let (service, now) = (self.service.clone(), self.now());
-        let replica = Replica::recover(setup, service, now, loaded, records.clone()).unwrap();
+        let replica = match self.fault {
+            #[cfg(feature = "faults")]
+            Some(fault) => {
+                Replica::recover_breaking(fault, setup, service, now, loaded, records.clone())
+            }
+            _ => Replica::recover(setup, service, now, loaded, records.clone()),
+        };
+        let replica = replica.unwrap();
         let reporter = Reporter::new(id, known.id, signer.clone());
         let policy = ReplicaPolicy::new(id, known.id, signer.clone(), self.level, None);
         let (policy, runs, transfers) = (Some(policy.with_patience(PATIENCE)), true, 0);
@@ -213,6 +223,10 @@ impl Net {
     pub(crate) fn mount_with(&mut self, client: u32, signer: Signer, caches: bool) -> usize {
         let (id, known, at) = (ClientId(client), self.cluster.clone(), self.users.len());
         let mut client = Client::new(known.clone(), id, signer, 1000 * at as u64, self.now());
+        #[cfg(feature = "faults")]
+        {
+            client = client.breaking(self.fault);
+        }
         if caches {
             client = client.with_cache(Arc::new(self.service.clone()), 1 << 20);
         }
