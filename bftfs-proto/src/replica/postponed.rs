@@ -42,6 +42,7 @@ impl<S: Service> Replica<S> {
         let many = postponed.prepares.len().max(postponed.commits.len()) >= POSTPONED_VOTES;
         let awaited = seq.0.is_multiple_of(self.cluster.checkpoint_interval)
             || self.undecided.owes(seq)
+            || self.undecided.changes_keys()
             || !self.peers.out_of_view().is_empty();
         if many || awaited {
             self.send_votes();

@@ -127,6 +127,10 @@ impl<S: Service> Replica<S> {
         let executed =
             Tentative { seq, digest, batch, before, changes, new_keys, history, fast, fresh, owed };
         self.undecided.batches.push_back(executed);
+        if self.undecided.changes_keys() {
+            // The primary waits for the decision.
+            self.postponed.hurry(self.now.mono);
+        }
         if self.faults.signs_undecided() && self.awaits_checkpoint() {
             self.sign_undecided();
         }

@@ -204,3 +204,18 @@ fn an_administrator_who_changes_its_own_key_is_answered() {
     let own = net.mount(2);
     assert_eq!(net.call(own, new_key(202, Some(plain()))), Ok(Response::Done));
 }
+
+/// The primary proposes nothing until each key is decided.
+#[test]
+fn many_new_keys_in_a_row_depose_no_primary() {
+    let net = &mut Net::at_level(4, 2);
+    let admin = net.mount(1);
+    net.run(2 * SECOND);
+    let began = net.nanos;
+    for number in 200..264 {
+        net.call(admin, new_key(number, Some(plain()))).unwrap();
+    }
+    let suspicions = net.hosts.iter().map(|host| host.replica.status().suspicions.len());
+    assert_eq!(suspicions.sum::<usize>(), 0, "{}", net.summary());
+    assert!(net.nanos - began < 64 * 5 * MILLI, "{}", net.nanos - began);
+}
