@@ -1,6 +1,7 @@
 //! Admission of requests, from their clients or from other replicas (OSDI'99 section 4.1).
 
 use alloc::collections::BTreeMap;
+use alloc::vec::Vec;
 
 use bftfs_state::Digest;
 
@@ -119,7 +120,24 @@ impl<S: Service> Replica<S> {
     pub(super) fn set_client_key(&mut self, client: ClientId, key: PublicKey) {
         if self.cluster.clients.insert(client, key).is_some_and(|former| former != key) {
             self.void_former_requests(client);
+            self.revive_requests(client);
         }
+    }
+
+    /// Waits again for the requests that became void with a key which the client has got back. They
+    /// are still held, so their repetitions would be dropped.
+    fn revive_requests(&mut self, client: ClientId) {
+        let is_valid = |(digest, request): &(&Digest, &Request)| {
+            request.client == client
+                && self.pool.get(digest).is_some_and(HeldRequest::is_executed)
+                && matches!(self.state.request_state(request), RequestState::Fresh)
+                && self.signatures.is_signed(&self.cluster, digest, request)
+        };
+        let valid: Vec<Digest> = self.pool.requests().filter(is_valid).map(|(of, _)| *of).collect();
+        // Otherwise they would have two places in their queue.
+        self.pool.compact_queues();
+        valid.iter().for_each(|digest| self.pool.wait_again(digest));
+        self.pipeline.propose_next = true;
     }
 
     /// Stops waiting for the requests that a client made under another key than it has now. No

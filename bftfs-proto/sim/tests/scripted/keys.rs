@@ -219,3 +219,44 @@ fn many_new_keys_in_a_row_depose_no_primary() {
     assert_eq!(suspicions.sum::<usize>(), 0, "{}", net.summary());
     assert!(net.nanos - began < 64 * 5 * MILLI, "{}", net.nanos - began);
 }
+
+/// An administrator gives the wrong client a new key, and takes that back. The client repeats the
+/// request to open its session that it had under way.
+#[test]
+fn a_request_is_served_when_its_key_comes_back() {
+    for level in [1, 2] {
+        let net = &mut Net::at_level(4, level);
+        let admin = net.mount(1);
+        // As the node does. From level 2 on, the core knows it from the operation.
+        let tell = |net: &mut Net, number| {
+            for at in (0..4).filter(|_| level == 1) {
+                net.step(at, Input::Client(ClientId(2), key(number).public()));
+            }
+        };
+        // The primary has the request when its pipeline is full.
+        net.rule(|packet| match packet.message {
+            Message::Prepare(_) => Fate::Hold,
+            _ => Fate::Pass,
+        });
+        let wrong = net.submit(admin, new_key(202, Some(plain())));
+        for _ in 0..PIPELINE_BATCHES {
+            net.run(MILLI);
+            net.submit(admin, Operation::Null);
+        }
+        let mount = net.mount(2);
+        tell(net, 202);
+        cut_off(net, mount);
+        net.wait(wrong).expect("an answer").unwrap();
+        net.run(SECOND);
+        net.call(admin, new_key(102, Some(plain()))).unwrap();
+        net.run(50 * MILLI);
+        tell(net, 102);
+        net.rule(|_| Fate::Pass);
+        net.call(mount, mkdir(ROOT, "a")).unwrap();
+        let repeats = |packet: &Packet| match &packet.message {
+            Message::PrePrepare(of) => of.batch.requests.windows(2).any(|two| two[0] == two[1]),
+            _ => false,
+        };
+        assert!(!net.sent.iter().any(repeats), "a batch has it twice");
+    }
+}
