@@ -51,6 +51,7 @@ impl<S: Service> Replica<S> {
             }
             return Err(reject);
         }
+        self.suspicion().note_full_before(seq);
         let proposed = (self.now.mono, self.suspicion().on_proposal(&batch.requests));
         let counts_as_vote = self.faults.counts_proposals();
         let fast = fast && self.fast_path.may_follow();

@@ -1,6 +1,7 @@
 //! How fast a primary serves, as one backup measures it.
 
-use crate::types::Mono;
+use crate::config::PIPELINE_BATCHES;
+use crate::types::{Mono, Seq};
 
 /// The number of batches after which the mean counts.
 const MEASURED_MIN: u64 = 16;
@@ -13,6 +14,9 @@ const SLOW_FACTOR: u64 = 4;
 const OUTLIER_FACTOR: u64 = 4;
 /// Requests are executed fast if they take less than this fraction of the view timeout in the mean.
 const FAST_PART: u64 = 8;
+/// The places in the pipeline.
+const PLACES: usize = 4;
+const _: () = assert!(PLACES as u64 == PIPELINE_BATCHES);
 
 /// How well the primary of a view has served so far, as measured by one backup.
 #[derive(Clone, Copy, Debug, Default)]
@@ -31,9 +35,16 @@ pub(super) struct PrimaryStats {
     /// Until when its pipeline was full, as far as this replica knows. The primary had to wait
     /// itself.
     pub(super) full_until: Mono,
+    /// When the last batches were executed here.
+    executed_at: [Mono; PLACES],
 }
 
 impl PrimaryStats {
+    /// When the last batch was executed that had the same place in the pipeline as this one.
+    pub(super) fn place_free_at(&mut self, seq: Seq) -> &mut Mono {
+        &mut self.executed_at[usize::try_from(seq.0 % PIPELINE_BATCHES).expect("it is small")]
+    }
+
     /// Adds a measurement. The wait does not count of a batch that passes over a late request, and
     /// the `rest` is not known of one that was executed early.
     pub(super) fn measure(&mut self, waited: Option<u64>, rest: Option<u64>) {

@@ -339,6 +339,17 @@ impl<S: Service> Suspicion<'_, S> {
         self.suspicions.stats.full_until.max(self.at.since)
     }
 
+    /// The primary proposes `seq`, and could not before it had executed the first of a pipeline of
+    /// batches below it. A backup may never see these in flight together: the last one is still on
+    /// its way when it executes the first.
+    pub(super) fn note_full_before(&mut self, seq: Seq) {
+        let below = seq.0.checked_sub(PIPELINE_BATCHES + 1);
+        if below.is_some_and(|below| self.is_full_after(Seq(below))) {
+            let stats = &mut self.suspicions.stats;
+            stats.full_until = stats.full_until.max(*stats.place_free_at(seq));
+        }
+    }
+
     /// Whether the primary had to wait after executing `executed`, because its pipeline was full or
     /// the window ended. Empty batches do not fill the pipeline.
     fn is_full_after(&self, executed: Seq) -> bool {
@@ -353,6 +364,7 @@ impl<S: Service> Suspicion<'_, S> {
     #[must_use]
     pub(super) fn measure_primary(&mut self, seq: Seq) -> bool {
         let view = self.view;
+        *self.suspicions.stats.place_free_at(seq) = self.at.now;
         if self.is_full_after(Seq(seq.0 - 1)) {
             self.suspicions.stats.full_until = self.at.now;
         }

@@ -11,6 +11,7 @@ mod faults;
 mod keys;
 mod levels;
 mod liar;
+mod load;
 mod members;
 mod net;
 mod primary;
