@@ -64,11 +64,15 @@ pub(crate) fn key_before(tree: &Tree, operation: &Operation) -> Option<ClientKey
     has_level(tree, 2).then(|| (id, client(tree, id).and_then(|client| client.key)))
 }
 
-/// The client with its present key, if it had another one, whether or not it has access. The first
-/// key in its record counts as new: replicas may differ about what the cluster file says.
+/// The client with its present key, if it had another one, whether or not it has access.
+///
+/// Replicas may differ about what the cluster file says, so the first key in a record may be the
+/// one that its mounts are using. It counts as new only for an administrator: a late request under
+/// the former key would be an approval.
 pub(crate) fn new_key(tree: &Tree, (id, before): ClientKey) -> Option<ClientKey> {
-    let key = client(tree, id)?.key;
-    (key != before).then_some((id, key))
+    let client = client(tree, id)?;
+    let is_new = client.key != before && (before.is_some() || client.is_admin());
+    is_new.then_some((id, client.key))
 }
 
 /// Decodes a record and notes its version.

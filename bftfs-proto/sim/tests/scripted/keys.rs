@@ -20,6 +20,11 @@ fn plain() -> Rule {
     Rule::default()
 }
 
+/// Writes the key that client 2 has in the cluster file into its record.
+fn record_key(net: &mut Net, admin: usize) {
+    net.call(admin, new_key(102, Some(plain()))).unwrap();
+}
+
 /// A request of client 2 to open a session, under its first key.
 fn opening(net: &Net, number: u64) -> Request {
     let request = Request::new(ClientId(2), Body::Open(number, number), ReplicaId(0));
@@ -40,6 +45,7 @@ fn cut_off(net: &mut Net, mount: usize) {
 fn after_the_highest_number(level: u32) {
     let net = &mut Net::at_level(4, level);
     let (admin, thief) = (net.mount(1), net.mount(2));
+    record_key(net, admin);
     send_to_all(net, thief, &opening(net, u64::MAX));
     net.run(SECOND);
     assert_eq!(net.hosts[0].replica.sessions_opened(), if level == 1 { 3 } else { 2 });
@@ -102,6 +108,7 @@ fn a_request_under_a_former_key_is_no_approval() {
 fn requests_in_flight_under_a_former_key_are_ordered_and_open_no_session() {
     let net = &mut Net::at_level(4, 2);
     let (admin, thief) = (net.mount(1), net.mount(2));
+    record_key(net, admin);
     let mut liar = Liar::take_over(net, 0);
     let openings: Vec<_> = (1..PIPELINE_BATCHES).map(|k| opening(net, 10 + k)).collect();
     openings.iter().for_each(|opening| send_to_all(net, thief, opening));
@@ -119,6 +126,7 @@ fn requests_in_flight_under_a_former_key_are_ordered_and_open_no_session() {
 fn a_thief_who_keeps_asking_gets_no_session_after_the_new_key() {
     let net = &mut Net::at_level(4, 2);
     let (admin, thief) = (net.mount(1), net.mount(2));
+    record_key(net, admin);
     let changed = net.submit(admin, new_key(202, Some(plain())));
     for number in 10..50 {
         send_to_all(net, thief, &opening(net, number));
@@ -135,6 +143,7 @@ fn a_new_key_of_a_busy_client_deposes_no_primary() {
     for level in [1, 2] {
         let net = &mut Net::at_level(4, level);
         let (admin, busy) = (net.mount(1), net.mount(2));
+        record_key(net, admin);
         net.rule(move |packet| match (packet.to, &packet.message) {
             (Machine(0), Message::Data(Data::Request(_))) => Fate::Lose,
             (Machine(0), _) if packet.from == Mount(busy) => Fate::Lose,
@@ -169,7 +178,7 @@ fn a_new_key_of_a_busy_client_deposes_no_primary() {
 fn log_after(changes: &[Operation]) -> (bool, bool) {
     let net = &mut Net::at_level(4, 2);
     let admin = net.mount(1);
-    net.call(admin, new_key(102, Some(plain()))).unwrap();
+    record_key(net, admin);
     let holder = net.mount(2);
     let (top, log) = net.work_alone(holder);
     let session = net.users[holder].client.session();
@@ -194,6 +203,17 @@ fn a_key_that_changes_while_its_client_is_revoked_is_new() {
 }
 
 #[test]
+fn a_holder_loses_nothing_when_the_key_of_the_cluster_file_is_recorded() {
+    let net = &mut Net::at_level(4, 2);
+    let (admin, holder) = (net.mount(1), net.mount(2));
+    let (top, log) = net.work_alone(holder);
+    record_key(net, admin);
+    net.submit(holder, log);
+    net.run(SECOND);
+    net.call(admin, lookup(top, "new")).unwrap();
+}
+
+#[test]
 fn control_another_rule_with_the_same_key_closes_no_session() {
     assert_eq!(log_after(&[new_key(102, Some(Rule { admin: true, ..plain() }))]), (true, true));
 }
@@ -201,8 +221,8 @@ fn control_another_rule_with_the_same_key_closes_no_session() {
 #[test]
 fn an_administrator_who_changes_its_own_key_is_answered() {
     let net = &mut Net::at_level(4, 2);
-    let own = net.mount(2);
-    assert_eq!(net.call(own, new_key(202, Some(plain()))), Ok(Response::Done));
+    let (own, rule) = (net.mount(2), Rule { admin: true, ..plain() });
+    assert_eq!(net.call(own, new_key(202, Some(rule))), Ok(Response::Done));
 }
 
 /// The primary proposes nothing until each key is decided.
@@ -227,6 +247,7 @@ fn a_request_is_served_when_its_key_comes_back() {
     for level in [1, 2] {
         let net = &mut Net::at_level(4, level);
         let admin = net.mount(1);
+        record_key(net, admin);
         // As the node does. From level 2 on, the core knows it from the operation.
         let tell = |net: &mut Net, number| {
             for at in (0..4).filter(|_| level == 1) {
