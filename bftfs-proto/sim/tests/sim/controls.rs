@@ -34,7 +34,7 @@ const CONTROLS: &[Control] = &[
     Control(Fault::ForgetPromise, None, None, 7, "I8"),
     Control(Fault::HideStable, None, None, 3, "I13"),
     Control(Fault::AnyCertificate, Some(Role::BadCheckpoint), None, 2, "I7"),
-    Control(Fault::AnyBlock, Some(Role::PoisonTransfer), None, 523, "I7"),
+    Control(Fault::AnyBlock, Some(Role::PoisonTransfer), None, 694, "I7"),
     Control(Fault::AnswerOnce, None, None, 1, "I13"),
     Control(Fault::AnswerUnsynced, None, None, 25, "I13"),
     Control(Fault::ProposeUnsigned, None, Some(2), 1, "I13"),
