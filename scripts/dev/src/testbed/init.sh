@@ -5,6 +5,10 @@ hostname "$1"
 cd "$2"
 for place in etc mnt var/lib var/log; do
     mkdir -p "own/$place" "work/$place"
+    # A whiteout hides what bftfs has left on this machine, such as rescued files.
+    for left in "/$place"/bftfs*; do
+        [ ! -e "$left" ] || [ -e "own$left" ] || mknod "own$left" c 0 0
+    done
     mount -t overlay -o "lowerdir=/$place,upperdir=own/$place,workdir=work/$place" "$1" "/$place"
 done
 printf '%s\n' "$3" >/etc/hosts
