@@ -10,6 +10,7 @@
 
 pub mod cast;
 pub mod clock;
+mod dice;
 pub mod disk;
 pub mod faults;
 pub mod invariants;

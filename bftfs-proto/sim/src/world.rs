@@ -34,10 +34,10 @@ use bftfs_proto::engine::{Input, To};
 use bftfs_proto::message::Message;
 use bftfs_proto::replica::Replica;
 use bftfs_proto::types::{ClientId, Mono, Now, Principal, ReplicaId, Seq};
-use fastrand::Rng;
 
 use crate::cast::{Cast, Choices};
 use crate::clock::MILLI;
+use crate::dice::{Concern, Dice};
 use crate::faults::FaultPlan;
 use crate::invariants::{History, Violation};
 use crate::network::Network;
@@ -75,7 +75,7 @@ struct Mount(u32);
 /// One run.
 #[derive(Debug)]
 pub struct World<W: Workload> {
-    rng: Rng,
+    dice: Dice,
     plan: FaultPlan,
     cast: Cast,
     rough: bool,
@@ -237,7 +237,7 @@ impl<W: Workload> World<W> {
             self.after(self.plan.partition_mean, Event::Partition);
         }
         if self.plan.power_cuts && self.plan.crash_mean > 0 {
-            let at = self.rng.u64(0..FAULTS_NANOS);
+            let at = self.dice.of(Concern::PowerCut).u64(0..FAULTS_NANOS);
             self.after(at, Event::PowerCut);
         }
         for id in self.clients.keys().copied().collect::<Vec<_>>() {
@@ -350,6 +350,7 @@ impl<W: Workload> World<W> {
             Event::Synced(id, life) | Event::Stored(id, life) if self.stops_for_room(id, life) => {}
             Event::Synced(id, life) => return self.on_synced(id, life),
             Event::Stored(id, life) => return self.on_stored(id, life),
+            Event::Doom(id) => self.doom(id),
             Event::Crash(id) if self.plan.stops => {
                 self.after(STOP_NANOS, Event::Stop(id));
                 return self.input(id, Input::Stop);
@@ -394,7 +395,7 @@ impl<W: Workload> World<W> {
         };
         let starved = self.choices.starved && self.rough;
         let node = self.nodes.get_mut(id.0 as usize).filter(|_| starved)?;
-        node.waits_to_run(self.now, &mut self.rng)
+        node.waits_to_run(self.now, self.dice.of(Concern::Cpu(*id)))
     }
 
     /// Returns when to try again if the event is a message to a replica that receives nothing,
@@ -408,16 +409,17 @@ impl<W: Workload> World<W> {
     fn partition(&mut self) {
         if self.rough {
             let replicas = self.nodes.len();
-            if self.rng.bool() {
-                self.network.partition(&mut self.rng, replicas);
+            let rng = &mut self.dice.at(Concern::Partitions, self.now);
+            let lasts = rng.u64(0..=self.plan.partition_mean);
+            if rng.bool() {
+                self.network.partition(rng, replicas);
             } else {
-                self.network.scatter(&mut self.rng, replicas);
+                self.network.scatter(rng, replicas);
             }
-            if self.rng.u8(0..3) == 0 {
-                let client = ClientId(self.rng.u32(1..=self.plan.clients));
-                self.network.strand(&mut self.rng, client, replicas);
+            if rng.u8(0..3) == 0 {
+                let client = ClientId(rng.u32(1..=self.plan.clients));
+                self.network.strand(rng, client, replicas);
             }
-            let lasts = self.rng.u64(0..=self.plan.partition_mean);
             self.after(lasts, Event::Heal);
             self.after(lasts + self.plan.partition_mean, Event::Partition);
         }
@@ -440,7 +442,8 @@ impl<W: Workload> World<W> {
 
     fn put_on_link(&mut self, from: Principal, to: Principal, later: u64, frame: &[u8]) {
         self.bytes_handled += frame.len() as u64;
-        for delay in self.network.fate(&mut self.rng, &self.plan, from, to) {
+        let rng = self.dice.of(Concern::Link(from, to));
+        for delay in self.network.fate(rng, &self.plan, from, to) {
             self.after(later + delay, Event::Frame { from, to, bytes: frame.to_vec() });
         }
     }

@@ -11,6 +11,7 @@ use bftfs_proto::types::{ClientId, Mono, Now, Principal, ReplicaId, Wall};
 use bytes::Bytes;
 
 use crate::clock::{EPOCH, MILLI};
+use crate::dice::Concern;
 use crate::invariants::Violation;
 use crate::workload::Workload;
 
@@ -230,14 +231,15 @@ impl<W: Workload> World<W> {
     /// A new operation, or one of the last reads of the mount again.
     fn next_operation(&mut self, id: Mount, ticket: u64) -> (Bytes, How) {
         let reads = self.reads.entry(id).or_default();
+        let rng = self.dice.of(Concern::Work(id.0));
         if self.caches
-            && self.rng.u8(0..4) > 0
-            && let Some(earlier) = self.rng.choice(reads.iter())
+            && rng.u8(0..4) > 0
+            && let Some(earlier) = rng.choice(reads.iter())
             && let Some(operation) = self.workload.repeat(ticket, *earlier)
         {
             return (operation, How::Read);
         }
-        let (operation, how) = self.workload.next_operation(&mut self.rng, ticket);
+        let (operation, how) = self.workload.next_operation(rng, ticket);
         if how == How::Read {
             reads.push_front(ticket);
             reads.truncate(REPEATED_READS);

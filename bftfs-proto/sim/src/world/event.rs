@@ -19,6 +19,8 @@ pub(super) enum Event {
     ClientTimer(Mount),
     Synced(ReplicaId, u64),
     Stored(ReplicaId, u64),
+    /// The plan has a replica crash, if it is up.
+    Doom(ReplicaId),
     Crash(ReplicaId),
     /// The first replica notices that the second one does not answer.
     Silence(ReplicaId, ReplicaId),

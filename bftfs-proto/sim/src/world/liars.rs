@@ -7,6 +7,7 @@ use bftfs_proto::types::{Principal, ReplicaId};
 
 use crate::cast::Cast;
 use crate::clock::MILLI;
+use crate::dice::Concern;
 use crate::faults::FaultPlan;
 use crate::invariants::Violation;
 use crate::workload::Workload;
@@ -22,7 +23,7 @@ impl<W: Workload> World<W> {
     pub(super) fn cast_liars(&mut self) {
         match self.first_victim {
             Some(id) => {
-                let at = self.rng.u64(0..FAULTS_NANOS / 4);
+                let at = self.dice.of(Concern::Liars).u64(0..FAULTS_NANOS / 4);
                 self.after(at, Event::LoseDisk(id));
             }
             None => self.start_liars(),
@@ -55,7 +56,7 @@ impl<W: Workload> World<W> {
     fn start_liars(&mut self) {
         for (id, roles) in self.cast.liars.clone() {
             for _ in roles.iter().skip(1) {
-                let at = self.rng.u64(0..FAULTS_NANOS);
+                let at = self.dice.of(Concern::Liars).u64(0..FAULTS_NANOS);
                 self.after(at, Event::Turn(id));
             }
             self.take_role(id);
@@ -98,7 +99,8 @@ impl<W: Workload> World<W> {
 
     pub(super) fn play(&mut self, id: ReplicaId, role: Role) {
         let cluster = self.cluster.clone();
-        let liar = Adversary::new(role, cluster, id, self.signer_of(id), self.rng.u64(..));
+        let seed = self.dice.of(Concern::Liars).u64(..);
+        let liar = Adversary::new(role, cluster, id, self.signer_of(id), seed);
         let liar = liar.with(self.machines.archive.clone());
         self.node_mut(id).disk_mut().keeps_old_blocks = role == Role::Drip;
         self.liars.insert(id, liar);

@@ -17,6 +17,7 @@ use bftfs_proto::types::{ClientId, Principal, ReplicaId};
 
 use crate::cast::{Cast, Choices};
 use crate::clock::{MILLI, SimClock};
+use crate::dice::Concern;
 use crate::faults::FaultPlan;
 use crate::invariants::Violation;
 use crate::workload::Workload;
@@ -166,11 +167,12 @@ impl<W: Workload> World<W> {
         // Somebody has to order the changes.
         let client = (self.plan.clients > 1).then_some(Principal::Client(ClientId(1)));
         let others = self.cluster.f().saturating_sub(self.cast.liars.len());
-        let replica = self.rng.choice(self.correct().collect::<Vec<_>>());
+        let correct: Vec<ReplicaId> = self.correct().collect();
+        let replica = self.dice.of(Concern::Operator).choice(correct);
         let replica = replica.filter(|_| others > 1).map(Principal::Replica);
         for who in replica.into_iter().chain(client) {
-            let from = self.rng.u64(0..FAULTS_NANOS / 4);
-            let until = self.rng.u64(FAULTS_NANOS / 2..FAULTS_NANOS);
+            let from = self.dice.of(Concern::Operator).u64(0..FAULTS_NANOS / 4);
+            let until = self.dice.of(Concern::Operator).u64(FAULTS_NANOS / 2..FAULTS_NANOS);
             self.machines.asleep.insert(who, from..until);
         }
     }
@@ -187,7 +189,7 @@ impl<W: Workload> World<W> {
         let n = self.cluster.n();
         let (last, next) = (id_of(n - 1), id_of(n));
         let liars = self.present_liars().filter(|id| *id != last).count();
-        match self.rng.u8(0..5) {
+        match self.dice.of(Concern::Operator).u8(0..5) {
             0 | 1 if n < *SIZES.end() => {
                 let new = machine_signer(next, self.cluster.members.generation + 1);
                 Some((next, (None, Some(new.public()))))
@@ -273,7 +275,7 @@ impl<W: Workload> World<W> {
             self.cast.liars.remove(&id);
         }
         if self.nodes.len() == id.0 as usize {
-            let clock = SimClock::tame(&mut self.rng, self.plan.skew);
+            let clock = SimClock::tame(self.dice.of(Concern::Operator), self.plan.skew);
             let node = new_node(id, signer, file, clock, &self.workload, self.choices.fault);
             self.nodes.push(node);
         } else {
@@ -303,7 +305,7 @@ impl<W: Workload> World<W> {
             return;
         }
         let correct: Vec<ReplicaId> = self.correct().collect();
-        if let Some(id) = self.rng.choice(correct) {
+        if let Some(id) = self.dice.of(Concern::Operator).choice(correct) {
             self.turn(id, roles);
             let liars = self.present_liars().count();
             self.history.begin_epoch(&self.cluster, liars);

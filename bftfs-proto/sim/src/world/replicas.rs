@@ -11,6 +11,7 @@ use bftfs_proto::service::Service;
 use bftfs_proto::types::{Principal, ReplicaId, Seq, View};
 
 use crate::clock::{MILLI, SimClock};
+use crate::dice::Concern;
 use crate::faults::{Faulty, Sabotage};
 use crate::invariants::Violation;
 use crate::rogue::is_rogue;
@@ -39,16 +40,16 @@ impl<W: Workload> World<W> {
         }
         self.counts.crashes += 1;
         let cluster = self.cluster.id;
-        let torn = self.rng.u64(..);
+        let mut rng = self.dice.at(Concern::Outage(id), self.now);
+        let torn = rng.u64(..);
         let forgets = self.plan.sabotage == Some(Sabotage::Amnesia)
             || self.cast.faulty.get(&id) == Some(&Faulty::Memory);
         self.node_mut(id).crash(&cluster, torn, forgets);
         if self.cast.faulty.get(&id) == Some(&Faulty::Unsynced) {
             self.node_mut(id).disk_mut().lose_unsynced();
         }
-        let down = self.rng.u64(0..=self.plan.down_max);
+        let down = rng.u64(0..=self.plan.down_max);
         self.after(down, Event::Restart(id));
-        self.schedule_crash(id);
         self.schedule_silence(id);
     }
 
@@ -65,8 +66,16 @@ impl<W: Workload> World<W> {
 
     pub(super) fn schedule_crash(&mut self, id: ReplicaId) {
         if self.plan.crash_mean > 0 {
-            let at = self.rng.u64(0..=2 * self.plan.crash_mean * self.plan.replicas as u64);
-            self.after(at, Event::Crash(id));
+            let most = 2 * self.plan.crash_mean * self.plan.replicas as u64;
+            let at = self.dice.of(Concern::Crashes(id)).u64(0..=most);
+            self.after(at, Event::Doom(id));
+        }
+    }
+
+    pub(super) fn doom(&mut self, id: ReplicaId) {
+        if self.rough {
+            self.after(0, Event::Crash(id));
+            self.schedule_crash(id);
         }
     }
 
@@ -315,7 +324,7 @@ impl<W: Workload> World<W> {
             }
         }
         if self.node_mut(id).sync() {
-            let takes = self.plan.sync_time(&mut self.rng);
+            let takes = self.plan.sync_time(self.dice.of(Concern::Disk(id)));
             self.after(takes, Event::Synced(id, life));
         }
         let early = self.plan.sabotage == Some(Sabotage::EarlySend);
@@ -334,7 +343,7 @@ impl<W: Workload> World<W> {
                 }
                 Release::Checkpoint(snapshots) => {
                     self.node_mut(id).store(*snapshots);
-                    let takes = self.plan.store_time(&mut self.rng);
+                    let takes = self.plan.store_time(self.dice.of(Concern::Disk(id)));
                     self.after(takes, Event::Stored(id, life));
                 }
                 Release::Truncate(seq) => self.node_mut(id).truncate(seq),

@@ -7,6 +7,7 @@ use bftfs_proto::replica::Replica;
 use bftfs_proto::types::ReplicaId;
 
 use crate::clock::MILLI;
+use crate::dice::Concern;
 use crate::invariants::Violation;
 use crate::workload::Workload;
 
@@ -34,7 +35,8 @@ pub(super) struct Scheme {
 impl<W: Workload> World<W> {
     /// Active in half of the runs with Byzantine replicas.
     pub(super) fn begin_scheme(&mut self) {
-        self.scheme.sides_with_liars = !self.cast.liars.is_empty() && self.rng.bool();
+        self.scheme.sides_with_liars =
+            !self.cast.liars.is_empty() && self.dice.of(Concern::Scheme).bool();
         if self.plot.is_on() {
             self.after(0, Event::Plot);
         } else if self.scheme.sides_with_liars {
@@ -53,9 +55,9 @@ impl<W: Workload> World<W> {
         match self.scheme.victim {
             None => {
                 let mut correct: Vec<ReplicaId> = self.correct().collect();
-                self.rng.shuffle(&mut correct);
+                self.dice.of(Concern::Scheme).shuffle(&mut correct);
                 if let [id, other, ..] = correct[..]
-                    && self.rng.bool()
+                    && self.dice.of(Concern::Scheme).bool()
                 {
                     self.network.part(id, other);
                     self.scheme.victim = Some((id, self.now + MUTE_NANOS, true));
@@ -70,7 +72,7 @@ impl<W: Workload> World<W> {
             }
             Some((id, _, false)) if self.node(id).replica().is_some_and(Replica::is_undecided) => {
                 self.network.isolate(id, replicas);
-                let until = self.now + self.rng.u64(0..CUT_NANOS);
+                let until = self.now + self.dice.of(Concern::Scheme).u64(0..CUT_NANOS);
                 self.scheme.victim = Some((id, until, true));
             }
             Some(_) => {}

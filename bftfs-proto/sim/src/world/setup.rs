@@ -18,6 +18,7 @@ use fastrand::Rng;
 
 use crate::cast::{AGAINST_FAST_PATH, Cast, Choices};
 use crate::clock::{EPOCH, MILLI, SimClock};
+use crate::dice::Dice;
 use crate::faults::{FaultPlan, Faulty, Sabotage};
 use crate::invariants::History;
 use crate::network::Network;
@@ -243,7 +244,7 @@ impl<W: Workload> World<W> {
             choices: *choices,
             caches,
             cluster,
-            rng,
+            dice: Dice::new(seed),
             plan,
             cast,
         }

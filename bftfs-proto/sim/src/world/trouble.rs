@@ -2,9 +2,11 @@
 
 use bftfs_proto::engine::Input;
 use bftfs_proto::types::ReplicaId;
+use fastrand::Rng;
 
 use super::{Event, World};
 use crate::clock::{MILLI, SimClock};
+use crate::dice::Concern;
 use crate::disk::Defect;
 use crate::faults::Faulty;
 use crate::invariants::Violation;
@@ -13,7 +15,7 @@ use crate::workload::Workload;
 impl<W: Workload> World<W> {
     pub(super) fn schedule_trouble(&mut self, id: ReplicaId) {
         if self.plan.trouble_mean > 0 {
-            let at = self.rng.u64(0..=2 * self.plan.trouble_mean);
+            let at = self.dice.of(Concern::Troubles(id)).u64(0..=2 * self.plan.trouble_mean);
             self.after(at, Event::Trouble(id));
         }
     }
@@ -26,15 +28,16 @@ impl<W: Workload> World<W> {
         }
         self.counts.troubles += 1;
         self.schedule_trouble(id);
-        match (self.cast.faulty.get(&id), self.rng.u8(0..3)) {
-            (Some(Faulty::Disk), 0 | 1) => return self.damage(id),
+        let rng = &mut self.dice.at(Concern::Troubles(id), self.now);
+        match (self.cast.faulty.get(&id), rng.u8(0..3)) {
+            (Some(Faulty::Disk), 0 | 1) => return self.damage(id, rng),
             (Some(Faulty::Clock), _) => {
-                let clock = SimClock::wild(&mut self.rng);
+                let clock = SimClock::wild(rng);
                 self.node_mut(id).set_clock(clock);
             }
             (_, 0) => self.node_mut(id).disk_mut().full = true,
             _ => {
-                let clock = SimClock::tame(&mut self.rng, self.plan.skew);
+                let clock = SimClock::tame(rng, self.plan.skew);
                 self.node_mut(id).set_clock(clock);
             }
         }
@@ -43,7 +46,7 @@ impl<W: Workload> World<W> {
 
     /// Damages the contents of a disk. The replica usually restarts soon and detects the damage
     /// then; it detects a damaged block by a scrub or when it needs the block.
-    fn damage(&mut self, id: ReplicaId) -> Result<(), Violation> {
+    fn damage(&mut self, id: ReplicaId, rng: &mut Rng) -> Result<(), Violation> {
         let all = [
             Defect::Record,
             Defect::Misdirected,
@@ -52,19 +55,18 @@ impl<W: Workload> World<W> {
             Defect::Superblock,
             Defect::All,
         ];
-        let defect = match all[self.rng.usize(0..all.len())] {
-            // Alternate, so that the other random choices of a seed do not change.
-            Defect::Record if self.counts.troubles.is_multiple_of(2) => Defect::Tail,
-            Defect::Misdirected if self.counts.troubles.is_multiple_of(2) => Defect::Segment,
+        let defect = match all[rng.usize(0..all.len())] {
+            Defect::Record if rng.bool() => Defect::Tail,
+            Defect::Misdirected if rng.bool() => Defect::Segment,
             defect => defect,
         };
         let node = &mut self.nodes[id.0 as usize];
-        let block = node.disk_mut().damage(&mut self.rng, defect);
-        if self.rng.u8(0..4) > if defect == Defect::Value { 2 } else { 0 } {
-            let at = self.rng.u64(0..300 * MILLI);
+        let block = node.disk_mut().damage(self.dice.of(Concern::Damage(id)), defect);
+        if rng.u8(0..4) > if defect == Defect::Value { 2 } else { 0 } {
+            let at = rng.u64(0..300 * MILLI);
             self.after(at, Event::Crash(id));
         }
-        match block.filter(|_| self.rng.bool()) {
+        match block.filter(|_| rng.bool()) {
             Some(block) => self.input(id, Input::Damaged(block)),
             None => Ok(()),
         }
@@ -84,8 +86,9 @@ impl<W: Workload> World<W> {
     /// (protocol.md, R6.5).
     pub(super) fn on_damaged(&mut self, id: ReplicaId) {
         self.counts.damaged += 1;
-        if self.rng.u8(0..3) > 0 {
-            let at = self.rng.u64(0..3_000 * MILLI);
+        let mut rng = self.dice.at(Concern::Outage(id), self.now);
+        if rng.u8(0..3) > 0 {
+            let at = rng.u64(0..3_000 * MILLI);
             self.after(at, Event::Wipe(id));
         }
     }
@@ -104,7 +107,7 @@ impl<W: Workload> World<W> {
         }
         self.node_mut(id).fail_sync();
         self.counts.stops += 1;
-        let down = self.rng.u64(0..=self.plan.down_max);
+        let down = self.dice.at(Concern::Outage(id), self.now).u64(0..=self.plan.down_max);
         self.after(down, Event::Restart(id));
         true
     }
