@@ -1,0 +1,148 @@
+//! The machines of the replicas. Journals are instant and lose nothing.
+
+use std::sync::Arc;
+
+use bftfs_fs::Operation;
+use bftfs_fs::policy::{PolicyOutput, ReplicaPolicy, Reporter};
+use bftfs_proto::auth::Signer;
+use bftfs_proto::config::Cluster;
+use bftfs_proto::engine::{Input, Output, Record, To};
+use bftfs_proto::message::{Body, Data, Message, Request, StateRoot};
+use bftfs_proto::replica::{Loaded, Replica, Setup};
+use bftfs_proto::types::{Principal, ReplicaId};
+use bftfs_state::Source;
+use bftfs_state_memory::Memory;
+
+use super::End::Machine;
+use super::{Host, Net, PATIENCE, SECOND};
+
+impl Net {
+    /// Starts a new machine for a replica.
+    pub(crate) fn start(&mut self, id: u32, signer: Signer, records: Vec<Record>) -> usize {
+        let disk = (Memory::new(), records, None);
+        self.hosts.push(self.boot(ReplicaId(id), signer, self.cluster.clone(), disk));
+        self.hosts.len() - 1
+    }
+
+    /// Starts a machine again, with its disk and its cluster file.
+    pub(crate) fn restart(&mut self, at: usize, signer: Signer) {
+        let Host { id, known, blocks, records, stored, .. } = &self.hosts[at];
+        let disk = (blocks.clone(), records.clone(), *stored);
+        self.hosts[at] = self.boot(*id, signer, known.clone(), disk);
+    }
+
+    fn boot(
+        &self,
+        id: ReplicaId,
+        signer: Signer,
+        known: Cluster,
+        (blocks, records, stored): (Arc<Memory>, Vec<Record>, Option<StateRoot>),
+    ) -> Host {
+        let source: Arc<dyn Source> = blocks.clone();
+        let loaded = stored.map(|root| Loaded::open(root, &source).expect("as stored"));
+        let setup = Setup { cluster: known.clone(), me: id, signer: signer.clone(), source };
+        let (service, now) = (self.service.clone(), self.now());
+        let replica = match self.fault {
+            #[cfg(feature = "faults")]
+            Some(fault) => {
+                Replica::recover_breaking(fault, setup, service, now, loaded, records.clone())
+            }
+            _ => Replica::recover(setup, service, now, loaded, records.clone()),
+        };
+        let replica = replica.unwrap();
+        let reporter = Reporter::new(id, known.id, signer.clone());
+        let policy = ReplicaPolicy::new(id, known.id, signer.clone(), self.level, None);
+        let (policy, runs, transfers) = (Some(policy.with_patience(PATIENCE)), true, 0);
+        Host {
+            id,
+            signer,
+            replica,
+            known,
+            blocks,
+            records,
+            stored,
+            reporter,
+            policy,
+            runs,
+            stores: true,
+            transfers,
+        }
+    }
+
+    pub(crate) fn step(&mut self, at: usize, input: Input) {
+        let now = self.now();
+        let host = &mut self.hosts[at];
+        if !host.runs {
+            return;
+        }
+        host.replica.handle(now, input);
+        host.known.follow(host.replica.members().clone());
+        let own = Principal::Client(host.id.as_client());
+        while let Some(output) = self.hosts[at].replica.poll_output() {
+            let host = &mut self.hosts[at];
+            match output {
+                Output::Append(record) => host.records.push(record),
+                Output::Send { to: To::One(to), message, .. } if to == own => {
+                    host.policy.iter_mut().for_each(|policy| policy.on_reply(&message));
+                    host.reporter.on_reply(&message);
+                }
+                Output::Send { to, message, .. } => self.send(Machine(at), to, &message),
+                Output::Checkpoint(snapshots) => {
+                    snapshots.added.iter().for_each(|block| host.blocks.keep(block));
+                    host.transfers += u64::from(snapshots.rewrite);
+                    if host.stores {
+                        host.stored = Some(snapshots.root);
+                        host.replica.handle(now, Input::CheckpointDurable(snapshots.root.seq));
+                    }
+                }
+                Output::Serve(to, digest) => {
+                    if let Some(bytes) = host.blocks.get(&digest) {
+                        let block = Message::Data(Data::Block(digest, bytes));
+                        self.send(Machine(at), To::One(to), &block);
+                    }
+                }
+                Output::Accuse(whom, _) => self.accused.push(whom),
+                Output::Truncate(_) | Output::Close(..) => {}
+            }
+        }
+    }
+
+    pub(super) fn follow_policy(&mut self, at: usize) {
+        let now = self.now();
+        let Host { policy: Some(policy), replica, runs: true, .. } = &mut self.hosts[at] else {
+            return;
+        };
+        let me = policy.client();
+        for output in policy.tick(now, replica, None) {
+            match output {
+                PolicyOutput::Submit(report) => self.step(at, Input::Message(me, *report)),
+                PolicyOutput::Nudge(client, nudge) => {
+                    self.send(Machine(at), To::One(Principal::Client(client)), &nudge);
+                }
+                PolicyOutput::Reclaims(..) | PolicyOutput::DiskChanged(_) => {}
+            }
+        }
+    }
+
+    /// Has a machine report something beside its policy, and runs until that is executed.
+    pub(crate) fn report(&mut self, at: usize, operation: &Operation) {
+        let me = Principal::Client(self.hosts[at].id.as_client());
+        loop {
+            let wall = self.now().wall;
+            self.hosts[at].reporter.report(wall, operation.clone());
+            let request = self.hosts[at].reporter.pending().expect("it was just made");
+            let opens = matches!(&*request, Message::Request(Request { body: Body::Open(..), .. }));
+            self.step(at, Input::Message(me, request));
+            assert!(self.until(5 * SECOND, |net| net.hosts[at].reporter.is_free()));
+            if !opens {
+                return self.run(SECOND);
+            }
+        }
+    }
+
+    /// A request that a replica signs as its own client.
+    pub(crate) fn request_of(&self, at: usize, body: Body) -> Request {
+        let Host { id, signer, .. } = &self.hosts[at];
+        Request::new(id.as_client(), body, *id).sign(&self.cluster.id, signer)
+    }
+}
