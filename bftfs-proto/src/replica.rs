@@ -244,7 +244,7 @@ impl<S: Service> Replica<S> {
         self.accept_deferred();
         self.keep_promises();
         self.check_invariants();
-        if self.is_diverged() {
+        if self.is_diverged() || self.is_replaced() && self.faults.loses_last_signature() {
             // This includes what the input caused that made it stop. One that was replaced was
             // correct to the end, and may have given the last signature of its epoch just now.
             self.outputs.clear();

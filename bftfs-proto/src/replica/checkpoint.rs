@@ -166,7 +166,8 @@ impl<S: Service> Replica<S> {
     /// Signs a checkpoint of this replica, unless it had another key at that time, or none. Such a
     /// signature would make its certificate invalid.
     pub(super) fn claim_checkpoint(&mut self, root: &StateRoot) -> Option<Checkpoint> {
-        if self.cluster.key_at(self.me, root.seq) != Some(&self.signer.public()) {
+        let had_key = self.cluster.key_at(self.me, root.seq) == Some(&self.signer.public());
+        if !had_key && !self.faults.ignores_base_of_epoch() {
             return None;
         }
         let state = root.digest(&self.cluster.id);

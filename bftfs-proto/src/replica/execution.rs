@@ -13,6 +13,7 @@ use crate::types::{Lsn, Object, Principal, Seq, Wall};
 
 use super::Replica;
 use super::changes::Changes;
+use super::faults::Faults;
 use super::state::{Savepoint, State};
 
 /// What the execution of a batch gave.
@@ -27,9 +28,10 @@ struct Executed {
 
 impl Executed {
     /// What the batch changed. It led to `state`.
-    fn changes(&self, state: &State<impl Service>) -> Changes {
+    fn changes(&self, state: &State<impl Service>, faults: Faults) -> Changes {
         let changed = self.requests.iter().flat_map(|(_, footprint)| &footprint.changed);
-        let objects = changed.chain(&self.expired).copied().collect();
+        let objects = changed.chain(&self.expired).filter(|_| !faults.reads_by_version());
+        let objects = objects.copied().collect();
         Changes::new(state.service(), (self.before.time(), state.time()), objects)
     }
 }
@@ -89,12 +91,13 @@ impl<S: Service> Replica<S> {
         };
         // Before the replies, which are sent once this record is durable.
         self.execution.lsn = self.executed_mark(seq, &batch, &requests);
-        let changes = executed.changes(&self.state);
+        let changes = executed.changes(&self.state, self.faults);
         let answered = requests.iter().zip(&batch.requests).zip(&executed.requests);
         let fresh = answered.filter_map(|((request, digest), (answer, _))| {
             let took_effect =
                 matches!(answer, Some(Answer::Result(_) | Answer::Opened(_) | Answer::Closed));
-            took_effect.then(|| (request.client, request.tag(), *digest))
+            (took_effect || self.faults.owes_repeated())
+                .then(|| (request.client, request.tag(), *digest))
         });
         let fresh = fresh.collect();
         self.push_undecided(seq, digest, batch, executed.before, changes, fresh);

@@ -187,6 +187,24 @@ faults! {
     ServeChanging = "serve-changing";
     /// Clients still believe promises for what their own operations changed.
     KeepChanged = "keep-changed";
+    /// Replicas that lag vote at or below the checkpoint from which their view began.
+    BelowView = "below-view", votes_below_view;
+    /// An epoch is entered on its proof without the certificate in it, and a new key signs the
+    /// checkpoints of the former one.
+    NoEpochBase = "no-epoch-base", ignores_base_of_epoch;
+    /// A replica drops what it did in the step in which it was replaced.
+    LoseSignature = "lose-signature", loses_last_signature;
+    /// A proposal is accepted although another batch was decided, and its requests count as
+    /// executed. Its primary is not suspected.
+    BuryRequests = "bury-requests", buries_requests;
+    /// A session may be opened with any number, which stays used when the key changes.
+    AnyOpening = "any-opening";
+    /// An undecided batch owes the answers to requests that it only repeats.
+    OweRepeated = "owe-repeated", owes_repeated;
+    /// Only its version tells on which undecided batch a fast read depends.
+    ReadByVersion = "read-by-version", reads_by_version;
+    /// A new machine answers while promises of the one that it replaces are valid.
+    EarlySuccessor = "early-successor", ignores_former_promises;
 }
 
 impl fmt::Display for Fault {
@@ -208,18 +226,26 @@ impl FromStr for Fault {
     }
 }
 
-/// The fault that is injected into a replica, if any.
+/// The faults that are injected into a replica.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Faults {
+    /// A bit for each.
     #[cfg(feature = "faults")]
-    pub(super) injected: Option<Fault>,
+    injected: u128,
 }
 
+const _: () = assert!(Fault::ALL.len() <= u128::BITS as usize);
+
 impl Faults {
+    #[cfg(feature = "faults")]
+    pub(super) fn of(faults: &[Fault]) -> Self {
+        Self { injected: faults.iter().fold(0, |bits, fault| bits | 1 << *fault as u32) }
+    }
+
     /// Whether this fault is injected.
     #[cfg(feature = "faults")]
     fn has(self, fault: Fault) -> bool {
-        self.injected == Some(fault)
+        self.injected >> fault as u32 & 1 == 1
     }
 
     /// Whether this fault is injected: none is.

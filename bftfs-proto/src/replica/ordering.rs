@@ -32,7 +32,7 @@ impl<S: Service> Replica<S> {
         if from != self.cluster.primary(view) && !self.faults.accepts_any_proposer() {
             return Err(Reject::Role);
         }
-        if seq <= self.views.base() {
+        if seq <= self.base_of_view() {
             // No correct primary proposes there.
             self.reject_primary();
             return Err(Reject::Watermark);
@@ -101,7 +101,8 @@ impl<S: Service> Replica<S> {
         let Some(slot) = self.log.get(seq) else { return };
         let Some(proposal) = &slot.proposal else { return };
         // Its requests would count as ordered, and never be executed.
-        if slot.decided.is_some_and(|decided| decided != proposal.digest) {
+        let has_lost = slot.decided.is_some_and(|decided| decided != proposal.digest);
+        if has_lost && !self.faults.buries_requests() {
             return;
         }
         let chosen = slot.chosen == Some((proposal.view, proposal.digest));
@@ -131,7 +132,11 @@ impl<S: Service> Replica<S> {
     /// The sequence number up to which this replica votes for nothing, even if its log begins
     /// lower.
     fn closed_to(&self) -> Seq {
-        self.start.votes_dropped_to.max(self.views.base())
+        self.start.votes_dropped_to.max(self.base_of_view())
+    }
+
+    fn base_of_view(&self) -> Seq {
+        if self.faults.votes_below_view() { Seq(0) } else { self.views.base() }
     }
 
     /// Whether a correct primary can have proposed `seq`. It has few batches in flight, so it has
@@ -177,7 +182,8 @@ impl<S: Service> Replica<S> {
         assert!(requests.len() == batch.requests.len(), "a batch is accepted with its requests");
         let now = self.now.mono;
         batch.requests.iter().for_each(|digest| self.pool.order(digest, seq, now));
-        if seq <= self.settled() && self.decided(seq) == Some(digest) {
+        let has_won = self.decided(seq) == Some(digest) || self.faults.buries_requests();
+        if seq <= self.settled() && has_won {
             batch.requests.iter().for_each(|digest| self.pool.executed(digest));
         }
         // The record of an earlier view already contains the requests.
@@ -334,7 +340,8 @@ impl<S: Service> Replica<S> {
         let before = slot.decided.replace(digest);
         assert!(before.is_none_or(|before| before == digest), "one decision for a number");
         // The primary proposed two batches for this number, or its view is over.
-        if self.views.active && slot.known_in(self.view).is_some_and(|known| known != digest) {
+        let has_lost = slot.known_in(self.view).is_some_and(|known| known != digest);
+        if self.views.active && has_lost && !self.faults.buries_requests() {
             self.suspicions.reject();
         }
         self.execute_ready();

@@ -229,7 +229,9 @@ impl<S: Service> Replica<S> {
     pub(super) fn begin_epoch(&mut self) {
         let known = self.cluster.members.since();
         if let Some(changed) = self.membership().follow_chain() {
-            if self.membership().has_succeeded_since(known) {
+            if self.membership().has_succeeded_since(known)
+                && !self.faults.ignores_former_promises()
+            {
                 self.promises.keep_silent(self.now.mono.after(self.cluster.lease_nanos));
             }
             self.on_other_members(&changed);
@@ -251,7 +253,9 @@ impl<S: Service> Replica<S> {
         }
         changed.iter().for_each(|id| self.void_former_requests(id.as_client()));
         // No view of the epoch begins below it.
-        self.on_stable(self.epochs.base());
+        if !self.faults.ignores_base_of_epoch() {
+            self.on_stable(self.epochs.base());
+        }
         if self.halted.is_some() {
             return;
         }

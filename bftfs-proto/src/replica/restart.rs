@@ -148,10 +148,27 @@ impl<S: Service> Replica<S> {
         loaded: Option<Loaded>,
         records: Vec<Record>,
     ) -> Result<Self, Contradiction> {
+        Self::recover_breaking_all(&[fault], setup, service, now, loaded, records)
+    }
+
+    /// The same with any number of faults.
+    ///
+    /// # Errors
+    /// As [`Self::recover`].
+    #[cfg(feature = "faults")]
+    pub fn recover_breaking_all(
+        faults: &[Fault],
+        setup: Setup,
+        service: S,
+        now: Now,
+        loaded: Option<Loaded>,
+        records: Vec<Record>,
+    ) -> Result<Self, Contradiction> {
         let (mut replica, root, stable) = Self::load(setup, service, now, loaded, &records);
-        replica.faults.injected = Some(fault);
+        replica.faults = Faults::of(faults);
         replica.respect_earlier_promises(root.is_none() && records.is_empty());
-        replica.state.reopens = fault == Fault::OpenTwice;
+        replica.state.reopens = faults.contains(&Fault::OpenTwice);
+        replica.state.opens_any = faults.contains(&Fault::AnyOpening);
         replica.restore(records, root, stable)?;
         Ok(replica)
     }
@@ -376,8 +393,12 @@ impl<S: Service> Replica<S> {
             Some((stable, _)) => self.transfer().learn_of_stable(stable),
             None => {}
         }
-        self.recall_base_of_epoch();
-        self.recall_base_of_view();
+        if !self.faults.ignores_base_of_epoch() {
+            self.recall_base_of_epoch();
+        }
+        if !self.faults.votes_below_view() {
+            self.recall_base_of_view();
+        }
         let claimed = self.checkpoints.claimed(self.me).map_or(Seq(0), |claim| claim.seq);
         let executed = self.state.executed().max(claimed);
         if let Some(recovering) = &self.recovering {

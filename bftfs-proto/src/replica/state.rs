@@ -103,6 +103,9 @@ pub(super) struct State<S> {
     /// Injected fault: it forgets which sessions were opened before.
     #[cfg(feature = "faults")]
     pub(super) reopens: bool,
+    /// Injected fault: openings may use up all numbers for good.
+    #[cfg(feature = "faults")]
+    pub(super) opens_any: bool,
 }
 
 /// A state to which [`State::roll_back`] returns.
@@ -181,6 +184,8 @@ impl<S: Service> State<S> {
             unrepairable: false,
             #[cfg(feature = "faults")]
             reopens: false,
+            #[cfg(feature = "faults")]
+            opens_any: false,
         }
     }
 

@@ -91,6 +91,14 @@ const ELSEWHERE: &[Fault] = &[
     Fault::NoGrace,
     Fault::SilentTransfer,
     Fault::LateLease,
+    Fault::BelowView,
+    Fault::NoEpochBase,
+    Fault::LoseSignature,
+    Fault::BuryRequests,
+    Fault::AnyOpening,
+    Fault::OweRepeated,
+    Fault::ReadByVersion,
+    Fault::EarlySuccessor,
 ];
 
 fn workload(fault: Fault) -> ListsLoad {

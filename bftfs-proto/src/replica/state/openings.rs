@@ -37,6 +37,10 @@ impl<S: Service> State<S> {
     /// Whether an opening with this number may follow the last one. From level 2 on, it must leave
     /// numbers for whoever has the client's next key.
     pub(super) fn may_follow(&self, last: u64, number: u64) -> bool {
+        #[cfg(feature = "faults")]
+        if self.opens_any {
+            return last < number;
+        }
         let most = last.max(FREE_NUMBER_MAX).saturating_add(SKIPPED_NUMBERS_MAX);
         last < number && (number <= most || self.service.level(&self.tree) < 2)
     }
@@ -86,6 +90,10 @@ impl<S: Service> State<S> {
     /// ones stay used, so that old requests cannot be replayed if the key comes back.
     fn end_key(&mut self, client: ClientId, time: Wall) {
         self.sessions_of(client).into_iter().for_each(|(id, _)| self.close(id, time));
+        #[cfg(feature = "faults")]
+        if self.opens_any {
+            return;
+        }
         if self.last_opening(client) > FREE_NUMBER_MAX {
             self.sessions.insert(&opening_key(client), codec::encode(&FREE_NUMBER_MAX));
         }
