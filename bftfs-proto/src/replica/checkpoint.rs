@@ -274,6 +274,7 @@ impl<S: Service> Replica<S> {
         self.tail = Tail::up_to(seq, &self.log, &self.pool);
         self.log.truncate(seq);
         self.pool.release(seq);
+        self.pool.enforce_quotas(seq, self.log.iter().flat_map(|(_, slot)| slot.awaited()));
         self.fetching().forget_up_to(seq);
         self.pipeline.next_seq.skip(seq);
     }

@@ -135,6 +135,20 @@ impl Slot {
         self.decided == Some(*digest) || self.chosen.is_some_and(|(_, chosen)| chosen == *digest)
     }
 
+    /// Whether the decided or the chosen batch contains this request. Then a correct replica has
+    /// authenticated it.
+    pub(super) fn vouches_for(&self, request: &Digest) -> bool {
+        let needed = self.decided.into_iter().chain(self.chosen.map(|(_, chosen)| chosen));
+        let mut batches = needed.filter_map(|digest| self.batch(&digest));
+        batches.any(|batch| batch.requests.contains(request))
+    }
+
+    /// The requests of the batches that wait here to be accepted or executed.
+    pub(super) fn awaited(&self) -> impl Iterator<Item = &Digest> {
+        let learned = self.learned.iter().map(|(_, batch)| batch);
+        self.proposal.iter().map(|of| &of.batch).chain(learned).flat_map(|batch| &batch.requests)
+    }
+
     /// The digest of the batch that was proposed, accepted or chosen in `view`, if any.
     pub(super) fn known_in(&self, view: View) -> Option<Digest> {
         let accepted = self.accepted.iter().chain(&self.proposal);

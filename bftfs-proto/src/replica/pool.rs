@@ -437,6 +437,32 @@ impl Pool {
         self.bodies.retain(|_, body| body.stage != Stage::Executed || needed(body));
     }
 
+    /// Drops the latest requests of clients above their quota. They came with proposals that lost,
+    /// and a faulty primary can make any number of those. Those stay that are `awaited`, or held
+    /// above `stable`.
+    pub(super) fn enforce_quotas<'a>(
+        &mut self,
+        stable: Seq,
+        awaited: impl Iterator<Item = &'a Digest>,
+    ) {
+        if !self.queues.values().any(Queue::is_above_quota) {
+            return;
+        }
+        let awaited: BTreeSet<&Digest> = awaited.collect();
+        for (_, digest) in self.pending.clone().iter().rev() {
+            let is_surplus = self.bodies.get(digest).is_some_and(|body| {
+                let queue = self.queues.get(&body.request.client);
+                let is_free = body.is_waiting() && body.held <= Some(stable);
+                is_free && !awaited.contains(digest) && queue.is_some_and(Queue::is_above_quota)
+            });
+            if is_surplus {
+                self.executed(digest);
+                self.bodies.remove(digest);
+            }
+        }
+        self.compact_queues();
+    }
+
     /// Takes the next batch: requests of `bytes_max` in total, or a single larger one. The clients
     /// take turns. While several wait, each gets its share of the batch, at most a quarter.
     ///
@@ -570,6 +596,10 @@ impl Pool {
 }
 
 impl Queue {
+    fn is_above_quota(&self) -> bool {
+        self.count > CLIENT_PENDING_REQUESTS_MAX || self.bytes > CLIENT_PENDING_BYTES_MAX
+    }
+
     fn enter(&mut self, digest: Digest, bytes: usize) {
         self.waiting.push_back(digest);
         self.count += 1;

@@ -12,6 +12,7 @@ use crate::service::Service;
 use crate::types::{ClientId, Principal, ReplicaId, Seq};
 
 use super::Replica;
+use super::log::Slot;
 use super::pool::{HeldRequest, Signed};
 use super::state::{CachedAnswer, RequestState};
 
@@ -36,7 +37,7 @@ impl<S: Service> Replica<S> {
         let digest = request.digest(&self.cluster.id);
         let room = self.pool.has_room(&request) || self.faults.ignores_quota();
         let room = room && self.offences.forgeries(Principal::Client(from)) == 0;
-        if !self.fetches.blocked().contains_key(&digest) && !room {
+        if !room && !self.is_needed(&digest) {
             return Err(Reject::Quota);
         }
         self.add_request(digest, request, Signed::Claimed)?;
@@ -82,16 +83,13 @@ impl<S: Service> Replica<S> {
         request: Request,
     ) -> Result<(), Reject> {
         let digest = request.digest(&self.cluster.id);
-        let vouched = |seq: &Seq| {
-            let slot = self.log.get(*seq);
-            slot.is_some_and(|slot| slot.decided.is_some() || slot.chosen.is_some())
-        };
-        match self.fetches.blocked().get(&digest) {
-            Some(seqs) if seqs.iter().any(vouched) => {
-                return self.add_request(digest, request, Signed::Unknown);
-            }
-            Some(_) => {}
-            None => self.admit_forwarded(&digest, &request)?,
+        if self.slots_that_lack(&digest).any(|slot| slot.vouches_for(&digest)) {
+            return self.add_request(digest, request, Signed::Unknown);
+        }
+        if !self.fetches.blocked().contains_key(&digest) {
+            self.admit_forwarded(&digest, &request)?;
+        } else if !self.pool.has_room(&request) && !self.is_needed(&digest) {
+            return Err(Reject::Quota);
         }
         if self.offences.forgeries(Principal::Replica(from)) >= FORGERIES_MAX {
             return Err(Reject::Quota);
@@ -103,6 +101,21 @@ impl<S: Service> Replica<S> {
         self.add_request(digest, request, Signed::Checked)?;
         self.pipeline.propose_next = true;
         Ok(())
+    }
+
+    /// The slots in which some batch has waited for this request. Another may have won since.
+    fn slots_that_lack(&self, digest: &Digest) -> impl Iterator<Item = &Slot> {
+        let seqs = self.fetches.blocked().get(digest).into_iter().flatten();
+        seqs.filter_map(|seq| self.log.get(*seq))
+    }
+
+    /// Whether this request is taken beyond its client's quota: a batch lacks it that can still be
+    /// executed, as far as this replica knows.
+    fn is_needed(&self, digest: &Digest) -> bool {
+        self.slots_that_lack(digest).any(|slot| {
+            let proposal = slot.proposal.as_ref().filter(|_| slot.decided.is_none());
+            slot.vouches_for(digest) || proposal.is_some_and(|of| self.is_within_bytes(&of.batch))
+        })
     }
 
     fn admit_forwarded(&self, digest: &Digest, request: &Request) -> Result<(), Reject> {

@@ -5,6 +5,7 @@
 
 mod admin;
 mod answers;
+mod bodies;
 mod decisions;
 #[cfg(feature = "faults")]
 mod faults;
