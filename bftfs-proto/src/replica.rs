@@ -214,6 +214,9 @@ impl<S: Service> Replica<S> {
         if self.halted.is_some() {
             return self.take_leave(&input);
         }
+        if self.awaits_succession() {
+            self.outwait_predecessor();
+        }
         match input {
             Input::Message(from, message) => {
                 if let Err(reject) = self.on_message(from, message.into_inner()) {
@@ -396,9 +399,10 @@ impl<S: Service> Replica<S> {
         self.is_primary() && self.views.active && self.may_vote()
     }
 
-    /// Whether this replica belongs to the cluster. One that will be added does not yet.
+    /// Whether this replica belongs to the cluster. One that will be added does not yet, nor one
+    /// that will replace another.
     fn is_member(&self) -> bool {
-        is_replica(&self.cluster, self.me)
+        is_replica(&self.cluster, self.me) && !self.epochs.awaits_key
     }
 
     /// Whether this replica has the state with which the present epoch began. An older one may lack

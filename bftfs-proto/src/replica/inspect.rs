@@ -255,7 +255,8 @@ impl<S: Service> Replica<S> {
     /// [`Input::Stop`]: crate::engine::Input::Stop
     #[must_use]
     pub fn are_promises_over(&self) -> bool {
-        self.promises.are_over(self.now.mono)
+        // It has answered nobody, and will be silent after a restart, too.
+        self.promises.are_over(self.now.mono) || self.awaits_succession()
     }
 
     /// Whether nobody has to wait if it is stopped now, after [`Input::Stop`].

@@ -16,6 +16,7 @@ use crate::chain::Chain;
 use crate::codec;
 use crate::config::{Cluster, MESSAGE_STEPS_MAX};
 use crate::engine::Record;
+use crate::members::Members;
 use crate::message::{Checkpoint, Message, StateRoot, Succession};
 use crate::service::Service;
 use crate::types::{Principal, ReplicaId, Seq};
@@ -38,16 +39,21 @@ pub(super) struct Epochs {
     /// The last batch of this epoch, if the state has later members, and after which batch that was
     /// determined.
     last: (Option<Seq>, Option<Seq>),
+    /// The replica that loses its key with that batch.
+    leaving: Option<ReplicaId>,
     /// How often others were asked for earlier members.
     asked: usize,
     /// The last generation of members that a stable checkpoint had and did not prove.
     pub(super) unproven: u64,
+    /// Whether this replica has a key that is to replace the agreed one.
+    pub(super) awaits_key: bool,
 }
 
 impl Epochs {
     pub(super) fn new(cluster: &Cluster) -> Self {
         let chain = Chain::new(cluster, Vec::new());
-        Self { chain, early: BTreeMap::new(), last: (None, None), asked: 0, unproven: 0 }
+        let (early, last) = (BTreeMap::new(), (None, None));
+        Self { chain, early, last, leaving: None, asked: 0, unproven: 0, awaits_key: false }
     }
 
     /// The latest changes of the members with their proofs, the oldest first.
@@ -66,6 +72,13 @@ impl Epochs {
 /// Whether there is a replica with this id.
 pub(super) fn is_replica(cluster: &Cluster, id: ReplicaId) -> bool {
     (id.0 as usize) < cluster.n()
+}
+
+/// The batch in which a replica got its key in place of another.
+pub(super) fn succeeded_in(cluster: &Cluster, id: ReplicaId) -> Option<Seq> {
+    let own = cluster.members.replicas.get(&id)?;
+    let other = own.former.iter().rfind(|former| former.key.is_some() && former.key != own.key);
+    other.map(|former| former.until)
 }
 
 /// The part that follows changes of the members. Nothing else changes the replicas of the cluster.
@@ -150,10 +163,12 @@ impl<S: Service> Membership<'_, S> {
         if self.cluster.members.is_former(self.me, &own) {
             return false;
         }
-        if is_replica(self.cluster, self.me) {
+        if let Some(known) = self.cluster.replicas.get(self.me.0 as usize) {
+            let listed = self.cluster.members.replicas.get(&self.me);
+            let is_agreed = listed.is_some_and(|listed| listed.key == Some(own));
+            self.epochs.awaits_key = !is_agreed && (self.epochs.awaits_key || *known != own);
+            self.cluster.unlisted = listed.is_none().then_some(self.me);
             self.cluster.set_key(self.me, Some(own));
-            let listed = self.cluster.members.replicas.contains_key(&self.me);
-            self.cluster.unlisted = (!listed).then_some(self.me);
         }
         true
     }
@@ -170,11 +185,9 @@ impl<S: Service> Membership<'_, S> {
         Some(changed.into_keys().collect())
     }
 
-    /// Whether this replica got its key in place of another by a change after this batch.
-    pub(super) fn has_succeeded_since(&self, seq: Seq) -> bool {
-        let Some(own) = self.cluster.members.replicas.get(&self.me) else { return false };
-        let later = own.former.iter().filter(|former| former.until > seq);
-        later.filter_map(|former| former.key).any(|key| Some(key) != own.key)
+    /// Whether the key of a replica does not outlast the present epoch.
+    pub(super) fn is_leaving(&mut self, id: ReplicaId) -> bool {
+        self.last_of_epoch().is_some() && self.epochs.leaving == Some(id)
     }
 
     /// Begins the epoch of the members that were taken over, and shows them to the clients.
@@ -208,6 +221,9 @@ impl<S: Service> Membership<'_, S> {
         let executed = Some(self.state.executed());
         if self.epochs.last.1 != executed {
             let members = self.state.members(self.cluster.members.generation);
+            let change = members.as_ref().and_then(Members::last_change);
+            let ends_key = change.filter(|change| change.key != change.former.key);
+            self.epochs.leaving = ends_key.map(|change| change.replica);
             let last = members.and_then(|members| self.cluster.last_before(members));
             self.epochs.last = (last, executed);
         }

@@ -13,11 +13,11 @@ use crate::auth::Reject;
 use crate::engine::{Output, Record};
 use crate::message::{Basis, Checkpoint, Fetch, Request, Tag};
 use crate::service::Service;
-use crate::types::{ClientId, Principal, ReplicaId};
+use crate::types::{ClientId, Principal, ReplicaId, Seq};
 
 use super::budget::Budgets;
 use super::fetch::Fetching;
-use super::members::Membership;
+use super::members::{Membership, succeeded_in};
 use super::restart::Loaded;
 use super::state::{CachedAnswer, RequestState};
 use super::suspicion::{Standing, Suspicion};
@@ -229,10 +229,8 @@ impl<S: Service> Replica<S> {
     pub(super) fn begin_epoch(&mut self) {
         let known = self.cluster.members.since();
         if let Some(changed) = self.membership().follow_chain() {
-            if self.membership().has_succeeded_since(known)
-                && !self.faults.ignores_former_promises()
-            {
-                self.promises.keep_silent(self.now.mono.after(self.cluster.lease_nanos));
+            if succeeded_in(&self.cluster, self.me) > Some(known) {
+                self.outwait_predecessor();
             }
             self.on_other_members(&changed);
         }
@@ -243,6 +241,26 @@ impl<S: Service> Replica<S> {
         let judges = self.views.active && self.may_vote() && !self.is_primary();
         let has_room = last.is_some_and(|last| self.settled() < last.min(self.log.high()));
         self.suspicions.watch_ending(judges && has_room, self.settled(), self.now.mono);
+        let primary = self.cluster.primary(self.view);
+        // It could put off the end with a few batches before each timeout.
+        if judges && has_room && self.membership().is_leaving(primary) {
+            self.suspicions.reject();
+        }
+    }
+
+    /// Whether the machine that this one replaces may still extend leases: a cluster file can name
+    /// a successor before its epoch has begun.
+    pub(super) fn awaits_succession(&self) -> bool {
+        let proven = self.lag.ahead().unwrap_or(Seq(0)).max(self.log.low());
+        let change = succeeded_in(&self.cluster, self.me);
+        change.is_some_and(|change| proven < self.cluster.in_effect(change))
+    }
+
+    /// Answers nobody while the promises may be valid that the old machine has made until now.
+    pub(super) fn outwait_predecessor(&mut self) {
+        if !self.faults.ignores_former_promises() {
+            self.promises.keep_silent(self.now.mono.after(self.cluster.lease_nanos));
+        }
     }
 
     /// These replicas came, went or have another key now.

@@ -33,7 +33,7 @@ impl DevCluster {
     /// # Errors
     /// If a step fails.
     pub fn add(&self, id: u32) -> Result<()> {
-        let (place, (new, address)) = (self.replica_dir(id), self.start_machine(id, "format")?);
+        let (place, (new, address)) = (self.replica_dir(id), self.start_machine(id)?);
         symlink(&new, &place).with_context(|| format!("cannot link {}", place.display()))?;
         let certificate = new.join("replica.crt");
         let certificate = certificate.to_string_lossy();
@@ -58,7 +58,7 @@ impl DevCluster {
     /// # Errors
     /// If a step fails.
     pub fn replace(&self, id: u32) -> Result<()> {
-        let (new, address) = self.start_machine(id, "recover")?;
+        let (new, address) = self.start_machine(id)?;
         let certificate = new.join("replica.crt");
         let certificate = certificate.to_string_lossy();
         self.set_replica(id, &["--certificate", &certificate, "--address", &address])?;
@@ -67,16 +67,16 @@ impl DevCluster {
         self.votes(id)
     }
 
-    /// Starts a replica with a new key on a new machine, whose data directory `verb` creates.
-    /// Returns the folder of that machine and its address.
-    fn start_machine(&self, id: u32, verb: &str) -> Result<(PathBuf, String)> {
+    /// Starts a replica with a new key on a new machine. Returns the folder of that machine and its
+    /// address.
+    fn start_machine(&self, id: u32) -> Result<(PathBuf, String)> {
         let port = free_ports(1)?;
         // Another host for each: no address is used again.
         let address = format!("127.0.0.{}:{port}", id + 2);
         let made = self.make_key(id, &["--address", &address])?;
         let new = self.dir().join(format!("replica-{id}-{port}"));
         fs::rename(&made, &new).with_context(|| format!("cannot move {}", made.display()))?;
-        run(&mut self.machine(&new, verb, id)?)?;
+        run(&mut self.machine(&new, "format", id)?)?;
         Daemon::at(&new).start(&mut self.machine(&new, "run", id)?)?;
         Ok((new, address))
     }
@@ -139,7 +139,7 @@ impl DevCluster {
         }
         fs::remove_dir_all(own.join("data"))?;
         self.move_to(id, &new, &new.with_extension("before"))?;
-        run(&mut self.machine(&new, "recover", id)?)?;
+        run(&mut self.machine(&new, "format", id)?)?;
         Daemon::at(&new).start(&mut self.machine(&new, "run", id)?).map(drop)
     }
 

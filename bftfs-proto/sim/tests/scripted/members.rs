@@ -2,7 +2,7 @@
 
 use bftfs_fs::{Errno, Operation, ROOT, Response};
 use bftfs_proto::config::LEASE_NANOS;
-use bftfs_proto::engine::{Input, Record};
+use bftfs_proto::engine::Input;
 use bftfs_proto::message::{Body, Data, Message};
 use bftfs_proto::types::Seq;
 
@@ -199,11 +199,12 @@ fn a_correct_primary_ends_an_epoch_over_slow_links() {
 }
 
 /// Replica 3 is refreshed. Replica 2 is faulty: it sends the new machine no STATUS.
-fn refresh_beside_an_intruder(journal: Vec<Record>) {
+#[test]
+fn an_intruder_cannot_stop_a_round_before_its_own_turn() {
     let net = &mut Net::new(4);
     let admin = net.mount(1);
     net.hosts[3].runs = false;
-    let new = net.start(3, key(13), journal);
+    let new = net.start(3, key(13), Vec::new());
     net.rule(move |packet| match (packet.from, &packet.message) {
         (Machine(2), Message::Status(_)) if packet.to == Machine(new) => Fate::Lose,
         _ => Fate::Pass,
@@ -215,11 +216,6 @@ fn refresh_beside_an_intruder(journal: Vec<Record>) {
     }
     let votes = net.hosts[new].replica.is_voting();
     assert_eq!((votes, net.call(admin, set(2, 2, Some(12)))), (true, Ok(Response::Done)));
-}
-
-#[test]
-fn control_a_machine_with_a_new_key_begins_like_an_added_one() {
-    refresh_beside_an_intruder(Vec::new());
 }
 
 /// A mount has promises of replicas 0, 2 and 3, and is cut off. Replica 3 may be `replaced`. When

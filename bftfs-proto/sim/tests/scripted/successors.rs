@@ -1,11 +1,12 @@
 //! A replica is replaced. Neither its key nor what it did stands in the way of its successor.
 
 use bftfs_fs::{Call, Credentials, Errno, Operation, ROOT, Response};
-use bftfs_proto::config::CLIENT_SESSIONS_MAX;
+use bftfs_proto::config::{CLIENT_SESSIONS_MAX, LEASE_NANOS};
 use bftfs_proto::message::{Body, Data, Message};
-use bftfs_proto::types::{ReplicaId, SessionId, SlotIndex};
+use bftfs_proto::types::{ReplicaId, Seq, SessionId, SlotIndex, View};
 
 use super::admin::{awaited, recovered, set};
+use super::liar::Liar;
 use super::net::End::Machine;
 use super::net::*;
 
@@ -99,4 +100,64 @@ fn the_old_machine_cannot_report_that_the_new_one_votes() {
     net.run(5 * SECOND);
     assert_eq!(awaited(net, admin), Some(ReplicaId(3)), "no new machine was even started");
     assert_eq!(net.hosts[0].replica.client_of(session), None, "nor can it report later");
+}
+
+/// The old machine may lie, and so may the primary: it sends the new one a proposal in its name.
+#[test]
+fn a_new_machine_takes_no_part_before_its_key_is_agreed() {
+    let net = &mut Net::new(4);
+    let new = net.start(3, key(13), Vec::new());
+    Liar::take_over(net, 0).propose(net, &[new], &[], false);
+    net.run(MILLI);
+    let has_voted = |packet: &Packet| matches!(packet.message, Message::Prepare(_));
+    assert!(!net.sent.iter().any(has_voted));
+    assert!(!net.hosts[new].replica.is_voting());
+}
+
+/// The new machine has a cluster file with the new members, and runs long before their epoch.
+#[test]
+fn a_successor_is_silent_although_its_cluster_file_names_it_early() {
+    let net = &mut Net::new(4);
+    let admin = net.mount(1);
+    net.rule(|packet| match packet.message {
+        Message::Checkpoint(_) => Fate::Lose,
+        _ => Fate::Pass,
+    });
+    net.call(admin, set(3, 3, Some(13))).unwrap();
+    let Ok(Response::Replicas { members, .. }) = net.call(admin, Operation::ListReplicas) else {
+        panic!("no list")
+    };
+    net.cluster.follow(members);
+    let new = net.start(3, key(13), Vec::new());
+    net.run(2 * LEASE_NANOS);
+    assert!(net.hosts[new].replica.are_promises_over(), "it could be stopped");
+    net.rule(|_| Fate::Pass);
+    assert!(net.until(10 * SECOND, |net| net.hosts[new].replica.is_voting()));
+    assert!(net.hosts[new].replica.is_silent(net.now().mono));
+    net.run(LEASE_NANOS);
+    assert!(!net.hosts[new].replica.is_silent(net.now().mono));
+}
+
+/// It would keep its place for minutes, with a few batches before each timeout.
+#[test]
+fn a_primary_does_not_lead_its_own_replacement() {
+    let net = &mut Net::new(4);
+    let admin = net.mount(1);
+    let mut liar = Liar::take_over(net, 0);
+    net.submit(admin, set(0, 0, Some(10)));
+    liar.order(net, &[1, 2, 3], &[&net.last_request(admin)]);
+    for _ in 0..5 {
+        (0..4).for_each(|_| liar.order(net, &[1, 2, 3], &[]));
+        net.run(SECOND);
+    }
+    assert_eq!(net.hosts[1].replica.members().generation, 1, "{}", net.summary());
+}
+
+#[test]
+fn control_a_primary_leads_the_replacement_of_another() {
+    let net = &mut Net::new(4);
+    let admin = net.mount(1);
+    net.call(admin, set(3, 3, Some(13))).unwrap();
+    assert!(net.until(5 * SECOND, |net| net.hosts[1].replica.executed() > Seq(300)));
+    assert_eq!(net.hosts[1].replica.view(), View(0));
 }
