@@ -205,6 +205,9 @@ faults! {
     ReadByVersion = "read-by-version", reads_by_version;
     /// A new machine answers while promises of the one that it replaces are valid.
     EarlySuccessor = "early-successor", ignores_former_promises;
+    /// A request needs no signature if a batch has waited for it whose number is decided, even if
+    /// another batch was decided.
+    AnyBody = "any-body", takes_any_body;
 }
 
 impl fmt::Display for Fault {

@@ -83,7 +83,9 @@ impl<S: Service> Replica<S> {
         request: Request,
     ) -> Result<(), Reject> {
         let digest = request.digest(&self.cluster.id);
-        if self.slots_that_lack(&digest).any(|slot| slot.vouches_for(&digest)) {
+        let any = self.faults.takes_any_body();
+        let vouches = |slot: &Slot| slot.vouches_for(&digest) || any && slot.decided.is_some();
+        if self.slots_that_lack(&digest).any(vouches) {
             return self.add_request(digest, request, Signed::Unknown);
         }
         if !self.fetches.blocked().contains_key(&digest) {

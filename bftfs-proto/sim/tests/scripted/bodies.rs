@@ -1,8 +1,9 @@
 //! A faulty primary names requests in a proposal that loses, and sends them afterwards.
 
-use bftfs_fs::{Call, Credentials, Errno, Operation, ROOT};
+use bftfs_fs::{Call, Credentials, Errno, Operation, Outcome, ROOT};
 use bftfs_proto::config::{BATCH_REQUESTS_MAX, CLIENT_PENDING_REQUESTS_MAX};
 use bftfs_proto::message::{Body, Data, Message, Request};
+use bftfs_proto::replica::Fault;
 use bftfs_proto::types::{ClientId, ReplicaId, Seq, SessionId, SlotIndex};
 
 use super::liar::Liar;
@@ -32,9 +33,11 @@ fn operation(session: SessionId, number: u64, operation: Operation) -> Body {
     Body::Operation(session, SlotIndex(7), number, call.encode())
 }
 
-#[test]
-fn a_primary_cannot_forge_a_request() {
+/// Returns the outcome of a lookup of what the forged request makes.
+fn forge(fault: Option<Fault>) -> Outcome {
     let net = &mut Net::new(4);
+    net.fault = fault;
+    net.restart(1, key(1));
     let mount = net.mount(1);
     let session = net.users[mount].client.session().unwrap();
     let mut liar = Liar::take_over(net, 0);
@@ -43,7 +46,14 @@ fn a_primary_cannot_forge_a_request() {
     smuggle(net, &mut liar, std::slice::from_ref(&forged));
     liar.order(net, &BACKUPS, &[&forged]);
     net.run(SECOND);
-    assert_eq!(net.call(mount, lookup(ROOT, "forged")), Err(Errno::ENOENT));
+    net.call(mount, lookup(ROOT, "forged"))
+}
+
+#[test]
+fn a_primary_cannot_forge_a_request() {
+    assert_eq!(forge(None), Err(Errno::ENOENT));
+    #[cfg(feature = "faults")]
+    assert!(forge(Some(Fault::AnyBody)).is_ok());
 }
 
 /// Requests of the primary's own client that can never be executed, and are never refused for good.
