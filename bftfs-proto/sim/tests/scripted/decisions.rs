@@ -14,27 +14,16 @@ use super::net::*;
 
 const FAULTY: End = Machine(1);
 
-fn order_to(net: &mut Net, mount: usize, seq: u64) {
-    while net.hosts[0].replica.reached() < Seq(seq) {
-        net.call(mount, Operation::Null).unwrap();
-    }
-    net.run(50 * MILLI);
-}
-
-fn concerns(packet: &Packet, machine: usize) -> bool {
-    [packet.from, packet.to].contains(&Machine(machine))
-}
-
 /// `mkdir a` is decided just before a checkpoint, while one replica is `away`.
 fn decide_before(net: &mut Net, mount: usize, checkpoint: u64, away: usize) {
-    order_to(net, mount, checkpoint - 2);
+    net.order_to(mount, checkpoint - 2);
     net.rule(move |packet| match packet.message {
-        _ if concerns(packet, away) => Fate::Lose,
+        _ if packet.concerns(away) => Fate::Lose,
         Message::Checkpoint(_) | Message::Data(_) if packet.from == FAULTY => Fate::Lose,
         _ => Fate::Pass,
     });
     net.call(mount, mkdir(ROOT, "a")).unwrap();
-    order_to(net, mount, checkpoint);
+    net.order_to(mount, checkpoint);
     assert_eq!(net.hosts[1].replica.stable(), Seq(checkpoint));
 }
 
@@ -43,15 +32,15 @@ fn decide_before(net: &mut Net, mount: usize, checkpoint: u64, away: usize) {
 fn number_twice(stores: bool) {
     let net = &mut Net::new(4);
     let (one, two) = (net.mount(1), net.mount(2));
-    net.rule(|packet| if concerns(packet, 2) { Fate::Lose } else { Fate::Pass });
-    order_to(net, one, 128);
+    net.lose(|packet| packet.concerns(2));
+    net.order_to(one, 128);
     net.hosts[2].stores = stores;
-    net.rule(|_| Fate::Pass);
+    net.heal();
     assert!(net.until(5 * SECOND, |net| net.hosts[2].transfers == 1));
     decide_before(net, one, 256, 3);
     net.restart(2, key(2));
     net.rule(|packet| match packet.message {
-        _ if concerns(packet, 0) => Fate::Lose,
+        _ if packet.concerns(0) => Fate::Lose,
         Message::ViewChange(_) | Message::NewView(_) => Fate::Pass,
         _ if packet.from == FAULTY => Fate::Lose,
         _ => Fate::Pass,
@@ -69,7 +58,7 @@ fn number_twice(stores: bool) {
     net.run(50 * MILLI);
     liar.echo(net, 3, two);
     let decided = [0, 2, 3].map(|at| net.hosts[at].replica.decided(Seq(255)));
-    net.rule(|_| Fate::Pass);
+    net.heal();
     let again = net.wait(again).map(|outcome| outcome.map(drop));
     assert_eq!(again, Some(Err(Errno::EEXIST)), "0, 2 and 3 decided for 255: {decided:?}");
 }
@@ -89,7 +78,7 @@ fn show_view_to_laggard(net: &mut Net, mount: usize) -> Liar {
     decide_before(net, mount, 128, 2);
     net.rule(|packet| match packet.message {
         Message::NewView(_) if (packet.from, packet.to) == (FAULTY, Machine(2)) => Fate::Pass,
-        _ if packet.from == FAULTY || concerns(packet, 2) => Fate::Lose,
+        _ if packet.from == FAULTY || packet.concerns(2) => Fate::Lose,
         _ => Fate::Pass,
     });
     // Any reason for a change of the view will do.
@@ -156,7 +145,7 @@ fn false_support(restarts: bool) {
     let mut lie = ViewChange { replica: ReplicaId(1), view: View(2), ..honest.unwrap() };
     (lie.prepared[126], lie.accepted[126]) = (other, other);
     liar.say(net, &[0, 2, 3], &Message::ViewChange(lie.sign(&net.cluster.id, &key(1))));
-    net.rule(|_| Fate::Pass);
+    net.heal();
     net.run(5 * SECOND);
     let halted = [0, 2, 3].map(|at| net.hosts[at].replica.is_diverged());
     assert_eq!(halted, [false; 3], "correct replicas have stopped{}", net.summary());
@@ -193,9 +182,9 @@ fn restarts_around_a_proposal_below_the_view_do_no_harm() {
         if late {
             restart(net);
         }
-        net.rule(|_| Fate::Pass);
+        net.heal();
         assert_eq!(net.call(mount, mkdir(ROOT, "a")).map(drop), Err(Errno::EEXIST), "{mask} {seq}");
-        order_to(net, mount, 260);
+        net.order_to(mount, 260);
         let stable = [0, 2, 3].map(|at| net.hosts[at].replica.stable());
         assert_eq!(stable, [Seq(256); 3], "{mask} {seq}{}", net.summary());
     }
@@ -207,11 +196,11 @@ fn a_correct_primary_that_lags_is_not_suspected() {
     for restarts in [None, Some(1_u8), Some(2)] {
         let net = &mut Net::new(4);
         let mount = net.mount(1);
-        order_to(net, mount, 126);
-        net.rule(|packet| if concerns(packet, 1) { Fate::Lose } else { Fate::Pass });
-        order_to(net, mount, 129);
+        net.order_to(mount, 126);
+        net.lose(|packet| packet.concerns(1));
+        net.order_to(mount, 129);
         net.hosts[0].runs = false;
-        net.rule(|_| Fate::Pass);
+        net.heal();
         [1, 2, 3].into_iter().for_each(|at| net.step(at, Input::Rotate));
         assert!(net.until(SECOND, |net| net.hosts[2].replica.view() == View(1)));
         net.run(MILLI);

@@ -1,10 +1,25 @@
 //! A replica that is taken over by the script.
 
-use bftfs_proto::message::{Batch, Message, PrePrepare, Request, Vote};
-use bftfs_proto::types::{Seq, View};
+use bftfs_proto::auth::Signature;
+use bftfs_proto::message::{Batch, Message, PrePrepare, Request, ViewChange, Vote};
+use bftfs_proto::types::{ReplicaId, Seq, View};
 
-use super::net::End::{Machine, Mount};
-use super::net::{MILLI, Net, Packet};
+use super::net::End::Machine;
+use super::net::{MILLI, Net, key};
+
+/// A VIEW-CHANGE from before the first checkpoint, without a signature.
+pub(crate) fn view_change(replica: u32, view: u64, prepared: &[Vote]) -> ViewChange {
+    ViewChange {
+        replica: ReplicaId(replica),
+        view: View(view),
+        stable: Seq(0),
+        certificate: Vec::new(),
+        prepared: prepared.to_vec(),
+        accepted: prepared.to_vec(),
+        chosen: Vec::new(),
+        signature: Signature::NONE,
+    }
+}
 
 /// A faulty primary. It says what the script has it say, and nothing else.
 pub(crate) struct Liar {
@@ -53,17 +68,25 @@ impl Liar {
     /// Proposes a batch, votes for it, and goes on to the next number.
     pub(crate) fn order(&mut self, net: &mut Net, to: &[usize], of: &[&Request]) {
         let vote = self.propose(net, to, of, false);
-        self.say(net, to, &Message::Prepare(vec![vote]));
-        self.say(net, to, &Message::Commit(vec![vote]));
+        self.vote(net, to, &[vote]);
         self.seq = self.seq.next();
+    }
+
+    /// Sends both PREPARE and COMMIT.
+    pub(crate) fn vote(&self, net: &mut Net, to: &[usize], votes: &[Vote]) {
+        self.say(net, to, &Message::Prepare(votes.to_vec()));
+        self.say(net, to, &Message::Commit(votes.to_vec()));
+    }
+
+    /// Leaves for a view, and reports these votes as all that it has prepared.
+    pub(crate) fn leave(&self, net: &mut Net, to: &[usize], view: u64, prepared: &[Vote]) {
+        let me = u32::try_from(self.me).unwrap();
+        let change = view_change(me, view, prepared).sign(&net.cluster.id, &key(me));
+        self.say(net, to, &Message::ViewChange(change));
     }
 
     /// Gives a mount the same reply as another replica did last. It could compute that itself.
     pub(crate) fn echo(&self, net: &mut Net, other: usize, mount: usize) {
-        let reply = net.last(|Packet { from, to, message }| {
-            let is_it = (*from, *to) == (Machine(other), Mount(mount));
-            (is_it && matches!(message, Message::Reply(_))).then(|| message.clone())
-        });
-        net.say(Machine(self.me), Mount(mount), reply.expect("it has replied"));
+        net.echo(self.me, other, mount);
     }
 }

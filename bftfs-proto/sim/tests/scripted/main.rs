@@ -6,6 +6,8 @@
 mod admin;
 mod answers;
 mod bodies;
+mod catch_up;
+mod clients;
 mod decisions;
 #[cfg(feature = "faults")]
 mod faults;

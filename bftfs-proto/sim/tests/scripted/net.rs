@@ -4,6 +4,7 @@ mod hosts;
 mod links;
 mod mounts;
 
+use std::cell::Cell;
 use std::collections::BTreeMap;
 use std::mem;
 use std::sync::Arc;
@@ -18,7 +19,7 @@ use bftfs_proto::engine::{Input, Record};
 use bftfs_proto::level::{LEVEL_MIN, cluster_id, first_level};
 use bftfs_proto::message::{Message, StateRoot};
 use bftfs_proto::replica::{Fault, Replica};
-use bftfs_proto::types::{ClientId, Mono, Now, Principal, ReplicaId, Wall};
+use bftfs_proto::types::{ClientId, Lsn, Mono, Now, Principal, ReplicaId, Wall};
 use bftfs_state_memory::Memory;
 use bytes::Bytes;
 
@@ -28,6 +29,11 @@ pub(crate) const SECOND: u64 = 1000 * MILLI;
 const HOP: u64 = MILLI / 10;
 /// The time that a mount has to return a delegation, whether or not it gives signs of life.
 pub(crate) const PATIENCE: u64 = SILENCE_NANOS_MAX;
+
+thread_local! {
+    /// The fault with which every [`Net`] of this thread begins.
+    pub(crate) static FAULT: Cell<Option<Fault>> = const { Cell::new(None) };
+}
 
 /// One end of a link. The first machines have the numbers of their replicas.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -41,6 +47,17 @@ pub(crate) struct Packet {
     pub(crate) from: End,
     pub(crate) to: End,
     pub(crate) message: Message,
+}
+
+impl Packet {
+    /// Whether it is sent by this machine or to it.
+    pub(crate) fn concerns(&self, machine: usize) -> bool {
+        [self.from, self.to].contains(&End::Machine(machine))
+    }
+
+    pub(crate) fn is_between_machines(&self) -> bool {
+        matches!((self.from, self.to), (End::Machine(_), End::Machine(_)))
+    }
 }
 
 /// What the network, or a faulty sender, does with a packet.
@@ -59,7 +76,12 @@ pub(crate) struct Host {
     /// The members that its links know.
     known: Cluster,
     pub(crate) blocks: Arc<Memory>,
-    records: Vec<Record>,
+    pub(crate) records: Vec<Record>,
+    /// The last record of this run that is durable.
+    durable: Lsn,
+    /// If not, its journal is busy until the next start: it keeps no new record, and nothing is
+    /// sent that depends on one.
+    pub(crate) syncs: bool,
     stored: Option<StateRoot>,
     /// If there is none, it reports only what the script has it report.
     pub(crate) policy: Option<ReplicaPolicy>,
@@ -114,7 +136,7 @@ pub(crate) fn lookup(parent: Ino, name: &str) -> Operation {
     Operation::Lookup { parent, name: Bytes::copy_from_slice(name.as_bytes()) }
 }
 
-fn encode(operation: Operation) -> Bytes {
+pub(crate) fn encode(operation: Operation) -> Bytes {
     Call { credentials: Credentials::default(), operation }.encode()
 }
 
@@ -134,7 +156,7 @@ impl Net {
             nanos: SECOND,
             cluster: Cluster::new(id, replicas, clients),
             level: first_level(&id),
-            fault: None,
+            fault: FAULT.get(),
             service: FileSystem { founders, administrators, ..FileSystem::new(1 << 40, 1 << 30) },
             hosts: Vec::new(),
             users: Vec::new(),

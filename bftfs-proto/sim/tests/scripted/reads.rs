@@ -1,9 +1,8 @@
 //! A fast read names the undecided batches on which it depends.
 
 use bftfs_fs::{Errno, Operation, ROOT, Response};
-use bftfs_proto::auth::Signature;
-use bftfs_proto::message::{Message, Phase, Tag, ViewChange};
-use bftfs_proto::types::{ClientId, ReplicaId, Seq, View};
+use bftfs_proto::message::{Message, Phase, Tag};
+use bftfs_proto::types::{ClientId, View};
 
 use super::liar::Liar;
 use super::net::End::{Machine, Mount};
@@ -30,17 +29,7 @@ fn read_of_a_log(late: bool) {
     let first = net.submit(reader, lookup(top, "new"));
     net.run(MILLI);
     liar.echo(net, 1, reader);
-    let change = ViewChange {
-        replica: ReplicaId(0),
-        view: View(1),
-        stable: Seq(0),
-        certificate: Vec::new(),
-        prepared: Vec::new(),
-        accepted: Vec::new(),
-        chosen: Vec::new(),
-        signature: Signature::NONE,
-    };
-    liar.say(net, &[1, 2, 3], &Message::ViewChange(change.sign(&net.cluster.id, &key(0))));
+    liar.leave(net, &[1, 2, 3], 1, &[]);
     net.run(2 * MILLI);
     net.rule(|_| Fate::Pass);
     let first = net.wait(first).expect("an answer").map(drop);

@@ -1,4 +1,4 @@
-//! The machines of the replicas. Journals are instant and lose nothing.
+//! The machines of the replicas. Journals are instant and lose nothing, unless a script stalls one.
 
 use std::sync::Arc;
 
@@ -9,7 +9,7 @@ use bftfs_proto::config::Cluster;
 use bftfs_proto::engine::{Input, Output, Record, To};
 use bftfs_proto::message::{Body, Data, Message, Request, StateRoot};
 use bftfs_proto::replica::{Loaded, Replica, Setup};
-use bftfs_proto::types::{Principal, ReplicaId};
+use bftfs_proto::types::{Lsn, Principal, ReplicaId};
 use bftfs_state::Source;
 use bftfs_state_memory::Memory;
 
@@ -60,6 +60,8 @@ impl Net {
             known,
             blocks,
             records,
+            durable: Lsn(0),
+            syncs: true,
             stored,
             reporter,
             policy,
@@ -81,7 +83,12 @@ impl Net {
         while let Some(output) = self.hosts[at].replica.poll_output() {
             let host = &mut self.hosts[at];
             match output {
-                Output::Append(record) => host.records.push(record),
+                Output::Append(_) if !host.syncs => {}
+                Output::Append(record) => {
+                    host.records.push(record);
+                    host.durable.0 += 1;
+                }
+                Output::Send { after, .. } if !host.syncs && after > host.durable => {}
                 Output::Send { to: To::One(to), message, .. } if to == own => {
                     host.policy.iter_mut().for_each(|policy| policy.on_reply(&message));
                     host.reporter.on_reply(&message);

@@ -8,7 +8,7 @@ use bftfs_proto::client::ClientInput;
 use bftfs_proto::config::Cluster;
 use bftfs_proto::engine::{Input, To};
 use bftfs_proto::frame::{Verified, verify};
-use bftfs_proto::message::Message;
+use bftfs_proto::message::{Message, Reply};
 use bftfs_proto::types::Principal;
 
 use super::End::{Machine, Mount};
@@ -24,6 +24,16 @@ impl Net {
     pub(crate) fn rule(&mut self, rule: impl Fn(&Packet) -> Fate + 'static) {
         self.rule = Box::new(rule);
         mem::take(&mut self.held).into_iter().for_each(|packet| self.route(packet));
+    }
+
+    /// Sets the rule that these packets are lost, and the others pass.
+    pub(crate) fn lose(&mut self, these: impl Fn(&Packet) -> bool + 'static) {
+        self.rule(move |packet| if these(packet) { Fate::Lose } else { Fate::Pass });
+    }
+
+    /// Sets the rule that every packet passes.
+    pub(crate) fn heal(&mut self) {
+        self.rule(|_| Fate::Pass);
     }
 
     fn name(&self, end: End) -> Principal {
@@ -105,5 +115,24 @@ impl Net {
     /// The last message that `pick` accepts.
     pub(crate) fn last<T>(&self, pick: impl Fn(&Packet) -> Option<T>) -> Option<T> {
         self.sent.iter().rev().find_map(pick)
+    }
+
+    /// The last reply of a machine to a mount.
+    #[track_caller]
+    pub(crate) fn last_reply(&self, machine: usize, mount: usize) -> Reply {
+        let reply = self.last(|Packet { from, to, message }| match message {
+            Message::Reply(reply) if (*from, *to) == (Machine(machine), Mount(mount)) => {
+                Some(reply.clone())
+            }
+            _ => None,
+        });
+        reply.expect("it has replied")
+    }
+
+    /// A faulty machine gives a mount the same reply as another did last. It could compute that
+    /// itself.
+    #[track_caller]
+    pub(crate) fn echo(&mut self, faulty: usize, other: usize, mount: usize) {
+        self.say(Machine(faulty), Mount(mount), Message::Reply(self.last_reply(other, mount)));
     }
 }

@@ -6,7 +6,7 @@ use bftfs_fs::{Ino, Logged, Operation, Outcome, ROOT, Response, decode_outcome};
 use bftfs_proto::auth::Signer;
 use bftfs_proto::client::{Client, ClientInput, ClientOutput, How};
 use bftfs_proto::message::{Message, Request};
-use bftfs_proto::types::{ClientId, Mono};
+use bftfs_proto::types::{ClientId, Mono, Seq};
 
 use super::End::Mount;
 use super::{MILLI, Net, SECOND, User, encode, key, mkdir};
@@ -56,6 +56,14 @@ impl Net {
             panic!("no answer in 60 s{}", self.summary())
         };
         outcome
+    }
+
+    /// The mount has batches ordered until replica 0 has executed `seq`, and that is decided.
+    pub(crate) fn order_to(&mut self, mount: usize, seq: u64) {
+        while self.hosts[0].replica.reached() < Seq(seq) {
+            self.call(mount, Operation::Null).unwrap();
+        }
+        self.run(50 * MILLI);
     }
 
     /// The mount makes a delegated directory, and `new` in it. Returns the directory, and the log
