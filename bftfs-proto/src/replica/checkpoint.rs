@@ -166,7 +166,9 @@ impl<S: Service> Replica<S> {
     /// Signs a checkpoint of this replica, unless it had another key at that time, or none. Such a
     /// signature would make its certificate invalid.
     pub(super) fn claim_checkpoint(&mut self, root: &StateRoot) -> Option<Checkpoint> {
-        let had_key = self.cluster.key_at(self.me, root.seq) == Some(&self.signer.public());
+        let is_listed = self.cluster.key_at(self.me, root.seq) == Some(&self.signer.public());
+        // It lists its own key before that is agreed on.
+        let had_key = is_listed && !self.epochs.awaits_key;
         if !had_key && !self.faults.ignores_base_of_epoch() {
             return None;
         }

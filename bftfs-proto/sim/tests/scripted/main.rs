@@ -17,6 +17,7 @@ mod liar;
 mod load;
 mod members;
 mod net;
+mod next_keys;
 mod primary;
 mod reads;
 mod successors;
