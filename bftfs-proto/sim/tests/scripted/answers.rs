@@ -49,7 +49,7 @@ fn second_opening(comes_again: bool) {
 }
 
 #[test]
-fn an_owed_answer_comes_from_the_decided_state() {
+pub(crate) fn an_owed_answer_comes_from_the_decided_state() {
     second_opening(false);
 }
 

@@ -153,7 +153,7 @@ fn false_support(restarts: bool) {
 }
 
 #[test]
-fn no_view_begins_with_another_batch_than_was_decided() {
+pub(crate) fn no_view_begins_with_another_batch_than_was_decided() {
     false_support(true);
 }
 

@@ -11,6 +11,8 @@ mod clients;
 mod decisions;
 #[cfg(feature = "faults")]
 mod faults;
+#[cfg(feature = "faults")]
+mod findings;
 mod keys;
 mod levels;
 mod liar;

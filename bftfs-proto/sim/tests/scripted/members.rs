@@ -50,7 +50,7 @@ fn an_epoch_begins_after_a_new_key_if_the_proof_comes_first() {
 }
 
 #[test]
-fn an_epoch_begins_after_a_removal_if_the_proof_comes_first() {
+pub(crate) fn an_epoch_begins_after_a_removal_if_the_proof_comes_first() {
     end_of_epoch(5, None, true);
 }
 
@@ -111,7 +111,7 @@ fn last_signer(links_fail: bool) {
 }
 
 #[test]
-fn the_last_signature_of_an_epoch_is_not_lost() {
+pub(crate) fn the_last_signature_of_an_epoch_is_not_lost() {
     last_signer(true);
 }
 
@@ -250,7 +250,7 @@ fn cached_read(replaced: bool) {
 }
 
 #[test]
-fn a_successor_respects_the_promises_of_the_old_machine() {
+pub(crate) fn a_successor_respects_the_promises_of_the_old_machine() {
     cached_read(true);
 }
 

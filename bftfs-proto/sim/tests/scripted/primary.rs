@@ -38,7 +38,7 @@ fn buried_request(completes: bool) {
 }
 
 #[test]
-fn a_request_in_a_batch_that_lost_is_still_served() {
+pub(crate) fn a_request_in_a_batch_that_lost_is_still_served() {
     buried_request(true);
 }
 
@@ -95,7 +95,7 @@ fn repeated_request(again_to: &[usize]) {
 }
 
 #[test]
-fn a_decided_request_is_answered_although_it_is_proposed_again() {
+pub(crate) fn a_decided_request_is_answered_although_it_is_proposed_again() {
     repeated_request(&[1]);
 }
 

@@ -40,7 +40,7 @@ fn read_of_a_log(late: bool) {
 }
 
 #[test]
-fn a_read_depends_on_the_batch_that_returned_the_delegation() {
+pub(crate) fn a_read_depends_on_the_batch_that_returned_the_delegation() {
     read_of_a_log(false);
 }
 

@@ -76,7 +76,7 @@ fn successor_after_openings(numbers: impl Iterator<Item = u64>) {
 }
 
 #[test]
-fn a_faulty_replica_leaves_its_successor_numbers_for_sessions() {
+pub(crate) fn a_faulty_replica_leaves_its_successor_numbers_for_sessions() {
     successor_after_openings([u64::MAX / 2, u64::MAX].into_iter());
 }
 
