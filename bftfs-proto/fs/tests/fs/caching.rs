@@ -4,7 +4,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound::Included;
 
-use bftfs_fs::{Call, Credentials, FileSystem, Ino, Operation, ROOT, Sought, Touch, access};
+use bftfs_fs::{
+    Call, Credentials, FileSystem, Ino, Operation, ROOT, Response, Sought, Touch, access,
+    decode_outcome,
+};
 use bftfs_fs_reference::{Circumstances, Reference};
 use bftfs_proto::caching::{CacheView, Caching as _, Known, KnownResult, Scope};
 use bftfs_proto::service::{Context, Reading, Service as _};
@@ -252,6 +255,25 @@ fn a_listing_tells_what_its_files_are() {
     };
     assert_eq!(known_to(root()), [true; 3]);
     assert_eq!(known_to(user(1, 10, &[])), [false, false, true], "it may not search the directory");
+}
+
+/// Without attributes, more entries would fit.
+#[test]
+fn a_part_of_a_listing_with_attributes_does_not_tell_the_one_without() {
+    let mut host = Host::new();
+    (0..50).for_each(|k| _ = host.make(create(ROOT, &format!("file {k}"), 0o644)));
+    let [with, without] = [true, false].map(|plus| {
+        let (ino, touch) = (ROOT, Touch::Never);
+        let operation = Operation::Readdir { ino, cookie: 0, bytes_max: 4096, plus, touch };
+        Call { credentials: root(), operation }.encode()
+    });
+    host.tree.objects();
+    let result = host.execute(&with);
+    let listed = decode_outcome(&result).unwrap();
+    assert!(matches!(listed, Ok(Response::Entries { end: false, .. })), "{listed:?}");
+    let objects: Vec<Object> = host.tree.objects().read.into_iter().map(Object).collect();
+    let known = host.service.known(&with, &result, &objects);
+    assert!(!known.is_empty() && known.iter().all(|known| known.key != without));
 }
 
 #[test]

@@ -3,8 +3,8 @@
 use bftfs_fs::{Errno, Operation, ROOT};
 use bftfs_proto::config::STATUS_BUSY_NANOS;
 use bftfs_proto::engine::Input;
-use bftfs_proto::message::{Basis, Message, Phase};
-use bftfs_proto::types::View;
+use bftfs_proto::message::{Answer, Basis, Body, Message, Phase, Request};
+use bftfs_proto::types::{ClientId, ReplicaId, SlotIndex, View};
 
 use super::catch_up::fall_behind;
 use super::liar::Liar;
@@ -77,4 +77,25 @@ fn a_client_asks_again_soon_if_an_answer_comes_from_a_fetched_state() {
     assert_eq!(net.last_reply(3, mount).basis, Basis::DECIDED);
     assert_eq!(net.last_reply(0, mount), early, "the mount has not asked again yet");
     assert!(net.until(50 * MILLI, |net| net.outcomes.contains_key(&ticket)));
+}
+
+/// No backup waits for such a request, so the mount must not depend on the primary.
+#[test]
+fn a_request_of_a_closed_session_is_answered_although_the_primary_ignores_it() {
+    let net = &mut Net::new(4);
+    let mount = net.mount(1);
+    let session = net.users[mount].client.session().expect("it is open");
+    let close = Request::new(ClientId(1), Body::Close(session, SlotIndex(7), 1), ReplicaId(0));
+    let close = Message::Request(close.sign(&net.cluster.id, &key(101)));
+    (0..4).for_each(|to| net.say(Mount(mount), Machine(to), close.clone()));
+    net.run(MILLI);
+    Liar::take_over(net, 0);
+    net.submit(mount, mkdir(ROOT, "a"));
+    let tag = net.last_request(mount).tag();
+    assert_eq!(tag.session(), Some(session));
+    net.run(MILLI);
+    for replica in 1..4 {
+        let reply = net.last_reply(replica, mount);
+        assert_eq!((reply.tag, reply.answer), (tag, Some(Answer::NoSession)));
+    }
 }

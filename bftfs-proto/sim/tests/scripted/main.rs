@@ -19,6 +19,7 @@ mod liar;
 mod load;
 mod members;
 mod net;
+mod newcomers;
 mod next_keys;
 mod primary;
 mod reads;

@@ -1,0 +1,38 @@
+//! A new machine that does not know yet that its replica had another key.
+
+use bftfs_proto::engine::Input;
+use bftfs_proto::message::Message;
+use bftfs_proto::types::ReplicaId;
+
+use super::admin::{recovered, set};
+use super::net::End::Machine;
+use super::net::*;
+
+/// Replica 2 is down, so the old machine of replica 3 has signed the last checkpoint and the last
+/// change of the view. These messages reach its successor before the proof of the change does.
+#[test]
+fn a_new_machine_accuses_nobody_for_signatures_of_its_predecessor() {
+    let net = &mut Net::new(4);
+    let admin = net.mount(1);
+    net.hosts[2].runs = false;
+    net.order_to(admin, 128);
+    [0, 3].into_iter().for_each(|at| net.step(at, Input::Rotate));
+    net.run(MILLI);
+    let old = net.sent.iter().filter(|packet| (packet.from, packet.to) == (Machine(1), Machine(0)));
+    let old = old.map(|packet| packet.message.clone()).filter(|message| match message {
+        Message::ViewChange(it) => it.certificate.iter().any(|by| by.replica == ReplicaId(3)),
+        Message::NewView(it) => it.changes.iter().any(|by| by.replica == ReplicaId(3)),
+        _ => false,
+    });
+    let old: Vec<Message> = old.collect();
+    assert!(matches!(old[..], [Message::ViewChange(_), Message::NewView(_)]));
+    net.call(admin, set(3, 3, Some(13))).unwrap();
+    assert!(net.until(10 * SECOND, |net| net.hosts[1].replica.members().generation == 1));
+    let new = net.start(3, key(13), recovered());
+    net.lose(move |packet| packet.to == Machine(new));
+    old.into_iter().for_each(|message| net.say(Machine(1), Machine(new), message));
+    net.run(MILLI);
+    assert_eq!(net.accused, []);
+    let refused = net.hosts[new].replica.status().rejects;
+    assert_eq!(refused, [("Stale".to_owned(), 2)].into(), "it cannot judge them");
+}
