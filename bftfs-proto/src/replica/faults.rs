@@ -50,7 +50,7 @@ faults! {
     NoCertificate = "no-certificate", skips_prepare_quorum;
     /// A prepared batch counts as committed.
     NoCommits = "no-commits", skips_commit_quorum;
-    /// A PRE-PREPARE is accepted from any replica.
+    /// A PRE-PREPARE is accepted from any replica (FISCO-BCOS 5167).
     AnyPrimary = "any-primary", accepts_any_proposer;
     /// A PRE-PREPARE counts as the vote of its primary, which may forget it in a crash.
     CountProposal = "count-proposal", counts_proposals;
@@ -58,12 +58,12 @@ faults! {
     ResumeProposals = "resume-proposals", resumes_proposals;
     /// COMMIT is sent without a record of what prepared.
     NoPreparedRecord = "no-prepared-record", skips_prepared_record;
-    /// View changes omit prepared batches (raijin).
+    /// View changes omit prepared batches (raijin 8).
     DropPrepared = "drop-prepared", omits_prepared;
     /// A new primary believes the latest view in which anybody claims to have prepared something,
-    /// and so do the backups (concord-bft).
+    /// and so do the backups (concord-bft 50).
     TrustTestimony = "trust-testimony", trusts_latest_claim;
-    /// A new primary only counts view changes with its own checkpoint (Fabric).
+    /// A new primary only counts view changes with its own checkpoint (Fabric 1111).
     SameCheckpoint = "same-checkpoint", ignores_other_checkpoints;
     /// A new view treats every null batch at its end as a free sequence number, even one that
     /// prepared.
@@ -71,27 +71,27 @@ faults! {
     /// Replicas that prepared what a later view did not choose are not sent that view, although
     /// others forget the batch.
     KeepRefuted = "keep-refuted", hides_disproof;
-    /// The choice of a NEW-VIEW is not recomputed.
+    /// The choice of a NEW-VIEW is not recomputed (Fabric 0.6).
     AnyChoice = "any-choice", accepts_any_choice;
-    /// View changes within a NEW-VIEW are not verified (FISCO-BCOS).
+    /// View changes within a NEW-VIEW are not verified (FISCO-BCOS 2448).
     UnsignedTestimony = "unsigned-testimony", accepts_unsigned_changes;
-    /// A single view change for a later view is followed (FISCO-BCOS).
+    /// A single view change for a later view is followed (FISCO-BCOS 2211).
     FollowOne = "follow-one", follows_one_change;
-    /// Replicas that missed the NEW-VIEW are not sent it (Sawtooth).
+    /// Replicas that missed the NEW-VIEW are not sent it (Sawtooth 90).
     HideNewView = "hide-new-view", hides_new_view;
-    /// Requests that the previous view ordered are not proposed again (Fabric).
+    /// Requests that the previous view ordered are not proposed again (Fabric 1485).
     LoseRequests = "lose-requests", loses_requests;
-    /// A missing batch that a new view chose is not fetched (Fabric).
+    /// A missing batch that a new view chose is not fetched (Fabric 1984).
     LoseBatch = "lose-batch", loses_chosen_batch;
-    /// A restart forgets the view that was promised (concord-bft).
+    /// A restart forgets the view that was promised (concord-bft 805).
     ForgetPromise = "forget-promise", forgets_promised_view;
-    /// Certificates of stable checkpoints are not passed on (concord-bft).
+    /// Certificates of stable checkpoints are not passed on (concord-bft 1399).
     HideStable = "hide-stable", hides_stable;
     /// Certificates of stable checkpoints are not verified.
     AnyCertificate = "any-certificate", accepts_any_certificate;
     /// Fetched blocks of the state are not compared with their digests.
     AnyBlock = "any-block", accepts_any_block;
-    /// Replies to requests that were executed before are not repeated (BFT-SMaRt).
+    /// Replies to requests that were executed before are not repeated (BFT-SMaRt 91).
     AnswerOnce = "answer-once", answers_only_once;
     /// Answers are sent before the records of what they depend on are durable.
     AnswerUnsynced = "answer-unsynced", answers_before_sync;
@@ -133,7 +133,7 @@ faults! {
     NoBarrier = "no-barrier", ignores_read_barrier;
     /// Answers to fast reads agree if their bytes do, whatever their versions.
     NoVersions = "no-versions", omits_versions;
-    /// Requests are proposed with invalid signatures (big MAC attack).
+    /// Requests are proposed with invalid signatures (big MAC attack on libbyz).
     ProposeUnsigned = "propose-unsigned", proposes_unsigned;
     /// Requests with invalid signatures count against the primary.
     SuspectUnsigned = "suspect-unsigned", suspects_for_unsigned;
@@ -177,7 +177,8 @@ faults! {
     ExtendOwed = "extend-owed", extends_owed_leases;
     /// What replicas said in a former epoch still counts.
     CountFormer = "count-former", counts_former_votes;
-    /// Batches are ordered past the checkpoint with which other members take effect.
+    /// Batches are ordered past the checkpoint with which other members take effect (concord-bft
+    /// 912).
     PassEpoch = "pass-epoch", ignores_end_of_epoch;
     /// Clients use cached answers for which one replica fewer than a quorum promises.
     FewPromises = "few-promises";
@@ -218,7 +219,7 @@ impl fmt::Display for Fault {
 
 /// There is no fault of this name.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("there is no such fault; docs/testing.md lists them")]
+#[error("there is no such fault; bftfs-proto/src/replica/faults.rs lists them")]
 pub struct UnknownFault;
 
 impl FromStr for Fault {

@@ -9,5 +9,6 @@ mod caches;
 mod controls;
 mod diaries;
 mod drip;
-mod seeds;
+mod honest;
+mod search;
 mod twins;
