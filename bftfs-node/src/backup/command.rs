@@ -40,7 +40,7 @@ pub(crate) struct Backup {
     socket: Option<PathBuf>,
     /// How long to wait for a quorum to sign a checkpoint
     #[arg(long, value_name = "TIME", default_value = "2min")]
-    #[arg(value_parser = humantime::parse_duration)]
+    #[arg(value_parser = bftfs_net::input::parse_duration)]
     patience: Duration,
     /// Read the blocks that the directory has already, and copy damaged ones again
     #[arg(long)]

@@ -18,9 +18,10 @@ use bftfs_proto::config::{Cluster, REPLICAS_MAX};
 use bftfs_proto::level::{LEVEL_MIN, first_level};
 use bftfs_proto::members::Members;
 use bftfs_proto::types::{ClientId, Principal, ReplicaId};
-use bytesize::ByteSize;
 use serde::{Deserialize, Serialize};
 
+pub use crate::input::parse_bytes;
+use crate::input::{quoted, read_text};
 use check::check;
 use members::{former_schema, removed_schema};
 
@@ -278,7 +279,7 @@ pub enum ClusterFileError {
 
 fn list(problems: &[Problem]) -> String {
     problems.iter().fold(String::new(), |mut text, problem| {
-        let _ = write!(text, "\n  - {problem}");
+        let _ = write!(text, "\n  - {}", quoted(&problem.to_string()));
         text
     })
 }
@@ -359,12 +360,19 @@ impl ClusterFile {
     /// If it cannot be read, or with every rule that it violates.
     pub fn load(path: &Path) -> Result<Self, ClusterFileError> {
         let read = |error| ClusterFileError::Read { path: path.into(), error };
-        let length = std::fs::metadata(path).map_err(read)?.len();
-        if length > FILE_BYTES_MAX {
-            let message = format!("{length} bytes are more than any cluster file has");
+        let file = std::fs::File::open(path).map_err(read)?;
+        let bytes = read_text(&file, FILE_BYTES_MAX + 1).map_err(read)?;
+        if bytes.len() as u64 > FILE_BYTES_MAX {
+            let message =
+                format!("it has more than {FILE_BYTES_MAX} bytes, which no such file has");
             return Err(read(io::Error::new(io::ErrorKind::FileTooLarge, message)));
         }
-        let text = std::fs::read_to_string(path).map_err(read)?;
+        let text = String::from_utf8(bytes).map_err(|error| {
+            let valid = &error.as_bytes()[..error.utf8_error().valid_up_to()];
+            let line = valid.split(|byte| *byte == b'\n').count();
+            let message = format!("line {line} is not in UTF-8: save the file as UTF-8");
+            read(io::Error::new(io::ErrorKind::InvalidData, message))
+        })?;
         Self::parse(&text, path)
     }
 
@@ -488,29 +496,13 @@ fn hex(key: &PublicKey) -> String {
 
 /// Checks the version first: a later one may have any fields.
 fn schema(text: &str) -> Result<Schema, Problem> {
-    let syntax = |error: toml::de::Error| Problem::Syntax(error.to_string().trim_end().into());
+    let syntax = |error: toml::de::Error| Problem::Syntax(quoted(&error.to_string()));
     let table: toml::Table = toml::from_str(text).map_err(syntax)?;
     match table.get("version").and_then(toml::Value::as_integer) {
         Some(version) if version == i64::from(VERSION) => toml::from_str(text).map_err(syntax),
         Some(version) => Err(Problem::Version(version)),
         None => Err(Problem::NoVersion),
     }
-}
-
-/// Parses a size such as `1500000`, `200M` or `1TiB`, with units of 1024.
-///
-/// # Errors
-/// With an explanation, if it is not a size.
-pub fn parse_bytes(text: &str) -> Result<u64, String> {
-    let bare = text.ends_with(['K', 'M', 'G', 'T', 'P']);
-    let full = if bare { format!("{text}iB") } else { text.to_owned() };
-    // `bytesize` would also take fractions, and make 1GB less than 1G.
-    let unit = full.trim_start_matches(|c: char| c.is_ascii_digit());
-    let is_binary = matches!(unit.as_bytes(), [] | [b'B'] | [_, b'i', b'B']);
-    let bytes = full.parse().ok().filter(|_| is_binary).map(|ByteSize(bytes)| bytes);
-    // TOML integers are signed.
-    let bytes = bytes.filter(|bytes| i64::try_from(*bytes).is_ok());
-    bytes.ok_or_else(|| format!("\"{text}\" is no number of bytes like 1500000, 200M or 1T"))
 }
 
 /// Whether this can be a client's name: a certificate must be able to carry it.

@@ -5,7 +5,7 @@
 
 use std::fmt;
 use std::fs::File;
-use std::io::{self, Read as _};
+use std::io;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 use std::time::{SystemTime, UNIX_EPOCH};
@@ -22,6 +22,7 @@ use x509_parser::prelude::{FromDer as _, GeneralName, X509Certificate};
 use x509_parser::time::ASN1Time;
 
 use crate::cluster_file::{ClusterFile, unreadable};
+use crate::input::read_text;
 
 /// Maximum size of a certificate or key file. Far more than any needs.
 const FILE_BYTES_MAX: u64 = 64 << 10;
@@ -381,7 +382,7 @@ impl Identity {
 /// Reads all certificates in a PEM file.
 pub(crate) fn load_chain(path: &Path) -> Result<Vec<CertificateDer<'static>>, IdentityError> {
     let read = |error| IdentityError::Read { path: path.into(), error };
-    let text = read_bounded(&File::open(path).map_err(read)?).map_err(read)?;
+    let text = read_text(&File::open(path).map_err(read)?, FILE_BYTES_MAX).map_err(read)?;
     let chain: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(&text).collect();
     match chain {
         Ok(chain) if !chain.is_empty() => Ok(chain),
@@ -396,17 +397,11 @@ fn load_key(path: &Path) -> Result<(PrivatePkcs8KeyDer<'static>, [u8; 32]), Iden
     if mode & LAX_MODE != 0 {
         return Err(IdentityError::Mode { path: path.into(), mode });
     }
-    let text = read_bounded(&file).map_err(read)?;
+    let text = read_text(&file, FILE_BYTES_MAX).map_err(read)?;
     let der = PrivatePkcs8KeyDer::from_pem_slice(&text).ok();
     let key = der.and_then(|der| {
         let key = SigningKey::from_pkcs8_der(der.secret_pkcs8_der()).ok()?;
         Some((der, key.to_bytes()))
     });
     key.ok_or_else(|| IdentityError::BadKey { path: path.into() })
-}
-
-fn read_bounded(file: &File) -> io::Result<Vec<u8>> {
-    let mut bytes = Vec::new();
-    file.take(FILE_BYTES_MAX).read_to_end(&mut bytes)?;
-    Ok(bytes)
 }

@@ -9,6 +9,7 @@ pub mod cluster_file;
 pub mod counters;
 mod frame;
 pub mod identity;
+pub mod input;
 pub mod links;
 pub mod log;
 mod members;

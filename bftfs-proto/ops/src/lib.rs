@@ -169,12 +169,14 @@ impl Drop for Desk {
     }
 }
 
-/// Parses `[ADDRESS:]PORT`. A port alone is one of 127.0.0.1.
+/// Parses `[ADDRESS:]PORT`. A port alone is one of 127.0.0.1, and so are `:PORT` and
+/// `localhost:PORT`.
 ///
 /// # Errors
 /// If it is neither, with an example.
 pub fn parse_http(text: &str) -> Result<SocketAddr, String> {
-    let port = text.parse().map(|port| SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), port));
+    let port = text.strip_prefix("localhost:").or_else(|| text.strip_prefix(':')).unwrap_or(text);
+    let port = port.parse().map(|port| SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), port));
     let wrong = "it must be a port such as 9100, or IP:PORT such as 10.0.0.1:9100";
     port.or_else(|_| text.parse()).map_err(|_| wrong.to_owned())
 }

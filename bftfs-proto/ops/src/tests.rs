@@ -111,6 +111,7 @@ fn http_reports_and_changes_nothing() {
     assert_eq!(metrics, METRICS);
     assert_eq!(http(free, "GET /livez").0, "HTTP/1.1 200 OK");
     assert_eq!(http(free, "GET /readyz").1, "ok\n");
+    assert_eq!(http(free, "HEAD /readyz"), ("HTTP/1.1 200 OK".to_owned(), String::new()));
     assert_eq!(http(free, "POST /status").0, "HTTP/1.1 405 Method Not Allowed");
     assert_eq!(http(free, "GET /scrub").0, "HTTP/1.1 404 Not Found");
     let (_, json) = http(free, "GET /status");
@@ -146,5 +147,7 @@ fn a_process_that_is_not_ready_says_why() {
 fn a_port_alone_is_one_of_loopback() {
     assert_eq!(parse_http("9100"), Ok(([127, 0, 0, 1], 9100).into()));
     assert_eq!(parse_http("10.0.0.1:80"), Ok(([10, 0, 0, 1], 80).into()));
+    assert_eq!(parse_http("localhost:9100"), parse_http("9100"));
+    assert_eq!(parse_http(":9100"), parse_http("9100"));
     assert!(parse_http("localhost").is_err());
 }

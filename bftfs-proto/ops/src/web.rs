@@ -61,8 +61,8 @@ async fn talk<P: Operated>(stream: TcpStream, process: Arc<P>) {
 }
 
 async fn respond<P: Operated>(process: &P, method: &Method, path: &str) -> Response<Full<Bytes>> {
-    if method != Method::GET {
-        return reply(StatusCode::METHOD_NOT_ALLOWED, TEXT, "only GET is possible\n");
+    if method != Method::GET && method != Method::HEAD {
+        return reply(StatusCode::METHOD_NOT_ALLOWED, TEXT, "only GET and HEAD are possible\n");
     }
     if path == "/"
         && let Some(page) = P::PAGE

@@ -124,19 +124,6 @@ fn the_file_of_a_new_machine_has_both_keys() {
 }
 
 #[test]
-fn sizes_with_units_are_parsed() {
-    for (text, bytes) in [("0", 0), ("1500", 1500), ("3K", 3 << 10), ("200M", 200 << 20)] {
-        assert_eq!(parse_bytes(text), Ok(bytes));
-    }
-    assert_eq!(parse_bytes("1T"), Ok(1 << 40));
-    assert_eq!(parse_bytes("1TiB"), Ok(1 << 40));
-    assert_eq!(parse_bytes("8191P"), Ok(8191 << 50));
-    for wrong in ["", "G", "-1", "1.5G", "10 M", "1g", "1GB", "8192P", "99999999999999999999"] {
-        assert!(parse_bytes(wrong).unwrap_err().contains("like 1500000, 200M or 1T"), "{wrong}");
-    }
-}
-
-#[test]
 fn a_client_is_appended() {
     let carol = ClientMember { name: "carol".into(), key: key(103), admin: false };
     let text = cluster(4).to_toml() + &client_entry(ClientId(3), &carol);

@@ -1,0 +1,118 @@
+//! What people type and save: sizes, times and text files. All programs read them here, so that a
+//! spelling means the same everywhere.
+
+use std::fs::File;
+use std::io::{self, Read as _};
+use std::time::Duration;
+
+use bytesize::ByteSize;
+
+/// The byte order mark with which editors on Windows begin a file in UTF-8.
+const UTF8_MARK: &[u8] = b"\xef\xbb\xbf";
+/// The longest text of a file that a message repeats in one line, in characters.
+const QUOTED_MAX: usize = 200;
+
+/// Parses a size such as `1500000`, `200M`, `1.5T` or `10GB`. As in dd(1), `G` and `GiB` count in
+/// units of 1024 and `GB` in units of 1000. Case does not matter.
+///
+/// # Errors
+/// With an explanation, if it is not a size.
+pub fn parse_bytes(text: &str) -> Result<u64, String> {
+    let trimmed = text.trim();
+    // `bytesize` counts a letter alone in units of 1000.
+    let bare = trimmed.ends_with(|c: char| "KMGTP".contains(c.to_ascii_uppercase()));
+    let full = if bare { format!("{trimmed}iB") } else { trimmed.to_owned() };
+    let has_unit = full.ends_with(|c: char| c.is_ascii_alphabetic());
+    let bytes = if has_unit { full.parse().ok().map(|ByteSize(n)| n) } else { full.parse().ok() };
+    // TOML integers are signed.
+    let bytes = bytes.filter(|bytes| i64::try_from(*bytes).is_ok());
+    bytes.ok_or_else(|| format!("{text:?} is no number of bytes like 1500000, 200M or 1T"))
+}
+
+/// Parses a time such as `500ms`, `2min` or `1h 30min`. A number alone is in seconds.
+///
+/// # Errors
+/// With an explanation, if it is not a time.
+pub fn parse_duration(text: &str) -> Result<Duration, String> {
+    let trimmed = text.trim();
+    let is_number = trimmed.chars().all(|c| c.is_ascii_digit() || c == '.');
+    let full = if is_number { format!("{trimmed}s") } else { trimmed.to_owned() };
+    humantime::parse_duration(&full)
+        .map_err(|_| format!("{text:?} is no time like 30 (seconds), 500ms, 2min or 7days"))
+}
+
+/// Returns `text` with its control characters escaped, so that a terminal only shows it.
+#[must_use]
+pub fn printable(text: &str) -> String {
+    let shown = |c: char| if c.is_control() { c.escape_default().to_string() } else { c.into() };
+    text.chars().map(shown).collect()
+}
+
+/// A message that repeats lines of a file, with each of them printable and short.
+pub(crate) fn quoted(message: &str) -> String {
+    let short = |line: &str| printable(&line.chars().take(QUOTED_MAX).collect::<String>());
+    message.trim_end().lines().map(short).collect::<Vec<_>>().join("\n")
+}
+
+/// Reads at most `most` bytes of a text file, without a byte order mark.
+pub(crate) fn read_text(file: &File, most: u64) -> io::Result<Vec<u8>> {
+    let mut bytes = Vec::new();
+    file.take(most).read_to_end(&mut bytes)?;
+    // Without a mark, one of the two bytes of the first letter is zero.
+    let is_wide = bytes.first_chunk().is_some_and(|[a, b]| (*a == 0) != (*b == 0));
+    if is_wide || bytes.starts_with(b"\xff\xfe") || bytes.starts_with(b"\xfe\xff") {
+        let why = "it was saved as UTF-16 (\"Unicode\"): save it as UTF-8";
+        return Err(io::Error::new(io::ErrorKind::InvalidData, why));
+    }
+    if bytes.starts_with(UTF8_MARK) {
+        bytes.drain(..UTF8_MARK.len());
+    }
+    Ok(bytes)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn sizes_are_read_as_dd_reads_them() {
+        for (text, bytes) in [
+            ("0", 0),
+            ("1500", 1500),
+            ("9007199254740993", (1 << 53) + 1),
+            ("512B", 512),
+            ("3K", 3 << 10),
+            ("200M", 200 << 20),
+            ("10 M", 10 << 20),
+            ("10g", 10 << 30),
+            ("10GiB", 10 << 30),
+            ("10GB", 10_000_000_000),
+            ("1.5T", 3 << 39),
+            ("8191P", 8191 << 50),
+        ] {
+            assert_eq!(parse_bytes(text), Ok(bytes), "{text}");
+        }
+        for wrong in ["", "G", "-1", "-1G", "1.5", "1,5G", "1X", "8192P", "99999999999999999999"] {
+            assert!(parse_bytes(wrong).unwrap_err().contains("like 1500000, 200M"), "{wrong}");
+        }
+    }
+
+    #[test]
+    fn a_time_without_a_unit_is_in_seconds() {
+        for (text, millis) in
+            [("0", 0), ("30", 30_000), ("30s", 30_000), ("1.5", 1500), ("1min 5ms", 60_005)]
+        {
+            assert_eq!(parse_duration(text), Ok(Duration::from_millis(millis)), "{text}");
+        }
+        for wrong in ["", ".", "-1", "soon", "1min 30"] {
+            assert!(parse_duration(wrong).unwrap_err().contains("is no time like"), "{wrong}");
+        }
+    }
+
+    #[test]
+    fn control_characters_become_text() {
+        assert_eq!(printable("Müller's \x1b[2J\n\u{9b}"), r"Müller's \u{1b}[2J\n\u{9b}");
+        let long = format!("line 1\n{}\n", "x".repeat(1 << 20));
+        assert_eq!(quoted(&long), format!("line 1\n{}", "x".repeat(QUOTED_MAX)));
+    }
+}
