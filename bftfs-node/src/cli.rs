@@ -48,7 +48,8 @@ struct Cli {
 
 #[derive(Subcommand)]
 enum Command {
-    /// Create the data directory of a replica of a new cluster
+    /// Create the data directory of a replica of a new cluster, or of a new machine whose key has
+    /// never been used
     Format {
         #[command(flatten)]
         which: Which,
@@ -204,10 +205,13 @@ struct Run {
     /// Serve metrics, health and status over HTTP, on 127.0.0.1 if this is only a port
     #[arg(long, value_name = "[IP:]PORT", value_parser = parse_http)]
     http: Option<SocketAddr>,
-    /// Rate at which the store is read to find damage, in MiB per second. 0 does so only when
-    /// `scrub` requests it
-    #[arg(long, default_value_t = 16)]
-    scrub_rate: u32,
+    /// Listen here instead of on the replica's address in the cluster file, as behind NAT
+    #[arg(long, value_name = "IP:PORT")]
+    listen: Option<SocketAddr>,
+    /// How much of the store is read in a second to find damage; a number alone is in MiB. 0 does
+    /// so only when `scrub` requests it
+    #[arg(long, value_name = "SIZE", default_value = "16M", value_parser = parse_rate)]
+    scrub_rate: u64,
     /// Disk space to keep free, such as 200M or 1T. With less, the replica asks the others to
     /// refuse new file contents [default: 64M and a 64th of the disk]
     #[arg(long, value_parser = parse_bytes)]
@@ -215,6 +219,10 @@ struct Run {
     #[cfg(feature = "byzantine")]
     #[command(flatten)]
     byzantine_options: byzantine::ByzantineOptions,
+}
+
+fn parse_rate(text: &str) -> Result<u64, String> {
+    text.parse::<u32>().map(|mebibytes| u64::from(mebibytes) << 20).or_else(|_| parse_bytes(text))
 }
 
 /// The command line, for manual pages.
@@ -371,11 +379,11 @@ fn run(options: Run) -> anyhow::Result<()> {
     let (paths, id) = options.which.split()?;
     let socket = options.status_socket.unwrap_or_else(|| paths.data.join("status.sock"));
     let reception = Reception { socket, http: options.http };
-    let node = Node::open(&paths, id, u64::from(options.scrub_rate) << 20)?;
+    let node = Node::open(&paths, id, options.scrub_rate)?;
     let node = Node { reserve_bytes: options.reserve, ..node };
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     runtime.block_on(async {
-        let (links, events) = Links::serve(&node.file, &node.identity, node.me)?;
+        let (links, events) = Links::serve_on(&node.file, &node.identity, node.me, options.listen)?;
         #[cfg(feature = "byzantine")]
         let (links, events) =
             byzantine::interpose(&node, options.byzantine_options, links, events)?;

@@ -23,7 +23,6 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use std::time::Duration;
 
 use bftfs_proto::Digest;
 use bftfs_proto::auth::PublicKey;
@@ -46,6 +45,7 @@ use crate::tls::{TlsError, Trust};
 use crate::version;
 
 use connection::{Connection, Queued};
+use endpoint::Endpoints;
 pub use events::{EventSender, Events, event_queue};
 #[cfg(feature = "byzantine")]
 pub use forged::Forged;
@@ -54,8 +54,6 @@ use mounts::Topic;
 /// Connections of one client: more than it may have sessions. A mount may have a second connection
 /// while the first one is dying, and one mount too many has to hear that from the agreement.
 const CLIENT_CONNECTIONS_MAX: usize = 2 * bftfs_proto::config::CLIENT_SESSIONS_MAX;
-/// How long a shutdown waits until the peers have acknowledged it.
-const CLOSE_WAIT: Duration = Duration::from_millis(500);
 
 /// QUIC application error codes. Peers evaluate only `Revoked`.
 #[derive(Clone, Copy, Debug)]
@@ -143,7 +141,7 @@ struct Shared {
     cluster: Digest,
     members: Arc<Members>,
     counters: Arc<Counters>,
-    endpoint: quinn::Endpoint,
+    endpoints: Endpoints,
     events: EventSender,
     /// Counts messages of clients, to determine which connection of a client was used last.
     turns: AtomicU64,
@@ -173,8 +171,22 @@ impl Links {
         identity: &Identity,
         me: ReplicaId,
     ) -> Result<(Self, Events), LinksError> {
+        Self::serve_on(file, identity, me, None)
+    }
+
+    /// Like [`Self::serve`], but listens on `listen`, if there is one, instead of the address that
+    /// others dial.
+    ///
+    /// # Errors
+    /// As [`Self::serve`].
+    pub fn serve_on(
+        file: &ClusterFile,
+        identity: &Identity,
+        me: ReplicaId,
+        listen: Option<SocketAddr>,
+    ) -> Result<(Self, Events), LinksError> {
         identity.require_replica(file, me)?;
-        Self::start(file, identity, Principal::Replica(me))
+        Self::start(file, identity, Principal::Replica(me), listen)
     }
 
     /// Dials every replica as the client that `identity` belongs to. Must be called on a tokio
@@ -187,7 +199,7 @@ impl Links {
         identity: &Identity,
     ) -> Result<(Self, ClientId, Events), LinksError> {
         let me = identity.require_client(file)?;
-        let (links, events) = Self::start(file, identity, Principal::Client(me))?;
+        let (links, events) = Self::start(file, identity, Principal::Client(me), None)?;
         Ok((links, me, events))
     }
 
@@ -195,11 +207,12 @@ impl Links {
         file: &ClusterFile,
         identity: &Identity,
         me: Principal,
+        listen: Option<SocketAddr>,
     ) -> Result<(Self, Events), LinksError> {
         let members = Arc::new(Members::new(file));
         let counters = Arc::new(Counters::default());
         let trust = Trust::new(file, members.clone(), counters.clone())?;
-        let endpoint = endpoint::open(file, identity, me, &trust)?;
+        let endpoints = Endpoints::open(file, identity, (me, listen), &trust)?;
         let (events, receiver) = event_queue();
         let below = |id: &ReplicaId| match me {
             Principal::Replica(me) => *id < me,
@@ -214,7 +227,7 @@ impl Links {
             cluster,
             members,
             counters,
-            endpoint,
+            endpoints,
             events,
             turns: AtomicU64::new(0),
             peers,
@@ -374,20 +387,24 @@ impl Links {
         failures
     }
 
+    /// Returns the address at which a replica is dialled, if it is a member.
+    #[must_use]
+    pub fn address_of(&self, replica: ReplicaId) -> Option<SocketAddr> {
+        self.shared.members.address(replica)
+    }
+
     /// Returns the local address.
     ///
     /// # Errors
     /// If the system cannot determine it.
     pub fn local_address(&self) -> io::Result<SocketAddr> {
-        self.shared.endpoint.local_addr()
+        self.shared.endpoints.own.local_addr()
     }
 
     /// Closes all connections and notifies the peers.
     pub async fn close(&self) {
         self.tasks.iter().for_each(AbortHandle::abort);
-        self.shared.endpoint.close(Code::Shutdown.into(), b"shutting down");
-        // A peer that does not answer will notice by its idle timeout.
-        let _ = tokio::time::timeout(CLOSE_WAIT, self.shared.endpoint.wait_idle()).await;
+        self.shared.endpoints.close().await;
     }
 }
 

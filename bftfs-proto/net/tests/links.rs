@@ -1,5 +1,9 @@
 //! Links over real sockets on loopback: admission, delivery, limits and reconnection.
 
+#[path = "links/addresses.rs"]
+mod addresses;
+#[path = "links/files.rs"]
+mod files;
 mod support;
 
 use std::collections::BTreeMap;

@@ -30,7 +30,7 @@ const LOG_INTERVAL: Duration = Duration::from_secs(1);
 /// Accepts connections until the endpoint is closed.
 pub(super) async fn run(shared: Arc<Shared>) {
     let handshakes = Arc::new(Handshakes::default());
-    while let Some(incoming) = shared.endpoint.accept().await {
+    while let Some(incoming) = shared.endpoints.own.accept().await {
         let address = incoming.remote_address();
         if handshakes.is_crowded() && !incoming.remote_address_validated() {
             // Cannot fail: an address that is not validated has not been sent a Retry yet.

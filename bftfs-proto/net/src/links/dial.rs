@@ -103,7 +103,8 @@ impl Dialler {
         patience: Duration,
     ) -> Result<Arc<Connection>, Disconnect> {
         let name = replica_name(self.target);
-        let connecting = self.shared.endpoint.connect_with(self.config.clone(), address, &name);
+        let endpoint = self.shared.endpoints.towards(address).map_err(|error| error.to_string())?;
+        let connecting = endpoint.connect_with(self.config.clone(), address, &name);
         let connecting = connecting.map_err(|error| error.to_string())?;
         let quic = timeout(patience, connecting).await.map_err(|_| "no answer".to_owned())??;
         let quic = self.shared.check_version(quic)?;

@@ -2,14 +2,15 @@
 
 use std::io;
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use bftfs_proto::types::{Principal, ReplicaId};
 use quinn::{EndpointConfig, MtuDiscoveryConfig, TransportConfig, VarInt};
 use rustix::net::sockopt;
+use tracing::warn;
 
-use super::LinksError;
+use super::{Code, LinksError};
 use crate::cluster_file::ClusterFile;
 use crate::identity::Identity;
 use crate::tls::Trust;
@@ -18,6 +19,8 @@ use crate::tls::Trust;
 const KEEP_ALIVE: Duration = Duration::from_secs(2);
 /// A connection on which nothing arrives for this long is closed.
 const IDLE_MS: u32 = 10_000;
+/// How long a shutdown waits until the peers have acknowledged it.
+const CLOSE_WAIT: Duration = Duration::from_millis(500);
 /// The assumed round trip until it is measured: a lost first packet is retransmitted soon.
 const INITIAL_RTT: Duration = Duration::from_millis(20);
 /// Streams that a peer may open: one per class.
@@ -35,36 +38,113 @@ const CONNECTION_ID_BYTES: usize = 8;
 /// Size of the kernel's socket buffers: one burst of bulk from every replica.
 const SOCKET_BYTES: usize = 4 << 20;
 
-/// Opens the endpoint of `me`: a replica binds its address, a client any port.
-pub(super) fn open(
-    file: &ClusterFile,
-    identity: &Identity,
-    me: Principal,
-    trust: &Trust,
-) -> Result<quinn::Endpoint, LinksError> {
-    let (address, server) = match me {
-        Principal::Replica(id) => {
-            let crypto = Arc::new(trust.acceptor(identity, id)?);
-            let mut config = quinn::ServerConfig::with_crypto(crypto);
-            config.transport_config(Arc::new(transport(file)));
-            (file.replicas[id.0 as usize].address, Some(config))
+/// The sockets of a member.
+#[derive(Debug)]
+pub(super) struct Endpoints {
+    /// A replica listens here.
+    pub(super) own: quinn::Endpoint,
+    is_ipv4: bool,
+    /// For dialling replicas of the other address family, once there is one.
+    other: OnceLock<quinn::Endpoint>,
+    config: EndpointConfig,
+}
+
+impl Endpoints {
+    /// Opens the socket of `me`. A replica binds `listen` or its address, a client any port.
+    pub(super) fn open(
+        file: &ClusterFile,
+        identity: &Identity,
+        (me, listen): (Principal, Option<SocketAddr>),
+        trust: &Trust,
+    ) -> Result<Self, LinksError> {
+        let (socket, server) = match me {
+            Principal::Replica(id) => {
+                let crypto = Arc::new(trust.acceptor(identity, id)?);
+                let mut config = quinn::ServerConfig::with_crypto(crypto);
+                config.transport_config(Arc::new(transport(file)));
+                let own = || bind_own(file.replicas[id.0 as usize].address);
+                (listen.map_or_else(own, bind)?, Some(config))
+            }
+            Principal::Client(_) => {
+                let has_ipv4 = file.replicas.iter().any(|replica| replica.address.is_ipv4());
+                (bind(any_address(has_ipv4, 0))?, None)
+            }
+        };
+        if let Some(bytes) = enlarge_buffers(&socket) {
+            warn!(
+                "the kernel allows a UDP buffer of only {bytes} bytes, so large transfers lose \
+                 packets and are slow: run `sysctl net.core.rmem_max={SOCKET_BYTES} \
+                 net.core.wmem_max={SOCKET_BYTES}`, and start again"
+            );
         }
-        Principal::Client(_) => (unspecified(file), None),
-    };
-    let bind = |error: io::Error| match error.kind() {
+        let mut config = EndpointConfig::new(Arc::new(ResetKey(identity.reset_key())));
+        config.cid_generator(|| Box::new(ConnectionIds));
+        if is_loopback(file) {
+            // Never fails: the size is within what QUIC allows.
+            let _ = config.max_udp_payload_size(LOOPBACK_DATAGRAM_BYTES);
+        }
+        let is_ipv4 = socket.local_addr().is_ok_and(|local| local.is_ipv4());
+        let own = endpoint(&config, server, socket)?;
+        Ok(Self { own, is_ipv4, other: OnceLock::new(), config })
+    }
+
+    /// The endpoint from which this address is dialled.
+    pub(super) fn towards(&self, address: SocketAddr) -> Result<&quinn::Endpoint, LinksError> {
+        if address.is_ipv4() == self.is_ipv4 {
+            return Ok(&self.own);
+        }
+        if let Some(other) = self.other.get() {
+            return Ok(other);
+        }
+        let socket = bind(any_address(address.is_ipv4(), 0))?;
+        enlarge_buffers(&socket);
+        let other = endpoint(&self.config, None, socket)?;
+        Ok(self.other.get_or_init(|| other))
+    }
+
+    /// Closes all connections and notifies the peers.
+    pub(super) async fn close(&self) {
+        let all: Vec<_> = [&self.own].into_iter().chain(self.other.get()).collect();
+        all.iter().for_each(|each| each.close(Code::Shutdown.into(), b"shutting down"));
+        for each in all {
+            // A peer that does not answer will notice by its idle timeout.
+            let _ = tokio::time::timeout(CLOSE_WAIT, each.wait_idle()).await;
+        }
+    }
+}
+
+fn bind(address: SocketAddr) -> Result<UdpSocket, LinksError> {
+    UdpSocket::bind(address).map_err(|error| match error.kind() {
         io::ErrorKind::AddrInUse => LinksError::InUse { address },
         _ => LinksError::Bind { address, error },
-    };
-    let socket = UdpSocket::bind(address).map_err(bind)?;
-    enlarge_buffers(&socket);
-    let mut config = EndpointConfig::new(Arc::new(ResetKey(identity.reset_key())));
-    config.cid_generator(|| Box::new(ConnectionIds));
-    if is_loopback(file) {
-        // Never fails: the size is within what QUIC allows.
-        let _ = config.max_udp_payload_size(LOOPBACK_DATAGRAM_BYTES);
+    })
+}
+
+/// Binds the address that others dial. Behind NAT no interface has it; then the port is bound on
+/// all of them.
+fn bind_own(address: SocketAddr) -> Result<UdpSocket, LinksError> {
+    match bind(address) {
+        Err(LinksError::Bind { error, .. }) if error.kind() == io::ErrorKind::AddrNotAvailable => {
+            let any = any_address(address.is_ipv4(), address.port());
+            warn!(
+                "no interface has the address {}, so this replica listens on {any}. That is right \
+                 behind NAT, where `--listen {any}` ends this warning",
+                address.ip()
+            );
+            bind(any)
+        }
+        bound => bound,
     }
-    let runtime = Arc::new(quinn::TokioRuntime);
-    quinn::Endpoint::new(config, server, socket, runtime).map_err(bind)
+}
+
+fn endpoint(
+    config: &EndpointConfig,
+    server: Option<quinn::ServerConfig>,
+    socket: UdpSocket,
+) -> Result<quinn::Endpoint, LinksError> {
+    let address = socket.local_addr().unwrap_or_else(|_| any_address(true, 0));
+    let made = quinn::Endpoint::new(config.clone(), server, socket, Arc::new(quinn::TokioRuntime));
+    made.map_err(|error| LinksError::Bind { address, error })
 }
 
 /// Returns the configuration for dialling `target`.
@@ -103,22 +183,24 @@ fn is_loopback(file: &ClusterFile) -> bool {
     file.replicas.iter().all(|replica| replica.address.ip().is_loopback())
 }
 
-/// Any port. An IPv6 socket also reaches IPv4, but is used only if a replica needs it.
-fn unspecified(file: &ClusterFile) -> SocketAddr {
-    if file.replicas.iter().all(|replica| replica.address.is_ipv4()) {
-        SocketAddr::from((Ipv4Addr::UNSPECIFIED, 0))
+fn any_address(is_ipv4: bool, port: u16) -> SocketAddr {
+    if is_ipv4 {
+        (Ipv4Addr::UNSPECIFIED, port).into()
     } else {
-        SocketAddr::from((Ipv6Addr::UNSPECIFIED, 0))
+        (Ipv6Addr::UNSPECIFIED, port).into()
     }
 }
 
 /// Exceeding the system's limit needs privileges. With smaller buffers, a burst may lose packets,
-/// which QUIC retransmits.
-fn enlarge_buffers(socket: &UdpSocket) {
+/// which QUIC retransmits. Returns the size of the receive buffer if it is too small.
+fn enlarge_buffers(socket: &UdpSocket) -> Option<usize> {
     if sockopt::set_socket_recv_buffer_size_force(socket, SOCKET_BYTES).is_err() {
         let _ = sockopt::set_socket_recv_buffer_size(socket, SOCKET_BYTES);
     }
     let _ = sockopt::set_socket_send_buffer_size(socket, SOCKET_BYTES);
+    // Linux reports twice the size that was set (socket(7)).
+    let bytes = sockopt::socket_recv_buffer_size(socket).ok()? / 2;
+    (bytes < SOCKET_BYTES).then_some(bytes)
 }
 
 /// Random connection ids. Quinn's default ids are bound to the process: after a restart, packets

@@ -1,0 +1,41 @@
+//! Replicas in both address families, and behind NAT.
+
+use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
+
+use bftfs_certs::Subject;
+use bftfs_net::Links;
+use bftfs_proto::types::{Principal, ReplicaId};
+
+use crate::support::{Dir, Node};
+use crate::{ALICE, R0, R1};
+
+#[tokio::test]
+async fn replicas_with_ipv4_and_ipv6_reach_each_other() {
+    let (dir, r2) = (Dir::new(3), Principal::Replica(ReplicaId(2)));
+    let mut file = dir.file();
+    file.replicas[1].address.set_ip(Ipv6Addr::LOCALHOST.into());
+    let [mut zero, mut one, mut two] = [0, 1, 2].map(|id| Node::replica_of(&dir, &file, id));
+    let mut alice = Node::client_of(&dir, &file, "alice");
+    zero.connected(&[R1, r2, ALICE]).await;
+    one.connected(&[R0, r2, ALICE]).await;
+    two.connected(&[R0, R1, ALICE]).await;
+    alice.connected(&[R0, R1, r2]).await;
+}
+
+/// Only the replica's file has the address that no interface has: nobody dials it here.
+#[tokio::test]
+async fn a_replica_behind_nat_listens_on_all_interfaces_or_where_it_is_told() {
+    for told in [false, true] {
+        let dir = Dir::new(1);
+        let mut file = dir.file();
+        let inside = file.replicas[0].address;
+        file.replicas[0].address.set_ip([192, 0, 2, 1].into());
+        let identity = dir.identity(&Subject::Replica(ReplicaId(0)));
+        let listen = told.then_some(inside);
+        let (links, events) = Links::serve_on(&file, &identity, ReplicaId(0), listen).unwrap();
+        let all = SocketAddr::from((Ipv4Addr::UNSPECIFIED, inside.port()));
+        assert_eq!(links.local_address().unwrap(), listen.unwrap_or(all));
+        let _alice = Node::client(&dir, "alice");
+        Node { links, events }.connected(&[ALICE]).await;
+    }
+}
