@@ -9,6 +9,7 @@ use std::time::{Duration, Instant};
 
 use bftfs_fs::{Call, Credentials, Operation};
 use bftfs_net::client::Readiness;
+use bftfs_net::input::printable;
 use bftfs_net::{ClientHandle, ClusterFile, Identity};
 use bftfs_proto::client::How;
 use bftfs_proto::types::ReplicaId;
@@ -42,9 +43,10 @@ pub fn run(cli: &Cli) -> anyhow::Result<bool> {
     let start = Instant::now();
     let answer = client.call_blocking(call.encode(), How::Ordered, PATIENCE);
     let took = start.elapsed();
+    let name = printable(&cluster.name);
     match &answer {
-        Ok(_) => println!("cluster      {} agrees on a call in {took:.1?}", cluster.name),
-        Err(failure) => println!("cluster      {} does not answer: {failure}", cluster.name),
+        Ok(_) => println!("cluster      {name} agrees on a call in {took:.1?}"),
+        Err(failure) => println!("cluster      {name} does not answer: {failure}"),
     }
     println!("mount        {}", directory(&cli.mountpoint));
     // Otherwise the session expires.

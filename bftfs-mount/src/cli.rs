@@ -4,6 +4,7 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use bftfs_net::input::{parse_bytes, parse_duration};
 use bftfs_ops::parse_http;
 use clap::{Parser, ValueEnum};
 
@@ -34,23 +35,26 @@ pub struct Cli {
     #[arg(long, value_enum)]
     pub mode: Option<ModeArgument>,
     /// Mount options: allow_other, default_permissions, ro, rw, dev, nodev, suid, nosuid, exec,
-    /// noexec, rdirplus, nordirplus, strictatime, relatime, noatime, nodiratime, cache=all,
-    /// cache=read, cache=none, fsname=NAME, subtype=NAME. See mount(8), mount.fuse3(8) and nfs(5).
+    /// noexec, nosymfollow, hard, rdirplus, nordirplus, strictatime, relatime, noatime, nodiratime,
+    /// cache=all, cache=read, cache=none, commit=TIME, sync, fsname=NAME, subtype=NAME. See
+    /// mount(8), mount.fuse3(8) and nfs(5).
     #[arg(short = 'o', value_name = "OPTION,…", value_delimiter = ',')]
     pub options: Vec<String>,
-    /// Memory for files in directories that only this mount uses, in bytes; an eighth of the
+    /// Memory for files in directories that only this mount uses, such as 512M; an eighth of the
     /// machine's if it is not given. With more, changes of the largest directories wait for the
     /// replicas.
-    #[arg(long, value_name = "BYTES")]
+    #[arg(long, value_name = "SIZE", value_parser = parse_bytes)]
     pub own_bytes: Option<u64>,
-    /// Memory for cached answers of the replicas, in bytes.
-    #[arg(long, value_name = "BYTES", default_value_t = 256 << 20)]
+    /// Memory for cached answers of the replicas.
+    #[arg(long, value_name = "SIZE", default_value = "256M", value_parser = memory)]
     pub cache_bytes: usize,
     /// Return when the file system is mounted, and serve it in the background.
     #[arg(long)]
     pub daemon: bool,
-    /// How long one request may take before it fails with ETIMEDOUT (30s, 500ms, 2min).
+    /// How long one request may take before it fails with ETIMEDOUT (30s, 500ms, 2min). With
+    /// `-o hard` the default is 24h.
     #[arg(long, value_name = "TIME", default_value = "30s", value_parser = duration)]
+    #[arg(default_value_if("options", "hard", "24h"))]
     pub timeout: Duration,
     /// How long to wait for a quorum of replicas when mounting.
     #[arg(long, value_name = "TIME", default_value = "10s", value_parser = duration)]
@@ -144,8 +148,12 @@ impl Cli {
     }
 }
 
+fn memory(text: &str) -> Result<usize, String> {
+    parse_bytes(text).map(|bytes| usize::try_from(bytes).unwrap_or(usize::MAX))
+}
+
 pub(crate) fn duration(text: &str) -> Result<Duration, String> {
-    let duration = humantime::parse_duration(text).map_err(|error| error.to_string())?;
+    let duration = parse_duration(text)?;
     if duration.is_zero() || duration > Duration::from_secs(24 * 3600) {
         return Err("it must be between 1ns and 24h".to_owned());
     }
@@ -180,8 +188,18 @@ mod tests {
     fn times_have_units_and_bounds() {
         assert_eq!(parse(&["--timeout", "1500ms"]).timeout, Duration::from_millis(1500));
         assert_eq!(parse(&[]).timeout, Duration::from_secs(30));
-        for wrong in ["0s", "30", "2days", "soon"] {
+        assert_eq!(parse(&["--timeout", "45"]).timeout, Duration::from_secs(45));
+        assert_eq!(parse(&["-o", "ro,hard"]).timeout, Duration::from_hours(24));
+        assert_eq!(parse(&["-o", "hard", "--timeout", "5"]).timeout, Duration::from_secs(5));
+        for wrong in ["0s", "2days", "soon"] {
             assert!(duration(wrong).is_err(), "{wrong}");
         }
+    }
+
+    #[test]
+    fn sizes_may_have_units() {
+        let cli = parse(&["--cache-bytes", "512M", "--own-bytes", "1000"]);
+        assert_eq!((cli.cache_bytes, cli.own_bytes), (512 << 20, Some(1000)));
+        assert_eq!(parse(&[]).cache_bytes, 256 << 20);
     }
 }

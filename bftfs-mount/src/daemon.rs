@@ -40,21 +40,14 @@ pub fn start(arguments: &[OsString]) -> anyhow::Result<ExitCode> {
     Ok(code.filter(|code| *code != 0).map_or_else(|| ExitCode::from(2), ExitCode::from))
 }
 
-/// Leaves the session of the terminal, so that closing the terminal does not end this process.
-///
-/// # Errors
-/// The system's error.
-pub fn detach() -> anyhow::Result<()> {
-    rustix::process::setsid().context("cannot leave the terminal's session")?;
-    std::env::set_current_dir("/").context("cannot leave the working directory")
-}
-
-/// Reports to the waiting process that the file system is mounted, and closes the terminal.
+/// Reports to the waiting process that the file system is mounted, and leaves the terminal.
 /// Standard error is discarded from now on; the log goes to its file, or to syslog.
 ///
 /// # Errors
 /// The pipe is gone or the null device cannot be opened.
 pub fn notify_ready() -> anyhow::Result<()> {
+    // Not earlier: autofs lets only the process group of its daemon see the mount point.
+    rustix::process::setsid().context("cannot leave the terminal's session")?;
     let mut stdout = io::stdout();
     stdout
         .write_all(READY)

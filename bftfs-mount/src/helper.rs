@@ -1,15 +1,31 @@
 //! `mount.bftfs`, the program that mount(8) runs for `mount -t bftfs` and for lines of /etc/fstab.
 //! It is this program under another name: here its arguments are translated.
 
-use std::ffi::{OsStr, OsString};
+use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 
+use clap::error::ErrorKind;
 use clap::{CommandFactory as _, Parser};
+use rustix::mount::MountFlags;
 
 use crate::cli::Cli;
+use crate::options::{MountOptions, OptionsError};
 
 /// The name under which mount(8) runs this program.
 const NAME: &str = "mount.bftfs";
+/// The same for a remount without a line in /etc/fstab, which takes the type from the kernel.
+const FUSE_NAME: &str = "mount.fuse.bftfs";
+
+/// What the program was started for.
+#[derive(Debug, PartialEq, Eq)]
+pub enum Task {
+    /// What `bftfs-mount` does with these arguments.
+    Mount(Vec<OsString>),
+    /// To give the mount on this directory these flags.
+    Remount(PathBuf, MountFlags),
+    /// Nothing.
+    Nothing,
+}
 
 /// Mounts a bftfs cluster; run by mount(8).
 #[derive(Parser)]
@@ -26,9 +42,9 @@ struct HelperCli {
     /// Do everything but mount.
     #[arg(short = 'f')]
     fake: bool,
-    /// Without effect, as are `-n`, `-v`, `-t` and `-N`.
+    /// Ignore unknown options.
     #[arg(short = 's')]
-    _sloppy: bool,
+    sloppy: bool,
     #[arg(short = 'n', hide = true)]
     _no_mtab: bool,
     #[arg(short = 'v', hide = true)]
@@ -36,32 +52,47 @@ struct HelperCli {
     #[arg(short = 't', hide = true)]
     _kind: Option<String>,
     #[arg(short = 'N', hide = true)]
-    _namespace: Option<String>,
+    namespace: Option<String>,
 }
 
-/// Returns the arguments of `bftfs-mount` if mount(8) runs this program, and otherwise `arguments`
-/// as they are. `None` if there is nothing to do.
+/// Translates the arguments if mount(8) runs this program, and otherwise leaves them as they are.
 ///
 /// # Errors
 /// Wrong usage, or a request for help.
-pub fn translate(arguments: Vec<OsString>) -> Result<Option<Vec<OsString>>, clap::Error> {
-    let program = arguments.first().and_then(|path| Path::new(path).file_name());
-    if program != Some(OsStr::new(NAME)) {
-        return Ok(Some(arguments));
+pub fn translate(arguments: Vec<OsString>) -> Result<Task, clap::Error> {
+    let program = arguments.first().and_then(|path| Path::new(path).file_name()?.to_str());
+    if !matches!(program, Some(NAME | FUSE_NAME)) {
+        return Ok(Task::Mount(arguments));
     }
     let helper = HelperCli::try_parse_from(arguments)?;
-    Ok((!helper.fake).then(|| helper.into_arguments()))
+    let wrong = |why: &str| HelperCli::command().error(ErrorKind::InvalidValue, why);
+    if helper.namespace.is_some() {
+        return Err(wrong("-N is not supported: run mount in that namespace, with nsenter(1)"));
+    }
+    if helper.fake {
+        return Ok(Task::Nothing);
+    }
+    if helper.options.iter().any(|option| option == "remount") {
+        // mount(8) adds those of /etc/fstab or of the kernel, which cannot change.
+        let known = helper.options.iter().map(String::as_str).filter(|option| is_known(option));
+        let options = MountOptions::parse(known).map_err(|error| wrong(&error.to_string()))?;
+        return Ok(Task::Remount(helper.mountpoint, options.restrictions()));
+    }
+    Ok(Task::Mount(helper.into_arguments()))
+}
+
+fn is_known(option: &str) -> bool {
+    !matches!(MountOptions::parse([option]), Err(OptionsError::Unknown(_)))
 }
 
 impl HelperCli {
     fn into_arguments(self) -> Vec<OsString> {
-        let is_file = self.source.extension().is_some();
+        let is_file = !self.source.is_dir() && self.source.extension().is_some();
         let cluster = if is_file { self.source.clone() } else { self.source.join("cluster.toml") };
         let (cert, key) =
             (cluster.with_file_name("client.crt"), cluster.with_file_name("client.key"));
-        let mut arguments: Vec<OsString> = vec!["bftfs-mount".into(), "--daemon".into()];
-        let files = [("--cluster", cluster), ("--cert", cert), ("--key", key)];
-        arguments.extend(files.into_iter().flat_map(|(flag, path)| [flag.into(), path.into()]));
+        let files = [("cluster", cluster), ("cert", cert), ("key", key)];
+        let mut flags = Vec::from(files.map(|(name, path)| (name.to_owned(), path.into())));
         // mount(8) compares the source with /etc/fstab to see what is mounted.
         let mut options = vec![format!("fsname={}", self.source.display())];
         let program = Cli::command();
@@ -69,13 +100,21 @@ impl HelperCli {
             let flag = option.split_once('=').and_then(|(name, value)| {
                 let name = name.replace('_', "-");
                 let known = program.get_arguments().any(|known| known.get_long() == Some(&name));
-                known.then(|| format!("--{name}={value}"))
+                known.then(|| (name, OsString::from(value)))
             });
             match flag {
-                Some(flag) => arguments.push(flag.into()),
+                Some(flag) => {
+                    flags.retain(|(earlier, _)| *earlier != flag.0);
+                    flags.push(flag);
+                }
+                None if self.sloppy && !is_known(&option) => {}
                 None => options.push(option),
             }
         }
+        let mut arguments: Vec<OsString> = vec!["bftfs-mount".into(), "--daemon".into()];
+        arguments.extend(flags.into_iter().map(|(name, value): (String, OsString)| {
+            OsString::from_iter([format!("--{name}=").into(), value])
+        }));
         arguments.extend(["-o".into(), options.join(",").into(), self.mountpoint.into()]);
         arguments
     }
@@ -85,31 +124,65 @@ impl HelperCli {
 mod tests {
     use super::*;
 
-    fn translated(line: &str) -> Option<String> {
-        let arguments = translate(line.split(' ').map(OsString::from).collect()).expect("usage");
-        let words = arguments?.into_iter().map(|word| word.into_string().expect("text"));
-        Some(words.collect::<Vec<_>>().join(" "))
+    fn task(line: &str) -> Result<Task, clap::Error> {
+        translate(line.split(' ').map(OsString::from).collect())
+    }
+
+    fn translated(line: &str) -> String {
+        let Ok(Task::Mount(arguments)) = task(line) else { panic!("{line} mounts nothing") };
+        let words = arguments.into_iter().map(|word| word.into_string().expect("text"));
+        words.collect::<Vec<_>>().join(" ")
+    }
+
+    fn command(line: &str) -> Cli {
+        Cli::try_parse_from(translated(line).split(' ')).expect("a command")
     }
 
     #[test]
     fn a_line_of_fstab_becomes_a_command() {
         let call = "/sbin/mount.bftfs /etc/bftfs /srv -n -o rw,_netdev,stats_socket=/run/s,noatime";
-        let expected = "bftfs-mount --daemon --cluster /etc/bftfs/cluster.toml \
-                        --cert /etc/bftfs/client.crt --key /etc/bftfs/client.key \
+        let expected = "bftfs-mount --daemon --cluster=/etc/bftfs/cluster.toml \
+                        --cert=/etc/bftfs/client.crt --key=/etc/bftfs/client.key \
                         --stats-socket=/run/s -o fsname=/etc/bftfs,rw,_netdev,noatime /srv";
-        assert_eq!(translated(call).as_deref(), Some(expected));
-        let arguments = expected.split(' ');
-        assert!(Cli::try_parse_from(arguments).expect("it is one").settle().is_ok());
-        let rescue = translated("mount.bftfs /a /srv -o rescue_dir=/b").expect("a command");
-        assert!(rescue.contains(" --rescue-dir=/b "), "{rescue}");
-        let file = translated("mount.bftfs /a/c.toml /srv").expect("a command");
-        assert!(file.contains("--cluster /a/c.toml --cert /a/client.crt"), "{file}");
+        assert_eq!(translated(call), expected);
+        assert!(command(call).settle().is_ok());
+        assert_eq!(command("mount.bftfs /a /srv -o rescue_dir=/b").rescue_dir, Some("/b".into()));
+        let file = command("mount.bftfs /a/c.toml /srv");
+        assert_eq!((file.cluster, file.cert), ("/a/c.toml".into(), "/a/client.crt".into()));
+    }
+
+    #[test]
+    fn a_directory_may_have_a_dot() {
+        let source = tempfile::Builder::new().suffix(".org").tempdir().expect("a directory");
+        let cli = command(&format!("mount.bftfs {} /srv", source.path().display()));
+        assert_eq!(cli.cluster, source.path().join("cluster.toml"));
+    }
+
+    #[test]
+    fn the_last_of_two_values_counts() {
+        let cli = command("mount.bftfs /a /srv -o key=/b/k,timeout=5,timeout=7");
+        assert_eq!((cli.key, cli.timeout.as_secs()), ("/b/k".into(), 7));
+    }
+
+    #[test]
+    fn only_a_sloppy_mount_ignores_unknown_options() {
+        assert!(command("mount.bftfs /a /srv -o vers=4,ro").settle().is_err());
+        let sloppy = command("mount.bftfs /a /srv -s -o vers=4,ro").settle().expect("options");
+        assert!(sloppy.1.read_only);
+    }
+
+    #[test]
+    fn a_remount_changes_what_the_kernel_enforces() {
+        let call = "mount.fuse.bftfs /a /srv -o ro,dev,relatime,user_id=0,timeout=5,remount";
+        let flags = MountFlags::RDONLY | MountFlags::NOSUID;
+        assert_eq!(task(call).expect("usage"), Task::Remount("/srv".into(), flags));
     }
 
     #[test]
     fn other_calls_stay_and_a_fake_one_does_nothing() {
-        assert_eq!(translated("bftfs-mount /mnt").as_deref(), Some("bftfs-mount /mnt"));
-        assert_eq!(translated("mount.bftfs -f /etc/bftfs /srv"), None);
-        assert!(translate(vec![NAME.into(), "/etc/bftfs".into()]).is_err());
+        assert_eq!(translated("bftfs-mount /mnt"), "bftfs-mount /mnt");
+        assert_eq!(task("mount.bftfs -f /etc/bftfs /srv").expect("usage"), Task::Nothing);
+        assert!(task("mount.bftfs /etc/bftfs").is_err());
+        assert!(task("mount.bftfs /a /srv -N 7").is_err_and(|e| e.to_string().contains("nsenter")));
     }
 }

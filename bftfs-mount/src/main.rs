@@ -4,10 +4,12 @@ use std::io::{self, Write as _};
 use std::path::PathBuf;
 use std::process::ExitCode;
 
+use anyhow::anyhow;
 use bftfs_mount::cli::Cli;
+use bftfs_mount::helper::Task;
 use bftfs_mount::sync::{self, SyncCli};
 use bftfs_mount::umount::{self, UmountCli};
-use bftfs_mount::{check, daemon, helper, run};
+use bftfs_mount::{check, daemon, helper, mountpoint, run};
 use clap::Parser;
 
 fn main() -> ExitCode {
@@ -22,8 +24,13 @@ fn main() -> ExitCode {
 
 fn mount() -> ExitCode {
     let arguments = match helper::translate(std::env::args_os().collect()) {
-        Ok(Some(arguments)) => arguments,
-        Ok(None) => return ExitCode::SUCCESS,
+        Ok(Task::Mount(arguments)) => arguments,
+        Ok(Task::Remount(point, flags)) => {
+            let Err(error) = mountpoint::remount(&point, flags) else { return ExitCode::SUCCESS };
+            complain(&anyhow!("cannot remount {}: {error}", point.display()));
+            return ExitCode::from(run::EXIT_MOUNT);
+        }
+        Ok(Task::Nothing) => return ExitCode::SUCCESS,
         Err(error) => return explain(&error),
     };
     let cli = match Cli::try_parse_from(&arguments) {

@@ -10,9 +10,10 @@ use std::process::{Command, Stdio};
 use fuser::Session;
 use rustix::fs::{AtFlags, CWD, StatxAttributes, StatxFlags};
 use rustix::io::Errno;
-use rustix::mount::UnmountFlags;
+use rustix::mount::{MountFlags, UnmountFlags};
 
 use crate::fuse::Fuse;
+use crate::mount_table;
 use crate::options::MountOptions;
 use crate::session::{Backend, Mode};
 
@@ -42,7 +43,8 @@ pub enum MountPointError {
     System(String, Errno),
 }
 
-/// Checks that `path` is an empty directory and not a mount point, and returns its absolute path.
+/// Checks that `path` is an empty directory, and returns its absolute path. It may be a mount
+/// point, as under autofs and in a container, but not of FUSE: that may be this file system.
 ///
 /// # Errors
 /// Why it cannot be used.
@@ -61,17 +63,19 @@ pub fn check(path: &Path) -> Result<PathBuf, MountPointError> {
     {
         return Err(MountPointError::NotDirectory(name));
     }
-    if attributes.stx_attributes.contains(StatxAttributes::MOUNT_ROOT) {
-        return Err(MountPointError::AlreadyMounted(name));
-    }
     let system = |error: io::Error| {
         let errno = error.raw_os_error().map_or(Errno::IO, Errno::from_raw_os_error);
         MountPointError::System(name.clone(), errno)
     };
-    if path.read_dir().map_err(system)?.next().is_some() {
-        return Err(MountPointError::NotEmpty(name));
+    let absolute = path.canonicalize().map_err(system)?;
+    let is_root = attributes.stx_attributes.contains(StatxAttributes::MOUNT_ROOT);
+    let is_taken = is_root && mount_table::find(&absolute).is_ok();
+    if is_taken || path.read_dir().map_err(system)?.next().is_some() {
+        let error =
+            if is_root { MountPointError::AlreadyMounted } else { MountPointError::NotEmpty };
+        return Err(error(name));
     }
-    path.canonicalize().map_err(system)
+    Ok(absolute)
 }
 
 /// Mounts on `path` and returns the session. The first request of the kernel is answered then.
@@ -120,6 +124,23 @@ fn mount_directly(path: &Path, options: &MountOptions, mode: Mode) -> io::Result
     let flags = options.flags(mode);
     rustix::mount::mount(&options.fsname, path, kind, flags, Some(data.as_c_str()))?;
     Ok(device)
+}
+
+/// Gives the mount on `path` these flags. If it becomes read-only, this waits until the replicas
+/// have its changes.
+///
+/// # Errors
+/// The error of the system.
+pub fn remount(path: &Path, flags: MountFlags) -> io::Result<()> {
+    rustix::mount::mount_remount(path, flags, "")?;
+    if !flags.contains(MountFlags::RDONLY) {
+        return Ok(());
+    }
+    match File::open(path) {
+        // The superuser may not use the mount of another user.
+        Err(error) if error.kind() == io::ErrorKind::PermissionDenied => Ok(()),
+        root => root?.sync_all(),
+    }
 }
 
 /// The result of an unmount.

@@ -1,11 +1,44 @@
 //! Mount options: `-o` of mount(8) and mount.fuse3(8).
 
+use std::time::Duration;
+
 use bftfs_fs::Touch;
+use bftfs_net::input::parse_duration;
 use fuser::{Config, MountOption, SessionACL};
 use rustix::mount::MountFlags;
 
 use crate::calls::Policy;
 use crate::session::Mode;
+
+/// Options without an effect here: for programs that read /etc/fstab, or for what always holds.
+const IGNORED: &[&str] = &[
+    "",
+    "_netdev",
+    "nofail",
+    "user",
+    "users",
+    "nouser",
+    "owner",
+    "group",
+    "auto",
+    "noauto",
+    "defaults",
+    "lazytime",
+    "nolazytime",
+    "iversion",
+    "noiversion",
+    "silent",
+    "loud",
+    "nomand",
+    "acl",
+    "user_xattr",
+    "soft",
+    "intr",
+    "fg",
+    "bg",
+];
+/// The beginnings of such options.
+const IGNORED_PREFIXES: &[&str] = &["x-", "X-", "comment=", "user="];
 
 /// What a mount caches.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -34,6 +67,8 @@ pub struct MountOptions {
     pub suid: bool,
     /// Programs can be executed.
     pub exec: bool,
+    /// Paths lead through symbolic links.
+    pub symfollow: bool,
     /// Listings include the attributes of their entries (the name is from nfs(5)).
     pub rdirplus: bool,
     /// Listing a directory updates its atime as the mode says.
@@ -44,8 +79,8 @@ pub struct MountOptions {
     pub cache: Option<CacheLevel>,
     /// Every change is at the replicas before its call returns.
     pub sync: bool,
-    /// How many seconds a change may wait before it is sent (the name is from ext4(5)).
-    pub commit: u32,
+    /// How long a change may wait before it is sent (the name is from ext4(5)).
+    pub commit: Duration,
     /// The name of the source in the mount table.
     pub fsname: String,
     /// The file system's type in the mount table, after `fuse.`.
@@ -58,20 +93,17 @@ pub enum OptionsError {
     /// Not an option of this file system.
     #[error(
         "-o {0}: unknown option. Known are allow_other, default_permissions, ro, rw, dev, nodev, \
-         suid, nosuid, exec, noexec, rdirplus, nordirplus, strictatime, relatime, noatime, \
-         diratime, nodiratime, cache=none, cache=read, cache=all, commit=SECONDS, sync, async, \
-         dirsync, lazytime, fsname=NAME, subtype=NAME"
+         suid, nosuid, exec, noexec, nosymfollow, hard, soft, rdirplus, nordirplus, strictatime, \
+         relatime, noatime, diratime, nodiratime, cache=none, cache=read, cache=all, commit=TIME, \
+         sync, async, dirsync, lazytime, fsname=NAME, subtype=NAME"
     )]
     Unknown(String),
     /// An option whose value is missing or has a comma, backslash or control character.
     #[error("-o {0}: it needs a value without commas, backslashes and control characters")]
     Value(String),
-    /// An option whose value is not a number of seconds.
-    #[error("-o {0}: it needs a number of seconds")]
+    /// An option whose value is not a time.
+    #[error("-o {0}: it needs a number of seconds, or a time such as 500ms or 2min")]
     Seconds(String),
-    /// Two of `strictatime`, `relatime` and `noatime`.
-    #[error("-o {0} and -o {1} contradict each other: give one of them")]
-    TwoModes(&'static str, &'static str),
 }
 
 impl Default for MountOptions {
@@ -83,12 +115,13 @@ impl Default for MountOptions {
             dev: false,
             suid: false,
             exec: true,
+            symfollow: true,
             rdirplus: false,
             diratime: true,
             mode: None,
             cache: None,
             sync: false,
-            commit: 1,
+            commit: Duration::from_secs(1),
             fsname: "bftfs".to_owned(),
             subtype: "bftfs".to_owned(),
         }
@@ -99,7 +132,7 @@ impl MountOptions {
     /// Parses options. Of two that contradict each other the later one counts, as in mount(8).
     ///
     /// # Errors
-    /// The first option that is unknown, lacks its value, or selects another mode.
+    /// The first option that is unknown or lacks its value.
     pub fn parse<'a>(words: impl IntoIterator<Item = &'a str>) -> Result<Self, OptionsError> {
         let mut options = Self::default();
         for word in words {
@@ -126,16 +159,21 @@ impl MountOptions {
             "nodiratime" => self.diratime = false,
             "sync" | "dirsync" => self.sync = true,
             "async" => self.sync = false,
-            "lazytime" | "nolazytime" | "iversion" => {}
+            "symfollow" => self.symfollow = true,
+            "nosymfollow" => self.symfollow = false,
+            // It is the default of `--timeout`.
+            "hard" => {}
             "cache=none" => self.cache = Some(CacheLevel::None),
             "cache=read" => self.cache = Some(CacheLevel::Read),
             "cache=all" => self.cache = Some(CacheLevel::All),
-            "strictatime" => self.set_mode(Mode::Strict)?,
-            "relatime" => self.set_mode(Mode::Relatime)?,
-            "noatime" => self.set_mode(Mode::RoLookup)?,
-            // For other programs that read /etc/fstab.
-            "" | "_netdev" | "nofail" | "user" | "users" | "auto" | "noauto" | "defaults" => {}
-            other if other.starts_with("x-") => {}
+            "strictatime" => self.mode = Some(Mode::Strict),
+            "relatime" => self.mode = Some(Mode::Relatime),
+            "noatime" => self.mode = Some(Mode::RoLookup),
+            "nostrictatime" => self.unset(Mode::Strict),
+            "norelatime" => self.unset(Mode::Relatime),
+            "atime" => self.unset(Mode::RoLookup),
+            other if IGNORED.contains(&other) => {}
+            other if IGNORED_PREFIXES.iter().any(|prefix| other.starts_with(prefix)) => {}
             other => self.set_value(other)?,
         }
         Ok(())
@@ -144,7 +182,8 @@ impl MountOptions {
     fn set_value(&mut self, word: &str) -> Result<(), OptionsError> {
         let (key, value) = word.split_once('=').unwrap_or((word, ""));
         if key == "commit" {
-            self.commit = value.parse().map_err(|_| OptionsError::Seconds(word.to_owned()))?;
+            self.commit =
+                parse_duration(value).map_err(|_| OptionsError::Seconds(word.to_owned()))?;
             return Ok(());
         }
         let place = match key {
@@ -159,13 +198,8 @@ impl MountOptions {
         Ok(())
     }
 
-    fn set_mode(&mut self, mode: Mode) -> Result<(), OptionsError> {
-        match self.mode.replace(mode) {
-            Some(other) if other != mode => {
-                Err(OptionsError::TwoModes(other.option(), mode.option()))
-            }
-            _ => Ok(()),
-        }
+    fn unset(&mut self, mode: Mode) {
+        self.mode = self.mode.filter(|chosen| *chosen != mode);
     }
 
     /// The policy for lookups and reads.
@@ -204,6 +238,9 @@ impl MountOptions {
         if self.default_permissions {
             mount_options.push(MountOption::DefaultPermissions);
         }
+        if !self.symfollow {
+            mount_options.push(MountOption::CUSTOM("nosymfollow".to_owned()));
+        }
         if mode == Mode::RoLookup {
             mount_options.push(MountOption::NoAtime);
         }
@@ -216,13 +253,18 @@ impl MountOptions {
     /// The flags of mount(2).
     #[must_use]
     pub fn flags(&self, mode: Mode) -> MountFlags {
-        let set = |yes: bool, flag: MountFlags| if yes { flag } else { MountFlags::empty() };
-        set(self.read_only, MountFlags::RDONLY)
-            | set(!self.dev, MountFlags::NODEV)
-            | set(!self.suid, MountFlags::NOSUID)
-            | set(!self.exec, MountFlags::NOEXEC)
-            | set(!self.diratime, MountFlags::NODIRATIME)
-            | set(mode == Mode::RoLookup, MountFlags::NOATIME)
+        self.restrictions()
+            | flag_if(!self.diratime, MountFlags::NODIRATIME)
+            | flag_if(mode == Mode::RoLookup, MountFlags::NOATIME)
+    }
+
+    /// The flags that the kernel enforces alone, so that a remount can change them.
+    pub(crate) fn restrictions(&self) -> MountFlags {
+        flag_if(self.read_only, MountFlags::RDONLY)
+            | flag_if(!self.dev, MountFlags::NODEV)
+            | flag_if(!self.suid, MountFlags::NOSUID)
+            | flag_if(!self.exec, MountFlags::NOEXEC)
+            | flag_if(!self.symfollow, MountFlags::NOSYMFOLLOW)
     }
 
     /// The data argument of mount(2), for the FUSE device that is open as `fd`.
@@ -238,6 +280,10 @@ impl MountOptions {
         }
         data
     }
+}
+
+fn flag_if(yes: bool, flag: MountFlags) -> MountFlags {
+    if yes { flag } else { MountFlags::empty() }
 }
 
 #[cfg(test)]
@@ -265,8 +311,18 @@ mod tests {
         for wrong in ["fsname", "fsname=", "subtype=a\\b", "fsname=a\nb"] {
             assert_eq!(MountOptions::parse([wrong]), Err(OptionsError::Value(wrong.to_owned())));
         }
-        let two = MountOptions::parse(["noatime", "relatime"]);
-        assert_eq!(two, Err(OptionsError::TwoModes("noatime", "relatime")));
+    }
+
+    #[test]
+    fn the_generic_options_of_mount_work() {
+        let parse = |words: &str| MountOptions::parse(words.split(',')).expect("options");
+        assert_eq!(parse("noatime,relatime").mode, Some(Mode::Relatime));
+        assert_eq!(parse("noatime,atime").mode, None);
+        assert_eq!(parse("strictatime,atime,norelatime").mode, Some(Mode::Strict));
+        assert!(parse("nosymfollow").flags(Mode::Strict).contains(MountFlags::NOSYMFOLLOW));
+        let ignored =
+            "soft,bg,acl,user_xattr,X-mount.mkdir,comment=a,user=bob,nosymfollow,symfollow";
+        assert_eq!(parse(ignored), MountOptions::default());
     }
 
     #[test]
@@ -280,7 +336,9 @@ mod tests {
         assert_eq!(level("ro", Mode::Relatime), CacheLevel::Read);
         assert_eq!(level("sync,async", Mode::RoLookup), CacheLevel::All);
         assert_eq!(level("cache=none", Mode::Relatime), CacheLevel::None);
-        assert_eq!(MountOptions::parse(["commit=30"]).expect("seconds").commit, 30);
+        for word in ["commit=30", "commit=30s"] {
+            assert_eq!(MountOptions::parse([word]).expect("time").commit, Duration::from_secs(30));
+        }
         let wrong = OptionsError::Seconds("commit=soon".to_owned());
         assert_eq!(MountOptions::parse(["commit=soon"]), Err(wrong));
     }

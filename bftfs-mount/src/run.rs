@@ -73,7 +73,8 @@ pub fn run(cli: Cli) -> Result<(), MountError> {
     let cli = with_absolute_paths(cli).or_status(EXIT_SYSTEM)?;
     log::start(cli.log.as_deref(), cli.background).or_status(EXIT_SYSTEM)?;
     if cli.background {
-        daemon::detach().or_status(EXIT_SYSTEM)?;
+        let left = std::env::set_current_dir("/").context("cannot leave the working directory");
+        left.or_status(EXIT_SYSTEM)?;
     }
     let mountpoint = mountpoint::check(&cli.mountpoint).or_status(EXIT_MOUNT)?;
     let places = RescuePlaces::new(cli.rescue_dir.as_deref(), &mountpoint);
@@ -135,7 +136,7 @@ fn behind(cli: &Cli, options: &MountOptions, caching: CacheLevel) -> BehindSetti
     let nanos = |duration: Duration| u64::try_from(duration.as_nanos()).unwrap_or(u64::MAX);
     BehindSettings {
         delegates: caching == CacheLevel::All,
-        commit_nanos: nanos(Duration::from_secs(options.commit.into())),
+        commit_nanos: nanos(options.commit),
         patience_nanos: nanos(cli.timeout),
         bytes_max: cli.own_bytes.unwrap_or_else(memory),
     }
@@ -282,11 +283,12 @@ impl Mount {
     }
 }
 
-/// Says which writes a quorum has. A mount that writes behind sends them after `commit` seconds.
-fn sent_writes(commit: Option<u32>) -> String {
+/// Says which writes a quorum has. A mount that writes behind sends them after `commit`.
+fn sent_writes(commit: Option<Duration>) -> String {
     commit.map_or_else(
         || "acknowledged writes".to_owned(),
-        |seconds| {
+        |commit| {
+            let seconds = commit.as_secs_f64();
             format!(
                 "writes may be in the memory of this mount alone until an fsync, or for about \
                  {seconds} s; then they"
@@ -361,7 +363,7 @@ mod tests {
     #[test]
     fn only_a_mount_that_sends_at_once_says_that_a_quorum_has_acknowledged_writes() {
         assert_eq!(sent_writes(None), "acknowledged writes");
-        let behind = sent_writes(Some(5));
+        let behind = sent_writes(Some(Duration::from_secs(5)));
         assert!(behind.contains("until an fsync, or for about 5 s"), "{behind}");
     }
 }

@@ -32,7 +32,6 @@ fn wrong_usage_is_status_1() {
     refused(&["--mode", "fast", "."], here, 1, "strict, relatime, ro-lookup");
     refused(&["--mode", "strict", "-o", "ro,direct_io", "."], here, 1, "-o direct_io: unknown");
     refused(&["--mode", "strict", "-o", "noatime", "."], here, 1, "contradict");
-    refused(&["-o", "relatime,noatime", "."], here, 1, "-o relatime and -o noatime contradict");
     refused(&["--mode", "strict", "--timeout", "0s", "."], here, 1, "between");
     refused(&["--rescue-dir", "saved", "."], here, 1, "saved: it is inside a bftfs mount");
 }
