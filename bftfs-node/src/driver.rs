@@ -4,7 +4,7 @@
 //! The core runs on one thread. While the disk writes one group of records, the next group
 //! collects. No message is sent before the records that it depends on are durable (`engine.rs`).
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::io;
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
@@ -31,7 +31,7 @@ use crate::evidence::Witness;
 use crate::last_run::promises_ended;
 use crate::level::levels;
 use crate::members::MemberWatch;
-use crate::ops::{Order, Reception, StatusReport, caught, cpu_us};
+use crate::ops::{Agreed, Order, Reception, StatusReport, Verdict, caught, cpu_us};
 use crate::startup::Node;
 use crate::store::StoreBlocks;
 use crate::writer::{BlockServer, Done, JournalWriter, StoreWriter};
@@ -64,7 +64,7 @@ pub async fn run(
         "replica {} of \"{}\" listens on {}: n={} f={} quorum={} durability={} view={} executed={}",
         node.me,
         node.file.name,
-        node.file.replicas[node.me.0 as usize].address,
+        links.local_address()?,
         cluster.n(),
         cluster.f(),
         cluster.quorum(),
@@ -114,6 +114,8 @@ struct Driver {
     me: ReplicaId,
     /// The name of the cluster.
     cluster: String,
+    /// The names of the clients in the cluster file.
+    names: BTreeMap<String, String>,
     identity: Identity,
     /// The certificate of the CA.
     ca: PathBuf,
@@ -160,7 +162,10 @@ impl Driver {
         let signer = node.identity.signer();
         let policy =
             ReplicaPolicy::new(node.me, node.file.id, signer, levels().0, node.reserve_bytes);
+        let clients = node.file.clients.iter();
+        let names = clients.map(|(id, of)| (Principal::Client(*id).to_string(), of.name.clone()));
         let mut driver = Self {
+            names: names.collect(),
             me: node.me,
             certifier: Certifier::new(node.me, node.file.id, node.identity.signer()),
             relay: Relay::new(node.me),
@@ -465,6 +470,7 @@ impl Driver {
     fn report(&self) -> StatusReport {
         let (replica, counters) = (self.replica.status(), self.links.counters());
         let (sent, received) = (counters.total_sent(), counters.total_received());
+        let now = self.clock.now().wall;
         StatusReport {
             pid: std::process::id(),
             version: env!("CARGO_PKG_VERSION"),
@@ -474,6 +480,8 @@ impl Driver {
             cluster: self.cluster.clone(),
             replicas: self.links.replicas(),
             unready: None,
+            verdict: Verdict::default(),
+            agreed: Agreed::of(self.replica.tree(), &self.links, self.names.clone(), now),
             connected: self.links.connected().iter().map(ToString::to_string).collect(),
             messages_sent: sent.messages,
             messages_received: received.messages,

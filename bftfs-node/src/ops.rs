@@ -4,6 +4,7 @@
 mod measure;
 mod report;
 mod show;
+mod verdict;
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -14,8 +15,9 @@ use tokio::sync::{mpsc, oneshot};
 use tracing::info;
 
 pub use report::StatusReport;
-pub(crate) use report::{Caught, caught, cpu_us};
+pub(crate) use report::{Agreed, Caught, caught, cpu_us};
 pub(crate) use show::{status, watch};
+pub(crate) use verdict::Verdict;
 
 /// Maximum number of commands that wait for the driver.
 const COMMANDS_MAX: usize = 16;

@@ -1,8 +1,13 @@
 //! The metrics of a replica. `docs/operations.md` lists those that matter first.
 
+use std::collections::BTreeMap;
+
 use bftfs_ops::metrics::Metrics;
 
 use super::report::StatusReport;
+
+/// Reasons for a suspicion. Their counters begin at zero, or `increase` would miss the first one.
+const REASONS: [&str; 6] = ["Absent", "Clock", "Overdue", "Rejected", "Slow", "Unfair"];
 
 /// Its place in the agreement.
 pub(super) fn replica(report: &StatusReport, metrics: &mut Metrics) {
@@ -13,7 +18,11 @@ pub(super) fn replica(report: &StatusReport, metrics: &mut Metrics) {
     metrics.flag("ready", "Whether it takes part in the agreement", &[], report.unready.is_none());
     metrics.flag("diverged", "Whether its state differs from a quorum's", &[], at.diverged);
     metrics.count("view_changes", "Views that were left", &[], at.view_changes);
-    for (why, n) in &at.suspicions {
+    let tolerated = number(report.verdict.faults_tolerated as u64);
+    metrics.gauge("faults_tolerated", "How many more replicas may fail", &[], tolerated);
+    let mut suspicions = BTreeMap::from(REASONS.map(|why| (why.to_owned(), 0)));
+    suspicions.extend(at.suspicions.clone());
+    for (why, n) in &suspicions {
         let help = "How often this replica suspected a primary";
         metrics.count("suspicions", help, &[("reason", why)], *n);
     }

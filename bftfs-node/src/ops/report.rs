@@ -1,13 +1,19 @@
 //! The report of a replica.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::net::SocketAddr;
 
+use bftfs_fs::{Capacity, DiskSpace, agreed_capacity, approvals, registry, reported_disk};
+use bftfs_net::Links;
 use bftfs_net::counters::CounterReport;
 use bftfs_proto::config::{CHECKPOINT_INTERVAL_SEQS, quorum};
 use bftfs_proto::replica::ReplicaStatus;
+use bftfs_proto::types::{Principal, ReplicaId, Wall};
+use bftfs_state::Tree;
 use rustix::time::{ClockId, clock_gettime};
 use serde::Serialize;
 
+use super::verdict::{Facts, Seat, Trouble, Verdict};
 use crate::certified::Certified;
 use crate::certifier::CheckpointRequests;
 use crate::disk_space::DiskReport;
@@ -15,6 +21,8 @@ use crate::store::StoreReport;
 
 /// The lag above which a replica is not ready, in batches.
 const LAG_MAX: u64 = CHECKPOINT_INTERVAL_SEQS;
+/// The same for another replica. What it said last may be a second old.
+const FAR: u64 = 64 * LAG_MAX;
 
 /// The state of a replica and its counters since the start.
 #[derive(Debug, Serialize)]
@@ -35,6 +43,10 @@ pub struct StatusReport {
     pub(crate) replica: ReplicaStatus,
     /// Why it does not take part in the agreement at the moment, if so.
     pub(crate) unready: Option<String>,
+    /// How many more faults the cluster can take, and what is to be done.
+    pub(crate) verdict: Verdict,
+    #[serde(flatten)]
+    pub(crate) agreed: Agreed,
     /// The members that are connected, such as "replica 2" and "client 1".
     pub(crate) connected: BTreeSet<String>,
     pub(crate) messages_sent: u64,
@@ -62,10 +74,94 @@ pub struct StatusReport {
     pub(crate) certified: Option<Certified>,
 }
 
+/// What the replicas have agreed on, as far as operators look at it.
+#[derive(Debug, Serialize)]
+pub(crate) struct Agreed {
+    /// By the ids of the replicas.
+    addresses: Vec<SocketAddr>,
+    /// What each replica reports of its disk.
+    disks: Vec<DiskSpace>,
+    /// The names of the clients, by "client 1" and so on.
+    names: BTreeMap<String, String>,
+    capacity: Capacity,
+    /// Requests of administrators that wait for others.
+    waiting_approvals: usize,
+}
+
+impl Agreed {
+    /// Reads it from the state. `names` are those of the cluster file.
+    pub(crate) fn of(
+        tree: &Tree,
+        links: &Links,
+        mut names: BTreeMap<String, String>,
+        now: Wall,
+    ) -> Self {
+        let ids = || (0..).map(ReplicaId).take(links.replicas());
+        let named = registry::clients(tree).filter(|(_, client)| !client.name.is_empty());
+        names.extend(named.map(|(id, client)| (Principal::Client(id).to_string(), client.name)));
+        Self {
+            addresses: ids().filter_map(|id| links.address_of(id)).collect(),
+            disks: ids().map(|id| reported_disk(tree, id)).collect(),
+            names,
+            capacity: agreed_capacity(tree),
+            waiting_approvals: approvals::waiting(tree, now),
+        }
+    }
+
+    fn used_percent(&self) -> u64 {
+        let Capacity { bytes, used_bytes, inodes, used_inodes, memory_bytes, used_memory_bytes } =
+            self.capacity;
+        let parts = [(used_bytes, bytes), (used_inodes, inodes), (used_memory_bytes, memory_bytes)];
+        let percent = |(used, of): (u64, u64)| used.saturating_mul(100) / of.max(1);
+        parts.into_iter().map(percent).max().unwrap_or(0)
+    }
+}
+
 impl StatusReport {
-    /// Judges whether the replica takes part in the agreement.
-    pub(crate) fn judged(self) -> Self {
-        Self { unready: self.why_unready(), ..self }
+    /// Judges whether the replica takes part in the agreement, and how the cluster is.
+    pub(crate) fn judged(mut self) -> Self {
+        self.unready = self.why_unready();
+        let seat = |(id, disk): (u32, &DiskSpace)| {
+            let disk = if id == self.replica.id { self.disk.space } else { *disk };
+            Seat { trouble: self.trouble_of(id), disk }
+        };
+        let is_faulty = |who: &&String| self.caught.contains_key(*who) || self.is_proven(who);
+        let faulty =
+            self.connected.iter().filter(|who| who.starts_with("client")).filter(is_faulty);
+        let facts = Facts {
+            seats: (0..).zip(&self.agreed.disks).map(seat).collect(),
+            heard: self.heard(),
+            faulty_clients: faulty.cloned().collect(),
+            damaged_blocks: self.store.contents.damaged,
+            certificate_days: self.certificate_days,
+            used_percent: self.agreed.used_percent(),
+            waiting_approvals: self.agreed.waiting_approvals,
+        };
+        Self { verdict: facts.verdict(), ..self }
+    }
+
+    fn is_proven(&self, who: &str) -> bool {
+        let prefix = format!("{}-", who.replace(' ', "-"));
+        self.proofs.iter().any(|name| name.starts_with(&prefix))
+    }
+
+    fn trouble_of(&self, id: u32) -> Option<Trouble> {
+        if id == self.replica.id {
+            return self.unready.clone().filter(|_| self.hears_quorum()).map(Trouble::Unready);
+        }
+        let name = format!("replica {id}");
+        let peer = self.replica.peers.iter().find(|peer| peer.id == id);
+        let why = match peer.filter(|_| self.connected.contains(&name)) {
+            _ if self.is_proven(&name) => return Some(Trouble::Proven),
+            _ if self.caught.contains_key(&name) => return Some(Trouble::Caught),
+            None => return Some(Trouble::Down),
+            Some(peer) if peer.listening => "it recovers without its state",
+            Some(peer) if peer.last_executed < self.replica.last_executed.saturating_sub(FAR) => {
+                "it is far behind"
+            }
+            Some(_) => return None,
+        };
+        Some(Trouble::Unready(why.to_owned()))
     }
 
     fn why_unready(&self) -> Option<String> {
@@ -89,9 +185,13 @@ impl StatusReport {
     /// Whether a quorum, including this replica, is connected and has said how far it is. Without,
     /// the lag is unknown.
     fn hears_quorum(&self) -> bool {
+        self.heard() >= quorum(self.replicas)
+    }
+
+    fn heard(&self) -> usize {
         let peers = self.replica.peers.iter();
         let heard = peers.filter(|peer| self.connected.contains(&format!("replica {}", peer.id)));
-        heard.count() + 1 >= quorum(self.replicas)
+        heard.count() + 1
     }
 
     /// The number of batches that this replica has not executed although others have. At least one

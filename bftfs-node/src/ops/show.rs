@@ -4,12 +4,15 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-use bftfs_fs::DiskSpace;
+use bftfs_fs::{Capacity, DiskSpace};
+use bftfs_net::input::printable;
 use bftfs_ops::{OperatorCommand, ask};
+use bftfs_proto::config::EPOCH_VIEWS;
 use comfy_table::{Table, presets};
 use serde::Deserialize;
 
 use super::report::Caught;
+use super::verdict::Verdict;
 
 /// Interval at which `--watch` asks again.
 const PERIOD: Duration = Duration::from_secs(1);
@@ -47,6 +50,13 @@ struct Seen {
     certificate_days: Option<i64>,
     disk: SeenDisk,
     store: SeenStore,
+    /// Replicas of da18de4 report neither this nor the next three.
+    verdict: Option<Verdict>,
+    capacity: Option<Capacity>,
+    #[serde(default)]
+    addresses: Vec<String>,
+    #[serde(default)]
+    names: BTreeMap<String, String>,
 }
 
 #[derive(Debug, Deserialize)]
@@ -112,15 +122,13 @@ fn look(socket: &Path) -> anyhow::Result<Seen> {
 impl Seen {
     /// The report as text, with rates if there is an earlier one.
     fn text(&self, since: Option<(Duration, &Self)>) -> String {
-        let Self { cluster, id, view, primary, .. } = self;
-        let title = format!("{cluster} as replica {id} sees it: view {view}, primary {primary}");
-        let mut lines = vec![title, String::new(), self.table().to_string(), String::new()];
+        let mut lines = self.head();
         let mut line = |name: &str, value: String| lines.push(format!("{name:<13}{value}"));
         if let Some(why) = &self.unready {
             line("NOT READY", why.clone());
         }
         for (who, reasons) in &self.caught {
-            line("FAULTY", format!("{who}: {}", counts(reasons)));
+            line("FAULTY", format!("{}: {}", self.named(who), counts(reasons)));
         }
         if !self.proofs.is_empty() {
             let names: Vec<_> = self.proofs.iter().cloned().collect();
@@ -136,10 +144,14 @@ impl Seen {
             line("per second", format!("{batches} batches, {syncs} syncs, {sent} messages sent"));
         }
         line("waiting", format!("{} requests", self.waiting));
-        line("views left", self.view_changes.to_string());
+        line("view changes", self.view_changes.to_string());
         line("suspicions", counts(&self.suspicions));
         let clients = self.connected.iter().filter(|who| who.starts_with("client"));
-        line("connected", or_none(&clients.cloned().collect::<Vec<_>>()));
+        line("connected", or_none(&clients.map(|who| self.named(who)).collect::<Vec<_>>()));
+        if let Some(Capacity { bytes, used_bytes, inodes, used_inodes, .. }) = self.capacity {
+            let (used, all) = (mebibytes(used_bytes), mebibytes(bytes));
+            line("capacity", format!("{used} of {all} MiB, {used_inodes} of {inodes} inodes"));
+        }
         let scarce = match self.disk.space {
             DiskSpace::Enough => "",
             DiskSpace::Low => ", LOW: mounts wait for their changes",
@@ -160,12 +172,33 @@ impl Seen {
         lines.join("\n") + "\n"
     }
 
+    /// The title, the verdict and the replicas.
+    fn head(&self) -> Vec<String> {
+        let (cluster, view) = (printable(&self.cluster), view_name(self.view));
+        let Self { id, primary, .. } = self;
+        let mut lines =
+            vec![format!("{cluster} as replica {id} sees it: view {view}, primary {primary}")];
+        if let Some(Verdict { summary, advice, .. }) = &self.verdict {
+            lines.extend([String::new(), summary.clone()]);
+            lines.extend(advice.iter().map(|text| format!("- {text}")));
+        }
+        lines.extend([String::new(), self.table().to_string(), String::new()]);
+        lines
+    }
+
+    fn named(&self, who: &str) -> String {
+        let name = self.names.get(who).map(|name| format!(" ({})", printable(name)));
+        format!("{who}{}", name.unwrap_or_default())
+    }
+
     fn table(&self) -> Table {
         let mut table = Table::new();
         table.load_style(presets::NOTHING);
-        table.set_header(["replica", "role", "link", "view", "executed", "behind", "suspects"]);
+        let columns = ["replica", "role", "link", "view", "executed", "behind", "suspects"];
+        table.set_header(columns.into_iter().chain(["address"]));
         for id in 0..self.replicas {
-            table.add_row(self.row(id));
+            let address = self.addresses.get(id as usize).cloned();
+            table.add_row(self.row(id).into_iter().chain(address));
         }
         table
     }
@@ -187,7 +220,7 @@ impl Seen {
             () if !peer.active => "view change",
             () => role,
         };
-        let (view, executed) = (peer.view.to_string(), peer.last_executed.to_string());
+        let (view, executed) = (view_name(peer.view), peer.last_executed.to_string());
         let behind = self.newest().saturating_sub(peer.last_executed).to_string();
         let suspects = if peer.suspects { "its primary" } else { "" };
         [id.to_string(), role.into(), link.into(), view, executed, behind, suspects.into()]
@@ -209,6 +242,14 @@ impl Seen {
     fn newest(&self) -> u64 {
         let peers = self.peers.iter().map(|peer| peer.last_executed);
         peers.max().unwrap_or(0).max(self.last_executed)
+    }
+}
+
+/// Views begin at 0 again with each change of the replicas.
+fn view_name(view: u64) -> String {
+    match (view / EPOCH_VIEWS, view % EPOCH_VIEWS) {
+        (0, view) => view.to_string(),
+        (epoch, view) => format!("{epoch}.{view}"),
     }
 }
 

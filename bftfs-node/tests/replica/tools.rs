@@ -346,6 +346,7 @@ fn an_operator_sees_the_cluster_and_changes_its_primary() {
     };
     let seen = tool("status", 0);
     assert!(seen.starts_with("dev as replica 0 sees it: view 0, primary 0\n"), "{seen}");
+    assert!(seen.contains("No further fault is tolerated\n- replica 3 is not connected"), "{seen}");
     assert_eq!(words(&seen, "0")[..3], ["0", "primary", "itself"]);
     assert_eq!(words(&seen, "3")[..3], ["3", "backup", "DOWN"]);
     tool("rotate", 0);

@@ -33,7 +33,7 @@ mod service;
 mod sessions;
 mod state;
 
-pub use admin::capacity::reported_disk;
+pub use admin::capacity::{agreed_capacity, reported_disk};
 pub use admin::raise::{approved_level, level_approval, replicas_below};
 pub use admin::replicas::voting_report;
 pub use admin::{approvals, registry};

@@ -45,6 +45,12 @@ pub fn needed(tree: &Tree) -> u32 {
     load(tree).needed
 }
 
+/// The number of requests that wait for other administrators at this time.
+#[must_use]
+pub fn waiting(tree: &Tree, now: Wall) -> usize {
+    load(tree).requests.iter().filter(|request| request.until > now.into()).count()
+}
+
 /// Whether enough administrators ask for a change: this one, and the others whose requests are for
 /// it.
 pub(crate) fn suffice(

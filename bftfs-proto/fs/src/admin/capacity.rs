@@ -50,18 +50,24 @@ pub fn reported_disk(tree: &Tree, replica: ReplicaId) -> DiskSpace {
     report.map_or(DiskSpace::Enough, |(space, _)| space)
 }
 
+/// The agreed capacity, and how much of it is in use.
+#[must_use]
+pub fn agreed_capacity(tree: &Tree) -> Capacity {
+    let Superblock { capacity_bytes, capacity_inodes, used_bytes, used_inodes, .. } =
+        Superblock::of(tree);
+    Capacity {
+        bytes: capacity_bytes,
+        used_bytes,
+        inodes: capacity_inodes,
+        used_inodes,
+        memory_bytes: layout::load(tree, MEMORY_KEY).unwrap_or(u64::MAX),
+        used_memory_bytes: tree.memory(),
+    }
+}
+
 impl Reader<'_> {
     fn capacity(&self) -> Capacity {
-        let Superblock { capacity_bytes, capacity_inodes, used_bytes, used_inodes, .. } =
-            self.superblock();
-        Capacity {
-            bytes: capacity_bytes,
-            used_bytes,
-            inodes: capacity_inodes,
-            used_inodes,
-            memory_bytes: layout::load(self.tree, MEMORY_KEY).unwrap_or(u64::MAX),
-            used_memory_bytes: self.tree.memory(),
-        }
+        agreed_capacity(self.tree)
     }
 
     /// Whether the state may take more memory.

@@ -15,22 +15,28 @@ const PATIENCE: Duration = Duration::from_secs(60);
 const BROWSERS: [&str; 3] = ["chromium", "chromium-browser", "google-chrome"];
 
 #[test]
-fn the_page_shows_every_replica() {
+fn the_page_shows_every_replica_and_how_many_may_fail() {
     with_cluster(4, |lab| {
         let port = TcpListener::bind("127.0.0.1:0")?.local_addr()?.port();
         let programs = with_more_options("bftfs-node", &format!("--http {port}"))?;
         lab.cluster.install(0, Some(programs.path()))?;
         lab.cluster.restart(0)?;
-        let (profile, deadline) = (lab.directory("browser")?, Instant::now() + PATIENCE);
-        loop {
-            let page = browse(&format!("http://127.0.0.1:{port}/"), &profile)?;
-            let rows = page.matches("<tr><td").count();
-            let shown = ["dev as replica 0 sees it", ">Ready<", ">primary<", ">itself<"];
-            if rows == 4 && shown.iter().all(|text| page.contains(text)) {
-                return Ok(());
+        let (address, profile) = (format!("http://127.0.0.1:{port}/"), lab.directory("browser")?);
+        let shows = |texts: &[&str]| {
+            let deadline = Instant::now() + PATIENCE;
+            loop {
+                let page = browse(&address, &profile)?;
+                let rows = page.matches("<tr><td").count();
+                if rows == 4 && texts.iter().all(|text| page.contains(text)) {
+                    return Ok(());
+                }
+                ensure!(Instant::now() < deadline, "the page does not show {texts:?}: {page}");
             }
-            ensure!(Instant::now() < deadline, "the page does not show this: {page}");
-        }
+        };
+        shows(&["dev as replica 0 sees it", ". 1 replica may fail<", ">primary<", ">itself<"])?;
+        lab.cluster.kill(2)?;
+        lab.cluster.kill(3)?;
+        shows(&["class=\"bad\">No quorum", ">replica 3 is not connected"])
     });
 }
 

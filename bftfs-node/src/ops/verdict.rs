@@ -1,0 +1,214 @@
+//! An operator's first questions: how many more faults can the cluster take, and what is to be
+//! done? The command `status`, the page and the metrics all show this one answer.
+
+use bftfs_fs::DiskSpace;
+use bftfs_proto::config::quorum;
+use serde::{Deserialize, Serialize};
+
+/// A certificate should be renewed when it has fewer days left.
+const RENEWAL_DAYS: i64 = 30;
+/// The part of the capacity, in percent, above which it is nearly used up.
+const FULL_PERCENT: u64 = 90;
+
+/// How urgent it is to act.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum Health {
+    /// Nothing is to be done.
+    #[default]
+    Good,
+    /// The cluster works, and something needs attention.
+    Warning,
+    /// A member lies, or the cluster does not work or cannot be trusted.
+    Bad,
+}
+
+/// Why a replica cannot be counted on.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum Trouble {
+    /// There is a proof against it.
+    Proven,
+    /// It sent this replica what no correct one sends.
+    Caught,
+    Down,
+    /// It runs, and does not take part yet, for this reason.
+    Unready(String),
+}
+
+/// What is known of one replica.
+#[derive(Clone, Debug)]
+pub(crate) struct Seat {
+    pub(crate) trouble: Option<Trouble>,
+    pub(crate) disk: DiskSpace,
+}
+
+/// What a verdict follows from.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Facts {
+    /// By the ids of the replicas.
+    pub(crate) seats: Vec<Seat>,
+    /// The replicas that this one hears, including itself.
+    pub(crate) heard: usize,
+    pub(crate) faulty_clients: Vec<String>,
+    pub(crate) damaged_blocks: usize,
+    pub(crate) certificate_days: Option<i64>,
+    /// The largest part of the bytes, inodes or memory that is in use, in percent.
+    pub(crate) used_percent: u64,
+    pub(crate) waiting_approvals: usize,
+}
+
+/// The state of the cluster, as one replica sees it.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Verdict {
+    pub(crate) health: Health,
+    /// How many more replicas may fail in any way.
+    pub(crate) faults_tolerated: usize,
+    pub(crate) summary: String,
+    /// What to do, the most urgent first.
+    pub(crate) advice: Vec<String>,
+}
+
+impl Facts {
+    pub(crate) fn verdict(&self) -> Verdict {
+        let (n, heard) = (self.seats.len(), self.heard);
+        let (f, needed) = (n.saturating_sub(1) / 3, quorum(n));
+        let faults = self.seats.iter().filter(|seat| seat.trouble.is_some()).count();
+        let faults_tolerated = if heard < needed { 0 } else { f.saturating_sub(faults) };
+        let mut advice = self.advice();
+        advice.sort_by_key(|(health, _)| std::cmp::Reverse(*health));
+        let worst = advice.first().map_or(Health::Good, |(health, _)| *health);
+        let margin = match faults_tolerated {
+            0 if f == 0 => "With fewer than 4 replicas, no fault is tolerated".to_owned(),
+            0 => "No further fault is tolerated".to_owned(),
+            1 => "1 replica may fail".to_owned(),
+            more => format!("{more} replicas may fail"),
+        };
+        let (health, summary) = match worst {
+            _ if heard < needed => {
+                (Health::Bad, format!("No quorum: it hears {heard} of {n} replicas, not {needed}"))
+            }
+            _ if faults > f && f > 0 => {
+                let what = format!("{faults} replicas are faulty or away, and it tolerates {f}");
+                (Health::Bad, format!("At risk: {what}"))
+            }
+            Health::Bad => (worst, format!("A member is faulty. {margin}")),
+            Health::Warning => (worst, format!("Needs attention. {margin}")),
+            Health::Good => (worst, format!("Healthy. {margin}")),
+        };
+        let advice = advice.into_iter().map(|(_, text)| text).collect();
+        Verdict { health, faults_tolerated, summary, advice }
+    }
+
+    fn advice(&self) -> Vec<(Health, String)> {
+        let seats = || (0_u32..).zip(&self.seats);
+        let troubles = seats().filter_map(|(id, seat)| Some(seat.trouble.as_ref()?.advice(id)));
+        let clients = self.faulty_clients.iter().map(|who| {
+            (
+                Health::Bad,
+                format!("{who} sent what no correct one sends: `bftfs-node admin revoke`"),
+            )
+        });
+        let disks = seats().filter_map(|(id, seat)| match seat.disk {
+            DiskSpace::Enough => None,
+            DiskSpace::Low | DiskSpace::Scarce => Some(format!(
+                "the disk of replica {id} is nearly full: enlarge it, or remove files"
+            )),
+        });
+        let Self { damaged_blocks: damaged, used_percent: used, waiting_approvals: asked, .. } =
+            *self;
+        let others = [
+            (damaged > 0).then(|| format!("{damaged} blocks here are damaged: check this disk")),
+            (used >= FULL_PERCENT).then(|| {
+                format!("{used} % of the capacity is used: see `bftfs-node admin capacity`")
+            }),
+            self.certificate_days.filter(|days| *days < RENEWAL_DAYS).map(|days| {
+                format!("a certificate here has {days} days left: `bftfs-certs renew`")
+            }),
+            (asked > 0).then(|| "a change waits for approval: `bftfs-node admin approvals`".into()),
+        ];
+        let warnings = disks.chain(others.into_iter().flatten());
+        troubles.chain(clients).chain(warnings.map(|text| (Health::Warning, text))).collect()
+    }
+}
+
+impl Trouble {
+    fn advice(&self, id: u32) -> (Health, String) {
+        let (health, what) = match self {
+            Self::Proven => (
+                Health::Bad,
+                "is proven faulty: replace it, then move the proof that `bftfs-node evidence` \
+                 names elsewhere",
+            ),
+            Self::Caught => (
+                Health::Bad,
+                "sent what no correct one sends: ask what the others have seen, and replace it",
+            ),
+            Self::Down => (Health::Warning, "is not connected: start it, or check the network"),
+            Self::Unready(why) => {
+                return (Health::Warning, format!("replica {id} does not take part: {why}"));
+            }
+        };
+        (health, format!("replica {id} {what}"))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// n replicas, of which the first have these troubles.
+    fn cluster(n: usize, troubles: &[Trouble]) -> Facts {
+        let seat = |id| Seat { trouble: troubles.get(id).cloned(), disk: DiskSpace::Enough };
+        let heard = n - troubles.iter().filter(|trouble| **trouble == Trouble::Down).count();
+        Facts { seats: (0..n).map(seat).collect(), heard, ..Facts::default() }
+    }
+
+    #[test]
+    fn the_summary_says_how_many_more_faults_are_tolerated() {
+        use Health::{Bad, Good, Warning};
+        use Trouble::{Caught, Down, Proven};
+        for (n, troubles, health, tolerated, summary) in [
+            (1, &[][..], Good, 0, "Healthy. With fewer than 4 replicas, no fault is tolerated"),
+            (4, &[], Good, 1, "Healthy. 1 replica may fail"),
+            (7, &[], Good, 2, "Healthy. 2 replicas may fail"),
+            (7, &[Down], Warning, 1, "Needs attention. 1 replica may fail"),
+            (4, &[Down], Warning, 0, "Needs attention. No further fault is tolerated"),
+            (4, &[Proven], Bad, 0, "A member is faulty. No further fault is tolerated"),
+            (
+                4,
+                &[Caught, Down],
+                Bad,
+                0,
+                "At risk: 2 replicas are faulty or away, and it tolerates 1",
+            ),
+            (4, &[Down, Down], Bad, 0, "No quorum: it hears 2 of 4 replicas, not 3"),
+        ] {
+            let verdict = cluster(n, troubles).verdict();
+            assert_eq!(verdict.summary, summary);
+            assert_eq!(
+                (verdict.health, verdict.faults_tolerated),
+                (health, tolerated),
+                "{summary}"
+            );
+            assert_eq!(verdict.advice.len(), troubles.len());
+        }
+    }
+
+    #[test]
+    fn the_most_urgent_advice_comes_first() {
+        let mut facts = cluster(7, &[Trouble::Down, Trouble::Proven]);
+        facts.seats[5].disk = DiskSpace::Scarce;
+        (facts.certificate_days, facts.used_percent, facts.waiting_approvals) = (Some(3), 95, 1);
+        let begins = [
+            "replica 1 is proven",
+            "replica 0 is not connected",
+            "the disk of replica 5",
+            "95 % of the capacity",
+            "a certificate here has 3 days",
+            "a change waits",
+        ];
+        let advice = facts.verdict().advice;
+        assert_eq!(advice.len(), begins.len());
+        assert!(advice.iter().zip(begins).all(|(text, of)| text.starts_with(of)), "{advice:?}");
+    }
+}
