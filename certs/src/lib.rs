@@ -12,195 +12,33 @@
 
 mod authority;
 mod deprecated;
+mod error;
 mod files;
+mod plan;
 
 use std::collections::BTreeMap;
-use std::net::{IpAddr, SocketAddr};
+use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
 use bftfs_net::cluster_file::{
-    ClientMember, ClusterFile, ClusterFileError, Durability, ReplicaMember, client_entry,
-    is_client_name,
+    ClientMember, ClusterFile, ReplicaMember, client_entry, is_client_name,
 };
-use bftfs_net::identity::IdentityError;
 use bftfs_proto::Digest;
 use bftfs_proto::auth::Signer;
-use bftfs_proto::config::REPLICAS_MAX;
 use bftfs_proto::level::{LEVEL, LEVEL_MIN, cluster_id, first_level};
 use bftfs_proto::members::Members;
 use bftfs_proto::types::{ClientId, ReplicaId};
 
 pub use authority::{Authority, Key, Period, Subject};
 pub use deprecated::*;
+pub use error::CertsError;
+pub use plan::ClusterPlan;
 
 /// Maximum number of days for which a certificate is valid.
 pub const DAYS_MAX: u32 = 36_500;
 
 /// The name of the first administrator, a client of every cluster.
 pub const ADMIN: &str = "admin";
-
-/// The reason for a failure.
-#[derive(Debug, thiserror::Error)]
-pub enum CertsError {
-    /// There is a cluster already.
-    #[error("{0} exists already: nothing was changed; choose another directory or remove it")]
-    Exists(PathBuf),
-    /// A file could not be read or written.
-    #[error("cannot {doing} {path}: {error}", path = path.display())]
-    Io {
-        /// The operation.
-        doing: &'static str,
-        /// The file.
-        path: PathBuf,
-        /// The cause.
-        error: std::io::Error,
-    },
-    /// The cluster file is unreadable or breaks a rule.
-    #[error(transparent)]
-    ClusterFile(#[from] ClusterFileError),
-    /// A certificate cannot be read.
-    #[error(transparent)]
-    Identity(#[from] IdentityError),
-    /// A client with this name exists already.
-    #[error("the cluster already has a client named \"{0}\"")]
-    ClientExists(String),
-    /// A name that cannot be used in certificates and directories.
-    #[error("the client name \"{0}\" must be lower-case letters, digits and hyphens, at most 50")]
-    Name(String),
-    /// No replicas, or more than the protocol allows.
-    #[error("a cluster has 1 to {REPLICAS_MAX} replicas, not {0}")]
-    Replicas(u32),
-    /// There is neither such a replica nor one before it.
-    #[error("the cluster has no replica {0}, and the next one that can be added has a lower id")]
-    NoReplica(ReplicaId),
-    /// A replica that is to be added has no address.
-    #[error("replica {0} is new: say at which `--address` it will listen")]
-    NoAddress(ReplicaId),
-    /// Neither one address for all replicas nor one for each.
-    #[error("{replicas} replicas need one address for all or one for each, not {hosts}")]
-    Hosts {
-        /// Number of replicas.
-        replicas: u32,
-        /// Number of addresses.
-        hosts: usize,
-    },
-    /// The ports exceed the range of UDP.
-    #[error(
-        "{replicas} replicas need ports {port} to {}, and 65535 is the last",
-        u32::from(*port) + replicas - 1
-    )]
-    Ports {
-        /// The first port.
-        port: u16,
-        /// Number of replicas.
-        replicas: u32,
-    },
-    /// A capacity of zero, or more than a cluster file can express.
-    #[error("capacity, inodes and memory must be from 1 to 2^63 - 1")]
-    Capacity,
-    /// The number of days is out of range.
-    #[error("certificates are valid for 1 to {DAYS_MAX} days, not {0}")]
-    Days(u32),
-    /// A certificate could not be created.
-    #[error("cannot create the certificate of {of}: {error}")]
-    Certificate {
-        /// Its owner.
-        of: String,
-        /// The cause.
-        error: rcgen::Error,
-    },
-    /// The system provides no random numbers.
-    #[error("the system provides no random numbers: {0}")]
-    Random(getrandom::Error),
-    /// A level that this program does not know.
-    #[error("a cluster begins at a level from {LEVEL_MIN} to {LEVEL}, not {0}")]
-    Level(u32),
-}
-
-/// The cluster that [`init`] creates.
-#[derive(Clone, Debug)]
-pub struct ClusterPlan {
-    /// The directory. It is created if necessary.
-    pub dir: PathBuf,
-    /// The cluster's name.
-    pub name: String,
-    /// Number of replicas (n): 3f+1 tolerate f faulty ones.
-    pub replicas: u32,
-    /// The clients' names.
-    pub clients: Vec<String>,
-    /// The address of each replica, or one for all.
-    pub hosts: Vec<IpAddr>,
-    /// The UDP port of the replicas. If they share an address, that of replica 0; the others
-    /// follow.
-    pub port: u16,
-    /// What a record must have reached before a replica acts on it.
-    pub durability: Durability,
-    /// Days until the certificates expire.
-    pub days: u32,
-    /// Maximum size of all files, in bytes.
-    pub capacity_bytes: u64,
-    /// Maximum number of files.
-    pub capacity_inodes: u64,
-    /// Maximum size of names, attributes and other records in the memory of each replica, in bytes.
-    pub memory_bytes: u64,
-}
-
-impl ClusterPlan {
-    /// A development cluster of four replicas on the loopback address with one client, `alice`.
-    #[must_use]
-    pub fn development(dir: &Path) -> Self {
-        Self {
-            dir: dir.into(),
-            name: "dev".into(),
-            replicas: 4,
-            clients: vec!["alice".into()],
-            hosts: vec![IpAddr::from([127, 0, 0, 1])],
-            port: 4800,
-            durability: Durability::Sync,
-            days: 365,
-            capacity_bytes: 1 << 40,
-            capacity_inodes: 1 << 24,
-            memory_bytes: 1 << 30,
-        }
-    }
-
-    fn check(&self) -> Result<(), CertsError> {
-        if !(1..=REPLICAS_MAX).contains(&(self.replicas as usize)) {
-            return Err(CertsError::Replicas(self.replicas));
-        }
-        let hosts = self.hosts.len();
-        if hosts != 1 && hosts != self.replicas as usize {
-            return Err(CertsError::Hosts { replicas: self.replicas, hosts });
-        }
-        if hosts == 1 && u32::from(self.port) + self.replicas - 1 > u32::from(u16::MAX) {
-            return Err(CertsError::Ports { port: self.port, replicas: self.replicas });
-        }
-        let capacity = [self.capacity_bytes, self.capacity_inodes, self.memory_bytes];
-        if capacity.iter().any(|most| *most == 0 || i64::try_from(*most).is_err()) {
-            return Err(CertsError::Capacity);
-        }
-        self.clients.iter().enumerate().try_for_each(|(index, name)| {
-            check_name(name)?;
-            let twice = self.clients.iter().take(index).any(|other| other == name);
-            if twice { Err(CertsError::ClientExists(name.clone())) } else { Ok(()) }
-        })
-    }
-
-    /// The clients' names. The administrator is last, so that the others keep their ids.
-    fn members(&self) -> impl Iterator<Item = &str> {
-        let named = self.clients.iter().map(String::as_str);
-        let admin = named.clone().all(|name| name != ADMIN).then_some(ADMIN);
-        named.chain(admin)
-    }
-
-    fn address(&self, id: u32) -> SocketAddr {
-        if let [shared] = self.hosts[..] {
-            let offset = u16::try_from(id).expect("checked: the last port fits");
-            return SocketAddr::new(shared, self.port + offset);
-        }
-        SocketAddr::new(self.hosts[id as usize], self.port)
-    }
-}
 
 /// Creates the directory of a cluster that begins at the newest level. The cluster file is written
 /// last, so a directory that has one is complete.

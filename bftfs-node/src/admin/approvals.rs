@@ -16,8 +16,9 @@ use bftfs_proto::types::ClientId;
 use humantime::format_rfc3339_seconds;
 use serde_json::{Value, json};
 
+use super::clients::KnownClient;
 use super::level::WARNING;
-use super::{KnownClient, NO_ADMINISTRATOR, Session, encode};
+use super::{NO_ADMINISTRATOR, Session, encode};
 
 /// The exit status if a change waits for other administrators.
 const REQUESTED: u8 = 3;

@@ -1,0 +1,307 @@
+//! `bftfs-node admin list`, `add`, `set` and `revoke`: who may use the cluster.
+
+use std::fmt;
+use std::path::Path;
+
+use anyhow::{Context as _, anyhow, bail, ensure};
+use bftfs_fs::{Errno, IdRange, Operation, Outcome, RegisteredClient, Response, Rule};
+use bftfs_net::cluster_file::{ClientMember, client_entry, is_client_name};
+use bftfs_net::identity::Certificate;
+use bftfs_proto::Digest;
+use bftfs_proto::auth::PublicKey;
+use bftfs_proto::types::{ClientId, Principal};
+use serde_json::{Value, json};
+
+use super::rule::RuleOptions;
+use super::{NO_ADMINISTRATOR, Session};
+
+/// A client that is in the registry or in the cluster file.
+pub(super) struct KnownClient {
+    pub(super) id: ClientId,
+    pub(super) client: RegisteredClient,
+    /// It is in the cluster file only.
+    pub(super) listed_only: bool,
+}
+
+impl Session {
+    /// Returns all clients in the order of their ids.
+    pub(super) fn clients(&self) -> anyhow::Result<Vec<KnownClient>> {
+        let (mut known, mut after) = (Vec::new(), None);
+        loop {
+            let (clients, end) = match self.request(Operation::ListClients { after })? {
+                Ok(Response::Clients { clients, end }) => (clients, end),
+                Err(Errno::EPERM) => bail!(NO_ADMINISTRATOR),
+                Err(errno) => bail!("cannot list the clients: {errno}"),
+                Ok(_) => bail!("the replicas sent an unexpected reply"),
+            };
+            after = clients.last().map(|(id, _)| *id);
+            let registered = clients.into_iter();
+            known.extend(registered.map(|(id, client)| KnownClient {
+                id,
+                client,
+                listed_only: false,
+            }));
+            if end || after.is_none() {
+                break;
+            }
+        }
+        for (&id, member) in &self.file.clients {
+            match known.iter_mut().find(|known| known.id == id) {
+                // The registry does not contain the names of the first administrators.
+                Some(known) if known.client.name.is_empty() => {
+                    known.client.name.clone_from(&member.name);
+                }
+                Some(_) => {}
+                None => {
+                    let (name, rule) = (member.name.clone(), Some(Rule::default()));
+                    let client = RegisteredClient { name, key: None, rule };
+                    known.push(KnownClient { id, client, listed_only: true });
+                }
+            }
+        }
+        known.sort_by_key(|known| known.id);
+        Ok(known)
+    }
+
+    /// Finds a client by its id or name.
+    fn find(&self, which: &str) -> anyhow::Result<KnownClient> {
+        let id = which.parse().ok().map(ClientId);
+        let is_it = |known: &KnownClient| Some(known.id) == id || known.client.name == which;
+        let found = self.clients()?.into_iter().find(is_it);
+        found.ok_or_else(|| anyhow!("there is no client \"{which}\": see `bftfs-node admin list`"))
+    }
+
+    pub(super) fn list(&self, as_json: bool) -> anyhow::Result<()> {
+        let clients = self.clients()?;
+        if as_json {
+            let all: Vec<Value> = clients.iter().map(|known| self.to_json(known)).collect();
+            println!("{}", Value::Array(all));
+        } else {
+            clients.iter().for_each(|known| println!("{known}"));
+        }
+        Ok(())
+    }
+
+    fn to_json(&self, known: &KnownClient) -> Value {
+        let KnownClient { id, client, listed_only } = known;
+        let pinned = || self.file.clients.get(id).map(|member| member.key);
+        let key = client.key.or_else(pinned).map(|key| Digest(key.0).to_string());
+        json!({
+            "id": id.0,
+            "name": client.name,
+            "key": key,
+            "revoked": client.rule.is_none(),
+            "rule": client.rule,
+            "only_in_cluster_file": listed_only,
+        })
+    }
+
+    pub(super) fn add(
+        &self,
+        certificate: &Path,
+        name: &str,
+        out: Option<&Path>,
+        options: &RuleOptions,
+    ) -> anyhow::Result<()> {
+        ensure!(
+            is_client_name(name),
+            "the name \"{name}\" must be lower-case letters, digits and hyphens, at most 50"
+        );
+        let key = self.client_key(certificate)?;
+        let clients = self.clients()?;
+        let id = self.choose_id(&key, name, &clients)?;
+        let rule = self.rule(options, Rule::default())?;
+        let client = RegisteredClient { name: name.into(), key: Some(key), rule: Some(rule) };
+        self.write_client(id, &client)?;
+        println!("{}", KnownClient { id, client, listed_only: false });
+        self.write_cluster_file(id, ClientMember { name: name.into(), key, admin: false }, out)
+    }
+
+    /// Writes the cluster file that the client's user needs, or prints the entry for it.
+    fn write_cluster_file(
+        &self,
+        id: ClientId,
+        member: ClientMember,
+        out: Option<&Path>,
+    ) -> anyhow::Result<()> {
+        let listed = self.file.clients.get(&id);
+        let is_unchanged = listed.is_some_and(|listed| listed.key == member.key);
+        let place = if listed.is_some() { "in place of its present entry" } else { "at its end" };
+        let entry = client_entry(id, &member);
+        match out {
+            Some(out) => {
+                let mut file = self.file.clone();
+                file.clients.insert(id, member);
+                let made = std::fs::File::create_new(out).and_then(|mut new| {
+                    std::io::Write::write_all(&mut new, file.to_toml().as_bytes())
+                });
+                made.with_context(|| format!("cannot create {}", out.display()))?;
+                println!("its user needs {}, ca.crt, the certificate and its key", out.display());
+            }
+            None if is_unchanged => {
+                println!("its user needs the cluster file, ca.crt, and its key");
+            }
+            None => println!(
+                "its user needs ca.crt, the certificate and its key, and the cluster file with \
+                 this {place}:\n{entry}"
+            ),
+        }
+        Ok(())
+    }
+
+    /// Returns the id of a client to be admitted: its own if it is already known, or a new one.
+    fn choose_id(
+        &self,
+        key: &PublicKey,
+        name: &str,
+        clients: &[KnownClient],
+    ) -> anyhow::Result<ClientId> {
+        let listed = match self.file.principal(key) {
+            Some(Principal::Client(id)) => Some(id),
+            _ => None,
+        };
+        let registered = clients.iter().find(|known| known.client.key == Some(*key));
+        if let Some(known) = registered.filter(|known| known.client.rule.is_some()) {
+            bail!("its key already belongs to client {}: use `admin set`", known.id);
+        }
+        let own = registered.map(|known| known.id).or(listed);
+        let same_name = clients.iter().find(|known| known.client.name == name);
+        if let Some(other) = same_name.filter(|other| Some(other.id) != own) {
+            bail!(
+                "client {} already has the name \"{name}\". If this is its new key, use `admin set \
+                 {name} --certificate`; otherwise choose another name",
+                other.id
+            );
+        }
+        let next = clients.iter().map(|known| known.id.0).max().unwrap_or(0).checked_add(1);
+        own.or_else(|| next.map(ClientId)).context("there are no more client ids")
+    }
+
+    pub(super) fn set(
+        &self,
+        which: &str,
+        certificate: Option<&Path>,
+        out: Option<&Path>,
+        options: &RuleOptions,
+    ) -> anyhow::Result<()> {
+        let KnownClient { id, mut client, .. } = self.find(which)?;
+        let before = match client.rule {
+            Some(rule) => rule,
+            None if options.is_whole() => Rule::default(),
+            None => bail!(
+                "the access of \"{}\" was revoked and its rule deleted: give a complete rule with \
+                 --read-only or --read-write, --subtree, --uids, --gids and --squash. A rule \
+                 without restrictions is `--read-write --subtree / --uids any --gids any --squash \
+                 none`",
+                client.name
+            ),
+        };
+        client.rule = Some(self.rule(options, before)?);
+        if let Some(certificate) = certificate {
+            client.key = Some(self.client_key(certificate)?);
+        }
+        self.write_client(id, &client)?;
+        let known = KnownClient { id, client, listed_only: false };
+        println!("{known}");
+        let pinned = self.file.clients.get(&id).map(|member| member.key);
+        match known.client.key.or(pinned) {
+            Some(key) if certificate.is_some() || out.is_some() => {
+                let name = known.client.name;
+                self.write_cluster_file(id, ClientMember { name, key, admin: false }, out)
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// Reads the key in a client's certificate.
+    fn client_key(&self, certificate: &Path) -> anyhow::Result<PublicKey> {
+        let key = Certificate::load(certificate)?.key;
+        match self.file.principal(&key) {
+            Some(replica @ Principal::Replica(_)) => {
+                bail!("this certificate belongs to {replica}, not to a client")
+            }
+            _ => Ok(key),
+        }
+    }
+
+    pub(super) fn revoke(&self, which: &str) -> anyhow::Result<()> {
+        let KnownClient { id, client, .. } = self.find(which)?;
+        check_outcome(&client.name, &self.request(Operation::RevokeClient { client: id })?)?;
+        println!("client {id} \"{}\" no longer has access", client.name);
+        Ok(())
+    }
+
+    /// Writes a client's record. Repeats the request while the replicas still index the file
+    /// system, or a mount returns the subtree.
+    pub(super) fn write_client(
+        &self,
+        client: ClientId,
+        record: &RegisteredClient,
+    ) -> anyhow::Result<()> {
+        let mut waiting = false;
+        loop {
+            let operation = Operation::SetClient { client, record: record.clone() };
+            match self.request(operation)? {
+                Err(Errno::EBUSY) if waiting => {}
+                Err(Errno::EBUSY) => {
+                    eprintln!(
+                        "the replicas are indexing the file system, or a mount has to return the \
+                         subtree; this may take a while"
+                    );
+                    waiting = true;
+                }
+                outcome => return check_outcome(&record.name, &outcome),
+            }
+        }
+    }
+}
+
+/// Translates the outcome of a change into a message.
+fn check_outcome(name: &str, outcome: &Outcome) -> anyhow::Result<()> {
+    match outcome {
+        Ok(_) => Ok(()),
+        Err(Errno::EPERM) => bail!(
+            "\"{name}\" is the last administrator, or one of as many as have to ask for a change: \
+             appoint another one first"
+        ),
+        Err(Errno::EEXIST) => bail!("another client already has the key of \"{name}\""),
+        Err(Errno::ENOSPC) => bail!("the cluster has the maximum number of clients"),
+        Err(Errno::ENOTDIR) => bail!("the subtree of \"{name}\" is not a directory"),
+        Err(Errno::EINVAL) => bail!(
+            "the rule of \"{name}\" is refused: at most {} ranges of users and of groups",
+            bftfs_fs::RANGES_MAX
+        ),
+        Err(errno) => bail!("\"{name}\" was not changed: {errno}"),
+    }
+}
+
+impl fmt::Display for KnownClient {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "client {} \"{}\": ", self.id, self.client.name)?;
+        let Some(rule) = &self.client.rule else { return f.write_str("revoked") };
+        f.write_str(if rule.read_only { "read-only" } else { "read-write" })?;
+        match rule.subtree {
+            Some(top) => write!(f, ", within directory {top}")?,
+            None => f.write_str(", the whole file system")?,
+        }
+        for (what, ranges) in [("user", &rule.uids), ("group", &rule.gids)] {
+            let ranges: Vec<_> =
+                ranges.iter().map(|IdRange { first, last }| format!("{first}-{last}")).collect();
+            if ranges.is_empty() {
+                write!(f, ", as any {what}")?;
+            } else {
+                write!(f, ", as {what}s {}", ranges.join(" "))?;
+            }
+        }
+        if let Some((uid, gid)) = rule.squash {
+            write!(f, ", root acts as {uid}:{gid}")?;
+        }
+        if rule.admin {
+            f.write_str(", administrator")?;
+        }
+        if self.listed_only {
+            f.write_str(" (only in the cluster file)")?;
+        }
+        Ok(())
+    }
+}

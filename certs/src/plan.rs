@@ -1,0 +1,94 @@
+//! What a cluster of one owner is made from.
+
+use std::net::{IpAddr, SocketAddr};
+use std::path::{Path, PathBuf};
+
+use bftfs_net::cluster_file::Durability;
+use bftfs_proto::config::REPLICAS_MAX;
+
+use crate::{ADMIN, CertsError, check_name};
+
+/// The cluster that [`init`](crate::init) creates.
+#[derive(Clone, Debug)]
+pub struct ClusterPlan {
+    /// The directory. It is created if necessary.
+    pub dir: PathBuf,
+    /// The cluster's name.
+    pub name: String,
+    /// Number of replicas (n): 3f+1 tolerate f faulty ones.
+    pub replicas: u32,
+    /// The clients' names.
+    pub clients: Vec<String>,
+    /// The address of each replica, or one for all.
+    pub hosts: Vec<IpAddr>,
+    /// The UDP port of the replicas. If they share an address, that of replica 0; the others
+    /// follow.
+    pub port: u16,
+    /// What a record must have reached before a replica acts on it.
+    pub durability: Durability,
+    /// Days until the certificates expire.
+    pub days: u32,
+    /// Maximum size of all files, in bytes.
+    pub capacity_bytes: u64,
+    /// Maximum number of files.
+    pub capacity_inodes: u64,
+    /// Maximum size of names, attributes and other records in the memory of each replica, in bytes.
+    pub memory_bytes: u64,
+}
+
+impl ClusterPlan {
+    /// A development cluster of four replicas on the loopback address with one client, `alice`.
+    #[must_use]
+    pub fn development(dir: &Path) -> Self {
+        Self {
+            dir: dir.into(),
+            name: "dev".into(),
+            replicas: 4,
+            clients: vec!["alice".into()],
+            hosts: vec![IpAddr::from([127, 0, 0, 1])],
+            port: 4800,
+            durability: Durability::Sync,
+            days: 365,
+            capacity_bytes: 1 << 40,
+            capacity_inodes: 1 << 24,
+            memory_bytes: 1 << 30,
+        }
+    }
+
+    pub(crate) fn check(&self) -> Result<(), CertsError> {
+        if !(1..=REPLICAS_MAX).contains(&(self.replicas as usize)) {
+            return Err(CertsError::Replicas(self.replicas));
+        }
+        let hosts = self.hosts.len();
+        if hosts != 1 && hosts != self.replicas as usize {
+            return Err(CertsError::Hosts { replicas: self.replicas, hosts });
+        }
+        if hosts == 1 && u32::from(self.port) + self.replicas - 1 > u32::from(u16::MAX) {
+            return Err(CertsError::Ports { port: self.port, replicas: self.replicas });
+        }
+        let capacity = [self.capacity_bytes, self.capacity_inodes, self.memory_bytes];
+        if capacity.iter().any(|most| *most == 0 || i64::try_from(*most).is_err()) {
+            return Err(CertsError::Capacity);
+        }
+        self.clients.iter().enumerate().try_for_each(|(index, name)| {
+            check_name(name)?;
+            let twice = self.clients.iter().take(index).any(|other| other == name);
+            if twice { Err(CertsError::ClientExists(name.clone())) } else { Ok(()) }
+        })
+    }
+
+    /// The clients' names. The administrator is last, so that the others keep their ids.
+    pub(crate) fn members(&self) -> impl Iterator<Item = &str> {
+        let named = self.clients.iter().map(String::as_str);
+        let admin = named.clone().all(|name| name != ADMIN).then_some(ADMIN);
+        named.chain(admin)
+    }
+
+    pub(crate) fn address(&self, id: u32) -> SocketAddr {
+        if let [shared] = self.hosts[..] {
+            let offset = u16::try_from(id).expect("checked: the last port fits");
+            return SocketAddr::new(shared, self.port + offset);
+        }
+        SocketAddr::new(self.hosts[id as usize], self.port)
+    }
+}
