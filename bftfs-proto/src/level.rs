@@ -2,7 +2,8 @@
 //! a level on, so that replicas of two releases can serve side by side.
 //!
 //! The level at which a cluster begins is the end of its id. Every MAC and signature covers the id
-//! and every data directory names it, so no two replicas can differ about their initial state.
+//! and every data directory names it, so no two replicas can differ about their initial state. In the
+//! same way the id tells whether the cluster is a joint one (decision 0032).
 
 use bftfs_state::Digest;
 
@@ -13,6 +14,8 @@ pub const LEVEL_MIN: u32 = 1;
 
 /// Precedes the level in an id. No id that is random throughout has these bytes.
 const MARK: &[u8; 8] = b"bftfs-lv";
+/// The same in the id of a joint cluster.
+const JOINT_MARK: &[u8; 8] = b"bftfs-jl";
 /// Where the mark begins. The 160 bits before it are random.
 const MARK_AT: usize = 20;
 
@@ -25,10 +28,25 @@ pub fn cluster_id(mut random: [u8; 32], level: u32) -> Digest {
     Digest(random)
 }
 
+/// The id of a new joint cluster, made of the digest of what its founders have agreed on.
+#[must_use]
+pub fn joint_id(Digest(mut id): Digest) -> Digest {
+    id[MARK_AT..].copy_from_slice(&[&JOINT_MARK[..], &LEVEL.to_be_bytes()].concat());
+    Digest(id)
+}
+
+/// Whether several organisations have founded the cluster with this id. It has no CA, and no
+/// administrator can change it alone.
+#[must_use]
+pub fn is_joint(id: &Digest) -> bool {
+    id.0[MARK_AT..].starts_with(JOINT_MARK)
+}
+
 /// The level at which the cluster with this id began.
 #[must_use]
 pub fn first_level(id: &Digest) -> u32 {
-    let level = id.0[MARK_AT..].strip_prefix(MARK).and_then(|level| level.try_into().ok());
+    let mark = if is_joint(id) { JOINT_MARK } else { MARK };
+    let level = id.0[MARK_AT..].strip_prefix(mark).and_then(|level| level.try_into().ok());
     level.map_or(LEVEL_MIN, u32::from_be_bytes).max(LEVEL_MIN)
 }
 
@@ -42,6 +60,8 @@ mod tests {
         assert_eq!(first_level(&Digest([7; 32])), 1);
         let id = cluster_id([b'x'; 32], 2);
         assert_eq!(&id.0, b"xxxxxxxxxxxxxxxxxxxxbftfs-lv\0\0\0\x02");
-        assert_eq!(first_level(&id), 2);
+        assert_eq!((first_level(&id), is_joint(&id)), (2, false));
+        let joint = joint_id(id);
+        assert_eq!((first_level(&joint), is_joint(&joint)), (LEVEL, true));
     }
 }

@@ -151,4 +151,7 @@ pub trait Service: Caching {
     /// Called for the initial state of a cluster that begins above [`LEVEL_MIN`], also if that
     /// state comes from an archive.
     fn begin_at_level(&self, _state: &mut Tree, _level: u32) {}
+
+    /// Called after that if the cluster [is a joint one](crate::level::is_joint).
+    fn begin_jointly(&self, _state: &mut Tree) {}
 }

@@ -2,6 +2,7 @@
 
 pub mod approvals;
 pub(crate) mod capacity;
+pub(crate) mod guard;
 pub(crate) mod raise;
 pub mod registry;
 pub(crate) mod replicas;

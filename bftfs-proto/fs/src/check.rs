@@ -191,6 +191,7 @@ impl Tables {
             table::LEVEL if key.len() == 1 => drop(record::<Levels>(&read()?)?),
             table::REPLICAS if key.len() == 1 => drop(record::<Replicas>(&read()?)?),
             table::APPROVALS if key.len() == 1 => self.approvals = record(&read()?)?,
+            table::GUARD if key.len() == 1 && entry.is_empty() => {}
             table::CLIENT if key == REGISTRY_KEY => self.registry = Some(record(&read()?)?),
             table::CLIENT => {
                 let (client, _) = registry::decode(&read()?)?;

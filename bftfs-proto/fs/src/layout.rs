@@ -35,6 +35,7 @@
 //! level         22                  Levels: what the programs of the replicas can do
 //! replicas      23                  Replicas: those that got another key or address
 //! approvals     24                  Approvals: changes that administrators ask for
+//! guard         25                  empty: approvals also cover clients and capacity
 //! ```
 //! A fork is the contents of a file. Its number is that of the file at first. A big file that is
 //! truncated gets a new fork, so that the old blocks can be removed later. Bytes without a block,
@@ -107,6 +108,7 @@ pub(crate) mod table {
     pub(crate) const LEVEL: u8 = 22;
     pub(crate) const REPLICAS: u8 = 23;
     pub(crate) const APPROVALS: u8 = 24;
+    pub(crate) const GUARD: u8 = 25;
 
     /// Tables whose records belong to an inode or a client. That is always read first, and its
     /// record has the time of the last change ([`bftfs_state::Tree::note_version`]).
@@ -395,6 +397,8 @@ pub(crate) const LEVEL_KEY: &[u8] = &[table::LEVEL];
 pub(crate) const REPLICAS_KEY: &[u8] = &[table::REPLICAS];
 /// What administrators ask for.
 pub(crate) const APPROVALS_KEY: &[u8] = &[table::APPROVALS];
+/// Only a guarded cluster has this key.
+pub(crate) const GUARD_KEY: &[u8] = &[table::GUARD];
 
 /// The key of the delegation whose last number this is. Looking for a number finds the delegation
 /// that it may belong to.

@@ -2,6 +2,7 @@
 
 use alloc::vec::Vec;
 
+use bftfs_proto::config::weak;
 use bftfs_proto::contents::Contents;
 use bftfs_proto::level::LEVEL_MIN;
 use bftfs_proto::members::Members;
@@ -10,8 +11,9 @@ use bftfs_proto::types::{ClientId, Seq, SessionId, Wall};
 use bftfs_state::{Seen, Tree};
 use bytes::Bytes;
 
-use crate::admin::approvals::{self, Approvals};
+use crate::admin::approvals;
 use crate::admin::capacity::bound_memory;
+use crate::admin::guard;
 use crate::admin::raise;
 use crate::admin::registry;
 use crate::admin::replicas;
@@ -103,7 +105,7 @@ impl Service for FileSystem {
             btime: Time::default(),
         };
         layout::store(state, &layout::inode_key(ROOT), &root);
-        registry::begin(state, &self.administrators);
+        registry::begin(state, &self.administrators, false);
         bound_memory(state, self.memory_bytes);
     }
 
@@ -218,6 +220,18 @@ impl Service for FileSystem {
             self.session_closed(state, session, Wall(0), &mut Vec::new());
         }
     }
+
+    /// A signed backup of a joint cluster is guarded, and keeps its administration. Whoever kept an
+    /// archive can have put any key into it, so the founders are the only clients then.
+    fn begin_jointly(&self, state: &mut Tree) {
+        if !guard::is_guarded(state) {
+            registry::clear(state);
+            registry::begin(state, &self.administrators, true);
+            let needed = weak(self.founders).min(self.administrators.len());
+            approvals::begin(state, u32::try_from(needed).expect("replicas are few"));
+            guard::begin(state);
+        }
+    }
 }
 
 impl FileSystem {
@@ -225,21 +239,18 @@ impl FileSystem {
     /// there, because their numbers are used again. Its replicas are those of the new cluster file,
     /// and one administrator suffices: the keys of the others may be lost.
     pub fn begin_anew(&self, state: &mut Tree, time: Wall) {
-        state.remove(layout::REPLICAS_KEY);
-        state.remove(layout::APPROVALS_KEY);
-        for session in sessions(state) {
-            self.session_closed(state, session, time, &mut Vec::new());
-        }
+        approvals::begin(state, 1);
+        guard::forget(state);
+        self.begin_restored(state, time);
     }
 
-    /// Like [`Self::begin_anew`], but changes need as many administrators as before. What they had
-    /// asked for is forgotten.
+    /// Like [`Self::begin_anew`], but the same changes need as many administrators as before. What
+    /// they had asked for is forgotten.
     pub fn begin_restored(&self, state: &mut Tree, time: Wall) {
-        let needed = approvals::needed(state);
-        self.begin_anew(state, time);
-        if needed > 1 {
-            let approvals = Approvals { needed, ..Approvals::default() };
-            layout::store(state, layout::APPROVALS_KEY, &approvals);
+        state.remove(layout::REPLICAS_KEY);
+        approvals::begin(state, approvals::needed(state));
+        for session in sessions(state) {
+            self.session_closed(state, session, time, &mut Vec::new());
         }
     }
 }

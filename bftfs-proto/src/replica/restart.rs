@@ -9,7 +9,6 @@ use thiserror::Error;
 use crate::auth::Signer;
 use crate::config::Cluster;
 use crate::engine::Record;
-use crate::level::first_level;
 use crate::message::{Batch, Checkpoint, Request, StateRoot, Vote};
 use crate::service::Service;
 use crate::types::{Lsn, Now, ReplicaId, Seq, View};
@@ -191,7 +190,7 @@ impl<S: Service> Replica<S> {
             }
             None => State::genesis(service, patience, &setup.source),
         };
-        state.begin_at_level(first_level(&setup.cluster.id));
+        state.begin_as(&setup.cluster.id);
         // Before this replica puts its own key into the cluster, which may not be agreed on yet.
         state.founders = setup.cluster.founders();
         // The votes above the stable checkpoint count even if this replica's own checkpoint is

@@ -24,7 +24,7 @@ use crate::config::{
 };
 use crate::contents::Contents;
 use crate::engine::Snapshots;
-use crate::level::LEVEL_MIN;
+use crate::level::{LEVEL_MIN, first_level, is_joint};
 use crate::members::Members;
 use crate::message::{Answer, Body, Request, StateRoot, Tag};
 use crate::service::{Context, Keys, Nudge, Reading, Service};
@@ -189,10 +189,14 @@ impl<S: Service> State<S> {
         }
     }
 
-    /// Brings an initial state to the level at which the cluster begins.
-    pub(super) fn begin_at_level(&mut self, level: u32) {
+    /// Brings an initial state to what the id of the cluster tells.
+    pub(super) fn begin_as(&mut self, cluster: &Digest) {
+        let level = first_level(cluster);
         if self.executed == Seq(0) && level > LEVEL_MIN {
             self.service.begin_at_level(&mut self.tree, level);
+            if is_joint(cluster) {
+                self.service.begin_jointly(&mut self.tree);
+            }
         }
     }
 

@@ -1,5 +1,5 @@
 //! Changes for which several administrators have to ask: of the replicas, of administrators, and of
-//! how many have to ask (decision 0028).
+//! how many have to ask (decision 0028). In a guarded cluster there are more (`guard.rs`).
 //!
 //! Each administrator has at most one request. A change is made when enough of them have the same.
 
@@ -49,6 +49,15 @@ pub fn needed(tree: &Tree) -> u32 {
 #[must_use]
 pub fn waiting(tree: &Tree, now: Wall) -> usize {
     load(tree).requests.iter().filter(|request| request.until > now.into()).count()
+}
+
+/// Sets that number in an initial state, in which nobody asks for anything.
+pub(crate) fn begin(tree: &mut Tree, needed: u32) {
+    if needed > 1 {
+        layout::store(tree, APPROVALS_KEY, &Approvals { needed, ..Approvals::default() });
+    } else {
+        tree.remove(APPROVALS_KEY);
+    }
 }
 
 /// Whether enough administrators ask for a change: this one, and the others whose requests are for

@@ -19,10 +19,11 @@ use bftfs_proto::config::weak;
 use bftfs_proto::types::{ReplicaId, SessionId};
 use bftfs_state::Tree;
 
+use crate::admin::guard::is_guarded;
 use crate::errno::Errno;
 use crate::layout::{self, DISK_KEY, MEMORY_KEY, Superblock, table};
 use crate::level::has_level;
-use crate::operation::{Capacity, DiskSpace, Outcome, Response};
+use crate::operation::{Capacity, DiskSpace, Operation, Outcome, Response};
 use crate::sessions::delegation::want_all;
 use crate::state::{Delegated, Reach, Reader, Writer};
 
@@ -161,13 +162,25 @@ impl Writer<'_> {
     }
 
     /// Changes the capacity; `None` leaves a bound unchanged. No bound becomes lower than what is
-    /// in use.
+    /// in use. In a guarded cluster several administrators may have to ask, also for a higher bound:
+    /// it spends the disks and the memory of all.
     pub(crate) fn set_capacity(
         &mut self,
         bytes: Option<u64>,
         inodes: Option<u64>,
         memory_bytes: Option<u64>,
     ) -> Outcome {
+        if is_guarded(self.tree) {
+            let now = self.reader().capacity();
+            let bounds =
+                [(bytes, now.bytes), (inodes, now.inodes), (memory_bytes, now.memory_bytes)];
+            if bounds.iter().any(|(new, now)| new.is_some_and(|new| new != *now))
+                && let Some(answer) =
+                    self.ask(&Operation::SetCapacity { bytes, inodes, memory_bytes })
+            {
+                return Ok(answer);
+            }
+        }
         self.set_quota(bytes, inodes);
         if let Some(memory_bytes) = memory_bytes {
             bound_memory(self.tree, memory_bytes);

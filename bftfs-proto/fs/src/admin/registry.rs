@@ -11,6 +11,7 @@ use bftfs_state::Tree;
 use serde::{Deserialize, Serialize};
 
 use crate::admin::approvals;
+use crate::admin::guard::{is_guarded, only_takes_away};
 use crate::attributes::Time;
 use crate::errno::Errno;
 use crate::layout::{self, REGISTRY_KEY, table};
@@ -111,16 +112,18 @@ fn clients_after(
 }
 
 /// Writes the records of the administrators of a new cluster.
-pub(crate) fn begin(tree: &mut Tree, admins: &[ClientId]) {
-    for &admin in admins {
-        let rule = Some(Rule { admin: true, ..Rule::default() });
-        put(
-            tree,
-            admin,
-            &RegisteredClient { rule, ..RegisteredClient::default() },
-            Time::default(),
-        );
+pub(crate) fn begin(tree: &mut Tree, admins: &[ClientId], read_only: bool) {
+    let rule = Some(Rule { admin: true, read_only, ..Rule::default() });
+    let record = RegisteredClient { rule, ..RegisteredClient::default() };
+    admins.iter().for_each(|admin| put(tree, *admin, &record, Time::default()));
+}
+
+/// Removes all records from an initial state.
+pub(crate) fn clear(tree: &mut Tree) {
+    for id in clients(tree).map(|(id, _)| id).collect::<Vec<_>>() {
+        tree.remove(&layout::client_key(id));
     }
+    tree.remove(REGISTRY_KEY);
 }
 
 fn put(tree: &mut Tree, id: ClientId, new: &RegisteredClient, now: Time) {
@@ -194,13 +197,17 @@ impl Writer<'_> {
     }
 
     /// Writes a record. Several administrators may have to ask for one that makes, changes or
-    /// removes an administrator.
+    /// removes an administrator. In a guarded cluster they also have to ask for all that does not
+    /// just take access away. That includes a first record without access: otherwise one of them
+    /// could fill the registry, or take each number under which the others are admitting somebody.
     fn record(&mut self, id: ClientId, new: &RegisteredClient) -> Response {
         let old = client(self.tree, id);
         if old.as_ref() == Some(new) {
             return Response::Done;
         }
-        if new.is_admin() || old.as_ref().is_some_and(RegisteredClient::is_admin) {
+        let of_admin = new.is_admin() || old.as_ref().is_some_and(RegisteredClient::is_admin);
+        let takes_away = old.as_ref().is_some_and(|old| only_takes_away(old, new));
+        if of_admin || !takes_away && is_guarded(self.tree) {
             let change = Operation::SetClient { client: id, record: new.clone() };
             if let Some(answer) = self.ask(&change) {
                 return answer;

@@ -24,16 +24,16 @@ fn host(administrators: u32, needed: u32) -> Host {
     host
 }
 
-fn ask(host: &mut Host, administrator: u32, operation: &Operation) -> Outcome {
+pub(crate) fn ask(host: &mut Host, administrator: u32, operation: &Operation) -> Outcome {
     host.client = ClientId(administrator);
     host.order(operation.clone())
 }
 
-fn requested(asked: u32, needed: u32) -> Outcome {
+pub(crate) fn requested(asked: u32, needed: u32) -> Outcome {
     Ok(Response::Requested { asked, needed })
 }
 
-fn requests(host: &mut Host) -> Vec<AdminRequest> {
+pub(crate) fn requests(host: &mut Host) -> Vec<AdminRequest> {
     host.client = ClientId(1);
     match host.root(Operation::ListRequests) {
         Ok(Response::Requests { requests, .. }) => requests,
@@ -41,24 +41,24 @@ fn requests(host: &mut Host) -> Vec<AdminRequest> {
     }
 }
 
-fn key(seed: u8) -> PublicKey {
+pub(crate) fn key(seed: u8) -> PublicKey {
     Signer::from_seed(&[seed; 32]).public()
 }
 
-fn replace(replica: u32, with: u8) -> Operation {
+pub(crate) fn replace(replica: u32, with: u8) -> Operation {
     let address = SocketAddr::from(([192, 0, 2, 1], with.into()));
     let (key, former) = (Some(key(with)), Some(key(0)));
     Operation::SetReplica { replica: ReplicaId(replica), key, address, former }
 }
 
 /// Gives a client a rule and a key.
-fn set(id: u32, admin: bool, seed: u8) -> Operation {
+pub(crate) fn set(id: u32, admin: bool, seed: u8) -> Operation {
     let rule = Some(Rule { admin, ..Rule::default() });
     let record = RegisteredClient { name: String::new(), key: Some(key(seed)), rule };
     Operation::SetClient { client: ClientId(id), record }
 }
 
-fn revoke(id: u32) -> Operation {
+pub(crate) fn revoke(id: u32) -> Operation {
     Operation::RevokeClient { client: ClientId(id) }
 }
 

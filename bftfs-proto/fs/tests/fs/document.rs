@@ -3,12 +3,13 @@
 use std::collections::BTreeSet;
 
 const DOCUMENT: &str = include_str!("../../../../docs/semantics.md");
-const TESTS: [(&str, &str); 16] = [
+const TESTS: [(&str, &str); 17] = [
     ("acl", include_str!("acl.rs")),
     ("approvals", include_str!("approvals.rs")),
     ("capacity", include_str!("capacity.rs")),
     ("contents", include_str!("contents.rs")),
     ("damage", include_str!("damage.rs")),
+    ("guard", include_str!("guard.rs")),
     ("keeping", include_str!("keeping.rs")),
     ("limbo", include_str!("limbo.rs")),
     ("locks", include_str!("locks.rs")),

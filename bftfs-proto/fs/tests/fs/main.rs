@@ -8,6 +8,7 @@ mod capacity;
 mod contents;
 mod damage;
 mod document;
+mod guard;
 mod harness;
 mod keeping;
 mod level;

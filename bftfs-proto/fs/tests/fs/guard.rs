@@ -1,0 +1,142 @@
+//! Guarded clusters, in which approvals also cover clients and capacity.
+
+use bftfs_fs::registry::{client, clients};
+use bftfs_fs::{
+    Errno, FileSystem, IdRange, LEVEL, Operation, ROOT, RegisteredClient, Response, Rule, approvals,
+};
+use bftfs_proto::service::Service as _;
+use bftfs_proto::types::{ClientId, Wall};
+
+use super::approvals::{ask, key, replace, requested, requests, revoke, set};
+use super::harness::*;
+
+/// A cluster of one owner, whose administrators have the numbers from 1.
+fn owned(replicas: u32) -> Host {
+    let (founders, administrators) = (replicas as usize, (1..=replicas).map(ClientId).collect());
+    let plain = FileSystem::new(1 << 40, 1 << 20);
+    let mut host = Host::with(FileSystem { founders, administrators, ..plain });
+    host.service.begin_at_level(&mut host.tree, LEVEL);
+    host
+}
+
+fn joint(replicas: u32) -> Host {
+    let mut host = owned(replicas);
+    host.service.begin_jointly(&mut host.tree);
+    host
+}
+
+/// Two administrators make a change.
+fn agree(host: &mut Host, change: &Operation) {
+    assert_eq!(ask(host, 1, change), requested(1, 2), "{change:?}");
+    let made = ask(host, 2, change);
+    assert!(matches!(made, Ok(Response::Done | Response::Capacity(_))), "{change:?}: {made:?}");
+}
+
+/// The record of client 7, which may act as few users, after an edit.
+fn carol(edit: impl FnOnce(&mut RegisteredClient, &mut Rule)) -> Operation {
+    let uids = vec![IdRange { first: 1000, last: 1009 }];
+    let mut rule = Rule { uids, squash: Some((9, 9)), ..Rule::default() };
+    let mut record = RegisteredClient { name: "carol".into(), key: Some(key(7)), rule: None };
+    edit(&mut record, &mut rule);
+    record.rule = Some(rule);
+    Operation::SetClient { client: ClientId(7), record }
+}
+
+fn capacity(bytes: Option<u64>, inodes: Option<u64>, memory_bytes: Option<u64>) -> Operation {
+    Operation::SetCapacity { bytes, inodes, memory_bytes }
+}
+
+#[test]
+fn a_joint_cluster_begins_with_more_approvals_than_faults_and_nobody_who_writes() {
+    for (replicas, needed) in [(4, 2), (6, 2), (7, 3), (19, 7)] {
+        let mut host = joint(replicas);
+        assert_eq!(approvals::needed(&host.tree), needed);
+        let mkdir = Operation::Mkdir { parent: ROOT, name: "d".into(), mode: 0o755 };
+        assert_eq!(ask(&mut host, replicas, &mkdir), Err(Errno::EROFS));
+    }
+}
+
+#[test]
+fn one_administrator_gives_nobody_anything() {
+    let mut host = joint(4);
+    agree(&mut host, &carol(|_, _| {}));
+    let all = |host: &mut Host| {
+        let Ok(Response::Capacity(it)) = ask(host, 1, &capacity(None, None, None)) else {
+            panic!()
+        };
+        (clients(&host.tree).collect::<Vec<_>>(), it.bytes, it.inodes, it.memory_bytes)
+    };
+    let before = all(&mut host);
+    for change in [
+        set(8, false, 8),
+        revoke(8),
+        carol(|record, _| record.key = Some(key(8))),
+        carol(|record, _| record.key = None),
+        carol(|record, _| record.name = "dave".into()),
+        carol(|record, rule| (record.key, rule.read_only) = (Some(key(8)), true)),
+        carol(|_, rule| rule.uids.clear()),
+        carol(|_, rule| rule.squash = None),
+        carol(|_, rule| (rule.squash, rule.read_only) = (Some((0, 0)), true)),
+        carol(|_, rule| rule.subtree = Some(ROOT)),
+        carol(|_, rule| rule.admin = true),
+        capacity(Some(1), None, None),
+        capacity(None, Some(1), None),
+        capacity(None, None, Some(1)),
+        capacity(Some(u64::MAX), None, None),
+        set(4, true, 8),
+        revoke(1),
+        replace(0, 10),
+        Operation::SetApprovals { needed: 1 },
+    ] {
+        for _ in 0..2 {
+            assert_eq!(ask(&mut host, 4, &change), requested(1, 2), "{change:?}");
+        }
+        assert_eq!(all(&mut host), before, "{change:?}");
+    }
+    agree(&mut host, &capacity(Some(1 << 20), None, None));
+    assert_eq!(all(&mut host).1, 1 << 20);
+}
+
+#[test]
+fn one_administrator_takes_access_away_and_cannot_give_it_back() {
+    let mut host = joint(4);
+    let (writes, reads) = (carol(|_, _| {}), carol(|_, rule| rule.read_only = true));
+    agree(&mut host, &writes);
+    assert_eq!(ask(&mut host, 4, &reads), Ok(Response::Done));
+    assert_eq!(ask(&mut host, 4, &writes), requested(1, 2));
+    assert_eq!(ask(&mut host, 4, &revoke(7)), Ok(Response::Done));
+    assert_eq!(ask(&mut host, 4, &reads), requested(1, 2));
+    assert_eq!(ask(&mut host, 7, &Operation::Statfs), Err(Errno::EACCES));
+}
+
+#[test]
+fn one_administrator_cannot_hold_up_the_others() {
+    let mut host = joint(4);
+    for change in [set(7, false, 7), replace(3, 10), revoke(4)] {
+        assert_eq!(ask(&mut host, 1, &change), requested(1, 2));
+        for obstacle in [revoke(7), set(7, false, 8), set(4, true, 9), revoke(1), revoke(2)] {
+            ask(&mut host, 4, &obstacle).unwrap();
+        }
+        assert_eq!(ask(&mut host, 2, &change), Ok(Response::Done), "{change:?}");
+    }
+    assert_eq!(requests(&mut host), []);
+}
+
+#[test]
+fn a_joint_cluster_takes_its_clients_from_a_backup_but_not_from_an_archive() {
+    let mut host = joint(4);
+    agree(&mut host, &carol(|_, _| {}));
+    agree(&mut host, &revoke(4));
+    let has_access =
+        |host: &Host, id| client(&host.tree, ClientId(id)).is_some_and(|it| it.rule.is_some());
+    host.service.begin_restored(&mut host.tree, Wall(host.time));
+    host.service.begin_jointly(&mut host.tree);
+    assert!(has_access(&host, 7) && !has_access(&host, 4));
+    assert_eq!(ask(&mut host, 1, &set(8, false, 8)), requested(1, 2));
+
+    host.begin_anew();
+    assert_eq!(ask(&mut host, 1, &set(8, true, 8)), Ok(Response::Done), "as its keeper could");
+    host.service.begin_jointly(&mut host.tree);
+    assert!(clients(&host.tree).eq(clients(&joint(4).tree)));
+    assert_eq!(ask(&mut host, 1, &set(8, false, 8)), requested(1, 2));
+}
