@@ -118,7 +118,7 @@ struct Driver {
     names: BTreeMap<String, String>,
     identity: Identity,
     /// The certificate of the CA.
-    ca: PathBuf,
+    ca: Option<PathBuf>,
     replica: Replica<FileSystem>,
     clock: Clock,
     outbox: Outbox,
@@ -171,7 +171,7 @@ impl Driver {
             relay: Relay::new(node.me),
             cluster: node.file.name.clone(),
             identity: node.identity,
-            ca: node.file.ca_path(),
+            ca: (!node.file.is_joint()).then(|| node.file.ca_path()),
             view: (node.replica.view(), node.replica.is_active()),
             replica: node.replica,
             clock: node.clock,
@@ -468,6 +468,7 @@ impl Driver {
     }
 
     fn report(&self) -> StatusReport {
+        let own_days = self.identity.days_left();
         let (replica, counters) = (self.replica.status(), self.links.counters());
         let (sent, received) = (counters.total_sent(), counters.total_received());
         let now = self.clock.now().wall;
@@ -489,7 +490,7 @@ impl Driver {
             bytes_received: received.bytes,
             fsyncs: self.journal.syncs(),
             cpu_us: cpu_us(),
-            certificate_days: self.identity.days_left().min(days_left(&self.ca)),
+            certificate_days: self.ca.iter().map(|ca| days_left(ca)).fold(own_days, Option::min),
             disk: self.policy.disk(),
             store: self.blocks.report(),
             caught: caught(&replica.rejects_by, &counters.rejects),

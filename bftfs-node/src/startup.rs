@@ -303,7 +303,11 @@ pub(crate) struct Member {
 
 impl Member {
     pub(crate) fn load(paths: &Paths, me: ReplicaId) -> anyhow::Result<Self> {
-        let file = ClusterFile::load(&paths.cluster)?;
+        let mut file = ClusterFile::load(&paths.cluster)?;
+        if file.is_joint() {
+            // The fingerprint covers no others. Only the agreed state admits them.
+            file.clients.retain(|_, client| client.admin);
+        }
         let n = file.replicas.len();
         if me.0 as usize >= n {
             let path = paths.cluster.display();

@@ -1,14 +1,15 @@
-//! The cluster's CA, and the X.509 certificates of Ed25519 keys that it signs.
+//! Ed25519 keys and their X.509 certificates, signed by the cluster's CA or by the key itself.
 
 use std::path::Path;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use bftfs_net::cluster_file::is_client_name;
-use bftfs_net::identity::Certificate;
+use bftfs_net::identity::{Certificate, IdentityError};
 use bftfs_proto::auth::{PublicKey, Signer};
 use bftfs_proto::types::ReplicaId;
 use ed25519_dalek::pkcs8::spki::der::pem::LineEnding;
-use ed25519_dalek::pkcs8::{EncodePrivateKey as _, KeypairBytes};
+use ed25519_dalek::pkcs8::{DecodePrivateKey as _, EncodePrivateKey as _, KeypairBytes};
+use ed25519_dalek::{Signer as _, SigningKey};
 use rcgen::{
     BasicConstraints, CertificateParams, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair,
     KeyUsagePurpose, PKCS_ED25519, PublicKeyData, SignatureAlgorithm,
@@ -128,7 +129,16 @@ impl Key {
     /// # Errors
     /// If the system provides none.
     pub fn generate() -> Result<Self, CertsError> {
-        let seed = random()?;
+        Self::of(random()?)
+    }
+
+    /// Reads a private key.
+    pub(crate) fn load(path: &Path) -> Result<Self, CertsError> {
+        let key = SigningKey::from_pkcs8_pem(&files::read(path)?);
+        Self::of(key.map_err(|_| IdentityError::BadKey { path: path.into() })?.to_bytes())
+    }
+
+    fn of(seed: [u8; 32]) -> Result<Self, CertsError> {
         let pair = KeyPair::from_pkcs8_pem_and_sign_algo(&pem(&seed), &PKCS_ED25519);
         let of = "a new key".into();
         let pair = pair.map_err(|error| CertsError::Certificate { of, error })?;
@@ -145,6 +155,17 @@ impl Key {
     #[must_use]
     pub fn pem(&self) -> String {
         pem(&self.seed)
+    }
+
+    pub(crate) fn sign(&self, text: &str) -> [u8; 64] {
+        SigningKey::from_bytes(&self.seed).sign(text.as_bytes()).to_bytes()
+    }
+
+    /// A certificate of this key that is signed by itself, as PEM.
+    pub(crate) fn certify(&self, subject: &Subject, period: Period) -> Result<String, CertsError> {
+        let name = format!("bftfs {}", subject.dir());
+        let signed = leaf_params(&name, subject, period).and_then(|it| it.self_signed(&self.pair));
+        Ok(signed.map_err(|error| CertsError::Certificate { of: name, error })?.pem())
     }
 }
 
@@ -263,14 +284,8 @@ impl Authority {
             Subject::Replica(id) => format!("bftfs replica {id} of {cluster}"),
             Subject::Client(name) => format!("bftfs client {name} of {cluster}"),
         };
-        let mut params = params(&name);
-        period.apply(&mut params);
-        params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
-        params.extended_key_usages = subject.usages();
-        params.use_authority_key_identifier_extension = true;
-        let dns = subject.dns_name().try_into().map(rcgen::SanType::DnsName);
-        let signed = dns.and_then(|dns| {
-            params.subject_alt_names = vec![dns];
+        let signed = leaf_params(&name, subject, period).and_then(|mut params| {
+            params.use_authority_key_identifier_extension = true;
             params.signed_by(key, &self.issuer)
         });
         let certificate = signed.map_err(|error| CertsError::Certificate { of: name, error })?;
@@ -312,6 +327,20 @@ impl Authority {
         files::create(&certificate_path, &certificate, files::PUBLIC)?;
         Ok(key.public())
     }
+}
+
+/// The parameters of the certificate of a replica or client.
+fn leaf_params(
+    name: &str,
+    subject: &Subject,
+    period: Period,
+) -> Result<CertificateParams, rcgen::Error> {
+    let mut params = params(name);
+    period.apply(&mut params);
+    params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
+    params.extended_key_usages = subject.usages();
+    params.subject_alt_names = vec![rcgen::SanType::DnsName(subject.dns_name().try_into()?)];
+    Ok(params)
 }
 
 /// Common parameters. They replace rcgen's defaults, which would be equal in all certificates.

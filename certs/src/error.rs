@@ -1,6 +1,7 @@
 //! What can go wrong.
 
-use std::path::PathBuf;
+use std::net::SocketAddr;
+use std::path::{Path, PathBuf};
 
 use bftfs_net::cluster_file::ClusterFileError;
 use bftfs_net::identity::IdentityError;
@@ -86,4 +87,30 @@ pub enum CertsError {
     /// A level that this program does not know.
     #[error("a cluster begins at a level from {LEVEL_MIN} to {LEVEL}, not {0}")]
     Level(u32),
+    /// A command for one owner was given the file of a joint cluster.
+    #[error(
+        "{0} is of a joint cluster, which has no CA and no owner: each machine makes its own key, \
+         with `bftfs-certs request` or `bftfs-certs replica`"
+    )]
+    Joint(PathBuf),
+    /// A file cannot be used for what it was given.
+    #[error("{path} {why}", path = path.display())]
+    Unusable {
+        /// The file.
+        path: PathBuf,
+        /// The rest of the sentence.
+        why: String,
+    },
+    /// Too few member files to tolerate a fault, or too many.
+    #[error("a joint cluster is founded from 4 to {REPLICAS_MAX} member files, not {0}")]
+    Founders(usize),
+    /// An address that nobody can dial.
+    #[error("{0} cannot be dialled: give the address at which the others reach the replica")]
+    Undialable(SocketAddr),
+}
+
+impl CertsError {
+    pub(crate) fn unusable(path: &Path, why: impl Into<String>) -> Self {
+        Self::Unusable { path: path.into(), why: why.into() }
+    }
 }

@@ -2,8 +2,8 @@
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Write as _};
-use std::os::unix::fs::OpenOptionsExt as _;
-use std::path::Path;
+use std::os::unix::fs::{MetadataExt as _, OpenOptionsExt as _, lchown};
+use std::path::{Path, PathBuf};
 
 use crate::CertsError;
 
@@ -58,13 +58,49 @@ pub(crate) fn create(path: &Path, text: &str, mode: u32) -> Result<(), CertsErro
 
 /// Replaces a file atomically: readers see either the old or the new text.
 pub(crate) fn replace(path: &Path, text: &str, mode: u32) -> Result<(), CertsError> {
-    let mut name = path.file_name().unwrap_or_default().to_owned();
-    name.push(".new");
-    let new = path.with_file_name(name);
+    let new = draft(path);
     // The directory is locked, so an interrupted run must have left this file.
     remove(&new)?;
     create(&new, text, mode)?;
     fs::rename(&new, path).map_err(failed("replace", path))
+}
+
+/// Where the next text of a file is written first.
+fn draft(path: &Path) -> PathBuf {
+    path.with_added_extension("new")
+}
+
+/// A file to write: its path, text and mode.
+pub(crate) type Planned = (PathBuf, String, u32);
+
+/// Writes several files of a locked directory. None is changed unless there is room for all. They
+/// belong to the owner of the directory if possible: root may do this for the user of a service.
+pub(crate) fn replace_all(dir: &Path, files: &[Planned]) -> Result<(), CertsError> {
+    let owner = fs::metadata(dir).map_err(failed("read", dir))?;
+    let drafted = files.iter().try_for_each(|(path, text, mode)| {
+        remove(&draft(path))?;
+        create(&draft(path), text, *mode)?;
+        let _ = lchown(draft(path), Some(owner.uid()), Some(owner.gid()));
+        Ok(())
+    });
+    if drafted.is_err() {
+        // The first error matters more.
+        files.iter().for_each(|(path, ..)| drop(remove(&draft(path))));
+        return drafted;
+    }
+    let rename =
+        |(path, ..): &Planned| fs::rename(draft(path), path).map_err(failed("replace", path));
+    files.iter().try_for_each(rename)
+}
+
+/// Creates several files, of which none may exist yet, and their directory.
+pub(crate) fn create_all(dir: &Path, files: &[Planned]) -> Result<(), CertsError> {
+    make_dir(dir)?;
+    let _lock = lock(dir)?;
+    match files.iter().find(|(path, ..)| path.exists()) {
+        Some((path, ..)) => Err(CertsError::Exists(path.clone())),
+        None => replace_all(dir, files),
+    }
 }
 
 /// Removes a file if it is there.

@@ -1,5 +1,5 @@
-//! Makes the directory of a cluster: its CA, a certificate and key for every replica and client,
-//! and the cluster file that pins the keys.
+//! Makes keys, certificates, and the cluster file that pins the keys. [`joint`] does it for several
+//! organisations, each on its own machine. The rest makes the directory of a cluster of one owner:
 //!
 //! ```text
 //! DIR/cluster.toml            what every replica and client reads
@@ -14,6 +14,7 @@ mod authority;
 mod deprecated;
 mod error;
 mod files;
+pub mod joint;
 mod plan;
 
 use std::collections::BTreeMap;
@@ -24,7 +25,7 @@ use bftfs_net::cluster_file::{
     ClientMember, ClusterFile, ReplicaMember, client_entry, is_client_name,
 };
 use bftfs_proto::Digest;
-use bftfs_proto::auth::Signer;
+use bftfs_proto::auth::{PublicKey, Signer};
 use bftfs_proto::level::{LEVEL, LEVEL_MIN, cluster_id, first_level};
 use bftfs_proto::members::Members;
 use bftfs_proto::types::{ClientId, ReplicaId};
@@ -107,9 +108,7 @@ pub fn add_client(dir: &Path, name: &str, days: u32) -> Result<ClientId, CertsEr
     check_name(name)?;
     let period = Period::days(days)?;
     let _lock = files::lock(dir)?;
-    let path = cluster_path(dir);
-    let text = files::read(&path)?;
-    let file = ClusterFile::parse(&text, &path)?;
+    let (file, text) = (load_owned(dir)?, files::read(&cluster_path(dir))?);
     if file.clients.values().any(|client| client.name == name) {
         return Err(CertsError::ClientExists(name.into()));
     }
@@ -119,6 +118,12 @@ pub fn add_client(dir: &Path, name: &str, days: u32) -> Result<ClientId, CertsEr
     let text = text + &client_entry(id, &ClientMember { name: name.into(), key, admin: false });
     publish(dir, &text)?;
     Ok(id)
+}
+
+/// Reads the cluster file of one owner.
+fn load_owned(dir: &Path) -> Result<ClusterFile, CertsError> {
+    let file = ClusterFile::load(&cluster_path(dir))?;
+    if file.is_joint() { Err(CertsError::Joint(file.path)) } else { Ok(file) }
 }
 
 /// Writes the cluster file and its copies in the directories of its members.
@@ -159,7 +164,7 @@ pub fn subjects(dir: &Path) -> Result<Vec<Subject>, CertsError> {
 pub fn renew(dir: &Path, subjects: &[Subject], days: u32) -> Result<(), CertsError> {
     let period = Period::days(days)?;
     let _lock = files::lock(dir)?;
-    let file = ClusterFile::load(&cluster_path(dir))?;
+    let file = load_owned(dir)?;
     let authority = Authority::load(dir, &file.name)?;
     subjects.iter().try_for_each(|subject| authority.renew(dir, &file.name, subject, period))
 }
@@ -171,7 +176,7 @@ pub fn renew(dir: &Path, subjects: &[Subject], days: u32) -> Result<(), CertsErr
 /// If the cluster file breaks a rule, or if the disk fails.
 pub fn new_ca(dir: &Path) -> Result<(), CertsError> {
     let _lock = files::lock(dir)?;
-    Authority::replace(dir, &ClusterFile::load(&cluster_path(dir))?.name)?;
+    Authority::replace(dir, &load_owned(dir)?.name)?;
     publish_ca(dir)
 }
 
@@ -181,6 +186,7 @@ pub fn new_ca(dir: &Path) -> Result<(), CertsError> {
 /// If the disk fails.
 pub fn finish_new_ca(dir: &Path) -> Result<(), CertsError> {
     let _lock = files::lock(dir)?;
+    load_owned(dir)?;
     Authority::keep_newest(dir)?;
     publish_ca(dir)
 }
@@ -204,7 +210,7 @@ pub fn replace_key(dir: &Path, name: &str, days: u32) -> Result<bool, CertsError
     check_name(name)?;
     let period = Period::days(days)?;
     let _lock = files::lock(dir)?;
-    let mut file = ClusterFile::load(&cluster_path(dir))?;
+    let mut file = load_owned(dir)?;
     let authority = Authority::load(dir, &file.name)?;
     let subject = Subject::Client(name.into());
     files::set_aside(&dir.join(subject.dir()))?;
@@ -233,8 +239,28 @@ pub fn replace_replica(
 ) -> Result<ReplicaMember, CertsError> {
     let period = Period::days(days)?;
     let _lock = files::lock(dir)?;
-    let mut file = ClusterFile::load(&cluster_path(dir))?;
+    let mut file = load_owned(dir)?;
     let authority = Authority::load(dir, &file.name)?;
+    make_place(&mut file, replica, address)?;
+    let subject = Subject::Replica(replica);
+    let own = dir.join(subject.dir());
+    if own.exists() {
+        files::set_aside(&own)?;
+    }
+    let key = authority.make_leaf(dir, &file.name, &subject, period)?;
+    let member = give_key(&mut file, replica, key);
+    let ca = files::read(&dir.join(authority::CA_CERTIFICATE))?;
+    files::replace(&own.join(authority::CA_CERTIFICATE), &ca, files::PUBLIC)?;
+    files::replace(&cluster_path(&own), &file.to_toml(), files::PUBLIC)?;
+    Ok(member)
+}
+
+/// Gives a replica its address in the file of its next machine, and checks the result.
+fn make_place(
+    file: &mut ClusterFile,
+    replica: ReplicaId,
+    address: Option<SocketAddr>,
+) -> Result<(), CertsError> {
     let place = replica.0 as usize;
     if place == file.replicas.len() {
         let address = address.ok_or(CertsError::NoAddress(replica))?;
@@ -245,24 +271,18 @@ pub fn replace_replica(
     }
     let member = file.replicas.get_mut(place).ok_or(CertsError::NoReplica(replica))?;
     member.address = address.unwrap_or(member.address);
-    // Before anything is written.
     ClusterFile::parse(&file.to_toml(), &file.path)?;
-    let subject = Subject::Replica(replica);
-    let own = dir.join(subject.dir());
-    if own.exists() {
-        files::set_aside(&own)?;
+    Ok(())
+}
+
+/// Gives it its key there. The file keeps the one that the others know.
+fn give_key(file: &mut ClusterFile, replica: ReplicaId, key: PublicKey) -> ReplicaMember {
+    let place = replica.0 as usize;
+    let old = std::mem::replace(&mut file.replicas[place].key, key);
+    if place < file.count() {
+        file.replaces.entry(replica).or_insert(old);
     }
-    let key = authority.make_leaf(dir, &file.name, &subject, period)?;
-    let member = &mut file.replicas[replica.0 as usize];
-    let old = std::mem::replace(&mut member.key, key);
-    let member = *member;
-    if !file.joins {
-        file.replaces.insert(replica, old);
-    }
-    let ca = files::read(&dir.join(authority::CA_CERTIFICATE))?;
-    files::replace(&own.join(authority::CA_CERTIFICATE), &ca, files::PUBLIC)?;
-    files::replace(&cluster_path(&own), &file.to_toml(), files::PUBLIC)?;
-    Ok(member)
+    file.replicas[place]
 }
 
 /// Removes the private keys of a replica, and what [`replace_replica`] set aside. Only the host of
@@ -325,7 +345,7 @@ pub fn renew_id(dir: &Path) -> Result<ClusterFile, CertsError> {
 /// As [`renew_id`], or if there is no such level.
 pub fn renew_id_at_level(dir: &Path, level: u32) -> Result<ClusterFile, CertsError> {
     let _lock = files::lock(dir)?;
-    let mut file = ClusterFile::load(&cluster_path(dir))?;
+    let mut file = load_owned(dir)?;
     let id = new_id(level)?;
     let former = former_cluster_path(dir, &file.id);
     files::replace(&former, &files::read(&file.path)?, files::PUBLIC)?;
@@ -345,7 +365,7 @@ pub fn renew_id_at_level(dir: &Path, level: u32) -> Result<ClusterFile, CertsErr
 pub fn make_client(dir: &Path, name: &str, days: u32) -> Result<(), CertsError> {
     check_name(name)?;
     let period = Period::days(days)?;
-    let file = ClusterFile::load(&cluster_path(dir))?;
+    let file = load_owned(dir)?;
     if file.clients.values().any(|client| client.name == name) {
         return Err(CertsError::ClientExists(name.into()));
     }

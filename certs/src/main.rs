@@ -1,5 +1,7 @@
 //! `bftfs-certs`: creates and shows the certificates of a cluster.
 
+mod joint_commands;
+
 use std::io::{IsTerminal as _, stdin};
 use std::net::{IpAddr, SocketAddr};
 use std::path::{Path, PathBuf};
@@ -32,7 +34,16 @@ struct Cli {
 
 #[derive(Subcommand)]
 enum Command {
-    /// Create a cluster's directory: CA, certificates, keys and cluster file
+    /// Create the keys with which this organisation founds a joint cluster, and the public file
+    /// that it hands to the other founders
+    Member(joint_commands::Member),
+    /// Assemble the cluster file of a joint cluster from the files of its founders, and print its
+    /// fingerprint. All give the same options
+    Found(joint_commands::Found),
+    /// Create the key of a client of a joint cluster, and the public file with which it asks for
+    /// access
+    Request(joint_commands::Request),
+    /// Create the directory of a cluster of one owner: CA, certificates, keys and cluster file
     Init {
         /// The directory; created if necessary
         #[arg(long)]
@@ -73,7 +84,7 @@ enum Command {
         #[arg(long, default_value_t = LEVEL)]
         level: u32,
     },
-    /// Add a client, also while the cluster runs
+    /// Add a client to a cluster of one owner, also while it runs
     Client {
         /// The cluster's directory
         #[arg(long)]
@@ -92,11 +103,11 @@ enum Command {
         /// The client's name
         name: String,
     },
-    /// Renew certificates without changing their keys. Put each new certificate in place of the old
-    /// one; no restart is needed
+    /// Renew certificates without changing their keys. The owner of a cluster then puts each in
+    /// place of the old one; no restart is needed
     Renew {
-        /// The cluster's directory
-        #[arg(long)]
+        /// The directory of the cluster's owner, or of this machine in a joint cluster
+        #[arg(long, default_value = joint_commands::DIR)]
         dir: PathBuf,
         /// Days until they expire
         #[arg(long, default_value_t = 365)]
@@ -128,8 +139,8 @@ enum Command {
     /// Create a key for a replica, to add it or to replace its machine or its key while the cluster
     /// runs. Says what to do next
     Replica {
-        /// The cluster's directory
-        #[arg(long)]
+        /// The directory of the cluster's owner, or of this machine in a joint cluster
+        #[arg(long, default_value = joint_commands::DIR)]
         dir: PathBuf,
         /// Days until its certificate expires
         #[arg(long, default_value_t = 365)]
@@ -143,8 +154,8 @@ enum Command {
     /// Give a cluster a new id, before it starts again, empty or from an archive. Data and
     /// signatures under the old id become invalid; certificates and keys stay
     NewId {
-        /// The cluster's directory
-        #[arg(long)]
+        /// The directory of the cluster's owner, or of this machine in a joint cluster
+        #[arg(long, default_value = joint_commands::DIR)]
         dir: PathBuf,
         /// The level at which the cluster begins. Programs of a lower one cannot take part
         #[arg(long, default_value_t = LEVEL)]
@@ -152,8 +163,8 @@ enum Command {
     },
     /// Show the members of a cluster
     Show {
-        /// The cluster's directory
-        #[arg(long)]
+        /// The directory of the cluster's owner, or of this machine in a joint cluster
+        #[arg(long, default_value = joint_commands::DIR)]
         dir: PathBuf,
     },
 }
@@ -171,7 +182,26 @@ fn main() -> ExitCode {
 }
 
 fn run(command: Command) -> anyhow::Result<()> {
+    let is_joint = |dir| ClusterFile::load(&cluster_path(dir)).is_ok_and(|file| file.is_joint());
+    match &command {
+        Command::Renew { dir, days, members } if is_joint(dir) => {
+            joint_commands::renew(dir, *days, members)
+        }
+        Command::Replica { dir, days, address, replica } if is_joint(dir) => {
+            joint_commands::replica(dir, *days, *address, ReplicaId(*replica))
+        }
+        Command::NewId { dir, level } if is_joint(dir) => joint_commands::new_id(dir, *level),
+        Command::Show { dir } if is_joint(dir) => joint_commands::show(dir),
+        _ => run_other(command),
+    }
+}
+
+/// Runs a command that finds no joint cluster, or is never for one.
+fn run_other(command: Command) -> anyhow::Result<()> {
     match command {
+        Command::Member(member) => member.run()?,
+        Command::Found(found) => found.run()?,
+        Command::Request(request) => request.run()?,
         Command::Init {
             dir,
             name,
@@ -226,16 +256,19 @@ fn run(command: Command) -> anyhow::Result<()> {
         Command::Replica { dir, days, address, replica } => {
             new_replica(&dir, days, address, ReplicaId(replica))?;
         }
-        Command::NewId { dir, level } => {
-            let old = former_cluster_path(&dir, &ClusterFile::load(&cluster_path(&dir))?.id);
-            let file = renew_id_at_level(&dir, level).context("the cluster keeps its id")?;
-            println!("cluster \"{}\" has the new id {}", file.name, file.id);
-            println!("its former cluster file is kept as {}", old.display());
-            let steps = AFTER_NEW_ID.replace("FILE", &file.path.display().to_string());
-            println!("{}", steps.replace("by FORMER", &format!("by {}", old.display())));
-        }
+        Command::NewId { dir, level } => new_id(&dir, level)?,
         Command::Show { dir } => show(&dir, &ClusterFile::load(&cluster_path(&dir))?),
     }
+    Ok(())
+}
+
+fn new_id(dir: &Path, level: u32) -> anyhow::Result<()> {
+    let old = former_cluster_path(dir, &ClusterFile::load(&cluster_path(dir))?.id);
+    let file = renew_id_at_level(dir, level).context("the cluster keeps its id")?;
+    println!("cluster \"{}\" has the new id {}", file.name, file.id);
+    println!("its former cluster file is kept as {}", old.display());
+    let steps = AFTER_NEW_ID.replace("FILE", &file.path.display().to_string());
+    println!("{}", steps.replace("by FORMER", &format!("by {}", old.display())));
     Ok(())
 }
 
@@ -299,7 +332,7 @@ To add it while the cluster runs:
 const AFTER_NEW_MACHINE: &str = "\
 To replace its machine while the cluster runs:
   1. copy OWN to /etc/bftfs of the new machine
-  2. there: bftfs-node recover, and start the replica
+  2. there: bftfs-node format, and start the replica
   3. bftfs-node admin --cluster DIR/cluster.toml ... \\
        replica set ID --certificate CERTIFICATE --address ADDRESS
 The old machine stops by itself";

@@ -1,5 +1,8 @@
 //! The command line.
 
+#[path = "command/joint.rs"]
+mod joint;
+
 use std::path::Path;
 use std::process::{Command, Output, Stdio};
 

@@ -80,6 +80,12 @@ pub(super) fn restore(paths: &Paths, me: ReplicaId, what: &Restore) -> anyhow::R
         "a cluster that begins at level {LEVEL_MIN} cannot be restored from a backup: run \
          `bftfs-certs new-id` of this release again, without `--level`"
     );
+    // Their administrators have nothing in common.
+    ensure!(
+        old.is_joint() == member.file.is_joint(),
+        "only an archive moves files between a joint cluster and one of a single owner: see \
+         `bftfs-node export`"
+    );
     used_ids::check(&paths.data, &member.owner)?;
     let signed = backup.check(&old).with_context(refused)?;
     check_clients(&old, &member.file).with_context(refused)?;

@@ -1,10 +1,11 @@
 //! `cluster.toml`: the members, their addresses and keys, and the parameters of the cluster.
 //!
 //! Every replica and every client reads the same file. It pins the public key of each member, so
-//! that a certificate of the cluster's CA alone makes nobody a member.
+//! that a certificate of the cluster's CA alone makes nobody a member. A joint cluster has no CA.
 
 mod check;
 mod members;
+mod problem;
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
@@ -14,8 +15,8 @@ use std::{fmt, io};
 
 use bftfs_proto::Digest;
 use bftfs_proto::auth::PublicKey;
-use bftfs_proto::config::{Cluster, REPLICAS_MAX};
-use bftfs_proto::level::{LEVEL_MIN, first_level};
+use bftfs_proto::config::Cluster;
+use bftfs_proto::level::{LEVEL_MIN, first_level, is_joint};
 use bftfs_proto::members::Members;
 use bftfs_proto::types::{ClientId, Principal, ReplicaId};
 use serde::{Deserialize, Serialize};
@@ -24,6 +25,7 @@ pub use crate::input::parse_bytes;
 use crate::input::{quoted, read_text};
 use check::check;
 use members::{former_schema, removed_schema};
+pub use problem::Problem;
 
 /// The version of the file format that this program reads and writes.
 pub const VERSION: u32 = 1;
@@ -108,7 +110,8 @@ pub struct ClusterFile {
     pub id: Digest,
     /// When a vote counts as kept.
     pub durability: Durability,
-    /// The certificate of the cluster's CA, as written in the file.
+    /// The certificate of the cluster's CA, as written in the file. Empty in a
+    /// [joint](Self::is_joint) cluster.
     pub ca: PathBuf,
     /// Capacity for file contents in bytes; `ENOSPC` beyond. Part of the agreement, so equal for
     /// all replicas.
@@ -132,117 +135,12 @@ pub struct ClusterFile {
     pub clients: BTreeMap<ClientId, ClientMember>,
 }
 
-/// A violated rule of the cluster file.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum Problem {
-    /// Not TOML, or a field is missing, unknown or of the wrong type.
-    #[error("{0}")]
-    Syntax(String),
-    /// Written by a later version of this program.
-    #[error("version {0} is not known to this program, which reads version {VERSION}")]
-    Version(i64),
-    /// No `version`.
-    #[error("no `version`: it must say `version = {VERSION}`")]
-    NoVersion,
-    /// An empty name.
-    #[error("the cluster's `name` is empty")]
-    NoName,
-    /// Not 32 bytes in hexadecimal.
-    #[error("the {field} of {of} is not 64 hexadecimal digits")]
-    Hex {
-        /// The field.
-        field: &'static str,
-        /// The member that it belongs to.
-        of: String,
-    },
-    /// 32 bytes that are not a public key, or a weak key for which anybody can sign.
-    #[error("the key of {0} is not a valid Ed25519 public key")]
-    Key(String),
-    /// Neither `sync` nor `replicated`.
-    #[error("durability \"{0}\" is unknown: say \"sync\" or \"replicated\"")]
-    Durability(String),
-    /// A capacity of zero.
-    #[error("`{0}` is 0: nothing could be stored")]
-    Capacity(&'static str),
-    /// No `[[replica]]`.
-    #[error("there is no [[replica]]: at least one is needed")]
-    NoReplica,
-    /// More replicas than the protocol allows.
-    #[error("{0} replicas: at most {REPLICAS_MAX} are allowed")]
-    TooManyReplicas(usize),
-    /// Two replicas with the same id.
-    #[error("replica id {0} is used twice")]
-    ReplicaTwice(u32),
-    /// An id that is not below the number of replicas.
-    #[error("replica id {id} is out of place: {n} replicas have the ids 0 to {}", n - 1)]
-    ReplicaId {
-        /// The id.
-        id: u32,
-        /// The number of replicas.
-        n: usize,
-    },
-    /// Not `IP:PORT`.
-    #[error("the address \"{address}\" of replica {id} is not IP:PORT")]
-    Address {
-        /// The replica.
-        id: u32,
-        /// The text in the file.
-        address: String,
-    },
-    /// Port 0, or an unspecified address.
-    #[error("the address {address} of replica {id} cannot be dialled")]
-    Undialable {
-        /// The replica.
-        id: u32,
-        /// The address in the file.
-        address: SocketAddr,
-    },
-    /// Former keys without changes, or too many of them.
-    #[error("`generation` does not fit the former keys: this file was changed by hand")]
-    Generation,
-    /// `joins` for a replica that is not the last one, or the only one.
-    #[error("replica {0} has `joins`, but only the last one can wait to be added")]
-    Joins(u32),
-    /// Two replicas with the same address.
-    #[error("the address {0} is used twice")]
-    AddressTwice(SocketAddr),
-    /// Two clients with the same id.
-    #[error("client id {0} is used twice")]
-    ClientTwice(u32),
-    /// An id that is reserved for replicas that act as clients.
-    #[error("client id {0} is kept for replicas: choose a lower one")]
-    ClientId(u32),
-    /// Two clients with the same name.
-    #[error("the client name \"{0}\" is used twice")]
-    NameTwice(String),
-    /// A client's name that a certificate cannot carry.
-    #[error(
-        "the client name \"{0}\" is not 1 to {NAME_BYTES_MAX} lower-case letters, digits and \
-         hyphens, with a letter or digit at both ends"
-    )]
-    Name(String),
-    /// Two members with the same key, which could not be told apart.
-    #[error("{0} and {1} have the same key")]
-    KeyTwice(String, String),
-    /// A `level` other than the one that the id tells.
-    #[error(
-        "`level` is {said}, but the cluster with this id began at level {first}. That cannot be \
-         changed here: see `bftfs-node admin raise-level`"
-    )]
-    Level {
-        /// The level in the file.
-        said: u32,
-        /// The level that the id tells.
-        first: u32,
-    },
-}
-
 /// Says what to do about a file that `bftfs-certs` makes and that cannot be read.
 pub(crate) fn unreadable(error: &io::Error) -> String {
     match error.kind() {
         io::ErrorKind::NotFound => {
-            "there is no such file. `bftfs-certs init` makes a directory for \
-                                    each machine: copy it to /etc/bftfs, or say where it is"
+            "there is no such file. `bftfs-certs` makes the files of a machine: have them in \
+             /etc/bftfs, or say where they are"
                 .to_owned()
         }
         io::ErrorKind::PermissionDenied => {
@@ -294,7 +192,8 @@ struct Schema {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     level: Option<u32>,
     durability: String,
-    ca: PathBuf,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    ca: Option<PathBuf>,
     capacity_bytes: u64,
     capacity_inodes: u64,
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -407,6 +306,13 @@ impl ClusterFile {
         first_level(&self.id)
     }
 
+    /// Whether several organisations have founded the cluster. Each of its members signs its own
+    /// certificate, and its replicas take only the first administrators from this file.
+    #[must_use]
+    pub fn is_joint(&self) -> bool {
+        is_joint(&self.id)
+    }
+
     /// Returns the number of replicas that are members.
     #[must_use]
     pub fn count(&self) -> usize {
@@ -420,7 +326,7 @@ impl ClusterFile {
         admins.map(|(id, _)| *id).collect()
     }
 
-    /// Returns the path of the CA's certificate.
+    /// Returns the path of the CA's certificate, unless the cluster is a joint one.
     #[must_use]
     pub fn ca_path(&self) -> PathBuf {
         self.path.parent().unwrap_or_else(|| Path::new(".")).join(&self.ca)
@@ -457,7 +363,7 @@ impl ClusterFile {
             id: self.id.to_string(),
             level: Some(self.level()).filter(|level| *level > LEVEL_MIN),
             durability: self.durability.name().into(),
-            ca: self.ca.clone(),
+            ca: (!self.is_joint()).then(|| self.ca.clone()),
             capacity_bytes: self.capacity_bytes,
             capacity_inodes: self.capacity_inodes,
             memory_bytes: self.memory_bytes,

@@ -134,6 +134,16 @@ pub enum IdentityError {
         /// The expected owner.
         wanted: String,
     },
+    /// The file contains a private key in place of a certificate.
+    #[error(
+        "{path} is a private key, and no certificate. If it has left the machine that made it, \
+         its owner needs a new one",
+        path = path.display()
+    )]
+    Private {
+        /// The file.
+        path: PathBuf,
+    },
 }
 
 /// The validity period of a certificate, in seconds since the epoch, both ends included.
@@ -386,6 +396,9 @@ pub(crate) fn load_chain(path: &Path) -> Result<Vec<CertificateDer<'static>>, Id
     let chain: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(&text).collect();
     match chain {
         Ok(chain) if !chain.is_empty() => Ok(chain),
+        _ if PrivateKeyDer::from_pem_slice(&text).is_ok() => {
+            Err(IdentityError::Private { path: path.into() })
+        }
         _ => Err(IdentityError::NoCertificate { path: path.into() }),
     }
 }

@@ -132,6 +132,8 @@ struct Peers {
     strangers: BTreeMap<ReplicaId, Arc<Connection>>,
     /// Why the last attempt to dial each replica failed.
     failures: BTreeMap<ReplicaId, String>,
+    /// The replicas that have answered a call with the key that was pinned then.
+    reached: BTreeSet<ReplicaId>,
 }
 
 /// State that all tasks of the links share.
@@ -234,10 +236,10 @@ impl Links {
             refusals,
         });
         let watch = |path: PathBuf, remedy| tokio::spawn(presented::watch(path, remedy));
-        let mut tasks = vec![
-            watch(identity.path().into(), presented::RENEW).abort_handle(),
-            watch(file.ca_path(), presented::REPLACE_CA).abort_handle(),
-        ];
+        let mut tasks = vec![watch(identity.path().into(), presented::RENEW).abort_handle()];
+        if !file.is_joint() {
+            tasks.push(watch(file.ca_path(), presented::REPLACE_CA).abort_handle());
+        }
         for target in targets {
             let config = endpoint::dialer(file, identity, target, &trust)?;
             let dialing = dial::keep_connected(shared.clone(), target, config);
@@ -370,6 +372,13 @@ impl Links {
         let peers = self.shared.peers();
         let replicas = peers.replicas.keys().map(|id| Principal::Replica(*id));
         replicas.chain(peers.clients.keys().map(|id| Principal::Client(*id))).collect()
+    }
+
+    /// Whether a replica that was dialled has ever shown its pinned key. It may have refused this
+    /// end after that: a new machine knows few clients before it has the state.
+    #[must_use]
+    pub fn has_reached(&self, replica: ReplicaId) -> bool {
+        self.shared.peers().reached.contains(&replica)
     }
 
     /// Returns the counters of messages and refusals.

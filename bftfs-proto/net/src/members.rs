@@ -203,9 +203,10 @@ impl Members {
     }
 
     /// Adds new clients and new keys of clients. Replicas are changed by administrators only, and
-    /// the file may be older than their last change.
+    /// the file may be older than their last change. So are the clients of a joint cluster.
     fn reload(&self, state: &mut State) {
-        if state.reloaded.is_some_and(|time| time.elapsed() < RELOAD_INTERVAL) {
+        let is_fresh = state.reloaded.is_some_and(|time| time.elapsed() < RELOAD_INTERVAL);
+        if is_fresh || state.file.is_joint() {
             return;
         }
         state.reloaded = Some(Instant::now());

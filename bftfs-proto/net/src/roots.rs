@@ -1,16 +1,19 @@
 //! The CA that this end trusts. Its certificates are read from their file again, so that a new CA
 //! is trusted without a restart, and an old one no longer.
+//!
+//! A joint cluster has no CA: each certificate is signed by its own key, and only the pins count.
 
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex, PoisonError};
 
 use rustls::client::WebPkiServerVerifier;
-use rustls::crypto::CryptoProvider;
+use rustls::crypto::{CryptoProvider, WebPkiSupportedAlgorithms};
 use rustls::pki_types::CertificateDer;
 use rustls::server::WebPkiClientVerifier;
 use rustls::server::danger::ClientCertVerifier;
-use rustls::{Error, RootCertStore};
+use rustls::{CertificateError, Error, RootCertStore};
 
+use crate::cluster_file::ClusterFile;
 use crate::identity::{IdentityError, load_chain};
 
 /// Why TLS cannot be set up.
@@ -33,12 +36,12 @@ impl From<Error> for TlsError {
     }
 }
 
-/// Verifies that certificates chain to a CA in the file.
+/// Verifies who has signed a certificate.
 #[derive(Debug)]
 pub(crate) struct Roots {
-    path: PathBuf,
     provider: Arc<CryptoProvider>,
-    current: Mutex<Arc<Verifiers>>,
+    /// The file of the CA and what it contained last, unless the cluster is a joint one.
+    ca: Option<(PathBuf, Mutex<Arc<Verifiers>>)>,
 }
 
 /// What follows from the certificates of the CA.
@@ -52,19 +55,35 @@ pub(crate) struct Verifiers {
 }
 
 impl Roots {
-    pub(crate) fn load(path: PathBuf, provider: Arc<CryptoProvider>) -> Result<Self, TlsError> {
-        let verifiers = Verifiers::new(load_chain(&path)?, &provider)?;
-        Ok(Self { path, provider, current: Mutex::new(Arc::new(verifiers)) })
+    pub(crate) fn load(
+        file: &ClusterFile,
+        provider: Arc<CryptoProvider>,
+    ) -> Result<Self, TlsError> {
+        if file.is_joint() {
+            return Ok(Self { provider, ca: None });
+        }
+        let verifiers = Verifiers::new(load_chain(&file.ca_path())?, &provider)?;
+        Ok(Self { provider, ca: Some((file.ca_path(), Mutex::new(Arc::new(verifiers)))) })
     }
 
-    /// The verifiers for the certificates in the file, or the last ones that could be used.
-    pub(crate) fn current(&self) -> Arc<Verifiers> {
-        let mut current = self.current.lock().unwrap_or_else(PoisonError::into_inner);
-        let changed = load_chain(&self.path).ok().filter(|chain| *chain != current.chain);
+    /// The verifiers for a peer's certificate. Those of a CA are for the certificates in its file,
+    /// or the last ones that could be used.
+    pub(crate) fn of(&self, leaf: &CertificateDer<'_>) -> Result<Arc<Verifiers>, Error> {
+        let Some((path, current)) = &self.ca else {
+            let own = Verifiers::new(vec![leaf.clone().into_owned()], &self.provider);
+            return own.map(Arc::new).map_err(|_| CertificateError::BadEncoding.into());
+        };
+        let mut current = current.lock().unwrap_or_else(PoisonError::into_inner);
+        let changed = load_chain(path).ok().filter(|chain| *chain != current.chain);
         if let Some(Ok(verifiers)) = changed.map(|chain| Verifiers::new(chain, &self.provider)) {
             *current = Arc::new(verifiers);
         }
-        current.clone()
+        Ok(current.clone())
+    }
+
+    /// The algorithms with which a peer may prove that it has its key.
+    pub(crate) fn algorithms(&self) -> &WebPkiSupportedAlgorithms {
+        &self.provider.signature_verification_algorithms
     }
 }
 

@@ -1,5 +1,5 @@
-//! Mutual TLS 1.3. A peer's certificate must chain to the cluster's CA, be valid now, and have the
-//! key that is pinned for the expected member.
+//! Mutual TLS 1.3. A peer's certificate must be valid now, have the key that is pinned for the
+//! expected member, and be signed by the cluster's CA or, in a joint cluster, by that key.
 
 use std::sync::Arc;
 
@@ -7,7 +7,7 @@ use bftfs_proto::types::{ClientId, Principal, ReplicaId};
 use quinn::crypto::rustls::{QuicClientConfig, QuicServerConfig};
 use rustls::client::Resumption;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
-use rustls::crypto::CryptoProvider;
+use rustls::crypto::{CryptoProvider, verify_tls12_signature, verify_tls13_signature};
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
 use rustls::{
@@ -68,7 +68,7 @@ impl Trust {
         counters: Arc<Counters>,
     ) -> Result<Self, TlsError> {
         let provider = Arc::new(rustls::crypto::ring::default_provider());
-        let roots = Arc::new(Roots::load(file.ca_path(), provider.clone())?);
+        let roots = Arc::new(Roots::load(file, provider.clone())?);
         Ok(Self { provider, roots, members, counters, protocols: version::offered(&file.id) })
     }
 
@@ -177,8 +177,10 @@ impl ClientCertVerifier for AcceptorsVerifier {
         now: UnixTime,
     ) -> Result<ClientCertVerified, Error> {
         let refuse = |why: String| self.counters.reject(None, why);
-        let chained =
-            self.roots.current().dialers.verify_client_cert(end_entity, intermediates, now);
+        let chained = self
+            .roots
+            .of(end_entity)
+            .and_then(|roots| roots.dialers.verify_client_cert(end_entity, intermediates, now));
         let verified = chained.inspect_err(|error| refuse(reason(error)))?;
         let admitted = self.admit(end_entity);
         admitted.inspect_err(|why| refuse(format!("certificate refused: {why}")))?;
@@ -191,7 +193,7 @@ impl ClientCertVerifier for AcceptorsVerifier {
         cert: &CertificateDer<'_>,
         dss: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        self.roots.current().dialers.verify_tls12_signature(message, cert, dss)
+        verify_tls12_signature(message, cert, dss, self.roots.algorithms())
     }
 
     fn verify_tls13_signature(
@@ -200,11 +202,11 @@ impl ClientCertVerifier for AcceptorsVerifier {
         cert: &CertificateDer<'_>,
         dss: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        self.roots.current().dialers.verify_tls13_signature(message, cert, dss)
+        verify_tls13_signature(message, cert, dss, self.roots.algorithms())
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.roots.current().dialers.supported_verify_schemes()
+        self.roots.algorithms().supported_schemes()
     }
 }
 
@@ -236,13 +238,10 @@ impl ServerCertVerifier for DialersVerifier {
         ocsp_response: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
-        let chained = self.roots.current().acceptors.verify_server_cert(
-            end_entity,
-            intermediates,
-            server_name,
-            ocsp_response,
-            now,
-        );
+        let chained = self.roots.of(end_entity).and_then(|roots| {
+            let verifier = &roots.acceptors;
+            verifier.verify_server_cert(end_entity, intermediates, server_name, ocsp_response, now)
+        });
         let verified = chained
             .and_then(|verified| self.admit(end_entity).map(|()| verified).map_err(Into::into));
         verified.inspect_err(|error| {
@@ -256,7 +255,7 @@ impl ServerCertVerifier for DialersVerifier {
         cert: &CertificateDer<'_>,
         dss: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        self.roots.current().acceptors.verify_tls12_signature(message, cert, dss)
+        verify_tls12_signature(message, cert, dss, self.roots.algorithms())
     }
 
     fn verify_tls13_signature(
@@ -265,10 +264,10 @@ impl ServerCertVerifier for DialersVerifier {
         cert: &CertificateDer<'_>,
         dss: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        self.roots.current().acceptors.verify_tls13_signature(message, cert, dss)
+        verify_tls13_signature(message, cert, dss, self.roots.algorithms())
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.roots.current().acceptors.supported_verify_schemes()
+        self.roots.algorithms().supported_schemes()
     }
 }

@@ -4,6 +4,8 @@
 mod addresses;
 #[path = "links/files.rs"]
 mod files;
+#[path = "links/joint.rs"]
+mod joint;
 mod support;
 
 use std::collections::BTreeMap;

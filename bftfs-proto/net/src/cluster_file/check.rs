@@ -7,7 +7,7 @@ use std::path::Path;
 use bftfs_proto::Digest;
 use bftfs_proto::auth::PublicKey;
 use bftfs_proto::config::REPLICAS_MAX;
-use bftfs_proto::level::first_level;
+use bftfs_proto::level::{first_level, is_joint};
 use bftfs_proto::types::ClientId;
 
 use super::{
@@ -97,6 +97,10 @@ pub(super) fn check(schema: &Schema, path: &Path) -> Result<ClusterFile, Vec<Pro
     if let Some((said, first)) = schema.level.zip(id.map(|id| first_level(&Digest(id)))) {
         checker.require(said == first, || Problem::Level { said, first });
     }
+    if let Some(is_joint) = id.map(|id| is_joint(&Digest(id))) {
+        checker.require(is_joint || schema.ca.is_some(), || Problem::NoCa);
+        checker.require(!is_joint || schema.ca.is_none(), || Problem::JointCa);
+    }
     let durability = schema.durability.parse().map_err(|problem| checker.problems.push(problem));
     let replicas = checker.replicas(&schema.replica);
     let replaces = members::replaced(&mut checker, schema);
@@ -108,7 +112,7 @@ pub(super) fn check(schema: &Schema, path: &Path) -> Result<ClusterFile, Vec<Pro
             name: schema.name.clone(),
             id: Digest(id),
             durability,
-            ca: schema.ca.clone(),
+            ca: schema.ca.clone().unwrap_or_default(),
             capacity_bytes: schema.capacity_bytes,
             capacity_inodes: schema.capacity_inodes,
             memory_bytes: schema.memory_bytes,

@@ -35,12 +35,16 @@ impl ClusterFile {
         let next = u32::try_from(self.count()).map(ReplicaId);
         let came = next.is_ok_and(|next| different.get(&next).is_some_and(Option::is_some));
         self.joins &= !came;
-        different.retain(|id, new| self.replicas.get(id.0 as usize) != new.as_ref());
+        // A new key may wait for approvals while other replicas change.
+        self.replaces
+            .retain(|id, old| members.replicas.get(id).is_none_or(|now| now.key == Some(*old)));
+        different.retain(|id, new| {
+            !self.replaces.contains_key(id) && self.replicas.get(id.0 as usize) != new.as_ref()
+        });
         for (id, new) in &different {
             place(&mut self.replicas, *id, *new);
             self.joins &= new.is_some();
         }
-        self.replaces.retain(|id, _| !members.replicas.contains_key(id));
         self.members = members.clone();
         different.into_keys().collect()
     }

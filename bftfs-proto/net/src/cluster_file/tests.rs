@@ -124,6 +124,31 @@ fn the_file_of_a_new_machine_has_both_keys() {
 }
 
 #[test]
+fn a_new_key_keeps_waiting_while_another_replica_changes() {
+    let (mut file, mut members) = (cluster(4), Members::default());
+    let mut change = |file: &mut ClusterFile, id: u8, until| {
+        let (replica, address) = (ReplicaId(id.into()), file.replicas[usize::from(id)].address);
+        let former = Former { key: Some(key(id)), until: Seq(until) };
+        members.change(&Change { replica, key: Some(key(10 + id)), address, former });
+        file.follow(&members)
+    };
+    change(&mut file, 2, 9);
+    (file.replicas[2].key, file.replaces) = (key(22), [(ReplicaId(2), key(12))].into());
+    assert_eq!(change(&mut file, 1, 999), [ReplicaId(1)]);
+    assert_eq!((file.replicas[2].key, file.cluster().replicas[2]), (key(22), key(12)));
+}
+
+#[test]
+fn only_a_joint_cluster_has_no_ca() {
+    let id = bftfs_proto::level::joint_id(Digest([7; 32]));
+    let file = ClusterFile { id, ca: PathBuf::new(), ..cluster(4) };
+    assert_eq!(ClusterFile::parse(&file.to_toml(), &file.path).unwrap(), file);
+    let ca = "ca = \"ca.crt\"\n";
+    assert_eq!(problems(&format!("{ca}{}", file.to_toml())), [Problem::JointCa]);
+    assert_eq!(problems(&cluster(4).to_toml().replace(ca, "")), [Problem::NoCa]);
+}
+
+#[test]
 fn a_client_is_appended() {
     let carol = ClientMember { name: "carol".into(), key: key(103), admin: false };
     let text = cluster(4).to_toml() + &client_entry(ClientId(3), &carol);

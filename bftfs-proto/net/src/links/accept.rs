@@ -76,7 +76,7 @@ async fn serve(shared: Arc<Shared>, incoming: Incoming, mut slot: Slot) {
         }
         (Err(Unknown::Stranger), Some(id)) => {
             let connection = Connection::new(&shared, quic, Principal::Replica(id));
-            strangers::meet(&shared, &connection, id).await;
+            strangers::accept(&shared, &connection, id, address).await;
         }
         (Err(_), _) => {}
     }

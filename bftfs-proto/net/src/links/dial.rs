@@ -44,7 +44,10 @@ pub(super) async fn keep_connected(
         let Some(address) = shared.members.address(target) else { continue };
         let started = Instant::now();
         let end = match dialler.dial(address, ATTEMPT).await {
-            Ok(connection) if connection.is_known() => dialler.run(connection).await.into(),
+            Ok(connection) if connection.is_known() => {
+                shared.peers().reached.insert(target);
+                dialler.run(connection).await.into()
+            }
             Ok(connection) => {
                 shared.note_failure(target, &format!("{address}: {UNKNOWN}"));
                 let end = strangers::meet(&shared, &connection, target).await;

@@ -1,13 +1,15 @@
 //! Replicas whose keys are not known yet, because they came while this node slept.
 //!
-//! Such a peer has a certificate of the cluster's CA with the name of a replica. Until the chain of
-//! members proves its key (`docs/protocol.md`, members), it is only asked for that chain. There is
-//! one such connection for each replica, and it answers one question at a time.
+//! Such a peer has a valid certificate with the name of a replica. Until the chain of members
+//! proves its key (`docs/protocol.md`, members), it is only asked for that chain. There is one such
+//! connection for each replica, and it answers one question at a time.
 
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bftfs_proto::config::REPLICAS_MAX;
+use bftfs_proto::level::is_joint;
 use bftfs_proto::message::Message;
 use bftfs_proto::types::ReplicaId;
 use quinn::ConnectionError;
@@ -19,6 +21,24 @@ use super::{Code, Shared};
 
 /// How long a stranger has to show something new.
 const PATIENCE: Duration = Duration::from_secs(5);
+
+/// Meets a peer that has dialled this replica. In a joint cluster anybody can make a certificate
+/// with the name of a replica, so the peer also has to be at the IP address of that replica.
+pub(super) async fn accept(
+    shared: &Arc<Shared>,
+    connection: &Arc<Connection>,
+    replica: ReplicaId,
+    from: SocketAddr,
+) {
+    let ip = |address: SocketAddr| address.ip().to_canonical();
+    if !is_joint(&shared.cluster) || shared.members.address(replica).map(ip) == Some(ip(from)) {
+        meet(shared, connection, replica).await;
+    } else {
+        shared.counters.reject(None, "unknown key and address");
+        connection
+            .close(Code::Replaced, "neither the key nor the address of this replica is known");
+    }
+}
 
 /// Asks the peer who followed the known members, until its key is among theirs. Returns why the
 /// connection was closed.

@@ -1,0 +1,169 @@
+//! From the keys of each founder to one cluster file.
+
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+use std::path::{Path, PathBuf};
+
+use bftfs_net::cluster_file::{ClientMember, ClusterFile, Durability, ReplicaMember};
+use bftfs_net::identity::Certificate;
+use bftfs_proto::Digest;
+use bftfs_proto::config::REPLICAS_MAX;
+use bftfs_proto::level::joint_id;
+use bftfs_proto::members::Members;
+use bftfs_proto::types::{ClientId, Principal};
+
+use super::member_file::Founder;
+use super::{certificate_file, digest, key_file, own_key, paths};
+use crate::files::{self, PUBLIC};
+use crate::{CertsError, Key, Period, Subject, check_name, cluster_path};
+
+/// The fewest replicas that tolerate a faulty one.
+const FOUNDERS_MIN: usize = 4;
+
+/// What the founders agree on beside their member files.
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub struct Founding {
+    /// The cluster's name.
+    pub name: String,
+    /// What a record must have reached before a replica acts on it.
+    pub durability: Durability,
+    /// Maximum size of all files, in bytes.
+    pub capacity_bytes: u64,
+    /// Maximum number of files.
+    pub capacity_inodes: u64,
+    /// Maximum size of names, attributes and other records in the memory of each replica, in bytes.
+    pub memory_bytes: u64,
+}
+
+impl Founding {
+    /// A cluster with the defaults of `bftfs-certs found`.
+    #[must_use]
+    pub fn named(name: &str) -> Self {
+        Self {
+            name: name.into(),
+            durability: Durability::Sync,
+            capacity_bytes: 1 << 40,
+            capacity_inodes: 1 << 24,
+            memory_bytes: 1 << 30,
+        }
+    }
+}
+
+/// Creates the key of a founder's replica, and its member file, whose path it returns. The key of
+/// the administrator is created too, unless a certificate of it from another machine is given.
+///
+/// # Errors
+/// If an argument cannot be used, if the directory has such files already, or if the disk fails.
+pub fn make_member(
+    dir: &Path,
+    name: &str,
+    address: SocketAddr,
+    administrator: Option<&Path>,
+    days: u32,
+) -> Result<PathBuf, CertsError> {
+    check_name(name)?;
+    let period = Period::days(days)?;
+    if address.port() == 0 || address.ip().is_unspecified() {
+        return Err(CertsError::Undialable(address));
+    }
+    // Its certificate names its id, which `found` determines.
+    let replica = Key::generate()?;
+    let mut planned = vec![key_file(dir, "replica", &replica)];
+    let administrator = if let Some(certificate) = administrator {
+        Certificate::load(certificate)?.key
+    } else {
+        let (key, subject) = (Key::generate()?, Subject::Client(name.into()));
+        planned.push(key_file(dir, subject.kind(), &key));
+        planned.push(certificate_file(dir, &subject, &key, period)?);
+        key.public()
+    };
+    let founder = Founder { name: name.into(), address, replica: replica.public(), administrator };
+    let path = dir.join(format!("{name}.member"));
+    planned.push((path.clone(), founder.signed_with(&replica), PUBLIC));
+    files::create_all(dir, &planned)?;
+    Ok(path)
+}
+
+/// Writes the cluster file of these member files, which is the same in whatever order they are
+/// given. If the directory is a founder's, it also gets the certificate of its replica.
+///
+/// # Errors
+/// If a file cannot be used, if two have something in common, if that of the directory is missing,
+/// if it has another cluster file, or if the disk fails.
+pub fn found(
+    dir: &Path,
+    founding: &Founding,
+    members: &[PathBuf],
+    days: u32,
+) -> Result<ClusterFile, CertsError> {
+    let period = Period::days(days)?;
+    let text = assemble(dir, founding, &read_all(members)?)?.to_toml();
+    let file = ClusterFile::parse(&text, &cluster_path(dir))?;
+    let mut planned = Vec::new();
+    if let Some(key) = own_key(dir, "replica")? {
+        let Some(Principal::Replica(id)) = file.principal(&key.public()) else {
+            let why =
+                "is in none of the member files: yours is missing, or somebody has replaced it";
+            return Err(CertsError::unusable(&paths(dir, "replica").1, why));
+        };
+        planned.push(certificate_file(dir, &Subject::Replica(id), &key, period)?);
+    }
+    files::make_dir(dir)?;
+    let _lock = files::lock(dir)?;
+    if file.path.exists() && files::read(&file.path)? != text {
+        let why = "is of another cluster, or of other settings: remove it if no replica has \
+                   started with it";
+        return Err(CertsError::unusable(&file.path, why));
+    }
+    planned.push((file.path.clone(), text, PUBLIC));
+    files::replace_all(dir, &planned)?;
+    Ok(file)
+}
+
+/// Reads the founders, sorted by name.
+fn read_all(paths: &[PathBuf]) -> Result<Vec<Founder>, CertsError> {
+    let mut all: Vec<Founder> = Vec::new();
+    for path in paths {
+        let founder = Founder::load(path)?;
+        for (other, its_path) in all.iter().zip(paths) {
+            if let Some(what) = founder.shared_with(other) {
+                let why = format!("has the same {what} as {}", its_path.display());
+                return Err(CertsError::unusable(path, why));
+            }
+        }
+        all.push(founder);
+    }
+    if !(FOUNDERS_MIN..=REPLICAS_MAX).contains(&all.len()) {
+        return Err(CertsError::Founders(all.len()));
+    }
+    all.sort_by(|one, other| one.name.cmp(&other.name));
+    Ok(all)
+}
+
+fn assemble(dir: &Path, founding: &Founding, all: &[Founder]) -> Result<ClusterFile, CertsError> {
+    let Founding { capacity_bytes, capacity_inodes, memory_bytes, .. } = *founding;
+    let capacity = [capacity_bytes, capacity_inodes, memory_bytes];
+    if capacity.iter().any(|most| *most == 0 || i64::try_from(*most).is_err()) {
+        return Err(CertsError::Capacity);
+    }
+    let replica = |it: &Founder| ReplicaMember { address: it.address, key: it.replica };
+    let client =
+        |it: &Founder| ClientMember { name: it.name.clone(), key: it.administrator, admin: true };
+    let file = ClusterFile {
+        path: cluster_path(dir),
+        name: founding.name.clone(),
+        id: Digest::ZERO,
+        durability: founding.durability,
+        ca: PathBuf::new(),
+        capacity_bytes,
+        capacity_inodes,
+        memory_bytes: Some(memory_bytes),
+        replicas: all.iter().map(replica).collect(),
+        joins: false,
+        replaces: BTreeMap::new(),
+        members: Members::default(),
+        clients: (1..).map(ClientId).zip(all.iter().map(client)).collect(),
+    };
+    Ok(ClusterFile { id: joint_id(digest(&file)), ..file })
+}

@@ -1,0 +1,122 @@
+//! The public file that each founder hands to the others.
+//!
+//! The key of the founder's replica signs it. So a founder who finds that key in the cluster file
+//! knows that the name, the address and the administrator beside it are its own, too.
+
+use std::fmt::Write as _;
+use std::fs::File;
+use std::io::Read as _;
+use std::net::SocketAddr;
+use std::path::Path;
+
+use bftfs_net::cluster_file::is_client_name;
+use bftfs_proto::auth::PublicKey;
+use ed25519_dalek::{Signature, VerifyingKey};
+use serde::Deserialize;
+
+use crate::{CertsError, Key};
+
+/// The version of the format.
+const VERSION: u32 = 1;
+/// Bytes of a file that are read. Far more than any has.
+const FILE_BYTES_MAX: u64 = 16 << 10;
+
+/// What a member file says.
+pub(super) struct Founder {
+    /// Of the organisation, and of its administrator.
+    pub(super) name: String,
+    /// Of its replica.
+    pub(super) address: SocketAddr,
+    pub(super) replica: PublicKey,
+    pub(super) administrator: PublicKey,
+}
+
+#[derive(Deserialize)]
+struct Schema {
+    bftfs_member: u32,
+    name: String,
+    address: SocketAddr,
+    replica: String,
+    administrator: String,
+    signature: String,
+}
+
+impl Founder {
+    /// What is signed. It is not taken from the file, so an editor may change its layout.
+    fn statement(&self) -> String {
+        let Self { name, address, replica, administrator } = self;
+        let (replica, administrator) = (hex(&replica.0), hex(&administrator.0));
+        format!(
+            "bftfs_member = {VERSION}\nname = \"{name}\"\naddress = \"{address}\"\n\
+             replica = \"{replica}\"\nadministrator = \"{administrator}\"\n"
+        )
+    }
+
+    /// The text of the file.
+    pub(super) fn signed_with(&self, replica: &Key) -> String {
+        let statement = self.statement();
+        format!("{statement}signature = \"{}\"\n", hex(&replica.sign(&statement)))
+    }
+
+    pub(super) fn load(path: &Path) -> Result<Self, CertsError> {
+        let mut bytes = Vec::new();
+        let read = File::open(path).and_then(|it| it.take(FILE_BYTES_MAX).read_to_end(&mut bytes));
+        read.map_err(|error| CertsError::Io { doing: "read", path: path.into(), error })?;
+        Self::parse(&bytes).map_err(|why| CertsError::unusable(path, why))
+    }
+
+    /// An error quotes nothing: the file may be a secret.
+    fn parse(bytes: &[u8]) -> Result<Self, &'static str> {
+        let text = str::from_utf8(bytes).map_err(|_| "is no text in UTF-8: save it as that")?;
+        if text.contains("PRIVATE KEY") {
+            return Err("has a private key. If that has left the machine that made it, its owner \
+                        begins again; only the file NAME.member is for others");
+        }
+        if !text.contains("bftfs_member") {
+            return Err("is no member file: `bftfs-certs member` makes one, called NAME.member");
+        }
+        let damaged = "is cut short or was changed: ask its owner for it again";
+        let schema: Schema =
+            toml::from_str(text.trim_start_matches('\u{feff}')).map_err(|_| damaged)?;
+        if schema.bftfs_member != VERSION {
+            return Err("was made by a later version of this program");
+        }
+        Self::verify(schema).ok_or(damaged)
+    }
+
+    fn verify(schema: Schema) -> Option<Self> {
+        let founder = Self {
+            name: schema.name,
+            address: schema.address,
+            replica: PublicKey(unhex(&schema.replica)?),
+            administrator: PublicKey(unhex(&schema.administrator)?),
+        };
+        let signature = Signature::from_bytes(&unhex(&schema.signature)?);
+        let key = VerifyingKey::from_bytes(&founder.replica.0).ok()?;
+        key.verify_strict(founder.statement().as_bytes(), &signature).ok()?;
+        is_client_name(&founder.name).then_some(founder)
+    }
+
+    /// What two founders have in common, though each needs its own.
+    pub(super) fn shared_with(&self, other: &Self) -> Option<&'static str> {
+        let keys = |it: &Self| [it.replica, it.administrator];
+        let shared = [
+            ("name", self.name == other.name),
+            ("address", self.address == other.address),
+            ("key", keys(self).iter().any(|key| keys(other).contains(key))),
+        ];
+        shared.into_iter().find_map(|(what, is_shared)| is_shared.then_some(what))
+    }
+}
+
+fn hex(bytes: &[u8]) -> String {
+    bytes.iter().fold(String::new(), |mut text, byte| {
+        let _ = write!(text, "{byte:02x}");
+        text
+    })
+}
+
+fn unhex<const BYTES: usize>(text: &str) -> Option<[u8; BYTES]> {
+    let byte = |at| u8::from_str_radix(text.get(at..at + 2)?, 16).ok();
+    (0..text.len()).step_by(2).map(byte).collect::<Option<Vec<_>>>()?.try_into().ok()
+}

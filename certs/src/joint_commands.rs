@@ -1,0 +1,206 @@
+//! The commands of `bftfs-certs` for joint clusters.
+
+use std::net::{AddrParseError, IpAddr, SocketAddr};
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context as _, ensure};
+use bftfs_certs::joint::{self, Founding, fingerprint};
+use bftfs_certs::{cluster_path, former_cluster_path};
+use bftfs_net::cluster_file::{ClusterFile, Durability, parse_bytes};
+use bftfs_net::identity::Certificate;
+use bftfs_proto::Digest;
+use bftfs_proto::level::LEVEL;
+use bftfs_proto::types::ReplicaId;
+use clap::Args;
+
+/// Where the other programs look for the files of a machine.
+pub(crate) const DIR: &str = "/etc/bftfs";
+/// The port of a replica, unless one is given.
+const PORT: u16 = 4800;
+
+const COMPARE: &str = "Compare the fingerprint with that of each other organisation, in a way that \
+                       none of them controls";
+
+/// What each command that makes a certificate needs.
+#[derive(Args)]
+struct Machine {
+    /// The directory of this machine; created if necessary
+    #[arg(long, default_value = DIR)]
+    dir: PathBuf,
+    /// Days until its certificates expire
+    #[arg(long, default_value_t = 365)]
+    days: u32,
+}
+
+#[derive(Args)]
+pub(crate) struct Member {
+    /// The name of the organisation, and of its administrator
+    name: String,
+    /// Where the others reach its replica: IP, or IP:PORT if the port is not 4800
+    #[arg(long, value_parser = parse_address)]
+    address: SocketAddr,
+    /// The certificate from `bftfs-certs request` on the machine of its administrator [default: a
+    /// new key on this machine]
+    #[arg(long, value_name = "FILE")]
+    administrator: Option<PathBuf>,
+    #[command(flatten)]
+    machine: Machine,
+}
+
+fn parse_address(text: &str) -> Result<SocketAddr, AddrParseError> {
+    text.parse::<IpAddr>().map(|ip| (ip, PORT).into()).or_else(|_| text.parse())
+}
+
+impl Member {
+    pub(crate) fn run(self) -> anyhow::Result<()> {
+        let Self { name, address, administrator, machine: Machine { dir, days } } = self;
+        let made = joint::make_member(&dir, &name, address, administrator.as_deref(), days);
+        let path = made.context("no keys were created")?;
+        println!("Hand {} to the other founders. It is public; the keys stay here", path.display());
+        println!("With the files of all, each of you runs: bftfs-certs found --name NAME FILE...");
+        Ok(())
+    }
+}
+
+#[derive(Args)]
+pub(crate) struct Found {
+    /// The member files of all founders, in any order
+    #[arg(required = true, value_name = "FILE")]
+    members: Vec<PathBuf>,
+    /// The cluster's name
+    #[arg(long)]
+    name: String,
+    /// What a vote must have reached before it is sent
+    #[arg(long, value_enum, default_value_t)]
+    durability: Durability,
+    /// Maximum size of all files, such as 200M or 1T. Each replica's disk needs twice as much and
+    /// 1G, because replaced data is removed later
+    #[arg(long, default_value = "1T", value_parser = parse_bytes)]
+    capacity: u64,
+    /// Maximum number of files
+    #[arg(long, default_value_t = 1 << 24)]
+    inodes: u64,
+    /// Maximum size of names, attributes and other records in the memory of each replica. Its
+    /// process takes up to three times as much
+    #[arg(long, default_value = "1G", value_parser = parse_bytes)]
+    memory: u64,
+    #[command(flatten)]
+    machine: Machine,
+}
+
+impl Found {
+    pub(crate) fn run(self) -> anyhow::Result<()> {
+        let Machine { dir, days } = &self.machine;
+        let mut founding = Founding::named(&self.name);
+        (founding.durability, founding.memory_bytes) = (self.durability, self.memory);
+        (founding.capacity_bytes, founding.capacity_inodes) = (self.capacity, self.inodes);
+        joint::found(dir, &founding, &self.members, *days).context("no cluster was founded")?;
+        show(dir)?;
+        if dir.join("replica.key").exists() {
+            println!("{COMPARE}.\nIf all are the same: bftfs-node format, and start the replica");
+        }
+        Ok(())
+    }
+}
+
+#[derive(Args)]
+pub(crate) struct Request {
+    /// The client's name
+    name: String,
+    #[command(flatten)]
+    machine: Machine,
+}
+
+impl Request {
+    pub(crate) fn run(self) -> anyhow::Result<()> {
+        let Self { name, machine: Machine { dir, days } } = self;
+        let (path, key) = joint::request(&dir, &name, days).context("no key was created")?;
+        println!("client \"{name}\" has the key {}", Digest(key.0));
+        println!("Hand {} to the administrators. It is public; the key stays here", path.display());
+        println!("They run: bftfs-node admin add {name} --certificate FILE --out cluster.toml");
+        println!("Put that file in {}, and check it with `bftfs-certs show`", dir.display());
+        Ok(())
+    }
+}
+
+pub(crate) fn renew(dir: &Path, days: u32, members: &[String]) -> anyhow::Result<()> {
+    ensure!(members.is_empty(), "in a joint cluster each machine renews its own: give no names");
+    for path in joint::renew(dir, days).context("no certificate was renewed")? {
+        println!("{} is valid {}", path.display(), Certificate::load(&path)?.validity);
+    }
+    Ok(())
+}
+
+pub(crate) fn replica(
+    dir: &Path,
+    days: u32,
+    address: Option<SocketAddr>,
+    replica: ReplicaId,
+) -> anyhow::Result<()> {
+    let before = ClusterFile::load(&cluster_path(dir))?;
+    let member = joint::replace_replica(dir, replica, address, days);
+    let member = member.with_context(|| format!("replica {replica} has no new key"))?;
+    println!("replica {replica} has the new key {}", Digest(member.key.0));
+    if !is_waiting(&before) {
+        println!("fingerprint {}", fingerprint(&before));
+        println!("That is of the cluster file as it was. {COMPARE}");
+    }
+    let is_new = replica.0 as usize >= before.count();
+    let change = if is_new { "add".to_owned() } else { format!("set {replica}") };
+    println!("  1. unless this machine has its data already: bftfs-node format, and start it");
+    println!("  2. hand {} to the administrators, who run", dir.join("replica.crt").display());
+    println!(
+        "     bftfs-node admin replica {change} --certificate FILE --address {}",
+        member.address
+    );
+    Ok(())
+}
+
+pub(crate) fn new_id(dir: &Path, level: u32) -> anyhow::Result<()> {
+    ensure!(level == LEVEL, "a joint cluster begins at level {LEVEL}");
+    let former = former_cluster_path(dir, &ClusterFile::load(&cluster_path(dir))?.id);
+    let file = joint::renew_id(dir).context("the cluster keeps its id")?;
+    println!("cluster {:?} has the new id {}", file.name, file.id);
+    println!("fingerprint {}", fingerprint(&file));
+    println!("Every organisation and user runs this command once. {COMPARE}.");
+    println!("Then stop each replica, move its data away, restore the same backup, and start it:");
+    println!("  bftfs-node restore --from BACKUPS --signed-by {}", former.display());
+    Ok(())
+}
+
+/// Whether the file has a key that the others do not know yet.
+fn is_waiting(file: &ClusterFile) -> bool {
+    file.joins || !file.replaces.is_empty()
+}
+
+pub(crate) fn show(dir: &Path) -> anyhow::Result<()> {
+    let file = ClusterFile::load(&cluster_path(dir))?;
+    let cluster = file.cluster();
+    let own = ["replica.crt", "client.crt"].map(|name| Certificate::load(&dir.join(name)).ok());
+    let here = |key| match own.iter().flatten().find(|own| own.key == key) {
+        Some(own) => format!("\n    on this machine, valid {}", own.validity),
+        None => String::new(),
+    };
+    println!("joint cluster {:?} {}", file.name, file.id);
+    println!("  {} replicas, {} of them may be faulty", cluster.n(), cluster.f());
+    println!(
+        "  founded with durability {}, {} bytes, {} inodes, {} bytes of memory",
+        file.durability,
+        file.capacity_bytes,
+        file.capacity_inodes,
+        file.memory_bytes.unwrap_or(u64::MAX)
+    );
+    for (id, it) in file.replicas.iter().enumerate() {
+        println!("  replica {id} at {}, key {}{}", it.address, Digest(it.key.0), here(it.key));
+    }
+    for (id, it) in &file.clients {
+        let (name, founder) = (&it.name, if it.admin { ", founder" } else { "" });
+        println!("  client {id} \"{name}\"{founder}, key {}{}", Digest(it.key.0), here(it.key));
+    }
+    if is_waiting(&file) {
+        println!("A replica waits for its place: until then, this file differs from the others");
+    } else {
+        println!("fingerprint {}", fingerprint(&file));
+    }
+    Ok(())
+}
