@@ -2,6 +2,7 @@
 
 mod approvals;
 mod clients;
+mod handout;
 mod level;
 mod presence;
 mod refresh;
@@ -18,6 +19,7 @@ use bftfs_fs::{Call, Credentials, Errno, LEVEL, Operation, Outcome, Response};
 use bftfs_net::cluster_file::parse_bytes;
 use bftfs_net::{ClientHandle, ClusterFile, Identity};
 use bftfs_proto::Digest;
+use bftfs_proto::types::ClientId;
 use bytes::Bytes;
 use clap::{Args, Subcommand};
 
@@ -29,13 +31,13 @@ use rule::RuleOptions;
 #[derive(Args)]
 pub(crate) struct Admin {
     /// The cluster file
-    #[arg(long)]
+    #[arg(long, default_value = "/etc/bftfs/cluster.toml")]
     cluster: PathBuf,
     /// The administrator's certificate (PEM)
-    #[arg(long)]
+    #[arg(long, default_value = "/etc/bftfs/client.crt")]
     cert: PathBuf,
     /// The administrator's private key (PEM)
-    #[arg(long)]
+    #[arg(long, default_value = "/etc/bftfs/client.key")]
     key: PathBuf,
     /// Seconds to wait for a quorum, and for each reply
     #[arg(long, default_value_t = 30)]
@@ -51,8 +53,8 @@ pub(crate) struct Admin {
 enum Command {
     /// List the clients and their access rules
     List,
-    /// Admit a client by its certificate (`bftfs-certs client --unlisted`), and print what its user
-    /// needs
+    /// Admit a client by its certificate (`bftfs-certs request`, or `bftfs-certs client
+    /// --unlisted`), and print what its user needs
     Add {
         /// Its certificate (PEM)
         #[arg(long)]
@@ -90,7 +92,8 @@ enum Command {
         command: replicas::Command,
     },
     /// List what waits for other administrators, or set how many have to ask for a change of a
-    /// replica, of an administrator, of the level, or of this number. At first, one suffices
+    /// replica, of an administrator, of the level, or of this number. A joint cluster begins with
+    /// f+1, who also have to ask for access of clients and for capacity; any other with one
     Approvals {
         /// How many
         administrators: Option<u32>,
@@ -99,6 +102,9 @@ enum Command {
     Approve {
         /// Its number, from `approvals`
         change: String,
+        /// Do not check first that a new replica and the others answer
+        #[arg(long)]
+        unchecked: bool,
     },
     /// Withdraw what you asked for last, if it still waits for other administrators
     Withdraw,
@@ -138,7 +144,9 @@ pub(crate) fn run(admin: Admin) -> anyhow::Result<ExitCode> {
         Command::Replica { command } => session.replica(&command, &identity, admin.json),
         Command::Approvals { administrators: None } => session.list_requests(admin.json),
         Command::Approvals { administrators: Some(needed) } => session.set_approvals(needed),
-        Command::Approve { change } => session.approve(&change, &identity, admin.json),
+        Command::Approve { change, unchecked } => {
+            session.approve(&change, unchecked, &identity, admin.json)
+        }
         Command::Withdraw => session.withdraw(),
         Command::RaiseLevel => session.raise_level(LEVEL, &identity, admin.json),
         Command::Capacity { bytes, inodes, memory } => session.capacity(bytes, inodes, memory),
@@ -156,6 +164,7 @@ fn encode(operation: Operation) -> Bytes {
 
 /// An administrator's connection to the cluster.
 struct Session {
+    id: ClientId,
     file: ClusterFile,
     client: ClientHandle,
     connection: Connection,
@@ -170,11 +179,12 @@ impl Session {
         timeout: Duration,
     ) -> anyhow::Result<Self> {
         let file = ClusterFile::load(cluster)?;
+        let id = Identity::load(certificate, key)?.require_client(&file)?;
         let client = ClientHandle::spawn(cluster, certificate, key)?;
         let readiness = client.ready_blocking(timeout);
         ensure!(readiness.is_ready(), "no quorum within {timeout:?}: {readiness}");
         let connection = Connection::new(&client, timeout, undelegated(timeout));
-        Ok(Self { file, client, connection, timeout })
+        Ok(Self { id, file, client, connection, timeout })
     }
 
     /// Closes the session.
@@ -188,7 +198,10 @@ impl Session {
         let call = Call { credentials: Credentials::default(), operation };
         match self.connection.ask(call.clone())? {
             Ok(Response::Requested { asked, needed }) => {
-                Err(Requested { asked, needed, change: Digest::of(&call.encode()) }.into())
+                // The replicas record a revocation as the record that it leads to.
+                let recorded = self.requests()?.digest_of(self.id);
+                let change = recorded.unwrap_or_else(|| Digest::of(&call.encode()));
+                Err(Requested { asked, needed, change }.into())
             }
             outcome => Ok(outcome),
         }

@@ -12,6 +12,7 @@ use bftfs_fs::{AdminRequest, Errno, Operation, Response, Time, approved_level};
 use bftfs_net::Identity;
 use bftfs_net::cluster_file::ReplicaMember;
 use bftfs_proto::Digest;
+use bftfs_proto::auth::PublicKey;
 use bftfs_proto::types::ClientId;
 use humantime::format_rfc3339_seconds;
 use serde_json::{Value, json};
@@ -71,6 +72,20 @@ impl Requests {
     pub(super) fn others(&self, own: ClientId, change: &Operation) -> u32 {
         let others = self.requests.iter().filter(|request| request.administrator != own);
         others.map(|request| u32::from(request.change == *change)).sum()
+    }
+
+    /// The digest of what this administrator asks for.
+    pub(super) fn digest_of(&self, own: ClientId) -> Option<Digest> {
+        let request = self.requests.iter().find(|request| request.administrator == own);
+        request.map(|request| digest(&request.change))
+    }
+
+    /// The clients that administrators ask for, each with its key.
+    pub(super) fn clients(&self) -> impl Iterator<Item = (ClientId, Option<PublicKey>)> {
+        self.requests.iter().filter_map(|request| {
+            let Operation::SetClient { client, record } = &request.change else { return None };
+            Some((*client, record.key))
+        })
     }
 
     /// Each change, with those who ask for it.
@@ -137,6 +152,14 @@ impl Session {
         println!("{}", rule(all.needed));
         for (digest, change, by) in all.changes() {
             println!("\n{}", describe(change));
+            if let Operation::SetClient { client, record } = change
+                && let Some(now) = clients.iter().find(|known| known.id == *client)
+            {
+                println!("    in place of {now}");
+                if now.client.key != record.key {
+                    println!("    with ANOTHER KEY: ask its owner");
+                }
+            }
             for AdminRequest { administrator, until, .. } in by {
                 println!("    asked for by {} until {}", name(*administrator), date(*until));
             }
@@ -163,6 +186,7 @@ impl Session {
     pub(super) fn approve(
         &self,
         which: &str,
+        unchecked: bool,
         identity: &Identity,
         as_json: bool,
     ) -> anyhow::Result<()> {
@@ -177,7 +201,9 @@ impl Session {
         println!("{}", describe(change));
         if let Operation::SetReplica { replica, key, address, former } = *change {
             let new = key.map(|key| ReplicaMember { key, address });
-            self.check_answers(&self.agreed()?.file, identity, replica, new)?;
+            if !unchecked {
+                self.check_answers(&self.agreed()?.file, identity, replica, new)?;
+            }
             self.change_replica(replica, key, address, former)
         } else if let Operation::SetClient { client, record } = change {
             self.write_client(*client, record)
@@ -185,6 +211,8 @@ impl Session {
             self.revoke(&client.to_string())
         } else if let Operation::SetApprovals { needed } = *change {
             self.set_approvals(needed)
+        } else if let Operation::SetCapacity { bytes, inodes, memory_bytes } = *change {
+            self.capacity(bytes, inodes, memory_bytes)
         } else if let Operation::RaiseLevel { level } = *change {
             self.raise_level(level, identity, as_json)
         } else {
@@ -232,6 +260,10 @@ fn describe(change: &Operation) -> String {
         format!("revoke all access of client {client}")
     } else if let Operation::SetApprovals { needed } = *change {
         rule(needed)
+    } else if let Operation::SetCapacity { bytes, inodes, memory_bytes } = *change {
+        let bounds = [(bytes, "bytes"), (inodes, "inodes"), (memory_bytes, "bytes of memory")];
+        let given = bounds.iter().filter_map(|(bound, unit)| Some(format!("{} {unit}", (*bound)?)));
+        format!("have a capacity of {}", given.collect::<Vec<_>>().join(", "))
     } else if let Operation::RaiseLevel { level } = change {
         format!("raise the level to {level}; then {WARNING}")
     } else {

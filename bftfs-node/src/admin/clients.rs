@@ -5,13 +5,15 @@ use std::path::Path;
 
 use anyhow::{Context as _, anyhow, bail, ensure};
 use bftfs_fs::{Errno, IdRange, Operation, Outcome, RegisteredClient, Response, Rule};
-use bftfs_net::cluster_file::{ClientMember, client_entry, is_client_name};
+use bftfs_net::cluster_file::is_client_name;
 use bftfs_net::identity::Certificate;
 use bftfs_proto::Digest;
 use bftfs_proto::auth::PublicKey;
 use bftfs_proto::types::{ClientId, Principal};
 use serde_json::{Value, json};
 
+use super::approvals::Requested;
+use super::handout::Handout;
 use super::rule::RuleOptions;
 use super::{NO_ADMINISTRATOR, Session};
 
@@ -107,49 +109,38 @@ impl Session {
             is_client_name(name),
             "the name \"{name}\" must be lower-case letters, digits and hyphens, at most 50"
         );
+        ensure!(name.parse::<u32>().is_err(), "the name \"{name}\" would be taken for an id");
         let key = self.client_key(certificate)?;
         let clients = self.clients()?;
         let id = self.choose_id(&key, name, &clients)?;
         let rule = self.rule(options, Rule::default())?;
         let client = RegisteredClient { name: name.into(), key: Some(key), rule: Some(rule) };
-        self.write_client(id, &client)?;
-        println!("{}", KnownClient { id, client, listed_only: false });
-        self.write_cluster_file(id, ClientMember { name: name.into(), key, admin: false }, out)
+        self.change_client(id, client, Some(key), out)
     }
 
-    /// Writes the cluster file that the client's user needs, or prints the entry for it.
-    fn write_cluster_file(
+    /// Has a record written, and says what the user with this key needs.
+    fn change_client(
         &self,
         id: ClientId,
-        member: ClientMember,
+        client: RegisteredClient,
+        key: Option<PublicKey>,
         out: Option<&Path>,
     ) -> anyhow::Result<()> {
-        let listed = self.file.clients.get(&id);
-        let is_unchanged = listed.is_some_and(|listed| listed.key == member.key);
-        let place = if listed.is_some() { "in place of its present entry" } else { "at its end" };
-        let entry = client_entry(id, &member);
-        match out {
-            Some(out) => {
-                let mut file = self.file.clone();
-                file.clients.insert(id, member);
-                let made = std::fs::File::create_new(out).and_then(|mut new| {
-                    std::io::Write::write_all(&mut new, file.to_toml().as_bytes())
-                });
-                made.with_context(|| format!("cannot create {}", out.display()))?;
-                println!("its user needs {}, ca.crt, the certificate and its key", out.display());
-            }
-            None if is_unchanged => {
-                println!("its user needs the cluster file, ca.crt, and its key");
-            }
-            None => println!(
-                "its user needs ca.crt, the certificate and its key, and the cluster file with \
-                 this {place}:\n{entry}"
-            ),
+        let handout = key.map(|key| self.hand_out(id, &client.name, key, out)).transpose()?;
+        let written = self.write_client(id, &client);
+        if written.as_ref().is_err_and(|error| !error.is::<Requested>()) {
+            handout.iter().for_each(Handout::withdraw);
+        }
+        written?;
+        println!("{}", KnownClient { id, client, listed_only: false });
+        if let Some(handout) = handout {
+            println!("{handout}");
         }
         Ok(())
     }
 
-    /// Returns the id of a client to be admitted: its own if it is already known, or a new one.
+    /// Returns the id of a client to be admitted: its own if it is already known or asked for, or a
+    /// new one.
     fn choose_id(
         &self,
         key: &PublicKey,
@@ -173,8 +164,14 @@ impl Session {
                 other.id
             );
         }
-        let next = clients.iter().map(|known| known.id.0).max().unwrap_or(0).checked_add(1);
-        own.or_else(|| next.map(ClientId)).context("there are no more client ids")
+        let is_new = |id: &ClientId| clients.iter().all(|known| known.id != *id);
+        let asked: Vec<_> = self.requests()?.clients().filter(|(id, _)| is_new(id)).collect();
+        let same = asked.iter().find(|(_, other)| *other == Some(*key)).map(|(id, _)| *id);
+        // No request may use up the ids, so only those that are asked for are skipped.
+        let last = clients.iter().map(|known| known.id.0).max().unwrap_or(0);
+        let mut later = (last..=u32::MAX).skip(1).map(ClientId);
+        let next = || later.find(|id| asked.iter().all(|(other, _)| other != id));
+        own.or(same).or_else(next).context("there are no more client ids")
     }
 
     pub(super) fn set(
@@ -198,19 +195,32 @@ impl Session {
         };
         client.rule = Some(self.rule(options, before)?);
         if let Some(certificate) = certificate {
+            let is_founder = self.file.clients.get(&id).is_some_and(|listed| listed.admin);
+            ensure!(
+                !(is_founder && self.file.is_joint()),
+                "the keys of the founders are part of the fingerprint: revoke \"{}\", and then add \
+                 its new key under another name",
+                client.name
+            );
             client.key = Some(self.client_key(certificate)?);
         }
-        self.write_client(id, &client)?;
-        let known = KnownClient { id, client, listed_only: false };
-        println!("{known}");
         let pinned = self.file.clients.get(&id).map(|member| member.key);
-        match known.client.key.or(pinned) {
-            Some(key) if certificate.is_some() || out.is_some() => {
-                let name = known.client.name;
-                self.write_cluster_file(id, ClientMember { name, key, admin: false }, out)
-            }
-            _ => Ok(()),
-        }
+        let key = client.key.or(pinned).filter(|_| certificate.is_some() || out.is_some());
+        self.change_client(id, client, key, out)
+    }
+
+    /// Refuses an administrator more than a joint cluster has replicas. Whoever has two of their
+    /// keys has two votes.
+    fn check_administrators(&self, new: ClientId) -> anyhow::Result<()> {
+        let others = self.clients()?.into_iter().filter(|known| known.id != new);
+        let others = others.filter(|known| is_admin(&known.client)).count();
+        let replicas = self.agreed()?.file.count();
+        ensure!(
+            others < replicas || self.find(&new.to_string()).is_ok_and(|it| is_admin(&it.client)),
+            "{replicas} replicas have {others} administrators already, and an organisation with \
+             two of them would have two votes: revoke the one that this replaces first"
+        );
+        Ok(())
     }
 
     /// Reads the key in a client's certificate.
@@ -238,6 +248,9 @@ impl Session {
         client: ClientId,
         record: &RegisteredClient,
     ) -> anyhow::Result<()> {
+        if self.file.is_joint() && is_admin(record) {
+            self.check_administrators(client)?;
+        }
         let mut waiting = false;
         loop {
             let operation = Operation::SetClient { client, record: record.clone() };
@@ -254,6 +267,10 @@ impl Session {
             }
         }
     }
+}
+
+fn is_admin(client: &RegisteredClient) -> bool {
+    client.rule.as_ref().is_some_and(|rule| rule.admin)
 }
 
 /// Translates the outcome of a change into a message.

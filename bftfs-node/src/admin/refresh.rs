@@ -45,7 +45,7 @@ pub(crate) struct Refresh {
     #[arg(long, default_value = ADMIN)]
     admin: String,
     /// The program that sets up the host of a replica anew, copies the replica's files to
-    /// /etc/bftfs there, and runs `bftfs-node recover` and `bftfs-node run`. Its arguments are the
+    /// /etc/bftfs there, and runs `bftfs-node format` and `bftfs-node run`. Its arguments are the
     /// replica's id, its IP address, and the directory with these files
     #[arg(long, value_name = "PROGRAM")]
     run: PathBuf,
@@ -69,8 +69,14 @@ pub(crate) struct Refresh {
 
 /// Refreshes the replicas that are due, the oldest first.
 pub(crate) fn refresh(options: &Refresh) -> anyhow::Result<()> {
+    let file = ClusterFile::load(&cluster_path(&options.dir))?;
+    ensure!(
+        !file.is_joint(),
+        "a round makes all keys on one machine. In a joint cluster each organisation refreshes its \
+         own replica, with `bftfs-certs replica` on the clean host"
+    );
     let _alone = lock(&options.dir)?;
-    let cluster = ClusterFile::load(&cluster_path(&options.dir))?.cluster();
+    let cluster = file.cluster();
     let n = cluster.n();
     ensure!(cluster.f() > 0, "{n} replicas need each other: a round needs a cluster of 4 or more");
     for done in 0..options.most.unwrap_or(n).min(n) {

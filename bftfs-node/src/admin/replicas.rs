@@ -10,7 +10,7 @@ use anyhow::{Context as _, bail, ensure};
 use bftfs_fs::{Errno, Operation, Response};
 use bftfs_net::cluster_file::ReplicaMember;
 use bftfs_net::identity::Certificate;
-use bftfs_net::{ClusterFile, Event, Identity, Links};
+use bftfs_net::{ClusterFile, Identity, Links};
 use bftfs_proto::Digest;
 use bftfs_proto::auth::PublicKey;
 use bftfs_proto::config::REPLICAS_MAX;
@@ -193,6 +193,14 @@ impl Session {
         };
         let mut file = self.file.clone();
         file.follow(&members);
+        if file.is_joint() {
+            // An administrator may share the file with a replica that waits for its place.
+            let agreed = file.cluster().replicas;
+            file.replicas.truncate(agreed.len());
+            file.replicas.iter_mut().zip(agreed).for_each(|(replica, key)| replica.key = key);
+            file.replaces.clear();
+            file.joins = false;
+        }
         Ok(Agreed { file, awaited })
     }
 
@@ -387,11 +395,13 @@ pub(super) fn answers(
 ) -> anyhow::Result<()> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     runtime.block_on(async {
-        let (links, _, mut events) = Links::client(file, identity)?;
-        let is_it =
-            |event| matches!(event, Event::Connected(Principal::Replica(id)) if id == replica);
-        let connected = async { while !is_it(events.recv().await) {} };
-        let answered = tokio::time::timeout(PATIENCE, connected).await.is_ok();
+        let (links, _, _events) = Links::client(file, identity)?;
+        let reached = async {
+            while !links.has_reached(replica) {
+                tokio::time::sleep(PERIOD / 10).await;
+            }
+        };
+        let answered = tokio::time::timeout(PATIENCE, reached).await.is_ok();
         let why = links.failures().remove(&replica).unwrap_or_else(|| "no answer".to_owned());
         links.close().await;
         ensure!(
