@@ -2,8 +2,8 @@
 //! a level on, so that replicas of two releases can serve side by side.
 //!
 //! The level at which a cluster begins is the end of its id. Every MAC and signature covers the id
-//! and every data directory names it, so no two replicas can differ about their initial state. In the
-//! same way the id tells whether the cluster is a joint one (decision 0032).
+//! and every data directory names it, so no two replicas can differ about their initial state. In
+//! the same way the id tells whether the cluster is a joint one (decision 0032).
 
 use bftfs_state::Digest;
 

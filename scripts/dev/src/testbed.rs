@@ -7,6 +7,7 @@
 //! ```text
 //! DIR/pid  log  switch.sock
 //! DIR/hosts/NAME/own/         what the host has written below /etc, /mnt, /var/lib, /var/log
+//! DIR/hosts/exchange/         /mnt/exchange of all hosts
 //! ```
 
 mod forward;

@@ -1,12 +1,12 @@
 //! Deploys a cluster by the commands of `docs/deploy.md`, so that the document stays true.
 
-use std::process::{Command, Stdio};
-
-use anyhow::{Context as _, Result, ensure};
+use anyhow::Result;
 
 use super::Testbed;
 
 const DOCUMENT: &str = include_str!("../../../../docs/deploy.md");
+/// The exit status of `bftfs-node admin` if other administrators have to ask, too.
+const WAITS: u8 = 3;
 
 /// Commands of the document, and the hosts on which each reader enters them.
 #[derive(Debug, PartialEq, Eq)]
@@ -26,34 +26,12 @@ fn blocks(document: &str) -> Vec<Block<'_>> {
     fenced.filter_map(block).collect()
 }
 
-/// Follows the document.
+/// Follows the document. A block may end with a command whose change waits for approvals.
 pub(super) fn follow(testbed: &Testbed) -> Result<()> {
-    for block in blocks(DOCUMENT) {
-        for host in &block.hosts {
-            let (copies, commands): (Vec<&str>, Vec<&str>) =
-                block.commands.lines().partition(|line| line.starts_with("scp "));
-            for copy in copies {
-                carry(testbed, host, copy).with_context(|| format!("{host}: {copy}"))?;
-            }
-            testbed.shell(host, &commands.join("\n"))?;
-        }
+    for Block { hosts, commands } in blocks(DOCUMENT) {
+        let commands = format!("trap 'exit $(($? == {WAITS} ? 0 : $?))' EXIT\n{commands}");
+        hosts.iter().try_for_each(|host| testbed.shell(host, &commands).map(drop))?;
     }
-    Ok(())
-}
-
-/// Does what `scp -r DIRECTORY root@ADDRESS:NEW` does: the hosts run no SSH server.
-fn carry(testbed: &Testbed, from: &str, copy: &str) -> Result<()> {
-    let words: Vec<&str> = copy.split_whitespace().collect();
-    let ["scp", "-r", directory, to] = words[..] else { anyhow::bail!("not of the known form") };
-    let (address, new) = to.trim_start_matches("root@").split_once(':').context("no address")?;
-    let hosts = testbed.hosts()?;
-    let to = hosts.iter().find(|host| host.address.to_string() == address).context("no host")?;
-    let mut pack = testbed.command(from, "tar")?;
-    let mut pack = pack.args(["-C", directory, "-c", "."]).stdout(Stdio::piped()).spawn()?;
-    let mut unpack: Command = testbed.command(&to.name, "sh")?;
-    unpack.args(["-c", &format!("mkdir {new} && tar -C {new} -x")]);
-    let unpacked = unpack.stdin(pack.stdout.take().context("it was piped")?).status()?;
-    ensure!(pack.wait()?.success() && unpacked.success(), "it was not copied");
     Ok(())
 }
 

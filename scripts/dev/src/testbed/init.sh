@@ -11,6 +11,9 @@ for place in etc mnt var/lib var/log; do
     done
     mount -t overlay -o "lowerdir=/$place,upperdir=own/$place,workdir=work/$place" "$1" "/$place"
 done
+# All hosts share this directory. It stands for mail between them.
+mkdir -p ../exchange /mnt/exchange
+mount --bind ../exchange /mnt/exchange
 printf '%s\n' "$3" >/etc/hosts
 ip link set lo up
 echo ready

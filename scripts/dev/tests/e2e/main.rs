@@ -15,6 +15,7 @@ mod failover;
 mod full_disk;
 mod histories;
 mod holder;
+mod joint;
 mod lab;
 mod liars;
 mod library;
