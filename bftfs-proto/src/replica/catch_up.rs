@@ -102,16 +102,21 @@ impl<S: Service> Replica<S> {
     }
 
     /// A replica that has stopped because it was replaced or removed still shows the others the
-    /// proof. It may be the only correct one that has it.
+    /// proof. It may be the only correct one that has it, and may have stopped on the proof alone,
+    /// without the state or its own signature.
     pub(super) fn take_leave(&mut self, input: &Input) {
-        let Input::Message(Principal::Replica(from), message) = input else { return };
-        let low = self.log.low();
-        let lags = matches!(&**message, Message::Status(status) if status.stable < low);
-        if self.is_replaced()
-            && lags
-            && let Some(data) = self.stable_data()
-        {
-            self.outputs.send_to(*from, data);
+        let Input::Message(from @ Principal::Replica(id), message) = input else { return };
+        let Message::Status(status) = &**message else { return };
+        if !self.is_replaced() {
+            return;
+        }
+        // This comes first: release da18de4 takes no certificate from a proof.
+        if let Some(data) = self.stable_data().filter(|_| status.stable < self.log.low()) {
+            self.outputs.send_to(*id, data);
+        }
+        if !self.faults.hides_proof() {
+            // It knows these members already, or asks again with its next STATUS.
+            let _ = self.membership().on_ask_members(*from, status.view.epoch());
         }
     }
 

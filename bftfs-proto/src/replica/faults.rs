@@ -209,6 +209,11 @@ faults! {
     /// A request needs no signature if a batch has waited for it whose number is decided, even if
     /// another batch was decided.
     AnyBody = "any-body", takes_any_body;
+    /// A replica that leaves shows the others only a checkpoint whose state it has.
+    HideProof = "hide-proof", hides_proof;
+    /// A restart forgets which batches led from a fetched state that was not stored to a signed
+    /// checkpoint.
+    ForgetSigned = "forget-signed", forgets_signed;
 }
 
 impl fmt::Display for Fault {

@@ -252,6 +252,15 @@ impl Log {
         }
     }
 
+    /// Restores the decisions for batches that this replica has executed, from `after` to `last`.
+    /// They were executed as prepared here, unless a `Learned` record has said otherwise.
+    pub(super) fn decide_prepared(&mut self, after: Seq, last: Seq) {
+        let executed = self.slots.iter_mut().filter(|(seq, _)| after < **seq && **seq <= last);
+        for (_, slot) in executed {
+            slot.decided = slot.decided.or_else(|| slot.prepared.map(|(_, digest)| digest));
+        }
+    }
+
     /// The slots in ascending order.
     pub(super) fn iter(&self) -> impl DoubleEndedIterator<Item = (Seq, &Slot)> {
         self.slots.iter().map(|(seq, slot)| (*seq, slot))

@@ -289,15 +289,9 @@ impl<S: Service> Replica<S> {
                 self.views.new_view = Some(new_view);
             }
             Record::Recovery(recovery) => self.replay_recovery(recovery),
-            // If the state was fetched after the loaded one, the journal does not lead there. A
-            // stable checkpoint needs no signature of this replica.
-            Record::Claimed(claim, begun)
-                if begun <= self.state.executed() && claim.seq > self.log.low() =>
-            {
-                self.checkpoints.add(claim);
-            }
+            Record::Claimed(claim, begun) => self.replay_claimed(claim, begun),
             // The members are known since the replica was loaded.
-            Record::Claimed(..) | Record::Stable(..) | Record::Members(..) => {}
+            Record::Stable(..) | Record::Members(..) => {}
             Record::Reaccepted(vote) => return self.replay_reaccepted(&vote, votes_dropped_to),
             Record::Accepted { view, seq, batch, requests } => {
                 return self.replay_accepted(view, seq, batch, requests);
@@ -322,6 +316,21 @@ impl<S: Service> Replica<S> {
             }
         }
         Ok(())
+    }
+
+    /// This replica has executed the batches from `begun` to a checkpoint that it signed. A view
+    /// may begin from there, so that nobody votes on them again, and no other correct replica may
+    /// know that they are decided.
+    fn replay_claimed(&mut self, claim: Checkpoint, begun: Seq) {
+        // A state that was fetched after the loaded one must be fetched again.
+        let leads_there = begun <= self.state.executed();
+        if leads_there || !self.faults.forgets_signed() {
+            self.log.decide_prepared(begun, claim.seq);
+        }
+        // A stable checkpoint needs no signature of this replica.
+        if leads_there && claim.seq > self.log.low() {
+            self.checkpoints.add(claim);
+        }
     }
 
     fn replay_accepted(
@@ -398,20 +407,12 @@ impl<S: Service> Replica<S> {
         if !self.faults.votes_below_view() {
             self.recall_base_of_view();
         }
-        let claimed = self.checkpoints.claimed(self.me).map_or(Seq(0), |claim| claim.seq);
-        let executed = self.state.executed().max(claimed);
         if let Some(recovering) = &self.recovering {
             self.start.read_barrier = recovering.bounds.map_or(Seq(u64::MAX), |(seq, _)| seq);
         }
         let seqs: Vec<Seq> = self.log.iter().map(|(seq, _)| seq).collect();
-        for seq in seqs.iter().filter(|seq| **seq <= executed) {
-            // Batches that the checkpoint contains, or that this replica signed for, were executed
-            // as prepared here, or else as a `Learned` record says. Others may still have to be
-            // told.
-            if let Some(slot) = self.log.get_mut(*seq) {
-                slot.decided = slot.decided.or_else(|| slot.prepared.map(|(_, digest)| digest));
-            }
-        }
+        // Others may still have to be told of the batches that the checkpoint contains.
+        self.log.decide_prepared(Seq(0), self.state.executed());
         // Requests that the checkpoint contains are not executed again.
         self.pool.mark_executed_if(|request| self.state.is_done(request));
         self.resume_view();

@@ -213,10 +213,12 @@ fn a_replaced_replica_only_shows_the_proof() {
     assert!(node.replica.is_replaced());
     assert_eq!(node.replica.poll_timeout(), None);
     let told = node.receive(replica(0), &status(0, true, true));
-    let [Out::Send(to, Message::Data(Data::Stable(proof, root)), _)] = &told[..] else {
+    let [Out::Send(to, Message::Data(Data::Stable(proof, root)), _), members] = &told[..] else {
         panic!("{told:?}")
     };
     assert_eq!((to, proof.len(), root.seq), (&To::One(replica(0)), 3, Seq(END)));
+    let steps = Message::Members(node.replica.successions());
+    assert!(matches!(members, Out::Send(whom, sent, _) if (whom, sent) == (to, &steps)));
     assert_eq!(node.receive(replica(0), &pre_prepare(END + 1, &batch(&[]))), []);
 
     let again = |signer| {

@@ -8,6 +8,7 @@ mod disks;
 mod epochs;
 mod reads;
 mod requests;
+mod signers;
 mod transfers;
 mod undo;
 mod views;
