@@ -1,72 +1,40 @@
-//! The search through all states, and what must hold in each of them.
+//! The first state, and what must hold in each.
 
-use std::collections::{HashSet, VecDeque};
-use std::fmt::Write;
-use std::hash::{DefaultHasher, Hash, Hasher};
+use std::collections::HashSet;
 use std::ops::Range;
 
 use super::choice::Choice;
 use super::replica::{Replica, Vote};
 use super::said::{BATCHES, Batch};
+use super::search::{Model, search};
 use super::steps::{State, Step, Steps};
 use super::{Answers, Broken, Rules};
 
 /// Explores all states. Returns how many there are, or what went wrong after which steps.
 pub(super) fn explore(rules: Rules) -> Result<usize, String> {
-    let mut choice = Choice::new(rules);
-    let judge = Judge { rules, quorum: choice.cluster.quorum(), faulty: choice.cluster.f() };
-    let first = vec![Replica::new(); rules.replicas - judge.faulty];
-    let mut seen = HashSet::from([fingerprint(&first)]);
-    // For each state the one before it, and who did what.
-    let mut steps = vec![(0, 0, Step::Crash)];
-    let mut queue = VecDeque::from([(0, first)]);
-    while let Some((at, state)) = queue.pop_front() {
-        let is_believed = judge.believed(&state, 0).next().is_some();
-        let next = Steps::all(rules, &mut choice, &state, is_believed);
-        for (id, step, state) in next {
-            if seen.insert(fingerprint(&state)) {
-                steps.push((at, id, step));
-                let at = steps.len() - 1;
-                judge.check(&state).map_err(|wrong| wrong + &trace(&steps, at))?;
-                queue.push_back((at, state));
-            }
-        }
-    }
-    Ok(seen.len())
-}
-
-/// Equal for states that differ only in the names of the replicas.
-fn fingerprint(state: &State) -> u64 {
-    let mut sorted = state.clone();
-    sorted.sort_unstable();
-    let mut hasher = DefaultHasher::new();
-    sorted.hash(&mut hasher);
-    hasher.finish()
-}
-
-/// The steps that led to a state.
-fn trace(steps: &[(usize, usize, Step)], mut at: usize) -> String {
-    let mut path = Vec::new();
-    while at > 0 {
-        path.push(at);
-        at = steps[at].0;
-    }
-    let mut trace = String::new();
-    for at in path.into_iter().rev() {
-        let (_, id, step) = &steps[at];
-        write!(trace, "\n  replica {id} {step}").expect("a string takes all");
-    }
-    trace
+    let choice = Choice::new(rules);
+    let (quorum, faulty) = (choice.cluster.quorum(), choice.cluster.f());
+    let first = vec![Replica::new(); rules.replicas - faulty];
+    search(&mut Judge { rules, choice, quorum, faulty }, first)
 }
 
 struct Judge {
     rules: Rules,
+    choice: Choice,
     quorum: usize,
     faulty: usize,
 }
 
-impl Judge {
-    fn check(&self, state: &State) -> Result<(), String> {
+impl Model for Judge {
+    type Replica = Replica;
+    type Step = Step;
+
+    fn steps(&mut self, state: &State) -> Vec<(usize, Step, Vec<Replica>)> {
+        let is_believed = self.believed(state, 0).next().is_some();
+        Steps::all(self.rules, &mut self.choice, state, is_believed)
+    }
+
+    fn check(&mut self, state: &State) -> Result<(), String> {
         for number in 0..self.rules.numbers() {
             if self.believed(state, number).count() > 1 {
                 return Err(format!("number {} has two batches", number + 1));
@@ -90,7 +58,9 @@ impl Judge {
         }
         if self.rules.numbers() == 2 { self.check_histories(state) } else { Ok(()) }
     }
+}
 
+impl Judge {
     /// What clients believe for number 2 must follow from what they believe for number 1.
     fn check_histories(&self, state: &State) -> Result<(), String> {
         let first = self.believed(state, 0).next();

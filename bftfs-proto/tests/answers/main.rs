@@ -15,7 +15,7 @@
 //! VIEW-CHANGEs contain anything. Messages arrive at any time or never, and a replica may leave its
 //! view at any time. So a state consists of the correct replicas, in any order.
 //!
-//! Left out are checkpoints, state transfer and time, which have no part in what a client believes.
+//! Left out is time. Checkpoints, state transfer and changes of the members are in `tests/epochs`.
 //! That views can begin at all, with the proofs by which replicas forget batches that were never
 //! decided, is checked by `tests/views.rs`. What happens to a number depends on others only where a
 //! view begins, and in what an answer follows from. Those scenes have two numbers, and fewer
@@ -30,6 +30,8 @@ mod explore;
 mod replica;
 #[path = "../said/mod.rs"]
 mod said;
+#[path = "../search/mod.rs"]
+mod search;
 mod steps;
 
 use bftfs_proto::replica::Fault;

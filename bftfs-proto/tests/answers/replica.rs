@@ -9,7 +9,7 @@ const VIEWS: usize = 3;
 const NUMBERS: usize = 2;
 
 /// What a replica said about a number in a view. Nobody prepares what it has not accepted.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub(super) enum Vote {
     #[default]
     None,
@@ -29,7 +29,7 @@ impl Vote {
 /// The batches with which a view begins. `None`: the number is free.
 pub(super) type Chosen = [Option<Batch>; NUMBERS];
 
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub(super) struct Replica {
     pub(super) view: u8,
     /// The views that began for it, and with what.

@@ -9,7 +9,7 @@ use super::said::Batch;
 use super::{Answers, Broken, Rules, Scene};
 
 /// The correct replicas.
-pub(super) type State = Vec<Replica>;
+pub(super) type State = [Replica];
 
 /// What a replica does.
 #[derive(Clone, Copy, Debug)]
@@ -45,7 +45,7 @@ pub(super) struct Steps<'a> {
     is_believed: bool,
     /// The replica that acts.
     id: usize,
-    found: Vec<(usize, Step, State)>,
+    found: Vec<(usize, Step, Vec<Replica>)>,
 }
 
 impl<'a> Steps<'a> {
@@ -55,7 +55,7 @@ impl<'a> Steps<'a> {
         choice: &'a mut Choice,
         state: &'a State,
         is_believed: bool,
-    ) -> Vec<(usize, Step, State)> {
+    ) -> Vec<(usize, Step, Vec<Replica>)> {
         let mut steps = Self { rules, choice, state, is_believed, id: 0, found: Vec::new() };
         for (id, replica) in state.iter().enumerate() {
             // Equal replicas can do the same.
@@ -68,7 +68,7 @@ impl<'a> Steps<'a> {
     }
 
     fn add(&mut self, step: Step, after: Replica) {
-        let mut state = self.state.clone();
+        let mut state = self.state.to_vec();
         state[self.id] = after;
         self.found.push((self.id, step, state));
     }
