@@ -269,7 +269,6 @@ impl<S: Service> Replica<S> {
         if !self.faults.counts_former_votes() {
             self.forget_former(changed);
         }
-        changed.iter().for_each(|id| self.void_former_requests(id.as_client()));
         // No view of the epoch begins below it.
         if !self.faults.ignores_base_of_epoch() {
             self.on_stable(self.epochs.base());

@@ -157,7 +157,7 @@ impl<S: Service> Replica<S> {
 
     /// Stops waiting for the requests that a client made under another key than it has now. No
     /// correct primary proposes them any more, but it may have some in flight.
-    pub(super) fn void_former_requests(&mut self, client: ClientId) {
+    fn void_former_requests(&mut self, client: ClientId) {
         let in_flight = Seq(self.state.executed().0 + PIPELINE_BATCHES);
         self.pool.void_if(in_flight, |digest, request| {
             request.client == client && !self.signatures.is_signed(&self.cluster, digest, request)
