@@ -140,9 +140,10 @@ impl FileClient {
 
     /// Ends a call as if its deadline had passed.
     pub fn withdraw(&mut self, ticket: u64) {
-        let request = self.behind.request_of(ticket);
-        self.behind.withdraw(ticket);
-        self.behind.outputs.extend(request.map(FileOutput::Withdraw));
+        match self.behind.request_of(ticket) {
+            Some(request) => self.behind.outputs.push_back(FileOutput::Withdraw(request)),
+            None => self.behind.withdraw(ticket),
+        }
     }
 
     /// See [`WriteBehind::flush`].
