@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::vec::IntoIter;
 
+use bftfs_fs::behind::write_bytes_max;
 use bftfs_fs::{Operation, READ_BYTES_MAX};
 use bytes::Bytes;
 use tracing::warn;
@@ -10,7 +11,7 @@ use tracing::warn;
 use super::handles::Handle;
 use super::{Ino, Policy, Requester, Volume};
 use crate::session::pages::{self, Changes, Pages};
-use crate::session::wire::{self, Written};
+use crate::session::wire::Written;
 use crate::session::{Backend, Completion, Error};
 
 /// Where to write.
@@ -143,7 +144,7 @@ impl<C: Backend> Volume<C> {
             WriteTo::End => (0, true),
             WriteTo::Mapping(offset) => return self.write_mapping(file, offset, data, call),
         };
-        let bytes_max = wire::write_bytes_max(&file.who);
+        let bytes_max = write_bytes_max(&file.who);
         let part = |at: usize| {
             let data = Bytes::copy_from_slice(&data[at..data.len().min(at + bytes_max)]);
             Operation::Write { ino: file.ino, offset: offset + at as u64, append, data }
@@ -166,7 +167,7 @@ impl<C: Backend> Volume<C> {
         let (runs, told) = (pages::runs(&before, data), told.max(file.told()));
         let part =
             |Changes { runs, data }| Operation::WriteBack { ino, offset, runs, data: data.into() };
-        let changes = pages::changes(&runs, data, wire::write_bytes_max(&file.who));
+        let changes = pages::changes(&runs, data, write_bytes_max(&file.who));
         let parts: Vec<_> = changes.into_iter().map(part).collect();
         // At once, because a call that the kernel makes meanwhile may change the pages again.
         files.hold_pages(ino, offset, length, data);

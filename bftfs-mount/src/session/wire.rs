@@ -1,23 +1,11 @@
 //! The types of the answers to operations.
 
-use bftfs_fs::behind::CALL_BYTES_MAX;
-use bftfs_fs::{
-    Attributes, Call, Credentials, DirectoryEntry, Ino, Lock, Operation, Outcome, Response,
-    Statistics, WRITE_BYTES_MAX,
-};
+use bftfs_fs::{Attributes, DirectoryEntry, Ino, Lock, Outcome, Response, Statistics};
 use bftfs_proto::client::Failure;
 use bytes::Bytes;
 use tracing::warn;
 
 use super::Error;
-
-/// The most bytes that one write of a user can carry: the groups take room in the request, too.
-pub(crate) fn write_bytes_max(who: &Credentials) -> usize {
-    /// More than the numbers of a write take.
-    const NUMBERS_BYTES: usize = 64;
-    let empty = Call { credentials: who.clone(), operation: Operation::Null }.encoded_len();
-    WRITE_BYTES_MAX.min(CALL_BYTES_MAX - empty - NUMBERS_BYTES)
-}
 
 /// The type of an answer that an operation has. Another one is an error of a quorum of replicas.
 pub(crate) trait Answer: Sized + 'static {

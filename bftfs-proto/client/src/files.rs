@@ -7,10 +7,10 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
+use bftfs_fs::behind::write_bytes_max;
 use bftfs_fs::{
     Attributes, Call, Credentials, DirectoryEntry, Errno, FileSystem, FileType, Ino, Operation,
-    READ_BYTES_MAX, READDIR_BYTES_MAX, RenameMode, Response, SetAttributes, Touch, WRITE_BYTES_MAX,
-    access,
+    READ_BYTES_MAX, READDIR_BYTES_MAX, RenameMode, Response, SetAttributes, Touch, access,
 };
 use bftfs_net::{AnswerCache, ClientHandle};
 use bftfs_proto::client::How;
@@ -28,8 +28,6 @@ const TIMEOUT: Duration = Duration::from_secs(30);
 const CACHE_BYTES: usize = 64 << 20;
 /// The interval at which the session is renewed.
 const RENEWAL: Duration = Duration::from_nanos(SESSION_NANOS / 4);
-/// The most bytes of one write. They fit into a request beside any number of groups.
-const PART_BYTES: usize = WRITE_BYTES_MAX - 4096;
 /// Reads leave the time of last access alone.
 const TOUCH: Touch = Touch::Never;
 
@@ -276,7 +274,8 @@ impl Files {
                 let set = SetAttributes { size: Some(0), ..SetAttributes::default() };
                 size = self.attributes(Operation::Setattr { ino, set, open: true })?.size;
             }
-            for (offset, part) in (0..).step_by(PART_BYTES).zip(data.chunks(PART_BYTES)) {
+            let bytes = write_bytes_max(&self.who);
+            for (offset, part) in (0..).step_by(bytes).zip(data.chunks(bytes)) {
                 let data = Bytes::copy_from_slice(part);
                 self.ask(Operation::Write { ino, offset, append, data })?;
             }

@@ -48,7 +48,7 @@ use crate::operation::{Operation, Outcome};
 pub use self::encoded::BehindOutput;
 #[expect(deprecated, reason = "released items keep their paths")]
 pub use self::lending::{LENDING_NANOS, LENT_NANOS};
-pub use self::log::CALL_BYTES_MAX;
+pub use self::log::{CALL_BYTES_MAX, write_bytes_max};
 pub use self::rescue::Rescue;
 pub(crate) use self::route::Route;
 

@@ -11,17 +11,27 @@ use bytes::Bytes;
 
 use crate::attributes::Ino;
 use crate::call::{Call, Credentials};
-use crate::operation::{Logged, Operation};
+use crate::operation::{Logged, Operation, WRITE_BYTES_MAX};
 use crate::replay::LOG_STEPS_MAX;
 
 use super::BehindSettings;
 
 /// The size of the largest encoded call that fits into a log. A write of
-/// [`WRITE_BYTES_MAX`](crate::WRITE_BYTES_MAX) by a user with many groups does not.
+/// [`WRITE_BYTES_MAX`] by a user with many groups does not.
 pub const CALL_BYTES_MAX: usize =
     if cfg!(test) { 48 << 10 } else { OPERATION_BYTES_MAX - LOG_HEADER_BYTES };
 /// Room in a log for its first number and for the delegations that it returns.
 const LOG_HEADER_BYTES: usize = 1024;
+
+/// The most bytes that one write of a user can carry: the groups take room in the request, too.
+#[must_use]
+pub fn write_bytes_max(who: &Credentials) -> usize {
+    /// More than the numbers of a write take.
+    const NUMBERS_BYTES: usize = 64;
+    let empty = Call { credentials: who.clone(), operation: Operation::Null }.encoded_len();
+    // A call with far too many groups is refused, whatever it carries.
+    CALL_BYTES_MAX.saturating_sub(empty + NUMBERS_BYTES).clamp(1, WRITE_BYTES_MAX)
+}
 /// The most that a time and a length take.
 const ENTRY_BYTES: u64 = 16;
 /// The steps that the replicas take for a change, beyond those that it took here: a part of these,
