@@ -1,10 +1,11 @@
 //! Requests that no correct client sends, and batches that no correct primary proposes.
 
 use bftfs_fs::{Operation, ROOT};
-use bftfs_proto::config::CLIENT_PENDING_REQUESTS_MAX;
+use bftfs_proto::config::{CLIENT_PENDING_REQUESTS_MAX, Cluster};
 use bftfs_proto::message::{Body, Message, Request};
 use bftfs_proto::replica::Fault;
-use bftfs_proto::types::{ClientId, ReplicaId, SlotIndex, View};
+use bftfs_proto::types::{ClientId, ReplicaId, Seq, SlotIndex, View};
+use bftfs_sim::invariants::History;
 
 use super::put_back;
 use crate::liar::Liar;
@@ -64,13 +65,15 @@ fn flood(net: &mut Net, to: usize, count: usize) {
     net.run(MILLI);
 }
 
+/// Judged by the simulator's checker of memory, with the window of its smallest clusters.
 #[test]
 fn a_client_has_a_quota() {
     put_back(Fault::NoQuota, |net| {
-        flood(net, 1, CLIENT_PENDING_REQUESTS_MAX + 1);
-        let pending = net.hosts[1].replica.sizes().pending;
-        assert!(pending >= CLIENT_PENDING_REQUESTS_MAX);
-        pending == CLIENT_PENDING_REQUESTS_MAX
+        flood(net, 1, 2 * CLIENT_PENDING_REQUESTS_MAX);
+        let held = net.hosts[1].replica.sizes();
+        assert!(held.pending >= CLIENT_PENDING_REQUESTS_MAX);
+        let cluster = Cluster { window: 8, ..net.cluster.clone() };
+        History::new(&cluster, 0, None).memory(ReplicaId(1), (&cluster, 4), Seq(0), &held).is_ok()
     });
 }
 
