@@ -27,13 +27,15 @@ fn two_mounts_of_one_client_do_not_take_each_others_answers() {
     assert_eq!(net.wait(missed), Some(Err(Errno::ENOENT)));
 }
 
+/// With a few forwarded requests in each STATUS period, this would take twice as long.
 #[test]
 fn a_client_that_floods_only_the_backups_deposes_no_primary() {
     let net = &mut Net::new(4);
     let mount = net.mount(1);
     net.lose(|packet| matches!((packet.from, packet.to), (Mount(_), Machine(0))));
     let tickets: Vec<u64> = (0..300).map(|_| net.submit(mount, Operation::Null)).collect();
-    assert!(tickets.into_iter().all(|ticket| net.wait(ticket).is_some()), "{}", net.summary());
+    let is_done = |net: &Net| tickets.iter().all(|ticket| net.outcomes.contains_key(ticket));
+    assert!(net.until(2 * SECOND, is_done), "{}", net.summary());
     assert_eq!(net.hosts[1].replica.view(), View(0));
 }
 

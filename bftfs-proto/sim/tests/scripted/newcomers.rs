@@ -8,14 +8,14 @@ use super::admin::{recovered, set};
 use super::net::End::Machine;
 use super::net::*;
 
-/// Replica 2 is down, so the old machine of replica 3 has signed the last checkpoint and the last
-/// change of the view. These messages reach its successor before the proof of the change does.
-#[test]
-fn a_new_machine_accuses_nobody_for_signatures_of_its_predecessor() {
+/// Replica 2 is down, so the old machine of replica 3 signs a change of the view after batch `seq`,
+/// and any checkpoint before. So many `messages` of replica 1 bear these signatures. They reach the
+/// successor before the proof of the change does.
+fn accuses_nobody(seq: u64, messages: usize) {
     let net = &mut Net::new(4);
     let admin = net.mount(1);
     net.hosts[2].runs = false;
-    net.order_to(admin, 128);
+    net.order_to(admin, seq);
     [0, 3].into_iter().for_each(|at| net.step(at, Input::Rotate));
     net.run(MILLI);
     let old = net.sent.iter().filter(|packet| (packet.from, packet.to) == (Machine(1), Machine(0)));
@@ -24,8 +24,9 @@ fn a_new_machine_accuses_nobody_for_signatures_of_its_predecessor() {
         Message::NewView(it) => it.changes.iter().any(|by| by.replica == ReplicaId(3)),
         _ => false,
     });
-    let old: Vec<Message> = old.collect();
-    assert!(matches!(old[..], [Message::ViewChange(_), Message::NewView(_)]));
+    let mut old: Vec<Message> = old.collect();
+    old.dedup();
+    assert_eq!(old.len(), messages);
     net.call(admin, set(3, 3, Some(13))).unwrap();
     assert!(net.until(10 * SECOND, |net| net.hosts[1].replica.members().generation == 1));
     let new = net.start(3, key(13), recovered());
@@ -34,5 +35,15 @@ fn a_new_machine_accuses_nobody_for_signatures_of_its_predecessor() {
     net.run(MILLI);
     assert_eq!(net.accused, []);
     let refused = net.hosts[new].replica.status().rejects;
-    assert_eq!(refused, [("Stale".to_owned(), 2)].into(), "it cannot judge them");
+    assert_eq!(refused, [("Stale".to_owned(), messages as u64)].into(), "it cannot judge them");
+}
+
+#[test]
+fn a_new_machine_accuses_nobody_for_a_view_change_of_its_predecessor() {
+    accuses_nobody(1, 1);
+}
+
+#[test]
+fn a_new_machine_accuses_nobody_for_a_checkpoint_of_its_predecessor() {
+    accuses_nobody(128, 2);
 }

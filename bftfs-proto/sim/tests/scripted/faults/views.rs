@@ -63,7 +63,8 @@ fn a_replica_fetches_a_chosen_batch_that_it_has_never_seen() {
     });
 }
 
-/// Replica 3 has not seen the last checkpoint become stable when it leaves the view.
+/// Replica 3 has not seen the last checkpoint become stable when it leaves the view. The fault
+/// costs only this view: replicas catch up while they wait.
 #[test]
 fn a_view_begins_from_view_changes_with_different_checkpoints() {
     put_back(Fault::SameCheckpoint, |net| {
