@@ -3,6 +3,8 @@
 //!
 //! The same program can also pretend to be of an older or newer release.
 
+mod confession;
+
 use std::time::Duration;
 
 use bftfs_adversary::{Adversary, Outgoing, Payload, Role};
@@ -18,6 +20,7 @@ use tracing::warn;
 
 use crate::level;
 use crate::startup::Node;
+use confession::Confession;
 
 /// Interval at which the adversary may send messages of its own.
 const TICK: Duration = Duration::from_millis(50);
@@ -59,7 +62,8 @@ pub(crate) fn interpose(
     let adversary =
         Adversary::new(role, node.file.cluster(), node.me, node.identity.signer(), seed);
     let (me, active) = (Principal::Replica(node.me), !byzantine_options.on_signal);
-    let interposer = Interposer { me, adversary, active, clock: node.clock, links };
+    let confession = Confession::default();
+    let interposer = Interposer { me, adversary, confession, active, clock: node.clock, links };
     tokio::spawn(interposer.run(outgoing, events, onward, signal(SignalKind::user_defined1())?));
     Ok((diverted, heard))
 }
@@ -67,6 +71,7 @@ pub(crate) fn interpose(
 struct Interposer {
     me: Principal,
     adversary: Adversary,
+    confession: Confession,
     active: bool,
     clock: Clock,
     links: Links,
@@ -95,6 +100,7 @@ impl Interposer {
                 Some(()) = usr1.recv() => self.toggle(),
                 _ = tick.tick(), if self.active => {
                     let outgoing = self.adversary.tick(self.clock.now());
+                    self.confession.invented(&outgoing);
                     self.transmit(outgoing);
                 }
             }
@@ -105,6 +111,11 @@ impl Interposer {
     fn on_output(&mut self, to: To, message: &Message) {
         if self.active {
             let outgoing = self.adversary.send(self.clock.now(), to, message);
+            let receivers = match to {
+                To::One(_) => 1,
+                To::Replicas => self.links.replicas() - 1,
+            };
+            self.confession.sent(message, receivers, &outgoing);
             self.transmit(outgoing);
         } else {
             self.links.send(to, message);
@@ -115,7 +126,11 @@ impl Interposer {
     fn on_event(&mut self, event: &Event) -> bool {
         match event {
             Event::Message(from, message) if self.active => {
-                self.adversary.receive(self.clock.now(), *from, message)
+                let is_heard = self.adversary.receive(self.clock.now(), *from, message);
+                if !is_heard {
+                    self.confession.ignored(message);
+                }
+                is_heard
             }
             _ => true,
         }

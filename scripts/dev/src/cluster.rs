@@ -370,7 +370,9 @@ impl DevCluster {
         Daemon::at(&self.replica_dir(id))
     }
 
-    fn socket(&self, id: u32) -> PathBuf {
+    /// The status socket of replica `id`.
+    #[must_use]
+    pub fn socket(&self, id: u32) -> PathBuf {
         self.replica_dir(id).join("data").join("status.sock")
     }
 }

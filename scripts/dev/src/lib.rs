@@ -16,6 +16,7 @@ mod binaries;
 mod cluster;
 pub mod harness;
 pub mod interrupt;
+pub mod lies;
 mod mount;
 mod ports;
 mod process;
