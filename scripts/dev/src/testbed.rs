@@ -36,7 +36,7 @@ pub use switch::{Link, parse_rate};
 
 /// The hosts: four replicas, and the machines of three users. The addresses are those of
 /// examples (RFC 5737); nothing outside of the testbed can reach them.
-const HOSTS: [(&str, Ipv4Addr); 7] = [
+const HOSTS: [(&str, Ipv4Addr); 9] = [
     ("replica-0", Ipv4Addr::new(192, 0, 2, 10)),
     ("replica-1", Ipv4Addr::new(192, 0, 2, 11)),
     ("replica-2", Ipv4Addr::new(192, 0, 2, 12)),
@@ -44,6 +44,9 @@ const HOSTS: [(&str, Ipv4Addr); 7] = [
     ("alice", Ipv4Addr::new(192, 0, 2, 20)),
     ("bob", Ipv4Addr::new(192, 0, 2, 21)),
     ("carol", Ipv4Addr::new(192, 0, 2, 22)),
+    // For replicas that are added, replaced or moved.
+    ("spare-0", Ipv4Addr::new(192, 0, 2, 30)),
+    ("spare-1", Ipv4Addr::new(192, 0, 2, 31)),
 ];
 /// The hosts that are meant for replicas: the first ones.
 pub const REPLICA_HOSTS: u32 = 4;

@@ -38,7 +38,7 @@ enum Command {
     },
     /// Run a command on a host
     Run {
-        /// replica-0 to replica-3, alice, bob or carol (who has no mount)
+        /// replica-0 to replica-3, alice, bob, carol (who has no mount), spare-0 or spare-1
         host: String,
         /// The command
         #[arg(trailing_var_arg = true, required = true)]

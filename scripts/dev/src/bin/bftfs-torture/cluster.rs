@@ -1,8 +1,10 @@
-//! Four replicas and three mounts on a testbed, run with the commands that users have.
+//! Four or five replicas and three mounts on a testbed, run with the commands that users have.
 //!
 //! ```text
-//! DIR/keys/  testbed/  data/replica-N/  mnt/NAME/  logs/HOST.log
+//! DIR/keys/  testbed/  etc/HOST/  data/HOST/  mnt/NAME/  logs/HOST.log
 //! ```
+
+mod members;
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
@@ -23,7 +25,10 @@ use rustix::process::{Pid, Signal, kill_process};
 
 use crate::history::{Clock, Effect, MOUNTS, Micros};
 
+/// The hosts on which the replicas begin.
 pub(crate) const REPLICAS: [&str; 4] = ["replica-0", "replica-1", "replica-2", "replica-3"];
+/// Further hosts for replicas.
+pub(crate) const SPARES: [&str; 2] = ["spare-0", "spare-1"];
 /// A link without faults. It is not faster, so that no fault slows it fiftyfold.
 pub(crate) const GOOD_LINK: Link =
     Link { delay: Duration::from_millis(1), rate: NonZeroU64::new(100_000_000), cut: false };
@@ -42,6 +47,8 @@ pub(crate) struct Cluster {
     pub(crate) hangs: AtomicBool,
     programs: PathBuf,
     testbed: Mutex<Testbed>,
+    /// The host of each replica, in the order of their ids.
+    members: Mutex<Vec<&'static str>>,
     /// The process on each host, and when it was started.
     processes: Mutex<BTreeMap<&'static str, (Child, Micros)>>,
     /// Keeps programs from the directory below a mount while that is not mounted.
@@ -59,6 +66,7 @@ impl Cluster {
             hangs: AtomicBool::new(false),
             programs: programs.to_owned(),
             testbed: Mutex::new(testbed),
+            members: Mutex::new(REPLICAS.to_vec()),
             processes: Mutex::default(),
             gates: Default::default(),
         };
@@ -66,6 +74,7 @@ impl Cluster {
         let mut init = cluster.program("bftfs-certs", &["init", "--dir", "keys", "--host"]);
         init.args(addresses).arg("--client").args(MOUNTS);
         cluster.run("alice", init)?;
+        REPLICAS.iter().try_for_each(|host| cluster.install(host, host))?;
         cluster.format(&["format"])?;
         cluster.confine()?;
         (0..MOUNTS.len()).try_for_each(|mount| cluster.mount(mount))?;
@@ -87,6 +96,19 @@ impl Cluster {
         self.gates[mount].write()
     }
 
+    /// The host of each replica, in the order of their ids.
+    pub(crate) fn members(&self) -> Vec<&'static str> {
+        self.members.lock().clone()
+    }
+
+    pub(crate) fn socket(&self, host: &str) -> PathBuf {
+        self.dir.join(format!("data/{host}/status.sock"))
+    }
+
+    pub(crate) fn log(&self, host: &str) -> PathBuf {
+        self.dir.join(format!("logs/{host}.log"))
+    }
+
     pub(crate) fn testbed(&self) -> MutexGuard<'_, Testbed> {
         self.testbed.lock()
     }
@@ -102,11 +124,17 @@ impl Cluster {
 
     /// Fails if a process has ended that nobody ended.
     pub(crate) fn ensure_alive(&self) -> Result<()> {
-        REPLICAS.iter().chain(&MOUNTS).try_for_each(|host| self.signal(host, Signal::CONT))
+        self.members().iter().chain(&MOUNTS).try_for_each(|host| self.signal(host, Signal::CONT))
     }
 
     pub(crate) fn kill(&self, host: &str) -> Result<()> {
         self.signal(host, Signal::KILL)?;
+        self.wait(host).map(drop)
+    }
+
+    /// Kills the process on a host, unless it has ended.
+    pub(crate) fn switch_off(&self, host: &str) -> Result<()> {
+        self.processes.lock().get_mut(host).context("nothing ran there")?.0.kill()?;
         self.wait(host).map(drop)
     }
 
@@ -120,22 +148,6 @@ impl Cluster {
         self.spawn(host, command)
     }
 
-    /// Gives a replica a new key on its machine, as docs/operations.md says, and waits until it
-    /// votes.
-    pub(crate) fn change_key(&self, host: &'static str) -> Result<()> {
-        let id = host.trim_start_matches("replica-");
-        self.run(host, self.program("bftfs-certs", &["replica", "--dir", "keys", id]))?;
-        let mut admin = self.admin(&["--timeout", &PATIENCE.as_secs().to_string()]);
-        admin.args(["replica", "set", id, "--unchecked", "--certificate"]);
-        admin.arg(format!("keys/{host}/replica.crt"));
-        thread::scope(|scope| {
-            let set = scope.spawn(|| self.run(host, admin));
-            self.wait(host)?;
-            self.start_replica(host)?;
-            set.join().expect("it does not panic")
-        })
-    }
-
     /// Mounts with the default options, in place of a dead mount if there is one.
     pub(crate) fn mount(&self, mount: usize) -> Result<()> {
         let (host, point) = (MOUNTS[mount], self.point(mount));
@@ -147,7 +159,7 @@ impl Cluster {
         let began = self.clock.now();
         while Duration::from_micros(self.clock.now() - began) < PATIENCE {
             let mut command = self.program("bftfs-mount", &[]);
-            command.args(credentials(&format!("client-{host}"), "client")).arg(&point);
+            command.args(credentials(&format!("keys/client-{host}"), "client")).arg(&point);
             self.spawn(host, command)?;
             wait_until(PATIENCE, || is_mounted(&point) || self.status(host).is_some());
             if is_mounted(&point) {
@@ -189,28 +201,29 @@ impl Cluster {
     /// Makes a backup beside a running replica, and stops all.
     fn back_up(&self) -> Result<()> {
         let mut backup = self.program("bftfs-node", &["backup", "--cluster", "keys/cluster.toml"]);
-        backup.args(["--to", "backups", "--data"]).arg(Path::new("data").join(REPLICAS[0]));
-        self.run(REPLICAS[0], backup)?;
+        let host = self.members()[0];
+        backup.args(["--to", "backups", "--data"]).arg(Path::new("data").join(host));
+        self.run(host, backup)?;
         self.stop_replicas(0)
     }
 
     /// Stops all replicas, and exports an archive.
     fn export(&self) -> Result<()> {
         // An archive is as old as its replica, and up to f replicas may lag.
-        let executed = |id: &usize| {
-            let socket = self.dir.join("data").join(REPLICAS[*id]).join("status.sock");
-            query(&socket).ok().map(|counters| counters.last_executed)
-        };
-        let id = (0..REPLICAS.len()).max_by_key(executed).context("there are replicas")?;
+        let hosts = self.members();
+        let executed =
+            |id: &usize| query(&self.socket(hosts[*id])).ok().map(|status| status.last_executed);
+        let id = (0..hosts.len()).max_by_key(executed).context("there are replicas")?;
         self.stop_replicas(id)?;
         let mut export = self.program("bftfs-node", &["export", "--cluster", "keys/cluster.toml"]);
         export.args(["--id", &id.to_string(), "--out", "archive", "--data"]);
-        export.arg(Path::new("data").join(REPLICAS[id]));
-        self.run(REPLICAS[id], export)
+        export.arg(Path::new("data").join(hosts[id]));
+        self.run(hosts[id], export)
     }
 
     fn stop_replicas(&self, first: usize) -> Result<()> {
-        REPLICAS.iter().cycle().skip(first).take(REPLICAS.len()).try_for_each(|host| {
+        let hosts = self.members();
+        hosts.iter().cycle().skip(first).take(hosts.len()).try_for_each(|host| {
             self.signal(host, Signal::TERM)?;
             self.wait(host).map(drop)
         })
@@ -235,15 +248,15 @@ impl Cluster {
     /// Makes the data directories with this command, and starts the replicas.
     fn format(&self, command: &[&str]) -> Result<()> {
         fs::create_dir(self.dir.join("data"))?;
-        let folders = MOUNTS.map(|host| format!("client-{host}"));
-        for folder in REPLICAS.into_iter().chain(folders.iter().map(String::as_str)) {
-            let own = self.dir.join(format!("keys/{folder}/cluster.toml"));
+        let (hosts, mounts) = (self.members(), MOUNTS.map(|host| format!("keys/client-{host}")));
+        for folder in hosts.iter().map(|host| format!("etc/{host}")).chain(mounts) {
+            let own = self.dir.join(folder).join("cluster.toml");
             fs::copy(self.dir.join("keys/cluster.toml"), own)?;
         }
-        for host in REPLICAS {
+        for host in &hosts {
             self.run(host, self.node(command, host))?;
         }
-        REPLICAS.into_iter().try_for_each(|host| self.start_replica(host))
+        hosts.into_iter().try_for_each(|host| self.start_replica(host))
     }
 
     /// Makes the subtree, and confines a client to it. That client makes it, under a rule that gets
@@ -264,13 +277,14 @@ impl Cluster {
 
     fn admin(&self, arguments: &[&str]) -> Command {
         let mut admin = self.program("bftfs-node", &["admin", "--cluster=keys/cluster.toml"]);
-        admin.args(&credentials("client-admin", "client")[1..]).args(arguments);
+        admin.args(&credentials("keys/client-admin", "client")[1..]).args(arguments);
         admin
     }
 
     fn node(&self, arguments: &[&str], host: &str) -> Command {
         let mut command = self.program("bftfs-node", arguments);
-        command.args(["--data", &format!("data/{host}")]).args(credentials(host, "replica"));
+        command.args(["--data", &format!("data/{host}")]);
+        command.args(credentials(&format!("etc/{host}"), "replica"));
         command
     }
 
@@ -280,15 +294,19 @@ impl Cluster {
         command
     }
 
-    /// Starts a command in the network of a host, with that host's log.
-    fn launch(&self, host: &str, command: Command) -> Result<Child> {
-        let log = self.dir.join(format!("logs/{host}.log"));
-        let log = File::options().create(true).append(true).open(log)?;
+    /// Has a command run in the network of a host, with that host's log.
+    fn on_host(&self, host: &str, command: Command) -> Result<Command> {
+        let log = File::options().create(true).append(true).open(self.log(host))?;
         let mut command = in_network(Some(self.testbed().host(host)?.pid), command);
         command.current_dir(&self.dir).env("HOME", &self.dir).env("XDG_STATE_HOME", &self.dir);
         command.stdin(Stdio::null()).stdout(log.try_clone()?).stderr(log);
         // Linux hangs up a whole group if it has a stopped process when its shell ends.
-        command.process_group(0).spawn().context("cannot run nsenter(1)")
+        command.process_group(0);
+        Ok(command)
+    }
+
+    fn launch(&self, host: &str, command: Command) -> Result<Child> {
+        self.on_host(host, command)?.spawn().context("cannot run nsenter(1)")
     }
 
     fn run(&self, host: &str, command: Command) -> Result<()> {
@@ -311,7 +329,8 @@ impl Cluster {
         Some((process.try_wait().ok()??, *since))
     }
 
-    fn wait(&self, host: &str) -> Result<(ExitStatus, Micros)> {
+    /// Waits until the process on a host has ended.
+    pub(crate) fn wait(&self, host: &str) -> Result<(ExitStatus, Micros)> {
         wait_until(PATIENCE, || self.status(host).is_some());
         self.status(host).with_context(|| format!("the process on {host} does not end"))
     }
@@ -320,8 +339,8 @@ impl Cluster {
 /// Each host has a cluster file of its own, which its program keeps up to date.
 fn credentials(folder: &str, name: &str) -> [String; 3] {
     [
-        format!("--cluster=keys/{folder}/cluster.toml"),
-        format!("--cert=keys/{folder}/{name}.crt"),
-        format!("--key=keys/{folder}/{name}.key"),
+        format!("--cluster={folder}/cluster.toml"),
+        format!("--cert={folder}/{name}.crt"),
+        format!("--key={folder}/{name}.key"),
     ]
 }

@@ -26,6 +26,7 @@ use clap::{Parser, Subcommand};
 use crate::calls::Program;
 use crate::cluster::{Cluster, LIAR};
 use crate::history::{Clock, Micros, SECOND};
+use crate::plan::Temper;
 use crate::report::Report;
 use crate::run::Run;
 
@@ -44,9 +45,13 @@ struct Cli {
     /// How long to work. The backup at the end takes some more
     #[arg(long, default_value = "3", value_name = "N", value_parser = parse_minutes)]
     minutes: Micros,
-    /// Replicas also lie, and get new keys. Needs the program bftfs-node-byzantine
+    /// Replicas also lie, and are added, removed, replaced and moved. Needs the program
+    /// bftfs-node-byzantine
     #[arg(long)]
     hostile: bool,
+    /// Every fault of replicas is a change of members, so that all kinds of them come sooner
+    #[arg(long, requires = "hostile")]
+    only_changes: bool,
     /// The directory with bftfs-node, bftfs-mount and bftfs-certs [default: those of this build]
     #[arg(long, value_name = "DIR")]
     programs: Option<PathBuf>,
@@ -122,12 +127,17 @@ fn torture(cli: Cli) -> Result<ExitCode> {
     let dir = fs::canonicalize(dir)?;
     eprintln!("seed {seed}, programs of {}, in {}", programs.display(), dir.display());
 
+    let temper = match (cli.hostile, cli.only_changes) {
+        (false, _) => Temper::Benign,
+        (true, false) => Temper::Hostile,
+        (true, true) => Temper::Changing,
+    };
     let began = humantime::format_rfc3339_millis(SystemTime::now()).to_string();
     let clock = Clock::start();
     let mut report = Report { seed, began, ..Report::default() };
     let ran = Cluster::start(&dir, &programs, clock).and_then(|cluster| {
-        let ran = Run::new(&cluster, &mut report, cli.hostile)
-            .and_then(|mut run| run.torture(cli.minutes));
+        let ran =
+            Run::new(&cluster, &mut report, temper).and_then(|mut run| run.torture(cli.minutes));
         let stopped = cluster.stop();
         ran.and(stopped)
     });

@@ -3,17 +3,34 @@
 //! A new fault is a variant of [`Fault`], drawn in a lane here and made in `nemesis.rs`. Faults of
 //! replicas share one lane, so that only an outage affects more than f of them.
 
+mod members;
+
 use std::ops::Range;
 
 use bftfs_adversary::Role;
 use fastrand::Rng;
 use serde::Serialize;
 
-use crate::cluster::{CONFINED, REPLICAS};
+use crate::cluster::{CONFINED, REPLICAS, SPARES};
 use crate::history::MOUNTS;
+use members::Members;
+pub(crate) use members::{Change, Trouble};
 
 /// How long an uplink is slow at the start of a round.
 const SLOW_START_MS: u64 = 15_000;
+/// The time that is planned for a change of members.
+const CHANGE_MS: u64 = 8000;
+
+/// What happens to replicas.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Temper {
+    /// They fail, but do not lie.
+    Benign,
+    /// They also lie and change.
+    Hostile,
+    /// One change of members follows the other.
+    Changing,
+}
 
 /// How a process is taken away.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
@@ -23,6 +40,8 @@ pub(crate) enum Means {
     Cut,
     Kill,
 }
+
+const MEANS: [Means; 3] = [Means::Stop, Means::Cut, Means::Kill];
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "snake_case")]
@@ -40,8 +59,38 @@ pub(crate) enum Fault {
     Replicas(Vec<&'static str>, Means),
     /// A replica plays this role of the adversary.
     Lie(&'static str, &'static str),
-    /// A replica gets another key, which ends an epoch.
-    NewKey(&'static str),
+    /// The members change. The length is the time for which the trouble lasts after that, or a
+    /// former member lingers.
+    Change {
+        kind: &'static str,
+        change: Change,
+        trouble: Option<Trouble>,
+    },
+}
+
+impl Fault {
+    /// Its name in the report.
+    pub(crate) fn kind(&self) -> &'static str {
+        match self {
+            Self::Link { .. } => "bad link",
+            Self::Mount(_, Means::Stop) => "mount stopped",
+            Self::Mount(_, Means::Cut) => "mount cut off",
+            Self::Mount(_, Means::Kill) => "mount killed",
+            Self::Unmount(_) => "unmount",
+            Self::Replicas(hosts, _) if hosts.len() > 1 => "outage",
+            Self::Replicas(_, Means::Stop) => "replica stopped",
+            Self::Replicas(_, Means::Cut) => "replica cut off",
+            Self::Replicas(_, Means::Kill) => "replica killed",
+            Self::Lie(..) => "replica lies",
+            Self::Change { kind, .. } => kind,
+        }
+    }
+
+    /// Whether the round waits for it. Later plans count on a change, and a liar needs work to lie
+    /// about.
+    pub(crate) fn is_awaited(&self) -> bool {
+        matches!(self, Self::Lie(..) | Self::Change { .. })
+    }
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
@@ -54,24 +103,80 @@ pub(crate) struct Step {
 
 pub(crate) type Lane = Vec<Step>;
 
-/// The lanes of a round of this length. If it is `hostile`, replicas also lie and change.
-pub(crate) fn draw(random: &mut Rng, round_ms: u64, hostile: bool) -> Vec<Lane> {
-    let of_replicas = if hostile { hostile_fault } else { replica_fault };
-    let mut lanes = vec![
-        lane(random, round_ms, 4000..8000, mount_fault),
-        lane(random, round_ms, 4000..10_000, of_replicas),
-        lane(random, round_ms, 2000..10_000, replica_link),
-    ];
-    // The first trees are copied at once, one of them over the slowest uplink.
-    let slow = MOUNTS[random.usize(..CONFINED)];
-    for host in MOUNTS {
-        let fault = Fault::Link { host, mbit: 5, delay_ms: 5, loss_permille: 0 };
-        let first = (host == slow).then_some(Step { pause_ms: 0, fault, length_ms: SLOW_START_MS });
-        let left_ms = round_ms - first.as_ref().map_or(0, |step| step.length_ms);
-        let rest = lane(random, left_ms, 0..4000, |random| mount_link(random, host));
-        lanes.push(first.into_iter().chain(rest).collect());
+/// Draws one round after the other.
+#[derive(Debug)]
+pub(crate) struct Planner {
+    pub(crate) temper: Temper,
+    members: Members,
+}
+
+impl Planner {
+    pub(crate) fn new(temper: Temper) -> Self {
+        Self { temper, members: Members::new() }
     }
-    lanes
+
+    /// The lanes of the next round, which has this length.
+    pub(crate) fn draw(&mut self, random: &mut Rng, round_ms: u64) -> Vec<Lane> {
+        let mut lanes = vec![lane(random, round_ms, 4000..8000, mount_fault)];
+        let mut hosts = REPLICAS.to_vec();
+        if self.temper == Temper::Benign {
+            lanes.push(lane(random, round_ms, 4000..10_000, |it| replica_fault(it, &hosts)));
+        } else {
+            lanes.push(self.hostile_lane(random, round_ms));
+            hosts.extend(SPARES);
+        }
+        lanes.push(lane(random, round_ms, 2000..10_000, |random| replica_link(random, &hosts)));
+        // The first trees are copied at once, one of them over the slowest uplink.
+        let slow = MOUNTS[random.usize(..CONFINED)];
+        for host in MOUNTS {
+            let fault = Fault::Link { host, mbit: 5, delay_ms: 5, loss_permille: 0 };
+            let first = Step { pause_ms: 0, fault, length_ms: SLOW_START_MS };
+            let first = (host == slow).then_some(first);
+            let left_ms = round_ms - first.as_ref().map_or(0, |step| step.length_ms);
+            let rest = lane(random, left_ms, 0..4000, |random| mount_link(random, host));
+            lanes.push(first.into_iter().chain(rest).collect());
+        }
+        lanes
+    }
+
+    /// As [`lane`], but a change is only drawn when it is known to fit.
+    fn hostile_lane(&mut self, random: &mut Rng, mut left_ms: u64) -> Lane {
+        let mut steps = Vec::new();
+        for _ in 0..20 {
+            let hosts = &self.members.hosts;
+            let lie = Fault::Lie(pick(random, hosts), pick(random, Role::ALL).name());
+            let (fault, lengths_ms) = match random.u8(..3) {
+                0 if self.temper == Temper::Hostile => (Some(lie), 10_000..30_000),
+                1 if self.temper == Temper::Hostile => {
+                    let (fault, lengths_ms) = replica_fault(random, hosts);
+                    (Some(fault), lengths_ms)
+                }
+                _ => (None, 2000..8000),
+            };
+            let (pause_ms, length_ms) = (random.u64(1000..8000), random.u64(lengths_ms));
+            let change_ms = if fault.is_none() { CHANGE_MS } else { 0 };
+            if let Some(left) = left_ms.checked_sub(pause_ms + change_ms + length_ms) {
+                left_ms = left;
+                let fault = fault.unwrap_or_else(|| self.members.change(random));
+                steps.push(Step { pause_ms, fault, length_ms });
+            }
+        }
+        steps
+    }
+}
+
+/// The kinds of faults that are due in a round that is cut short to this length.
+pub(crate) fn kinds(lanes: &[Lane], round_ms: u64) -> Vec<&'static str> {
+    let mut kinds = Vec::new();
+    for lane in lanes {
+        let mut end_ms = 0;
+        for step in lane {
+            end_ms += step.pause_ms + step.length_ms;
+            kinds
+                .extend((end_ms <= round_ms || step.fault.is_awaited()).then(|| step.fault.kind()));
+        }
+    }
+    kinds
 }
 
 /// Whether a mount may die with a lock, which then blocks others for longer than a round.
@@ -113,8 +218,8 @@ fn mount_fault(random: &mut Rng) -> (Fault, Range<u64>) {
     }
 }
 
-fn replica_fault(random: &mut Rng) -> (Fault, Range<u64>) {
-    let mut hosts = REPLICAS.to_vec();
+fn replica_fault(random: &mut Rng, hosts: &[&'static str]) -> (Fault, Range<u64>) {
+    let mut hosts = hosts.to_vec();
     random.shuffle(&mut hosts);
     let (count, lengths_ms) = match random.u8(..12) {
         0..9 => (1, 1000..15_000),
@@ -123,17 +228,7 @@ fn replica_fault(random: &mut Rng) -> (Fault, Range<u64>) {
         _ => (random.usize(2..=4), 31_000..36_000),
     };
     hosts.truncate(count);
-    (Fault::Replicas(hosts, pick(random, &[Means::Stop, Means::Cut, Means::Kill])), lengths_ms)
-}
-
-fn hostile_fault(random: &mut Rng) -> (Fault, Range<u64>) {
-    let host = pick(random, &REPLICAS);
-    match random.u8(..6) {
-        0..3 => (Fault::Lie(host, pick(random, Role::ALL).name()), 10_000..30_000),
-        // It lasts until the replica votes again.
-        3 => (Fault::NewKey(host), 10_000..10_001),
-        _ => replica_fault(random),
-    }
+    (Fault::Replicas(hosts, pick(random, &MEANS)), lengths_ms)
 }
 
 fn mount_link(random: &mut Rng, host: &'static str) -> (Fault, Range<u64>) {
@@ -146,8 +241,8 @@ fn mount_link(random: &mut Rng, host: &'static str) -> (Fault, Range<u64>) {
     (Fault::Link { host, mbit, delay_ms, loss_permille }, 6000..25_000)
 }
 
-fn replica_link(random: &mut Rng) -> (Fault, Range<u64>) {
-    let (host, mbit) = (pick(random, &REPLICAS), pick(random, &[20, 50, 100]));
+fn replica_link(random: &mut Rng, hosts: &[&'static str]) -> (Fault, Range<u64>) {
+    let (host, mbit) = (pick(random, hosts), pick(random, &[20, 50, 100]));
     let (delay_ms, loss_permille) = (random.u64(1..=20), random.u16(..=3));
     (Fault::Link { host, mbit, delay_ms, loss_permille }, 4000..15_000)
 }
@@ -158,9 +253,12 @@ mod tests {
 
     #[test]
     fn a_seed_determines_a_plan_that_fits_its_round() {
-        let plan = |seed| draw(&mut Rng::with_seed(seed), 55_000, seed % 2 == 1);
+        let plan = |seed: u8| {
+            let temper = [Temper::Benign, Temper::Hostile, Temper::Changing][usize::from(seed % 3)];
+            Planner::new(temper).draw(&mut Rng::with_seed(seed.into()), 55_000)
+        };
         assert_eq!(plan(1), plan(1));
-        assert_ne!(plan(1), plan(2));
+        assert_ne!(plan(1), plan(4));
         for lane in (0..100).flat_map(plan) {
             let length: u64 = lane.iter().map(|step| step.pause_ms + step.length_ms).sum();
             assert!((1..=55_000).contains(&length), "{lane:?}");

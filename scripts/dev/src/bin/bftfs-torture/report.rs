@@ -97,7 +97,7 @@ impl fmt::Display for Report {
         }
         writeln!(f, "faults")?;
         for (kind, count) in &self.faults {
-            writeln!(f, "  {kind:<16}{count:>8}")?;
+            writeln!(f, "  {kind:<36}{count:>4}")?;
         }
         writeln!(f, "longest call: {} s", self.longest_call_seconds)?;
         writeln!(f, "files compared after the restore: {}", self.restored_files)?;

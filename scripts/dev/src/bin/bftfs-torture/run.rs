@@ -14,11 +14,11 @@ use crate::check;
 use crate::cluster::Cluster;
 use crate::history::{Action, Call, Episode, Kind, MOUNTS, Micros, Outcome, SECOND};
 use crate::nemesis::{self, Nemesis};
-use crate::plan::{self, Lane};
+use crate::plan::{self, Lane, Planner, Temper};
 use crate::report::Report;
 use crate::workload::{JOBS, Round};
 
-/// The faults of a round take this long at most.
+/// The faults of a round take this long at most, unless it has to wait for a liar or a change.
 const ROUND: Micros = 55 * SECOND;
 /// After so many rounds, the session of a killed mount has ended, whatever outages there were.
 const SESSION_ROUNDS: usize = 6;
@@ -26,8 +26,9 @@ const SESSION_ROUNDS: usize = 6;
 pub(crate) struct Run<'a> {
     cluster: &'a Cluster,
     report: &'a mut Report,
-    /// Whether replicas also lie and change.
-    hostile: bool,
+    planner: Planner,
+    /// The kinds of faults that were due so far.
+    planned: BTreeSet<&'static str>,
     /// An agent on each mount, for the work before and after the faults.
     auditors: Vec<Agent<'a>>,
     /// The calls of other agents that are not judged yet.
@@ -40,11 +41,16 @@ pub(crate) struct Run<'a> {
 }
 
 impl<'a> Run<'a> {
-    pub(crate) fn new(cluster: &'a Cluster, report: &'a mut Report, hostile: bool) -> Result<Self> {
+    pub(crate) fn new(
+        cluster: &'a Cluster,
+        report: &'a mut Report,
+        temper: Temper,
+    ) -> Result<Self> {
         let auditors = (0..MOUNTS.len()).map(|mount| Agent::start(cluster, mount));
         let auditors = auditors.collect::<Result<_>>()?;
-        let (calls, episodes, past) = Default::default();
-        Ok(Self { cluster, report, hostile, auditors, calls, episodes, judged: 0, past })
+        let (planner, (planned, calls, episodes, past)) =
+            (Planner::new(temper), Default::default());
+        Ok(Self { cluster, report, planner, planned, auditors, calls, episodes, judged: 0, past })
     }
 
     /// Runs for about `length`, or until a round has a violation.
@@ -69,11 +75,18 @@ impl<'a> Run<'a> {
         done?;
         let idle = self.report.idle();
         ensure!(idle.is_empty(), "changes or reads of {idle:?} never succeeded during the faults");
+        let missed = self.planned.iter().filter(|kind| !self.report.faults.contains_key(*kind));
+        let missed = Vec::from_iter(missed);
+        ensure!(missed.is_empty(), "these faults were planned, and never made: {missed:?}");
         Ok(())
     }
 
     fn round(&mut self, mut random: Rng, length: Micros) -> Result<()> {
-        let lanes = plan::draw(&mut random, ROUND / 1000, self.hostile);
+        let lanes = self.planner.draw(&mut random, ROUND / 1000);
+        let is_hostile = self.planner.temper != Temper::Benign;
+        if is_hostile {
+            self.planned.extend(plan::kinds(&lanes, length / 1000));
+        }
         self.append("plan.jsonl", &[&lanes])?;
         let round = Round::new(self.past.len() + 1, !plan::kills_a_mount(&lanes));
         round.prepare(&mut self.auditors)?;
@@ -82,6 +95,9 @@ impl<'a> Run<'a> {
         round.audit(&mut self.auditors)?;
         self.judge()?;
         if self.report.violations.is_empty() {
+            if is_hostile {
+                self.cluster.ensure_followed()?;
+            }
             // Not the confined mount, whose changes all wait.
             let mount = round.number % 2;
             if let Some((old, _)) = self.past.iter().rev().nth(SESSION_ROUNDS) {
@@ -102,7 +118,7 @@ impl<'a> Run<'a> {
         random: &mut Rng,
         until: Micros,
     ) -> Result<()> {
-        let (cluster, nemesis) = (self.cluster, &Nemesis::new(self.cluster, until));
+        let (cluster, nemesis) = (self.cluster, &Nemesis::new(self.cluster, until, lanes));
         let mut workers = Vec::new();
         for mount in 0..MOUNTS.len() {
             for job in JOBS {
@@ -113,8 +129,8 @@ impl<'a> Run<'a> {
             let mut threads = Vec::new();
             for (job, agent) in &mut workers {
                 let random = random.fork();
-                threads
-                    .push(scope.spawn(|| round.work(job, agent, random, (cluster.clock, until))));
+                let goes_on_after = |pause| nemesis.goes_on_after(pause);
+                threads.push(scope.spawn(move || round.work(job, agent, random, goes_on_after)));
             }
             threads.extend(lanes.iter().map(|lane| scope.spawn(|| nemesis.follow(lane))));
             threads.into_iter().map(thread::ScopedJoinHandle::join).collect()

@@ -17,7 +17,7 @@ use parking_lot::Mutex;
 
 use crate::agent::Agent;
 use crate::cluster::CONFINED;
-use crate::history::{Action, Clock, Kind, MOUNTS, Micros};
+use crate::history::{Action, Kind, MOUNTS, Micros};
 use crate::plan::pick;
 
 const SHARED: &str = "shared";
@@ -91,10 +91,10 @@ impl Round {
         (turn, pauses_ms): &Job,
         agent: &mut Agent<'_>,
         mut random: Rng,
-        (clock, until): (Clock, Micros),
+        goes_on_after: impl Fn(Micros) -> bool,
     ) -> Result<()> {
         let mut pause = pauses_ms.start * 1000;
-        while clock.now() + pause < until {
+        while goes_on_after(pause) {
             thread::sleep(Duration::from_micros(pause));
             turn(self, agent, &mut random)?;
             pause = random.u64(pauses_ms.clone()) * 1000;
