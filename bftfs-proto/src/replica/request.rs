@@ -57,17 +57,18 @@ impl<S: Service> Replica<S> {
                 }
                 true
             }
-            // No later operation can change that, so the client need not wait for the primary.
-            RequestState::Refused(answer)
-                if self.state.is_refused_permanently(request, self.settled_state())
-                    && !self.fetches.blocked().contains_key(&request.digest(&self.cluster.id)) =>
-            {
-                let answer = CachedAnswer::Whole(answer);
-                self.answer_again(from, request.tag(), answer, Basis::DECIDED);
+            // If no later operation can change that, the client need not wait for the primary. On a
+            // replica that lags, the number or the session may be valid later.
+            RequestState::Refused(_) => {
+                let refusal = self.state.permanent_refusal(request, self.settled_state());
+                let is_needed =
+                    || self.fetches.blocked().contains_key(&request.digest(&self.cluster.id));
+                let Some(refusal) = refusal.filter(|_| !is_needed()) else { return false };
+                let refusal = CachedAnswer::Whole(refusal);
+                self.answer_again(from, request.tag(), refusal, Basis::DECIDED);
                 true
             }
-            // On a replica that lags, the number or the session may be valid later.
-            RequestState::Fresh | RequestState::Refused(_) => false,
+            RequestState::Fresh => false,
         }
     }
 

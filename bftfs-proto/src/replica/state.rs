@@ -386,19 +386,23 @@ impl<S: Service> State<S> {
         }
     }
 
-    /// Whether the refusal of `request` is permanent: its session was closed, or its number for
+    /// The refusal of `request`, if it is permanent: its session was closed, or its number for
     /// opening a session is outdated. A session that does not exist may still be opened; its number
     /// tells. `decided` is the last decided state, if that is another one.
-    pub(super) fn is_refused_permanently(
+    pub(super) fn permanent_refusal(
         &self,
         request: &Request,
         decided: Option<&Savepoint>,
-    ) -> bool {
+    ) -> Option<Answer> {
         let sessions = decided.map_or(&self.sessions, |decided| &decided.sessions);
         match &request.body {
-            Body::Open(number, _) => *number <= last_opening_in(sessions, request.client),
+            Body::Open(number, _) => {
+                let last = last_opening_in(sessions, request.client);
+                (*number <= last).then_some(Answer::Outdated(last))
+            }
             Body::Operation(id, ..) | Body::Close(id, ..) => {
-                id.0 <= opened_in(sessions) && session_in(sessions, *id).is_none()
+                let is_closed = id.0 <= opened_in(sessions) && session_in(sessions, *id).is_none();
+                is_closed.then_some(Answer::NoSession)
             }
         }
     }

@@ -21,6 +21,7 @@ mod members;
 mod net;
 mod newcomers;
 mod next_keys;
+mod openings;
 mod primary;
 mod reads;
 mod successors;
