@@ -32,6 +32,8 @@ pub(crate) enum Concern {
     Scheme,
     /// The operations of a mount.
     Work(u32),
+    /// What the default run combines.
+    Mix,
     /// What operators and administrators do.
     Operator,
 }

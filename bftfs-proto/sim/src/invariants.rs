@@ -7,6 +7,7 @@ mod answers;
 mod bounds;
 mod choices;
 mod epochs;
+mod replies;
 mod views;
 mod votes;
 mod work;
@@ -22,6 +23,8 @@ use bftfs_proto::types::{ReplicaId, Seq};
 use answers::Beliefs;
 use choices::Testimony;
 use epochs::Epochs;
+use replies::Replies;
+pub(crate) use replies::Said;
 use views::Views;
 use votes::Votes;
 use work::Works;
@@ -49,6 +52,7 @@ pub struct History {
     views: Views,
     testimony: Testimony,
     beliefs: Beliefs,
+    replies: Replies,
     works: Works,
     epochs: Epochs,
 }
@@ -71,6 +75,7 @@ impl History {
             views: Views::new(cluster, liars),
             testimony: Testimony::new(cluster, liars, fault),
             beliefs: Beliefs::default(),
+            replies: Replies::default(),
             works: Works::default(),
             epochs: Epochs::default(),
         }

@@ -10,6 +10,7 @@
 
 pub mod cast;
 pub mod clock;
+pub mod coverage;
 mod dice;
 pub mod disk;
 pub mod faults;

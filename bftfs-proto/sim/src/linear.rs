@@ -29,6 +29,11 @@ pub trait Model {
     /// Returns the result of an operation, or `None` if it changes anything.
     fn query(&mut self, operation: &Bytes) -> Option<Bytes>;
 
+    /// Whether a fast read may return `found` where [`Self::query`] gives `expected`.
+    fn allows(expected: &Bytes, found: &Bytes) -> bool {
+        expected == found
+    }
+
     /// A session was closed.
     fn close(&mut self, session: SessionId);
 
@@ -52,6 +57,11 @@ fn unmark(operation: &Bytes) -> (u64, Bytes) {
         Some(ticket) => (u64::from_le_bytes(*ticket), operation.slice(ticket.len()..)),
         None => (0, operation.clone()),
     }
+}
+
+/// The operation without its ticket. The reports of replicas have none.
+fn plain(context: &Context, operation: &Bytes) -> Bytes {
+    if context.client.as_replica().is_some() { operation.clone() } else { unmark(operation).1 }
 }
 
 /// An answer is that to the same operation of any ticket.
@@ -89,7 +99,7 @@ impl<S: Service> Service for Marked<S> {
         operation: &Bytes,
         nudges: &mut Vec<Nudge>,
     ) -> Contents {
-        self.0.execute(state, context, &unmark(operation).1, nudges)
+        self.0.execute(state, context, &plain(context, operation), nudges)
     }
 
     fn execute_with_keys(
@@ -100,11 +110,11 @@ impl<S: Service> Service for Marked<S> {
         nudges: &mut Vec<Nudge>,
         keys: &mut Keys<'_>,
     ) -> Contents {
-        self.0.execute_with_keys(state, context, &unmark(operation).1, nudges, keys)
+        self.0.execute_with_keys(state, context, &plain(context, operation), nudges, keys)
     }
 
     fn query(&self, state: &Tree, context: &Context, operation: &Bytes) -> Option<Reading> {
-        self.0.query(state, context, &unmark(operation).1)
+        self.0.query(state, context, &plain(context, operation))
     }
 
     fn unreadable(&self) -> Bytes {
@@ -319,7 +329,8 @@ impl<'a> Reads<'a> {
         let mut missed = None;
         self.0.retain(|read| {
             let may = read.low <= place && read.invoked < first_told;
-            let settled = may && model.query(read.operation).as_ref() == Some(read.response);
+            let settled =
+                may && model.query(read.operation).is_some_and(|is| M::allows(&is, read.response));
             if !settled {
                 first_told = first_told.min(read.responded_at);
                 if missed.is_none() && read.high <= place {

@@ -1,6 +1,7 @@
 //! Runs seeds: `bftfs-sim --seed S --count N`. Exits non-zero on a violation.
 
-use std::collections::BTreeMap;
+mod totals;
+
 use std::process::ExitCode;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -9,11 +10,13 @@ use std::time::Instant;
 use bftfs_adversary::Role;
 use bftfs_sim::faults::Sabotage;
 use bftfs_sim::trace::note_panics;
-use bftfs_sim::workload::{DiariesLoad, FilesLoad, ListsLoad};
+use bftfs_sim::workload::{DiariesLoad, FilesLoad, ListsLoad, MixedLoad};
 use bftfs_sim::{Choices, RunReport, World};
 use clap::{Parser, ValueEnum as _};
 use signal_hook::consts::SIGPIPE;
 use signal_hook::flag::register_conditional_default;
+
+use totals::{Totals, summarise};
 
 /// Runs the agreement in a simulated world, once per seed, and checks invariants after every step.
 #[derive(Debug, Parser)]
@@ -49,13 +52,13 @@ struct Arguments {
     /// No client caches; chosen by each seed if not given
     #[arg(long)]
     no_caches: bool,
-    /// Replace one replica after the other by a new machine with another key
+    /// Replace one replica after the other by a new machine, or give it a new key
     #[arg(long)]
     replace: bool,
     /// Also add and remove replicas
     #[arg(long)]
     resize: bool,
-    /// The workload of clients; alternates if not given
+    /// The workload of clients; `mixed` if not given
     #[arg(long)]
     workload: Option<Load>,
     /// Number of seeds that run concurrently
@@ -77,6 +80,12 @@ struct Arguments {
     /// Print the result of each seed
     #[arg(long)]
     verbose: bool,
+    /// Print the summary as JSON, and everything else to standard error
+    #[arg(long)]
+    json: bool,
+    /// Fail if no seed reached some branch, or some pair of mechanisms never met
+    #[arg(long)]
+    require_coverage: bool,
 }
 
 /// The workload of clients.
@@ -94,6 +103,8 @@ enum Load {
     Files,
     /// Append to files through mounts that write behind
     Diaries,
+    /// Files and diaries together, while an administrator changes members, keys and the level
+    Mixed,
 }
 
 /// The rules that can be violated.
@@ -139,64 +150,6 @@ impl Broken {
     }
 }
 
-/// Totals of all runs, which show whether they reach the code under test.
-#[derive(Debug, Default)]
-struct Totals {
-    runs: u64,
-    failed: u64,
-    events: u64,
-    nanos: u64,
-    completed: u64,
-    crashes: u64,
-    stops: u64,
-    damaged: u64,
-    wiped: u64,
-    replaced: u64,
-    resized: u64,
-    mended: u64,
-    transfers: u64,
-    undone: u64,
-    fast_reads: u64,
-    cached_reads: u64,
-    recalls: u64,
-    beyond_checkpoint: u64,
-    with_liars: u64,
-    refused: u64,
-    proven: BTreeMap<&'static str, u64>,
-    view_changes: u64,
-    longest_wait: u64,
-}
-
-impl Totals {
-    fn add(&mut self, report: &RunReport) {
-        self.runs += 1;
-        self.failed += u64::from(report.violation.is_some());
-        self.with_liars += u64::from(!report.cast.liars.is_empty());
-        self.refused += report.refused;
-        for offence in &report.proven {
-            *self.proven.entry(offence).or_default() += 1;
-        }
-        self.view_changes = self.view_changes.saturating_add(report.view);
-        self.longest_wait = self.longest_wait.max(report.longest_wait);
-        self.events += report.events;
-        self.nanos += report.nanos;
-        self.completed += report.completed;
-        self.crashes += report.crashes;
-        self.stops += report.stops;
-        self.damaged += report.damaged;
-        self.wiped += report.wiped;
-        self.replaced += report.replaced;
-        self.resized += report.resized;
-        self.mended += report.mended;
-        self.transfers += report.transfers;
-        self.undone += report.undone;
-        self.fast_reads += report.fast_reads;
-        self.cached_reads += report.cached_reads;
-        self.recalls += report.recalls;
-        self.beyond_checkpoint += u64::from(report.stable > 0);
-    }
-}
-
 fn main() -> ExitCode {
     // End silently when the reader of the output stops, for example head(1).
     let _registered = register_conditional_default(SIGPIPE, Arc::new(AtomicBool::new(true)));
@@ -204,8 +157,16 @@ fn main() -> ExitCode {
     note_panics();
     let began = Instant::now();
     let totals = run_all(&arguments);
-    summarise(&totals, began.elapsed().as_secs_f64());
-    if totals.failed == 0 { ExitCode::SUCCESS } else { ExitCode::FAILURE }
+    if arguments.json {
+        println!("{}", serde_json::to_string(&totals).expect("its keys are strings"));
+    } else {
+        summarise(&totals, began.elapsed().as_secs_f64());
+    }
+    let unreached = if arguments.require_coverage { totals.unreached() } else { Vec::new() };
+    if !unreached.is_empty() {
+        eprintln!("these seeds do not cover {}", unreached.join(", "));
+    }
+    if totals.failed == 0 && unreached.is_empty() { ExitCode::SUCCESS } else { ExitCode::FAILURE }
 }
 
 /// Runs the seeds. Each job takes the next one when it is free.
@@ -239,19 +200,20 @@ fn failed(totals: &Mutex<Totals>) -> bool {
 }
 
 fn tell(arguments: &Arguments, seed: u64, report: &RunReport) {
+    let print = |text| if arguments.json { eprintln!("{text}") } else { println!("{text}") };
     let Some(violation) = &report.violation else {
         if arguments.verbose {
-            println!("seed {seed}: trace {} {report:?}", report.trace);
+            print(format!("seed {seed}: trace {} {report:?}", report.trace));
         }
         return;
     };
     let events = report.last_events.join("\n    ");
-    println!(
+    print(format!(
         "seed {seed}: {violation}\n  liars: {:?}\n  last events:\n    {events}\n  \
          to reproduce: bftfs-sim --seed {seed}{}",
         report.cast,
         options(arguments)
-    );
+    ));
 }
 
 fn run(arguments: &Arguments, seed: u64) -> RunReport {
@@ -272,14 +234,14 @@ fn run(arguments: &Arguments, seed: u64) -> RunReport {
         #[cfg(not(feature = "faults"))]
         fault: None,
     };
-    let by_turns = if seed.is_multiple_of(2) { Load::Files } else { Load::Lists };
-    let once = || match arguments.workload.unwrap_or(by_turns) {
+    let once = || match arguments.workload.unwrap_or(Load::Mixed) {
         Load::Lists => World::new(seed, &choices, ListsLoad::default()).run(),
         Load::Flips => World::new(seed, &choices, ListsLoad::flips()).run(),
         Load::Large => World::new(seed, &choices, ListsLoad::large()).run(),
         Load::Revocations => World::new(seed, &choices, ListsLoad::revocations()).run(),
         Load::Files => World::new(seed, &choices, FilesLoad::of(seed)).run(),
         Load::Diaries => World::new(seed, &choices, DiariesLoad::of(seed)).run(),
+        Load::Mixed => World::new(seed, &choices, MixedLoad::of(seed)).run(),
     };
     let mut report = once();
     if arguments.twice && once().trace != report.trace {
@@ -323,39 +285,4 @@ fn options(arguments: &Arguments) -> String {
         options += " --resize";
     }
     options
-}
-
-fn summarise(totals: &Totals, seconds: f64) {
-    let hours = std::time::Duration::from_nanos(totals.nanos).as_secs_f64() / 3600.0;
-    let per_minute = 60.0 * totals.runs as f64 / seconds.max(0.001);
-    println!(
-        "{} events, {hours:.2} simulated hours, {} operations ({} fast reads, {} from caches), \
-         {} recalls, {} crashes, {} stops because of full disks, {} damaged disks, \
-         {} restarted without data, {} replaced, {} added or removed, {} blocks restored, \
-         {} state transfers, {} batches undone, {} views, {} runs with Byzantine replicas, \
-         {} frames refused, offences proven {:?}, \
-         {} runs with a stable checkpoint, longest wait after the faults {} ms, \
-         {per_minute:.0} seeds a minute",
-        totals.events,
-        totals.completed,
-        totals.fast_reads,
-        totals.cached_reads,
-        totals.recalls,
-        totals.crashes,
-        totals.stops,
-        totals.damaged,
-        totals.wiped,
-        totals.replaced,
-        totals.resized,
-        totals.mended,
-        totals.transfers,
-        totals.undone,
-        totals.view_changes,
-        totals.with_liars,
-        totals.refused,
-        totals.proven,
-        totals.beyond_checkpoint,
-        totals.longest_wait / 1_000_000,
-    );
-    println!("{} passed, {} failed", totals.runs - totals.failed, totals.failed);
 }

@@ -87,7 +87,7 @@ pub enum CommandResult {
 /// The register that contains the [`Members`].
 pub const MEMBERS: &[u8] = b"members";
 
-/// Returns the value of [`MEMBERS`] after batch `seq` has given a replica another key.
+/// Returns the value of [`MEMBERS`] after batch `seq` has given a replica this key.
 #[must_use]
 pub fn change(
     value: Option<&Bytes>,
@@ -98,7 +98,9 @@ pub fn change(
     let known = value.and_then(|value| codec::decode(value).ok());
     let mut members: Members = known.unwrap_or_default();
     let (address, former) = (([127, 0, 0, 1], 1).into(), Former { key: former, until: seq });
-    members.change(&Change { replica, key, address, former });
+    if members.replicas.get(&replica).is_none_or(|known| known.key != key) {
+        members.change(&Change { replica, key, address, former });
+    }
     codec::encode(&members).into()
 }
 

@@ -228,9 +228,3 @@ impl Rogue {
         outgoing
     }
 }
-
-/// Whether `who` is a Byzantine client, where the first `clients` clients are correct.
-#[must_use]
-pub fn is_rogue(who: Principal, clients: u32) -> bool {
-    matches!(who, Principal::Client(id) if id.0 > clients)
-}

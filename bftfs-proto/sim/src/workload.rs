@@ -3,13 +3,17 @@
 mod diaries;
 mod files;
 mod lists;
+mod mixed;
+
+use std::collections::BTreeMap;
 
 use bftfs_fs::behind::BehindSettings;
 use bftfs_proto::Tree;
 use bftfs_proto::auth::PublicKey;
 use bftfs_proto::client::How;
+use bftfs_proto::level::LEVEL_MIN;
 use bftfs_proto::service::Service;
-use bftfs_proto::types::ReplicaId;
+use bftfs_proto::types::{ClientId, ReplicaId};
 use bytes::Bytes;
 use fastrand::Rng;
 
@@ -19,6 +23,62 @@ use crate::order::Order;
 pub use diaries::DiariesLoad;
 pub use files::FilesLoad;
 pub use lists::ListsLoad;
+pub use mixed::MixedLoad;
+
+/// The client that administers, if there is one.
+pub(crate) const ADMINISTRATOR: ClientId = ClientId(100);
+/// The tickets of each mount.
+const MOUNT_TICKETS: u64 = 1_000_000;
+
+/// What the administrator of a service can do.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Administration {
+    /// There is none.
+    Nothing,
+    /// Change the members, in runs that ask for it.
+    Members,
+    /// Every [`Deed`], as each seed chooses.
+    Everything,
+}
+
+/// What an administrator asks for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Deed {
+    /// Gives a replica another key.
+    SetReplica {
+        /// The replica.
+        replica: ReplicaId,
+        /// Its key from now on. `None` to remove it.
+        key: Option<PublicKey>,
+        /// Its present key. `None` to add it.
+        former: Option<PublicKey>,
+    },
+    /// Gives a client access with this key.
+    Admit(ClientId, PublicKey),
+    /// Revokes its access.
+    Revoke(ClientId),
+    /// Raises the level to that of this program.
+    RaiseLevel,
+}
+
+/// What the registry tells the links about a client.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Admission {
+    /// Its key, unless that of the cluster file counts.
+    pub key: Option<PublicKey>,
+    /// Whether it is refused.
+    pub revoked: bool,
+}
+
+/// The lowest ticket of a mount.
+pub(crate) fn first_ticket(mount: u32) -> u64 {
+    (u64::from(mount) + 1) * MOUNT_TICKETS
+}
+
+/// The mount that submits a ticket.
+fn mount_of(ticket: u64) -> u64 {
+    ticket / MOUNT_TICKETS - 1
+}
 
 /// A workload and its checker.
 pub trait Workload {
@@ -47,15 +107,22 @@ pub trait Workload {
     /// A violation that is evident immediately.
     fn complete(&mut self, ticket: u64, result: &Bytes) -> Result<(), Violation>;
 
-    /// Has a client give a replica another key, as an administrator would. One without a key is not
-    /// there. Returns false if the service cannot do that.
-    fn set_replica(
-        &mut self,
-        _replica: ReplicaId,
-        _key: Option<PublicKey>,
-        _former: Option<PublicKey>,
-    ) -> bool {
-        false
+    /// What an administrator can do.
+    fn administration(&self) -> Administration {
+        Administration::Nothing
+    }
+
+    /// Returns the operation for a deed, if the service has one.
+    fn administer(&mut self, _ticket: u64, _deed: Deed) -> Option<Bytes> {
+        None
+    }
+
+    /// Whether this result says that a deed is done. Otherwise it is too early for it.
+    ///
+    /// # Errors
+    /// If it is refused for good.
+    fn is_granted(&self, _deed: Deed, _result: &Bytes) -> Result<bool, Violation> {
+        Ok(true)
     }
 
     /// Whether the result of an operation may be lost: a large one that no replica keeps on disk.
@@ -63,15 +130,34 @@ pub trait Workload {
         false
     }
 
-    /// How often the Byzantine clients were revoked or admitted again in this state. While the
-    /// number is odd, links drop what they send.
-    fn registry_changes(&self, _state: &Tree) -> usize {
+    /// How often the registry of clients has changed in this state.
+    fn registry_changes(&self, _state: &Tree) -> u64 {
         0
     }
 
-    /// How mounts write behind, if they do.
-    fn behind(&self) -> Option<BehindSettings> {
+    /// The registry in this state, given the Byzantine clients.
+    fn standings(&self, _state: &Tree, _rogues: &[ClientId]) -> BTreeMap<ClientId, Admission> {
+        BTreeMap::new()
+    }
+
+    /// The level at which the cluster begins.
+    fn level(&self) -> u32 {
+        LEVEL_MIN
+    }
+
+    /// Whether replicas run the policy of a node, and report to the file service.
+    fn has_policies(&self) -> bool {
+        false
+    }
+
+    /// A mount of this client starts. Returns how it writes behind, if it does.
+    fn mount(&mut self, _mount: u32, _client: ClientId) -> Option<BehindSettings> {
         None
+    }
+
+    /// Returns the bytes to submit for a request of write-behind.
+    fn wrap(&self, operation: Bytes) -> Bytes {
+        operation
     }
 
     /// A mount reports that acknowledged changes were lost.

@@ -7,8 +7,11 @@ mod behind;
 mod clients;
 mod event;
 mod liars;
+mod links;
 mod machines;
+mod mounts;
 mod node;
+mod operator;
 mod order;
 mod plot;
 mod policy;
@@ -16,20 +19,21 @@ mod replicas;
 mod report;
 mod scheme;
 mod setup;
+mod suspects;
 mod trouble;
 mod uplinks;
+mod waits;
 mod work;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use bftfs_adversary::Adversary;
-use bftfs_fs::client::FileClient;
 use bftfs_fs::policy::ReplicaPolicy;
 use bftfs_proto::Digest;
 use bftfs_proto::auth::MAC_BYTES;
 use bftfs_proto::client::Client;
-use bftfs_proto::config::{Cluster, SESSION_LEAP_NANOS, TIME_BOUND_NANOS};
+use bftfs_proto::config::Cluster;
 use bftfs_proto::engine::{Input, To};
 use bftfs_proto::message::Message;
 use bftfs_proto::replica::Replica;
@@ -37,23 +41,27 @@ use bftfs_proto::types::{ClientId, Mono, Now, Principal, ReplicaId, Seq};
 
 use crate::cast::{Cast, Choices};
 use crate::clock::MILLI;
+use crate::coverage::{Branch, Coverage};
 use crate::dice::{Concern, Dice};
 use crate::faults::FaultPlan;
 use crate::invariants::{History, Violation};
 use crate::network::Network;
-use crate::order::Order;
 use crate::rogue::Rogue;
 use crate::trace::{Trace, caught};
 use crate::workload::Workload;
 
+use behind::Behind;
 use event::Event;
+use links::Links;
 use machines::Machines;
 use node::Node;
+use operator::Operator;
 use plot::Plot;
 use report::Counts;
 pub use report::RunReport;
 use scheme::Scheme;
 use uplinks::Uplinks;
+use waits::Waits;
 
 /// Maximum number of events in a run, a hundred times as many as most have.
 const STEPS_MAX: u64 = 2_000_000;
@@ -61,8 +69,6 @@ const STEPS_MAX: u64 = 2_000_000;
 const STOP_NANOS: u64 = 3 * MILLI;
 /// Duration of the safety phase, in nanoseconds of virtual time.
 const FAULTS_NANOS: u64 = 6_000 * MILLI;
-/// Pause until a frame is offered again to a replica that accepts no input, in nanoseconds.
-const BACKLOG_RETRY_NANOS: u64 = 5 * MILLI;
 /// Maximum duration of the liveness phase, in nanoseconds of virtual time.
 const LIVENESS_NANOS: u64 = 60_000 * MILLI;
 /// Steps between scrubs at the end of a run.
@@ -82,8 +88,10 @@ pub struct World<W: Workload> {
     choices: Choices,
     /// Clients cache, and their clocks differ in speed.
     caches: bool,
+    /// With the members of the latest epoch, and the first keys of the clients.
     cluster: Cluster,
     network: Network,
+    links: Links,
     now: u64,
     counter: u64,
     events: BTreeMap<(u64, u64), Event>,
@@ -91,8 +99,12 @@ pub struct World<W: Workload> {
     liars: BTreeMap<ReplicaId, Adversary>,
     rogues: Vec<Rogue>,
     clients: BTreeMap<Mount, (Client, Option<u64>)>,
+    /// The address of the client of each mount that there ever was.
+    addresses: BTreeMap<Mount, ClientId>,
+    /// Mounts whose client is being revoked, or getting another key.
+    doomed: BTreeSet<Mount>,
     /// For mounts that write behind.
-    behind: BTreeMap<Mount, FileClient>,
+    behind: BTreeMap<Mount, Behind>,
     policies: BTreeMap<ReplicaId, ReplicaPolicy>,
     uplinks: Uplinks,
     workload: W,
@@ -100,9 +112,7 @@ pub struct World<W: Workload> {
     outstanding: BTreeMap<u64, Mount>,
     /// The last reads of each mount, which it repeats if it caches.
     reads: BTreeMap<Mount, VecDeque<u64>>,
-    /// When each operation of the liveness phase was submitted.
-    submitted_at: BTreeMap<u64, u64>,
-    longest_wait: u64,
+    waits: Waits,
     /// Clients that have completed all operations and are closing their sessions.
     left: BTreeSet<Mount>,
     history: History,
@@ -112,12 +122,14 @@ pub struct World<W: Workload> {
     scheme: Scheme,
     plot: Plot,
     machines: Machines,
+    operator: Operator,
     /// The replica that loses its disk before the Byzantine replicas start: at most f replicas are
     /// faulty at any time, but more than f in total.
     first_victim: Option<ReplicaId>,
     /// Bytes that the current replica has received and sent in this step.
     bytes_handled: u64,
     counts: Counts,
+    coverage: Coverage,
 }
 
 impl<W: Workload> World<W> {
@@ -132,7 +144,6 @@ impl<W: Workload> World<W> {
         let caches = self.clients.values().filter_map(|(client, _)| client.cache_stats());
         let cached = caches.fold((0, 0), |all, one| (all.0 + one.hits, all.1 + one.recalls));
         let stable = self.nodes.iter().filter_map(Node::stable).max().unwrap_or(0);
-        let submitted: u64 = self.submitted.values().sum();
         let correct = self.correct().filter_map(|id| self.node(id).replica());
         let forgotten: u64 = self.nodes.iter().map(|node| node.disk().forgotten).sum();
         RunReport {
@@ -144,7 +155,7 @@ impl<W: Workload> World<W> {
             trace: Digest(*self.trace.finalize().as_bytes()),
             events: self.steps,
             nanos: self.now,
-            completed: submitted.saturating_sub(self.outstanding.len() as u64),
+            completed: self.counts.completed,
             crashes: self.counts.crashes,
             troubles: self.counts.troubles,
             stops: self.counts.stops,
@@ -162,7 +173,8 @@ impl<W: Workload> World<W> {
             refused: self.counts.refused,
             proven: self.counts.proven.clone(),
             view: correct.map(|replica| replica.status().view).max().unwrap_or(0),
-            longest_wait: self.longest_wait,
+            longest_wait: self.waits.longest,
+            coverage: self.coverage,
             cast: self.cast,
         }
     }
@@ -196,43 +208,16 @@ impl<W: Workload> World<W> {
             }
         }
         self.judge_states()?;
-        let mut replicas = self.correct().filter_map(|id| self.node(id).replica());
-        let Some(witness) = replicas.find(|replica| replica.executed() >= goal) else {
-            return Err("I13: no replica is up".into());
-        };
-        let order = self.order(witness.executed())?;
-        if witness.sessions_opened() != order.opened {
-            let (opened, submitted) = (witness.sessions_opened(), order.opened);
-            return Err(format!("I4: {opened} sessions were opened, {submitted} were requested"));
-        }
-        self.judge_sessions(&order)?;
-        self.judge_rejects()?;
-        self.workload.judge(&order, witness.tree())
-    }
-
-    /// I18 (sessions): whatever agreed time primaries propose, it ages sessions by little more than
-    /// real time does. Each restart may add a little.
-    fn judge_sessions(&self, order: &Order) -> Result<(), Violation> {
-        let most = SESSION_LEAP_NANOS + self.counts.crashes * TIME_BOUND_NANOS;
-        if order.leap.unsigned_abs() <= most {
-            return Ok(());
-        }
-        Err(format!("I18: sessions aged by {} ns more than real time", order.leap))
+        self.judge_order(goal)
     }
 
     fn begin(&mut self) -> Result<(), Violation> {
         self.cast_liars();
         self.begin_scheme();
         for id in self.cluster.ids() {
-            self.node_mut(id).disk_mut().sabotage = self.plan.sabotage;
-            self.start(id)?;
-            self.schedule_crash(id);
-            self.schedule_trouble(id);
+            self.install(id)?;
         }
-        if self.machines.change {
-            self.lull();
-            self.after(0, Event::Replace);
-        }
+        self.begin_operator();
         if self.plan.partition_mean > 0 {
             self.after(self.plan.partition_mean, Event::Partition);
         }
@@ -254,19 +239,21 @@ impl<W: Workload> World<W> {
         self.network.heal();
         self.plot = Plot::default();
         self.make_room();
-        for id in self.machines() {
+        for id in self.machines().collect::<Vec<_>>() {
             if self.node(id).is_down() {
                 self.start(id)?;
             }
         }
         self.scheme.left_before = self.views_left();
+        self.begin_waits();
         Ok(())
     }
 
     fn finished(&self) -> bool {
         let all = |id: &Mount| self.submitted.get(id).copied().unwrap_or(0) >= self.operations(*id);
-        let unsent = |behind: &FileClient| behind.status().unsent > 0;
+        let unsent = |behind: &Behind| behind.files.status().unsent > 0;
         self.outstanding.is_empty()
+            && self.operator.is_done()
             && self.clients.keys().all(all)
             && self.clients.keys().all(|id| self.left.contains(id) || self.idles(*id))
             && !self.behind.values().any(unsent)
@@ -296,7 +283,7 @@ impl<W: Workload> World<W> {
     }
 
     fn step_before(&mut self, bound: u64) -> Result<(), Violation> {
-        if self.now > bound + self.uplinks.trouble_nanos {
+        if self.now > bound + self.waits.holders_nanos {
             return Err(self.stuck());
         }
         self.judge_unrest()?;
@@ -307,7 +294,10 @@ impl<W: Workload> World<W> {
     fn stuck(&self) -> Violation {
         let replicas: Vec<String> = self.correct().map(|id| self.node(id).describe()).collect();
         let waiting = self.outstanding.len();
-        format!("I13: {waiting} operations are incomplete, or replicas differ: {replicas:?}")
+        let change = if self.machines.is_changing() { ", a change of members is" } else { "" };
+        format!(
+            "I13: {waiting} operations are incomplete{change}, or replicas differ: {replicas:?}"
+        )
     }
 
     fn step(&mut self) -> Result<(), Violation> {
@@ -355,12 +345,16 @@ impl<W: Workload> World<W> {
                 self.after(STOP_NANOS, Event::Stop(id));
                 return self.input(id, Input::Stop);
             }
-            Event::Crash(id) | Event::Stop(id) => self.crash(id),
+            Event::Crash(id) | Event::Stop(id) => return self.crash(id),
             Event::Silence(to, about) => return self.input(to, Input::Silent(about)),
             Event::PowerCut if self.plan.stops => {
-                self.cluster.ids().for_each(|id| self.after(0, Event::Crash(id)));
+                let all: Vec<ReplicaId> = self.machines().collect();
+                all.into_iter().for_each(|id| self.after(0, Event::Crash(id)));
             }
-            Event::PowerCut => self.cluster.ids().for_each(|id| self.crash(id)),
+            Event::PowerCut => {
+                let all: Vec<ReplicaId> = self.machines().collect();
+                return all.into_iter().try_for_each(|id| self.crash(id));
+            }
             Event::Restart(id) if self.node(id).is_down() => return self.start(id),
             Event::Restart(_) => {}
             Event::Trouble(id) => return self.trouble(id),
@@ -374,7 +368,15 @@ impl<W: Workload> World<W> {
             Event::Rogue(index) => self.tick_rogue(index),
             Event::LoseDisk(id) => return self.lose_disk(id),
             Event::Betray(id) => self.betray(id),
-            Event::Replace => return self.change_next(),
+            Event::Change => return self.change_next(),
+            Event::Install(id) => return self.install(id),
+            Event::Part => return self.part(),
+            Event::Errand => return self.run_errand(),
+            Event::Upgrade(id) => self.upgrade(id),
+            Event::Raise => return self.raise_level(),
+            Event::Ask(deed) => return self.ask(deed),
+            Event::Burst => return self.burst(),
+            Event::Wake => return self.feed_all(),
             Event::Policy(id, life) => return self.tick_policy(id, life),
             Event::Slice(id) => self.on_slice(id),
             Event::Mended(id) => return self.mend_uplink(id),
@@ -383,58 +385,9 @@ impl<W: Workload> World<W> {
         Ok(())
     }
 
-    /// Returns when a replica on an overloaded machine can handle the event.
-    fn waits_to_run(&mut self, event: &Event) -> Option<u64> {
-        let (Event::Frame { to: Principal::Replica(id), .. }
-        | Event::Timer(id, _)
-        | Event::Policy(id, _)
-        | Event::Synced(id, _)
-        | Event::Stored(id, _)) = event
-        else {
-            return None;
-        };
-        let starved = self.choices.starved && self.rough;
-        let node = self.nodes.get_mut(id.0 as usize).filter(|_| starved)?;
-        node.waits_to_run(self.now, self.dice.of(Concern::Cpu(*id)))
-    }
-
-    /// Returns when to try again if the event is a message to a replica that receives nothing,
-    /// because too many of its checkpoints are being written.
-    fn waits_for_disk(&self, event: &Event) -> Option<u64> {
-        let Event::Frame { to: Principal::Replica(id), .. } = event else { return None };
-        let backlogged = self.nodes.get(id.0 as usize).is_some_and(Node::is_backlogged);
-        backlogged.then_some(self.now + BACKLOG_RETRY_NANOS)
-    }
-
-    fn partition(&mut self) {
-        if self.rough {
-            let replicas = self.nodes.len();
-            let rng = &mut self.dice.at(Concern::Partitions, self.now);
-            let lasts = rng.u64(0..=self.plan.partition_mean);
-            if rng.bool() {
-                self.network.partition(rng, replicas);
-            } else {
-                self.network.scatter(rng, replicas);
-            }
-            if rng.u8(0..3) == 0 {
-                let client = ClientId(rng.u32(1..=self.plan.clients));
-                self.network.strand(rng, client, replicas);
-            }
-            self.after(lasts, Event::Heal);
-            self.after(lasts + self.plan.partition_mean, Event::Partition);
-        }
-    }
-
-    fn receivers(&self, to: To) -> Vec<Principal> {
-        match to {
-            To::One(one) => vec![one],
-            To::Replicas => self.machines().map(Principal::Replica).collect(),
-        }
-    }
-
     fn send(&mut self, from: Principal, to: To, message: &Message) {
         let encoded = message.encode();
-        for to in self.receivers(to).into_iter().filter(|to| *to != from) {
+        for to in self.receivers(from, to).into_iter().filter(|to| *to != from) {
             let frame = self.network.key(from, to).seal(&encoded);
             self.put_on_link(from, to, 0, &frame);
         }
@@ -457,14 +410,31 @@ impl<W: Workload> World<W> {
         Now { mono: Mono(self.now), wall: self.node(id).wall(self.now) }
     }
 
-    /// Returns all replicas that there ever were.
-    fn machines(&self) -> impl Iterator<Item = ReplicaId> + use<W> {
-        (0..u32::try_from(self.nodes.len()).unwrap_or(0)).map(ReplicaId)
+    /// Returns the machines that are on.
+    fn machines(&self) -> impl Iterator<Item = ReplicaId> + '_ {
+        (0..).zip(&self.nodes).filter(|(_, node)| node.is_on).map(|(id, _)| ReplicaId(id))
     }
 
-    /// Returns the replicas that are not Byzantine.
+    /// Returns the machines of the present epoch.
+    fn members(&self) -> impl Iterator<Item = ReplicaId> + '_ {
+        self.machines.of(self.cluster.members.generation).iter().copied()
+    }
+
+    /// Returns those of them that are not Byzantine.
     fn correct(&self) -> impl Iterator<Item = ReplicaId> + '_ {
-        self.cluster.ids().filter(|id| self.is_correct(*id))
+        self.members().filter(|id| self.is_correct(*id))
+    }
+
+    fn reach(&mut self, branch: Branch) {
+        let interval = self.history.last().0 / self.cluster.checkpoint_interval;
+        self.coverage.reach(branch, self.now, interval);
+    }
+
+    /// What a Byzantine replica reaches does not count.
+    fn reach_by(&mut self, id: ReplicaId, branch: Branch) {
+        if self.is_correct(id) {
+            self.reach(branch);
+        }
     }
 
     fn is_correct(&self, id: ReplicaId) -> bool {

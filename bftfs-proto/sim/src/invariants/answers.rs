@@ -24,6 +24,14 @@ pub(super) struct Beliefs {
     vouched: BTreeMap<ReplicaId, Seq>,
 }
 
+/// What identifies the batches up to each of these.
+pub(super) fn histories(decided: &[Digest]) -> impl Iterator<Item = Digest> {
+    decided.iter().scan(Digest::ZERO, |history, digest| {
+        *history = Digest::of(&[history.0, digest.0].concat());
+        Some(*history)
+    })
+}
+
 impl History {
     /// A replica has executed the batches of this history, which ends with `seq`.
     pub fn executed_to(&mut self, history: Digest, seq: Seq) {
@@ -62,11 +70,8 @@ impl History {
     /// # Errors
     /// The violation.
     pub fn beliefs_are_decided(&self, decided: &[Digest]) -> Result<(), Violation> {
-        let histories = decided.iter().scan(Digest::ZERO, |history, digest| {
-            *history = Digest::of(&[history.0, digest.0].concat());
-            Some(*history)
-        });
-        let histories: BTreeSet<Digest> = histories.collect();
+        let histories: BTreeSet<Digest> = histories(decided).collect();
+        // `replies_are_true` checks those that say so.
         let holds = |of: &Basis| of.phase == Phase::Decided || histories.contains(&of.history);
         for (tag, needed, witnesses) in &self.beliefs.believed {
             let right = witnesses.iter().filter(|(_, basis)| holds(basis)).map(|(id, _)| id);

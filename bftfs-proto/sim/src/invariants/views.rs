@@ -45,6 +45,13 @@ impl History {
         self.views.enough.insert(cluster.members.generation, enough(cluster, liars));
     }
 
+    /// A replica turns Byzantine. Its votes do not count twice.
+    pub(crate) fn turned(&mut self, id: ReplicaId) {
+        for voters in self.views.voters.values_mut() {
+            voters.remove(&id);
+        }
+    }
+
     /// A correct replica sent a vote. With enough of them, Byzantine replicas could complete a
     /// decision, or what a client needs to believe an answer.
     pub(super) fn count_vote(&mut self, id: ReplicaId, vote: DurableVote) -> Result<(), Violation> {

@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 
 use bftfs_proto::Digest;
-use bftfs_proto::config::{Cluster, EPOCH_VIEWS};
+use bftfs_proto::config::Cluster;
 use bftfs_proto::message::{Message, ViewChange, Vote};
 use bftfs_proto::types::{ReplicaId, Seq, View};
 
@@ -31,8 +31,6 @@ pub(super) struct Votes {
     promised: BTreeMap<ReplicaId, View>,
     /// The highest stable checkpoint of each replica.
     stable: BTreeMap<ReplicaId, Seq>,
-    /// The first view in which the present machine of a replica may vote.
-    since: BTreeMap<ReplicaId, View>,
 }
 
 impl Votes {
@@ -44,18 +42,11 @@ impl Votes {
             prepared: BTreeMap::new(),
             promised: BTreeMap::new(),
             stable: BTreeMap::new(),
-            since: BTreeMap::new(),
         }
     }
 }
 
 impl History {
-    /// Another machine has the place of this replica from this epoch on.
-    pub fn new_machine(&mut self, id: ReplicaId, epoch: u64) {
-        self.votes.since.insert(id, View(epoch * EPOCH_VIEWS));
-        self.votes.stable.remove(&id);
-    }
-
     /// Checks a message of a correct replica at the time when it is sent.
     ///
     /// # Errors
@@ -172,8 +163,7 @@ impl History {
     /// I9 (section 4.4): a VIEW-CHANGE reports every COMMIT that its sender ever sent, except those
     /// that a later view proves undecided.
     fn reports_commits(&self, id: ReplicaId, change: &ViewChange) -> Result<(), Violation> {
-        let since = self.votes.since.get(&id).copied().unwrap_or_default();
-        let first = (id, PREPARED, since, Seq(0));
+        let first = (id, PREPARED, View(0), Seq(0));
         for ((_, _, view, seq), digest) in
             self.votes.sent.range(first..(id, PREPARED, change.view, Seq(0)))
         {

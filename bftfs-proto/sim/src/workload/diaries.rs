@@ -13,12 +13,13 @@ use bftfs_fs::{
 };
 use bftfs_proto::Tree;
 use bftfs_proto::client::How;
+use bftfs_proto::level::LEVEL;
 use bftfs_proto::service::{Context, Service};
 use bftfs_proto::types::{ClientId, Seq, SessionId, Wall};
 use bytes::Bytes;
 use fastrand::Rng;
 
-use super::Workload;
+use super::{Workload, mount_of};
 use crate::clock::MILLI;
 use crate::invariants::Violation;
 use crate::linear::{Calls, Invocation};
@@ -55,8 +56,13 @@ impl DiariesLoad {
     /// The workload of a seed.
     #[must_use]
     pub fn of(seed: u64) -> Self {
+        let service = FileSystem { root_mode: 0o777, ..FileSystem::new(1 << 40, 1 << 30) };
+        Self::on(service, seed.is_multiple_of(FAR_SEEDS))
+    }
+
+    pub(super) fn on(service: FileSystem, is_far: bool) -> Self {
         Self {
-            service: FileSystem { root_mode: 0o777, ..FileSystem::new(1 << 40, 1 << 30) },
+            service,
             calls: Calls::default(),
             files: Vec::new(),
             directories: Vec::new(),
@@ -64,7 +70,7 @@ impl DiariesLoad {
             ballast: Vec::new(),
             eras: BTreeMap::new(),
             excused: BTreeSet::new(),
-            is_far: seed.is_multiple_of(FAR_SEEDS),
+            is_far,
         }
     }
 
@@ -152,11 +158,6 @@ impl DiariesLoad {
 /// False once in `n` times.
 fn rng_one_in(rng: &mut Rng, n: u8) -> bool {
     rng.u8(0..n) > 0
-}
-
-/// The mount that submits a ticket: see `leaving` in `world/clients.rs`.
-fn mount_of(ticket: u64) -> u64 {
-    ticket / 1_000_000 - 1
 }
 
 fn read(ino: Ino) -> Operation {
@@ -251,7 +252,16 @@ impl Workload for DiariesLoad {
         }
     }
 
-    fn behind(&self) -> Option<BehindSettings> {
+    /// Mounts write behind only at the latest.
+    fn level(&self) -> u32 {
+        LEVEL
+    }
+
+    fn has_policies(&self) -> bool {
+        true
+    }
+
+    fn mount(&mut self, _: u32, _: ClientId) -> Option<BehindSettings> {
         Some(BehindSettings {
             delegates: true,
             commit_nanos: 300 * MILLI,

@@ -1,9 +1,9 @@
 //! The file service with many clients, compared with the reference file system.
 
 use bftfs_fs::{
-    Allocation, Attributes, Call, Credentials, FileSystem, FileType, GROUPS_MAX, Ino, Lock,
-    LockKind, Operation, ROOT, RenameMode, Response, SetAttributes, SetTime, Sought, Time, Touch,
-    XattrMode, decode_outcome, encode_outcome,
+    Allocation, Attributes, Call, Credentials, DirectoryEntry, FileSystem, FileType, GROUPS_MAX,
+    Ino, Lock, LockKind, Operation, ROOT, RenameMode, Response, SetAttributes, SetTime, Sought,
+    Time, Touch, XattrMode, decode_outcome, encode_outcome,
 };
 use bftfs_fs_reference::{Circumstances, Reference, looks};
 use bftfs_proto::Tree;
@@ -35,7 +35,9 @@ pub struct FilesLoad {
     service: FileSystem,
     /// Whether there are reads and writes of many kilobytes.
     large: bool,
-    calls: Calls,
+    /// Whether to use only the root and what was made here.
+    keeps_apart: bool,
+    pub(super) calls: Calls,
     known: Vec<(FileType, Ino)>,
 }
 
@@ -50,8 +52,13 @@ impl FilesLoad {
             FileSystem::new(1 << 30, 1 << 20)
         };
         let service = FileSystem { root_mode: 0o777, ..service };
+        Self { keeps_apart: false, ..Self::beside_diaries(service, rng.u8(0..4) == 0) }
+    }
+
+    /// Leaves the directories of diaries alone, but lists them.
+    pub(super) fn beside_diaries(service: FileSystem, large: bool) -> Self {
         let known = vec![(FileType::Directory, ROOT)];
-        Self { service, large: rng.u8(0..4) == 0, calls: Calls::default(), known }
+        Self { service, large, keeps_apart: true, calls: Calls::default(), known }
     }
 
     fn reference(&self) -> Reference {
@@ -112,7 +119,8 @@ impl Workload for FilesLoad {
                 self.learn(&file);
             }
             Ok(Ok(Response::Entries { entries, .. })) => {
-                let files = entries.iter().filter_map(|entry| entry.attributes.as_ref());
+                let own = entries.iter().filter(|entry| !is_diary(entry));
+                let files = own.filter_map(|entry| entry.attributes.as_ref());
                 files.for_each(|file| self.learn(file));
             }
             Ok(_) => {}
@@ -168,9 +176,18 @@ impl Model for Files {
     }
 
     fn show(result: &Bytes) -> String {
-        decode_outcome(result)
-            .map_or_else(|_| format!("{result:?}"), |response| format!("{response:?}"))
+        show(result)
     }
+}
+
+/// Whether an entry is a directory of diaries. Their names are numbers.
+pub(super) fn is_diary(entry: &DirectoryEntry) -> bool {
+    entry.name.iter().all(u8::is_ascii_digit)
+}
+
+/// Formats a result of the file service for people.
+pub(super) fn show(result: &Bytes) -> String {
+    decode_outcome(result).map_or_else(|_| format!("{result:?}"), |outcome| format!("{outcome:?}"))
 }
 
 fn parse(operation: &Bytes) -> Option<Call> {
@@ -233,7 +250,7 @@ impl Chooser<'_> {
         let known = &self.load.known;
         let wanted: Vec<Ino> = known.iter().filter(|(of, _)| *of == kind).map(|f| f.1).collect();
         match self.rng.u8(0..12) {
-            0 => Ino(self.rng.u64(0..40)),
+            0 if !self.load.keeps_apart => Ino(self.rng.u64(0..40)),
             1 => self.rng.choice(known).map_or(ROOT, |(_, ino)| *ino),
             _ => self.rng.choice(wanted).unwrap_or(ROOT),
         }

@@ -2,16 +2,15 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use bftfs_proto::auth::PublicKey;
 use bftfs_proto::client::How;
 use bftfs_proto::config::RESULT_CACHED_BYTES_MAX;
 use bftfs_proto::service::Context;
-use bftfs_proto::types::{ReplicaId, SessionId};
+use bftfs_proto::types::{ClientId, SessionId};
 use bftfs_proto::{Tree, codec};
 use bytes::Bytes;
 use fastrand::Rng;
 
-use super::Workload;
+use super::{Administration, Admission, Deed, Workload};
 use crate::invariants::Violation;
 use crate::linear::{Calls, Invocation, Marked, Model, mark, show};
 use crate::order::Order;
@@ -35,8 +34,6 @@ pub struct ListsLoad {
     large: bool,
     /// Clients also revoke the Byzantine clients, and admit them again.
     revokes: bool,
-    /// The next operation.
-    replacement: Option<Command>,
 }
 
 impl ListsLoad {
@@ -78,9 +75,6 @@ impl Workload for ListsLoad {
     }
 
     fn next_operation(&mut self, rng: &mut Rng, ticket: u64) -> (Bytes, How) {
-        if let Some(command) = self.replacement.take() {
-            return (self.calls.invoke(ticket, command.encode()), How::Ordered);
-        }
         if self.flips {
             let (command, how) = flip_or_read(rng, self.large);
             return (self.calls.invoke(ticket, command.encode()), how);
@@ -110,14 +104,13 @@ impl Workload for ListsLoad {
         Some(self.calls.invoke(ticket, operation))
     }
 
-    fn set_replica(
-        &mut self,
-        replica: ReplicaId,
-        key: Option<PublicKey>,
-        former: Option<PublicKey>,
-    ) -> bool {
-        self.replacement = Some(Command::SetReplica { replica, key, former });
-        true
+    fn administration(&self) -> Administration {
+        Administration::Members
+    }
+
+    fn administer(&mut self, ticket: u64, deed: Deed) -> Option<Bytes> {
+        let Deed::SetReplica { replica, key, former } = deed else { return None };
+        Some(self.calls.invoke(ticket, Command::SetReplica { replica, key, former }.encode()))
     }
 
     /// Any operation that does not touch the lists.
@@ -133,9 +126,15 @@ impl Workload for ListsLoad {
         self.calls.complete(ticket, result)
     }
 
-    fn registry_changes(&self, state: &Tree) -> usize {
+    fn registry_changes(&self, state: &Tree) -> u64 {
         let registry = self.revokes.then(|| Registers::value(state, REGISTRY));
-        registry.flatten().map_or(0, |changes| changes.len())
+        registry.flatten().map_or(0, |changes| changes.len() as u64)
+    }
+
+    /// Each change revokes the Byzantine clients, or admits them again.
+    fn standings(&self, state: &Tree, rogues: &[ClientId]) -> BTreeMap<ClientId, Admission> {
+        let revoked = !self.registry_changes(state).is_multiple_of(2);
+        rogues.iter().map(|id| (*id, Admission { key: None, revoked })).collect()
     }
 
     fn may_be_lost(&self, ticket: u64) -> bool {

@@ -1,28 +1,25 @@
 //! Correct and Byzantine clients.
 
-use bftfs_fs::client::FileClient;
 use bftfs_proto::client::{ClientInput, ClientOutput, Failure, How};
-use bftfs_proto::config::{SESSION_NANOS, VIEW_TIMEOUT_NANOS_MAX};
+use bftfs_proto::config::SESSION_NANOS;
 use bftfs_proto::engine::To;
 use bftfs_proto::frame::Verified;
-use bftfs_proto::message::Message;
+use bftfs_proto::message::{Message, Phase, Tag};
 use bftfs_proto::types::{ClientId, Mono, Now, Principal, ReplicaId, Wall};
 
 use bytes::Bytes;
 
 use crate::clock::{EPOCH, MILLI};
+use crate::coverage::Branch;
 use crate::dice::Concern;
 use crate::invariants::Violation;
-use crate::workload::Workload;
+use crate::rogue::Rogue;
+use crate::workload::{Workload, first_ticket};
 
 use super::behind::request_of;
+use super::operator::TOOL;
 use super::{Event, Mount, World};
 
-/// The longest time that a client may wait for a result in the liveness phase, in nanoseconds.
-/// Views with Byzantine primaries come on top.
-const WAIT_NANOS_MAX: u64 = 4_000 * MILLI;
-/// Operations that a mount may submit while replicas are changed.
-const CHANGING_OPERATIONS: u64 = 3_000;
 /// The last reads of a mount that it may repeat.
 const REPEATED_READS: usize = 3;
 /// By how much the clocks of clients that cache are fast or slow, in millionths.
@@ -31,8 +28,12 @@ const PACE_PPM: u64 = 9_000;
 const ROGUE_NANOS: u64 = 50 * MILLI;
 
 impl<W: Workload> World<W> {
-    pub(super) fn client_of(&self, mount: Mount) -> ClientId {
-        ClientId(1 + mount.0 % self.plan.clients)
+    pub(super) fn rogue_ids(&self) -> Vec<ClientId> {
+        self.rogues.iter().map(Rogue::id).collect()
+    }
+
+    pub(super) fn is_rogue(&self, who: Principal) -> bool {
+        self.rogues.iter().any(|rogue| Principal::Client(rogue.id()) == who)
     }
 
     pub(super) fn client_clock(&self, id: Mount) -> Now {
@@ -63,7 +64,7 @@ impl<W: Workload> World<W> {
         message: &Verified<Message>,
     ) -> Result<(), Violation> {
         let before = self.completed_by(id);
-        self.client_input(id, ClientInput::Message(from, message.clone()))?;
+        self.client_input(id, ClientInput::Message(self.node(from).name(), message.clone()))?;
         let Message::Reply(reply) = &**message else { return Ok(()) };
         if self.is_correct(from) {
             self.history.heard(from, reply);
@@ -73,9 +74,20 @@ impl<W: Workload> World<W> {
             let correct =
                 self.cluster.quorum().saturating_sub(self.cluster.f().max(self.cast.liars.len()));
             // While members change, a client may know another quorum.
-            self.history.believed(from, reply, if self.machines.change { 1 } else { correct });
+            let needed = if self.operator.changes_members { 1 } else { correct };
+            self.history.believed(from, reply, needed);
+            match (reply.tag, reply.basis.phase) {
+                (Tag::Read(..), _) => self.reach_by(from, Branch::FastRead),
+                (_, Phase::Prepared(_)) => self.reach_by(from, Branch::Tentative),
+                (_, Phase::Accepted(_) | Phase::Decided) => {}
+            }
         }
         Ok(())
+    }
+
+    fn hits_of(&self, id: Mount) -> u64 {
+        let stats = self.clients.get(&id).and_then(|(client, _)| client.cache_stats());
+        stats.map_or(0, |stats| stats.hits)
     }
 
     fn completed_by(&self, id: Mount) -> u64 {
@@ -106,9 +118,10 @@ impl<W: Workload> World<W> {
                 }
                 ClientOutput::Event(event) => self.tell_behind(id, &event)?,
                 ClientOutput::Members(members) => {
-                    let me = Principal::Client(self.client_of(id));
-                    self.history.agreed_members(me, &members)?;
-                    self.machines.learn(me, members.generation);
+                    let address = self.client_of(id);
+                    self.history.agreed_members(Principal::Client(address), &members)?;
+                    self.links.clients.get_mut(&address).map(|end| end.file.follow(members));
+                    self.reach(Branch::ClientFollows);
                 }
                 ClientOutput::Left => drop(self.outstanding.remove(&leaving(id))),
                 ClientOutput::Complete { ticket, result } => match request_of(ticket) {
@@ -127,32 +140,25 @@ impl<W: Workload> World<W> {
         ticket: u64,
         result: Result<Bytes, Failure>,
     ) -> Result<(), Violation> {
-        self.outstanding.remove(&ticket);
+        let is_doomed =
+            self.outstanding.remove(&ticket).is_some_and(|of| self.doomed.contains(&of));
+        self.counts.completed += 1;
         self.plot.is_believed = true;
-        self.judge_wait(ticket)?;
+        if !is_doomed {
+            self.judge_wait(ticket)?;
+        }
+        self.tell_operator(ticket, result.as_ref().ok())?;
         match result {
             Ok(result) => self.workload.complete(ticket, &result),
             Err(Failure::ResultLost) if self.workload.may_be_lost(ticket) => Ok(()),
             // The operation may have been executed. Its result ended with the session.
-            Err(Failure::SessionLost | Failure::ResultLost) if self.sessions_are_short() => Ok(()),
-            // The file client withdraws the changes of a session that is lost.
-            Err(Failure::Deadline) if self.sessions_are_short() && !self.behind.is_empty() => {
+            Err(Failure::SessionLost | Failure::ResultLost)
+                if self.sessions_are_short() || is_doomed =>
+            {
                 Ok(())
             }
             Err(why) => Err(format!("I13: {ticket} failed: {why}")),
         }
-    }
-
-    /// I22 (latency): in the liveness phase, no client waits longer than it takes to get past the
-    /// Byzantine replicas.
-    fn judge_wait(&mut self, ticket: u64) -> Result<(), Violation> {
-        let waited = self.submitted_at.remove(&ticket).map_or(0, |submitted| self.now - submitted);
-        self.longest_wait = self.longest_wait.max(waited);
-        let liars = self.cast.liars.len().max(1) as u64;
-        if waited <= WAIT_NANOS_MAX + liars * VIEW_TIMEOUT_NANOS_MAX + self.uplinks.trouble_nanos {
-            return Ok(());
-        }
-        Err(format!("I22: {ticket} took {} ms", waited / MILLI))
     }
 
     pub(super) fn sessions_are_short(&self) -> bool {
@@ -167,7 +173,7 @@ impl<W: Workload> World<W> {
 
     pub(super) fn arm_client(&mut self, id: Mount) {
         let local = self.local_time(id, self.now);
-        let behind = self.behind.get(&id).and_then(FileClient::poll_timeout);
+        let behind = self.behind.get(&id).and_then(|behind| behind.files.poll_timeout());
         let Some((client, armed)) = self.clients.get_mut(&id) else { return };
         let Some(due) = client.poll_timeout().into_iter().chain(behind).min() else { return };
         let wait = due.0.saturating_sub(local);
@@ -185,24 +191,44 @@ impl<W: Workload> World<W> {
     /// must stay open.
     pub(super) fn idles(&self, id: Mount) -> bool {
         let last = self.plan.clients * self.plan.mounts - 1;
-        last > 0 && id.0 == last && self.plan.operations.is_multiple_of(2)
+        id == TOOL || last > 0 && id.0 == last && self.plan.operations.is_multiple_of(2)
     }
 
-    /// Returns how many operations a mount submits. The more there are, the more changes of
-    /// replicas take effect.
+    /// Returns how many operations a mount may have submitted by now.
     pub(super) fn operations(&self, id: Mount) -> u64 {
-        if self.idles(id) {
+        if id == TOOL {
+            0
+        } else if self.idles(id) {
             3
-        } else if self.machines.change && self.rough {
-            CHANGING_OPERATIONS
+        } else if self.operator.is_there {
+            self.plan.operations / 3 + self.operator.bursts * (4 + self.plan.operations / 10)
         } else {
             self.plan.operations
         }
     }
 
+    /// The ticket for the next operation of a mount, which is outstanding from now on.
+    pub(super) fn next_ticket(&mut self, id: Mount) -> u64 {
+        let submitted = self.submitted.entry(id).or_default();
+        *submitted += 1;
+        let ticket = leaving(id) + *submitted;
+        self.outstanding.insert(ticket, id);
+        self.waits.submitted.insert(ticket, self.now);
+        ticket
+    }
+
+    pub(super) fn feed_all(&mut self) -> Result<(), Violation> {
+        self.clients
+            .keys()
+            .copied()
+            .collect::<Vec<_>>()
+            .into_iter()
+            .try_for_each(|id| self.feed(id))
+    }
+
     /// Submits operations until the client has as many outstanding as it may.
     pub(super) fn feed(&mut self, id: Mount) -> Result<(), Violation> {
-        if self.machines.sleeps(Principal::Client(self.client_of(id)), self.now) {
+        if self.is_away(Principal::Client(self.client_of(id))) {
             return Ok(());
         }
         let operations = self.operations(id);
@@ -211,19 +237,19 @@ impl<W: Workload> World<W> {
             let mine = self.outstanding.values().filter(|of| **of == id).count() as u64;
             if *submitted >= operations && mine == 0 {
                 // An idle client keeps its session.
-                return if self.idles(id) { Ok(()) } else { self.leave(id) };
+                let stays = self.idles(id) || !self.operator.is_done();
+                return if stays { Ok(()) } else { self.leave(id) };
             }
             if *submitted >= operations || mine >= self.plan.outstanding {
                 return Ok(());
             }
-            *submitted += 1;
-            let ticket = leaving(id) + *submitted;
-            self.outstanding.insert(ticket, id);
-            if !self.rough {
-                self.submitted_at.insert(ticket, self.now);
-            }
+            let ticket = self.next_ticket(id);
             let (operation, how) = self.next_operation(id, ticket);
+            let hits = self.hits_of(id);
             self.submit(id, ticket, operation, how)?;
+            if self.hits_of(id) > hits && !self.outstanding.contains_key(&ticket) {
+                self.reach(Branch::CachedRead);
+            }
             self.trouble_uplink(id);
         }
     }
@@ -273,5 +299,5 @@ impl<W: Workload> World<W> {
 
 /// The ticket for closing a client's session, below those of its operations.
 fn leaving(id: Mount) -> u64 {
-    (u64::from(id.0) + 1) * 1_000_000
+    first_ticket(id.0)
 }

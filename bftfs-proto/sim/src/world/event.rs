@@ -5,9 +5,11 @@ use bftfs_proto::codec;
 use bftfs_proto::message::Message;
 use bftfs_proto::types::{Principal, ReplicaId};
 
+use crate::workload::Deed;
+
 use super::Mount;
 
-/// An event. Its `Debug` text is part of the trace of a run.
+/// An event. It names members by their addresses. Its `Debug` text is part of the trace of a run.
 #[derive(Debug)]
 pub(super) enum Event {
     Frame {
@@ -22,7 +24,7 @@ pub(super) enum Event {
     /// The plan has a replica crash, if it is up.
     Doom(ReplicaId),
     Crash(ReplicaId),
-    /// The first replica notices that the second one does not answer.
+    /// The first replica notices that the one with the second name does not answer.
     Silence(ReplicaId, ReplicaId),
     /// A replica ends that was told so before.
     Stop(ReplicaId),
@@ -47,7 +49,23 @@ pub(super) enum Event {
     /// The Byzantine replicas start, if that replica votes again.
     Betray(ReplicaId),
     /// An operator changes the next replica, if the last one votes.
-    Replace,
+    Change,
+    /// A new machine is switched on.
+    Install(ReplicaId),
+    /// The machine that is changed gives up its key.
+    Part,
+    /// The administrator goes on with the registry of clients.
+    Errand,
+    /// A replica gets the later program.
+    Upgrade(ReplicaId),
+    /// The administrator asks for its level, if that does not come by itself.
+    Raise,
+    /// The administrator asks again.
+    Ask(Deed),
+    /// Mounts get more work.
+    Burst,
+    /// A member has slept enough.
+    Wake,
     /// A replica has finished its work.
     Free(ReplicaId),
     /// The policy of a replica looks at it.

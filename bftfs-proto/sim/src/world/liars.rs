@@ -1,6 +1,7 @@
 //! Byzantine replicas: correct ones whose messages pass through an adversary.
 
 use bftfs_adversary::{Adversary, Outgoing, Payload, Role};
+use bftfs_proto::config::Cluster;
 use bftfs_proto::engine::To;
 use bftfs_proto::message::Message;
 use bftfs_proto::types::{Principal, ReplicaId};
@@ -38,7 +39,7 @@ impl<W: Workload> World<W> {
         if !self.rough {
             return Ok(());
         }
-        self.crash(id);
+        self.crash(id)?;
         self.wipe(id)
     }
 
@@ -59,36 +60,23 @@ impl<W: Workload> World<W> {
                 let at = self.dice.of(Concern::Liars).u64(0..FAULTS_NANOS);
                 self.after(at, Event::Turn(id));
             }
+            self.start_liar(id);
+        }
+    }
+
+    /// Has a replica lie from now on, if it is Byzantine.
+    pub(super) fn start_liar(&mut self, id: ReplicaId) {
+        if self.cast.liars.contains_key(&id) {
             self.take_role(id);
             self.after(TICK_NANOS, Event::Tick(id));
         }
     }
 
-    /// The machine of a Byzantine replica was replaced, and the new one votes: another replica
-    /// turns Byzantine, unless it is already.
-    pub(super) fn succeed(
-        &mut self,
-        replaced: ReplicaId,
-        next: ReplicaId,
-    ) -> Result<(), Violation> {
-        if !self.cast.liars.contains_key(&next)
-            && let Some(roles) = self.cast.liars.remove(&replaced)
-        {
-            self.turn(next, roles);
-            // The new machine is judged from now on.
-            if let Some(replica) = self.node(replaced).replica() {
-                let (view, stable) = (replica.view(), replica.stable());
-                self.history.progress(replaced, view, stable)?;
-            }
+    /// A replica that lies takes its present key and the present members.
+    pub(super) fn renew_role(&mut self, id: ReplicaId) {
+        if self.liars.contains_key(&id) {
+            self.take_role(id);
         }
-        Ok(())
-    }
-
-    /// A correct replica turns Byzantine.
-    pub(super) fn turn(&mut self, id: ReplicaId, roles: Vec<Role>) {
-        self.cast.liars.insert(id, roles);
-        self.take_role(id);
-        self.after(TICK_NANOS, Event::Tick(id));
     }
 
     pub(super) fn take_role(&mut self, id: ReplicaId) {
@@ -98,9 +86,12 @@ impl<W: Workload> World<W> {
     }
 
     pub(super) fn play(&mut self, id: ReplicaId, role: Role) {
-        let cluster = self.cluster.clone();
+        // One that has lost its place lies about its last epoch.
+        let is_in = |epoch: &&Cluster| self.machines.of(epoch.members.generation).contains(&id);
+        let cluster = self.epochs().filter(is_in).last().unwrap_or(&self.cluster).clone();
         let seed = self.dice.of(Concern::Liars).u64(..);
-        let liar = Adversary::new(role, cluster, id, self.signer_of(id), seed);
+        let node = self.node(id);
+        let liar = Adversary::new(role, cluster, node.name(), node.signer().clone(), seed);
         let liar = liar.with(self.machines.archive.clone());
         self.node_mut(id).disk_mut().keeps_old_blocks = role == Role::Drip;
         self.liars.insert(id, liar);
@@ -124,7 +115,9 @@ impl<W: Workload> World<W> {
             let outgoing = liar.tick(now);
             self.transmit(id, outgoing);
         }
-        self.after(TICK_NANOS, Event::Tick(id));
+        if self.node(id).is_on || self.liars.contains_key(&id) {
+            self.after(TICK_NANOS, Event::Tick(id));
+        }
     }
 
     /// Whether the inner replica of a Byzantine one receives `message`.
@@ -148,18 +141,20 @@ impl<W: Workload> World<W> {
     fn transmit(&mut self, id: ReplicaId, outgoing: Vec<Outgoing>) {
         let from = Principal::Replica(id);
         for Outgoing { to, delay_nanos, payload } in outgoing {
-            let key = self.network.key(from, to);
-            let frame = match payload {
-                Payload::Message(message) => key.seal(&message.encode()),
-                Payload::Sealed(bytes) => key.seal(&bytes),
-                Payload::Raw(bytes) => bytes,
-                Payload::BadMac(message) => {
-                    let mut frame = key.seal(&message.encode());
-                    frame[0] ^= 1;
-                    frame
-                }
-            };
-            self.put_on_link(from, to, delay_nanos, &frame);
+            for to in self.receivers(from, To::One(to)) {
+                let key = self.network.key(from, to);
+                let frame = match &payload {
+                    Payload::Message(message) => key.seal(&message.encode()),
+                    Payload::Sealed(bytes) => key.seal(bytes),
+                    Payload::Raw(bytes) => bytes.clone(),
+                    Payload::BadMac(message) => {
+                        let mut frame = key.seal(&message.encode());
+                        frame[0] ^= 1;
+                        frame
+                    }
+                };
+                self.put_on_link(from, to, delay_nanos, &frame);
+            }
         }
     }
 
@@ -187,7 +182,8 @@ impl<W: Workload> World<W> {
             && !led
             && !self.scheme.sides_with_liars
             && !self.plot.is_on()
-            && !self.machines.change
+            && !self.operator.changes_members
+            && !self.operator.upgrades
             && plan.sabotage.is_none()
             && self.rough
             && self.is_correct(first)

@@ -1,324 +1,334 @@
-//! Machines that come, go, or take the place of others, each with a key of its own.
+//! Machines that come, go, get another key, or take the place of others.
 //!
-//! An operator changes one replica, and the next one when that votes. If there are Byzantine
-//! replicas, one that is replaced is Byzantine, and another one then turns. So at most f replicas
-//! are faulty at any time, but all may be in the end.
+//! One replica is changed at a time. At most f machines of an epoch are faulty, but all may have
+//! been in the end. A machine that has lost its place lingers until w others refuse its key.
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::ops::Range;
-
-use bftfs_adversary::Archive;
+use bftfs_adversary::{Archive, Role};
 use bftfs_proto::auth::{PublicKey, Signer};
 use bftfs_proto::config::{Cluster, faulty};
-use bftfs_proto::engine::To;
-use bftfs_proto::message::Message;
+use bftfs_proto::level::LEVEL;
+use bftfs_proto::members::place;
 use bftfs_proto::replica::Replica;
-use bftfs_proto::types::{ClientId, Principal, ReplicaId};
+use bftfs_proto::types::{Principal, ReplicaId};
+use fastrand::Rng;
 
-use crate::cast::{Cast, Choices};
 use crate::clock::{MILLI, SimClock};
+use crate::coverage::Branch;
 use crate::dice::Concern;
-use crate::faults::FaultPlan;
 use crate::invariants::Violation;
-use crate::workload::Workload;
+use crate::workload::{Deed, Workload};
 
 use super::setup::{new_node, signer};
-use super::{Event, FAULTS_NANOS, World};
+use super::{Event, World};
 
-/// The pause between two looks whether a new machine votes, in nanoseconds.
-const LOOK_NANOS: u64 = 50 * MILLI;
-/// The pause until a link asks again who followed the known members, in nanoseconds.
-const ASK_NANOS: u64 = 100 * MILLI;
 /// The sizes between which a cluster changes.
-const SIZES: std::ops::RangeInclusive<usize> = 4..=7;
+pub(super) const SIZES: std::ops::RangeInclusive<usize> = 4..=7;
+/// How long an operator may take to start or stop a machine, in nanoseconds.
+const HANDS_NANOS: u64 = 400 * MILLI;
 
-/// What replicas and clients know of the machines.
+/// A change of the members, from the first request until the new machine votes.
+#[derive(Debug)]
+struct Change {
+    replica: ReplicaId,
+    /// The machine before and after. One that gets a new key is both.
+    old: Option<ReplicaId>,
+    new: Option<ReplicaId>,
+    /// The key after.
+    signer: Option<Signer>,
+    /// The generation that it makes.
+    generation: u64,
+    /// The old key is given up as soon as the change is granted.
+    is_sudden: bool,
+    is_granted: bool,
+    /// Whether the old key is given up; `None` until that is due.
+    has_parted: Option<bool>,
+}
+
+/// The machines of all epochs.
 #[derive(Debug, Default)]
 pub(super) struct Machines {
-    /// Whether replicas are replaced in this run.
-    pub(super) change: bool,
-    /// Whether some are also added and removed.
-    resize: bool,
-    /// The replica that was chosen last, and whether that has taken effect.
-    last: Option<(ReplicaId, bool)>,
-    /// The generation of the members in which each present machine came.
-    since: BTreeMap<ReplicaId, u64>,
-    /// The generation in which a replica was removed.
-    gone: BTreeMap<ReplicaId, u64>,
-    /// Replicas whose former machines were Byzantine.
-    pub(super) lied: BTreeSet<ReplicaId>,
-    /// The generation that each member has heard of. It is in its cluster file.
-    known: BTreeMap<Principal, u64>,
-    /// When those who do not know the other end of a link ask it again.
-    asked: BTreeMap<(Principal, Principal), u64>,
-    /// Members that are off while others change.
-    asleep: BTreeMap<Principal, Range<u64>>,
+    /// By generation, the address of each replica.
+    places: Vec<Vec<ReplicaId>>,
+    /// The keys that machines ever had.
+    pub(super) keys: Vec<PublicKey>,
+    change: Option<Change>,
     /// What Byzantine replicas have of the machines that were replaced.
     pub(super) archive: Archive,
-    /// Machines that were replaced.
+    /// Replicas that got another key, with or without another machine.
     pub(super) replaced: u64,
     /// Replicas that were added or removed.
     pub(super) resized: u64,
 }
 
 impl Machines {
-    /// Replicas are changed only where none is faulty otherwise: a new machine counts as faulty
-    /// until it votes.
-    pub(super) fn new(choices: &Choices, plan: &FaultPlan, cast: &Cast) -> Self {
-        let wanted = choices.replace || choices.resize;
-        let change = wanted && cast.faulty.is_empty() && plan.replicas >= *SIZES.start();
-        Self { change, resize: choices.resize, ..Self::default() }
+    pub(super) fn new(cluster: &Cluster) -> Self {
+        let places = vec![cluster.ids().collect()];
+        Self { places, keys: cluster.replicas.clone(), ..Self::default() }
     }
 
-    pub(super) fn learn(&mut self, who: Principal, generation: u64) {
-        let known = self.known.entry(who).or_default();
-        *known = generation.max(*known);
+    /// The address of each replica in this generation.
+    pub(super) fn of(&self, generation: u64) -> &[ReplicaId] {
+        let places = usize::try_from(generation).ok().and_then(|at| self.places.get(at));
+        places.map_or(&[], Vec::as_slice)
     }
 
-    fn known(&self, who: Principal) -> u64 {
-        self.known.get(&who).copied().unwrap_or_default()
-    }
-
-    fn knows(&self, who: Principal, of: Principal) -> bool {
-        match of {
-            Principal::Replica(id) => {
-                let known = self.known(who);
-                let gone = self.gone.get(&id).is_some_and(|gone| *gone <= known);
-                self.since.get(&id).copied().unwrap_or_default() <= known && !gone
-            }
-            Principal::Client(_) => true,
-        }
-    }
-
-    /// Whether a link carries this message. If only one end knows the key of the other, it can show
-    /// who followed the members that the other one knows, and nothing else.
-    pub(super) fn carries(&self, from: Principal, to: Principal, message: &Message) -> bool {
-        match (self.knows(from, to), self.knows(to, from)) {
-            (true, true) => true,
-            (true, false) => matches!(message, Message::Members(_)),
-            (false, true) => matches!(message, Message::AskMembers(_)),
-            (false, false) => false,
-        }
-    }
-
-    /// Whether this member sleeps.
-    pub(super) fn sleeps(&self, who: Principal, now: u64) -> bool {
-        self.asleep.get(&who).is_some_and(|asleep| asleep.contains(&now))
-    }
-
-    /// What the link of these two asks now, and whom, if one does not know the other.
-    fn question(
-        &mut self,
-        (one, other): (Principal, Principal),
-        now: u64,
-    ) -> Option<(Principal, Principal, Message)> {
-        let (who, whom) = match (self.knows(one, other), self.knows(other, one)) {
-            (false, true) => (one, other),
-            (true, false) => (other, one),
-            (true, true) | (false, false) => return None,
-        };
-        let last = self.asked.entry((who, whom)).or_default();
-        let due = now >= *last;
-        if due {
-            *last = now + ASK_NANOS;
-        }
-        due.then(|| (who, whom, Message::AskMembers(self.known(who))))
+    pub(super) fn is_changing(&self) -> bool {
+        self.change.is_some()
     }
 }
 
-/// The present and the next key of a replica, if it has one.
-type Keys = (Option<PublicKey>, Option<PublicKey>);
-
 impl<W: Workload> World<W> {
-    /// The key of the present machine of a replica.
-    pub(super) fn signer_of(&self, id: ReplicaId) -> Signer {
-        machine_signer(id, self.machines.since.get(&id).copied().unwrap_or_default())
+    /// The cluster in each epoch, from the first.
+    pub(super) fn epochs(&self) -> impl Iterator<Item = &Cluster> {
+        self.machines.archive.epochs.iter().chain([&self.cluster])
     }
 
-    /// Has the next replica changed, unless the last one does not vote yet.
-    pub(super) fn change_next(&mut self) -> Result<(), Violation> {
-        if !self.rough {
-            return Ok(());
-        }
-        self.after(LOOK_NANOS, Event::Replace);
-        let votes = |id: ReplicaId| {
-            let replica = self.nodes.get(id.0 as usize).and_then(|node| node.replica());
-            replica.is_some_and(Replica::is_voting)
-        };
-        let is_there = |id: ReplicaId| (id.0 as usize) < self.cluster.n();
-        if self.machines.last.is_some_and(|(id, came)| !came || is_there(id) && !votes(id)) {
-            return Ok(());
-        }
-        self.add_liar();
-        let resized = if self.machines.resize { self.resize() } else { None };
-        let (id, (former, key)) = match resized {
-            Some(resized) => resized,
-            None => self.replace_next()?,
-        };
-        if self.workload.set_replica(id, key, former) {
-            self.machines.last = Some((id, false));
-        }
-        Ok(())
+    /// Whether a machine counts as one of the f.
+    pub(super) fn is_faulty(&self, id: ReplicaId) -> bool {
+        self.cast.liars.contains_key(&id) || self.cast.faulty.contains_key(&id)
     }
 
-    /// Has a client sleep while replicas are changed, and a replica if the others can do without it
-    /// and a new machine.
-    pub(super) fn lull(&mut self) {
-        // Somebody has to order the changes.
-        let client = (self.plan.clients > 1).then_some(Principal::Client(ClientId(1)));
-        let others = self.cluster.f().saturating_sub(self.cast.liars.len());
-        let correct: Vec<ReplicaId> = self.correct().collect();
-        let replica = self.dice.of(Concern::Operator).choice(correct);
-        let replica = replica.filter(|_| others > 1).map(Principal::Replica);
-        for who in replica.into_iter().chain(client) {
-            let from = self.dice.of(Concern::Operator).u64(0..FAULTS_NANOS / 4);
-            let until = self.dice.of(Concern::Operator).u64(FAULTS_NANOS / 2..FAULTS_NANOS);
-            self.machines.asleep.insert(who, from..until);
-        }
+    /// The number of faulty members other than this one.
+    fn faults_beside(&self, other: Option<ReplicaId>) -> usize {
+        self.members().filter(|id| self.is_faulty(*id) && Some(*id) != other).count()
     }
 
-    /// A link of two members of which one does not know the other: it asks who that is.
-    pub(super) fn introduce(&mut self, from: Principal, to: Principal) {
-        if let Some((who, whom, question)) = self.machines.question((from, to), self.now) {
-            self.send(who, To::One(whom), &question);
+    /// Chooses the next change and prepares its machine. Returns what the administrator asks for.
+    pub(super) fn begin_change(&mut self, resizes: bool) -> Deed {
+        let rng = &mut self.dice.of(Concern::Operator).fork();
+        let (replica, old, stays) = self.choose_replica(rng, resizes);
+        let signer = stays.then(|| signer(2, id_of(self.machines.keys.len()).0));
+        self.machines.keys.extend(signer.iter().map(Signer::public));
+        // A machine that is off or recovers is one more fault. If there is no room for that, the
+        // Byzantine replicas behave until it votes.
+        let others = self.members().filter(|id| Some(*id) != old);
+        let votes = |id: &ReplicaId| self.node(*id).replica().is_some_and(Replica::is_voting);
+        let broken = others.filter(|id| self.cast.faulty.contains_key(id) || !votes(id)).count();
+        let may_fail = old.is_some() && broken < self.cluster.f();
+        let (is_sudden, keeps_disk) = (may_fail && rng.u8(0..4) == 0, rng.u8(0..3) == 0);
+        let recovers = may_fail && stays && !keeps_disk && rng.bool();
+        if (is_sudden || recovers) && self.faults_beside(old) >= self.cluster.f() {
+            self.liars.retain(|id, _| Some(*id) == old);
         }
-    }
-
-    /// Adds a replica or removes the last one, now and then.
-    fn resize(&mut self) -> Option<(ReplicaId, Keys)> {
-        let n = self.cluster.n();
-        let (last, next) = (id_of(n - 1), id_of(n));
-        let liars = self.present_liars().filter(|id| *id != last).count();
-        match self.dice.of(Concern::Operator).u8(0..5) {
-            0 | 1 if n < *SIZES.end() => {
-                let new = machine_signer(next, self.cluster.members.generation + 1);
-                Some((next, (None, Some(new.public()))))
-            }
-            2 | 3 if n > *SIZES.start() && liars <= faulty(n - 1) => {
-                Some((last, (Some(self.signer_of(last).public()), None)))
-            }
-            _ => None,
-        }
-    }
-
-    /// The next replica that is replaced, with its keys.
-    fn replace_next(&mut self) -> Result<(ReplicaId, Keys), Violation> {
-        let last = self.machines.last.map(|(last, _)| last);
-        let following = id_of(last.map_or(0, |last| last.0 as usize + 1) % self.cluster.n());
-        let is_mended =
-            |id: &ReplicaId| self.cast.liars.contains_key(id) && !self.liars.contains_key(id);
-        let next = match last.filter(is_mended) {
-            // A Byzantine one was replaced. Now another one turns.
-            Some(last) => {
-                self.succeed(last, following)?;
-                following
-            }
-            None => self.present_liars().next().unwrap_or(following),
-        };
-        let new = machine_signer(next, self.cluster.members.generation + 1);
-        Ok((next, (Some(self.signer_of(next).public()), Some(new.public()))))
-    }
-
-    /// Notes what a replica knows of the members. When the first one follows, the new machine
-    /// starts, and the old one is gone.
-    pub(super) fn follow_members(&mut self, id: ReplicaId) -> Result<(), Violation> {
-        let Some(replica) = self.node(id).replica() else { return Ok(()) };
-        let members = replica.members().clone();
-        self.machines.learn(Principal::Replica(id), members.generation);
-        if members.generation <= self.cluster.members.generation {
-            return Ok(());
-        }
-        let old = self.cluster.clone();
-        let machines = old.ids().map(|id| (id, self.signer_of(id)));
-        let machines: Vec<(ReplicaId, Signer)> = machines.collect();
-        let changed = self.cluster.follow(members).unwrap_or_default();
-        let retired = machines.into_iter().filter(|(id, _)| changed.contains_key(id));
-        self.machines.archive.signers.extend(retired.map(|(_, signer)| signer));
-        self.machines.archive.epochs.push(old.clone());
-        for (id, key) in changed {
-            match key {
-                Some(_) => self.start_machine(id, &old)?,
-                None => self.retire(id),
-            }
-        }
-        let liars = self.present_liars().count();
-        self.history.begin_epoch(&self.cluster, liars);
-        // They lie about the present epoch.
-        self.cast.liars.keys().copied().collect::<Vec<_>>().into_iter().for_each(|id| {
-            if self.liars.contains_key(&id) {
-                self.take_role(id);
-            }
+        let new = signer.clone().map(|signer| match old.filter(|_| keeps_disk) {
+            Some(old) => old,
+            None => self.add_machine(rng, (replica, signer), recovers),
         });
+        let n = self.cluster.n() + usize::from(old.is_none());
+        if let Some(new) = new.filter(|new| Some(*new) != old && rng.u8(0..3) == 0)
+            && self.faults_beside(old) < faulty(n)
+        {
+            self.cast.liars.extend(self.any_roles().map(|roles| (new, roles)));
+        }
+        let (key, former) =
+            (signer.as_ref().map(Signer::public), old.map(|id| self.node(id).key()));
+        let generation = self.cluster.members.generation + 1;
+        let (is_granted, has_parted) = (false, old.is_none().then_some(true));
+        self.machines.change = Some(Change {
+            replica,
+            old,
+            new,
+            signer,
+            generation,
+            is_sudden,
+            is_granted,
+            has_parted,
+        });
+        Deed::SetReplica { replica, key, former }
+    }
+
+    /// Returns a replica, its machine if it has one, and whether it has one afterwards.
+    fn choose_replica(&self, rng: &mut Rng, resizes: bool) -> (ReplicaId, Option<ReplicaId>, bool) {
+        let (n, last) = (self.cluster.n(), self.members().last());
+        match rng.u8(0..5) {
+            0 if resizes && n < *SIZES.end() => (id_of(n), None, true),
+            1 | 2 if resizes && n > *SIZES.start() && self.faults_beside(last) <= faulty(n - 1) => {
+                (id_of(n - 1), last, false)
+            }
+            _ => {
+                let suspect = self.members().find(|id| self.is_faulty(*id));
+                let following = self.cluster.members.last().map(|(id, _)| id.0 as usize + 1);
+                let next = self.members().nth(following.unwrap_or_else(|| rng.usize(0..n)) % n);
+                let old = suspect.filter(|_| rng.u8(0..4) == 0).or(next).unwrap_or_default();
+                (self.node(old).name(), Some(old), true)
+            }
+        }
+    }
+
+    fn any_roles(&self) -> Option<Vec<Role>> {
+        self.cast.liars.values().next().cloned()
+    }
+
+    /// A machine that is off. Its cluster file was made before the change.
+    fn add_machine(
+        &mut self,
+        rng: &mut Rng,
+        (name, signer): (ReplicaId, Signer),
+        recovers: bool,
+    ) -> ReplicaId {
+        let clock = SimClock::tame(rng, self.plan.skew);
+        let mut node =
+            new_node(name, signer, &self.cluster, clock, &self.workload, self.choices.fault);
+        if recovers {
+            node.wipe();
+        }
+        (node.is_on, node.level) = (false, LEVEL);
+        self.nodes.push(node);
+        id_of(self.nodes.len() - 1)
+    }
+
+    /// The administrator knows that the change will take effect, or gives it up.
+    pub(super) fn decide_change(&mut self, is_granted: bool) {
+        let Some(change) = self.machines.change.as_mut().filter(|_| is_granted) else {
+            return self.end_change();
+        };
+        change.is_granted = true;
+        let parts = change.is_sudden && change.has_parted.is_none();
+        change.has_parted = change.has_parted.or_else(|| parts.then_some(false));
+        let new = change.new.filter(|new| Some(*new) != change.old);
+        for event in new.map(Event::Install).into_iter().chain(parts.then_some(Event::Part)) {
+            let takes = self.dice.of(Concern::Operator).u64(0..HANDS_NANOS);
+            self.after(takes, event);
+        }
+    }
+
+    /// Switches a machine on. From now on it may fail.
+    pub(super) fn install(&mut self, id: ReplicaId) -> Result<(), Violation> {
+        self.node_mut(id).is_on = true;
+        self.node_mut(id).disk_mut().sabotage = self.plan.sabotage;
+        self.start(id)?;
+        self.schedule_crash(id);
+        self.schedule_trouble(id);
         Ok(())
     }
 
-    fn start_machine(&mut self, id: ReplicaId, known: &Cluster) -> Result<(), Violation> {
-        let (me, generation) = (Principal::Replica(id), self.cluster.members.generation);
+    /// The old key is given up: its machine is switched off, or starts again with the new one.
+    pub(super) fn part(&mut self) -> Result<(), Violation> {
+        let Some(Change { old: Some(old), new, signer, has_parted, .. }) =
+            &mut self.machines.change
+        else {
+            return Ok(());
+        };
+        *has_parted = Some(true);
+        let (old, signer) = (*old, signer.clone().filter(|_| *new == Some(*old)));
+        let me = Principal::Replica(old);
         self.events.retain(|_, event| match event {
             Event::Frame { from, to, .. } => *from != me && *to != me,
             _ => true,
         });
-        self.machines.last = Some((id, true));
-        // What runs there now is correct.
-        self.machines.lied.extend(self.liars.remove(&id).map(|_| id));
-        self.history.new_machine(id, generation);
-        self.machines.since.insert(id, generation);
-        self.machines.gone.remove(&id);
-        self.machines.learn(me, generation);
-        let signer = self.signer_of(id);
-        // Its cluster file was made before the change.
-        let file = Cluster { clients: BTreeMap::new(), ..known.clone() };
-        let replaces = (id.0 as usize) < file.n();
-        self.machines.replaced += u64::from(replaces);
-        if !replaces {
-            self.machines.resized += 1;
-            self.cast.liars.remove(&id);
+        self.stop(old, 0)?;
+        let Some(signer) = signer else {
+            self.node_mut(old).is_on = false;
+            self.liars.remove(&old);
+            return Ok(());
+        };
+        self.node_mut(old).set_signer(signer);
+        self.renew_role(old);
+        if self.node(old).is_down() { self.start(old) } else { Ok(()) }
+    }
+
+    /// Looks after the change that is under way. Returns whether there is none any more.
+    pub(super) fn watch_change(&mut self) -> bool {
+        let Some(change) = &self.machines.change else { return true };
+        let others = self.members().filter(|id| self.node(*id).name() != change.replica);
+        let has_followed = |id: &_| self.node(*id).file().members.generation >= change.generation;
+        let before = self.machines.of(change.generation - 1).len();
+        let is_known = others.filter(has_followed).count() > faulty(before);
+        let votes =
+            |id| self.is_faulty(id) || self.node(id).replica().is_some_and(Replica::is_voting);
+        let has_followed_itself =
+            change.new.is_none_or(|id| self.is_faulty(id) || has_followed(&id));
+        let is_complete = is_known && has_followed_itself && change.new.is_none_or(votes);
+        if is_complete && change.is_granted && change.has_parted == Some(true) {
+            self.end_change();
+            self.add_liar();
+            return true;
         }
-        if self.nodes.len() == id.0 as usize {
-            let clock = SimClock::tame(self.dice.of(Concern::Operator), self.plan.skew);
-            let node = new_node(id, signer, file, clock, &self.workload, self.choices.fault);
-            self.nodes.push(node);
-        } else {
-            self.node_mut(id).replace(signer, file, replaces);
+        if let Some(change) = self.machines.change.as_mut().filter(|_| is_known)
+            && change.has_parted.is_none()
+        {
+            change.has_parted = Some(false);
+            let lingers = self.dice.of(Concern::Operator).u64(0..2 * HANDS_NANOS);
+            self.after(lingers, Event::Part);
         }
-        self.start(id)
+        false
     }
 
-    /// A replica was removed. Its machine runs until it notices that.
-    fn retire(&mut self, id: ReplicaId) {
-        self.machines.resized += 1;
-        self.machines.last = Some((id, true));
-        self.machines.gone.insert(id, self.cluster.members.generation);
+    /// The Byzantine replicas that have waited lie again.
+    fn end_change(&mut self) {
+        self.machines.change = None;
+        let waiting = self.members().filter(|id| !self.liars.contains_key(id));
+        waiting.collect::<Vec<_>>().into_iter().for_each(|id| self.take_role(id));
     }
 
-    /// Returns the Byzantine replicas that belong to the cluster.
-    fn present_liars(&self) -> impl Iterator<Item = ReplicaId> + '_ {
-        let n = self.cluster.n();
-        self.cast.liars.keys().copied().filter(move |id| (id.0 as usize) < n)
-    }
-
-    /// Another replica turns Byzantine if the cluster tolerates more of them than when the run
-    /// began.
+    /// Another replica turns Byzantine if the cluster tolerates that, in a run that has such.
     fn add_liar(&mut self) {
-        let Some(roles) = self.cast.liars.values().next().cloned() else { return };
-        if !self.machines.resize || self.present_liars().count() >= self.cluster.f() {
-            return;
+        let sound: Vec<ReplicaId> = self.members().filter(|id| !self.is_faulty(*id)).collect();
+        let next = self.dice.of(Concern::Operator).choice(sound);
+        if let Some((id, roles)) = next.zip(self.any_roles())
+            && self.faults_beside(None) < self.cluster.f()
+        {
+            self.cast.liars.insert(id, roles);
+            self.start_liar(id);
+            self.history.turned(id);
+            self.history.begin_epoch(&self.cluster, self.cluster.n() - self.correct().count());
         }
-        let correct: Vec<ReplicaId> = self.correct().collect();
-        if let Some(id) = self.dice.of(Concern::Operator).choice(correct) {
-            self.turn(id, roles);
-            let liars = self.present_liars().count();
-            self.history.begin_epoch(&self.cluster, liars);
+    }
+
+    /// Writes the members that a replica knows into its cluster file. The first one to follow
+    /// begins the epoch.
+    ///
+    /// I23: the members are those that the administrator asked for.
+    pub(super) fn follow_members(&mut self, id: ReplicaId) -> Result<(), Violation> {
+        let Some(members) = self.node_mut(id).update_file() else { return Ok(()) };
+        let (old, generation) = (self.cluster.clone(), members.generation);
+        let Some(changed) = self.cluster.follow(members) else { return Ok(()) };
+        let is_asked = |change: &&Change| {
+            let key = change.signer.as_ref().map(Signer::public);
+            change.generation == generation && changed == [(change.replica, key)].into()
+        };
+        let Some(&Change { replica, old: before, new, .. }) =
+            self.machines.change.as_ref().filter(is_asked)
+        else {
+            return Err(format!("I23: {id:?} follows a change that nobody asked for: {changed:?}"));
+        };
+        let mut places: Vec<ReplicaId> = self.machines.of(generation - 1).into();
+        place(&mut places, replica, new);
+        self.machines.places.push(places);
+        self.machines.archive.epochs.push(old);
+        let retired = before.map(|id| self.node(id).signer().clone());
+        let retired = retired.filter(|of| !self.cluster.replicas.contains(&of.public()));
+        self.machines.archive.signers.extend(retired);
+        self.history.begin_epoch(&self.cluster, self.cluster.n() - self.correct().count());
+        self.count_change(before, new);
+        // They lie about the present epoch.
+        self.members().collect::<Vec<_>>().into_iter().for_each(|id| self.renew_role(id));
+        if let Some(new) = new.filter(|new| Some(*new) != before) {
+            self.start_liar(new);
         }
+        self.after(0, Event::Burst);
+        Ok(())
+    }
+
+    fn count_change(&mut self, old: Option<ReplicaId>, new: Option<ReplicaId>) {
+        let (branch, count) = match (old, new) {
+            (None, _) => (Branch::Added, &mut self.machines.resized),
+            (_, None) => (Branch::Removed, &mut self.machines.resized),
+            _ if old == new => (Branch::Rekeyed, &mut self.machines.replaced),
+            _ => (Branch::Replaced, &mut self.machines.replaced),
+        };
+        *count += 1;
+        let lies = |id: ReplicaId| self.cast.liars.contains_key(&id);
+        let stays = self.members().any(|id| lies(id) && (Some(id) != new || old == new));
+        let leaves = old != new && old.is_some_and(lies);
+        let joins = old != new && new.is_some_and(lies);
+        let liars =
+            [(Branch::LiarStays, stays), (Branch::LiarLeaves, leaves), (Branch::LiarJoins, joins)];
+        let reached = liars.into_iter().filter_map(|(branch, is)| is.then_some(branch));
+        reached.chain([branch]).for_each(|branch| self.reach(branch));
     }
 }
 
 fn id_of(place: usize) -> ReplicaId {
     ReplicaId(u32::try_from(place).unwrap_or(u32::MAX))
-}
-
-/// The key of the machine that came with this generation of the members.
-fn machine_signer(id: ReplicaId, generation: u64) -> Signer {
-    let kind = u8::try_from(generation).unwrap_or(u8::MAX);
-    signer(if kind == 0 { 0 } else { kind.saturating_add(1) }, id.0)
 }

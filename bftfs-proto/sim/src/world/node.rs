@@ -1,22 +1,27 @@
 //! A replica with its disk, its outbox and its clock.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::ops::Range;
 use std::sync::Arc;
 
 use bftfs_proto::Digest;
-use bftfs_proto::auth::Signer;
+use bftfs_proto::auth::{PublicKey, Signer};
 use bftfs_proto::config::Cluster;
-use bftfs_proto::engine::{Outbox, Output, Record, Release, Snapshots};
-use bftfs_proto::message::{Batch, NewView, Request};
+use bftfs_proto::engine::{Outbox, Output, Record, Recovery, Release, Snapshots, To};
+use bftfs_proto::level::LEVEL_MIN;
+use bftfs_proto::members::Members;
+use bftfs_proto::message::{Batch, Message, NewView, Reply, Request};
 use bftfs_proto::replica::{Contradiction, Fault, Loaded, Replica, Setup};
 use bftfs_proto::service::Service;
-use bftfs_proto::types::{Lsn, Mono, Now, Seq, Wall};
+use bftfs_proto::types::{ClientId, Lsn, Mono, Now, Principal, ReplicaId, Seq, Wall};
 use bftfs_state_memory::Memory;
 use fastrand::Rng;
 
 use crate::clock::{MILLI, SimClock};
+use crate::coverage::Branch;
 use crate::disk::Disk;
+use crate::invariants::Said;
+use crate::workload::Admission;
 
 use super::work::InputQueue;
 
@@ -36,15 +41,19 @@ pub(super) enum Effect {
     Reached(Seq, Digest),
     /// It entered a view.
     Entered(NewView),
+    /// It answered a client.
+    Said(Said),
 }
 
-/// An action that a replica's records show.
+/// An action that a replica's outputs show.
 #[derive(Debug)]
 pub(super) enum Recorded {
     /// It accepted a batch.
     Accepted(AcceptedBatch),
     /// It prepared or executed this sequence number.
     Passed(Seq),
+    Reached(Branch),
+    Said(Said),
 }
 
 /// A batch that a replica accepted.
@@ -63,6 +72,18 @@ impl AcceptedBatch {
         let (digest, time) = (batch.digest(cluster), batch.time);
         let (requests, bytes) = (batch.requests.clone(), bodies.iter().map(Request::bytes).sum());
         Self { seq, digest, time, requests, bytes }
+    }
+}
+
+/// The branches that lead to a record.
+fn branches_of(record: &Record) -> &'static [Branch] {
+    match record {
+        Record::Stable(..) => &[Branch::Checkpoint],
+        Record::Learned { .. } => &[Branch::Learned],
+        Record::NewView(new_view) if new_view.chosen.is_empty() => &[Branch::ViewChange],
+        Record::NewView(_) => &[Branch::ViewChange, Branch::Choice],
+        Record::Recovery(Recovery::Until(..) | Recovery::Done) => &[Branch::Recovery],
+        _ => &[],
     }
 }
 
@@ -94,6 +115,13 @@ pub(super) struct Node<S> {
     ended_promises: bool,
     /// Its records are not those of a correct replica.
     contradiction: Option<Contradiction>,
+    /// If not, it has not come yet, or is gone for good.
+    pub(super) is_on: bool,
+    /// The level of the program with which it starts.
+    pub(super) level: u32,
+    /// The registry as its links know it, and the number of changes in that since its start.
+    pub(super) standings: BTreeMap<ClientId, Admission>,
+    pub(super) followed: Option<u64>,
 }
 
 impl<S: Service + Clone> Node<S> {
@@ -124,6 +152,10 @@ impl<S: Service + Clone> Node<S> {
             damaged: false,
             ended_promises: false,
             contradiction: None,
+            is_on: true,
+            level: LEVEL_MIN,
+            standings: BTreeMap::new(),
+            followed: None,
         }
     }
 
@@ -202,6 +234,7 @@ impl<S: Service + Clone> Node<S> {
         self.outbox = Outbox::default();
         self.replica = None;
         self.armed = None;
+        self.followed = None;
         self.life += 1;
     }
 
@@ -211,7 +244,9 @@ impl<S: Service + Clone> Node<S> {
         let mut recorded = Vec::new();
         while let Some(output) = self.replica.as_mut().and_then(Replica::poll_output) {
             let mut effect = None;
+            recorded.extend(self.said_in(&output).map(Recorded::Said));
             if let Output::Append(record) = &output {
+                recorded.extend(branches_of(record).iter().copied().map(Recorded::Reached));
                 match record {
                     Record::Accepted { seq, batch, requests, .. } => {
                         recorded.push(Recorded::Accepted(AcceptedBatch::new(
@@ -233,6 +268,19 @@ impl<S: Service + Clone> Node<S> {
             self.note(effect.into_iter().collect());
         }
         recorded
+    }
+
+    fn said_in(&self, output: &Output) -> Option<Said> {
+        let Output::Send { to: To::One(Principal::Client(client)), message, .. } = output else {
+            return None;
+        };
+        let &Message::Reply(Reply { tag, basis, digest, .. }) = message else { return None };
+        let replica = self.replica.as_ref()?;
+        let mut known = replica.executed();
+        while replica.decided(known.next()).is_some() {
+            known = known.next();
+        }
+        Some(Said { client: *client, tag, basis, digest, known })
     }
 
     /// Starts to write queued records, unless a write is in progress.
@@ -327,7 +375,8 @@ impl<S: Service + Clone> Node<S> {
 
     /// Returns the last executed sequence number, if a crash can no longer undo it.
     pub(super) fn executed(&self) -> Option<Seq> {
-        self.replica().filter(|_| self.effects.is_empty()).map(Replica::executed)
+        let is_durable = self.effects.iter().all(|(_, effect)| matches!(effect, Effect::Said(_)));
+        self.replica().filter(|_| is_durable).map(Replica::executed)
     }
 
     pub(super) fn replica_mut(&mut self) -> Option<&mut Replica<S>> {
@@ -377,22 +426,41 @@ impl<S: Service + Clone> Node<S> {
         self.damaged = false;
     }
 
-    /// Another machine takes its place, with an empty disk. It listens first if its cluster file
-    /// says that it belongs to the cluster already.
-    pub(super) fn replace(&mut self, signer: Signer, cluster: Cluster, listens: bool) {
-        self.syncing = None;
-        self.end();
-        (self.setup.signer, self.setup.cluster) = (signer, cluster);
-        self.ended_promises = false;
-        self.wipe();
-        if !listens {
-            self.disk.format();
-        }
+    /// The replica that it is, or wants to be.
+    pub(super) fn name(&self) -> ReplicaId {
+        self.setup.me
+    }
+
+    pub(super) fn signer(&self) -> &Signer {
+        &self.setup.signer
+    }
+
+    pub(super) fn key(&self) -> PublicKey {
+        self.setup.signer.public()
+    }
+
+    /// It has this key from its next start on.
+    pub(super) fn set_signer(&mut self, signer: Signer) {
+        self.setup.signer = signer;
+    }
+
+    /// Its cluster file, which its links follow.
+    pub(super) fn file(&self) -> &Cluster {
+        &self.setup.cluster
+    }
+
+    /// Writes the members into the cluster file and returns them, if its replica has later ones.
+    pub(super) fn update_file(&mut self) -> Option<Members> {
+        let (file, members) = (&mut self.setup.cluster, self.replica.as_ref()?.members());
+        (members.generation > file.members.generation).then(|| {
+            file.follow(members.clone());
+            members.clone()
+        })
     }
 
     /// Whether it is down and can be started.
     pub(super) fn is_down(&self) -> bool {
-        self.replica.is_none() && !self.damaged
+        self.replica.is_none() && !self.damaged && self.is_on
     }
 
     pub(super) fn is_damaged(&self) -> bool {

@@ -1,20 +1,57 @@
-//! Reconstructs the decided order from the disks.
+//! The checks at the end of a run, against the decided order.
 
+use bftfs_proto::Digest;
+use bftfs_proto::config::{SESSION_LEAP_NANOS, TIME_BOUND_NANOS};
 use bftfs_proto::message::Batch;
-use bftfs_proto::types::{ClientId, Seq};
+use bftfs_proto::types::{ReplicaId, Seq};
 
 use super::World;
+use super::machines::SIZES;
 use crate::invariants::Violation;
-use crate::order::Order;
+use crate::order::{Order, Replay};
 use crate::workload::Workload;
 
 impl<W: Workload> World<W> {
-    /// Returns the order of all decisions. Every executed batch is on a disk with its bodies, by
-    /// its digest.
-    pub(super) fn order(&self, last: Seq) -> Result<Order, Violation> {
-        let rogues = (1..=self.cast.rogues).map(|i| ClientId(self.plan.clients + i));
-        let mut order = Order::new(self.cluster.session_nanos);
-        order.strangers.extend(rogues);
+    /// Compares what a correct replica has that executed up to `goal`, what clients got, and what
+    /// replicas said, with the execution on one server.
+    pub(super) fn judge_order(&self, goal: Seq) -> Result<(), Violation> {
+        let mut replicas = self.correct().filter_map(|id| self.node(id).replica());
+        let Some(witness) = replicas.find(|replica| replica.executed() >= goal) else {
+            return Err("I13: no replica is up".into());
+        };
+        let (decided, replay) = self.replay(witness.executed())?;
+        self.history.beliefs_are_decided(&decided)?;
+        let order = &replay.order;
+        if witness.sessions_opened() != order.opened {
+            let (opened, submitted) = (witness.sessions_opened(), order.opened);
+            return Err(format!("I4: {opened} sessions were opened, {submitted} were requested"));
+        }
+        self.judge_sessions(order)?;
+        self.machines().try_for_each(|id| self.judge_rejects(id))?;
+        self.workload.judge(order, witness.tree())?;
+        if witness.tree().digest_from_scratch() != replay.tree().digest_from_scratch() {
+            return Err("I7: the state is not that of one server after the decided order".into());
+        }
+        self.history.replies_are_true(&self.cluster.id, &decided, &replay)
+    }
+
+    /// I18 (sessions): whatever agreed time primaries propose, it ages sessions by little more than
+    /// real time does. Each restart may add a little.
+    fn judge_sessions(&self, order: &Order) -> Result<(), Violation> {
+        let most = SESSION_LEAP_NANOS + self.counts.crashes * TIME_BOUND_NANOS;
+        if order.leap.unsigned_abs() <= most {
+            return Ok(());
+        }
+        Err(format!("I18: sessions aged by {} ns more than real time", order.leap))
+    }
+
+    /// Returns all decisions, and executes them. Every executed batch is on a disk with its bodies,
+    /// by its digest.
+    fn replay(&self, last: Seq) -> Result<(Vec<Digest>, Replay<W::Service>), Violation> {
+        let first = self.epochs().next().unwrap_or(&self.cluster);
+        let mut replay = Replay::new(self.workload.service(), first.clone());
+        let replicas = (0..).take(first.n().max(*SIZES.end())).map(|id| ReplicaId(id).as_client());
+        replay.order.strangers.extend(replicas.chain(self.rogue_ids()));
         let null = Batch::null().digest(&self.cluster.id);
         let mut decided = Vec::new();
         for seq in (1..=last.0).map(Seq) {
@@ -24,20 +61,18 @@ impl<W: Workload> World<W> {
             };
             decided.push(digest);
             let at = self.history.decided_at(seq).unwrap_or(self.now);
-            let mut disks = self.correct().map(|id| self.node(id).disk());
-            match disks.find_map(|disk| disk.batch(&digest)) {
-                Some((batch, requests)) => order.append(batch, requests, at),
-                None if digest == null => order.append(&Batch::null(), &[], at),
+            match self.nodes.iter().find_map(|node| node.disk().batch(&digest)) {
+                Some((batch, requests)) => replay.append(batch, requests, at),
+                None if digest == null => replay.append(&Batch::null(), &[], at),
                 None => return Err(format!("I5: no replica has the batch decided for {seq:?}")),
             }
         }
-        self.history.beliefs_are_decided(&decided)?;
-        Ok(order)
+        Ok((decided, replay))
     }
 
     /// A cluster of one decides by writing to its disk and discards the decision at once, because
     /// its checkpoints are stable immediately.
-    fn alone(&self, seq: Seq) -> Option<bftfs_proto::Digest> {
+    fn alone(&self, seq: Seq) -> Option<Digest> {
         let [node] = &self.nodes[..] else { return None };
         node.disk().accepted(seq)
     }

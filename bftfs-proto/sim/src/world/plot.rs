@@ -180,11 +180,15 @@ impl<W: Workload> World<W> {
         (plot.view, plot.is_believed, plot.has_answered) = (view, false, false);
         plot.until = self.now + plot.rng.u64(0..TURN_NANOS);
         let victim = plot.rng.choice(&correct).copied();
-        let primary = Some(self.cluster.primary(view)).filter(|id| correct.contains(id));
+        let places = self.machines.of(self.cluster.members.generation);
+        let primary = places
+            .get(self.cluster.primary(view).0 as usize)
+            .copied()
+            .filter(|id| correct.contains(id));
         match plot.rng.u8(0..64) {
-            0..4 => victim.into_iter().for_each(|id| self.crash(id)),
-            4..8 => primary.into_iter().for_each(|id| self.crash(id)),
-            8..10 => correct.into_iter().for_each(|id| self.crash(id)),
+            0..4 => victim.into_iter().try_for_each(|id| self.crash(id))?,
+            4..8 => primary.into_iter().try_for_each(|id| self.crash(id))?,
+            8..10 => correct.into_iter().try_for_each(|id| self.crash(id))?,
             10 => self.hush(),
             11..48 => correct.into_iter().try_for_each(|id| self.input(id, Input::Rotate))?,
             _ => {}
@@ -198,6 +202,11 @@ impl<W: Workload> World<W> {
         liars.into_iter().for_each(|id| self.play(id, Role::Silent));
     }
 
+    /// Whether a Byzantine replica behaves while a machine is changed.
+    fn is_waiting(&self, id: ReplicaId) -> bool {
+        self.machines.is_changing() && !self.liars.contains_key(&id)
+    }
+
     /// A message of a replica reaches a client. The Byzantine ones confirm it if it is an answer.
     pub(super) fn answer(
         &mut self,
@@ -207,13 +216,16 @@ impl<W: Workload> World<W> {
     ) -> Result<(), Violation> {
         let mut senders = vec![from];
         if let (true, Message::Reply(reply)) = (self.plot.is_on, &**message) {
-            if !self.is_correct(from) {
+            if !self.is_correct(from) && !self.is_waiting(from) {
                 return Ok(());
             }
             let is_ordered = matches!(reply.tag, Tag::Ordered(..));
             let is_undecided = is_ordered && reply.basis.phase != Phase::Decided;
             self.plot.has_answered |= is_undecided && self.plot.favourite == Some(from);
-            senders.extend(self.liars.keys());
+            let to = Principal::Client(self.client_of(mount));
+            for id in self.liars.keys().copied().collect::<Vec<_>>() {
+                senders.extend(self.carries(Principal::Replica(id), to, message).then_some(id));
+            }
         }
         senders.into_iter().try_for_each(|from| self.tell_client(mount, from, message))
     }

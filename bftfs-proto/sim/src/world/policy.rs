@@ -1,12 +1,13 @@
-//! The policies of the replicas, where mounts write behind: they nudge holders, and reclaim.
+//! The policies of the replicas: they report their level and that they vote, nudge holders, and
+//! reclaim.
 
 use bftfs_fs::policy::{PolicyOutput, ReplicaPolicy, TICK_NANOS};
 use bftfs_proto::engine::{Input, To};
-use bftfs_proto::level::LEVEL;
 use bftfs_proto::message::Message;
 use bftfs_proto::types::{Principal, ReplicaId};
 
 use crate::clock::MILLI;
+use crate::coverage::Branch;
 use crate::faults::Sabotage;
 use crate::invariants::Violation;
 use crate::workload::Workload;
@@ -19,10 +20,11 @@ const EARLY_NANOS: u64 = 5_000 * MILLI;
 impl<W: Workload> World<W> {
     /// A replica has started. A Byzantine one reports every holder at once.
     pub(super) fn start_policy(&mut self, id: ReplicaId) {
-        if self.behind.is_empty() {
+        if !self.workload.has_policies() {
             return;
         }
-        let mut policy = ReplicaPolicy::new(id, self.cluster.id, self.signer_of(id), LEVEL, None);
+        let (node, signer) = (self.node(id), self.node(id).signer().clone());
+        let mut policy = ReplicaPolicy::new(node.name(), self.cluster.id, signer, node.level, None);
         if self.cast.liars.contains_key(&id) {
             policy = policy.with_patience(0);
         } else if self.plan.sabotage == Some(Sabotage::ReclaimEarly) {
@@ -47,9 +49,11 @@ impl<W: Workload> World<W> {
                     self.input(id, Input::Message(me, *report))?;
                 }
                 PolicyOutput::Nudge(client, nudge) => {
+                    self.reach_by(id, Branch::Wanted);
                     self.send_from(id, To::One(Principal::Client(client)), &nudge);
                 }
-                PolicyOutput::Reclaims(..) | PolicyOutput::DiskChanged(_) => {}
+                PolicyOutput::Reclaims(..) => self.reach_by(id, Branch::Reclaim),
+                PolicyOutput::DiskChanged(_) => {}
             }
         }
         Ok(())

@@ -3,28 +3,23 @@
 use bftfs_proto::Digest;
 use bftfs_proto::auth::PublicKey;
 use bftfs_proto::engine::{Input, Release, To};
-use bftfs_proto::evidence::Evidence;
 use bftfs_proto::frame::verify;
-use bftfs_proto::message::{Data, Message, NewView};
+use bftfs_proto::message::{Data, Message, NewView, Phase, Read};
 use bftfs_proto::replica::Replica;
 use bftfs_proto::service::Service;
-use bftfs_proto::types::{Principal, ReplicaId, Seq, View};
+use bftfs_proto::types::{ClientId, Principal, ReplicaId, Seq, View};
 
 use crate::clock::{MILLI, SimClock};
+use crate::coverage::Branch;
 use crate::dice::Concern;
 use crate::faults::{Faulty, Sabotage};
 use crate::invariants::Violation;
-use crate::rogue::is_rogue;
 use crate::signatures;
 use crate::workload::Workload;
 
 use super::node::{AcceptedBatch, Effect, Recorded};
 use super::{Event, World};
 
-/// Reasons for which no message of a correct replica is rejected. `bftfs-node` takes those that
-/// send such messages for faulty.
-const NEVER_OF_CORRECT: &[&str] =
-    &["Shape", "Size", "Role", "Conflict", "Hash", "Testimony", "Choice"];
 /// When others notice that a replica does not answer.
 const SILENCE_NANOS: u64 = 150 * MILLI;
 /// Memory is checked every so many events.
@@ -34,31 +29,48 @@ const MEMORY_CHECK_STEPS: u64 = 16;
 const STATE_CHECK_SEQS: u64 = 4;
 
 impl<W: Workload> World<W> {
-    pub(super) fn crash(&mut self, id: ReplicaId) {
-        if !self.rough || self.node(id).replica().is_none() {
-            return;
+    /// A replica crashes in the safety phase, and starts again after a while.
+    pub(super) fn crash(&mut self, id: ReplicaId) -> Result<(), Violation> {
+        if !self.rough || self.node(id).replica().is_none() || self.is_parting(id) {
+            return Ok(());
         }
+        let mut rng = self.dice.at(Concern::Outage(id), self.now);
+        let (torn, down) = (rng.u64(..), rng.u64(0..=self.plan.down_max));
+        self.after(down, Event::Restart(id));
+        self.stop(id, torn)
+    }
+
+    /// Whether a replica has halted to give up its place. It may be the only one with the proof of
+    /// the next members, so the others wait if it fails (`docs/protocol.md`, members).
+    pub(super) fn is_parting(&self, id: ReplicaId) -> bool {
+        self.node(id).replica().is_some_and(Replica::is_replaced)
+    }
+
+    /// The machine loses power.
+    pub(super) fn stop(&mut self, id: ReplicaId, torn: u64) -> Result<(), Violation> {
+        if self.node(id).replica().is_none() {
+            return Ok(());
+        }
+        self.judge_rejects(id)?;
         self.counts.crashes += 1;
         let cluster = self.cluster.id;
-        let mut rng = self.dice.at(Concern::Outage(id), self.now);
-        let torn = rng.u64(..);
         let forgets = self.plan.sabotage == Some(Sabotage::Amnesia)
             || self.cast.faulty.get(&id) == Some(&Faulty::Memory);
         self.node_mut(id).crash(&cluster, torn, forgets);
         if self.cast.faulty.get(&id) == Some(&Faulty::Unsynced) {
             self.node_mut(id).disk_mut().lose_unsynced();
         }
-        let down = rng.u64(0..=self.plan.down_max);
-        self.after(down, Event::Restart(id));
-        self.schedule_silence(id);
+        self.schedule_silence(self.node(id).name());
+        Ok(())
     }
 
-    /// The others notice that `id` does not answer. They also take the next replica for gone, which
-    /// may be wrong.
-    fn schedule_silence(&mut self, id: ReplicaId) {
-        let next = self.cluster.ids().find(|next| next.0 > id.0).unwrap_or(ReplicaId(0));
-        for about in [id, next] {
-            for to in self.cluster.ids().filter(|to| *to != about).collect::<Vec<_>>() {
+    /// The others notice that a replica does not answer. They also take the next one for gone,
+    /// which may be wrong.
+    fn schedule_silence(&mut self, name: ReplicaId) {
+        let next = self.cluster.ids().find(|next| next.0 > name.0).unwrap_or(ReplicaId(0));
+        for about in [name, next] {
+            let others = self.members().filter(|to| self.node(*to).name() != about);
+            for to in others.collect::<Vec<_>>() {
                 self.after(SILENCE_NANOS, Event::Silence(to, about));
             }
         }
@@ -82,11 +94,17 @@ impl<W: Workload> World<W> {
     pub(super) fn start(&mut self, id: ReplicaId) -> Result<(), Violation> {
         let now = self.clock(id);
         self.node_mut(id).disk_mut().full = false;
-        let clients = self.cluster.clients.clone();
+        if self.node(id).life() > 0 {
+            self.reach_by(id, Branch::Restart);
+        }
+        let clients = self.cluster.clients.clone().into_iter();
         self.node_mut(id).start(now);
         if let Some(replica) = self.node_mut(id).replica_mut() {
-            clients.into_iter().for_each(|(id, key)| replica.handle(now, Input::Client(id, key)));
+            let clients = clients.filter(|(id, _)| id.as_replica().is_none());
+            clients.for_each(|(id, key)| replica.handle(now, Input::Client(id, key)));
         }
+        self.follow_registry(id)?;
+        self.follow_members(id)?;
         let contradiction = self.node_mut(id).take_contradiction();
         if let Some(contradiction) = contradiction.filter(|_| self.is_correct(id)) {
             return Err(format!("the disk of {id:?} lost nothing, but {contradiction}"));
@@ -107,54 +125,34 @@ impl<W: Workload> World<W> {
         frame: &[u8],
     ) -> Result<(), Violation> {
         self.bytes_handled += frame.len() as u64;
-        if self.machines.sleeps(from, self.now) || self.machines.sleeps(to, self.now) {
+        if self.is_away(from) || self.is_away(to) {
             return Ok(());
         }
-        let Ok(message) = verify(self.network.key(from, to), from, frame) else {
+        let sender = self.name(from);
+        let Ok(message) = verify(self.network.key(from, to), sender, frame) else {
             return self.on_refused(from, to);
         };
-        if !self.plot.carries(from, to, &message) {
-            return Ok(());
-        }
-        if !self.machines.carries(from, to, &message) {
-            self.introduce(from, to);
+        if !self.plot.carries(from, to, &message) || !self.carries(from, to, &message) {
             return Ok(());
         }
         match (from, to) {
-            (_, Principal::Replica(id)) if self.has_revoked(id, from) => Ok(()),
-            (_, Principal::Replica(id)) if self.receives(id, from, &message) => {
-                self.input(id, Input::Message(from, message))
+            (_, Principal::Replica(id)) if self.receives(id, sender, &message) => {
+                self.input(id, Input::Message(sender, message))
             }
             (Principal::Replica(replica), Principal::Client(_)) if self.is_rogue(to) => {
-                let now = self.clock(replica);
+                let (now, name) = (self.clock(replica), self.node(replica).name());
                 let hearer = self.rogues.iter_mut().find(|r| Principal::Client(r.id()) == to);
-                hearer.into_iter().for_each(|rogue| rogue.receive(now, replica, message.clone()));
+                hearer.into_iter().for_each(|rogue| rogue.receive(now, name, message.clone()));
                 Ok(())
             }
-            (Principal::Replica(replica), Principal::Client(id)) => {
+            (Principal::Replica(replica), Principal::Client(address)) => {
                 // All mounts with this certificate receive it.
-                let mounts = self.clients.keys().filter(|mount| self.client_of(**mount) == id);
-                let mounts = mounts.filter(|mount| !self.uplinks.is_away(**mount));
-                for mount in mounts.copied().collect::<Vec<_>>() {
-                    self.answer(mount, replica, &message)?;
-                }
-                Ok(())
+                let mut mounts = self.mounts_at(address);
+                mounts.retain(|mount| !self.uplinks.is_away(*mount));
+                mounts.into_iter().try_for_each(|mount| self.answer(mount, replica, &message))
             }
             (Principal::Client(_), Principal::Client(_)) | (_, Principal::Replica(_)) => Ok(()),
         }
-    }
-
-    fn is_rogue(&self, who: Principal) -> bool {
-        is_rogue(who, self.plan.clients)
-    }
-
-    fn has_revoked(&self, id: ReplicaId, who: Principal) -> bool {
-        self.is_rogue(who) && !self.registry_changes(id).is_multiple_of(2)
-    }
-
-    /// The changes of the registry that the links of a replica follow.
-    fn registry_changes(&self, id: ReplicaId) -> usize {
-        self.node(id).replica().map_or(0, |replica| self.workload.registry_changes(replica.tree()))
     }
 
     fn on_refused(&mut self, from: Principal, to: Principal) -> Result<(), Violation> {
@@ -165,55 +163,90 @@ impl<W: Workload> World<W> {
         };
         match to {
             _ if !lies => Err(format!("a correct sender's frame was refused: {from:?} to {to:?}")),
-            Principal::Replica(id) => self.input(id, Input::BadFrame(from)),
+            Principal::Replica(id) => self.input(id, Input::BadFrame(self.name(from))),
             Principal::Client(_) => Ok(()),
         }
     }
 
     pub(super) fn input(&mut self, id: ReplicaId, input: Input) -> Result<(), Violation> {
         let (now, vouched) = (self.clock(id), self.history.vouched(id));
-        let followed = self.registry_changes(id);
-        let Some(replica) = self.node_mut(id).replica_mut() else { return Ok(()) };
-        let (before, transferring) = (replica.executed(), replica.is_transferring());
-        let (undone_before, reached) = (replica.undone(), replica.reached());
-        let early = (reached < vouched && is_read(&input)).then(|| refused_by(replica));
+        let Some(signs) = self.signs(id) else { return Ok(()) };
+        let Some(replica) = self.nodes[id.0 as usize].replica_mut() else { return Ok(()) };
+        let (before, reached) = (replica.executed(), replica.reached());
+        let read = read_in(&input).filter(|_| self.cast.is_correct(id));
+        read.into_iter().for_each(|(client, read)| self.history.asked(id, client, read, before));
+        let early = (reached < vouched && read.is_some()).then(|| refused_by(replica));
         let shown = new_view_in(&input).map(|new_view| (new_view, refused_by(replica)));
+        let is_proof = is_proof(&input);
+        let was_replaced = replica.is_replaced();
         signatures::take_wrong();
         replica.handle(now, input);
         let wrong = signatures::take_wrong();
         let accepted = shown.filter(|(_, refused)| refused_by(replica) == *refused);
-        let undone = replica.undone() - undone_before;
-        let returned = (undone > 0).then(|| (replica.reached(), replica.last_kept()));
-        let reads_early = early.is_some_and(|refused| refused_by(replica) == refused);
+        let returned =
+            (replica.undone() > signs.undone).then(|| (replica.reached(), replica.last_kept()));
         let ran = (replica.reached() > reached).then(|| (replica.history(), replica.reached()));
-        self.counts.transfers += u64::from(transferring && !replica.is_transferring());
-        self.counts.undone += undone;
-        if reads_early && self.is_correct(id) {
+        // A replica that has halted counts nothing as refused, and reads nothing.
+        if early.is_some_and(|refused| refused_by(replica) == refused) && !was_replaced {
             return Err(format!("I26: {id:?} answered for {vouched:?}, and reads at {reached:?}"));
         }
-        if self.registry_changes(id) < followed && self.is_correct(id) {
-            return Err(format!("I27: the links of {id:?} followed a change that was undone"));
-        }
+        let followed = self.node(id).followed;
+        self.follow_registry(id)?;
+        self.follow_members(id)?;
         ran.into_iter().for_each(|(history, seq)| self.history.executed_to(history, seq));
         if let Some((reached, kept)) = returned {
             self.history.undone(id, reached, kept)?;
         }
-        self.judge_work(id, &wrong)?;
+        // When a client gets a new key, all its waiting requests are checked once.
+        if self.node(id).followed == followed {
+            self.judge_work(id, &wrong)?;
+        }
         // The NEW-VIEW may only serve as a proof and not start a view here.
-        if let Some((new_view, _)) = accepted.filter(|_| self.is_correct(id)) {
+        if let Some((new_view, _)) = accepted.filter(|_| self.is_correct(id) && !was_replaced) {
             self.history.new_view(&new_view)?;
         }
         self.pump(id)?;
+        self.follow_members(id)?;
+        self.count_branches(id, &signs, is_proof);
         self.note(id, Some(before))?;
-        self.judge_durable(id)?;
-        self.follow_members(id)
+        self.judge_durable(id)
+    }
+
+    fn signs(&self, id: ReplicaId) -> Option<Signs> {
+        let (node, replica) = (self.node(id), self.node(id).replica()?);
+        Some(Signs {
+            generation: replica.members().generation,
+            level: if self.operator.upgrades { replica.level() } else { 0 },
+            undone: replica.undone(),
+            is_transferring: replica.is_transferring(),
+            mended: node.disk().mended(),
+        })
+    }
+
+    /// A replica has handled an input, which may be the proof of later members.
+    fn count_branches(&mut self, id: ReplicaId, before: &Signs, is_proof: bool) {
+        let Some(now) = self.signs(id) else { return };
+        let has_fetched = before.is_transferring && !now.is_transferring;
+        self.counts.transfers += u64::from(has_fetched);
+        self.counts.undone += now.undone - before.undone;
+        let branches = [
+            (Branch::Epoch, now.generation > before.generation),
+            (Branch::Chain, now.generation > before.generation && is_proof),
+            (Branch::Level, now.level > before.level),
+            (Branch::Undo, now.undone > before.undone),
+            (Branch::Repair, now.mended > before.mended),
+        ];
+        branches
+            .into_iter()
+            .filter(|(_, is)| *is)
+            .for_each(|(branch, _)| self.reach_by(id, branch));
     }
 
     fn judge_work(&mut self, id: ReplicaId, wrong: &[PublicKey]) -> Result<(), Violation> {
         if !self.is_correct(id) {
             return Ok(());
         }
-        self.history.checked(id, self.now, wrong, &self.cluster.replicas)
+        self.history.checked(id, self.now, wrong, &self.machines.keys)
     }
 
     pub(super) fn on_synced(&mut self, id: ReplicaId, life: u64) -> Result<(), Violation> {
@@ -241,12 +274,10 @@ impl<W: Workload> World<W> {
         if !self.is_correct(id) {
             return Ok(());
         }
+        self.judge_halt(id)?;
         let node = &self.nodes[id.0 as usize];
         let Some(replica) = node.replica() else { return Ok(()) };
         let (executed, view) = (replica.executed(), replica.view());
-        if replica.is_diverged() {
-            return Err(format!("I7: {id:?} found that its state differs from a quorum's"));
-        }
         self.history.same_members(id, replica.members())?;
         // A recovering replica has to catch up with its lost votes before it votes.
         if !replica.is_recovering() {
@@ -303,6 +334,7 @@ impl<W: Workload> World<W> {
                 Effect::Decided(seq, digest) => self.history.agreement(id, seq, digest, now)?,
                 Effect::Reached(seq, digest) => self.history.equal_states(id, seq, digest)?,
                 Effect::Entered(new_view) => self.history.new_view(&new_view)?,
+                Effect::Said(said) => self.history.said(id, said),
             }
         }
         Ok(())
@@ -320,36 +352,38 @@ impl<W: Workload> World<W> {
             match recorded {
                 Recorded::Accepted(accepted) => self.judge_accepted(id, &accepted)?,
                 Recorded::Passed(seq) if self.is_correct(id) => self.history.passed(seq),
-                Recorded::Passed(_) => {}
+                Recorded::Said(said) if self.is_correct(id) => {
+                    self.node_mut(id).note(vec![Effect::Said(said)]);
+                    if matches!(said.basis.phase, Phase::Accepted(_)) {
+                        self.reach(Branch::FastPath);
+                    }
+                }
+                Recorded::Reached(branch) => self.reach_by(id, branch),
+                Recorded::Passed(_) | Recorded::Said(_) => {}
             }
         }
         if self.node_mut(id).sync() {
             let takes = self.plan.sync_time(self.dice.of(Concern::Disk(id)));
-            self.after(takes, Event::Synced(id, life));
+            self.after_write(takes, Event::Synced(id, life));
         }
         let early = self.plan.sabotage == Some(Sabotage::EarlySend);
         for release in self.node_mut(id).release(early) {
             match release {
                 // Only mounts that write behind wait for nudges.
                 Release::Send(_, Message::Nudge(..)) if self.behind.is_empty() => {}
-                Release::Send(to, message) => {
-                    if self.is_correct(id) {
-                        let node = &self.nodes[id.0 as usize];
-                        self.history.sent(id, &message, node.disk())?;
-                    }
-                    if !self.tell_policy(id, to, &message) {
-                        self.send_from(id, to, &message);
-                    }
-                }
+                Release::Send(to, message) => self.release(id, to, &message)?,
                 Release::Checkpoint(snapshots) => {
+                    if snapshots.rewrite {
+                        self.reach_by(id, Branch::Transfer);
+                    }
                     self.node_mut(id).store(*snapshots);
                     let takes = self.plan.store_time(self.dice.of(Concern::Disk(id)));
-                    self.after(takes, Event::Stored(id, life));
+                    self.after_write(takes, Event::Stored(id, life));
                 }
                 Release::Truncate(seq) => self.node_mut(id).truncate(seq),
                 // The sender of a wrong signature would reconnect immediately.
                 Release::Close(..) => {}
-                Release::Accuse(accused, evidence) => self.judge(id, accused, &evidence)?,
+                Release::Accuse(whom, evidence) => self.judge_accusation(id, whom, &evidence)?,
                 Release::Serve(to, digest) => {
                     if let Some(bytes) = self.node(id).disk().block(&digest) {
                         let message = Message::Data(Data::Block(digest, bytes));
@@ -365,38 +399,26 @@ impl<W: Workload> World<W> {
         Ok(())
     }
 
-    /// I19 (suspects): no correct replica looks faulty to another one.
-    pub(super) fn judge_rejects(&self) -> Result<(), Violation> {
-        for replica in self.correct().filter_map(|id| self.node(id).replica()) {
-            let status = replica.status();
-            for peer in self.correct() {
-                let reasons = status.rejects_by.get(&Principal::Replica(peer).to_string());
-                let fault = |why: &&String| NEVER_OF_CORRECT.contains(&why.as_str());
-                if let Some(why) = reasons.into_iter().flat_map(|r| r.keys()).find(fault) {
-                    return Err(format!("I19: {why} of replica {peer} at replica {}", status.id));
-                }
-            }
+    fn after_write(&mut self, takes: u64, event: Event) {
+        if self.rough {
+            self.waits.calm_at = self.waits.calm_at.max(self.now + takes);
         }
-        Ok(())
+        self.after(takes, event);
     }
 
-    /// I19: evidence of a correct replica proves that a faulty member is faulty.
-    fn judge(
-        &mut self,
-        id: ReplicaId,
-        accused: Principal,
-        evidence: &Evidence,
-    ) -> Result<(), Violation> {
-        let lies = match accused {
-            Principal::Replica(accused) => {
-                !self.is_correct(accused) || self.machines.lied.contains(&accused)
-            }
-            Principal::Client(_) => self.is_rogue(accused),
-        };
-        if self.is_correct(id) && !(lies && evidence.held(&self.cluster)) {
-            return Err(format!("{id:?} accuses {accused:?}: {evidence:?}"));
+    fn release(&mut self, id: ReplicaId, to: To, message: &Message) -> Result<(), Violation> {
+        if self.is_correct(id) {
+            self.history.sent(id, message, self.nodes[id.0 as usize].disk())?;
         }
-        self.counts.proven.insert(evidence.name());
+        let is_proof = matches!(message, Message::Data(Data::Stable(..)) | Message::Members(_));
+        if matches!(message, Message::Recall(..)) {
+            self.reach_by(id, Branch::Recall);
+        } else if is_proof && self.is_parting(id) {
+            self.reach_by(id, Branch::Parting);
+        }
+        if !self.tell_policy(id, to, message) {
+            self.send_from(id, to, message);
+        }
         Ok(())
     }
 
@@ -415,8 +437,22 @@ impl<W: Workload> World<W> {
     }
 }
 
-fn is_read(input: &Input) -> bool {
-    matches!(input, Input::Message(_, message) if matches!(**message, Message::Read(_)))
+fn read_in(input: &Input) -> Option<(ClientId, &Read)> {
+    let Input::Message(Principal::Client(client), message) = input else { return None };
+    if let Message::Read(read) = &**message { Some((*client, read)) } else { None }
+}
+
+fn is_proof(input: &Input) -> bool {
+    matches!(input, Input::Message(_, message) if matches!(**message, Message::Members(_)))
+}
+
+/// What shows the branches that an input takes.
+struct Signs {
+    generation: u64,
+    level: u32,
+    undone: u64,
+    is_transferring: bool,
+    mended: u64,
 }
 
 fn new_view_in(input: &Input) -> Option<NewView> {

@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use bftfs_proto::Digest;
 
 use crate::cast::Cast;
+use crate::coverage::Coverage;
 use crate::invariants::Violation;
 
 /// The result of a run.
@@ -34,7 +35,7 @@ pub struct RunReport {
     pub damaged: u64,
     /// Those of them that returned with an empty disk, by themselves or by their operators.
     pub wiped: u64,
-    /// Replicas that were replaced by new machines.
+    /// Replicas that got another key, with or without another machine.
     pub replaced: u64,
     /// Replicas that were added or removed.
     pub resized: u64,
@@ -60,11 +61,14 @@ pub struct RunReport {
     pub view: u64,
     /// The longest time that a client waited for a result in the liveness phase, in nanoseconds.
     pub longest_wait: u64,
+    /// The branches that it reached.
+    pub coverage: Coverage,
 }
 
 /// Running totals for the [`RunReport`].
 #[derive(Debug, Default)]
 pub(super) struct Counts {
+    pub(super) completed: u64,
     pub(super) crashes: u64,
     pub(super) troubles: u64,
     pub(super) stops: u64,

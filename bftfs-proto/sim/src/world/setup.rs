@@ -4,13 +4,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use bftfs_adversary::Role;
-use bftfs_fs::client::FileClient;
 use bftfs_proto::Digest;
 use bftfs_proto::auth::Signer;
-use bftfs_proto::caching::Caching;
-use bftfs_proto::client::Client;
 use bftfs_proto::config::{Cluster, SESSION_LEAP_NANOS};
-use bftfs_proto::level::{LEVEL, LEVEL_MIN, cluster_id};
+use bftfs_proto::level::cluster_id;
 use bftfs_proto::replica::{Fault, Setup};
 use bftfs_proto::types::{ClientId, Mono, Now, ReplicaId, Wall};
 use bftfs_state_memory::Memory;
@@ -18,29 +15,30 @@ use fastrand::Rng;
 
 use crate::cast::{AGAINST_FAST_PATH, Cast, Choices};
 use crate::clock::{EPOCH, MILLI, SimClock};
-use crate::dice::Dice;
-use crate::faults::{FaultPlan, Faulty, Sabotage};
+use crate::coverage::Coverage;
+use crate::dice::{Concern, Dice};
+use crate::faults::{FaultPlan, Faulty};
 use crate::invariants::History;
 use crate::network::Network;
 use crate::rogue::Rogue;
 use crate::signatures;
 use crate::trace::Trace;
-use crate::workload::Workload;
+use crate::workload::{ADMINISTRATOR, Administration, Workload};
 
+use super::links::Links;
 use super::machines::Machines;
 use super::node::Node;
+use super::operator::{Operator, TOOL};
 use super::plot::Plot;
 use super::report::Counts;
 use super::scheme::Scheme;
 use super::uplinks::Uplinks;
+use super::waits::Waits;
 use super::{Mount, World, liars};
 
 /// Separates the random choices of Byzantine members from those of faults, so that the faults of a
 /// seed do not depend on `Choices::liars`.
 const CAST_SEED: u64 = 0x6361_7374;
-
-/// Size of a client's cache: some answers are evicted.
-const CACHE_BYTES: usize = 16 << 10;
 
 /// The key of a member of the cluster.
 pub(super) fn signer(kind: u8, index: u32) -> Signer {
@@ -49,8 +47,13 @@ pub(super) fn signer(kind: u8, index: u32) -> Signer {
     Signer::simulated(&seed, signatures::sign)
 }
 
-fn plan_of(rng: &mut Rng, choices: &Choices) -> FaultPlan {
-    let plan = FaultPlan::of(rng, choices.replicas);
+fn plan_of(rng: &mut Rng, choices: &Choices, administration: Administration) -> FaultPlan {
+    let mut plan = FaultPlan::of(rng, choices.replicas);
+    if administration == Administration::Everything {
+        plan.clients = plan.clients.max(2);
+        plan.replicas =
+            choices.replicas.unwrap_or(if plan.replicas == 1 { 5 } else { plan.replicas });
+    }
     if choices.starved { FaultPlan { work_takes_time: false, ..plan.calm() } } else { plan }
 }
 
@@ -95,14 +98,18 @@ fn cluster_of(
 pub(super) fn new_node<W: Workload>(
     me: ReplicaId,
     signer: Signer,
-    cluster: Cluster,
+    cluster: &Cluster,
     clock: SimClock,
     workload: &W,
     fault: Option<Fault>,
 ) -> Node<W::Service> {
-    let source = Memory::new();
+    let (mut cluster, source) = (cluster.clone(), Memory::new());
+    // It is told of the other clients at each start.
+    cluster.clients.retain(|id, _| id.as_replica().is_some());
     let setup = Setup { cluster, me, signer, source: source.clone() };
-    Node::new(setup, source, workload.service(), clock, fault)
+    let mut node = Node::new(setup, source, workload.service(), clock, fault);
+    node.level = workload.level();
+    node
 }
 
 /// The machine of a replica with which the run begins.
@@ -114,9 +121,6 @@ fn node_of<W: Workload>(
     workload: &W,
     choices: &Choices,
 ) -> Node<W::Service> {
-    // At each start, the replica gets the clients' keys from the registry, not from the cluster
-    // file.
-    let cluster = Cluster { clients: BTreeMap::new(), ..cluster.clone() };
     let clock = match cast.faulty.get(&me) {
         Some(Faulty::Clock) => SimClock::wild(rng),
         Some(Faulty::Disk | Faulty::Unsynced | Faulty::Memory) | None => {
@@ -126,33 +130,28 @@ fn node_of<W: Workload>(
     new_node(me, signer(0, me.0), cluster, clock, workload, choices.fault)
 }
 
-/// A client with its cache, if there is one, and its fault.
-#[cfg_attr(not(feature = "faults"), expect(unused_variables, reason = "there are no faults"))]
-fn equipped<S>(client: Client, service: Option<S>, choices: &Choices) -> Client
-where
-    S: Caching + Send + Sync + 'static,
-{
-    #[cfg(feature = "faults")]
-    let client = client.breaking(choices.fault);
-    match service {
-        Some(service) => client.with_cache(Arc::new(service), CACHE_BYTES),
-        None => client,
-    }
+/// The Byzantine clients. They cache if they are given a workload for that.
+fn rogues_of<W: Workload>(
+    rng: &mut Rng,
+    cluster: &Cluster,
+    (plan, cast): (&FaultPlan, &Cast),
+    cached: Option<&W>,
+) -> Vec<Rogue> {
+    let now = Now { mono: Mono(0), wall: Wall(EPOCH) };
+    let rogue = |id| {
+        let rogue = Rogue::new(cluster.clone(), ClientId(id), signer(1, id), now, rng.u64(..));
+        match cached {
+            Some(workload) => rogue.with_cache(Arc::new(workload.service())),
+            None => rogue,
+        }
+    };
+    (plan.clients + 1..=plan.clients + cast.rogues).map(rogue).collect()
 }
 
-/// The cluster as clients know it.
-fn known_to_clients(cluster: &Cluster, plan: &FaultPlan) -> Cluster {
-    let mut known = cluster.clone();
-    if plan.sabotage == Some(Sabotage::SmallReadQuorum) {
-        known.replicas.pop();
-    }
-    known
-}
-
-/// A role that only matters where clients cache, or where replicas are changed; the one that has a
+/// A role that only matters where clients cache, or where members sleep; the one that has a
 /// network scheduler of its own; or one against the fast path.
-fn special_role(seed: u64, caches: bool, changes: bool) -> Option<Role> {
-    if changes && seed.is_multiple_of(3) {
+fn special_role(seed: u64, caches: bool, lulls: bool) -> Option<Role> {
+    if lulls && seed.is_multiple_of(3) {
         Some(Role::FalseMembers)
     } else {
         let promises = caches && (seed / 32).is_multiple_of(4);
@@ -162,24 +161,13 @@ fn special_role(seed: u64, caches: bool, changes: bool) -> Option<Role> {
     }
 }
 
-/// The level at which the cluster begins. Mounts write behind only at the latest.
-fn level_of<W: Workload>(workload: &W) -> u32 {
-    if workload.behind().is_some() { LEVEL } else { LEVEL_MIN }
-}
-
-/// Write-behind for all mounts, if the workload wants it.
-fn behind<W: Workload>(workload: &W, plan: &FaultPlan) -> BTreeMap<Mount, FileClient> {
-    let all = (0..plan.clients * plan.mounts).map(Mount);
-    let equip = |settings| all.map(move |id| (id, FileClient::new(settings))).collect();
-    workload.behind().map(equip).unwrap_or_default()
-}
-
 impl<W: Workload> World<W> {
     /// Creates the world of `seed`, with the given overrides.
     #[must_use]
     pub fn new(seed: u64, choices: &Choices, mut workload: W) -> Self {
-        let mut rng = Rng::with_seed(seed);
-        let mut plan = plan_of(&mut rng, choices);
+        let (mut rng, mut dice) = (Rng::with_seed(seed), Dice::new(seed));
+        let mut plan = plan_of(&mut rng, choices, workload.administration());
+        let operator = Operator::of(dice.of(Concern::Operator), choices, &mut plan, &workload);
         workload.set_founders(plan.replicas);
         let mut cast_rng = Rng::with_seed(seed ^ CAST_SEED);
         let mut cast = Cast::of(&mut cast_rng, plan.replicas, choices);
@@ -187,66 +175,72 @@ impl<W: Workload> World<W> {
         let is_far = workload.is_far() && !choices.no_caches;
         let caches = is_far || !choices.no_caches && !(seed / 8).is_multiple_of(4);
         (plan.sabotage, plan.stops) = (choices.sabotage, caches && (seed / 16).is_multiple_of(3));
-        let changes = choices.replace || choices.resize;
+        let changes = operator.changes_members;
         if choices.role.is_none() {
-            special_role(seed, caches, changes).into_iter().for_each(|role| cast.begin_with(role));
+            let role = special_role(seed, caches, operator.lulls);
+            role.into_iter().for_each(|role| cast.begin_with(role));
         }
-        let cluster = cluster_of(seed, level_of(&workload), &plan, &cast, (caches, is_far));
+        let mut cluster = cluster_of(seed, workload.level(), &plan, &cast, (caches, is_far));
+        if operator.is_there {
+            cluster.clients.insert(ADMINISTRATOR, signer(1, ADMINISTRATOR.0).public());
+        }
         let incorrect = cluster.ids().filter(|id| !cast.is_correct(*id)).count();
         let node = |me| node_of(me, &cluster, (&plan, &cast), &mut rng, &workload, choices);
         let nodes = cluster.ids().map(node).collect();
-        let now = Now { mono: Mono(0), wall: Wall(EPOCH) };
-        let known = known_to_clients(&cluster, &plan);
-        let mounts = (0..plan.clients * plan.mounts).map(|i| {
-            let id = ClientId(1 + i % plan.clients);
-            let client = Client::new(known.clone(), id, signer(1, id.0), rng.u64(..), now);
-            let service = caches.then(|| workload.service());
-            (Mount(i), (equipped(client, service, choices), None))
-        });
-        let rogues = (1..=cast.rogues).map(|i| {
-            let id = ClientId(plan.clients + i);
-            let rogue = Rogue::new(cluster.clone(), id, signer(1, id.0), now, cast_rng.u64(..));
-            if caches { rogue.with_cache(Arc::new(workload.service())) } else { rogue }
-        });
-        let rogues = rogues.collect();
+        let rogues =
+            rogues_of(&mut cast_rng, &cluster, (&plan, &cast), caches.then_some(&workload));
         let betrayed = cast_rng.u8(0..4) == 0 && choices.role.is_none() && !changes;
         let first_victim = liars::first_victim(&plan, &cast).filter(|_| betrayed);
-        Self {
+        let world = Self {
             rogues,
             history: History::new(&cluster, incorrect, choices.fault),
             network: Network::new(cluster.id, Digest::of(b"links").0),
+            links: Links::new(&cluster),
             now: 0,
             counter: 0,
             events: BTreeMap::new(),
             nodes,
             liars: BTreeMap::new(),
-            clients: mounts.collect(),
-            behind: behind(&workload, &plan),
+            clients: BTreeMap::new(),
+            addresses: BTreeMap::new(),
+            doomed: BTreeSet::new(),
+            behind: BTreeMap::new(),
             policies: BTreeMap::new(),
             uplinks: Uplinks::new(seed, if is_far { plan.clients * plan.mounts } else { 0 }),
             workload,
             submitted: BTreeMap::new(),
             outstanding: BTreeMap::new(),
             reads: BTreeMap::new(),
-            submitted_at: BTreeMap::new(),
-            longest_wait: 0,
+            waits: Waits::default(),
             left: BTreeSet::new(),
             trace: blake3::Hasher::new(),
             last_events: Trace::default(),
             steps: 0,
             scheme: Scheme::default(),
             plot: Plot::of(seed, &cast),
-            machines: Machines::new(choices, &plan, &cast),
+            machines: Machines::new(&cluster),
+            operator,
             first_victim,
             bytes_handled: 0,
             counts: Counts::default(),
+            coverage: Coverage::default(),
             rough: true,
             choices: *choices,
             caches,
             cluster,
-            dice: Dice::new(seed),
+            dice,
             plan,
             cast,
+        };
+        world.with_mounts(&mut rng)
+    }
+
+    fn with_mounts(mut self, rng: &mut Rng) -> Self {
+        let clients = self.plan.clients;
+        let mounts = (0..clients * self.plan.mounts).map(|i| (Mount(i), ClientId(1 + i % clients)));
+        for (id, client) in mounts.chain(self.operator.is_there.then_some((TOOL, ADMINISTRATOR))) {
+            self.mount(id, client, signer(1, client.0), rng.u64(..));
         }
+        self
     }
 }

@@ -1,11 +1,12 @@
-//! Troubles of individual replicas with their disks and clocks.
+//! Troubles of the network, and of individual replicas with their disks and clocks.
 
 use bftfs_proto::engine::Input;
-use bftfs_proto::types::ReplicaId;
+use bftfs_proto::types::{ClientId, ReplicaId};
 use fastrand::Rng;
 
 use super::{Event, World};
 use crate::clock::{MILLI, SimClock};
+use crate::coverage::Branch;
 use crate::dice::Concern;
 use crate::disk::Defect;
 use crate::faults::Faulty;
@@ -13,6 +14,25 @@ use crate::invariants::Violation;
 use crate::workload::Workload;
 
 impl<W: Workload> World<W> {
+    pub(super) fn partition(&mut self) {
+        if self.rough {
+            let replicas = self.nodes.len();
+            let rng = &mut self.dice.at(Concern::Partitions, self.now);
+            let lasts = rng.u64(0..=self.plan.partition_mean);
+            if rng.bool() {
+                self.network.partition(rng, replicas);
+            } else {
+                self.network.scatter(rng, replicas);
+            }
+            if rng.u8(0..3) == 0 {
+                let client = self.address_of(ClientId(rng.u32(1..=self.plan.clients)));
+                self.network.strand(rng, client, replicas);
+            }
+            self.after(lasts, Event::Heal);
+            self.after(lasts + self.plan.partition_mean, Event::Partition);
+        }
+    }
+
     pub(super) fn schedule_trouble(&mut self, id: ReplicaId) {
         if self.plan.trouble_mean > 0 {
             let at = self.dice.of(Concern::Troubles(id)).u64(0..=2 * self.plan.trouble_mean);
@@ -23,7 +43,7 @@ impl<W: Workload> World<W> {
     /// Something goes wrong with a replica's disk or clock. Damage and wrong clocks affect only
     /// faulty replicas; full disks and clock adjustments affect all.
     pub(super) fn trouble(&mut self, id: ReplicaId) -> Result<(), Violation> {
-        if !self.rough {
+        if !self.rough || !self.node(id).is_on {
             return Ok(());
         }
         self.counts.troubles += 1;
@@ -96,17 +116,18 @@ impl<W: Workload> World<W> {
     pub(super) fn wipe(&mut self, id: ReplicaId) -> Result<(), Violation> {
         self.counts.wiped += 1;
         self.node_mut(id).wipe();
-        self.start(id)
+        if self.node(id).is_down() { self.start(id) } else { Ok(()) }
     }
 
     /// A replica that cannot write its records stops; the operator frees space and restarts it. The
     /// records may still be in the page cache, and only there.
     pub(super) fn stops_for_room(&mut self, id: ReplicaId, life: u64) -> bool {
-        if life != self.node(id).life() || !self.node(id).disk().full {
+        if life != self.node(id).life() || !self.node(id).disk().full || self.is_parting(id) {
             return false;
         }
         self.node_mut(id).fail_sync();
         self.counts.stops += 1;
+        self.reach_by(id, Branch::FullDisk);
         let down = self.dice.at(Concern::Outage(id), self.now).u64(0..=self.plan.down_max);
         self.after(down, Event::Restart(id));
         true

@@ -30,7 +30,7 @@ const SLOWING_MAX: usize = 50;
 /// The longest absence of a healthy mount, in nanoseconds.
 const AWAY_NANOS_MAX: u64 = 10 * SECOND;
 /// An absence after which the replicas have taken what others wanted, in nanoseconds.
-const GONE_NANOS: u64 = 19 * SECOND;
+pub(super) const GONE_NANOS: u64 = 19 * SECOND;
 /// Troubles in one run. One operation of so many is followed by one.
 const TROUBLES_MAX: u32 = 2;
 const TROUBLE_OPERATIONS: u8 = 40;
@@ -97,8 +97,6 @@ pub(super) struct Uplinks {
     links: BTreeMap<Mount, Uplink>,
     rng: Rng,
     troubles: u32,
-    /// The duration of all troubles so far, in nanoseconds. Calls may take so much longer.
-    pub(super) trouble_nanos: u64,
 }
 
 impl Uplinks {
@@ -109,7 +107,11 @@ impl Uplinks {
             let rate = [5, 20, 50][rng.usize(0..3)] * MBIT_BYTES;
             (Mount(id), Uplink { rate, ..Uplink::default() })
         };
-        Self { links: (0..mounts).map(link).collect(), rng, troubles: 0, trouble_nanos: 0 }
+        Self { links: (0..mounts).map(link).collect(), rng, troubles: 0 }
+    }
+
+    pub(super) fn remove(&mut self, id: Mount) {
+        self.links.remove(&id);
     }
 
     /// Whether a mount sends and hears nothing.
@@ -121,7 +123,8 @@ impl Uplinks {
 impl<W: Workload> World<W> {
     /// Sends a message of a mount, over its uplink if it has one.
     pub(super) fn send_up(&mut self, id: Mount, to: To, message: &Message) {
-        let (from, receivers) = (Principal::Client(self.client_of(id)), self.receivers(to));
+        let from = Principal::Client(self.client_of(id));
+        let receivers = self.receivers(from, to);
         let Some(link) = self.uplinks.links.get_mut(&id) else {
             return self.send(from, to, message);
         };
@@ -151,8 +154,9 @@ impl<W: Workload> World<W> {
 
     /// A mount has just taken an operation. Now and then, that is when the link of a holder fails.
     pub(super) fn trouble_uplink(&mut self, id: Mount) {
-        let holds = self.behind.get(&id).is_some_and(|behind| behind.status().delegations > 0);
-        let Uplinks { links, rng, troubles, trouble_nanos } = &mut self.uplinks;
+        let holds =
+            self.behind.get(&id).is_some_and(|behind| behind.files.status().delegations > 0);
+        let Uplinks { links, rng, troubles } = &mut self.uplinks;
         let Some(link) = links.get_mut(&id).filter(|link| link.trouble.is_none()) else { return };
         if !holds || *troubles == TROUBLES_MAX || rng.u8(0..TROUBLE_OPERATIONS) > 0 {
             return;
@@ -163,7 +167,7 @@ impl<W: Workload> World<W> {
             _ => (Trouble::Away, rng.u64(AWAY_NANOS_MAX / 2..=AWAY_NANOS_MAX)),
         };
         (link.trouble, *troubles) = (Some(trouble), *troubles + 1);
-        *trouble_nanos += lasts;
+        self.waits.holders_nanos += lasts;
         if trouble == Trouble::Away {
             link.small.clear();
             link.large.clear();

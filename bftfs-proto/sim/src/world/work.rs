@@ -2,11 +2,14 @@
 
 use std::collections::VecDeque;
 
-use bftfs_proto::types::ReplicaId;
+use bftfs_proto::types::{Principal, ReplicaId};
 
+use crate::clock::MILLI;
+use crate::dice::Concern;
 use crate::signatures;
 use crate::workload::Workload;
 
+use super::node::Node;
 use super::{Event, World};
 
 /// Time to process any input, in nanoseconds.
@@ -15,6 +18,8 @@ const INPUT_NANOS: u64 = 10_000;
 const SIGNATURE_NANOS: u64 = 40_000;
 /// Time to send or receive a KiB, in nanoseconds.
 const KIB_NANOS: u64 = 1_500;
+/// Pause until a frame is offered again to a replica that accepts no input, in nanoseconds.
+const BACKLOG_RETRY_NANOS: u64 = 5 * MILLI;
 
 /// The waiting inputs of a replica.
 #[derive(Debug, Default)]
@@ -48,6 +53,20 @@ impl<W: Workload> World<W> {
             }
             Some(_) | None => Some(event),
         }
+    }
+
+    /// Returns when a replica on an overloaded machine can handle the event.
+    pub(super) fn waits_to_run(&mut self, event: &Event) -> Option<u64> {
+        let id = event.replica().filter(|_| self.choices.starved && self.rough)?;
+        self.nodes[id.0 as usize].waits_to_run(self.now, self.dice.of(Concern::Cpu(id)))
+    }
+
+    /// Returns when to try again if the event is a message to a replica that receives nothing,
+    /// because too many of its checkpoints are being written.
+    pub(super) fn waits_for_disk(&self, event: &Event) -> Option<u64> {
+        let Event::Frame { to: Principal::Replica(id), .. } = event else { return None };
+        let backlogged = self.nodes.get(id.0 as usize).is_some_and(Node::is_backlogged);
+        backlogged.then_some(self.now + BACKLOG_RETRY_NANOS)
     }
 
     /// Handles an input at `later`, not now. If it had waited for its replica, the next one is

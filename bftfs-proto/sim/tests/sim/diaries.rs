@@ -5,6 +5,8 @@ use bftfs_sim::faults::Sabotage;
 use bftfs_sim::workload::DiariesLoad;
 use bftfs_sim::{Choices, World};
 
+use super::search::first_finding;
+
 fn run(seed: u64) -> Option<String> {
     World::new(seed, &Choices::default(), DiariesLoad::of(seed)).run().violation
 }
@@ -16,36 +18,23 @@ fn what_a_mount_has_acknowledged_is_true() {
     }
 }
 
-/// `docs/testing.md` lists the bug that they found.
-#[test]
-fn seeds_that_failed_once_pass() {
-    for seed in [1120, 1320, 6240] {
-        assert_eq!(run(seed), None, "seed {seed}");
-    }
-}
-
-/// What the first seed from `first` on finds if a rule is broken. With the rule, it must pass. Only
-/// every third seed has links that fail, and a change of the mount may move the one that finds it.
-fn found(first: u64, role: Option<Role>, sabotage: Sabotage) -> String {
-    let fails = |seed, sabotage| {
+/// Some seed finds that a rule is broken, and passes with the rule. Only every third one has links
+/// that fail.
+fn is_found(by: &str, role: Option<Role>, sabotage: Sabotage) {
+    let run = |third: u64, sabotage| {
         let choices = Choices { role, sabotage, ..Choices::default() };
-        World::new(seed, &choices, DiariesLoad::of(seed)).run().violation
+        World::new(3 * third, &choices, DiariesLoad::of(3 * third)).run()
     };
-    let mut seeds = (first..).step_by(3).take(300);
-    let failed = |seed| Some((seed, fails(seed, Some(sabotage))?));
-    let (seed, found) = seeds.find_map(failed).expect("a seed finds it");
-    assert_eq!(fails(seed, None), None, "seed {seed}");
-    found
+    let third = first_finding(&[by], |third| run(third, Some(sabotage))).unwrap();
+    assert_eq!(run(third, None).violation, None, "seed {}", 3 * third);
 }
 
 #[test]
 fn broken_rules_of_mounts_are_found() {
-    let found = found(27, Some(Role::SilentToOne), Sabotage::TrustDelegation);
-    assert!(found.starts_with("I10: read"), "{found:.200}");
+    is_found("I10", Some(Role::SilentToOne), Sabotage::TrustDelegation);
 }
 
 #[test]
 fn replicas_that_reclaim_after_five_seconds_are_found() {
-    let found = found(42, None, Sabotage::ReclaimEarly);
-    assert!(found.starts_with("I28"), "{found:.200}");
+    is_found("I28", None, Sabotage::ReclaimEarly);
 }

@@ -10,5 +10,6 @@ mod controls;
 mod diaries;
 mod drip;
 mod honest;
+mod mixed;
 mod search;
 mod twins;

@@ -1,0 +1,149 @@
+//! Which branches a run reached, and which mechanisms met in it.
+//!
+//! All of it follows from the records and messages of correct members, and from what a replica
+//! shows of itself. The core has no hooks for it.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use crate::clock::MILLI;
+
+/// Two mechanisms meet if they act within this time, in nanoseconds, or in one checkpoint interval.
+const CLOSE_NANOS: u64 = 100 * MILLI;
+
+macro_rules! branches {
+    ($($variant:ident $name:literal $doc:literal,)*) => {
+        /// Something that a run may reach.
+        #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+        pub enum Branch {
+            $(#[doc = $doc] $variant,)*
+        }
+
+        impl Branch {
+            /// All of them.
+            pub const ALL: &[Self] = &[$(Self::$variant),*];
+
+            /// Its name in reports.
+            #[must_use]
+            pub fn name(self) -> &'static str {
+                match self {
+                    $(Self::$variant => $name,)*
+                }
+            }
+        }
+    };
+}
+
+branches! {
+    Checkpoint "checkpoint" "A checkpoint becomes stable.",
+    FastPath "fast-path" "A replica answers for a batch that it has only accepted.",
+    Tentative "tentative" "A client believes replicas that have prepared a batch.",
+    FastRead "fast-read" "A read is answered without being ordered.",
+    CachedRead "cached-read" "A read is answered from a cache.",
+    Recall "recall" "A replica recalls what a client caches.",
+    Log "log" "A mount sends changes that it has acknowledged.",
+    Wanted "wanted" "A replica asks a holder to return its delegation.",
+    Reclaim "reclaim" "A replica reports a holder that does not.",
+    Loss "loss" "A mount reports lost changes.",
+    SessionLost "session-lost" "A client finds its session closed.",
+    Undo "undo" "A replica undoes a batch.",
+    Learned "learned" "A replica executes a batch for which it has not voted.",
+    ViewChange "view-change" "A view begins.",
+    Choice "choice" "A view begins with batches of an earlier one.",
+    Transfer "transfer" "A replica has fetched a state.",
+    Repair "repair" "A replica has fetched a damaged block.",
+    Restart "restart" "A replica starts again.",
+    FullDisk "full-disk" "A replica stops because its disk is full.",
+    Recovery "recovery" "A replica without its votes begins or ends its recovery.",
+    Accusation "accusation" "A replica has evidence against a member.",
+    Epoch "epoch" "A replica enters an epoch, or stops at its beginning.",
+    Chain "chain" "It does so on the proof of another.",
+    ClientFollows "client-follows" "A client follows the chain of members.",
+    Parting "parting" "A machine that has lost its place shows the proof.",
+    Replaced "replaced" "A new machine takes the place of another.",
+    Rekeyed "rekeyed" "A machine gets a new key and keeps its disk.",
+    Added "added" "A replica is added.",
+    Removed "removed" "A replica is removed.",
+    LiarStays "liar-stays" "A Byzantine replica is in two epochs.",
+    LiarLeaves "liar-leaves" "A Byzantine replica is replaced or removed.",
+    LiarJoins "liar-joins" "A new machine is Byzantine.",
+    Level "level" "The agreed level rises.",
+    ClientKey "client-key" "The links of a replica take another key of a client.",
+    Revocation "revocation" "They follow a revocation.",
+}
+
+/// The branches of which each two must meet.
+const MECHANISMS: [Branch; 13] = [
+    Branch::FastPath,
+    Branch::CachedRead,
+    Branch::Recall,
+    Branch::Log,
+    Branch::Undo,
+    Branch::Choice,
+    Branch::Transfer,
+    Branch::Restart,
+    Branch::Recovery,
+    Branch::Epoch,
+    Branch::Level,
+    Branch::ClientKey,
+    Branch::Revocation,
+];
+
+/// Returns the pairs of mechanisms that can meet. No mount has a log when the level rises: it needs
+/// the higher one for that.
+pub fn pairs() -> impl Iterator<Item = (Branch, Branch)> {
+    let later = |one| MECHANISMS.into_iter().filter(move |other| one < *other);
+    let all = MECHANISMS.into_iter().flat_map(move |one| later(one).map(move |other| (one, other)));
+    all.filter(|pair| *pair != (Branch::Log, Branch::Level))
+}
+
+/// What one run reached.
+#[derive(Clone, Debug, Default)]
+pub struct Coverage {
+    /// The time and the checkpoint interval in which each branch was last reached.
+    last: BTreeMap<Branch, (u64, u64)>,
+    met: BTreeSet<(Branch, Branch)>,
+}
+
+impl Coverage {
+    pub(crate) fn reach(&mut self, branch: Branch, now: u64, interval: u64) {
+        self.last.insert(branch, (now, interval));
+        if !MECHANISMS.contains(&branch) {
+            return;
+        }
+        for other in MECHANISMS.into_iter().filter(|other| *other != branch) {
+            let is_close = |(at, of): &(u64, u64)| now <= at + CLOSE_NANOS || *of == interval;
+            if self.last.get(&other).is_some_and(is_close) {
+                self.met.insert((other.min(branch), other.max(branch)));
+            }
+        }
+    }
+
+    /// Whether the run reached this branch.
+    #[must_use]
+    pub fn has(&self, branch: Branch) -> bool {
+        self.last.contains_key(&branch)
+    }
+
+    /// Whether one of the [`pairs`] met.
+    #[must_use]
+    pub fn has_met(&self, pair: (Branch, Branch)) -> bool {
+        self.met.contains(&pair)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn mechanisms_meet_close_in_time_or_in_one_interval_and_not_merely_in_one_run() {
+        let mut coverage = Coverage::default();
+        coverage.reach(Branch::Epoch, 0, 1);
+        coverage.reach(Branch::Undo, CLOSE_NANOS, 2);
+        coverage.reach(Branch::Log, 10 * CLOSE_NANOS, 2);
+        coverage.reach(Branch::Level, 20 * CLOSE_NANOS, 3);
+        let met: Vec<_> = pairs().filter(|pair| coverage.has_met(*pair)).collect();
+        assert_eq!(met, [(Branch::Log, Branch::Undo), (Branch::Undo, Branch::Epoch)]);
+        assert!(coverage.has(Branch::Level) && !coverage.has(Branch::Recall));
+    }
+}

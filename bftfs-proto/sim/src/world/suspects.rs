@@ -1,0 +1,77 @@
+//! I19 (suspects): no correct member is accused, looks faulty, or halts.
+
+use bftfs_proto::config::Cluster;
+use bftfs_proto::evidence::Evidence;
+use bftfs_proto::types::{Principal, ReplicaId};
+
+use crate::coverage::Branch;
+use crate::invariants::Violation;
+use crate::workload::Workload;
+
+use super::World;
+
+/// Reasons for which no message of a correct replica is rejected. `bftfs-node` takes those that
+/// send such messages for faulty.
+const NEVER_OF_CORRECT: &[&str] =
+    &["Shape", "Size", "Role", "Conflict", "Hash", "Testimony", "Choice"];
+
+impl<W: Workload> World<W> {
+    /// A correct replica has rejected no message of another one for a reason that only faults have.
+    /// It counts these until it stops.
+    pub(super) fn judge_rejects(&self, id: ReplicaId) -> Result<(), Violation> {
+        let Some(replica) = self.node(id).replica().filter(|_| self.is_correct(id)) else {
+            return Ok(());
+        };
+        let status = replica.status();
+        let peers = self.machines.of(replica.members().generation);
+        for peer in peers.iter().filter(|peer| self.is_correct(**peer)) {
+            let name = Principal::Replica(self.node(*peer).name());
+            let mut reasons = status.rejects_by.get(&name.to_string()).into_iter().flatten();
+            if let Some((why, _)) =
+                reasons.find(|(why, _)| NEVER_OF_CORRECT.contains(&why.as_str()))
+            {
+                return Err(format!("I19: {why} of replica {peer} at replica {id}"));
+            }
+        }
+        Ok(())
+    }
+
+    /// Evidence of a correct replica holds against a key that a Byzantine member has or had. That
+    /// another machine lied in the same place is no excuse.
+    pub(super) fn judge_accusation(
+        &mut self,
+        id: ReplicaId,
+        accused: Principal,
+        evidence: &Evidence,
+    ) -> Result<(), Violation> {
+        let replica = match accused {
+            Principal::Replica(name) => Some(name),
+            Principal::Client(name) => name.as_replica(),
+        };
+        let lied_in = |epoch: &Cluster| {
+            let places = self.machines.of(epoch.members.generation);
+            let machine = replica.and_then(|name| places.get(name.0 as usize));
+            machine.map_or_else(|| self.is_rogue(accused), |machine| !self.is_correct(*machine))
+        };
+        let holds = self.epochs().any(|epoch| lied_in(epoch) && evidence.holds(epoch));
+        if self.is_correct(id) && !holds {
+            return Err(format!("I19: {id:?} accuses {accused:?}: {evidence:?}"));
+        }
+        self.counts.proven.insert(evidence.name());
+        self.reach_by(id, Branch::Accusation);
+        Ok(())
+    }
+
+    /// A correct replica halts only if its key has lost its place.
+    pub(super) fn judge_halt(&self, id: ReplicaId) -> Result<(), Violation> {
+        let node = self.node(id);
+        let Some(replica) = node.replica() else { return Ok(()) };
+        if replica.is_diverged() {
+            return Err(format!("I7: {id:?} found that its state differs from a quorum's"));
+        }
+        if replica.is_replaced() && !self.cluster.members.is_former(node.name(), &node.key()) {
+            return Err(format!("I19: {id:?} has halted, although nobody has its place"));
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,28 @@
+//! The default run, in which all mechanisms meet. `scripts/test` runs many more of its seeds.
+
+use bftfs_sim::coverage::Branch;
+use bftfs_sim::workload::MixedLoad;
+use bftfs_sim::{Choices, RunReport, World};
+
+fn run(seed: u64, choices: &Choices) -> RunReport {
+    World::new(seed, choices, MixedLoad::of(seed)).run()
+}
+
+#[test]
+fn members_and_keys_change_in_one_run_with_write_behind_and_that_run_can_be_repeated() {
+    let wanted = [Branch::Epoch, Branch::ClientKey, Branch::Log, Branch::CachedRead];
+    let mut runs = (1..=100).map(|seed| (seed, run(seed, &Choices::default())));
+    let found = runs.find(|(_, report)| wanted.iter().all(|branch| report.coverage.has(*branch)));
+    let (seed, report) = found.expect("about one seed in five has all of them");
+    assert_eq!(report.violation, None, "seed {seed}");
+    assert_eq!(run(seed, &Choices::default()).trace, report.trace);
+}
+
+#[cfg(feature = "faults")]
+#[test]
+fn a_reply_that_is_not_that_of_the_decided_state_is_found() {
+    let fault = Some(bftfs_proto::replica::Fault::NoVersions);
+    let choices = Choices { fault, ..Choices::honest(Some(4)) };
+    let found = (1..=10).find_map(|seed| run(seed, &choices).violation).unwrap_or_default();
+    assert!(found.starts_with("I24"), "{found:.200}");
+}
