@@ -85,6 +85,12 @@ impl Reader<'_> {
     pub(crate) fn records(&self, top: Ino, of: Option<Ino>, after: &[u8]) -> Outcome {
         self.holds(top)?;
         let (last, _) = self.delegation(top).ok_or(Errno::ESTALE)?;
+        // A log changes them. All of them together have no version but the time of the state.
+        match of {
+            _ if !has_level(self.tree, 2) => {}
+            Some(ino) => self.tree.note_read(objects::file(ino).0),
+            None => self.tree.note_version(u64::MAX),
+        }
         let ranges = match of {
             None => TABLES.map(|table| (one(table, top.0), one(table, last.0 + 1))).to_vec(),
             Some(ino) if (top..=last).contains(&ino) => {

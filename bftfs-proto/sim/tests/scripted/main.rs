@@ -24,4 +24,5 @@ mod next_keys;
 mod openings;
 mod primary;
 mod reads;
+mod records;
 mod successors;
