@@ -39,7 +39,9 @@ struct Change {
     generation: u64,
     /// The old key is given up as soon as the change is granted.
     is_sudden: bool,
+    /// Whether the administrator has the answer, and whether the operator knows of it in any way.
     is_granted: bool,
+    is_certain: bool,
     /// Whether the old key is given up; `None` until that is due.
     has_parted: Option<bool>,
 }
@@ -132,6 +134,7 @@ impl<W: Workload> World<W> {
             generation,
             is_sudden,
             is_granted,
+            is_certain: false,
             has_parted,
         });
         Deed::SetReplica { replica, key, former }
@@ -183,6 +186,16 @@ impl<W: Workload> World<W> {
             return self.end_change();
         };
         change.is_granted = true;
+        self.carry_out_change();
+    }
+
+    /// The operator does not wait for the administrator's answer once the epoch has begun: a quorum
+    /// for it may need the new machine.
+    fn carry_out_change(&mut self) {
+        let Some(change) = self.machines.change.as_mut().filter(|change| !change.is_certain) else {
+            return;
+        };
+        change.is_certain = true;
         let parts = change.is_sudden && change.has_parted.is_none();
         change.has_parted = change.has_parted.or_else(|| parts.then_some(false));
         let new = change.new.filter(|new| Some(*new) != change.old);
@@ -306,6 +319,7 @@ impl<W: Workload> World<W> {
         if let Some(new) = new.filter(|new| Some(*new) != before) {
             self.start_liar(new);
         }
+        self.carry_out_change();
         self.after(0, Event::Burst);
         Ok(())
     }
