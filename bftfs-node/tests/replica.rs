@@ -353,9 +353,10 @@ fn a_replica_outside_the_cluster_is_refused() {
 
 #[test]
 fn a_replica_that_has_diverged_stops_when_it_is_told_to() {
-    let mut cluster = Cluster::start(4);
+    let mut cluster = Cluster::format(4, None, 1);
+    cluster.start_all();
     cluster.kill(3);
-    // With another capacity it has another initial state.
+    // With another capacity it has another initial state. From level 2 on it would be refused.
     let path = cluster_path(cluster.dir.path());
     let text = std::fs::read_to_string(&path).unwrap();
     std::fs::write(&path, text.replace("capacity_inodes = ", "capacity_inodes = 1")).unwrap();

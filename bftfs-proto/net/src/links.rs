@@ -42,7 +42,7 @@ use crate::identity::{Identity, IdentityError};
 use crate::members::{Members, Standing};
 use crate::presented;
 use crate::tls::{TlsError, Trust};
-use crate::version;
+use crate::version::Protocols;
 
 use connection::{Connection, Queued};
 use endpoint::Endpoints;
@@ -141,6 +141,7 @@ struct Peers {
 struct Shared {
     me: Principal,
     cluster: Digest,
+    protocols: Protocols,
     members: Arc<Members>,
     counters: Arc<Counters>,
     endpoints: Endpoints,
@@ -213,7 +214,8 @@ impl Links {
     ) -> Result<(Self, Events), LinksError> {
         let members = Arc::new(Members::new(file));
         let counters = Arc::new(Counters::default());
-        let trust = Trust::new(file, members.clone(), counters.clone())?;
+        let protocols = Protocols::new(file, me);
+        let trust = Trust::new(file, members.clone(), counters.clone(), protocols.names())?;
         let endpoints = Endpoints::open(file, identity, (me, listen), &trust)?;
         let (events, receiver) = event_queue();
         let below = |id: &ReplicaId| match me {
@@ -227,6 +229,7 @@ impl Links {
         let shared = Arc::new(Shared {
             me,
             cluster,
+            protocols,
             members,
             counters,
             endpoints,
@@ -418,9 +421,9 @@ impl Links {
 }
 
 impl Shared {
-    /// Closes a new connection unless its ends share a wire version and the cluster.
+    /// Closes a new connection unless its ends share a wire version, the cluster and its settings.
     fn check_version(&self, quic: quinn::Connection) -> Result<quinn::Connection, String> {
-        let Some(reason) = version::mismatch(&quic, &self.cluster) else { return Ok(quic) };
+        let Some(reason) = self.protocols.mismatch(&quic) else { return Ok(quic) };
         quic.close(Code::Mismatch.into(), reason.as_bytes());
         Err(reason)
     }

@@ -21,7 +21,6 @@ use crate::identity::{Identity, replica_named};
 use crate::members::{Members, Unknown};
 use crate::presented::Presented;
 use crate::roots::Roots;
-use crate::version;
 
 pub use crate::roots::TlsError;
 
@@ -66,10 +65,11 @@ impl Trust {
         file: &ClusterFile,
         members: Arc<Members>,
         counters: Arc<Counters>,
+        protocols: Vec<Vec<u8>>,
     ) -> Result<Self, TlsError> {
         let provider = Arc::new(rustls::crypto::ring::default_provider());
         let roots = Arc::new(Roots::load(file, provider.clone())?);
-        Ok(Self { provider, roots, members, counters, protocols: version::offered(&file.id) })
+        Ok(Self { provider, roots, members, counters, protocols })
     }
 
     /// The TLS configuration for accepting connections as replica `me`.

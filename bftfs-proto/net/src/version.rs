@@ -1,7 +1,12 @@
-//! Versions: that of the programs, and those of the wire protocol, which ALPN negotiates.
+//! Versions: that of the programs, and those of the wire protocol, which ALPN negotiates. It also
+//! compares the cluster and, between replicas, their settings.
 
-use bftfs_proto::Digest;
+use bftfs_proto::level::LEVEL_MIN;
+use bftfs_proto::types::Principal;
+use bftfs_proto::{Digest, codec};
 use quinn::crypto::rustls::HandshakeData;
+
+use crate::cluster_file::ClusterFile;
 
 /// What `--version` prints after the name of a program: the release, and the newest formats and
 /// level that it knows.
@@ -18,30 +23,73 @@ const FIRST: &str = "bftfs/1";
 pub(crate) const OTHER_ID: &str =
     "its cluster has another id: one of the two has an old cluster file";
 
-/// The names that a member offers in ALPN, in the order of preference. Those with the cluster's id
-/// give a connection. The others are there so that both ends learn why there is none, which a
-/// handshake that fails does not tell.
-pub(crate) fn offered(cluster: &Digest) -> Vec<Vec<u8>> {
-    let usable = SPOKEN.iter().map(|version| format!("{version} {cluster}").into_bytes());
-    let telling = SPOKEN.iter().chain([&FIRST]).map(|version| version.as_bytes().to_vec());
-    usable.chain(telling).collect()
+/// Hexadecimal digits of a digest of settings. It tells mistakes, and proves nothing.
+const SETTINGS_DIGITS: usize = 16;
+
+/// The names that a member offers in ALPN, in the order of preference. Some give a connection. The
+/// others are there so that both ends learn why there is none, which a handshake that fails does
+/// not tell: each has its reason, in words that are true at both ends.
+#[derive(Debug)]
+pub(crate) struct Protocols(Vec<(String, Option<String>)>);
+
+impl Protocols {
+    pub(crate) fn new(file: &ClusterFile, me: Principal) -> Self {
+        // In an older cluster, settings that no longer matter may have come to differ.
+        let compares = matches!(me, Principal::Replica(_)) && file.level() > LEVEL_MIN;
+        let mut names = Vec::new();
+        for version in SPOKEN {
+            if compares {
+                names.extend(with_settings(version, file));
+            }
+            names.push((format!("{version} {}", file.id), None));
+        }
+        names.extend(SPOKEN.iter().map(|version| ((*version).into(), Some(OTHER_ID.into()))));
+        let too_old = format!(
+            "one end speaks {FIRST} (release 0905bbe) and the other {}. Upgrade the mounts and \
+             move the cluster's data with `bftfs-node export`, as docs/upgrading.md describes",
+            SPOKEN[0]
+        );
+        names.push((FIRST.into(), Some(too_old)));
+        Self(names)
+    }
+
+    pub(crate) fn names(&self) -> Vec<Vec<u8>> {
+        self.0.iter().map(|(name, _)| name.clone().into_bytes()).collect()
+    }
+
+    /// Why a connection must not be used.
+    pub(crate) fn mismatch(&self, quic: &quinn::Connection) -> Option<String> {
+        let data = quic.handshake_data().and_then(|any| any.downcast::<HandshakeData>().ok());
+        let chosen = data.and_then(|data| data.protocol).unwrap_or_default();
+        let found = self.0.iter().find(|(name, _)| name.as_bytes() == chosen);
+        found.map_or_else(|| Some(OTHER_ID.to_owned()), |(_, reason)| reason.clone())
+    }
 }
 
-/// Why a connection must not be used, in words that are true at both ends.
-pub(crate) fn mismatch(quic: &quinn::Connection, cluster: &Digest) -> Option<String> {
-    let data = quic.handshake_data().and_then(|any| any.downcast::<HandshakeData>().ok());
-    let chosen = data.and_then(|data| data.protocol).unwrap_or_default();
-    if offered(cluster)[..SPOKEN.len()].contains(&chosen) {
-        return None;
+/// A name with a digest of all settings, then one without the last setting, and so on. The first
+/// that two replicas share tells the first setting in which they differ.
+fn with_settings(version: &str, file: &ClusterFile) -> Vec<(String, Option<String>)> {
+    // Only in a joint cluster do their keys stay in the file.
+    let admins = file.clients.iter().filter(|(_, client)| client.admin);
+    let admins: Vec<_> = admins.map(|(id, it)| (id, file.is_joint().then_some(it.key))).collect();
+    let settings = [
+        ("`durability`", codec::encode(&file.durability.name())),
+        ("`capacity_bytes`", codec::encode(&file.capacity_bytes)),
+        ("`capacity_inodes`", codec::encode(&file.capacity_inodes)),
+        ("`memory_bytes`", codec::encode(&file.memory_bytes)),
+        ("the clients with `admin = true`", codec::encode(&admins)),
+        ("the number of `[[replica]]`", codec::encode(&file.members.founders(file.count()))),
+    ];
+    let name = |digest: Digest| format!("{version} {}", &digest.to_string()[..SETTINGS_DIGITS]);
+    let (mut names, mut digest) = (Vec::new(), Digest::of(&file.id.0));
+    for (field, value) in settings {
+        let reason = format!("the cluster files of the two replicas differ in {field}");
+        names.push((name(digest), Some(reason)));
+        digest = Digest::of(&[&digest.0[..], &value].concat());
     }
-    if chosen != FIRST.as_bytes() {
-        return Some(OTHER_ID.to_owned());
-    }
-    Some(format!(
-        "one end speaks {FIRST} (release 0905bbe) and the other {}. Upgrade the mounts and move \
-         the cluster's data with `bftfs-node export`, as docs/upgrading.md describes",
-        SPOKEN[0]
-    ))
+    names.push((name(digest), None));
+    names.reverse();
+    names
 }
 
 #[cfg(test)]

@@ -6,6 +6,8 @@ mod addresses;
 mod files;
 #[path = "links/joint.rs"]
 mod joint;
+#[path = "links/settings.rs"]
+mod settings;
 mod support;
 
 use std::collections::BTreeMap;
