@@ -2,6 +2,7 @@
 
 mod approvals;
 mod clients;
+mod guard;
 mod handout;
 mod level;
 mod presence;
@@ -108,6 +109,11 @@ enum Command {
     },
     /// Withdraw what you asked for last, if it still waits for other administrators
     Withdraw,
+    /// Have approvals also cover the access of clients and the capacity, and log all changes. A
+    /// joint cluster is guarded from its beginning. This cannot be undone
+    Guard,
+    /// List the latest changes of a guarded cluster, with who asked for and who approved each
+    Log,
     /// Raise the cluster to the level of this program, although up to f replicas have not reported
     /// it. One that still runs an older program then counts as faulty: stop it first. When all have
     /// reported a level, the cluster rises to it by itself
@@ -147,6 +153,8 @@ pub(crate) fn run(admin: Admin) -> anyhow::Result<ExitCode> {
         Command::Approve { change, unchecked } => {
             session.approve(&change, unchecked, &identity, admin.json)
         }
+        Command::Guard => session.guard(),
+        Command::Log => session.show_log(admin.json),
         Command::Withdraw => session.withdraw(),
         Command::RaiseLevel => session.raise_level(LEVEL, &identity, admin.json),
         Command::Capacity { bytes, inodes, memory } => session.capacity(bytes, inodes, memory),

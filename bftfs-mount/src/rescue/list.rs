@@ -178,6 +178,8 @@ fn arguments(path: &dyn Fn(Ino, Option<&[u8]>) -> String, operation: &Operation)
         | O::ReportVoting
         | O::SetApprovals { .. }
         | O::ListRequests
+        | O::Guard
+        | O::AdminLog { .. }
         | O::Withdraw
         | O::RaiseLevel { .. }
         | O::Budget

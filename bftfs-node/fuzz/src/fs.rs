@@ -195,6 +195,7 @@ fn administration(pick: &mut Pick<'_>) -> Operation {
     match pick.byte() % 8 {
         0 => Operation::SetApprovals { needed: seed.into() },
         1 if seed == 2 => Operation::RaiseLevel { level: seed.into() },
+        1 if seed == 3 => Operation::Guard,
         1 => Operation::Withdraw,
         2 => Operation::RevokeClient { client },
         3 => Operation::SetReplica {

@@ -17,7 +17,8 @@ use bftfs_proto::types::ClientId;
 use humantime::format_rfc3339_seconds;
 use serde_json::{Value, json};
 
-use super::clients::KnownClient;
+use super::clients::{KnownClient, name_of};
+use super::guard::GUARDED;
 use super::level::WARNING;
 use super::{NO_ADMINISTRATOR, Session, encode};
 
@@ -98,7 +99,7 @@ impl Requests {
         })
     }
 
-    fn to_json(&self) -> Value {
+    fn to_json(&self, guarded: bool) -> Value {
         let changes = self.changes().map(|(digest, change, by)| {
             let by = by.into_iter().map(|AdminRequest { administrator, until, .. }| {
                 json!({ "administrator": administrator.0, "until": date(*until) })
@@ -106,7 +107,7 @@ impl Requests {
             let (digest, what) = (digest.to_string(), describe(change));
             json!({ "change": digest, "what": what, "asked": Value::from_iter(by) })
         });
-        json!({ "needed": self.needed, "changes": Value::from_iter(changes) })
+        json!({ "needed": self.needed, "guarded": guarded, "changes": Value::from_iter(changes) })
     }
 }
 
@@ -114,7 +115,7 @@ pub(super) fn digest(change: &Operation) -> Digest {
     Digest::of(&encode(change.clone()))
 }
 
-fn date(time: Time) -> String {
+pub(super) fn date(time: Time) -> String {
     let seconds = Duration::from_secs(time.sec.try_into().unwrap_or(0));
     format_rfc3339_seconds(UNIX_EPOCH + seconds).to_string()
 }
@@ -139,19 +140,19 @@ impl Session {
 
     /// Lists what administrators ask for.
     pub(super) fn list_requests(&self, as_json: bool) -> anyhow::Result<()> {
-        let all = self.requests()?;
+        let (all, guarded) = (self.requests()?, self.is_guarded()?);
         if as_json {
-            println!("{}", all.to_json());
+            println!("{}", all.to_json(guarded));
             return Ok(());
         }
         let clients = self.clients()?;
-        let name = |id: ClientId| {
-            let known = clients.iter().find(|known| known.id == id);
-            known.map_or_else(|| id.to_string(), |known| known.client.name.clone())
-        };
+        let name = |id| name_of(&clients, id);
         println!("{}", rule(all.needed));
+        if guarded {
+            println!("{GUARDED}");
+        }
         for (digest, change, by) in all.changes() {
-            println!("\n{}", describe(change));
+            println!("\n{}", describe_among(&clients, change));
             if let Operation::SetClient { client, record } = change
                 && let Some(now) = clients.iter().find(|known| known.id == *client)
             {
@@ -198,7 +199,7 @@ impl Session {
                  `bftfs-node admin approvals`"
             )
         })?;
-        println!("{}", describe(change));
+        println!("{}", describe_among(&self.clients()?, change));
         if let Operation::SetReplica { replica, key, address, former } = *change {
             let new = key.map(|key| ReplicaMember { key, address });
             if !unchecked {
@@ -206,7 +207,9 @@ impl Session {
             }
             self.change_replica(replica, key, address, former)
         } else if let Operation::SetClient { client, record } = change {
-            self.write_client(*client, record)
+            self.write_client(*client, record).inspect(|()| println!("the change is made"))
+        } else if *change == Operation::Guard {
+            self.guard()
         } else if let Operation::RevokeClient { client } = change {
             self.revoke(&client.to_string())
         } else if let Operation::SetApprovals { needed } = *change {
@@ -241,6 +244,17 @@ fn rule(needed: u32) -> String {
     }
 }
 
+/// As [`describe`], with the names of the first administrators, which their records lack.
+pub(super) fn describe_among(clients: &[KnownClient], change: &Operation) -> String {
+    let mut change = change.clone();
+    if let Operation::SetClient { client, record } = &mut change
+        && record.name.is_empty()
+    {
+        record.name = name_of(clients, *client);
+    }
+    describe(&change)
+}
+
 /// Says what an administrator approves, with the keys.
 fn describe(change: &Operation) -> String {
     if let Operation::SetReplica { replica, key, address, former } = change {
@@ -266,6 +280,8 @@ fn describe(change: &Operation) -> String {
         format!("have a capacity of {}", given.collect::<Vec<_>>().join(", "))
     } else if let Operation::RaiseLevel { level } = change {
         format!("raise the level to {level}; then {WARNING}")
+    } else if *change == Operation::Guard {
+        format!("guard the cluster: {GUARDED}")
     } else {
         change.name().to_owned()
     }

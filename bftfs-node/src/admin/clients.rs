@@ -269,6 +269,12 @@ impl Session {
     }
 }
 
+/// The name of a client, or else its id.
+pub(super) fn name_of(clients: &[KnownClient], id: ClientId) -> String {
+    let known = clients.iter().find(|known| known.id == id && !known.client.name.is_empty());
+    known.map_or_else(|| id.to_string(), |known| known.client.name.clone())
+}
+
 fn is_admin(client: &RegisteredClient) -> bool {
     client.rule.as_ref().is_some_and(|rule| rule.admin)
 }

@@ -234,6 +234,7 @@ fn two_administrators_raise_the_level_without_a_replica_that_never_reports() {
     }
     let status = cluster.wait_until(0, |status| status["below_level"] == Value::from([3]));
     assert_eq!(status["agreed_level"], 1);
+    assert!(refused(&cluster, "admin", &["guard"]).contains("needs a cluster of level 2"));
     let said = refused(&cluster, "alice", &["raise-level"]);
     assert!(said.contains("is not an administrator's"), "{said}");
     done(&cluster, &["set", "alice", "--admin"]);
@@ -271,4 +272,39 @@ fn the_cluster_file_of_a_new_machine_changes_no_replica() {
     let said = String::from_utf8_lossy(&output.stderr);
     assert!(said.contains("is for the next machine of replica 3"), "{output:?}");
     assert_eq!(done(&cluster, &["replica", "list"]), before);
+}
+
+#[test]
+fn a_cluster_of_one_owner_is_guarded_on_request_and_logs_who_agreed() {
+    let cluster = Cluster::start(1);
+    add_client(cluster.dir.path(), "carol", 1).unwrap();
+    done(&cluster, &["set", "alice", "--admin"]);
+    done(&cluster, &["approvals", "2"]);
+    done(&cluster, &["capacity", "--bytes", "1G"]);
+    let log = || serde_json::from_str::<Value>(&done(&cluster, &["log", "--json"])).unwrap();
+    assert_eq!(log(), serde_json::json!({ "guarded": false, "entries": [] }));
+    let agree = |change: &[&str]| {
+        let asked = admin(&cluster, "alice", &[change, &["--json"]].concat());
+        assert_eq!(asked.status.code(), Some(3), "{asked:?}");
+        let asked: Value = serde_json::from_slice(&asked.stdout).unwrap();
+        done(&cluster, &["approve", asked["change"].as_str().unwrap()])
+    };
+    assert!(agree(&["guard"]).contains("the cluster is guarded"));
+    assert!(agree(&["capacity", "--bytes", "1M"]).contains(" of 1048576\n"));
+    // The cluster file listed her, and one administrator still stops her.
+    mkdir(&cluster.client("carol"), "hers").unwrap();
+    done(&cluster, &["revoke", "carol"]);
+
+    let entries = log()["entries"].clone();
+    let what = |at: usize| entries[at]["what"].as_str().unwrap();
+    assert!(what(0).starts_with("guard the cluster"), "{entries}");
+    assert_eq!(
+        [what(1), what(2)],
+        ["have a capacity of 1048576 bytes", "client 3 \"carol\": revoked"]
+    );
+    let who = (&entries[1]["asked_by"]["name"], &entries[1]["approved_by"][0]["name"]);
+    assert_eq!(who, (&"alice".into(), &"admin".into()));
+    let text = done(&cluster, &["log"]);
+    assert!(text.contains("asked for by alice, approved by admin\n3 20"), "{text}");
+    assert!(text.ends_with("revoked\n    by admin alone\n"), "{text}");
 }

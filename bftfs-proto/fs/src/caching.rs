@@ -248,6 +248,8 @@ fn scope(operation: &Operation) -> Scope {
         | Operation::ReportVoting
         | Operation::SetApprovals { .. }
         | Operation::ListRequests
+        | Operation::Guard
+        | Operation::AdminLog { .. }
         | Operation::Withdraw
         | Operation::RaiseLevel { .. }
         | Operation::Budget

@@ -27,7 +27,7 @@ use crate::layout::{
     MEMORY_KEY, NAME_BYTES_MAX, REGISTRY_KEY, Slot, Superblock, TARGET_BYTES_MAX, mark, table,
 };
 use crate::level::Levels;
-use crate::operation::{AdminRequest, DiskSpace, RegisteredClient};
+use crate::operation::{AdminLogEntry, AdminRequest, DiskSpace, RegisteredClient};
 use crate::sessions::delegation::{Delegation, Holder};
 use crate::sessions::home::Home;
 use crate::sessions::limbo::{Limbo, Subscriber, Subscriptions, Unnamed};
@@ -140,6 +140,14 @@ fn record<T: DeserializeOwned>(bytes: &[u8]) -> Option<T> {
     }
 }
 
+/// Checks the count of logged changes, or an entry of the log.
+fn read_guard(key: &[u8], bytes: &[u8]) -> Option<()> {
+    match layout::number_of(key) {
+        Some(number) => (record::<AdminLogEntry>(bytes)?.number == number).then_some(()),
+        None => record::<u64>(bytes).filter(|_| key.len() == 1).map(drop),
+    }
+}
+
 impl Tables {
     /// Reads one record. `None` if its key belongs to no table or the record is missing or
     /// malformed.
@@ -191,7 +199,7 @@ impl Tables {
             table::LEVEL if key.len() == 1 => drop(record::<Levels>(&read()?)?),
             table::REPLICAS if key.len() == 1 => drop(record::<Replicas>(&read()?)?),
             table::APPROVALS if key.len() == 1 => self.approvals = record(&read()?)?,
-            table::GUARD if key.len() == 1 && entry.is_empty() => {}
+            table::GUARD => read_guard(key, &read()?)?,
             table::CLIENT if key == REGISTRY_KEY => self.registry = Some(record(&read()?)?),
             table::CLIENT => {
                 let (client, _) = registry::decode(&read()?)?;

@@ -35,7 +35,8 @@
 //! level         22                  Levels: what the programs of the replicas can do
 //! replicas      23                  Replicas: those that got another key or address
 //! approvals     24                  Approvals: changes that administrators ask for
-//! guard         25                  empty: approvals also cover clients and capacity
+//! guard         25                  number of logged changes, if the cluster is guarded
+//!               25 number           AdminLogEntry: a change, and who asked for it
 //! ```
 //! A fork is the contents of a file. Its number is that of the file at first. A big file that is
 //! truncated gets a new fork, so that the old blocks can be removed later. Bytes without a block,

@@ -34,6 +34,7 @@ mod sessions;
 mod state;
 
 pub use admin::capacity::{agreed_capacity, reported_disk};
+pub use admin::guard::ADMIN_LOG_ENTRIES_MAX;
 pub use admin::raise::{approved_level, level_approval, replicas_below};
 pub use admin::replicas::voting_report;
 pub use admin::{approvals, registry};
@@ -46,10 +47,10 @@ pub use errno::Errno;
 pub use execute::Effect;
 pub use level::{LEVEL, LevelOf, agreed_level, highest_level, level_report};
 pub use operation::{
-    AdminRequest, Allocation, COPY_BYTES_MAX, Capacity, DirectoryEntry, DiskSpace, IdRange, Lock,
-    LockKind, Logged, OPERATION_STEPS_MAX, Operation, Outcome, RANGES_MAX, READ_BYTES_MAX,
-    READDIR_BYTES_MAX, RELEASES_MAX, RUNS_MAX, RegisteredClient, RenameMode, Response, Rule,
-    SetAttributes, Sought, Touch, WRITE_BYTES_MAX, XattrMode, access, masked,
+    AdminLogEntry, AdminRequest, Allocation, COPY_BYTES_MAX, Capacity, DirectoryEntry, DiskSpace,
+    IdRange, Lock, LockKind, Logged, OPERATION_STEPS_MAX, Operation, Outcome, RANGES_MAX,
+    READ_BYTES_MAX, READDIR_BYTES_MAX, RELEASES_MAX, RUNS_MAX, RegisteredClient, RenameMode,
+    Response, Rule, SetAttributes, Sought, Touch, WRITE_BYTES_MAX, XattrMode, access, masked,
 };
 pub use service::FileSystem;
 pub use sessions::delegation::{

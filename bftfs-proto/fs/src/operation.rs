@@ -21,7 +21,7 @@ pub use arguments::{
     XattrMode, masked,
 };
 pub use clients::{IdRange, RANGES_MAX, RegisteredClient, Rule};
-pub use reply::{AdminRequest, Capacity, DirectoryEntry, Outcome, Response};
+pub use reply::{AdminLogEntry, AdminRequest, Capacity, DirectoryEntry, Outcome, Response};
 
 /// Maximum number of bytes of one [`Operation::Read`]. A longer read returns this many.
 pub const READ_BYTES_MAX: u32 = 1 << 20;
@@ -550,5 +550,13 @@ pub enum Operation {
         ino: Ino,
         /// Its time of last change when it was read. With `None`, any.
         ctime: Option<Time>,
+    },
+    /// From now on approvals also cover the access of clients and the capacity, and changes are
+    /// logged. For administrators. Returns [`Response::Done`].
+    Guard,
+    /// Lists the changes that administrators have made. For them. Returns [`Response::AdminLog`].
+    AdminLog {
+        /// The number of the last entry that is known, or 0.
+        after: u64,
     },
 }

@@ -68,6 +68,8 @@ impl Rule {
             | Operation::ListReplicas
             | Operation::SetApprovals { .. }
             | Operation::ListRequests
+            | Operation::Guard
+            | Operation::AdminLog { .. }
             | Operation::Withdraw
             | Operation::RaiseLevel { .. }
             | Operation::SetCapacity { .. } => {
@@ -325,6 +327,7 @@ impl Admitted {
             | Response::Requested { .. }
             | Response::Requests { .. }
             | Response::Level { .. }
+            | Response::AdminLog { .. }
             | Response::Budget { .. }
             | Response::Held { .. }
             | Response::Capacity(_)

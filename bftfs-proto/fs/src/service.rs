@@ -266,5 +266,5 @@ fn version(seen: Seen, now: Wall) -> Wall {
 fn admit_raise(tree: &Tree, circumstances: &Circumstances, call: &Bytes) -> Option<Admitted> {
     let admitted = admit(tree, circumstances.client, call, |_| LEVEL_MIN).ok()?;
     let Operation::RaiseLevel { level } = admitted.call.operation else { return None };
-    raise::is_due(tree, circumstances, level).then_some(admitted)
+    raise::due(tree, circumstances, level).map(|_| admitted)
 }

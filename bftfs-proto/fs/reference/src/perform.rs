@@ -106,6 +106,8 @@ impl Reference {
             | Operation::ReportVoting
             | Operation::SetApprovals { .. }
             | Operation::ListRequests
+            | Operation::Guard
+            | Operation::AdminLog { .. }
             | Operation::Withdraw
             | Operation::RaiseLevel { .. }
             | Operation::Budget

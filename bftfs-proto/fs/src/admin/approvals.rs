@@ -60,17 +60,17 @@ pub(crate) fn begin(tree: &mut Tree, needed: u32) {
     }
 }
 
-/// Whether enough administrators ask for a change: this one, and the others whose requests are for
-/// it.
-pub(crate) fn suffice(
+/// The others whose requests are for a change, if they are enough with this administrator.
+pub(crate) fn approvers(
     tree: &Tree,
     administrator: ClientId,
     now: Time,
     is_for: impl Fn(&AdminRequest) -> bool,
-) -> bool {
+) -> Option<Vec<ClientId>> {
     let Approvals { needed, requests } = load(tree);
-    let others = requests.iter().filter(|request| request.counts_beside(administrator, now));
-    others.filter(|request| is_for(request)).count() + 1 >= needed as usize
+    let others = requests.iter().filter(|it| it.counts_beside(administrator, now) && is_for(it));
+    let others: Vec<_> = others.map(|request| request.administrator).collect();
+    (others.len() + 1 >= needed as usize).then_some(others)
 }
 
 impl AdminRequest {
@@ -92,14 +92,30 @@ impl Writer<'_> {
     /// Notes that this administrator asks for a change that is possible now. Returns the answer if
     /// more of them have to, and nothing if the change is to be made.
     pub(crate) fn ask(&mut self, change: &Operation) -> Option<Response> {
+        match self.count_request(change) {
+            Ok(others) => {
+                self.log_change(change, others);
+                None
+            }
+            Err((asked, needed)) => Some(Response::Requested { asked, needed }),
+        }
+    }
+
+    /// Notes the request. Returns the others who ask for the same if they are enough, or else how
+    /// many have asked and how many have to.
+    pub(crate) fn count_request(
+        &mut self,
+        change: &Operation,
+    ) -> Result<Vec<ClientId>, (u32, u32)> {
         let Approvals { needed, mut requests } = load(self.tree);
         if needed == 1 {
-            return None;
+            return Ok(Vec::new());
         }
         let (administrator, now) = (self.client, self.now);
         requests.retain(|request| request.counts_beside(administrator, now));
-        let others = requests.iter().filter(|request| request.change == *change).count();
-        let asked = u32::try_from(others + 1).expect("requests are few");
+        let others = requests.iter().filter(|request| request.change == *change);
+        let others: Vec<_> = others.map(|request| request.administrator).collect();
+        let asked = u32::try_from(others.len() + 1).expect("requests are few");
         if asked >= needed {
             requests.retain(|request| request.change != *change);
         } else {
@@ -110,7 +126,7 @@ impl Writer<'_> {
             requests.push(AdminRequest { administrator, change: change.clone(), until });
         }
         layout::store(self.tree, APPROVALS_KEY, &Approvals { needed, requests });
-        (asked < needed).then_some(Response::Requested { asked, needed })
+        if asked < needed { Err((asked, needed)) } else { Ok(others) }
     }
 
     /// Ends the requests of a client and those that concern it, because its record changes:

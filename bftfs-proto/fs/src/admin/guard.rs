@@ -1,10 +1,24 @@
 //! In a *guarded* cluster, approvals also cover the access of clients and the capacity (decision
 //! 0033). One administrator alone can only take access away.
+//!
+//! It also has a log of the latest changes, with those who asked for them. Requests are not logged
+//! before they take effect, so nobody can push the past out of it by asking.
 
+use alloc::vec::Vec;
+
+use bftfs_proto::types::ClientId;
 use bftfs_state::Tree;
 
-use crate::layout::GUARD_KEY;
-use crate::operation::{RegisteredClient, Rule};
+use crate::layout::{self, GUARD_KEY, table};
+use crate::operation::{AdminLogEntry, Operation, RegisteredClient, Response, Rule};
+use crate::state::{Reader, Writer};
+
+/// Entries of the log that are kept. Each has less than 1 KiB, so one answer has room for all.
+pub const ADMIN_LOG_ENTRIES_MAX: u64 = 1024;
+
+fn entry_key(number: u64) -> [u8; 9] {
+    layout::one(table::GUARD, number)
+}
 
 /// Whether the cluster is guarded. Asking takes no step, as in a program of level 1.
 pub(crate) fn is_guarded(tree: &Tree) -> bool {
@@ -13,12 +27,15 @@ pub(crate) fn is_guarded(tree: &Tree) -> bool {
 
 /// Guards the cluster from now on.
 pub(crate) fn begin(tree: &mut Tree) {
-    tree.insert(GUARD_KEY, alloc::vec::Vec::new());
+    layout::store(tree, GUARD_KEY, &0_u64);
 }
 
 /// Removes all that this module has written.
 pub(crate) fn forget(tree: &mut Tree) {
-    tree.remove(GUARD_KEY);
+    let keys: Vec<_> = tree.prefix(GUARD_KEY).map(|(key, _)| key.to_vec()).collect();
+    for key in keys {
+        tree.remove(&key);
+    }
 }
 
 /// Whether a new record revokes a client or makes it read-only, and is the same otherwise.
@@ -27,4 +44,44 @@ pub(crate) fn forget(tree: &mut Tree) {
 pub(crate) fn only_takes_away(old: &RegisteredClient, new: &RegisteredClient) -> bool {
     let read_only = old.rule.clone().map(|rule| Rule { read_only: true, ..rule });
     (&new.name, new.key) == (&old.name, old.key) && (new.rule.is_none() || new.rule == read_only)
+}
+
+impl Reader<'_> {
+    /// The entries of the log after this number. For administrators.
+    pub(crate) fn admin_log(&self, after: u64) -> Response {
+        let later = self.tree.range(&entry_key(after.saturating_add(1)), &[table::GUARD + 1]);
+        let entries = later.map(|(_, entry)| layout::decode(entry)).collect();
+        Response::AdminLog { guarded: is_guarded(self.tree), entries }
+    }
+}
+
+impl Writer<'_> {
+    /// Guards the cluster, if enough administrators ask for that.
+    pub(crate) fn guard(&mut self) -> Response {
+        if is_guarded(self.tree) {
+            return Response::Done;
+        }
+        match self.count_request(&Operation::Guard) {
+            Ok(others) => {
+                begin(self.tree);
+                self.log_change(&Operation::Guard, others);
+                Response::Done
+            }
+            Err((asked, needed)) => Response::Requested { asked, needed },
+        }
+    }
+
+    /// Logs a change that this administrator makes, and for which these others asked before.
+    pub(crate) fn log_change(&mut self, change: &Operation, mut others: Vec<ClientId>) {
+        let last = self.tree.uncounted(|| layout::load::<u64>(self.tree, GUARD_KEY));
+        let Some(number) = last.map(|last| last.saturating_add(1)) else { return };
+        others.push(self.client);
+        let (asked_by, time, change) = (others.remove(0), self.now, change.clone());
+        let entry = AdminLogEntry { number, time, change, asked_by, approved_by: others };
+        layout::store(self.tree, GUARD_KEY, &number);
+        layout::store(self.tree, &entry_key(number), &entry);
+        if let Some(oldest) = number.checked_sub(ADMIN_LOG_ENTRIES_MAX) {
+            self.tree.remove(&entry_key(oldest));
+        }
+    }
 }

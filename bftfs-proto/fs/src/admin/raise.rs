@@ -52,14 +52,15 @@ pub fn replicas_below(tree: &Tree, founders: usize, seq: Seq, level: u32) -> Vec
     ids.filter(|id| levels.of(*id) < level || awaited == Some(*id)).collect()
 }
 
-/// Whether all but f replicas have reported this level, and enough administrators ask for it.
-pub(crate) fn is_due(tree: &Tree, circumstances: &Circumstances, level: u32) -> bool {
+/// The other administrators who ask for this level, if they are enough and all but f replicas have
+/// reported it.
+pub(crate) fn due(tree: &Tree, circumstances: &Circumstances, level: u32) -> Option<Vec<ClientId>> {
     let &Circumstances { client, now, seq, founders, .. } = circumstances;
     let approves = |request: &AdminRequest| approved_level(request) == Some(level);
-    level > agreed_level(tree)
+    let is_reported = level > agreed_level(tree)
         && replicas_below(tree, founders, seq, level).len()
-            <= faulty(replicas::count(tree, founders))
-        && approvals::suffice(tree, client, now, approves)
+            <= faulty(replicas::count(tree, founders));
+    is_reported.then(|| approvals::approvers(tree, client, now, approves))?
 }
 
 /// The report with which a replica has the levels counted again, if those of all `replicas` are
@@ -92,9 +93,9 @@ impl Writer<'_> {
         let &mut Self { client, session, now, seq, founders, .. } = self;
         let mut levels = Levels::load(self.tree);
         if level > levels.agreed {
-            if !is_due(self.tree, &Circumstances { client, session, now, seq, founders }, level) {
-                return Err(Errno::EAGAIN);
-            }
+            let circumstances = Circumstances { client, session, now, seq, founders };
+            let others = due(self.tree, &circumstances, level).ok_or(Errno::EAGAIN)?;
+            self.log_change(&Operation::RaiseLevel { level }, others);
             levels.raise(self.tree, level, now);
             levels.store(self.tree);
         }

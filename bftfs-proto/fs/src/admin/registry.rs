@@ -207,11 +207,11 @@ impl Writer<'_> {
         }
         let of_admin = new.is_admin() || old.as_ref().is_some_and(RegisteredClient::is_admin);
         let takes_away = old.as_ref().is_some_and(|old| only_takes_away(old, new));
-        if of_admin || !takes_away && is_guarded(self.tree) {
-            let change = Operation::SetClient { client: id, record: new.clone() };
-            if let Some(answer) = self.ask(&change) {
-                return answer;
-            }
+        let change = Operation::SetClient { client: id, record: new.clone() };
+        if !of_admin && (takes_away || !is_guarded(self.tree)) {
+            self.log_change(&change, Vec::new());
+        } else if let Some(answer) = self.ask(&change) {
+            return answer;
         }
         self.end_requests_of(id);
         put(self.tree, id, new, self.now);

@@ -154,6 +154,29 @@ pub enum Response {
         /// The agreed time.
         time: Time,
     },
+    /// What administrators have changed since the cluster was guarded.
+    AdminLog {
+        /// Whether it is. Otherwise there are no entries.
+        guarded: bool,
+        /// The oldest first, at most [`crate::ADMIN_LOG_ENTRIES_MAX`].
+        entries: Vec<AdminLogEntry>,
+    },
+}
+
+/// A change that administrators have made.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct AdminLogEntry {
+    /// Entries are counted from 1.
+    pub number: u64,
+    /// When the change was made.
+    pub time: Time,
+    /// The operation that makes it.
+    pub change: Operation,
+    /// The administrator whose request was the oldest.
+    pub asked_by: ClientId,
+    /// The others, in the order of their requests.
+    pub approved_by: Vec<ClientId>,
 }
 
 /// A change that an administrator asks for.

@@ -56,6 +56,8 @@ impl Operation {
             | Self::ReportVoting
             | Self::SetApprovals { .. }
             | Self::ListRequests
+            | Self::Guard
+            | Self::AdminLog { .. }
             | Self::Withdraw
             | Self::RaiseLevel { .. }
             | Self::Budget
@@ -122,6 +124,8 @@ impl Operation {
             | Self::ReportVoting
             | Self::SetApprovals { .. }
             | Self::ListRequests
+            | Self::Guard
+            | Self::AdminLog { .. }
             | Self::Withdraw
             | Self::RaiseLevel { .. }
             | Self::Budget
@@ -191,6 +195,8 @@ impl Operation {
             Self::ReportVoting => "report voting",
             Self::SetApprovals { .. } => "set approvals",
             Self::ListRequests => "list requests",
+            Self::Guard => "guard",
+            Self::AdminLog { .. } => "admin log",
             Self::Withdraw => "withdraw",
             Self::RaiseLevel { .. } => "raise level",
             Self::Budget => "budget",
@@ -268,6 +274,8 @@ impl Operation {
             | Self::SetLockAsHolder { .. }
             | Self::GetLockAsHolder { .. }
             | Self::Accessed { .. }
+            | Self::Guard
+            | Self::AdminLog { .. }
             | Self::ReclaimGrant { .. } => 2,
         }
     }
@@ -284,6 +292,7 @@ impl Operation {
             Self::ListClients { .. }
                 | Self::ListReplicas
                 | Self::ListRequests
+                | Self::AdminLog { .. }
                 | Self::GetLock { .. }
                 | Self::GetLockAsHolder { .. }
                 | Self::Accessed { .. }
@@ -343,6 +352,8 @@ impl Operation {
             | Self::ReportVoting
             | Self::SetApprovals { .. }
             | Self::ListRequests
+            | Self::Guard
+            | Self::AdminLog { .. }
             | Self::Withdraw
             | Self::RaiseLevel { .. }
             | Self::Budget

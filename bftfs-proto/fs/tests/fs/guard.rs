@@ -2,7 +2,8 @@
 
 use bftfs_fs::registry::{client, clients};
 use bftfs_fs::{
-    Errno, FileSystem, IdRange, LEVEL, Operation, ROOT, RegisteredClient, Response, Rule, approvals,
+    ADMIN_LOG_ENTRIES_MAX, AdminLogEntry, Errno, FileSystem, IdRange, LEVEL, Operation, ROOT,
+    RegisteredClient, Response, Rule, approvals,
 };
 use bftfs_proto::service::Service as _;
 use bftfs_proto::types::{ClientId, Wall};
@@ -139,4 +140,76 @@ fn a_joint_cluster_takes_its_clients_from_a_backup_but_not_from_an_archive() {
     host.service.begin_jointly(&mut host.tree);
     assert!(clients(&host.tree).eq(clients(&joint(4).tree)));
     assert_eq!(ask(&mut host, 1, &set(8, false, 8)), requested(1, 2));
+}
+
+fn log(host: &mut Host, after: u64) -> Vec<AdminLogEntry> {
+    host.client = ClientId(1);
+    match host.root(Operation::AdminLog { after }) {
+        Ok(Response::AdminLog { entries, .. }) => entries,
+        other => panic!("{other:?}"),
+    }
+}
+
+#[test]
+fn administrators_guard_a_cluster_from_level_2_on() {
+    let administrators = vec![ClientId(1)];
+    let mut old = Host::with(FileSystem { administrators, ..FileSystem::new(9, 9) });
+    for operation in [Operation::Guard, Operation::AdminLog { after: 0 }] {
+        assert_eq!(ask(&mut old, 1, &operation), Err(Errno::EOPNOTSUPP));
+        assert_eq!(ask(&mut owned(4), 7, &operation), Err(Errno::EPERM));
+    }
+    let mut host = owned(4);
+    ask(&mut host, 1, &Operation::SetApprovals { needed: 2 }).unwrap();
+    assert_eq!(ask(&mut host, 3, &Operation::Guard), requested(1, 2));
+    assert_eq!(ask(&mut host, 4, &set(7, false, 7)), Ok(Response::Done));
+    assert_eq!(log(&mut host, 0), []);
+    assert_eq!(ask(&mut host, 2, &Operation::Guard), Ok(Response::Done));
+    assert_eq!(ask(&mut host, 4, &Operation::Guard), Ok(Response::Done), "it is so already");
+    assert_eq!(ask(&mut host, 4, &set(7, false, 8)), requested(1, 2));
+    assert_eq!(log(&mut host, 0).len(), 1);
+}
+
+#[test]
+fn the_log_says_who_asked_for_and_who_approved_each_change() {
+    let mut host = joint(7);
+    let record = RegisteredClient { key: Some(key(8)), ..RegisteredClient::default() };
+    let changes = [
+        (set(8, false, 8), &[5, 1, 3][..]),
+        (Operation::SetClient { client: ClientId(8), record }, &[6]),
+        (replace(0, 10), &[1, 2, 3]),
+        (capacity(Some(1 << 30), None, None), &[3, 2, 1]),
+        (Operation::SetApprovals { needed: 4 }, &[2, 4, 6]),
+    ];
+    for (number, (change, by)) in (1..).zip(&changes) {
+        ask(&mut host, 7, &set(9, false, 9)).unwrap();
+        by.iter().for_each(|id| drop(ask(&mut host, *id, change).unwrap()));
+        let time = host.now();
+        let [entry] = &log(&mut host, number - 1)[..] else { panic!("{change:?}") };
+        assert_eq!((entry.number, entry.time, &entry.change), (number, time, change));
+        let all = [entry.asked_by].into_iter().chain(entry.approved_by.clone());
+        assert_eq!(all.map(|id| id.0).collect::<Vec<_>>(), *by);
+    }
+    host.service.begin_restored(&mut host.tree, Wall(host.time));
+    assert_eq!(log(&mut host, 0).len(), changes.len());
+    host.begin_anew();
+    assert_eq!(log(&mut host, 0), []);
+}
+
+#[test]
+fn the_log_keeps_the_latest_changes_and_one_answer_has_them_all() {
+    let mut host = joint(4);
+    host.checked = false;
+    let wide = vec![IdRange { first: u32::MAX, last: u32::MAX }; bftfs_fs::RANGES_MAX];
+    for number in 0..ADMIN_LOG_ENTRIES_MAX + 5 {
+        let longest = carol(|record, rule| {
+            (record.name, rule.uids, rule.gids) =
+                (format!("{number:050}"), wide.clone(), wide.clone());
+        });
+        agree(&mut host, &longest);
+    }
+    host.checked = true;
+    let entries = log(&mut host, 0);
+    assert!(entries.iter().map(|entry| entry.number).eq(6..=ADMIN_LOG_ENTRIES_MAX + 5));
+    let answer = bftfs_fs::encode_outcome(&Ok(Response::AdminLog { guarded: true, entries }));
+    assert!(answer.len() < bftfs_proto::config::RESULT_BYTES_MAX * 2 / 3, "room for approvers");
 }

@@ -130,6 +130,8 @@ pub(super) fn aim(operation: &mut Operation, model: &Reference) {
         | Operation::ReportVoting
         | Operation::SetApprovals { .. }
         | Operation::ListRequests
+        | Operation::Guard
+        | Operation::AdminLog { .. }
         | Operation::Withdraw
         | Operation::RaiseLevel { .. }
         | Operation::Budget

@@ -173,6 +173,9 @@ impl Hosts<'_> {
             )?;
             self.run(host, START)?;
         }
+        let log = self.admin(NORTH, "log", 0)?;
+        let revoked = "\"west\": revoked\n    asked for by east, approved by south\n";
+        ensure!(log.contains(revoked) && !log.contains("by west, approved"), "{log}");
         self.admin(NEWCOMER, "set north --read-write", 3)?;
         self.admin(WEST, "--timeout 1 list", 1)?;
         self.run("bob", "bftfs-mount --daemon --log /var/log/bftfs-mount.log /mnt/bftfs")?;
