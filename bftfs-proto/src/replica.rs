@@ -344,6 +344,7 @@ impl<S: Service> Replica<S> {
             self.offences.forget_forgeries();
             self.transfer().consider();
             self.observe_primary();
+            self.show_own_requests();
             self.propose_empty_batches();
             self.change_view_for_recovering();
             self.try_finish_recovery();

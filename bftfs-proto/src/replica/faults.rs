@@ -214,6 +214,8 @@ faults! {
     /// A restart forgets which batches led from a fetched state that was not stored to a signed
     /// checkpoint.
     ForgetSigned = "forget-signed", forgets_signed;
+    /// A replica sends its own requests only to the primary.
+    HideOwnRequests = "hide-own-requests", hides_own_requests;
 }
 
 impl fmt::Display for Fault {

@@ -7,7 +7,7 @@ use bftfs_state::Digest;
 
 use crate::auth::{PublicKey, Reject, Signature};
 use crate::config::{Cluster, PIPELINE_BATCHES};
-use crate::message::{Basis, Request};
+use crate::message::{Basis, Data, Message, Request};
 use crate::service::Service;
 use crate::types::{ClientId, Principal, ReplicaId, Seq};
 
@@ -73,7 +73,8 @@ impl<S: Service> Replica<S> {
     }
 
     /// Accepts a forwarded request iff
-    /// - a batch here needs it, or this replica is the primary and a backup forwards it;
+    /// - a batch here needs it, or this replica is the primary and a backup forwards it, or it is
+    ///   the sender's own ([`Self::on_own_request`]);
     /// - a correct replica is known to have accepted it, or its client signed it. Signatures are
     ///   checked only while the sender has forwarded few invalid ones in this STATUS period: a
     ///   faulty client and a faulty primary together could make correct replicas forward any number
@@ -90,6 +91,9 @@ impl<S: Service> Replica<S> {
             return self.add_request(digest, request, Signed::Unknown);
         }
         if !self.fetches.blocked().contains_key(&digest) {
+            if request.client == from.as_client() && !self.is_primary() {
+                return self.on_own_request(request);
+            }
             self.admit_forwarded(&digest, &request)?;
         } else if !self.pool.has_room(&request) && !self.is_needed(&digest) {
             return Err(Reject::Quota);
@@ -104,6 +108,26 @@ impl<S: Service> Replica<S> {
         self.add_request(digest, request, Signed::Checked)?;
         self.pipeline.propose_next = true;
         Ok(())
+    }
+
+    /// Another replica shows a request of its own. It counts like one on a client's link, but is
+    /// not answered: that replica answers itself.
+    fn on_own_request(&mut self, request: Request) -> Result<(), Reject> {
+        match self.state.request_state(&request) {
+            RequestState::Fresh => self.on_request(request.client, request),
+            RequestState::Executed(_) | RequestState::Refused(_) => Err(Reject::Stale),
+        }
+    }
+
+    /// Called once in a STATUS period. Only this replica waits for its own requests, and cannot
+    /// change the view alone. So if the primary does not order them, it shows them to all.
+    pub(super) fn show_own_requests(&mut self) {
+        if self.is_voting() && !self.suspicions.suspects() || self.faults.hides_own_requests() {
+            return;
+        }
+        let own = self.pool.pending().filter(|request| request.client == self.me.as_client());
+        let own: Vec<Request> = own.cloned().collect();
+        own.into_iter().for_each(|request| self.broadcast(Message::Data(Data::Request(request))));
     }
 
     /// The slots in which some batch has waited for this request. Another may have won since.

@@ -6,7 +6,7 @@ use std::panic::catch_unwind;
 use bftfs_proto::replica::Fault;
 
 use super::net::FAULT;
-use super::{answers, decisions, members, primary, reads, successors};
+use super::{answers, decisions, members, own_requests, primary, reads, successors};
 
 #[track_caller]
 fn fails_with(fault: Fault, scene: fn(), reason: &str) {
@@ -71,4 +71,10 @@ fn a_read_by_its_version_finds_what_was_never_made() {
 fn a_successor_that_answers_at_once_leaves_a_cache_stale() {
     let scene = members::a_successor_respects_the_promises_of_the_old_machine;
     fails_with(Fault::EarlySuccessor, scene, "mkdir had returned");
+}
+
+#[test]
+fn a_report_that_only_the_primary_gets_is_never_ordered() {
+    let scene = own_requests::a_primary_that_ignores_the_report_of_a_successor_is_replaced;
+    fails_with(Fault::HideOwnRequests, scene, "left: Some(R3)");
 }

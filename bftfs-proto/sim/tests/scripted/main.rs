@@ -22,6 +22,7 @@ mod net;
 mod newcomers;
 mod next_keys;
 mod openings;
+mod own_requests;
 mod primary;
 mod reads;
 mod records;

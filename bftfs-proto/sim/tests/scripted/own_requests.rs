@@ -1,0 +1,24 @@
+//! What a replica reports is ordered, although no other replica waits for it.
+
+use bftfs_proto::message::{Data, Message};
+
+use super::admin::{awaited, set};
+use super::net::End::Machine;
+use super::net::*;
+
+/// Without that report no other replica can be changed, so a faulty primary would stay for good.
+#[test]
+pub(crate) fn a_primary_that_ignores_the_report_of_a_successor_is_replaced() {
+    let net = &mut Net::at_level(4, 2);
+    let admin = net.mount(1);
+    net.hosts[3].runs = false;
+    net.start(3, key(13), Vec::new());
+    net.lose(|packet| {
+        packet.to == Machine(0) && matches!(packet.message, Message::Data(Data::Request(_)))
+    });
+    net.call(admin, set(3, 3, Some(13))).unwrap();
+    assert!(net.until(10 * SECOND, |net| net.hosts[1].replica.members().generation == 1));
+    assert_eq!(net.hosts[1].replica.status().primary, 0, "the script has it lead the next epoch");
+    net.run(10 * SECOND);
+    assert_eq!(awaited(net, admin), None, "{}", net.summary());
+}
