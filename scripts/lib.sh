@@ -10,7 +10,7 @@ programs=(bftfs-node bftfs-mount bftfs-certs bftfs-dev bftfs-testbed bftfs-bench
 # What only tests need: Byzantine replicas, rules that can be broken, and the end-to-end tests.
 # Every command of the test profile names the whole workspace and these features. With any other
 # choice, dependencies get other features and are compiled again.
-test_features=bftfs-node/byzantine,bftfs-sim/faults,bftfs-dev/e2e
+test_features=bftfs-node/byzantine,bftfs-sim/faults,bftfs-liar/faults,bftfs-dev/e2e
 
 # Ends the script unless Rust is new enough. Sets `target` to the build directory.
 need_rust() {
