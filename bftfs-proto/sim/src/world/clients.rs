@@ -240,7 +240,8 @@ impl<W: Workload> World<W> {
                 let stays = self.idles(id) || !self.operator.is_done();
                 return if stays { Ok(()) } else { self.leave(id) };
             }
-            if *submitted >= operations || mine >= self.plan.outstanding {
+            let is_idle = self.uplinks.is_idle(id, self.now);
+            if *submitted >= operations || mine >= self.plan.outstanding || is_idle {
                 return Ok(());
             }
             let ticket = self.next_ticket(id);

@@ -14,7 +14,7 @@ use fastrand::Rng;
 
 use crate::clock::MILLI;
 use crate::invariants::Violation;
-use crate::workload::Workload;
+use crate::workload::{Administration, Workload};
 
 use super::{Event, Mount, World};
 
@@ -34,6 +34,8 @@ pub(super) const GONE_NANOS: u64 = 19 * SECOND;
 /// Troubles in one run. One operation of so many is followed by one.
 const TROUBLES_MAX: u32 = 2;
 const TROUBLE_OPERATIONS: u8 = 40;
+/// A holder that has executed more operations itself, and has sent them, may take a nap.
+const NAP_OPERATIONS: u64 = 2;
 
 /// What is wrong with a link.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -55,6 +57,8 @@ struct Uplink {
     large: BTreeMap<Principal, VecDeque<Queued>>,
     /// Whether the end of a slice is scheduled.
     is_busy: bool,
+    /// Until when the programs on its mount do nothing.
+    idle_until: u64,
 }
 
 /// Carries up to `bytes` of a queue. Returns what is left of them.
@@ -114,6 +118,10 @@ impl Uplinks {
         self.links.remove(&id);
     }
 
+    pub(super) fn is_idle(&self, id: Mount, now: u64) -> bool {
+        self.links.get(&id).is_some_and(|link| now < link.idle_until)
+    }
+
     /// Whether a mount sends and hears nothing.
     pub(super) fn is_away(&self, id: Mount) -> bool {
         self.links.get(&id).is_some_and(|link| link.trouble == Some(Trouble::Away))
@@ -154,14 +162,21 @@ impl<W: Workload> World<W> {
 
     /// A mount has just taken an operation. Now and then, that is when the link of a holder fails.
     pub(super) fn trouble_uplink(&mut self, id: Mount) {
-        let holds =
-            self.behind.get(&id).is_some_and(|behind| behind.files.status().delegations > 0);
+        let status = self.behind.get(&id).map(|behind| behind.files.status()).unwrap_or_default();
+        // Without the bursts that an administrator causes, only this makes a holder work late.
+        let may_nap = self.workload.administration() == Administration::Nothing
+            && status.unsent == 0
+            && status.local > NAP_OPERATIONS;
         let Uplinks { links, rng, troubles } = &mut self.uplinks;
         let Some(link) = links.get_mut(&id).filter(|link| link.trouble.is_none()) else { return };
-        if !holds || *troubles == TROUBLES_MAX || rng.u8(0..TROUBLE_OPERATIONS) > 0 {
+        if status.delegations == 0 || *troubles == TROUBLES_MAX {
             return;
         }
-        let (trouble, lasts) = match rng.u8(0..4) {
+        let naps = may_nap && *troubles == 0 && rng.u8(0..4) == 0;
+        if !naps && rng.u8(0..TROUBLE_OPERATIONS) > 0 {
+            return;
+        }
+        let (trouble, lasts) = match if naps { 1 } else { rng.u8(0..4) } {
             0 => (Trouble::Slow, rng.u64(SECOND..30 * SECOND)),
             1 => (Trouble::Away, GONE_NANOS),
             _ => (Trouble::Away, rng.u64(AWAY_NANOS_MAX / 2..=AWAY_NANOS_MAX)),
@@ -174,6 +189,11 @@ impl<W: Workload> World<W> {
             if lasts > AWAY_NANOS_MAX {
                 self.workload.excuse(id.0);
             }
+        }
+        if naps {
+            // Its programs go on just before the link does, with files that others have changed.
+            link.idle_until = self.now + lasts - SECOND;
+            self.after(lasts - SECOND, Event::Wake);
         }
         self.after(lasts, Event::Mended(id));
     }

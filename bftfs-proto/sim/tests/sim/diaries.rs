@@ -1,6 +1,5 @@
 //! Mounts that write behind.
 
-use bftfs_adversary::Role;
 use bftfs_sim::faults::Sabotage;
 use bftfs_sim::workload::DiariesLoad;
 use bftfs_sim::{Choices, World};
@@ -20,9 +19,9 @@ fn what_a_mount_has_acknowledged_is_true() {
 
 /// Some seed finds that a rule is broken, and passes with the rule. Only every third one has links
 /// that fail.
-fn is_found(by: &str, role: Option<Role>, sabotage: Sabotage) {
+fn is_found(by: &str, sabotage: Sabotage) {
     let run = |third: u64, sabotage| {
-        let choices = Choices { role, sabotage, ..Choices::default() };
+        let choices = Choices { sabotage, ..Choices::honest(Some(4)) };
         World::new(3 * third, &choices, DiariesLoad::of(3 * third)).run()
     };
     let third = first_finding(&[by], |third| run(third, Some(sabotage))).unwrap();
@@ -31,10 +30,10 @@ fn is_found(by: &str, role: Option<Role>, sabotage: Sabotage) {
 
 #[test]
 fn broken_rules_of_mounts_are_found() {
-    is_found("I10", Some(Role::SilentToOne), Sabotage::TrustDelegation);
+    is_found("I10", Sabotage::TrustDelegation);
 }
 
 #[test]
 fn replicas_that_reclaim_after_five_seconds_are_found() {
-    is_found("I28", None, Sabotage::ReclaimEarly);
+    is_found("I28", Sabotage::ReclaimEarly);
 }
