@@ -1,12 +1,15 @@
 //! One replica lies, in every way that is known: nobody who uses the mount can tell.
 
+use std::fs;
 use std::path::Path;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use anyhow::{Result, ensure};
+use anyhow::{Context as _, Result, ensure};
 use bftfs_adversary::Role;
-use bftfs_dev::{Lie, MountMode};
+use bftfs_dev::lies::{Lies, Stage};
+use bftfs_dev::{Lie, MountMode, wait_until};
 use rustix::process::Signal;
 
 use crate::holder::{self, Holder, PLACES};
@@ -18,7 +21,7 @@ use crate::workload::Load;
 const WORK: Duration = Duration::from_millis(2000);
 /// Time in which the correct replicas have all executed the same.
 const LEVEL_PATIENCE: Duration = Duration::from_secs(20);
-/// How long a replica is held up: longer than it takes to be suspected.
+/// How long a replica is held up at least: longer than it takes to be suspected.
 const HELD_UP: Duration = Duration::from_millis(1500);
 
 macro_rules! each_role {
@@ -86,9 +89,43 @@ fn nobody_can_tell(role: Role, liar: u32) {
         let local = lab.directory("local")?;
         let mount = lab.mount("mnt", MountMode::Strict)?;
         let holder = Holder::mount(lab)?;
-        work(&local, mount.point(), &holder, WORK)?;
+        let point = mount.point();
+        thread::scope(|scope| {
+            let work = scope.spawn(|| work(&local, point, &holder, WORK));
+            let lied = while_busy(point, || on_stage(lab, liar, |stage| stage.provoke(role)));
+            work.join().expect("no panic").and(lied)
+        })?;
         all_is_well(lab, liar, &local, holder)
     });
+}
+
+fn on_stage(lab: &Lab, liar: u32, direct: impl FnOnce(&Stage<'_>) -> Result<()>) -> Result<()> {
+    let cluster = &lab.cluster;
+    direct(&Stage {
+        sockets: (0..cluster.replicas()).map(|id| cluster.socket(id)).collect(),
+        liar: liar as usize,
+        lies: Lies::all(cluster.replica(liar)?.log()),
+        kill: &|id| cluster.kill(id.try_into()?),
+        restart: &|id| cluster.restart(id.try_into()?),
+    })
+}
+
+/// Lists the root of a strict mount, which orders that, for as long as `meanwhile` takes. Several
+/// threads do, so that a batch may get two requests.
+fn while_busy(point: &Path, meanwhile: impl FnOnce() -> Result<()>) -> Result<()> {
+    let is_done = AtomicBool::new(false);
+    let look = || {
+        while !is_done.load(Ordering::Relaxed) {
+            fs::read_dir(point)?.next().transpose()?;
+        }
+        Ok(())
+    };
+    thread::scope(|scope| {
+        let lookers = [(); 3].map(|()| scope.spawn(look));
+        let done = meanwhile();
+        is_done.store(true, Ordering::Relaxed);
+        lookers.into_iter().try_for_each(|looker| looker.join().expect("no panic")).and(done)
+    })
 }
 
 /// Works below `point` and in the directories of `holder` at once, and does the same in `local`.
@@ -109,28 +146,34 @@ fn work(local: &Path, point: &Path, holder: &Holder, time: Duration) -> Result<(
 
 #[test]
 fn false_view_changes_of_the_next_primary_are_no_harm() {
-    next_primary_lies(Role::VcLies);
+    next_primary_lies(Role::VcLies, "withholds ViewChange");
 }
 
 #[test]
 fn false_new_views_are_no_harm() {
-    next_primary_lies(Role::BadNewView);
+    next_primary_lies(Role::BadNewView, "withholds NewView");
 }
 
-/// The primary is held up, not faulty, and the one after it lies.
-fn next_primary_lies(role: Role) {
+/// The primary is held up, not faulty, until the one after it has told this lie.
+fn next_primary_lies(role: Role, lie: &str) {
     with_liar(role, 1, |lab| {
         let local = lab.directory("local")?;
         let mount = lab.mount("mnt", MountMode::Strict)?;
         let (point, holder) = (mount.point().to_owned(), Holder::mount(lab)?);
         let primary = lab.cluster.replica(0)?;
+        let lies = Lies::all(lab.cluster.replica(1)?.log());
         let worked = thread::scope(|scope| {
             let work = scope.spawn(|| work(&local, &point, &holder, 2 * HELD_UP));
             thread::sleep(HELD_UP / 2);
-            primary.signal(Signal::STOP)?;
-            thread::sleep(HELD_UP);
-            primary.signal(Signal::CONT)?;
-            work.join().expect("no panic")
+            let lied = while_busy(&point, || {
+                primary.signal(Signal::STOP)?;
+                thread::sleep(HELD_UP);
+                let has_lied = wait_until(LEVEL_PATIENCE, || lies.told().contains(lie));
+                primary.signal(Signal::CONT)?;
+                ensure!(has_lied, "it never {lie}, only {:?}", lies.told());
+                Ok(())
+            });
+            work.join().expect("no panic").and(lied)
         });
         worked?;
         all_is_well(lab, 1, &local, holder)
@@ -142,20 +185,43 @@ fn state_that_a_liar_poisons_is_fetched_from_others() {
     with_liar(Role::PoisonTransfer, 2, |lab| {
         let mount = lab.mount("mnt", MountMode::Strict)?;
         let holder = Holder::mount(lab)?;
-        lab.cluster.kill(3)?;
-        // More sequence numbers than the log of the others keeps.
-        let enough = 3 * bftfs_proto::config::WINDOW_SEQS;
         let load = Load::with_holder(mount.point(), &holder);
-        while lab.executed().into_iter().flatten().max() < Some(enough) {
-            thread::sleep(Duration::from_millis(100));
-        }
+        let lied = on_stage(lab, 2, |stage| stage.transfer_until("withholds Data"));
         let ledger = load.stop();
+        lied?;
         assert_eq!(ledger.failures, [""; 0], "the workload notices nothing");
-        lab.cluster.restart(3)?;
-        lab.wait_until_level_but(Some(2), enough, LEVEL_PATIENCE)?;
+        lab.wait_until_level_but(Some(2), 1, LEVEL_PATIENCE)?;
         holder.wrote_behind()?;
         ledger.verify(mount.point())?;
         holder.leave()
+    });
+}
+
+/// The liar promises the reader to recall the file, and never does.
+#[test]
+fn an_empty_promise_keeps_nothing_in_a_cache() {
+    with_liar(Role::EmptyPromises, 2, |lab| {
+        let writer = lab.mount("writer", MountMode::Strict)?;
+        let reader = lab.mount("reader", MountMode::RoLookup)?;
+        let recalls = || {
+            let recalls = reader.counters()?.other["cache"]["recalls"].as_u64();
+            recalls.context("the reader has a cache")
+        };
+        // Only the reader asks for leases.
+        on_stage(lab, 2, |stage| stage.provoke(Role::EmptyPromises))?;
+        let (mut round, mut recalled) = (0, 0);
+        while recalled < 20 {
+            let (before, text) = (recalls()?, format!("round {round:04}"));
+            fs::write(writer.point().join("file"), &text)?;
+            recalled += u32::from(recalls()? > before);
+            for _ in 0..2 {
+                let read = fs::read_to_string(reader.point().join("file"))?;
+                ensure!(read == text, "{text} was written, and the reader has {read}");
+            }
+            round += 1;
+            ensure!(round < 1000, "the reader had the file cached in only {recalled} rounds");
+        }
+        Ok(())
     });
 }
 
