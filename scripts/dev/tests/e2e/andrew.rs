@@ -1,12 +1,12 @@
 //! The five phases of the Andrew benchmark.
 
-use std::fs;
 use std::process::{Child, Command};
 use std::thread;
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::Duration;
+use std::{env, fs};
 
-use anyhow::{Result, ensure};
-use bftfs_dev::{MountMode, find};
+use anyhow::{Context as _, Result, ensure};
+use bftfs_dev::{MountGuard, MountMode, find};
 use fastrand::Rng;
 
 use crate::crashes::backup;
@@ -14,29 +14,35 @@ use crate::failover::catches_up;
 use crate::lab::{Lab, with_cluster};
 
 const PHASES: [&str; 5] = ["mkdir", "copy", "stat", "read", "make"];
+/// Calls of the benchmark after which it is in the midst of copying the tree.
+const COPYING_CALLS: u64 = 1000;
 
 #[test]
 fn the_andrew_benchmark_runs() {
-    with_cluster(4, |lab| run_phases(lab, MountMode::Strict, |_| Ok(())));
+    with_cluster(4, |lab| run_phases(lab, MountMode::Strict, |_, _| Ok(())));
 }
 
 #[test]
 fn the_andrew_benchmark_completes_although_a_backup_is_killed() {
     with_cluster(4, |lab| {
-        run_phases(lab, MountMode::RoLookup, |_| {
-            thread::sleep(Duration::from_secs(2));
-            lab.cluster.kill(backup(lab)?)
+        run_phases(lab, MountMode::RoLookup, |bench, mount| {
+            let victim = backup(lab)?;
+            ensure!(makes_calls(bench, mount, COPYING_CALLS)?, "it ended before the kill");
+            lab.cluster.kill(victim)?;
+            ensure!(makes_calls(bench, mount, COPYING_CALLS)?, "it did little after the kill");
+            Ok(())
         })
     });
 }
 
 #[test]
 fn the_andrew_benchmark_completes_although_any_node_is_killed_at_any_moment() {
-    let seed = SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |since| since.subsec_nanos());
-    println!("moments and victims are those of seed {seed}");
-    let mut numbers = Rng::with_seed(seed.into());
+    let given = env::var("BFTFS_SEED").ok().map(|seed| seed.parse().expect("a number"));
+    let seed = given.unwrap_or_else(|| fastrand::u64(..1_000_000));
+    println!("moments and victims are those of BFTFS_SEED={seed}");
+    let mut numbers = Rng::with_seed(seed);
     with_cluster(4, |lab| {
-        run_phases(lab, MountMode::Strict, |bench| {
+        run_phases(lab, MountMode::Strict, |bench, _| {
             while bench.try_wait()?.is_none() {
                 thread::sleep(Duration::from_millis(numbers.u64(..2000)));
                 let victim = numbers.u32(..4);
@@ -51,11 +57,29 @@ fn the_andrew_benchmark_completes_although_any_node_is_killed_at_any_moment() {
     });
 }
 
+/// Waits until the mount has served so many more calls. Returns false if the benchmark ends before.
+fn makes_calls(bench: &mut Child, mount: &MountGuard, more: u64) -> Result<bool> {
+    let calls = || -> Result<u64> {
+        let counters = mount.counters()?;
+        let kinds = counters.other["fuse"].as_object().context("a mount counts its calls")?;
+        Ok(kinds.values().filter_map(|kind| kind["count"].as_u64()).sum())
+    };
+    let enough = calls()? + more;
+    loop {
+        let has_ended = bench.try_wait()?.is_some();
+        let is_enough = calls()? >= enough;
+        if is_enough || has_ended {
+            return Ok(is_enough);
+        }
+        thread::sleep(Duration::from_millis(10));
+    }
+}
+
 /// Runs the benchmark, and meanwhile something else.
 fn run_phases(
     lab: &Lab,
     mode: MountMode,
-    meanwhile: impl FnOnce(&mut Child) -> Result<()>,
+    meanwhile: impl FnOnce(&mut Child, &MountGuard) -> Result<()>,
 ) -> Result<()> {
     let mount = lab.mount("mnt", mode)?;
     let report = lab.directory("report")?.join("andrew.json");
@@ -63,7 +87,7 @@ fn run_phases(
     bench.args(["andrew", "--runs", "1", "--target"]);
     bench.arg(format!("here={}", mount.point().display())).arg("--json").arg(&report);
     let mut bench = bench.spawn()?;
-    let disturbed = meanwhile(&mut bench);
+    let disturbed = meanwhile(&mut bench, &mount);
     let status = bench.wait()?;
     disturbed?;
     ensure!(status.success(), "the benchmark ends with {status}");
