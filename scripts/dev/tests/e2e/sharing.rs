@@ -10,10 +10,10 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, ensure};
-use bftfs_dev::MountMode;
+use bftfs_dev::{MountGuard, MountMode};
 use rustix::process::Signal;
 
-use crate::lab::with_cluster;
+use crate::lab::{Lab, with_cluster};
 
 const PAIRS: [(MountMode, MountMode); 4] = [
     (MountMode::Strict, MountMode::Strict),
@@ -78,10 +78,31 @@ fn mounts_that_change_one_directory_never_block_each_other() {
         });
         let slowest = slowest?.into_iter().max().context("there are workers")?;
         eprintln!("the longest round took {slowest:?}");
-        ensure!(slowest < Duration::from_secs(10), "a round took {slowest:?}");
+        nobody_was_blocked(lab, &mounts)?;
         ensure!(names(&shared[0])? == names(&shared[1])?, "both show the same");
         Ok(())
     });
+}
+
+/// A mount that cannot answer a recall blocks the other until its lease runs out. Nothing is lost
+/// on these links, so only a late answer makes a mount ask again or give a lease up.
+fn nobody_was_blocked(lab: &Lab, mounts: &[MountGuard]) -> Result<()> {
+    for replica in lab.cluster.status() {
+        let promises = &replica.counters.context("replicas answer")?.other["promises"];
+        ensure!(promises["run_out"] == 0, "replica {} waited for a lease: {promises}", replica.id);
+    }
+    for mount in mounts {
+        let counters = mount.counters()?;
+        let count = |part: &str, name| counters.other[part][name].as_u64().context("a number");
+        ensure!(count("cache", "recalls")? > 0, "nothing was recalled from a mount");
+        let operations = counters.operations().context("a mount counts its operations")?;
+        for (part, name) in [("operations", "retries"), ("cache", "leases_lost")] {
+            let count = count(part, name)?;
+            eprintln!("{name}: {count} in {operations} operations");
+            ensure!(count <= operations / 10, "{name}: {count} in {operations} operations");
+        }
+    }
+    Ok(())
 }
 
 /// Makes, moves, lists and removes names until `end`. Returns the time of the longest round.
