@@ -48,6 +48,8 @@ struct Shared {
     reads: AtomicU64,
     /// The failure of all operations, if they fail.
     failure: Mutex<Option<Failure>>,
+    /// The operations that have failed so.
+    failed: AtomicU64,
     silent: AtomicBool,
     listeners: Mutex<Vec<(Arc<AtomicU64>, Listener)>>,
 }
@@ -83,6 +85,7 @@ impl Double {
             ordered: AtomicU64::new(0),
             reads: AtomicU64::new(0),
             failure: Mutex::new(None),
+            failed: AtomicU64::new(0),
             silent: AtomicBool::new(false),
             listeners: Mutex::default(),
         }))
@@ -129,6 +132,11 @@ impl Double {
     /// From now on all operations fail like this, or none.
     pub(crate) fn fail(&self, failure: Option<Failure>) {
         *self.shared.failure.lock().expect("lock") = failure;
+    }
+
+    /// The operations that were made to fail so far.
+    pub(crate) fn failed(&self) -> u64 {
+        self.shared.failed.load(Ordering::SeqCst)
     }
 
     /// From now on operations wait; or they continue, including those that came in the meantime.
@@ -204,6 +212,7 @@ impl Shared {
         let failure = *self.failure.lock().expect("lock");
         if let Some(failure) = failure {
             thread::sleep(Duration::from_millis(50));
+            self.failed.fetch_add(1, Ordering::SeqCst);
             return Err(failure);
         }
         let mut state = self.state.lock().expect("lock");

@@ -455,14 +455,15 @@ fn calls_time_out_without_replicas_and_work_again_afterwards(setting: Setting) {
     fs::write(mount.at("f"), b"kept").expect("write");
     let mut file = File::open(mount.at("f")).expect("open");
     double.set_dead(true);
-    let start = Instant::now();
     let errors = [
         fs::metadata(mount.at("f")).err(),
         file.read(&mut [0; 4]).err(),
         fs::write(mount.at("g"), b"x").err(),
         fs::read_dir(mount.path()).err(),
     ];
-    assert!(start.elapsed() < Duration::from_secs(5));
+    // One deadline for each call, and one for what a mount that writes behind still has to send.
+    let deadlines = double.failed();
+    assert!(deadlines < 2 * errors.len() as u64, "{deadlines} deadlines passed: calls tried again");
     for error in errors {
         assert_eq!(error.map(|e| e.kind()), Some(io::ErrorKind::TimedOut));
     }

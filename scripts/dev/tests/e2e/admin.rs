@@ -11,8 +11,6 @@ use rustix::io::Errno;
 
 use crate::lab::{Lab, with_cluster, with_options};
 
-/// Within this, a call of a client that is refused ends. The mount's own deadline is longer.
-const AT_ONCE: Duration = Duration::from_secs(4);
 const PATIENCE: Duration = Duration::from_secs(30);
 /// Operations that the others have forgotten the first of: more than a window and a checkpoint.
 const PAST_ITS_LOG: u64 = 256 + 128 + 32;
@@ -38,17 +36,7 @@ fn access_is_given_changed_and_taken_while_it_is_used() {
         ensure!(fs::read(mount.point().join("shared"))? == b"secret", "what is shared is seen");
 
         admin(lab, &["revoke", "carol"])?;
-        for what in ["stat", "read", "write"] {
-            let (start, path) = (Instant::now(), mount.point().join("text"));
-            let error = match what {
-                "stat" => fs::metadata(&path).map(drop),
-                "read" => fs::read(&path).map(drop),
-                _ => fs::write(mount.point().join("more"), "more"),
-            };
-            let errno = error.err().and_then(|error| error.raw_os_error());
-            ensure!(errno == Some(Errno::ACCESS.raw_os_error()), "{what} ends with {errno:?}");
-            ensure!(start.elapsed() < AT_ONCE, "{what} takes {:?}", start.elapsed());
-        }
+        is_refused(&mount)?;
         ensure!(fs::read(dev.point().join("hers/text"))? == b"text", "others go on");
         let all = "--read-write --subtree /hers --uids any --gids any --squash none";
         admin(lab, &[&["set", "carol"][..], &all.split(' ').collect::<Vec<_>>()].concat())?;
@@ -110,7 +98,8 @@ impl Guest {
 
     fn mount(&self, lab: &Lab, mode: MountMode) -> Result<MountGuard> {
         let point = lab.directory(&format!("carol-{}-{}", mode.name(), rank()))?;
-        let extra = ["-o", "allow_other", "--timeout", "20s"].map(ToString::to_string).to_vec();
+        // Longer than a test may take, so that no call ends by its deadline.
+        let extra = ["-o", "allow_other", "--timeout", "1h"].map(ToString::to_string).to_vec();
         lab.cluster.mount(&MountRequest {
             client: Some("carol".into()),
             cluster_file: Some(self.cluster_file.clone()),
@@ -157,6 +146,24 @@ fn is_read_only(point: &Path) -> Result<()> {
     ensure!(error.raw_os_error() == Some(Errno::ROFS.raw_os_error()), "{error}");
     let Err(error) = fs::create_dir(point.join("d")) else { bail!("she may make directories") };
     ensure!(error.raw_os_error() == Some(Errno::ROFS.raw_os_error()), "{error}");
+    Ok(())
+}
+
+/// Every call fails. Only the first may have to learn that from the replicas.
+fn is_refused(mount: &MountGuard) -> Result<()> {
+    let (point, mut after_the_first) = (mount.point(), None);
+    for what in ["stat", "read", "write"] {
+        let error = match what {
+            "stat" => fs::metadata(point.join("text")).map(drop),
+            "read" => fs::read(point.join("text")).map(drop),
+            _ => fs::write(point.join("more"), "more"),
+        };
+        let errno = error.err().and_then(|error| error.raw_os_error());
+        ensure!(errno == Some(Errno::ACCESS.raw_os_error()), "{what} ends with {errno:?}");
+        let retries = mount.counters()?.other["operations"]["retries"].as_u64();
+        let retries = retries.context("a mount counts its retries")?;
+        ensure!(*after_the_first.get_or_insert(retries) == retries, "{what} was sent again");
+    }
     Ok(())
 }
 
