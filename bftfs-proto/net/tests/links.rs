@@ -193,13 +193,27 @@ async fn the_queue_of_a_client_does_not_grow_with_its_connections() {
 async fn unfinished_handshakes_do_not_keep_a_mount_out() {
     let dir = Dir::new(1);
     let mut zero = Node::replica(&dir, 0);
-    let _strangers = support::loiter(&dir, 0, 100).await;
-    // A busy machine may be too slow to fill all slots. The mount must get in either way.
-    let full = || zero.links.counters().rejects.contains_key("nobody: too many handshakes");
-    let _slow = tokio::time::timeout(Duration::from_secs(3), support::until(full)).await;
     let alice = support::files(dir.path(), &Subject::Client("alice".into()));
-    support::dial(&dir, &alice, 0).await.expect("the first attempt succeeds");
-    zero.connected(&[ALICE]).await;
+    // A handshake is only evicted while all slots are in use. Strangers also time out, so on a
+    // busy machine the mount may find a free slot. It then has to get in once more.
+    let mut mounts = Vec::new();
+    for _ in 0..20 {
+        let evicted = || zero.links.counters().rejects.get("nobody: too many handshakes").copied();
+        let (earlier, mut strangers) = (evicted(), Vec::new());
+        // Few at a time, so that the replica's socket drops none of their packets.
+        while evicted() == earlier && strangers.len() < 32 {
+            strangers.push(support::loiter(&dir, 0, 4).await);
+            tokio::time::sleep(Duration::from_millis(5)).await;
+        }
+        let before = evicted();
+        mounts.push(support::dial(&dir, &alice, 0).await.expect("the first attempt succeeds"));
+        let was_full = before > earlier && evicted() > before;
+        zero.connected(&[ALICE]).await;
+        if was_full {
+            return;
+        }
+    }
+    panic!("the strangers never had all slots when the mount came");
 }
 
 #[tokio::test]
