@@ -112,7 +112,7 @@ pub enum Record {
         /// The batch's digest.
         digest: Digest,
     },
-    /// Executed because w replicas claim that it was decided, without a COMMIT of this replica.
+    /// Executed because w replicas claim that it was decided, without a quorum of COMMITs.
     Learned {
         /// The sequence number.
         seq: Seq,

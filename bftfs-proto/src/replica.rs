@@ -343,6 +343,9 @@ impl<S: Service> Replica<S> {
         if self.now.mono >= self.status_due() {
             self.offences.forget_forgeries();
             self.transfer().consider();
+            self.lag.stalled(self.now.mono).into_iter().for_each(|stable| self.broadcast(stable));
+            // Leaving a view ends the fetches for decided batches, too.
+            self.execute_ready();
             self.observe_primary();
             self.show_own_requests();
             self.propose_empty_batches();

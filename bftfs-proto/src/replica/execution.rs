@@ -7,7 +7,7 @@ use bftfs_state::Digest;
 use crate::caching::{Footprint, Scope};
 use crate::config::{NUDGE_BYTES_MAX, RESULT_CACHED_BYTES_MAX};
 use crate::engine::Record;
-use crate::message::{Answer, Batch, Body, Fetch, Message, Promise, Request};
+use crate::message::{Answer, Batch, Body, Fetch, Message, Phase, Promise, Request};
 use crate::service::{Nudge, Service};
 use crate::types::{Lsn, Object, Principal, Seq, Wall};
 
@@ -89,8 +89,10 @@ impl<S: Service> Replica<S> {
             Ok(executed) => executed,
             Err(damaged) => return self.fetching().stall_for(damaged),
         };
-        // Before the replies, which are sent once this record is durable.
-        self.execution.lsn = self.executed_mark(seq, &batch, &requests);
+        // Replies are sent once this replica's vote for the batch is durable, or its decision.
+        let voted = self.log.get(seq).map_or(Lsn(0), |slot| slot.voted_lsn);
+        self.execution.lsn = self.execution.lsn.max(voted);
+        self.record_decision(seq, batch.clone());
         let changes = executed.changes(&self.state, self.faults);
         let answered = requests.iter().zip(&batch.requests).zip(&executed.requests);
         let fresh = answered.filter_map(|((request, digest), (answer, _))| {
@@ -110,7 +112,9 @@ impl<S: Service> Replica<S> {
             if answer.bytes() > RESULT_CACHED_BYTES_MAX {
                 self.answers.keep((client, tag), seq, answer.clone());
             }
-            match basis {
+            // As its own client, a replica has no quorum that confirms an answer.
+            let is_own = client == self.me.as_client();
+            match basis.filter(|basis| !is_own || basis.phase == Phase::Decided) {
                 Some(basis) => self.answer(client, tag, request.replier, basis, answer, promise),
                 None => {
                     self.owe(client, tag);
@@ -219,22 +223,13 @@ impl<S: Service> Replica<S> {
         }
     }
 
-    /// Returns the record after which replies are sent: the one of this replica's vote for the
-    /// batch, or else a new one with the batch.
-    fn executed_mark(&mut self, seq: Seq, batch: &Batch, requests: &[Request]) -> Lsn {
-        let slot = self.log.get(seq);
-        let own = slot.filter(|slot| {
-            let prepared = slot.prepared.map(|(_, digest)| digest);
-            slot.decided.is_none_or(|decided| prepared == Some(decided))
-        });
-        if let Some(slot) = own {
-            return slot.voted_lsn.max(self.execution.lsn);
-        }
-        self.outputs.append(Record::Learned {
-            seq,
-            batch: batch.clone(),
-            requests: requests.to_vec(),
-        });
-        self.outputs.appended()
+    /// Writes the decision for `seq` to the journal, unless that is needless. Replies wait for it.
+    pub(super) fn record_decision(&mut self, seq: Seq, batch: Batch) {
+        let slot = self.log.get_mut(seq).filter(|slot| slot.decided.is_some() && !slot.is_final);
+        let Some(slot) = slot else { return };
+        slot.is_final = true;
+        let requests = self.pool.copies(&batch.requests);
+        self.outputs.append(Record::Learned { seq, batch, requests });
+        self.execution.lsn = self.outputs.appended();
     }
 }

@@ -83,6 +83,10 @@ pub(super) struct Slot {
     pub(super) claims: BTreeMap<ReplicaId, Digest>,
     /// The batch that was committed locally, or that w replicas claim was committed.
     pub(super) decided: Option<Digest>,
+    /// Whether a restart cannot lead to a vote for another batch than the decided one: a record
+    /// has the decision, or it was committed in a view in which this replica prepared it. A claim
+    /// may come from a later view, and the views between may have other batches.
+    pub(super) is_final: bool,
     /// The decided or chosen batch and its digest, if it was fetched.
     pub(super) learned: Option<(Digest, Batch)>,
 }
@@ -106,6 +110,12 @@ impl Slot {
         let claims = self.claims.iter().filter(|(_, claimed)| **claimed == digest);
         let others = claims.filter(|(id, _)| self.commits.0.get(id) != Some(&(view, digest)));
         self.commits.count(view, &digest) + others.count() >= cluster.quorum()
+    }
+
+    /// The batch that prepared here, if a quorum has sent COMMITs for it in that view.
+    pub(super) fn committed(&self, cluster: &Cluster) -> Option<Digest> {
+        let (view, digest) = self.prepared?;
+        (self.commits.count(view, &digest) >= cluster.quorum()).then_some(digest)
     }
 
     /// The batch that may be executed before it is decided, and the view of the vote for it.
@@ -258,6 +268,7 @@ impl Log {
         let executed = self.slots.iter_mut().filter(|(seq, _)| after < **seq && **seq <= last);
         for (_, slot) in executed {
             slot.decided = slot.decided.or_else(|| slot.prepared.map(|(_, digest)| digest));
+            slot.is_final = slot.decided.is_some();
         }
     }
 

@@ -9,7 +9,7 @@ use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 use core::mem;
 
-use bftfs_state::Tree;
+use bftfs_state::{Digest, Tree};
 
 use crate::auth::{PublicKey, Reject};
 use crate::chain::Chain;
@@ -19,7 +19,7 @@ use crate::engine::Record;
 use crate::members::Members;
 use crate::message::{Checkpoint, Message, StateRoot, Succession};
 use crate::service::Service;
-use crate::types::{Principal, ReplicaId, Seq};
+use crate::types::{Mono, Principal, ReplicaId, Seq};
 
 use super::budget::{Budgets, Work};
 use super::checkpoint::{Checkpoints, is_certificate};
@@ -36,24 +36,35 @@ pub(super) struct Epochs {
     /// The last VIEW-CHANGE or NEW-VIEW of a later epoch from each replica. They need not send it
     /// again when this one follows, perhaps a moment later.
     early: BTreeMap<ReplicaId, Message>,
-    /// The last batch of this epoch, if the state has later members, and after which batch that was
-    /// determined.
-    last: (Option<Seq>, Option<Seq>),
+    /// The last batch of this epoch, if the state has later members, and after which batches that
+    /// was determined.
+    last: (Option<Seq>, Option<Digest>),
     /// The replica that loses its key with that batch.
     leaving: Option<ReplicaId>,
     /// How often others were asked for earlier members.
     asked: usize,
     /// The last generation of members that a stable checkpoint had and did not prove.
     pub(super) unproven: u64,
+    /// When this replica entered its epoch, or started.
+    pub(super) entered: Mono,
     /// Whether this replica has a key that is to replace the agreed one.
     pub(super) awaits_key: bool,
 }
 
 impl Epochs {
-    pub(super) fn new(cluster: &Cluster) -> Self {
+    pub(super) fn new(cluster: &Cluster, entered: Mono) -> Self {
         let chain = Chain::new(cluster, Vec::new());
         let (early, last) = (BTreeMap::new(), (None, None));
-        Self { chain, early, last, leaving: None, asked: 0, unproven: 0, awaits_key: false }
+        Self {
+            chain,
+            early,
+            last,
+            leaving: None,
+            asked: 0,
+            unproven: 0,
+            entered,
+            awaits_key: false,
+        }
     }
 
     /// The latest changes of the members with their proofs, the oldest first.
@@ -167,7 +178,7 @@ impl<S: Service> Membership<'_, S> {
             let listed = self.cluster.members.replicas.get(&self.me);
             let is_agreed = listed.is_some_and(|listed| listed.key == Some(own));
             self.epochs.awaits_key = !is_agreed && (self.epochs.awaits_key || *known != own);
-            self.cluster.unlisted = listed.is_none().then_some(self.me);
+            self.cluster.unlisted = (!is_agreed).then_some(self.me);
             self.cluster.set_key(self.me, Some(own));
         }
         true
@@ -190,13 +201,13 @@ impl<S: Service> Membership<'_, S> {
         self.last_of_epoch().is_some() && self.epochs.leaving == Some(id)
     }
 
-    /// Begins the epoch of the members that were taken over, and shows them to the clients.
-    pub(super) fn open_epoch(&mut self) {
+    /// Begins the epoch of the members that were taken over, and shows the clients how they follow
+    /// from generation `known`. A replica that lags does not know who has a session.
+    pub(super) fn open_epoch(&mut self, known: u64) {
         self.epochs.last = (None, None);
-        let last = self.cluster.members.generation - 1;
-        for client in self.state.clients() {
-            let steps = self.epochs.chain.after(last);
-            self.outputs.send(Principal::Client(client), Message::Members(steps));
+        let steps = self.epochs.chain.after(known);
+        for client in self.cluster.clients.keys().filter(|id| id.as_replica().is_none()) {
+            self.outputs.send(Principal::Client(*client), Message::Members(steps.clone()));
         }
     }
 
@@ -218,7 +229,7 @@ impl<S: Service> Membership<'_, S> {
 
     /// The last batch of this epoch, if the state has members that are not in effect yet.
     pub(super) fn last_of_epoch(&mut self) -> Option<Seq> {
-        let executed = Some(self.state.executed());
+        let executed = Some(self.state.history());
         if self.epochs.last.1 != executed {
             let members = self.state.members(self.cluster.members.generation);
             let change = members.as_ref().and_then(Members::last_change);

@@ -5,6 +5,7 @@
 
 use alloc::boxed::Box;
 use alloc::vec::Vec;
+use core::mem;
 
 use bftfs_state::Digest;
 use bytes::Bytes;
@@ -227,12 +228,13 @@ impl<S: Service> Replica<S> {
     /// Begins the next epoch if it is due. As long as it waits for a checkpoint, this becomes
     /// stable although nobody has requests.
     pub(super) fn begin_epoch(&mut self) {
-        let known = self.cluster.members.since();
+        let (known, generation) = (self.cluster.members.since(), self.cluster.members.generation);
         if let Some(changed) = self.membership().follow_chain() {
             if succeeded_in(&self.cluster, self.me) > Some(known) {
                 self.outwait_predecessor();
             }
-            self.on_other_members(&changed);
+            self.outwait_earlier_epochs(generation);
+            self.on_other_members(&changed, generation);
         }
         let last = self.membership().last_of_epoch();
         if last.is_some() {
@@ -263,8 +265,20 @@ impl<S: Service> Replica<S> {
         }
     }
 
-    /// These replicas came, went or have another key now.
-    fn on_other_members(&mut self, changed: &[ReplicaId]) {
+    /// This replica has left generation `known`. Quorums of two epochs in a row share a correct
+    /// replica; those of three need not. So it answers nobody until the leases from before the last
+    /// epoch are over.
+    fn outwait_earlier_epochs(&mut self, known: u64) {
+        let (now, generation) = (self.now.mono, self.cluster.members.generation);
+        let entered = mem::replace(&mut self.epochs.entered, now);
+        if generation > 1 {
+            let ended = if generation > known + 1 { now } else { entered };
+            self.promises.keep_silent(ended.after(self.cluster.lease_nanos));
+        }
+    }
+
+    /// These replicas came, went or have another key since generation `known`.
+    fn on_other_members(&mut self, changed: &[ReplicaId], known: u64) {
         self.check_own_key();
         if !self.faults.counts_former_votes() {
             self.forget_former(changed);
@@ -276,7 +290,9 @@ impl<S: Service> Replica<S> {
         if self.halted.is_some() {
             return;
         }
-        self.membership().open_epoch();
+        self.membership().open_epoch(known);
+        // No answer or lease may overtake the proof.
+        self.execution.lsn = self.outputs.appended();
         self.enter_epoch();
         for (from, message) in self.membership().take_early() {
             // Nobody waits for a reply.
@@ -297,7 +313,7 @@ impl<S: Service> Replica<S> {
     fn forget_former(&mut self, changed: &[ReplicaId]) {
         self.log.forget_votes(self.cluster.first_view(), changed);
         self.checkpoints.forget_claims(changed);
-        self.lag.forget_unproven(&self.cluster);
+        self.transfer().forget_unproven();
         self.views.forget_changes();
         for id in changed {
             self.peers.forget(*id);

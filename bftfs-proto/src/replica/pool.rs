@@ -270,7 +270,7 @@ impl Pool {
     }
 
     /// The requests that arrived by `until` and that the primary may not have: the oldest of each
-    /// client, and about `most` in total.
+    /// client, and up to `most` in total if the clients are fewer.
     pub(super) fn not_forwarded(&self, until: Mono, most: usize) -> Vec<Digest> {
         let clients = self.queues.values().filter(|queue| queue.count > 0).count();
         let share = (most / clients.max(1)).max(1);
@@ -282,7 +282,7 @@ impl Pool {
             *taken += 1;
             (*taken <= share).then_some(*digest)
         });
-        not_forwarded.take(most).collect()
+        not_forwarded.take(most.max(clients)).collect()
     }
 
     /// Notes that the signature is valid.
@@ -328,6 +328,12 @@ impl Pool {
                 body.signed = signed;
             }
             return Err(Reject::Stale);
+        }
+        // Requests may come and be dropped for ever while no checkpoint is taken.
+        let is_long =
+            |queue: &Queue| queue.waiting.len() > queue.count + CLIENT_PENDING_REQUESTS_MAX;
+        if self.queues.get(&request.client).is_some_and(is_long) {
+            self.compact_queues();
         }
         let queue = self.queues.entry(request.client).or_default();
         let bytes = request.bytes();
@@ -384,6 +390,14 @@ impl Pool {
         body.stage = Stage::Executed;
         self.pending.remove(&(body.since, *digest));
         body.forwarded.take().map(|_| self.forwarded.remove(&(body.due_since, *digest)));
+    }
+
+    /// Keeps a request for batch `seq`, although nobody waits for it.
+    pub(super) fn only_hold(&mut self, digest: &Digest, seq: Seq) {
+        self.executed(digest);
+        if let Some(body) = self.bodies.get_mut(digest) {
+            body.held = body.held.max(Some(seq));
+        }
     }
 
     /// The batch that contained this request was undone, so the request waits again.
@@ -552,8 +566,7 @@ impl Pool {
             let Some(body) = body.filter(|body| void(&digest, &body.request)) else { continue };
             body.signed = Signed::Unknown;
             if body.is_waiting() {
-                body.held = body.held.max(Some(seq));
-                self.executed(&digest);
+                self.only_hold(&digest, seq);
             }
         }
     }

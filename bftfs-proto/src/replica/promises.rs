@@ -294,6 +294,13 @@ impl Promises {
             let since = holder.waiting;
             self.charge_since(client, since, now);
         }
+        // It could go on making others wait, for one old promise after the other.
+        if self.owes_more_than(client, 2 * WAIT_NANOS, now) {
+            let holds = |holder: &Holder| holder.client == client && !holder.promised.is_empty();
+            let sessions = self.holders.iter().filter(|(_, holder)| holds(holder));
+            let sessions: Vec<SessionId> = sessions.map(|(session, _)| *session).collect();
+            sessions.into_iter().for_each(|session| self.recall_all_of(session, now));
+        }
     }
 
     /// The client of a session has dropped everything.
@@ -332,7 +339,12 @@ impl Promises {
     }
 
     fn is_barred(&self, client: ClientId, now: Mono) -> bool {
-        self.owing.get(&client).is_some_and(|until| *until > now.after(WAIT_NANOS * WAIT_PART))
+        self.owes_more_than(client, WAIT_NANOS, now)
+    }
+
+    /// Whether more than this time is left of what a client has made others wait.
+    fn owes_more_than(&self, client: ClientId, nanos: u64, now: Mono) -> bool {
+        self.owing.get(&client).is_some_and(|until| *until > now.after(nanos * WAIT_PART))
     }
 
     /// Returns an answer that may be sent at once, and withholds any other.

@@ -192,7 +192,8 @@ impl<S: Service> Replica<S> {
         tag: Tag,
         digest: &Digest,
     ) -> Result<(), Reject> {
-        let body = self.pool.get(digest).filter(|body| !body.is_executed());
+        let body =
+            self.pool.get(digest).filter(|body| body.request.client == from && !body.is_executed());
         if let Some(request) = body.map(|body| body.request.clone()) {
             self.answer_if_final(from, &request);
         } else if let Some(answer) = self.known_answer(from, tag) {

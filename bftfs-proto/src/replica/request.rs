@@ -90,13 +90,11 @@ impl<S: Service> Replica<S> {
         if self.slots_that_lack(&digest).any(vouches) {
             return self.add_request(digest, request, Signed::Unknown);
         }
-        if !self.fetches.blocked().contains_key(&digest) {
+        if !self.is_needed(&digest) {
             if request.client == from.as_client() && !self.is_primary() {
                 return self.on_own_request(request);
             }
             self.admit_forwarded(&digest, &request)?;
-        } else if !self.pool.has_room(&request) && !self.is_needed(&digest) {
-            return Err(Reject::Quota);
         }
         if self.offences.forgeries(Principal::Replica(from)) >= FORGERIES_MAX {
             return Err(Reject::Quota);
@@ -136,11 +134,12 @@ impl<S: Service> Replica<S> {
         seqs.filter_map(|seq| self.log.get(*seq))
     }
 
-    /// Whether this request is taken beyond its client's quota: a batch lacks it that can still be
-    /// executed, as far as this replica knows.
+    /// Whether a batch lacks this request that can still be executed, as far as this replica knows.
+    /// Then it is taken from anybody, and beyond its client's quota.
     fn is_needed(&self, digest: &Digest) -> bool {
         self.slots_that_lack(digest).any(|slot| {
-            let proposal = slot.proposal.as_ref().filter(|_| slot.decided.is_none());
+            let is_open = slot.decided.is_none() || self.faults.buries_requests();
+            let proposal = slot.proposal.as_ref().filter(|_| is_open);
             slot.vouches_for(digest) || proposal.is_some_and(|of| self.is_within_bytes(&of.batch))
         })
     }
@@ -197,7 +196,15 @@ impl<S: Service> Replica<S> {
         signed: Signed,
     ) -> Result<(), Reject> {
         let executed = self.state.executed();
+        let needed_by = self.fetches.blocked().get(&digest).and_then(|seqs| seqs.last().copied());
+        // A faulty primary can name any number of a client's old requests.
+        let is_old = |_: &Seq| {
+            self.state.is_done(&request)
+                || self.state.permanent_refusal(&request, self.settled_state()).is_some()
+        };
+        let old_in = needed_by.filter(is_old);
         self.pool.add(digest, request, signed, self.now.mono, executed)?;
+        old_in.into_iter().for_each(|seq| self.pool.only_hold(&digest, seq));
         self.unblock(&digest);
         Ok(())
     }

@@ -242,7 +242,7 @@ impl<S: Service> Replica<S> {
             suspicions: Suspicions::default(),
             log: Log::new(low, setup.cluster.window),
             tail: Tail::default(),
-            epochs: Epochs::new(&setup.cluster),
+            epochs: Epochs::new(&setup.cluster, now.mono),
             cluster: setup.cluster,
             pool: Pool::default(),
             signatures: Signatures::default(),
@@ -311,7 +311,7 @@ impl<S: Service> Replica<S> {
                 self.restore_bodies(seq, &batch, requests);
                 let digest = batch.digest(&self.cluster.id);
                 let slot = self.log.restore(seq);
-                slot.decided = Some(digest);
+                (slot.decided, slot.is_final) = (Some(digest), true);
                 slot.learned = Some((digest, batch));
             }
         }

@@ -372,12 +372,6 @@ impl<S: Service> State<S> {
         self.service.members(tree, known)
     }
 
-    /// The clients that have a session.
-    pub(super) fn clients(&self) -> BTreeSet<ClientId> {
-        let id = |key: &[u8]| key.get(1..)?.first_chunk().copied().map(u32::from_be_bytes);
-        self.sessions.prefix(&[2]).filter_map(|(key, _)| id(key).map(ClientId)).collect()
-    }
-
     /// Whether `request` was executed, or never will be because a later one of its slot was.
     pub(super) fn is_done(&self, request: &Request) -> bool {
         match self.request_state(request) {
@@ -405,6 +399,13 @@ impl<S: Service> State<S> {
                 is_closed.then_some(Answer::NoSession)
             }
         }
+    }
+
+    /// Whether the session of `request` has ended since this state.
+    pub(super) fn has_lost_session(&self, request: &Request, since: &Savepoint) -> bool {
+        let (Body::Operation(id, ..) | Body::Close(id, ..)) = &request.body else { return false };
+        let had = session_in(&since.sessions, *id).is_some_and(|of| of.client == request.client);
+        had && self.session(*id).is_none()
     }
 
     /// Whether the session belongs to this client. `None` if it may still be opened.

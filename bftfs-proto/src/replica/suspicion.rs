@@ -10,7 +10,7 @@ use bftfs_state::Digest;
 
 use crate::auth::Reject;
 use crate::config::{Cluster, PIPELINE_BATCHES};
-use crate::message::Answer;
+use crate::message::{Answer, Request};
 use crate::service::Service;
 use crate::types::{Mono, ReplicaId, Seq, View};
 
@@ -295,16 +295,24 @@ impl<S: Service> Suspicion<'_, S> {
         if self.undecided.contains(digest) {
             return true;
         }
+        // An empty batch may end a session, and nothing else may wait for its decision.
+        let awaits_decision = |request: &Request| {
+            self.undecided
+                .before()
+                .is_some_and(|decided| self.state.has_lost_session(request, decided))
+        };
         match self.state.request_state(&body.request) {
             RequestState::Executed(_) => {
                 if let Some(evidence) = twins(self.pool, digest) {
                     self.offences.accuse(evidence, self.cluster, self.outputs);
                 }
-                self.pool.executed(digest);
+                self.pool.discard(digest);
             }
-            RequestState::Refused(answer) if !self.at.faults.suspects_for_refused() => {
+            RequestState::Refused(answer)
+                if !self.at.faults.suspects_for_refused() && !awaits_decision(&body.request) =>
+            {
                 if answer == Answer::Forgotten {
-                    self.pool.executed(digest);
+                    self.pool.discard(digest);
                 } else {
                     self.pool.postpone(digest, self.at.now);
                 }

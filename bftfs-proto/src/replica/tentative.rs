@@ -15,7 +15,6 @@ use alloc::vec::Vec;
 use bftfs_state::Digest;
 
 use crate::config::UNDECIDED_BATCHES_MAX;
-use crate::engine::Record;
 use crate::message::{Answer, Basis, Batch, NewView, Phase, Tag};
 use crate::service::Service;
 use crate::types::{ClientId, Seq, View};
@@ -41,8 +40,6 @@ struct Tentative {
     new_keys: Vec<NewKey>,
     /// Identifies it and all batches before it.
     history: Digest,
-    /// It was neither prepared nor decided, so no record says that it may be executed again.
-    fast: bool,
     /// The requests that took effect in it: they were neither refused nor executed before.
     fresh: Vec<Fresh>,
     /// Those of them whose answers are sent once it is decided.
@@ -71,13 +68,19 @@ impl Undecided {
         self.batches.iter().any(|batch| batch.batch.requests.contains(digest))
     }
 
+    /// The batch that was executed for `seq`, if it has this digest.
+    pub(super) fn batch(&self, seq: Seq, digest: &Digest) -> Option<&Batch> {
+        let found = self.batches.iter().find(|of| of.seq == seq && of.digest == *digest);
+        found.map(|of| &of.batch)
+    }
+
     /// Whether a client has another key unless a batch is undone.
     pub(super) fn changes_keys(&self) -> bool {
         self.batches.iter().any(|batch| !batch.new_keys.is_empty())
     }
 
     /// The state before the first undecided batch.
-    fn before(&self) -> Option<&Savepoint> {
+    pub(super) fn before(&self) -> Option<&Savepoint> {
         self.batches.front().map(|first| &first.before)
     }
 }
@@ -121,11 +124,9 @@ impl<S: Service> Replica<S> {
         fresh: Vec<Fresh>,
     ) {
         let (history, new_keys) = (self.state.history(), core::mem::take(&mut self.state.new_keys));
-        let voted =
-            self.log.get(seq).and_then(|slot| slot.decided.or_else(|| Some(slot.prepared?.1)));
-        let (fast, owed) = (voted != Some(digest), BTreeSet::new());
+        let owed = BTreeSet::new();
         let executed =
-            Tentative { seq, digest, batch, before, changes, new_keys, history, fast, fresh, owed };
+            Tentative { seq, digest, batch, before, changes, new_keys, history, fresh, owed };
         self.undecided.batches.push_back(executed);
         if self.undecided.changes_keys() {
             // The primary waits for the decision.
@@ -191,7 +192,6 @@ impl<S: Service> Replica<S> {
 
     fn on_settled(&mut self, decided: Tentative) {
         let seq = decided.seq;
-        self.record_decision(&decided);
         self.undecided.decided.push_back((decided.changes, decided.history));
         if self.undecided.decided.len() > UNDECIDED_BATCHES_MAX {
             self.undecided.decided.pop_front();
@@ -213,18 +213,6 @@ impl<S: Service> Replica<S> {
         if seq.0.is_multiple_of(self.cluster.checkpoint_interval) {
             self.pool.compact_queues();
             self.take_checkpoint();
-        }
-    }
-
-    /// Has a batch executed again after a restart that was decided without a vote of this replica
-    /// that says so.
-    fn record_decision(&mut self, decided: &Tentative) {
-        let slot = self.log.get(decided.seq);
-        let prepared = slot.and_then(|slot| slot.prepared).map(|(_, digest)| digest);
-        if decided.fast && prepared != Some(decided.digest) {
-            let requests = self.pool.copies(&decided.batch.requests);
-            let (seq, batch) = (decided.seq, decided.batch.clone());
-            self.outputs.append(Record::Learned { seq, batch, requests });
         }
     }
 

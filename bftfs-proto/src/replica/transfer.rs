@@ -17,7 +17,7 @@ use bytes::Bytes;
 
 use crate::auth::Reject;
 use crate::config::{Cluster, FETCH_BLOCKS_MAX, STATUS_BUSY_NANOS};
-use crate::message::{Checkpoint, Fetch, StateRoot};
+use crate::message::{Checkpoint, Data, Fetch, Message, StateRoot};
 use crate::service::Service;
 use crate::types::{Mono, ReplicaId, Seq};
 
@@ -127,11 +127,11 @@ impl Lag {
         }
     }
 
-    /// Forgets a certificate that is not valid in this epoch.
-    pub(super) fn forget_unproven(&mut self, cluster: &Cluster) {
-        if !is_certificate(&self.certificate, cluster) {
-            self.certificate.clear();
-        }
+    /// The certificate of the state that is being fetched, if its blocks do not come. Nobody stores
+    /// a state before it is stable there, and a faulty replica may have shown that only here.
+    pub(super) fn stalled(&self, now: Mono) -> Option<Message> {
+        let transfer = self.partial.as_ref().filter(|transfer| transfer.is_stalled(now))?;
+        Some(Message::Data(Data::Stable(transfer.certificate.clone(), transfer.root)))
     }
 }
 
@@ -248,6 +248,17 @@ impl<S: Service> Transfer<'_, S> {
         let mut between = self.settled.0 + 1..=transfer.root.seq.0;
         if self.repair.stalled.is_none() && between.all(is_complete) {
             self.learn_of_stable(transfer.certificate.clone());
+            self.abandon_transfer();
+        }
+    }
+
+    /// Forgets certificates that are not valid in this epoch, and fetches no state for them.
+    pub(super) fn forget_unproven(&mut self) {
+        if !is_certificate(&self.lag.certificate, self.cluster) {
+            self.lag.certificate.clear();
+        }
+        let partial = self.lag.partial.as_ref();
+        if partial.is_some_and(|transfer| !is_certificate(&transfer.certificate, self.cluster)) {
             self.abandon_transfer();
         }
     }

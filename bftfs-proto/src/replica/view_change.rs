@@ -62,6 +62,7 @@ impl<S: Service> Replica<S> {
             return Err(Reject::Stale);
         }
         if change.view == self.view && self.views.active {
+            self.views.admit(from, Proof::Refutation, self.now.mono)?;
             self.send_new_view(from);
             return Err(Reject::Stale);
         }
@@ -304,9 +305,13 @@ impl<S: Service> Replica<S> {
                 continue;
             }
             if slot.decided.is_some_and(|decided| decided != digest) {
-                // Two quorums contradict each other: more than f replicas are faulty.
-                self.halt();
-                return;
+                if slot.committed(&self.cluster).is_some() {
+                    // Two quorums contradict each other: more than f replicas are faulty.
+                    return self.halt();
+                }
+                // A later view has decided that, so this one is over.
+                self.suspicions.reject();
+                continue;
             }
             slot.chosen = Some((view, digest));
             self.fetch_chosen(seq);

@@ -36,7 +36,7 @@ pub(super) struct Views {
 pub(super) enum Proof {
     ViewChange,
     NewView,
-    /// A new view, sent to a replica that still reports what it disproves.
+    /// A new view, sent to a replica that asks for it or still reports what it disproves.
     Refutation,
 }
 

@@ -149,7 +149,8 @@ fn reads_wait_until_prepared_batches_are_executed_again() {
     }
     assert_eq!(node.replica.digest_from_scratch(), state);
     let answer = reply(Tag::Read(SessionId(1), 9), reading(b"xx", EPOCH + 5));
-    assert_eq!(node.receive(client(1), &read(9, GET)), [to_one(client(1), answer, 0)]);
+    let sent = [to_one(client(1), answer, 3)];
+    assert_eq!(node.receive(client(1), &read(9, GET)), sent, "after the three decisions");
 }
 
 #[test]

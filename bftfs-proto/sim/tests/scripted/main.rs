@@ -13,7 +13,9 @@ mod decisions;
 mod faults;
 #[cfg(feature = "faults")]
 mod findings;
+mod generations;
 mod keys;
+mod laggards;
 mod levels;
 mod liar;
 mod load;
@@ -25,5 +27,8 @@ mod openings;
 mod own_requests;
 mod primary;
 mod reads;
+mod recalls;
 mod records;
+mod refusals;
+mod reports;
 mod successors;

@@ -1,0 +1,52 @@
+//! A replica as its own client believes answers of its own that are undone later.
+
+use bftfs_fs::policy::{DiskUse, PolicyOutput, ReplicaPolicy};
+use bftfs_proto::engine::Input;
+use bftfs_proto::evidence::Evidence;
+use bftfs_proto::message::{Data, Message, Request};
+use bftfs_proto::types::ReplicaId;
+
+use super::liar::Liar;
+use super::net::*;
+
+/// What replica 1 asks for next. It forwards that to the primary.
+fn next_request(net: &mut Net, disk: Option<DiskUse>) -> Request {
+    let now = net.now();
+    let Host { policy: Some(policy), replica, .. } = &mut net.hosts[1] else { panic!() };
+    let me = policy.client();
+    let Some(PolicyOutput::Submit(message)) = policy.tick(now, replica, disk).pop() else {
+        panic!("it has nothing to report")
+    };
+    let Message::Request(request) = (**message).clone() else { panic!() };
+    net.step(1, Input::Message(me, *message));
+    request
+}
+
+fn order(net: &mut Net, liar: &mut Liar, request: &Request) {
+    liar.order(net, &[1, 2, 3], &[request]);
+    liar.say(net, &[2, 3], &Message::Data(Data::Request(request.clone())));
+    net.run(MILLI);
+}
+
+/// Replica 1 has a newer program, and then a full disk. The faulty primary opens its session on the
+/// fast path for it alone, and has that undone.
+#[test]
+fn a_primary_gets_no_evidence_against_a_replica_that_reports() {
+    let net = &mut Net::new(4);
+    net.mount(1);
+    let mut liar = Liar::take_over(net, 0);
+    net.hosts[1].policy = Some(ReplicaPolicy::new(ReplicaId(1), net.cluster.id, key(1), 2, None));
+    let open = next_request(net, None);
+    liar.propose(net, &[1], &[&open], true);
+    net.run(MILLI);
+    let level = next_request(net, None);
+    liar.order(net, &[2, 3], &[]);
+    assert!(net.until(SECOND, |net| net.hosts[1].replica.undone() == 1));
+    order(net, &mut liar, &level);
+    let full = Some(DiskUse { free_bytes: 0, total_bytes: 1 << 30, unstored_bytes: 0 });
+    let open = next_request(net, full);
+    order(net, &mut liar, &open);
+    let disk = next_request(net, full);
+    let tags = [level.tag(), disk.tag()];
+    assert!(!Evidence::Requests(Box::new([level, disk])).holds(&net.cluster), "{tags:?}");
+}
