@@ -219,8 +219,10 @@ impl<S: Service> Replica<S> {
         }
         match input {
             Input::Message(from, message) => {
+                // Links take these from unknown keys, too, under the name that those claim.
+                let sender = Some(from).filter(|_| !matches!(*message, Message::Members(_)));
                 if let Err(reject) = self.on_message(from, message.into_inner()) {
-                    self.offences.count_reject(Some(from), reject);
+                    self.offences.count_reject(sender, reject);
                 }
             }
             Input::BadFrame(from)
