@@ -111,7 +111,8 @@ impl Player {
     }
 
     fn decide(&mut self, time: u64, requests: &[Request]) {
-        self.now = Now { mono: Mono(self.now.mono.0 + 1_000_000), wall: Wall(time) };
+        // Slowly enough that an epoch outlasts a lease. Otherwise answers would wait.
+        self.now = Now { mono: Mono(self.now.mono.0 + 10_000_000), wall: Wall(time) };
         let seq = self.replica.executed().next();
         let digests = requests.iter().map(|request| request.digest(&CLUSTER)).collect();
         let batch = Batch { requests: digests, time: Wall(time) };

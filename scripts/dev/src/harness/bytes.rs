@@ -46,7 +46,7 @@ mod tests {
         {
             assert_eq!(text.parse(), Ok(Bytes(wanted)), "{text}");
         }
-        for text in ["", "GiB", "4GB", "-1", "1.5GiB", "99999999999TiB"] {
+        for text in ["", "GiB", "4XB", "-1", "1.5", "99999999999TiB"] {
             assert!(text.parse::<Bytes>().is_err(), "{text}");
         }
     }
