@@ -88,7 +88,7 @@ fn equal_seeds_with_liars_give_equal_runs() {
 fn more_liars_than_are_tolerated_are_noticed() {
     for (role, by) in [
         (Role::Equivocate, ["I1", "I3"]),
-        (Role::WrongVotes, ["I1", "I7"]),
+        (Role::WrongVotes, ["I1", "I6"]),
         (Role::Silent, ["I13", "I22"]),
     ] {
         let choices = Choices { role: Some(role), liars: Some(2), ..Choices::honest(Some(4)) };
