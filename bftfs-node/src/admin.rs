@@ -40,9 +40,10 @@ pub(crate) struct Admin {
     /// The administrator's private key (PEM)
     #[arg(long, default_value = "/etc/bftfs/client.key")]
     key: PathBuf,
-    /// Seconds to wait for a quorum, and for each reply
-    #[arg(long, default_value_t = 30)]
-    timeout: u64,
+    /// How long to wait for a quorum, and for each reply
+    #[arg(long, value_name = "TIME", default_value = "30s")]
+    #[arg(value_parser = bftfs_net::input::parse_duration)]
+    timeout: Duration,
     /// Print lists, and what waits for other administrators, as a line of JSON
     #[arg(long, global = true)]
     json: bool,
@@ -135,8 +136,7 @@ enum Command {
 
 /// Runs a command of an administrator.
 pub(crate) fn run(admin: Admin) -> anyhow::Result<ExitCode> {
-    let timeout = Duration::from_secs(admin.timeout);
-    let session = Session::start(&admin.cluster, &admin.cert, &admin.key, timeout)?;
+    let session = Session::start(&admin.cluster, &admin.cert, &admin.key, admin.timeout)?;
     let identity = Identity::load(&admin.cert, &admin.key)?;
     let done = match admin.command {
         Command::List => session.list(admin.json),

@@ -21,10 +21,11 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 use anyhow::{Context as _, ensure};
 use bftfs_certs::{ADMIN, Subject, cluster_path, forget_keys, leaf_paths, replace_replica};
 use bftfs_net::identity::Certificate;
+use bftfs_net::input::parse_duration;
 use bftfs_net::{ClusterFile, Identity};
 use bftfs_proto::types::ReplicaId;
 use clap::Args;
-use humantime::{format_duration, parse_duration};
+use humantime::format_duration;
 use serde_json::json;
 
 use super::Session;
