@@ -33,6 +33,8 @@ mod said;
 #[path = "../search/mod.rs"]
 mod search;
 mod steps;
+#[path = "../said/vote.rs"]
+mod vote;
 
 use bftfs_proto::replica::Fault;
 

@@ -1,5 +1,6 @@
 //! What a correct replica knows, and what it says when a view changes.
 
+pub(super) use super::vote::Vote;
 use std::ops::Range;
 
 use super::said::{Batch, Said};
@@ -7,24 +8,6 @@ use super::said::{Batch, Said};
 /// The most views and numbers of any scene.
 const VIEWS: usize = 3;
 const NUMBERS: usize = 2;
-
-/// What a replica said about a number in a view. Nobody prepares what it has not accepted.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
-pub(super) enum Vote {
-    #[default]
-    None,
-    Accepted(Batch),
-    Prepared(Batch),
-}
-
-impl Vote {
-    pub(super) fn batch(self) -> Option<Batch> {
-        match self {
-            Self::None => None,
-            Self::Accepted(batch) | Self::Prepared(batch) => Some(batch),
-        }
-    }
-}
 
 /// The batches with which a view begins. `None`: the number is free.
 pub(super) type Chosen = [Option<Batch>; NUMBERS];

@@ -31,6 +31,8 @@ mod said;
 #[path = "../search/mod.rs"]
 mod search;
 mod steps;
+#[path = "../said/vote.rs"]
+mod vote;
 
 use explore::{Checks, explore};
 use rules::{Broken, Change, Rules};

@@ -2,6 +2,7 @@
 
 use super::rules::{Broken, Change, Rules};
 use super::said::{Batch, Said};
+pub(super) use super::vote::Vote;
 
 /// The most views of any scene, with the one that follows the votes.
 const VIEWS: usize = 4;
@@ -17,24 +18,6 @@ pub(super) enum Role {
     Comes,
     /// It came and has lost its disk. Only its votes are left, with the others.
     Lost,
-}
-
-/// What a replica said about a number in a view. Nobody prepares what it has not accepted.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
-pub(super) enum Vote {
-    #[default]
-    None,
-    Accepted(Batch),
-    Prepared(Batch),
-}
-
-impl Vote {
-    pub(super) fn batch(self) -> Option<Batch> {
-        match self {
-            Self::None => None,
-            Self::Accepted(batch) | Self::Prepared(batch) => Some(batch),
-        }
-    }
 }
 
 /// How a view begins.
