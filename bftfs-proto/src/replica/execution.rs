@@ -92,7 +92,7 @@ impl<S: Service> Replica<S> {
         // Replies are sent once this replica's vote for the batch is durable, or its decision.
         let voted = self.log.get(seq).map_or(Lsn(0), |slot| slot.voted_lsn);
         self.execution.lsn = self.execution.lsn.max(voted);
-        self.record_decision(seq, batch.clone());
+        self.record_decision(seq, &batch);
         let changes = executed.changes(&self.state, self.faults);
         let answered = requests.iter().zip(&batch.requests).zip(&executed.requests);
         let fresh = answered.filter_map(|((request, digest), (answer, _))| {
@@ -224,12 +224,12 @@ impl<S: Service> Replica<S> {
     }
 
     /// Writes the decision for `seq` to the journal, unless that is needless. Replies wait for it.
-    pub(super) fn record_decision(&mut self, seq: Seq, batch: Batch) {
+    pub(super) fn record_decision(&mut self, seq: Seq, batch: &Batch) {
         let slot = self.log.get_mut(seq).filter(|slot| slot.decided.is_some() && !slot.is_final);
         let Some(slot) = slot else { return };
         slot.is_final = true;
         let requests = self.pool.copies(&batch.requests);
-        self.outputs.append(Record::Learned { seq, batch, requests });
+        self.outputs.append(Record::Learned { seq, batch: batch.clone(), requests });
         self.execution.lsn = self.outputs.appended();
     }
 }

@@ -343,15 +343,16 @@ impl<S: Service> Replica<S> {
         let Some(slot) = self.log.get_mut(seq) else { return };
         let before = slot.decided.replace(digest);
         assert!(before.is_none_or(|before| before == digest), "one decision for a number");
-        slot.is_final = slot.committed(&self.cluster) == Some(digest);
+        let is_final = slot.committed(&self.cluster) == Some(digest);
+        slot.is_final = is_final;
         // The primary proposed two batches for this number, or its view is over.
         let has_lost = slot.known_in(self.view).is_some_and(|known| known != digest);
         if self.views.active && has_lost && !self.faults.buries_requests() {
             self.suspicions.reject();
         }
         // Before an answer says that it is decided.
-        if let Some(batch) = self.undecided.batch(seq, &digest).cloned() {
-            self.record_decision(seq, batch);
+        if !is_final && let Some(batch) = self.undecided.batch(seq, &digest).cloned() {
+            self.record_decision(seq, &batch);
         }
         self.execute_ready();
     }
