@@ -5,8 +5,6 @@
 //! it, also if this replica lags or the primary lies. More such operations lead an idle cluster to
 //! its next checkpoint. Replicas of every release execute them.
 
-mod relay;
-
 use std::collections::VecDeque;
 
 use bftfs_fs::policy::Reporter;
@@ -20,7 +18,6 @@ use bftfs_proto::replica::Replica;
 use bftfs_proto::types::{ReplicaId, Seq, Wall};
 use serde::{Deserialize, Serialize};
 
-pub(crate) use self::relay::Relay;
 use crate::certified::Certified;
 
 /// Stable checkpoints whose certificates are kept. The store is a few behind the last one.
@@ -101,11 +98,6 @@ impl Certifier {
                 self.client.report(now, Operation::Null);
             }
         }
-        self.pending()
-    }
-
-    /// The request that awaits its reply.
-    pub(crate) fn pending(&self) -> Option<Verified<Message>> {
         self.client.pending()
     }
 

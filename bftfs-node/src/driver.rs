@@ -24,7 +24,7 @@ use tokio::sync::mpsc;
 use tokio::time::MissedTickBehavior;
 use tracing::{error, info, warn};
 
-use crate::certifier::{Certifier, Relay};
+use crate::certifier::Certifier;
 use crate::clients::ClientWatch;
 use crate::disk_space;
 use crate::evidence::Witness;
@@ -132,7 +132,6 @@ struct Driver {
     blocks: StoreBlocks,
     policy: ReplicaPolicy,
     certifier: Certifier,
-    relay: Relay,
     /// Its data directory.
     data: PathBuf,
     /// When it was told to stop.
@@ -168,7 +167,6 @@ impl Driver {
             names: names.collect(),
             me: node.me,
             certifier: Certifier::new(node.me, node.file.id, node.identity.signer()),
-            relay: Relay::new(node.me),
             cluster: node.file.name.clone(),
             identity: node.identity,
             ca: (!node.file.is_joint()).then(|| node.file.ca_path()),
@@ -246,7 +244,6 @@ impl Driver {
                     self.check_divergence();
                     self.follow_policy();
                     self.serve_backups();
-                    self.relay_overdue();
                 }
                 () = std::future::ready(()), if self.certifier.is_due() => self.serve_backups(),
                 Some(digest) = damaged.recv(), if self.replica.accepts_damage_reports() => {
@@ -281,11 +278,7 @@ impl Driver {
 
     fn on_event(&mut self, event: Event) {
         match event {
-            Event::Message(from, message) => {
-                let relayed = self.relay.accept(from, &message);
-                self.step(Input::Message(from, message));
-                relayed.into_iter().for_each(|request| self.step(request));
-            }
+            Event::Message(from, message) => self.step(Input::Message(from, message)),
             Event::BadFrame(from) => self.step(Input::BadFrame(from)),
             Event::ClientAdded(id, key) => self.step(Input::Client(id, key)),
             Event::Silent(id) | Event::Disconnected(Principal::Replica(id)) => {
@@ -427,14 +420,6 @@ impl Driver {
     fn serve_backups(&mut self) {
         if let Some(request) = self.certifier.next(&self.replica, self.clock.now().wall) {
             self.step(Input::Message(Principal::Client(self.me.as_client()), request));
-        }
-    }
-
-    fn relay_overdue(&mut self) {
-        let own = self.certifier.pending().filter(|_| !self.diverged);
-        if let Some(overdue) = own.and_then(|own| self.relay.offer(&own)) {
-            // It depends on no record.
-            self.links.send(To::Replicas, &overdue);
         }
     }
 
