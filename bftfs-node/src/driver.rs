@@ -253,7 +253,7 @@ impl Driver {
                     armed = None;
                     self.step(Input::Timeout);
                 }
-                event = events.recv(), if self.storing <= STORING_MAX => {
+                event = events.recv(), if self.takes_events() => {
                     self.on_event(event);
                     self.on_pending_events(&mut events);
                 }
@@ -263,12 +263,18 @@ impl Driver {
         result
     }
 
+    /// Events wait while the disk is too slow, and until the links know the present members: the
+    /// core would take what a former machine has sent for a message of its successor.
+    fn takes_events(&self) -> bool {
+        self.storing <= STORING_MAX && !self.members.lags(&self.replica)
+    }
+
     /// Handles further events that have already arrived, up to a limit. The more are handled at
     /// once, the fewer writes are needed.
     fn on_pending_events(&mut self, events: &mut Events) {
         let started = Instant::now();
         for _ in 1..INPUTS_MAX {
-            if self.storing > STORING_MAX || started.elapsed() >= INPUTS_TIME {
+            if !self.takes_events() || started.elapsed() >= INPUTS_TIME {
                 return;
             }
             let Some(event) = events.try_recv() else { return };
@@ -341,7 +347,6 @@ impl Driver {
     /// Takes what the last inputs gave, writes the pending records, unless a write is in progress,
     /// and performs the outputs that are released.
     fn flush(&mut self) -> anyhow::Result<()> {
-        self.members.poll(&self.replica, &self.links, &self.identity)?;
         // Before anything leaves that follows from operations which this program does not know.
         ensure!(self.replica.level() <= self.level, OUTDATED);
         while let Some(output) = self.replica.poll_output() {
@@ -356,6 +361,11 @@ impl Driver {
                     None => self.writing = true,
                 }
             }
+        }
+        self.members.check(&self.replica, &self.links, &self.identity)?;
+        // Neither a refusal nor the cluster file may tell of members whose proof a crash can lose.
+        if self.members.lags(&self.replica) && self.outbox.durable_to() == self.outbox.appended() {
+            self.members.follow(&self.replica, &self.links);
         }
         for release in self.outbox.release() {
             match release {
@@ -392,6 +402,10 @@ impl Driver {
 
     /// Tells others what only this replica can: how its disk is, and which mounts it misses.
     fn follow_policy(&mut self) {
+        // It must not report that it votes from its former address.
+        if self.members.is_parting() {
+            return;
+        }
         let disk = disk_space::measure(&self.data, self.journalled - self.stored);
         for output in self.policy.tick(self.clock.now(), &self.replica, disk) {
             match output {

@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
-use anyhow::{bail, ensure};
+use anyhow::ensure;
 use bftfs_fs::FileSystem;
 use bftfs_net::{ClusterFile, Identity, Links};
 use bftfs_proto::config::weak;
@@ -14,8 +14,9 @@ use bftfs_proto::types::{Principal, ReplicaId};
 use tokio::task::spawn_blocking;
 use tracing::{error, info};
 
-/// How long a replica that was removed or replaced shows the proof to others that do not know yet.
-/// It ends sooner when w of them refuse its key: one that is correct has the proof then.
+/// How long a replica that was removed, replaced or moved shows the proof to others that do not
+/// know yet: they dial its former address. It ends sooner when w of them refuse its key: one that
+/// is correct has the proof then.
 const PARTING: Duration = Duration::from_secs(6);
 
 const UNPROVEN: &str = "\
@@ -34,7 +35,7 @@ pub(crate) struct MemberWatch {
     generation: u64,
     /// The replicas that refuse this one's key.
     refusing: BTreeSet<ReplicaId>,
-    /// Since when this one knows that it was removed or replaced.
+    /// Since when this one knows that it was removed, replaced or moved.
     parting: Option<Instant>,
     /// Whether the log says that the next members are not proven.
     unproven: bool,
@@ -70,11 +71,21 @@ impl MemberWatch {
         }
     }
 
-    /// Has the links follow the replicas if they changed, and writes the cluster file anew.
+    /// Whether the core has other members than the links.
+    pub(crate) fn lags(&self, replica: &Replica<FileSystem>) -> bool {
+        replica.members().generation != self.generation
+    }
+
+    /// Whether this replica stops soon, because it was removed, replaced or moved.
+    pub(crate) fn is_parting(&self) -> bool {
+        self.parting.is_some()
+    }
+
+    /// Logs once if the next members are not proven.
     ///
     /// # Errors
     /// If this replica has another key or address now, so that it must stop.
-    pub(crate) fn poll(
+    pub(crate) fn check(
         &mut self,
         replica: &Replica<FileSystem>,
         links: &Links,
@@ -82,31 +93,38 @@ impl MemberWatch {
     ) -> anyhow::Result<()> {
         let is_known = self.refusing.len() >= weak(links.replicas());
         let parted = self.parting.is_some_and(|since| since.elapsed() >= PARTING);
-        ensure!(!is_known && !parted, identity.replaced(self.me));
+        ensure!(!(is_known || parted && replica.is_replaced()), identity.replaced(self.me));
+        ensure!(
+            !parted,
+            "an administrator gave this replica the address {}: start it again to use that",
+            self.agreed_address(replica)
+        );
         let was_unproven = std::mem::replace(&mut self.unproven, replica.lacks_proof_of_members());
         if self.unproven && !was_unproven {
             error!("{UNPROVEN}");
         }
+        Ok(())
+    }
+
+    /// Has the links follow the members of the core, and writes the cluster file anew.
+    pub(crate) fn follow(&mut self, replica: &Replica<FileSystem>, links: &Links) {
         let members = replica.members();
-        if members.generation == self.generation {
-            return Ok(());
-        }
         info!("replicas have changed: following generation {}", members.generation);
         self.generation = members.generation;
-        if replica.is_replaced() {
+        if !replica.is_replaced() {
+            links.follow(members);
+        }
+        if replica.is_replaced() || self.agreed_address(replica) != self.address {
             // The next start finds that there.
             ClusterFile::update(&self.file, members);
             self.parting = Some(Instant::now());
-            return Ok(());
-        }
-        let own = members.replicas.get(&self.me).map_or(self.address, |changed| changed.address);
-        if own == self.address {
-            links.follow(members);
+        } else {
             let (file, known) = (self.file.clone(), members.clone());
             spawn_blocking(move || ClusterFile::update(&file, &known));
-            return Ok(());
         }
-        ClusterFile::update(&self.file, members);
-        bail!("an administrator gave this replica the address {own}: start it again to use that")
+    }
+
+    fn agreed_address(&self, replica: &Replica<FileSystem>) -> SocketAddr {
+        replica.members().replicas.get(&self.me).map_or(self.address, |changed| changed.address)
     }
 }
