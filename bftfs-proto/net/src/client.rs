@@ -14,6 +14,7 @@ use bftfs_proto::client::{
 };
 use bftfs_proto::config::{quorum, weak};
 use bftfs_proto::members::Members;
+use bftfs_proto::message::Message;
 use bftfs_proto::types::{Mono, Principal, ReplicaId, SessionId};
 use bytes::Bytes;
 use tokio::sync::{mpsc, oneshot};
@@ -532,7 +533,12 @@ impl Driver {
     fn on_event(&mut self, event: Event) {
         match event {
             Event::Message(Principal::Replica(id), message) => {
+                let is_proof = matches!(*message, Message::Members(_));
                 self.step(ClientInput::Message(id, message));
+                if is_proof {
+                    // The links follow before the next event, which may be of a former machine.
+                    self.flush();
+                }
             }
             Event::Connected(Principal::Replica(id)) => {
                 self.connected.insert(id);

@@ -330,11 +330,13 @@ impl Links {
     }
 
     /// Follows replicas that came, went, or have other keys or addresses now. Closes the
-    /// connections to the former ones at once.
+    /// connections to the former ones at once, and drops their messages that wait.
     pub fn follow(&self, members: &Replicas) {
         let changed = self.shared.members.follow(members);
         let mut peers = self.shared.peers();
         for id in changed {
+            let key = members.replicas.get(&id).and_then(|changed| changed.key);
+            self.shared.events.set_key(Principal::Replica(id), key);
             self.shared.counters.forgive(Principal::Replica(id));
             peers.failures.remove(&id);
             match peers.replicas.get(&id) {

@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
-use bftfs_proto::auth::{MacKey, Reject};
+use bftfs_proto::auth::{MacKey, PublicKey, Reject};
 use bftfs_proto::config::BULK_BYTES;
 use bftfs_proto::frame::{Verified, open};
 use bftfs_proto::message::Message;
@@ -24,6 +24,7 @@ use super::mounts::{LastTopics, Topic};
 use super::{Code, Event, Shared, silence};
 use crate::counters::kind;
 use crate::frame::{Decoder, Encoded, Parcel, pack};
+use crate::identity::public_key;
 use crate::members::Members;
 
 /// Label for deriving MAC keys from the TLS secrets (RFC 8446 section 7.5).
@@ -157,6 +158,8 @@ pub(super) struct Connection {
     pub(super) key_out: MacKey,
     /// Whether its key is that of the peer. Otherwise it only answers questions.
     is_known: bool,
+    /// That key, if the peer is a known replica.
+    replica_key: Option<PublicKey>,
     /// A question that it has not answered.
     is_asked: AtomicBool,
     /// The last topics that the peer mentioned.
@@ -184,6 +187,8 @@ impl Connection {
             Principal::Replica(id) => is_from(&quic, &shared.members, id),
             Principal::Client(_) => true,
         };
+        let is_replica = is_known && matches!(peer, Principal::Replica(_));
+        let replica_key = leaf(&quic).filter(|_| is_replica).and_then(|leaf| public_key(&leaf));
         let (control, bulk) = match peer {
             Principal::Replica(_) => (CONTROL_QUEUE_BYTES, REPLICA_BULK_BYTES),
             // The limit for a client covers all of its connections: see `mounts::shed`.
@@ -194,6 +199,7 @@ impl Connection {
             key_in: MacKey::derive(&secret, cluster, peer, me),
             key_out: MacKey::derive(&secret, cluster, me, peer),
             is_known,
+            replica_key,
             is_asked: AtomicBool::new(false),
             quic,
             last_topics: Mutex::default(),
@@ -360,16 +366,19 @@ impl Connection {
         if let Some(topic) = Topic::of(&message) {
             self.last_topics().note(topic, shared.turns.fetch_add(1, Ordering::Relaxed));
         }
-        shared.events.send(self.peer, bytes, Event::Message(self.peer, message)).await
+        let event = Event::Message(self.peer, message);
+        shared.events.send_with_key(self.peer, self.replica_key, bytes, event).await
     }
 }
 
 /// Whether the certificate of the other end is that of this replica.
 fn is_from(quic: &quinn::Connection, members: &Members, replica: ReplicaId) -> bool {
-    let chain = quic.peer_identity();
-    let chain = chain.and_then(|any| any.downcast::<Vec<CertificateDer<'_>>>().ok());
-    let leaf = chain.as_ref().and_then(|chain| chain.first());
-    leaf.is_some_and(|leaf| members.is_of(leaf, replica))
+    leaf(quic).is_some_and(|leaf| members.is_of(&leaf, replica))
+}
+
+/// Returns the certificate of the other end.
+fn leaf(quic: &quinn::Connection) -> Option<CertificateDer<'static>> {
+    quic.peer_identity()?.downcast::<Vec<CertificateDer<'static>>>().ok()?.into_iter().next()
 }
 
 /// Runs a connection until it is closed, and returns the reason.

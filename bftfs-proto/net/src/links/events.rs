@@ -9,6 +9,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::ops::Bound;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
+use bftfs_proto::auth::PublicKey;
 use bftfs_proto::types::{ClientId, Principal, ReplicaId};
 use tokio::sync::{Notify, Semaphore};
 
@@ -21,11 +22,12 @@ const PLACE_BYTES: usize = 16 << 10;
 /// Consecutive events of replicas while one of a client waits.
 const STREAK_MAX: u32 = 16;
 
-/// The events of one member, each with the capacity that it uses.
+/// The events of one member, each with the capacity that it uses, and the key of the machine that
+/// caused it if that matters.
 #[derive(Debug)]
 struct Queue {
     room: Arc<Semaphore>,
-    waiting: VecDeque<(Event, u32)>,
+    waiting: VecDeque<(Event, u32, Option<PublicKey>)>,
 }
 
 impl Default for Queue {
@@ -41,11 +43,23 @@ struct State {
     last: [Option<Principal>; 2],
     /// Events of replicas since the last one of a client.
     streak: u32,
+    /// The keys of the members that have changed. One that was removed has none.
+    keys: BTreeMap<Principal, Option<PublicKey>>,
     closed: bool,
 }
 
 impl State {
+    /// Skips the events of machines that have lost their place since.
     fn next(&mut self) -> Option<Event> {
+        loop {
+            let (from, event, key) = self.pop()?;
+            if key.is_none() || self.keys.get(&from).is_none_or(|present| *present == key) {
+                return Some(event);
+            }
+        }
+    }
+
+    fn pop(&mut self) -> Option<(Principal, Event, Option<PublicKey>)> {
         let replica = self.next_member(0);
         let client = match replica {
             Some(_) if self.streak < STREAK_MAX => None,
@@ -56,9 +70,9 @@ impl State {
         let turn = client.or(replica)?;
         self.last[class] = Some(turn);
         let queue = self.queues.get_mut(&turn)?;
-        let (event, places) = queue.waiting.pop_front()?;
+        let (event, places, key) = queue.waiting.pop_front()?;
         queue.room.add_permits(places as usize);
-        Some(event)
+        Some((turn, event, key))
     }
 
     /// Returns the next member of a class, in round-robin order, that has an event.
@@ -106,6 +120,17 @@ impl EventSender {
     /// Queues an event of this member as soon as there is capacity for it. `bytes` is the size of
     /// its message. Returns false if the receiver is gone.
     pub async fn send(&self, from: Principal, bytes: usize, event: Event) -> bool {
+        self.send_with_key(from, None, bytes, event).await
+    }
+
+    /// Like [`Self::send`], for an event that counts only while the member has this key.
+    pub(super) async fn send_with_key(
+        &self,
+        from: Principal,
+        key: Option<PublicKey>,
+        bytes: usize,
+        event: Event,
+    ) -> bool {
         let places = 1 + bytes / PLACE_BYTES;
         let places = u32::try_from(places.min(PLACES)).unwrap_or(1);
         // Unlocked while it waits for capacity, so that other members' events are not delayed.
@@ -120,10 +145,15 @@ impl EventSender {
         let Ok(permit) = room.acquire_many(places).await else { return false };
         permit.forget();
         let mut state = self.0.state();
-        state.queues.entry(from).or_default().waiting.push_back((event, places));
+        state.queues.entry(from).or_default().waiting.push_back((event, places, key));
         drop(state);
         self.0.wake.notify_one();
         true
+    }
+
+    /// A member has this key from now on, or was removed.
+    pub(super) fn set_key(&self, of: Principal, key: Option<PublicKey>) {
+        self.0.state().keys.insert(of, key);
     }
 
     /// Whether the receiver is gone.
@@ -201,6 +231,22 @@ mod tests {
         assert_eq!(taken[streak..], [BOB, LIAR]);
         assert_eq!(take(&mut events, usize::MAX).len(), 2 * PLACES - 2 + 1 - taken.len());
         assert!(sender.send(ALICE, 0, Event::Connected(ALICE)).await, "there is room again");
+    }
+
+    #[tokio::test]
+    async fn what_a_former_machine_has_sent_is_not_taken_for_its_successor() {
+        let (sender, mut events) = event_queue();
+        let [former, present] = [1, 2].map(|byte| Some(PublicKey([byte; 32])));
+        let send = |key, mark| sender.send_with_key(LIAR, key, 0, Event::Connected(mark));
+        assert!(send(former, ALICE).await && send(former, ALICE).await);
+        assert_eq!(take(&mut events, 1), [ALICE]);
+        sender.set_key(LIAR, present);
+        assert!(send(former, ALICE).await && send(present, BOB).await);
+        assert_eq!(take(&mut events, usize::MAX), [BOB]);
+        sender.set_key(LIAR, None);
+        assert!(send(present, BOB).await && send(None, LIAR).await);
+        assert_eq!(take(&mut events, usize::MAX), [LIAR]);
+        assert_eq!(flood(&sender, LIAR, 0).await, PLACES, "what was skipped takes no room");
     }
 
     #[tokio::test]
