@@ -91,6 +91,7 @@ impl MemberWatch {
         links: &Links,
         identity: &Identity,
     ) -> anyhow::Result<()> {
+        self.refusing.retain(|id| (id.0 as usize) < links.replicas());
         let is_known = self.refusing.len() >= weak(links.replicas());
         let parted = self.parting.is_some_and(|since| since.elapsed() >= PARTING);
         ensure!(!(is_known || parted && replica.is_replaced()), identity.replaced(self.me));

@@ -577,7 +577,8 @@ impl Driver {
 
     /// Whether our access was revoked: at least one of this many replicas is correct.
     fn is_refused(&self) -> bool {
-        self.refusing.len() >= weak(self.links.replicas())
+        let n = self.links.replicas();
+        self.refusing.iter().filter(|id| (id.0 as usize) < n).count() >= weak(n)
     }
 
     fn step(&mut self, input: ClientInput) {

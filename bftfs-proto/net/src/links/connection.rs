@@ -333,9 +333,14 @@ impl Connection {
             self.receive_frames(&shared, &mut stream).await
         };
         if let Err(reject) = result {
-            shared.counters.reject(Some(self.peer), format!("{reject:?}"));
-            warn!("{} sent a bad frame ({reject:?}): its connection is closed", self.peer);
-            shared.events.send(self.peer, 0, Event::BadFrame(self.peer)).await;
+            // A stranger only claims its name.
+            let sender = self.is_known.then_some(self.peer);
+            shared.counters.reject(sender, format!("{reject:?}"));
+            if let Some(sender) = sender {
+                warn!("{sender} sent a bad frame ({reject:?}): its connection is closed");
+                let event = Event::BadFrame(sender);
+                shared.events.send_with_key(sender, self.replica_key, 0, event).await;
+            }
             self.close(Code::Violation, &format!("bad frame: {reject:?}"));
         }
     }
