@@ -242,7 +242,7 @@ impl<S: Service> Replica<S> {
         }
         let root = *own;
         // Before the log and the journal are truncated: the certificate replaces what they drop.
-        self.outputs.append(Record::Stable(certificate.clone(), root));
+        self.record_stable(certificate.clone(), root);
         self.checkpoints.stable = certificate;
         for claim in self.checkpoints.claims_at(seq) {
             // Whoever has used up its budget is judged another time.
@@ -257,6 +257,14 @@ impl<S: Service> Replica<S> {
         // The window has moved: it may contain more of what the view chose, and room to propose.
         self.adopt_choice();
         self.pipeline.propose_next = true;
+    }
+
+    /// Writes a stable checkpoint to the journal, unless that has a later one. The journal keeps
+    /// only the last such record, which must cover all votes that were dropped.
+    pub(super) fn record_stable(&mut self, certificate: Vec<Checkpoint>, root: StateRoot) {
+        if root.seq >= self.start.votes_dropped_to {
+            self.outputs.append(Record::Stable(certificate, root));
+        }
     }
 
     /// Has this replica's checkpoints up to `stable` written in the background, each with the
@@ -304,7 +312,7 @@ impl<S: Service> Replica<S> {
             self.outputs.append(Record::Claimed(claim, self.execution.since));
         }
         if let Some(root) = self.checkpoints.own(self.log.low()).copied() {
-            self.outputs.append(Record::Stable(self.checkpoints.stable.clone(), root));
+            self.record_stable(self.checkpoints.stable.clone(), root);
         }
         self.outputs.push(Output::Truncate(seq));
     }

@@ -11,7 +11,7 @@ use bftfs_state::Digest;
 use bytes::Bytes;
 
 use crate::auth::Reject;
-use crate::engine::{Output, Record};
+use crate::engine::Output;
 use crate::message::{Basis, Checkpoint, Fetch, Request, Tag};
 use crate::service::Service;
 use crate::types::{ClientId, Principal, ReplicaId, Seq};
@@ -181,7 +181,7 @@ impl<S: Service> Replica<S> {
         self.repair.drop_all();
         self.undo_undecided();
         self.state.install(&root, sessions, service);
-        self.outputs.append(Record::Stable(certificate.clone(), root));
+        self.record_stable(certificate.clone(), root);
         self.execution.lsn = self.outputs.appended();
         self.execution.since = seq;
         self.checkpoints.install(root, certificate);

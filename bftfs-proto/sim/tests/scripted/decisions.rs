@@ -4,7 +4,7 @@
 //! and begins view 1 from that. One correct replica is restarted, and loses no record.
 
 use bftfs_fs::{Errno, Operation, ROOT};
-use bftfs_proto::engine::Input;
+use bftfs_proto::engine::{Input, Record};
 use bftfs_proto::message::{Data, Decided, Fetch, Message, ViewChange};
 use bftfs_proto::types::{ReplicaId, Seq, View};
 
@@ -213,4 +213,40 @@ fn a_correct_primary_that_lags_is_not_suspected() {
         assert!(!below);
         assert_eq!(net.hosts[3].replica.view(), View(1), "{restarts:?}{}", net.summary());
     }
+}
+
+/// Drops what a journal may drop once this checkpoint is stored: the votes up to there, and all
+/// records of stable checkpoints but the last.
+fn truncate(records: &mut Vec<Record>, stored: Seq) {
+    let is_stable = |record: &Record| matches!(record, Record::Stable(..));
+    let last = records.iter().rfind(|record| is_stable(record)).cloned();
+    records.retain(|record| !is_stable(record) && record.seq().is_none_or(|seq| seq > stored));
+    records.extend(last);
+}
+
+/// The state 256 of replica 3 is damaged. The primary is faulty here, and gives it state 128.
+#[test]
+fn an_older_state_does_not_open_the_numbers_whose_votes_were_dropped() {
+    let net = &mut Net::new(4);
+    let mount = net.mount(1);
+    net.order_to(mount, 128);
+    let (root, certificate) = net.hosts[0].replica.stable_certificate().unwrap();
+    let older = Message::Data(Data::Stable(certificate.to_vec(), root));
+    net.order_to(mount, 256);
+    let mut liar = Liar::take_over(net, 0);
+    net.lose(|packet| packet.concerns(3));
+    truncate(&mut net.hosts[3].records, Seq(256));
+    net.restart_without_state(3, key(3));
+    net.run(SECOND);
+    liar.say(net, &[3], &older);
+    assert!(net.until(SECOND, |net| net.hosts[3].replica.stable() == Seq(128)));
+    truncate(&mut net.hosts[3].records, Seq(128));
+    net.restart(3, key(3));
+    net.sent.clear();
+    liar.seq = Seq(129);
+    let other = Message::Prepare(vec![liar.propose(net, &[3], &[], false)]);
+    net.run(50 * MILLI);
+    assert!(!net.sent.iter().any(|packet| packet.message == other), "a second vote in one view");
+    net.heal();
+    net.call(mount, mkdir(ROOT, "a")).unwrap();
 }

@@ -31,6 +31,12 @@ impl Net {
         self.hosts[at] = self.boot(*id, signer, known.clone(), disk);
     }
 
+    /// Starts a machine again whose stored state is damaged.
+    pub(crate) fn restart_without_state(&mut self, at: usize, signer: Signer) {
+        self.hosts[at].stored = None;
+        self.restart(at, signer);
+    }
+
     fn boot(
         &self,
         id: ReplicaId,
