@@ -19,7 +19,7 @@ use crate::engine::Record;
 use crate::members::Members;
 use crate::message::{Checkpoint, Message, StateRoot, Succession};
 use crate::service::Service;
-use crate::types::{Mono, Principal, ReplicaId, Seq};
+use crate::types::{Lsn, Mono, Principal, ReplicaId, Seq};
 
 use super::budget::{Budgets, Work};
 use super::checkpoint::{Checkpoints, is_certificate};
@@ -301,8 +301,11 @@ impl<S: Service> Membership<'_, S> {
         let message = Message::Members(steps);
         if let Principal::Replica(id) = from {
             self.budgets.charge(id, Work::Answer(codec::size(&message)))?;
+            self.outputs.send(from, message);
+        } else {
+            // If it waited for the journal, answers and leases could overtake it.
+            self.outputs.send_after(Lsn(0), from, message);
         }
-        self.outputs.send(from, message);
         Ok(())
     }
 }

@@ -102,6 +102,45 @@ fn control_a_replica_slept_through_one_change() {
     read_after_sleep(false);
 }
 
+/// Replica 3 is cut off from the other replicas, and is replaced. A mount has a link only to that
+/// one. Then it connects to replica 1, which has only accepted a mkdir, and perhaps still `writes`
+/// that to its journal. Replica 2 is faulty.
+fn read_on_new_link(writes: bool) {
+    let net = &mut Net::new(4);
+    let (admin, reader) = (net.mount(1), net.mount(2));
+    let new = net.start(3, key(13), Vec::new());
+    let apart = move |packet: &Packet| concerns(packet, Mount(reader)) != packet.concerns(3);
+    net.lose(apart);
+    change(net, admin, &set(3, 3, Some(13)), new);
+    net.run(5 * SECOND);
+    net.hosts[1].syncs = !writes;
+    net.rule(move |packet| match (packet.from, packet.to, &packet.message) {
+        _ if concerns(packet, Mount(reader)) && packet.concerns(1) => Fate::Pass,
+        _ if apart(packet) => Fate::Lose,
+        (_, _, Message::PrePrepare(_)) => Fate::Pass,
+        (Machine(_), Machine(1), _) => Fate::Hold,
+        _ => Fate::Pass,
+    });
+    net.call(admin, mkdir(ROOT, "a")).unwrap();
+    net.say(Mount(reader), Machine(1), Message::AskMembers(0));
+    let found = net.submit(reader, lookup(ROOT, "a"));
+    net.run(MILLI);
+    net.echo(2, 1, reader);
+    net.run(MILLI);
+    net.heal();
+    assert_eq!(net.wait(found).expect("an answer").map(drop), Ok(()), "mkdir had returned");
+}
+
+#[test]
+fn no_answer_overtakes_the_members_on_a_new_link() {
+    read_on_new_link(true);
+}
+
+#[test]
+fn control_the_journal_is_idle_when_a_mount_connects() {
+    read_on_new_link(false);
+}
+
 /// A mount has promises of replicas 0, 1 and 2, and is cut off. So many replicas are added. Replica
 /// 2 is faulty: it answers without waiting for its recall.
 fn cached_read(added: u32) {
