@@ -269,6 +269,10 @@ impl Links {
         }
         let encoded = Encoded::from(message.encode());
         let topic = Topic::of(message);
+        // A client must have this before any later answer, and one stream can overtake the other.
+        if matches!((to, message), (To::One(Principal::Client(_)), Message::Members(_))) {
+            return self.enqueue(to, topic, kind(message), |link| link.enqueue_twice(&encoded));
+        }
         let follows = matches!(message, Message::Offer(..));
         self.enqueue(to, topic, kind(message), |connection| connection.enqueue(&encoded, follows));
     }

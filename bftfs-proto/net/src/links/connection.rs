@@ -235,6 +235,14 @@ impl Connection {
         self.enqueue_parcel(Parcel::new(&self.key_out, encoded), follows)
     }
 
+    /// Queues an encoded message on both streams, so that no later one arrives before it.
+    pub(super) fn enqueue_twice(&self, encoded: &Encoded) -> Queued {
+        let parcel = Parcel::new(&self.key_out, encoded);
+        let dropped = self.lanes().map(|lane| lane.push(parcel.clone())).iter().sum();
+        self.speaks.notify_one();
+        Queued { bytes: parcel.encoded.len(), dropped }
+    }
+
     /// Queues a parcel.
     pub(super) fn enqueue_parcel(&self, parcel: Parcel, follows: bool) -> Queued {
         let bulk = follows || parcel.encoded.len() > BULK_BYTES;
