@@ -184,6 +184,11 @@ impl<'a> Seen<'a> {
         else {
             return Vec::new();
         };
+        // The root of a confined client has another number at the replicas, so they recall nothing
+        // under this one. They may have read the true root as `..`, but not its rights.
+        if !self.objects.contains(&rights(ino)) {
+            return Vec::new();
+        }
         let mut known = Vec::with_capacity(2 * entries.len() + 1);
         for entry in &mut entries {
             let attributes = entry.attributes.and_then(|attributes| self.attributes(&attributes));

@@ -26,6 +26,7 @@ mod next_keys;
 mod openings;
 mod own_requests;
 mod primary;
+mod promises;
 mod reads;
 mod recalls;
 mod records;

@@ -1,0 +1,40 @@
+//! What a mount caches, and what a faulty replica adds to that.
+
+use bftfs_fs::{Operation, ROOT, RegisteredClient, Response, Rule, Touch};
+use bftfs_proto::types::ClientId;
+
+use super::net::*;
+
+fn list(plus: bool) -> Operation {
+    Operation::Readdir { ino: ROOT, cookie: 0, bytes_max: 4096, plus, touch: Touch::Never }
+}
+
+/// A confined mount lists its root with attributes, and another makes a directory in it. Returns
+/// what the first is then told.
+fn after_a_change_of_the_subtree(look: Operation) -> Response {
+    let net = &mut Net::at_level(4, 2);
+    let admin = net.mount(1);
+    let Ok(Response::Attributes(top)) = net.call(admin, mkdir(ROOT, "top")) else { panic!() };
+    let rule = Some(Rule { subtree: Some(top.ino), ..Rule::default() });
+    let record = RegisteredClient { rule, ..RegisteredClient::default() };
+    net.call(admin, Operation::SetClient { client: ClientId(2), record }).unwrap();
+    let confined = net.mount_with(2, key(102), true);
+    net.call(confined, list(true)).unwrap();
+    net.call(admin, mkdir(top.ino, "new")).unwrap();
+    net.call(confined, look).unwrap()
+}
+
+#[test]
+fn a_confined_mount_lists_a_new_name_in_its_root() {
+    let Response::Entries { entries, .. } = after_a_change_of_the_subtree(list(false)) else {
+        panic!()
+    };
+    assert_eq!(entries.into_iter().map(|entry| entry.name).collect::<Vec<_>>(), [".", "..", "new"]);
+}
+
+#[test]
+fn a_confined_mount_sees_new_attributes_of_its_root() {
+    let look = Operation::Getattr { ino: ROOT };
+    let Response::Attributes(root) = after_a_change_of_the_subtree(look) else { panic!() };
+    assert_eq!(root.nlink, 3);
+}
