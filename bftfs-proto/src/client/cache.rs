@@ -161,9 +161,10 @@ struct Answers {
     bytes: usize,
 }
 
+/// Objects count, too: a faulty replica may add many to those of an ordered answer.
 fn size_of(key: &Bytes, entry: &Entry) -> usize {
     let (KnownResult::Bytes(bytes) | KnownResult::SameAs(bytes)) = &entry.result;
-    ANSWER_BYTES + key.len() + bytes.len()
+    ANSWER_BYTES + key.len() + bytes.len() + size_of_val(&entry.objects[..])
 }
 
 impl Answers {

@@ -1,8 +1,11 @@
 //! What a mount caches, and what a faulty replica adds to that.
 
 use bftfs_fs::{Operation, ROOT, RegisteredClient, Response, Rule, Touch};
-use bftfs_proto::types::ClientId;
+use bftfs_proto::config::READ_OBJECTS_MAX;
+use bftfs_proto::message::Message;
+use bftfs_proto::types::{ClientId, Object};
 
+use super::net::End::{Machine, Mount};
 use super::net::*;
 
 fn list(plus: bool) -> Operation {
@@ -37,4 +40,28 @@ fn a_confined_mount_sees_new_attributes_of_its_root() {
     let look = Operation::Getattr { ino: ROOT };
     let Response::Attributes(root) = after_a_change_of_the_subtree(look) else { panic!() };
     assert_eq!(root.nlink, 3);
+}
+
+/// Replica 3 says that each answer depends on the rights of as many files as it may name. The cache
+/// has 1 MiB.
+#[test]
+fn objects_that_a_faulty_replica_adds_count_for_the_size_of_a_cache() {
+    let net = &mut Net::at_level(4, 2);
+    let mount = net.mount_with(1, key(101), true);
+    for name in 0..100 {
+        net.rule(move |packet| match packet.message {
+            Message::Reply(_) if packet.from == Machine(3) => Fate::Lose,
+            Message::Reply(_) => Fate::Delay(10 * MILLI),
+            _ => Fate::Pass,
+        });
+        let ticket = net.submit(mount, mkdir(ROOT, &name.to_string()));
+        net.run(5 * MILLI);
+        let mut reply = net.last_reply(3, mount);
+        reply.promise.known = (0..READ_OBJECTS_MAX as u64).map(|at| Object(at << 3 | 3)).collect();
+        net.say(Machine(3), Mount(mount), Message::Reply(reply));
+        net.wait(ticket).unwrap().unwrap();
+    }
+    let answers = net.users[mount].client.cache_stats().unwrap().answers;
+    let bytes = answers * (READ_OBJECTS_MAX * size_of::<Object>()) as u64;
+    assert!((1..=1 << 20).contains(&bytes), "{answers} answers take {bytes} bytes");
 }
