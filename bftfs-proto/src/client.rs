@@ -149,8 +149,8 @@ pub enum Failure {
     TooLarge,
 }
 
-/// Nudges that fewer than w replicas have sent so far. All are dropped when there are more than
-/// this.
+/// Nudges of one replica that fewer than w have sent so far. With more, those of that replica are
+/// dropped. The others' stay: a holder that is not nudged loses its delegations.
 const NUDGES_MAX: usize = 1024;
 
 /// Statistics of a client.
@@ -203,8 +203,8 @@ pub struct Client {
     /// How many times in a row each replica failed to send a full answer that it was designated to
     /// send.
     replier_failures: BTreeMap<ReplicaId, u32>,
-    /// The replicas that sent each nudge, while there are fewer than w.
-    nudges: BTreeMap<Bytes, BTreeSet<ReplicaId>>,
+    /// The nudges of each replica that fewer than w have sent.
+    nudges: BTreeMap<ReplicaId, BTreeSet<Bytes>>,
     delays: Delays,
     cache: Option<Cache>,
     outputs: VecDeque<ClientOutput>,
@@ -483,15 +483,18 @@ impl Client {
         if from.0 as usize >= self.cluster.n() || self.session != Some(session) {
             return;
         }
-        let by = self.nudges.entry(about.clone()).or_default();
-        by.insert(from);
-        if by.len() >= self.cluster.weak() {
-            self.nudges.remove(&about);
+        let own = self.nudges.entry(from).or_default();
+        if own.len() == NUDGES_MAX {
+            own.clear();
+        }
+        own.insert(about.clone());
+        let senders = self.nudges.values().filter(|sent| sent.contains(&about));
+        if senders.count() >= self.cluster.weak() {
+            for sent in self.nudges.values_mut() {
+                sent.remove(&about);
+            }
             self.stats.nudges += 1;
             self.outputs.push_back(ClientOutput::Event(ClientEvent::Nudge(about)));
-        }
-        if self.nudges.len() > NUDGES_MAX {
-            self.nudges.clear();
         }
     }
 

@@ -23,6 +23,7 @@ mod members;
 mod net;
 mod newcomers;
 mod next_keys;
+mod nudges;
 mod openings;
 mod own_requests;
 mod primary;

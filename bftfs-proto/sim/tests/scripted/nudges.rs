@@ -1,0 +1,31 @@
+//! A holder that is never nudged loses its delegations, and the changes that it has not sent.
+
+use bftfs_fs::Errno;
+use bftfs_proto::message::Message;
+use bytes::Bytes;
+
+use super::net::End::{Machine, Mount};
+use super::net::*;
+
+/// The nudges of the correct replicas arrive 20 ms apart. Replica 3 sends many others in between.
+#[test]
+fn a_faulty_replica_does_not_displace_the_nudges_of_the_others() {
+    let net = &mut Net::at_level(4, 2);
+    let (holder, other) = (net.mount(1), net.mount(2));
+    let (top, _) = net.work_alone(holder);
+    net.rule(|packet| match (packet.from, &packet.message) {
+        (Machine(3), Message::Nudge(..)) => Fate::Lose,
+        (Machine(at), Message::Nudge(..)) => Fate::Delay((at as u64 + 1) * 20 * MILLI),
+        _ => Fate::Pass,
+    });
+    assert_eq!(net.call(other, mkdir(top, "other")), Err(Errno::EBUSY));
+    let session = net.users[holder].client.session().unwrap();
+    for _ in 0..8 {
+        for about in 0..1100_u32 {
+            let nudge = Message::Nudge(session, Bytes::copy_from_slice(&about.to_le_bytes()));
+            net.say(Machine(3), Mount(holder), nudge);
+        }
+        net.run(10 * MILLI);
+    }
+    assert_eq!(net.users[holder].client.stats().nudges, 1);
+}
