@@ -24,7 +24,7 @@ use alloc::vec::Vec;
 use bftfs_proto::config::{VIEW_TIMEOUT_NANOS_MAX, quorum};
 use bftfs_proto::service::Nudge;
 use bftfs_proto::types::{ClientId, ReplicaId, SessionId, Wall};
-use bftfs_state::Tree;
+use bftfs_state::{Objects, Tree};
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
@@ -163,7 +163,9 @@ pub fn nudged_delegation(about: &[u8]) -> Option<Ino> {
 
 /// Nudges the holders of the files that an operation was refused.
 pub(crate) fn want(tree: &mut Tree, by: SessionId, now: Time, nudges: &mut Vec<Nudge>) {
-    let read = tree.objects().read;
+    let Objects { read, changed } = tree.objects();
+    // The operation may have freed files that earlier ones had left.
+    changed.into_iter().for_each(|object| tree.note_changed(object));
     if read.contains(&objects::ROOM.0) {
         layout::store(tree, ROOM_KEY, &Wall(now.to_wall().0.saturating_add(ROOM_NANOS)));
         return want_all(tree, now, nudges);

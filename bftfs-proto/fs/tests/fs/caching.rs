@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound::Included;
 
 use bftfs_fs::{
-    Call, Credentials, FileSystem, Ino, Operation, ROOT, Response, Sought, Touch, access,
+    Call, Credentials, Errno, FileSystem, Ino, Operation, ROOT, Response, Sought, Touch, access,
     decode_outcome,
 };
 use bftfs_fs_reference::{Circumstances, Reference};
@@ -301,4 +301,27 @@ fn a_path_stays_known_while_its_file_and_its_directory_change() {
     let service = FileSystem::new(1 << 20, 9);
     assert_eq!(service.scope(&call(write(ino, 0, "text"))), Scope::Objects(vec![file(ino)]));
     assert_eq!(service.scope(&call(super::harness::unlink(dir, "f"))), Scope::Everything);
+}
+
+/// Every ordered operation frees some of what earlier ones have left.
+#[test]
+fn an_operation_that_meets_a_delegation_notes_the_files_that_it_frees() {
+    let mut host = Host::new();
+    host.checked = false;
+    let mut orphan = |at: u32| {
+        let ino = host.make(create(ROOT, &at.to_string(), 0o644)).ino;
+        host.order(super::harness::unlink_kept(ROOT, &at.to_string())).unwrap();
+        ino
+    };
+    let last = (0..300).map(&mut orphan).max().unwrap();
+    host.session = SessionId(2);
+    let make = Operation::MkdirDelegated { parent: ROOT, name: "top".into(), mode: 0o755 };
+    host.order(make).unwrap();
+    host.close(SessionId(1));
+    host.getattr(last);
+    host.tree.objects();
+    assert_eq!(host.order(super::harness::rmdir(ROOT, "top")), Err(Errno::EBUSY));
+    let changed = noted(host.tree.objects().changed);
+    assert_eq!(host.order(Operation::Getattr { ino: last }), Err(Errno::ESTALE));
+    assert!(changed.contains(&file(last)));
 }
