@@ -54,7 +54,7 @@ impl Reader<'_> {
             }
             let parent = match self.reach {
                 Reach::Shared => self.directory(directory)?.parent,
-                Reach::Delegated(delegated) => match self.parent_within(directory, delegated)? {
+                Reach::Delegated(within) => match self.parent_within(directory, above, within)? {
                     Some(parent) => parent,
                     None => return Ok(()),
                 },
@@ -67,16 +67,30 @@ impl Reader<'_> {
         Err(Errno::ELOOP)
     }
 
-    /// The parent of a directory; `None` where the way leads out of a delegation.
-    fn parent_within(&self, directory: Ino, within: Delegated) -> Result<Option<Ino>, Errno> {
+    /// The parent of a directory; `None` where the way leads out of a delegation and cannot come
+    /// to `above` any more.
+    fn parent_within(
+        &self,
+        directory: Ino,
+        above: Ino,
+        within: Delegated,
+    ) -> Result<Option<Ino>, Errno> {
         if !has_level(self.tree, 2) {
             let is_within = directory >= within.top;
             return is_within.then(|| Ok(self.directory(directory)?.parent)).transpose();
         }
+        if directory == within.top && self.is_below(above, within.top) {
+            return Ok(None);
+        }
         // A directory of another range may lie in between. Only the replicas have that.
-        let parent = self.anywhere().directory(directory).map_err(|_| Errno::EBUSY)?.parent;
-        let leaves = directory == within.top && !(within.top..=within.last).contains(&parent);
-        Ok((!leaves).then_some(parent))
+        Ok(Some(self.anywhere().directory(directory).map_err(|_| Errno::EBUSY)?.parent))
+    }
+
+    /// Whether only directories of the delegation lead from `top` to this one. Otherwise it was
+    /// moved out, and may be above `top` by now.
+    fn is_below(&self, directory: Ino, top: Ino) -> bool {
+        let parent = |ino: &Ino| Some(self.directory(*ino).ok()?.parent);
+        core::iter::successors(Some(directory), parent).take(DEPTH_MAX).any(|ino| ino == top)
     }
 
     /// Whether a file of this type may replace the one at `to`.

@@ -267,6 +267,39 @@ fn a_holder_moves_no_directory_into_itself() {
 }
 
 #[test]
+fn a_holder_moves_no_directory_into_the_delegated_one_that_lies_within_it() {
+    let mut world = World::new(1);
+    let older = world.host.make(mkdir(ROOT, "older", 0o755)).ino;
+    let top = world.make(0, mkdir(ROOT, "top", 0o755));
+    let outer = world.make(0, mkdir(top, "outer", 0o755));
+    let inner = world.make(0, mkdir(outer, "inner", 0o755));
+    moved(&mut world, (top, "outer"), ROOT).unwrap();
+    moved(&mut world, (ROOT, "older"), inner).unwrap();
+    moved(&mut world, (ROOT, "top"), older).unwrap();
+    delegate_again(&mut world, top);
+    assert_eq!(moved(&mut world, (outer, "inner"), top), Err(Errno::EINVAL));
+    assert_eq!(world.mounts[0].lost, 0);
+}
+
+/// Mounts of release da18de4 log that.
+#[test]
+fn a_log_may_move_a_directory_back_below_the_delegated_one() {
+    let mut host = latest(administered());
+    let older = host.make(mkdir(ROOT, "older", 0o755)).ino;
+    let make = Operation::MkdirDelegated { parent: older, name: name("top"), mode: 0o755 };
+    let Ok(Response::Delegated { attributes, .. }) = host.order(make) else { panic!() };
+    let (top, outer) = (attributes.ino, Ino(attributes.ino.0 + 1));
+    let mut changes = vec![mkdir(top, "outer", 0o755), mkdir(outer, "in", 0o755)];
+    assert_eq!(replay(&mut host, &changes), Ok(0));
+    let (entries, data) = (Vec::new(), Bytes::new());
+    host.order(Operation::Log { first: 0, entries, returned: vec![top], data }).unwrap();
+    host.order(rename((top, "outer"), (ROOT, "outer"), RenameMode::Replace)).unwrap();
+    host.order(Operation::Delegate { ino: top }).unwrap();
+    changes.push(rename((outer, "in"), (top, "in"), RenameMode::Replace));
+    assert_eq!(replay(&mut host, &changes), Ok(0));
+}
+
+#[test]
 fn the_name_of_a_delegated_directory_needs_the_right_to_search_its_parent() {
     let mut world = World::new(1);
     let top = world.make(0, mkdir(ROOT, "top", 0o755));
