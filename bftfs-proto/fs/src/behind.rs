@@ -171,6 +171,8 @@ pub struct WriteBehind {
     /// With the position in the log that must be executed before.
     waiting: VecDeque<(u64, Waiting)>,
     wish: Wish,
+    /// The file whose directory was asked for last.
+    wished: Ino,
     /// Operations that wait for room in the log.
     blocked: VecDeque<Submission>,
     /// Large operations that wait for room on the link.
@@ -202,6 +204,7 @@ impl WriteBehind {
             terms: Terms::default(),
             waiting: VecDeque::new(),
             wish: Wish::default(),
+            wished: Ino(0),
             blocked: VecDeque::new(),
             large: VecDeque::new(),
             retries: Vec::new(),

@@ -82,8 +82,14 @@ impl WriteBehind {
             }
             return self.on_result(submission, result);
         };
-        self.learn_time(attributes.ctime, sent_at);
-        self.hold(last, Held::new(&attributes, (parent, name)), sent_at);
+        // The answer may be so late that the directory was used, and asked for again. The replicas
+        // would then confirm the new delegation, in which it is not empty.
+        if self.held.contains_key(&last) || (attributes.ino..=last).contains(&self.wished) {
+            self.expect_strays();
+        } else {
+            self.learn_time(attributes.ctime, sent_at);
+            self.hold(last, Held::new(&attributes, (parent, name)), sent_at);
+        }
         self.complete(submission.ticket, Ok(Ok(Response::Attributes(attributes))));
     }
 

@@ -64,6 +64,7 @@ impl WriteBehind {
     pub(super) fn wish(&mut self, ino: Ino) {
         // A refused operation may need the directory itself.
         if self.may_hold() && self.knocks.is_empty() && self.wish.grows(self.now) {
+            self.wished = ino;
             self.ask(Request::Grant, Operation::Delegate { ino }, How::Ordered);
         }
     }

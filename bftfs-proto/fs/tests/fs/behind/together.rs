@@ -2,7 +2,7 @@
 
 use bftfs_fs::{
     COPY_BYTES_MAX, Call, DiskSpace, Errno, FileSystem, Ino, Lock, LockKind, Logged, Operation,
-    ROOT, RegisteredClient, RenameMode, Response, Rule, Touch, wanted_delegations,
+    ROOT, RegisteredClient, RenameMode, Response, Rule, Touch, decode_outcome, wanted_delegations,
 };
 use bftfs_proto::types::{ClientId, ReplicaId, SessionId, Wall};
 use bytes::Bytes;
@@ -297,6 +297,44 @@ fn a_log_may_move_a_directory_back_below_the_delegated_one() {
     host.order(Operation::Delegate { ino: top }).unwrap();
     changes.push(rename((outer, "in"), (top, "in"), RenameMode::Replace));
     assert_eq!(replay(&mut host, &changes), Ok(0));
+}
+
+/// The replicas make a delegated directory, and take it back before the mount hears of it. The
+/// mount finds it, and makes files until it asks for it. Returns the directory, and the request
+/// for it with its answer.
+fn unheard_directory(scene: &mut Scene) -> (Ino, u64, Bytes) {
+    scene.world.begin(0, mkdir(ROOT, "late", 0o755));
+    let (request, answer) = scene.execute();
+    let Ok(Ok(Response::Delegated { attributes, .. })) = decode_outcome(&answer) else { panic!() };
+    scene.reclaim();
+    scene.world.now += 6 * SECOND;
+    for at in 0..4 {
+        scene.serve();
+        scene.world.begin(0, create(attributes.ino, &format!("{at}"), 0o644));
+    }
+    (attributes.ino, request, answer)
+}
+
+#[test]
+fn a_late_answer_to_a_mkdir_does_not_empty_a_directory_that_was_delegated_again() {
+    let mut scene = Scene::new();
+    let (late, request, answer) = unheard_directory(&mut scene);
+    scene.serve();
+    scene.world.unanswered = None;
+    let file = scene.world.make(0, create(late, "unsent", 0o644));
+    assert_eq!(scene.world.unsent(0), 1);
+    scene.answer(request, Ok(answer));
+    assert_eq!(scene.world.make(0, lookup(late, "unsent")), file);
+}
+
+#[test]
+fn a_late_answer_to_a_mkdir_is_not_taken_for_the_next_grant() {
+    let mut scene = Scene::new();
+    let (late, request, answer) = unheard_directory(&mut scene);
+    let (_create, _grant) = (scene.execute(), scene.execute());
+    scene.answer(request, Ok(answer));
+    let look = scene.world.begin(0, lookup(late, "0"));
+    assert_ne!(scene.result(look), Some(Err(Errno::ENOENT)));
 }
 
 #[test]
