@@ -59,7 +59,7 @@ impl Executor for Ordered<'_> {
 
     fn store(self, contents: bool, change: impl FnOnce(&mut Writer<'_>) -> Outcome) -> Outcome {
         let &Circumstances { client, session, now, seq, founders } = self.circumstances;
-        let &Admitted { ref call, reach, read_only, is_free, .. } = self.admitted;
+        let &Admitted { ref call, reach, read_only, is_free, sweeps, .. } = self.admitted;
         let mut writer = Writer {
             removals: REMOVED_BLOCKS_MAX,
             began: self.tree.steps(),
@@ -77,7 +77,9 @@ impl Executor for Ordered<'_> {
         };
         let refused = contents && reach == Reach::Shared && writer.reader().is_disk_scarce();
         let outcome = if refused { Err(Errno::ENOSPC) } else { change(&mut writer) };
-        writer.sweep();
+        if sweeps {
+            writer.sweep();
+        }
         outcome
     }
 }

@@ -22,6 +22,9 @@ use crate::state::{Circumstances, Delegated, Reach, Writer, limit};
 
 /// After so many steps, the rest of a log is left to be sent again.
 pub(crate) const LOG_STEPS_MAX: u64 = limit(OPERATION_STEPS_MAX / 4, 128);
+/// A log removes the garbage of at most so many operations, after its changes. In between, that
+/// would use up its steps, and the holder would have to send most of it again.
+const SWEEPS_MAX: usize = 16;
 
 /// The first time after this one.
 fn after(time: Time) -> Time {
@@ -79,6 +82,9 @@ impl Writer<'_> {
             refused += u32::from(outcome.is_err());
         }
         self.save_holder(before, holder);
+        if has_budget {
+            self.removals *= entries.len().clamp(1, SWEEPS_MAX);
+        }
         if has_budget && is_short {
             // An administrator may have lowered the quota below what was acknowledged.
             self.set_quota(None, None);
@@ -129,7 +135,8 @@ impl Writer<'_> {
         let (last, delegation) = self.delegation_of(&mut decoded.operation)?;
         let since = delegation.since;
         let reach = Reach::Delegated(Delegated { top: delegation.top, last, since, room: None });
-        let admitted = Admitted::by_holder(decoded, reach)?;
+        let mut admitted = Admitted::by_holder(decoded, reach)?;
+        admitted.sweeps = false;
         // So it is never the time of another change that anybody has seen.
         let circumstances = self.circumstances(time.max(after(since)).min(self.now));
         self.with_numbers_of((last, delegation), |fs| {

@@ -146,6 +146,8 @@ pub(crate) struct Admitted {
     pub(crate) read_only: bool,
     /// The client may act for all users and change everything.
     pub(crate) is_free: bool,
+    /// It ends with removing garbage, unless it is part of an operation that does.
+    pub(crate) sweeps: bool,
     /// The top of the client's subtree.
     top: Option<Ino>,
 }
@@ -186,7 +188,7 @@ pub(crate) fn admit(
         call.operation.inos().filter(|ino| **ino == ROOT).for_each(|ino| *ino = top);
     }
     let (read_only, top) = (rule.read_only, rule.subtree);
-    Ok(Admitted { call, reach: Reach::Shared, read_only, is_free, top })
+    Ok(Admitted { call, reach: Reach::Shared, read_only, is_free, sweeps: true, top })
 }
 
 /// Decodes a call. An operation that some replicas cannot decode is refused by all of them alike.
@@ -203,7 +205,7 @@ impl Admitted {
         if call.credentials.groups.len() > GROUPS_MAX {
             return Err(Errno::EINVAL);
         }
-        Ok(Self { call, reach, read_only: false, is_free: true, top: None })
+        Ok(Self { call, reach, read_only: false, is_free: true, sweeps: true, top: None })
     }
 }
 
@@ -221,7 +223,14 @@ fn admit_replica(Call { operation, .. }: Call) -> Result<Admitted, Errno> {
         return Err(Errno::EPERM);
     }
     let call = Call { credentials: Credentials::default(), operation };
-    Ok(Admitted { call, reach: Reach::Shared, read_only: false, is_free: false, top: None })
+    Ok(Admitted {
+        call,
+        reach: Reach::Shared,
+        read_only: false,
+        is_free: false,
+        sweeps: true,
+        top: None,
+    })
 }
 
 impl Admitted {

@@ -172,3 +172,26 @@ fn a_deadlock_is_no_loss() {
     assert_eq!(flushes.map(|flush| scene.result(flush)), [DONE; 2]);
     assert_eq!(scene.world.mounts[0].lost, 0);
 }
+
+/// Otherwise the mount would send the rest again and again. On a slow link that takes longer than
+/// the replicas wait for a directory.
+#[test]
+fn a_log_is_executed_at_once_while_the_replicas_remove_what_others_have_left() {
+    let mut scene = Scene::new();
+    let host = &mut scene.world.host;
+    (host.session, host.checked) = (SessionId(9), false);
+    let large = host.make(create(ROOT, "large", 0o644)).ino;
+    (0..20_000).for_each(|block| drop(host.order(write(large, block << 15, "x")).unwrap()));
+    let before = host.tree.memory();
+    host.order(unlink(ROOT, "large")).unwrap();
+    host.checked = true;
+    let of_one_operation = before - host.tree.memory();
+
+    (0..200).for_each(|_| scene.write(1));
+    let flush = scene.begin_flush(scene.file);
+    let (log, answer) = scene.execute();
+    scene.answer(log, Ok(answer));
+    assert_eq!((scene.world.unsent(0), scene.result(flush)), (0, DONE));
+    let removed = before - scene.world.host.tree.memory();
+    assert!(removed > 10 * of_one_operation, "a log removes as much as many operations");
+}
