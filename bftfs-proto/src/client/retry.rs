@@ -145,10 +145,13 @@ impl Client {
     }
 
     /// Only the full answer is missing. Its replier has failed to send it, so another one is
-    /// designated.
+    /// designated. If a quorum has forgotten it, the others are asked at once, and only once.
     fn ask_other_replier(&mut self, tag: Tag) {
         let Some(call) = self.calls.get_mut(&tag) else { return };
         call.asks += 1;
+        if call.asks < ASKS_MAX && call.tally.is_forgotten(&self.cluster) {
+            (call.asks, call.pause) = (ASKS_MAX, 0);
+        }
         let (asks, failed) = (call.asks, call.question.replier());
         let failures = self.replier_failures.entry(failed).or_default();
         *failures = (*failures + 1).min(8);

@@ -5,7 +5,7 @@ use alloc::vec::Vec;
 
 use bftfs_state::Digest;
 
-use crate::config::Cluster;
+use crate::config::{Cluster, RESULT_BYTES_MAX};
 use crate::message::{Answer, Basis, Phase, Promise, Tag};
 use crate::types::{Object, ReplicaId};
 
@@ -114,12 +114,19 @@ impl Tally {
     }
 
     /// The size of the answer with this digest, on which a quorum agrees. Of the `weak` smallest
-    /// claims one is correct, and so are enough others that none is larger.
+    /// claims one is correct, and so are enough others that none is larger. A replica that has
+    /// forgotten the answer claims the largest size.
     pub(super) fn size(&self, digest: &Digest, weak: usize) -> u32 {
         let agreeing = self.votes.values().filter(|vote| vote.digest == *digest);
         let mut sizes: Vec<u32> = agreeing.map(|vote| vote.size).collect();
         sizes.sort_unstable();
-        sizes.get(weak.saturating_sub(1)).copied().unwrap_or(u32::MAX)
+        let largest = u32::try_from(RESULT_BYTES_MAX).unwrap_or(u32::MAX);
+        sizes.get(weak.saturating_sub(1)).map_or(largest, |size| largest.min(*size))
+    }
+
+    /// Whether a quorum says that it has only the digest of the answer left.
+    pub(super) fn is_forgotten(&self, cluster: &Cluster) -> bool {
+        self.votes.values().filter(|vote| vote.size == u32::MAX).count() >= cluster.quorum()
     }
 
     /// The replicas that contradict the answer on which a quorum agreed, each with the digest of

@@ -201,6 +201,7 @@ pub struct Reply {
     /// The full answer, if it is small or this replica is the designated replier.
     pub answer: Option<Answer>,
     /// The size of the full answer in bytes, by which the client judges how soon it must arrive.
+    /// `u32::MAX` if the replica has forgotten the answer.
     pub size: u32,
     /// What this replica promises about the objects that the client caches.
     pub promise: Promise,

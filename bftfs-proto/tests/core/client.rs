@@ -216,6 +216,24 @@ fn a_lost_answer_is_given_up_and_frees_its_slot() {
 }
 
 #[test]
+fn an_answer_that_a_quorum_has_forgotten_is_asked_for_once() {
+    let Message::Reply(kept) = digest_only() else { unreachable!() };
+    let forgotten = Message::Reply(Reply { size: u32::MAX, ..kept });
+    for last_has_it in [false, true] {
+        let mut mount = Mount::new();
+        mount.submit(1, How::Ordered, b"x");
+        (0..3).for_each(|by| drop(mount.receive(by, &forgotten)));
+        assert_eq!(mount.tick(), [Sent::Ask(ordered(1))]);
+        if last_has_it {
+            assert_eq!(mount.receive(3, &reply(ordered(1), result(b"x"))), [done(1, b"x")]);
+        } else {
+            assert_eq!(mount.tick(), [Sent::Done(1, Err(Failure::ResultLost))]);
+        }
+        assert!(mount.now.mono.0 < SECOND, "{:?}", mount.now.mono);
+    }
+}
+
+#[test]
 fn a_request_without_an_answer_is_repeated_unchanged() {
     let mut mount = Mount::new();
     mount.submit(1, How::Ordered, b"x");

@@ -43,12 +43,9 @@ impl Runs {
     fn find(self, by: &[&str], breaks: impl FnOnce(&mut Choices)) -> Result<(), String> {
         let run = |Self(choices, load), seed| World::new(seed, &choices, load()).run();
         let broken = self.with(breaks);
-        let only_with_it = |seed| {
-            let mut report = run(broken, seed);
-            report.violation.take_if(|_| run(self, seed).violation.is_some());
-            report
-        };
-        first_finding(by, only_with_it).map(drop)
+        let seed = first_finding(by, |seed| run(broken, seed))?;
+        let without = run(self, seed).violation;
+        without.map_or(Ok(()), |found| Err(format!("seed {seed} fails without it: {found:.200}")))
     }
 }
 
