@@ -43,25 +43,29 @@ pub(super) async fn keep_connected(
         let _ = count.wait_for(|count| (target.0 as usize) < *count).await;
         let Some(address) = shared.members.address(target) else { continue };
         let started = Instant::now();
-        let end = match dialler.dial(address, ATTEMPT).await {
+        let mut is_refused = false;
+        let reason = match dialler.dial(address, ATTEMPT).await {
             Ok(connection) if connection.is_known() => {
                 shared.peers().reached.insert(target);
-                dialler.run(connection).await.into()
+                let end = dialler.run(connection).await;
+                // Only its key speaks for a replica: anybody on the way can end a handshake.
+                is_refused = is_revoked(&end);
+                explain(&end)
             }
             Ok(connection) => {
                 shared.note_failure(target, &format!("{address}: {UNKNOWN}"));
-                let end = strangers::meet(&shared, &connection, target).await;
+                strangers::meet(&shared, &connection, target).await;
                 if connection.is_from(&shared.members, target) {
                     continue;
                 }
-                Disconnect { reason: UNKNOWN.to_owned(), revoked: is_revoked(&end) }
+                UNKNOWN.to_owned()
             }
-            Err(end) => end,
+            Err(reason) => reason,
         };
-        shared.note_failure(target, &format!("{address}: {}", end.reason));
+        shared.note_failure(target, &format!("{address}: {reason}"));
         // Keep trying: access may be granted again, and a replica that has just started does not
         // know all clients yet.
-        if end.revoked {
+        if is_refused {
             let peer = Principal::Replica(target);
             shared.events.send(peer, 0, Event::Refused(peer)).await;
         }
@@ -70,25 +74,6 @@ pub(super) async fn keep_connected(
         }
         sleep(jittered(pause)).await;
         pause = (pause * 2).min(PAUSE_MAX);
-    }
-}
-
-/// Why there is no connection.
-struct Disconnect {
-    reason: String,
-    /// The peer reports that our access was revoked.
-    revoked: bool,
-}
-
-impl From<ConnectionError> for Disconnect {
-    fn from(error: ConnectionError) -> Self {
-        Self { reason: explain(&error), revoked: is_revoked(&error) }
-    }
-}
-
-impl From<String> for Disconnect {
-    fn from(reason: String) -> Self {
-        Self { reason, revoked: false }
     }
 }
 
@@ -104,12 +89,13 @@ impl Dialler {
         &self,
         address: SocketAddr,
         patience: Duration,
-    ) -> Result<Arc<Connection>, Disconnect> {
+    ) -> Result<Arc<Connection>, String> {
         let name = replica_name(self.target);
         let endpoint = self.shared.endpoints.towards(address).map_err(|error| error.to_string())?;
         let connecting = endpoint.connect_with(self.config.clone(), address, &name);
         let connecting = connecting.map_err(|error| error.to_string())?;
-        let quic = timeout(patience, connecting).await.map_err(|_| "no answer".to_owned())??;
+        let quic = timeout(patience, connecting).await.map_err(|_| "no answer".to_owned())?;
+        let quic = quic.map_err(|error| explain(&error))?;
         let quic = self.shared.check_version(quic)?;
         Ok(Connection::new(&self.shared, quic, Principal::Replica(self.target)))
     }

@@ -12,7 +12,6 @@ use bftfs_proto::config::REPLICAS_MAX;
 use bftfs_proto::level::is_joint;
 use bftfs_proto::message::Message;
 use bftfs_proto::types::ReplicaId;
-use quinn::ConnectionError;
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 
@@ -40,13 +39,8 @@ pub(super) async fn accept(
     }
 }
 
-/// Asks the peer who followed the known members, until its key is among theirs. Returns why the
-/// connection was closed.
-pub(super) async fn meet(
-    shared: &Arc<Shared>,
-    connection: &Arc<Connection>,
-    replica: ReplicaId,
-) -> ConnectionError {
+/// Asks the peer who followed the known members, until its key is among theirs.
+pub(super) async fn meet(shared: &Arc<Shared>, connection: &Arc<Connection>, replica: ReplicaId) {
     let former = shared.peers().strangers.insert(replica, connection.clone());
     former.iter().for_each(|old| old.close(Code::Replaced, "replaced by a newer connection"));
     connection.share_windows(REPLICAS_MAX);
@@ -59,9 +53,9 @@ pub(super) async fn meet(
     };
     ask();
     let mut patience = Box::pin(sleep(PATIENCE));
-    let reason = loop {
+    loop {
         tokio::select! {
-            reason = connection.closed() => break reason,
+            _ = connection.closed() => break,
             Ok(stream) = connection.accept() => {
                 tasks.spawn(connection.clone().receive(shared.clone(), stream));
             }
@@ -76,10 +70,9 @@ pub(super) async fn meet(
             () = &mut patience => connection.close(Code::Replaced, "this replica is not known"),
             Some(_) = tasks.join_next() => {}
         }
-    };
+    }
     let mut peers = shared.peers();
     if peers.strangers.get(&replica).is_some_and(|last| Arc::ptr_eq(last, connection)) {
         peers.strangers.remove(&replica);
     }
-    reason
 }
