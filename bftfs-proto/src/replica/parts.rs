@@ -320,6 +320,17 @@ impl<S: Service> Replica<S> {
             self.offences.forget(Principal::Replica(*id));
             self.pool.discard_if(|request| request.client == id.as_client());
         }
+        // Also those of batches that lost: a primary could propose them as the successor's.
+        self.pool.release(self.log.low());
+    }
+
+    /// The same after a restart, for the requests that the journal has from before a succession.
+    pub(super) fn forget_former_requests(&mut self) {
+        let (cluster, low) = (&self.cluster, self.log.low());
+        self.pool.discard_if(|request| {
+            let change = request.client.as_replica().and_then(|id| succeeded_in(cluster, id));
+            change.is_some_and(|change| low < cluster.in_effect(change))
+        });
     }
 
     /// Leaves the views of the former epoch.

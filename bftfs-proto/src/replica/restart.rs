@@ -415,6 +415,7 @@ impl<S: Service> Replica<S> {
         self.log.decide_prepared(Seq(0), self.state.executed());
         // Requests that the checkpoint contains are not executed again.
         self.pool.mark_executed_if(|request| self.state.is_done(request));
+        self.forget_former_requests();
         self.resume_view();
         for seq in seqs {
             self.try_prepare(seq);

@@ -6,7 +6,9 @@ use bftfs_proto::config::{Cluster, EPOCH_VIEWS};
 use bftfs_proto::engine::{Record, To};
 use bftfs_proto::evidence::Evidence;
 use bftfs_proto::members::{Change, FORMER_KEYS_MAX, Former, Members};
-use bftfs_proto::message::{Checkpoint, Data, Decided, Message, NewView, ViewChange, Vote};
+use bftfs_proto::message::{
+    Body, Checkpoint, Data, Decided, Message, NewView, Request, ViewChange, Vote,
+};
 use bftfs_proto::types::{ReplicaId, Seq, View};
 
 use super::chain::chain;
@@ -279,4 +281,37 @@ fn members_with_too_many_former_keys_are_malformed() {
     let replaced = members.replicas.get_mut(&ReplicaId(3)).expect("it was replaced");
     replaced.former.push(replaced.former[0]);
     assert!(members.check().is_err());
+}
+
+/// Has the node accept a batch with a request of replica 3.
+fn plant(node: &mut Node, seq: u64) {
+    let planted = Request::new(ReplicaId(3).as_client(), Body::Open(1, 7), ReplicaId(0));
+    let planted = planted.sign(&id(), &replica_signer(3));
+    node.receive(replica(3), &Message::Data(Data::Request(planted.clone())));
+    assert!(votes(&node.propose(seq, &batch(&[&planted]))));
+}
+
+#[test]
+fn no_request_of_a_former_key_is_left_for_the_next_primary() {
+    let mut node = Node::new(1);
+    node.order(1, &[&open(1, 9)]);
+    node.order(2, &[&change_members(1, &members(&[2]))]);
+    plant(&mut node, 3);
+    let winner = batch(&[&append(2, b"x")]);
+    node.ask(&append(2, b"x"));
+    [0, 2].into_iter().for_each(|by| drop(node.receive(replica(by), &decided(3, &winner))));
+    node.receive(replica(0), &Message::Data(Data::Batch(winner)));
+    (4..END).for_each(|seq| drop(node.order_on(seq, &[&append(seq - 1, b"x")])));
+    node.order(END, &[&append(END - 1, b"x")]);
+    take_effect(&mut node);
+    assert_eq!((node.replica.members().generation, node.replica.sizes().bodies), (1, 0));
+}
+
+#[test]
+fn a_restart_does_not_bring_the_request_of_a_former_key_back() {
+    let mut node = Node::new(1);
+    plant(&mut node, 1);
+    node.receive(replica(0), &Message::Members(chain(&cluster(4), &replacements(&[2]))));
+    let (node, _) = node.restart();
+    assert_eq!((node.replica.members().generation, node.replica.status().waiting), (1, 0));
 }
