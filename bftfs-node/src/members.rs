@@ -7,8 +7,10 @@ use std::time::{Duration, Instant};
 
 use anyhow::ensure;
 use bftfs_fs::FileSystem;
+use bftfs_net::cluster_file::ReplicaMember;
 use bftfs_net::{ClusterFile, Identity, Links};
 use bftfs_proto::config::weak;
+use bftfs_proto::members::Members;
 use bftfs_proto::replica::Replica;
 use bftfs_proto::types::{Principal, ReplicaId};
 use tokio::task::spawn_blocking;
@@ -28,8 +30,8 @@ const UNPROVEN: &str = "\
 #[derive(Debug)]
 pub(crate) struct MemberWatch {
     me: ReplicaId,
-    /// The address on which this replica listens.
-    address: SocketAddr,
+    /// The key and address with which this replica was started.
+    own: ReplicaMember,
     /// The cluster file.
     file: PathBuf,
     generation: u64,
@@ -43,18 +45,10 @@ pub(crate) struct MemberWatch {
 
 impl MemberWatch {
     pub(crate) fn new(me: ReplicaId, file: &ClusterFile) -> Self {
-        let address = file.replicas[me.0 as usize].address;
+        let own = file.replicas[me.0 as usize];
         // Its file may be older.
         let (refusing, parting) = (BTreeSet::new(), None);
-        Self {
-            me,
-            address,
-            file: file.path.clone(),
-            generation: 0,
-            refusing,
-            parting,
-            unproven: false,
-        }
+        Self { me, own, file: file.path.clone(), generation: 0, refusing, parting, unproven: false }
     }
 
     /// Another replica reports that this one has another key now. Its own state may never tell,
@@ -98,7 +92,7 @@ impl MemberWatch {
         ensure!(
             !parted,
             "an administrator gave this replica the address {}: start it again to use that",
-            self.agreed_address(replica)
+            self.agreed_address(replica.members())
         );
         let was_unproven = std::mem::replace(&mut self.unproven, replica.lacks_proof_of_members());
         if self.unproven && !was_unproven {
@@ -115,7 +109,7 @@ impl MemberWatch {
         if !replica.is_replaced() {
             links.follow(members);
         }
-        if replica.is_replaced() || self.agreed_address(replica) != self.address {
+        if replica.is_replaced() || self.agreed_address(members) != self.own.address {
             // The next start finds that there.
             ClusterFile::update(&self.file, members);
             self.parting = Some(Instant::now());
@@ -125,7 +119,32 @@ impl MemberWatch {
         }
     }
 
-    fn agreed_address(&self, replica: &Replica<FileSystem>) -> SocketAddr {
-        replica.members().replicas.get(&self.me).map_or(self.address, |changed| changed.address)
+    /// The address for this machine. That of another key is where its predecessor was.
+    fn agreed_address(&self, members: &Members) -> SocketAddr {
+        let own = members.replicas.get(&self.me).filter(|own| own.key == Some(self.own.key));
+        own.map_or(self.own.address, |own| own.address)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use bftfs_certs::{ClusterPlan, cluster_path, init};
+    use bftfs_proto::members::{Change, Former};
+    use bftfs_proto::types::Seq;
+
+    use super::*;
+
+    #[test]
+    fn only_the_address_of_its_own_key_moves_a_replica() {
+        let dir = tempfile::tempdir().unwrap();
+        init(&ClusterPlan::development(dir.path())).unwrap();
+        let file = ClusterFile::load(&cluster_path(dir.path())).unwrap();
+        let (replica, [.., other, own]) = (ReplicaId(3), &file.replicas[..]) else { panic!() };
+        let watch = MemberWatch::new(replica, &file);
+        for (key, expected) in [(None, own), (Some(other.key), own), (Some(own.key), other)] {
+            let (mut members, former) = (Members::default(), Former { key: None, until: Seq(9) });
+            members.change(&Change { replica, key, address: other.address, former });
+            assert_eq!(watch.agreed_address(&members), expected.address);
+        }
     }
 }

@@ -30,8 +30,13 @@ impl ClusterFile {
         let member = |changed: &Changed| {
             changed.key.map(|key| ReplicaMember { address: changed.address, key })
         };
+        // A replica may wait to join under an id that was removed before.
+        let is_new = |(id, changed): &(&ReplicaId, &Changed)| {
+            changed.key.is_some() || self.members.replicas.get(id) != Some(changed)
+        };
+        let news = members.replicas.iter().filter(is_new);
         let mut different: BTreeMap<_, _> =
-            members.replicas.iter().map(|(id, changed)| (*id, member(changed))).collect();
+            news.map(|(id, changed)| (*id, member(changed))).collect();
         let next = u32::try_from(self.count()).map(ReplicaId);
         let came = next.is_ok_and(|next| different.get(&next).is_some_and(Option::is_some));
         self.joins &= !came;

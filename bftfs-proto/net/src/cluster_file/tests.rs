@@ -139,6 +139,24 @@ fn a_new_key_keeps_waiting_while_another_replica_changes() {
 }
 
 #[test]
+fn a_replica_keeps_waiting_to_join_under_an_id_that_was_removed() {
+    let (mut file, mut members) = (cluster(4), Members::default());
+    let new = cluster(5).replicas[4];
+    let mut change = |file: &mut ClusterFile, id, former: Option<u8>, next: Option<u8>| {
+        let former = Former { key: former.map(key), until: Seq(9 + 1000 * members.generation) };
+        let (replica, address) = (ReplicaId(id), new.address);
+        members.change(&Change { replica, key: next.map(key), address, former });
+        file.follow(&members)
+    };
+    change(&mut file, 4, None, Some(14));
+    change(&mut file, 4, Some(14), None);
+    file.replicas.push(new);
+    file.joins = true;
+    assert_eq!(change(&mut file, 1, Some(1), Some(11)), [ReplicaId(1)]);
+    assert_eq!((file.replicas.get(4), file.joins), (Some(&new), true));
+}
+
+#[test]
 fn only_a_joint_cluster_has_no_ca() {
     let id = bftfs_proto::level::joint_id(Digest([7; 32]));
     let file = ClusterFile { id, ca: PathBuf::new(), ..cluster(4) };
