@@ -9,7 +9,7 @@ use bftfs_proto::caching::{CacheView, Caching, Known, KnownResult, Scope};
 use bftfs_proto::types::Object;
 use bytes::Bytes;
 
-use crate::attributes::{Attributes, Ino};
+use crate::attributes::{Attributes, Ino, ROOT};
 use crate::call::{Call, Credentials, decode_outcome, encode_call, encode_outcome};
 use crate::errno::Errno;
 use crate::layout::{COOKIE_FIRST, COOKIE_SELF};
@@ -191,7 +191,9 @@ impl<'a> Seen<'a> {
         }
         let mut known = Vec::with_capacity(2 * entries.len() + 1);
         for entry in &mut entries {
-            let attributes = entry.attributes.and_then(|attributes| self.attributes(&attributes));
+            // It may also list its root by the real number, and `.` then has that of the true one.
+            let attributes = entry.attributes.filter(|of| of.ino != ROOT || ino == ROOT);
+            let attributes = attributes.and_then(|attributes| self.attributes(&attributes));
             let own = name(ino, &entry.name);
             if let Some(attributes) = attributes {
                 if entry.cookie >= COOKIE_FIRST && self.objects.contains(&own) {

@@ -5,8 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound::Included;
 
 use bftfs_fs::{
-    Call, Credentials, Errno, FileSystem, Ino, Operation, ROOT, Response, Sought, Touch, access,
-    decode_outcome,
+    Call, Credentials, Errno, FileSystem, Ino, Operation, ROOT, RegisteredClient, Response, Rule,
+    Sought, Touch, access, decode_outcome,
 };
 use bftfs_fs_reference::{Circumstances, Reference};
 use bftfs_proto::caching::{CacheView, Caching as _, Known, KnownResult, Scope};
@@ -17,7 +17,9 @@ use bytes::Bytes;
 use proptest::collection::vec;
 use proptest::prelude::*;
 
-use super::harness::{Host, create, getxattr, lookup, mkdir, root, setxattr, user, write};
+use super::harness::{
+    ADMIN, Host, create, getxattr, lookup, mkdir, readdir, root, setxattr, user, write,
+};
 use super::model::{DAY_NANOS, Step, aim, all_looks, step};
 
 /// Answers without ordering, with the objects that they were read from.
@@ -324,4 +326,25 @@ fn an_operation_that_meets_a_delegation_notes_the_files_that_it_frees() {
     let changed = noted(host.tree.objects().changed);
     assert_eq!(host.order(Operation::Getattr { ino: last }), Err(Errno::ESTALE));
     assert!(changed.contains(&file(last)));
+}
+
+/// A mount knows that number if its client was confined while it ran.
+#[test]
+fn a_listing_of_a_confined_root_by_its_real_number_leaves_no_stale_attributes() {
+    let administrators = vec![ADMIN];
+    let mut host = Host::with(FileSystem { administrators, ..FileSystem::new(1 << 40, 1 << 20) });
+    let top = host.make(mkdir(ROOT, "top", 0o755)).ino;
+    let rule = Some(Rule { subtree: Some(top), ..Rule::default() });
+    let record = RegisteredClient { rule, ..RegisteredClient::default() };
+    host.order_as(ADMIN, &Operation::SetClient { client: host.client, record });
+    let [list, getattr] = [readdir(top, 0, 4096), Operation::Getattr { ino: ROOT }]
+        .map(|operation| Call { credentials: root(), operation }.encode());
+    let mut cache = Cache::default();
+    host.tree.objects();
+    let listed = host.query(&list).expect("it only reads");
+    cache.learn(&host, &list, &listed, &host.tree.objects().read.into_iter().collect());
+    host.order(create(top, "new", 0o644)).unwrap();
+    cache.forget(&host.tree.objects().changed.into_iter().collect());
+    let known = host.service.answer(&getattr, &mut cache);
+    assert!(known.is_none() || known == host.query(&getattr));
 }
