@@ -14,7 +14,9 @@ use crate::attributes::{Attributes, FileType, Ino, ROOT};
 use crate::budget::execute_within;
 use crate::call::Call;
 use crate::errno::Errno;
-use crate::layout::{self, Dentry, Inode, SUPERBLOCK_KEY, Superblock, table};
+use crate::layout::{
+    self, BLOCK_BYTES, Dentry, Inode, REMOVED_BLOCKS_MAX, SUPERBLOCK_KEY, Superblock, table,
+};
 use crate::operation::{Operation, Outcome, SetAttributes};
 use crate::rules::Admitted;
 use crate::service::FileSystem;
@@ -28,6 +30,8 @@ const SESSION: SessionId = SessionId(1);
 const CLIENT: ClientId = ClientId(0);
 /// Larger files are not copied from the replicas, but used there.
 const CONTENTS_BYTES_MAX: u64 = 8 << 20;
+/// The steps that the replicas take to remove a block: they count it, list it and remove it.
+const BLOCK_STEPS: u64 = 3;
 
 /// What came of executing a change here.
 pub(super) struct Executed {
@@ -35,7 +39,7 @@ pub(super) struct Executed {
     pub(super) outcome: Outcome,
     /// The bytes that it took of the budget.
     pub(super) charge: u64,
-    /// The steps that it took in the tree.
+    /// The steps that it took in the tree, and those for contents that only the replicas have.
     pub(super) steps: u64,
     /// The numbers that it gave to new files.
     pub(super) made: Range<u64>,
@@ -169,11 +173,11 @@ impl Held {
         self.absent_bytes -= self.absent.remove(&ino).unwrap_or(0);
     }
 
-    /// The files without contents here that an operation may remove.
-    fn removes_absent(&self, operation: &Operation) -> Vec<Ino> {
-        let mut removed = if let Operation::Unlink { parent, name, .. }
-        | Operation::Rename { new_parent: parent, new_name: name, .. } =
-            operation
+    /// The files without contents here that an operation may remove, each with the most blocks
+    /// that the replicas would remove at once.
+    fn removes_absent(&self, operation: &Operation) -> Vec<(Ino, u64)> {
+        let removed = if let Operation::Unlink { parent, name, .. }
+        | Operation::Rename { new_parent: parent, new_name: name, .. } = operation
         {
             self.named(*parent, name).into_iter().collect()
         } else if let Operation::Release { inos } = operation {
@@ -181,8 +185,12 @@ impl Held {
         } else {
             Vec::new()
         };
-        removed.retain(|ino| self.absent.contains_key(ino));
-        removed
+        let with_blocks = |ino| {
+            let bytes = *self.absent.get(&ino)?;
+            let blocks = self.inode(ino)?.size.div_ceil(BLOCK_BYTES as u64);
+            Some((ino, blocks.min(bytes).min(REMOVED_BLOCKS_MAX as u64)))
+        };
+        removed.into_iter().filter_map(with_blocks).collect()
     }
 
     /// Whether an operation uses contents that were not copied.
@@ -282,9 +290,10 @@ impl Held {
         };
         let (outcome, charge) =
             execute_within(&mut self.tree, &circumstances, admitted, budget, &mut Vec::new());
-        let steps = self.tree.steps() - before;
-        for ino in removed {
+        let mut steps = self.tree.steps() - before;
+        for (ino, blocks) in removed {
             if self.inode(ino).is_none() {
+                steps += blocks * BLOCK_STEPS;
                 self.forget_absent(ino);
             }
         }

@@ -1,6 +1,6 @@
 //! A flush succeeds only if the replicas have the changes, whatever happens while it waits.
 
-use bftfs_fs::{Errno, Ino, Lock, LockKind, Operation, Outcome, ROOT, Response};
+use bftfs_fs::{Call, Errno, Ino, Lock, LockKind, Operation, Outcome, ROOT, Response};
 use bftfs_proto::client::{Failure, How};
 use bftfs_proto::types::{ReplicaId, SessionId};
 use bytes::Bytes;
@@ -194,4 +194,33 @@ fn a_log_is_executed_at_once_while_the_replicas_remove_what_others_have_left() {
     assert_eq!((scene.world.unsent(0), scene.result(flush)), (0, DONE));
     let removed = before - scene.world.host.tree.memory();
     assert!(removed > 10 * of_one_operation, "a log removes as much as many operations");
+}
+
+#[test]
+fn a_log_is_executed_at_once_if_it_removes_contents_that_the_mount_has_not_copied() {
+    let mut world = World::new(2);
+    let top = world.make(0, mkdir(ROOT, "top", 0o755));
+    let file = world.make(1, create(top, "file", 0o644));
+    world.host.checked = false;
+    for at in 0..60 {
+        let ino = world.host.make(create(top, &format!("old{at}"), 0o644)).ino;
+        (0..256).for_each(|block| drop(world.host.order(write(ino, block << 15, "x")).unwrap()));
+    }
+    world.now += 6 * super::SECOND;
+    world.fill(top, 0..10);
+    assert_eq!(world.flush(0, top), Ok(Response::Done));
+    world.unanswered = Some(Vec::new());
+    (0..60).for_each(|at| drop(world.root(0, unlink(top, &format!("old{at}"))).unwrap()));
+    assert_eq!(world.unsent(0), 60);
+
+    let (mut scene, mut sent) = (Scene { world, top, file }, 0);
+    let flush = scene.begin_flush(top);
+    while let Some((_, call)) = scene.world.unanswered.as_ref().unwrap().first() {
+        if let Operation::Log { entries, .. } = Call::decode(call).unwrap().operation {
+            sent += entries.len();
+        }
+        let (request, answer) = scene.execute();
+        scene.answer(request, Ok(answer));
+    }
+    assert_eq!((scene.result(flush), sent), (DONE, 60));
 }
