@@ -117,7 +117,7 @@ impl Reader<'_> {
 impl Writer<'_> {
     /// Records the report of a replica about its disk, which is valid until its session ends.
     pub(crate) fn report_disk(&mut self, space: DiskSpace) -> Outcome {
-        let key = layout::disk_key(self.client.as_replica().ok_or(Errno::EPERM)?);
+        let key = layout::disk_key(self.reporter()?);
         if space == DiskSpace::Enough {
             self.tree.remove(&key);
         } else {
@@ -134,6 +134,12 @@ impl Writer<'_> {
             self.tree.remove(&key);
             self.agree_on_space();
         }
+    }
+
+    /// Removes the report of a replica that is changed. The number of replicas may be another.
+    pub(crate) fn forget_disk_of(&mut self, replica: ReplicaId) {
+        self.tree.remove(&layout::disk_key(replica));
+        self.agree_on_space();
     }
 
     /// The space is as little as so many replicas report that at least one of them is correct.

@@ -133,6 +133,18 @@ impl Writer<'_> {
         count(self.tree, self.founders)
     }
 
+    /// The replica that reports on its disk or on a holder. From level 2 on, ESTALE until a change
+    /// of that replica is in effect: the report of a machine that leaves would count beside those
+    /// of the f that may lie in the next epoch.
+    pub(crate) fn reporter(&self) -> Result<ReplicaId, Errno> {
+        let replica = self.client.as_replica().ok_or(Errno::EPERM)?;
+        let is_changing = has_level(self.tree, 2) && {
+            let changed = load(self.tree).members.replicas.remove(&replica);
+            changed.is_some_and(|changed| self.seq <= end(changed.since()))
+        };
+        if is_changing { Err(Errno::ESTALE) } else { Ok(replica) }
+    }
+
     /// Adds a replica, removes the last one, or gives one a key and an address. Refused with
     /// - EINVAL if there is no such replica, or its key or address cannot be used;
     /// - ERANGE if there would be too many replicas, or too few to tolerate a faulty one;
@@ -198,6 +210,10 @@ impl Writer<'_> {
         members.change(&Change { replica: id, key, address, former });
         let replicas = Replicas { members, awaited: key.map(|_| id), since: self.now };
         layout::store(self.tree, REPLICAS_KEY, &replicas);
+        if has_level(self.tree, 2) {
+            self.forget_disk_of(id);
+            self.forget_reclaims_of(id);
+        }
         Ok(Response::Done)
     }
 }

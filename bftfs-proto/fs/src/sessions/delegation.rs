@@ -446,7 +446,7 @@ impl Writer<'_> {
     /// them does, all delegations of that session end: others shall not wait for each.
     /// `since` names the grant, from level 2 on.
     pub(crate) fn reclaim(&mut self, top: Ino, since: Option<Time>) -> Outcome {
-        let ReplicaId(replica) = self.client.as_replica().ok_or(Errno::EPERM)?;
+        let ReplicaId(replica) = self.reporter()?;
         let (last, mut delegation) = find(self.tree, top).ok_or(Errno::ESTALE)?;
         let bit = 1_u32.checked_shl(replica).unwrap_or(0);
         let is_another = delegation.top != top || since.is_some_and(|it| it != delegation.since);
@@ -460,6 +460,16 @@ impl Writer<'_> {
         }
         self.end_delegations_in(delegation.session);
         Ok(Response::Done)
+    }
+
+    /// Removes the reports of a replica that is changed.
+    pub(crate) fn forget_reclaims_of(&mut self, ReplicaId(replica): ReplicaId) {
+        let bit = 1_u32.checked_shl(replica).unwrap_or(0);
+        let reported = all(self.tree).filter(|(_, held)| held.reclaiming & bit != 0);
+        for (last, held) in reported.collect::<Vec<_>>() {
+            let held = Delegation { reclaiming: held.reclaiming & !bit, ..held };
+            layout::store(self.tree, &layout::delegation_key(last), &held);
+        }
     }
 }
 

@@ -4,13 +4,14 @@
 use std::net::SocketAddr;
 
 use bftfs_fs::{
-    Errno, FileSystem, Operation, Outcome, RegisteredClient, Response, Rule, voting_report,
+    DiskSpace, Errno, FileSystem, Operation, Outcome, ROOT, RegisteredClient, Response, Rule,
+    voting_report, wanted_delegations,
 };
 use bftfs_proto::auth::{PublicKey, Signer};
 use bftfs_proto::config::{CHECKPOINT_INTERVAL_SEQS, REPLICAS_MAX, WINDOW_SEQS};
 use bftfs_proto::members::{FORMER_KEYS_MAX, Former, Members};
 use bftfs_proto::service::Service as _;
-use bftfs_proto::types::{ClientId, ReplicaId, Seq};
+use bftfs_proto::types::{ClientId, ReplicaId, Seq, SessionId};
 
 use super::harness::*;
 
@@ -169,4 +170,66 @@ fn former_keys_are_forgotten_only_when_nobody_needs_them() {
     let former = [0, 1].map(|at| members.replicas[&ReplicaId(1)].former[at].key);
     assert_eq!(former, [Some(key(0)), Some(key(2))], "the first one tells who founded the cluster");
     assert!(members.check().is_ok());
+}
+
+/// A report of a replica in a session of its own, whether or not it counts.
+fn report(host: &mut Host, replica: u32, operation: &Operation) {
+    let asker = (host.client, host.session);
+    (host.client, host.session) =
+        (ReplicaId(replica).as_client(), SessionId(100 + u64::from(replica)));
+    drop(host.order(operation.clone()));
+    (host.client, host.session) = asker;
+}
+
+/// The last of four replicas is replaced, or the last of five is removed. The machine that leaves
+/// reports before that is ordered, or in the last batch before it takes effect.
+fn after_a_former_report(
+    prepare: impl Fn(&mut Host) -> Operation,
+    check: impl Fn(Host, Operation),
+) {
+    for (last, new) in [(3, Some(13)), (4, None)] {
+        for is_late in [false, true] {
+            let mut host = host(last as usize + 1);
+            host.service.begin_at_level(&mut host.tree, 2);
+            let operation = prepare(&mut host);
+            report(&mut host, last, &operation);
+            assert_eq!(change(&mut host, last, Some(9), new), Ok(Response::Done));
+            host.seq.0 = (host.seq.0 + WINDOW_SEQS).next_multiple_of(CHECKPOINT_INTERVAL_SEQS);
+            if is_late {
+                report(&mut host, last, &operation);
+            }
+            host.seq.0 += 1;
+            check(host, operation);
+        }
+    }
+}
+
+#[test]
+fn a_former_replica_does_not_help_to_reclaim_a_delegation() {
+    let want = |host: &mut Host| {
+        let made = host.order(Operation::MkdirDelegated { parent: ROOT, name: name("d"), mode: 0 });
+        let Ok(Response::Delegated { attributes, .. }) = made else { panic!("{made:?}") };
+        let since = host.now();
+        host.session = SessionId(2);
+        assert_eq!(host.order(rmdir(ROOT, "d")), Err(Errno::EBUSY));
+        Operation::ReclaimGrant { ino: attributes.ino, since }
+    };
+    after_a_former_report(want, |mut host, reclaim| {
+        for replica in [0, 1, 3] {
+            assert_eq!(wanted_delegations(&host.tree).count(), 1, "before {replica} reports");
+            report(&mut host, replica, &reclaim);
+        }
+        assert_eq!(wanted_delegations(&host.tree).count(), 0);
+    });
+}
+
+#[test]
+fn the_disk_of_a_former_replica_does_not_count() {
+    let scarce = |_: &mut Host| Operation::ReportDisk { space: DiskSpace::Scarce };
+    after_a_former_report(scarce, |mut host, scarce| {
+        report(&mut host, 0, &scarce);
+        host.order(create(ROOT, "f", 0o644)).expect("one report may be a lie");
+        report(&mut host, 3, &scarce);
+        assert_eq!(host.order(create(ROOT, "g", 0o644)), Err(Errno::ENOSPC));
+    });
 }
