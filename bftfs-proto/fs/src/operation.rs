@@ -436,7 +436,8 @@ pub enum Operation {
         /// The operations, in order.
         entries: Vec<Logged>,
         /// Directories whose delegations the session returns after that. From level 2 on, the
-        /// number after that of a directory returns it with files that are lost.
+        /// number after that of a directory returns it with files that are lost, and more than
+        /// 1024 are refused.
         returned: Vec<Ino>,
         /// The encoded calls, one after the other.
         #[serde(skip)]

@@ -25,6 +25,8 @@ pub(crate) const LOG_STEPS_MAX: u64 = limit(OPERATION_STEPS_MAX / 4, 128);
 /// A log removes the garbage of at most so many operations, after its changes. In between, that
 /// would use up its steps, and the holder would have to send most of it again.
 const SWEEPS_MAX: usize = 16;
+/// Directories that one log may return, from level 2 on. Far more than a session holds.
+const RETURNS_MAX: usize = 1024;
 
 /// The first time after this one.
 fn after(time: Time) -> Time {
@@ -50,7 +52,8 @@ impl Writer<'_> {
             holder.spare = UNSENT_BYTES_MAX;
         }
         let lengths = entries.iter().map(|entry| u64::from(entry.bytes));
-        if has_budget && lengths.sum::<u64>() > data.len() as u64 {
+        if has_budget && (lengths.sum::<u64>() > data.len() as u64 || returned.len() > RETURNS_MAX)
+        {
             return Err(Errno::EINVAL);
         }
         for (number, entry) in (first..=u64::MAX).zip(entries) {

@@ -89,3 +89,20 @@ fn released_files_that_many_have_locked_are_freed_bit_by_bit() {
     host.root(Operation::Null).expect("done");
     assert_eq!(host.statistics().used_inodes, 1);
 }
+
+#[test]
+fn a_log_returns_a_bounded_number_of_directories() {
+    let mut host = Host::new();
+    host.service.begin_at_level(&mut host.tree, 2);
+    host.order(Operation::MkdirDelegated { parent: ROOT, name: "top".into(), mode: 0o755 })
+        .expect("delegated");
+    let (entries, returned) = (Vec::new(), vec![ROOT; 500_000]);
+    let log = Operation::Log { first: 0, entries, returned, data: bytes::Bytes::new() };
+    let (call, began) = (Call { credentials: root(), operation: log }.encode(), host.tree.steps());
+    let context =
+        Context { client: host.client, session: host.session, time: Wall(host.time), seq: Seq(0) };
+    let outcome = host.service.execute(&mut host.tree, &context, &call, &mut Vec::new());
+    let steps = host.tree.steps() - began;
+    assert!(steps < 100, "{steps} steps");
+    assert_eq!(decode_outcome(&outcome.to_bytes()), Ok(Err(Errno::EINVAL)));
+}
