@@ -33,6 +33,7 @@ use crate::garbage::lockers;
 use crate::level::level_report;
 use crate::operation::{DiskSpace, Operation};
 use crate::sessions::delegation::{Wanted, nudge_about, unsent_bytes, wanted};
+use crate::sessions::limbo::awaited_subscribers;
 
 pub use self::disk::{DiskReport, DiskUse};
 pub use self::overdue::{Lapse, SILENCE_NANOS_MAX};
@@ -200,10 +201,12 @@ impl ReplicaPolicy {
     /// Whether time has to pass that only batches count, and nobody else orders any.
     ///
     /// A batch ages sessions by a second at most, so that an outage closes none. On an idle cluster
-    /// the locks of a dead mount would therefore stay. A living one uses its session in time.
+    /// the locks of a dead mount would therefore stay, and the files in limbo that wait for it. A
+    /// living one uses its session in time.
     fn needs_batch<S: Service>(&self, now: Mono, replica: &Replica<S>) -> bool {
         let may_be_dead = |session| !replica.has_lease(session, now);
+        let awaited = || lockers(replica.tree()).chain(awaited_subscribers(replica.tree()));
         self.time.decided_at().after(IDLE_NANOS) <= now
-            && (self.overdue.is_waiting() || lockers(replica.tree()).any(may_be_dead))
+            && (self.overdue.is_waiting() || awaited().any(may_be_dead))
     }
 }

@@ -6,19 +6,21 @@
 //! exists as long as a session keeps it.
 //!
 //! A subscriber that never acknowledges delays the removal of files, but only as long as a session
-//! may be idle. That is measured by a clock that advances only while mounts ask, so an outage of
-//! the cluster expires nobody. A subscription expires by the same clock: a state restored from
-//! another cluster has no live subscribers.
+//! may be idle. That is measured by a clock that advances only while the cluster works, so an
+//! outage expires nobody. A subscription expires by the same clock: a state restored from another
+//! cluster has no live subscribers.
 
 use alloc::vec::Vec;
 
-use bftfs_proto::config::SESSION_NANOS;
+use bftfs_proto::config::{SESSION_NANOS, SESSION_STEP_NANOS};
 use bftfs_proto::types::SessionId;
+use bftfs_state::Tree;
 use serde::{Deserialize, Serialize};
 
 use crate::attributes::{FileType, Ino, ROOT};
 use crate::errno::Errno;
 use crate::layout::{self, Inode, REMOVED_BLOCKS_MAX, SUBSCRIPTIONS_KEY, table};
+use crate::level::has_level;
 use crate::operation::{Outcome, RELEASES_MAX, Response};
 use crate::state::{Reach, Reader, Writer};
 
@@ -29,8 +31,10 @@ const PAGE: usize = REMOVED_BLOCKS_MAX;
 const LOOKS: usize = 256;
 /// The longest time that a file is in limbo, and that a subscription lasts without renewal.
 const LIMBO_SECS: u64 = SESSION_NANOS / 1_000_000_000;
-/// The most by which the clock advances at once. Mounts ask more often than that.
-const STEP_SECS: u64 = LIMBO_SECS / 3;
+/// The most by which the clock advances at once: as much as sessions age with a batch.
+const STEP_SECS: u64 = SESSION_STEP_NANOS / 1_000_000_000;
+/// The same at level 1, where only subscribing advances it. Mounts ask more often than that.
+const STEP_SECS_AT_LEVEL_1: u64 = LIMBO_SECS / 3;
 /// Number of directories above a file in limbo that are recorded, the closest first. Limits the
 /// size of the record. A client that is confined to a directory further up cannot keep the file.
 const ABOVE_MAX: usize = 48;
@@ -82,9 +86,9 @@ pub(crate) struct Unnamed {
 }
 
 impl Subscriptions {
-    fn move_clock(&mut self, now: i64) {
+    fn move_clock(&mut self, now: i64, secs_max: u64) {
         let step = u64::try_from(now.saturating_sub(self.moved)).unwrap_or(0);
-        self.clock = self.clock.saturating_add(step.min(STEP_SECS));
+        self.clock = self.clock.saturating_add(step.min(secs_max));
         self.moved = now;
     }
 
@@ -96,6 +100,18 @@ impl Subscriptions {
     fn is_over(&self, since: u64) -> bool {
         self.clock.saturating_sub(since) >= LIMBO_SECS
     }
+}
+
+/// Whether every change advances the clock: from level 2 on, while files are in limbo.
+fn is_clock_running(tree: &Tree) -> bool {
+    has_level(tree, 2) && tree.prefix(&[table::LIMBO]).next().is_some()
+}
+
+/// The subscribers, if files in limbo wait for them or for the clock.
+pub(crate) fn awaited_subscribers(tree: &Tree) -> impl Iterator<Item = SessionId> {
+    let all = || tree.range(&layout::subscriber_key(SessionId(0)), &[table::SUBSCRIPTION + 1]);
+    let all = is_clock_running(tree).then(all).into_iter().flatten();
+    all.filter_map(|(key, _)| layout::number_of(key).map(SessionId))
 }
 
 impl Reader<'_> {
@@ -179,7 +195,8 @@ impl Writer<'_> {
         // The session may be new, and come before the next one to check in this pass.
         subscriptions.heard = subscriptions.heard.min(seen);
         subscriptions.least = subscriptions.least.min(seen);
-        subscriptions.move_clock(self.now.sec);
+        let step = if has_level(self.tree, 2) { STEP_SECS } else { STEP_SECS_AT_LEVEL_1 };
+        subscriptions.move_clock(self.now.sec, step);
         let subscriber = Subscriber { heard: seen, there: subscriptions.clock };
         layout::store(self.tree, &layout::subscriber_key(self.session), &subscriber);
         self.save_subscriptions(subscriptions);
@@ -255,6 +272,13 @@ impl Writer<'_> {
 
     /// Removes files from limbo that all subscribers know of, within the limit of this operation.
     pub(crate) fn sweep_limbo(&mut self) {
+        if is_clock_running(self.tree) {
+            let mut subscriptions = self.reader().subscriptions();
+            if subscriptions.moved != self.now.sec {
+                subscriptions.move_clock(self.now.sec, STEP_SECS);
+                self.save_subscriptions(subscriptions);
+            }
+        }
         while self.may_remove()
             && let Some((number, ino)) = self.reader().leaving_limbo()
         {

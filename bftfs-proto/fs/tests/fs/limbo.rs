@@ -387,3 +387,22 @@ fn a_subscription_costs_the_same_however_many_there_are() {
     host.checked = true;
     host.root(Operation::Null).expect("done");
 }
+
+/// Sessions age by a second for each outage. One that is slow to connect again misses some.
+#[test]
+fn outages_in_a_row_take_no_file_from_a_living_session() {
+    let (mut host, ino) = subscribed(&[1, 2]);
+    host.service.begin_at_level(&mut host.tree, 2);
+    host.root(unlink(ROOT, "f")).expect("removed");
+    for _ in 0..10 {
+        host.time += 60 * SECOND;
+        subscribe(&mut host, 1, 1);
+    }
+    assert_eq!(subscribe(&mut host, 2, 0).1, [ino]);
+    for _ in 10..90 {
+        assert!(exists(&mut host, ino));
+        host.time += SECOND;
+        host.order(Operation::Null).expect("done");
+    }
+    assert!(!exists(&mut host, ino), "the cluster has run for 90 s");
+}
