@@ -82,6 +82,11 @@ impl Chain {
         lacks.then(|| self.first().saturating_sub(MESSAGE_STEPS_MAX as u64))
     }
 
+    /// Whether steps after this generation are missing, and will be fetched.
+    pub(crate) fn lacks_after(&self, generation: u64) -> bool {
+        generation < self.first() && self.lacks().is_some()
+    }
+
     /// A checkpoint is stable whose state has these members.
     ///
     /// # Errors

@@ -19,7 +19,7 @@ use crate::engine::Record;
 use crate::members::Members;
 use crate::message::{Checkpoint, Message, StateRoot, Succession};
 use crate::service::Service;
-use crate::types::{Lsn, Mono, Principal, ReplicaId, Seq};
+use crate::types::{ClientId, Lsn, Mono, Principal, ReplicaId, Seq};
 
 use super::budget::{Budgets, Work};
 use super::checkpoint::{Checkpoints, is_certificate};
@@ -43,6 +43,8 @@ pub(super) struct Epochs {
     leaving: Option<ReplicaId>,
     /// How often others were asked for earlier members.
     asked: usize,
+    /// The clients that asked for steps which are missing here, and the generation that they know.
+    unshown: BTreeMap<ClientId, u64>,
     /// The last generation of members that a stable checkpoint had and did not prove.
     pub(super) unproven: u64,
     /// When this replica entered its epoch, or started.
@@ -61,10 +63,17 @@ impl Epochs {
             last,
             leaving: None,
             asked: 0,
+            unshown: BTreeMap::new(),
             unproven: 0,
             entered,
             awaits_key: false,
         }
+    }
+
+    /// Whether a client waits for a part of the chain that this replica has yet to fetch. It would
+    /// count answers and leases of this replica among former members.
+    pub(super) fn owes_chain(&self, client: ClientId) -> bool {
+        self.unshown.contains_key(&client)
     }
 
     /// The latest changes of the members with their proofs, the oldest first.
@@ -267,6 +276,7 @@ impl<S: Service> Membership<'_, S> {
         if lacked.is_some() && lacks.is_none() {
             self.append_members();
         }
+        self.show_fetched_chain();
         let follows = last > self.cluster.members.generation;
         if let Some(next) = if follows { Some(last) } else { lacks }
             && is_full
@@ -279,6 +289,8 @@ impl<S: Service> Membership<'_, S> {
     /// Asks for changes of the members from before this machine came. Those who slept may need them
     /// when nobody else is left who was there. Each time it asks another replica.
     pub(super) fn complete_chain(&mut self) {
+        // Later steps may have filled the chain.
+        self.show_fetched_chain();
         let Some(lacks) = self.epochs.chain.lacks() else { return };
         let others = self.cluster.ids().filter(|id| *id != self.me);
         let others: Vec<ReplicaId> = others.collect();
@@ -288,12 +300,28 @@ impl<S: Service> Membership<'_, S> {
         }
     }
 
+    /// Answers the clients that asked for steps which have arrived since.
+    fn show_fetched_chain(&mut self) {
+        for (client, generation) in mem::take(&mut self.epochs.unshown) {
+            // It is noted again if steps are still missing.
+            let _ = self.on_ask_members(Principal::Client(client), generation);
+        }
+    }
+
     /// Shows a client or replica what followed the members that it knows.
     pub(super) fn on_ask_members(
         &mut self,
         from: Principal,
         generation: u64,
     ) -> Result<(), Reject> {
+        if let Principal::Client(client) = from
+            && self.epochs.chain.lacks_after(generation)
+        {
+            // Several mounts may share a certificate.
+            let oldest = self.epochs.unshown.entry(client).or_insert(generation);
+            *oldest = generation.min(*oldest);
+            return Ok(());
+        }
         let steps = self.epochs.chain.after(generation);
         if steps.is_empty() {
             return Err(Reject::Stale);

@@ -92,6 +92,9 @@ impl<S: Service> Replica<S> {
     /// Sends an answer, or withholds it until clients have dropped what was recalled. All answers
     /// to clients pass here.
     fn reply(&mut self, client: ClientId, reply: Reply) {
+        if self.epochs.owes_chain(client) {
+            return;
+        }
         let (tag, reply) = (reply.tag, Message::Reply(reply));
         let after = if self.faults.answers_before_sync() { Lsn(0) } else { self.execution.lsn };
         let reply = if self.faults.answers_before_recalls(tag) {
@@ -232,7 +235,7 @@ impl<S: Service> Replica<S> {
     }
 
     /// Extends the lease of a session iff this replica knows the session, it belongs to the client,
-    /// and the epoch has not ended.
+    /// the epoch has not ended, and the client can know of it.
     pub(super) fn on_renew(
         &mut self,
         from: ClientId,
@@ -241,7 +244,8 @@ impl<S: Service> Replica<S> {
     ) -> Result<(), Reject> {
         let nanos = self.cluster.lease_nanos;
         let is_known = self.state.has_session(from, session) == Some(true);
-        if nanos == 0 || !is_known || self.membership().has_ended() {
+        let may_mislead = self.membership().has_ended() || self.epochs.owes_chain(from);
+        if nanos == 0 || !is_known || may_mislead {
             return Err(Reject::Stale);
         }
         // Who has not answered a recall must do so first. Otherwise others could wait for ever.

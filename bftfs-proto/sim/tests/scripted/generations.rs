@@ -141,6 +141,52 @@ fn control_the_journal_is_idle_when_a_mount_connects() {
     read_on_new_link(false);
 }
 
+/// Replica 3 is faulty, and is replaced while replica 1 is down and a mount is cut off. Replica 1
+/// starts with a new cluster file, and the mount connects before it has the chain, which perhaps
+/// `arrives` then. Replica 2 is faulty in the new epoch.
+fn read_at_replica_with_newer_file(arrives: bool) {
+    let net = &mut Net::new(4);
+    let (admin, reader) = (net.mount(1), net.mount(2));
+    let new = net.start(3, key(13), Vec::new());
+    let apart = move |packet: &Packet| concerns(packet, Mount(reader)) && !packet.concerns(1);
+    net.lose(apart);
+    net.hosts[1].runs = false;
+    change(net, admin, &set(3, 3, Some(13)), new);
+    net.copy_file(0, 1);
+    net.restart(1, key(1));
+    net.lose(move |packet| {
+        apart(packet) || packet.to == Machine(1) && matches!(packet.message, Message::Members(_))
+    });
+    net.say(Mount(reader), Machine(1), Message::AskMembers(0));
+    net.run(5 * SECOND);
+    assert!(net.hosts[1].replica.executed().0 >= 384, "{}", net.summary());
+    if arrives {
+        net.lose(apart);
+        net.run(5 * SECOND);
+    }
+    net.lose(move |packet| apart(packet) || packet.is_between_machines() && packet.concerns(1));
+    net.call(admin, mkdir(ROOT, "a")).unwrap();
+    let found = net.submit(reader, lookup(ROOT, "a"));
+    net.run(MILLI);
+    [2, 3].into_iter().for_each(|faulty| net.echo(faulty, 1, reader));
+    net.run(MILLI);
+    net.heal();
+    assert_eq!(net.wait(found).expect("an answer").map(drop), Ok(()), "mkdir had returned");
+    net.run(5 * SECOND);
+    net.hosts[2].runs = false;
+    net.call(reader, mkdir(ROOT, "b")).expect("replica 1 answers it again");
+}
+
+#[test]
+fn a_replica_that_lacks_the_chain_answers_no_mount_that_needs_it() {
+    read_at_replica_with_newer_file(false);
+}
+
+#[test]
+fn a_replica_shows_the_chain_when_it_has_fetched_it() {
+    read_at_replica_with_newer_file(true);
+}
+
 /// A mount has promises of replicas 0, 1 and 2, and is cut off. So many replicas are added. Replica
 /// 2 is faulty: it answers without waiting for its recall.
 fn cached_read(added: u32) {

@@ -31,6 +31,11 @@ impl Net {
         self.hosts[at] = self.boot(*id, signer, known.clone(), disk);
     }
 
+    /// Gives a machine the cluster file of another, for its next start.
+    pub(crate) fn copy_file(&mut self, from: usize, to: usize) {
+        self.hosts[to].known = self.hosts[from].known.clone();
+    }
+
     /// Starts a machine again whose stored state is damaged.
     pub(crate) fn restart_without_state(&mut self, at: usize, signer: Signer) {
         self.hosts[at].stored = None;
