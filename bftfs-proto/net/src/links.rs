@@ -334,7 +334,7 @@ impl Links {
     }
 
     /// Follows replicas that came, went, or have other keys or addresses now. Closes the
-    /// connections to the former ones at once, and drops their messages that wait.
+    /// connections to former keys at once, and drops their messages that wait.
     pub fn follow(&self, members: &Replicas) {
         let changed = self.shared.members.follow(members);
         let mut peers = self.shared.peers();
@@ -343,12 +343,10 @@ impl Links {
             self.shared.events.set_key(Principal::Replica(id), key);
             self.shared.counters.forgive(Principal::Replica(id));
             peers.failures.remove(&id);
-            match peers.replicas.get(&id) {
-                Some(old) if !old.is_from(&self.shared.members, id) => {
-                    old.close(Code::Revoked, "this replica was removed or has another key now");
-                }
-                Some(old) => old.close(Code::Replaced, "this replica has another address now"),
-                None => {}
+            // One that was only moved may not know yet. It closes the connection when it stops.
+            let old = peers.replicas.get(&id).filter(|old| !old.is_from(&self.shared.members, id));
+            if let Some(old) = old {
+                old.close(Code::Revoked, "this replica was removed or has another key now");
             }
         }
     }

@@ -1,13 +1,15 @@
-//! Replicas in both address families, and behind NAT.
+//! Replicas in both address families, behind NAT, and those that move.
 
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
 
 use bftfs_certs::Subject;
 use bftfs_net::Links;
-use bftfs_proto::types::{Principal, ReplicaId};
+use bftfs_proto::engine::To;
+use bftfs_proto::members::{Change, Former, Members};
+use bftfs_proto::types::{Principal, ReplicaId, Seq};
 
-use crate::support::{Dir, Node};
-use crate::{ALICE, R0, R1};
+use crate::support::{Dir, Node, next_message};
+use crate::{ALICE, R0, R1, vote};
 
 #[tokio::test]
 async fn replicas_with_ipv4_and_ipv6_reach_each_other() {
@@ -38,4 +40,23 @@ async fn a_replica_behind_nat_listens_on_all_interfaces_or_where_it_is_told() {
         let _alice = Node::client(&dir, "alice");
         Node { links, events }.connected(&[ALICE]).await;
     }
+}
+
+/// Replica 0 dials nobody, and may need the last CHECKPOINT of the others to learn of its move.
+#[tokio::test]
+async fn a_moved_replica_is_reached_at_its_former_address_until_it_stops() {
+    let dir = Dir::new(2);
+    let [mut zero, mut one] = [0, 1].map(|id| Node::replica(&dir, id));
+    zero.connected(&[R1]).await;
+    one.connected(&[R0]).await;
+    let mut moved = dir.file();
+    moved.replicas[0].address.set_port(bftfs_dev::free_ports(1).unwrap());
+    let (key, address) = (Some(moved.replicas[0].key), moved.replicas[0].address);
+    let (mut members, former) = (Members::default(), Former { key, until: Seq(9) });
+    members.change(&Change { replica: ReplicaId(0), key, address, former });
+    one.links.follow(&members);
+    one.links.send(To::Replicas, &vote(1));
+    assert_eq!(next_message(&mut zero).await, (R1, vote(1)));
+    zero.links.close().await;
+    Node::replica_of(&dir, &moved, 0).connected(&[R1]).await;
 }
