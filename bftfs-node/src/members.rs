@@ -85,7 +85,6 @@ impl MemberWatch {
         links: &Links,
         identity: &Identity,
     ) -> anyhow::Result<()> {
-        self.refusing.retain(|id| (id.0 as usize) < links.replicas());
         let is_known = self.refusing.len() >= weak(links.replicas());
         let parted = self.parting.is_some_and(|since| since.elapsed() >= PARTING);
         ensure!(!(is_known || parted && replica.is_replaced()), identity.replaced(self.me));
@@ -108,6 +107,8 @@ impl MemberWatch {
         self.generation = members.generation;
         if !replica.is_replaced() {
             links.follow(members);
+            // A former machine does not speak for its successor.
+            self.refusing.clear();
         }
         if replica.is_replaced() || self.agreed_address(members) != self.own.address {
             // The next start finds that there.

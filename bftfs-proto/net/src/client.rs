@@ -577,8 +577,7 @@ impl Driver {
 
     /// Whether our access was revoked: at least one of this many replicas is correct.
     fn is_refused(&self) -> bool {
-        let n = self.links.replicas();
-        self.refusing.iter().filter(|id| (id.0 as usize) < n).count() >= weak(n)
+        self.refusing.len() >= weak(self.links.replicas())
     }
 
     fn step(&mut self, input: ClientInput) {
@@ -611,9 +610,11 @@ impl Driver {
 
     /// Replicas have other keys or addresses now. The file is written on a thread of its own, since
     /// the disk may be slow.
-    fn follow(&self, members: Members) {
+    fn follow(&mut self, members: Members) {
         info!("replicas have changed: following generation {}", members.generation);
         self.links.follow(&members);
+        // A former machine does not speak for its successor. The others say it again.
+        self.refusing.clear();
         let file = self.file.clone();
         tokio::task::spawn_blocking(move || ClusterFile::update(&file, &members));
     }

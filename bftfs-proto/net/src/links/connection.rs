@@ -159,7 +159,7 @@ pub(super) struct Connection {
     /// Whether its key is that of the peer. Otherwise it only answers questions.
     is_known: bool,
     /// That key, if the peer is a known replica.
-    replica_key: Option<PublicKey>,
+    pub(super) replica_key: Option<PublicKey>,
     /// A question that it has not answered.
     is_asked: AtomicBool,
     /// The last topics that the peer mentioned.
@@ -435,7 +435,8 @@ pub(super) async fn run(
     }
     // The dialler reports that by itself, and also what ends a handshake.
     if !dialled && is_revoked(&reason) {
-        shared.events.send(connection.peer, 0, Event::Refused(connection.peer)).await;
+        let (peer, key) = (connection.peer, connection.replica_key);
+        shared.events.send_with_key(peer, key, 0, Event::Refused(peer)).await;
     }
     reason
 }

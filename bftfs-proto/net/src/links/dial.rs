@@ -43,13 +43,14 @@ pub(super) async fn keep_connected(
         let _ = count.wait_for(|count| (target.0 as usize) < *count).await;
         let Some(address) = shared.members.address(target) else { continue };
         let started = Instant::now();
-        let mut is_refused = false;
+        let mut refusing_key = None;
         let reason = match dialler.dial(address, ATTEMPT).await {
             Ok(connection) if connection.is_known() => {
                 shared.peers().reached.insert(target);
+                let key = connection.replica_key;
                 let end = dialler.run(connection).await;
                 // Only its key speaks for a replica: anybody on the way can end a handshake.
-                is_refused = is_revoked(&end);
+                refusing_key = key.filter(|_| is_revoked(&end));
                 explain(&end)
             }
             Ok(connection) => {
@@ -65,9 +66,9 @@ pub(super) async fn keep_connected(
         shared.note_failure(target, &format!("{address}: {reason}"));
         // Keep trying: access may be granted again, and a replica that has just started does not
         // know all clients yet.
-        if is_refused {
+        if refusing_key.is_some() {
             let peer = Principal::Replica(target);
-            shared.events.send(peer, 0, Event::Refused(peer)).await;
+            shared.events.send_with_key(peer, refusing_key, 0, Event::Refused(peer)).await;
         }
         if started.elapsed() >= LASTING + ATTEMPT {
             pause = PAUSE;
