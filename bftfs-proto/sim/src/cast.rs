@@ -37,6 +37,8 @@ pub struct Choices {
     pub sabotage: Option<Sabotage>,
     /// A rule of the core that every replica violates. Needs the feature `faults`.
     pub fault: Option<Fault>,
+    /// How many of its last events a failed run reports.
+    pub events: Option<usize>,
 }
 
 impl Choices {

@@ -77,6 +77,9 @@ struct Arguments {
     #[cfg(feature = "faults")]
     #[arg(long)]
     fault: Option<bftfs_proto::replica::Fault>,
+    /// Number of last events that a failed seed prints [default: 20]
+    #[arg(long)]
+    events: Option<usize>,
     /// Print the result of each seed
     #[arg(long)]
     verbose: bool,
@@ -228,6 +231,7 @@ fn run(arguments: &Arguments, seed: u64) -> RunReport {
         no_caches: arguments.no_caches,
         replace: arguments.replace,
         resize: arguments.resize,
+        events: arguments.events,
         sabotage: arguments.sabotage.and_then(Broken::sabotage),
         #[cfg(feature = "faults")]
         fault: arguments.fault,

@@ -4,28 +4,35 @@ use std::cell::RefCell;
 use std::collections::VecDeque;
 use std::fmt::Debug;
 
-/// Number of events that are kept.
+/// Number of events that are kept, unless a run asks for more.
 const LAST_EVENTS: usize = 20;
 /// Maximum length of one event's text, in characters.
 const EVENT_TEXT_BYTES: usize = 220;
 
 /// The last events and their times.
 #[derive(Debug)]
-pub struct Trace<E>(VecDeque<(u64, E)>);
+pub struct Trace<E> {
+    events: VecDeque<(u64, E)>,
+    kept: usize,
+}
 
 impl<E> Default for Trace<E> {
     fn default() -> Self {
-        Self(VecDeque::new())
+        Self::keeping(None)
     }
 }
 
 impl<E> Trace<E> {
+    pub(crate) fn keeping(events: Option<usize>) -> Self {
+        Self { events: VecDeque::new(), kept: events.unwrap_or(LAST_EVENTS) }
+    }
+
     /// Adds an event at `at`, in nanoseconds.
     pub fn note(&mut self, at: u64, event: E) {
-        if self.0.len() == LAST_EVENTS {
-            self.0.pop_front();
+        self.events.push_back((at, event));
+        if self.events.len() > self.kept {
+            self.events.pop_front();
         }
-        self.0.push_back((at, event));
     }
 
     /// Returns the events as lines of text.
@@ -38,7 +45,7 @@ impl<E> Trace<E> {
             }
             format!("{:>12.6} s  {text}", *at as f64 / 1e9)
         };
-        self.0.iter().map(line).collect()
+        self.events.iter().map(line).collect()
     }
 }
 

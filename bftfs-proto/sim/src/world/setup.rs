@@ -214,7 +214,7 @@ impl<W: Workload> World<W> {
             waits: Waits::default(),
             left: BTreeSet::new(),
             trace: blake3::Hasher::new(),
-            last_events: Trace::default(),
+            last_events: Trace::keeping(choices.events),
             steps: 0,
             scheme: Scheme::default(),
             plot: Plot::of(seed, &cast),
