@@ -441,7 +441,7 @@ impl Client {
         }
         self.on_promise(from, reply.tag, reply.digest, &reply.promise);
         if !self.is_of_epoch(&reply.basis) {
-            return;
+            return self.retry_soon(reply.tag);
         }
         let (basis, mixes) = (self.counted_basis(reply.basis), self.has_fault(Fault::MixDecided));
         let Some(call) = self.calls.get_mut(&reply.tag) else { return };
@@ -509,12 +509,14 @@ impl Client {
             // No quorum can agree, because a write was executed in between. Or one did, and a
             // replica that was asked for the full answer has only a later one.
             let outdated = call.answer.is_some() || !call.tally.may_agree(&self.cluster);
+            let has_quorum = call.tally.has_quorum(&self.cluster);
             if is_read && outdated {
                 self.order_read(tag);
-            } else if call.tally.is_undecided(&self.cluster)
-                || is_read && call.tally.has_quorum(&self.cluster)
-            {
+            } else if call.tally.is_undecided(&self.cluster) || is_read && has_quorum {
                 self.await_others(tag, outdated);
+            }
+            if has_quorum {
+                self.retry_soon(tag);
             }
             return;
         };

@@ -10,7 +10,7 @@ use crate::engine::To;
 use crate::message::{Answer, Message, Tag};
 use crate::types::{Mono, Principal, ReplicaId};
 
-use super::calls::Question;
+use super::calls::{Call, Question};
 use super::delay::{Delay, Deliveries, Loss};
 use super::{Client, ClientOutput};
 
@@ -117,6 +117,16 @@ impl Client {
         }
         call.retry_at = call.retry_at.min(self.now.after(patience));
         self.calls.reschedule(tag);
+    }
+
+    /// Replicas answer a request, but not so that it counts. The long pauses are for those that do
+    /// not answer.
+    pub(super) fn retry_soon(&mut self, tag: Tag) {
+        let is_open = |call: &&mut Call| call.agreed.is_none() && !matches!(tag, Tag::Read(..));
+        if let Some(call) = self.calls.get_mut(&tag).filter(is_open) {
+            call.retry_at = call.retry_at.min(self.now.after(RETRY_NANOS));
+            self.calls.reschedule(tag);
+        }
     }
 
     /// Retries a call that did not complete in time. Replicas may have been replaced meanwhile.

@@ -2,11 +2,11 @@
 
 use bftfs_proto::client::{Client, ClientEvent, ClientInput, ClientOutput, Failure, How};
 use bftfs_proto::config::{
-    BULK_BYTES, OPERATION_BYTES_MAX, SESSION_NANOS, SESSION_SLOTS, SESSION_USE_NANOS,
+    BULK_BYTES, EPOCH_VIEWS, OPERATION_BYTES_MAX, SESSION_NANOS, SESSION_SLOTS, SESSION_USE_NANOS,
 };
 use bftfs_proto::engine::To;
-use bftfs_proto::message::{Answer, Basis, Body, Message, Promise, Reply, Tag};
-use bftfs_proto::types::{ClientId, Mono, Now, ReplicaId, SessionId, SlotIndex};
+use bftfs_proto::message::{Answer, Basis, Body, Message, Phase, Promise, Reply, Tag};
+use bftfs_proto::types::{ClientId, Mono, Now, ReplicaId, SessionId, SlotIndex, View};
 use bytes::Bytes;
 
 use super::fast_path::unprepared;
@@ -230,6 +230,23 @@ fn an_answer_that_a_quorum_has_forgotten_is_asked_for_once() {
             assert_eq!(mount.tick(), [Sent::Done(1, Err(Failure::ResultLost))]);
         }
         assert!(mount.now.mono.0 < SECOND, "{:?}", mount.now.mono);
+    }
+}
+
+#[test]
+fn a_long_pause_ends_when_replicas_answer_in_vain() {
+    let Message::Reply(decided) = digest_only() else { unreachable!() };
+    let basis = Basis { phase: Phase::Prepared(View(EPOCH_VIEWS)), ..Basis::DECIDED };
+    let of_another_epoch = vec![Message::Reply(Reply { basis, ..decided })];
+    let different = [b"x", b"x", b"y"].map(|text| reply(ordered(1), result(text))).into();
+    for answers in [of_another_epoch, different] {
+        let mut mount = Mount::new();
+        mount.submit(1, How::Ordered, b"x");
+        (0..4).for_each(|_| assert_eq!(mount.tick(), [operation(1, b"x")]));
+        let since = mount.now.mono;
+        (0..).zip(&answers).for_each(|(by, answer)| assert_eq!(mount.receive(by, answer), []));
+        assert_eq!(mount.tick(), [operation(1, b"x")]);
+        assert_eq!(mount.now.mono, since.after(SECOND / 2));
     }
 }
 
