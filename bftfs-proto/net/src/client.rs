@@ -205,7 +205,7 @@ impl ClientHandle {
         identity: &Identity,
         cache: Option<AnswerCache>,
     ) -> Result<(Self, impl Future<Output = ()> + use<>), ClientError> {
-        let (links, me, events) = Links::client(file, identity)?;
+        let (links, me, events) = Links::start_client(file, identity, true)?;
         let (cluster, clock) = (file.cluster(), Clock::default());
         let nonce = getrandom::u64().map_err(ClientError::Random)?;
         let mut client = Client::new(cluster, me, identity.signer(), nonce, clock.now());

@@ -151,6 +151,8 @@ struct Shared {
     /// Held while messages are queued, which never blocks, and never across an `await`.
     peers: Mutex<Peers>,
     refusals: accept::Throttle,
+    /// Whether each connection begins with a question for the members.
+    asks_first: bool,
 }
 
 /// A handle to the links. Clones share them.
@@ -189,7 +191,7 @@ impl Links {
         listen: Option<SocketAddr>,
     ) -> Result<(Self, Events), LinksError> {
         identity.require_replica(file, me)?;
-        Self::start(file, identity, Principal::Replica(me), listen)
+        Self::start(file, identity, (Principal::Replica(me), listen), false)
     }
 
     /// Dials every replica as the client that `identity` belongs to. Must be called on a tokio
@@ -201,16 +203,27 @@ impl Links {
         file: &ClusterFile,
         identity: &Identity,
     ) -> Result<(Self, ClientId, Events), LinksError> {
+        Self::start_client(file, identity, false)
+    }
+
+    /// With `asks_first`, each connection begins with a question for the members. It is used before
+    /// [`Event::Connected`] is handled, and no answer may come before their proof.
+    pub(crate) fn start_client(
+        file: &ClusterFile,
+        identity: &Identity,
+        asks_first: bool,
+    ) -> Result<(Self, ClientId, Events), LinksError> {
         let me = identity.require_client(file)?;
-        let (links, events) = Self::start(file, identity, Principal::Client(me), None)?;
+        let (links, events) =
+            Self::start(file, identity, (Principal::Client(me), None), asks_first)?;
         Ok((links, me, events))
     }
 
     fn start(
         file: &ClusterFile,
         identity: &Identity,
-        me: Principal,
-        listen: Option<SocketAddr>,
+        (me, listen): (Principal, Option<SocketAddr>),
+        asks_first: bool,
     ) -> Result<(Self, Events), LinksError> {
         let members = Arc::new(Members::new(file));
         let counters = Arc::new(Counters::default());
@@ -235,6 +248,7 @@ impl Links {
             endpoints,
             events,
             turns: AtomicU64::new(0),
+            asks_first,
             peers,
             refusals,
         });
@@ -446,6 +460,10 @@ impl Shared {
             Principal::Replica(id) if !connection.is_from(&self.members, id) => Err(Code::Revoked),
             Principal::Replica(id) => {
                 peers.failures.remove(&id);
+                if self.asks_first {
+                    let question = Message::AskMembers(self.members.generation());
+                    connection.enqueue(&question.encode().into(), false);
+                }
                 if let Some(old) = peers.replicas.insert(id, connection.clone()) {
                     old.close(Code::Replaced, "replaced by a newer connection");
                 }

@@ -612,6 +612,17 @@ async fn a_liar_and_a_laggard_do_not_take_a_clients_access_away() {
 }
 
 #[tokio::test]
+async fn a_clients_link_asks_for_the_members_before_the_client_knows_of_it() {
+    let dir = Dir::new(4);
+    let mut zero = Node::replica(&dir, 0);
+    let identity = dir.identity(&Subject::Client("alice".into()));
+    let _client = ClientHandle::connect(&dir.file(), &identity).unwrap();
+    for _ in ["the link", "the client"] {
+        assert_eq!(next_message(&mut zero).await, (ALICE, Message::AskMembers(0)));
+    }
+}
+
+#[tokio::test]
 async fn a_client_says_which_replicas_answered() {
     let dir = Dir::new(4);
     let _up = [Node::replica(&dir, 0), Node::replica(&dir, 1)];

@@ -56,12 +56,15 @@ struct Queue {
     bytes: usize,
     /// When the write in progress began.
     writing: Option<Instant>,
+    /// How many of the first parcels must not be dropped while later ones are sent.
+    kept: usize,
 }
 
 impl Queue {
     fn pop(&mut self) -> Option<Parcel> {
         let parcel = self.parcels.pop_front()?;
         self.bytes -= parcel.len();
+        self.kept = self.kept.saturating_sub(1);
         Some(parcel)
     }
 }
@@ -94,6 +97,20 @@ impl Lane {
         }
         self.wake.notify_one();
         dropped
+    }
+
+    /// Queues a parcel without which no later one may arrive.
+    fn push_kept(&self, parcel: Parcel) -> u64 {
+        let dropped = self.push(parcel);
+        let mut queue = self.queue();
+        queue.kept = queue.parcels.len();
+        dropped
+    }
+
+    /// Whether the oldest parcel can be dropped while the connection goes on.
+    fn may_shed(&self) -> bool {
+        let queue = self.queue();
+        queue.kept == 0 && queue.writing.is_none_or(|since| since.elapsed() <= UNREAD)
     }
 
     /// Waits for parcels and takes as many as fit in one write.
@@ -238,7 +255,7 @@ impl Connection {
     /// Queues an encoded message on both streams, so that no later one arrives before it.
     pub(super) fn enqueue_twice(&self, encoded: &Encoded) -> Queued {
         let parcel = Parcel::new(&self.key_out, encoded);
-        let dropped = self.lanes().map(|lane| lane.push(parcel.clone())).iter().sum();
+        let dropped = self.lanes().map(|lane| lane.push_kept(parcel.clone())).iter().sum();
         self.speaks.notify_one();
         Queued { bytes: parcel.encoded.len(), dropped }
     }
@@ -270,11 +287,10 @@ impl Connection {
         self.lanes().map(|lane| lane.queue().bytes).iter().sum()
     }
 
-    /// Frees space in the queue: drops the oldest message or, if the peer does not read, closes the
-    /// connection and drops all. Returns how many messages were dropped.
+    /// Frees space in the queue: drops the oldest message. If the peer does not read, or a proof of
+    /// the members waits, closes the connection and drops all. Returns how many were dropped.
     pub(super) fn shed(&self) -> u64 {
-        let stuck = |lane: &Lane| lane.queue().writing.is_some_and(|at| at.elapsed() > UNREAD);
-        if !self.lanes().into_iter().any(stuck) {
+        if self.lanes().into_iter().all(Lane::may_shed) {
             return u64::from(self.lanes().into_iter().any(|lane| lane.queue().pop().is_some()));
         }
         self.close(Code::Unread, "the answers on this connection are not read");
@@ -498,5 +514,18 @@ mod tests {
         let half = parcel(WRITE_BYTES / 2);
         (0..5).for_each(|_| assert_eq!(lane.push(half.clone()), 0));
         assert_eq!([2, 2, 1, 0].map(|_| lane.take_now().len()), [2, 2, 1, 0]);
+    }
+
+    #[test]
+    fn nothing_is_shed_until_a_proof_has_left() {
+        let lane = Lane::new(usize::MAX);
+        lane.push(message(1));
+        assert!(lane.may_shed());
+        lane.push_kept(message(2));
+        lane.push(message(3));
+        for may_shed in [false, true] {
+            lane.queue().pop();
+            assert_eq!(lane.may_shed(), may_shed);
+        }
     }
 }
