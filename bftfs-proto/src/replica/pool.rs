@@ -592,7 +592,8 @@ impl Pool {
         bodies.map(|body| &body.request)
     }
 
-    fn pending_that(&self, done: impl Fn(&Request) -> bool) -> Vec<Digest> {
+    /// The digests of such requests that were not executed.
+    pub(super) fn pending_that(&self, done: impl Fn(&Request) -> bool) -> Vec<Digest> {
         let is_done =
             |digest: &Digest| self.bodies.get(digest).is_none_or(|body| done(&body.request));
         self.pending.iter().map(|(_, digest)| *digest).filter(is_done).collect()

@@ -72,6 +72,21 @@ impl<S: Service> Replica<S> {
         }
     }
 
+    /// Called once in a STATUS period. Answers and drops the waiting requests that are refused
+    /// permanently by now. A primary that got them later has refused them at once, and orders none.
+    pub(super) fn refuse_waiting(&mut self) {
+        let refused = self.pool.pending_that(|request| {
+            self.state.permanent_refusal(request, self.settled_state()).is_some()
+        });
+        for digest in refused {
+            let body = self.pool.get(&digest).filter(|body| body.is_waiting());
+            let request = body.map(|body| body.request.clone());
+            if request.is_some_and(|request| self.answer_if_final(request.client, &request)) {
+                self.pool.discard(&digest);
+            }
+        }
+    }
+
     /// Accepts a forwarded request iff
     /// - a batch here needs it, or this replica is the primary and a backup forwards it, or it is
     ///   the sender's own ([`Self::on_own_request`]);

@@ -3,7 +3,7 @@
 use bftfs_proto::config::{
     SESSION_STEP_NANOS, SESSION_USE_NANOS, TIME_BOUND_NANOS, TIME_LAG_NANOS,
 };
-use bftfs_proto::message::{Answer, Batch, Message, Request, Tag};
+use bftfs_proto::message::{Answer, Batch, Body, Message, Request, Tag};
 use bftfs_proto::types::{Mono, Now, SessionId, SlotIndex, Wall};
 
 use super::support::*;
@@ -124,4 +124,15 @@ fn a_read_needs_a_session_of_its_client() {
     assert_eq!(node.receive(client(1), &read(7, GET)), [own]);
     let mut late = Node::new(1);
     late.refuses(client(1), &read(7, GET), "Stale");
+}
+
+#[test]
+fn a_waiting_opening_is_refused_once_another_has_taken_its_number() {
+    let mut node = Node::new(1);
+    let [first, second] = [7, 8].map(|nonce| signed(1, Body::Open(1, nonce)));
+    node.ask(&second);
+    node.order(1, &[&first]);
+    let outputs: Vec<Out> = (0..8).flat_map(|_| node.tick()).collect();
+    assert_eq!(answers(&outputs), [(Tag::Open(8), Some(Answer::Outdated(1)))]);
+    assert_eq!(node.replica.status().waiting, 0);
 }
