@@ -150,7 +150,8 @@ impl ReplicaPolicy {
         let (mut outputs, tree) = (Vec::new(), replica.tree());
         let before = disk.and_then(|disk| self.disk.measure(disk, unsent_bytes(tree)));
         outputs.extend(before.map(PolicyOutput::DiskChanged));
-        let votes = replica.is_voting() && !replica.is_diverged();
+        let is_ready = replica.is_ready_to_vote() && !replica.is_diverged();
+        let votes = is_ready && replica.is_voting();
         self.watch(now.mono, replica, votes);
         if votes {
             let nudges = self.overdue.nudges(now.mono).filter_map(|(session, top)| {
@@ -164,7 +165,7 @@ impl ReplicaPolicy {
             let (reported, next) = (reported_disk(tree, me), replica.executed().next());
             let report = (disk.and_then(|_| self.disk.due(now.mono, reported)))
                 .or_else(|| level_report(tree, me, self.level))
-                .or_else(|| votes.then(|| voting_report(tree, me, known)).flatten())
+                .or_else(|| is_ready.then(|| voting_report(tree, me, known)).flatten())
                 .or_else(|| recount(tree, replica.replicas(), next, self.level).filter(|_| votes))
                 .or_else(|| {
                     Some(votes.then(|| self.overdue(now.mono, &mut outputs))??.report(tree))

@@ -237,11 +237,17 @@ impl<S: Service> Replica<S> {
         self.recovering.is_some()
     }
 
-    /// Whether it votes, as far as it knows: it belongs to the cluster, has the state with which
-    /// the present epoch began, and takes part in its view.
+    /// Whether it votes, as far as it knows: it is ready to, and takes part in its view.
     #[must_use]
     pub fn is_voting(&self) -> bool {
-        self.may_vote() && self.has_begun() && self.views.active && !self.lag.is_transferring()
+        self.is_ready_to_vote() && self.views.active
+    }
+
+    /// Whether it belongs to the cluster and has the state with which the present epoch began. It
+    /// may have left the view alone, and then votes again as soon as the others need it.
+    #[must_use]
+    pub fn is_ready_to_vote(&self) -> bool {
+        self.may_vote() && self.has_begun() && !self.lag.is_transferring()
     }
 
     /// Whether it has prepared a batch that is not decided here.

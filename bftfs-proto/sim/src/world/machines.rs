@@ -247,8 +247,9 @@ impl<W: Workload> World<W> {
         let has_followed = |id: &_| self.node(*id).file().members.generation >= change.generation;
         let before = self.machines.of(change.generation - 1).len();
         let is_known = others.filter(has_followed).count() > faulty(before);
-        let votes =
-            |id| self.is_faulty(id) || self.node(id).replica().is_some_and(Replica::is_voting);
+        let votes = |id| {
+            self.is_faulty(id) || self.node(id).replica().is_some_and(Replica::is_ready_to_vote)
+        };
         let has_followed_itself =
             change.new.is_none_or(|id| self.is_faulty(id) || has_followed(&id));
         let is_complete = is_known && has_followed_itself && change.new.is_none_or(votes);
