@@ -205,7 +205,8 @@ impl Writer<'_> {
         if old.as_ref() == Some(new) {
             return Response::Done;
         }
-        let of_admin = new.is_admin() || old.as_ref().is_some_and(RegisteredClient::is_admin);
+        let was_admin = old.as_ref().is_some_and(RegisteredClient::is_admin);
+        let of_admin = new.is_admin() || was_admin;
         let takes_away = old.as_ref().is_some_and(|old| only_takes_away(old, new));
         let change = Operation::SetClient { client: id, record: new.clone() };
         if !of_admin && (takes_away || !is_guarded(self.tree)) {
@@ -214,6 +215,10 @@ impl Writer<'_> {
             return answer;
         }
         self.end_requests_of(id);
+        // A newcomer could complete a request for another key of its own, and have two votes.
+        if new.is_admin() && !was_admin && is_guarded(self.tree) {
+            self.end_requests(|_| true);
+        }
         put(self.tree, id, new, self.now);
         let is_free = |client: &RegisteredClient| client.rule.as_ref().is_some_and(Rule::is_free);
         if !has_level(self.tree, 2) {

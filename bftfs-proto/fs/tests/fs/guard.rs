@@ -124,6 +124,17 @@ fn one_administrator_cannot_hold_up_the_others() {
 }
 
 #[test]
+fn a_new_administrator_cannot_approve_a_second_key_of_its_own() {
+    let mut host = joint(4);
+    agree(&mut host, &revoke(4));
+    // The newcomer hands one key to administrator 3, and another one to 1 and 2.
+    let (first, second) = (set(5, true, 5), set(6, true, 6));
+    assert_eq!(ask(&mut host, 3, &second), requested(1, 2));
+    agree(&mut host, &first);
+    assert_eq!(ask(&mut host, 5, &second), requested(1, 2));
+}
+
+#[test]
 fn a_joint_cluster_takes_its_clients_from_a_backup_but_not_from_an_archive() {
     let mut host = joint(4);
     agree(&mut host, &carol(|_, _| {}));
