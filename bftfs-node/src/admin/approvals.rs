@@ -20,7 +20,7 @@ use serde_json::{Value, json};
 use super::clients::{KnownClient, name_of};
 use super::guard::GUARDED;
 use super::level::WARNING;
-use super::{NO_ADMINISTRATOR, Session, encode};
+use super::{NO_ADMINISTRATOR, Session, encode, replicas};
 
 /// The exit status if a change waits for other administrators.
 const REQUESTED: u8 = 3;
@@ -202,8 +202,11 @@ impl Session {
         println!("{}", describe_among(&self.clients()?, change));
         if let Operation::SetReplica { replica, key, address, former } = *change {
             let new = key.map(|key| ReplicaMember { key, address });
+            let file = self.agreed()?.file;
+            // Whoever asked may have left out this check.
+            new.map_or(Ok(()), |new| replicas::check(&file, replica, new))?;
             if !unchecked {
-                self.check_answers(&self.agreed()?.file, identity, replica, new)?;
+                self.check_answers(&file, identity, replica, new)?;
             }
             self.change_replica(replica, key, address, former)
         } else if let Operation::SetClient { client, record } = change {

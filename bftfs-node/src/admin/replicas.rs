@@ -371,7 +371,11 @@ fn check_awaited(awaited: Option<ReplicaId>) -> anyhow::Result<()> {
 }
 
 /// Refuses a key or an address of another member. The replicas know only those that changed.
-fn check(file: &ClusterFile, replica: ReplicaId, new: ReplicaMember) -> anyhow::Result<()> {
+pub(super) fn check(
+    file: &ClusterFile,
+    replica: ReplicaId,
+    new: ReplicaMember,
+) -> anyhow::Result<()> {
     ensure!(
         new.address.port() != 0 && !new.address.ip().is_unspecified(),
         "{} cannot be dialled",

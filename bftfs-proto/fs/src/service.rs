@@ -142,7 +142,7 @@ impl Service for FileSystem {
         };
         let outcome = admitted.and_then(|admitted| {
             let operation = &admitted.call.operation;
-            replicas::check_former(state, operation, keys.founders)?;
+            replicas::check_founders(state, operation, keys.founders)?;
             let before = registry::key_before(state, operation);
             let outcome = execute(state, &circumstances, admitted, nudges);
             keys.changed.extend(before.and_then(|before| registry::new_key(state, before)));

@@ -79,20 +79,27 @@ pub fn voting_report(tree: &Tree, replica: ReplicaId, known: u64) -> Option<Oper
     owes.then_some(Operation::ReportVoting)
 }
 
-/// From level 2 on, ESTALE if this changes a founder for the first time and names another key than
-/// the founder has. The state does not have that key, and the proof of such a change would fail.
-pub(crate) fn check_former(
+/// From level 2 on, compares a change with the keys of the founders, which the state does not have.
+/// - ESTALE if it changes a founder for the first time and names another key than the founder has.
+///   The proof of such a change would fail.
+/// - EEXIST if it gives a replica the key of another founder. One key cannot vote for two.
+pub(crate) fn check_founders(
     tree: &Tree,
     operation: &Operation,
     founders: &[PublicKey],
 ) -> Result<(), Errno> {
-    let Operation::SetReplica { replica, former: Some(former), .. } = operation else {
+    let &Operation::SetReplica { replica, key, former, .. } = operation else { return Ok(()) };
+    if !has_level(tree, 2) {
         return Ok(());
-    };
-    let is_wrong = has_level(tree, 2)
-        && founders.get(replica.0 as usize).is_some_and(|key| key != former)
-        && !load(tree).members.replicas.contains_key(replica);
-    if is_wrong { Err(Errno::ESTALE) } else { Ok(()) }
+    }
+    let place = replica.0 as usize;
+    if founders.get(place).zip(former).is_some_and(|(first, former)| *first != former)
+        && !load(tree).members.replicas.contains_key(&replica)
+    {
+        return Err(Errno::ESTALE);
+    }
+    let owner = founders.iter().position(|first| Some(*first) == key);
+    if owner.is_some_and(|owner| owner != place) { Err(Errno::EEXIST) } else { Ok(()) }
 }
 
 impl Reader<'_> {

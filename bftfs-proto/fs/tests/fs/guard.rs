@@ -2,10 +2,10 @@
 
 use bftfs_fs::registry::{client, clients};
 use bftfs_fs::{
-    ADMIN_LOG_ENTRIES_MAX, AdminLogEntry, Errno, FileSystem, IdRange, LEVEL, Operation, ROOT,
-    RegisteredClient, Response, Rule, approvals,
+    ADMIN_LOG_ENTRIES_MAX, AdminLogEntry, Call, Errno, FileSystem, IdRange, LEVEL, Operation, ROOT,
+    RegisteredClient, Response, Rule, approvals, decode_outcome,
 };
-use bftfs_proto::service::Service as _;
+use bftfs_proto::service::{Context, Keys, Service as _};
 use bftfs_proto::types::{ClientId, Wall};
 
 use super::approvals::{ask, key, replace, requested, requests, revoke, set};
@@ -132,6 +132,24 @@ fn a_new_administrator_cannot_approve_a_second_key_of_its_own() {
     assert_eq!(ask(&mut host, 3, &second), requested(1, 2));
     agree(&mut host, &first);
     assert_eq!(ask(&mut host, 5, &second), requested(1, 2));
+}
+
+#[test]
+fn no_replica_gets_the_key_of_another_founder() {
+    let founders = [0, 1, 2, 3].map(key);
+    let ask = |host: &mut Host, with: u8| {
+        let (session, time, seq) = (host.session, Wall(host.time), host.seq);
+        let context = Context { client: ClientId(4), session, time, seq };
+        let call = Call { credentials: root(), operation: replace(0, with) }.encode();
+        let (nudges, keys) = (&mut Vec::new(), &mut Keys::new(&founders));
+        let result = host.service.execute_with_keys(&mut host.tree, &context, &call, nudges, keys);
+        decode_outcome(&result.to_bytes()).unwrap()
+    };
+    assert_eq!(ask(&mut joint(4), 1), Err(Errno::EEXIST));
+    assert_eq!(ask(&mut joint(4), 10), requested(1, 2));
+    let (administrators, plain) = (vec![ClientId(4)], FileSystem::new(9, 9));
+    let mut old = Host::with(FileSystem { founders: 4, administrators, ..plain });
+    assert_eq!(ask(&mut old, 1), Ok(Response::Done), "level 1 does not notice");
 }
 
 #[test]
