@@ -67,10 +67,7 @@ impl Session {
 
     /// Finds a client by its id or name.
     fn find(&self, which: &str) -> anyhow::Result<KnownClient> {
-        let id = which.parse().ok().map(ClientId);
-        let is_it = |known: &KnownClient| Some(known.id) == id || known.client.name == which;
-        let found = self.clients()?.into_iter().find(is_it);
-        found.ok_or_else(|| anyhow!("there is no client \"{which}\": see `bftfs-node admin list`"))
+        find(self.clients()?, which)
     }
 
     pub(super) fn list(&self, as_json: bool) -> anyhow::Result<()> {
@@ -167,10 +164,7 @@ impl Session {
         let is_new = |id: &ClientId| clients.iter().all(|known| known.id != *id);
         let asked: Vec<_> = self.requests()?.clients().filter(|(id, _)| is_new(id)).collect();
         let same = asked.iter().find(|(_, other)| *other == Some(*key)).map(|(id, _)| *id);
-        // No request may use up the ids, so only those that are asked for are skipped.
-        let last = clients.iter().map(|known| known.id.0).max().unwrap_or(0);
-        let mut later = (last..=u32::MAX).skip(1).map(ClientId);
-        let next = || later.find(|id| asked.iter().all(|(other, _)| other != id));
+        let next = || free_ids(clients).find(|id| asked.iter().all(|(other, _)| other != id));
         own.or(same).or_else(next).context("there are no more client ids")
     }
 
@@ -269,6 +263,30 @@ impl Session {
     }
 }
 
+/// The client with this id, or else the only one with this name. The replicas accept any name, also
+/// that of another client, or a number.
+fn find(mut clients: Vec<KnownClient>, which: &str) -> anyhow::Result<KnownClient> {
+    let id = which.parse().ok().map(ClientId);
+    let is_id = clients.iter().any(|known| Some(known.id) == id);
+    clients.retain(|known| if is_id { Some(known.id) == id } else { known.client.name == which });
+    ensure!(
+        clients.len() <= 1,
+        "several clients have the name \"{which}\": give an id from `bftfs-node admin list`"
+    );
+    clients
+        .pop()
+        .ok_or_else(|| anyhow!("there is no client \"{which}\": see `bftfs-node admin list`"))
+}
+
+/// The ids that no client has: those after the highest one, and then the gaps. Whoever asks for a
+/// client can choose its id, so the highest one may be the last.
+fn free_ids(clients: &[KnownClient]) -> impl Iterator<Item = ClientId> {
+    let last = clients.iter().map(|known| known.id.0).max().unwrap_or(0);
+    let later = (last..=u32::MAX).skip(1).map(ClientId).take_while(|id| id.as_replica().is_none());
+    let gaps = (1..last).map(ClientId).filter(|id| clients.iter().all(|known| known.id != *id));
+    later.chain(gaps)
+}
+
 /// The name of a client, or else its id.
 pub(super) fn name_of(clients: &[KnownClient], id: ClientId) -> String {
     let known = clients.iter().find(|known| known.id == id && !known.client.name.is_empty());
@@ -326,5 +344,35 @@ impl fmt::Display for KnownClient {
             f.write_str(" (only in the cluster file)")?;
         }
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use bftfs_proto::types::ReplicaId;
+
+    use super::*;
+
+    fn known(all: &[(u32, &str)]) -> Vec<KnownClient> {
+        let one = |&(id, name): &(u32, &str)| {
+            let client = RegisteredClient { name: name.into(), ..RegisteredClient::default() };
+            KnownClient { id: ClientId(id), client, listed_only: false }
+        };
+        all.iter().map(one).collect()
+    }
+
+    #[test]
+    fn no_name_stands_for_another_client() {
+        let all = [(1, "3"), (2, "east"), (3, "west"), (4, "east"), (5, "9")];
+        let found = ["3", "west", "east", "4", "9", "north"]
+            .map(|which| find(known(&all), which).ok().map(|known| known.id.0));
+        assert_eq!(found, [Some(3), Some(3), None, Some(4), Some(5), None]);
+    }
+
+    #[test]
+    fn a_client_with_the_last_id_leaves_ids_for_others() {
+        let next = |highest| free_ids(&known(&[(1, "a"), (highest, "b")])).next();
+        assert_eq!(next(7), Some(ClientId(8)));
+        assert_eq!(next(ReplicaId(0).as_client().0 - 1), Some(ClientId(2)));
     }
 }
