@@ -116,7 +116,7 @@ no_std() {
 
 shell_scripts() {
     local scripts
-    mapfile -t scripts < <(grep -lE '^#(!.*\bbash\b| shellcheck shell=bash)' \
+    mapfile -t scripts < <(grep -lE '^#(!.*\b(ba)?sh\b| shellcheck shell=bash)' \
         .ci/* scripts/* scripts/debian/* scripts/suites/workloads/* 2>/dev/null)
     shellcheck --external-sources "${scripts[@]}"
 }
