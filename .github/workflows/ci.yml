@@ -4,12 +4,15 @@ on:
   push:
     branches: [main]
   pull_request:
+  # Advisories appear, and base images change, without a commit here.
+  schedule:
+    - cron: "17 4 * * 1"
 
 permissions:
   contents: read
 
 concurrency:
-  group: ${{ github.workflow }}-${{ github.ref }}
+  group: ${{ github.workflow }}-${{ github.event_name }}-${{ github.ref }}
   cancel-in-progress: true
 
 jobs:
@@ -32,3 +35,13 @@ jobs:
     steps:
       - uses: actions/checkout@v4
       - uses: EmbarkStudios/cargo-deny-action@v2
+  images:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 30
+    steps:
+      - uses: actions/checkout@v4
+      - run: podman build --target node --tag bftfs-node .
+      - run: podman build --target mount --tag bftfs-mount .
+      - run: podman run --rm bftfs-node --version
+      - run: podman run --rm --entrypoint bftfs-certs bftfs-node --version
+      - run: podman run --rm bftfs-mount --version
