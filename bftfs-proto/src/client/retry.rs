@@ -27,6 +27,8 @@ const REPLIER_NANOS: u64 = 5_000_000;
 /// The time that a byte takes at about 100 Mbit/s, in nanoseconds. Counts for all answers that are
 /// awaited.
 const BYTE_NANOS: u64 = 85;
+/// The same at 500 kbit/s. A longer time that was measured is that of an outage.
+const BYTE_NANOS_MAX: u64 = 16_000;
 /// The maximum of the whole time, however slow all replicas are.
 const REPLIER_NANOS_MAX: u64 = 16_000_000_000;
 
@@ -78,8 +80,10 @@ impl Client {
         if !here {
             call.awaited =
                 call.answer.map_or(0, |answer| call.tally.size(&answer, self.cluster.weak()));
-            let least = REPLIER_NANOS + BYTE_NANOS.saturating_mul(self.calls.awaited());
-            let patience = self.delays.deliveries.timeout(self.cluster.weak()).max(least);
+            let awaited = self.calls.awaited();
+            let least = REPLIER_NANOS + BYTE_NANOS.saturating_mul(awaited);
+            let most = RETRY_NANOS + BYTE_NANOS_MAX.saturating_mul(awaited);
+            let patience = self.delays.deliveries.timeout(self.cluster.weak()).clamp(least, most);
             let at = self.now.after(patience.min(REPLIER_NANOS_MAX));
             self.calls.get_mut(&tag).into_iter().for_each(|call| call.retry_at = at);
             self.calls.reschedule(tag);

@@ -197,6 +197,23 @@ fn a_missing_full_answer_is_requested() {
 }
 
 #[test]
+fn an_outage_does_not_prolong_the_wait_for_a_small_answer() {
+    let mut mount = Mount::new();
+    let Message::Reply(first) = digest_only() else { unreachable!() };
+    for number in 1..=3 {
+        mount.submit(number, How::Ordered, b"x");
+        let digest_only = Message::Reply(Reply { tag: ordered(number), ..first.clone() });
+        (0..3).for_each(|by| drop(mount.receive(by, &digest_only)));
+        let since = mount.now.mono;
+        assert_eq!(mount.tick(), [Sent::Ask(ordered(number))]);
+        assert!(mount.now.mono < since.after(SECOND), "{number}: {:?}", mount.now.mono);
+        mount.now = at(since.0 + 5 * SECOND);
+        let (by, answer) = (u32::try_from(number).unwrap(), reply(ordered(number), result(b"x")));
+        assert_eq!(mount.receive(by, &answer), [done(number, b"x")]);
+    }
+}
+
+#[test]
 fn replies_from_unknown_replicas_are_ignored() {
     let mut mount = Mount::new();
     mount.submit(1, How::Ordered, b"x");
