@@ -13,8 +13,10 @@ use bftfs_net::input::printable;
 use bftfs_net::{ClientHandle, ClusterFile, Identity};
 use bftfs_proto::client::How;
 use bftfs_proto::types::ReplicaId;
+use rustix::system::uname;
 
 use crate::cli::Cli;
+use crate::fuse::NO_SHARED_MAPPINGS;
 use crate::mountpoint::{self, MountPointError};
 
 /// How long replicas, the cluster and the directory have to answer.
@@ -49,6 +51,7 @@ pub fn run(cli: &Cli) -> anyhow::Result<bool> {
         Err(failure) => println!("cluster      {name} does not answer: {failure}"),
     }
     println!("mount        {}", directory(&cli.mountpoint));
+    println!("kernel       {}", kernel(&uname().release().to_string_lossy()));
     // Otherwise the session expires.
     let _closed = client.close_blocking();
     Ok(answer.is_ok())
@@ -78,5 +81,31 @@ fn directory(point: &Path) -> String {
         Ok(Err(error)) => error.to_string(),
         Ok(Ok(_)) => format!("nothing is mounted on {shown}"),
         Err(_) => format!("{shown} does not answer within {PATIENCE:?}: see the mount's log"),
+    }
+}
+
+/// What a kernel of this release lacks. Only a mount learns whether a distribution has added it.
+fn kernel(release: &str) -> String {
+    let numbers = release.split(['.', '-', '+']).map_while(|number| number.parse().ok());
+    if numbers.lt([6_u32, 6]) {
+        format!("Linux {release} is older than 6.6. Without a backport, {NO_SHARED_MAPPINGS}")
+    } else {
+        format!("Linux {release} lacks nothing")
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn kernels_before_6_6_lack_shared_mappings() {
+        for (release, lacks) in [
+            ("5.15.0-91-generic", true),
+            ("6.1.0-59-amd64", true),
+            ("6.6.0", false),
+            ("6.12.9+bpo-amd64", false),
+            ("7.0-rc1", false),
+        ] {
+            assert_eq!(super::kernel(release).contains("MAP_SHARED"), lacks, "{release}");
+        }
     }
 }

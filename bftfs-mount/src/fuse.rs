@@ -20,7 +20,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use fuser::{FopenFlags, Generation, InitFlags, KernelConfig};
-use tracing::debug;
+use tracing::{debug, warn};
 
 use crate::calls::{Policy, Volume};
 use crate::session::Backend;
@@ -59,6 +59,9 @@ const CAPABILITIES: [InitFlags; 10] = [
     InitFlags::FUSE_POSIX_LOCKS,
     InitFlags::FUSE_FLOCK_LOCKS,
 ];
+
+/// What a kernel without `FUSE_DIRECT_IO_ALLOW_MMAP` means for programs.
+pub(crate) const NO_SHARED_MAPPINGS: &str = "mmap with MAP_SHARED and SQLite with WAL fail";
 
 /// Reads and writes go to the cluster, not to the page cache.
 const FILE_FLAGS: FopenFlags =
@@ -101,8 +104,12 @@ fn configure(config: &mut KernelConfig, policy: Policy) {
     let plus = policy.plus.then_some(InitFlags::FUSE_DO_READDIRPLUS);
     let acl = policy.kernel_checks.then_some(InitFlags::FUSE_POSIX_ACL);
     for capability in CAPABILITIES.into_iter().chain(plus).chain(acl) {
-        if let Err(missing) = config.add_capabilities(capability) {
-            debug!("this kernel has no {missing:?}");
+        match config.add_capabilities(capability) {
+            Err(missing) if missing == InitFlags::FUSE_DIRECT_IO_ALLOW_MMAP => {
+                warn!("with this kernel, {NO_SHARED_MAPPINGS}: use Linux 6.6 or later for them");
+            }
+            Err(missing) => debug!("this kernel has no {missing:?}"),
+            Ok(()) => {}
         }
     }
     // fuser lowers these to what the kernel allows, and returns that as an error.
