@@ -17,7 +17,7 @@ use std::time::Duration;
 use anyhow::{bail, ensure};
 use bftfs_client::{Connection, undelegated};
 use bftfs_fs::{Call, Credentials, Errno, LEVEL, Operation, Outcome, Response};
-use bftfs_net::cluster_file::parse_bytes;
+use bftfs_net::input::{parse_bytes, parse_count};
 use bftfs_net::{ClientHandle, ClusterFile, Identity};
 use bftfs_proto::Digest;
 use bftfs_proto::types::ClientId;
@@ -126,7 +126,7 @@ enum Command {
         #[arg(long, value_parser = parse_bytes)]
         bytes: Option<u64>,
         /// Maximum number of files
-        #[arg(long)]
+        #[arg(long, value_parser = parse_count)]
         inodes: Option<u64>,
         /// Maximum size of names, attributes and other records in the memory of each replica
         #[arg(long, value_parser = parse_bytes)]

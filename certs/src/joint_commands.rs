@@ -8,6 +8,7 @@ use bftfs_certs::joint::{self, Founding, fingerprint};
 use bftfs_certs::{cluster_path, former_cluster_path};
 use bftfs_net::cluster_file::{ClusterFile, Durability, parse_bytes};
 use bftfs_net::identity::Certificate;
+use bftfs_net::input::parse_count;
 use bftfs_proto::Digest;
 use bftfs_proto::level::LEVEL;
 use bftfs_proto::types::ReplicaId;
@@ -78,7 +79,7 @@ pub(crate) struct Found {
     #[arg(long, default_value = "1T", value_parser = parse_bytes)]
     capacity: u64,
     /// Maximum number of files
-    #[arg(long, default_value_t = 1 << 24)]
+    #[arg(long, default_value = "16M", value_parser = parse_count)]
     inodes: u64,
     /// Maximum size of names, attributes and other records in the memory of each replica. Its
     /// process takes up to three times as much

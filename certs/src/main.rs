@@ -17,6 +17,7 @@ use bftfs_certs::{
 };
 use bftfs_net::cluster_file::{ClusterFile, Durability, parse_bytes};
 use bftfs_net::identity::Certificate;
+use bftfs_net::input::parse_count;
 use bftfs_proto::Digest;
 use bftfs_proto::level::LEVEL;
 use bftfs_proto::types::ReplicaId;
@@ -59,6 +60,7 @@ enum Command {
         clients: Vec<String>,
         /// The IP address of each replica, or one for all
         #[arg(long = "host", num_args = 1.., value_name = "IP", default_value = "127.0.0.1")]
+        #[arg(value_delimiter = ',', value_parser = parse_host)]
         hosts: Vec<IpAddr>,
         /// The UDP port of the replicas. If they share an address, the others follow replica 0
         #[arg(long, default_value_t = 4800)]
@@ -74,7 +76,7 @@ enum Command {
         #[arg(long, default_value = "1T", value_parser = parse_bytes)]
         capacity: u64,
         /// Maximum number of files
-        #[arg(long, default_value_t = 1 << 24)]
+        #[arg(long, default_value = "16M", value_parser = parse_count)]
         inodes: u64,
         /// Maximum size of names, attributes and other records in the memory of each replica. Its
         /// process takes up to three times as much
@@ -167,6 +169,13 @@ enum Command {
         #[arg(long, default_value = joint_commands::DIR)]
         dir: PathBuf,
     },
+}
+
+/// An IP address. One of version 6 may be in brackets, as before a port.
+fn parse_host(text: &str) -> Result<IpAddr, String> {
+    let text = text.trim();
+    let bare = text.strip_prefix('[').and_then(|rest| rest.strip_suffix(']')).unwrap_or(text);
+    bare.parse().map_err(|_| format!("{text:?} is no IP address like 192.0.2.10 or 2001:db8::10"))
 }
 
 fn main() -> ExitCode {

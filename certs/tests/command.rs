@@ -41,3 +41,16 @@ fn new_id_names_the_file_that_proves_backups() {
     let named = said.split_whitespace().skip_while(|word| *word != "--signed-by").nth(1);
     assert_eq!(std::fs::read(named.unwrap()).ok(), Some(former), "{said}");
 }
+
+#[test]
+fn hosts_and_counts_are_read_as_people_write_them() {
+    let dir = tempfile::tempdir().unwrap();
+    let named = certs(dir.path(), &["init", "--host", "example.org"]);
+    assert!(String::from_utf8_lossy(&named.stderr).contains("is no IP address like 192.0.2.10"));
+    let hosts = "192.0.2.1,[::1], 192.0.2.3";
+    done(dir.path(), &["init", "--inodes", "1M", "--host", hosts, "2001:db8::4"]);
+    let file = bftfs_net::ClusterFile::load(&dir.path().join("cluster.toml")).unwrap();
+    let hosts: Vec<String> = file.replicas.iter().map(|it| it.address.ip().to_string()).collect();
+    assert_eq!(hosts, ["192.0.2.1", "::1", "192.0.2.3", "2001:db8::4"]);
+    assert_eq!(file.capacity_inodes, 1 << 20);
+}

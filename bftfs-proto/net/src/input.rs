@@ -29,6 +29,14 @@ pub fn parse_bytes(text: &str) -> Result<u64, String> {
     bytes.ok_or_else(|| format!("{text:?} is no number of bytes like 1500000, 200M or 1T"))
 }
 
+/// Parses a number of things, with the multiples of [`parse_bytes`]: `1M` is 1,048,576.
+///
+/// # Errors
+/// With an explanation, if it is not such a number.
+pub fn parse_count(text: &str) -> Result<u64, String> {
+    parse_bytes(text).map_err(|_| format!("{text:?} is no number like 50000, 500K or 16M"))
+}
+
 /// Parses a time such as `500ms`, `2min` or `1h 30min`. A number alone is in seconds.
 ///
 /// # Errors
