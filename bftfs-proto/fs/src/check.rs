@@ -16,6 +16,7 @@ use bftfs_state::{Digest, Source, Tree, TreeEntry};
 use serde::de::DeserializeOwned;
 
 use crate::admin::approvals::{Approvals, REQUESTS_MAX};
+use crate::admin::raise::approved_level;
 use crate::admin::registry::{self, Registry};
 use crate::admin::replicas::Replicas;
 use crate::attributes::{FileType, Ino, ROOT};
@@ -479,7 +480,8 @@ impl Tables {
         let is_admin = |id| self.clients.get(id).is_some_and(RegisteredClient::is_admin);
         let needed = needed as usize;
         let sound = requests.iter().all(|AdminRequest { change, .. }| {
-            requests.iter().filter(|other| other.change == *change).count() < needed
+            let same = requests.iter().filter(|other| other.change == *change);
+            same.filter(|other| approved_level(other).is_none()).count() < needed
         }) && by.len() == requests.len()
             && by.iter().all(is_admin)
             && requests.len() <= REQUESTS_MAX

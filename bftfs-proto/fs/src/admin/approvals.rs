@@ -9,9 +9,11 @@ use bftfs_proto::types::{ClientId, Wall};
 use bftfs_state::Tree;
 use serde::{Deserialize, Serialize};
 
+use crate::admin::raise::approved_level;
 use crate::attributes::Time;
 use crate::errno::Errno;
 use crate::layout::{self, APPROVALS_KEY};
+use crate::level::has_level;
 use crate::operation::{AdminRequest, Operation, Outcome, Response};
 use crate::state::{Reader, Writer};
 
@@ -113,7 +115,12 @@ impl Writer<'_> {
         }
         let (administrator, now) = (self.client, self.now);
         requests.retain(|request| request.counts_beside(administrator, now));
-        let others = requests.iter().filter(|request| request.change == *change);
+        let until = Wall(now.to_wall().0.saturating_add(REQUEST_NANOS)).into();
+        let own = AdminRequest { administrator, change: change.clone(), until };
+        // Whoever approves a level has not asked for the name that says so.
+        let is_meant = |it: &AdminRequest| approved_level(it).is_none() || !has_level(self.tree, 2);
+        let others =
+            requests.iter().filter(|it| it.change == *change && is_meant(it) && is_meant(&own));
         let others: Vec<_> = others.map(|request| request.administrator).collect();
         let asked = u32::try_from(others.len() + 1).expect("requests are few");
         if asked >= needed {
@@ -122,8 +129,7 @@ impl Writer<'_> {
             if requests.len() == REQUESTS_MAX {
                 requests.remove(0);
             }
-            let until = Wall(now.to_wall().0.saturating_add(REQUEST_NANOS)).into();
-            requests.push(AdminRequest { administrator, change: change.clone(), until });
+            requests.push(own);
         }
         layout::store(self.tree, APPROVALS_KEY, &Approvals { needed, requests });
         if asked < needed { Err((asked, needed)) } else { Ok(others) }

@@ -22,9 +22,9 @@ use crate::state::{Circumstances, Writer};
 const APPROVAL: &str = "asks-for-level-";
 
 /// The request with which the administrator `own`, whose record is given, approves that the level
-/// is raised: a request to be called `asks-for-level-N`. Nobody else asks for the same, so it waits
-/// and expires like any request that lacks approvals. It must not be sent where one administrator
-/// suffices.
+/// is raised: a request to be called `asks-for-level-N`. It waits and expires like any request that
+/// lacks approvals. At level 1, others who ask for the same make it a change of the name. It must
+/// not be sent where one administrator suffices.
 #[must_use]
 pub fn level_approval(own: ClientId, record: RegisteredClient, level: u32) -> Operation {
     // An older program lets others approve the name itself. Asking for the present one is void.

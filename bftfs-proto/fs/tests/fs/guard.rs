@@ -3,7 +3,7 @@
 use bftfs_fs::registry::{client, clients};
 use bftfs_fs::{
     ADMIN_LOG_ENTRIES_MAX, AdminLogEntry, Call, Errno, FileSystem, IdRange, LEVEL, Operation, ROOT,
-    RegisteredClient, Response, Rule, approvals, decode_outcome,
+    RegisteredClient, Response, Rule, approvals, decode_outcome, level_approval,
 };
 use bftfs_proto::service::{Context, Keys, Service as _};
 use bftfs_proto::types::{ClientId, Wall};
@@ -150,6 +150,23 @@ fn no_replica_gets_the_key_of_another_founder() {
     let (administrators, plain) = (vec![ClientId(4)], FileSystem::new(9, 9));
     let mut old = Host::with(FileSystem { founders: 4, administrators, ..plain });
     assert_eq!(ask(&mut old, 1), Ok(Response::Done), "level 1 does not notice");
+}
+
+#[test]
+fn the_approval_of_a_level_approves_no_name() {
+    for order in [[1, 4], [4, 1]] {
+        let mut host = joint(4);
+        let record = client(&host.tree, ClientId(1)).unwrap();
+        let approval = level_approval(ClientId(1), record, LEVEL + 1);
+        for administrator in order {
+            assert_eq!(ask(&mut host, administrator, &approval), requested(1, 2), "{order:?}");
+        }
+        assert_eq!(log(&mut host, 0), []);
+        // Such a name protects nobody.
+        assert_eq!(ask(&mut host, 2, &approval), Ok(Response::Done));
+        assert_eq!(ask(&mut host, 2, &revoke(1)), requested(1, 2));
+        assert_eq!(ask(&mut host, 3, &revoke(1)), Ok(Response::Done));
+    }
 }
 
 #[test]
