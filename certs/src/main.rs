@@ -274,7 +274,7 @@ fn run_other(command: Command) -> anyhow::Result<()> {
 fn new_id(dir: &Path, level: u32) -> anyhow::Result<()> {
     let old = former_cluster_path(dir, &ClusterFile::load(&cluster_path(dir))?.id);
     let file = renew_id_at_level(dir, level).context("the cluster keeps its id")?;
-    println!("cluster \"{}\" has the new id {}", file.name, file.id);
+    println!("cluster {:?} has the new id {}", file.name, file.id);
     println!("its former cluster file is kept as {}", old.display());
     let steps = AFTER_NEW_ID.replace("FILE", &file.path.display().to_string());
     println!("{}", steps.replace("by FORMER", &format!("by {}", old.display())));
@@ -408,7 +408,7 @@ fn confirm(name: &str) -> anyhow::Result<()> {
 
 fn show(dir: &Path, file: &ClusterFile) {
     let cluster = file.cluster();
-    println!("cluster \"{}\" {}", file.name, file.id);
+    println!("cluster {:?} {}", file.name, file.id);
     println!(
         "  {} replicas, {} of them may be faulty, quorum {}; durability {}",
         cluster.n(),
@@ -425,7 +425,7 @@ fn show(dir: &Path, file: &ClusterFile) {
     for (id, member) in &file.clients {
         let subject = Subject::Client(member.name.clone());
         let admin = if member.admin { ", administrator" } else { "" };
-        println!("  client {id} \"{}\"{admin}, key {}", member.name, Digest(member.key.0));
+        println!("  client {id} {:?}{admin}, key {}", member.name, Digest(member.key.0));
         show_certificate(dir, &subject);
     }
 }

@@ -54,3 +54,15 @@ fn hosts_and_counts_are_read_as_people_write_them() {
     assert_eq!(hosts, ["192.0.2.1", "::1", "192.0.2.3", "2001:db8::4"]);
     assert_eq!(file.capacity_inodes, 1 << 20);
 }
+
+#[test]
+fn a_name_cannot_forge_lines_of_show() {
+    let dir = tempfile::tempdir().unwrap();
+    done(dir.path(), &["init"]);
+    let path = dir.path().join("cluster.toml");
+    let text = std::fs::read_to_string(&path).unwrap();
+    let forged = text.replacen(r#"name = "dev""#, r#"name = "dev\nfingerprint\u001b[2J""#, 1);
+    std::fs::write(path, forged).unwrap();
+    let shown = done(dir.path(), &["show"]);
+    assert!(shown.starts_with(r#"cluster "dev\nfingerprint\u{1b}[2J" "#), "{shown}");
+}
