@@ -177,7 +177,7 @@ impl Drop for Desk {
 pub fn parse_http(text: &str) -> Result<SocketAddr, String> {
     let port = text.strip_prefix("localhost:").or_else(|| text.strip_prefix(':')).unwrap_or(text);
     let port = port.parse().map(|port| SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), port));
-    let wrong = "it must be a port such as 9100, or IP:PORT such as 10.0.0.1:9100";
+    let wrong = "it must be a port such as 4880, or IP:PORT such as 10.0.0.1:4880";
     port.or_else(|_| text.parse()).map_err(|_| wrong.to_owned())
 }
 
