@@ -114,6 +114,9 @@ impl<S: Service> Replica<S> {
             self.fetching().block(seq, &missing);
             return;
         }
+        if !chosen && proposal.batch.requests.iter().any(|of| self.outlives_key(of, seq)) {
+            return;
+        }
         if !self.is_within_bytes(&proposal.batch) {
             let primary = self.cluster.primary(self.view);
             self.offences.count_reject(Some(Principal::Replica(primary)), Reject::Size);

@@ -39,6 +39,8 @@ pub(super) enum Signed {
 pub(super) struct HeldRequest {
     pub(super) request: Request,
     pub(super) signed: Signed,
+    /// Whether it was made under a key that its client has lost.
+    pub(super) is_void: bool,
     /// When it arrived.
     since: Mono,
     /// When it was forwarded to the primary of the present view, which has it since then at the
@@ -288,7 +290,7 @@ impl Pool {
     /// Notes that the signature is valid.
     pub(super) fn mark_verified(&mut self, digest: &Digest) {
         if let Some(body) = self.bodies.get_mut(digest) {
-            body.signed = Signed::Checked;
+            (body.signed, body.is_void) = (Signed::Checked, false);
         }
     }
 
@@ -324,8 +326,7 @@ impl Pool {
     ) -> Result<(), Reject> {
         if let Some(body) = self.bodies.get_mut(&digest) {
             if signed > body.signed {
-                body.request = request;
-                body.signed = signed;
+                (body.request, body.signed, body.is_void) = (request, signed, false);
             }
             return Err(Reject::Stale);
         }
@@ -344,7 +345,16 @@ impl Pool {
         self.pending.insert((now, digest));
         let (since, due_since, forwarded) = (now, now, None);
         let (stage, held) = (Stage::Waiting, None);
-        let body = HeldRequest { request, signed, since, forwarded, due_since, stage, held };
+        let body = HeldRequest {
+            request,
+            signed,
+            is_void: false,
+            since,
+            forwarded,
+            due_since,
+            stage,
+            held,
+        };
         self.bodies.insert(digest, body);
         Ok(())
     }
@@ -355,7 +365,16 @@ impl Pool {
         let (since, due_since, forwarded, stage) = (now, now, None, Stage::Ordered);
         self.pending.insert((now, digest));
         let signed = Signed::Unknown;
-        let body = HeldRequest { request, signed, since, forwarded, due_since, stage, held };
+        let body = HeldRequest {
+            request,
+            signed,
+            is_void: false,
+            since,
+            forwarded,
+            due_since,
+            stage,
+            held,
+        };
         self.bodies.insert(digest, body);
     }
 
@@ -564,7 +583,7 @@ impl Pool {
         for (_, digest) in self.pending.clone() {
             let body = self.bodies.get_mut(&digest);
             let Some(body) = body.filter(|body| void(&digest, &body.request)) else { continue };
-            body.signed = Signed::Unknown;
+            (body.signed, body.is_void) = (Signed::Unknown, true);
             if body.is_waiting() {
                 self.only_hold(&digest, seq);
             }

@@ -115,12 +115,44 @@ impl<S: Service> Replica<S> {
             return Err(Reject::Quota);
         }
         if !self.signatures.is_signed(&self.cluster, &digest, &request) {
+            if let Some(barrier) = self.in_flight_under_former_key(&digest, &request) {
+                return self.add_void_request(digest, request, barrier);
+            }
             self.offences.count_forgery(Principal::Replica(from));
             return Err(Reject::Signature);
         }
         self.add_request(digest, request, Signed::Checked)?;
         self.pipeline.propose_next = true;
         Ok(())
+    }
+
+    /// The client's barrier, if a batch below that lacks this request and its former key has signed
+    /// it. A correct primary may have proposed it before it executed the change of the key.
+    fn in_flight_under_former_key(&self, digest: &Digest, request: &Request) -> Option<Seq> {
+        let barrier = self.state.barrier_of(request.client)?;
+        let is_in_flight = *self.fetches.blocked().get(digest)?.first()? < barrier;
+        let key = self.signatures.former.get(&request.client).filter(|_| is_in_flight)?;
+        let signed = request.signed_above(&self.cluster.id, *digest);
+        (self.cluster.verify)(key, &signed, &request.signature).ok().map(|()| barrier)
+    }
+
+    fn add_void_request(
+        &mut self,
+        digest: Digest,
+        request: Request,
+        barrier: Seq,
+    ) -> Result<(), Reject> {
+        self.pool.add(digest, request, Signed::Unknown, self.now.mono, self.state.executed())?;
+        self.pool.void_if(barrier, |other, _| *other == digest);
+        self.unblock(&digest);
+        Ok(())
+    }
+
+    /// Whether a request under a former key would take effect in this batch. No correct primary
+    /// proposes it there.
+    pub(super) fn outlives_key(&self, digest: &Digest, seq: Seq) -> bool {
+        let void = self.pool.get(digest).filter(|body| body.is_void);
+        void.and_then(|body| self.state.barrier_of(body.request.client)).is_some_and(|at| seq >= at)
     }
 
     /// Another replica shows a request of its own. It counts like one on a client's link, but is
@@ -172,7 +204,8 @@ impl<S: Service> Replica<S> {
 
     /// A client has this key from now on.
     pub(super) fn set_client_key(&mut self, client: ClientId, key: PublicKey) {
-        if self.cluster.clients.insert(client, key).is_some_and(|former| former != key) {
+        if let Some(former) = self.cluster.clients.insert(client, key).filter(|it| *it != key) {
+            self.signatures.former.insert(client, former);
             self.void_former_requests(client);
             self.revive_requests(client);
         }
@@ -190,7 +223,10 @@ impl<S: Service> Replica<S> {
         let valid: Vec<Digest> = self.pool.requests().filter(is_valid).map(|(of, _)| *of).collect();
         // Otherwise they would have two places in their queue.
         self.pool.compact_queues();
-        valid.iter().for_each(|digest| self.pool.wait_again(digest));
+        for digest in &valid {
+            self.pool.mark_verified(digest);
+            self.pool.wait_again(digest);
+        }
         self.pipeline.propose_next = true;
     }
 
@@ -225,9 +261,14 @@ impl<S: Service> Replica<S> {
     }
 }
 
-/// The last valid signature of each client. Further requests that it covers need not be verified.
+/// What is remembered for checking the signatures of clients.
 #[derive(Debug, Default)]
-pub(super) struct Signatures(BTreeMap<ClientId, (PublicKey, Digest, Signature)>);
+pub(super) struct Signatures {
+    /// The last valid one of each client. Further requests that it covers need not be verified.
+    last: BTreeMap<ClientId, (PublicKey, Digest, Signature)>,
+    /// The key that each client had before its present one.
+    former: BTreeMap<ClientId, PublicKey>,
+}
 
 impl Signatures {
     /// Whether the client signed the request with this digest. A cluster of one needs no
@@ -243,12 +284,12 @@ impl Signatures {
         }
         let Some(key) = cluster.clients.get(&request.client) else { return false };
         let signed = (*key, request.signed_above(&cluster.id, *digest), request.signature);
-        if self.0.get(&request.client) == Some(&signed) {
+        if self.last.get(&request.client) == Some(&signed) {
             return true;
         }
         let valid = (cluster.verify)(key, &signed.1, &request.signature).is_ok();
         if valid {
-            self.0.insert(request.client, signed);
+            self.last.insert(request.client, signed);
         }
         valid
     }

@@ -122,6 +122,48 @@ fn requests_in_flight_under_a_former_key_are_ordered_and_open_no_session() {
     }
 }
 
+/// The backups learn of it only from the proposal, when they know the new key already.
+#[test]
+fn a_request_in_flight_that_only_the_primary_has_is_ordered() {
+    let net = &mut Net::at_level(4, 2);
+    let admin = net.mount(1);
+    record_key(net, admin);
+    let mut liar = Liar::take_over(net, 0);
+    net.submit(admin, new_key(202, Some(plain())));
+    liar.order(net, &[1, 2, 3], &[&net.last_request(admin)]);
+    net.run(50 * MILLI);
+    let late = opening(net, 10);
+    liar.order(net, &[1, 2, 3], &[&late]);
+    liar.say(net, &[1, 2, 3], &Message::Data(Data::Request(late)));
+    net.run(50 * MILLI);
+    for host in &net.hosts[1..] {
+        assert_eq!((host.replica.executed().next(), host.replica.sessions_opened()), (liar.seq, 1));
+    }
+}
+
+#[test]
+fn a_primary_cannot_keep_a_request_of_a_former_key_for_later() {
+    let net = &mut Net::at_level(4, 2);
+    let (admin, thief) = (net.mount(1), net.mount(2));
+    record_key(net, admin);
+    let mut liar = Liar::take_over(net, 0);
+    let kept = opening(net, 10);
+    send_to_all(net, thief, &kept);
+    net.submit(admin, new_key(202, Some(plain())));
+    liar.order(net, &[1, 2, 3], &[&net.last_request(admin)]);
+    for _ in 1..PIPELINE_BATCHES {
+        net.run(20 * MILLI);
+        liar.order(net, &[1, 2, 3], &[]);
+    }
+    net.run(20 * MILLI);
+    let barrier = liar.seq;
+    liar.order(net, &[1, 2, 3], &[&kept]);
+    net.run(50 * MILLI);
+    for host in &net.hosts[1..] {
+        assert_eq!((host.replica.executed().next(), host.replica.sessions_opened()), (barrier, 2));
+    }
+}
+
 #[test]
 fn a_thief_who_keeps_asking_gets_no_session_after_the_new_key() {
     let net = &mut Net::at_level(4, 2);

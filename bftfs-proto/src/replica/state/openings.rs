@@ -50,7 +50,7 @@ impl<S: Service> State<S> {
     /// used up in any case, so that a repetition is answered.
     pub(super) fn open(&mut self, client: ClientId, number: u64, nonce: u64) -> Answer {
         self.sessions.insert(&opening_key(client), codec::encode(&number));
-        if record(self.sessions.entry(&barrier_key(client))) > Some(self.executed) {
+        if self.barrier_of(client) > Some(self.executed) {
             return Answer::Outdated(number);
         }
         if self.sessions_of(client).len() >= CLIENT_SESSIONS_MAX {
@@ -62,6 +62,11 @@ impl<S: Service> State<S> {
         self.sessions.insert(&session_key(SessionId(id)), codec::encode(&session));
         self.sessions.insert(&client_key(client, SessionId(id)), Vec::new());
         Answer::Opened(SessionId(id))
+    }
+
+    /// The first batch in which a client may open a session again, if it ever got another key.
+    pub(in crate::replica) fn barrier_of(&self, client: ClientId) -> Option<Seq> {
+        record(self.sessions.entry(&barrier_key(client)))
     }
 
     /// An operation gave a client another key. The client opens no session in the batches that a
