@@ -86,8 +86,8 @@ fn directory(point: &Path) -> String {
 
 /// What a kernel of this release lacks. Only a mount learns whether a distribution has added it.
 fn kernel(release: &str) -> String {
-    let numbers = release.split(['.', '-', '+']).map_while(|number| number.parse().ok());
-    if numbers.lt([6_u32, 6]) {
+    let numbers = release.split(['.', '-', '+']).map_while(|number| number.parse::<u32>().ok());
+    if numbers.lt([6, 6]) {
         format!("Linux {release} is older than 6.6. Without a backport, {NO_SHARED_MAPPINGS}")
     } else {
         format!("Linux {release} lacks nothing")
