@@ -15,8 +15,7 @@ use bftfs_proto::types::{ClientId, SessionId};
 use bftfs_state::{Digest, Source, Tree, TreeEntry};
 use serde::de::DeserializeOwned;
 
-use crate::admin::approvals::{Approvals, REQUESTS_MAX};
-use crate::admin::raise::approved_level;
+use crate::admin::approvals::{Approvals, REQUESTS_MAX, approved_level};
 use crate::admin::registry::{self, Registry};
 use crate::admin::replicas::Replicas;
 use crate::attributes::{FileType, Ino, ROOT};

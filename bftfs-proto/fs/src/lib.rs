@@ -33,9 +33,10 @@ mod service;
 mod sessions;
 mod state;
 
+pub use admin::approvals::{approved_level, level_approval};
 pub use admin::capacity::{agreed_capacity, reported_disk};
 pub use admin::guard::ADMIN_LOG_ENTRIES_MAX;
-pub use admin::raise::{approved_level, level_approval, replicas_below};
+pub use admin::raise::replicas_below;
 pub use admin::replicas::voting_report;
 pub use admin::{approvals, registry};
 pub use attributes::{Attributes, FileType, Ino, ROOT, SetTime, Statistics, Time};

@@ -3,18 +3,18 @@
 //!
 //! Each administrator has at most one request. A change is made when enough of them have the same.
 
+use alloc::format;
 use alloc::vec::Vec;
 
 use bftfs_proto::types::{ClientId, Wall};
 use bftfs_state::Tree;
 use serde::{Deserialize, Serialize};
 
-use crate::admin::raise::approved_level;
 use crate::attributes::Time;
 use crate::errno::Errno;
 use crate::layout::{self, APPROVALS_KEY};
 use crate::level::has_level;
-use crate::operation::{AdminRequest, Operation, Outcome, Response};
+use crate::operation::{AdminRequest, Operation, Outcome, RegisteredClient, Response};
 use crate::state::{Reader, Writer};
 
 /// How long a request counts, in agreed time: a day.
@@ -22,6 +22,28 @@ pub const REQUEST_NANOS: u64 = 24 * 3600 * 1_000_000_000;
 /// Maximum number of administrators who have to ask, and of requests. The oldest one ends for a new
 /// one.
 pub const REQUESTS_MAX: usize = 16;
+
+const APPROVAL: &str = "asks-for-level-";
+
+/// The request with which the administrator `own`, whose record is given, approves that the level
+/// is raised: a request to be called `asks-for-level-N`. It waits and expires like any request that
+/// lacks approvals. At level 1, others who ask for the same make it a change of the name. It must
+/// not be sent where one administrator suffices.
+#[must_use]
+pub fn level_approval(own: ClientId, record: RegisteredClient, level: u32) -> Operation {
+    // An older program lets others approve the name itself. Asking for the present one is void.
+    let (name, other) = (format!("{APPROVAL}{level}"), format!("{APPROVAL}0{level}"));
+    let name = if record.name == name { other } else { name };
+    Operation::SetClient { client: own, record: RegisteredClient { name, ..record } }
+}
+
+/// The level that a request approves, if it is a [`level_approval`].
+#[must_use]
+pub fn approved_level(request: &AdminRequest) -> Option<u32> {
+    let Operation::SetClient { client, record } = &request.change else { return None };
+    let level = record.name.strip_prefix(APPROVAL)?.parse().ok();
+    level.filter(|_| *client == request.administrator)
+}
 
 /// How many administrators have to ask for a change, and what they ask for.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

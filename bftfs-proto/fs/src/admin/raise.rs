@@ -3,43 +3,20 @@
 //!
 //! Replicas of level 1 do not know [`Operation::RaiseLevel`]. Until it takes effect they must stay
 //! in step, so the others refuse it as they do, and it cannot leave a request for approval behind.
-//! An administrator approves it with a request that level 1 does know: see [`level_approval`].
+//! An administrator approves it with a request that level 1 does know: [`crate::level_approval`].
 
-use alloc::format;
 use alloc::vec::Vec;
 
 use bftfs_proto::config::faulty;
 use bftfs_proto::types::{ClientId, ReplicaId, Seq};
 use bftfs_state::Tree;
 
-use crate::admin::approvals;
+use crate::admin::approvals::{self, approved_level};
 use crate::admin::replicas::{self, is_settled};
 use crate::errno::Errno;
 use crate::level::{Levels, agreed_level};
-use crate::operation::{AdminRequest, Operation, Outcome, RegisteredClient, Response};
+use crate::operation::{AdminRequest, Operation, Outcome, Response};
 use crate::state::{Circumstances, Writer};
-
-const APPROVAL: &str = "asks-for-level-";
-
-/// The request with which the administrator `own`, whose record is given, approves that the level
-/// is raised: a request to be called `asks-for-level-N`. It waits and expires like any request that
-/// lacks approvals. At level 1, others who ask for the same make it a change of the name. It must
-/// not be sent where one administrator suffices.
-#[must_use]
-pub fn level_approval(own: ClientId, record: RegisteredClient, level: u32) -> Operation {
-    // An older program lets others approve the name itself. Asking for the present one is void.
-    let (name, other) = (format!("{APPROVAL}{level}"), format!("{APPROVAL}0{level}"));
-    let name = if record.name == name { other } else { name };
-    Operation::SetClient { client: own, record: RegisteredClient { name, ..record } }
-}
-
-/// The level that a request approves, if it is a [`level_approval`].
-#[must_use]
-pub fn approved_level(request: &AdminRequest) -> Option<u32> {
-    let Operation::SetClient { client, record } = &request.change else { return None };
-    let level = record.name.strip_prefix(APPROVAL)?.parse().ok();
-    level.filter(|_| *client == request.administrator)
-}
 
 /// The members that are not known to run a program of this level, for an operation in batch `seq`.
 /// While a change of the members is under way, that includes the machine that comes or goes.
