@@ -130,8 +130,9 @@ fn the_stack_does_not_grow_with_the_steps_of_a_call() {
 
 #[test]
 fn a_call_ends_if_its_first_steps_are_lost() {
-    let (volume, _, handle) = open(10);
+    // Before the mount asks for the file's directory: no mkdir can give its number then.
+    let (volume, _, handle) = open(3);
     assert_eq!(punch(&volume, handle), Err(Error::IO));
-    let (volume, ino, handle) = open(10);
+    let (volume, ino, handle) = open(3);
     assert_eq!(cut(&volume, ino, handle), Err(Error::IO));
 }
