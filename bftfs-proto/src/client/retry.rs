@@ -80,14 +80,18 @@ impl Client {
         if !here {
             call.awaited =
                 call.answer.map_or(0, |answer| call.tally.size(&answer, self.cluster.weak()));
-            let awaited = self.calls.awaited();
-            let least = REPLIER_NANOS + BYTE_NANOS.saturating_mul(awaited);
-            let most = RETRY_NANOS + BYTE_NANOS_MAX.saturating_mul(awaited);
-            let patience = self.delays.deliveries.timeout(self.cluster.weak()).clamp(least, most);
+            let least = REPLIER_NANOS + BYTE_NANOS.saturating_mul(self.calls.awaited());
+            let measured = self.delays.deliveries.timeout(self.cluster.weak());
+            let patience = measured.clamp(least, self.longest_delivery());
             let at = self.now.after(patience.min(REPLIER_NANOS_MAX));
             self.calls.get_mut(&tag).into_iter().for_each(|call| call.retry_at = at);
             self.calls.reschedule(tag);
         }
+    }
+
+    /// The time within which the slowest link carries the awaited answers, in nanoseconds.
+    fn longest_delivery(&self) -> u64 {
+        RETRY_NANOS + BYTE_NANOS_MAX.saturating_mul(self.calls.awaited())
     }
 
     /// A replica delivered the full answer that it was designated to send, or that was awaited.
@@ -182,8 +186,16 @@ impl Client {
             Question::Read(_) => call.question.message(),
             Question::Request(_) => Message::Ask(tag),
         };
-        let one = To::One(Principal::Replica(replier));
-        self.resend(tag, if asks < ASKS_MAX { one } else { To::Replicas }, message);
+        if asks == ASKS_MAX {
+            return self.resend(tag, To::Replicas, message);
+        }
+        self.resend(tag, To::One(Principal::Replica(replier)), message);
+        let due = self.now.after(self.longest_delivery());
+        self.calls
+            .get_mut(&tag)
+            .into_iter()
+            .for_each(|call| call.retry_at = call.retry_at.min(due));
+        self.calls.reschedule(tag);
     }
 
     fn resend(&mut self, tag: Tag, to: To, message: Message) {

@@ -228,6 +228,7 @@ fn a_lost_answer_is_given_up_and_frees_its_slot() {
     mount.submit(1, How::Ordered, b"x");
     (0..3).for_each(|by| drop(mount.receive(by, &digest_only())));
     (0..4).for_each(|_| assert_eq!(mount.tick(), [Sent::Ask(ordered(1))]));
+    assert!(mount.now.mono.0 < 2 * SECOND, "a small one needs no long pause: {:?}", mount.now.mono);
     assert_eq!(mount.tick(), [Sent::Done(1, Err(Failure::ResultLost))]);
     assert_eq!(mount.submit(2, How::Ordered, b"y"), [operation(2, b"y")]);
 }
