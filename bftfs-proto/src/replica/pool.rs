@@ -54,6 +54,20 @@ pub(super) struct HeldRequest {
 }
 
 impl HeldRequest {
+    /// A request that has just arrived, and waits.
+    fn new(request: Request, signed: Signed, now: Mono) -> Self {
+        Self {
+            request,
+            signed,
+            is_void: false,
+            since: now,
+            forwarded: None,
+            due_since: now,
+            stage: Stage::Waiting,
+            held: None,
+        }
+    }
+
     /// Whether it is still to be proposed.
     pub(super) fn is_waiting(&self) -> bool {
         self.stage == Stage::Waiting
@@ -343,39 +357,16 @@ impl Pool {
         }
         queue.enter(digest, bytes);
         self.pending.insert((now, digest));
-        let (since, due_since, forwarded) = (now, now, None);
-        let (stage, held) = (Stage::Waiting, None);
-        let body = HeldRequest {
-            request,
-            signed,
-            is_void: false,
-            since,
-            forwarded,
-            due_since,
-            stage,
-            held,
-        };
-        self.bodies.insert(digest, body);
+        self.bodies.insert(digest, HeldRequest::new(request, signed, now));
         Ok(())
     }
 
     /// Restores a request that this replica accepted under `seq` before a restart.
     pub(super) fn restore(&mut self, digest: Digest, request: Request, seq: Seq, now: Mono) {
         let held = self.bodies.get(&digest).and_then(|body| body.held).max(Some(seq));
-        let (since, due_since, forwarded, stage) = (now, now, None, Stage::Ordered);
         self.pending.insert((now, digest));
-        let signed = Signed::Unknown;
-        let body = HeldRequest {
-            request,
-            signed,
-            is_void: false,
-            since,
-            forwarded,
-            due_since,
-            stage,
-            held,
-        };
-        self.bodies.insert(digest, body);
+        let body = HeldRequest::new(request, Signed::Unknown, now);
+        self.bodies.insert(digest, HeldRequest { stage: Stage::Ordered, held, ..body });
     }
 
     /// Notes that the request was put into the batch `seq`. It is held until that is stable.
