@@ -188,6 +188,14 @@ impl Calls {
         }
     }
 
+    /// Has a call retried at this time at the latest.
+    pub(super) fn retry_by(&mut self, tag: Tag, at: Mono) {
+        if let Some(call) = self.by_tag.get_mut(&tag) {
+            call.retry_at = call.retry_at.min(at);
+            self.reschedule(tag);
+        }
+    }
+
     /// The total size of the answers that are agreed on but have not arrived in full.
     pub(super) fn awaited(&self) -> u64 {
         self.by_tag.values().map(|call| u64::from(call.awaited)).sum()

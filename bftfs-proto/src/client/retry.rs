@@ -10,7 +10,7 @@ use crate::engine::To;
 use crate::message::{Answer, Message, Tag};
 use crate::types::{Mono, Principal, ReplicaId};
 
-use super::calls::{Call, Question};
+use super::calls::Question;
 use super::delay::{Delay, Deliveries, Loss};
 use super::{Client, ClientOutput};
 
@@ -123,17 +123,15 @@ impl Client {
         if matches!(tag, Tag::Ordered(..)) && self.delays.loss.take_excess() {
             return self.retry(tag);
         }
-        call.retry_at = call.retry_at.min(self.now.after(patience));
-        self.calls.reschedule(tag);
+        self.calls.retry_by(tag, self.now.after(patience));
     }
 
     /// Replicas answer a request, but not so that it counts. The long pauses are for those that do
     /// not answer.
     pub(super) fn retry_soon(&mut self, tag: Tag) {
-        let is_open = |call: &&mut Call| call.agreed.is_none() && !matches!(tag, Tag::Read(..));
-        if let Some(call) = self.calls.get_mut(&tag).filter(is_open) {
-            call.retry_at = call.retry_at.min(self.now.after(RETRY_NANOS));
-            self.calls.reschedule(tag);
+        let is_open = self.calls.get_mut(&tag).is_some_and(|call| call.agreed.is_none());
+        if is_open && !matches!(tag, Tag::Read(..)) {
+            self.calls.retry_by(tag, self.now.after(RETRY_NANOS));
         }
     }
 
@@ -190,12 +188,7 @@ impl Client {
             return self.resend(tag, To::Replicas, message);
         }
         self.resend(tag, To::One(Principal::Replica(replier)), message);
-        let due = self.now.after(self.longest_delivery());
-        self.calls
-            .get_mut(&tag)
-            .into_iter()
-            .for_each(|call| call.retry_at = call.retry_at.min(due));
-        self.calls.reschedule(tag);
+        self.calls.retry_by(tag, self.now.after(self.longest_delivery()));
     }
 
     fn resend(&mut self, tag: Tag, to: To, message: Message) {
