@@ -16,12 +16,6 @@ pub struct Trace<E> {
     kept: usize,
 }
 
-impl<E> Default for Trace<E> {
-    fn default() -> Self {
-        Self::keeping(None)
-    }
-}
-
 impl<E> Trace<E> {
     pub(crate) fn keeping(events: Option<usize>) -> Self {
         Self { events: VecDeque::new(), kept: events.unwrap_or(LAST_EVENTS) }
