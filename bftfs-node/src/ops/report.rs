@@ -151,10 +151,11 @@ impl StatusReport {
         }
         let name = format!("replica {id}");
         let peer = self.replica.peers.iter().find(|peer| peer.id == id);
-        let why = match peer.filter(|_| self.connected.contains(&name)) {
+        let why = match peer {
             _ if self.is_proven(&name) => return Some(Trouble::Proven),
             _ if self.caught.contains_key(&name) => return Some(Trouble::Caught),
-            None => return Some(Trouble::Down),
+            _ if !self.connected.contains(&name) => return Some(Trouble::Down),
+            None => "it does not say how far it is",
             Some(peer) if peer.listening => "it recovers without its state",
             Some(peer) if peer.last_executed < self.replica.last_executed.saturating_sub(FAR) => {
                 "it is far behind"

@@ -336,9 +336,10 @@ fn an_operator_sees_the_cluster_and_changes_its_primary() {
         assert!(output.status.success(), "{output:?}");
         String::from_utf8(output.stdout).unwrap()
     };
-    // Just after the kill, replica 3 may still count as connected.
+    // Replica 3 may still count as connected, and the others may not have sent a STATUS yet.
     cluster.wait_until(0, |status| {
         status["connected"] == serde_json::json!(["replica 1", "replica 2"])
+            && status["verdict"]["summary"] == "Needs attention. No further fault is tolerated"
     });
     let words = |text: &str, id: &str| -> Vec<String> {
         let row = text.lines().find(|line| line.trim_start().starts_with(id));
