@@ -1,7 +1,8 @@
 //! A replica: the state machine of PBFT (Castro & Liskov, OSDI'99).
 //!
 //! These duties lead to each other, and are methods of [`Replica`]:
-//! - `request` admits requests, and `proposal` puts them into batches;
+//! - `request` admits requests, `keys` checks their signatures, and `proposal` puts them into
+//!   batches;
 //! - `ordering` contains the three phases;
 //! - `execution` executes batches, and `tentative` undoes those that are not decided after all;
 //!   `changes` tells which of them a fast read depends on;
@@ -39,6 +40,7 @@ mod faults;
 mod fetch;
 mod forwarding;
 mod inspect;
+mod keys;
 mod log;
 mod members;
 mod offences;
@@ -92,6 +94,7 @@ pub(crate) use checkpoint::is_certificate;
 use fast_path::FastPath;
 use faults::Faults;
 use fetch::Fetches;
+use keys::Signatures;
 use log::Log;
 use members::{Epochs, is_replica};
 use offences::Offences;
@@ -104,7 +107,6 @@ use proposal::NextSeq;
 use recovery::Recovering;
 use repair::Repair;
 use replies::Answers;
-use request::Signatures;
 use state::State;
 use suspicion::Suspicions;
 use tail::Tail;
@@ -193,6 +195,8 @@ struct Pipeline {
     /// The highest sequence number up to which all batches were prepared or decided when deferred
     /// proposals were last reconsidered.
     considered_to: Seq,
+    /// The same for the batches that were executed and decided.
+    settled_to: Seq,
 }
 
 /// How this replica came to its executed state.

@@ -17,8 +17,8 @@ use super::Replica;
 use super::budget::Work;
 use super::checkpoint::is_certificate;
 use super::choice::{check_change, check_new_view, choose};
+use super::keys::Signatures;
 use super::pool::Pool;
-use super::request::Signatures;
 
 impl Evidence {
     /// Whether it holds among the members of any epoch that the cluster still knows. The accused

@@ -1,5 +1,7 @@
 //! The three phases: pre-prepare, prepare, commit (OSDI'99 section 4.2).
 
+use core::mem;
+
 use bftfs_state::Digest;
 
 use crate::auth::Reject;
@@ -9,8 +11,8 @@ use crate::message::{Batch, PrePrepare, Vote};
 use crate::service::Service;
 use crate::types::{Principal, ReplicaId, Seq, Wall};
 
-use super::Replica;
 use super::log::{Accepted, Slot};
+use super::{Pipeline, Replica};
 
 impl<S: Service> Replica<S> {
     /// A backup accepts a pre-prepare iff
@@ -114,13 +116,13 @@ impl<S: Service> Replica<S> {
             self.fetching().block(seq, &missing);
             return;
         }
-        if !chosen && proposal.batch.requests.iter().any(|of| self.outlives_key(of, seq)) {
-            return;
-        }
         if !self.is_within_bytes(&proposal.batch) {
             let primary = self.cluster.primary(self.view);
             self.offences.count_reject(Some(Principal::Replica(primary)), Reject::Size);
             self.reject_primary();
+            return;
+        }
+        if !chosen && !self.is_under_present_keys(seq, &proposal.batch.requests.clone()) {
             return;
         }
         let Some(proposal) = self.log.get_mut(seq).and_then(|slot| slot.proposal.take()) else {
@@ -130,6 +132,18 @@ impl<S: Service> Replica<S> {
             return;
         }
         self.accept(seq, proposal.batch, proposal.fast);
+    }
+
+    /// Whether none of these requests can take effect under a key that its client has lost by then.
+    /// If that is not known yet, has the votes sent or the signatures fetched that will tell.
+    fn is_under_present_keys(&mut self, seq: Seq, requests: &[Digest]) -> bool {
+        if self.may_outlive_key(seq, requests) {
+            self.postponed.hurry(self.now.mono);
+            return false;
+        }
+        let lacking = self.lacking_signatures(seq, requests);
+        self.fetching().block(seq, &lacking);
+        lacking.is_empty()
     }
 
     /// The sequence number up to which this replica votes for nothing, even if its log begins
@@ -162,12 +176,13 @@ impl<S: Service> Replica<S> {
     /// Accepts the proposals that were deferred because they were too far ahead and no longer are.
     pub(super) fn accept_deferred(&mut self) {
         loop {
-            let (before, now) = (self.pipeline.considered_to, self.prepared_to());
-            if now <= before {
+            let (prepared, settled) = (self.prepared_to(), self.settled());
+            let Pipeline { considered_to, settled_to, .. } = &mut self.pipeline;
+            let both = [(considered_to, prepared), (settled_to, settled)];
+            let Some((mark, now)) = both.into_iter().find(|(mark, now)| **mark < *now) else {
                 return;
-            }
-            self.pipeline.considered_to = now;
-            let first = (before.0 + PIPELINE_BATCHES).max(self.log.low().0);
+            };
+            let first = (mem::replace(mark, now).0 + PIPELINE_BATCHES).max(self.log.low().0);
             for seq in first + 1..=now.0 + PIPELINE_BATCHES {
                 self.try_accept(Seq(seq));
             }

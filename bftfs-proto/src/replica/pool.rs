@@ -39,8 +39,6 @@ pub(super) enum Signed {
 pub(super) struct HeldRequest {
     pub(super) request: Request,
     pub(super) signed: Signed,
-    /// Whether it was made under a key that its client has lost.
-    pub(super) is_void: bool,
     /// When it arrived.
     since: Mono,
     /// When it was forwarded to the primary of the present view, which has it since then at the
@@ -59,7 +57,6 @@ impl HeldRequest {
         Self {
             request,
             signed,
-            is_void: false,
             since: now,
             forwarded: None,
             due_since: now,
@@ -304,7 +301,7 @@ impl Pool {
     /// Notes that the signature is valid.
     pub(super) fn mark_verified(&mut self, digest: &Digest) {
         if let Some(body) = self.bodies.get_mut(digest) {
-            (body.signed, body.is_void) = (Signed::Checked, false);
+            body.signed = Signed::Checked;
         }
     }
 
@@ -340,7 +337,7 @@ impl Pool {
     ) -> Result<(), Reject> {
         if let Some(body) = self.bodies.get_mut(&digest) {
             if signed > body.signed {
-                (body.request, body.signed, body.is_void) = (request, signed, false);
+                (body.request, body.signed) = (request, signed);
             }
             return Err(Reject::Stale);
         }
@@ -568,13 +565,19 @@ impl Pool {
         claimed.iter().for_each(|digest| self.discard(digest));
     }
 
+    /// Forgets which signatures of this client were found to be valid.
+    pub(super) fn forget_checks(&mut self, client: ClientId) {
+        let own = self.bodies.values_mut().filter(|body| body.request.client == client);
+        own.filter(|body| body.is_checked()).for_each(|body| body.signed = Signed::Unknown);
+    }
+
     /// Forgets that these requests were signed. Those that wait do so no longer, and are held until
     /// `seq` is stable.
     pub(super) fn void_if(&mut self, seq: Seq, mut void: impl FnMut(&Digest, &Request) -> bool) {
         for (_, digest) in self.pending.clone() {
             let body = self.bodies.get_mut(&digest);
             let Some(body) = body.filter(|body| void(&digest, &body.request)) else { continue };
-            (body.signed, body.is_void) = (Signed::Unknown, true);
+            body.signed = Signed::Unknown;
             if body.is_waiting() {
                 self.only_hold(&digest, seq);
             }

@@ -1,12 +1,10 @@
 //! Admission of requests, from their clients or from other replicas (OSDI'99 section 4.1).
 
-use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 
 use bftfs_state::Digest;
 
-use crate::auth::{PublicKey, Reject, Signature};
-use crate::config::{Cluster, PIPELINE_BATCHES};
+use crate::auth::Reject;
 use crate::message::{Basis, Data, Message, Request};
 use crate::service::Service;
 use crate::types::{ClientId, Principal, ReplicaId, Seq};
@@ -115,8 +113,8 @@ impl<S: Service> Replica<S> {
             return Err(Reject::Quota);
         }
         if !self.signatures.is_signed(&self.cluster, &digest, &request) {
-            if let Some(barrier) = self.in_flight_under_former_key(&digest, &request) {
-                return self.add_void_request(digest, request, barrier);
+            if let Some(until) = self.in_flight_under_former_key(&digest, &request) {
+                return self.add_void_request(digest, request, until);
             }
             self.offences.count_forgery(Principal::Replica(from));
             return Err(Reject::Signature);
@@ -124,35 +122,6 @@ impl<S: Service> Replica<S> {
         self.add_request(digest, request, Signed::Checked)?;
         self.pipeline.propose_next = true;
         Ok(())
-    }
-
-    /// The client's barrier, if a batch below that lacks this request and its former key has signed
-    /// it. A correct primary may have proposed it before it executed the change of the key.
-    fn in_flight_under_former_key(&self, digest: &Digest, request: &Request) -> Option<Seq> {
-        let barrier = self.state.barrier_of(request.client)?;
-        let is_in_flight = *self.fetches.blocked().get(digest)?.first()? < barrier;
-        let key = self.signatures.former.get(&request.client).filter(|_| is_in_flight)?;
-        let signed = request.signed_above(&self.cluster.id, *digest);
-        (self.cluster.verify)(key, &signed, &request.signature).ok().map(|()| barrier)
-    }
-
-    fn add_void_request(
-        &mut self,
-        digest: Digest,
-        request: Request,
-        barrier: Seq,
-    ) -> Result<(), Reject> {
-        self.pool.add(digest, request, Signed::Unknown, self.now.mono, self.state.executed())?;
-        self.pool.void_if(barrier, |other, _| *other == digest);
-        self.unblock(&digest);
-        Ok(())
-    }
-
-    /// Whether a request under a former key would take effect in this batch. No correct primary
-    /// proposes it there.
-    pub(super) fn outlives_key(&self, digest: &Digest, seq: Seq) -> bool {
-        let void = self.pool.get(digest).filter(|body| body.is_void);
-        void.and_then(|body| self.state.barrier_of(body.request.client)).is_some_and(|at| seq >= at)
     }
 
     /// Another replica shows a request of its own. It counts like one on a client's link, but is
@@ -202,49 +171,12 @@ impl<S: Service> Replica<S> {
         if self.pool.has_room(request) { Ok(()) } else { Err(Reject::Quota) }
     }
 
-    /// A client has this key from now on.
-    pub(super) fn set_client_key(&mut self, client: ClientId, key: PublicKey) {
-        if let Some(former) = self.cluster.clients.insert(client, key).filter(|it| *it != key) {
-            self.signatures.former.insert(client, former);
-            self.void_former_requests(client);
-            self.revive_requests(client);
-        }
-    }
-
-    /// Waits again for the requests that became void with a key which the client has got back. They
-    /// are still held, so their repetitions would be dropped.
-    fn revive_requests(&mut self, client: ClientId) {
-        let is_valid = |(digest, request): &(&Digest, &Request)| {
-            request.client == client
-                && self.pool.get(digest).is_some_and(HeldRequest::is_executed)
-                && matches!(self.state.request_state(request), RequestState::Fresh)
-                && self.signatures.is_signed(&self.cluster, digest, request)
-        };
-        let valid: Vec<Digest> = self.pool.requests().filter(is_valid).map(|(of, _)| *of).collect();
-        // Otherwise they would have two places in their queue.
-        self.pool.compact_queues();
-        for digest in &valid {
-            self.pool.mark_verified(digest);
-            self.pool.wait_again(digest);
-        }
-        self.pipeline.propose_next = true;
-    }
-
-    /// Stops waiting for the requests that a client made under another key than it has now. No
-    /// correct primary proposes them any more, but it may have some in flight.
-    fn void_former_requests(&mut self, client: ClientId) {
-        let in_flight = Seq(self.state.executed().0 + PIPELINE_BATCHES);
-        self.pool.void_if(in_flight, |digest, request| {
-            request.client == client && !self.signatures.is_signed(&self.cluster, digest, request)
-        });
-    }
-
     /// Adds a request to the pool and continues with what waited for it.
     pub(super) fn add_request(
         &mut self,
         digest: Digest,
         request: Request,
-        signed: Signed,
+        mut signed: Signed,
     ) -> Result<(), Reject> {
         let executed = self.state.executed();
         let needed_by = self.fetches.blocked().get(&digest).and_then(|seqs| seqs.last().copied());
@@ -254,43 +186,28 @@ impl<S: Service> Replica<S> {
                 || self.state.permanent_refusal(&request, self.settled_state()).is_some()
         };
         let old_in = needed_by.filter(is_old);
-        self.pool.add(digest, request, signed, self.now.mono, executed)?;
-        old_in.into_iter().for_each(|seq| self.pool.only_hold(&digest, seq));
-        self.unblock(&digest);
-        Ok(())
-    }
-}
-
-/// What is remembered for checking the signatures of clients.
-#[derive(Debug, Default)]
-pub(super) struct Signatures {
-    /// The last valid one of each client. Further requests that it covers need not be verified.
-    last: BTreeMap<ClientId, (PublicKey, Digest, Signature)>,
-    /// The key that each client had before its present one.
-    former: BTreeMap<ClientId, PublicKey>,
-}
-
-impl Signatures {
-    /// Whether the client signed the request with this digest. A cluster of one needs no
-    /// signatures.
-    pub(super) fn is_signed(
-        &mut self,
-        cluster: &Cluster,
-        digest: &Digest,
-        request: &Request,
-    ) -> bool {
-        if cluster.n() == 1 {
-            return true;
+        let held = self.pool.get(&digest).filter(|body| !body.is_waiting() && !body.is_checked());
+        let was_void = held.is_some_and(HeldRequest::is_executed);
+        let differs = held.is_some_and(|HeldRequest { request: old, .. }| {
+            (&old.signature, &old.siblings) != (&request.signature, &request.siblings)
+        });
+        // Others may need the copy that is here, so its client must not spoil it.
+        if differs && signed == Signed::Claimed {
+            if !self.signatures.is_signed(&self.cluster, &digest, &request) {
+                return Err(Reject::Stale);
+            }
+            signed = Signed::Checked;
         }
-        let Some(key) = cluster.clients.get(&request.client) else { return false };
-        let signed = (*key, request.signed_above(&cluster.id, *digest), request.signature);
-        if self.last.get(&request.client) == Some(&signed) {
-            return true;
+        let added = self.pool.add(digest, request, signed, self.now.mono, executed);
+        if added.is_ok() {
+            old_in.into_iter().for_each(|seq| self.pool.only_hold(&digest, seq));
+        } else if was_void && signed == Signed::Checked {
+            self.revive(&[digest]);
         }
-        let valid = (cluster.verify)(key, &signed.1, &request.signature).is_ok();
-        if valid {
-            self.last.insert(request.client, signed);
+        // A batch may wait for a better signature. Repetitions of the client must not put that off.
+        if added.is_ok() || signed != Signed::Claimed {
+            self.unblock(&digest);
         }
-        valid
+        added
     }
 }

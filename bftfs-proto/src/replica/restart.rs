@@ -19,6 +19,7 @@ use super::checkpoint::Checkpoints;
 use super::fast_path::FastPath;
 use super::faults::Faults;
 use super::fetch::Fetches;
+use super::keys::Signatures;
 use super::log::{Accepted, Log, Slot};
 use super::members::Epochs;
 use super::offences::Offences;
@@ -30,7 +31,6 @@ use super::promises::Promises;
 use super::proposal::NextSeq;
 use super::repair::Repair;
 use super::replies::Answers;
-use super::request::Signatures;
 use super::state::State;
 use super::suspicion::Suspicions;
 use super::tail::Tail;
@@ -250,6 +250,7 @@ impl<S: Service> Replica<S> {
                 next_seq: NextSeq::after(executed),
                 propose_next: false,
                 considered_to: executed,
+                settled_to: executed,
             },
             state,
             execution: Execution { since: executed, lsn: Lsn(0) },

@@ -141,6 +141,33 @@ fn a_request_in_flight_that_only_the_primary_has_is_ordered() {
     }
 }
 
+/// Level 1 has no barrier, so a primary could otherwise use a stolen key hours later.
+#[test]
+fn at_level_1_a_former_key_counts_only_for_a_proposal_that_came_before_the_new_one() {
+    for proposed_before in [true, false] {
+        let net = &mut Net::at_level(4, 1);
+        let admin = net.mount(1);
+        let mut liar = Liar::take_over(net, 0);
+        net.submit(admin, new_key(202, Some(plain())));
+        liar.order(net, &[1, 2, 3], &[&net.last_request(admin)]);
+        let (late, seq) = (opening(net, 10), liar.seq);
+        for is_proposal in [proposed_before, !proposed_before] {
+            net.run(10 * MILLI);
+            if is_proposal {
+                liar.order(net, &[1, 2, 3], &[&late]);
+            } else {
+                (1..4).for_each(|at| net.step(at, Input::Client(ClientId(2), key(202).public())));
+            }
+        }
+        net.run(10 * MILLI);
+        liar.say(net, &[1, 2, 3], &Message::Data(Data::Request(late)));
+        net.run(50 * MILLI);
+        for host in &net.hosts[1..] {
+            assert_eq!(host.replica.executed() == seq, proposed_before);
+        }
+    }
+}
+
 #[test]
 fn a_primary_cannot_keep_a_request_of_a_former_key_for_later() {
     let net = &mut Net::at_level(4, 2);

@@ -5,6 +5,7 @@
 
 mod admin;
 mod answers;
+mod barriers;
 mod bodies;
 mod catch_up;
 mod clients;

@@ -6,18 +6,28 @@
 use alloc::vec::Vec;
 
 use bftfs_state::Tree;
+use serde::{Deserialize, Serialize};
 
 use crate::auth::PublicKey;
 use crate::codec;
 use crate::config::{CLIENT_SESSIONS_MAX, Cluster, PIPELINE_BATCHES};
-use crate::message::Answer;
+use crate::message::{Answer, Body, Request};
 use crate::service::Service;
 use crate::types::{ClientId, Seq, SessionId, Wall};
 
-use super::{Session, State, client_key, record, session_key, tagged};
+use super::{Savepoint, Session, State, client_key, record, session_in, session_key, tagged};
 
 /// A client has another key: this one, if the state has it.
 pub(in crate::replica) type NewKey = (ClientId, Option<PublicKey>);
+
+/// From where a client's new key counts.
+#[derive(Debug, Serialize, Deserialize)]
+pub(in crate::replica) struct Barrier {
+    /// The first batch in which the client may open a session again.
+    pub(in crate::replica) seq: Seq,
+    /// The key, if the state has it.
+    pub(in crate::replica) key: Option<PublicKey>,
+}
 
 /// Up to here, a client may choose any number to open a session. Some use their clocks.
 const FREE_NUMBER_MAX: u64 = 1 << 63;
@@ -50,7 +60,7 @@ impl<S: Service> State<S> {
     /// used up in any case, so that a repetition is answered.
     pub(super) fn open(&mut self, client: ClientId, number: u64, nonce: u64) -> Answer {
         self.sessions.insert(&opening_key(client), codec::encode(&number));
-        if self.barrier_of(client) > Some(self.executed) {
+        if self.barrier_of(client, None).is_some_and(|barrier| self.executed < barrier.seq) {
             return Answer::Outdated(number);
         }
         if self.sessions_of(client).len() >= CLIENT_SESSIONS_MAX {
@@ -64,16 +74,30 @@ impl<S: Service> State<S> {
         Answer::Opened(SessionId(id))
     }
 
-    /// The first batch in which a client may open a session again, if it ever got another key.
-    pub(in crate::replica) fn barrier_of(&self, client: ClientId) -> Option<Seq> {
-        record(self.sessions.entry(&barrier_key(client)))
+    /// The barrier of a client that ever got another key, in this state or else the present one.
+    pub(in crate::replica) fn barrier_of(
+        &self,
+        client: ClientId,
+        at: Option<&Savepoint>,
+    ) -> Option<Barrier> {
+        record(at.map_or(&self.sessions, |at| &at.sessions).entry(&barrier_key(client)))
+    }
+
+    /// Whether a request is of a session that exists in this state, or else in the present one.
+    pub(in crate::replica) fn had_session(
+        &self,
+        request: &Request,
+        at: Option<&Savepoint>,
+    ) -> bool {
+        let (Body::Operation(id, ..) | Body::Close(id, ..)) = &request.body else { return false };
+        session_in(at.map_or(&self.sessions, |at| &at.sessions), *id).is_some()
     }
 
     /// An operation gave a client another key. The client opens no session in the batches that a
     /// primary may have proposed before it executed this one.
-    pub(super) fn give_key(&mut self, new @ (client, _): NewKey, time: Wall) {
+    pub(super) fn give_key(&mut self, new @ (client, key): NewKey, time: Wall) {
         self.end_key(client, time);
-        let barrier = Seq(self.executed.0 + PIPELINE_BATCHES);
+        let barrier = Barrier { seq: Seq(self.executed.0 + PIPELINE_BATCHES), key };
         self.sessions.insert(&barrier_key(client), codec::encode(&barrier));
         self.new_keys.push(new);
     }
@@ -114,7 +138,7 @@ fn opening_key(client: ClientId) -> Vec<u8> {
     tagged(5, &[&client.0.to_be_bytes()])
 }
 
-/// The key of the first batch in which a client may open a session with its present key.
+/// The key of a client's [`Barrier`].
 fn barrier_key(client: ClientId) -> Vec<u8> {
     tagged(7, &[&client.0.to_be_bytes()])
 }

@@ -2,7 +2,7 @@
 
 use bftfs_fs::{Operation, ROOT, registry};
 use bftfs_proto::config::CHECKPOINT_INTERVAL_SEQS;
-use bftfs_proto::message::Message;
+use bftfs_proto::message::{Data, Message};
 use bftfs_proto::replica::Fault;
 use bftfs_proto::types::{ClientId, View};
 
@@ -42,11 +42,12 @@ pub(super) fn begin_without_it(net: &mut Net, liar: &Liar) {
     net.heal();
 }
 
-/// Whether the request of the batch is served in view 1.
+/// Whether the request of the batch is served in view 1, without a backup that forwards it.
 fn is_served(net: &mut Net, fast: bool) -> bool {
     let (liar, ticket) = accept_twice(net, 2, mkdir(ROOT, "a"), fast);
     begin_without_it(net, &liar);
     assert_eq!(net.hosts[1].replica.undone(), u64::from(fast));
+    net.lose(|packet| matches!(packet.message, Message::Data(Data::Request(_))));
     net.until(5 * SECOND, |net| net.outcomes.contains_key(&ticket))
         && net.hosts[1].replica.view() == View(1)
 }
