@@ -11,6 +11,7 @@ use crate::auth::{PublicKey, Reject};
 use crate::config::{CHAIN_STEPS_MAX, Cluster, MESSAGE_STEPS_MAX, quorum};
 use crate::members::{Members, place};
 use crate::message::{Checkpoint, StateRoot, Succession};
+use crate::types::ReplicaId;
 
 /// The latest members that are proven.
 #[derive(Clone, Debug)]
@@ -85,6 +86,12 @@ impl Chain {
     /// Whether steps after this generation are missing, and will be fetched.
     pub(crate) fn lacks_after(&self, generation: u64) -> bool {
         generation < self.first() && self.lacks().is_some()
+    }
+
+    /// Whether one of the known steps gave this replica another key.
+    pub(crate) fn gave_key(&self, replica: ReplicaId) -> bool {
+        let mut changes = self.steps.iter().rev().map(|step| &step.change);
+        changes.any(|change| change.replica == replica && change.key != change.former.key)
     }
 
     /// A checkpoint is stable whose state has these members.

@@ -246,6 +246,10 @@ impl Cache {
     /// Forgets the promises of a replica whose place another machine has now.
     pub(super) fn forget(&mut self, replica: ReplicaId) {
         self.sponsors.remove(&replica);
+        // They may name a lease that the next machine will grant.
+        for entry in self.answers.known.values_mut() {
+            entry.promises.retain(|(by, _)| *by != replica);
+        }
     }
 }
 

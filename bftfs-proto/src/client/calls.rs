@@ -263,6 +263,7 @@ impl Calls {
 
     /// Forgets all answers, except where a quorum has agreed already, and has these calls repeated.
     pub(super) fn start_again(&mut self, now: Mono) {
+        self.by_tag.values_mut().for_each(|call| call.tally.forget_promises());
         let open = self.by_tag.values_mut().filter(|call| call.agreed.is_none());
         let open = open.map(|call| {
             (call.tally, call.retry_at) = (Tally::default(), now);

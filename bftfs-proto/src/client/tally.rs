@@ -77,6 +77,11 @@ impl Tally {
         self.promises.insert(from, (numbers(tag, promise), promise.known.clone()));
     }
 
+    /// Forgets all promises. Some may be of machines that are no members any more.
+    pub(super) fn forget_promises(&mut self) {
+        self.promises.clear();
+    }
+
     /// The objects that replicas named with ordered answers. A faulty one may add some.
     pub(super) fn known(&self) -> BTreeSet<Object> {
         self.promises.values().flat_map(|(_, known)| known).copied().collect()
@@ -145,6 +150,11 @@ impl Tally {
         };
         let wrong = self.votes.iter().filter(move |(_, vote)| wrong(vote));
         wrong.map(|(id, vote)| (*id, vote.digest))
+    }
+
+    /// The replicas that gave another answer than the one on which a quorum agreed.
+    pub(super) fn outvoted(&self, agreed: &Digest) -> impl Iterator<Item = ReplicaId> {
+        self.votes.iter().filter(move |(_, vote)| vote.digest != *agreed).map(|(id, _)| *id)
     }
 
     /// Whether the replicas that have not replied could still complete an agreement.

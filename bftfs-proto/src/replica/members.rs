@@ -70,10 +70,10 @@ impl Epochs {
         }
     }
 
-    /// Whether a client waits for a part of the chain that this replica has yet to fetch. It would
-    /// count answers and leases of this replica among former members.
-    pub(super) fn owes_chain(&self, client: ClientId) -> bool {
-        self.unshown.contains_key(&client)
+    /// Whether a client waits for a part of the chain that this replica has yet to fetch, and would
+    /// count its answers and leases among former members. One that does not know its key cannot.
+    pub(super) fn owes_chain(&self, me: ReplicaId, client: ClientId) -> bool {
+        self.unshown.contains_key(&client) && !self.chain.gave_key(me)
     }
 
     /// The latest changes of the members with their proofs, the oldest first.
@@ -271,11 +271,13 @@ impl<S: Service> Membership<'_, S> {
         let signatures = steps.iter().map(|step| step.certificate.len()).sum();
         self.budgets.charge(from, Work::Signatures(signatures))?;
         let (is_full, lacked) = (steps.len() == MESSAGE_STEPS_MAX, self.epochs.chain.lacks());
-        self.epochs.chain.add(self.cluster, steps)?;
+        // Valid steps may have come with an invalid one.
+        let added = self.epochs.chain.add(self.cluster, steps);
         let (last, lacks) = (self.epochs.chain.members().generation, self.epochs.chain.lacks());
         if lacked.is_some() && lacks.is_none() {
             self.append_members();
         }
+        added?;
         self.show_fetched_chain();
         let follows = last > self.cluster.members.generation;
         if let Some(next) = if follows { Some(last) } else { lacks }
@@ -322,17 +324,21 @@ impl<S: Service> Membership<'_, S> {
             *oldest = generation.min(*oldest);
             return Ok(());
         }
-        let steps = self.epochs.chain.after(generation);
+        let mut steps = self.epochs.chain.after(generation);
         if steps.is_empty() {
             return Err(Reject::Stale);
         }
-        let message = Message::Members(steps);
         if let Principal::Replica(id) = from {
+            let message = Message::Members(steps);
             self.budgets.charge(id, Work::Answer(codec::size(&message)))?;
             self.outputs.send(from, message);
-        } else {
-            // If it waited for the journal, answers and leases could overtake it.
-            self.outputs.send_after(Lsn(0), from, message);
+            return Ok(());
+        }
+        // Answers and leases must neither come between two pieces, nor overtake one that waits for
+        // the journal.
+        while let Some(last) = steps.last().map(|step| step.generation) {
+            self.outputs.send_after(Lsn(0), from, Message::Members(steps));
+            steps = self.epochs.chain.after(last);
         }
         Ok(())
     }

@@ -92,7 +92,7 @@ impl<S: Service> Replica<S> {
     /// Sends an answer, or withholds it until clients have dropped what was recalled. All answers
     /// to clients pass here.
     fn reply(&mut self, client: ClientId, reply: Reply) {
-        if self.epochs.owes_chain(client) {
+        if self.epochs.owes_chain(self.me, client) {
             return;
         }
         let (tag, reply) = (reply.tag, Message::Reply(reply));
@@ -244,7 +244,7 @@ impl<S: Service> Replica<S> {
     ) -> Result<(), Reject> {
         let nanos = self.cluster.lease_nanos;
         let is_known = self.state.has_session(from, session) == Some(true);
-        let may_mislead = self.membership().has_ended() || self.epochs.owes_chain(from);
+        let may_mislead = self.membership().has_ended() || self.epochs.owes_chain(self.me, from);
         if nanos == 0 || !is_known || may_mislead {
             return Err(Reject::Stale);
         }

@@ -141,8 +141,12 @@ fn a_new_machine_fetches_the_chain_from_before_it_came() {
     assert_eq!(asked(&outputs), Some((replica(2), 0)), "it goes on at once");
     new.receive(replica(2), &Message::Members(earlier.to_vec()));
     let told = new.receive(client(1), &Message::AskMembers(0));
-    let [Out::Send(_, Message::Members(said), _)] = &told[..] else { panic!("{told:?}") };
-    assert_eq!(said[..], steps[..MESSAGE_STEPS_MAX]);
+    let [Out::Send(_, Message::Members(one), _), Out::Send(_, Message::Members(two), _)] =
+        &told[..]
+    else {
+        panic!("{told:?}")
+    };
+    assert_eq!((&one[..], &two[..]), steps.split_at(MESSAGE_STEPS_MAX));
     assert!((0..9).all(|_| asked(&new.tick()).is_none()), "nothing is missing");
 }
 

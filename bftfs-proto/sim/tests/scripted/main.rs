@@ -8,6 +8,7 @@ mod answers;
 mod barriers;
 mod bodies;
 mod catch_up;
+mod chains;
 mod clients;
 mod decisions;
 #[cfg(feature = "faults")]
