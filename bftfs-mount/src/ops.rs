@@ -76,6 +76,8 @@ struct OperationReport {
     nudges: u64,
     /// Answers that a quorum contradicted, by replica.
     mismatches: BTreeMap<u32, u64>,
+    /// Answers to fast reads for which a quorum gave another, by replica.
+    outvoted: BTreeMap<u32, u64>,
 }
 
 /// A mount, as its operator sees it.
@@ -120,6 +122,7 @@ impl<B: Backend> Operated for OperatedMount<B> {
                 retries: done.retries,
                 nudges: done.nudges,
                 mismatches: done.mismatches.into_iter().map(|(id, n)| (id.0, n)).collect(),
+                outvoted: done.outvoted.into_iter().map(|(id, n)| (id.0, n)).collect(),
             },
             cache: client.cache,
             behind: self.connection.status(),
@@ -189,6 +192,9 @@ fn measure_replicas(report: &MountReport, metrics: &mut Metrics) {
         let wrong = report.operations.mismatches.get(id).copied().unwrap_or(0);
         let help = "Answers that a quorum contradicted: this replica is faulty";
         metrics.count("client_reply_mismatch", help, &[("replica", &id.to_string())], wrong);
+        let outvoted = report.operations.outvoted.get(id).copied().unwrap_or(0);
+        let help = "Answers to reads for which a quorum gave another: this replica lags or lies";
+        metrics.count("client_read_outvoted", help, &[("replica", &id.to_string())], outvoted);
     }
     metrics.certificate(report.certificate_days);
 }

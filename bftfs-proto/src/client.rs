@@ -169,6 +169,9 @@ pub struct ClientStats {
     /// Answers to ordered operations that a quorum contradicted, by the replica that sent them. A
     /// correct replica sends none.
     pub mismatches: BTreeMap<ReplicaId, u64>,
+    /// Answers to fast reads that came before a quorum had given another one, by the replica that
+    /// sent them. A correct replica sends some, when it reads before or after a change.
+    pub outvoted: BTreeMap<ReplicaId, u64>,
 }
 
 /// A client of the cluster. Step it with `handle`, then drain `poll_output`.
@@ -535,6 +538,9 @@ impl Client {
             (Tag::Open(_), Answer::TooManySessions) => self.on_too_many_sessions(),
             (Tag::Read(..), Answer::Read(result, _, objects)) => {
                 self.stats.reads += 1;
+                for replica in call.answer.iter().flat_map(|agreed| call.tally.outvoted(agreed)) {
+                    *self.stats.outvoted.entry(replica).or_default() += 1;
+                }
                 let result = result.to_bytes();
                 self.keep_answer(&call, &result, &objects);
                 self.complete_submission(&call.submission, Ok(result));

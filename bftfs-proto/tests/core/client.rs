@@ -378,6 +378,8 @@ fn readings_of_different_versions_do_not_match() {
     assert_eq!(mount.receive(1, &answer(7)), []);
     assert_eq!(mount.receive(2, &answer(8)), [], "the same bytes of another time");
     assert_eq!(mount.receive(3, &answer(7)), [done(1, b"x")]);
+    let stats = mount.client.stats();
+    assert_eq!((stats.outvoted, stats.mismatches), ([(ReplicaId(2), 1)].into(), [].into()));
 }
 
 #[test]
