@@ -41,7 +41,8 @@ pub fn fingerprint(file: &ClusterFile) -> String {
     groups.join(" ")
 }
 
-/// Covers the whole file but for the clients that are no founders. Replicas ignore those.
+/// Covers the whole file but for host names, and for the clients that are no founders. Replicas
+/// ignore those.
 fn digest(file: &ClusterFile) -> Digest {
     let ClusterFile {
         path: _,
@@ -172,7 +173,7 @@ pub fn replace_replica(
     let key = Key::generate()?;
     let member = give_key(&mut file, replica, key.public());
     let certificate = certificate_file(dir, &subject, &key, period)?;
-    let cluster = (file.path.clone(), file.to_toml(), PUBLIC);
+    let cluster = (file.path.clone(), file.to_toml_with(&file.hosts()), PUBLIC);
     files::replace_all(dir, &[key_file(dir, subject.kind(), &key), certificate, cluster])?;
     Ok(member)
 }
@@ -190,7 +191,8 @@ pub fn renew_id(dir: &Path) -> Result<ClusterFile, CertsError> {
         return Err(CertsError::unusable(&file.path, why));
     }
     let former = (former_cluster_path(dir, &file.id), files::read(&file.path)?, PUBLIC);
+    let hosts = file.hosts();
     (file.id, file.members) = (joint_id(digest(&file)), Members::default());
-    files::replace_all(dir, &[former, (file.path.clone(), file.to_toml(), PUBLIC)])?;
+    files::replace_all(dir, &[former, (file.path.clone(), file.to_toml_with(&hosts), PUBLIC)])?;
     Ok(file)
 }

@@ -1,12 +1,13 @@
 //! The commands of `bftfs-certs` for joint clusters.
 
-use std::net::{AddrParseError, IpAddr, SocketAddr};
+use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, ensure};
 use bftfs_certs::joint::{self, Founding, fingerprint};
 use bftfs_certs::{cluster_path, former_cluster_path};
 use bftfs_net::cluster_file::{ClusterFile, Durability, parse_bytes};
+use bftfs_net::hosts::{Host, Hosts, Place};
 use bftfs_net::identity::Certificate;
 use bftfs_net::input::parse_count;
 use bftfs_proto::Digest;
@@ -16,8 +17,6 @@ use clap::Args;
 
 /// Where the other programs look for the files of a machine.
 pub(crate) const DIR: &str = "/etc/bftfs";
-/// The port of a replica, unless one is given.
-const PORT: u16 = 4800;
 
 const COMPARE: &str = "Compare the fingerprint with that of each other organisation, in a way that \
                        none of them controls";
@@ -37,9 +36,13 @@ struct Machine {
 pub(crate) struct Member {
     /// The name of the organisation, and of its administrator
     name: String,
-    /// Where the others reach its replica: IP, or IP:PORT if the port is not 4800
-    #[arg(long, value_parser = parse_address)]
-    address: SocketAddr,
+    /// Where the others reach its replica: an IP address or a host name, and :PORT if the port is
+    /// not 4800
+    #[arg(long)]
+    address: Place,
+    /// Its host name, if that has another address on this machine than for the others
+    #[arg(long, value_name = "NAME")]
+    host: Option<Host>,
     /// The certificate from `bftfs-certs request` on the machine of its administrator [default: a
     /// new key on this machine]
     #[arg(long, value_name = "FILE")]
@@ -48,15 +51,15 @@ pub(crate) struct Member {
     machine: Machine,
 }
 
-fn parse_address(text: &str) -> Result<SocketAddr, AddrParseError> {
-    text.parse::<IpAddr>().map(|ip| (ip, PORT).into()).or_else(|_| text.parse())
-}
-
 impl Member {
     pub(crate) fn run(self) -> anyhow::Result<()> {
-        let Self { name, address, administrator, machine: Machine { dir, days } } = self;
-        let made = joint::make_member(&dir, &name, address, administrator.as_deref(), days);
+        let Self { name, mut address, host, administrator, machine: Machine { dir, days } } = self;
+        address.host = host.or(address.host);
+        let made = joint::make_member(&dir, &name, &address, administrator.as_deref(), days);
         let path = made.context("no keys were created")?;
+        if let Some(host) = &address.host {
+            println!("The others reach {host} at {}", address.address);
+        }
         println!("Hand {} to the other founders. It is public; the keys stay here", path.display());
         println!("With the files of all, each of you runs: bftfs-certs found --name NAME FILE...");
         Ok(())
@@ -174,6 +177,12 @@ fn is_waiting(file: &ClusterFile) -> bool {
     file.joins || !file.replaces.is_empty()
 }
 
+/// The address of a replica, and its host name if it has one.
+pub(crate) fn place(hosts: &Hosts, id: u32, address: SocketAddr) -> String {
+    let host = hosts.get(&ReplicaId(id));
+    host.map_or_else(|| address.to_string(), |host| format!("{address} ({host})"))
+}
+
 pub(crate) fn show(dir: &Path) -> anyhow::Result<()> {
     let file = ClusterFile::load(&cluster_path(dir))?;
     let cluster = file.cluster();
@@ -191,8 +200,10 @@ pub(crate) fn show(dir: &Path) -> anyhow::Result<()> {
         file.capacity_inodes,
         file.memory_bytes.unwrap_or(u64::MAX)
     );
-    for (id, it) in file.replicas.iter().enumerate() {
-        println!("  replica {id} at {}, key {}{}", it.address, Digest(it.key.0), here(it.key));
+    let hosts = file.hosts();
+    for (id, it) in (0..).zip(&file.replicas) {
+        let place = place(&hosts, id, it.address);
+        println!("  replica {id} at {place}, key {}{}", Digest(it.key.0), here(it.key));
     }
     for (id, it) in &file.clients {
         let (name, founder) = (&it.name, if it.admin { ", founder" } else { "" });

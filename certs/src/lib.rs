@@ -24,6 +24,7 @@ use std::path::{Path, PathBuf};
 use bftfs_net::cluster_file::{
     ClientMember, ClusterFile, ReplicaMember, client_entry, is_client_name,
 };
+use bftfs_net::hosts::Hosts;
 use bftfs_proto::Digest;
 use bftfs_proto::auth::{PublicKey, Signer};
 use bftfs_proto::level::{LEVEL, LEVEL_MIN, cluster_id, first_level};
@@ -55,6 +56,18 @@ pub fn init(plan: &ClusterPlan) -> Result<ClusterFile, CertsError> {
 /// # Errors
 /// As [`init`], or if there is no such level.
 pub fn init_at_level(plan: &ClusterPlan, level: u32) -> Result<ClusterFile, CertsError> {
+    init_with_hosts(plan, level, &Hosts::new())
+}
+
+/// The same for replicas that also have host names.
+///
+/// # Errors
+/// As [`init_at_level`].
+pub fn init_with_hosts(
+    plan: &ClusterPlan,
+    level: u32,
+    hosts: &Hosts,
+) -> Result<ClusterFile, CertsError> {
     plan.check()?;
     let id = new_id(level)?;
     let period = Period::days(plan.days)?;
@@ -89,7 +102,7 @@ pub fn init_at_level(plan: &ClusterPlan, level: u32) -> Result<ClusterFile, Cert
         members: Members::default(),
         clients: (1..).zip(plan.members()).map(client).collect::<Result<_, CertsError>>()?,
     };
-    publish(&plan.dir, &file.to_toml())
+    publish(&plan.dir, &file.to_toml_with(hosts))
 }
 
 fn new_id(level: u32) -> Result<Digest, CertsError> {
@@ -251,7 +264,7 @@ pub fn replace_replica(
     let member = give_key(&mut file, replica, key);
     let ca = files::read(&dir.join(authority::CA_CERTIFICATE))?;
     files::replace(&own.join(authority::CA_CERTIFICATE), &ca, files::PUBLIC)?;
-    files::replace(&cluster_path(&own), &file.to_toml(), files::PUBLIC)?;
+    files::replace(&cluster_path(&own), &file.to_toml_with(&file.hosts()), files::PUBLIC)?;
     Ok(member)
 }
 
@@ -353,8 +366,9 @@ pub fn renew_id_at_level(dir: &Path, level: u32) -> Result<ClusterFile, CertsErr
         return publish(dir, &with_level(&replace_digits(dir, &file.id, &id)?, &id));
     }
     // The new cluster is made with its present replicas.
+    let hosts = file.hosts();
     (file.id, file.members) = (id, Members::default());
-    publish(dir, &file.to_toml())
+    publish(dir, &file.to_toml_with(&hosts))
 }
 
 /// Creates the certificate and key of a client that is not listed in the cluster file. An

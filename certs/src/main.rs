@@ -3,7 +3,7 @@
 mod joint_commands;
 
 use std::io::{IsTerminal as _, stdin};
-use std::net::{IpAddr, SocketAddr};
+use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::sync::Arc;
@@ -12,10 +12,11 @@ use std::sync::atomic::AtomicBool;
 use anyhow::{Context as _, bail};
 use bftfs_certs::{
     ClusterPlan, Subject, add_client, cluster_path, finish_new_ca, former_cluster_path,
-    init_at_level, leaf_paths, make_client, new_ca, renew, renew_id_at_level, replace_key,
+    init_with_hosts, leaf_paths, make_client, new_ca, renew, renew_id_at_level, replace_key,
     replace_replica, subjects,
 };
 use bftfs_net::cluster_file::{ClusterFile, Durability, parse_bytes};
+use bftfs_net::hosts::{Hosts, Machine, Place};
 use bftfs_net::identity::Certificate;
 use bftfs_net::input::parse_count;
 use bftfs_proto::Digest;
@@ -58,10 +59,10 @@ enum Command {
         /// The clients' names
         #[arg(long = "client", num_args = 1.., default_value = "alice")]
         clients: Vec<String>,
-        /// The IP address of each replica, or one for all
-        #[arg(long = "host", num_args = 1.., value_name = "IP", default_value = "127.0.0.1")]
-        #[arg(value_delimiter = ',', value_parser = parse_host)]
-        hosts: Vec<IpAddr>,
+        /// The IP address or host name of each replica, or one for all
+        #[arg(long = "host", num_args = 1.., value_name = "HOST", default_value = "127.0.0.1")]
+        #[arg(value_delimiter = ',')]
+        hosts: Vec<Machine>,
         /// The UDP port of the replicas. If they share an address, the others follow replica 0
         #[arg(long, default_value_t = 4800)]
         port: u16,
@@ -147,9 +148,10 @@ enum Command {
         /// Days until its certificate expires
         #[arg(long, default_value_t = 365)]
         days: u32,
-        /// The address of the new machine, IP:PORT [default: the present one, if there is one]
-        #[arg(long)]
-        address: Option<SocketAddr>,
+        /// The address of the new machine, IP:PORT or NAME:PORT [default: the present one, if there
+        /// is one]
+        #[arg(long, value_parser = Place::with_port)]
+        address: Option<Place>,
         /// The replica's id. The next one after the last is that of an additional replica
         replica: u32,
     },
@@ -171,11 +173,19 @@ enum Command {
     },
 }
 
-/// An IP address. One of version 6 may be in brackets, as before a port.
-fn parse_host(text: &str) -> Result<IpAddr, String> {
-    let text = text.trim();
-    let bare = text.strip_prefix('[').and_then(|rest| rest.strip_suffix(']')).unwrap_or(text);
-    bare.parse().map_err(|_| format!("{text:?} is no IP address like 192.0.2.10 or 2001:db8::10"))
+/// The names among the machines of `init`. If there is only one machine, all replicas are on it.
+fn names(machines: &[Machine], replicas: u32) -> Hosts {
+    let name = |(id, machine): (u32, &Machine)| Some((ReplicaId(id), machine.host.clone()?));
+    let replicas = replicas.min(u32::from(u8::MAX));
+    (0..replicas).zip(machines.iter().cycle()).filter_map(name).collect()
+}
+
+/// The address of a replica's next machine. Says what becomes of its name.
+fn next_address(place: Option<&Place>, replica: u32) -> Option<SocketAddr> {
+    if let Some(advice) = place?.advice(ReplicaId(replica)) {
+        eprintln!("{advice}");
+    }
+    Some(place?.address)
 }
 
 fn main() -> ExitCode {
@@ -197,7 +207,8 @@ fn run(command: Command) -> anyhow::Result<()> {
             joint_commands::renew(dir, *days, members)
         }
         Command::Replica { dir, days, address, replica } if is_joint(dir) => {
-            joint_commands::replica(dir, *days, *address, ReplicaId(*replica))
+            let address = next_address(address.as_ref(), *replica);
+            joint_commands::replica(dir, *days, address, ReplicaId(*replica))
         }
         Command::NewId { dir, level } if is_joint(dir) => joint_commands::new_id(dir, *level),
         Command::Show { dir } if is_joint(dir) => joint_commands::show(dir),
@@ -230,7 +241,7 @@ fn run_other(command: Command) -> anyhow::Result<()> {
                 name,
                 replicas,
                 clients,
-                hosts,
+                hosts: hosts.iter().map(|machine| machine.ip).collect(),
                 port,
                 durability,
                 days,
@@ -238,7 +249,8 @@ fn run_other(command: Command) -> anyhow::Result<()> {
                 capacity_inodes,
                 memory_bytes,
             };
-            let file = init_at_level(&plan, level).context("no cluster was created")?;
+            let file = init_with_hosts(&plan, level, &names(&hosts, replicas));
+            let file = file.context("no cluster was created")?;
             println!("created {}", plan.dir.display());
             show(&plan.dir, &file);
         }
@@ -263,7 +275,7 @@ fn run_other(command: Command) -> anyhow::Result<()> {
         Command::NewCa { dir, finish } => replace_ca(&dir, finish)?,
         Command::NewKey { dir, days, name } => new_key(&dir, days, &name)?,
         Command::Replica { dir, days, address, replica } => {
-            new_replica(&dir, days, address, ReplicaId(replica))?;
+            new_replica(&dir, days, next_address(address.as_ref(), replica), ReplicaId(replica))?;
         }
         Command::NewId { dir, level } => new_id(&dir, level)?,
         Command::Show { dir } => show(&dir, &ClusterFile::load(&cluster_path(&dir))?),
@@ -417,9 +429,11 @@ fn show(dir: &Path, file: &ClusterFile) {
         file.durability
     );
     println!("  begins at level {}", file.level());
+    let hosts = file.hosts();
     for (id, member) in (0..).zip(&file.replicas) {
         let subject = Subject::Replica(ReplicaId(id));
-        println!("  replica {id} at {}, key {}", member.address, Digest(member.key.0));
+        let place = joint_commands::place(&hosts, id, member.address);
+        println!("  replica {id} at {place}, key {}", Digest(member.key.0));
         show_certificate(dir, &subject);
     }
     for (id, member) in &file.clients {

@@ -45,7 +45,7 @@ fn new_id_names_the_file_that_proves_backups() {
 #[test]
 fn hosts_and_counts_are_read_as_people_write_them() {
     let dir = tempfile::tempdir().unwrap();
-    let named = certs(dir.path(), &["init", "--host", "example.org"]);
+    let named = certs(dir.path(), &["init", "--host", "192.0.2.300"]);
     assert!(String::from_utf8_lossy(&named.stderr).contains("is no IP address like 192.0.2.10"));
     let hosts = "192.0.2.1,[::1], 192.0.2.3";
     done(dir.path(), &["init", "--inodes", "1M", "--host", hosts, "2001:db8::4"]);
@@ -53,6 +53,23 @@ fn hosts_and_counts_are_read_as_people_write_them() {
     let hosts: Vec<String> = file.replicas.iter().map(|it| it.address.ip().to_string()).collect();
     assert_eq!(hosts, ["192.0.2.1", "::1", "192.0.2.3", "2001:db8::4"]);
     assert_eq!(file.capacity_inodes, 1 << 20);
+}
+
+#[test]
+fn host_names_stay_in_every_copy_of_the_cluster_file_until_their_replica_moves() {
+    let dir = tempfile::tempdir().unwrap();
+    let names = |member: &str| {
+        let path = dir.path().join(member).join("cluster.toml");
+        bftfs_net::ClusterFile::load(&path).unwrap().hosts().len()
+    };
+    let shown = done(dir.path(), &["init", "--host", "localhost"]);
+    assert!(shown.contains("replica 3 at 127.0.0.1:4803 (localhost), key"), "{shown}");
+    done(dir.path(), &["client", "carol", "--yes"]);
+    done(dir.path(), &["new-id"]);
+    let moved = certs(dir.path(), &["replica", "1", "--address", "localhost:4900"]);
+    let said = String::from_utf8_lossy(&moved.stderr);
+    assert!(moved.status.success() && said.contains("localhost is 127.0.0.1 now"), "{said}");
+    assert_eq!(["", "client-carol", "replica-0", "replica-1"].map(names), [4, 4, 4, 3]);
 }
 
 #[test]

@@ -70,8 +70,8 @@ impl Session {
         );
         file.clients.insert(id, member);
         let failed = || format!("cannot create {}. Nothing was changed", out.display());
-        let written =
-            File::create_new(out).with_context(failed)?.write_all(file.to_toml().as_bytes());
+        let text = file.to_toml_with(&file.hosts());
+        let written = File::create_new(out).with_context(failed)?.write_all(text.as_bytes());
         written.inspect_err(|_| remove(out)).with_context(failed)
     }
 }

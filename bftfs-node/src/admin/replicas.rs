@@ -9,6 +9,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context as _, bail, ensure};
 use bftfs_fs::{Errno, Operation, Response};
 use bftfs_net::cluster_file::ReplicaMember;
+use bftfs_net::hosts::Place;
 use bftfs_net::identity::Certificate;
 use bftfs_net::{ClusterFile, Identity, Links};
 use bftfs_proto::Digest;
@@ -55,9 +56,9 @@ pub(super) struct Addition {
     /// The certificate of its key (PEM), from `bftfs-certs replica`
     #[arg(long)]
     certificate: PathBuf,
-    /// Its address, IP:PORT
-    #[arg(long)]
-    address: SocketAddr,
+    /// Its address, IP:PORT or NAME:PORT
+    #[arg(long, value_parser = Place::with_port)]
+    address: Place,
     /// Do not check first that it and all others answer
     #[arg(long)]
     unchecked: bool,
@@ -70,9 +71,9 @@ pub(super) struct Change {
     /// The certificate of its new key (PEM), from `bftfs-certs replica`
     #[arg(long, required_unless_present = "address")]
     certificate: Option<PathBuf>,
-    /// Its new address, IP:PORT
-    #[arg(long)]
-    address: Option<SocketAddr>,
+    /// Its new address, IP:PORT or NAME:PORT
+    #[arg(long, value_parser = Place::with_port)]
+    address: Option<Place>,
     /// Do not check first that the new machine answers
     #[arg(long)]
     unchecked: bool,
@@ -107,7 +108,8 @@ impl Session {
         let Agreed { file, awaited } = self.agreed()?;
         let replica = ReplicaId(u32::try_from(file.count())?);
         let key = Certificate::load(&addition.certificate)?.key;
-        let new = ReplicaMember { key, address: addition.address };
+        let new = ReplicaMember { key, address: addition.address.address };
+        advise(Some(&addition.address), replica);
         ensure!(file.count() < REPLICAS_MAX, "a cluster has at most {REPLICAS_MAX} replicas");
         check(&file, replica, new)?;
         check_awaited(awaited)?;
@@ -234,7 +236,9 @@ impl Session {
             Some(path) => Certificate::load(path)?.key,
             None => known.key,
         };
-        let new = ReplicaMember { key, address: change.address.unwrap_or(known.address) };
+        let place = change.address.as_ref();
+        let new = ReplicaMember { key, address: place.map_or(known.address, |it| it.address) };
+        advise(place, replica);
         ensure!(new != known, "replica {replica} has this key and address already");
         check(&file, replica, new)?;
         check_awaited(awaited.filter(|awaited| *awaited != replica))?;
@@ -343,6 +347,12 @@ impl Session {
             sleep(PERIOD);
         }
         Ok(true)
+    }
+}
+
+fn advise(place: Option<&Place>, replica: ReplicaId) {
+    if let Some(advice) = place.and_then(|place| place.advice(replica)) {
+        eprintln!("{advice}");
     }
 }
 

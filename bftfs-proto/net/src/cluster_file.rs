@@ -21,6 +21,7 @@ use bftfs_proto::members::Members;
 use bftfs_proto::types::{ClientId, Principal, ReplicaId};
 use serde::{Deserialize, Serialize};
 
+use crate::hosts::{Host, Hosts};
 pub use crate::input::parse_bytes;
 use crate::input::{quoted, read_text};
 use check::check;
@@ -215,6 +216,8 @@ struct Schema {
 struct ReplicaSchema {
     id: u32,
     address: String,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    host: Option<Host>,
     key: String,
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     joins: bool,
@@ -258,21 +261,25 @@ impl ClusterFile {
     /// # Errors
     /// If it cannot be read, or with every rule that it violates.
     pub fn load(path: &Path) -> Result<Self, ClusterFileError> {
-        let read = |error| ClusterFileError::Read { path: path.into(), error };
-        let file = std::fs::File::open(path).map_err(read)?;
-        let bytes = read_text(&file, FILE_BYTES_MAX + 1).map_err(read)?;
-        if bytes.len() as u64 > FILE_BYTES_MAX {
-            let message =
-                format!("it has more than {FILE_BYTES_MAX} bytes, which no such file has");
-            return Err(read(io::Error::new(io::ErrorKind::FileTooLarge, message)));
-        }
-        let text = String::from_utf8(bytes).map_err(|error| {
-            let valid = &error.as_bytes()[..error.utf8_error().valid_up_to()];
-            let line = valid.split(|byte| *byte == b'\n').count();
-            let message = format!("line {line} is not in UTF-8: save the file as UTF-8");
-            read(io::Error::new(io::ErrorKind::InvalidData, message))
-        })?;
-        Self::parse(&text, path)
+        let text = read(path).map_err(|error| ClusterFileError::Read { path: path.into(), error });
+        Self::parse(&text?, path)
+    }
+
+    /// Reads the host names of the replicas from [`Self::path`]. There are none if that is not the
+    /// file of this cluster, and a name ends when its replica gets another address.
+    #[must_use]
+    pub fn hosts(&self) -> Hosts {
+        let schema = read(&self.path).ok().and_then(|text| schema(&text).ok());
+        let schema = schema.filter(|schema| parse_hex(&schema.id) == Some(self.id.0));
+        let entries = schema.into_iter().flat_map(|schema| schema.replica);
+        let is_current = |entry: &ReplicaSchema| {
+            let member = self.replicas.get(entry.id as usize);
+            member.is_some_and(|member| entry.address.parse() == Ok(member.address))
+        };
+        entries
+            .filter(is_current)
+            .filter_map(|entry| Some((ReplicaId(entry.id), entry.host?)))
+            .collect()
     }
 
     /// Checks `text`, the present or future content of the file at `path`.
@@ -342,19 +349,26 @@ impl ClusterFile {
         replicas.chain(clients).find(|(_, pinned)| pinned == key).map(|(principal, _)| principal)
     }
 
+    /// Returns the text of the file, without [host names](Self::hosts).
+    #[must_use]
+    pub fn to_toml(&self) -> String {
+        self.to_toml_with(&Hosts::new())
+    }
+
     /// Returns the text of the file.
     ///
     /// # Panics
     /// Never: all fields have a TOML form.
     #[must_use]
-    pub fn to_toml(&self) -> String {
+    pub fn to_toml_with(&self, hosts: &Hosts) -> String {
         let replica = (0_u32..).zip(&self.replicas).map(|(id, member)| {
             let joins = id as usize >= self.count();
             // Another one may have had this id.
             let former = (!joins).then(|| former_schema(&self.members, ReplicaId(id)));
             let (address, key) = (member.address.to_string(), hex(&member.key));
             let replaces = self.replaces.get(&ReplicaId(id)).map(hex);
-            ReplicaSchema { id, address, key, joins, replaces, former: former.unwrap_or_default() }
+            let (host, former) = (hosts.get(&ReplicaId(id)).cloned(), former.unwrap_or_default());
+            ReplicaSchema { id, address, host, key, joins, replaces, former }
         });
         let client = self.clients.iter().map(|(id, member)| client_schema(*id, member));
         let schema = Schema {
@@ -375,6 +389,20 @@ impl ClusterFile {
         };
         toml::to_string(&schema).expect("these fields have a TOML form")
     }
+}
+
+fn read(path: &Path) -> io::Result<String> {
+    let bytes = read_text(&std::fs::File::open(path)?, FILE_BYTES_MAX + 1)?;
+    if bytes.len() as u64 > FILE_BYTES_MAX {
+        let message = format!("it has more than {FILE_BYTES_MAX} bytes, which no such file has");
+        return Err(io::Error::new(io::ErrorKind::FileTooLarge, message));
+    }
+    String::from_utf8(bytes).map_err(|error| {
+        let valid = &error.as_bytes()[..error.utf8_error().valid_up_to()];
+        let line = valid.split(|byte| *byte == b'\n').count();
+        let message = format!("line {line} is not in UTF-8: save the file as UTF-8");
+        io::Error::new(io::ErrorKind::InvalidData, message)
+    })
 }
 
 #[expect(clippy::trivially_copy_pass_by_ref, reason = "serde calls it")]

@@ -8,6 +8,7 @@ pub mod clock;
 pub mod cluster_file;
 pub mod counters;
 mod frame;
+pub mod hosts;
 pub mod identity;
 pub mod input;
 pub mod links;

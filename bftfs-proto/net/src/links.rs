@@ -14,6 +14,7 @@ mod events;
 #[cfg(feature = "byzantine")]
 mod forged;
 mod mounts;
+mod route;
 mod silence;
 mod strangers;
 
@@ -50,6 +51,7 @@ pub use events::{EventSender, Events, event_queue};
 #[cfg(feature = "byzantine")]
 pub use forged::Forged;
 use mounts::Topic;
+use route::Route;
 
 /// Connections of one client: more than it may have sessions. A mount may have a second connection
 /// while the first one is dying, and one mount too many has to hear that from the agreement.
@@ -229,6 +231,8 @@ impl Links {
         let counters = Arc::new(Counters::default());
         let protocols = Protocols::new(file, me);
         let trust = Trust::new(file, members.clone(), counters.clone(), protocols.names())?;
+        let mut hosts = file.hosts();
+        let listen = listen.or_else(|| endpoint::for_name(file, &hosts, me));
         let endpoints = Endpoints::open(file, identity, (me, listen), &trust)?;
         let (events, receiver) = event_queue();
         let below = |id: &ReplicaId| match me {
@@ -259,7 +263,8 @@ impl Links {
         }
         for target in targets {
             let config = endpoint::dialer(file, identity, target, &trust)?;
-            let dialing = dial::keep_connected(shared.clone(), target, config);
+            let route = Route::new(hosts.remove(&target).zip(shared.members.address(target)));
+            let dialing = dial::keep_connected(shared.clone(), target, config, route);
             tasks.push(tokio::spawn(dialing).abort_handle());
         }
         if matches!(me, Principal::Replica(_)) {

@@ -1,16 +1,16 @@
 //! From the keys of each founder to one cluster file.
 
 use std::collections::BTreeMap;
-use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
 use bftfs_net::cluster_file::{ClientMember, ClusterFile, Durability, ReplicaMember};
+use bftfs_net::hosts::{Hosts, Place};
 use bftfs_net::identity::Certificate;
 use bftfs_proto::Digest;
 use bftfs_proto::config::REPLICAS_MAX;
 use bftfs_proto::level::joint_id;
 use bftfs_proto::members::Members;
-use bftfs_proto::types::{ClientId, Principal};
+use bftfs_proto::types::{ClientId, Principal, ReplicaId};
 
 use super::member_file::Founder;
 use super::{certificate_file, digest, key_file, own_key, paths};
@@ -58,12 +58,13 @@ impl Founding {
 pub fn make_member(
     dir: &Path,
     name: &str,
-    address: SocketAddr,
+    place: &Place,
     administrator: Option<&Path>,
     days: u32,
 ) -> Result<PathBuf, CertsError> {
     check_name(name)?;
     let period = Period::days(days)?;
+    let (address, host) = (place.address, place.host.clone());
     if address.port() == 0 || address.ip().is_unspecified() {
         return Err(CertsError::Undialable(address));
     }
@@ -78,7 +79,8 @@ pub fn make_member(
         planned.push(certificate_file(dir, &subject, &key, period)?);
         key.public()
     };
-    let founder = Founder { name: name.into(), address, replica: replica.public(), administrator };
+    let founder =
+        Founder { name: name.into(), address, host, replica: replica.public(), administrator };
     let path = dir.join(format!("{name}.member"));
     planned.push((path.clone(), founder.signed_with(&replica), PUBLIC));
     files::create_all(dir, &planned)?;
@@ -98,7 +100,10 @@ pub fn found(
     days: u32,
 ) -> Result<ClusterFile, CertsError> {
     let period = Period::days(days)?;
-    let text = assemble(dir, founding, &read_all(members)?)?.to_toml();
+    let all = read_all(members)?;
+    let host = |(id, founder): (u32, &Founder)| Some((ReplicaId(id), founder.host.clone()?));
+    let hosts: Hosts = (0..).zip(&all).filter_map(host).collect();
+    let text = assemble(dir, founding, &all)?.to_toml_with(&hosts);
     let file = ClusterFile::parse(&text, &cluster_path(dir))?;
     let mut planned = Vec::new();
     if let Some(key) = own_key(dir, "replica")? {

@@ -10,6 +10,7 @@ use std::net::SocketAddr;
 use std::path::Path;
 
 use bftfs_net::cluster_file::is_client_name;
+use bftfs_net::hosts::Host;
 use bftfs_proto::auth::PublicKey;
 use ed25519_dalek::{Signature, VerifyingKey};
 use serde::Deserialize;
@@ -27,6 +28,7 @@ pub(super) struct Founder {
     pub(super) name: String,
     /// Of its replica.
     pub(super) address: SocketAddr,
+    pub(super) host: Option<Host>,
     pub(super) replica: PublicKey,
     pub(super) administrator: PublicKey,
 }
@@ -36,6 +38,7 @@ struct Schema {
     bftfs_member: u32,
     name: String,
     address: SocketAddr,
+    host: Option<Host>,
     replica: String,
     administrator: String,
     signature: String,
@@ -44,10 +47,11 @@ struct Schema {
 impl Founder {
     /// What is signed. It is not taken from the file, so an editor may change its layout.
     fn statement(&self) -> String {
-        let Self { name, address, replica, administrator } = self;
+        let Self { name, address, host, replica, administrator } = self;
+        let host = host.as_ref().map_or_else(String::new, |host| format!("host = \"{host}\"\n"));
         let (replica, administrator) = (hex(&replica.0), hex(&administrator.0));
         format!(
-            "bftfs_member = {VERSION}\nname = \"{name}\"\naddress = \"{address}\"\n\
+            "bftfs_member = {VERSION}\nname = \"{name}\"\naddress = \"{address}\"\n{host}\
              replica = \"{replica}\"\nadministrator = \"{administrator}\"\n"
         )
     }
@@ -88,6 +92,7 @@ impl Founder {
         let founder = Self {
             name: schema.name,
             address: schema.address,
+            host: schema.host,
             replica: PublicKey(unhex(&schema.replica)?),
             administrator: PublicKey(unhex(&schema.administrator)?),
         };

@@ -228,3 +228,21 @@ fn each_machine_renews_and_replaces_its_own() {
     assert_eq!(fingerprint(&north), fingerprint(&south));
     assert!(all.cluster("north").id != before.id && all.cluster("north").is_joint());
 }
+
+#[test]
+fn a_founder_signs_its_host_name_and_every_later_file_has_it() {
+    let all = Founders::new();
+    done(
+        &all.dir("zenith"),
+        &["member", "zenith", "--address", "192.0.2.9", "--host", "z.example"],
+    );
+    let text = fs::read_to_string(all.file("zenith")).unwrap();
+    let changed = all.with_last(text.replace("z.example", "y.example"));
+    refused(&all.dir("east"), &found(&changed), "was changed");
+    all.found("east", &all.with_last(text));
+    for command in [&["show"][..], &["new-id"], &["replica", "0"]] {
+        done(&all.dir("east"), command);
+        let shown = done(&all.dir("east"), &["show"]);
+        assert!(shown.contains("replica 3 at 192.0.2.9:4800 (z.example), key"), "{shown}");
+    }
+}

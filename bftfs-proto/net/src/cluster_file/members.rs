@@ -88,7 +88,7 @@ fn update(path: &Path, members: &Members) -> io::Result<bool> {
     let new = path.with_file_name(name);
     let written = OpenOptions::new().write(true).create(true).truncate(true).mode(mode).open(&new);
     let written = written.and_then(|mut new| {
-        new.write_all(file.to_toml().as_bytes())?;
+        new.write_all(file.to_toml_with(&file.hosts()).as_bytes())?;
         new.sync_all()
     });
     let replaced = written.and_then(|()| fs::rename(&new, &path));

@@ -56,7 +56,7 @@ pub enum Problem {
         n: usize,
     },
     /// Not `IP:PORT`.
-    #[error("the address \"{address}\" of replica {id} is not IP:PORT")]
+    #[error("the address \"{address}\" of replica {id} is not IP:PORT; a name goes in `host`")]
     Address {
         /// The replica.
         id: u32,

@@ -10,6 +10,7 @@ use tokio::time::{sleep, timeout};
 
 use super::closed::{explain, is_revoked};
 use super::connection::{self, Connection};
+use super::route::Route;
 use super::{Code, Event, Shared, silence, strangers};
 use crate::clock::nanos;
 use crate::tls::replica_name;
@@ -27,6 +28,9 @@ const ATTEMPT: Duration = Duration::from_secs(2);
 const SILENCE: Duration = Duration::from_millis(125);
 /// Timeout of an attempt to replace such a connection. At least 16 round trips.
 const REPLACEMENT_ATTEMPT: Duration = Duration::from_millis(500);
+/// A replica that was reached by its name is dialled at its agreed address this often. Whoever
+/// controls the name may have put a slow relay in between.
+const DETOUR: Duration = Duration::from_secs(30);
 /// Why there is no link to a replica that came while this node slept.
 const UNKNOWN: &str = "its key is not in the cluster file, and nobody has shown yet how it came";
 
@@ -35,6 +39,7 @@ pub(super) async fn keep_connected(
     shared: Arc<Shared>,
     target: ReplicaId,
     config: quinn::ClientConfig,
+    mut route: Route,
 ) {
     let dialler = Dialler { shared: shared.clone(), target, config };
     let (mut pause, mut count) = (PAUSE, shared.members.count().subscribe());
@@ -42,28 +47,39 @@ pub(super) async fn keep_connected(
         // It may be added later, or again.
         let _ = count.wait_for(|count| (target.0 as usize) < *count).await;
         let Some(address) = shared.members.address(target) else { continue };
-        let started = Instant::now();
+        let (address, started) = (route.next(address), Instant::now());
         let mut refusing_key = None;
+        // What another machine at its name says is no reason why the replica fails.
+        let mut is_about_it = !route.is_detour();
         let reason = match dialler.dial(address, ATTEMPT).await {
             Ok(connection) if connection.is_known() => {
                 shared.peers().reached.insert(target);
+                is_about_it = true;
                 let key = connection.replica_key;
-                let end = dialler.run(connection).await;
+                let end = dialler.run(connection, &mut route).await;
                 // Only its key speaks for a replica: anybody on the way can end a handshake.
                 refusing_key = key.filter(|_| is_revoked(&end));
                 explain(&end)
             }
             Ok(connection) => {
-                shared.note_failure(target, &format!("{address}: {UNKNOWN}"));
+                if is_about_it {
+                    shared.note_failure(target, &format!("{address}: {UNKNOWN}"));
+                }
                 strangers::meet(&shared, &connection, target).await;
                 if connection.is_from(&shared.members, target) {
                     continue;
                 }
+                route.fail();
                 UNKNOWN.to_owned()
             }
-            Err(reason) => reason,
+            Err(reason) => {
+                route.fail();
+                route.explain(reason)
+            }
         };
-        shared.note_failure(target, &format!("{address}: {reason}"));
+        if is_about_it {
+            shared.note_failure(target, &format!("{address}: {reason}"));
+        }
         // Keep trying: access may be granted again, and a replica that has just started does not
         // know all clients yet.
         if refusing_key.is_some() {
@@ -102,13 +118,13 @@ impl Dialler {
     }
 
     /// Runs a connection, and its replacements, until one is closed. Returns the reason.
-    async fn run(&self, mut connection: Arc<Connection>) -> ConnectionError {
+    async fn run(&self, mut connection: Arc<Connection>, route: &mut Route) -> ConnectionError {
         loop {
             let replacement = {
                 let mut life = std::pin::pin!(connection::run(&self.shared, &connection, true));
                 let replacement = tokio::select! {
                     reason = &mut life => return reason,
-                    replacement = self.replacement(&connection) => replacement,
+                    replacement = self.replacement(&connection, route) => replacement,
                 };
                 connection.close(Code::Replaced, "replaced by a newer connection");
                 // The old connection must report `Disconnected` before the new one reports
@@ -120,19 +136,42 @@ impl Dialler {
         }
     }
 
+    /// A connection at the agreed address, if the replica answers there.
+    async fn direct(&self, route: &mut Route) -> Option<Arc<Connection>> {
+        let agreed = self.shared.members.address(self.target)?;
+        let new = self.dial(agreed, ATTEMPT).await.ok()?;
+        if !new.is_known() {
+            new.close(Code::Replaced, "this replica is not known");
+            return None;
+        }
+        route.succeed_directly();
+        Some(new)
+    }
+
     /// Waits until the peer no longer answers on `old` and returns a new connection to it. A
     /// restarted peer answers packets of the old connection with a stateless reset, but QUIC probes
     /// a silent peer less and less often: after a second, only once per second.
-    async fn replacement(&self, old: &Connection) -> Arc<Connection> {
+    async fn replacement(&self, old: &Connection, route: &mut Route) -> Arc<Connection> {
         let mut before = old.traffic();
+        let mut detour = route.is_detour().then(Instant::now);
         loop {
             if !silence::lasts(old, &before, SILENCE, 2).await {
                 before = old.traffic();
+                if detour.is_some_and(|since| since.elapsed() >= DETOUR) {
+                    detour = Some(Instant::now());
+                    if let Some(direct) = self.direct(route).await {
+                        return direct;
+                    }
+                }
                 continue;
             }
             let Some(address) = self.shared.members.address(self.target) else { continue };
             let patience = REPLACEMENT_ATTEMPT.max(16 * before.round_trip);
-            let Ok(new) = self.dial(address, patience).await else { continue };
+            let new = self.dial(route.next(address), patience).await;
+            if !new.as_ref().is_ok_and(|new| new.is_known()) {
+                route.fail();
+            }
+            let Ok(new) = new else { continue };
             if new.is_known() && old.traffic().is_unanswered_since(&before) {
                 return new;
             }

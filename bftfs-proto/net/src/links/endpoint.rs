@@ -12,6 +12,7 @@ use tracing::warn;
 
 use super::{Code, LinksError};
 use crate::cluster_file::ClusterFile;
+use crate::hosts::Hosts;
 use crate::identity::Identity;
 use crate::tls::Trust;
 
@@ -111,6 +112,14 @@ impl Endpoints {
             let _ = tokio::time::timeout(CLOSE_WAIT, each.wait_idle()).await;
         }
     }
+}
+
+/// Where a replica with a host name listens: on all interfaces, since its address may change.
+pub(super) fn for_name(file: &ClusterFile, hosts: &Hosts, me: Principal) -> Option<SocketAddr> {
+    let Principal::Replica(id) = me else { return None };
+    let address = file.replicas[id.0 as usize].address;
+    let may_change = hosts.contains_key(&id) && !address.ip().is_loopback();
+    may_change.then(|| any_address(address.is_ipv4(), address.port()))
 }
 
 fn bind(address: SocketAddr) -> Result<UdpSocket, LinksError> {

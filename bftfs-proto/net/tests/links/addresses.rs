@@ -3,7 +3,8 @@
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
 
 use bftfs_certs::Subject;
-use bftfs_net::Links;
+use bftfs_net::hosts::Hosts;
+use bftfs_net::{ClusterFile, Links};
 use bftfs_proto::engine::To;
 use bftfs_proto::members::{Change, Former, Members};
 use bftfs_proto::types::{Principal, ReplicaId, Seq};
@@ -40,6 +41,26 @@ async fn a_replica_behind_nat_listens_on_all_interfaces_or_where_it_is_told() {
         let _alice = Node::client(&dir, "alice");
         Node { links, events }.connected(&[ALICE]).await;
     }
+}
+
+/// The file has 127.0.0.2 for replica 0, and a name that leads to where it is now.
+#[tokio::test]
+async fn a_replica_whose_address_has_changed_is_found_by_its_name() {
+    let dir = Dir::new(2);
+    let mut zero = Node::replica(&dir, 0);
+    let mut file = dir.file();
+    file.replicas[0].address.set_ip([127, 0, 0, 2].into());
+    let hosts = Hosts::from([(ReplicaId(0), "localhost".parse().unwrap())]);
+    std::fs::write(&file.path, file.to_toml_with(&hosts)).unwrap();
+    let _others = (Node::replica(&dir, 1), Node::client(&dir, "alice"));
+    zero.connected(&[R1, ALICE]).await;
+
+    // The name outlasts a change of the members.
+    let (key, address) = (Some(file.replicas[1].key), ([127, 0, 0, 3], 4800).into());
+    let (mut members, former) = (Members::default(), Former { key, until: Seq(9) });
+    members.change(&Change { replica: ReplicaId(1), key, address, former });
+    ClusterFile::update(&file.path, &members);
+    assert_eq!((dir.file().members.generation, dir.file().hosts()), (1, hosts));
 }
 
 /// Replica 0 dials nobody, and may need the last CHECKPOINT of the others to learn of its move.

@@ -19,7 +19,7 @@ fn founded() -> tempfile::TempDir {
     let dir = |id: u16| all.path().join(id.to_string());
     let member = |id| {
         let address = SocketAddr::from(([127, 0, 0, 1], port + id));
-        make_member(&dir(id), &format!("of-{id}"), address, None, 1).unwrap()
+        make_member(&dir(id), &format!("of-{id}"), &address.into(), None, 1).unwrap()
     };
     let members: Vec<PathBuf> = (0..4).map(member).collect();
     for id in 0..4 {

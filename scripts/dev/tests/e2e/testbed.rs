@@ -59,7 +59,29 @@ fn the_deploy_document_leads_to_a_cluster_of_four_hosts() {
         testbed.shell("bob", "echo from bob >/mnt/bftfs/answer")?;
         let answer = testbed.shell("alice", "cat /mnt/bftfs/answer")?;
         ensure!(answer == "from bob\n", "alice reads {answer:?}");
+        testbed.shell("replica-2", "grep 'no interface has the address' /var/log/bftfs.log")?;
         (0..4).try_for_each(|replica| catches_up(testbed, replica))
+    });
+}
+
+#[test]
+fn a_replica_with_a_host_name_is_followed_to_another_address() {
+    with_testbed(Link::default(), |testbed| {
+        let stop = format!("kill {0}; tail --pid {0} -f /dev/null", counters(testbed, 1)?.pid);
+        testbed.shell("replica-1", &stop)?;
+        testbed.shell("replica-1", "tar -cf /mnt/exchange/disk /etc/bftfs /var/lib/bftfs*")?;
+        let start = "nohup bftfs-node run >>/var/log/bftfs.log 2>&1 &";
+        testbed.shell("spare-0", &format!("tar -xf /mnt/exchange/disk -C /\n{start}"))?;
+        let rename = "sed -i 's/^192.0.2.11 /192.0.2.30 /' /etc/hosts";
+        for host in ["replica-2", "replica-3", "alice", "bob"] {
+            testbed.shell(host, rename)?;
+        }
+        // Now no quorum is without it.
+        testbed.change_link("replica-0", |link| link.cut = true)?;
+        testbed.shell("alice", "echo found >/mnt/bftfs/f")?;
+        let read = testbed.shell("bob", "cat /mnt/bftfs/f")?;
+        ensure!(read == "found\n", "bob reads {read:?}");
+        Ok(())
     });
 }
 
