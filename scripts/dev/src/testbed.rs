@@ -13,6 +13,7 @@
 mod forward;
 mod guide;
 mod host;
+mod nat;
 mod switch;
 
 use std::fs;
@@ -31,6 +32,7 @@ use crate::process::{Daemon, wait_until};
 use crate::{find, interrupt};
 
 pub use forward::run as run_switch;
+pub use guide::WAITS;
 pub use host::{HostReport, Isolation, in_network};
 pub use switch::{Link, parse_rate};
 

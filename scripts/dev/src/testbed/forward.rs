@@ -2,7 +2,6 @@
 
 use std::fs;
 use std::io::{BufRead as _, BufReader, Write as _};
-use std::net::Ipv4Addr;
 use std::os::unix::net::{UnixListener, UnixStream};
 use std::path::Path;
 use std::sync::Arc;
@@ -16,14 +15,12 @@ use tun_rs::{DeviceBuilder, SyncDevice, VIRTIO_NET_HDR_LEN};
 
 use super::host::{Host, HostReport, Isolation};
 use super::switch::{Link, Switch};
-use super::{HOSTS, Request, SOCKET};
+use super::{HOSTS, Request, SOCKET, nat};
 
 /// Packets that hosts have sent and the switch has not looked at. The kernel drops more.
 const ARRIVALS_MAX: usize = 1024;
 /// Bytes of the largest packet, with the kernel's header.
 const PACKET_BYTES_MAX: usize = VIRTIO_NET_HDR_LEN + (64 << 10);
-/// Where an IPv4 packet names its receiver.
-const RECEIVER: std::ops::Range<usize> = VIRTIO_NET_HDR_LEN + 16..VIRTIO_NET_HDR_LEN + 20;
 
 type Shared = Arc<Mutex<Switch>>;
 
@@ -43,7 +40,7 @@ pub fn run(dir: &Path, link: Link, isolation: Isolation) -> Result<()> {
         let host = host.with_context(|| format!("cannot start host {name}"))?;
         let device = DeviceBuilder::new().offload(true).enable(false).build_sync();
         let device = device.context("cannot make a network device: is /dev/net/tun there?")?;
-        host.connect(&device.name()?)?;
+        host.connect(&device.name()?, isolation)?;
         devices.push(Arc::new(device));
         hosts.push(host);
     }
@@ -54,7 +51,7 @@ pub fn run(dir: &Path, link: Link, isolation: Isolation) -> Result<()> {
         thread::spawn(move || receive(&device, from, &arrivals));
     }
     let forwarded = switch.clone();
-    thread::spawn(move || forward(&forwarded, &received, &devices));
+    thread::spawn(move || forward(&forwarded, &received, &devices, isolation));
     answer(dir, &switch, &hosts)
 }
 
@@ -69,7 +66,12 @@ fn receive(device: &SyncDevice, from: usize, arrivals: &SyncSender<Arrival>) {
     }
 }
 
-fn forward(switch: &Shared, received: &Receiver<Arrival>, devices: &[Arc<SyncDevice>]) {
+fn forward(
+    switch: &Shared,
+    received: &Receiver<Arrival>,
+    devices: &[Arc<SyncDevice>],
+    isolation: Isolation,
+) {
     loop {
         let due = {
             let mut switch = switch.lock();
@@ -81,8 +83,8 @@ fn forward(switch: &Shared, received: &Receiver<Arrival>, devices: &[Arc<SyncDev
         };
         let wait = due.map_or(Duration::MAX, |at| at.saturating_duration_since(Instant::now()));
         match received.recv_timeout(wait) {
-            Ok((at, from, packet)) => {
-                if let Some(to) = receiver(&packet) {
+            Ok((at, from, mut packet)) => {
+                if let Some(to) = route(&mut packet, isolation) {
                     switch.lock().send(at, from, to, packet);
                 }
             }
@@ -92,11 +94,10 @@ fn forward(switch: &Shared, received: &Receiver<Arrival>, devices: &[Arc<SyncDev
     }
 }
 
-/// The host that a packet is for. What is not IPv4 is for none.
-fn receiver(packet: &[u8]) -> Option<usize> {
-    let address: [u8; 4] = packet.get(RECEIVER)?.try_into().ok()?;
-    let is_ipv4 = packet[VIRTIO_NET_HDR_LEN] >> 4 == 4;
-    HOSTS.iter().position(|(_, host)| is_ipv4 && *host == Ipv4Addr::from(address))
+/// Translates a packet, and returns the host that it is for.
+fn route(packet: &mut [u8], isolation: Isolation) -> Option<usize> {
+    let receiver = nat::translate(packet.get_mut(VIRTIO_NET_HDR_LEN..)?, isolation)?;
+    HOSTS.iter().position(|(_, host)| *host == receiver)
 }
 
 /// Answers requests on the testbed's socket.

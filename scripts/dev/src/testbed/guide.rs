@@ -6,7 +6,7 @@ use super::Testbed;
 
 const DOCUMENT: &str = include_str!("../../../../docs/deploy.md");
 /// The exit status of `bftfs-node admin` if other administrators have to ask, too.
-const WAITS: u8 = 3;
+pub const WAITS: u8 = 3;
 
 /// Commands of the document, and the hosts on which each reader enters them.
 #[derive(Debug, PartialEq, Eq)]

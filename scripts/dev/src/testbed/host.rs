@@ -9,9 +9,11 @@ use std::process::{ChildStdin, Command, Stdio};
 use anyhow::{Context as _, Result, ensure};
 use serde::{Deserialize, Serialize};
 
-use super::HOSTS;
 use super::switch::Link;
+use super::{HOSTS, nat};
 
+/// The network of all hosts.
+const NETWORK: Ipv4Addr = Ipv4Addr::new(192, 0, 2, 0);
 /// What the first process of a host does.
 const INIT: &str = include_str!("init.sh");
 /// The same for a host that has only a network of its own.
@@ -114,15 +116,18 @@ impl Host {
     }
 
     /// Gives the host the network device `device` of this machine.
-    pub(crate) fn connect(&self, device: &str) -> Result<()> {
+    pub(crate) fn connect(&self, device: &str, isolation: Isolation) -> Result<()> {
         let pid = self.pid.to_string();
         let mut hand_over = Command::new("ip");
         hand_over.args(["link", "set", "dev", device, "name", "eth0", "netns", &pid]);
         let mut address = enter(self.pid);
-        address.args(["ip", "address", "add", &format!("{}/24", self.address), "dev", "eth0"]);
+        let own = nat::inside(self.address, isolation).to_string();
+        address.args(["ip", "address", "add", &own, "dev", "eth0"]);
         let mut up = enter(self.pid);
         up.args(["ip", "link", "set", "dev", "eth0", "mtu", "1500", "up"]);
-        for mut command in [hand_over, address, up] {
+        let mut route = enter(self.pid);
+        route.args(["ip", "route", "add", &format!("{NETWORK}/24"), "dev", "eth0"]);
+        for mut command in [hand_over, address, up, route] {
             let status = command.status().context("cannot run ip(8) or nsenter(1)")?;
             ensure!(status.success(), "cannot connect {}: see the log", self.name);
         }
