@@ -4,6 +4,7 @@
 //! DIR/keys/  testbed/  etc/HOST/  data/HOST/  mnt/NAME/  logs/HOST.log
 //! ```
 
+mod keys;
 mod members;
 
 use std::collections::BTreeMap;
@@ -46,6 +47,8 @@ pub(crate) struct Cluster {
     /// Whether a call has not returned.
     pub(crate) hangs: AtomicBool,
     programs: PathBuf,
+    /// Whether several organisations own it.
+    is_joint: bool,
     testbed: Mutex<Testbed>,
     /// The host of each replica, in the order of their ids.
     members: Mutex<Vec<&'static str>>,
@@ -56,26 +59,23 @@ pub(crate) struct Cluster {
 }
 
 impl Cluster {
-    pub(crate) fn start(dir: &Path, programs: &Path, clock: Clock) -> Result<Self> {
+    pub(crate) fn start(dir: &Path, programs: &Path, clock: Clock, is_joint: bool) -> Result<Self> {
         let testbed = Testbed::start_with(&dir.join("testbed"), GOOD_LINK, Isolation::Network)?;
-        let addresses = REPLICAS.map(|host| Ok(testbed.host(host)?.address.to_string()));
-        let addresses = addresses.into_iter().collect::<Result<Vec<_>>>()?;
         let cluster = Self {
             dir: dir.to_owned(),
             clock,
             hangs: AtomicBool::new(false),
             programs: programs.to_owned(),
+            is_joint,
             testbed: Mutex::new(testbed),
             members: Mutex::new(REPLICAS.to_vec()),
             processes: Mutex::default(),
             gates: Default::default(),
         };
         fs::create_dir(dir.join("logs"))?;
-        let mut init = cluster.program("bftfs-certs", &["init", "--dir", "keys", "--host"]);
-        init.args(addresses).arg("--client").args(MOUNTS);
-        cluster.run("alice", init)?;
-        REPLICAS.iter().try_for_each(|host| cluster.install(host, host))?;
+        cluster.make_keys()?;
         cluster.format(&["format"])?;
+        cluster.admit_users()?;
         cluster.confine()?;
         (0..MOUNTS.len()).try_for_each(|mount| cluster.mount(mount))?;
         Ok(cluster)
@@ -194,7 +194,7 @@ impl Cluster {
         };
         fs::rename(self.dir.join("data"), self.dir.join("data-before-restore"))?;
         fs::copy(self.dir.join("keys/cluster.toml"), self.dir.join("former.toml"))?;
-        self.run("alice", self.program("bftfs-certs", &["new-id", "--dir", "keys"]))?;
+        self.renew_id()?;
         self.format(restore)
     }
 
@@ -248,11 +248,7 @@ impl Cluster {
     /// Makes the data directories with this command, and starts the replicas.
     fn format(&self, command: &[&str]) -> Result<()> {
         fs::create_dir(self.dir.join("data"))?;
-        let (hosts, mounts) = (self.members(), MOUNTS.map(|host| format!("keys/client-{host}")));
-        for folder in hosts.iter().map(|host| format!("etc/{host}")).chain(mounts) {
-            let own = self.dir.join(folder).join("cluster.toml");
-            fs::copy(self.dir.join("keys/cluster.toml"), own)?;
-        }
+        let hosts = self.members();
         for host in &hosts {
             self.run(host, self.node(command, host))?;
         }
@@ -270,15 +266,7 @@ impl Cluster {
     }
 
     fn set_rule(&self, rule: &[&str]) -> Result<()> {
-        let mut admin = self.admin(&["set", MOUNTS[CONFINED]]);
-        admin.args(rule);
-        self.run("alice", admin)
-    }
-
-    fn admin(&self, arguments: &[&str]) -> Command {
-        let mut admin = self.program("bftfs-node", &["admin", "--cluster=keys/cluster.toml"]);
-        admin.args(&credentials("keys/client-admin", "client")[1..]).args(arguments);
-        admin
+        self.administer(&[&["set", MOUNTS[CONFINED]], rule].concat(), &[])
     }
 
     fn node(&self, arguments: &[&str], host: &str) -> Command {

@@ -52,6 +52,9 @@ struct Cli {
     /// Every fault of replicas is a change of members, so that all kinds of them come sooner
     #[arg(long, requires = "hostile")]
     only_changes: bool,
+    /// Four organisations found the cluster, and two of them approve each change
+    #[arg(long)]
+    joint: bool,
     /// The directory with bftfs-node, bftfs-mount and bftfs-certs [default: those of this build]
     #[arg(long, value_name = "DIR")]
     programs: Option<PathBuf>,
@@ -135,7 +138,7 @@ fn torture(cli: Cli) -> Result<ExitCode> {
     let began = humantime::format_rfc3339_millis(SystemTime::now()).to_string();
     let clock = Clock::start();
     let mut report = Report { seed, began, ..Report::default() };
-    let ran = Cluster::start(&dir, &programs, clock).and_then(|cluster| {
+    let ran = Cluster::start(&dir, &programs, clock, cli.joint).and_then(|cluster| {
         let ran =
             Run::new(&cluster, &mut report, temper).and_then(|mut run| run.torture(cli.minutes));
         let stopped = cluster.stop();

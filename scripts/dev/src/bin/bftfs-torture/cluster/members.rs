@@ -3,7 +3,7 @@
 use std::fs;
 use std::net::SocketAddr;
 use std::path::PathBuf;
-use std::process::{Command, ExitStatus, Stdio};
+use std::process::{ExitStatus, Stdio};
 
 use anyhow::{Context as _, Result, ensure};
 use bftfs_dev::{query, wait_until};
@@ -13,7 +13,6 @@ use bftfs_net::identity::Certificate;
 use serde_json::Value;
 
 use super::{Cluster, PATIENCE};
-use crate::history::MOUNTS;
 use crate::plan::{Change, Trouble};
 
 impl Cluster {
@@ -21,17 +20,17 @@ impl Cluster {
     pub(crate) fn change(&self, change: Change, trouble: Option<Trouble>) -> Result<()> {
         let (before, subject) = (self.members(), change.subject());
         let id = before.iter().position(|host| *host == subject).unwrap_or(before.len());
-        let mut admin = self.patient_admin(&["replica"]);
-        self.prepare(change, &id.to_string(), &mut admin)?;
+        let mut command = self.prepare(change, &id.to_string())?;
         // A liar need not answer.
         if let Some(Trouble::Lie(..)) = trouble {
-            admin.arg("--unchecked");
+            command.push("--unchecked".into());
         }
         // The administrator needs a link that nobody cuts.
         let troubled = trouble.map(|(Trouble::Lie(host, _) | Trouble::Away(host, _))| host);
         let office = before.iter().find(|host| **host != subject && Some(**host) != troubled);
         let office = office.context("there are four replicas")?;
-        let mut admin = self.launch(office, admin)?;
+        let command: Vec<&str> = command.iter().map(String::as_str).collect();
+        let mut admin = self.launch(office, self.ask_for(office, &command)?)?;
         if let Change::NewKey(old @ new) | Change::Move { old, new } = change {
             let has_failed = |status: ExitStatus| !status.success();
             let mut is_refused = || admin.try_wait().ok().flatten().is_some_and(has_failed);
@@ -48,40 +47,26 @@ impl Cluster {
         self.ensure_agreed(office).with_context(|| format!("{change:?}"))
     }
 
-    /// Does what comes before the command `admin replica`, and completes that.
-    fn prepare(&self, change: Change, id: &str, admin: &mut Command) -> Result<()> {
-        let certificate = format!("--certificate=keys/replica-{id}/replica.crt");
+    /// Does what comes before the command of the administrators, and returns that.
+    fn prepare(&self, change: Change, id: &str) -> Result<Vec<String>> {
         let address = |host| self.address(host).map(|address| format!("--address={address}"));
-        let make_key = |options: &[&str]| {
-            let mut certs = self.program("bftfs-certs", &["replica", "--dir", "keys", id]);
-            certs.args(options);
-            self.run(change.subject(), certs)
+        let make_key = |host, options: &[&str]| {
+            self.make_key(host, id, options).map(|path| format!("--certificate={path}"))
         };
-        let set_up = |host| {
-            make_key(&[&address(host)?])?;
+        let set_up = |host| -> Result<String> {
             self.wipe(host)?;
-            self.install(&format!("replica-{id}"), host)?;
+            let certificate = make_key(host, &[&address(host)?])?;
             self.run(host, self.node(&["format"], host))?;
-            self.start_replica(host)
+            self.start_replica(host).map(|()| certificate)
         };
-        match change {
-            Change::Add(new) => {
-                set_up(new)?;
-                admin.args(["add", &certificate, &address(new)?])
-            }
-            Change::Remove(_) => admin.args(["remove", id]),
-            Change::Replace { new, .. } => {
-                set_up(new)?;
-                admin.args(["set", id, &certificate, &address(new)?])
-            }
-            Change::Move { new, .. } => admin.args(["set", id, &address(new)?]),
-            Change::NewKey(host) => {
-                make_key(&[])?;
-                self.install(&format!("replica-{id}"), host)?;
-                admin.args(["set", id, &certificate])
-            }
+        let words: &[&str] = match change {
+            Change::Add(new) => &["add", &set_up(new)?, &address(new)?],
+            Change::Remove(_) => &["remove", id],
+            Change::Replace { new, .. } => &["set", id, &set_up(new)?, &address(new)?],
+            Change::Move { new, .. } => &["set", id, &address(new)?],
+            Change::NewKey(host) => &["set", id, &make_key(host, &[])?],
         };
-        Ok(())
+        Ok(["replica"].iter().chain(words).map(|word| (*word).to_owned()).collect())
     }
 
     /// Waits until every replica takes part in the agreement, as an operator does before a change.
@@ -97,8 +82,7 @@ impl Cluster {
     /// Fails unless every replica and mount has written the present members to its cluster file.
     pub(crate) fn ensure_followed(&self) -> Result<()> {
         let expected = self.expected()?;
-        let replicas = self.members().into_iter().map(|host| format!("etc/{host}"));
-        for folder in replicas.chain(MOUNTS.map(|host| format!("keys/client-{host}"))) {
+        for folder in self.folders() {
             let path = self.dir.join(folder).join("cluster.toml");
             let follows = || ClusterFile::load(&path).is_ok_and(|file| file.replicas == expected);
             ensure!(wait_until(PATIENCE, follows), "{} has other replicas", path.display());
@@ -108,7 +92,7 @@ impl Cluster {
 
     /// Fails unless the cluster has the expected members, and all of them vote.
     fn ensure_agreed(&self, office: &str) -> Result<()> {
-        let mut list = self.on_host(office, self.patient_admin(&["replica", "list", "--json"]))?;
+        let mut list = self.on_host(office, self.admin(&["replica", "list", "--json"]))?;
         let output = list.stdout(Stdio::piped()).output()?;
         let listed: Vec<Value> = serde_json::from_slice(&output.stdout)
             .with_context(|| format!("no list of the replicas: see logs/{office}.log"))?;
@@ -132,12 +116,6 @@ impl Cluster {
         let port =
             ClusterFile::load(&self.dir.join("keys/cluster.toml"))?.replicas[0].address.port();
         Ok((self.testbed().host(host)?.address, port).into())
-    }
-
-    fn patient_admin(&self, arguments: &[&str]) -> Command {
-        let mut admin = self.admin(&["--timeout", &PATIENCE.as_secs().to_string()]);
-        admin.args(arguments);
-        admin
     }
 
     /// Copies a directory of `bftfs-certs` to a host, where a replica may be reading its files.

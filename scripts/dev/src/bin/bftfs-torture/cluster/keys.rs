@@ -1,0 +1,123 @@
+//! Keys, cluster files and administrators: of one owner, or of four organisations.
+//!
+//! `keys/cluster.toml` is the file of the administrators, whose machines never fail.
+
+use std::fs;
+use std::process::Command;
+
+use anyhow::{Result, ensure};
+use bftfs_dev::testbed::WAITS;
+
+use super::{Cluster, PATIENCE, REPLICAS, credentials};
+use crate::history::MOUNTS;
+
+/// The administrators of a joint cluster, in the order of their replicas. The first has the name
+/// of an owner's only one.
+const FOUNDERS: [&str; 4] = ["admin", "north", "south", "west"];
+
+impl Cluster {
+    pub(super) fn make_keys(&self) -> Result<()> {
+        let addresses = REPLICAS.map(|host| Ok(self.testbed().host(host)?.address.to_string()));
+        let addresses = addresses.into_iter().collect::<Result<Vec<_>>>()?;
+        let addresses = addresses.iter().map(String::as_str);
+        if !self.is_joint {
+            let init = ["init", "--host"].into_iter().chain(addresses).chain(["--client"]);
+            self.certs("keys", &init.chain(MOUNTS).collect::<Vec<_>>())?;
+            return REPLICAS.iter().try_for_each(|host| self.install(host, host));
+        }
+        let mut members = Vec::new();
+        for ((name, host), address) in FOUNDERS.into_iter().zip(REPLICAS).zip(addresses) {
+            self.certs(&format!("keys/client-{name}"), &["request", name])?;
+            let administrator = format!("--administrator=keys/client-{name}/client.crt");
+            let member = ["member", name, "--address", address, &administrator];
+            self.certs(&format!("etc/{host}"), &member)?;
+            members.push(format!("etc/{host}/{name}.member"));
+        }
+        let found = ["found", "--name", "torture"].into_iter();
+        let found: Vec<_> = found.chain(members.iter().map(String::as_str)).collect();
+        self.certs("keys", &found)?;
+        REPLICAS.iter().try_for_each(|host| self.certs(&format!("etc/{host}"), &found))
+    }
+
+    /// An owner's users are in the cluster file.
+    pub(super) fn admit_users(&self) -> Result<()> {
+        for user in MOUNTS.into_iter().filter(|_| self.is_joint) {
+            let folder = format!("keys/client-{user}");
+            self.certs(&folder, &["request", user])?;
+            let add = ["add", user, &format!("--certificate={folder}/client.crt")];
+            self.administer(&add, &[&format!("--out={folder}/cluster.toml")])?;
+        }
+        Ok(())
+    }
+
+    /// Gives a host the next key of a replica, and returns the path of its certificate.
+    pub(super) fn make_key(&self, host: &str, id: &str, options: &[&str]) -> Result<String> {
+        let (etc, replica) = (format!("etc/{host}"), [&["replica", id], options].concat());
+        if self.is_joint {
+            fs::create_dir_all(self.dir.join(&etc))?;
+            let own = self.dir.join(&etc).join("cluster.toml");
+            if !own.exists() {
+                fs::copy(self.dir.join("keys/cluster.toml"), own)?;
+            }
+            self.certs(&etc, &replica)?;
+        } else {
+            self.certs("keys", &replica)?;
+            self.install(&format!("replica-{id}"), host)?;
+        }
+        Ok(format!("{etc}/replica.crt"))
+    }
+
+    /// Gives all cluster files a new id.
+    pub(super) fn renew_id(&self) -> Result<()> {
+        self.certs("keys", &["new-id"])?;
+        for folder in self.folders() {
+            if self.is_joint {
+                self.certs(&folder, &["new-id"])?;
+            } else {
+                let own = self.dir.join(folder).join("cluster.toml");
+                fs::copy(self.dir.join("keys/cluster.toml"), own)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Where the replicas and mounts have their cluster files.
+    pub(super) fn folders(&self) -> impl Iterator<Item = String> {
+        let replicas = self.members().into_iter().map(|host| format!("etc/{host}"));
+        replicas.chain(MOUNTS.map(|host| format!("keys/client-{host}")))
+    }
+
+    /// Has a change made. Only the last administrator gives the further options.
+    pub(super) fn administer(&self, change: &[&str], further: &[&str]) -> Result<()> {
+        let mut last = self.ask_for("alice", change)?;
+        last.args(further);
+        self.run("alice", last)
+    }
+
+    /// Has all but one administrator ask for a change. Returns the command that makes it.
+    pub(super) fn ask_for(&self, office: &str, change: &[&str]) -> Result<Command> {
+        if self.is_joint {
+            let status = self.launch(office, self.admin_as(FOUNDERS[1], change))?.wait()?;
+            let waits = status.code() == Some(WAITS.into());
+            ensure!(waits, "{change:?} waits for no approval ({status}): see logs/{office}.log");
+        }
+        Ok(self.admin(change))
+    }
+
+    pub(super) fn admin(&self, arguments: &[&str]) -> Command {
+        self.admin_as(FOUNDERS[0], arguments)
+    }
+
+    fn admin_as(&self, name: &str, arguments: &[&str]) -> Command {
+        let mut admin = self.program("bftfs-node", &["admin", "--cluster=keys/cluster.toml"]);
+        admin.args(&credentials(&format!("keys/client-{name}"), "client")[1..]);
+        admin.args(["--timeout", &PATIENCE.as_secs().to_string()]).args(arguments);
+        admin
+    }
+
+    fn certs(&self, folder: &str, arguments: &[&str]) -> Result<()> {
+        let mut certs = self.program("bftfs-certs", arguments);
+        certs.args(["--dir", folder]);
+        self.run("alice", certs)
+    }
+}
