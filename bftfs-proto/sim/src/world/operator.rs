@@ -3,7 +3,7 @@
 //!
 //! Mounts work in bursts, one with each deed, so that their operations meet it.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use bftfs_proto::auth::Signer;
 use bftfs_proto::client::How;
@@ -54,6 +54,8 @@ pub(super) struct Operator {
     /// The rest of the present errand, and the client that is mounted again after it.
     errand: VecDeque<Deed>,
     remount: Option<(ClientId, Signer)>,
+    /// The clients that were the subject of an errand. The records of all others have no key.
+    recorded: BTreeSet<ClientId>,
     /// By ticket.
     asked: BTreeMap<u64, Deed>,
     pub(super) bursts: u64,
@@ -218,8 +220,9 @@ impl<W: Workload> World<W> {
             _ => vec![Deed::Revoke(client), rekey],
         };
         // The first key in a record ends no delegation, and at level 1 no key does. Others wait
-        // until the replicas take it.
-        let keeps_delegations = deeds == [rekey] || self.workload.level() < LEVEL;
+        // until the replicas take it. After a revocation, a request in flight may get a new one.
+        let is_first = self.operator.recorded.insert(client) && !deeds.contains(&record);
+        let keeps_delegations = deeds == [rekey] || is_first || self.workload.level() < LEVEL;
         let mut mounts = self.mounts_at(self.address_of(client)).into_iter();
         if keeps_delegations && mounts.any(|id| self.behind.contains_key(&id)) {
             self.waits.holders_nanos += GONE_NANOS;
