@@ -1,10 +1,11 @@
 //! Requests under a client's former key that replicas do not know as such, and the reverse.
 
-use bftfs_fs::{Errno, Operation, ROOT, RegisteredClient, Rule};
+use bftfs_fs::{Errno, Operation, ROOT, Rule};
 use bftfs_proto::config::PIPELINE_BATCHES;
 use bftfs_proto::message::{Body, Data, Message, Request};
 use bftfs_proto::types::{ClientId, ReplicaId, SessionId, SlotIndex, View};
 
+use super::keys;
 use super::liar::Liar;
 use super::net::End::{Machine, Mount};
 use super::net::*;
@@ -17,16 +18,14 @@ const WRONG: u32 = 999;
 
 /// Client 2 gets the key of this number.
 fn new_key(number: u32) -> Operation {
-    let (key, rule) = (Some(key(number).public()), Some(Rule::default()));
-    let record = RegisteredClient { name: "two".into(), key, rule };
-    Operation::SetClient { client: ClientId(2), record }
+    keys::new_key(number, Some(Rule::default()))
 }
 
 /// A cluster at level 2, an administrator, and a mount of client 2 for which the script speaks.
 fn cluster() -> (Net, usize, usize) {
     let mut net = Net::at_level(4, 2);
     let (admin, two) = (net.mount(1), net.mount(2));
-    net.call(admin, new_key(FORMER)).unwrap();
+    keys::record_key(&mut net, admin);
     net.lose(move |packet| packet.from == Mount(two));
     (net, admin, two)
 }
@@ -48,6 +47,15 @@ fn theft(net: &Net) -> Request {
 
 fn send(net: &mut Net, mount: usize, to: &[usize], request: &Request) {
     to.iter().for_each(|at| net.say(Mount(mount), Machine(*at), Message::Request(request.clone())));
+}
+
+/// Sends the backups an opening and a [`theft`] under the former key, and returns both.
+fn attempt_theft(net: &mut Net, thief: usize) -> [Request; 2] {
+    let both = [opening(net, FORMER), theft(net)];
+    for request in &both {
+        send(net, thief, BACKUPS, request);
+    }
+    both
 }
 
 /// Orders the new key and the batches below the barrier, and waits until all that is decided.
@@ -74,9 +82,7 @@ fn a_former_key_does_not_pass_the_barrier_while_the_new_one_is_undecided() {
     let (mut net, admin, thief) = cluster();
     let net = &mut net;
     let mut liar = Liar::take_over(net, 0);
-    let (opening, theft) = (opening(net, FORMER), theft(net));
-    send(net, thief, BACKUPS, &opening);
-    send(net, thief, BACKUPS, &theft);
+    let [opening, theft] = attempt_theft(net, thief);
     net.submit(admin, new_key(NEW));
     liar.order(net, BACKUPS, &[&net.last_request(admin)]);
     for _ in 1..PIPELINE_BATCHES {
@@ -111,10 +117,8 @@ fn requests_of_a_former_key_that_a_link_delivers_late_take_no_effect() {
     let (mut net, admin, thief) = cluster();
     let net = &mut net;
     let mut liar = Liar::take_over(net, 0);
-    let (opening, theft) = (opening(net, FORMER), theft(net));
     change_key(net, &mut liar, admin);
-    send(net, thief, BACKUPS, &opening);
-    send(net, thief, BACKUPS, &theft);
+    let [opening, theft] = attempt_theft(net, thief);
     liar.order(net, BACKUPS, &[&opening, &theft]);
     assert_nothing_stolen(net, admin);
 }
@@ -125,12 +129,9 @@ fn a_void_request_stays_void_when_a_link_repeats_it() {
     let (mut net, admin, thief) = cluster();
     let net = &mut net;
     let mut liar = Liar::take_over(net, 0);
-    let (opening, theft) = (opening(net, FORMER), theft(net));
-    send(net, thief, BACKUPS, &opening);
-    send(net, thief, BACKUPS, &theft);
+    let [opening, theft] = attempt_theft(net, thief);
     change_key(net, &mut liar, admin);
-    send(net, thief, BACKUPS, &opening);
-    send(net, thief, BACKUPS, &theft);
+    assert_eq!(attempt_theft(net, thief), [opening.clone(), theft.clone()]);
     net.run(500 * MILLI);
     liar.order(net, BACKUPS, &[&opening, &theft]);
     assert_nothing_stolen(net, admin);
@@ -193,13 +194,7 @@ fn a_batch_that_waits_for_a_signature_is_accepted_when_the_key_changes_meanwhile
     let (mut net, admin, two) = cluster();
     let net = &mut net;
     let mut liar = Liar::take_over(net, 0);
-    net.submit(admin, new_key(NEW));
-    liar.order(net, BACKUPS, &[&net.last_request(admin)]);
-    for _ in 1..PIPELINE_BATCHES {
-        net.run(5 * MILLI);
-        liar.order(net, BACKUPS, &[]);
-    }
-    net.run(50 * MILLI);
+    change_key(net, &mut liar, admin);
     let (valid, invalid) = (opening(net, NEW), opening(net, WRONG));
     send(net, two, BACKUPS, &invalid);
     net.submit(admin, new_key(NEW + 1));

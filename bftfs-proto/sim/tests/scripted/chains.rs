@@ -6,12 +6,9 @@ use bftfs_proto::message::{Message, Tag};
 use bftfs_proto::types::ReplicaId;
 
 use super::admin::set;
+use super::generations::{concerns, insist};
 use super::net::End::{Machine, Mount};
 use super::net::*;
-
-fn concerns(packet: &Packet, end: End) -> bool {
-    packet.from == end || packet.to == end
-}
 
 /// Replica 0 gets another port.
 fn moved(turn: usize) -> Operation {
@@ -23,11 +20,7 @@ fn moved(turn: usize) -> Operation {
 /// Makes a change as soon as it is possible. The `witness` shows it to the machine, which follows.
 fn change(net: &mut Net, admin: usize, change: &Operation, witness: usize, machine: usize) {
     let known = net.hosts[witness].replica.members().generation;
-    let end = net.nanos + 10 * SECOND;
-    while net.call(admin, change.clone()).is_err() {
-        assert!(net.nanos < end, "{}", net.summary());
-        net.run(MILLI);
-    }
+    insist(net, admin, change);
     let has_followed = |net: &Net, at: usize| net.hosts[at].replica.members().generation > known;
     assert!(net.until(10 * SECOND, |net| has_followed(net, witness)), "{}", net.summary());
     let mut steps = net.hosts[witness].replica.successions();

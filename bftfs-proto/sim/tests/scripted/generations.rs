@@ -21,18 +21,23 @@ fn add(replica: u32) -> Operation {
     Operation::SetReplica { replica: ReplicaId(replica), key, address, former: None }
 }
 
-fn concerns(packet: &Packet, end: End) -> bool {
+pub(super) fn concerns(packet: &Packet, end: End) -> bool {
     packet.from == end || packet.to == end
 }
 
-/// Makes a change as soon as it is possible, and runs until the machine has followed.
-fn change(net: &mut Net, admin: usize, change: &Operation, machine: usize) {
-    let known = net.hosts[0].replica.members().generation;
+/// Asks for a change until it is granted.
+pub(super) fn insist(net: &mut Net, admin: usize, change: &Operation) {
     let end = net.nanos + 10 * SECOND;
     while net.call(admin, change.clone()).is_err() {
         assert!(net.nanos < end, "{}", net.summary());
         net.run(MILLI);
     }
+}
+
+/// Makes a change as soon as it is possible, and runs until the machine has followed.
+fn change(net: &mut Net, admin: usize, change: &Operation, machine: usize) {
+    let known = net.hosts[0].replica.members().generation;
+    insist(net, admin, change);
     // So that it need not wait for a STATUS.
     assert!(net.until(10 * SECOND, |net| net.hosts[2].replica.members().generation > known));
     net.say(Machine(2), Machine(machine), Message::Members(net.hosts[2].replica.successions()));

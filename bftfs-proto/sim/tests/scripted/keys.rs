@@ -11,7 +11,7 @@ use super::net::End::{Machine, Mount};
 use super::net::*;
 
 /// Client 2 gets the key of this number. Without a rule it is revoked.
-fn new_key(number: u32, rule: Option<Rule>) -> Operation {
+pub(super) fn new_key(number: u32, rule: Option<Rule>) -> Operation {
     let record = RegisteredClient { name: "two".into(), key: Some(key(number).public()), rule };
     Operation::SetClient { client: ClientId(2), record }
 }
@@ -21,7 +21,7 @@ fn plain() -> Rule {
 }
 
 /// Writes the key that client 2 has in the cluster file into its record.
-fn record_key(net: &mut Net, admin: usize) {
+pub(super) fn record_key(net: &mut Net, admin: usize) {
     net.call(admin, new_key(102, Some(plain()))).unwrap();
 }
 
