@@ -257,7 +257,11 @@ impl WriteBehind {
         known: CachedRead<'_>,
     ) {
         self.now = now;
-        let Some((sent_at, request)) = self.requests.remove(&request) else { return };
+        let number = request;
+        let Some((sent_at, request)) = self.requests.remove(&number) else { return };
+        if request.submission().is_some() {
+            self.expect_own_nudges(number);
+        }
         self.measure(sent_at, &request, &result);
         match request {
             Request::Pass(submission) => {
@@ -353,7 +357,7 @@ impl WriteBehind {
     pub fn wanted(&mut self, now: Mono, top: Ino) {
         self.now = now;
         match self.held.iter().find(|(_, held)| held.top() == top) {
-            Some((&last, held)) if held.settled <= now => self.give_back(last),
+            Some((&last, held)) if !self.may_be_own_nudge(held) => self.give_back(last),
             Some(_) => {}
             None => self.strays.iter_mut().for_each(|strays| strays.extend([top])),
         }

@@ -21,7 +21,7 @@ const CHANGES: u32 = 4;
 const CHANGES_NANOS: u64 = 1_000_000_000;
 /// The pause after a request that was refused for more than a turn, in nanoseconds.
 const PAUSE_NANOS: u64 = 5_000_000_000;
-/// How long nudges may arrive for operations that were sent before the grant, in nanoseconds.
+/// How long nudges may arrive after the answer to the operation that caused them, in nanoseconds.
 const LATE_NANOS: u64 = 30_000_000;
 
 /// The changes that a mount has sent to the replicas one by one.
@@ -97,11 +97,24 @@ impl WriteBehind {
         let mut held = Held::again(attributes.ino, next, (parent, name));
         let mut passed = self.requests.values().filter_map(|(_, request)| request.submission());
         if passed.next().is_some() || !self.retries.is_empty() {
-            held.settled = self.now.after(LATE_NANOS);
+            (held.settled, held.last_early) = (self.now.after(LATE_NANOS), self.last_request);
         }
         if self.hold(last, held, sent_at) {
             self.copy(last, None, Bytes::new());
         }
+    }
+
+    /// Whether a nudge may be for an operation of this mount that the grant has overtaken. Those
+    /// for other mounts are repeated.
+    pub(super) fn may_be_own_nudge(&self, held: &Held) -> bool {
+        let mut early = self.requests.range(..=held.last_early).map(|(_, (_, request))| request);
+        self.now < held.settled || early.any(|request| request.submission().is_some())
+    }
+
+    /// An operation that was sent as this request has its answer.
+    pub(super) fn expect_own_nudges(&mut self, request: u64) {
+        let overtaken = self.held.values_mut().filter(|held| request <= held.last_early);
+        overtaken.for_each(|held| held.settled = self.now.after(LATE_NANOS));
     }
 
     /// Copies records after `after`: of all files, or the contents of one.

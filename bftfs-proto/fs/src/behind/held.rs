@@ -84,6 +84,8 @@ pub(super) struct Held {
     bytes: u64,
     /// Before this, nobody else can have wanted it.
     pub(super) settled: Mono,
+    /// The last request that this mount had sent when it learned of the grant.
+    pub(super) last_early: u64,
 }
 
 impl Held {
@@ -117,6 +119,7 @@ impl Held {
             absent_bytes: 0,
             bytes: 0,
             settled: Mono(0),
+            last_early: 0,
         }
     }
 

@@ -7,7 +7,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, ensure};
-use bftfs_dev::{MountGuard, MountMode};
+use bftfs_dev::{MountGuard, MountMode, wait_until};
 
 use crate::lab::Lab;
 
@@ -19,6 +19,8 @@ const EXISTING: &str = "existing";
 const FILES: [&str; 4] = ["file-0", "file-1", "file-2", "file-3"];
 /// Time in which it is delegated.
 const PATIENCE: Duration = Duration::from_secs(60);
+/// Time for the answer to one request for it.
+const GRANT: Duration = Duration::from_secs(1);
 
 /// See the module.
 #[derive(Debug)]
@@ -67,6 +69,8 @@ impl Holder {
         while holder.count("delegations")? < 2 {
             ensure!(Instant::now() < deadline, "it does not hold both after {PATIENCE:?}");
             change_existing(holder.point())?;
+            // A call that the grant overtakes would ask for the directory, and might get it back.
+            wait_until(GRANT, || holder.count("delegations").is_ok_and(|count| count == 2));
         }
         holder.local = holder.count("local")?;
         Ok(holder)
@@ -80,7 +84,8 @@ impl Holder {
     /// Checks that it has written behind in both directories until now.
     pub(crate) fn wrote_behind(&self) -> Result<()> {
         ensure!(self.count("local")? > self.local, "it has executed nothing itself");
-        ensure!(self.count("delegations")? == 2, "it has not kept its directories");
+        let counters = self.mount.counters()?.other;
+        ensure!(self.count("delegations")? == 2, "it has not kept its directories: {counters:?}");
         Ok(())
     }
 

@@ -71,3 +71,31 @@ fn a_late_report_does_not_count_against_the_next_grant() {
     assert_eq!(host.order(Operation::ReclaimGrant { ino: top, since: first }), Err(Errno::ESTALE));
     assert_eq!(host.order(Operation::ReclaimGrant { ino: top, since: time }), Ok(Response::Done));
 }
+
+#[test]
+fn a_call_that_the_grant_overtakes_does_not_end_the_delegation() {
+    let mut world = World::new(2);
+    let top = world.make(0, mkdir(ROOT, "top", 0o755));
+    let file = world.make(1, create(top, "file", 0o644));
+    world.now += 6 * SECOND;
+    world.unanswered = Some(Vec::new());
+    let ticket = world.begin(0, lookup(top, "file"));
+    let [(request, call)] = &world.unanswered.take().unwrap()[..] else { panic!("one request") };
+    for _ in 0..5 {
+        world.root(0, write(file, 0, "line")).unwrap();
+    }
+    let held = |world: &World| world.mounts[0].behind.status().delegations;
+    assert_eq!(held(&world), 1);
+
+    // Nudges come long after the grant: before the refusal, and from slower replicas after it.
+    world.now += SECOND / 2;
+    let refusal = world.replicas(0, call, How::Ordered);
+    world.step(0, |behind, now, known| behind.answered(now, *request, Ok(refusal), known));
+    world.now += TICK;
+    world.step(0, |behind, now, _| behind.wanted(now, top));
+    assert!(world.wait(0, ticket).is_ok());
+    assert_eq!(held(&world), 1);
+
+    assert!(world.root(1, lookup(top, "file")).is_ok());
+    assert_eq!(held(&world), 0, "another mount gets it");
+}
