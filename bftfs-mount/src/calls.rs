@@ -47,7 +47,7 @@ use std::sync::Arc;
 
 use bftfs_fs::{Credentials, Ino, Operation, Touch};
 
-pub use contents::WriteTo;
+pub use contents::{ReadHow, WriteTo};
 pub use groups::Requester;
 pub use listing::Listing;
 pub use open::OpenHow;

@@ -16,7 +16,7 @@ use bftfs_proto::types::ReplicaId;
 use rustix::system::uname;
 
 use crate::cli::Cli;
-use crate::fuse::NO_SHARED_MAPPINGS;
+use crate::fuse::NEEDS_PAGE_CACHE;
 use crate::mountpoint::{self, MountPointError};
 
 /// How long replicas, the cluster and the directory have to answer.
@@ -88,7 +88,7 @@ fn directory(point: &Path) -> String {
 fn kernel(release: &str) -> String {
     let numbers = release.split(['.', '-', '+']).map_while(|number| number.parse::<u32>().ok());
     if numbers.lt([6, 6]) {
-        format!("Linux {release} is older than 6.6. Without a backport, {NO_SHARED_MAPPINGS}")
+        format!("Linux {release} is older than 6.6. Without a backport, {NEEDS_PAGE_CACHE}")
     } else {
         format!("Linux {release} lacks nothing")
     }
@@ -97,7 +97,7 @@ fn kernel(release: &str) -> String {
 #[cfg(test)]
 mod tests {
     #[test]
-    fn kernels_before_6_6_lack_shared_mappings() {
+    fn kernels_before_6_6_lack_shared_mappings_with_direct_io() {
         for (release, lacks) in [
             ("5.15.0-91-generic", true),
             ("6.1.0-59-amd64", true),

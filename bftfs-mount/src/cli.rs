@@ -36,8 +36,8 @@ pub struct Cli {
     pub mode: Option<ModeArgument>,
     /// Mount options: allow_other, default_permissions, ro, rw, dev, nodev, suid, nosuid, exec,
     /// noexec, nosymfollow, hard, rdirplus, nordirplus, strictatime, relatime, noatime, nodiratime,
-    /// cache=all, cache=read, cache=none, commit=TIME, sync, fsname=NAME, subtype=NAME. See
-    /// mount(8), mount.fuse3(8) and nfs(5).
+    /// cache=all, cache=read, cache=none, commit=TIME, sync, page_cache, fsname=NAME,
+    /// subtype=NAME. See mount(8), mount.fuse3(8) and nfs(5).
     #[arg(short = 'o', value_name = "OPTION,…", value_delimiter = ',')]
     pub options: Vec<String>,
     /// Memory for files in directories that only this mount uses, such as 512M; an eighth of the

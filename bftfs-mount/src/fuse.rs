@@ -7,20 +7,24 @@
 //! file.
 //!
 //! Requests that are not implemented are answered with ENOSYS. The kernel remembers that and uses a
-//! fallback, for `O_TMPFILE` EOPNOTSUPP.
+//! fallback.
 
 mod convert;
 mod filesystem;
 mod kernel;
 mod last_pages;
+mod locks;
+mod page_cache;
 mod replies;
+mod writes;
 
 use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
-use fuser::{FopenFlags, Generation, InitFlags, KernelConfig};
-use tracing::{debug, warn};
+use fuser::{Generation, InitFlags, KernelConfig};
+use parking_lot::Mutex;
+use tracing::debug;
 
 use crate::calls::{Policy, Volume};
 use crate::session::Backend;
@@ -28,6 +32,10 @@ use crate::stats::Stats;
 
 pub(crate) use kernel::Kernel;
 pub(crate) use last_pages::Extent;
+pub(crate) use page_cache::NEEDS_PAGE_CACHE;
+
+use locks::Interrupts;
+use page_cache::PageCache;
 
 /// The kernel asks for names and attributes each time (decision 0020).
 const NOT_KEPT: Duration = Duration::ZERO;
@@ -38,15 +46,13 @@ const WRITE_BYTES_MAX: u32 = 1 << 20;
 /// The most read-ahead and asynchronous direct requests that the kernel sends at a time.
 const BACKGROUND_MAX: u16 = 64;
 /// Requested if the kernel has them.
-const CAPABILITIES: [InitFlags; 10] = [
+const CAPABILITIES: [InitFlags; 9] = [
     // open(O_TRUNC) is one request.
     InitFlags::FUSE_ATOMIC_O_TRUNC,
     // Lookups and listings in one directory run in parallel.
     InitFlags::FUSE_PARALLEL_DIROPS,
     // The parts of a large direct read or write are sent together.
     InitFlags::FUSE_ASYNC_DIO,
-    // mmap(MAP_SHARED) works although reads and writes bypass the page cache.
-    InitFlags::FUSE_DIRECT_IO_ALLOW_MMAP,
     // sendfile(2) and mappings read a file again when the kernel learns that it changed.
     InitFlags::FUSE_AUTO_INVAL_DATA,
     // The replicas clear set-user-ID bits; the kernel need not check for them before each write.
@@ -60,19 +66,14 @@ const CAPABILITIES: [InitFlags; 10] = [
     InitFlags::FUSE_FLOCK_LOCKS,
 ];
 
-/// What a kernel without `FUSE_DIRECT_IO_ALLOW_MMAP` means for programs.
-pub(crate) const NO_SHARED_MAPPINGS: &str = "mmap with MAP_SHARED and SQLite with WAL fail";
-
-/// Reads and writes go to the cluster, not to the page cache.
-const FILE_FLAGS: FopenFlags =
-    FopenFlags::FOPEN_DIRECT_IO.union(FopenFlags::FOPEN_PARALLEL_DIRECT_WRITES);
-
 /// A mounted volume.
 pub struct Fuse<C> {
     volume: Volume<C>,
     stats: Arc<Stats>,
     kernel: Kernel,
-    ended: Option<Box<dyn FnOnce() + Send + Sync>>,
+    interrupts: Interrupts,
+    page_cache: PageCache,
+    ended: Mutex<Option<Box<dyn FnOnce() + Send + Sync>>>,
 }
 
 impl<C> fmt::Debug for Fuse<C> {
@@ -90,7 +91,15 @@ impl<C: Backend> Fuse<C> {
         stats: Arc<Stats>,
         ended: impl FnOnce() + Send + Sync + 'static,
     ) -> Self {
-        Self { volume, stats, kernel: Kernel::default(), ended: Some(Box::new(ended)) }
+        let (kernel, interrupts, page_cache) = Default::default();
+        Self {
+            volume,
+            stats,
+            kernel,
+            interrupts,
+            page_cache,
+            ended: Mutex::new(Some(Box::new(ended))),
+        }
     }
 
     /// The way back to the kernel. It must be told the mount point.
@@ -104,12 +113,8 @@ fn configure(config: &mut KernelConfig, policy: Policy) {
     let plus = policy.plus.then_some(InitFlags::FUSE_DO_READDIRPLUS);
     let acl = policy.kernel_checks.then_some(InitFlags::FUSE_POSIX_ACL);
     for capability in CAPABILITIES.into_iter().chain(plus).chain(acl) {
-        match config.add_capabilities(capability) {
-            Err(missing) if missing == InitFlags::FUSE_DIRECT_IO_ALLOW_MMAP => {
-                warn!("with this kernel, {NO_SHARED_MAPPINGS}: use Linux 6.6 or later for them");
-            }
-            Err(missing) => debug!("this kernel has no {missing:?}"),
-            Ok(()) => {}
+        if let Err(missing) = config.add_capabilities(capability) {
+            debug!("this kernel has no {missing:?}");
         }
     }
     // fuser lowers these to what the kernel allows, and returns that as an error.

@@ -73,6 +73,8 @@ pub struct MountOptions {
     pub rdirplus: bool,
     /// Listing a directory updates its atime as the mode says.
     pub diratime: bool,
+    /// Files use the kernel's page cache, so that kernels before Linux 6.6 can map them.
+    pub page_cache: bool,
     /// The mode that `strictatime`, `relatime` or `noatime` selects.
     pub mode: Option<Mode>,
     /// What is cached, if that was chosen.
@@ -95,7 +97,7 @@ pub enum OptionsError {
         "-o {0}: unknown option. Known are allow_other, default_permissions, ro, rw, dev, nodev, \
          suid, nosuid, exec, noexec, nosymfollow, hard, soft, rdirplus, nordirplus, strictatime, \
          relatime, noatime, diratime, nodiratime, cache=none, cache=read, cache=all, commit=TIME, \
-         sync, async, dirsync, lazytime, fsname=NAME, subtype=NAME"
+         sync, async, dirsync, lazytime, page_cache, fsname=NAME, subtype=NAME"
     )]
     Unknown(String),
     /// An option whose value is missing or has a comma, backslash or control character.
@@ -118,6 +120,7 @@ impl Default for MountOptions {
             symfollow: true,
             rdirplus: false,
             diratime: true,
+            page_cache: false,
             mode: None,
             cache: None,
             sync: false,
@@ -155,6 +158,7 @@ impl MountOptions {
             "noexec" => self.exec = false,
             "rdirplus" => self.rdirplus = true,
             "nordirplus" => self.rdirplus = false,
+            "page_cache" => self.page_cache = true,
             "diratime" => self.diratime = true,
             "nodiratime" => self.diratime = false,
             "sync" | "dirsync" => self.sync = true,
@@ -210,7 +214,8 @@ impl MountOptions {
         let touch_directories = if self.diratime { touch } else { Touch::Never };
         let (plus, kernel_checks) = (self.rdirplus, self.default_permissions);
         let caches = self.caching(mode) != CacheLevel::None;
-        Policy { touch, touch_directories, caches, plus, kernel_checks, ..policy }
+        let page_cache = self.page_cache;
+        Policy { touch, touch_directories, caches, plus, kernel_checks, page_cache, ..policy }
     }
 
     /// What is cached. In `strict` every read is ordered, so there it is nothing.

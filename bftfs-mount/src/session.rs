@@ -23,6 +23,7 @@ pub(crate) mod locks;
 mod events;
 mod gate;
 mod in_progress;
+mod interrupt;
 mod mode;
 mod premise;
 mod releases;
@@ -44,6 +45,7 @@ use bytes::Bytes;
 pub use bftfs_client::{Backend, Connection};
 pub use completion::Completion;
 pub use gate::BYTES_MAX;
+pub use interrupt::Interrupt;
 pub use mode::Mode;
 pub(crate) use premise::Premise;
 

@@ -28,7 +28,7 @@ kinds! {
     Statfs "statfs", Access "access",
     Create "create", Lseek "lseek", Fallocate "fallocate", CopyFileRange "copy_file_range",
     Setxattr "setxattr", Getxattr "getxattr", Listxattr "listxattr", Removexattr "removexattr",
-    Getlk "getlk", Setlk "setlk",
+    Getlk "getlk", Setlk "setlk", Tmpfile "tmpfile",
 }
 
 /// Requests of one kind.

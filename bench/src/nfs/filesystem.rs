@@ -7,7 +7,7 @@ use std::time::SystemTime;
 
 use fuser::{
     BsdFileFlags, Errno, FileHandle, Filesystem, FopenFlags, INodeNo, InitFlags, KernelConfig,
-    LockOwner, OpenFlags, RenameFlags, ReplyAttr, ReplyCreate, ReplyData, ReplyDirectory,
+    LockOwner, OpenFlags, Owner, RenameFlags, ReplyAttr, ReplyCreate, ReplyData, ReplyDirectory,
     ReplyEmpty, ReplyEntry, ReplyOpen, ReplyStatfs, ReplyWrite, Request, TimeOrNow, WriteFlags,
 };
 use nfs3_client::nfs3_types::nfs3::{
@@ -81,6 +81,7 @@ impl Filesystem for Nfs {
         _chgtime: Option<SystemTime>,
         _bkuptime: Option<SystemTime>,
         _flags: Option<BsdFileFlags>,
+        _kill_suid_gid: bool,
         reply: ReplyAttr,
     ) {
         let change = sattr3 {
@@ -107,14 +108,15 @@ impl Filesystem for Nfs {
 
     fn mkdir(
         &self,
-        req: &Request,
+        _req: &Request,
         parent: INodeNo,
         name: &OsStr,
         mode: u32,
         _umask: u32,
+        owner: Owner,
         reply: ReplyEntry,
     ) {
-        let begin = convert::fresh(mode, req.uid(), req.gid());
+        let begin = convert::fresh(mode, owner.uid, owner.gid);
         reply_entry(reply, self.export.make_dir((parent, name), begin));
     }
 
@@ -136,13 +138,14 @@ impl Filesystem for Nfs {
 
     fn symlink(
         &self,
-        req: &Request,
+        _req: &Request,
         parent: INodeNo,
         link_name: &OsStr,
         target: &Path,
+        owner: Owner,
         reply: ReplyEntry,
     ) {
-        let begin = convert::fresh(0o777, req.uid(), req.gid());
+        let begin = convert::fresh(0o777, owner.uid, owner.gid);
         reply_entry(reply, self.export.make_link((parent, link_name), target, begin));
     }
 
@@ -154,6 +157,7 @@ impl Filesystem for Nfs {
         newparent: INodeNo,
         newname: &OsStr,
         flags: RenameFlags,
+        _owner: Option<Owner>,
         reply: ReplyEmpty,
     ) {
         if !flags.is_empty() {
@@ -184,7 +188,7 @@ impl Filesystem for Nfs {
         reply_entry(reply, linked);
     }
 
-    fn open(&self, _req: &Request, ino: INodeNo, flags: OpenFlags, reply: ReplyOpen) {
+    fn open(&self, _req: &Request, ino: INodeNo, flags: OpenFlags, _: bool, reply: ReplyOpen) {
         let truncated = match OFlags::from_bits_truncate(flags.0.cast_unsigned()) {
             flags if flags.contains(OFlags::TRUNC) => {
                 let size = Nfs3Option::Some(0);
@@ -200,15 +204,17 @@ impl Filesystem for Nfs {
 
     fn create(
         &self,
-        req: &Request,
+        _req: &Request,
         parent: INodeNo,
         name: &OsStr,
         mode: u32,
         _umask: u32,
         flags: i32,
+        _kill_suid_gid: bool,
+        owner: Owner,
         reply: ReplyCreate,
     ) {
-        let begin = convert::fresh(mode, req.uid(), req.gid());
+        let begin = convert::fresh(mode, owner.uid, owner.gid);
         let made = self.export.create_file((parent, name), begin, flags);
         reply_created(reply, made.map(|made| (made, FileHandle(0))), FILE_FLAGS);
     }

@@ -11,9 +11,9 @@ use std::time::SystemTime;
 
 use fuser::{
     AccessFlags, BsdFileFlags, FileAttr, FileHandle, FileType, Filesystem, FopenFlags, INodeNo,
-    InitFlags, KernelConfig, LockOwner, OpenFlags, RenameFlags, ReplyAttr, ReplyCreate, ReplyData,
-    ReplyDirectory, ReplyEmpty, ReplyEntry, ReplyOpen, ReplyStatfs, ReplyWrite, Request, TimeOrNow,
-    WriteFlags,
+    InitFlags, KernelConfig, LockOwner, OpenFlags, Owner, RenameFlags, ReplyAttr, ReplyCreate,
+    ReplyData, ReplyDirectory, ReplyEmpty, ReplyEntry, ReplyOpen, ReplyStatfs, ReplyWrite, Request,
+    TimeOrNow, WriteFlags,
 };
 use parking_lot::Mutex;
 use rustix::fs::{
@@ -55,16 +55,16 @@ impl Passthrough {
     }
 
     /// Changes the owner of a new file to the caller, and looks the file up.
-    fn made(&self, req: &Request, parent: INodeNo, name: &OsStr) -> Result<FileAttr> {
+    fn made(&self, owner: Owner, parent: INodeNo, name: &OsStr) -> Result<FileAttr> {
         let flags = OFlags::PATH | OFlags::NOFOLLOW | OFlags::CLOEXEC;
         let fd = rustix::fs::openat(&*self.nodes.node(parent)?, name, flags, Mode::empty())?;
-        self.nodes.give(parent, fd, req.uid(), req.gid())?;
+        self.nodes.give(parent, fd, owner.uid, owner.gid)?;
         self.nodes.lookup(parent, name)
     }
 
     fn create_file(
         &self,
-        req: &Request,
+        owner: Owner,
         (parent, name): (INodeNo, &OsStr),
         mode: Mode,
         flags: i32,
@@ -73,7 +73,7 @@ impl Passthrough {
         let kept = OFlags::EXCL | OFlags::TRUNC;
         let flags = io_flags(flags) | (open_flags(flags) & kept) | OFlags::CREATE;
         let file = rustix::fs::openat(&*self.nodes.node(parent)?, name, flags, mode)?;
-        self.nodes.give(parent, &file, req.uid(), req.gid())?;
+        self.nodes.give(parent, &file, owner.uid, owner.gid)?;
         let attributes = self.nodes.lookup(parent, name)?;
         Ok((attributes, self.files.open(File::from(file))))
     }
@@ -203,6 +203,7 @@ impl Filesystem for Passthrough {
         _chgtime: Option<SystemTime>,
         _bkuptime: Option<SystemTime>,
         _flags: Option<BsdFileFlags>,
+        _kill_suid_gid: bool,
         reply: ReplyAttr,
     ) {
         reply_attr(reply, self.change(ino, &Change { mode, uid, gid, size, atime, mtime }, fh));
@@ -218,12 +219,13 @@ impl Filesystem for Passthrough {
 
     fn mknod(
         &self,
-        req: &Request,
+        _req: &Request,
         parent: INodeNo,
         name: &OsStr,
         mode: u32,
         _umask: u32,
         rdev: u32,
+        owner: Owner,
         reply: ReplyEntry,
     ) {
         let kind = rustix::fs::FileType::from_raw_mode(mode);
@@ -232,22 +234,23 @@ impl Filesystem for Passthrough {
             .nodes
             .node(parent)
             .and_then(|parent| rustix::fs::mknodat(&*parent, name, kind, mode, rdev.into()));
-        reply_entry(reply, made.and_then(|()| self.made(req, parent, name)));
+        reply_entry(reply, made.and_then(|()| self.made(owner, parent, name)));
     }
 
     fn mkdir(
         &self,
-        req: &Request,
+        _req: &Request,
         parent: INodeNo,
         name: &OsStr,
         mode: u32,
         _umask: u32,
+        owner: Owner,
         reply: ReplyEntry,
     ) {
         let mode = Mode::from_raw_mode(mode & 0o7777);
         let dir = self.nodes.node(parent);
         let made = dir.and_then(|dir| rustix::fs::mkdirat(&*dir, name, mode));
-        reply_entry(reply, made.and_then(|()| self.made(req, parent, name)));
+        reply_entry(reply, made.and_then(|()| self.made(owner, parent, name)));
     }
 
     fn unlink(&self, _req: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEmpty) {
@@ -265,15 +268,16 @@ impl Filesystem for Passthrough {
 
     fn symlink(
         &self,
-        req: &Request,
+        _req: &Request,
         parent: INodeNo,
         link_name: &OsStr,
         target: &Path,
+        owner: Owner,
         reply: ReplyEntry,
     ) {
         let dir = self.nodes.node(parent);
         let made = dir.and_then(|dir| rustix::fs::symlinkat(target, &*dir, link_name));
-        reply_entry(reply, made.and_then(|()| self.made(req, parent, link_name)));
+        reply_entry(reply, made.and_then(|()| self.made(owner, parent, link_name)));
     }
 
     fn rename(
@@ -284,6 +288,7 @@ impl Filesystem for Passthrough {
         newparent: INodeNo,
         newname: &OsStr,
         flags: RenameFlags,
+        _owner: Option<Owner>,
         reply: ReplyEmpty,
     ) {
         let flags = Renaming::from_bits_truncate(flags.bits());
@@ -308,22 +313,24 @@ impl Filesystem for Passthrough {
         reply_entry(reply, linked.and_then(|()| self.nodes.lookup(newparent, newname)));
     }
 
-    fn open(&self, _req: &Request, ino: INodeNo, flags: OpenFlags, reply: ReplyOpen) {
+    fn open(&self, _req: &Request, ino: INodeNo, flags: OpenFlags, _: bool, reply: ReplyOpen) {
         reply_opened(reply, self.open_file(ino, flags), self.file_flags());
     }
 
     fn create(
         &self,
-        req: &Request,
+        _req: &Request,
         parent: INodeNo,
         name: &OsStr,
         mode: u32,
         _umask: u32,
         flags: i32,
+        _kill_suid_gid: bool,
+        owner: Owner,
         reply: ReplyCreate,
     ) {
         let mode = Mode::from_raw_mode(mode & 0o7777);
-        let made = self.create_file(req, (parent, name), mode, flags);
+        let made = self.create_file(owner, (parent, name), mode, flags);
         fuse::reply_created(reply, made.map_err(errno), self.file_flags());
     }
 

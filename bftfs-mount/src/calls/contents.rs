@@ -4,15 +4,24 @@ use std::sync::Arc;
 use std::vec::IntoIter;
 
 use bftfs_fs::behind::write_bytes_max;
-use bftfs_fs::{Operation, READ_BYTES_MAX};
+use bftfs_fs::{Operation, READ_BYTES_MAX, Touch};
 use bytes::Bytes;
 use tracing::warn;
 
 use super::handles::Handle;
-use super::{Ino, Policy, Requester, Volume};
+use super::{Ino, Requester, Volume};
 use crate::session::pages::{self, Changes, Pages};
 use crate::session::wire::Written;
 use crate::session::{Backend, Completion, Error};
+
+/// What a read is for.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct ReadHow {
+    /// It fills the kernel's page cache. The pages are remembered: a mapping may change them.
+    pub is_for_pages: bool,
+    /// It leaves the time of last access alone (`O_NOATIME`).
+    pub keeps_atime: bool,
+}
 
 /// Where to write.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -28,21 +37,21 @@ pub enum WriteTo {
 impl<C: Backend> Volume<C> {
     /// Reads `length` bytes of an open file, fewer only at its end.
     pub fn read(&self, handle: u64, offset: u64, length: u32, call: Completion<Bytes>) {
-        match self.usable(handle) {
-            Ok(file) => self.read_file(&file, offset, length, call, Completion::finish),
-            Err(error) => call.finish(Err(error)),
-        }
+        self.read_as(handle, (offset, length), ReadHow::default(), call);
     }
 
-    /// Reads an open file for the kernel's page cache, and remembers the pages: a mapping may
-    /// change them.
-    pub fn read_pages(&self, handle: u64, offset: u64, length: u32, call: Completion<Bytes>) {
+    /// The same with more to choose.
+    pub fn read_as(&self, handle: u64, range: (u64, u32), how: ReadHow, call: Completion<Bytes>) {
         let file = match self.usable(handle) {
             Ok(file) => file,
             Err(error) => return call.finish(Err(error)),
         };
-        let (volume, ino) = (self.clone(), file.ino);
-        self.read_file(&file, offset, length, call, move |call, answer| {
+        let touch = if how.keeps_atime { Touch::Never } else { self.inner.policy.touch };
+        if !how.is_for_pages {
+            return self.read_file(&file, range, touch, call, Completion::finish);
+        }
+        let (volume, ino, (offset, length)) = (self.clone(), file.ino, range);
+        self.read_file(&file, range, touch, call, move |call, answer| {
             if let Ok(data) = &answer {
                 volume.inner.session.files.hold_pages(ino, offset, length as usize, data);
             }
@@ -53,20 +62,19 @@ impl<C: Backend> Volume<C> {
     fn read_file<T: 'static>(
         &self,
         file: &Handle,
-        offset: u64,
-        length: u32,
+        (offset, length): (u64, u32),
+        touch: Touch,
         call: Completion<T>,
         next: impl FnOnce(Completion<T>, Result<Bytes, Error>) + Send + 'static,
     ) {
         let (ino, length) = (file.ino, length.min(READ_BYTES_MAX));
-        let Policy { touch, caches, .. } = self.inner.policy;
-        let who = &file.who;
+        let (who, caches) = (&file.who, self.inner.policy.caches);
         let cached = caches.then(|| self.client().cached_contents(who, (ino, offset, length)));
         if let Some(data) = cached.flatten() {
             next(call, Ok(data));
             self.read_ahead(file, offset, length);
         } else {
-            self.fetch(file, (offset, length), call, next);
+            self.fetch(file, (offset, length), touch, call, next);
         }
         if length > 0 {
             let read = |touch| Operation::Read { ino, offset: 0, length: 1, touch };
@@ -79,6 +87,7 @@ impl<C: Backend> Volume<C> {
         &self,
         file: &Handle,
         (offset, length): (u64, u32),
+        touch: Touch,
         call: Completion<T>,
         next: impl FnOnce(Completion<T>, Result<Bytes, Error>) + Send + 'static,
     ) {
@@ -93,7 +102,8 @@ impl<C: Backend> Volume<C> {
             };
             next(call, found.map(part));
         };
-        let operation = self.read_operation(ino, range);
+        let touch = self.inner.policy.at_once(touch);
+        let operation = Operation::Read { ino, offset: range.0, length: range.1, touch };
         if caches {
             let (volume, who) = (self.clone(), file.who.clone());
             let ask = move || volume.client().ask(who, operation, call, next);
@@ -104,11 +114,6 @@ impl<C: Backend> Volume<C> {
         }
     }
 
-    fn read_operation(&self, ino: Ino, (offset, length): (u64, u32)) -> Operation {
-        let touch = self.inner.policy.at_once(self.inner.policy.touch);
-        Operation::Read { ino, offset, length, touch }
-    }
-
     /// Fetches what a program that reads a file from front to back will ask for next.
     fn read_ahead(&self, file: &Handle, offset: u64, length: u32) {
         let ino = file.ino;
@@ -117,7 +122,7 @@ impl<C: Backend> Volume<C> {
             if self.inner.session.ahead.start(range) {
                 let volume = self.clone();
                 let next = move |_: Result<Bytes, _>| volume.inner.session.ahead.end(range);
-                let operation = self.read_operation(ino, (offset, length));
+                let operation = Operation::Read { ino, offset, length, touch: Touch::Never };
                 self.client().ask_for_mount(file.who.clone(), operation, next);
             }
         }
@@ -229,6 +234,28 @@ impl<C: Backend> Volume<C> {
     #[must_use]
     pub fn is_mapped(&self, ino: u64) -> bool {
         self.inner.session.files.is_mapped(Ino(ino))
+    }
+
+    /// A program writes at the offset that the kernel names. If the open file uses the page cache,
+    /// the pages have these bytes already.
+    pub(crate) fn follow_write(&self, handle: u64, offset: u64, data: &[u8]) {
+        let Some(file) = self.inner.handles.get(handle).ok().filter(|file| file.uses_pages) else {
+            return;
+        };
+        let files = &self.inner.session.files;
+        files.with_pages(file.ino, |pages| pages.overwrite(offset, data));
+        // The kernel keeps those that were written whole, without reading them.
+        if let Some((at, whole)) = pages::whole(offset, data) {
+            files.hold_pages(file.ino, at, whole.len(), whole);
+        }
+    }
+
+    /// Whether an open file must not be read from the page cache, because its locks were lost.
+    pub(crate) fn has_unusable_pages(&self, handle: u64) -> bool {
+        self.inner
+            .handles
+            .get(handle)
+            .is_ok_and(|file| file.uses_pages && self.has_lost_locks(&file))
     }
 
     /// Notes what the kernel does to its pages of a file when it gets the reply that follows.

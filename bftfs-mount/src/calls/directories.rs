@@ -4,7 +4,7 @@ use bftfs_fs::{Attributes, Credentials, Ino, Operation, Touch, access};
 
 use super::handles::Handle;
 use super::listing::Listing;
-use super::{Policy, Requester, Volume, in_removed};
+use super::{OpenHow, Policy, Requester, Volume, in_removed};
 use crate::session::wire::Part;
 use crate::session::{Backend, Completion, Error};
 
@@ -15,19 +15,19 @@ const LISTING_BYTES: u32 = 64 << 10;
 impl<C: Backend> Volume<C> {
     /// Opens a directory to list it, and returns its handle. A removed one can be opened, as it may
     /// be a working directory; it has no entries.
-    pub fn opendir(&self, process: Requester, ino: u64, call: Completion<u64>) {
+    pub fn opendir(&self, process: Requester, ino: u64, how: OpenHow, call: Completion<u64>) {
         let (ino, who) = (Ino(ino), self.credentials(process));
         let (volume, opener) = (self.clone(), who.clone());
         let opened = move |call: Completion<_>, found: Result<(), Error>| {
             let found = if found == Err(Error::STALE) { Ok(()) } else { found };
             let losses = volume.client().losses(ino);
-            let directory = found.map(|()| Handle::directory(ino, opener, losses));
+            let directory = found.map(|()| Handle::directory(ino, opener, how, losses));
             call.finish(directory.map(|directory| volume.inner.handles.insert(directory)));
         };
         if self.inner.policy.caches && !self.client().owns(ino) {
             // Listing needs the same right. It leaves the first part in the cache, where readdir
             // finds it for as long as it is true.
-            let list = self.list(&who, ino, 0);
+            let list = self.list(&who, (ino, 0), Touch::Never);
             self.client().ask(who, list, call, |call, part: Result<Part, Error>| {
                 opened(call, part.map(drop));
             });
@@ -50,8 +50,9 @@ impl<C: Backend> Volume<C> {
             return call.finish(Ok(listing));
         }
         let (ino, touch) = (handle.ino, self.inner.policy.touch_directories);
+        let touch = if handle.keeps_atime { Touch::Never } else { touch };
         self.touch_later(ino, &handle.who, touch, |touch| list_itself(ino, touch));
-        let operation = self.list(&handle.who, ino, cookie);
+        let operation = self.list(&handle.who, (ino, cookie), touch);
         self.client().ask(
             handle.who.clone(),
             operation,
@@ -65,9 +66,9 @@ impl<C: Backend> Volume<C> {
 
     /// The operation that lists a part of a directory. A mount that caches also asks for the
     /// attributes: programs that list a directory often look at its files next.
-    fn list(&self, who: &Credentials, ino: Ino, cookie: u64) -> Operation {
-        let Policy { touch_directories, plus, caches, .. } = self.inner.policy;
-        let touch = self.inner.policy.at_once(touch_directories);
+    fn list(&self, who: &Credentials, (ino, cookie): (Ino, u64), touch: Touch) -> Operation {
+        let Policy { plus, caches, .. } = self.inner.policy;
+        let touch = self.inner.policy.at_once(touch);
         let list = |plus| Operation::Readdir { ino, cookie, bytes_max: LISTING_BYTES, plus, touch };
         if caches && !plus && !self.client().knows(who, &list(false)) {
             return list(true);

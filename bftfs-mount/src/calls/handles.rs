@@ -26,6 +26,10 @@ pub(super) struct Handle {
     pub(super) reading: Reading,
     /// Each change of contents is at the replicas before it returns (`O_DSYNC`).
     pub(super) is_synced: bool,
+    /// It was opened with `O_NOATIME`. Reads have flags of their own.
+    pub(super) keeps_atime: bool,
+    /// Its reads and writes go through the kernel's page cache.
+    pub(super) uses_pages: bool,
     /// It was opened for writing.
     pub(super) writes: bool,
     /// The losses of the file that came before it was opened, or that a sync through it has told.
@@ -40,10 +44,10 @@ impl Handle {
     /// An open file that had `size` bytes, and had lost changes so often.
     pub(super) fn file(ino: Ino, who: Credentials, size: u64, how: OpenHow, losses: u64) -> Self {
         let (reading, writes) = (Reading::new(size), how.mask & access::WRITE != 0);
-        Self { reading, is_synced: how.synced, writes, ..Self::directory(ino, who, losses) }
+        Self { reading, is_synced: how.synced, writes, ..Self::directory(ino, who, how, losses) }
     }
 
-    pub(super) fn directory(ino: Ino, who: Credentials, losses: u64) -> Self {
+    pub(super) fn directory(ino: Ino, who: Credentials, how: OpenHow, losses: u64) -> Self {
         let (failed, reading) = (AtomicU64::new(0), Reading::default());
         Self {
             ino,
@@ -52,6 +56,8 @@ impl Handle {
             failed,
             reading,
             is_synced: false,
+            keeps_atime: how.keeps_atime,
+            uses_pages: how.uses_pages,
             writes: false,
             losses: AtomicU64::new(losses),
             lost_locks: 0,

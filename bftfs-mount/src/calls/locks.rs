@@ -1,20 +1,19 @@
 //! Calls about locks. The session keeps them; here a handle becomes an open file.
 
-use bftfs_fs::{Ino, Lock, LockKind, Operation};
+use bftfs_fs::{Ino, Lock, LockClass, LockKind, Operation};
 
-use super::{Requester, Volume};
+use super::Volume;
 use crate::session::locks::LockRequest;
-use crate::session::{Backend, Completion, Error};
+use crate::session::{Backend, Completion, Error, Interrupt};
 
 impl<C: Backend> Volume<C> {
-    /// Takes, changes or releases a lock of an open file. If `wait`, the call waits until no
-    /// conflicting locks are left.
+    /// Takes, changes or releases a lock of an open file. With `wait`, the call waits until no
+    /// conflicting locks are left, or that is raised.
     pub fn set_lock(
         &self,
-        process: Requester,
         handle: u64,
-        lock: Lock,
-        wait: bool,
+        (lock, class): (Lock, LockClass),
+        wait: Option<Interrupt>,
         call: Completion<()>,
     ) {
         let unlocks = lock.kind == LockKind::Unlock;
@@ -23,16 +22,17 @@ impl<C: Backend> Volume<C> {
             Ok(file) => file,
             Err(error) => return call.finish(Err(error)),
         };
-        let (thread, ino, who) = (process.pid, file.ino, file.who.clone());
-        let request = LockRequest { thread, handle, ino, who, lock, wait };
+        let (ino, who) = (file.ino, file.who.clone());
+        let request = LockRequest { handle, ino, who, lock, class, wait };
         self.inner.session.locks.set(request, call);
     }
 
-    /// Returns the first lock that conflicts with this one.
+    /// Returns the first lock of fcntl(2) that conflicts with this one.
     pub fn get_lock(&self, handle: u64, lock: Lock, call: Completion<Option<Lock>>) {
         match self.inner.handles.get(handle) {
             Ok(file) => {
-                let operation = Operation::GetLock { ino: file.ino, lock };
+                let operation =
+                    Operation::GetLockOf { ino: file.ino, lock, class: LockClass::Fcntl };
                 self.client().ask(file.who.clone(), operation, call, Completion::finish);
             }
             Err(error) => call.finish(Err(error)),

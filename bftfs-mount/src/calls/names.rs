@@ -193,7 +193,9 @@ impl<C: Backend> Volume<C> {
         operation: Operation,
         call: Completion<Attributes>,
     ) {
-        let next = |call: Completion<_>, made: Result<Attributes, Error>| {
+        let files = Arc::clone(&self.inner.session.files);
+        let next = move |call: Completion<_>, made: Result<Attributes, Error>| {
+            made.iter().for_each(|named| files.set_temporary(named.ino, false));
             call.finish(made.map_err(in_removed));
         };
         self.change(

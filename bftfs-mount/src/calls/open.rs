@@ -4,7 +4,8 @@ use bftfs_fs::{Attributes, Credentials, Ino, Operation};
 use bytes::Bytes;
 
 use super::handles::Handle;
-use super::{Requester, Volume};
+use super::{Requester, Volume, in_removed};
+use crate::session::wire::Unnamed;
 use crate::session::{Backend, Completion, Error};
 
 /// The flags of open(2) that matter to the replicas.
@@ -18,6 +19,10 @@ pub struct OpenHow {
     pub exclusive: bool,
     /// Whether each change of contents must be durable when it returns (`O_DSYNC`, `O_SYNC`).
     pub synced: bool,
+    /// Whether reading leaves the time of last access alone (`O_NOATIME`).
+    pub keeps_atime: bool,
+    /// Whether reads and writes go through the kernel's page cache.
+    pub uses_pages: bool,
 }
 
 impl<C: Backend> Volume<C> {
@@ -67,7 +72,7 @@ impl<C: Backend> Volume<C> {
     /// replicas may be about to free it, unless this mount has it kept.
     fn opened_orphan(&self, ino: Ino, who: Credentials, how: OpenHow, call: Completion<u64>) {
         let session = &self.inner.session;
-        if session.files.without_names(vec![ino]).is_empty() {
+        if session.files.is_temporary(ino) || session.files.without_names(vec![ino]).is_empty() {
             return self.opened(ino, who, how, Ok(0), call);
         }
         let volume = self.clone();
@@ -116,6 +121,29 @@ impl<C: Backend> Volume<C> {
             }
         };
         self.change(parent, self.client().prepare(who, operation, call), next);
+    }
+
+    /// Opens a new file without a name (`O_TMPFILE`). Returns its attributes and handle.
+    pub fn tmpfile(
+        &self,
+        process: Requester,
+        parent: u64,
+        mode: u32,
+        how: OpenHow,
+        call: Completion<(Attributes, u64)>,
+    ) {
+        let who = self.credentials(process);
+        let ticket = self.inner.session.files.creation_starts();
+        let (volume, opener) = (self.clone(), who.clone());
+        let next = move |call: Completion<_>, answer: Result<Unnamed, Error>| {
+            let files = &volume.inner.session.files;
+            files.creation_ends(ticket, answer.as_ref().ok().map(|made| made.0.ino));
+            call.finish(answer.map_err(in_removed).map(|Unnamed(attributes)| {
+                files.set_temporary(attributes.ino, true);
+                (attributes, volume.new_handle(attributes.ino, opener, 0, how))
+            }));
+        };
+        self.client().ask(who, Operation::Tmpfile { parent: Ino(parent), mode }, call, next);
     }
 
     /// Finds out why a file was not created. Either its directory was removed, or the name is one

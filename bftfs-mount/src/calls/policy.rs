@@ -20,6 +20,8 @@ pub struct Policy {
     pub plus: bool,
     /// Whether the kernel checks permissions too, and so asks for ACLs (`FUSE_POSIX_ACL`).
     pub kernel_checks: bool,
+    /// Whether files use the kernel's page cache.
+    pub page_cache: bool,
 }
 
 impl From<Mode> for Policy {
@@ -36,6 +38,7 @@ impl From<Mode> for Policy {
             caches: false,
             plus: false,
             kernel_checks: false,
+            page_cache: false,
         }
     }
 }

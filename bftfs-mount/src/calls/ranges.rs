@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use bftfs_fs::{Allocation, Attributes, Operation, Sought};
+use bftfs_fs::{Allocation, Attributes, Operation, Sought, Touch};
 use tracing::warn;
 
 use super::Volume;
@@ -83,7 +83,7 @@ impl<C: Backend> Volume<C> {
             target: target.ino,
             target_offset: to.1,
             length,
-            touch: self.inner.policy.touch,
+            touch: if source.keeps_atime { Touch::Never } else { self.inner.policy.touch },
         };
         let call = self.write_starts(target.ino, call);
         let end = self.ending(target.if_synced());

@@ -10,7 +10,8 @@ use bftfs_fs::{
 };
 use fuser::{
     AccessFlags, Errno, FileAttr, FileType, INodeNo, LockOwner, OpenAccMode, OpenFlags,
-    ReplyDirectory, ReplyDirectoryPlus, ReplyLock, ReplyStatfs, ReplyXattr, TimeOrNow, WriteFlags,
+    ReplyDirectory, ReplyDirectoryPlus, ReplyLock, ReplyStatfs, ReplyXattr, StatxAttr, TimeOrNow,
+    WriteFlags,
 };
 use rustix::fs::{FallocateFlags, OFlags, XattrFlags};
 
@@ -46,6 +47,13 @@ pub(super) fn attributes(attributes: &Attributes) -> FileAttr {
     }
 }
 
+/// The same with the time of creation.
+pub(super) fn statx(found: &Attributes) -> StatxAttr {
+    let mut all = StatxAttr::from(attributes(found));
+    all.btime = Some(all.attr.crtime);
+    all
+}
+
 const fn file_type(kind: bftfs_fs::FileType) -> FileType {
     match kind {
         bftfs_fs::FileType::Regular => FileType::RegularFile,
@@ -70,15 +78,16 @@ fn system_time(time: Time) -> SystemTime {
     second.and_then(|second| second.checked_add(nanos)).unwrap_or(UNIX_EPOCH)
 }
 
-/// Converts a time of the kernel. fuser 0.18 subtracts the nanoseconds of a time before the epoch,
-/// although they count forward. So the seconds and nanoseconds of its result are those of the
-/// kernel, and only have to be combined correctly.
+/// Converts a time of the kernel. Its nanoseconds count forward, also before the epoch.
 fn time(time: SystemTime) -> Time {
     match time.duration_since(UNIX_EPOCH) {
         Ok(after) => Time { sec: seconds(after), nsec: after.subsec_nanos() },
         Err(before) => {
             let before = before.duration();
-            Time { sec: -seconds(before), nsec: before.subsec_nanos() }
+            match before.subsec_nanos() {
+                0 => Time { sec: -seconds(before), nsec: 0 },
+                nanos => Time { sec: -seconds(before) - 1, nsec: 1_000_000_000 - nanos },
+            }
         }
     }
 }
@@ -126,7 +135,20 @@ pub(super) fn open_how(open: OpenFlags) -> OpenHow {
         truncate: flags.contains(OFlags::TRUNC),
         exclusive: flags.contains(OFlags::EXCL),
         synced: is_synced(open),
+        keeps_atime: keeps_atime(open),
+        uses_pages: false,
     }
+}
+
+/// Whether the flags of an open or a read have `O_NOATIME`.
+pub(super) fn keeps_atime(open: OpenFlags) -> bool {
+    flags(open).contains(OFlags::NOATIME)
+}
+
+/// Whether a file that is opened so may use the page cache. An append through it would not be one
+/// request.
+pub(super) fn may_use_pages(open: OpenFlags) -> bool {
+    !flags(open).intersects(OFlags::APPEND | OFlags::DIRECT)
 }
 
 /// Whether the flags of an open or a write have `O_DSYNC`, which `O_SYNC` includes. The kernel sets
@@ -267,10 +289,7 @@ mod tests {
         ] {
             let ours = Time { sec, nsec };
             assert_eq!(system_time(ours), theirs, "{sec}.{nsec:09}");
-            // As the time.rs of fuser converts them.
-            let span = Duration::new(sec.unsigned_abs(), nsec);
-            let handed = if sec < 0 { UNIX_EPOCH - span } else { UNIX_EPOCH + span };
-            assert_eq!(time(handed), ours);
+            assert_eq!(time(theirs), ours);
         }
     }
 

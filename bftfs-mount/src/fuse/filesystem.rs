@@ -6,36 +6,47 @@ use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
 use std::time::{Instant, SystemTime};
 
-use bftfs_fs::{Attributes, Ino, masked};
+use bftfs_fs::{Attributes, Ino, LockClass, masked};
 use fuser::{
     AccessFlags, BsdFileFlags, CopyFileRangeFlags, Errno, FileHandle, Filesystem, FopenFlags,
-    INodeNo, KernelConfig, LockOwner, OpenFlags, RenameFlags, ReplyAttr, ReplyCreate, ReplyData,
-    ReplyDirectory, ReplyDirectoryPlus, ReplyEmpty, ReplyEntry, ReplyLock, ReplyLseek, ReplyOpen,
-    ReplyStatfs, ReplyWrite, ReplyXattr, Request, TimeOrNow, WriteFlags,
+    INodeNo, KernelConfig, LockOwner, OpenFlags, Owner, RenameFlags, ReplyAttr, ReplyCreate,
+    ReplyData, ReplyDirectory, ReplyDirectoryPlus, ReplyEmpty, ReplyEntry, ReplyLock, ReplyLseek,
+    ReplyOpen, ReplyStatfs, ReplyStatx, ReplyWrite, ReplyXattr, Request, RequestId, StatxMask,
+    TimeOrNow, WriteFlags,
 };
 
+use super::page_cache::{self, PageCache};
 use super::replies::{self, process};
-use super::{Extent, FILE_FLAGS, Fuse, GENERATION, NOT_KEPT, configure, convert};
-use crate::calls::{Listing, WriteTo};
+use super::{Fuse, configure, convert};
+use crate::calls::{Listing, ReadHow};
 use crate::session::{Backend, Error};
 use crate::stats::Kind;
 
 impl<C: Backend> Filesystem for Fuse<C> {
     fn init(&mut self, _request: &Request, config: &mut KernelConfig) -> io::Result<()> {
         configure(config, self.volume.policy());
+        self.page_cache = PageCache::negotiate(config, self.volume.policy());
         Ok(())
     }
 
-    fn destroy(&mut self) {
-        if let Some(ended) = self.ended.take() {
-            ended();
-        }
+    fn destroy(&self) {
+        let ended = self.ended.lock().take();
+        ended.into_iter().for_each(|ended| ended());
+    }
+
+    fn interrupt(&self, _request: &Request, interrupted: RequestId) -> Result<(), Errno> {
+        self.interrupts.raise(interrupted);
+        Ok(())
     }
 
     fn lookup(&self, request: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEntry) {
         let (kernel, volume) = (self.kernel.clone(), self.volume.clone());
+        let cache = self.page_cache.follows(name.as_bytes()).then(|| self.page_cache.clone());
         let answer = move |result: Result<Attributes, Errno>| match result {
-            Ok(attributes) => replies::entry(&volume, reply, &attributes),
+            Ok(attributes) => {
+                cache.inspect(|cache| cache.found(attributes.ino));
+                replies::entry(&volume, reply, &attributes);
+            }
             Err(errno) => reply.error(kernel.keep_mounts(errno)),
         };
         let call = self.call(request, Kind::Lookup, answer);
@@ -44,11 +55,29 @@ impl<C: Backend> Filesystem for Fuse<C> {
 
     fn forget(&self, _request: &Request, ino: INodeNo, nlookup: u64) {
         self.volume.known().forget(Ino(ino.0), nlookup);
+        self.page_cache.forget(Ino(ino.0), nlookup);
         self.stats.note(Kind::Forget, Instant::now(), false);
     }
 
-    fn getattr(&self, request: &Request, ino: INodeNo, _: Option<FileHandle>, reply: ReplyAttr) {
-        self.volume.getattr(process(request), ino.0, self.attr(request, Kind::Getattr, reply));
+    fn getattr(&self, request: &Request, ino: INodeNo, of: Option<FileHandle>, reply: ReplyAttr) {
+        let call = self.attr(request, Kind::Getattr, reply);
+        // A read from the page cache asks for nothing else.
+        if of.is_some_and(|handle| self.volume.has_unusable_pages(handle.0)) {
+            return call.finish(Err(Error::IO));
+        }
+        self.volume.getattr(process(request), ino.0, call);
+    }
+
+    fn statx(
+        &self,
+        request: &Request,
+        ino: INodeNo,
+        _handle: Option<FileHandle>,
+        _flags: u32,
+        _mask: StatxMask,
+        reply: ReplyStatx,
+    ) {
+        self.volume.getattr(process(request), ino.0, self.statx_of(request, reply));
     }
 
     fn setattr(
@@ -67,6 +96,7 @@ impl<C: Backend> Filesystem for Fuse<C> {
         _chgtime: Option<SystemTime>,
         _bkuptime: Option<SystemTime>,
         _flags: Option<BsdFileFlags>,
+        _kill_suid_gid: bool,
         reply: ReplyAttr,
     ) {
         let call = self.attr(request, Kind::Setattr, reply);
@@ -94,6 +124,7 @@ impl<C: Backend> Filesystem for Fuse<C> {
         mode: u32,
         umask: u32,
         rdev: u32,
+        _owner: Owner,
         reply: ReplyEntry,
     ) {
         let call = self.entry(request, Kind::Mknod, reply);
@@ -108,6 +139,7 @@ impl<C: Backend> Filesystem for Fuse<C> {
         name: &OsStr,
         mode: u32,
         umask: u32,
+        _owner: Owner,
         reply: ReplyEntry,
     ) {
         let call = self.entry(request, Kind::Mkdir, reply);
@@ -131,6 +163,7 @@ impl<C: Backend> Filesystem for Fuse<C> {
         parent: INodeNo,
         name: &OsStr,
         target: &Path,
+        _owner: Owner,
         reply: ReplyEntry,
     ) {
         let call = self.entry(request, Kind::Symlink, reply);
@@ -146,6 +179,7 @@ impl<C: Backend> Filesystem for Fuse<C> {
         new_parent: INodeNo,
         new_name: &OsStr,
         flags: RenameFlags,
+        _owner: Option<Owner>,
         reply: ReplyEmpty,
     ) {
         let call = self.empty(request, Kind::Rename, reply);
@@ -166,12 +200,12 @@ impl<C: Backend> Filesystem for Fuse<C> {
         self.volume.link(process(request), ino.0, new_parent.0, new_name.as_bytes(), call);
     }
 
-    fn open(&self, request: &Request, ino: INodeNo, flags: OpenFlags, reply: ReplyOpen) {
-        let volume = self.volume.clone();
+    fn open(&self, request: &Request, ino: INodeNo, flags: OpenFlags, _: bool, reply: ReplyOpen) {
+        let (volume, how) = (self.volume.clone(), self.page_cache.open(Ino(ino.0), flags));
         let call = self
-            .opened(request, Kind::Open, FILE_FLAGS, reply)
+            .opened(request, Kind::Open, page_cache::flags(how), reply)
             .if_killed(move |handle| volume.release(handle));
-        self.volume.open(process(request), ino.0, convert::open_how(flags), call);
+        self.volume.open(process(request), ino.0, how, call);
     }
 
     fn create(
@@ -182,22 +216,30 @@ impl<C: Backend> Filesystem for Fuse<C> {
         mode: u32,
         umask: u32,
         flags: i32,
+        _kill_suid_gid: bool,
+        _owner: Owner,
         reply: ReplyCreate,
     ) {
-        let reply = move |result: Result<(Attributes, u64), _>| match result {
-            Ok((attributes, handle)) => {
-                let attributes = convert::attributes(&attributes);
-                reply.created(&NOT_KEPT, &attributes, GENERATION, FileHandle(handle), FILE_FLAGS);
-            }
-            Err(errno) => reply.error(errno),
-        };
-        let volume = self.volume.clone();
-        let call = self
-            .call(request, Kind::Create, reply)
-            .if_killed(move |(_, handle)| volume.release(handle));
-        let how = convert::open_how(OpenFlags(flags));
-        let mode = masked(mode, umask);
+        let is_index = self.page_cache.follows(name.as_bytes());
+        let (mode, how) = (masked(mode, umask), self.page_cache.create(is_index, OpenFlags(flags)));
+        let call = self.created(request, Kind::Create, (how, is_index), reply);
         self.volume.create(process(request), parent.0, name.as_bytes(), mode, how, call);
+    }
+
+    fn tmpfile(
+        &self,
+        request: &Request,
+        parent: INodeNo,
+        mode: u32,
+        umask: u32,
+        flags: i32,
+        _kill_suid_gid: bool,
+        _owner: Owner,
+        reply: ReplyCreate,
+    ) {
+        let (mode, how) = (masked(mode, umask), self.page_cache.create(false, OpenFlags(flags)));
+        let call = self.created(request, Kind::Tmpfile, (how, false), reply);
+        self.volume.tmpfile(process(request), parent.0, mode, how, call);
     }
 
     fn read(
@@ -207,17 +249,14 @@ impl<C: Backend> Filesystem for Fuse<C> {
         handle: FileHandle,
         offset: u64,
         size: u32,
-        _flags: OpenFlags,
+        flags: OpenFlags,
         owner: Option<LockOwner>,
         reply: ReplyData,
     ) {
-        let call = self.data(request, Kind::Read, reply);
         // A read for the page cache has no lock owner.
-        if owner.is_some() {
-            self.volume.read(handle.0, offset, size, call);
-        } else {
-            self.volume.read_pages(handle.0, offset, size, call);
-        }
+        let how =
+            ReadHow { is_for_pages: owner.is_none(), keeps_atime: convert::keeps_atime(flags) };
+        self.volume.read_as(handle.0, (offset, size), how, self.data(request, Kind::Read, reply));
     }
 
     fn write(
@@ -232,36 +271,7 @@ impl<C: Backend> Filesystem for Fuse<C> {
         _owner: Option<LockOwner>,
         reply: ReplyWrite,
     ) {
-        let to = convert::write_to(offset, flags, write_flags);
-        let mut started = None;
-        if matches!(to, WriteTo::Mapping(_)) {
-            let extent = Extent { ino: Ino(ino.0), handle: handle.0, offset, data: data.to_vec() };
-            let Some(ticket) = self.kernel.last_pages.write_starts(extent) else {
-                return reply.error(Errno::ENOTCONN);
-            };
-            started = Some((self.kernel.last_pages.clone(), ticket));
-        }
-        let (volume, who) = (self.volume.clone(), process(request));
-        let call = self.call(request, Kind::Write, move |result: Result<u32, _>| {
-            if let Some((last_pages, ticket)) = started {
-                last_pages.write_ends(ticket, result.is_ok());
-            }
-            match result {
-                Ok(written) => {
-                    volume.follow_kernel(ino.0, |pages| pages.written(offset + u64::from(written)));
-                    reply.written(written);
-                }
-                Err(errno) => {
-                    volume.write_failed(handle.0, who);
-                    reply.error(errno);
-                }
-            }
-        });
-        if convert::is_synced(flags) {
-            self.volume.write_synced(handle.0, to, data, call);
-        } else {
-            self.volume.write(handle.0, to, data, call);
-        }
+        self.write_file(request, (ino, handle, offset), data, (write_flags, flags), reply);
     }
 
     fn flush(
@@ -315,12 +325,23 @@ impl<C: Backend> Filesystem for Fuse<C> {
         wait: bool,
         reply: ReplyEmpty,
     ) {
-        let call = self.empty(request, Kind::Setlk, reply);
-        match convert::lock(owner, (start, end), kind, pid) {
-            Some(_) if self.kernel.last_pages.is_ending() => {}
-            Some(lock) => self.volume.set_lock(process(request), handle.0, lock, wait, call),
-            None => call.finish(Err(Error::INVAL)),
-        }
+        let lock = convert::lock(owner, (start, end), kind, pid);
+        self.set_lock(request, handle, (lock, LockClass::Fcntl), wait, reply);
+    }
+
+    fn flock(
+        &self,
+        request: &Request,
+        _ino: INodeNo,
+        handle: FileHandle,
+        owner: LockOwner,
+        kind: i32,
+        pid: u32,
+        wait: bool,
+        reply: ReplyEmpty,
+    ) {
+        let lock = convert::lock(owner, (0, i64::MAX.cast_unsigned()), kind, pid);
+        self.set_lock(request, handle, (lock, LockClass::Flock), wait, reply);
     }
 
     fn release(
@@ -351,12 +372,12 @@ impl<C: Backend> Filesystem for Fuse<C> {
         self.volume.fsync(handle.0, self.empty(request, Kind::Fsync, reply));
     }
 
-    fn opendir(&self, request: &Request, ino: INodeNo, _flags: OpenFlags, reply: ReplyOpen) {
+    fn opendir(&self, request: &Request, ino: INodeNo, flags: OpenFlags, reply: ReplyOpen) {
         let volume = self.volume.clone();
         let call = self
             .opened(request, Kind::Opendir, FopenFlags::empty(), reply)
             .if_killed(move |handle| volume.releasedir(handle));
-        self.volume.opendir(process(request), ino.0, call);
+        self.volume.opendir(process(request), ino.0, convert::open_how(flags), call);
     }
 
     fn readdir(
@@ -504,17 +525,8 @@ impl<C: Backend> Filesystem for Fuse<C> {
         mode: i32,
         reply: ReplyEmpty,
     ) {
-        let (volume, how) = (self.volume.clone(), convert::allocation(mode));
-        let call = self.call(request, Kind::Fallocate, move |result| match result {
-            Ok(()) => {
-                if let Ok(how) = how {
-                    let range = offset..offset.saturating_add(length);
-                    volume.follow_kernel(ino.0, |pages| pages.allocated(range, how));
-                }
-                reply.ok();
-            }
-            Err(errno) => reply.error(errno),
-        });
+        let how = convert::allocation(mode);
+        let call = self.allocated(request, ino, offset..offset.saturating_add(length), how, reply);
         match how {
             Ok(how) => self.volume.allocate(handle.0, offset, length, how, call),
             Err(error) => call.finish(Err(error)),
@@ -534,23 +546,7 @@ impl<C: Backend> Filesystem for Fuse<C> {
         flags: CopyFileRangeFlags,
         reply: ReplyWrite,
     ) {
-        let (volume, kernel) = (self.volume.clone(), self.kernel.clone());
-        let call =
-            self.call(request, Kind::CopyFileRange, move |result: Result<u32, _>| match result {
-                Ok(written) => {
-                    let end = offset_out + u64::from(written);
-                    volume.follow_kernel(ino_out.0, |pages| pages.written(end));
-                    reply.written(written);
-                }
-                // The kernel copies by itself, from pages that may be old. Those of a mapping stay:
-                // a read into one may be under way.
-                Err(errno)
-                    if errno.code() == Errno::EXDEV.code() && !volume.is_mapped(ino_in.0) =>
-                {
-                    kernel.write_back(ino_in, move || reply.error(errno));
-                }
-                Err(errno) => reply.error(errno),
-            });
+        let call = self.copied(request, ino_in, (ino_out, offset_out), reply);
         if flags.bits() != 0 {
             return call.finish(Err(Error::INVAL));
         }

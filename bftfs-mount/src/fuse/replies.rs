@@ -3,18 +3,20 @@
 use bftfs_fs::Attributes;
 use bytes::Bytes;
 use fuser::{
-    Errno, FileHandle, FopenFlags, ReplyAttr, ReplyData, ReplyEmpty, ReplyEntry, ReplyOpen,
-    ReplyXattr, Request,
+    Errno, FileHandle, FopenFlags, ReplyAttr, ReplyCreate, ReplyData, ReplyEmpty, ReplyEntry,
+    ReplyOpen, ReplyStatx, ReplyXattr, Request,
 };
 
-use super::{Fuse, GENERATION, NOT_KEPT, convert};
-use crate::calls::{Requester, Volume};
+use super::{Fuse, GENERATION, NOT_KEPT, convert, page_cache};
+use crate::calls::{OpenHow, Requester, Volume};
 use crate::session::{Backend, Completion, Error};
 use crate::stats::Kind;
 
 /// The process that sent a request.
 pub(super) fn process(request: &Request) -> Requester {
-    Requester { pid: request.pid(), uid: request.uid(), gid: request.gid() }
+    // Only idmapped mounts have requests without a user.
+    let [uid, gid] = [request.uid(), request.gid()].map(|id| id.unwrap_or(u32::MAX));
+    Requester { pid: request.pid(), uid, gid }
 }
 
 /// Tells the kernel what a name stands for.
@@ -101,6 +103,38 @@ impl<C: Backend> Fuse<C> {
     ) -> Completion<u64> {
         self.call(request, kind, move |result| match result {
             Ok(handle) => reply.opened(FileHandle(handle), flags),
+            Err(errno) => reply.error(errno),
+        })
+    }
+
+    pub(super) fn created(
+        &self,
+        request: &Request,
+        kind: Kind,
+        (how, is_index): (OpenHow, bool),
+        reply: ReplyCreate,
+    ) -> Completion<(Attributes, u64)> {
+        let (cache, volume) = (self.page_cache.clone(), self.volume.clone());
+        let reply = move |result: Result<(Attributes, u64), _>| match result {
+            Ok((made, handle)) => {
+                if is_index {
+                    cache.found(made.ino);
+                }
+                let (made, flags) = (convert::attributes(&made), page_cache::flags(how));
+                reply.created(&NOT_KEPT, &made, GENERATION, FileHandle(handle), flags);
+            }
+            Err(errno) => reply.error(errno),
+        };
+        self.call(request, kind, reply).if_killed(move |(_, handle)| volume.release(handle))
+    }
+
+    pub(super) fn statx_of(&self, request: &Request, reply: ReplyStatx) -> Completion<Attributes> {
+        let volume = self.volume.clone();
+        self.call(request, Kind::Getattr, move |result: Result<Attributes, _>| match result {
+            Ok(attributes) => {
+                volume.follow_kernel(attributes.ino.0, |pages| pages.sized(attributes.size));
+                reply.statx(&NOT_KEPT, &convert::statx(&attributes));
+            }
             Err(errno) => reply.error(errno),
         })
     }

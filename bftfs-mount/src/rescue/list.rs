@@ -115,6 +115,7 @@ fn arguments(path: &dyn Fn(Ino, Option<&[u8]>) -> String, operation: &Operation)
         O::Mknod { parent, name, kind, mode, rdev } => {
             format!("{}, {kind:?}, {}, device {rdev}", entry(parent, name), bits(mode))
         }
+        O::Tmpfile { parent, mode } => format!("in {}, {}", file(parent), bits(mode)),
         O::Symlink { parent, name, target } => {
             format!("{} to {}", entry(parent, name), quoted(target))
         }
@@ -183,9 +184,10 @@ fn arguments(path: &dyn Fn(Ino, Option<&[u8]>) -> String, operation: &Operation)
         | O::Withdraw
         | O::RaiseLevel { .. }
         | O::Budget
-        | O::SetLockAsHolder { .. }
+        | O::SetLockOf { .. }
+        | O::CancelLockOf { .. }
         | O::Accessed { .. }
-        | O::GetLockAsHolder { .. } => String::new(),
+        | O::GetLockOf { .. } => String::new(),
     }
 }
 

@@ -1,6 +1,6 @@
 //! Sends operations to the cluster: for calls, and for the mount itself.
 
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use bftfs_fs::{Call, Credentials, Ino, Operation};
@@ -8,8 +8,8 @@ use bftfs_proto::client::How;
 use bytes::Bytes;
 
 use super::gate::Gate;
-use super::timer::{Action, Ticket, Timer};
-use super::watch::{Interruption, ThreadWatch};
+use super::timer::{Ticket, Timer};
+use super::watch::{ThreadWatch, Watched};
 use super::wire::{self, Answer};
 use super::{Backend, Completion, Connection, Error, Mode, Premise};
 
@@ -38,6 +38,12 @@ impl<T: 'static> Request<T> {
         Self { premise, ..self }
     }
 
+    /// From now on an interrupt ends the call, with [`Client::interrupt`].
+    pub(super) fn make_interruptible(&self) -> Weak<dyn Watched> {
+        self.call.make_interruptible();
+        self.call.watched()
+    }
+
     /// Ends the call with an error instead of sending the operation.
     pub(super) fn fail(self, error: Error) {
         self.call.finish(Err(error));
@@ -56,10 +62,11 @@ impl<C: Backend> Client<C> {
         self.watch.add(thread, call.watched());
     }
 
-    /// Calls `action` once when `thread` has a signal that it neither blocks nor ignores, unless
-    /// the returned value is dropped before. `None` if the thread cannot be seen.
-    pub(super) fn on_signal(&self, thread: u32, action: Action) -> Option<Arc<Interruption>> {
-        self.watch.on_signal(thread, action)
+    /// Ends a call with EINTR and withdraws its request, unless it has ended.
+    pub(super) fn interrupt(&self, call: &Weak<dyn Watched>) {
+        call.upgrade()
+            .iter()
+            .for_each(|call| call.kill(&|ticket| self.connection.withdraw(ticket)));
     }
 
     /// Sends an operation for `call` and passes the call on to `next` with the answer.

@@ -35,6 +35,7 @@ struct Unanswered<T> {
     meter: Option<Meter>,
     /// The latest request to the cluster.
     ticket: Option<u64>,
+    is_interruptible: bool,
 }
 
 /// Counts one call in the statistics.
@@ -53,7 +54,8 @@ impl<T> fmt::Debug for Completion<T> {
 impl<T: 'static> Completion<T> {
     /// A call whose result is passed to `reply`.
     pub fn new(reply: impl FnOnce(Result<T, Error>) + Send + 'static) -> Self {
-        let state = Unanswered { reply: Some(Box::new(reply)), meter: None, ticket: None };
+        let reply: Option<Reply<T>> = Some(Box::new(reply));
+        let state = Unanswered { reply, meter: None, ticket: None, is_interruptible: false };
         let caller = Arc::new(Caller(Mutex::new(state)));
         Self { caller, unclaimed: None, afterwards: Vec::new(), permit: None }
     }
@@ -119,6 +121,11 @@ impl<T: 'static> Completion<T> {
         Arc::downgrade(&caller)
     }
 
+    /// From now on an interrupt ends the call, so its thread need not be watched.
+    pub(super) fn make_interruptible(&self) {
+        self.caller.lock().is_interruptible = true;
+    }
+
     pub(super) fn has_permit(&self) -> bool {
         self.permit.is_some()
     }
@@ -159,6 +166,10 @@ impl<T> Watched for Caller<T> {
         // It may have been answered in this moment.
         let _answered =
             self.answer(Err(Error::INTR), |ticket| ticket.into_iter().for_each(withdraw));
+    }
+
+    fn is_interruptible(&self) -> bool {
+        self.lock().is_interruptible
     }
 
     fn sent(&self, ticket: u64) -> bool {

@@ -28,6 +28,7 @@ impl Event {
             ClientEvent::SessionLost => Some(Self::SessionLost),
             ClientEvent::Late(result) => match decode_outcome(&result) {
                 Ok(Ok(Response::Removed { kept: Some(ino) })) => Some(Self::KeptOrphans(vec![ino])),
+                Ok(Ok(Response::Unnamed(made))) => Some(Self::KeptOrphans(vec![made.ino])),
                 Ok(Ok(Response::Held { inos })) => Some(Self::KeptOrphans(inos)),
                 _ => None,
             },

@@ -55,6 +55,10 @@ struct Open {
     handles: usize,
     /// It has no name any more and must be released at the last close.
     orphan: bool,
+    /// It was made without a name, and must be released then too: a later name may be lost.
+    was_temporary: bool,
+    /// It has had no name since.
+    is_temporary: bool,
     writes: InProgress,
     /// It was opened for writing, so it may be mapped and changed.
     writable: bool,
@@ -116,6 +120,18 @@ impl Files {
         ready.into_iter().for_each(|action| action());
     }
 
+    /// An open file was created without a name, or has been given one.
+    pub(crate) fn set_temporary(&self, ino: Ino, is_temporary: bool) {
+        if let Some(open) = self.lock().open.get_mut(&ino) {
+            open.is_temporary = is_temporary;
+            open.was_temporary |= is_temporary;
+        }
+    }
+
+    pub(crate) fn is_temporary(&self, ino: Ino) -> bool {
+        self.lock().open.get(&ino).is_some_and(|open| open.is_temporary)
+    }
+
     /// Calls `action` once every file is counted whose creation has started.
     pub(super) fn after_creations(&self, action: Action) {
         let ready = self.lock().creations.after(action);
@@ -140,7 +156,7 @@ impl Files {
         }
         let closed = table.open.remove(&ino).unwrap_or_default();
         table.pages -= closed.pages.len();
-        closed.orphan
+        closed.orphan || closed.was_temporary
     }
 
     /// An unlink or rename that removes `name` is about to be sent. True if the replicas must keep

@@ -1,25 +1,25 @@
-//! Locks: fcntl(2), and flock(2) as the kernel passes it on.
+//! Locks: fcntl(2) and flock(2).
 //!
-//! The replicas hold all locks. fuser does not tell flock from fcntl, so a flock is a lock of the
-//! whole file here whose owner is the open file, as in Linux's NFS client.
+//! The replicas hold all locks. A flock is a lock of the whole file, of a class of its own, whose
+//! owner is the open file.
 //!
 //! A POSIX lock is released when its process closes any descriptor of the file; the kernel reports
 //! that with FLUSH. The lock of an open file is released with its last descriptor; the kernel
-//! reports that with RELEASE, but without the owner. So the mount remembers through which handles
-//! each owner requested locks.
+//! reports that with RELEASE, which names the owner only of a flock. So the mount remembers through
+//! which handles each owner requested locks.
 
 mod owners;
 mod wait;
 
 use std::sync::Arc;
 
-use bftfs_fs::{Credentials, Ino, Lock, LockKind, Operation};
+use bftfs_fs::{Credentials, Ino, Lock, LockClass, LockKind, Operation};
 use tracing::warn;
 
 use super::client::Client;
 use super::premise::LostLocks;
 use super::wire::{Granted, Unlocked};
-use super::{Backend, Completion, Error, RETRY_PAUSE};
+use super::{Backend, Completion, Error, Interrupt, RETRY_PAUSE};
 
 pub(crate) use owners::Owner;
 
@@ -36,15 +36,14 @@ pub(crate) struct Locks<C> {
 
 /// A lock request of a process.
 pub(crate) struct LockRequest {
-    /// The thread that waits for it, 0 if it cannot be seen.
-    pub(crate) thread: u32,
     /// The handle of the open file, its inode and the user who opened it.
     pub(crate) handle: u64,
     pub(crate) ino: Ino,
     pub(crate) who: Credentials,
     pub(crate) lock: Lock,
-    /// Whether to wait for conflicting locks.
-    pub(crate) wait: bool,
+    pub(crate) class: LockClass,
+    /// If it waits for conflicting locks, what ends that early.
+    pub(crate) wait: Option<Interrupt>,
 }
 
 /// What the answer to a lock request says about its owner.
@@ -66,9 +65,9 @@ impl<C: Backend> Locks<C> {
 
     /// Takes, changes or releases a lock.
     pub(crate) fn set(self: &Arc<Self>, request: LockRequest, call: Completion<()>) {
-        let LockRequest { thread, handle, ino, who, lock, wait } = request;
+        let LockRequest { handle, ino, who, lock, class, wait } = request;
         let owner = Owner { ino, number: lock.owner };
-        let operation = Operation::SetLock { ino, lock, wait };
+        let operation = Operation::SetLockOf { ino, lock, wait: wait.is_some(), class };
         if lock.kind == LockKind::Unlock {
             if !self.owners.may_hold(owner) {
                 return call.finish(Ok(()));
@@ -77,12 +76,13 @@ impl<C: Backend> Locks<C> {
             return self.unlock(owner, Unlock { who, operation }, Some(call));
         }
         let request = self.client.prepare(who.clone(), operation, call);
+        wait.iter().for_each(|interrupt| self.heed_while_deferred(&request, interrupt));
         let this = Arc::clone(self);
         let send = move |allowed: bool| {
             if !allowed {
                 request.fail(Error::TIMEDOUT);
-            } else if wait {
-                this.wait_for_lock(request, Waiter { thread, who, owner, lock });
+            } else if let Some(interrupt) = wait {
+                this.wait_for_lock(request, Waiter { interrupt, who, owner, lock, class });
             } else {
                 let locks = Arc::clone(&this);
                 this.client.send(request, move |call, answer| {

@@ -72,6 +72,13 @@ fn split(offset: u64, length: usize) -> impl Iterator<Item = (u64, usize, usize)
     })
 }
 
+/// The whole pages among bytes that begin at `offset`, and their offset.
+pub(crate) fn whole(offset: u64, data: &[u8]) -> Option<(u64, &[u8])> {
+    let first = offset.next_multiple_of(PAGE as u64);
+    let rest = data.get(usize::try_from(first - offset).ok()?..)?;
+    Some((first, &rest[..rest.len() - rest.len() % PAGE])).filter(|(_, whole)| !whole.is_empty())
+}
+
 impl Pages {
     /// The number of remembered pages.
     pub(super) fn len(&self) -> usize {
@@ -148,6 +155,20 @@ impl Pages {
         self.note_losses(losses);
         if write_backs == self.write_backs {
             self.unsynced.clear();
+        }
+    }
+
+    /// The kernel has copied `data` into its pages.
+    pub(crate) fn overwrite(&mut self, offset: u64, data: &[u8]) {
+        let (size, end) = (PAGE as u64, offset + data.len() as u64);
+        let short = |bytes: u64| usize::try_from(bytes).expect("a write is at most a mebibyte");
+        for (page, bytes) in self.known.range_mut(offset / size..end.div_ceil(size)) {
+            let (first, mut new) = (page * size, bytes.to_vec());
+            let (from, to) = (offset.max(first), end.min(first + size));
+            new.resize(new.len().max(short(to - first)), 0);
+            new[short(from - first)..short(to - first)]
+                .copy_from_slice(&data[short(from - offset)..short(to - offset)]);
+            *bytes = new.into();
         }
     }
 

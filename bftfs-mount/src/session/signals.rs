@@ -1,34 +1,15 @@
-//! The pending signals of a thread, read from `/proc`.
-//!
-//! The kernel would report signals with FUSE_INTERRUPT, but fuser answers that request with ENOSYS.
-//! The kernel then keeps even a killed process until its call is answered.
+//! Whether a thread is ending, read from `/proc`.
 
 use std::fs;
 
-/// SIGKILL in a set of signals.
+/// SIGKILL in a set of signals. The kernel adds it for every signal that ends a process.
 const KILL: u64 = 1 << 8;
 
-/// What the state of a thread means for a call that it waits for.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Attention {
-    Nothing,
-    /// A signal that it neither blocks nor ignores.
-    Signal,
-    /// It was killed, or is exiting: it closes its files and waits for that.
-    End,
-    /// It cannot be seen.
-    Gone,
-}
-
-/// Reads the state of a thread.
-pub(super) fn look(thread: u32) -> Attention {
-    let read = |file| fs::read_to_string(format!("/proc/{thread}/{file}"));
-    match read("status").map(|status| attention(&status)) {
-        Ok(Attention::End) => Attention::End,
-        Ok(_) if read("stat").is_ok_and(|stat| is_exiting(&stat)) => Attention::End,
-        Ok(seen) => seen,
-        Err(_) => Attention::Gone,
-    }
+/// Whether a thread was killed, or is exiting: it closes its files and waits for that. False if it
+/// cannot be seen.
+pub(super) fn is_ending(thread: u32) -> bool {
+    let read = |file| fs::read_to_string(format!("/proc/{thread}/{file}")).unwrap_or_default();
+    is_killed(&read("status")) || is_exiting(&read("stat"))
 }
 
 /// Parses `/proc/TID/stat`, proc(5). The name of the program may contain spaces.
@@ -41,19 +22,12 @@ fn is_exiting(stat: &str) -> bool {
 }
 
 /// Parses `/proc/TID/status`, proc(5).
-fn attention(status: &str) -> Attention {
+fn is_killed(status: &str) -> bool {
     let set = |name: &str| {
         let line = status.lines().find_map(|line| line.strip_prefix(name)).unwrap_or_default();
         u64::from_str_radix(line.trim_start_matches(':').trim(), 16).unwrap_or(0)
     };
-    let pending = set("SigPnd") | set("ShdPnd");
-    if pending & KILL != 0 {
-        Attention::End
-    } else if pending & !set("SigBlk") & !set("SigIgn") != 0 {
-        Attention::Signal
-    } else {
-        Attention::Nothing
-    }
+    (set("SigPnd") | set("ShdPnd")) & KILL != 0
 }
 
 #[cfg(test)]
@@ -62,21 +36,15 @@ mod tests {
     use std::process::Command;
 
     #[test]
-    fn only_signals_that_are_neither_blocked_nor_ignored_count() {
-        let status = |sets: [u64; 4]| {
-            let [thread, process, blocked, ignored] = sets;
-            attention(&format!(
+    fn only_a_pending_kill_counts() {
+        let status = |[thread, process]: [u64; 2]| {
+            is_killed(&format!(
                 "Name:\tSigPnd\nSigQ:\t1/7\nSigPnd:\t{thread:016x}\nShdPnd:\t{process:016x}\n\
-                 SigBlk:\t{blocked:016x}\nSigIgn:\t{ignored:016x}\nSigCgt:\t00000000ffffffff\n"
+                 SigCgt:\t00000000ffffffff\n"
             ))
         };
-        assert_eq!(status([0, 0, 0, 0]), Attention::Nothing);
-        assert_eq!(status([2, 0, 0, 0]), Attention::Signal);
-        assert_eq!(status([0, 2, 0, 0]), Attention::Signal);
-        assert_eq!(status([6, 0, 2, 4]), Attention::Nothing);
-        assert_eq!(status([0, 14, 2, 4]), Attention::Signal);
-        assert_eq!(status([KILL, 0, 0, 0]), Attention::End);
-        assert_eq!(attention("nonsense"), Attention::Nothing);
+        assert_eq!([[0, 0], [2, 4], [KILL, 0], [0, KILL]].map(status), [false, false, true, true]);
+        assert!(!is_killed("nonsense"));
     }
 
     #[test]
@@ -89,15 +57,15 @@ mod tests {
 
     #[test]
     fn a_killed_process_ends_and_is_gone_once_reaped() {
-        assert_eq!(look(std::process::id()), Attention::Nothing);
+        assert!(!is_ending(std::process::id()));
         let mut child = Command::new("sleep").arg("1000").spawn().expect("sleep runs");
-        assert_eq!(look(child.id()), Attention::Nothing);
+        assert!(!is_ending(child.id()));
         child.kill().expect("killed");
         // A zombie: its status was not collected yet.
-        while look(child.id()) != Attention::End {
+        while !is_ending(child.id()) {
             std::thread::yield_now();
         }
         child.wait().expect("reaped");
-        assert_eq!(look(child.id()), Attention::Gone);
+        assert!(!is_ending(child.id()));
     }
 }

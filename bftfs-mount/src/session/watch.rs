@@ -5,19 +5,18 @@
 //! others. The replicas may still execute it; the result is then returned
 //! ([`Completion::finish`](super::Completion::finish)).
 //!
-//! A call that waits for a lock also ends for other signals.
-//!
-//! Threads are looked up in `/proc`. The more calls wait, the less often each thread is looked at,
+//! The kernel's interrupts do not tell a signal that ends a process from one with a handler, so
+//! threads are looked up in `/proc`. The more calls wait, the less often each thread is looked at,
 //! so the load does not grow with their number.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
 use parking_lot::{Mutex, MutexGuard};
 
-use super::signals::{self, Attention};
-use super::timer::{Action, Ticket, Timer};
+use super::signals::is_ending;
+use super::timer::{Ticket, Timer};
 use super::{Backend, Connection};
 
 /// The age at which a call is late. Most are answered earlier, and their threads are never looked
@@ -34,8 +33,8 @@ pub(super) trait Watched: Send + Sync {
     /// release of the process's locks follows the answer.
     fn kill(&self, withdraw: &dyn Fn(u64));
 
-    /// The thread has a signal that does not end it.
-    fn interrupt(&self) {}
+    /// Whether it ends in another way when its thread does.
+    fn is_interruptible(&self) -> bool;
 
     /// A request was sent for the call. False if the call was killed before.
     fn sent(&self, ticket: u64) -> bool;
@@ -53,8 +52,6 @@ struct Table {
     /// In the order in which they came. Some are answered.
     recent: VecDeque<Waiting>,
     late: Vec<Waiting>,
-    /// The threads that had a signal at the last look.
-    signalled: BTreeSet<u32>,
     /// The next look.
     next: Option<Ticket>,
 }
@@ -86,7 +83,7 @@ impl Table {
             let waiting = self.recent.pop_front();
             self.late.extend(waiting);
         }
-        self.late.retain(|waiting| !waiting.is_answered());
+        self.late.retain(|waiting| waiting.call.upgrade().is_some_and(|it| !it.is_interruptible()));
         self.late.clone()
     }
 
@@ -98,24 +95,6 @@ impl Table {
             (true, false) => Some(PATIENCE),
             (true, true) => None,
         }
-    }
-}
-
-/// An action for the moment when a thread has a signal.
-pub(super) struct Interruption(Mutex<Option<Action>>);
-
-impl Watched for Interruption {
-    fn kill(&self, _: &dyn Fn(u64)) {
-        self.interrupt();
-    }
-
-    fn interrupt(&self) {
-        let action = self.0.lock().take();
-        action.into_iter().for_each(|action| action());
-    }
-
-    fn sent(&self, _: u64) -> bool {
-        true
     }
 }
 
@@ -142,23 +121,6 @@ impl<C: Backend> ThreadWatch<C> {
         self.look_within(&mut table, PATIENCE);
     }
 
-    /// See [`Client::on_signal`](super::client::Client::on_signal).
-    pub(super) fn on_signal(
-        self: &Arc<Self>,
-        thread: u32,
-        action: Action,
-    ) -> Option<Arc<Interruption>> {
-        if thread == 0 || signals::look(thread) == Attention::Gone {
-            return None;
-        }
-        let interruption = Arc::new(Interruption(Mutex::new(Some(action))));
-        let watched: Arc<dyn Watched> = Arc::<Interruption>::clone(&interruption);
-        let mut table = self.lock();
-        table.late.push(Waiting::new(thread, Arc::downgrade(&watched)));
-        self.look_within(&mut table, PAUSE);
-        Some(interruption)
-    }
-
     /// Plans a look at the late calls after `pause`, unless there is an earlier one.
     fn look_within(self: &Arc<Self>, table: &mut Table, pause: Duration) {
         let due = Instant::now() + pause;
@@ -174,22 +136,12 @@ impl<C: Backend> ThreadWatch<C> {
         let late = table.late();
         drop(table);
         // Without the lock: files in `/proc` are read, and calls are answered.
-        let mut threads: BTreeMap<u32, Attention> = BTreeMap::new();
-        for waiting in &late {
-            threads.entry(waiting.thread).or_insert_with(|| signals::look(waiting.thread));
-        }
-        let signalled = threads.iter().filter(|(_, seen)| **seen == Attention::Signal);
-        let signalled = signalled.map(|(thread, _)| *thread).collect();
-        let before = std::mem::replace(&mut self.lock().signalled, signalled);
+        let mut threads: BTreeMap<u32, bool> = BTreeMap::new();
         for Waiting { thread, call, .. } in late {
-            let Some(call) = call.upgrade() else { continue };
-            match threads.get(&thread) {
-                Some(Attention::End) => call.kill(&|ticket| self.connection.withdraw(ticket)),
-                // A signal that was there at the last look too. One to the process may still go to
-                // another of its threads, which takes no time.
-                Some(Attention::Signal) if before.contains(&thread) => call.interrupt(),
-                Some(Attention::Gone) => call.interrupt(),
-                Some(Attention::Signal | Attention::Nothing) | None => {}
+            if *threads.entry(thread).or_insert_with(|| is_ending(thread))
+                && let Some(call) = call.upgrade()
+            {
+                call.kill(&|ticket| self.connection.withdraw(ticket));
             }
         }
         let mut table = self.lock();

@@ -33,6 +33,18 @@ impl Answer for Attributes {
     }
 }
 
+/// A new file without a name.
+pub(crate) struct Unnamed(pub(crate) Attributes);
+
+impl Answer for Unnamed {
+    fn of(response: Response) -> Option<Self> {
+        match response {
+            Response::Unnamed(attributes) => Some(Self(attributes)),
+            _ => None,
+        }
+    }
+}
+
 impl Answer for Statistics {
     fn of(response: Response) -> Option<Self> {
         match response {

@@ -1,17 +1,22 @@
 //! Locks as processes see them, on two mounts of one cluster.
 
 use std::fs;
+use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _};
 use std::time::{Duration, Instant};
 
-use bftfs_mount::session::Mode;
+use bftfs_fs::{Lock, LockClass, LockKind, access};
+use bftfs_mount::calls::{OpenHow, Requester};
+use bftfs_mount::session::{Error, Interrupt, Mode};
 use bftfs_mount::stats::Kind;
 use bftfs_proto::client::Failure;
 use rustix::process::Signal;
 
 use crate::double::Double;
+use crate::kernel::eventually;
 use crate::locker::Locker;
 use crate::mounted::{Mounted, has_fuse};
 use crate::setting::{Setting, in_every_setting};
+use crate::volume::call;
 
 in_every_setting! {
     every_kind_of_lock_excludes_processes_on_this_and_other_mounts,
@@ -21,6 +26,7 @@ in_every_setting! {
     locks_of_open_files_are_released_with_the_last_descriptor,
     a_killed_process_leaves_no_lock_and_no_wait,
     a_signal_ends_or_restarts_the_wait_as_its_handler_says,
+    a_signal_ends_a_wait_that_has_no_answer_yet,
     deadlocks_are_reported,
     files_that_had_locks_fail_after_the_session_was_lost,
     a_wait_survives_an_outage_and_can_be_killed_during_it,
@@ -79,15 +85,63 @@ fn every_kind_of_lock_excludes_processes_on_this_and_other_mounts(setting: Setti
     for [take, _, release] in WHOLE {
         let (mut holder, mut neighbour, mut other) = (two.here(), two.here(), two.there());
         assert_eq!(holder.ask(take), "ok", "{take}");
-        for [try_to, _, _] in WHOLE {
-            assert_eq!(neighbour.ask(try_to), EAGAIN, "{take} against {try_to} here");
-            assert_eq!(other.ask(try_to), EAGAIN, "{take} against {try_to} there");
+        for [try_to, _, undo] in WHOLE {
+            let is_same_class = take.starts_with("flock") == try_to.starts_with("flock");
+            for locker in [&mut neighbour, &mut other] {
+                let expected = if is_same_class { EAGAIN } else { "ok" };
+                assert_eq!(locker.ask(try_to), expected, "{take} against {try_to}");
+                assert_eq!(locker.ask(undo), "ok");
+            }
         }
         assert_eq!(holder.ask(take), "ok", "locks of one owner do not conflict");
         assert_eq!(holder.ask(release), "ok");
         assert_eq!(other.ask(take), "ok");
         assert_eq!(holder.ask(take), EAGAIN);
+        assert_eq!(other.ask(release), "ok");
     }
+}
+
+#[test]
+fn at_level_1_a_flock_is_a_lock_of_the_whole_file() {
+    if !has_fuse() {
+        return;
+    }
+    let double = Double::at_level_1();
+    let [here, there] = [(); 2].map(|()| Mounted::new(&double, Mode::Relatime));
+    let [mut holder, mut other] = [&here, &there].map(|mount| Locker::with(&mount.at("f")));
+    for [take, _, release] in WHOLE {
+        assert_eq!(holder.ask(take), "ok");
+        assert_eq!(other.ask("get 3 r 5 1"), "ok w 0 0 0");
+        for [try_to, wait, _] in WHOLE {
+            assert_eq!(other.ask(try_to), EAGAIN, "{take} against {try_to}");
+            other.tell(wait);
+            assert_eq!(other.answer_within(BRIEFLY), None);
+            other.send(Signal::USR1);
+            assert_eq!(other.answer(), EINTR);
+        }
+        assert_eq!(holder.ask(release), "ok");
+    }
+}
+
+#[test]
+fn a_signal_ends_the_wait_of_a_process_that_the_mount_cannot_see() {
+    let Some(two) = Two::mount(Setting::New) else { return };
+    let mut holder = two.here();
+    assert_eq!(holder.ask("flock 3 6"), "ok");
+    let volume = &two.here.volume;
+    let nobody = Requester { pid: 0, uid: 0, gid: 0 };
+    let ino = fs::metadata(two.here.at("f")).expect("stat").ino();
+    let how = OpenHow { mask: access::READ, ..OpenHow::default() };
+    let handle = call(|then| volume.open(nobody, ino, how, then)).expect("open");
+    let lock = Lock { start: 0, end: u64::MAX / 2, kind: LockKind::Write, owner: 1, pid: 0 };
+    // It comes once, perhaps before the replicas have said that the call has to wait.
+    let interrupt = Interrupt::default();
+    interrupt.raise();
+    let waited =
+        call(|then| volume.set_lock(handle, (lock, LockClass::Flock), Some(interrupt), then));
+    assert_eq!(waited, Err(Error::INTR));
+    assert_eq!(holder.ask("flock 3 8"), "ok");
+    assert_eq!(two.there().ask("flock 3 6"), "ok", "it has left no wait");
 }
 
 fn ranges_are_locked_separately_and_conflicting_locks_are_reported(setting: Setting) {
@@ -193,6 +247,49 @@ fn a_signal_ends_or_restarts_the_wait_as_its_handler_says(setting: Setting) {
     assert_eq!(waiter.answer_within(2 * BRIEFLY), None);
     assert_eq!(third.ask("set 3 u 0 0"), "ok");
     assert_eq!(waiter.answer(), "ok");
+}
+
+fn a_signal_ends_a_wait_that_has_no_answer_yet(setting: Setting) {
+    let Some(two) = Two::mount(setting) else { return };
+    let mut waiter = two.there();
+    assert_eq!(waiter.ask("set 3 w 0 0"), "ok");
+    two.double.set_dead(true);
+    assert_eq!(waiter.ask("set 3 u 0 0"), "error 110");
+    two.double.set_silent(true);
+    // The second one is not even sent, because its owner's unlock is overdue.
+    let answers = ["flock 3 2", "wait 3 w 0 0"].map(|wait| {
+        waiter.tell(wait);
+        // The process may not have begun to wait at the first signal.
+        (0..10).find_map(|_| {
+            waiter.answer_within(BRIEFLY).or_else(|| {
+                waiter.send(Signal::USR1);
+                waiter.answer_within(Duration::from_secs(3))
+            })
+        })
+    });
+    two.double.set_dead(false);
+    two.double.set_silent(false);
+    assert_eq!(answers.each_ref().map(Option::as_deref), [Some(EINTR); 2]);
+}
+
+#[test]
+fn a_wait_that_ends_with_an_error_gets_no_lock() {
+    let Some(two) = Two::mount(Setting::Uncached) else { return };
+    let mut holder = two.here();
+    assert_eq!(holder.ask("flock 3 6"), "ok");
+    let (volume, user) = (&two.there.volume, Requester { pid: 0, uid: 7, gid: 7 });
+    let ino = fs::metadata(two.here.at("f")).expect("stat").ino();
+    let how = OpenHow { mask: access::READ, ..OpenHow::default() };
+    let handle = call(|then| volume.open(user, ino, how, then)).expect("open");
+    let lock = Lock { start: 0, end: u64::MAX / 2, kind: LockKind::Write, owner: 1, pid: 0 };
+    let waited = call(|then| {
+        let before = two.double.counts().0;
+        volume.set_lock(handle, (lock, LockClass::Flock), Some(Interrupt::default()), then);
+        eventually("it waits", || two.double.counts().0 > before);
+        fs::set_permissions(two.here.at("f"), fs::Permissions::from_mode(0o600)).expect("chmod");
+    });
+    assert_eq!(waited, Err(Error::ACCESS));
+    assert_eq!([holder.ask("flock 3 8"), holder.ask("flock 3 6")], ["ok"; 2]);
 }
 
 fn deadlocks_are_reported(setting: Setting) {

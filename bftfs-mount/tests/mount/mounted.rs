@@ -95,9 +95,11 @@ impl Mounted {
         if setting == Setting::Uncached {
             return Self::serve(double, mode, &[&options[..], &["cache=none"]].concat(), None);
         }
+        let more = if setting == Setting::PageCache { "page_cache" } else { "" };
+        let options = [&options[..], &[more]].concat();
         let mut mount = Self::serve(double, setting.mode(mode), &options, Some(SECOND_NANOS));
         mount.path.push(WORK);
-        let made = if setting == Setting::New {
+        let made = if matches!(setting, Setting::New | Setting::PageCache) {
             make_work(&mount.behind)
         } else {
             let (earlier, _) = connect(double, Some(SECOND_NANOS));

@@ -14,6 +14,8 @@ pub(crate) enum Setting {
     /// With the default options, in a directory that an earlier mount has made. It is returned and
     /// delegated again while the test runs, so the holder has to copy the files in it.
     Existing,
+    /// As [`Self::New`], with `-o page_cache`.
+    PageCache,
 }
 
 impl Setting {
@@ -64,6 +66,11 @@ macro_rules! in_every_setting {
             #[test]
             fn existing_directory() {
                 super::$name(Setting::Existing);
+            }
+
+            #[test]
+            fn page_cache() {
+                super::$name(Setting::PageCache);
             }
         })*
     };

@@ -7,9 +7,11 @@ use std::path::Path;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use bftfs_mount::session::Mode;
+use rustix::fs::{Dir, OFlags, copy_file_range};
 
 use crate::double::Double;
 use crate::mounted::{Mounted, has_fuse};
+use crate::setting::{Setting, in_every_setting};
 
 fn long_ago() -> SystemTime {
     UNIX_EPOCH + Duration::from_secs(1000)
@@ -108,4 +110,51 @@ fn a_read_does_not_undo_what_another_mount_does_to_the_times_afterwards() {
         let expected = times(&there.at("f"));
         assert_eq!(times(&here.at("f")), expected);
     }
+}
+
+in_every_setting! {
+    o_noatime_leaves_the_time_of_last_access,
+    a_file_keeps_its_birth_time,
+}
+
+fn o_noatime_leaves_the_time_of_last_access(setting: Setting) {
+    if !has_fuse() {
+        return;
+    }
+    for mode in setting.modes().into_iter().filter(|mode| *mode != Mode::RoLookup) {
+        let mount = Mounted::new(&setting.double(), mode);
+        let (file, directory) = (mount.at("f"), mount.at("d"));
+        fs::write(&file, b"contents").and_then(|()| fs::create_dir(&directory)).expect("make");
+        let copy = File::create(mount.at("copy")).expect("create");
+        let uses: [(&Path, &dyn Fn(File)); 3] = [
+            (&file, &|file| file.read_exact_at(&mut [0; 8], 0).expect("read")),
+            (&file, &|file| assert_eq!(copy_file_range(file, None, &copy, None, 8), Ok(8))),
+            (&directory, &|directory| assert_eq!(Dir::new(directory).expect("list").count(), 2)),
+        ];
+        for (number, (path, read)) in uses.into_iter().enumerate() {
+            for flags in [OFlags::NOATIME, OFlags::empty()] {
+                set_atime(path);
+                read(rustix::fs::open(path, flags, 0.into()).expect("open").into());
+                assert_eq!(times(path).0 == long_ago(), !flags.is_empty(), "{mode} {number}");
+            }
+        }
+        set_atime(&file);
+        let later = File::open(&file).expect("open");
+        rustix::fs::fcntl_setfl(&later, OFlags::NOATIME).expect("fcntl");
+        uses[0].1(later);
+        assert_eq!(times(&file).0, long_ago(), "{mode}");
+    }
+}
+
+fn a_file_keeps_its_birth_time(setting: Setting) {
+    if !has_fuse() {
+        return;
+    }
+    let double = setting.double();
+    let [here, there] = [(); 2].map(|()| Mounted::new(&double, Mode::Relatime));
+    let made = File::create(here.at("f")).and_then(|file| file.metadata()).expect("create");
+    append(&here.at("f"));
+    assert_eq!(made.created().ok(), made.modified().ok(), "it needs Linux 6.6");
+    let seen = fs::metadata(there.at("f")).expect("stat");
+    assert!(seen.created().expect("btime") < seen.modified().expect("mtime"));
 }

@@ -2,18 +2,18 @@
 
 use std::fs::{self, File, OpenOptions};
 use std::os::unix::fs::{FileExt, MetadataExt};
-use std::sync::mpsc;
 use std::thread;
 use std::time::Duration;
 
 use bftfs_fs::access;
 use bftfs_mount::calls::{OpenHow, Requester, Volume};
-use bftfs_mount::session::{Completion, Error, Mode};
+use bftfs_mount::session::{Error, Mode};
 
 use crate::double::{Double, direct};
 use crate::kernel::eventually;
 use crate::mounted::{Mounted, has_fuse};
 use crate::setting::{Setting, in_every_setting};
+use crate::volume::call;
 
 in_every_setting! {
     a_file_that_another_mount_unlinks_lives_until_it_is_closed,
@@ -39,12 +39,6 @@ fn two_mounts(double: &Double, mode: Mode) -> (Mounted, Mounted, File) {
 
 fn used(mount: &Mounted) -> u64 {
     rustix::fs::statvfs(mount.path()).map(|stat| stat.f_files - stat.f_ffree).expect("statfs")
-}
-
-fn call<T: Send + 'static>(ask: impl FnOnce(Completion<T>)) -> Result<T, Error> {
-    let (sender, receiver) = mpsc::channel();
-    ask(Completion::new(move |result| sender.send(result).expect("the test waits")));
-    receiver.recv_timeout(Duration::from_secs(10)).expect("an answer")
 }
 
 fn a_file_that_another_mount_unlinks_lives_until_it_is_closed(setting: Setting) {
@@ -139,7 +133,14 @@ const ROOT: Requester = Requester { pid: 0, uid: 0, gid: 0 };
 
 #[test]
 fn a_file_opened_while_another_mount_unlinks_it_is_kept_or_stale() {
-    let how = OpenHow { mask: access::READ, truncate: false, exclusive: true, synced: false };
+    let how = OpenHow {
+        mask: access::READ,
+        truncate: false,
+        exclusive: true,
+        synced: false,
+        keeps_atime: false,
+        uses_pages: false,
+    };
     let double = Double::default();
     // The mounts renew when they are told to, and once more after unlinked files were reported.
     let renew = |volume: &Volume<Double>| {

@@ -20,10 +20,22 @@ use crate::kernel::eventually;
 
 const ROOT: Requester = Requester { pid: 0, uid: 0, gid: 0 };
 const USER: Requester = Requester { pid: 0, uid: 7, gid: 7 };
-const READ: OpenHow =
-    OpenHow { mask: access::READ, truncate: false, exclusive: false, synced: false };
-const BOTH: OpenHow =
-    OpenHow { mask: access::READ | access::WRITE, truncate: false, exclusive: true, synced: false };
+const READ: OpenHow = OpenHow {
+    mask: access::READ,
+    truncate: false,
+    exclusive: false,
+    synced: false,
+    keeps_atime: false,
+    uses_pages: false,
+};
+const BOTH: OpenHow = OpenHow {
+    mask: access::READ | access::WRITE,
+    truncate: false,
+    exclusive: true,
+    synced: false,
+    keeps_atime: false,
+    uses_pages: false,
+};
 
 /// A backend that holds operations back until a test executes them.
 #[derive(Clone, Debug)]
@@ -123,7 +135,7 @@ fn wait<T>(slot: &Slot<T>) -> Result<T, Error> {
     slot.recv_timeout(Duration::from_secs(10)).expect("an answer")
 }
 
-fn call<T: Send + 'static>(ask: impl FnOnce(Completion<T>)) -> Result<T, Error> {
+pub(crate) fn call<T: Send + 'static>(ask: impl FnOnce(Completion<T>)) -> Result<T, Error> {
     let (then, answer) = slot();
     ask(then);
     wait(&answer)
@@ -360,7 +372,8 @@ fn a_listing_is_read_ahead_and_read_again_after_a_rewind() {
             let name = format!("{i:016}");
             call(|then| volume.mknod(ROOT, 1, name.as_bytes(), 0o644, 0, then)).expect("mknod");
         }
-        let handle = call(|then| volume.opendir(ROOT, 1, then)).expect("opendir");
+        let handle =
+            call(|then| volume.opendir(ROOT, 1, OpenHow::default(), then)).expect("opendir");
         let all = || {
             let (mut seen, mut cookie) = (Vec::new(), 0);
             loop {

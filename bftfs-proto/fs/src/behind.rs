@@ -20,6 +20,7 @@ mod existing;
 mod held;
 mod knocks;
 mod lending;
+mod locks;
 mod log;
 mod lost;
 pub(crate) mod output;

@@ -40,6 +40,7 @@ fn may_make_inode(operation: &Operation) -> bool {
         operation,
         Operation::Create { .. }
             | Operation::Mknod { .. }
+            | Operation::Tmpfile { .. }
             | Operation::Mkdir { .. }
             | Operation::Symlink { .. }
             | Operation::Rename { mode: RenameMode::Whiteout, .. }

@@ -260,8 +260,10 @@ fn scope(operation: &Operation) -> Scope {
         | Operation::Withdraw
         | Operation::RaiseLevel { .. }
         | Operation::Budget
-        | Operation::SetLockAsHolder { .. }
-        | Operation::GetLockAsHolder { .. }
+        | Operation::SetLockOf { .. }
+        | Operation::GetLockOf { .. }
+        | Operation::CancelLockOf { .. }
+        | Operation::Tmpfile { .. }
         | Operation::Holds { .. }
         | Operation::Records { .. }
         | Operation::ReclaimGrant { .. }

@@ -340,6 +340,9 @@ impl Tables {
         self.require(inode.is_directory() || nlink == parents.len(), || {
             format!("inode {ino} counts {nlink} names but has {}", parents.len())
         });
+        self.require(nlink == 0 || !inode.is_temporary(), || {
+            format!("inode {ino} has names, and is recorded as never having had one")
+        });
     }
 
     fn check_marks(&mut self, ino: Ino, inode: &Inode) {

@@ -6,6 +6,7 @@
 use crate::admin::approvals::withdraw;
 use crate::admin::replicas::report_voting;
 use crate::attributes::Ino;
+use crate::operation::LockClass::Any;
 use crate::operation::{Operation, Outcome, Response, Touch};
 use crate::state::{Reader, Writer};
 
@@ -165,9 +166,11 @@ impl Operation {
             Self::Copy { ino, offset, target, target_offset, length, touch } => {
                 on.store(true, |fs| fs.copy((ino, offset), (target, target_offset), length, touch))
             }
-            Self::SetLock { ino, ref lock, wait } => on.change(|fs| fs.set_lock(ino, lock, wait)),
-            Self::GetLock { ino, ref lock } => on.read(|fs| fs.get_lock(ino, lock)),
-            Self::CancelLock { ino, ref lock } => on.change(|fs| fs.cancel_lock(ino, lock)),
+            Self::SetLock { ino, lock, wait } => {
+                on.change(|fs| fs.set_lock(ino, (lock, Any), wait))
+            }
+            Self::GetLock { ino, lock } => on.read(|fs| fs.get_lock(ino, (lock, Any))),
+            Self::CancelLock { ino, lock } => on.change(|fs| fs.cancel_lock(ino, (lock, Any))),
             Self::ReleaseLocks { ino, owner } => on.change(|fs| fs.release_locks(ino, owner)),
             Self::SetClient { client, ref record } => on.change(|fs| fs.set_client(client, record)),
             Self::RevokeClient { client } => on.change(|fs| fs.revoke_client(client)),
@@ -194,12 +197,16 @@ impl Operation {
             Self::Withdraw => on.change(withdraw),
             Self::RaiseLevel { level } => on.change(|fs| fs.raise_level(level)),
             Self::Budget => on.change(|fs| Ok(fs.budget())),
-            Self::SetLockAsHolder { ino, ref lock, wait } => {
-                on.change(|fs| fs.as_holder(ino, |fs| fs.set_lock(ino, lock, wait)))
+            Self::SetLockOf { ino, lock, wait, class } => {
+                on.change(|fs| fs.as_holder(ino, |fs| fs.set_lock(ino, (lock, class), wait)))
             }
-            Self::GetLockAsHolder { ino, ref lock } => {
-                on.read(|fs| fs.as_holder(ino).get_lock(ino, lock))
+            Self::GetLockOf { ino, lock, class } => {
+                on.read(|fs| fs.as_holder(ino).get_lock(ino, (lock, class)))
             }
+            Self::CancelLockOf { ino, lock, class } => {
+                on.change(|fs| fs.cancel_lock(ino, (lock, class)))
+            }
+            Self::Tmpfile { parent, mode } => on.change(|fs| fs.tmpfile(parent, mode)),
             Self::Accessed { ino, ctime } => {
                 on.access(Some(ino), Touch::Relative, |fs| fs.accessed(ino, ctime))
             }

@@ -176,7 +176,8 @@ pub(crate) struct Inode {
     /// The fork of a regular file; otherwise 0.
     pub(crate) fork: u64,
     /// The parent of a directory; the root and directories without a name are their own parent.
-    /// Otherwise 0.
+    /// The directory of a regular file that was made without a name, until it gets one. Otherwise
+    /// 0.
     pub(crate) parent: Ino,
     /// The next cookie of a directory; otherwise 0.
     pub(crate) next_cookie: u64,
@@ -189,6 +190,11 @@ pub(crate) struct Inode {
 impl Inode {
     pub(crate) fn is_directory(&self) -> bool {
         self.kind == FileType::Directory
+    }
+
+    /// Whether it was made with `O_TMPFILE` and has never had a name.
+    pub(crate) fn is_temporary(&self) -> bool {
+        !self.is_directory() && self.parent != Ino(0)
     }
 
     /// The time of the last change of the inode or of anything that belongs to it. Every change

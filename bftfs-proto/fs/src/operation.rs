@@ -17,8 +17,8 @@ use crate::attributes::{FileType, Ino, Time};
 
 pub(crate) use arguments::unmasked;
 pub use arguments::{
-    Allocation, DiskSpace, Lock, LockKind, Logged, RenameMode, SetAttributes, Sought, Touch,
-    XattrMode, masked,
+    Allocation, DiskSpace, Lock, LockClass, LockKind, Logged, RenameMode, SetAttributes, Sought,
+    Touch, XattrMode, masked,
 };
 pub use clients::{IdRange, RANGES_MAX, RegisteredClient, Rule};
 pub use reply::{AdminLogEntry, AdminRequest, Capacity, DirectoryEntry, Outcome, Response};
@@ -520,22 +520,26 @@ pub enum Operation {
     /// [`Response::Budget`]. Replicas that execute this refuse no change within that budget, and
     /// wait for a holder while it makes progress.
     Budget,
-    /// As [`Self::SetLock`], also for a file that is delegated to this session. For holders that
-    /// keep no locks themselves.
-    SetLockAsHolder {
+    /// As [`Self::SetLock`], for a lock of one class, and also for a file that is delegated to this
+    /// session.
+    SetLockOf {
         /// The file.
         ino: Ino,
         /// The lock that the owner gets in this range.
         lock: Lock,
         /// Whether to wait for conflicting locks.
         wait: bool,
+        /// Its class.
+        class: LockClass,
     },
-    /// As [`Self::GetLock`], also for a file that is delegated to this session.
-    GetLockAsHolder {
+    /// The same for [`Self::GetLock`].
+    GetLockOf {
         /// The file.
         ino: Ino,
         /// The lock to test.
         lock: Lock,
+        /// Its class.
+        class: LockClass,
     },
     /// As [`Self::Reclaim`], but only of one grant: the report may be executed much later.
     ReclaimGrant {
@@ -559,5 +563,22 @@ pub enum Operation {
     AdminLog {
         /// The number of the last entry that is known, or 0.
         after: u64,
+    },
+    /// As [`Self::CancelLock`], for a lock of one class.
+    CancelLockOf {
+        /// The file.
+        ino: Ino,
+        /// The lock that was requested.
+        lock: Lock,
+        /// Its class.
+        class: LockClass,
+    },
+    /// Creates a regular file without a name (`O_TMPFILE`). This session keeps it until it releases
+    /// it, or gives it a name with [`Self::Link`]. Returns [`Response::Unnamed`].
+    Tmpfile {
+        /// The directory whose group and default ACL it gets.
+        parent: Ino,
+        /// Permission bits.
+        mode: u32,
     },
 }

@@ -58,6 +58,7 @@ impl Rule {
 
     /// Checks whether the client may request an operation: EPERM if it is for administrators or
     /// replicas, EROFS if the client may not change anything.
+    #[expect(clippy::too_many_lines, reason = "a table: one line for each operation")]
     fn check_operation(&self, operation: &Operation) -> Result<(), Errno> {
         let writes = |mask: u8| mask & access::WRITE != 0;
         let changes_nothing = match *operation {
@@ -96,7 +97,7 @@ impl Rule {
             | Operation::Holds { .. }
             | Operation::Records { .. }
             | Operation::Budget
-            | Operation::GetLockAsHolder { .. }
+            | Operation::GetLockOf { .. }
             | Operation::Accessed { .. }
             | Operation::GetLock { .. } => true,
             // A client releases what it held before it became read-only. It subscribes, which
@@ -106,14 +107,16 @@ impl Rule {
             | Operation::Hold { .. }
             | Operation::Release { .. }
             | Operation::CancelLock { .. }
+            | Operation::CancelLockOf { .. }
             | Operation::ReleaseLocks { .. } => true,
             // Readers may lock out writers, but not other readers.
-            Operation::SetLock { ref lock, .. } | Operation::SetLockAsHolder { ref lock, .. } => {
+            Operation::SetLock { ref lock, .. } | Operation::SetLockOf { ref lock, .. } => {
                 lock.kind != LockKind::Write
             }
             Operation::Setattr { .. }
             | Operation::Create { .. }
             | Operation::Mknod { .. }
+            | Operation::Tmpfile { .. }
             | Operation::Mkdir { .. }
             | Operation::MkdirDelegated { .. }
             | Operation::Log { .. }
@@ -339,6 +342,7 @@ impl Admitted {
             | Response::AdminLog { .. }
             | Response::Budget { .. }
             | Response::Held { .. }
+            | Response::Unnamed(_)
             | Response::Capacity(_)
             | Response::Delegated { .. }
             | Response::Granted { .. }

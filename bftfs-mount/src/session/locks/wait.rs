@@ -8,16 +8,16 @@
 //! A wait has no deadline. It ends when the lock is granted, or when its process has a signal.
 
 use std::collections::HashMap;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use bftfs_fs::{Credentials, Ino, Lock, Operation};
+use bftfs_fs::{Credentials, Ino, Lock, LockClass, Operation};
 use parking_lot::{Mutex, MutexGuard};
 
 use super::super::client::Request;
-use super::super::watch::Interruption;
+use super::super::watch::Watched;
 use super::super::wire::{Cancelled, Granted};
-use super::super::{Backend, Completion, Error, RETRY_PAUSE};
+use super::super::{Backend, Completion, Error, Interrupt, RETRY_PAUSE};
 use super::owners::{Holds, Owner};
 use super::{Locks, holds};
 
@@ -29,10 +29,11 @@ const CANCEL_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// What a call waits for, and for whom.
 pub(super) struct Waiter {
-    pub(super) thread: u32,
+    pub(super) interrupt: Interrupt,
     pub(super) who: Credentials,
     pub(super) owner: Owner,
     pub(super) lock: Lock,
+    pub(super) class: LockClass,
 }
 
 /// A call that waits.
@@ -50,8 +51,8 @@ struct State {
     /// Another request is sent after that answer: the lock was granted in the meantime.
     again: bool,
     interrupted: bool,
-    /// Watches for signals. Set once it is known that the call has to wait.
-    signals: Option<Arc<Interruption>>,
+    /// The replicas may have it as a wait.
+    has_begun: bool,
 }
 
 /// The calls that wait for locks of one file.
@@ -136,11 +137,35 @@ impl Wait {
 }
 
 impl<C: Backend> Locks<C> {
+    /// Lets a signal end a request that may have to wait for unlocks before it is sent.
+    pub(super) fn heed_while_deferred(
+        self: &Arc<Self>,
+        request: &Request<()>,
+        interrupt: &Interrupt,
+    ) {
+        let (this, call) = (Arc::clone(self), request.make_interruptible());
+        interrupt.then(Box::new(move || this.end_soon(call)));
+    }
+
+    /// Without an answer an interrupted call ends all the same. If it gets the lock later, the lock
+    /// is released when the file is closed.
+    fn end_soon(&self, call: Weak<dyn Watched>) {
+        self.client.later(&self.client, CANCEL_TIMEOUT, move |client| client.interrupt(&call));
+    }
+
     /// Sends a lock request, and repeats it until the lock is granted.
     pub(super) fn wait_for_lock(self: &Arc<Self>, request: Request<()>, waiter: Waiter) {
         let wait = Wait::new(waiter);
         wait.state().requested = true;
         self.waits.insert(&wait);
+        // The wait owns its interrupt.
+        let (this, waiting) = (Arc::clone(self), Arc::downgrade(&wait));
+        let call = request.make_interruptible();
+        wait.waiter.interrupt.then(Box::new(move || {
+            if let Some(wait) = waiting.upgrade() {
+                this.interrupt_wait(&wait, call);
+            }
+        }));
         let this = Arc::clone(self);
         self.client.send(request, move |mut call, answer| {
             // A wait may be long, and needs no memory for a request. An unmount does not wait for
@@ -177,8 +202,8 @@ impl<C: Backend> Locks<C> {
         }
         state.requested = true;
         drop(state);
-        let Waiter { who, owner, lock, .. } = &wait.waiter;
-        let operation = Operation::SetLock { ino: owner.ino, lock: *lock, wait: true };
+        let Waiter { ref who, owner, lock, class, .. } = wait.waiter;
+        let operation = Operation::SetLockOf { ino: owner.ino, lock, wait: true, class };
         let (this, waiting) = (Arc::clone(self), Arc::clone(wait));
         self.client.ask_for_mount(who.clone(), operation, move |answer| {
             this.lock_answered(&waiting, answer);
@@ -187,18 +212,25 @@ impl<C: Backend> Locks<C> {
 
     fn lock_answered(self: &Arc<Self>, wait: &Arc<Wait>, answer: Result<Granted, Error>) {
         let timed_out = matches!(answer, Err(Error::TIMEDOUT));
-        if !timed_out && !matches!(answer, Ok(Granted::NotYet)) {
-            let holds = holds(&answer);
-            return self.end_wait(wait, answer.map(drop), holds);
+        let has_begun = wait.state().has_begun;
+        match answer {
+            Ok(Granted::NotYet) | Err(Error::TIMEDOUT) => {}
+            // The replicas still have the wait, and would grant the lock.
+            Err(error) if has_begun && error != Error::DEADLK => {
+                return self.cancel_lock(wait, error);
+            }
+            answer => {
+                let holds = holds(&answer);
+                return self.end_wait(wait, answer.map(drop), holds);
+            }
         }
         let mut state = wait.state();
-        state.requested = false;
+        (state.requested, state.has_begun) = (false, true);
         let (interrupted, again) = (state.interrupted, std::mem::take(&mut state.again));
         drop(state);
         if interrupted {
-            return self.cancel_lock(wait);
+            return self.cancel_lock(wait, Error::INTR);
         }
-        self.watch_for_signals(wait);
         if again {
             self.request_lock(wait);
         } else if timed_out {
@@ -212,48 +244,34 @@ impl<C: Backend> Locks<C> {
         }
     }
 
-    fn watch_for_signals(self: &Arc<Self>, wait: &Arc<Wait>) {
-        if wait.state().signals.is_some() {
-            return;
-        }
-        let (this, waiting) = (Arc::clone(self), Arc::clone(wait));
-        let interrupt = Box::new(move || this.interrupt_wait(&waiting));
-        let signals = self.client.on_signal(wait.waiter.thread, interrupt);
-        wait.state().signals = signals;
-    }
-
     /// Ends a wait because of a signal. The process must be told whether it has the lock, so the
     /// replicas are asked first.
-    fn interrupt_wait(self: &Arc<Self>, wait: &Arc<Wait>) {
+    fn interrupt_wait(self: &Arc<Self>, wait: &Arc<Wait>, call: Weak<dyn Watched>) {
         let mut state = wait.state();
         state.interrupted = true;
-        let requested = state.requested;
+        // One that has ended needs no answer either.
+        let requested = state.requested || state.call.is_none();
         drop(state);
         if !requested {
-            self.cancel_lock(wait);
+            self.cancel_lock(wait, Error::INTR);
         }
-        // Without an answer the call ends all the same. If it gets the lock later, the lock is
-        // released when the file is closed.
-        let late = Arc::clone(wait);
-        self.client.later(self, CANCEL_TIMEOUT, move |_| late.finish(Err(Error::INTR)));
+        self.end_soon(call);
     }
 
-    fn cancel_lock(self: &Arc<Self>, wait: &Arc<Wait>) {
-        let Waiter { who, owner, lock, .. } = &wait.waiter;
-        let operation = Operation::CancelLock { ino: owner.ino, lock: *lock };
+    /// Ends a wait with `error`, unless it has its lock.
+    fn cancel_lock(self: &Arc<Self>, wait: &Arc<Wait>, error: Error) {
+        let Waiter { ref who, owner, lock, class, .. } = wait.waiter;
+        let operation = Operation::CancelLockOf { ino: owner.ino, lock, class };
         let (this, waiting) = (Arc::clone(self), Arc::clone(wait));
         self.client.ask_for_mount(who.clone(), operation, move |answer| match answer {
             Ok(Cancelled { granted: true }) => this.end_wait(&waiting, Ok(()), Holds::Possibly),
-            Ok(_) => this.end_wait(&waiting, Err(Error::INTR), Holds::Unchanged),
-            Err(_) => this.end_wait(&waiting, Err(Error::INTR), Holds::Possibly),
+            Ok(_) => this.end_wait(&waiting, Err(error), Holds::Unchanged),
+            Err(_) => this.end_wait(&waiting, Err(error), Holds::Possibly),
         });
     }
 
     fn end_wait(self: &Arc<Self>, wait: &Arc<Wait>, result: Result<(), Error>, holds: Holds) {
         self.waits.remove(wait);
-        // The watch refers to the wait, which refers to the watch.
-        let signals = wait.state().signals.take();
-        drop(signals);
         self.answered(wait.waiter.owner, holds);
         wait.finish(result);
     }
@@ -267,7 +285,8 @@ mod tests {
     fn wait(number: u64) -> Arc<Wait> {
         let owner = Owner { ino: Ino(7), number };
         let lock = Lock { start: 0, end: 9, kind: LockKind::Write, owner: number, pid: 0 };
-        Wait::new(Waiter { thread: 0, who: Credentials::default(), owner, lock })
+        let (interrupt, who) = (Interrupt::default(), Credentials::default());
+        Wait::new(Waiter { interrupt, who, owner, lock, class: LockClass::Fcntl })
     }
 
     #[test]

@@ -111,8 +111,10 @@ impl Reference {
             | Operation::Withdraw
             | Operation::RaiseLevel { .. }
             | Operation::Budget
-            | Operation::SetLockAsHolder { .. }
-            | Operation::GetLockAsHolder { .. }
+            | Operation::SetLockOf { .. }
+            | Operation::GetLockOf { .. }
+            | Operation::CancelLockOf { .. }
+            | Operation::Tmpfile { .. }
             | Operation::Accessed { .. }
             | Operation::SetCapacity { .. }
             | Operation::ReportDisk { .. }

@@ -13,6 +13,7 @@ use crate::errno::Errno;
 use crate::operation::{Operation, Outcome, Response, access};
 
 use super::held::{Executed, Missing};
+use super::locks::{is_of_locks, with_class, without_class};
 use super::log::{CALL_BYTES_MAX, Entry, size_in_log};
 use super::lost::is_durable;
 use super::waits::Waiting;
@@ -149,7 +150,7 @@ impl WriteBehind {
         match &outcome {
             Err(Errno::ENOSPC) if !self.log.is_empty() => return self.block(submission),
             Err(Errno::ENOSPC | Errno::EBUSY) => return self.leave_to_replicas(last, submission),
-            Ok(Response::Attributes(made)) => changed.push(made.ino),
+            Ok(Response::Attributes(made) | Response::Unnamed(made)) => changed.push(made.ino),
             Ok(_) | Err(_) => {}
         }
         self.status.local += 1;
@@ -252,7 +253,12 @@ impl WriteBehind {
             how = How::Fenced;
         }
         let may_hold = self.terms.has_budget() && (is_ordered || self.settings.delegates);
-        let encoded = match as_holder(operation).filter(|_| may_hold) {
+        let other_form = if may_hold {
+            with_class(operation)
+        } else {
+            without_class(operation).filter(|_| self.terms.lacks_classes(self.now))
+        };
+        let encoded = match other_form {
             Some(operation) => encode_call(credentials, &operation),
             None => submission.call.encode_shared(),
         };
@@ -262,24 +268,6 @@ impl WriteBehind {
 
 fn is_done(answer: &Bytes) -> bool {
     decode_outcome(answer) == Ok(Ok(Response::Done))
-}
-
-/// A lock that this mount had granted alone would be lost with its delegation, while a program
-/// relies on it. And limits and deadlocks concern all files at once.
-fn is_of_locks(operation: &Operation) -> bool {
-    matches!(operation, Operation::CancelLock { .. } | Operation::ReleaseLocks { .. })
-        || as_holder(operation).is_some()
-}
-
-/// The form of an operation on locks that also works in a delegation.
-fn as_holder(operation: &Operation) -> Option<Operation> {
-    if let Operation::SetLock { ino, lock, wait } = *operation {
-        Some(Operation::SetLockAsHolder { ino, lock, wait })
-    } else if let Operation::GetLock { ino, lock } = *operation {
-        Some(Operation::GetLockAsHolder { ino, lock })
-    } else {
-        None
-    }
 }
 
 /// The files and directories that an operation names and changes.

@@ -28,11 +28,17 @@ pub(super) struct Terms {
     pub(super) short_at: Option<Mono>,
     /// A log that was given up may still reach the replicas. It must find no delegation there.
     pub(super) is_barred: bool,
+    /// When the replicas last refused a lock because it names a class.
+    pub(super) classless_at: Option<Mono>,
 }
 
 impl Terms {
     pub(super) fn has_budget(&self) -> bool {
         self.budget.is_some()
+    }
+
+    pub(super) fn lacks_classes(&self, now: Mono) -> bool {
+        self.classless_at.is_some_and(|at| now < at.after(TERMS_NANOS))
     }
 
     /// When the replicas were last asked. `None` while they have not answered.

@@ -131,7 +131,7 @@ impl World {
             Ok(Response::Attributes(made)) if made.kind == FileType::Directory => {
                 self.directories.push(made.ino);
             }
-            Ok(Response::Attributes(made)) => self.files.push(made.ino),
+            Ok(Response::Attributes(made) | Response::Unnamed(made)) => self.files.push(made.ino),
             Err(Errno::ENOSPC) => self.seen.extend(["ENOSPC"]),
             Err(Errno::ENOLCK) => self.seen.extend(["ENOLCK"]),
             outcome => assert_ne!(outcome, Err(Errno::EIO), "{operation:?}"),
@@ -167,7 +167,8 @@ impl World {
         match rng.u8(..40) {
             0 | 1 => Operation::Mkdir { parent: ROOT, name, mode: 0o777 },
             2 => Operation::Mkdir { parent, name, mode: 0o777 },
-            3..9 => Operation::Create {
+            3 => Operation::Tmpfile { parent, mode: 0o666 },
+            4..9 => Operation::Create {
                 parent,
                 name,
                 mode: 0o666,

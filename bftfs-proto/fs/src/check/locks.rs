@@ -12,12 +12,12 @@ use crate::layout::FILE_BYTES_MAX;
 use crate::sessions::locks::{Claim, FileLocks, SessionLocks};
 
 impl FileLocks {
-    /// Whether ranges are valid and sorted, and locks of one owner do not overlap.
+    /// Whether ranges are valid and sorted, and locks of one owner and class do not overlap.
     fn is_sound(&self) -> bool {
         let bounded = |range: (u64, u64)| range.0 <= range.1 && range.1 <= FILE_BYTES_MAX;
         let apart = |(at, claim): (usize, &Claim)| {
             let mut later = self.held[at + 1..].iter();
-            later.all(|other| claim.owner != other.owner || claim.end < other.start)
+            later.all(|other| claim.owner != other.owner || !claim.meets(other))
         };
         self.held.iter().chain(&self.waiting).all(|claim| bounded((claim.start, claim.end)))
             && self.held.is_sorted()

@@ -12,7 +12,7 @@ use crate::files::inode::mode_bits;
 use crate::files::permissions;
 use crate::files::xattr::xattr_bytes;
 use crate::layout::{self, COOKIE_FIRST, Inode, LINKS_MAX, TARGET_BYTES_MAX, mark};
-use crate::operation::{Outcome, Response, unmasked};
+use crate::operation::{Outcome, Response, access, unmasked};
 use crate::state::{Reader, Writer};
 
 /// A file to create.
@@ -146,21 +146,47 @@ impl Writer<'_> {
     ) -> Outcome {
         let directory = self.reader().find_free(parent, name)?;
         check_subdirectory(&directory, new.kind)?;
-        let (gid, mode, acls) = self.reader().inherit(parent, &directory, &new);
-        let held = new.target.len() as u64;
-        decide(self.reader().check_room(held + entry_bytes(name) + acl_bytes(&acls), 1))?;
-
-        let ino = self.allocate(parent, held + entry_bytes(name));
-        let mut inode = self.new_inode(ino, parent, (gid, mode), new);
-        for (kind, acl) in acls {
-            self.put_xattr(ino, &mut inode, kind.name(), Some(acl));
-        }
+        let (ino, inode) = self.make_inode((parent, &directory), new, entry_bytes(name), decide)?;
         self.save(ino, &inode);
         if new.kind == FileType::Symlink {
             self.tree.insert(&layout::target_key(ino), new.target);
         }
         self.attach(parent, name, ino, new.kind);
         Ok(Response::Attributes(inode.attributes(ino)))
+    }
+
+    /// open(2) with `O_TMPFILE`.
+    pub(crate) fn tmpfile(&mut self, parent: Ino, mode: u32) -> Outcome {
+        let reader = self.reader();
+        let directory = reader.directory(parent)?;
+        reader.check(parent, &directory, access::EXECUTE)?;
+        reader.check_addition(parent, &directory)?;
+        let new = New { kind: FileType::Regular, mode, rdev: 0, target: &[] };
+        let (ino, inode) = self.make_inode((parent, &directory), new, 0, |room| room)?;
+        let inode = Inode { nlink: 0, parent, ..inode };
+        self.save(ino, &inode);
+        self.tree.insert(&layout::orphan_key(self.session, ino), Vec::new());
+        Ok(Response::Unnamed(inode.attributes(ino)))
+    }
+
+    /// Takes a number and room for a file and its name, and gives it its ACLs. The caller saves it.
+    fn make_inode(
+        &mut self,
+        (parent, directory): (Ino, &Inode),
+        new: New<'_>,
+        name_bytes: u64,
+        decide: impl FnOnce(Result<(), Errno>) -> Result<(), Errno>,
+    ) -> Result<(Ino, Inode), Errno> {
+        let (gid, mode, acls) = self.reader().inherit(parent, directory, &new);
+        let bytes = new.target.len() as u64 + name_bytes;
+        decide(self.reader().check_room(bytes + acl_bytes(&acls), 1))?;
+
+        let ino = self.allocate(parent, bytes);
+        let mut inode = self.new_inode(ino, parent, (gid, mode), new);
+        for (kind, acl) in acls {
+            self.put_xattr(ino, &mut inode, kind.name(), Some(acl));
+        }
+        Ok((ino, inode))
     }
 
     fn new_inode(&self, ino: Ino, parent: Ino, (gid, mode): (u32, u16), new: New<'_>) -> Inode {
@@ -188,14 +214,20 @@ impl Writer<'_> {
         let reader = self.reader();
         let mut inode = reader.inode(ino)?;
         reader.find_free(parent, name)?;
+        let orphan = layout::orphan_key(self.session, ino);
         match inode.nlink {
             _ if inode.is_directory() => return Err(Errno::EPERM),
+            0 if inode.is_temporary() && self.tree.contains(&orphan) => {}
             0 => return Err(Errno::ENOENT),
             LINKS_MAX.. => return Err(Errno::EMLINK),
             _ => {}
         }
         reader.check_room(entry_bytes(name), 0)?;
 
+        if inode.is_temporary() {
+            self.tree.remove(&orphan);
+            inode.parent = Ino(0);
+        }
         inode.nlink += 1;
         inode.ctime = self.now;
         self.save(ino, &inode);

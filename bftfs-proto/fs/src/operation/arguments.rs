@@ -127,6 +127,19 @@ pub enum LockKind {
     Unlock,
 }
 
+/// The system call that a lock belongs to. Locks of different classes do not affect each other.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[non_exhaustive]
+pub enum LockClass {
+    /// Both of the others: the lock of an operation that names no class.
+    Any,
+    /// fcntl(2).
+    Fcntl,
+    /// flock(2), always from 0 to `i64::MAX`. An exclusive one needs no right to write, a wait is
+    /// never a deadlock, and an owner that cannot convert its lock at once loses it.
+    Flock,
+}
+
 /// A lock on a range of a file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Lock {

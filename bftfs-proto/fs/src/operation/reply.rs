@@ -161,6 +161,8 @@ pub enum Response {
         /// The oldest first, at most [`crate::ADMIN_LOG_ENTRIES_MAX`].
         entries: Vec<AdminLogEntry>,
     },
+    /// The attributes of a new file without a name, which this session keeps.
+    Unnamed(Attributes),
 }
 
 /// A change that administrators have made.

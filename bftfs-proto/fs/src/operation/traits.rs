@@ -61,8 +61,10 @@ impl Operation {
             | Self::Withdraw
             | Self::RaiseLevel { .. }
             | Self::Budget
-            | Self::SetLockAsHolder { .. }
-            | Self::GetLockAsHolder { .. }
+            | Self::SetLockOf { .. }
+            | Self::GetLockOf { .. }
+            | Self::CancelLockOf { .. }
+            | Self::Tmpfile { .. }
             | Self::Accessed { .. }
             | Self::Subscribe { .. }
             | Self::Hold { .. }
@@ -129,8 +131,10 @@ impl Operation {
             | Self::Withdraw
             | Self::RaiseLevel { .. }
             | Self::Budget
-            | Self::SetLockAsHolder { .. }
-            | Self::GetLockAsHolder { .. }
+            | Self::SetLockOf { .. }
+            | Self::GetLockOf { .. }
+            | Self::CancelLockOf { .. }
+            | Self::Tmpfile { .. }
             | Self::Accessed { .. }
             | Self::Subscribe { .. }
             | Self::Hold { .. }
@@ -177,9 +181,9 @@ impl Operation {
             Self::Seek { .. } => "seek",
             Self::Allocate { .. } => "allocate",
             Self::Copy { .. } => "copy",
-            Self::SetLock { .. } => "set-lock",
-            Self::GetLock { .. } => "get-lock",
-            Self::CancelLock { .. } => "cancel-lock",
+            Self::SetLock { .. } | Self::SetLockOf { .. } => "set-lock",
+            Self::GetLock { .. } | Self::GetLockOf { .. } => "get-lock",
+            Self::CancelLock { .. } | Self::CancelLockOf { .. } => "cancel-lock",
             Self::ReleaseLocks { .. } => "release-locks",
             Self::SetClient { .. } => "set client",
             Self::RevokeClient { .. } => "revoke client",
@@ -200,8 +204,7 @@ impl Operation {
             Self::Withdraw => "withdraw",
             Self::RaiseLevel { .. } => "raise level",
             Self::Budget => "budget",
-            Self::SetLockAsHolder { .. } => "set-lock-as-holder",
-            Self::GetLockAsHolder { .. } => "get-lock-as-holder",
+            Self::Tmpfile { .. } => "tmpfile",
             Self::Accessed { .. } => "accessed",
             Self::MkdirDelegated { .. } => "mkdir-delegated",
             Self::Log { .. } => "log",
@@ -271,18 +274,20 @@ impl Operation {
             | Self::Records { .. } => 1,
             Self::RaiseLevel { .. }
             | Self::Budget
-            | Self::SetLockAsHolder { .. }
-            | Self::GetLockAsHolder { .. }
+            | Self::SetLockOf { .. }
+            | Self::GetLockOf { .. }
             | Self::Accessed { .. }
             | Self::Guard
             | Self::AdminLog { .. }
+            | Self::CancelLockOf { .. }
+            | Self::Tmpfile { .. }
             | Self::ReclaimGrant { .. } => 2,
         }
     }
 
     /// Whether a holder may log the operation, if it uses only delegated files.
     pub(crate) const fn may_be_logged(&self) -> bool {
-        self.level() == 1 || matches!(self, Self::Accessed { .. })
+        self.level() == 1 || matches!(self, Self::Accessed { .. } | Self::Tmpfile { .. })
     }
 
     /// Whether clients cache its answer: it reads, and depends only on the objects that it notes.
@@ -294,7 +299,7 @@ impl Operation {
                 | Self::ListRequests
                 | Self::AdminLog { .. }
                 | Self::GetLock { .. }
-                | Self::GetLockAsHolder { .. }
+                | Self::GetLockOf { .. }
                 | Self::Accessed { .. }
                 | Self::Statfs
                 | Self::Records { .. }
@@ -318,6 +323,7 @@ impl Operation {
             | Self::Setattr { ino, .. }
             | Self::Create { parent: ino, .. }
             | Self::Mknod { parent: ino, .. }
+            | Self::Tmpfile { parent: ino, .. }
             | Self::Mkdir { parent: ino, .. }
             | Self::MkdirDelegated { parent: ino, .. }
             | Self::Symlink { parent: ino, .. }
@@ -332,8 +338,8 @@ impl Operation {
             | Self::Seek { ino, .. }
             | Self::Allocate { ino, .. }
             | Self::SetLock { ino, .. }
-            | Self::SetLockAsHolder { ino, .. }
-            | Self::GetLockAsHolder { ino, .. }
+            | Self::SetLockOf { ino, .. }
+            | Self::GetLockOf { ino, .. }
             | Self::Accessed { ino, .. }
             | Self::GetLock { ino, .. } => (Some(ino), None),
             Self::Copy { ino, target, .. } => (Some(ino), Some(target)),
@@ -343,6 +349,7 @@ impl Operation {
             | Self::Statfs
             | Self::Release { .. }
             | Self::CancelLock { .. }
+            | Self::CancelLockOf { .. }
             | Self::ReleaseLocks { .. }
             | Self::SetClient { .. }
             | Self::RevokeClient { .. }
@@ -378,7 +385,10 @@ impl Operation {
         if let Self::Release { inos } | Self::Hold { inos } = self {
             return Some(inos.clone());
         }
-        if let Self::CancelLock { ino, .. } | Self::ReleaseLocks { ino, .. } = self {
+        if let Self::CancelLock { ino, .. }
+        | Self::CancelLockOf { ino, .. }
+        | Self::ReleaseLocks { ino, .. } = self
+        {
             return Some([*ino].to_vec());
         }
         let named: Vec<Ino> = self.inos().map(|ino| *ino).collect();

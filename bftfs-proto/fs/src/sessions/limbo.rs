@@ -309,7 +309,7 @@ impl Writer<'_> {
         let reader = if self.reach == Reach::Shared { reader.anywhere() } else { reader };
         let Ok(inode) = reader.inode(ino) else { return false };
         let is_unnamed = inode.nlink == 0 && inode.kind == FileType::Regular;
-        if !is_unnamed || !self.reader().has_memory() {
+        if !is_unnamed || inode.is_temporary() || !self.reader().has_memory() {
             return false;
         }
         let mut unnamed = self.reader().unnamed(ino);

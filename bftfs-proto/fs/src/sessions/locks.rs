@@ -1,4 +1,4 @@
-//! Byte-range locks as in fcntl(2): holders and waiters.
+//! Locks as in fcntl(2) and flock(2): holders and waiters.
 //!
 //! A lock belongs to an owner within a session: a process or an open file of a mount, by the number
 //! that the mount's kernel gives it. Locks of one owner never conflict; a new lock replaces what
@@ -8,6 +8,7 @@
 //! order of arrival, as far as they do not conflict. The owners are nudged, and learn of the lock
 //! when they ask again.
 
+mod claim;
 mod record;
 
 use alloc::collections::{BTreeMap, BTreeSet};
@@ -15,15 +16,15 @@ use alloc::vec::Vec;
 
 use bftfs_proto::service::Nudge;
 use bftfs_proto::types::SessionId;
-use serde::{Deserialize, Serialize};
 
 use crate::attributes::Ino;
 use crate::errno::Errno;
 use crate::files::inode::check_regular;
 use crate::layout::{self, FILE_BYTES_MAX, Inode};
-use crate::operation::{Lock, LockKind, Outcome, Response};
+use crate::operation::{Lock, LockClass, LockKind, Outcome, Response};
 use crate::state::{Reader, Writer};
 
+pub(crate) use self::claim::{Claim, Owner};
 pub(crate) use self::record::Record;
 
 /// Maximum number of locks and waits of one file. More are refused with [`Errno::ENOLCK`].
@@ -38,41 +39,6 @@ const DEADLOCK_STEPS_MAX: usize = 256;
 /// Passes over the waiters in one operation. A lock that could be granted after that is granted
 /// when its owner asks again.
 const GRANT_ROUNDS_MAX: usize = 4;
-
-/// An owner of locks, unique among all mounts.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub(crate) struct Owner {
-    pub(crate) session: SessionId,
-    number: u64,
-}
-
-/// A lock that is held or waited for. Sorted by its start.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub(crate) struct Claim {
-    pub(crate) start: u64,
-    pub(crate) end: u64,
-    /// Whether it is a write lock.
-    exclusive: bool,
-    pub(crate) owner: Owner,
-    pid: u32,
-}
-
-impl Claim {
-    fn overlaps(&self, other: &Self) -> bool {
-        self.start <= other.end && other.start <= self.end
-    }
-
-    fn conflicts(&self, other: &Self) -> bool {
-        self.owner != other.owner && (self.exclusive || other.exclusive) && self.overlaps(other)
-    }
-
-    /// Whether both are parts of one lock.
-    fn continues(&self, other: &Self) -> bool {
-        let same = (self.exclusive, self.owner, self.pid);
-        same == (other.exclusive, other.owner, other.pid)
-            && (self.overlaps(other) || self.end + 1 == other.start || other.end + 1 == self.start)
-    }
-}
 
 /// The locks of one file.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -120,7 +86,7 @@ impl FileLocks {
     fn clear(&mut self, claim: &Claim) {
         let mut rest = Vec::with_capacity(self.held.len() + 1);
         for held in self.held.drain(..) {
-            if held.owner != claim.owner || !held.overlaps(claim) {
+            if held.owner != claim.owner || !held.meets(claim) {
                 rest.push(held);
                 continue;
             }
@@ -133,6 +99,10 @@ impl FileLocks {
         }
         rest.sort_unstable();
         self.held = rest;
+    }
+
+    fn stop_waiting(&mut self, claim: &Claim) {
+        self.waiting.retain(|waiting| !waiting.repeats(claim));
     }
 
     /// Gives the claim to its owner, merged with adjacent locks of the same kind.
@@ -177,11 +147,10 @@ impl FileLocks {
         self.waiting.len() < before
     }
 
-    /// Removes all locks and waits of some owners. Returns the owners that got a lock as a result.
-    fn release(&mut self, of: impl Fn(Owner) -> bool) -> BTreeSet<Owner> {
+    /// Removes all locks and waits of some owners.
+    fn release(&mut self, of: impl Fn(Owner) -> bool) {
         self.held.retain(|claim| !of(claim.owner));
         self.waiting.retain(|claim| !of(claim.owner));
-        self.grant()
     }
 
     fn set_user(&mut self, owner: Owner, user: u32) {
@@ -240,12 +209,6 @@ fn check_range(lock: &Lock) -> Result<(), Errno> {
 }
 
 impl Reader<'_> {
-    fn claim(&self, lock: &Lock) -> Claim {
-        let &Lock { start, end, kind, owner, pid } = lock;
-        let owner = Owner { session: self.session, number: owner };
-        Claim { start, end, exclusive: kind == LockKind::Write, owner, pid }
-    }
-
     fn file_locks(&self, ino: Ino) -> FileLocks {
         FileLocks::load(self.tree, &layout::locks_key(ino))
     }
@@ -263,13 +226,13 @@ impl Reader<'_> {
 
     /// Returns the first conflicting lock; for [`LockKind::Unlock`] the first lock that it would
     /// remove.
-    pub(crate) fn get_lock(&self, ino: Ino, lock: &Lock) -> Outcome {
-        self.check_lock(ino, &self.inode(ino)?, lock)?;
-        let claim = self.claim(lock);
+    pub(crate) fn get_lock(&self, ino: Ino, asked @ (lock, _): (Lock, LockClass)) -> Outcome {
+        self.check_lock(ino, &self.inode(ino)?, &lock)?;
+        let claim = Claim::new(self.session, asked);
         let locks = self.file_locks(ino);
         let found = match lock.kind {
             LockKind::Unlock => {
-                let own = |held: &&Claim| held.owner == claim.owner && held.overlaps(&claim);
+                let own = |held: &&Claim| held.owner == claim.owner && held.meets(&claim);
                 locks.held.iter().find(own)
             }
             LockKind::Read | LockKind::Write => locks.blockers(&claim).next(),
@@ -279,7 +242,7 @@ impl Reader<'_> {
         Ok(Response::Conflict(found.map(|held| Lock {
             start: held.start,
             end: held.end,
-            kind: if held.exclusive { LockKind::Write } else { LockKind::Read },
+            kind: if held.sort.exclusive { LockKind::Write } else { LockKind::Read },
             owner: if here(held) { held.owner.number } else { 0 },
             pid: if here(held) { held.pid } else { 0 },
         })))
@@ -324,8 +287,8 @@ impl Reader<'_> {
                 }
                 let locks = self.file_locks(ino);
                 let left = DEADLOCK_STEPS_MAX.saturating_sub(steps);
-                let waits = locks.waiting.iter().filter(|wait| wait.owner == owner).take(left);
-                for wait in waits {
+                let counts = |wait: &&Claim| wait.owner == owner && !wait.is_flock();
+                for wait in locks.waiting.iter().filter(counts).take(left) {
                     steps += 1;
                     let further = locks.blockers(wait).map(|held| held.owner);
                     open.extend(further.filter(|owner| seen.insert(*owner)));
@@ -338,62 +301,75 @@ impl Reader<'_> {
 
 impl Writer<'_> {
     /// Sets, changes or removes a lock.
-    pub(crate) fn set_lock(&mut self, ino: Ino, lock: &Lock, wait: bool) -> Outcome {
-        let reader = self.reader();
+    pub(crate) fn set_lock(&mut self, ino: Ino, asked: (Lock, LockClass), wait: bool) -> Outcome {
+        let (reader, lock, claim) = (self.reader(), asked.0, Claim::new(self.session, asked));
         let inode = reader.inode(ino)?;
         if lock.kind == LockKind::Unlock {
-            check_range(lock)?;
+            check_range(&lock)?;
         } else {
-            reader.check_lock(ino, &inode, lock)?;
+            reader.check_lock(ino, &inode, &lock)?;
         }
-        if lock.kind == LockKind::Write {
+        if claim.is_flock() && (lock.start, lock.end) != (0, FILE_BYTES_MAX) {
+            return Err(Errno::EINVAL);
+        }
+        if lock.kind == LockKind::Write && !claim.is_flock() {
             reader.check_write_open(ino, &inode)?;
         }
-        let claim = reader.claim(lock);
         let before = reader.file_locks(ino);
         let mut after = before.clone();
-        let mut granted = true;
-        if lock.kind == LockKind::Unlock {
+        let granted = lock.kind == LockKind::Unlock || after.blockers(&claim).next().is_none();
+        let is_new = !before.waiting.iter().any(|waiting| waiting.repeats(&claim));
+        if lock.kind == LockKind::Unlock || !granted && is_new && claim.is_flock() {
             after.clear(&claim);
-        } else if after.blockers(&claim).next().is_none() {
-            after.waiting.retain(|waiting| *waiting != claim);
-            after.hold(&claim);
+        }
+        if granted {
+            if lock.kind != LockKind::Unlock {
+                after.stop_waiting(&claim);
+                after.hold(&claim);
+            }
         } else if !wait {
+            if after != before {
+                self.pass_on(ino, &before, after);
+            }
             return Err(Errno::EAGAIN);
-        } else if reader.deadlocks(&claim, &before) {
+        } else if !claim.is_flock() && reader.deadlocks(&claim, &before) {
             // Its wait may have begun before the others closed the cycle.
-            after.waiting.retain(|waiting| *waiting != claim);
+            after.stop_waiting(&claim);
             self.save_locks(ino, &before, after);
             return Err(Errno::EDEADLK);
-        } else {
-            granted = false;
-            if !before.waiting.contains(&claim) {
-                after.waiting.push(claim);
-            }
+        } else if is_new {
+            after.waiting.push(claim);
         }
         if lock.kind != LockKind::Unlock {
             after.set_user(claim.owner, reader.who.uid);
         }
         reader.check_growth(&before, &after)?;
-        let served = after.grant();
-        let any = after.held.iter().any(|held| held.owner == claim.owner);
-        self.save_locks(ino, &before, after);
-        self.nudge(ino, served);
+        let any = self.pass_on(ino, &before, after).contains(&claim.owner);
         Ok(if granted { Response::Locked { any } } else { Response::Waiting })
     }
 
+    /// Grants what can be granted after a change, and saves the locks. Returns who holds some.
+    fn pass_on(&mut self, ino: Ino, before: &FileLocks, mut after: FileLocks) -> Vec<Owner> {
+        let served = after.grant();
+        let holders = after.held.iter().map(|held| held.owner).collect();
+        self.save_locks(ino, before, after);
+        self.nudge(ino, served);
+        holders
+    }
+
     /// Stops waiting for a lock, unless it was granted.
-    pub(crate) fn cancel_lock(&mut self, ino: Ino, lock: &Lock) -> Outcome {
-        if lock.kind == LockKind::Unlock {
+    pub(crate) fn cancel_lock(&mut self, ino: Ino, asked: (Lock, LockClass)) -> Outcome {
+        if asked.0.kind == LockKind::Unlock {
             return Err(Errno::EINVAL);
         }
-        let claim = self.reader().claim(lock);
+        let claim = Claim::new(self.session, asked);
         let before = self.reader().file_locks(ino);
         let mut after = before.clone();
-        after.waiting.retain(|waiting| *waiting != claim);
+        after.stop_waiting(&claim);
         if after == before {
             let holds = |held: &Claim| {
-                (held.owner, held.exclusive) == (claim.owner, claim.exclusive)
+                (held.owner, held.sort.exclusive) == (claim.owner, claim.sort.exclusive)
+                    && (held.sort.class == claim.sort.class || held.meets(&claim))
                     && held.start <= claim.start
                     && claim.end <= held.end
             };
@@ -440,9 +416,8 @@ impl Writer<'_> {
     fn release_locks_of(&mut self, ino: Ino, of: impl Fn(Owner) -> bool) {
         let before = self.reader().file_locks(ino);
         let mut after = before.clone();
-        let served = after.release(of);
-        self.save_locks(ino, &before, after);
-        self.nudge(ino, served);
+        after.release(of);
+        self.pass_on(ino, &before, after);
     }
 
     /// Nudges the owners of locks that were granted.

@@ -3,10 +3,11 @@
 use std::collections::BTreeSet;
 
 const DOCUMENT: &str = include_str!("../../../../docs/semantics.md");
-const TESTS: [(&str, &str); 17] = [
+const TESTS: [(&str, &str); 19] = [
     ("acl", include_str!("acl.rs")),
     ("approvals", include_str!("approvals.rs")),
     ("capacity", include_str!("capacity.rs")),
+    ("classes", include_str!("classes.rs")),
     ("contents", include_str!("contents.rs")),
     ("damage", include_str!("damage.rs")),
     ("guard", include_str!("guard.rs")),
@@ -19,6 +20,7 @@ const TESTS: [(&str, &str); 17] = [
     ("ranges", include_str!("ranges.rs")),
     ("rights", include_str!("rights.rs")),
     ("rules", include_str!("rules.rs")),
+    ("temporary", include_str!("temporary.rs")),
     ("work", include_str!("work.rs")),
     ("xattr", include_str!("xattr.rs")),
 ];

@@ -135,8 +135,10 @@ pub(super) fn aim(operation: &mut Operation, model: &Reference) {
         | Operation::Withdraw
         | Operation::RaiseLevel { .. }
         | Operation::Budget
-        | Operation::SetLockAsHolder { .. }
-        | Operation::GetLockAsHolder { .. }
+        | Operation::SetLockOf { .. }
+        | Operation::GetLockOf { .. }
+        | Operation::CancelLockOf { .. }
+        | Operation::Tmpfile { .. }
         | Operation::Accessed { .. }
         | Operation::SetCapacity { .. }
         | Operation::ReportDisk { .. }

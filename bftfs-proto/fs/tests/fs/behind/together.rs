@@ -236,7 +236,10 @@ fn sparse_writes_of_a_released_mount_that_level_1_accepts_are_accepted_at_level_
 fn level_1_answers_a_read_of_level_2_as_a_program_that_cannot_decode_it() {
     let host = Host::new();
     let lock = Lock { start: 0, end: 0, kind: LockKind::Write, owner: 1, pid: 1 };
-    let calls = [encode(&Operation::GetLockAsHolder { ino: ROOT, lock }), vec![0xff; 9].into()];
+    let calls = [
+        encode(&Operation::GetLockOf { ino: ROOT, lock, class: bftfs_fs::LockClass::Fcntl }),
+        vec![0xff; 9].into(),
+    ];
     let [known, unknown] = calls.map(|call| {
         host.tree.objects();
         (host.query(&call), host.tree.objects())

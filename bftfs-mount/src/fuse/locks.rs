@@ -1,0 +1,51 @@
+//! The kernel's requests for locks, and its interrupts of those that wait.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+
+use bftfs_fs::{Lock, LockClass};
+use fuser::{FileHandle, ReplyEmpty, Request, RequestId};
+use parking_lot::Mutex;
+
+use super::Fuse;
+use crate::session::{Backend, Error, Interrupt};
+use crate::stats::Kind;
+
+/// The requests that may wait for a lock. Clones share everything.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Interrupts {
+    table: Arc<Mutex<HashMap<RequestId, Interrupt>>>,
+}
+
+impl Interrupts {
+    /// The thread of a request has a signal. Other requests go on, as on a local file system.
+    pub(super) fn raise(&self, request: RequestId) {
+        let interrupt = self.table.lock().remove(&request);
+        interrupt.iter().for_each(Interrupt::raise);
+    }
+}
+
+impl<C: Backend> Fuse<C> {
+    /// Takes, changes or releases a lock. It is `None` if its kind is unknown.
+    pub(super) fn set_lock(
+        &self,
+        request: &Request,
+        handle: FileHandle,
+        (lock, class): (Option<Lock>, LockClass),
+        waits: bool,
+        reply: ReplyEmpty,
+    ) {
+        let mut call = self.empty(request, Kind::Setlk, reply);
+        let Some(lock) = lock else { return call.finish(Err(Error::INVAL)) };
+        if self.kernel.last_pages.is_ending() {
+            return;
+        }
+        let wait = waits.then(Interrupt::default);
+        if let Some(interrupt) = &wait {
+            let (id, table) = (request.request_id(), Arc::clone(&self.interrupts.table));
+            table.lock().insert(id, interrupt.clone());
+            call = call.afterwards(move || drop(table.lock().remove(&id)));
+        }
+        self.volume.set_lock(handle.0, (lock, class), wait, call);
+    }
+}

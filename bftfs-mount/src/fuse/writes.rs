@@ -1,0 +1,99 @@
+//! Requests that change contents, and what the kernel does to its pages when it has the reply.
+
+use std::ops::Range;
+
+use bftfs_fs::{Allocation, Ino};
+use fuser::{Errno, FileHandle, INodeNo, OpenFlags, ReplyEmpty, ReplyWrite, Request, WriteFlags};
+
+use super::replies::process;
+use super::{Extent, Fuse, convert};
+use crate::calls::WriteTo;
+use crate::session::{Backend, Completion, Error};
+use crate::stats::Kind;
+
+impl<C: Backend> Fuse<C> {
+    pub(super) fn write_file(
+        &self,
+        request: &Request,
+        (ino, FileHandle(handle), offset): (INodeNo, FileHandle, u64),
+        data: &[u8],
+        (write_flags, flags): (WriteFlags, OpenFlags),
+        reply: ReplyWrite,
+    ) {
+        let to = convert::write_to(offset, flags, write_flags);
+        let mut started = None;
+        if matches!(to, WriteTo::Mapping(_)) {
+            let extent = Extent { ino: Ino(ino.0), handle, offset, data: data.to_vec() };
+            let Some(ticket) = self.kernel.last_pages.write_starts(extent) else {
+                return reply.error(Errno::ENOTCONN);
+            };
+            started = Some((self.kernel.last_pages.clone(), ticket));
+        } else {
+            self.volume.follow_write(handle, offset, data);
+        }
+        let (volume, who) = (self.volume.clone(), process(request));
+        let call = self.call(request, Kind::Write, move |result: Result<u32, _>| {
+            if let Some((last_pages, ticket)) = started {
+                last_pages.write_ends(ticket, result.is_ok());
+            }
+            match result {
+                Ok(written) => {
+                    volume.follow_kernel(ino.0, |pages| pages.written(offset + u64::from(written)));
+                    reply.written(written);
+                }
+                Err(errno) => {
+                    volume.write_failed(handle, who);
+                    reply.error(errno);
+                }
+            }
+        });
+        if convert::is_synced(flags) {
+            self.volume.write_synced(handle, to, data, call);
+        } else {
+            self.volume.write(handle, to, data, call);
+        }
+    }
+
+    pub(super) fn allocated(
+        &self,
+        request: &Request,
+        ino: INodeNo,
+        range: Range<u64>,
+        how: Result<Allocation, Error>,
+        reply: ReplyEmpty,
+    ) -> Completion<()> {
+        let volume = self.volume.clone();
+        self.call(request, Kind::Fallocate, move |result| match result {
+            Ok(()) => {
+                if let Ok(how) = how {
+                    volume.follow_kernel(ino.0, |pages| pages.allocated(range, how));
+                }
+                reply.ok();
+            }
+            Err(errno) => reply.error(errno),
+        })
+    }
+
+    pub(super) fn copied(
+        &self,
+        request: &Request,
+        ino_in: INodeNo,
+        (ino_out, offset_out): (INodeNo, u64),
+        reply: ReplyWrite,
+    ) -> Completion<u32> {
+        let (volume, kernel) = (self.volume.clone(), self.kernel.clone());
+        self.call(request, Kind::CopyFileRange, move |result: Result<u32, _>| match result {
+            Ok(written) => {
+                let end = offset_out + u64::from(written);
+                volume.follow_kernel(ino_out.0, |pages| pages.written(end));
+                reply.written(written);
+            }
+            // The kernel copies by itself, from pages that may be old. Those of a mapping stay:
+            // a read into one may be under way.
+            Err(errno) if errno.code() == Errno::EXDEV.code() && !volume.is_mapped(ino_in.0) => {
+                kernel.write_back(ino_in, move || reply.error(errno));
+            }
+            Err(errno) => reply.error(errno),
+        })
+    }
+}

@@ -1,0 +1,112 @@
+//! Files that are opened with `O_TMPFILE`.
+
+use std::fs::{self, File};
+use std::os::fd::AsRawFd as _;
+use std::os::unix::fs::{FileExt as _, MetadataExt as _};
+use std::path::Path;
+use std::time::Duration;
+
+use bftfs_fs::Ino;
+use bftfs_mount::session::{Completion, Mode};
+use rustix::fs::{AtFlags, CWD, OFlags, linkat, statvfs};
+use rustix::io::{Errno, Result};
+
+use crate::double::Double;
+use crate::kernel::eventually;
+use crate::mounted::{Mounted, has_fuse};
+use crate::setting::{Setting, in_every_setting};
+use crate::volume::call;
+
+in_every_setting! {
+    a_temporary_file_is_freed_at_its_last_close,
+    a_temporary_file_that_got_a_name_is_like_any_other,
+}
+
+fn temporary(directory: &Path, more: OFlags) -> Result<File> {
+    rustix::fs::open(directory, OFlags::TMPFILE | OFlags::RDWR | more, 0o600.into()).map(File::from)
+}
+
+fn own_path(file: &File) -> String {
+    format!("/proc/self/fd/{}", file.as_raw_fd())
+}
+
+fn name(file: &File, path: &Path) -> Result<()> {
+    linkat(CWD, own_path(file), CWD, path, AtFlags::SYMLINK_FOLLOW)
+}
+
+fn a_temporary_file_is_freed_at_its_last_close(setting: Setting) {
+    if !has_fuse() {
+        return;
+    }
+    let mount = Mounted::new(&setting.double(), Mode::Relatime);
+    let free = || statvfs(mount.path()).expect("statvfs").f_ffree;
+    let before = free();
+    let file = temporary(&mount.at(""), OFlags::EXCL).expect("open");
+    file.write_all_at(b"contents", 0).expect("write");
+    assert_eq!(file.metadata().map(|seen| (seen.nlink(), seen.len())).ok(), Some((0, 8)));
+    assert_eq!(name(&file, &mount.at("f")), Err(Errno::NOENT), "not with O_EXCL");
+    assert_eq!(fs::read_dir(mount.path()).expect("list").count(), 0);
+    let again = File::open(own_path(&file)).expect("open");
+    drop(file);
+    assert_eq!(fs::read(own_path(&again)).expect("read"), b"contents");
+    assert_eq!(free(), before - 1);
+    drop(again);
+    eventually("it is freed", || free() == before);
+}
+
+fn a_temporary_file_that_got_a_name_is_like_any_other(setting: Setting) {
+    if !has_fuse() {
+        return;
+    }
+    let double = setting.double();
+    let [here, there] = [(); 2].map(|()| Mounted::new(&double, Mode::Relatime));
+    let renew = |then: Completion<()>| here.volume.session().keep(Duration::from_millis(20), then);
+    call(renew).expect("it subscribes");
+    let [closed, open] = ["closed", "open"].map(|named| {
+        let file = temporary(&here.at(""), OFlags::empty()).expect("open");
+        file.write_all_at(named.as_bytes(), 0).expect("write");
+        assert_eq!(fs::read(own_path(&file)).expect("read"), named.as_bytes());
+        name(&file, &here.at(named)).expect("linkat");
+        file
+    });
+    drop(closed);
+    assert_eq!(fs::read(there.at("closed")).expect("read"), b"closed");
+
+    // When the second is gone, the mount has heard of both.
+    let free = || statvfs(there.path()).expect("statvfs").f_ffree;
+    let before = free();
+    ["open", "closed"]
+        .into_iter()
+        .try_for_each(|name| fs::remove_file(there.at(name)))
+        .expect("rm");
+    eventually("one is freed", || free() > before);
+    assert_eq!(fs::read(own_path(&open)).expect("read"), b"open");
+}
+
+#[test]
+fn at_level_1_there_are_no_temporary_files() {
+    if !has_fuse() {
+        return;
+    }
+    let mount = Mounted::new(&Double::at_level_1(), Mode::Relatime);
+    assert_eq!(temporary(mount.path(), OFlags::empty()).map(drop), Err(Errno::OPNOTSUPP));
+}
+
+#[test]
+fn a_temporary_file_whose_name_is_lost_is_freed() {
+    if !has_fuse() {
+        return;
+    }
+    let double = Double::default();
+    let (mount, _) = Mounted::by_default(&double);
+    let directory = mount.at("new");
+    let free = || statvfs(mount.path()).expect("statvfs").f_ffree;
+    let (before, top) = (free(), fs::metadata(&directory).expect("stat").ino());
+    let file = temporary(&directory, OFlags::empty()).expect("open");
+    file.sync_all().expect("fsync");
+    name(&file, &directory.join("f")).expect("linkat");
+    double.reclaim(Ino(top));
+    assert!(file.sync_all().is_err());
+    drop(file);
+    eventually("it is freed", || free() == before);
+}
