@@ -8,9 +8,9 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 
 use anyhow::Context as _;
-use bftfs_net::cluster_file::{ClusterFile, parse_bytes};
+use bftfs_net::Links;
+use bftfs_net::cluster_file::parse_bytes;
 use bftfs_net::log::Lines;
-use bftfs_net::{Identity, Links};
 use bftfs_ops::{OperatorCommand, ask, parse_http};
 use bftfs_proto::types::ReplicaId;
 use clap::{Args, CommandFactory as _, Parser, Subcommand};
@@ -164,11 +164,12 @@ struct Which {
 impl Which {
     fn split(self) -> anyhow::Result<(Paths, ReplicaId)> {
         let Self { cluster, id, cert, key, data } = self;
-        let id = match id {
-            Some(id) => ReplicaId(id),
-            None => Identity::load(&cert, &key)?.replica(&ClusterFile::load(&cluster)?)?,
-        };
-        Ok((Paths { cluster, certificate: cert, key, data }, id))
+        let paths = Paths { cluster, certificate: cert, key, data };
+        if let Some(id) = id {
+            return Ok((paths, ReplicaId(id)));
+        }
+        let (file, identity) = startup::identify(&paths)?;
+        Ok((paths, identity.replica(&file)?))
     }
 }
 

@@ -189,7 +189,7 @@ impl Driver {
             stored: 0,
             diverged: false,
             clients: ClientWatch::default(),
-            members: MemberWatch::new(node.me, &node.file),
+            members: MemberWatch::new(node.me, &node.file, &node.data),
             witness: Witness::open(&node.data, node.file.id),
             level: levels().0,
         };
@@ -242,6 +242,7 @@ impl Driver {
                 Some(order) = orders.recv() => self.on_order(order),
                 _ = checks.tick() => {
                     self.check_divergence();
+                    self.members.expect_moves(&self.replica, &self.links);
                     self.follow_policy();
                     self.serve_backups();
                 }
@@ -352,6 +353,7 @@ impl Driver {
         while let Some(output) = self.replica.poll_output() {
             self.outbox.push(output);
         }
+        self.members.prepare_to_part(&self.replica);
         if !self.writing {
             let (records, lsn) = self.outbox.take_records();
             if !records.is_empty() {
@@ -365,7 +367,9 @@ impl Driver {
         self.members.check(&self.replica, &self.links, &self.identity)?;
         // Neither a refusal nor the cluster file may tell of members whose proof a crash can lose.
         if self.members.lags(&self.replica) && self.outbox.durable_to() == self.outbox.appended() {
-            self.members.follow(&self.replica, &self.links);
+            for former in self.members.follow(&self.replica, &self.links) {
+                self.witness.part_with(former, self.replica.members().generation);
+            }
         }
         for release in self.outbox.release() {
             match release {

@@ -14,7 +14,7 @@ use std::time::{Duration, Instant, SystemTime};
 use bftfs_net::Durability;
 use bftfs_proto::Digest;
 use bftfs_proto::evidence::Evidence;
-use bftfs_proto::types::Principal;
+use bftfs_proto::types::{Principal, ReplicaId};
 use serde::{Deserialize, Serialize};
 use tokio::task::spawn_blocking;
 use tracing::{error, warn};
@@ -112,9 +112,23 @@ impl Witness {
         if caught != self.counted {
             add(&mut self.seen, &self.counted, &caught, now());
             self.counted = caught;
-            let text = serde_json::to_vec(&self.seen).expect("counts can be written as JSON");
-            self.save(SEEN.to_owned(), text);
+            self.save_seen();
         }
+    }
+
+    /// A replica has another key since the members of this generation, or was removed. What it was
+    /// caught at must not count against its successor.
+    pub(crate) fn part_with(&mut self, replica: ReplicaId, generation: u64) {
+        let who = Principal::Replica(replica).to_string();
+        if let Some(reasons) = self.seen.remove(&who) {
+            self.seen.insert(format!("former {who}, until change {generation}"), reasons);
+            self.save_seen();
+        }
+    }
+
+    fn save_seen(&self) {
+        let text = serde_json::to_vec(&self.seen).expect("counts can be written as JSON");
+        self.save(SEEN.to_owned(), text);
     }
 
     fn save(&self, name: String, bytes: Vec<u8>) {

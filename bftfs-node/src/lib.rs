@@ -27,6 +27,7 @@ mod level;
 mod members;
 mod migrate;
 pub mod ops;
+mod parting;
 pub mod startup;
 pub mod store;
 pub mod tools;

@@ -2,24 +2,31 @@
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-use anyhow::ensure;
+use anyhow::{bail, ensure};
 use bftfs_fs::FileSystem;
 use bftfs_net::cluster_file::ReplicaMember;
 use bftfs_net::{ClusterFile, Identity, Links};
 use bftfs_proto::config::weak;
-use bftfs_proto::members::Members;
+use bftfs_proto::members::{Changed, Members};
 use bftfs_proto::replica::Replica;
+use bftfs_proto::service::Service as _;
 use bftfs_proto::types::{Principal, ReplicaId};
 use tokio::task::spawn_blocking;
 use tracing::{error, info};
+
+use crate::parting;
 
 /// How long a replica that was removed, replaced or moved shows the proof to others that do not
 /// know yet: they dial its former address. It ends sooner when w of them refuse its key: one that
 /// is correct has the proof then.
 const PARTING: Duration = Duration::from_secs(6);
+
+const UNHEARD: &str = "\
+    The other replicas have not confirmed that they know this. If the cluster waits, start this \
+    replica again as it is: it may have the only proof";
 
 const UNPROVEN: &str = "\
     the last change of the replicas cannot be proven here, and nothing is ordered until another \
@@ -32,8 +39,11 @@ pub(crate) struct MemberWatch {
     me: ReplicaId,
     /// The key and address with which this replica was started.
     own: ReplicaMember,
-    /// The cluster file.
-    file: PathBuf,
+    /// The cluster file, with the last members that this replica is one of.
+    file: ClusterFile,
+    /// The data directory.
+    data: PathBuf,
+    has_kept_file: bool,
     generation: u64,
     /// The replicas that refuse this one's key.
     refusing: BTreeSet<ReplicaId>,
@@ -44,11 +54,22 @@ pub(crate) struct MemberWatch {
 }
 
 impl MemberWatch {
-    pub(crate) fn new(me: ReplicaId, file: &ClusterFile) -> Self {
+    pub(crate) fn new(me: ReplicaId, file: &ClusterFile, data: &Path) -> Self {
         let own = file.replicas[me.0 as usize];
         // Its file may be older.
         let (refusing, parting) = (BTreeSet::new(), None);
-        Self { me, own, file: file.path.clone(), generation: 0, refusing, parting, unproven: false }
+        let (file, data) = (file.clone(), data.to_owned());
+        Self {
+            me,
+            own,
+            file,
+            data,
+            has_kept_file: false,
+            generation: 0,
+            refusing,
+            parting,
+            unproven: false,
+        }
     }
 
     /// Another replica reports that this one has another key now. Its own state may never tell,
@@ -70,6 +91,26 @@ impl MemberWatch {
         replica.members().generation != self.generation
     }
 
+    /// Keeps the cluster file if this replica was replaced. Call it before the proof is written:
+    /// from then on others may learn it, and write that file anew.
+    pub(crate) fn prepare_to_part(&mut self, replica: &Replica<FileSystem>) {
+        if replica.is_replaced() && !std::mem::replace(&mut self.has_kept_file, true) {
+            parting::keep(&self.data, &self.file);
+        }
+    }
+
+    /// Has the links also dial the address to which a replica is being moved. It may be there
+    /// already, with the only proof.
+    pub(crate) fn expect_moves(&self, replica: &Replica<FileSystem>, links: &Links) {
+        let next = FileSystem::new(0, 0).members(replica.tree(), self.generation);
+        let changed = next.into_iter().flat_map(|next| next.replicas);
+        let moves = |(id, next): &(ReplicaId, Changed)| {
+            let now = self.file.replicas.get(id.0 as usize);
+            now.is_some_and(|now| next.key == Some(now.key) && next.address != now.address)
+        };
+        links.expect(changed.filter(moves).map(|(id, next)| (id, next.address)).collect());
+    }
+
     /// Whether this replica stops soon, because it was removed, replaced or moved.
     pub(crate) fn is_parting(&self) -> bool {
         self.parting.is_some()
@@ -87,7 +128,11 @@ impl MemberWatch {
     ) -> anyhow::Result<()> {
         let is_known = self.refusing.len() >= weak(links.replicas());
         let parted = self.parting.is_some_and(|since| since.elapsed() >= PARTING);
-        ensure!(!(is_known || parted && replica.is_replaced()), identity.replaced(self.me));
+        if is_known {
+            parting::remove(&self.data);
+            bail!(identity.replaced(self.me));
+        }
+        ensure!(!(parted && replica.is_replaced()), "{}. {UNHEARD}", identity.replaced(self.me));
         ensure!(
             !parted,
             "an administrator gave this replica the address {}: start it again to use that",
@@ -100,24 +145,34 @@ impl MemberWatch {
         Ok(())
     }
 
-    /// Has the links follow the members of the core, and writes the cluster file anew.
-    pub(crate) fn follow(&mut self, replica: &Replica<FileSystem>, links: &Links) {
-        let members = replica.members();
+    /// Has the links follow the members of the core, and writes the cluster file anew. Returns the
+    /// replicas whose keys have ended.
+    pub(crate) fn follow(
+        &mut self,
+        replica: &Replica<FileSystem>,
+        links: &Links,
+    ) -> Vec<ReplicaId> {
+        let (members, before) = (replica.members(), self.file.cluster().replicas);
         info!("replicas have changed: following generation {}", members.generation);
         self.generation = members.generation;
         if !replica.is_replaced() {
+            parting::remove(&self.data);
             links.follow(members);
+            self.file.follow(members);
             // A former machine does not speak for its successor.
             self.refusing.clear();
         }
         if replica.is_replaced() || self.agreed_address(members) != self.own.address {
             // The next start finds that there.
-            ClusterFile::update(&self.file, members);
+            ClusterFile::update(&self.file.path, members);
             self.parting = Some(Instant::now());
         } else {
-            let (file, known) = (self.file.clone(), members.clone());
+            let (file, known) = (self.file.path.clone(), members.clone());
             spawn_blocking(move || ClusterFile::update(&file, &known));
         }
+        let now = self.file.cluster().replicas;
+        let ended = (0..).map(ReplicaId).zip(before).filter(|(_, key)| !now.contains(key));
+        ended.map(|(id, _)| id).collect()
     }
 
     /// The address for this machine. That of another key is where its predecessor was.
@@ -141,7 +196,7 @@ mod tests {
         init(&ClusterPlan::development(dir.path())).unwrap();
         let file = ClusterFile::load(&cluster_path(dir.path())).unwrap();
         let (replica, [.., other, own]) = (ReplicaId(3), &file.replicas[..]) else { panic!() };
-        let watch = MemberWatch::new(replica, &file);
+        let watch = MemberWatch::new(replica, &file, dir.path());
         for (key, expected) in [(None, own), (Some(other.key), own), (Some(own.key), other)] {
             let (mut members, former) = (Members::default(), Former { key: None, until: Seq(9) });
             members.change(&Change { replica, key, address: other.address, former });

@@ -24,6 +24,7 @@ use crate::journal::{Entry, Journal};
 use crate::last_run::take_promises_ended;
 use crate::level::levels;
 use crate::migrate;
+use crate::parting;
 use crate::store::{LoadedCheckpoint, Store, StoreBlocks};
 use crate::used_ids;
 use crate::writer::entry;
@@ -80,7 +81,8 @@ impl Node {
     /// If a file is missing, malformed, damaged or another replica's, or if another process runs
     /// this replica. The message names the file and the remedy.
     pub fn open(paths: &Paths, me: ReplicaId, scrub_bytes_per_second: u64) -> anyhow::Result<Self> {
-        let Member { mut file, identity, owner, options } = Member::load(paths, me)?;
+        let (file, identity) = identify(paths)?;
+        let Member { mut file, identity, owner, options } = Member::new(file, identity, me)?;
         let options =
             DataOptions { scrub_bytes_per_second, ..disk_space::fit_to_disk(options, &paths.data) };
         let durability = options.durability;
@@ -153,6 +155,13 @@ impl Node {
     }
 }
 
+/// Reads the cluster file and the identity with which a replica runs.
+pub(crate) fn identify(paths: &Paths) -> anyhow::Result<(ClusterFile, Identity)> {
+    let file = ClusterFile::load(&paths.cluster)?;
+    let identity = Identity::load(&paths.certificate, &paths.key)?;
+    Ok((parting::choose(file, &identity, &paths.data), identity))
+}
+
 /// Takes the keys and addresses of the replicas from the state, which is newer than the cluster
 /// file if that could not be written. The own key may be so new that the state does not know it
 /// yet.
@@ -161,8 +170,11 @@ fn follow(
     identity: &Identity,
     replica: &Replica<FileSystem>,
 ) -> anyhow::Result<()> {
+    if replica.is_replaced() {
+        // It only shows the proof, to the members that it knew.
+        return Ok(());
+    }
     let me = identity.replica(file)?;
-    ensure!(!replica.is_replaced(), identity.replaced(me));
     let own = file.replicas[me.0 as usize];
     file.follow(replica.members());
     if file.replicas[me.0 as usize].key != own.key {
@@ -303,25 +315,28 @@ pub(crate) struct Member {
 
 impl Member {
     pub(crate) fn load(paths: &Paths, me: ReplicaId) -> anyhow::Result<Self> {
-        let mut file = ClusterFile::load(&paths.cluster)?;
+        let file = ClusterFile::load(&paths.cluster)?;
+        Self::new(file, Identity::load(&paths.certificate, &paths.key)?, me)
+    }
+
+    fn new(mut file: ClusterFile, identity: Identity, me: ReplicaId) -> anyhow::Result<Self> {
         if file.is_joint() {
             // The fingerprint covers no others. Only the agreed state admits them.
             file.clients.retain(|_, client| client.admin);
         }
         let n = file.replicas.len();
         if me.0 as usize >= n {
-            let path = paths.cluster.display();
+            let path = file.path.display();
             return Err(anyhow!("{path} has no replica {me}: its {n} have the ids 0 to {}", n - 1));
         }
         ensure!(
             file.level() <= levels().0,
             "{} is of a cluster that begins at level {}, and this program has level {}: install a \
              later version of this program",
-            paths.cluster.display(),
+            file.path.display(),
             file.level(),
             levels().0
         );
-        let identity = Identity::load(&paths.certificate, &paths.key)?;
         identity.require_replica(&file, me)?;
         let owner = data::Owner { cluster: file.id, replica: me.0 };
         let options = DataOptions::new(file.durability);

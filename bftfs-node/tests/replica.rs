@@ -24,6 +24,8 @@ mod aged;
 mod backups;
 #[path = "replica/holders.rs"]
 mod holders;
+#[path = "replica/parting.rs"]
+mod parting;
 #[path = "replica/sessions.rs"]
 mod sessions;
 #[path = "replica/tools.rs"]

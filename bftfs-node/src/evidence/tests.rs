@@ -30,3 +30,13 @@ fn what_was_kept_is_found_again_and_a_damaged_file_is_no_obstacle() {
     save(&directory, SEEN, b"{").expect("written");
     assert_eq!(Witness::open(data.path(), Digest::ZERO).seen, Seen::new());
 }
+
+#[tokio::test]
+async fn a_successor_is_not_accused_of_what_its_predecessor_did() {
+    let data = tempfile::tempdir().expect("a directory");
+    let mut witness = Witness::open(data.path(), Digest::ZERO);
+    add(&mut witness.seen, &Caught::new(), &caught(2), 100);
+    witness.part_with(ReplicaId(1), 6);
+    witness.part_with(ReplicaId(2), 7);
+    assert_eq!(witness.seen.keys().collect::<Vec<_>>(), ["former replica 2, until change 7"]);
+}

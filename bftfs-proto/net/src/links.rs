@@ -6,7 +6,7 @@
 //! the core asks again.
 
 mod accept;
-mod closed;
+pub(crate) mod closed;
 mod connection;
 mod dial;
 mod endpoint;
@@ -136,6 +136,8 @@ struct Peers {
     failures: BTreeMap<ReplicaId, String>,
     /// The replicas that have answered a call with the key that was pinned then.
     reached: BTreeSet<ReplicaId>,
+    /// The addresses to which replicas are being moved.
+    expected: BTreeMap<ReplicaId, SocketAddr>,
 }
 
 /// State that all tasks of the links share.
@@ -368,6 +370,11 @@ impl Links {
                 old.close(Code::Revoked, "this replica was removed or has another key now");
             }
         }
+    }
+
+    /// Dials these addresses too, for replicas that do not answer at their agreed ones.
+    pub fn expect(&self, addresses: BTreeMap<ReplicaId, SocketAddr>) {
+        self.shared.peers().expected = addresses;
     }
 
     /// Closes the connection on which this client sent a request with a wrong signature.

@@ -47,7 +47,8 @@ pub(super) async fn keep_connected(
         // It may be added later, or again.
         let _ = count.wait_for(|count| (target.0 as usize) < *count).await;
         let Some(address) = shared.members.address(target) else { continue };
-        let (address, started) = (route.next(address), Instant::now());
+        let expected = shared.peers().expected.get(&target).copied();
+        let (address, started) = (route.next(address, expected), Instant::now());
         let mut refusing_key = None;
         // What another machine at its name says is no reason why the replica fails.
         let mut is_about_it = !route.is_detour();
@@ -167,7 +168,7 @@ impl Dialler {
             }
             let Some(address) = self.shared.members.address(self.target) else { continue };
             let patience = REPLACEMENT_ATTEMPT.max(16 * before.round_trip);
-            let new = self.dial(route.next(address), patience).await;
+            let new = self.dial(route.next(address, None), patience).await;
             if !new.as_ref().is_ok_and(|new| new.is_known()) {
                 route.fail();
             }

@@ -1,5 +1,6 @@
-//! Which address of a replica is dialled next: the agreed one and those of its name take turns.
-//! So neither a resolver that is down nor one that lies keeps anybody from the agreed address.
+//! Which address of a replica is dialled next: the agreed one takes turns with those of its name,
+//! and with one to which it is being moved. So neither a resolver that is down nor one that lies
+//! keeps anybody from the agreed address.
 
 use std::mem;
 use std::net::{IpAddr, SocketAddr};
@@ -17,7 +18,7 @@ pub(super) struct Route {
     found: Vec<IpAddr>,
     /// Why the last lookup failed.
     trouble: Option<String>,
-    /// Whether the last attempt was at an address of the name.
+    /// Whether the last attempt was at another address than the agreed one.
     is_detour: bool,
     /// Whether it was at the agreed address, and failed.
     has_failed: bool,
@@ -30,7 +31,7 @@ impl Route {
     }
 
     /// The address for this attempt. The name is resolved meanwhile, for the next one.
-    pub(super) fn next(&mut self, agreed: SocketAddr) -> SocketAddr {
+    pub(super) fn next(&mut self, agreed: SocketAddr, expected: Option<SocketAddr>) -> SocketAddr {
         if self.host.as_ref().is_some_and(|(_, of)| *of != agreed) {
             *self = Self::default();
         }
@@ -44,13 +45,14 @@ impl Route {
             let lookup = thread::Builder::new().name("resolver".into());
             self.lookup = lookup.spawn(move || host.resolve()).ok();
         }
-        let others: Vec<_> = self.found.iter().filter(|ip| **ip != agreed.ip()).collect();
+        let named = self.found.iter().map(|ip| SocketAddr::new(*ip, agreed.port()));
+        let others: Vec<_> = named.chain(expected).filter(|it| *it != agreed).collect();
         self.is_detour = mem::take(&mut self.has_failed) && !others.is_empty();
         if !self.is_detour {
             return agreed;
         }
         self.detours = (self.detours + 1) % others.len();
-        (*others[self.detours], agreed.port()).into()
+        others[self.detours]
     }
 
     /// Whether the last address was not the agreed one.
@@ -84,13 +86,17 @@ mod tests {
         let mut route = Route { found: [1, 2, 3].map(|it| at(it).ip()).into(), ..Route::default() };
         let attempts = [(2, true), (2, false), (3, true), (2, false), (1, false), (2, false)];
         for (expected, answers) in attempts {
-            assert_eq!(route.next(at(2)), at(expected));
+            assert_eq!(route.next(at(2), None), at(expected));
             if !answers {
                 route.fail();
             }
         }
         route.host = Some(("localhost".parse().unwrap(), at(2)));
-        assert_eq!(route.next(at(9)), at(9), "the name was that of the former machine");
+        assert_eq!(route.next(at(9), None), at(9), "the name was that of the former machine");
         assert!(route.host.is_none());
+        for expected in [7, 9, 7] {
+            route.fail();
+            assert_eq!(route.next(at(9), Some(at(7))), at(expected), "it is being moved");
+        }
     }
 }
