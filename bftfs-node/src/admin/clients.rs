@@ -175,7 +175,8 @@ impl Session {
         out: Option<&Path>,
         options: &RuleOptions,
     ) -> anyhow::Result<()> {
-        let KnownClient { id, mut client, .. } = self.find(which)?;
+        let known = self.find(which)?;
+        let (id, mut client) = (known.id, known.client.clone());
         let before = match client.rule {
             Some(rule) => rule,
             None if options.is_whole() => Rule::default(),
@@ -200,6 +201,11 @@ impl Session {
         }
         let pinned = self.file.clients.get(&id).map(|member| member.key);
         let key = client.key.or(pinned).filter(|_| certificate.is_some() || out.is_some());
+        if let Some(key) = key.filter(|_| client == known.client && known.listed_only) {
+            // A record for it would need approvals.
+            println!("{known}\n{}", self.hand_out(id, &client.name, key, out)?);
+            return Ok(());
+        }
         self.change_client(id, client, key, out)
     }
 

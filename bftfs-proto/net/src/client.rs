@@ -24,6 +24,7 @@ use crate::clock::{Clock, nanos};
 use crate::cluster_file::{ClusterFile, ClusterFileError};
 use crate::counters::CounterReport;
 use crate::identity::{Identity, IdentityError};
+use crate::links::closed::{REVOKED, STRANGER};
 use crate::links::{Event, Events, Links, LinksError};
 
 /// Inputs that are handled before outputs are sent, so that messages are sent in batches.
@@ -105,7 +106,8 @@ impl fmt::Display for Readiness {
             write!(f, "; replica {id} did not ({why})")?;
         }
         write!(f, "; a quorum of {} is needed", self.quorum)?;
-        if self.answered.is_empty() {
+        let is_refusal = |why: &str| why.ends_with(STRANGER) || why.ends_with(REVOKED);
+        if self.answered.is_empty() && !self.missing.iter().any(|(_, why)| is_refusal(why)) {
             f.write_str(
                 ". If the replicas have other addresses now, copy the cluster file of another \
                  member to this machine",

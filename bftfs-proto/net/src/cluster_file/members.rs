@@ -88,6 +88,8 @@ fn update(path: &Path, members: &Members) -> io::Result<bool> {
     let new = path.with_file_name(name);
     let written = OpenOptions::new().write(true).create(true).truncate(true).mode(mode).open(&new);
     let written = written.and_then(|mut new| {
+        // The umask of a service would keep others from reading it.
+        new.set_permissions(fs::Permissions::from_mode(mode))?;
         new.write_all(file.to_toml_with(&file.hosts()).as_bytes())?;
         new.sync_all()
     });

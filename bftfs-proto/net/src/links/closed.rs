@@ -8,6 +8,10 @@ use crate::version::OTHER_ID;
 /// Characters of a peer's text that are quoted.
 const QUOTED_CHARS: usize = 200;
 
+/// What a replica means when it refuses a certificate that is valid.
+pub(crate) const STRANGER: &str = "it does not know our key: an administrator has to admit it";
+pub(crate) const REVOKED: &str = "it says that our key was revoked or replaced";
+
 /// Whether the peer reports that our access was revoked, either by closing a connection or by a TLS
 /// alert during the handshake (RFC 9001 section 4.8).
 pub(super) fn is_revoked(error: &ConnectionError) -> bool {
@@ -56,6 +60,10 @@ pub(super) fn explain(error: &ConnectionError) -> String {
         ConnectionError::TransportError(error) if is_about_ca(error.code) => {
             "its certificate is of a CA that we do not trust: compare ca.crt on both machines"
                 .into()
+        }
+        ConnectionError::ConnectionClosed(_) if is_revoked(error) => REVOKED.into(),
+        ConnectionError::ConnectionClosed(close) if close.reason.ends_with(b"(Stranger))") => {
+            STRANGER.into()
         }
         ConnectionError::ConnectionClosed(close) => {
             format!("the peer refused it: {}", quoted(&close.reason))

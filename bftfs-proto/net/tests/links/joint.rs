@@ -67,7 +67,7 @@ async fn a_joint_cluster_lets_in_its_founders_and_nobody_whom_a_file_adds() {
         fs::write(cluster_path(dir), &text).unwrap();
     }
     let user = client(&user);
-    is_refused(&user, "Stranger").await;
+    is_refused(&user, "does not know our key").await;
     assert!(user.links.has_reached(ReplicaId(0)) && !user.links.has_reached(ReplicaId(2)));
 }
 

@@ -28,7 +28,7 @@ struct Cli {
 #[derive(Debug, Subcommand)]
 enum Command {
     /// Start the hosts and deploy a cluster as docs/deploy.md says: it is mounted on /mnt/bftfs of
-    /// and bob
+    /// alice and bob
     Start {
         #[command(flatten)]
         link: LinkOptions,
