@@ -1,4 +1,4 @@
-//! The forms of operations on locks. Those with a class also work in a delegation, and need level 2.
+//! The forms of operations on locks. Those with a class also work in a delegation, at level 2.
 
 use crate::operation::{LockClass, Operation};
 
