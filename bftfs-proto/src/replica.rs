@@ -353,6 +353,7 @@ impl<S: Service> Replica<S> {
             // Leaving a view ends the fetches for decided batches, too.
             self.execute_ready();
             self.observe_primary();
+            self.consider_leaving();
             self.refuse_waiting();
             self.show_own_requests();
             self.propose_empty_batches();

@@ -32,6 +32,8 @@ use super::restart::Loaded;
 
 /// A transfer stalls if fewer than this many blocks arrive in this time, in nanoseconds.
 const SLOW: (usize, u64) = (8, 500_000_000);
+/// A transfer is under way for so long after its last block, in nanoseconds.
+const RECEIVING_NANOS: u64 = 2_000_000_000;
 
 /// A state that is being fetched.
 #[derive(Debug)]
@@ -109,6 +111,12 @@ impl Lag {
 
     pub(super) fn is_transferring(&self) -> bool {
         self.partial.is_some()
+    }
+
+    /// Whether blocks of a state keep arriving, however slowly.
+    pub(super) fn is_receiving(&self, now: Mono) -> bool {
+        let last = self.partial.as_ref().and_then(|partial| partial.came.last());
+        last.is_some_and(|last| now < last.after(RECEIVING_NANOS))
     }
 
     pub(super) fn is_behind(&self) -> bool {

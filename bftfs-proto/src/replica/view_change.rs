@@ -88,8 +88,11 @@ impl<S: Service> Replica<S> {
     /// Leaves the view when w replicas suspect its primary or have left it, since one of them is
     /// correct, or when the primary itself has left it. If w replicas have left for later views,
     /// moves as far as one correct replica has.
+    ///
+    /// A replica that is receiving a state stays. If a quorum needs it, no view would help before
+    /// that is done, and each would double the timeout. Without it the others start no timer.
     pub(super) fn consider_leaving(&mut self) {
-        if !self.may_vote() {
+        if !self.may_vote() || self.lag.is_receiving(self.now.mono) {
             return;
         }
         let view = self.view;

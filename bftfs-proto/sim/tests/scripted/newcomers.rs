@@ -1,7 +1,8 @@
-//! A new machine that does not know yet that its replica had another key.
+//! A new machine, which does not know yet that its replica had another key, and lacks the state.
 
+use bftfs_fs::{Operation, ROOT};
 use bftfs_proto::engine::Input;
-use bftfs_proto::message::Message;
+use bftfs_proto::message::{Data, Message};
 use bftfs_proto::types::ReplicaId;
 
 use super::admin::{recovered, set};
@@ -46,4 +47,39 @@ fn a_new_machine_accuses_nobody_for_a_view_change_of_its_predecessor() {
 #[test]
 fn a_new_machine_accuses_nobody_for_a_checkpoint_of_its_predecessor() {
     accuses_nobody(128, 2);
+}
+
+/// Nothing is decided until the new machine has the state, whoever is the primary. Each view that
+/// is tried meanwhile doubles the time that the silent replica can waste as primary afterwards.
+#[test]
+fn the_view_timeout_does_not_grow_while_a_quorum_waits_for_a_state() {
+    for seconds in [4, 8, 16, 32] {
+        let net = &mut Net::new(4);
+        let admin = net.mount(1);
+        for number in 0..60 {
+            let (name, target) = (number.to_string().into(), format!("{number:4000}").into());
+            net.call(admin, Operation::Symlink { parent: ROOT, name, target }).unwrap();
+        }
+        net.call(admin, set(3, 3, Some(13))).unwrap();
+        assert!(net.until(10 * SECOND, |net| net.hosts[1].replica.members().generation == 1));
+        net.hosts[0].runs = false;
+        let new = net.start(3, key(13), Vec::new());
+        let is_block = move |packet: &Packet| {
+            packet.to == Machine(new) && matches!(packet.message, Message::Data(Data::Block(..)))
+        };
+        net.lose(is_block);
+        let ticket = net.submit(admin, mkdir(ROOT, "waits"));
+        for _ in 0..seconds {
+            net.run(SECOND);
+            let block = net.last(|packet| is_block(packet).then(|| packet.clone())).unwrap();
+            net.say(block.from, block.to, block.message);
+        }
+        assert!(net.hosts[new].replica.is_transferring());
+        net.heal();
+        assert!(net.until(5 * SECOND, |net| net.hosts[new].transfers == 1));
+        let is_answered = net.until(4 * SECOND, |net| net.outcomes.contains_key(&ticket));
+        assert!(is_answered, "after a transfer of {seconds} s{}", net.summary());
+        let views = net.hosts[1].replica.status().view % 1_000_000_000;
+        assert!(views <= 2, "after a transfer of {seconds} s{}", net.summary());
+    }
 }
