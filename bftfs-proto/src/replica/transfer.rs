@@ -40,6 +40,8 @@ const RECEIVING_NANOS: u64 = 2_000_000_000;
 struct PartialState {
     certificate: Vec<Checkpoint>,
     root: StateRoot,
+    /// The latest stable checkpoint that was known when the transfer began, if that is a later one.
+    outdated_by: Option<Seq>,
     /// Blocks of the new state that are missing.
     missing: BTreeSet<Digest>,
     /// When the last blocks arrived, the oldest first. Initially, when the transfer began.
@@ -239,9 +241,11 @@ impl<S: Service> Transfer<'_, S> {
 
     /// Whether the state at `seq` should replace the one that is being fetched. Peers keep two
     /// checkpoints, so they may have dropped that one. Blocks that have arrived are not fetched
-    /// again.
+    /// again. A faulty replica may offer one old state after the other, each just when the last has
+    /// stalled, so a current one replaces such a state at once.
     fn is_better(&self, transfer: &PartialState, seq: Seq) -> bool {
-        transfer.root.seq < seq && transfer.is_stalled(self.now)
+        let is_current = transfer.outdated_by.is_some_and(|current| current <= seq);
+        is_current || transfer.root.seq < seq && transfer.is_stalled(self.now)
     }
 
     /// Gives up a transfer if the log leads to its state after all, because a vote was only late.
@@ -280,7 +284,8 @@ impl<S: Service> Transfer<'_, S> {
     fn start_transfer(&mut self, certificate: Vec<Checkpoint>, root: StateRoot) -> Progress {
         self.abandon_transfer();
         let (missing, came) = (BTreeSet::new(), [self.now; SLOW.0]);
-        let mut transfer = PartialState { certificate, root, missing, came };
+        let outdated_by = self.lag.ahead().filter(|ahead| *ahead > root.seq);
+        let mut transfer = PartialState { certificate, root, outdated_by, missing, came };
         transfer.walk(&**self.source, root.sessions);
         transfer.walk(&**self.source, root.service);
         self.lag.partial = Some(transfer);

@@ -129,3 +129,35 @@ fn a_primary_that_ignores_fetches_does_not_cost_a_pause_for_each() {
     assert_eq!(asked[0], [Machine(0)]);
     assert_eq!(asked[5], [Machine(0), Machine(1)]);
 }
+
+/// The liar has kept all certificates. It offers each just when the state before it has stalled.
+#[test]
+fn old_certificates_do_not_keep_a_replica_from_the_current_state() {
+    let net = &mut Net::new(4);
+    let mount = net.mount(1);
+    net.lose(|packet| packet.to == Machine(3));
+    let mut offers = Vec::new();
+    for checkpoint in 1..=16 {
+        net.order_to(mount, checkpoint * 128);
+        net.run(2 * SECOND);
+        offers.extend(net.last(|packet| match &packet.message {
+            Message::Data(Data::Stable(_, root)) => Some((packet.message.clone(), *root)),
+            _ => None,
+        }));
+    }
+    let (_, current) = offers.pop().unwrap();
+    net.sent.clear();
+    net.rule(|packet| match packet.message {
+        Message::Data(Data::Block(..)) => Fate::Lose,
+        _ => Fate::Delay(20 * MILLI),
+    });
+    let asks = |packet: &Packet| {
+        let wanted = Fetch::Block(current.sessions);
+        matches!(&packet.message, Message::Fetch(all) if all.contains(&wanted))
+    };
+    for _ in 0..1000 {
+        offers.iter().for_each(|(offer, _)| net.say(Machine(2), Machine(3), offer.clone()));
+        net.run(MILLI);
+    }
+    assert!(net.sent.iter().any(asks), "it is still busy with old states");
+}
