@@ -39,6 +39,7 @@ mod open;
 mod policy;
 mod ranges;
 mod reading;
+mod scan;
 mod syncs;
 mod truncate;
 
@@ -60,6 +61,7 @@ use groups::Groups;
 use handles::{Handle, Handles};
 use known::Known;
 use lookups::Lookups;
+use scan::Scans;
 
 /// The file system of one cluster, seen through one mount. Clones share everything.
 pub struct Volume<C> {
@@ -73,6 +75,7 @@ struct Inner<C> {
     handles: Handles,
     known: Known,
     lookups: Lookups,
+    scans: Scans,
 }
 
 impl<C> Clone for Volume<C> {
@@ -102,6 +105,7 @@ impl<C: Backend> Volume<C> {
             handles: Handles::default(),
             known: Known::default(),
             lookups: Lookups::default(),
+            scans: Scans::default(),
         };
         Self { inner: Arc::new(inner) }
     }

@@ -52,6 +52,17 @@ pub enum How {
     /// Ordered, and not sent while an operation that was given up may still be executed. For
     /// releasing a lock under which that operation was submitted.
     Fenced,
+    /// A read that fills the cache. Where another would be ordered it fails, so it changes nothing
+    /// and ends no delegation.
+    Guess,
+}
+
+impl How {
+    /// Whether the cache or a fast read may answer.
+    #[must_use]
+    pub const fn is_read(self) -> bool {
+        matches!(self, Self::Read | Self::Guess)
+    }
 }
 
 /// An event that a client handles.
@@ -147,6 +158,9 @@ pub enum Failure {
     /// The operation exceeds the maximum size.
     #[error("the operation is too large")]
     TooLarge,
+    /// A [`How::Guess`] has no answer without being ordered.
+    #[error("the replicas do not answer this without ordering it")]
+    NotRead,
 }
 
 /// Nudges of one replica that fewer than w have sent so far. With more, those of that replica are
@@ -346,16 +360,17 @@ impl Client {
             self.complete(ticket, Err(Failure::Deadline));
             return;
         }
-        if how == How::Read
+        if how.is_read()
             && let Some(result) = self.cached(self.now, &operation)
         {
             self.complete(ticket, Ok(result));
             return;
         }
         let mut submission = Submission::new(Some(ticket), operation, Some(deadline), self.now);
-        submission.is_fenced = how == How::Fenced;
+        submission.how = how;
         match (how, self.session) {
-            (How::Read, Some(session)) => self.start_read(submission, session),
+            (How::Read | How::Guess, Some(session)) => self.start_read(submission, session),
+            (How::Guess, None) => self.complete(ticket, Err(Failure::NotRead)),
             (How::Ordered | How::Fenced, _) | (How::Read, None) => {
                 self.queue.push(submission);
                 self.fill_slots();
@@ -599,6 +614,9 @@ impl Client {
     }
 
     fn fall_back(&mut self, read: Call) {
+        if read.submission.how == How::Guess {
+            return self.complete_submission(&read.submission, Err(Failure::NotRead));
+        }
         self.stats.fallbacks += 1;
         self.queue.push(read.submission);
         self.fill_slots();

@@ -4,13 +4,14 @@ use bftfs_fs::{Attributes, Credentials, Ino, Operation, Touch, access};
 
 use super::handles::Handle;
 use super::listing::Listing;
+use super::scan::Step;
 use super::{OpenHow, Policy, Requester, Volume, in_removed};
 use crate::session::wire::Part;
 use crate::session::{Backend, Completion, Error};
 
 /// The size of a part of a directory, as FUSE counts it: about 1,500 entries without attributes or
 /// 400 with them.
-const LISTING_BYTES: u32 = 64 << 10;
+pub(super) const LISTING_BYTES: u32 = 64 << 10;
 
 impl<C: Backend> Volume<C> {
     /// Opens a directory to list it, and returns its handle. A removed one can be opened, as it may
@@ -28,9 +29,17 @@ impl<C: Backend> Volume<C> {
             // Listing needs the same right. It leaves the first part in the cache, where readdir
             // finds it for as long as it is true.
             let list = self.list(&who, (ino, 0), Touch::Never);
-            self.client().ask(who, list, call, |call, part: Result<Part, Error>| {
-                opened(call, part.map(drop));
-            });
+            let (volume, request) = (self.clone(), self.client().prepare(who.clone(), list, call));
+            self.client().send_and_tell(
+                request,
+                move |call, part: Result<Part, Error>, has_waited| {
+                    if let Ok(part) = &part {
+                        volume.follow_scan(&who, Step::Listed(ino, &part.entries));
+                        volume.follow_scan(&who, Step::OpenedDirectory(ino, has_waited));
+                    }
+                    opened(call, part.map(drop));
+                },
+            );
         } else {
             let open = Operation::Open { ino, mask: access::READ, truncate: false };
             self.client().ask(who, open, call, |call, found: Result<Attributes, Error>| {
@@ -53,11 +62,15 @@ impl<C: Backend> Volume<C> {
         let touch = if handle.keeps_atime { Touch::Never } else { touch };
         self.touch_later(ino, &handle.who, touch, |touch| list_itself(ino, touch));
         let operation = self.list(&handle.who, (ino, cookie), touch);
+        let volume = self.clone();
         self.client().ask(
             handle.who.clone(),
             operation,
             call,
             move |call, part: Result<Part, Error>| {
+                if let Some(part) = part.as_ref().ok().filter(|_| cookie > 0) {
+                    volume.follow_scan(&handle.who, Step::Listed(ino, &part.entries));
+                }
                 let fetched = |part: Part| handle.directory.fetched(cookie, part.entries, part.end);
                 call.finish(part.map(fetched).map_err(in_removed));
             },

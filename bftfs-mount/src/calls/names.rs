@@ -6,6 +6,7 @@ use bftfs_fs::{Attributes, Credentials, FileType, Ino, Operation, RenameMode, To
 use bytes::Bytes;
 
 use super::lookups::LIFETIME;
+use super::scan::Step;
 use super::{Requester, Volume, in_removed};
 use crate::session::wire::{Part, Removed};
 use crate::session::{Backend, Completion, Error};
@@ -43,17 +44,21 @@ impl<C: Backend> Volume<C> {
         self.inner.lookups.start(process, parent, &name);
         let taken = (parent, name.clone());
         let operation = Operation::Lookup { parent, name };
-        let request = self.client().prepare(self.credentials(process), operation, call);
+        let who = self.credentials(process);
+        let request = self.client().prepare(who.clone(), operation, call);
         let (volume, name) = (self.clone(), taken.clone());
-        let next = move |call: Completion<_>, answer: Result<Attributes, Error>| {
+        let next = move |call: Completion<_>, answer: Result<Attributes, Error>, has_waited| {
             if let Ok(found) = &answer {
                 volume.inner.session.touches.found(name, found.ino);
+                if has_waited {
+                    volume.follow_scan(&who, Step::Found(parent, found.ino));
+                }
             }
             volume.inner.lookups.found(process, answer.as_ref().ok().copied());
             call.finish(answer.map_err(in_removed));
         };
         let volume = self.clone();
-        let send = Box::new(move || volume.client().send(request, next));
+        let send = Box::new(move || volume.client().send_and_tell(request, next));
         self.inner.session.files.lookup(&taken, send);
     }
 

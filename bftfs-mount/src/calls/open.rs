@@ -1,9 +1,10 @@
 //! Calls that open and close files.
 
-use bftfs_fs::{Attributes, Credentials, Ino, Operation};
+use bftfs_fs::{Attributes, Credentials, Ino, Operation, access};
 use bytes::Bytes;
 
 use super::handles::Handle;
+use super::scan::Step;
 use super::{Requester, Volume, in_removed};
 use crate::session::wire::Unnamed;
 use crate::session::{Backend, Completion, Error};
@@ -32,14 +33,19 @@ impl<C: Backend> Volume<C> {
         let operation = Operation::Open { ino, mask: how.mask, truncate: how.truncate };
         let request = self.client().prepare(who.clone(), operation, call);
         let volume = self.clone();
-        let next = move |call, answer: Result<Attributes, Error>| match answer {
-            Ok(attributes) if attributes.nlink == 0 => volume.opened_orphan(ino, who, how, call),
-            answer => volume.opened(ino, who, how, answer.map(|found| found.size), call),
+        let next = move |call, answer: Result<Attributes, Error>, has_waited| {
+            if answer.is_ok() && how.mask == access::READ && !how.truncate {
+                volume.follow_scan(&who, Step::OpenedFile(ino, has_waited));
+            }
+            match answer {
+                Ok(found) if found.nlink == 0 => volume.opened_orphan(ino, who, how, call),
+                answer => volume.opened(ino, who, how, answer.map(|found| found.size), call),
+            }
         };
         let volume = self.clone();
         let send = move || match how.truncate {
-            true => volume.change(ino, request, next),
-            false => volume.client().send(request, next),
+            true => volume.change(ino, request, |call, answer| next(call, answer, true)),
+            false => volume.client().send_and_tell(request, next),
         };
         self.inner.session.files.open(ino, Box::new(send));
         self.inner.lookups.opened(process);

@@ -10,6 +10,9 @@ use super::handles::Handle;
 use crate::session::wire::{Progress, Written};
 use crate::session::{Backend, Completion, Error};
 
+/// A copy that ends within so many bytes of its source is small.
+const SMALL_COPY_BYTES: u64 = 256 << 10;
+
 impl<C: Backend> Volume<C> {
     /// Returns the offset of the next data or hole in an open file, from `offset` on (lseek(2)).
     pub fn seek(&self, handle: u64, offset: u64, sought: Sought, call: Completion<u64>) {
@@ -75,6 +78,15 @@ impl<C: Backend> Volume<C> {
         // An operation has the rights of one user. And after a copy the kernel discards whole pages
         // of the target, with what a mapping has changed. After EXDEV it copies by itself.
         if source.who != target.who || self.inner.session.files.is_mapped(target.ino) {
+            return call.finish(Err(Error::XDEV));
+        }
+        // That is also cheaper than returning a delegation, if the file is small. But the kernel
+        // would copy old pages of a mapped one.
+        let is_small = from.1.saturating_add(length) <= SMALL_COPY_BYTES;
+        if is_small
+            && !self.inner.session.files.is_mapped(source.ino)
+            && self.client().are_apart(source.ino, target.ino)
+        {
             return call.finish(Err(Error::XDEV));
         }
         let operation = Operation::Copy {

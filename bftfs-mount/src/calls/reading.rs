@@ -1,68 +1,99 @@
 //! Which contents are fetched for a read, if answers are cached.
 //!
 //! Programs read in steps of a few kilobytes. So a small read fetches an aligned piece, in which
-//! the next ones find their bytes. A program that reads a large file at random places gets just
-//! what it asks for.
+//! the next ones find their bytes. Pieces grow with what the program has read in sequence. One that
+//! reads a large file at random places, or follows a growing one, gets just what it asks for.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use bftfs_fs::READ_BYTES_MAX;
 
-/// The size of the pieces of the first mebibyte of a file, in bytes.
+/// The size of the first pieces of a sequence of reads, in bytes.
 const SMALL_PIECE: u32 = 64 << 10;
-/// The size of all others. Fewer questions make a large file much faster to read.
+/// The size of later ones. Fewer questions make a large file much faster to read.
 const LARGE_PIECE: u32 = READ_BYTES_MAX;
-/// Where these begin. Files up to this size are always read in pieces.
-const LARGE_FROM: u64 = 1 << 20;
+/// Files up to this size are always read in pieces.
+const SMALL_FILE: u64 = 1 << 20;
+/// How much of a larger file is read in sequence before pieces are fetched, and before it is read
+/// ahead. From its start, both happen at once.
+const PIECES_AFTER: u64 = 8 << 10;
+const AHEAD_AFTER: u64 = 64 << 10;
 /// How many pieces are fetched before a program asks for them.
 const AHEAD: usize = 2;
 
 /// How an open file is read.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(super) struct Reading {
     /// Its size when it was opened, in bytes.
     size: u64,
-    /// Where the last read ended.
+    /// Where the last sequence of reads began, and where it ended.
+    start: AtomicU64,
     end: AtomicU64,
+    /// The offset of the last piece that a read did not find in the cache.
+    missed: AtomicU64,
 }
 
-/// The offset and length of the piece with the byte at `offset`.
-fn piece(offset: u64) -> (u64, u32) {
-    let length = if offset < LARGE_FROM { SMALL_PIECE } else { LARGE_PIECE };
-    (offset - offset % u64::from(length), length)
+impl Default for Reading {
+    fn default() -> Self {
+        Self::new(0)
+    }
+}
+
+/// The offset and length of the piece with the byte at `offset`, in a sequence from `start` on.
+fn piece(start: u64, offset: u64) -> (u64, u32) {
+    let large = offset - offset % u64::from(LARGE_PIECE);
+    let is_large = large >= start.saturating_add((LARGE_PIECE / 4).into());
+    if is_large {
+        (large, LARGE_PIECE)
+    } else {
+        (offset - offset % u64::from(SMALL_PIECE), SMALL_PIECE)
+    }
 }
 
 impl Reading {
     pub(super) fn new(size: u64) -> Self {
-        Self { size, end: AtomicU64::new(0) }
+        Self { size, start: 0.into(), end: 0.into(), missed: u64::MAX.into() }
     }
 
-    /// Whether a read continues the last one.
-    fn continues(&self, offset: u64) -> bool {
-        self.end.load(Ordering::Relaxed) == offset
+    /// Where the sequence began that a read at `offset` belongs to. In a long one, reads may
+    /// overtake each other.
+    fn start(&self, offset: u64) -> u64 {
+        let (start, end) = (self.start.load(Ordering::Relaxed), self.end.load(Ordering::Relaxed));
+        let slack = if end.saturating_sub(start) >= SMALL_FILE { SMALL_FILE / 4 } else { 0 };
+        if end.abs_diff(offset) <= slack { start.min(offset) } else { offset }
     }
 
-    /// The offset and length to fetch for a read.
+    /// Whether a read continues a sequence of so many bytes, or one from the start of the file.
+    fn continues(&self, offset: u64, bytes: u64) -> bool {
+        let start = self.start(offset);
+        self.end.load(Ordering::Relaxed) == offset && (start == 0 || offset - start >= bytes)
+    }
+
+    /// The offset and length to fetch for a read that is not cached.
     pub(super) fn wanted(&self, offset: u64, length: u32) -> (u64, u32) {
-        let (start, size) = piece(offset);
-        let fits = offset - start + u64::from(length) <= u64::from(size);
-        let is_shared = self.size <= LARGE_FROM || self.continues(offset);
-        if fits && is_shared { (start, size) } else { (offset, length) }
+        let (from, size) = piece(self.start(offset), offset);
+        let fits = offset - from + u64::from(length) <= u64::from(size);
+        let is_shared = self.size <= SMALL_FILE || self.continues(offset, PIECES_AFTER);
+        let is_again = self.missed.swap(from, Ordering::Relaxed) == from;
+        let follows = is_again && offset >= self.size;
+        if fits && is_shared && !follows { (from, size) } else { (offset, length) }
     }
 
     /// Notes a read, and returns what to fetch for the following ones: pieces, when the program
     /// begins one.
     pub(super) fn ahead(&self, offset: u64, length: u32) -> Vec<(u64, u32)> {
-        let continues = self.continues(offset);
-        let end = offset.saturating_add(length.into());
+        let (start, end) = (self.start(offset), offset.saturating_add(length.into()));
+        let is_long = self.continues(offset, AHEAD_AFTER);
+        self.start.store(start, Ordering::Relaxed);
         self.end.store(end, Ordering::Relaxed);
+        let piece = |offset| piece(start, offset);
         let begins = piece(offset).0 == offset || piece(offset) != piece(end);
-        if !continues || !begins || length == 0 {
+        if !is_long || !begins || length == 0 {
             return Vec::new();
         }
-        let next = |&(start, length): &(u64, u32)| start.checked_add(length.into()).map(piece);
+        let next = |&(from, length): &(u64, u32)| from.checked_add(length.into()).map(piece);
         let pieces = std::iter::successors(Some(piece(end.saturating_sub(1))), next);
-        pieces.skip(1).take(AHEAD).take_while(|(start, _)| *start < self.size).collect()
+        pieces.skip(1).take(AHEAD).take_while(|(from, _)| *from < self.size).collect()
     }
 }
 
@@ -78,21 +109,59 @@ mod tests {
         assert_eq!(file.wanted(7, 3), (0, SMALL_PIECE));
         assert_eq!(file.wanted(SMALL + 7, 3), (SMALL, SMALL_PIECE));
         assert_eq!(file.wanted(SMALL - 1, 2), (SMALL - 1, 2), "one answer, so it is not torn");
-        let large = Reading::new(LARGE_FROM + 1);
+        let large = Reading::new(SMALL_FILE + 1);
         assert_eq!(large.wanted(4096, 4096), (4096, 4096), "at random");
         assert_eq!(large.wanted(0, 4096), (0, SMALL_PIECE), "from the start");
     }
 
     #[test]
     fn a_program_that_reads_on_finds_its_contents_there() {
-        let file = Reading::new(2 * LARGE_FROM);
+        let file = Reading::new(2 * SMALL_FILE);
         let small = |k: u64| (k * SMALL, SMALL_PIECE);
         assert_eq!(file.ahead(0, 4096), [small(1), small(2)]);
         assert_eq!(file.ahead(4096, 4096), [], "within a piece");
         assert_eq!(file.ahead(0, 4096), [], "it went back");
-        let almost = u32::try_from(LARGE_FROM - SMALL - 4096).expect("it is small");
-        assert_eq!(file.ahead(4096, almost), [small(15), (LARGE_FROM, LARGE_PIECE)]);
-        assert_eq!(file.ahead(LARGE_FROM - SMALL, SMALL_PIECE), [(LARGE_FROM, LARGE_PIECE)]);
+        let almost = u32::try_from(SMALL_FILE - SMALL - 4096).expect("it is small");
+        assert_eq!(file.ahead(4096, almost), [small(15), (SMALL_FILE, LARGE_PIECE)]);
+        assert_eq!(file.ahead(SMALL_FILE - SMALL, SMALL_PIECE), [(SMALL_FILE, LARGE_PIECE)]);
         assert_eq!(file.ahead(0, 0), []);
+    }
+
+    /// The bytes that are fetched for reads that are never cached.
+    fn fetched(file: &Reading, reads: &[(u64, u32)]) -> u32 {
+        let fetch = |&(offset, length): &(u64, u32)| {
+            let wanted = file.wanted(offset, length).1;
+            wanted + file.ahead(offset, length).iter().map(|(_, length)| length).sum::<u32>()
+        };
+        reads.iter().map(fetch).sum()
+    }
+
+    #[test]
+    fn records_at_random_places_take_no_pieces() {
+        let file = Reading::new(64 * SMALL_FILE);
+        for at in [9 * SMALL_FILE - 16, 5 * SMALL_FILE, 7 * SMALL] {
+            assert_eq!(fetched(&file, &[(at, 16), (at + 16, 4096)]), 4112);
+        }
+    }
+
+    #[test]
+    fn pieces_grow_with_a_sequence_that_begins_anywhere() {
+        let (file, start) = (Reading::new(64 * SMALL_FILE), 5 * SMALL_FILE + 100);
+        let wanted = |step: u64| {
+            let wanted = file.wanted(start + step * 100, 100);
+            file.ahead(start + step * 100, 100);
+            wanted.1
+        };
+        let sizes: Vec<u32> = (0..12_000).map(wanted).collect();
+        assert_eq!([1, 100, 11_999].map(|step| sizes[step]), [100, SMALL_PIECE, LARGE_PIECE]);
+        assert_eq!([12_001, 12_000, 12_002, 12_003].map(wanted)[3], LARGE_PIECE, "overtaken");
+    }
+
+    #[test]
+    fn who_follows_a_log_fetches_what_is_new() {
+        for size in [1000, 7 * SMALL_FILE - 500_000] {
+            let lines: Vec<_> = (0..300).map(|line| (size + line * 100, 100)).collect();
+            assert!(fetched(&Reading::new(size), &lines) <= 30_000 + 2 * SMALL_PIECE);
+        }
     }
 }

@@ -172,6 +172,7 @@ fn arguments(path: &dyn Fn(Ino, Option<&[u8]>) -> String, operation: &Operation)
         | O::ReclaimGrant { .. }
         | O::Reclaim { .. }
         | O::Delegate { .. }
+        | O::Redelegate { .. }
         | O::Records { .. }
         | O::ReportLevel { .. }
         | O::SetReplica { .. }

@@ -1,5 +1,6 @@
 //! Sends operations to the cluster: for calls, and for the mount itself.
 
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
@@ -127,6 +128,11 @@ impl<C: Backend> Client<C> {
         self.connection.owns(ino)
     }
 
+    /// See [`Connection::are_apart`].
+    pub(crate) fn are_apart(&self, one: Ino, other: Ino) -> bool {
+        self.connection.are_apart(one, other)
+    }
+
     /// Sends what [`Client::prepare`] returned.
     pub(crate) fn send<T: 'static, A: Answer>(
         &self,
@@ -156,6 +162,20 @@ impl<C: Backend> Client<C> {
         }
     }
 
+    /// As [`Self::send`]. `next` also learns whether the answer was not at hand.
+    pub(crate) fn send_and_tell<T: 'static, A: Answer>(
+        &self,
+        request: Request<T>,
+        next: impl FnOnce(Completion<T>, Result<A, Error>, bool) + Send + 'static,
+    ) {
+        let has_returned = Arc::new(AtomicBool::new(false));
+        let has_waited = Arc::clone(&has_returned);
+        self.send(request, move |call, answer| {
+            next(call, answer, has_waited.load(Ordering::Relaxed));
+        });
+        has_returned.store(true, Ordering::Relaxed);
+    }
+
     /// Calls `next` once everything that was acknowledged is at the replicas.
     pub(crate) fn flush(&self, ino: Ino, next: impl FnOnce(Result<(), Error>) + Send + 'static) {
         self.connection.flush(ino, move |flushed| next(wire::answer(flushed)));
@@ -172,6 +192,18 @@ impl<C: Backend> Client<C> {
         let how = self.mode.how(&operation);
         let done = move |result| next(wire::answer(result));
         self.connection.submit(Call { credentials: who, operation }, how, done);
+    }
+
+    /// Sends a read to fill the cache. EAGAIN if it would have to be ordered, or if its file is
+    /// delegated to anybody.
+    pub(crate) fn guess<A: Answer>(
+        &self,
+        who: Credentials,
+        operation: Operation,
+        next: impl FnOnce(Result<A, Error>) + Send + 'static,
+    ) {
+        let done = move |result| next(wire::answer(result));
+        self.connection.submit(Call { credentials: who, operation }, How::Guess, done);
     }
 
     /// Sends a read for its effect on atime. `next` is called when that is over, whatever the

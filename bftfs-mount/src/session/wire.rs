@@ -213,6 +213,7 @@ pub(super) fn answer<T: Answer>(result: Result<Outcome, Failure>) -> Result<T, E
         Failure::Deadline => Error::TIMEDOUT,
         Failure::Refused => Error::ACCESS,
         Failure::TooManySessions => Error::USERS,
+        Failure::NotRead => Error::AGAIN,
         other => {
             warn!("request failed: {other}");
             Error::IO

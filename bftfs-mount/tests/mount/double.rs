@@ -231,11 +231,14 @@ impl Shared {
         let id = SessionId(session.load(Ordering::SeqCst));
         let context =
             |time| Context { client: ClientId(1), session: id, time: Wall(time), seq: Seq(0) };
-        if how == How::Read
+        if how.is_read()
             && let Some(reading) = service.query(tree, &context(*time), operation)
         {
             self.reads.fetch_add(1, Ordering::SeqCst);
             return Ok(reading.result.to_bytes());
+        }
+        if how == How::Guess {
+            return Err(Failure::NotRead);
         }
         if id == SessionId(LOST) {
             drop(state);

@@ -147,6 +147,27 @@ fn copies_are_made_by_the_replicas() {
     assert_eq!(overlap, Err(Errno::INVAL));
 }
 
+#[test]
+fn a_small_copy_between_two_delegations_ends_neither() {
+    if !has_fuse() {
+        return;
+    }
+    let (mount, connection) = Mounted::by_default(&Double::default());
+    let [from, to] = ["one", "other"].map(|name| {
+        fs::create_dir(mount.at(name)).expect("mkdir");
+        mount.at(name).join("file")
+    });
+    fs::write(&from, "text").expect("write");
+    fs::copy(&from, &to).expect("as cp does");
+    assert_eq!(fs::read(&to).expect("read"), b"text");
+    assert_eq!(connection.status().delegations, 2);
+
+    let (from, to) = (create(&mount.at("one/sparse")), create(&mount.at("other/sparse")));
+    ftruncate(&from, 1 << 20).expect("truncate");
+    assert_eq!(copy_file_range(&from, None, &to, None, 1 << 20), Ok(1 << 20));
+    assert_eq!(to.metadata().expect("stat").blocks(), 0, "a larger file keeps its holes");
+}
+
 fn direct_and_synchronous_files_work(setting: Setting) {
     if !has_fuse() {
         return;

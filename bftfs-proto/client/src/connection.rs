@@ -193,6 +193,12 @@ impl<B: Backend> Connection<B> {
         self.shared.state.lock().files.knows(call, &self.shared.backend)
     }
 
+    /// See [`FileClient::are_apart`].
+    #[must_use]
+    pub fn are_apart(&self, one: Ino, other: Ino) -> bool {
+        self.shared.state.lock().files.are_apart(one, other)
+    }
+
     /// Whether reads of a file are answered here, so that asking for more than needed costs time.
     #[must_use]
     pub fn owns(&self, ino: Ino) -> bool {

@@ -435,7 +435,7 @@ impl WriteBehind {
     }
 
     /// The delegation that a file belongs to.
-    fn home_of(&self, ino: Ino) -> Option<Ino> {
+    pub(crate) fn home_of(&self, ino: Ino) -> Option<Ino> {
         home_of(&self.held, ino)
     }
 }

@@ -268,7 +268,7 @@ fn scope(operation: &Operation) -> Scope {
         | Operation::Records { .. }
         | Operation::ReclaimGrant { .. }
         | Operation::Reclaim { .. } => Vec::new(),
-        Operation::Delegate { .. } => return Scope::Everything,
+        Operation::Delegate { .. } | Operation::Redelegate { .. } => return Scope::Everything,
         // The answers about delegated files do not come from the replicas.
         Operation::Log { returned, .. } => returned.iter().map(|top| delegation(*top)).collect(),
         Operation::Readlink { ino, .. }

@@ -57,7 +57,7 @@ impl FileClient {
     ) -> Option<Outcome> {
         let known = |key: &Bytes| cache.lookup(key);
         let cached = |call: &Call| match how {
-            How::Read => cache.read_cache(|cache| find(call, cache)),
+            How::Read | How::Guess => cache.read_cache(|cache| find(call, cache)),
             How::Ordered | How::Fenced => None,
         };
         let behind = &mut self.behind;
@@ -189,6 +189,12 @@ impl FileClient {
     #[must_use]
     pub fn owns(&self, ino: Ino) -> bool {
         self.behind.owns(ino)
+    }
+
+    /// Whether a call that uses both files would end a delegation of this client.
+    #[must_use]
+    pub fn are_apart(&self, one: Ino, other: Ino) -> bool {
+        self.behind.home_of(one) != self.behind.home_of(other)
     }
 
     /// See [`WriteBehind::tell_lost`].

@@ -136,7 +136,8 @@ impl Operation {
             Self::Holds { ino } => on.read(|fs| fs.holds(ino)),
             Self::Reclaim { ino } => on.change(|fs| fs.reclaim(ino, None)),
             Self::ReclaimGrant { ino, since } => on.change(|fs| fs.reclaim(ino, Some(since))),
-            Self::Delegate { ino } => on.change(|fs| fs.delegate(ino)),
+            Self::Delegate { ino } => on.change(|fs| fs.delegate(ino, false)),
+            Self::Redelegate { ino } => on.change(|fs| fs.delegate(ino, true)),
             Self::Records { top, of, ref after } => on.read(|fs| fs.records(top, of, after)),
             Self::Symlink { parent, ref name, ref target } => {
                 on.change(|fs| fs.symlink(parent, name, target))

@@ -581,4 +581,10 @@ pub enum Operation {
         /// Permission bits.
         mode: u32,
     },
+    /// As [`Self::Delegate`], also if some files have no name or this session has locks. The holder
+    /// has to leave the former to the replicas, which may free them at any time.
+    Redelegate {
+        /// Any file in it.
+        ino: Ino,
+    },
 }

@@ -121,6 +121,7 @@ impl Rule {
             | Operation::MkdirDelegated { .. }
             | Operation::Log { .. }
             | Operation::Delegate { .. }
+            | Operation::Redelegate { .. }
             | Operation::Symlink { .. }
             | Operation::Link { .. }
             | Operation::Unlink { .. }

@@ -241,7 +241,7 @@ impl ClientHandle {
     /// May be called from any thread. If the result is cached, `done` is called before this
     /// returns.
     pub fn submit(&self, operation: Bytes, how: How, deadline: Duration, done: Callback) -> u64 {
-        if how == How::Read {
+        if how.is_read() {
             let known = lock(&self.core).cached(self.clock.now().mono, &operation);
             if let Some(result) = known {
                 done(Ok(result));

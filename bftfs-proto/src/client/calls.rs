@@ -9,6 +9,7 @@ use bytes::Bytes;
 use crate::message::{Message, Read, Request, Tag};
 use crate::types::{Mono, ReplicaId};
 
+use super::How;
 use super::tally::Tally;
 
 /// The most that the deadline of a large operation is extended by, in nanoseconds.
@@ -25,8 +26,7 @@ pub(super) struct Submission {
     pub(super) deadline: Option<Mono>,
     /// The time from the submission to the deadline, in nanoseconds.
     patience: u64,
-    /// See [`How::Fenced`](super::How::Fenced).
-    pub(super) is_fenced: bool,
+    pub(super) how: How,
 }
 
 impl Submission {
@@ -37,12 +37,12 @@ impl Submission {
         now: Mono,
     ) -> Self {
         let patience = deadline.map_or(0, |deadline| deadline.0.saturating_sub(now.0));
-        Self { ticket, operation, deadline, patience, is_fenced: false }
+        Self { ticket, operation, deadline, patience, how: How::Ordered }
     }
 
     /// An operation of the client itself, without a deadline.
     pub(super) fn own(operation: Bytes) -> Self {
-        Self { ticket: None, operation, deadline: None, patience: 0, is_fenced: false }
+        Self { ticket: None, operation, deadline: None, patience: 0, how: How::Ordered }
     }
 
     /// Whether it is the user's, who does not wait for it any more.

@@ -5,6 +5,7 @@ use alloc::vec::Vec;
 
 use crate::types::Mono;
 
+use super::How;
 use super::calls::Submission;
 
 /// The submissions that were not sent yet.
@@ -30,7 +31,7 @@ impl Queue {
     /// Removes the oldest submission. Fenced ones stay while `is_closed`.
     pub(super) fn pop(&mut self, is_closed: impl Fn() -> bool) -> Option<Submission> {
         let mut all = self.submissions.iter();
-        let (place, _) = all.find(|(_, next)| !next.is_fenced || !is_closed())?;
+        let (place, _) = all.find(|(_, next)| next.how != How::Fenced || !is_closed())?;
         self.remove(*place)
     }
 

@@ -314,7 +314,7 @@ fn replicas_are_asked_for_a_large_answer_in_turn() {
         let mut mount = Mount::new();
         mount.submit(1, how, GET);
         let (tag, answer) = match how {
-            How::Read => (read_tag(1), reading(b"x", 7)),
+            How::Read | How::Guess => (read_tag(1), reading(b"x", 7)),
             How::Ordered | How::Fenced => (ordered(1), result(b"x")),
         };
         let digest = answer.digest(&id());
@@ -440,6 +440,17 @@ fn a_read_that_the_replicas_refuse_is_ordered() {
     assert_eq!(mount.receive(0, &refusal), []);
     assert_eq!(mount.receive(1, &refusal), []);
     assert_eq!(mount.receive(2, &refusal), [operation(1, b"x")]);
+}
+
+#[test]
+fn a_guess_is_never_ordered() {
+    let mut mount = Mount::new();
+    assert_eq!(mount.submit(1, How::Guess, b"x"), [Sent::Read(1)]);
+    let refusal = reply(read_tag(1), Answer::NotRead);
+    let outputs: Vec<Sent> = (0..3).flat_map(|by| mount.receive(by, &refusal)).collect();
+    assert_eq!(outputs, [Sent::Done(1, Err(Failure::NotRead))]);
+    mount.submit(2, How::Guess, GET);
+    assert_eq!(mount.tick(), [Sent::Done(2, Err(Failure::NotRead))]);
 }
 
 #[test]

@@ -125,6 +125,7 @@ impl Reference {
             | Operation::ReclaimGrant { .. }
             | Operation::Reclaim { .. }
             | Operation::Delegate { .. }
+            | Operation::Redelegate { .. }
             | Operation::Records { .. } => panic!("the model has no {}", operation.name()),
         }
     }

@@ -97,12 +97,14 @@ impl WriteBehind {
         } else {
             self.learn_time(attributes.ctime, sent_at);
             self.hold(last, Held::new(&attributes, (parent, name)), sent_at);
+            self.make_way(0);
         }
         self.complete(submission.ticket, Ok(Ok(Response::Attributes(attributes))));
     }
 
     /// The replicas granted a delegation. Returns whether it is kept.
-    pub(super) fn hold(&mut self, last: Ino, held: Held, asked_at: Mono) -> bool {
+    pub(super) fn hold(&mut self, last: Ino, mut held: Held, asked_at: Mono) -> bool {
+        held.used = self.now;
         let is_stray = self.strays.as_mut().is_some_and(|strays| strays.remove(&held.top()));
         self.held.insert(last, held);
         let has_room = self.terms.short_at.is_none_or(|short_at| short_at < asked_at);

@@ -10,7 +10,7 @@ use bytes::Bytes;
 use crate::attributes::Ino;
 use crate::errno::Errno;
 use crate::operation::{Operation, Response};
-use crate::sessions::home::{TURN_NANOS, decode_records};
+use crate::sessions::home::{TURN_NANOS, continuation, decode_records};
 
 use super::answers::outcome_of;
 use super::held::Held;
@@ -65,7 +65,8 @@ impl WriteBehind {
         // A refused operation may need the directory itself.
         if self.may_hold() && self.knocks.is_empty() && self.wish.grows(self.now) {
             self.wished = ino;
-            self.ask(Request::Grant, Operation::Delegate { ino }, How::Ordered);
+            self.make_way(PAUSE_NANOS);
+            self.ask(Request::Grant, Operation::Redelegate { ino }, How::Ordered);
         }
     }
 
@@ -120,7 +121,7 @@ impl WriteBehind {
     /// Copies records after `after`: of all files, or the contents of one.
     fn copy(&mut self, last: Ino, of: Option<Ino>, after: Bytes) {
         let Some(held) = self.held.get_mut(&last) else { return };
-        held.is_asking = true;
+        held.is_asking |= of.is_none();
         let operation = Operation::Records { top: held.top(), of, after };
         self.ask(Request::Copy(last, of), operation, How::Read);
     }
@@ -129,8 +130,13 @@ impl WriteBehind {
     pub(super) fn wait_for_contents(&mut self, last: Ino, of: Ino, submission: Submission) {
         let Some(held) = self.held.get_mut(&last) else { return };
         held.waiting.push(submission);
-        if !held.is_asking {
-            self.copy(last, Some(of), Bytes::new());
+        if held.copying.insert(of, true).is_some() {
+            return;
+        }
+        let guesses = held.guess_after(of);
+        held.copying.extend(guesses.iter().map(|ino| (*ino, false)));
+        for ino in [of].into_iter().chain(guesses) {
+            self.copy(last, Some(ino), Bytes::new());
         }
     }
 
@@ -146,17 +152,24 @@ impl WriteBehind {
             Some(Ok(Response::Data(data))) => decode_records(&data.to_bytes()),
             _ => None,
         };
-        let Some(records) = records else {
-            held.is_asking = false;
-            return self.give_back(last);
-        };
-        if let Some((after, _)) = records.last() {
-            let after = Bytes::copy_from_slice(after);
-            held.insert(records);
-            return self.copy(last, of, after);
+        match (of, records) {
+            // It was removed meanwhile, perhaps also at the replicas.
+            (Some(ino), _) if !held.lacks_contents_of(ino) => {}
+            (_, Some(records)) => {
+                let after = continuation(&records);
+                held.insert(records);
+                match after {
+                    Some(after) => return self.copy(last, of, after),
+                    None => held.is_here(of),
+                }
+            }
+            (Some(ino), None) if held.copying.get(&ino) == Some(&false) => {}
+            (_, None) => return self.give_back(last),
         }
-        held.is_here(of);
-        held.is_asking = false;
+        match of {
+            Some(ino) => drop(held.copying.remove(&ino)),
+            None => held.is_asking = false,
+        }
         let waiting = core::mem::take(&mut held.waiting);
         self.make_room();
         waiting.into_iter().for_each(|submission| self.again(submission, known));

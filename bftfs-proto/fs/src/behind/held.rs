@@ -1,6 +1,6 @@
 //! The files of one delegation, as the file service of this mount keeps them.
 
-use alloc::collections::BTreeMap;
+use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
 use core::ops::Range;
 
@@ -21,6 +21,7 @@ use crate::operation::{Operation, Outcome, SetAttributes};
 use crate::rules::Admitted;
 use crate::service::FileSystem;
 use crate::sessions::delegation::{NUMBERS_AT_ONCE, new_top, swap_next_number};
+use crate::sessions::home::FILES_MAX;
 use crate::state::{Circumstances, Delegated, Reach};
 
 use super::Submission;
@@ -30,6 +31,10 @@ const SESSION: SessionId = SessionId(1);
 const CLIENT: ClientId = ClientId(0);
 /// Larger files are not copied from the replicas, but used there.
 const CONTENTS_BYTES_MAX: u64 = 8 << 20;
+/// Files that are copied beside one that is needed: how many, how large, and how large together.
+const GUESSES_MAX: usize = 64;
+const GUESS_BYTES_MAX: u64 = 64 << 10;
+const GUESSES_BYTES_MAX: u64 = 512 << 10;
 /// The steps that the replicas take to remove a block: they count it, list it and remove it.
 const BLOCK_STEPS: u64 = 3;
 
@@ -56,7 +61,7 @@ pub(super) enum Missing {
     Nothing,
     /// The contents of a file.
     Contents(Ino),
-    /// Contents that are too large to copy.
+    /// Contents that are too large to copy, or a file that the replicas may free at any time.
     TooMuch,
 }
 
@@ -80,8 +85,16 @@ pub(super) struct Held {
     /// Files whose contents were not copied, with their bytes, and the sum of these.
     absent: BTreeMap<Ino, u64>,
     absent_bytes: u64,
+    /// Those that are being copied, with whether an operation needs them.
+    pub(super) copying: BTreeMap<Ino, bool>,
+    /// Whether an operation has needed some before.
+    has_missed: bool,
+    /// Files that had no name at the grant.
+    unnamed: BTreeSet<Ino>,
     /// The memory that the files take.
     bytes: u64,
+    /// When it was granted or last used.
+    pub(super) used: Mono,
     /// Before this, nobody else can have wanted it.
     pub(super) settled: Mono,
     /// The last request that this mount had sent when it learned of the grant.
@@ -117,7 +130,11 @@ impl Held {
             is_incomplete: true,
             absent: BTreeMap::new(),
             absent_bytes: 0,
+            copying: BTreeMap::new(),
+            has_missed: false,
+            unnamed: BTreeSet::new(),
             bytes: 0,
+            used: Mono(0),
             settled: Mono(0),
             last_early: 0,
         }
@@ -150,6 +167,9 @@ impl Held {
             let inode: Inode = layout::decode(record);
             if ino != ROOT {
                 (files, bytes) = (files + 1, bytes + inode.held);
+            }
+            if inode.nlink == 0 {
+                self.unnamed.insert(ino);
             }
             if inode.kind == FileType::Regular && inode.held > 0 {
                 self.absent.insert(ino, inode.held);
@@ -196,8 +216,36 @@ impl Held {
         removed.into_iter().filter_map(with_blocks).collect()
     }
 
+    pub(super) fn lacks_contents_of(&self, ino: Ino) -> bool {
+        self.absent.contains_key(&ino)
+    }
+
+    /// An operation needs the contents of a file. From the second time on, returns the small files
+    /// after it to copy as well: a program that changes several often changes all.
+    pub(super) fn guess_after(&mut self, needed: Ino) -> Vec<Ino> {
+        if !core::mem::replace(&mut self.has_missed, true) || self.copying.len() > GUESSES_MAX {
+            return Vec::new();
+        }
+        let all = self.absent.range(needed..).chain(self.absent.range(..needed));
+        let is_new = |ino| !self.copying.contains_key(ino) && !self.unnamed.contains(ino);
+        let small = all.filter(|(ino, bytes)| **bytes <= GUESS_BYTES_MAX && is_new(*ino));
+        let mut left = GUESSES_BYTES_MAX;
+        let fits = |(ino, bytes): (&Ino, &u64)| {
+            left = left.checked_sub(*bytes)?;
+            Some(*ino)
+        };
+        small.map_while(fits).take(GUESSES_MAX).collect()
+    }
+
     /// Whether an operation uses contents that were not copied.
     pub(super) fn missing(&self, operation: &Operation) -> Missing {
+        // A release is never refused.
+        if !self.unnamed.is_empty() && !matches!(operation, Operation::Release { .. }) {
+            let files = operation.clone().files().unwrap_or_default();
+            if files.iter().any(|ino| self.unnamed.contains(ino)) {
+                return Missing::TooMuch;
+            }
+        }
         if self.absent.is_empty() {
             return Missing::Nothing;
         }
@@ -235,6 +283,11 @@ impl Held {
 
     pub(super) fn is_named(&self, parent: Ino, name: &Bytes) -> bool {
         (self.name.0, &self.name.1) == (parent, name)
+    }
+
+    /// Whether it has so few files that it could be granted again.
+    pub(super) fn is_small(&self) -> bool {
+        Superblock::of(&self.tree).used_inodes < FILES_MAX as u64
     }
 
     /// The memory that the files take.

@@ -5,7 +5,7 @@
 
 use alloc::collections::VecDeque;
 
-use bftfs_proto::client::{Failure, How};
+use bftfs_proto::client::Failure;
 use bftfs_proto::types::Mono;
 use bytes::Bytes;
 
@@ -118,7 +118,7 @@ impl WriteBehind {
             | Request::Release
             | Request::Knock
             | Request::Mkdir(..) => (0, true),
-            Request::Pass(passed) => (passed.bulk_bytes(), passed.how != How::Read),
+            Request::Pass(passed) => (passed.bulk_bytes(), !passed.how.is_read()),
             Request::Search(..) | Request::Proof(_) | Request::Copy(..) => (0, false),
         };
         let passed = request.submission().map_or(0, Submission::bulk_bytes);

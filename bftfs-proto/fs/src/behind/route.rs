@@ -57,6 +57,7 @@ impl WriteBehind {
         let homes = files.iter().map(|ino| self.home_of(*ino)).collect::<Vec<_>>();
         Route::Taken(match homes.iter().flatten().next() {
             None => return self.route_elsewhere(submission, files.first().copied()),
+            Some(_) if submission.how == How::Guess => Some(Err(Errno::EAGAIN)),
             Some(_) if is_of_locks(operation) => {
                 self.pass_after_log(submission);
                 None
@@ -106,7 +107,8 @@ impl WriteBehind {
 
     /// Executes an operation in a delegation that stands.
     pub(super) fn execute(&mut self, last: Ino, submission: Submission) -> Option<Outcome> {
-        let (held, mut call) = (self.held.get(&last)?, submission.call.clone());
+        let (held, mut call) = (self.held.get_mut(&last)?, submission.call.clone());
+        held.used = self.now;
         if let Operation::Lookup { parent, name } = &call.operation
             && held.is_named(*parent, name)
             && !(held.top()..=last).contains(parent)

@@ -78,6 +78,7 @@ impl Operation {
             | Self::ReclaimGrant { .. }
             | Self::Reclaim { .. }
             | Self::Delegate { .. }
+            | Self::Redelegate { .. }
             | Self::Records { .. } => false,
         }
     }
@@ -146,6 +147,7 @@ impl Operation {
             | Self::ReclaimGrant { .. }
             | Self::Reclaim { .. }
             | Self::Delegate { .. }
+            | Self::Redelegate { .. }
             | Self::Records { .. } => None,
         }
     }
@@ -210,7 +212,7 @@ impl Operation {
             Self::Log { .. } => "log",
             Self::Holds { .. } => "holds",
             Self::Reclaim { .. } | Self::ReclaimGrant { .. } => "reclaim",
-            Self::Delegate { .. } => "delegate",
+            Self::Delegate { .. } | Self::Redelegate { .. } => "delegate",
             Self::Records { .. } => "records",
         }
     }
@@ -281,6 +283,7 @@ impl Operation {
             | Self::AdminLog { .. }
             | Self::CancelLockOf { .. }
             | Self::Tmpfile { .. }
+            | Self::Redelegate { .. }
             | Self::ReclaimGrant { .. } => 2,
         }
     }
@@ -374,6 +377,7 @@ impl Operation {
             | Self::ReclaimGrant { .. }
             | Self::Reclaim { .. }
             | Self::Delegate { .. }
+            | Self::Redelegate { .. }
             | Self::Records { .. } => (None, None),
         };
         first.into_iter().chain(second)

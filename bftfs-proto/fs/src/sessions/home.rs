@@ -20,10 +20,13 @@ use crate::level::has_level;
 use crate::objects;
 use crate::operation::{Outcome, Response};
 use crate::sessions::delegation::{DELEGATIONS_MAX, NUMBERS_AT_ONCE};
+use crate::sessions::locks::{FileLocks, Record as _};
 use crate::state::{Reader, Writer};
 
 /// Files of a directory that can be delegated again.
-const FILES_MAX: usize = 8 << 10;
+pub(crate) const FILES_MAX: usize = 8 << 10;
+/// Those of them that may be locked.
+const LOCKED_MAX: usize = 64;
 /// Names beside it.
 const SIBLINGS_MAX: usize = 4 << 10;
 /// Bytes of records in one answer. The largest record is a block.
@@ -62,6 +65,16 @@ fn find(tree: &Tree, ino: Ino) -> Option<(Ino, Home)> {
 
 /// A record and its key.
 type Record = (Vec<u8>, Vec<u8>);
+
+fn record_bytes((key, value): &Record) -> usize {
+    key.len() + value.len() + 8
+}
+
+/// The key after which to ask for more, unless these records are the last.
+pub(crate) fn continuation(records: &[Record]) -> Option<Bytes> {
+    let is_full = records.iter().map(record_bytes).sum::<usize>() >= RECORDS_BYTES;
+    records.last().filter(|_| is_full).map(|(key, _)| Bytes::copy_from_slice(key))
+}
 
 /// Decodes what [`Reader::records`] returns.
 pub(crate) fn decode_records(bytes: &[u8]) -> Option<Vec<Record>> {
@@ -108,9 +121,9 @@ impl Reader<'_> {
                 if bytes >= RECORDS_BYTES {
                     break;
                 }
-                let value = Vec::from(&*value.try_read()?);
-                bytes += key.len() + value.len() + 8;
-                records.push((Vec::from(key), value));
+                let record = (Vec::from(key), Vec::from(&*value.try_read()?));
+                bytes += record_bytes(&record);
+                records.push(record);
             }
         }
         let encoded = postcard::to_allocvec(&records).expect("records serialise into memory");
@@ -134,12 +147,22 @@ impl Reader<'_> {
             && inodes().take(FILES_MAX + 1).all(|inode| inode.nlink > 0)
             && inodes().nth(FILES_MAX).is_none()
     }
+
+    /// Whether the files of a range are few, and no other session locks any of them.
+    fn is_free_for_holder(&self, top: Ino, last: Ino) -> bool {
+        let within = |table| self.tree.range(&one(table, top.0), &one(table, last.0 + 1));
+        let is_own = |locks: FileLocks| locks.owners().iter().all(|it| it.session == self.session);
+        within(table::LOCKS).nth(LOCKED_MAX).is_none()
+            && within(table::LOCKS).all(|(key, _)| is_own(FileLocks::load(self.tree, key)))
+            && within(table::INODE).nth(FILES_MAX).is_none()
+    }
 }
 
 impl Writer<'_> {
     /// Delegates the home of a file to this session. EAGAIN if others may use it for a while,
-    /// EOPNOTSUPP if there is another reason why not.
-    pub(crate) fn delegate(&mut self, ino: Ino) -> Outcome {
+    /// EOPNOTSUPP if there is another reason why not. Unless the session `minds_unnamed` files,
+    /// none may be kept or locked.
+    pub(crate) fn delegate(&mut self, ino: Ino, minds_unnamed: bool) -> Outcome {
         let (last, home) = find(self.tree, ino).ok_or(Errno::EOPNOTSUPP)?;
         if home.shared_until.is_some_and(|until| until > self.now) {
             return Err(Errno::EAGAIN);
@@ -148,7 +171,11 @@ impl Writer<'_> {
         let has_room = self.has_room_for_grant(holder);
         let has_numbers = home.next + NUMBERS_AT_ONCE < last.0;
         let may_hold = self.is_free && has_room && holder.delegations < DELEGATIONS_MAX;
-        if !may_hold || !has_numbers || !self.reader().is_quiet(home.top, last) {
+        let is_free = if minds_unnamed { Reader::is_free_for_holder } else { Reader::is_quiet };
+        // The holder would return it for its next change of that file.
+        let is_unnamed = || self.reader().inode(ino).is_ok_and(|inode| inode.nlink == 0);
+        let may_hold = may_hold && !(minds_unnamed && is_unnamed());
+        if !may_hold || !has_numbers || !is_free(&self.reader(), home.top, last) {
             return Err(Errno::EOPNOTSUPP);
         }
         let inode = self.reader().inode(home.top)?;

@@ -149,6 +149,7 @@ pub(super) fn aim(operation: &mut Operation, model: &Reference) {
         | Operation::ReclaimGrant { .. }
         | Operation::Reclaim { .. }
         | Operation::Delegate { .. }
+        | Operation::Redelegate { .. }
         | Operation::Records { .. } => {}
     }
 }

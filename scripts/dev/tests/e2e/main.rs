@@ -31,6 +31,7 @@ mod page;
 mod posix;
 mod refusals;
 mod replacement;
+mod scans;
 mod sharing;
 mod small_disk;
 mod testbed;

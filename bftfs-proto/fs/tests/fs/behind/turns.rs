@@ -2,12 +2,15 @@
 
 use std::collections::BTreeMap;
 
-use bftfs_fs::{Errno, Operation, ROOT, Response};
+use bftfs_fs::{
+    Call, Errno, Ino, Lock, LockKind, Operation, ROOT, Response, SetAttributes, Touch,
+    encode_outcome,
+};
 use bftfs_proto::client::How;
 use bftfs_proto::types::{ReplicaId, SessionId};
 
 use super::{SECOND, World};
-use crate::harness::{create, errno, lookup, mkdir, rmdir, write};
+use crate::harness::{create, errno, lookup, mkdir, rmdir, root, setattr, unlink, write};
 
 const TICK: u64 = SECOND / 200;
 
@@ -98,4 +101,149 @@ fn a_call_that_the_grant_overtakes_does_not_end_the_delegation() {
 
     assert!(world.root(1, lookup(top, "file")).is_ok());
     assert_eq!(held(&world), 0, "another mount gets it");
+}
+
+/// A tree that the second mount has made and returned, and its files.
+fn old_tree(world: &mut World, files: u32) -> (Ino, Vec<Ino>) {
+    world.host.checked = false;
+    let top = world.make(1, mkdir(ROOT, "top", 0o755));
+    let make = |number: u32| {
+        let file = world.make(1, create(top, &number.to_string(), 0o644));
+        world.root(1, write(file, 0, vec![7; 6000])).unwrap();
+        file
+    };
+    let files = (0..files).map(make).collect();
+    world.root(1, Operation::Subscribe { seen: 0 }).unwrap();
+    world.root(0, lookup(top, "0")).unwrap();
+    world.now += 6 * SECOND;
+    (top, files)
+}
+
+/// How many round trips the first mount takes for these calls, one after the other.
+fn round_trips(world: &mut World, calls: impl Iterator<Item = Operation>) -> u32 {
+    let mut round_trips = 0;
+    world.unanswered = Some(Vec::new());
+    for call in calls {
+        let ticket = world.begin(0, call);
+        while world.result(0, ticket).is_none() {
+            (world.now, round_trips) = (world.now + TICK, round_trips + 1);
+            world.step(0, |behind, now, known| behind.on_timeout(now, known));
+            for (request, call) in world.unanswered.replace(Vec::new()).unwrap() {
+                let result = Ok(world.replicas(0, &call, How::Ordered));
+                world.step(0, |behind, now, known| behind.answered(now, request, result, known));
+            }
+        }
+        assert!(world.result(0, ticket).unwrap().is_ok());
+    }
+    for (request, call) in world.unanswered.take().unwrap() {
+        let result = Ok(world.replicas(0, &call, How::Ordered));
+        world.step(0, |behind, now, known| behind.answered(now, request, result, known));
+    }
+    round_trips
+}
+
+#[test]
+fn changing_or_removing_all_files_of_an_old_tree_takes_few_round_trips() {
+    let mut world = World::with_memory(2, 64 << 20);
+    let (_, files) = old_tree(&mut world, 300);
+    let appends = round_trips(&mut world, files.iter().map(|file| write(*file, 6000, "x")));
+    assert!(appends <= 15, "{appends}");
+    world.flush(0, ROOT).unwrap();
+    let expected = [vec![7; 6000], b"x".to_vec()].concat();
+    for ino in files {
+        let read = Operation::Read { ino, offset: 0, length: 1 << 20, touch: Touch::Never };
+        assert_eq!(world.root(0, read), Ok(Response::Data(expected.clone().into())));
+    }
+
+    // The first ones stay in limbo, because the other mount has subscribed.
+    let mut world = World::with_memory(2, 64 << 20);
+    let (top, _) = old_tree(&mut world, 300);
+    let removals = round_trips(&mut world, (0..300).map(|name| unlink(top, &name.to_string())));
+    assert!(removals <= 10, "{removals}");
+}
+
+#[test]
+fn a_holder_acknowledges_nothing_about_a_file_that_had_no_name_at_the_grant() {
+    let mut world = World::new(2);
+    let (top, files) = old_tree(&mut world, 8);
+    round_trips(&mut world, (0..6).map(|name| unlink(top, &name.to_string())));
+    assert_eq!(world.mounts[0].behind.status().delegations, 1);
+    // The replicas free the first files.
+    world.root(1, Operation::Subscribe { seen: u64::MAX }).unwrap();
+    let set = SetAttributes { mode: Some(0), ..SetAttributes::default() };
+    assert_eq!(errno(world.root(0, setattr(files[0], set))), Errno::ESTALE);
+    assert_eq!(world.mounts[0].lost, 0);
+}
+
+#[test]
+fn only_the_locks_of_other_mounts_keep_a_directory_shared() {
+    for (locker, expected) in [(0, 1), (1, 0)] {
+        let mut world = World::new(2);
+        let (_, files) = old_tree(&mut world, 2);
+        let lock = Lock { start: 0, end: 9, kind: LockKind::Write, owner: 1, pid: 1 };
+        world.root(locker, Operation::SetLock { ino: files[0], lock, wait: false }).unwrap();
+        round_trips(&mut world, (0..8).map(|_| write(files[1], 0, "x")));
+        assert_eq!(world.mounts[0].behind.status().delegations, expected);
+    }
+}
+
+#[test]
+fn a_file_that_is_removed_while_it_is_copied_leaves_the_delegation_alone() {
+    let mut world = World::new(2);
+    let (top, files) = old_tree(&mut world, 8);
+    round_trips(&mut world, (0..8).map(|_| write(files[0], 0, "x")));
+    world.unanswered = Some(Vec::new());
+    let ticket = world.begin(0, write(files[1], 0, "x"));
+    let copies = world.unanswered.take().unwrap();
+    assert_eq!(copies.len(), 7);
+    world.root(0, unlink(top, "2")).unwrap();
+    world.flush(0, ROOT).unwrap();
+    world.root(1, Operation::Subscribe { seen: u64::MAX }).unwrap();
+    for (request, call) in copies {
+        let result = Ok(world.replicas(0, &call, How::Read));
+        world.step(0, |behind, now, known| behind.answered(now, request, result, known));
+    }
+    assert!(world.wait(0, ticket).is_ok());
+    assert_eq!(world.mounts[0].behind.status().delegations, 1);
+}
+
+#[test]
+fn changes_of_a_file_without_a_name_lead_to_no_delegation() {
+    let mut world = World::new(2);
+    let (top, _) = old_tree(&mut world, 2);
+    let made = world.root(0, Operation::Tmpfile { parent: top, mode: 0o600 });
+    let Ok(Response::Unnamed(file)) = made else { panic!("{made:?}") };
+    for _ in 0..8 {
+        world.root(0, write(file.ino, 0, "x")).unwrap();
+        assert_eq!(world.mounts[0].behind.status().delegations, 0);
+    }
+}
+
+#[test]
+fn unused_delegations_make_way_for_new_ones() {
+    let mut world = World::with_memory(1, 64 << 20);
+    world.host.checked = false;
+    let [busy, large] = ["busy", "large"].map(|name| world.make(0, mkdir(ROOT, name, 0o755)));
+    world.fill(large, 0..8200);
+    for number in 0..200 {
+        let top = world.make(0, mkdir(ROOT, &number.to_string(), 0o755));
+        world.make(0, Operation::Getattr { ino: busy });
+        let owns = |ino: &Ino| world.mounts[0].behind.owns(*ino);
+        assert!([busy, large, top].iter().all(owns), "{number}");
+    }
+}
+
+#[test]
+fn a_guess_leaves_the_delegations_of_its_mount_alone() {
+    let mut world = World::new(2);
+    let (_, files) = old_tree(&mut world, 2);
+    round_trips(&mut world, (0..8).map(|_| write(files[0], 0, "x")));
+    let operation = Operation::Read { ino: files[1], offset: 0, length: 9, touch: Touch::Never };
+    let read = Call { credentials: root(), operation }.encode();
+    world.unanswered = Some(Vec::new());
+    world.step(0, |behind, now, known| {
+        let result = behind.submit(now, 1 << 32, read, How::Guess, known);
+        assert_eq!(result, Some(encode_outcome(&Err(Errno::EAGAIN))));
+    });
+    assert_eq!(world.unanswered, Some(Vec::new()));
 }

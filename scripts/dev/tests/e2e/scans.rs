@@ -1,0 +1,49 @@
+//! A mount fetches ahead of programs that go through many files.
+
+use std::fs;
+use std::time::Duration;
+
+use anyhow::{Context as _, ensure};
+use bftfs_dev::{MountGuard, MountMode, wait_until};
+
+use crate::lab::with_cluster;
+
+const FILES: u8 = 20;
+const FILE_BYTES: u16 = 8000;
+
+fn count(mount: &MountGuard, part: &str, name: &str) -> anyhow::Result<u64> {
+    mount.counters()?.other[part][name].as_u64().context("a number in its status")
+}
+
+#[test]
+fn a_scan_fetches_ahead_but_shows_nothing_stale_and_recalls_no_delegation() {
+    with_cluster(4, |lab| {
+        let writer = lab.mount("writer", MountMode::Relatime)?;
+        let contents = |number: u8| vec![number; FILE_BYTES.into()];
+        for directory in ["read", "held"] {
+            fs::create_dir(writer.point().join(directory))?;
+            for number in 0..FILES {
+                fs::write(writer.point().join(format!("{directory}/{number}")), contents(number))?;
+            }
+        }
+        let reader = lab.mount("reader", MountMode::Relatime)?;
+        let read = |number: u8| fs::read(reader.point().join(format!("read/{number}")));
+        let cached_files = || count(&reader, "cache", "bytes").map(|it| it / u64::from(FILE_BYTES));
+        ensure!(read(0)? == contents(0) && cached_files()? == 1, "one file starts nothing");
+
+        ensure!(fs::read_dir(reader.point())?.count() == 2);
+        ensure!(fs::read_dir(reader.point().join("read"))?.count() == usize::from(FILES));
+        // A pause on a busy machine ends the scan, so it may take more than two.
+        let mut next = 1..FILES / 2;
+        let has_all = wait_until(Duration::from_secs(30), || {
+            next.next().map(read);
+            cached_files().is_ok_and(|files| files >= FILES.into())
+        });
+        ensure!(has_all, "only {} files are cached", cached_files()?);
+        ensure!(count(&writer, "behind", "delegations")? == 1, "nobody has asked for the other");
+
+        fs::write(writer.point().join(format!("read/{}", FILES - 1)), "new")?;
+        ensure!(read(FILES - 1)? == b"new" && read(FILES - 2)? == contents(FILES - 2));
+        Ok(())
+    });
+}
