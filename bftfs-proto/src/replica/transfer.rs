@@ -40,8 +40,8 @@ const RECEIVING_NANOS: u64 = 2_000_000_000;
 struct PartialState {
     certificate: Vec<Checkpoint>,
     root: StateRoot,
-    /// The latest stable checkpoint that was known when the transfer began, if that is a later one.
-    outdated_by: Option<Seq>,
+    /// The replicas whose offers have begun this transfer, and those that it replaced.
+    offered_by: BTreeSet<ReplicaId>,
     /// Blocks of the new state that are missing.
     missing: BTreeSet<Digest>,
     /// When the last blocks arrived, the oldest first. Initially, when the transfer began.
@@ -219,7 +219,7 @@ impl<S: Service> Transfer<'_, S> {
         let asked = |what: &Fetch| matches!(what, Fetch::Stable(_));
         let wanted = root.seq > self.settled
             && match &self.lag.partial {
-                Some(transfer) => self.is_better(transfer, root.seq),
+                Some(transfer) => self.is_better(transfer, from, root.seq),
                 None => self.fetches.iter().any(asked),
             };
         let ahead = self.lag.ahead().is_some_and(|ahead| ahead >= root.seq);
@@ -236,16 +236,16 @@ impl<S: Service> Transfer<'_, S> {
             return Ok(Progress::Stable(certificate));
         }
         self.fetches.retain(|what| !asked(what));
-        Ok(self.start_transfer(certificate, *root))
+        Ok(self.start_transfer(from, certificate, *root))
     }
 
     /// Whether the state at `seq` should replace the one that is being fetched. Peers keep two
     /// checkpoints, so they may have dropped that one. Blocks that have arrived are not fetched
-    /// again. A faulty replica may offer one old state after the other, each just when the last has
-    /// stalled, so a current one replaces such a state at once.
-    fn is_better(&self, transfer: &PartialState, seq: Seq) -> bool {
-        let is_current = transfer.outdated_by.is_some_and(|current| current <= seq);
-        is_current || transfer.root.seq < seq && transfer.is_stalled(self.now)
+    /// again. A faulty replica may offer old states that only it has, and serve them slowly. So one
+    /// offer of each replica counts although the transfer has not stalled.
+    fn is_better(&self, transfer: &PartialState, from: ReplicaId, seq: Seq) -> bool {
+        let is_first = !transfer.offered_by.contains(&from);
+        transfer.root.seq < seq && (is_first || transfer.is_stalled(self.now))
     }
 
     /// Gives up a transfer if the log leads to its state after all, because a vote was only late.
@@ -281,11 +281,17 @@ impl<S: Service> Transfer<'_, S> {
         self.fetches.retain(|what| !matches!(what, Fetch::Block(digest) if needless(*digest)));
     }
 
-    fn start_transfer(&mut self, certificate: Vec<Checkpoint>, root: StateRoot) -> Progress {
+    fn start_transfer(
+        &mut self,
+        from: ReplicaId,
+        certificate: Vec<Checkpoint>,
+        root: StateRoot,
+    ) -> Progress {
+        let earlier = self.lag.partial.iter().flat_map(|transfer| &transfer.offered_by);
+        let offered_by = earlier.copied().chain([from]).collect();
         self.abandon_transfer();
         let (missing, came) = (BTreeSet::new(), [self.now; SLOW.0]);
-        let outdated_by = self.lag.ahead().filter(|ahead| *ahead > root.seq);
-        let mut transfer = PartialState { certificate, root, outdated_by, missing, came };
+        let mut transfer = PartialState { certificate, root, offered_by, missing, came };
         transfer.walk(&**self.source, root.sessions);
         transfer.walk(&**self.source, root.service);
         self.lag.partial = Some(transfer);

@@ -3,7 +3,7 @@
 use bftfs_fs::ROOT;
 use bftfs_proto::Digest;
 use bftfs_proto::config::{FETCH_BLOCK_PAUSE_NANOS, FETCH_BLOCKS_MAX, FETCH_PAUSE_NANOS};
-use bftfs_proto::message::{Batch, Data, Fetch, Message, PrePrepare};
+use bftfs_proto::message::{Batch, Data, Fetch, Message, PrePrepare, StateRoot};
 use bftfs_proto::types::{Seq, View};
 
 use super::liar::Liar;
@@ -130,7 +130,7 @@ fn a_primary_that_ignores_fetches_does_not_cost_a_pause_for_each() {
     assert_eq!(asked[5], [Machine(0), Machine(1)]);
 }
 
-/// The liar has kept all certificates. It offers each just when the state before it has stalled.
+/// The liar has kept all certificates. It offers each until its state is being fetched.
 #[test]
 fn old_certificates_do_not_keep_a_replica_from_the_current_state() {
     let net = &mut Net::new(4);
@@ -147,17 +147,29 @@ fn old_certificates_do_not_keep_a_replica_from_the_current_state() {
     }
     let (_, current) = offers.pop().unwrap();
     net.sent.clear();
+    for _ in 0..2000 {
+        if !net.hosts[3].replica.is_transferring() {
+            net.say(Machine(2), Machine(3), offers[0].0.clone());
+            net.run(MILLI);
+        }
+    }
     net.rule(|packet| match packet.message {
+        _ if packet.from == Machine(2) => Fate::Lose,
         Message::Data(Data::Block(..)) => Fate::Lose,
         _ => Fate::Delay(20 * MILLI),
     });
-    let asks = |packet: &Packet| {
-        let wanted = Fetch::Block(current.sessions);
-        matches!(&packet.message, Message::Fetch(all) if all.contains(&wanted))
+    let has_asked = |net: &Net, root: &StateRoot| {
+        net.sent.iter().any(|packet| match &packet.message {
+            Message::Fetch(all) => all.contains(&Fetch::Block(root.sessions)),
+            _ => false,
+        })
     };
+    let mut next = 0;
     for _ in 0..1000 {
-        offers.iter().for_each(|(offer, _)| net.say(Machine(2), Machine(3), offer.clone()));
+        next += usize::from(next + 1 < offers.len() && has_asked(net, &offers[next].1));
+        net.say(Machine(2), Machine(3), offers[next].0.clone());
         net.run(MILLI);
     }
-    assert!(net.sent.iter().any(asks), "it is still busy with old states");
+    assert!(next > 0, "it has believed the liar");
+    assert!(has_asked(net, &current), "it is still busy with old states");
 }
