@@ -421,6 +421,10 @@ impl Client {
 
     fn start(&mut self, mut call: Call) {
         (call.sent_at, call.retry_at) = (self.now, self.retry_at(call.tag));
+        // Guesses come in bursts, and one that is given up was sent in vain.
+        if call.submission.how == How::Guess {
+            call.retry_at = call.retry_at.max(self.now.after(retry::RETRY_NANOS));
+        }
         match &call.question {
             Question::Request(_) => self.unsent.push(call.tag),
             Question::Read(_) => self.send_question(&call.question),

@@ -153,16 +153,14 @@ fn a_small_copy_between_two_delegations_ends_neither() {
         return;
     }
     let (mount, connection) = Mounted::by_default(&Double::default());
-    let [from, to] = ["one", "other"].map(|name| {
-        fs::create_dir(mount.at(name)).expect("mkdir");
-        mount.at(name).join("file")
-    });
+    fs::create_dir(mount.at("other")).expect("mkdir");
+    let (from, to) = (mount.at("new/file"), mount.at("other/file"));
     fs::write(&from, "text").expect("write");
     fs::copy(&from, &to).expect("as cp does");
     assert_eq!(fs::read(&to).expect("read"), b"text");
     assert_eq!(connection.status().delegations, 2);
 
-    let (from, to) = (create(&mount.at("one/sparse")), create(&mount.at("other/sparse")));
+    let (from, to) = (create(&mount.at("new/sparse")), create(&mount.at("other/sparse")));
     ftruncate(&from, 1 << 20).expect("truncate");
     assert_eq!(copy_file_range(&from, None, &to, None, 1 << 20), Ok(1 << 20));
     assert_eq!(to.metadata().expect("stat").blocks(), 0, "a larger file keeps its holes");

@@ -451,6 +451,7 @@ fn a_guess_is_never_ordered() {
     assert_eq!(outputs, [Sent::Done(1, Err(Failure::NotRead))]);
     mount.submit(2, How::Guess, GET);
     assert_eq!(mount.tick(), [Sent::Done(2, Err(Failure::NotRead))]);
+    assert!(mount.now.mono.0 >= SECOND / 2, "it has more time than a read");
 }
 
 #[test]
