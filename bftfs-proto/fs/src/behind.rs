@@ -15,6 +15,7 @@
 //!   budget allows that the replicas gave (`terms.rs`). Without a budget, nothing is.
 
 mod answers;
+mod credit;
 mod encoded;
 mod existing;
 mod held;
@@ -53,6 +54,7 @@ pub use self::log::{CALL_BYTES_MAX, write_bytes_max};
 pub use self::rescue::Rescue;
 pub(crate) use self::route::Route;
 
+use self::credit::Credit;
 use self::existing::Wish;
 use self::held::Held;
 use self::knocks::Knocks;
@@ -172,6 +174,7 @@ pub struct WriteBehind {
     /// With the position in the log that must be executed before.
     waiting: VecDeque<(u64, Waiting)>,
     wish: Wish,
+    credit: Credit,
     /// The file whose directory was asked for last.
     wished: Ino,
     /// Operations that wait for room in the log.
@@ -205,6 +208,7 @@ impl WriteBehind {
             terms: Terms::default(),
             waiting: VecDeque::new(),
             wish: Wish::default(),
+            credit: Credit::default(),
             wished: Ino(0),
             blocked: VecDeque::new(),
             large: VecDeque::new(),

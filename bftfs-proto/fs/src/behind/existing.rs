@@ -62,8 +62,13 @@ impl Wish {
 impl WriteBehind {
     /// A change of this file is sent to the replicas.
     pub(super) fn wish(&mut self, ino: Ino) {
+        self.credit.changed();
         // A refused operation may need the directory itself.
-        if self.may_hold() && self.knocks.is_empty() && self.wish.grows(self.now) {
+        if self.may_hold()
+            && self.knocks.is_empty()
+            && self.credit.is_even()
+            && self.wish.grows(self.now)
+        {
             self.wished = ino;
             self.make_way(PAUSE_NANOS);
             self.ask(Request::Grant, Operation::Redelegate { ino }, How::Ordered);
@@ -135,6 +140,9 @@ impl WriteBehind {
         }
         let guesses = held.guess_after(of);
         held.copying.extend(guesses.iter().map(|ino| (*ino, false)));
+        let bytes = guesses.iter().chain([&of]).map(|ino| held.absent_bytes_of(*ino)).sum();
+        held.unread += bytes;
+        self.credit.copied(bytes);
         for ino in [of].into_iter().chain(guesses) {
             self.copy(last, Some(ino), Bytes::new());
         }
@@ -147,6 +155,9 @@ impl WriteBehind {
         result: &Result<Bytes, Failure>,
         known: CachedRead<'_>,
     ) {
+        if let (None, Ok(records)) = (of, result) {
+            self.credit.copied(records.len() as u64);
+        }
         let Some(held) = self.held.get_mut(&last) else { return };
         let records = match outcome_of(result) {
             Some(Ok(Response::Data(data))) => decode_records(&data.to_bytes()),

@@ -29,8 +29,6 @@ use super::Submission;
 /// There is only one session here.
 const SESSION: SessionId = SessionId(1);
 const CLIENT: ClientId = ClientId(0);
-/// Larger files are not copied from the replicas, but used there.
-const CONTENTS_BYTES_MAX: u64 = 8 << 20;
 /// Files that are copied beside one that is needed: how many, how large, and how large together.
 const GUESSES_MAX: usize = 64;
 const GUESS_BYTES_MAX: u64 = 64 << 10;
@@ -59,10 +57,10 @@ impl Executed {
 /// What an operation needs that is not here.
 pub(super) enum Missing {
     Nothing,
-    /// The contents of a file.
-    Contents(Ino),
-    /// Contents that are too large to copy, or a file that the replicas may free at any time.
-    TooMuch,
+    /// The contents of a file, with the bytes that have still to be asked for.
+    Contents(Ino, u64),
+    /// A file that the replicas may free at any time.
+    Unnamed,
 }
 
 /// A delegation that this mount holds.
@@ -87,7 +85,9 @@ pub(super) struct Held {
     absent_bytes: u64,
     /// Those that are being copied, with whether an operation needs them.
     pub(super) copying: BTreeMap<Ino, bool>,
-    /// Whether an operation has needed some before.
+    /// The bytes that were copied, less those that programs have read since.
+    pub(super) unread: u64,
+    /// Whether an operation has needed contents before.
     has_missed: bool,
     /// Files that had no name at the grant.
     unnamed: BTreeSet<Ino>,
@@ -131,6 +131,7 @@ impl Held {
             absent: BTreeMap::new(),
             absent_bytes: 0,
             copying: BTreeMap::new(),
+            unread: 0,
             has_missed: false,
             unnamed: BTreeSet::new(),
             bytes: 0,
@@ -216,6 +217,10 @@ impl Held {
         removed.into_iter().filter_map(with_blocks).collect()
     }
 
+    pub(super) fn absent_bytes_of(&self, ino: Ino) -> u64 {
+        self.absent.get(&ino).copied().unwrap_or(0)
+    }
+
     pub(super) fn lacks_contents_of(&self, ino: Ino) -> bool {
         self.absent.contains_key(&ino)
     }
@@ -243,7 +248,7 @@ impl Held {
         if !self.unnamed.is_empty() && !matches!(operation, Operation::Release { .. }) {
             let files = operation.clone().files().unwrap_or_default();
             if files.iter().any(|ino| self.unnamed.contains(ino)) {
-                return Missing::TooMuch;
+                return Missing::Unnamed;
             }
         }
         if self.absent.is_empty() {
@@ -266,11 +271,11 @@ impl Held {
         } else {
             [None, None]
         };
-        let Some(ino) = used.into_iter().flatten().find(|ino| self.absent.contains_key(ino)) else {
-            return Missing::Nothing;
-        };
-        let is_small = self.inode(ino).is_some_and(|inode| inode.held <= CONTENTS_BYTES_MAX);
-        if is_small { Missing::Contents(ino) } else { Missing::TooMuch }
+        match used.into_iter().flatten().find_map(|ino| self.absent.get_key_value(&ino)) {
+            Some((ino, _)) if self.copying.contains_key(ino) => Missing::Contents(*ino, 0),
+            Some((ino, bytes)) => Missing::Contents(*ino, *bytes),
+            None => Missing::Nothing,
+        }
     }
 
     pub(super) fn top(&self) -> Ino {

@@ -117,16 +117,23 @@ impl WriteBehind {
         }
         match held.missing(&call.operation) {
             Missing::Nothing => {}
-            Missing::Contents(of) => {
+            Missing::Contents(of, bytes) if self.credit.covers(bytes) => {
                 self.wait_for_contents(last, of, submission);
                 return None;
             }
-            Missing::TooMuch => return self.leave_to_replicas(last, submission),
+            Missing::Contents(..) | Missing::Unnamed => {
+                return self.leave_to_replicas(last, submission);
+            }
         }
         let Some(outcome) = held.read(last, &call, self.terms.clock.time(self.now)) else {
             return self.change(last, submission, call);
         };
         self.status.local += 1;
+        if let Ok(Response::Data(data)) = &outcome {
+            let bytes = held.unread.min(data.len() as u64);
+            held.unread -= bytes;
+            self.credit.used(bytes);
+        }
         Some(outcome)
     }
 
@@ -163,6 +170,8 @@ impl WriteBehind {
         let entry = Entry { last, time, call, bytes, charge, steps, changed, made, is_durable };
         held.until = self.log.push(entry, self.now);
         self.terms.clock.used(time);
+        self.credit.changed();
+        self.credit.used(bytes as u64);
         self.make_room();
         if is_carried {
             return Some(outcome);

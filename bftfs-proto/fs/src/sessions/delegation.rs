@@ -38,6 +38,9 @@ use crate::state::{Delegated, Reach, Reader, Writer, limit};
 
 /// Numbers for the files of one delegation.
 const NUMBERS: u64 = limit(1 << 20, 256);
+/// Numbers that are left out after them, from level 2 on. Archive formats keep as few as 16 bits of
+/// an inode number. This is the golden section of 2^16, which spreads the ranges best among those.
+const GAP: u64 = 40_503;
 /// The most numbers that one operation takes.
 pub(crate) const NUMBERS_AT_ONCE: u64 = 8;
 /// Delegations of one session.
@@ -352,7 +355,8 @@ impl Writer<'_> {
             return Ok(outcome);
         }
         let last = Ino(top.0 + NUMBERS - 1);
-        swap_next_number(self.tree, last.0 + 1);
+        let gap = if has_level(self.tree, 2) { GAP } else { 0 };
+        swap_next_number(self.tree, last.0 + 1 + gap);
         self.grant(last, top, top.0 + 1, holder);
         Ok(Response::Delegated { attributes, last })
     }

@@ -219,6 +219,20 @@ fn changes_of_a_file_without_a_name_lead_to_no_delegation() {
     }
 }
 
+/// cpio takes linked files for the same if these bits are equal.
+#[test]
+fn files_of_different_directories_differ_in_the_low_bits_of_their_numbers() {
+    let (mut world, mut low) = (World::new(1), std::collections::BTreeSet::new());
+    world.host.checked = false;
+    for directory in 0..20 {
+        let top = world.make(0, mkdir(ROOT, &directory.to_string(), 0o755));
+        for file in 0..100 {
+            let ino = world.make(0, create(top, &file.to_string(), 0o644));
+            assert!(low.insert(ino.0 % (1 << 16)), "{ino:?}");
+        }
+    }
+}
+
 #[test]
 fn unused_delegations_make_way_for_new_ones() {
     let mut world = World::with_memory(1, 64 << 20);
@@ -246,4 +260,25 @@ fn a_guess_leaves_the_delegations_of_its_mount_alone() {
         assert_eq!(result, Some(encode_outcome(&Err(Errno::EAGAIN))));
     });
     assert_eq!(world.unanswered, Some(Vec::new()));
+}
+
+#[test]
+fn a_log_that_another_mount_follows_is_not_copied_again_and_again() {
+    const SIZE: u64 = 3 << 20;
+    let mut world = World::with_memory(2, 64 << 20);
+    let (_, files) = old_tree(&mut world, 1);
+    for offset in (0..SIZE).step_by(1 << 19) {
+        world.root(1, write(files[0], offset, vec![7; 1 << 19])).unwrap();
+    }
+    let mut copies = 0;
+    for second in 0..50 {
+        let local = world.mounts[0].behind.status().local;
+        (0..20).for_each(|line| {
+            world.now += SECOND / 20;
+            world.root(0, write(files[0], SIZE + second * 20 + line, "x")).unwrap();
+        });
+        copies += u32::from(world.mounts[0].behind.status().local > local);
+        world.root(1, Operation::Getattr { ino: files[0] }).unwrap();
+    }
+    assert!((1..=5).contains(&copies), "10 MiB and 8 KiB a change pay for 5, not {copies}");
 }
