@@ -116,6 +116,7 @@ impl<C: Backend> Volume<C> {
     }
 
     fn fetch_listing(&self, scan: Arc<Scan>, guess: Guess, cookie: u64) {
+        // Unlike `list`, with attributes also if the names are cached: they change apart.
         let (ino, bytes_max, touch) = (guess.ino(), LISTING_BYTES, Touch::Never);
         let list = Operation::Readdir { ino, cookie, bytes_max, plus: true, touch };
         let volume = self.clone();
