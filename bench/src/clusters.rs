@@ -63,7 +63,7 @@ pub(crate) const REPLICATED: &str = "-replicated";
 /// Suffix of the columns that are mounted with `-o cache=none`; [`REPLICATED`] may follow it.
 const NOCACHE: &str = "-nocache";
 /// The UDP port of the first cluster on a testbed, where all ports are free.
-const TESTBED_PORT: u16 = 4800;
+pub(crate) const TESTBED_PORT: u16 = 4800;
 /// The default number of replicas.
 pub(crate) const REPLICAS: u32 = 4;
 /// The column of BFS-nr in strict mode.

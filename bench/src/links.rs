@@ -44,14 +44,16 @@ impl Links {
     }
 }
 
-fn delay(text: &str) -> Result<Duration, String> {
+/// Parses the delay of a link.
+pub(crate) fn delay(text: &str) -> Result<Duration, String> {
     match humantime::parse_duration(text) {
         Ok(delay) if delay <= DELAY_MAX => Ok(delay),
         _ => Err(format!("expected a time with its unit, such as 2ms, of at most {DELAY_MAX:?}")),
     }
 }
 
-fn rate(text: &str) -> Result<NonZeroU64, String> {
+/// Parses the rate of a link.
+pub(crate) fn rate(text: &str) -> Result<NonZeroU64, String> {
     match parse_rate(text)? {
         rate if rate >= parse_rate(RATE_MIN)? => Ok(rate),
         _ => Err(format!("expected at least {RATE_MIN}")),

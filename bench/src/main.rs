@@ -15,6 +15,7 @@ mod andrew;
 mod caches;
 mod clusters;
 mod columns;
+mod far;
 mod fuse;
 mod guarantees;
 mod links;
@@ -48,6 +49,8 @@ enum Command {
     Micro(micro::Options),
     /// Programs that read a tree of files, with cold and with warm caches
     Programs(programs::Options),
+    /// The default mount beside sshfs over long links, and many mounts of one cluster
+    Far(far::Options),
     /// Effects on a mount when replicas crash, lie or return
     Faults(faults::FaultsOptions),
     /// The bad days of docs/operations.md: what operators do, and what users notice
@@ -88,6 +91,7 @@ fn run(command: Command) -> Result<()> {
         Command::Andrew(options) => andrew::run(&options),
         Command::Micro(options) => micro::run(&options),
         Command::Programs(options) => programs::run(&options),
+        Command::Far(options) => far::run(&options),
         Command::Faults(options) => faults::run(&options),
         Command::Rehearse(options) => faults::rehearse::run(&options),
         Command::Store(options) => store::run(&options),

@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 use std::rc::Rc;
 
 use anyhow::{Context as _, Result};
+use bftfs_dev::testbed::HostReport;
 
 use crate::guarantees::Guarantees;
 use crate::nfs::Writes;
@@ -161,16 +162,35 @@ impl Peers {
     /// # Errors
     /// If it is not available or does not start.
     pub(crate) fn mount(&mut self, peer: Peer, parent: &Path) -> Result<(PeerMount, String)> {
-        let known = self.installed.iter().find(|(other, _)| *other == peer);
-        let (_, version) = known.context("it was not prepared")?;
-        let version = version.clone().map_err(anyhow::Error::msg)?;
+        let version = self.version(peer)?;
         let mount = match peer {
             Peer::Nfs(writes) => nfs::mount(self, parent, writes),
             Peer::Gluster(replicas) => gluster::mount(self, parent, replicas),
-            Peer::Sshfs => sshfs::mount(parent),
+            Peer::Sshfs => sshfs::mount(parent, &subdirectory(parent, "data")?, None),
             Peer::MooseFs => moosefs::mount(parent),
         }?;
         Ok((mount, peer.describe(&version)))
+    }
+
+    /// Mounts the directory `data` with sshfs, which was prepared. `hosts` are those of the server
+    /// and of the client on a testbed. Returns the mount and a description.
+    ///
+    /// # Errors
+    /// If it is not available or does not start.
+    pub(crate) fn mount_sshfs_on(
+        &self,
+        hosts: [&HostReport; 2],
+        parent: &Path,
+        data: &Path,
+    ) -> Result<(PeerMount, String)> {
+        let version = self.version(Peer::Sshfs)?;
+        Ok((sshfs::mount(parent, data, Some(hosts))?, Peer::Sshfs.describe(&version)))
+    }
+
+    fn version(&self, peer: Peer) -> Result<String> {
+        let known = self.installed.iter().find(|(other, _)| *other == peer);
+        let (_, version) = known.context("it was not prepared")?;
+        version.clone().map_err(anyhow::Error::msg)
     }
 }
 

@@ -1,11 +1,12 @@
 //! sshfs: OpenSSH's server over ext4.
 
+use std::ffi::OsString;
 use std::fs;
-use std::net::TcpStream;
 use std::path::Path;
 use std::rc::Rc;
 
 use anyhow::Result;
+use bftfs_dev::testbed::HostReport;
 
 use super::daemon::{Daemon, run, subdirectory, words};
 use super::mount::{How, PeerMount};
@@ -14,31 +15,48 @@ use crate::local_disk::spread_subdirectories;
 
 const PORT: u16 = 22;
 
-/// Mounts a directory below `parent` through its own server.
-pub(super) fn mount(parent: &Path) -> Result<PeerMount> {
-    let (data, point) = (subdirectory(parent, "data")?, subdirectory(parent, "mnt")?);
-    spread_subdirectories(&data);
+/// Mounts `data` below `parent` through its own server. `hosts` are those of the server and of the
+/// client, if they run on a testbed.
+pub(super) fn mount(
+    parent: &Path,
+    data: &Path,
+    hosts: Option<[&HostReport; 2]>,
+) -> Result<PeerMount> {
+    let (far, near) = hosts.map(<(_, _)>::from).unzip();
+    let address = far.map_or_else(|| ADDRESS.to_owned(), |host| host.address.to_string());
+    let point = subdirectory(parent, "mnt")?;
+    spread_subdirectories(data);
     let (host, user) = (parent.join("host"), parent.join("user"));
     for key in [&host, &user] {
         run("ssh-keygen", &words([&"-q", &"-t", &"ed25519", &"-N", &"", &"-f", key]))?;
     }
     let config = parent.join("sshd.conf");
-    fs::write(&config, configuration(&host, &user.with_extension("pub")))?;
+    fs::write(&config, configuration(&address, &host, &user.with_extension("pub")))?;
     let command = words([&"/usr/sbin/sshd", &"-D", &"-e", &"-f", &config]);
-    let mut server = Daemon::server(parent.join("sshd.log"), &command)?;
-    server.wait("sshd", || TcpStream::connect((ADDRESS, PORT)).is_ok())?;
+    let log = parent.join("sshd.log");
+    let mut server = Daemon::server(log.clone(), &on(far, command))?;
+    // This process cannot connect to a host of the testbed.
+    server.wait("sshd", || fs::read_to_string(&log).is_ok_and(|it| it.contains("listening on")))?;
     let options = format!(
         "IdentityFile={},StrictHostKeyChecking=no,UserKnownHostsFile=/dev/null,BatchMode=yes",
         user.display()
     );
-    let source = format!("root@{ADDRESS}:{}", data.display());
+    let source = format!("root@{address}:{}", data.display());
     let command = words([&"sshfs", &"-f", &"-o", &options, &source, &point]);
-    PeerMount::new(point, How::Process(command), vec![Rc::new(server)])
+    PeerMount::new(point, How::Process(on(near, command)), vec![Rc::new(server)])
 }
 
-fn configuration(host: &Path, user: &Path) -> String {
+/// Makes `command` run in the network of `host`, if one is given.
+fn on(host: Option<&HostReport>, command: Vec<OsString>) -> Vec<OsString> {
+    let Some(host) = host else { return command };
+    // By its path: a server's PID namespace does not have the host's process.
+    let network = format!("--net=/proc/{}/ns/net", host.pid);
+    [words([&"nsenter", &network, &"--"]), command].concat()
+}
+
+fn configuration(address: &str, host: &Path, user: &Path) -> String {
     format!(
-        "ListenAddress {ADDRESS}:{PORT}\nHostKey {}\nAuthorizedKeysFile {}\nStrictModes no\n\
+        "ListenAddress {address}:{PORT}\nHostKey {}\nAuthorizedKeysFile {}\nStrictModes no\n\
          UsePAM no\nPermitRootLogin prohibit-password\nPasswordAuthentication no\nPidFile none\n\
          Subsystem sftp internal-sftp\n",
         host.display(),

@@ -1,0 +1,171 @@
+//! The default mount beside sshfs over long links, and many mounts of one cluster.
+
+use std::num::NonZeroU64;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use anyhow::{Context as _, Result};
+use bftfs_dev::say;
+use bftfs_dev::testbed::{Link, REPLICA_HOSTS};
+use clap::{Args, ValueEnum, value_parser};
+use serde::Serialize;
+use serde_json::json;
+
+use crate::bytes::Bytes;
+use crate::free_space::FreeSpace;
+use crate::{links, machine, output};
+
+mod limit;
+mod mounts;
+mod report;
+mod rounds;
+mod site;
+mod steps;
+mod tcp;
+
+use site::Site;
+
+/// Options of `bftfs-bench far`.
+#[derive(Debug, Args, Serialize)]
+pub(crate) struct Options {
+    /// The parts to measure; all by default. All but mounts need root, and install sshfs with
+    /// apt-get if it is missing
+    #[arg(long, value_name = "PART,PART", value_delimiter = ',')]
+    only: Vec<Part>,
+    /// Interleaved rounds over every column; medians are reported
+    #[arg(long, default_value_t = 3, value_parser = value_parser!(u16).range(1..))]
+    rounds: u16,
+    /// The delay of a packet in one direction
+    #[arg(long, value_name = "TIME", default_value = "10ms", value_parser = links::delay)]
+    delay: Duration,
+    /// The bits per second of each host in each direction
+    #[arg(long, default_value = "1gbit", value_parser = links::rate)]
+    rate: NonZeroU64,
+    /// A step on the testbed is ended after this time
+    #[arg(long, value_name = "TIME", default_value = "120s", value_parser = time)]
+    limit: Duration,
+    /// tree: files of 6 kB, ten to a directory
+    #[arg(long, default_value_t = 300, value_parser = value_parser!(u32).range(1..))]
+    files: u32,
+    /// large: the size of the file
+    #[arg(long, value_name = "SIZE", default_value = "48MiB")]
+    large_bytes: Bytes,
+    /// large: how many of a thousand packets the link of the mounts' host loses
+    #[arg(long, value_name = "PERMILLE", default_value_t = 0)]
+    #[arg(value_parser = value_parser!(u16).range(..1000))]
+    loss: u16,
+    /// git: files in the repository, 100 to a directory
+    #[arg(long, value_name = "FILES", default_value_t = 10_000)]
+    #[arg(value_parser = value_parser!(u32).range(100..))]
+    repository_files: u32,
+    /// mounts: numbers of mounts that put files into one directory
+    #[arg(long, value_name = "N,N", value_delimiter = ',', default_value = "1,2,12")]
+    #[arg(value_parser = value_parser!(u16).range(1..=mounts::MOUNTS_MAX))]
+    mounts: Vec<u16>,
+    /// mounts: for how long they do so
+    #[arg(long, default_value_t = 10, value_parser = value_parser!(u16).range(1..))]
+    seconds: u16,
+    /// mounts: idle sessions, each that of a mount
+    #[arg(long, default_value_t = 200)]
+    #[arg(value_parser = value_parser!(u16).range(1..=mounts::MOUNTS_MAX))]
+    sessions: u16,
+    /// mounts: for how long an idle replica is measured in each round. A mount renews its session
+    /// every 30 s
+    #[arg(long, value_name = "TIME", default_value = "30s", value_parser = time)]
+    idle: Duration,
+    /// Data directory of the servers, on a disk
+    #[arg(long, value_name = "DIR", default_value = "/var/tmp")]
+    dir: PathBuf,
+    /// Write the report as JSON
+    #[arg(long, value_name = "FILE")]
+    json: Option<PathBuf>,
+}
+
+/// A part of the benchmark.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, ValueEnum)]
+#[serde(rename_all = "lowercase")]
+enum Part {
+    /// Copy in, list, read, change and remove a tree of small files
+    Tree,
+    /// Write and read one large file, also beside plain TCP
+    Large,
+    /// git status, an incremental build and git checkout in a large repository
+    Git,
+    /// Many mounts on the loopback interface: in one directory, and idle
+    Mounts,
+}
+
+impl Options {
+    fn has(&self, part: Part) -> bool {
+        self.only.is_empty() || self.only.contains(&part)
+    }
+
+    /// Estimates the bytes that the chosen parts write on the testbed.
+    fn disk_bytes(&self) -> u64 {
+        let rounds = u64::from(self.rounds);
+        let sizes = [
+            (Part::Tree, u64::from(self.files) * rounds * (16 << 10)),
+            (Part::Large, self.large_bytes.0.saturating_mul(2 * rounds)),
+            (Part::Git, u64::from(self.repository_files) * (8 << 10)),
+        ];
+        // Each replica has a journal and a store; sshfs and the original have a copy each.
+        let copies = 2 * u64::from(REPLICA_HOSTS) + 2;
+        let chosen = sizes.into_iter().filter(|(part, _)| self.has(*part));
+        chosen.fold(0, |sum: u64, (_, bytes)| sum.saturating_add(bytes.saturating_mul(copies)))
+    }
+}
+
+fn time(text: &str) -> Result<Duration, String> {
+    let time = humantime::parse_duration(text).ok().filter(|time| !time.is_zero());
+    time.ok_or_else(|| "expected a positive time with its unit, such as 30s".to_owned())
+}
+
+/// Runs the benchmark, prints its tables and writes its file.
+///
+/// # Errors
+/// If something cannot be set up, a step fails, or contents differ from what was written.
+pub(crate) fn run(options: &Options) -> Result<()> {
+    if let Some(file) = &options.json {
+        output::check_writable(file)?;
+    }
+    let dir = tempfile::Builder::new().prefix("bftfs-bench-").tempdir_in(&options.dir);
+    let dir = dir.with_context(|| {
+        format!("--dir {}: cannot make a directory there", options.dir.display())
+    })?;
+    let path = dir.path().canonicalize()?;
+    FreeSpace::of(&path).require(options.disk_bytes(), "this run")?;
+    let mut report = json!({"settings": machine::describe(), "options": options});
+    on_testbed(options, &path, &mut report)?;
+    if options.has(Part::Mounts) {
+        report["drops"] = json!(mounts::drops(options, &path)?);
+        report["idle"] = json!(mounts::idle(options, &path)?);
+    }
+    say(format_args!("{} rounds, {}", options.rounds, machine::pinning(None)));
+    output::write_json(options.json.as_deref(), &report)
+}
+
+/// Measures the chosen parts that run on the testbed, and adds them to `report`.
+fn on_testbed(options: &Options, dir: &Path, report: &mut serde_json::Value) -> Result<()> {
+    // git is the last: it changes the delay, which misleads the replicas' congestion control.
+    let parts = [(Part::Tree, steps::TREE), (Part::Large, steps::LARGE), (Part::Git, steps::GIT)];
+    let parts: Vec<_> = parts.into_iter().filter(|(part, _)| options.has(*part)).collect();
+    if parts.is_empty() {
+        return Ok(());
+    }
+    let link = Link { delay: options.delay, rate: Some(options.rate), cut: false };
+    let mut site = Site::start(dir, link)?;
+    for (part, plan) in parts {
+        let loss = if part == Part::Large { options.loss } else { 0 };
+        site.set_loss(loss)?;
+        let rows = rounds::measure(&mut site, &plan, options, dir).context(plan.name)?;
+        say(report::table(&plan, &rows, 2 * options.delay));
+        report[plan.name] = json!(rows);
+        if loss > 0 {
+            say(format_args!("The mounts' host loses {loss} of 1000 packets."));
+        }
+    }
+    let rate = options.rate.get() as f64 / 1e6;
+    say(format_args!("Round trip {:?}, {rate} Mbit/s; {}", 2 * options.delay, site.peer));
+    report["peer"] = json!(site.peer);
+    Ok(())
+}

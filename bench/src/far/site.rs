@@ -1,0 +1,162 @@
+//! The testbed with a cluster and a server of sshfs.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use anyhow::{Context as _, Result, bail, ensure};
+use bftfs_dev::testbed::{HostReport, Isolation, Link, REPLICA_HOSTS, Testbed, in_network};
+use bftfs_dev::{DevCluster, MountGuard, MountMode, MountRequest, UpOptions};
+
+use crate::clusters::TESTBED_PORT;
+use crate::peers::{Peer, PeerMount, Peers};
+use crate::target::Backing as _;
+
+/// The host on which a [`DevCluster`] has its mounts.
+const MOUNTS_HOST: &str = "alice";
+/// The users of [`Column::Restricted`]. The benchmark runs as root.
+const UIDS: &str = "0,1000";
+
+/// What is measured.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Column {
+    /// The default mount.
+    Bftfs,
+    /// The same, of a client that may act only as some users.
+    Restricted,
+    Sshfs,
+    /// No file system: the same bytes over TCP.
+    Tcp,
+}
+
+impl Column {
+    /// Returns the name in tables and JSON; for bftfs also that of the client.
+    pub(super) fn name(self) -> &'static str {
+        match self {
+            Self::Bftfs => "bftfs",
+            Self::Restricted => "bftfs-uids",
+            Self::Sshfs => "sshfs",
+            Self::Tcp => "tcp",
+        }
+    }
+
+    pub(super) fn is_bftfs(self) -> bool {
+        matches!(self, Self::Bftfs | Self::Restricted)
+    }
+}
+
+/// All that runs. Dropping it stops that, in the order of the fields.
+#[derive(Debug)]
+pub(super) struct Site {
+    /// One at a time, so that no column waits for the leases of another.
+    mount: Option<MountGuard>,
+    sshfs: PeerMount,
+    cluster: DevCluster,
+    testbed: Testbed,
+    delay: Duration,
+    point: PathBuf,
+    /// The directory that sshfs shows.
+    exported: PathBuf,
+    /// The hosts of the replicas.
+    pub servers: Vec<HostReport>,
+    /// The host of the mounts.
+    pub client: HostReport,
+    /// The description of sshfs.
+    pub peer: String,
+}
+
+impl Site {
+    /// Starts everything in `dir`. This process enters the namespaces of [`Peers`].
+    ///
+    /// # Errors
+    /// If the user is not root, or something cannot be installed or started.
+    pub(super) fn start(dir: &Path, link: Link) -> Result<Self> {
+        let peers = Peers::prepare(&[Peer::Sshfs], dir);
+        eprintln!("setting up the testbed");
+        let testbed = Testbed::start_with(&dir.join("testbed"), link, Isolation::Network)?;
+        let servers = (0..REPLICA_HOSTS).map(|id| testbed.host(&format!("replica-{id}")));
+        let servers = servers.collect::<Result<Vec<_>>>()?;
+        let client = testbed.host(MOUNTS_HOST)?;
+        let options = UpOptions {
+            clients: [Column::Bftfs, Column::Restricted].map(|it| it.name().to_owned()).into(),
+            port: TESTBED_PORT,
+            ..UpOptions::new(&dir.join("cluster"))
+        };
+        let cluster = DevCluster::up_on(&options, &testbed)?;
+        restrict(&cluster, &client)?;
+        let (point, parent) = (dir.join("mnt"), dir.join("sshfs"));
+        let exported = parent.join("data");
+        fs::create_dir(&point)?;
+        fs::create_dir_all(&exported)?;
+        let (sshfs, peer) =
+            peers.mount_sshfs_on([&servers[0], &client], &parent, &exported).context("sshfs")?;
+        let (mount, delay) = (None, link.delay);
+        Ok(Self { mount, sshfs, cluster, testbed, delay, point, exported, servers, client, peer })
+    }
+
+    /// Mounts `column` afresh, and returns the mount point.
+    pub(super) fn remount(&mut self, column: Column) -> Result<PathBuf> {
+        self.unmount()?;
+        match column {
+            Column::Bftfs | Column::Restricted => {
+                let client = Some(column.name().to_owned());
+                let request = MountRequest::new(&self.point, MountMode::default());
+                self.mount = Some(self.cluster.mount(&MountRequest { client, ..request })?);
+                Ok(self.point.clone())
+            }
+            Column::Sshfs => self.sshfs.remount().map(|()| self.sshfs.point().to_owned()),
+            Column::Tcp => bail!("tcp cannot be mounted"),
+        }
+    }
+
+    /// Unmounts bftfs, if it is mounted.
+    pub(super) fn unmount(&mut self) -> Result<()> {
+        self.mount.take().map_or(Ok(()), MountGuard::unmount)
+    }
+
+    /// Returns a directory that shows what the servers of `column` have, without a client's cache.
+    pub(super) fn stored(&mut self, column: Column) -> Result<PathBuf> {
+        let point = self.remount(column)?;
+        Ok(if column == Column::Sshfs { self.exported.clone() } else { point })
+    }
+
+    /// Returns the operations of the mount of bftfs so far, if there is one.
+    pub(super) fn operations(&self) -> Result<Option<u64>> {
+        let counters = self.mount.as_ref().map(MountGuard::counters).transpose()?;
+        Ok(counters.and_then(|counters| counters.operations()))
+    }
+
+    /// Does `work` while the links have no delay.
+    pub(super) fn without_delay(
+        &mut self,
+        work: impl FnOnce(&mut Self) -> Result<()>,
+    ) -> Result<()> {
+        self.set_delay(Duration::ZERO)?;
+        work(self)?;
+        self.unmount()?;
+        self.set_delay(self.delay)
+    }
+
+    fn set_delay(&self, delay: Duration) -> Result<()> {
+        let mut hosts = self.servers.iter().chain([&self.client]);
+        hosts.try_for_each(|host| self.testbed.change_link(&host.name, |link| link.delay = delay))
+    }
+
+    /// Makes the link of the mounts' host lose `permille` of a thousand packets.
+    pub(super) fn set_loss(&self, permille: u16) -> Result<()> {
+        self.testbed.set_loss(MOUNTS_HOST, permille)
+    }
+}
+
+/// Gives [`Column::Restricted`] its access rule, from `host`.
+fn restrict(cluster: &DevCluster, host: &HostReport) -> Result<()> {
+    let keys = cluster.dir().join("client-admin");
+    let mut admin = bftfs_dev::command("bftfs-node", None)?;
+    admin.args(["admin", "--cluster"]).arg(cluster.cluster_file());
+    admin.arg("--cert").arg(keys.join("client.crt")).arg("--key").arg(keys.join("client.key"));
+    admin.args(["set", Column::Restricted.name(), "--uids", UIDS]);
+    let output = in_network(Some(host.pid), admin).output().context("cannot run bftfs-node")?;
+    let said = String::from_utf8_lossy(&output.stderr);
+    ensure!(output.status.success(), "cannot set an access rule: {}", said.trim());
+    Ok(())
+}
