@@ -9,12 +9,13 @@ mod cache;
 mod calls;
 mod delay;
 mod members;
+mod nudges;
 mod queue;
 mod retry;
 mod session;
 mod tally;
 
-use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
+use alloc::collections::{BTreeMap, VecDeque};
 use alloc::vec::Vec;
 use core::mem;
 
@@ -163,10 +164,6 @@ pub enum Failure {
     NotRead,
 }
 
-/// Nudges of one replica that fewer than w have sent so far. With more, those of that replica are
-/// dropped. The others' stay: a holder that is not nudged loses its delegations.
-const NUDGES_MAX: usize = 1024;
-
 /// Statistics of a client.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ClientStats {
@@ -220,8 +217,7 @@ pub struct Client {
     /// How many times in a row each replica failed to send a full answer that it was designated to
     /// send.
     replier_failures: BTreeMap<ReplicaId, u32>,
-    /// The nudges of each replica that fewer than w have sent.
-    nudges: BTreeMap<ReplicaId, BTreeSet<Bytes>>,
+    nudges: nudges::Nudges,
     delays: Delays,
     cache: Option<Cache>,
     outputs: VecDeque<ClientOutput>,
@@ -255,7 +251,7 @@ impl Client {
             next_read: 1,
             next_replier: 0,
             replier_failures: BTreeMap::new(),
-            nudges: BTreeMap::new(),
+            nudges: nudges::Nudges::default(),
             delays: Delays::default(),
             cache: None,
             outputs: VecDeque::new(),
@@ -496,28 +492,6 @@ impl Client {
         let history =
             if self.has_fault(Fault::MixHistories) { Digest::ZERO } else { basis.history };
         Basis { phase, history }
-    }
-
-    /// Accepts a nudge from w replicas, so that faulty replicas cannot cause useless requests. The
-    /// remaining replicas may cause it to be accepted a second time. Nudges for other sessions are
-    /// ignored: mounts that share a certificate may receive each other's.
-    fn on_nudge(&mut self, from: ReplicaId, session: SessionId, about: Bytes) {
-        if from.0 as usize >= self.cluster.n() || self.session != Some(session) {
-            return;
-        }
-        let own = self.nudges.entry(from).or_default();
-        if own.len() == NUDGES_MAX {
-            own.clear();
-        }
-        own.insert(about.clone());
-        let senders = self.nudges.values().filter(|sent| sent.contains(&about));
-        if senders.count() >= self.cluster.weak() {
-            for sent in self.nudges.values_mut() {
-                sent.remove(&about);
-            }
-            self.stats.nudges += 1;
-            self.outputs.push_back(ClientOutput::Event(ClientEvent::Nudge(about)));
-        }
     }
 
     /// Completes the call if a quorum agrees and the full answer has arrived. Otherwise arranges

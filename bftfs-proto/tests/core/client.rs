@@ -670,6 +670,14 @@ fn a_nudge_needs_w_replicas_and_belongs_to_one_session() {
 }
 
 #[test]
+fn a_nudge_is_accepted_once_however_late_the_last_replicas_are() {
+    let mut mount = Mount::new();
+    let nudge = Message::Nudge(mount.client.session().expect("it is open"), Bytes::new());
+    let accepted = [0, 1, 0, 1, 2, 3, 2, 3, 2, 3].map(|from| mount.receive(from, &nudge).len());
+    assert_eq!(accepted, [0, 1, 0, 1, 0, 0, 0, 0, 0, 1]);
+}
+
+#[test]
 fn nudges_of_one_faulty_replica_are_dropped() {
     let mut mount = Mount::new();
     let session = mount.client.session().expect("it is open");
