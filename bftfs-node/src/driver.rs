@@ -406,6 +406,7 @@ impl Driver {
 
     /// Tells others what only this replica can: how its disk is, and which mounts it misses.
     fn follow_policy(&mut self) {
+        self.step(Input::RoundTrips(self.links.round_trips()));
         // It must not report that it votes from its former address.
         if self.members.is_parting() {
             return;

@@ -86,6 +86,9 @@ pub enum Input {
     Stop,
     /// The operator wants another primary. The view changes when the operators of w replicas do.
     Rotate,
+    /// The round trips that the links to other replicas have measured, in nanoseconds. Timeouts
+    /// follow them. Without, they are those for a local network.
+    RoundTrips(Vec<(ReplicaId, u64)>),
 }
 
 /// What a replica must remember across a restart.

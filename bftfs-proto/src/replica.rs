@@ -33,6 +33,7 @@ mod catch_up;
 mod changes;
 mod checkpoint;
 mod choice;
+mod distance;
 mod evidence;
 mod execution;
 mod fast_path;
@@ -212,7 +213,7 @@ struct Execution {
 impl<S: Service> Replica<S> {
     /// Handles one input. Never fails and never blocks. Afterwards, drain [`Self::poll_output`].
     pub fn handle(&mut self, now: Now, input: Input) {
-        let (due, patience) = (self.poll_timeout(), self.views.timeout);
+        let (due, patience) = (self.poll_timeout(), self.view_timeout());
         self.suspicions.scheduling.on_run(self.now.mono, due, now.mono, patience);
         self.now = now;
         if self.halted.is_some() {
@@ -242,6 +243,7 @@ impl<S: Service> Replica<S> {
             Input::Damaged(digest) => self.fetching().repair_block(digest),
             Input::Stop => self.prepare_to_stop(),
             Input::Rotate => self.reject_primary(),
+            Input::RoundTrips(all) => self.peers.distance.measure(&self.cluster, self.me, &all),
         }
         self.settle();
     }

@@ -11,6 +11,7 @@ use crate::config::{
 use crate::message::{Fetch, Message};
 use crate::types::{Mono, ReplicaId, Seq, View};
 
+use super::distance::Distance;
 use super::faults::Faults;
 use super::log::Log;
 use super::outputs::Outputs;
@@ -168,6 +169,7 @@ impl Fetches {
             Fetch::Block(_) => FETCH_BLOCK_PAUSE_NANOS,
             Fetch::Request(_) | Fetch::Batch(_) | Fetch::Stable(_) => FETCH_PAUSE_NANOS,
         };
+        let pause = pause.max(sources.distance.pause());
         pending.due = now.after(pause.saturating_mul(u64::from(pending.attempts.min(16))));
         self.pending.insert(*what, pending);
         asked
@@ -202,6 +204,7 @@ struct Sources {
     me: ReplicaId,
     /// The primary of the present view.
     primary: ReplicaId,
+    distance: Distance,
 }
 
 impl Sources {
@@ -232,6 +235,7 @@ impl Sources {
 /// votes or executes.
 pub(super) struct Fetching<'a> {
     pub(super) now: Mono,
+    pub(super) distance: Distance,
     pub(super) me: ReplicaId,
     pub(super) view: View,
     pub(super) faults: Faults,
@@ -292,7 +296,8 @@ impl Fetching<'_> {
     pub(super) fn send_due(&mut self) {
         let now = self.now;
         let n = u32::try_from(self.cluster.n()).unwrap_or(u32::MAX);
-        let sources = Sources { n, me: self.me, primary: self.cluster.primary(self.view) };
+        let (primary, distance) = (self.cluster.primary(self.view), self.distance);
+        let sources = Sources { n, me: self.me, primary, distance };
         let due = self.fetches.due_by(now);
         let silent = self.fetches.silent(&due);
         let mut wanted: BTreeMap<ReplicaId, Vec<Fetch>> = BTreeMap::new();

@@ -25,7 +25,12 @@ impl<S: Service> Suspicion<'_, S> {
         if !self.at.active || now < self.at.since.after(FORWARD_NANOS) {
             return;
         }
-        self.pool.oldest_forwarded().into_iter().for_each(|oldest| self.forward(&oldest.digest));
+        if let Some(oldest) = self.pool.oldest_forwarded()
+            && now >= oldest.since.max(self.suspicions.repeated).after(self.at.distance.pause())
+        {
+            self.suspicions.repeated = now;
+            self.forward(&oldest.digest);
+        }
         let until = Mono(now.0.saturating_sub(FORWARD_NANOS));
         for digest in self.pool.not_forwarded(until, FORWARDED_PER_STATUS_MAX) {
             if self.must_be_served(&digest) {

@@ -43,6 +43,11 @@ impl<S: Service> Replica<S> {
         }
     }
 
+    /// How long a request may wait, and a quorum for a new view, in nanoseconds.
+    pub(super) fn view_timeout(&self) -> u64 {
+        self.peers.distance.stretch(self.views.timeout)
+    }
+
     pub(super) fn standing(&self) -> Standing {
         let primary = self.cluster.primary(self.view);
         let next = self.log.get(self.settled().next());
@@ -57,7 +62,8 @@ impl<S: Service> Replica<S> {
             active: self.views.active,
             since: self.views.since,
             waiting: self.views.waiting,
-            timeout: self.views.timeout,
+            timeout: self.view_timeout(),
+            distance: self.peers.distance,
             faults: self.faults,
         }
     }
@@ -106,6 +112,7 @@ impl<S: Service> Replica<S> {
     pub(super) fn fetching(&mut self) -> Fetching<'_> {
         Fetching {
             now: self.now.mono,
+            distance: self.peers.distance,
             me: self.me,
             view: self.view,
             faults: self.faults,

@@ -9,6 +9,7 @@ use crate::message::Status;
 use crate::types::{Mono, ReplicaId, Seq, View};
 
 use super::budget::Budget;
+use super::distance::Distance;
 
 /// What another replica said of itself in its last STATUS, for operators.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize)]
@@ -66,33 +67,36 @@ impl Peer {
 
 /// All other replicas that were heard from.
 #[derive(Debug, Default)]
-pub(super) struct Peers(BTreeMap<ReplicaId, Peer>);
+pub(super) struct Peers {
+    all: BTreeMap<ReplicaId, Peer>,
+    pub(super) distance: Distance,
+}
 
 impl Peers {
     pub(super) fn get_mut(&mut self, id: ReplicaId) -> &mut Peer {
-        self.0.entry(id).or_default()
+        self.all.entry(id).or_default()
     }
 
     pub(super) fn is_silent(&self, id: ReplicaId) -> bool {
-        self.0.get(&id).is_some_and(|peer| peer.silent)
+        self.all.get(&id).is_some_and(|peer| peer.silent)
     }
 
     pub(super) fn forget(&mut self, id: ReplicaId) {
-        self.0.remove(&id);
+        self.all.remove(&id);
     }
 
     pub(super) fn status(&self) -> Vec<PeerStatus> {
         let said = |(id, peer): (&ReplicaId, &Peer)| Some(PeerStatus { id: id.0, ..peer.said? });
-        self.0.iter().filter_map(said).collect()
+        self.all.iter().filter_map(said).collect()
     }
 
     /// The replicas that are out of view.
     pub(super) fn out_of_view(&self) -> Vec<ReplicaId> {
-        self.0.iter().filter(|(_, peer)| peer.out_of_view).map(|(id, _)| *id).collect()
+        self.all.iter().filter(|(_, peer)| peer.out_of_view).map(|(id, _)| *id).collect()
     }
 
     /// The replicas that recover without their state, and how far the others must get for them.
     pub(super) fn recovering(&self) -> impl Iterator<Item = (ReplicaId, &Peer, (Seq, View))> {
-        self.0.iter().filter_map(|(id, peer)| Some((*id, peer, peer.recovery_bounds?)))
+        self.all.iter().filter_map(|(id, peer)| Some((*id, peer, peer.recovery_bounds?)))
     }
 }

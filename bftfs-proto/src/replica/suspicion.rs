@@ -14,6 +14,7 @@ use crate::message::{Answer, Request};
 use crate::service::Service;
 use crate::types::{Mono, ReplicaId, Seq, View};
 
+use super::distance::Distance;
 use super::evidence::twins;
 use super::faults::Faults;
 use super::forwarding::FORWARD_NANOS;
@@ -71,11 +72,13 @@ pub(super) struct Standing {
     pub(super) may_vote: bool,
     /// Whether this replica lags, so that it cannot judge its primary.
     pub(super) is_catching_up: bool,
-    /// This and the next three are those of [`Views`](super::views::Views).
+    /// This and the next two are those of [`Views`](super::views::Views).
     pub(super) active: bool,
     pub(super) since: Mono,
     pub(super) waiting: Option<Mono>,
+    /// The view timeout.
     pub(super) timeout: u64,
+    pub(super) distance: Distance,
     pub(super) faults: Faults,
 }
 
@@ -91,6 +94,8 @@ pub(super) struct Suspicions {
     /// enough progress, and when that was.
     ending: Option<(Seq, Mono)>,
     counts: BTreeMap<Reason, u64>,
+    /// When a forwarded request was last repeated.
+    pub(super) repeated: Mono,
     pub(super) scheduling: Scheduling,
 }
 

@@ -25,7 +25,7 @@ pub(super) struct Views {
     processed: BTreeMap<(ReplicaId, Proof), Mono>,
     /// Since when a quorum has been waiting for this view to begin.
     pub(super) waiting: Option<Mono>,
-    /// The view timeout in nanoseconds: how long a request may wait, and a quorum for a new view.
+    /// The view timeout for a local network, in nanoseconds.
     pub(super) timeout: u64,
     /// Views that this replica has left since its start.
     pub(super) left: u64,

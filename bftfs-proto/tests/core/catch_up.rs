@@ -90,6 +90,19 @@ fn a_proposed_request_is_fetched_from_the_primary_first() {
 }
 
 #[test]
+fn a_request_is_not_fetched_again_before_a_distant_replica_can_answer() {
+    let mut node = Node::new(1);
+    let far = [0, 2, 3].map(|id| (bftfs_proto::types::ReplicaId(id), 200_000_000));
+    node.input(bftfs_proto::engine::Input::RoundTrips(far.into()));
+    node.receive(replica(0), &pre_prepare(1, &batch(&[&open(1, 9)])));
+    let mut asked_at = || {
+        while fetches(node.tick()).is_empty() {}
+        node.now.mono.0 / 1_000_000
+    };
+    assert_eq!([asked_at(), asked_at()], [20, 420]);
+}
+
+#[test]
 fn an_unsigned_request_of_an_accepted_batch_is_kept() {
     // The client may have sent a valid signature only to the primary, whose disk may be lost.
     let (mut node, request) = (Node::new(1), open(1, 9));

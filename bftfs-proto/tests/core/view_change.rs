@@ -120,6 +120,32 @@ fn a_primary_that_is_gone_is_suspected_early() {
 }
 
 #[test]
+fn the_view_timeout_follows_the_round_trip_of_a_quorum() {
+    const MILLI: u64 = 1_000_000;
+    let suspected_after = |millis: &[u64]| {
+        let mut node = Node::new(1);
+        let others = [0, 2, 3].map(ReplicaId).into_iter().zip(millis.iter().map(|it| it * MILLI));
+        node.input(Input::RoundTrips(others.collect()));
+        node.ask(&open(1, 9));
+        let mut forwarded = 0;
+        loop {
+            let outputs = node.tick();
+            let is_request = |out: &&Out| matches!(out, Out::Send(_, Message::Data(_), _));
+            forwarded += outputs.iter().filter(is_request).count();
+            if summary(&outputs) == ["suspects"] {
+                return (node.now.mono.0 / MILLI, forwarded);
+            }
+        }
+    };
+    let near = suspected_after(&[1, 1, 1]);
+    assert_eq!(near.0, 500);
+    assert_eq!(suspected_after(&[9000, 1, 1]), near, "a faulty primary gains no time");
+    assert_eq!(suspected_after(&[9000]), near, "nor while the others are unknown");
+    assert_eq!(suspected_after(&[300, 200, 10]), (3200, 8), "one copy in two round trips");
+    assert_eq!(suspected_after(&[9000, 9000, 9000]).0, 16_000);
+}
+
+#[test]
 fn a_primary_that_falls_silent_is_suspected_for_what_has_waited_already() {
     let silent_after = |millis: u64| {
         let mut node = Node::new(1);
