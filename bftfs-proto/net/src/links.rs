@@ -14,6 +14,7 @@ mod events;
 #[cfg(feature = "byzantine")]
 mod forged;
 mod mounts;
+mod precedence;
 mod route;
 mod silence;
 mod strangers;
@@ -405,6 +406,14 @@ impl Links {
         let peers = self.shared.peers();
         let replicas = peers.replicas.keys().map(|id| Principal::Replica(*id));
         replicas.chain(peers.clients.keys().map(|id| Principal::Client(*id))).collect()
+    }
+
+    /// Returns the round trip to each replica that is connected, in nanoseconds.
+    #[must_use]
+    pub fn round_trips(&self) -> Vec<(ReplicaId, u64)> {
+        let nanos = |to: &Connection| u64::try_from(to.traffic().round_trip.as_nanos());
+        let peers = self.shared.peers();
+        peers.replicas.iter().map(|(id, to)| (*id, nanos(to).unwrap_or(u64::MAX))).collect()
     }
 
     /// Whether a replica that was dialled has ever shown its pinned key. It may have refused this

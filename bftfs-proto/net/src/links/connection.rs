@@ -21,6 +21,7 @@ use tracing::{debug, info, warn};
 use super::closed::{explain, is_revoked};
 use super::endpoint::{RECEIVE_WINDOW_BYTES, SEND_WINDOW_BYTES};
 use super::mounts::{LastTopics, Topic};
+use super::precedence::Precedence;
 use super::{Code, Event, Shared, silence};
 use crate::counters::kind;
 use crate::frame::{Decoder, Encoded, Parcel, pack};
@@ -183,6 +184,7 @@ pub(super) struct Connection {
     last_topics: Mutex<LastTopics>,
     control: Lane,
     bulk: Lane,
+    precedence: Precedence,
     /// Told when a message is queued.
     speaks: Notify,
 }
@@ -222,6 +224,7 @@ impl Connection {
             last_topics: Mutex::default(),
             control: Lane::new(control),
             bulk: Lane::new(bulk),
+            precedence: Precedence::default(),
             speaks: Notify::new(),
         })
     }
@@ -342,7 +345,17 @@ impl Connection {
         stream.write_all(&[class as u8]).await?;
         loop {
             let parcels = lane.take().await;
-            stream.write_all_chunks(&mut pack(&self.key_out, &parcels)).await?;
+            let mut chunks = pack(&self.key_out, &parcels);
+            if matches!(class, Class::Control) {
+                self.precedence.first(stream.write_all_chunks(&mut chunks)).await?;
+                continue;
+            }
+            let mut rest = &mut chunks[..];
+            while !rest.is_empty() {
+                if let Some(written) = self.precedence.second(stream.write_chunks(rest)).await {
+                    rest = &mut rest[written?.chunks..];
+                }
+            }
         }
     }
 
