@@ -213,7 +213,7 @@ struct Execution {
 impl<S: Service> Replica<S> {
     /// Handles one input. Never fails and never blocks. Afterwards, drain [`Self::poll_output`].
     pub fn handle(&mut self, now: Now, input: Input) {
-        let (due, patience) = (self.poll_timeout(), self.view_timeout());
+        let (due, patience) = (self.poll_timeout(), self.views.timeout);
         self.suspicions.scheduling.on_run(self.now.mono, due, now.mono, patience);
         self.now = now;
         if self.halted.is_some() {
@@ -243,7 +243,7 @@ impl<S: Service> Replica<S> {
             Input::Damaged(digest) => self.fetching().repair_block(digest),
             Input::Stop => self.prepare_to_stop(),
             Input::Rotate => self.reject_primary(),
-            Input::RoundTrips(all) => self.peers.distance.measure(&self.cluster, self.me, &all),
+            Input::RoundTrips(all) => self.peers.measure(&self.cluster, &all),
         }
         self.settle();
     }
@@ -347,7 +347,7 @@ impl<S: Service> Replica<S> {
         }
         self.fetching().send_due();
         self.review_primary();
-        self.fetches.halve_unanswered(self.now.mono);
+        self.fetches.halve_unanswered(self.now.mono, self.peers.distance);
         if self.now.mono >= self.status_due() {
             self.offences.forget_forgeries();
             self.transfer().consider();

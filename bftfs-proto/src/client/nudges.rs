@@ -1,6 +1,6 @@
 //! Counts nudges. One is accepted from w replicas, so that faulty ones cause no useless requests.
 
-use alloc::collections::{BTreeMap, BTreeSet};
+use alloc::collections::{BTreeMap, VecDeque};
 
 use bytes::Bytes;
 
@@ -13,41 +13,47 @@ use super::{Client, ClientEvent, ClientOutput};
 const NUDGES_MAX: usize = 1024;
 /// How long the other replicas may take to send a nudge that was accepted, in nanoseconds.
 const LATE_NANOS: u64 = 2_000_000_000;
+/// How many equal nudges of one replica are told apart.
+const EQUAL_MAX: usize = 16;
 
 /// The nudges of one replica.
 #[derive(Debug, Default)]
 struct Sender {
-    /// Those that fewer than w have sent.
-    sent: BTreeSet<Bytes>,
-    /// Those that were accepted without it: how often, and until when they are expected. They must
-    /// not be accepted again, when a holder may have another delegation of the directory.
-    late: BTreeMap<Bytes, (u32, Mono)>,
+    /// Those that fewer than w have sent, and how often it has.
+    sent: BTreeMap<Bytes, usize>,
+    /// Those that were accepted without it, and until when each is expected. They must not be
+    /// accepted again, when a holder may have another delegation of the directory.
+    late: BTreeMap<Bytes, VecDeque<Mono>>,
 }
 
 impl Sender {
     fn add(&mut self, about: &Bytes, now: Mono) {
-        match self.late.remove(about).filter(|(_, until)| now < *until) {
-            Some((1, _)) => {}
-            Some((count, until)) => drop(self.late.insert(about.clone(), (count - 1, until))),
-            None => {
-                if self.sent.len() == NUDGES_MAX {
-                    self.sent.clear();
-                }
-                self.sent.insert(about.clone());
+        if let Some(expected) = self.late.get_mut(about) {
+            expected.retain(|until| now < *until);
+            if expected.pop_front().is_some() {
+                return;
             }
+            self.late.remove(about);
         }
+        if self.sent.len() == NUDGES_MAX {
+            self.sent.clear();
+        }
+        let count = self.sent.entry(about.clone()).or_default();
+        *count = EQUAL_MAX.min(*count + 1);
     }
 
     fn accepted(&mut self, about: &Bytes, now: Mono) {
-        if self.sent.remove(about) {
-            return;
+        if let Some(count) = self.sent.remove(about) {
+            return self.sent.extend((count > 1).then(|| (about.clone(), count - 1)));
         }
         if self.late.len() == NUDGES_MAX {
             self.late.clear();
         }
-        let earlier = self.late.get(about).filter(|(_, until)| now < *until);
-        let (count, until) = earlier.copied().unwrap_or((0, now.after(LATE_NANOS)));
-        self.late.insert(about.clone(), (count.saturating_add(1), until));
+        let expected = self.late.entry(about.clone()).or_default();
+        if expected.len() == EQUAL_MAX {
+            expected.pop_front();
+        }
+        expected.push_back(now.after(LATE_NANOS));
     }
 }
 
@@ -63,7 +69,8 @@ impl Client {
         }
         let senders = &mut self.nudges.0;
         senders.entry(from).or_default().add(&about, self.now);
-        if senders.values().filter(|it| it.sent.contains(&about)).count() >= self.cluster.weak() {
+        if senders.values().filter(|it| it.sent.contains_key(&about)).count() >= self.cluster.weak()
+        {
             for id in self.cluster.ids() {
                 senders.entry(id).or_default().accepted(&about, self.now);
             }

@@ -20,15 +20,11 @@ const REPEAT_ROUND_TRIPS: u64 = 2;
 pub(super) struct Distance(u64);
 
 impl Distance {
-    /// Takes the measurements of the links. Without those of a quorum, it stays as it was.
-    pub(super) fn measure(&mut self, cluster: &Cluster, me: ReplicaId, all: &[(ReplicaId, u64)]) {
-        let of = |id| all.iter().find(|(other, _)| *other == id).map(|(_, nanos)| *nanos);
-        let known = cluster.ids().filter_map(|id| if id == me { Some(0) } else { of(id) });
-        let mut known: Vec<u64> = known.collect();
-        known.sort_unstable();
-        if let Some(nanos) = known.get(cluster.quorum() - 1) {
-            self.0 = (VIEW_TIMEOUT_NANOS_MAX / REQUEST_ROUND_TRIPS).min(*nanos);
-        }
+    /// The distance of a quorum, given the round trips to all members.
+    pub(super) fn of_quorum(cluster: &Cluster, round_trip: impl Fn(ReplicaId) -> u64) -> Self {
+        let mut all: Vec<u64> = cluster.ids().map(round_trip).collect();
+        all.sort_unstable();
+        Self(all[cluster.quorum() - 1].min(VIEW_TIMEOUT_NANOS_MAX / REQUEST_ROUND_TRIPS))
     }
 
     /// A view timeout for a local network, stretched for this one.

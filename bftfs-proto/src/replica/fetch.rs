@@ -118,9 +118,10 @@ impl Fetches {
         }
     }
 
-    /// Forgets half of what replicas did not answer, once a second.
-    pub(super) fn halve_unanswered(&mut self, now: Mono) {
-        if now >= self.halved.after(UNANSWERED_HALVING_NANOS) {
+    /// Forgets half of what replicas did not answer, once a second or after many rounds.
+    pub(super) fn halve_unanswered(&mut self, now: Mono, distance: Distance) {
+        let rounds = u64::from(UNANSWERED_KEPT) * distance.pause();
+        if now >= self.halved.after(UNANSWERED_HALVING_NANOS.max(rounds)) {
             self.halved = now;
             self.unanswered.values_mut().for_each(|unanswered| *unanswered /= 2);
         }

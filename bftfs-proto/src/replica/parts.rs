@@ -43,11 +43,6 @@ impl<S: Service> Replica<S> {
         }
     }
 
-    /// How long a request may wait, and a quorum for a new view, in nanoseconds.
-    pub(super) fn view_timeout(&self) -> u64 {
-        self.peers.distance.stretch(self.views.timeout)
-    }
-
     pub(super) fn standing(&self) -> Standing {
         let primary = self.cluster.primary(self.view);
         let next = self.log.get(self.settled().next());
@@ -62,7 +57,7 @@ impl<S: Service> Replica<S> {
             active: self.views.active,
             since: self.views.since,
             waiting: self.views.waiting,
-            timeout: self.view_timeout(),
+            timeout: self.peers.distance.stretch(self.views.timeout),
             distance: self.peers.distance,
             faults: self.faults,
         }

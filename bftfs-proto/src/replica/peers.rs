@@ -5,6 +5,7 @@ use alloc::vec::Vec;
 
 use serde::Serialize;
 
+use crate::config::Cluster;
 use crate::message::Status;
 use crate::types::{Mono, ReplicaId, Seq, View};
 
@@ -37,6 +38,8 @@ pub(super) struct Peer {
     said: Option<PeerStatus>,
     /// It acknowledges nothing, and no message has come from it since.
     pub(super) silent: bool,
+    /// The last round trip that its link has measured, in nanoseconds. 0 before the first.
+    round_trip: u64,
     /// The work that was done for it recently.
     pub(super) budget: Budget,
     /// When its last STATUS was answered.
@@ -75,6 +78,15 @@ pub(super) struct Peers {
 impl Peers {
     pub(super) fn get_mut(&mut self, id: ReplicaId) -> &mut Peer {
         self.all.entry(id).or_default()
+    }
+
+    /// Takes the measurements of the links that exist.
+    pub(super) fn measure(&mut self, cluster: &Cluster, round_trips: &[(ReplicaId, u64)]) {
+        for (id, nanos) in round_trips.iter().filter(|(id, _)| (id.0 as usize) < cluster.n()) {
+            self.get_mut(*id).round_trip = *nanos;
+        }
+        let of = |id| self.all.get(&id).map_or(0, |peer| peer.round_trip);
+        self.distance = Distance::of_quorum(cluster, of);
     }
 
     pub(super) fn is_silent(&self, id: ReplicaId) -> bool {

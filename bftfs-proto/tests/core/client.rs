@@ -675,6 +675,9 @@ fn a_nudge_is_accepted_once_however_late_the_last_replicas_are() {
     let nudge = Message::Nudge(mount.client.session().expect("it is open"), Bytes::new());
     let accepted = [0, 1, 0, 1, 2, 3, 2, 3, 2, 3].map(|from| mount.receive(from, &nudge).len());
     assert_eq!(accepted, [0, 1, 0, 1, 0, 0, 0, 0, 0, 1]);
+    let nudge = Message::Nudge(mount.client.session().expect("it is open"), "other".into());
+    let accepted = [0, 0, 1, 1, 2, 2, 3, 3].map(|from| mount.receive(from, &nudge).len());
+    assert_eq!(accepted, [0, 0, 1, 1, 0, 0, 0, 0], "two in a row");
 }
 
 #[test]

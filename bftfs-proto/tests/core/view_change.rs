@@ -140,7 +140,7 @@ fn the_view_timeout_follows_the_round_trip_of_a_quorum() {
     let near = suspected_after(&[1, 1, 1]);
     assert_eq!(near.0, 500);
     assert_eq!(suspected_after(&[9000, 1, 1]), near, "a faulty primary gains no time");
-    assert_eq!(suspected_after(&[9000]), near, "nor while the others are unknown");
+    assert_eq!(suspected_after(&[9000, 1]), near, "nor while a link is down");
     assert_eq!(suspected_after(&[300, 200, 10]), (3200, 8), "one copy in two round trips");
     assert_eq!(suspected_after(&[9000, 9000, 9000]).0, 16_000);
 }
