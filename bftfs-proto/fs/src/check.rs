@@ -87,6 +87,8 @@ pub fn open_checked(root: Digest, source: Arc<dyn Source>) -> Result<Tree, Incon
 struct Tables {
     superblock: Option<Superblock>,
     inodes: BTreeMap<Ino, Inode>,
+    /// Whether directories lead to the root, as far as that is known.
+    rooted: BTreeMap<Ino, bool>,
     dentries: BTreeMap<(Ino, Vec<u8>), Dentry>,
     slots: BTreeMap<(Ino, u64), Slot>,
     /// Blocks of each fork: the end of the last one, and the sum of their bytes.
@@ -214,9 +216,8 @@ impl Tables {
             table::SUBSCRIPTION | table::LIMBO | table::UNNAMED => {
                 self.read_limbo(key, &read()?)?;
             }
-            table::DELEGATION | table::HOLDER => self.read_delegation(key, &read()?)?,
-            table::HOME => {
-                self.homes.insert(Ino(layout::number_of(key)?), record(&read()?)?);
+            table::DELEGATION | table::HOLDER | table::GRANTED | table::HOME => {
+                self.read_delegation(key, &read()?)?;
             }
             _ => return None,
         }
@@ -377,21 +378,28 @@ impl Tables {
         self.require(inode.nlink == nlink && parents == named, || {
             format!("directory {ino} counts its links wrongly or has another parent")
         });
-        self.require(self.leads_to_root(ino), || {
-            format!("directory {ino} does not lead to the root")
-        });
+        let leads_to_root = self.leads_to_root(ino);
+        self.require(leads_to_root, || format!("directory {ino} does not lead to the root"));
     }
 
     /// Whether the parents of a directory lead to the root, or to a directory without name.
-    fn leads_to_root(&self, mut ino: Ino) -> bool {
-        for _ in 0..self.inodes.len() {
-            match self.inodes.get(&ino) {
-                Some(inode) if inode.parent == ino => return ino == ROOT || inode.nlink == 0,
-                Some(inode) => ino = inode.parent,
-                None => return false,
+    fn leads_to_root(&mut self, mut ino: Ino) -> bool {
+        let mut way = Vec::new();
+        let leads = loop {
+            if let Some(known) = self.rooted.get(&ino) {
+                break *known;
             }
-        }
-        false
+            // Whoever comes here again on this way is in a cycle.
+            self.rooted.insert(ino, false);
+            way.push(ino);
+            match self.inodes.get(&ino) {
+                Some(inode) if inode.parent == ino => break ino == ROOT || inode.nlink == 0,
+                Some(inode) => ino = inode.parent,
+                None => break false,
+            }
+        };
+        self.rooted.extend(way.into_iter().map(|ino| (ino, leads)));
+        leads
     }
 
     fn check_file(&mut self, ino: Ino, inode: &Inode) {

@@ -39,6 +39,11 @@ pub(crate) fn unswept_session(tree: &Tree) -> Option<SessionId> {
     }
 }
 
+/// Whether anything waits to be removed by later operations.
+pub(crate) fn has_garbage(tree: &Tree) -> bool {
+    tree.prefix(&[table::GARBAGE]).next().is_some()
+}
+
 /// The sessions that have locks or wait for some. One that was closed may still have some.
 pub(crate) fn lockers(tree: &Tree) -> impl Iterator<Item = SessionId> {
     let from = |first: u64| {

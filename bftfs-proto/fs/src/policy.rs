@@ -5,10 +5,12 @@
 //! stepped beside the replica, by the node and by the simulator alike.
 //!
 //! - `disk` reports a shortage of space, and its end.
+//! - `freeing` has the space of removed files freed on an idle cluster.
 //! - `overdue` nudges the holders of delegations that others want, and reclaims what they keep.
 //!   `ordering_time` is its clock.
 
 mod disk;
+mod freeing;
 mod ordering_time;
 mod overdue;
 mod reporter;
@@ -25,11 +27,11 @@ use bftfs_proto::replica::Replica;
 use bftfs_proto::service::Service;
 use bftfs_proto::types::{ClientId, Mono, Now, Principal, ReplicaId, SessionId};
 
-use crate::admin::capacity::reported_disk;
+use crate::admin::capacity::{agreed_capacity, reported_disk};
 use crate::admin::raise::recount;
 use crate::admin::replicas::voting_report;
 use crate::attributes::Ino;
-use crate::garbage::lockers;
+use crate::garbage::{has_garbage, lockers};
 use crate::level::level_report;
 use crate::operation::{DiskSpace, Operation};
 use crate::sessions::delegation::{Wanted, nudge_about, unsent_bytes, wanted};
@@ -39,6 +41,7 @@ pub use self::disk::{DiskReport, DiskUse};
 pub use self::overdue::{Lapse, SILENCE_NANOS_MAX};
 
 use self::disk::Disk;
+use self::freeing::Freeing;
 use self::ordering_time::OrderingTime;
 use self::overdue::{Holder, Overdue};
 pub use self::reporter::Reporter;
@@ -89,6 +92,7 @@ pub struct ReplicaPolicy {
     level: u32,
     reporter: Reporter,
     disk: Disk,
+    freeing: Freeing,
     time: OrderingTime,
     overdue: Overdue,
 }
@@ -109,6 +113,7 @@ impl ReplicaPolicy {
             level,
             reporter: Reporter::new(me, cluster, signer),
             disk: Disk::new(reserve_bytes),
+            freeing: Freeing::default(),
             time: OrderingTime::default(),
             overdue: Overdue::default(),
         }
@@ -153,6 +158,7 @@ impl ReplicaPolicy {
         let is_ready = replica.is_ready_to_vote() && !replica.is_diverged();
         let votes = is_ready && replica.is_voting();
         self.watch(now.mono, replica, votes);
+        self.freeing.watch(agreed_capacity(tree).used_bytes, has_garbage(tree), replica.executed());
         if votes {
             let nudges = self.overdue.nudges(now.mono).filter_map(|(session, top)| {
                 let nudge = Message::Nudge(session, nudge_about(top));
@@ -172,7 +178,8 @@ impl ReplicaPolicy {
                 })
                 // Saying the same again changes nothing.
                 .or_else(|| {
-                    let is_due = votes && self.needs_batch(now.mono, replica);
+                    let frees = self.freeing.needs_batch(replica.stable());
+                    let is_due = votes && (frees || self.needs_batch(now.mono, replica));
                     is_due.then_some(Operation::ReportDisk { space: reported })
                 });
             report.into_iter().for_each(|report| self.reporter.report(now.wall, report));

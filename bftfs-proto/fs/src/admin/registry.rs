@@ -22,7 +22,7 @@ use crate::state::{Reader, Writer};
 
 pub use crate::deprecated::clients::*;
 
-/// Maximum number of clients that have a record.
+/// Maximum number of clients that have a record. From level 2 on, as many again can be revoked.
 pub const CLIENTS_MAX: u32 = 4096;
 /// Maximum number of clients in one [`Response::Clients`].
 pub const CLIENTS_PAGE: usize = 256;
@@ -170,7 +170,8 @@ impl Reader<'_> {
         if clients(self.tree).any(another) {
             return Err(Errno::EEXIST);
         }
-        let full = old.is_none() && registry.clients >= CLIENTS_MAX;
+        let spare = if new.rule.is_none() && has_level(self.tree, 2) { CLIENTS_MAX } else { 0 };
+        let full = old.is_none() && registry.clients >= CLIENTS_MAX + spare;
         if full { Err(Errno::ENOSPC) } else { Ok(()) }
     }
 }
@@ -220,7 +221,6 @@ impl Writer<'_> {
             self.end_requests(|_| true);
         }
         put(self.tree, id, new, self.now);
-        let is_free = |client: &RegisteredClient| client.rule.as_ref().is_some_and(Rule::is_free);
         if !has_level(self.tree, 2) {
             return Response::Done;
         }
@@ -228,7 +228,8 @@ impl Writer<'_> {
         if new.rule.is_none() || keys.is_some_and(|(old, new)| old != new) {
             self.end_delegations_of(id);
         }
-        if old.is_none_or(|old| is_free(&old)) && !is_free(new) {
+        let before = old.map_or_else(|| Some(Rule::default()), |old| old.rule);
+        if before.is_some_and(|old| new.rule.as_ref().is_none_or(|new| !new.is_like(&old))) {
             self.stop_holders_of(id);
         }
         Response::Done

@@ -42,7 +42,8 @@ impl<W: Workload> World<W> {
         };
         let (outputs, me) = (policy.tick(now, replica, None), policy.client());
         self.after(TICK_NANOS, Event::Policy(id, life));
-        let round_trips = self.cluster.ids().map(|other| (other, 2 * self.plan.delay)).collect();
+        let others = self.cluster.ids().filter(|other| *other != self.node(id).name());
+        let round_trips = others.map(|other| (other, 2 * self.plan.delay)).collect();
         self.input(id, Input::RoundTrips(round_trips))?;
         for output in outputs {
             match output {
