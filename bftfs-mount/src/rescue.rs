@@ -6,7 +6,7 @@
 //! |---|---|
 //! | `changes.txt` | the lost changes in their order, and where each file is saved |
 //! | `files/` | the files that they changed, under their paths in that directory |
-//! | `inodes/` | those without a path that can be used here, by number |
+//! | `inodes/` | those without a path that can be used here, and parts of others, by number |
 //!
 //! Pages of mapped files that could not be written at the end get one too, without `files/`.
 

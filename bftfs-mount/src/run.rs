@@ -92,7 +92,8 @@ pub fn run(cli: Cli) -> Result<(), MountError> {
     let client = ClientHandle::spawn_with(&cli.cluster, &cli.cert, &cli.key, cache);
     let client = client.or_status(EXIT_SYSTEM)?;
     let connection = Connection::new(&client, cli.timeout, behind(&cli, &options, caching));
-    let volume = Volume::new(connection.clone(), options.policy(mode));
+    let volume =
+        Volume::new(connection.clone(), options.policy(mode).with_cache_bytes(cli.cache_bytes));
     let backlog = Arc::new(Backlog::new(connection, rescuer));
     let (stats, followers) = Default::default();
     let mount =

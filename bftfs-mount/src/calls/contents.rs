@@ -1,6 +1,7 @@
 //! Calls that read and write open files.
 
 use std::sync::Arc;
+use std::time::Instant;
 use std::vec::IntoIter;
 
 use bftfs_fs::behind::write_bytes_max;
@@ -10,6 +11,7 @@ use tracing::warn;
 
 use super::handles::Handle;
 use super::{Ino, Requester, Volume};
+use crate::session::ahead::PIECES_MIN;
 use crate::session::pages::{self, Changes, Pages};
 use crate::session::wire::Written;
 use crate::session::{Backend, Completion, Error};
@@ -116,12 +118,19 @@ impl<C: Backend> Volume<C> {
 
     /// Fetches what a program that reads a file from front to back will ask for next.
     fn read_ahead(&self, file: &Handle, offset: u64, length: u32) {
-        let ino = file.ino;
-        for (offset, length) in file.reading.ahead(offset, length) {
+        let (ino, ahead) = (file.ino, &self.inner.session.ahead);
+        let pieces = file.reading.ahead(offset, length, self.inner.policy.pieces_ahead);
+        for (place, (offset, length)) in pieces.into_iter().enumerate() {
             let range = (ino, offset, length);
-            if self.inner.session.ahead.start(range) {
-                let volume = self.clone();
-                let next = move |_: Result<Bytes, _>| volume.inner.session.ahead.end(range);
+            if place >= PIECES_MIN && !ahead.has_room(Instant::now()) {
+                return;
+            }
+            if self.client().cached_contents(&file.who, range).is_none() && ahead.start(range) {
+                let ahead = Arc::clone(ahead);
+                let next = move |data: Result<Bytes, _>| {
+                    ahead.carried(data.map_or(0, |data| data.len()), Instant::now());
+                    ahead.end(range);
+                };
                 let operation = Operation::Read { ino, offset, length, touch: Touch::Never };
                 self.client().ask_for_mount(file.who.clone(), operation, next);
             }

@@ -1,8 +1,9 @@
 //! What mount options make of lookups and reads.
 
-use bftfs_fs::Touch;
+use bftfs_fs::{READ_BYTES_MAX, Touch};
 
 use crate::session::Mode;
+use crate::session::ahead::PIECES_MAX;
 
 /// How a mount reads.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -22,6 +23,8 @@ pub struct Policy {
     pub kernel_checks: bool,
     /// Whether files use the kernel's page cache.
     pub page_cache: bool,
+    /// The most pieces of a file that are fetched ahead of a program.
+    pub pieces_ahead: usize,
 }
 
 impl From<Mode> for Policy {
@@ -39,11 +42,18 @@ impl From<Mode> for Policy {
             plus: false,
             kernel_checks: false,
             page_cache: false,
+            pieces_ahead: PIECES_MAX,
         }
     }
 }
 
 impl Policy {
+    /// The same for a cache of this size, of which one reader may fill an eighth in advance.
+    #[must_use]
+    pub fn with_cache_bytes(self, bytes: usize) -> Self {
+        Self { pieces_ahead: (bytes / 8 / READ_BYTES_MAX as usize).clamp(1, PIECES_MAX), ..self }
+    }
+
     /// How a read updates atime itself.
     pub(super) fn at_once(&self, touch: Touch) -> Touch {
         if self.caches { Touch::Never } else { touch }

@@ -8,6 +8,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use bftfs_fs::READ_BYTES_MAX;
 
+use crate::session::ahead::PIECES_MIN;
+
 /// The size of the first pieces of a sequence of reads, in bytes.
 const SMALL_PIECE: u32 = 64 << 10;
 /// The size of later ones. Fewer questions make a large file much faster to read.
@@ -18,8 +20,6 @@ const SMALL_FILE: u64 = 1 << 20;
 /// ahead. From its start, both happen at once.
 const PIECES_AFTER: u64 = 8 << 10;
 const AHEAD_AFTER: u64 = 64 << 10;
-/// How many pieces are fetched before a program asks for them.
-const AHEAD: usize = 2;
 
 /// How an open file is read.
 #[derive(Debug)]
@@ -79,9 +79,9 @@ impl Reading {
         if fits && is_shared && !follows { (from, size) } else { (offset, length) }
     }
 
-    /// Notes a read, and returns what to fetch for the following ones: pieces, when the program
-    /// begins one.
-    pub(super) fn ahead(&self, offset: u64, length: u32) -> Vec<(u64, u32)> {
+    /// Notes a read, and returns what to fetch for the following ones: so many pieces, when the
+    /// program begins one.
+    pub(super) fn ahead(&self, offset: u64, length: u32, count: usize) -> Vec<(u64, u32)> {
         let (start, end) = (self.start(offset), offset.saturating_add(length.into()));
         let is_long = self.continues(offset, AHEAD_AFTER);
         self.start.store(start, Ordering::Relaxed);
@@ -92,8 +92,10 @@ impl Reading {
             return Vec::new();
         }
         let next = |&(from, length): &(u64, u32)| from.checked_add(length.into()).map(piece);
-        let pieces = std::iter::successors(Some(piece(end.saturating_sub(1))), next);
-        pieces.skip(1).take(AHEAD).take_while(|(from, _)| *from < self.size).collect()
+        let present = piece(end.saturating_sub(1));
+        let count = if present.1 == LARGE_PIECE { count } else { count.min(PIECES_MIN) };
+        let pieces = std::iter::successors(Some(present), next);
+        pieces.skip(1).take(count).take_while(|(from, _)| *from < self.size).collect()
     }
 }
 
@@ -118,20 +120,20 @@ mod tests {
     fn a_program_that_reads_on_finds_its_contents_there() {
         let file = Reading::new(2 * SMALL_FILE);
         let small = |k: u64| (k * SMALL, SMALL_PIECE);
-        assert_eq!(file.ahead(0, 4096), [small(1), small(2)]);
-        assert_eq!(file.ahead(4096, 4096), [], "within a piece");
-        assert_eq!(file.ahead(0, 4096), [], "it went back");
+        assert_eq!(file.ahead(0, 4096, 2), [small(1), small(2)]);
+        assert_eq!(file.ahead(4096, 4096, 2), [], "within a piece");
+        assert_eq!(file.ahead(0, 4096, 2), [], "it went back");
         let almost = u32::try_from(SMALL_FILE - SMALL - 4096).expect("it is small");
-        assert_eq!(file.ahead(4096, almost), [small(15), (SMALL_FILE, LARGE_PIECE)]);
-        assert_eq!(file.ahead(SMALL_FILE - SMALL, SMALL_PIECE), [(SMALL_FILE, LARGE_PIECE)]);
-        assert_eq!(file.ahead(0, 0), []);
+        assert_eq!(file.ahead(4096, almost, 2), [small(15), (SMALL_FILE, LARGE_PIECE)]);
+        assert_eq!(file.ahead(SMALL_FILE - SMALL, SMALL_PIECE, 2), [(SMALL_FILE, LARGE_PIECE)]);
+        assert_eq!(file.ahead(0, 0, 2), []);
     }
 
     /// The bytes that are fetched for reads that are never cached.
     fn fetched(file: &Reading, reads: &[(u64, u32)]) -> u32 {
         let fetch = |&(offset, length): &(u64, u32)| {
             let wanted = file.wanted(offset, length).1;
-            wanted + file.ahead(offset, length).iter().map(|(_, length)| length).sum::<u32>()
+            wanted + file.ahead(offset, length, 2).iter().map(|(_, length)| length).sum::<u32>()
         };
         reads.iter().map(fetch).sum()
     }
@@ -149,7 +151,7 @@ mod tests {
         let (file, start) = (Reading::new(64 * SMALL_FILE), 5 * SMALL_FILE + 100);
         let wanted = |step: u64| {
             let wanted = file.wanted(start + step * 100, 100);
-            file.ahead(start + step * 100, 100);
+            file.ahead(start + step * 100, 100, 2);
             wanted.1
         };
         let sizes: Vec<u32> = (0..12_000).map(wanted).collect();

@@ -49,7 +49,10 @@ pub(super) fn save(rescue: &Rescue, place: &Path, places: &RescuePlaces) -> io::
     let files = rescue.files().map(|file| (file, rescue.path(file.ino))).collect();
     let changes = list::changes(rescue, places.mountpoint());
     let pieces = |file: Attributes| rescue.contents(file.ino).map(Some).chain([None]);
-    let plan = Plan { files, extents: Arc::default(), changes };
+    let extents = rescue.parts().flat_map(|(Attributes { ino, .. }, parts)| {
+        parts.into_iter().map(move |(offset, data)| Extent { ino, handle: 0, offset, data })
+    });
+    let plan = Plan { files, extents: extents.collect(), changes };
     carry_out(plan, rescue.files().flat_map(pieces), place, places)
 }
 

@@ -41,6 +41,13 @@ pub(super) fn changes(rescue: &Rescue, mountpoint: &Path) -> String {
         lines.push(format!("{} uid {uid} {what} {arguments}\n", time(*at)));
     }
     lines.reverse();
+    for (Attributes { ino, size, .. }, _) in rescue.parts() {
+        let path = rescue.path(ino).map(|names| quoted(&names.join(&b'/'))).unwrap_or_default();
+        lines.push(format!(
+            "\nOnly parts of inode {ino} {path} ({size} bytes) are saved. The rest is at the \
+             replicas.\n"
+        ));
+    }
     let (name, Ino(top)) = rescue.directory();
     format!(
         "Lost changes in the directory {} (inode {top}) of {mountpoint:?}.\n\
@@ -174,6 +181,7 @@ fn arguments(path: &dyn Fn(Ino, Option<&[u8]>) -> String, operation: &Operation)
         | O::Delegate { .. }
         | O::Redelegate { .. }
         | O::Records { .. }
+        | O::Blocks { .. }
         | O::ReportLevel { .. }
         | O::SetReplica { .. }
         | O::ListReplicas

@@ -2,13 +2,23 @@
 //!
 //! They are kept only in the client's cache. So all that is remembered here is which requests are
 //! under way: a read of the same contents waits for them and then finds them cached, or asks again.
+//!
+//! As much may be under way as the link has brought in the last half second. That fills a long
+//! link, and on a slow one other calls queue behind little.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, VecDeque};
+use std::time::{Duration, Instant};
 
-use bftfs_fs::Ino;
+use bftfs_fs::{Ino, READ_BYTES_MAX};
 use parking_lot::Mutex;
 
 use super::timer::Action;
+
+/// The pieces of a file that are fetched ahead on any link, and on the fastest.
+pub(crate) const PIECES_MIN: usize = 2;
+pub(crate) const PIECES_MAX: usize = 16;
+/// The time in which the link should bring what is under way.
+const HORIZON: Duration = Duration::from_millis(500);
 
 /// A range of a file: offset and length.
 type Range = (Ino, u64, u32);
@@ -17,9 +27,26 @@ type Range = (Ino, u64, u32);
 #[derive(Default)]
 pub(crate) struct Ahead {
     ranges: Mutex<HashMap<Range, Vec<Action>>>,
+    /// When the last pieces of the largest size arrived.
+    arrivals: Mutex<VecDeque<Instant>>,
 }
 
 impl Ahead {
+    /// Whether the link can be expected to bring another piece in time.
+    pub(crate) fn has_room(&self, now: Instant) -> bool {
+        let carried = self.arrivals.lock().iter().filter(|at| now < **at + HORIZON).count();
+        self.ranges.lock().len() < PIECES_MIN + carried
+    }
+
+    /// The link has brought a piece of this size.
+    pub(crate) fn carried(&self, bytes: usize, now: Instant) {
+        let mut arrivals = self.arrivals.lock();
+        arrivals.extend((bytes == READ_BYTES_MAX as usize).then_some(now));
+        if arrivals.len() > PIECES_MAX {
+            arrivals.pop_front();
+        }
+    }
+
     /// Contents are about to be fetched. False if they already are.
     #[must_use]
     pub(crate) fn start(&self, range: Range) -> bool {
@@ -52,6 +79,18 @@ mod tests {
     use super::*;
     use std::sync::Arc;
     use std::sync::atomic::{AtomicU32, Ordering};
+
+    #[test]
+    fn as_much_may_be_under_way_as_the_link_has_brought_lately() {
+        let room_at = |pause: Duration| {
+            let (ahead, start) = (Ahead::default(), Instant::now());
+            (0..40).for_each(|k| ahead.carried(READ_BYTES_MAX as usize, start + pause * k));
+            let starts =
+                |k: &u64| ahead.has_room(start + pause * 40) && ahead.start((Ino(7), *k, 1));
+            (0..100).take_while(starts).count()
+        };
+        assert_eq!([1, 100, 1000].map(Duration::from_millis).map(room_at), [18, 6, 2]);
+    }
 
     #[test]
     fn a_read_waits_only_for_the_same_contents() {

@@ -1,8 +1,10 @@
 //! Updates of the time of last access that follow reads.
 //!
-//! A read need not wait for them. Those that are due are sent together some seconds later: so the
-//! replicas order many at once, and a program that reads and writes a file in turn causes one, not
-//! one for each read. But a process that reads a file and then asks for its attributes must see the
+//! A read need not wait for them. Those that are due are sent together, when they are many or some
+//! seconds later: so the replicas order many at once, and a program that reads and writes a file in
+//! turn causes one, not one for each read. Their answers bring the new attributes to the cache.
+//!
+//! But a process that reads a file and then asks for its attributes must see the
 //! new time, as on a local file system: then the updates are sent at once. So they are before this
 //! mount changes the file. If another one has changed it meanwhile, the update is dropped: it
 //! would overwrite a time that was set, or make new contents look as if they had been read.
@@ -22,6 +24,8 @@ use super::{Backend, Error};
 
 /// How long updates are put off. Other mounts see an atime that is older by this.
 pub(super) const PAUSE: Duration = Duration::from_secs(5);
+/// So many updates are sent at once. They leave half of a session's slots to programs.
+const TOGETHER: usize = 32;
 
 /// The files whose time of last access is being updated, or soon will be.
 #[derive(Default)]
@@ -36,6 +40,8 @@ struct Table {
     names: HashMap<(Ino, Bytes), Ino>,
     /// When the planned updates are sent, if there are any.
     send: Option<Ticket>,
+    /// The files that have one.
+    planned: Vec<Ino>,
 }
 
 /// A read that will update the time.
@@ -62,9 +68,17 @@ impl Update {
     ) {
         let (again, accessed) =
             (Arc::clone(client), Operation::Accessed { ino, ctime: Some(self.ctime) });
-        client.ask_for_mount(self.who.clone(), accessed, move |answer: Result<(), Error>| {
-            if answer == Err(Error::OPNOTSUPP) { self.repeat_read(&again, ino, end) } else { end() }
-        });
+        client.ask_for_mount(
+            self.who.clone(),
+            accessed,
+            move |answer: Result<Attributes, Error>| {
+                if answer == Err(Error::OPNOTSUPP) {
+                    self.repeat_read(&again, ino, end);
+                } else {
+                    end();
+                }
+            },
+        );
     }
 
     /// Below level 2 only a read updates the time, so the mount has to compare.
@@ -115,7 +129,7 @@ impl Touches {
     }
 
     /// An update is due. `send` has [`Touches::take`] called later; it is called for the first one.
-    /// Returns the ticket to hasten if somebody waits.
+    /// Returns the ticket to hasten if somebody waits, or if there are enough.
     #[must_use]
     pub(super) fn plan(
         &self,
@@ -131,17 +145,21 @@ impl Touches {
         debug_assert!(ready.is_none_or(|ready| ready.is_empty()));
         file.planned = Some((other.map_or(read, |other| other.min(read)), update));
         let is_awaited = file.is_plan_awaited();
-        Some(*table.send.get_or_insert_with(send)).filter(|_| is_awaited)
+        table.planned.extend(other.is_none().then_some(ino));
+        let is_due = is_awaited || table.planned.len() >= TOGETHER;
+        Some(*table.send.get_or_insert_with(send)).filter(|_| is_due)
     }
 
     /// Begins all planned updates.
     pub(super) fn take(&self) -> Vec<((Ino, u64), Update)> {
         let mut table = self.table.lock();
         table.send = None;
-        let begin = |(ino, file): (&Ino, &mut Touched)| {
-            file.planned.take().map(|(read, update)| ((*ino, read), update))
+        let planned = std::mem::take(&mut table.planned);
+        let begin = |ino| {
+            let (read, update) = table.files.get_mut(&ino)?.planned.take()?;
+            Some(((ino, read), update))
         };
-        table.files.iter_mut().filter_map(begin).collect()
+        planned.into_iter().filter_map(begin).collect()
     }
 
     /// A read needs no update, or has had it.

@@ -9,7 +9,7 @@ use crate::attributes::{Ino, Time};
 use crate::errno::Errno;
 use crate::execute::{Effect, Executor};
 use crate::layout::REMOVED_BLOCKS_MAX;
-use crate::operation::{Outcome, Touch};
+use crate::operation::{Outcome, Response, Touch};
 use crate::rules::Admitted;
 use crate::state::{Circumstances, Reach, Reader, Writer};
 
@@ -49,9 +49,12 @@ impl Executor for Ordered<'_> {
             return read(reader);
         }
         self.change(|writer| {
-            let response = read(writer.reader())?;
+            let mut response = read(writer.reader())?;
             if let Some(ino) = file.filter(|&ino| writer.reader().is_due(ino, touch, writer.now)) {
                 writer.touch(ino);
+                if let Response::Attributes(attributes) = &mut response {
+                    attributes.atime = writer.now;
+                }
             }
             Ok(response)
         })
@@ -59,7 +62,7 @@ impl Executor for Ordered<'_> {
 
     fn store(self, contents: bool, change: impl FnOnce(&mut Writer<'_>) -> Outcome) -> Outcome {
         let &Circumstances { client, session, now, seq, founders } = self.circumstances;
-        let &Admitted { ref call, reach, read_only, is_free, sweeps, .. } = self.admitted;
+        let &Admitted { ref call, reach, ref rule, sweeps, .. } = self.admitted;
         let mut writer = Writer {
             removals: REMOVED_BLOCKS_MAX,
             began: self.tree.steps(),
@@ -70,8 +73,7 @@ impl Executor for Ordered<'_> {
             session,
             client,
             reach,
-            read_only,
-            is_free,
+            rule,
             founders,
             nudges: self.nudges,
         };

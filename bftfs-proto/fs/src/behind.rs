@@ -14,6 +14,7 @@
 //! - No more is acknowledged than the link carries in about a second (`pace.rs`), and than the
 //!   budget allows that the replicas gave (`terms.rs`). Without a budget, nothing is.
 
+mod absent;
 mod answers;
 mod credit;
 mod encoded;
@@ -25,6 +26,7 @@ mod locks;
 mod log;
 mod lost;
 pub(crate) mod output;
+mod outside;
 mod pace;
 mod rescue;
 mod route;
@@ -36,6 +38,7 @@ mod waits;
 
 use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
 use alloc::vec::Vec;
+use core::ops::Range;
 
 use bftfs_proto::client::{Failure, How};
 use bftfs_proto::config::BULK_BYTES;
@@ -129,8 +132,12 @@ enum Request {
     Proof(Ino),
     /// The delegation of a directory that exists.
     Grant,
-    /// Records of a delegation: of all files, or the contents of one.
-    Copy(Ino, Option<Ino>),
+    /// The records of all files of a delegation.
+    Copy(Ino),
+    /// Blocks of one of its files.
+    Blocks(Ino, Ino, Range<u64>),
+    /// A lookup in a delegation that leads to this file outside of it.
+    Outside(Submission, Ino),
     Log(Sent),
     /// The budget and the time. Any answer shows that the replicas order requests.
     Budget,
@@ -144,12 +151,14 @@ impl Request {
     /// The operation of the mount that it carries, if it does.
     fn submission(&self) -> Option<&Submission> {
         match self {
-            Self::Pass(submission) | Self::Mkdir(submission, ..) | Self::Search(submission, ..) => {
-                Some(submission)
-            }
+            Self::Pass(submission)
+            | Self::Mkdir(submission, ..)
+            | Self::Search(submission, ..)
+            | Self::Outside(submission, _) => Some(submission),
             Self::Proof(_)
             | Self::Grant
-            | Self::Copy(..)
+            | Self::Copy(_)
+            | Self::Blocks(..)
             | Self::Log(_)
             | Self::Budget
             | Self::Release
@@ -283,7 +292,12 @@ impl WriteBehind {
             }
             Request::Proof(last) => self.on_proof(last, sent_at, &result, known),
             Request::Grant => self.on_granted(sent_at, &result),
-            Request::Copy(last, of) => self.on_copied(last, of, &result, known),
+            Request::Copy(last) => self.on_copied(last, &result, known),
+            Request::Blocks(last, of, blocks) => self.on_blocks(last, (of, blocks), &result, known),
+            Request::Outside(submission, ino) => {
+                let result = self.decode(result);
+                self.on_outside(submission, ino, result, known);
+            }
             Request::Log(sent) => self.on_log(sent, result, known),
             Request::Budget => self.on_budget(sent_at, &result),
             Request::Release => {}

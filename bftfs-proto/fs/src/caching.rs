@@ -84,7 +84,19 @@ pub(crate) fn find(call: &Call, cache: &mut dyn CacheView) -> Option<Outcome> {
         return Some(Ok(Response::Data(data.into())));
     }
     let key = call.operation.is_cached().then(|| call.encode())?;
-    decode_outcome(&cache.get(&key)?).ok()
+    let mut outcome = decode_outcome(&cache.get(&key)?).ok()?;
+    if let (&Operation::Readdir { ino, .. }, Ok(Response::Entries { entries, .. })) =
+        (&call.operation, &mut outcome)
+        && let Some(this) = entries.first_mut()
+        && (this.cookie, this.attributes) == (COOKIE_SELF, None)
+    {
+        let getattr = encode_call(&call.credentials, &Operation::Getattr { ino });
+        let Ok(Ok(Response::Attributes(attributes))) = decode_outcome(&cache.get(&getattr)?) else {
+            return None;
+        };
+        this.attributes = Some(attributes);
+    }
+    Some(outcome)
 }
 
 /// That this session holds the delegation of a directory.
@@ -174,7 +186,8 @@ impl<'a> Seen<'a> {
     }
 
     /// What a listing with attributes tells: the answers to lookups in the directory and, if it is
-    /// complete, the same listing without attributes, which stays true while the files change. A
+    /// complete, the same listing without attributes, which stays true while the files change.
+    /// [`find`] adds those of `.`, so that it also outlasts an update of the directory's atime. A
     /// listing that updates atime returns attributes from before that.
     fn listed(&self, operation: &Operation, outcome: Outcome) -> Vec<Known> {
         let (
@@ -204,13 +217,13 @@ impl<'a> Seen<'a> {
                 }
                 known.push(attributes);
             }
-            entry.attributes = entry.attributes.filter(|_| entry.cookie == COOKIE_SELF);
+            entry.attributes = None;
         }
         // Without attributes, more entries would fit.
         if end {
             let plain = Operation::Readdir { ino, cookie, bytes_max, plus: false, touch };
             let result = encode_outcome(&Ok(Response::Entries { entries, end }));
-            let objects = self.access_and([file(ino), atime(ino)]);
+            let objects = self.access_and([file(ino)]);
             known.push(Known {
                 key: self.key(&plain),
                 result: KnownResult::Bytes(result),
@@ -266,6 +279,7 @@ fn scope(operation: &Operation) -> Scope {
         | Operation::Tmpfile { .. }
         | Operation::Holds { .. }
         | Operation::Records { .. }
+        | Operation::Blocks { .. }
         | Operation::ReclaimGrant { .. }
         | Operation::Reclaim { .. } => Vec::new(),
         Operation::Delegate { .. } | Operation::Redelegate { .. } => return Scope::Everything,

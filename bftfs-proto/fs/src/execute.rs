@@ -136,8 +136,9 @@ impl Operation {
             Self::Holds { ino } => on.read(|fs| fs.holds(ino)),
             Self::Reclaim { ino } => on.change(|fs| fs.reclaim(ino, None)),
             Self::ReclaimGrant { ino, since } => on.change(|fs| fs.reclaim(ino, Some(since))),
-            Self::Delegate { ino } => on.change(|fs| fs.delegate(ino, false)),
-            Self::Redelegate { ino } => on.change(|fs| fs.delegate(ino, true)),
+            Self::Delegate { ino } => on.change(|fs| fs.delegate(ino)),
+            Self::Redelegate { ino, files_max } => on.change(|fs| fs.redelegate(ino, files_max)),
+            Self::Blocks { top, of, first, end } => on.read(|fs| fs.blocks(top, of, first..end)),
             Self::Records { top, of, ref after } => on.read(|fs| fs.records(top, of, after)),
             Self::Symlink { parent, ref name, ref target } => {
                 on.change(|fs| fs.symlink(parent, name, target))

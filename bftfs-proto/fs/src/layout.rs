@@ -37,6 +37,7 @@
 //! approvals     24                  Approvals: changes that administrators ask for
 //! guard         25                  number of logged changes, if the cluster is guarded
 //!               25 number           AdminLogEntry: a change, and who asked for it
+//! granted       26 session          Rule: under which its delegations were granted, unless free
 //! ```
 //! A fork is the contents of a file. Its number is that of the file at first. A big file that is
 //! truncated gets a new fork, so that the old blocks can be removed later. Bytes without a block,
@@ -110,6 +111,7 @@ pub(crate) mod table {
     pub(crate) const REPLICAS: u8 = 23;
     pub(crate) const APPROVALS: u8 = 24;
     pub(crate) const GUARD: u8 = 25;
+    pub(crate) const GRANTED: u8 = 26;
 
     /// Tables whose records belong to an inode or a client. That is always read first, and its
     /// record has the time of the last change ([`bftfs_state::Tree::note_version`]).
@@ -122,6 +124,7 @@ pub(crate) mod table {
         | 1 << CLIENT
         | 1 << INDEX
         | 1 << DELEGATION
+        | 1 << GRANTED
         | 1 << HOME
         | 1 << LEVEL;
 }

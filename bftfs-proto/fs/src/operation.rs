@@ -549,7 +549,7 @@ pub enum Operation {
         since: Time,
     },
     /// The file was read earlier: updates its time of last access as [`Touch::Relative`] does.
-    /// Returns [`Response::Done`], or [`crate::Errno::ESTALE`] if the file has changed since.
+    /// Returns [`Response::Attributes`], or [`crate::Errno::ESTALE`] if the file has changed since.
     Accessed {
         /// The file.
         ino: Ino,
@@ -581,10 +581,24 @@ pub enum Operation {
         /// Permission bits.
         mode: u32,
     },
-    /// As [`Self::Delegate`], also if some files have no name or this session has locks. The holder
-    /// has to leave the former to the replicas, which may free them at any time.
+    /// As [`Self::Delegate`], also if some files have no name, this session has locks, or its
+    /// client has a rule. The holder has to leave files without a name to the replicas, which may
+    /// free them at any time. Returns [`Response::Regranted`].
     Redelegate {
         /// Any file in it.
         ino: Ino,
+        /// With more files, the result is [`crate::Errno::EFBIG`].
+        files_max: u64,
+    },
+    /// As [`Self::Records`], for some of the blocks of a file.
+    Blocks {
+        /// The directory of the delegation.
+        top: Ino,
+        /// The file.
+        of: Ino,
+        /// The index of the first block.
+        first: u64,
+        /// The index after the last one.
+        end: u64,
     },
 }

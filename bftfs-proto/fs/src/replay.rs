@@ -13,7 +13,7 @@ use crate::call::Call;
 use crate::errno::Errno;
 use crate::layout;
 use crate::level::has_level;
-use crate::operation::{Logged, OPERATION_STEPS_MAX, Operation, Outcome, Response};
+use crate::operation::{Logged, OPERATION_STEPS_MAX, Operation, Outcome, Response, Rule};
 use crate::rules::{Admitted, admit};
 use crate::sessions::delegation::{
     Delegation, NUMBERS_AT_ONCE, UNSENT_BYTES_MAX, swap_next_number,
@@ -47,7 +47,9 @@ impl Writer<'_> {
         let mut holder = before;
         let (mut refused, mut is_broken, mut calls) = (0, false, data.clone());
         let has_budget = has_level(self.tree, 2);
-        let is_short = !self.reader().has_room(0) || has_budget && !self.is_free;
+        let granted = self.tree.uncounted(|| self.reader().granted_rule());
+        let must_stop = has_budget && !self.tree.uncounted(|| self.is_entitled_to_all());
+        let is_short = !self.reader().has_room(0) || must_stop;
         if !is_short {
             holder.spare = UNSENT_BYTES_MAX;
         }
@@ -75,7 +77,7 @@ impl Writer<'_> {
             let outcome = if is_broken {
                 Err(Errno::ESTALE)
             } else if has_budget {
-                self.replay_within(&call, holder.last, &mut holder.spare, is_short)
+                self.replay_within((&call, &granted), holder.last, &mut holder.spare, is_short)
             } else {
                 self.replay_at_level_1(&call, holder.last, is_short.then_some(&mut holder.spare))
             };
@@ -92,8 +94,8 @@ impl Writer<'_> {
             // An administrator may have lowered the quota below what was acknowledged.
             self.set_quota(None, None);
         }
-        if has_budget && !self.is_free {
-            // Its rule may have been narrowed at level 1.
+        if must_stop {
+            // Nobody has told it if a directory was moved, or its rule was narrowed at level 1.
             self.want_own();
         }
         if is_broken {
@@ -118,11 +120,11 @@ impl Writer<'_> {
         }
     }
 
-    /// Executes a logged operation, and takes its bytes from `spare`. While there is room for all
-    /// holders, it may take more.
+    /// Executes a logged operation under the rule of its grant, and takes its bytes from `spare`.
+    /// While there is room for all holders, it may take more.
     fn replay_within(
         &mut self,
-        call: &Bytes,
+        (call, rule): (&Bytes, &Rule),
         time: Time,
         spare: &mut u64,
         is_short: bool,
@@ -138,7 +140,7 @@ impl Writer<'_> {
         let (last, delegation) = self.delegation_of(&mut decoded.operation)?;
         let since = delegation.since;
         let reach = Reach::Delegated(Delegated { top: delegation.top, last, since, room: None });
-        let mut admitted = Admitted::by_holder(decoded, reach)?;
+        let mut admitted = Admitted::by_holder(decoded, reach, rule)?;
         admitted.sweeps = false;
         // So it is never the time of another change that anybody has seen.
         let circumstances = self.circumstances(time.max(after(since)).min(self.now));

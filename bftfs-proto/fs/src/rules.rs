@@ -27,10 +27,46 @@ fn allows(ranges: &[IdRange], id: u32) -> bool {
     ranges.is_empty() || ranges.iter().any(|range| (range.first..=range.last).contains(&id))
 }
 
+/// The rule of a client that may act for all users and change everything.
+pub(crate) static FREE: Rule = Rule {
+    read_only: false,
+    subtree: None,
+    uids: Vec::new(),
+    gids: Vec::new(),
+    squash: None,
+    admin: false,
+};
+
 impl Rule {
-    /// Whether the client may act for all users and change everything.
+    /// Whether both allow the same with files.
+    pub(crate) fn is_like(&self, other: &Self) -> bool {
+        let Self { read_only, subtree, uids, gids, squash, admin: _ } = other;
+        (self.read_only, self.subtree, self.squash) == (*read_only, *subtree, *squash)
+            && (&self.uids, &self.gids) == (uids, gids)
+    }
+
     pub(crate) fn is_free(&self) -> bool {
-        Self { admin: false, ..self.clone() } == Self::default()
+        self.is_like(&FREE)
+    }
+
+    /// Whether the client can have operations executed as this user.
+    pub(crate) fn may_be(&self, uid: u32) -> bool {
+        match self.squash {
+            Some((squashed, _)) => uid == squashed || uid != 0 && allows(&self.uids, uid),
+            None => allows(&self.uids, uid),
+        }
+    }
+
+    /// Gives a call the credentials with which it is executed.
+    fn apply(&self, mut call: Call) -> Result<Call, Errno> {
+        if call.credentials.groups.len() > GROUPS_MAX {
+            return Err(Errno::EINVAL);
+        }
+        call.credentials = match call.operation.inos().next() {
+            Some(_) => self.map(call.credentials)?,
+            None => Credentials::default(),
+        };
+        Ok(call)
     }
 
     /// Maps the credentials of a call. EPERM if the client may not act as this user or group. Drops
@@ -96,6 +132,7 @@ impl Rule {
             | Operation::Seek { .. }
             | Operation::Holds { .. }
             | Operation::Records { .. }
+            | Operation::Blocks { .. }
             | Operation::Budget
             | Operation::GetLockOf { .. }
             | Operation::Accessed { .. }
@@ -146,13 +183,11 @@ pub(crate) struct Admitted {
     pub(crate) call: Call,
     /// The files that it can use.
     pub(crate) reach: Reach,
-    /// The client may not change anything.
-    pub(crate) read_only: bool,
-    /// The client may act for all users and change everything.
-    pub(crate) is_free: bool,
+    /// The rule of its client.
+    pub(crate) rule: Rule,
     /// It ends with removing garbage, unless it is part of an operation that does.
     pub(crate) sweeps: bool,
-    /// The top of the client's subtree.
+    /// The top of the client's subtree, if the call has to be kept within that.
     top: Option<Ino>,
 }
 
@@ -171,28 +206,15 @@ pub(crate) fn admit(
         None => Rule::default(),
         Some(client) => client.rule.ok_or(Errno::EACCES)?,
     };
-    let mut call = decode(tree, bytes, level_of)?;
-    if call.credentials.groups.len() > GROUPS_MAX {
-        return Err(Errno::EINVAL);
-    }
-    call.credentials = match call.operation.inos().next() {
-        Some(_) => rule.map(call.credentials)?,
-        None => Credentials::default(),
-    };
-    let is_free = rule.is_free();
-    // A holder whose rule was narrowed must stop at once, and may still send what it has.
-    let is_narrowed = || !is_free && has_level(tree, 2);
-    if matches!(call.operation, Operation::Holds { .. }) && is_narrowed() {
-        return Err(Errno::ESTALE);
-    }
-    if !(matches!(call.operation, Operation::Log { .. }) && is_narrowed()) {
+    let mut call = rule.apply(decode(tree, bytes, level_of)?)?;
+    // A holder whose rule was changed may still send what it has.
+    if !(matches!(call.operation, Operation::Log { .. }) && has_level(tree, 2)) {
         rule.check_operation(&call.operation)?;
     }
     if let Some(top) = rule.subtree {
         call.operation.inos().filter(|ino| **ino == ROOT).for_each(|ino| *ino = top);
     }
-    let (read_only, top) = (rule.read_only, rule.subtree);
-    Ok(Admitted { call, reach: Reach::Shared, read_only, is_free, sweeps: true, top })
+    Ok(Admitted { call, reach: Reach::Shared, top: rule.subtree, rule, sweeps: true })
 }
 
 /// Decodes a call. An operation that some replicas cannot decode is refused by all of them alike.
@@ -203,13 +225,10 @@ fn decode(tree: &Tree, bytes: &Bytes, level_of: LevelOf) -> Result<Call, Errno> 
 }
 
 impl Admitted {
-    /// A call of a session on files that it holds. The rule of the grant applies, which is a free
-    /// one.
-    pub(crate) fn by_holder(call: Call, reach: Reach) -> Result<Self, Errno> {
-        if call.credentials.groups.len() > GROUPS_MAX {
-            return Err(Errno::EINVAL);
-        }
-        Ok(Self { call, reach, read_only: false, is_free: true, sweeps: true, top: None })
+    /// A call of a session on files that were granted to it under this rule. They are all within
+    /// its subtree.
+    pub(crate) fn by_holder(call: Call, reach: Reach, rule: &Rule) -> Result<Self, Errno> {
+        Ok(Self { call: rule.apply(call)?, reach, rule: rule.clone(), sweeps: true, top: None })
     }
 }
 
@@ -227,28 +246,21 @@ fn admit_replica(Call { operation, .. }: Call) -> Result<Admitted, Errno> {
         return Err(Errno::EPERM);
     }
     let call = Call { credentials: Credentials::default(), operation };
-    Ok(Admitted {
-        call,
-        reach: Reach::Shared,
-        read_only: false,
-        is_free: false,
-        sweeps: true,
-        top: None,
-    })
+    Ok(Admitted { call, reach: Reach::Shared, rule: Rule::default(), sweeps: true, top: None })
 }
 
 impl Admitted {
     pub(crate) fn reader<'a>(&'a self, tree: &'a Tree, session: SessionId) -> Reader<'a> {
-        Reader { tree, who: &self.call.credentials, session, reach: self.reach }
+        Reader { tree, who: &self.call.credentials, rule: &self.rule, session, reach: self.reach }
     }
 
     /// Reads by a client that may not change anything never update atime.
     pub(crate) fn touch(&self, touch: Touch) -> Touch {
-        if self.read_only { Touch::Never } else { touch }
+        if self.rule.read_only { Touch::Never } else { touch }
     }
 
     pub(crate) fn effect(&self) -> Effect {
-        self.call.operation.execute(Classifier { read_only: self.read_only })
+        self.call.operation.execute(Classifier { read_only: self.rule.read_only })
     }
 
     /// ESTALE if the call names an inode outside of the client's subtree. EBUSY if it is within,
@@ -258,13 +270,20 @@ impl Admitted {
     }
 
     /// ESTALE if the call names an inode outside of the client's subtree that the session does not
-    /// keep. What it keeps had its last name within.
+    /// keep. What it keeps had its last name within, and so has what it holds and locks.
     pub(crate) fn check_place_in(&mut self, tree: &Tree, session: SessionId) -> Result<(), Errno> {
         let is_kept = |ino| tree.contains(&layout::orphan_key(session, ino));
         if let Operation::Hold { inos } = &mut self.call.operation
-            && self.read_only
+            && self.rule.read_only
         {
             inos.retain(|&ino| is_kept(ino));
+        }
+        if let Operation::SetLockOf { ino, .. } | Operation::GetLockOf { ino, .. } =
+            self.call.operation
+            && self.top.is_some()
+            && self.reader(tree, session).holds_file(ino)
+        {
+            return Ok(());
         }
         self.check_place_but(tree, is_kept)
     }
@@ -272,7 +291,7 @@ impl Admitted {
     fn check_place_but(&mut self, tree: &Tree, is_kept: impl Fn(Ino) -> bool) -> Result<(), Errno> {
         let Some(top) = self.top else { return Ok(()) };
         let Call { credentials: who, operation } = &mut self.call;
-        let reader = Reader { tree, who, session: NO_SESSION, reach: self.reach };
+        let reader = Reader { tree, who, rule: &FREE, session: NO_SESSION, reach: self.reach };
         let is_in = |ino| reader.is_within(ino, top) || is_kept(ino);
         // `Hold` only concerns files without names, which no path leads to. A list that is too long
         // is refused later, before any file is looked up.
@@ -320,10 +339,12 @@ impl Admitted {
             }
             Response::Unlinked { inos, .. } => {
                 let who = &Credentials::default();
-                let reader = Reader { tree, who, session: NO_SESSION, reach: self.reach };
+                let reader =
+                    Reader { tree, who, rule: &FREE, session: NO_SESSION, reach: self.reach };
                 let reader = reader.anywhere();
                 inos.retain(|&ino| reader.is_within(ino, top));
             }
+            Response::Regranted { parent, .. } => hide(parent),
             // These name no inodes, or only files without a name.
             Response::Done
             | Response::Data(_)
@@ -355,6 +376,6 @@ impl Admitted {
 
 fn attributes_of(tree: &Tree, ino: Ino) -> Option<Attributes> {
     let (who, reach) = (&Credentials::default(), Reach::Shared);
-    let reader = Reader { tree, who, session: NO_SESSION, reach };
+    let reader = Reader { tree, who, rule: &FREE, session: NO_SESSION, reach };
     Some(reader.attributes(ino, &reader.inode(ino).ok()?))
 }

@@ -28,7 +28,7 @@ use crate::layout::{
 };
 use crate::level::{self, LevelOf};
 use crate::operation::Operation;
-use crate::rules::{Admitted, admit};
+use crate::rules::{Admitted, FREE, admit};
 use crate::sessions::delegation;
 use crate::state::{Circumstances, Reach, Writer};
 
@@ -191,8 +191,7 @@ impl Service for FileSystem {
             session,
             client: ClientId(0),
             reach: Reach::Shared,
-            read_only: false,
-            is_free: false,
+            rule: &FREE,
             founders: self.founders,
             nudges,
         };

@@ -11,7 +11,7 @@ use crate::call::Credentials;
 use crate::errno::Errno;
 use crate::layout::{self, Inode, SUPERBLOCK_KEY, Superblock};
 use crate::objects;
-use crate::operation::OPERATION_STEPS_MAX;
+use crate::operation::{OPERATION_STEPS_MAX, Rule};
 
 /// A limit, or a small one in the unit tests of this package, whose random calls must reach it.
 pub(crate) const fn limit(usual: u64, small: u64) -> u64 {
@@ -64,6 +64,7 @@ impl Delegated {
 pub(crate) struct Reader<'a> {
     pub(crate) tree: &'a Tree,
     pub(crate) who: &'a Credentials,
+    pub(crate) rule: &'a Rule,
     pub(crate) session: SessionId,
     pub(crate) reach: Reach,
 }
@@ -80,10 +81,8 @@ pub(crate) struct Writer<'a> {
     pub(crate) session: SessionId,
     pub(crate) client: ClientId,
     pub(crate) reach: Reach,
-    /// The client may not change anything, so it keeps no file alive.
-    pub(crate) read_only: bool,
-    /// The rule of the client lets it act for all users everywhere, so it can hold delegations.
-    pub(crate) is_free: bool,
+    /// The rule of the client.
+    pub(crate) rule: &'a Rule,
     /// The number of replicas with which the cluster was made.
     pub(crate) founders: usize,
     /// Blocks and attributes that this operation may still remove. The following operations remove
@@ -143,7 +142,8 @@ impl Writer<'_> {
     }
 
     pub(crate) fn reader(&self) -> Reader<'_> {
-        Reader { tree: self.tree, who: self.who, session: self.session, reach: self.reach }
+        let &Self { who, rule, session, reach, .. } = self;
+        Reader { tree: self.tree, who, rule, session, reach }
     }
 
     pub(crate) fn save(&mut self, ino: Ino, inode: &Inode) {
@@ -170,10 +170,10 @@ impl Writer<'_> {
         layout::store(self.tree, SUPERBLOCK_KEY, &superblock);
     }
 
-    /// Takes an inode and bytes from the quota, for a file in `parent`. Returns a number that no
-    /// inode or fork ever had.
-    pub(crate) fn allocate(&mut self, parent: Ino, bytes: u64) -> Ino {
-        let at_home = self.number_at_home(parent);
+    /// Takes an inode and bytes from the quota, for a file in the home of `parent`, or in none.
+    /// Returns a number that no inode or fork ever had.
+    pub(crate) fn allocate(&mut self, parent: Option<Ino>, bytes: u64) -> Ino {
+        let at_home = parent.and_then(|parent| self.number_at_home(parent));
         let mut ino = Ino(0);
         self.edit_superblock(|superblock| {
             ino = at_home.unwrap_or(Ino(superblock.next_number));

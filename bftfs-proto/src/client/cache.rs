@@ -28,8 +28,10 @@ use super::{Client, ClientOutput};
 const RENEWAL_PART: u64 = 4;
 /// The part of a lease in percent that the client uses: clocks may differ in speed by one percent.
 const USED_PERCENT: u64 = 98;
-/// Recalled objects that are remembered for each replica. With more, all earlier promises end.
-const RECALLS_MAX: usize = 4096;
+/// Recalled objects that are remembered for each replica: so many, or one for so many bytes of the
+/// cache. With more, all earlier promises end.
+const RECALLS: usize = 4096;
+const RECALL_BYTES: usize = 4096;
 /// Answered reads for which late replies may bring further promises.
 const LATE_MAX: usize = 64;
 /// Approximate memory that an answer takes beside its bytes.
@@ -75,7 +77,7 @@ impl Sponsor {
             && objects.iter().all(|object| self.recalls.get(object).is_none_or(|n| *n <= number))
     }
 
-    fn recall(&mut self, number: u64, objects: &[Object]) {
+    fn recall(&mut self, number: u64, objects: &[Object], cache_bytes: usize) {
         if objects.is_empty() {
             self.recalled_all = self.recalled_all.max(number);
         }
@@ -83,7 +85,7 @@ impl Sponsor {
             let last = self.recalls.entry(*object).or_default();
             *last = (*last).max(number);
         }
-        if self.recalls.len() > RECALLS_MAX {
+        if self.recalls.len() > RECALLS.max(cache_bytes / RECALL_BYTES) {
             let last = self.recalls.values().copied().max().unwrap_or(0);
             self.recalled_all = self.recalled_all.max(last);
             self.recalls.clear();
@@ -307,7 +309,7 @@ impl Client {
             let sponsor = cache.sponsors.entry(from).or_default();
             if new.lease != 0 {
                 if !new.changed.is_empty() && !keeps_changed {
-                    sponsor.recall(new.number, &new.changed);
+                    sponsor.recall(new.number, &new.changed, cache.bytes_max);
                 }
             } else if sponsor.lease != 0 {
                 sponsor.end(now);
@@ -345,7 +347,7 @@ impl Client {
             let outlives = cache.service.outlives(what);
             due = due.after(outlives);
             let sponsor = cache.sponsors.entry(from).or_default();
-            sponsor.recall(number, what);
+            sponsor.recall(number, what, cache.bytes_max);
             sponsor.owe(due, number);
             self.tell_dropped();
         } else {

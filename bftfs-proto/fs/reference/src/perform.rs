@@ -126,6 +126,7 @@ impl Reference {
             | Operation::Reclaim { .. }
             | Operation::Delegate { .. }
             | Operation::Redelegate { .. }
+            | Operation::Blocks { .. }
             | Operation::Records { .. } => panic!("the model has no {}", operation.name()),
         }
     }

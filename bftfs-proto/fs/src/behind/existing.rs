@@ -3,6 +3,9 @@
 //! When a mount changes files again and again through the replicas, it asks for the delegation of
 //! their directory, and copies the records of all files in it. Contents follow when they are used.
 
+use alloc::vec::Vec;
+use core::ops::Range;
+
 use bftfs_proto::client::{Failure, How};
 use bftfs_proto::types::Mono;
 use bytes::Bytes;
@@ -10,8 +13,10 @@ use bytes::Bytes;
 use crate::attributes::Ino;
 use crate::errno::Errno;
 use crate::operation::{Operation, Response};
-use crate::sessions::home::{TURN_NANOS, continuation, decode_records};
+use crate::sessions::home::TURN_NANOS;
+use crate::sessions::records::{Record, continuation, decode_records};
 
+use super::absent::Asked;
 use super::answers::outcome_of;
 use super::held::Held;
 use super::{CachedRead, Request, Submission, WriteBehind};
@@ -19,6 +24,12 @@ use super::{CachedRead, Request, Submission, WriteBehind};
 /// So many changes in so short a time, in nanoseconds, are worth a delegation.
 const CHANGES: u32 = 4;
 const CHANGES_NANOS: u64 = 1_000_000_000;
+/// The files whose records a mount copies for a few changes, and for each further change that has
+/// waited for the replicas. So it never copies for much longer than it has waited.
+const FILES: u64 = 8 << 10;
+const FILES_FOR_A_CHANGE: u64 = 256;
+/// The memory that the records of a file take, in bytes.
+const FILE_BYTES: u64 = 512;
 /// The pause after a request that was refused for more than a turn, in nanoseconds.
 const PAUSE_NANOS: u64 = 5_000_000_000;
 /// How long nudges may arrive after the answer to the operation that caused them, in nanoseconds.
@@ -29,6 +40,10 @@ const LATE_NANOS: u64 = 30_000_000;
 pub(super) struct Wish {
     changes: u32,
     since: Mono,
+    /// All of them since the last grant.
+    sent: u64,
+    /// The directory had too many files. Asks again after so many changes.
+    again_at: Option<u64>,
     /// Asks for nothing before.
     not_before: Mono,
     /// Has asked once, and will ask again when the turn of the others is over.
@@ -44,9 +59,11 @@ impl Wish {
             (self.changes, self.since) = (0, now);
         }
         self.changes += 1;
-        let asks = self.changes >= CHANGES && now >= self.not_before && !self.is_asking;
+        self.sent += 1;
+        let is_due = now >= self.not_before || self.again_at.is_some_and(|at| self.sent >= at);
+        let asks = self.changes >= CHANGES && is_due && !self.is_asking;
         if asks {
-            self.is_asking = true;
+            (self.is_asking, self.again_at) = (true, None);
             self.not_before = now.after(if self.has_asked { PAUSE_NANOS } else { TURN_NANOS });
             self.has_asked = !self.has_asked;
         }
@@ -71,27 +88,34 @@ impl WriteBehind {
         {
             self.wished = ino;
             self.make_way(PAUSE_NANOS);
-            self.ask(Request::Grant, Operation::Redelegate { ino }, How::Ordered);
+            let paid = FILES + FILES_FOR_A_CHANGE * self.wish.sent;
+            let files_max = paid.min(self.settings.bytes_max / FILE_BYTES);
+            self.ask(Request::Grant, Operation::Redelegate { ino, files_max }, How::Ordered);
         }
     }
 
     pub(super) fn on_granted(&mut self, sent_at: Mono, result: &Result<Bytes, Failure>) {
         self.wish.is_asking = false;
-        let (attributes, last, next, parent, name, time) = match outcome_of(result) {
-            Some(Ok(Response::Granted { attributes, last, next, parent, name, time })) => {
-                (attributes, last, next, parent, name, time)
+        let (last, mut held, time) = match outcome_of(result) {
+            Some(Ok(Response::Regranted { top, last, next, parent, name, time, rule })) => {
+                (last, Held::again(top, next, (parent, name), rule), time)
             }
             Some(Err(Errno::EAGAIN)) => return,
+            Some(Err(Errno::EFBIG)) => {
+                self.wish.again_at = Some(2 * self.wish.sent);
+                return self.wish.refused(self.now);
+            }
             None => return self.expect_strays(),
             Some(_) => return self.wish.refused(self.now),
         };
         self.wish = Wish::default();
         // What is said of an earlier delegation does not concern this one.
         let is_earlier = |request: &Request| match request {
-            Request::Proof(of) | Request::Copy(of, _) => *of == last,
+            Request::Proof(of) | Request::Copy(of) | Request::Blocks(of, ..) => *of == last,
             Request::Pass(_)
             | Request::Mkdir(..)
             | Request::Search(..)
+            | Request::Outside(..)
             | Request::Grant
             | Request::Budget
             | Request::Release
@@ -100,13 +124,12 @@ impl WriteBehind {
         };
         self.requests.retain(|_, (_, request)| !is_earlier(request));
         self.learn_time(time, sent_at);
-        let mut held = Held::again(attributes.ino, next, (parent, name));
         let mut passed = self.requests.values().filter_map(|(_, request)| request.submission());
         if passed.next().is_some() || !self.retries.is_empty() {
             (held.settled, held.last_early) = (self.now.after(LATE_NANOS), self.last_request);
         }
         if self.hold(last, held, sent_at) {
-            self.copy(last, None, Bytes::new());
+            self.copy(last, Bytes::new());
         }
     }
 
@@ -123,66 +146,92 @@ impl WriteBehind {
         overtaken.for_each(|held| held.settled = self.now.after(LATE_NANOS));
     }
 
-    /// Copies records after `after`: of all files, or the contents of one.
-    fn copy(&mut self, last: Ino, of: Option<Ino>, after: Bytes) {
+    /// Copies the records of all files, after the key `after`.
+    fn copy(&mut self, last: Ino, after: Bytes) {
         let Some(held) = self.held.get_mut(&last) else { return };
-        held.is_asking |= of.is_none();
-        let operation = Operation::Records { top: held.top(), of, after };
-        self.ask(Request::Copy(last, of), operation, How::Read);
-    }
-
-    /// An operation needs contents that are not here.
-    pub(super) fn wait_for_contents(&mut self, last: Ino, of: Ino, submission: Submission) {
-        let Some(held) = self.held.get_mut(&last) else { return };
-        held.waiting.push(submission);
-        if held.copying.insert(of, true).is_some() {
-            return;
-        }
-        let guesses = held.guess_after(of);
-        held.copying.extend(guesses.iter().map(|ino| (*ino, false)));
-        let bytes = guesses.iter().chain([&of]).map(|ino| held.absent_bytes_of(*ino)).sum();
-        held.unread += bytes;
-        self.credit.copied(bytes);
-        for ino in [of].into_iter().chain(guesses) {
-            self.copy(last, Some(ino), Bytes::new());
-        }
+        held.is_asking = true;
+        let operation = Operation::Records { top: held.top(), of: None, after };
+        self.ask(Request::Copy(last), operation, How::Read);
     }
 
     pub(super) fn on_copied(
         &mut self,
         last: Ino,
-        of: Option<Ino>,
         result: &Result<Bytes, Failure>,
         known: CachedRead<'_>,
     ) {
-        if let (None, Ok(records)) = (of, result) {
-            self.credit.copied(records.len() as u64);
+        self.credit.copied(result.as_ref().map_or(0, Bytes::len) as u64);
+        let Some(held) = self.held.get_mut(&last).filter(|held| !held.is_returning) else { return };
+        let Some(records) = records_in(result) else { return self.give_back(last) };
+        let after = continuation(&records);
+        held.insert(records, after.is_none());
+        held.is_asking = false;
+        match after {
+            Some(after) => self.copy(last, after),
+            None => self.resume(last, known),
         }
-        let Some(held) = self.held.get_mut(&last) else { return };
-        let records = match outcome_of(result) {
-            Some(Ok(Response::Data(data))) => decode_records(&data.to_bytes()),
-            _ => None,
-        };
-        match (of, records) {
-            // It was removed meanwhile, perhaps also at the replicas.
-            (Some(ino), _) if !held.lacks_contents_of(ino) => {}
-            (_, Some(records)) => {
-                let after = continuation(&records);
-                held.insert(records);
-                match after {
-                    Some(after) => return self.copy(last, of, after),
-                    None => held.is_here(of),
-                }
-            }
-            (Some(ino), None) if held.copying.get(&ino) == Some(&false) => {}
-            (_, None) => return self.give_back(last),
-        }
-        match of {
-            Some(ino) => drop(held.copying.remove(&ino)),
-            None => held.is_asking = false,
-        }
-        let waiting = core::mem::take(&mut held.waiting);
-        self.make_room();
-        waiting.into_iter().for_each(|submission| self.again(submission, known));
     }
+
+    /// An operation needs blocks that are not here.
+    pub(super) fn wait_for_blocks(
+        &mut self,
+        last: Ino,
+        (of, blocks): (Ino, Range<u64>),
+        submission: Submission,
+    ) {
+        let Some(held) = self.held.get_mut(&last) else { return };
+        held.waiting.push(submission);
+        let is_new = held.absent.unasked_bytes(of, &blocks) > 0;
+        let guesses = if is_new { held.absent.guess(of, &blocks) } else { Vec::new() };
+        let guesses = guesses.into_iter().map(|(ino, blocks)| (ino, blocks, Asked::Guessed));
+        let mut requests = Vec::new();
+        for (ino, blocks, why) in [(of, blocks, Asked::Needed)].into_iter().chain(guesses) {
+            let bytes = held.absent.unasked_bytes(ino, &blocks);
+            if why == Asked::Needed || self.credit.covers(bytes) {
+                held.unread += bytes;
+                self.credit.copied(bytes);
+                requests.extend(held.absent.ask(ino, &blocks, why).into_iter().map(|it| (ino, it)));
+            }
+        }
+        requests.into_iter().for_each(|blocks| self.copy_blocks(last, blocks));
+    }
+
+    fn copy_blocks(&mut self, last: Ino, (of, blocks): (Ino, Range<u64>)) {
+        let Some(held) = self.held.get(&last) else { return };
+        let operation =
+            Operation::Blocks { top: held.top(), of, first: blocks.start, end: blocks.end };
+        self.ask(Request::Blocks(last, of, blocks), operation, How::Read);
+    }
+
+    pub(super) fn on_blocks(
+        &mut self,
+        last: Ino,
+        (of, blocks): (Ino, Range<u64>),
+        result: &Result<Bytes, Failure>,
+        known: CachedRead<'_>,
+    ) {
+        let Some(held) = self.held.get_mut(&last) else { return };
+        // A file that was removed meanwhile lacks nothing.
+        if let Some(records) = records_in(result) {
+            let rest = held.insert_blocks(of, blocks, records);
+            if held.absent.lacks(of, &rest) && !held.is_returning {
+                self.copy_blocks(last, (of, rest));
+            }
+        } else if held.absent.failed(of, &blocks) {
+            return self.give_back(last);
+        }
+        self.resume(last, known);
+    }
+
+    /// Takes the operations again that wait for records.
+    fn resume(&mut self, last: Ino, known: CachedRead<'_>) {
+        let waiting = self.held.get_mut(&last).map(|held| core::mem::take(&mut held.waiting));
+        self.make_room();
+        waiting.into_iter().flatten().for_each(|submission| self.again(submission, known));
+    }
+}
+
+fn records_in(result: &Result<Bytes, Failure>) -> Option<Vec<Record>> {
+    let Ok(Response::Data(data)) = outcome_of(result)? else { return None };
+    decode_records(&data.to_bytes())
 }

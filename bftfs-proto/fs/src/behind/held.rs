@@ -1,6 +1,6 @@
 //! The files of one delegation, as the file service of this mount keeps them.
 
-use alloc::collections::{BTreeMap, BTreeSet};
+use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
 use core::ops::Range;
 
@@ -17,22 +17,19 @@ use crate::errno::Errno;
 use crate::layout::{
     self, BLOCK_BYTES, Dentry, Inode, REMOVED_BLOCKS_MAX, SUPERBLOCK_KEY, Superblock, table,
 };
-use crate::operation::{Operation, Outcome, SetAttributes};
+use crate::operation::{Allocation, Operation, Outcome, READ_BYTES_MAX, Rule};
 use crate::rules::Admitted;
 use crate::service::FileSystem;
 use crate::sessions::delegation::{NUMBERS_AT_ONCE, new_top, swap_next_number};
-use crate::sessions::home::FILES_MAX;
+use crate::sessions::records::{Record, continuation};
 use crate::state::{Circumstances, Delegated, Reach};
 
 use super::Submission;
+use super::absent::{ALL, Absent};
 
 /// There is only one session here.
 const SESSION: SessionId = SessionId(1);
 const CLIENT: ClientId = ClientId(0);
-/// Files that are copied beside one that is needed: how many, how large, and how large together.
-const GUESSES_MAX: usize = 64;
-const GUESS_BYTES_MAX: u64 = 64 << 10;
-const GUESSES_BYTES_MAX: u64 = 512 << 10;
 /// The steps that the replicas take to remove a block: they count it, list it and remove it.
 const BLOCK_STEPS: u64 = 3;
 
@@ -57,8 +54,8 @@ impl Executed {
 /// What an operation needs that is not here.
 pub(super) enum Missing {
     Nothing,
-    /// The contents of a file, with the bytes that have still to be asked for.
-    Contents(Ino, u64),
+    /// The blocks of a file with these indexes.
+    Blocks(Ino, Range<u64>),
     /// A file that the replicas may free at any time.
     Unnamed,
 }
@@ -69,6 +66,8 @@ pub(super) struct Held {
     top: Ino,
     /// The directory that has it, and its name there.
     name: (Ino, Bytes),
+    /// The rule under which it was granted.
+    rule: Rule,
     tree: Tree,
     /// It is being returned: nothing is executed here any more.
     pub(super) is_returning: bool,
@@ -80,15 +79,11 @@ pub(super) struct Held {
     pub(super) waiting: Vec<Submission>,
     /// Records are still being copied from the replicas.
     is_incomplete: bool,
-    /// Files whose contents were not copied, with their bytes, and the sum of these.
-    absent: BTreeMap<Ino, u64>,
-    absent_bytes: u64,
-    /// Those that are being copied, with whether an operation needs them.
-    pub(super) copying: BTreeMap<Ino, bool>,
+    pub(super) absent: Absent,
     /// The bytes that were copied, less those that programs have read since.
     pub(super) unread: u64,
-    /// Whether an operation has needed contents before.
-    has_missed: bool,
+    /// The changes that were made in it.
+    pub(super) changes: u64,
     /// Files that had no name at the grant.
     unnamed: BTreeSet<Ino>,
     /// The memory that the files take.
@@ -105,14 +100,14 @@ impl Held {
     /// A new directory, which is empty.
     pub(super) fn new(attributes: &Attributes, name: (Ino, Bytes)) -> Self {
         let inode = new_top(attributes, name.0);
-        let mut held = Self::again(attributes.ino, attributes.ino.0 + 1, name);
+        let mut held = Self::again(attributes.ino, attributes.ino.0 + 1, name, Rule::default());
         layout::store(&mut held.tree, &layout::inode_key(attributes.ino), &inode);
         held.is_incomplete = false;
         held
     }
 
     /// An existing directory. Its records must be copied.
-    pub(super) fn again(top: Ino, next: u64, name: (Ino, Bytes)) -> Self {
+    pub(super) fn again(top: Ino, next: u64, name: (Ino, Bytes), rule: Rule) -> Self {
         let mut tree = Tree::new();
         // There is no room here but that of the budget.
         let service = FileSystem::new(0, 0);
@@ -122,17 +117,16 @@ impl Held {
         Self {
             top,
             name,
+            rule,
             tree,
             is_returning: false,
             is_asking: false,
             until: 0,
             waiting: Vec::new(),
             is_incomplete: true,
-            absent: BTreeMap::new(),
-            absent_bytes: 0,
-            copying: BTreeMap::new(),
+            absent: Absent::default(),
             unread: 0,
-            has_missed: false,
+            changes: 0,
             unnamed: BTreeSet::new(),
             bytes: 0,
             used: Mono(0),
@@ -145,20 +139,40 @@ impl Held {
         self.is_incomplete
     }
 
-    /// Adds records that were copied.
-    pub(super) fn insert(&mut self, records: Vec<(Vec<u8>, Vec<u8>)>) {
+    /// Adds records that were copied. With `is_last`, those of all files are here.
+    pub(super) fn insert(&mut self, records: Vec<Record>, is_last: bool) {
         for (key, value) in records {
             self.tree.insert(&key, value);
         }
-    }
-
-    /// The records of all files are here, or the contents of one.
-    pub(super) fn is_here(&mut self, of: Option<Ino>) {
-        match of {
-            Some(ino) => self.forget_absent(ino),
-            None => self.count_files(),
+        if is_last {
+            self.count_files();
+            // A confined client knows its root by another number.
+            let top = self.inode(self.top).map(|top| Inode { parent: self.name.0, ..top });
+            top.inspect(|top| layout::store(&mut self.tree, &layout::inode_key(self.top), top));
         }
         self.weigh();
+    }
+
+    /// Adds the blocks of a file that were asked for, as far as an answer has them. Returns the
+    /// indexes of the rest.
+    pub(super) fn insert_blocks(
+        &mut self,
+        ino: Ino,
+        asked: Range<u64>,
+        records: Vec<Record>,
+    ) -> Range<u64> {
+        let index = |key: &[u8]| layout::split_two(key).map(|(_, index)| index);
+        let end = continuation(&records).and_then(|key| index(&key)).map_or(asked.end, |it| it + 1);
+        let mut bytes = 0;
+        for (key, block) in records {
+            if index(&key).is_some_and(|index| self.absent.lacks(ino, &(index..index + 1))) {
+                bytes += block.len() as u64;
+                self.tree.insert(&key, block);
+            }
+        }
+        self.absent.arrived(ino, &(asked.start..end), bytes);
+        self.weigh();
+        end..asked.end
     }
 
     fn count_files(&mut self) {
@@ -169,12 +183,11 @@ impl Held {
             if ino != ROOT {
                 (files, bytes) = (files + 1, bytes + inode.held);
             }
+            if inode.kind == FileType::Regular {
+                self.absent.add(ino, inode.size, inode.held);
+            }
             if inode.nlink == 0 {
                 self.unnamed.insert(ino);
-            }
-            if inode.kind == FileType::Regular && inode.held > 0 {
-                self.absent.insert(ino, inode.held);
-                self.absent_bytes += inode.held;
             }
         }
         let superblock = Superblock::of(&self.tree);
@@ -193,8 +206,10 @@ impl Held {
         dentry.map(|dentry| dentry.ino)
     }
 
-    fn forget_absent(&mut self, ino: Ino) {
-        self.absent_bytes -= self.absent.remove(&ino).unwrap_or(0);
+    /// The file of another range that an operation looks up, if it does.
+    pub(super) fn leads_outside(&self, last: Ino, operation: &Operation) -> Option<Ino> {
+        let Operation::Lookup { parent, name } = operation else { return None };
+        self.named(*parent, name).filter(|ino| !(self.top..=last).contains(ino))
     }
 
     /// The files without contents here that an operation may remove, each with the most blocks
@@ -210,36 +225,11 @@ impl Held {
             Vec::new()
         };
         let with_blocks = |ino| {
-            let bytes = *self.absent.get(&ino)?;
+            let bytes = self.absent.bytes_of(ino)?;
             let blocks = self.inode(ino)?.size.div_ceil(BLOCK_BYTES as u64);
             Some((ino, blocks.min(bytes).min(REMOVED_BLOCKS_MAX as u64)))
         };
         removed.into_iter().filter_map(with_blocks).collect()
-    }
-
-    pub(super) fn absent_bytes_of(&self, ino: Ino) -> u64 {
-        self.absent.get(&ino).copied().unwrap_or(0)
-    }
-
-    pub(super) fn lacks_contents_of(&self, ino: Ino) -> bool {
-        self.absent.contains_key(&ino)
-    }
-
-    /// An operation needs the contents of a file. From the second time on, returns the small files
-    /// after it to copy as well: a program that changes several often changes all.
-    pub(super) fn guess_after(&mut self, needed: Ino) -> Vec<Ino> {
-        if !core::mem::replace(&mut self.has_missed, true) || self.copying.len() > GUESSES_MAX {
-            return Vec::new();
-        }
-        let all = self.absent.range(needed..).chain(self.absent.range(..needed));
-        let is_new = |ino| !self.copying.contains_key(ino) && !self.unnamed.contains(ino);
-        let small = all.filter(|(ino, bytes)| **bytes <= GUESS_BYTES_MAX && is_new(*ino));
-        let mut left = GUESSES_BYTES_MAX;
-        let fits = |(ino, bytes): (&Ino, &u64)| {
-            left = left.checked_sub(*bytes)?;
-            Some(*ino)
-        };
-        small.map_while(fits).take(GUESSES_MAX).collect()
     }
 
     /// Whether an operation uses contents that were not copied.
@@ -254,28 +244,45 @@ impl Held {
         if self.absent.is_empty() {
             return Missing::Nothing;
         }
-        let used = if let Operation::Copy { ino, target, .. } = operation {
-            [Some(*ino), Some(*target)]
-        } else if let Operation::Create { parent, name, truncate: true, .. } = operation {
-            [self.named(*parent, name), None]
-        } else if let Operation::Read { ino, .. }
-        | Operation::Write { ino, .. }
-        | Operation::WriteBack { ino, .. }
-        | Operation::Seek { ino, .. }
-        | Operation::Allocate { ino, .. }
-        | Operation::Open { ino, truncate: true, .. }
-        | Operation::Setattr { ino, set: SetAttributes { size: Some(_), .. }, .. } =
-            operation
-        {
-            [Some(*ino), None]
-        } else {
-            [None, None]
+        let mut used = self.blocks_of(operation).into_iter().flatten();
+        let lacking = used.find(|(ino, blocks)| self.absent.lacks(*ino, blocks));
+        lacking.map_or(Missing::Nothing, |(ino, blocks)| Missing::Blocks(ino, blocks))
+    }
+
+    /// The blocks that an operation reads, changes or counts.
+    fn blocks_of(&self, operation: &Operation) -> [Option<(Ino, Range<u64>)>; 2] {
+        let size = |ino| self.inode(ino).map_or(0, |inode| inode.size);
+        let span = |offset: u64, length: u64| {
+            let end = offset.saturating_add(length).div_ceil(BLOCK_BYTES as u64);
+            if length == 0 { 0..0 } else { layout::place(offset).0..end }
         };
-        match used.into_iter().flatten().find_map(|ino| self.absent.get_key_value(&ino)) {
-            Some((ino, _)) if self.copying.contains_key(ino) => Missing::Contents(*ino, 0),
-            Some((ino, bytes)) => Missing::Contents(*ino, *bytes),
-            None => Missing::Nothing,
+        let used = if let Operation::Read { ino, offset, length, .. } = *operation {
+            Some((ino, span(offset, length.min(READ_BYTES_MAX).into())))
+        } else if let Operation::Write { ino, offset, append, ref data } = *operation {
+            Some((ino, span(if append { size(ino) } else { offset }, data.len() as u64)))
+        } else if let Operation::WriteBack { ino, offset, ref runs, .. } = *operation {
+            let lengths =
+                runs.iter().map(|&(before, length)| u64::from(before) + u64::from(length));
+            Some((ino, span(offset, lengths.fold(0, u64::saturating_add))))
+        } else if let Operation::Setattr { ino, set, .. } = *operation {
+            set.size.is_some_and(|new| new < size(ino)).then_some((ino, ALL))
+        } else if let Operation::Create { parent, ref name, truncate: true, .. } = *operation {
+            self.named(parent, name).map(|ino| (ino, ALL))
+        } else if let Operation::Copy { ino, target, .. } = *operation {
+            return [Some((ino, ALL)), Some((target, ALL))];
+        } else if let Operation::Seek { ino, .. }
+        | Operation::Allocate {
+            ino,
+            how: Allocation::Punch | Allocation::Zero { .. },
+            ..
         }
+        | Operation::Open { ino, truncate: true, .. } = *operation
+        {
+            Some((ino, ALL))
+        } else {
+            None
+        };
+        [used, None]
     }
 
     pub(super) fn top(&self) -> Ino {
@@ -290,30 +297,25 @@ impl Held {
         (self.name.0, &self.name.1) == (parent, name)
     }
 
-    /// Whether it has so few files that it could be granted again.
-    pub(super) fn is_small(&self) -> bool {
-        Superblock::of(&self.tree).used_inodes < FILES_MAX as u64
-    }
-
     /// The memory that the files take.
     pub(super) fn bytes(&self) -> u64 {
         self.bytes
     }
 
     fn weigh(&mut self) {
-        let contents = Superblock::of(&self.tree).used_bytes.saturating_sub(self.absent_bytes);
+        let contents = Superblock::of(&self.tree).used_bytes.saturating_sub(self.absent.bytes());
         self.bytes = contents + self.tree.memory();
     }
 
-    /// Its files, and those of them whose contents are only at the replicas.
-    pub(super) fn files(&self) -> (&Tree, impl Fn(Ino) -> bool) {
-        (&self.tree, |ino| self.absent.contains_key(&ino))
+    /// Its files.
+    pub(super) fn tree(&self) -> &Tree {
+        &self.tree
     }
 
     fn admit(&self, last: Ino, call: Call) -> Result<Admitted, Errno> {
         // Nobody caches what is read here.
         self.tree.objects();
-        Admitted::by_holder(call, Reach::Delegated(Delegated::numbers(self.top, last)))
+        Admitted::by_holder(call, Reach::Delegated(Delegated::numbers(self.top, last)), &self.rule)
     }
 
     /// The answer to an operation that changes nothing, if its files are here.
@@ -322,7 +324,10 @@ impl Held {
             return None;
         }
         let context = Context { client: CLIENT, session: SESSION, time, seq: Seq(0) };
-        query(&self.tree, &context, self.admit(last, call.clone()).ok()?)
+        match self.admit(last, call.clone()) {
+            Ok(admitted) => query(&self.tree, &context, admitted),
+            Err(errno) => Some(Err(errno)),
+        }
     }
 
     /// Executes a change with this charge, for which so much of the budget is left.
@@ -355,7 +360,7 @@ impl Held {
         for (ino, blocks) in removed {
             if self.inode(ino).is_none() {
                 steps += blocks * BLOCK_STEPS;
-                self.forget_absent(ino);
+                self.absent.remove(ino);
             }
         }
         // A whiteout may have raised the quota.

@@ -40,7 +40,7 @@ const ENTRY_STEPS: (u64, u64) = (2, 16);
 /// A log of this size is sent without waiting for more.
 const LOG_BYTES: u64 = 512 << 10;
 /// Large logs that are under way at once.
-const LOGS_MAX: u32 = 3;
+const LOGS_MAX: u32 = 8;
 
 /// After this part of the time that a change may wait, without further ones, the log is sent.
 const QUIET_PART: u64 = 10;

@@ -119,7 +119,11 @@ impl WriteBehind {
             | Request::Knock
             | Request::Mkdir(..) => (0, true),
             Request::Pass(passed) => (passed.bulk_bytes(), !passed.how.is_read()),
-            Request::Search(..) | Request::Proof(_) | Request::Copy(..) => (0, false),
+            Request::Search(..)
+            | Request::Outside(..)
+            | Request::Proof(_)
+            | Request::Copy(_)
+            | Request::Blocks(..) => (0, false),
         };
         let passed = request.submission().map_or(0, Submission::bulk_bytes);
         self.pace.passing -= passed;

@@ -20,8 +20,10 @@ pub struct Rescue {
     name: Bytes,
     top: Ino,
     changes: Vec<(Time, Call)>,
-    /// The files that they changed, except those whose contents are only at the replicas.
+    /// The files that they changed, if the mount had all their contents.
     files: BTreeMap<Ino, File>,
+    /// Those of the others that they wrote to, with the blocks that the mount had.
+    partial: BTreeMap<Ino, File>,
     /// The directory and a name of each file.
     names: BTreeMap<Ino, (Ino, Bytes)>,
 }
@@ -49,7 +51,11 @@ impl File {
 
 impl Rescue {
     pub(super) fn new(held: &Held, lost: &[&Entry]) -> Self {
-        let (tree, is_absent) = held.files();
+        let (tree, is_absent) = (held.tree(), |ino| held.absent.bytes_of(ino).is_some());
+        let copy = |ino: &Ino| Some((*ino, File::copy(tree, *ino)?));
+        let written = lost.iter().filter(|entry| entry.call.operation.data().is_some());
+        let written = written.flat_map(|entry| entry.changed.iter().copied());
+        let partial: BTreeSet<Ino> = written.filter(|ino| is_absent(*ino)).collect();
         let changed = lost.iter().flat_map(|entry| entry.changed.iter().copied());
         let changed: BTreeSet<Ino> = changed.filter(|ino| !is_absent(*ino)).collect();
         let names = tree.prefix(&[table::SLOT]).map(|(key, slot)| {
@@ -61,7 +67,8 @@ impl Rescue {
             name: held.name().clone(),
             top: held.top(),
             changes: lost.iter().map(|entry| (entry.time.into(), entry.call.clone())).collect(),
-            files: changed.iter().filter_map(|ino| Some((*ino, File::copy(tree, *ino)?))).collect(),
+            files: changed.iter().filter_map(copy).collect(),
+            partial: partial.iter().filter_map(copy).collect(),
             names: names.collect(),
         }
     }
@@ -92,12 +99,29 @@ impl Rescue {
         Some(path)
     }
 
-    /// The regular files that the lost changes made or changed, and that still existed.
+    /// The regular files that the lost changes made or changed, and that still existed, except
+    /// for those of [`Self::parts`].
     pub fn files(&self) -> impl Iterator<Item = Attributes> {
         self.files.values().map(|file| file.attributes)
     }
 
-    /// The whole contents of such a file: offsets and bytes. What lies between them is zeros.
+    /// The files that the lost changes wrote to, and of which the mount had only parts. Each comes
+    /// with the offsets and bytes of these. The rest is as the replicas have it.
+    pub fn parts(&self) -> impl Iterator<Item = (Attributes, Vec<(u64, Vec<u8>)>)> {
+        self.partial.values().map(|file| {
+            let mut parts = Vec::<(u64, Vec<u8>)>::new();
+            for (offset, block) in &file.blocks {
+                match parts.last_mut() {
+                    Some((at, part)) if *at + part.len() as u64 == *offset => part.extend(block),
+                    _ => parts.push((*offset, block.clone())),
+                }
+            }
+            (file.attributes, parts)
+        })
+    }
+
+    /// The whole contents of one of [`Self::files`]: offsets and bytes. What lies between them is
+    /// zeros.
     pub fn contents(&self, ino: Ino) -> impl Iterator<Item = (u64, Vec<u8>)> {
         self.files.get(&ino).into_iter().flat_map(|file| file.blocks.iter().cloned())
     }

@@ -12,12 +12,16 @@ use crate::call::{Call, decode_outcome, encode_call};
 use crate::errno::Errno;
 use crate::operation::{Operation, Outcome, Response, access};
 
+use super::absent::ALL;
 use super::held::{Executed, Missing};
 use super::locks::{is_of_locks, with_class, without_class};
 use super::log::{CALL_BYTES_MAX, Entry, size_in_log};
 use super::lost::is_durable;
 use super::waits::Waiting;
 use super::{CachedRead, Request, Submission, WriteBehind};
+
+/// A delegation that has served so many changes is asked for again soon after a return.
+const WORTHWHILE_CHANGES: u64 = 64;
 
 /// What the delegations make of a call.
 pub(crate) enum Route {
@@ -87,7 +91,7 @@ impl WriteBehind {
     }
 
     /// Has an operation wait until a delegation was returned, or is known to stand.
-    fn wait_for_return(&mut self, last: Ino, submission: Submission) -> Option<Outcome> {
+    pub(super) fn wait_for_return(&mut self, last: Ino, submission: Submission) -> Option<Outcome> {
         let held = self.held.get_mut(&last)?;
         held.waiting.push(submission);
         if !held.is_returning && !held.is_asking {
@@ -99,8 +103,14 @@ impl WriteBehind {
     }
 
     /// Returns a delegation for an operation that only the replicas can execute.
-    fn leave_to_replicas(&mut self, last: Ino, submission: Submission) -> Option<Outcome> {
-        self.wish.refused(self.now);
+    pub(super) fn leave_to_replicas(
+        &mut self,
+        last: Ino,
+        submission: Submission,
+    ) -> Option<Outcome> {
+        if self.held.get(&last)?.changes < WORTHWHILE_CHANGES {
+            self.wish.refused(self.now);
+        }
         self.give_back(last);
         self.wait_for_return(last, submission)
     }
@@ -117,16 +127,21 @@ impl WriteBehind {
         }
         match held.missing(&call.operation) {
             Missing::Nothing => {}
-            Missing::Contents(of, bytes) if self.credit.covers(bytes) => {
-                self.wait_for_contents(last, of, submission);
+            Missing::Blocks(of, blocks)
+                if blocks != ALL || self.credit.covers(held.absent.unasked_bytes(of, &blocks)) =>
+            {
+                self.wait_for_blocks(last, (of, blocks), submission);
                 return None;
             }
-            Missing::Contents(..) | Missing::Unnamed => {
+            Missing::Blocks(..) | Missing::Unnamed => {
                 return self.leave_to_replicas(last, submission);
             }
         }
         let Some(outcome) = held.read(last, &call, self.terms.clock.time(self.now)) else {
-            return self.change(last, submission, call);
+            return match held.leads_outside(last, &call.operation) {
+                Some(ino) => self.look_outside(submission, ino),
+                None => self.change(last, submission, call),
+            };
         };
         self.status.local += 1;
         if let Ok(Response::Data(data)) = &outcome {
@@ -169,6 +184,7 @@ impl WriteBehind {
         let Submission { ticket, call, bytes, since, .. } = submission;
         let entry = Entry { last, time, call, bytes, charge, steps, changed, made, is_durable };
         held.until = self.log.push(entry, self.now);
+        held.changes += 1;
         self.terms.clock.used(time);
         self.credit.changed();
         self.credit.used(bytes as u64);

@@ -124,16 +124,14 @@ impl WriteBehind {
     }
 
     /// A session holds only so many delegations. Before it has them all, returns those that were
-    /// not used for the longest time, if that is at least `idle` nanoseconds, and if they can be
-    /// granted again.
+    /// not used for the longest time, if that is at least `idle` nanoseconds.
     pub(super) fn make_way(&mut self, idle: u64) {
         let (most, spare) = (DELEGATIONS_MAX as usize, DELEGATIONS_MAX as usize / 8);
         let kept = self.held.iter().filter(|(_, held)| !held.is_returning);
         if kept.clone().count() <= most - spare {
             return;
         }
-        let small = kept.filter(|(_, held)| held.is_small());
-        let mut kept: Vec<_> = small.map(|(last, held)| (held.used, *last)).collect();
+        let mut kept: Vec<_> = kept.map(|(last, held)| (held.used, *last)).collect();
         kept.sort_unstable();
         for (used, last) in kept.into_iter().take(spare) {
             if used.after(idle) <= self.now {

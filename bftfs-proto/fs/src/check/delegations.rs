@@ -8,6 +8,7 @@ use bftfs_proto::types::{ClientId, SessionId, Wall};
 use super::{Tables, record};
 use crate::attributes::Ino;
 use crate::layout::{self, HOLDERS_KEY, ROOM_KEY, table};
+use crate::operation::Rule;
 
 impl Tables {
     pub(super) fn read_delegation(&mut self, key: &[u8], bytes: &[u8]) -> Option<()> {
@@ -20,6 +21,11 @@ impl Tables {
         {
             record::<ClientId>(bytes)?;
             self.holders.get(&SessionId(layout::number_of(holder)?))?;
+        } else if key.starts_with(&[table::HOME]) {
+            self.homes.insert(Ino(layout::number_of(key)?), record(bytes)?);
+        } else if key.starts_with(&[table::GRANTED]) {
+            record::<Rule>(bytes)?;
+            self.holders.get(&SessionId(layout::number_of(key)?))?;
         } else if key.starts_with(HOLDERS_KEY) {
             self.holders.insert(SessionId(layout::number_of(key)?), record(bytes)?);
         } else {

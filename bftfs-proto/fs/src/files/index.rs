@@ -52,7 +52,8 @@ impl Reader<'_> {
         false
     }
 
-    fn leads_to(&self, mut directory: Ino, top: Ino, steps: &mut usize) -> bool {
+    /// Whether a directory is `top` or lies within it. Each directory on the way takes a step.
+    pub(crate) fn leads_to(&self, mut directory: Ino, top: Ino, steps: &mut usize) -> bool {
         while *steps > 0 && directory != top {
             *steps -= 1;
             match self.rights(directory) {

@@ -53,7 +53,8 @@ impl Reader<'_> {
         }
     }
 
-    /// Whether the caller may have read the file, and it has not changed since it had this `ctime`.
+    /// The attributes of a file that the caller may have read, unless it has changed since it had
+    /// this `ctime`.
     pub(crate) fn accessed(&self, ino: Ino, ctime: Option<Time>) -> Outcome {
         let inode = self.inode(ino)?;
         if ctime.is_some_and(|ctime| ctime != inode.ctime) {
@@ -64,7 +65,7 @@ impl Reader<'_> {
             FileType::Symlink => {}
             _ => return Err(Errno::EINVAL),
         }
-        Ok(Response::Done)
+        Ok(Response::Attributes(self.attributes(ino, &inode)))
     }
 
     pub(crate) fn getattr(&self, ino: Ino) -> Outcome {

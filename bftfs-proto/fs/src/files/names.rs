@@ -22,9 +22,17 @@ struct New<'a> {
     mode: u32,
     rdev: u32,
     target: &'a [u8],
+    /// It begins a home, so its number is not from that of its directory.
+    is_top: bool,
 }
 
-const WHITEOUT: New<'static> = New { kind: FileType::CharDevice, mode: 0, rdev: 0, target: &[] };
+impl New<'_> {
+    const fn of(kind: FileType, mode: u32) -> Self {
+        Self { kind, mode, rdev: 0, target: &[], is_top: false }
+    }
+}
+
+const WHITEOUT: New<'static> = New::of(FileType::CharDevice, 0);
 
 fn acl_bytes(acls: &[(AclKind, Vec<u8>)]) -> u64 {
     acls.iter().map(|(kind, acl)| xattr_bytes(kind.name(), acl.len())).sum()
@@ -77,12 +85,16 @@ impl Writer<'_> {
             _ => {}
         }
         let rdev = if device { rdev } else { 0 };
-        self.make(parent, name, New { kind, mode, rdev, target: &[] })
+        self.make(parent, name, New { rdev, ..New::of(kind, mode) })
     }
 
     pub(crate) fn mkdir(&mut self, parent: Ino, name: &[u8], mode: u32) -> Outcome {
-        let kind = FileType::Directory;
-        self.make(parent, name, New { kind, mode, rdev: 0, target: &[] })
+        let is_top = self.reader().needs_home(parent);
+        let made = self.make(parent, name, New { is_top, ..New::of(FileType::Directory, mode) })?;
+        if let (Response::Attributes(made), true) = (&made, is_top) {
+            self.begin_home(made.ino);
+        }
+        Ok(made)
     }
 
     pub(crate) fn symlink(&mut self, parent: Ino, name: &[u8], target: &Bytes) -> Outcome {
@@ -92,7 +104,7 @@ impl Writer<'_> {
             _ if target.contains(&0) => return Err(Errno::EINVAL),
             _ => {}
         }
-        self.make(parent, name, New { kind: FileType::Symlink, mode: 0o777, rdev: 0, target })
+        self.make(parent, name, New { target, ..New::of(FileType::Symlink, 0o777) })
     }
 
     /// open(2) with `O_CREAT`.
@@ -161,7 +173,7 @@ impl Writer<'_> {
         let directory = reader.directory(parent)?;
         reader.check(parent, &directory, access::EXECUTE)?;
         reader.check_addition(parent, &directory)?;
-        let new = New { kind: FileType::Regular, mode, rdev: 0, target: &[] };
+        let new = New::of(FileType::Regular, mode);
         let (ino, inode) = self.make_inode((parent, &directory), new, 0, |room| room)?;
         let inode = Inode { nlink: 0, parent, ..inode };
         self.save(ino, &inode);
@@ -181,7 +193,7 @@ impl Writer<'_> {
         let bytes = new.target.len() as u64 + name_bytes;
         decide(self.reader().check_room(bytes + acl_bytes(&acls), 1))?;
 
-        let ino = self.allocate(parent, bytes);
+        let ino = self.allocate((!new.is_top).then_some(parent), bytes);
         let mut inode = self.new_inode(ino, parent, (gid, mode), new);
         for (kind, acl) in acls {
             self.put_xattr(ino, &mut inode, kind.name(), Some(acl));

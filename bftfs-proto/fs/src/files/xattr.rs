@@ -33,7 +33,7 @@ enum Namespace {
 }
 
 const USER: &[u8] = b"user.";
-const TRUSTED: &[u8] = b"trusted.";
+pub(crate) const TRUSTED: &[u8] = b"trusted.";
 const SECURITY: &[u8] = b"security.";
 
 impl Namespace {

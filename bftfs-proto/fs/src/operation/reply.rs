@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 use crate::attributes::{Attributes, FileType, Ino, Statistics, Time};
 use crate::errno::Errno;
 
-use super::{Lock, Operation, RegisteredClient};
+use super::{Lock, Operation, RegisteredClient, Rule};
 
 /// The result of a call.
 pub type Outcome = Result<Response, Errno>;
@@ -163,6 +163,23 @@ pub enum Response {
     },
     /// The attributes of a new file without a name, which this session keeps.
     Unnamed(Attributes),
+    /// As [`Self::Granted`], with the rule that the holder has to apply.
+    Regranted {
+        /// The directory. Its number is the first of the range.
+        top: Ino,
+        /// The last number for files in it.
+        last: Ino,
+        /// The next number.
+        next: u64,
+        /// The directory that has it.
+        parent: Ino,
+        /// Its name there.
+        name: Bytes,
+        /// The agreed time.
+        time: Time,
+        /// The rule of the client.
+        rule: Rule,
+    },
 }
 
 /// A change that administrators have made.

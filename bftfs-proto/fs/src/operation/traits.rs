@@ -79,6 +79,7 @@ impl Operation {
             | Self::Reclaim { .. }
             | Self::Delegate { .. }
             | Self::Redelegate { .. }
+            | Self::Blocks { .. }
             | Self::Records { .. } => false,
         }
     }
@@ -148,6 +149,7 @@ impl Operation {
             | Self::Reclaim { .. }
             | Self::Delegate { .. }
             | Self::Redelegate { .. }
+            | Self::Blocks { .. }
             | Self::Records { .. } => None,
         }
     }
@@ -213,7 +215,7 @@ impl Operation {
             Self::Holds { .. } => "holds",
             Self::Reclaim { .. } | Self::ReclaimGrant { .. } => "reclaim",
             Self::Delegate { .. } | Self::Redelegate { .. } => "delegate",
-            Self::Records { .. } => "records",
+            Self::Records { .. } | Self::Blocks { .. } => "records",
         }
     }
 
@@ -284,6 +286,7 @@ impl Operation {
             | Self::CancelLockOf { .. }
             | Self::Tmpfile { .. }
             | Self::Redelegate { .. }
+            | Self::Blocks { .. }
             | Self::ReclaimGrant { .. } => 2,
         }
     }
@@ -306,6 +309,7 @@ impl Operation {
                 | Self::Accessed { .. }
                 | Self::Statfs
                 | Self::Records { .. }
+                | Self::Blocks { .. }
         );
         self.effect().allows_fast_read() && !depends_on_more
     }
@@ -378,6 +382,7 @@ impl Operation {
             | Self::Reclaim { .. }
             | Self::Delegate { .. }
             | Self::Redelegate { .. }
+            | Self::Blocks { .. }
             | Self::Records { .. } => (None, None),
         };
         first.into_iter().chain(second)

@@ -36,11 +36,6 @@ use crate::objects;
 use crate::operation::{DiskSpace, Operation, Outcome, Response};
 use crate::state::{Delegated, Reach, Reader, Writer, limit};
 
-/// Numbers for the files of one delegation.
-const NUMBERS: u64 = limit(1 << 20, 256);
-/// Numbers that are left out after them, from level 2 on. Archive formats keep as few as 16 bits of
-/// an inode number. This is the golden section of 2^16, which spreads the ranges best among those.
-const GAP: u64 = 40_503;
 /// The most numbers that one operation takes.
 pub(crate) const NUMBERS_AT_ONCE: u64 = 8;
 /// Delegations of one session.
@@ -267,11 +262,12 @@ impl Reader<'_> {
         fits && self.disk_space() == DiskSpace::Enough
     }
 
-    /// ESTALE unless this session holds the delegation of a directory.
+    /// ESTALE unless this session holds the delegation of a directory, and may use it.
     pub(crate) fn holds(&self, ino: Ino) -> Outcome {
         self.tree.note_read(objects::delegation(ino).0);
         let found = find(self.tree, ino).map(|(_, delegation)| delegation);
         let own = found.filter(|found| (found.top, found.session) == (ino, self.session));
+        let own = own.filter(|_| self.is_entitled(ino));
         self.tree.note_version(own.map_or(u64::MAX, |own| own.since.to_wall().0));
         own.map(|_| Response::Done).ok_or(Errno::ESTALE)
     }
@@ -310,7 +306,7 @@ impl Writer<'_> {
         result
     }
 
-    /// The rule of a client was narrowed. Its holders ask again before they use their delegations,
+    /// The rule of a client was changed. Its holders ask again before they use their delegations,
     /// and return them.
     pub(crate) fn stop_holders_of(&mut self, client: ClientId) {
         for (last, delegation) in self.delegations_of(client) {
@@ -332,6 +328,13 @@ impl Writer<'_> {
         all(self.tree).filter(|(_, delegation)| delegation.session == self.session).collect()
     }
 
+    /// Whether this session may go on using all that it holds.
+    pub(crate) fn is_entitled_to_all(&self) -> bool {
+        let is_below = |(_, held): &(Ino, Delegation)| self.reader().is_below_root(held.top);
+        self.reader().has_granted_rule()
+            && (self.rule.subtree.is_none() || self.own_delegations().iter().all(is_below))
+    }
+
     /// Has this session return its delegations, or lose them.
     pub(crate) fn want_own(&mut self) {
         for (last, delegation) in self.own_delegations() {
@@ -346,23 +349,26 @@ impl Writer<'_> {
         let top = attributes.ino;
         let holder = self.reader().holder().unwrap_or_default();
         let inode = self.reader().inode(top)?;
-        // The holder must know everything about the directory, and no rule that maps users.
-        let is_plain = self.is_free && inode.mode & mark::ATTRIBUTES == 0;
-        let has_room = self.has_room_for_grant(holder);
+        // The holder must know everything about the directory, and is told no rule.
+        let is_plain = self.rule.is_free() && inode.mode & mark::ATTRIBUTES == 0;
+        let may_hold = self.may_hold(holder);
         // Otherwise it belongs to the home of its parent, and is delegated with that.
-        let is_new = !self.reader().has_home(parent);
-        if !is_plain || !is_new || !has_room || holder.delegations == DELEGATIONS_MAX {
+        let Some(last) = self.take_new_home(parent, top, is_plain && may_hold) else {
             return Ok(outcome);
-        }
-        let last = Ino(top.0 + NUMBERS - 1);
-        let gap = if has_level(self.tree, 2) { GAP } else { 0 };
-        swap_next_number(self.tree, last.0 + 1 + gap);
+        };
         self.grant(last, top, top.0 + 1, holder);
         Ok(Response::Delegated { attributes, last })
     }
 
+    /// Whether this session can get another delegation.
+    pub(crate) fn may_hold(&self, holder: Holder) -> bool {
+        self.has_room_for_grant(holder)
+            && holder.delegations < DELEGATIONS_MAX
+            && (holder.delegations == 0 || self.reader().has_granted_rule())
+    }
+
     /// Whether there is room for this session as a holder, which no other operation waits for.
-    pub(crate) fn has_room_for_grant(&self, holder: Holder) -> bool {
+    fn has_room_for_grant(&self, holder: Holder) -> bool {
         let is_needed = || layout::load(self.tree, ROOM_KEY) > Some(self.now.to_wall());
         self.reader().has_room(u64::from(holder.delegations == 0))
             && !(has_level(self.tree, 2) && is_needed())
@@ -384,6 +390,7 @@ impl Writer<'_> {
         self.save_holder(holder, after);
         if has_level(self.tree, 2) {
             layout::store(self.tree, &layout::holder_client_key(session), &self.client);
+            self.note_granted_rule();
         }
         self.tree.note_changed(objects::delegation(top).0);
     }
@@ -426,6 +433,7 @@ impl Writer<'_> {
         self.tree.remove(&layout::holder_key(self.session));
         if has_level(self.tree, 2) {
             self.tree.remove(&layout::holder_client_key(self.session));
+            self.forget_granted_rule();
         }
     }
 

@@ -1,12 +1,9 @@
-//! Homes: directories that were delegated, and can be again.
+//! Homes: directories that can be delegated.
 //!
 //! New files get their numbers from the range of the directory that they are made in, also while
-//! all use it. So the range tells which files a later delegation has: at most [`FILES_MAX`], which
-//! its holder copies before it uses them, except for contents. A file from another range that was
-//! moved into the directory is not delegated with it. An operation that needs it ends the
-//! delegation.
-
-use alloc::vec::Vec;
+//! all use it. So the range tells which files a delegation has. Its holder copies their records
+//! before it uses them (`records.rs`). A file from another range that was moved into the directory
+//! is not delegated with it. A change that needs both ends the delegation.
 
 use bftfs_proto::types::Wall;
 use bftfs_state::Tree;
@@ -19,18 +16,23 @@ use crate::layout::{self, Inode, Slot, one, table};
 use crate::level::has_level;
 use crate::objects;
 use crate::operation::{Outcome, Response};
-use crate::sessions::delegation::{DELEGATIONS_MAX, NUMBERS_AT_ONCE};
+use crate::sessions::delegation::{Holder, NUMBERS_AT_ONCE, swap_next_number};
 use crate::sessions::locks::{FileLocks, Record as _};
-use crate::state::{Reader, Writer};
+use crate::state::{Reach, Reader, Writer, limit};
 
-/// Files of a directory that can be delegated again.
-pub(crate) const FILES_MAX: usize = 8 << 10;
+/// Numbers for the files of one home.
+const NUMBERS: u64 = limit(1 << 20, 256);
+/// Numbers that are left out after them, from level 2 on. Archive formats keep as few as 16 bits of
+/// an inode number. This is the golden section of 2^16, which spreads the ranges best among those.
+const GAP: u64 = 40_503;
+/// Files of a directory that [`Writer::delegate`] grants.
+const FILES_MAX: usize = 8 << 10;
+/// Files that [`Writer::redelegate`] counts. Beyond, each number that was used stands for one.
+const COUNTED_MAX: u64 = 32 << 10;
 /// Those of them that may be locked.
 const LOCKED_MAX: usize = 64;
 /// Names beside it.
 const SIBLINGS_MAX: usize = 4 << 10;
-/// Bytes of records in one answer. The largest record is a block.
-const RECORDS_BYTES: usize = 900 << 10;
 /// How long a directory stays with everybody after others wanted it, in nanoseconds. Longer than
 /// the pause after which they try again.
 pub(crate) const TURN_NANOS: u64 = 50_000_000;
@@ -40,9 +42,6 @@ const CALM_NANOS: u64 = 5_000_000_000;
 pub(crate) const USED_NANOS: u64 = 250_000_000;
 const USED_NANOS_AT_LEVEL_1: u64 = 20_000_000;
 const RETURN_NANOS: u64 = 500_000_000;
-
-/// Tables that a holder copies. Their keys begin with the number of a file.
-const TABLES: [u8; 5] = [table::INODE, table::DENTRY, table::SLOT, table::TARGET, table::XATTR];
 
 /// A directory that can be delegated. Its key has the last number of the range.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -63,24 +62,6 @@ fn find(tree: &Tree, ino: Ino) -> Option<(Ino, Home)> {
     (home.top <= ino).then_some((Ino(last), home))
 }
 
-/// A record and its key.
-type Record = (Vec<u8>, Vec<u8>);
-
-fn record_bytes((key, value): &Record) -> usize {
-    key.len() + value.len() + 8
-}
-
-/// The key after which to ask for more, unless these records are the last.
-pub(crate) fn continuation(records: &[Record]) -> Option<Bytes> {
-    let is_full = records.iter().map(record_bytes).sum::<usize>() >= RECORDS_BYTES;
-    records.last().filter(|_| is_full).map(|(key, _)| Bytes::copy_from_slice(key))
-}
-
-/// Decodes what [`Reader::records`] returns.
-pub(crate) fn decode_records(bytes: &[u8]) -> Option<Vec<Record>> {
-    postcard::from_bytes(bytes).ok()
-}
-
 impl Reader<'_> {
     /// Notes that the answer is true only until the home of this file is delegated.
     pub(crate) fn note_home(&self, ino: Ino) {
@@ -89,45 +70,12 @@ impl Reader<'_> {
         }
     }
 
-    pub(crate) fn has_home(&self, ino: Ino) -> bool {
-        find(self.tree, ino).is_some()
-    }
-
-    /// The records of all files that this session holds with `top`, or the contents of one, after
-    /// the key `after`.
-    pub(crate) fn records(&self, top: Ino, of: Option<Ino>, after: &[u8]) -> Outcome {
-        self.holds(top)?;
-        let (last, _) = self.delegation(top).ok_or(Errno::ESTALE)?;
-        // A log changes them. All of them together have no version but the time of the state.
-        match of {
-            _ if !has_level(self.tree, 2) => {}
-            Some(ino) => self.tree.note_read(objects::file(ino).0),
-            None => self.tree.note_version(u64::MAX),
-        }
-        let ranges = match of {
-            None => TABLES.map(|table| (one(table, top.0), one(table, last.0 + 1))).to_vec(),
-            Some(ino) if (top..=last).contains(&ino) => {
-                let inode: Option<Inode> = layout::load(self.tree, &layout::inode_key(ino));
-                let fork = inode.ok_or(Errno::ESTALE)?.fork;
-                [(one(table::BLOCK, fork), one(table::BLOCK, fork + 1))].to_vec()
-            }
-            Some(_) => return Err(Errno::ESTALE),
-        };
-        let (mut records, mut bytes) = (Vec::<Record>::new(), 0);
-        for (from, below) in ranges {
-            let from = if after >= &from[..] { after } else { &from };
-            let rest = self.tree.range(from, &below).skip_while(|(key, _)| *key == after);
-            for (key, value) in rest {
-                if bytes >= RECORDS_BYTES {
-                    break;
-                }
-                let record = (Vec::from(key), Vec::from(&*value.try_read()?));
-                bytes += record_bytes(&record);
-                records.push(record);
-            }
-        }
-        let encoded = postcard::to_allocvec(&records).expect("records serialise into memory");
-        Ok(Response::Data(encoded.into()))
+    /// Whether a new directory in `parent` begins a home. From level 2 on it does unless it can be
+    /// delegated to its client with that of `parent`.
+    pub(crate) fn needs_home(&self, parent: Ino) -> bool {
+        self.reach == Reach::Shared
+            && has_level(self.tree, 2)
+            && find(self.tree, parent).is_none_or(|(_, home)| !self.is_below_root(home.top))
     }
 
     /// The name of a directory in its parent. Scans a bounded number of names.
@@ -148,44 +96,110 @@ impl Reader<'_> {
             && inodes().nth(FILES_MAX).is_none()
     }
 
-    /// Whether the files of a range are few, and no other session locks any of them.
-    fn is_free_for_holder(&self, top: Ino, last: Ino) -> bool {
-        let within = |table| self.tree.range(&one(table, top.0), &one(table, last.0 + 1));
+    /// Whether other sessions lock files of a range, or this one too many.
+    fn is_locked_by_others(&self, top: Ino, last: Ino) -> bool {
+        let locks = || self.tree.range(&one(table::LOCKS, top.0), &one(table::LOCKS, last.0 + 1));
         let is_own = |locks: FileLocks| locks.owners().iter().all(|it| it.session == self.session);
-        within(table::LOCKS).nth(LOCKED_MAX).is_none()
-            && within(table::LOCKS).all(|(key, _)| is_own(FileLocks::load(self.tree, key)))
-            && within(table::INODE).nth(FILES_MAX).is_none()
+        locks().nth(LOCKED_MAX).is_some()
+            || !locks().all(|(key, _)| is_own(FileLocks::load(self.tree, key)))
+    }
+
+    /// Whether a home has no more files than this.
+    fn has_at_most(&self, home: Home, files_max: u64) -> bool {
+        let counted = usize::try_from(files_max.min(COUNTED_MAX)).expect("it is small");
+        let [from, below] = [home.top.0, home.next].map(|number| one(table::INODE, number));
+        home.next - home.top.0 <= files_max || self.tree.range(&from, &below).nth(counted).is_none()
     }
 }
 
 impl Writer<'_> {
-    /// Delegates the home of a file to this session. EAGAIN if others may use it for a while,
-    /// EOPNOTSUPP if there is another reason why not. Unless the session `minds_unnamed` files,
-    /// none may be kept or locked.
-    pub(crate) fn delegate(&mut self, ino: Ino, minds_unnamed: bool) -> Outcome {
-        let (last, home) = find(self.tree, ino).ok_or(Errno::EOPNOTSUPP)?;
+    /// Sets the numbers after that of a new directory aside for its files. Returns the last one.
+    fn take_numbers(&mut self, top: Ino) -> Ino {
+        let last = Ino(top.0 + NUMBERS - 1);
+        let gap = if has_level(self.tree, 2) { GAP } else { 0 };
+        swap_next_number(self.tree, last.0 + 1 + gap);
+        last
+    }
+
+    /// Makes a new directory a home.
+    pub(crate) fn begin_home(&mut self, top: Ino) {
+        let (last, home) =
+            (self.take_numbers(top), Home { top, next: top.0 + 1, shared_until: None });
+        layout::store(self.tree, &layout::home_key(last), &home);
+        self.reader().note_home(top);
+    }
+
+    /// The last number for a delegation of the new directory `top`, if it `is_wanted` and has a
+    /// range of its own. Below level 2 only a delegation gives it one.
+    pub(crate) fn take_new_home(&mut self, parent: Ino, top: Ino, is_wanted: bool) -> Option<Ino> {
+        if !has_level(self.tree, 2) {
+            return (find(self.tree, parent).is_none() && is_wanted)
+                .then(|| self.take_numbers(top));
+        }
+        let (last, _) = find(self.tree, top).filter(|(_, home)| home.top == top && is_wanted)?;
+        self.tree.remove(&layout::home_key(last));
+        Some(last)
+    }
+
+    /// The home of a file, if this session can get another delegation. EAGAIN if others may use it
+    /// for a while, EOPNOTSUPP if there is another reason why not.
+    fn vacant_home(&self, ino: Ino) -> Result<(Ino, Home, Holder), Errno> {
+        let found = find(self.tree, ino);
+        let is_own = |(_, home): &(Ino, Home)| {
+            !has_level(self.tree, 2) || self.reader().is_below_root(home.top)
+        };
+        let (last, home) = found.filter(is_own).ok_or(Errno::EOPNOTSUPP)?;
         if home.shared_until.is_some_and(|until| until > self.now) {
             return Err(Errno::EAGAIN);
         }
         let holder = self.reader().holder().unwrap_or_default();
-        let has_room = self.has_room_for_grant(holder);
-        let has_numbers = home.next + NUMBERS_AT_ONCE < last.0;
-        let may_hold = self.is_free && has_room && holder.delegations < DELEGATIONS_MAX;
-        let is_free = if minds_unnamed { Reader::is_free_for_holder } else { Reader::is_quiet };
-        // The holder would return it for its next change of that file.
-        let is_unnamed = || self.reader().inode(ino).is_ok_and(|inode| inode.nlink == 0);
-        let may_hold = may_hold && !(minds_unnamed && is_unnamed());
-        if !may_hold || !has_numbers || !is_free(&self.reader(), home.top, last) {
-            return Err(Errno::EOPNOTSUPP);
-        }
+        let is_vacant = self.may_hold(holder) && home.next + NUMBERS_AT_ONCE < last.0;
+        if is_vacant { Ok((last, home, holder)) } else { Err(Errno::EOPNOTSUPP) }
+    }
+
+    /// Delegates a home to this session. Returns the inode of its directory, and its name.
+    fn grant_home(
+        &mut self,
+        last: Ino,
+        home: Home,
+        holder: Holder,
+    ) -> Result<(Inode, Bytes), Errno> {
         let inode = self.reader().inode(home.top)?;
         let name = self.reader().name_of(home.top, inode.parent).ok_or(Errno::EOPNOTSUPP)?;
-        let attributes = inode.attributes(home.top);
         self.tree.remove(&layout::home_key(last));
         self.tree.note_changed(objects::shared(home.top).0);
         self.grant(last, home.top, home.next, holder);
-        let (next, parent, time) = (home.next, inode.parent, self.now);
-        Ok(Response::Granted { attributes, last, next, parent, name, time })
+        Ok((inode, name))
+    }
+
+    /// [`Operation::Delegate`](crate::Operation::Delegate), for mounts of release da18de4.
+    pub(crate) fn delegate(&mut self, ino: Ino) -> Outcome {
+        let (last, home, holder) = self.vacant_home(ino)?;
+        if !self.rule.is_free() || !self.reader().is_quiet(home.top, last) {
+            return Err(Errno::EOPNOTSUPP);
+        }
+        let (inode, name) = self.grant_home(last, home, holder)?;
+        let (attributes, next, parent) = (inode.attributes(home.top), home.next, inode.parent);
+        Ok(Response::Granted { attributes, last, next, parent, name, time: self.now })
+    }
+
+    /// [`Operation::Redelegate`](crate::Operation::Redelegate).
+    pub(crate) fn redelegate(&mut self, ino: Ino, files_max: u64) -> Outcome {
+        let (last, home @ Home { top, next, .. }, holder) = self.vacant_home(ino)?;
+        let reader = self.reader();
+        // The holder would return it for its next change of that file.
+        let is_unnamed = reader.inode(ino).is_ok_and(|inode| inode.nlink == 0);
+        if is_unnamed || reader.is_locked_by_others(top, last) {
+            return Err(Errno::EOPNOTSUPP);
+        }
+        if self.rule.may_be(0) && self.rule.subtree.is_none() {
+            reader.has_at_most(home, files_max).then_some(()).ok_or(Errno::EFBIG)?;
+        } else if !reader.may_copy(top, last, files_max)? {
+            return Err(Errno::EOPNOTSUPP);
+        }
+        let (Inode { parent, .. }, name) = self.grant_home(last, home, holder)?;
+        let (time, rule) = (self.now, self.rule.clone());
+        Ok(Response::Regranted { top, last, next, parent, name, time, rule })
     }
 
     /// A delegation has ended. Its directory can be delegated again while there are numbers.

@@ -184,7 +184,7 @@ impl Writer<'_> {
     /// Subscribes this session, or renews its subscription. It acknowledges the files in limbo up
     /// to the number `seen`.
     pub(crate) fn subscribe(&mut self, seen: u64) -> Outcome {
-        if self.read_only {
+        if self.rule.read_only {
             return self.decline(seen);
         }
         let reader = self.reader();

@@ -4,7 +4,10 @@ mod absence;
 mod answers;
 mod deeds;
 mod flushes;
+mod large;
 mod links;
+mod origins;
+mod rules;
 mod together;
 mod turns;
 
@@ -12,15 +15,15 @@ use std::collections::BTreeMap;
 
 use bftfs_fs::behind::{BehindOutput, BehindSettings, CachedRead, Rescue, WriteBehind};
 use bftfs_fs::{
-    Call, Credentials, DiskSpace, Errno, FileSystem, IdRange, Ino, LEVEL, Operation, Outcome, ROOT,
-    RegisteredClient, Response, Rule, Touch, decode_outcome, encode_outcome, nudged_delegation,
+    Call, Credentials, DiskSpace, Errno, FileSystem, Ino, LEVEL, Operation, Outcome, ROOT,
+    Response, Touch, decode_outcome, encode_outcome, nudged_delegation,
 };
 use bftfs_proto::client::{Failure, How};
 use bftfs_proto::service::Service;
 use bftfs_proto::types::{Mono, ReplicaId, SessionId};
 use bytes::Bytes;
 
-use super::harness::{ADMIN, Host, chmod, create, errno, lookup, mkdir, name, rmdir, root, write};
+use super::harness::{Host, chmod, create, errno, lookup, mkdir, name, rmdir, root, write};
 
 const SECOND: u64 = 1_000_000_000;
 /// The agreed time at which a test begins.
@@ -48,6 +51,8 @@ struct World {
     trusting: bool,
     /// If set, no request is answered, and they are kept here.
     unanswered: Option<Vec<(u64, Bytes)>>,
+    /// The bytes of all answers.
+    received: usize,
 }
 
 /// Brings a new file system to the level at which mounts write behind.
@@ -80,6 +85,7 @@ impl World {
             tickets: 0,
             trusting: true,
             unanswered: None,
+            received: 0,
         }
     }
 
@@ -123,6 +129,7 @@ impl World {
         self.host.session = self.mounts[at].session;
         let read = (how == How::Read).then(|| self.host.query(operation)).flatten();
         let result = read.unwrap_or_else(|| self.host.execute(operation));
+        self.received += result.len();
         self.nudge();
         result
     }
@@ -222,6 +229,10 @@ impl World {
         let start = self.now;
         self.root(at, operation).unwrap();
         self.now - start
+    }
+
+    fn delegations(&self, at: usize) -> usize {
+        self.mounts[at].behind.status().delegations
     }
 
     fn unsent(&self, at: usize) -> u64 {
@@ -456,20 +467,4 @@ fn without_room_for_what_is_not_sent_there_are_no_delegations() {
     let top = world.make(0, mkdir(ROOT, "top", 0o755));
     world.make(0, create(top, "file", 0o644));
     assert_eq!(world.mounts[0].behind.status(), bftfs_fs::behind::BehindStatus::default());
-}
-
-#[test]
-fn a_client_whose_users_are_restricted_gets_no_delegations() {
-    let mut world = World::new(1);
-    let service = FileSystem { administrators: vec![ADMIN], ..world.host.service.clone() };
-    world.host = latest(Host::with(service));
-    let all = Rule::default();
-    let some = Rule { uids: vec![IdRange { first: 0, last: 9 }], ..Rule::default() };
-    for (rule, at, delegations) in [(all, "free", 1), (some, "restricted", 1)] {
-        let record = RegisteredClient { rule: Some(rule), ..RegisteredClient::default() };
-        let client = world.host.client;
-        world.host.order_as(ADMIN, &Operation::SetClient { client, record });
-        world.make(0, mkdir(ROOT, at, 0o755));
-        assert_eq!(world.mounts[0].behind.status().delegations, delegations, "{at}");
-    }
 }

@@ -348,3 +348,45 @@ fn a_listing_of_a_confined_root_by_its_real_number_leaves_no_stale_attributes() 
     let known = host.service.answer(&getattr, &mut cache);
     assert!(known.is_none() || known == host.query(&getattr));
 }
+
+#[test]
+fn its_own_update_of_atime_leaves_a_mount_what_it_knows() {
+    let mut host = Host::new();
+    host.service.begin_at_level(&mut host.tree, bftfs_fs::LEVEL);
+    let dir = host.make(mkdir(ROOT, "d", 0o755)).ino;
+    let ino = host.make(create(dir, "f", 0o644)).ino;
+    let call = |operation| Call { credentials: root(), operation }.encode();
+    let touch = Touch::Never;
+    let list = |plus| Operation::Readdir { ino: dir, cookie: 0, bytes_max: 4096, plus, touch };
+    let mut cache = Cache::default();
+    let accessed = [dir, ino].map(|ino| Operation::Accessed { ino, ctime: None });
+    for operation in [list(true)].into_iter().chain(accessed).map(call) {
+        host.tree.objects();
+        let result = host.execute(&operation);
+        let Objects { read, changed } = host.tree.objects();
+        cache.forget(&changed.iter().copied().collect());
+        cache.learn(&host, &operation, &result, &read.into_iter().chain(changed).collect());
+    }
+    assert!([dir, ino].map(|ino| host.getattr(ino)).iter().all(|it| it.atime > it.ctime));
+    for read in [list(false), lookup(dir, "f"), Operation::Getattr { ino }].map(call) {
+        assert_eq!(host.service.answer(&read, &mut cache), host.query(&read));
+    }
+}
+
+#[test]
+fn the_delegation_of_a_new_directory_ends_what_its_maker_knows_of_it() {
+    let mut host = Host::new();
+    host.service.begin_at_level(&mut host.tree, bftfs_fs::LEVEL);
+    let call = |operation| Call { credentials: root(), operation }.encode();
+    let (make, mut cache) = (call(mkdir(ROOT, "d", 0o755)), Cache::default());
+    host.tree.objects();
+    let result = host.execute(&make);
+    let Objects { read, changed } = host.tree.objects();
+    cache.learn(&host, &make, &result, &read.into_iter().chain(changed).collect());
+    let ino = super::harness::attributes(decode_outcome(&result).unwrap()).ino;
+    assert!(host.service.answer(&call(Operation::Getattr { ino }), &mut cache).is_some());
+    host.session = SessionId(2);
+    host.order(Operation::Redelegate { ino, files_max: 9 }).unwrap();
+    cache.forget(&host.tree.objects().changed.into_iter().collect());
+    assert_eq!(host.service.answer(&call(Operation::Getattr { ino }), &mut cache), None);
+}

@@ -150,6 +150,7 @@ pub(super) fn aim(operation: &mut Operation, model: &Reference) {
         | Operation::Reclaim { .. }
         | Operation::Delegate { .. }
         | Operation::Redelegate { .. }
+        | Operation::Blocks { .. }
         | Operation::Records { .. } => {}
     }
 }

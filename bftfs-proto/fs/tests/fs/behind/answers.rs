@@ -12,14 +12,14 @@ use crate::harness::{
     ADMIN, Host, attributes, chmod, create, errno, lookup, mkdir, name, root, unlink, user, write,
 };
 
-fn administered(mounts: u64) -> World {
+pub(super) fn administered(mounts: u64) -> World {
     let mut world = World::new(mounts);
     let service = FileSystem { administrators: vec![ADMIN], ..world.host.service.clone() };
     world.host = latest(Host::with(service));
     world
 }
 
-fn set_rule(host: &mut Host, client: ClientId, rule: Rule) {
+pub(super) fn set_rule(host: &mut Host, client: ClientId, rule: Rule) {
     let record = RegisteredClient { rule: Some(rule), ..RegisteredClient::default() };
     host.order_as(ADMIN, &Operation::SetClient { client, record });
 }
@@ -175,8 +175,8 @@ fn a_late_update_of_atime_counts_only_if_the_file_has_not_changed() {
         assert_eq!(world.root(0, accessed(read)), Err(Errno::ESTALE));
         assert_eq!(world.call(0, &user(7, 7, &[]), accessed(changed)), Err(Errno::EACCES));
         assert_eq!(attributes(world.root(0, Operation::Getattr { ino })), changed);
-        assert_eq!(world.root(0, accessed(changed)), Ok(Response::Done));
-        let touched = attributes(world.root(0, Operation::Getattr { ino }));
+        let touched = attributes(world.root(0, accessed(changed)));
+        assert_eq!(attributes(world.root(0, Operation::Getattr { ino })), touched);
         assert!(touched.atime > changed.ctime, "{touched:?}");
         assert_eq!(world.mounts[0].behind.status().delegations, 1);
         assert_eq!((world.flush(0, ROOT), world.mounts[0].lost), (Ok(Response::Done), 0));

@@ -2,8 +2,9 @@
 //! them in order.
 
 use bftfs_fs::{
-    Allocation, Credentials, DirectoryEntry, Errno, FileType, Ino, Lock, LockKind, Operation,
-    Outcome, ROOT, RenameMode, Response, SetAttributes, SetTime, Sought, Time, Touch,
+    Allocation, Credentials, DirectoryEntry, Errno, FileType, IdRange, Ino, Lock, LockKind,
+    Operation, Outcome, ROOT, RenameMode, Response, Rule, SetAttributes, SetTime, Sought, Time,
+    Touch,
 };
 use bftfs_proto::types::SessionId;
 use proptest::collection::vec;
@@ -11,6 +12,7 @@ use proptest::option::weighted;
 use proptest::prelude::*;
 use proptest::sample::select;
 
+use super::answers::{administered, set_rule};
 use super::{SECOND, World};
 use crate::harness::{
     self, Host, create, lookup, mkdir, name, readdir, rename, rmdir, root, setxattr, user, write,
@@ -335,8 +337,15 @@ proptest! {
         // The second mount takes every delegation that it meets, so it must be rare.
         deeds in vec((session(), weighted(0.8, Just(())), deed()), 1..120),
         trusting in any::<bool>(),
+        (has_few_groups, is_confined) in any::<(bool, bool)>(),
     ) {
-        let (mut world, mut host) = (World::new(2), Host::new());
+        let (mut world, mut host) = (administered(2), administered(0).host);
+        for host in [&mut world.host, &mut host] {
+            let subtree = is_confined.then(|| host.make(mkdir(ROOT, "own", 0o777)).ino);
+            let gids = has_few_groups.then_some(IdRange { first: 0, last: 10 });
+            let rule = Rule { subtree, gids: gids.into_iter().collect(), ..Rule::default() };
+            set_rule(host, host.client, rule);
+        }
         world.trusting = trusting;
         for (session, as_root, mut deed) in deeds {
             host.session = SessionId(1);

@@ -287,8 +287,9 @@ fn a_holder_moves_no_directory_into_the_delegated_one_that_lies_within_it() {
 /// Mounts of release da18de4 log that.
 #[test]
 fn a_log_may_move_a_directory_back_below_the_delegated_one() {
-    let mut host = latest(administered());
+    let mut host = administered();
     let older = host.make(mkdir(ROOT, "older", 0o755)).ino;
+    let mut host = latest(host);
     let make = Operation::MkdirDelegated { parent: older, name: name("top"), mode: 0o755 };
     let Ok(Response::Delegated { attributes, .. }) = host.order(make) else { panic!() };
     let (top, outer) = (attributes.ino, Ino(attributes.ino.0 + 1));

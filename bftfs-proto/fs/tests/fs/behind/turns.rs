@@ -104,7 +104,7 @@ fn a_call_that_the_grant_overtakes_does_not_end_the_delegation() {
 }
 
 /// A tree that the second mount has made and returned, and its files.
-fn old_tree(world: &mut World, files: u32) -> (Ino, Vec<Ino>) {
+pub(super) fn old_tree(world: &mut World, files: u32) -> (Ino, Vec<Ino>) {
     world.host.checked = false;
     let top = world.make(1, mkdir(ROOT, "top", 0o755));
     let make = |number: u32| {
@@ -120,7 +120,7 @@ fn old_tree(world: &mut World, files: u32) -> (Ino, Vec<Ino>) {
 }
 
 /// How many round trips the first mount takes for these calls, one after the other.
-fn round_trips(world: &mut World, calls: impl Iterator<Item = Operation>) -> u32 {
+pub(super) fn round_trips(world: &mut World, calls: impl Iterator<Item = Operation>) -> u32 {
     let mut round_trips = 0;
     world.unanswered = Some(Vec::new());
     for call in calls {
@@ -237,13 +237,12 @@ fn files_of_different_directories_differ_in_the_low_bits_of_their_numbers() {
 fn unused_delegations_make_way_for_new_ones() {
     let mut world = World::with_memory(1, 64 << 20);
     world.host.checked = false;
-    let [busy, large] = ["busy", "large"].map(|name| world.make(0, mkdir(ROOT, name, 0o755)));
-    world.fill(large, 0..8200);
+    let busy = world.make(0, mkdir(ROOT, "busy", 0o755));
     for number in 0..200 {
         let top = world.make(0, mkdir(ROOT, &number.to_string(), 0o755));
         world.make(0, Operation::Getattr { ino: busy });
         let owns = |ino: &Ino| world.mounts[0].behind.owns(*ino);
-        assert!([busy, large, top].iter().all(owns), "{number}");
+        assert!([busy, top].iter().all(owns), "{number}");
     }
 }
 
@@ -260,25 +259,4 @@ fn a_guess_leaves_the_delegations_of_its_mount_alone() {
         assert_eq!(result, Some(encode_outcome(&Err(Errno::EAGAIN))));
     });
     assert_eq!(world.unanswered, Some(Vec::new()));
-}
-
-#[test]
-fn a_log_that_another_mount_follows_is_not_copied_again_and_again() {
-    const SIZE: u64 = 3 << 20;
-    let mut world = World::with_memory(2, 64 << 20);
-    let (_, files) = old_tree(&mut world, 1);
-    for offset in (0..SIZE).step_by(1 << 19) {
-        world.root(1, write(files[0], offset, vec![7; 1 << 19])).unwrap();
-    }
-    let mut copies = 0;
-    for second in 0..50 {
-        let local = world.mounts[0].behind.status().local;
-        (0..20).for_each(|line| {
-            world.now += SECOND / 20;
-            world.root(0, write(files[0], SIZE + second * 20 + line, "x")).unwrap();
-        });
-        copies += u32::from(world.mounts[0].behind.status().local > local);
-        world.root(1, Operation::Getattr { ino: files[0] }).unwrap();
-    }
-    assert!((1..=5).contains(&copies), "10 MiB and 8 KiB a change pay for 5, not {copies}");
 }

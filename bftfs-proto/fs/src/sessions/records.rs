@@ -1,0 +1,100 @@
+//! The records of delegated files, which their holder copies.
+
+use alloc::vec::Vec;
+use core::ops::Range;
+
+use bytes::Bytes;
+
+use crate::attributes::Ino;
+use crate::errno::Errno;
+use crate::layout::{self, Inode, one, table};
+use crate::level::has_level;
+use crate::objects;
+use crate::operation::{Outcome, Response};
+use crate::state::Reader;
+
+/// Bytes of records in one answer. The largest record is a block.
+const RECORDS_BYTES: usize = 900 << 10;
+/// The blocks that never fill an answer.
+pub(crate) const ANSWER_BLOCKS: u64 = 28;
+/// Tables that a holder copies. Their keys begin with the number of a file.
+const TABLES: [u8; 5] = [table::INODE, table::DENTRY, table::SLOT, table::TARGET, table::XATTR];
+
+/// A record and its key.
+pub(crate) type Record = (Vec<u8>, Vec<u8>);
+
+fn record_bytes((key, value): &Record) -> usize {
+    key.len() + value.len() + 8
+}
+
+/// The key after which to ask for more, unless these records are the last.
+pub(crate) fn continuation(records: &[Record]) -> Option<Bytes> {
+    let is_full = records.iter().map(record_bytes).sum::<usize>() >= RECORDS_BYTES;
+    records.last().filter(|_| is_full).map(|(key, _)| Bytes::copy_from_slice(key))
+}
+
+/// Decodes what [`Reader::records`] returns.
+pub(crate) fn decode_records(bytes: &[u8]) -> Option<Vec<Record>> {
+    postcard::from_bytes(bytes).ok()
+}
+
+impl Reader<'_> {
+    /// The records of all files that this session holds with `top`, or the contents of one, after
+    /// the key `after`.
+    pub(crate) fn records(&self, top: Ino, of: Option<Ino>, after: &[u8]) -> Outcome {
+        let end = self.end_of_held(top)?;
+        if let Some(ino) = of {
+            let fork = self.fork_within(top..end, ino)?;
+            return self.collect(&[(one(table::BLOCK, fork), one(table::BLOCK, fork + 1))], after);
+        }
+        // A log changes them. All of them together have no version but the time of the state.
+        if has_level(self.tree, 2) {
+            self.tree.note_version(u64::MAX);
+        }
+        self.collect(&TABLES.map(|table| (one(table, top.0), one(table, end.0))), after)
+    }
+
+    /// The blocks of such a file that have these indexes.
+    pub(crate) fn blocks(&self, top: Ino, of: Ino, indexes: Range<u64>) -> Outcome {
+        let fork = self.fork_within(top..self.end_of_held(top)?, of)?;
+        if indexes.is_empty() {
+            return Err(Errno::EINVAL);
+        }
+        let keys = (layout::block_key(fork, indexes.start), layout::block_key(fork, indexes.end));
+        self.collect(&[keys], &[])
+    }
+
+    /// The number after those that this session holds with `top`.
+    fn end_of_held(&self, top: Ino) -> Result<Ino, Errno> {
+        self.holds(top)?;
+        let (last, _) = self.delegation(top).ok_or(Errno::ESTALE)?;
+        Ok(Ino(last.0 + 1))
+    }
+
+    fn fork_within(&self, held: Range<Ino>, ino: Ino) -> Result<u64, Errno> {
+        if has_level(self.tree, 2) {
+            self.tree.note_read(objects::file(ino).0);
+        }
+        let load = || -> Option<Inode> { layout::load(self.tree, &layout::inode_key(ino)) };
+        Ok(held.contains(&ino).then(load).flatten().ok_or(Errno::ESTALE)?.fork)
+    }
+
+    /// The records in these ranges of keys that follow `after` and fit into an answer.
+    fn collect<const N: usize>(&self, ranges: &[([u8; N], [u8; N])], after: &[u8]) -> Outcome {
+        let (mut records, mut bytes) = (Vec::<Record>::new(), 0);
+        for (from, below) in ranges {
+            let from = if after >= &from[..] { after } else { from };
+            let rest = self.tree.range(from, below).skip_while(|(key, _)| *key == after);
+            for (key, value) in rest {
+                if bytes >= RECORDS_BYTES {
+                    break;
+                }
+                let record = (Vec::from(key), Vec::from(&*value.try_read()?));
+                bytes += record_bytes(&record);
+                records.push(record);
+            }
+        }
+        let encoded = postcard::to_allocvec(&records).expect("records serialise into memory");
+        Ok(Response::Data(encoded.into()))
+    }
+}
