@@ -17,6 +17,7 @@ mod clusters;
 mod columns;
 mod far;
 mod fuse;
+mod growth;
 mod guarantees;
 mod links;
 mod micro;
@@ -51,6 +52,8 @@ enum Command {
     Programs(programs::Options),
     /// The default mount beside sshfs over long links, and many mounts of one cluster
     Far(far::Options),
+    /// How costs grow from N to 10 N: names, depth, files, sizes, locks and more
+    Growth(growth::Options),
     /// Effects on a mount when replicas crash, lie or return
     Faults(faults::FaultsOptions),
     /// The bad days of docs/operations.md: what operators do, and what users notice
@@ -92,6 +95,7 @@ fn run(command: Command) -> Result<()> {
         Command::Micro(options) => micro::run(&options),
         Command::Programs(options) => programs::run(&options),
         Command::Far(options) => far::run(&options),
+        Command::Growth(options) => growth::run(&options),
         Command::Faults(options) => faults::run(&options),
         Command::Rehearse(options) => faults::rehearse::run(&options),
         Command::Store(options) => store::run(&options),

@@ -31,6 +31,15 @@ pub(crate) fn memory(pid: u32) -> Result<(u64, u64)> {
     Ok((resident << 10, peak << 10))
 }
 
+/// Lowers the peak of [`memory`] to what the process `pid` has now (`proc_pid_clear_refs(5)`).
+///
+/// # Errors
+/// If it has ended or belongs to another user.
+pub(crate) fn reset_peak(pid: u32) -> Result<()> {
+    fs::write(format!("/proc/{pid}/clear_refs"), "5")
+        .with_context(|| format!("cannot reset the peak memory of process {pid}"))
+}
+
 /// Returns the bytes that the process `pid` has written by system calls: `wchar` of `/proc/PID/io`.
 /// This includes pipes and Unix sockets, but not the network.
 ///

@@ -1,0 +1,264 @@
+//! A new cluster with default mounts, and what phases of work cost it.
+
+use std::fs::{self, File};
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use std::thread;
+use std::time::{Duration, Instant};
+
+use anyhow::{Context as _, Result, ensure};
+use bftfs_dev::{DevCluster, MountGuard, MountMode, MountRequest, UpOptions};
+use bftfs_proto::config::CHECKPOINT_INTERVAL_SEQS;
+use rustix::process::{Pid, WaitId, WaitIdOptions, waitid};
+use serde::Serialize;
+use tempfile::TempDir;
+
+use super::work;
+use crate::free_space::FreeSpace;
+use crate::{interrupt, machine, procstat};
+
+/// One for each mount. Mounts that shared a client would receive some of each other's replies.
+const CLIENTS: [&str; 2] = ["first", "second"];
+/// The replica whose data is verified: a backup.
+const VERIFIED: u32 = 3;
+/// Interval between two looks at the memory of `verify`.
+const POLL: Duration = Duration::from_millis(1);
+/// Time in which a checkpoint has to become stable.
+const CHECKPOINT_PATIENCE: Duration = Duration::from_secs(120);
+
+/// What a phase costs at one size.
+#[derive(Clone, Copy, Debug, Default, Serialize)]
+pub(super) struct Cost {
+    pub seconds: f64,
+    /// Of all mounts.
+    pub mount_cpu_seconds: f64,
+    /// Of all replicas, or of `verify`.
+    pub replica_cpu_seconds: f64,
+    /// What the replicas executed for all mounts.
+    pub operations: u64,
+    /// The most resident memory of one mount during the phase.
+    pub mount_peak_bytes: u64,
+    /// The same for one replica, or for `verify`.
+    pub replica_peak_bytes: u64,
+}
+
+/// A measured piece of work.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Phase {
+    pub name: &'static str,
+    /// Whether the work is the same at both sizes.
+    pub same_work: bool,
+    pub cost: Cost,
+}
+
+/// A cluster and its mounts. Dropping it unmounts, stops and removes everything.
+#[derive(Debug)]
+pub(super) struct Lab {
+    // In the order in which they must be dropped.
+    mounts: Vec<MountGuard>,
+    cluster: DevCluster,
+    dir: TempDir,
+    scale: f64,
+    phases: Vec<Phase>,
+}
+
+impl Lab {
+    /// Starts a cluster below `parent`.
+    pub(super) fn start(parent: &Path, scale: f64) -> Result<Self> {
+        let dir = tempfile::Builder::new().prefix("bftfs-bench-").tempdir_in(parent);
+        let dir =
+            dir.with_context(|| format!("cannot make a directory in {}", parent.display()))?;
+        FreeSpace::of(dir.path()).check()?;
+        let options = UpOptions::new(&dir.path().canonicalize()?.join("cluster"));
+        let clients = CLIENTS.map(str::to_owned).into();
+        let cluster = DevCluster::up(&UpOptions { clients, ..options })?;
+        Ok(Self { mounts: Vec::new(), cluster, dir, scale, phases: Vec::new() })
+    }
+
+    /// Unmounts, and returns what was measured.
+    pub(super) fn finish(mut self) -> Result<Vec<Phase>> {
+        self.unmount()?;
+        Ok(self.phases)
+    }
+
+    /// Applies `--scale` to an amount of work that is the same at both sizes.
+    pub(super) fn scaled(&self, count: u32) -> u64 {
+        super::scaled(count, self.scale)
+    }
+
+    /// Fails unless the disk has room for `bytes` in the journal and the store of each replica.
+    pub(super) fn require(&self, bytes: u64) -> Result<()> {
+        let copies = 2 * u64::from(self.cluster.replicas());
+        FreeSpace::of(self.dir.path()).require(bytes.saturating_mul(copies), "this size")
+    }
+
+    /// Compiles a C program beside the cluster, and returns a command that runs it.
+    pub(super) fn compile(&self, text: &str) -> Result<Command> {
+        let program = self.dir.path().join("program");
+        let source = program.with_extension("c");
+        fs::write(&source, text)?;
+        work::program(Command::new(machine::compiler()).arg(source).arg("-o").arg(&program))?;
+        Ok(Command::new(program))
+    }
+
+    /// Adds a mount, and returns its root.
+    pub(super) fn mount(&mut self) -> Result<PathBuf> {
+        let client = CLIENTS[self.mounts.len()];
+        let point = self.dir.path().join(client);
+        fs::create_dir_all(&point)?;
+        let request = MountRequest::new(&point, MountMode::default());
+        let request = MountRequest { client: Some(client.to_owned()), ..request };
+        self.mounts.push(self.cluster.mount(&request)?);
+        Ok(point)
+    }
+
+    /// Adds a mount, which makes the directory [`work::TOP`]. Returns that directory.
+    pub(super) fn new_directory(&mut self) -> Result<PathBuf> {
+        let dir = self.mount()?.join(work::TOP);
+        fs::create_dir(&dir).with_context(|| format!("cannot make {}", dir.display()))?;
+        Ok(dir)
+    }
+
+    /// Adds a mount, and returns its path of the directory [`work::TOP`].
+    pub(super) fn another_view(&mut self) -> Result<PathBuf> {
+        Ok(self.mount()?.join(work::TOP))
+    }
+
+    /// Ends all mounts.
+    pub(super) fn unmount(&mut self) -> Result<()> {
+        self.sync()?;
+        self.mounts.drain(..).try_for_each(MountGuard::unmount)
+    }
+
+    /// Ends all mounts, and confines the client of the next one to [`work::TOP`].
+    pub(super) fn confine(&mut self) -> Result<()> {
+        self.unmount()?;
+        let keys = self.cluster.dir().join("client-admin");
+        let mut admin = self.node("admin")?;
+        admin.arg("--cert").arg(keys.join("client.crt")).arg("--key").arg(keys.join("client.key"));
+        work::program(admin.args(["set", CLIENTS[0], "--subtree", &format!("/{}", work::TOP)]))
+    }
+
+    /// Measures work that grows with the size.
+    pub(super) fn phase(
+        &mut self,
+        name: &'static str,
+        work: impl FnOnce() -> Result<()>,
+    ) -> Result<()> {
+        let cost = self.cost(work).context(name)?;
+        self.phases.push(Phase { name, same_work: false, cost });
+        Ok(())
+    }
+
+    /// Measures work that is the same at both sizes.
+    pub(super) fn same(
+        &mut self,
+        name: &'static str,
+        work: impl FnOnce() -> Result<()>,
+    ) -> Result<()> {
+        let cost = self.cost(work).context(name)?;
+        self.phases.push(Phase { name, same_work: true, cost });
+        Ok(())
+    }
+
+    /// Waits until the replicas have all that the mounts have acknowledged.
+    fn sync(&self) -> Result<()> {
+        for point in self.mounts.iter().map(MountGuard::point) {
+            let synced = File::open(point).and_then(|root| root.sync_all());
+            synced.with_context(|| format!("cannot sync {}", point.display()))?;
+        }
+        Ok(())
+    }
+
+    fn operations(&self) -> Result<u64> {
+        let of = |it: &MountGuard| it.counters()?.operations().context("a mount counts nothing");
+        self.mounts.iter().map(of).sum()
+    }
+
+    fn cost(&self, work: impl FnOnce() -> Result<()>) -> Result<Cost> {
+        FreeSpace::of(self.dir.path()).check()?;
+        self.sync()?;
+        let mounts: Option<Vec<_>> = self.mounts.iter().map(|it| it.process().pid()).collect();
+        let (mounts, replicas) = (mounts.context("a mount has ended")?, self.cluster.pids());
+        ensure!(u32::try_from(replicas.len())? == self.cluster.replicas(), "a replica has ended");
+        mounts.iter().chain(&replicas).try_for_each(|&pid| procstat::reset_peak(pid))?;
+        let operations = self.operations()?;
+        let before = (procstat::cpu_time(&mounts)?, procstat::cpu_time(&replicas)?);
+        let start = Instant::now();
+        work()?;
+        self.sync()?;
+        let peak = |pids: &[u32]| {
+            pids.iter().try_fold(0, |most, &pid| procstat::memory(pid).map(|it| it.1.max(most)))
+        };
+        let since = |pids, before| procstat::cpu_time(pids).map(|it| it.saturating_sub(before));
+        Ok(Cost {
+            seconds: start.elapsed().as_secs_f64(),
+            mount_cpu_seconds: since(&mounts, before.0)?.as_secs_f64(),
+            replica_cpu_seconds: since(&replicas, before.1)?.as_secs_f64(),
+            operations: self.operations()?.saturating_sub(operations),
+            mount_peak_bytes: peak(&mounts)?,
+            replica_peak_bytes: peak(&replicas)?,
+        })
+    }
+
+    fn node(&self, verb: &str) -> Result<Command> {
+        let mut node = bftfs_dev::command("bftfs-node", None)?;
+        node.args([verb, "--cluster"]).arg(self.cluster.cluster_file());
+        Ok(node)
+    }
+
+    /// Stops a replica whose store has all that was written, and measures `bftfs-node verify`.
+    pub(super) fn verify(&mut self) -> Result<()> {
+        self.unmount()?;
+        self.pass_checkpoints()?;
+        self.unmount()?;
+        self.cluster.replica(VERIFIED)?.stop()?;
+        let mut verify = self.node("verify")?;
+        verify.args(["--id", &VERIFIED.to_string(), "--data"]);
+        verify.arg(self.cluster.replica_dir(VERIFIED).join("data"));
+        let cost = cost_of_program(&mut verify, &self.dir.path().join("verify.log"))?;
+        self.phases.push(Phase { name: "verify", same_work: false, cost });
+        Ok(())
+    }
+
+    /// Changes a file until two more checkpoints are stable: the store writes the first one in the
+    /// background, and `verify` does not execute the journal.
+    fn pass_checkpoints(&mut self) -> Result<()> {
+        let file = self.mount()?.join("filler");
+        let counters = |id| {
+            let counters = self.cluster.status_of(id).counters;
+            counters.with_context(|| format!("replica {id} does not answer"))
+        };
+        let goal = counters(0)?.last_executed + CHECKPOINT_INTERVAL_SEQS;
+        let start = Instant::now();
+        while counters(VERIFIED)?.last_stable < goal {
+            interrupt::check()?;
+            ensure!(start.elapsed() < CHECKPOINT_PATIENCE, "no checkpoint becomes stable");
+            fs::write(&file, "x")?;
+            self.sync()?;
+        }
+        Ok(())
+    }
+}
+
+/// Runs a program with its output in `log`. Its cost stands in the place of a replica's.
+fn cost_of_program(command: &mut Command, log: &Path) -> Result<Cost> {
+    let (output, start) = (File::create(log)?, Instant::now());
+    let mut child = command.stdout(output.try_clone()?).stderr(output).spawn()?;
+    let mut cost = Cost::default();
+    // A process that has ended keeps its CPU time until it is reaped, but not its peak memory.
+    let ended = WaitIdOptions::EXITED | WaitIdOptions::NOHANG | WaitIdOptions::NOWAIT;
+    while matches!(waitid(WaitId::Pid(Pid::from_child(&child)), ended), Ok(None)) {
+        if interrupt::check().is_err() {
+            child.kill()?;
+        }
+        if let Ok((_, peak)) = procstat::memory(child.id()) {
+            cost.replica_peak_bytes = peak;
+        }
+        thread::sleep(POLL);
+    }
+    cost.seconds = start.elapsed().as_secs_f64();
+    let used = procstat::cpu_time(&[child.id()]);
+    ensure!(child.wait()?.success(), "{command:?} failed: {}", fs::read_to_string(log)?.trim());
+    Ok(Cost { replica_cpu_seconds: used?.as_secs_f64(), ..cost })
+}
