@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use super::shell::Shell;
 use crate::features::Feature;
 
-/// A program and the Debian package that contains it.
+/// A program and the Debian package that contains it, or `pypi`.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Need {
     package: &'static str,
@@ -31,6 +31,8 @@ const fn need(package: &'static str, program: &'static str) -> Need {
 }
 
 const SQLITE: &[Need] = &[need("sqlite3", "sqlite3")];
+/// Python with `h5py`, `numpy` and `pyarrow`. `scripts/workloads` makes it: Debian lacks the last.
+const RESEARCH: &[Need] = &[need("pypi", "python3-research")];
 
 macro_rules! script {
     ($($name:literal),+) => {
@@ -45,6 +47,14 @@ pub(super) const ALL: &[Workload] = &[
         about: "a small crate is built and tested offline, and built again after a change",
         script: script!("cargo"),
         needs: &[need("cargo", "cargo"), need("gcc", "cc")],
+        wants: &[],
+        seconds: [300, 1800],
+    },
+    Workload {
+        name: "cpio",
+        about: "files with hard links are packed on one mount and unpacked on another",
+        script: script!("evidence", "cpio"),
+        needs: &[need("cpio", "cpio")],
         wants: &[],
         seconds: [300, 1800],
     },
@@ -81,6 +91,30 @@ pub(super) const ALL: &[Workload] = &[
         seconds: [300, 1800],
     },
     Workload {
+        name: "git-annex",
+        about: "add, get, copy, drop and fsck, with clones on two mounts",
+        script: script!("git-annex"),
+        needs: &[need("git", "git"), need("git-annex", "git-annex")],
+        wants: &[Feature::Locks],
+        seconds: [600, 3600],
+    },
+    Workload {
+        name: "hashdeep",
+        about: "a tree is hashed on one mount, and audited on another before and after changes",
+        script: script!("evidence", "hashdeep"),
+        needs: &[need("hashdeep", "hashdeep")],
+        wants: &[],
+        seconds: [300, 1800],
+    },
+    Workload {
+        name: "hdf5",
+        about: "two mounts take turns to append to an HDF5 file and to read it",
+        script: script!("hdf5"),
+        needs: RESEARCH,
+        wants: &[Feature::Locks],
+        seconds: [300, 1800],
+    },
+    Workload {
         name: "make",
         about: "Lua is compiled by make -j2, and again after a change",
         script: script!("make"),
@@ -95,6 +129,22 @@ pub(super) const ALL: &[Workload] = &[
         needs: &[need("findutils", "find")],
         wants: &[],
         seconds: [300, 7200],
+    },
+    Workload {
+        name: "memmap",
+        about: "two mounts map a growing array with numpy, and change alternate rows",
+        script: script!("memmap"),
+        needs: RESEARCH,
+        wants: &[],
+        seconds: [300, 1800],
+    },
+    Workload {
+        name: "parquet",
+        about: "two mounts take turns to add to a Parquet data set and to read it",
+        script: script!("parquet"),
+        needs: RESEARCH,
+        wants: &[],
+        seconds: [300, 1800],
     },
     Workload {
         name: "pip",
@@ -117,6 +167,18 @@ pub(super) const ALL: &[Workload] = &[
         about: "a tree is copied in and back, changed, and copied again; checksums compared",
         script: script!("rsync"),
         needs: &[need("rsync", "rsync")],
+        wants: &[],
+        seconds: [300, 1800],
+    },
+    Workload {
+        name: "rsyslog",
+        about: "a log is written and rotated on one mount, and followed by tail -F on another",
+        script: script!("rsyslog"),
+        needs: &[
+            need("rsyslog", "rsyslogd"),
+            need("logrotate", "logrotate"),
+            need("bsdutils", "logger"),
+        ],
         wants: &[],
         seconds: [300, 1800],
     },
@@ -150,6 +212,14 @@ pub(super) const ALL: &[Workload] = &[
         name: "tar",
         about: "a tree with sparse files, links and odd names goes into an archive and back",
         script: script!("tar"),
+        needs: &[need("tar", "tar")],
+        wants: &[],
+        seconds: [300, 1800],
+    },
+    Workload {
+        name: "tar-incremental",
+        about: "incremental archives are made on two mounts in turn, and restored",
+        script: script!("evidence", "tar-incremental"),
         needs: &[need("tar", "tar")],
         wants: &[],
         seconds: [300, 1800],
