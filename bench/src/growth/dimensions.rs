@@ -10,6 +10,7 @@ use std::process::Command;
 
 use anyhow::{Result, ensure};
 use bftfs_fs::FILE_LOCKS_MAX;
+use nix::libc::{F_UNLCK, F_WRLCK};
 use rustix::fs::{Mode, SeekFrom, XattrFlags};
 
 use super::lab::Lab;
@@ -171,9 +172,10 @@ fn sparse(lab: &mut Lab, n: u64) -> Result<()> {
 fn locks(lab: &mut Lab, n: u64) -> Result<()> {
     let dir = lab.new_directory()?;
     create(&dir, 0)?;
-    let mut ranges = lab.compile(include_str!("ranges.c"))?;
-    ranges.arg(n.to_string()).arg(entry(&dir, 0));
-    lab.phase("lock, test, unlock", || work::program(&mut ranges))
+    let file = File::options().read(true).write(true).open(entry(&dir, 0))?;
+    lab.phase("lock, test, unlock", || {
+        [F_WRLCK, F_UNLCK].into_iter().try_for_each(|kind| work::set_ranges(&file, kind, n))
+    })
 }
 
 fn open(lab: &mut Lab, n: u64) -> Result<()> {

@@ -15,7 +15,7 @@ use tempfile::TempDir;
 
 use super::work;
 use crate::free_space::FreeSpace;
-use crate::{interrupt, machine, procstat};
+use crate::{interrupt, procstat};
 
 /// One for each mount. Mounts that shared a client would receive some of each other's replies.
 const CLIENTS: [&str; 2] = ["first", "second"];
@@ -90,15 +90,6 @@ impl Lab {
     pub(super) fn require(&self, bytes: u64) -> Result<()> {
         let copies = 2 * u64::from(self.cluster.replicas());
         FreeSpace::of(self.dir.path()).require(bytes.saturating_mul(copies), "this size")
-    }
-
-    /// Compiles a C program beside the cluster, and returns a command that runs it.
-    pub(super) fn compile(&self, text: &str) -> Result<Command> {
-        let program = self.dir.path().join("program");
-        let source = program.with_extension("c");
-        fs::write(&source, text)?;
-        work::program(Command::new(machine::compiler()).arg(source).arg("-o").arg(&program))?;
-        Ok(Command::new(program))
     }
 
     /// Adds a mount, and returns its root.

@@ -10,6 +10,8 @@ use std::process::Command;
 use std::sync::LazyLock;
 
 use anyhow::{Context as _, Result, ensure};
+use nix::fcntl::{FcntlArg, fcntl};
+use nix::libc::{self, F_WRLCK, c_int};
 use rustix::fs::{Mode, OFlags};
 use rustix::io::Errno;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
@@ -38,6 +40,22 @@ pub(super) fn program(command: &mut Command) -> Result<()> {
     let said = String::from_utf8_lossy(&output.stderr);
     ensure!(output.status.success(), "{command:?} failed: {}", said.lines().next().unwrap_or(""));
     Ok(())
+}
+
+/// Gives `count` ranges of a file a lock of this kind, and looks at each as another owner: the open
+/// file. There is a gap after each range, so that locks do not merge.
+pub(super) fn set_ranges(file: &File, kind: c_int, count: u64) -> Result<()> {
+    let range = |kind: c_int, number: u64| -> Result<libc::flock> {
+        let (l_type, l_start) = (kind.try_into()?, (2 * number).try_into()?);
+        Ok(libc::flock { l_type, l_whence: 0, l_start, l_len: 1, l_pid: 0 })
+    };
+    each(count, |i| Ok(fcntl(file, FcntlArg::F_SETLK(&range(kind, i)?)).map(drop)?))?;
+    each(count, |i| {
+        let mut found = range(F_WRLCK, i)?;
+        fcntl(file, FcntlArg::F_OFD_GETLK(&mut found))?;
+        ensure!(c_int::from(found.l_type) == kind, "range {i} has a lock of the wrong kind");
+        Ok(())
+    })
 }
 
 /// Removes `dir` with rm(1).
