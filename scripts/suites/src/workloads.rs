@@ -33,6 +33,9 @@ pub struct WorkloadsOptions {
     /// Run only these workloads
     #[arg(long, value_name = "NAME,NAME", value_delimiter = ',', value_parser = catalog::find)]
     only: Vec<&'static Workload>,
+    /// Leave these workloads out
+    #[arg(long, value_name = "NAME,NAME", value_delimiter = ',', value_parser = catalog::find)]
+    skip: Vec<&'static Workload>,
     /// Run the full amount of work instead of a few minutes in total
     #[arg(long)]
     full: bool,
@@ -51,7 +54,10 @@ pub struct WorkloadsOptions {
 
 impl WorkloadsOptions {
     fn chosen(&self) -> Vec<&'static Workload> {
-        if self.only.is_empty() { ALL.iter().collect() } else { self.only.clone() }
+        let mut chosen =
+            if self.only.is_empty() { ALL.iter().collect() } else { self.only.clone() };
+        chosen.retain(|workload| self.skip.iter().all(|skipped| skipped.name != workload.name));
+        chosen
     }
 }
 
