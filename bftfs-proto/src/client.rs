@@ -457,6 +457,9 @@ impl Client {
         if from.0 as usize >= self.cluster.n() {
             return;
         }
+        if let Some(bytes) = reply.answer.as_ref().map(Answer::bytes).filter(|n| *n > BULK_BYTES) {
+            self.carried(reply.tag, from, bytes);
+        }
         self.on_promise(from, reply.tag, reply.digest, &reply.promise);
         if !self.is_of_epoch(&reply.basis) {
             return self.retry_soon(reply.tag);
@@ -470,6 +473,8 @@ impl Client {
         let asked = call.question.replier() == from || call.agreed.is_some();
         let delivered = whole.is_some() && asked;
         call.tally.add(from, (reply.digest, reply.size), basis, whole);
+        let bulk = call.tally.announced_bulk(self.cluster.weak());
+        call.announced = call.announced.or(bulk.map(|size| (self.now, size)));
         if mixes {
             call.tally.mix_decided();
         }
@@ -626,7 +631,7 @@ impl Client {
             self.complete_submission(&submission, Err(Failure::Deadline));
         }
         while let Some(tag) = self.calls.next_due(self.now) {
-            self.retry(tag);
+            self.on_overdue(tag);
         }
         self.tell_dropped();
         self.renew_leases();

@@ -108,6 +108,10 @@ pub(super) struct Call {
     pub(super) agreed: Option<Mono>,
     /// The size of the full answer while that is missing.
     pub(super) awaited: u32,
+    /// When `weak` replicas first said that the answer is bulk, and its size.
+    pub(super) announced: Option<(Mono, u32)>,
+    /// The replier that was designated first, until it has sent bulk.
+    pub(super) first_replier: Option<ReplicaId>,
     /// When a quorum had answered, if that did not suffice.
     pub(super) quorum_at: Option<Mono>,
     /// How many times other repliers were asked for the full answer.
@@ -125,12 +129,14 @@ impl Call {
         Self {
             submission,
             tag,
+            first_replier: Some(question.replier()),
             question,
             tally: Tally::default(),
             sent_at: now,
             answer: None,
             agreed: None,
             awaited: 0,
+            announced: None,
             quorum_at: None,
             asks: 0,
             offered: BTreeSet::new(),
@@ -199,6 +205,11 @@ impl Calls {
     /// The total size of the answers that are agreed on but have not arrived in full.
     pub(super) fn awaited(&self) -> u64 {
         self.by_tag.values().map(|call| u64::from(call.awaited)).sum()
+    }
+
+    /// The total size of the answers that are announced as bulk.
+    pub(super) fn announced(&self) -> u64 {
+        self.by_tag.values().filter_map(|call| call.announced).map(|it| u64::from(it.1)).sum()
     }
 
     /// Whether an operation may still be executed that nobody waits for.

@@ -3,7 +3,8 @@
 //! A link loses nothing while it exists, but a replica may. A small request is sent again. A large
 //! one is offered first, and sent again only to replicas that do not have it. If a quorum agrees on
 //! a large answer that does not arrive, other replicas are asked for it, one after the other. The
-//! timeouts follow measured delays, which grow with the data that is queued.
+//! timeouts follow measured delays, which grow with the data that is queued. No call is retried
+//! while its answer may be queued behind bulk: another copy would only make a slow link slower.
 
 use crate::config::{LAST_ANSWER_NANOS, POSTPONED_NANOS};
 use crate::engine::To;
@@ -47,6 +48,8 @@ pub(super) struct Delays {
     /// From a read to the agreement of a quorum.
     read: Delay,
     deliveries: Deliveries,
+    /// The same from the announcement of bulk, for each KiB of all that is announced.
+    paces: Deliveries,
     loss: Loss,
 }
 
@@ -121,7 +124,7 @@ impl Client {
         call.quorum_at = Some(self.now);
         // Not by the timer, which a late replica might always beat.
         if matches!(tag, Tag::Ordered(..)) && self.delays.loss.take_excess() {
-            return self.retry(tag);
+            return self.on_overdue(tag);
         }
         self.calls.retry_by(tag, self.now.after(patience));
     }
@@ -135,8 +138,46 @@ impl Client {
         }
     }
 
+    /// An answer of so many bytes has arrived, which is bulk. Only the first replier tells the pace
+    /// of the link: the time of a later one includes the wait for those before it.
+    pub(super) fn carried(&mut self, tag: Tag, by: ReplicaId, bytes: usize) {
+        let kibibytes = self.calls.announced().max(bytes as u64) >> 10;
+        if let Some(call) = self.calls.get_mut(&tag)
+            && call.first_replier.take_if(|first| *first == by).is_some()
+        {
+            let took = call.announced.map_or(0, |(since, _)| self.now.0.saturating_sub(since.0));
+            self.delays.paces.measure(by, took / kibibytes);
+        }
+    }
+
+    /// The time of a call has run out. Retries it, unless bulk explains the delay.
+    pub(super) fn on_overdue(&mut self, tag: Tag) {
+        let Some(until) = self.excused_until(tag).filter(|until| *until > self.now) else {
+            return self.retry(tag);
+        };
+        let at = until.min(self.now.after(RETRY_NANOS));
+        self.calls.get_mut(&tag).into_iter().for_each(|call| call.retry_at = at);
+        self.calls.reschedule(tag);
+    }
+
+    /// Until when the link may be busy with the bulk that is announced. Each copy that was asked
+    /// for doubles the time. Half of the time until the deadline is left for retries.
+    fn excused_until(&mut self, tag: Tag) -> Option<Mono> {
+        let pace = self.delays.paces.timeout(self.cluster.weak());
+        let queued = pace.saturating_mul(self.calls.announced() >> 10).min(REPLIER_NANOS_MAX);
+        let call = self.calls.get_mut(&tag)?;
+        let (since, patience) = match call.announced {
+            Some(_) if call.tally.is_forgotten(&self.cluster) => return None,
+            Some((since, _)) => (since, (queued << call.asks.min(ASKS_MAX)).min(REPLIER_NANOS_MAX)),
+            None if call.quorum_at.is_some() => return None,
+            None => (call.sent_at, queued.min(RETRY_NANOS_MAX)),
+        };
+        let left = call.submission.deadline.map_or(u64::MAX, |at| at.0.saturating_sub(since.0));
+        Some(since.after(patience.min(left / 2)))
+    }
+
     /// Retries a call that did not complete in time. Replicas may have been replaced meanwhile.
-    pub(super) fn retry(&mut self, tag: Tag) {
+    fn retry(&mut self, tag: Tag) {
         self.stats.retries += 1;
         let Some(call) = self.calls.get_mut(&tag) else { return };
         if call.agreed.is_some() {

@@ -5,7 +5,7 @@ use alloc::vec::Vec;
 
 use bftfs_state::Digest;
 
-use crate::config::{Cluster, RESULT_BYTES_MAX};
+use crate::config::{BULK_BYTES, Cluster, RESULT_BYTES_MAX};
 use crate::message::{Answer, Basis, Phase, Promise, Tag};
 use crate::types::{Object, ReplicaId};
 
@@ -132,6 +132,13 @@ impl Tally {
     /// Whether a quorum says that it has only the digest of the answer left.
     pub(super) fn is_forgotten(&self, cluster: &Cluster) -> bool {
         self.votes.values().filter(|vote| vote.size == u32::MAX).count() >= cluster.quorum()
+    }
+
+    /// The size that the answer has at least, if `weak` replicas say that it is bulk.
+    pub(super) fn announced_bulk(&self, weak: usize) -> Option<u32> {
+        let is_bulk = |size: &u32| (BULK_BYTES + 1..=RESULT_BYTES_MAX).contains(&(*size as usize));
+        let sizes = || self.votes.values().map(|vote| vote.size).filter(is_bulk);
+        sizes().filter(|size| sizes().filter(|other| other >= size).count() >= weak).max()
     }
 
     /// The replicas that contradict the answer on which a quorum agreed, each with the digest of

@@ -1,5 +1,7 @@
 //! The client accepts only what a quorum agrees on, and gives up at its deadline.
 
+mod slow_link;
+
 use bftfs_proto::client::{Client, ClientEvent, ClientInput, ClientOutput, Failure, How};
 use bftfs_proto::config::{
     BULK_BYTES, EPOCH_VIEWS, OPERATION_BYTES_MAX, SESSION_NANOS, SESSION_SLOTS, SESSION_USE_NANOS,
