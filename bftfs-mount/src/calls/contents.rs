@@ -71,6 +71,7 @@ impl<C: Backend> Volume<C> {
     ) {
         let (ino, length) = (file.ino, length.min(READ_BYTES_MAX));
         let (who, caches) = (&file.who, self.inner.policy.caches);
+        file.reading.follow_link(self.inner.session.ahead.is_slow());
         let cached = caches.then(|| self.client().cached_contents(who, (ino, offset, length)));
         if let Some(data) = cached.flatten() {
             next(call, Ok(data));
@@ -126,9 +127,10 @@ impl<C: Backend> Volume<C> {
                 return;
             }
             if self.client().cached_contents(&file.who, range).is_none() && ahead.start(range) {
-                let ahead = Arc::clone(ahead);
+                let (ahead, asked) = (Arc::clone(ahead), Instant::now());
                 let next = move |data: Result<Bytes, _>| {
-                    ahead.carried(data.map_or(0, |data| data.len()), Instant::now());
+                    let bytes = data.map_or(0, |data| data.len());
+                    ahead.carried(bytes, asked.elapsed(), Instant::now());
                     ahead.end(range);
                 };
                 let operation = Operation::Read { ino, offset, length, touch: Touch::Never };

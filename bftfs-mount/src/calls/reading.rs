@@ -4,7 +4,7 @@
 //! the next ones find their bytes. Pieces grow with what the program has read in sequence. One that
 //! reads a large file at random places, or follows a growing one, gets just what it asks for.
 
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use bftfs_fs::READ_BYTES_MAX;
 
@@ -31,6 +31,8 @@ pub(super) struct Reading {
     end: AtomicU64,
     /// The offset of the last piece that a read did not find in the cache.
     missed: AtomicU64,
+    /// Whether all pieces are small, because the link is slow.
+    is_slow: AtomicBool,
 }
 
 impl Default for Reading {
@@ -39,20 +41,30 @@ impl Default for Reading {
     }
 }
 
-/// The offset and length of the piece with the byte at `offset`, in a sequence from `start` on.
-fn piece(start: u64, offset: u64) -> (u64, u32) {
-    let large = offset - offset % u64::from(LARGE_PIECE);
-    let is_large = large >= start.saturating_add((LARGE_PIECE / 4).into());
-    if is_large {
-        (large, LARGE_PIECE)
-    } else {
-        (offset - offset % u64::from(SMALL_PIECE), SMALL_PIECE)
-    }
-}
-
 impl Reading {
     pub(super) fn new(size: u64) -> Self {
-        Self { size, start: 0.into(), end: 0.into(), missed: u64::MAX.into() }
+        Self {
+            size,
+            start: 0.into(),
+            end: 0.into(),
+            missed: u64::MAX.into(),
+            is_slow: false.into(),
+        }
+    }
+
+    pub(super) fn follow_link(&self, is_slow: bool) {
+        self.is_slow.store(is_slow, Ordering::Relaxed);
+    }
+
+    /// The offset and length of the piece with the byte at `offset`, in a sequence from `start` on.
+    fn piece(&self, start: u64, offset: u64) -> (u64, u32) {
+        let large = offset - offset % u64::from(LARGE_PIECE);
+        let is_long = large >= start.saturating_add((LARGE_PIECE / 4).into());
+        if is_long && !self.is_slow.load(Ordering::Relaxed) {
+            (large, LARGE_PIECE)
+        } else {
+            (offset - offset % u64::from(SMALL_PIECE), SMALL_PIECE)
+        }
     }
 
     /// Where the sequence began that a read at `offset` belongs to. In a long one, reads may
@@ -71,7 +83,7 @@ impl Reading {
 
     /// The offset and length to fetch for a read that is not cached.
     pub(super) fn wanted(&self, offset: u64, length: u32) -> (u64, u32) {
-        let (from, size) = piece(self.start(offset), offset);
+        let (from, size) = self.piece(self.start(offset), offset);
         let fits = offset - from + u64::from(length) <= u64::from(size);
         let is_shared = self.size <= SMALL_FILE || self.continues(offset, PIECES_AFTER);
         let is_again = self.missed.swap(from, Ordering::Relaxed) == from;
@@ -86,7 +98,7 @@ impl Reading {
         let is_long = self.continues(offset, AHEAD_AFTER);
         self.start.store(start, Ordering::Relaxed);
         self.end.store(end, Ordering::Relaxed);
-        let piece = |offset| piece(start, offset);
+        let piece = |offset| self.piece(start, offset);
         let begins = piece(offset).0 == offset || piece(offset) != piece(end);
         if !is_long || !begins || length == 0 {
             return Vec::new();
@@ -114,6 +126,17 @@ mod tests {
         let large = Reading::new(SMALL_FILE + 1);
         assert_eq!(large.wanted(4096, 4096), (4096, 4096), "at random");
         assert_eq!(large.wanted(0, 4096), (0, SMALL_PIECE), "from the start");
+    }
+
+    #[test]
+    fn on_a_slow_link_pieces_stay_small() {
+        let next_after_a_mebibyte = |is_slow| {
+            let file = Reading::new(4 * SMALL_FILE);
+            file.follow_link(is_slow);
+            file.ahead(0, LARGE_PIECE, 2)[0]
+        };
+        let next = [false, true].map(next_after_a_mebibyte);
+        assert_eq!(next, [(SMALL_FILE, LARGE_PIECE), (SMALL_FILE, SMALL_PIECE)]);
     }
 
     #[test]
