@@ -474,7 +474,7 @@ impl Client {
         let delivered = whole.is_some() && asked;
         call.tally.add(from, (reply.digest, reply.size), basis, whole);
         let bulk = call.tally.announced_bulk(self.cluster.weak());
-        call.announced = call.announced.or(bulk.map(|size| (self.now, size)));
+        call.announced = call.announced.or_else(|| Some((self.now, bulk?)));
         if mixes {
             call.tally.mix_decided();
         }
