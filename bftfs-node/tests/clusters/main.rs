@@ -9,15 +9,15 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
-use bftfs_certs::{Subject, cluster_path, leaf_paths, renew_id};
+use bftfs_certs::{Subject, cluster_path, former_cluster_path, joint, leaf_paths, renew_id};
 use bftfs_dev::{free_ports, wait_until};
-use bftfs_fs::{Call, Credentials, FileSystem, Operation, decode_outcome};
+use bftfs_fs::{Call, Credentials, FileSystem, Operation, Response, decode_outcome};
 use bftfs_net::{ClientHandle, ClusterFile};
 use bftfs_node::startup::{Node, Paths};
 use bftfs_ops::{OperatorCommand, ask};
 use bftfs_proto::client::How;
 use bftfs_proto::service::{Context, Service as _};
-use bftfs_proto::types::{ReplicaId, Seq, SessionId};
+use bftfs_proto::types::{ClientId, ReplicaId, Seq, SessionId};
 use serde_json::Value;
 use tempfile::TempDir;
 
@@ -61,13 +61,8 @@ impl Recorded {
     }
 
     fn node(&self, verb: &str, id: u32, data: &str) -> Command {
-        let Paths { cluster, certificate, key, data } = self.paths(id, data);
-        let mut command = Command::new(NODE);
-        command.args([verb, "--id", &id.to_string()]).current_dir(self.0.path());
-        command.arg("--cluster").arg(cluster).arg("--data").arg(data);
-        if !["export", "verify"].contains(&verb) {
-            command.arg("--cert").arg(certificate).arg("--key").arg(key);
-        }
+        let mut command = node(verb, id, &self.paths(id, data));
+        command.current_dir(self.0.path());
         command
     }
 
@@ -94,21 +89,55 @@ impl Recorded {
     }
 
     fn open(&self, data: &str) -> Seen {
-        let paths = self.paths(0, data);
         // Not in this process: a child of another test could inherit the lock for a moment.
         succeed(&mut self.node("verify", 0, data));
-        let Node { replica, file, .. } = &Node::open(&paths, ReplicaId(0), 0).unwrap();
-        let (client, time) = (file.administrators()[0], replica.time());
-        let context = Context { client, session: SessionId(0), time, seq: Seq(0) };
-        Seen::through(&|operation| {
-            let reading = FileSystem::new(0, 0).query(replica.tree(), &context, &call(operation));
-            decode_outcome(&reading.unwrap().result.to_bytes()).unwrap().unwrap()
-        })
+        Seen::through(&reader(&self.paths(0, data)))
+    }
+
+    /// Checks the backups in a directory, gives the cluster a new id, and restores replica 0.
+    fn restore_backup(&self, from: &str, paths: &Paths, renew: impl FnOnce(&Path)) {
+        let (from, dir) = (self.path(from), paths.cluster.parent().unwrap());
+        let former = former_cluster_path(dir, &ClusterFile::load(&paths.cluster).unwrap().id);
+        renew(dir);
+        succeed(
+            Command::new(NODE).args(["backup", "verify", "--signed-by"]).args([&former, &from]),
+        );
+        succeed(node("restore", 0, paths).arg("--from").arg(from).arg("--signed-by").arg(former));
+    }
+
+    /// Compares with what was there at the last checkpoint.
+    fn assert_stored(&self, Seen { mut listing, rules, .. }: Seen) {
+        assert!(!listing.iter().any(|line| line.starts_with("./recent/a")), "only in the journal");
+        listing.retain(|line| line.starts_with("./stored"));
+        assert_eq!(listing, self.listing("./stored"));
+        assert_eq!(rules, EARLIER_RULES);
     }
 
     fn assert_whole(&self, seen: &Seen) {
         assert_eq!(seen.listing, self.listing("."));
         assert_eq!(seen.rules, RULES);
+    }
+}
+
+fn node(verb: &str, id: u32, Paths { cluster, certificate, key, data }: &Paths) -> Command {
+    let mut command = Command::new(NODE);
+    command.args([verb, "--id", &id.to_string()]);
+    command.arg("--cluster").arg(cluster).arg("--data").arg(data);
+    if !["export", "verify"].contains(&verb) {
+        command.arg("--cert").arg(certificate).arg("--key").arg(key);
+    }
+    command
+}
+
+/// Opens replica 0, and answers the reads of an administrator from its state.
+fn reader(paths: &Paths) -> impl Fn(Operation) -> Response + use<> {
+    let node = Node::open(paths, ReplicaId(0), 0).unwrap();
+    move |operation| {
+        let Node { replica, file, .. } = &node;
+        let (client, time) = (file.administrators()[0], replica.time());
+        let context = Context { client, session: SessionId(0), time, seq: Seq(0) };
+        let reading = FileSystem::new(0, 0).query(replica.tree(), &context, &call(operation));
+        decode_outcome(&reading.unwrap().result.to_bytes()).unwrap().unwrap()
     }
 }
 
@@ -147,7 +176,7 @@ impl Drop for Running {
 
 #[test]
 fn the_directories_of_every_release_are_exported_whole_and_stay_unchanged() {
-    for release in ["0905bbe", "da18de4"] {
+    for release in ["0905bbe", "da18de4", "0.2.0"] {
         let cluster = Recorded::unpack(release);
         for (id, _) in EXPORTED {
             let data = cluster.path(&format!("data/{id}"));
@@ -170,26 +199,63 @@ fn the_archives_of_0905bbe_bring_its_last_checkpoint() {
     let cluster = Recorded::unpack("0905bbe");
     renew_id(&cluster.path("ca")).unwrap();
     for (_, archive) in EXPORTED {
-        let Seen { mut listing, rules, .. } = cluster.restore(archive);
-        assert!(!listing.iter().any(|line| line.starts_with("./recent/a")), "only in the journal");
-        listing.retain(|line| line.starts_with("./stored"));
-        assert_eq!(listing, cluster.listing("./stored"));
-        assert_eq!(rules, EARLIER_RULES);
+        cluster.assert_stored(cluster.restore(archive));
     }
 }
 
 #[test]
-fn the_archives_of_da18de4_bring_everything() {
-    let cluster = Recorded::unpack("da18de4");
-    renew_id(&cluster.path("ca")).unwrap();
-    for (_, archive) in EXPORTED {
-        cluster.assert_whole(&cluster.restore(archive));
+fn the_archives_of_later_releases_bring_everything() {
+    for cluster in ["da18de4", "0.2.0"].map(Recorded::unpack) {
+        renew_id(&cluster.path("ca")).unwrap();
+        for (_, archive) in EXPORTED {
+            cluster.assert_whole(&cluster.restore(archive));
+        }
     }
+}
+
+#[test]
+fn the_backup_of_0_2_0_is_verified_and_restored() {
+    let cluster = Recorded::unpack("0.2.0");
+    cluster.restore_backup("backup", &cluster.paths(0, "new"), |dir| drop(renew_id(dir).unwrap()));
+    let seen = cluster.open("new");
+    assert!(!seen.is_locked && seen.unnamed == 0, "the sessions have ended");
+    cluster.assert_stored(seen);
+}
+
+#[test]
+fn the_joint_cluster_of_0_2_0_keeps_its_fingerprint_and_its_administration() {
+    let cluster = Recorded::unpack("0.2.0");
+    let [file, certificate, key, data, shown] =
+        ["cluster.toml", "replica.crt", "replica.key", "new", "shown.txt"]
+            .map(|name| cluster.path("joint").join(name));
+    let fingerprint = joint::fingerprint(&ClusterFile::load(&file).unwrap());
+    let shown = fs::read_to_string(shown).unwrap();
+    assert!(shown.contains(&fingerprint), "the fingerprint is {fingerprint}, and was:\n{shown}");
+
+    let paths = Paths { cluster: file, certificate, key, data };
+    cluster.restore_backup("joint/backup", &paths, |dir| drop(joint::renew_id(dir).unwrap()));
+    let read = reader(&paths);
+    let founder = " admin read-only";
+    assert_eq!(Seen::through(&read).rules, [founder, founder, founder, founder, "carol read-only"]);
+    assert_eq!(read(Operation::ListRequests), Response::Requests { needed: 2, requests: vec![] });
+    let log = read(Operation::AdminLog { after: 0 });
+    let Response::AdminLog { guarded: true, entries } = log else { panic!("{log:?}") };
+    let asked: Vec<_> = entries.iter().map(|it| (it.asked_by, &it.approved_by[..])).collect();
+    assert_eq!(asked, [(ClientId(1), &[ClientId(2)][..])]);
 }
 
 #[test]
 fn the_cluster_of_da18de4_goes_on_in_place() {
-    let cluster = Recorded::unpack("da18de4");
+    goes_on_in_place("da18de4");
+}
+
+#[test]
+fn the_cluster_of_0_2_0_goes_on_in_place() {
+    goes_on_in_place("0.2.0");
+}
+
+fn goes_on_in_place(release: &str) {
+    let cluster = Recorded::unpack(release);
     let (ca, first) = (cluster.path("ca"), free_ports(4).unwrap());
     let mut file = ClusterFile::load(&cluster_path(&ca)).unwrap();
     (first..).zip(&mut file.replicas).for_each(|(port, replica)| replica.address.set_port(port));
