@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use bftfs_certs::{ClusterPlan, Subject, cluster_path, init, leaf_paths};
-use bftfs_net::Durability;
+use bftfs_net::{ClusterFile, Durability};
 use bftfs_node::data::{self, DataOptions, Opened, Owner};
 use bftfs_node::export::export;
 use bftfs_node::journal::{self, Keep};
@@ -22,7 +22,7 @@ use bftfs_proto::{Digest, codec};
 use serde_json::Value;
 use tempfile::TempDir;
 
-use crate::player::{CLUSTER, ME, Player};
+use crate::player::{ME, Player};
 use crate::stream;
 use crate::text::{self, unhex};
 
@@ -30,10 +30,18 @@ pub(crate) const FILE: &str = "files.txt";
 /// What the tools of the release found in them.
 pub(crate) const FOUND_FILE: &str = "found.txt";
 pub(crate) const CLUSTER_FILE: &str = "cluster.toml";
-pub(crate) const OWNER: Owner = Owner { cluster: CLUSTER, replica: ME.0 };
 
 const RULE: &str = "Programs have to read what a release wrote, and to write it alike as long as \
                     the format has the same number (docs/on-disk.md).";
+
+/// The cluster of the first scene. It begins at the level of the release.
+pub(crate) fn cluster(release: &Path) -> ClusterFile {
+    ClusterFile::load(&release.join(CLUSTER_FILE)).expect(RULE)
+}
+
+pub(crate) fn owner(release: &Path) -> Owner {
+    Owner { cluster: cluster(release).id, replica: ME.0 }
+}
 
 /// Small files, so that a pack gets full and has a list.
 pub(crate) fn options() -> DataOptions {
@@ -53,8 +61,13 @@ pub(crate) fn first_scene(release: &Path) -> Player {
 }
 
 /// Writes records and checkpoints to a directory that was just formatted.
-pub(crate) fn fill(directory: &Path, records: &[Vec<u8>], checkpoints: &[Snapshots]) {
-    let Opened { mut journal, mut store, .. } = data::open(directory, &OWNER, &options()).unwrap();
+pub(crate) fn fill(
+    directory: &Path,
+    owner: &Owner,
+    records: &[Vec<u8>],
+    checkpoints: &[Snapshots],
+) {
+    let Opened { mut journal, mut store, .. } = data::open(directory, owner, &options()).unwrap();
     let entry = |bytes: &Vec<u8>| {
         let seq = codec::decode::<Record>(bytes).unwrap().seq();
         let keep = seq.map_or(Keep::Latest(bytes[0]), |seq| Keep::Until(seq.0));
@@ -95,13 +108,17 @@ fn unpack(release: &Path) -> TempDir {
     place
 }
 
+fn records(release: &Path, directory: &Path) -> Vec<Vec<u8>> {
+    data::open_read_only(directory, &owner(release)).expect(RULE).records.expect(RULE)
+}
+
 /// What today's tools find in the files at `place`.
-pub(crate) fn find(cluster: &Path, place: &Path) -> Vec<String> {
-    let directory = place.join("data");
+pub(crate) fn find(release: &Path, place: &Path) -> Vec<String> {
+    let (cluster, directory) = (&release.join(CLUSTER_FILE), place.join("data"));
     let damage = verify(cluster, ME, &directory).expect(RULE);
     let seen = inspect(cluster, ME, &directory).expect(RULE);
     let stored = seen.checkpoint.expect("there is a checkpoint");
-    let records = data::open_read_only(&directory, &OWNER).expect(RULE).records.expect(RULE);
+    let records = records(release, &directory);
     let mut lines = vec![
         format!("damage {damage:?}"),
         format!("journal {} records {}", records.len(), Digest::of(&records.concat())),
@@ -135,7 +152,7 @@ fn import(archive: &Path) -> String {
 }
 
 pub(crate) fn check_reading(release: &Path) {
-    let actual = find(&release.join(CLUSTER_FILE), unpack(release).path());
+    let actual = find(release, unpack(release).path());
     let found = &text::read(&release.join(FOUND_FILE))[0];
     if let Some((_, expected, actual)) = found.difference(&actual) {
         panic!("{}:\nexpected: {expected}\nactual:   {actual}\n{RULE}", found.place);
@@ -148,8 +165,7 @@ pub(crate) fn check_writing(release: &Path) {
         ["data", "new", "archive", "again"].map(|name| place.path().join(name));
     let mut expected = files(&old);
     expected.retain(|path, _| !path.starts_with("evidence"));
-    let records = data::open_read_only(&old, &OWNER).expect(RULE).records.expect(RULE);
-    fill(&new, &records, &first_scene(release).checkpoints);
+    fill(&new, &owner(release), &records(release, &old), &first_scene(release).checkpoints);
     let mut actual = files(&new);
 
     export(&release.join(CLUSTER_FILE), ME, &old, &again).expect(RULE);

@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 use std::path::Path;
 
 use bftfs_fs::{Call, Operation, Response, decode_outcome, encode_outcome};
+use bftfs_ops::OperatorCommand;
 use bftfs_proto::auth::{MacKey, Signer};
 use bftfs_proto::contents::PIECE_BYTES;
 use bftfs_proto::engine::Record;
@@ -81,6 +82,7 @@ pub(crate) fn describe(kind: &str, bytes: &Bytes) -> Option<Vec<String>> {
         "principal" => plain::<Principal>(bytes),
         "call" => call(bytes),
         "outcome" => outcome(bytes),
+        "command" => command(bytes),
         "frame" => opened(bytes),
         "signed-together" => Some(signed_together(bytes)),
         "long-answer" => Some(long_answer(bytes)),
@@ -123,6 +125,12 @@ fn outcome(bytes: &Bytes) -> Option<Vec<String>> {
         Err(errno) => lines.push(format!("errno {}", errno.code())),
     }
     Some(lines)
+}
+
+/// A command on a replica's status socket.
+fn command(bytes: &[u8]) -> Option<Vec<String>> {
+    let command: OperatorCommand = serde_json::from_slice(bytes).ok()?;
+    Some(both_ways(&command, &serde_json::to_vec(&command).unwrap(), bytes))
 }
 
 fn signer() -> Signer {

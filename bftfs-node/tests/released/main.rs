@@ -1,7 +1,7 @@
 //! What releases wrote, sent and computed, compared with today's code (`docs/testing.md`).
 //!
-//! Each folder here that is named after a commit holds the data of that release. It is never
-//! edited. `recorder` makes the folder of a new release.
+//! Each folder here that is named after a commit or a version holds the data of that release. It is
+//! never edited. `recorder` makes the folder of a new release.
 
 mod disk;
 mod encodings;
@@ -15,7 +15,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 /// The releases, the oldest first.
-const RELEASES: &[&str] = &["da18de4"];
+const RELEASES: &[&str] = &["da18de4", "0.2.0"];
 
 fn folder(release: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/released").join(release)
@@ -55,13 +55,16 @@ fn a_data_directory_is_written_with_the_same_bytes() {
     releases().for_each(|release| disk::check_writing(&release));
 }
 
-/// With `BFTFS_RECORD=COMMIT`, the recording is kept as the data of that release.
+/// With `BFTFS_RECORD=VERSION`, the recording is kept as the data of that release.
 #[test]
 fn the_recorder_records_once() {
     let scratch = tempfile::tempdir().unwrap();
-    let named = std::env::var("BFTFS_RECORD");
-    let release = named.map_or_else(|_| scratch.path().join("new"), |name| folder(&name));
+    let named = std::env::var("BFTFS_RECORD").ok();
+    let release = named.as_deref().map_or_else(|| scratch.path().join("new"), folder);
     recorder::record(&release).unwrap();
+    if named.is_some() {
+        recorder::pack_examples(&release);
+    }
     encodings::check(&release);
     disk::check_reading(&release);
 

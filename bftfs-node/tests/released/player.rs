@@ -2,6 +2,7 @@
 //!
 //! It plays the steps of a stream, and says what came of each:
 //! ```text
+//! begin ID ADMINISTRATORS                   a new cluster, at the level that its id tells
 //! order TIME                                a batch, with these requests:
 //!   open CLIENT NUMBER NONCE
 //!   call CLIENT SESSION SLOT NUMBER NAME BYTES
@@ -10,12 +11,12 @@
 //! read                                      a fast read:
 //!   call CLIENT SESSION 0 0 NAME BYTES
 //! ```
-//! Times are in nanoseconds. NAME is for people.
+//! Times are in nanoseconds. NAME is for people. Before any `begin`, the cluster is [`LEVEL_1`].
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use bftfs_fs::{FileSystem, decode_outcome, nudged_delegation, nudged_owner};
+use bftfs_fs::{FileSystem, LockNudge, decode_outcome, nudged_delegation, nudged_owner};
 use bftfs_proto::auth::{MacKey, Signer};
 use bftfs_proto::config::Cluster;
 use bftfs_proto::engine::{Input, Output, Record, Snapshots};
@@ -31,9 +32,10 @@ use bytes::Bytes;
 
 use crate::text::{Entry, hex, unhex, variant};
 
-pub(crate) const CLUSTER: Digest = Digest([0xc2; 32]);
+/// The id of a cluster that begins at level 1.
+pub(crate) const LEVEL_1: Digest = Digest([0xc2; 32]);
 pub(crate) const ME: ReplicaId = ReplicaId(1);
-/// The clients of the cluster file are 1 to this. Client 1 is an administrator.
+/// The clients of the cluster file are 1 to this. The first ones are administrators.
 const CLIENTS: u8 = 9;
 
 /// Replicas have the keys 0 to 3 at first, and clients those from 101 on.
@@ -42,6 +44,7 @@ pub(crate) fn signer(number: u8) -> Signer {
 }
 
 pub(crate) struct Player {
+    id: Digest,
     replica: Replica<FileSystem>,
     blocks: Arc<Memory>,
     now: Now,
@@ -50,6 +53,8 @@ pub(crate) struct Player {
     said: Vec<String>,
     /// The answers to the requests of the last step.
     pub(crate) answers: Vec<Answer>,
+    /// The last nudge about locks in doubt.
+    pub(crate) lock_nudge: Option<LockNudge>,
     /// All that the replica gave to its journal and its store.
     pub(crate) records: Vec<Record>,
     pub(crate) checkpoints: Vec<Snapshots>,
@@ -58,25 +63,31 @@ pub(crate) struct Player {
 }
 
 impl Player {
-    /// A new cluster of four that names no level.
     pub(crate) fn new() -> Self {
+        Self::of(LEVEL_1, 1)
+    }
+
+    /// A new cluster of four.
+    fn of(id: Digest, administrators: u32) -> Self {
         let replicas = (0..4).map(|id| signer(id).public()).collect();
         let clients = (1..=CLIENTS).map(|id| (ClientId(id.into()), signer(100 + id).public()));
-        let mut cluster = Cluster::new(CLUSTER, replicas, clients.collect());
+        let mut cluster = Cluster::new(id, replicas, clients.collect());
         // Signatures are not part of the state.
         cluster.verify = |_, _, _| Ok(());
         let mut service = FileSystem::new(1 << 40, 1 << 20);
-        (service.administrators, service.founders) = (vec![ClientId(1)], 4);
-        service.memory_bytes = 1 << 30;
+        service.administrators = (1..=administrators).map(ClientId).collect();
+        (service.founders, service.memory_bytes) = (4, 1 << 30);
         let (blocks, now) = (Memory::new(), Now::default());
         let setup = Setup { cluster, me: ME, signer: signer(1), source: blocks.clone() };
         Self {
+            id,
             replica: Replica::recover(setup, service, now, None, Vec::new()).unwrap(),
             blocks,
             now,
             replies: Vec::new(),
             said: Vec::new(),
             answers: Vec::new(),
+            lock_nudge: None,
             records: Vec::new(),
             checkpoints: Vec::new(),
             tables: BTreeSet::new(),
@@ -85,6 +96,13 @@ impl Player {
 
     /// Returns a line for each request, then nudges and checkpoints, then the digest of the state.
     pub(crate) fn play(&mut self, step: &Entry) -> Vec<String> {
+        if let Some(cluster) = step.head.strip_prefix("begin ") {
+            let (id, administrators) = split(cluster, 1);
+            let id = Digest(unhex(id).try_into().unwrap());
+            let new = Self::of(id, administrators[0].try_into().unwrap());
+            *self = Self { tables: std::mem::take(&mut self.tables), ..new };
+            return vec![self.state()];
+        }
         let requests: Vec<Request> = step.given.iter().map(|line| request(line)).collect();
         let mut tags: Vec<Tag> = requests.iter().map(Request::tag).collect();
         let (verb, numbers) = split(&step.head, 3);
@@ -100,7 +118,7 @@ impl Player {
         let mut lines: Vec<String> = tags.into_iter().map(|tag| self.take_reply(tag)).collect();
         lines.append(&mut self.said);
         if verb != "read" {
-            lines.push(format!("state {:?}", self.replica.digest_from_scratch()));
+            lines.push(self.state());
             let mut next = vec![0];
             while let Some((&[table, ..], _)) = self.replica.tree().first_at_or_after(&next) {
                 self.tables.insert(table);
@@ -110,13 +128,17 @@ impl Player {
         lines
     }
 
+    fn state(&self) -> String {
+        format!("state {:?}", self.replica.digest_from_scratch())
+    }
+
     fn decide(&mut self, time: u64, requests: &[Request]) {
         // Slowly enough that an epoch outlasts a lease. Otherwise answers would wait.
         self.now = Now { mono: Mono(self.now.mono.0 + 10_000_000), wall: Wall(time) };
         let seq = self.replica.executed().next();
-        let digests = requests.iter().map(|request| request.digest(&CLUSTER)).collect();
+        let digests = requests.iter().map(|request| request.digest(&self.id)).collect();
         let batch = Batch { requests: digests, time: Wall(time) };
-        let claim = Message::Decided(Decided { batches: vec![(seq, batch.digest(&CLUSTER))] });
+        let claim = Message::Decided(Decided { batches: vec![(seq, batch.digest(&self.id))] });
         let [one, other] = [0, 2].map(|id| Principal::Replica(ReplicaId(id)));
         self.receive(one, &claim);
         self.receive(other, &claim);
@@ -137,7 +159,7 @@ impl Player {
     }
 
     fn receive(&mut self, from: Principal, message: &Message) {
-        let key = MacKey::derive(&[0; 32], &CLUSTER, from, Principal::Replica(ME));
+        let key = MacKey::derive(&[0; 32], &self.id, from, Principal::Replica(ME));
         let verified = frame::verify(&key, from, &key.seal(&message.encode())).unwrap();
         self.replica.handle(self.now, Input::Message(from, verified));
         let mut claims = Vec::new();
@@ -146,6 +168,7 @@ impl Player {
                 Output::Send { message: Message::Reply(reply), .. } => self.replies.push(reply),
                 Output::Send { message: Message::Nudge(session, about), .. } => {
                     self.said.push(nudge(session, &about));
+                    self.lock_nudge = LockNudge::decode(&about).or(self.lock_nudge);
                 }
                 Output::Send { message: Message::Checkpoint(claim), .. } => claims.push(claim),
                 Output::Append(record) => self.records.push(record),
@@ -199,7 +222,11 @@ fn result(bytes: &Bytes) -> String {
 fn nudge(SessionId(session): SessionId, about: &[u8]) -> String {
     let delegation = nudged_delegation(about).map(|top| format!(" delegation {top}"));
     let lock = nudged_owner(about).map(|(ino, owner)| format!(" lock {ino} owner {owner}"));
-    let meaning = [delegation, lock].map(Option::unwrap_or_default).concat();
+    let doubt = LockNudge::decode(about).map(|nudge| match nudge {
+        LockNudge::Question(asked) => format!(" question {} owner {}", asked.ino, asked.owner),
+        LockNudge::Answer { number, is_held } => format!(" answer {number} held {is_held}"),
+    });
+    let meaning = [delegation, lock, doubt].map(Option::unwrap_or_default).concat();
     format!("nudge {session}{meaning} {}", hex(about))
 }
 

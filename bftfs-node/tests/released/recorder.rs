@@ -3,6 +3,8 @@
 mod administration;
 mod delegations;
 mod files;
+mod grants;
+mod levels;
 mod random;
 mod samples;
 mod script;
@@ -11,15 +13,17 @@ mod sharing;
 use std::fmt::Write as _;
 use std::fs;
 use std::path::Path;
+use std::process::Command;
 
 use bftfs_node::data;
 use bftfs_node::export::export;
 use bftfs_proto::evidence::Evidence;
+use bftfs_proto::level::{LEVEL, cluster_id, joint_id};
 use bftfs_proto::message::Checkpoint;
 use bftfs_proto::types::{ReplicaId, Seq};
 use bftfs_proto::{Digest, codec};
 
-use crate::player::{CLUSTER, ME, signer};
+use crate::player::{LEVEL_1, ME, signer};
 use crate::text::{Entry, hex};
 use crate::{disk, encodings, stream};
 
@@ -28,6 +32,11 @@ use script::Script;
 
 /// Bytes of a file in one line, unless they are all equal.
 const LINE_BYTES: usize = 64;
+
+/// The id of a cluster that begins at today's level.
+fn id() -> Digest {
+    cluster_id(LEVEL_1.0, LEVEL)
+}
 
 /// Makes the folder of a release. Refuses if there is one.
 pub(crate) fn record(release: &Path) -> Result<(), String> {
@@ -50,10 +59,18 @@ pub(crate) fn record(release: &Path) -> Result<(), String> {
     make_files(release, place.path());
     let files = disk::files(place.path()).into_iter();
     write(disk::FILE, &lines(files.map(|(path, bytes)| file(&path, &bytes))));
-    let expected = disk::find(&release.join(disk::CLUSTER_FILE), place.path());
+    let expected = disk::find(release, place.path());
     let found = Entry { head: disk::FILE.to_owned(), expected, ..Entry::default() };
     write(disk::FOUND_FILE, &lines([found]));
     Ok(())
+}
+
+/// Adds the examples of the last commit, for `scripts/old-examples`.
+pub(crate) fn pack_examples(release: &Path) {
+    let mut git = Command::new("git");
+    git.current_dir(Path::new(env!("CARGO_MANIFEST_DIR")).join(".."));
+    git.args(["archive", "--output"]).arg(release.join("examples.tar.gz"));
+    assert!(git.args(["HEAD", "*/examples/*.rs"]).status().unwrap().success(), "{git:?}");
 }
 
 fn lines(entries: impl IntoIterator<Item = Entry>) -> String {
@@ -64,12 +81,15 @@ fn lines(entries: impl IntoIterator<Item = Entry>) -> String {
 
 fn stream() -> String {
     let mut script = Script::new();
-    script.scene("files", files::everyday);
+    script.first_scene("files", (id(), 1), files::everyday);
     script.scene("contents", files::contents);
     script.scene("access control lists", files::access_lists);
+    script.scene("files without a name, and earlier reads", files::temporary);
     script.scene("refusals", files::refusals);
     script.scene("sessions", sharing::sessions);
     script.scene("locks", sharing::locks);
+    script.scene("classes of locks", sharing::classes);
+    script.scene("locks in doubt", sharing::doubts);
     script.scene("too many locks", sharing::too_many_locks);
     script.scene("unlinked files", sharing::unlinked);
     script.scene("delegations", delegations::logs);
@@ -77,19 +97,30 @@ fn stream() -> String {
     script.scene("rules", administration::rules);
     script.scene("a confined client and a delegation", delegations::confined);
     script.scene("capacity and disks", delegations::room);
-    script.scene("two replicas report level 2", administration::levels);
+    script.scene("grants of directories in use", grants::in_use);
+    script.scene("turns", grants::turns);
+    script.scene("the ends of grants", grants::ends);
+    script.scene("a grant leaves a subtree", grants::moved);
+    script.scene("the rule and the key of a holder change", grants::rules);
+    script.scene("the room of holders", grants::room);
+    script.scene("two replicas report the next level", levels::reports);
     script.scene("random", random::play);
     script.scene("undecodable and unknown operations", administration::unknown);
     script.scene("approvals", administration::approvals);
     script.scene("members", administration::members);
+    script.scene("guard", administration::guard);
+    script.first_scene("a joint cluster", (joint_id(id()), 4), administration::joint);
+    script.first_scene("the level rises", (LEVEL_1, 1), levels::rise);
+    script.first_scene("administrators raise the level", (LEVEL_1, 1), levels::raise);
     script.text
 }
 
 fn cluster_file() -> String {
     let mut text = format!(
-        "version = 1\nname = \"released\"\nid = \"{CLUSTER}\"\ndurability = \"sync\"\n\
+        "version = 1\nname = \"released\"\nid = \"{}\"\nlevel = {LEVEL}\ndurability = \"sync\"\n\
          ca = \"ca.crt\"\ncapacity_bytes = 1099511627776\ncapacity_inodes = 1048576\n\
-         memory_bytes = 1073741824\n"
+         memory_bytes = 1073741824\n",
+        id()
     );
     let key = |number| Digest(signer(number).public().0);
     for id in 0..4 {
@@ -108,20 +139,20 @@ fn make_files(release: &Path, place: &Path) {
         fs::create_dir_all(path.parent().unwrap()).unwrap();
         fs::write(path, bytes).unwrap();
     };
-    let directory = place.join("data");
-    data::format(&directory, &disk::OWNER, &disk::options(), &[]).unwrap();
+    let (directory, owner) = (place.join("data"), disk::owner(release));
+    data::format(&directory, &owner, &disk::options(), &[]).unwrap();
     for (path, bytes) in disk::files(&directory) {
         write(&place.join("new").join(path), &bytes);
     }
     let player = disk::first_scene(release);
     let records: Vec<Vec<u8>> = player.records.iter().map(codec::encode).collect();
-    disk::fill(&directory, &records, &player.checkpoints);
+    disk::fill(&directory, &owner, &records, &player.checkpoints);
     export(&release.join(disk::CLUSTER_FILE), ME, &directory, &place.join("archive")).unwrap();
 
     // Only a running replica that is lied to writes these. The program checks them in `find`.
-    let sign = |state| Checkpoint::sign(&CLUSTER, &signer(2), ReplicaId(2), Seq(128), state);
+    let sign = |state| Checkpoint::sign(&id(), &signer(2), ReplicaId(2), Seq(128), state);
     let evidence = Evidence::State(sign(Digest::of(b"one")), vec![sign(Digest::of(b"other"))]);
-    let proof = codec::encode(&(CLUSTER, 1_800_000_007_u64, evidence));
+    let proof = codec::encode(&(id(), 1_800_000_007_u64, evidence));
     let proof = [b"bftfs evidence 1\n", &proof[..]].concat();
     write(&directory.join("evidence/replica-2-state"), &proof);
     let seen = br#"{"replica 3":{"Mac":{"times":5,"first":1800000001,"last":1800000002}}}"#;

@@ -8,17 +8,17 @@ use std::path::Path;
 use bftfs_fs::{Call, decode_outcome};
 use bftfs_proto::message::Body;
 
-use crate::encodings;
 use crate::player::{self, Player};
 use crate::text::{self, Entry, unhex};
+use crate::{disk, encodings};
 
 pub(crate) const FILE: &str = "stream.txt";
 
 /// The stream reaches all errors but these. They need 65,000 links, 4096 nested directories, and a
 /// damaged block in a cluster of one.
 const UNREACHED: [&str; 3] = ["EMLINK", "ELOOP", "EIO"];
-/// The tables of the file service at level 1 are numbered from 1 to this.
-const TABLES: u8 = 24;
+/// The tables of the file service are numbered from 1 to this, at level 1 and at level 2.
+const TABLES: [u8; 2] = [24, 27];
 
 const RULE: &str = "What replicas execute must stay as released, down to an error number: old and \
                     new replicas would compute different states, and their cluster would stop. \
@@ -41,7 +41,8 @@ pub(crate) fn check(release: &Path) {
             );
         }
     }
-    let missing: Vec<u8> = (1..=TABLES).filter(|table| !player.tables.contains(table)).collect();
+    let last = TABLES[disk::cluster(release).level() as usize - 1];
+    let missing: Vec<u8> = (1..=last).filter(|table| !player.tables.contains(table)).collect();
     assert!(missing.is_empty(), "the stream makes no record in the tables {missing:?}");
 }
 

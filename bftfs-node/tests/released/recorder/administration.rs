@@ -1,6 +1,6 @@
-//! Scenes of administrators and replicas: rules, levels, approvals and members.
+//! Scenes of administrators and replicas: rules, approvals and members.
 
-use bftfs_fs::{IdRange, Ino, LockKind, Operation, ROOT, RegisteredClient, Rule};
+use bftfs_fs::{DiskSpace, IdRange, Ino, LockKind, Operation, ROOT, RegisteredClient, Rule};
 use bftfs_proto::types::{ClientId, ReplicaId};
 use bytes::Bytes;
 
@@ -13,7 +13,11 @@ pub(super) const CONFINED: u32 = 4;
 pub(super) const READER: u32 = 5;
 pub(super) const MAPPED: u32 = 6;
 
-fn set_client(client: u32, key: Option<u8>, change: impl FnOnce(&mut Rule)) -> Operation {
+pub(super) fn set_client(
+    client: u32,
+    key: Option<u8>,
+    change: impl FnOnce(&mut Rule),
+) -> Operation {
     let mut rule = Rule::default();
     change(&mut rule);
     let (name, key) = (format!("client-{client}"), key.map(|key| signer(key).public()));
@@ -21,7 +25,7 @@ fn set_client(client: u32, key: Option<u8>, change: impl FnOnce(&mut Rule)) -> O
     Operation::SetClient { client: ClientId(client), record }
 }
 
-fn revoke(client: u32) -> Operation {
+pub(super) fn revoke(client: u32) -> Operation {
     Operation::RevokeClient { client: ClientId(client) }
 }
 
@@ -70,16 +74,6 @@ pub(super) fn rules(s: &mut Script) {
     for uid in [0, 1000, 1001] {
         s.all(mapped.user(uid), [mkdir_delegated(ROOT, &format!("of-{uid}"))]);
     }
-}
-
-/// Neither all replicas nor n - f of them, so the cluster stays at level 1.
-pub(super) fn levels(s: &mut Script) {
-    let (admin, replicas) = (s.open(1), s.open_replicas());
-    for (replica, level) in [(0, 2), (2, 2), (2, 1), (1, 1), (3, 2), (3, 2)] {
-        s.all(replicas[replica], [Operation::ReportLevel { level }]);
-    }
-    s.all(admin, [Operation::ReportLevel { level: 2 }, Operation::ReportVoting]);
-    s.all(replicas[0], [Operation::Null, Operation::Statfs, revoke(2)]);
 }
 
 /// Later releases know some of these operations, and have to refuse them alike.
@@ -133,6 +127,8 @@ pub(super) fn members(s: &mut Script) {
         change(3, Some(3), Some(13), "127.0.0.1:0"),
         change(3, Some(3), None, "127.0.0.1:7003"),
         change(3, Some(3), Some(104), "127.0.0.1:7003"),
+        change(3, Some(9), Some(13), "127.0.0.1:7003"),
+        change(3, Some(3), Some(2), "127.0.0.1:7003"),
         Operation::ListReplicas,
     ];
     s.all(one, refused);
@@ -141,17 +137,58 @@ pub(super) fn members(s: &mut Script) {
         (4, change(4, None, Some(4), "[::1]:7004")),
         (0, change(4, Some(4), None, "[::1]:7004")),
     ];
+    let low = Operation::ReportDisk { space: DiskSpace::Low };
     for (voter, operation) in changes {
+        // The reports of a machine that leaves are forgotten, and its session ends with its key.
+        let former = s.open(ReplicaId(voter).as_client().0);
+        s.all(former, [low.clone()]);
         s.all(one, [operation.clone()]);
-        s.all(two, [operation.clone(), operation, Operation::ListReplicas]);
+        s.all(two, [operation.clone(), operation]);
+        s.all(former, [low.clone(), Operation::ReportVoting]);
+        s.all(two, [Operation::ListReplicas]);
         let others =
             [change(2, Some(2), Some(3), "127.0.0.1:7002"), change(3, Some(3), Some(9), "[::1]:9")];
         s.all(one, others.clone());
         // The epoch ends.
         s.idle(400, 1000);
         s.all(one, others);
+        s.close(former);
         let replica = s.open(ReplicaId(voter).as_client().0);
         s.all(replica, [Operation::ReportVoting]);
         s.all(one, [Operation::ListReplicas]);
     }
+}
+
+/// Two administrators have to ask, as the scene of approvals left it.
+pub(super) fn guard(s: &mut Script) {
+    let (one, two, user) = (s.open(1), s.open(7), s.open(2));
+    let log = |after| Operation::AdminLog { after };
+    s.all(user, [Operation::Guard, log(0)]);
+    s.all(one, [Operation::Guard, log(0)]);
+    s.all(two, [Operation::ListRequests, Operation::Guard, Operation::Guard]);
+    let admit = set_client(20, Some(120), |_| ());
+    let capacity =
+        Operation::SetCapacity { bytes: Some(1 << 38), inodes: None, memory_bytes: None };
+    for change in [admit.clone(), capacity] {
+        s.all(one, [change.clone()]);
+        s.all(two, [change]);
+    }
+    // One alone can only take access away.
+    s.all(one, [set_client(20, Some(120), |rule| rule.read_only = true), revoke(20), revoke(21)]);
+    s.all(two, [admit, log(0), log(4)]);
+}
+
+/// Its founders are the clients 1 to 4.
+pub(super) fn joint(s: &mut Script) {
+    let [one, two, three] = [1, 2, 3].map(|client| s.open(client));
+    let admit = set_client(5, Some(105), |_| ());
+    s.all(one, [Operation::ListClients { after: None }, mkdir(ROOT, "no"), admit.clone()]);
+    s.all(two, [Operation::ListRequests, admit]);
+    let user = s.open(5);
+    s.all(user, [mkdir(ROOT, "yes")]);
+    // A new administrator ends all requests.
+    s.all(three, [revoke(4)]);
+    let appoint = set_client(6, Some(106), |rule| rule.admin = true);
+    s.all(one, [appoint.clone()]);
+    s.all(two, [appoint, Operation::ListRequests, Operation::AdminLog { after: 0 }]);
 }

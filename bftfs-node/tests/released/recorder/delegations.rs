@@ -35,7 +35,7 @@ pub(super) fn logs(s: &mut Script) {
     s.all(other, [Operation::Getattr { ino }, Operation::Delegate { ino }]);
     s.all(holder, [s.log(8, &[], &[top]), Operation::Delegate { ino }]);
     s.all(other, [read(ino, 0, 60), create(top, "shared", 0o666), mkdir_delegated(top, "inner")]);
-    s.idle(1, SECOND);
+    s.idle(6, SECOND);
     let records = |of, after: &[u8]| Operation::Records { top, of, after: after.to_vec().into() };
     s.all(other, [Operation::Delegate { ino: ROOT }, Operation::Delegate { ino }]);
     s.all(other, [records(None, &[]), records(None, &[5]), records(Some(ino), &[])]);
@@ -46,6 +46,8 @@ pub(super) fn logs(s: &mut Script) {
     let mut calls = refused.map(|operation| other.encode(operation)).to_vec();
     calls.extend([bytes("?"), other.encode(write(ino, 0, 2))]);
     s.all(other, [s.log(0, &calls, &[])]);
+    // That has ended the delegation.
+    s.all(other, [Operation::Holds { ino: top }, Operation::Delegate { ino }]);
     // Times of the past and of the future, and a length beyond the data.
     let data = other.encode(write(ino, 1, 2));
     let length = u32::try_from(data.len()).unwrap();

@@ -2,7 +2,7 @@
 
 use bftfs_fs::{
     Allocation, Call, Credentials, FileType, GROUPS_MAX, Ino, Operation, RELEASES_MAX, ROOT,
-    RenameMode, SetTime, Sought, Time, Touch, XattrMode, masked,
+    RenameMode, Response, SetTime, Sought, Time, Touch, XattrMode, masked,
 };
 
 use super::script::{
@@ -139,6 +139,22 @@ pub(super) fn access_lists(s: &mut Script) {
     s.all(root, [set(ino, |set| (set.uid, set.gid) = (Some(7), Some(8)))]);
     s.all(guest, [unlink(directory, "file", false)]);
     s.all(owner, [unlink(directory, "file", false)]);
+}
+
+pub(super) fn temporary(s: &mut Script) {
+    let (user, other) = (s.open(2).user(1000), s.open(3).user(1001));
+    let tmpfile = |parent| Operation::Tmpfile { parent, mode: masked(0o666, 0o027) };
+    let listed = s.file(user, lookup(ROOT, "listed"));
+    let [ino, dropped, _] = [ROOT, listed, ROOT].map(|parent| s.file(user, tmpfile(parent)));
+    let link = Operation::Link { ino, parent: ROOT, name: bytes("named") };
+    s.all(other, [link.clone(), tmpfile(ino)]);
+    s.all(user, [write(ino, 0, 9), link, Operation::Release { inos: vec![ino, dropped] }]);
+    let Ok(Response::Attributes(found)) = s.call(user, Operation::Getattr { ino }) else {
+        panic!("the file has a name");
+    };
+    let accessed = |ctime| Operation::Accessed { ino, ctime };
+    s.all(other, [accessed(None), Operation::Getattr { ino: dropped }]);
+    s.all(user, [Some(Time::default()), Some(found.ctime), None].map(accessed));
 }
 
 pub(super) fn refusals(s: &mut Script) {

@@ -1,20 +1,20 @@
 //! Random calls of several clients on few names, so that they meet.
 
 use bftfs_fs::{
-    Allocation, FileType, Ino, LockKind, Operation, ROOT, RenameMode, Response, SetTime, Sought,
-    Touch, XattrMode,
+    Allocation, FileType, Ino, LockClass, LockKind, Operation, ROOT, RenameMode, Response, SetTime,
+    Sought, Touch, XattrMode,
 };
 use bytes::Bytes;
 use fastrand::Rng;
 
 use super::administration::{CONFINED, MAPPED, READER};
 use super::script::{
-    Actor, Script, bytes, list, lock, lookup, mkdir, mkdir_delegated, read, rename, set, setxattr,
-    unlink, write,
+    Actor, Script, bytes, list, lock, lookup, mkdir, mkdir_delegated, read, redelegate, rename,
+    set, setxattr, unlink, write,
 };
 
 const SEED: u64 = 19;
-const STEPS: usize = 1500;
+const STEPS: usize = 1200;
 /// The files and the directories that were seen last are used.
 const RECENT: usize = 6;
 
@@ -46,6 +46,8 @@ pub(super) fn play(s: &mut Script) {
         let operation = match dice.rng.u8(..16) {
             0 if held.is_none() => mkdir_delegated(dice.pick(&tops), &step.to_string()),
             1 if held.is_none() => Operation::Delegate { ino: dice.directory() },
+            2 if held.is_none() => redelegate(dice.directory()),
+            3 => dice.of_level_2(),
             _ => dice.operation(),
         };
         let fast = operation.effect().allows_fast_read() && dice.rng.u8(..4) > 0;
@@ -55,11 +57,14 @@ pub(super) fn play(s: &mut Script) {
             Ok(Response::Attributes(found)) if found.kind == FileType::Directory => {
                 dice.directories.push(found.ino);
             }
-            Ok(Response::Attributes(found)) => dice.files.push(found.ino),
+            Ok(Response::Attributes(found) | Response::Unnamed(found)) => {
+                dice.files.push(found.ino)
+            }
             Ok(Response::Delegated { attributes, .. } | Response::Granted { attributes, .. }) => {
                 dice.directories.push(attributes.ino);
                 held = Some((index, attributes.ino));
             }
+            Ok(Response::Regranted { top, .. }) => held = Some((index, top)),
             _ => {}
         }
     }
@@ -99,6 +104,20 @@ impl Dice {
             0..4 => self.on_names(),
             4..7 => self.on_contents(),
             _ => self.on_attributes(),
+        }
+    }
+
+    fn of_level_2(&mut self) -> Operation {
+        let (ino, class) = (self.file(), self.pick(&[LockClass::Fcntl, LockClass::Flock]));
+        let kind = self.pick(&[LockKind::Read, LockKind::Write, LockKind::Unlock]);
+        let lock = lock(kind, self.rng.u64(1..3), 0, i64::MAX.unsigned_abs());
+        match self.rng.u8(..8) {
+            0..3 => Operation::SetLockOf { ino, lock, wait: self.rng.bool(), class },
+            3 => Operation::GetLockOf { ino, lock, class },
+            4 => Operation::CancelLockOf { ino, lock, class },
+            5 => Operation::DoubtLocks { ino, owner: lock.owner },
+            6 => Operation::Accessed { ino, ctime: None },
+            _ => Operation::Tmpfile { parent: self.directory(), mode: 0o666 },
         }
     }
 

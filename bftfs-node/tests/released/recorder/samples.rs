@@ -6,6 +6,7 @@
 use std::collections::VecDeque;
 
 use bftfs_fs::{Call, Outcome, encode_outcome};
+use bftfs_ops::OperatorCommand;
 use bftfs_proto::codec;
 use bftfs_proto::contents::PIECE_BYTES;
 use bftfs_proto::engine::Record;
@@ -21,7 +22,7 @@ use serde::de::{
 use serde::{Serialize, forward_to_deserialize_any};
 
 use crate::encodings::{Enums, describe, link};
-use crate::text::{Entry, hex};
+use crate::text::{Entry, hex, variant};
 
 type Names = &'static [&'static str];
 
@@ -263,6 +264,16 @@ pub(crate) fn samples() -> String {
     samples.push(("signed-together", "three requests".to_owned(), vec![11, 12, 13]));
     let long = [vec![1; 100], vec![2; PIECE_BYTES], vec![3; PIECE_BYTES]].concat();
     samples.push(("long-answer", "of two pieces".to_owned(), long));
+    // These are JSON with a tag, which the maker cannot explore.
+    for command in [
+        OperatorCommand::Status,
+        OperatorCommand::Scrub,
+        OperatorCommand::Rotate,
+        OperatorCommand::Checkpoint,
+        OperatorCommand::Certificate { seq: 384 },
+    ] {
+        samples.push(("command", variant(&command), serde_json::to_vec(&command).unwrap()));
+    }
     super::lines(samples.into_iter().map(|(kind, label, bytes)| {
         // Contents follow some calls and outcomes as they are.
         let longer = Bytes::from([&bytes[..], b"data"].concat());

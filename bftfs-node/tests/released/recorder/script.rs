@@ -4,9 +4,10 @@ use std::collections::BTreeMap;
 use std::fmt::Write as _;
 
 use bftfs_fs::{
-    Call, Credentials, Ino, Lock, LockKind, Logged, Operation, Outcome, RenameMode, Response,
-    SetAttributes, Touch, XattrMode, decode_outcome,
+    Call, Credentials, Ino, Lock, LockClass, LockKind, LockNudge, LockQuestion, Logged, Operation,
+    Outcome, RenameMode, Response, SetAttributes, Touch, XattrMode, decode_outcome,
 };
+use bftfs_proto::Digest;
 use bftfs_proto::message::Answer;
 use bftfs_proto::types::{ReplicaId, Wall};
 use bytes::Bytes;
@@ -58,10 +59,24 @@ impl Script {
     }
 
     /// Plays a scene. Its sessions expire at its end.
-    pub(super) fn scene(&mut self, heading: &str, play: fn(&mut Self)) {
+    pub(super) fn scene(&mut self, heading: &str, play: impl FnOnce(&mut Self)) {
         writeln!(self.text, "# {heading}").unwrap();
         play(self);
         self.idle(95, SECOND);
+    }
+
+    /// The same in a new cluster with this id and so many administrators.
+    pub(super) fn first_scene(
+        &mut self,
+        heading: &str,
+        cluster: (Digest, u32),
+        play: fn(&mut Self),
+    ) {
+        self.numbers.clear();
+        self.scene(heading, |script| {
+            script.step(format!("begin {} {}", cluster.0, cluster.1), Vec::new());
+            play(script);
+        });
     }
 
     fn step(&mut self, head: String, given: Vec<String>) -> Option<Answer> {
@@ -153,10 +168,20 @@ impl Script {
     /// Calls what makes or finds a file, and returns that.
     pub(super) fn file(&mut self, who: Actor, operation: Operation) -> Ino {
         match self.call(who, operation) {
-            Ok(Response::Attributes(attributes) | Response::Delegated { attributes, .. }) => {
-                attributes.ino
-            }
+            Ok(
+                Response::Attributes(attributes)
+                | Response::Unnamed(attributes)
+                | Response::Delegated { attributes, .. },
+            ) => attributes.ino,
             other => panic!("no file: {other:?}"),
+        }
+    }
+
+    /// The question with which a holder of locks was just nudged.
+    pub(super) fn question(&self) -> LockQuestion {
+        match self.player.lock_nudge {
+            Some(LockNudge::Question(question)) => question,
+            other => panic!("no question: {other:?}"),
         }
     }
 
@@ -235,4 +260,14 @@ pub(super) fn setxattr(ino: Ino, name: &str, value: &[u8], mode: XattrMode) -> O
 
 pub(super) fn lock(kind: LockKind, owner: u64, start: u64, end: u64) -> Lock {
     Lock { start, end, kind, owner, pid: 400 + u32::try_from(owner).unwrap() }
+}
+
+/// Asks for a lock of the whole file.
+pub(super) fn lock_all(ino: Ino, class: LockClass, kind: LockKind, owner: u64) -> Operation {
+    let lock = lock(kind, owner, 0, i64::MAX.unsigned_abs());
+    Operation::SetLockOf { ino, lock, wait: false, class }
+}
+
+pub(super) fn redelegate(ino: Ino) -> Operation {
+    Operation::Redelegate { ino, files_max: 100 }
 }

@@ -1,9 +1,9 @@
 //! Scenes of several sessions: their lives, their locks, and files that they keep.
 
-use bftfs_fs::{FILE_LOCKS_MAX, LockKind, Operation, ROOT, Response};
+use bftfs_fs::{FILE_LOCKS_MAX, LockClass, LockKind, Operation, ROOT, Response};
 use bftfs_proto::config::CLIENT_SESSIONS_MAX;
 
-use super::script::{Actor, SECOND, Script, create, lock, read, unlink, write};
+use super::script::{Actor, SECOND, Script, create, lock, lock_all, read, unlink, write};
 use crate::text::hex;
 
 pub(super) fn sessions(s: &mut Script) {
@@ -70,6 +70,41 @@ pub(super) fn locks(s: &mut Script) {
     s.all(one, [wait(lock(Write, 13, 0, 1000))]);
     s.idle(50, SECOND);
     s.all(one, [wait(lock(Write, 13, 0, 1000))]);
+}
+
+pub(super) fn classes(s: &mut Script) {
+    use LockClass::{Any, Fcntl, Flock};
+    use LockKind::{Read, Unlock, Write};
+    let (one, two) = (s.open(2), s.open(3).user(1001));
+    let ino = s.file(one, create(ROOT, "classes", 0o644));
+    let whole = |kind, owner| lock(kind, owner, 0, i64::MAX.unsigned_abs());
+    let take = |class, kind, owner| lock_all(ino, class, kind, owner);
+    let wait = |class, lock| Operation::SetLockOf { ino, lock, wait: true, class };
+    let test = |class| Operation::GetLockOf { ino, lock: whole(Write, 22), class };
+    let cancel = |class| Operation::CancelLockOf { ino, lock: whole(Write, 22), class };
+    s.all(one, [take(Fcntl, Write, 11)]);
+    s.all(two, [Any, Fcntl, Flock].map(test));
+    // Only flock(2) needs no right to write, and has no ranges.
+    s.all(two, [take(Fcntl, Write, 22), take(Flock, Write, 22), wait(Flock, lock(Read, 22, 1, 2))]);
+    s.all(two, [take(Any, Read, 23), take(Flock, Read, 22), wait(Fcntl, lock(Read, 22, 1, 2))]);
+    // An owner that cannot convert its lock loses it.
+    s.all(one, [take(Flock, Read, 11)]);
+    s.all(two, [take(Flock, Write, 22), wait(Flock, whole(Write, 22)), cancel(Fcntl)]);
+    s.all(two, [cancel(Flock), wait(Flock, whole(Write, 22))]);
+    s.all(one, [take(Flock, Unlock, 11), take(Fcntl, Unlock, 11)]);
+    s.all(two, [cancel(Flock)]);
+}
+
+pub(super) fn doubts(s: &mut Script) {
+    let (holder, other) = (s.open(2), s.open(3));
+    let ino = s.file(holder, create(ROOT, "doubted", 0o666));
+    let take = |class, owner| lock_all(ino, class, LockKind::Write, owner);
+    s.all(holder, [take(LockClass::Flock, 11), Operation::DoubtLocks { ino, owner: 11 }]);
+    s.all(other, [take(LockClass::Any, 22), take(LockClass::Flock, 22)]);
+    let confirm = Operation::ConfirmLocks { question: s.question() };
+    s.all(other, [confirm.clone()]);
+    s.all(holder, [confirm.clone(), Operation::ReleaseLocks { ino, owner: 11 }, confirm]);
+    s.all(other, [take(LockClass::Flock, 22)]);
 }
 
 pub(super) fn too_many_locks(s: &mut Script) {
