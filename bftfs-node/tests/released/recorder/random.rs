@@ -58,7 +58,7 @@ pub(super) fn play(s: &mut Script) {
                 dice.directories.push(found.ino);
             }
             Ok(Response::Attributes(found) | Response::Unnamed(found)) => {
-                dice.files.push(found.ino)
+                dice.files.push(found.ino);
             }
             Ok(Response::Delegated { attributes, .. } | Response::Granted { attributes, .. }) => {
                 dice.directories.push(attributes.ino);
