@@ -342,10 +342,13 @@ impl Links {
     /// Applies the access rules of the agreed state: replaces the accepted keys, and immediately
     /// disconnects clients whose access was revoked or whose key changed.
     pub fn set_standings(&self, standings: BTreeMap<ClientId, Standing>) {
-        let changed = self.shared.members.set_standings(standings);
-        let peers = self.shared.peers();
-        for connection in changed.iter().filter_map(|id| peers.clients.get(id)).flatten() {
-            connection.close(Code::Revoked, "the access of this client was revoked or changed");
+        let members = &self.shared.members;
+        for id in members.set_standings(standings) {
+            let connections = self.shared.peers().clients.get(&id).cloned().unwrap_or_default();
+            // A mount that is told of a revocation gives up its unsent changes.
+            for connection in connections.iter().filter(|it| !it.is_admitted(members, id)) {
+                connection.close(Code::Revoked, "the access of this client was revoked or changed");
+            }
         }
     }
 

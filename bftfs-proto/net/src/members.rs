@@ -171,6 +171,12 @@ impl Members {
         public_key(certificate).and_then(owner) == Some(Principal::Replica(replica))
     }
 
+    /// Whether this certificate still lets a client in.
+    pub(crate) fn admits(&self, certificate: &CertificateDer<'_>, client: ClientId) -> bool {
+        let owner = |key| self.state().find(&key).ok();
+        public_key(certificate).and_then(owner) == Some(Principal::Client(client))
+    }
+
     /// Returns the member that owns the key of this certificate.
     pub(crate) fn find(&self, certificate: &CertificateDer<'_>) -> Result<Principal, Unknown> {
         let key = public_key(certificate).ok_or(Unknown::Stranger)?;
@@ -186,8 +192,8 @@ impl Members {
         self.state().standings.get(&client).is_some_and(|standing| standing.revoked)
     }
 
-    /// Replaces the entries of the agreed state. Returns the clients that must authenticate again:
-    /// those whose access was revoked and those whose key changed.
+    /// Replaces the entries of the agreed state. Returns the clients whose access was revoked, and
+    /// those whose entry has another key. The first may be the key of the cluster file.
     pub(crate) fn set_standings(&self, new: BTreeMap<ClientId, Standing>) -> Vec<ClientId> {
         let mut state = self.state();
         let old = std::mem::replace(&mut state.standings, new);

@@ -560,6 +560,20 @@ async fn a_listed_client_stays_itself_when_another_is_given_its_key() {
 }
 
 #[tokio::test]
+async fn a_listed_client_stays_connected_when_the_state_gets_its_key() {
+    let dir = Dir::new(1);
+    let mut zero = Node::replica(&dir, 0);
+    let mut alice = Node::client(&dir, "alice");
+    zero.connected(&[ALICE]).await;
+    alice.connected(&[R0]).await;
+    let key = dir.file().clients[&ClientId(1)].key;
+    zero.links.set_standings([(ClientId(1), standing(Some(key), false))].into());
+    alice.links.send(To::Replicas, &read(7));
+    let event = next(&mut zero).await;
+    assert!(matches!(event, Event::Message(ALICE, _)), "{event:?}");
+}
+
+#[tokio::test]
 async fn a_revoked_client_is_cut_off_at_once_and_told_so() {
     let dir = Dir::new(1);
     let mut zero = Node::replica(&dir, 0);

@@ -10,7 +10,7 @@ use bftfs_proto::auth::{MacKey, PublicKey, Reject};
 use bftfs_proto::config::BULK_BYTES;
 use bftfs_proto::frame::{Verified, open};
 use bftfs_proto::message::Message;
-use bftfs_proto::types::{Principal, ReplicaId};
+use bftfs_proto::types::{ClientId, Principal, ReplicaId};
 use bytes::Bytes;
 use quinn::{ConnectionError, FrameStats, RecvStream};
 use rustls::pki_types::CertificateDer;
@@ -232,6 +232,11 @@ impl Connection {
     /// Whether its certificate is still that of this replica.
     pub(super) fn is_from(&self, members: &Members, replica: ReplicaId) -> bool {
         is_from(&self.quic, members, replica)
+    }
+
+    /// Whether the key of the peer still lets this client in.
+    pub(super) fn is_admitted(&self, members: &Members, client: ClientId) -> bool {
+        leaf(&self.quic).is_some_and(|leaf| members.admits(&leaf, client))
     }
 
     /// Whether the key of the peer was known when it connected.
