@@ -120,7 +120,7 @@ enum Command {
     /// reported a level, the cluster rises to it by itself
     RaiseLevel,
     /// Show the capacity of the file system and its use, or change it. Options that are not given
-    /// stay unchanged; no limit can be set below what is in use
+    /// stay unchanged; bytes and inodes are never set below what is in use
     Capacity {
         /// Maximum size of all files, such as 200M or 1T
         #[arg(long, value_parser = parse_bytes)]

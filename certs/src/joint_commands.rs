@@ -145,7 +145,10 @@ pub(crate) fn replica(
     let member = joint::replace_replica(dir, replica, address, days);
     let member = member.with_context(|| format!("replica {replica} has no new key"))?;
     println!("replica {replica} has the new key {}", Digest(member.key.0));
-    if !is_waiting(&before) {
+    if is_waiting(&before) {
+        println!("The key that this command made before is gone. If administrators have asked for");
+        println!("that one, they run `bftfs-node admin withdraw`, and ask for the new one");
+    } else {
         println!("fingerprint {}", fingerprint(&before));
         println!("That is of the cluster file as it was. {COMPARE}");
     }

@@ -327,7 +327,8 @@ impl Session {
             if self.votes_within(replica, self.timeout)? {
                 "It votes"
             } else {
-                "It does not vote yet: `admin replica list` says when it does"
+                "It does not vote yet: `admin replica list` says when it does. If it runs at \
+                 another address, give that to `admin replica set` with --address"
             }
         );
         Ok(())

@@ -216,8 +216,9 @@ fn each_machine_renews_and_replaces_its_own() {
         let identity = all.identity("east", kind);
         assert!(identity.principal(&before).is_ok() && identity.days_left() >= Some(999));
     }
-    for _ in 0..2 {
-        done(&east, &["replica", "0"]);
+    for is_repeated in [false, true] {
+        let said = done(&east, &["replica", "0"]);
+        assert_eq!(said.contains("made before is gone"), is_repeated, "{said}");
         let file = all.cluster("east");
         assert_eq!(all.identity("east", "replica").replica(&file).unwrap(), ReplicaId(0));
         assert_ne!(file.replicas[0].key, before.replicas[0].key);

@@ -167,9 +167,9 @@ impl Writer<'_> {
         });
     }
 
-    /// Changes the capacity; `None` leaves a bound unchanged. No bound becomes lower than what is
-    /// in use. In a guarded cluster several administrators may have to ask, also for a higher
-    /// bound: it spends the disks and the memory of all.
+    /// Changes the capacity; `None` leaves a bound unchanged. The quota never becomes lower than
+    /// what is in use. In a guarded cluster several administrators may have to ask, also for a
+    /// higher bound: it spends the disks and the memory of all.
     pub(crate) fn set_capacity(
         &mut self,
         bytes: Option<u64>,
