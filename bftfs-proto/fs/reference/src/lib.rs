@@ -10,6 +10,7 @@
 mod limbo;
 mod locks;
 mod looks;
+mod numbers;
 mod perform;
 mod ranges;
 mod xattr;
@@ -96,7 +97,8 @@ pub struct Reference {
     full: bool,
     /// Whether disks are nearly full, so that contents may not even be replaced.
     scarce: bool,
-    next: u64,
+    level: u32,
+    numbers: numbers::Numbers,
     /// Files without a name, by the session that keeps them.
     kept: BTreeSet<(u64, u64)>,
     limbo: limbo::Limbo,
@@ -166,7 +168,8 @@ impl Reference {
             inodes_max,
             full: false,
             scarce: false,
-            next: 1,
+            level: 1,
+            numbers: numbers::Numbers::default(),
             kept: BTreeSet::new(),
             limbo: limbo::Limbo::default(),
             locks: locks::Locks::default(),
@@ -175,6 +178,12 @@ impl Reference {
         let at = Circumstances { who: &root, session: 0, now: Time::default() };
         new.add_file(at, FileType::Directory, mode, 0, 1);
         new
+    }
+
+    /// Sets the level of the cluster, which is 1 at first. Above that, the model does not know that
+    /// every change moves the clock of files in limbo, so its tests must be shorter than 90 steps.
+    pub fn set_level(&mut self, level: u32) {
+        self.level = level;
     }
 
     /// Sets whether the replicas lack memory for more.
@@ -308,8 +317,7 @@ impl Reference {
         } else if mode & 0o010 != 0 && !(at.who.uid == 0 || in_group(at.who, gid)) {
             mode &= !0o2000;
         }
-        let ino = self.next;
-        self.next += 1;
+        let ino = self.numbers.take(dir, self.level >= 2 && kind == FileType::Directory);
         let (uid, now) = (at.who.uid, at.now);
         let times = (now, now, now, now);
         let (atime, mtime, ctime, btime) = times;
@@ -435,6 +443,7 @@ impl Reference {
         }
         self.movable(at.who, ino, from, to)?;
         let whiteout = mode == RenameMode::Whiteout;
+        let inherited = if whiteout && self.level >= 2 { self.whiteout_bytes(at, from) } else { 0 };
         match target {
             Some(other) if mode == RenameMode::Exchange => self.movable(at.who, other, to, from)?,
             Some(other) => {
@@ -444,14 +453,14 @@ impl Reference {
                 when(Errno::EISDIR, !file.is_dir() && other.is_dir())?;
                 when(Errno::ENOTEMPTY, !other.names.is_empty())?;
                 if whiteout {
-                    self.room(0, 1)?;
+                    self.room(inherited, 1)?;
                 }
             }
             None => {
                 when(Errno::ENOENT, self.stat(to.0).nlink == 0)?;
                 may(at.who, self.file(to)?, 2)?;
                 let added = new_name.len().saturating_sub(name.len()) as u64;
-                let more = (64 + new_name.len() as u64, 1);
+                let more = (64 + new_name.len() as u64 + inherited, 1);
                 let (bytes, inodes) = if whiteout { more } else { (added, 0) };
                 self.room(bytes, inodes)?;
             }
@@ -476,6 +485,15 @@ impl Reference {
                 removed.unwrap_or(Ok(Response::Removed { kept: None }))
             }
         }
+    }
+
+    /// The bytes of the ACL that a whiteout inherits in this directory.
+    fn whiteout_bytes(&self, at: Circumstances<'_>, dir: Ino) -> u64 {
+        let Some(default) = &self.files[&dir.0].default_acl else { return 0 };
+        let mut after = self.clone();
+        let ino = after.add_file(at, FileType::CharDevice, 0, 0, dir.0);
+        after.at(ino).inherit(default);
+        after.at(ino).held()
     }
 
     fn entries(&self, ino: u64, after: u64, bytes: u32, (plus, searches): (bool, bool)) -> Outcome {

@@ -6,9 +6,8 @@ use bftfs_fs::{FileType, Ino, Response};
 
 use super::{Circumstances, Reference};
 
-/// The longest time that a file is in limbo, and the most by which the clock advances, in seconds.
+/// The longest time that a file is in limbo, in seconds.
 const LONGEST: i64 = 90;
-const STEP: i64 = 30;
 
 /// Files in limbo, and subscriptions.
 #[derive(Clone, Debug, Default)]
@@ -51,8 +50,9 @@ impl Reference {
     }
 
     pub(crate) fn subscribe(&mut self, at: Circumstances<'_>, seen: u64) -> Response {
+        let step_max = if self.level >= 2 { 1 } else { 30 };
         let limbo = &mut self.limbo;
-        limbo.clock += (at.now.sec - limbo.moved).min(STEP);
+        limbo.clock += (at.now.sec - limbo.moved).min(step_max);
         limbo.moved = at.now.sec;
         let heard = limbo.heard.entry(at.session).or_default();
         *heard = (seen.min(limbo.last).max(heard.0), limbo.clock);
