@@ -146,6 +146,21 @@ fn the_view_timeout_follows_the_round_trip_of_a_quorum() {
 }
 
 #[test]
+fn the_view_timeout_doubles_with_each_view_that_does_not_begin() {
+    let mut node = Node::new(0);
+    // It passes through view 4 without waiting: that is its own, which it would begin.
+    let waited = [1, 2, 3, 5, 6].map(|view| {
+        let since = node.now.mono.0;
+        for by in [1, 2] {
+            node.receive(replica(by), &Message::ViewChange(change(by, view, &[], &[])));
+        }
+        while !summary(&node.tick()).contains(&"suspects".into()) {}
+        (node.now.mono.0 - since) / 1_000_000
+    });
+    assert_eq!(waited, [1000, 2000, 4000, 16_000, 16_000]);
+}
+
+#[test]
 fn a_primary_that_falls_silent_is_suspected_for_what_has_waited_already() {
     let silent_after = |millis: u64| {
         let mut node = Node::new(1);
