@@ -346,7 +346,7 @@ impl Links {
         for id in members.set_standings(standings) {
             let connections = self.shared.peers().clients.get(&id).cloned().unwrap_or_default();
             // A mount that is told of a revocation gives up its unsent changes.
-            for connection in connections.iter().filter(|it| !it.is_admitted(members, id)) {
+            for connection in connections.iter().filter(|it| !it.is_admitted(members)) {
                 connection.close(Code::Revoked, "the access of this client was revoked or changed");
             }
         }
@@ -369,7 +369,7 @@ impl Links {
             self.shared.counters.forgive(Principal::Replica(id));
             peers.failures.remove(&id);
             // One that was only moved may not know yet. It closes the connection when it stops.
-            let old = peers.replicas.get(&id).filter(|old| !old.is_from(&self.shared.members, id));
+            let old = peers.replicas.get(&id).filter(|old| !old.is_admitted(&self.shared.members));
             if let Some(old) = old {
                 old.close(Code::Revoked, "this replica was removed or has another key now");
             }
@@ -481,7 +481,7 @@ impl Shared {
         let mut peers = self.peers();
         match connection.peer {
             // It may have been replaced since the handshake.
-            Principal::Replica(id) if !connection.is_from(&self.members, id) => Err(Code::Revoked),
+            Principal::Replica(_) if !connection.is_admitted(&self.members) => Err(Code::Revoked),
             Principal::Replica(id) => {
                 peers.failures.remove(&id);
                 if self.asks_first {

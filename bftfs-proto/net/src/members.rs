@@ -165,16 +165,10 @@ impl Members {
         self.state().file.replicas.get(replica.0 as usize).map(|member| member.address)
     }
 
-    /// Whether this is still the certificate of a replica.
-    pub(crate) fn is_of(&self, certificate: &CertificateDer<'_>, replica: ReplicaId) -> bool {
-        let owner = |key| self.state().keys.get(&key).copied();
-        public_key(certificate).and_then(owner) == Some(Principal::Replica(replica))
-    }
-
-    /// Whether this certificate still lets a client in.
-    pub(crate) fn admits(&self, certificate: &CertificateDer<'_>, client: ClientId) -> bool {
+    /// Whether this certificate still lets a member in.
+    pub(crate) fn is_of(&self, certificate: &CertificateDer<'_>, member: Principal) -> bool {
         let owner = |key| self.state().find(&key).ok();
-        public_key(certificate).and_then(owner) == Some(Principal::Client(client))
+        public_key(certificate).and_then(owner) == Some(member)
     }
 
     /// Returns the member that owns the key of this certificate.

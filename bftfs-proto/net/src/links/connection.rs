@@ -10,7 +10,7 @@ use bftfs_proto::auth::{MacKey, PublicKey, Reject};
 use bftfs_proto::config::BULK_BYTES;
 use bftfs_proto::frame::{Verified, open};
 use bftfs_proto::message::Message;
-use bftfs_proto::types::{ClientId, Principal, ReplicaId};
+use bftfs_proto::types::Principal;
 use bytes::Bytes;
 use quinn::{ConnectionError, FrameStats, RecvStream};
 use rustls::pki_types::CertificateDer;
@@ -203,7 +203,7 @@ impl Connection {
             .expect("TLS exports 32 bytes");
         let (me, cluster) = (shared.me, &shared.cluster);
         let is_known = match peer {
-            Principal::Replica(id) => is_from(&quic, &shared.members, id),
+            Principal::Replica(_) => is_from(&quic, &shared.members, peer),
             Principal::Client(_) => true,
         };
         let is_replica = is_known && matches!(peer, Principal::Replica(_));
@@ -229,14 +229,9 @@ impl Connection {
         })
     }
 
-    /// Whether its certificate is still that of this replica.
-    pub(super) fn is_from(&self, members: &Members, replica: ReplicaId) -> bool {
-        is_from(&self.quic, members, replica)
-    }
-
-    /// Whether the key of the peer still lets this client in.
-    pub(super) fn is_admitted(&self, members: &Members, client: ClientId) -> bool {
-        leaf(&self.quic).is_some_and(|leaf| members.admits(&leaf, client))
+    /// Whether its certificate still lets the peer in.
+    pub(super) fn is_admitted(&self, members: &Members) -> bool {
+        is_from(&self.quic, members, self.peer)
     }
 
     /// Whether the key of the peer was known when it connected.
@@ -418,9 +413,9 @@ impl Connection {
     }
 }
 
-/// Whether the certificate of the other end is that of this replica.
-fn is_from(quic: &quinn::Connection, members: &Members, replica: ReplicaId) -> bool {
-    leaf(quic).is_some_and(|leaf| members.is_of(&leaf, replica))
+/// Whether the certificate of the other end lets this member in.
+fn is_from(quic: &quinn::Connection, members: &Members, member: Principal) -> bool {
+    leaf(quic).is_some_and(|leaf| members.is_of(&leaf, member))
 }
 
 /// Returns the certificate of the other end.

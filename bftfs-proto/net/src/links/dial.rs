@@ -67,7 +67,7 @@ pub(super) async fn keep_connected(
                     shared.note_failure(target, &format!("{address}: {UNKNOWN}"));
                 }
                 strangers::meet(&shared, &connection, target).await;
-                if connection.is_from(&shared.members, target) {
+                if connection.is_admitted(&shared.members) {
                     continue;
                 }
                 route.fail();

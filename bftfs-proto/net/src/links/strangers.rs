@@ -60,7 +60,7 @@ pub(super) async fn meet(shared: &Arc<Shared>, connection: &Arc<Connection>, rep
                 tasks.spawn(connection.clone().receive(shared.clone(), stream));
             }
             Ok(()) = follows.changed() => {
-                if connection.is_from(&shared.members, replica) {
+                if connection.is_admitted(&shared.members) {
                     connection.close(Code::Replaced, "this replica is known now: dial again");
                 } else {
                     ask();
