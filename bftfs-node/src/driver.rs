@@ -32,6 +32,7 @@ use crate::last_run::promises_ended;
 use crate::level::levels;
 use crate::members::MemberWatch;
 use crate::ops::{Agreed, Order, Reception, StatusReport, Verdict, caught, cpu_us};
+use crate::origin::Origins;
 use crate::startup::Node;
 use crate::store::StoreBlocks;
 use crate::writer::{BlockServer, Done, JournalWriter, StoreWriter};
@@ -147,6 +148,7 @@ struct Driver {
     view: (View, bool),
     clients: ClientWatch,
     members: MemberWatch,
+    origins: Origins,
     witness: Witness,
     /// The level of this program.
     level: u32,
@@ -190,6 +192,7 @@ impl Driver {
             diverged: false,
             clients: ClientWatch::default(),
             members: MemberWatch::new(node.me, &node.file, &node.data),
+            origins: node.origins,
             witness: Witness::open(&node.data, node.file.id),
             level: levels().0,
         };
@@ -285,6 +288,7 @@ impl Driver {
 
     fn on_event(&mut self, event: Event) {
         match event {
+            Event::Message(_, message) if self.origins.hear(&message) => {}
             Event::Message(from, message) => self.step(Input::Message(from, message)),
             Event::BadFrame(from) => self.step(Input::BadFrame(from)),
             Event::ClientAdded(id, key) => self.step(Input::Client(id, key)),
@@ -292,7 +296,14 @@ impl Driver {
                 self.step(Input::Silent(id));
             }
             // Apart from that hint, the protocol does not depend on connections.
-            Event::Connected(from) => self.members.accepted(from),
+            Event::Connected(from) => {
+                self.members.accepted(from);
+                if matches!(from, Principal::Replica(_))
+                    && let Some(greeting) = self.origins.greeting(self.me, &self.replica)
+                {
+                    self.links.send(To::One(from), &greeting);
+                }
+            }
             Event::Refused(from) => self.members.refused(from),
             Event::Disconnected(Principal::Client(_)) => {}
         }
@@ -485,6 +496,7 @@ impl Driver {
             cluster: self.cluster.clone(),
             replicas: self.links.replicas(),
             unready: None,
+            other_origins: self.origins.others(&self.replica),
             verdict: Verdict::default(),
             agreed: Agreed::of(self.replica.tree(), &self.links, self.names.clone(), now),
             connected: self.links.connected().iter().map(ToString::to_string).collect(),

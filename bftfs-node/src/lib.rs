@@ -27,6 +27,7 @@ mod level;
 mod members;
 mod migrate;
 pub mod ops;
+mod origin;
 mod parting;
 pub mod startup;
 pub mod store;

@@ -24,6 +24,7 @@ use crate::journal::{Entry, Journal};
 use crate::last_run::take_promises_ended;
 use crate::level::levels;
 use crate::migrate;
+use crate::origin::Origins;
 use crate::parting;
 use crate::store::{LoadedCheckpoint, Store, StoreBlocks};
 use crate::used_ids;
@@ -71,6 +72,7 @@ pub struct Node {
     pub blocks: StoreBlocks,
     /// Receives the digests of damaged or lost blocks.
     pub damaged: UnboundedReceiver<Digest>,
+    pub(crate) origins: Origins,
 }
 
 impl Node {
@@ -119,6 +121,7 @@ impl Node {
         let (cluster, signer) = (file.cluster(), identity.signer());
         let service = service(&file);
         let setup = Setup { cluster, me, signer, source };
+        let origins = Origins::new(&file.id, loaded.as_ref().map(|loaded| loaded.root));
         loaded.iter_mut().for_each(|loaded| begin(&service, loaded));
         let clock = Clock::default();
         let replica = Replica::recover(setup, service, clock.now(), loaded, records);
@@ -151,6 +154,7 @@ impl Node {
             blocks,
             damaged,
             store,
+            origins,
         })
     }
 }

@@ -43,6 +43,9 @@ pub struct StatusReport {
     pub(crate) replica: ReplicaStatus,
     /// Why it does not take part in the agreement at the moment, if so.
     pub(crate) unready: Option<String>,
+    /// The replicas that began with another state. The verdict names them.
+    #[serde(skip)]
+    pub(crate) other_origins: BTreeSet<u32>,
     /// How many more faults the cluster can take, and what is to be done.
     pub(crate) verdict: Verdict,
     #[serde(flatten)]
@@ -157,6 +160,10 @@ impl StatusReport {
             _ if !self.connected.contains(&name) => return Some(Trouble::Down),
             None => "it does not say how far it is",
             Some(peer) if peer.listening => "it recovers without its state",
+            Some(peer) if peer.last_stable == 0 && self.other_origins.contains(&id) => {
+                "it began with other files than this one: all must restore the same backup, or \
+                 import the same archive"
+            }
             Some(peer) if peer.last_executed < self.replica.last_executed.saturating_sub(FAR) => {
                 "it is far behind"
             }

@@ -110,6 +110,7 @@ fn an_idle_cluster_is_restored_with_all_that_it_acknowledged() {
     let clients =
         ["approvals  2", "1 alice: reads and writes everything, administers", "bob: revoked"];
     assert!(facts.iter().chain(&clients).all(|fact| said.contains(fact)), "{said}");
+    cluster.wait_until(0, |status| status["verdict"]["faults_tolerated"] == 1);
 
     let alice = cluster.client("alice");
     assert!(lookup(&alice, "first").is_ok());
@@ -120,6 +121,33 @@ fn an_idle_cluster_is_restored_with_all_that_it_acknowledged() {
     let alone = call(&alice, Operation::SetApprovals { needed: 1 }, How::Ordered);
     assert_eq!(alone, Ok(Response::Requested { asked: 1, needed: 2 }));
     assert!(cluster.back_up(1, "1min").unwrap_err().contains("use a new directory"));
+}
+
+#[test]
+fn status_names_the_replicas_that_began_with_another_state() {
+    let mut cluster = Cluster::start(4);
+    let summary = |status: &Value| status["verdict"]["summary"].as_str().unwrap().to_owned();
+    cluster.wait_until(0, |status| summary(status).starts_with("Healthy"));
+    cluster.back_up(0, "1min").unwrap();
+    let older = cluster.dir.path().join("older");
+    fs::rename(cluster.backups(), &older).unwrap();
+    mkdir(&cluster.client("alice"), "newer").unwrap();
+    cluster.back_up(0, "1min").unwrap();
+    cluster.lose_all();
+    let former = cluster.renew();
+    for (id, from) in [cluster.backups(), cluster.backups(), older].iter().enumerate() {
+        cluster.restore(id, from, &former).unwrap();
+    }
+    run(&mut cluster.command_with("format", 3, &cluster.data(3))).unwrap();
+    cluster.start_all();
+    for (id, others) in [(0, &[2, 3][..]), (2, &[0, 1, 3]), (3, &[0, 1, 2])] {
+        let status = cluster.wait_until(id, |status| {
+            let advice = status["verdict"]["advice"].to_string();
+            let is_named = |id| advice.contains(&format!("{id} does not take part: it began with"));
+            (0..4).filter(|id| is_named(*id)).eq(others.iter().copied())
+        });
+        assert!(summary(&status).starts_with("At risk"), "{status}");
+    }
 }
 
 #[test]
