@@ -36,9 +36,10 @@ impl<C: Backend> Volume<C> {
     }
 
     /// The attributes of a removed file, if it is a directory or `process` has just looked it up.
+    /// It has no links, as a local stat(2) that races with the removal may find, too.
     fn last_known(&self, process: Requester, ino: Ino) -> Option<Attributes> {
         let found = || self.inner.lookups.last(process, ino).map(|(_, _, found)| found);
-        self.inner.known.removed(ino).or_else(found)
+        self.inner.known.removed(ino).or_else(found).map(|last| Attributes { nlink: 0, ..last })
     }
 
     /// Changes attributes of a file, through an open one if there is a handle (ftruncate).

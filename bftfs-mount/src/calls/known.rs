@@ -34,8 +34,8 @@ impl Known {
         }
     }
 
-    /// The attributes of a removed directory: as at its last lookup, but without names.
+    /// The attributes of a removed directory: as at its last lookup, but without entries.
     pub(super) fn removed(&self, ino: Ino) -> Option<Attributes> {
-        self.directories.lock().get(&ino).map(|(_, last)| Attributes { nlink: 0, size: 0, ..*last })
+        self.directories.lock().get(&ino).map(|(_, last)| Attributes { size: 0, ..*last })
     }
 }

@@ -20,6 +20,7 @@ in_every_setting! {
     two_mounts_remove_one_tree_at_once,
     a_removed_directory_that_is_open_is_empty,
     a_removed_working_directory_is_empty,
+    a_removed_pipe_has_no_links,
 }
 
 /// How often each thread repeats its action.
@@ -190,6 +191,21 @@ fn a_removed_directory_that_is_open_is_empty(setting: Setting) {
     assert_eq!(rustix::fs::fstat(&open).expect("fstat").st_nlink, 0);
     let mut listing = rustix::fs::Dir::read_from(&open).expect("opened again by itself");
     assert!(listing.next().is_none_or(|entry| entry.is_err_and(|errno| errno == Errno::NOENT)));
+}
+
+fn a_removed_pipe_has_no_links(setting: Setting) {
+    if !has_fuse() {
+        return;
+    }
+    let double = setting.double();
+    let [here, there] = [(); 2].map(|()| Mounted::new(&double, Mode::Relatime));
+    for remover in [&here, &there] {
+        rustix::fs::mkfifoat(rustix::fs::CWD, here.at("p"), 0o600.into()).expect("mkfifo");
+        let pipe = OpenOptions::new().read(true).write(true).open(here.at("p")).expect("open");
+        fs::remove_file(remover.at("p")).expect("unlink");
+        let links = rustix::fs::fstat(&pipe).map(|seen| seen.st_nlink);
+        assert!(matches!(links, Ok(0) | Err(Errno::STALE)), "{links:?}");
+    }
 }
 
 fn a_removed_working_directory_is_empty(setting: Setting) {
