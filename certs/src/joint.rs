@@ -144,7 +144,8 @@ pub fn renew(dir: &Path, days: u32) -> Result<Vec<PathBuf>, CertsError> {
 
 /// Creates a key with which this machine takes the place of a replica, or is added, once enough
 /// administrators have asked for that. It overwrites a former key of the same replica: nobody may
-/// find that later, and a running replica has it in memory.
+/// find that later, and a running replica has it in memory. But a key that still waits for its place
+/// stays, since administrators may have asked for it.
 ///
 /// # Errors
 /// If there is neither such a replica nor one before it, if the address is another one's or is
@@ -164,13 +165,15 @@ pub fn replace_replica(
         let why = format!("is for the next machine of replica {other}: take that of a member");
         return Err(CertsError::unusable(&file.path, why));
     }
-    let owner = own_key(dir, subject.kind())?.and_then(|key| file.principal(&key.public()));
+    let is_waiting = file.joins || !file.replaces.is_empty();
+    let own = own_key(dir, subject.kind())?;
+    let owner = own.as_ref().and_then(|key| file.principal(&key.public()));
     if let Some(owner) = owner.filter(|owner| *owner != Principal::Replica(replica)) {
         let why = format!("is the key of {owner}: use another directory for replica {replica}");
         return Err(CertsError::unusable(&paths(dir, subject.kind()).1, why));
     }
     make_place(&mut file, replica, address)?;
-    let key = Key::generate()?;
+    let key = own.filter(|_| is_waiting && owner.is_some()).map_or_else(Key::generate, Ok)?;
     let member = give_key(&mut file, replica, key.public());
     let certificate = certificate_file(dir, &subject, &key, period)?;
     let cluster = (file.path.clone(), file.to_toml_with(&file.hosts()), PUBLIC);

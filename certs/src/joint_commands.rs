@@ -144,11 +144,14 @@ pub(crate) fn replica(
     let before = ClusterFile::load(&cluster_path(dir))?;
     let member = joint::replace_replica(dir, replica, address, days);
     let member = member.with_context(|| format!("replica {replica} has no new key"))?;
-    println!("replica {replica} has the new key {}", Digest(member.key.0));
-    if is_waiting(&before) {
-        println!("The key that this command made before is gone. If administrators have asked for");
-        println!("that one, they run `bftfs-node admin withdraw`, and ask for the new one");
+    let key = Digest(member.key.0);
+    if before.principal(&member.key).is_some() {
+        println!("replica {replica} keeps the new key {key}, which waits for its place");
+        println!("For another one, remove {} first", dir.join("replica.key").display());
     } else {
+        println!("replica {replica} has the new key {key}");
+    }
+    if !is_waiting(&before) {
         println!("fingerprint {}", fingerprint(&before));
         println!("That is of the cluster file as it was. {COMPARE}");
     }

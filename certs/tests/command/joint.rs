@@ -216,10 +216,16 @@ fn each_machine_renews_and_replaces_its_own() {
         let identity = all.identity("east", kind);
         assert!(identity.principal(&before).is_ok() && identity.days_left() >= Some(999));
     }
-    for is_repeated in [false, true] {
+    let mut last = before.replicas[0].key;
+    for (is_removed, stays) in [(false, false), (false, true), (true, false)] {
+        if is_removed {
+            fs::remove_file(east.join("replica.key")).unwrap();
+        }
         let said = done(&east, &["replica", "0"]);
-        assert_eq!(said.contains("made before is gone"), is_repeated, "{said}");
+        assert_eq!(said.contains("keeps the new key"), stays, "{said}");
         let file = all.cluster("east");
+        assert_eq!(file.replicas[0].key == last, stays);
+        last = file.replicas[0].key;
         assert_eq!(all.identity("east", "replica").replica(&file).unwrap(), ReplicaId(0));
         assert_ne!(file.replicas[0].key, before.replicas[0].key);
         assert_eq!(file.cluster().replicas, before.cluster().replicas, "as the others know them");
