@@ -20,6 +20,7 @@ use bftfs_fs::{Call, Credentials, Errno, LEVEL, Operation, Outcome, Response};
 use bftfs_net::input::{parse_bytes, parse_count};
 use bftfs_net::{ClientHandle, ClusterFile, Identity};
 use bftfs_proto::Digest;
+use bftfs_proto::client::Failure;
 use bftfs_proto::types::ClientId;
 use bytes::Bytes;
 use clap::{Args, Subcommand};
@@ -27,6 +28,12 @@ use clap::{Args, Subcommand};
 use approvals::Requested;
 pub(crate) use refresh::{Refresh, refresh};
 use rule::RuleOptions;
+
+/// No reply tells what became of a change. Replicas cut an administrator off as soon as it has
+/// replaced or revoked its own key, which may be before their replies have left.
+#[derive(Debug, thiserror::Error)]
+#[error("the change may have been made (look before you repeat it)")]
+struct Unconfirmed;
 
 /// The cluster, the administrator and the command.
 #[derive(Args)]
@@ -74,7 +81,8 @@ enum Command {
     Set {
         /// The client's id or name
         client: String,
-        /// A new certificate (PEM), if the client has a new key. The old key is refused immediately
+        /// A new certificate (PEM), if the client has a new key. The old key is refused immediately,
+        /// and its mounts lose their unsent changes
         #[arg(long)]
         certificate: Option<PathBuf>,
         /// Write the client's cluster file to this new file
@@ -204,7 +212,13 @@ impl Session {
     /// Has an operation executed. An error says so if other administrators have to ask for it, too.
     fn request(&self, operation: Operation) -> anyhow::Result<Outcome> {
         let call = Call { credentials: Credentials::default(), operation };
-        match self.connection.ask(call.clone())? {
+        let is_change = !call.operation.effect().allows_fast_read();
+        let outcome = self.connection.ask(call.clone()).map_err(|failure| match failure {
+            Failure::TooManySessions | Failure::TooLarge => failure.into(),
+            _ if is_change => anyhow::Error::new(failure).context(Unconfirmed),
+            _ => failure.into(),
+        });
+        match outcome? {
             Ok(Response::Requested { asked, needed }) => {
                 // The replicas record a revocation as the record that it leads to.
                 let recorded = self.requests()?.digest_of(self.id);

@@ -335,6 +335,7 @@ impl Driver {
     /// Makes the links and the core accept the clients that administrators admitted, and
     /// disconnects the revoked ones.
     fn update_clients(&mut self) {
+        self.links.set_behind(self.replica.is_behind_its_past());
         let Some(standings) = self.clients.poll(&self.replica) else { return };
         for (&id, standing) in &standings {
             if let Some(key) = standing.key {

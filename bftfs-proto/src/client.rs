@@ -145,8 +145,7 @@ pub enum Failure {
     /// The operation was executed, but its result was not kept. It cannot be repeated.
     #[error("the replicas no longer keep the result")]
     ResultLost,
-    /// So many replicas refuse the client that there is no quorum of others. An ordered operation
-    /// may have been executed.
+    /// A quorum of replicas refuses the client. An ordered operation may have been executed.
     #[error("the replicas refuse this client: it is not known to them, or its access was revoked")]
     Refused,
     /// The client has the maximum number of sessions. The operation was not executed.

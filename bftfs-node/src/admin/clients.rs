@@ -12,14 +12,13 @@ use bftfs_net::cluster_file::is_client_name;
 use bftfs_net::identity::Certificate;
 use bftfs_proto::Digest;
 use bftfs_proto::auth::PublicKey;
-use bftfs_proto::client::Failure;
 use bftfs_proto::types::{ClientId, Principal};
 use serde_json::{Value, json};
 
 use super::approvals::Requested;
 use super::handout::Handout;
 use super::rule::RuleOptions;
-use super::{NO_ADMINISTRATOR, Session};
+use super::{NO_ADMINISTRATOR, Session, Unconfirmed};
 
 /// A client that is in the registry or in the cluster file.
 pub(super) struct KnownClient {
@@ -129,14 +128,7 @@ impl Session {
     ) -> anyhow::Result<()> {
         let handout = key.map(|key| self.hand_out(id, &client.name, key, out)).transpose()?;
         let written = self.write_client(id, &client);
-        let failure = written.as_ref().err().and_then(|error| error.downcast_ref());
-        // A replica cuts the old key off at once, which may be before its reply has left.
-        ensure!(
-            id != self.id || failure != Some(&Failure::Refused),
-            "the replicas refuse your old key now, and no reply said that they have the new one: \
-             check that with `bftfs-node admin list` and the new key"
-        );
-        if written.as_ref().is_err_and(|error| !error.is::<Requested>()) {
+        if written.as_ref().is_err_and(|it| !it.is::<Requested>() && !it.is::<Unconfirmed>()) {
             handout.iter().for_each(Handout::withdraw);
         }
         written?;

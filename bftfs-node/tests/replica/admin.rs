@@ -308,3 +308,55 @@ fn a_cluster_of_one_owner_is_guarded_on_request_and_logs_who_agreed() {
     assert!(text.contains("asked for by alice, approved by admin\n3 20"), "{text}");
     assert!(text.ends_with("revoked\n    by admin alone\n"), "{text}");
 }
+
+#[test]
+fn a_restart_does_not_bring_back_a_revocation_that_was_undone() {
+    let mut cluster = Cluster::start(4);
+    // Without the fast path, the journals have votes and no decisions.
+    cluster.kill(3);
+    done(&cluster, &["revoke", "alice"]);
+    let other = cluster.client("admin");
+    for number in 0..bftfs_proto::config::CHECKPOINT_INTERVAL_SEQS {
+        let _ = mkdir(&other, &format!("d{number}"));
+    }
+    // The checkpoint with the revocation reaches the disks.
+    std::thread::sleep(Duration::from_secs(2));
+    let whole = "--read-write --subtree / --uids any --gids any --squash none";
+    done(&cluster, &[&["set", "alice"][..], &whole.split(' ').collect::<Vec<_>>()].concat());
+    let alice = cluster.client("alice");
+    mkdir(&alice, "hers").unwrap();
+
+    (0..3).for_each(|id| cluster.kill(id));
+    // A quorum of them is up, but never together.
+    for id in 0..3 {
+        cluster.start_one(id);
+        cluster.wait_until(id, |status| status["counters"]["rejects"].to_string().len() > 2);
+        cluster.kill(id);
+    }
+    let operation = Operation::Lookup { parent: ROOT, name: Bytes::from_static(b"hers") };
+    let call = Call { credentials: Credentials::default(), operation }.encode();
+    let called = alice.call_blocking(call, How::Ordered, Duration::from_secs(1));
+    assert_eq!(called, Err(Failure::Deadline), "there is no quorum, and she has access");
+    (0..3).for_each(|id| cluster.start_one(id));
+    assert!(told(&alice).is_ok());
+}
+
+#[test]
+fn an_administrator_who_approves_its_own_new_key_is_not_told_of_a_failure() {
+    let cluster = Cluster::start(1);
+    let dir = cluster.dir.path();
+    done(&cluster, &["set", "alice", "--admin"]);
+    done(&cluster, &["approvals", "2"]);
+    assert!(replace_key(dir, "alice", 1).unwrap());
+    let (certificate, _) = leaf_paths(dir, &Subject::Client("alice".into()));
+    let set = ["set", "alice", "--certificate", certificate.to_str().unwrap(), "--json"];
+    let asked = admin(&cluster, "admin", &set);
+    assert_eq!(asked.status.code(), Some(3), "{asked:?}");
+    let asked: Value = serde_json::from_slice(&asked.stdout).unwrap();
+    let approve = ["approve", asked["change"].as_str().unwrap()];
+    let old = dir.join("client-alice.old/cluster.toml");
+    let output = admin_with(&cluster, &old, "alice.old", &approve);
+    assert!(admin(&cluster, "alice", &["list"]).status.success(), "the change was made");
+    let said = String::from_utf8_lossy(&output.stderr);
+    assert!(output.status.success() || said.contains("may have been made"), "{said}");
+}

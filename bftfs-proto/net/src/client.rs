@@ -13,7 +13,7 @@ use bftfs_proto::caching::{CacheView, Caching};
 use bftfs_proto::client::{
     CacheStats, Client, ClientEvent, ClientInput, ClientOutput, ClientStats, Failure, How,
 };
-use bftfs_proto::config::{quorum, weak};
+use bftfs_proto::config::quorum;
 use bftfs_proto::members::Members;
 use bftfs_proto::message::Message;
 use bftfs_proto::types::{Mono, Principal, ReplicaId, SessionId};
@@ -578,9 +578,10 @@ impl Driver {
         quorum(self.links.replicas())
     }
 
-    /// Whether our access was revoked: at least one of this many replicas is correct.
+    /// Whether our access was revoked: fewer than a quorum may be liars, and replicas that have not
+    /// yet seen it restored.
     fn is_refused(&self) -> bool {
-        self.refusing.len() >= weak(self.links.replicas())
+        self.refusing.len() >= self.quorum()
     }
 
     fn step(&mut self, input: ClientInput) {

@@ -343,13 +343,20 @@ impl Links {
     /// disconnects clients whose access was revoked or whose key changed.
     pub fn set_standings(&self, standings: BTreeMap<ClientId, Standing>) {
         let members = &self.shared.members;
+        let code = if members.is_behind() { Code::Replaced } else { Code::Revoked };
         for id in members.set_standings(standings) {
             let connections = self.shared.peers().clients.get(&id).cloned().unwrap_or_default();
             // A mount that is told of a revocation gives up its unsent changes.
             for connection in connections.iter().filter(|it| !it.is_admitted(members)) {
-                connection.close(Code::Revoked, "the access of this client was revoked or changed");
+                connection.close(code, "the access of this client was revoked or changed");
             }
         }
+    }
+
+    /// Says whether the standings may be older than what this replica had executed before it was
+    /// restarted. Meanwhile they keep clients out, but none is told that it is revoked.
+    pub fn set_behind(&self, is_behind: bool) {
+        self.shared.members.set_behind(is_behind);
     }
 
     /// Returns the number of replicas.

@@ -48,6 +48,8 @@ struct State {
     keys: BTreeMap<PublicKey, Principal>,
     /// From the agreed state.
     standings: BTreeMap<ClientId, Standing>,
+    /// They may be older than what this replica has answered before its restart.
+    is_behind: bool,
     added: Vec<(ClientId, PublicKey)>,
     reloaded: Option<Instant>,
     /// The replicas whose chain begins too late for this node, and what to say about it.
@@ -76,6 +78,7 @@ impl State {
             }
         };
         match self.standings.get(&id) {
+            Some(Standing { revoked: true, .. }) if self.is_behind => Err(Unknown::Stranger),
             Some(Standing { revoked: true, .. }) => Err(Unknown::Revoked(id)),
             // The client has another key now.
             Some(Standing { key: Some(current), .. }) if current != key => Err(Unknown::Stranger),
@@ -100,7 +103,8 @@ impl Members {
         let (standings, added) = (BTreeMap::new(), Vec::new());
         let (file, count) = (file.clone(), watch::Sender::new(file.replicas.len()));
         let out_of_reach = BTreeMap::new();
-        let state = State { file, keys, standings, added, reloaded: None, out_of_reach };
+        let state =
+            State { file, keys, standings, is_behind: false, added, reloaded: None, out_of_reach };
         Self { state: Mutex::new(state), count }
     }
 
@@ -184,6 +188,14 @@ impl Members {
     /// Whether the client's access was revoked.
     pub(crate) fn is_revoked(&self, client: ClientId) -> bool {
         self.state().standings.get(&client).is_some_and(|standing| standing.revoked)
+    }
+
+    pub(crate) fn is_behind(&self) -> bool {
+        self.state().is_behind
+    }
+
+    pub(crate) fn set_behind(&self, is_behind: bool) {
+        self.state().is_behind = is_behind;
     }
 
     /// Replaces the entries of the agreed state. Returns the clients whose access was revoked, and

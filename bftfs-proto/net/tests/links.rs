@@ -610,10 +610,12 @@ async fn a_revoked_client_is_cut_off_at_once_and_told_so() {
 #[tokio::test]
 async fn a_liar_and_a_laggard_do_not_take_a_clients_access_away() {
     let dir = Dir::new(4);
-    let [liar, laggard, honest] = [0, 1, 2].map(|id| Node::replica(&dir, id));
+    let [liar, laggard, honest, late] = [0, 1, 2, 3].map(|id| Node::replica(&dir, id));
     let other = dir.file().clients[&ClientId(2)].key;
     let revoked: BTreeMap<_, _> = [(ClientId(1), standing(None, true))].into();
     liar.links.set_standings(revoked.clone());
+    // It has not yet executed the operation that lets the client in again.
+    late.links.set_standings(revoked.clone());
     // It has not yet executed the operation that sets the client's key.
     laggard.links.set_standings([(ClientId(1), standing(Some(other), false))].into());
     let identity = dir.identity(&Subject::Client("alice".into()));

@@ -157,6 +157,12 @@ impl<S: Service> Replica<S> {
         self.settled()
     }
 
+    /// Whether it may have executed more than [`Self::executed`] before it was restarted.
+    #[must_use]
+    pub fn is_behind_its_past(&self) -> bool {
+        self.executed() < self.start.read_barrier
+    }
+
     /// The digest of the batch that was decided for `seq`, while it is in the log.
     #[must_use]
     pub fn decided(&self, seq: Seq) -> Option<Digest> {
