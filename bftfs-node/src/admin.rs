@@ -14,7 +14,7 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::time::Duration;
 
-use anyhow::{bail, ensure};
+use anyhow::{Context as _, bail, ensure};
 use bftfs_client::{Connection, undelegated};
 use bftfs_fs::{Call, Credentials, Errno, LEVEL, Operation, Outcome, Response};
 use bftfs_net::input::{parse_bytes, parse_count};
@@ -212,7 +212,8 @@ impl Session {
     /// Has an operation executed. An error says so if other administrators have to ask for it, too.
     fn request(&self, operation: Operation) -> anyhow::Result<Outcome> {
         let call = Call { credentials: Credentials::default(), operation };
-        let is_change = !call.operation.effect().allows_fast_read();
+        let shows = Operation::SetCapacity { bytes: None, inodes: None, memory_bytes: None };
+        let is_change = !call.operation.effect().allows_fast_read() && call.operation != shows;
         let outcome = self.connection.ask(call.clone()).map_err(|failure| match failure {
             Failure::TooManySessions | Failure::TooLarge => failure.into(),
             _ if is_change => anyhow::Error::new(failure).context(Unconfirmed),
@@ -221,7 +222,7 @@ impl Session {
         match outcome? {
             Ok(Response::Requested { asked, needed }) => {
                 // The replicas record a revocation as the record that it leads to.
-                let recorded = self.requests()?.digest_of(self.id);
+                let recorded = self.requests().context(Unconfirmed)?.digest_of(self.id);
                 let change = recorded.unwrap_or_else(|| Digest::of(&call.encode()));
                 Err(Requested { asked, needed, change }.into())
             }

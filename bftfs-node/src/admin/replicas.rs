@@ -301,7 +301,8 @@ impl Session {
         };
         match outcome {
             Ok(_) => {
-                if !self.write_members(&self.agreed()?.file.members) {
+                let agreed = self.agreed().context("the change is agreed; what follows failed")?;
+                if !self.write_members(&agreed.file.members) {
                     eprintln!(
                         "the change is agreed, but not in effect yet. The next command that finds \
                          it in effect writes it to {}",
