@@ -81,8 +81,8 @@ enum Command {
     Set {
         /// The client's id or name
         client: String,
-        /// A new certificate (PEM), if the client has a new key. The old key is refused immediately,
-        /// and its mounts lose their unsent changes
+        /// A new certificate (PEM), if the client has a new key. The old key is refused
+        /// immediately, and its mounts lose their unsent changes
         #[arg(long)]
         certificate: Option<PathBuf>,
         /// Write the client's cluster file to this new file

@@ -2,8 +2,8 @@
 //! or some from none. The first checkpoint would show that, but clients may get no answers, and so
 //! never fill one.
 //!
-//! Until its first checkpoint is stable, a replica greets the others with a CHECKPOINT for number 0.
-//! That is not signed and never reaches the agreement. Release da18de4 drops it as stale.
+//! Until its first checkpoint is stable, a replica greets the others with a CHECKPOINT for
+//! number 0. That is not signed and never reaches the agreement. Release da18de4 drops it as stale.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -130,9 +130,7 @@ impl Node {
             replica.forget_earlier_promises();
         }
         follow(&mut file, &identity, &replica)?;
-        if let Some(stable_seq) =
-            stable_seq.filter(|stable_seq| alone && *stable_seq > replica.executed())
-        {
+        if let Some(stable_seq) = stable_seq.filter(|seq| alone && *seq > replica.executed()) {
             bail!(
                 "the store in {} is older than the journal: it lacks checkpoint {stable_seq}, and \
                  there is no other replica to fetch it from. Nothing was removed: `bftfs-node \

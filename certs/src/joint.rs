@@ -144,8 +144,8 @@ pub fn renew(dir: &Path, days: u32) -> Result<Vec<PathBuf>, CertsError> {
 
 /// Creates a key with which this machine takes the place of a replica, or is added, once enough
 /// administrators have asked for that. It overwrites a former key of the same replica: nobody may
-/// find that later, and a running replica has it in memory. But a key that still waits for its place
-/// stays, since administrators may have asked for it.
+/// find that later, and a running replica has it in memory. But a key that still waits for its
+/// place stays, since administrators may have asked for it.
 ///
 /// # Errors
 /// If there is neither such a replica nor one before it, if the address is another one's or is
