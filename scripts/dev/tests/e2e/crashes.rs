@@ -8,6 +8,7 @@ use anyhow::{Context as _, Result, ensure};
 use bftfs_dev::{DevCluster, MountMode, UpOptions};
 use rustix::process::Signal;
 
+use crate::failover::goes_on;
 use crate::lab::{Lab, with_cluster, with_options};
 use crate::workload::Load;
 
@@ -68,9 +69,8 @@ fn a_primary_that_is_killed_and_restarted_loses_nothing() {
         lab.cluster.kill(status.primary)?;
         thread::sleep(Duration::from_secs(2));
         lab.cluster.restart(status.primary)?;
-        let before = load.rounds();
         thread::sleep(Duration::from_secs(3));
-        ensure!(load.rounds() > before + 10, "it goes on once the primary is back");
+        goes_on(&load).context("once the primary is back")?;
 
         let ledger = load.stop();
         assert_eq!(ledger.failures, [""; 0], "requests wait, and do not fail");
@@ -124,13 +124,14 @@ fn kill_all_under_load(lab: &Lab, times: u32) -> Result<()> {
         fs::create_dir(&place)?;
         let load = Load::start(&place);
         thread::sleep(Duration::from_millis(1500));
+        goes_on(&load)?;
         for id in ids.clone() {
             lab.cluster.replica(id)?.signal(Signal::KILL)?;
         }
         for id in ids.clone() {
             lab.cluster.restart(id)?;
         }
-        thread::sleep(Duration::from_secs(2));
+        goes_on(&load).with_context(|| format!("after kill {time}"))?;
         let ledger = load.stop();
         ensure!(ledger.len() > 10, "little was done: {} files", ledger.len());
         ledger.verify(&place).with_context(|| format!("after kill {time}"))?;
