@@ -67,6 +67,12 @@ fn digest(file: &ClusterFile) -> Digest {
     Digest::of(&codec::encode(&all))
 }
 
+/// Whether the file has a key of a replica that the administrators have yet to approve.
+#[must_use]
+pub fn is_waiting(file: &ClusterFile) -> bool {
+    file.joins || !file.replaces.is_empty()
+}
+
 /// The paths of the certificate and the key of this machine's replica or client.
 fn paths(dir: &Path, kind: &str) -> (PathBuf, PathBuf) {
     (dir.join(kind).with_extension("crt"), dir.join(kind).with_extension("key"))
@@ -165,15 +171,15 @@ pub fn replace_replica(
         let why = format!("is for the next machine of replica {other}: take that of a member");
         return Err(CertsError::unusable(&file.path, why));
     }
-    let is_waiting = file.joins || !file.replaces.is_empty();
     let own = own_key(dir, subject.kind())?;
     let owner = own.as_ref().and_then(|key| file.principal(&key.public()));
     if let Some(owner) = owner.filter(|owner| *owner != Principal::Replica(replica)) {
         let why = format!("is the key of {owner}: use another directory for replica {replica}");
         return Err(CertsError::unusable(&paths(dir, subject.kind()).1, why));
     }
+    let kept = own.filter(|_| is_waiting(&file) && owner.is_some());
     make_place(&mut file, replica, address)?;
-    let key = own.filter(|_| is_waiting && owner.is_some()).map_or_else(Key::generate, Ok)?;
+    let key = kept.map_or_else(Key::generate, Ok)?;
     let member = give_key(&mut file, replica, key.public());
     let certificate = certificate_file(dir, &subject, &key, period)?;
     let cluster = (file.path.clone(), file.to_toml_with(&file.hosts()), PUBLIC);
@@ -189,7 +195,7 @@ pub fn replace_replica(
 pub fn renew_id(dir: &Path) -> Result<ClusterFile, CertsError> {
     let _lock = files::lock(dir)?;
     let mut file = load(dir)?;
-    if file.joins || !file.replaces.is_empty() {
+    if is_waiting(&file) {
         let why = "is of a replica that waits for its place: take that of a member";
         return Err(CertsError::unusable(&file.path, why));
     }

@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, ensure};
-use bftfs_certs::joint::{self, Founding, fingerprint};
+use bftfs_certs::joint::{self, Founding, fingerprint, is_waiting};
 use bftfs_certs::{cluster_path, former_cluster_path};
 use bftfs_net::cluster_file::{ClusterFile, Durability, parse_bytes};
 use bftfs_net::hosts::{Host, Hosts, Place};
@@ -176,11 +176,6 @@ pub(crate) fn new_id(dir: &Path, level: u32) -> anyhow::Result<()> {
     println!("Then stop each replica, move its data away, restore the same backup, and start it:");
     println!("  bftfs-node restore --from BACKUPS --signed-by {}", former.display());
     Ok(())
-}
-
-/// Whether the file has a key that the others do not know yet.
-fn is_waiting(file: &ClusterFile) -> bool {
-    file.joins || !file.replaces.is_empty()
 }
 
 /// The address of a replica, and its host name if it has one.
