@@ -320,7 +320,9 @@ fn a_restart_does_not_bring_back_a_revocation_that_was_undone() {
         let _ = mkdir(&other, &format!("d{number}"));
     }
     // The checkpoint with the revocation reaches the disks.
-    std::thread::sleep(Duration::from_secs(2));
+    for id in 0..3 {
+        cluster.wait_until(id, |status| status["store"]["live_bytes"].as_u64() > Some(0));
+    }
     let whole = "--read-write --subtree / --uids any --gids any --squash none";
     done(&cluster, &[&["set", "alice"][..], &whole.split(' ').collect::<Vec<_>>()].concat());
     let alice = cluster.client("alice");
@@ -342,7 +344,7 @@ fn a_restart_does_not_bring_back_a_revocation_that_was_undone() {
 }
 
 #[test]
-fn an_administrator_who_approves_its_own_new_key_is_not_told_of_a_failure() {
+fn an_administrator_who_approves_its_own_new_key_hears_that_it_may_be_in_effect() {
     let cluster = Cluster::start(1);
     let dir = cluster.dir.path();
     done(&cluster, &["set", "alice", "--admin"]);
