@@ -31,6 +31,10 @@ impl Changes {
         Self { after, until, objects, concerns_all }
     }
 
+    pub(super) fn objects(&self) -> &[Object] {
+        &self.objects
+    }
+
     /// Whether the batch may have changed an answer that has this version and names these objects,
     /// which are sorted.
     ///

@@ -216,6 +216,16 @@ faults! {
     ForgetSigned = "forget-signed", forgets_signed;
     /// A replica sends its own requests only to the primary.
     HideOwnRequests = "hide-own-requests", hides_own_requests;
+    /// A replica vouches for the state to which an undo has taken it back.
+    ForgetUndone = "forget-undone", forgets_undone;
+    /// A replica whose state went back vouches again once undecided batches have taken it as far.
+    PassUndecided = "pass-undecided", passes_undecided;
+    /// Ordered answers come with promises, whether or not the replica may vouch for its state.
+    PromiseAny = "promise-any", promises_any_state;
+    /// A lease is ended without a recall if an answer cannot name all that it changed.
+    EndLease = "end-lease", ends_leases_silently;
+    /// View changes omit accepted batches.
+    DropAccepted = "drop-accepted", omits_accepted;
 }
 
 impl fmt::Display for Fault {

@@ -12,7 +12,7 @@ use serde::Serialize;
 use crate::members::Members;
 use crate::message::{Checkpoint, Fetch, StateRoot, Succession};
 use crate::service::Service;
-use crate::types::{Seq, View, Wall};
+use crate::types::{Object, Seq, View, Wall};
 
 use super::peers::PeerStatus;
 use super::promises::PromiseStatus;
@@ -89,6 +89,20 @@ pub struct Sizes {
     pub view_changes: usize,
     /// Total size of large answers.
     pub answers_bytes: usize,
+}
+
+/// A batch that a replica has executed, for checks.
+#[derive(Clone, Copy, Debug)]
+#[non_exhaustive]
+pub struct ExecutedBatch<'a> {
+    /// Its sequence number.
+    pub seq: Seq,
+    /// Its digest.
+    pub digest: Digest,
+    /// Identifies it and all batches before it.
+    pub history: Digest,
+    /// The objects that it changed, sorted.
+    pub changed: &'a [Object],
 }
 
 impl<S: Service> Replica<S> {
@@ -218,6 +232,11 @@ impl<S: Service> Replica<S> {
         self.state.history()
     }
 
+    /// The last batches that it executed in this run and has not undone, the latest first.
+    pub fn last_batches(&self) -> impl Iterator<Item = ExecutedBatch<'_>> {
+        self.undecided.last_batches()
+    }
+
     /// The number of batches that it undid since its start.
     #[must_use]
     pub fn undone(&self) -> u64 {
@@ -253,7 +272,8 @@ impl<S: Service> Replica<S> {
     /// may have left the view alone, and then votes again as soon as the others need it.
     #[must_use]
     pub fn is_ready_to_vote(&self) -> bool {
-        self.may_vote() && self.has_begun() && !self.lag.is_transferring()
+        let has_begun = self.state.executed() >= self.cluster.begun();
+        self.may_vote() && has_begun && !self.lag.is_transferring()
     }
 
     /// Whether it has prepared a batch that is not decided here.

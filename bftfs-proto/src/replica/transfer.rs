@@ -28,7 +28,7 @@ use super::fetch::Fetches;
 use super::log::Log;
 use super::pool::Pool;
 use super::repair::Repair;
-use super::restart::Loaded;
+use super::restart::{Loaded, Proven};
 
 /// A transfer stalls if fewer than this many blocks arrive in this time, in nanoseconds.
 const SLOW: (usize, u64) = (8, 500_000_000);
@@ -94,6 +94,8 @@ pub(super) struct Lag {
     /// The last sequence number executed when the certificate was last considered.
     since: Seq,
     partial: Option<PartialState>,
+    /// The stable checkpoint of the journal, if the replica has started from an older state.
+    pub(super) of_journal: Option<Proven>,
 }
 
 impl Lag {
@@ -137,11 +139,15 @@ impl Lag {
         }
     }
 
-    /// The certificate of the state that is being fetched, if its blocks do not come. Nobody stores
-    /// a state before it is stable there, and a faulty replica may have shown that only here.
-    pub(super) fn stalled(&self, now: Mono) -> Option<Message> {
-        let transfer = self.partial.as_ref().filter(|transfer| transfer.is_stalled(now))?;
-        Some(Message::Data(Data::Stable(transfer.certificate.clone(), transfer.root)))
+    /// The certificates above checkpoint `low` to show to all: that of the journal, and that of a
+    /// transfer whose blocks do not come. Nobody stores or serves a state before it is stable
+    /// there, and a faulty replica may have withheld its signature from all who have the state.
+    pub(super) fn unserved(&mut self, low: Seq, now: Mono) -> Vec<Message> {
+        self.of_journal.take_if(|(_, root)| root.seq <= low);
+        let stalled = self.partial.as_ref().filter(|transfer| transfer.is_stalled(now));
+        let stalled = stalled.map(|transfer| (transfer.certificate.clone(), transfer.root));
+        let shown = self.of_journal.clone().into_iter().chain(stalled);
+        shown.map(|(certificate, root)| Message::Data(Data::Stable(certificate, root))).collect()
     }
 }
 

@@ -50,6 +50,7 @@ impl<S: Service> Replica<S> {
         }
         let chosen = self.chosen_by_last_view().filter(|vote| open.contains(&vote.seq)).collect();
         prepared.retain(|_| !self.faults.omits_prepared());
+        accepted.retain(|_| !self.faults.omits_accepted());
         let (certificate, signature) = (certificate.to_vec(), Signature::NONE);
         let change = ViewChange {
             replica: self.me,

@@ -112,7 +112,13 @@ fn after_a_restart_fast_reads_wait_for_what_was_accepted() {
     for by in [0, 2] {
         node.receive(replica(by), &prepare(3, &batch));
     }
-    let answers = answers(&node.receive(client(1), &read(2, GET)));
+    // It cannot tell whether this is the batch that it has answered.
+    node.refuses(client(1), &read(2, GET), "Stale");
+    node.commit_to(2);
+    for by in [0, 2] {
+        node.receive(replica(by), &commit(3, &batch));
+    }
+    let answers = answers(&node.receive(client(1), &read(3, GET)));
     let text = Contents::from("xy");
     assert!(matches!(&answers[..], [(_, Some(Answer::Read(read, ..)))] if *read == text));
 }

@@ -159,7 +159,9 @@ fn batches_prepared_in_the_present_view_are_executed_after_a_restart() {
     node.run_to(3);
     let (mut node, outputs) = node.restart();
     assert_eq!((answers(&outputs).len(), node.replica.executed()), (3, Seq(0)));
-    let answer = early(Tag::Read(SessionId(1), 9), reading(b"xx", EPOCH + 5));
+    node.refuses(client(1), &read(8, GET), "Stale");
+    node.commit_to(3);
+    let answer = reply(Tag::Read(SessionId(1), 9), reading(b"xx", EPOCH + 5));
     assert_eq!(node.receive(client(1), &read(9, GET)), [to_one(client(1), answer, 0)]);
 }
 

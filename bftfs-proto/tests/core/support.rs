@@ -504,6 +504,16 @@ impl Node {
         outputs
     }
 
+    /// Replicas 0 and 2 repeat their COMMITs for the batches of [`Self::run_to`].
+    pub(crate) fn commit_to(&mut self, last: u64) {
+        for seq in 1..=last {
+            let request = if seq == 1 { open(1, 9) } else { append(seq - 1, b"x") };
+            for by in [0, 2] {
+                self.receive(replica(by), &commit(seq, &batch(&[&request])));
+            }
+        }
+    }
+
     /// The number of rejected messages by reason.
     pub(crate) fn rejects(&self) -> Vec<(String, u64)> {
         self.replica.status().rejects.into_iter().collect()

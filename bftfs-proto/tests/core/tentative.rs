@@ -160,8 +160,43 @@ fn a_view_that_did_not_choose_a_batch_undoes_it() {
     begin_view(&mut node, &digests);
     let status = node.replica.status();
     assert_eq!((node.replica.reached(), status.undone, status.waiting), (Seq(2), 1, 1));
+    // Its answer for the third batch counts if a later view decides that after all.
+    node.refuses(client(1), &read(1, GET), "Stale");
+    let votes = [1, 2].map(|seq: usize| testimony(1, seq as u64, digests[seq - 1]));
+    for (vote, by) in votes.iter().flat_map(|vote| [0, 1].map(|by| (vote, by))) {
+        node.receive(replica(by), &Message::Prepare(vec![*vote]));
+    }
+    // The answers to what remains are repeated when that is decided.
+    let mut outputs = Vec::new();
+    for by in [0, 1] {
+        outputs.extend(node.receive(replica(by), &Message::Commit(votes.to_vec())));
+    }
+    let expected = [(Tag::Open(9), Some(opened())), (tag(1), Some(result(b"x")))];
+    assert_eq!(answers(&outputs), expected);
+    assert_eq!((node.replica.executed(), node.text()), (Seq(2), b"x".to_vec()));
+    node.refuses(client(1), &read(2, GET), "Stale");
+    assert!(!node.replica.is_behind_its_past(), "the links follow only decided batches");
+    for by in [0, 1] {
+        node.receive(replica(by), &decided(3, &batches[2]));
+    }
+    let read = (Tag::Read(SessionId(1), 3), Some(reading(b"xy", EPOCH + 5)));
+    assert_eq!(answers(&read_text(&mut node, 3)), [read]);
+}
+
+#[test]
+fn a_read_of_a_batch_that_a_view_has_kept_names_the_last_vote() {
+    let mut node = Node::new(2);
+    let requests = [open(1, 9), append(1, b"x")];
+    let batches = [0, 1].map(|at: usize| batch(&[&requests[at]]));
+    for (seq, (request, batch)) in (1..).zip(requests.iter().zip(&batches)) {
+        node.ask(request);
+        node.propose(seq, batch);
+        node.receive(replica(1), &prepare(seq, batch));
+    }
+    let digests = [0, 1].map(|at: usize| batches[at].digest(&id()));
+    begin_view(&mut node, &digests);
     let kept = early(Tag::Read(SessionId(1), 1), reading(b"x", EPOCH + 3));
-    assert_eq!(read_text(&mut node, 1), [to_one(client(1), kept, 9)], "prepared in view 0");
+    assert_eq!(read_text(&mut node, 1), [to_one(client(1), kept, 7)], "prepared in view 0");
     let votes = [1, 2].map(|seq: usize| testimony(1, seq as u64, digests[seq - 1]));
     for (vote, by) in votes.iter().flat_map(|vote| [0, 1].map(|by| (vote, by))) {
         node.receive(replica(by), &Message::Prepare(vec![*vote]));
@@ -174,14 +209,6 @@ fn a_view_that_did_not_choose_a_batch_undoes_it() {
     };
     assert_eq!(basis.phase, Phase::Prepared(View(1)));
     assert_eq!(*after, Lsn(records), "durable in view 1");
-    // The answers to what remains are repeated when that is decided.
-    let mut outputs = Vec::new();
-    for by in [0, 1] {
-        outputs.extend(node.receive(replica(by), &Message::Commit(votes.to_vec())));
-    }
-    let expected = [(Tag::Open(9), Some(opened())), (tag(1), Some(result(b"x")))];
-    assert_eq!(answers(&outputs), expected);
-    assert_eq!((node.replica.executed(), node.text()), (Seq(2), b"x".to_vec()));
 }
 
 #[test]

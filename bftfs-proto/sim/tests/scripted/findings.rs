@@ -6,7 +6,7 @@ use std::panic::catch_unwind;
 use bftfs_proto::replica::Fault;
 
 use super::net::FAULT;
-use super::{answers, decisions, members, own_requests, primary, reads, successors};
+use super::{answers, decisions, members, own_requests, primary, reads, successors, vouching};
 
 #[track_caller]
 fn fails_with(fault: Fault, scene: fn(), reason: &str) {
@@ -77,4 +77,33 @@ fn a_successor_that_answers_at_once_leaves_a_cache_stale() {
 fn a_report_that_only_the_primary_gets_is_never_ordered() {
     let scene = own_requests::a_primary_that_ignores_the_report_of_a_successor_is_replaced;
     fails_with(Fault::HideOwnRequests, scene, "left: Some(R3)");
+}
+
+#[test]
+fn a_replica_that_reads_right_after_an_undo_misses_a_change() {
+    let scene = vouching::a_replica_that_undid_an_answered_batch_completes_no_stale_read;
+    fails_with(Fault::ForgetUndone, scene, "mkdir had returned");
+}
+
+#[test]
+fn an_undecided_batch_does_not_make_up_for_an_undone_one() {
+    let scene =
+        vouching::a_replica_with_another_undecided_batch_in_its_place_completes_no_stale_read;
+    fails_with(Fault::PassUndecided, scene, "mkdir had returned");
+}
+
+#[test]
+fn a_promise_from_an_earlier_state_leaves_a_cache_stale() {
+    for scene in [
+        vouching::a_replica_that_executes_a_batch_again_promises_nothing_outdated,
+        vouching::a_new_machine_promises_nothing_from_before_its_epoch,
+    ] {
+        fails_with(Fault::PromiseAny, scene, "from the cache: true");
+    }
+}
+
+#[test]
+fn a_lease_that_ends_without_a_recall_leaves_a_cache_stale() {
+    let scene = vouching::an_operation_that_changes_many_promised_objects_ends_no_promise_silently;
+    fails_with(Fault::EndLease, scene, "from the cache: true");
 }
