@@ -7,26 +7,32 @@ mod answers;
 mod bounds;
 mod choices;
 mod epochs;
+mod leases;
+mod lineage;
 mod replies;
 mod views;
 mod votes;
+mod vouching;
 mod work;
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use bftfs_proto::Digest;
 use bftfs_proto::config::Cluster;
-use bftfs_proto::message::Batch;
+use bftfs_proto::message::{Batch, Body, Request};
 use bftfs_proto::replica::Fault;
-use bftfs_proto::types::{ReplicaId, Seq};
+use bftfs_proto::types::{ReplicaId, Seq, SessionId};
 
 use answers::Beliefs;
 use choices::Testimony;
 use epochs::Epochs;
+use leases::Leases;
+use lineage::Lineage;
 use replies::Replies;
 pub(crate) use replies::Said;
 use views::Views;
 use votes::Votes;
+use vouching::Answered;
 use work::Works;
 
 /// A description of a violated invariant.
@@ -44,8 +50,8 @@ pub struct History {
     passed: BTreeSet<Seq>,
     /// The highest one that any correct replica executed.
     reached: Seq,
-    /// The digests of all requests that clients sent.
-    issued: BTreeSet<Digest>,
+    /// The digests of all requests that clients sent, with their sessions.
+    issued: BTreeMap<Digest, Option<SessionId>>,
     /// The requests of all batches that any correct replica accepted.
     batches: BTreeMap<Digest, Vec<Digest>>,
     votes: Votes,
@@ -53,6 +59,9 @@ pub struct History {
     testimony: Testimony,
     beliefs: Beliefs,
     replies: Replies,
+    lineage: Lineage,
+    answered: Answered,
+    leases: Leases,
     works: Works,
     epochs: Epochs,
 }
@@ -69,21 +78,27 @@ impl History {
             executed: BTreeMap::new(),
             passed: BTreeSet::new(),
             reached: Seq(0),
-            issued: BTreeSet::new(),
+            issued: BTreeMap::new(),
             batches: [(null.digest(&cluster.id), null.requests)].into(),
             votes: Votes::new(cluster),
             views: Views::new(cluster, liars),
             testimony: Testimony::new(cluster, liars, fault),
             beliefs: Beliefs::default(),
             replies: Replies::default(),
+            lineage: Lineage::default(),
+            answered: Answered::default(),
+            leases: Leases::new(cluster.lease_nanos),
             works: Works::default(),
             epochs: Epochs::default(),
         }
     }
 
     /// A client sent this request.
-    pub fn issued(&mut self, request: Digest) {
-        self.issued.insert(request);
+    pub fn issued(&mut self, digest: Digest, request: &Request) {
+        self.issued.insert(digest, request.tag().session());
+        if let Body::Close(session, ..) = request.body {
+            self.leases.close(session);
+        }
     }
 
     /// A correct replica accepted this batch.
@@ -149,7 +164,7 @@ impl History {
                 "I4: {seq:?} is decided as {digest:?}, which no correct replica accepted"
             ));
         };
-        match requests.iter().find(|request| !self.issued.contains(*request)) {
+        match requests.iter().find(|request| !self.issued.contains_key(*request)) {
             Some(request) => Err(format!("I4: {seq:?} holds {request:?}, which no client sent")),
             None => Ok(()),
         }

@@ -5,6 +5,7 @@
 
 mod behind;
 mod clients;
+mod duties;
 mod event;
 mod liars;
 mod links;

@@ -47,12 +47,16 @@ impl History {
         }
     }
 
+    /// The checkpoint with which an epoch began, unless it is the first or has not begun.
+    pub(crate) fn begun(&self, epoch: u64) -> Option<Seq> {
+        self.epochs.begun.get(&epoch).map(|(_, begun)| *begun)
+    }
+
     /// I23 (members): no correct replica votes on a batch in a view of an epoch to which that does
     /// not belong.
     pub(super) fn in_epoch(&self, id: ReplicaId, view: View, seq: Seq) -> Result<(), Violation> {
-        let begun = |epoch| self.epochs.begun.get(&epoch).map(|(_, begun)| *begun);
-        let early = begun(view.epoch()).is_some_and(|begun| seq <= begun);
-        let late = begun(view.epoch() + 1).is_some_and(|next| seq > next);
+        let early = self.begun(view.epoch()).is_some_and(|begun| seq <= begun);
+        let late = self.begun(view.epoch() + 1).is_some_and(|next| seq > next);
         if early || late {
             Err(format!("I23: {id:?} voted for {seq:?} in {view:?}, of another epoch"))
         } else {

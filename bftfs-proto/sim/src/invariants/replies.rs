@@ -20,6 +20,8 @@ pub(crate) struct Said {
     pub(crate) tag: Tag,
     pub(crate) basis: Basis,
     pub(crate) digest: Digest,
+    /// The last decided batch that the replica had executed.
+    pub(crate) executed: Seq,
     /// Up to here, the replica knew all decisions.
     pub(crate) known: Seq,
 }
@@ -42,6 +44,7 @@ impl History {
     }
 
     pub(crate) fn said(&mut self, id: ReplicaId, said: Said) {
+        self.answered.note_decided(id, said.executed);
         self.replies.said.push((id, said));
     }
 
@@ -58,7 +61,7 @@ impl History {
         // These complete nothing: the client has the read ordered.
         let refusals = [Answer::NotRead, Answer::NoSession].map(|answer| answer.digest(cluster));
         let mut answers = BTreeMap::new();
-        for (id, said @ Said { client, tag, basis, digest, known }) in &self.replies.said {
+        for (id, said @ Said { client, tag, basis, digest, known, .. }) in &self.replies.said {
             let named = match basis.phase {
                 Phase::Decided if known.0 <= decided.len() as u64 => None,
                 Phase::Accepted(_) | Phase::Prepared(_) if ends.contains_key(&basis.history) => {

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use bftfs_proto::Digest;
 use bftfs_proto::config::Cluster;
-use bftfs_proto::message::{Message, ViewChange, Vote};
+use bftfs_proto::message::{Basis, Message, NewView, Phase, ViewChange, Vote};
 use bftfs_proto::types::{ReplicaId, Seq, View};
 
 use crate::disk::{Disk, DurableVote};
@@ -31,6 +31,8 @@ pub(super) struct Votes {
     promised: BTreeMap<ReplicaId, View>,
     /// The highest stable checkpoint of each replica.
     stable: BTreeMap<ReplicaId, Seq>,
+    /// The checkpoint from which each replica began each view.
+    bases: BTreeMap<(ReplicaId, View), Seq>,
 }
 
 impl Votes {
@@ -42,6 +44,7 @@ impl Votes {
             prepared: BTreeMap::new(),
             promised: BTreeMap::new(),
             stable: BTreeMap::new(),
+            bases: BTreeMap::new(),
         }
     }
 }
@@ -55,6 +58,7 @@ impl History {
         if let Message::ViewChange(change) = message {
             self.promise(id, change, disk)?;
             self.reports_commits(id, change)?;
+            self.reports_prepares(id, change)?;
             return self.any_choice(change);
         }
         if let Message::Checkpoint(claim) = message {
@@ -106,10 +110,19 @@ impl History {
         }
     }
 
-    /// I8 (sections 4.3, 4.4): no vote above the high watermark, none in a view that was left.
+    /// A replica has entered a view.
+    pub(crate) fn entered(&mut self, id: ReplicaId, new_view: &NewView) {
+        self.votes.bases.insert((id, new_view.view), new_view.stable);
+    }
+
+    /// I8 (sections 4.3, 4.4): no vote above the high watermark, none in a view that was left, and
+    /// none at or below the checkpoint from which its view began.
     fn within_bounds(&mut self, id: ReplicaId, vote: DurableVote) -> Result<(), Violation> {
         let (_, view, seq, _) = vote;
         let stable = self.votes.stable.get(&id).copied().unwrap_or_default();
+        if let Some(base) = self.votes.bases.get(&(id, view)).filter(|base| seq <= **base) {
+            return Err(format!("I8: {id:?} voted for {seq:?} in {view:?}, begun at {base:?}"));
+        }
         let promised = self.votes.promised.entry(id).or_default();
         if seq.0 > stable.0 + self.votes.window {
             return Err(format!(
@@ -160,6 +173,46 @@ impl History {
         Ok(())
     }
 
+    /// I9 (section 5.1): an answer from a batch that its replica does not know to be decided leaves
+    /// only when the vote that it claims is durable.
+    pub(crate) fn answer_has_vote(
+        &self,
+        id: ReplicaId,
+        basis: &Basis,
+        disk: &Disk,
+        is_decided: impl FnOnce(Seq) -> bool,
+    ) -> Result<(), Violation> {
+        let (phase, view) = match basis.phase {
+            Phase::Accepted(view) => (ACCEPTED, view),
+            Phase::Prepared(view) => (PREPARED, view),
+            Phase::Decided => return Ok(()),
+        };
+        let Some(batch) = self.lineage.get(&basis.history) else { return Ok(()) };
+        let vote = (phase, view, batch.seq, batch.digest);
+        if disk.votes.contains(&vote) || is_decided(batch.seq) {
+            Ok(())
+        } else {
+            Err(format!("I9: {id:?} answered by {vote:?} before that was durable"))
+        }
+    }
+
+    /// I9 (TOCS'02 section 4.5): a VIEW-CHANGE reports the last PREPARE that its sender sent for
+    /// each number. A client may have accepted the answer from that batch on the fast path.
+    fn reports_prepares(&self, id: ReplicaId, change: &ViewChange) -> Result<(), Violation> {
+        let earlier = (id, ACCEPTED, View(0), Seq(0))..(id, ACCEPTED, change.view, Seq(0));
+        for (&(_, _, view, seq), &digest) in self.votes.sent.range(earlier) {
+            let covers = |last: &Vote| {
+                *last == Vote { view, seq, digest } || last.seq == seq && last.view > view
+            };
+            if seq > change.stable && !change.accepted.iter().any(covers) {
+                return Err(format!(
+                    "I9: {id:?} omits its PREPARE of {view:?} {seq:?}: {change:?}"
+                ));
+            }
+        }
+        Ok(())
+    }
+
     /// I9 (section 4.4): a VIEW-CHANGE reports every COMMIT that its sender ever sent, except those
     /// that a later view proves undecided.
     fn reports_commits(&self, id: ReplicaId, change: &ViewChange) -> Result<(), Violation> {
@@ -207,5 +260,25 @@ fn votes_in(cluster: &Digest, message: &Message) -> Vec<DurableVote> {
         | Message::AskMembers(_)
         | Message::Members(_)
         | Message::Want(_) => Vec::new(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use bftfs_proto::auth::{PublicKey, Signature};
+
+    use super::*;
+
+    /// Hardly any seed has a replica vote there, even with the fault `below-view`.
+    #[test]
+    fn a_vote_at_the_checkpoint_of_its_view_is_a_violation() {
+        let cluster = Cluster::new(Digest::ZERO, vec![PublicKey([0; 32]); 4], BTreeMap::new());
+        let mut history = History::new(&cluster, 0, None);
+        let (id, view, signature) = (ReplicaId(2), View(1), Signature::NONE);
+        let (changes, chosen) = (Vec::new(), Vec::new());
+        history.entered(id, &NewView { view, changes, stable: Seq(128), chosen, signature });
+        let mut vote = |seq| history.within_bounds(id, (ACCEPTED, view, Seq(seq), Digest::ZERO));
+        assert_eq!(vote(129), Ok(()));
+        assert!(vote(128).is_err_and(|violation| violation.starts_with("I8")));
     }
 }

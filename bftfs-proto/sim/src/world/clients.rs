@@ -75,7 +75,7 @@ impl<W: Workload> World<W> {
                 self.cluster.quorum().saturating_sub(self.cluster.f().max(self.cast.liars.len()));
             // While members change, a client may know another quorum.
             let needed = if self.operator.changes_members { 1 } else { correct };
-            self.history.believed(from, reply, needed);
+            self.history.believed(reply, needed);
             match (reply.tag, reply.basis.phase) {
                 (Tag::Read(..), _) => self.reach_by(from, Branch::FastRead),
                 (_, Phase::Prepared(_)) => self.reach_by(from, Branch::Tentative),
@@ -167,7 +167,7 @@ impl<W: Workload> World<W> {
 
     pub(super) fn note_issued(&mut self, message: &Message) {
         if let Message::Request(request) = message {
-            self.history.issued(request.digest(&self.cluster.id));
+            self.history.issued(request.digest(&self.cluster.id), request);
         }
     }
 

@@ -109,6 +109,8 @@ pub(super) struct Node<S> {
     /// On an overloaded machine, when the replica has the CPU.
     runs: Range<u64>,
     pub(super) inputs: InputQueue,
+    /// The sender and the frame of the last fast read that reached it.
+    pub(super) last_read: Option<(Principal, Vec<u8>)>,
     /// It cannot start, because records or blocks are lost.
     damaged: bool,
     /// Its last run ended all promises to clients.
@@ -149,6 +151,7 @@ impl<S: Service + Clone> Node<S> {
             clock,
             runs: 0..0,
             inputs: InputQueue::default(),
+            last_read: None,
             damaged: false,
             ended_promises: false,
             contradiction: None,
@@ -276,11 +279,12 @@ impl<S: Service + Clone> Node<S> {
         };
         let &Message::Reply(Reply { tag, basis, digest, .. }) = message else { return None };
         let replica = self.replica.as_ref()?;
-        let mut known = replica.executed();
+        let executed = replica.executed();
+        let mut known = executed;
         while replica.decided(known.next()).is_some() {
             known = known.next();
         }
-        Some(Said { client: *client, tag, basis, digest, known })
+        Some(Said { client: *client, tag, basis, digest, executed, known })
     }
 
     /// Starts to write queued records, unless a write is in progress.

@@ -4,10 +4,10 @@ use bftfs_proto::Digest;
 use bftfs_proto::auth::PublicKey;
 use bftfs_proto::engine::{Input, Release, To};
 use bftfs_proto::frame::verify;
-use bftfs_proto::message::{Data, Message, NewView, Phase, Read};
+use bftfs_proto::message::{Data, Message, NewView, Phase};
 use bftfs_proto::replica::Replica;
 use bftfs_proto::service::Service;
-use bftfs_proto::types::{ClientId, Principal, ReplicaId, Seq, View};
+use bftfs_proto::types::{Principal, ReplicaId, Seq, View};
 
 use crate::clock::{MILLI, SimClock};
 use crate::coverage::Branch;
@@ -98,6 +98,7 @@ impl<W: Workload> World<W> {
             self.reach_by(id, Branch::Restart);
         }
         let clients = self.cluster.clients.clone().into_iter();
+        self.note_start(id);
         self.node_mut(id).start(now);
         if let Some(replica) = self.node_mut(id).replica_mut() {
             let clients = clients.filter(|(id, _)| id.as_replica().is_none());
@@ -137,6 +138,9 @@ impl<W: Workload> World<W> {
         }
         match (from, to) {
             (_, Principal::Replica(id)) if self.receives(id, sender, &message) => {
+                if matches!(*message, Message::Read(_)) {
+                    self.node_mut(id).last_read = Some((from, frame.to_vec()));
+                }
                 self.input(id, Input::Message(sender, message))
             }
             (Principal::Replica(replica), Principal::Client(_)) if self.is_rogue(to) => {
@@ -169,13 +173,12 @@ impl<W: Workload> World<W> {
     }
 
     pub(super) fn input(&mut self, id: ReplicaId, input: Input) -> Result<(), Violation> {
-        let (now, vouched) = (self.clock(id), self.history.vouched(id));
+        let now = self.clock(id);
+        let outdated = self.note_question(id, &input);
         let Some(signs) = self.signs(id) else { return Ok(()) };
         let Some(replica) = self.nodes[id.0 as usize].replica_mut() else { return Ok(()) };
-        let (before, reached) = (replica.executed(), replica.reached());
-        let read = read_in(&input).filter(|_| self.cast.is_correct(id));
-        read.into_iter().for_each(|(client, read)| self.history.asked(id, client, read, before));
-        let early = (reached < vouched && read.is_some()).then(|| refused_by(replica));
+        let before = replica.executed();
+        let outdated = outdated.err().map(|violation| (violation, refused_by(replica)));
         let shown = new_view_in(&input).map(|new_view| (new_view, refused_by(replica)));
         let is_proof = is_proof(&input);
         let was_replaced = replica.is_replaced();
@@ -185,17 +188,17 @@ impl<W: Workload> World<W> {
         let accepted = shown.filter(|(_, refused)| refused_by(replica) == *refused);
         let returned =
             (replica.undone() > signs.undone).then(|| (replica.reached(), replica.last_kept()));
-        let ran = (replica.reached() > reached).then(|| (replica.history(), replica.reached()));
         // A replica that has halted counts nothing as refused, and reads nothing.
-        if early.is_some_and(|refused| refused_by(replica) == refused) && !was_replaced {
-            return Err(format!("I26: {id:?} answered for {vouched:?}, and reads at {reached:?}"));
+        let has_answered = |(_, refused): &(_, u64)| refused_by(replica) == *refused;
+        if let Some((violation, _)) = outdated.filter(has_answered).filter(|_| !was_replaced) {
+            return Err(violation);
         }
         let followed = self.node(id).followed;
         self.follow_registry(id)?;
         self.follow_members(id)?;
-        ran.into_iter().for_each(|(history, seq)| self.history.executed_to(history, seq));
         if let Some((reached, kept)) = returned {
             self.history.undone(id, reached, kept)?;
+            self.repeat_last_read(id);
         }
         // When a client gets a new key, all its waiting requests are checked once.
         if self.node(id).followed == followed {
@@ -333,7 +336,10 @@ impl<W: Workload> World<W> {
             match effect {
                 Effect::Decided(seq, digest) => self.history.agreement(id, seq, digest, now)?,
                 Effect::Reached(seq, digest) => self.history.equal_states(id, seq, digest)?,
-                Effect::Entered(new_view) => self.history.new_view(&new_view)?,
+                Effect::Entered(new_view) => {
+                    self.history.entered(id, &new_view);
+                    self.history.new_view(&new_view)?;
+                }
                 Effect::Said(said) => self.history.said(id, said),
             }
         }
@@ -345,8 +351,9 @@ impl<W: Workload> World<W> {
     fn pump(&mut self, id: ReplicaId) -> Result<(), Violation> {
         let life = self.node(id).life();
         let records = self.node_mut(id).poll();
-        if let Some(replica) = self.node(id).replica().filter(|_| self.is_correct(id)) {
+        if let Some(replica) = self.nodes[id.0 as usize].replica().filter(|_| self.is_correct(id)) {
             self.history.reached(replica.reached());
+            self.history.ran(replica.last_batches());
         }
         for recorded in records {
             match recorded {
@@ -409,6 +416,7 @@ impl<W: Workload> World<W> {
     fn release(&mut self, id: ReplicaId, to: To, message: &Message) -> Result<(), Violation> {
         if self.is_correct(id) {
             self.history.sent(id, message, self.nodes[id.0 as usize].disk())?;
+            self.judge_duties(id, message)?;
         }
         let is_proof = matches!(message, Message::Data(Data::Stable(..)) | Message::Members(_));
         if matches!(message, Message::Recall(..)) {
@@ -435,11 +443,6 @@ impl<W: Workload> World<W> {
         }
         self.history.time(id, accepted.time, SimClock::latest(self.now))
     }
-}
-
-fn read_in(input: &Input) -> Option<(ClientId, &Read)> {
-    let Input::Message(Principal::Client(client), message) = input else { return None };
-    if let Message::Read(read) = &**message { Some((*client, read)) } else { None }
 }
 
 fn is_proof(input: &Input) -> bool {

@@ -54,6 +54,7 @@ type Control<Broken> = (Broken, Runs, &'static [&'static str]);
 fn faults() -> Vec<Control<Fault>> {
     let turncoat = liar(Role::Turncoat);
     let false_members = liar(Role::FalseMembers).with(|choices| choices.replace = true);
+    let caching = honest().with(|choices| choices.no_caches = false);
     vec![
         (Fault::AnyDigest, liar(Role::Equivocate), ANY),
         (Fault::NoCertificate, liar(Role::Equivocate), &["I3"]),
@@ -61,6 +62,8 @@ fn faults() -> Vec<Control<Fault>> {
         (Fault::ResumeProposals, honest(), &["I2"]),
         (Fault::NoPreparedRecord, honest(), &["I9"]),
         (Fault::DropPrepared, honest(), ANY),
+        (Fault::DropAccepted, honest(), &["I9"]),
+        (Fault::AnswerUnsynced, honest(), &["I9"]),
         (Fault::AnyChoice, liar(Role::BadNewView), ANY),
         (Fault::ForgetPromise, honest(), &["I8"]),
         (Fault::HideStable, honest(), ANY),
@@ -86,6 +89,9 @@ fn faults() -> Vec<Control<Fault>> {
         (Fault::AnyLater, turncoat, ANY),
         (Fault::KeepUndone, turncoat.on(ListsLoad::large), &["I25"]),
         (Fault::NoBarrier, honest().on(ListsLoad::flips), &["I26"]),
+        (Fault::NoGrace, caching, &["I30"]),
+        (Fault::AnswerEarly, caching, &["I31"]),
+        (Fault::ReadEarly, caching, &["I31"]),
         (
             Fault::ShowUndecided,
             turncoat.with(|choices| choices.rogues = Some(1)).on(ListsLoad::revocations),

@@ -26,3 +26,17 @@ fn a_reply_that_is_not_that_of_the_decided_state_is_found() {
     let found = (1..=10).find_map(|seed| run(seed, &choices).violation).unwrap_or_default();
     assert!(found.starts_with("I24"), "{found:.200}");
 }
+
+/// A stale read needs a long, exact schedule. The replica that makes it possible is found sooner.
+#[cfg(feature = "faults")]
+#[test]
+fn ordinary_seeds_find_each_way_to_a_stale_read() {
+    use bftfs_proto::replica::Fault::{EndLease, ForgetUndone, PromiseAny};
+    for (fault, by) in [(ForgetUndone, "I26"), (PromiseAny, "I26"), (EndLease, "I30")] {
+        let choices = Choices { fault: Some(fault), ..Choices::default() };
+        let found = (1..=300).find_map(|seed| Some((seed, run(seed, &choices).violation?)));
+        let (seed, found) = found.unwrap_or_else(|| panic!("no seed finds {fault}"));
+        assert!(found.starts_with(by), "{fault}, seed {seed}: {found:.200}");
+        assert_eq!(run(seed, &Choices::default()).violation, None, "seed {seed} without {fault}");
+    }
+}
