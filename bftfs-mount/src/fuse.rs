@@ -110,9 +110,8 @@ impl<C: Backend> Fuse<C> {
 
 /// Negotiates capabilities and limits with the kernel.
 fn configure(config: &mut KernelConfig, policy: Policy) {
-    let plus = policy.plus.then_some(InitFlags::FUSE_DO_READDIRPLUS);
     let acl = policy.kernel_checks.then_some(InitFlags::FUSE_POSIX_ACL);
-    for capability in CAPABILITIES.into_iter().chain(plus).chain(acl) {
+    for capability in CAPABILITIES.into_iter().chain(acl) {
         if let Err(missing) = config.add_capabilities(capability) {
             debug!("this kernel has no {missing:?}");
         }

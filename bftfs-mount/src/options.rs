@@ -69,7 +69,7 @@ pub struct MountOptions {
     pub exec: bool,
     /// Paths lead through symbolic links.
     pub symfollow: bool,
-    /// Listings include the attributes of their entries (the name is from nfs(5)).
+    /// An option of nfs(5) that is accepted and has no effect.
     pub rdirplus: bool,
     /// Listing a directory updates its atime as the mode says.
     pub diratime: bool,

@@ -5,7 +5,7 @@ use bftfs_fs::{Attributes, Credentials, Ino, Operation, Touch, access};
 use super::handles::Handle;
 use super::listing::Listing;
 use super::scan::Step;
-use super::{OpenHow, Policy, Requester, Volume, in_removed};
+use super::{OpenHow, Requester, Volume, in_removed};
 use crate::session::wire::Part;
 use crate::session::{Backend, Completion, Error};
 
@@ -91,13 +91,9 @@ impl<C: Backend> Volume<C> {
     /// The operation that lists a part of a directory. A mount that caches also asks for the
     /// attributes: programs that list a directory often look at its files next.
     fn list(&self, who: &Credentials, (ino, cookie): (Ino, u64), touch: Touch) -> Operation {
-        let Policy { plus, caches, .. } = self.inner.policy;
         let touch = self.inner.policy.at_once(touch);
         let list = |plus| Operation::Readdir { ino, cookie, bytes_max: LISTING_BYTES, plus, touch };
-        if caches && !plus && !self.client().knows(who, &list(false)) {
-            return list(true);
-        }
-        list(plus)
+        list(self.inner.policy.caches && !self.client().knows(who, &list(false)))
     }
 
     /// Closes a directory.

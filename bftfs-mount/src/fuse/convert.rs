@@ -10,12 +10,10 @@ use bftfs_fs::{
 };
 use fuser::{
     AccessFlags, Errno, FileAttr, FileType, INodeNo, LockOwner, OpenAccMode, OpenFlags,
-    ReplyDirectory, ReplyDirectoryPlus, ReplyLock, ReplyStatfs, ReplyXattr, StatxAttr, TimeOrNow,
-    WriteFlags,
+    ReplyDirectory, ReplyLock, ReplyStatfs, ReplyXattr, StatxAttr, TimeOrNow, WriteFlags,
 };
 use rustix::fs::{FallocateFlags, OFlags, XattrFlags};
 
-use super::{GENERATION, NOT_KEPT};
 use crate::calls::{OpenHow, WriteTo};
 use crate::session::Error;
 
@@ -247,17 +245,6 @@ pub(super) fn fill(reply: &mut ReplyDirectory, entries: &[DirectoryEntry]) {
     for entry in entries {
         let name = OsStr::from_bytes(&entry.name);
         if reply.add(INodeNo(entry.ino.0), entry.cookie, file_type(entry.kind), name) {
-            return;
-        }
-    }
-}
-
-/// The same with attributes, which the replicas include on request.
-pub(super) fn fill_plus(reply: &mut ReplyDirectoryPlus, entries: &[DirectoryEntry]) {
-    for entry in entries {
-        let Some(known) = &entry.attributes else { continue };
-        let (name, known) = (OsStr::from_bytes(&entry.name), attributes(known));
-        if reply.add(INodeNo(entry.ino.0), entry.cookie, name, &NOT_KEPT, &known, GENERATION) {
             return;
         }
     }

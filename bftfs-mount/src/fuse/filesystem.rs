@@ -10,9 +10,9 @@ use bftfs_fs::{Attributes, Ino, LockClass, masked};
 use fuser::{
     AccessFlags, BsdFileFlags, CopyFileRangeFlags, Errno, FileHandle, Filesystem, FopenFlags,
     INodeNo, KernelConfig, LockOwner, OpenFlags, Owner, RenameFlags, ReplyAttr, ReplyCreate,
-    ReplyData, ReplyDirectory, ReplyDirectoryPlus, ReplyEmpty, ReplyEntry, ReplyLock, ReplyLseek,
-    ReplyOpen, ReplyStatfs, ReplyStatx, ReplyWrite, ReplyXattr, Request, RequestId, StatxMask,
-    TimeOrNow, WriteFlags,
+    ReplyData, ReplyDirectory, ReplyEmpty, ReplyEntry, ReplyLock, ReplyLseek, ReplyOpen,
+    ReplyStatfs, ReplyStatx, ReplyWrite, ReplyXattr, Request, RequestId, StatxMask, TimeOrNow,
+    WriteFlags,
 };
 
 use super::page_cache::{self, PageCache};
@@ -392,25 +392,6 @@ impl<C: Backend> Filesystem for Fuse<C> {
             self.call(request, Kind::Readdir, move |result: Result<Listing, _>| match result {
                 Ok(listing) => {
                     convert::fill(&mut reply, listing.entries());
-                    reply.ok();
-                }
-                Err(errno) => reply.error(errno),
-            });
-        self.volume.readdir(handle.0, offset, call);
-    }
-
-    fn readdirplus(
-        &self,
-        request: &Request,
-        _ino: INodeNo,
-        handle: FileHandle,
-        offset: u64,
-        mut reply: ReplyDirectoryPlus,
-    ) {
-        let call =
-            self.call(request, Kind::Readdirplus, move |result: Result<Listing, _>| match result {
-                Ok(listing) => {
-                    convert::fill_plus(&mut reply, listing.entries());
                     reply.ok();
                 }
                 Err(errno) => reply.error(errno),

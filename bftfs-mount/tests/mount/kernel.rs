@@ -46,7 +46,6 @@ fn every_call_does_what_it_does_on_a_local_file_system(setting: Setting) {
         (Mode::Strict, "rw"),
         (Mode::Relatime, "rw"),
         (Mode::RoLookup, "rw"),
-        (Mode::Strict, "rdirplus"),
         (Mode::RoLookup, "rdirplus"),
         (Mode::RoLookup, "default_permissions"),
     ]) {

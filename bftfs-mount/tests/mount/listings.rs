@@ -61,3 +61,17 @@ fn only_listing_a_directory_moves_its_atime() {
         assert!(atime() > 1000, "{place}");
     }
 }
+
+#[test]
+fn a_listing_has_the_directories_that_another_mount_holds_also_with_rdirplus() {
+    if !has_fuse() {
+        return;
+    }
+    let double = Double::default();
+    let (_holder, behind) = Mounted::by_default(&double);
+    let other = Mounted::with_option(&double, Mode::Relatime, "rdirplus");
+    let listed = fs::read_dir(other.path()).expect("opendir");
+    let names: Vec<_> = listed.map(|entry| entry.expect("readdir").file_name()).collect();
+    assert_eq!(names, ["new"]);
+    assert_eq!(behind.status().delegations, 1);
+}
