@@ -130,7 +130,7 @@ impl Writer<'_> {
         is_short: bool,
     ) -> Outcome {
         let mut decoded = Call::decode(call).map_err(|_| Errno::EOPNOTSUPP)?;
-        if !decoded.operation.may_be_logged() {
+        if !decoded.operation.may_be_logged() || !has_level(self.tree, decoded.operation.level()) {
             return Err(Errno::EOPNOTSUPP);
         }
         let charge = charge(&decoded.operation, call.len());

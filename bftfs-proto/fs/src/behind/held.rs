@@ -26,6 +26,7 @@ use crate::state::{Circumstances, Delegated, Reach};
 
 use super::Submission;
 use super::absent::{ALL, Absent};
+use super::terms::BUDGET_LEVEL;
 
 /// There is only one session here.
 const SESSION: SessionId = SessionId(1);
@@ -112,7 +113,7 @@ impl Held {
         // There is no room here but that of the budget.
         let service = FileSystem::new(0, 0);
         service.genesis(&mut tree);
-        service.begin_at_level(&mut tree, 2);
+        service.begin_at_level(&mut tree, BUDGET_LEVEL);
         swap_next_number(&mut tree, next);
         Self {
             top,

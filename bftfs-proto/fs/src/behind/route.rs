@@ -1,5 +1,8 @@
 //! Where an operation is executed: here, or at the replicas.
 
+#[cfg(test)]
+mod tests;
+
 use alloc::vec::Vec;
 
 use bftfs_proto::client::How;
@@ -117,6 +120,9 @@ impl WriteBehind {
 
     /// Executes an operation in a delegation that stands.
     pub(super) fn execute(&mut self, last: Ino, submission: Submission) -> Option<Outcome> {
+        if submission.call.operation.level() > self.terms.level {
+            return self.leave_to_replicas(last, submission);
+        }
         let (held, mut call) = (self.held.get_mut(&last)?, submission.call.clone());
         held.used = self.now;
         if let Operation::Lookup { parent, name } = &call.operation
@@ -155,7 +161,8 @@ impl WriteBehind {
     /// Executes a change and logs it, once there is room for it. One that is too large for the link
     /// is answered when the replicas have it.
     fn change(&mut self, last: Ino, submission: Submission, mut call: Call) -> Option<Outcome> {
-        if submission.bytes > CALL_BYTES_MAX {
+        // The replicas would refuse it in the log, and all changes after it.
+        if submission.bytes > CALL_BYTES_MAX || !call.operation.may_be_logged() {
             return self.leave_to_replicas(last, submission);
         }
         let unsent = self.log.bytes() + size_in_log(submission.bytes);

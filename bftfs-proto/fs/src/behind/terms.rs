@@ -15,11 +15,16 @@ use super::{Request, WriteBehind};
 
 /// How long an answer is used, in nanoseconds. Clocks drift, and the level may rise.
 const TERMS_NANOS: u64 = 30_000_000_000;
+/// The level that replicas have at least if they give a budget. A holder knows no more of theirs,
+/// so it executes at this one.
+pub(super) const BUDGET_LEVEL: u32 = 2;
 
 #[derive(Debug, Default)]
 pub(super) struct Terms {
     /// The bytes and the number of changes that may be unsent.
     budget: Option<(u64, u64)>,
+    /// The level that the replicas are known to have; 0 without a budget.
+    pub(super) level: u32,
     pub(super) clock: Clock,
     /// When the replicas were last asked, and whether they have not answered yet.
     asked: Option<Mono>,
@@ -112,7 +117,7 @@ impl WriteBehind {
     pub(super) fn on_budget(&mut self, sent_at: Mono, result: &Result<Bytes, Failure>) {
         self.terms.is_asking = false;
         if let Some(Ok(Response::Budget { bytes, changes, time })) = outcome_of(result) {
-            self.terms.budget = Some((bytes, changes));
+            (self.terms.budget, self.terms.level) = (Some((bytes, changes)), BUDGET_LEVEL);
             self.learn_time(time, sent_at);
         }
     }

@@ -299,9 +299,77 @@ impl Operation {
         }
     }
 
-    /// Whether a holder may log the operation, if it uses only delegated files.
+    /// Whether a holder may log the operation, if it uses only delegated files. Replicas execute
+    /// this, so the answer for a released operation never changes: that for all of level 1 is yes.
     pub(crate) const fn may_be_logged(&self) -> bool {
-        self.level() == 1 || matches!(self, Self::Accessed { .. } | Self::Tmpfile { .. })
+        match self {
+            Self::Null
+            | Self::Lookup { .. }
+            | Self::Getattr { .. }
+            | Self::Access { .. }
+            | Self::Readlink { .. }
+            | Self::Read { .. }
+            | Self::Readdir { .. }
+            | Self::Statfs
+            | Self::Open { .. }
+            | Self::Setattr { .. }
+            | Self::Create { .. }
+            | Self::Mknod { .. }
+            | Self::Mkdir { .. }
+            | Self::Symlink { .. }
+            | Self::Link { .. }
+            | Self::Unlink { .. }
+            | Self::Rmdir { .. }
+            | Self::Rename { .. }
+            | Self::Write { .. }
+            | Self::Release { .. }
+            | Self::Setxattr { .. }
+            | Self::Getxattr { .. }
+            | Self::Listxattr { .. }
+            | Self::Removexattr { .. }
+            | Self::Seek { .. }
+            | Self::Allocate { .. }
+            | Self::Copy { .. }
+            | Self::SetLock { .. }
+            | Self::GetLock { .. }
+            | Self::CancelLock { .. }
+            | Self::ReleaseLocks { .. }
+            | Self::SetClient { .. }
+            | Self::RevokeClient { .. }
+            | Self::ListClients { .. }
+            | Self::SetReplica { .. }
+            | Self::ListReplicas
+            | Self::ReportVoting
+            | Self::SetApprovals { .. }
+            | Self::ListRequests
+            | Self::Withdraw
+            | Self::Subscribe { .. }
+            | Self::Hold { .. }
+            | Self::WriteBack { .. }
+            | Self::SetCapacity { .. }
+            | Self::ReportDisk { .. }
+            | Self::ReportLevel { .. }
+            | Self::MkdirDelegated { .. }
+            | Self::Log { .. }
+            | Self::Holds { .. }
+            | Self::Reclaim { .. }
+            | Self::Delegate { .. }
+            | Self::Records { .. }
+            | Self::Accessed { .. }
+            | Self::Tmpfile { .. } => true,
+            Self::RaiseLevel { .. }
+            | Self::Budget
+            | Self::SetLockOf { .. }
+            | Self::GetLockOf { .. }
+            | Self::Guard
+            | Self::AdminLog { .. }
+            | Self::CancelLockOf { .. }
+            | Self::DoubtLocks { .. }
+            | Self::ConfirmLocks { .. }
+            | Self::Redelegate { .. }
+            | Self::Blocks { .. }
+            | Self::ReclaimGrant { .. } => false,
+        }
     }
 
     /// Whether clients cache its answer: it reads, and depends only on the objects that it notes.

@@ -1,0 +1,115 @@
+//! A holder acknowledges no operation that the replicas would refuse in its log.
+
+use std::vec;
+use std::vec::Vec;
+
+use bftfs_proto::client::How;
+use bftfs_proto::service::{Context, Service};
+use bftfs_proto::types::{ClientId, Mono, Seq, SessionId, Wall};
+use bftfs_state::Tree;
+use bytes::Bytes;
+
+use crate::behind::terms::BUDGET_LEVEL;
+use crate::behind::{BehindOutput, BehindSettings, WriteBehind};
+use crate::{Call, Credentials, FileSystem, Ino, LEVEL, Operation, ROOT, Response};
+
+/// One of each operation, with zero in all its fields. A new one is among them by itself.
+fn every_operation() -> Vec<Operation> {
+    let decode = |variant: u8| {
+        let bytes = [vec![variant], vec![0; 256]].concat();
+        postcard::take_from_bytes(&bytes).ok().map(|(operation, _)| operation)
+    };
+    let all: Vec<Operation> = (0..128).map_while(decode).collect();
+    assert_eq!((0..128).filter_map(decode).count(), all.len(), "one cannot be all zeros");
+    assert!(all.iter().any(|operation| matches!(operation, Operation::ConfirmLocks { .. })));
+    all
+}
+
+fn call(operation: Operation) -> Call {
+    Call { credentials: Credentials::default(), operation }
+}
+
+/// A mount that holds a directory with a file, and the replicas.
+struct Holder {
+    service: FileSystem,
+    tree: Tree,
+    mount: WriteBehind,
+    time: u64,
+    last: Ino,
+    top: Ino,
+    file: Ino,
+}
+
+impl Holder {
+    fn new() -> Self {
+        let (service, mut tree) = (FileSystem::new(1 << 30, 1 << 20), Tree::new());
+        service.genesis(&mut tree);
+        service.begin_at_level(&mut tree, LEVEL);
+        let (commit_nanos, patience_nanos, bytes_max) = (1 << 30, 1 << 40, 1 << 20);
+        let settings = BehindSettings { delegates: true, commit_nanos, patience_nanos, bytes_max };
+        let mount = WriteBehind::new(settings);
+        let mut holder = Self { service, tree, mount, time: 1, last: ROOT, top: ROOT, file: ROOT };
+        let name = Bytes::from_static(b"name");
+        let mkdir = call(Operation::Mkdir { parent: ROOT, name: name.clone(), mode: 0o755 });
+        holder.mount.submit(Mono(0), 1, mkdir.encode(), How::Ordered, &|_| None);
+        holder.settle();
+        let (&last, held) = holder.mount.held.first_key_value().expect("it is delegated");
+        let (parent, mode, mask) = (held.top(), 0o644, 0);
+        let create =
+            Operation::Create { parent, name, mode, exclusive: true, mask, truncate: false };
+        let submission = holder.mount.begin(Mono(0), 2, call(create), How::Ordered);
+        let Some(Ok(Response::Attributes(file))) = holder.mount.execute(last, submission) else {
+            panic!("it makes the file itself");
+        };
+        Self { last, top: parent, file: file.ino, ..holder }
+    }
+
+    /// The replicas execute all that the mount asks.
+    fn settle(&mut self) {
+        while let Some(output) = self.mount.poll_output() {
+            let BehindOutput::Send { request, operation, .. } = output else { continue };
+            self.time += 1000;
+            let (client, session) = (ClientId(1), SessionId(1));
+            let context = Context { client, session, time: Wall(self.time), seq: Seq(0) };
+            let result = self.service.execute(&mut self.tree, &context, &operation, &mut vec![]);
+            self.mount.answered(Mono(0), request, Ok(result.to_bytes()), &|_| None);
+        }
+    }
+}
+
+#[test]
+fn a_holder_executes_only_what_the_replicas_are_known_to_accept() {
+    let cases = [(1, false), (1, true), (BUDGET_LEVEL, false), (BUDGET_LEVEL, true)];
+    for mut operation in every_operation() {
+        for (level, on_file) in cases {
+            let mut holder = Holder::new();
+            holder.mount.terms.level = level;
+            let named = if on_file { holder.file } else { holder.top };
+            operation.inos().for_each(|ino| *ino = named);
+            if let Operation::Release { inos } | Operation::Hold { inos } = &mut operation {
+                *inos = vec![named];
+            }
+            if operation.files().is_none_or(|files| files.iter().any(|ino| *ino != named)) {
+                continue;
+            }
+            let (before, asked) = (holder.mount.log.len(), call(operation.clone()));
+            let submission = holder.mount.begin(Mono(0), 3, asked, How::Ordered);
+            let outcome = holder.mount.execute(holder.last, submission);
+            let is_logged = holder.mount.log.len() > before;
+            assert!(outcome.is_none() || operation.level() <= level, "{operation:?} at {level}");
+            assert!(!is_logged || operation.may_be_logged(), "{operation:?}");
+            holder.mount.leave(Mono(0));
+            holder.settle();
+            let status = holder.mount.status();
+            assert_eq!((status.unsent, status.lost), (0, 0), "{operation:?}");
+        }
+    }
+}
+
+#[test]
+fn what_may_be_logged_up_to_level_2_is_as_it_was_released() {
+    for operation in every_operation().into_iter().filter(|operation| operation.level() <= 2) {
+        let is_added = matches!(operation, Operation::Accessed { .. } | Operation::Tmpfile { .. });
+        assert_eq!(operation.may_be_logged(), operation.level() == 1 || is_added, "{operation:?}");
+    }
+}
