@@ -6,6 +6,7 @@ mod deeds;
 mod flushes;
 mod large;
 mod links;
+mod memory;
 mod origins;
 mod rules;
 mod together;
