@@ -104,7 +104,7 @@ impl<C> fmt::Debug for Session<C> {
 impl<C: Backend> Session<C> {
     pub(crate) fn new(connection: Connection<C>, mode: Mode) -> Self {
         let (client, files) = (Arc::new(Client::new(connection, mode)), Arc::<Files>::default());
-        let releases = Arc::new(Releases::new(&client));
+        let releases = Arc::new(Releases::new(&client, &files));
         let renewal = Arc::new(Renewal::new(&client, &files, &releases));
         let locks = Arc::new(Locks::new(&client));
         let (touches, ahead) = (Arc::default(), Arc::default());

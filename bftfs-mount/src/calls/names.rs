@@ -1,7 +1,5 @@
 //! Calls that look up, create and remove names.
 
-use std::sync::Arc;
-
 use bftfs_fs::{Attributes, Credentials, FileType, Ino, Operation, RenameMode, Touch};
 use bytes::Bytes;
 
@@ -198,9 +196,7 @@ impl<C: Backend> Volume<C> {
         operation: Operation,
         call: Completion<Attributes>,
     ) {
-        let files = Arc::clone(&self.inner.session.files);
-        let next = move |call: Completion<_>, made: Result<Attributes, Error>| {
-            made.iter().for_each(|named| files.set_temporary(named.ino, false));
+        let next = |call: Completion<_>, made: Result<Attributes, Error>| {
             call.finish(made.map_err(in_removed));
         };
         self.change(
@@ -297,11 +293,7 @@ impl<C: Backend> Volume<C> {
     /// and is about to use it.
     pub(super) fn release_unused(&self, ino: Ino, awaited: bool) {
         let releases = &self.inner.session.releases;
-        if !awaited {
-            return releases.release(ino);
-        }
-        let files = Arc::clone(&self.inner.session.files);
-        releases.release_later(ino, LIFETIME, move || files.orphaned(ino));
+        if awaited { releases.release_later(ino, LIFETIME) } else { releases.release(ino) }
     }
 }
 

@@ -74,15 +74,11 @@ impl<C: Backend> Volume<C> {
         self.inner.handles.insert(file)
     }
 
-    /// Another mount unlinked the file, perhaps before this one counted it as open. Then the
-    /// replicas may be about to free it, unless this mount has it kept.
+    /// The file has no name. Perhaps another mount unlinked it before this one counted it as open.
+    /// Then the replicas may be about to free it, unless this mount has it kept.
     fn opened_orphan(&self, ino: Ino, who: Credentials, how: OpenHow, call: Completion<u64>) {
-        let session = &self.inner.session;
-        if session.files.is_temporary(ino) || session.files.without_names(vec![ino]).is_empty() {
-            return self.opened(ino, who, how, Ok(0), call);
-        }
         let volume = self.clone();
-        session.renewal.hold(vec![ino], move |held| {
+        self.inner.session.renewal.hold(vec![ino], move |held| {
             if held.is_err() {
                 // It may be kept all the same, and must be released then.
                 let _not_open = volume.inner.session.files.orphaned(ino);
@@ -145,7 +141,7 @@ impl<C: Backend> Volume<C> {
             let files = &volume.inner.session.files;
             files.creation_ends(ticket, answer.as_ref().ok().map(|made| made.0.ino));
             call.finish(answer.map_err(in_removed).map(|Unnamed(attributes)| {
-                files.set_temporary(attributes.ino, true);
+                let _not_open = files.orphaned(attributes.ino);
                 (attributes, volume.new_handle(attributes.ino, opener, 0, how))
             }));
         };

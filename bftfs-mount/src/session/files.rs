@@ -11,10 +11,15 @@
 //! Files that other mounts unlink are kept if they are open here when this mount learns of it. A
 //! file that is being created has no inode number yet: the check waits for the answer.
 //!
+//! The mount never counts on a file being kept already, because the change that had it kept may be
+//! lost. It only notes that the file *may* be kept. Keeping it twice is harmless, and so is a
+//! release of a file that is not kept, unless it comes after the file was kept anew. So no release
+//! is sent for an open file, and an open waits for a release of its file that is in progress.
+//!
 //! Pages of mapped files are remembered here too, because they must be forgotten at the last close,
 //! under the same lock.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::fmt;
 
 use bftfs_fs::Ino;
@@ -44,6 +49,10 @@ struct Table {
     discarding: Vec<Name>,
     /// Opens and lookups that wait for those unlinks.
     deferred: Vec<Action>,
+    /// The files of the release in progress.
+    releasing: HashSet<Ino>,
+    /// Opens that wait for it.
+    reopening: Vec<Action>,
     creations: InProgress,
     /// The number of pages that are remembered, of all files.
     pages: usize,
@@ -53,12 +62,9 @@ struct Table {
 #[derive(Default)]
 struct Open {
     handles: usize,
-    /// It has no name any more and must be released at the last close.
-    orphan: bool,
-    /// It was made without a name, and must be released then too: a later name may be lost.
-    was_temporary: bool,
-    /// It has had no name since.
-    is_temporary: bool,
+    /// The replicas may keep it for this mount, so it must be released at the last close. That
+    /// stays true if it gets a name: the name may be lost.
+    may_be_kept: bool,
     writes: InProgress,
     /// It was opened for writing, so it may be mapped and changed.
     writable: bool,
@@ -66,6 +72,12 @@ struct Open {
     mapped: u64,
     /// What the kernel's page cache holds of it.
     pages: Pages,
+}
+
+impl Table {
+    fn orphaned(&mut self, ino: Ino) -> bool {
+        self.open.get_mut(&ino).map(|open| open.may_be_kept = true).is_none()
+    }
 }
 
 impl fmt::Debug for Table {
@@ -80,17 +92,24 @@ impl Files {
         self.table.lock()
     }
 
-    /// Counts `ino` as open, then calls `request`: at once, or after the unlinks that may remove
-    /// the file.
+    /// Counts `ino` as open, then calls `request`: at once, or after a release of the file and the
+    /// unlinks that may remove it.
     pub(crate) fn open(&self, ino: Ino, request: Action) {
         let mut table = self.lock();
         table.open.entry(ino).or_default().handles += 1;
+        if table.releasing.contains(&ino) {
+            table.reopening.push(request);
+        } else {
+            Self::after_discards(table, vec![request]);
+        }
+    }
+
+    fn after_discards(mut table: MutexGuard<'_, Table>, mut requests: Vec<Action>) {
         if !table.discarding.is_empty() {
-            table.deferred.push(request);
-            return;
+            return table.deferred.append(&mut requests);
         }
         drop(table);
-        request();
+        requests.into_iter().for_each(|request| request());
     }
 
     /// Calls `request`, which looks up `name`: at once, or after the unlinks that remove the name.
@@ -120,28 +139,16 @@ impl Files {
         ready.into_iter().for_each(|action| action());
     }
 
-    /// An open file was created without a name, or has been given one.
-    pub(crate) fn set_temporary(&self, ino: Ino, is_temporary: bool) {
-        if let Some(open) = self.lock().open.get_mut(&ino) {
-            open.is_temporary = is_temporary;
-            open.was_temporary |= is_temporary;
-        }
-    }
-
-    pub(crate) fn is_temporary(&self, ino: Ino) -> bool {
-        self.lock().open.get(&ino).is_some_and(|open| open.is_temporary)
-    }
-
     /// Calls `action` once every file is counted whose creation has started.
     pub(super) fn after_creations(&self, action: Action) {
         let ready = self.lock().creations.after(action);
         ready.into_iter().for_each(|action| action());
     }
 
-    /// Those of these unlinked files that are open here and not known to be kept.
-    pub(crate) fn without_names(&self, mut inos: Vec<Ino>) -> Vec<Ino> {
+    /// Those of these files that are open here.
+    pub(super) fn open_among(&self, mut inos: Vec<Ino>) -> Vec<Ino> {
         let table = self.lock();
-        inos.retain(|ino| table.open.get(ino).is_some_and(|open| !open.orphan));
+        inos.retain(|ino| table.open.contains_key(ino));
         inos
     }
 
@@ -156,7 +163,7 @@ impl Files {
         }
         let closed = table.open.remove(&ino).unwrap_or_default();
         table.pages -= closed.pages.len();
-        closed.orphan || closed.was_temporary
+        closed.may_be_kept
     }
 
     /// An unlink or rename that removes `name` is about to be sent. True if the replicas must keep
@@ -177,20 +184,32 @@ impl Files {
         if !keep && let Some(at) = table.discarding.iter().position(|removed| removed == name) {
             table.discarding.swap_remove(at);
         }
-        if !table.discarding.is_empty() {
-            return;
-        }
         let deferred = std::mem::take(&mut table.deferred);
-        drop(table);
-        deferred.into_iter().for_each(|request| request());
+        Self::after_discards(table, deferred);
     }
 
-    /// The replicas keep `ino` as an orphan. True if it is not open here: release it at once.
+    /// The replicas may keep `ino` as an orphan. True if it is not open here: release it at once.
     #[must_use]
     pub(crate) fn orphaned(&self, ino: Ino) -> bool {
+        self.lock().orphaned(ino)
+    }
+
+    /// A release of `ino` is about to be sent. False if the file is open again: then it must not
+    /// be, and the last close asks for another.
+    #[must_use]
+    pub(super) fn release_starts(&self, ino: Ino) -> bool {
         let mut table = self.lock();
-        let open = table.open.get_mut(&ino);
-        open.map(|open| open.orphan = true).is_none()
+        let is_unused = table.orphaned(ino);
+        table.releasing.extend(is_unused.then_some(ino));
+        is_unused
+    }
+
+    /// The releases that have started are answered: opens that waited for them are sent.
+    pub(super) fn releases_end(&self) {
+        let mut table = self.lock();
+        table.releasing.clear();
+        let reopening = std::mem::take(&mut table.reopening);
+        Self::after_discards(table, reopening);
     }
 
     /// A write to `ino` is about to be sent; returns its ticket.
@@ -348,7 +367,7 @@ mod tests {
         assert_eq!(done.load(Ordering::SeqCst), 2);
         files.creation_ends(third, Some(Ino(9)));
         assert!(!files.orphaned(Ino(9)));
-        assert_eq!(files.without_names(vec![Ino(9), Ino(7), Ino(8)]), [Ino(7)]);
+        assert_eq!(files.open_among(vec![Ino(9), Ino(7), Ino(8)]), [Ino(9), Ino(7)]);
     }
 
     #[test]

@@ -12,6 +12,7 @@ use parking_lot::Mutex;
 use tracing::warn;
 
 use super::client::Client;
+use super::files::Files;
 use super::in_progress::InProgress;
 use super::timer::{Action, Ticket};
 use super::{Backend, Error, RETRY_PAUSE};
@@ -19,6 +20,7 @@ use super::{Backend, Error, RETRY_PAUSE};
 /// The releases of one mount.
 pub(crate) struct Releases<C> {
     client: Arc<Client<C>>,
+    files: Arc<Files>,
     queue: Mutex<Queue>,
 }
 
@@ -38,8 +40,8 @@ struct Queue {
 }
 
 impl<C: Backend> Releases<C> {
-    pub(super) fn new(client: &Arc<Client<C>>) -> Self {
-        Self { client: Arc::clone(client), queue: Mutex::default() }
+    pub(super) fn new(client: &Arc<Client<C>>, files: &Arc<Files>) -> Self {
+        Self { client: Arc::clone(client), files: Arc::clone(files), queue: Mutex::default() }
     }
 
     /// Releases an orphan in the background.
@@ -48,18 +50,13 @@ impl<C: Backend> Releases<C> {
         self.enqueue(ino, number);
     }
 
-    /// Releases an orphan after a pause, if it `is_unused` then.
-    pub(crate) fn release_later(
-        self: &Arc<Self>,
-        ino: Ino,
-        pause: Duration,
-        is_unused: impl FnOnce() -> bool + Send + 'static,
-    ) {
+    /// Releases an orphan after a pause.
+    pub(crate) fn release_later(self: &Arc<Self>, ino: Ino, pause: Duration) {
         let mut queue = self.queue.lock();
         let number = queue.unanswered.start();
         let due = self.client.later(self, pause, move |this| {
             this.queue.lock().put_off.remove(&ino);
-            if is_unused() { this.enqueue(ino, number) } else { this.end(number) }
+            this.enqueue(ino, number);
         });
         queue.put_off.insert(ino, due);
     }
@@ -92,29 +89,41 @@ impl<C: Backend> Releases<C> {
         }
     }
 
+    /// The next files to release, without those that are open again. Empty if none waits.
+    fn take(&self) -> Vec<(Ino, u64)> {
+        loop {
+            let mut queue = self.queue.lock();
+            let count = queue.waiting.len().min(RELEASES_MAX);
+            let due: Vec<_> = queue.waiting.drain(..count).collect();
+            queue.busy = count > 0;
+            drop(queue);
+            let (unused, open): (Vec<_>, Vec<_>) =
+                due.into_iter().partition(|(ino, _)| self.files.release_starts(*ino));
+            open.into_iter().for_each(|(_, number)| self.end(number));
+            if count == 0 || !unused.is_empty() {
+                return unused;
+            }
+        }
+    }
+
     fn send(self: &Arc<Self>) {
-        let mut queue = self.queue.lock();
-        let count = queue.waiting.len().min(RELEASES_MAX);
-        let inos: Vec<_> = queue.waiting.drain(..count).collect();
-        queue.busy = !inos.is_empty();
-        drop(queue);
+        let inos = self.take();
         if inos.is_empty() {
             return;
         }
         let this = Arc::clone(self);
         let operation = Operation::Release { inos: inos.iter().map(|(ino, _)| *ino).collect() };
-        self.client.ask_for_mount(
-            Credentials::default(),
-            operation,
-            move |released| match released {
+        self.client.ask_for_mount(Credentials::default(), operation, move |released| {
+            this.files.releases_end();
+            match released {
                 Ok(()) => {
                     inos.iter().for_each(|(_, number)| this.end(*number));
                     this.queue.lock().failed = false;
                     this.send();
                 }
                 Err(error) => this.retry(inos, error),
-            },
-        );
+            }
+        });
     }
 
     fn retry(self: &Arc<Self>, mut inos: Vec<(Ino, u64)>, error: Error) {

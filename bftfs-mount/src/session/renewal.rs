@@ -118,7 +118,7 @@ impl<C: Backend> Renewal<C> {
     fn keep_open_files(self: &Arc<Self>, unlinked: Unlinked) {
         let Unlinked { seen, inos, more } = unlinked;
         let any = !inos.is_empty();
-        let open = self.files.without_names(inos);
+        let open = self.files.open_among(inos);
         let this = Arc::clone(self);
         let next = move |held: Result<Vec<Ino>, Error>| match held {
             Ok(_) => {

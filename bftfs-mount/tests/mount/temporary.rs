@@ -4,6 +4,7 @@ use std::fs::{self, File};
 use std::os::fd::AsRawFd as _;
 use std::os::unix::fs::{FileExt as _, MetadataExt as _};
 use std::path::Path;
+use std::thread;
 use std::time::Duration;
 
 use bftfs_fs::Ino;
@@ -15,6 +16,7 @@ use crate::double::Double;
 use crate::kernel::eventually;
 use crate::mounted::{Mounted, has_fuse};
 use crate::setting::{Setting, in_every_setting};
+use crate::unlinked::outlives_its_removal;
 use crate::volume::call;
 
 in_every_setting! {
@@ -109,4 +111,23 @@ fn a_temporary_file_whose_name_is_lost_is_freed() {
     assert!(file.sync_all().is_err());
     drop(file);
     eventually("it is freed", || free() == before);
+}
+
+#[test]
+fn a_published_file_that_is_opened_just_after_its_close_is_kept() {
+    if !has_fuse() {
+        return;
+    }
+    let double = Double::default();
+    let mount = Mounted::new(&double, Mode::Relatime);
+    let (file, path) = (temporary(mount.path(), OFlags::empty()).expect("open"), mount.at("f"));
+    file.write_all_at(b"text", 0).expect("write");
+    name(&file, &path).expect("linkat");
+    // Another thread has found it, so the release is put off, until statfs asks for it.
+    thread::scope(|scope| drop(scope.spawn(|| assert!(path.exists()))));
+    drop(file);
+    eventually("it is closed", || mount.volume.session().open_files() == 0);
+    let reader = File::open(&path).expect("open");
+    statvfs(mount.path()).expect("statvfs");
+    outlives_its_removal(&double, &mount, "f", &reader);
 }

@@ -5,7 +5,7 @@ use std::os::unix::fs::{FileExt, MetadataExt};
 use std::thread;
 use std::time::Duration;
 
-use bftfs_fs::access;
+use bftfs_fs::{Ino, access};
 use bftfs_mount::calls::{OpenHow, Requester, Volume};
 use bftfs_mount::session::{Error, Mode};
 
@@ -165,6 +165,37 @@ fn many_files_that_another_mount_unlinks_are_freed_soon(setting: Setting) {
     }
     eventually("their space is free", || used(&here) == before);
     drop(open);
+}
+
+/// Another mount removes a name of `mount`. Its `open` file can be read when it has left limbo.
+pub(crate) fn outlives_its_removal(double: &Double, mount: &Mounted, name: &str, open: &File) {
+    call(|then| mount.volume.session().keep(RENEWAL, then)).expect("renewed");
+    let other = Mounted::new(double, Mode::Relatime);
+    fs::write(other.at("later"), b"").expect("create");
+    let before = used(&other);
+    [name, "later"].into_iter().try_for_each(|name| fs::remove_file(other.at(name))).expect("rm");
+    // Files leave limbo in order.
+    eventually("the later one is freed", || used(&other) < before);
+    let mut seen = [0; 4];
+    open.read_exact_at(&mut seen, 0).expect("read");
+    assert_eq!(&seen, b"text");
+}
+
+#[test]
+fn an_open_file_whose_unlink_was_lost_is_kept_when_another_mount_unlinks_it() {
+    if !has_fuse() {
+        return;
+    }
+    let double = Double::default();
+    let (mount, _) = Mounted::by_default(&double);
+    let top = Ino(fs::metadata(mount.at("new")).expect("stat").ino());
+    fs::write(mount.at("new/f"), b"text").expect("write");
+    let open = File::open(mount.at("new/f")).expect("open");
+    open.sync_all().expect("fsync");
+    fs::remove_file(mount.at("new/f")).expect("unlink");
+    double.reclaim(top);
+    assert!(open.sync_all().is_err());
+    outlives_its_removal(&double, &mount, "new/f", &open);
 }
 
 const ROOT: Requester = Requester { pid: 0, uid: 0, gid: 0 };

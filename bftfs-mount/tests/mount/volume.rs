@@ -222,6 +222,44 @@ fn unused_orphans_are_released_together() {
     }
 }
 
+/// Makes a file with `O_TMPFILE` and names it. Returns its number and its handle.
+fn publish(volume: &Volume<Held>, name: &[u8]) -> (u64, u64) {
+    let (made, handle) = call(|then| volume.tmpfile(ROOT, 1, 0o644, BOTH, then)).expect("tmpfile");
+    call(|then| volume.link(ROOT, made.ino.0, 1, name, then)).expect("link");
+    (made.ino.0, handle)
+}
+
+#[test]
+fn a_release_that_waits_spares_a_file_that_was_opened_again() {
+    let (held, volume) = Held::new();
+    let [(_, first), (ino, second)] = [b"a", b"b"].map(|name| publish(&volume, name));
+    held.hold(true);
+    volume.release(first);
+    volume.release(second);
+    held.hold(false);
+    let handle = call(|then| volume.open(ROOT, ino, READ, then)).expect("open");
+    call(|then| volume.unlink(ROOT, 1, b"b", then)).expect("unlink");
+    held.execute();
+    call(|then| volume.statfs(ROOT, then)).expect("it waits for the releases");
+    assert_eq!(call(|then| volume.read(handle, 0, 1, then)), Ok(Bytes::new()));
+    volume.release(handle);
+    eventually("it is gone", || call(|then| volume.getattr(ROOT, ino, then)).is_err());
+}
+
+#[test]
+fn an_open_waits_for_a_release_of_its_file_that_an_unlink_could_overtake() {
+    let (held, volume) = Held::new();
+    let (ino, handle) = publish(&volume, b"f");
+    held.hold(true);
+    volume.release(handle);
+    let (then, opened) = slot();
+    volume.open(ROOT, ino, READ, then);
+    assert!(matches!(held.asked()[..], [Operation::Release { .. }]));
+    held.hold(false);
+    held.execute();
+    assert!(wait(&opened).is_ok());
+}
+
 #[test]
 fn a_failed_release_is_repeated() {
     let (held, volume) = Held::new();
