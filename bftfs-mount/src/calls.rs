@@ -53,6 +53,7 @@ pub use groups::Requester;
 pub use listing::Listing;
 pub use open::OpenHow;
 pub use policy::Policy;
+pub(crate) use known::{Node, Place};
 
 use crate::session::client::{Client, Request};
 use crate::session::wire::Answer;

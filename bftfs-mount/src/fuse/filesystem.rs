@@ -16,9 +16,9 @@ use fuser::{
 };
 
 use super::page_cache::{self, PageCache};
-use super::replies::{self, process};
+use super::replies::{self, number, place, process};
 use super::{Fuse, configure, convert};
-use crate::calls::{Listing, ReadHow};
+use crate::calls::{Listing, Node, ReadHow};
 use crate::session::{Backend, Error};
 use crate::stats::Kind;
 
@@ -42,19 +42,20 @@ impl<C: Backend> Filesystem for Fuse<C> {
     fn lookup(&self, request: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEntry) {
         let (kernel, volume) = (self.kernel.clone(), self.volume.clone());
         let cache = self.page_cache.follows(name.as_bytes()).then(|| self.page_cache.clone());
+        let place = place(parent, name);
         let answer = move |result: Result<Attributes, Errno>| match result {
             Ok(attributes) => {
                 cache.inspect(|cache| cache.found(attributes.ino));
-                replies::entry(&volume, reply, &attributes);
+                replies::entry(&volume, reply, place, &attributes);
             }
             Err(errno) => reply.error(kernel.keep_mounts(errno)),
         };
         let call = self.call(request, Kind::Lookup, answer);
-        self.volume.lookup(process(request), parent.0, name.as_bytes(), call);
+        self.volume.lookup(process(request), number(parent), name.as_bytes(), call);
     }
 
     fn forget(&self, _request: &Request, ino: INodeNo, nlookup: u64) {
-        self.volume.known().forget(Ino(ino.0), nlookup);
+        self.volume.known().forget(Node(ino.0), nlookup);
         self.page_cache.forget(Ino(ino.0), nlookup);
         self.stats.note(Kind::Forget, Instant::now(), false);
     }
@@ -65,7 +66,7 @@ impl<C: Backend> Filesystem for Fuse<C> {
         if of.is_some_and(|handle| self.volume.has_unusable_pages(handle.0)) {
             return call.finish(Err(Error::IO));
         }
-        self.volume.getattr(process(request), ino.0, call);
+        self.volume.getattr(process(request), number(ino), call);
     }
 
     fn statx(
@@ -77,7 +78,7 @@ impl<C: Backend> Filesystem for Fuse<C> {
         _mask: StatxMask,
         reply: ReplyStatx,
     ) {
-        self.volume.getattr(process(request), ino.0, self.statx_of(request, reply));
+        self.volume.getattr(process(request), number(ino), self.statx_of(request, reply));
     }
 
     fn setattr(
@@ -102,7 +103,7 @@ impl<C: Backend> Filesystem for Fuse<C> {
         let call = self.attr(request, Kind::Setattr, reply);
         let changes = convert::changes(mode, uid, gid, size, atime, mtime);
         let (volume, who, handle) = (self.volume.clone(), process(request), handle.map(|h| h.0));
-        let set = move || volume.setattr(who, ino.0, handle, changes, call);
+        let set = move || volume.setattr(who, number(ino), handle, changes, call);
         // Pages that a mapping changed before must be written first, or they would undo this. The
         // kernel writes nothing back while it truncates a file.
         if size.is_none() && self.volume.is_mapped(ino.0) {
@@ -113,7 +114,11 @@ impl<C: Backend> Filesystem for Fuse<C> {
     }
 
     fn readlink(&self, request: &Request, ino: INodeNo, reply: ReplyData) {
-        self.volume.readlink(process(request), ino.0, self.data(request, Kind::Readlink, reply));
+        self.volume.readlink(
+            process(request),
+            number(ino),
+            self.data(request, Kind::Readlink, reply),
+        );
     }
 
     fn mknod(
@@ -127,9 +132,9 @@ impl<C: Backend> Filesystem for Fuse<C> {
         _owner: Owner,
         reply: ReplyEntry,
     ) {
-        let call = self.entry(request, Kind::Mknod, reply);
+        let call = self.entry(request, Kind::Mknod, place(parent, name), reply);
         let mode = masked(mode, umask);
-        self.volume.mknod(process(request), parent.0, name.as_bytes(), mode, rdev, call);
+        self.volume.mknod(process(request), number(parent), name.as_bytes(), mode, rdev, call);
     }
 
     fn mkdir(
@@ -142,19 +147,19 @@ impl<C: Backend> Filesystem for Fuse<C> {
         _owner: Owner,
         reply: ReplyEntry,
     ) {
-        let call = self.entry(request, Kind::Mkdir, reply);
+        let call = self.entry(request, Kind::Mkdir, place(parent, name), reply);
         let mode = masked(mode, umask);
-        self.volume.mkdir(process(request), parent.0, name.as_bytes(), mode, call);
+        self.volume.mkdir(process(request), number(parent), name.as_bytes(), mode, call);
     }
 
     fn unlink(&self, request: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEmpty) {
         let call = self.empty(request, Kind::Unlink, reply);
-        self.volume.unlink(process(request), parent.0, name.as_bytes(), call);
+        self.volume.unlink(process(request), number(parent), name.as_bytes(), call);
     }
 
     fn rmdir(&self, request: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEmpty) {
         let call = self.empty(request, Kind::Rmdir, reply);
-        self.volume.rmdir(process(request), parent.0, name.as_bytes(), call);
+        self.volume.rmdir(process(request), number(parent), name.as_bytes(), call);
     }
 
     fn symlink(
@@ -166,9 +171,9 @@ impl<C: Backend> Filesystem for Fuse<C> {
         _owner: Owner,
         reply: ReplyEntry,
     ) {
-        let call = self.entry(request, Kind::Symlink, reply);
+        let call = self.entry(request, Kind::Symlink, place(parent, name), reply);
         let target = target.as_os_str().as_bytes();
-        self.volume.symlink(process(request), parent.0, name.as_bytes(), target, call);
+        self.volume.symlink(process(request), number(parent), name.as_bytes(), target, call);
     }
 
     fn rename(
@@ -182,9 +187,10 @@ impl<C: Backend> Filesystem for Fuse<C> {
         _owner: Option<Owner>,
         reply: ReplyEmpty,
     ) {
-        let call = self.empty(request, Kind::Rename, reply);
-        let from = (parent.0, name.as_bytes());
-        let to = (new_parent.0, new_name.as_bytes());
+        let places = [place(parent, name), place(new_parent, new_name)];
+        let call = self.renamed(request, places, flags, reply);
+        let from = (number(parent), name.as_bytes());
+        let to = (number(new_parent), new_name.as_bytes());
         self.volume.rename(process(request), from, to, flags.bits(), call);
     }
 
@@ -196,8 +202,14 @@ impl<C: Backend> Filesystem for Fuse<C> {
         new_name: &OsStr,
         reply: ReplyEntry,
     ) {
-        let call = self.entry(request, Kind::Link, reply);
-        self.volume.link(process(request), ino.0, new_parent.0, new_name.as_bytes(), call);
+        let call = self.entry(request, Kind::Link, place(new_parent, new_name), reply);
+        self.volume.link(
+            process(request),
+            number(ino),
+            number(new_parent),
+            new_name.as_bytes(),
+            call,
+        );
     }
 
     fn open(&self, request: &Request, ino: INodeNo, flags: OpenFlags, _: bool, reply: ReplyOpen) {
@@ -205,7 +217,7 @@ impl<C: Backend> Filesystem for Fuse<C> {
         let call = self
             .opened(request, Kind::Open, page_cache::flags(how), reply)
             .if_killed(move |handle| volume.release(handle));
-        self.volume.open(process(request), ino.0, how, call);
+        self.volume.open(process(request), number(ino), how, call);
     }
 
     fn create(
@@ -223,7 +235,7 @@ impl<C: Backend> Filesystem for Fuse<C> {
         let is_index = self.page_cache.follows(name.as_bytes());
         let (mode, how) = (masked(mode, umask), self.page_cache.create(is_index, OpenFlags(flags)));
         let call = self.created(request, Kind::Create, (how, is_index), reply);
-        self.volume.create(process(request), parent.0, name.as_bytes(), mode, how, call);
+        self.volume.create(process(request), number(parent), name.as_bytes(), mode, how, call);
     }
 
     fn tmpfile(
@@ -239,7 +251,7 @@ impl<C: Backend> Filesystem for Fuse<C> {
     ) {
         let (mode, how) = (masked(mode, umask), self.page_cache.create(false, OpenFlags(flags)));
         let call = self.created(request, Kind::Tmpfile, (how, false), reply);
-        self.volume.tmpfile(process(request), parent.0, mode, how, call);
+        self.volume.tmpfile(process(request), number(parent), mode, how, call);
     }
 
     fn read(
@@ -377,7 +389,7 @@ impl<C: Backend> Filesystem for Fuse<C> {
         let call = self
             .opened(request, Kind::Opendir, FopenFlags::empty(), reply)
             .if_killed(move |handle| volume.releasedir(handle));
-        self.volume.opendir(process(request), ino.0, convert::open_how(flags), call);
+        self.volume.opendir(process(request), number(ino), convert::open_how(flags), call);
     }
 
     fn readdir(
@@ -432,7 +444,7 @@ impl<C: Backend> Filesystem for Fuse<C> {
 
     fn access(&self, request: &Request, ino: INodeNo, mask: AccessFlags, reply: ReplyEmpty) {
         let call = self.empty(request, Kind::Access, reply);
-        self.volume.access(process(request), ino.0, convert::mask(mask), call);
+        self.volume.access(process(request), number(ino), convert::mask(mask), call);
     }
 
     fn setxattr(
@@ -449,7 +461,7 @@ impl<C: Backend> Filesystem for Fuse<C> {
         match convert::xattr_mode(flags) {
             Ok(mode) => {
                 let name = name.as_bytes();
-                self.volume.setxattr(process(request), ino.0, name, value, mode, call);
+                self.volume.setxattr(process(request), number(ino), name, value, mode, call);
             }
             Err(error) => call.finish(Err(error)),
         }
@@ -464,17 +476,17 @@ impl<C: Backend> Filesystem for Fuse<C> {
         reply: ReplyXattr,
     ) {
         let call = self.xattr(request, Kind::Getxattr, size, reply);
-        self.volume.getxattr(process(request), ino.0, name.as_bytes(), call);
+        self.volume.getxattr(process(request), number(ino), name.as_bytes(), call);
     }
 
     fn listxattr(&self, request: &Request, ino: INodeNo, size: u32, reply: ReplyXattr) {
         let call = self.xattr(request, Kind::Listxattr, size, reply);
-        self.volume.listxattr(process(request), ino.0, call);
+        self.volume.listxattr(process(request), number(ino), call);
     }
 
     fn removexattr(&self, request: &Request, ino: INodeNo, name: &OsStr, reply: ReplyEmpty) {
         let call = self.empty(request, Kind::Removexattr, reply);
-        self.volume.removexattr(process(request), ino.0, name.as_bytes(), call);
+        self.volume.removexattr(process(request), number(ino), name.as_bytes(), call);
     }
 
     fn lseek(

@@ -1,14 +1,17 @@
 //! Completions of calls that reply to the kernel.
 
+use std::ffi::OsStr;
+use std::os::unix::ffi::OsStrExt;
+
 use bftfs_fs::Attributes;
 use bytes::Bytes;
 use fuser::{
-    Errno, FileHandle, FopenFlags, ReplyAttr, ReplyCreate, ReplyData, ReplyEmpty, ReplyEntry,
-    ReplyOpen, ReplyStatx, ReplyXattr, Request,
+    Errno, FileAttr, FileHandle, FopenFlags, INodeNo, RenameFlags, ReplyAttr, ReplyCreate,
+    ReplyData, ReplyEmpty, ReplyEntry, ReplyOpen, ReplyStatx, ReplyXattr, Request,
 };
 
 use super::{Fuse, GENERATION, NOT_KEPT, convert, page_cache};
-use crate::calls::{OpenHow, Requester, Volume};
+use crate::calls::{Node, OpenHow, Place, Requester, Volume};
 use crate::session::{Backend, Completion, Error};
 use crate::stats::Kind;
 
@@ -19,11 +22,26 @@ pub(super) fn process(request: &Request) -> Requester {
     Requester { pid: request.pid(), uid, gid }
 }
 
+/// The inode number of a node that may be a directory. For other files they are the same.
+pub(super) fn number(node: INodeNo) -> u64 {
+    Node(node.0).ino().0
+}
+
+pub(super) fn place(parent: INodeNo, name: &OsStr) -> Place {
+    (Node(parent.0), Bytes::copy_from_slice(name.as_bytes()))
+}
+
 /// Tells the kernel what a name stands for.
-pub(super) fn entry<C: Backend>(volume: &Volume<C>, reply: ReplyEntry, attributes: &Attributes) {
+pub(super) fn entry<C: Backend>(
+    volume: &Volume<C>,
+    reply: ReplyEntry,
+    place: Place,
+    attributes: &Attributes,
+) {
     volume.follow_kernel(attributes.ino.0, |pages| pages.sized(attributes.size));
-    volume.known().found(attributes);
-    reply.entry(&NOT_KEPT, &convert::attributes(attributes), GENERATION);
+    // fuser takes the node from the attributes. stat(2) asks for them again.
+    let ino = INodeNo(volume.known().found(place, attributes).0);
+    reply.entry(&NOT_KEPT, &FileAttr { ino, ..convert::attributes(attributes) }, GENERATION);
 }
 
 impl<C: Backend> Fuse<C> {
@@ -47,11 +65,33 @@ impl<C: Backend> Fuse<C> {
         &self,
         request: &Request,
         kind: Kind,
+        place: Place,
         reply: ReplyEntry,
     ) -> Completion<Attributes> {
         let volume = self.volume.clone();
         self.call(request, kind, move |result| match result {
-            Ok(attributes) => entry(&volume, reply, &attributes),
+            Ok(attributes) => entry(&volume, reply, place, &attributes),
+            Err(errno) => reply.error(errno),
+        })
+    }
+
+    /// The kernel moves the directories that it has in these places now, whatever the replicas
+    /// move.
+    pub(super) fn renamed(
+        &self,
+        request: &Request,
+        [from, to]: [Place; 2],
+        flags: RenameFlags,
+        reply: ReplyEmpty,
+    ) -> Completion<()> {
+        let (volume, known) = (self.volume.clone(), self.volume.known());
+        let back = known.at(&to).filter(|_| flags.contains(RenameFlags::RENAME_EXCHANGE));
+        let moves = [known.at(&from).zip(Some(to)), back.zip(Some(from))];
+        self.call(request, Kind::Rename, move |result| match result {
+            Ok(()) => {
+                moves.into_iter().flatten().for_each(|(node, to)| volume.known().moved(node, to));
+                reply.ok();
+            }
             Err(errno) => reply.error(errno),
         })
     }

@@ -12,6 +12,7 @@ mod losses;
 mod mappings;
 mod mounted;
 mod others;
+mod moved;
 mod page_cache;
 mod races;
 mod ranges;
