@@ -18,6 +18,9 @@
 //! | unlock without locks | none |
 //! | all others, open with `O_TRUNC` | one ordered |
 //!
+//! A caller whose groups are not known takes a fast read more for each file whose permissions
+//! count.
+//!
 //! The table is for a mount that neither caches nor writes behind. There a write is acknowledged
 //! when a quorum has it, and an fsync only waits for writes of other threads that are in progress.
 //!
@@ -50,10 +53,10 @@ use bftfs_fs::{Credentials, Ino, Operation, Touch};
 
 pub use contents::{ReadHow, WriteTo};
 pub use groups::Requester;
+pub(crate) use known::{Node, Place};
 pub use listing::Listing;
 pub use open::OpenHow;
 pub use policy::Policy;
-pub(crate) use known::{Node, Place};
 
 use crate::session::client::{Client, Request};
 use crate::session::wire::Answer;
@@ -102,7 +105,7 @@ impl<C: Backend> Volume<C> {
         let inner = Inner {
             session: Session::new(connection, policy.mode),
             policy,
-            groups: Groups::default(),
+            groups: Groups::new(policy.kernel_checks),
             handles: Handles::default(),
             known: Known::default(),
             lookups: Lookups::default(),
@@ -139,10 +142,6 @@ impl<C: Backend> Volume<C> {
 
     fn client(&self) -> &Client<C> {
         &self.inner.session.client
-    }
-
-    fn credentials(&self, process: Requester) -> Credentials {
-        self.inner.groups.credentials(process)
     }
 
     /// Sends an operation on behalf of `process` and finishes `call` with the answer.

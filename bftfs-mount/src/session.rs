@@ -12,6 +12,7 @@
 //! | `Ahead` | contents that are fetched before a program asks for them |
 
 pub(crate) mod ahead;
+pub(crate) mod caution;
 pub(crate) mod client;
 pub(crate) mod completion;
 pub(crate) mod files;

@@ -30,7 +30,7 @@ impl<C: Backend> Volume<C> {
             let known = removed.then(|| volume.last_known(process, ino)).flatten();
             call.finish(known.map_or(answer, Ok));
         };
-        let (volume, who) = (self.clone(), self.credentials(process));
+        let (volume, who) = (self.clone(), self.last_credentials(process));
         let ask = move || volume.client().ask(who, Operation::Getattr { ino }, call, next);
         self.inner.session.after_touches(ino, ask);
     }
@@ -141,7 +141,8 @@ impl<C: Backend> Volume<C> {
         }
     }
 
-    /// Asks for extended attributes, unless the attributes of the file say that it has none.
+    /// Asks what everybody may know of extended attributes, unless the attributes of the file say
+    /// that it has none.
     fn ask_for_xattrs(
         &self,
         process: Requester,
@@ -153,12 +154,13 @@ impl<C: Backend> Volume<C> {
         if !self.inner.policy.caches {
             return self.ask(process, operation, call);
         }
-        let (volume, who) = (self.clone(), self.credentials(process));
+        let (volume, who) = (self.clone(), self.last_credentials(process));
+        let reader = who.clone();
         let next = move |call: Completion<_>, answer| match answer {
             Ok(Attributes { has_xattrs: false, kind, .. }) if kind != FileType::Symlink => {
                 call.finish(none);
             }
-            _ => volume.ask(process, operation, call),
+            _ => volume.client().ask(reader, operation, call, Completion::finish),
         };
         self.client().ask(who, Operation::Getattr { ino }, call, next);
     }

@@ -1,16 +1,27 @@
 //! The credentials of a process: user, group and supplementary groups.
+//!
+//! A request does not carry the supplementary groups, so they are read from `/proc` while its
+//! thread waits. That takes about as long as the request itself, but a thread may have other groups
+//! at each call, as those of a file server do. So former groups serve only calls whose result no
+//! group can change. These find the cached answers of earlier calls with them.
 
 use std::collections::VecDeque;
-use std::time::{Duration, Instant};
+use std::fs::File;
+use std::io::Read as _;
 
-use bftfs_fs::{Credentials, GROUPS_MAX};
+use bftfs_fs::{Credentials, GROUPS_MAX, Ino};
 use parking_lot::Mutex;
 
-/// How long the supplementary groups of a process are cached. If a process changes them and keeps
-/// its user and group, calls may have the old ones for this long.
-const GROUPS_TTL: Duration = Duration::from_millis(200);
-/// The most processes whose groups are cached.
+use super::Volume;
+use crate::session::Backend;
+use crate::session::caution::UNKNOWN_GROUPS;
+
+/// The most processes whose groups are remembered.
 const PROCESSES_MAX: usize = 64;
+/// Room for the usual status of a process, so that one call reads it.
+const STATUS_BYTES: usize = 4096;
+/// The bits of a mode with which the group and others may search a directory.
+const ALL_SEARCH: u16 = 0o011;
 
 /// The process behind a kernel request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -23,51 +34,97 @@ pub struct Requester {
     pub gid: u32,
 }
 
-/// Caches the supplementary groups of processes.
-#[derive(Debug, Default)]
+/// The supplementary groups of processes.
+#[derive(Debug)]
 pub(super) struct Groups {
-    recent: Mutex<VecDeque<(Requester, Instant, Vec<u32>)>>,
+    /// The kernel has checked each call with the true groups.
+    kernel_checks: bool,
+    /// The groups that were read last, the newest first.
+    recent: Mutex<VecDeque<(Requester, Vec<u32>)>>,
 }
 
 impl Groups {
-    /// The credentials of `process`.
-    pub(super) fn credentials(&self, process: Requester) -> Credentials {
-        Credentials { uid: process.uid, gid: process.gid, groups: self.of(process) }
+    pub(super) fn new(kernel_checks: bool) -> Self {
+        Self { kernel_checks, recent: Mutex::default() }
     }
 
-    /// The supplementary groups of `process`. Empty for the superuser, who needs none, and for a
-    /// process that has ended or is in another PID namespace.
-    fn of(&self, process: Requester) -> Vec<u32> {
-        if process.uid == 0 || process.pid == 0 {
+    /// The groups that `process` has now. The superuser needs none.
+    fn present(&self, process: Requester) -> Vec<u32> {
+        if process.uid == 0 {
             return Vec::new();
         }
-        let now = Instant::now();
-        let mut recent = self.recent.lock();
-        recent.retain(|(_, since, _)| now.duration_since(*since) < GROUPS_TTL);
-        if let Some((_, _, groups)) = recent.iter().find(|(known, _, _)| *known == process) {
-            return groups.clone();
+        let found = status(process.pid).and_then(|status| parse(&status, process));
+        let is_complete = found.as_ref().is_some_and(|groups| groups.len() <= GROUPS_MAX);
+        let mut groups = found.unwrap_or_default();
+        if !is_complete {
+            groups.truncate(GROUPS_MAX - 1);
+            groups.extend((!self.kernel_checks).then_some(UNKNOWN_GROUPS));
         }
-        let groups = read(process.pid);
+        let mut recent = self.recent.lock();
+        recent.retain(|(known, _)| *known != process);
         recent.truncate(PROCESSES_MAX - 1);
-        recent.push_front((process, now, groups.clone()));
+        recent.push_front((process, groups.clone()));
         groups
+    }
+
+    fn former(&self, process: Requester) -> Option<Vec<u32>> {
+        let recent = self.recent.lock();
+        recent.iter().find(|(known, _)| *known == process).map(|(_, groups)| groups.clone())
     }
 }
 
-fn read(pid: u32) -> Vec<u32> {
-    let status = std::fs::read_to_string(format!("/proc/{pid}/status")).unwrap_or_default();
-    parse(&status)
+impl<C: Backend> Volume<C> {
+    /// The credentials that `process` has now.
+    pub(super) fn credentials(&self, process: Requester) -> Credentials {
+        with_groups(process, self.inner.groups.present(process))
+    }
+
+    /// Credentials for a call that needs no permission.
+    pub(super) fn last_credentials(&self, process: Requester) -> Credentials {
+        let groups = &self.inner.groups;
+        with_groups(process, groups.former(process).unwrap_or_else(|| groups.present(process)))
+    }
+
+    /// Credentials for a lookup in `directory`.
+    pub(super) fn credentials_to_search(&self, process: Requester, directory: Ino) -> Credentials {
+        let is_same_for_all_groups = |who: &Credentials| {
+            self.client().attributes_at_hand(who, directory).is_some_and(|found| {
+                found.uid == who.uid || !found.has_xattrs && found.mode & ALL_SEARCH == ALL_SEARCH
+            })
+        };
+        let former = self.inner.groups.former(process).map(|groups| with_groups(process, groups));
+        former
+            .filter(|who| self.inner.policy.caches && is_same_for_all_groups(who))
+            .unwrap_or_else(|| self.credentials(process))
+    }
 }
 
-/// Parses the groups in `/proc/PID/status` (proc(5)): sorted, at most [`GROUPS_MAX`].
-fn parse(status: &str) -> Vec<u32> {
-    let line = status.lines().find_map(|line| line.strip_prefix("Groups:")).unwrap_or_default();
-    let words = line.split_ascii_whitespace();
-    let mut groups: Vec<u32> =
-        words.filter_map(|word| word.parse().ok()).take(GROUPS_MAX).collect();
+fn with_groups(Requester { uid, gid, .. }: Requester, groups: Vec<u32>) -> Credentials {
+    Credentials { uid, gid, groups }
+}
+
+/// `/proc/PID/status` (proc(5)). The name of the program in it may be any bytes.
+fn status(pid: u32) -> Option<String> {
+    let file = (pid != 0).then(|| File::open(format!("/proc/{pid}/status")))?.ok()?;
+    let mut bytes = Vec::with_capacity(STATUS_BYTES);
+    // A plain file would first be asked for its size and its position.
+    file.take(u64::MAX).read_to_end(&mut bytes).ok()?;
+    Some(String::from_utf8_lossy(&bytes).into_owned())
+}
+
+/// The sorted groups in the status of a process. `None` if it shows another user or group than the
+/// request: then the kernel acts with other credentials, as its NFS server does.
+fn parse(status: &str, process: Requester) -> Option<Vec<u32>> {
+    let numbers = |label: &str| -> Option<Vec<u32>> {
+        let line = status.lines().find_map(|line| line.strip_prefix(label))?;
+        line.split_ascii_whitespace().map(|word| word.parse().ok()).collect()
+    };
+    let (uids, gids, mut groups) = (numbers("Uid:")?, numbers("Gid:")?, numbers("Groups:")?);
+    // The real ones come first, which access(2) uses. Those for file systems come last.
+    let is_at = |at| (uids.get(at), gids.get(at)) == (Some(&process.uid), Some(&process.gid));
     groups.sort_unstable();
     groups.dedup();
-    groups
+    (is_at(0) || is_at(3)).then_some(groups)
 }
 
 #[cfg(test)]
@@ -75,19 +132,21 @@ mod tests {
     use super::*;
 
     #[test]
-    fn groups_are_read_from_the_status_of_a_process() {
-        let status = "Name:\tsh\nGid:\t5\t5\t5\t5\nGroups:\t27 4 1000 4 \nNStgid:\t1\n";
-        assert_eq!(parse(status), [4, 27, 1000]);
-        assert!(parse("Name:\tsh\nGroups:\t\n").is_empty());
-        assert!(parse("").is_empty());
+    fn groups_are_read_from_a_status_that_shows_the_user_of_the_request() {
+        let status = "Name:\tsh\nUid:\t1\t2\t3\t4\nGid:\t5\t6\t7\t8\nGroups:\t27 4 1000 4 \n";
+        let of = |status, uid, gid| parse(status, Requester { pid: 1, uid, gid });
+        assert_eq!(of(status, 4, 8), Some(vec![4, 27, 1000]));
+        assert_eq!(of(status, 1, 5), Some(vec![4, 27, 1000]));
+        assert_eq!([of(status, 2, 6), of(status, 4, 5), of("", 4, 8)], [None, None, None]);
+        assert_eq!(of("Uid:\t1\t1\t1\t1\nGid:\t5\t5\t5\t5\nGroups:\t\n", 1, 5), Some(vec![]));
     }
 
     #[test]
     fn memory_is_bounded_and_the_superuser_needs_no_groups() {
-        let groups = Groups::default();
+        let groups = Groups::new(false);
         for pid in 1..500 {
-            groups.of(Requester { pid, uid: 1, gid: 1 });
-            groups.of(Requester { pid, uid: 0, gid: 1 });
+            groups.present(Requester { pid, uid: 1, gid: 1 });
+            assert!(groups.present(Requester { pid, uid: 0, gid: 1 }).is_empty());
         }
         assert!(groups.recent.lock().len() <= PROCESSES_MAX);
     }

@@ -42,7 +42,7 @@ impl<C: Backend> Volume<C> {
         self.inner.lookups.start(process, parent, &name);
         let taken = (parent, name.clone());
         let operation = Operation::Lookup { parent, name };
-        let who = self.credentials(process);
+        let who = self.credentials_to_search(process, parent);
         let request = self.client().prepare(who.clone(), operation, call);
         let (volume, name) = (self.clone(), taken.clone());
         let next = move |call: Completion<_>, answer: Result<Attributes, Error>, has_waited| {

@@ -17,8 +17,8 @@ pub struct Policy {
     /// Whether answers to reads are cached. Then more is read than a program asks for, and atime is
     /// updated afterwards. Calls for the attributes wait for that.
     pub caches: bool,
-    /// Has no effect. `READDIRPLUS` needs the attributes of every entry, and the replicas omit those
-    /// of delegated directories.
+    /// Has no effect. `READDIRPLUS` needs the attributes of every entry, and the replicas omit
+    /// those of delegated directories.
     pub plus: bool,
     /// Whether the kernel checks permissions too, and so asks for ACLs (`FUSE_POSIX_ACL`).
     pub kernel_checks: bool,

@@ -1,13 +1,14 @@
 //! Sends operations to the cluster: for calls, and for the mount itself.
 
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Weak};
+use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
-use bftfs_fs::{Call, Credentials, Ino, Operation};
+use bftfs_fs::{Attributes, Call, Credentials, Ino, Operation};
 use bftfs_proto::client::How;
 use bytes::Bytes;
 
+use super::caution;
 use super::gate::Gate;
 use super::timer::{Ticket, Timer};
 use super::watch::{ThreadWatch, Watched};
@@ -109,6 +110,18 @@ impl<C: Backend> Client<C> {
         self.connection.knows(&Call { credentials: who.clone(), operation: operation.clone() })
     }
 
+    /// The present attributes of a file, if the cache or a delegation has them.
+    pub(crate) fn attributes_at_hand(&self, who: &Credentials, ino: Ino) -> Option<Attributes> {
+        let (getattr, found) = (Operation::Getattr { ino }, Arc::new(OnceLock::new()));
+        if self.owns(ino) || self.knows(who, &getattr) {
+            let found = Arc::clone(&found);
+            self.ask_for_mount(who.clone(), getattr, move |answer| {
+                found.get_or_init(|| answer);
+            });
+        }
+        found.get().copied()?.ok()
+    }
+
     /// See [`Connection::cached_contents`].
     pub(crate) fn cached_contents(
         &self,
@@ -144,10 +157,27 @@ impl<C: Backend> Client<C> {
         request: Request<T>,
         next: impl FnOnce(Completion<T>, Result<A, Error>) + Send + 'static,
     ) {
-        let Request { asked, how, call, admitted, premise } = request;
-        if let Err(full) = admitted {
-            return next(call, Err(full));
+        if let Err(full) = request.admitted {
+            return next(request.call, Err(full));
         }
+        let needs = caution::needs(&request.asked);
+        if needs.is_empty() {
+            return Self::submit(&self.connection, request, next);
+        }
+        let (connection, who) = (self.connection.clone(), request.asked.credentials.clone());
+        let checked = move |verdict| match verdict {
+            Ok(()) => Self::submit(&connection, request, next),
+            Err(error) => next(request.call, Err(error)),
+        };
+        caution::check(&self.connection, who, needs, Box::new(checked));
+    }
+
+    fn submit<T: 'static, A: Answer>(
+        connection: &Connection<C>,
+        request: Request<T>,
+        next: impl FnOnce(Completion<T>, Result<A, Error>) + Send + 'static,
+    ) {
+        let Request { asked, how, call, premise, .. } = request;
         // Its process was killed while it waited here, and may have released its locks since.
         if call.is_answered() {
             return next(call, Err(Error::INTR));
@@ -157,13 +187,13 @@ impl<C: Backend> Client<C> {
         let ticket = match &premise {
             Some(premise) => {
                 let holds = |losses| premise.holds(losses);
-                self.connection.submit_unless_lost(asked, (premise.ino, holds), done)
+                connection.submit_unless_lost(asked, (premise.ino, holds), done)
             }
-            None => self.connection.submit(asked, how, done),
+            None => connection.submit(asked, how, done),
         };
         // The process may have been killed before there was a ticket to withdraw.
         if caller.upgrade().is_some_and(|caller| !caller.sent(ticket)) {
-            self.connection.withdraw(ticket);
+            connection.withdraw(ticket);
         }
     }
 

@@ -3,6 +3,7 @@
 mod acl;
 mod costs;
 mod double;
+mod groups;
 mod kernel;
 mod killed;
 mod listings;
@@ -11,8 +12,8 @@ mod locks;
 mod losses;
 mod mappings;
 mod mounted;
-mod others;
 mod moved;
+mod others;
 mod page_cache;
 mod races;
 mod ranges;
