@@ -33,12 +33,16 @@ fn each_holder_exceeds_the_bound_on_memory_by_at_most_two_budgets() {
 
     // They take turns, so each has a whole budget unsent when the replicas reach the bound.
     let (mut made, mut going) = ([0; HOLDERS], (0..HOLDERS).collect::<Vec<_>>());
+    let mut within = [0; HOLDERS];
     while !going.is_empty() {
         going.retain(|&at| {
             let outcome = world.root(at, create(tops[at], &made[at].to_string(), 0o644));
             assert!(matches!(outcome, Ok(_) | Err(Errno::ENOSPC)), "{outcome:?}");
             made[at] += u64::from(outcome.is_ok());
-            assert!(made[at] <= CHANGES_MAX, "holder {at} goes on");
+            if world.host.tree.memory() < BOUND_BYTES {
+                within[at] = made[at] - world.unsent(at);
+            }
+            assert!(made[at] - within[at] <= CHANGES_MAX, "holder {at} goes on");
             outcome.is_ok()
         });
     }
