@@ -238,17 +238,29 @@ pub fn public_key(der: &CertificateDer<'_>) -> Option<PublicKey> {
     Some(PublicKey(key.try_into().ok()?))
 }
 
-/// Returns the replica that a certificate names.
-pub(crate) fn replica_named(der: &CertificateDer<'_>) -> Option<ReplicaId> {
+/// Returns the DNS names of the first certificate in a PEM file, such as `replica-1.bftfs`.
+///
+/// # Errors
+/// If the file cannot be read or contains no certificate.
+pub fn dns_names(path: &Path) -> Result<Vec<String>, IdentityError> {
+    Ok(load_chain(path)?.first().and_then(names).unwrap_or_default())
+}
+
+fn names(der: &CertificateDer<'_>) -> Option<Vec<String>> {
     let (_, x509) = X509Certificate::from_der(der).ok()?;
     let names = x509.subject_alternative_name().ok()??;
-    let replica = |name: &GeneralName<'_>| match name {
-        GeneralName::DNSName(name) => {
-            name.strip_prefix("replica-")?.strip_suffix(".bftfs")?.parse().ok().map(ReplicaId)
-        }
+    let dns = |name: &GeneralName<'_>| match name {
+        GeneralName::DNSName(name) => Some((*name).to_owned()),
         _ => None,
     };
-    let named = names.value.general_names.iter().find_map(replica);
+    Some(names.value.general_names.iter().filter_map(dns).collect())
+}
+
+/// Returns the replica that a certificate names.
+pub(crate) fn replica_named(der: &CertificateDer<'_>) -> Option<ReplicaId> {
+    let named = names(der)?.iter().find_map(|name| {
+        name.strip_prefix("replica-")?.strip_suffix(".bftfs")?.parse().ok().map(ReplicaId)
+    });
     named.filter(|id| (id.0 as usize) < REPLICAS_MAX)
 }
 

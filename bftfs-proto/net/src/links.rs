@@ -439,8 +439,8 @@ impl Links {
         self.shared.counters.report()
     }
 
-    /// Returns why the last attempt to dial each replica failed, for replicas that are not
-    /// connected.
+    /// Returns why the last attempt to dial each replica failed, or in what the cluster file of one
+    /// that dialled differs, for replicas that are not connected.
     #[must_use]
     pub fn failures(&self) -> BTreeMap<ReplicaId, String> {
         let mut failures = self.shared.peers().failures.clone();
@@ -473,6 +473,12 @@ impl Shared {
     /// Closes a new connection unless its ends share a wire version, the cluster and its settings.
     fn check_version(&self, quic: quinn::Connection) -> Result<quinn::Connection, String> {
         let Some(reason) = self.protocols.mismatch(&quic) else { return Ok(quic) };
+        // The end that dials notes its failures by itself.
+        if let Some(leaf) = connection::leaf(&quic).filter(|_| quic.side().is_server())
+            && let Ok(Principal::Replica(id)) = self.members.find(&leaf)
+        {
+            self.peers().failures.insert(id, reason.clone());
+        }
         quic.close(Code::Mismatch.into(), reason.as_bytes());
         Err(reason)
     }

@@ -1,6 +1,7 @@
 //! Mutual TLS 1.3. A peer's certificate must be valid now, have the key that is pinned for the
 //! expected member, and be signed by the cluster's CA or, in a joint cluster, by that key.
 
+use std::fmt;
 use std::sync::Arc;
 
 use bftfs_proto::types::{ClientId, Principal, ReplicaId};
@@ -25,7 +26,7 @@ use crate::roots::Roots;
 pub use crate::roots::TlsError;
 
 /// Why a valid certificate of the CA is refused.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[derive(Clone, Copy, PartialEq, Eq, thiserror::Error)]
 enum Refusal {
     #[error("its key is not in the cluster file")]
     Stranger,
@@ -37,6 +38,19 @@ enum Refusal {
     Direction(Principal),
     #[error("it is not that of replica {0}, which was dialled")]
     Impostor(ReplicaId),
+    #[error("its key belongs to replica {0}, but the certificate names another member")]
+    Misnamed(ReplicaId),
+}
+
+/// rustls tells both ends of a refusal in this form.
+impl fmt::Debug for Refusal {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            // Peers of every release look for this word.
+            Self::Stranger => f.write_str("Stranger"),
+            _ => write!(f, "{self}"),
+        }
+    }
 }
 
 impl From<Refusal> for Error {
@@ -153,6 +167,10 @@ impl AcceptorsVerifier {
     fn admit(&self, certificate: &CertificateDer<'_>) -> Result<(), Refusal> {
         match self.members.find(certificate) {
             Ok(Principal::Client(_)) => Ok(()),
+            // The ends would derive different MAC keys, and each would call the other faulty.
+            Ok(Principal::Replica(id)) if replica_named(certificate) != Some(id) => {
+                Err(Refusal::Misnamed(id))
+            }
             Ok(Principal::Replica(id)) if id > self.me => Ok(()),
             Ok(other) => Err(Refusal::Direction(other)),
             // It may have come while this one slept.
@@ -222,6 +240,7 @@ impl DialersVerifier {
     fn admit(&self, certificate: &CertificateDer<'_>) -> Result<(), Refusal> {
         match self.members.find(certificate) {
             Ok(Principal::Replica(id)) if id == self.target => Ok(()),
+            Ok(Principal::Replica(id)) => Err(Refusal::Misnamed(id)),
             // It has the right name, and may have come while this one slept.
             Err(Unknown::Stranger) => Ok(()),
             Ok(_) | Err(_) => Err(Refusal::Impostor(self.target)),

@@ -32,6 +32,13 @@ fn quoted(words: &[u8]) -> String {
     format!("{:?}{more}", words.chars().take(QUOTED_CHARS).collect::<String>())
 }
 
+/// Quotes why a handshake was refused, without what rustls puts around a reason of ours.
+fn refusal(words: &[u8]) -> String {
+    let words = String::from_utf8_lossy(words);
+    let ours = words.split_once("Other(OtherError(").and_then(|(_, it)| it.strip_suffix("))"));
+    quoted(ours.unwrap_or(&words).as_bytes())
+}
+
 /// The TLS alert of a peer of release da18de4 in another cluster (RFC 7301 section 3.2).
 const NO_APPLICATION_PROTOCOL: u8 = 120;
 
@@ -66,10 +73,10 @@ pub(super) fn explain(error: &ConnectionError) -> String {
             STRANGER.into()
         }
         ConnectionError::ConnectionClosed(close) => {
-            format!("the peer refused it: {}", quoted(&close.reason))
+            format!("the peer refused it: {}", refusal(&close.reason))
         }
         ConnectionError::TransportError(error) => {
-            format!("refused by us: {}", quoted(error.reason.as_bytes()))
+            format!("refused by us: {}", refusal(error.reason.as_bytes()))
         }
         ConnectionError::TimedOut => "no answer".into(),
         ConnectionError::Reset => "the peer restarted".into(),

@@ -419,7 +419,7 @@ fn is_from(quic: &quinn::Connection, members: &Members, member: Principal) -> bo
 }
 
 /// Returns the certificate of the other end.
-fn leaf(quic: &quinn::Connection) -> Option<CertificateDer<'static>> {
+pub(super) fn leaf(quic: &quinn::Connection) -> Option<CertificateDer<'static>> {
     quic.peer_identity()?.downcast::<Vec<CertificateDer<'static>>>().ok()?.into_iter().next()
 }
 
