@@ -4,6 +4,7 @@
 //! ```text
 //! DIR/cluster.toml            what every replica and client reads
 //! DIR/ca.crt, DIR/ca.key      the cluster's CA; only `client` needs the key again
+//! DIR/last-client-id          the last id that a client got after `init`
 //! DIR/replica-N/              replica.crt, replica.key, and copies of cluster.toml and ca.crt
 //! DIR/client-NAME/            client.crt, client.key, and the same copies
 //! ```
@@ -11,6 +12,7 @@
 //! So the directory of a member is all that its machine needs.
 
 mod authority;
+mod client_ids;
 mod deprecated;
 mod error;
 mod files;
@@ -31,7 +33,8 @@ use bftfs_proto::level::{LEVEL, LEVEL_MIN, cluster_id, first_level};
 use bftfs_proto::members::Members;
 use bftfs_proto::types::{ClientId, ReplicaId};
 
-pub use authority::{Authority, Key, Period, Subject};
+pub use authority::{Authority, BACKDATING, Key, Period, Subject};
+pub use client_ids::allotted_id;
 pub use deprecated::*;
 pub use error::CertsError;
 pub use plan::ClusterPlan;
@@ -75,20 +78,31 @@ pub fn init_with_hosts(
     if path.exists() {
         return Err(CertsError::Exists(path));
     }
+    // Nothing is written for a file that breaks a rule. Any valid keys will do to find that out.
+    let draft = assemble(plan, id, |_| Ok(Key::generate()?.public()))?;
+    ClusterFile::parse(&draft.to_toml_with(hosts), &path)?;
     files::make_dir(&plan.dir)?;
     let authority = Authority::create(&plan.dir, &plan.name)?;
+    let make_key = |subject: &Subject| authority.make_leaf(&plan.dir, &plan.name, subject, period);
+    publish(&plan.dir, &assemble(plan, id, make_key)?.to_toml_with(hosts))
+}
+
+/// The cluster file of a plan.
+fn assemble(
+    plan: &ClusterPlan,
+    id: Digest,
+    make_key: impl Fn(&Subject) -> Result<PublicKey, CertsError>,
+) -> Result<ClusterFile, CertsError> {
     let replica = |id: u32| {
-        let subject = Subject::Replica(ReplicaId(id));
-        let key = authority.make_leaf(&plan.dir, &plan.name, &subject, period)?;
+        let key = make_key(&Subject::Replica(ReplicaId(id)))?;
         Ok(ReplicaMember { address: plan.address(id), key })
     };
     let client = |(id, name): (u32, &str)| {
-        let subject = Subject::Client(name.into());
-        let key = authority.make_leaf(&plan.dir, &plan.name, &subject, period)?;
+        let key = make_key(&Subject::Client(name.into()))?;
         Ok((ClientId(id), ClientMember { name: name.into(), key, admin: name == ADMIN }))
     };
-    let file = ClusterFile {
-        path: path.clone(),
+    Ok(ClusterFile {
+        path: cluster_path(&plan.dir),
         name: plan.name.clone(),
         id,
         durability: plan.durability,
@@ -101,8 +115,7 @@ pub fn init_with_hosts(
         replaces: BTreeMap::new(),
         members: Members::default(),
         clients: (1..).zip(plan.members()).map(client).collect::<Result<_, CertsError>>()?,
-    };
-    publish(&plan.dir, &file.to_toml_with(hosts))
+    })
 }
 
 fn new_id(level: u32) -> Result<Digest, CertsError> {
@@ -125,10 +138,11 @@ pub fn add_client(dir: &Path, name: &str, days: u32) -> Result<ClientId, CertsEr
     if file.clients.values().any(|client| client.name == name) {
         return Err(CertsError::ClientExists(name.into()));
     }
-    let id = ClientId(file.clients.keys().last().map_or(1, |last| last.0 + 1));
+    let id = client_ids::next(dir, &file)?;
     let authority = Authority::load(dir, &file.name)?;
     let key = authority.make_leaf(dir, &file.name, &Subject::Client(name.into()), period)?;
     let text = text + &client_entry(id, &ClientMember { name: name.into(), key, admin: false });
+    client_ids::record(dir, id)?;
     publish(dir, &text)?;
     Ok(id)
 }
@@ -379,13 +393,16 @@ pub fn renew_id_at_level(dir: &Path, level: u32) -> Result<ClusterFile, CertsErr
 pub fn make_client(dir: &Path, name: &str, days: u32) -> Result<(), CertsError> {
     check_name(name)?;
     let period = Period::days(days)?;
+    let _lock = files::lock(dir)?;
     let file = load_owned(dir)?;
     if file.clients.values().any(|client| client.name == name) {
         return Err(CertsError::ClientExists(name.into()));
     }
     let authority = Authority::load(dir, &file.name)?;
     let subject = Subject::Client(name.into());
-    authority.make_leaf(dir, &file.name, &subject, period)?;
+    let id = client_ids::next(dir, &file)?;
+    authority.make_leaf_with_id(dir, &file.name, &subject, period, Some(id))?;
+    client_ids::record(dir, id)?;
     let certificate = files::read(&dir.join(authority::CA_CERTIFICATE))?;
     let path = dir.join(subject.dir()).join(authority::CA_CERTIFICATE);
     files::replace(&path, &certificate, files::PUBLIC)

@@ -83,3 +83,27 @@ fn a_name_cannot_forge_lines_of_show() {
     let shown = done(dir.path(), &["show"]);
     assert!(shown.starts_with(r#"cluster "dev\nfingerprint\u{1b}[2J" "#), "{shown}");
 }
+
+#[test]
+fn a_refused_init_leaves_nothing() {
+    let dir = tempfile::tempdir().unwrap();
+    let twice = "192.0.2.1,192.0.2.1,192.0.2.2,192.0.2.3";
+    for wrong in [["--host", "0.0.0.0"], ["--host", twice], ["--port", "0"], ["--name", " "]] {
+        assert!(!certs(dir.path(), &["init", wrong[0], wrong[1]]).status.success(), "{wrong:?}");
+        assert_eq!(std::fs::read_dir(dir.path()).unwrap().count(), 0, "{wrong:?}");
+    }
+    done(dir.path(), &["init"]);
+}
+
+#[test]
+fn a_listed_client_gets_no_id_that_an_unlisted_one_may_have() {
+    let dir = tempfile::tempdir().unwrap();
+    done(dir.path(), &["init"]);
+    // Release 0.2.0 set no id aside, and an administrator may have given it 3.
+    std::fs::create_dir(dir.path().join("client-old")).unwrap();
+    assert!(done(dir.path(), &["client", "bob", "--yes"]).starts_with("added client 4 "));
+    std::fs::remove_dir(dir.path().join("client-old")).unwrap();
+    done(dir.path(), &["client", "carol", "--unlisted"]);
+    std::fs::remove_dir_all(dir.path().join("client-carol")).unwrap();
+    assert!(done(dir.path(), &["client", "dave", "--yes"]).starts_with("added client 6 "));
+}
