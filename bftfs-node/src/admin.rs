@@ -77,7 +77,7 @@ enum Command {
         rule: RuleOptions,
     },
     /// Change the access rule of a client. Options that are not given stay unchanged. To restore
-    /// access after `revoke`, give a complete rule
+    /// access after `revoke`, give a complete rule or --as-before
     Set {
         /// The client's id or name
         client: String,
@@ -88,6 +88,10 @@ enum Command {
         /// Write the client's cluster file to this new file
         #[arg(long)]
         out: Option<PathBuf>,
+        /// Give a revoked client the last rule that it has in `admin log`. Other options change
+        /// that rule
+        #[arg(long)]
+        as_before: bool,
         #[command(flatten)]
         rule: RuleOptions,
     },
@@ -112,7 +116,7 @@ enum Command {
     Approve {
         /// Its number, from `approvals`
         change: String,
-        /// Do not check first that a new replica and the others answer
+        /// Do not check first that a new replica answers, and that a quorum is left
         #[arg(long)]
         unchecked: bool,
     },
@@ -151,8 +155,8 @@ pub(crate) fn run(admin: Admin) -> anyhow::Result<ExitCode> {
         Command::Add { certificate, name, out, rule } => {
             session.add(&certificate, &name, out.as_deref(), &rule)
         }
-        Command::Set { client, certificate, out, rule } => {
-            session.set(&client, certificate.as_deref(), out.as_deref(), &rule)
+        Command::Set { client, certificate, out, as_before, rule } => {
+            session.set(&client, certificate.as_deref(), out.as_deref(), as_before, &rule)
         }
         Command::Revoke { client } => session.revoke(&client),
         Command::Replica { command } => session.replica(&command, &identity, admin.json),

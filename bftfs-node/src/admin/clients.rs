@@ -4,12 +4,13 @@ use std::fmt;
 use std::path::Path;
 
 use anyhow::{Context as _, anyhow, bail, ensure};
+use bftfs_certs::allotted_id;
 use bftfs_fs::approvals::approved_level;
 use bftfs_fs::{
     AdminRequest, Errno, IdRange, Operation, Outcome, RegisteredClient, Response, Rule, Time,
 };
 use bftfs_net::cluster_file::is_client_name;
-use bftfs_net::identity::Certificate;
+use bftfs_net::identity::{Certificate, dns_names};
 use bftfs_proto::Digest;
 use bftfs_proto::auth::PublicKey;
 use bftfs_proto::types::{ClientId, Principal};
@@ -19,6 +20,10 @@ use super::approvals::Requested;
 use super::handout::Handout;
 use super::rule::RuleOptions;
 use super::{NO_ADMINISTRATOR, Session, Unconfirmed};
+
+const GIVE_RULE: &str = "give a complete rule with --read-only or --read-write, --subtree, --uids, \
+                         --gids and --squash. A rule without restrictions is `--read-write \
+                         --subtree / --uids any --gids any --squash none`";
 
 /// A client that is in the registry or in the cluster file.
 pub(super) struct KnownClient {
@@ -112,7 +117,9 @@ impl Session {
         ensure!(name.parse::<u32>().is_err(), "the name \"{name}\" would be taken for an id");
         let key = self.client_key(certificate)?;
         let clients = self.clients()?;
-        let id = self.choose_id(&key, name, &clients)?;
+        // The users of a joint cluster make their certificates themselves.
+        let allotted = allotted_id(certificate).filter(|_| !self.file.is_joint());
+        let id = self.choose_id(&key, name, allotted, &clients)?;
         let rule = self.rule(options, Rule::default())?;
         let client = RegisteredClient { name: name.into(), key: Some(key), rule: Some(rule) };
         self.change_client(id, client, Some(key), out)
@@ -139,12 +146,13 @@ impl Session {
         Ok(())
     }
 
-    /// Returns the id of a client to be admitted: its own if it is already known or asked for, or a
-    /// new one.
+    /// Returns the id of a client to be admitted: its own if it is already known or asked for, the
+    /// one that was set aside for it, or a new one.
     fn choose_id(
         &self,
         key: &PublicKey,
         name: &str,
+        allotted: Option<ClientId>,
         clients: &[KnownClient],
     ) -> anyhow::Result<ClientId> {
         let listed = match self.file.principal(key) {
@@ -167,7 +175,8 @@ impl Session {
         let is_new = |id: &ClientId| clients.iter().all(|known| known.id != *id);
         let asked: Vec<_> = self.requests()?.clients().filter(|(id, _)| is_new(id)).collect();
         let same = asked.iter().find(|(_, other)| *other == Some(*key)).map(|(id, _)| *id);
-        let next = || free_ids(clients).find(|id| asked.iter().all(|(other, _)| other != id));
+        let mut free = allotted.filter(is_new).into_iter().chain(free_ids(clients));
+        let next = || free.find(|id| asked.iter().all(|(other, _)| other != id));
         own.or(same).or_else(next).context("there are no more client ids")
     }
 
@@ -176,21 +185,12 @@ impl Session {
         which: &str,
         certificate: Option<&Path>,
         out: Option<&Path>,
+        as_before: bool,
         options: &RuleOptions,
     ) -> anyhow::Result<()> {
         let known = self.find(which)?;
         let (id, mut client) = (known.id, known.client.clone());
-        let before = match client.rule {
-            Some(rule) => rule,
-            None if options.is_whole() => Rule::default(),
-            None => bail!(
-                "the access of \"{}\" was revoked and its rule deleted: give a complete rule with \
-                 --read-only or --read-write, --subtree, --uids, --gids and --squash. A rule \
-                 without restrictions is `--read-write --subtree / --uids any --gids any --squash \
-                 none`",
-                client.name
-            ),
-        };
+        let before = self.rule_to_change(&known, as_before, options)?;
         client.rule = Some(self.rule(options, before)?);
         if is_name_of_approval(id, &client) {
             client.name = format!("client-{}", id.0);
@@ -215,6 +215,28 @@ impl Session {
         self.change_client(id, client, key, out)
     }
 
+    /// The rule to which the options of `set` are applied.
+    fn rule_to_change(
+        &self,
+        known: &KnownClient,
+        as_before: bool,
+        options: &RuleOptions,
+    ) -> anyhow::Result<Rule> {
+        let name = &known.client.name;
+        match &known.client.rule {
+            Some(_) if as_before => bail!("\"{name}\" is not revoked: leave out --as-before"),
+            Some(rule) => Ok(rule.clone()),
+            None if as_before => self.logged_rule(known.id)?.with_context(|| {
+                format!("`bftfs-node admin log` has no rule of \"{name}\": {GIVE_RULE}")
+            }),
+            None if options.is_whole() => Ok(Rule::default()),
+            None => bail!(
+                "the access of \"{name}\" was revoked and its rule deleted: {GIVE_RULE}. In a \
+                 joint or guarded cluster, --as-before takes its last rule from the log"
+            ),
+        }
+    }
+
     /// Refuses an administrator more than a joint cluster has replicas. Whoever has two of their
     /// keys has two votes.
     fn check_administrators(&self, new: ClientId) -> anyhow::Result<()> {
@@ -232,12 +254,14 @@ impl Session {
     /// Reads the key in a client's certificate.
     fn client_key(&self, certificate: &Path) -> anyhow::Result<PublicKey> {
         let key = Certificate::load(certificate)?.key;
-        match self.file.principal(&key) {
-            Some(replica @ Principal::Replica(_)) => {
-                bail!("this certificate belongs to {replica}, not to a client")
-            }
-            _ => Ok(key),
+        if let Some(replica @ Principal::Replica(_)) = self.file.principal(&key) {
+            bail!("this certificate belongs to {replica}, not to a client");
         }
+        // It may be the next one of a replica, which could never use its key then.
+        if let Some(name) = dns_names(certificate)?.iter().find(|it| it.starts_with("replica-")) {
+            bail!("this certificate belongs to {name:?}, not to a client");
+        }
+        Ok(key)
     }
 
     pub(super) fn revoke(&self, which: &str) -> anyhow::Result<()> {

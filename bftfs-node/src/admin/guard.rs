@@ -1,7 +1,7 @@
 //! `bftfs-node admin guard` and `log`: approvals for clients and capacity, and who gave them.
 
 use anyhow::{Context as _, bail};
-use bftfs_fs::{AdminLogEntry, Errno, Operation, Response};
+use bftfs_fs::{AdminLogEntry, Errno, Operation, Response, Rule};
 use bftfs_proto::types::ClientId;
 use serde_json::{Value, json};
 
@@ -28,6 +28,15 @@ impl Session {
 
     pub(super) fn is_guarded(&self) -> anyhow::Result<bool> {
         Ok(self.read_log(u64::MAX)?.is_some_and(|(guarded, _)| guarded))
+    }
+
+    /// The last rule that the log has of a client.
+    pub(super) fn logged_rule(&self, id: ClientId) -> anyhow::Result<Option<Rule>> {
+        let (_, entries) = self.read_log(0)?.unwrap_or_default();
+        Ok(entries.into_iter().rev().find_map(|entry| {
+            let Operation::SetClient { client, record } = entry.change else { return None };
+            record.rule.filter(|_| client == id)
+        }))
     }
 
     pub(super) fn guard(&self) -> anyhow::Result<()> {

@@ -6,6 +6,7 @@ use std::time::Duration;
 use anyhow::{Context as _, ensure};
 use bftfs_fs::{Call, Credentials, Operation};
 use bftfs_net::{ClusterFile, Event, Identity, Links};
+use bftfs_proto::config::quorum;
 use bftfs_proto::engine::To;
 use bftfs_proto::message::{Message, Read, Tag};
 use bftfs_proto::types::{Principal, ReplicaId};
@@ -21,28 +22,70 @@ const PERIOD: Duration = Duration::from_millis(200);
 const NUMBER: u64 = 0;
 
 impl Session {
-    /// Checks that all replicas except `excused` take part in the agreement. Each is asked to read
-    /// something in this session, which was opened just now. One that listens, fetches its state or
-    /// lags does not answer that.
+    /// Checks that all replicas except `excused` take part in the agreement.
     pub(super) fn check_presence(
         &self,
         file: &ClusterFile,
         identity: &Identity,
         excused: Option<ReplicaId>,
     ) -> anyhow::Result<()> {
+        let others = file.cluster().ids().filter(|id| Some(*id) != excused).collect();
+        let absent = self.absent(file, identity, others, None, 0)?;
+        ensure!(
+            absent.is_empty(),
+            "{}. One replica may be away only if all others work",
+            absent.join("; ")
+        );
+        Ok(())
+    }
+
+    /// Checks that the replicas of `next` have a quorum once `changed` is changed. What has its
+    /// place now has no say. It counts only if it already answers with its next key at its next
+    /// address: without a quorum, nobody can correct those.
+    pub(super) fn check_quorum(
+        &self,
+        next: &ClusterFile,
+        identity: &Identity,
+        changed: ReplicaId,
+    ) -> anyhow::Result<()> {
+        let n = next.replicas.len();
+        let all: BTreeSet<_> = (0..).map(ReplicaId).take(n).collect();
+        // Two replicas need each other, so one of them can only be changed on trust.
+        let spare = (n - quorum(n)).max(1);
+        let absent = self.absent(next, identity, all, Some(changed), spare)?;
+        ensure!(
+            absent.len() <= spare,
+            "the change of replica {changed} would leave no quorum ({} of {n}), and then it could \
+             not be undone: {}. Check the replica's number, and repair or replace the others \
+             first. Nothing was changed; --unchecked omits this check",
+            quorum(n),
+            absent.join("; ")
+        );
+        Ok(())
+    }
+
+    /// Waits until at most `spare` of these replicas are silent, and says why each is. They are
+    /// asked to read something in this session, which was opened just now. One that listens,
+    /// fetches its state or lags does not answer that. A `newcomer` only has to show its key.
+    fn absent(
+        &self,
+        file: &ClusterFile,
+        identity: &Identity,
+        mut silent: BTreeSet<ReplicaId>,
+        newcomer: Option<ReplicaId>,
+        spare: usize,
+    ) -> anyhow::Result<Vec<String>> {
         let session = self.client.session().context("the replicas have closed the session")?;
         let call = Call { credentials: Credentials::default(), operation: Operation::ListReplicas };
         let question = |replier| {
             Message::Read(Read { session, number: NUMBER, operation: call.encode(), replier })
         };
-        let awaited = |id: &ReplicaId| Some(*id) != excused;
-        let mut silent: BTreeSet<ReplicaId> = file.cluster().ids().filter(awaited).collect();
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
         runtime.block_on(async {
             let (links, _, mut events) = Links::client(file, identity)?;
             let mut again = interval(PERIOD);
-            let all_answer = async {
-                while !silent.is_empty() {
+            let enough_answer = async {
+                while silent.len() > spare {
                     tokio::select! {
                         event = events.recv() => {
                             if let Event::Message(Principal::Replica(id), message) = event
@@ -56,25 +99,21 @@ impl Session {
                             links.send(To::One(Principal::Replica(*id)), &question(*id));
                         }),
                     }
+                    silent.retain(|id| Some(*id) != newcomer || !links.has_reached(*id));
                 }
             };
             // Who is silent then is reported.
-            let _ = timeout(PATIENCE, all_answer).await;
-            let mut failures = links.failures();
+            let _ = timeout(PATIENCE, enough_answer).await;
+            let failures = links.failures();
             links.close().await;
-            let reasons: Vec<String> = silent
-                .iter()
-                .map(|id| match failures.remove(id) {
-                    Some(why) => format!("replica {id} does not answer ({why})"),
-                    None => format!("replica {id} does not take part: it may still be catching up"),
-                })
-                .collect();
-            ensure!(
-                silent.is_empty(),
-                "{}. One replica may be away only if all others work",
-                reasons.join("; ")
-            );
-            Ok(())
+            let reason = |id: &ReplicaId| match failures.get(id) {
+                _ if Some(*id) == newcomer => {
+                    format!("replica {id} does not answer with its next key and address yet")
+                }
+                Some(why) => format!("replica {id} does not answer ({why})"),
+                None => format!("replica {id} does not take part: it may still be catching up"),
+            };
+            Ok(silent.iter().map(reason).collect())
         })
     }
 }

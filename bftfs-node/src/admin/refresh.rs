@@ -19,7 +19,9 @@ use std::thread::sleep;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use anyhow::{Context as _, ensure};
-use bftfs_certs::{ADMIN, Subject, cluster_path, forget_keys, leaf_paths, replace_replica};
+use bftfs_certs::{
+    ADMIN, BACKDATING, Subject, cluster_path, forget_keys, leaf_paths, replace_replica,
+};
 use bftfs_net::identity::Certificate;
 use bftfs_net::input::parse_duration;
 use bftfs_net::{ClusterFile, Identity};
@@ -149,15 +151,16 @@ impl<'a> Visit<'a> {
         let mut ages = Vec::new();
         for (id, member) in (0..).map(ReplicaId).zip(&file.replicas) {
             let (path, _) = leaf_paths(&self.options.dir, &Subject::Replica(id));
-            let mut made = 0;
+            let mut made = Duration::ZERO;
             if path.exists() {
                 let certificate = Certificate::load(&path)?;
                 if certificate.key != member.key {
                     return Ok(Some((id, State::Begun)));
                 }
-                made = certificate.validity.from.try_into().unwrap_or(0);
+                let from = certificate.validity.from.try_into().unwrap_or(0);
+                made = Duration::from_secs(from) + BACKDATING;
             }
-            ages.push((now.saturating_sub(Duration::from_secs(made)), Reverse(id)));
+            ages.push((now.saturating_sub(made), Reverse(id)));
         }
         let oldest = ages.into_iter().max().filter(|(age, _)| *age >= self.options.older_than);
         Ok(oldest.map(|(_, Reverse(id))| (id, State::Due)))

@@ -2,15 +2,16 @@
 //! while the cluster runs.
 
 use std::net::SocketAddr;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, bail, ensure};
+use bftfs_certs::Subject;
 use bftfs_fs::{Errno, Operation, Response};
 use bftfs_net::cluster_file::ReplicaMember;
 use bftfs_net::hosts::Place;
-use bftfs_net::identity::Certificate;
+use bftfs_net::identity::{Certificate, dns_names};
 use bftfs_net::{ClusterFile, Identity, Links};
 use bftfs_proto::Digest;
 use bftfs_proto::auth::PublicKey;
@@ -59,7 +60,8 @@ pub(super) struct Addition {
     /// Its address, IP:PORT or NAME:PORT
     #[arg(long, value_parser = Place::with_port)]
     address: Place,
-    /// Do not check first that it and all others answer
+    /// Do not check first that the certificate names this replica, and that it and all others
+    /// answer
     #[arg(long)]
     unchecked: bool,
 }
@@ -74,7 +76,8 @@ pub(super) struct Change {
     /// Its new address, IP:PORT or NAME:PORT
     #[arg(long, value_parser = Place::with_port)]
     address: Option<Place>,
-    /// Do not check first that the new machine answers
+    /// Do not check first that the certificate names this replica, that a new machine answers, and
+    /// that a quorum is left. Without one, the change cannot be undone
     #[arg(long)]
     unchecked: bool,
 }
@@ -114,6 +117,7 @@ impl Session {
         check(&file, replica, new)?;
         check_awaited(awaited)?;
         if !addition.unchecked {
+            check_name(&addition.certificate, replica)?;
             self.check_answers(&file, identity, replica, Some(new))?;
         }
         self.change_replica(replica, Some(key), new.address, None)
@@ -145,7 +149,7 @@ impl Session {
     }
 
     /// Checks that those answer on whom the cluster will depend: the replica, if another machine
-    /// takes its place, and all, if their number changes.
+    /// takes its place; all others, if their number changes; and in any case a quorum.
     pub(super) fn check_answers(
         &self,
         file: &ClusterFile,
@@ -153,28 +157,33 @@ impl Session {
         replica: ReplicaId,
         new: Option<ReplicaMember>,
     ) -> anyhow::Result<()> {
-        let mut next = file.clone();
-        let place = next.replicas.get_mut(replica.0 as usize);
-        if place.is_none() || new.is_none() {
-            self.all_answer()?;
+        let (mut next, place) = (file.clone(), replica.0 as usize);
+        let known = file.replicas.get(place);
+        if known.is_none() || new.is_none() {
+            self.others_answer(replica)?;
         }
-        let Some(new) = new else { return Ok(()) };
-        match place {
-            // At its old address, the replica itself still has its old key.
-            Some(known) if known.key == new.key || known.address == new.address => return Ok(()),
-            Some(known) => *known = new,
-            None => next.replicas.push(new),
+        match (known, new) {
+            (Some(_), Some(new)) => next.replicas[place] = new,
+            (None, Some(new)) => next.replicas.push(new),
+            (_, None) => next.replicas.truncate(place.max(1)),
         }
-        answers(&next, identity, replica)
+        // At its old address, the replica itself may still have its old key.
+        let is_new_machine = |new: ReplicaMember| {
+            known.is_none_or(|known| known.key != new.key && known.address != new.address)
+        };
+        if new.is_some_and(is_new_machine) {
+            answers(&next, identity, replica)?;
+        }
+        self.check_quorum(&next, identity, replica)
     }
 
-    /// Checks that all replicas answer. While one more or one less counts, there may be no quorum
-    /// without those that do not.
-    fn all_answer(&self) -> anyhow::Result<()> {
+    /// Checks that all other replicas answer. While one more or one less counts, there may be no
+    /// quorum without those that do not.
+    fn others_answer(&self, replica: ReplicaId) -> anyhow::Result<()> {
         let started = Instant::now();
         loop {
             let readiness = self.client.ready_blocking(PATIENCE);
-            if readiness.missing.is_empty() {
+            if readiness.missing.iter().all(|(id, _)| *id == replica) {
                 return Ok(());
             }
             ensure!(
@@ -243,6 +252,7 @@ impl Session {
         check(&file, replica, new)?;
         check_awaited(awaited.filter(|awaited| *awaited != replica))?;
         if !change.unchecked {
+            change.certificate.iter().try_for_each(|path| check_name(path, replica))?;
             self.check_answers(&file, identity, replica, Some(new))?;
         }
         self.change_replica(replica, Some(new.key), new.address, Some(known.key))
@@ -380,6 +390,19 @@ fn check_awaited(awaited: Option<ReplicaId>) -> anyhow::Result<()> {
         ),
         None => Ok(()),
     }
+}
+
+/// Refuses the certificate of another member. Nobody who dials this replica would accept it.
+fn check_name(certificate: &Path, replica: ReplicaId) -> anyhow::Result<()> {
+    let (names, wanted) = (dns_names(certificate)?, Subject::Replica(replica).dns_name());
+    ensure!(
+        names.contains(&wanted),
+        "{} is the certificate of {:?}, not of replica {replica} ({wanted:?}): check the number \
+         and the file. Nothing was changed",
+        certificate.display(),
+        names.first().map_or("nobody", String::as_str)
+    );
+    Ok(())
 }
 
 /// Refuses a key or an address of another member. The replicas know only those that changed.

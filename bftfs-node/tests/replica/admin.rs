@@ -8,7 +8,7 @@ use bftfs_proto::client::Failure;
 use super::*;
 
 /// Runs `bftfs-node admin` as a client.
-fn admin(cluster: &Cluster, who: &str, arguments: &[&str]) -> Output {
+pub(super) fn admin(cluster: &Cluster, who: &str, arguments: &[&str]) -> Output {
     admin_with(cluster, &cluster_path(cluster.dir.path()), who, arguments)
 }
 
@@ -28,7 +28,7 @@ pub(super) fn done(cluster: &Cluster, arguments: &[&str]) -> String {
     String::from_utf8(output.stdout).unwrap()
 }
 
-fn refused(cluster: &Cluster, who: &str, arguments: &[&str]) -> String {
+pub(super) fn refused(cluster: &Cluster, who: &str, arguments: &[&str]) -> String {
     let output = admin(cluster, who, arguments);
     assert_eq!(output.status.code(), Some(1), "{arguments:?}");
     String::from_utf8_lossy(&output.stderr).into_owned()
@@ -218,6 +218,50 @@ fn a_round_of_refreshes_that_needs_two_administrators_touches_no_host() {
     assert_eq!(output.status.code(), Some(1), "{said}");
     assert!(said.contains("2 administrators have to ask for each change"), "{said}");
     assert!(certificate() == before, "no replica got another key");
+}
+
+#[test]
+fn a_certificate_is_not_older_for_being_dated_back() {
+    let cluster = Cluster::start(4);
+    let mut refresh = Command::new(env!("CARGO_BIN_EXE_bftfs-node"));
+    refresh.arg("refresh").arg("--dir").arg(cluster.dir.path()).args(["--older-than", "59min"]);
+    let output = refresh.args(["--run", "/bin/false"]).output().unwrap();
+    assert!(output.stdout.starts_with(b"no certificate is older"), "{output:?}");
+}
+
+#[test]
+fn listed_and_admitted_clients_get_different_ids() {
+    let cluster = Cluster::start(1);
+    let dir = cluster.dir.path();
+    // The file of an administrator on another machine.
+    let old = dir.join("old.toml");
+    std::fs::copy(cluster_path(dir), &old).unwrap();
+    for (admitted, id, other) in [("carol", 3, "dave"), ("erin", 5, "frank")] {
+        make_client(dir, admitted, 1).unwrap();
+        let (certificate, _) = leaf_paths(dir, &Subject::Client(admitted.into()));
+        let add = ["add", admitted, "--certificate", certificate.to_str().unwrap()];
+        assert!(admin_with(&cluster, &old, "admin", &add).status.success());
+        assert_eq!(listed(&cluster, admitted)["id"], id);
+        assert_eq!(add_client(dir, other, 1).unwrap().0, id + 1);
+    }
+}
+
+#[test]
+fn a_revoked_client_gets_its_last_rule_from_the_log() {
+    let cluster = Cluster::start(1);
+    mkdir(&cluster.client("alice"), "hers").unwrap();
+    let restore = ["set", "alice", "--as-before"];
+    assert!(refused(&cluster, "admin", &restore).contains("is not revoked"));
+    done(&cluster, &["revoke", "alice"]);
+    assert!(refused(&cluster, "admin", &restore).contains("has no rule of \"alice\""));
+    done(&cluster, &["guard"]);
+    let whole = "set alice --read-write --subtree /hers --uids 7 --gids any --squash none";
+    done(&cluster, &whole.split(' ').collect::<Vec<_>>());
+    done(&cluster, &["set", "alice", "--gids", "8"]);
+    let before = listed(&cluster, "alice");
+    done(&cluster, &["revoke", "alice"]);
+    done(&cluster, &restore);
+    assert_eq!(listed(&cluster, "alice"), before);
 }
 
 #[test]

@@ -21,8 +21,9 @@ impl Cluster {
         let (before, subject) = (self.members(), change.subject());
         let id = before.iter().position(|host| *host == subject).unwrap_or(before.len());
         let mut command = self.prepare(change, &id.to_string())?;
-        // A liar need not answer.
-        if let Some(Trouble::Lie(..)) = trouble {
+        // A liar need not answer. Beside an absent replica, one that restarts leaves no quorum.
+        let restarts = matches!(change, Change::NewKey(_) | Change::Move { .. });
+        if trouble.is_some_and(|trouble| restarts || matches!(trouble, Trouble::Lie(..))) {
             command.push("--unchecked".into());
         }
         // The administrator needs a link that nobody cuts.
