@@ -498,6 +498,7 @@ impl Driver {
             replicas: self.links.replicas(),
             unready: None,
             other_origins: self.origins.others(&self.replica),
+            link_failures: self.links.failures(),
             verdict: Verdict::default(),
             agreed: Agreed::of(self.replica.tree(), &self.links, self.names.clone(), now),
             connected: self.links.connected().iter().map(ToString::to_string).collect(),

@@ -5,6 +5,7 @@ mod measure;
 mod report;
 mod show;
 mod verdict;
+mod views;
 
 use std::net::SocketAddr;
 use std::path::PathBuf;

@@ -24,6 +24,8 @@ mod aged;
 mod backups;
 #[path = "replica/holders.rs"]
 mod holders;
+#[path = "replica/mistakes.rs"]
+mod mistakes;
 #[path = "replica/parting.rs"]
 mod parting;
 #[path = "replica/sessions.rs"]

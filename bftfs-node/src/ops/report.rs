@@ -14,6 +14,7 @@ use rustix::time::{ClockId, clock_gettime};
 use serde::Serialize;
 
 use super::verdict::{Facts, Seat, Trouble, Verdict};
+use super::views::why_not_begun;
 use crate::certified::Certified;
 use crate::certifier::CheckpointRequests;
 use crate::disk_space::DiskReport;
@@ -46,6 +47,9 @@ pub struct StatusReport {
     /// The replicas that began with another state. The verdict names them.
     #[serde(skip)]
     pub(crate) other_origins: BTreeSet<u32>,
+    /// Why there is no link to a replica, as far as that is known. The verdict says it.
+    #[serde(skip)]
+    pub(crate) link_failures: BTreeMap<ReplicaId, String>,
     /// How many more faults the cluster can take, and what is to be done.
     pub(crate) verdict: Verdict,
     #[serde(flatten)]
@@ -150,14 +154,20 @@ impl StatusReport {
 
     fn trouble_of(&self, id: u32) -> Option<Trouble> {
         if id == self.replica.id {
-            return self.unready.clone().filter(|_| self.hears_quorum()).map(Trouble::Unready);
+            let why = self.unready.clone().filter(|_| self.hears_quorum())?;
+            let waits = why == self.why_not_begun();
+            return Some(if waits { Trouble::Waiting(why) } else { Trouble::Unready(why) });
         }
         let name = format!("replica {id}");
         let peer = self.replica.peers.iter().find(|peer| peer.id == id);
         let why = match peer {
             _ if self.is_proven(&name) => return Some(Trouble::Proven),
             _ if self.caught.contains_key(&name) => return Some(Trouble::Caught),
-            _ if !self.connected.contains(&name) => return Some(Trouble::Down),
+            _ if !self.connected.contains(&name) => {
+                let why = self.link_failures.get(&ReplicaId(id));
+                let why = why.filter(|why| !why.ends_with("no answer")).cloned();
+                return Some(why.map_or(Trouble::Down, Trouble::Unlinked));
+            }
             None => "it does not say how far it is",
             Some(peer) if peer.listening => "it recovers without its state",
             Some(peer) if peer.last_stable == 0 && self.other_origins.contains(&id) => {
@@ -173,14 +183,14 @@ impl StatusReport {
     }
 
     fn why_unready(&self) -> Option<String> {
-        let ReplicaStatus { active, transferring, listening, diverged, view, .. } = &self.replica;
+        let ReplicaStatus { active, transferring, listening, diverged, .. } = &self.replica;
         let lag = self.lag();
         let why = match () {
             () if *diverged => "its state differs from that of a quorum",
             () if listening.is_some() => "it recovers without its state and does not vote",
             () if *transferring => "it fetches the state from other replicas",
             () if !self.hears_quorum() => "it hears fewer replicas than a quorum",
-            () if !active => return Some(format!("view {view} has not begun")),
+            () if !active => return Some(self.why_not_begun()),
             () if lag > LAG_MAX => return Some(format!("it is {lag} batches behind")),
             () if self.replica.promises.silent_ms > 0 => {
                 "it answers nobody yet: clients may rely on promises of its last run"
@@ -188,6 +198,10 @@ impl StatusReport {
             () => return None,
         };
         Some(why.to_owned())
+    }
+
+    fn why_not_begun(&self) -> String {
+        why_not_begun(self.replica.view, self.replica.id, self.replicas, &self.replica.peers)
     }
 
     /// Whether a quorum, including this replica, is connected and has said how far it is. Without,

@@ -7,12 +7,12 @@ use std::time::{Duration, Instant};
 use bftfs_fs::{Capacity, DiskSpace};
 use bftfs_net::input::printable;
 use bftfs_ops::{OperatorCommand, ask};
-use bftfs_proto::config::EPOCH_VIEWS;
 use comfy_table::{Table, presets};
 use serde::Deserialize;
 
 use super::report::Caught;
 use super::verdict::Verdict;
+use super::views::view_name;
 
 /// Interval at which `--watch` asks again.
 const PERIOD: Duration = Duration::from_secs(1);
@@ -242,14 +242,6 @@ impl Seen {
     fn newest(&self) -> u64 {
         let peers = self.peers.iter().map(|peer| peer.last_executed);
         peers.max().unwrap_or(0).max(self.last_executed)
-    }
-}
-
-/// Views begin at 0 again with each change of the replicas.
-fn view_name(view: u64) -> String {
-    match (view / EPOCH_VIEWS, view % EPOCH_VIEWS) {
-        (0, view) => view.to_string(),
-        (epoch, view) => format!("{epoch}.{view}"),
     }
 }
 

@@ -31,6 +31,10 @@ pub(crate) enum Trouble {
     /// It sent this replica what no correct one sends.
     Caught,
     Down,
+    /// There is no link to it, for this reason.
+    Unlinked(String),
+    /// It is this replica, and waits for others to begin a view.
+    Waiting(String),
     /// It runs, and does not take part yet, for this reason.
     Unready(String),
 }
@@ -144,6 +148,10 @@ impl Trouble {
                 "sent what no correct one sends: ask what the others have seen, and replace it",
             ),
             Self::Down => (Health::Warning, "is not connected: start it, or check the network"),
+            Self::Unlinked(why) => {
+                return (Health::Warning, format!("replica {id} is not connected: {why}"));
+            }
+            Self::Waiting(why) => return (Health::Warning, why.clone()),
             Self::Unready(why) => {
                 return (Health::Warning, format!("replica {id} does not take part: {why}"));
             }

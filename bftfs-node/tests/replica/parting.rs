@@ -6,7 +6,7 @@ use super::*;
 
 impl Cluster {
     /// Starts a replica with a cluster file of its own.
-    fn start_with(&mut self, id: usize, file: &Path) {
+    pub(super) fn start_with(&mut self, id: usize, file: &Path) {
         let shared = self.command(id);
         let mut own = Command::new(shared.get_program());
         let shared_file = cluster_path(self.dir.path());

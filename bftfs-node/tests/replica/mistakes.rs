@@ -1,0 +1,151 @@
+//! Wrong numbers, certificates and settings of replicas.
+
+use std::fs;
+
+use bftfs_certs::{make_client, replace_replica};
+
+use super::admin::{admin, done, refused};
+use super::*;
+
+impl Cluster {
+    /// Makes the files of a replica's next machine, beside those of the present one. Returns their
+    /// directory and the certificate.
+    fn next_machine(&self, id: usize, address: Option<&str>) -> (PathBuf, String) {
+        let office = self.dir.path().join("office");
+        fs::create_dir(&office).unwrap();
+        for name in ["cluster.toml", "ca.crt", "ca.key"] {
+            fs::copy(self.dir.path().join(name), office.join(name)).unwrap();
+        }
+        let address = address.map(|address| address.parse().unwrap());
+        replace_replica(&office, ReplicaId(id.try_into().unwrap()), address, 1).unwrap();
+        let own = office.join(format!("replica-{id}"));
+        let certificate = own.join("replica.crt").display().to_string();
+        (own, certificate)
+    }
+
+    /// Starts the next machine of a replica. Returns its certificate.
+    fn start_next(&mut self, id: usize, address: Option<&str>) -> String {
+        let (own, certificate) = self.next_machine(id, address);
+        let node = |verb| {
+            let mut node = Command::new(env!("CARGO_BIN_EXE_bftfs-node"));
+            node.args([verb, "--cluster", "cluster.toml", "--data", "data"]).current_dir(&own);
+            node.args(["--cert", "replica.crt", "--key", "replica.key"]).stderr(Stdio::null());
+            node
+        };
+        assert!(node("format").status().unwrap().success());
+        self.replicas.push(Some(node("run").spawn().unwrap()));
+        assert!(bftfs_dev::wait_until(PATIENCE, || own.join("data/status.sock").exists()));
+        certificate
+    }
+
+    fn wait_for_advice(&self, id: usize, parts: &[&str]) -> Value {
+        self.wait_until(id, |status| {
+            let mut advice = status["verdict"]["advice"].as_array().unwrap().iter();
+            advice.any(|text| parts.iter().all(|part| text.as_str().unwrap().contains(part)))
+        })
+    }
+}
+
+#[test]
+fn the_certificate_of_another_member_is_refused() {
+    let cluster = Cluster::start(1);
+    make_client(cluster.dir.path(), "carol", 1).unwrap();
+    let user = cluster.dir.path().join("client-carol/client.crt").display().to_string();
+    let address = format!("127.0.0.1:{}", free_ports(1).unwrap());
+    let (_, next) = cluster.next_machine(0, None);
+    let cases: [(&[&str], &str); 3] = [
+        (&["replica", "set", "0", "--certificate", &user], "not of replica 0"),
+        (&["replica", "add", "--certificate", &next, "--address", &address], "not of replica 1"),
+        (&["add", "dave", "--certificate", &next], "not to a client"),
+    ];
+    for (arguments, reason) in cases {
+        let said = refused(&cluster, "admin", arguments);
+        assert!(said.contains(reason), "{arguments:?}: {said}");
+    }
+}
+
+#[test]
+fn beside_a_lost_replica_only_that_one_is_replaced() {
+    let mut cluster = Cluster::start(4);
+    done(&cluster, &["set", "alice", "--admin"]);
+    done(&cluster, &["approvals", "2"]);
+    cluster.kill(1);
+    let certificate = cluster.start_next(1, None);
+    let wrong = ["replica", "set", "3", "--certificate", &certificate];
+    let said = refused(&cluster, "alice", &wrong);
+    assert!(said.contains("of \"replica-1.bftfs\", not of replica 3"), "{said}");
+    let ask = |change: &[&str], more: &[&str]| {
+        let asked = admin(&cluster, "alice", &[change, more, &["--json"]].concat());
+        assert_eq!(asked.status.code(), Some(3), "{asked:?}");
+        let asked: Value = serde_json::from_slice(&asked.stdout).unwrap();
+        asked["change"].as_str().unwrap().to_owned()
+    };
+    let forced = ask(&wrong, &["--unchecked"]);
+    let address = format!("127.0.0.1:{}", free_ports(1).unwrap());
+    let changes: [&[&str]; 2] =
+        [&["approve", &forced], &["replica", "set", "3", "--address", &address]];
+    // Each waits for replica 1.
+    std::thread::scope(|scope| {
+        let cluster = &cluster;
+        for change in changes {
+            scope.spawn(move || {
+                let said = refused(cluster, "admin", change);
+                assert!(said.contains("would leave no quorum (3 of 4)"), "{change:?}: {said}");
+                assert!(said.contains("replica 1 does not"), "{change:?}: {said}");
+            });
+        }
+    });
+    let right = ask(&["replica", "set", "1", "--certificate", &certificate], &[]);
+    let said = done(&cluster, &["--timeout", "60", "approve", &right]);
+    assert!(said.contains("It votes"), "{said}");
+}
+
+#[test]
+fn a_machine_that_answers_with_its_new_key_counts_for_the_quorum() {
+    let mut cluster = Cluster::start(4);
+    done(&cluster, &["set", "alice", "--admin"]);
+    done(&cluster, &["approvals", "2"]);
+    cluster.kill(1);
+    let address = format!("127.0.0.1:{}", free_ports(1).unwrap());
+    let certificate = cluster.start_next(3, Some(&address));
+    let change = ["replica", "set", "3", "--certificate", &certificate, "--address", &address];
+    let asked = admin(&cluster, "alice", &change);
+    assert_eq!(asked.status.code(), Some(3), "{asked:?}");
+}
+
+#[test]
+fn a_dead_replica_does_not_hold_up_its_removal() {
+    let mut cluster = Cluster::start(5);
+    cluster.kill(4);
+    assert!(done(&cluster, &["replica", "remove", "4"]).contains("was removed"));
+}
+
+#[test]
+fn a_key_under_a_wrong_number_makes_nobody_faulty() {
+    let mut cluster = Cluster::format(4, None, LEVEL);
+    // Replica 0 has the keys of replicas 2 and 3 the wrong way round.
+    let (path, own) = (cluster_path(cluster.dir.path()), cluster.dir.path().join("own.toml"));
+    let mut file = bftfs_net::ClusterFile::load(&path).unwrap();
+    file.replicas.swap(2, 3);
+    fs::write(&own, file.to_toml()).unwrap();
+    cluster.start_with(0, &own);
+    cluster.start_with(2, &path);
+    let why = "\"its key belongs to replica 3, but the certificate names another member\"";
+    let refused = cluster.wait_for_advice(2, &["replica 0 is not connected", why]);
+    for status in [refused, cluster.wait_until(0, |_| true)] {
+        assert_eq!(status["caught"], serde_json::json!({}), "{status}");
+    }
+}
+
+#[test]
+fn status_says_at_both_ends_in_what_cluster_files_differ() {
+    let mut cluster = Cluster::format(2, None, LEVEL);
+    let (path, own) = (cluster_path(cluster.dir.path()), cluster.dir.path().join("own.toml"));
+    let text = fs::read_to_string(&path).unwrap();
+    fs::write(&own, text.replace("capacity_bytes = ", "capacity_bytes = 1")).unwrap();
+    cluster.start_with(0, &path);
+    cluster.start_with(1, &own);
+    for id in 0..2 {
+        cluster.wait_for_advice(id, &["is not connected", "differ in `capacity_bytes`"]);
+    }
+}
