@@ -4,6 +4,7 @@
 //! system. The backups in one directory share their blocks. Files there are written once, get their
 //! name when they are durable, and are removed only by `prune`.
 
+mod age;
 mod command;
 mod directory;
 mod packs;

@@ -1,10 +1,13 @@
 //! The command line of `bftfs-node backup`, and what it prints.
 
+use std::fs::{self, Permissions};
+use std::io;
+use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::time::Duration;
 
-use anyhow::ensure;
+use anyhow::{Context as _, ensure};
 use bftfs_net::ClusterFile;
 use bftfs_proto::types::ReplicaId;
 use clap::{Args, Subcommand};
@@ -45,6 +48,9 @@ pub(crate) struct Backup {
     /// Read the blocks that the directory has already, and copy damaged ones again
     #[arg(long)]
     recheck: bool,
+    /// After a backup, write its time to this file, for the textfile collector of Prometheus
+    #[arg(long, value_name = "FILE")]
+    metrics: Option<PathBuf>,
     /// Print one line of JSON
     #[arg(long)]
     json: bool,
@@ -138,6 +144,10 @@ fn make(options: &Backup, to: &Path) -> anyhow::Result<()> {
     let (mut backup, store) = fresh_checkpoint(&file, (&options.data, &socket), options.patience)?;
     previous.iter().for_each(|previous| backup.inherit_chain(previous));
     let taken = take(&dir, &backup, &store, options.recheck)?;
+    if let Some(path) = &options.metrics {
+        let failed = || format!("the backup was made, but {} cannot be written", path.display());
+        write_metrics(path, Duration::from_nanos(backup.root.time.0)).with_context(failed)?;
+    }
     if options.json {
         return print_json(&taken);
     }
@@ -146,6 +156,16 @@ fn make(options: &Backup, to: &Path) -> anyhow::Result<()> {
     println!("backup {name} has {bytes}; {written} were added to {}", to.display());
     println!("digest {digest}");
     Ok(())
+}
+
+/// Replaces the file atomically. The collector runs as another user.
+fn write_metrics(path: &Path, since_epoch: Duration) -> io::Result<()> {
+    const NAME: &str = "bftfs_backup_timestamp_seconds";
+    let (new, seconds) = (path.with_added_extension("new"), since_epoch.as_secs());
+    let head = format!("# HELP {NAME} The time of the last backup\n# TYPE {NAME} gauge");
+    fs::write(&new, format!("{head}\n{NAME} {seconds}\n"))?;
+    fs::set_permissions(&new, Permissions::from_mode(0o644))?;
+    fs::rename(new, path)
 }
 
 /// Returns whether the files of all backups can be read.
@@ -210,6 +230,7 @@ fn print_verdicts(found: &Verified) {
 }
 
 fn remove(common: &Common, policy: &Policy) -> anyhow::Result<()> {
+    policy.keep_within.iter().try_for_each(|age| age.confirm(!policy.dry_run))?;
     let access = if policy.dry_run { Access::Read } else { Access::Change };
     let pruned = prune(&Directory::open(&common.dir, access)?, policy)?;
     if common.json {

@@ -10,6 +10,7 @@ use anyhow::{Context as _, ensure};
 use bftfs_state::Digest;
 use serde::Serialize;
 
+use super::age::Age;
 use super::directory::Directory;
 use super::packs::{Packs, Place, blocks_of, remove_unfinished};
 use crate::certified::Certified;
@@ -30,10 +31,10 @@ pub(super) struct Policy {
     /// Keep the newest N backups, and remove those that no option keeps
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
     pub(super) keep: Option<u32>,
-    /// Keep the backups that are at most so much older than the newest one, such as 30d, and remove
-    /// those that no option keeps
-    #[arg(long, value_name = "TIME", value_parser = humantime::parse_duration)]
-    pub(super) keep_within: Option<Duration>,
+    /// Keep the backups that are at most so much older than the newest one, such as 30d or 6months,
+    /// and remove those that no option keeps. The unit m means minutes
+    #[arg(long, value_name = "TIME")]
+    pub(super) keep_within: Option<Age>,
     /// Leave no block that no backup needs, and no pack that cannot be used [default: a fifth of
     /// each pack may be such blocks]
     #[arg(long)]
@@ -64,13 +65,13 @@ pub(super) fn prune(dir: &Directory, policy: &Policy) -> anyhow::Result<Pruned> 
         let (id, time) = *newest.get_or_insert((cluster, root.time));
         // Backups are ordered by their batches, and each id counts those anew.
         ensure!(
-            cluster == id || (policy.keep, policy.keep_within) == (None, None),
+            cluster == id || policy.keep.is_none() && policy.keep_within.is_none(),
             "nothing was removed, because backup {name} is of another cluster than the last one \
              in `bftfs-node backup list`: name the backups to remove"
         );
-        let age = time.0.saturating_sub(root.time.0);
+        let age = Duration::from_nanos(time.0.saturating_sub(root.time.0));
         let by_count = policy.keep.map(|keep| place < keep);
-        let by_age = policy.keep_within.map(|within| Duration::from_nanos(age) <= within);
+        let by_age = policy.keep_within.as_ref().map(|within| age <= within.duration);
         if by_count.into_iter().chain(by_age).max().unwrap_or(true) {
             keep_blocks(&packs, root.service, &mut live).with_context(broken)?;
             kept.push(name);

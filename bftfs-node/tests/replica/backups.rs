@@ -207,6 +207,44 @@ fn backups_under_load_are_listed_verified_and_pruned() {
     assert!((0..acknowledged).all(|number| lookup(&alice, &number.to_string()).is_ok()));
 }
 
+#[test]
+fn prune_asks_whether_m_means_minutes() {
+    let cluster = Cluster::start(1);
+    cluster.back_up(0, "1min").unwrap();
+    let name = cluster.back_up(0, "1min").unwrap()["name"].as_str().unwrap().to_owned();
+    // script(1) gives the command a terminal.
+    let prune = |answer: &str, arguments: &str| {
+        let (node, dir) = (env!("CARGO_BIN_EXE_bftfs-node"), cluster.backups());
+        let prune = format!("{node} backup prune {} --keep-within {arguments}", dir.display());
+        let line = format!("echo {answer} | script -qec '{prune}' /dev/null");
+        run(Command::new("sh").args(["-c", &line]))
+    };
+    let (_, said) = prune("n", &format!("1y6m {name}")).unwrap_err();
+    assert!(said.contains("Write 1y6min for minutes, or 1y6months for months"), "{said}");
+    assert!(cluster.keep("list", &[]).unwrap().contains(&name), "{said}");
+    for (arguments, warns) in [("6m --dry-run", true), ("6m </dev/null", true), ("6min", false)] {
+        let said = prune("n", arguments).unwrap();
+        assert!(said.contains("months") == warns && !said.contains("[y/N]"), "{said}");
+    }
+    assert!(prune("y", &format!("6m {name}")).unwrap().contains(&format!("removed {name}")));
+}
+
+#[test]
+fn a_backup_leaves_its_time_for_prometheus() {
+    use std::os::unix::fs::PermissionsExt as _;
+    let cluster = Cluster::start(1);
+    let path = cluster.dir.path().join("backup.prom");
+    let mut backup = Command::new(env!("CARGO_BIN_EXE_bftfs-node"));
+    backup.args(["backup", "--json", "--to"]).arg(cluster.backups()).arg("--metrics").arg(&path);
+    backup.arg("--cluster").arg(cluster_path(cluster.dir.path())).arg("--data");
+    let made: Value = serde_json::from_str(&run(backup.arg(cluster.data(0))).unwrap()).unwrap();
+    let time = humantime::parse_rfc3339(made["time"].as_str().unwrap()).unwrap();
+    let seconds = time.duration_since(std::time::UNIX_EPOCH).unwrap().as_secs();
+    let text = fs::read_to_string(&path).unwrap();
+    assert!(text.ends_with(&format!("\nbftfs_backup_timestamp_seconds {seconds}\n")), "{text}");
+    assert_eq!(path.metadata().unwrap().permissions().mode() & 0o777, 0o644);
+}
+
 /// No client has a request for which the other replicas would give up the primary.
 #[test]
 fn an_idle_cluster_is_backed_up_without_its_primary() {

@@ -1,0 +1,52 @@
+//! The time for which `prune` keeps backups.
+
+use std::io::{IsTerminal as _, stderr, stdin};
+use std::str::FromStr;
+use std::time::Duration;
+
+use anyhow::ensure;
+
+/// A time with a unit, and how it was written.
+#[derive(Clone, Debug)]
+pub(super) struct Age {
+    pub(super) duration: Duration,
+    text: String,
+}
+
+impl FromStr for Age {
+    type Err = humantime::DurationError;
+
+    fn from_str(text: &str) -> Result<Self, Self::Err> {
+        Ok(Self { duration: humantime::parse_duration(text)?, text: text.into() })
+    }
+}
+
+impl Age {
+    /// Warns of the unit `m`, which restic and borg take for months. If backups are to be removed
+    /// and somebody is at the terminal, asks whether minutes are meant.
+    pub(super) fn confirm(&self, removes: bool) -> anyhow::Result<()> {
+        let (text, minutes, months) = (&self.text, self.with_m_as("min"), self.with_m_as("months"));
+        if minutes == *text {
+            return Ok(());
+        }
+        eprintln!(
+            "warning: in --keep-within {text}, m means minutes, not months. Write {minutes} for \
+             minutes, or {months} for months"
+        );
+        if removes && stdin().is_terminal() && stderr().is_terminal() {
+            eprint!("Remove backups by --keep-within {minutes}? [y/N] ");
+            let mut answer = String::new();
+            stdin().read_line(&mut answer)?;
+            ensure!(matches!(answer.trim(), "y" | "Y" | "yes"), "nothing was removed");
+        }
+        Ok(())
+    }
+
+    fn with_m_as(&self, unit: &str) -> String {
+        let letters: Vec<char> = self.text.chars().collect();
+        let words = letters.chunk_by(|a, b| a.is_alphabetic() == b.is_alphabetic());
+        words
+            .map(|word| if word == ['m'] { unit.into() } else { String::from_iter(word) })
+            .collect()
+    }
+}
