@@ -177,14 +177,20 @@ impl Which {
 #[derive(Args)]
 struct Stopped {
     /// The cluster file
-    #[arg(long)]
+    #[arg(long, default_value = "/etc/bftfs/cluster.toml")]
     cluster: PathBuf,
-    /// The replica's id
+    /// The replica's id [default: the one in its data directory]
     #[arg(long)]
-    id: u32,
+    id: Option<u32>,
     /// The replica's data directory
-    #[arg(long)]
+    #[arg(long, default_value = "/var/lib/bftfs")]
     data: PathBuf,
+}
+
+impl Stopped {
+    fn id(&self) -> anyhow::Result<ReplicaId> {
+        self.id.map_or_else(|| tools::owner(&self.cluster, &self.data), |id| Ok(ReplicaId(id)))
+    }
 }
 
 /// A stopped replica to inspect or check.
@@ -292,7 +298,7 @@ fn execute(command: Command) -> anyhow::Result<ExitCode> {
             backup::run_restore(&paths, id, &what)?;
         }
         Command::Export { which, out } => {
-            let id = ReplicaId(which.id);
+            let id = which.id()?;
             let Exported { seq, last_vote, blocks, bytes } =
                 export::export(&which.cluster, id, &which.data, &out)?;
             println!(
@@ -344,8 +350,8 @@ fn execute(command: Command) -> anyhow::Result<ExitCode> {
 }
 
 fn inspect(look: &Look) -> anyhow::Result<()> {
-    let Stopped { cluster, id, data } = &look.which;
-    let found = tools::inspect(cluster, ReplicaId(*id), data)?;
+    let Stopped { cluster, data, .. } = &look.which;
+    let found = tools::inspect(cluster, look.which.id()?, data)?;
     let line = serde_json::to_string(&found)?;
     if look.json {
         println!("{line}");
@@ -363,8 +369,8 @@ fn inspect(look: &Look) -> anyhow::Result<()> {
 }
 
 fn verify(look: &Look) -> anyhow::Result<ExitCode> {
-    let Stopped { cluster, id, data } = &look.which;
-    let damages = tools::verify(cluster, ReplicaId(*id), data)?;
+    let Stopped { cluster, data, .. } = &look.which;
+    let damages = tools::verify(cluster, look.which.id()?, data)?;
     if look.json {
         println!("{}", serde_json::to_string(&serde_json::json!({ "damages": damages }))?);
     } else if damages.is_empty() {

@@ -18,6 +18,7 @@ use indicatif::{ProgressBar, ProgressStyle};
 use serde::{Deserialize, Serialize};
 
 use crate::data::{self, DataError, ReadOnlyData};
+use crate::disk::IdentityFile;
 use crate::journal::Gap;
 use crate::store::{Damage, ScrubReport, StoreContents};
 
@@ -89,6 +90,21 @@ impl StoppedReplica {
             }
             Err(error) => Err(error.into()),
         }
+    }
+}
+
+/// The replica whose data is in a directory.
+pub(crate) fn owner(cluster: &Path, data: &Path) -> anyhow::Result<ReplicaId> {
+    let first = data::Owner { cluster: ClusterFile::load(cluster)?.id, replica: 0 };
+    match IdentityFile::read(data, &first) {
+        Err(DataError::Foreign { found, .. }) => Ok(ReplicaId(found.replica)),
+        // Damage is reported alike for every id.
+        Ok(_) | Err(DataError::Damaged { .. }) if data.join("identity").exists() => {
+            Ok(ReplicaId(0))
+        }
+        read => read.map(|_| ReplicaId(0)).with_context(|| {
+            format!("cannot tell whose data is in {}: check --data, or give --id", data.display())
+        }),
     }
 }
 

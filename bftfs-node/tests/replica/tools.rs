@@ -115,6 +115,24 @@ fn inspect_and_verify_change_nothing() {
 }
 
 #[test]
+fn a_data_directory_tells_whose_it_is() {
+    let cluster = Cluster::format(2, None, LEVEL);
+    let look = |verb: &str, id| {
+        let mut command = Command::new(env!("CARGO_BIN_EXE_bftfs-node"));
+        command.args([verb, "--json", "--cluster"]).arg(cluster_path(cluster.dir.path()));
+        command.arg("--data").arg(cluster.data(id)).output().unwrap()
+    };
+    for id in 0..2 {
+        let found: Value = serde_json::from_slice(&look("inspect", id).stdout).unwrap();
+        assert_eq!(found["replica"], id);
+        assert!(look("verify", id).status.success());
+    }
+    fs::write(cluster.data(1).join("identity"), "damaged").unwrap();
+    assert_eq!([1, 2].map(|id| look("verify", id).status.code()), [Some(1), Some(2)]);
+    assert!(bftfs_node::cli::command().try_get_matches_from(["bftfs-node", "verify"]).is_ok());
+}
+
+#[test]
 fn verify_lists_the_damage() {
     let cluster = stopped();
     let data = cluster.data(0);
