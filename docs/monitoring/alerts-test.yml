@@ -59,3 +59,47 @@ tests:
           - exp_labels: {severity: critical, instance: a, job: bftfs-mount}
             exp_annotations:
               summary: The mount at a does not answer
+  # Another organisation's replica dies. The cluster of c has one replica.
+  - interval: 1m
+    input_series:
+      - series: bftfs_faults_tolerated{instance="b", job="bftfs-node"}
+        values: 1x4 0x10
+      - series: bftfs_peer_connected{instance="b", job="bftfs-node", peer="replica 1"}
+        values: 1x15
+      - series: bftfs_peer_connected{instance="b", job="bftfs-node", peer="replica 2"}
+        values: 1x15
+      - series: bftfs_peer_connected{instance="b", job="bftfs-node", peer="replica 3"}
+        values: 1x4 0x10
+      - series: bftfs_faults_tolerated{instance="c", job="bftfs-node"}
+        values: 0x15
+    alert_rule_test:
+      - eval_time: 9m
+        alertname: BftfsNoFaultTolerated
+      - eval_time: 11m
+        alertname: BftfsNoFaultTolerated
+        exp_alerts:
+          - exp_labels: {severity: critical, instance: b, job: bftfs-node}
+            exp_annotations:
+              summary: As the replica at b sees it, no other replica may fail
+      - eval_time: 9m
+        alertname: BftfsPeerDown
+      - eval_time: 11m
+        alertname: BftfsPeerDown
+        exp_alerts:
+          - exp_labels: {severity: warning, instance: b, job: bftfs-node, peer: replica 3}
+            exp_annotations:
+              summary: The replica at b has no link to replica 3
+  # The last backup will be two days old after ten minutes.
+  - interval: 1m
+    input_series:
+      - series: bftfs_backup_timestamp_seconds{instance="b", job="node"}
+        values: -172200+0x15
+    alert_rule_test:
+      - eval_time: 9m
+        alertname: BftfsBackupOld
+      - eval_time: 11m
+        alertname: BftfsBackupOld
+        exp_alerts:
+          - exp_labels: {severity: warning, instance: b, job: node}
+            exp_annotations:
+              summary: The last backup at b is more than two days old

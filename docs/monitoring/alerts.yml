@@ -23,6 +23,24 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: The replica at {{ $labels.instance }} does not answer
+      - alert: BftfsNoFaultTolerated
+        # Fewer than four replicas never tolerate one.
+        expr: bftfs_faults_tolerated < 1 and count without (peer) (bftfs_peer_connected) >= 3
+        for: 5m
+        labels: {severity: critical}
+        annotations:
+          summary: As the replica at {{ $labels.instance }} sees it, no other replica may fail
+      - alert: BftfsPeerDown
+        expr: bftfs_peer_connected == 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: The replica at {{ $labels.instance }} has no link to {{ $labels.peer }}
+      - alert: BftfsBackupOld
+        expr: time() - bftfs_backup_timestamp_seconds > 2 * 86400
+        labels: {severity: warning}
+        annotations:
+          summary: The last backup at {{ $labels.instance }} is more than two days old
       - alert: BftfsReplicaNotReady
         expr: bftfs_ready{job="bftfs-node"} == 0
         for: 5m
