@@ -48,6 +48,8 @@ pub fn start(arguments: &[OsString]) -> anyhow::Result<ExitCode> {
 pub fn notify_ready() -> anyhow::Result<()> {
     // Not earlier: autofs lets only the process group of its daemon see the mount point.
     rustix::process::setsid().context("cannot leave the terminal's session")?;
+    // The user sees the warnings of the start before the prompt.
+    bftfs_ops::log::flush();
     let mut stdout = io::stdout();
     stdout
         .write_all(READY)

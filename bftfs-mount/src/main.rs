@@ -1,6 +1,5 @@
 //! `bftfs-mount`: mounts a cluster of replicas on a directory.
 
-use std::io::{self, Write as _};
 use std::path::PathBuf;
 use std::process::ExitCode;
 
@@ -63,8 +62,7 @@ fn mount() -> ExitCode {
 }
 
 fn complain(error: &anyhow::Error) {
-    // If it cannot be printed, the exit status is enough.
-    let _printed = writeln!(io::stderr(), "bftfs-mount: {error:#}");
+    bftfs_ops::log::complain(&format!("bftfs-mount: {error:#}"));
 }
 
 /// Prints why there is no command to run: wrong usage, or a request for help.

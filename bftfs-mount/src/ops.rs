@@ -49,6 +49,8 @@ pub struct MountReport {
     open_files: usize,
     /// Processor time of all threads, in microseconds.
     cpu_us: i64,
+    /// Lines that the log did not take.
+    log_lines_dropped: u64,
     /// Whole days until the client's certificate expires.
     certificate_days: Option<i64>,
     operations: OperationReport,
@@ -114,6 +116,7 @@ impl<B: Backend> Operated for OperatedMount<B> {
             missing: readiness.missing.into_iter().map(|(id, why)| (id.0, why)).collect(),
             open_files: self.volume.session().open_files(),
             cpu_us: cpu.tv_sec * 1_000_000 + cpu.tv_nsec / 1000,
+            log_lines_dropped: bftfs_ops::log::dropped_lines(),
             certificate_days: self.identity.days_left(),
             operations: OperationReport {
                 ordered: done.ordered,
@@ -139,6 +142,7 @@ impl<B: Backend> Operated for OperatedMount<B> {
     fn measure(report: &MountReport, metrics: &mut Metrics) {
         measure_calls(report, metrics);
         measure_replicas(report, metrics);
+        metrics.dropped_lines(report.log_lines_dropped);
     }
 
     fn unready(report: &MountReport) -> Option<String> {

@@ -71,7 +71,7 @@ impl<T, E: Into<anyhow::Error>> OrStatus<T> for Result<T, E> {
 pub fn run(cli: Cli) -> Result<(), MountError> {
     let (mode, options) = cli.settle().or_status(EXIT_USAGE)?;
     let cli = with_absolute_paths(cli).or_status(EXIT_SYSTEM)?;
-    log::start(cli.log.as_deref(), cli.background).or_status(EXIT_SYSTEM)?;
+    let _log = log::start(cli.log.as_deref(), cli.background).or_status(EXIT_SYSTEM)?;
     if cli.background {
         let left = std::env::set_current_dir("/").context("cannot leave the working directory");
         left.or_status(EXIT_SYSTEM)?;

@@ -11,6 +11,7 @@ use anyhow::Context as _;
 use bftfs_net::Links;
 use bftfs_net::cluster_file::parse_bytes;
 use bftfs_net::log::Lines;
+use bftfs_ops::log::{self, QueuedLog};
 use bftfs_ops::{OperatorCommand, ask, parse_http};
 use bftfs_proto::types::ReplicaId;
 use clap::{Args, CommandFactory as _, Parser, Subcommand};
@@ -20,6 +21,7 @@ use serde_json::Value;
 use signal_hook::consts::SIGPIPE;
 use signal_hook::flag::register_conditional_default;
 use tracing_subscriber::EnvFilter;
+use tracing_subscriber::fmt::writer::BoxMakeWriter;
 
 use crate::admin::{self, Admin, Refresh};
 use crate::backup::{self, Backup, Restore};
@@ -245,12 +247,10 @@ pub fn main() -> ExitCode {
     let command = Cli::parse().command;
     // The result of a tool matters, not its connections.
     let is_client = matches!(command, Command::Admin(_) | Command::Refresh(_));
-    let log = if is_client { "error" } else { LOG };
-    let filter = EnvFilter::try_from_default_env().unwrap_or_else(|_| EnvFilter::new(log));
-    let colours = stderr().is_terminal();
-    let log = tracing_subscriber::fmt().with_env_filter(filter).with_ansi(colours);
-    // Otherwise a line that cannot be written, as on a full disk, would end the program.
-    log.log_internal_errors(false).with_writer(|| Lines(stderr())).init();
+    if let Err(error) = start_log(is_client, matches!(command, Command::Run(_))) {
+        log::complain(&format!("bftfs-node: cannot start the thread that writes the log: {error}"));
+        return ExitCode::FAILURE;
+    }
     abort_on_panic();
     if !matches!(command, Command::Run(_)) {
         // When a reader such as head(1) closes the pipe, a tool ends silently. A replica must not.
@@ -263,12 +263,33 @@ pub fn main() -> ExitCode {
     let unchecked = matches!(command, Command::Verify(_))
         || matches!(&command, Command::Backup(backup) if backup.is_check());
     match execute(command) {
-        Ok(code) => code,
+        Ok(code) => {
+            log::flush();
+            code
+        }
         Err(error) => {
-            eprintln!("bftfs-node: {error:#}");
+            log::complain(&format!("bftfs-node: {error:#}"));
             if unchecked { ExitCode::from(2) } else { ExitCode::FAILURE }
         }
     }
+}
+
+/// A replica never waits for its log. A tool does, as for the rest of its output.
+fn start_log(is_client: bool, serves: bool) -> std::io::Result<()> {
+    let default = if is_client { "error" } else { LOG };
+    let filter = EnvFilter::try_from_default_env().unwrap_or_else(|_| EnvFilter::new(default));
+    let colours = stderr().is_terminal();
+    let writer = if serves {
+        let queued = QueuedLog::stderr()?;
+        log::report_panics();
+        BoxMakeWriter::new(move || Lines(queued.clone()))
+    } else {
+        BoxMakeWriter::new(|| Lines(stderr()))
+    };
+    let log = tracing_subscriber::fmt().with_env_filter(filter).with_ansi(colours);
+    // Otherwise a line that cannot be written, as on a full disk, would end the program.
+    log.log_internal_errors(false).with_writer(writer).init();
+    Ok(())
 }
 
 /// A failed assertion in one thread must stop the whole replica.

@@ -508,6 +508,7 @@ impl Driver {
             bytes_received: received.bytes,
             fsyncs: self.journal.syncs(),
             cpu_us: cpu_us(),
+            log_lines_dropped: bftfs_ops::log::dropped_lines(),
             certificate_days: self.ca.iter().map(|ca| days_left(ca)).fold(own_days, Option::min),
             disk: self.policy.disk(),
             store: self.blocks.report(),

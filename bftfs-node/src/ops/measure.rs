@@ -52,6 +52,7 @@ pub(super) fn process(report: &StatusReport, metrics: &mut Metrics) {
     metrics.gauge("store_damaged_blocks", "Blocks that await repair", &[], damaged);
     metrics.count("store_repaired_blocks", "Blocks that were repaired", &[], store.repaired);
     metrics.certificate(report.certificate_days);
+    metrics.dropped_lines(report.log_lines_dropped);
     let (sent, received) = (&report.counters.sent, &report.counters.received);
     for (direction, kinds) in [("sent", sent), ("received", received)] {
         for (kind, tally) in kinds {

@@ -63,6 +63,8 @@ pub struct StatusReport {
     pub(crate) fsyncs: u64,
     /// Processor time of all threads, in microseconds.
     pub(crate) cpu_us: u64,
+    /// Lines that the log did not take.
+    pub(crate) log_lines_dropped: u64,
     /// Whole days until its certificate or that of the CA expires.
     pub(crate) certificate_days: Option<i64>,
     pub(crate) disk: DiskReport,

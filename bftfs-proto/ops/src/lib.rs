@@ -1,12 +1,15 @@
 //! The inside of a program, not a library: any release may change it.
 //!
 //! What every process of bftfs offers its operator: a Unix socket that carries out commands, and
-//! over HTTP its metrics and its health. `docs/operations.md` describes both.
+//! over HTTP its metrics and its health. `docs/operations.md` describes both. Its [`log`] never
+//! makes it wait.
 //!
 //! The process implements [`Operated`]. [`Desk::open`] serves it on a thread of its own, so that an
 //! operator delays nothing but the moment in which the report is made.
 
+pub mod log;
 pub mod metrics;
+mod queue;
 mod service;
 mod socket;
 mod web;

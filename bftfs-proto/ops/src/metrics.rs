@@ -67,6 +67,12 @@ impl Metrics {
         }
     }
 
+    /// Adds the number of lines that the log has dropped.
+    pub fn dropped_lines(&mut self, lines: u64) {
+        let help = "Lines that were dropped, because the log was stalled or could not be written";
+        self.count("log_lines_dropped", help, &[], lines);
+    }
+
     /// Adds the distribution of durations.
     pub fn durations(
         &mut self,

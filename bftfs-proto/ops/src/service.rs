@@ -2,14 +2,18 @@
 
 use std::convert::Infallible;
 use std::future::pending;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use sd_notify::NotifyState;
 use tokio::time::sleep;
-use tracing::debug;
+use tracing::{Level, debug};
 
+use crate::queue::{Line, Queue};
 use crate::{Operated, OperatorCommand};
+
+/// The messages for the manager. Its socket blocks the sender while it is not read.
+static MESSAGES: OnceLock<Option<Arc<Queue>>> = OnceLock::new();
 
 /// Reports that the process does its work from now on.
 pub fn notify_ready(status: &str) {
@@ -33,8 +37,26 @@ pub(crate) async fn feed_watchdog<P: Operated>(process: Arc<P>) -> Infallible {
     }
 }
 
+/// Waits until the manager has all messages, unless it is stalled.
+pub(crate) fn flush() {
+    MESSAGES.get().into_iter().flatten().for_each(|queue| queue.flush());
+}
+
 fn notify(state: &[NotifyState<'_>]) {
-    if let Err(error) = sd_notify::notify(state) {
-        debug!("the service manager cannot be reached: {error}");
+    let start = || {
+        std::env::var_os("NOTIFY_SOCKET")?;
+        let send = |line: &Line, _| {
+            sd_notify::notify(&[NotifyState::Custom(&String::from_utf8_lossy(&line.text))])
+                .inspect_err(unreachable)
+        };
+        Queue::start("notify", send).inspect_err(unreachable).ok()
+    };
+    if let Some(queue) = MESSAGES.get_or_init(start) {
+        let text = state.iter().map(ToString::to_string).collect::<Vec<_>>().join("\n");
+        queue.push(Line { level: Level::INFO, text: text.into_bytes() });
     }
+}
+
+fn unreachable(error: &std::io::Error) {
+    debug!("the service manager cannot be reached: {error}");
 }
