@@ -23,6 +23,7 @@ use x509_parser::time::ASN1Time;
 
 use crate::cluster_file::{ClusterFile, unreadable};
 use crate::input::read_text;
+use crate::reread::Reread;
 
 /// Maximum size of a certificate or key file. Far more than any needs.
 const FILE_BYTES_MAX: u64 = 64 << 10;
@@ -223,10 +224,13 @@ impl Certificate {
     }
 }
 
-/// Returns the whole days until the certificate in this file expires, if it can be read.
+/// Returns the whole days until the certificate in this file expires, if it can be read. It does not
+/// wait for a file that hangs.
 #[must_use]
 pub fn days_left(path: &Path) -> Option<i64> {
-    Some(Certificate::load(path).ok()?.validity.days_left(SystemTime::now()))
+    static READS: Reread<Option<Validity>> = Reread::new();
+    let validity = READS.get(path, |path| Some(Certificate::load(path).ok()?.validity))??;
+    Some(validity.days_left(SystemTime::now()))
 }
 
 /// Returns the Ed25519 public key of a certificate, if it has one.

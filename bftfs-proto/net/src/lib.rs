@@ -15,6 +15,7 @@ pub mod links;
 pub mod log;
 mod members;
 mod presented;
+mod reread;
 mod roots;
 pub mod tls;
 mod version;

@@ -14,8 +14,9 @@ use rustls::pki_types::CertificateDer;
 use tokio::sync::watch;
 use tracing::{info, warn};
 
-use crate::cluster_file::ClusterFile;
+use crate::cluster_file::{ClusterFile, ClusterFileError};
 use crate::identity::public_key;
+use crate::reread::Reread;
 
 /// The cluster file is read again at most this often, regardless of how many unknown peers connect.
 const RELOAD_INTERVAL: Duration = Duration::from_secs(1);
@@ -92,6 +93,7 @@ impl State {
 pub(crate) struct Members {
     state: Mutex<State>,
     count: watch::Sender<usize>,
+    reads: Reread<Result<ClusterFile, ClusterFileError>>,
 }
 
 impl Members {
@@ -105,7 +107,7 @@ impl Members {
         let out_of_reach = BTreeMap::new();
         let state =
             State { file, keys, standings, is_behind: false, added, reloaded: None, out_of_reach };
-        Self { state: Mutex::new(state), count }
+        Self { state: Mutex::new(state), count, reads: Reread::new() }
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
@@ -222,9 +224,10 @@ impl Members {
             return;
         }
         state.reloaded = Some(Instant::now());
-        let file = match ClusterFile::load(&state.file.path) {
-            Ok(file) => file,
-            Err(error) => return warn!("the changed cluster file is not used: {error}"),
+        let file = match self.reads.get(&state.file.path, ClusterFile::load) {
+            Some(Ok(file)) => file,
+            Some(Err(error)) => return warn!("the changed cluster file is not used: {error}"),
+            None => return,
         };
         let known = &state.file;
         let is_older = file.members.generation < known.members.generation;

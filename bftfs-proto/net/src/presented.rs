@@ -3,36 +3,41 @@
 
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
-use std::time::{Duration, SystemTime};
+use std::time::Duration;
 
 use rustls::client::ResolvesClientCert;
 use rustls::crypto::CryptoProvider;
+use rustls::pki_types::CertificateDer;
 use rustls::server::{ClientHello, ResolvesServerCert};
 use rustls::sign::CertifiedKey;
 use rustls::{Error, SignatureScheme};
 use tracing::{error, info, warn};
 
-use crate::identity::{Certificate, Identity};
+use crate::identity::{Certificate, Identity, days_left};
+use crate::reread::Reread;
 
 /// Resolves the certificate for each handshake.
 #[derive(Debug)]
 pub(crate) struct Presented {
     path: PathBuf,
     current: Mutex<Arc<CertifiedKey>>,
+    renewals: Reread<Option<Vec<CertificateDer<'static>>>>,
 }
 
 impl Presented {
     pub(crate) fn new(identity: &Identity, provider: &CryptoProvider) -> Result<Self, Error> {
         let key = provider.key_provider.load_private_key(identity.private_key())?;
         let current = Mutex::new(Arc::new(CertifiedKey::new(identity.chain.clone(), key)));
-        Ok(Self { path: identity.path().into(), current })
+        Ok(Self { path: identity.path().into(), current, renewals: Reread::new() })
     }
 
     /// Returns the certificate in the file, if it has the same key and is valid now; otherwise the
     /// one that was presented last.
     fn current(&self) -> Arc<CertifiedKey> {
         let mut current = self.current.lock().unwrap_or_else(PoisonError::into_inner);
-        if let Some(chain) = Certificate::renewed(&self.path, &current.cert) {
+        let old = current.clone();
+        let renewed = move |path: &Path| Certificate::renewed(path, &old.cert);
+        if let Some(chain) = self.renewals.get(&self.path, renewed).flatten() {
             *current = Arc::new(CertifiedKey::new(chain, current.key.clone()));
         }
         current.clone()
@@ -83,9 +88,8 @@ pub(crate) async fn watch(path: PathBuf, remedy: &str) {
 
 /// Logs a warning, unless it was logged before. Returns the current warning.
 fn report(path: &Path, remedy: &str, reported: Option<i64>) -> Option<i64> {
-    let Ok(certificate) = Certificate::load(path) else { return reported };
-    let (left, path) = (certificate.validity.days_left(SystemTime::now()), path.display());
-    let due = warning(left);
+    let Some(left) = days_left(path) else { return reported };
+    let (due, path) = (warning(left), path.display());
     if due == reported {
         return reported;
     }

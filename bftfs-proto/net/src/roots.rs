@@ -15,6 +15,7 @@ use rustls::{CertificateError, Error, RootCertStore};
 
 use crate::cluster_file::ClusterFile;
 use crate::identity::{IdentityError, load_chain};
+use crate::reread::Reread;
 
 /// Why TLS cannot be set up.
 #[derive(Debug, thiserror::Error)]
@@ -42,6 +43,7 @@ pub(crate) struct Roots {
     provider: Arc<CryptoProvider>,
     /// The file of the CA and what it contained last, unless the cluster is a joint one.
     ca: Option<(PathBuf, Mutex<Arc<Verifiers>>)>,
+    reads: Reread<Option<Vec<CertificateDer<'static>>>>,
 }
 
 /// What follows from the certificates of the CA.
@@ -60,10 +62,11 @@ impl Roots {
         provider: Arc<CryptoProvider>,
     ) -> Result<Self, TlsError> {
         if file.is_joint() {
-            return Ok(Self { provider, ca: None });
+            return Ok(Self { provider, ca: None, reads: Reread::new() });
         }
         let verifiers = Verifiers::new(load_chain(&file.ca_path())?, &provider)?;
-        Ok(Self { provider, ca: Some((file.ca_path(), Mutex::new(Arc::new(verifiers)))) })
+        let ca = Some((file.ca_path(), Mutex::new(Arc::new(verifiers))));
+        Ok(Self { provider, ca, reads: Reread::new() })
     }
 
     /// The verifiers for a peer's certificate. Those of a CA are for the certificates in its file,
@@ -74,7 +77,8 @@ impl Roots {
             return own.map(Arc::new).map_err(|_| CertificateError::BadEncoding.into());
         };
         let mut current = current.lock().unwrap_or_else(PoisonError::into_inner);
-        let changed = load_chain(path).ok().filter(|chain| *chain != current.chain);
+        let chain = self.reads.get(path, |path| load_chain(path).ok()).flatten();
+        let changed = chain.filter(|chain| *chain != current.chain);
         if let Some(Ok(verifiers)) = changed.map(|chain| Verifiers::new(chain, &self.provider)) {
             *current = Arc::new(verifiers);
         }
