@@ -37,6 +37,7 @@ mod replacement;
 mod scans;
 mod sharing;
 mod small_disk;
+mod stalls;
 mod testbed;
 mod transcript;
 mod unlinked;

@@ -19,7 +19,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail, ensure};
 use bftfs_dev::testbed::{Isolation, Link, Testbed, in_network};
-use bftfs_dev::{is_mounted, query, wait_until};
+use bftfs_dev::{LogPipe, is_mounted, query, wait_until};
 use parking_lot::{Mutex, MutexGuard, RwLock};
 use rustix::mount::UnmountFlags;
 use rustix::process::{Pid, Signal, kill_process};
@@ -54,6 +54,8 @@ pub(crate) struct Cluster {
     members: Mutex<Vec<&'static str>>,
     /// The process on each host, and when it was started.
     processes: Mutex<BTreeMap<&'static str, (Child, Micros)>>,
+    /// The way of these processes to their logs.
+    pipes: BTreeMap<&'static str, LogPipe>,
     /// Keeps programs from the directory below a mount while that is not mounted.
     gates: [RwLock<()>; MOUNTS.len()],
 }
@@ -61,6 +63,9 @@ pub(crate) struct Cluster {
 impl Cluster {
     pub(crate) fn start(dir: &Path, programs: &Path, clock: Clock, is_joint: bool) -> Result<Self> {
         let testbed = Testbed::start_with(&dir.join("testbed"), GOOD_LINK, Isolation::Network)?;
+        fs::create_dir(dir.join("logs"))?;
+        let hosts = REPLICAS.into_iter().chain(SPARES).chain(MOUNTS);
+        let pipes = hosts.map(|host| Ok((host, LogPipe::to(&log(dir, host))?)));
         let cluster = Self {
             dir: dir.to_owned(),
             clock,
@@ -70,9 +75,9 @@ impl Cluster {
             testbed: Mutex::new(testbed),
             members: Mutex::new(REPLICAS.to_vec()),
             processes: Mutex::default(),
+            pipes: pipes.collect::<Result<_>>()?,
             gates: Default::default(),
         };
-        fs::create_dir(dir.join("logs"))?;
         cluster.make_keys()?;
         cluster.format(&["format"])?;
         cluster.admit_users()?;
@@ -106,7 +111,14 @@ impl Cluster {
     }
 
     pub(crate) fn log(&self, host: &str) -> PathBuf {
-        self.dir.join(format!("logs/{host}.log"))
+        log(&self.dir, host)
+    }
+
+    /// Blocks all that replicas and mounts log, until `wait` returns.
+    pub(crate) fn with_stalled_logs(&self, wait: impl FnOnce()) -> Result<()> {
+        let stalled = self.pipes.values().try_for_each(LogPipe::stall).map(|()| wait());
+        self.pipes.values().for_each(LogPipe::resume);
+        Ok(stalled?)
     }
 
     pub(crate) fn testbed(&self) -> MutexGuard<'_, Testbed> {
@@ -305,7 +317,9 @@ impl Cluster {
     }
 
     fn spawn(&self, host: &'static str, command: Command) -> Result<()> {
-        let started = (self.launch(host, command)?, self.clock.now());
+        let pipe = File::options().write(true).open(self.pipes[host].path())?;
+        let child = self.on_host(host, command)?.stderr(pipe).spawn();
+        let started = (child.context("cannot run nsenter(1)")?, self.clock.now());
         self.processes.lock().insert(host, started);
         Ok(())
     }
@@ -322,6 +336,10 @@ impl Cluster {
         wait_until(PATIENCE, || self.status(host).is_some());
         self.status(host).with_context(|| format!("the process on {host} does not end"))
     }
+}
+
+fn log(dir: &Path, host: &str) -> PathBuf {
+    dir.join(format!("logs/{host}.log"))
 }
 
 /// Each host has a cluster file of its own, which its program keeps up to date.

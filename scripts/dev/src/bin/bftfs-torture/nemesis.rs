@@ -78,6 +78,10 @@ impl<'a> Nemesis<'a> {
                 self.pause(length_ms);
                 cluster.mount(mount)
             }
+            Fault::Logs => {
+                let stall = || cluster.with_stalled_logs(|| self.pause(length_ms));
+                self.record(fault, Effect::None, stall)
+            }
             Fault::Replicas(ref hosts, means) => {
                 let effect = if hosts.len() > 1 { Effect::Outage } else { Effect::None };
                 let _quorum = (effect == Effect::Outage).then(|| self.quorum.lock());

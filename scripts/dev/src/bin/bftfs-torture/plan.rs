@@ -55,6 +55,8 @@ pub(crate) enum Fault {
     },
     Mount(usize, Means),
     Unmount(usize),
+    /// Nobody reads the log of any replica or mount. That excuses nothing.
+    Logs,
     /// One replica, or more in an outage.
     Replicas(Vec<&'static str>, Means),
     /// A replica plays this role of the adversary.
@@ -77,6 +79,7 @@ impl Fault {
             Self::Mount(_, Means::Cut) => "mount cut off",
             Self::Mount(_, Means::Kill) => "mount killed",
             Self::Unmount(_) => "unmount",
+            Self::Logs => "logs stalled",
             Self::Replicas(hosts, _) if hosts.len() > 1 => "outage",
             Self::Replicas(_, Means::Stop) => "replica stopped",
             Self::Replicas(_, Means::Cut) => "replica cut off",
@@ -136,6 +139,7 @@ impl Planner {
             let rest = lane(random, left_ms, 0..4000, |random| mount_link(random, host));
             lanes.push(first.into_iter().chain(rest).collect());
         }
+        lanes.push(lane(random, round_ms, 2000..20_000, |_| (Fault::Logs, 5000..25_000)));
         lanes
     }
 
