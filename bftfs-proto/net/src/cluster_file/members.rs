@@ -2,9 +2,9 @@
 //! anew, so that they find the others again after a restart.
 
 use std::collections::BTreeMap;
-use std::fs::{self, OpenOptions};
+use std::fs::{self, File, OpenOptions};
 use std::io::{self, Write as _};
-use std::os::unix::fs::{OpenOptionsExt as _, PermissionsExt as _};
+use std::os::unix::fs::{MetadataExt as _, OpenOptionsExt as _, PermissionsExt as _, fchown};
 use std::path::Path;
 use std::sync::{Mutex, PoisonError};
 
@@ -95,12 +95,17 @@ fn update(
     file.follow(members);
     // A link is followed, so that it stays one.
     let path = fs::canonicalize(path)?;
-    let mode = fs::metadata(&path)?.permissions().mode();
+    let former = fs::metadata(&path)?;
+    let mode = former.mode();
     let mut name = path.file_name().unwrap_or_default().to_owned();
     name.push(format!(".{}", std::process::id()));
     let new = path.with_file_name(name);
     let written = OpenOptions::new().write(true).create(true).truncate(true).mode(mode).open(&new);
     let written = written.and_then(|mut new| {
+        // Root's mount and a replica may share the file. Only root can give it away, and others
+        // only to their own groups.
+        let _kept = fchown(&new, Some(former.uid()), Some(former.gid()))
+            .or_else(|_| fchown(&new, None, Some(former.gid())));
         // The umask of a service would keep others from reading it.
         new.set_permissions(fs::Permissions::from_mode(mode))?;
         new.write_all(file.to_toml_with(&file.hosts()).as_bytes())?;
@@ -111,7 +116,9 @@ fn update(
         // It may not exist.
         let _ = fs::remove_file(&new);
     }
-    replaced.map(|()| true)
+    replaced?;
+    File::open(path.parent().unwrap_or(&path))?.sync_all()?;
+    Ok(true)
 }
 
 pub(super) fn former_schema(members: &Members, id: ReplicaId) -> Vec<FormerSchema> {
