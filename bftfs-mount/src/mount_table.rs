@@ -18,10 +18,30 @@ pub(crate) struct Mounted {
     pub(crate) gid: u32,
 }
 
+/// A mount of any kind. Its names need not be text.
+#[derive(Debug)]
+pub(crate) struct Entry {
+    pub(crate) id: u64,
+    /// The mount that it is on.
+    pub(crate) parent: u64,
+    /// `MAJOR:MINOR`.
+    pub(crate) device: String,
+    /// The directory of the file system that it shows.
+    pub(crate) root: PathBuf,
+    pub(crate) point: PathBuf,
+    /// The type of the file system, and its options.
+    pub(crate) kind: Vec<u8>,
+    pub(crate) options: Vec<u8>,
+}
+
+/// All mounts, the oldest first.
+pub(crate) fn entries() -> io::Result<Vec<Entry>> {
+    Ok(parse(&std::fs::read("/proc/self/mountinfo")?))
+}
+
 /// All FUSE mounts, the oldest first.
 pub(crate) fn all() -> io::Result<Vec<Mounted>> {
-    let table = std::fs::read("/proc/self/mountinfo")?;
-    Ok(table.split(|byte| *byte == b'\n').filter_map(parse).collect())
+    Ok(entries()?.into_iter().filter_map(fuse).collect())
 }
 
 /// The last FUSE mount on a path without symbolic links.
@@ -30,19 +50,26 @@ pub(crate) fn find(point: &Path) -> io::Result<Mounted> {
     found.ok_or_else(|| io::Error::other("it is not the mount point of a bftfs mount"))
 }
 
-fn parse(line: &[u8]) -> Option<Mounted> {
+pub(crate) fn parse(table: &[u8]) -> Vec<Entry> {
+    table.split(|byte| *byte == b'\n').filter_map(entry).collect()
+}
+
+fn entry(line: &[u8]) -> Option<Entry> {
     let mut fields = line.split(|byte| *byte == b' ');
-    let (device, point) = (str::from_utf8(fields.nth(2)?).ok()?, fields.nth(1)?);
+    let mut text = || str::from_utf8(fields.next()?).ok();
+    let (id, parent, device) = (text()?.parse().ok()?, text()?.parse().ok()?, text()?.to_owned());
+    let (root, point) = (unescape(fields.next()?), unescape(fields.next()?));
     let mut rest = fields.skip_while(|field| *field != b"-");
-    let (kind, options) = (rest.nth(1)?, str::from_utf8(rest.nth(1)?).ok()?);
+    let (kind, options) = (rest.nth(1)?.to_vec(), rest.nth(1)?.to_vec());
+    Some(Entry { id, parent, device, root, point, kind, options })
+}
+
+fn fuse(entry: Entry) -> Option<Mounted> {
+    let Entry { device, point, kind, options, .. } = entry;
+    let options = String::from_utf8_lossy(&options);
     let number = |key| options.split(',').find_map(|word| word.strip_prefix(key)?.parse().ok());
-    Some(Mounted {
-        point: unescape(point),
-        device: device.to_owned(),
-        is_bftfs: kind == b"fuse.bftfs",
-        uid: number("user_id=")?,
-        gid: number("group_id=")?,
-    })
+    let (uid, gid) = (number("user_id=")?, number("group_id=")?);
+    Some(Mounted { point, device, is_bftfs: kind == b"fuse.bftfs", uid, gid })
 }
 
 /// The kernel writes blanks and backslashes as a backslash and three octal digits.
@@ -66,6 +93,7 @@ mod tests {
             b"9 1 0:57 / /a\\040b\\134\xff rw shared:1 - fuse.bftfs - rw,user_id=5,group_id=6";
         let point = OsString::from_vec(b"/a b\\\xff".to_vec()).into();
         let expected = Mounted { point, device: "0:57".into(), is_bftfs: true, uid: 5, gid: 6 };
+        let parse = |line: &[u8]| entry(line).and_then(fuse);
         assert_eq!(parse(line), Some(expected));
         assert_eq!(parse(b"22 1 0:21 / /proc rw - proc proc rw"), None);
         assert_eq!(parse(b""), None);

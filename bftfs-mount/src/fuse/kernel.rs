@@ -1,6 +1,5 @@
 //! Requests in the other direction: from the mount to the kernel.
 
-use std::fs;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, OnceLock};
 use std::thread;
@@ -9,6 +8,7 @@ use fuser::{Errno, INodeNo, Notifier};
 use tracing::warn;
 
 use super::last_pages::LastPages;
+use crate::mount_table::{self, Entry};
 
 /// The kernel, once the file system is mounted. Clones share everything.
 #[derive(Clone, Debug, Default)]
@@ -46,7 +46,7 @@ impl Kernel {
     /// the kernel only passes on.
     pub(super) fn keep_mounts(&self, errno: Errno) -> Errno {
         let holds_mounts = || {
-            let table = fs::read_to_string("/proc/self/mountinfo").unwrap_or_default();
+            let table = mount_table::entries().unwrap_or_default();
             self.mount.get().is_some_and(|(point, _)| holds_mounts(&table, point))
         };
         if errno.code() == Errno::ETIMEDOUT.code() && holds_mounts() {
@@ -57,37 +57,25 @@ impl Kernel {
     }
 }
 
-/// Whether something is mounted on the file system at `point`, bind mounts of it included. `table`
-/// is the text of `/proc/PID/mountinfo`, proc(5).
-fn holds_mounts(table: &str, point: &Path) -> bool {
-    let mounts: Vec<[&str; 4]> = table
-        .lines()
-        .filter_map(|line| {
-            let mut words = line.split(' ');
-            let [id, parent, device] = [words.next()?, words.next()?, words.next()?];
-            Some([id, parent, device, words.nth(1)?])
-        })
-        .collect();
-    let own = mounts.iter().rfind(|mount| Path::new(&unescaped(mount[3])) == point);
-    own.is_some_and(|own| {
-        let ours = |id: &str| mounts.iter().any(|mount| mount[0] == id && mount[2] == own[2]);
-        mounts.iter().any(|mount| ours(mount[1]))
+/// Whether something is mounted on the file system at `point`, bind mounts of it included.
+fn holds_mounts(mounts: &[Entry], point: &Path) -> bool {
+    mounts.iter().rfind(|mount| mount.point == point).is_some_and(|own| {
+        let ours = |id| mounts.iter().any(|mount| mount.id == id && mount.device == own.device);
+        mounts.iter().any(|mount| ours(mount.parent))
     })
-}
-
-/// Decodes a path of that file, in which some characters are octal numbers.
-fn unescaped(path: &str) -> String {
-    [("\\040", " "), ("\\011", "\t"), ("\\012", "\n"), ("\\134", "\\")]
-        .iter()
-        .fold(path.to_owned(), |path, (number, character)| path.replace(number, character))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
+    fn holds_mounts(table: &str, point: &Path) -> bool {
+        let latin = b"20 21 0:39 / /cl\xe9 rw - tmpfs none rw\n";
+        super::holds_mounts(&mount_table::parse(&[latin, table.as_bytes()].concat()), point)
+    }
+
     #[test]
-    fn mounts_on_a_mount_are_found() {
+    fn mounts_on_a_mount_are_found_whatever_names_others_have() {
         let table = "21 1 8:1 / / rw - ext4 /dev/sda1 rw\n\
                      30 21 0:40 / /mnt rw shared:1 - fuse.bftfs bftfs rw\n\
                      31 21 0:41 / /other rw - fuse.bftfs bftfs rw\n\
