@@ -15,6 +15,8 @@ use crate::options::{MountOptions, OptionsError};
 const NAME: &str = "mount.bftfs";
 /// The same for a remount without a line in /etc/fstab, which takes the type from the kernel.
 const FUSE_NAME: &str = "mount.fuse.bftfs";
+/// What may stand before the source. df(1) takes a source with a colon for a remote one.
+const REMOTE: &str = "bftfs:";
 
 /// What the program was started for.
 #[derive(Debug, PartialEq, Eq)]
@@ -32,7 +34,8 @@ pub enum Task {
 #[command(name = NAME, version = bftfs_net::VERSION)]
 struct HelperCli {
     /// The directory with cluster.toml, client.crt and client.key, as `bftfs-certs` made it, or the
-    /// cluster file beside the other two.
+    /// cluster file beside the other two. With `bftfs:` before its absolute path, df(1) knows that
+    /// the mount is not local.
     source: PathBuf,
     /// The directory to mount on.
     mountpoint: PathBuf,
@@ -87,8 +90,10 @@ fn is_known(option: &str) -> bool {
 
 impl HelperCli {
     fn into_arguments(self) -> Vec<OsString> {
-        let is_file = !self.source.is_dir() && self.source.extension().is_some();
-        let cluster = if is_file { self.source.clone() } else { self.source.join("cluster.toml") };
+        let remote = self.source.strip_prefix(REMOTE).map(|path| Path::new("/").join(path));
+        let source = remote.unwrap_or_else(|_| self.source.clone());
+        let is_file = !source.is_dir() && source.extension().is_some();
+        let cluster = if is_file { source } else { source.join("cluster.toml") };
         let (cert, key) =
             (cluster.with_file_name("client.crt"), cluster.with_file_name("client.key"));
         let files = [("cluster", cluster), ("cert", cert), ("key", key)];
