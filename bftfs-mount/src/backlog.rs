@@ -14,7 +14,7 @@ use crate::session::{Backend, Connection};
 /// How often a wait says how far it is.
 pub(crate) const TICK: Duration = Duration::from_secs(1);
 /// A flush of no file waits for all changes, and leaves earlier losses to be told to programs.
-const NO_FILE: Ino = Ino(0);
+pub(crate) const NO_FILE: Ino = Ino(0);
 /// How many rescue directories a message names.
 const NAMED_MAX: usize = 3;
 

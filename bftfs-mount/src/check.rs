@@ -18,6 +18,7 @@ use rustix::system::uname;
 use crate::cli::Cli;
 use crate::fuse::NEEDS_PAGE_CACHE;
 use crate::mountpoint::{self, MountPointError};
+use crate::request_timeout;
 
 /// How long replicas, the cluster and the directory have to answer.
 const PATIENCE: Duration = Duration::from_secs(3);
@@ -52,6 +53,9 @@ pub fn run(cli: &Cli) -> anyhow::Result<bool> {
     }
     println!("mount        {}", directory(&cli.mountpoint));
     println!("kernel       {}", kernel(&uname().release().to_string_lossy()));
+    if let Some(warning) = request_timeout::warning() {
+        println!("warning      {warning}");
+    }
     // Otherwise the session expires.
     let _closed = client.close_blocking();
     Ok(answer.is_ok())

@@ -41,12 +41,14 @@ pub struct Cli {
     #[arg(short = 'o', value_name = "OPTION,…", value_delimiter = ',')]
     pub options: Vec<String>,
     /// Memory for files in directories that only this mount uses, such as 512M; an eighth of the
-    /// machine's if it is not given. With more, changes of the largest directories wait for the
-    /// replicas.
+    /// machine's, or of the cgroup's limit, if it is not given. With more, changes of the largest
+    /// directories wait for the replicas.
     #[arg(long, value_name = "SIZE", value_parser = parse_bytes)]
     pub own_bytes: Option<u64>,
-    /// Memory for cached answers of the replicas.
-    #[arg(long, value_name = "SIZE", default_value = "256M", value_parser = memory)]
+    /// Memory for cached answers of the replicas. The default is 256M, or a quarter of the
+    /// machine's or of the cgroup's limit if that is less.
+    #[arg(long, value_name = "SIZE", value_parser = memory)]
+    #[arg(default_value_t = crate::memory::cache_bytes(), hide_default_value = true)]
     pub cache_bytes: usize,
     /// Return when the file system is mounted, and serve it in the background.
     #[arg(long)]
@@ -200,6 +202,6 @@ mod tests {
     fn sizes_may_have_units() {
         let cli = parse(&["--cache-bytes", "512M", "--own-bytes", "1000"]);
         assert_eq!((cli.cache_bytes, cli.own_bytes), (512 << 20, Some(1000)));
-        assert_eq!(parse(&[]).cache_bytes, 256 << 20);
+        assert_eq!(parse(&[]).cache_bytes, crate::memory::cache_bytes());
     }
 }

@@ -11,6 +11,7 @@ use crate::control::{Followers, News};
 use crate::mappings::Mappings;
 use crate::serve::Watch;
 use crate::session::Backend;
+use crate::stopping::{SILENCE_MAX, Stopping};
 
 /// How long the return of delegations may take. Otherwise they end with the session.
 const RETURN_TIMEOUT: Duration = Duration::from_secs(5);
@@ -26,6 +27,7 @@ const LOGGED_PART: u32 = 5;
 pub(crate) struct Ending<'a, B> {
     backlog: &'a Backlog<B>,
     watch: &'a Watch,
+    stopping: &'a Stopping,
     followers: &'a Followers,
     ticks: u32,
     /// No second signal has ended the wait for the replicas.
@@ -36,11 +38,12 @@ impl<'a, B: Backend> Ending<'a, B> {
     pub(crate) fn begin(
         backlog: &'a Backlog<B>,
         watch: &'a Watch,
+        stopping: &'a Stopping,
         followers: &'a Followers,
     ) -> Self {
         followers.tell(&News::Ending);
         bftfs_ops::notify_stopping("unmounted", EXTENSION);
-        Self { backlog, watch, followers, ticks: 0, is_wanted: true }
+        Self { backlog, watch, stopping, followers, ticks: 0, is_wanted: true }
     }
 
     /// Writes what mappings have changed. It comes first: a delegation may take it.
@@ -69,6 +72,8 @@ impl<'a, B: Backend> Ending<'a, B> {
         self.followers.tell(&News::Ending);
         if !self.is_wanted {
             warn!("a second signal ends the wait for the replicas");
+        } else if !is_sent && self.stopping.gives_up() {
+            warn!("no quorum of replicas answered for {SILENCE_MAX:?}: the mount gives up");
         } else if !is_sent {
             warn!("no quorum of replicas took changes within --timeout: the mount gives up");
         } else if connection.leave(RETURN_TIMEOUT) {
@@ -111,13 +116,14 @@ impl<'a, B: Backend> Ending<'a, B> {
 
     /// Returns what the mount has lost, if anything.
     pub(crate) fn finish(self) -> Option<String> {
+        self.stopping.end(&self.backlog.rescuer);
         self.tell_last(&News::Done);
         self.backlog.loss()
     }
 
     fn goes_on(&mut self) -> bool {
         self.is_wanted = self.is_wanted && !self.watch.insists_within(Duration::ZERO);
-        self.is_wanted
+        self.is_wanted && !self.stopping.gives_up()
     }
 
     fn tell_last(&self, last: &News) {

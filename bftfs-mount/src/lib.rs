@@ -18,8 +18,8 @@
 //! [`check`] finds out why a mount does not work.
 //!
 //! Changes that the replicas do not have yet are the `backlog`. After an unmount, `ending` sends
-//! it, and `rescue` saves what is lost. The commands [`umount`] and [`sync`] wait for that from
-//! outside, through the socket of `control`.
+//! it, and `rescue` saves what is lost. After a signal, `stopping` has it copied in advance. The
+//! commands [`umount`] and [`sync`] wait from outside, through the socket of `control`.
 
 mod backlog;
 pub mod calls;
@@ -32,14 +32,17 @@ pub mod fuse;
 pub mod helper;
 mod log;
 mod mappings;
+mod memory;
 mod mount_table;
 pub mod mountpoint;
 pub mod ops;
 pub mod options;
+mod request_timeout;
 mod rescue;
 pub mod run;
 pub mod serve;
 pub mod session;
 pub mod stats;
+mod stopping;
 pub mod sync;
 pub mod umount;

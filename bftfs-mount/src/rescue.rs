@@ -11,14 +11,17 @@
 //! Pages of mapped files that could not be written at the end get one too, without `files/`.
 
 mod attempt;
+mod durable;
 mod files;
 mod list;
 mod paths;
 mod places;
+mod spares;
 #[cfg(test)]
 mod tests;
 
 use std::io;
+use std::path::Path;
 use std::sync::Arc;
 use std::sync::mpsc::{self, Receiver, RecvTimeoutError, Sender};
 use std::thread;
@@ -32,6 +35,7 @@ use tracing::{error, warn};
 use crate::fuse::Extent;
 
 pub(crate) use places::RescuePlaces;
+use spares::Spares;
 
 /// After this time, what could not be saved is tried again.
 const RETRY_PAUSE: Duration = Duration::from_secs(60);
@@ -69,6 +73,7 @@ impl Loss {
 enum Job {
     Save(Loss),
     Retry(Sender<()>),
+    KeepSpares(Vec<Rescue>, Sender<()>),
 }
 
 /// The way to the thread. Clones share it.
@@ -113,12 +118,26 @@ impl Rescuer {
         tried
     }
 
+    /// Has spare copies kept of these changes, which are not lost yet, and of no others. The
+    /// receiver hears when that is so.
+    pub(crate) fn keep_spares(&self, unconfirmed: Vec<Rescue>) -> Receiver<()> {
+        let (done, kept) = mpsc::channel();
+        let _sent = self.jobs.send(Job::KeepSpares(unconfirmed, done));
+        kept
+    }
+
     pub(crate) fn status(&self) -> RescueStatus {
         self.status.lock().clone()
     }
 }
 
 fn work(places: &RescuePlaces, jobs: &Receiver<Job>, status: &Mutex<RescueStatus>) {
+    let note = |loss: &Loss, directory: &Path| {
+        warn!("the lost changes of {} are saved in {directory:?}", loss.name());
+        let mut status = status.lock();
+        status.directories.push(directory.to_string_lossy().into_owned());
+        status.unsaved -= 1;
+    };
     // Only the first failures of each are logged.
     let is_saved = |loss: &Loss, is_new: bool| {
         for place in places.all() {
@@ -128,10 +147,7 @@ fn work(places: &RescuePlaces, jobs: &Receiver<Job>, status: &Mutex<RescueStatus
             };
             match saved {
                 Ok(directory) => {
-                    warn!("the lost changes of {} are saved in {directory:?}", loss.name());
-                    let mut status = status.lock();
-                    status.directories.push(directory.to_string_lossy().into_owned());
-                    status.unsaved -= 1;
+                    note(loss, &directory);
                     return true;
                 }
                 Err(why) if is_new => warn!("cannot save lost changes in {place:?}: {why}"),
@@ -140,17 +156,29 @@ fn work(places: &RescuePlaces, jobs: &Receiver<Job>, status: &Mutex<RescueStatus
         }
         false
     };
-    let mut kept: Vec<Loss> = Vec::new();
+    let (mut kept, mut spares) = (Vec::<Loss>::new(), Spares::default());
     loop {
         match jobs.recv_timeout(RETRY_PAUSE) {
-            Ok(Job::Save(loss)) if is_saved(&loss, true) => {}
             Ok(Job::Save(loss)) => {
-                error!(
-                    "the lost changes of {} are only in the memory of this process: make room in \
-                     one of those places. They are tried again every minute",
-                    loss.name()
-                );
-                kept.push(loss);
+                if let Loss::Directory(rescue) = &loss
+                    && let Some(directory) = spares.take(rescue)
+                {
+                    note(&loss, &directory);
+                } else if !is_saved(&loss, true) {
+                    error!(
+                        "the lost changes of {} are only in the memory of this process: make room \
+                         in one of those places. They are tried again every minute",
+                        loss.name()
+                    );
+                    kept.push(loss);
+                }
+            }
+            Ok(Job::KeepSpares(unconfirmed, done)) => {
+                // An outdated copy is better than none.
+                if spares.add(&unconfirmed, places) && kept.is_empty() {
+                    spares.retain(&unconfirmed);
+                }
+                let _heard = done.send(());
             }
             Ok(Job::Retry(done)) => {
                 kept.retain(|loss| !is_saved(loss, false));

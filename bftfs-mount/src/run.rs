@@ -2,7 +2,7 @@
 
 use std::path::{PathBuf, absolute};
 use std::sync::{Arc, mpsc};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use anyhow::{Context, anyhow, bail};
 use bftfs_client::Replicas;
@@ -27,7 +27,8 @@ use crate::rescue::{RescuePlaces, Rescuer};
 use crate::serve::Watch;
 use crate::session::{Backend, Completion, Connection, Error, Mode};
 use crate::stats::Stats;
-use crate::{daemon, log, mount_table, mountpoint};
+use crate::stopping::Stopping;
+use crate::{daemon, log, memory, mount_table, mountpoint, request_timeout};
 
 /// Exit status for wrong usage (mount(8)).
 pub const EXIT_USAGE: u8 = 1;
@@ -38,8 +39,8 @@ pub const EXIT_MOUNT: u8 = 32;
 /// Exit status of a mount that has lost changes (`EX_IOERR` of sysexits.h).
 pub const EXIT_LOST: u8 = 74;
 
-/// The part of the machine's memory that files may take which only this mount uses.
-const OWN_PART: u64 = 8;
+/// How often the wait for a quorum looks whether the replicas refuse this client.
+const REFUSAL_PAUSE: Duration = Duration::from_millis(100);
 /// How long an unmount waits for calls without an answer.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(5);
 /// The root directory.
@@ -98,14 +99,14 @@ pub fn run(cli: Cli) -> Result<(), MountError> {
     let (stats, followers) = Default::default();
     let mount =
         Mount { mode, options, mountpoint, cluster, client, backlog, volume, stats, followers };
-    let (desk, watch) = mount.prepare(&cli).inspect_err(|_| mount.close())?;
+    let (desk, watch, stopping) = mount.prepare(&cli).inspect_err(|_| mount.close())?;
     let (kernel, control) = mount.begin(&cli, &watch).inspect_err(|_| mount.close())?;
     let served = watch.wait(&mount.mountpoint).or_status(EXIT_SYSTEM);
     let last_control = Control::open_ending(Arc::clone(&mount.backlog), mount.followers.clone());
     // The next mount may want the same sockets.
     drop((desk, control));
     let cleared = mount.clear(&watch);
-    let left = mount.leave(&watch, &kernel);
+    let left = mount.leave(&watch, &stopping, &kernel);
     drop(last_control);
     left.and(served).and(cleared).inspect_err(|failure| {
         // The caller prints it on standard error.
@@ -130,29 +131,28 @@ struct Mount {
 
 /// How changes are sent later, if they are.
 fn behind(cli: &Cli, options: &MountOptions, caching: CacheLevel) -> BehindSettings {
-    let memory = || {
-        let machine = rustix::system::sysinfo();
-        machine.totalram.saturating_mul(machine.mem_unit.into()) / OWN_PART
-    };
     let nanos = |duration: Duration| u64::try_from(duration.as_nanos()).unwrap_or(u64::MAX);
     BehindSettings {
         delegates: caching == CacheLevel::All,
         commit_nanos: nanos(options.commit),
         patience_nanos: nanos(cli.timeout),
-        bytes_max: cli.own_bytes.unwrap_or_else(memory),
+        bytes_max: cli.own_bytes.unwrap_or_else(memory::own_bytes),
     }
 }
 
 impl Mount {
     /// Connects the parts, and waits for the replicas.
-    fn prepare(&self, cli: &Cli) -> Result<(Desk, Watch), MountError> {
+    fn prepare(&self, cli: &Cli) -> Result<(Desk, Watch, Arc<Stopping>), MountError> {
         let (volume, rescuer) = (self.volume.clone(), self.backlog.rescuer.clone());
         self.backlog.connection.listen(Box::new(move |news| volume.session().handle(news)));
         self.backlog.connection.rescue_with(move |rescue| rescuer.save(rescue));
         reach(&self.client, &self.volume, cli.connect_timeout).or_status(EXIT_MOUNT)?;
         keep_session(&self.volume, cli.renewal, cli.connect_timeout);
         let desk = self.open_desk(cli).or_status(EXIT_SYSTEM)?;
-        Ok((desk, Watch::start().or_status(EXIT_SYSTEM)?))
+        let (watch, client) = (Watch::start().or_status(EXIT_SYSTEM)?, self.client.clone());
+        let answers = move || client.report_blocking().operations.ordered;
+        let stopping = Stopping::start(self.backlog.clone(), watch.signalled.clone(), answers);
+        Ok((desk, watch, stopping.context("cannot start a thread").or_status(EXIT_SYSTEM)?))
     }
 
     /// Mounts, and says so.
@@ -181,9 +181,11 @@ impl Mount {
         let broken = watch.clear_stale(&self.mountpoint);
         info!("{} is unmounted", self.mountpoint.display());
         if broken {
+            let other = request_timeout::warning().map(|warning| format!(". Besides, {warning}"));
             let error = anyhow!(
                 "the connection to the kernel was aborted (umount -f), or its thread failed; the \
-                 mount was cleared"
+                 mount was cleared{}",
+                other.unwrap_or_default()
             );
             return Err(MountError { status: EXIT_SYSTEM, error });
         }
@@ -225,6 +227,9 @@ impl Mount {
             self.mode,
             self.mode.description()
         );
+        if let Some(warning) = request_timeout::warning() {
+            warn!("{warning}");
+        }
         let writes_behind = self.options.caching(self.mode) == CacheLevel::All;
         let which = sent_writes(writes_behind.then_some(self.options.commit));
         match self.cluster.durability {
@@ -257,8 +262,8 @@ impl Mount {
 
     /// Waits for the last answers, sends or saves what is left, and closes the session. Fails if
     /// the mount has ever lost changes.
-    fn leave(&self, watch: &Watch, kernel: &Kernel) -> Result<(), MountError> {
-        let mut ending = Ending::begin(&self.backlog, watch, &self.followers);
+    fn leave(&self, watch: &Watch, stopping: &Stopping, kernel: &Kernel) -> Result<(), MountError> {
+        let mut ending = Ending::begin(&self.backlog, watch, stopping, &self.followers);
         let mut mappings = Mappings::fetch(&self.volume, kernel);
         ending.write(&mut mappings, &self.volume);
         if !self.volume.session().wait_idle(IDLE_TIMEOUT) {
@@ -304,10 +309,24 @@ fn reach(
     volume: &Volume<impl Backend>,
     timeout: Duration,
 ) -> anyhow::Result<()> {
-    let readiness = client.ready_blocking(timeout);
-    if !readiness.is_ready() {
-        bail!("no quorum within {timeout:?}: {readiness}");
-    }
+    let began = Instant::now();
+    let readiness = loop {
+        let left = timeout.saturating_sub(began.elapsed());
+        let readiness = client.ready_blocking(left.min(REFUSAL_PAUSE));
+        if readiness.is_ready() {
+            break readiness;
+        }
+        if readiness.is_revoked() {
+            bail!(
+                "{}: an administrator has revoked this client or replaced its key, and has to \
+                 admit it again: {readiness}",
+                std::io::Error::from(rustix::io::Errno::ACCESS)
+            );
+        }
+        if left <= REFUSAL_PAUSE {
+            bail!("no quorum within {timeout:?}: {readiness}");
+        }
+    };
     let (answer, answered) = mpsc::channel();
     let this = Requester {
         pid: 0,

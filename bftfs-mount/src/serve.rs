@@ -1,8 +1,8 @@
 //! Waits until a file system is unmounted, by a user or because of a signal.
 
 use std::path::{Path, PathBuf};
-use std::sync::OnceLock;
 use std::sync::mpsc::{self, Receiver, Sender};
+use std::sync::{Arc, OnceLock};
 use std::thread;
 use std::time::{Duration, Instant};
 
@@ -36,6 +36,8 @@ pub struct Watch {
     sender: Sender<Event>,
     /// The device number of the mount.
     device: OnceLock<String>,
+    /// Set by the first signal.
+    pub(crate) signalled: Arc<OnceLock<()>>,
 }
 
 impl Watch {
@@ -47,18 +49,20 @@ impl Watch {
         let (sender, events) = mpsc::channel();
         let signals = Signals::new([SIGTERM, SIGINT, SIGHUP, SIGXFSZ]);
         let mut signals = signals.context("cannot watch for signals")?;
-        let to_main = sender.clone();
+        let signalled = Arc::new(OnceLock::new());
+        let (to_main, first) = (sender.clone(), Arc::clone(&signalled));
         thread::Builder::new().name("signals".to_owned()).spawn(move || {
             let mut is_asked = false;
             // A log or a rescued file beyond RLIMIT_FSIZE must not end the process.
             for signal in signals.forever().filter(|signal| *signal != SIGXFSZ) {
+                first.get_or_init(|| ());
                 let insists = signal != SIGHUP && std::mem::replace(&mut is_asked, true);
                 if to_main.send(Event::Signal { insists }).is_err() {
                     return;
                 }
             }
         })?;
-        Ok(Self { events, sender, device: OnceLock::new() })
+        Ok(Self { events, sender, device: OnceLock::new(), signalled })
     }
 
     /// From now on, only the mount with this device number is unmounted, wherever it is.

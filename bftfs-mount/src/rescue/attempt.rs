@@ -18,7 +18,7 @@ use bytes::Bytes;
 use tempfile::TempDir;
 
 use super::files::{self, Piece};
-use super::{PRIVATE, RescuePlaces, list};
+use super::{PRIVATE, RescuePlaces, durable, list};
 use crate::fuse::Extent;
 
 /// How long a place may take for one file or one piece of it.
@@ -65,6 +65,14 @@ pub(super) fn save_pages(
     let changes = list::pages(places.mountpoint());
     let plan = Plan { files: Vec::new(), extents: Arc::clone(extents), changes };
     carry_out(plan, std::iter::empty(), place, places)
+}
+
+/// Removes a directory that [`save`] has written.
+pub(super) fn remove(directory: &Path) -> io::Result<()> {
+    let (directory, (tell, removed)) = (directory.to_owned(), mpsc::channel());
+    let thread = thread::Builder::new().name("rescue-disk".into());
+    thread.spawn(move || drop(tell.send(std::fs::remove_dir_all(directory))))?;
+    removed.recv_timeout(STEP_TIMEOUT).map_err(|_| io::Error::other("it does not answer"))?
 }
 
 fn carry_out(
@@ -118,7 +126,6 @@ fn write(plan: &Plan, place: &Path, tell: &Sender<Step>) -> io::Result<TempDir> 
         drop(tell.send(Step::Wrote));
     }
     drop(tell.send(Step::Syncs));
-    // One call for thousands of files, and for the directories that lead to them.
-    rustix::fs::syncfs(&top)?;
+    durable::sync(&top, directory.path())?;
     Ok(directory)
 }

@@ -41,7 +41,7 @@ impl RescuePlaces {
     }
 
     /// Refuses a place in this or another bftfs mount, also one that a symbolic link leads to.
-    /// syncfs(2) does not reach those, and they may lose their changes for the same reason.
+    /// They may lose their changes for the same reason.
     pub(crate) fn check(&self, place: &Path) -> io::Result<()> {
         let mounts = mount_table::all().unwrap_or_default();
         let points = mounts.iter().filter(|it| it.is_bftfs).map(|it| &it.point);

@@ -257,6 +257,12 @@ impl<B: Backend> Connection<B> {
         }
     }
 
+    /// See [`FileClient::unconfirmed`]. All calls wait while the files are copied.
+    #[must_use]
+    pub fn unconfirmed(&self) -> Vec<Rescue> {
+        self.shared.state.lock().files.unconfirmed()
+    }
+
     /// Gives up what the replicas have not confirmed: it is lost.
     pub fn abandon(&self) {
         self.shared.step(FileClient::abandon);

@@ -12,7 +12,7 @@ use bftfs_proto::types::{Mono, Now};
 use bytes::Bytes;
 
 use crate::attributes::Ino;
-use crate::behind::{BehindSettings, BehindStatus, Route, WriteBehind};
+use crate::behind::{BehindSettings, BehindStatus, Rescue, Route, WriteBehind};
 use crate::caching::{find, pieces};
 use crate::call::{Call, Credentials};
 use crate::operation::Outcome;
@@ -154,6 +154,12 @@ impl FileClient {
     /// Sends all changes, returns all delegations, and asks for no more.
     pub fn leave(&mut self, now: Mono) {
         self.behind.leave(now);
+    }
+
+    /// A copy of what [`Self::abandon`] would lose now, for each delegated directory.
+    #[must_use]
+    pub fn unconfirmed(&self) -> Vec<Rescue> {
+        self.behind.unconfirmed()
     }
 
     /// Gives up everything that the replicas have not confirmed.

@@ -91,6 +91,12 @@ impl Readiness {
     pub fn is_ready(&self) -> bool {
         self.answered.len() >= self.quorum
     }
+
+    /// Whether a quorum says that this client's key was revoked or replaced.
+    #[must_use]
+    pub fn is_revoked(&self) -> bool {
+        self.missing.iter().filter(|(_, why)| why.ends_with(REVOKED)).count() >= self.quorum
+    }
 }
 
 impl fmt::Display for Readiness {

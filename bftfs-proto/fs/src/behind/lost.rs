@@ -11,7 +11,7 @@ use crate::attributes::{Ino, ROOT};
 use crate::call::Call;
 use crate::operation::Operation;
 
-use super::log::Entry;
+use super::log::{Entry, Log};
 use super::output::FileOutput;
 use super::waits::Waiting;
 use super::{CachedRead, Request, Rescue, Submission, WriteBehind};
@@ -87,6 +87,11 @@ fn changes(submission: &Submission, concerns: impl Fn(Ino) -> bool) -> bool {
     is_durable(operation) && operation.clone().inos().any(|ino| concerns(*ino))
 }
 
+/// The changes of one delegation, among the first of the log, that a flush promises.
+fn durable_entries(log: &Log, last: Ino, among: usize) -> Vec<&Entry> {
+    log.entries().take(among).filter(|entry| entry.last == last && entry.is_durable).collect()
+}
+
 impl WriteBehind {
     /// Whether this request is a change from a session that the replicas have closed. It should be
     /// withdrawn: the client would send it in the next one, which has none of the locks.
@@ -96,13 +101,21 @@ impl WriteBehind {
         request <= self.void_until && submission().is_some_and(|it| changes(it, |_| true))
     }
 
+    /// What would be lost if the mount ended now, for each delegated directory.
+    pub(crate) fn unconfirmed(&self) -> Vec<Rescue> {
+        let rescue = |(last, held): (&Ino, _)| {
+            let own = durable_entries(&self.log, *last, usize::MAX);
+            (!own.is_empty()).then(|| Rescue::new(held, &own))
+        };
+        self.held.iter().filter_map(rescue).collect()
+    }
+
     /// The first `among` changes in the log are lost, or may be. Changes that wait in a delegation
     /// with such a loss fail: they were made for files as they are no longer.
     pub(super) fn note_losses(&mut self, among: usize) {
         let mut ranges = Vec::new();
         for (last, held) in &self.held {
-            let is_own = |entry: &&Entry| entry.last == *last && entry.is_durable;
-            let own: Vec<&Entry> = self.log.entries().take(among).filter(is_own).collect();
+            let own = durable_entries(&self.log, *last, among);
             if own.is_empty() {
                 continue;
             }

@@ -1,13 +1,18 @@
 //! Access given, changed and taken while the cluster runs and its user has it mounted.
 
 use std::fs;
+use std::os::unix::fs::{MetadataExt as _, chown};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, bail, ensure};
 use bftfs_dev::{Durability, MountGuard, MountMode, MountRequest, find};
+use bftfs_net::ClusterFile;
+use bftfs_proto::members::{Change, Former, Members};
+use bftfs_proto::types::{ReplicaId, Seq};
 use rustix::io::Errno;
+use rustix::process::Signal;
 
 use crate::lab::{Lab, with_cluster, with_options};
 
@@ -37,11 +42,57 @@ fn access_is_given_changed_and_taken_while_it_is_used() {
 
         admin(lab, &["revoke", "carol"])?;
         is_refused(&mount)?;
+        let said = carol.mount(lab, MountMode::Relatime).err().context("she may mount")?;
+        ensure!(said.to_string().contains("Permission denied (os error 13)"), "{said}");
         ensure!(fs::read(dev.point().join("hers/text"))? == b"text", "others go on");
         let all = "--read-write --subtree /hers --uids any --gids any --squash none";
         admin(lab, &[&["set", "carol"][..], &all.split(' ').collect::<Vec<_>>()].concat())?;
         recovers(mount.point())
     });
+}
+
+#[test]
+fn a_revoked_mount_is_refused_its_cache_and_saves_its_changes_durably_on_fuse() {
+    with_cluster(1, |lab| {
+        // Nothing that it acknowledges is sent without an fsync.
+        let later = ["-o", "commit=3600,subtype=other"];
+        let disk = lab.mount_with("disk", MountMode::RoLookup, &later)?;
+        let saved = disk.point().join("saved");
+        let options = ["-o", "commit=3600", "--rescue-dir", &saved.to_string_lossy()];
+        let mount = Guest::admit(lab, &[])?.mount_with(lab, MountMode::Relatime, &options)?;
+        fs::write(mount.point().join("text"), "text")?;
+        fs::read(mount.point().join("text"))?;
+        fs::create_dir(mount.point().join("hers"))?;
+        fs::write(mount.point().join("hers/plan"), "plan")?;
+        admin(lab, &["revoke", "carol"])?;
+        for file in ["text", "hers/plan"] {
+            let error = fs::read(mount.point().join(file)).err().and_then(|it| it.raw_os_error());
+            ensure!(error == Some(Errno::ACCESS.raw_os_error()), "{file}: {error:?}");
+        }
+        mount.process().signal(Signal::TERM)?;
+        ensure!(mount.process().ended_within(4 * PATIENCE), "the mount does not end");
+        let unsent = disk.counters()?.other["behind"]["unsent"].as_u64();
+        ensure!(unsent == Some(0), "{unsent:?} changes of the copy are not durable");
+        let copy = fs::read_dir(saved)?.next().context("nothing is saved")??.path();
+        ensure!(fs::read(copy.join("files/plan"))? == b"plan");
+        Ok(())
+    });
+}
+
+#[test]
+fn a_cluster_file_that_root_writes_anew_keeps_its_owner() -> Result<()> {
+    let dir = tempfile::tempdir()?;
+    bftfs_certs::init(&bftfs_certs::ClusterPlan::development(dir.path()))?;
+    let path = bftfs_certs::cluster_path(dir.path());
+    chown(&path, Some(900), Some(901))?;
+    let (key, address) = (Some(ClusterFile::load(&path)?.replicas[0].key), "[::1]:9".parse()?);
+    let (mut members, former) = (Members::default(), Former { key, until: Seq(128) });
+    members.change(&Change { replica: ReplicaId(0), key, address, former });
+    ClusterFile::update(&path, &members);
+    ensure!(fs::read_to_string(&path)?.contains("[::1]:9"), "it is not written");
+    let file = fs::metadata(&path)?;
+    ensure!((file.uid(), file.gid()) == (900, 901), "{file:?}");
+    Ok(())
 }
 
 #[test]
@@ -97,9 +148,13 @@ impl Guest {
     }
 
     fn mount(&self, lab: &Lab, mode: MountMode) -> Result<MountGuard> {
-        let point = lab.directory(&format!("carol-{}-{}", mode.name(), rank()))?;
         // Longer than a test may take, so that no call ends by its deadline.
-        let extra = ["-o", "allow_other", "--timeout", "1h"].map(ToString::to_string).to_vec();
+        self.mount_with(lab, mode, &["-o", "allow_other", "--timeout", "1h"])
+    }
+
+    fn mount_with(&self, lab: &Lab, mode: MountMode, extra: &[&str]) -> Result<MountGuard> {
+        let point = lab.directory(&format!("carol-{}-{}", mode.name(), rank()))?;
+        let extra = extra.iter().map(ToString::to_string).collect();
         lab.cluster.mount(&MountRequest {
             client: Some("carol".into()),
             cluster_file: Some(self.cluster_file.clone()),

@@ -1,5 +1,7 @@
 //! The end of a mount with unsent changes: umount(8) and its helper, signals, and rescues.
 
+mod machine;
+
 use std::fs;
 use std::io::{BufRead as _, BufReader, Read};
 use std::os::unix::net::UnixDatagram;
@@ -200,7 +202,7 @@ fn an_unmounted_mount_goes_on_sending_and_shows_it() {
         ensure!(said.is_empty(), "{said}");
         alice.run("kill -CONT $(cat /mnt/pid)")?;
         ends_with(0, other)?;
-        alice.run("test ! -e /var/lib/bftfs-rescue").map(drop)
+        alice.run("test ! -e /var/lib/bftfs-rescue || rmdir /var/lib/bftfs-rescue").map(drop)
     });
 }
 

@@ -1,0 +1,143 @@
+//! What a mount does from its first signal on, whatever else it waits for.
+//!
+//! Whoever has sent the signal may kill the process next: a container engine after 10 s, systemd
+//! after 90 s. So changes are sent at once, and while the replicas do not confirm them, a local
+//! disk gets a spare copy.
+
+use std::io;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::mpsc::{self, Receiver};
+use std::sync::{Arc, OnceLock};
+use std::thread;
+use std::time::{Duration, Instant};
+
+use parking_lot::Mutex;
+
+use crate::backlog::{Backlog, NO_FILE};
+use crate::rescue::Rescuer;
+use crate::session::Backend;
+
+/// How long changes may be unconfirmed before they are copied.
+const COPY_AFTER: Duration = Duration::from_secs(4);
+/// How long the replicas may be silent before the mount gives up, whatever `--timeout` is.
+pub(crate) const SILENCE_MAX: Duration = Duration::from_secs(60);
+/// The pause between two looks at the backlog.
+const PAUSE: Duration = Duration::from_millis(250);
+/// How long the end waits until spare copies are removed.
+const REMOVAL_TIMEOUT: Duration = Duration::from_secs(20);
+
+/// What the thread shares with the end of the mount.
+#[derive(Debug, Default)]
+pub(crate) struct Stopping {
+    is_silent: AtomicBool,
+    copies: Mutex<Copies>,
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+enum Copies {
+    #[default]
+    Unneeded,
+    Made,
+    Ended,
+}
+
+impl Stopping {
+    /// Starts the thread, which waits for `signal`. `answers` counts ordered operations.
+    pub(crate) fn start<B: Backend>(
+        backlog: Arc<Backlog<B>>,
+        signal: Arc<OnceLock<()>>,
+        answers: impl Fn() -> u64 + Send + 'static,
+    ) -> io::Result<Arc<Self>> {
+        let stopping = Arc::new(Self::default());
+        let shared = Arc::clone(&stopping);
+        thread::Builder::new().name("stopping".into()).spawn(move || {
+            signal.wait();
+            shared.guard(&backlog, answers);
+        })?;
+        Ok(stopping)
+    }
+
+    /// Whether the replicas were silent for [`SILENCE_MAX`] after the signal.
+    pub(crate) fn gives_up(&self) -> bool {
+        self.is_silent.load(Ordering::Relaxed)
+    }
+
+    /// Each change is confirmed or lost: removes the copies that have not become those of a loss.
+    pub(crate) fn end(&self, rescuer: &Rescuer) {
+        if std::mem::replace(&mut *self.copies.lock(), Copies::Ended) == Copies::Made {
+            let _removed = rescuer.keep_spares(Vec::new()).recv_timeout(REMOVAL_TIMEOUT);
+        }
+    }
+
+    fn guard<B: Backend>(&self, backlog: &Backlog<B>, answers: impl Fn() -> u64) {
+        let (connection, mut silence) = (&backlog.connection, Silence::new(Instant::now()));
+        let (mut due, mut copied) = (Instant::now() + COPY_AFTER, (0, 0));
+        // Neither a second flush nor a second copy begins while one is under way.
+        let (mut flushing, mut copying) = (None::<Receiver<bool>>, None::<Receiver<()>>);
+        loop {
+            let (now, status) = (Instant::now(), connection.status());
+            if silence.is_too_long(now, answers()) {
+                self.is_silent.store(true, Ordering::Relaxed);
+            }
+            if outcome(&mut flushing) == Some(true) || status.unsent == 0 {
+                due = now + COPY_AFTER;
+            }
+            if status.unsent > 0 && flushing.is_none() {
+                let (done, flushed) = mpsc::channel();
+                connection.flush(NO_FILE, move |result| {
+                    let _heard = done.send(result.is_ok());
+                });
+                flushing = Some(flushed);
+            }
+            outcome(&mut copying);
+            let unsent = (status.unsent, status.unsent_bytes);
+            if unsent != copied && (status.unsent == 0 || due <= now) && copying.is_none() {
+                let mut copies = self.copies.lock();
+                if *copies == Copies::Ended {
+                    return;
+                }
+                copying = Some(backlog.rescuer.keep_spares(connection.unconfirmed()));
+                (*copies, copied, due) = (Copies::Made, unsent, now + COPY_AFTER);
+            }
+            thread::sleep(PAUSE);
+        }
+    }
+}
+
+/// Takes the result of a job, if it has ended.
+fn outcome<T>(job: &mut Option<Receiver<T>>) -> Option<T> {
+    job.as_ref()?.try_recv().ok().inspect(|_| *job = None)
+}
+
+/// The time since the number of answers last changed.
+struct Silence {
+    since: Instant,
+    answers: u64,
+}
+
+impl Silence {
+    const fn new(since: Instant) -> Self {
+        Self { since, answers: 0 }
+    }
+
+    fn is_too_long(&mut self, now: Instant, answers: u64) -> bool {
+        if answers != self.answers {
+            *self = Self { since: now, answers };
+        }
+        now - self.since >= SILENCE_MAX
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_mount_gives_up_a_minute_after_the_last_answer() {
+        let signal = Instant::now();
+        let mut silence = Silence::new(signal);
+        let looks = [(0, 7), (59, 7), (60, 8), (119, 8), (120, 8)];
+        let look = |(at, answers)| silence.is_too_long(signal + Duration::from_secs(at), answers);
+        assert_eq!(looks.map(look), [false, false, false, false, true]);
+    }
+}
