@@ -3,11 +3,13 @@
 //! One key serves two purposes: it authenticates connections and signs messages that others
 //! forward.
 
+use std::collections::BTreeMap;
 use std::fmt;
 use std::fs::File;
 use std::io;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
+use std::sync::{Mutex, PoisonError};
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use bftfs_proto::auth::{PublicKey, Signer};
@@ -224,13 +226,20 @@ impl Certificate {
     }
 }
 
-/// Returns the whole days until the certificate in this file expires, if it can be read. It does not
-/// wait for a file that hangs.
+/// Returns the whole days until the certificate in this file expires, if it can be read. While a
+/// file hangs that was read before, what it had then counts.
 #[must_use]
 pub fn days_left(path: &Path) -> Option<i64> {
     static READS: Reread<Option<Validity>> = Reread::new();
-    let validity = READS.get(path, |path| Some(Certificate::load(path).ok()?.validity))??;
-    Some(validity.days_left(SystemTime::now()))
+    static KNOWN: Mutex<BTreeMap<PathBuf, Option<Validity>>> = Mutex::new(BTreeMap::new());
+    let read = |path: &Path| Some(Certificate::load(path).ok()?.validity);
+    let mut known = KNOWN.lock().unwrap_or_else(PoisonError::into_inner);
+    let validity = match known.get(path) {
+        Some(before) => READS.get(path, read).unwrap_or(*before),
+        None => read(path),
+    };
+    known.insert(path.to_owned(), validity);
+    Some(validity?.days_left(SystemTime::now()))
 }
 
 /// Returns the Ed25519 public key of a certificate, if it has one.
