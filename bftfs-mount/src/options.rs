@@ -125,7 +125,8 @@ impl Default for MountOptions {
             cache: None,
             sync: false,
             commit: Duration::from_secs(1),
-            fsname: "bftfs".to_owned(),
+            // df(1) takes a source with a colon for a remote one.
+            fsname: "bftfs:/".to_owned(),
             subtype: "bftfs".to_owned(),
         }
     }
