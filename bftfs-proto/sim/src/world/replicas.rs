@@ -417,6 +417,9 @@ impl<W: Workload> World<W> {
         if self.is_correct(id) {
             self.history.sent(id, message, self.nodes[id.0 as usize].disk())?;
             self.judge_duties(id, message)?;
+            if matches!(message, Message::PrePrepare(proposal) if proposal.fast) {
+                self.trouble_fast_proposal(id);
+            }
         }
         let is_proof = matches!(message, Message::Data(Data::Stable(..)) | Message::Members(_));
         if matches!(message, Message::Recall(..)) {

@@ -13,6 +13,9 @@ use crate::faults::Faulty;
 use crate::invariants::Violation;
 use crate::workload::Workload;
 
+/// How long a primary is not heard at most, in nanoseconds: some view timeouts.
+const UNHEARD_NANOS: u64 = 2_000_000_000;
+
 impl<W: Workload> World<W> {
     pub(super) fn partition(&mut self) {
         if self.rough {
@@ -30,6 +33,16 @@ impl<W: Workload> World<W> {
             }
             self.after(lasts, Event::Heal);
             self.after(lasts + self.plan.partition_mean, Event::Partition);
+        }
+    }
+
+    /// A correct primary is about to propose on the fast path. Sometimes nobody hears it from then
+    /// on: it alone answers for the batch, and must undo it. Partitions seldom hit that moment.
+    pub(super) fn trouble_fast_proposal(&mut self, id: ReplicaId) {
+        let rng = &mut self.dice.at(Concern::Partitions, self.now);
+        if self.rough && !self.is_undisturbed() && rng.u8(0..8) == 0 {
+            self.network.mute(id, self.nodes.len());
+            self.after(rng.u64(0..=UNHEARD_NANOS), Event::Heal);
         }
     }
 

@@ -89,6 +89,7 @@ fn faults() -> Vec<Control<Fault>> {
         (Fault::AnyLater, turncoat, ANY),
         (Fault::KeepUndone, turncoat.on(ListsLoad::large), &["I25"]),
         (Fault::NoBarrier, honest().on(ListsLoad::flips), &["I26"]),
+        (Fault::ForgetUndone, turncoat.with(|choices| choices.no_caches = false), &["I26"]),
         (Fault::NoGrace, caching, &["I30"]),
         (Fault::AnswerEarly, caching, &["I31"]),
         (Fault::ReadEarly, caching, &["I31"]),
