@@ -277,7 +277,7 @@ pub enum Answer {
     Forgotten,
     /// The number is not the next one of the slot.
     OutOfOrder,
-    /// The operation is not read-only: it must be ordered.
+    /// The operation is not read-only, or the replica may not answer reads yet: it must be ordered.
     NotRead,
     /// The client has already used this or a higher number to open a session. The next request must
     /// use a number above the one returned.

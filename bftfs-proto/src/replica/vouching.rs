@@ -11,7 +11,7 @@ use crate::config::RECALL_OBJECTS_MAX;
 use crate::contents::Contents;
 use crate::message::Promise;
 use crate::service::Service;
-use crate::types::{Object, SessionId};
+use crate::types::{ClientId, Object, SessionId};
 
 use super::Replica;
 
@@ -37,18 +37,19 @@ impl<S: Service> Replica<S> {
     /// that goes with its answer.
     pub(super) fn promise_with_result(
         &mut self,
-        session: SessionId,
+        (client, session): (ClientId, SessionId),
         (operation, result): (&Bytes, &Contents),
         footprint: &Footprint,
     ) -> Promise {
         let now = self.now.mono;
         let scope = || self.state.scope(operation);
         let mut promise = self.promises.change(Some(session), &footprint.changed, scope, now);
+        // The second bound is the lower one only in the simulator, which so reaches this branch.
         let named_max = RECALL_OBJECTS_MAX.min(self.cluster.bulk_bytes / size_of::<Object>());
         if promise.changed.len() > named_max {
             // An answer without a lease ends all promises, but the client need not wait for it.
             if self.faults.ends_leases_silently() {
-                self.promises.end(session, now);
+                self.promises.end(session, client, now);
             } else {
                 self.promises.recall_all_of(session, now);
             }

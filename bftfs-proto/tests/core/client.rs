@@ -385,6 +385,18 @@ fn readings_of_different_versions_do_not_match() {
 }
 
 #[test]
+fn a_replica_that_declines_a_read_is_not_outvoted() {
+    let mut mount = Mount::new();
+    mount.submit(1, How::Read, GET);
+    let answer = reply(read_tag(1), reading(b"x", 7));
+    assert_eq!(mount.receive(2, &reply(read_tag(1), Answer::NotRead)), []);
+    assert_eq!(mount.receive(0, &answer), []);
+    assert_eq!(mount.receive(1, &answer), []);
+    assert_eq!(mount.receive(3, &answer), [done(1, b"x")]);
+    assert_eq!(mount.client.stats().outvoted, [].into());
+}
+
+#[test]
 fn a_read_without_a_possible_quorum_is_ordered() {
     let mut mount = Mount::new();
     mount.submit(1, How::Read, GET);

@@ -108,12 +108,12 @@ fn a_batch_that_only_others_prepared_is_executed_again_after_a_restart() {
 fn after_a_restart_fast_reads_wait_for_what_was_accepted() {
     let (node, _, batch, _) = ahead();
     let (mut node, _) = node.restart();
-    node.refuses(client(1), &read(1, GET), "Stale");
+    node.declines_read(1);
     for by in [0, 2] {
         node.receive(replica(by), &prepare(3, &batch));
     }
     // It cannot tell whether this is the batch that it has answered.
-    node.refuses(client(1), &read(2, GET), "Stale");
+    node.declines_read(2);
     node.commit_to(2);
     for by in [0, 2] {
         node.receive(replica(by), &commit(3, &batch));

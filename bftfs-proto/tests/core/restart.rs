@@ -141,7 +141,7 @@ fn reads_wait_until_prepared_batches_are_executed_again() {
     assert_eq!(node.replica.executed(), Seq(0));
     let batches = [batch(&[&open(1, 9)]), batch(&[&append(1, b"x")]), batch(&[&append(2, b"x")])];
     for (seq, batch) in (1..).zip(&batches) {
-        node.refuses(client(1), &read(seq, GET), "Stale");
+        node.declines_read(seq);
         let decided = Decided { batches: vec![(Seq(seq), batch.digest(&id()))] };
         node.receive(replica(2), &Message::Decided(decided.clone()));
         let outputs = node.receive(replica(3), &Message::Decided(decided));
@@ -159,7 +159,7 @@ fn batches_prepared_in_the_present_view_are_executed_after_a_restart() {
     node.run_to(3);
     let (mut node, outputs) = node.restart();
     assert_eq!((answers(&outputs).len(), node.replica.executed()), (3, Seq(0)));
-    node.refuses(client(1), &read(8, GET), "Stale");
+    node.declines_read(8);
     node.commit_to(3);
     let answer = reply(Tag::Read(SessionId(1), 9), reading(b"xx", EPOCH + 5));
     assert_eq!(node.receive(client(1), &read(9, GET)), [to_one(client(1), answer, 0)]);

@@ -529,6 +529,14 @@ impl Node {
         assert_eq!(count(self), before + 1, "one more {reason}: {:?}", self.rejects());
     }
 
+    /// Client 1 reads the text, and is told only to have that ordered.
+    #[track_caller]
+    pub(crate) fn declines_read(&mut self, number: u64) {
+        let outputs = self.receive(client(1), &read(number, GET));
+        let declined = (Tag::Read(SessionId(1), number), Some(Answer::NotRead));
+        assert_eq!(answers(&outputs), [declined]);
+    }
+
     pub(crate) fn text(&self) -> Vec<u8> {
         Appends::text(self.replica.tree())
     }

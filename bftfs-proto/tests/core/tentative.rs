@@ -161,7 +161,7 @@ fn a_view_that_did_not_choose_a_batch_undoes_it() {
     let status = node.replica.status();
     assert_eq!((node.replica.reached(), status.undone, status.waiting), (Seq(2), 1, 1));
     // Its answer for the third batch counts if a later view decides that after all.
-    node.refuses(client(1), &read(1, GET), "Stale");
+    node.declines_read(1);
     let votes = [1, 2].map(|seq: usize| testimony(1, seq as u64, digests[seq - 1]));
     for (vote, by) in votes.iter().flat_map(|vote| [0, 1].map(|by| (vote, by))) {
         node.receive(replica(by), &Message::Prepare(vec![*vote]));
@@ -174,7 +174,7 @@ fn a_view_that_did_not_choose_a_batch_undoes_it() {
     let expected = [(Tag::Open(9), Some(opened())), (tag(1), Some(result(b"x")))];
     assert_eq!(answers(&outputs), expected);
     assert_eq!((node.replica.executed(), node.text()), (Seq(2), b"x".to_vec()));
-    node.refuses(client(1), &read(2, GET), "Stale");
+    node.declines_read(2);
     assert!(!node.replica.is_behind_its_past(), "the links follow only decided batches");
     for by in [0, 1] {
         node.receive(replica(by), &decided(3, &batches[2]));
