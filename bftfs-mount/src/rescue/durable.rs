@@ -1,11 +1,11 @@
 //! Makes a rescue directory survive a power cut, on any kind of file system that can.
 
+use std::ffi::{CStr, CString};
 use std::fs::File;
 use std::io;
-use std::os::fd::AsFd;
 use std::path::Path;
 
-use rustix::fs::{Dir, FileType, Mode, OFlags, fstat, fstatfs, fsync, openat, syncfs};
+use rustix::fs::{Dir, Mode, OFlags, fstatfs, fsync, openat, syncfs};
 use rustix::io::Errno;
 use tracing::warn;
 
@@ -33,21 +33,41 @@ pub(super) fn sync(top: &File, path: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// Goes one name at a time: a whole path may be longer than the system allows.
-fn sync_tree(file: &impl AsFd) -> io::Result<()> {
-    if FileType::from_raw_mode(fstat(file)?.st_mode) != FileType::Directory {
-        return Ok(fsync(file)?);
-    }
-    for entry in Dir::read_from(file)? {
-        let entry = entry?;
-        if ![c".", c".."].contains(&entry.file_name()) {
-            let flags = OFlags::RDONLY | OFlags::NOFOLLOW | OFlags::CLOEXEC;
-            sync_tree(&openat(file, entry.file_name(), flags, Mode::empty())?)?;
+/// Goes one name at a time, and returns through `..`: a tree may be deeper than a path can be long,
+/// and than descriptors can be open.
+fn sync_tree(top: &File) -> io::Result<()> {
+    let open = |at: &File, name: &CStr| {
+        let flags = OFlags::RDONLY | OFlags::NOFOLLOW | OFlags::CLOEXEC;
+        openat(at, name, flags, Mode::empty()).map(File::from)
+    };
+    let (mut here, mut left) = (top.try_clone()?, vec![names_in(top)?]);
+    while let Some(names) = left.last_mut() {
+        if let Some(name) = names.pop() {
+            let file = open(&here, &name)?;
+            if file.metadata()?.is_dir() {
+                left.push(names_in(&file)?);
+                here = file;
+            } else {
+                file.sync_all()?;
+            }
+            continue;
+        }
+        match fsync(&here) {
+            // Not every file system syncs directories.
+            Ok(()) | Err(Errno::INVAL) => {}
+            Err(other) => return Err(other.into()),
+        }
+        left.pop();
+        if !left.is_empty() {
+            here = open(&here, c"..")?;
         }
     }
-    match fsync(file) {
-        // Not every file system syncs directories.
-        Err(Errno::INVAL) => Ok(()),
-        synced => Ok(synced?),
-    }
+    Ok(())
+}
+
+fn names_in(directory: &File) -> io::Result<Vec<CString>> {
+    let names = Dir::read_from(directory)?.map(|entry| Ok(entry?.file_name().to_owned()));
+    let mut names = names.collect::<io::Result<Vec<_>>>()?;
+    names.retain(|name| ![c".", c".."].contains(&name.as_c_str()));
+    Ok(names)
 }

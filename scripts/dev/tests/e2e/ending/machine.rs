@@ -43,6 +43,26 @@ fn a_stopped_mount_copies_unconfirmed_changes_until_the_replicas_have_them() {
 }
 
 #[test]
+fn a_tree_that_is_deeper_than_descriptors_can_be_open_is_saved_on_overlayfs() {
+    with_alice(|alice| {
+        alice.run(
+            "cd /mnt/own; mkdir low up work disk
+            mount -t overlay -o lowerdir=low,upperdir=up,workdir=work overlay disk",
+        )?;
+        let mount = alice.serve("-o commit=3600 --timeout 1h --rescue-dir /mnt/own/disk")?;
+        let deep = ["d"; 100].join("/");
+        alice.run(&format!("mkdir -p /mnt/m/{deep}; sync /mnt/m/d; echo text >/mnt/m/{deep}/f"))?;
+        alice.cut(true)?;
+        alice.run("prlimit --nofile=80 --pid $(cat /mnt/pid); kill $(cat /mnt/pid)")?;
+        alice.tells("STATUS=waiting for the replicas")?;
+        alice.run("kill $(cat /mnt/pid)")?;
+        let log = ends_with(LOST, mount)?;
+        ensure!(log.contains("are saved in \"/mnt/own/disk/"), "{log}");
+        alice.run("grep -rx text /mnt/own/disk").map(drop)
+    });
+}
+
+#[test]
 fn a_mount_waits_neither_for_syslog_nor_for_its_service_manager() {
     with_alice(|alice| {
         let path = alice.sockets.path().join("socket");
