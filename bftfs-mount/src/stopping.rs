@@ -11,6 +11,7 @@ use std::sync::{Arc, OnceLock};
 use std::thread;
 use std::time::{Duration, Instant};
 
+use bftfs_fs::behind::BehindStatus;
 use parking_lot::Mutex;
 
 use crate::backlog::{Backlog, NO_FILE};
@@ -71,7 +72,7 @@ impl Stopping {
 
     fn guard<B: Backend>(&self, backlog: &Backlog<B>, answers: impl Fn() -> u64) {
         let (connection, mut silence) = (&backlog.connection, Silence::new(Instant::now()));
-        let (mut due, mut copied) = (Instant::now() + COPY_AFTER, (0, 0));
+        let (mut due, mut copied) = (Instant::now() + COPY_AFTER, None);
         // Neither a second flush nor a second copy begins while one is under way.
         let (mut flushing, mut copying) = (None::<Receiver<bool>>, None::<Receiver<()>>);
         loop {
@@ -90,7 +91,7 @@ impl Stopping {
                 flushing = Some(flushed);
             }
             outcome(&mut copying);
-            let unsent = (status.unsent, status.unsent_bytes);
+            let unsent = mark(status);
             if unsent != copied && (status.unsent == 0 || due <= now) && copying.is_none() {
                 let mut copies = self.copies.lock();
                 if *copies == Copies::Ended {
@@ -102,6 +103,12 @@ impl Stopping {
             thread::sleep(PAUSE);
         }
     }
+}
+
+/// Differs whenever the unconfirmed changes do. Their number and size are not enough: a writer that
+/// waits for room replaces each confirmed change with one of the same size.
+fn mark(status: BehindStatus) -> Option<(u64, u64)> {
+    (status.unsent > 0).then_some((status.unsent, status.local))
 }
 
 /// Takes the result of a job, if it has ended.
@@ -131,6 +138,17 @@ impl Silence {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn other_changes_of_the_same_size_need_another_copy() {
+        let after = |unsent, local| {
+            let unsent_bytes = 4096 * unsent;
+            mark(BehindStatus { unsent, local, unsent_bytes, ..BehindStatus::default() })
+        };
+        assert_ne!(after(7, 20), after(7, 27));
+        assert_ne!(after(7, 20), after(6, 20));
+        assert_eq!(after(0, 20), None);
+    }
 
     #[test]
     fn a_mount_gives_up_a_minute_after_the_last_answer() {
