@@ -150,8 +150,7 @@ impl Mount {
         keep_session(&self.volume, cli.renewal, cli.connect_timeout);
         let desk = self.open_desk(cli).or_status(EXIT_SYSTEM)?;
         let (watch, client) = (Watch::start().or_status(EXIT_SYSTEM)?, self.client.clone());
-        let answers = move || client.report_blocking().operations.ordered;
-        let stopping = Stopping::start(self.backlog.clone(), watch.signalled.clone(), answers);
+        let stopping = Stopping::start(self.backlog.clone(), watch.signalled.clone(), client);
         Ok((desk, watch, stopping.context("cannot start a thread").or_status(EXIT_SYSTEM)?))
     }
 

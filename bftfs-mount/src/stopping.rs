@@ -12,6 +12,9 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use bftfs_fs::behind::BehindStatus;
+use bftfs_fs::{Call, Credentials, Operation};
+use bftfs_net::ClientHandle;
+use bftfs_proto::client::How;
 use parking_lot::Mutex;
 
 use crate::backlog::{Backlog, NO_FILE};
@@ -22,6 +25,9 @@ use crate::session::Backend;
 const COPY_AFTER: Duration = Duration::from_secs(4);
 /// How long the replicas may be silent before the mount gives up, whatever `--timeout` is.
 pub(crate) const SILENCE_MAX: Duration = Duration::from_secs(60);
+/// After so much silence, the mount asks something small: on a slow link, one log may take longer
+/// than [`SILENCE_MAX`]. The connection asks too, but only after a part of `--timeout`.
+const ASK_AFTER: Duration = Duration::from_secs(5);
 /// The pause between two looks at the backlog.
 const PAUSE: Duration = Duration::from_millis(250);
 /// How long the end waits until spare copies are removed.
@@ -43,17 +49,17 @@ enum Copies {
 }
 
 impl Stopping {
-    /// Starts the thread, which waits for `signal`. `answers` counts ordered operations.
+    /// Starts the thread, which waits for `signal`.
     pub(crate) fn start<B: Backend>(
         backlog: Arc<Backlog<B>>,
         signal: Arc<OnceLock<()>>,
-        answers: impl Fn() -> u64 + Send + 'static,
+        client: ClientHandle,
     ) -> io::Result<Arc<Self>> {
         let stopping = Arc::new(Self::default());
         let shared = Arc::clone(&stopping);
         thread::Builder::new().name("stopping".into()).spawn(move || {
             signal.wait();
-            shared.guard(&backlog, answers);
+            shared.guard(&backlog, &client);
         })?;
         Ok(stopping)
     }
@@ -70,15 +76,20 @@ impl Stopping {
         }
     }
 
-    fn guard<B: Backend>(&self, backlog: &Backlog<B>, answers: impl Fn() -> u64) {
+    fn guard<B: Backend>(&self, backlog: &Backlog<B>, client: &ClientHandle) {
         let (connection, mut silence) = (&backlog.connection, Silence::new(Instant::now()));
         let (mut due, mut copied) = (Instant::now() + COPY_AFTER, None);
         // Neither a second flush nor a second copy begins while one is under way.
         let (mut flushing, mut copying) = (None::<Receiver<bool>>, None::<Receiver<()>>);
+        let mut asking = None::<Receiver<()>>;
         loop {
+            outcome(&mut asking);
             let (now, status) = (Instant::now(), connection.status());
-            if silence.is_too_long(now, answers()) {
+            if silence.is_too_long(now, client.report_blocking().operations.ordered) {
                 self.is_silent.store(true, Ordering::Relaxed);
+            }
+            if asking.is_none() && silence.needs_question(now) {
+                asking = Some(ask(client));
             }
             if outcome(&mut flushing) == Some(true) || status.unsent == 0 {
                 due = now + COPY_AFTER;
@@ -103,6 +114,17 @@ impl Stopping {
             thread::sleep(PAUSE);
         }
     }
+}
+
+/// Sends an ordered request that does nothing, and that waits for no log.
+fn ask(client: &ClientHandle) -> Receiver<()> {
+    let (done, answered) = mpsc::channel();
+    let call = Call { credentials: Credentials::default(), operation: Operation::Null };
+    let done = Box::new(move |_| {
+        let _heard = done.send(());
+    });
+    client.send(call.encode(), How::Ordered, SILENCE_MAX, done);
+    answered
 }
 
 /// Differs whenever the unconfirmed changes do. Their number and size are not enough: a writer that
@@ -133,6 +155,10 @@ impl Silence {
         }
         now - self.since >= SILENCE_MAX
     }
+
+    fn needs_question(&self, now: Instant) -> bool {
+        now - self.since >= ASK_AFTER
+    }
 }
 
 #[cfg(test)]
@@ -148,6 +174,17 @@ mod tests {
         assert_ne!(after(7, 20), after(7, 27));
         assert_ne!(after(7, 20), after(6, 20));
         assert_eq!(after(0, 20), None);
+    }
+
+    #[test]
+    fn a_mount_asks_long_before_it_gives_up() {
+        let signal = Instant::now();
+        let mut silence = Silence::new(signal);
+        let look = |(at, answers)| {
+            let now = signal + Duration::from_secs(at);
+            !silence.is_too_long(now, answers) && silence.needs_question(now)
+        };
+        assert_eq!([(0, 7), (5, 7), (6, 8), (11, 8)].map(look), [false, true, false, true]);
     }
 
     #[test]
