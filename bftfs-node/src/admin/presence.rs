@@ -50,8 +50,8 @@ impl Session {
     ) -> anyhow::Result<()> {
         let n = next.replicas.len();
         let all: BTreeSet<_> = (0..).map(ReplicaId).take(n).collect();
-        // Two replicas need each other, so one of them can only be changed on trust.
-        let spare = (n - quorum(n)).max(1);
+        // A single replica refuses its change by itself, and says why.
+        let spare = if n == 1 { 1 } else { n - quorum(n) };
         let absent = self.absent(next, identity, all, Some(changed), spare)?;
         ensure!(
             absent.len() <= spare,

@@ -114,6 +114,15 @@ fn a_machine_that_answers_with_its_new_key_counts_for_the_quorum() {
 }
 
 #[test]
+fn one_of_two_replicas_is_not_moved_to_where_it_does_not_answer() {
+    let cluster = Cluster::start(2);
+    let address = format!("127.0.0.1:{}", free_ports(1).unwrap());
+    let said = refused(&cluster, "admin", &["replica", "set", "1", "--address", &address]);
+    assert!(said.contains("would leave no quorum (2 of 2)"), "{said}");
+    done(&cluster, &["list"]);
+}
+
+#[test]
 fn a_dead_replica_does_not_hold_up_its_removal() {
     let mut cluster = Cluster::start(5);
     cluster.kill(4);
