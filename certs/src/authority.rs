@@ -319,7 +319,9 @@ impl Authority {
     ) -> Result<(), CertsError> {
         let (path, _) = leaf_paths(dir, subject);
         let key = Known(Certificate::load(&path)?.key);
-        files::replace(&path, &self.issue(cluster, subject, &key, period)?, files::PUBLIC)
+        let id = client_ids::allotted_id(&path);
+        let certificate = self.issue_with_id(cluster, subject, &key, period, id)?;
+        files::replace(&path, &certificate, files::PUBLIC)
     }
 
     /// Creates the key and certificate of `subject` in `dir`.

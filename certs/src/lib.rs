@@ -240,8 +240,9 @@ pub fn replace_key(dir: &Path, name: &str, days: u32) -> Result<bool, CertsError
     let mut file = load_owned(dir)?;
     let authority = Authority::load(dir, &file.name)?;
     let subject = Subject::Client(name.into());
+    let id = allotted_id(&leaf_paths(dir, &subject).0);
     files::set_aside(&dir.join(subject.dir()))?;
-    let key = authority.make_leaf(dir, &file.name, &subject, period)?;
+    let key = authority.make_leaf_with_id(dir, &file.name, &subject, period, id)?;
     let Some(member) = file.clients.values_mut().find(|member| member.name == name) else {
         return Ok(false);
     };

@@ -265,6 +265,18 @@ fn a_revoked_client_gets_its_last_rule_from_the_log() {
 }
 
 #[test]
+fn a_client_keeps_its_id_with_a_new_certificate_or_key() {
+    let cluster = Cluster::format(1, None, LEVEL);
+    let (dir, carol) = (cluster.dir.path(), [Subject::Client("carol".into())]);
+    let id = || bftfs_certs::allotted_id(&leaf_paths(dir, &carol[0]).0).map(|id| id.0);
+    make_client(dir, "carol", 1).unwrap();
+    bftfs_certs::renew(dir, &carol, 1).unwrap();
+    assert_eq!(id(), Some(3));
+    replace_key(dir, "carol", 1).unwrap();
+    assert_eq!(id(), Some(3));
+}
+
+#[test]
 fn a_new_cluster_is_at_the_newest_level_before_any_operation() {
     let status = Cluster::start(4).wait_until(0, |_| true);
     assert_eq!((&status["agreed_level"], &status["last_executed"]), (&LEVEL.into(), &0.into()));
