@@ -1,6 +1,6 @@
 //! The time for which `prune` keeps backups.
 
-use std::io::{IsTerminal as _, stderr, stdin};
+use std::io::{IsTerminal as _, stderr, stdin, stdout};
 use std::str::FromStr;
 use std::time::Duration;
 
@@ -22,9 +22,9 @@ impl FromStr for Age {
 }
 
 impl Age {
-    /// Warns of the unit `m`, which restic and borg take for months. If backups are to be removed
-    /// and somebody is at the terminal, asks whether minutes are meant.
-    pub(super) fn confirm(&self, removes: bool) -> anyhow::Result<()> {
+    /// Warns of the unit `m`, which restic and borg take for months. With `may_ask`, if somebody
+    /// is at the terminal and no program reads the output, asks whether minutes are meant.
+    pub(super) fn confirm(&self, may_ask: bool) -> anyhow::Result<()> {
         let (text, minutes, months) = (&self.text, self.with_m_as("min"), self.with_m_as("months"));
         if minutes == *text {
             return Ok(());
@@ -33,7 +33,7 @@ impl Age {
             "warning: in --keep-within {text}, m means minutes, not months. Write {minutes} for \
              minutes, or {months} for months"
         );
-        if removes && stdin().is_terminal() && stderr().is_terminal() {
+        if may_ask && stdin().is_terminal() && stdout().is_terminal() && stderr().is_terminal() {
             eprint!("Remove backups by --keep-within {minutes}? [y/N] ");
             let mut answer = String::new();
             stdin().read_line(&mut answer)?;

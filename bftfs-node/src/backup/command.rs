@@ -230,7 +230,7 @@ fn print_verdicts(found: &Verified) {
 }
 
 fn remove(common: &Common, policy: &Policy) -> anyhow::Result<()> {
-    policy.keep_within.iter().try_for_each(|age| age.confirm(!policy.dry_run))?;
+    policy.keep_within.iter().try_for_each(|age| age.confirm(!policy.dry_run && !common.json))?;
     let access = if policy.dry_run { Access::Read } else { Access::Change };
     let pruned = prune(&Directory::open(&common.dir, access)?, policy)?;
     if common.json {

@@ -222,8 +222,8 @@ fn prune_asks_whether_m_means_minutes() {
     let (_, said) = prune("n", &format!("1y6m {name}")).unwrap_err();
     assert!(said.contains("Write 1y6min for minutes, or 1y6months for months"), "{said}");
     assert!(cluster.keep("list", &[]).unwrap().contains(&name), "{said}");
-    for (arguments, warns) in [("6m --dry-run", true), ("6m </dev/null", true), ("6min", false)] {
-        let said = prune("n", arguments).unwrap();
+    for arguments in ["6m --dry-run", "6m </dev/null", "6m >/dev/null", "6m --json", "6min"] {
+        let (said, warns) = (prune("n", arguments).unwrap(), arguments != "6min");
         assert!(said.contains("months") == warns && !said.contains("[y/N]"), "{said}");
     }
     assert!(prune("y", &format!("6m {name}")).unwrap().contains(&format!("removed {name}")));
