@@ -53,8 +53,8 @@ pub(crate) struct Refresh {
     #[arg(long, value_name = "PROGRAM")]
     run: PathBuf,
     /// Leave out replicas whose certificates are younger than this, so that an interrupted round
-    /// goes on where it stopped
-    #[arg(long, value_name = "AGE", default_value = "1day", value_parser = parse_duration)]
+    /// goes on where it stopped. For a regular round, give an hour less than its period
+    #[arg(long, value_name = "AGE", default_value = "23h", value_parser = parse_duration)]
     older_than: Duration,
     /// Refresh at most so many replicas, and leave the others to later runs
     #[arg(long, value_name = "N")]

@@ -230,6 +230,15 @@ fn a_certificate_is_not_older_for_being_dated_back() {
 }
 
 #[test]
+fn yesterdays_certificates_are_due_although_the_timer_is_early() {
+    let command = bftfs_node::cli::command();
+    let words = ["bftfs-node", "refresh", "--dir", "keys", "--run", "program"];
+    let matches = command.try_get_matches_from(words).unwrap();
+    let age = matches.subcommand_matches("refresh").unwrap().get_one::<Duration>("older_than");
+    assert!(*age.unwrap() <= Duration::from_hours(23), "the timer varies by an hour");
+}
+
+#[test]
 fn listed_and_admitted_clients_get_different_ids() {
     let cluster = Cluster::start(1);
     let dir = cluster.dir.path();
@@ -244,6 +253,18 @@ fn listed_and_admitted_clients_get_different_ids() {
         assert_eq!(listed(&cluster, admitted)["id"], id);
         assert_eq!(add_client(dir, other, 1).unwrap().0, id + 1);
     }
+}
+
+#[test]
+fn a_client_keeps_its_id_with_a_new_certificate_or_key() {
+    let cluster = Cluster::format(1, None, LEVEL);
+    let (dir, carol) = (cluster.dir.path(), [Subject::Client("carol".into())]);
+    let id = || bftfs_certs::allotted_id(&leaf_paths(dir, &carol[0]).0).map(|id| id.0);
+    make_client(dir, "carol", 1).unwrap();
+    bftfs_certs::renew(dir, &carol, 1).unwrap();
+    assert_eq!(id(), Some(3));
+    replace_key(dir, "carol", 1).unwrap();
+    assert_eq!(id(), Some(3));
 }
 
 #[test]
@@ -262,18 +283,6 @@ fn a_revoked_client_gets_its_last_rule_from_the_log() {
     done(&cluster, &["revoke", "alice"]);
     done(&cluster, &restore);
     assert_eq!(listed(&cluster, "alice"), before);
-}
-
-#[test]
-fn a_client_keeps_its_id_with_a_new_certificate_or_key() {
-    let cluster = Cluster::format(1, None, LEVEL);
-    let (dir, carol) = (cluster.dir.path(), [Subject::Client("carol".into())]);
-    let id = || bftfs_certs::allotted_id(&leaf_paths(dir, &carol[0]).0).map(|id| id.0);
-    make_client(dir, "carol", 1).unwrap();
-    bftfs_certs::renew(dir, &carol, 1).unwrap();
-    assert_eq!(id(), Some(3));
-    replace_key(dir, "carol", 1).unwrap();
-    assert_eq!(id(), Some(3));
 }
 
 #[test]
