@@ -13,7 +13,7 @@
 //! | opendir | one fast read; a mount that caches fetches the first part of the listing with it |
 //! | readdir of a part that was fetched before | none |
 //! | flush and release without locks; fsync, fsyncdir | none |
-//! | open of a file without a name | one ordered more |
+//! | open of a file without a name, or after a release or unlink timed out | one ordered more |
 //! | getlk | one fast read |
 //! | unlock without locks | none |
 //! | all others, open with `O_TRUNC` | one ordered |

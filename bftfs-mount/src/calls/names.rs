@@ -274,6 +274,9 @@ impl<C: Backend> Volume<C> {
             let files = &volume.inner.session.files;
             let kept = removed.as_ref().ok().and_then(|removed| removed.0);
             let unused = kept.filter(|ino| files.orphaned(*ino));
+            if !keep && matches!(removed, Err(Error::TIMEDOUT)) {
+                files.timed_out();
+            }
             files.unlink_ends(&taken, keep);
             if let Some(ino) = unused {
                 // A lookup that started later may have found the file before it lost its name.

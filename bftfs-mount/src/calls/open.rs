@@ -43,12 +43,29 @@ impl<C: Backend> Volume<C> {
             }
         };
         let volume = self.clone();
-        let send = move || match how.truncate {
-            true => volume.change(ino, request, |call, answer| next(call, answer, true)),
-            false => volume.client().send_and_tell(request, next),
+        let send = move |volume: &Self, fenced| {
+            let request = request.unless_failed(fenced);
+            match how.truncate {
+                true => volume.change(ino, request, |call, answer| next(call, answer, true)),
+                false => volume.client().send_and_tell(request, next),
+            }
         };
-        self.inner.session.files.open(ino, Box::new(send));
+        self.inner.session.files.open(ino, Box::new(move || volume.after_timeouts(send)));
         self.inner.lookups.end(process);
+    }
+
+    /// Calls `next` once no release or unlink that has timed out can free a file any more.
+    fn after_timeouts(&self, next: impl FnOnce(&Self, Result<(), Error>) + Send + 'static) {
+        let Some(timed_out) = self.inner.session.files.needs_fence() else {
+            return next(self, Ok(()));
+        };
+        let volume = self.clone();
+        self.client().fence(move |fenced| {
+            if fenced.is_ok() {
+                volume.inner.session.files.fenced(timed_out);
+            }
+            next(&volume, fenced);
+        });
     }
 
     fn opened(

@@ -29,7 +29,7 @@ pub(crate) struct Request<T> {
     asked: Call,
     how: How,
     call: Completion<T>,
-    /// The error of the gate if it had no room.
+    /// Why it must not be sent, such as the error of the gate if it had no room.
     admitted: Result<(), Error>,
     premise: Option<Premise>,
 }
@@ -38,6 +38,11 @@ impl<T: 'static> Request<T> {
     /// See [`Connection::submit_unless_lost`].
     pub(crate) fn unless_lost(self, premise: Option<Premise>) -> Self {
         Self { premise, ..self }
+    }
+
+    /// After an error, sending it only passes that on.
+    pub(crate) fn unless_failed(self, earlier: Result<(), Error>) -> Self {
+        Self { admitted: self.admitted.and(earlier), ..self }
     }
 
     /// From now on an interrupt ends the call, with [`Client::interrupt`].
@@ -157,8 +162,8 @@ impl<C: Backend> Client<C> {
         request: Request<T>,
         next: impl FnOnce(Completion<T>, Result<A, Error>) + Send + 'static,
     ) {
-        if let Err(full) = request.admitted {
-            return next(request.call, Err(full));
+        if let Err(error) = request.admitted {
+            return next(request.call, Err(error));
         }
         let needs = caution::needs(&request.asked);
         if needs.is_empty() {
@@ -214,6 +219,12 @@ impl<C: Backend> Client<C> {
     /// Calls `next` once everything that was acknowledged is at the replicas.
     pub(crate) fn flush(&self, ino: Ino, next: impl FnOnce(Result<(), Error>) + Send + 'static) {
         self.connection.flush(ino, move |flushed| next(wire::answer(flushed)));
+    }
+
+    /// Calls `next` once no operation can be executed any more that has timed out by now.
+    pub(crate) fn fence(&self, next: impl FnOnce(Result<(), Error>) + Send + 'static) {
+        let null = Call { credentials: Credentials::default(), operation: Operation::Null };
+        self.connection.submit(null, How::Fenced, move |fenced| next(wire::answer(fenced)));
     }
 
     /// Sends an operation of the mount itself. It is not withdrawn when a process is killed, and

@@ -16,6 +16,9 @@
 //! release of a file that is not kept, unless it comes after the file was kept anew. So no release
 //! is sent for an open file, and an open waits for a release of its file that is in progress.
 //!
+//! A release or an unlink that timed out may still be executed, also after later operations. So the
+//! next open waits for a [fence](super::client::Client::fence).
+//!
 //! Pages of mapped files are remembered here too, because they must be forgotten at the last close,
 //! under the same lock.
 
@@ -53,6 +56,10 @@ struct Table {
     releasing: HashSet<Ino>,
     /// Opens that wait for it.
     reopening: Vec<Action>,
+    /// How many of these releases and unlinks have timed out.
+    timed_out: u64,
+    /// How many of them are known to be over.
+    fenced: u64,
     creations: InProgress,
     /// The number of pages that are remembered, of all files.
     pages: usize,
@@ -210,6 +217,24 @@ impl Files {
         table.releasing.clear();
         let reopening = std::mem::take(&mut table.reopening);
         Self::after_discards(table, reopening);
+    }
+
+    /// A release, or an unlink that does not keep its file, has timed out. To be called before the
+    /// opens that wait for it are sent.
+    pub(crate) fn timed_out(&self) {
+        self.lock().timed_out += 1;
+    }
+
+    /// The number to pass to [`Self::fenced`], if one of those may still be executed.
+    pub(crate) fn needs_fence(&self) -> Option<u64> {
+        let table = self.lock();
+        (table.fenced < table.timed_out).then_some(table.timed_out)
+    }
+
+    /// A fence was answered that was sent after so many had timed out.
+    pub(crate) fn fenced(&self, timed_out: u64) {
+        let mut table = self.lock();
+        table.fenced = table.fenced.max(timed_out);
     }
 
     /// A write to `ino` is about to be sent; returns its ticket.

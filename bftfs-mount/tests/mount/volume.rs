@@ -260,6 +260,73 @@ fn an_open_waits_for_a_release_of_its_file_that_an_unlink_could_overtake() {
     assert!(wait(&opened).is_ok());
 }
 
+/// Has the operation that is held back time out, and opens a file. The replicas execute the
+/// operation as late as they can: before a fence, or else after the open and what `follows` it.
+fn open_after_timeout(
+    (held, volume): (&Held, &Volume<Held>),
+    ino: u64,
+    follows: impl FnOnce(),
+) -> Result<u64, Error> {
+    let (operation, how, done) = held.take();
+    done(Err(Failure::Deadline));
+    let execute_late = || held.double.submit(operation.clone(), how, Box::new(drop));
+    let (then, opened) = slot();
+    volume.open(ROOT, ino, READ, then);
+    held.hold(false);
+    let is_fenced = held.queue.lock().expect("lock").held.iter().any(|it| it.1 == How::Fenced);
+    if is_fenced {
+        execute_late();
+    }
+    while !held.asked().is_empty() {
+        held.execute();
+    }
+    let handle = wait(&opened)?;
+    follows();
+    if !is_fenced {
+        execute_late();
+    }
+    Ok(handle)
+}
+
+#[test]
+fn a_release_that_timed_out_frees_no_file_that_is_opened_later() {
+    let (held, volume) = Held::new();
+    let (ino, handle) = publish(&volume, b"f");
+    held.hold(true);
+    volume.release(handle);
+    let unlink = || call(|then| volume.unlink(ROOT, 1, b"f", then)).expect("unlink");
+    let handle = open_after_timeout((&held, &volume), ino, unlink).expect("open");
+    assert_eq!(call(|then| volume.read(handle, 0, 1, then)), Ok(Bytes::new()));
+    held.hold(true);
+    volume.open(ROOT, ino, READ, slot().0);
+    assert!(matches!(held.asked()[..], [Operation::Open { .. }]), "one fence is enough");
+}
+
+#[test]
+fn an_unlink_that_timed_out_frees_no_file_that_is_opened_later() {
+    let (held, volume) = Held::new();
+    let (ino, handle) = create(&volume, b"f");
+    volume.release(handle);
+    held.hold(true);
+    volume.unlink(ROOT, 1, b"f", slot().0);
+    assert_eq!(open_after_timeout((&held, &volume), ino, || ()), Err(Error::STALE));
+}
+
+#[test]
+fn an_open_fails_if_its_fence_does() {
+    let (held, volume) = Held::new();
+    let (ino, handle) = create(&volume, b"f");
+    volume.release(handle);
+    held.hold(true);
+    volume.unlink(ROOT, 1, b"f", slot().0);
+    let (then, opened) = slot();
+    volume.open(ROOT, ino, READ, then);
+    for _ in 0..2 {
+        (held.take().2)(Err(Failure::Deadline));
+    }
+    assert_eq!((wait(&opened), volume.session().open_files()), (Err(Error::TIMEDOUT), 0));
+}
+
 #[test]
 fn a_failed_release_is_repeated() {
     let (held, volume) = Held::new();
