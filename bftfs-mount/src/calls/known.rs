@@ -5,6 +5,9 @@
 //! if one is taken. So a directory that another mount has moved gets a further node for its new
 //! parent. The former one works until the kernel forgets it (decision 0034).
 //!
+//! The kernel keeps the locks of a directory with its node, and does not tell the mount of them. So
+//! a directory that is locked keeps its node, whatever its parent is.
+//!
 //! A removed directory exists while it is open or a working directory. The replicas do not keep it,
 //! so the mount remembers its attributes until the kernel forgets it.
 
@@ -13,6 +16,9 @@ use std::collections::HashMap;
 use bftfs_fs::{Attributes, FileType, Ino};
 use bytes::Bytes;
 use parking_lot::Mutex;
+
+use super::Volume;
+use crate::session::Backend;
 
 /// The bits of a node that are its inode number. They last for 2^35 directories that can be
 /// delegated, or 2^15 restores.
@@ -54,7 +60,7 @@ struct Table {
 struct Directory {
     /// What the kernel was told last.
     attributes: Attributes,
-    /// The newest is the last.
+    /// The one that was last put in a place, or found by a handle, is the last.
     nodes: Vec<Told>,
 }
 
@@ -84,6 +90,12 @@ impl Table {
             .unwrap_or(Node(ino.0))
     }
 
+    /// The node that the kernel last got for a directory, if that was by a name.
+    fn last_named(&self, ino: Ino) -> Option<Node> {
+        let last = self.directories.get(&ino)?.nodes.last()?;
+        last.place.is_some().then_some(last.node)
+    }
+
     fn count(&mut self, node: Node, attributes: &Attributes) {
         let new = Directory { attributes: *attributes, nodes: Vec::new() };
         let known = self.directories.entry(node.ino()).or_insert(new);
@@ -99,6 +111,8 @@ impl Table {
     }
 
     fn put(&mut self, node: Node, place: Option<Place>) {
+        let Some(known) = self.directories.get_mut(&node.ino()) else { return };
+        known.nodes.sort_by_key(|told| told.node == node);
         let Some(told) = self.told(node) else { return };
         let former = std::mem::replace(&mut told.place, place.clone());
         if let Some(former) = former.filter(|former| self.places.get(former) == Some(&node)) {
@@ -110,7 +124,13 @@ impl Table {
 
 impl Known {
     /// The kernel is about to be told what a name stands for. Returns the node to give it.
-    pub(crate) fn found(&self, place: Place, attributes: &Attributes) -> Node {
+    /// `is_locked` is called only for a directory that would get another node than last time.
+    fn found(
+        &self,
+        place: Place,
+        attributes: &Attributes,
+        is_locked: impl FnOnce() -> bool,
+    ) -> Node {
         let (mut table, ino) = (self.table.lock(), attributes.ino);
         if attributes.kind != FileType::Directory {
             table.places.remove(&place);
@@ -122,7 +142,13 @@ impl Known {
                 let newest = table.directories.get(&ino).and_then(|known| known.nodes.last());
                 newest.map_or(Node(ino.0), |told| told.node)
             }
-            _ => table.choose(&place, ino),
+            _ => {
+                let chosen = table.choose(&place, ino);
+                table
+                    .last_named(ino)
+                    .filter(|last| *last != chosen && is_locked())
+                    .unwrap_or(chosen)
+            }
         };
         table.count(node, attributes);
         if !matches!(&place.1[..], b"." | b"..") {
@@ -164,6 +190,23 @@ impl Known {
     }
 }
 
+impl<C: Backend> Volume<C> {
+    /// The kernel is about to be told what a name stands for. Returns the node to give it.
+    pub(crate) fn node(&self, place: Place, attributes: &Attributes) -> Node {
+        let is_locked = || self.inner.handles.has(attributes.ino) && has_flock(attributes.ino);
+        self.inner.known.found(place, attributes, is_locked)
+    }
+}
+
+/// Whether `/proc/locks` (proc(5)) shows a flock of this inode, by its number or by a node. One of
+/// another file system counts too, which at worst leaves the move to the kernel.
+fn has_flock(ino: Ino) -> bool {
+    let locks = std::fs::read_to_string("/proc/locks").unwrap_or_default();
+    let node = |line: &str| line.rsplit(':').next()?.split(' ').next()?.parse().ok().map(Node);
+    let flocks = locks.lines().filter(|line| line.contains(" FLOCK "));
+    flocks.filter_map(node).any(|node| node.ino() == ino)
+}
+
 #[cfg(test)]
 mod tests {
     use bftfs_fs::Time;
@@ -193,8 +236,9 @@ mod tests {
     #[test]
     fn a_directory_has_a_node_for_each_parent_and_nothing_stays_when_they_are_forgotten() {
         let known = Known::default();
-        let find =
-            |parent, name: &'static str| known.found((Node(parent), name.into()), &directory(1000));
+        let find = |parent, name: &'static str| {
+            known.found((Node(parent), name.into()), &directory(1000), || false)
+        };
         let mut answers: Vec<Node> = (1..=256).map(|parent| find(parent, "a")).collect();
         assert!(answers.iter().copied().eq(Node::all(Ino(1000))));
         assert!(answers.iter().all(|node| node.ino() == Ino(1000)));

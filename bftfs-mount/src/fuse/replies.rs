@@ -40,7 +40,7 @@ pub(super) fn entry<C: Backend>(
 ) {
     volume.follow_kernel(attributes.ino.0, |pages| pages.sized(attributes.size));
     // fuser takes the node from the attributes. stat(2) asks for them again.
-    let ino = INodeNo(volume.known().found(place, attributes).0);
+    let ino = INodeNo(volume.node(place, attributes).0);
     reply.entry(&NOT_KEPT, &FileAttr { ino, ..convert::attributes(attributes) }, GENERATION);
 }
 

@@ -6,7 +6,8 @@ use std::os::unix::fs::{DirEntryExt as _, MetadataExt as _};
 use std::path::{Path, PathBuf};
 
 use bftfs_mount::session::Mode;
-use rustix::fs::{AtFlags, CWD, RenameFlags, renameat_with, statat};
+use rustix::fs::{AtFlags, CWD, FlockOperation, RenameFlags, flock, renameat_with, statat};
+use rustix::io::Errno;
 
 use crate::double::Double;
 use crate::locker::Locker;
@@ -86,6 +87,24 @@ fn an_open_directory_follows_renames_of_its_own_mount_and_within_its_parent() {
     is_at(&x, "b/z");
     rename(&here, "b/z", "c/z");
     is_at(&x, "c/z");
+}
+
+#[test]
+fn a_lock_of_a_directory_excludes_after_moves_of_it_and_of_its_parent() {
+    let Some([here, there]) = two_mounts(&Double::default(), &["a/d/e", "b"]) else { return };
+    let lock = |name: &str| {
+        let open = File::open(here.at(name)).expect("open");
+        flock(&open, FlockOperation::NonBlockingLockExclusive).map(|()| open)
+    };
+    let _former = File::open(here.at("a/d/e")).expect("open");
+    rename(&there, "a/d", "b/d");
+    let locked = lock("b/d/e").expect("flock");
+    for (from, to, path) in [("b/d", "a/d", "a/d/e"), ("a/d/e", "b/e", "b/e")] {
+        rename(&there, from, to);
+        assert_eq!(lock(path).err(), Some(Errno::WOULDBLOCK), "{path}");
+    }
+    flock(&locked, FlockOperation::Unlock).expect("unlock");
+    lock("b/e").expect("it is released");
 }
 
 #[test]
