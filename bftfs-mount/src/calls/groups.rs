@@ -8,13 +8,14 @@
 use std::collections::VecDeque;
 use std::fs::File;
 use std::io::Read as _;
+use std::sync::atomic::{AtomicBool, Ordering};
 
-use bftfs_fs::{Credentials, GROUPS_MAX, Ino};
+use bftfs_fs::{Attributes, Credentials, GROUPS_MAX, Ino, Operation};
 use parking_lot::Mutex;
 
 use super::Volume;
-use crate::session::Backend;
 use crate::session::caution::UNKNOWN_GROUPS;
+use crate::session::{Backend, Error};
 
 /// The most processes whose groups are remembered.
 const PROCESSES_MAX: usize = 64;
@@ -41,11 +42,13 @@ pub(super) struct Groups {
     kernel_checks: bool,
     /// The groups that were read last, the newest first.
     recent: Mutex<VecDeque<(Requester, Vec<u32>)>>,
+    /// The attributes of a directory are being fetched.
+    is_fetching: AtomicBool,
 }
 
 impl Groups {
     pub(super) fn new(kernel_checks: bool) -> Self {
-        Self { kernel_checks, recent: Mutex::default() }
+        Self { kernel_checks, recent: Mutex::default(), is_fetching: AtomicBool::new(false) }
     }
 
     /// The groups that `process` has now. The superuser needs none.
@@ -85,17 +88,39 @@ impl<C: Backend> Volume<C> {
         with_groups(process, groups.former(process).unwrap_or_else(|| groups.present(process)))
     }
 
-    /// Credentials for a lookup in `directory`.
-    pub(super) fn credentials_to_search(&self, process: Requester, directory: Ino) -> Credentials {
+    /// Credentials for a `lookup` in `directory`.
+    pub(super) fn credentials_to_search(
+        &self,
+        process: Requester,
+        directory: Ino,
+        lookup: &Operation,
+    ) -> Credentials {
         let is_same_for_all_groups = |who: &Credentials| {
-            self.client().attributes_at_hand(who, directory).is_some_and(|found| {
-                found.uid == who.uid || !found.has_xattrs && found.mode & ALL_SEARCH == ALL_SEARCH
-            })
+            let Some(found) = self.client().attributes_at_hand(who, directory) else {
+                if self.client().knows(who, lookup) {
+                    self.fetch_attributes(who, directory);
+                }
+                return false;
+            };
+            found.uid == who.uid || !found.has_xattrs && found.mode & ALL_SEARCH == ALL_SEARCH
         };
         let former = self.inner.groups.former(process).map(|groups| with_groups(process, groups));
         former
             .filter(|who| self.inner.policy.caches && is_same_for_all_groups(who))
             .unwrap_or_else(|| self.credentials(process))
+    }
+
+    /// Brings the attributes of a directory to the cache, one at a time. No lookup does that for
+    /// the directory in which a path begins, such as the root.
+    fn fetch_attributes(&self, who: &Credentials, ino: Ino) {
+        if self.inner.groups.is_fetching.swap(true, Ordering::Relaxed) {
+            return;
+        }
+        let volume = self.clone();
+        let next = move |_: Result<Attributes, Error>| {
+            volume.inner.groups.is_fetching.store(false, Ordering::Relaxed);
+        };
+        self.client().guess(who.clone(), Operation::Getattr { ino }, next);
     }
 }
 

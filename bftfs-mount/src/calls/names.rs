@@ -42,7 +42,7 @@ impl<C: Backend> Volume<C> {
         self.inner.lookups.start(process, parent, &name);
         let taken = (parent, name.clone());
         let operation = Operation::Lookup { parent, name };
-        let who = self.credentials_to_search(process, parent);
+        let who = self.credentials_to_search(process, parent, &operation);
         let request = self.client().prepare(who.clone(), operation, call);
         let (volume, name) = (self.clone(), taken.clone());
         let next = move |call: Completion<_>, answer: Result<Attributes, Error>, has_waited| {
@@ -86,16 +86,17 @@ impl<C: Backend> Volume<C> {
     /// up, returns the target of the link that has the name now.
     pub fn readlink(&self, process: Requester, ino: u64, call: Completion<Bytes>) {
         let (ino, touch) = (Ino(ino), self.inner.policy.touch);
-        let who = self.credentials(process);
+        let who = self.last_credentials(process);
         self.touch_later(ino, &who, touch, |touch| Operation::Readlink { ino, touch });
         let touch = self.inner.policy.at_once(touch);
-        let (volume, reader) = (self.clone(), who.clone());
+        let volume = self.clone();
         let operation = Operation::Readlink { ino, touch };
         let next = move |call: Completion<_>, target: Result<Bytes, Error>| {
             let removed = target == Err(Error::STALE);
             match volume.inner.lookups.last(process, ino).filter(|_| removed) {
                 Some((parent, name, _)) => {
-                    volume.readlink_by_name(reader, (parent, name), LOOKUPS_MAX, call);
+                    let who = volume.credentials(process);
+                    volume.readlink_by_name(who, (parent, name), LOOKUPS_MAX, call);
                 }
                 None => call.finish(target),
             }

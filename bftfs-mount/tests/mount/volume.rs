@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 use bftfs_client::{Backend, Done};
 use bftfs_fs::client::AnswerStore;
 use bftfs_fs::{Call, Ino, Operation, Response, SetAttributes, Sought, access};
-use bftfs_mount::calls::{OpenHow, Requester, Volume, WriteTo};
+use bftfs_mount::calls::{OpenHow, Policy, Requester, Volume, WriteTo};
 use bftfs_mount::session::{Completion, Error, Mode};
 use bftfs_proto::client::{ClientEvent, Failure, How};
 use bytes::Bytes;
@@ -372,6 +372,42 @@ fn orphans_of_an_unlink_that_timed_out_are_released() {
         assert!(matches!(held.wait_for_one(), Operation::Release { inos } if inos.len() == 1));
         held.hold(false);
         held.execute();
+    }
+}
+
+/// Otherwise each stat of a user other than root would read `/proc`, for the root of the mount.
+#[test]
+fn a_cached_lookup_fetches_the_attributes_of_its_directory_once() {
+    let (held, volume) = Held::new();
+    create(&volume, b"f");
+    let policy = Policy { caches: true, ..Mode::RoLookup.into() };
+    let volume = Volume::new(direct(KnowsNames(held.clone())), policy);
+    held.hold(true);
+    (0..4).for_each(|_| volume.lookup(USER, 1, b"f", slot().0));
+    let queue = held.queue.lock().expect("lock");
+    let guesses = queue.held.iter().filter(|(_, how, _)| *how == How::Guess);
+    let guessed: Vec<_> =
+        guesses.map(|it| Call::decode(&it.0).expect("a call").operation).collect();
+    assert_eq!(guessed, [Operation::Getattr { ino: Ino(1) }]);
+}
+
+/// A backend that claims to have all lookups in its cache.
+#[derive(Debug)]
+struct KnowsNames(Held);
+
+impl AnswerStore for KnowsNames {
+    fn lookup(&self, key: &Bytes) -> Option<Bytes> {
+        matches!(Call::decode(key).ok()?.operation, Operation::Lookup { .. }).then(Bytes::new)
+    }
+}
+
+impl Backend for KnowsNames {
+    fn submit(&self, operation: Bytes, how: How, done: Done) -> u64 {
+        self.0.submit(operation, how, done)
+    }
+
+    fn withdraw(&self, ticket: u64) {
+        self.0.withdraw(ticket);
     }
 }
 
