@@ -15,8 +15,8 @@ pub(super) enum Event {
     LockInDoubt(LockNudge),
     /// The replicas closed the session and released all that they kept for it. Another one follows.
     SessionLost,
-    /// An operation that timed out was executed after all, and the replicas keep these orphans for
-    /// this mount.
+    /// The replicas may keep these orphans for this mount: an operation that timed out was executed
+    /// after all, or their release was lost.
     KeptOrphans(Vec<Ino>),
 }
 

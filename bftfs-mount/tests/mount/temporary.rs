@@ -131,3 +131,51 @@ fn a_published_file_that_is_opened_just_after_its_close_is_kept() {
     statvfs(mount.path()).expect("statvfs");
     outlives_its_removal(&double, &mount, "f", &reader);
 }
+
+/// Publishes a file in a delegation, and opens it again while its release is in the log.
+fn reopened(double: &Double, is_name_sent: bool) -> (Mounted, u64, File) {
+    let (mount, behind) = Mounted::by_default(double);
+    let top = fs::metadata(mount.at("new")).expect("stat").ino();
+    let file = temporary(&mount.at("new"), OFlags::empty()).expect("open");
+    file.write_all_at(b"text", 0).expect("write");
+    file.sync_all().expect("fsync");
+    name(&file, &mount.at("new/f")).expect("linkat");
+    if is_name_sent {
+        file.sync_all().expect("fsync");
+    }
+    let unsent = behind.status().unsent;
+    drop(file);
+    eventually("the release is logged", || behind.status().unsent > unsent);
+    let reader = File::open(mount.at("new/f")).expect("open");
+    double.reclaim(Ino(top));
+    (mount, top, reader)
+}
+
+fn is_readable(mount: &Mounted, reader: &File) {
+    // It follows the releases so far.
+    statvfs(mount.path()).expect("statvfs");
+    reader.read_exact_at(&mut [0; 4], 0).expect("read");
+}
+
+#[test]
+fn a_lost_release_spares_an_open_file_whose_name_was_lost_too() {
+    if !has_fuse() {
+        return;
+    }
+    let (mount, _, reader) = reopened(&Double::default(), false);
+    assert!(reader.sync_all().is_err());
+    is_readable(&mount, &reader);
+    drop(reader);
+}
+
+#[test]
+fn a_lost_release_spares_an_open_file_that_is_unlinked_meanwhile() {
+    if !has_fuse() {
+        return;
+    }
+    let (mount, top, reader) = reopened(&Double::default(), true);
+    let root = bftfs_mount::calls::Requester { pid: 0, uid: 0, gid: 0 };
+    call(|then| mount.volume.unlink(root, top, b"f", then)).expect("unlink");
+    is_readable(&mount, &reader);
+    drop(reader);
+}

@@ -142,8 +142,6 @@ enum Request {
     Log(Sent),
     /// The budget and the time. Any answer shows that the replicas order requests.
     Budget,
-    /// Orphans whose release was in a log that is lost.
-    Release,
     /// A look at the files of an operation that was refused.
     Knock,
 }
@@ -162,7 +160,6 @@ impl Request {
             | Self::Blocks(..)
             | Self::Log(_)
             | Self::Budget
-            | Self::Release
             | Self::Knock => None,
         }
     }
@@ -301,7 +298,6 @@ impl WriteBehind {
             }
             Request::Log(sent) => self.on_log(sent, result, known),
             Request::Budget => self.on_budget(sent_at, &result),
-            Request::Release => {}
             Request::Knock => self.knocks.answered(),
         }
         self.send_log();

@@ -118,7 +118,6 @@ impl WriteBehind {
             | Request::Outside(..)
             | Request::Grant
             | Request::Budget
-            | Request::Release
             | Request::Knock
             | Request::Log(_) => false,
         };

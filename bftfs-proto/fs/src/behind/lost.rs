@@ -4,17 +4,14 @@ use alloc::boxed::Box;
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
 
-use bftfs_proto::client::How;
-use bytes::Bytes;
-
 use crate::attributes::{Ino, ROOT};
-use crate::call::Call;
-use crate::operation::Operation;
+use crate::call::encode_outcome;
+use crate::operation::{Operation, Response};
 
 use super::log::{Entry, Log};
 use super::output::FileOutput;
 use super::waits::Waiting;
-use super::{CachedRead, Request, Rescue, Submission, WriteBehind};
+use super::{CachedRead, Rescue, Submission, WriteBehind};
 
 /// Whether a flush promises a change. Not so a time of last access, or who keeps an orphan.
 pub(super) fn is_durable(operation: &Operation) -> bool {
@@ -168,9 +165,14 @@ impl WriteBehind {
     /// The session has no delegations any more, and what is in the log is lost.
     pub(super) fn lose_all(&mut self, known: CachedRead<'_>) {
         self.note_losses(usize::MAX);
-        let calls = self.log.entries().map(|entry| &entry.call);
-        let releases = calls.filter(|call| matches!(call.operation, Operation::Release { .. }));
-        let releases: Vec<Bytes> = releases.map(Call::encode).collect();
+        // The replicas may still keep these orphans. Only the mount knows which are open again, so
+        // it is told, and releases the others.
+        for entry in self.log.entries() {
+            if let Operation::Release { inos } = &entry.call.operation {
+                let kept = Ok(Response::Held { inos: inos.clone() });
+                self.outputs.push_back(FileOutput::Late(encode_outcome(&kept)));
+            }
+        }
         self.log.clear();
         self.strays = Some(BTreeSet::new());
         let held = core::mem::take(&mut self.held);
@@ -179,9 +181,5 @@ impl WriteBehind {
             self.again(submission, known);
         }
         self.settle();
-        // Otherwise the replicas would keep these orphans until the session ends.
-        for release in releases {
-            self.send(Request::Release, release, How::Ordered);
-        }
     }
 }

@@ -45,6 +45,7 @@ pub enum FileOutput {
     /// What the [`Self::Lost`] before it concerns, to be saved for the user.
     Rescue(Box<Rescue>),
     /// The encoded outcome of a call that was executed here, and then ended with a failure because
-    /// its deadline had passed. It is sent all the same.
+    /// its deadline had passed. It is sent all the same. After a loss also `Response::Held` with
+    /// the orphans whose release was lost: those that are not open again must be released anew.
     Late(Bytes),
 }
