@@ -139,7 +139,10 @@ impl<C: Backend> Volume<C> {
                 Err(error) => call.finish(Err(error)),
             }
         };
-        self.change(parent, self.client().prepare(who, operation, call), next);
+        let request = self.client().prepare(who, operation, call);
+        self.after_timeouts(move |volume, fenced| {
+            volume.change(parent, request.unless_failed(fenced), next);
+        });
     }
 
     /// Opens a new file without a name (`O_TMPFILE`). Returns its attributes and handle.
@@ -162,7 +165,11 @@ impl<C: Backend> Volume<C> {
                 (attributes, volume.new_handle(attributes.ino, opener, 0, how))
             }));
         };
-        self.client().ask(who, Operation::Tmpfile { parent: Ino(parent), mode }, call, next);
+        let operation = Operation::Tmpfile { parent: Ino(parent), mode };
+        let request = self.client().prepare(who, operation, call);
+        self.after_timeouts(|volume, fenced| {
+            volume.client().send(request.unless_failed(fenced), next);
+        });
     }
 
     /// Finds out why a file was not created. Either its directory was removed, or the name is one

@@ -262,16 +262,16 @@ fn an_open_waits_for_a_release_of_its_file_that_an_unlink_could_overtake() {
 
 /// Has the operation that is held back time out, and opens a file. The replicas execute the
 /// operation as late as they can: before a fence, or else after the open and what `follows` it.
-fn open_after_timeout(
-    (held, volume): (&Held, &Volume<Held>),
-    ino: u64,
+fn open_after_timeout<T: Send + 'static>(
+    held: &Held,
+    open: impl FnOnce(Completion<T>),
     follows: impl FnOnce(),
-) -> Result<u64, Error> {
+) -> Result<T, Error> {
     let (operation, how, done) = held.take();
     done(Err(Failure::Deadline));
     let execute_late = || held.double.submit(operation.clone(), how, Box::new(drop));
     let (then, opened) = slot();
-    volume.open(ROOT, ino, READ, then);
+    open(then);
     held.hold(false);
     let is_fenced = held.queue.lock().expect("lock").held.iter().any(|it| it.1 == How::Fenced);
     if is_fenced {
@@ -295,7 +295,8 @@ fn a_release_that_timed_out_frees_no_file_that_is_opened_later() {
     held.hold(true);
     volume.release(handle);
     let unlink = || call(|then| volume.unlink(ROOT, 1, b"f", then)).expect("unlink");
-    let handle = open_after_timeout((&held, &volume), ino, unlink).expect("open");
+    let open = |then| volume.open(ROOT, ino, READ, then);
+    let handle = open_after_timeout(&held, open, unlink).expect("open");
     assert_eq!(call(|then| volume.read(handle, 0, 1, then)), Ok(Bytes::new()));
     held.hold(true);
     volume.open(ROOT, ino, READ, slot().0);
@@ -309,7 +310,19 @@ fn an_unlink_that_timed_out_frees_no_file_that_is_opened_later() {
     volume.release(handle);
     held.hold(true);
     volume.unlink(ROOT, 1, b"f", slot().0);
-    assert_eq!(open_after_timeout((&held, &volume), ino, || ()), Err(Error::STALE));
+    let open = |then| volume.open(ROOT, ino, READ, then);
+    assert_eq!(open_after_timeout(&held, open, || ()), Err(Error::STALE));
+}
+
+#[test]
+fn a_rename_that_timed_out_frees_no_file_that_is_created_later() {
+    let (held, volume) = Held::new();
+    volume.release(create(&volume, b"a").1);
+    held.hold(true);
+    volume.rename(ROOT, (1, b"a"), (1, b"b"), 0, slot().0);
+    let open = |then| volume.create(ROOT, 1, b"b", 0o644, READ, then);
+    let (_, handle) = open_after_timeout(&held, open, || ()).expect("create");
+    assert_eq!(call(|then| volume.read(handle, 0, 1, then)), Ok(Bytes::new()));
 }
 
 #[test]
@@ -321,9 +334,9 @@ fn an_open_fails_if_its_fence_does() {
     volume.unlink(ROOT, 1, b"f", slot().0);
     let (then, opened) = slot();
     volume.open(ROOT, ino, READ, then);
-    for _ in 0..2 {
-        (held.take().2)(Err(Failure::Deadline));
-    }
+    (held.take().2)(Err(Failure::Deadline));
+    assert_eq!(held.asked(), [Operation::Null]);
+    (held.take().2)(Err(Failure::Deadline));
     assert_eq!((wait(&opened), volume.session().open_files()), (Err(Error::TIMEDOUT), 0));
 }
 
