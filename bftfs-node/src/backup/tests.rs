@@ -8,7 +8,6 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::sync::Barrier;
 use std::thread;
-use std::time::Duration;
 
 use bftfs_certs::{ClusterPlan, Subject, cluster_path, init, leaf_paths, renew_id};
 use bftfs_fs::{Call, Credentials, FileSystem, Ino, Operation, ROOT, decode_outcome};

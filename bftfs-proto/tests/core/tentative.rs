@@ -3,7 +3,7 @@
 use bftfs_proto::Digest;
 use bftfs_proto::config::{POSTPONED_NANOS, VIEW_TIMEOUT_NANOS};
 use bftfs_proto::engine::{Record, To};
-use bftfs_proto::message::{Answer, Batch, Body, Decided, Message, Phase, Reply, Tag, Vote};
+use bftfs_proto::message::{Batch, Body, Decided, Message, Phase, Reply, Tag, Vote};
 use bftfs_proto::types::{Lsn, Seq, SessionId, SlotIndex, View};
 
 use super::support::*;
@@ -236,5 +236,5 @@ fn large_answers_of_undone_batches_are_forgotten() {
     }
     assert_eq!(node.replica.status().undone, 2);
     node.refuses(client(1), &asked, "Stale");
-    assert!(!matches!(answers(&read_text(&mut node, 1))[..], [(_, Some(Answer::NotRead))]));
+    node.declines_read(1);
 }

@@ -13,14 +13,13 @@ use crate::net::End::{Machine, Mount};
 use crate::net::*;
 
 /// A change completes on the fast path, and the backups restart before they have prepared it. They
-/// hear a read before they hear from each other.
+/// hear a read after the COMMITs for all earlier batches, and before any PREPARE.
 fn a_read_finds_the_change(net: &mut Net) -> bool {
     let mount = net.mount(1);
     net.order_to(mount, 2 * u64::from(FAST_AFTER_BATCHES));
     net.lose(|packet| matches!(packet.message, Message::Prepare(_)));
     net.call(mount, mkdir(ROOT, "a")).unwrap();
     assert_eq!(net.last_reply(1, mount).basis.phase, Phase::Accepted(View(0)));
-    net.lose(Packet::is_between_machines);
     (1..4_u8).for_each(|id| net.restart(id.into(), key(id.into())));
     net.run(LEASE_NANOS + MILLI);
     assert_eq!(net.hosts[1].replica.reached().next(), net.hosts[0].replica.reached());

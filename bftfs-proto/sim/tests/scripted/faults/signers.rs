@@ -5,6 +5,7 @@ use bftfs_fs::ROOT;
 use bftfs_proto::message::Message;
 use bftfs_proto::replica::Fault;
 use bftfs_proto::types::Seq;
+use bftfs_state_memory::Memory;
 
 use super::put_back;
 use crate::admin::set;
@@ -81,6 +82,7 @@ fn a_signer_that_has_lost_a_fetched_state_gets_to_its_checkpoint_again() {
         let have_ended = |net: &Net| (2..4).all(|at| net.hosts[at].replica.stable() == END);
         assert!(net.until(10 * SECOND, have_ended), "{}", net.summary());
         net.hosts[0].runs = false;
+        net.hosts[2].blocks = Memory::new();
         net.restart(2, key(2));
         assert_eq!([1, 2].map(|at| net.hosts[at].replica.executed()), [Seq(256), Seq(0)]);
         net.start(3, key(13), Vec::new());
