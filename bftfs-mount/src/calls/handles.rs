@@ -112,11 +112,6 @@ impl Handles {
         self.table.lock().handles.get(&number).cloned().ok_or(Error::BADF)
     }
 
-    /// Whether a file or directory is open. Looks at all handles.
-    pub(super) fn has(&self, ino: Ino) -> bool {
-        self.table.lock().handles.values().any(|handle| handle.ino == ino)
-    }
-
     /// What a mapping changed in a file was not written: the next sync of each writer fails.
     pub(super) fn miss(&self, ino: Ino) {
         let table = self.table.lock();

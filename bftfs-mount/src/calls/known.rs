@@ -15,7 +15,7 @@ use std::collections::HashMap;
 
 use bftfs_fs::{Attributes, FileType, Ino};
 use bytes::Bytes;
-use parking_lot::Mutex;
+use parking_lot::{Mutex, MutexGuard};
 
 use super::Volume;
 use crate::session::Backend;
@@ -54,6 +54,8 @@ struct Table {
     directories: HashMap<Ino, Directory>,
     /// The node that was last put in each place. A rename names only places.
     places: HashMap<Place, Node>,
+    /// The nodes through which each directory is open, the latest last.
+    open: HashMap<Ino, Vec<Node>>,
 }
 
 #[derive(Debug)]
@@ -90,10 +92,12 @@ impl Table {
             .unwrap_or(Node(ino.0))
     }
 
-    /// The node that the kernel last got for a directory, if that was by a name.
-    fn last_named(&self, ino: Ino) -> Option<Node> {
-        let last = self.directories.get(&ino)?.nodes.last()?;
-        last.place.is_some().then_some(last.node)
+    /// The node that would have a lock of this directory, if it is about to get another one than
+    /// last time. `/proc/locks` does not tell the nodes apart, so it is the one opened last.
+    fn left_open(&self, place: &Place, ino: Ino) -> Option<Node> {
+        let open = *self.open.get(&ino)?.last()?;
+        let (last, chosen) = (self.directories.get(&ino)?.nodes.last()?, self.choose(place, ino));
+        (last.place.is_some() && last.node != chosen && open != chosen).then_some(open)
     }
 
     fn count(&mut self, node: Node, attributes: &Attributes) {
@@ -124,7 +128,7 @@ impl Table {
 
 impl Known {
     /// The kernel is about to be told what a name stands for. Returns the node to give it.
-    /// `is_locked` is called only for a directory that would get another node than last time.
+    /// `is_locked` is called only for an open directory that would get another node than last time.
     fn found(
         &self,
         place: Place,
@@ -143,11 +147,9 @@ impl Known {
                 newest.map_or(Node(ino.0), |told| told.node)
             }
             _ => {
-                let chosen = table.choose(&place, ino);
-                table
-                    .last_named(ino)
-                    .filter(|last| *last != chosen && is_locked())
-                    .unwrap_or(chosen)
+                let open = table.left_open(&place, ino);
+                let locked = open.filter(|_| MutexGuard::unlocked(&mut table, is_locked));
+                locked.unwrap_or_else(|| table.choose(&place, ino))
             }
         };
         table.count(node, attributes);
@@ -155,6 +157,23 @@ impl Known {
             table.put(node, Some(place));
         }
         node
+    }
+
+    /// The kernel is about to be told that it has opened a directory.
+    pub(crate) fn opened(&self, node: Node) {
+        self.table.lock().open.entry(node.ino()).or_default().push(node);
+    }
+
+    /// The kernel has closed a directory.
+    pub(crate) fn closed(&self, node: Node) {
+        let mut table = self.table.lock();
+        let Some(open) = table.open.get_mut(&node.ino()) else { return };
+        if let Some(at) = open.iter().rposition(|open| *open == node) {
+            open.remove(at);
+        }
+        if open.is_empty() {
+            table.open.remove(&node.ino());
+        }
     }
 
     /// The directory that the kernel has in a place.
@@ -193,8 +212,7 @@ impl Known {
 impl<C: Backend> Volume<C> {
     /// The kernel is about to be told what a name stands for. Returns the node to give it.
     pub(crate) fn node(&self, place: Place, attributes: &Attributes) -> Node {
-        let is_locked = || self.inner.handles.has(attributes.ino) && has_flock(attributes.ino);
-        self.inner.known.found(place, attributes, is_locked)
+        self.inner.known.found(place, attributes, || has_flock(attributes.ino))
     }
 }
 

@@ -386,8 +386,16 @@ impl<C: Backend> Filesystem for Fuse<C> {
 
     fn opendir(&self, request: &Request, ino: INodeNo, flags: OpenFlags, reply: ReplyOpen) {
         let volume = self.volume.clone();
+        let opened = move |result| match result {
+            Ok(handle) => {
+                volume.known().opened(Node(ino.0));
+                reply.opened(FileHandle(handle), FopenFlags::empty());
+            }
+            Err(errno) => reply.error(errno),
+        };
+        let volume = self.volume.clone();
         let call = self
-            .opened(request, Kind::Opendir, FopenFlags::empty(), reply)
+            .call(request, Kind::Opendir, opened)
             .if_killed(move |handle| volume.releasedir(handle));
         self.volume.opendir(process(request), number(ino), convert::open_how(flags), call);
     }
@@ -414,11 +422,12 @@ impl<C: Backend> Filesystem for Fuse<C> {
     fn releasedir(
         &self,
         request: &Request,
-        _ino: INodeNo,
+        ino: INodeNo,
         handle: FileHandle,
         _flags: OpenFlags,
         reply: ReplyEmpty,
     ) {
+        self.volume.known().closed(Node(ino.0));
         self.volume.releasedir(handle.0);
         self.empty(request, Kind::Releasedir, reply).finish(Ok(()));
     }

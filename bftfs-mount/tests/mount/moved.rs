@@ -108,6 +108,19 @@ fn a_lock_of_a_directory_excludes_after_moves_of_it_and_of_its_parent() {
 }
 
 #[test]
+fn a_lock_by_the_new_path_excludes_although_the_old_one_was_looked_up_last() {
+    let Some([here, there]) = two_mounts(&Double::default(), &["a/d/e", "b"]) else { return };
+    let former = File::open(here.at("a/d")).expect("open");
+    statat(&former, "e", AtFlags::empty()).expect("stat");
+    rename(&there, "a/d", "b/d");
+    let first = File::open(here.at("b/d/e")).expect("open");
+    statat(&former, "e", AtFlags::empty()).expect("stat");
+    flock(&first, FlockOperation::NonBlockingLockExclusive).expect("flock");
+    let second = File::open(here.at("b/d/e")).expect("open");
+    assert_eq!(flock(&second, FlockOperation::NonBlockingLockExclusive), Err(Errno::WOULDBLOCK));
+}
+
+#[test]
 fn handles_from_before_and_after_a_move_find_the_directory() {
     let double = Double::default();
     let Some([here, there]) = two_mounts(&double, &["a/d", "b"]) else { return };
