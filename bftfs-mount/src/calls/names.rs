@@ -200,11 +200,10 @@ impl<C: Backend> Volume<C> {
         let next = |call: Completion<_>, made: Result<Attributes, Error>| {
             call.finish(made.map_err(in_removed));
         };
-        self.change(
-            parent,
-            self.client().prepare(self.credentials(process), operation, call),
-            next,
-        );
+        let request = self.client().prepare(self.credentials(process), operation, call);
+        self.after_timeouts(move |volume, fenced| {
+            volume.change(parent, request.unless_failed(fenced), next);
+        });
     }
 
     /// Removes a name of anything but a directory. A file that is open here becomes an orphan.
@@ -275,7 +274,7 @@ impl<C: Backend> Volume<C> {
             let files = &volume.inner.session.files;
             let kept = removed.as_ref().ok().and_then(|removed| removed.0);
             let unused = kept.filter(|ino| files.orphaned(*ino));
-            if !keep && matches!(removed, Err(Error::TIMEDOUT)) {
+            if !keep && matches!(removed, Err(Error::TIMEDOUT | Error::ACCESS)) {
                 files.timed_out();
             }
             files.unlink_ends(&taken, keep);
@@ -289,7 +288,11 @@ impl<C: Backend> Volume<C> {
         };
         let request = self.client().prepare(self.credentials(process), operation(keep), call);
         let (volume, parent) = (self.clone(), name.0);
-        let send = move || volume.change(parent, request, next);
+        let send = move || {
+            volume.after_timeouts(move |volume, fenced| {
+                volume.change(parent, request.unless_failed(fenced), next);
+            });
+        };
         self.inner.session.after_touches_of_name(&name, send);
     }
 

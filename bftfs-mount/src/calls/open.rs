@@ -55,7 +55,10 @@ impl<C: Backend> Volume<C> {
     }
 
     /// Calls `next` once no release or unlink that has timed out can free a file any more.
-    fn after_timeouts(&self, next: impl FnOnce(&Self, Result<(), Error>) + Send + 'static) {
+    pub(super) fn after_timeouts(
+        &self,
+        next: impl FnOnce(&Self, Result<(), Error>) + Send + 'static,
+    ) {
         let Some(timed_out) = self.inner.session.files.needs_fence() else {
             return next(self, Ok(()));
         };

@@ -16,8 +16,9 @@
 //! release of a file that is not kept, unless it comes after the file was kept anew. So no release
 //! is sent for an open file, and an open waits for a release of its file that is in progress.
 //!
-//! A release or an unlink that timed out may still be executed, also after later operations. So the
-//! next open waits for a [fence](super::client::Client::fence).
+//! A release or an unlink that timed out may still be executed, also after later operations. So may
+//! one that failed with EACCES because the client was revoked for a while. The next call that opens
+//! a file or gives it a name therefore waits for a [fence](super::client::Client::fence).
 //!
 //! Pages of mapped files are remembered here too, because they must be forgotten at the last close,
 //! under the same lock.

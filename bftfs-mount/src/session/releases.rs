@@ -114,7 +114,7 @@ impl<C: Backend> Releases<C> {
         let this = Arc::clone(self);
         let operation = Operation::Release { inos: inos.iter().map(|(ino, _)| *ino).collect() };
         self.client.ask_for_mount(Credentials::default(), operation, move |released| {
-            if released == Err(Error::TIMEDOUT) {
+            if matches!(released, Err(Error::TIMEDOUT | Error::ACCESS)) {
                 this.files.timed_out();
             }
             this.files.releases_end();

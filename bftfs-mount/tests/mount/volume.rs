@@ -326,6 +326,25 @@ fn a_rename_that_timed_out_frees_no_file_that_is_created_later() {
 }
 
 #[test]
+fn a_file_gets_no_name_that_an_unlink_without_an_answer_may_still_take() {
+    for (failure, renames) in [(Failure::Deadline, true), (Failure::Refused, false)] {
+        let (held, volume) = Held::new();
+        let (ino, handle) = create(&volume, b"x");
+        volume.release(handle);
+        held.hold(true);
+        volume.unlink(ROOT, 1, b"y", slot().0);
+        (held.take().2)(Err(failure));
+        if renames {
+            volume.rename(ROOT, (1, b"x"), (1, b"y"), 0, slot().0);
+        } else {
+            volume.link(ROOT, ino, 1, b"y", slot().0);
+        }
+        assert_eq!(held.asked(), [Operation::Null], "{failure}");
+        assert_eq!(held.take().1, How::Fenced);
+    }
+}
+
+#[test]
 fn an_open_fails_if_its_fence_does() {
     let (held, volume) = Held::new();
     let (ino, handle) = create(&volume, b"f");

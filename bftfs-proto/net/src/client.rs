@@ -570,8 +570,11 @@ impl Driver {
             Event::Refused(Principal::Replica(id)) => {
                 self.refusing.insert(id);
                 if self.is_refused() {
-                    let callbacks = std::mem::take(&mut self.callbacks);
-                    callbacks.into_values().for_each(|done| done(Err(Failure::Refused)));
+                    for (ticket, done) in std::mem::take(&mut self.callbacks) {
+                        // If access is given back, fenced operations must wait for this one.
+                        self.step(ClientInput::Withdraw(ticket));
+                        done(Err(Failure::Refused));
+                    }
                 }
             }
             // A client has no links to clients.
