@@ -82,6 +82,11 @@ fn lease_of_a_reused_session(asks: bool, closes: bool) {
         let is_apart = it.is_between_machines() && it.concerns(2);
         if is_late(it) || is_apart { Fate::Hold } else { Fate::Pass }
     });
+    make_and_find(net, &mut liar, writer, reader);
+}
+
+/// Replicas 1 and 3 answer the writer's `mkdir a`. Then the reader must find that.
+fn make_and_find(net: &mut Net, liar: &mut Liar, writer: usize, reader: usize) {
     let made = net.submit(writer, mkdir(ROOT, "a"));
     net.run(MILLI);
     let request = net.last_request(writer);
