@@ -57,12 +57,9 @@ impl Groups {
             return Vec::new();
         }
         let found = status(process.pid).and_then(|status| parse(&status, process));
-        let is_complete = found.as_ref().is_some_and(|groups| groups.len() <= GROUPS_MAX);
-        let mut groups = found.unwrap_or_default();
-        if !is_complete {
-            groups.truncate(GROUPS_MAX - 1);
-            groups.extend((!self.kernel_checks).then_some(UNKNOWN_GROUPS));
-        }
+        let unknown = || Vec::from_iter((!self.kernel_checks).then_some(UNKNOWN_GROUPS));
+        let mut groups = found.unwrap_or_else(unknown);
+        groups.truncate(GROUPS_MAX);
         let mut recent = self.recent.lock();
         recent.retain(|(known, _)| *known != process);
         recent.truncate(PROCESSES_MAX - 1);

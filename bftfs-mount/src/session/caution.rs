@@ -7,14 +7,16 @@
 //! it.
 
 use bftfs_fs::access::{EXECUTE, READ, WRITE};
-use bftfs_fs::{Attributes, Call, Credentials, FileType, Ino, Operation, RenameMode, SetTime};
+use bftfs_fs::{
+    Attributes, Call, Credentials, FileType, GROUPS_MAX, Ino, Operation, RenameMode, SetTime,
+};
 use bftfs_proto::client::How;
 use bytes::Bytes;
 
 use super::wire;
 use super::{Backend, Connection, Error};
 
-/// The last supplementary group of a caller that may have others. No process can have it.
+/// The only supplementary group of a caller whose groups cannot be read. No process can have it.
 pub(crate) const UNKNOWN_GROUPS: u32 = u32::MAX;
 
 const ACCESS_ACL: Bytes = Bytes::from_static(b"system.posix_acl_access");
@@ -46,7 +48,8 @@ impl Need {
 /// What has to be checked before a call is sent. Nothing if the groups of its caller are known.
 #[expect(clippy::too_many_lines, reason = "a table: one line for each operation")]
 pub(super) fn needs(Call { credentials, operation }: &Call) -> Vec<Need> {
-    if credentials.groups.last() != Some(&UNKNOWN_GROUPS) {
+    // A full list may have been cut.
+    if credentials.groups != [UNKNOWN_GROUPS] && credentials.groups.len() < GROUPS_MAX {
         return Vec::new();
     }
     let change = |directory| Need::of(directory, WRITE | EXECUTE);
