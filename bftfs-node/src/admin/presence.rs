@@ -66,7 +66,8 @@ impl Session {
 
     /// Waits until at most `spare` of these replicas are silent, and says why each is. They are
     /// asked to read something in this session, which was opened just now. One that listens,
-    /// fetches its state or lags does not answer that. A `newcomer` only has to show its key.
+    /// fetches its state or lags does not answer that. One that votes and declines the read takes
+    /// part. A `newcomer` only has to show its key.
     fn absent(
         &self,
         file: &ClusterFile,
