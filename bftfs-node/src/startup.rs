@@ -8,7 +8,7 @@ use anyhow::{Context as _, anyhow, bail, ensure};
 use bftfs_fs::{FileSystem, highest_level};
 use bftfs_net::{Clock, ClusterFile, Durability, Identity};
 use bftfs_proto::engine::{Record, Recovery};
-use bftfs_proto::level::LEVEL_MIN;
+use bftfs_proto::level::{Feature, LEVEL_MIN};
 use bftfs_proto::message::StateRoot;
 use bftfs_proto::replica::{Loaded, Replica, Setup};
 use bftfs_proto::types::{ReplicaId, Seq, Wall};
@@ -288,7 +288,7 @@ pub fn import(paths: &Paths, me: ReplicaId, archive: &Path) -> anyhow::Result<()
         migrate::convert_imported(store, &mut loaded)?;
         // Level 1 keeps the level of the archive and the reports of its replicas. These would
         // raise the level, and stop the older programs for which the cluster begins so low.
-        if file.level() == LEVEL_MIN && highest_level(&loaded.service) > LEVEL_MIN {
+        if !Feature::Restores.holds_at(file.level()) && highest_level(&loaded.service) > LEVEL_MIN {
             return Err(io::Error::other(
                 "it is of a cluster that had newer programs than those of level 1, at which this \
                  one begins. Run `bftfs-certs new-id` of this release again, without `--level`",

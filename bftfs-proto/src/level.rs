@@ -5,7 +5,12 @@
 //! and every data directory names it, so no two replicas can differ about their initial state. In
 //! the same way the id tells whether the cluster is a joint one (decision 0032).
 
+mod feature;
+
 use bftfs_state::Digest;
+
+#[doc(hidden)]
+pub use feature::Feature;
 
 /// The level of this program.
 pub const LEVEL: u32 = 2;

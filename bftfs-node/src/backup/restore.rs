@@ -9,7 +9,7 @@ use std::sync::Arc;
 use anyhow::{Context as _, ensure};
 use bftfs_fs::open_checked;
 use bftfs_net::ClusterFile;
-use bftfs_proto::level::LEVEL_MIN;
+use bftfs_proto::level::{Feature, LEVEL_MIN};
 use bftfs_proto::message::StateRoot;
 use bftfs_proto::types::{ReplicaId, Seq};
 use bftfs_proto::{Tree, codec};
@@ -76,7 +76,7 @@ pub(super) fn restore(paths: &Paths, me: ReplicaId, what: &Restore) -> anyhow::R
     );
     // Programs of that level would forget the approvals.
     ensure!(
-        member.file.level() > LEVEL_MIN,
+        Feature::Restores.holds_at(member.file.level()),
         "a cluster that begins at level {LEVEL_MIN} cannot be restored from a backup: run \
          `bftfs-certs new-id` of this release again, without `--level`"
     );

@@ -8,6 +8,7 @@
 
 use alloc::collections::BTreeMap;
 
+pub(crate) use bftfs_proto::level::Feature;
 use bftfs_proto::level::LEVEL_MIN;
 use bftfs_proto::types::ReplicaId;
 use bftfs_state::Tree;
@@ -19,7 +20,7 @@ use crate::layout::{self, LEVEL_KEY};
 use crate::objects;
 use crate::operation::Operation;
 
-/// The level of this program: that of its latest operations.
+/// The level of this program.
 pub const LEVEL: u32 = bftfs_proto::level::LEVEL;
 
 /// Returns the level at which an operation was added: [`Operation::level`], except in tests.
@@ -92,9 +93,14 @@ pub(crate) fn peek(tree: &Tree) -> u32 {
     Levels::peek(tree).agreed
 }
 
-/// Whether what was added at `level` applies. Asking takes no step, as in a program of level 1.
-pub(crate) fn has_level(tree: &Tree, level: u32) -> bool {
-    level <= tree.uncounted(|| peek(tree))
+/// Whether a rule holds. Asking takes no step, as in a program that does not know it.
+pub(crate) fn has(tree: &Tree, feature: Feature) -> bool {
+    feature.holds_at(tree.uncounted(|| peek(tree)))
+}
+
+/// The same for an operation.
+pub(crate) fn has_operation(tree: &Tree, operation: &Operation) -> bool {
+    operation.level() <= tree.uncounted(|| peek(tree))
 }
 
 /// Writes the level of a new cluster. Its replicas need not report it: no older program takes

@@ -24,6 +24,7 @@ mod files;
 mod garbage;
 mod layout;
 mod level;
+mod level1;
 mod objects;
 mod operation;
 pub mod policy;

@@ -6,15 +6,14 @@
 use bftfs_proto::types::Wall;
 use bytes::Bytes;
 
-use crate::apply::execute;
 use crate::attributes::{Ino, Time};
 use crate::budget::{charge, execute_within};
 use crate::call::Call;
 use crate::errno::Errno;
 use crate::layout;
-use crate::level::has_level;
+use crate::level::{Feature, has, has_operation};
 use crate::operation::{Logged, OPERATION_STEPS_MAX, Operation, Outcome, Response, Rule};
-use crate::rules::{Admitted, admit};
+use crate::rules::Admitted;
 use crate::sessions::delegation::{
     Delegation, NUMBERS_AT_ONCE, UNSENT_BYTES_MAX, swap_next_number,
 };
@@ -46,7 +45,7 @@ impl Writer<'_> {
         let before = self.reader().holder().ok_or(Errno::ESTALE)?;
         let mut holder = before;
         let (mut refused, mut is_broken, mut calls) = (0, false, data.clone());
-        let has_budget = has_level(self.tree, 2);
+        let has_budget = has(self.tree, Feature::Budgets);
         let granted = self.tree.uncounted(|| self.reader().granted_rule());
         let must_stop = has_budget && !self.tree.uncounted(|| self.is_entitled_to_all());
         let is_short = !self.reader().has_room(0) || must_stop;
@@ -114,7 +113,8 @@ impl Writer<'_> {
     fn take_back(&mut self, ino: Ino) {
         if let Some((last, delegation)) = self.reader().delegation(ino)
             && delegation.session == self.session
-            && (delegation.top == ino || delegation.top.0 + 1 == ino.0 && has_level(self.tree, 2))
+            && (delegation.top == ino
+                || delegation.top.0 + 1 == ino.0 && has(self.tree, Feature::UnsentNumbers))
         {
             self.end_delegation(last, &delegation, delegation.top == ino);
         }
@@ -130,7 +130,7 @@ impl Writer<'_> {
         is_short: bool,
     ) -> Outcome {
         let mut decoded = Call::decode(call).map_err(|_| Errno::EOPNOTSUPP)?;
-        if !decoded.operation.may_be_logged() || !has_level(self.tree, decoded.operation.level()) {
+        if !decoded.operation.may_be_logged() || !has_operation(self.tree, &decoded.operation) {
             return Err(Errno::EOPNOTSUPP);
         }
         let charge = charge(&decoded.operation, call.len());
@@ -155,25 +155,12 @@ impl Writer<'_> {
         })
     }
 
-    /// Executes a logged operation as release da18de4 does. It takes its bytes from `spare`, if
-    /// there is no other room.
-    fn replay_at_level_1(&mut self, call: &Bytes, time: Time, spare: Option<&mut u64>) -> Outcome {
-        let mut admitted = admit(self.tree, self.client, call, Operation::level)?;
-        if let Some(spare) = spare {
-            let rest = spare.checked_sub(charge(&admitted.call.operation, call.len()));
-            *spare = rest.ok_or(Errno::ENOSPC)?;
-        }
-        let (last, delegation) = self.delegation_of(&mut admitted.call.operation)?;
-        admitted.reach = Reach::Delegated(Delegated::numbers(delegation.top, last));
-        let circumstances = self.circumstances(time);
-        self.with_numbers_of((last, delegation), |fs| {
-            execute(fs.tree, &circumstances, admitted, fs.nudges)
-        })
-    }
-
     /// The delegation of this session in which a logged operation is executed. Of a read, only its
     /// update of atime is left.
-    fn delegation_of(&self, operation: &mut Operation) -> Result<(Ino, Delegation), Errno> {
+    pub(crate) fn delegation_of(
+        &self,
+        operation: &mut Operation,
+    ) -> Result<(Ino, Delegation), Errno> {
         let files = operation.files().ok_or(Errno::EINVAL)?;
         let first = files.first().ok_or(Errno::EINVAL)?;
         let (last, delegation) = self.reader().delegation(*first).ok_or(Errno::ESTALE)?;
@@ -187,13 +174,13 @@ impl Writer<'_> {
         Ok((last, delegation))
     }
 
-    fn circumstances(&self, now: Time) -> Circumstances {
+    pub(crate) fn circumstances(&self, now: Time) -> Circumstances {
         let &Self { client, session, seq, founders, .. } = self;
         Circumstances { client, session, now, seq, founders }
     }
 
     /// Gives new files the numbers of a delegation.
-    fn with_numbers_of(
+    pub(crate) fn with_numbers_of(
         &mut self,
         (last, delegation): (Ino, Delegation),
         change: impl FnOnce(&mut Self) -> Outcome,

@@ -17,7 +17,7 @@ use crate::call::{Call, Credentials, GROUPS_MAX};
 use crate::errno::Errno;
 use crate::execute::{Classifier, Effect};
 use crate::layout::{self, COOKIE_PARENT};
-use crate::level::{LevelOf, check_level, has_level};
+use crate::level::{Feature, LevelOf, check_level, has};
 use crate::operation::{
     IdRange, LockKind, Operation, Outcome, RELEASES_MAX, Response, Rule, Touch, access,
 };
@@ -210,7 +210,7 @@ pub(crate) fn admit(
     };
     let mut call = rule.apply(decode(tree, bytes, level_of)?)?;
     // A holder whose rule was changed may still send what it has.
-    if !(matches!(call.operation, Operation::Log { .. }) && has_level(tree, 2)) {
+    if !(matches!(call.operation, Operation::Log { .. }) && has(tree, Feature::GrantedRules)) {
         rule.check_operation(&call.operation)?;
     }
     if let Some(top) = rule.subtree {
@@ -309,8 +309,8 @@ impl Admitted {
         // Only a delegation may be in the way. That of a file outside is none of its business.
         let anywhere = reader.anywhere();
         let mut inos = operation.inos();
-        let is_held =
-            has_level(tree, 2) && inos.all(|&mut ino| anywhere.is_within(ino, top) || is_kept(ino));
+        let is_held = has(tree, Feature::ReadsOfDelegated)
+            && inos.all(|&mut ino| anywhere.is_within(ino, top) || is_kept(ino));
         Err(if is_held { Errno::EBUSY } else { Errno::ESTALE })
     }
 

@@ -1,7 +1,7 @@
 //! Versions: that of the programs, and those of the wire protocol, which ALPN negotiates. It also
 //! compares the cluster and, between replicas, their settings.
 
-use bftfs_proto::level::LEVEL_MIN;
+use bftfs_proto::level::Feature;
 use bftfs_proto::types::Principal;
 use bftfs_proto::{Digest, codec};
 use quinn::crypto::rustls::HandshakeData;
@@ -35,7 +35,8 @@ pub(crate) struct Protocols(Vec<(String, Option<String>)>);
 impl Protocols {
     pub(crate) fn new(file: &ClusterFile, me: Principal) -> Self {
         // In an older cluster, settings that no longer matter may have come to differ.
-        let compares = matches!(me, Principal::Replica(_)) && file.level() > LEVEL_MIN;
+        let compares =
+            matches!(me, Principal::Replica(_)) && Feature::ComparedSettings.holds_at(file.level());
         let mut names = Vec::new();
         for version in SPOKEN {
             if compares {

@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 use crate::attributes::Time;
 use crate::errno::Errno;
 use crate::layout::{self, APPROVALS_KEY};
-use crate::level::has_level;
+use crate::level::{Feature, has};
 use crate::operation::{AdminRequest, Operation, Outcome, RegisteredClient, Response};
 use crate::state::{Reader, Writer};
 
@@ -140,7 +140,9 @@ impl Writer<'_> {
         let until = Wall(now.to_wall().0.saturating_add(REQUEST_NANOS)).into();
         let own = AdminRequest { administrator, change: change.clone(), until };
         // Whoever approves a level has not asked for the name that says so.
-        let is_meant = |it: &AdminRequest| approved_level(it).is_none() || !has_level(self.tree, 2);
+        let is_meant = |it: &AdminRequest| {
+            approved_level(it).is_none() || !has(self.tree, Feature::LevelApprovals)
+        };
         let others =
             requests.iter().filter(|it| it.change == *change && is_meant(it) && is_meant(&own));
         let others: Vec<_> = others.map(|request| request.administrator).collect();

@@ -22,7 +22,7 @@ use bftfs_state::Tree;
 use crate::admin::guard::is_guarded;
 use crate::errno::Errno;
 use crate::layout::{self, DISK_KEY, MEMORY_KEY, Superblock, table};
-use crate::level::has_level;
+use crate::level::{Feature, has};
 use crate::operation::{Capacity, DiskSpace, Operation, Outcome, Response};
 use crate::sessions::delegation::want_all;
 use crate::state::{Delegated, Reach, Reader, Writer};
@@ -191,7 +191,7 @@ impl Writer<'_> {
         if let Some(memory_bytes) = memory_bytes {
             bound_memory(self.tree, memory_bytes);
         }
-        if has_level(self.tree, 2) && !self.reader().has_room(0) {
+        if has(self.tree, Feature::RoomRecalls) && !self.reader().has_room(0) {
             want_all(self.tree, self.now, self.nudges);
         }
         Ok(Response::Capacity(self.reader().capacity()))

@@ -14,7 +14,7 @@ use bftfs_state::Tree;
 use crate::admin::approvals::{self, approved_level};
 use crate::admin::replicas::{self, is_settled};
 use crate::errno::Errno;
-use crate::level::{Levels, agreed_level};
+use crate::level::{Feature, Levels, agreed_level};
 use crate::operation::{AdminRequest, Operation, Outcome, Response};
 use crate::state::{Circumstances, Writer};
 
@@ -58,7 +58,9 @@ impl Writer<'_> {
         let mut levels = Levels::load(self.tree);
         levels.reported.insert(replica, level);
         let lowest = levels.lowest(self.replicas());
-        if lowest > levels.agreed && (levels.agreed < 2 || is_settled(self.tree, self.seq)) {
+        if lowest > levels.agreed
+            && (!Feature::SettledRise.holds_at(levels.agreed) || is_settled(self.tree, self.seq))
+        {
             levels.raise(self.tree, lowest, self.now);
         }
         levels.store(self.tree);

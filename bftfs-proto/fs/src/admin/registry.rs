@@ -15,7 +15,7 @@ use crate::admin::guard::{is_guarded, only_takes_away};
 use crate::attributes::Time;
 use crate::errno::Errno;
 use crate::layout::{self, REGISTRY_KEY, table};
-use crate::level::has_level;
+use crate::level::{Feature, has};
 use crate::objects;
 use crate::operation::{Operation, Outcome, RegisteredClient, Response, Rule};
 use crate::state::{Reader, Writer};
@@ -62,7 +62,7 @@ type ClientKey = (ClientId, Option<PublicKey>);
 /// From level 2 on, the client to which this operation may give another key.
 pub(crate) fn key_before(tree: &Tree, operation: &Operation) -> Option<ClientKey> {
     let &Operation::SetClient { client: id, .. } = operation else { return None };
-    has_level(tree, 2).then(|| (id, client(tree, id).and_then(|client| client.key)))
+    has(tree, Feature::ClientChanges).then(|| (id, client(tree, id).and_then(|client| client.key)))
 }
 
 /// The client with its present key, if it had another one, whether or not it has access.
@@ -170,7 +170,11 @@ impl Reader<'_> {
         if clients(self.tree).any(another) {
             return Err(Errno::EEXIST);
         }
-        let spare = if new.rule.is_none() && has_level(self.tree, 2) { CLIENTS_MAX } else { 0 };
+        let spare = if new.rule.is_none() && has(self.tree, Feature::RoomForRevocations) {
+            CLIENTS_MAX
+        } else {
+            0
+        };
         let full = old.is_none() && registry.clients >= CLIENTS_MAX + spare;
         if full { Err(Errno::ENOSPC) } else { Ok(()) }
     }
@@ -222,7 +226,7 @@ impl Writer<'_> {
             self.end_requests(|_| true);
         }
         put(self.tree, id, new, self.now);
-        if !has_level(self.tree, 2) {
+        if !has(self.tree, Feature::ClientChanges) {
             return Response::Done;
         }
         let keys = old.as_ref().and_then(|old| old.key).zip(new.key);

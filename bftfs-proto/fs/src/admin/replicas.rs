@@ -17,7 +17,7 @@ use crate::admin::registry;
 use crate::attributes::Time;
 use crate::errno::Errno;
 use crate::layout::{self, REPLICAS_KEY};
-use crate::level::has_level;
+use crate::level::{Feature, has};
 use crate::operation::{Operation, Outcome, Response};
 use crate::state::{Reader, Writer};
 
@@ -89,7 +89,7 @@ pub(crate) fn check_founders(
     founders: &[PublicKey],
 ) -> Result<(), Errno> {
     let &Operation::SetReplica { replica, key, former, .. } = operation else { return Ok(()) };
-    if !has_level(tree, 2) {
+    if !has(tree, Feature::FounderKeys) {
         return Ok(());
     }
     let place = replica.0 as usize;
@@ -145,7 +145,7 @@ impl Writer<'_> {
     /// of the f that may lie in the next epoch.
     pub(crate) fn reporter(&self) -> Result<ReplicaId, Errno> {
         let replica = self.client.as_replica().ok_or(Errno::EPERM)?;
-        let is_changing = has_level(self.tree, 2) && {
+        let is_changing = has(self.tree, Feature::FormerReplicas) && {
             let changed = load(self.tree).members.replicas.remove(&replica);
             changed.is_some_and(|changed| self.seq <= end(changed.since()))
         };
@@ -217,7 +217,7 @@ impl Writer<'_> {
         members.change(&Change { replica: id, key, address, former });
         let replicas = Replicas { members, awaited: key.map(|_| id), since: self.now };
         layout::store(self.tree, REPLICAS_KEY, &replicas);
-        if has_level(self.tree, 2) {
+        if has(self.tree, Feature::FormerReplicas) {
             self.forget_disk_of(id);
             self.forget_reclaims_of(id);
         }
@@ -230,7 +230,7 @@ impl Writer<'_> {
 pub(crate) fn report_voting(fs: &mut Writer<'_>) -> Outcome {
     let replica = fs.client.as_replica().ok_or(Errno::EPERM)?;
     let mut replicas = load(fs.tree);
-    let is_early = has_level(fs.tree, 2) && fs.seq <= end(replicas.members.since());
+    let is_early = has(fs.tree, Feature::FormerReplicas) && fs.seq <= end(replicas.members.since());
     if replicas.awaited == Some(replica) && !is_early {
         (replicas.awaited, replicas.since) = (None, fs.now);
         layout::store(fs.tree, REPLICAS_KEY, &replicas);

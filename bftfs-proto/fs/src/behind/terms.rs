@@ -8,6 +8,7 @@ use bftfs_proto::types::{Mono, Now, Wall};
 use bytes::Bytes;
 
 use crate::attributes::Time;
+use crate::level::Feature;
 use crate::operation::{Operation, Response};
 
 use super::answers::outcome_of;
@@ -17,7 +18,7 @@ use super::{Request, WriteBehind};
 const TERMS_NANOS: u64 = 30_000_000_000;
 /// The level that replicas have at least if they give a budget. A holder knows no more of theirs,
 /// so it executes at this one.
-pub(super) const BUDGET_LEVEL: u32 = 2;
+pub(super) const BUDGET_LEVEL: u32 = Feature::Budgets.level();
 
 #[derive(Debug, Default)]
 pub(super) struct Terms {

@@ -10,7 +10,7 @@ use alloc::vec::Vec;
 
 use crate::attributes::{FileType, Ino, ROOT};
 use crate::layout::{self, Dentry, INDEX_KEY, table};
-use crate::level::has_level;
+use crate::level::{Feature, has};
 use crate::state::{Reader, Writer};
 
 /// Names that one operation adds while the index is built.
@@ -65,7 +65,7 @@ impl Reader<'_> {
                 _ => return false,
             }
         }
-        if *steps == 0 && has_level(self.tree, 2) {
+        if *steps == 0 && has(self.tree, Feature::IntactHomes) {
             // It may have been found while a home was intact, and no inode on the way has changed.
             self.tree.note_version(u64::MAX);
         }

@@ -5,7 +5,7 @@ use crate::errno::Errno;
 use crate::files::directory::entry_bytes;
 use crate::files::names::check_subdirectory;
 use crate::layout::{Dentry, Inode};
-use crate::level::has_level;
+use crate::level::{Feature, has};
 use crate::operation::{Outcome, RenameMode, Response, access};
 use crate::state::{Delegated, Reach, Reader, Writer};
 
@@ -75,9 +75,8 @@ impl Reader<'_> {
         above: Ino,
         within: Delegated,
     ) -> Result<Option<Ino>, Errno> {
-        if !has_level(self.tree, 2) {
-            let is_within = directory >= within.top;
-            return is_within.then(|| Ok(self.directory(directory)?.parent)).transpose();
+        if !has(self.tree, Feature::RenamesAcrossRanges) {
+            return self.parent_at_level_1(directory, within);
         }
         if directory == within.top && self.is_below(above, within.top) {
             return Ok(None);
@@ -140,7 +139,7 @@ impl Writer<'_> {
         let (old, new) = (entry_bytes(from.name), entry_bytes(to.name));
         let (more, is_new) = (mode == RenameMode::Whiteout, to.there.is_none());
         let added = if is_new { new.saturating_sub(if more { 0 } else { old }) } else { 0 };
-        if more && has_level(reader.tree, 2) {
+        if more && has(reader.tree, Feature::WhiteoutAcls) {
             reader
                 .check_room(added + reader.whiteout_acl_bytes(from.parent, &from.directory), 1)?;
         } else if more || is_new {

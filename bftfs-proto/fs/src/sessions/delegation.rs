@@ -31,7 +31,7 @@ use serde::{Deserialize, Serialize};
 use crate::attributes::{Attributes, Ino, Time};
 use crate::errno::Errno;
 use crate::layout::{self, HOLDERS_KEY, Inode, ROOM_KEY, SUPERBLOCK_KEY, Superblock, mark, table};
-use crate::level::has_level;
+use crate::level::{Feature, has};
 use crate::objects;
 use crate::operation::{DiskSpace, Operation, Outcome, Response};
 use crate::state::{Delegated, Reach, Reader, Writer, limit};
@@ -134,7 +134,7 @@ impl Wanted {
     /// The report that its holder does not return it.
     pub(crate) fn report(self, tree: &Tree) -> Operation {
         let (ino, since) = (self.top, self.since.into());
-        if has_level(tree, 2) {
+        if has(tree, Feature::NamedReclaims) {
             Operation::ReclaimGrant { ino, since }
         } else {
             Operation::Reclaim { ino }
@@ -228,7 +228,9 @@ impl Reader<'_> {
     /// returned the room that is set aside for them.
     pub(crate) fn check_shared_room(&self, bytes: u64, inodes: u64) -> Result<(), Errno> {
         let beside = self.check_room_beside_holders(bytes, inodes);
-        if beside.is_err() && has_level(self.tree, 2) && self.check_all_room(bytes, inodes).is_ok()
+        if beside.is_err()
+            && has(self.tree, Feature::RoomRecalls)
+            && self.check_all_room(bytes, inodes).is_ok()
         {
             self.tree.note_read(objects::ROOM.0);
             return Err(Errno::EBUSY);
@@ -281,7 +283,10 @@ impl Reader<'_> {
     /// a holder cannot change: whether a file has lost its last name, and where.
     pub(crate) fn anywhere(self) -> Self {
         let all = Reach::Delegated(Delegated::numbers(Ino(0), Ino(u64::MAX)));
-        Self { reach: if has_level(self.tree, 2) { all } else { self.reach }, ..self }
+        Self {
+            reach: if has(self.tree, Feature::ReadsOfDelegated) { all } else { self.reach },
+            ..self
+        }
     }
 
     /// A reader that can use this file also if it is delegated to this session.
@@ -371,7 +376,7 @@ impl Writer<'_> {
     fn has_room_for_grant(&self, holder: Holder) -> bool {
         let is_needed = || layout::load(self.tree, ROOM_KEY) > Some(self.now.to_wall());
         self.reader().has_room(u64::from(holder.delegations == 0))
-            && !(has_level(self.tree, 2) && is_needed())
+            && !(has(self.tree, Feature::RoomRecalls) && is_needed())
     }
 
     /// Delegates a range of numbers to this session.
@@ -383,12 +388,16 @@ impl Writer<'_> {
         let after = Holder {
             delegations: holder.delegations + 1,
             // From level 2 on, unsent changes in other directories keep their times.
-            last: if has_level(self.tree, 2) { holder.last } else { holder.last.max(self.now) },
+            last: if has(self.tree, Feature::HolderTimes) {
+                holder.last
+            } else {
+                holder.last.max(self.now)
+            },
             spare: UNSENT_BYTES_MAX,
             ..holder
         };
         self.save_holder(holder, after);
-        if has_level(self.tree, 2) {
+        if has(self.tree, Feature::GrantedRules) {
             layout::store(self.tree, &layout::holder_client_key(session), &self.client);
             self.note_granted_rule();
         }
@@ -431,7 +440,7 @@ impl Writer<'_> {
     pub(crate) fn forget_holder(&mut self) {
         self.end_delegations();
         self.tree.remove(&layout::holder_key(self.session));
-        if has_level(self.tree, 2) {
+        if has(self.tree, Feature::GrantedRules) {
             self.tree.remove(&layout::holder_client_key(self.session));
             self.forget_granted_rule();
         }

@@ -15,7 +15,7 @@ use crate::attributes::Ino;
 use crate::errno::Errno;
 use crate::files::xattr::TRUSTED;
 use crate::layout::{self, Dentry, Garbage, Inode, one, table};
-use crate::level::has_level;
+use crate::level::{Feature, has};
 use crate::operation::Rule;
 use crate::state::{Reader, Writer};
 
@@ -38,7 +38,7 @@ impl Reader<'_> {
 
     /// Whether that is still the rule of its client.
     pub(crate) fn has_granted_rule(&self) -> bool {
-        !has_level(self.tree, 2) || self.granted_rule().is_like(self.rule)
+        !has(self.tree, Feature::GrantedRules) || self.granted_rule().is_like(self.rule)
     }
 
     /// Whether the client can reach this directory, and it is not its root.
@@ -51,7 +51,7 @@ impl Reader<'_> {
 
     /// Whether this session may go on using a directory that it holds.
     pub(crate) fn is_entitled(&self, top: Ino) -> bool {
-        !has_level(self.tree, 2) || self.has_granted_rule() && self.is_below_root(top)
+        !has(self.tree, Feature::GrantedRules) || self.has_granted_rule() && self.is_below_root(top)
     }
 
     /// Whether this session may go on using a file as its holder.

@@ -19,7 +19,7 @@ use serde::{Deserialize, Serialize};
 use crate::attributes::{Ino, Time};
 use crate::errno::Errno;
 use crate::layout::{self, Inode, Slot, Superblock, one, table};
-use crate::level::has_level;
+use crate::level::{Feature, has};
 use crate::objects;
 use crate::operation::{Outcome, Response};
 use crate::sessions::delegation::{Holder, NUMBERS_AT_ONCE, swap_next_number};
@@ -65,7 +65,7 @@ pub(crate) struct Home {
 }
 
 /// The home that a file belongs to, and its key.
-fn find(tree: &Tree, ino: Ino) -> Option<(Ino, Home)> {
+pub(crate) fn find(tree: &Tree, ino: Ino) -> Option<(Ino, Home)> {
     let (key, record) = tree.range(&layout::home_key(ino), &[table::HOME + 1]).next()?;
     let last = layout::number_of(key).expect("a home's key has a number");
     let home: Home = layout::decode(record);
@@ -92,7 +92,7 @@ impl Reader<'_> {
     /// The top of a directory's intact home, if the way there cannot pass `goal`.
     pub(crate) fn top_above(&self, directory: Ino, goal: Ino) -> Option<Ino> {
         // Only then has reading the directory noted its home, so that a cache hears of a move.
-        let is_noted = self.reach == Reach::Shared && has_level(self.tree, 2);
+        let is_noted = self.reach == Reach::Shared && has(self.tree, Feature::IntactHomes);
         let (last, Home { top, .. }) = is_noted.then(|| find(self.tree, directory))??;
         let leads_past = top < goal && goal <= last;
         (top != directory && !leads_past && self.tree.contains(&layout::intact_key(top)))
@@ -110,7 +110,7 @@ impl Reader<'_> {
     /// delegated to its client with that of `parent`.
     pub(crate) fn needs_home(&self, parent: Ino) -> bool {
         self.reach == Reach::Shared
-            && has_level(self.tree, 2)
+            && has(self.tree, Feature::EarlyHomes)
             && find(self.tree, parent).is_none_or(|(_, home)| !self.is_below_root(home.top))
     }
 
@@ -150,9 +150,9 @@ impl Reader<'_> {
 
 impl Writer<'_> {
     /// Sets the numbers after that of a new directory aside for its files. Returns the last one.
-    fn take_numbers(&mut self, top: Ino) -> Ino {
+    pub(crate) fn take_numbers(&mut self, top: Ino) -> Ino {
         let last = Ino(top.0 + NUMBERS - 1);
-        let gap = if has_level(self.tree, 2) { GAP } else { 0 };
+        let gap = if has(self.tree, Feature::NumberGaps) { GAP } else { 0 };
         swap_next_number(self.tree, last.0 + 1 + gap);
         last
     }
@@ -168,7 +168,7 @@ impl Writer<'_> {
 
     /// A directory gets another parent. Within a delegation, that is of the same home.
     pub(crate) fn move_from_home(&mut self, directory: Ino, parent: Ino) {
-        if has_level(self.tree, 2)
+        if has(self.tree, Feature::IntactHomes)
             && let Some((last, Home { top, .. })) = find(self.tree, directory)
             && top != directory
             && !(top..=last).contains(&parent)
@@ -179,11 +179,10 @@ impl Writer<'_> {
     }
 
     /// The last number for a delegation of the new directory `top`, if it `is_wanted` and has a
-    /// range of its own. Below level 2 only a delegation gives it one.
+    /// range of its own.
     pub(crate) fn take_new_home(&mut self, parent: Ino, top: Ino, is_wanted: bool) -> Option<Ino> {
-        if !has_level(self.tree, 2) {
-            return (find(self.tree, parent).is_none() && is_wanted)
-                .then(|| self.take_numbers(top));
+        if !has(self.tree, Feature::EarlyHomes) {
+            return self.take_home_at_level_1(parent, top, is_wanted);
         }
         let (last, _) = find(self.tree, top).filter(|(_, home)| home.top == top && is_wanted)?;
         self.tree.remove(&layout::home_key(last));
@@ -195,7 +194,7 @@ impl Writer<'_> {
     fn vacant_home(&self, ino: Ino) -> Result<(Ino, Home, Holder), Errno> {
         let found = find(self.tree, ino);
         let is_own = |(_, home): &(Ino, Home)| {
-            !has_level(self.tree, 2) || self.reader().is_below_root(home.top)
+            !has(self.tree, Feature::GrantedRules) || self.reader().is_below_root(home.top)
         };
         let (last, home) = found.filter(is_own).ok_or(Errno::EOPNOTSUPP)?;
         if home.shared_until.is_some_and(|until| until > self.now) {
@@ -263,7 +262,8 @@ impl Writer<'_> {
         if next + NUMBERS_AT_ONCE < last.0 {
             let after =
                 |time: Time, nanos| Time::from(Wall(time.to_wall().0.saturating_add(nanos)));
-            let used = if has_level(self.tree, 2) { USED_NANOS } else { USED_NANOS_AT_LEVEL_1 };
+            let used =
+                if has(self.tree, Feature::LongTurns) { USED_NANOS } else { USED_NANOS_AT_LEVEL_1 };
             let shared_until = wanted.map(|wanted| {
                 let was_used = wanted >= after(since, used);
                 let was_returned = self.now <= after(wanted, RETURN_NANOS);
@@ -291,7 +291,7 @@ impl Writer<'_> {
         {
             self.tree.remove(&layout::home_key(last));
         }
-        if has_level(self.tree, 2) {
+        if has(self.tree, Feature::IntactHomes) {
             self.tree.remove(&layout::intact_key(directory));
         }
     }

@@ -21,7 +21,7 @@ use crate::attributes::{FileType, Ino, ROOT};
 use crate::call::Credentials;
 use crate::errno::Errno;
 use crate::layout::{self, Inode, REMOVED_BLOCKS_MAX, SUBSCRIPTIONS_KEY, table};
-use crate::level::has_level;
+use crate::level::{Feature, has};
 use crate::operation::{Outcome, RELEASES_MAX, Response, Rule};
 use crate::state::{Reach, Reader, Writer};
 
@@ -105,7 +105,7 @@ impl Subscriptions {
 
 /// Whether every change advances the clock: from level 2 on, while files are in limbo.
 fn is_clock_running(tree: &Tree) -> bool {
-    has_level(tree, 2) && tree.prefix(&[table::LIMBO]).next().is_some()
+    has(tree, Feature::LimboClock) && tree.prefix(&[table::LIMBO]).next().is_some()
 }
 
 /// Whether a file waits in limbo only for the next operation.
@@ -204,7 +204,8 @@ impl Writer<'_> {
         // The session may be new, and come before the next one to check in this pass.
         subscriptions.heard = subscriptions.heard.min(seen);
         subscriptions.least = subscriptions.least.min(seen);
-        let step = if has_level(self.tree, 2) { STEP_SECS } else { STEP_SECS_AT_LEVEL_1 };
+        let step =
+            if has(self.tree, Feature::LimboClock) { STEP_SECS } else { STEP_SECS_AT_LEVEL_1 };
         subscriptions.move_clock(self.now.sec, step);
         let subscriber = Subscriber { heard: seen, there: subscriptions.clock };
         layout::store(self.tree, &layout::subscriber_key(self.session), &subscriber);

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use crate::attributes::Ino;
 use crate::errno::Errno;
 use crate::layout::{self, Inode, one, table};
-use crate::level::has_level;
+use crate::level::{Feature, has};
 use crate::objects;
 use crate::operation::{Outcome, Response};
 use crate::state::Reader;
@@ -48,7 +48,7 @@ impl Reader<'_> {
             return self.collect(&[(one(table::BLOCK, fork), one(table::BLOCK, fork + 1))], after);
         }
         // A log changes them. All of them together have no version but the time of the state.
-        if has_level(self.tree, 2) {
+        if has(self.tree, Feature::VersionedRecords) {
             self.tree.note_version(u64::MAX);
         }
         self.collect(&TABLES.map(|table| (one(table, top.0), one(table, end.0))), after)
@@ -72,7 +72,7 @@ impl Reader<'_> {
     }
 
     fn fork_within(&self, held: Range<Ino>, ino: Ino) -> Result<u64, Errno> {
-        if has_level(self.tree, 2) {
+        if has(self.tree, Feature::VersionedRecords) {
             self.tree.note_read(objects::file(ino).0);
         }
         let load = || -> Option<Inode> { layout::load(self.tree, &layout::inode_key(ino)) };

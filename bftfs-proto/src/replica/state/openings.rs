@@ -11,6 +11,7 @@ use serde::{Deserialize, Serialize};
 use crate::auth::PublicKey;
 use crate::codec;
 use crate::config::{CLIENT_SESSIONS_MAX, Cluster, PIPELINE_BATCHES};
+use crate::level::Feature;
 use crate::message::{Answer, Body, Request};
 use crate::service::Service;
 use crate::types::{ClientId, Seq, SessionId, Wall};
@@ -52,7 +53,9 @@ impl<S: Service> State<S> {
             return last < number;
         }
         let most = last.max(FREE_NUMBER_MAX).saturating_add(SKIPPED_NUMBERS_MAX);
-        last < number && (number <= most || self.service.level(&self.tree) < 2)
+        last < number
+            && (number <= most
+                || !Feature::BoundedOpenings.holds_at(self.service.level(&self.tree)))
     }
 
     /// Refuses a session if the request may be from before the client's key changed, or if the
@@ -106,7 +109,7 @@ impl<S: Service> State<S> {
     /// that is replaced or removed, from level 2 on. Until here, that replica could sign requests.
     pub(in crate::replica) fn finish(&mut self, cluster: &Cluster) {
         if self.executed.0.is_multiple_of(cluster.checkpoint_interval)
-            && self.service.level(&self.tree) >= 2
+            && Feature::FormerReplicas.holds_at(self.service.level(&self.tree))
             && let Some(change) = self.members(0).and_then(|members| members.last_change())
             && cluster.in_effect(change.former.until) == self.executed
             && change.key != change.former.key

@@ -1,0 +1,65 @@
+//! The table of all rules that depend on the level, except that an operation exists.
+//!
+//! Code asks for a rule by its name, and never compares a level with a number. What the file
+//! service does in place of a rule of level 2 is in its module `level1`.
+
+macro_rules! features {
+    ($($level:literal $name:ident $rule:literal,)*) => {
+        /// A rule that holds from a level on. It is for the packages of bftfs, not for programs.
+        #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+        #[non_exhaustive]
+        pub enum Feature {
+            $(#[doc = $rule] $name,)*
+        }
+
+        impl Feature {
+            /// The level from which it holds. That of a released rule never changes.
+            #[must_use]
+            pub const fn level(self) -> u32 {
+                match self {
+                    $(Self::$name => $level,)*
+                }
+            }
+        }
+    };
+}
+
+features! {
+    // Members and clients.
+    2 BoundedOpenings "The opening of a session leaves numbers for the client's next key.",
+    2 ClientChanges "A client's new key or rule ends or recalls its sessions and delegations.",
+    2 RoomForRevocations "A client can be revoked although the registry is full.",
+    2 FounderKeys "A change of a replica is checked against the keys of the founders.",
+    2 FormerReplicas "The reports and sessions of a replica's former machine do not count.",
+    2 LevelApprovals "The approval of a level is no request for a name.",
+    2 SettledRise "The level does not rise by itself during a change of the members.",
+    // Delegations.
+    2 Budgets "A log has a budget, and a refused change ends the delegations of its session.",
+    2 RoomRecalls "Holders return the room that is set aside for them when others need it.",
+    2 GrantedRules "A delegation depends on the rule under which it was granted.",
+    2 NamedReclaims "A replica names the grant that it reclaims.",
+    2 HolderTimes "A new grant leaves the times of the holder's unsent changes alone.",
+    2 UnsentNumbers "A holder can return a delegation whose numbers it has used and not sent.",
+    2 ReadsOfDelegated "Replicas read in delegated files what their holder cannot change.",
+    2 VersionedRecords "The records that a holder copies tell what they depend on.",
+    2 EarlyHomes "A directory gets its range of numbers when it is made, also if not delegated.",
+    2 IntactHomes "The way up from a directory in an intact home takes one step.",
+    2 NumberGaps "Inode numbers are left out between ranges.",
+    2 LongTurns "A delegation counts as used after 250 ms, not 20 ms.",
+    // Files.
+    2 RenamesAcrossRanges "A delegated rename finds a loop through directories of other ranges.",
+    2 WhiteoutAcls "A whiteout needs room for the ACL that it inherits.",
+    2 LimboClock "Every change advances the clock of unlinked files.",
+    // These go by the level at which the cluster began.
+    2 ComparedSettings "Replicas whose cluster files differ in a setting refuse each other.",
+    2 Restores "A cluster can begin with a backup, or with an archive of a higher level.",
+    2 JointClusters "Several organisations can found a cluster.",
+}
+
+impl Feature {
+    /// Whether it holds at this level.
+    #[must_use]
+    pub const fn holds_at(self, level: u32) -> bool {
+        self.level() <= level
+    }
+}
