@@ -1,5 +1,6 @@
 //! A test double of the replicas: one file service in memory, on a thread of its own.
 
+use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::mpsc::{self, Sender};
 use std::sync::{Arc, Mutex};
@@ -51,6 +52,10 @@ struct Shared {
     /// The operations that have failed so.
     failed: AtomicU64,
     silent: AtomicBool,
+    /// An operation has had to wait for the end of a silence.
+    has_held: AtomicBool,
+    /// The sessions that were renewed.
+    renewed: Mutex<BTreeSet<u64>>,
     listeners: Mutex<Vec<(Arc<AtomicU64>, Listener)>>,
 }
 
@@ -96,6 +101,8 @@ impl Double {
             failure: Mutex::new(None),
             failed: AtomicU64::new(0),
             silent: AtomicBool::new(false),
+            has_held: AtomicBool::new(false),
+            renewed: Mutex::default(),
             listeners: Mutex::default(),
         }))
     }
@@ -115,6 +122,7 @@ impl Double {
         thread::spawn(move || {
             for (operation, how, done) in queue {
                 while replicas.silent.load(Ordering::SeqCst) {
+                    replicas.has_held.store(true, Ordering::SeqCst);
                     thread::sleep(Duration::from_millis(5));
                 }
                 done(replicas.execute(&own, &operation, how));
@@ -151,6 +159,11 @@ impl Double {
     /// From now on operations wait; or they continue, including those that came in the meantime.
     pub(crate) fn set_silent(&self, silent: bool) {
         self.shared.silent.store(silent, Ordering::SeqCst);
+    }
+
+    /// Whether an operation has had to wait for the end of a silence.
+    pub(crate) fn has_held(&self) -> bool {
+        self.shared.has_held.load(Ordering::SeqCst)
     }
 
     /// Takes a delegated directory away from its mount, which does not hear of it.
@@ -191,6 +204,11 @@ impl Session {
     /// Whether operations are executed.
     pub(crate) fn is_served(&self) -> bool {
         self.shared.is_served()
+    }
+
+    /// Whether its mount has renewed it, or its successor if it was closed.
+    pub(crate) fn is_renewed(&self) -> bool {
+        self.shared.renewed.lock().expect("lock").contains(&self.number.load(Ordering::SeqCst))
     }
 
     /// Closes the session. Its mount learns that with the next ordered operation.
@@ -251,6 +269,9 @@ impl Shared {
         let mut nudges = Vec::new();
         let result = service.execute(tree, &context(*time), operation, &mut nudges);
         drop(state);
+        if let Ok(Call { operation: Operation::Subscribe { .. }, .. }) = Call::decode(operation) {
+            self.renewed.lock().expect("lock").insert(id.0);
+        }
         self.nudge(&nudges);
         Ok(result.to_bytes())
     }

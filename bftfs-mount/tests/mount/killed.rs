@@ -16,6 +16,14 @@ use crate::kernel::eventually;
 use crate::locker::Locker;
 use crate::mounted::{Mounted, has_fuse};
 use crate::setting::{Setting, in_every_setting};
+use crate::timing::{also_timed, bound};
+
+also_timed! {
+    calls_do_not_wait_for_many_writes_of_others,
+    ;
+    killed_processes_end_without_answers_and_others_keep_waiting,
+    a_killed_process_with_locks_ends_without_answers,
+}
 
 in_every_setting! {
     killed_processes_end_without_answers_and_others_keep_waiting,
@@ -55,7 +63,7 @@ fn send(child: &Child, signal: Signal) {
 
 fn gone(child: &mut Child) -> bool {
     let start = Instant::now();
-    while start.elapsed() < SOON {
+    while start.elapsed() < bound(SOON) {
         if child.try_wait().expect("it is ours").is_some() {
             return true;
         }
@@ -131,7 +139,7 @@ fn calls_do_not_wait_for_many_writes_of_others() {
         drop(bystander);
         closed.send(()).expect("the test listens");
     });
-    let closes = told.recv_timeout(SOON).is_ok();
+    let closes = told.recv_timeout(bound(SOON)).is_ok();
     let mut victim = shell(&mount, "exec cat f");
     thread::sleep(Duration::from_millis(100));
     send(&victim, Signal::KILL);
@@ -154,7 +162,7 @@ fn a_killed_process_with_locks_ends_without_answers(setting: Setting) {
     let silence = Silence::of(&double);
     let start = Instant::now();
     holder.kill();
-    assert!(start.elapsed() < SOON, "{:?}", start.elapsed());
+    assert!(start.elapsed() < bound(SOON), "{:?}", start.elapsed());
     drop(silence);
     assert_eq!(other.ask("wait 3 w 0 0"), "ok", "its locks were released");
 }

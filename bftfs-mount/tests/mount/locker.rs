@@ -7,12 +7,12 @@ use std::process::{Child, ChildStdin, Command, Stdio};
 use std::sync::OnceLock;
 use std::sync::mpsc::{self, Receiver};
 use std::thread;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use rustix::process::{Pid, Signal, kill_process};
 
-/// The deadline for an answer.
-const TIMEOUT: Duration = Duration::from_secs(30);
+/// After this time without an answer, the process is taken for hung.
+const TIMEOUT: Duration = Duration::from_secs(180);
 
 /// The program, compiled once.
 fn program() -> &'static Path {
@@ -78,6 +78,17 @@ impl Locker {
 
     pub(crate) fn tell(&mut self, order: &str) {
         writeln!(self.orders, "{order}").expect("it is running");
+    }
+
+    /// Sends an order, and returns when the process sleeps in a call on descriptor 3.
+    pub(crate) fn begin(&mut self, order: &str) {
+        self.tell(order);
+        // The number of the call and its arguments, proc_pid_syscall(5).
+        let (call, start) = (format!("/proc/{}/syscall", self.pid()), Instant::now());
+        while fs::read_to_string(&call).expect("it is running").split(' ').nth(1) != Some("0x3") {
+            assert_eq!(self.answer_within(Duration::from_millis(2)), None, "{order} has to wait");
+            assert!(start.elapsed() < TIMEOUT, "{order} does not begin");
+        }
     }
 
     pub(crate) fn answer(&self) -> String {

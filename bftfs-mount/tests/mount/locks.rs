@@ -16,7 +16,16 @@ use crate::kernel::eventually;
 use crate::locker::Locker;
 use crate::mounted::{Mounted, has_fuse};
 use crate::setting::{Setting, in_every_setting};
+use crate::timing::{also_timed, bound};
 use crate::volume::call;
+
+also_timed! {
+    ;
+    a_killed_process_leaves_no_lock_and_no_wait,
+    a_signal_ends_or_restarts_the_wait_as_its_handler_says,
+    a_signal_ends_a_wait_that_has_no_answer_yet,
+    a_wait_survives_an_outage_and_can_be_killed_during_it,
+}
 
 in_every_setting! {
     every_kind_of_lock_excludes_processes_on_this_and_other_mounts,
@@ -114,7 +123,7 @@ fn at_level_1_a_flock_is_a_lock_of_the_whole_file() {
         assert_eq!(other.ask("get 3 r 5 1"), "ok w 0 0 0");
         for [try_to, wait, _] in WHOLE {
             assert_eq!(other.ask(try_to), EAGAIN, "{take} against {try_to}");
-            other.tell(wait);
+            other.begin(wait);
             assert_eq!(other.answer_within(BRIEFLY), None);
             other.send(Signal::USR1);
             assert_eq!(other.answer(), EINTR);
@@ -170,7 +179,7 @@ fn a_waiting_call_gets_the_lock_as_soon_as_it_is_released(setting: Setting) {
     for [take, wait, release] in WHOLE {
         let (mut holder, mut waiter) = (two.here(), two.there());
         assert_eq!(holder.ask(take), "ok");
-        waiter.tell(wait);
+        waiter.begin(wait);
         assert_eq!(waiter.answer_within(BRIEFLY), None, "{wait}");
         assert_eq!(holder.ask(release), "ok");
         assert_eq!(waiter.answer(), "ok");
@@ -216,12 +225,12 @@ fn a_killed_process_leaves_no_lock_and_no_wait(setting: Setting) {
     for [take, wait, _] in WHOLE {
         let (mut holder, mut waiter, mut last) = (two.here(), two.there(), two.there());
         assert_eq!(holder.ask(take), "ok");
-        waiter.tell(wait);
+        waiter.begin(wait);
         assert_eq!(waiter.answer_within(BRIEFLY), None);
-        last.tell(wait);
+        last.begin(wait);
         let start = Instant::now();
         waiter.kill();
-        assert!(start.elapsed() < SOON, "{wait} can be killed");
+        assert!(start.elapsed() < bound(SOON), "{wait} can be killed");
         assert_eq!(last.answer_within(BRIEFLY), None);
         holder.kill();
         assert_eq!(last.answer(), "ok", "killed processes get no lock");
@@ -232,14 +241,14 @@ fn a_signal_ends_or_restarts_the_wait_as_its_handler_says(setting: Setting) {
     let Some(two) = Two::mount(setting) else { return };
     let (mut holder, mut waiter, mut third) = (two.here(), two.there(), two.here());
     assert_eq!(holder.ask("set 3 w 0 0"), "ok");
-    waiter.tell("wait 3 w 0 0");
+    waiter.begin("wait 3 w 0 0");
     assert_eq!(waiter.answer_within(BRIEFLY), None);
     // Ignored by default.
     waiter.send(Signal::WINCH);
     waiter.send(Signal::USR2);
     assert_eq!(waiter.answer_within(2 * BRIEFLY), None, "SA_RESTART: it keeps waiting");
     waiter.send(Signal::USR1);
-    assert_eq!(waiter.answer_within(SOON).as_deref(), Some(EINTR));
+    assert_eq!(waiter.answer_within(bound(SOON)).as_deref(), Some(EINTR));
     assert_eq!(holder.ask("set 3 u 0 0"), "ok");
     assert_eq!(third.ask("set 3 w 0 0"), "ok", "the interrupted call left no lock");
     waiter.tell("wait 3 w 0 0");
@@ -258,13 +267,10 @@ fn a_signal_ends_a_wait_that_has_no_answer_yet(setting: Setting) {
     two.double.set_silent(true);
     // The second one is not even sent, because its owner's unlock is overdue.
     let answers = ["flock 3 2", "wait 3 w 0 0"].map(|wait| {
-        waiter.tell(wait);
-        // The process may not have begun to wait at the first signal.
-        (0..10).find_map(|_| {
-            waiter.answer_within(BRIEFLY).or_else(|| {
-                waiter.send(Signal::USR1);
-                waiter.answer_within(Duration::from_secs(3))
-            })
+        waiter.begin(wait);
+        waiter.answer_within(BRIEFLY).or_else(|| {
+            waiter.send(Signal::USR1);
+            waiter.answer_within(bound(SOON))
         })
     });
     two.double.set_dead(false);
@@ -297,7 +303,10 @@ fn deadlocks_are_reported(setting: Setting) {
     let (mut one, mut other) = (two.here(), two.there());
     assert_eq!(one.ask("set 3 w 0 1"), "ok");
     assert_eq!(other.ask("set 3 w 1 1"), "ok");
-    one.tell("wait 3 w 1 1");
+    one.begin("wait 3 w 1 1");
+    // It polls only after the replicas have told it to wait.
+    let before = two.double.counts().0;
+    eventually("it polls", || two.double.counts().0 >= before + 3);
     assert_eq!(one.answer_within(BRIEFLY), None);
     assert_eq!(other.ask("wait 3 r 0 1"), EDEADLK);
     assert_eq!(other.ask("set 3 u 0 0"), "ok");
@@ -330,14 +339,14 @@ fn a_wait_survives_an_outage_and_can_be_killed_during_it(setting: Setting) {
     let (mut holder, mut waiter, mut victim) = (two.here(), two.there(), two.there());
     assert_eq!(holder.ask("set 3 w 0 0"), "ok");
     for waits in [&mut waiter, &mut victim] {
-        waits.tell("wait 3 w 0 0");
+        waits.begin("wait 3 w 0 0");
         assert_eq!(waits.answer_within(BRIEFLY), None);
     }
     two.double.set_dead(true);
     assert_eq!(waiter.answer_within(3 * BRIEFLY), None);
     let start = Instant::now();
     victim.kill();
-    assert!(start.elapsed() < SOON);
+    assert!(start.elapsed() < bound(SOON));
     assert_eq!(holder.ask("set 3 u 0 0"), "error 110");
     two.double.set_dead(false);
     assert_eq!(holder.ask("set 3 u 0 0"), "ok");
@@ -383,7 +392,7 @@ fn the_cost_of_a_lock_does_not_grow_with_the_calls_that_wait() {
     assert_eq!(holder.ask("set 3 w 0 0"), "ok");
     let mut waiters: Vec<Locker> = (0..WAITERS).map(|_| two.there()).collect();
     for waiter in &mut waiters {
-        waiter.tell("count 3 fcntl 1");
+        waiter.begin("count 3 fcntl 1");
     }
     assert_eq!(waiters[0].answer_within(Duration::from_secs(2)), None);
     // By now only one or two of them poll each second.

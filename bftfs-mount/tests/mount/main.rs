@@ -25,5 +25,6 @@ mod submounts;
 mod syncs;
 mod temporary;
 mod times;
+mod timing;
 mod unlinked;
 mod volume;

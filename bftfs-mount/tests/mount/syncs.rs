@@ -5,7 +5,6 @@ use std::io::IoSlice;
 use std::os::unix::fs::{FileExt, MetadataExt, OpenOptionsExt};
 use std::path::Path;
 use std::thread;
-use std::time::Duration;
 
 use bftfs_fs::Ino;
 use rustix::fs::{FallocateFlags, OFlags, copy_file_range, fallocate, ftruncate};
@@ -175,7 +174,7 @@ fn a_synchronous_write_fails_if_changes_of_other_files_are_lost_while_it_waits()
     double.set_silent(true);
     let written = thread::scope(|scope| {
         let writer = scope.spawn(|| pwrite(&journal, b"commit", 0));
-        thread::sleep(Duration::from_millis(200));
+        eventually("the write waits", || double.has_held());
         double.reclaim(directory);
         double.set_silent(false);
         writer.join().expect("no panic")

@@ -141,8 +141,7 @@ fn an_orphan_is_freed_when_the_session_that_keeps_it_ends(setting: Setting) {
     eventually("its space is free", || used(&here) == before - 1);
     let error = open.read_at(&mut [0; 4], 0).expect_err("gone");
     assert_eq!(error.raw_os_error(), Some(Error::STALE.raw_os_error()));
-    // The new session is renewed like the old one.
-    thread::sleep(4 * RENEWAL);
+    eventually("the new session is renewed like the old one", || there.replicas.is_renewed());
     fs::write(here.at("g"), b"text").expect("write");
     let open = File::open(there.at("g")).expect("open");
     fs::remove_file(here.at("g")).expect("unlink");

@@ -13,8 +13,15 @@ use bftfs_dev::{MountGuard, MountMode, MountRequest, UpOptions, wait_until};
 use fastrand::Rng;
 use rustix::process::Signal;
 
-use crate::lab::{with_cluster, with_options};
+use crate::lab::{Lab, with_cluster, with_options};
 use crate::mirror::{Call, compare};
+use crate::timing::{also_timed, bound};
+
+also_timed! {
+    a_killed_mount_leaves_what_it_did_up_to_some_moment_after_its_last_fsync,
+    a_mount_that_was_stopped_shows_what_others_wrote_meanwhile,
+    databases_and_repositories_are_sound_after_their_mount_was_killed,
+}
 
 /// Mounts that are killed at once.
 const KILLED: u64 = 10;
@@ -22,6 +29,13 @@ const KILLED: u64 = 10;
 const KILLS: u64 = 20;
 /// The longest wait for the first fsync of a mount.
 const FIRST_SYNC: Duration = Duration::from_secs(60);
+/// The longest call that waits until the replicas take back what another mount had.
+const TAKEN_BACK: Duration = Duration::from_secs(20);
+
+fn mount_witness(lab: &Lab) -> Result<MountGuard> {
+    let seconds = bound(TAKEN_BACK).as_secs().to_string();
+    lab.mount_with("witness", MountMode::Relatime, &["--timeout", &seconds])
+}
 
 /// Clients. One may have 16 mounts, and those that were killed count for two minutes.
 fn clients() -> Vec<String> {
@@ -33,7 +47,7 @@ fn clients() -> Vec<String> {
 fn a_killed_mount_leaves_what_it_did_up_to_some_moment_after_its_last_fsync() {
     let choose = |options: &mut UpOptions| options.clients.extend(clients());
     with_options(choose, |lab| {
-        let witness = lab.mount("witness", MountMode::Relatime)?;
+        let witness = mount_witness(lab)?;
         for (round, client) in (0..).zip(clients()) {
             let mount = |id| {
                 let point = lab.directory(&format!("{client}-{id}"))?;
@@ -184,8 +198,7 @@ fn work_goes_on_in_directories_that_another_mount_has_made() {
 #[test]
 fn a_mount_that_was_stopped_shows_what_others_wrote_meanwhile() {
     with_cluster(4, |lab| {
-        let [mount, other] = ["mount", "other"].map(|name| lab.mount(name, MountMode::Relatime));
-        let (mount, other) = (mount?, other?);
+        let (mount, other) = (lab.mount("mount", MountMode::Relatime)?, mount_witness(lab)?);
         let [here, there] = [&mount, &other].map(|mount| mount.point().join("dir/file"));
         fs::create_dir(mount.point().join("dir"))?;
         fs::write(&here, "old")?;
@@ -232,7 +245,7 @@ fn shell(dir: &Path, script: &str, argument: &str) -> Command {
 #[test]
 fn databases_and_repositories_are_sound_after_their_mount_was_killed() {
     with_cluster(4, |lab| {
-        let witness = lab.mount("witness", MountMode::Relatime)?;
+        let witness = mount_witness(lab)?;
         let jobs = [
             ("journal", INSERT_ROWS, "DELETE", CHECK_ROWS),
             ("wal", INSERT_ROWS, "WAL", CHECK_ROWS),

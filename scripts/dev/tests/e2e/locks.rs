@@ -9,8 +9,16 @@ use rustix::fs::{FlockOperation, flock};
 use rustix::io::Errno;
 use rustix::process::Signal;
 
-use crate::lab::with_cluster;
+use crate::lab::{PATIENCE, with_cluster};
 use crate::locker::Locker;
+use crate::timing::{also_timed, bound};
+
+also_timed! {
+    processes_on_two_mounts_lock_each_other_out,
+    whoever_waits_is_nudged_when_the_lock_is_his,
+    who_dies_lets_go_of_locks_and_waits,
+    time_passes_on_an_idle_cluster_while_a_mount_that_may_be_dead_has_a_lock,
+}
 
 /// Long enough for a call that is not to be answered.
 const BRIEFLY: Duration = Duration::from_millis(500);
@@ -22,6 +30,16 @@ const ROUNDS: u32 = 50;
 const EINTR: &str = "error 4";
 const EAGAIN: &str = "error 11";
 const EDEADLK: &str = "error 35";
+
+/// Has a process on `mount` wait for a lock, and returns when the replicas know that: the mount
+/// polls only after they have told it to wait.
+fn queue(locker: &mut Locker, mount: &MountGuard, order: &str) -> Result<()> {
+    let ordered = || mount.counters().ok()?.other["operations"]["ordered"].as_u64();
+    locker.begin(order);
+    let before = ordered().context("a mount counts its operations")?;
+    ensure!(wait_until(PATIENCE, || ordered() >= Some(before + 3)), "{order} does not poll");
+    Ok(())
+}
 
 #[test]
 fn processes_on_two_mounts_lock_each_other_out() {
@@ -51,16 +69,17 @@ fn processes_on_two_mounts_lock_each_other_out() {
         ensure!(shown == format!("ok w 0 1 {}", holder.pid()), "{shown}");
         ensure!(other.ask("get 3 w 0 0") == "ok w 0 1 0");
         ensure!(other.ask("set 3 w 1 1") == "ok");
-        holder.tell("wait 3 w 1 1");
+        queue(&mut holder, &here, "wait 3 w 1 1")?;
         ensure!(holder.answer_within(BRIEFLY).is_none(), "it waits");
         ensure!(other.ask("wait 3 w 0 1") == EDEADLK);
         ensure!(other.ask("set 3 u 0 0") == "ok");
-        ensure!(holder.answer_within(SOON).as_deref() == Some("ok"), "its turn");
+        ensure!(holder.answer_within(bound(SOON)).as_deref() == Some("ok"), "its turn");
 
-        other.tell("wait 3 w 0 0");
+        other.begin("wait 3 w 0 0");
         ensure!(other.answer_within(BRIEFLY).is_none());
         other.send(Signal::USR1);
-        ensure!(other.answer_within(SOON).as_deref() == Some(EINTR), "a signal ends the wait");
+        let answer = other.answer_within(bound(SOON));
+        ensure!(answer.as_deref() == Some(EINTR), "a signal ends the wait");
         Ok(())
     });
 }
@@ -80,11 +99,11 @@ fn whoever_waits_is_nudged_when_the_lock_is_his() {
         let (mut holder, mut waiter) = (Locker::with(&one), Locker::with(&two));
         for round in 1..=3 {
             ensure!(holder.ask("set 3 w 0 0") == "ok");
-            waiter.tell("wait 3 w 0 0");
+            queue(&mut waiter, &there, "wait 3 w 0 0")?;
             ensure!(waiter.answer_within(BRIEFLY).is_none(), "it waits");
             ensure!(holder.ask("set 3 u 0 0") == "ok");
-            ensure!(waiter.answer_within(SOON).as_deref() == Some("ok"), "its turn");
-            let told = wait_until(SOON, || nudges(&there).is_ok_and(|count| count >= round));
+            ensure!(waiter.answer_within(bound(SOON)).as_deref() == Some("ok"), "its turn");
+            let told = wait_until(bound(SOON), || nudges(&there).is_ok_and(|count| count >= round));
             ensure!(told, "{} nudges in {round} rounds", nudges(&there)?);
             ensure!(waiter.ask("set 3 u 0 0") == "ok");
         }
@@ -103,15 +122,16 @@ fn who_dies_lets_go_of_locks_and_waits() {
             let [mut holder, mut victim] = [&one, &two].map(|path| Locker::with(path));
             let mut next = Locker::with(&one);
             ensure!(holder.ask(take) == "ok");
-            victim.tell(wait);
+            queue(&mut victim, &there, wait)?;
             ensure!(victim.answer_within(BRIEFLY).is_none());
-            next.tell(wait);
+            next.begin(wait);
             let start = Instant::now();
             victim.kill();
-            ensure!(start.elapsed() < SOON, "whoever waits can be killed");
+            ensure!(start.elapsed() < bound(SOON), "whoever waits can be killed");
             ensure!(next.answer_within(BRIEFLY).is_none());
             holder.kill();
-            ensure!(next.answer_within(SOON).as_deref() == Some("ok"), "{wait}: the next has it");
+            let answer = next.answer_within(bound(SOON));
+            ensure!(answer.as_deref() == Some("ok"), "{wait}: the next has it");
         }
 
         // Nobody can tell a mount that died from one that is slow: its session goes on for a while.
@@ -119,7 +139,7 @@ fn who_dies_lets_go_of_locks_and_waits() {
         ensure!(holder.ask("set 3 w 0 0") == "ok");
         // Not by `kill`, which forgets it: its mount is still to be cleared.
         here.process().signal(Signal::KILL)?;
-        ensure!(here.process().ended_within(SOON), "it is killed");
+        ensure!(here.process().ended_within(bound(SOON)), "it is killed");
         ensure!(other.ask("set 3 w 0 0") == EAGAIN);
         ensure!(other.ask("get 3 w 0 0") == "ok w 0 0 0");
         drop(holder);
@@ -139,7 +159,7 @@ fn time_passes_on_an_idle_cluster_while_a_mount_that_may_be_dead_has_a_lock() {
         mount.process().signal(Signal::KILL)?;
         let before = lab.executed().into_iter().flatten().max().context("a replica answers")?;
         let has_passed = || lab.executed().iter().all(|seq| *seq > Some(before + 5));
-        ensure!(wait_until(4 * SOON, has_passed), "{:?} after {before}", lab.executed());
+        ensure!(wait_until(bound(4 * SOON), has_passed), "{:?} after {before}", lab.executed());
         Ok(())
     });
 }

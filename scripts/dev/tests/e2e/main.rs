@@ -39,6 +39,8 @@ mod sharing;
 mod small_disk;
 mod stalls;
 mod testbed;
+#[path = "../../../../bftfs-mount/tests/mount/timing.rs"]
+mod timing;
 mod transcript;
 mod unlinked;
 mod upgrade;

@@ -15,6 +15,16 @@ use rustix::process::Signal;
 use crate::crashes::backup;
 use crate::lab::{Lab, MODES, with_cluster};
 use crate::locker::Locker;
+use crate::timing::{also_timed, bound};
+
+also_timed! {
+    requests_end_while_two_replicas_are_stopped,
+    requests_end_while_two_replicas_are_dead,
+    a_check_tells_why_a_mount_is_stuck,
+    a_mount_can_be_unmounted_when_the_whole_cluster_is_gone,
+    killed_processes_go_while_two_replicas_are_stopped,
+    a_write_that_an_outage_ends_takes_nothing_that_others_appended,
+}
 
 /// The deadline of the mount, as it is told.
 const DEADLINE: &str = "3s";
@@ -108,8 +118,11 @@ fn a_mount_can_be_unmounted_when_the_whole_cluster_is_gone() {
         fails_in_time(mount.point())?;
         let point = mount.point().to_owned();
         let start = Instant::now();
+        // The guard would end a mount by force that does not end by itself.
+        mount.process().signal(Signal::TERM)?;
+        ensure!(mount.process().ended_within(bound(CALL_PATIENCE)), "it does not end");
         mount.unmount()?;
-        ensure!(start.elapsed() < CALL_PATIENCE, "it takes {:?}", start.elapsed());
+        ensure!(start.elapsed() < bound(CALL_PATIENCE), "it takes {:?}", start.elapsed());
         ensure!(!bftfs_dev::is_mounted(&point), "it is unmounted");
         Ok(())
     });
@@ -119,7 +132,7 @@ fn a_mount_can_be_unmounted_when_the_whole_cluster_is_gone() {
 fn killed_processes_go_while_two_replicas_are_stopped() {
     with_cluster(4, |lab| {
         // Nothing ends by its deadline before it is killed.
-        let mount = lab.mount_with("mnt", MountMode::Relatime, &["--timeout", "60s"])?;
+        let mount = lab.mount_with("mnt", MountMode::Relatime, &["--timeout", "1h"])?;
         works(mount.point())?;
         let two = two_backups(lab)?;
         for id in two {
@@ -149,7 +162,7 @@ fn a_write_that_an_outage_ends_takes_nothing_that_others_appended() {
         }
         // After such a write Linux cuts the file to the size that it last saw here: none.
         program.tell("aio-write 3 4096 100");
-        let answer = program.answer_within(CALL_PATIENCE);
+        let answer = program.answer_within(bound(CALL_PATIENCE));
         for id in two {
             lab.cluster.replica(id)?.signal(Signal::CONT)?;
         }
@@ -166,7 +179,7 @@ fn a_write_that_an_outage_ends_takes_nothing_that_others_appended() {
 /// Waits until calls are answered again.
 fn recovers_reading(point: &Path) -> Result<()> {
     let answers = || fs::write(point.join("after"), "after").is_ok();
-    ensure!(wait_until(RECOVERY_PATIENCE, answers), "it does not recover");
+    ensure!(wait_until(bound(RECOVERY_PATIENCE), answers), "it does not recover");
     Ok(())
 }
 
@@ -178,7 +191,7 @@ fn go_when_killed(point: &Path) -> Result<()> {
         thread::sleep(Duration::from_millis(500));
         ensure!(child.try_wait()?.is_none(), "{program} ended without a quorum");
         child.kill()?;
-        let gone = wait_until(KILL_PATIENCE, || !matches!(child.try_wait(), Ok(None)));
+        let gone = wait_until(bound(KILL_PATIENCE), || !matches!(child.try_wait(), Ok(None)));
         ensure!(gone, "{program} was killed and does not go");
     }
     Ok(())
@@ -208,7 +221,7 @@ fn fails_in_time(point: &Path) -> Result<()> {
         let (point, start) = (point.to_owned(), Instant::now());
         let caller = thread::spawn(move || call(&point));
         while !caller.is_finished() {
-            ensure!(start.elapsed() < CALL_PATIENCE, "{what} does not end");
+            ensure!(start.elapsed() < bound(CALL_PATIENCE), "{what} does not end");
             thread::sleep(Duration::from_millis(10));
         }
         let Err(error) = caller.join().expect("no panic") else {
@@ -226,7 +239,7 @@ fn fails_in_time(point: &Path) -> Result<()> {
 fn recovers(point: &Path) -> Result<()> {
     let start = Instant::now();
     while let Err(error) = fs::write(point.join("after"), "after") {
-        ensure!(start.elapsed() < RECOVERY_PATIENCE, "it does not recover: {error}");
+        ensure!(start.elapsed() < bound(RECOVERY_PATIENCE), "it does not recover: {error}");
         thread::sleep(Duration::from_millis(100));
     }
     ensure!(fs::read(point.join("before"))? == b"before", "what was there is there");

@@ -61,27 +61,43 @@ fn of_two_mounts_that_create_one_name_one_wins() {
 /// The kernel locks a directory while its mount waits for the replicas, which may wait until the
 /// other mount has dropped what it knows of that directory.
 #[test]
-fn mounts_that_change_one_directory_never_block_each_other() {
-    let seconds = std::env::var("BFTFS_SECONDS").ok().and_then(|seconds| seconds.parse().ok());
-    with_cluster(4, |lab| {
-        let mounts =
-            [lab.mount("one", MountMode::Relatime)?, lab.mount("two", MountMode::Relatime)?];
-        let shared = mounts.each_ref().map(|mount| mount.point().join("shared"));
-        fs::create_dir(&shared[0])?;
-        let end = Instant::now() + Duration::from_secs(seconds.unwrap_or(15));
-        let workers = || (0..4).zip(shared.iter().cycle());
-        let slowest: Result<Vec<Duration>> = thread::scope(|scope| {
-            let running: Vec<_> = workers()
-                .map(|(worker, directory)| scope.spawn(move || change(directory, worker, end)))
-                .collect();
-            running.into_iter().map(|thread| thread.join().expect("no panic")).collect()
+fn mounts_that_change_one_directory_finish_and_show_the_same() {
+    with_cluster(4, |lab| change_together(lab, |round, _| round < 60).map(drop));
+}
+
+mod timed {
+    use super::{Duration, change_together, nobody_was_blocked, with_cluster};
+
+    #[test]
+    fn mounts_that_change_one_directory_never_block_each_other() {
+        let seconds = std::env::var("BFTFS_SECONDS").ok().and_then(|seconds| seconds.parse().ok());
+        let time = Duration::from_secs(seconds.unwrap_or(15));
+        with_cluster(4, |lab| {
+            let mounts = change_together(lab, |_, elapsed| elapsed < time)?;
+            nobody_was_blocked(lab, &mounts)
         });
-        let slowest = slowest?.into_iter().max().context("there are workers")?;
-        eprintln!("the longest round took {slowest:?}");
-        nobody_was_blocked(lab, &mounts)?;
-        ensure!(names(&shared[0])? == names(&shared[1])?, "both show the same");
-        Ok(())
+    }
+}
+
+/// Has four workers on two mounts [`change`] one directory.
+fn change_together(
+    lab: &Lab,
+    goes_on: impl Fn(u32, Duration) -> bool + Copy + Send,
+) -> Result<[MountGuard; 2]> {
+    let mounts = [lab.mount("one", MountMode::Relatime)?, lab.mount("two", MountMode::Relatime)?];
+    let shared = mounts.each_ref().map(|mount| mount.point().join("shared"));
+    fs::create_dir(&shared[0])?;
+    let workers = || (0..4).zip(shared.iter().cycle());
+    let slowest: Result<Vec<Duration>> = thread::scope(|scope| {
+        let running: Vec<_> = workers()
+            .map(|(worker, directory)| scope.spawn(move || change(directory, worker, goes_on)))
+            .collect();
+        running.into_iter().map(|thread| thread.join().expect("no panic")).collect()
     });
+    let slowest = slowest?.into_iter().max().context("there are workers")?;
+    eprintln!("the longest round took {slowest:?}");
+    ensure!(names(&shared[0])? == names(&shared[1])?, "both show the same");
+    Ok(mounts)
 }
 
 /// A mount that cannot answer a recall blocks the other until its lease runs out. Nothing is lost
@@ -105,12 +121,17 @@ fn nobody_was_blocked(lab: &Lab, mounts: &[MountGuard]) -> Result<()> {
     Ok(())
 }
 
-/// Makes, moves, lists and removes names until `end`. Returns the time of the longest round.
-fn change(directory: &Path, worker: u32, end: Instant) -> Result<Duration> {
-    let mut longest = Duration::ZERO;
+/// Makes, moves, lists and removes names while `goes_on` holds of the rounds and the time so far.
+/// Returns the time of the longest round.
+fn change(
+    directory: &Path,
+    worker: u32,
+    goes_on: impl Fn(u32, Duration) -> bool,
+) -> Result<Duration> {
+    let (began, mut longest) = (Instant::now(), Duration::ZERO);
     for round in 0.. {
         let start = Instant::now();
-        if start >= end {
+        if !goes_on(round, began.elapsed()) {
             break;
         }
         let name = |what: &str| directory.join(format!("{what}-{worker}-{}", round % 50));

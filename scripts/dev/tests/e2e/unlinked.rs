@@ -10,6 +10,12 @@ use anyhow::{Result, ensure};
 use bftfs_dev::{MountMode, wait_until};
 
 use crate::lab::with_cluster;
+use crate::timing::{also_timed, bound};
+
+also_timed! {
+    a_file_that_another_mount_unlinks_lives_until_it_is_closed,
+    a_mount_that_is_gone_delays_nobody,
+}
 
 /// How often the mounts ask what was unlinked, as they are told and in fact.
 const RENEWAL: &str = "2s";
@@ -43,7 +49,7 @@ fn a_file_that_another_mount_unlinks_lives_until_it_is_closed() {
         ensure!(used(there.point())? >= before + BYTES as u64, "it takes its space");
         drop(open);
         let is_free = || used(there.point()).is_ok_and(|used| used < before + BYTES as u64);
-        ensure!(wait_until(SOON, is_free), "its space is not free");
+        ensure!(wait_until(bound(SOON), is_free), "its space is not free");
         here.unmount()?;
         there.unmount()
     });
@@ -58,13 +64,17 @@ fn a_mount_that_is_gone_delays_nobody() {
             let file = here.point().join(name);
             fs::write(&file, vec![b'x'; BYTES]).and_then(|()| fs::remove_file(&file))
         };
-        let there = lab.mount("there", MountMode::RoLookup)?;
+        // It does not ask what was unlinked while the test runs.
+        let there = lab.mount_with("there", MountMode::RoLookup, &["--renewal", "1h"])?;
         write_and_remove("f")?;
         ensure!(used(here.point())? >= before + BYTES as u64, "the other may have it open");
         there.unmount()?;
         write_and_remove("g")?;
         let is_free = || used(here.point()).is_ok_and(|used| used < before + BYTES as u64);
-        ensure!(wait_until(SOON, is_free), "the space of both is free when this mount asked again");
+        ensure!(
+            wait_until(bound(SOON), is_free),
+            "the space of both is free when this mount asked again"
+        );
         here.unmount()
     });
 }
