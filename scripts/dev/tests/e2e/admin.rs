@@ -14,9 +14,8 @@ use bftfs_proto::types::{ReplicaId, Seq};
 use rustix::io::Errno;
 use rustix::process::Signal;
 
-use crate::lab::{Lab, with_cluster, with_options};
+use crate::lab::{Lab, PATIENCE, with_cluster, with_options};
 
-const PATIENCE: Duration = Duration::from_secs(30);
 /// Operations that the others have forgotten the first of: more than a window and a checkpoint.
 const PAST_ITS_LOG: u64 = 256 + 128 + 32;
 
@@ -70,7 +69,7 @@ fn a_revoked_mount_is_refused_its_cache_and_saves_its_changes_durably_on_fuse() 
             ensure!(error == Some(Errno::ACCESS.raw_os_error()), "{file}: {error:?}");
         }
         mount.process().signal(Signal::TERM)?;
-        ensure!(mount.process().ended_within(4 * PATIENCE), "the mount does not end");
+        ensure!(mount.process().ended_within(Duration::from_secs(120)), "the mount does not end");
         let unsent = disk.counters()?.other["behind"]["unsent"].as_u64();
         ensure!(unsent == Some(0), "{unsent:?} changes of the copy are not durable");
         let copy = fs::read_dir(saved)?.next().context("nothing is saved")??.path();

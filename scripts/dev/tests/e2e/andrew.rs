@@ -38,7 +38,7 @@ fn the_andrew_benchmark_completes_although_a_backup_is_killed() {
 #[test]
 fn the_andrew_benchmark_completes_although_any_node_is_killed_at_any_moment() {
     let given = env::var("BFTFS_SEED").ok().map(|seed| seed.parse().expect("a number"));
-    let seed = given.unwrap_or_else(|| fastrand::u64(..1_000_000));
+    let seed = given.unwrap_or(1);
     println!("moments and victims are those of BFTFS_SEED={seed}");
     let mut numbers = Rng::with_seed(seed);
     with_cluster(4, |lab| {

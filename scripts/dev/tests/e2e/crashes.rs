@@ -2,18 +2,16 @@
 
 use std::fs;
 use std::thread;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, ensure};
 use bftfs_dev::{DevCluster, MountMode, UpOptions};
+use bftfs_proto::config::WINDOW_SEQS;
 use rustix::process::Signal;
 
-use crate::failover::goes_on;
-use crate::lab::{Lab, with_cluster, with_options};
+use crate::failover::{catches_up, goes_on};
+use crate::lab::{Lab, PATIENCE, with_cluster, with_options};
 use crate::workload::Load;
-
-/// Time that a replica has to execute what it missed.
-const CATCH_UP_PATIENCE: Duration = Duration::from_secs(30);
 
 #[test]
 fn a_backup_that_is_killed_under_load_catches_up() {
@@ -21,18 +19,19 @@ fn a_backup_that_is_killed_under_load_catches_up() {
         let mount = lab.mount("mnt", MountMode::Strict)?;
         let load = Load::start(mount.point());
         let backup = backup(lab)?;
-        thread::sleep(Duration::from_secs(1));
+        passes_windows(lab, 1)?;
         lab.cluster.kill(backup)?;
         let before = load.rounds();
-        thread::sleep(Duration::from_secs(4));
+        passes_windows(lab, 2)?;
         ensure!(load.rounds() > before, "three of four replicas make progress");
         lab.cluster.restart(backup)?;
-        thread::sleep(Duration::from_secs(2));
+        catches_up(lab, backup)?;
+        goes_on(&load)?;
 
         let ledger = load.stop();
         assert_eq!(ledger.failures, [""; 0], "the workload notices nothing");
         let executed = lab.executed().into_iter().flatten().max().context("replicas answer")?;
-        lab.wait_until_level(executed, CATCH_UP_PATIENCE)?;
+        lab.wait_until_level(executed, PATIENCE)?;
         ledger.verify(mount.point())
     });
 }
@@ -45,16 +44,11 @@ fn a_backup_that_is_away_for_long_fetches_the_state() {
         lab.cluster.kill(backup)?;
         // More sequence numbers than the log of the others keeps.
         let load = Load::start(mount.point());
-        let enough = 4 * bftfs_proto::config::WINDOW_SEQS;
-        let ledger = loop {
-            thread::sleep(Duration::from_millis(200));
-            if lab.executed().into_iter().flatten().max() > Some(enough) {
-                break load.stop();
-            }
-        };
+        let enough = passes_windows(lab, 4)?;
+        let ledger = load.stop();
         assert_eq!(ledger.failures, [""; 0]);
         lab.cluster.restart(backup)?;
-        lab.wait_until_level(enough, CATCH_UP_PATIENCE)?;
+        lab.wait_until_level(enough, PATIENCE)?;
         ledger.verify(mount.point())
     });
 }
@@ -64,18 +58,18 @@ fn a_primary_that_is_killed_and_restarted_loses_nothing() {
     with_cluster(4, |lab| {
         let mount = lab.mount("mnt", MountMode::Strict)?;
         let load = Load::start(mount.point());
-        thread::sleep(Duration::from_secs(1));
+        passes_windows(lab, 1)?;
         let status = lab.cluster.status_of(0).counters.context("replica 0 answers")?;
         lab.cluster.kill(status.primary)?;
-        thread::sleep(Duration::from_secs(2));
+        passes_windows(lab, 2)?;
         lab.cluster.restart(status.primary)?;
-        thread::sleep(Duration::from_secs(3));
+        catches_up(lab, status.primary)?;
         goes_on(&load).context("once the primary is back")?;
 
         let ledger = load.stop();
         assert_eq!(ledger.failures, [""; 0], "requests wait, and do not fail");
         let executed = lab.executed().into_iter().flatten().max().context("replicas answer")?;
-        lab.wait_until_level(executed, CATCH_UP_PATIENCE)?;
+        lab.wait_until_level(executed, PATIENCE)?;
         ledger.verify(mount.point())
     });
 }
@@ -98,7 +92,7 @@ fn a_cluster_that_is_stopped_and_started_has_everything() {
             |lab| {
                 let mount = lab.mount("mnt", MountMode::RoLookup)?;
                 let load = Load::start(mount.point());
-                thread::sleep(Duration::from_secs(2));
+                passes_windows(lab, 2)?;
                 let ledger = load.stop();
                 assert_eq!(ledger.failures, [""; 0]);
                 lab.cluster.down()?;
@@ -123,7 +117,7 @@ fn kill_all_under_load(lab: &Lab, times: u32) -> Result<()> {
         let place = mount.point().join(format!("time-{time}"));
         fs::create_dir(&place)?;
         let load = Load::start(&place);
-        thread::sleep(Duration::from_millis(1500));
+        passes_windows(lab, 1)?;
         goes_on(&load)?;
         for id in ids.clone() {
             lab.cluster.replica(id)?.signal(Signal::KILL)?;
@@ -141,7 +135,20 @@ fn kill_all_under_load(lab: &Lab, times: u32) -> Result<()> {
         fresh.unmount()?;
     }
     let executed = lab.executed().into_iter().flatten().max().context("replicas answer")?;
-    lab.wait_until_level(executed, CATCH_UP_PATIENCE)
+    lab.wait_until_level(executed, PATIENCE)
+}
+
+/// Waits until so many more windows of sequence numbers are executed, each with its checkpoints.
+/// Returns the last number of them.
+fn passes_windows(lab: &Lab, windows: u64) -> Result<u64> {
+    let executed = || lab.executed().into_iter().flatten().max();
+    let enough = executed().context("replicas answer")? + windows * WINDOW_SEQS;
+    let deadline = Instant::now() + PATIENCE;
+    while executed() <= Some(enough) {
+        ensure!(Instant::now() < deadline, "nobody gets past {enough}: {:?}", lab.executed());
+        thread::sleep(Duration::from_millis(100));
+    }
+    Ok(enough)
 }
 
 /// A replica that is not the primary.

@@ -13,12 +13,10 @@ use bftfs_dev::{MountMode, find};
 use fastrand::Rng;
 use serde_json::Value;
 
-use crate::lab::{Lab, with_cluster};
+use crate::lab::{Lab, PATIENCE, with_cluster};
 use crate::small_disk::{SmallDisk, run, said};
 use crate::workload::Load;
 
-/// Time that a replica has for what it must do by itself.
-const PATIENCE: Duration = Duration::from_secs(60);
 /// Bytes of the small disk: two segments of the journal and some packs.
 const SMALL_DISK: u64 = 192 << 20;
 
@@ -93,8 +91,8 @@ fn a_journal_is_cut(lab: &Lab) -> Result<()> {
         OpenOptions::new().write(true).open(segment)?.set_len(5000)?;
     }
     lab.cluster.restart(2)?;
-    let log = fs::read_to_string(lab.cluster.replica_dir(2).join("log"))?;
-    ensure!(log.contains("it listens until it may vote"), "{log:.2000}");
+    let (log, words) = (lab.cluster.replica(2)?.log(), "it listens until it may vote");
+    wait_for(words, || fs::read_to_string(&log).is_ok_and(|log| log.contains(words)))?;
     lab.cluster.wait_until_it_votes(2)?;
     level(lab, 2)
 }
@@ -117,6 +115,7 @@ fn all_are_whole_and_equal(lab: &Lab) -> Result<()> {
         let status = lab.cluster.status();
         status.into_iter().map(|r| r.counters.map(|c| c.last_stable)).collect()
     };
+    lab.wait_until_level(1, PATIENCE)?;
     wait_for("all are at one checkpoint", || {
         let stable = stable();
         stable.iter().all(|seq| seq.is_some() && *seq == stable[0])

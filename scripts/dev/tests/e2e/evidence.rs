@@ -8,11 +8,8 @@ use std::time::{Duration, Instant};
 use anyhow::{Result, ensure};
 use bftfs_dev::{Lie, MountMode, find};
 
-use crate::lab::{Lab, with_options};
+use crate::lab::{Lab, PATIENCE, with_options};
 use crate::workload::Load;
-
-/// Time in which a replica signs a checkpoint under load.
-const PATIENCE: Duration = Duration::from_secs(60);
 
 #[test]
 fn a_liar_is_proven_guilty() {

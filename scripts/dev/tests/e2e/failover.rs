@@ -11,11 +11,9 @@ use rustix::process::Signal;
 
 use crate::crashes::backup;
 use crate::holder::Holder;
-use crate::lab::{Lab, with_cluster};
+use crate::lab::{Lab, PATIENCE, with_cluster};
 use crate::workload::Load;
 
-/// Time in which a view change is done, and what was missed is caught up with.
-const PATIENCE: Duration = Duration::from_secs(30);
 /// Rounds of the load that show that it goes on.
 const ROUNDS: u64 = 20;
 
@@ -70,8 +68,8 @@ fn a_replica_that_restarts_in_a_view_change_stays_in_it() {
         goes_on(&load)?;
         let further = fs::File::create(mount.point().join("further"))?;
         // Two are enough to leave a view, and too few to begin one.
-        let view = counters(lab, 3)?.view;
-        let stopped = [primary(lab)?, backup(lab)?];
+        let Counters { view, primary, .. } = counters(lab, 3)?;
+        let stopped = [primary, (primary + 1) % 4];
         for id in stopped {
             lab.cluster.replica(id)?.signal(Signal::STOP)?;
         }

@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context as _, Result, ensure};
 use bftfs_dev::{MountGuard, MountMode, wait_until};
 
-use crate::lab::Lab;
+use crate::lab::{Lab, PATIENCE};
 
 /// The directories that it holds.
 pub(crate) const PLACES: [&str; 2] = [NEW, EXISTING];
@@ -17,8 +17,6 @@ const NEW: &str = "new";
 const EXISTING: &str = "existing";
 /// The files that the existing one has. So many changes at once make a mount ask for it.
 const FILES: [&str; 4] = ["file-0", "file-1", "file-2", "file-3"];
-/// Time in which it is delegated.
-const PATIENCE: Duration = Duration::from_secs(60);
 /// Time for the answer to one request for it.
 const GRANT: Duration = Duration::from_secs(1);
 

@@ -3,14 +3,12 @@
 use std::net::TcpListener;
 use std::path::Path;
 use std::process::Command;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use anyhow::{Context as _, Result, ensure};
 
-use crate::lab::{with_cluster, with_more_options};
+use crate::lab::{PATIENCE, with_cluster, with_more_options};
 
-/// Time in which a replica is ready after a start.
-const PATIENCE: Duration = Duration::from_secs(60);
 /// Where browsers of this kind are called so.
 const BROWSERS: [&str; 3] = ["chromium", "chromium-browser", "google-chrome"];
 

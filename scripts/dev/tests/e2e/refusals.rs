@@ -8,11 +8,11 @@ use std::time::{Duration, SystemTime};
 
 use anyhow::{Context as _, Result, ensure};
 use bftfs_certs::{Authority, ClusterPlan, Key, Period, Subject};
-use bftfs_dev::{MountGuard, MountMode, find};
+use bftfs_dev::{MountGuard, MountMode, find, wait_until};
 use bftfs_proto::config::CLIENT_SESSIONS_MAX;
 use fastrand::Rng;
 
-use crate::lab::{Lab, refused, refused_with_status, with_cluster};
+use crate::lab::{Lab, PATIENCE, refused, refused_with_status, with_cluster};
 use crate::workload::Load;
 
 /// The unit in which a journal is written.
@@ -321,13 +321,9 @@ fn a_torn_end_of_a_journal_is_no_harm() {
 /// Waits until replica `id` has executed what the others had executed when this was called.
 fn level_soon(lab: &Lab, id: usize) -> Result<()> {
     let target = lab.executed().into_iter().flatten().max();
-    for _ in 0..600 {
-        if lab.executed()[id] >= target {
-            return Ok(());
-        }
-        std::thread::sleep(Duration::from_millis(50));
-    }
-    anyhow::bail!("replica {id} does not catch up to {target:?}: {:?}", lab.executed())
+    let is_level = wait_until(PATIENCE, || lab.executed()[id] >= target);
+    ensure!(is_level, "replica {id} does not catch up to {target:?}: {:?}", lab.executed());
+    Ok(())
 }
 
 /// Runs replica `id` with the lab's keys, which is to fail; returns what it says.

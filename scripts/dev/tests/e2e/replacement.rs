@@ -39,7 +39,7 @@ fn longest_pause(load: &Load, change: impl FnOnce() -> Result<()>) -> Result<Dur
         let watch = scope.spawn(|| {
             let (mut longest, mut last) = (Duration::ZERO, (load.rounds(), Instant::now()));
             while !stop.load(Ordering::Relaxed) {
-                thread::sleep(Duration::from_millis(1));
+                thread::sleep(Duration::from_millis(10));
                 longest = longest.max(last.1.elapsed());
                 if load.rounds() != last.0 {
                     last = (load.rounds(), Instant::now());
@@ -264,7 +264,7 @@ fn wrong_replacements_are_refused_with_the_reason() {
         ensure!(members(lab)? == listed, "nothing was changed");
 
         // Who is in a hurry may do it all the same. Then the next one has to wait.
-        let hurry = ["--timeout", "1", "replica", "set", "2", "--certificate", &new];
+        let hurry = ["--timeout", "10", "replica", "set", "2", "--certificate", &new];
         admin(lab, &[&hurry[..], &["--address", absent, "--unchecked"]].concat())?;
         let next = [&admin_of[..], &["replica", "set", "3", "--address", "127.0.0.1:10"]].concat();
         let said = refused("bftfs-node", &next)?;

@@ -8,10 +8,8 @@ use anyhow::{Context as _, Result, ensure};
 use bftfs_dev::testbed::{Link, Testbed};
 use bftfs_dev::{Counters, wait_until};
 
-use crate::lab::alone;
+use crate::lab::{PATIENCE, alone};
 
-/// Time in which a view change is done, and what was missed is caught up with.
-const PATIENCE: Duration = Duration::from_secs(60);
 /// Bytes of a log's end that are shown.
 const TAIL_BYTES: usize = 2048;
 
