@@ -161,11 +161,11 @@ mod tests {
     fn durations_are_sorted_into_buckets() {
         let stats = Stats::default();
         let ago = |time| Instant::now().checked_sub(time).expect("the machine has run for longer");
-        stats.note(Kind::Read, ago(Duration::from_millis(300)), false);
+        stats.note(Kind::Read, ago(Duration::from_secs(3)), false);
         stats.note(Kind::Read, ago(Duration::from_secs(40)), false);
         let durations = &stats.report()["read"].durations;
         let full: Vec<_> = durations.buckets.iter().filter(|(_, count)| *count > 0).collect();
-        assert_eq!(full, [&(0.5, 1)], "the other is longer than all bounds");
-        assert!(durations.count == 2 && durations.sum >= 40.3, "{durations:?}");
+        assert_eq!(full, [&(30.0, 1)], "the other is longer than all bounds");
+        assert!(durations.count == 2 && durations.sum >= 43.0, "{durations:?}");
     }
 }
