@@ -11,12 +11,13 @@ use std::io::{self, Read};
 use std::path::{Path, PathBuf};
 
 use bftfs_net::Durability;
+use bftfs_proto::level::first_level;
 use tracing::warn;
 
 pub use crate::disk::{DataError, DataOptions, FORMAT, Owner};
 use crate::disk::{
-    Disk, IdentityFile, Lock, Seal, UNFINISHED, exists, keep_out_others, lock, make_directory,
-    sync_directory,
+    Disk, IdentityFile, Lock, Seal, UNFINISHED, exists, format_at, keep_out_others, lock,
+    make_directory, sync_directory,
 };
 use crate::journal::{self, Entry, Gap, Journal, Kept};
 use crate::store::{self, LoadedCheckpoint, Store};
@@ -51,8 +52,8 @@ pub fn format(
     format_with(path, identity, options, records, None)
 }
 
-/// Fills a store that was just created.
-pub(crate) type Fill<'a> = &'a mut dyn FnMut(&mut Store) -> io::Result<()>;
+/// Fills a store that was just created. Returns the agreed level of the state in it.
+pub(crate) type Fill<'a> = &'a mut dyn FnMut(&mut Store) -> io::Result<u32>;
 
 /// Like [`format()`], with a store that `fill` has written to.
 ///
@@ -121,6 +122,7 @@ pub fn open(path: &Path, identity: &Owner, options: &DataOptions) -> Result<Open
 pub struct ReadOnlyData {
     /// The records in the journal, oldest first.
     pub records: Result<Vec<Vec<u8>>, DataError>,
+    pub(crate) format: u32,
     /// Parts of the journal that are lost or that a crash cut short.
     pub(crate) journal: journal::Gaps,
     store: PathBuf,
@@ -160,7 +162,8 @@ pub fn open_read_only(path: &Path, identity: &Owner) -> Result<ReadOnlyData, Dat
         return Err(DataError::Missing { path: path.to_owned(), expected: *identity });
     }
     let lock = lock(path)?;
-    let seal = Seal::new(&IdentityFile::read(path, identity)?.secret);
+    let IdentityFile { secret, format, .. } = IdentityFile::read(path, identity)?;
+    let seal = Seal::new(&secret);
     let options = DataOptions { quiet: true, ..DataOptions::new(Durability::Sync) };
     let kept = Kept::read(path, &seal, options.durability)?;
     let journal = Disk::new(&path.join("journal"), options.durability);
@@ -170,7 +173,7 @@ pub fn open_read_only(path: &Path, identity: &Owner) -> Result<ReadOnlyData, Dat
         None => Ok(found.records),
     };
     let journal = journal::Gaps { lost: found.lost, torn: found.torn };
-    Ok(ReadOnlyData { records, journal, store: path.join("store"), seal, options, lock })
+    Ok(ReadOnlyData { records, format, journal, store: path.join("store"), seal, options, lock })
 }
 
 /// Opens the data directory at `path` and creates it if necessary.
@@ -209,8 +212,9 @@ fn create(
         fs::remove_dir_all(&store).map_err(DataError::io("remove", &store))?;
     }
     store::create(&store, &seal)?;
+    let mut level = first_level(&identity.cluster);
     if let Some(fill) = fill {
-        create_filled(path, seal, *options, &lock, fill)?;
+        level = level.max(create_filled(path, seal, *options, &lock, fill)?);
     }
     Kept::create(path, &seal)?;
     if !records.is_empty() {
@@ -220,17 +224,17 @@ fn create(
         journal.append(records).map_err(DataError::io("write the journal in", path))?;
     }
 
-    IdentityFile { identity: *identity, secret }.write(path)
+    IdentityFile { identity: *identity, secret, format: format_at(level) }.write(path)
 }
 
-/// Replaces the empty store with one that `fill` writes to.
+/// Replaces the empty store with one that `fill` writes to, and returns what that returns.
 fn create_filled(
     path: &Path,
     seal: Seal,
     options: DataOptions,
     lock: &Lock,
     fill: Fill<'_>,
-) -> Result<(), DataError> {
+) -> Result<u32, DataError> {
     let (new, dir) = (path.join("store.new"), path.join("store"));
     if exists(&new)? {
         // Left by an interrupted attempt.
@@ -241,14 +245,15 @@ fn create_filled(
     store.start()?;
     let filled = fill(&mut store);
     drop(store);
-    if let Err(error) = filled {
+    if filled.is_err() {
         fs::remove_dir_all(&new).map_err(DataError::io("remove", &new))?;
-        return Err(DataError::io("fill the store in", path)(error));
     }
+    let level = filled.map_err(DataError::io("fill the store in", path))?;
     // Without this, the next attempt would take the store for one whose `identity` is lost.
     File::create(path.join(UNFINISHED)).map_err(DataError::io("write in", path))?;
     sync_directory(path)?;
     fs::remove_dir_all(&dir).map_err(DataError::io("replace", &dir))?;
     fs::rename(&new, &dir).map_err(DataError::io("replace", &dir))?;
-    sync_directory(path)
+    sync_directory(path)?;
+    Ok(level)
 }

@@ -28,7 +28,7 @@ pub(crate) use self::directory::{Lock, exists, lock, make_directory, sync_direct
 pub use self::error::DataError;
 #[cfg(test)]
 pub(crate) use self::identity::open_identity_for_tests;
-pub(crate) use self::identity::{FIRST_FORMAT, IdentityFile, UNFINISHED};
+pub(crate) use self::identity::{BASE_FORMAT, FIRST_FORMAT, IdentityFile, UNFINISHED, format_at};
 pub use self::identity::{FORMAT, Owner};
 pub use self::options::DataOptions;
 pub(crate) use self::options::SEGMENT_BYTES;

@@ -26,6 +26,7 @@ use tracing::{error, info, warn};
 
 use crate::certifier::Certifier;
 use crate::clients::ClientWatch;
+use crate::data::Owner;
 use crate::disk_space;
 use crate::evidence::Witness;
 use crate::last_run::promises_ended;
@@ -165,6 +166,7 @@ impl Driver {
             ReplicaPolicy::new(node.me, node.file.id, signer, levels().0, node.reserve_bytes);
         let clients = node.file.clients.iter();
         let names = clients.map(|(id, of)| (Principal::Client(*id).to_string(), of.name.clone()));
+        let owner = Owner { cluster: node.file.id, replica: node.me.0 };
         let mut driver = Self {
             names: names.collect(),
             me: node.me,
@@ -181,7 +183,7 @@ impl Driver {
             links,
             journal: JournalWriter::start(node.journal, node.durability, done.clone())?,
             writing: false,
-            store: StoreWriter::start(node.store, done)?,
+            store: StoreWriter::start(node.store, node.data.clone(), owner, done)?,
             storing: 0,
             policy,
             data: node.data.clone(),
@@ -321,6 +323,7 @@ impl Driver {
                 self.stored = self.journalled_at.pop_front().unwrap_or(self.stored);
                 self.step(Input::CheckpointDurable(seq));
             }
+            Done::Format(raised) => raised.context(FORMAT_FAILED)?,
         }
         Ok(())
     }
@@ -361,7 +364,9 @@ impl Driver {
     /// and performs the outputs that are released.
     fn flush(&mut self) -> anyhow::Result<()> {
         // Before anything leaves that follows from operations which this program does not know.
-        ensure!(self.replica.level() <= self.level, OUTDATED);
+        let agreed = self.replica.level();
+        ensure!(agreed <= self.level, OUTDATED);
+        self.store.follow_level(agreed);
         while let Some(output) = self.replica.poll_output() {
             self.outbox.push(output);
         }
@@ -397,7 +402,7 @@ impl Driver {
                 Release::Checkpoint(snapshots) => {
                     self.storing += 1;
                     self.journalled_at.push_back(self.journalled);
-                    self.store.write(*snapshots);
+                    self.store.write(snapshots);
                 }
             }
         }
@@ -556,3 +561,6 @@ const JOURNAL_FAILED: &str = "the journal cannot be written, so the replica stop
 const STORE_FAILED: &str = "a checkpoint cannot be written, so the replica stops: its journal \
                             would grow without bound. Make room on the disk or repair it, then \
                             start the replica again";
+const FORMAT_FAILED: &str = "the data directory cannot get the format of the cluster's level, so \
+                             the replica stops. Make room on the disk or repair it, then start the \
+                             replica again";

@@ -22,6 +22,7 @@ use parking_lot::Mutex;
 
 use crate::archive;
 use crate::data::Owner;
+use crate::level::known_level;
 use crate::migrate::{OldDirectory, Replayed};
 use crate::startup;
 use crate::store::{LoadedCheckpoint, Store, StoreBlocks};
@@ -97,6 +98,7 @@ pub fn export(cluster: &Path, me: ReplicaId, data: &Path, out: &Path) -> anyhow:
     let source: Arc<dyn Source> = Arc::new(layer);
     let replica = execute_again(&file, me, &source, stored.as_ref(), records)?;
     ensure!(replica.status().lacking == 0, DAMAGED);
+    known_level(replica.tree()).with_context(|| format!("cannot export {}", data.display()))?;
     let last_vote = last_vote.max(replica.executed());
     let (tree, time, seq) = (replica.tree().clone(), replica.time(), replica.executed());
     write(Replayed { tree, time, seq, last_vote }, &file, &store, &source, out)

@@ -1,9 +1,11 @@
 //! The level of this program (decision 0019). Test nodes may pretend to be of another release.
 
+use std::io;
 #[cfg(feature = "byzantine")]
 use std::sync::OnceLock;
 
-use bftfs_fs::{LEVEL, LevelOf, Operation};
+use bftfs_fs::{LEVEL, LevelOf, Operation, agreed_level};
+use bftfs_state::Tree;
 
 #[cfg(feature = "byzantine")]
 static PRETENDED: OnceLock<u32> = OnceLock::new();
@@ -25,4 +27,33 @@ pub(crate) fn levels() -> (u32, LevelOf) {
         return (*level, level_of);
     }
     (LEVEL, Operation::level)
+}
+
+/// The agreed level of a state. Refuses one whose rules this program does not know.
+pub(crate) fn known_level(tree: &Tree) -> io::Result<u32> {
+    let (agreed, own) = (agreed_level(tree), levels().0);
+    if agreed > own {
+        return Err(io::Error::other(format!(
+            "it is of a cluster at level {agreed}, and this program has level {own}: use a later \
+             version of this program"
+        )));
+    }
+    Ok(agreed)
+}
+
+#[cfg(test)]
+mod tests {
+    use bftfs_fs::FileSystem;
+    use bftfs_proto::service::Service as _;
+
+    use super::*;
+
+    #[test]
+    fn the_state_of_a_later_release_is_refused() {
+        let (service, mut tree) = (FileSystem::new(1 << 20, 100), Tree::new());
+        service.begin_at_level(&mut tree, 3);
+        assert_eq!(known_level(&tree).unwrap(), 3);
+        service.begin_at_level(&mut tree, LEVEL + 1);
+        assert!(known_level(&tree).unwrap_err().to_string().contains("use a later version"));
+    }
 }

@@ -22,7 +22,7 @@ use crate::data::{self, DataOptions, Opened};
 use crate::disk_space;
 use crate::journal::{Entry, Journal};
 use crate::last_run::take_promises_ended;
-use crate::level::levels;
+use crate::level::{known_level, levels};
 use crate::migrate;
 use crate::origin::Origins;
 use crate::parting;
@@ -298,7 +298,7 @@ pub fn import(paths: &Paths, me: ReplicaId, archive: &Path) -> anyhow::Result<()
             Some(broken) => {
                 Err(io::Error::other(format!("its file system breaks a rule: {broken}")))
             }
-            None => Ok(()),
+            None => known_level(&loaded.service),
         }
     };
     data::format_with(&paths.data, &owner, &options, &[], Some(&mut fill))

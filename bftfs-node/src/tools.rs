@@ -153,7 +153,7 @@ pub fn inspect(cluster: &Path, me: ReplicaId, data: &Path) -> anyhow::Result<Ins
         data: data.to_owned(),
         cluster: file.name,
         replica: me.0,
-        format: data::FORMAT,
+        format: stored_data.format,
         journal_records: records.len(),
         view: view.0,
         stable,

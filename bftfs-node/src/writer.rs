@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::io;
+use std::path::PathBuf;
 use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, SyncSender, channel, sync_channel};
 use std::thread::{Builder, JoinHandle, sleep};
 use std::time::Duration;
@@ -16,7 +17,7 @@ use bftfs_state::Digest;
 use tokio::sync::mpsc::UnboundedSender;
 use tracing::{error, warn};
 
-use crate::disk::SEGMENT_BYTES;
+use crate::disk::{BASE_FORMAT, DataError, IdentityFile, Owner, SEGMENT_BYTES, format_at};
 use crate::journal::{Entry, Journal, Keep};
 use crate::store::{NewCheckpoint, Reader, Store};
 
@@ -45,6 +46,8 @@ pub(crate) enum Done {
     Journal(io::Result<Lsn>),
     /// The checkpoint with this sequence number is stored.
     Store(io::Result<Seq>),
+    /// The data directory has the format of the agreed level.
+    Format(Result<(), DataError>),
 }
 
 enum Job {
@@ -184,34 +187,64 @@ fn close(journal: Journal) {
     }
 }
 
+enum StoreJob {
+    Checkpoint(Box<Snapshots>),
+    RaiseFormat(u32),
+}
+
 /// Writes checkpoints on its own thread.
 pub(crate) struct StoreWriter {
-    jobs: Sender<Snapshots>,
+    jobs: Sender<StoreJob>,
     thread: JoinHandle<()>,
+    /// The format that the data directory has at least before the next checkpoint is written.
+    format: u32,
 }
 
 impl StoreWriter {
-    pub(crate) fn start(mut store: Store, done: UnboundedSender<Done>) -> io::Result<Self> {
-        let (jobs, receiver) = channel::<Snapshots>();
+    pub(crate) fn start(
+        mut store: Store,
+        data: PathBuf,
+        owner: Owner,
+        done: UnboundedSender<Done>,
+    ) -> io::Result<Self> {
+        let (jobs, receiver) = channel();
         let run = move || {
             loop {
                 let result = match next_job(&receiver, STORE_IDLE, || store.reclaim()) {
                     Ok(None) => return,
-                    Ok(Some(snapshots)) => write_checkpoint(&mut store, &snapshots),
-                    Err(error) => Err(error),
+                    Ok(Some(StoreJob::Checkpoint(snapshots))) => {
+                        Done::Store(write_checkpoint(&mut store, &snapshots))
+                    }
+                    Ok(Some(StoreJob::RaiseFormat(format))) => {
+                        Done::Format(IdentityFile::raise(&data, &owner, format))
+                    }
+                    Err(error) => Done::Store(Err(error)),
                 };
-                let failed = result.is_err();
-                if done.send(Done::Store(result)).is_err() || failed {
+                let failed = matches!(result, Done::Store(Err(_)) | Done::Format(Err(_)));
+                if done.send(result).is_err() || failed {
                     return;
                 }
             }
         };
-        Ok(Self { jobs, thread: Builder::new().name("store".into()).spawn(run)? })
+        let thread = Builder::new().name("store".into()).spawn(run)?;
+        Ok(Self { jobs, thread, format: BASE_FORMAT })
     }
 
-    pub(crate) fn write(&self, snapshots: Snapshots) {
+    /// Gives the data directory the format of a level that is agreed and cannot be undone.
+    pub(crate) fn follow_level(&mut self, level: u32) {
+        if self.format < format_at(level) {
+            self.format = format_at(level);
+            self.send(StoreJob::RaiseFormat(self.format));
+        }
+    }
+
+    pub(crate) fn write(&self, snapshots: Box<Snapshots>) {
+        self.send(StoreJob::Checkpoint(snapshots));
+    }
+
+    fn send(&self, job: StoreJob) {
         // The thread ends only after a failure, which it has already reported.
-        let _ = self.jobs.send(snapshots);
+        let _ = self.jobs.send(job);
     }
 
     pub(crate) fn finish(self) {

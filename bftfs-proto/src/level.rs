@@ -13,7 +13,7 @@ use bftfs_state::Digest;
 pub use feature::Feature;
 
 /// The level of this program.
-pub const LEVEL: u32 = 2;
+pub const LEVEL: u32 = 3;
 /// The level of the releases up to da18de4.
 pub const LEVEL_MIN: u32 = 1;
 
@@ -33,10 +33,17 @@ pub fn cluster_id(mut random: [u8; 32], level: u32) -> Digest {
     Digest(random)
 }
 
-/// The id of a new joint cluster, made of the digest of what its founders have agreed on.
+/// The id of a new joint cluster, made of the digest of what its founders have agreed on. It
+/// begins at level 2, so that all releases compute the same id.
 #[must_use]
-pub fn joint_id(Digest(mut id): Digest) -> Digest {
-    id[MARK_AT..].copy_from_slice(&[&JOINT_MARK[..], &LEVEL.to_be_bytes()].concat());
+pub fn joint_id(digest: Digest) -> Digest {
+    joint_id_at_level(digest, Feature::JointClusters.level())
+}
+
+/// The same for a cluster that begins at `level`.
+#[must_use]
+pub fn joint_id_at_level(Digest(mut id): Digest, level: u32) -> Digest {
+    id[MARK_AT..].copy_from_slice(&[&JOINT_MARK[..], &level.to_be_bytes()].concat());
     Digest(id)
 }
 
@@ -67,6 +74,7 @@ mod tests {
         assert_eq!(&id.0, b"xxxxxxxxxxxxxxxxxxxxbftfs-lv\0\0\0\x02");
         assert_eq!((first_level(&id), is_joint(&id)), (2, false));
         let joint = joint_id(id);
-        assert_eq!((first_level(&joint), is_joint(&joint)), (LEVEL, true));
+        assert_eq!((first_level(&joint), is_joint(&joint)), (2, true));
+        assert_eq!(&joint_id_at_level(id, 3).0, b"xxxxxxxxxxxxxxxxxxxxbftfs-jl\0\0\0\x03");
     }
 }

@@ -107,6 +107,9 @@ pub enum CertsError {
     /// An address that nobody can dial.
     #[error("{0} cannot be dialled: give the address at which the others reach the replica")]
     Undialable(SocketAddr),
+    /// A level that has no joint clusters, or that this program does not know.
+    #[error("a joint cluster begins at a level from 2 to {LEVEL}, not {0}")]
+    JointLevel(u32),
 }
 
 impl CertsError {

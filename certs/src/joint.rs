@@ -188,7 +188,7 @@ pub fn replace_replica(
 }
 
 /// Gives the cluster a new id before it is restored from a backup. All who have the same
-/// fingerprint get the same id. The old file is kept at [`former_cluster_path`].
+/// fingerprint get the same id, with any release. The old file is kept at [`former_cluster_path`].
 ///
 /// # Errors
 /// If the file is that of a replica which waits for its place, or if the disk fails.

@@ -11,7 +11,7 @@ use bftfs_net::hosts::{Host, Hosts, Place};
 use bftfs_net::identity::Certificate;
 use bftfs_net::input::parse_count;
 use bftfs_proto::Digest;
-use bftfs_proto::level::LEVEL;
+use bftfs_proto::level::Feature;
 use bftfs_proto::types::ReplicaId;
 use clap::Args;
 
@@ -88,6 +88,10 @@ pub(crate) struct Found {
     /// process takes up to three times as much
     #[arg(long, default_value = "1G", value_parser = parse_bytes)]
     memory: u64,
+    /// The level at which the cluster begins: 2 if a founder has release 0.2.0 [default: the
+    /// newest]
+    #[arg(long)]
+    level: Option<u32>,
     #[command(flatten)]
     machine: Machine,
 }
@@ -98,6 +102,7 @@ impl Found {
         let mut founding = Founding::named(&self.name);
         (founding.durability, founding.memory_bytes) = (self.durability, self.memory);
         (founding.capacity_bytes, founding.capacity_inodes) = (self.capacity, self.inodes);
+        founding.level = self.level;
         joint::found(dir, &founding, &self.members, *days).context("no cluster was founded")?;
         show(dir)?;
         if dir.join("replica.key").exists() {
@@ -166,8 +171,13 @@ pub(crate) fn replica(
     Ok(())
 }
 
-pub(crate) fn new_id(dir: &Path, level: u32) -> anyhow::Result<()> {
-    ensure!(level == LEVEL, "a joint cluster begins at level {LEVEL}");
+pub(crate) fn new_id(dir: &Path, level: Option<u32>) -> anyhow::Result<()> {
+    let first = Feature::JointClusters.level();
+    ensure!(
+        level.is_none_or(|level| level == first),
+        "with a new id, a joint cluster begins at level {first}, so that all releases compute the \
+         same id. It then rises by itself: leave out --level"
+    );
     let former = former_cluster_path(dir, &ClusterFile::load(&cluster_path(dir))?.id);
     let file = joint::renew_id(dir).context("the cluster keeps its id")?;
     println!("cluster {:?} has the new id {}", file.name, file.id);
@@ -201,6 +211,7 @@ pub(crate) fn show(dir: &Path) -> anyhow::Result<()> {
         file.capacity_inodes,
         file.memory_bytes.unwrap_or(u64::MAX)
     );
+    println!("  begins at level {}", file.level());
     let hosts = file.hosts();
     for (id, it) in (0..).zip(&file.replicas) {
         let place = place(&hosts, id, it.address);

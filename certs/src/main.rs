@@ -162,8 +162,9 @@ enum Command {
         #[arg(long, default_value = joint_commands::DIR)]
         dir: PathBuf,
         /// The level at which the cluster begins. Programs of a lower one cannot take part
-        #[arg(long, default_value_t = LEVEL)]
-        level: u32,
+        /// [default: the newest; always 2 for a joint cluster]
+        #[arg(long)]
+        level: Option<u32>,
     },
     /// Show the members of a cluster
     Show {
@@ -277,7 +278,7 @@ fn run_other(command: Command) -> anyhow::Result<()> {
         Command::Replica { dir, days, address, replica } => {
             new_replica(&dir, days, next_address(address.as_ref(), replica), ReplicaId(replica))?;
         }
-        Command::NewId { dir, level } => new_id(&dir, level)?,
+        Command::NewId { dir, level } => new_id(&dir, level.unwrap_or(LEVEL))?,
         Command::Show { dir } => show(&dir, &ClusterFile::load(&cluster_path(&dir))?),
     }
     Ok(())

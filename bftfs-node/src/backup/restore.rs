@@ -20,6 +20,7 @@ use super::directory::{Access, Directory};
 use super::packs::{Packs, blocks_of};
 use super::summary::{Admitted, Summary};
 use crate::certified::{Certified, Signers};
+use crate::level::known_level;
 use crate::startup::{Member, Paths};
 use crate::store::{LoadedCheckpoint, Store};
 use crate::tools::progress_bar;
@@ -144,7 +145,7 @@ fn create(
         let tree = open_checked(service, Arc::new(store.blocks()));
         let tree = tree.map_err(|why| io::Error::other(format!("it breaks a rule: {why}")))?;
         admitted = Some(Admitted::of(&tree, &member.file));
-        Ok(())
+        known_level(&tree)
     };
     data::format_with(&paths.data, &member.owner, &member.options, &[], Some(&mut fill))?;
     Ok(admitted.expect("the store was filled"))

@@ -1,4 +1,5 @@
 mod faulty_disk;
+mod formats;
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
@@ -129,7 +130,7 @@ fn other_formats_are_refused() {
             fs::write(&path, bytes).unwrap();
             let before = crate::disk::record::files(dir.path());
             let refused = message(open_it(&dir));
-            let said = format!("has format {format}, this program knows format {FORMAT}");
+            let said = format!("has format {format}, this program knows formats 4 and 5");
             assert!(refused.contains(&said) && refused.contains("bftfs-node export"), "{refused}");
             assert_eq!(crate::disk::record::files(dir.path()), before, "nothing is changed");
             fs::write(&path, whole).unwrap();

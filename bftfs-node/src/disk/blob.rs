@@ -3,7 +3,7 @@
 use std::io;
 use std::path::Path;
 
-use super::{DataError, DiskFile, FORMAT, Seal};
+use super::{BASE_FORMAT, DataError, DiskFile, Seal};
 
 const HEADER: usize = 64;
 
@@ -19,10 +19,10 @@ impl Blob {
         payload: &[u8],
         max: usize,
     ) -> io::Result<Vec<u8>> {
-        Self::encode_as(FORMAT, magic, seal, payload, max)
+        Self::encode_as(BASE_FORMAT, magic, seal, payload, max)
     }
 
-    /// Like [`Self::encode`], with any format: for tests.
+    /// Like [`Self::encode`], with any format.
     pub(crate) fn encode_as(
         format: u32,
         magic: &[u8; 8],

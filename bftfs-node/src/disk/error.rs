@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 
 use thiserror::Error;
 
-use super::{FIRST_FORMAT, FORMAT, Owner};
+use super::{BASE_FORMAT, FIRST_FORMAT, FORMAT, Owner};
 
 /// The reason why a data directory cannot be used.
 #[derive(Debug, Error)]
@@ -45,7 +45,7 @@ pub enum DataError {
     Taken(PathBuf),
     /// Written by another version of this program.
     #[error(
-        "{} has format {found}, this program knows format {FORMAT}: {}",
+        "{} has format {found}, this program knows formats {BASE_FORMAT} and {FORMAT}: {}",
         path.display(), way_on(*found)
     )]
     Format {

@@ -1,6 +1,6 @@
 //! Keys that mark data as written by this replica into this directory.
 
-use super::FORMAT;
+use super::BASE_FORMAT;
 
 /// Derived from the directory's secret.
 #[derive(Clone, Copy, Debug)]
@@ -15,7 +15,7 @@ pub(crate) struct Seal {
 
 impl Seal {
     /// For `identity` itself, which contains the secret.
-    pub(crate) const OPEN: Self = Self { key: [0; 32], tag: [0; 16], format: FORMAT };
+    pub(crate) const OPEN: Self = Self { key: [0; 32], tag: [0; 16], format: BASE_FORMAT };
 
     pub(crate) fn new(secret: &[u8; 32]) -> Self {
         let mut tag = [0; 16];
@@ -23,6 +23,10 @@ impl Seal {
             .update(secret)
             .finalize_xof()
             .fill(&mut tag);
-        Self { key: blake3::derive_key("bftfs data directory key v1", secret), tag, format: FORMAT }
+        Self {
+            key: blake3::derive_key("bftfs data directory key v1", secret),
+            tag,
+            format: BASE_FORMAT,
+        }
     }
 }

@@ -2,7 +2,7 @@
 
 use super::segment::PAGE;
 use super::{Entry, Keep};
-use crate::disk::{FORMAT, Seal};
+use crate::disk::{BASE_FORMAT, Seal};
 
 pub(super) type Hash = [u8; 32];
 
@@ -67,7 +67,7 @@ pub(super) fn write(
     let entries_hash = hash(&pages[HEADER..HEADER + len], seal);
     let mut rest = &mut pages[..HEADER];
     put(&mut rest, &MAGIC);
-    put(&mut rest, &FORMAT.to_le_bytes());
+    put(&mut rest, &BASE_FORMAT.to_le_bytes());
     put(&mut rest, &u32_of(len).to_le_bytes());
     put(&mut rest, &number.to_le_bytes());
     put(&mut rest, &oldest.to_le_bytes());
@@ -100,7 +100,7 @@ impl Header {
 
     /// Its format, unless this program writes the same.
     pub(super) fn other_format(&self) -> Option<u32> {
-        (self.format != FORMAT).then_some(self.format)
+        (self.format != BASE_FORMAT).then_some(self.format)
     }
 
     /// Size of the group in whole pages, in bytes.

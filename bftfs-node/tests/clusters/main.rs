@@ -33,6 +33,9 @@ const EARLIER_RULES: [&str; 3] = [" admin", "carol read-only confined", "dave"];
 const RULES: [&str; 4] =
     [" admin", "carol read-only confined", "dave revoked", "erin 1000-1999 as 1000:1000"];
 
+/// What `bftfs-certs new-id` of 0.2.0 gives its joint cluster.
+const JOINT_ID_RENEWED: &str = "c5c02e70af7642addb36a69316c16b8e4b696ae062667466732d6a6c00000002";
+
 /// The unpacked files of a cluster.
 struct Recorded(TempDir);
 
@@ -234,6 +237,9 @@ fn the_joint_cluster_of_0_2_0_keeps_its_fingerprint_and_its_administration() {
 
     let paths = Paths { cluster: file, certificate, key, data };
     cluster.restore_backup("joint/backup", &paths, |dir| drop(joint::renew_id(dir).unwrap()));
+    let renewed = ClusterFile::load(&paths.cluster).unwrap().id.to_string();
+    assert_eq!(renewed, JOINT_ID_RENEWED);
+    assert_eq!(fs::read(paths.data.join("identity")).unwrap()[8], 4, "0.2.0 can open it");
     let read = reader(&paths);
     let founder = " admin read-only";
     assert_eq!(Seen::through(&read).rules, [founder, founder, founder, founder, "carol read-only"]);
@@ -261,7 +267,18 @@ fn goes_on_in_place(release: &str) {
     (first..).zip(&mut file.replicas).for_each(|(port, replica)| replica.address.set_port(port));
     fs::write(cluster_path(&ca), file.to_toml()).unwrap();
     let run = |id| Running(cluster.node("run", id, &format!("data/{id}")).spawn().unwrap());
-    let replicas: Vec<_> = (0..4).map(run).collect();
+    let format = |id| fs::read(cluster.path(&format!("data/{id}/identity"))).unwrap()[8];
+    let status = |id| -> Option<Value> {
+        let status = ask(&cluster.path(&format!("data/{id}/status.sock")), OperatorCommand::Status);
+        Some(serde_json::from_str(&status.ok()?).unwrap())
+    };
+    let mut replicas: Vec<_> = (0..3).map(run).collect();
+    let awaits_the_last = |id| status(id).is_some_and(|it| it["below_level"] == Value::from([3]));
+    assert!(wait_until(PATIENCE, || (0..3).all(awaits_the_last)));
+    assert_eq!([0, 1, 2].map(format), [4; 3], "the release can still open them");
+    replicas.push(run(3));
+    assert!(wait_until(PATIENCE, || (0..4).all(|id| format(id) == 5)), "the format rises");
+    assert_eq!(status(0).unwrap()["agreed_level"], 3);
 
     let (certificate, key) = leaf_paths(&ca, &Subject::Client("admin".into()));
     let client = ClientHandle::spawn(&cluster_path(&ca), &certificate, &key).unwrap();
@@ -276,8 +293,7 @@ fn goes_on_in_place(release: &str) {
 
     // Whoever upgrades stops the next replica when the last one is ready.
     let is_ready = |id| {
-        let status = ask(&cluster.path(&format!("data/{id}/status.sock")), OperatorCommand::Status);
-        let status: Value = serde_json::from_str(&status.ok()?).unwrap();
+        let status = status(id)?;
         (status["promises"]["silent_ms"] == 0).then(|| status["unready"].is_null())
     };
     assert!(wait_until(PATIENCE, || (0..4).all(|id| is_ready(id) == Some(true))));

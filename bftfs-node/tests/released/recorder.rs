@@ -18,7 +18,7 @@ use std::process::Command;
 use bftfs_node::data;
 use bftfs_node::export::export;
 use bftfs_proto::evidence::Evidence;
-use bftfs_proto::level::{LEVEL, cluster_id, joint_id};
+use bftfs_proto::level::{LEVEL, cluster_id, joint_id_at_level};
 use bftfs_proto::message::Checkpoint;
 use bftfs_proto::types::{ReplicaId, Seq};
 use bftfs_proto::{Digest, codec};
@@ -109,7 +109,11 @@ fn stream() -> String {
     script.scene("approvals", administration::approvals);
     script.scene("members", administration::members);
     script.scene("guard", administration::guard);
-    script.first_scene("a joint cluster", (joint_id(id()), 4), administration::joint);
+    script.first_scene(
+        "a joint cluster",
+        (joint_id_at_level(id(), LEVEL), 4),
+        administration::joint,
+    );
     script.first_scene("the level rises", (LEVEL_1, 1), levels::rise);
     script.first_scene("administrators raise the level", (LEVEL_1, 1), levels::raise);
     script.text

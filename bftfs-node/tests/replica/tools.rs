@@ -99,7 +99,7 @@ fn inspect_and_verify_change_nothing() {
     assert_eq!(code, 0, "{found}");
     let seq = found["checkpoint"]["seq"].as_u64().unwrap();
     assert!(seq > 0 && found["stable"].as_u64().unwrap() >= seq, "{found}");
-    assert_eq!((found["format"].as_u64(), found["replica"].as_u64()), (Some(4), Some(0)));
+    assert_eq!((found["format"].as_u64(), found["replica"].as_u64()), (Some(5), Some(0)));
     assert!(found["journal_records"].as_u64().unwrap() > 1, "{found}");
     assert!(found["store"]["live_bytes"].as_u64().unwrap() > 8 * 20_000, "{found}");
     assert!(found["checkpoint"]["used_inodes"].as_u64().unwrap() > 100, "{found}");

@@ -88,12 +88,10 @@ const MECHANISMS: [Branch; 13] = [
     Branch::Revocation,
 ];
 
-/// Returns the pairs of mechanisms that can meet. No mount has a log when the level rises: it needs
-/// the higher one for that.
+/// Returns the pairs of mechanisms.
 pub fn pairs() -> impl Iterator<Item = (Branch, Branch)> {
     let later = |one| MECHANISMS.into_iter().filter(move |other| one < *other);
-    let all = MECHANISMS.into_iter().flat_map(move |one| later(one).map(move |other| (one, other)));
-    all.filter(|pair| *pair != (Branch::Log, Branch::Level))
+    MECHANISMS.into_iter().flat_map(move |one| later(one).map(move |other| (one, other)))
 }
 
 /// What one run reached.

@@ -50,6 +50,8 @@ features! {
     2 RenamesAcrossRanges "A delegated rename finds a loop through directories of other ranges.",
     2 WhiteoutAcls "A whiteout needs room for the ACL that it inherits.",
     2 LimboClock "Every change advances the clock of unlinked files.",
+    // Storage.
+    3 DiskFormat5 "A data directory has format 5, which release 0.2.0 refuses.",
     // These go by the level at which the cluster began.
     2 ComparedSettings "Replicas whose cluster files differ in a setting refuse each other.",
     2 Restores "A cluster can begin with a backup, or with an archive of a higher level.",

@@ -8,7 +8,7 @@ use bftfs_net::hosts::{Hosts, Place};
 use bftfs_net::identity::Certificate;
 use bftfs_proto::Digest;
 use bftfs_proto::config::REPLICAS_MAX;
-use bftfs_proto::level::joint_id;
+use bftfs_proto::level::{Feature, LEVEL, joint_id_at_level};
 use bftfs_proto::members::Members;
 use bftfs_proto::types::{ClientId, Principal, ReplicaId};
 
@@ -34,6 +34,9 @@ pub struct Founding {
     pub capacity_inodes: u64,
     /// Maximum size of names, attributes and other records in the memory of each replica, in bytes.
     pub memory_bytes: u64,
+    /// The level at which it begins. Programs of a lower one cannot take part. If `None`, that of
+    /// the cluster file which the directory has already, or else the newest.
+    pub level: Option<u32>,
 }
 
 impl Founding {
@@ -46,6 +49,7 @@ impl Founding {
             capacity_bytes: 1 << 40,
             capacity_inodes: 1 << 24,
             memory_bytes: 1 << 30,
+            level: None,
         }
     }
 }
@@ -152,6 +156,11 @@ fn assemble(dir: &Path, founding: &Founding, all: &[Founder]) -> Result<ClusterF
     if capacity.iter().any(|most| *most == 0 || i64::try_from(*most).is_err()) {
         return Err(CertsError::Capacity);
     }
+    let founded = || ClusterFile::load(&cluster_path(dir)).ok().filter(ClusterFile::is_joint);
+    let level = founding.level.or_else(|| Some(founded()?.level())).unwrap_or(LEVEL);
+    if !Feature::JointClusters.holds_at(level) || level > LEVEL {
+        return Err(CertsError::JointLevel(level));
+    }
     let replica = |it: &Founder| ReplicaMember { address: it.address, key: it.replica };
     let client =
         |it: &Founder| ClientMember { name: it.name.clone(), key: it.administrator, admin: true };
@@ -170,5 +179,5 @@ fn assemble(dir: &Path, founding: &Founding, all: &[Founder]) -> Result<ClusterF
         members: Members::default(),
         clients: (1..).map(ClientId).zip(all.iter().map(client)).collect(),
     };
-    Ok(ClusterFile { id: joint_id(digest(&file)), ..file })
+    Ok(ClusterFile { id: joint_id_at_level(digest(&file), level), ..file })
 }

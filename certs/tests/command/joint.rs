@@ -253,3 +253,23 @@ fn a_founder_signs_its_host_name_and_every_later_file_has_it() {
         assert!(shown.contains("replica 3 at 192.0.2.9:4800 (z.example), key"), "{shown}");
     }
 }
+
+#[test]
+fn founders_choose_the_first_level_and_a_new_id_has_level_2() {
+    let all = Founders::new();
+    let files = NAMES.map(|name| all.file(name));
+    let at = |level: &str| [&files[..], &["--level".into(), level.into()]].concat();
+    for level in ["0", "1", "4"] {
+        refused(&all.dir("east"), &found(&at(level)), "at a level from 2 to 3");
+    }
+    let (older, newest) = (all.found("east", &at("2")), all.found("west", &files));
+    assert_eq!(["east", "west"].map(|name| all.cluster(name).level()), [2, 3]);
+    assert_ne!(older, newest, "founders notice that they differ");
+    assert_eq!(all.found("east", &files), older, "a repetition keeps the level");
+    assert!(done(&all.dir("west"), &["show"]).contains("begins at level 3"));
+
+    refused(&all.dir("west"), &["new-id", "--level", "3"], "leave out --level");
+    done(&all.dir("west"), &["new-id"]);
+    done(&all.dir("east"), &["new-id", "--level", "2"]);
+    assert_eq!(["east", "west"].map(|name| all.cluster(name).level()), [2, 2]);
+}

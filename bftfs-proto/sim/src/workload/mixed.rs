@@ -57,7 +57,7 @@ impl MixedLoad {
             diaries: DiariesLoad::on(service.clone(), is_far),
             files: FilesLoad::beside_diaries(service.clone(), rng.u8(0..4) == 0),
             service,
-            level: if rng.u8(0..4) == 0 { LEVEL_MIN } else { LEVEL },
+            level: (LEVEL_MIN + u32::from(rng.u8(0..4))).min(LEVEL),
             write_behind,
             writers: BTreeMap::new(),
             excused: BTreeSet::new(),
@@ -151,7 +151,7 @@ impl Workload for MixedLoad {
                 Ok(Err(Errno::EINVAL)),
             ) => Ok(true),
             (Deed::SetReplica { .. }, Ok(Err(Errno::EAGAIN)))
-            | (Deed::RaiseLevel, Ok(Err(Errno::EOPNOTSUPP))) => Ok(false),
+            | (Deed::RaiseLevel, Ok(Err(Errno::EOPNOTSUPP | Errno::EAGAIN))) => Ok(false),
             (_, outcome) => Err(format!("I13: {deed:?} is answered with {outcome:?}")),
         }
     }

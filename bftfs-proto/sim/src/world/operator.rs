@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use bftfs_proto::auth::Signer;
 use bftfs_proto::client::How;
-use bftfs_proto::level::LEVEL;
+use bftfs_proto::level::{Feature, LEVEL};
 use bftfs_proto::types::{ClientId, Principal, ReplicaId};
 use bytes::Bytes;
 use fastrand::Rng;
@@ -222,7 +222,8 @@ impl<W: Workload> World<W> {
         // The first key in a record ends no delegation, and at level 1 no key does. Others wait
         // until the replicas take it. After a revocation, a request in flight may get a new one.
         let is_first = self.operator.recorded.insert(client) && !deeds.contains(&record);
-        let keeps_delegations = deeds == [rekey] || is_first || self.workload.level() < LEVEL;
+        let keeps_delegations =
+            deeds == [rekey] || is_first || !Feature::ClientChanges.holds_at(self.workload.level());
         let mut mounts = self.mounts_at(self.address_of(client)).into_iter();
         if keeps_delegations && mounts.any(|id| self.behind.contains_key(&id)) {
             self.waits.holders_nanos += GONE_NANOS;
