@@ -44,7 +44,7 @@ pub struct UpOptions {
     /// The replicas that are Byzantine on purpose, and how.
     pub byzantine: BTreeMap<u32, Lie>,
     /// The folder with the `bftfs-node` of all replicas, if not that of this build. A new cluster
-    /// then begins at level 1.
+    /// is then made by the `bftfs-certs` there, or else begins at level 1.
     pub programs: Option<PathBuf>,
 }
 
@@ -455,7 +455,12 @@ fn make_certificates(dir: &Path, options: &UpOptions, hosts: &[HostReport]) -> R
         0 => free_ports(options.replicas)?,
         port => port,
     };
-    let mut certs = command("bftfs-certs", None)?;
+    let theirs = options.programs.as_ref().map(|folder| folder.join("bftfs-certs"));
+    let theirs = theirs.filter(|program| program.is_file());
+    let mut certs = match &theirs {
+        Some(program) => Command::new(program),
+        None => command("bftfs-certs", None)?,
+    };
     certs.arg("init").arg("--dir").arg(dir);
     certs.args(["--replicas", &options.replicas.to_string()]);
     certs.args(["--durability", options.durability.name()]);
@@ -463,7 +468,7 @@ fn make_certificates(dir: &Path, options: &UpOptions, hosts: &[HostReport]) -> R
     for host in hosts.iter().take(options.replicas as usize) {
         certs.args(["--host", &host.address.to_string()]);
     }
-    if options.programs.is_some() {
+    if options.programs.is_some() && theirs.is_none() {
         // They may be of any release.
         certs.args(["--level", "1"]);
     }

@@ -1,4 +1,6 @@
-//! Tests with the programs of release da18de4, which `scripts/test --long` builds and runs.
+//! Tests with the programs of releases, which `scripts/test --long` builds and runs.
+
+mod joint;
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -6,25 +8,38 @@ use std::process::Command;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
-use bftfs_dev::{MountMode, wait_until};
+use bftfs_dev::{MountMode, MountRequest, wait_until};
 use serde_json::{Value, json};
 
 use crate::admin::{admin, admin_as};
 use crate::lab::{Lab, with_options};
+use crate::workload::Load;
 
 /// Time in which a replica takes part again, and reports its level.
 const PATIENCE: Duration = Duration::from_secs(60);
 
-fn released() -> Result<PathBuf> {
+/// The commit of release 0.2.0.
+const RELEASE_0_2_0: &str = "89d5f491";
+
+fn released(commit: &str) -> Result<PathBuf> {
     let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("../release");
-    let output = Command::new(script).arg("da18de4").output()?;
+    let output = Command::new(script).arg(commit).output()?;
     ensure!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
     Ok(String::from_utf8(output.stdout)?.trim_end().into())
 }
 
 #[test]
-fn a_replica_of_the_release_stays_in_step_until_the_level_is_raised() {
-    let old = released().expect("the release is built");
+fn a_replica_of_da18de4_stays_in_step_until_the_level_is_raised() {
+    stays_in_step("da18de4", |lab| field(lab, 3, "diverged") == true);
+}
+
+#[test]
+fn a_replica_of_0_2_0_stays_in_step_until_the_level_is_raised() {
+    stays_in_step(RELEASE_0_2_0, |lab| has_ended_with(lab, 3, "a later version of this program"));
+}
+
+fn stays_in_step(commit: &str, is_left_behind: fn(&Lab) -> bool) {
+    let old = released(commit).expect("the release is built");
     with_options(
         |options| options.programs = Some(old),
         |lab| {
@@ -45,9 +60,9 @@ fn a_replica_of_the_release_stays_in_step_until_the_level_is_raised() {
             reach_checkpoint(lab, mount.point(), &[0, 1, 2, 3])?;
 
             let said = String::from_utf8(raise("admin")?.stdout)?;
-            ensure!(said.contains("level 2\nreplica 3 has not reported"), "{said}");
+            ensure!(said.contains("level 3\nreplica 3 has not reported"), "{said}");
             reach_checkpoint(lab, mount.point(), &[0, 1, 2])?;
-            ensure!(wait_until(PATIENCE, || field(lab, 3, "diverged") == true), "it is faulty");
+            ensure!(wait_until(PATIENCE, || is_left_behind(lab)), "it is faulty");
 
             // With the new program and its old data, it replaces another replica in the quorum.
             upgrade(lab, 3)?;
@@ -55,6 +70,57 @@ fn a_replica_of_the_release_stays_in_step_until_the_level_is_raised() {
             reach_checkpoint(lab, mount.point(), &[0, 2, 3])
         },
     );
+}
+
+#[test]
+fn a_replica_can_go_back_to_0_2_0_until_the_level_is_3() {
+    let old = released(RELEASE_0_2_0).expect("the release is built");
+    with_options(
+        |options| options.programs = Some(old.clone()),
+        |lab| {
+            let strict = lab.mount("strict", MountMode::Strict)?;
+            let request = MountRequest::new(&lab.directory("old")?, MountMode::Relatime);
+            let mount =
+                lab.cluster.mount(&MountRequest { programs: Some(old.clone()), ..request })?;
+            let work = mount.point().join("work");
+            fs::create_dir(&work)?;
+            let load = Load::start(&work);
+            let formats = || [0, 1, 2, 3].map(|id| format_of(&lab.cluster.replica_dir(id)));
+            let go_back = |id| {
+                lab.cluster.install(id, Some(&old))?;
+                lab.cluster.restart(id)
+            };
+
+            (0..3).try_for_each(|id| upgrade(lab, id))?;
+            reach_checkpoint(lab, strict.point(), &[0, 1, 2, 3])?;
+            go_back(0)?;
+            ensure!(wait_until(PATIENCE, || field(lab, 1, "below_level") == json!([0, 3])));
+            upgrade(lab, 3)?;
+            reach_checkpoint(lab, strict.point(), &[0, 1, 2, 3])?;
+            ensure!(field(lab, 3, "agreed_level") == 2 && formats() == [4; 4], "{:?}", formats());
+
+            upgrade(lab, 0)?;
+            ensure!(wait_until(PATIENCE, || formats() == [5; 4]), "{:?}", formats());
+            ensure!(field(lab, 0, "agreed_level") == 3);
+            ensure!(go_back(2).is_err() && has_ended_with(lab, 2, "has format 5"));
+            upgrade(lab, 2)?;
+            reach_checkpoint(lab, strict.point(), &[0, 1, 2, 3])?;
+
+            let ledger = load.stop();
+            ensure!(ledger.len() > 0 && ledger.failures.is_empty(), "{:?}", ledger.failures);
+            ledger.verify(&strict.point().join("work"))
+        },
+    );
+}
+
+/// The format of the data directory in the folder of a replica.
+fn format_of(replica: &Path) -> u8 {
+    fs::read(replica.join("data/identity")).expect("it was formatted")[8]
+}
+
+fn has_ended_with(lab: &Lab, id: u32, words: &str) -> bool {
+    let log = fs::read_to_string(lab.cluster.replica_dir(id).join("log")).unwrap_or_default();
+    lab.cluster.status_of(id).pid.is_none() && log.contains(words)
 }
 
 fn field(lab: &Lab, id: u32, name: &str) -> Value {
