@@ -5,27 +5,57 @@
 . "$(dirname "${BASH_SOURCE[0]}")/lib.sh"
 cd "$root" || exit
 
-child='' installer='' reasons=''
-results=() failed=() missing=()
-# What the running step printed.
-said=$(mktemp)
+child='' background='' listing=no
+# The names of the steps to run. If empty, all run.
+chosen=()
+# Results are kept in files, because steps also run in the background.
+notes=$(mktemp -d)
+touch "$notes"/{results,failed,missing,reasons}
 
-# Ends the running step with all its processes.
-clean_up() {
+# Ends the running steps with all their processes.
+end_steps() {
     local process
-    for process in $child $installer; do
+    for process in $child $background; do
         kill -TERM "$process" 2>/dev/null || true
         wait "$process" 2>/dev/null || true
     done
-    rm -f "$said" "$said.tools"
 }
-trap clean_up EXIT
+trap 'end_steps; rm -rf "$notes"' EXIT
 trap 'echo "${0##*/}: interrupted" >&2; exit 130' INT TERM
 
-# step NAME MINUTES COMMAND...: runs a command with a time limit. Exit status 77 means that this
+# refuse MESSAGE: ends the script because of its arguments.
+refuse() {
+    echo "scripts/${0##*/}: $1" >&2
+    exit 2
+}
+
+# names_of FUNCTION...: prints the names of the steps in these functions, and runs none.
+names_of() {
+    local group listing=yes
+    for group; do "$group"; done
+}
+
+# is_chosen NAME...: whether any of these steps is to run.
+is_chosen() {
+    local name other
+    for name; do
+        for other in "${chosen[@]:-$name}"; do
+            [[ $name != "$other" ]] || return 0
+        done
+    done
+    return 1
+}
+
+# is_due NAME: whether this step runs now.
+is_due() {
+    [[ $listing == no ]] || echo "$1"
+    [[ $listing == no ]] && is_chosen "$1"
+}
+
+# run_step NAME MINUTES COMMAND...: runs a command with a time limit. Exit status 77 means that this
 # machine cannot run it, as in Automake.
-step() {
-    local name=$1 minutes=$2 status=0 start=$SECONDS
+run_step() {
+    local name=$1 minutes=$2 status=0 start=$SECONDS said=$notes/$1.log
     shift 2
     printf '\n=== %s: %s\n' "$name" "$*"
     # timeout(1) creates a process group, so that a step that hangs is killed with its descendants.
@@ -36,7 +66,7 @@ step() {
     local took=$((SECONDS - start))
     if [[ $status != 0 ]]; then
         sleep 0.5 # tee(1) may still write
-        reasons+=$(grep -A2 'panicked at' "$said" | cut -c1-300 | tail -n 40 || true)
+        grep -A2 'panicked at' "$said" | cut -c1-300 | tail -n 40 >>"$notes/reasons" || true
     fi
     case $status in
         0) ended "$name" passed "$took" ;;
@@ -46,16 +76,31 @@ step() {
     esac
 }
 
+# step NAME MINUTES COMMAND...: the same if the step is chosen.
+step() {
+    if is_due "$1"; then run_step "$@"; fi
+}
+
+# prepare NAME MINUTES COMMAND...: builds what other steps need, and ends the script if that fails.
+prepare() {
+    run_step "$@"
+    ! grep -qx "$1" "$notes/failed" || summarise
+}
+
 # ended NAME RESULT [SECONDS]: records a step for the summary.
 ended() {
     echo "=== $1: $2${3:+ in $3 s}"
-    results+=("$(printf '%5s s  %-18s %s' "${3:-0}" "$1" "$2")")
+    printf '%5s s  %-18s %s\n' "${3:-0}" "$1" "$2" >>"$notes/results"
 }
 
 # broken NAME REASON [SECONDS]: records a step that failed.
 broken() {
-    failed+=("$1")
+    echo "$1" >>"$notes/failed"
     ended "$1" "FAILED ($2)" "${3:-}"
+}
+
+has_failed() {
+    [[ -s $notes/failed ]]
 }
 
 # skipped NAME REASON: records a step that this machine cannot run. Continuous integration has to
@@ -64,35 +109,70 @@ skipped() {
     if [[ ${CI:-} == true ]]; then
         broken "$1" "cannot run, and CI=true: $2"
     else
-        missing+=("$1")
+        echo "$1" >>"$notes/missing"
         ended "$1" "NOT RUN ($2)"
     fi
 }
 
 # step_with PROGRAM NAME MINUTES COMMAND...: a step that needs a program.
 step_with() {
+    is_due "$2" || return 0
     if command -v "$1" >/dev/null; then step "${@:2}"; else skipped "$2" "$1 is not installed"; fi
 }
 
-# tests NAME MINUTES FILTERSET: runs these tests of the workspace, side by side.
+# tests NAME MINUTES FILTERSET [OPTION OF NEXTEST...]: runs these tests, side by side.
 tests() {
+    is_due "$1" || return 0
     if command -v cargo-nextest >/dev/null; then
         step "$1" "$2" cargo nextest run --workspace --features "$test_features" --locked \
-            --filterset "$3"
+            --filterset "${@:3}"
     else
         broken "$1" "cargo-nextest is missing: cargo install --locked cargo-nextest"
     fi
 }
 
-# mounted NAME COMMAND...: runs steps that need FUSE.
+# mounted FUNCTION: runs steps that need FUSE.
 mounted() {
+    local name
     if [[ -c /dev/fuse ]] && command -v fusermount3 >/dev/null; then
-        "${@:2}"
-    elif [[ ${BFTFS_SKIP_FUSE:-} == 1 ]]; then
-        skipped "$1" "this machine has no FUSE, and BFTFS_SKIP_FUSE=1 is set"
-    else
-        broken "$1" "no /dev/fuse or fusermount3: install fuse3, or set BFTFS_SKIP_FUSE=1"
+        "$1"
+        return
     fi
+    for name in $(names_of "$1"); do
+        is_chosen "$name" || continue
+        if [[ ${BFTFS_SKIP_FUSE:-} == 1 ]]; then
+            skipped "$name" "this machine has no FUSE, and BFTFS_SKIP_FUSE=1 is set"
+        else
+            broken "$name" "no /dev/fuse or fusermount3: install fuse3, or set BFTFS_SKIP_FUSE=1"
+        fi
+    done
+}
+
+# beside FUNCTION...: runs these in turn, in the background, until `rejoin`.
+beside() {
+    local group
+    : >"$notes/beside"
+    (
+        trap 'end_steps; exit 130' TERM
+        for group; do "$group"; done
+    ) >>"$notes/beside" 2>&1 &
+    background=$!
+}
+
+# Gives the steps that follow in this shell the lowest priority.
+give_way() {
+    local shell=$BASHPID
+    renice --priority 19 --pid "$shell" >/dev/null || true
+}
+
+# Shows what the background has printed, and waits for its end.
+rejoin() {
+    [[ -n $background ]] || return 0
+    tail --lines=+1 --follow --sleep-interval=0.1 --pid="$background" "$notes/beside" &
+    child=$!
+    wait "$background" || broken background "status $?"
+    wait "$child"
+    child='' background=''
 }
 
 # The core must not use I/O, clocks or randomness. A no_std crate cannot even name them.
@@ -131,19 +211,24 @@ check_text() {
 }
 
 lints() {
-    step lints 20 cargo clippy --workspace --all-targets --features "$test_features" --locked \
+    step lints 40 cargo clippy --workspace --all-targets --features "$test_features" --locked \
         -- -D warnings
 }
 
 # Prints the result and the time of every step, and ends the script.
 summarise() {
+    local results failed missing
+    mapfile -t results <"$notes/results"
+    mapfile -t failed <"$notes/failed"
+    mapfile -t missing <"$notes/missing"
     printf '\nscripts/%s: %d passed, %d failed, %d not run, in %d s\n' "${0##*/}" \
         $((${#results[@]} - ${#failed[@]} - ${#missing[@]})) ${#failed[@]} ${#missing[@]} "$SECONDS"
     printf '%s\n' "${results[@]}"
     [[ ${#missing[@]} == 0 ]] || printf '  not run: %s\n' "${missing[@]}"
-    [[ ${#failed[@]} != 0 ]] || exit 0
+    has_failed || exit 0
     # Again at the end, because whoever reads a long log begins there.
-    printf '%s\n' "$reasons"
+    cat "$notes/reasons"
+    [[ -z ${BFTFS_SEED:-} ]] || echo "  to repeat it, set BFTFS_SEED=$BFTFS_SEED"
     printf '  failed: %s\n' "${failed[@]}"
     exit 1
 }

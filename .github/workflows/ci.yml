@@ -4,9 +4,10 @@ on:
   push:
     branches: [main]
   pull_request:
-  # Advisories appear, and base images change, without a commit here.
+  # Advisories appear, and base images change, without a commit here. The long tests draw a seed.
   schedule:
     - cron: "17 4 * * 1"
+  workflow_dispatch:
 
 permissions:
   contents: read
@@ -18,17 +19,35 @@ concurrency:
 jobs:
   test:
     runs-on: ubuntu-24.04
-    timeout-minutes: 60
+    timeout-minutes: 75
     steps:
       - uses: actions/checkout@v4
         with:
-          fetch-depth: 0 # the examples of the last release
+          fetch-depth: 0 # the examples of the releases
       - uses: dtolnay/rust-toolchain@1.95
         with:
           components: rustfmt, clippy
       - uses: Swatinem/rust-cache@v2
       # Mounts and packages need root, and root needs the toolchain of this user.
       - run: sudo --preserve-env=CI,PATH,HOME,CARGO_HOME,RUSTUP_HOME .ci/run
+  long:
+    if: github.event_name == 'schedule' || github.event_name == 'workflow_dispatch'
+    runs-on: ubuntu-24.04
+    timeout-minutes: 300
+    strategy:
+      fail-fast: false
+      matrix:
+        part: [--no-e2e, --e2e-only]
+    steps:
+      - uses: actions/checkout@v4
+        with:
+          fetch-depth: 0 # the programs of the releases
+      - uses: dtolnay/rust-toolchain@1.95
+        with:
+          components: rustfmt, clippy
+      - run: sudo --preserve-env=CI,PATH,HOME,CARGO_HOME,RUSTUP_HOME .ci/run --long "$PART"
+        env:
+          PART: ${{ matrix.part }}
   advisories:
     runs-on: ubuntu-24.04
     timeout-minutes: 15
