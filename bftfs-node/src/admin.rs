@@ -130,7 +130,12 @@ enum Command {
     /// Raise the cluster to the level of this program, although up to f replicas have not reported
     /// it. One that still runs an older program then counts as faulty: stop it first. When all have
     /// reported a level, the cluster rises to it by itself
-    RaiseLevel,
+    RaiseLevel {
+        /// A lower level than that of this program, if more replicas have reported that
+        #[arg(long, default_value_t = LEVEL)]
+        #[arg(value_parser = clap::value_parser!(u32).range(2..=i64::from(LEVEL)))]
+        level: u32,
+    },
     /// Show the capacity of the file system and its use, or change it. Options that are not given
     /// stay unchanged; bytes and inodes are never set below what is in use
     Capacity {
@@ -168,7 +173,7 @@ pub(crate) fn run(admin: Admin) -> anyhow::Result<ExitCode> {
         Command::Guard => session.guard(),
         Command::Log => session.show_log(admin.json),
         Command::Withdraw => session.withdraw(),
-        Command::RaiseLevel => session.raise_level(LEVEL, &identity, admin.json),
+        Command::RaiseLevel { level } => session.raise_level(level, &identity, admin.json),
         Command::Capacity { bytes, inodes, memory } => session.capacity(bytes, inodes, memory),
     };
     session.close();

@@ -214,7 +214,14 @@ fn create(
     store::create(&store, &seal)?;
     let mut level = first_level(&identity.cluster);
     if let Some(fill) = fill {
-        level = level.max(create_filled(path, seal, *options, &lock, fill)?);
+        let brought = create_filled(path, seal, *options, &lock, fill)?;
+        if brought > level {
+            warn!(
+                "these files are of a cluster at level {brought}, so this one begins there and not \
+                 at level {level}: every replica needs a program of level {brought}"
+            );
+            level = brought;
+        }
     }
     Kept::create(path, &seal)?;
     if !records.is_empty() {

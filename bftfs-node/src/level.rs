@@ -51,6 +51,7 @@ mod tests {
     #[test]
     fn the_state_of_a_later_release_is_refused() {
         let (service, mut tree) = (FileSystem::new(1 << 20, 100), Tree::new());
+        service.genesis(&mut tree);
         service.begin_at_level(&mut tree, 3);
         assert_eq!(known_level(&tree).unwrap(), 3);
         service.begin_at_level(&mut tree, LEVEL + 1);
