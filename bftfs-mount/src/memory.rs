@@ -21,7 +21,11 @@ pub(crate) fn own_bytes() -> u64 {
 
 /// The default of `--cache-bytes`.
 pub(crate) fn cache_bytes() -> usize {
-    usize::try_from(usable_bytes() / CACHE_PART).map_or(CACHE_BYTES, |part| part.min(CACHE_BYTES))
+    cache_part(usable_bytes())
+}
+
+fn cache_part(usable: u64) -> usize {
+    usize::try_from(usable / CACHE_PART).map_or(CACHE_BYTES, |part| part.min(CACHE_BYTES))
 }
 
 /// The machine's memory, or the limit of a container or service if that is lower.
@@ -83,6 +87,14 @@ mod tests {
         }
         let table = format!("9 1 0:9 {root} {} rw - {kind}\n", top.path().display());
         limit(groups.as_bytes(), &mount_table::parse(table.as_bytes()))
+    }
+
+    #[test]
+    fn the_cache_takes_256_mib_or_a_quarter() {
+        assert_eq!(
+            [64 << 30, 1 << 30, 400 << 20].map(cache_part),
+            [256 << 20, 256 << 20, 100 << 20]
+        );
     }
 
     #[test]
