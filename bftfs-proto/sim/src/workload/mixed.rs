@@ -143,6 +143,7 @@ impl Workload for MixedLoad {
     }
 
     fn is_granted(&self, deed: Deed, result: &Bytes) -> Result<bool, Violation> {
+        let too_early = if self.level == LEVEL_MIN { Errno::EOPNOTSUPP } else { Errno::EAGAIN };
         match (deed, decode_outcome(result)) {
             // Adding or removing is refused the second time. Without a first, the run never ends.
             (_, Ok(Ok(_)))
@@ -150,8 +151,8 @@ impl Workload for MixedLoad {
                 Deed::SetReplica { key: None, .. } | Deed::SetReplica { former: None, .. },
                 Ok(Err(Errno::EINVAL)),
             ) => Ok(true),
-            (Deed::SetReplica { .. }, Ok(Err(Errno::EAGAIN)))
-            | (Deed::RaiseLevel, Ok(Err(Errno::EOPNOTSUPP | Errno::EAGAIN))) => Ok(false),
+            (Deed::SetReplica { .. }, Ok(Err(Errno::EAGAIN))) => Ok(false),
+            (Deed::RaiseLevel, Ok(Err(errno))) if errno == too_early => Ok(false),
             (_, outcome) => Err(format!("I13: {deed:?} is answered with {outcome:?}")),
         }
     }
