@@ -21,7 +21,7 @@ end_steps() {
     done
 }
 trap 'end_steps; rm -rf "$notes"' EXIT
-trap 'echo "${0##*/}: interrupted" >&2; exit 130' INT TERM
+trap 'echo "${0##*/}: interrupted" >&2; exit 130' INT TERM HUP
 
 # refuse MESSAGE: ends the script because of its arguments.
 refuse() {
@@ -153,7 +153,7 @@ beside() {
     local group
     : >"$notes/beside"
     (
-        trap 'end_steps; exit 130' TERM
+        trap 'end_steps; exit 130' TERM HUP
         for group; do "$group"; done
     ) >>"$notes/beside" 2>&1 &
     background=$!

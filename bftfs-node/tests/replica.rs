@@ -30,6 +30,8 @@ mod mistakes;
 mod parting;
 #[path = "replica/sessions.rs"]
 mod sessions;
+#[path = "../../bftfs-mount/tests/mount/timing.rs"]
+mod timing;
 #[path = "replica/tools.rs"]
 mod tools;
 

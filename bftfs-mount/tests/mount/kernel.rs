@@ -16,7 +16,7 @@ use crate::double::Double;
 use crate::mounted::{Mounted, has_fuse};
 use crate::script;
 use crate::setting::{Setting, in_every_setting};
-use crate::timing::HUNG;
+use crate::timing::bound;
 
 in_every_setting! {
     every_call_does_what_it_does_on_a_local_file_system,
@@ -441,7 +441,7 @@ fn unlinked_files_are_released_at_the_last_close(setting: Setting) {
 pub(crate) fn eventually(what: &str, holds: impl Fn() -> bool) {
     let start = Instant::now();
     while !holds() {
-        assert!(start.elapsed() < HUNG, "not in time: {what}");
+        assert!(start.elapsed() < bound(Duration::from_secs(10)), "not in time: {what}");
         thread::sleep(Duration::from_millis(5));
     }
 }

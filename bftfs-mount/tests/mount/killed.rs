@@ -16,14 +16,7 @@ use crate::kernel::eventually;
 use crate::locker::Locker;
 use crate::mounted::{Mounted, has_fuse};
 use crate::setting::{Setting, in_every_setting};
-use crate::timing::{also_timed, bound};
-
-also_timed! {
-    calls_do_not_wait_for_many_writes_of_others,
-    ;
-    killed_processes_end_without_answers_and_others_keep_waiting,
-    a_killed_process_with_locks_ends_without_answers,
-}
+use crate::timing::bound;
 
 in_every_setting! {
     killed_processes_end_without_answers_and_others_keep_waiting,

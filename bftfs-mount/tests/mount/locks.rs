@@ -16,16 +16,8 @@ use crate::kernel::eventually;
 use crate::locker::Locker;
 use crate::mounted::{Mounted, has_fuse};
 use crate::setting::{Setting, in_every_setting};
-use crate::timing::{also_timed, bound};
+use crate::timing::bound;
 use crate::volume::call;
-
-also_timed! {
-    ;
-    a_killed_process_leaves_no_lock_and_no_wait,
-    a_signal_ends_or_restarts_the_wait_as_its_handler_says,
-    a_signal_ends_a_wait_that_has_no_answer_yet,
-    a_wait_survives_an_outage_and_can_be_killed_during_it,
-}
 
 in_every_setting! {
     every_kind_of_lock_excludes_processes_on_this_and_other_mounts,

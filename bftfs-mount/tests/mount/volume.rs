@@ -17,7 +17,7 @@ use bytes::Bytes;
 
 use crate::double::{Double, direct};
 use crate::kernel::eventually;
-use crate::timing::HUNG;
+use crate::timing::bound;
 
 const ROOT: Requester = Requester { pid: 0, uid: 0, gid: 0 };
 const USER: Requester = Requester { pid: 0, uid: 7, gid: 7 };
@@ -104,7 +104,7 @@ impl Held {
             if let [one] = &self.asked()[..] {
                 return one.clone();
             }
-            assert!(start.elapsed() < HUNG, "no operation was sent");
+            assert!(start.elapsed() < bound(Duration::from_secs(10)), "no operation was sent");
             thread::sleep(Duration::from_millis(1));
         }
     }
@@ -133,7 +133,7 @@ fn slot<T: Send + 'static>() -> (Completion<T>, Slot<T>) {
 }
 
 fn wait<T>(slot: &Slot<T>) -> Result<T, Error> {
-    slot.recv_timeout(HUNG).expect("an answer")
+    slot.recv_timeout(bound(Duration::from_secs(10))).expect("an answer")
 }
 
 pub(crate) fn call<T: Send + 'static>(ask: impl FnOnce(Completion<T>)) -> Result<T, Error> {
@@ -519,7 +519,7 @@ fn a_call_in_steps_fails_if_the_cluster_makes_no_progress() {
     assert!(!volume.session().wait_idle(Duration::ZERO), "the call keeps its permit");
     (held.take().2)(reached(9));
     assert_eq!(wait(&found), Err(Error::IO));
-    assert!(volume.session().wait_idle(HUNG));
+    assert!(volume.session().wait_idle(bound(Duration::from_secs(1))));
 }
 
 #[test]
@@ -584,7 +584,7 @@ fn only_requests_of_killed_calls_are_withdrawn() {
     });
     assert!(answers[0].recv_timeout(Duration::from_millis(50)).is_err(), "there is no answer yet");
     child.kill().expect("killed");
-    let answer = answers[0].recv_timeout(HUNG).expect("an answer");
+    let answer = answers[0].recv_timeout(bound(Duration::from_secs(10))).expect("an answer");
     child.wait().expect("reaped");
     assert_eq!(answer.map(|_| ()), Err(Error::INTR));
     eventually("it is withdrawn", || held.queue.lock().expect("lock").withdrawn == [1]);
@@ -602,7 +602,7 @@ fn nothing_is_sent_for_a_call_after_its_process_was_killed() {
     let (then, answer) = slot();
     let then = volume.begin(Requester { pid: child.id(), uid: 0, gid: 0 }, then);
     child.kill().expect("killed");
-    assert_eq!(answer.recv_timeout(HUNG), Ok(Err(Error::INTR)));
+    assert_eq!(answer.recv_timeout(bound(Duration::from_secs(10))), Ok(Err(Error::INTR)));
     child.wait().expect("reaped");
     volume.write(handle, WriteTo::Offset(0), b"data", then);
     assert_eq!(held.asked(), []);
@@ -613,7 +613,7 @@ fn the_session_is_renewed_periodically() {
     let (held, volume) = Held::new();
     let before = held.double.counts().0;
     volume.session().keep(Duration::from_millis(5), Completion::new(drop));
-    let end = Instant::now() + HUNG;
+    let end = Instant::now() + bound(Duration::from_secs(10));
     while held.double.counts().0 < before + 3 {
         assert!(Instant::now() < end, "an idle session is renewed");
         thread::sleep(Duration::from_millis(1));

@@ -101,7 +101,7 @@ fn a_client_is_admitted_confined_and_revoked_and_a_restart_keeps_it() {
     done(&cluster, &["revoke", "3"]);
     let start = Instant::now();
     assert_eq!(told(&carol), Err(Errno::EACCES));
-    assert!(start.elapsed() < PATIENCE, "at once, and not at a deadline");
+    assert!(start.elapsed() < crate::timing::bound(PATIENCE / 4), "at once, and not at a deadline");
     assert_eq!(listed(&cluster, "carol")["revoked"], true);
     // The cluster file lists alice, but the registry has precedence.
     done(&cluster, &["revoke", "alice"]);
@@ -324,6 +324,18 @@ fn two_administrators_raise_the_level_without_a_replica_that_never_reports() {
     cluster.replicas[3] = Some(cluster.command(3).spawn().unwrap());
     cluster.wait_until(3, |status| status["agreed_level"] == 3);
     cluster.wait_until(0, |status| status["below_level"] == Value::Array(Vec::new()));
+}
+
+#[test]
+fn the_level_is_raised_to_that_of_an_earlier_release() {
+    let mut cluster = Cluster::format(4, None, 1);
+    for id in 0..3 {
+        cluster.replicas[id] = Some(cluster.command(id).spawn().unwrap());
+    }
+    cluster.wait_until(0, |status| status["below_level"] == Value::from([3]));
+    assert_eq!(admin(&cluster, "admin", &["raise-level", "--level", "4"]).status.code(), Some(2));
+    let said = done(&cluster, &["raise-level", "--level", "2", "--json"]);
+    assert_eq!(said, "{\"below\":[3],\"level\":2}\n");
 }
 
 #[test]

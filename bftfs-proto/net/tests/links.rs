@@ -11,6 +11,8 @@ mod settings;
 #[path = "links/strangers.rs"]
 mod strangers;
 mod support;
+#[path = "../../../bftfs-mount/tests/mount/timing.rs"]
+mod timing;
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -26,13 +28,12 @@ use bftfs_proto::message::{Data, Message, Read, Tag, Vote};
 use bftfs_proto::types::{ClientId, Principal, ReplicaId, Seq, SessionId, View};
 use bytes::Bytes;
 use support::{Dir, Node, PERIOD, next, next_message};
+use timing::bound;
 
 const R0: Principal = Principal::Replica(ReplicaId(0));
 const R1: Principal = Principal::Replica(ReplicaId(1));
 const ALICE: Principal = Principal::Client(ClientId(1));
 const BOB: Principal = Principal::Client(ClientId(2));
-/// After this time, what would otherwise never happen is no longer waited for.
-const HUNG: Duration = Duration::from_secs(60);
 
 fn vote(seq: u64) -> Message {
     Message::Prepare(vec![Vote { view: View(0), seq: Seq(seq), digest: Digest::ZERO }])
@@ -153,7 +154,7 @@ async fn a_client_that_does_not_read_its_replies_is_disconnected() {
             }
         }
     };
-    tokio::time::timeout(HUNG, cut).await.expect("it is closed");
+    tokio::time::timeout(bound(Duration::from_secs(10)), cut).await.expect("it is closed");
     // A busy machine may connect Bob again. So he asks until he is answered.
     let served = async {
         let mut asking = tokio::time::interval(Duration::from_millis(200));
@@ -319,7 +320,7 @@ async fn garbage_and_oversized_frames_cost_only_their_connection() {
         let (_endpoint, connection) = support::dial(&dir, &alice, 0).await.unwrap();
         let mut stream = connection.open_uni().await.unwrap();
         stream.write_all(&bytes).await.unwrap();
-        let closed = tokio::time::timeout(HUNG, connection.closed()).await;
+        let closed = tokio::time::timeout(bound(Duration::from_secs(5)), connection.closed()).await;
         assert!(closed.unwrap().to_string().contains("bad frame"), "{reason}");
         let name = format!("client 1: {reason}");
         let counted = zero.links.counters().rejects[&name];
@@ -398,21 +399,7 @@ async fn a_replica_that_acknowledges_nothing_is_reported() {
 }
 
 #[tokio::test]
-async fn a_connection_on_which_nothing_comes_back_is_replaced() {
-    is_replaced_within(HUNG).await;
-}
-
-mod timed {
-    use super::{Duration, is_replaced_within};
-
-    /// QUIC would notice after ten seconds.
-    #[tokio::test]
-    async fn a_connection_on_which_nothing_comes_back_is_replaced_long_before_it_times_out() {
-        is_replaced_within(Duration::from_secs(5)).await;
-    }
-}
-
-async fn is_replaced_within(time: Duration) {
+async fn a_connection_on_which_nothing_comes_back_is_replaced_long_before_it_times_out() {
     let dir = Dir::new(1);
     let mut zero = Node::replica(&dir, 0);
     let mut file = dir.file();
@@ -425,11 +412,12 @@ async fn is_replaced_within(time: Duration) {
     assert_eq!(next_message(&mut zero).await, (ALICE, read(1)));
     proxy.lose_what_is_connected();
     alice.links.send(To::Replicas, &read(2));
+    // QUIC would notice after ten seconds.
     let found = async {
         assert!(matches!(next(&mut alice).await, Event::Disconnected(R0)));
         alice.connected(&[R0]).await;
     };
-    tokio::time::timeout(time, found).await.expect("a new connection");
+    tokio::time::timeout(bound(Duration::from_secs(5)), found).await.expect("a new connection");
     alice.links.send(To::Replicas, &read(3));
     assert_eq!(next_message(&mut zero).await, (ALICE, read(3)));
 }
@@ -559,7 +547,7 @@ async fn a_client_that_only_the_state_knows_is_let_in_while_it_does() {
     // A replica's key cannot be given to a client.
     let one = dir.file().replicas[0].key;
     zero.links.set_standings([(ClientId(9), standing(Some(one), false))].into());
-    let closed = tokio::time::timeout(HUNG, held.closed()).await.unwrap();
+    let closed = tokio::time::timeout(bound(Duration::from_secs(5)), held.closed()).await.unwrap();
     assert!(closed.to_string().contains("was revoked or changed"), "{closed}");
     support::dial(&dir, &carol, 0).await.unwrap_err();
 }
@@ -605,20 +593,25 @@ async fn a_revoked_client_is_cut_off_at_once_and_told_so() {
         zero.links.set_standings([(ClientId(1), standing(None, true))].into());
     };
     let both = async { tokio::join!(waiting, revoke) };
-    let (called, ()) = tokio::time::timeout(HUNG, both).await.expect("at once");
+    let (called, ()) =
+        tokio::time::timeout(bound(Duration::from_secs(10)), both).await.expect("at once");
     assert_eq!(called, Err(Failure::Refused));
     let refused = |counters: bftfs_net::counters::CounterReport| {
         counters.rejects.keys().any(|why| why.contains("the access of client 1 was revoked"))
     };
     support::until(|| refused(zero.links.counters())).await;
-    let called = tokio::time::timeout(HUNG, client.call(Bytes::new(), how, patience)).await;
+    let called = tokio::time::timeout(
+        bound(Duration::from_secs(10)),
+        client.call(Bytes::new(), how, patience),
+    )
+    .await;
     assert_eq!(called.expect("at once"), Err(Failure::Refused));
     bob.links.send(To::Replicas, &read(7));
     let bobs = async { while next_message(&mut zero).await.0 == ALICE {} };
-    tokio::time::timeout(HUNG, bobs).await.expect("others are served");
+    tokio::time::timeout(bound(Duration::from_secs(5)), bobs).await.expect("others are served");
     // Its access is restored, and it reconnects by itself.
     zero.links.set_standings([(ClientId(1), standing(None, false))].into());
-    assert!(client.ready(HUNG).await.is_ready());
+    assert!(client.ready(bound(Duration::from_secs(10))).await.is_ready());
     let called = client.call(Bytes::new(), how, Duration::from_millis(200)).await;
     assert_eq!(called, Err(Failure::Deadline), "no quorum");
 }
@@ -639,7 +632,7 @@ async fn a_liar_and_a_laggard_do_not_take_a_clients_access_away() {
     let call = |seconds| client.call(Bytes::new(), How::Ordered, Duration::from_secs(seconds));
     assert_eq!(call(4).await, Err(Failure::Deadline), "one of them may lie");
     honest.links.set_standings(revoked);
-    let called = tokio::time::timeout(HUNG, call(3600)).await;
+    let called = tokio::time::timeout(bound(Duration::from_secs(10)), call(3600)).await;
     assert_eq!(called.expect("at once"), Err(Failure::Refused));
 }
 
@@ -661,14 +654,14 @@ async fn a_client_says_which_replicas_answered() {
     let identity = dir.identity(&Subject::Client("alice".into()));
     let client = ClientHandle::connect(&dir.file(), &identity).unwrap();
     let both = async { while client.ready(Duration::from_millis(50)).await.answered.len() < 2 {} };
-    tokio::time::timeout(HUNG, both).await.expect("two replicas answer");
+    tokio::time::timeout(bound(Duration::from_secs(10)), both).await.expect("two replicas answer");
     let readiness = client.ready(Duration::from_millis(500)).await;
     assert!(!readiness.is_ready());
     let text = readiness.to_string();
     assert!(text.starts_with("replicas 0, 1 answered; replica 2 did not ("), "{text}");
     assert!(text.ends_with("; a quorum of 3 is needed"), "{text}");
     let _third = Node::replica(&dir, 2);
-    let readiness = client.ready(HUNG).await;
+    let readiness = client.ready(bound(Duration::from_secs(10))).await;
     assert_eq!(readiness.answered, [0, 1, 2].map(ReplicaId), "{readiness}");
     let deadline = Duration::from_millis(200);
     let called = client.call(Bytes::new(), How::Ordered, deadline).await;

@@ -18,6 +18,8 @@ use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::{ClientConfig, RootCertStore};
 
+use crate::timing::bound;
+
 /// Timeout of every wait.
 const PATIENCE: Duration = Duration::from_secs(10);
 
@@ -119,7 +121,7 @@ impl Node {
 }
 
 pub(crate) async fn next(node: &mut Node) -> Event {
-    tokio::time::timeout(PATIENCE, node.events.recv()).await.expect("an event in time")
+    tokio::time::timeout(bound(PATIENCE), node.events.recv()).await.expect("an event in time")
 }
 
 /// Returns the next message and skips other events.
@@ -138,7 +140,7 @@ pub(crate) async fn until(holds: impl Fn() -> bool) {
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
     };
-    tokio::time::timeout(PATIENCE, wait).await.expect("it holds in time");
+    tokio::time::timeout(bound(PATIENCE), wait).await.expect("it holds in time");
 }
 
 pub(crate) fn reply(tag: Tag) -> Message {

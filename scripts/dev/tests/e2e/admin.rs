@@ -14,7 +14,10 @@ use bftfs_proto::types::{ReplicaId, Seq};
 use rustix::io::Errno;
 use rustix::process::Signal;
 
-use crate::lab::{Lab, PATIENCE, with_cluster, with_options};
+use crate::lab::{Lab, with_cluster, with_options};
+use crate::timing::bound;
+
+const PATIENCE: Duration = Duration::from_secs(30);
 
 /// Operations that the others have forgotten the first of: more than a window and a checkpoint.
 const PAST_ITS_LOG: u64 = 256 + 128 + 32;
@@ -113,10 +116,10 @@ fn a_restart_and_a_state_transfer_keep_the_rules() {
             }
             lab.cluster.restart(3)?;
             let level = lab.executed()[0].context("replica 0 answers")?;
-            lab.wait_until_level(level, PATIENCE)?;
+            lab.wait_until_level(level, bound(PATIENCE))?;
             for id in 0..3 {
                 lab.cluster.restart(id)?;
-                lab.wait_until_level(level, PATIENCE)?;
+                lab.wait_until_level(level, bound(PATIENCE))?;
             }
             // Without another one, whatever she gets replica 3 agrees to.
             lab.cluster.kill(1)?;
@@ -224,7 +227,7 @@ fn is_refused(mount: &MountGuard) -> Result<()> {
 fn recovers(point: &Path) -> Result<()> {
     let start = Instant::now();
     while let Err(error) = fs::write(point.join("again"), "again") {
-        ensure!(start.elapsed() < PATIENCE, "it does not come back: {error}");
+        ensure!(start.elapsed() < bound(PATIENCE), "it does not come back: {error}");
         std::thread::sleep(Duration::from_millis(100));
     }
     Ok(())

@@ -15,13 +15,7 @@ use rustix::process::Signal;
 
 use crate::lab::{Lab, with_cluster, with_options};
 use crate::mirror::{Call, compare};
-use crate::timing::{also_timed, bound};
-
-also_timed! {
-    a_killed_mount_leaves_what_it_did_up_to_some_moment_after_its_last_fsync,
-    a_mount_that_was_stopped_shows_what_others_wrote_meanwhile,
-    databases_and_repositories_are_sound_after_their_mount_was_killed,
-}
+use crate::timing::bound;
 
 /// Mounts that are killed at once.
 const KILLED: u64 = 10;

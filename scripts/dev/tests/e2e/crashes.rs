@@ -10,8 +10,12 @@ use bftfs_proto::config::WINDOW_SEQS;
 use rustix::process::Signal;
 
 use crate::failover::{catches_up, goes_on};
-use crate::lab::{Lab, PATIENCE, with_cluster, with_options};
+use crate::lab::{Lab, with_cluster, with_options};
+use crate::timing::bound;
 use crate::workload::Load;
+
+/// Time that a replica has to execute what it missed.
+const PATIENCE: Duration = Duration::from_secs(30);
 
 #[test]
 fn a_backup_that_is_killed_under_load_catches_up() {
@@ -31,7 +35,7 @@ fn a_backup_that_is_killed_under_load_catches_up() {
         let ledger = load.stop();
         assert_eq!(ledger.failures, [""; 0], "the workload notices nothing");
         let executed = lab.executed().into_iter().flatten().max().context("replicas answer")?;
-        lab.wait_until_level(executed, PATIENCE)?;
+        lab.wait_until_level(executed, bound(PATIENCE))?;
         ledger.verify(mount.point())
     });
 }
@@ -48,7 +52,7 @@ fn a_backup_that_is_away_for_long_fetches_the_state() {
         let ledger = load.stop();
         assert_eq!(ledger.failures, [""; 0]);
         lab.cluster.restart(backup)?;
-        lab.wait_until_level(enough, PATIENCE)?;
+        lab.wait_until_level(enough, bound(PATIENCE))?;
         ledger.verify(mount.point())
     });
 }
@@ -69,7 +73,7 @@ fn a_primary_that_is_killed_and_restarted_loses_nothing() {
         let ledger = load.stop();
         assert_eq!(ledger.failures, [""; 0], "requests wait, and do not fail");
         let executed = lab.executed().into_iter().flatten().max().context("replicas answer")?;
-        lab.wait_until_level(executed, PATIENCE)?;
+        lab.wait_until_level(executed, bound(PATIENCE))?;
         ledger.verify(mount.point())
     });
 }
@@ -135,7 +139,7 @@ fn kill_all_under_load(lab: &Lab, times: u32) -> Result<()> {
         fresh.unmount()?;
     }
     let executed = lab.executed().into_iter().flatten().max().context("replicas answer")?;
-    lab.wait_until_level(executed, PATIENCE)
+    lab.wait_until_level(executed, bound(PATIENCE))
 }
 
 /// Waits until so many more windows of sequence numbers are executed, each with its checkpoints.
@@ -143,7 +147,7 @@ fn kill_all_under_load(lab: &Lab, times: u32) -> Result<()> {
 fn passes_windows(lab: &Lab, windows: u64) -> Result<u64> {
     let executed = || lab.executed().into_iter().flatten().max();
     let enough = executed().context("replicas answer")? + windows * WINDOW_SEQS;
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + bound(2 * PATIENCE);
     while executed() <= Some(enough) {
         ensure!(Instant::now() < deadline, "nobody gets past {enough}: {:?}", lab.executed());
         thread::sleep(Duration::from_millis(100));

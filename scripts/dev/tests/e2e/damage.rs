@@ -13,9 +13,13 @@ use bftfs_dev::{MountMode, find};
 use fastrand::Rng;
 use serde_json::Value;
 
-use crate::lab::{Lab, PATIENCE, with_cluster};
+use crate::lab::{Lab, with_cluster};
 use crate::small_disk::{SmallDisk, run, said};
+use crate::timing::bound;
 use crate::workload::Load;
+
+/// Time that a replica has for what it must do by itself.
+const PATIENCE: Duration = Duration::from_secs(60);
 
 /// Bytes of the small disk: two segments of the journal and some packs.
 const SMALL_DISK: u64 = 192 << 20;
@@ -115,7 +119,7 @@ fn all_are_whole_and_equal(lab: &Lab) -> Result<()> {
         let status = lab.cluster.status();
         status.into_iter().map(|r| r.counters.map(|c| c.last_stable)).collect()
     };
-    lab.wait_until_level(1, PATIENCE)?;
+    lab.wait_until_level(1, bound(PATIENCE))?;
     wait_for("all are at one checkpoint", || {
         let stable = stable();
         stable.iter().all(|seq| seq.is_some() && *seq == stable[0])
@@ -147,9 +151,9 @@ fn level(lab: &Lab, id: u32) -> Result<()> {
 }
 
 fn wait_for(what: &str, holds: impl Fn() -> bool) -> Result<()> {
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + bound(PATIENCE);
     while !holds() {
-        ensure!(Instant::now() < deadline, "not within {PATIENCE:?}: {what}");
+        ensure!(Instant::now() < deadline, "not in time: {what}");
         thread::sleep(Duration::from_millis(100));
     }
     Ok(())

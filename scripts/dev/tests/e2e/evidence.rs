@@ -8,8 +8,12 @@ use std::time::{Duration, Instant};
 use anyhow::{Result, ensure};
 use bftfs_dev::{Lie, MountMode, find};
 
-use crate::lab::{Lab, PATIENCE, with_options};
+use crate::lab::{Lab, with_options};
+use crate::timing::bound;
 use crate::workload::Load;
+
+/// Time in which a replica signs a checkpoint under load.
+const PATIENCE: Duration = Duration::from_secs(60);
 
 #[test]
 fn a_liar_is_proven_guilty() {
@@ -21,9 +25,9 @@ fn a_liar_is_proven_guilty() {
             let kept = data.join("evidence/replica-2-state");
             let mount = lab.mount("mnt", MountMode::Strict)?;
             let load = Load::start(mount.point());
-            let deadline = Instant::now() + PATIENCE;
+            let deadline = Instant::now() + bound(PATIENCE);
             while !kept.exists() {
-                ensure!(Instant::now() < deadline, "there is no proof after {PATIENCE:?}");
+                ensure!(Instant::now() < deadline, "there is no proof in time");
                 std::thread::sleep(Duration::from_millis(100));
             }
             load.stop();

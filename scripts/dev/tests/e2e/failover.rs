@@ -11,8 +11,12 @@ use rustix::process::Signal;
 
 use crate::crashes::backup;
 use crate::holder::Holder;
-use crate::lab::{Lab, PATIENCE, with_cluster};
+use crate::lab::{Lab, with_cluster};
+use crate::timing::bound;
 use crate::workload::Load;
+
+/// Time in which a view change is done, and what was missed is caught up with.
+const PATIENCE: Duration = Duration::from_secs(30);
 
 /// Rounds of the load that show that it goes on.
 const ROUNDS: u64 = 20;
@@ -128,16 +132,16 @@ pub(crate) fn nothing_is_lost(lab: &Lab, load: Load, holder: Holder, point: &Pat
     assert_eq!(ledger.failures, [""; 0], "requests wait, and do not fail");
     holder.wrote_behind()?;
     let executed = lab.executed().into_iter().flatten().max().context("replicas answer")?;
-    lab.wait_until_level(executed, PATIENCE)?;
+    lab.wait_until_level(executed, bound(PATIENCE))?;
     ledger.verify(point)?;
     holder.leave()
 }
 
 fn wait_until(done: impl Fn() -> bool) -> Result<()> {
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + bound(PATIENCE);
     while !done() {
         if Instant::now() >= deadline {
-            bail!("not within {PATIENCE:?}");
+            bail!("not in time");
         }
         thread::sleep(Duration::from_millis(20));
     }

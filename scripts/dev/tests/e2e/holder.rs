@@ -9,7 +9,11 @@ use std::time::{Duration, Instant};
 use anyhow::{Context as _, Result, ensure};
 use bftfs_dev::{MountGuard, MountMode, wait_until};
 
-use crate::lab::{Lab, PATIENCE};
+use crate::lab::Lab;
+use crate::timing::bound;
+
+/// Time in which it is delegated.
+const PATIENCE: Duration = Duration::from_secs(60);
 
 /// The directories that it holds.
 pub(crate) const PLACES: [&str; 2] = [NEW, EXISTING];
@@ -63,9 +67,9 @@ impl Holder {
         earlier.unmount()?;
         let mut holder = Self { mount: lab.mount("holder", MountMode::Relatime)?, local: 0 };
         fs::create_dir(holder.point().join(NEW))?;
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + bound(PATIENCE);
         while holder.count("delegations")? < 2 {
-            ensure!(Instant::now() < deadline, "it does not hold both after {PATIENCE:?}");
+            ensure!(Instant::now() < deadline, "it does not hold both in time");
             change_existing(holder.point())?;
             // A call that the grant overtakes would ask for the directory, and might get it back.
             wait_until(GRANT, || holder.count("delegations").is_ok_and(|count| count == 2));

@@ -16,15 +16,15 @@ use bftfs_dev::{
 use parking_lot::{Mutex, MutexGuard};
 use tempfile::TempDir;
 
-/// Time that a test waits for some work to be done before it takes that for hung.
-pub(crate) const PATIENCE: Duration = Duration::from_secs(180);
+use crate::timing::bound;
+
 /// Time that a test may take before it is taken for hung.
-const TEST_PATIENCE: Duration = Duration::from_secs(600);
+const TEST_PATIENCE: Duration = Duration::from_secs(240);
 
 /// That, or as many seconds as the environment variable `BFTFS_PATIENCE` says.
 fn patience() -> Duration {
     let seconds = std::env::var("BFTFS_PATIENCE").ok().and_then(|seconds| seconds.parse().ok());
-    seconds.map_or(TEST_PATIENCE, Duration::from_secs)
+    seconds.map_or_else(|| bound(TEST_PATIENCE), Duration::from_secs)
 }
 
 /// Tests run side by side only in processes of their own (`.config/nextest.toml`). Within one, a
@@ -212,7 +212,8 @@ pub(crate) fn refused(program: &str, arguments: &[&str]) -> Result<String> {
 pub(crate) fn refused_with_status(program: &str, arguments: &[&str]) -> Result<(i32, String)> {
     // A program that is not refused would run for ever.
     let mut command = std::process::Command::new("timeout");
-    command.args(["--kill-after=5", "120"]).arg(find(program)?).args(arguments);
+    let seconds = bound(Duration::from_secs(30)).as_secs().to_string();
+    command.args(["--kill-after=5", &seconds]).arg(find(program)?).args(arguments);
     let output = command.env_remove("RUST_BACKTRACE").output()?;
     let said = String::from_utf8_lossy(&output.stderr).into_owned();
     ensure!(!output.status.success(), "{program} {arguments:?} was not refused: {said}");

@@ -13,9 +13,13 @@ use bftfs_dev::{Lie, MountMode, wait_until};
 use rustix::process::Signal;
 
 use crate::holder::{self, Holder, PLACES};
-use crate::lab::{Lab, PATIENCE, refused, with_options};
+use crate::lab::{Lab, refused, with_options};
 use crate::mirror;
+use crate::timing::bound;
 use crate::workload::Load;
+
+/// Time in which the correct replicas have all executed the same.
+const PATIENCE: Duration = Duration::from_secs(20);
 
 /// How long the workload lasts.
 const WORK: Duration = Duration::from_millis(2000);
@@ -166,7 +170,7 @@ fn next_primary_lies(role: Role, lie: &str) {
             let lied = while_busy(&point, || {
                 primary.signal(Signal::STOP)?;
                 thread::sleep(HELD_UP);
-                let has_lied = wait_until(PATIENCE, || lies.told().contains(lie));
+                let has_lied = wait_until(bound(PATIENCE), || lies.told().contains(lie));
                 primary.signal(Signal::CONT)?;
                 ensure!(has_lied, "it never {lie}, only {:?}", lies.told());
                 Ok(())
@@ -188,7 +192,7 @@ fn state_that_a_liar_poisons_is_fetched_from_others() {
         let ledger = load.stop();
         lied?;
         assert_eq!(ledger.failures, [""; 0], "the workload notices nothing");
-        lab.wait_until_level_but(Some(2), 1, PATIENCE)?;
+        lab.wait_until_level_but(Some(2), 1, bound(PATIENCE))?;
         holder.wrote_behind()?;
         ledger.verify(mount.point())?;
         holder.leave()
@@ -224,12 +228,6 @@ fn an_empty_promise_keeps_nothing_in_a_cache() {
 }
 
 #[test]
-fn the_released_program_knows_no_lies() {
-    let said = refused("bftfs-node", &["run", "--byzantine", "silent"]).expect("it is refused");
-    assert!(said.contains("unexpected argument '--byzantine'"), "{said}");
-}
-
-#[test]
 fn an_unknown_role_is_refused() {
     let said = refused("bftfs-node-byzantine", &["run", "--byzantine", "honest"]);
     let said = said.expect("it is refused");
@@ -254,7 +252,7 @@ fn all_is_well(lab: &Lab, liar: u32, local: &Path, holder: Holder) -> Result<()>
     let fresh = lab.mount("fresh", MountMode::RoLookup)?;
     mirror::compare(local, fresh.point())?;
     holder.leave()?;
-    lab.wait_until_level_but(Some(liar), 1, PATIENCE)?;
+    lab.wait_until_level_but(Some(liar), 1, bound(PATIENCE))?;
     for replica in lab.cluster.status().into_iter().filter(|replica| replica.id != liar) {
         let diverged = replica.counters.is_none_or(|c| c.other["diverged"] != false);
         ensure!(!diverged, "replica {} has a state of its own", replica.id);

@@ -9,16 +9,12 @@ use rustix::fs::{FlockOperation, flock};
 use rustix::io::Errno;
 use rustix::process::Signal;
 
-use crate::lab::{PATIENCE, with_cluster};
+use crate::lab::with_cluster;
 use crate::locker::Locker;
-use crate::timing::{also_timed, bound};
+use crate::timing::bound;
 
-also_timed! {
-    processes_on_two_mounts_lock_each_other_out,
-    whoever_waits_is_nudged_when_the_lock_is_his,
-    who_dies_lets_go_of_locks_and_waits,
-    time_passes_on_an_idle_cluster_while_a_mount_that_may_be_dead_has_a_lock,
-}
+/// Time in which a replica or a mount does what a test waits for.
+const PATIENCE: Duration = Duration::from_secs(30);
 
 /// Long enough for a call that is not to be answered.
 const BRIEFLY: Duration = Duration::from_millis(500);
@@ -37,7 +33,7 @@ fn queue(locker: &mut Locker, mount: &MountGuard, order: &str) -> Result<()> {
     let ordered = || mount.counters().ok()?.other["operations"]["ordered"].as_u64();
     locker.begin(order);
     let before = ordered().context("a mount counts its operations")?;
-    ensure!(wait_until(PATIENCE, || ordered() >= Some(before + 3)), "{order} does not poll");
+    ensure!(wait_until(bound(PATIENCE), || ordered() >= Some(before + 3)), "{order} does not poll");
     Ok(())
 }
 

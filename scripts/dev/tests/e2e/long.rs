@@ -1,4 +1,4 @@
-//! Tests with the programs of releases, which `scripts/test --long` builds and runs.
+//! Tests with today's release programs and with those of earlier releases: `scripts/test --long`.
 
 mod joint;
 
@@ -12,7 +12,7 @@ use bftfs_dev::{MountMode, MountRequest, wait_until};
 use serde_json::{Value, json};
 
 use crate::admin::{admin, admin_as};
-use crate::lab::{Lab, with_options};
+use crate::lab::{Lab, refused, with_options};
 use crate::workload::Load;
 
 /// Time in which a replica takes part again, and reports its level.
@@ -26,6 +26,12 @@ fn released(commit: &str) -> Result<PathBuf> {
     let output = Command::new(script).arg(commit).output()?;
     ensure!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
     Ok(String::from_utf8(output.stdout)?.trim_end().into())
+}
+
+#[test]
+fn the_released_program_knows_no_lies() {
+    let said = refused("bftfs-node", &["run", "--byzantine", "silent"]).expect("it is refused");
+    assert!(said.contains("unexpected argument '--byzantine'"), "{said}");
 }
 
 #[test]

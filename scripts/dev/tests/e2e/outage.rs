@@ -15,16 +15,7 @@ use rustix::process::Signal;
 use crate::crashes::backup;
 use crate::lab::{Lab, MODES, with_cluster};
 use crate::locker::Locker;
-use crate::timing::{also_timed, bound};
-
-also_timed! {
-    requests_end_while_two_replicas_are_stopped,
-    requests_end_while_two_replicas_are_dead,
-    a_check_tells_why_a_mount_is_stuck,
-    a_mount_can_be_unmounted_when_the_whole_cluster_is_gone,
-    killed_processes_go_while_two_replicas_are_stopped,
-    a_write_that_an_outage_ends_takes_nothing_that_others_appended,
-}
+use crate::timing::bound;
 
 /// The deadline of the mount, as it is told.
 const DEADLINE: &str = "3s";

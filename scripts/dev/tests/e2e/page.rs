@@ -3,11 +3,15 @@
 use std::net::TcpListener;
 use std::path::Path;
 use std::process::Command;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, ensure};
 
-use crate::lab::{PATIENCE, with_cluster, with_more_options};
+use crate::lab::{with_cluster, with_more_options};
+use crate::timing::bound;
+
+/// Time in which a replica is ready after a start.
+const PATIENCE: Duration = Duration::from_secs(60);
 
 /// Where browsers of this kind are called so.
 const BROWSERS: [&str; 3] = ["chromium", "chromium-browser", "google-chrome"];
@@ -21,7 +25,7 @@ fn the_page_shows_every_replica_and_how_many_may_fail() {
         lab.cluster.restart(0)?;
         let (address, profile) = (format!("http://127.0.0.1:{port}/"), lab.directory("browser")?);
         let shows = |texts: &[&str]| {
-            let deadline = Instant::now() + PATIENCE;
+            let deadline = Instant::now() + bound(PATIENCE);
             loop {
                 let page = browse(&address, &profile)?;
                 let rows = page.matches("<tr><td").count();

@@ -12,8 +12,12 @@ use bftfs_dev::{MountGuard, MountMode, find, wait_until};
 use bftfs_proto::config::CLIENT_SESSIONS_MAX;
 use fastrand::Rng;
 
-use crate::lab::{Lab, PATIENCE, refused, refused_with_status, with_cluster};
+use crate::lab::{Lab, refused, refused_with_status, with_cluster};
+use crate::timing::bound;
 use crate::workload::Load;
+
+/// Time in which a replica or a mount does what a test waits for.
+const PATIENCE: Duration = Duration::from_secs(30);
 
 /// The unit in which a journal is written.
 const PAGE: usize = 4096;
@@ -321,7 +325,7 @@ fn a_torn_end_of_a_journal_is_no_harm() {
 /// Waits until replica `id` has executed what the others had executed when this was called.
 fn level_soon(lab: &Lab, id: usize) -> Result<()> {
     let target = lab.executed().into_iter().flatten().max();
-    let is_level = wait_until(PATIENCE, || lab.executed()[id] >= target);
+    let is_level = wait_until(bound(PATIENCE), || lab.executed()[id] >= target);
     ensure!(is_level, "replica {id} does not catch up to {target:?}: {:?}", lab.executed());
     Ok(())
 }

@@ -65,7 +65,7 @@ fn mounts_that_change_one_directory_finish_and_show_the_same() {
     with_cluster(4, |lab| change_together(lab, |round, _| round < 60).map(drop));
 }
 
-mod timed {
+mod long {
     use super::{Duration, change_together, nobody_was_blocked, with_cluster};
 
     #[test]

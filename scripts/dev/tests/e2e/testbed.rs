@@ -8,7 +8,11 @@ use anyhow::{Context as _, Result, ensure};
 use bftfs_dev::testbed::{Link, Testbed};
 use bftfs_dev::{Counters, wait_until};
 
-use crate::lab::{PATIENCE, alone};
+use crate::lab::alone;
+use crate::timing::bound;
+
+/// Time in which a view change is done, and what was missed is caught up with.
+const PATIENCE: Duration = Duration::from_secs(60);
 
 /// Bytes of a log's end that are shown.
 const TAIL_BYTES: usize = 2048;
@@ -47,7 +51,7 @@ fn catches_up(testbed: &Testbed, replica: u32) -> Result<()> {
     let others = others.collect::<Result<Vec<_>>>()?;
     let target = others.iter().map(|c| c.last_executed).max().context("there are others")?;
     let done = || counters(testbed, replica).is_ok_and(|c| c.active && c.last_executed >= target);
-    ensure!(wait_until(PATIENCE, done), "replica {replica} does not reach {target}");
+    ensure!(wait_until(bound(PATIENCE), done), "replica {replica} does not reach {target}");
     Ok(())
 }
 
@@ -111,7 +115,7 @@ fn a_mount_that_is_cut_off_shows_nothing_old() {
         ensure!(read("timeout 1").is_err(), "alice is served from her cache");
         let logged = "grep -c 'nothing is served from the cache' /var/log/bftfs-mount.log";
         let once = || testbed.shell("alice", logged).is_ok_and(|lines| lines == "1\n");
-        ensure!(wait_until(PATIENCE, once), "the log of alice does not say so once");
+        ensure!(wait_until(bound(PATIENCE), once), "the log of alice does not say so once");
         testbed.change_link("alice", |link| link.cut = false)?;
         ensure!(read("")? == "changed\n", "alice reads what bob wrote");
         Ok(())

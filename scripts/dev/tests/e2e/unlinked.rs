@@ -10,12 +10,7 @@ use anyhow::{Result, ensure};
 use bftfs_dev::{MountMode, wait_until};
 
 use crate::lab::with_cluster;
-use crate::timing::{also_timed, bound};
-
-also_timed! {
-    a_file_that_another_mount_unlinks_lives_until_it_is_closed,
-    a_mount_that_is_gone_delays_nobody,
-}
+use crate::timing::bound;
 
 /// How often the mounts ask what was unlinked, as they are told and in fact.
 const RENEWAL: &str = "2s";

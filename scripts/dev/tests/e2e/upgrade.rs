@@ -13,6 +13,7 @@ use rustix::io::Errno;
 use tempfile::TempDir;
 
 use crate::lab::{Lab, with_more_options, with_options};
+use crate::timing::bound;
 use crate::workload::Load;
 
 /// Time in which a replica takes part again, and reports its version to the others.
@@ -37,12 +38,15 @@ fn newer_replicas_work_beside_older_ones() {
                 ensure!(allocate() == Err(Errno::OPNOTSUPP), "replica {id} does not know this");
                 lab.cluster.install(id, Some(newer.path()))?;
                 lab.cluster.restart(id)?;
-                ensure!(wait_until(PATIENCE, || is_ready(lab, id)), "replica {id} is not ready");
+                ensure!(
+                    wait_until(bound(PATIENCE), || is_ready(lab, id)),
+                    "replica {id} is not ready"
+                );
             }
-            ensure!(wait_until(PATIENCE, || allocate().is_ok()), "all replicas know it now");
+            ensure!(wait_until(bound(PATIENCE), || allocate().is_ok()), "all replicas know it now");
             let ledger = load.stop();
             ensure!(ledger.failures.is_empty(), "{:?}", ledger.failures);
-            lab.wait_until_level(1, PATIENCE)?;
+            lab.wait_until_level(1, bound(PATIENCE))?;
             ledger.verify(mount.point())?;
 
             // There is no way back for one of them, and it says so. The others go on.
@@ -50,7 +54,7 @@ fn newer_replicas_work_beside_older_ones() {
             // It may have started before it learns what the others do.
             let _ = lab.cluster.restart(3);
             let has_ended = || lab.cluster.status_of(3).pid.is_none();
-            ensure!(wait_until(PATIENCE, has_ended), "it cannot follow the others");
+            ensure!(wait_until(bound(PATIENCE), has_ended), "it cannot follow the others");
             let log = fs::read_to_string(lab.cluster.replica_dir(3).join("log"))?;
             ensure!(log.contains("a later version of this program"), "{log}");
             fs::write(mount.point().join("after"), "text")?;
