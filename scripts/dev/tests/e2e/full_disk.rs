@@ -10,6 +10,7 @@ use rustix::io::Errno;
 
 use crate::lab::{Lab, with_cluster};
 use crate::small_disk::SmallDisk;
+use crate::timing::bound;
 
 /// What each replica has.
 const DISK_BYTES: u64 = 400 << 20;
@@ -57,7 +58,7 @@ fn fills_and_empties(lab: &Lab, directory: &Path) -> Result<()> {
     let start = Instant::now();
     while let Err(error) = fs::write(file(0), contents(0)) {
         ensure!(error.raw_os_error() == Some(Errno::NOSPC.raw_os_error()), "{error}");
-        ensure!(start.elapsed() < PATIENCE, "there is no room again");
+        ensure!(start.elapsed() < bound(PATIENCE), "there is no room again");
         std::thread::sleep(Duration::from_millis(100));
     }
     eprintln!("there was room again after {:?}", start.elapsed());

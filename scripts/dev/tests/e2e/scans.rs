@@ -33,7 +33,21 @@ fn scan(reader: &MountGuard) -> anyhow::Result<bool> {
 }
 
 #[test]
-fn a_scan_fetches_ahead_but_shows_nothing_stale_and_recalls_no_delegation() {
+fn a_scan_shows_nothing_stale_and_recalls_no_delegation() {
+    scan_beside_a_writer();
+}
+
+mod long {
+    /// On a busy machine, prefetches are given up and leases run out.
+    #[test]
+    fn a_scan_fetches_all_files_ahead() {
+        assert!(super::scan_beside_a_writer());
+    }
+}
+
+/// Returns whether all files got into the cache.
+fn scan_beside_a_writer() -> bool {
+    let mut has_fetched_all = false;
     with_cluster(4, |lab| {
         let writer = lab.mount("writer", MountMode::Relatime)?;
         for directory in ["read", "held"] {
@@ -42,16 +56,8 @@ fn a_scan_fetches_ahead_but_shows_nothing_stale_and_recalls_no_delegation() {
                 fs::write(writer.point().join(format!("{directory}/{number}")), contents(number))?;
             }
         }
-        // On a busy machine, guesses are given up and promises run out.
-        let mut attempts = 0..10;
-        let reader = loop {
-            let attempt = attempts.next().context("no scan has fetched all files")?;
-            let reader = lab.mount(&format!("reader-{attempt}"), MountMode::Relatime)?;
-            if scan(&reader)? {
-                break reader;
-            }
-            reader.unmount()?;
-        };
+        let reader = lab.mount("reader", MountMode::Relatime)?;
+        has_fetched_all = scan(&reader)?;
         let read = |number: u8| fs::read(reader.point().join(format!("read/{number}")));
         ensure!(count(&writer, "behind", "delegations")? == 1, "nobody has asked for the other");
 
@@ -59,4 +65,5 @@ fn a_scan_fetches_ahead_but_shows_nothing_stale_and_recalls_no_delegation() {
         ensure!(read(FILES - 1)? == b"new" && read(FILES - 2)? == contents(FILES - 2));
         Ok(())
     });
+    has_fetched_all
 }
