@@ -101,7 +101,7 @@ fn a_client_is_admitted_confined_and_revoked_and_a_restart_keeps_it() {
     done(&cluster, &["revoke", "3"]);
     let start = Instant::now();
     assert_eq!(told(&carol), Err(Errno::EACCES));
-    assert!(start.elapsed() < crate::timing::bound(PATIENCE / 4), "at once, and not at a deadline");
+    assert!(start.elapsed() < timing::bound(PATIENCE / 4), "at once, and not at a deadline");
     assert_eq!(listed(&cluster, "carol")["revoked"], true);
     // The cluster file lists alice, but the registry has precedence.
     done(&cluster, &["revoke", "alice"]);
