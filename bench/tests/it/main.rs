@@ -6,6 +6,8 @@ use std::path::Path;
 mod andrew;
 mod micro;
 mod passthrough;
+#[path = "../../../bftfs-mount/tests/mount/timing.rs"]
+mod timing;
 
 /// Returns whether FUSE is available. Without it the tests that need it fail, unless
 /// `BFTFS_SKIP_FUSE=1` is set.

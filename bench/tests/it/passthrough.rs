@@ -10,7 +10,9 @@ use std::time::{Duration, Instant, SystemTime};
 
 use tempfile::TempDir;
 
-const PATIENCE: Duration = Duration::from_secs(60);
+use crate::timing::bound;
+
+const PATIENCE: Duration = Duration::from_secs(10);
 const POLL: Duration = Duration::from_millis(5);
 
 /// A mounted passthrough; SIGTERM unmounts it.
@@ -32,11 +34,11 @@ impl Mount {
         fs::create_dir(&point).expect("mkdir");
         let child = command(&data, &point).spawn().expect("the program runs");
         let mut mount = Self { child, dir };
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + bound(PATIENCE);
         while device(&mount.point()) == device(&mount.data()) {
             let ended = mount.child.try_wait().expect("a status");
             assert!(ended.is_none(), "it ended: {ended:?}");
-            assert!(Instant::now() < deadline, "not mounted after {PATIENCE:?}");
+            assert!(Instant::now() < deadline, "not mounted in time");
             thread::sleep(POLL);
         }
         Some(mount)

@@ -3,7 +3,7 @@
 use std::fs::{self, File, OpenOptions};
 use std::os::unix::fs::{FileExt, MetadataExt};
 use std::thread;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use bftfs_fs::{Ino, access};
 use bftfs_mount::calls::{OpenHow, Requester, Volume};
@@ -13,6 +13,7 @@ use crate::double::{Double, direct};
 use crate::kernel::eventually;
 use crate::mounted::{Mounted, has_fuse};
 use crate::setting::{Setting, in_every_setting};
+use crate::timing::bound;
 use crate::volume::call;
 
 in_every_setting! {
@@ -141,7 +142,9 @@ fn an_orphan_is_freed_when_the_session_that_keeps_it_ends(setting: Setting) {
     eventually("its space is free", || used(&here) == before - 1);
     let error = open.read_at(&mut [0; 4], 0).expect_err("gone");
     assert_eq!(error.raw_os_error(), Some(Error::STALE.raw_os_error()));
+    let start = Instant::now();
     eventually("the new session is renewed like the old one", || there.replicas.is_renewed());
+    assert!(start.elapsed() < bound(4 * RENEWAL), "{:?}", start.elapsed());
     fs::write(here.at("g"), b"text").expect("write");
     let open = File::open(there.at("g")).expect("open");
     fs::remove_file(here.at("g")).expect("unlink");

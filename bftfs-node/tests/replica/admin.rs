@@ -44,7 +44,7 @@ fn listed(cluster: &Cluster, name: &str) -> Value {
 fn told(client: &ClientHandle) -> Outcome {
     let operation = Operation::Lookup { parent: ROOT, name: Bytes::from_static(b"hers") };
     let call = Call { credentials: Credentials::default(), operation }.encode();
-    match client.call_blocking(call, How::Read, 10 * PATIENCE) {
+    match client.call_blocking(call, How::Read, timing::bound(PATIENCE)) {
         Ok(answer) => decode_outcome(&answer).unwrap(),
         Err(failure) => {
             assert_eq!(failure, Failure::Refused);

@@ -654,7 +654,9 @@ async fn a_client_says_which_replicas_answered() {
     let identity = dir.identity(&Subject::Client("alice".into()));
     let client = ClientHandle::connect(&dir.file(), &identity).unwrap();
     let both = async { while client.ready(Duration::from_millis(50)).await.answered.len() < 2 {} };
-    tokio::time::timeout(bound(Duration::from_secs(10)), both).await.expect("two replicas answer");
+    tokio::time::timeout(bound(Duration::from_millis(500)), both)
+        .await
+        .expect("two replicas answer");
     let readiness = client.ready(Duration::from_millis(500)).await;
     assert!(!readiness.is_ready());
     let text = readiness.to_string();

@@ -5,7 +5,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, ensure};
-use bftfs_dev::{DevCluster, MountMode, UpOptions};
+use bftfs_dev::{DevCluster, MountMode, UpOptions, wait_until};
 use bftfs_proto::config::WINDOW_SEQS;
 use rustix::process::Signal;
 
@@ -26,8 +26,9 @@ fn a_backup_that_is_killed_under_load_catches_up() {
         passes_windows(lab, 1)?;
         lab.cluster.kill(backup)?;
         let before = load.rounds();
+        let progress = wait_until(bound(Duration::from_secs(4)), || load.rounds() > before);
+        ensure!(progress, "three of four replicas make progress");
         passes_windows(lab, 2)?;
-        ensure!(load.rounds() > before, "three of four replicas make progress");
         lab.cluster.restart(backup)?;
         catches_up(lab, backup)?;
         goes_on(&load)?;

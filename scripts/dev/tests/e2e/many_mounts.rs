@@ -2,6 +2,7 @@
 //! directory shows.
 
 use std::fs;
+use std::ops::Range;
 use std::path::Path;
 
 use anyhow::{Context as _, Result, ensure};
@@ -13,18 +14,28 @@ use crate::mirror::{Call, compare, look};
 
 const MOUNTS: [(&str, MountMode); 3] =
     [("one", MountMode::Strict), ("two", MountMode::RoLookup), ("three", MountMode::Strict)];
-/// Each seed is a history of its own, in a directory of its own.
-const SEEDS: u64 = 5;
 /// Calls of each seed.
 const CALLS: u32 = 400;
 
 #[test]
 fn several_mounts_together_do_what_one_local_directory_does() {
+    compare_histories(0..1);
+}
+
+mod long {
+    #[test]
+    fn several_mounts_together_do_what_one_local_directory_does() {
+        super::compare_histories(1..5);
+    }
+}
+
+/// Each seed is a history of its own, in a directory of its own.
+fn compare_histories(seeds: Range<u64>) {
     with_cluster(4, |lab| {
         let local = lab.directory("local")?;
         let mounts = MOUNTS.map(|(name, mode)| lab.mount(name, mode));
         let mounts = mounts.into_iter().collect::<Result<Vec<_>>>()?;
-        for seed in 0..SEEDS {
+        for seed in seeds {
             let place = format!("seed-{seed}");
             fs::create_dir(local.join(&place))?;
             fs::create_dir(mounts[0].point().join(&place))?;
