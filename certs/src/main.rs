@@ -20,7 +20,7 @@ use bftfs_net::hosts::{Hosts, Machine, Place};
 use bftfs_net::identity::Certificate;
 use bftfs_net::input::parse_count;
 use bftfs_proto::Digest;
-use bftfs_proto::level::LEVEL;
+use bftfs_proto::level::{Feature, LEVEL};
 use bftfs_proto::types::ReplicaId;
 use clap::{Parser, Subcommand};
 use signal_hook::consts::SIGPIPE;
@@ -162,7 +162,7 @@ enum Command {
         #[arg(long, default_value = joint_commands::DIR)]
         dir: PathBuf,
         /// The level at which the cluster begins. Programs of a lower one cannot take part
-        /// [default: the newest; always 2 for a joint cluster]
+        /// [default: as before, and at least 2; always 2 for a joint cluster]
         #[arg(long)]
         level: Option<u32>,
     },
@@ -278,14 +278,17 @@ fn run_other(command: Command) -> anyhow::Result<()> {
         Command::Replica { dir, days, address, replica } => {
             new_replica(&dir, days, next_address(address.as_ref(), replica), ReplicaId(replica))?;
         }
-        Command::NewId { dir, level } => new_id(&dir, level.unwrap_or(LEVEL))?,
+        Command::NewId { dir, level } => new_id(&dir, level)?,
         Command::Show { dir } => show(&dir, &ClusterFile::load(&cluster_path(&dir))?),
     }
     Ok(())
 }
 
-fn new_id(dir: &Path, level: u32) -> anyhow::Result<()> {
-    let old = former_cluster_path(dir, &ClusterFile::load(&cluster_path(dir))?.id);
+fn new_id(dir: &Path, level: Option<u32>) -> anyhow::Result<()> {
+    let before = ClusterFile::load(&cluster_path(dir))?;
+    let old = former_cluster_path(dir, &before.id);
+    // Scripts put only the new id into the files of clients, whose `level` has to match it.
+    let level = level.unwrap_or_else(|| before.level().max(Feature::Restores.level()));
     let file = renew_id_at_level(dir, level).context("the cluster keeps its id")?;
     println!("cluster {:?} has the new id {}", file.name, file.id);
     println!("its former cluster file is kept as {}", old.display());

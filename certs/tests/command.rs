@@ -107,3 +107,16 @@ fn a_listed_client_gets_no_id_that_an_unlisted_one_may_have() {
     std::fs::remove_dir_all(dir.path().join("client-carol")).unwrap();
     assert!(done(dir.path(), &["client", "dave", "--yes"]).starts_with("added client 6 "));
 }
+
+#[test]
+fn a_new_id_keeps_the_first_level_unless_that_has_no_restores() {
+    for (before, after) in [("1", "2"), ("2", "2"), ("3", "3")] {
+        let place = tempfile::tempdir().unwrap();
+        let dir = place.path().join("ca");
+        done(&dir, &["init", "--level", before]);
+        done(&dir, &["new-id"]);
+        assert!(done(&dir, &["show"]).contains(&format!("begins at level {after}")), "{before}");
+        done(&dir, &["new-id", "--level", "3"]);
+        assert!(done(&dir, &["show"]).contains("begins at level 3"));
+    }
+}
