@@ -114,7 +114,7 @@ fn a_replica_can_go_back_to_0_2_0_until_the_level_is_3() {
 
             let ledger = load.stop();
             ensure!(ledger.len() > 0 && ledger.failures.is_empty(), "{:?}", ledger.failures);
-            ledger.verify(&strict.point().join("work"))
+            ledger.verify(&lab.mount("new", MountMode::Relatime)?.point().join("work"))
         },
     );
 }
