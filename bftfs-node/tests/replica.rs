@@ -49,6 +49,17 @@ impl Cluster {
         Self::start_from(replicas, None)
     }
 
+    /// A cluster that stays at level 1, because the last of its four replicas has never run.
+    fn start_three_at_level_1() -> Self {
+        let mut cluster = Self::format(4, None, 1);
+        for id in 0..3 {
+            cluster.replicas[id] = Some(cluster.command(id).spawn().unwrap());
+        }
+        let status = cluster.wait_until(0, |status| status["below_level"] == Value::from([3]));
+        assert_eq!(status["agreed_level"], 1);
+        cluster
+    }
+
     /// A new cluster, optionally with the file system of an archive.
     fn start_from(replicas: u32, archive: Option<&Path>) -> Self {
         let mut cluster = Self::format(replicas, archive, LEVEL);

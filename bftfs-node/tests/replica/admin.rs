@@ -293,12 +293,7 @@ fn a_new_cluster_is_at_the_newest_level_before_any_operation() {
 
 #[test]
 fn two_administrators_raise_the_level_without_a_replica_that_never_reports() {
-    let mut cluster = Cluster::format(4, None, 1);
-    for id in 0..3 {
-        cluster.replicas[id] = Some(cluster.command(id).spawn().unwrap());
-    }
-    let status = cluster.wait_until(0, |status| status["below_level"] == Value::from([3]));
-    assert_eq!(status["agreed_level"], 1);
+    let mut cluster = Cluster::start_three_at_level_1();
     assert!(refused(&cluster, "admin", &["guard"]).contains("needs a cluster of level 2"));
     let said = refused(&cluster, "alice", &["raise-level"]);
     assert!(said.contains("is not an administrator's"), "{said}");
@@ -328,11 +323,7 @@ fn two_administrators_raise_the_level_without_a_replica_that_never_reports() {
 
 #[test]
 fn the_level_is_raised_to_that_of_an_earlier_release() {
-    let mut cluster = Cluster::format(4, None, 1);
-    for id in 0..3 {
-        cluster.replicas[id] = Some(cluster.command(id).spawn().unwrap());
-    }
-    cluster.wait_until(0, |status| status["below_level"] == Value::from([3]));
+    let cluster = Cluster::start_three_at_level_1();
     assert_eq!(admin(&cluster, "admin", &["raise-level", "--level", "4"]).status.code(), Some(2));
     let said = done(&cluster, &["raise-level", "--level", "2", "--json"]);
     assert_eq!(said, "{\"below\":[3],\"level\":2}\n");

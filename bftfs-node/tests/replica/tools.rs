@@ -411,11 +411,7 @@ pub(super) fn exported(cluster: &Cluster, id: usize) -> Result<PathBuf, String> 
 
 #[test]
 fn an_archive_with_a_report_of_level_2_begins_no_cluster_of_level_1() {
-    let mut old = Cluster::format(4, None, 1);
-    for id in 0..3 {
-        old.replicas[id] = Some(old.command(id).spawn().unwrap());
-    }
-    old.wait_until(0, |status| status["below_level"] == Value::from([3]));
+    let mut old = Cluster::start_three_at_level_1();
     old.stop(0);
     let archive = exported(&old, 0).unwrap();
 

@@ -72,7 +72,7 @@ fn a_revoked_mount_is_refused_its_cache_and_saves_its_changes_durably_on_fuse() 
             ensure!(error == Some(Errno::ACCESS.raw_os_error()), "{file}: {error:?}");
         }
         mount.process().signal(Signal::TERM)?;
-        ensure!(mount.process().ended_within(Duration::from_secs(120)), "the mount does not end");
+        ensure!(mount.process().ended_within(4 * PATIENCE), "the mount does not end");
         let unsent = disk.counters()?.other["behind"]["unsent"].as_u64();
         ensure!(unsent == Some(0), "{unsent:?} changes of the copy are not durable");
         let copy = fs::read_dir(saved)?.next().context("nothing is saved")??.path();

@@ -1,8 +1,7 @@
 //! Replicas that are killed and started again.
 
 use std::fs;
-use std::thread;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
 use bftfs_dev::{DevCluster, MountMode, UpOptions, wait_until};
@@ -148,11 +147,8 @@ fn kill_all_under_load(lab: &Lab, times: u32) -> Result<()> {
 fn passes_windows(lab: &Lab, windows: u64) -> Result<u64> {
     let executed = || lab.executed().into_iter().flatten().max();
     let enough = executed().context("replicas answer")? + windows * WINDOW_SEQS;
-    let deadline = Instant::now() + bound(2 * PATIENCE);
-    while executed() <= Some(enough) {
-        ensure!(Instant::now() < deadline, "nobody gets past {enough}: {:?}", lab.executed());
-        thread::sleep(Duration::from_millis(100));
-    }
+    let has_passed = wait_until(bound(2 * PATIENCE), || executed() > Some(enough));
+    ensure!(has_passed, "nobody gets past {enough}: {:?}", lab.executed());
     Ok(enough)
 }
 

@@ -3,9 +3,9 @@
 use std::fs;
 use std::path::Path;
 use std::thread;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
-use anyhow::{Context as _, Result, bail, ensure};
+use anyhow::{Context as _, Result, ensure};
 use bftfs_dev::{Counters, MountMode};
 use rustix::process::Signal;
 
@@ -138,12 +138,6 @@ pub(crate) fn nothing_is_lost(lab: &Lab, load: Load, holder: Holder, point: &Pat
 }
 
 fn wait_until(done: impl Fn() -> bool) -> Result<()> {
-    let deadline = Instant::now() + bound(PATIENCE);
-    while !done() {
-        if Instant::now() >= deadline {
-            bail!("not in time");
-        }
-        thread::sleep(Duration::from_millis(20));
-    }
+    ensure!(bftfs_dev::wait_until(bound(PATIENCE), done), "not in time");
     Ok(())
 }
