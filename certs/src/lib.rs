@@ -29,7 +29,7 @@ use bftfs_net::cluster_file::{
 use bftfs_net::hosts::Hosts;
 use bftfs_proto::Digest;
 use bftfs_proto::auth::{PublicKey, Signer};
-use bftfs_proto::level::{LEVEL, LEVEL_MIN, cluster_id, first_level};
+use bftfs_proto::level::{Feature, LEVEL, LEVEL_MIN, cluster_id, first_level};
 use bftfs_proto::members::Members;
 use bftfs_proto::types::{ClientId, ReplicaId};
 
@@ -359,12 +359,13 @@ fn with_level(text: &str, id: &Digest) -> String {
 
 /// Gives the cluster a new id. Signatures under the old id become invalid, so a replica with old
 /// data cannot bring it into a cluster that starts again, empty or from an archive. That one
-/// begins at the newest level. The old file is kept at [`former_cluster_path`].
+/// begins at the same level as before, because the cluster files of clients name it, but at least
+/// at level 2, which restores need. The old file is kept at [`former_cluster_path`].
 ///
 /// # Errors
 /// If the cluster file breaks a rule, or if the disk fails.
 pub fn renew_id(dir: &Path) -> Result<ClusterFile, CertsError> {
-    renew_id_at_level(dir, LEVEL)
+    replace_id(dir, |before| before.max(Feature::Restores.level()))
 }
 
 /// The same for a cluster that begins at this level, so that older programs can take part.
@@ -372,9 +373,14 @@ pub fn renew_id(dir: &Path) -> Result<ClusterFile, CertsError> {
 /// # Errors
 /// As [`renew_id`], or if there is no such level.
 pub fn renew_id_at_level(dir: &Path, level: u32) -> Result<ClusterFile, CertsError> {
+    replace_id(dir, |_| level)
+}
+
+/// `level` is given the level at which the cluster began so far.
+fn replace_id(dir: &Path, level: impl FnOnce(u32) -> u32) -> Result<ClusterFile, CertsError> {
     let _lock = files::lock(dir)?;
     let mut file = load_owned(dir)?;
-    let id = new_id(level)?;
+    let id = new_id(level(file.level()))?;
     let former = former_cluster_path(dir, &file.id);
     files::replace(&former, &files::read(&file.path)?, files::PUBLIC)?;
     if file.members.generation == 0 {

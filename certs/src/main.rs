@@ -12,15 +12,15 @@ use std::sync::atomic::AtomicBool;
 use anyhow::{Context as _, bail};
 use bftfs_certs::{
     ClusterPlan, Subject, add_client, cluster_path, finish_new_ca, former_cluster_path,
-    init_with_hosts, leaf_paths, make_client, new_ca, renew, renew_id_at_level, replace_key,
-    replace_replica, subjects,
+    init_with_hosts, leaf_paths, make_client, new_ca, renew, renew_id, renew_id_at_level,
+    replace_key, replace_replica, subjects,
 };
 use bftfs_net::cluster_file::{ClusterFile, Durability, parse_bytes};
 use bftfs_net::hosts::{Hosts, Machine, Place};
 use bftfs_net::identity::Certificate;
 use bftfs_net::input::parse_count;
 use bftfs_proto::Digest;
-use bftfs_proto::level::{Feature, LEVEL};
+use bftfs_proto::level::LEVEL;
 use bftfs_proto::types::ReplicaId;
 use clap::{Parser, Subcommand};
 use signal_hook::consts::SIGPIPE;
@@ -285,11 +285,9 @@ fn run_other(command: Command) -> anyhow::Result<()> {
 }
 
 fn new_id(dir: &Path, level: Option<u32>) -> anyhow::Result<()> {
-    let before = ClusterFile::load(&cluster_path(dir))?;
-    let old = former_cluster_path(dir, &before.id);
-    // Scripts put only the new id into the files of clients, whose `level` has to match it.
-    let level = level.unwrap_or_else(|| before.level().max(Feature::Restores.level()));
-    let file = renew_id_at_level(dir, level).context("the cluster keeps its id")?;
+    let old = former_cluster_path(dir, &ClusterFile::load(&cluster_path(dir))?.id);
+    let file = level.map_or_else(|| renew_id(dir), |level| renew_id_at_level(dir, level));
+    let file = file.context("the cluster keeps its id")?;
     println!("cluster {:?} has the new id {}", file.name, file.id);
     println!("its former cluster file is kept as {}", old.display());
     let steps = AFTER_NEW_ID.replace("FILE", &file.path.display().to_string());

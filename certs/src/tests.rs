@@ -142,8 +142,17 @@ fn a_new_cluster_begins_at_the_newest_level_unless_told_otherwise() {
     let newest = (LEVEL, format!("level = {LEVEL}"));
     assert_eq!((init(&plan(dir.path())).unwrap().level(), levels()), newest);
     assert_eq!((renew_id_at_level(dir.path(), 1).unwrap().level(), levels()), (1, String::new()));
+    assert_eq!((renew_id_at_level(dir.path(), LEVEL).unwrap().level(), levels()), newest);
     assert_eq!((renew_id(dir.path()).unwrap().level(), levels()), newest);
-    assert_eq!((renew_id(dir.path()).unwrap().level(), levels()), newest);
+}
+
+#[test]
+fn a_new_id_keeps_the_level_that_the_files_of_clients_name() {
+    for (before, after) in [(1, 2), (2, 2), (LEVEL, LEVEL)] {
+        let dir = tempfile::tempdir().unwrap();
+        init_at_level(&plan(dir.path()), before).unwrap();
+        assert_eq!(renew_id(dir.path()).unwrap().level(), after, "from level {before}");
+    }
 }
 
 #[test]
