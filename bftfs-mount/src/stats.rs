@@ -82,7 +82,11 @@ impl Default for Stats {
 impl Stats {
     /// Counts a request that took from `start` until now.
     pub fn note(&self, kind: Kind, start: Instant, failed: bool) {
-        let micros = u64::try_from(start.elapsed().as_micros()).unwrap_or(u64::MAX);
+        self.record(kind, start.elapsed(), failed);
+    }
+
+    fn record(&self, kind: Kind, time: Duration, failed: bool) {
+        let micros = u64::try_from(time.as_micros()).unwrap_or(u64::MAX);
         let meter = &self.meters[kind as usize];
         let mut meter = meter.lock();
         meter.micros.saturating_record(micros);
@@ -160,12 +164,11 @@ mod tests {
     #[test]
     fn durations_are_sorted_into_buckets() {
         let stats = Stats::default();
-        let ago = |time| Instant::now().checked_sub(time).expect("the machine has run for longer");
-        stats.note(Kind::Read, ago(Duration::from_secs(3)), false);
-        stats.note(Kind::Read, ago(Duration::from_secs(40)), false);
+        stats.record(Kind::Read, Duration::from_millis(300), false);
+        stats.record(Kind::Read, Duration::from_secs(40), false);
         let durations = &stats.report()["read"].durations;
         let full: Vec<_> = durations.buckets.iter().filter(|(_, count)| *count > 0).collect();
-        assert_eq!(full, [&(30.0, 1)], "the other is longer than all bounds");
-        assert!(durations.count == 2 && durations.sum >= 43.0, "{durations:?}");
+        assert_eq!(full, [&(0.5, 1)], "the other is longer than all bounds");
+        assert!(durations.count == 2 && durations.sum >= 40.3, "{durations:?}");
     }
 }
