@@ -11,10 +11,12 @@ use std::time::{Duration, Instant};
 
 use rustix::process::{Pid, Signal, kill_process};
 
-use crate::timing::bound;
+use crate::timing::{HUNG, bound};
 
-/// The deadline for an answer.
-const TIMEOUT: Duration = Duration::from_secs(30);
+/// The deadline for an answer. A lock that only the expiry of a session frees comes too late.
+fn timeout() -> Duration {
+    bound(Duration::from_secs(30)).min(HUNG)
+}
 
 /// The program, compiled once.
 fn program() -> &'static Path {
@@ -89,12 +91,12 @@ impl Locker {
         let (call, start) = (format!("/proc/{}/syscall", self.pid()), Instant::now());
         while fs::read_to_string(&call).expect("it is running").split(' ').nth(1) != Some("0x3") {
             assert_eq!(self.answer_within(Duration::from_millis(2)), None, "{order} has to wait");
-            assert!(start.elapsed() < bound(TIMEOUT), "{order} does not begin");
+            assert!(start.elapsed() < timeout(), "{order} does not begin");
         }
     }
 
     pub(crate) fn answer(&self) -> String {
-        self.answers.recv_timeout(bound(TIMEOUT)).expect("an answer in time")
+        self.answers.recv_timeout(timeout()).expect("an answer in time")
     }
 
     /// The answer, if it comes within `time`.

@@ -5,9 +5,9 @@
 
 use std::time::Duration;
 
-/// After this time, a short step is taken for hung. A session lives longer, so its end cannot do
-/// what a test waits for.
-const HUNG: Duration = Duration::from_secs(60);
+/// After this time, a short step is taken for hung. A session expires 90 s after its last renewal,
+/// and so at least 60 s after its client's end: that cannot do what a test waits for.
+pub(crate) const HUNG: Duration = Duration::from_secs(50);
 
 /// How long to wait for what takes at most `time` on an idle machine.
 pub(crate) fn bound(time: Duration) -> Duration {
