@@ -12,7 +12,6 @@ use bftfs_dev::{DevCluster, Durability, Lie, MountGuard, MountMode, MountRequest
 use bftfs_proto::config::REPLICAS_MAX;
 
 use crate::guarantees::Guarantees;
-use crate::replicas::{CLIENTS, Replicas};
 use crate::setting::Setting;
 use crate::target::{Backing, Counters};
 
@@ -64,6 +63,10 @@ pub(crate) const REPLICATED: &str = "-replicated";
 const NOCACHE: &str = "-nocache";
 /// The UDP port of the first cluster on a testbed, where all ports are free.
 pub(crate) const TESTBED_PORT: u16 = 4800;
+/// The clients of each cluster, one per kind of mount. Mounts that shared a client would also
+/// receive some of each other's replies.
+pub(crate) const CLIENTS: [&str; 5] =
+    ["strict", "relatime", "ro-lookup", "relatime-nocache", "ro-lookup-nocache"];
 /// The default number of replicas.
 pub(crate) const REPLICAS: u32 = 4;
 /// The column of BFS-nr in strict mode.
@@ -228,7 +231,7 @@ impl<'a> Clusters<'a> {
             options.extra = ["-o", "cache=none"].map(str::to_owned).into();
         }
         let mount = Some(cluster.mount(&options)?);
-        Ok(ClusterMount { mount, options, replicas: Replicas::new(cluster) })
+        Ok(ClusterMount { mount, options, replicas: cluster })
     }
 
     fn cluster(&mut self, kind: Kind, clusters: &Path) -> Result<Rc<DevCluster>> {
@@ -267,7 +270,7 @@ pub(crate) struct ClusterMount {
     // Unmounted before the cluster is stopped.
     mount: Option<MountGuard>,
     options: MountRequest,
-    replicas: Replicas,
+    replicas: Rc<DevCluster>,
 }
 
 impl ClusterMount {
@@ -289,7 +292,7 @@ impl Backing for ClusterMount {
 
     fn counters(&self) -> Result<Option<Counters>> {
         let mount = self.mounted()?.counters()?;
-        let messages = mount.messages_sent + self.replicas.messages();
+        let messages = mount.messages_sent + self.replicas.messages_sent();
         let operations = mount.operations().context("the mount counts no operations")?;
         Ok(Some(Counters { messages, operations }))
     }
@@ -308,8 +311,8 @@ impl Backing for ClusterMount {
         Ok(true)
     }
 
-    fn replicas(&self) -> Option<Replicas> {
-        Some(self.replicas.clone())
+    fn replicas(&self) -> Option<Rc<DevCluster>> {
+        Some(Rc::clone(&self.replicas))
     }
 }
 

@@ -26,7 +26,6 @@ mod passthrough;
 mod peers;
 mod procstat;
 mod programs;
-mod replicas;
 mod setting;
 mod store;
 mod target;

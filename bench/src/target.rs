@@ -3,12 +3,13 @@
 use std::fmt;
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
+use std::rc::Rc;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
+use bftfs_dev::DevCluster;
 use serde::Serialize;
 
-use crate::replicas::Replicas;
 use crate::{local_disk, procstat};
 
 /// The file system behind a target, as far as benchmarks need to know it.
@@ -43,7 +44,7 @@ pub(crate) trait Backing: fmt::Debug {
     }
 
     /// Returns the replicas of bftfs behind the mount, if there are any.
-    fn replicas(&self) -> Option<Replicas> {
+    fn replicas(&self) -> Option<Rc<DevCluster>> {
         None
     }
 }

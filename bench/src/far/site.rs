@@ -150,10 +150,7 @@ impl Site {
 
 /// Gives [`Column::Restricted`] its access rule, from `host`.
 fn restrict(cluster: &DevCluster, host: &HostReport) -> Result<()> {
-    let keys = cluster.dir().join("client-admin");
-    let mut admin = bftfs_dev::command("bftfs-node", None)?;
-    admin.args(["admin", "--cluster"]).arg(cluster.cluster_file());
-    admin.arg("--cert").arg(keys.join("client.crt")).arg("--key").arg(keys.join("client.key"));
+    let mut admin = cluster.admin_as("admin")?;
     admin.args(["set", Column::Restricted.name(), "--uids", UIDS]);
     let output = in_network(Some(host.pid), admin).output().context("cannot run bftfs-node")?;
     let said = String::from_utf8_lossy(&output.stderr);

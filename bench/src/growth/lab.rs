@@ -11,7 +11,6 @@ use bftfs_dev::{DevCluster, MountGuard, MountMode, MountRequest, UpOptions};
 use bftfs_proto::config::CHECKPOINT_INTERVAL_SEQS;
 use rustix::process::{Pid, WaitId, WaitIdOptions, waitid};
 use serde::Serialize;
-use tempfile::TempDir;
 
 use super::work;
 use crate::free_space::FreeSpace;
@@ -57,7 +56,6 @@ pub(super) struct Lab {
     // In the order in which they must be dropped.
     mounts: Vec<MountGuard>,
     cluster: DevCluster,
-    dir: TempDir,
     scale: f64,
     phases: Vec<Phase>,
 }
@@ -65,14 +63,10 @@ pub(super) struct Lab {
 impl Lab {
     /// Starts a cluster below `parent`.
     pub(super) fn start(parent: &Path, scale: f64) -> Result<Self> {
-        let dir = tempfile::Builder::new().prefix("bftfs-bench-").tempdir_in(parent);
-        let dir =
-            dir.with_context(|| format!("cannot make a directory in {}", parent.display()))?;
-        FreeSpace::of(dir.path()).check()?;
-        let options = UpOptions::new(&dir.path().canonicalize()?.join("cluster"));
+        FreeSpace::of(parent).check()?;
         let clients = CLIENTS.map(str::to_owned).into();
-        let cluster = DevCluster::up(&UpOptions { clients, ..options })?;
-        Ok(Self { mounts: Vec::new(), cluster, dir, scale, phases: Vec::new() })
+        let cluster = DevCluster::temporary(parent, |options| UpOptions { clients, ..options })?;
+        Ok(Self { mounts: Vec::new(), cluster, scale, phases: Vec::new() })
     }
 
     /// Unmounts, and returns what was measured.
@@ -89,18 +83,16 @@ impl Lab {
     /// Fails unless the disk has room for `bytes` in the journal and the store of each replica.
     pub(super) fn require(&self, bytes: u64) -> Result<()> {
         let copies = 2 * u64::from(self.cluster.replicas());
-        FreeSpace::of(self.dir.path()).require(bytes.saturating_mul(copies), "this size")
+        FreeSpace::of(self.cluster.dir()).require(bytes.saturating_mul(copies), "this size")
     }
 
     /// Adds a mount, and returns its root.
     pub(super) fn mount(&mut self) -> Result<PathBuf> {
         let client = CLIENTS[self.mounts.len()];
-        let point = self.dir.path().join(client);
-        fs::create_dir_all(&point)?;
-        let request = MountRequest::new(&point, MountMode::default());
+        let request = self.cluster.mount_request(client, MountMode::default())?;
         let request = MountRequest { client: Some(client.to_owned()), ..request };
         self.mounts.push(self.cluster.mount(&request)?);
-        Ok(point)
+        Ok(request.point)
     }
 
     /// Adds a mount, which makes the directory [`work::TOP`]. Returns that directory.
@@ -124,9 +116,7 @@ impl Lab {
     /// Ends all mounts, and confines the client of the next one to [`work::TOP`].
     pub(super) fn confine(&mut self) -> Result<()> {
         self.unmount()?;
-        let keys = self.cluster.dir().join("client-admin");
-        let mut admin = self.node("admin")?;
-        admin.arg("--cert").arg(keys.join("client.crt")).arg("--key").arg(keys.join("client.key"));
+        let mut admin = self.cluster.admin_as("admin")?;
         work::program(admin.args(["set", CLIENTS[0], "--subtree", &format!("/{}", work::TOP)]))
     }
 
@@ -174,7 +164,7 @@ impl Lab {
     }
 
     fn cost(&self, work: impl FnOnce() -> Result<()>) -> Result<Cost> {
-        FreeSpace::of(self.dir.path()).check()?;
+        FreeSpace::of(self.cluster.dir()).check()?;
         self.sync()?;
         let mounts: Option<Vec<_>> = self.mounts.iter().map(|it| it.process().pid()).collect();
         let (mounts, replicas) = (mounts.context("a mount has ended")?, self.cluster.pids());
@@ -199,22 +189,17 @@ impl Lab {
         })
     }
 
-    fn node(&self, verb: &str) -> Result<Command> {
-        let mut node = bftfs_dev::command("bftfs-node", None)?;
-        node.args([verb, "--cluster"]).arg(self.cluster.cluster_file());
-        Ok(node)
-    }
-
     /// Stops a replica whose store has all that was written, and measures `bftfs-node verify`.
     pub(super) fn verify(&mut self) -> Result<()> {
         self.unmount()?;
         self.pass_checkpoints()?;
         self.unmount()?;
         self.cluster.replica(VERIFIED)?.stop()?;
-        let mut verify = self.node("verify")?;
+        let mut verify = bftfs_dev::command("bftfs-node", None)?;
+        verify.args(["verify", "--cluster"]).arg(self.cluster.cluster_file());
         verify.args(["--id", &VERIFIED.to_string(), "--data"]);
         verify.arg(self.cluster.replica_dir(VERIFIED).join("data"));
-        let cost = cost_of_program(&mut verify, &self.dir.path().join("verify.log"))?;
+        let cost = cost_of_program(&mut verify, &self.cluster.beside("verify.log"))?;
         self.phases.push(Phase { name: "verify", same_work: false, cost });
         Ok(())
     }
@@ -223,13 +208,9 @@ impl Lab {
     /// background, and `verify` does not execute the journal.
     fn pass_checkpoints(&mut self) -> Result<()> {
         let file = self.mount()?.join("filler");
-        let counters = |id| {
-            let counters = self.cluster.status_of(id).counters;
-            counters.with_context(|| format!("replica {id} does not answer"))
-        };
-        let goal = counters(0)?.last_executed + CHECKPOINT_INTERVAL_SEQS;
+        let goal = self.cluster.counters(0)?.last_executed + CHECKPOINT_INTERVAL_SEQS;
         let start = Instant::now();
-        while counters(VERIFIED)?.last_stable < goal {
+        while self.cluster.counters(VERIFIED)?.last_stable < goal {
             interrupt::check()?;
             ensure!(start.elapsed() < CHECKPOINT_PATIENCE, "no checkpoint becomes stable");
             fs::write(&file, "x")?;

@@ -1,15 +1,17 @@
 //! Operations sent directly to the replicas: the cost of agreement and reads without FUSE.
 
+use std::rc::Rc;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail, ensure};
 use bftfs_client::{Connection, undelegated};
+use bftfs_dev::DevCluster;
 use bftfs_fs::{Credentials, Operation, Outcome, ROOT, Response};
 use bftfs_net::ClientHandle;
 use bftfs_proto::client::How;
 
 use super::ops::Step;
-use crate::replicas::Replicas;
+use crate::clusters::CLIENTS;
 use crate::target::{Backing, Counters, Target};
 
 /// Time limit of an operation.
@@ -70,11 +72,9 @@ impl Direct {
     /// If no quorum of replicas answers.
     pub(crate) fn connect(target: &Target) -> Result<Option<Self>> {
         let Some(replicas) = target.backing.replicas() else { return Ok(None) };
-        let client =
-            ClientHandle::spawn(&replicas.cluster_file(), &replicas.certificate(), &replicas.key())
-                .with_context(|| {
-                    format!("target {}: cannot connect to the replicas", target.name)
-                })?;
+        let [cluster, certificate, key] = replicas.client_files(CLIENTS[0]);
+        let client = ClientHandle::spawn(&cluster, &certificate, &key)
+            .with_context(|| format!("target {}: cannot connect to the replicas", target.name))?;
         let readiness = client.ready_blocking(DEADLINE);
         ensure!(readiness.is_ready(), "target {}: {readiness}", target.name);
         let backing = DirectBacking { replicas, client: client.clone() };
@@ -103,7 +103,7 @@ impl Direct {
 /// The replicas, and the client in this process.
 #[derive(Debug)]
 struct DirectBacking {
-    replicas: Replicas,
+    replicas: Rc<DevCluster>,
     client: ClientHandle,
 }
 
@@ -114,7 +114,7 @@ impl Backing for DirectBacking {
 
     fn counters(&self) -> Result<Option<Counters>> {
         let client = self.client.report_blocking();
-        let messages = self.replicas.messages() + client.messages.total_sent().messages;
+        let messages = self.replicas.messages_sent() + client.messages.total_sent().messages;
         let operations = client.operations.ordered + client.operations.reads;
         Ok(Some(Counters { messages, operations }))
     }
@@ -123,8 +123,8 @@ impl Backing for DirectBacking {
         Ok(())
     }
 
-    fn replicas(&self) -> Option<Replicas> {
-        Some(self.replicas.clone())
+    fn replicas(&self) -> Option<Rc<DevCluster>> {
+        Some(Rc::clone(&self.replicas))
     }
 }
 

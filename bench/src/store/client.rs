@@ -23,9 +23,8 @@ impl Client {
     /// # Errors
     /// If they do not answer in time.
     pub(super) fn connect(cluster: &DevCluster, name: &str) -> Result<Self> {
-        let keys = cluster.dir().join(format!("client-{name}"));
-        let (certificate, key) = (keys.join("client.crt"), keys.join("client.key"));
-        let client = ClientHandle::spawn(&cluster.cluster_file(), &certificate, &key)?;
+        let [file, certificate, key] = cluster.client_files(name);
+        let client = ClientHandle::spawn(&file, &certificate, &key)?;
         let readiness = client.ready_blocking(DEADLINE);
         ensure!(readiness.is_ready(), "{readiness}");
         Ok(Self(Connection::new(&client, DEADLINE, undelegated(DEADLINE))))

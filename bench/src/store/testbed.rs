@@ -1,7 +1,6 @@
 //! A cluster of one or more replicas, one of which is measured, and a mount.
 
 use std::fmt;
-use std::fs;
 use std::path::{Path, PathBuf};
 use std::thread;
 use std::time::{Duration, Instant};
@@ -12,7 +11,6 @@ use bftfs_dev::{
 };
 use bftfs_proto::config::CHECKPOINT_INTERVAL_SEQS;
 use serde::Serialize;
-use tempfile::TempDir;
 
 use super::client::Client;
 use crate::bytes::Bytes;
@@ -52,7 +50,6 @@ pub(super) struct Testbed {
     cluster: DevCluster,
     options: MountRequest,
     space: FreeSpace,
-    _dir: TempDir,
 }
 
 /// Numbers of written bytes.
@@ -106,18 +103,15 @@ pub(super) struct Memory {
 impl Testbed {
     /// Sets up a cluster and mounts it.
     pub(super) fn new(plan: &Plan) -> Result<Self> {
-        let dir = tempfile::tempdir_in(&plan.parent)?;
-        let cluster = DevCluster::up(&UpOptions {
+        let cluster = DevCluster::temporary(&plan.parent, |options| UpOptions {
             replicas: plan.replicas,
             durability: plan.durability,
             clients: vec![CLIENT.to_owned()],
-            ..UpOptions::new(&dir.path().join("cluster"))
+            ..options
         })?;
-        let point = dir.path().join("mnt");
-        fs::create_dir(&point)?;
-        let options = MountRequest::new(&point, plan.mode);
+        let options = cluster.mount_request("mnt", plan.mode)?;
         let mount = Some(cluster.mount(&options)?);
-        Ok(Self { mount, cluster, options, space: FreeSpace::of(dir.path()), _dir: dir })
+        Ok(Self { mount, space: FreeSpace::of(cluster.dir()), cluster, options })
     }
 
     /// Returns the mount point.

@@ -1,5 +1,6 @@
 //! The replicas of a development cluster.
 
+mod fixture;
 mod recovery;
 
 use std::collections::BTreeMap;
@@ -12,6 +13,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context as _, Result, bail, ensure};
 use bftfs_net::Durability;
 use serde::{Deserialize, Serialize};
+use tempfile::TempDir;
 
 use crate::binaries::command;
 use crate::interrupt;
@@ -115,6 +117,8 @@ pub struct DevCluster {
     replicas: u32,
     settings: Settings,
     owned: bool,
+    /// Removed after the cluster has stopped.
+    temporary: Option<TempDir>,
 }
 
 impl DevCluster {
@@ -164,7 +168,8 @@ impl DevCluster {
         };
         fs::write(dir.join("dev.json"), serde_json::to_vec_pretty(&settings)?)?;
         interrupt::own(&dir, stop_all);
-        let cluster = Self { dir, replicas: options.replicas, settings, owned: true };
+        let cluster =
+            Self { dir, replicas: options.replicas, settings, owned: true, temporary: None };
         for id in 0..cluster.replicas {
             cluster.install(id, options.programs.as_deref())?;
             if new {
@@ -187,7 +192,7 @@ impl DevCluster {
             .with_context(|| format!("cannot understand {}", dir.join("dev.json").display()))?;
         let dir = fs::canonicalize(dir)?;
         let replicas = u32::try_from(read_cluster_file(&dir)?.replica.len())?;
-        Ok(Self { dir, replicas, settings, owned: false })
+        Ok(Self { dir, replicas, settings, owned: false, temporary: None })
     }
 
     /// Keeps the processes running after this is dropped; [`open`](Self::open) finds them again.
@@ -488,7 +493,7 @@ fn make_certificates(dir: &Path, options: &UpOptions, hosts: &[HostReport]) -> R
 mod tests {
     use super::*;
 
-    fn made(replicas: u32, durability: &str) -> tempfile::TempDir {
+    fn made(replicas: u32, durability: &str) -> TempDir {
         let dir = tempfile::tempdir().expect("a folder");
         let file = format!(
             "durability = \"{durability}\"\n{}",

@@ -91,6 +91,11 @@ pub(crate) struct Source<'a> {
     pub(crate) host: Option<u32>,
 }
 
+/// The certificate and the key of a client of the cluster in `dir`.
+pub(crate) fn client_keys(dir: &Path, client: &str) -> [PathBuf; 2] {
+    ["crt", "key"].map(|suffix| dir.join(format!("client-{client}/client.{suffix}")))
+}
+
 /// A mount. Dropping it unmounts.
 #[derive(Debug)]
 pub struct MountGuard {
@@ -146,14 +151,13 @@ impl MountGuard {
 
     fn command(&self, source: &Source<'_>, options: &MountRequest) -> Result<Command> {
         let client = options.client.as_deref().unwrap_or(source.client);
-        let keys = source.dir.join(format!("client-{client}"));
+        let [certificate, key] = client_keys(source.dir, client);
         let mut mount = match &options.programs {
             Some(folder) => Command::new(folder.join("bftfs-mount")),
             None => command("bftfs-mount", options.pin.as_deref())?,
         };
         mount.arg("--cluster").arg(options.cluster_file.as_ref().unwrap_or(&source.cluster_file));
-        mount.arg("--cert").arg(keys.join("client.crt"));
-        mount.arg("--key").arg(keys.join("client.key"));
+        mount.arg("--cert").arg(certificate).arg("--key").arg(key);
         mount.args(["--mode", options.mode.name()]);
         mount.arg("--stats-socket").arg(self.socket());
         mount.args(&options.extra).arg(&self.point);

@@ -199,8 +199,7 @@ impl DevCluster {
 
     /// Checks that replica `id` votes: `admin replica set` waits for that.
     fn votes(&self, id: u32) -> Result<()> {
-        let counters = self.status_of(id).counters;
-        let counters = counters.with_context(|| format!("replica {id} does not answer"))?;
+        let counters = self.counters(id)?;
         let votes = counters.other.get("listening").is_some_and(serde_json::Value::is_null);
         ensure!(votes, "replica {id} does not vote yet: {counters:?}");
         Ok(())

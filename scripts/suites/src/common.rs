@@ -1,16 +1,13 @@
 //! What the suites have in common: options, a cluster with mounts, and the error of a missing tool.
 
 use std::fmt;
-use std::fs;
-use std::os::unix::fs::PermissionsExt as _;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
-use anyhow::{Context as _, Result};
+use anyhow::Result;
 use bftfs_dev::harness::output;
-use bftfs_dev::{DevCluster, MountGuard, MountMode, MountRequest, UpOptions};
+use bftfs_dev::{DevCluster, MountGuard, MountMode};
 use clap::Args;
 use serde::Serialize;
-use tempfile::TempDir;
 
 /// A missing requirement that cannot be installed, so that a suite cannot run at all.
 #[derive(Debug)]
@@ -39,7 +36,7 @@ impl CommonOptions {
     /// Starts a cluster, after checking that the report can be written.
     pub(crate) fn testbed(&self) -> Result<Testbed> {
         self.json.as_deref().map_or(Ok(()), output::check_writable)?;
-        Testbed::new(&self.dir)
+        Ok(Testbed { cluster: DevCluster::temporary(&self.dir, |defaults| defaults)? })
     }
 
     pub(crate) fn write(&self, report: &impl Serialize) -> Result<()> {
@@ -47,31 +44,13 @@ impl CommonOptions {
     }
 }
 
-/// A cluster, and a directory for the files of a suite.
+/// Four replicas in a temporary directory, which also has the files of a suite.
 #[derive(Debug)]
 pub(crate) struct Testbed {
-    // Stopped before its directory is removed.
     pub(crate) cluster: DevCluster,
-    pub(crate) dir: TempDir,
 }
 
 impl Testbed {
-    /// Starts four replicas in a new directory below `parent`, which every user may enter.
-    pub(crate) fn new(parent: &Path) -> Result<Self> {
-        let dir = tempfile::Builder::new().prefix("bftfs-bench-").tempdir_in(parent);
-        let dir = dir.with_context(|| format!("--dir {}", parent.display()))?;
-        fs::set_permissions(dir.path(), fs::Permissions::from_mode(0o755))?;
-        let cluster = DevCluster::up(&UpOptions::new(&dir.path().join("cluster")))?;
-        Ok(Self { cluster, dir })
-    }
-
-    /// Creates a local directory.
-    pub(crate) fn directory(&self, name: &str) -> Result<PathBuf> {
-        let path = self.dir.path().join(name);
-        fs::create_dir(&path).with_context(|| format!("cannot make {}", path.display()))?;
-        Ok(path)
-    }
-
     /// Mounts the cluster on a new directory with the options of a local disk: for all users, with
     /// devices and set-user-ID programs.
     pub(crate) fn mount(&self, name: &str, mode: MountMode) -> Result<MountGuard> {
@@ -85,7 +64,7 @@ impl Testbed {
         mode: MountMode,
         subtype: &str,
     ) -> Result<MountGuard> {
-        let mut options = MountRequest::new(&self.directory(name)?, mode);
+        let mut options = self.cluster.mount_request(name, mode)?;
         let words = format!("allow_other,suid,dev,subtype={subtype}");
         options.extra = vec!["-o".to_owned(), words];
         self.cluster.mount(&options)

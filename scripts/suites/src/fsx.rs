@@ -150,7 +150,7 @@ impl<'a> Fsx<'a> {
     fn new(program: &'a Path, testbed: &Testbed, mount: &Path, mode: &str) -> Result<Self> {
         let dir = mount.join(mode);
         fs::create_dir(&dir).with_context(|| format!("cannot make {}", dir.display()))?;
-        Ok(Self { program, dir, logs: testbed.directory(&format!("log-{mode}"))? })
+        Ok(Self { program, dir, logs: testbed.cluster.directory(&format!("log-{mode}"))? })
     }
 
     fn exercise(&self, options: &FsxOptions, progress: &Progress, mode: &str) -> Result<Exercise> {

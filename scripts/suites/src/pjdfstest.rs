@@ -78,7 +78,7 @@ pub fn run_both(options: &PjdfstestOptions) -> Result<()> {
     let testbed = options.common.testbed()?;
     let suite = Suite { program, filter: options.filter.clone(), minutes: options.minutes };
 
-    let local = testbed.directory("ext4")?;
+    let local = testbed.cluster.directory("ext4")?;
     let own = Ext4::mount(&local);
     if let Err(error) = &own {
         eprintln!(
@@ -87,8 +87,9 @@ pub fn run_both(options: &PjdfstestOptions) -> Result<()> {
         );
     }
     let mount = testbed.mount_as("mnt", options.mode, &remounter(&testbed)?)?;
-    let ext4 = suite.run_on(&local, own.is_ok(), &testbed.directory("log-ext4")?)?;
-    let bftfs = suite.run_on(mount.point(), own.is_ok(), &testbed.directory("log-bftfs")?)?;
+    let ext4 = suite.run_on(&local, own.is_ok(), &testbed.cluster.directory("log-ext4")?)?;
+    let bftfs =
+        suite.run_on(mount.point(), own.is_ok(), &testbed.cluster.directory("log-bftfs")?)?;
     mount.unmount()?;
 
     let mut settings = machine::describe();
@@ -111,7 +112,7 @@ pub fn run_both(options: &PjdfstestOptions) -> Result<()> {
 
 /// Writes the helper for remounts. Returns its path, which serves as the file system's type.
 fn remounter(testbed: &Testbed) -> Result<String> {
-    let path = testbed.dir.path().join("remounter");
+    let path = testbed.cluster.beside("remounter");
     fs::write(&path, REMOUNTER)?;
     fs::set_permissions(&path, fs::Permissions::from_mode(0o755))?;
     path.into_os_string().into_string().ok().context("--dir: the path is not UTF-8")

@@ -112,15 +112,15 @@ struct Workspace {
 impl Workspace {
     fn new(options: &WorkloadsOptions, write_lua: fn(&Path) -> Result<()>) -> Result<Self> {
         let testbed = options.common.testbed()?;
-        let input = testbed.directory("input")?;
+        let input = testbed.cluster.directory("input")?;
         write_lua(&input.join("lua"))?;
-        let shell = Shell::new(&input, &testbed.directory("logs")?, options.full)?;
+        let shell = Shell::new(&input, &testbed.cluster.directory("logs")?, options.full)?;
         let mounts =
             [testbed.mount("mnt", options.mode)?, testbed.mount("mnt-other", options.mode)?];
         for mount in &mounts {
             fs::set_permissions(mount.point(), fs::Permissions::from_mode(0o755))?;
         }
-        let local = testbed.directory("local")?;
+        let local = testbed.cluster.directory("local")?;
         Ok(Self { mounts, local, shell, testbed })
     }
 

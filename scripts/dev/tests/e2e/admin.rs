@@ -174,16 +174,7 @@ fn rank() -> u32 {
 }
 
 pub(crate) fn admin(lab: &Lab, arguments: &[&str]) -> Result<()> {
-    run(admin_as(lab, "admin")?.args(arguments))
-}
-
-/// `bftfs-node admin` with the key of a client.
-pub(crate) fn admin_as(lab: &Lab, client: &str) -> Result<Command> {
-    let keys = lab.cluster.dir().join(format!("client-{client}"));
-    let mut command = Command::new(find("bftfs-node")?);
-    command.arg("admin").arg("--cluster").arg(lab.cluster.cluster_file());
-    command.arg("--cert").arg(keys.join("client.crt")).arg("--key").arg(keys.join("client.key"));
-    Ok(command)
+    run(lab.cluster.admin_as("admin")?.args(arguments))
 }
 
 fn run(command: &mut Command) -> Result<()> {

@@ -63,7 +63,7 @@ fn a_primary_that_is_killed_and_restarted_loses_nothing() {
         let mount = lab.mount("mnt", MountMode::Strict)?;
         let load = Load::start(mount.point());
         passes_windows(lab, 1)?;
-        let status = lab.cluster.status_of(0).counters.context("replica 0 answers")?;
+        let status = lab.cluster.counters(0)?;
         lab.cluster.kill(status.primary)?;
         passes_windows(lab, 2)?;
         lab.cluster.restart(status.primary)?;
@@ -154,6 +154,6 @@ fn passes_windows(lab: &Lab, windows: u64) -> Result<u64> {
 
 /// A replica that is not the primary.
 pub(crate) fn backup(lab: &Lab) -> Result<u32> {
-    let status = lab.cluster.status_of(0).counters.context("replica 0 answers")?;
+    let status = lab.cluster.counters(0)?;
     Ok((status.primary + 1) % lab.cluster.replicas())
 }

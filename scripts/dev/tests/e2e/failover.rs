@@ -72,7 +72,7 @@ fn a_replica_that_restarts_in_a_view_change_stays_in_it() {
         goes_on(&load)?;
         let further = fs::File::create(mount.point().join("further"))?;
         // Two are enough to leave a view, and too few to begin one.
-        let Counters { view, primary, .. } = counters(lab, 3)?;
+        let Counters { view, primary, .. } = lab.cluster.counters(3)?;
         let stopped = [primary, (primary + 1) % 4];
         for id in stopped {
             lab.cluster.replica(id)?.signal(Signal::STOP)?;
@@ -82,13 +82,13 @@ fn a_replica_that_restarts_in_a_view_change_stays_in_it() {
         let further = thread::spawn(move || further.set_len(1));
         let others: Vec<u32> = (0..4).filter(|id| !stopped.contains(id)).collect();
         for id in &others {
-            wait_until(|| counters(lab, *id).is_ok_and(|c| c.view > view && !c.active))
+            wait_until(|| lab.cluster.counters(*id).is_ok_and(|c| c.view > view && !c.active))
                 .context("they change views")?;
         }
-        let promised = counters(lab, others[0])?.view;
+        let promised = lab.cluster.counters(others[0])?.view;
         lab.cluster.kill(others[0])?;
         lab.cluster.restart(others[0])?;
-        let after = counters(lab, others[0])?;
+        let after = lab.cluster.counters(others[0])?;
         ensure!(after.view >= promised && !after.active, "it is where it was: {after:?}");
 
         lab.cluster.replica(stopped[1])?.signal(Signal::CONT)?;
@@ -105,13 +105,7 @@ fn a_replica_that_restarts_in_a_view_change_stays_in_it() {
 
 /// The primary of the latest view that a replica knows of.
 fn primary(lab: &Lab) -> Result<u32> {
-    let known = lab.cluster.status().into_iter().filter_map(|replica| replica.counters);
-    let latest = known.max_by_key(|counters| counters.view).context("a replica answers")?;
-    Ok(latest.primary)
-}
-
-fn counters(lab: &Lab, id: u32) -> Result<Counters> {
-    lab.cluster.status_of(id).counters.with_context(|| format!("replica {id} does not answer"))
+    Ok(lab.cluster.latest()?.primary)
 }
 
 pub(crate) fn goes_on(load: &Load) -> Result<()> {
@@ -123,8 +117,10 @@ pub(crate) fn goes_on(load: &Load) -> Result<()> {
 /// in a view that has begun.
 pub(crate) fn catches_up(lab: &Lab, id: u32) -> Result<()> {
     let target = lab.executed().into_iter().flatten().max().context("a replica answers")?;
-    wait_until(|| counters(lab, id).is_ok_and(|c| c.last_executed >= target && c.active))
-        .with_context(|| format!("replica {id} catches up to {target}: {:?}", counters(lab, id)))
+    wait_until(|| lab.cluster.counters(id).is_ok_and(|c| c.last_executed >= target && c.active))
+        .with_context(|| {
+            format!("replica {id} catches up to {target}: {:?}", lab.cluster.counters(id))
+        })
 }
 
 pub(crate) fn nothing_is_lost(lab: &Lab, load: Load, holder: Holder, point: &Path) -> Result<()> {

@@ -10,9 +10,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, ensure};
-use bftfs_dev::{
-    Daemon, DevCluster, MountGuard, MountMode, MountRequest, UpOptions, find, interrupt,
-};
+use bftfs_dev::{Daemon, DevCluster, MountGuard, MountMode, UpOptions, find, interrupt};
 use parking_lot::{Mutex, MutexGuard};
 use tempfile::TempDir;
 
@@ -41,7 +39,6 @@ pub(crate) const MODES: [MountMode; 3] =
 pub(crate) struct Lab {
     /// The cluster.
     pub cluster: DevCluster,
-    dir: PathBuf,
 }
 
 /// Runs `test` on a new cluster of `replicas` replicas; afterwards nothing of it is left.
@@ -65,7 +62,7 @@ pub(crate) fn with_options(
     choose(&mut options);
     let outcome = catch_unwind(AssertUnwindSafe(|| {
         let cluster = DevCluster::up(&options)?;
-        let lab = Lab { cluster, dir: dir.path().to_owned() };
+        let lab = Lab { cluster };
         let outcome = catch_unwind(AssertUnwindSafe(|| test(&lab)));
         // Before the cluster is stopped: a program that ended says why at the end of its log.
         if !matches!(outcome, Ok(Ok(()))) {
@@ -94,9 +91,7 @@ pub(crate) fn alone() -> (MutexGuard<'static, ()>, TempDir) {
 impl Lab {
     /// Makes an empty directory beside the cluster, which every user may enter.
     pub(crate) fn directory(&self, name: &str) -> Result<PathBuf> {
-        let path = self.dir.join(name);
-        fs::create_dir(&path).with_context(|| format!("cannot make {}", path.display()))?;
-        Ok(path)
+        self.cluster.directory(name)
     }
 
     /// Mounts the cluster on a new directory, for all users.
@@ -111,11 +106,7 @@ impl Lab {
         mode: MountMode,
         extra: &[&str],
     ) -> Result<MountGuard> {
-        let point = self.dir.join(name);
-        if !point.exists() {
-            self.directory(name)?;
-        }
-        let mut options = MountRequest::new(&point, mode);
+        let mut options = self.cluster.mount_request(name, mode)?;
         options.extra =
             ["-o", "allow_other"].iter().chain(extra).map(ToString::to_string).collect();
         self.cluster.mount(&options)

@@ -12,9 +12,8 @@ use bftfs_dev::MountMode;
 use crate::lab::{Lab, with_cluster};
 
 fn connect(lab: &Lab) -> Result<Files> {
-    let keys = lab.cluster.dir().join("client-admin");
-    let (certificate, key) = (keys.join("client.crt"), keys.join("client.key"));
-    Ok(Files::connect(lab.cluster.cluster_file(), certificate, key)?)
+    let [cluster, certificate, key] = lab.cluster.client_files("admin");
+    Ok(Files::connect(cluster, certificate, key)?)
 }
 
 #[test]

@@ -11,7 +11,7 @@ use anyhow::{Context as _, Result, ensure};
 use bftfs_dev::{MountMode, MountRequest, wait_until};
 use serde_json::{Value, json};
 
-use crate::admin::{admin, admin_as};
+use crate::admin::admin;
 use crate::lab::{Lab, refused, with_options};
 use crate::workload::Load;
 
@@ -50,7 +50,8 @@ fn stays_in_step(commit: &str, is_left_behind: fn(&Lab) -> bool) {
         |options| options.programs = Some(old),
         |lab| {
             let mount = lab.mount("mnt", MountMode::Strict)?;
-            let raise = |client| admin_as(lab, client)?.arg("raise-level").output().context(client);
+            let raise =
+                |client| lab.cluster.admin_as(client)?.arg("raise-level").output().context(client);
             admin(lab, &["set", "dev", "--admin"])?;
             admin(lab, &["approvals", "2"])?;
             upgrade(lab, 0)?;

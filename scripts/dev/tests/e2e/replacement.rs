@@ -215,8 +215,7 @@ fn a_round_stops_when_a_replica_is_down_and_goes_on_later() {
 #[test]
 fn wrong_replacements_are_refused_with_the_reason() {
     with_cluster(4, |lab| {
-        let (dir, keys) = (lab.cluster.dir(), lab.cluster.dir().join("client-admin"));
-        let paths = [lab.cluster.cluster_file(), keys.join("client.crt"), keys.join("client.key")];
+        let (dir, paths) = (lab.cluster.dir(), lab.cluster.client_files("admin"));
         let [cluster, certificate, key] = paths.map(|path| path.display().to_string());
         let admin_of = ["admin", "--cluster", &cluster, "--cert", &certificate, "--key", &key];
         let other = dir.join("replica-1/replica.crt").display().to_string();

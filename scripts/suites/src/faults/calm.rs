@@ -41,7 +41,7 @@ pub(super) fn measure(dir: &Path, minutes: u16) -> Result<Calm> {
             interrupt::check()?;
             thread::sleep(Duration::from_secs(1));
         }
-        let (view, suspicions) = (testbed.latest()?.view, suspicions(&testbed)?);
+        let (view, suspicions) = (testbed.cluster.latest()?.view, suspicions(&testbed)?);
         progress.end(&format!("{label}: view {view}, suspicions {suspicions:?}"));
     }
     let (end, done) = (Instant::now(), load.stop()?);
@@ -50,7 +50,7 @@ pub(super) fn measure(dir: &Path, minutes: u16) -> Result<Calm> {
         calls: done.len(),
         pause_ms: ms(longest_pause(&done, start, end)),
         suspicions: suspicions(&testbed)?,
-        views: testbed.latest()?.view,
+        views: testbed.cluster.latest()?.view,
     })
 }
 

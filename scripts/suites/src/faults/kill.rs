@@ -40,7 +40,7 @@ pub(super) fn measure(dir: &Path, kills: usize) -> Result<Killed> {
     for number in 1..=kills {
         testbed.settle()?;
         thread::sleep(RECOVERY_TIME);
-        let primary = testbed.latest()?.primary;
+        let primary = testbed.cluster.latest()?.primary;
         let label = format!("kill {number}: replica {primary}");
         progress.begin(&label);
         let moment = Instant::now();

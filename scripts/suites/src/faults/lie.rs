@@ -91,7 +91,7 @@ fn attempt(
     for turn in 0..turns {
         let correct = Instant::now();
         pause(window)?;
-        if turn == 0 && testbed.latest()?.view != 0 {
+        if turn == 0 && testbed.cluster.latest()?.view != 0 {
             return Ok(None);
         }
         let faulty = Instant::now();
@@ -102,7 +102,7 @@ fn attempt(
     }
     let Spans { faulty, end, .. } = spans[0];
     let resumed = load.resumed(faulty)?;
-    let views = testbed.latest()?.view;
+    let views = testbed.cluster.latest()?.view;
     let done = load.stop()?;
     let mean = |span: fn(&Spans) -> (Instant, Instant)| {
         let rates = spans.iter().map(span).map(|(from, to)| rate(&done, from, to));

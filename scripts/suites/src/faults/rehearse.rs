@@ -142,7 +142,7 @@ impl Day {
         let cluster = &testbed.cluster;
         match self {
             Self::Crash => {
-                let primary = testbed.latest()?.primary;
+                let primary = testbed.cluster.latest()?.primary;
                 cluster.kill(primary)?;
                 thread::sleep(CALM);
                 cluster.restart(primary)
@@ -159,7 +159,7 @@ impl Day {
                 set_up_again(testbed)
             }
             Self::TwoDown => {
-                let two = [BROKEN, (testbed.latest()?.primary + 1) % BROKEN];
+                let two = [BROKEN, (testbed.cluster.latest()?.primary + 1) % BROKEN];
                 two.iter().try_for_each(|id| cluster.kill(*id))?;
                 thread::sleep(OUTAGE);
                 two.iter().try_for_each(|id| cluster.restart(*id))
@@ -223,11 +223,7 @@ fn revoke_a_client(testbed: &Testbed) -> Result<()> {
     let own = MountRequest::new(&point, MountMode::Relatime);
     let mount = cluster.mount(&MountRequest { client: Some(client.into()), ..own })?;
     fs::read_dir(&point).context("the key is valid")?;
-    let keys = cluster.dir().join("client-admin");
-    let mut revoke = Command::new(find("bftfs-node")?);
-    revoke.args(["admin", "--cluster"]).arg(cluster.cluster_file());
-    revoke.arg("--cert").arg(keys.join("client.crt")).arg("--key").arg(keys.join("client.key"));
-    run_command(revoke.args(["revoke", client]))?;
+    run_command(cluster.admin_as("admin")?.args(["revoke", client]))?;
     wait_for("the key is still accepted", || {
         let refused = fs::metadata(&point).err()?.raw_os_error();
         (refused == Some(Errno::ACCESS.raw_os_error())).then_some(())

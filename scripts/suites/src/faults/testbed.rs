@@ -1,7 +1,6 @@
 //! A cluster with a mount.
 
 use std::collections::BTreeMap;
-use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::thread;
@@ -10,7 +9,6 @@ use std::time::{Duration, Instant};
 use anyhow::{Context as _, Result, bail, ensure};
 use bftfs_dev::harness::interrupt;
 use bftfs_dev::{Counters, DevCluster, Lie, MountGuard, MountMode, MountRequest, UpOptions};
-use tempfile::TempDir;
 
 /// Time after which a wait fails.
 const TIMEOUT: Duration = Duration::from_secs(60);
@@ -23,7 +21,6 @@ pub(super) struct Testbed {
     // In the order in which they must be dropped.
     pub(super) mount: MountGuard,
     pub(super) cluster: DevCluster,
-    _dir: TempDir,
 }
 
 impl Testbed {
@@ -38,28 +35,19 @@ impl Testbed {
         byzantine: BTreeMap<u32, Lie>,
         programs: Option<PathBuf>,
     ) -> Result<Self> {
-        let dir = tempfile::tempdir_in(parent)?;
         let clients = ["dev", "guest"].map(ToString::to_string).to_vec();
-        let options = UpOptions::new(&dir.path().join("cluster"));
-        let options = UpOptions { byzantine, clients, programs: programs.clone(), ..options };
-        let cluster = DevCluster::up(&options)?;
-        let point = dir.path().join("mnt");
-        fs::create_dir(&point)?;
-        let request = MountRequest::new(&point, MountMode::Strict);
+        let choose =
+            |options| UpOptions { byzantine, clients, programs: programs.clone(), ..options };
+        let cluster = DevCluster::temporary(parent, choose)?;
+        let request = cluster.mount_request("mnt", MountMode::Strict)?;
         let mount = cluster.mount(&MountRequest { programs, ..request })?;
-        Ok(Self { mount, cluster, _dir: dir })
-    }
-
-    /// Returns the counters of the replica in the highest view.
-    pub(super) fn latest(&self) -> Result<Counters> {
-        let known = self.cluster.status().into_iter().filter_map(|replica| replica.counters);
-        known.max_by_key(|counters| counters.view).context("no replica answers")
+        Ok(Self { mount, cluster })
     }
 
     /// Returns the last sequence number that any replica has executed.
     pub(super) fn executed(&self) -> Result<u64> {
-        let known = self.cluster.status().into_iter().filter_map(|replica| replica.counters);
-        known.map(|counters| counters.last_executed).max().context("no replica answers")
+        let executed = self.cluster.all_counters().map(|counters| counters.last_executed);
+        executed.max().context("no replica answers")
     }
 
     /// Returns the used bytes according to the file system.

@@ -1,0 +1,104 @@
+//! What tests and benchmarks need of a cluster: a temporary directory, clients and counters.
+
+use std::fs;
+use std::os::unix::fs::PermissionsExt as _;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use anyhow::{Context as _, Result};
+
+use super::{DevCluster, UpOptions};
+use crate::binaries::command;
+use crate::mount::{self, MountMode, MountRequest};
+use crate::status::Counters;
+
+impl DevCluster {
+    /// Starts a cluster in a new directory below `parent`, which every user may enter. Dropping
+    /// the cluster removes that directory. `choose` is given the default options.
+    ///
+    /// # Errors
+    /// As [`up`](Self::up), and if the directory cannot be made.
+    pub fn temporary(parent: &Path, choose: impl FnOnce(UpOptions) -> UpOptions) -> Result<Self> {
+        let top = tempfile::Builder::new().prefix("bftfs-bench-").tempdir_in(parent);
+        let top =
+            top.with_context(|| format!("cannot make a directory in {}", parent.display()))?;
+        fs::set_permissions(top.path(), fs::Permissions::from_mode(0o755))?;
+        let mut cluster = Self::up(&choose(UpOptions::new(&top.path().join("cluster"))))?;
+        cluster.temporary = Some(top);
+        Ok(cluster)
+    }
+
+    /// A path beside the cluster's directory.
+    #[must_use]
+    pub fn beside(&self, name: &str) -> PathBuf {
+        self.dir.with_file_name(name)
+    }
+
+    /// Makes an empty directory beside the cluster's.
+    ///
+    /// # Errors
+    /// If it exists, or cannot be made.
+    pub fn directory(&self, name: &str) -> Result<PathBuf> {
+        let path = self.beside(name);
+        fs::create_dir(&path).with_context(|| format!("cannot make {}", path.display()))?;
+        Ok(path)
+    }
+
+    /// A request to mount on a directory beside the cluster's, which is made if it is missing.
+    ///
+    /// # Errors
+    /// If it cannot be made.
+    pub fn mount_request(&self, name: &str, mode: MountMode) -> Result<MountRequest> {
+        let point = self.beside(name);
+        if !point.exists() {
+            self.directory(name)?;
+        }
+        Ok(MountRequest::new(&point, mode))
+    }
+
+    /// What a client connects with: the cluster file, its certificate and its key.
+    #[must_use]
+    pub fn client_files(&self, client: &str) -> [PathBuf; 3] {
+        let [certificate, key] = mount::client_keys(&self.dir, client);
+        [self.cluster_file(), certificate, key]
+    }
+
+    /// `bftfs-node admin` with the key of a client. The administrator's name is `admin`.
+    ///
+    /// # Errors
+    /// If the program is not there.
+    pub fn admin_as(&self, client: &str) -> Result<Command> {
+        let [cluster, certificate, key] = self.client_files(client);
+        let mut admin = command("bftfs-node", None)?;
+        admin.args(["admin", "--cluster"]).arg(cluster);
+        admin.arg("--cert").arg(certificate).arg("--key").arg(key);
+        Ok(admin)
+    }
+
+    /// The counters of replica `id`.
+    ///
+    /// # Errors
+    /// If it does not answer.
+    pub fn counters(&self, id: u32) -> Result<Counters> {
+        self.status_of(id).counters.with_context(|| format!("replica {id} does not answer"))
+    }
+
+    /// The counters of the replicas that answer.
+    pub fn all_counters(&self) -> impl Iterator<Item = Counters> {
+        self.status().into_iter().filter_map(|replica| replica.counters)
+    }
+
+    /// The counters of the replica in the highest view.
+    ///
+    /// # Errors
+    /// If none answers.
+    pub fn latest(&self) -> Result<Counters> {
+        self.all_counters().max_by_key(|counters| counters.view).context("no replica answers")
+    }
+
+    /// The protocol messages that the replicas which answer have sent.
+    #[must_use]
+    pub fn messages_sent(&self) -> u64 {
+        self.all_counters().map(|counters| counters.messages_sent).sum()
+    }
+}
