@@ -1,41 +1,39 @@
-//! The file client: takes a call, and tries delegation, cache and replicas in turn.
+//! The file client: open files, locks and the session, above delegation, cache and replicas.
 //!
 //! A [`FileClient`] is stepped like the core's client, which is below it: inputs go in, outputs
-//! come out. That client carries requests to the replicas and keeps the cache, because its promises
+//! come out. That client carries requests to the replicas and keeps the cache, because its leases
 //! come with their replies. Mounts, programs and the simulator all drive this one.
+//!
+//! [`FileClient::start`] takes the calls of programs. [`FileClient::submit`] takes single
+//! operations, which pass by the rules of open files and locks.
+
+mod calls;
+mod session;
+mod sources;
 
 use alloc::vec::Vec;
 
-use bftfs_proto::caching::CacheView;
 use bftfs_proto::client::{ClientEvent, Failure, How};
 use bftfs_proto::types::{Mono, Now};
 use bytes::Bytes;
 
 use crate::attributes::Ino;
-use crate::behind::{BehindSettings, BehindStatus, Rescue, Route, WriteBehind};
-use crate::caching::{find, pieces};
+use crate::behind::{BehindSettings, BehindStatus, Rescue, WriteBehind};
 use crate::call::{Call, Credentials};
-use crate::operation::Outcome;
+use crate::operation::{LockQuestion, Outcome};
 use crate::sessions::delegation::nudged_delegation;
 
+pub use self::calls::{FileCall, Notice, OpenId, ReadPolicy, UNKNOWN_GROUPS};
+pub use self::sources::AnswerStore;
 pub use crate::behind::output::FileOutput;
 
-/// The cache of the client below. By default there is none.
-pub trait AnswerStore {
-    /// See [`Client::lookup`](bftfs_proto::client::Client::lookup).
-    fn lookup(&self, _key: &Bytes) -> Option<Bytes> {
-        None
-    }
-
-    /// See [`Client::read_cache`](bftfs_proto::client::Client::read_cache).
-    fn read_cache<T>(&self, _read: impl FnOnce(&mut dyn CacheView) -> Option<T>) -> Option<T> {
-        None
-    }
-}
+use self::session::{Session, Step};
+use self::sources::Cache;
 
 /// See the module.
 #[derive(Debug)]
 pub struct FileClient {
+    session: Session,
     behind: WriteBehind,
 }
 
@@ -43,10 +41,79 @@ impl FileClient {
     /// A client without delegations.
     #[must_use]
     pub fn new(settings: BehindSettings) -> Self {
-        Self { behind: WriteBehind::new(settings) }
+        Self { session: Session::default(), behind: WriteBehind::new(settings) }
     }
 
-    /// Returns the outcome of a call if a delegation or the cache has it. Otherwise a
+    fn step(&mut self, now: Mono, cache: &dyn Cache, input: impl FnOnce(&mut Step<'_>)) {
+        let mut step = Step::new(&mut self.session, &mut self.behind, now, cache);
+        input(&mut step);
+        step.finish();
+    }
+
+    /// Begins a call. One [`FileOutput::Complete`] with this ticket follows. A driver that uses
+    /// this gives no ticket twice, and none from 2^63 on.
+    pub fn start(
+        &mut self,
+        now: Now,
+        ticket: u64,
+        (call, policy): (FileCall, ReadPolicy),
+        cache: &impl AnswerStore,
+    ) {
+        self.behind.set_clock(now);
+        self.session.set_clock(now);
+        self.step(now.mono, cache, |step| step.start(ticket, call, policy));
+    }
+
+    /// Ends a call early, because its process was killed or its wait for a lock is interrupted.
+    /// What was sent may still be executed. Unlocks and renewals go on.
+    pub fn cancel(&mut self, now: Mono, ticket: u64, cache: &impl AnswerStore) {
+        self.step(now, cache, |step| step.cancel(ticket));
+    }
+
+    /// Closes a handle. Its locks, and a file without a name, are released in the background: the
+    /// file a second later if it `is_sought`, because a thread has just looked it up.
+    pub fn close(&mut self, now: Mono, open: OpenId, is_sought: bool, cache: &impl AnswerStore) {
+        self.step(now, cache, |step| step.close(open, is_sought));
+    }
+
+    /// Releases such files at once, unless they are still sought. A statfs waits for them.
+    pub fn hasten_releases(
+        &mut self,
+        now: Mono,
+        is_sought: impl Fn(Ino) -> bool,
+        cache: &impl AnswerStore,
+    ) {
+        self.step(now, cache, |step| step.hasten_releases(&is_sought));
+    }
+
+    /// The answer to a [`Notice::Drain`].
+    pub fn drained(&mut self, now: Mono, question: LockQuestion, cache: &impl AnswerStore) {
+        self.step(now, cache, |step| step.drained(question));
+    }
+
+    /// Ends what [`FileCall::Renew`] began.
+    pub fn stop_renewal(&mut self) {
+        self.session.stop_renewal();
+    }
+
+    /// Whether locks of a handle's file were lost with the session since it was opened.
+    #[must_use]
+    pub fn has_lost_locks(&self, open: OpenId) -> bool {
+        self.session.has_lost_locks(open)
+    }
+
+    /// The number of files that are open, without directories.
+    #[must_use]
+    pub fn open_files(&self) -> usize {
+        self.session.open_files()
+    }
+
+    /// The next notice. Drain to `None` after each input.
+    pub fn poll_notice(&mut self) -> Option<Notice> {
+        self.session.notices.pop_front()
+    }
+
+    /// Returns the outcome of an operation if a delegation or the cache has it. Otherwise a
     /// [`FileOutput::Complete`] with this ticket follows.
     pub fn submit(
         &mut self,
@@ -55,33 +122,8 @@ impl FileClient {
         (call, how): (Call, How),
         cache: &impl AnswerStore,
     ) -> Option<Outcome> {
-        let known = |key: &Bytes| cache.lookup(key);
-        let cached = |call: &Call| match how {
-            How::Read | How::Guess => cache.read_cache(|cache| find(call, cache)),
-            How::Ordered | How::Fenced => None,
-        };
-        let behind = &mut self.behind;
-        behind.set_clock(now);
-        let submission = behind.begin(now.mono, ticket, call, how);
-        let outcome = match behind.route(submission, &known) {
-            Route::Taken(outcome) => outcome,
-            Route::Replicas(submission) => match cached(&submission.call) {
-                Some(outcome) => behind.judge(submission, outcome),
-                None => {
-                    behind.pass(submission);
-                    None
-                }
-            },
-            Route::Search(submission, last, question) => match cached(&question) {
-                Some(right) => behind.searched(submission, last, right, &known),
-                None => {
-                    behind.search(submission, last, &question);
-                    None
-                }
-            },
-        };
-        behind.send_log();
-        outcome
+        self.behind.set_clock(now);
+        sources::submit(&mut self.behind, now.mono, ticket, (call, how), cache)
     }
 
     /// The answer to a read that leaves atime alone, if the cache has it. For callers that would
@@ -95,12 +137,12 @@ impl FileClient {
         if self.owns(ino) {
             return None;
         }
-        cache.read_cache(|cache| pieces::read(who, (ino, offset, length), cache))
+        cache.contents(who, (ino, offset, length))
     }
 
     /// Whether a read of names or attributes needs no replicas.
     pub fn knows(&self, call: &Call, cache: &impl AnswerStore) -> bool {
-        self.behind.has_files(&call.operation) || cache.lookup(&call.encode()).is_some()
+        sources::knows(&self.behind, call, cache)
     }
 
     /// The result of a [`FileOutput::Send`].
@@ -112,10 +154,10 @@ impl FileClient {
         cache: &impl AnswerStore,
     ) {
         self.behind.answered(now, request, result, &|key| cache.lookup(key));
+        self.step(now, cache, |_| {});
     }
 
-    /// An event of the client below. Whoever keeps locks must hear of it first, so that no change
-    /// under a lost lock follows those that fail here.
+    /// An event of the client below.
     pub fn handle(&mut self, now: Mono, event: &ClientEvent, cache: &impl AnswerStore) {
         match event {
             ClientEvent::Nudge(about) => {
@@ -131,19 +173,18 @@ impl FileClient {
             }
             ClientEvent::Late(_) => {}
         }
+        self.step(now, cache, |step| step.handle(event));
     }
 
     /// The time of [`Self::poll_timeout`] has come.
     pub fn on_timeout(&mut self, now: Mono, cache: &impl AnswerStore) {
         self.behind.on_timeout(now, &|key| cache.lookup(key));
+        self.step(now, cache, |step| step.on_timeout(now));
     }
 
-    /// Ends a call as if its deadline had passed.
+    /// Ends a submitted operation as if its deadline had passed.
     pub fn withdraw(&mut self, ticket: u64) {
-        match self.behind.request_of(ticket) {
-            Some(request) => self.behind.outputs.push_back(FileOutput::Withdraw(request)),
-            None => self.behind.withdraw(ticket),
-        }
+        sources::withdraw(&mut self.behind, ticket);
     }
 
     /// See [`WriteBehind::flush`].
@@ -165,17 +206,19 @@ impl FileClient {
     /// Gives up everything that the replicas have not confirmed.
     pub fn abandon(&mut self, now: Mono, cache: &impl AnswerStore) {
         self.behind.abandon(now, &|key| cache.lookup(key));
+        self.step(now, cache, |_| {});
     }
 
     /// The next output, in order. Drain to `None` after each input.
     pub fn poll_output(&mut self) -> Option<FileOutput> {
-        self.behind.outputs.pop_front()
+        self.session.collect(&mut self.behind);
+        self.session.outputs.pop_front()
     }
 
     /// When [`Self::on_timeout`] is due.
     #[must_use]
     pub fn poll_timeout(&self) -> Option<Mono> {
-        self.behind.poll_timeout()
+        self.behind.poll_timeout().into_iter().chain(self.session.poll_timeout()).min()
     }
 
     /// Whether this request has no result yet.

@@ -28,6 +28,7 @@ mod level1;
 mod objects;
 mod operation;
 pub mod policy;
+mod rate;
 mod replay;
 mod rules;
 mod service;

@@ -3,12 +3,11 @@
 //! That needs no model of the link. It begins small, doubles with each round trip while the link
 //! keeps up, and is forgotten after a pause, in which the link may have changed.
 
-use alloc::collections::VecDeque;
-
 use bftfs_proto::client::Failure;
 use bftfs_proto::types::Mono;
 use bytes::Bytes;
 
+use crate::rate::RateMeter;
 use crate::state::limit;
 
 use super::{Request, Submission, WriteBehind};
@@ -18,14 +17,12 @@ use super::{Request, Submission, WriteBehind};
 const BACKLOG_NANOS: u64 = 1_000_000_000;
 /// What a link of 1 Mbit/s carries to four replicas in that time.
 const BACKLOG_BYTES_MIN: u64 = limit(32 << 10, 4 << 10);
-/// Answers within this time are counted together, in nanoseconds.
-const GRAIN_NANOS: u64 = BACKLOG_NANOS / 16;
 
 /// What is known of the link to the replicas.
 #[derive(Debug, Default)]
 pub(super) struct Pace {
-    /// Bytes that the replicas confirmed, and when. The oldest first.
-    carried: VecDeque<(Mono, u64)>,
+    /// Bytes that the replicas confirmed.
+    carried: RateMeter,
     /// The time that a small request takes, in nanoseconds.
     round_trip: u64,
     /// Bytes of large operations under way that are not logs. A log may queue behind them.
@@ -45,8 +42,7 @@ impl Pace {
 
     /// The bytes that may be acknowledged and not sent.
     pub(super) fn window(&self, now: Mono) -> u64 {
-        let recent = self.carried.iter().filter(|(at, _)| now < at.after(self.horizon()));
-        recent.map(|(_, bytes)| bytes).sum::<u64>().max(BACKLOG_BYTES_MIN)
+        self.carried.bytes(now, self.horizon()).max(BACKLOG_BYTES_MIN)
     }
 
     /// Whether the link can be expected to carry a log of this size in time.
@@ -75,12 +71,7 @@ impl Pace {
         let horizon = self.horizon();
         let took = now.0.saturating_sub(sent_at.0).max(horizon);
         self.is_clogged &= bytes < BACKLOG_BYTES_MIN;
-        let bytes = bytes * horizon / took;
-        while self.carried.pop_front_if(|(at, _)| at.after(horizon) <= now).is_some() {}
-        match self.carried.back_mut() {
-            Some((at, sum)) if now < at.after(GRAIN_NANOS) => *sum += bytes,
-            _ => self.carried.push_back((now, bytes)),
-        }
+        self.carried.add(now, horizon, bytes * horizon / took);
     }
 }
 

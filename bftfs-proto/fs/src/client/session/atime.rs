@@ -1,0 +1,173 @@
+//! Updates of the time of last access that follow reads.
+//!
+//! A read need not wait for them. Those that are due are sent together, when they are many or some
+//! seconds later: so the replicas order many at once, and a program that reads and writes a file in
+//! turn causes one, not one for each read. Their answers bring the new attributes to the cache.
+//!
+//! But a process that reads a file and then asks for its attributes must see the new time, as on a
+//! local file system: then the updates are sent at once. So they are before this client changes the
+//! file. If another one has changed it meanwhile, the update is dropped: it would overwrite a time
+//! that was set, or make new contents look as if they had been read.
+
+use alloc::boxed::Box;
+use alloc::collections::{BTreeMap, BTreeSet};
+
+use bytes::Bytes;
+
+use crate::attributes::{Ino, Time};
+use crate::call::{Call, Credentials};
+use crate::client::calls::ReadPolicy;
+use crate::errno::Errno;
+use crate::operation::Operation;
+
+use super::jobs::{Job, Kind};
+use super::order::{Key, Name};
+use super::{Answer, Pending, SECOND_NANOS, Step, Timer, attributes, call_of};
+
+/// How long updates are put off. Other clients see an atime that is older by this.
+const PAUSE_NANOS: u64 = 5 * SECOND_NANOS;
+/// So many updates are sent at once. They leave half of a session's slots to programs.
+const TOGETHER: usize = 32;
+
+/// The files whose time of last access is being updated, or soon will be.
+#[derive(Debug, Default)]
+pub(super) struct Atimes {
+    planned: BTreeMap<Ino, Update>,
+    /// The names by which they were last found, in both directions.
+    files: BTreeMap<Name, Ino>,
+    names: BTreeMap<Ino, Name>,
+}
+
+/// The update for a read, or for several of one file.
+#[derive(Debug)]
+pub(super) struct Update {
+    ino: Ino,
+    /// That of the oldest read.
+    number: u64,
+    /// A read that would update the time itself.
+    read: Call,
+    /// When the file was read; once the update is planned, the ctime that it had.
+    time: Time,
+}
+
+/// What the replicas are asked for an update.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Phase {
+    /// The attributes, which tell whether it is due. They are usually cached.
+    Check,
+    Update,
+    /// Below level 2 only a read updates the time, so the client has to compare the ctime.
+    Compare,
+    Reread,
+}
+
+impl Atimes {
+    fn forget_name(&mut self, ino: Ino) {
+        if let Some(name) = self.names.remove(&ino).filter(|it| self.files.get(it) == Some(&ino)) {
+            self.files.remove(&name);
+        }
+    }
+}
+
+impl Step<'_> {
+    /// A file is read without an update. Has one follow if that is due.
+    pub(super) fn note_read(&mut self, ino: Ino, who: &Credentials, read: Operation) {
+        let number = self.session.begin(Key::Atime(ino));
+        let update = Update { ino, number, read: call_of(who, read), time: self.session.time() };
+        self.ask_for_atime(Phase::Check, update);
+    }
+
+    fn ask_for_atime(&mut self, phase: Phase, update: Update) {
+        let Update { ino, time, ref read, .. } = update;
+        let operation = match phase {
+            Phase::Check | Phase::Compare => Operation::Getattr { ino },
+            Phase::Update => Operation::Accessed { ino, ctime: Some(time) },
+            Phase::Reread => read.operation.clone(),
+        };
+        let how = ReadPolicy::default().how(&operation);
+        let call = call_of(&read.credentials, operation);
+        self.ask(Pending::Atime(phase, update), call, how);
+    }
+
+    pub(super) fn atime_answered(&mut self, phase: Phase, update: Update, answer: &Answer) {
+        let now = self.session.time();
+        match (phase, attributes(answer)) {
+            // Attributes that were not cached may be those of a change that followed the read.
+            (Phase::Check, Some(found))
+                if found.is_access_due(now) && !(update.time..now).contains(&found.ctime) =>
+            {
+                self.plan_atime(Update { time: found.ctime, ..update });
+            }
+            (Phase::Update, _) if *answer == Ok(Err(Errno::EOPNOTSUPP)) => {
+                self.ask_for_atime(Phase::Compare, update);
+            }
+            (Phase::Compare, Some(found)) if found.ctime == update.time => {
+                self.ask_for_atime(Phase::Reread, update);
+            }
+            _ => {
+                self.session.end(Key::Atime(update.ino), update.number);
+                if !self.session.order.is_running(&Key::Atime(update.ino)) {
+                    self.session.atimes.forget_name(update.ino);
+                }
+            }
+        }
+    }
+
+    fn plan_atime(&mut self, mut update: Update) {
+        let (session, ino) = (&mut *self.session, update.ino);
+        if session.atimes.planned.is_empty() {
+            session.set_timer(Timer::UpdateAtimes, PAUSE_NANOS);
+        }
+        if let Some(&Update { number, time, .. }) = session.atimes.planned.get(&ino) {
+            // Whoever waits for the later read waits for the earlier one too.
+            session.end(Key::Atime(ino), number.max(update.number));
+            (update.number, update.time) = (number.min(update.number), time.max(update.time));
+        }
+        let is_awaited = session.order.is_awaited(Key::Atime(ino), update.number);
+        session.atimes.planned.insert(ino, update);
+        if is_awaited || session.atimes.planned.len() >= TOGETHER {
+            self.hasten(Timer::UpdateAtimes);
+        }
+    }
+
+    pub(super) fn update_atimes(&mut self) {
+        for update in core::mem::take(&mut self.session.atimes.planned).into_values() {
+            self.ask_for_atime(Phase::Update, update);
+        }
+    }
+
+    /// A job begins to wait for this. If it is a planned update, that is sent at once.
+    pub(super) fn hasten_atime(&mut self, key: &Key) {
+        if matches!(key, Key::Atime(ino) if self.session.atimes.planned.contains_key(ino)) {
+            self.hasten(Timer::UpdateAtimes);
+        }
+    }
+
+    /// Has a job wait until the time of last access of `ino` is that of the last read.
+    pub(super) fn after_atime(&self, job: &mut Job, ino: Ino) {
+        job.waits.extend(Some(Key::Atime(ino)).filter(|key| self.session.order.is_running(key)));
+    }
+
+    /// The same for the file that was last found by this name.
+    pub(super) fn after_atime_of_name(&self, job: &mut Job, name: &Name) {
+        job.waits.extend(self.session.atimes.files.get(name).copied().map(Key::Atime));
+    }
+
+    pub(super) fn after_all_atimes(&mut self, mut job: Box<Job>) {
+        let reads = self.session.order.keys().filter(|key| matches!(key, Key::Atime(_)));
+        job.waits.extend(reads.cloned().collect::<BTreeSet<_>>());
+        job.kind = Kind::Wait;
+        self.hasten(Timer::UpdateAtimes);
+        self.advance(job);
+    }
+
+    /// A lookup has found a file. The kernel looks a name up before it moves or removes it.
+    pub(super) fn note_name(&mut self, (parent, name): (Ino, &Bytes), ino: Ino) {
+        if self.session.order.is_running(&Key::Atime(ino)) {
+            let atimes = &mut self.session.atimes;
+            atimes.forget_name(ino);
+            atimes.names.insert(ino, (parent, name.clone()));
+            atimes.files.insert((parent, name.clone()), ino);
+        }
+    }
+}

@@ -1,0 +1,352 @@
+//! The way of a call: it waits for earlier work, sends its operation, and goes on with the answer.
+//!
+//! A job has one operation under way at a time, under the ticket of its call.
+
+use alloc::boxed::Box;
+use alloc::vec::{IntoIter, Vec};
+
+use bftfs_proto::client::{Failure, How};
+use bytes::Bytes;
+
+use crate::attributes::{Attributes, Ino};
+use crate::call::Call;
+use crate::client::calls::{FileCall, OpenId, ReadPolicy};
+use crate::client::sources;
+use crate::operation::{Operation, Response};
+
+use super::groups::Check;
+use super::order::{Key, Name, Waiter};
+use super::{Answer, DONE, INVALID, IO_ERROR, Step, Work, attributes, own_call};
+
+/// A call in progress.
+#[derive(Debug)]
+pub(super) struct Job {
+    pub(super) ticket: u64,
+    /// It waits only for work with lower numbers.
+    pub(super) number: u64,
+    pub(super) policy: ReadPolicy,
+    pub(super) kind: Kind,
+    /// Its present operation.
+    pub(super) call: Call,
+    /// What it still has to wait for.
+    pub(super) waits: Vec<Key>,
+    /// What others wait for until it ends.
+    marks: Vec<Key>,
+    /// It opens a file or gives one a name, so it must not overtake an unlink that timed out.
+    pub(super) needs_fence: bool,
+    state: State,
+    /// Whether an answer was not at hand.
+    pub(super) has_waited: bool,
+    pub(super) is_cancelled: bool,
+}
+
+/// What a job does with the answer to its operation.
+#[derive(Debug)]
+pub(super) enum Kind {
+    Plain,
+    /// It has no operation.
+    Wait,
+    /// With whether a thread had just looked the name up.
+    Remove(Name, bool),
+    Open {
+        open: OpenId,
+        writes: bool,
+    },
+    /// It has found a file without a name, and asks the replicas to keep it.
+    OpenOrphan {
+        open: OpenId,
+        writes: bool,
+        found: Attributes,
+    },
+    OpenDirectory(OpenId, Ino),
+    /// It returns this part of what it fetches.
+    Read {
+        skip: usize,
+        length: usize,
+    },
+    List,
+    Change(Change),
+    /// With the response of its change, if it is not an fsync.
+    Sync(Writer, Option<Response>),
+}
+
+/// What was known of a handle when a change or a sync began. It may be closed meanwhile.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Writer {
+    pub(super) open: OpenId,
+    pub(super) ino: Ino,
+    /// How many losses of changes of the file, and of its locks, the program knows.
+    pub(super) reported: u64,
+    pub(super) lost_locks: u64,
+    /// How often the client had lost changes of any file.
+    pub(super) all_losses: u64,
+}
+
+#[derive(Debug)]
+pub(super) struct Change {
+    pub(super) writer: Writer,
+    pub(super) rest: IntoIter<Operation>,
+    /// The bytes that its parts have written so far, and the attributes after that.
+    pub(super) written: Option<(u32, Attributes)>,
+    pub(super) synced: bool,
+}
+
+#[derive(Debug)]
+enum State {
+    Waiting,
+    /// Its fence was sent after so many timeouts.
+    Fencing(u64),
+    Checking(Box<Check>),
+    Sent,
+}
+
+impl Job {
+    /// Makes its operation the next step, if the answer says that it is not complete: the replicas
+    /// do a bounded amount of work for each.
+    pub(super) fn goes_on(&mut self, answer: &Answer) -> bool {
+        let operation = &mut self.call.operation;
+        if let (Operation::Setattr { set, .. }, Some(found)) = (&*operation, attributes(answer)) {
+            return set.size.is_some_and(|size| found.size > size);
+        }
+        let Ok(Ok(Response::Reached(reached))) = *answer else { return false };
+        if let Operation::Allocate { offset, length, .. } = operation {
+            *length = offset.saturating_add(*length).saturating_sub(reached);
+        }
+        let (Operation::Allocate { offset, .. } | Operation::Seek { offset, .. }) = operation
+        else {
+            return false;
+        };
+        core::mem::replace(offset, reached) < reached
+    }
+}
+
+impl Step<'_> {
+    pub(in crate::client) fn start(&mut self, ticket: u64, call: FileCall, policy: ReadPolicy) {
+        self.session.is_used = true;
+        let mut job = Box::new(Job {
+            ticket,
+            number: self.session.number(),
+            policy,
+            kind: Kind::Plain,
+            call: own_call(Operation::Null),
+            waits: Vec::new(),
+            marks: Vec::new(),
+            needs_fence: false,
+            state: State::Waiting,
+            has_waited: false,
+            is_cancelled: false,
+        });
+        match call {
+            FileCall::Plain(call) => self.start_plain(job, call),
+            FileCall::Stat { who, ino } => {
+                job.call = Call { credentials: who, operation: Operation::Getattr { ino } };
+                self.after_atime(&mut job, ino);
+                self.advance(job);
+            }
+            FileCall::Remove { call, is_sought } => self.start_remove(job, call, is_sought),
+            FileCall::Open { open, .. } | FileCall::OpenDirectory { open, .. }
+                if self.session.files.handles.contains_key(&open) =>
+            {
+                self.end_job(&job, INVALID);
+            }
+            FileCall::Open { open, call, writes } => self.start_open(job, call, open, writes),
+            FileCall::OpenDirectory { open, who, ino } => self.open_directory(job, who, open, ino),
+            FileCall::Read { open, offset, length, touch } => {
+                self.start_read(job, open, (offset, length), touch);
+            }
+            FileCall::List { open, cookie, touch } => self.start_list(job, open, cookie, touch),
+            FileCall::Change { open, parts, synced } => self.start_change(job, open, parts, synced),
+            FileCall::Sync(open) => self.start_sync(job, open),
+            FileCall::Lock { open, lock, class, wait } => {
+                self.start_lock(ticket, open, (lock, class), wait);
+            }
+            FileCall::Flush { open, owner } => self.start_flush(ticket, open, owner),
+            FileCall::Renew { interval_nanos } => self.start_renewal(ticket, interval_nanos),
+            FileCall::UpdateAtimes => self.after_all_atimes(job),
+        }
+    }
+
+    fn start_plain(&mut self, mut job: Box<Job>, mut call: Call) {
+        let operation = &mut call.operation;
+        if let Operation::Unlink { .. } | Operation::Rename { .. } = operation {
+            return self.start_remove(job, call, false);
+        } else if let Operation::Lookup { parent, name } = operation {
+            self.look_up(&mut job, (*parent, name.clone()));
+        } else if let Operation::Statfs = operation {
+            // Removed files that nobody has open must not count.
+            job.waits.push(Key::Releases);
+        } else if let Operation::Readlink { ino, touch } = operation {
+            let (ino, (at_once, later)) = (*ino, job.policy.split(*touch));
+            *touch = at_once;
+            if let Some(touch) = later {
+                self.note_read(ino, &call.credentials, Operation::Readlink { ino, touch });
+            }
+        } else if !operation.effect().allows_fast_read() && !operation.reads_contents() {
+            job.needs_fence = matches!(
+                operation,
+                Operation::Mknod { .. }
+                    | Operation::Mkdir { .. }
+                    | Operation::Symlink { .. }
+                    | Operation::Link { .. }
+            );
+            operation.inos().for_each(|ino| self.after_atime(&mut job, *ino));
+        }
+        job.call = call;
+        self.advance(job);
+    }
+
+    /// Later calls that wait for `key` wait until this job has ended.
+    pub(super) fn mark(&mut self, job: &mut Job, key: Key) {
+        self.session.order.begin(key.clone(), job.number);
+        job.marks.push(key);
+    }
+
+    pub(super) fn resume(&mut self, ticket: u64) {
+        if let Some(job) = self.session.jobs.remove(&ticket) {
+            self.advance(job);
+        }
+    }
+
+    /// Takes a job as far towards sending its operation as it gets.
+    pub(super) fn advance(&mut self, mut job: Box<Job>) {
+        while let Some(key) = job.waits.pop() {
+            if self.session.order.wait(&key, job.number, Waiter::Job(job.ticket)) {
+                self.session.jobs.insert(job.ticket, job);
+                return self.hasten_atime(&key);
+            }
+        }
+        if let Some(timeouts) = self.session.files.unfenced().filter(|_| job.needs_fence) {
+            return self.send(
+                job,
+                State::Fencing(timeouts),
+                own_call(Operation::Null),
+                How::Fenced,
+            );
+        }
+        match Check::of(&job.call) {
+            Some(check) => self.check(job, Box::new(check)),
+            None => self.perform(job),
+        }
+    }
+
+    fn check(&mut self, job: Box<Job>, check: Box<Check>) {
+        match check.question(&job.call.credentials) {
+            Some(question) => self.send(job, State::Checking(check), question, How::Read),
+            None => self.perform(job),
+        }
+    }
+
+    /// Sends the operation of a job.
+    fn perform(&mut self, mut job: Box<Job>) {
+        match &job.kind {
+            Kind::Wait => return self.end_job(&job, DONE),
+            Kind::Sync(writer, _) if !job.is_cancelled => {
+                self.behind.flush(self.session.now, job.ticket, writer.ino);
+                job.state = State::Sent;
+                self.session.jobs.insert(job.ticket, job);
+                return;
+            }
+            Kind::Change(change) if !self.may_change(change.writer, &job.call.operation) => {
+                return self.conclude(job, IO_ERROR);
+            }
+            Kind::Remove(name, _) => self.choose_keep(name.clone(), &mut job),
+            _ => {}
+        }
+        let (call, how) = (job.call.clone(), job.policy.how(&job.call.operation));
+        // The request has a copy of its own.
+        if let Operation::Write { data, .. } | Operation::WriteBack { data, .. } =
+            &mut job.call.operation
+        {
+            *data = Bytes::new();
+        }
+        self.send(job, State::Sent, call, how);
+    }
+
+    fn send(&mut self, mut job: Box<Job>, state: State, call: Call, how: How) {
+        if job.is_cancelled {
+            return self.conclude(job, Err(Failure::Deadline));
+        }
+        let outcome = self.submit(job.ticket, call, how);
+        (job.state, job.has_waited) = (state, outcome.is_none());
+        self.session.work.extend(outcome.map(|outcome| Work::Answered(job.ticket, Ok(outcome))));
+        self.session.jobs.insert(job.ticket, job);
+    }
+
+    pub(super) fn job_answered(&mut self, ticket: u64, answer: Answer) {
+        let Some(mut job) = self.session.jobs.remove(&ticket) else { return };
+        match core::mem::replace(&mut job.state, State::Waiting) {
+            State::Fencing(timeouts) if answer == DONE => {
+                self.session.files.fenced(timeouts);
+                job.needs_fence = false;
+                self.advance(job);
+            }
+            State::Checking(mut check) => match check.judge(&job.call.credentials, answer) {
+                None => self.check(job, check),
+                Some(error) => self.conclude(job, error),
+            },
+            State::Sent => {
+                // Nothing that follows from the answer can be overtaken.
+                job.needs_fence = false;
+                if job.marks.contains(&Key::Discards) {
+                    self.session.files.note_timeout(&answer);
+                }
+                self.conclude(job, answer);
+            }
+            State::Fencing(_) | State::Waiting => self.conclude(job, answer),
+        }
+    }
+
+    /// The operation of a job has an answer, or could not be sent.
+    fn conclude(&mut self, mut job: Box<Job>, mut answer: Answer) {
+        if job.goes_on(&answer) {
+            return self.advance(job);
+        }
+        if let Ok(Ok(Response::Reached(_))) = answer {
+            answer = self.session.error(answer);
+        }
+        match core::mem::replace(&mut job.kind, Kind::Plain) {
+            Kind::Plain | Kind::Wait => {
+                if let (Operation::Lookup { parent, name }, Some(found)) =
+                    (&job.call.operation, attributes(&answer))
+                {
+                    self.note_name((*parent, name), found.ino);
+                    self.note_lookup(&job, *parent, found.ino);
+                }
+                self.end_job(&job, answer);
+            }
+            Kind::Remove(name, is_sought) => self.removed(&job, name, is_sought, answer),
+            Kind::Open { open, writes } => self.opened(job, (open, writes), answer),
+            Kind::OpenOrphan { open, writes, found } => {
+                self.opened_orphan(&job, (open, writes), found, answer);
+            }
+            Kind::OpenDirectory(open, ino) => self.opened_directory(job, open, ino, answer),
+            Kind::Read { skip, length } => self.fetched(&job, (skip, length), answer),
+            Kind::List => self.listed(&job, answer),
+            Kind::Change(change) => self.changed(job, change, answer),
+            Kind::Sync(writer, response) => self.synced(&job, writer, response, answer),
+        }
+    }
+
+    pub(super) fn end_job(&mut self, job: &Job, result: Answer) {
+        self.session.complete(job.ticket, result);
+        job.marks.iter().for_each(|key| self.session.end(key.clone(), job.number));
+    }
+
+    /// Nothing more is sent for this call, and what is under way is withdrawn.
+    pub(in crate::client) fn cancel(&mut self, ticket: u64) {
+        let Some(mut job) = self.session.jobs.remove(&ticket) else {
+            self.cancel_lock(ticket);
+            return sources::withdraw(self.behind, ticket);
+        };
+        job.is_cancelled = true;
+        if let State::Waiting = job.state {
+            return self.conclude(job, Err(Failure::Deadline));
+        }
+        if let Kind::Change(change) = &job.kind {
+            let key = Key::Cancelled(change.writer.ino);
+            self.mark(&mut job, key);
+        }
+        self.session.jobs.insert(ticket, job);
+        sources::withdraw(self.behind, ticket);
+    }
+}

@@ -1,0 +1,269 @@
+//! The files that are open through this client, and what that means for unlink.
+//!
+//! The replicas do not know who has a file open. A client that unlinks the last name of a file asks
+//! them to keep it as an orphan if it may be open here, and releases it at the last close.
+//!
+//! An open counts from the moment it is requested. If nothing was open, an unlink does not ask the
+//! replicas to keep the file. Opens that come while it is under way wait for its answer, because
+//! they may be for the same file. So do lookups of the name: what they found would be gone before
+//! it could be used. A create has no inode number yet, so it takes turns with unlinks of its name.
+//!
+//! The client never counts on a file being kept already, because the change that had it kept may be
+//! lost. It only notes that the file *may* be kept. Keeping it twice is harmless, and so is a
+//! release of a file that is not kept, unless it comes after the file was kept anew. So no release
+//! is sent for an open file, and an open waits for a release of its file that is under way.
+//!
+//! A release or an unlink that timed out may still be executed, also after later operations. So may
+//! one that failed because the client was revoked for a while. The next call that opens a file or
+//! gives it a name therefore first sends a [fence](bftfs_proto::client::How::Fenced).
+
+use alloc::boxed::Box;
+use alloc::collections::BTreeMap;
+use alloc::vec::Vec;
+
+use bftfs_proto::client::Failure;
+
+use crate::attributes::{Attributes, Ino};
+use crate::call::{Call, Credentials};
+use crate::client::calls::OpenId;
+use crate::errno::Errno;
+use crate::operation::{Operation, Response, access};
+
+use super::jobs::{Job, Kind};
+use super::order::{Key, Name};
+use super::prefetch::Reading;
+use super::{Answer, INVALID, Step};
+
+/// The open files of one client.
+#[derive(Debug, Default)]
+pub(super) struct Files {
+    pub(super) handles: BTreeMap<OpenId, Handle>,
+    pub(super) open: BTreeMap<Ino, OpenFile>,
+    /// The jobs that remove each name, by number, and whether it was looked up meanwhile.
+    removals: BTreeMap<(Name, u64), bool>,
+    /// How many releases, and unlinks that keep nothing, have timed out.
+    timeouts: u64,
+    /// How many of them are known to be over.
+    fenced: u64,
+}
+
+/// A file that is open, or about to be.
+#[derive(Debug, Default)]
+pub(super) struct OpenFile {
+    opens: usize,
+    /// The replicas may keep it for this client, so it must be released at the last close. That
+    /// stays true if it gets a name: the name may be lost.
+    may_be_kept: bool,
+    /// How many of its losses an fsync has reported to any writer. Mappings share their pages, and
+    /// the kernel writes them back through any of their handles.
+    pub(super) reported: u64,
+}
+
+/// An open file or directory.
+#[derive(Debug)]
+pub(super) struct Handle {
+    pub(super) ino: Ino,
+    pub(super) who: Credentials,
+    /// Whether it counts in [`Files::open`]. A directory need not be kept.
+    is_file: bool,
+    pub(super) writes: bool,
+    pub(super) reading: Reading,
+    /// The losses of the file from before it was opened, or that an fsync through it has reported.
+    pub(super) reported: u64,
+    /// How often the file had lost its locks when it was opened.
+    pub(super) lost_locks: u64,
+    /// A synchronous change or a mapping met an error, and no fsync has reported that.
+    pub(super) has_error: bool,
+}
+
+impl Files {
+    /// The replicas may keep `ino` as an orphan. True if it is not open here: release it.
+    pub(super) fn orphaned(&mut self, ino: Ino) -> bool {
+        self.open.get_mut(&ino).map(|open| open.may_be_kept = true).is_none()
+    }
+
+    /// Notes the answer to an operation that frees files.
+    pub(super) fn note_timeout(&mut self, answer: &Answer) {
+        self.timeouts += u64::from(matches!(answer, Err(Failure::Deadline | Failure::Refused)));
+    }
+
+    /// The number to pass to [`Self::fenced`], if such an operation may still be executed.
+    pub(super) fn unfenced(&self) -> Option<u64> {
+        (self.fenced < self.timeouts).then_some(self.timeouts)
+    }
+
+    /// A fence was answered that was sent after so many timeouts.
+    pub(super) fn fenced(&mut self, timeouts: u64) {
+        self.fenced = self.fenced.max(timeouts);
+    }
+}
+
+impl Step<'_> {
+    pub(super) fn start_open(&mut self, mut job: Box<Job>, call: Call, open: OpenId, writes: bool) {
+        if let Operation::Open { ino, truncate, .. } = call.operation {
+            self.session.files.open.entry(ino).or_default().opens += 1;
+            job.waits.extend([Key::Discards, Key::Release(ino)]);
+            if truncate {
+                self.after_atime(&mut job, ino);
+            }
+        } else if let Operation::Create { parent, name, .. } = &call.operation {
+            self.mark(&mut job, Key::Creations);
+            self.take_turn(&mut job, (*parent, name.clone()));
+        } else if let Operation::Tmpfile { .. } = call.operation {
+            self.mark(&mut job, Key::Creations);
+        } else {
+            return self.end_job(&job, INVALID);
+        }
+        (job.kind, job.call, job.needs_fence) = (Kind::Open { open, writes }, call, true);
+        self.advance(job);
+    }
+
+    fn take_turn(&mut self, job: &mut Job, name: Name) {
+        self.after_atime(job, name.0);
+        job.waits.push(Key::Name(name.clone()));
+        self.mark(job, Key::Name(name));
+    }
+
+    pub(super) fn opened(&mut self, mut job: Box<Job>, new: (OpenId, bool), answer: Answer) {
+        let Ok(Ok(Response::Attributes(found) | Response::Unnamed(found))) = answer else {
+            if let Operation::Open { ino, .. } = job.call.operation {
+                self.close_file(ino, true);
+            }
+            let error = self.session.error(answer);
+            return self.end_job(&job, error);
+        };
+        let Operation::Open { ino, mask, truncate } = job.call.operation else {
+            let file = self.session.files.open.entry(found.ino).or_default();
+            file.opens += 1;
+            file.may_be_kept |= matches!(job.call.operation, Operation::Tmpfile { .. });
+            return self.end_open(&job, new, found);
+        };
+        if mask == access::READ && !truncate {
+            self.note_open(&job, ino);
+        }
+        let found = Attributes { ino, ..found };
+        if found.nlink > 0 {
+            return self.end_open(&job, new, found);
+        }
+        // Perhaps another client unlinked it before this one counted it as open. Then the replicas
+        // may be about to free it.
+        job.kind = Kind::OpenOrphan { open: new.0, writes: new.1, found };
+        job.call.operation = Operation::Hold { inos: Vec::from([ino]) };
+        self.advance(job);
+    }
+
+    pub(super) fn opened_orphan(
+        &mut self,
+        job: &Job,
+        new: (OpenId, bool),
+        found: Attributes,
+        answer: Answer,
+    ) {
+        let error = match answer {
+            Ok(Ok(Response::Held { inos })) if inos.is_empty() => Ok(Err(Errno::ESTALE)),
+            // After an error it may be kept all the same.
+            answer => {
+                self.session.files.orphaned(found.ino);
+                if let Ok(Ok(Response::Held { .. })) = answer {
+                    return self.end_open(job, new, found);
+                }
+                self.session.error(answer)
+            }
+        };
+        self.close_file(found.ino, true);
+        self.end_job(job, error);
+    }
+
+    fn end_open(&mut self, job: &Job, (open, writes): (OpenId, bool), found: Attributes) {
+        let handle = self.add_handle(job, open, found.ino);
+        (handle.is_file, handle.writes, handle.reading) = (true, writes, Reading::new(found.size));
+        self.end_job(job, Ok(Ok(Response::Attributes(found))));
+    }
+
+    pub(super) fn add_handle(&mut self, job: &Job, open: OpenId, ino: Ino) -> &mut Handle {
+        let handle = Handle {
+            ino,
+            who: job.call.credentials.clone(),
+            is_file: false,
+            writes: false,
+            reading: Reading::new(0),
+            reported: self.behind.losses(ino),
+            lost_locks: self.session.locks.losses(ino),
+            has_error: false,
+        };
+        self.session.files.handles.entry(open).insert_entry(handle).into_mut()
+    }
+
+    pub(in crate::client) fn close(&mut self, open: OpenId, is_sought: bool) {
+        let Some(handle) = self.session.files.handles.remove(&open) else { return };
+        self.close_locks(handle.ino, open);
+        if handle.is_file {
+            self.close_file(handle.ino, is_sought);
+        }
+    }
+
+    /// Counts a close, or an open that failed.
+    fn close_file(&mut self, ino: Ino, is_sought: bool) {
+        let files = &mut self.session.files.open;
+        let Some(file) = files.get_mut(&ino) else { return };
+        file.opens -= 1;
+        if file.opens == 0 && files.remove(&ino).is_some_and(|file| file.may_be_kept) {
+            self.release(ino, is_sought);
+        }
+    }
+
+    /// A lookup begins. It may find the file before a removal in progress takes its name.
+    pub(super) fn look_up(&mut self, job: &mut Job, name: Name) {
+        let removals = &mut self.session.files.removals;
+        if !removals.is_empty() {
+            let of_name = removals.range_mut((name.clone(), 0)..=(name.clone(), u64::MAX));
+            of_name.for_each(|(_, is_sought)| *is_sought = true);
+            job.waits.push(Key::Discard(name));
+        }
+    }
+
+    pub(super) fn start_remove(&mut self, mut job: Box<Job>, call: Call, is_sought: bool) {
+        let (Operation::Unlink { parent, name, .. }
+        | Operation::Rename { new_parent: parent, new_name: name, .. }) = &call.operation
+        else {
+            return self.end_job(&job, INVALID);
+        };
+        let taken = (*parent, name.clone());
+        let mut names = Vec::from([taken.clone()]);
+        if let Operation::Rename { parent, name, .. } = &call.operation {
+            names.push((*parent, name.clone()));
+        }
+        for name in names {
+            self.after_atime_of_name(&mut job, &name);
+            self.take_turn(&mut job, name);
+        }
+        self.session.files.removals.insert((taken.clone(), job.number), false);
+        (job.kind, job.call, job.needs_fence) = (Kind::Remove(taken, is_sought), call, true);
+        self.advance(job);
+    }
+
+    /// A removal is about to be sent. The file is kept if it may be open, or is about to be used.
+    pub(super) fn choose_keep(&mut self, name: Name, job: &mut Job) {
+        let files = &self.session.files;
+        let is_looked_up = files.removals.get(&(name.clone(), job.number)) == Some(&true);
+        if let Operation::Unlink { keep, .. } | Operation::Rename { keep, .. } =
+            &mut job.call.operation
+        {
+            *keep |= is_looked_up || !files.open.is_empty();
+            if !*keep {
+                self.mark(job, Key::Discards);
+                self.mark(job, Key::Discard(name));
+            }
+        }
+    }
+
+    pub(super) fn removed(&mut self, job: &Job, name: Name, is_sought: bool, answer: Answer) {
+        let is_looked_up = self.session.files.removals.remove(&(name, job.number)) == Some(true);
+        if let Ok(Ok(Response::Removed { kept: Some(ino) })) = answer
+            && self.session.files.orphaned(ino)
+        {
+            self.release(ino, is_sought || is_looked_up);
+        }
+        self.end_job(job, answer);
+    }
+}

@@ -1,0 +1,95 @@
+//! Waiting for what began earlier, but not for what begins later. So no waits form a cycle.
+
+use alloc::collections::{BTreeMap, BTreeSet};
+
+use bytes::Bytes;
+
+use crate::attributes::Ino;
+use crate::caching::pieces::FileRange;
+
+/// A name in a directory.
+pub(super) type Name = (Ino, Bytes);
+
+/// A kind of work that can be waited for.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Key {
+    /// Reads of a file whose atime update is being checked, planned or under way.
+    Atime(Ino),
+    /// Changes of the contents of a file.
+    Writes(Ino),
+    /// Changes of a file that were cancelled, and have no answer yet.
+    Cancelled(Ino),
+    /// Calls that create and open a file.
+    Creations,
+    /// Calls that open a file by this name, or remove the name.
+    Name(Name),
+    /// Unlinks under way that do not keep their files.
+    Discards,
+    /// Those of this name.
+    Discard(Name),
+    /// Releases of orphans, until their first answer.
+    Releases,
+    /// The release of this file that is under way.
+    Release(Ino),
+    /// The prefetch of these contents.
+    Piece(FileRange),
+}
+
+/// Who waits.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Waiter {
+    /// The call with this ticket.
+    Job(u64),
+    /// The unlock with this number.
+    Unlock(u64),
+    Renewal,
+}
+
+/// Work and waiters, with the numbers that tell in which order they began.
+#[derive(Debug, Default)]
+pub(super) struct Order {
+    running: BTreeSet<(Key, u64)>,
+    waiting: BTreeMap<(Key, u64), Waiter>,
+}
+
+impl Order {
+    pub(super) fn begin(&mut self, key: Key, number: u64) {
+        self.running.insert((key, number));
+    }
+
+    /// Wakes those that need not wait any longer.
+    pub(super) fn end(&mut self, key: Key, number: u64, mut wake: impl FnMut(Waiter)) {
+        let ended = (key, number);
+        if self.running.remove(&ended) && !self.waiting.is_empty() {
+            let ready = (ended.0.clone(), 0)..=(ended.0.clone(), self.oldest(&ended.0));
+            self.waiting.extract_if(ready, |_, _| true).for_each(|(_, waiter)| wake(waiter));
+        }
+    }
+
+    /// Has `waiter` wait for the work that began before `number`. False if there is none.
+    pub(super) fn wait(&mut self, key: &Key, number: u64, waiter: Waiter) -> bool {
+        let waits = self.oldest(key) < number;
+        if waits {
+            self.waiting.insert((key.clone(), number), waiter);
+        }
+        waits
+    }
+
+    pub(super) fn is_running(&self, key: &Key) -> bool {
+        self.oldest(key) < u64::MAX
+    }
+
+    /// Whether somebody waits for the work with this number.
+    pub(super) fn is_awaited(&self, key: Key, number: u64) -> bool {
+        self.waiting.range((key.clone(), number)..=(key, u64::MAX)).next().is_some()
+    }
+
+    pub(super) fn keys(&self) -> impl Iterator<Item = &Key> {
+        self.running.iter().map(|(key, _)| key)
+    }
+
+    fn oldest(&self, key: &Key) -> u64 {
+        let first = self.running.range((key.clone(), 0)..).next();
+        first.filter(|(found, _)| found == key).map_or(u64::MAX, |(_, number)| *number)
+    }
+}

@@ -1,0 +1,110 @@
+//! Tells the replicas which orphans they need not keep for this client any longer.
+//!
+//! An orphan is a file without a name that exists because it is open. Nothing else would free it
+//! while the session lasts, so a release that fails is sent again until it succeeds.
+
+use alloc::collections::{BTreeMap, VecDeque};
+use alloc::vec::Vec;
+
+use bftfs_proto::client::How;
+
+use crate::attributes::Ino;
+use crate::operation::{Operation, RELEASES_MAX};
+
+use super::order::Key;
+use super::{Answer, DONE, Pending, RETRY_NANOS, SECOND_NANOS, Step, Timer, own_call};
+
+/// How long a thread may take from a lookup to using the file.
+const SOUGHT_NANOS: u64 = SECOND_NANOS;
+
+/// Files to release, each with its number among [`Key::Releases`].
+#[derive(Debug, Default)]
+pub(super) struct Releases {
+    put_off: BTreeMap<Ino, u64>,
+    /// They go with the next operation, so many files are released with few.
+    waiting: VecDeque<(Ino, u64)>,
+    sent: Vec<(Ino, u64)>,
+    /// The last release failed. It is reported once.
+    has_failed: bool,
+}
+
+impl Step<'_> {
+    /// The replicas may keep these orphans. Those that are not open here are released.
+    pub(super) fn kept(&mut self, inos: &[Ino]) {
+        for ino in inos {
+            if self.session.files.orphaned(*ino) {
+                self.release(*ino, false);
+            }
+        }
+    }
+
+    /// Releases an orphan; a little later if a thread has looked it up and is about to use it.
+    pub(super) fn release(&mut self, ino: Ino, is_sought: bool) {
+        if !is_sought {
+            let number = self.session.begin(Key::Releases);
+            self.session.releases.waiting.push_back((ino, number));
+            self.send_releases();
+        } else if !self.session.releases.put_off.contains_key(&ino) {
+            let number = self.session.begin(Key::Releases);
+            self.session.releases.put_off.insert(ino, number);
+            self.session.set_timer(Timer::Release(ino), SOUGHT_NANOS);
+        }
+    }
+
+    pub(super) fn release_put_off(&mut self, ino: Ino) {
+        let releases = &mut self.session.releases;
+        releases.waiting.extend(releases.put_off.remove_entry(&ino));
+        self.send_releases();
+    }
+
+    pub(in crate::client) fn hasten_releases(&mut self, is_sought: &dyn Fn(Ino) -> bool) {
+        let put_off = self.session.releases.put_off.keys().copied();
+        let due: Vec<_> = put_off.filter(|ino| !is_sought(*ino)).collect();
+        due.into_iter().for_each(|ino| self.hasten(Timer::Release(ino)));
+    }
+
+    pub(super) fn send_releases(&mut self) {
+        let session = &mut *self.session;
+        if !session.releases.sent.is_empty() || session.timers.contains_key(&Timer::RetryReleases) {
+            return;
+        }
+        while session.releases.sent.len() < RELEASES_MAX
+            && let Some((ino, number)) = session.releases.waiting.pop_front()
+        {
+            if session.files.orphaned(ino) {
+                session.order.begin(Key::Release(ino), number);
+                session.releases.sent.push((ino, number));
+            } else {
+                // It is open again, and its last close asks for another release.
+                session.end(Key::Releases, number);
+            }
+        }
+        let inos: Vec<_> = session.releases.sent.iter().map(|(ino, _)| *ino).collect();
+        if !inos.is_empty() {
+            self.ask(Pending::Release, own_call(Operation::Release { inos }), How::Ordered);
+        }
+    }
+
+    pub(super) fn released(&mut self, answer: &Answer) {
+        let session = &mut *self.session;
+        session.files.note_timeout(answer);
+        let sent = core::mem::take(&mut session.releases.sent);
+        for &(ino, number) in &sent {
+            session.end(Key::Release(ino), number);
+            session.end(Key::Releases, number);
+        }
+        let had_failed = core::mem::replace(&mut session.releases.has_failed, *answer != DONE);
+        if *answer == DONE {
+            return self.send_releases();
+        }
+        if !had_failed {
+            session.note_retry("release unlinked files", answer);
+        }
+        // Nobody shall wait for those that are not tried while this one fails.
+        for (_, number) in session.releases.waiting.clone() {
+            session.end(Key::Releases, number);
+        }
+        session.releases.waiting.extend(sent);
+        session.set_timer(Timer::RetryReleases, RETRY_NANOS);
+    }
+}

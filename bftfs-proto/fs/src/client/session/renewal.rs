@@ -1,0 +1,135 @@
+//! Renews the session, and keeps files alive that are open here while other clients unlink them.
+//!
+//! The replicas keep a file that another client unlinks until every subscriber has been told. So
+//! each renewal asks which files were unlinked. The client has those kept that are open here, and
+//! acknowledges the answer with the next renewal.
+
+use alloc::vec::Vec;
+
+use bftfs_proto::client::How;
+
+use crate::attributes::Ino;
+use crate::operation::{Operation, Response};
+
+use super::order::{Key, Waiter};
+use super::{Answer, DONE, MILLI_NANOS, Pending, Session, Step, Timer, own_call};
+
+/// The pause before the renewal that acknowledges unlinked files: a process that has just looked
+/// one of them up may be about to open it.
+const LINGER_NANOS: u64 = 100 * MILLI_NANOS;
+/// The interval is divided by this after unlinked files were reported, and after a failure.
+const HURRY: u64 = 6;
+
+/// The renewal of one session.
+#[derive(Debug, Default)]
+pub(super) struct Renewal {
+    /// `None` if the session is not renewed.
+    interval_nanos: Option<u64>,
+    /// The calls that wait for the next answer.
+    callers: Vec<u64>,
+    /// The number to acknowledge, see [`Operation::Subscribe`]. Never all that there is: the
+    /// request may be executed late, after files were opened and unlinked.
+    seen: u64,
+    is_under_way: bool,
+    /// The last answer, until the open files in it are kept.
+    unlinked: Unlinked,
+    /// The answer before reported unlinked files.
+    was_busy: bool,
+}
+
+#[derive(Debug, Default)]
+struct Unlinked {
+    seen: u64,
+    inos: Vec<Ino>,
+    /// There are more than one answer holds.
+    more: bool,
+}
+
+impl Session {
+    pub(in crate::client) fn stop_renewal(&mut self) {
+        self.renewal.interval_nanos = None;
+        self.stop_timer(Timer::Renew);
+    }
+}
+
+impl Step<'_> {
+    pub(super) fn start_renewal(&mut self, ticket: u64, interval_nanos: u64) {
+        self.session.renewal.interval_nanos = Some(interval_nanos);
+        self.session.renewal.callers.push(ticket);
+        self.session.stop_timer(Timer::Renew);
+        self.renew();
+    }
+
+    pub(super) fn renew(&mut self) {
+        let renewal = &mut self.session.renewal;
+        if !core::mem::replace(&mut renewal.is_under_way, true) {
+            let call = own_call(Operation::Subscribe { seen: renewal.seen });
+            self.ask(Pending::Subscribe, call, How::Ordered);
+        }
+    }
+
+    pub(super) fn subscribed(&mut self, answer: Answer) {
+        let session = &mut *self.session;
+        let callers = core::mem::take(&mut session.renewal.callers);
+        let Ok(Ok(Response::Unlinked { seen, inos, more })) = answer else {
+            session.note_retry("renew the session", &answer);
+            let error = session.error(answer);
+            callers.into_iter().for_each(|ticket| session.complete(ticket, error.clone()));
+            return self.renew_later(false);
+        };
+        callers.into_iter().for_each(|ticket| session.complete(ticket, DONE));
+        // A file that is being created is open, but has no number here yet. It may be among these.
+        let number = session.number();
+        let waits =
+            !inos.is_empty() && session.order.wait(&Key::Creations, number, Waiter::Renewal);
+        session.renewal.unlinked = Unlinked { seen, inos, more };
+        if !waits {
+            self.hold_unlinked();
+        }
+    }
+
+    /// Has those of the unlinked files kept that are open here.
+    pub(super) fn hold_unlinked(&mut self) {
+        let Session { renewal, files, .. } = &mut *self.session;
+        // They count as kept at once: the answer that says so may never come.
+        let open = renewal.unlinked.inos.iter().copied().filter(|ino| !files.orphaned(*ino));
+        let inos: Vec<_> = open.collect();
+        if inos.is_empty() {
+            return self.renew_later(true);
+        }
+        self.ask(Pending::Hold, own_call(Operation::Hold { inos }), How::Ordered);
+    }
+
+    pub(super) fn held(&mut self, answer: &Answer) {
+        if let Ok(Ok(Response::Held { inos })) = answer {
+            self.kept(inos);
+            self.renew_later(true);
+        } else {
+            // Not acknowledged, so the replicas report these files again.
+            self.session.note_retry("keep unlinked files that are open", answer);
+            self.renew_later(false);
+        }
+    }
+
+    fn renew_later(&mut self, has_succeeded: bool) {
+        let renewal = &mut self.session.renewal;
+        let Unlinked { seen, inos, more } = core::mem::take(&mut renewal.unlinked);
+        let is_busy = has_succeeded && !inos.is_empty();
+        let was_busy = core::mem::replace(&mut renewal.was_busy, is_busy);
+        renewal.is_under_way = false;
+        if has_succeeded {
+            renewal.seen = seen;
+        }
+        if !renewal.callers.is_empty() {
+            return self.renew();
+        }
+        let Some(interval) = renewal.interval_nanos else { return };
+        let pause = match has_succeeded {
+            true if more => 0,
+            true if is_busy => LINGER_NANOS.min(interval),
+            true if !was_busy => interval,
+            _ => interval / HURRY,
+        };
+        self.session.set_timer(Timer::Renew, pause);
+    }
+}

@@ -1,0 +1,91 @@
+//! Where one operation gets its outcome: from a delegation, the cache or the replicas.
+
+use bftfs_proto::caching::CacheView;
+use bftfs_proto::client::How;
+use bftfs_proto::types::Mono;
+use bytes::Bytes;
+
+use crate::behind::output::FileOutput;
+use crate::behind::{Route, WriteBehind};
+use crate::caching::pieces::FileRange;
+use crate::caching::{find, pieces};
+use crate::call::{Call, Credentials};
+use crate::operation::Outcome;
+
+/// The cache of the client below. By default there is none.
+pub trait AnswerStore {
+    /// See [`Client::lookup`](bftfs_proto::client::Client::lookup).
+    fn lookup(&self, _key: &Bytes) -> Option<Bytes> {
+        None
+    }
+
+    /// See [`Client::read_cache`](bftfs_proto::client::Client::read_cache).
+    fn read_cache<T>(&self, _read: impl FnOnce(&mut dyn CacheView) -> Option<T>) -> Option<T> {
+        None
+    }
+}
+
+/// An [`AnswerStore`] behind a reference, so that the session is compiled once.
+pub(super) trait Cache {
+    fn encoded(&self, key: &Bytes) -> Option<Bytes>;
+    fn outcome(&self, call: &Call) -> Option<Outcome>;
+    fn contents(&self, who: &Credentials, range: FileRange) -> Option<Bytes>;
+}
+
+impl<S: AnswerStore> Cache for S {
+    fn encoded(&self, key: &Bytes) -> Option<Bytes> {
+        self.lookup(key)
+    }
+
+    fn outcome(&self, call: &Call) -> Option<Outcome> {
+        self.read_cache(|cache| find(call, cache))
+    }
+
+    fn contents(&self, who: &Credentials, range: FileRange) -> Option<Bytes> {
+        self.read_cache(|cache| pieces::read(who, range, cache))
+    }
+}
+
+/// Returns the outcome if a delegation or the cache has it. Otherwise the ticket completes later.
+pub(super) fn submit(
+    behind: &mut WriteBehind,
+    now: Mono,
+    ticket: u64,
+    (call, how): (Call, How),
+    cache: &dyn Cache,
+) -> Option<Outcome> {
+    let known = |key: &Bytes| cache.encoded(key);
+    let cached = |call: &Call| if how.is_read() { cache.outcome(call) } else { None };
+    let submission = behind.begin(now, ticket, call, how);
+    let outcome = match behind.route(submission, &known) {
+        Route::Taken(outcome) => outcome,
+        Route::Replicas(submission) => match cached(&submission.call) {
+            Some(outcome) => behind.judge(submission, outcome),
+            None => {
+                behind.pass(submission);
+                None
+            }
+        },
+        Route::Search(submission, last, question) => match cached(&question) {
+            Some(right) => behind.searched(submission, last, right, &known),
+            None => {
+                behind.search(submission, last, &question);
+                None
+            }
+        },
+    };
+    behind.send_log();
+    outcome
+}
+
+/// Ends an operation as if its deadline had passed.
+pub(super) fn withdraw(behind: &mut WriteBehind, ticket: u64) {
+    match behind.request_of(ticket) {
+        Some(request) => behind.outputs.push_back(FileOutput::Withdraw(request)),
+        None => behind.withdraw(ticket),
+    }
+}
+
+pub(super) fn knows(behind: &WriteBehind, call: &Call, cache: &dyn Cache) -> bool {
+    behind.has_files(&call.operation) || cache.encoded(&call.encode()).is_some()
+}
