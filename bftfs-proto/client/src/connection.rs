@@ -1,13 +1,14 @@
 //! Drives a [`FileClient`] for any number of threads.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::fmt;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, mpsc};
 use std::time::{Duration, Instant};
 
 use bftfs_fs::behind::{BehindSettings, BehindStatus, Rescue};
-use bftfs_fs::client::{FileClient, FileOutput};
-use bftfs_fs::{Call, Credentials, Errno, Ino, Outcome};
+use bftfs_fs::client::{FileCall, FileClient, FileOutput, Notice, OpenId, ReadPolicy};
+use bftfs_fs::{Call, Credentials, Errno, Ino, LockQuestion, Outcome};
 use bftfs_net::{ClientHandle, Clock};
 use bftfs_proto::client::{ClientEvent, Failure, How};
 use bftfs_proto::types::Mono;
@@ -27,6 +28,18 @@ pub type EventListener = Box<dyn Fn(ClientEvent) + Send + Sync>;
 
 /// What waits for the result of a call.
 type Caller = Box<dyn FnOnce(Result<Outcome, Failure>) + Send>;
+
+/// Passes on the closes that programs have made so far, and then drops what it is given.
+type Drainer = Arc<dyn Fn(Arc<dyn Send + Sync>) + Send + Sync>;
+
+/// A [`Notice::Drain`], which is answered when this is dropped.
+struct Drain<B: Backend>(Arc<Shared<B>>, LockQuestion);
+
+impl<B: Backend> Drop for Drain<B> {
+    fn drop(&mut self) {
+        self.0.step(|files, now, cache| files.drained(now, self.1, cache));
+    }
+}
 
 /// Settings with which every change is at the replicas when its call ends. A call waits so long
 /// for replicas that do not answer.
@@ -52,6 +65,7 @@ struct Shared<B> {
     clock: Clock,
     state: Mutex<State>,
     listener: Mutex<Option<Arc<EventListener>>>,
+    last_handle: AtomicU64,
     timer: Timer,
 }
 
@@ -62,6 +76,9 @@ struct State {
     callers: HashMap<u64, Caller>,
     /// The backend's tickets for requests under way.
     sent: HashMap<u64, u64>,
+    /// Requests that were withdrawn while another thread was about to send them.
+    unwanted: HashSet<u64>,
+    drainers: Vec<Drainer>,
     /// When the timer calls next.
     planned: Option<Mono>,
     /// Takes what is left of lost changes.
@@ -106,6 +123,8 @@ impl<B: Backend> Connection<B> {
             last_ticket: 0,
             callers: HashMap::new(),
             sent: HashMap::new(),
+            unwanted: HashSet::new(),
+            drainers: Vec::new(),
             planned: None,
             rescuer: None,
         };
@@ -114,12 +133,67 @@ impl<B: Backend> Connection<B> {
             clock: Clock::default(),
             state: Mutex::new(state),
             listener: Mutex::default(),
+            last_handle: AtomicU64::new(0),
             timer: Timer::default(),
         };
         Self { shared: Arc::new(shared) }
     }
 
-    /// Has a call executed as `how` says, and returns a ticket for [`Self::withdraw`] at once.
+    /// A number for a file that is about to be opened.
+    #[must_use]
+    pub fn new_handle(&self) -> OpenId {
+        OpenId(1 + self.shared.last_handle.fetch_add(1, Ordering::Relaxed))
+    }
+
+    /// Begins the call of a program, and returns a ticket for [`Self::withdraw`] at once.
+    pub fn start(
+        &self,
+        call: (FileCall, ReadPolicy),
+        done: impl FnOnce(Result<Outcome, Failure>) + Send + 'static,
+    ) -> u64 {
+        let (shared, done) = (&self.shared, Box::new(done));
+        let mut state = shared.state.lock();
+        let ticket = state.next_ticket();
+        state.callers.insert(ticket, done);
+        state.files.start(shared.clock.now(), ticket, call, &shared.backend);
+        shared.act(state);
+        ticket
+    }
+
+    /// See [`FileClient::close`].
+    pub fn close(&self, open: OpenId, is_sought: bool) {
+        self.shared.step(|files, now, cache| files.close(now, open, is_sought, cache));
+    }
+
+    /// See [`FileClient::hasten_releases`]. All calls wait while `is_sought` runs.
+    pub fn hasten_releases(&self, is_sought: impl Fn(Ino) -> bool) {
+        self.shared.step(|files, now, cache| files.hasten_releases(now, is_sought, cache));
+    }
+
+    /// See [`FileClient::has_lost_locks`].
+    #[must_use]
+    pub fn has_lost_locks(&self, open: OpenId) -> bool {
+        self.shared.state.lock().files.has_lost_locks(open)
+    }
+
+    /// See [`FileClient::open_files`].
+    #[must_use]
+    pub fn open_files(&self) -> usize {
+        self.shared.state.lock().files.open_files()
+    }
+
+    /// See [`FileClient::stop_renewal`].
+    pub fn stop_renewal(&self) {
+        self.shared.state.lock().files.stop_renewal();
+    }
+
+    /// For an owner that hears of closes only after they have returned. For each
+    /// [`Notice::Drain`], `drainer` gets something to drop once it has passed them on.
+    pub fn drain_with(&self, drainer: impl Fn(Arc<dyn Send + Sync>) + Send + Sync + 'static) {
+        self.shared.state.lock().drainers.push(Arc::new(drainer));
+    }
+
+    /// Has an operation executed as `how` says, and returns a ticket for [`Self::withdraw`] at once.
     pub fn submit(
         &self,
         call: Call,
@@ -176,9 +250,9 @@ impl<B: Backend> Connection<B> {
         self.shared.act(state);
     }
 
-    /// Ends the call with this ticket as if its deadline had passed.
+    /// Ends the call with this ticket as if its deadline had passed: see [`FileClient::cancel`].
     pub fn withdraw(&self, ticket: u64) {
-        self.shared.step(|files, _, _| files.withdraw(ticket));
+        self.shared.step(|files, now, cache| files.cancel(now, ticket, cache));
     }
 
     /// See [`FileClient::cached_contents`].
@@ -237,6 +311,11 @@ impl<B: Backend> Connection<B> {
     /// Handles a message that the replicas sent without a request.
     pub fn handle(&self, event: &ClientEvent) {
         self.shared.tell(event.clone());
+        self.handle_quietly(event);
+    }
+
+    /// The same without the listener.
+    pub fn handle_quietly(&self, event: &ClientEvent) {
         self.shared.step(|files, now, cache| files.handle(now, event, cache));
     }
 
@@ -313,7 +392,6 @@ impl<B: Backend> Shared<B> {
 
     /// Carries out the outputs, without the lock: callbacks may submit further calls.
     fn act(self: &Arc<Self>, mut state: MutexGuard<'_, State>) {
-        self.plan(&mut state);
         let (mut sends, mut withdrawn) = (Vec::new(), Vec::new());
         let (mut late, mut done) = (Vec::new(), Vec::new());
         while let Some(output) = state.files.poll_output() {
@@ -321,9 +399,10 @@ impl<B: Backend> Shared<B> {
                 FileOutput::Send { request, operation, how, needs_answer } => {
                     sends.push((request, operation, how, needs_answer));
                 }
-                FileOutput::Withdraw(request) => {
-                    withdrawn.extend(state.sent.get(&request).copied());
-                }
+                FileOutput::Withdraw(request) => match state.sent.get(&request) {
+                    Some(ticket) => withdrawn.push(*ticket),
+                    None => state.unwanted.extend([request]),
+                },
                 FileOutput::Complete { ticket, result } => {
                     done.extend(state.callers.remove(&ticket).map(|caller| (caller, result)));
                 }
@@ -345,6 +424,8 @@ impl<B: Backend> Shared<B> {
                 ),
             }
         }
+        self.plan(&mut state);
+        let notices: Vec<_> = std::iter::from_fn(|| state.files.poll_notice()).collect();
         drop(state);
         for (request, operation, how, needs_answer) in sends {
             self.send(request, operation, how, needs_answer);
@@ -352,6 +433,23 @@ impl<B: Backend> Shared<B> {
         late.into_iter().for_each(|result| self.tell(ClientEvent::Late(result)));
         done.into_iter().for_each(|(caller, result)| unnested(move || caller(result)));
         withdrawn.into_iter().for_each(|ticket| self.backend.withdraw(ticket));
+        notices.into_iter().for_each(|notice| self.notice(notice));
+    }
+
+    fn notice(self: &Arc<Self>, notice: Notice) {
+        match notice {
+            Notice::Drain(question) => {
+                let drain: Arc<dyn Send + Sync> = Arc::new(Drain(Arc::clone(self), question));
+                let drainers = self.state.lock().drainers.clone();
+                drainers.iter().for_each(|drainer| drainer(Arc::clone(&drain)));
+            }
+            Notice::LocksLost(files) => warn!(
+                "the replicas closed this mount's session and released its locks: {files} open \
+                 files had some and give EIO until they are closed"
+            ),
+            Notice::Retrying { task, cause } => warn!("cannot {task}: {cause}; trying again"),
+            other => warn!("{other:?}"),
+        }
     }
 
     fn send(self: &Arc<Self>, request: u64, operation: Bytes, how: How, needs_answer: bool) {
@@ -366,7 +464,7 @@ impl<B: Backend> Shared<B> {
         if state.files.is_under_way(request) {
             state.sent.insert(request, ticket);
         }
-        if state.files.is_void(request) {
+        if state.unwanted.remove(&request) {
             drop(state);
             self.backend.withdraw(ticket);
         }
