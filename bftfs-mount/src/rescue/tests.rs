@@ -6,24 +6,36 @@ use std::os::unix::ffi::OsStrExt as _;
 use std::os::unix::fs::{FileExt as _, MetadataExt as _, symlink};
 use std::path::{Path, PathBuf};
 
-use bftfs_fs::behind::{BehindOutput, BehindSettings, WriteBehind};
-use bftfs_fs::{
-    Call, Credentials, FileSystem, Ino, LEVEL, Operation, ROOT, RenameMode, Response,
-    decode_outcome,
-};
+use bftfs_fs::behind::BehindSettings;
+use bftfs_fs::client::{AnswerStore, FileClient, FileOutput};
+use bftfs_fs::{Call, Credentials, FileSystem, Ino, LEVEL, Operation, ROOT, RenameMode, Response};
 use bftfs_proto::client::How;
 use bftfs_proto::service::{Context, Service as _};
-use bftfs_proto::types::{ClientId, Mono, Seq, SessionId, Wall};
+use bftfs_proto::types::{ClientId, Mono, Now, Seq, SessionId, Wall};
 use bftfs_state::Tree;
 use bytes::Bytes;
 use rustix::fs::{Mode, OFlags, openat};
 
 use super::*;
 
+const NOW: Now = Now { mono: Mono(1), wall: Wall(1 << 60) };
+const CONTEXT: Context =
+    Context { client: ClientId(1), session: SessionId(1), time: NOW.wall, seq: Seq(0) };
+
+/// A cache that has every answer of the replicas.
+struct Cache<'a>(&'a FileSystem, &'a Tree);
+
+impl AnswerStore for Cache<'_> {
+    fn lookup(&self, key: &Bytes) -> Option<Bytes> {
+        let Self(service, tree) = self;
+        Some(service.query(tree, &CONTEXT, key)?.result.to_bytes())
+    }
+}
+
 struct Holder {
     service: FileSystem,
     tree: Tree,
-    mount: WriteBehind,
+    mount: FileClient,
     top: Ino,
 }
 
@@ -34,7 +46,7 @@ impl Holder {
         service.begin_at_level(&mut tree, LEVEL);
         let (commit_nanos, patience_nanos, bytes_max) = (1 << 40, 1 << 40, 1 << 30);
         let settings = BehindSettings { delegates: true, commit_nanos, patience_nanos, bytes_max };
-        let mut holder = Self { service, tree, mount: WriteBehind::new(settings), top: ROOT };
+        let mut holder = Self { service, tree, mount: FileClient::new(settings), top: ROOT };
         holder.call(Operation::Null);
         holder.top = holder.mkdir(ROOT, b"top");
         holder
@@ -42,22 +54,18 @@ impl Holder {
 
     /// No time passes, so the log is not sent.
     fn call(&mut self, operation: Operation) -> Response {
-        let (client, session, time) = (ClientId(1), SessionId(1), Wall(1 << 60));
-        let context = Context { client, session, time, seq: Seq(0) };
         let Self { service, tree, mount, .. } = self;
-        let before = tree.clone();
-        let known = |read: &Bytes| Some(service.query(&before, &context, read)?.result.to_bytes());
-        let call = Call { credentials: Credentials::default(), operation }.encode();
-        let mut answer = mount.submit(Mono(1), 1, call, How::Ordered, &known);
+        let call = Call { credentials: Credentials::default(), operation };
+        let mut answer = mount.submit(NOW, 1, (call, How::Ordered), &Cache(service, tree));
         while let Some(output) = mount.poll_output() {
-            if let BehindOutput::Send { request, operation, .. } = output {
-                let result = service.execute(tree, &context, &operation, &mut Vec::new());
-                mount.answered(Mono(1), request, Ok(result.to_bytes()), &known);
-            } else if let BehindOutput::Complete { result, .. } = output {
+            if let FileOutput::Send { request, operation, .. } = output {
+                let result = service.execute(tree, &CONTEXT, &operation, &mut Vec::new());
+                mount.answered(NOW.mono, request, Ok(result.to_bytes()), &Cache(service, tree));
+            } else if let FileOutput::Complete { result, .. } = output {
                 answer = result.ok();
             }
         }
-        decode_outcome(&answer.expect("an answer")).unwrap().unwrap()
+        answer.expect("an answer").unwrap()
     }
 
     fn make(&mut self, operation: Operation) -> Ino {
@@ -77,10 +85,10 @@ impl Holder {
     }
 
     fn lose(mut self) -> Box<Rescue> {
-        self.mount.abandon(Mono(1), &|_| None);
+        self.mount.abandon(NOW.mono, &Cache(&self.service, &self.tree));
         let mut outputs = std::iter::from_fn(|| self.mount.poll_output());
         let rescue = outputs.find_map(|output| match output {
-            BehindOutput::Rescue(rescue) => Some(rescue),
+            FileOutput::Rescue(rescue) => Some(rescue),
             _ => None,
         });
         rescue.expect("changes were not sent")

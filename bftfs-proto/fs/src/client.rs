@@ -34,7 +34,7 @@ use self::sources::Cache;
 #[derive(Debug)]
 pub struct FileClient {
     session: Session,
-    behind: WriteBehind,
+    pub(crate) behind: WriteBehind,
 }
 
 impl FileClient {

@@ -6,19 +6,20 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::vec::Vec;
 use std::{format, vec};
 
-use bftfs_proto::client::How;
+use bftfs_proto::client::{ClientEvent, How};
 use bftfs_proto::service::{Context, Service};
-use bftfs_proto::types::{ClientId, Mono, Seq, SessionId, Wall};
+use bftfs_proto::types::{ClientId, Mono, Now, Seq, SessionId, Wall};
 use bftfs_state::Tree;
 use bytes::Bytes;
 use fastrand::Rng;
 
-use super::{BehindOutput, BehindSettings, CachedRead, WriteBehind};
+use super::BehindSettings;
+use crate::client::{AnswerStore, FileClient, FileOutput};
 use crate::sessions::delegation::UNSENT_BYTES_MAX;
 use crate::{
     Allocation, Call, Credentials, Errno, FileSystem, FileType, GROUPS_MAX, Ino, LEVEL, Lock,
     LockKind, Operation, Outcome, ROOT, RenameMode, Response, SetAttributes, Touch, XattrMode,
-    check, decode_outcome, nudged_delegation,
+    check, decode_outcome,
 };
 
 const HOLDER: SessionId = SessionId(1);
@@ -26,15 +27,25 @@ const NEIGHBOUR: SessionId = SessionId(2);
 const MILLI: u64 = 1_000_000;
 const EPOCH: u64 = 1_700_000_000_000_000_000;
 
+/// A cache that has every answer of the replicas.
+struct Cache<'a>(&'a FileSystem, &'a Tree, Context);
+
+impl AnswerStore for Cache<'_> {
+    fn lookup(&self, key: &Bytes) -> Option<Bytes> {
+        let Self(service, tree, context) = self;
+        Some(service.query(tree, context, key)?.result.to_bytes())
+    }
+}
+
 struct World {
     rng: Rng,
     service: FileSystem,
     tree: Tree,
     now: u64,
-    mount: WriteBehind,
+    mount: FileClient,
     requests: Vec<(u64, Bytes, How)>,
     answers: Vec<(u64, Bytes)>,
-    nudges: Vec<Ino>,
+    nudges: Vec<ClientEvent>,
     /// Calls without a result.
     calls: BTreeMap<u64, Operation>,
     tickets: u64,
@@ -62,7 +73,7 @@ impl World {
             service,
             tree,
             now: 0,
-            mount: WriteBehind::new(settings),
+            mount: FileClient::new(settings),
             requests: Vec::new(),
             answers: Vec::new(),
             nudges: Vec::new(),
@@ -87,7 +98,7 @@ impl World {
             Some(reading) => reading.result,
             None => self.service.execute(&mut self.tree, &context, call, &mut nudges),
         };
-        self.nudges.extend(nudges.iter().filter_map(|nudge| nudged_delegation(&nudge.about)));
+        self.nudges.extend(nudges.into_iter().map(|nudge| ClientEvent::Nudge(nudge.about)));
         result.to_bytes()
     }
 
@@ -96,38 +107,34 @@ impl World {
         decode_outcome(&self.replicas(NEIGHBOUR, &call, How::Ordered)).unwrap()
     }
 
-    fn step(&mut self, input: impl FnOnce(&mut WriteBehind, Mono, CachedRead<'_>)) {
+    fn step(&mut self, input: impl FnOnce(&mut FileClient, Mono, &Cache<'_>)) {
         self.now += MILLI / 100;
         let (context, Self { service, tree, mount, now, .. }) = (self.context(HOLDER), &mut *self);
-        let known =
-            |question: &Bytes| Some(service.query(tree, &context, question)?.result.to_bytes());
-        input(mount, Mono(*now), &known);
+        input(mount, Mono(*now), &Cache(service, tree, context));
         while let Some(output) = self.mount.poll_output() {
             match output {
-                BehindOutput::Send { request, operation, how } => {
+                FileOutput::Send { request, operation, how, .. } => {
                     self.requests.push((request, operation, how));
                 }
-                BehindOutput::Complete { ticket, result } => {
-                    self.complete(ticket, &result.unwrap());
+                FileOutput::Complete { ticket, result } => {
+                    self.complete(ticket, result.unwrap());
                 }
                 other => panic!("{other:?}"),
             }
         }
-        assert!(self.mount.log.charged() <= UNSENT_BYTES_MAX / 2, "the budget is exceeded");
+        let behind = &self.mount.behind;
+        assert!(behind.log.charged() <= UNSENT_BYTES_MAX / 2, "the budget is exceeded");
         let situations = [
-            (self.mount.held.len() > 1, "several delegations"),
-            (!self.mount.blocked.is_empty(), "a full log"),
-            (
-                self.mount.budget_left() < UNSENT_BYTES_MAX / 8 && !self.mount.log.is_empty(),
-                "no budget",
-            ),
+            (behind.held.len() > 1, "several delegations"),
+            (!behind.blocked.is_empty(), "a full log"),
+            (behind.budget_left() < UNSENT_BYTES_MAX / 8 && !behind.log.is_empty(), "no budget"),
         ];
         self.seen.extend(situations.iter().filter(|(is, _)| *is).map(|(_, name)| name));
     }
 
-    fn complete(&mut self, ticket: u64, result: &Bytes) {
+    fn complete(&mut self, ticket: u64, outcome: Outcome) {
         let operation = self.calls.remove(&ticket).expect("a call ends once");
-        match decode_outcome(result).unwrap() {
+        match outcome {
             Ok(Response::Attributes(made)) if made.kind == FileType::Directory => {
                 self.directories.push(made.ino);
             }
@@ -138,14 +145,17 @@ impl World {
         }
     }
 
-    fn submit(&mut self, credentials: Credentials, operation: Operation) -> Option<Bytes> {
+    fn submit(&mut self, credentials: Credentials, operation: Operation) -> Option<Outcome> {
         self.tickets += 1;
         let (ticket, mut done) = (self.tickets, None);
         let how = if operation.effect().allows_fast_read() { How::Read } else { How::Ordered };
         self.calls.insert(ticket, operation.clone());
-        let call = Call { credentials, operation }.encode();
-        self.step(|mount, now, known| done = mount.submit(now, ticket, call, how, known));
-        done.inspect(|result| self.complete(ticket, result))
+        let call = Call { credentials, operation };
+        self.step(|mount, mono, cache| {
+            done =
+                mount.submit(Now { mono, wall: Wall(EPOCH + mono.0) }, ticket, (call, how), cache);
+        });
+        done.inspect(|outcome| self.complete(ticket, outcome.clone()))
     }
 
     /// One of the files that were seen last.
@@ -244,7 +254,7 @@ impl World {
     fn answer(&mut self) {
         let at = if self.rng.u8(..4) == 0 { self.rng.usize(..self.answers.len()) } else { 0 };
         let (request, result) = self.answers.remove(at);
-        self.step(|mount, now, known| mount.answered(now, request, Ok(result), known));
+        self.step(|mount, now, cache| mount.answered(now, request, Ok(result), cache));
     }
 
     fn disturb(&mut self, filler: Ino) {
@@ -272,10 +282,10 @@ impl World {
 
     fn pass_time(&mut self, nanos: u64) {
         self.now += nanos;
-        for top in core::mem::take(&mut self.nudges) {
-            self.step(|mount, now, _| mount.wanted(now, top));
+        for nudge in core::mem::take(&mut self.nudges) {
+            self.step(|mount, now, cache| mount.handle(now, &nudge, cache));
         }
-        self.step(|mount, now, known| mount.on_timeout(now, known));
+        self.step(|mount, now, cache| mount.on_timeout(now, cache));
     }
 
     /// Goes on until all calls have ended and everything is sent.
@@ -284,7 +294,7 @@ impl World {
             while !self.requests.is_empty() || !self.answers.is_empty() {
                 if self.requests.is_empty() { self.answer() } else { self.execute() }
             }
-            if self.calls.is_empty() && self.mount.log.is_empty() {
+            if self.calls.is_empty() && self.mount.behind.log.is_empty() {
                 return;
             }
             self.pass_time(100 * MILLI);
@@ -318,8 +328,7 @@ impl World {
         for ino in self.files.iter().copied().collect::<BTreeSet<Ino>>() {
             let read = Operation::Read { ino, offset: 0, length: 1 << 20, touch: Touch::Never };
             for operation in [read, Operation::Listxattr { ino }, Operation::Getattr { ino }] {
-                let result = self.submit(Credentials::default(), operation.clone());
-                let outcome = result.map(|result| decode_outcome(&result).unwrap());
+                let outcome = self.submit(Credentials::default(), operation.clone());
                 // A file without names may still be kept for the neighbour.
                 shown.extend(outcome.filter(Result::is_ok).map(|outcome| (operation, outcome)));
                 self.drain();

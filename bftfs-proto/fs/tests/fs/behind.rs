@@ -8,20 +8,22 @@ mod large;
 mod links;
 mod memory;
 mod origins;
+mod released;
 mod rules;
 mod together;
 mod turns;
 
 use std::collections::BTreeMap;
 
-use bftfs_fs::behind::{BehindOutput, BehindSettings, CachedRead, Rescue, WriteBehind};
+use bftfs_fs::behind::{BehindSettings, Rescue};
+use bftfs_fs::client::{AnswerStore, FileClient, FileOutput};
 use bftfs_fs::{
     Call, Credentials, DiskSpace, Errno, FileSystem, Ino, LEVEL, Operation, Outcome, ROOT,
-    Response, Touch, decode_outcome, encode_outcome, nudged_delegation,
+    Response, Touch, encode_outcome, nudged_delegation,
 };
-use bftfs_proto::client::{Failure, How};
+use bftfs_proto::client::{ClientEvent, Failure, How};
 use bftfs_proto::service::Service;
-use bftfs_proto::types::{Mono, ReplicaId, SessionId};
+use bftfs_proto::types::{Mono, Now, ReplicaId, SessionId, Wall};
 use bytes::Bytes;
 
 use super::harness::{Host, chmod, create, errno, lookup, mkdir, name, rmdir, root, write};
@@ -34,12 +36,23 @@ const SOON: u64 = SECOND / 100;
 
 /// One mount, with the operations that it has not answered.
 struct Mount {
-    behind: WriteBehind,
+    client: FileClient,
+    /// The time of its machine when the test begins.
+    epoch: u64,
     session: SessionId,
-    results: BTreeMap<u64, Result<Bytes, Failure>>,
+    results: BTreeMap<u64, Result<Outcome, Failure>>,
     lost: u64,
     rescues: Vec<Rescue>,
     late: Vec<Bytes>,
+}
+
+/// A cache that has every answer of these replicas, or none.
+struct Cache<'a>(Option<&'a Host>);
+
+impl AnswerStore for Cache<'_> {
+    fn lookup(&self, key: &Bytes) -> Option<Bytes> {
+        self.0?.query(key)
+    }
 }
 
 /// Mounts of one file system.
@@ -71,7 +84,8 @@ impl World {
         let (commit_nanos, patience_nanos) = (SECOND, 30 * SECOND);
         let settings = BehindSettings { delegates: true, commit_nanos, patience_nanos, bytes_max };
         let mount = |session| Mount {
-            behind: WriteBehind::new(settings),
+            client: FileClient::new(settings),
+            epoch: 0,
             session: SessionId(session),
             results: BTreeMap::new(),
             lost: 0,
@@ -91,35 +105,36 @@ impl World {
     }
 
     /// Steps a mount, then everybody until nothing is left to do at once.
-    fn step(&mut self, at: usize, input: impl FnOnce(&mut WriteBehind, Mono, CachedRead<'_>)) {
+    fn step(&mut self, at: usize, input: impl FnOnce(&mut FileClient, Mono, &Cache<'_>)) {
         let Self { host, mounts, now, trusting, .. } = self;
         let mount = &mut mounts[at];
         host.session = mount.session;
-        let known = |question: &Bytes| host.query(question).filter(|_| *trusting);
-        input(&mut mount.behind, Mono(*now), &known);
+        input(&mut mount.client, Mono(*now), &Cache(trusting.then_some(host)));
         self.settle(at);
     }
 
     fn settle(&mut self, at: usize) {
-        while let Some(output) = self.mounts[at].behind.poll_output() {
+        while let Some(output) = self.mounts[at].client.poll_output() {
             match output {
-                BehindOutput::Send { request, operation, how } => {
+                FileOutput::Send { request, operation, how, .. } => {
                     if let Some(unanswered) = &mut self.unanswered {
                         unanswered.push((request, operation));
                         continue;
                     }
                     let result = self.replicas(at, &operation, how);
-                    self.step(at, |behind, now, known| {
-                        behind.answered(now, request, Ok(result), known);
+                    self.step(at, |client, now, cache| {
+                        client.answered(now, request, Ok(result), cache);
                     });
                 }
-                BehindOutput::Complete { ticket, result } => {
+                FileOutput::Complete { ticket, result } => {
                     self.mounts[at].results.insert(ticket, result);
                 }
-                BehindOutput::Lost { changes, .. } => self.mounts[at].lost += changes,
-                BehindOutput::Rescue(rescue) => self.mounts[at].rescues.push(*rescue),
-                BehindOutput::Late(result) => self.mounts[at].late.push(result),
-                other => panic!("{other:?}"),
+                FileOutput::Lost { changes, .. } => self.mounts[at].lost += changes,
+                FileOutput::Rescue(rescue) => self.mounts[at].rescues.push(*rescue),
+                FileOutput::Late(result) => self.mounts[at].late.push(result),
+                // The request is unanswered, and the test decides how it ends.
+                FileOutput::Withdraw(_) => {}
+                FileOutput::Undecodable => panic!("outcomes are well-formed"),
             }
         }
     }
@@ -141,11 +156,23 @@ impl World {
             if let Some(top) = nudged_delegation(&nudge.about) {
                 let holder = self.mounts.iter().position(|mount| mount.session == nudge.session);
                 let holder = holder.expect("only mounts hold anything");
-                self.step(holder, |behind, now, _| {
-                    behind.wanted(now, top);
-                });
+                self.recall(holder, top);
             }
         }
+    }
+
+    fn recall(&mut self, at: usize, top: Ino) {
+        let nudge = ClientEvent::Nudge(top.0.to_le_bytes().to_vec().into());
+        self.step(at, |client, now, cache| client.handle(now, &nudge, cache));
+    }
+
+    /// Returns the outcome of a call if the mount has it at once.
+    fn submit(&mut self, at: usize, ticket: u64, call: (Call, How)) -> Option<Outcome> {
+        let (wall, mut done) = (Wall(self.mounts[at].epoch + self.now), None);
+        self.step(at, |client, mono, cache| {
+            done = client.submit(Now { mono, wall }, ticket, call, cache);
+        });
+        done
     }
 
     /// Submits an operation of a mount, and returns its ticket.
@@ -154,9 +181,8 @@ impl World {
         self.now += 1000;
         let ticket = self.tickets;
         let how = if operation.effect().allows_fast_read() { How::Read } else { How::Ordered };
-        let call = Call { credentials: who.clone(), operation }.encode();
-        let mut done = None;
-        self.step(at, |behind, now, known| done = behind.submit(now, ticket, call, how, known));
+        let call = Call { credentials: who.clone(), operation };
+        let done = self.submit(at, ticket, (call, how));
         self.mounts[at].results.extend(done.map(|result| (ticket, Ok(result))));
         ticket
     }
@@ -168,13 +194,12 @@ impl World {
     fn begin_flush(&mut self, at: usize, ino: Ino) -> u64 {
         self.tickets += 1;
         let ticket = self.tickets;
-        self.step(at, |behind, now, _| behind.flush(now, ticket, ino));
+        self.step(at, |client, now, _| client.flush(now, ticket, ino));
         ticket
     }
 
     fn result(&self, at: usize, ticket: u64) -> Option<Outcome> {
-        let result = self.mounts[at].results.get(&ticket)?.as_ref().expect("replicas answer");
-        Some(decode_outcome(result).expect("outcomes are well-formed"))
+        Some(self.mounts[at].results.get(&ticket)?.clone().expect("replicas answer"))
     }
 
     /// An operation of a mount, to its end.
@@ -195,10 +220,10 @@ impl World {
 
     /// Time passes until something is due.
     fn pass_time(&mut self) {
-        let due = self.mounts.iter().filter_map(|mount| mount.behind.poll_timeout()).min();
+        let due = self.mounts.iter().filter_map(|mount| mount.client.poll_timeout()).min();
         self.now = due.map_or(self.now, |due| due.0.max(self.now));
         for at in 0..self.mounts.len() {
-            self.step(at, |behind, now, known| behind.on_timeout(now, known));
+            self.step(at, |client, now, cache| client.on_timeout(now, cache));
         }
     }
 
@@ -233,11 +258,11 @@ impl World {
     }
 
     fn delegations(&self, at: usize) -> usize {
-        self.mounts[at].behind.status().delegations
+        self.mounts[at].client.status().delegations
     }
 
     fn unsent(&self, at: usize) -> u64 {
-        self.mounts[at].behind.status().unsent
+        self.mounts[at].client.status().unsent
     }
 }
 
@@ -254,7 +279,7 @@ fn what_is_made_in_a_new_directory_is_sent_later_and_together() {
     assert_eq!(world.host.names(ROOT), [name("top")]);
     world.pass_time();
     assert_eq!(world.unsent(0), 0);
-    let status = world.mounts[0].behind.status();
+    let status = world.mounts[0].client.status();
     assert_eq!((status.delegations, status.lost), (1, 0));
 }
 
@@ -268,7 +293,7 @@ fn another_mount_sees_every_change_that_was_acknowledged() {
     let read = Operation::Read { ino: file, offset: 0, length: 9, touch: Touch::Never };
     assert_eq!(world.root(1, read), Ok(Response::Data("text".into())));
     assert_eq!(world.unsent(0), 0);
-    assert_eq!(world.mounts[0].behind.status().delegations, 0);
+    assert_eq!(world.mounts[0].client.status().delegations, 0);
     // From now on both use the replicas.
     world.root(1, write(file, 0, "TEXT")).unwrap();
     world.root(0, write(file, 4, "!")).unwrap();
@@ -280,11 +305,6 @@ fn another_mount_sees_every_change_that_was_acknowledged() {
 fn neither_a_return_nor_a_chmod_waits_for_the_kernel() {
     let mut world = World::new(2);
     let top = world.make(0, mkdir(ROOT, "top", 0o755));
-    #[expect(deprecated, reason = "programs that call these must keep working")]
-    world.step(0, |behind, now, known| {
-        assert!(!behind.lend(top, true, known));
-        behind.lent(now, top);
-    });
     assert!(world.time(0, chmod(top, 0o750)) < SOON);
     assert!(world.time(1, Operation::Getattr { ino: top }) < SOON);
 }
@@ -298,13 +318,13 @@ fn a_directory_that_exists_is_delegated_after_some_changes() {
     world.root(0, write(old, 0, vec![7; 100_000])).unwrap();
     // The other mount looks at it, makes a file, and rests.
     let by_other = world.make(1, create(dir, "other", 0o644));
-    assert_eq!(world.mounts[0].behind.status().delegations, 0);
+    assert_eq!(world.mounts[0].client.status().delegations, 0);
     world.now += 6 * SECOND;
     for at in 0..20 {
         let file = world.make(0, create(dir, &format!("{at}"), 0o644));
         world.root(0, write(file, 0, "new")).unwrap();
     }
-    let status = world.mounts[0].behind.status();
+    let status = world.mounts[0].client.status();
     assert_eq!((status.delegations, status.lost), (1, 0));
     assert!(status.unsent > 20, "{status:?}");
     // What was there before is read, extended and removed here.
@@ -333,7 +353,7 @@ fn a_directory_goes_to_and_fro_if_each_mount_uses_it_for_a_while() {
             world.root(at, write(file, 0, "text")).unwrap();
             world.now += TURN / 20;
         }
-        let holds = world.mounts[at].behind.status().delegations == 1;
+        let holds = world.mounts[at].client.status().delegations == 1;
         world.now += rest;
         holds
     };
@@ -346,7 +366,7 @@ fn a_directory_goes_to_and_fro_if_each_mount_uses_it_for_a_while() {
     let mut delegated = 0;
     for _ in 0..100 {
         world.root(0, write(file, 0, "text")).unwrap();
-        delegated += world.mounts[0].behind.status().delegations;
+        delegated += world.mounts[0].client.status().delegations;
         world.now += TURN / 20;
         world.root(1, Operation::Getattr { ino: file }).unwrap();
     }
@@ -360,24 +380,22 @@ fn a_directory_goes_to_and_fro_if_each_mount_uses_it_for_a_while() {
 fn a_late_answer_says_nothing_about_a_new_delegation() {
     let mut world = World::new(2);
     let top = world.make(0, mkdir(ROOT, "top", 0o755));
-    let look = Call { credentials: root(), operation: Operation::Getattr { ino: top } }.encode();
+    let look = Call { credentials: root(), operation: Operation::Getattr { ino: top } };
     (world.trusting, world.unanswered) = (false, Some(Vec::new()));
-    world.step(0, |behind, now, known| {
-        assert_eq!(behind.submit(now, 1 << 32, look, How::Read, known), None);
-    });
+    assert_eq!(world.submit(0, 1 << 32, (look, How::Read)), None);
     world.trusting = true;
     let questions = world.unanswered.take().unwrap();
     assert_eq!(questions.len(), 1, "whether it still holds the directory");
     world.make(1, create(top, "other", 0o644));
-    assert_eq!(world.mounts[0].behind.status().delegations, 0);
+    assert_eq!(world.mounts[0].client.status().delegations, 0);
     world.now += 6 * SECOND;
     for at in 0..20 {
         world.make(0, create(top, &format!("{at}"), 0o644));
     }
-    assert_eq!(world.mounts[0].behind.status().delegations, 1);
+    assert_eq!(world.mounts[0].client.status().delegations, 1);
     let gone = encode_outcome(&Err(Errno::ESTALE));
-    world.step(0, |behind, now, known| behind.answered(now, questions[0].0, Ok(gone), known));
-    let status = world.mounts[0].behind.status();
+    world.step(0, |client, now, cache| client.answered(now, questions[0].0, Ok(gone), cache));
+    let status = world.mounts[0].client.status();
     assert_eq!((status.delegations, world.mounts[0].lost), (1, 0));
     world.make(1, lookup(top, "19"));
 }
@@ -409,7 +427,7 @@ fn mounts_wait_for_their_changes_while_disks_are_low() {
     assert_eq!((world.unsent(0), world.host.names(ROOT).len()), (1, 1));
     report(&mut world, DiskSpace::Low);
     world.nudge();
-    assert_eq!(world.mounts[0].behind.status().delegations, 0);
+    assert_eq!(world.mounts[0].client.status().delegations, 0);
     assert_eq!(world.host.names(top), [name("before")]);
     // Everything goes on, only slower.
     for at in 0..9 {
@@ -420,7 +438,7 @@ fn mounts_wait_for_their_changes_while_disks_are_low() {
     }
     report(&mut world, DiskSpace::Enough);
     world.make(0, mkdir(ROOT, "after", 0o755));
-    assert_eq!(world.mounts[0].behind.status().delegations, 1);
+    assert_eq!(world.mounts[0].client.status().delegations, 1);
 }
 
 #[test]
@@ -456,7 +474,7 @@ fn a_quorum_of_replicas_reclaims_what_a_silent_mount_holds() {
     // Closing a file tells it too.
     let mut told = Vec::new();
     for _ in 0..2 {
-        world.step(0, |behind, _, _| told.push(behind.tell_lost(other)));
+        world.step(0, |client, _, _| told.push(client.tell_lost(other)));
     }
     assert_eq!(told, [true, false]);
 }
@@ -467,5 +485,5 @@ fn without_room_for_what_is_not_sent_there_are_no_delegations() {
     world.host = latest(Host::with(FileSystem::new(64 << 20, 1 << 20)));
     let top = world.make(0, mkdir(ROOT, "top", 0o755));
     world.make(0, create(top, "file", 0o644));
-    assert_eq!(world.mounts[0].behind.status(), bftfs_fs::behind::BehindStatus::default());
+    assert_eq!(world.mounts[0].client.status(), bftfs_fs::behind::BehindStatus::default());
 }

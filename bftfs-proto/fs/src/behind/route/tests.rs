@@ -5,13 +5,17 @@ use std::vec::Vec;
 
 use bftfs_proto::client::How;
 use bftfs_proto::service::{Context, Service};
-use bftfs_proto::types::{ClientId, Mono, Seq, SessionId, Wall};
+use bftfs_proto::types::{ClientId, Mono, Now, Seq, SessionId, Wall};
 use bftfs_state::Tree;
 use bytes::Bytes;
 
+use crate::behind::BehindSettings;
 use crate::behind::terms::BUDGET_LEVEL;
-use crate::behind::{BehindOutput, BehindSettings, WriteBehind};
-use crate::{Call, Credentials, FileSystem, Ino, LEVEL, Operation, ROOT, Response};
+use crate::caching::holds;
+use crate::client::{AnswerStore, FileClient, FileOutput};
+use crate::{Call, Credentials, FileSystem, Ino, LEVEL, Operation, ROOT, Response, encode_outcome};
+
+const NOW: Now = Now { mono: Mono(0), wall: Wall(0) };
 
 /// One of each operation, with zero in all its fields. A new one is among them by itself.
 fn every_operation() -> Vec<Operation> {
@@ -29,13 +33,21 @@ fn call(operation: Operation) -> Call {
     Call { credentials: Credentials::default(), operation }
 }
 
+/// A cache that only knows that the delegation of this directory stands.
+struct Holds(Ino);
+
+impl AnswerStore for Holds {
+    fn lookup(&self, key: &Bytes) -> Option<Bytes> {
+        (*key == holds(self.0)).then(|| encode_outcome(&Ok(Response::Done)))
+    }
+}
+
 /// A mount that holds a directory with a file, and the replicas.
 struct Holder {
     service: FileSystem,
     tree: Tree,
-    mount: WriteBehind,
+    mount: FileClient,
     time: u64,
-    last: Ino,
     top: Ino,
     file: Ino,
 }
@@ -47,32 +59,32 @@ impl Holder {
         service.begin_at_level(&mut tree, LEVEL);
         let (commit_nanos, patience_nanos, bytes_max) = (1 << 30, 1 << 40, 1 << 20);
         let settings = BehindSettings { delegates: true, commit_nanos, patience_nanos, bytes_max };
-        let mount = WriteBehind::new(settings);
-        let mut holder = Self { service, tree, mount, time: 1, last: ROOT, top: ROOT, file: ROOT };
+        let mount = FileClient::new(settings);
+        let mut holder = Self { service, tree, mount, time: 1, top: ROOT, file: ROOT };
         let name = Bytes::from_static(b"name");
         let mkdir = call(Operation::Mkdir { parent: ROOT, name: name.clone(), mode: 0o755 });
-        holder.mount.submit(Mono(0), 1, mkdir.encode(), How::Ordered, &|_| None);
+        holder.mount.submit(NOW, 1, (mkdir, How::Ordered), &Holds(ROOT));
         holder.settle();
-        let (&last, held) = holder.mount.held.first_key_value().expect("it is delegated");
+        let (_, held) = holder.mount.behind.held.first_key_value().expect("it is delegated");
         let (parent, mode, mask) = (held.top(), 0o644, 0);
         let create =
             Operation::Create { parent, name, mode, exclusive: true, mask, truncate: false };
-        let submission = holder.mount.begin(Mono(0), 2, call(create), How::Ordered);
-        let Some(Ok(Response::Attributes(file))) = holder.mount.execute(last, submission) else {
+        let made = holder.mount.submit(NOW, 2, (call(create), How::Ordered), &Holds(parent));
+        let Some(Ok(Response::Attributes(file))) = made else {
             panic!("it makes the file itself");
         };
-        Self { last, top: parent, file: file.ino, ..holder }
+        Self { top: parent, file: file.ino, ..holder }
     }
 
     /// The replicas execute all that the mount asks.
     fn settle(&mut self) {
         while let Some(output) = self.mount.poll_output() {
-            let BehindOutput::Send { request, operation, .. } = output else { continue };
+            let FileOutput::Send { request, operation, .. } = output else { continue };
             self.time += 1000;
             let (client, session) = (ClientId(1), SessionId(1));
             let context = Context { client, session, time: Wall(self.time), seq: Seq(0) };
             let result = self.service.execute(&mut self.tree, &context, &operation, &mut vec![]);
-            self.mount.answered(Mono(0), request, Ok(result.to_bytes()), &|_| None);
+            self.mount.answered(Mono(0), request, Ok(result.to_bytes()), &Holds(self.top));
         }
     }
 }
@@ -83,7 +95,7 @@ fn a_holder_executes_only_what_the_replicas_are_known_to_accept() {
     for mut operation in every_operation() {
         for (level, on_file) in cases {
             let mut holder = Holder::new();
-            holder.mount.terms.level = level;
+            holder.mount.behind.terms.level = level;
             let named = if on_file { holder.file } else { holder.top };
             operation.inos().for_each(|ino| *ino = named);
             if let Operation::Release { inos } | Operation::Hold { inos } = &mut operation {
@@ -92,10 +104,12 @@ fn a_holder_executes_only_what_the_replicas_are_known_to_accept() {
             if operation.files().is_none_or(|files| files.iter().any(|ino| *ino != named)) {
                 continue;
             }
-            let (before, asked) = (holder.mount.log.len(), call(operation.clone()));
-            let submission = holder.mount.begin(Mono(0), 3, asked, How::Ordered);
-            let outcome = holder.mount.execute(holder.last, submission);
-            let is_logged = holder.mount.log.len() > before;
+            let (before, asked) = (holder.mount.status().unsent, call(operation.clone()));
+            // Past the routing, which keeps most of today's operations from the check.
+            let behind = &mut holder.mount.behind;
+            let submission = behind.begin(Mono(0), 3, asked, How::Ordered);
+            let outcome = behind.execute(behind.home_of(named).unwrap(), submission);
+            let is_logged = holder.mount.status().unsent > before;
             assert!(outcome.is_none() || operation.level() <= level, "{operation:?} at {level}");
             assert!(!is_logged || operation.may_be_logged(), "{operation:?}");
             holder.mount.leave(Mono(0));

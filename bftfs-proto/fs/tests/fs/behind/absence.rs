@@ -1,7 +1,7 @@
 //! A mount that was away for so long that the replicas took its directory.
 
-use bftfs_fs::{Errno, Lock, LockKind, Operation, ROOT, Response, Touch};
-use bftfs_proto::client::Failure;
+use bftfs_fs::{Call, Errno, Lock, LockKind, Operation, ROOT, Response, Touch};
+use bftfs_proto::client::{ClientEvent, Failure};
 use bftfs_proto::types::SessionId;
 
 use super::SECOND;
@@ -33,7 +33,7 @@ fn nothing_that_was_not_sent_is_applied_later_and_all_of_it_is_rescued() {
     // The directory is delegated again.
     (scene.world.unanswered, scene.world.now) = (None, scene.world.now + 6 * SECOND);
     scene.world.fill(top, 0..8);
-    assert_eq!(scene.world.mounts[0].behind.status().delegations, 1);
+    assert_eq!(scene.world.mounts[0].client.status().delegations, 1);
     assert_eq!(scene.world.root(0, lookup(top, "directory")), Err(Errno::ENOENT));
     assert_eq!(scene.world.make(0, lookup(top, "file")), file);
 }
@@ -50,7 +50,7 @@ fn no_write_leaves_a_hole_where_lost_bytes_were() {
     scene.world.unanswered = None;
     assert_eq!(scene.world.root(0, write(file, 8, "late")), Err(Errno::EIO));
     assert_eq!(scene.world.host.getattr(file).size, 0);
-    assert_eq!(scene.world.mounts[0].behind.losses(file), 1);
+    assert_eq!(scene.world.mounts[0].client.losses(file), 1);
     scene.world.root(0, write(file, 0, "anew")).unwrap();
 }
 
@@ -104,7 +104,7 @@ fn a_lock_that_was_granted_outlives_the_delegation() {
     assert_eq!(scene.world.root(0, set.clone()), Ok(Response::Locked { any: true }));
     let test = Operation::GetLock { ino, lock: Lock { owner: 2, ..lock } };
     assert_eq!(scene.world.root(0, test), Ok(Response::Conflict(Some(lock))));
-    assert_eq!(scene.world.mounts[0].behind.status().delegations, 1, "locks end none");
+    assert_eq!(scene.world.mounts[0].client.status().delegations, 1, "locks end none");
     scene.reclaim();
     assert_eq!(errno(scene.world.host.order(set)), Errno::EAGAIN);
 }
@@ -121,7 +121,7 @@ fn a_directory_whose_grant_was_not_heard_is_returned_when_others_want_it() {
     scene.world.nudge();
     scene.world.host.session = SessionId(9);
     scene.world.host.order(lookup(ROOT, "late")).unwrap();
-    assert_eq!(scene.world.mounts[0].behind.status().delegations, 1, "it keeps the other");
+    assert_eq!(scene.world.mounts[0].client.status().delegations, 1, "it keeps the other");
 }
 
 #[test]
@@ -143,11 +143,15 @@ fn only_files_whose_creation_was_lost_give_eio_in_place_of_estale() {
 #[test]
 fn changes_that_are_under_way_when_the_session_is_lost_are_void() {
     let mut scene = Scene::new();
+    let send = |scene: &mut Scene, operation: Operation| {
+        scene.world.begin(0, operation.clone());
+        let mut sent = scene.world.unanswered.iter().flatten();
+        sent.rfind(|(_, call)| Call::decode(call).unwrap().operation == operation).unwrap().0
+    };
     let before = [create(ROOT, "before", 0o644), lookup(ROOT, "other")];
-    let before = before.map(|operation| scene.world.begin(0, operation));
-    scene.world.step(0, |behind, now, known| behind.session_lost(now, known));
-    let after = scene.world.begin(0, create(ROOT, "after", 0o644));
-    let behind = &scene.world.mounts[0].behind;
-    let is_void = |ticket| behind.is_void(behind.request_of(ticket).unwrap());
+    let before = before.map(|operation| send(&mut scene, operation));
+    scene.world.step(0, |client, now, cache| client.handle(now, &ClientEvent::SessionLost, cache));
+    let after = send(&mut scene, create(ROOT, "after", 0o644));
+    let is_void = |request| scene.world.mounts[0].client.is_void(request);
     assert_eq!([before[0], before[1], after].map(is_void), [true, false, false]);
 }

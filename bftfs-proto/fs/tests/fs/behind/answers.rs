@@ -5,7 +5,7 @@ use bftfs_fs::{
     Response, Rule, Touch, wanted_delegations,
 };
 use bftfs_proto::client::{Failure, How};
-use bftfs_proto::types::{ClientId, Mono, Now, SessionId, Wall};
+use bftfs_proto::types::{ClientId, SessionId, Wall};
 
 use super::{EPOCH, SECOND, World, latest};
 use crate::harness::{
@@ -80,10 +80,10 @@ fn a_change_has_the_time_of_the_machine_if_that_agrees_with_the_replicas() {
         world.now += SECOND / 4;
         let made = world.replicas(0, &call, How::Ordered);
         world.now += SECOND / 2;
-        world.step(0, |behind, now, known| behind.answered(now, request, Ok(made), known));
+        world.step(0, |client, now, cache| client.answered(now, request, Ok(made), cache));
         let top = attributes(world.result(0, ticket).unwrap()).ino;
-        let (mono, present) = (Mono(world.now), EPOCH + world.now);
-        world.mounts[0].behind.set_clock(Now { mono, wall: Wall(present.wrapping_add(skew)) });
+        let present = EPOCH + world.now;
+        world.mounts[0].epoch = EPOCH.wrapping_add(skew);
         let time = attributes(world.root(0, create(top, "file", 0o644))).mtime;
         let time = time.sec.cast_unsigned() * SECOND + u64::from(time.nsec);
         assert!(
@@ -121,14 +121,14 @@ fn a_confined_client_finds_its_files_while_another_mount_holds_them() {
     let mut world = administered(1);
     let [top, other] = ["top", "other"].map(|at| world.make(0, mkdir(ROOT, at, 0o755)));
     let file = world.make(0, create(top, "file", 0o644));
-    world.step(0, |behind, now, _| behind.wanted(now, top));
+    world.recall(0, top);
     set_rule(&mut world.host, ClientId(2), Rule { subtree: Some(top), ..Rule::default() });
     world.nudge();
     for directory in [top, other] {
         world.now += 6 * SECOND;
         world.fill(directory, 0..8);
     }
-    assert_eq!(world.mounts[0].behind.status().delegations, 2);
+    assert_eq!(world.mounts[0].client.status().delegations, 2);
     let confined = |world: &mut World, operation| {
         (world.host.client, world.host.session) = (ClientId(2), SessionId(9));
         let call = Call { credentials: root(), operation: Operation::clone(&operation) }.encode();
@@ -178,7 +178,7 @@ fn a_late_update_of_atime_counts_only_if_the_file_has_not_changed() {
         let touched = attributes(world.root(0, accessed(changed)));
         assert_eq!(attributes(world.root(0, Operation::Getattr { ino })), touched);
         assert!(touched.atime > changed.ctime, "{touched:?}");
-        assert_eq!(world.mounts[0].behind.status().delegations, 1);
+        assert_eq!(world.mounts[0].client.status().delegations, 1);
         assert_eq!((world.flush(0, ROOT), world.mounts[0].lost), (Ok(Response::Done), 0));
     }
 }
@@ -190,7 +190,7 @@ fn empty_files_count_for_the_memory_of_a_mount() {
     let top = world.make(0, mkdir(ROOT, "top", 0o755));
     let is_held = |at: &u32| {
         world.make(0, create(top, &format!("{at}"), 0o644));
-        world.mounts[0].behind.status().delegations == 1
+        world.mounts[0].client.status().delegations == 1
     };
     let held = (0..2000).take_while(is_held).count();
     // A name takes 67 bytes of the quota, and a file more than 100 of memory.
@@ -204,7 +204,7 @@ fn room_that_is_set_aside_for_a_holder_is_there_for_others() {
         Operation::SetCapacity { bytes: Some(66 << 20), inodes: None, memory_bytes: None };
     world.host.order_as(ADMIN, &capacity);
     world.make(0, mkdir(ROOT, "top", 0o755));
-    assert_eq!(world.mounts[0].behind.status().delegations, 1);
+    assert_eq!(world.mounts[0].client.status().delegations, 1);
     let file = world.make(1, create(ROOT, "file", 0o644));
     world.host.checked = false;
     let fits = |at: &u64| world.root(1, write(file, at * 1_000_000, vec![7; 1_000_000])).is_ok();
@@ -227,7 +227,7 @@ fn room_that_was_returned_for_another_operation_is_not_set_aside_again_at_once()
     for (name, pause, held) in [("second", SECOND, 0), ("third", 5 * SECOND, 1)] {
         world.now += pause;
         world.make(0, mkdir(ROOT, name, 0o755));
-        assert_eq!(world.mounts[0].behind.status().delegations, held, "{name}");
+        assert_eq!(world.mounts[0].client.status().delegations, held, "{name}");
     }
 }
 
@@ -255,7 +255,7 @@ fn a_log_that_was_given_up_at_a_revocation_is_refused_when_access_is_back() {
     let (request, log) = world.unanswered.take().unwrap().remove(0);
     world.host.order_as(ADMIN, &Operation::RevokeClient { client: ClientId(1) });
     world.host.nudges.clear();
-    world.step(0, |behind, now, known| behind.answered(now, request, Err(Failure::Refused), known));
+    world.step(0, |client, now, cache| client.answered(now, request, Err(Failure::Refused), cache));
     assert_eq!(world.mounts[0].lost, 1);
     set_rule(&mut world.host, ClientId(1), Rule::default());
     world.replicas(0, &log, How::Ordered);

@@ -375,8 +375,8 @@ proptest! {
             dump(&mut world, session, ROOT, &mut found);
             dump(&mut host, session, ROOT, &mut expected);
             prop_assert_eq!(found, expected);
-            world.step(session, |behind, now, _| behind.leave(now));
-            prop_assert_eq!(world.mounts[session].behind.status().delegations, 0);
+            world.step(session, |client, now, _| client.leave(now));
+            prop_assert_eq!(world.mounts[session].client.status().delegations, 0);
             prop_assert_eq!(world.mounts[session].lost, 0);
         }
     }

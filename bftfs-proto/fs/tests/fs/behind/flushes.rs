@@ -54,7 +54,7 @@ impl Scene {
     }
 
     pub(super) fn answer(&mut self, request: u64, result: Result<Bytes, Failure>) {
-        self.world.step(0, |behind, now, known| behind.answered(now, request, result, known));
+        self.world.step(0, |client, now, cache| client.answered(now, request, result, cache));
     }
 
     /// Executes and answers requests until there are none.

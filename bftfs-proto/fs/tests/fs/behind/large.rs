@@ -32,7 +32,7 @@ fn holder_of_a_file(mebibytes: u64) -> (World, Ino) {
 #[test]
 fn appending_to_a_log_that_another_mount_follows_copies_only_its_end() {
     let (mut world, log) = holder_of_a_file(9);
-    let before = world.mounts[0].behind.status().local;
+    let before = world.mounts[0].client.status().local;
     for _ in 0..50 {
         for _ in 0..20 {
             world.now += SECOND / 20;
@@ -41,7 +41,7 @@ fn appending_to_a_log_that_another_mount_follows_copies_only_its_end() {
         }
         world.root(1, Operation::Getattr { ino: log }).unwrap();
     }
-    assert!(world.mounts[0].behind.status().local - before > 500, "most were written behind");
+    assert!(world.mounts[0].client.status().local - before > 500, "most were written behind");
     assert!(world.received < 1000 * 500, "{} bytes for 1000 lines", world.received);
     let end = world.root(1, read(log, 9 * MIB, 1 << 20));
     assert_eq!(end, Ok(Response::Data("line".repeat(1000).into_bytes().into())));
@@ -64,7 +64,7 @@ fn a_holder_reads_a_large_file_in_few_round_trips_and_once() {
 fn lost_writes_to_a_file_that_was_copied_in_part_are_rescued() {
     let (mut world, file) = holder_of_a_file(2);
     world.root(0, write(file, MIB + 5, "new")).unwrap();
-    world.step(0, |behind, now, known| behind.abandon(now, known));
+    world.step(0, |client, now, cache| client.abandon(now, cache));
     let rescue = &world.mounts[0].rescues[0];
     assert!(rescue.files().all(|whole| whole.ino != file), "the rest would look like zeros");
     let mut block = vec![7; 32 << 10];
@@ -118,8 +118,8 @@ fn a_file_that_is_copied_in_parts_is_what_one_file_service_makes_of_it() {
                     continue;
                 }
                 let (request, result) = late.remove(rng.usize(..late.len()));
-                world.step(at, |behind, now, known| {
-                    behind.answered(now, request, Ok(result), known);
+                world.step(at, |client, now, cache| {
+                    client.answered(now, request, Ok(result), cache);
                 });
             }
             for (request, call) in world.unanswered.take().unwrap() {
@@ -128,8 +128,8 @@ fn a_file_that_is_copied_in_parts_is_what_one_file_service_makes_of_it() {
             for (request, result) in
                 late.drain(..if step < 60 || step == 119 { late.len() } else { 0 })
             {
-                world.step(at, |behind, now, known| {
-                    behind.answered(now, request, Ok(result), known);
+                world.step(at, |client, now, cache| {
+                    client.answered(now, request, Ok(result), cache);
                 });
             }
             match (world.result(at, ticket).unwrap(), expected) {
@@ -146,7 +146,7 @@ fn a_file_that_is_copied_in_parts_is_what_one_file_service_makes_of_it() {
                 world.root(0, Operation::Getattr { ino: files[0] }).unwrap();
             }
         }
-        assert!(world.mounts[0].behind.status().local > 0, "seed {seed} wrote nothing behind");
+        assert!(world.mounts[0].client.status().local > 0, "seed {seed} wrote nothing behind");
         for offset in [0, MIB, 2 * MIB] {
             let found = world.root(1, read(files[0], offset, 1 << 20));
             assert!(found == host.order(read(alone, offset, 1 << 20)), "seed {seed}");
@@ -196,7 +196,7 @@ fn logs_of(changes: u64, change: impl Fn(Ino, u64) -> Operation) -> Vec<(usize, 
                 logs.push((entries.len(), world.unsent(0)));
             }
             let result = world.replicas(0, &call, How::Ordered);
-            world.step(0, |behind, now, known| behind.answered(now, request, Ok(result), known));
+            world.step(0, |client, now, cache| client.answered(now, request, Ok(result), cache));
         }
     }
     logs

@@ -2,7 +2,7 @@
 
 use std::collections::VecDeque;
 
-use bftfs_fs::{Call, Ino, Operation, RETURN_NANOS_MAX, ROOT, Response, decode_outcome};
+use bftfs_fs::{Call, Ino, Operation, Outcome, RETURN_NANOS_MAX, ROOT, Response, decode_outcome};
 use bftfs_proto::client::{Failure, How};
 use bftfs_proto::config::BULK_BYTES;
 use bytes::Bytes;
@@ -59,11 +59,11 @@ impl Link {
         for (request, call) in arrived {
             let result = self.world.replicas(0, &call, How::Ordered);
             self.world
-                .step(0, |behind, now, known| behind.answered(now, request, Ok(result), known));
+                .step(0, |client, now, cache| client.answered(now, request, Ok(result), cache));
         }
-        self.world.step(0, |behind, now, known| {
-            if behind.poll_timeout().is_some_and(|due| due <= now) {
-                behind.on_timeout(now, known);
+        self.world.step(0, |client, now, cache| {
+            if client.poll_timeout().is_some_and(|due| due <= now) {
+                client.on_timeout(now, cache);
             }
         });
     }
@@ -77,7 +77,7 @@ impl Link {
         self.world.host.make(create(ROOT, "outside", 0o644)).ino
     }
 
-    fn end(&mut self, ticket: u64) -> Result<Bytes, Failure> {
+    fn end(&mut self, ticket: u64) -> Result<Outcome, Failure> {
         loop {
             if let Some(result) = self.world.mounts[0].results.remove(&ticket) {
                 return result;
@@ -91,9 +91,9 @@ impl Link {
         let (end, mut most) = (self.world.now + nanos, 0);
         while self.world.now < end {
             let ticket = self.begin(write(self.file, 0, vec![7; bytes]));
-            assert!(decode_outcome(&self.end(ticket).unwrap()).unwrap().is_ok());
+            assert!(self.end(ticket).unwrap().is_ok());
             self.acknowledged += bytes as u64;
-            most = most.max(self.world.mounts[0].behind.status().unsent_bytes);
+            most = most.max(self.world.mounts[0].client.status().unsent_bytes);
         }
         most
     }
@@ -130,7 +130,7 @@ fn a_flush_outlasts_its_patience_while_a_link_that_slowed_fiftyfold_carries_the_
     link.write(1 << 20, 5 * SECOND);
     link.rate = MBIT;
     let (began, ticket) = (link.world.now, link.world.begin_flush(0, ROOT));
-    assert_eq!(decode_outcome(&link.end(ticket).unwrap()), Ok(Ok(Response::Done)));
+    assert_eq!(link.end(ticket), Ok(Ok(Response::Done)));
     let took = link.world.now - began;
     assert!((30 * SECOND..RETURN_NANOS_MAX / 2).contains(&took), "{took} ns");
 }
@@ -153,7 +153,7 @@ fn without_a_quorum_every_call_that_waits_for_the_log_fails_in_time() {
     // What was executed is still sent, and nothing else.
     link.rate = 100 * MBIT;
     let ticket = link.world.begin_flush(0, file);
-    assert_eq!(decode_outcome(&link.end(ticket).unwrap()), Ok(Ok(Response::Done)));
+    assert_eq!(link.end(ticket), Ok(Ok(Response::Done)));
     assert_eq!((link.world.host.names(ROOT).len(), link.sent / 100_000), (1, 1));
 }
 
@@ -162,7 +162,7 @@ fn a_call_that_is_withdrawn_while_it_waits_is_not_executed() {
     let mut link = Link::new(MBIT);
     link.begin(write(link.file, 0, "text"));
     let ticket = link.begin(create(ROOT, "elsewhere", 0o644));
-    link.world.step(0, |behind, _, _| behind.withdraw(ticket));
+    link.world.step(0, |client, _, _| client.withdraw(ticket));
     assert_eq!(link.end(ticket), Err(Failure::Deadline));
     (0..SECOND / TICK).for_each(|_| link.tick());
     assert_eq!((link.world.unsent(0), link.world.host.names(ROOT).len()), (0, 1));
@@ -176,10 +176,10 @@ fn small_changes_are_sent_once() {
         let operation = create(top, &format!("{at:0100}"), 0o644);
         bytes += Call { credentials: root(), operation: operation.clone() }.encode().len() as u64;
         let ticket = link.begin(operation);
-        link.end(ticket).unwrap();
+        link.end(ticket).unwrap().unwrap();
     }
     let ticket = link.world.begin_flush(0, ROOT);
-    link.end(ticket).unwrap();
+    link.end(ticket).unwrap().unwrap();
     assert!(link.sent < bytes * 5 / 4, "{} bytes for {bytes}", link.sent);
 }
 
@@ -206,7 +206,7 @@ fn a_log_does_not_queue_behind_many_large_writes_to_other_files() {
     link.tick();
     (0..2).for_each(|_| _ = link.begin(write(link.file, 0, vec![7; BULK_BYTES + 1])));
     let (began, ticket) = (link.world.now, link.world.begin_flush(0, ROOT));
-    assert_eq!(decode_outcome(&link.end(ticket).unwrap()), Ok(Ok(Response::Done)));
+    assert_eq!(link.end(ticket), Ok(Ok(Response::Done)));
     assert!(link.world.now - began < 20 * SECOND, "two of them take 16 s");
 }
 

@@ -47,7 +47,7 @@ fn each_holder_exceeds_the_bound_on_memory_by_at_most_two_budgets() {
         });
     }
     for (at, mount) in world.mounts.iter().enumerate() {
-        let status = mount.behind.status();
+        let status = mount.client.status();
         assert_eq!((status.delegations, status.unsent, status.lost), (0, 0, 0), "holder {at}");
     }
     let (taken, changes) = (world.host.tree.memory(), made.iter().sum::<u64>());

@@ -254,7 +254,7 @@ fn moved(world: &mut World, from: (Ino, &str), parent: Ino) -> Result<Response, 
 fn delegate_again(world: &mut World, top: Ino) {
     world.now += 6 * SECOND;
     world.fill(top, 0..8);
-    assert!(world.mounts[0].behind.owns(top));
+    assert!(world.mounts[0].client.owns(top));
 }
 
 #[test]
@@ -367,5 +367,5 @@ fn contents_that_were_never_copied_free_no_memory() {
     for at in 0..6 {
         world.root(0, write(new, at << 19, vec![7; 1 << 19])).unwrap();
     }
-    assert!(!world.mounts[0].behind.owns(top), "it keeps 3 MiB, and may keep 1");
+    assert!(!world.mounts[0].client.owns(top), "it keeps 3 MiB, and may keep 1");
 }

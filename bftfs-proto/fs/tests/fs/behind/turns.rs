@@ -2,10 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use bftfs_fs::{
-    Call, Errno, Ino, Lock, LockKind, Operation, ROOT, Response, SetAttributes, Touch,
-    encode_outcome,
-};
+use bftfs_fs::{Call, Errno, Ino, Lock, LockKind, Operation, ROOT, Response, SetAttributes, Touch};
 use bftfs_proto::client::How;
 use bftfs_proto::types::{ReplicaId, SessionId};
 
@@ -26,7 +23,7 @@ fn look_beside_a_writer(delay: u64) -> u64 {
     for tick in 0..60 * SECOND / TICK {
         world.now += TICK;
         world.begin(0, write(log, 0, "line"));
-        world.step(0, |behind, now, known| behind.on_timeout(now, known));
+        world.step(0, |client, now, cache| client.on_timeout(now, cache));
         for (request, call) in up.remove(&tick).unwrap_or_default() {
             let result = world.replicas(1, &call, How::Ordered);
             down.entry(tick + delay).or_default().push((request, result));
@@ -36,9 +33,9 @@ fn look_beside_a_writer(delay: u64) -> u64 {
             ticket = world.begin(1, lookup(top, "other"));
         }
         for (request, result) in down.remove(&tick).unwrap_or_default() {
-            world.step(1, |behind, now, known| behind.answered(now, request, Ok(result), known));
+            world.step(1, |client, now, cache| client.answered(now, request, Ok(result), cache));
         }
-        world.step(1, |behind, now, known| behind.on_timeout(now, known));
+        world.step(1, |client, now, cache| client.on_timeout(now, cache));
         up.insert(tick + delay, world.unanswered.take().unwrap());
         if let Some(found) = world.result(1, ticket) {
             assert!(found.is_ok());
@@ -61,7 +58,7 @@ fn a_late_report_does_not_count_against_the_next_grant() {
     let mut world = World::new(1);
     let top = world.make(0, mkdir(ROOT, "top", 0o755));
     let first = world.host.now();
-    world.step(0, |behind, now, _| behind.wanted(now, top));
+    world.recall(0, top);
     (world.host.time, world.host.session) = (world.host.time + SECOND, SessionId(8));
     let Ok(Response::Granted { time, .. }) = world.host.order(Operation::Delegate { ino: top })
     else {
@@ -87,15 +84,15 @@ fn a_call_that_the_grant_overtakes_does_not_end_the_delegation() {
     for _ in 0..5 {
         world.root(0, write(file, 0, "line")).unwrap();
     }
-    let held = |world: &World| world.mounts[0].behind.status().delegations;
+    let held = |world: &World| world.mounts[0].client.status().delegations;
     assert_eq!(held(&world), 1);
 
     // Nudges come long after the grant: before the refusal, and from slower replicas after it.
     world.now += SECOND / 2;
     let refusal = world.replicas(0, call, How::Ordered);
-    world.step(0, |behind, now, known| behind.answered(now, *request, Ok(refusal), known));
+    world.step(0, |client, now, cache| client.answered(now, *request, Ok(refusal), cache));
     world.now += TICK;
-    world.step(0, |behind, now, _| behind.wanted(now, top));
+    world.recall(0, top);
     assert!(world.wait(0, ticket).is_ok());
     assert_eq!(held(&world), 1);
 
@@ -127,17 +124,17 @@ pub(super) fn round_trips(world: &mut World, calls: impl Iterator<Item = Operati
         let ticket = world.begin(0, call);
         while world.result(0, ticket).is_none() {
             (world.now, round_trips) = (world.now + TICK, round_trips + 1);
-            world.step(0, |behind, now, known| behind.on_timeout(now, known));
+            world.step(0, |client, now, cache| client.on_timeout(now, cache));
             for (request, call) in world.unanswered.replace(Vec::new()).unwrap() {
                 let result = Ok(world.replicas(0, &call, How::Ordered));
-                world.step(0, |behind, now, known| behind.answered(now, request, result, known));
+                world.step(0, |client, now, cache| client.answered(now, request, result, cache));
             }
         }
         assert!(world.result(0, ticket).unwrap().is_ok());
     }
     for (request, call) in world.unanswered.take().unwrap() {
         let result = Ok(world.replicas(0, &call, How::Ordered));
-        world.step(0, |behind, now, known| behind.answered(now, request, result, known));
+        world.step(0, |client, now, cache| client.answered(now, request, result, cache));
     }
     round_trips
 }
@@ -167,7 +164,7 @@ fn a_holder_acknowledges_nothing_about_a_file_that_had_no_name_at_the_grant() {
     let mut world = World::new(2);
     let (top, files) = old_tree(&mut world, 8);
     round_trips(&mut world, (0..6).map(|name| unlink(top, &name.to_string())));
-    assert_eq!(world.mounts[0].behind.status().delegations, 1);
+    assert_eq!(world.mounts[0].client.status().delegations, 1);
     // The replicas free the first files.
     world.root(1, Operation::Subscribe { seen: u64::MAX }).unwrap();
     let set = SetAttributes { mode: Some(0), ..SetAttributes::default() };
@@ -183,7 +180,7 @@ fn only_the_locks_of_other_mounts_keep_a_directory_shared() {
         let lock = Lock { start: 0, end: 9, kind: LockKind::Write, owner: 1, pid: 1 };
         world.root(locker, Operation::SetLock { ino: files[0], lock, wait: false }).unwrap();
         round_trips(&mut world, (0..8).map(|_| write(files[1], 0, "x")));
-        assert_eq!(world.mounts[0].behind.status().delegations, expected);
+        assert_eq!(world.mounts[0].client.status().delegations, expected);
     }
 }
 
@@ -201,10 +198,10 @@ fn a_file_that_is_removed_while_it_is_copied_leaves_the_delegation_alone() {
     world.root(1, Operation::Subscribe { seen: u64::MAX }).unwrap();
     for (request, call) in copies {
         let result = Ok(world.replicas(0, &call, How::Read));
-        world.step(0, |behind, now, known| behind.answered(now, request, result, known));
+        world.step(0, |client, now, cache| client.answered(now, request, result, cache));
     }
     assert!(world.wait(0, ticket).is_ok());
-    assert_eq!(world.mounts[0].behind.status().delegations, 1);
+    assert_eq!(world.mounts[0].client.status().delegations, 1);
 }
 
 #[test]
@@ -215,7 +212,7 @@ fn changes_of_a_file_without_a_name_lead_to_no_delegation() {
     let Ok(Response::Unnamed(file)) = made else { panic!("{made:?}") };
     for _ in 0..8 {
         world.root(0, write(file.ino, 0, "x")).unwrap();
-        assert_eq!(world.mounts[0].behind.status().delegations, 0);
+        assert_eq!(world.mounts[0].client.status().delegations, 0);
     }
 }
 
@@ -241,7 +238,7 @@ fn unused_delegations_make_way_for_new_ones() {
     for number in 0..200 {
         let top = world.make(0, mkdir(ROOT, &number.to_string(), 0o755));
         world.make(0, Operation::Getattr { ino: busy });
-        let owns = |ino: &Ino| world.mounts[0].behind.owns(*ino);
+        let owns = |ino: &Ino| world.mounts[0].client.owns(*ino);
         assert!([busy, top].iter().all(owns), "{number}");
     }
 }
@@ -252,11 +249,8 @@ fn a_guess_leaves_the_delegations_of_its_mount_alone() {
     let (_, files) = old_tree(&mut world, 2);
     round_trips(&mut world, (0..8).map(|_| write(files[0], 0, "x")));
     let operation = Operation::Read { ino: files[1], offset: 0, length: 9, touch: Touch::Never };
-    let read = Call { credentials: root(), operation }.encode();
+    let read = Call { credentials: root(), operation };
     world.unanswered = Some(Vec::new());
-    world.step(0, |behind, now, known| {
-        let result = behind.submit(now, 1 << 32, read, How::Guess, known);
-        assert_eq!(result, Some(encode_outcome(&Err(Errno::EAGAIN))));
-    });
+    assert_eq!(world.submit(0, 1 << 32, (read, How::Guess)), Some(Err(Errno::EAGAIN)));
     assert_eq!(world.unanswered, Some(Vec::new()));
 }
