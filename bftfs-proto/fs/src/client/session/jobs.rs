@@ -136,6 +136,13 @@ impl Step<'_> {
             has_waited: false,
             is_cancelled: false,
         });
+        if let FileCall::Open { open, .. } | FileCall::OpenDirectory { open, .. } = call {
+            let is_open = self.session.files.handles.contains_key(&open);
+            if is_open || self.session.order.is_running(&Key::Opening(open)) {
+                return self.end_job(&job, INVALID);
+            }
+            self.mark(&mut job, Key::Opening(open));
+        }
         match call {
             FileCall::Plain(call) => self.start_plain(job, call),
             FileCall::Stat { who, ino } => {
@@ -144,11 +151,6 @@ impl Step<'_> {
                 self.advance(job);
             }
             FileCall::Remove { call, is_sought } => self.start_remove(job, call, is_sought),
-            FileCall::Open { open, .. } | FileCall::OpenDirectory { open, .. }
-                if self.session.files.handles.contains_key(&open) =>
-            {
-                self.end_job(&job, INVALID);
-            }
             FileCall::Open { open, call, writes } => self.start_open(job, call, open, writes),
             FileCall::OpenDirectory { open, who, ino } => self.open_directory(job, who, open, ino),
             FileCall::Read { open, offset, length, touch } => {

@@ -6,6 +6,7 @@ use bytes::Bytes;
 
 use crate::attributes::Ino;
 use crate::caching::pieces::FileRange;
+use crate::client::calls::OpenId;
 
 /// A name in a directory.
 pub(super) type Name = (Ino, Bytes);
@@ -19,6 +20,8 @@ pub(super) enum Key {
     Writes(Ino),
     /// Changes of a file that were cancelled, and have no answer yet.
     Cancelled(Ino),
+    /// The call that opens this handle.
+    Opening(OpenId),
     /// Calls that create and open a file.
     Creations,
     /// Calls that open a file by this name, or remove the name.
