@@ -1,0 +1,12 @@
+//! Tests of the file client through the calls of programs, against the real file service.
+
+mod atime;
+mod closes;
+mod input;
+mod locks;
+mod orphans;
+mod reads;
+mod renewal;
+mod rig;
+mod waits;
+mod writes;

@@ -1,0 +1,102 @@
+//! How reads are sent, and what is read ahead.
+
+use bftfs_fs::{Operation, Response, Touch};
+use bftfs_proto::client::{Failure, How};
+
+use crate::rig::calls::{File, lookup, plain, stat, truncate};
+use crate::rig::{MILLI, Rig, kind};
+
+/// The sizes of pieces.
+const SMALL: u32 = 64 << 10;
+const LARGE: u32 = 1 << 20;
+
+/// A program that reads a large file from front to back.
+struct Reader {
+    rig: Rig,
+    file: File,
+    offset: u64,
+}
+
+impl Reader {
+    /// It has read so many bytes. Further requests are held.
+    fn after(length: u32) -> Self {
+        let mut rig = Rig::caching();
+        let ino = rig.make("a");
+        rig.outside(truncate(ino, 1 << 30)).unwrap();
+        let mut reader = Self { file: rig.open(0, ino), rig, offset: 0 };
+        reader.rig.hold(kind!(Read));
+        reader.read(length);
+        reader.rig.deliver(reader.rig.all_held()[0]);
+        reader
+    }
+
+    fn read(&mut self, length: u32) -> u64 {
+        let call = self.file.read(self.offset, length, Touch::Never);
+        self.offset += u64::from(length);
+        self.rig.start(0, call)
+    }
+}
+
+#[test]
+fn lookups_and_reads_are_ordered_in_strict_mode_only_and_changes_always() {
+    for (is_strict, expected) in [(true, How::Ordered), (false, How::Read)] {
+        let mut rig = Rig::new();
+        rig.hosts[0].policy.is_strict = is_strict;
+        let ino = rig.make("a");
+        let file = rig.open(0, ino);
+        rig.start(0, stat(ino));
+        rig.start(0, lookup("a"));
+        rig.start(0, file.read(0, 1, Touch::Never));
+        rig.start(0, plain(Operation::Readlink { ino, touch: Touch::Never }));
+        rig.start_open(0, Operation::Open { ino, mask: 6, truncate: true });
+        let sent: Vec<_> = rig.requests.iter().map(|request| request.how).collect();
+        assert_eq!(sent, [How::Read, How::Read, expected, expected, expected, How::Ordered]);
+    }
+}
+
+#[test]
+fn as_much_may_be_under_way_as_the_link_has_brought_lately() {
+    let under_way = |millis| {
+        let mut reader = Reader::after(LARGE);
+        reader.rig.hosts[0].policy.pieces_ahead = 100;
+        for _ in 0..20 {
+            reader.rig.deliver(reader.rig.all_held()[0]);
+            reader.rig.pass(millis * MILLI);
+            reader.read(LARGE);
+        }
+        reader.rig.all_held().len()
+    };
+    assert_eq!([1, 100, 1000].map(under_way), [18, 6, 2]);
+}
+
+#[test]
+fn pieces_are_small_while_they_are_late() {
+    let mut reader = Reader::after(LARGE);
+    let next_piece_after = |millis| {
+        reader.rig.pass(millis * MILLI);
+        reader.rig.all_held().into_iter().for_each(|id| reader.rig.deliver(id));
+        reader.read(LARGE);
+        reader.read(LARGE);
+        let last = &reader.rig.requests.last().unwrap().operation;
+        let Operation::Read { length, .. } = last else { panic!("{last:?}") };
+        *length
+    };
+    assert_eq!([9000, 600, 400, 7000].map(next_piece_after), [SMALL, SMALL, LARGE, LARGE]);
+}
+
+#[test]
+fn a_read_waits_only_for_the_same_contents() {
+    let mut reader = Reader::after(SMALL);
+    let [second, third] = reader.rig.held();
+    reader.rig.hold(|_| false);
+    let reads = [(); 3].map(|()| reader.read(SMALL));
+    let (rig, zeros) = (&mut reader.rig, bytes::Bytes::from(vec![0; SMALL as usize]));
+    let data = Some(Ok(Ok(Response::Data(zeros.into()))));
+    let have_data = |rig: &Rig| reads.map(|ticket| rig.result(ticket) == data);
+    let sent = rig.requests.len();
+    assert_eq!(have_data(rig), [false, false, true]);
+    rig.deliver(second);
+    assert_eq!((have_data(rig), rig.requests.len()), ([true, false, true], sent));
+    rig.fail(third, Failure::Deadline);
+    assert_eq!((have_data(rig), rig.requests.len()), ([true; 3], sent + 1), "it asks itself");
+}
