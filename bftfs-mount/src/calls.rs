@@ -1,6 +1,6 @@
 //! The POSIX calls of a mount.
 //!
-//! A call becomes one or more operations of the cluster. It does not wait for them: its
+//! The file client turns a call into operations of the cluster. Nothing waits for them: its
 //! [`Completion`] is finished on the cluster's thread. What calls cost:
 //!
 //! | call | operations |
@@ -41,15 +41,13 @@ mod names;
 mod open;
 mod policy;
 mod ranges;
-mod reading;
-mod scan;
 mod syncs;
 mod truncate;
 
 use std::fmt;
 use std::sync::Arc;
 
-use bftfs_fs::{Credentials, Ino, Operation, Touch};
+use bftfs_fs::Operation;
 
 pub use contents::{ReadHow, WriteTo};
 pub use groups::Requester;
@@ -58,14 +56,14 @@ pub use listing::Listing;
 pub use open::OpenHow;
 pub use policy::Policy;
 
-use crate::session::client::{Client, Request};
+use crate::session::client::Client;
+use crate::session::mapped::Mapped;
 use crate::session::wire::Answer;
-use crate::session::{Backend, Completion, Connection, Error, Premise, Session};
+use crate::session::{Backend, Completion, Connection, Error, Session};
 use groups::Groups;
 use handles::{Handle, Handles};
 use known::Known;
 use lookups::Lookups;
-use scan::Scans;
 
 /// The file system of one cluster, seen through one mount. Clones share everything.
 pub struct Volume<C> {
@@ -79,7 +77,7 @@ struct Inner<C> {
     handles: Handles,
     known: Known,
     lookups: Lookups,
-    scans: Scans,
+    mapped: Mapped,
 }
 
 impl<C> Clone for Volume<C> {
@@ -103,13 +101,13 @@ impl<C: Backend> Volume<C> {
     pub fn new(connection: Connection<C>, policy: impl Into<Policy>) -> Self {
         let policy = policy.into();
         let inner = Inner {
-            session: Session::new(connection, policy.mode),
+            session: Session::new(connection, policy.of_reads()),
             policy,
             groups: Groups::new(policy.kernel_checks),
             handles: Handles::default(),
             known: Known::default(),
             lookups: Lookups::default(),
-            scans: Scans::default(),
+            mapped: Mapped::default(),
         };
         Self { inner: Arc::new(inner) }
     }
@@ -140,6 +138,14 @@ impl<C: Backend> Volume<C> {
         &self.inner.known
     }
 
+    pub(crate) fn mapped(&self) -> &Mapped {
+        &self.inner.mapped
+    }
+
+    pub(crate) fn connection(&self) -> &Connection<C> {
+        &self.client().connection
+    }
+
     fn client(&self) -> &Client<C> {
         &self.inner.session.client
     }
@@ -149,58 +155,10 @@ impl<C: Backend> Volume<C> {
         self.client().ask(self.credentials(process), operation, call, Completion::finish);
     }
 
-    /// Sends a change of the times of `ino`, after the updates of atime that earlier reads caused.
-    fn change<T: 'static, A: Answer>(
-        &self,
-        ino: Ino,
-        request: Request<T>,
-        next: impl FnOnce(Completion<T>, Result<A, Error>) + Send + 'static,
-    ) {
-        let volume = self.clone();
-        self.inner.session.after_touches(ino, move || volume.client().send(request, next));
-    }
-
-    /// Sends a change of the contents of an open file, for a program that knows of so many `losses`
-    /// of it. After a further one it gives EIO: it could leave zeros in place of the lost bytes.
-    fn change_contents<T: 'static, A: Answer>(
-        &self,
-        (file, losses): (&Handle, u64),
-        operation: Operation,
-        call: Completion<T>,
-        next: impl FnOnce(Completion<T>, Result<A, Error>) + Send + 'static,
-    ) {
-        let request = self.client().prepare(file.who.clone(), operation, call);
-        self.change(file.ino, request.unless_lost(Some(self.premise(file, losses))), next);
-    }
-
-    /// What a change through an open file relies on, if its program knows of so many `losses`.
-    fn premise(&self, file: &Handle, losses: u64) -> Premise {
-        let locks = (file.lost_locks, Arc::clone(&self.inner.session.locks.lost));
-        Premise { ino: file.ino, losses, locks }
-    }
-
-    /// Updates atime after a read that did not, if the policy says so.
-    fn touch_later(
-        &self,
-        ino: Ino,
-        who: &Credentials,
-        touch: Touch,
-        read: impl FnOnce(Touch) -> Operation,
-    ) {
-        if self.inner.policy.caches && touch != Touch::Never {
-            self.inner.session.touch(ino, who.clone(), read(touch));
-        }
-    }
-
-    /// The open file behind a handle, to read or write through.
+    /// The open file behind a handle. EIO if its locks were lost.
     fn usable(&self, handle: u64) -> Result<Arc<Handle>, Error> {
         let file = self.inner.handles.get(handle)?;
-        if self.has_lost_locks(&file) { Err(Error::IO) } else { Ok(file) }
-    }
-
-    /// Whether locks of a file were lost with the session since it was opened.
-    fn has_lost_locks(&self, file: &Handle) -> bool {
-        self.inner.session.locks.lost.count(file.ino) > file.lost_locks
+        if self.connection().has_lost_locks(file.open) { Err(Error::IO) } else { Ok(file) }
     }
 }
 

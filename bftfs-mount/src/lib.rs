@@ -7,10 +7,10 @@
 //! | module | task |
 //! |---|---|
 //! | [`fuse`] | the interface to the kernel: requests, replies, capabilities |
-//! | [`calls`] | the POSIX calls: which operations a call takes, handles, permissions |
-//! | [`session`] | what the mount keeps with the replicas: requests, open files, locks |
+//! | [`calls`] | the POSIX calls: their processes, credentials, handles and pages |
+//! | [`session`] | the way to the file client: memory, signals, killed processes |
 //!
-//! Below `session` is the file client (`bftfs_client`), which tries delegation, cache and replicas.
+//! Below `session` is the file client (`bftfs_client`), which has the rules of open files and locks.
 //!
 //! The other modules are the command: [`cli`], [`options`] and [`helper`] read its arguments,
 //! [`run`] puts the parts together, [`mountpoint`] mounts and unmounts, [`serve`] waits for the

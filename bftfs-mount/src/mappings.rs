@@ -23,7 +23,7 @@ impl<'a> Mappings<'a> {
     pub(crate) fn fetch(volume: &Volume<impl Backend>, kernel: &'a Kernel) -> Self {
         let (busy, fetching) = mpsc::channel();
         kernel.last_pages.begin();
-        for ino in volume.session().files.all_mapped() {
+        for ino in volume.mapped().all() {
             let busy = busy.clone();
             kernel.write_back(INodeNo(ino.0), move || drop(busy));
         }
@@ -50,7 +50,7 @@ impl<'a> Mappings<'a> {
             }
             let result = wait(&written, &mut goes_on).unwrap_or(Err(Error::TIMEDOUT));
             // After a loss, such a write does not tell that it has failed.
-            if result.is_err() || volume.session().client.losses(extent.ino) > 0 {
+            if result.is_err() || volume.connection().losses(extent.ino) > 0 {
                 self.failed.push(extent);
             }
             if result == Err(Error::TIMEDOUT) {

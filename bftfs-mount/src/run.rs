@@ -143,8 +143,7 @@ fn behind(cli: &Cli, options: &MountOptions, caching: CacheLevel) -> BehindSetti
 impl Mount {
     /// Connects the parts, and waits for the replicas.
     fn prepare(&self, cli: &Cli) -> Result<(Desk, Watch, Arc<Stopping>), MountError> {
-        let (volume, rescuer) = (self.volume.clone(), self.backlog.rescuer.clone());
-        self.backlog.connection.listen(Box::new(move |news| volume.session().handle(news)));
+        let rescuer = self.backlog.rescuer.clone();
         self.backlog.connection.rescue_with(move |rescue| rescuer.save(rescue));
         reach(&self.client, &self.volume, cli.connect_timeout).or_status(EXIT_MOUNT)?;
         keep_session(&self.volume, cli.renewal, cli.connect_timeout);

@@ -1,24 +1,11 @@
 //! Calls about attributes, extended attributes included.
 
-use bftfs_fs::{
-    Attributes, Credentials, FileType, Ino, Operation, SetAttributes, Statistics, XattrMode,
-};
+use bftfs_fs::client::FileCall;
+use bftfs_fs::{Attributes, FileType, Ino, Operation, SetAttributes, Statistics, XattrMode};
 use bytes::Bytes;
 
-use super::handles::Handle;
 use super::{Requester, Volume, truncate};
-use crate::session::{Backend, Completion, Error, Premise};
-
-/// A change of attributes.
-struct Change {
-    who: Credentials,
-    ino: Ino,
-    set: SetAttributes,
-    /// It is made through an open file.
-    open: bool,
-    /// For ftruncate(2), what its program relies on.
-    premise: Option<Premise>,
-}
+use crate::session::{Backend, Completion, Error};
 
 impl<C: Backend> Volume<C> {
     /// Returns the attributes of a file.
@@ -30,9 +17,11 @@ impl<C: Backend> Volume<C> {
             let known = removed.then(|| volume.last_known(process, ino)).flatten();
             call.finish(known.map_or(answer, Ok));
         };
-        let (volume, who) = (self.clone(), self.last_credentials(process));
-        let ask = move || volume.client().ask(who, Operation::Getattr { ino }, call, next);
-        self.inner.session.after_touches(ino, ask);
+        self.client().start(
+            FileCall::Stat { who: self.last_credentials(process), ino },
+            call,
+            next,
+        );
     }
 
     /// The attributes of a removed file, if it is a directory or `process` has just looked it up.
@@ -52,45 +41,14 @@ impl<C: Backend> Volume<C> {
         call: Completion<Attributes>,
     ) {
         let file = handle.and_then(|handle| self.inner.handles.get(handle).ok());
-        let cut = file.as_ref().filter(|_| set.size.is_some());
-        let synced = cut.and_then(Handle::if_synced);
-        let premise = cut.map(|file| self.premise(file, file.told()));
-        let open = file.is_some();
-        let who = match file {
-            Some(file) if self.has_lost_locks(&file) => {
-                return call.finish(Err(Error::IO));
-            }
-            // If it is an ftruncate(2) after all, the program repeats it, and it is sent then.
-            Some(file)
-                if set.size.is_some()
-                    && file.take_failure_of(process)
-                    && !truncate::is_requested_by(process.pid) =>
-            {
-                return call.finish(Err(Error::INTR));
-            }
-            Some(file) => file.who.clone(),
-            None => self.credentials(process),
-        };
-        self.set(Change { who, ino: Ino(ino), set, open, premise }, call, self.ending(synced));
-    }
-
-    /// Sets attributes, in as many operations as it takes to cut the file.
-    fn set(
-        &self,
-        change: Change,
-        call: Completion<Attributes>,
-        end: impl FnOnce(Completion<Attributes>, Result<Attributes, Error>) + Send + 'static,
-    ) {
-        let (volume, &Change { ino, set, open, .. }) = (self.clone(), &change);
-        let request =
-            self.client().prepare(change.who.clone(), Operation::Setattr { ino, set, open }, call);
-        let request = request.unless_lost(change.premise.clone());
-        self.change(ino, request, move |call, answer: Result<Attributes, Error>| match answer {
-            Ok(attributes) if set.size.is_some_and(|size| attributes.size > size) => {
-                volume.set(change, call, end);
-            }
-            answer => end(call, answer),
-        });
+        let operation = Operation::Setattr { ino: Ino(ino), set, open: file.is_some() };
+        let Some(file) = file else { return self.ask(process, operation, call) };
+        let cuts = set.size.is_some() && !self.connection().has_lost_locks(file.open);
+        // If it is an ftruncate(2) after all, the program repeats it, and it is sent then.
+        if cuts && file.take_failure_of(process) && !truncate::is_requested_by(process.pid) {
+            return call.finish(Err(Error::INTR));
+        }
+        self.change(&file, vec![operation], cuts && file.how.synced, call);
     }
 
     /// Checks whether `process` has the rights in `mask`, see [`bftfs_fs::access`].
@@ -101,9 +59,8 @@ impl<C: Backend> Volume<C> {
     /// Returns the capacity of the file system and how much is in use. Removed files that nobody
     /// has open do not count.
     pub fn statfs(&self, process: Requester, call: Completion<Statistics>) {
-        let volume = self.clone();
-        let ask = Box::new(move || volume.ask(process, Operation::Statfs, call));
-        self.inner.session.releases.after(|ino| self.inner.lookups.may_use(process, ino), ask);
+        self.connection().hasten_releases(|ino| self.inner.lookups.may_use(process, ino));
+        self.ask(process, Operation::Statfs, call);
     }
 
     /// Sets an extended attribute.
@@ -117,12 +74,7 @@ impl<C: Backend> Volume<C> {
         call: Completion<()>,
     ) {
         let (name, value) = (Bytes::copy_from_slice(name), Bytes::copy_from_slice(value));
-        self.change_xattr(
-            process,
-            Ino(ino),
-            Operation::Setxattr { ino: Ino(ino), name, value, mode },
-            call,
-        );
+        self.ask(process, Operation::Setxattr { ino: Ino(ino), name, value, mode }, call);
     }
 
     /// Returns the value of an extended attribute.
@@ -174,11 +126,6 @@ impl<C: Backend> Volume<C> {
     /// Removes an extended attribute.
     pub fn removexattr(&self, process: Requester, ino: u64, name: &[u8], call: Completion<()>) {
         let name = Bytes::copy_from_slice(name);
-        self.change_xattr(process, Ino(ino), Operation::Removexattr { ino: Ino(ino), name }, call);
-    }
-
-    fn change_xattr(&self, process: Requester, ino: Ino, change: Operation, call: Completion<()>) {
-        let request = self.client().prepare(self.credentials(process), change, call);
-        self.change(ino, request, Completion::finish);
+        self.ask(process, Operation::Removexattr { ino: Ino(ino), name }, call);
     }
 }

@@ -1,19 +1,14 @@
 //! Calls that read and write open files.
 
-use std::sync::Arc;
-use std::time::Instant;
-use std::vec::IntoIter;
-
 use bftfs_fs::behind::write_bytes_max;
-use bftfs_fs::{Operation, READ_BYTES_MAX, Touch};
+use bftfs_fs::client::FileCall;
+use bftfs_fs::{Ino, Operation, Response, Touch};
 use bytes::Bytes;
 use tracing::warn;
 
 use super::handles::Handle;
-use super::{Ino, Requester, Volume};
-use crate::session::ahead::PIECES_MIN;
+use super::{Requester, Volume};
 use crate::session::pages::{self, Changes, Pages};
-use crate::session::wire::Written;
 use crate::session::{Backend, Completion, Error};
 
 /// What a read is for.
@@ -44,99 +39,20 @@ impl<C: Backend> Volume<C> {
 
     /// The same with more to choose.
     pub fn read_as(&self, handle: u64, range: (u64, u32), how: ReadHow, call: Completion<Bytes>) {
-        let file = match self.usable(handle) {
+        let file = match self.inner.handles.get(handle) {
             Ok(file) => file,
             Err(error) => return call.finish(Err(error)),
         };
         let touch = if how.keeps_atime { Touch::Never } else { self.inner.policy.touch };
-        if !how.is_for_pages {
-            return self.read_file(&file, range, touch, call, Completion::finish);
-        }
-        let (volume, ino, (offset, length)) = (self.clone(), file.ino, range);
-        self.read_file(&file, range, touch, call, move |call, answer| {
-            if let Ok(data) = &answer {
-                volume.inner.session.files.hold_pages(ino, offset, length as usize, data);
+        let (ino, (offset, length)) = (file.ino, range);
+        let read = FileCall::Read { open: file.open, offset, length, touch };
+        let volume = how.is_for_pages.then(|| self.clone());
+        self.client().start(read, call, move |call, answer: Result<Bytes, Error>| {
+            if let (Some(volume), Ok(data)) = (volume, &answer) {
+                volume.mapped().hold_pages(ino, offset, length as usize, data);
             }
             call.finish(answer);
         });
-    }
-
-    fn read_file<T: 'static>(
-        &self,
-        file: &Handle,
-        (offset, length): (u64, u32),
-        touch: Touch,
-        call: Completion<T>,
-        next: impl FnOnce(Completion<T>, Result<Bytes, Error>) + Send + 'static,
-    ) {
-        let (ino, length) = (file.ino, length.min(READ_BYTES_MAX));
-        let (who, caches) = (&file.who, self.inner.policy.caches);
-        file.reading.follow_link(self.inner.session.ahead.is_slow());
-        let cached = caches.then(|| self.client().cached_contents(who, (ino, offset, length)));
-        if let Some(data) = cached.flatten() {
-            next(call, Ok(data));
-            self.read_ahead(file, offset, length);
-        } else {
-            self.fetch(file, (offset, length), touch, call, next);
-        }
-        if length > 0 {
-            let read = |touch| Operation::Read { ino, offset: 0, length: 1, touch };
-            self.touch_later(ino, who, touch, read);
-        }
-    }
-
-    /// Submits a read. If answers are cached, it asks for more than the program does.
-    fn fetch<T: 'static>(
-        &self,
-        file: &Handle,
-        (offset, length): (u64, u32),
-        touch: Touch,
-        call: Completion<T>,
-        next: impl FnOnce(Completion<T>, Result<Bytes, Error>) + Send + 'static,
-    ) {
-        let ino = file.ino;
-        let caches = self.inner.policy.caches && !self.client().owns(ino);
-        let range = if caches { file.reading.wanted(offset, length) } else { (offset, length) };
-        let skip = usize::try_from(offset - range.0).expect("less than a piece");
-        let next = move |call: Completion<T>, found: Result<Bytes, Error>| {
-            let part = |data: Bytes| {
-                let from = skip.min(data.len());
-                data.slice(from..data.len().min(from + length as usize))
-            };
-            next(call, found.map(part));
-        };
-        let touch = self.inner.policy.at_once(touch);
-        let operation = Operation::Read { ino, offset: range.0, length: range.1, touch };
-        if caches {
-            let (volume, who) = (self.clone(), file.who.clone());
-            let ask = move || volume.client().ask(who, operation, call, next);
-            self.inner.session.ahead.after((ino, range.0, range.1), Box::new(ask));
-            self.read_ahead(file, offset, length);
-        } else {
-            self.client().ask(file.who.clone(), operation, call, next);
-        }
-    }
-
-    /// Fetches what a program that reads a file from front to back will ask for next.
-    fn read_ahead(&self, file: &Handle, offset: u64, length: u32) {
-        let (ino, ahead) = (file.ino, &self.inner.session.ahead);
-        let pieces = file.reading.ahead(offset, length, self.inner.policy.pieces_ahead);
-        for (place, (offset, length)) in pieces.into_iter().enumerate() {
-            let range = (ino, offset, length);
-            if place >= PIECES_MIN && !ahead.has_room(Instant::now()) {
-                return;
-            }
-            if self.client().cached_contents(&file.who, range).is_none() && ahead.start(range) {
-                let (ahead, asked) = (Arc::clone(ahead), Instant::now());
-                let next = move |data: Result<Bytes, _>| {
-                    let bytes = data.map_or(0, |data| data.len());
-                    ahead.carried(bytes, asked.elapsed(), Instant::now());
-                    ahead.end(range);
-                };
-                let operation = Operation::Read { ino, offset, length, touch: Touch::Never };
-                self.client().ask_for_mount(file.who.clone(), operation, next);
-            }
-        }
     }
 
     /// Writes an open file, and returns the number of bytes. Up to 1020 KiB these are all or none.
@@ -151,14 +67,14 @@ impl<C: Backend> Volume<C> {
     }
 
     fn write_as(&self, handle: u64, to: WriteTo, data: &[u8], synced: bool, call: Completion<u32>) {
-        let file = match self.usable(handle) {
+        let file = match self.inner.handles.get(handle) {
             Ok(file) => file,
             Err(error) => return call.finish(Err(error)),
         };
         let (offset, append) = match to {
             WriteTo::Offset(offset) => (offset, false),
             WriteTo::End => (0, true),
-            WriteTo::Mapping(offset) => return self.write_mapping(file, offset, data, call),
+            WriteTo::Mapping(offset) => return self.write_mapping(&file, offset, data, call),
         };
         let bytes_max = write_bytes_max(&file.who);
         let part = |at: usize| {
@@ -166,21 +82,18 @@ impl<C: Backend> Volume<C> {
             Operation::Write { ino: file.ino, offset: offset + at as u64, append, data }
         };
         let parts: Vec<_> = (0..data.len().max(1)).step_by(bytes_max).map(part).collect();
-        let call = self.write_starts(file.ino, call);
-        let end = self.ending((synced || file.is_synced).then(|| Arc::clone(&file)));
-        let told = file.told();
-        self.write_parts((file, told), parts.into_iter(), 0, call, |call, written, result| {
-            end(call, if written > 0 { Ok(written) } else { result.map(|()| 0) });
-        });
+        self.change(&file, parts, synced || file.how.synced, call);
     }
 
-    fn write_mapping(&self, file: Arc<Handle>, offset: u64, data: &[u8], call: Completion<u32>) {
-        let (ino, length, files) = (file.ino, data.len(), &self.inner.session.files);
-        let losses = self.client().losses(ino);
-        let known =
-            files.with_pages(ino, |pages| (pages.baseline(offset, data, losses), pages.told));
-        let (before, told) = known.unwrap_or_default();
-        let (runs, told) = (pages::runs(&before, data), told.max(file.told()));
+    fn write_mapping(&self, file: &Handle, offset: u64, data: &[u8], call: Completion<u32>) {
+        // The remembered pages stay as they are.
+        if self.connection().has_lost_locks(file.open) {
+            return call.finish(Err(Error::IO));
+        }
+        let (ino, length, files) = (file.ino, data.len(), self.mapped());
+        let losses = self.connection().losses(ino);
+        let before = files.with_pages(ino, |pages| pages.baseline(offset, data, losses));
+        let runs = pages::runs(&before.unwrap_or_default(), data);
         let part =
             |Changes { runs, data }| Operation::WriteBack { ino, offset, runs, data: data.into() };
         let changes = pages::changes(&runs, data, write_bytes_max(&file.who));
@@ -188,51 +101,20 @@ impl<C: Backend> Volume<C> {
         // At once, because a call that the kernel makes meanwhile may change the pages again.
         files.hold_pages(ino, offset, length, data);
         files.with_pages(ino, |pages| pages.writes_back(offset, &runs));
-        let (volume, call) = (self.clone(), self.write_starts(ino, call));
-        let end = move |call: Completion<_>, _, mut answer: Result<(), Error>| {
-            if let Err(error) = answer {
-                volume.inner.session.files.with_pages(ino, |pages| pages.failed(offset, &runs));
+        let volume = self.clone();
+        let change = FileCall::Change { open: file.open, parts, synced: false };
+        self.client().start(change, call, move |call, answer: Result<Response, Error>| {
+            if !matches!(answer, Ok(Response::Written { .. })) {
+                volume.mapped().with_pages(ino, |pages| pages.failed(offset, &runs));
                 // Only msync, fsync and close report this error to the program.
+                let error = answer.as_ref().err().unwrap_or(&Error::IO);
                 warn!(
                     "inode {ino}: lost {length} bytes at offset {offset} that a mapping changed: \
                      {error}"
                 );
-                // After an error the kernel ends msync itself, and the mount would never learn that
-                // the program knows of the loss. So the mount has these calls fail.
-                if volume.client().losses(ino) > told {
-                    volume.inner.handles.miss(ino);
-                    answer = Ok(());
-                }
             }
-            let length = u32::try_from(length).expect("a request of the kernel");
-            call.finish(answer.map(|()| length));
-        };
-        self.write_parts((file, told), parts.into_iter(), 0, call, end);
-    }
-
-    /// Sends the parts of a write one after the other, until one fails. `end` gets the number of
-    /// bytes that were `written` by then.
-    fn write_parts(
-        &self,
-        (file, told): (Arc<Handle>, u64),
-        mut parts: IntoIter<Operation>,
-        written: u32,
-        call: Completion<u32>,
-        end: impl FnOnce(Completion<u32>, u32, Result<(), Error>) + Send + 'static,
-    ) {
-        let Some(part) = parts.next() else { return end(call, written, Ok(())) };
-        let (volume, again) = (self.clone(), (Arc::clone(&file), told));
-        self.change_contents((&file, told), part, call, move |call, answer| match answer {
-            Ok(Written(more)) => volume.write_parts(again, parts, written + more, call, end),
-            Err(error) => end(call, written, Err(error)),
+            call.finish(answer.map(|_| u32::try_from(length).expect("a request of the kernel")));
         });
-    }
-
-    /// Counts a write, which calls of fsync wait for until `call` is finished.
-    pub(super) fn write_starts<T: 'static>(&self, ino: Ino, call: Completion<T>) -> Completion<T> {
-        let ticket = self.inner.session.files.write_starts(ino);
-        let volume = self.clone();
-        call.afterwards(move || volume.inner.session.files.write_ends(ino, ticket))
     }
 
     /// Notes that a write of `process` was answered with an error.
@@ -244,16 +126,17 @@ impl<C: Backend> Volume<C> {
     /// Whether a mapping may have changed the file, and the kernel not have written it back.
     #[must_use]
     pub fn is_mapped(&self, ino: u64) -> bool {
-        self.inner.session.files.is_mapped(Ino(ino))
+        self.mapped().is_mapped(Ino(ino))
     }
 
     /// A program writes at the offset that the kernel names. If the open file uses the page cache,
     /// the pages have these bytes already.
     pub(crate) fn follow_write(&self, handle: u64, offset: u64, data: &[u8]) {
-        let Some(file) = self.inner.handles.get(handle).ok().filter(|file| file.uses_pages) else {
+        let Some(file) = self.inner.handles.get(handle).ok().filter(|file| file.how.uses_pages)
+        else {
             return;
         };
-        let files = &self.inner.session.files;
+        let files = self.mapped();
         files.with_pages(file.ino, |pages| pages.overwrite(offset, data));
         // The kernel keeps those that were written whole, without reading them.
         if let Some((at, whole)) = pages::whole(offset, data) {
@@ -266,11 +149,11 @@ impl<C: Backend> Volume<C> {
         self.inner
             .handles
             .get(handle)
-            .is_ok_and(|file| file.uses_pages && self.has_lost_locks(&file))
+            .is_ok_and(|file| file.how.uses_pages && self.connection().has_lost_locks(file.open))
     }
 
     /// Notes what the kernel does to its pages of a file when it gets the reply that follows.
     pub(crate) fn follow_kernel(&self, ino: u64, change: impl FnOnce(&mut Pages)) {
-        self.inner.session.files.with_pages(Ino(ino), change);
+        self.mapped().with_pages(Ino(ino), change);
     }
 }

@@ -10,12 +10,13 @@ use std::fs::File;
 use std::io::Read as _;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use bftfs_fs::{Attributes, Credentials, GROUPS_MAX, Ino, Operation};
+use bftfs_fs::client::UNKNOWN_GROUPS;
+use bftfs_fs::{Call, Credentials, GROUPS_MAX, Ino, Operation};
+use bftfs_proto::client::How;
 use parking_lot::Mutex;
 
 use super::Volume;
-use crate::session::caution::UNKNOWN_GROUPS;
-use crate::session::{Backend, Error};
+use crate::session::Backend;
 
 /// The most processes whose groups are remembered.
 const PROCESSES_MAX: usize = 64;
@@ -114,10 +115,11 @@ impl<C: Backend> Volume<C> {
             return;
         }
         let volume = self.clone();
-        let next = move |_: Result<Attributes, Error>| {
+        let next = move |_| {
             volume.inner.groups.is_fetching.store(false, Ordering::Relaxed);
         };
-        self.client().guess(who.clone(), Operation::Getattr { ino }, next);
+        let getattr = Call { credentials: who.clone(), operation: Operation::Getattr { ino } };
+        self.connection().submit(getattr, How::Guess, next);
     }
 }
 

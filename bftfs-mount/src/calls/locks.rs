@@ -1,10 +1,10 @@
-//! Calls about locks. The session keeps them; here a handle becomes an open file.
+//! Calls about locks. Those that release some go on when their process is killed.
 
-use bftfs_fs::{Ino, Lock, LockClass, LockKind, Operation};
+use bftfs_fs::client::FileCall;
+use bftfs_fs::{Lock, LockClass, LockKind, Operation};
 
 use super::Volume;
-use crate::session::locks::{LockRequest, Owner};
-use crate::session::{Backend, Completion, Error, Interrupt};
+use crate::session::{Backend, Completion, Interrupt};
 
 impl<C: Backend> Volume<C> {
     /// Takes, changes or releases a lock of an open file. With `wait`, the call waits until no
@@ -16,15 +16,17 @@ impl<C: Backend> Volume<C> {
         wait: Option<Interrupt>,
         call: Completion<()>,
     ) {
-        let unlocks = lock.kind == LockKind::Unlock;
-        let file = match if unlocks { self.inner.handles.get(handle) } else { self.usable(handle) }
-        {
-            Ok(file) => file,
+        let asked = match self.inner.handles.get(handle) {
+            Ok(file) => FileCall::Lock { open: file.open, lock, class, wait: wait.is_some() },
             Err(error) => return call.finish(Err(error)),
         };
-        let (ino, who) = (file.ino, file.who.clone());
-        let request = LockRequest { handle, ino, who, lock, class, wait };
-        self.inner.session.locks.set(request, call);
+        if lock.kind == LockKind::Unlock {
+            self.client().start_anyway(asked, |answer| call.finish(answer));
+        } else if let Some(signal) = wait {
+            self.client().wait_for_lock(asked, &signal, call);
+        } else {
+            self.client().start(asked, call, Completion::finish);
+        }
     }
 
     /// Returns the first lock of fcntl(2) that conflicts with this one.
@@ -40,14 +42,11 @@ impl<C: Backend> Volume<C> {
     }
 
     /// A process closes a descriptor: its POSIX locks of the file are released. EIO if it was open
-    /// for writing, and changes of the file were lost that no sync through it has told.
-    pub fn flush(&self, ino: u64, handle: u64, owner: u64, call: Completion<()>) {
-        let ino = Ino(ino);
-        let call = if self.close_fails(handle) {
-            Completion::new(move |_| call.finish(Err(Error::IO)))
-        } else {
-            call
-        };
-        self.inner.session.locks.flush(Owner { ino, number: owner }, handle, call);
+    /// for writing, and changes of the file were lost that no sync through it has reported.
+    pub fn flush(&self, _ino: u64, handle: u64, owner: u64, call: Completion<()>) {
+        let Ok(file) = self.inner.handles.get(handle) else { return call.finish(Ok(())) };
+        self.client().drain.note_thread();
+        let flush = FileCall::Flush { open: file.open, owner };
+        self.client().start_anyway(flush, |answer| call.finish(answer));
     }
 }

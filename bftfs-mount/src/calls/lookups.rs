@@ -16,7 +16,7 @@ use parking_lot::Mutex;
 use super::Requester;
 
 /// How long a thread may take from a lookup to using the file.
-pub(super) const LIFETIME: Duration = Duration::from_secs(1);
+const LIFETIME: Duration = Duration::from_secs(1);
 /// The most threads whose lookups are remembered.
 const THREADS_MAX: usize = 1024;
 

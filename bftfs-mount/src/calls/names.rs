@@ -1,12 +1,11 @@
 //! Calls that look up, create and remove names.
 
-use bftfs_fs::{Attributes, Credentials, FileType, Ino, Operation, RenameMode, Touch};
+use bftfs_fs::client::FileCall;
+use bftfs_fs::{Attributes, Call, Credentials, FileType, Ino, Operation, RenameMode, Touch};
 use bytes::Bytes;
 
-use super::lookups::LIFETIME;
-use super::scan::Step;
 use super::{Requester, Volume, in_removed};
-use crate::session::wire::{Part, Removed};
+use crate::session::wire::{Answer, Part};
 use crate::session::{Backend, Completion, Error};
 
 /// `renameat2(2)`: fail if the new name exists.
@@ -40,24 +39,13 @@ impl<C: Backend> Volume<C> {
         }
         let name = copied(name);
         self.inner.lookups.start(process, parent, &name);
-        let taken = (parent, name.clone());
         let operation = Operation::Lookup { parent, name };
         let who = self.credentials_to_search(process, parent, &operation);
-        let request = self.client().prepare(who.clone(), operation, call);
-        let (volume, name) = (self.clone(), taken.clone());
-        let next = move |call: Completion<_>, answer: Result<Attributes, Error>, has_waited| {
-            if let Ok(found) = &answer {
-                volume.inner.session.touches.found(name, found.ino);
-                if has_waited {
-                    volume.follow_scan(&who, Step::Found(parent, found.ino));
-                }
-            }
-            volume.inner.lookups.found(process, answer.as_ref().ok().copied());
-            call.finish(answer.map_err(in_removed));
-        };
         let volume = self.clone();
-        let send = Box::new(move || volume.client().send_and_tell(request, next));
-        self.inner.session.files.lookup(&taken, send);
+        self.client().ask(who, operation, call, move |call, answer: Result<Attributes, Error>| {
+            volume.inner.lookups.found(process, answer.ok());
+            call.finish(answer.map_err(in_removed));
+        });
     }
 
     /// Looks up `..`. Only a server that exports the mount asks for it, and for `.`, to find a file
@@ -87,8 +75,6 @@ impl<C: Backend> Volume<C> {
     pub fn readlink(&self, process: Requester, ino: u64, call: Completion<Bytes>) {
         let (ino, touch) = (Ino(ino), self.inner.policy.touch);
         let who = self.last_credentials(process);
-        self.touch_later(ino, &who, touch, |touch| Operation::Readlink { ino, touch });
-        let touch = self.inner.policy.at_once(touch);
         let volume = self.clone();
         let operation = Operation::Readlink { ino, touch };
         let next = move |call: Completion<_>, target: Result<Bytes, Error>| {
@@ -121,8 +107,7 @@ impl<C: Backend> Volume<C> {
                 Err(error) => return call.finish(Err(in_removed(error))),
             };
             let (again, who) = (volume.clone(), reader.clone());
-            let policy = volume.inner.policy;
-            let operation = Operation::Readlink { ino, touch: policy.at_once(policy.touch) };
+            let operation = Operation::Readlink { ino, touch: volume.inner.policy.touch };
             let next = move |call: Completion<_>, target| {
                 if target == Err(Error::STALE) {
                     again.readlink_by_name(who, (parent, name), lookups - 1, call);
@@ -147,7 +132,7 @@ impl<C: Backend> Volume<C> {
     ) {
         let Some(kind) = kind(mode) else { return call.finish(Err(Error::INVAL)) };
         let (parent, name) = (Ino(parent), copied(name));
-        self.make(process, parent, Operation::Mknod { parent, name, kind, mode, rdev }, call);
+        self.change_names(process, Operation::Mknod { parent, name, kind, mode, rdev }, call);
     }
 
     /// Makes a directory.
@@ -160,7 +145,7 @@ impl<C: Backend> Volume<C> {
         call: Completion<Attributes>,
     ) {
         let (parent, name) = (Ino(parent), copied(name));
-        self.make(process, parent, Operation::Mkdir { parent, name, mode }, call);
+        self.change_names(process, Operation::Mkdir { parent, name, mode }, call);
     }
 
     /// Makes a symbolic link to `target`.
@@ -173,7 +158,7 @@ impl<C: Backend> Volume<C> {
         call: Completion<Attributes>,
     ) {
         let (parent, name, target) = (Ino(parent), copied(name), copied(target));
-        self.make(process, parent, Operation::Symlink { parent, name, target }, call);
+        self.change_names(process, Operation::Symlink { parent, name, target }, call);
     }
 
     /// Gives a file another name.
@@ -186,23 +171,12 @@ impl<C: Backend> Volume<C> {
         call: Completion<Attributes>,
     ) {
         let (ino, parent, name) = (Ino(ino), Ino(parent), copied(name));
-        let (volume, link) = (self.clone(), Operation::Link { ino, parent, name });
-        self.inner.session.after_touches(ino, move || volume.make(process, parent, link, call));
+        self.change_names(process, Operation::Link { ino, parent, name }, call);
     }
 
-    fn make(
-        &self,
-        process: Requester,
-        parent: Ino,
-        operation: Operation,
-        call: Completion<Attributes>,
-    ) {
-        let next = |call: Completion<_>, made: Result<Attributes, Error>| {
-            call.finish(made.map_err(in_removed));
-        };
-        let request = self.client().prepare(self.credentials(process), operation, call);
-        self.after_timeouts(move |volume, fenced| {
-            volume.change(parent, request.unless_failed(fenced), next);
+    fn change_names<T: Answer>(&self, process: Requester, change: Operation, call: Completion<T>) {
+        self.client().ask(self.credentials(process), change, call, |call, answer| {
+            call.finish(answer.map_err(in_removed));
         });
     }
 
@@ -211,7 +185,7 @@ impl<C: Backend> Volume<C> {
         let (parent, name) = (Ino(parent), copied(name));
         let taken = (parent, name.clone());
         let unlink = |keep| Operation::Unlink { parent, name, keep };
-        self.remove(process, taken, unlink, call);
+        self.remove(process, &taken, unlink, call);
     }
 
     /// Removes an empty directory. An open one need not be kept: the kernel itself refuses to list
@@ -219,14 +193,7 @@ impl<C: Backend> Volume<C> {
     pub fn rmdir(&self, process: Requester, parent: u64, name: &[u8], call: Completion<()>) {
         let parent = Ino(parent);
         let operation = Operation::Rmdir { parent, name: copied(name), keep: false };
-        let next = |call: Completion<_>, removed: Result<Removed, Error>| {
-            call.finish(removed.map(drop).map_err(in_removed));
-        };
-        self.change(
-            parent,
-            self.client().prepare(self.credentials(process), operation, call),
-            next,
-        );
+        self.change_names(process, operation, call);
     }
 
     /// Moves a name to another, as the flags of `renameat2(2)` say. A file that is replaced and
@@ -248,59 +215,28 @@ impl<C: Backend> Volume<C> {
         };
         let (parent, name) = (Ino(from.0), copied(from.1));
         let (new_parent, new_name) = (Ino(to.0), copied(to.1));
-        let (moved, taken) = ((parent, name.clone()), (new_parent, new_name.clone()));
+        let taken = (new_parent, new_name.clone());
         let rename =
             move |keep| Operation::Rename { parent, name, new_parent, new_name, mode, keep };
-        let volume = self.clone();
-        let (session, send) =
-            (self.inner.session.clone(), move || volume.remove(process, taken, rename, call));
-        self.inner
-            .session
-            .after_touches(parent, move || session.after_touches_of_name(&moved, send));
+        self.remove(process, &taken, rename, call);
     }
 
     /// Sends an operation that may take the last name of a file: the one that is called `taken`.
     fn remove(
         &self,
         process: Requester,
-        taken: (Ino, Bytes),
+        taken: &(Ino, Bytes),
         operation: impl FnOnce(bool) -> Operation,
         call: Completion<()>,
     ) {
-        let awaited = self.inner.lookups.is_awaited(process, taken.0, &taken.1);
-        let keep = self.inner.session.files.unlink_starts(&taken, awaited);
-        let (volume, name) = (self.clone(), taken.clone());
-        let next = move |call: Completion<_>, removed: Result<Removed, Error>| {
-            let files = &volume.inner.session.files;
-            let kept = removed.as_ref().ok().and_then(|removed| removed.0);
-            let unused = kept.filter(|ino| files.orphaned(*ino));
-            if !keep && matches!(removed, Err(Error::TIMEDOUT | Error::ACCESS)) {
-                files.timed_out();
-            }
-            files.unlink_ends(&taken, keep);
-            if let Some(ino) = unused {
-                // A lookup that started later may have found the file before it lost its name.
-                let awaited = awaited || volume.inner.lookups.is_recent(process, taken.0, &taken.1);
-                volume.inner.lookups.end(process);
-                volume.release_unused(ino, awaited);
-            }
-            call.finish(removed.map(drop).map_err(in_removed));
-        };
-        let request = self.client().prepare(self.credentials(process), operation(keep), call);
-        let (volume, parent) = (self.clone(), name.0);
-        let send = move || {
-            volume.after_timeouts(move |volume, fenced| {
-                volume.change(parent, request.unless_failed(fenced), next);
-            });
-        };
-        self.inner.session.after_touches_of_name(&name, send);
-    }
-
-    /// Releases an orphan that is not open here; a little later if another thread has looked it up
-    /// and is about to use it.
-    pub(super) fn release_unused(&self, ino: Ino, awaited: bool) {
-        let releases = &self.inner.session.releases;
-        if awaited { releases.release_later(ino, LIFETIME) } else { releases.release(ino) }
+        let lookups = &self.inner.lookups;
+        let operation = operation(lookups.is_awaited(process, taken.0, &taken.1));
+        let is_sought = lookups.is_recent(process, taken.0, &taken.1);
+        lookups.end(process);
+        let asked = Call { credentials: self.credentials(process), operation };
+        self.client().start(FileCall::Remove { call: asked, is_sought }, call, |call, answer| {
+            call.finish(answer.map_err(in_removed));
+        });
     }
 }
 

@@ -1,12 +1,11 @@
 //! Calls that open and close files.
 
-use bftfs_fs::{Attributes, Credentials, Ino, Operation, access};
+use bftfs_fs::client::FileCall;
+use bftfs_fs::{Attributes, Call, Credentials, Ino, Operation, access};
 use bytes::Bytes;
 
 use super::handles::Handle;
-use super::scan::Step;
 use super::{Requester, Volume, in_removed};
-use crate::session::wire::Unnamed;
 use crate::session::{Backend, Completion, Error};
 
 /// The flags of open(2) that matter to the replicas.
@@ -31,80 +30,29 @@ impl<C: Backend> Volume<C> {
     pub fn open(&self, process: Requester, ino: u64, how: OpenHow, call: Completion<u64>) {
         let (ino, who) = (Ino(ino), self.credentials(process));
         let operation = Operation::Open { ino, mask: how.mask, truncate: how.truncate };
-        let request = self.client().prepare(who.clone(), operation, call);
-        let volume = self.clone();
-        let next = move |call, answer: Result<Attributes, Error>, has_waited| {
-            if answer.is_ok() && how.mask == access::READ && !how.truncate {
-                volume.follow_scan(&who, Step::OpenedFile(ino, has_waited));
-            }
-            match answer {
-                Ok(found) if found.nlink == 0 => volume.opened_orphan(ino, who, how, call),
-                answer => volume.opened(ino, who, how, answer.map(|found| found.size), call),
-            }
-        };
-        let volume = self.clone();
-        let send = move |volume: &Self, fenced| {
-            let request = request.unless_failed(fenced);
-            match how.truncate {
-                true => volume.change(ino, request, |call, answer| next(call, answer, true)),
-                false => volume.client().send_and_tell(request, next),
-            }
-        };
-        self.inner.session.files.open(ino, Box::new(move || volume.after_timeouts(send)));
+        self.open_by(who, operation, how, call, |call, opened| {
+            call.finish(opened.map(|(_, handle)| handle));
+        });
         self.inner.lookups.end(process);
     }
 
-    /// Calls `next` once no release or unlink that has timed out can free a file any more.
-    pub(super) fn after_timeouts(
+    /// Opens a file with this operation, and passes on its attributes and handle.
+    fn open_by<T: 'static>(
         &self,
-        next: impl FnOnce(&Self, Result<(), Error>) + Send + 'static,
-    ) {
-        let Some(timed_out) = self.inner.session.files.needs_fence() else {
-            return next(self, Ok(()));
-        };
-        let volume = self.clone();
-        self.client().fence(move |fenced| {
-            if fenced.is_ok() {
-                volume.inner.session.files.fenced(timed_out);
-            }
-            next(&volume, fenced);
-        });
-    }
-
-    fn opened(
-        &self,
-        ino: Ino,
         who: Credentials,
+        operation: Operation,
         how: OpenHow,
-        size: Result<u64, Error>,
-        call: Completion<u64>,
+        call: Completion<T>,
+        next: impl FnOnce(Completion<T>, Result<(Attributes, u64), Error>) + Send + 'static,
     ) {
-        if size.is_err() {
-            self.close(ino);
-        }
-        call.finish(size.map(|size| self.new_handle(ino, who, size, how)));
-    }
-
-    fn new_handle(&self, ino: Ino, who: Credentials, size: u64, how: OpenHow) -> u64 {
-        let mut file = Handle::file(ino, who, size, how, self.client().losses(ino));
-        file.lost_locks = self.inner.session.locks.lost.count(ino);
-        if file.writes {
-            self.inner.session.files.opened_for_writing(ino, size, how.truncate);
-        }
-        self.inner.handles.insert(file)
-    }
-
-    /// The file has no name. Perhaps another mount unlinked it before this one counted it as open.
-    /// Then the replicas may be about to free it, unless this mount has it kept.
-    fn opened_orphan(&self, ino: Ino, who: Credentials, how: OpenHow, call: Completion<u64>) {
-        let volume = self.clone();
-        self.inner.session.renewal.hold(vec![ino], move |held| {
-            if held.is_err() {
-                // It may be kept all the same, and must be released then.
-                let _not_open = volume.inner.session.files.orphaned(ino);
-            }
-            let kept = |held: Vec<Ino>| if held.is_empty() { Err(Error::STALE) } else { Ok(0) };
-            volume.opened(ino, who, how, held.and_then(kept), call);
+        let (open, writes) = (self.connection().new_handle(), how.mask & access::WRITE != 0);
+        let (volume, asked) = (self.clone(), Call { credentials: who.clone(), operation });
+        let opened = move |found: Attributes| {
+            volume.mapped().opened(found.ino, found.size, writes, how.truncate);
+            (found, volume.inner.handles.insert(Handle::new(open, found.ino, who, how)))
+        };
+        self.client().start(FileCall::Open { open, call: asked, writes }, call, |call, answer| {
+            next(call, answer.map(opened));
         });
     }
 
@@ -127,24 +75,10 @@ impl<C: Backend> Volume<C> {
             mask: how.mask,
             truncate: how.truncate,
         };
-        let ticket = self.inner.session.files.creation_starts();
         let volume = self.clone();
-        let opener = who.clone();
-        let next = move |call: Completion<_>, answer: Result<Attributes, Error>| {
-            let files = &volume.inner.session.files;
-            files.creation_ends(ticket, answer.as_ref().ok().map(|attributes| attributes.ino));
-            match answer {
-                Ok(attributes) => {
-                    let handle = volume.new_handle(attributes.ino, opener, attributes.size, how);
-                    call.finish(Ok((attributes, handle)));
-                }
-                Err(Error::STALE) => volume.explain_stale(opener, parent, call),
-                Err(error) => call.finish(Err(error)),
-            }
-        };
-        let request = self.client().prepare(who, operation, call);
-        self.after_timeouts(move |volume, fenced| {
-            volume.change(parent, request.unless_failed(fenced), next);
+        self.open_by(who.clone(), operation, how, call, move |call, opened| match opened {
+            Err(Error::STALE) => volume.explain_stale(who, parent, call),
+            opened => call.finish(opened),
         });
     }
 
@@ -158,20 +92,9 @@ impl<C: Backend> Volume<C> {
         call: Completion<(Attributes, u64)>,
     ) {
         let who = self.credentials(process);
-        let ticket = self.inner.session.files.creation_starts();
-        let (volume, opener) = (self.clone(), who.clone());
-        let next = move |call: Completion<_>, answer: Result<Unnamed, Error>| {
-            let files = &volume.inner.session.files;
-            files.creation_ends(ticket, answer.as_ref().ok().map(|made| made.0.ino));
-            call.finish(answer.map_err(in_removed).map(|Unnamed(attributes)| {
-                let _not_open = files.orphaned(attributes.ino);
-                (attributes, volume.new_handle(attributes.ino, opener, 0, how))
-            }));
-        };
         let operation = Operation::Tmpfile { parent: Ino(parent), mode };
-        let request = self.client().prepare(who, operation, call);
-        self.after_timeouts(|volume, fenced| {
-            volume.client().send(request.unless_failed(fenced), next);
+        self.open_by(who, operation, how, call, |call, opened| {
+            call.finish(opened.map_err(in_removed));
         });
     }
 
@@ -188,15 +111,8 @@ impl<C: Backend> Volume<C> {
     /// Closes a file. The replicas are told in the background, if they have to be.
     pub fn release(&self, handle: u64) {
         if let Some(file) = self.inner.handles.remove(handle) {
-            self.inner.session.locks.close(file.ino, handle);
-            self.close(file.ino);
-        }
-    }
-
-    /// Counts a close, or an open that failed. Releases the file if it has no name any more.
-    fn close(&self, ino: Ino) {
-        if self.inner.session.files.close(ino) {
-            self.release_unused(ino, self.inner.lookups.is_sought(ino));
+            self.mapped().closed(file.ino);
+            self.connection().close(file.open, self.inner.lookups.is_sought(file.ino));
         }
     }
 }

@@ -1,9 +1,9 @@
 //! What mount options make of lookups and reads.
 
+use bftfs_fs::client::ReadPolicy;
 use bftfs_fs::{READ_BYTES_MAX, Touch};
 
 use crate::session::Mode;
-use crate::session::ahead::PIECES_MAX;
 
 /// How a mount reads.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -43,7 +43,7 @@ impl From<Mode> for Policy {
             plus: false,
             kernel_checks: false,
             page_cache: false,
-            pieces_ahead: PIECES_MAX,
+            pieces_ahead: ReadPolicy::default().pieces_ahead,
         }
     }
 }
@@ -52,11 +52,15 @@ impl Policy {
     /// The same for a cache of this size, of which one reader may fill an eighth in advance.
     #[must_use]
     pub fn with_cache_bytes(self, bytes: usize) -> Self {
-        Self { pieces_ahead: (bytes / 8 / READ_BYTES_MAX as usize).clamp(1, PIECES_MAX), ..self }
+        let most = ReadPolicy::default().pieces_ahead;
+        Self { pieces_ahead: (bytes / 8 / READ_BYTES_MAX as usize).clamp(1, most), ..self }
     }
 
-    /// How a read updates atime itself.
-    pub(super) fn at_once(&self, touch: Touch) -> Touch {
-        if self.caches { Touch::Never } else { touch }
+    /// The part that concerns the file client.
+    pub(super) fn of_reads(&self) -> ReadPolicy {
+        let mut policy = ReadPolicy::default();
+        policy.is_strict = self.mode == Mode::Strict;
+        (policy.caches, policy.pieces_ahead) = (self.caches, self.pieces_ahead);
+        policy
     }
 }

@@ -92,8 +92,7 @@ impl<T: 'static> Completion<T> {
     /// 2. *Count the call*, before the reply: a process that reads the statistics after its call
     ///    finds the call in them.
     /// 3. *Reply to the kernel.*
-    /// 4. *Do what was put off*: end a write, so that calls of fsync that wait for it continue;
-    ///    release an orphan. The process need not wait for that.
+    /// 4. *Do what was put off*. The process need not wait for that.
     /// 5. *Return the permit*, last: an unmount waits for all permits before it closes the session,
     ///    and everything above may still need the session.
     pub fn finish(self, result: Result<T, Error>) {
@@ -130,9 +129,8 @@ impl<T: 'static> Completion<T> {
         self.permit.is_some()
     }
 
-    /// Takes or returns the permit.
-    pub(super) fn set_permit(&mut self, permit: Option<Permit>) {
-        self.permit = permit;
+    pub(super) fn set_permit(&mut self, permit: Permit) {
+        self.permit = Some(permit);
     }
 }
 
@@ -174,7 +172,8 @@ impl<T> Watched for Caller<T> {
 
     fn sent(&self, ticket: u64) -> bool {
         let mut call = self.lock();
-        call.ticket = Some(ticket);
+        // An answer at hand may have started the next request already.
+        call.ticket = call.ticket.max(Some(ticket));
         call.reply.is_some()
     }
 }
@@ -199,7 +198,7 @@ mod tests {
             assert!(!inside.wait_idle(Duration::ZERO), "it has its permit");
             steps.send(("afterwards", 1, Ok(0))).expect("the test waits");
         });
-        call.set_permit(gate.enter(1).ok());
+        call.set_permit(gate.enter(1).expect("there is room"));
         call.finish(Ok(7));
         assert!(gate.wait_idle(Duration::ZERO));
         let done: Vec<_> = done.iter().collect();

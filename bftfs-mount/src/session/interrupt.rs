@@ -35,7 +35,7 @@ impl Interrupt {
         action.into_iter().for_each(|action| action());
     }
 
-    /// Calls `action` once the thread has had a signal, instead of an earlier one.
+    /// Calls `action` once the thread has had a signal.
     pub(super) fn then(&self, action: Action) {
         let mut state = self.state.lock();
         state.action = Some(action);

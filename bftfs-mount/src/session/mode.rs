@@ -2,9 +2,6 @@
 
 use std::fmt;
 
-use bftfs_fs::Operation;
-use bftfs_proto::client::How;
-
 /// How a mount carries out lookups and reads.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Mode {
@@ -19,17 +16,6 @@ pub enum Mode {
 }
 
 impl Mode {
-    /// How an operation is sent. Replicas do not answer a fast read that has to update atime; the
-    /// client then sends it again to be ordered.
-    pub(super) fn how(self, operation: &Operation) -> How {
-        let is_ordered_by_mode = self == Self::Strict && operation.reads_contents();
-        if is_ordered_by_mode || !operation.effect().allows_fast_read() {
-            How::Ordered
-        } else {
-            How::Read
-        }
-    }
-
     /// The mount option that selects this mode.
     #[must_use]
     pub const fn option(self) -> &'static str {
@@ -64,25 +50,5 @@ impl fmt::Display for Mode {
             Self::Relatime => "relatime",
             Self::RoLookup => "ro-lookup",
         })
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use bftfs_fs::{Ino, Touch};
-
-    #[test]
-    fn lookups_and_reads_are_ordered_in_strict_mode_only_and_changes_always() {
-        let ino = Ino(1);
-        let read = Operation::Readlink { ino, touch: Touch::Never };
-        let open = |truncate| Operation::Open { ino, mask: 4, truncate };
-        for mode in [Mode::Strict, Mode::Relatime, Mode::RoLookup] {
-            let expected = if mode == Mode::Strict { How::Ordered } else { How::Read };
-            assert_eq!(mode.how(&read), expected, "{mode}");
-            assert_eq!(mode.how(&Operation::Getattr { ino }), How::Read, "{mode}");
-            assert_eq!(mode.how(&open(false)), How::Read, "{mode}");
-            assert_eq!(mode.how(&open(true)), How::Ordered, "{mode}");
-        }
     }
 }

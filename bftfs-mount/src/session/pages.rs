@@ -32,9 +32,6 @@ pub(crate) struct Pages {
     write_backs: u64,
     /// How often the file had lost changes when that was last looked at.
     losses: u64,
-    /// How many of its losses a sync has told to a writer. Mappings share their pages, and the
-    /// kernel writes them back through any of their open files.
-    pub(crate) told: u64,
 }
 
 /// Some bytes of a file: for each page number, a bit for each byte.

@@ -1,6 +1,6 @@
 //! The types of the answers to operations.
 
-use bftfs_fs::{Attributes, DirectoryEntry, Ino, Lock, Outcome, Response, Statistics};
+use bftfs_fs::{Attributes, DirectoryEntry, Lock, Outcome, Response, Statistics};
 use bftfs_proto::client::Failure;
 use bytes::Bytes;
 use tracing::warn;
@@ -33,18 +33,6 @@ impl Answer for Attributes {
     }
 }
 
-/// A new file without a name.
-pub(crate) struct Unnamed(pub(crate) Attributes);
-
-impl Answer for Unnamed {
-    fn of(response: Response) -> Option<Self> {
-        match response {
-            Response::Unnamed(attributes) => Some(Self(attributes)),
-            _ => None,
-        }
-    }
-}
-
 impl Answer for Statistics {
     fn of(response: Response) -> Option<Self> {
         match response {
@@ -56,7 +44,8 @@ impl Answer for Statistics {
 
 impl Answer for () {
     fn of(response: Response) -> Option<Self> {
-        matches!(response, Response::Done).then_some(())
+        matches!(response, Response::Done | Response::Removed { .. } | Response::Found(_))
+            .then_some(())
     }
 }
 
@@ -76,140 +65,29 @@ impl Answer for Part {
     }
 }
 
-/// The progress of a call that may take several operations.
-pub(crate) enum Progress {
-    /// It is complete; the offset that was sought, else 0.
-    Ended(u64),
-    /// It continues at this offset.
-    Reached(u64),
-}
-
-impl Answer for Progress {
+/// The offset that was sought.
+impl Answer for u64 {
     fn of(response: Response) -> Option<Self> {
         match response {
-            Response::Done => Some(Self::Ended(0)),
-            Response::Found(offset) => Some(Self::Ended(offset)),
-            Response::Reached(offset) => Some(Self::Reached(offset)),
+            Response::Found(offset) => Some(offset),
             _ => None,
         }
     }
 }
 
 /// The number of bytes written.
-pub(crate) struct Written(pub(crate) u32);
-
-impl Answer for Written {
+impl Answer for u32 {
     fn of(response: Response) -> Option<Self> {
         match response {
-            Response::Written { count, .. } => Some(Self(count)),
+            Response::Written { count, .. } => Some(count),
             _ => None,
         }
     }
 }
 
-/// The file that lost its last name and is kept as an orphan, if there is one.
-pub(crate) struct Removed(pub(crate) Option<Ino>);
-
-impl Answer for Removed {
+impl Answer for Response {
     fn of(response: Response) -> Option<Self> {
-        match response {
-            Response::Removed { kept } => Some(Self(kept)),
-            _ => None,
-        }
-    }
-}
-
-/// Files that other mounts unlinked.
-pub(crate) struct Unlinked {
-    /// Acknowledges these files once those that are open are kept.
-    pub(crate) seen: u64,
-    pub(crate) inos: Vec<Ino>,
-    /// There are more.
-    pub(crate) more: bool,
-}
-
-impl Answer for Unlinked {
-    fn of(response: Response) -> Option<Self> {
-        match response {
-            Response::Unlinked { seen, inos, more } => Some(Self { seen, inos, more }),
-            _ => None,
-        }
-    }
-}
-
-/// Orphans that the replicas keep for this mount.
-pub(crate) struct Held(pub(crate) Vec<Ino>);
-
-impl Answer for Held {
-    fn of(response: Response) -> Option<Self> {
-        match response {
-            Response::Held { inos } => Some(Self(inos)),
-            _ => None,
-        }
-    }
-}
-
-/// The answer to a request for a lock.
-pub(crate) enum Granted {
-    /// Granted; `any` if the owner holds locks of the file now.
-    Now { any: bool },
-    /// Others hold conflicting locks.
-    NotYet,
-}
-
-impl Answer for Granted {
-    fn of(response: Response) -> Option<Self> {
-        match response {
-            Response::Locked { any } => Some(Self::Now { any }),
-            Response::Waiting => Some(Self::NotYet),
-            _ => None,
-        }
-    }
-}
-
-/// The answer to a request for a lock that does not wait.
-pub(crate) enum Tried {
-    Ended(Granted),
-    /// The holder of a conflicting lock was asked the question with this number.
-    Asked(u64),
-}
-
-impl Answer for Tried {
-    fn of(response: Response) -> Option<Self> {
-        match response {
-            Response::Asked { number } => Some(Self::Asked(number)),
-            other => Granted::of(other).map(Self::Ended),
-        }
-    }
-}
-
-/// Locks were released; `any` if the owner still holds some of the file.
-pub(crate) struct Unlocked {
-    pub(crate) any: bool,
-}
-
-impl Answer for Unlocked {
-    fn of(response: Response) -> Option<Self> {
-        match response {
-            Response::Done => Some(Self { any: false }),
-            Response::Locked { any } => Some(Self { any }),
-            _ => None,
-        }
-    }
-}
-
-/// A wait for a lock ended; `granted` if the lock was granted before.
-pub(crate) struct Cancelled {
-    pub(crate) granted: bool,
-}
-
-impl Answer for Cancelled {
-    fn of(response: Response) -> Option<Self> {
-        match response {
-            Response::Done => Some(Self { granted: false }),
-            Response::Locked { .. } => Some(Self { granted: true }),
-            _ => None,
-        }
+        Some(response)
     }
 }
 

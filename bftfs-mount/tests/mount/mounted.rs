@@ -127,8 +127,6 @@ impl Mounted {
         let options = MountOptions::parse([&["allow_other"], options].concat()).expect("options");
         let (behind, replicas) = connect(double, commit_nanos);
         let volume = Volume::new(behind.clone(), options.policy(mode));
-        let listener = volume.session().clone();
-        behind.listen(Box::new(move |news| listener.handle(news)));
         let (point, stats) = (tempfile::tempdir().expect("a directory"), Arc::<Stats>::default());
         let fuse = Fuse::new(volume.clone(), Arc::clone(&stats), || {});
         let session = mountpoint::mount(point.path(), &options, mode, fuse).expect("mounts");

@@ -114,6 +114,19 @@ impl Connection {
     }
 }
 
+impl<B> Connection<B> {
+    /// See [`FileClient::open_files`].
+    #[must_use]
+    pub fn open_files(&self) -> usize {
+        self.shared.state.lock().files.open_files()
+    }
+
+    /// See [`FileClient::stop_renewal`].
+    pub fn stop_renewal(&self) {
+        self.shared.state.lock().files.stop_renewal();
+    }
+}
+
 impl<B: Backend> Connection<B> {
     /// Stands before `backend`, whose events must be passed to [`Self::handle`].
     #[must_use]
@@ -174,17 +187,6 @@ impl<B: Backend> Connection<B> {
     #[must_use]
     pub fn has_lost_locks(&self, open: OpenId) -> bool {
         self.shared.state.lock().files.has_lost_locks(open)
-    }
-
-    /// See [`FileClient::open_files`].
-    #[must_use]
-    pub fn open_files(&self) -> usize {
-        self.shared.state.lock().files.open_files()
-    }
-
-    /// See [`FileClient::stop_renewal`].
-    pub fn stop_renewal(&self) {
-        self.shared.state.lock().files.stop_renewal();
     }
 
     /// For an owner that hears of closes only after they have returned. For each
