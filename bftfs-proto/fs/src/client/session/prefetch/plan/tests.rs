@@ -1,7 +1,7 @@
 //! Programs go through trees, and their round trips are counted. Cached answers take no time.
 
+use alloc::vec;
 use alloc::vec::Vec;
-use alloc::{format, vec};
 
 use crate::{Attributes, Time};
 use bytes::Bytes;
@@ -167,7 +167,7 @@ fn index(ino: Ino) -> usize {
     usize::try_from(ino.0).expect("it is small")
 }
 
-fn key(prefetch: Guess) -> (Ino, u64) {
+fn key(candidate: Candidate) -> (Ino, u64) {
     if let Candidate::Listing(ino, cookie, _) = candidate {
         (ino, cookie)
     } else {
