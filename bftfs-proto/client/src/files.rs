@@ -1,33 +1,30 @@
 //! Files by path, for programs.
 
 mod error;
+mod file;
+mod open;
 mod paths;
+mod session;
 
 use std::path::Path;
 use std::sync::Arc;
-use std::time::Duration;
 
 use bftfs_fs::behind::write_bytes_max;
+use bftfs_fs::client::FileCall;
 use bftfs_fs::{
-    Attributes, Call, Credentials, DirectoryEntry, Errno, FileSystem, FileType, Ino, Operation,
-    READ_BYTES_MAX, READDIR_BYTES_MAX, RenameMode, Response, SetAttributes, Touch, access,
+    Attributes, Call, Credentials, DirectoryEntry, Errno, FileType, Ino, Operation, READ_BYTES_MAX,
+    READDIR_BYTES_MAX, RenameMode, Response, SetAttributes, Touch, access,
 };
-use bftfs_net::{AnswerCache, ClientHandle};
-use bftfs_proto::client::How;
-use bftfs_proto::config::SESSION_NANOS;
 use bytes::Bytes;
 
-use crate::connection::{Connection, undelegated};
-use crate::timer::Timer;
+use session::Session;
 
 pub use error::{Cause, ConnectError, FileError};
+pub use file::{File, LockMode};
+pub use open::OpenOptions;
 
-/// How long a request waits for a quorum.
-const TIMEOUT: Duration = Duration::from_secs(30);
-/// The memory for answers of the replicas, in bytes.
-const CACHE_BYTES: usize = 64 << 20;
-/// The interval at which the session is renewed.
-const RENEWAL: Duration = Duration::from_nanos(SESSION_NANOS / 4);
+/// The permissions of a new file.
+const FILE_MODE: u32 = 0o644;
 /// Reads leave the time of last access alone.
 const TOUCH: Touch = Touch::Never;
 
@@ -37,35 +34,12 @@ const TOUCH: Touch = Touch::Never;
 /// has returned anywhere. Paths begin at the client's root, with or without a slash, and so do the
 /// targets of absolute symbolic links. Calls block; any number of threads may make them.
 ///
-/// Clones share one session, which ends when the last is dropped. That waits for up to 2 s.
+/// Clones and [open files](File) share one session, which ends when the last is dropped. That waits
+/// for up to 2 s.
 #[derive(Clone, Debug)]
 pub struct Files {
     session: Arc<Session>,
     who: Credentials,
-}
-
-#[derive(Debug)]
-struct Session {
-    client: ClientHandle,
-    connection: Connection,
-    _timer: Arc<Timer>,
-}
-
-impl Drop for Session {
-    fn drop(&mut self) {
-        // On a thread of its own, since this one may belong to a runtime.
-        let close = || self.client.close_blocking();
-        std::thread::scope(|scope| drop(std::thread::Builder::new().spawn_scoped(scope, close)));
-    }
-}
-
-/// The replicas close a session that sends nothing.
-fn renew(timer: &Arc<Timer>, connection: Connection) {
-    timer.later(timer, RENEWAL, move |timer| {
-        let call = Call { credentials: Credentials::default(), operation: Operation::Null };
-        connection.submit(call, How::Ordered, drop);
-        renew(timer, connection);
-    });
 }
 
 impl Files {
@@ -79,20 +53,8 @@ impl Files {
         certificate: impl AsRef<Path>,
         key: impl AsRef<Path>,
     ) -> Result<Self, ConnectError> {
-        let cache =
-            AnswerCache { service: Arc::new(FileSystem::new(0, 0)), bytes_max: CACHE_BYTES };
-        let (cluster, certificate, key) = (cluster.as_ref(), certificate.as_ref(), key.as_ref());
-        let client = ClientHandle::spawn_with(cluster, certificate, key, Some(cache))?;
-        let readiness = std::thread::scope(|scope| {
-            scope.spawn(|| client.ready_blocking(TIMEOUT)).join().expect("it only waits")
-        });
-        if !readiness.is_ready() {
-            return Err(ConnectError::NoQuorum(readiness));
-        }
-        let (connection, timer) =
-            (Connection::new(&client, TIMEOUT, undelegated(TIMEOUT)), Arc::default());
-        renew(&timer, connection.clone());
-        let session = Arc::new(Session { client, connection, _timer: timer });
+        let session =
+            Arc::new(Session::connect(cluster.as_ref(), certificate.as_ref(), key.as_ref())?);
         Ok(Self { session, who: Credentials::default() })
     }
 
@@ -131,7 +93,7 @@ impl Files {
     ) -> Result<Vec<u8>, FileError> {
         let path = path.as_ref();
         let read = || {
-            let (ino, mut contents) = (self.open(path, access::READ)?, Vec::new());
+            let (ino, mut contents) = (self.find_for(path, access::READ)?, Vec::new());
             loop {
                 let done = contents.len() as u64;
                 let length = u32::try_from(length - done).unwrap_or(u32::MAX).min(READ_BYTES_MAX);
@@ -173,7 +135,7 @@ impl Files {
     pub fn list(&self, path: impl AsRef<Path>) -> Result<Vec<DirectoryEntry>, FileError> {
         let path = path.as_ref();
         let list = || {
-            let (ino, mut all) = (self.open(path, access::READ)?, Vec::<DirectoryEntry>::new());
+            let (ino, mut all) = (self.find_for(path, access::READ)?, Vec::<DirectoryEntry>::new());
             loop {
                 let (cookie, bytes_max) = (all.last().map_or(0, |it| it.cookie), READDIR_BYTES_MAX);
                 let list = Operation::Readdir { ino, cookie, bytes_max, plus: false, touch: TOUCH };
@@ -203,7 +165,7 @@ impl Files {
         made.map(drop).map_err(FileError::about("create", path))
     }
 
-    /// Removes a name of anything but a directory.
+    /// Removes a name of anything but a directory. An open file lasts until it is closed.
     ///
     /// # Errors
     /// As unlink(2).
@@ -216,7 +178,7 @@ impl Files {
                 self.look_up_directory(parent, &name)?;
                 return Err(Errno::EISDIR.into());
             }
-            self.ask(Operation::Unlink { parent, name, keep: false })
+            self.remove(Operation::Unlink { parent, name, keep: false })
         });
         removed.map(drop).map_err(FileError::about("remove", path))
     }
@@ -250,7 +212,7 @@ impl Files {
                 self.look_up_directory(parent, &name)?;
             }
             let (mode, keep) = (RenameMode::Replace, false);
-            self.ask(Operation::Rename { parent, name, new_parent, new_name, mode, keep })
+            self.remove(Operation::Rename { parent, name, new_parent, new_name, mode, keep })
         };
         rename().map(drop).map_err(FileError::about("rename", from))
     }
@@ -260,13 +222,22 @@ impl Files {
     /// # Errors
     /// Those of the operation, or if no quorum answers.
     pub fn ask(&self, operation: Operation) -> Result<Response, Cause> {
-        Ok(self.session.connection.ask(Call { credentials: self.who.clone(), operation })??)
+        Ok(self.session.connection.ask(self.call_of(operation))??)
+    }
+
+    fn call_of(&self, operation: Operation) -> Call {
+        Call { credentials: self.who.clone(), operation }
+    }
+
+    /// Has an unlink or a rename executed, which keeps a file that is open here.
+    fn remove(&self, operation: Operation) -> Result<Response, Cause> {
+        self.session.call(FileCall::Remove { call: self.call_of(operation), is_sought: false })
     }
 
     fn put(&self, path: &Path, data: &[u8], append: bool) -> Result<(), FileError> {
         let put = || {
             let (parent, name) = self.place_of_file(path)?;
-            let (mode, exclusive, mask, truncate) = (0o644, false, access::WRITE, !append);
+            let (mode, exclusive, mask, truncate) = (FILE_MODE, false, access::WRITE, !append);
             let create = Operation::Create { parent, name, mode, exclusive, mask, truncate };
             let Attributes { ino, mut size, .. } = self.attributes(create)?;
             // A large file is cut in steps.
@@ -285,7 +256,7 @@ impl Files {
     }
 
     /// Finds a file and checks the rights in `mask`.
-    fn open(&self, path: &Path, mask: u8) -> Result<Ino, Cause> {
+    fn find_for(&self, path: &Path, mask: u8) -> Result<Ino, Cause> {
         let ino = self.find(path)?.ino;
         self.ask(Operation::Open { ino, mask, truncate: false }).map(|_| ino)
     }
@@ -300,9 +271,11 @@ impl Files {
     }
 
     fn attributes(&self, operation: Operation) -> Result<Attributes, Cause> {
-        let Response::Attributes(attributes) = self.ask(operation)? else {
-            return Err(Cause::Unexpected);
-        };
-        Ok(attributes)
+        attributes_in(self.ask(operation))
     }
+}
+
+fn attributes_in(answer: Result<Response, Cause>) -> Result<Attributes, Cause> {
+    let Response::Attributes(attributes) = answer? else { return Err(Cause::Unexpected) };
+    Ok(attributes)
 }

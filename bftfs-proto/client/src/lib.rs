@@ -6,7 +6,13 @@
 #![doc = include_str!("../examples/journal.rs")]
 //! ```
 //!
-//! Below it, a [`Connection`] takes calls from any thread. It drives a
+//! [`Files::open`] gives a [`File`], whose locks exclude other programs and users of mounts:
+//!
+//! ```no_run
+#![doc = include_str!("../examples/shared_log.rs")]
+//! ```
+//!
+//! Below them, a [`Connection`] takes calls from any thread. It drives a
 //! [`FileClient`](bftfs_fs::client::FileClient), which tries delegation, cache and replicas in
 //! turn.
 
@@ -21,4 +27,4 @@ pub use bftfs_fs::{Attributes, Credentials, DirectoryEntry, Errno, FileType, Ope
 
 pub use backend::{Backend, Done, Replicas};
 pub use connection::{Connection, EventListener, undelegated};
-pub use files::{Cause, ConnectError, FileError, Files};
+pub use files::{Cause, ConnectError, File, FileError, Files, LockMode, OpenOptions};

@@ -32,23 +32,36 @@ pub enum Cause {
     /// A quorum gave an answer of the wrong kind.
     #[error("the replicas sent an unexpected answer; do they run another version?")]
     Unexpected,
+    /// The file was opened without [`read`](super::OpenOptions::read). POSIX has EBADF for this.
+    #[error("it is not open for reading")]
+    NotOpenForReading,
+    /// The file was opened without [`write`](super::OpenOptions::write) or `append`.
+    #[error("it is not open for writing")]
+    NotOpenForWriting,
 }
 
 /// A call that failed.
 #[derive(Debug, thiserror::Error)]
-#[error("cannot {action} {path:?}: {cause}")]
+#[error("cannot {action} {path:?}: {cause}{advice}")]
 #[non_exhaustive]
 pub struct FileError {
     action: &'static str,
-    /// The path that the call was given.
+    /// The path that the call was given, or by which its file was opened.
     pub path: PathBuf,
     /// Why it failed.
     pub cause: Cause,
+    advice: &'static str,
 }
 
 impl FileError {
     pub(super) fn about(action: &'static str, path: &Path) -> impl FnOnce(Cause) -> Self {
-        move |cause| Self { action, path: path.to_owned(), cause }
+        move |cause| Self { action, path: path.to_owned(), cause, advice: "" }
+    }
+
+    pub(super) fn after_lost_locks(self) -> Self {
+        let advice = "; its locks ended with the session, so others may have changed it: close it \
+                      and open it again";
+        Self { advice, ..self }
     }
 }
 
@@ -57,6 +70,7 @@ impl From<FileError> for io::Error {
         let kind = match error.cause {
             Cause::Refused(errno) => Self::from_raw_os_error(errno.code()).kind(),
             Cause::NoAnswer(Failure::Deadline) => io::ErrorKind::TimedOut,
+            Cause::NotOpenForReading | Cause::NotOpenForWriting => io::ErrorKind::InvalidInput,
             Cause::NoAnswer(_) | Cause::Unexpected => io::ErrorKind::Other,
         };
         Self::new(kind, error)

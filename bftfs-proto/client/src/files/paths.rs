@@ -59,6 +59,12 @@ impl Files {
         if place.is_slashed { Err(Errno::EISDIR.into()) } else { place.named(Errno::EISDIR) }
     }
 
+    /// The same for a name that has to be free. A symbolic link there is not followed.
+    pub(super) fn place_of_new_file(&self, path: &Path) -> Result<(Ino, Bytes), Cause> {
+        let place = self.place(path)?;
+        if place.is_slashed { Err(Errno::EISDIR.into()) } else { place.named(Errno::EEXIST) }
+    }
+
     /// The file that a path leads to.
     pub(super) fn find(&self, path: &Path) -> Result<Attributes, Cause> {
         let mut walk = Walk::new(self);

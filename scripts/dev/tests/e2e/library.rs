@@ -1,12 +1,19 @@
 //! The library for programs, beside a mount with the default options and a local directory.
 
+mod locks;
+mod long;
+mod open;
+#[expect(dead_code, reason = "its main is not called")]
+#[path = "../../../../bftfs-proto/client/examples/shared_log.rs"]
+mod shared_log;
+
 use std::fs::{self, File};
 use std::io::{self, Write as _};
 use std::os::unix::fs::symlink;
 use std::path::Path;
 
 use anyhow::Result;
-use bftfs_client::{Cause, Credentials, Errno, Files};
+use bftfs_client::{Cause, Credentials, Errno, FileError, Files, OpenOptions};
 use bftfs_dev::MountMode;
 
 use crate::lab::{Lab, with_cluster};
@@ -14,6 +21,15 @@ use crate::lab::{Lab, with_cluster};
 fn connect(lab: &Lab) -> Result<Files> {
     let [cluster, certificate, key] = lab.cluster.client_files("admin");
     Ok(Files::connect(cluster, certificate, key)?)
+}
+
+/// Opens or creates the file `f`, to read and write.
+fn open(files: &Files) -> Result<bftfs_client::File, FileError> {
+    files.open("f", OpenOptions::new().read(true).write(true).create(true))
+}
+
+fn cause<T>(result: Result<T, FileError>) -> Option<Cause> {
+    result.err().map(|error| error.cause)
 }
 
 #[test]
@@ -41,6 +57,12 @@ fn a_program_and_a_mount_see_each_others_changes() {
         Ok(())
     });
 }
+
+/// Paths in the tree of [`lay_out`].
+const PATHS: [&str; 18] = [
+    "f", "f/", "f/x", "d", "d/", "d/x", "d/x/", "d//./e", "d/e/../x", "ld", "ld/", "ld/x",
+    "ld/../x", "lf", "loop", "none", "ls", "x/y",
+];
 
 fn lay_out(top: &Path) -> io::Result<()> {
     fs::create_dir_all(top.join("d/e"))?;
@@ -75,10 +97,6 @@ fn both(what: u8, files: &Files, local: &Path, [a, b]: [&str; 2]) -> [io::Result
 
 #[test]
 fn paths_lead_where_they_do_in_a_local_directory() {
-    const PATHS: [&str; 18] = [
-        "f", "f/", "f/x", "d", "d/", "d/x", "d/x/", "d//./e", "d/e/../x", "ld", "ld/", "ld/x",
-        "ld/../x", "lf", "loop", "none", "ls", "x/y",
-    ];
     with_cluster(4, |lab| {
         let (mount, files) = (lab.mount("mnt", MountMode::Relatime)?, connect(lab)?);
         let (mut random, local) =
