@@ -13,7 +13,7 @@ use bftfs_fs::behind::write_bytes_max;
 use bftfs_fs::client::FileCall;
 use bftfs_fs::{
     Attributes, Call, Credentials, DirectoryEntry, Errno, FileType, Ino, Operation, READ_BYTES_MAX,
-    READDIR_BYTES_MAX, RenameMode, Response, SetAttributes, Touch, access,
+    READDIR_BYTES_MAX, RenameMode, Response, Touch, access,
 };
 use bytes::Bytes;
 
@@ -239,12 +239,7 @@ impl Files {
             let (parent, name) = self.place_of_file(path)?;
             let (mode, exclusive, mask, truncate) = (FILE_MODE, false, access::WRITE, !append);
             let create = Operation::Create { parent, name, mode, exclusive, mask, truncate };
-            let Attributes { ino, mut size, .. } = self.attributes(create)?;
-            // A large file is cut in steps.
-            while truncate && size > 0 {
-                let set = SetAttributes { size: Some(0), ..SetAttributes::default() };
-                size = self.attributes(Operation::Setattr { ino, set, open: true })?.size;
-            }
+            let ino = self.attributes(create)?.ino;
             let bytes = write_bytes_max(&self.who);
             for (offset, part) in (0..).step_by(bytes).zip(data.chunks(bytes)) {
                 let data = Bytes::copy_from_slice(part);

@@ -98,7 +98,11 @@ impl File {
     /// # Errors
     /// As ftruncate(2).
     pub fn set_len(&self, size: u64) -> Result<(), FileError> {
-        self.attempt("resize", || self.resize(size))
+        self.attempt("resize", || {
+            self.check_writable()?;
+            let set = SetAttributes { size: Some(size), ..SetAttributes::default() };
+            self.change(Operation::Setattr { ino: self.ino, set, open: true }).map(drop)
+        })
     }
 
     /// The attributes of the file. `nlink` is 0 if it was removed.
@@ -160,12 +164,6 @@ impl File {
             }
             Ok(offset)
         })
-    }
-
-    pub(super) fn resize(&self, size: u64) -> Result<(), Cause> {
-        self.check_writable()?;
-        let set = SetAttributes { size: Some(size), ..SetAttributes::default() };
-        self.change(Operation::Setattr { ino: self.ino, set, open: true }).map(drop)
     }
 
     fn change(&self, operation: Operation) -> Result<Response, Cause> {

@@ -105,12 +105,7 @@ impl Files {
         self.session.subscribe()?;
         let (open, writes) = (self.session.connection.new_handle(), options.writes());
         let found = attributes_in(self.session.call(FileCall::Open { open, call, writes }))?;
-        let file = File::new(self.clone(), path, (open, found.ino), options);
-        // One operation cuts only a part of a large file.
-        if options.truncate && found.size > 0 {
-            file.resize(0)?;
-        }
-        Ok(file)
+        Ok(File::new(self.clone(), path, (open, found.ino), options))
     }
 
     fn operation_to_open(&self, path: &Path, options: OpenOptions) -> Result<Operation, Cause> {
