@@ -156,7 +156,7 @@ pub trait Workload {
     }
 
     /// Returns the bytes to submit for a request of write-behind.
-    fn wrap(&self, operation: Bytes) -> Bytes {
+    fn wrap(operation: Bytes) -> Bytes {
         operation
     }
 

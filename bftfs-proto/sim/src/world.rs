@@ -33,7 +33,6 @@ use bftfs_adversary::Adversary;
 use bftfs_fs::policy::ReplicaPolicy;
 use bftfs_proto::Digest;
 use bftfs_proto::auth::MAC_BYTES;
-use bftfs_proto::client::Client;
 use bftfs_proto::config::Cluster;
 use bftfs_proto::engine::{Input, To};
 use bftfs_proto::message::Message;
@@ -45,13 +44,13 @@ use crate::clock::MILLI;
 use crate::coverage::{Branch, Coverage};
 use crate::dice::{Concern, Dice};
 use crate::faults::FaultPlan;
+use crate::host::ClientHost;
 use crate::invariants::{History, Violation};
 use crate::network::Network;
 use crate::rogue::Rogue;
 use crate::trace::{Trace, caught};
 use crate::workload::Workload;
 
-use behind::Behind;
 use event::Event;
 use links::Links;
 use machines::Machines;
@@ -99,13 +98,12 @@ pub struct World<W: Workload> {
     nodes: Vec<Node<W::Service>>,
     liars: BTreeMap<ReplicaId, Adversary>,
     rogues: Vec<Rogue>,
-    clients: BTreeMap<Mount, (Client, Option<u64>)>,
+    /// With the time for which the timer of each is set.
+    clients: BTreeMap<Mount, (ClientHost, Option<u64>)>,
     /// The address of the client of each mount that there ever was.
     addresses: BTreeMap<Mount, ClientId>,
     /// Mounts whose client is being revoked, or getting another key.
     doomed: BTreeSet<Mount>,
-    /// For mounts that write behind.
-    behind: BTreeMap<Mount, Behind>,
     policies: BTreeMap<ReplicaId, ReplicaPolicy>,
     uplinks: Uplinks,
     workload: W,
@@ -141,8 +139,8 @@ impl<W: Workload> World<W> {
             Ok(ended) => ended.err(),
             Err(panic) => Some(caught(&panic)),
         };
-        let fast = self.clients.values().map(|(client, _)| client.stats().reads).sum();
-        let caches = self.clients.values().filter_map(|(client, _)| client.cache_stats());
+        let fast = self.clients.values().map(|(host, _)| host.client.stats().reads).sum();
+        let caches = self.clients.values().filter_map(|(host, _)| host.client.cache_stats());
         let cached = caches.fold((0, 0), |all, one| (all.0 + one.hits, all.1 + one.recalls));
         let stable = self.nodes.iter().filter_map(Node::stable).max().unwrap_or(0);
         let correct = self.correct().filter_map(|id| self.node(id).replica());
@@ -252,12 +250,11 @@ impl<W: Workload> World<W> {
 
     fn finished(&self) -> bool {
         let all = |id: &Mount| self.submitted.get(id).copied().unwrap_or(0) >= self.operations(*id);
-        let unsent = |behind: &Behind| behind.files.status().unsent > 0;
         self.outstanding.is_empty()
             && self.operator.is_done()
             && self.clients.keys().all(all)
             && self.clients.keys().all(|id| self.left.contains(id) || self.idles(*id))
-            && !self.behind.values().any(unsent)
+            && self.clients.keys().all(|id| self.behind_status(*id).unsent == 0)
     }
 
     /// Whether all correct replicas have durably executed up to `goal`, except those with damaged

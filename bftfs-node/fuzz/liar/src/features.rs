@@ -56,7 +56,7 @@ impl Net<'_> {
         }
         // On whose promises each mount relies.
         for (mount, _) in self.mounts.iter().zip(cached).filter(|(_, cached)| *cached) {
-            let (session, now) = (mount.client.session().unwrap_or_default(), self.now().mono);
+            let (session, now) = (mount.host.client.session().unwrap_or_default(), self.now().mono);
             let leases = running.iter().filter(|of| of.replica.has_lease(session, now)).count();
             let lags = mount.known.members.generation < generation;
             let promises = (leases, count(|of| of.promises.promises > 0));

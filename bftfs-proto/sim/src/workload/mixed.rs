@@ -117,7 +117,7 @@ impl Workload for MixedLoad {
 
     fn rogue_operation(&self, rng: &mut Rng) -> Bytes {
         if rng.bool() {
-            self.wrap(self.diaries.rogue_operation(rng))
+            Self::wrap(self.diaries.rogue_operation(rng))
         } else {
             self.files.rogue_operation(rng)
         }
@@ -186,7 +186,7 @@ impl Workload for MixedLoad {
         self.diaries.mount(mount, client)
     }
 
-    fn wrap(&self, operation: Bytes) -> Bytes {
+    fn wrap(operation: Bytes) -> Bytes {
         mark(0, &operation)
     }
 

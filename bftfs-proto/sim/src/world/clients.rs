@@ -1,6 +1,7 @@
 //! Correct and Byzantine clients.
 
-use bftfs_proto::client::{ClientInput, ClientOutput, Failure, How};
+use bftfs_fs::encode_outcome;
+use bftfs_proto::client::{ClientEvent, ClientInput, ClientOutput, Failure, How};
 use bftfs_proto::config::SESSION_NANOS;
 use bftfs_proto::engine::To;
 use bftfs_proto::frame::Verified;
@@ -12,11 +13,12 @@ use bytes::Bytes;
 use crate::clock::{EPOCH, MILLI};
 use crate::coverage::Branch;
 use crate::dice::Concern;
+use crate::host::HostOutput;
 use crate::invariants::Violation;
 use crate::rogue::Rogue;
 use crate::workload::{Workload, first_ticket};
 
-use super::behind::request_of;
+use super::behind::is_log;
 use super::operator::TOOL;
 use super::{Event, Mount, World};
 
@@ -86,51 +88,83 @@ impl<W: Workload> World<W> {
     }
 
     fn hits_of(&self, id: Mount) -> u64 {
-        let stats = self.clients.get(&id).and_then(|(client, _)| client.cache_stats());
+        let stats = self.clients.get(&id).and_then(|(host, _)| host.client.cache_stats());
         stats.map_or(0, |stats| stats.hits)
     }
 
     fn completed_by(&self, id: Mount) -> u64 {
-        let stats = self.clients.get(&id).map(|(client, _)| client.stats());
+        let stats = self.clients.get(&id).map(|(host, _)| host.client.stats());
         stats.map_or(0, |stats| stats.ordered + stats.reads)
     }
 
     pub(super) fn on_client_timer(&mut self, id: Mount) -> Result<(), Violation> {
         let local = self.local_time(id, self.now);
-        let Some((client, armed)) = self.clients.get_mut(&id) else { return Ok(()) };
+        let Some((host, armed)) = self.clients.get_mut(&id) else { return Ok(()) };
         // This timer was replaced by an earlier one.
         if armed.take_if(|at| *at == self.now).is_none() {
             return Ok(());
         }
-        if client.poll_timeout().is_some_and(|due| due.0 <= local) {
+        if host.client.poll_timeout().is_some_and(|due| due.0 <= local) {
             self.client_input(id, ClientInput::Timeout)?;
         }
-        self.wake_behind(id)?;
+        let now = self.client_clock(id);
+        self.clients.get_mut(&id).into_iter().for_each(|(host, _)| host.wake_files(now));
+        self.drain_client(id)?;
         self.feed(id)
     }
 
+    pub(super) fn step_client(&mut self, id: Mount, input: ClientInput) -> Result<(), Violation> {
+        let now = self.client_clock(id);
+        if let Some((host, _)) = self.clients.get_mut(&id) {
+            host.tell(now, input);
+        }
+        self.drain_client(id)
+    }
+
     pub(super) fn drain_client(&mut self, id: Mount) -> Result<(), Violation> {
-        while let Some(output) = self.clients.get_mut(&id).and_then(|(c, _)| c.poll_output()) {
+        let now = self.client_clock(id);
+        while let Some(output) = self.clients.get_mut(&id).and_then(|(host, _)| host.poll(now)) {
             match output {
-                ClientOutput::Send { to, message } => {
-                    self.note_issued(&message);
-                    self.send_up(id, to, &message);
+                HostOutput::Client(output) => self.on_client_output(id, output)?,
+                // A file client withdraws only the changes of a session that is lost.
+                HostOutput::Returned {
+                    ticket,
+                    result: Err(Failure::Deadline),
+                    is_withdrawn: true,
+                } => self.complete(ticket, Err(Failure::SessionLost))?,
+                HostOutput::Returned { ticket, result, .. } => {
+                    self.complete(ticket, result.map(|outcome| encode_outcome(&outcome)))?;
                 }
-                ClientOutput::Event(event) => self.tell_behind(id, &event)?,
-                ClientOutput::Members(members) => {
-                    let address = self.client_of(id);
-                    self.history.agreed_members(Principal::Client(address), &members)?;
-                    self.links.clients.get_mut(&address).map(|end| end.file.follow(members));
-                    self.reach(Branch::ClientFollows);
+                HostOutput::Requested(call, _) if is_log(&call) => self.reach(Branch::Log),
+                HostOutput::Requested(..) => {}
+                HostOutput::Lost(changes) => {
+                    self.reach(Branch::Loss);
+                    self.workload.lost(id.0, changes);
                 }
-                ClientOutput::Left => drop(self.outstanding.remove(&leaving(id))),
-                ClientOutput::Complete { ticket, result } => match request_of(ticket) {
-                    Some(request) => self.answer_behind(id, request, result)?,
-                    None => self.complete(ticket, result)?,
-                },
+                HostOutput::Undecodable => return Err("I13: an answer is malformed".into()),
+                HostOutput::Rearm => self.arm_client(id),
             }
         }
-        self.arm_client(id);
+        Ok(())
+    }
+
+    fn on_client_output(&mut self, id: Mount, output: ClientOutput) -> Result<(), Violation> {
+        match output {
+            ClientOutput::Send { to, message } => {
+                self.note_issued(&message);
+                self.send_up(id, to, &message);
+            }
+            ClientOutput::Event(ClientEvent::SessionLost) => self.on_session_lost(id),
+            ClientOutput::Event(_) => {}
+            ClientOutput::Members(members) => {
+                let address = self.client_of(id);
+                self.history.agreed_members(Principal::Client(address), &members)?;
+                self.links.clients.get_mut(&address).map(|end| end.file.follow(members));
+                self.reach(Branch::ClientFollows);
+            }
+            ClientOutput::Left => drop(self.outstanding.remove(&leaving(id))),
+            ClientOutput::Complete { ticket, result } => self.complete(ticket, result)?,
+        }
         Ok(())
     }
 
@@ -171,11 +205,10 @@ impl<W: Workload> World<W> {
         }
     }
 
-    pub(super) fn arm_client(&mut self, id: Mount) {
+    fn arm_client(&mut self, id: Mount) {
         let local = self.local_time(id, self.now);
-        let behind = self.behind.get(&id).and_then(|behind| behind.files.poll_timeout());
-        let Some((client, armed)) = self.clients.get_mut(&id) else { return };
-        let Some(due) = client.poll_timeout().into_iter().chain(behind).min() else { return };
+        let Some((host, armed)) = self.clients.get_mut(&id) else { return };
+        let Some(due) = host.poll_timeout() else { return };
         let wait = due.0.saturating_sub(local);
         // A slow clock takes longer.
         let wait = if self.caches { wait.saturating_add(wait / 100) } else { wait };

@@ -2,15 +2,17 @@
 
 use std::sync::Arc;
 
+use bftfs_fs::client::FileClient;
+use bftfs_fs::{Response, encode_outcome};
 use bftfs_proto::auth::Signer;
 use bftfs_proto::client::Client;
 use bftfs_proto::types::ClientId;
 
 use crate::faults::Sabotage;
+use crate::host::ClientHost;
 use crate::invariants::Violation;
 use crate::workload::{Deed, Workload};
 
-use super::behind::Behind;
 use super::links::ClientEnd;
 use super::operator::TOOL;
 use super::{Mount, World};
@@ -36,11 +38,14 @@ impl<W: Workload> World<W> {
         if self.caches && id != TOOL {
             client = client.with_cache(Arc::new(self.workload.service()), CACHE_BYTES);
         }
-        if let Some(settings) = (id != TOOL).then(|| self.workload.mount(id.0, *name)).flatten() {
-            self.behind.insert(id, Behind::new(settings));
+        let settings = (id != TOOL).then(|| self.workload.mount(id.0, *name)).flatten();
+        let mut host = ClientHost::new(client, settings.map(FileClient::new));
+        host.wrap = W::wrap;
+        if self.plan.sabotage == Some(Sabotage::TrustDelegation) {
+            host.forged = Some(encode_outcome(&Ok(Response::Done)));
         }
         self.addresses.insert(id, address);
-        self.clients.insert(id, (client, None));
+        self.clients.insert(id, (host, None));
     }
 
     /// The address of the client of a mount.
@@ -74,7 +79,6 @@ impl<W: Workload> World<W> {
         let old = self.address_of(client);
         for id in self.mounts_at(old) {
             self.abandon(id);
-            self.clients.remove(&id);
             self.outstanding.retain(|_, of| *of != id);
             self.uplinks.remove(id);
         }

@@ -225,7 +225,7 @@ impl<W: Workload> World<W> {
         let keeps_delegations =
             deeds == [rekey] || is_first || !Feature::ClientChanges.holds_at(self.workload.level());
         let mut mounts = self.mounts_at(self.address_of(client)).into_iter();
-        if keeps_delegations && mounts.any(|id| self.behind.contains_key(&id)) {
+        if keeps_delegations && mounts.any(|id| self.files(id).is_some()) {
             self.waits.holders_nanos += GONE_NANOS;
         }
         self.operator.errand = deeds.into();

@@ -377,7 +377,7 @@ impl<W: Workload> World<W> {
         for release in self.node_mut(id).release(early) {
             match release {
                 // Only mounts that write behind wait for nudges.
-                Release::Send(_, Message::Nudge(..)) if self.behind.is_empty() => {}
+                Release::Send(_, Message::Nudge(..)) if !self.has_file_clients() => {}
                 Release::Send(to, message) => self.release(id, to, &message)?,
                 Release::Checkpoint(snapshots) => {
                     if snapshots.rewrite {

@@ -204,7 +204,6 @@ impl<W: Workload> World<W> {
             clients: BTreeMap::new(),
             addresses: BTreeMap::new(),
             doomed: BTreeSet::new(),
-            behind: BTreeMap::new(),
             policies: BTreeMap::new(),
             uplinks: Uplinks::new(seed, if is_far { plan.clients * plan.mounts } else { 0 }),
             workload,

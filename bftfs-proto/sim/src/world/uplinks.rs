@@ -162,7 +162,7 @@ impl<W: Workload> World<W> {
 
     /// A mount has just taken an operation. Now and then, that is when the link of a holder fails.
     pub(super) fn trouble_uplink(&mut self, id: Mount) {
-        let status = self.behind.get(&id).map(|behind| behind.files.status()).unwrap_or_default();
+        let status = self.behind_status(id);
         // Without the bursts that an administrator causes, only this makes a holder work late.
         let may_nap = self.workload.administration() == Administration::Nothing
             && status.unsent == 0

@@ -45,7 +45,11 @@ fn second_opening(comes_again: bool) {
     assert_eq!(net.hosts[2].replica.reached(), liar.seq, "the script has it executed");
     assert!(net.hosts.iter().all(|host| !host.runs || !host.replica.is_undecided()));
     assert!(net.hosts.iter().all(|host| !host.runs || host.replica.sessions_opened() == 1));
-    assert_eq!(net.users[second].client.session(), None, "two accepted it, nobody prepared it");
+    assert_eq!(
+        net.users[second].host.client.session(),
+        None,
+        "two accepted it, nobody prepared it"
+    );
 }
 
 #[test]

@@ -39,7 +39,7 @@ fn forge(fault: Option<Fault>) -> Outcome {
     net.fault = fault;
     net.restart(1, key(1));
     let mount = net.mount(1);
-    let session = net.users[mount].client.session().unwrap();
+    let session = net.users[mount].host.client.session().unwrap();
     let mut liar = Liar::take_over(net, 0);
     let body = operation(session, 1, mkdir(ROOT, "forged"));
     let forged = Request::new(ClientId(1), body, ReplicaId(0));

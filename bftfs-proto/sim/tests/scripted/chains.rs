@@ -54,9 +54,9 @@ fn read_between_pieces(changes: usize, forestalls: bool) {
         packet.to == Mount(reader) && matches!(packet.message, Message::Members(_))
     });
     assert_eq!(net.mount(2), reader);
-    assert!(net.until(20 * SECOND, |net| net.users[reader].client.session().is_some()));
+    assert!(net.until(20 * SECOND, |net| net.users[reader].host.client.session().is_some()));
     net.run(SECOND);
-    assert_eq!(net.users[reader].client.members().generation, 0);
+    assert_eq!(net.users[reader].host.client.members().generation, 0);
 
     net.lose(move |packet| {
         if concerns(packet, Mount(reader)) { !packet.concerns(1) } else { packet.concerns(1) }
@@ -108,7 +108,7 @@ fn promise_for_successor(hits: bool) {
     change(net, writer, &set(3, 3, Some(13)), 2, new);
     net.run(5 * SECOND);
     let now = net.now().mono;
-    let cached = net.users[reader].client.known(now, &encode(lookup(ROOT, "a")));
+    let cached = net.users[reader].host.client.known(now, &encode(lookup(ROOT, "a")));
     assert!(cached.is_some(), "the script needs the promises to outlast the change");
 
     let primary = net.cluster.primary(net.hosts[2].replica.view());
@@ -118,7 +118,7 @@ fn promise_for_successor(hits: bool) {
         packet.is_between_machines() && packet.concerns(laggard)
             || is_recall && packet.from == Machine(2)
     });
-    let session = net.users[reader].client.session().unwrap();
+    let session = net.users[reader].host.client.session().unwrap();
     let (made, end) = (net.submit(writer, mkdir(ROOT, "a")), net.nanos + 10 * SECOND);
     while !net.outcomes.contains_key(&made) {
         assert!(net.nanos < end, "{}", net.summary());

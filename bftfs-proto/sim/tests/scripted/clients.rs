@@ -86,7 +86,7 @@ fn a_client_asks_again_soon_if_an_answer_comes_from_a_fetched_state() {
 fn a_request_of_a_closed_session_is_answered_although_the_primary_ignores_it() {
     let net = &mut Net::new(4);
     let mount = net.mount(1);
-    let session = net.users[mount].client.session().expect("it is open");
+    let session = net.users[mount].host.client.session().expect("it is open");
     let close = Request::new(ClientId(1), Body::Close(session, SlotIndex(7), 1), ReplicaId(0));
     let close = Message::Request(close.sign(&net.cluster.id, &key(101)));
     (0..4).for_each(|to| net.say(Mount(mount), Machine(to), close.clone()));

@@ -11,7 +11,7 @@ use super::net::*;
 
 /// Requests of client 1 with these numbers in one slot, under one signature.
 fn signed(net: &Net, mount: usize, slot: u16, numbers: &[u64]) -> Vec<Request> {
-    let session = net.users[mount].client.session().expect("it is open");
+    let session = net.users[mount].host.client.session().expect("it is open");
     let request = |number: &u64| {
         let body = Body::Operation(session, SlotIndex(slot), *number, encode(Operation::Null));
         Request::new(ClientId(1), body, ReplicaId(0))

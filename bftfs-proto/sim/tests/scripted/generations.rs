@@ -213,7 +213,7 @@ fn cached_read(added: u32) {
     }
     let made = net.submit(writer, mkdir(ROOT, "a"));
     net.run(10 * MILLI);
-    let session = net.users[reader].client.session().unwrap();
+    let session = net.users[reader].host.client.session().unwrap();
     net.say(Mount(reader), Machine(2), Message::Dropped(session, u64::MAX));
     net.wait(made).expect("an answer").unwrap();
     let (found, took) = (net.submit(reader, lookup(ROOT, "a")), (net.nanos - began) / MILLI);

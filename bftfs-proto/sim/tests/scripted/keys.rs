@@ -250,13 +250,13 @@ fn log_after(changes: &[Operation]) -> (bool, bool) {
     record_key(net, admin);
     let holder = net.mount(2);
     let (top, log) = net.work_alone(holder);
-    let session = net.users[holder].client.session();
+    let session = net.users[holder].host.client.session();
     changes.iter().for_each(|change| drop(net.call(admin, change.clone()).unwrap()));
     net.submit(holder, log);
     net.run(SECOND);
     let found = net.call(admin, lookup(top, "new"));
     assert!(matches!(found, Ok(_) | Err(Errno::ENOENT)), "{found:?}");
-    (net.users[holder].client.session() == session, found.is_ok())
+    (net.users[holder].host.client.session() == session, found.is_ok())
 }
 
 /// A mount that loses its session reports and saves its changes.

@@ -241,7 +241,7 @@ fn cached_read(replaced: bool) {
     let made = net.submit(writer, mkdir(ROOT, "a"));
     net.run(10 * MILLI);
     // Has the program of replica 2 act the lie.
-    let session = net.users[reader].client.session().unwrap();
+    let session = net.users[reader].host.client.session().unwrap();
     net.say(Mount(reader), Machine(2), Message::Dropped(session, u64::MAX));
     net.wait(made).expect("an answer").unwrap();
     let found = net.submit(reader, lookup(ROOT, "a"));

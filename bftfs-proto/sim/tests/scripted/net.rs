@@ -13,13 +13,14 @@ use bftfs_fs::policy::{ReplicaPolicy, Reporter, SILENCE_NANOS_MAX, TICK_NANOS};
 use bftfs_fs::{Call, Credentials, FileSystem, Ino, Operation, Outcome};
 use bftfs_proto::Digest;
 use bftfs_proto::auth::Signer;
-use bftfs_proto::client::{Client, ClientInput};
+use bftfs_proto::client::ClientInput;
 use bftfs_proto::config::Cluster;
 use bftfs_proto::engine::{Input, Record};
 use bftfs_proto::level::{LEVEL_MIN, cluster_id, first_level};
 use bftfs_proto::message::{Message, StateRoot};
 use bftfs_proto::replica::{Fault, Replica};
 use bftfs_proto::types::{ClientId, Lsn, Mono, Now, Principal, ReplicaId, Wall};
+use bftfs_sim::host::ClientHost;
 use bftfs_state_memory::Memory;
 use bytes::Bytes;
 
@@ -97,7 +98,7 @@ pub(crate) struct Host {
 
 pub(crate) struct User {
     id: ClientId,
-    pub(crate) client: Client,
+    pub(crate) host: ClientHost,
     known: Cluster,
 }
 
@@ -201,7 +202,7 @@ impl Net {
         while self.nanos < end && !done(self) {
             let hosts = self.hosts.iter().filter(|host| host.runs);
             let timers = hosts.map(|host| host.replica.poll_timeout());
-            let timers = timers.chain(self.users.iter().map(|user| user.client.poll_timeout()));
+            let timers = timers.chain(self.users.iter().map(|user| user.host.poll_timeout()));
             let packet = self.under_way.keys().next().map(|(at, _)| *at);
             let due = timers.flatten().map(|at| at.0).chain(packet).chain([self.report_at]);
             self.nanos = due.fold(end, u64::min).max(self.nanos + HOP);
@@ -220,7 +221,7 @@ impl Net {
             }
         }
         for at in 0..self.users.len() {
-            if self.users[at].client.poll_timeout().is_some_and(|due| due <= now) {
+            if self.users[at].host.poll_timeout().is_some_and(|due| due <= now) {
                 self.tell(at, ClientInput::Timeout);
             }
         }

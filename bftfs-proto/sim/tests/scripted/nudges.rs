@@ -19,7 +19,7 @@ fn a_faulty_replica_does_not_displace_the_nudges_of_the_others() {
         _ => Fate::Pass,
     });
     assert_eq!(net.call(other, mkdir(top, "other")), Err(Errno::EBUSY));
-    let session = net.users[holder].client.session().unwrap();
+    let session = net.users[holder].host.client.session().unwrap();
     for _ in 0..8 {
         for about in 0..1100_u32 {
             let nudge = Message::Nudge(session, Bytes::copy_from_slice(&about.to_le_bytes()));
@@ -27,5 +27,5 @@ fn a_faulty_replica_does_not_displace_the_nudges_of_the_others() {
         }
         net.run(10 * MILLI);
     }
-    assert_eq!(net.users[holder].client.stats().nudges, 1);
+    assert_eq!(net.users[holder].host.client.stats().nudges, 1);
 }

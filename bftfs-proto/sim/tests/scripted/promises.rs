@@ -61,7 +61,7 @@ fn objects_that_a_faulty_replica_adds_count_for_the_size_of_a_cache() {
         net.say(Machine(3), Mount(mount), Message::Reply(reply));
         net.wait(ticket).unwrap().unwrap();
     }
-    let answers = net.users[mount].client.cache_stats().unwrap().answers;
+    let answers = net.users[mount].host.client.cache_stats().unwrap().answers;
     let bytes = answers * (READ_OBJECTS_MAX * size_of::<Object>()) as u64;
     assert!((1..=1 << 20).contains(&bytes), "{answers} answers take {bytes} bytes");
 }

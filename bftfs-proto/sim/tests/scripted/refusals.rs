@@ -20,7 +20,7 @@ const MIB: usize = 1 << 20;
 fn forgotten_requests_stay_within_the_quota() {
     let net = &mut Net::new(4);
     let mount = net.mount(1);
-    let session = net.users[mount].client.session().unwrap();
+    let session = net.users[mount].host.client.session().unwrap();
     let before = net.hosts[1].replica.sizes().bodies;
     for round in 0..200_u8 {
         let body = Body::Operation(session, SlotIndex(7), 0, vec![round; MIB].into());
@@ -38,7 +38,7 @@ fn forgotten_requests_stay_within_the_quota() {
 fn replayed(mebibytes: u64) {
     let net = &mut Net::new(4);
     let (earlier, mount) = (net.mount(1), net.mount(1));
-    let (session, id) = (net.users[earlier].client.session().unwrap(), net.cluster.id);
+    let (session, id) = (net.users[earlier].host.client.session().unwrap(), net.cluster.id);
     let signed = |body| Request::new(ClientId(1), body, ReplicaId(0)).sign(&id, &key(101));
     let close = Message::Request(signed(Body::Close(session, SlotIndex(0), 1)));
     (0..4).for_each(|at| net.say(Mount(earlier), Machine(at), close.clone()));
@@ -111,7 +111,7 @@ fn control_seven_clients_send_refused_requests() {
 fn a_request_that_an_undecided_batch_refuses_is_answered() {
     let net = &mut Net::new(4);
     let mount = net.mount(1);
-    let session = net.users[mount].client.session().unwrap();
+    let session = net.users[mount].host.client.session().unwrap();
     net.rule(move |packet| if packet.from == Mount(mount) { Fate::Hold } else { Fate::Pass });
     let mut liar = Liar::take_over(net, 0);
     loop {
@@ -131,7 +131,7 @@ fn a_request_that_an_undecided_batch_refuses_is_answered() {
     }
     net.rule(|_| Fate::Pass);
     net.run(30 * SECOND);
-    assert_ne!(net.users[mount].client.session(), Some(session), "no answer{}", net.summary());
+    assert_ne!(net.users[mount].host.client.session(), Some(session), "no answer{}", net.summary());
     net.call(mount, mkdir(ROOT, "a")).unwrap();
 }
 

@@ -41,7 +41,7 @@ fn lease_of_a_reused_session(asks: bool, closes: bool) {
     net.run(MILLI);
     liar.echo(net, 2, reader);
     net.run(30 * MILLI);
-    let session = net.users[reader].client.session().expect("it is open");
+    let session = net.users[reader].host.client.session().expect("it is open");
     let renewed = net.last(|it| {
         let is_it = it.from == Machine(2) && matches!(it.message, Message::Renewed(..));
         is_it.then(|| it.message.clone())

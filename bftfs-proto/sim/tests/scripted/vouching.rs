@@ -135,7 +135,7 @@ fn made_and_removed(net: &mut Net, absent: usize) -> (usize, usize, Seq) {
     let removed = net.submit(remover, rmdir);
     net.run(10 * MILLI);
     // Has the program of the faulty replica act the lie.
-    let session = net.users[maker].client.session().unwrap();
+    let session = net.users[maker].host.client.session().unwrap();
     net.say(Mount(maker), FAULTY, Message::Dropped(session, u64::MAX));
     net.wait(removed).expect("an answer").unwrap();
     net.run(50 * MILLI);
@@ -248,7 +248,7 @@ fn cache_after_sweep(files: usize) {
     }
     // A repetition turns the fast path off.
     net.say(Mount(writer), Machine(0), Message::Request(net.last_request(writer)));
-    let session = net.users[keeper].client.session().unwrap();
+    let session = net.users[keeper].host.client.session().unwrap();
     let close = Request::new(ClientId(1), Body::Close(session, SlotIndex(63), 1), ReplicaId(0));
     let close = Message::Request(close.sign(&net.cluster.id, &key(101)));
     (0..4).for_each(|to| net.say(Mount(keeper), Machine(to), close.clone()));

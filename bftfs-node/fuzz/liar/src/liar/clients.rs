@@ -16,7 +16,7 @@ use crate::script::Dice;
 impl Net<'_> {
     pub(crate) fn tell_mount(&mut self, dice: &mut Dice<'_>) {
         let at = dice.below(self.mounts.len());
-        let session = self.mounts[at].client.session().unwrap_or_default();
+        let session = self.mounts[at].host.client.session().unwrap_or_default();
         let (number, asked) = (dice.pick(&[1, 0, u64::MAX]), self.now().mono);
         let replies = self.liar.heard.replies.iter().filter(|of| of.tag.session() == Some(session));
         let reply = dice.recent(&replies.collect::<Vec<_>>()).map(|reply| (*reply).clone());

@@ -1,18 +1,16 @@
 //! Mounts: the file client on a client of the core, and the calls of programs.
 
-use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bftfs_fs::behind::BehindSettings;
-use bftfs_fs::client::{AnswerStore, FileClient, FileOutput};
+use bftfs_fs::client::FileClient;
 use bftfs_fs::policy::SILENCE_NANOS_MAX;
 use bftfs_fs::{Call, Credentials, Operation, Outcome};
-use bftfs_proto::caching::CacheView;
 use bftfs_proto::client::{Client, ClientEvent, ClientInput, ClientOutput, Failure, How};
 use bftfs_proto::config::Cluster;
-use bftfs_proto::types::{ClientId, Mono, Now};
-use bytes::Bytes;
+use bftfs_proto::types::ClientId;
+use bftfs_sim::host::{ClientHost, HostOutput};
 
 use crate::judge::names::{Begun, Name};
 use crate::script::Mode;
@@ -22,8 +20,7 @@ use super::{CLIENT_KEYS, HOP, MILLI, Net, signer, trace};
 
 pub(crate) struct Mount {
     pub(crate) id: ClientId,
-    pub(crate) client: Client,
-    pub(crate) files: FileClient,
+    pub(crate) host: ClientHost,
     /// Its cluster file.
     pub(crate) known: Cluster,
     /// If not, it was killed or revoked, and stays away.
@@ -32,18 +29,6 @@ pub(crate) struct Mount {
     pub(crate) calls: BTreeMap<u64, (Operation, Begun)>,
     pub(super) due: u64,
     tickets: u64,
-}
-
-struct Cache<'a>(RefCell<&'a mut Client>, Mono);
-
-impl AnswerStore for Cache<'_> {
-    fn lookup(&self, key: &Bytes) -> Option<Bytes> {
-        self.0.borrow_mut().lookup(self.1, key)
-    }
-
-    fn read_cache<T>(&self, read: impl FnOnce(&mut dyn CacheView) -> Option<T>) -> Option<T> {
-        self.0.borrow_mut().read_cache(self.1, read)
-    }
 }
 
 pub(crate) fn call_of(operation: Operation) -> Call {
@@ -65,8 +50,8 @@ impl Net<'_> {
             patience_nanos: u64::MAX,
             bytes_max: 1 << 20,
         });
-        let calls = BTreeMap::new();
-        self.mounts.push(Mount { id, client, files, known, runs: true, calls, due: 0, tickets: 0 });
+        let (host, calls) = (ClientHost::new(client, Some(files)), BTreeMap::new());
+        self.mounts.push(Mount { id, host, known, runs: true, calls, due: 0, tickets: 0 });
         self.drain_mount(at);
     }
 
@@ -79,12 +64,6 @@ impl Net<'_> {
         self.judge.names.excuse_losses();
     }
 
-    fn with_files<T>(&mut self, at: usize, act: impl FnOnce(Files<'_, '_>) -> T) -> T {
-        let now = self.now();
-        let Mount { client, files, .. } = &mut self.mounts[at];
-        act((files, now, &Cache(RefCell::new(client), now.mono)))
-    }
-
     /// A program makes a call.
     pub(crate) fn call(&mut self, at: usize, operation: Operation) {
         if !self.mounts[at].runs {
@@ -92,21 +71,22 @@ impl Net<'_> {
         }
         trace!(self, "mount {at} calls {operation:?}");
         let how = if operation.effect().allows_fast_read() { How::Read } else { How::Ordered };
-        let mount = &mut self.mounts[at];
+        let (now, mount) = (self.now(), &mut self.mounts[at]);
         mount.tickets += 1;
         let (ticket, call) = (mount.tickets, (call_of(operation.clone()), how));
         let begun = self.judge.names.begin(&operation);
         mount.calls.insert(ticket, (operation, begun));
-        let outcome = self.with_files(at, |(files, now, of)| files.submit(now, ticket, call, of));
-        outcome.into_iter().for_each(|outcome| self.returned(at, ticket, &Ok(outcome)));
+        let outcome = mount.host.with_files(now, |files, of| files.submit(now, ticket, call, of));
+        outcome.flatten().into_iter().for_each(|outcome| self.returned(at, ticket, &Ok(outcome)));
         self.drain_mount(at);
     }
 
     /// Whether a mount would answer a lookup of this name by itself.
     pub(crate) fn has_cached(&mut self, at: usize, name: Name) -> bool {
+        let (now, mount, call) = (self.now(), &mut self.mounts[at], call_of(name.lookup()));
         self.cast.mounts[at] != Mode::Strict
-            && self.mounts[at].runs
-            && self.with_files(at, |(files, _, cache)| files.knows(&call_of(name.lookup()), cache))
+            && mount.runs
+            && mount.host.with_files(now, |files, cache| files.knows(&call, cache)) == Some(true)
     }
 
     /// As soon as a program knows of a name, it is looked for on all mounts that have it cached.
@@ -144,69 +124,44 @@ impl Net<'_> {
     pub(crate) fn tell(&mut self, at: usize, input: ClientInput) {
         let now = self.now();
         if self.mounts[at].runs {
-            self.mounts[at].client.handle(now, input);
+            self.mounts[at].host.tell(now, input);
             self.drain_mount(at);
         }
     }
 
     pub(super) fn wake_mount(&mut self, at: usize) {
-        self.with_files(at, |(files, now, cache)| {
-            if files.poll_timeout().is_some_and(|due| due <= now.mono) {
-                files.on_timeout(now.mono, cache);
-            }
-        });
+        let now = self.now();
+        self.mounts[at].host.wake_files(now);
         self.tell(at, ClientInput::Timeout);
         self.mounts[at].due = self.mounts[at].due.max(self.nanos + HOP);
     }
 
     fn drain_mount(&mut self, at: usize) {
-        loop {
-            if let Some(output) = self.mounts[at].files.poll_output() {
-                self.on_file_output(at, output);
-            } else if let Some(output) = self.mounts[at].client.poll_output() {
-                self.on_client_output(at, output);
-            } else {
-                break;
+        let now = self.now();
+        while let Some(output) = self.mounts[at].host.poll(now) {
+            match output {
+                HostOutput::Client(output) => self.on_client_output(at, output),
+                HostOutput::Returned { ticket, result, .. } => self.returned(at, ticket, &result),
+                HostOutput::Lost(count) if !self.may_lose() => {
+                    self.judge
+                        .fail(format!("loss: mount {at} lives, and has lost {count} changes"));
+                }
+                HostOutput::Undecodable => self.judge.fail("failure: a malformed answer".into()),
+                HostOutput::Lost(_) | HostOutput::Requested(..) | HostOutput::Rearm => {}
             }
         }
-        let Mount { client, files, due, runs, .. } = &mut self.mounts[at];
-        let timers = [client.poll_timeout(), files.poll_timeout()].into_iter().flatten();
-        *due = timers.min().filter(|_| *runs).map_or(u64::MAX, |due| due.0);
-    }
-
-    fn on_file_output(&mut self, at: usize, output: FileOutput) {
-        let (now, deadline) = (self.now(), Mono(u64::MAX));
-        let client = &mut self.mounts[at].client;
-        match output {
-            FileOutput::Send { request: ticket, operation, how, .. } => {
-                client.handle(now, ClientInput::Submit { ticket, operation, how, deadline });
-            }
-            FileOutput::Withdraw(request) => client.handle(now, ClientInput::Withdraw(request)),
-            FileOutput::Complete { ticket, result } => self.returned(at, ticket, &result),
-            FileOutput::Lost { changes, .. } if !self.may_lose() => {
-                self.judge.fail(format!("loss: mount {at} lives, and has lost {changes} changes"));
-            }
-            FileOutput::Undecodable => self.judge.fail("failure: a malformed answer".to_owned()),
-            FileOutput::Lost { .. } | FileOutput::Rescue(_) | FileOutput::Late(_) => {}
-        }
+        let Mount { host, due, runs, .. } = &mut self.mounts[at];
+        *due = host.poll_timeout().filter(|_| *runs).map_or(u64::MAX, |due| due.0);
     }
 
     fn on_client_output(&mut self, at: usize, output: ClientOutput) {
         match output {
             ClientOutput::Send { to, message } => self.send(End::Mount(at), to, &message),
             ClientOutput::Members(members) => drop(self.mounts[at].known.follow(members)),
-            ClientOutput::Complete { ticket, result } => self.with_files(at, |(files, now, of)| {
-                files.answered(now.mono, ticket, result, of);
-            }),
             ClientOutput::Event(ClientEvent::SessionLost) | ClientOutput::Left => {
                 self.judge.fail(format!("loss: mount {at} lives, and has lost its session"));
             }
-            ClientOutput::Event(event) => {
-                self.with_files(at, |(files, now, cache)| files.handle(now.mono, &event, cache));
-            }
+            ClientOutput::Event(_) | ClientOutput::Complete { .. } => {}
         }
     }
 }
-
-/// A file client, the time, and the cache below it.
-type Files<'a, 'b> = (&'a mut FileClient, Now, &'a Cache<'b>);

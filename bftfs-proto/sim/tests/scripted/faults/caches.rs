@@ -37,7 +37,7 @@ fn cached_root(net: &mut Net) -> Outcome {
 
 fn serves(net: &mut Net, old: &Outcome) -> bool {
     let now = net.now().mono;
-    let cached = net.users[CACHE].client.cached(now, &encode(READ));
+    let cached = net.users[CACHE].host.client.cached(now, &encode(READ));
     cached.is_some_and(|cached| decode_outcome(&cached).unwrap() == *old)
 }
 

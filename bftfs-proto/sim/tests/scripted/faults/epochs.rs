@@ -61,7 +61,9 @@ fn answers_from_the_last_epoch_are_not_counted_among_the_new_members() {
         net.lose(is_reply);
         net.wait(tickets[0]).expect("an answer").unwrap();
         net.call(first, set(4, 4, None)).unwrap();
-        assert!(net.until(10 * SECOND, |net| net.users[second].client.members().generation == 1));
+        assert!(
+            net.until(10 * SECOND, |net| net.users[second].host.client.members().generation == 1)
+        );
         for (from, reply) in late.into_iter().enumerate() {
             net.say(Machine(from), Mount(second), Message::Reply(reply));
         }

@@ -14,7 +14,7 @@ use crate::net::*;
 
 /// A request of a mount of client 1, without a signature. Number 1 is the next of its slot.
 fn unsigned(net: &Net, mount: usize, number: u64) -> Request {
-    let session = net.users[mount].client.session().expect("it is open");
+    let session = net.users[mount].host.client.session().expect("it is open");
     let body = Body::Operation(session, SlotIndex(7), number, encode(Operation::Null));
     Request::new(ClientId(1), body, ReplicaId(0))
 }

@@ -7,6 +7,7 @@ use bftfs_proto::auth::Signer;
 use bftfs_proto::client::{Client, ClientInput, ClientOutput, How};
 use bftfs_proto::message::{Message, Request};
 use bftfs_proto::types::{ClientId, Mono, Seq};
+use bftfs_sim::host::{ClientHost, HostOutput};
 
 use super::End::Mount;
 use super::{MILLI, Net, SECOND, User, encode, key, mkdir};
@@ -27,7 +28,7 @@ impl Net {
         if caches {
             client = client.with_cache(Arc::new(self.service.clone()), 1 << 20);
         }
-        self.users.push(User { id, client, known });
+        self.users.push(User { id, host: ClientHost::new(client, None), known });
         self.tell(at, ClientInput::Timeout);
         self.run(50 * MILLI);
         at
@@ -80,8 +81,9 @@ impl Net {
 
     pub(super) fn tell(&mut self, at: usize, input: ClientInput) {
         let now = self.now();
-        self.users[at].client.handle(now, input);
-        while let Some(output) = self.users[at].client.poll_output() {
+        self.users[at].host.tell(now, input);
+        while let Some(output) = self.users[at].host.poll(now) {
+            let HostOutput::Client(output) = output else { continue };
             match output {
                 ClientOutput::Send { to, message } => self.send(Mount(at), to, &message),
                 ClientOutput::Members(members) => drop(self.users[at].known.follow(members)),
