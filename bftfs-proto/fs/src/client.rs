@@ -8,6 +8,7 @@
 //! operations, which pass by the rules of open files and locks.
 
 mod calls;
+mod faults;
 mod session;
 mod sources;
 
@@ -24,6 +25,8 @@ use crate::operation::{LockQuestion, Outcome};
 use crate::sessions::delegation::nudged_delegation;
 
 pub use self::calls::{FileCall, Notice, OpenId, ReadPolicy, UNKNOWN_GROUPS};
+#[cfg(feature = "faults")]
+pub use self::faults::FileFault;
 pub use self::sources::AnswerStore;
 pub use crate::behind::output::FileOutput;
 
@@ -42,6 +45,14 @@ impl FileClient {
     #[must_use]
     pub fn new(settings: BehindSettings) -> Self {
         Self { session: Session::default(), behind: WriteBehind::new(settings) }
+    }
+
+    /// Has it violate a rule, for tests of checkers.
+    #[cfg(feature = "faults")]
+    #[must_use]
+    pub fn breaking(mut self, fault: Option<FileFault>) -> Self {
+        self.session.fault = fault;
+        self
     }
 
     fn step(&mut self, now: Mono, cache: &dyn Cache, input: impl FnOnce(&mut Step<'_>)) {

@@ -42,6 +42,7 @@ use crate::errno::Errno;
 use crate::operation::{Operation, Outcome, Response};
 
 use super::calls::{Notice, OpenId};
+use super::faults::FileFault;
 use super::sources::{self, Cache};
 
 use self::jobs::Job;
@@ -120,6 +121,7 @@ pub(super) struct Session {
     locks: locks::Locks,
     atimes: atime::Atimes,
     prefetch: prefetch::Prefetch,
+    pub(super) fault: Option<FileFault>,
     pub(super) outputs: VecDeque<FileOutput>,
     pub(super) notices: VecDeque<Notice>,
 }
@@ -158,6 +160,11 @@ impl Session {
     pub(super) fn has_lost_locks(&self, open: OpenId) -> bool {
         let handle = self.files.handles.get(&open);
         handle.is_some_and(|handle| self.locks.losses(handle.ino) > handle.lost_locks)
+    }
+
+    /// Whether a test has injected this fault.
+    fn breaks(&self, fault: FileFault) -> bool {
+        cfg!(feature = "faults") && self.fault == Some(fault)
     }
 
     fn time(&self) -> Time {
@@ -294,6 +301,7 @@ impl<'a> Step<'a> {
                 // The replicas tell a new session nothing before it asks.
                 self.hasten(Timer::Renew);
             }
+            ClientEvent::Late(_) if self.session.breaks(FileFault::IgnoreLate) => {}
             ClientEvent::Late(result) => self.late(result),
         }
     }

@@ -17,6 +17,7 @@ use bytes::Bytes;
 use crate::attributes::{Ino, Time};
 use crate::call::{Call, Credentials};
 use crate::client::calls::ReadPolicy;
+use crate::client::faults::FileFault;
 use crate::errno::Errno;
 use crate::operation::Operation;
 
@@ -145,6 +146,9 @@ impl Step<'_> {
 
     /// Has a job wait until the time of last access of `ino` is that of the last read.
     pub(super) fn after_atime(&self, job: &mut Job, ino: Ino) {
+        if self.session.breaks(FileFault::EarlyStat) {
+            return;
+        }
         job.waits.extend(Some(Key::Atime(ino)).filter(|key| self.session.order.is_running(key)));
     }
 

@@ -11,6 +11,7 @@ use bytes::Bytes;
 use crate::attributes::{Attributes, Ino};
 use crate::call::Call;
 use crate::client::calls::{FileCall, OpenId, ReadPolicy};
+use crate::client::faults::FileFault;
 use crate::client::sources;
 use crate::operation::{Operation, Response};
 
@@ -217,6 +218,7 @@ impl Step<'_> {
                 return self.hasten_atime(&key);
             }
         }
+        job.needs_fence &= !self.session.breaks(FileFault::NoFence);
         if let Some(timeouts) = self.session.files.unfenced().filter(|_| job.needs_fence) {
             return self.send(
                 job,
@@ -242,6 +244,9 @@ impl Step<'_> {
     fn perform(&mut self, mut job: Box<Job>) {
         match &job.kind {
             Kind::Wait => return self.end_job(&job, DONE),
+            Kind::Sync(..) if self.session.breaks(FileFault::EarlySync) => {
+                return self.end_job(&job, DONE);
+            }
             Kind::Sync(writer, _) if !job.is_cancelled => {
                 self.behind.flush(self.session.now, job.ticket, writer.ino);
                 job.state = State::Sent;

@@ -21,6 +21,7 @@ use core::ops::RangeInclusive;
 use crate::attributes::Ino;
 use crate::call::Call;
 use crate::client::calls::{Notice, OpenId};
+use crate::client::faults::FileFault;
 use crate::operation::LockQuestion;
 use crate::sessions::locks::{LockNudge, nudged_owner};
 
@@ -207,6 +208,9 @@ impl Step<'_> {
     /// changed since, so reads and writes fail through all handles that these files have now:
     /// a POSIX lock belongs to the process, whichever descriptor took it.
     pub(super) fn lose_locks(&mut self) {
+        if self.session.breaks(FileFault::KeepLostLocks) {
+            return;
+        }
         let (locks, mut files) = (&mut self.session.locks, BTreeSet::new());
         for (owner, known) in &mut locks.owners {
             files.extend((known.was_granted && !known.handles.is_empty()).then_some(owner.ino));

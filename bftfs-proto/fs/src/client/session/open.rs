@@ -53,7 +53,7 @@ pub(super) struct OpenFile {
     opens: usize,
     /// The replicas may keep it for this client, so it must be released at the last close. That
     /// stays true if it gets a name: the name may be lost.
-    may_be_kept: bool,
+    pub(super) may_be_kept: bool,
     /// How many of its losses an fsync has reported to any writer. Mappings share their pages, and
     /// the kernel writes them back through any of their handles.
     pub(super) reported: u64,

@@ -23,6 +23,7 @@ use crate::attributes::Ino;
 use crate::caching::pieces::FileRange;
 use crate::call::Credentials;
 use crate::client::calls::{OpenId, PIECES_MAX};
+use crate::client::faults::FileFault;
 use crate::operation::{Operation, READ_BYTES_MAX, Response, Touch};
 use crate::rate::RateMeter;
 
@@ -117,6 +118,7 @@ impl Step<'_> {
         mut answer: Answer,
     ) {
         if let Ok(Ok(Response::Data(data))) = &mut answer {
+            let skip = if self.session.breaks(FileFault::PieceStart) { 0 } else { skip };
             let from = skip.min(data.len());
             *data = data.to_bytes().slice(from..data.len().min(from + length)).into();
         }
@@ -125,14 +127,19 @@ impl Step<'_> {
 
     /// Fetches what a program that reads a file from front to back will ask for next.
     fn read_ahead(&mut self, who: &Credentials, ino: Ino, pieces: &[(u64, u32)]) {
+        let touch = if self.session.breaks(FileFault::PrefetchAtime) {
+            Touch::Relative
+        } else {
+            Touch::Never
+        };
         for (place, &(offset, length)) in pieces.iter().enumerate() {
+            let offset = if self.session.breaks(FileFault::FarAhead) { 2 * offset } else { offset };
             let (range, now) = ((ino, offset, length), self.session.now);
             if place >= PIECES_MIN && !self.session.prefetch.has_room(now) {
                 return;
             }
             if self.cache.contents(who, range).is_none() && self.begin_piece(range) {
-                let read =
-                    call_of(who, Operation::Read { ino, offset, length, touch: Touch::Never });
+                let read = call_of(who, Operation::Read { ino, offset, length, touch });
                 self.ask(Pending::Prefetch(Asked::Piece(range, now)), read, How::Read);
             }
         }

@@ -9,6 +9,7 @@ use alloc::vec::Vec;
 use bftfs_proto::client::How;
 
 use crate::attributes::Ino;
+use crate::client::faults::FileFault;
 use crate::operation::{Operation, RELEASES_MAX};
 
 use super::order::Key;
@@ -71,8 +72,10 @@ impl Step<'_> {
         while session.releases.sent.len() < RELEASES_MAX
             && let Some((ino, number)) = session.releases.waiting.pop_front()
         {
-            if session.files.orphaned(ino) {
-                session.order.begin(Key::Release(ino), number);
+            if session.files.orphaned(ino) || session.breaks(FileFault::ReleaseOpen) {
+                if !session.breaks(FileFault::OvertakeRelease) {
+                    session.order.begin(Key::Release(ino), number);
+                }
                 session.releases.sent.push((ino, number));
             } else {
                 // It is open again, and its last close asks for another release.

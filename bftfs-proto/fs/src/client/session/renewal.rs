@@ -8,7 +8,8 @@ use alloc::vec::Vec;
 
 use bftfs_proto::client::How;
 
-use crate::attributes::Ino;
+use crate::attributes::{Ino, ROOT};
+use crate::client::faults::FileFault;
 use crate::operation::{Operation, Response};
 
 use super::order::{Key, Waiter};
@@ -90,6 +91,7 @@ impl Step<'_> {
 
     /// Has those of the unlinked files kept that are open here.
     pub(super) fn hold_unlinked(&mut self) {
+        self.trust_kept();
         let Session { renewal, files, .. } = &mut *self.session;
         // They count as kept at once: the answer that says so may never come.
         let open = renewal.unlinked.inos.iter().copied().filter(|ino| !files.orphaned(*ino));
@@ -98,6 +100,19 @@ impl Step<'_> {
             return self.renew_later(true);
         }
         self.ask(Pending::Hold, own_call(Operation::Hold { inos }), How::Ordered);
+    }
+
+    /// With an injected fault, passes over the unlinked files that may be kept already.
+    fn trust_kept(&mut self) {
+        if self.session.breaks(FileFault::TrustKept)
+            || self.session.breaks(FileFault::TrustLostUnlink) && self.behind.losses(ROOT) > 0
+        {
+            let Session { renewal, files, .. } = &mut *self.session;
+            renewal
+                .unlinked
+                .inos
+                .retain(|ino| files.open.get(ino).is_none_or(|it| !it.may_be_kept));
+        }
     }
 
     pub(super) fn held(&mut self, answer: &Answer) {
@@ -125,6 +140,7 @@ impl Step<'_> {
         }
         let Some(interval) = renewal.interval_nanos else { return };
         let pause = match has_succeeded {
+            _ if self.session.breaks(FileFault::RenewOnce) => return,
             true if more => 0,
             true if is_busy => LINGER_NANOS.min(interval),
             true if !was_busy => interval,

@@ -10,6 +10,7 @@ use alloc::vec::Vec;
 
 use crate::attributes::{Ino, ROOT};
 use crate::client::calls::OpenId;
+use crate::client::faults::FileFault;
 use crate::operation::{Operation, Response};
 
 use super::jobs::{Change, Job, Kind, Writer};
@@ -126,6 +127,10 @@ impl Step<'_> {
         response: Option<Response>,
         mut result: Answer,
     ) {
+        if self.session.breaks(FileFault::ReportToOne) && result == DONE {
+            return self.end_job(job, Ok(Ok(response.unwrap_or(Response::Done))));
+        }
+        let forgets = self.session.breaks(FileFault::ReportAgain);
         let (files, losses) = (&mut self.session.files, self.behind.losses(writer.ino));
         let handle = files.handles.get_mut(&writer.open);
         let reported = handle.as_ref().map_or(writer.reported, |handle| handle.reported);
@@ -139,7 +144,7 @@ impl Step<'_> {
             self.behind.tell_lost(writer.ino);
         }
         match handle {
-            _ if job.is_cancelled => {}
+            _ if job.is_cancelled || forgets => {}
             // An fsync may have waited in the kernel for this call, and so across the loss.
             Some(handle) if response.is_some() => handle.has_error |= result != DONE,
             Some(handle) => {

@@ -16,6 +16,7 @@ use bftfs_proto::types::Mono;
 use crate::attributes::Ino;
 use crate::call::{Call, Credentials};
 use crate::client::calls::OpenId;
+use crate::client::faults::FileFault;
 use crate::client::session::{
     Answer, DONE, INVALID, IO_ERROR, MILLI_NANOS, Pending, RETRY_NANOS, SECOND_NANOS, Step, Timer,
     call_of,
@@ -179,6 +180,9 @@ impl Step<'_> {
     }
 
     pub(super) fn set_answered(&mut self, ticket: u64, answer: Answer) {
+        if self.session.breaks(FileFault::GrantQueued) && answer == Ok(Ok(Response::Waiting)) {
+            return self.end_lock(ticket, DONE);
+        }
         let (now, repeat) = (self.session.now, Timer::Lock(Due::Repeat(ticket)));
         let locks = &mut self.session.locks;
         let Some(request) = locks.requests.get_mut(&ticket) else { return };
@@ -245,7 +249,9 @@ impl Step<'_> {
     }
 
     fn begin_polls(&mut self, ino: Ino) {
-        if let Some(queue @ Queue { pause_nanos: 0, .. }) = self.session.locks.queues.get_mut(&ino)
+        if !self.session.breaks(FileFault::NoPolls)
+            && let Some(queue @ Queue { pause_nanos: 0, .. }) =
+                self.session.locks.queues.get_mut(&ino)
         {
             queue.pause_nanos = POLL_NANOS;
             self.session.set_timer(Timer::Lock(Due::Poll(ino)), POLL_NANOS);
@@ -291,6 +297,9 @@ impl Step<'_> {
 
     /// Ends a request with an error. If the replicas have it as a wait, they would grant the lock.
     fn give_up(&mut self, ticket: u64, error: Answer) {
+        if self.session.breaks(FileFault::KeepWait) {
+            return self.end_lock(ticket, error);
+        }
         let Some(request) = self.session.locks.requests.get_mut(&ticket) else { return };
         if !request.is_queued {
             return self.end_lock(ticket, error);

@@ -9,6 +9,7 @@ use alloc::vec::Vec;
 use bftfs_proto::client::How;
 
 use crate::client::calls::{Notice, OpenId};
+use crate::client::faults::FileFault;
 use crate::client::session::{Answer, DONE, Pending, SECOND_NANOS, Step, Timer, own_call};
 use crate::operation::{LockQuestion, Operation};
 
@@ -38,7 +39,7 @@ impl Step<'_> {
     /// Ends a close once the locks of its other owners are marked. It does not fail for that.
     pub(super) fn mark_owners(&mut self, ticket: u64) {
         let Some(close) = self.session.locks.closes.get(&ticket) else { return };
-        if close.unmarked.is_empty() {
+        if close.unmarked.is_empty() || self.session.breaks(FileFault::NoPendingRelease) {
             return self.end_close(ticket);
         }
         for owner in close.unmarked.clone() {

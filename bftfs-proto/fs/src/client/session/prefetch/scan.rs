@@ -8,8 +8,9 @@ use bftfs_proto::types::Mono;
 
 use crate::attributes::Ino;
 use crate::call::Credentials;
+use crate::client::faults::FileFault;
 use crate::client::session::jobs::Job;
-use crate::client::session::{Answer, Pending, SECOND_NANOS, Step, call_of};
+use crate::client::session::{Answer, Pending, SECOND_NANOS, Step, call_of, own_call};
 use crate::errno::Errno;
 use crate::operation::{Operation, Response, Touch, access};
 
@@ -97,6 +98,13 @@ impl Step<'_> {
     pub(super) fn scan_answered(&mut self, number: u64, candidate: Candidate, answer: &Answer) {
         if let Candidate::File(ino, _) = candidate {
             self.end_piece((ino, 0, FILE_BYTES_MAX));
+        }
+        if self.session.breaks(FileFault::PrefetchDelegated)
+            && let Ok(Ok(Response::Entries { entries, .. })) = answer
+        {
+            for ino in entries.iter().filter(|it| it.attributes.is_none()).map(|it| it.ino) {
+                self.ask(Pending::Nothing, own_call(Operation::Getattr { ino }), How::Read);
+            }
         }
         let Some(Scan { plan, .. }) = self.session.prefetch.scans.get_mut(&number) else { return };
         // The link is too slow for prefetch, or others change these files.
