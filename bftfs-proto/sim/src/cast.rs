@@ -37,6 +37,9 @@ pub struct Choices {
     pub sabotage: Option<Sabotage>,
     /// A rule of the core that every replica violates. Needs the feature `faults`.
     pub fault: Option<Fault>,
+    /// A rule that every file client violates in a run with handles.
+    #[cfg(feature = "faults")]
+    pub file_fault: Option<bftfs_fs::client::FileFault>,
     /// How many of its last events a failed run reports.
     pub events: Option<usize>,
 }

@@ -11,14 +11,14 @@ use crate::clock::MILLI;
 const CLOSE_NANOS: u64 = 100 * MILLI;
 
 macro_rules! branches {
-    ($($variant:ident $name:literal $doc:literal,)*) => {
-        /// Something that a run may reach.
+    ($kind:ident $about:literal: $($variant:ident $name:literal $doc:literal,)*) => {
+        #[doc = $about]
         #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-        pub enum Branch {
+        pub enum $kind {
             $(#[doc = $doc] $variant,)*
         }
 
-        impl Branch {
+        impl $kind {
             /// All of them.
             pub const ALL: &[Self] = &[$(Self::$variant),*];
 
@@ -34,6 +34,7 @@ macro_rules! branches {
 }
 
 branches! {
+    Branch "Something that a run may reach.":
     Checkpoint "checkpoint" "A checkpoint becomes stable.",
     FastPath "fast-path" "A replica answers for a batch that it has only accepted.",
     Tentative "tentative" "A client believes replicas that have prepared a batch.",
@@ -69,6 +70,27 @@ branches! {
     Level "level" "The agreed level rises.",
     ClientKey "client-key" "The links of a replica take another key of a client.",
     Revocation "revocation" "They follow a revocation.",
+}
+
+branches! {
+    Case "Something that programs with handles may see. Without it, a checker judges nothing.":
+    OrphanRead "orphan-read" "A program reads a file that was unlinked.",
+    IdleSession "idle-session" "A program sleeps for longer than a session lasts, and goes on.",
+    LossReported "loss-reported" "An fsync reports a write-back error.",
+    SessionLost "session-lost" "A mount finds its session closed.",
+    LockLost "lock-lost" "A write fails because its lock was lost.",
+    LockRefused "lock-refused" "A request for a lock is refused.",
+    WaitGranted "wait-granted" "A program gets a lock for which it has waited.",
+    WaitPolled "wait-polled" "It does so although all notifications are lost.",
+    WaitCancelled "wait-cancelled" "A signal ends a wait.",
+    Drained "drained" "A mount is asked whether a locked file is still open.",
+    Killed "killed" "A program is killed during a call.",
+    ExecutedLate "executed-late" "A request is answered after it was given up.",
+    DelegatedLate "delegated-late" "That request is a mkdir, and has got a delegation.",
+    AtimeSeen "atime-seen" "A stat follows a read that has to update atime.",
+    Prefetched "prefetched" "A scan opens a file that was prefetched.",
+    DelegationListed "delegation-listed" "A scan lists the parent of a delegation.",
+    ReadAhead "read-ahead" "A mount reads ahead.",
 }
 
 /// The branches of which each two must meet.

@@ -7,7 +7,7 @@ use std::cell::RefCell;
 use std::collections::{BTreeSet, VecDeque};
 
 use bftfs_fs::Outcome;
-use bftfs_fs::client::{AnswerStore, FileClient, FileOutput};
+use bftfs_fs::client::{AnswerStore, FileClient, FileOutput, Notice};
 use bftfs_proto::caching::CacheView;
 use bftfs_proto::client::{Client, ClientInput, ClientOutput, Failure, How};
 use bftfs_proto::types::{Mono, Now};
@@ -35,6 +35,8 @@ pub enum HostOutput {
     Requested(Bytes, How),
     /// The file client has lost so many acknowledged changes.
     Lost(u64),
+    /// See [`FileClient::poll_notice`].
+    Notice(Notice),
     /// See [`FileOutput::Undecodable`].
     Undecodable,
     /// [`ClientHost::poll_timeout`] may have changed.
@@ -140,6 +142,9 @@ impl ClientHost {
     /// The next output. Drain to `None` after each input.
     pub fn poll(&mut self, now: Now) -> Option<HostOutput> {
         loop {
+            if let Some(notice) = self.files.as_mut().and_then(FileClient::poll_notice) {
+                return Some(HostOutput::Notice(notice));
+            }
             let passed = match self.undrained.last()? {
                 Layer::Client => self.client.poll_output().map(|output| self.pass_up(now, output)),
                 Layer::Files => {

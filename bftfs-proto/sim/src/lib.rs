@@ -14,6 +14,7 @@ pub mod coverage;
 mod dice;
 pub mod disk;
 pub mod faults;
+mod handles;
 pub mod host;
 pub mod invariants;
 pub mod linear;

@@ -77,6 +77,10 @@ struct Arguments {
     #[cfg(feature = "faults")]
     #[arg(long)]
     fault: Option<bftfs_proto::replica::Fault>,
+    /// With `--workload handles`, have every file client violate this rule: some runs must fail
+    #[cfg(feature = "faults")]
+    #[arg(long, value_name = "NAME")]
+    file_fault: Option<bftfs_fs::client::FileFault>,
     /// Number of last events that a failed seed prints [default: 20]
     #[arg(long)]
     events: Option<usize>,
@@ -108,6 +112,8 @@ enum Load {
     Diaries,
     /// Files and diaries together, while an administrator changes members, keys and the level
     Mixed,
+    /// Programs open, lock, write, sync, unlink, close and die, while their mounts are cut off
+    Handles,
 }
 
 /// The rules that can be violated.
@@ -237,6 +243,8 @@ fn run(arguments: &Arguments, seed: u64) -> RunReport {
         fault: arguments.fault,
         #[cfg(not(feature = "faults"))]
         fault: None,
+        #[cfg(feature = "faults")]
+        file_fault: arguments.file_fault,
     };
     let once = || match arguments.workload.unwrap_or(Load::Mixed) {
         Load::Lists => World::new(seed, &choices, ListsLoad::default()).run(),
@@ -245,6 +253,7 @@ fn run(arguments: &Arguments, seed: u64) -> RunReport {
         Load::Revocations => World::new(seed, &choices, ListsLoad::revocations()).run(),
         Load::Files => World::new(seed, &choices, FilesLoad::of(seed)).run(),
         Load::Diaries => World::new(seed, &choices, DiariesLoad::of(seed)).run(),
+        Load::Handles => World::with_handles(seed, &choices).run(),
         Load::Mixed => World::new(seed, &choices, MixedLoad::of(seed)).run(),
     };
     let mut report = once();
@@ -272,6 +281,8 @@ fn options(arguments: &Arguments) -> String {
     let rule = arguments.sabotage.and_then(|rule| rule.to_possible_value());
     #[cfg(feature = "faults")]
     add("fault", arguments.fault.map(|fault| fault.to_string()));
+    #[cfg(feature = "faults")]
+    add("file-fault", arguments.file_fault.map(|fault| fault.name().into()));
     add("sabotage", rule.map(|rule| rule.get_name().into()));
     if arguments.backups_only {
         options += " --backups-only";

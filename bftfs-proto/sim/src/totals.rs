@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use bftfs_proto::config::EPOCH_VIEWS;
 use bftfs_sim::RunReport;
-use bftfs_sim::coverage::{Branch, pairs};
+use bftfs_sim::coverage::{Branch, Case, pairs};
 use serde::Serialize;
 
 /// The summary names so many of the pairs that met most seldom.
@@ -68,6 +68,12 @@ impl Totals {
         self.cached_reads += report.cached_reads;
         self.recalls += report.recalls;
         self.beyond_checkpoint += u64::from(report.stable > 0);
+        if let Some(cases) = &report.cases {
+            for case in Case::ALL {
+                *self.branches.entry(case.name()).or_default() += u64::from(cases.contains(case));
+            }
+            return;
+        }
         for branch in Branch::ALL {
             *self.branches.entry(branch.name()).or_default() +=
                 u64::from(report.coverage.has(*branch));
@@ -92,7 +98,9 @@ impl Totals {
         met.sort_by_key(|(_, runs)| **runs);
         let rarest = met.iter().take(RAREST_PAIRS).map(|(name, runs)| format!("{name} {runs}"));
         let rarest = rarest.collect::<Vec<_>>().join(", ");
-        println!("{} of {} pairs met, most seldom: {rarest}", met.len(), self.pairs.len());
+        if !self.pairs.is_empty() {
+            println!("{} of {} pairs met, most seldom: {rarest}", met.len(), self.pairs.len());
+        }
         if !self.unreached().is_empty() {
             println!("never reached: {}", self.unreached().join(", "));
         }

@@ -16,6 +16,7 @@ mod operator;
 mod order;
 mod plot;
 mod policy;
+mod programs;
 mod replicas;
 mod report;
 mod scheme;
@@ -44,6 +45,7 @@ use crate::clock::MILLI;
 use crate::coverage::{Branch, Coverage};
 use crate::dice::{Concern, Dice};
 use crate::faults::FaultPlan;
+use crate::handles::Programs;
 use crate::host::ClientHost;
 use crate::invariants::{History, Violation};
 use crate::network::Network;
@@ -107,6 +109,10 @@ pub struct World<W: Workload> {
     policies: BTreeMap<ReplicaId, ReplicaPolicy>,
     uplinks: Uplinks,
     workload: W,
+    /// If there are any, the workload only provides the service and checks its last state.
+    programs: Option<Programs>,
+    /// When their timer is due.
+    programs_due: u64,
     submitted: BTreeMap<Mount, u64>,
     outstanding: BTreeMap<u64, Mount>,
     /// The last reads of each mount, which it repeats if it caches.
@@ -146,10 +152,12 @@ impl<W: Workload> World<W> {
         let correct = self.correct().filter_map(|id| self.node(id).replica());
         let forgotten: u64 = self.nodes.iter().map(|node| node.disk().forgotten).sum();
         RunReport {
-            last_events: match violation {
-                Some(_) => self.last_events.lines(Event::text),
-                None => Vec::new(),
+            last_events: match (&violation, &self.programs) {
+                (Some(_), Some(programs)) => programs.last_events(),
+                (Some(_), None) => self.last_events.lines(Event::text),
+                (None, _) => Vec::new(),
             },
+            cases: self.programs.as_ref().map(Programs::cases),
             violation,
             trace: Digest(*self.trace.finalize().as_bytes()),
             events: self.steps,
@@ -184,6 +192,10 @@ impl<W: Workload> World<W> {
             self.step()?;
         }
         self.calm_down()?;
+        // Programs bound the time of each call themselves.
+        while !self.programs.as_ref().is_none_or(Programs::is_done) {
+            self.step()?;
+        }
         let bound = self.now + LIVENESS_NANOS;
         while !self.finished() {
             self.step_before(bound)?;
@@ -251,6 +263,7 @@ impl<W: Workload> World<W> {
     fn finished(&self) -> bool {
         let all = |id: &Mount| self.submitted.get(id).copied().unwrap_or(0) >= self.operations(*id);
         self.outstanding.is_empty()
+            && self.programs.as_ref().is_none_or(Programs::is_done)
             && self.operator.is_done()
             && self.clients.keys().all(all)
             && self.clients.keys().all(|id| self.left.contains(id) || self.idles(*id))
@@ -323,7 +336,7 @@ impl<W: Workload> World<W> {
         let happened = self.happen(&event);
         self.charge_work(event.replica());
         self.last_events.note(at, event);
-        happened
+        happened.and_then(|()| self.run_programs())
     }
 
     fn happen(&mut self, event: &Event) -> Result<(), Violation> {

@@ -60,7 +60,7 @@ impl DiariesLoad {
         Self::on(service, seed.is_multiple_of(FAR_SEEDS))
     }
 
-    pub(super) fn on(service: FileSystem, is_far: bool) -> Self {
+    pub(crate) fn on(service: FileSystem, is_far: bool) -> Self {
         Self {
             service,
             calls: Calls::default(),

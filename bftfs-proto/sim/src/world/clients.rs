@@ -13,6 +13,7 @@ use bytes::Bytes;
 use crate::clock::{EPOCH, MILLI};
 use crate::coverage::Branch;
 use crate::dice::Concern;
+use crate::handles::Programs;
 use crate::host::HostOutput;
 use crate::invariants::Violation;
 use crate::rogue::Rogue;
@@ -65,6 +66,10 @@ impl<W: Workload> World<W> {
         from: ReplicaId,
         message: &Verified<Message>,
     ) -> Result<(), Violation> {
+        let carries = |all: &Programs| all.carries_down(self.now, id.0 as usize, message);
+        if !self.programs.as_ref().is_none_or(carries) {
+            return Ok(());
+        }
         let before = self.completed_by(id);
         self.client_input(id, ClientInput::Message(self.node(from).name(), message.clone()))?;
         let Message::Reply(reply) = &**message else { return Ok(()) };
@@ -124,7 +129,11 @@ impl<W: Workload> World<W> {
     pub(super) fn drain_client(&mut self, id: Mount) -> Result<(), Violation> {
         let now = self.client_clock(id);
         while let Some(output) = self.clients.get_mut(&id).and_then(|(host, _)| host.poll(now)) {
+            self.programs.iter().for_each(|all| all.observe(self.now, id.0 as usize, &output));
             match output {
+                HostOutput::Returned { .. } if self.programs.is_some() => {
+                    self.counts.completed += 1;
+                }
                 HostOutput::Client(output) => self.on_client_output(id, output)?,
                 // A file client withdraws only the changes of a session that is lost.
                 HostOutput::Returned {
@@ -136,7 +145,7 @@ impl<W: Workload> World<W> {
                     self.complete(ticket, result.map(|outcome| encode_outcome(&outcome)))?;
                 }
                 HostOutput::Requested(call, _) if is_log(&call) => self.reach(Branch::Log),
-                HostOutput::Requested(..) => {}
+                HostOutput::Requested(..) | HostOutput::Notice(_) => {}
                 HostOutput::Lost(changes) => {
                     self.reach(Branch::Loss);
                     self.workload.lost(id.0, changes);
@@ -152,7 +161,10 @@ impl<W: Workload> World<W> {
         match output {
             ClientOutput::Send { to, message } => {
                 self.note_issued(&message);
-                self.send_up(id, to, &message);
+                let carries = |all: &Programs| all.carries_up(self.now, id.0 as usize, &message);
+                if self.programs.as_ref().is_none_or(carries) {
+                    self.send_up(id, to, &message);
+                }
             }
             ClientOutput::Event(ClientEvent::SessionLost) => self.on_session_lost(id),
             ClientOutput::Event(_) => {}
@@ -224,12 +236,14 @@ impl<W: Workload> World<W> {
     /// must stay open.
     pub(super) fn idles(&self, id: Mount) -> bool {
         let last = self.plan.clients * self.plan.mounts - 1;
-        id == TOOL || last > 0 && id.0 == last && self.plan.operations.is_multiple_of(2)
+        id == TOOL
+            || self.programs.is_some()
+            || last > 0 && id.0 == last && self.plan.operations.is_multiple_of(2)
     }
 
     /// Returns how many operations a mount may have submitted by now.
     pub(super) fn operations(&self, id: Mount) -> u64 {
-        if id == TOOL {
+        if id == TOOL || self.programs.is_some() {
             0
         } else if self.idles(id) {
             3

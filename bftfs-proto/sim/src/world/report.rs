@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use bftfs_proto::Digest;
 
 use crate::cast::Cast;
-use crate::coverage::Coverage;
+use crate::coverage::{Case, Coverage};
 use crate::invariants::Violation;
 
 /// The result of a run.
@@ -63,6 +63,8 @@ pub struct RunReport {
     pub longest_wait: u64,
     /// The branches that it reached.
     pub coverage: Coverage,
+    /// What its programs saw, if it had programs with handles.
+    pub cases: Option<BTreeSet<Case>>,
 }
 
 /// Running totals for the [`RunReport`].

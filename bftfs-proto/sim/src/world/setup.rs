@@ -164,9 +164,22 @@ fn special_role(seed: u64, caches: bool, lulls: bool) -> Option<Role> {
 impl<W: Workload> World<W> {
     /// Creates the world of `seed`, with the given overrides.
     #[must_use]
-    pub fn new(seed: u64, choices: &Choices, mut workload: W) -> Self {
-        let (mut rng, mut dice) = (Rng::with_seed(seed), Dice::new(seed));
-        let mut plan = plan_of(&mut rng, choices, workload.administration());
+    pub fn new(seed: u64, choices: &Choices, workload: W) -> Self {
+        let mut rng = Rng::with_seed(seed);
+        let plan = plan_of(&mut rng, choices, workload.administration());
+        Self::without_mounts((seed, &mut rng), choices, plan, workload, |_| {})
+            .with_mounts(&mut rng)
+    }
+
+    /// `tune` has the last word on the settings of the cluster.
+    pub(super) fn without_mounts(
+        (seed, rng): (u64, &mut Rng),
+        choices: &Choices,
+        mut plan: FaultPlan,
+        mut workload: W,
+        tune: fn(&mut Cluster),
+    ) -> Self {
+        let mut dice = Dice::new(seed);
         let operator = Operator::of(dice.of(Concern::Operator), choices, &mut plan, &workload);
         workload.set_founders(plan.replicas);
         let mut cast_rng = Rng::with_seed(seed ^ CAST_SEED);
@@ -175,23 +188,24 @@ impl<W: Workload> World<W> {
         let is_far = workload.is_far() && !choices.no_caches;
         let caches = is_far || !choices.no_caches && !(seed / 8).is_multiple_of(4);
         (plan.sabotage, plan.stops) = (choices.sabotage, caches && (seed / 16).is_multiple_of(3));
-        let changes = operator.changes_members;
         if choices.role.is_none() {
             let role = special_role(seed, caches, operator.lulls);
             role.into_iter().for_each(|role| cast.begin_with(role));
         }
         let mut cluster = cluster_of(seed, workload.level(), &plan, &cast, (caches, is_far));
+        tune(&mut cluster);
         if operator.is_there {
             cluster.clients.insert(ADMINISTRATOR, signer(1, ADMINISTRATOR.0).public());
         }
         let incorrect = cluster.ids().filter(|id| !cast.is_correct(*id)).count();
-        let node = |me| node_of(me, &cluster, (&plan, &cast), &mut rng, &workload, choices);
+        let node = |me| node_of(me, &cluster, (&plan, &cast), rng, &workload, choices);
         let nodes = cluster.ids().map(node).collect();
         let rogues =
             rogues_of(&mut cast_rng, &cluster, (&plan, &cast), caches.then_some(&workload));
-        let betrayed = cast_rng.u8(0..4) == 0 && choices.role.is_none() && !changes;
+        let betrayed =
+            cast_rng.u8(0..4) == 0 && choices.role.is_none() && !operator.changes_members;
         let first_victim = liars::first_victim(&plan, &cast).filter(|_| betrayed);
-        let world = Self {
+        Self {
             rogues,
             history: History::new(&cluster, incorrect, choices.fault),
             network: Network::new(cluster.id, Digest::of(b"links").0),
@@ -207,6 +221,8 @@ impl<W: Workload> World<W> {
             policies: BTreeMap::new(),
             uplinks: Uplinks::new(seed, if is_far { plan.clients * plan.mounts } else { 0 }),
             workload,
+            programs: None,
+            programs_due: 0,
             submitted: BTreeMap::new(),
             outstanding: BTreeMap::new(),
             reads: BTreeMap::new(),
@@ -230,8 +246,7 @@ impl<W: Workload> World<W> {
             dice,
             plan,
             cast,
-        };
-        world.with_mounts(&mut rng)
+        }
     }
 
     fn with_mounts(mut self, rng: &mut Rng) -> Self {

@@ -9,6 +9,7 @@ mod caches;
 mod controls;
 mod diaries;
 mod drip;
+mod handles;
 mod honest;
 mod mixed;
 mod search;

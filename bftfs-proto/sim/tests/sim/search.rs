@@ -1,5 +1,5 @@
 //! Searches for a seed that violates an invariant. Any change of the simulator or of the protocol
-//! changes what a seed does, so no test names one.
+//! changes what a seed does, so no test depends on one.
 
 use std::collections::BTreeMap;
 

@@ -147,7 +147,10 @@ impl Net<'_> {
                         .fail(format!("loss: mount {at} lives, and has lost {count} changes"));
                 }
                 HostOutput::Undecodable => self.judge.fail("failure: a malformed answer".into()),
-                HostOutput::Lost(_) | HostOutput::Requested(..) | HostOutput::Rearm => {}
+                HostOutput::Lost(_)
+                | HostOutput::Notice(_)
+                | HostOutput::Requested(..)
+                | HostOutput::Rearm => {}
             }
         }
         let Mount { host, due, runs, .. } = &mut self.mounts[at];

@@ -1,0 +1,196 @@
+//! The workload `handles`: programs that open, lock, write, sync, unlink, close and die.
+//!
+//! A program is an `async` function of a `Process`, and judges what its calls return. `script` says
+//! which programs run, and `troubles` what happens to their mounts meanwhile. The world polls them
+//! as one future, and carries their calls to real file clients.
+
+mod kernel;
+mod locks;
+mod process;
+mod scans;
+mod script;
+mod spool;
+mod syncs;
+mod troubles;
+
+use std::cell::RefCell;
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::fmt;
+use std::rc::Rc;
+use std::task::{Context, Waker};
+
+use bftfs_fs::client::{Notice, ReadPolicy};
+use bftfs_fs::{Call, Operation, Response, decode_outcome, nudged_delegation};
+use bftfs_proto::client::{ClientEvent, ClientOutput};
+use bftfs_proto::message::Message;
+use fastrand::Rng;
+
+use crate::coverage::Case;
+use crate::host::HostOutput;
+use crate::invariants::Violation;
+use crate::trace::Trace;
+
+pub(crate) use kernel::{Command, MountPlan};
+use kernel::{Kernel, Mounted};
+use script::{Job, Task};
+pub(crate) use troubles::SESSION_NANOS;
+use troubles::{SECOND, Troubles};
+
+/// The programs of a run. Their mounts are numbered from 0.
+pub(crate) struct Programs {
+    kernel: Rc<RefCell<Kernel>>,
+    /// `None` once it has ended.
+    script: Option<Task<'static>>,
+}
+
+impl fmt::Debug for Programs {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.kernel.fmt(f)
+    }
+}
+
+/// Mostly the default; otherwise `cache=read`, as the library has it, or `strict`.
+fn mounted(rng: &mut Rng, timeout_nanos: u64, is_idle: bool) -> Mounted {
+    let (mut policy, kind) = (ReadPolicy::default(), rng.u8(0..12));
+    (policy.is_strict, policy.caches) = (kind == 0, kind > 2);
+    Mounted {
+        plan: MountPlan { policy, writes_behind: kind > 3, timeout_nanos, is_idle },
+        losses: 0,
+        has_lost_session: false,
+        recalled: BTreeSet::new(),
+        fetched: BTreeMap::new(),
+    }
+}
+
+impl Programs {
+    /// A failed run reports so many `events`.
+    pub(crate) fn new(mut rng: Rng, events: Option<usize>) -> Self {
+        let jobs: Vec<Job> = (0..rng.u8(1..4)).filter_map(|_| rng.choice(Job::MIX)).collect();
+        let points: Vec<_> = jobs.iter().filter_map(|job| job.point()).collect();
+        let timeout = if rng.u8(0..3) == 0 { 30 * SECOND } else { SECOND };
+        let (count, idles) = (rng.u8(2..4), rng.u8(0..12) == 0);
+        let kernel = Rc::new(RefCell::new(Kernel {
+            now: 0,
+            mounts: (0..count).map(|at| mounted(&mut rng, timeout, idles && at == 2)).collect(),
+            troubles: Troubles::new(rng.fork(), &points),
+            commands: VecDeque::new(),
+            delayed: BTreeMap::new(),
+            calls: BTreeMap::new(),
+            wake_at: 0,
+            last_number: 0,
+            violation: None,
+            cases: BTreeSet::new(),
+            trace: Trace::keeping(events),
+            rng,
+        }));
+        let shared = Rc::clone(&kernel);
+        Self { kernel, script: Some(Box::pin(async move { script::run(&shared, &jobs).await })) }
+    }
+
+    pub(crate) fn mounts(&self) -> Vec<MountPlan> {
+        self.kernel.borrow().mounts.iter().map(|mount| mount.plan).collect()
+    }
+
+    pub(crate) fn is_done(&self) -> bool {
+        self.script.is_none()
+    }
+
+    /// Lets the programs run, and returns the next command with its mount.
+    pub(crate) fn poll(&mut self, now: u64) -> Result<Option<(usize, Command)>, Violation> {
+        self.kernel.borrow_mut().now = now;
+        if self.kernel.borrow().wake_at <= now {
+            self.kernel.borrow_mut().wake_at = u64::MAX;
+            let context = &mut Context::from_waker(Waker::noop());
+            self.script.take_if(|script| script.as_mut().poll(context).is_ready());
+        }
+        let mut kernel = self.kernel.borrow_mut();
+        kernel.violation.take().map_or(Ok(()), Err)?;
+        Ok(kernel.next_command().inspect(|(mount, command)| {
+            kernel.trace.note(now, format!("mount {mount}: {command:?}"));
+        }))
+    }
+
+    /// When [`Self::poll`] is due, unless a mount has an output before.
+    pub(crate) fn due(&self) -> u64 {
+        let kernel = self.kernel.borrow();
+        kernel.delayed.keys().next().map_or(kernel.wake_at, |(at, _)| kernel.wake_at.min(*at))
+    }
+
+    /// Takes note of an output of a mount. I28 and I34: only a long outage costs it anything.
+    pub(crate) fn observe(&self, now: u64, mount: usize, output: &HostOutput) {
+        let kernel = &mut *self.kernel.borrow_mut();
+        let mounted = &mut kernel.mounts[mount];
+        let text = match output {
+            HostOutput::Returned { ticket, result, .. } => {
+                kernel.wake_at = now;
+                if kernel.calls.insert(*ticket, Some(result.clone())) != Some(None) {
+                    kernel.fail(format!("I13: call {ticket} returns twice"));
+                }
+                format!("{ticket} returns {result:?}")
+            }
+            HostOutput::Requested(call, how) => {
+                let operation = Call::decode(call).expect("a file client sends calls").operation;
+                if let Operation::Read { ino, offset, .. } = operation {
+                    let highest = mounted.fetched.entry(ino).or_default();
+                    *highest = offset.max(*highest);
+                }
+                format!("sends {how:?} {operation:?}")
+            }
+            HostOutput::Lost(changes) => {
+                mounted.losses += 1;
+                if !kernel.troubles.may_have_lost_changes(now, mount) {
+                    kernel.fail(format!("I28: the healthy mount {mount} loses changes"));
+                }
+                format!("loses {changes} changes")
+            }
+            HostOutput::Client(ClientOutput::Event(ClientEvent::SessionLost)) => {
+                (mounted.losses, mounted.has_lost_session) = (mounted.losses + 1, true);
+                kernel.cases.insert(Case::SessionLost);
+                if !kernel.troubles.may_have_lost_session(0..now, mount) {
+                    kernel.fail(format!("I34: mount {mount} loses its session"));
+                }
+                "loses its session".into()
+            }
+            HostOutput::Client(ClientOutput::Event(ClientEvent::Nudge(about))) => {
+                mounted.recalled.extend(nudged_delegation(about));
+                format!("is notified: {about:?}")
+            }
+            HostOutput::Client(ClientOutput::Event(ClientEvent::Late(result))) => {
+                kernel.cases.insert(Case::ExecutedLate);
+                let outcome = decode_outcome(result);
+                let delegates = matches!(outcome, Ok(Ok(Response::Delegated { .. })));
+                kernel.cases.extend(delegates.then_some(Case::DelegatedLate));
+                format!("learns late of {outcome:?}")
+            }
+            HostOutput::Notice(notice) => {
+                if let Notice::Drain(question) = notice {
+                    kernel.drain(mount, *question);
+                }
+                format!("{notice:?}")
+            }
+            HostOutput::Client(_) | HostOutput::Undecodable | HostOutput::Rearm => return,
+        };
+        kernel.trace.note(now, format!("mount {mount}: {text}"));
+    }
+
+    /// Whether the replicas get this message of a mount.
+    pub(crate) fn carries_up(&self, now: u64, mount: usize, message: &Message) -> bool {
+        self.kernel.borrow_mut().troubles.carries_up(now, mount, message)
+    }
+
+    /// Whether a mount gets this message.
+    pub(crate) fn carries_down(&self, now: u64, mount: usize, message: &Message) -> bool {
+        self.kernel.borrow().troubles.carries_down(now, mount, message)
+    }
+
+    pub(crate) fn cases(&self) -> BTreeSet<Case> {
+        self.kernel.borrow().cases.clone()
+    }
+
+    /// The last calls, requests and results, and the outage.
+    pub(crate) fn last_events(&self) -> Vec<String> {
+        let kernel = self.kernel.borrow();
+        let outage = kernel.troubles.outage.iter().map(|outage| format!("{outage:?}"));
+        outage.chain(kernel.trace.lines(String::clone)).collect()
+    }
+}

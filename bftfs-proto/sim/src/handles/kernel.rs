@@ -1,0 +1,104 @@
+//! What stands between programs and file clients: the calls under way, and late closes.
+
+use std::collections::btree_map::OccupiedEntry;
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+
+use bftfs_fs::client::{FileCall, OpenId, ReadPolicy};
+use bftfs_fs::{Ino, LockQuestion, Outcome};
+use bftfs_proto::client::Failure;
+use fastrand::Rng;
+
+use crate::coverage::Case;
+use crate::invariants::Violation;
+use crate::trace::Trace;
+
+use super::troubles::Troubles;
+
+/// An input for the file client of a mount.
+#[derive(Clone, Debug)]
+pub(crate) enum Command {
+    Start(u64, FileCall, ReadPolicy),
+    Cancel(u64),
+    /// With whether a thread has just looked the file up.
+    Close(OpenId, bool),
+    Drained(LockQuestion),
+    /// Its links are there again.
+    Reconnect,
+}
+
+/// The options of a mount.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct MountPlan {
+    pub(crate) policy: ReadPolicy,
+    pub(crate) writes_behind: bool,
+    pub(crate) timeout_nanos: u64,
+    /// Its only program sleeps for longer than a session lasts.
+    pub(crate) is_idle: bool,
+}
+
+/// A mount, and what its log would say.
+#[derive(Debug)]
+pub(super) struct Mounted {
+    pub(super) plan: MountPlan,
+    /// How often it has lost changes or its session.
+    pub(super) losses: u64,
+    pub(super) has_lost_session: bool,
+    /// The delegations that it was asked to return.
+    pub(super) recalled: BTreeSet<Ino>,
+    /// The highest offset at which it has asked the replicas for each file.
+    pub(super) fetched: BTreeMap<Ino, u64>,
+}
+
+/// The kernels of all mounts.
+#[derive(Debug)]
+pub(super) struct Kernel {
+    pub(super) now: u64,
+    pub(super) rng: Rng,
+    pub(super) mounts: Vec<Mounted>,
+    pub(super) troubles: Troubles,
+    /// By mount.
+    pub(super) commands: VecDeque<(usize, Command)>,
+    /// Commands for later, by time and number: Linux sends RELEASE after close(2) has returned.
+    pub(super) delayed: BTreeMap<(u64, u64), (usize, Command)>,
+    /// The calls whose programs wait, by ticket.
+    pub(super) calls: BTreeMap<u64, Option<Result<Outcome, Failure>>>,
+    /// When a program can go on.
+    pub(super) wake_at: u64,
+    pub(super) last_number: u64,
+    pub(super) violation: Option<Violation>,
+    pub(super) cases: BTreeSet<Case>,
+    pub(super) trace: Trace<String>,
+}
+
+impl Kernel {
+    /// A new ticket, handle, process or record.
+    pub(super) fn number(&mut self) -> u64 {
+        self.last_number += 1;
+        self.last_number
+    }
+
+    pub(super) fn delay(&mut self, until: u64, mount: usize, command: Command) {
+        let number = self.number();
+        self.delayed.insert((until, number), (mount, command));
+    }
+
+    pub(super) fn next_command(&mut self) -> Option<(usize, Command)> {
+        let due = self.delayed.first_entry().filter(|first| first.key().0 <= self.now);
+        due.map(OccupiedEntry::remove).or_else(|| self.commands.pop_front())
+    }
+
+    /// Passes on the closes of a mount, and then says so.
+    pub(super) fn drain(&mut self, mount: usize, question: LockQuestion) {
+        let closes = self.delayed.extract_if(.., |_, (of, command)| {
+            *of == mount && matches!(command, Command::Close(..))
+        });
+        self.commands.extend(closes.map(|(_, close)| close));
+        self.commands.push_back((mount, Command::Drained(question)));
+        self.cases.insert(Case::Drained);
+    }
+
+    /// Ends the run, unless an earlier violation does.
+    pub(super) fn fail(&mut self, violation: Violation) {
+        self.violation.get_or_insert(violation);
+    }
+}

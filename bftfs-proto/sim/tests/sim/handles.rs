@@ -1,0 +1,74 @@
+//! Programs with handles pass their checkers, and each fault of the file client fails one.
+
+use std::collections::BTreeSet;
+
+use bftfs_sim::coverage::Case;
+use bftfs_sim::{Choices, World};
+
+use crate::search::SEEDS_MAX;
+
+#[test]
+fn programs_see_every_case_and_no_violation() {
+    let mut unseen: BTreeSet<Case> = Case::ALL.iter().copied().collect();
+    for seed in 1..=SEEDS_MAX {
+        let report = World::with_handles(seed, &Choices::honest(Some(1))).run();
+        assert_eq!(report.violation, None, "seed {seed}");
+        unseen = &unseen - &report.cases.expect("it has programs");
+        if unseen.is_empty() {
+            return;
+        }
+    }
+    panic!("no seed reaches {unseen:?}");
+}
+
+#[test]
+fn a_seed_with_handles_repeats_its_run() {
+    let trace = |seed| World::with_handles(seed, &Choices::honest(Some(4))).run().trace;
+    assert_eq!(trace(1), trace(1));
+    assert_ne!(trace(1), trace(2));
+}
+
+#[cfg(feature = "faults")]
+#[test]
+fn each_fault_of_the_file_client_is_found() {
+    use bftfs_fs::client::FileFault;
+
+    /// The rarest faults take some hundred seeds.
+    const SEEDS: u64 = 10 * SEEDS_MAX;
+
+    for fault in FileFault::ALL.iter().copied() {
+        // The search begins where it last succeeded, which only saves time.
+        let (invariant, first) = match fault {
+            FileFault::ReleaseOpen => ("I32", 28),
+            FileFault::OvertakeRelease => ("I32", 521),
+            FileFault::TrustKept => ("I32", 30),
+            FileFault::TrustLostUnlink => ("I32", 30),
+            FileFault::NoFence => ("I32", 179),
+            FileFault::IgnoreLate => ("I33", 20),
+            FileFault::RenewOnce => ("I34", 16),
+            FileFault::EarlySync => ("I35", 15),
+            FileFault::ReportToOne => ("I36", 15),
+            FileFault::ReportAgain => ("I36", 11),
+            FileFault::GrantQueued => ("I37", 7),
+            FileFault::KeepLostLocks => ("I38", 16),
+            FileFault::NoPolls => ("I39", 29),
+            FileFault::KeepWait => ("I40", 29),
+            FileFault::NoPendingRelease => ("I40", 21),
+            FileFault::EarlyStat => ("I41", 2),
+            FileFault::PieceStart => ("I42", 6),
+            FileFault::PrefetchAtime => ("I43", 6),
+            FileFault::PrefetchDelegated => ("I44", 6),
+            FileFault::FarAhead => ("I45", 6),
+        };
+        let run = |seed, file_fault| {
+            let choices = Choices { file_fault, ..Choices::honest(Some(1)) };
+            World::with_handles(seed, &choices).run().violation
+        };
+        let finds =
+            |seed: &u64| run(*seed, Some(fault)).is_some_and(|it| it.starts_with(invariant));
+        let Some(seed) = (first..first + SEEDS).find(finds) else {
+            panic!("{invariant} does not find {fault:?}")
+        };
+        assert_eq!(run(seed, None), None, "seed {seed} fails without {fault:?}");
+    }
+}
