@@ -10,7 +10,7 @@
 //! | [`calls`] | the POSIX calls: their processes, credentials, handles and pages |
 //! | [`session`] | the way to the file client: memory, signals, killed processes |
 //!
-//! Below `session` is the file client (`bftfs_client`), which has the rules of open files and locks.
+//! Below `session` is the file client (`bftfs_client`), which keeps open files and locks.
 //!
 //! The other modules are the command: [`cli`], [`options`] and [`helper`] read its arguments,
 //! [`run`] puts the parts together, [`mountpoint`] mounts and unmounts, [`serve`] waits for the

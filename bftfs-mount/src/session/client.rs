@@ -88,6 +88,8 @@ impl<C: Backend> Client<C> {
         if let Some(bytes) = bytes_of(&asked).filter(|_| !call.has_permit()) {
             match self.gate.enter(bytes) {
                 Ok(permit) => call.set_permit(permit),
+                // It may be cached, and brings no data with it.
+                Err(_) if self.policy.caches && matches!(asked, FileCall::Read { .. }) => {}
                 Err(error) => return next(call, Err(error)),
             }
         }

@@ -13,7 +13,7 @@ use bftfs_net::{ClientHandle, Clock};
 use bftfs_proto::client::{ClientEvent, Failure, How};
 use bftfs_proto::types::Mono;
 use bytes::Bytes;
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::{Mutex, MutexGuard, RwLock};
 use tracing::{error, warn};
 
 use crate::backend::{Backend, Done, Replicas};
@@ -65,6 +65,8 @@ struct Shared<B> {
     clock: Clock,
     state: Mutex<State>,
     listener: Mutex<Option<Arc<EventListener>>>,
+    /// Shared by the threads that are handing changes to the backend.
+    sending: RwLock<()>,
     last_handle: AtomicU64,
     timer: Timer,
 }
@@ -107,7 +109,12 @@ impl Connection {
         let shared = Arc::downgrade(&connection.shared);
         client.listen(Box::new(move |event| {
             if let Some(shared) = shared.upgrade() {
-                Self { shared }.handle(&event);
+                let connection = Self { shared };
+                connection.handle(&event);
+                if event == ClientEvent::SessionLost {
+                    // Each change of the old session is withdrawn before the client has a new one.
+                    drop(connection.shared.sending.write());
+                }
             }
         }));
         connection
@@ -146,6 +153,7 @@ impl<B: Backend> Connection<B> {
             clock: Clock::default(),
             state: Mutex::new(state),
             listener: Mutex::default(),
+            sending: RwLock::default(),
             last_handle: AtomicU64::new(0),
             timer: Timer::default(),
         };
@@ -195,7 +203,7 @@ impl<B: Backend> Connection<B> {
         self.shared.state.lock().drainers.push(Arc::new(drainer));
     }
 
-    /// Has an operation executed as `how` says, and returns a ticket for [`Self::withdraw`] at once.
+    /// Has an operation executed as `how` says. Returns a ticket for [`Self::withdraw`] at once.
     pub fn submit(
         &self,
         call: Call,
@@ -429,12 +437,13 @@ impl<B: Backend> Shared<B> {
         self.plan(&mut state);
         let notices: Vec<_> = std::iter::from_fn(|| state.files.poll_notice()).collect();
         drop(state);
+        // First: the fence of an unlock covers only what was withdrawn before it.
+        withdrawn.into_iter().for_each(|ticket| self.backend.withdraw(ticket));
         for (request, operation, how, needs_answer) in sends {
             self.send(request, operation, how, needs_answer);
         }
         late.into_iter().for_each(|result| self.tell(ClientEvent::Late(result)));
         done.into_iter().for_each(|(caller, result)| unnested(move || caller(result)));
-        withdrawn.into_iter().for_each(|ticket| self.backend.withdraw(ticket));
         notices.into_iter().for_each(|notice| self.notice(notice));
     }
 
@@ -446,7 +455,7 @@ impl<B: Backend> Shared<B> {
                 drainers.iter().for_each(|drainer| drainer(Arc::clone(&drain)));
             }
             Notice::LocksLost(files) => warn!(
-                "the replicas closed this mount's session and released its locks: {files} open \
+                "the replicas closed this client's session and released its locks: {files} open \
                  files had some and give EIO until they are closed"
             ),
             Notice::Retrying { task, cause } => warn!("cannot {task}: {cause}; trying again"),
@@ -457,6 +466,11 @@ impl<B: Backend> Shared<B> {
     fn send(self: &Arc<Self>, request: u64, operation: Bytes, how: How, needs_answer: bool) {
         let shared = Arc::clone(self);
         let done: Done = Box::new(move |result| unnested(move || shared.answered(request, result)));
+        let sending = (!how.is_read()).then(|| self.sending.read_recursive());
+        if sending.is_some() && self.state.lock().unwanted.remove(&request) {
+            drop(sending);
+            return done(Err(Failure::Deadline));
+        }
         let ticket = if needs_answer {
             self.backend.submit_without_deadline(operation, done)
         } else {

@@ -190,6 +190,8 @@ pub struct WriteBehind {
     large: VecDeque<Submission>,
     /// Operations to repeat, and when.
     retries: Vec<(Mono, Submission)>,
+    /// The tickets of operations under way that were withdrawn. They are not repeated.
+    withdrawn: BTreeSet<u64>,
     knocks: Knocks,
     lost: Lost,
     /// With the times at which they were sent.
@@ -220,6 +222,7 @@ impl WriteBehind {
             blocked: VecDeque::new(),
             large: VecDeque::new(),
             retries: Vec::new(),
+            withdrawn: BTreeSet::new(),
             knocks: Knocks::default(),
             lost: Lost::default(),
             requests: BTreeMap::new(),
@@ -426,6 +429,7 @@ impl WriteBehind {
 
     fn complete(&mut self, ticket: u64, result: Result<Outcome, Failure>) {
         self.knocks.end(ticket);
+        self.withdrawn.remove(&ticket);
         self.outputs.push_back(FileOutput::Complete { ticket, result });
     }
 

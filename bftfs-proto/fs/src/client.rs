@@ -55,7 +55,7 @@ impl FileClient {
         self
     }
 
-    fn step(&mut self, now: Mono, cache: &dyn Cache, input: impl FnOnce(&mut Step<'_>)) {
+    fn step<'a>(&'a mut self, now: Mono, cache: &'a dyn Cache, input: impl FnOnce(&mut Step<'a>)) {
         let mut step = Step::new(&mut self.session, &mut self.behind, now, cache);
         input(&mut step);
         step.finish();
@@ -165,7 +165,7 @@ impl FileClient {
         cache: &impl AnswerStore,
     ) {
         self.behind.answered(now, request, result, &|key| cache.lookup(key));
-        self.step(now, cache, |_| {});
+        self.step(now, cache, Step::keep_repeated);
     }
 
     /// An event of the client below.
@@ -195,7 +195,7 @@ impl FileClient {
 
     /// Ends a submitted operation as if its deadline had passed.
     pub fn withdraw(&mut self, ticket: u64) {
-        sources::withdraw(&mut self.behind, ticket);
+        self.behind.cancel(ticket);
     }
 
     /// See [`WriteBehind::flush`].

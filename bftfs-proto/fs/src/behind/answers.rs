@@ -68,6 +68,7 @@ impl WriteBehind {
     /// Another mount still uses the files of an operation alone. It was told to return them.
     fn retry(&mut self, submission: Submission) {
         if self.now >= submission.since.after(self.settings.patience_nanos).after(WANTED_NANOS_MAX)
+            || self.withdrawn.contains(&submission.ticket)
         {
             return self.complete(submission.ticket, Err(Failure::Deadline));
         }
@@ -75,6 +76,11 @@ impl WriteBehind {
         let waited = self.now.0.saturating_sub(submission.since.0);
         let pause = (waited / 4).clamp(RETRY_NANOS, RETRY_NANOS_MAX);
         self.retries.push((self.now.after(pause), submission));
+    }
+
+    /// The operation that was last put off for that reason, and its ticket.
+    pub(crate) fn last_retry(&mut self) -> Option<(u64, &mut Operation)> {
+        self.retries.last_mut().map(|(_, retry)| (retry.ticket, &mut retry.call.operation))
     }
 
     pub(super) fn on_made(

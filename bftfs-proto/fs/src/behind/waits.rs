@@ -61,6 +61,13 @@ impl WriteBehind {
         }
     }
 
+    /// The same, also if a request carries it.
+    pub(crate) fn cancel(&mut self, ticket: u64) {
+        let Some(request) = self.request_of(ticket) else { return self.withdraw(ticket) };
+        self.withdrawn.insert(ticket);
+        self.outputs.push_back(FileOutput::Withdraw(request));
+    }
+
     pub(super) fn wait_for_log(&mut self, waiting: Waiting) {
         self.log.hurry();
         self.waiting.push_back((self.log.end(), waiting));

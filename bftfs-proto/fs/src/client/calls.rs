@@ -160,7 +160,7 @@ pub enum FileCall {
         owner: u64,
     },
     /// Renews the session from now on, and answers with `Done` after the first time. Without this,
-    /// an idle session expires, and open files end when other clients unlink them.
+    /// open files end when other clients unlink them.
     Renew {
         /// The time between renewals, in nanoseconds.
         interval_nanos: u64,

@@ -246,7 +246,6 @@ impl<'a> Step<'a> {
             self.session.collect(self.behind);
             match self.session.work.pop_front() {
                 Some(Work::Wake(Waiter::Job(ticket))) => self.resume(ticket),
-                Some(Work::Wake(Waiter::Renewal)) => self.hold_unlinked(),
                 Some(Work::Wake(Waiter::Unlock(number))) => self.resume_unlock(number),
                 Some(Work::Answered(ticket, answer)) => self.answered(ticket, answer),
                 Some(Work::Late(result)) => self.late(&result),
@@ -298,8 +297,7 @@ impl<'a> Step<'a> {
             ClientEvent::Nudge(about) => self.notified(about),
             ClientEvent::SessionLost => {
                 self.lose_locks();
-                // The replicas tell a new session nothing before it asks.
-                self.hasten(Timer::Renew);
+                self.restart_renewal();
             }
             ClientEvent::Late(_) if self.session.breaks(FileFault::IgnoreLate) => {}
             ClientEvent::Late(result) => self.late(result),

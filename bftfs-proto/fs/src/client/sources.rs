@@ -5,7 +5,6 @@ use bftfs_proto::client::How;
 use bftfs_proto::types::Mono;
 use bytes::Bytes;
 
-use crate::behind::output::FileOutput;
 use crate::behind::{Route, WriteBehind};
 use crate::caching::pieces::FileRange;
 use crate::caching::{find, pieces};
@@ -76,14 +75,6 @@ pub(super) fn submit(
     };
     behind.send_log();
     outcome
-}
-
-/// Ends an operation as if its deadline had passed.
-pub(super) fn withdraw(behind: &mut WriteBehind, ticket: u64) {
-    match behind.request_of(ticket) {
-        Some(request) => behind.outputs.push_back(FileOutput::Withdraw(request)),
-        None => behind.withdraw(ticket),
-    }
 }
 
 pub(super) fn knows(behind: &WriteBehind, call: &Call, cache: &dyn Cache) -> bool {

@@ -5,6 +5,7 @@ mod closes;
 mod input;
 mod locks;
 mod orphans;
+mod overlaps;
 mod reads;
 mod renewal;
 mod rig;

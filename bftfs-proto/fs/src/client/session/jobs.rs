@@ -12,7 +12,6 @@ use crate::attributes::{Attributes, Ino};
 use crate::call::Call;
 use crate::client::calls::{FileCall, OpenId, ReadPolicy};
 use crate::client::faults::FileFault;
-use crate::client::sources;
 use crate::operation::{Operation, Response};
 
 use super::groups::Check;
@@ -53,6 +52,12 @@ pub(super) enum Kind {
         open: OpenId,
         writes: bool,
     },
+    /// It has learned which file it has opened, and has no operation left.
+    Created {
+        open: OpenId,
+        writes: bool,
+        found: Attributes,
+    },
     /// It has found a file without a name, and asks the replicas to keep it.
     OpenOrphan {
         open: OpenId,
@@ -62,6 +67,7 @@ pub(super) enum Kind {
     OpenDirectory(OpenId, Ino),
     /// It returns this part of what it fetches.
     Read {
+        open: OpenId,
         skip: usize,
         length: usize,
     },
@@ -243,6 +249,9 @@ impl Step<'_> {
     /// Sends the operation of a job.
     fn perform(&mut self, mut job: Box<Job>) {
         match &job.kind {
+            &Kind::Created { open, writes, found } => {
+                return self.end_open(&job, (open, writes), found);
+            }
             Kind::Wait => return self.end_job(&job, DONE),
             Kind::Sync(..) if self.session.breaks(FileFault::EarlySync) => {
                 return self.end_job(&job, DONE);
@@ -294,7 +303,7 @@ impl Step<'_> {
             State::Sent => {
                 // Nothing that follows from the answer can be overtaken.
                 job.needs_fence = false;
-                if job.marks.contains(&Key::Discards) {
+                if let Kind::Remove(..) = job.kind {
                     self.session.files.note_timeout(&answer);
                 }
                 self.conclude(job, answer);
@@ -323,11 +332,18 @@ impl Step<'_> {
             }
             Kind::Remove(name, is_sought) => self.removed(&job, name, is_sought, answer),
             Kind::Open { open, writes } => self.opened(job, (open, writes), answer),
+            Kind::Created { found, .. } => {
+                self.close_file(found.ino, false);
+                self.end_job(&job, answer);
+            }
             Kind::OpenOrphan { open, writes, found } => {
                 self.opened_orphan(&job, (open, writes), found, answer);
             }
             Kind::OpenDirectory(open, ino) => self.opened_directory(job, open, ino, answer),
-            Kind::Read { skip, length } => self.fetched(&job, (skip, length), answer),
+            Kind::Read { open, .. } if self.session.has_lost_locks(open) => {
+                self.end_job(&job, IO_ERROR);
+            }
+            Kind::Read { skip, length, .. } => self.fetched(&job, (skip, length), answer),
             Kind::List => self.listed(&job, answer),
             Kind::Change(change) => self.changed(job, change, answer),
             Kind::Sync(writer, response) => self.synced(&job, writer, response, answer),
@@ -343,17 +359,17 @@ impl Step<'_> {
     pub(in crate::client) fn cancel(&mut self, ticket: u64) {
         let Some(mut job) = self.session.jobs.remove(&ticket) else {
             self.cancel_lock(ticket);
-            return sources::withdraw(self.behind, ticket);
+            return self.behind.cancel(ticket);
         };
         job.is_cancelled = true;
         if let State::Waiting = job.state {
             return self.conclude(job, Err(Failure::Deadline));
         }
-        if let Kind::Change(change) = &job.kind {
-            let key = Key::Cancelled(change.writer.ino);
-            self.mark(&mut job, key);
+        if !job.call.operation.effect().allows_fast_read() {
+            let files: Vec<_> = job.call.operation.inos().map(|ino| *ino).collect();
+            files.into_iter().for_each(|ino| self.mark(&mut job, Key::Cancelled(ino)));
         }
         self.session.jobs.insert(ticket, job);
-        sources::withdraw(self.behind, ticket);
+        self.behind.cancel(ticket);
     }
 }

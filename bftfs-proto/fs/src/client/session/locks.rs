@@ -73,6 +73,10 @@ struct Known {
     unlocks: usize,
     /// The unlocks that failed, to be sent again.
     overdue: Vec<Call>,
+    /// The error of the last one.
+    error: Option<Answer>,
+    /// Requests whose calls have ended without an answer. They could replace a later lock.
+    abandoned: usize,
     /// How often an unlock has failed or the session was lost. A grant from before may be void.
     failures: u64,
     /// The tickets of lock requests that wait for the unlocks. The kernel reuses the owner number

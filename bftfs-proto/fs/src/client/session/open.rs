@@ -41,7 +41,7 @@ pub(super) struct Files {
     pub(super) open: BTreeMap<Ino, OpenFile>,
     /// The jobs that remove each name, by number, and whether it was looked up meanwhile.
     removals: BTreeMap<(Name, u64), bool>,
-    /// How many releases, and unlinks that keep nothing, have timed out.
+    /// How many releases and unlinks have timed out.
     timeouts: u64,
     /// How many of them are known to be over.
     fenced: u64,
@@ -108,7 +108,9 @@ impl Step<'_> {
             }
         } else if let Operation::Create { parent, name, .. } = &call.operation {
             self.mark(&mut job, Key::Creations);
-            self.take_turn(&mut job, (*parent, name.clone()));
+            self.mark(&mut job, Key::Create((*parent, name.clone())));
+            self.after_atime(&mut job, *parent);
+            job.waits.push(Key::Remove((*parent, name.clone())));
         } else if let Operation::Tmpfile { .. } = call.operation {
             self.mark(&mut job, Key::Creations);
         } else {
@@ -116,12 +118,6 @@ impl Step<'_> {
         }
         (job.kind, job.call, job.needs_fence) = (Kind::Open { open, writes }, call, true);
         self.advance(job);
-    }
-
-    fn take_turn(&mut self, job: &mut Job, name: Name) {
-        self.after_atime(job, name.0);
-        job.waits.push(Key::Name(name.clone()));
-        self.mark(job, Key::Name(name));
     }
 
     pub(super) fn opened(&mut self, mut job: Box<Job>, new: (OpenId, bool), answer: Answer) {
@@ -136,7 +132,11 @@ impl Step<'_> {
             let file = self.session.files.open.entry(found.ino).or_default();
             file.opens += 1;
             file.may_be_kept |= matches!(job.call.operation, Operation::Tmpfile { .. });
-            return self.end_open(&job, new, found);
+            // It may be an old file, whose release is under way.
+            job.waits.push(Key::Release(found.ino));
+            job.kind = Kind::Created { open: new.0, writes: new.1, found };
+            (job.call.operation, job.needs_fence) = (Operation::Null, true);
+            return self.advance(job);
         };
         if mask == access::READ && !truncate {
             self.note_open(&job, ino);
@@ -174,7 +174,12 @@ impl Step<'_> {
         self.end_job(job, error);
     }
 
-    fn end_open(&mut self, job: &Job, (open, writes): (OpenId, bool), found: Attributes) {
+    pub(super) fn end_open(
+        &mut self,
+        job: &Job,
+        (open, writes): (OpenId, bool),
+        found: Attributes,
+    ) {
         let handle = self.add_handle(job, open, found.ino);
         (handle.is_file, handle.writes, handle.reading) = (true, writes, Reading::new(found.size));
         self.end_job(job, Ok(Ok(Response::Attributes(found))));
@@ -203,7 +208,7 @@ impl Step<'_> {
     }
 
     /// Counts a close, or an open that failed.
-    fn close_file(&mut self, ino: Ino, is_sought: bool) {
+    pub(super) fn close_file(&mut self, ino: Ino, is_sought: bool) {
         let files = &mut self.session.files.open;
         let Some(file) = files.get_mut(&ino) else { return };
         file.opens -= 1;
@@ -235,7 +240,9 @@ impl Step<'_> {
         }
         for name in names {
             self.after_atime_of_name(&mut job, &name);
-            self.take_turn(&mut job, name);
+            self.after_atime(&mut job, name.0);
+            job.waits.extend([Key::Create(name.clone()), Key::Remove(name.clone())]);
+            self.mark(&mut job, Key::Remove(name));
         }
         self.session.files.removals.insert((taken.clone(), job.number), false);
         (job.kind, job.call, job.needs_fence) = (Kind::Remove(taken, is_sought), call, true);
@@ -254,6 +261,21 @@ impl Step<'_> {
                 self.mark(job, Key::Discards);
                 self.mark(job, Key::Discard(name));
             }
+        }
+    }
+
+    /// An unlink that has met another client's delegation may be repeated for minutes. It keeps its
+    /// file from now on, so that no open has to wait for it.
+    pub(in crate::client) fn keep_repeated(&mut self) {
+        if let Some((ticket, Operation::Unlink { keep, .. } | Operation::Rename { keep, .. })) =
+            self.behind.last_retry()
+            && let Some(Job { kind: Kind::Remove(name, _), number, .. }) =
+                self.session.jobs.get(&ticket).map(Box::as_ref)
+        {
+            *keep = true;
+            let (name, number) = (name.clone(), *number);
+            self.session.end(Key::Discards, number);
+            self.session.end(Key::Discard(name), number);
         }
     }
 

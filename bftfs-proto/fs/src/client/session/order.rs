@@ -18,14 +18,16 @@ pub(super) enum Key {
     Atime(Ino),
     /// Changes of the contents of a file.
     Writes(Ino),
-    /// Changes of a file that were cancelled, and have no answer yet.
+    /// Changes and locks of a file that were cancelled, and have no answer yet.
     Cancelled(Ino),
     /// The call that opens this handle.
     Opening(OpenId),
     /// Calls that create and open a file.
     Creations,
-    /// Calls that open a file by this name, or remove the name.
-    Name(Name),
+    /// Those with this name.
+    Create(Name),
+    /// Calls that remove this name, or give it to another file.
+    Remove(Name),
     /// Unlinks under way that do not keep their files.
     Discards,
     /// Those of this name.
@@ -45,7 +47,6 @@ pub(super) enum Waiter {
     Job(u64),
     /// The unlock with this number.
     Unlock(u64),
-    Renewal,
 }
 
 /// Work and waiters, with the numbers that tell in which order they began.
@@ -91,7 +92,8 @@ impl Order {
         self.running.iter().map(|(key, _)| key)
     }
 
-    fn oldest(&self, key: &Key) -> u64 {
+    /// The number of the oldest such work; the highest number if there is none.
+    pub(super) fn oldest(&self, key: &Key) -> u64 {
         let first = self.running.range((key.clone(), 0)..).next();
         first.filter(|(found, _)| found == key).map_or(u64::MAX, |(_, number)| *number)
     }

@@ -74,7 +74,7 @@ impl Step<'_> {
         {
             if session.files.orphaned(ino) || session.breaks(FileFault::ReleaseOpen) {
                 if !session.breaks(FileFault::OvertakeRelease) {
-                    session.order.begin(Key::Release(ino), number);
+                    session.order.begin(Key::Release(ino), 0);
                 }
                 session.releases.sent.push((ino, number));
             } else {
@@ -93,7 +93,7 @@ impl Step<'_> {
         session.files.note_timeout(answer);
         let sent = core::mem::take(&mut session.releases.sent);
         for &(ino, number) in &sent {
-            session.end(Key::Release(ino), number);
+            session.end(Key::Release(ino), 0);
             session.end(Key::Releases, number);
         }
         let had_failed = core::mem::replace(&mut session.releases.has_failed, *answer != DONE);

@@ -12,8 +12,8 @@ use crate::attributes::{Ino, ROOT};
 use crate::client::faults::FileFault;
 use crate::operation::{Operation, Response};
 
-use super::order::{Key, Waiter};
-use super::{Answer, DONE, MILLI_NANOS, Pending, Session, Step, Timer, own_call};
+use super::order::Key;
+use super::{Answer, DONE, MILLI_NANOS, Pending, RETRY_NANOS, Session, Step, Timer, own_call};
 
 /// The pause before the renewal that acknowledges unlinked files: a process that has just looked
 /// one of them up may be about to open it.
@@ -31,7 +31,11 @@ pub(super) struct Renewal {
     /// The number to acknowledge, see [`Operation::Subscribe`]. Never all that there is: the
     /// request may be executed late, after files were opened and unlinked.
     seen: u64,
+    /// The number at which an answer came while files were being created, and its `seen`.
+    put_off: Option<(u64, u64)>,
     is_under_way: bool,
+    /// The session was lost since the last renewal began.
+    is_lost: bool,
     /// The last answer, until the open files in it are kept.
     unlinked: Unlinked,
     /// The answer before reported unlinked files.
@@ -40,7 +44,10 @@ pub(super) struct Renewal {
 
 #[derive(Debug, Default)]
 struct Unlinked {
-    seen: u64,
+    /// What may be acknowledged then.
+    seen: Option<u64>,
+    /// A file has been in creation since an earlier answer.
+    is_stuck: bool,
     inos: Vec<Ino>,
     /// There are more than one answer holds.
     more: bool,
@@ -61,9 +68,16 @@ impl Step<'_> {
         self.renew();
     }
 
+    /// Renews at once: the replicas tell a new session nothing before it asks.
+    pub(super) fn restart_renewal(&mut self) {
+        self.session.renewal.is_lost = true;
+        self.hasten(Timer::Renew);
+    }
+
     pub(super) fn renew(&mut self) {
         let renewal = &mut self.session.renewal;
         if !core::mem::replace(&mut renewal.is_under_way, true) {
+            renewal.is_lost = false;
             let call = own_call(Operation::Subscribe { seen: renewal.seen });
             self.ask(Pending::Subscribe, call, How::Ordered);
         }
@@ -79,18 +93,25 @@ impl Step<'_> {
             return self.renew_later(false);
         };
         callers.into_iter().for_each(|ticket| session.complete(ticket, DONE));
-        // A file that is being created is open, but has no number here yet. It may be among these.
-        let number = session.number();
-        let waits =
-            !inos.is_empty() && session.order.wait(&Key::Creations, number, Waiter::Renewal);
-        session.renewal.unlinked = Unlinked { seen, inos, more };
-        if !waits {
-            self.hold_unlinked();
-        }
+        // A file that is being created is open, but has no number here yet. It may be among these,
+        // so they are acknowledged only when they were reported again after that call.
+        let (number, oldest) = (session.number(), session.order.oldest(&Key::Creations));
+        let put_off = &mut session.renewal.put_off;
+        let acknowledged = if inos.is_empty() || oldest > number {
+            *put_off = None;
+            Some(seen)
+        } else {
+            let earlier = put_off.take_if(|(since, _)| *since < oldest);
+            put_off.get_or_insert((number, seen));
+            earlier.map(|(_, seen)| seen)
+        };
+        let is_stuck = put_off.is_some_and(|(since, _)| since < number);
+        session.renewal.unlinked = Unlinked { seen: acknowledged, inos, more, is_stuck };
+        self.hold_unlinked();
     }
 
     /// Has those of the unlinked files kept that are open here.
-    pub(super) fn hold_unlinked(&mut self) {
+    fn hold_unlinked(&mut self) {
         self.trust_kept();
         let Session { renewal, files, .. } = &mut *self.session;
         // They count as kept at once: the answer that says so may never come.
@@ -128,19 +149,20 @@ impl Step<'_> {
 
     fn renew_later(&mut self, has_succeeded: bool) {
         let renewal = &mut self.session.renewal;
-        let Unlinked { seen, inos, more } = core::mem::take(&mut renewal.unlinked);
+        let Unlinked { seen, inos, more, is_stuck } = core::mem::take(&mut renewal.unlinked);
         let is_busy = has_succeeded && !inos.is_empty();
         let was_busy = core::mem::replace(&mut renewal.was_busy, is_busy);
         renewal.is_under_way = false;
-        if has_succeeded {
+        if let Some(seen) = seen.filter(|_| has_succeeded) {
             renewal.seen = seen;
         }
-        if !renewal.callers.is_empty() {
+        if !renewal.callers.is_empty() || renewal.is_lost && renewal.interval_nanos.is_some() {
             return self.renew();
         }
         let Some(interval) = renewal.interval_nanos else { return };
         let pause = match has_succeeded {
             _ if self.session.breaks(FileFault::RenewOnce) => return,
+            true if is_stuck => RETRY_NANOS.min(interval),
             true if more => 0,
             true if is_busy => LINGER_NANOS.min(interval),
             true if !was_busy => interval,

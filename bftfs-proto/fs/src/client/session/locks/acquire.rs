@@ -17,11 +17,11 @@ use crate::attributes::Ino;
 use crate::call::{Call, Credentials};
 use crate::client::calls::OpenId;
 use crate::client::faults::FileFault;
+use crate::client::session::order::Key;
 use crate::client::session::{
-    Answer, DONE, INVALID, IO_ERROR, MILLI_NANOS, Pending, RETRY_NANOS, SECOND_NANOS, Step, Timer,
-    call_of,
+    Answer, DONE, INVALID, IO_ERROR, MILLI_NANOS, OWN_TICKETS, Pending, RETRY_NANOS, SECOND_NANOS,
+    Step, Timer, call_of,
 };
-use crate::client::sources;
 use crate::errno::Errno;
 use crate::operation::{Lock, LockClass, LockKind, Operation, Response};
 
@@ -60,7 +60,7 @@ pub(super) struct Request {
 enum State {
     /// It is sent at the next occasion.
     Idle,
-    /// It waits for the unlocks of its owner.
+    /// It waits for the unlocks and abandoned requests of its owner.
     Deferred,
     /// With the ticket of the operation, and whether a notification has come since.
     Sent(u64, bool),
@@ -157,10 +157,14 @@ impl Step<'_> {
             return self.give_up(ticket, IO_ERROR);
         } else if is_unwanted || request.caller == Caller::Gone {
             return self.give_up(ticket, NOT_GRANTED);
-        } else if known.is_unlocking() {
-            // An unlock that is repeated would release the new lock.
-            if known.unlocks == 0 && !request.waits {
-                return self.give_up(ticket, Err(Failure::Deadline));
+        } else if known.is_unlocking() || known.abandoned > 0 && request.sent.is_none() {
+            // An unlock that is repeated would release the new lock. A wait outlasts an outage.
+            if let Some(error) = known.error.clone().filter(|_| !known.overdue.is_empty())
+                && known.unlocks == 0
+                && !(request.waits
+                    && matches!(error, Err(Failure::Deadline | Failure::SessionLost)))
+            {
+                return self.give_up(ticket, error);
             }
             request.state = State::Deferred;
             return known.deferred.push(ticket);
@@ -180,6 +184,11 @@ impl Step<'_> {
     }
 
     pub(super) fn set_answered(&mut self, ticket: u64, answer: Answer) {
+        if let Some(&Request { owner, state: State::Sent(sent, _), .. }) =
+            self.session.locks.requests.get(&ticket)
+        {
+            self.session.end(Key::Cancelled(owner.ino), sent - OWN_TICKETS);
+        }
         if self.session.breaks(FileFault::GrantQueued) && answer == Ok(Ok(Response::Waiting)) {
             return self.end_lock(ticket, DONE);
         }
@@ -287,8 +296,12 @@ impl Step<'_> {
             return;
         }
         let result = if request.waits { NOT_GRANTED } else { Err(Failure::Deadline) };
+        self.session.locks.owners.entry(request.owner).or_default().abandoned += 1;
         match request.state {
-            State::Sent(sent, _) => sources::withdraw(self.behind, sent),
+            State::Sent(sent, _) => {
+                self.session.order.begin(Key::Cancelled(request.owner.ino), sent - OWN_TICKETS);
+                self.behind.cancel(sent);
+            }
             State::Idle | State::Deferred => self.give_up(ticket, NOT_GRANTED),
             State::Cancelling(_) => {}
         }
@@ -346,6 +359,7 @@ impl Step<'_> {
         self.session.stop_timer(Timer::Lock(Due::Interrupt(ticket)));
         let known = self.known(owner);
         known.requests -= usize::from(sent.is_some());
+        known.abandoned -= usize::from(caller == Caller::Gone);
         known.was_granted |= result == DONE;
         if caller != Caller::Gone {
             self.session.complete(ticket, result);

@@ -93,8 +93,8 @@ impl Step<'_> {
                 known.may_hold &= known.overlapping || ends_wait;
                 known.was_granted &= known.may_hold;
             }
-            // Repeating it would not make its range valid.
-            Ok(Err(Errno::EINVAL)) => result = INVALID,
+            // It is refused, and its program goes on relying on the lock.
+            Ok(Err(Errno::EINVAL | Errno::ENOLCK)) if ticket.is_some() => result = answer,
             error => {
                 known.failures += 1;
                 if !known.overdue.contains(&call) {
@@ -102,6 +102,7 @@ impl Step<'_> {
                 }
                 self.session.set_timer(Timer::Lock(Due::RetryUnlocks(owner)), RETRY_NANOS);
                 result = self.session.error(error);
+                self.known(owner).error = Some(result.clone());
             }
         }
         self.settle_owner(owner);

@@ -1,6 +1,6 @@
 //! Prefetches of one kind: which is next, and whether it is paid for.
 //!
-//! Prefetches cost units of about 4 KiB. Each use of a file or directory pays for a few of its kind.
+//! They cost units of about 4 KiB. Each use of a file or directory pays for a few of its kind.
 //! Those come first that are closest in the tree to where a program last had to wait.
 
 use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
