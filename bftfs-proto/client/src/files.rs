@@ -160,7 +160,7 @@ impl Files {
         let path = path.as_ref();
         let made = self.place(path).and_then(|place| {
             let (parent, name) = place.named(Errno::EEXIST)?;
-            self.ask(Operation::Mkdir { parent, name, mode: 0o755 })
+            self.make(Operation::Mkdir { parent, name, mode: 0o755 })
         });
         made.map(drop).map_err(FileError::about("create", path))
     }
@@ -222,6 +222,11 @@ impl Files {
     /// # Errors
     /// Those of the operation, or if no quorum answers.
     pub fn ask(&self, operation: Operation) -> Result<Response, Cause> {
+        if let Operation::Unlink { keep: false, .. } | Operation::Rename { keep: false, .. } =
+            operation
+        {
+            return self.remove(operation);
+        }
         Ok(self.session.connection.ask(self.call_of(operation))??)
     }
 
@@ -234,12 +239,17 @@ impl Files {
         self.session.call(FileCall::Remove { call: self.call_of(operation), is_sought: false })
     }
 
+    /// Makes a name, which no removal that has timed out can take any more.
+    fn make(&self, operation: Operation) -> Result<Response, Cause> {
+        self.session.call(FileCall::Plain(self.call_of(operation)))
+    }
+
     fn put(&self, path: &Path, data: &[u8], append: bool) -> Result<(), FileError> {
         let put = || {
             let (parent, name) = self.place_of_file(path)?;
             let (mode, exclusive, mask, truncate) = (FILE_MODE, false, access::WRITE, !append);
             let create = Operation::Create { parent, name, mode, exclusive, mask, truncate };
-            let ino = self.attributes(create)?.ino;
+            let ino = attributes_in(self.make(create))?.ino;
             let bytes = write_bytes_max(&self.who);
             for (offset, part) in (0..).step_by(bytes).zip(data.chunks(bytes)) {
                 let data = Bytes::copy_from_slice(part);

@@ -236,6 +236,7 @@ impl ClientHandle {
             closing_until: None,
             closer: None,
             has_left: false,
+            has_lost_session: false,
         };
         let (jobs, receiver) = mpsc::unbounded_channel();
         let handle = Self { core, jobs, clock, tickets: Arc::default() };
@@ -446,6 +447,9 @@ struct Driver {
     /// Told when the client is closed.
     closer: Option<oneshot::Sender<bool>>,
     has_left: bool,
+    /// The listener has withdrawn operations that must not enter the next session. So all jobs are
+    /// taken before the next event.
+    has_lost_session: bool,
 }
 
 impl Driver {
@@ -475,24 +479,35 @@ impl Driver {
                 }
             }
             for _ in 0..INPUTS_MAX {
+                if self.has_lost_session {
+                    break;
+                }
                 let Some(event) = events.try_recv() else { break };
                 self.on_event(event);
             }
-            for _ in 0..INPUTS_MAX {
-                // After a request to close, nothing more is taken.
-                if self.closing_until.is_some() {
-                    break;
-                }
-                let Ok(job) = jobs.try_recv() else { break };
-                self.on_job(job);
+            self.take_jobs(&mut jobs, INPUTS_MAX);
+            if std::mem::take(&mut self.has_lost_session) {
+                let queued = jobs.len();
+                self.take_jobs(&mut jobs, queued);
             }
-            self.flush();
             self.answer_waiting();
         }
         self.links.close().await;
         if let Some(reply) = self.closer {
             let _ = reply.send(lock(&self.core).session().is_none());
         }
+    }
+
+    fn take_jobs(&mut self, jobs: &mut mpsc::UnboundedReceiver<Job>, most: usize) {
+        for _ in 0..most {
+            // After a request to close, nothing more is taken.
+            if self.closing_until.is_some() {
+                break;
+            }
+            let Ok(job) = jobs.try_recv() else { break };
+            self.on_job(job);
+        }
+        self.flush();
     }
 
     /// Returns when the next timer expires: the core's, one of a call to `ready`, or that of
@@ -606,7 +621,10 @@ impl Driver {
         for output in outputs {
             match output {
                 ClientOutput::Send { to, message } => self.links.send(to, &message),
-                ClientOutput::Event(event) => self.notify(event),
+                ClientOutput::Event(event) => {
+                    self.has_lost_session |= event == ClientEvent::SessionLost;
+                    self.notify(event);
+                }
                 ClientOutput::Left => self.has_left = true,
                 ClientOutput::Members(members) => self.follow(members),
                 ClientOutput::Complete { ticket, result } => {

@@ -21,9 +21,10 @@ const OFFSET_MAX: u64 = i64::MAX as u64;
 
 /// A file that [`Files::open`] has opened, in the manner of [`std::fs::File`].
 ///
-/// It stays usable when any client removes it, and keeps the session alive after its [`Files`] is
-/// dropped. A quorum of replicas has a write when it returns. Threads that share a `File` share its
-/// position and its locks: to exclude each other, each opens its own.
+/// It stays usable when any client removes it, unless its own client is read-only. It keeps the
+/// session alive after its [`Files`] is dropped. A quorum of replicas has a write when it returns.
+/// Threads that share a `File` share its position and its locks: to exclude each other, each opens
+/// its own.
 ///
 /// The replicas close a session that they have not heard from for 90 s, and release its locks. If a
 /// file had some, reads, writes and new locks give EIO until it is opened again.

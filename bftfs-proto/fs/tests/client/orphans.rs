@@ -60,17 +60,17 @@ fn a_lookup_waits_for_an_unlink_that_discards_its_file() {
 #[test]
 fn an_unlink_waits_for_a_create_of_its_name() {
     let mut rig = Rig::new();
-    rig.make("b");
+    let other = rig.make("b");
     rig.hold(kind!(Create));
     let creating = rig.start_open(0, create(ROOT, "a"));
     let [request] = rig.held();
     rig.execute(request);
     let unlinking = rig.start(0, unlink("a"));
-    assert_eq!(rig.call(0, unlink("b")), Ok(Response::Removed { kept: None }));
+    assert_eq!(rig.call(0, unlink("b")), Ok(Response::Removed { kept: Some(other) }));
     rig.resume();
     let ino = rig.opened(0, creating).ino;
     assert_eq!(rig.outcome(unlinking), Ok(Response::Removed { kept: Some(ino) }));
-    assert!(rig.exists(ino));
+    assert_eq!([ino, other].map(|ino| rig.exists(ino)), [true, false]);
 }
 
 #[test]

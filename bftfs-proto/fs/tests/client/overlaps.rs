@@ -239,3 +239,145 @@ fn a_statfs_does_not_wait_for_a_release_in_the_delegation_of_another_client() {
     rig.pass(5 * SECOND);
     assert!(rig.result(counting).is_some());
 }
+
+#[test]
+fn an_open_file_is_kept_behind_many_unlinked_ones_while_a_create_waits() {
+    let mut rig = Rig::new();
+    assert_eq!([0, 1].map(|at| rig.call(at, RENEW)), [DONE; 2]);
+    let file = rig.create(0, ROOT, "a");
+    rig.hold(kind!(Create));
+    rig.start_open(0, create(ROOT, "b"));
+    // More than one answer reports.
+    for _ in 0..800 {
+        rig.make("c");
+        rig.call(1, unlink("c")).unwrap();
+    }
+    rig.call(1, unlink("a")).unwrap();
+    for second in 0..1400 {
+        rig.pass(SECOND / 10);
+        rig.outside(truncate(file.ino, second)).expect("it is open");
+    }
+    rig.resume();
+    rig.pass(INTERVAL);
+    assert!(rig.exists(file.ino));
+}
+
+#[test]
+fn an_unlink_by_another_name_frees_no_file_that_a_create_is_opening() {
+    let mut rig = Rig::new();
+    assert_eq!(rig.call(0, RENEW), DONE);
+    let ino = rig.make("a");
+    rig.outside(Operation::Link { ino, parent: ROOT, name: "b".into() }).unwrap();
+    rig.hold(kind!(Create));
+    let opening = rig.start_open(0, create(ROOT, "a"));
+    let [creating] = rig.held();
+    rig.execute(creating);
+    rig.call(1, unlink("a")).unwrap();
+    rig.start(0, unlink("b"));
+    rig.resume();
+    assert_eq!(rig.opened(0, opening).ino, ino);
+    assert!(rig.exists(ino));
+}
+
+/// For so many seconds, each held request times out after 30 s.
+fn outage(rig: &mut Rig, seconds: u64) {
+    for _ in 0..seconds {
+        rig.pass(SECOND);
+        for id in rig.all_held() {
+            if rig.requests[id].sent_at + 30 * SECOND <= rig.now {
+                rig.fail(id, Failure::Deadline);
+            }
+        }
+    }
+}
+
+#[test]
+fn a_lock_without_a_wait_times_out_after_two_failed_unlocks() {
+    let mut rig = Rig::new();
+    let file = rig.create(0, ROOT, "a");
+    assert_eq!(rig.call(0, file.set_lock(Lock { end: 1, ..byte(0, 1) }, false)), DONE);
+    rig.hold(|_| true);
+    for at in 0..2 {
+        rig.start(0, file.set_lock(Lock { kind: LockKind::Unlock, ..byte(at, 1) }, false));
+        outage(&mut rig, 40);
+    }
+    let locking = rig.start(0, file.lock(1));
+    outage(&mut rig, 600);
+    assert_eq!(rig.result(locking), Some(Err(Failure::Deadline)));
+}
+
+#[test]
+fn removals_of_one_name_do_not_time_out_in_turn() {
+    let mut rig = Rig::new();
+    rig.hold(|_| true);
+    let calls = [(); 10].map(|()| rig.start(0, unlink("a")));
+    outage(&mut rig, 65);
+    assert_eq!(calls.iter().filter(|call| rig.result(**call).is_none()).count(), 0);
+}
+
+#[test]
+fn a_wait_that_failed_after_its_execution_does_not_weaken_a_later_lock() {
+    let mut rig = Rig::new();
+    let file = rig.create(0, ROOT, "a");
+    let other = rig.open(1, file.ino);
+    let shared = |lock| Lock { kind: LockKind::Read, ..lock };
+    assert_eq!(rig.call(0, file.set_lock(byte(9, 1), false)), DONE);
+    assert_eq!(rig.call(1, other.set_lock(byte(1, 2), false)), DONE);
+    rig.hold(kind!(SetLockOf));
+    let waiting = rig.start(0, file.set_lock(shared(Lock { end: 1, ..byte(0, 1) }), true));
+    let [sent] = rig.held();
+    rig.execute(sent);
+    rig.fail(sent, Failure::Refused);
+    rig.resume();
+    assert_eq!(rig.result(waiting), Some(Err(Failure::Refused)));
+    assert_eq!(rig.call(0, file.lock(1)), DONE);
+    assert_eq!(rig.call(1, other.flush(2)), DONE);
+    assert_eq!(rig.call(1, other.set_lock(shared(byte(0, 2)), false)), EAGAIN, "both hold byte 0");
+}
+
+#[test]
+fn a_cancelled_write_never_takes_effect_after_the_unlock_of_a_lock_file() {
+    let mut rig = Rig::new();
+    let [guard, data] = ["lock", "data"].map(|name| rig.create(0, ROOT, name));
+    assert_eq!(rig.call(0, guard.lock(1)), DONE);
+    rig.delays_withdrawals = true;
+    rig.hold(kind!(Write));
+    let writing = rig.start(0, data.write("late"));
+    rig.cancel(0, writing);
+    rig.start(0, guard.flush(1));
+    assert!(rig.is_locked(guard.ino), "the write is still on its way");
+    rig.resume();
+    assert!(!rig.is_locked(guard.ino));
+}
+
+#[test]
+fn a_file_whose_unlocks_overlapped_loses_no_locks_with_the_session() {
+    let mut rig = Rig::new();
+    let file = rig.create(0, ROOT, "a");
+    assert_eq!(rig.call(0, file.lock(1)), DONE);
+    rig.hold(kind!(SetLockOf | ReleaseLocks));
+    let calls = [file.unlock(1), file.flush(1)].map(|call| rig.start(0, call));
+    rig.resume();
+    assert_eq!(calls.map(|call| rig.outcome(call)), [DONE; 2]);
+    rig.lose_session(0);
+    assert_ne!(rig.call(0, file.write("x")), EIO);
+}
+
+#[test]
+fn an_interrupted_wait_does_not_weaken_an_earlier_lock_unnoticed() {
+    let mut rig = Rig::new();
+    let file = rig.create(0, ROOT, "a");
+    let other = rig.open(1, file.ino);
+    let shared = |lock| Lock { kind: LockKind::Read, ..lock };
+    assert_eq!(rig.call(0, file.lock(1)), DONE);
+    assert_eq!(rig.call(1, other.set_lock(byte(1, 2), false)), DONE);
+    let waiting = rig.start(0, file.set_lock(shared(Lock { end: 1, ..byte(0, 1) }), true));
+    rig.hold(kind!(CancelLockOf));
+    rig.cancel(0, waiting);
+    rig.pass(SECOND);
+    assert_eq!(rig.call(1, other.flush(2)), DONE);
+    rig.resume();
+    let is_shared = rig.call(1, other.set_lock(shared(byte(0, 2)), false)) == DONE;
+    let is_told = rig.outcome(waiting) == DONE || rig.call(0, file.write("x")) == EIO;
+    assert!(!is_shared || is_told, "it writes under a lock that is no longer exclusive");
+}

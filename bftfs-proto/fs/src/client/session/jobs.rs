@@ -193,7 +193,8 @@ impl Step<'_> {
         } else if !operation.effect().allows_fast_read() && !operation.reads_contents() {
             job.needs_fence = matches!(
                 operation,
-                Operation::Mknod { .. }
+                Operation::Create { .. }
+                    | Operation::Mknod { .. }
                     | Operation::Mkdir { .. }
                     | Operation::Symlink { .. }
                     | Operation::Link { .. }
@@ -366,8 +367,7 @@ impl Step<'_> {
             return self.conclude(job, Err(Failure::Deadline));
         }
         if !job.call.operation.effect().allows_fast_read() {
-            let files: Vec<_> = job.call.operation.inos().map(|ino| *ino).collect();
-            files.into_iter().for_each(|ino| self.mark(&mut job, Key::Cancelled(ino)));
+            self.mark(&mut job, Key::Cancelled);
         }
         self.session.jobs.insert(ticket, job);
         self.behind.cancel(ticket);

@@ -64,17 +64,17 @@ struct Known {
     handles: BTreeSet<OpenId>,
     /// The number of requests that have begun and not ended, unlocks included.
     requests: usize,
-    /// Some of them overlap: the last answer need not be about the last one that was executed.
+    /// One that takes a lock overlaps another: an unlock may not be the last that is executed.
     overlapping: bool,
     may_hold: bool,
     /// Its program was told that it has a lock. Otherwise it would release none.
     was_granted: bool,
+    /// The first and the last byte that it was granted exclusively.
+    exclusive: Option<(u64, u64)>,
     /// The number of unlocks without an answer.
     unlocks: usize,
     /// The unlocks that failed, to be sent again.
     overdue: Vec<Call>,
-    /// The error of the last one.
-    error: Option<Answer>,
     /// Requests whose calls have ended without an answer. They could replace a later lock.
     abandoned: usize,
     /// How often an unlock has failed or the session was lost. A grant from before may be void.
@@ -125,7 +125,7 @@ impl Locks {
 
 impl Known {
     fn begin_request(&mut self) {
-        self.overlapping = self.requests > 0;
+        self.overlapping = self.requests > self.unlocks || self.overlapping && self.requests > 0;
         self.requests += 1;
     }
 

@@ -110,7 +110,7 @@ impl Step<'_> {
             self.mark(&mut job, Key::Creations);
             self.mark(&mut job, Key::Create((*parent, name.clone())));
             self.after_atime(&mut job, *parent);
-            job.waits.push(Key::Remove((*parent, name.clone())));
+            job.waits.extend([Key::Discards, Key::Remove((*parent, name.clone()))]);
         } else if let Operation::Tmpfile { .. } = call.operation {
             self.mark(&mut job, Key::Creations);
         } else {
@@ -241,7 +241,7 @@ impl Step<'_> {
         for name in names {
             self.after_atime_of_name(&mut job, &name);
             self.after_atime(&mut job, name.0);
-            job.waits.extend([Key::Create(name.clone()), Key::Remove(name.clone())]);
+            job.waits.push(Key::Create(name.clone()));
             self.mark(&mut job, Key::Remove(name));
         }
         self.session.files.removals.insert((taken.clone(), job.number), false);
@@ -256,7 +256,9 @@ impl Step<'_> {
         if let Operation::Unlink { keep, .. } | Operation::Rename { keep, .. } =
             &mut job.call.operation
         {
-            *keep |= is_looked_up || !files.open.is_empty();
+            *keep |= is_looked_up
+                || !files.open.is_empty()
+                || self.session.order.is_running(&Key::Creations);
             if !*keep {
                 self.mark(job, Key::Discards);
                 self.mark(job, Key::Discard(name));
@@ -281,10 +283,8 @@ impl Step<'_> {
 
     pub(super) fn removed(&mut self, job: &Job, name: Name, is_sought: bool, answer: Answer) {
         let is_looked_up = self.session.files.removals.remove(&(name, job.number)) == Some(true);
-        if let Ok(Ok(Response::Removed { kept: Some(ino) })) = answer
-            && self.session.files.orphaned(ino)
-        {
-            self.release(ino, is_sought || is_looked_up);
+        if let Ok(Ok(Response::Removed { kept: Some(ino) })) = answer {
+            self.release_unless_open(ino, is_sought || is_looked_up);
         }
         self.end_job(job, answer);
     }

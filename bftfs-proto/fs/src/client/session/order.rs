@@ -18,8 +18,8 @@ pub(super) enum Key {
     Atime(Ino),
     /// Changes of the contents of a file.
     Writes(Ino),
-    /// Changes and locks of a file that were cancelled, and have no answer yet.
-    Cancelled(Ino),
+    /// Changes and locks that were cancelled, and have no answer yet.
+    Cancelled,
     /// The call that opens this handle.
     Opening(OpenId),
     /// Calls that create and open a file.
@@ -47,6 +47,8 @@ pub(super) enum Waiter {
     Job(u64),
     /// The unlock with this number.
     Unlock(u64),
+    /// An orphan that may be open, and whether it was just looked up.
+    Orphan(Ino, bool),
 }
 
 /// Work and waiters, with the numbers that tell in which order they began.

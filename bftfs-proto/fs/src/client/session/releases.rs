@@ -12,7 +12,7 @@ use crate::attributes::Ino;
 use crate::client::faults::FileFault;
 use crate::operation::{Operation, RELEASES_MAX};
 
-use super::order::Key;
+use super::order::{Key, Waiter};
 use super::{Answer, DONE, Pending, RETRY_NANOS, SECOND_NANOS, Step, Timer, own_call};
 
 /// How long a thread may take from a lookup to using the file.
@@ -32,10 +32,16 @@ pub(super) struct Releases {
 impl Step<'_> {
     /// The replicas may keep these orphans. Those that are not open here are released.
     pub(super) fn kept(&mut self, inos: &[Ino]) {
-        for ino in inos {
-            if self.session.files.orphaned(*ino) {
-                self.release(*ino, false);
-            }
+        inos.iter().for_each(|ino| self.release_unless_open(*ino, false));
+    }
+
+    /// A create that has no answer yet may have opened the file.
+    pub(super) fn release_unless_open(&mut self, ino: Ino, is_sought: bool) {
+        let (number, waiter) = (self.session.number(), Waiter::Orphan(ino, is_sought));
+        if self.session.files.orphaned(ino)
+            && !self.session.order.wait(&Key::Creations, number, waiter)
+        {
+            self.release(ino, is_sought);
         }
     }
 

@@ -48,6 +48,7 @@ struct Unlinked {
     seen: Option<u64>,
     /// A file has been in creation since an earlier answer.
     is_stuck: bool,
+    keeps_all: bool,
     inos: Vec<Ino>,
     /// There are more than one answer holds.
     more: bool,
@@ -103,10 +104,13 @@ impl Step<'_> {
         } else {
             let earlier = put_off.take_if(|(since, _)| *since < oldest);
             put_off.get_or_insert((number, seen));
-            earlier.map(|(_, seen)| seen)
+            earlier.map(|(_, seen)| seen.max(session.renewal.seen))
         };
         let is_stuck = put_off.is_some_and(|(since, _)| since < number);
-        session.renewal.unlinked = Unlinked { seen: acknowledged, inos, more, is_stuck };
+        // Further files are reported only after these. So all of them are kept until it ends.
+        let keeps_all = is_stuck && more;
+        let seen = if keeps_all { Some(seen) } else { acknowledged };
+        session.renewal.unlinked = Unlinked { seen, keeps_all, inos, more, is_stuck };
         self.hold_unlinked();
     }
 
@@ -114,8 +118,9 @@ impl Step<'_> {
     fn hold_unlinked(&mut self) {
         self.trust_kept();
         let Session { renewal, files, .. } = &mut *self.session;
+        let Unlinked { inos, keeps_all, .. } = &renewal.unlinked;
         // They count as kept at once: the answer that says so may never come.
-        let open = renewal.unlinked.inos.iter().copied().filter(|ino| !files.orphaned(*ino));
+        let open = inos.iter().copied().filter(|ino| !files.orphaned(*ino) || *keeps_all);
         let inos: Vec<_> = open.collect();
         if inos.is_empty() {
             return self.renew_later(true);
@@ -149,7 +154,7 @@ impl Step<'_> {
 
     fn renew_later(&mut self, has_succeeded: bool) {
         let renewal = &mut self.session.renewal;
-        let Unlinked { seen, inos, more, is_stuck } = core::mem::take(&mut renewal.unlinked);
+        let Unlinked { seen, inos, more, is_stuck, .. } = core::mem::take(&mut renewal.unlinked);
         let is_busy = has_succeeded && !inos.is_empty();
         let was_busy = core::mem::replace(&mut renewal.was_busy, is_busy);
         renewal.is_under_way = false;
@@ -162,8 +167,8 @@ impl Step<'_> {
         let Some(interval) = renewal.interval_nanos else { return };
         let pause = match has_succeeded {
             _ if self.session.breaks(FileFault::RenewOnce) => return,
-            true if is_stuck => RETRY_NANOS.min(interval),
             true if more => 0,
+            true if is_stuck => RETRY_NANOS.min(interval),
             true if is_busy => LINGER_NANOS.min(interval),
             true if !was_busy => interval,
             _ => interval / HURRY,

@@ -142,6 +142,19 @@ impl Step<'_> {
         }
     }
 
+    /// An unlock has failed, and so do the requests behind it. A wait outlasts an outage.
+    pub(super) fn fail_deferred(&mut self, owner: Owner, error: &Answer) {
+        let is_outage = matches!(error, Err(Failure::Deadline | Failure::SessionLost));
+        for ticket in self.known(owner).deferred.clone() {
+            if let Some(&Request { state: State::Deferred, waits, .. }) =
+                self.session.locks.requests.get(&ticket)
+                && !(waits && is_outage)
+            {
+                self.give_up(ticket, error.clone());
+            }
+        }
+    }
+
     /// Takes the next step of an idle request: sends it, defers it or ends it.
     pub(super) fn request_lock(&mut self, ticket: u64) {
         let session = &mut *self.session;
@@ -158,14 +171,7 @@ impl Step<'_> {
         } else if is_unwanted || request.caller == Caller::Gone {
             return self.give_up(ticket, NOT_GRANTED);
         } else if known.is_unlocking() || known.abandoned > 0 && request.sent.is_none() {
-            // An unlock that is repeated would release the new lock. A wait outlasts an outage.
-            if let Some(error) = known.error.clone().filter(|_| !known.overdue.is_empty())
-                && known.unlocks == 0
-                && !(request.waits
-                    && matches!(error, Err(Failure::Deadline | Failure::SessionLost)))
-            {
-                return self.give_up(ticket, error);
-            }
+            // An unlock that is repeated would release the new lock.
             request.state = State::Deferred;
             return known.deferred.push(ticket);
         } else if request.is_granted && request.sent == Some(known.failures) {
@@ -184,10 +190,10 @@ impl Step<'_> {
     }
 
     pub(super) fn set_answered(&mut self, ticket: u64, answer: Answer) {
-        if let Some(&Request { owner, state: State::Sent(sent, _), .. }) =
+        if let Some(&Request { state: State::Sent(sent, _), .. }) =
             self.session.locks.requests.get(&ticket)
         {
-            self.session.end(Key::Cancelled(owner.ino), sent - OWN_TICKETS);
+            self.session.end(Key::Cancelled, sent - OWN_TICKETS);
         }
         if self.session.breaks(FileFault::GrantQueued) && answer == Ok(Ok(Response::Waiting)) {
             return self.end_lock(ticket, DONE);
@@ -230,6 +236,7 @@ impl Step<'_> {
             // After any other error it may still have been executed.
             _ => {
                 known.may_have_gained();
+                request.is_queued |= request.waits && answer.is_err();
                 let error = self.session.error(answer);
                 self.give_up(ticket, error);
             }
@@ -296,10 +303,17 @@ impl Step<'_> {
             return;
         }
         let result = if request.waits { NOT_GRANTED } else { Err(Failure::Deadline) };
-        self.session.locks.owners.entry(request.owner).or_default().abandoned += 1;
+        let known = self.session.locks.owners.entry(request.owner).or_default();
+        known.abandoned += 1;
+        // A wait that is granted later would turn an exclusive lock into a shared one, unnoticed.
+        let Lock { start, end, kind, .. } = request.lock.0;
+        let overlaps = known.exclusive.is_some_and(|(first, last)| first <= end && start <= last);
+        if request.waits && request.sent.is_some() && kind == LockKind::Read && overlaps {
+            *self.session.locks.lost.entry(request.owner.ino).or_default() += 1;
+        }
         match request.state {
             State::Sent(sent, _) => {
-                self.session.order.begin(Key::Cancelled(request.owner.ino), sent - OWN_TICKETS);
+                self.session.order.begin(Key::Cancelled, sent - OWN_TICKETS);
                 self.behind.cancel(sent);
             }
             State::Idle | State::Deferred => self.give_up(ticket, NOT_GRANTED),
@@ -341,7 +355,8 @@ impl Step<'_> {
 
     fn end_lock(&mut self, ticket: u64, result: Answer) {
         let locks = &mut self.session.locks;
-        let Some(Request { owner, caller, sent, asked, .. }) = locks.requests.remove(&ticket)
+        let Some(Request { owner, caller, sent, asked, lock: (lock, _), .. }) =
+            locks.requests.remove(&ticket)
         else {
             return;
         };
@@ -360,6 +375,10 @@ impl Step<'_> {
         let known = self.known(owner);
         known.requests -= usize::from(sent.is_some());
         known.abandoned -= usize::from(caller == Caller::Gone);
+        if result == DONE && lock.kind == LockKind::Write {
+            let (first, last) = known.exclusive.unwrap_or((lock.start, lock.end));
+            known.exclusive = Some((first.min(lock.start), last.max(lock.end)));
+        }
         known.was_granted |= result == DONE;
         if caller != Caller::Gone {
             self.session.complete(ticket, result);

@@ -66,7 +66,7 @@ impl Step<'_> {
         self.session.locks.unlocks.insert(number, Unlock { owner, call, ticket });
         // The write of a killed process must not follow the release of its locks. Once it has
         // failed, the fence of the unlock sees to that.
-        if !self.session.order.wait(&Key::Cancelled(owner.ino), number, Waiter::Unlock(number)) {
+        if !self.session.order.wait(&Key::Cancelled, number, Waiter::Unlock(number)) {
             self.resume_unlock(number);
         }
     }
@@ -102,7 +102,7 @@ impl Step<'_> {
                 }
                 self.session.set_timer(Timer::Lock(Due::RetryUnlocks(owner)), RETRY_NANOS);
                 result = self.session.error(error);
-                self.known(owner).error = Some(result.clone());
+                self.fail_deferred(owner, &result);
             }
         }
         self.settle_owner(owner);
