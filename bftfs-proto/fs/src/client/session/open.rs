@@ -237,6 +237,7 @@ impl Step<'_> {
         let mut names = Vec::from([taken.clone()]);
         if let Operation::Rename { parent, name, .. } = &call.operation {
             names.push((*parent, name.clone()));
+            job.needs_fence = true;
         }
         for name in names {
             self.after_atime_of_name(&mut job, &name);
@@ -245,7 +246,7 @@ impl Step<'_> {
             self.mark(&mut job, Key::Remove(name));
         }
         self.session.files.removals.insert((taken.clone(), job.number), false);
-        (job.kind, job.call, job.needs_fence) = (Kind::Remove(taken, is_sought), call, true);
+        (job.kind, job.call) = (Kind::Remove(taken, is_sought), call);
         self.advance(job);
     }
 
