@@ -1,6 +1,6 @@
 //! File handles: the numbers that the kernel gives back with each request on an open file.
 
-use std::collections::HashMap;
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -48,7 +48,7 @@ impl Handle {
 /// The handles of one mount. The kernel limits how many files processes open.
 #[derive(Debug, Default)]
 pub(super) struct Handles {
-    table: Mutex<HashMap<u64, Arc<Handle>>>,
+    table: Mutex<BTreeMap<u64, Arc<Handle>>>,
 }
 
 impl Handles {

@@ -6,7 +6,7 @@
 //! request. An unlink in that time has the file kept for a moment, and attributes of a file that is
 //! gone are answered from the lookup.
 
-use std::collections::HashMap;
+use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use bftfs_fs::{Attributes, Ino};
@@ -23,7 +23,7 @@ const THREADS_MAX: usize = 1024;
 /// The last lookup of each thread.
 #[derive(Debug, Default)]
 pub(super) struct Lookups {
-    threads: Mutex<HashMap<u32, Lookup>>,
+    threads: Mutex<BTreeMap<u32, Lookup>>,
 }
 
 #[derive(Clone, Debug)]

@@ -118,7 +118,10 @@ impl<C: Backend> ThreadWatch<C> {
             table.recent.pop_front();
         }
         table.recent.push_back(Waiting::new(thread, call));
-        self.look_within(&mut table, PATIENCE);
+        // A look that is planned while no call is late comes within this time.
+        if table.next.is_none() || !table.late.is_empty() {
+            self.look_within(&mut table, PATIENCE);
+        }
     }
 
     /// Plans a look at the late calls after `pause`, unless there is an earlier one.

@@ -1,5 +1,7 @@
 //! Drives a [`FileClient`] for any number of threads.
 
+mod outputs;
+
 use std::collections::{HashMap, HashSet};
 use std::fmt;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -7,16 +9,15 @@ use std::sync::{Arc, mpsc};
 use std::time::{Duration, Instant};
 
 use bftfs_fs::behind::{BehindSettings, BehindStatus, Rescue};
-use bftfs_fs::client::{FileCall, FileClient, FileOutput, Notice, OpenId, ReadPolicy};
-use bftfs_fs::{Call, Credentials, Errno, Ino, LockQuestion, Outcome};
+use bftfs_fs::client::{FileCall, FileClient, FileOutput, OpenId, ReadPolicy};
+use bftfs_fs::{Call, Credentials, Errno, Ino, Outcome};
 use bftfs_net::{ClientHandle, Clock};
 use bftfs_proto::client::{ClientEvent, Failure, How};
 use bftfs_proto::types::Mono;
 use bytes::Bytes;
 use parking_lot::{Mutex, MutexGuard, RwLock};
-use tracing::{error, warn};
 
-use crate::backend::{Backend, Done, Replicas};
+use crate::backend::{Backend, Replicas};
 use crate::timer::Timer;
 use crate::unnested::unnested;
 
@@ -31,15 +32,6 @@ type Caller = Box<dyn FnOnce(Result<Outcome, Failure>) + Send>;
 
 /// Passes on the closes that programs have made so far, and then drops what it is given.
 type Drainer = Arc<dyn Fn(Arc<dyn Send + Sync>) + Send + Sync>;
-
-/// A [`Notice::Drain`], which is answered when this is dropped.
-struct Drain<B: Backend>(Arc<Shared<B>>, LockQuestion);
-
-impl<B: Backend> Drop for Drain<B> {
-    fn drop(&mut self) {
-        self.0.step(|files, now, cache| files.drained(now, self.1, cache));
-    }
-}
 
 /// Settings with which every change is at the replicas when its call ends. A call waits so long
 /// for replicas that do not answer.
@@ -172,12 +164,21 @@ impl<B: Backend> Connection<B> {
         call: (FileCall, ReadPolicy),
         done: impl FnOnce(Result<Outcome, Failure>) + Send + 'static,
     ) -> u64 {
-        let (shared, done) = (&self.shared, Box::new(done));
+        let shared = &self.shared;
         let mut state = shared.state.lock();
         let ticket = state.next_ticket();
-        state.callers.insert(ticket, done);
         state.files.start(shared.clock.now(), ticket, call, &shared.backend);
-        shared.act(state);
+        match state.files.poll_output() {
+            // Most calls end at once.
+            Some(FileOutput::Complete { ticket: ended, result }) if ended == ticket => {
+                shared.act(state);
+                unnested(move || done(result));
+            }
+            first => {
+                state.callers.insert(ticket, Box::new(done));
+                shared.act_from(first, state);
+            }
+        }
         ticket
     }
 
@@ -198,7 +199,8 @@ impl<B: Backend> Connection<B> {
     }
 
     /// For an owner that hears of closes only after they have returned. For each
-    /// [`Notice::Drain`], `drainer` gets something to drop once it has passed them on.
+    /// [`Drain`](bftfs_fs::client::Notice::Drain), `drainer` gets something to drop once it has
+    /// passed them on.
     pub fn drain_with(&self, drainer: impl Fn(Arc<dyn Send + Sync>) + Send + Sync + 'static) {
         self.shared.state.lock().drainers.push(Arc::new(drainer));
     }
@@ -398,112 +400,5 @@ impl<B: Backend> Shared<B> {
         let mut state = self.state.lock();
         input(&mut state.files, self.now(), &self.backend);
         self.act(state);
-    }
-
-    /// Carries out the outputs, without the lock: callbacks may submit further calls.
-    fn act(self: &Arc<Self>, mut state: MutexGuard<'_, State>) {
-        let (mut sends, mut withdrawn) = (Vec::new(), Vec::new());
-        let (mut late, mut done) = (Vec::new(), Vec::new());
-        while let Some(output) = state.files.poll_output() {
-            match output {
-                FileOutput::Send { request, operation, how, needs_answer } => {
-                    sends.push((request, operation, how, needs_answer));
-                }
-                FileOutput::Withdraw(request) => match state.sent.get(&request) {
-                    Some(ticket) => withdrawn.push(*ticket),
-                    None => state.unwanted.extend([request]),
-                },
-                FileOutput::Complete { ticket, result } => {
-                    done.extend(state.callers.remove(&ticket).map(|caller| (caller, result)));
-                }
-                FileOutput::Late(result) => late.push(result),
-                FileOutput::Rescue(rescue) => {
-                    if let Some(rescuer) = &state.rescuer {
-                        rescuer(rescue);
-                    }
-                }
-                FileOutput::Undecodable => warn!(
-                    "a quorum of replicas sent an answer that cannot be decoded; do they run \
-                     another version?"
-                ),
-                FileOutput::Lost { name, changes } => error!(
-                    "lost {changes} changes in the directory {:?}: the replicas did not confirm \
-                     them in time, refused them, or gave the directory to others. While the mount \
-                     runs, programs that use its files get EIO",
-                    String::from_utf8_lossy(&name)
-                ),
-            }
-        }
-        self.plan(&mut state);
-        let notices: Vec<_> = std::iter::from_fn(|| state.files.poll_notice()).collect();
-        drop(state);
-        // First: the fence of an unlock covers only what was withdrawn before it.
-        withdrawn.into_iter().for_each(|ticket| self.backend.withdraw(ticket));
-        for (request, operation, how, needs_answer) in sends {
-            self.send(request, operation, how, needs_answer);
-        }
-        late.into_iter().for_each(|result| self.tell(ClientEvent::Late(result)));
-        done.into_iter().for_each(|(caller, result)| unnested(move || caller(result)));
-        notices.into_iter().for_each(|notice| self.notice(notice));
-    }
-
-    fn notice(self: &Arc<Self>, notice: Notice) {
-        match notice {
-            Notice::Drain(question) => {
-                let drain: Arc<dyn Send + Sync> = Arc::new(Drain(Arc::clone(self), question));
-                let drainers = self.state.lock().drainers.clone();
-                drainers.iter().for_each(|drainer| drainer(Arc::clone(&drain)));
-            }
-            Notice::LocksLost(files) => warn!(
-                "the replicas closed this client's session and released its locks: {files} open \
-                 files had some and give EIO until they are closed"
-            ),
-            Notice::Retrying { task, cause } => warn!("cannot {task}: {cause}; trying again"),
-            other => warn!("{other:?}"),
-        }
-    }
-
-    fn send(self: &Arc<Self>, request: u64, operation: Bytes, how: How, needs_answer: bool) {
-        let shared = Arc::clone(self);
-        let done: Done = Box::new(move |result| unnested(move || shared.answered(request, result)));
-        let sending = (!how.is_read()).then(|| self.sending.read_recursive());
-        if sending.is_some() && self.state.lock().unwanted.remove(&request) {
-            drop(sending);
-            return done(Err(Failure::Deadline));
-        }
-        let ticket = if needs_answer {
-            self.backend.submit_without_deadline(operation, done)
-        } else {
-            self.backend.submit(operation, how, done)
-        };
-        let mut state = self.state.lock();
-        if state.files.is_under_way(request) {
-            state.sent.insert(request, ticket);
-        }
-        if state.unwanted.remove(&request) {
-            drop(state);
-            self.backend.withdraw(ticket);
-        }
-    }
-
-    fn answered(self: &Arc<Self>, request: u64, result: Result<Bytes, Failure>) {
-        let mut state = self.state.lock();
-        state.sent.remove(&request);
-        state.files.answered(self.now(), request, result, &self.backend);
-        self.act(state);
-    }
-
-    /// Has the timer call when something is due.
-    fn plan(self: &Arc<Self>, state: &mut State) {
-        let Some(due) = state.files.poll_timeout() else { return };
-        if state.planned.is_some_and(|planned| planned <= due) {
-            return;
-        }
-        state.planned = Some(due);
-        let pause = Duration::from_nanos(due.0.saturating_sub(self.now().0));
-        self.timer.later(self, pause, move |shared| {
-            shared.state.lock().planned.take_if(|planned| *planned == due);
-            shared.step(FileClient::on_timeout);
-        });
     }
 }

@@ -12,8 +12,8 @@
 //! | reads, listings and prefetch | `prefetch.rs` |
 //! | callers whose groups are unknown | `groups.rs` |
 //!
-//! Each duty adds methods to [`Step`]. None is entered again while it runs: even an answer that is
-//! at hand goes through a queue.
+//! Each duty adds methods to [`Step`]. None is entered again while it runs: an answer that is at
+//! hand goes through a queue, unless nothing follows from it.
 
 mod atime;
 mod groups;

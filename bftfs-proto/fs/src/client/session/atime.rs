@@ -12,6 +12,7 @@
 use alloc::boxed::Box;
 use alloc::collections::{BTreeMap, BTreeSet};
 
+use bftfs_proto::client::How;
 use bytes::Bytes;
 
 use crate::attributes::{Ino, Time};
@@ -19,11 +20,11 @@ use crate::call::{Call, Credentials};
 use crate::client::calls::ReadPolicy;
 use crate::client::faults::FileFault;
 use crate::errno::Errno;
-use crate::operation::Operation;
+use crate::operation::{Operation, Response};
 
 use super::jobs::{Job, Kind};
 use super::order::{Key, Name};
-use super::{Answer, Pending, SECOND_NANOS, Step, Timer, attributes, call_of};
+use super::{Answer, OWN_TICKETS, Pending, SECOND_NANOS, Step, Timer, Work, attributes, call_of};
 
 /// How long updates are put off. Other clients see an atime that is older by this.
 const PAUSE_NANOS: u64 = 5 * SECOND_NANOS;
@@ -73,9 +74,22 @@ impl Atimes {
 impl Step<'_> {
     /// A file is read without an update. Has one follow if that is due.
     pub(super) fn note_read(&mut self, ino: Ino, who: &Credentials, read: Operation) {
-        let number = self.session.begin(Key::Atime(ino));
-        let update = Update { ino, number, read: call_of(who, read), time: self.session.time() };
-        self.ask_for_atime(Phase::Check, update);
+        let (number, time) = (self.session.number(), self.session.time());
+        let ticket = OWN_TICKETS + number;
+        let outcome = self.submit(ticket, call_of(who, Operation::Getattr { ino }), How::Read);
+        // Most reads end here.
+        if let Some(Ok(Response::Attributes(found))) = &outcome {
+            let planned = self.session.atimes.planned.get(&ino);
+            let is_planned =
+                planned.is_some_and(|it| it.time == found.ctime && it.read.credentials == *who);
+            if is_planned || !found.is_access_due(time) {
+                return;
+            }
+        }
+        let update = Update { ino, number, read: call_of(who, read), time };
+        self.session.order.begin(Key::Atime(ino), number);
+        self.session.pending.insert(ticket, Pending::Atime(Phase::Check, update));
+        self.session.work.extend(outcome.map(|outcome| Work::Answered(ticket, Ok(outcome))));
     }
 
     fn ask_for_atime(&mut self, phase: Phase, update: Update) {

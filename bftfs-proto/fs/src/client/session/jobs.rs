@@ -284,6 +284,13 @@ impl Step<'_> {
             return self.conclude(job, Err(Failure::Deadline));
         }
         let outcome = self.submit(job.ticket, call, how);
+        // The most frequent calls skip the queue. No further operation follows these.
+        if let (State::Sent, Operation::Lookup { .. } | Operation::Getattr { .. }) =
+            (&state, &job.call.operation)
+            && let Some(outcome) = outcome
+        {
+            return self.conclude(job, Ok(outcome));
+        }
         (job.state, job.has_waited) = (state, outcome.is_none());
         self.session.work.extend(outcome.map(|outcome| Work::Answered(job.ticket, Ok(outcome))));
         self.session.jobs.insert(job.ticket, job);
