@@ -382,9 +382,9 @@ fn a_failed_release_is_repeated() {
 fn orphans_of_an_unlink_that_timed_out_are_released() {
     let (held, volume) = Held::new();
     let (_, open) = create(&volume, b"open");
-    let (_, handle) = create(&volume, b"a");
-    volume.release(handle);
     for (name, is_open) in [(b"a".as_slice(), false), (b"open", true)] {
+        // The second time, this also sends the fence that follows a timeout.
+        volume.release(create(&volume, b"a").1);
         held.hold(true);
         let (then, removed) = slot();
         volume.unlink(ROOT, 1, name, then);

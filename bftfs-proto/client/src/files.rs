@@ -160,7 +160,7 @@ impl Files {
         let path = path.as_ref();
         let made = self.place(path).and_then(|place| {
             let (parent, name) = place.named(Errno::EEXIST)?;
-            self.make(Operation::Mkdir { parent, name, mode: 0o755 })
+            self.ask(Operation::Mkdir { parent, name, mode: 0o755 })
         });
         made.map(drop).map_err(FileError::about("create", path))
     }
@@ -178,7 +178,7 @@ impl Files {
                 self.look_up_directory(parent, &name)?;
                 return Err(Errno::EISDIR.into());
             }
-            self.remove(Operation::Unlink { parent, name, keep: false })
+            self.ask(Operation::Unlink { parent, name, keep: false })
         });
         removed.map(drop).map_err(FileError::about("remove", path))
     }
@@ -212,7 +212,7 @@ impl Files {
                 self.look_up_directory(parent, &name)?;
             }
             let (mode, keep) = (RenameMode::Replace, false);
-            self.remove(Operation::Rename { parent, name, new_parent, new_name, mode, keep })
+            self.ask(Operation::Rename { parent, name, new_parent, new_name, mode, keep })
         };
         rename().map(drop).map_err(FileError::about("rename", from))
     }
@@ -222,26 +222,19 @@ impl Files {
     /// # Errors
     /// Those of the operation, or if no quorum answers.
     pub fn ask(&self, operation: Operation) -> Result<Response, Cause> {
-        if let Operation::Unlink { keep: false, .. } | Operation::Rename { keep: false, .. } =
-            operation
-        {
-            return self.remove(operation);
+        // The session would release an orphan that the caller wants kept.
+        let keeps = matches!(
+            operation,
+            Operation::Unlink { keep: true, .. } | Operation::Rename { keep: true, .. }
+        );
+        if keeps || operation.effect().allows_fast_read() || operation.reads_contents() {
+            return Ok(self.session.connection.ask(self.call_of(operation))??);
         }
-        Ok(self.session.connection.ask(self.call_of(operation))??)
+        self.session.call(FileCall::Plain(self.call_of(operation)))
     }
 
     fn call_of(&self, operation: Operation) -> Call {
         Call { credentials: self.who.clone(), operation }
-    }
-
-    /// Has an unlink or a rename executed, which keeps a file that is open here.
-    fn remove(&self, operation: Operation) -> Result<Response, Cause> {
-        self.session.call(FileCall::Remove { call: self.call_of(operation), is_sought: false })
-    }
-
-    /// Makes a name, which no removal that has timed out can take any more.
-    fn make(&self, operation: Operation) -> Result<Response, Cause> {
-        self.session.call(FileCall::Plain(self.call_of(operation)))
     }
 
     fn put(&self, path: &Path, data: &[u8], append: bool) -> Result<(), FileError> {
@@ -249,7 +242,7 @@ impl Files {
             let (parent, name) = self.place_of_file(path)?;
             let (mode, exclusive, mask, truncate) = (FILE_MODE, false, access::WRITE, !append);
             let create = Operation::Create { parent, name, mode, exclusive, mask, truncate };
-            let ino = attributes_in(self.make(create))?.ino;
+            let ino = attributes_in(self.ask(create))?.ino;
             let bytes = write_bytes_max(&self.who);
             for (offset, part) in (0..).step_by(bytes).zip(data.chunks(bytes)) {
                 let data = Bytes::copy_from_slice(part);

@@ -165,7 +165,7 @@ impl FileClient {
         cache: &impl AnswerStore,
     ) {
         self.behind.answered(now, request, result, &|key| cache.lookup(key));
-        self.step(now, cache, Step::keep_repeated);
+        self.step(now, cache, Step::note_repeated);
     }
 
     /// An event of the client below.

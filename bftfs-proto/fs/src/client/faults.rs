@@ -46,7 +46,7 @@ faults! {
     TrustKept = "trust-kept";
     /// The same only after changes were lost, such as the unlink that kept it (0.2.0).
     TrustLostUnlink = "trust-lost-unlink";
-    /// No fence follows a release or an unlink that has timed out.
+    /// No fence follows a change that has timed out.
     NoFence = "no-fence";
     /// Orphans are not released if the operation that kept them had timed out.
     IgnoreLate = "ignore-late";

@@ -3,6 +3,7 @@
 //! | duty | file |
 //! |---|---|
 //! | the way of a call: what it waits for, and where its answer goes | `jobs.rs`, `order.rs` |
+//! | changes that timed out | `fences.rs` |
 //! | handles, and unlinks of open files | `open.rs` |
 //! | the release of orphans | `releases.rs` |
 //! | renewal, and files that other clients unlink | `renewal.rs` |
@@ -16,6 +17,7 @@
 //! hand goes through a queue, unless nothing follows from it.
 
 mod atime;
+mod fences;
 mod groups;
 mod jobs;
 mod locks;
@@ -115,6 +117,7 @@ pub(super) struct Session {
     due: BTreeSet<(Mono, Timer)>,
     work: VecDeque<Work>,
     order: Order,
+    timeouts: fences::Timeouts,
     files: open::Files,
     releases: releases::Releases,
     renewal: renewal::Renewal,

@@ -3,6 +3,7 @@
 mod atime;
 mod closes;
 mod input;
+mod late;
 mod locks;
 mod orphans;
 mod overlaps;

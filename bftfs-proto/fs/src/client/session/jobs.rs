@@ -14,6 +14,7 @@ use crate::client::calls::{FileCall, OpenId, ReadPolicy};
 use crate::client::faults::FileFault;
 use crate::operation::{Operation, Response};
 
+use super::fences::is_change;
 use super::groups::Check;
 use super::order::{Key, Name, Waiter};
 use super::{Answer, DONE, INVALID, IO_ERROR, Step, Work, attributes, own_call};
@@ -30,10 +31,10 @@ pub(super) struct Job {
     pub(super) call: Call,
     /// What it still has to wait for.
     pub(super) waits: Vec<Key>,
-    /// What others wait for until it ends.
-    marks: Vec<Key>,
-    /// It opens a file or gives one a name, so it must not overtake an unlink that timed out.
-    pub(super) needs_fence: bool,
+    /// What others wait for until it ends, each with its number.
+    pub(super) marks: Vec<(Key, u64)>,
+    /// It is past the point at which it could overtake a change that timed out.
+    pub(super) is_fenced: bool,
     state: State,
     /// Whether an answer was not at hand.
     pub(super) has_waited: bool,
@@ -138,7 +139,7 @@ impl Step<'_> {
             call: own_call(Operation::Null),
             waits: Vec::new(),
             marks: Vec::new(),
-            needs_fence: false,
+            is_fenced: false,
             state: State::Waiting,
             has_waited: false,
             is_cancelled: false,
@@ -190,15 +191,7 @@ impl Step<'_> {
             if let Some(touch) = later {
                 self.note_read(ino, &call.credentials, Operation::Readlink { ino, touch });
             }
-        } else if !operation.effect().allows_fast_read() && !operation.reads_contents() {
-            job.needs_fence = matches!(
-                operation,
-                Operation::Create { .. }
-                    | Operation::Mknod { .. }
-                    | Operation::Mkdir { .. }
-                    | Operation::Symlink { .. }
-                    | Operation::Link { .. }
-            );
+        } else if is_change(operation) {
             operation.inos().for_each(|ino| self.after_atime(&mut job, *ino));
         }
         job.call = call;
@@ -208,7 +201,7 @@ impl Step<'_> {
     /// Later calls that wait for `key` wait until this job has ended.
     pub(super) fn mark(&mut self, job: &mut Job, key: Key) {
         self.session.order.begin(key.clone(), job.number);
-        job.marks.push(key);
+        job.marks.push((key, job.number));
     }
 
     pub(super) fn resume(&mut self, ticket: u64) {
@@ -225,14 +218,17 @@ impl Step<'_> {
                 return self.hasten_atime(&key);
             }
         }
-        job.needs_fence &= !self.session.breaks(FileFault::NoFence);
-        if let Some(timeouts) = self.session.files.unfenced().filter(|_| job.needs_fence) {
-            return self.send(
-                job,
-                State::Fencing(timeouts),
-                own_call(Operation::Null),
-                How::Fenced,
-            );
+        if !job.is_fenced && !self.session.breaks(FileFault::NoFence) {
+            let (changes, waiter) = (is_change(&job.call.operation), Waiter::Job(job.ticket));
+            if changes && self.session.order.wait(&Key::Cancelled, job.number, waiter) {
+                self.session.jobs.insert(job.ticket, job);
+                return;
+            }
+            let opens = matches!(job.kind, Kind::Open { .. } | Kind::Created { .. });
+            if let Some(timeouts) = self.session.timeouts.unfenced(changes, opens) {
+                let fence = own_call(Operation::Null);
+                return self.send(job, State::Fencing(timeouts), fence, How::Fenced);
+            }
         }
         match Check::of(&job.call) {
             Some(check) => self.check(job, Box::new(check)),
@@ -251,7 +247,7 @@ impl Step<'_> {
     fn perform(&mut self, mut job: Box<Job>) {
         match &job.kind {
             &Kind::Created { open, writes, found } => {
-                return self.end_open(&job, (open, writes), found);
+                return self.created(job, (open, writes), found);
             }
             Kind::Wait => return self.end_job(&job, DONE),
             Kind::Sync(..) if self.session.breaks(FileFault::EarlySync) => {
@@ -300,8 +296,8 @@ impl Step<'_> {
         let Some(mut job) = self.session.jobs.remove(&ticket) else { return };
         match core::mem::replace(&mut job.state, State::Waiting) {
             State::Fencing(timeouts) if answer == DONE => {
-                self.session.files.fenced(timeouts);
-                job.needs_fence = false;
+                self.session.timeouts.fenced(timeouts);
+                job.is_fenced = true;
                 self.advance(job);
             }
             State::Checking(mut check) => match check.judge(&job.call.credentials, answer) {
@@ -310,9 +306,9 @@ impl Step<'_> {
             },
             State::Sent => {
                 // Nothing that follows from the answer can be overtaken.
-                job.needs_fence = false;
-                if let Kind::Remove(..) = job.kind {
-                    self.session.files.note_timeout(&answer);
+                job.is_fenced = true;
+                if is_change(&job.call.operation) {
+                    self.session.timeouts.note(&answer, matches!(job.kind, Kind::Remove(..)));
                 }
                 self.conclude(job, answer);
             }
@@ -360,7 +356,7 @@ impl Step<'_> {
 
     pub(super) fn end_job(&mut self, job: &Job, result: Answer) {
         self.session.complete(job.ticket, result);
-        job.marks.iter().for_each(|key| self.session.end(key.clone(), job.number));
+        job.marks.iter().for_each(|(key, number)| self.session.end(key.clone(), *number));
     }
 
     /// Nothing more is sent for this call, and what is under way is withdrawn.

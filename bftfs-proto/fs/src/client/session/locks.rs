@@ -11,6 +11,7 @@
 //! close(2) and RELEASE.
 
 mod acquire;
+mod exclusive;
 mod pending;
 mod unlock;
 
@@ -69,8 +70,7 @@ struct Known {
     may_hold: bool,
     /// Its program was told that it has a lock. Otherwise it would release none.
     was_granted: bool,
-    /// The first and the last byte that it was granted exclusively.
-    exclusive: Option<(u64, u64)>,
+    exclusive: exclusive::Exclusive,
     /// The number of unlocks without an answer.
     unlocks: usize,
     /// The unlocks that failed, to be sent again.
@@ -221,6 +221,7 @@ impl Step<'_> {
             (known.may_hold, known.was_granted) = (false, false);
             known.failures += 1;
             known.overdue.clear();
+            known.exclusive.clear();
         }
         self.session.notices.extend((!files.is_empty()).then_some(Notice::LocksLost(files.len())));
         files.into_iter().for_each(|ino| *locks.lost.entry(ino).or_default() += 1);

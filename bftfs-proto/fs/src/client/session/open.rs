@@ -12,16 +12,10 @@
 //! lost. It only notes that the file *may* be kept. Keeping it twice is harmless, and so is a
 //! release of a file that is not kept, unless it comes after the file was kept anew. So no release
 //! is sent for an open file, and an open waits for a release of its file that is under way.
-//!
-//! A release or an unlink that timed out may still be executed, also after later operations. So may
-//! one that failed because the client was revoked for a while. The next call that opens a file or
-//! gives it a name therefore first sends a [fence](bftfs_proto::client::How::Fenced).
 
 use alloc::boxed::Box;
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
-
-use bftfs_proto::client::Failure;
 
 use crate::attributes::{Attributes, Ino};
 use crate::call::{Call, Credentials};
@@ -41,10 +35,6 @@ pub(super) struct Files {
     pub(super) open: BTreeMap<Ino, OpenFile>,
     /// The jobs that remove each name, by number, and whether it was looked up meanwhile.
     removals: BTreeMap<(Name, u64), bool>,
-    /// How many releases and unlinks have timed out.
-    timeouts: u64,
-    /// How many of them are known to be over.
-    fenced: u64,
 }
 
 /// A file that is open, or about to be.
@@ -81,21 +71,6 @@ impl Files {
     pub(super) fn orphaned(&mut self, ino: Ino) -> bool {
         self.open.get_mut(&ino).map(|open| open.may_be_kept = true).is_none()
     }
-
-    /// Notes the answer to an operation that frees files.
-    pub(super) fn note_timeout(&mut self, answer: &Answer) {
-        self.timeouts += u64::from(matches!(answer, Err(Failure::Deadline | Failure::Refused)));
-    }
-
-    /// The number to pass to [`Self::fenced`], if such an operation may still be executed.
-    pub(super) fn unfenced(&self) -> Option<u64> {
-        (self.fenced < self.timeouts).then_some(self.timeouts)
-    }
-
-    /// A fence was answered that was sent after so many timeouts.
-    pub(super) fn fenced(&mut self, timeouts: u64) {
-        self.fenced = self.fenced.max(timeouts);
-    }
 }
 
 impl Step<'_> {
@@ -116,7 +91,7 @@ impl Step<'_> {
         } else {
             return self.end_job(&job, INVALID);
         }
-        (job.kind, job.call, job.needs_fence) = (Kind::Open { open, writes }, call, true);
+        (job.kind, job.call) = (Kind::Open { open, writes }, call);
         self.advance(job);
     }
 
@@ -135,7 +110,7 @@ impl Step<'_> {
             // It may be an old file, whose release is under way.
             job.waits.push(Key::Release(found.ino));
             job.kind = Kind::Created { open: new.0, writes: new.1, found };
-            (job.call.operation, job.needs_fence) = (Operation::Null, true);
+            (job.call.operation, job.is_fenced) = (Operation::Null, false);
             return self.advance(job);
         };
         if mask == access::READ && !truncate {
@@ -149,6 +124,16 @@ impl Step<'_> {
         // may be about to free it.
         job.kind = Kind::OpenOrphan { open: new.0, writes: new.1, found };
         job.call.operation = Operation::Hold { inos: Vec::from([ino]) };
+        self.advance(job);
+    }
+
+    /// Ends a create. If its file was released meanwhile, it may be gone, and is opened again.
+    pub(super) fn created(&mut self, mut job: Box<Job>, new: (OpenId, bool), found: Attributes) {
+        if !self.session.releases.is_recent(found.ino) {
+            return self.end_open(&job, new, found);
+        }
+        job.kind = Kind::Open { open: new.0, writes: new.1 };
+        job.call.operation = Operation::Open { ino: found.ino, mask: 0, truncate: false };
         self.advance(job);
     }
 
@@ -237,7 +222,6 @@ impl Step<'_> {
         let mut names = Vec::from([taken.clone()]);
         if let Operation::Rename { parent, name, .. } = &call.operation {
             names.push((*parent, name.clone()));
-            job.needs_fence = true;
         }
         for name in names {
             self.after_atime_of_name(&mut job, &name);
@@ -267,19 +251,27 @@ impl Step<'_> {
         }
     }
 
-    /// An unlink that has met another client's delegation may be repeated for minutes. It keeps its
-    /// file from now on, so that no open has to wait for it.
-    pub(in crate::client) fn keep_repeated(&mut self) {
-        if let Some((ticket, Operation::Unlink { keep, .. } | Operation::Rename { keep, .. })) =
-            self.behind.last_retry()
-            && let Some(Job { kind: Kind::Remove(name, _), number, .. }) =
-                self.session.jobs.get(&ticket).map(Box::as_ref)
+    /// An operation that has met another client's delegation may be repeated for minutes. An unlink
+    /// keeps its file from now on, so that no open has to wait for it. A create has opened nothing
+    /// so far, so no orphan has to.
+    pub(in crate::client) fn note_repeated(&mut self) {
+        let Some((ticket, operation)) = self.behind.last_retry() else { return };
+        let Some(mut job) = self.session.jobs.remove(&ticket) else { return };
+        if let (
+            Operation::Unlink { keep, .. } | Operation::Rename { keep, .. },
+            Kind::Remove(name, _),
+        ) = (&mut *operation, &job.kind)
         {
             *keep = true;
-            let (name, number) = (name.clone(), *number);
-            self.session.end(Key::Discards, number);
-            self.session.end(Key::Discard(name), number);
+            self.session.end(Key::Discards, job.number);
+            self.session.end(Key::Discard(name.clone()), job.number);
+        } else if let Operation::Create { .. } | Operation::Tmpfile { .. } = operation
+            && let Some((_, number)) = job.marks.iter_mut().find(|it| it.0 == Key::Creations)
+        {
+            self.session.end(Key::Creations, *number);
+            *number = self.session.begin(Key::Creations);
         }
+        self.session.jobs.insert(ticket, job);
     }
 
     pub(super) fn removed(&mut self, job: &Job, name: Name, is_sought: bool, answer: Answer) {

@@ -25,8 +25,16 @@ pub(super) struct Releases {
     /// They go with the next operation, so many files are released with few.
     waiting: VecDeque<(Ino, u64)>,
     sent: Vec<(Ino, u64)>,
+    /// The files whose releases have ended during creates, each with a number from that moment.
+    recent: VecDeque<(Ino, u64)>,
     /// The last release failed. It is reported once.
     has_failed: bool,
+}
+
+impl Releases {
+    pub(super) fn is_recent(&self, ino: Ino) -> bool {
+        self.recent.iter().any(|(released, _)| *released == ino)
+    }
 }
 
 impl Step<'_> {
@@ -96,12 +104,16 @@ impl Step<'_> {
 
     pub(super) fn released(&mut self, answer: &Answer) {
         let session = &mut *self.session;
-        session.files.note_timeout(answer);
+        session.timeouts.note(answer, true);
         let sent = core::mem::take(&mut session.releases.sent);
         for &(ino, number) in &sent {
             session.end(Key::Release(ino), 0);
             session.end(Key::Releases, number);
         }
+        let (number, oldest) = (session.number(), session.order.oldest(&Key::Creations));
+        let recent = &mut session.releases.recent;
+        recent.extend(sent.iter().map(|(ino, _)| (*ino, number)));
+        recent.drain(..recent.partition_point(|(_, number)| *number < oldest));
         let had_failed = core::mem::replace(&mut session.releases.has_failed, *answer != DONE);
         if *answer == DONE {
             return self.send_releases();

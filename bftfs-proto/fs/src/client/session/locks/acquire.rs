@@ -306,9 +306,8 @@ impl Step<'_> {
         let known = self.session.locks.owners.entry(request.owner).or_default();
         known.abandoned += 1;
         // A wait that is granted later would turn an exclusive lock into a shared one, unnoticed.
-        let Lock { start, end, kind, .. } = request.lock.0;
-        let overlaps = known.exclusive.is_some_and(|(first, last)| first <= end && start <= last);
-        if request.waits && request.sent.is_some() && kind == LockKind::Read && overlaps {
+        if request.waits && request.sent.is_some() && known.exclusive.is_downgraded_by(request.lock)
+        {
             *self.session.locks.lost.entry(request.owner.ino).or_default() += 1;
         }
         match request.state {
@@ -341,12 +340,17 @@ impl Step<'_> {
         let State::Cancelling(error) = core::mem::replace(&mut request.state, State::Idle) else {
             return;
         };
-        let (owner, call) = (request.owner, request.cancellation());
+        let Request { owner, lock, caller, .. } = *request;
+        let call = request.cancellation();
         match answer {
             Ok(Ok(Response::Done)) => {}
             Ok(Ok(Response::Locked { .. })) => return self.set_answered(ticket, answer.clone()),
             _ => {
                 self.known(owner).may_have_gained();
+                // As in `abandon_lock`.
+                if caller != Caller::Gone && self.known(owner).exclusive.is_downgraded_by(lock) {
+                    *self.session.locks.lost.entry(owner.ino).or_default() += 1;
+                }
                 self.unlock(owner, call, None);
             }
         }
@@ -355,8 +359,7 @@ impl Step<'_> {
 
     fn end_lock(&mut self, ticket: u64, result: Answer) {
         let locks = &mut self.session.locks;
-        let Some(Request { owner, caller, sent, asked, lock: (lock, _), .. }) =
-            locks.requests.remove(&ticket)
+        let Some(Request { owner, caller, sent, asked, lock, .. }) = locks.requests.remove(&ticket)
         else {
             return;
         };
@@ -375,9 +378,8 @@ impl Step<'_> {
         let known = self.known(owner);
         known.requests -= usize::from(sent.is_some());
         known.abandoned -= usize::from(caller == Caller::Gone);
-        if result == DONE && lock.kind == LockKind::Write {
-            let (first, last) = known.exclusive.unwrap_or((lock.start, lock.end));
-            known.exclusive = Some((first.min(lock.start), last.max(lock.end)));
+        if result == DONE {
+            known.exclusive.set(lock);
         }
         known.was_granted |= result == DONE;
         if caller != Caller::Gone {

@@ -61,6 +61,8 @@ impl Step<'_> {
     pub(super) fn unlock(&mut self, owner: Owner, call: Call, ticket: Option<u64>) {
         let known = self.known(owner);
         known.begin_request();
+        // The wait may be granted until its cancellation is executed.
+        known.overlapping |= matches!(call.operation, Operation::CancelLockOf { .. });
         known.unlocks += 1;
         let number = self.session.number();
         self.session.locks.unlocks.insert(number, Unlock { owner, call, ticket });
@@ -87,14 +89,23 @@ impl Step<'_> {
         known.unlocks -= 1;
         let (mut result, ends_wait) =
             (DONE, matches!(call.operation, Operation::CancelLockOf { .. }));
+        // Its program goes on relying on the lock.
+        let is_refused =
+            ticket.is_some() && matches!(answer, Ok(Err(Errno::EINVAL | Errno::ENOLCK)));
+        if let Operation::ReleaseLocks { .. } = call.operation {
+            known.exclusive.clear();
+        } else if let Operation::SetLockOf { lock, class, .. } = call.operation
+            && !is_refused
+        {
+            known.exclusive.set((lock, class));
+        }
         match answer {
             Ok(Ok(Response::Locked { any: true })) => known.may_have_gained(),
             Ok(Ok(Response::Done | Response::Locked { any: false })) => {
                 known.may_hold &= known.overlapping || ends_wait;
                 known.was_granted &= known.may_hold;
             }
-            // It is refused, and its program goes on relying on the lock.
-            Ok(Err(Errno::EINVAL | Errno::ENOLCK)) if ticket.is_some() => result = answer,
+            _ if is_refused => result = answer,
             error => {
                 known.failures += 1;
                 if !known.overdue.contains(&call) {
