@@ -466,9 +466,10 @@ fn failures_of_the_cluster_are_errors_of_calls() {
     let (held, volume) = Held::new();
     held.hold(true);
     for (failure, error) in [
-        (Failure::Deadline, Error::TIMEDOUT),
         (Failure::SessionLost, Error::IO),
         (Failure::ResultLost, Error::IO),
+        // The last, because a fence follows it.
+        (Failure::Deadline, Error::TIMEDOUT),
     ] {
         let (then, answer) = slot();
         volume.mkdir(ROOT, 1, b"d", 0o755, then);

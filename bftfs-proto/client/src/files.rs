@@ -160,7 +160,7 @@ impl Files {
         let path = path.as_ref();
         let made = self.place(path).and_then(|place| {
             let (parent, name) = place.named(Errno::EEXIST)?;
-            self.ask(Operation::Mkdir { parent, name, mode: 0o755 })
+            self.change(Operation::Mkdir { parent, name, mode: 0o755 })
         });
         made.map(drop).map_err(FileError::about("create", path))
     }
@@ -178,7 +178,7 @@ impl Files {
                 self.look_up_directory(parent, &name)?;
                 return Err(Errno::EISDIR.into());
             }
-            self.ask(Operation::Unlink { parent, name, keep: false })
+            self.change(Operation::Unlink { parent, name, keep: false })
         });
         removed.map(drop).map_err(FileError::about("remove", path))
     }
@@ -191,7 +191,7 @@ impl Files {
         let path = path.as_ref();
         let removed = self.place(path).and_then(|place| {
             let (parent, name) = place.named(Errno::EINVAL)?;
-            self.ask(Operation::Rmdir { parent, name, keep: false })
+            self.change(Operation::Rmdir { parent, name, keep: false })
         });
         removed.map(drop).map_err(FileError::about("remove", path))
     }
@@ -212,29 +212,32 @@ impl Files {
                 self.look_up_directory(parent, &name)?;
             }
             let (mode, keep) = (RenameMode::Replace, false);
-            self.ask(Operation::Rename { parent, name, new_parent, new_name, mode, keep })
+            self.change(Operation::Rename { parent, name, new_parent, new_name, mode, keep })
         };
         rename().map(drop).map_err(FileError::about("rename", from))
     }
 
-    /// Has any operation executed in this session, which lasts as long as these files do.
+    /// Has any operation executed in this session, which lasts as long as these files do. Unlike
+    /// the other methods, it leaves the order of changes after a timeout to the caller.
     ///
     /// # Errors
     /// Those of the operation, or if no quorum answers.
     pub fn ask(&self, operation: Operation) -> Result<Response, Cause> {
-        // The session would release an orphan that the caller wants kept.
-        let keeps = matches!(
-            operation,
-            Operation::Unlink { keep: true, .. } | Operation::Rename { keep: true, .. }
-        );
-        if keeps || operation.effect().allows_fast_read() || operation.reads_contents() {
-            return Ok(self.session.connection.ask(self.call_of(operation))??);
+        if let Operation::Unlink { keep: false, .. } | Operation::Rename { keep: false, .. } =
+            operation
+        {
+            return self.change(operation);
         }
-        self.session.call(FileCall::Plain(self.call_of(operation)))
+        Ok(self.session.connection.ask(self.call_of(operation))??)
     }
 
     fn call_of(&self, operation: Operation) -> Call {
         Call { credentials: self.who.clone(), operation }
+    }
+
+    /// Makes a change that none that has timed out can follow, and that keeps open files.
+    fn change(&self, operation: Operation) -> Result<Response, Cause> {
+        self.session.call(FileCall::Plain(self.call_of(operation)))
     }
 
     fn put(&self, path: &Path, data: &[u8], append: bool) -> Result<(), FileError> {
@@ -242,11 +245,11 @@ impl Files {
             let (parent, name) = self.place_of_file(path)?;
             let (mode, exclusive, mask, truncate) = (FILE_MODE, false, access::WRITE, !append);
             let create = Operation::Create { parent, name, mode, exclusive, mask, truncate };
-            let ino = attributes_in(self.ask(create))?.ino;
+            let ino = attributes_in(self.change(create))?.ino;
             let bytes = write_bytes_max(&self.who);
             for (offset, part) in (0..).step_by(bytes).zip(data.chunks(bytes)) {
                 let data = Bytes::copy_from_slice(part);
-                self.ask(Operation::Write { ino, offset, append, data })?;
+                self.change(Operation::Write { ino, offset, append, data })?;
             }
             Ok(())
         };

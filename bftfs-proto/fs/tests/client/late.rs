@@ -1,10 +1,12 @@
 //! Late changes, releases that meet a create, and waits whose cancellation fails.
 
-use bftfs_fs::client::FileCall;
+use bftfs_fs::client::{FileCall, OpenId, UNKNOWN_GROUPS};
 use bftfs_fs::{Errno, Ino, Lock, LockKind, Operation, ROOT, RenameMode};
 use bftfs_proto::client::Failure;
 
-use crate::rig::calls::{DONE, EAGAIN, EIO, File, attributes, byte, create, plain, unlink};
+use crate::rig::calls::{
+    DONE, EAGAIN, EIO, File, as_root, attributes, byte, create, plain, unlink,
+};
 use crate::rig::{Rig, SECOND, kind};
 
 const RENEW: FileCall = FileCall::Renew { interval_nanos: 30 * SECOND };
@@ -15,7 +17,7 @@ fn rename(from: &'static str, to: &'static str) -> FileCall {
 }
 
 fn mkdir(name: &'static str) -> FileCall {
-    plain(Operation::Mkdir { parent: ROOT, name: name.into(), mode: 0o755 })
+    plain(Operation::Mkdir { parent: ROOT, name: name.into(), mode: 0o777 })
 }
 
 fn shared(lock: Lock) -> Lock {
@@ -119,15 +121,9 @@ fn a_create_opens_no_file_that_a_close_has_freed() {
 
 #[test]
 fn a_removed_file_is_freed_while_a_create_waits_for_a_delegation() {
-    let mut rig = Rig::writing_behind();
-    let top = attributes(rig.call(2, mkdir("top"))).ino;
-    rig.drops_nudges = true;
-    let ino = rig.make("a");
-    rig.start_open(0, create(top, "b"));
-    rig.call(0, unlink("a")).unwrap();
-    rig.pass(20 * SECOND);
-    rig.call(0, plain(Operation::Statfs)).unwrap();
-    assert!(!rig.exists(ino), "statfs has counted it");
+    frees_during(|rig, top| {
+        rig.start_open(0, create(top, "b"));
+    });
 }
 
 /// Two clients have a file open, and the second has locked byte 1.
@@ -261,4 +257,69 @@ fn an_interrupted_wait_breaks_a_file_just_if_it_could_downgrade_a_byte() {
         rig.resume();
         assert_eq!(rig.call(0, file.write("x")) == EIO, breaks, "{end}");
     }
+}
+
+#[test]
+fn an_unlock_does_not_overtake_a_write_that_waits_for_its_fence() {
+    let mut rig = Rig::new();
+    let file = rig.create(0, ROOT, "a");
+    assert_eq!(rig.call(0, file.lock(1)), DONE);
+    rig.hold(kind!(Mkdir));
+    rig.start(0, mkdir("unrelated"));
+    let late = time_out(&mut rig);
+    let writing = rig.start(0, file.write("x"));
+    rig.start(0, file.unlock(1));
+    rig.deliver(late);
+    rig.outcome(writing).unwrap();
+    let last = |kind: crate::rig::Kind| rig.requests.iter().rposition(|it| kind(&it.operation));
+    assert!(last(kind!(Write)) < last(kind!(SetLockOf)));
+}
+
+#[test]
+fn a_write_is_fenced_from_one_that_timed_out_during_its_fence() {
+    let mut rig = Rig::new();
+    let file = rig.create(0, ROOT, "a");
+    rig.hold(kind!(Write | Mkdir));
+    rig.start(0, mkdir("d"));
+    rig.start(0, file.write("old"));
+    let [making, old] = rig.held();
+    rig.time_out(making);
+    rig.deliver(making);
+    rig.hold(kind!(Null));
+    let again = rig.start(0, file.write("new"));
+    rig.time_out(old);
+    rig.resume();
+    rig.deliver(old);
+    rig.outcome(again).unwrap();
+    assert_eq!(rig.contents(file.ino), "new");
+}
+
+/// `begin` starts a create in a directory whose holder does not answer.
+fn frees_during(begin: impl FnOnce(&mut Rig, Ino)) {
+    let mut rig = Rig::writing_behind();
+    let top = attributes(rig.call(2, mkdir("top"))).ino;
+    rig.drops_nudges = true;
+    let ino = rig.make("a");
+    begin(&mut rig, top);
+    rig.call(0, unlink("a")).unwrap();
+    rig.pass(20 * SECOND);
+    rig.call(0, plain(Operation::Statfs)).unwrap();
+    assert!(!rig.exists(ino), "statfs has counted it");
+}
+
+#[test]
+fn a_removed_file_is_freed_while_a_create_waits_behind_an_unlink() {
+    frees_during(|rig, top| {
+        rig.start(0, plain(Operation::Unlink { parent: top, name: "b".into(), keep: false }));
+        rig.start_open(0, create(top, "b"));
+    });
+}
+
+#[test]
+fn a_removed_file_is_freed_while_a_create_checks_its_groups() {
+    frees_during(|rig, top| {
+        let mut call = as_root(create(top, "b"));
+        (call.credentials.uid, call.credentials.groups) = (7, [UNKNOWN_GROUPS].into());
+        rig.start(0, FileCall::Open { open: OpenId(1), call, writes: true });
+    });
 }

@@ -263,6 +263,9 @@ impl Step<'_> {
                 return self.conclude(job, IO_ERROR);
             }
             Kind::Remove(name, _) => self.choose_keep(name.clone(), &mut job),
+            Kind::Open { .. } if !matches!(job.call.operation, Operation::Open { .. }) => {
+                job.marks.push((Key::SentCreations, self.session.begin(Key::SentCreations)));
+            }
             _ => {}
         }
         let (call, how) = (job.call.clone(), job.policy.how(&job.call.operation));
@@ -297,7 +300,7 @@ impl Step<'_> {
         match core::mem::replace(&mut job.state, State::Waiting) {
             State::Fencing(timeouts) if answer == DONE => {
                 self.session.timeouts.fenced(timeouts);
-                job.is_fenced = true;
+                job.is_fenced = !is_change(&job.call.operation);
                 self.advance(job);
             }
             State::Checking(mut check) => match check.judge(&job.call.credentials, answer) {

@@ -266,10 +266,10 @@ impl Step<'_> {
             self.session.end(Key::Discards, job.number);
             self.session.end(Key::Discard(name.clone()), job.number);
         } else if let Operation::Create { .. } | Operation::Tmpfile { .. } = operation
-            && let Some((_, number)) = job.marks.iter_mut().find(|it| it.0 == Key::Creations)
+            && let Some((_, number)) = job.marks.iter_mut().find(|it| it.0 == Key::SentCreations)
         {
-            self.session.end(Key::Creations, *number);
-            *number = self.session.begin(Key::Creations);
+            self.session.end(Key::SentCreations, *number);
+            *number = self.session.begin(Key::SentCreations);
         }
         self.session.jobs.insert(ticket, job);
     }

@@ -24,6 +24,8 @@ pub(super) enum Key {
     Opening(OpenId),
     /// Calls that create and open a file.
     Creations,
+    /// Those whose operation was sent.
+    SentCreations,
     /// Those with this name.
     Create(Name),
     /// Calls that remove this name, or give it to another file.

@@ -47,7 +47,7 @@ impl Step<'_> {
     pub(super) fn release_unless_open(&mut self, ino: Ino, is_sought: bool) {
         let (number, waiter) = (self.session.number(), Waiter::Orphan(ino, is_sought));
         if self.session.files.orphaned(ino)
-            && !self.session.order.wait(&Key::Creations, number, waiter)
+            && !self.session.order.wait(&Key::SentCreations, number, waiter)
         {
             self.release(ino, is_sought);
         }
@@ -110,7 +110,7 @@ impl Step<'_> {
             session.end(Key::Release(ino), 0);
             session.end(Key::Releases, number);
         }
-        let (number, oldest) = (session.number(), session.order.oldest(&Key::Creations));
+        let (number, oldest) = (session.number(), session.order.oldest(&Key::SentCreations));
         let recent = &mut session.releases.recent;
         recent.extend(sent.iter().map(|(ino, _)| (*ino, number)));
         recent.drain(..recent.partition_point(|(_, number)| *number < oldest));

@@ -66,15 +66,14 @@ impl Step<'_> {
         known.unlocks += 1;
         let number = self.session.number();
         self.session.locks.unlocks.insert(number, Unlock { owner, call, ticket });
-        // The write of a killed process must not follow the release of its locks. Once it has
-        // failed, the fence of the unlock sees to that.
-        if !self.session.order.wait(&Key::Cancelled, number, Waiter::Unlock(number)) {
-            self.resume_unlock(number);
-        }
+        self.resume_unlock(number);
     }
 
     pub(in super::super) fn resume_unlock(&mut self, number: u64) {
-        if let Some(call) = self.session.locks.unlocks.get(&number).map(|it| it.call.clone()) {
+        let Some(unlock) = self.session.locks.unlocks.get(&number) else { return };
+        // No earlier write may follow the unlock. Once it has failed, the fence sees to that.
+        let (keys, call) = ([Key::Writes(unlock.owner.ino), Key::Cancelled], unlock.call.clone());
+        if !keys.iter().any(|key| self.session.order.wait(key, number, Waiter::Unlock(number))) {
             self.ask(Pending::Lock(Asked::Unlock(number)), call, How::Ordered);
         }
     }
