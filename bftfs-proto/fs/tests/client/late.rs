@@ -267,6 +267,7 @@ fn an_unlock_does_not_overtake_a_write_that_waits_for_its_fence() {
     rig.hold(kind!(Mkdir));
     rig.start(0, mkdir("unrelated"));
     let late = time_out(&mut rig);
+    assert_eq!(rig.call(0, file.sync()), DONE, "it needs no fence");
     let writing = rig.start(0, file.write("x"));
     rig.start(0, file.unlock(1));
     rig.deliver(late);

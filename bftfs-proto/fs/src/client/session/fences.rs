@@ -13,7 +13,9 @@ use super::Answer;
 
 /// Whether an operation changes more than an atime.
 pub(super) fn is_change(operation: &Operation) -> bool {
-    !operation.effect().allows_fast_read() && !operation.reads_contents()
+    !operation.effect().allows_fast_read()
+        && !operation.reads_contents()
+        && !matches!(operation, Operation::Null)
 }
 
 /// Numbers the changes that have timed out.
