@@ -324,3 +324,28 @@ fn a_removed_file_is_freed_while_a_create_checks_its_groups() {
         rig.start(0, FileCall::Open { open: OpenId(1), call, writes: true });
     });
 }
+
+#[test]
+fn a_lock_whose_release_is_overdue_causes_no_deadlock() {
+    for is_answered_late in [false, true] {
+        let mut rig = Rig::new();
+        let [a, b] = ["a", "b"].map(|name| rig.create(0, ROOT, name));
+        assert_eq!([a.lock(1), b.lock(2)].map(|call| rig.call(0, call)), [DONE; 2]);
+        let first = rig.start(0, a.wait(2));
+        rig.hold(kind!(ReleaseLocks));
+        rig.start(0, a.flush(1));
+        rig.drop_held();
+        rig.hold(kind!(SetLockOf));
+        let second = rig.start(0, b.wait(1));
+        let [waiting] = rig.held();
+        rig.execute(waiting);
+        if is_answered_late {
+            rig.pass(SECOND);
+        }
+        rig.resume();
+        rig.pass(3 * SECOND);
+        assert_eq!((rig.outcome(first), rig.result(second)), (DONE, None));
+        assert_eq!(rig.call(0, b.flush(2)), DONE);
+        assert_eq!(rig.outcome(second), DONE);
+    }
+}

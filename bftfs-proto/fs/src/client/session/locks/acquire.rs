@@ -33,6 +33,8 @@ const POLL_NANOS: u64 = 50 * MILLI_NANOS;
 const POLL_NANOS_MAX: u64 = SECOND_NANOS;
 /// How long the replicas may take to say whether a cancelled call has its lock after all.
 const CANCEL_NANOS: u64 = SECOND_NANOS;
+/// How long a wait in a cycle is repeated while its owner releases other locks.
+const DEADLOCK_NANOS: u64 = 30 * SECOND_NANOS;
 
 const NOT_GRANTED: Answer = Ok(Err(Errno::EAGAIN));
 
@@ -54,6 +56,8 @@ pub(super) struct Request {
     is_granted: bool,
     /// When a holder was first asked for it, and the number of the last question.
     asked: Option<(Mono, u64)>,
+    /// When the replicas first found it in a cycle.
+    deadlocked: Option<Mono>,
 }
 
 #[derive(Debug)]
@@ -62,7 +66,7 @@ enum State {
     Idle,
     /// It waits for the unlocks and abandoned requests of its owner.
     Deferred,
-    /// With the ticket of the operation, and whether a notification has come since.
+    /// With the ticket of the operation, and whether its answer may be out of date.
     Sent(u64, bool),
     /// The wait is being ended. This is the result, unless it has the lock.
     Cancelling(Answer),
@@ -123,6 +127,7 @@ impl Step<'_> {
             is_queued: false,
             is_granted: false,
             asked: None,
+            deadlocked: None,
         };
         self.session.locks.requests.insert(ticket, request);
         if wait {
@@ -230,8 +235,22 @@ impl Step<'_> {
                 locks.questions.insert(number, ticket);
                 self.session.set_timer(repeat, RETRY_NANOS);
             }
-            // That has ended its wait.
-            Ok(Err(Errno::EDEADLK)) => self.end_lock(ticket, answer),
+            // That has ended its wait. The cycle may lead through a lock that its owner has given
+            // up, and whose release is late.
+            Ok(Err(Errno::EDEADLK)) => {
+                request.is_queued = false;
+                let since = *request.deadlocked.get_or_insert(now);
+                let mut own = locks.owners.iter().filter(|it| it.0.number == request.owner.number);
+                let may_pass = matches!(state, State::Sent(_, true))
+                    || own.any(|(_, known)| known.is_unlocking() || known.abandoned > 0);
+                if !may_pass || since.after(DEADLOCK_NANOS) <= now {
+                    self.end_lock(ticket, answer);
+                } else if request.caller == Caller::Waiting {
+                    self.session.set_timer(repeat, RETRY_NANOS);
+                } else {
+                    self.end_lock(ticket, NOT_GRANTED);
+                }
+            }
             Ok(Err(Errno::EAGAIN | Errno::ENOLCK)) => self.give_up(ticket, answer),
             // After any other error it may still have been executed.
             _ => {
@@ -257,9 +276,18 @@ impl Step<'_> {
         let queue = self.session.locks.queues.get(&owner.ino);
         for ticket in queue.map(|queue| queue.tickets.clone()).unwrap_or_default() {
             match self.session.locks.requests.get_mut(&ticket).filter(|it| it.owner == owner) {
-                Some(Request { state: State::Sent(_, is_notified), .. }) => *is_notified = true,
+                Some(Request { state: State::Sent(_, is_outdated), .. }) => *is_outdated = true,
                 Some(_) => self.request_lock(ticket),
                 None => {}
+            }
+        }
+    }
+
+    /// An owner has released locks, which a wait under way may have met in a cycle.
+    pub(super) fn outdate_waits(&mut self, number: u64) {
+        for request in self.session.locks.requests.values_mut() {
+            if let State::Sent(_, is_outdated) = &mut request.state {
+                *is_outdated |= request.owner.number == number;
             }
         }
     }

@@ -115,6 +115,7 @@ impl Step<'_> {
                 self.fail_deferred(owner, &result);
             }
         }
+        self.outdate_waits(owner.number);
         self.settle_owner(owner);
         if let Some(ticket) = ticket
             && let Some(close) = self.session.locks.closes.get_mut(&ticket)
