@@ -110,7 +110,7 @@ impl Step<'_> {
             session.end(Key::Release(ino), 0);
             session.end(Key::Releases, number);
         }
-        let (number, oldest) = (session.number(), session.order.oldest(&Key::SentCreations));
+        let (number, oldest) = (session.number(), session.order.oldest(&Key::Creations));
         let recent = &mut session.releases.recent;
         recent.extend(sent.iter().map(|(ino, _)| (*ino, number)));
         recent.drain(..recent.partition_point(|(_, number)| *number < oldest));

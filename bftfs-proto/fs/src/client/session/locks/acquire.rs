@@ -170,7 +170,8 @@ impl Step<'_> {
         let is_usable = session.files.handles.contains_key(&open) && !session.has_lost_locks(open);
         let Some(request) = session.locks.requests.get_mut(&ticket) else { return };
         let known = session.locks.owners.entry(request.owner).or_default();
-        let is_unwanted = request.caller == Caller::Interrupted && request.is_queued;
+        let is_blocked = request.is_queued || request.deadlocked.is_some() && !request.is_granted;
+        let is_unwanted = request.caller == Caller::Interrupted && is_blocked;
         if !is_usable {
             return self.give_up(ticket, IO_ERROR);
         } else if is_unwanted || request.caller == Caller::Gone {
@@ -215,7 +216,7 @@ impl Step<'_> {
                 self.request_lock(ticket);
             }
             Ok(Ok(Response::Waiting)) | Err(Failure::Deadline) if request.waits => {
-                request.is_queued = true;
+                (request.is_queued, request.deadlocked) = (true, None);
                 let ino = request.owner.ino;
                 if request.caller != Caller::Waiting || matches!(state, State::Sent(_, true)) {
                     self.request_lock(ticket);
