@@ -5,11 +5,9 @@ use bftfs_fs::{Errno, Ino, Lock, LockKind, Operation, ROOT, RenameMode};
 use bftfs_proto::client::Failure;
 
 use crate::rig::calls::{
-    DONE, EAGAIN, EIO, File, as_root, attributes, byte, create, plain, unlink,
+    DONE, EAGAIN, EIO, File, RENEW, as_root, attributes, byte, create, plain, shared, unlink,
 };
 use crate::rig::{Rig, SECOND, kind};
-
-const RENEW: FileCall = FileCall::Renew { interval_nanos: 30 * SECOND };
 
 fn rename(from: &'static str, to: &'static str) -> FileCall {
     let (name, new_name, mode) = (from.into(), to.into(), RenameMode::Replace);
@@ -18,10 +16,6 @@ fn rename(from: &'static str, to: &'static str) -> FileCall {
 
 fn mkdir(name: &'static str) -> FileCall {
     plain(Operation::Mkdir { parent: ROOT, name: name.into(), mode: 0o777 })
-}
-
-fn shared(lock: Lock) -> Lock {
-    Lock { kind: LockKind::Read, ..lock }
 }
 
 /// The only held request times out, and no further ones are held.

@@ -1,16 +1,13 @@
 //! Calls that overlap with a failure, a cancellation or the delegation of a dead client.
 
-use bftfs_fs::client::FileCall;
 use bftfs_fs::{Errno, Ino, Lock, LockKind, Operation, ROOT, Touch};
 use bftfs_proto::client::Failure;
 
 use crate::rig::calls::{
-    DONE, EAGAIN, EIO, attributes, byte, create, open, plain, truncate, unlink,
+    DONE, EAGAIN, EIO, INTERVAL, RENEW, attributes, byte, create, open, plain, shared, truncate,
+    unlink,
 };
 use crate::rig::{Rig, SECOND, kind};
-
-const INTERVAL: u64 = 30 * SECOND;
-const RENEW: FileCall = FileCall::Renew { interval_nanos: INTERVAL };
 
 /// A directory whose holder hears of no recall.
 fn unreturned() -> (Rig, Ino) {
@@ -66,7 +63,6 @@ fn an_interrupted_wait_does_not_weaken_a_later_lock() {
     let mut rig = Rig::new();
     let file = rig.create(0, ROOT, "a");
     let other = rig.open(1, file.ino);
-    let shared = |lock| Lock { kind: LockKind::Read, ..lock };
     assert_eq!(rig.call(1, other.set_lock(byte(1, 2), false)), DONE);
     let waiting = rig.start(0, file.set_lock(shared(Lock { end: 1, ..byte(0, 1) }), true));
     rig.hold(kind!(CancelLockOf));
@@ -320,7 +316,6 @@ fn a_wait_that_failed_after_its_execution_does_not_weaken_a_later_lock() {
     let mut rig = Rig::new();
     let file = rig.create(0, ROOT, "a");
     let other = rig.open(1, file.ino);
-    let shared = |lock| Lock { kind: LockKind::Read, ..lock };
     assert_eq!(rig.call(0, file.set_lock(byte(9, 1), false)), DONE);
     assert_eq!(rig.call(1, other.set_lock(byte(1, 2), false)), DONE);
     rig.hold(kind!(SetLockOf));
@@ -368,7 +363,6 @@ fn an_interrupted_wait_does_not_weaken_an_earlier_lock_unnoticed() {
     let mut rig = Rig::new();
     let file = rig.create(0, ROOT, "a");
     let other = rig.open(1, file.ino);
-    let shared = |lock| Lock { kind: LockKind::Read, ..lock };
     assert_eq!(rig.call(0, file.lock(1)), DONE);
     assert_eq!(rig.call(1, other.set_lock(byte(1, 2), false)), DONE);
     let waiting = rig.start(0, file.set_lock(shared(Lock { end: 1, ..byte(0, 1) }), true));

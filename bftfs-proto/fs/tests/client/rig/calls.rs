@@ -7,12 +7,15 @@ use bftfs_fs::{
 };
 use bftfs_proto::client::Failure;
 
-use super::Rig;
+use super::{Rig, SECOND};
 
 pub(crate) const DONE: Outcome = Ok(Response::Done);
 pub(crate) const EIO: Outcome = Err(Errno::EIO);
 pub(crate) const EAGAIN: Outcome = Err(Errno::EAGAIN);
 pub(crate) const TIMED_OUT: Option<Result<Outcome, Failure>> = Some(Err(Failure::Deadline));
+
+pub(crate) const INTERVAL: u64 = 30 * SECOND;
+pub(crate) const RENEW: FileCall = FileCall::Renew { interval_nanos: INTERVAL };
 
 /// An open file of the client `at`.
 #[derive(Clone, Copy, Debug)]
@@ -64,6 +67,10 @@ impl File {
 /// A write lock of one byte.
 pub(crate) fn byte(at: u64, owner: u64) -> Lock {
     Lock { start: at, end: at, kind: LockKind::Write, owner, pid: 1 }
+}
+
+pub(crate) fn shared(lock: Lock) -> Lock {
+    Lock { kind: LockKind::Read, ..lock }
 }
 
 pub(crate) fn as_root(operation: Operation) -> Call {
