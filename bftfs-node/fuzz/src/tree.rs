@@ -154,7 +154,7 @@ fn open(root: Digest, blocks: &Blocks) {
 
 /// Applies operations to a tree and to a map. The tree is sealed, shared and reopened in between.
 fn work(pick: &mut Pick<'_>) {
-    let (mut tree, mut model) = (Tree::new(), BTreeMap::new());
+    let (mut tree, mut model) = (Tree::new(), BTreeMap::<Vec<u8>, _>::new());
     let mut kept = Vec::new();
     while !pick.is_empty() {
         let most = if pick.rarely(4) { MAX_KEY } else { 4 };
@@ -165,6 +165,12 @@ fn work(pick: &mut Pick<'_>) {
                 let value = vec![pick.byte(); len];
                 tree.insert(&key, value.clone());
                 model.insert(key, value);
+            }
+            4 if !model.contains_key(&key) => {
+                let from = model.keys().nth(pick.index(model.len())).unwrap_or(&key).clone();
+                let value = model.remove(&from);
+                assert_eq!(tree.rename(&from, &key), value.is_some());
+                model.extend(value.map(|value| (key, value)));
             }
             3..=4 => assert_eq!(tree.remove(&key), model.remove(&key).is_some()),
             5 => {

@@ -169,6 +169,13 @@ impl Tree {
         result
     }
 
+    /// The same for changes.
+    pub fn change_uncounted(&mut self, change: impl FnOnce(&mut Self)) {
+        let steps = self.steps();
+        change(self);
+        self.notes.steps.set(steps);
+    }
+
     /// Returns and resets the summary of what was read.
     pub fn seen(&self) -> Seen {
         self.notes.seen.take()
@@ -307,6 +314,23 @@ impl Tree {
                 leaf.take(at.expect("the key was found above"), freed);
             });
             self.len -= 1;
+        }
+        found
+    }
+
+    /// Gives the value of `from` the key `to` instead; returns false if it has none. The value is
+    /// neither read nor hashed, and its block is neither added nor freed.
+    ///
+    /// # Panics
+    /// If `to` is out of bounds or has a value, or only one of the keys is
+    /// [kept in memory](Self::keep_in_memory).
+    pub fn rename(&mut self, from: &[u8], to: &[u8]) -> bool {
+        check_key(to);
+        assert_eq!((self.resident)(from), (self.resident)(to), "the value stays where it is");
+        let found = self.contains(from);
+        if found {
+            let value = self.edit(from, |leaf, at, _| leaf.detach(at.expect("it was found above")));
+            self.edit(to, |leaf, at, _| leaf.attach(at.expect_err("the key is new"), to, value));
         }
         found
     }

@@ -177,6 +177,12 @@ impl Node {
     }
 }
 
+/// A value on its way to another key.
+pub(super) enum Detached {
+    Short(Vec<u8>),
+    Long(Reference, Option<Arc<Bytes>>),
+}
+
 impl Leaf {
     /// The value at `at`, or as an error the reference to its block if it is not in memory.
     pub(super) fn value(&self, at: usize) -> Result<&[u8], Reference> {
@@ -238,6 +244,24 @@ impl Leaf {
     pub(super) fn take(&mut self, at: usize, freed: &mut Vec<Digest>) {
         let (reference, _) = self.remove(at);
         free(reference, freed);
+    }
+
+    /// Removes the entry at `at`, but does not free its block.
+    pub(super) fn detach(&mut self, at: usize) -> Detached {
+        let payload = self.payload(at).to_vec();
+        match self.remove(at) {
+            (Some(reference), link) => Detached::Long(reference, link),
+            (None, _) => Detached::Short(payload),
+        }
+    }
+
+    pub(super) fn attach(&mut self, at: usize, key: &[u8], value: Detached) {
+        match value {
+            Detached::Short(value) => self.insert(at, key, Payload::Inline(&value), None),
+            Detached::Long(reference, link) => {
+                self.insert(at, key, Payload::Reference(reference), link);
+            }
+        }
     }
 
     fn set(&mut self, at: usize, value: Vec<u8>) {

@@ -77,6 +77,8 @@ enum Op {
     Update(Vec<u8>, usize, u8),
     Remove(Vec<u8>),
     RemoveBelow(Vec<u8>),
+    /// From the first key at or after this one, if there is any, to the other, if that is free.
+    Rename(Vec<u8>, Vec<u8>),
     Seal,
     Snapshot,
     Reopen,
@@ -104,6 +106,7 @@ fn ops() -> impl Strategy<Value = Op> {
         6 => changes().prop_map(|(key, len, fill)| Op::Update(key, len, fill)),
         12 => keys().prop_map(Op::Remove),
         1 => keys().prop_map(Op::RemoveBelow),
+        8 => (keys(), keys()).prop_map(|(from, to)| Op::Rename(from, to)),
         2 => Just(Op::Seal),
         1 => Just(Op::Snapshot),
         1 => Just(Op::Reopen),
@@ -152,6 +155,13 @@ impl World {
                 core::mem::replace(&mut self.model, above).keys().for_each(|key| {
                     assert!(self.tree.remove(key));
                 });
+            }
+            Op::Rename(_, to) if self.model.contains_key(to) => {}
+            Op::Rename(from, to) => {
+                let from = self.model.keys().find(|key| *key >= from).unwrap_or(from).clone();
+                let value = self.model.remove(&from);
+                assert_eq!(self.tree.rename(&from, to), value.is_some());
+                self.model.extend(value.map(|value| (to.clone(), value)));
             }
             Op::Seal => self.seal(),
             Op::Snapshot => {
