@@ -29,6 +29,7 @@
 //! later. In `sync` durability a quorum has it on disk then, in `replicated` durability in memory.
 
 mod attributes;
+mod borders;
 mod contents;
 mod directories;
 mod groups;
@@ -47,7 +48,8 @@ mod truncate;
 use std::fmt;
 use std::sync::Arc;
 
-use bftfs_fs::Operation;
+use bftfs_fs::client::is_of_snapshots;
+use bftfs_fs::{Ino, Operation};
 
 pub use contents::{ReadHow, WriteTo};
 pub use groups::Requester;
@@ -165,4 +167,10 @@ impl<C: Backend> Volume<C> {
 /// The error for a name in a removed directory: no name exists there, and none can be made.
 fn in_removed(error: Error) -> Error {
     if error == Error::STALE { Error::NOENT } else { error }
+}
+
+/// The same for a read of `directory`. A removed snapshot must not look empty: a program that is
+/// copying it would report success.
+fn read_in(directory: Ino) -> impl Fn(Error) -> Error {
+    move |error| if is_of_snapshots(directory) { error } else { in_removed(error) }
 }

@@ -36,7 +36,7 @@ pub struct Cli {
     pub mode: Option<ModeArgument>,
     /// Mount options: allow_other, default_permissions, ro, rw, dev, nodev, suid, nosuid, exec,
     /// noexec, nosymfollow, hard, rdirplus, nordirplus, strictatime, relatime, noatime, nodiratime,
-    /// cache=all, cache=read, cache=none, commit=TIME, sync, page_cache, fsname=NAME,
+    /// cache=all, cache=read, cache=none, commit=TIME, sync, page_cache, snapdir=NAME, fsname=NAME,
     /// subtype=NAME. See mount(8), mount.fuse3(8) and nfs(5).
     #[arg(short = 'o', value_name = "OPTION,…", value_delimiter = ',')]
     pub options: Vec<String>,

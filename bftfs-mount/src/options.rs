@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use bftfs_fs::Touch;
+use bftfs_fs::client::SnapshotDirectory;
 use bftfs_net::input::parse_duration;
 use fuser::{Config, MountOption, SessionACL};
 use rustix::mount::MountFlags;
@@ -39,6 +40,8 @@ const IGNORED: &[&str] = &[
 ];
 /// The beginnings of such options.
 const IGNORED_PREFIXES: &[&str] = &["x-", "X-", "comment=", "user="];
+/// `NAME_MAX` of limits.h.
+const NAME_BYTES_MAX: usize = 255;
 
 /// What a mount caches.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -97,7 +100,7 @@ pub enum OptionsError {
         "-o {0}: unknown option. Known are allow_other, default_permissions, ro, rw, dev, nodev, \
          suid, nosuid, exec, noexec, nosymfollow, hard, soft, rdirplus, nordirplus, strictatime, \
          relatime, noatime, diratime, nodiratime, cache=none, cache=read, cache=all, commit=TIME, \
-         sync, async, dirsync, lazytime, page_cache, fsname=NAME, subtype=NAME"
+         sync, async, dirsync, lazytime, page_cache, snapdir=NAME, fsname=NAME, subtype=NAME"
     )]
     Unknown(String),
     /// An option whose value is missing or has a comma, backslash or control character.
@@ -106,6 +109,11 @@ pub enum OptionsError {
     /// An option whose value is not a time.
     #[error("-o {0}: it needs a number of seconds, or a time such as 500ms or 2min")]
     Seconds(String),
+    /// An option whose value cannot be the name of a file.
+    #[error(
+        "-o {0}: it needs a file name, such as snapdir=.snapshots; snapdir= shows no snapshots"
+    )]
+    Name(String),
 }
 
 impl Default for MountOptions {
@@ -190,6 +198,11 @@ impl MountOptions {
             self.commit =
                 parse_duration(value).map_err(|_| OptionsError::Seconds(word.to_owned()))?;
             return Ok(());
+        }
+        if key == "snapdir" {
+            let is_name = value.len() <= NAME_BYTES_MAX && !value.contains(['/', '\0']);
+            let is_valid = is_name && word != key && !matches!(value, "." | "..");
+            return if is_valid { Ok(()) } else { Err(OptionsError::Name(word.to_owned())) };
         }
         let place = match key {
             "fsname" => &mut self.fsname,
@@ -288,6 +301,16 @@ impl MountOptions {
     }
 }
 
+/// Where valid options have snapshots shown. [`MountOptions`] cannot get a field for it, because
+/// programs construct that.
+pub(crate) fn snapshot_directory(words: &[String]) -> Option<SnapshotDirectory> {
+    match words.iter().rev().find_map(|word| word.strip_prefix("snapdir=")) {
+        None => Some(SnapshotDirectory::UnlessTaken(".snapshots".into())),
+        Some("") => None,
+        Some(name) => Some(SnapshotDirectory::Always(name.to_owned().into())),
+    }
+}
+
 fn flag_if(yes: bool, flag: MountFlags) -> MountFlags {
     if yes { flag } else { MountFlags::empty() }
 }
@@ -316,6 +339,9 @@ mod tests {
         assert!(error.to_string().starts_with("-o big_writes: unknown option"), "{error}");
         for wrong in ["fsname", "fsname=", "subtype=a\\b", "fsname=a\nb"] {
             assert_eq!(MountOptions::parse([wrong]), Err(OptionsError::Value(wrong.to_owned())));
+        }
+        for wrong in ["snapdir", "snapdir=a/b", "snapdir=..", &format!("snapdir={:0256}", 0)] {
+            assert_eq!(MountOptions::parse([wrong]), Err(OptionsError::Name(wrong.to_owned())));
         }
     }
 

@@ -22,7 +22,7 @@ use crate::ending::Ending;
 use crate::fuse::{Fuse, Kernel};
 use crate::mappings::Mappings;
 use crate::ops::{MountFacts, OperatedMount};
-use crate::options::{CacheLevel, MountOptions};
+use crate::options::{CacheLevel, MountOptions, snapshot_directory};
 use crate::rescue::{RescuePlaces, Rescuer};
 use crate::serve::Watch;
 use crate::session::{Backend, Completion, Connection, Error, Mode};
@@ -93,6 +93,9 @@ pub fn run(cli: Cli) -> Result<(), MountError> {
     let client = ClientHandle::spawn_with(&cli.cluster, &cli.cert, &cli.key, cache);
     let client = client.or_status(EXIT_SYSTEM)?;
     let connection = Connection::new(&client, cli.timeout, behind(&cli, &options, caching));
+    if let Some(directory) = snapshot_directory(&cli.options) {
+        connection.show_snapshots(directory);
+    }
     let volume =
         Volume::new(connection.clone(), options.policy(mode).with_cache_bytes(cli.cache_bytes));
     let backlog = Arc::new(Backlog::new(connection, rescuer));

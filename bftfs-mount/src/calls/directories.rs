@@ -5,7 +5,7 @@ use bftfs_fs::{Ino, Touch};
 
 use super::handles::Handle;
 use super::listing::Listing;
-use super::{OpenHow, Requester, Volume, in_removed};
+use super::{OpenHow, Requester, Volume, read_in};
 use crate::session::wire::Part;
 use crate::session::{Backend, Completion, Error};
 
@@ -37,7 +37,7 @@ impl<C: Backend> Volume<C> {
         let list = FileCall::List { open: handle.open, cookie, touch };
         self.client().start(list, call, move |call, part: Result<Part, Error>| {
             let fetched = |part: Part| handle.directory.fetched(cookie, part.entries, part.end);
-            call.finish(part.map(fetched).map_err(in_removed));
+            call.finish(part.map(fetched).map_err(read_in(handle.ino)));
         });
     }
 

@@ -10,7 +10,7 @@ use std::fs::File;
 use std::io::Read as _;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use bftfs_fs::client::UNKNOWN_GROUPS;
+use bftfs_fs::client::{UNKNOWN_GROUPS, lists_snapshots};
 use bftfs_fs::{Call, Credentials, GROUPS_MAX, Ino, Operation};
 use bftfs_proto::client::How;
 use parking_lot::Mutex;
@@ -57,10 +57,8 @@ impl Groups {
         if process.uid == 0 {
             return Vec::new();
         }
-        let found = status(process.pid).and_then(|status| parse(&status, process));
         let unknown = || Vec::from_iter((!self.kernel_checks).then_some(UNKNOWN_GROUPS));
-        let mut groups = found.unwrap_or_else(unknown);
-        groups.truncate(GROUPS_MAX);
+        let groups = visible(process).unwrap_or_else(unknown);
         let mut recent = self.recent.lock();
         recent.retain(|(known, _)| *known != process);
         recent.truncate(PROCESSES_MAX - 1);
@@ -93,6 +91,10 @@ impl<C: Backend> Volume<C> {
         directory: Ino,
         lookup: &Operation,
     ) -> Credentials {
+        if lists_snapshots(directory) && process.uid != 0 {
+            // Neither its mode nor the kernel's checks tell of the directories that were above it.
+            return with_groups(process, visible(process).unwrap_or_else(|| vec![UNKNOWN_GROUPS]));
+        }
         let is_same_for_all_groups = |who: &Credentials| {
             let Some(found) = self.client().attributes_at_hand(who, directory) else {
                 if self.client().knows(who, lookup) {
@@ -121,6 +123,13 @@ impl<C: Backend> Volume<C> {
         let getattr = Call { credentials: who.clone(), operation: Operation::Getattr { ino } };
         self.connection().submit(getattr, How::Guess, next);
     }
+}
+
+/// The groups of a process, unless `/proc` hides them.
+fn visible(process: Requester) -> Option<Vec<u32>> {
+    let mut groups = parse(&status(process.pid)?, process)?;
+    groups.truncate(GROUPS_MAX);
+    Some(groups)
 }
 
 fn with_groups(Requester { uid, gid, .. }: Requester, groups: Vec<u32>) -> Credentials {

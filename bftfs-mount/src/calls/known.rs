@@ -20,8 +20,8 @@ use parking_lot::{Mutex, MutexGuard};
 use super::Volume;
 use crate::session::Backend;
 
-/// The bits of a node that are its inode number. They last for 2^35 directories that can be
-/// delegated, or 2^15 restores.
+/// The bits of a node that are its inode number. Bit 52 marks the files of snapshots. The lower
+/// ones last for 2^31 directories that can be delegated, or 2^11 restores.
 const INO_BITS: u32 = 56;
 
 /// The kernel's number for a file: the inode number, and above it a count that tells the nodes of

@@ -4,7 +4,7 @@ use bftfs_fs::client::FileCall;
 use bftfs_fs::{Attributes, Call, Credentials, FileType, Ino, Operation, RenameMode, Touch};
 use bytes::Bytes;
 
-use super::{Requester, Volume, in_removed};
+use super::{Requester, Volume, read_in};
 use crate::session::wire::{Answer, Part};
 use crate::session::{Backend, Completion, Error};
 
@@ -44,7 +44,7 @@ impl<C: Backend> Volume<C> {
         let volume = self.clone();
         self.client().ask(who, operation, call, move |call, answer: Result<Attributes, Error>| {
             volume.inner.lookups.found(process, answer.ok());
-            call.finish(answer.map_err(in_removed));
+            call.finish(answer.map_err(read_in(parent)));
         });
     }
 
@@ -104,7 +104,7 @@ impl<C: Backend> Volume<C> {
                 Ok(found) if found.kind == FileType::Symlink && lookups > 0 => found.ino,
                 // After ESTALE the kernel looks the name up again.
                 Ok(_) => return call.finish(Err(Error::STALE)),
-                Err(error) => return call.finish(Err(in_removed(error))),
+                Err(error) => return call.finish(Err(read_in(parent)(error))),
             };
             let (again, who) = (volume.clone(), reader.clone());
             let operation = Operation::Readlink { ino, touch: volume.inner.policy.touch };
@@ -175,9 +175,8 @@ impl<C: Backend> Volume<C> {
     }
 
     fn change_names<T: Answer>(&self, process: Requester, change: Operation, call: Completion<T>) {
-        self.client().ask(self.credentials(process), change, call, |call, answer| {
-            call.finish(answer.map_err(in_removed));
-        });
+        let asked = Call { credentials: self.credentials(process), operation: change };
+        self.start_naming(FileCall::Plain(asked), call);
     }
 
     /// Removes a name of anything but a directory. A file that is open here becomes an orphan.
@@ -234,9 +233,7 @@ impl<C: Backend> Volume<C> {
         let is_sought = lookups.is_recent(process, taken.0, &taken.1);
         lookups.end(process);
         let asked = Call { credentials: self.credentials(process), operation };
-        self.client().start(FileCall::Remove { call: asked, is_sought }, call, |call, answer| {
-            call.finish(answer.map_err(in_removed));
-        });
+        self.start_naming(FileCall::Remove { call: asked, is_sought }, call);
     }
 }
 

@@ -1,5 +1,6 @@
 //! Calls about parts of open files: seeking, allocating, copying.
 
+use bftfs_fs::client::is_of_snapshots;
 use bftfs_fs::{Allocation, Attributes, Operation, Sought, Touch};
 
 use super::Volume;
@@ -67,9 +68,13 @@ impl<C: Backend> Volume<C> {
             (Ok(source), Ok(target)) => (source, target),
             (Err(error), _) | (_, Err(error)) => return call.finish(Err(error)),
         };
-        // An operation has the rights of one user. And after a copy the kernel discards whole pages
-        // of the target, with what a mapping has changed. After EXDEV it copies by itself.
-        if source.who != target.who || self.mapped().is_mapped(target.ino) {
+        // An operation has the rights of one user, and copies only live files. And after a copy the
+        // kernel discards whole pages of the target, with what a mapping has changed. After EXDEV
+        // it copies by itself.
+        if source.who != target.who
+            || is_of_snapshots(source.ino)
+            || self.mapped().is_mapped(target.ino)
+        {
             return call.finish(Err(Error::XDEV));
         }
         // That is also cheaper than returning a delegation, if the file is small. But the kernel

@@ -198,6 +198,12 @@ fn arguments(path: &dyn Fn(Ino, Option<&[u8]>) -> String, operation: &Operation)
         | O::DoubtLocks { .. }
         | O::ConfirmLocks { .. }
         | O::Accessed { .. }
+        | O::At { .. }
+        | O::Snapshots { .. }
+        | O::RetainedTop { .. }
+        | O::ListHistory
+        | O::ChangeHistory(_)
+        | O::ReportHistory { .. }
         | O::GetLockOf { .. } => String::new(),
     }
 }

@@ -5,7 +5,8 @@ use std::os::unix::fs::{MetadataExt as _, chown};
 use std::path::Path;
 use std::process::Command;
 
-use bftfs_fs::{GROUPS_MAX, SetAttributes, SetTime, XattrMode, access};
+use bftfs_fs::client::SnapshotDirectory;
+use bftfs_fs::{GROUPS_MAX, ROOT, SetAttributes, SetTime, XattrMode, access};
 use bftfs_mount::calls::{OpenHow, Requester};
 use bftfs_mount::session::{Error, Mode};
 use rustix::fs::{XattrFlags, setxattr};
@@ -161,5 +162,20 @@ fn nor_what_an_entry_of_an_acl_could_deny() {
             .expect("setfacl");
         let seen = call(|then| mount.volume.access(UNSEEN, ino, access::READ, then));
         assert_eq!(seen, expected, "{entries:?}");
+    }
+}
+
+/// The kernel checks only the directories that are above it now.
+#[test]
+fn nor_the_snapshots_of_a_directory_below_the_root() {
+    if !has_fuse() {
+        return;
+    }
+    let mount = Mounted::with_option(&Double::default(), Mode::Relatime, "default_permissions");
+    mount.behind.show_snapshots(SnapshotDirectory::Always("past".into()));
+    let find = |parent, name: &[u8]| call(|then| mount.volume.lookup(UNSEEN, parent, name, then));
+    for (directory, error) in [(ROOT.0, Error::NOENT), (make(&mount, "d/", 0o755), Error::ACCESS)] {
+        let list = find(directory, b"past").expect("it always exists");
+        assert_eq!(find(list.ino.0, b"first").err(), Some(error));
     }
 }

@@ -37,7 +37,7 @@ pub(crate) struct Mounted {
     /// That directory, if it is delegated again and again, and the number of paths made in it.
     existing: Option<(Ino, AtomicU32)>,
     session: Option<JoinHandle<io::Result<()>>>,
-    behind: Connection<Double>,
+    pub(crate) behind: Connection<Double>,
     pub(crate) stats: Arc<Stats>,
     pub(crate) volume: Volume<Double>,
     pub(crate) replicas: Session,

@@ -1,10 +1,11 @@
 //! File operations of clients that may send any bytes.
 
+use bftfs_fs::history::{HistoryChange, history};
 use bftfs_fs::{
-    Allocation, Call, Credentials, DiskSpace, Effect, FileSystem, FileType, Ino, Lock, LockClass,
-    LockKind, OPERATION_STEPS_MAX, Operation, Outcome, ROOT, RegisteredClient, RenameMode,
-    Response, Rule, SetAttributes, SetTime, Sought, Time, Touch, XattrMode, check, decode_outcome,
-    masked,
+    Allocation, Call, Credentials, DiskSpace, Effect, FileSystem, FileType, Ino, LEVEL, Lock,
+    LockClass, LockKind, OPERATION_STEPS_MAX, Operation, Outcome, ROOT, RegisteredClient,
+    RenameMode, Response, Rule, SetAttributes, SetTime, Sought, Time, Touch, XattrMode, check,
+    decode_outcome, masked,
 };
 use bftfs_proto::auth::Signer;
 use bftfs_proto::config::RESULT_BYTES_MAX;
@@ -62,7 +63,8 @@ struct Pair {
 /// Executes valid and invalid calls. The state must stay sound, and equal on both replicas.
 pub fn run(data: &[u8]) {
     let mut pick = Pick::new(data);
-    let small = pick.flip();
+    let kind = pick.byte();
+    let small = kind & 1 != 0;
     let (bytes, inodes) = if small { (1 << 18, 12) } else { (1 << 40, 1 << 20) };
     let memory_bytes = if small { 1 << 12 } else { u64::MAX };
     let plain = FileSystem::new(bytes, inodes);
@@ -75,6 +77,9 @@ pub fn run(data: &[u8]) {
     };
     let mut trees = [Tree::new(), Tree::new()];
     trees.iter_mut().for_each(|tree| service.genesis(tree));
+    if kind & 2 != 0 {
+        trees.iter_mut().for_each(|tree| service.begin_at_level(tree, LEVEL));
+    }
     let mut pair = Pair { service, trees, time: 1_700_000_000_000_000_000, inos: vec![ROOT] };
     while !pick.is_empty() {
         pair.step(&mut pick);
@@ -109,8 +114,12 @@ impl Pair {
                 let bytes = pick.bytes(64);
                 self.order(session, &bytes.into());
             }
-            _ => {
-                let operation = operation(pick, &self.inos);
+            32..=47 => self.change_history(pick, session),
+            kind => {
+                let operation = match kind {
+                    48..=63 => self.read_history(pick),
+                    _ => operation(pick, &self.inos),
+                };
                 let credentials = credentials(pick);
                 let read_only = operation.effect() == Effect::Reads;
                 let call = Call { credentials, operation }.encode();
@@ -124,6 +133,45 @@ impl Pair {
                 self.learn(&result);
             }
         }
+    }
+
+    /// The number of a snapshot, if there is one.
+    fn snapshot(&self, pick: &mut Pick<'_>) -> u64 {
+        pick.one(&history(&self.trees[0]).snapshots).map_or(0, |snapshot| snapshot.number)
+    }
+
+    fn change_history(&mut self, pick: &mut Pick<'_>, session: SessionId) {
+        let (bytes, secs) = (name(pick), pick.number(200));
+        let name = String::from_utf8_lossy(&bytes).into_owned();
+        let change = match pick.below(10) {
+            0..=2 => HistoryChange::Take { name, keep_secs: secs },
+            3 => HistoryChange::Remove { numbers: vec![self.snapshot(pick)] },
+            4 => HistoryChange::Schedule { name, every_secs: pick.number(200), keep_secs: secs },
+            5 => HistoryChange::Unschedule { name },
+            6 => HistoryChange::Retain { name: bytes, period_secs: secs, owner: None },
+            _ => {
+                self.time = self.time.saturating_add(pick.below(30) * 60_000_000_000);
+                let replica = ReplicaId(u32::from(pick.byte() % 4)).as_client();
+                let report = Operation::ReportHistory { is_disk_short: pick.flip() };
+                return self.order_as(replica, session, report);
+            }
+        };
+        self.order_as(ADMINS[pick.index(ADMINS.len())], session, Operation::ChangeHistory(change));
+        for top in history(&self.trees[0]).retained {
+            if !self.inos.contains(&top.ino) {
+                self.inos.push(top.ino);
+            }
+        }
+    }
+
+    fn read_history(&self, pick: &mut Pick<'_>) -> Operation {
+        let (snapshot, ino) = (self.snapshot(pick), ino(pick, &self.inos));
+        operation(pick, &self.inos).at(snapshot).unwrap_or_else(|| match pick.below(4) {
+            0 => Operation::Snapshots { ino, name: pick.flip().then(|| name(pick)) },
+            1 => Operation::RetainedTop { ino },
+            2 => Operation::ListHistory,
+            _ => Operation::At { snapshot, read: pick.bytes(8).into() },
+        })
     }
 
     fn context(&self, session: SessionId) -> Context {

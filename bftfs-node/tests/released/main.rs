@@ -66,6 +66,7 @@ fn the_recorder_records_once() {
         recorder::pack_examples(&release);
     }
     encodings::check(&release);
+    stream::check_coverage(&release);
     disk::check_reading(&release);
 
     let before = fs::read(release.join(disk::FILE)).unwrap();

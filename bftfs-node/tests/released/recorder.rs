@@ -4,6 +4,7 @@ mod administration;
 mod delegations;
 mod files;
 mod grants;
+mod history;
 mod levels;
 mod random;
 mod samples;
@@ -114,6 +115,7 @@ fn stream() -> String {
         (joint_id_at_level(id(), LEVEL), 4),
         administration::joint,
     );
+    script.first_scene("snapshots and retention", (id(), 1), history::play);
     script.first_scene("the level rises", (LEVEL_1, 1), levels::rise);
     script.first_scene("administrators raise the level", (LEVEL_1, 1), levels::raise);
     script.text

@@ -17,8 +17,8 @@ pub(crate) const FILE: &str = "stream.txt";
 /// The stream reaches all errors but these. They need 65,000 links, 4096 nested directories, and a
 /// damaged block in a cluster of one.
 const UNREACHED: [&str; 3] = ["EMLINK", "ELOOP", "EIO"];
-/// The tables of the file service are numbered from 1 to this, at level 1 and at level 2.
-const TABLES: [u8; 2] = [24, 27];
+/// The tables of the file service are numbered from 1 to this, at each level from 1 on.
+const TABLES: [u8; 3] = [24, 27, 32];
 
 const RULE: &str = "What replicas execute must stay as released, down to an error number: old and \
                     new replicas would compute different states, and their cluster would stop. \

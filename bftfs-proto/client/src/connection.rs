@@ -9,7 +9,7 @@ use std::sync::{Arc, mpsc};
 use std::time::{Duration, Instant};
 
 use bftfs_fs::behind::{BehindSettings, BehindStatus, Rescue};
-use bftfs_fs::client::{FileCall, FileClient, FileOutput, OpenId, ReadPolicy};
+use bftfs_fs::client::{FileCall, FileClient, FileOutput, OpenId, ReadPolicy, SnapshotDirectory};
 use bftfs_fs::{Call, Credentials, Errno, Ino, Outcome};
 use bftfs_net::{ClientHandle, Clock};
 use bftfs_proto::client::{ClientEvent, Failure, How};
@@ -118,6 +118,11 @@ impl<B> Connection<B> {
     #[must_use]
     pub fn open_files(&self) -> usize {
         self.shared.state.lock().files.open_files()
+    }
+
+    /// See [`FileClient::show_snapshots`].
+    pub fn show_snapshots(&self, directory: SnapshotDirectory) {
+        self.shared.state.lock().files.show_snapshots(directory);
     }
 
     /// See [`FileClient::stop_renewal`].

@@ -8,6 +8,7 @@ use bftfs_state::Tree;
 use crate::attributes::{Ino, Time};
 use crate::errno::Errno;
 use crate::execute::{Effect, Executor};
+use crate::history::snapshots;
 use crate::layout::REMOVED_BLOCKS_MAX;
 use crate::operation::{Outcome, Response, Touch};
 use crate::rules::Admitted;
@@ -66,6 +67,7 @@ impl Executor for Ordered<'_> {
         let mut writer = Writer {
             removals: REMOVED_BLOCKS_MAX,
             began: self.tree.steps(),
+            newest: snapshots::newest(self.tree),
             tree: self.tree,
             who: &call.credentials,
             now,

@@ -133,6 +133,8 @@ enum Request {
     Proof(Ino),
     /// The delegation of a directory that exists.
     Grant,
+    /// Whether that was refused because this file is retained.
+    Retained(Ino),
     /// The records of all files of a delegation.
     Copy(Ino),
     /// Blocks of one of its files.
@@ -156,6 +158,7 @@ impl Request {
             | Self::Outside(submission, _) => Some(submission),
             Self::Proof(_)
             | Self::Grant
+            | Self::Retained(_)
             | Self::Copy(_)
             | Self::Blocks(..)
             | Self::Log(_)
@@ -184,6 +187,8 @@ pub struct WriteBehind {
     credit: Credit,
     /// The file whose directory was asked for last.
     wished: Ino,
+    /// Files for which that was refused, and whether they are known to be retained.
+    refused: BTreeMap<Ino, bool>,
     /// Operations that wait for room in the log.
     blocked: VecDeque<Submission>,
     /// Large operations that wait for room on the link.
@@ -219,6 +224,7 @@ impl WriteBehind {
             wish: Wish::default(),
             credit: Credit::default(),
             wished: Ino(0),
+            refused: BTreeMap::new(),
             blocked: VecDeque::new(),
             large: VecDeque::new(),
             retries: Vec::new(),
@@ -293,6 +299,7 @@ impl WriteBehind {
             }
             Request::Proof(last) => self.on_proof(last, sent_at, &result, known),
             Request::Grant => self.on_granted(sent_at, &result),
+            Request::Retained(ino) => self.on_retained(ino, &result),
             Request::Copy(last) => self.on_copied(last, &result, known),
             Request::Blocks(last, of, blocks) => self.on_blocks(last, (of, blocks), &result, known),
             Request::Outside(submission, ino) => {

@@ -1,6 +1,7 @@
 //! What mounts may cache, and what their own operations may change.
 
 pub(crate) mod pieces;
+mod snapshots;
 
 use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
@@ -44,9 +45,13 @@ impl Caching for FileSystem {
         if let Ok(Response::Delegated { attributes, .. }) = &outcome {
             return Vec::from([held(attributes.ino)]);
         }
-        if let (Some(range), Ok(Response::Data(data))) = (pieces::range(&call.operation), &outcome)
+        if let (Some((at, range)), Ok(Response::Data(data))) =
+            (pieces::range(&call.operation), &outcome)
         {
-            return pieces::known(&call.credentials, range, data.to_bytes(), objects);
+            return pieces::known(&call.credentials, at, range, data.to_bytes(), objects);
+        }
+        if let Some((at, read)) = call.operation.split_at() {
+            return snapshots::known(&call.credentials, (at, &read), (outcome, result), objects);
         }
         let seen = Seen::new(&call.credentials, objects);
         let attributes = match &outcome {
@@ -80,7 +85,9 @@ impl Caching for FileSystem {
 /// The cached answer to a call. Contents are kept in pieces, all other answers under their calls.
 pub(crate) fn find(call: &Call, cache: &mut dyn CacheView) -> Option<Outcome> {
     let range = pieces::range(&call.operation);
-    if let Some(data) = range.and_then(|range| pieces::read(&call.credentials, range, cache)) {
+    if let Some(data) =
+        range.and_then(|(at, range)| pieces::read(&call.credentials, at, range, cache))
+    {
         return Some(Ok(Response::Data(data.into())));
     }
     let key = call.operation.is_cached().then(|| call.encode())?;
@@ -284,8 +291,15 @@ fn scope(operation: &Operation) -> Scope {
         | Operation::Records { .. }
         | Operation::Blocks { .. }
         | Operation::ReclaimGrant { .. }
+        | Operation::At { .. }
+        | Operation::Snapshots { .. }
+        | Operation::RetainedTop { .. }
+        | Operation::ListHistory
+        | Operation::ReportHistory { .. }
         | Operation::Reclaim { .. } => Vec::new(),
-        Operation::Delegate { .. } | Operation::Redelegate { .. } => return Scope::Everything,
+        Operation::Delegate { .. } | Operation::ChangeHistory(_) | Operation::Redelegate { .. } => {
+            return Scope::Everything;
+        }
         // The answers about delegated files do not come from the replicas.
         Operation::Log { returned, .. } => returned.iter().map(|top| delegation(*top)).collect(),
         Operation::Readlink { ino, .. }

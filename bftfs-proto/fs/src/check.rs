@@ -1,6 +1,7 @@
 //! Consistency check of the whole state: recomputes every invariant of the tables.
 
 mod delegations;
+mod history;
 mod limbo;
 mod locks;
 
@@ -68,6 +69,7 @@ pub fn check(tree: &Tree) -> Vec<Inconsistency> {
     tables.check_superblock();
     tables.check_clients();
     tables.check_index();
+    tables.check_history();
     tables.check_delegations();
     tables.damages
 }
@@ -119,6 +121,7 @@ struct Tables {
     intact: BTreeSet<Ino>,
     holders: BTreeMap<SessionId, Holder>,
     holders_count: Option<u64>,
+    history: history::HistoryTables,
     damages: Vec<Inconsistency>,
 }
 
@@ -143,6 +146,10 @@ fn record<T: DeserializeOwned>(bytes: &[u8]) -> Option<T> {
     }
 }
 
+fn is_name(name: &[u8]) -> bool {
+    (1..=NAME_BYTES_MAX).contains(&name.len()) && !name.contains(&0)
+}
+
 /// Checks the count of logged changes, or an entry of the log.
 fn read_guard(key: &[u8], bytes: &[u8]) -> Option<()> {
     match layout::number_of(key) {
@@ -162,7 +169,7 @@ impl Tables {
                 self.inodes.insert(Ino(layout::number_of(key)?), record(&read()?)?);
             }
             table::DENTRY => {
-                let (directory, name) = layout::split_named(key)?;
+                let (directory, name) = layout::split_named(key).filter(|it| is_name(it.1))?;
                 self.dentries.insert((directory, name.into()), record(&read()?)?);
             }
             table::SLOT => {
@@ -183,7 +190,8 @@ impl Tables {
                 let (_, ino) = layout::split_two(key)?;
                 *self.orphans.entry(Ino(ino)).or_default() += 1;
             }
-            table::GARBAGE if entry.is_empty() => {
+            table::HISTORY..=table::SHORT_DISKS => self.history.read(key, entry)?,
+            table::GARBAGE if entry.is_empty() || record::<u64>(&read()?).is_some() => {
                 self.garbage.insert(Garbage::from_key(key)?);
             }
             table::XATTR if entry.len() <= VALUE_BYTES_MAX => self.read_xattr(key, entry)?,
@@ -253,7 +261,7 @@ impl Tables {
                 xattrs.mode?;
             }
         }
-        (1..=NAME_BYTES_MAX).contains(&name.len()).then_some(())
+        is_name(name).then_some(())
     }
 
     fn damage(&mut self, what: String) {

@@ -24,9 +24,10 @@ use crate::call::{Call, Credentials};
 use crate::operation::{LockQuestion, Outcome};
 use crate::sessions::delegation::nudged_delegation;
 
-pub use self::calls::{FileCall, Notice, OpenId, ReadPolicy, UNKNOWN_GROUPS};
+pub use self::calls::{FileCall, Notice, OpenId, ReadPolicy, SnapshotDirectory, UNKNOWN_GROUPS};
 #[cfg(feature = "faults")]
 pub use self::faults::FileFault;
+pub use self::session::{is_of_snapshots, lists_snapshots};
 pub use self::sources::AnswerStore;
 pub use crate::behind::output::FileOutput;
 
@@ -53,6 +54,13 @@ impl FileClient {
     pub fn breaking(mut self, fault: Option<FileFault>) -> Self {
         self.session.fault = fault;
         self
+    }
+
+    /// From now on, the calls of [`Self::start`] find the snapshots of each live directory in it.
+    /// Their files have [numbers](is_of_snapshots) that only these calls understand. A change of
+    /// one gives EROFS, every lock is granted, and a read of a removed snapshot gives ESTALE.
+    pub fn show_snapshots(&mut self, directory: SnapshotDirectory) {
+        self.session.snapshots.directory = Some(directory);
     }
 
     fn step<'a>(&'a mut self, now: Mono, cache: &'a dyn Cache, input: impl FnOnce(&mut Step<'a>)) {
@@ -148,7 +156,7 @@ impl FileClient {
         if self.owns(ino) {
             return None;
         }
-        cache.contents(who, (ino, offset, length))
+        cache.contents(who, None, (ino, offset, length))
     }
 
     /// Whether a read of names or attributes needs no replicas.

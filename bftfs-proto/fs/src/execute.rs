@@ -6,6 +6,7 @@
 use crate::admin::approvals::withdraw;
 use crate::admin::replicas::report_voting;
 use crate::attributes::Ino;
+use crate::errno::Errno;
 use crate::operation::LockClass::Any;
 use crate::operation::{Operation, Outcome, Response, Touch};
 use crate::state::{Reader, Writer};
@@ -116,10 +117,12 @@ impl Operation {
             }
             Self::Statfs => on.read(|fs| fs.statfs()),
             Self::Open { ino, mask, truncate: false } => on.read(|fs| fs.open(ino, mask, false)),
-            Self::Open { ino, mask, truncate: true } => on.change(|fs| fs.open(ino, mask, true)),
-            Self::Setattr { ino, ref set, open } => {
-                on.store(set.size > Some(0), |fs| fs.setattr(ino, set, open))
+            Self::Open { ino, mask, truncate: true } => {
+                on.change(|fs| fs.where_named(ino, |fs| fs.open(ino, mask, true)))
             }
+            Self::Setattr { ino, ref set, open } => on.store(set.size > Some(0), |fs| {
+                fs.where_named(ino, |fs| fs.setattr(ino, set, open))
+            }),
             Self::Create { parent, ref name, mode, exclusive, mask, truncate } => {
                 on.change(|fs| fs.create(parent, name, mode, exclusive, mask, truncate))
             }
@@ -151,9 +154,9 @@ impl Operation {
             Self::Rename { parent, ref name, new_parent, ref new_name, mode, keep } => {
                 on.change(|fs| fs.rename((parent, name), (new_parent, new_name), mode, keep))
             }
-            Self::Write { ino, offset, append, ref data } => {
-                on.store(!data.is_empty(), |fs| fs.write(ino, offset, append, data))
-            }
+            Self::Write { ino, offset, append, ref data } => on.store(!data.is_empty(), |fs| {
+                fs.where_named(ino, |fs| fs.write(ino, offset, append, data))
+            }),
             Self::Release { ref inos } => on.change(|fs| fs.release(inos)),
             Self::Setxattr { ino, ref name, ref value, mode } => {
                 on.store(true, |fs| fs.setxattr(ino, name, value, mode))
@@ -162,11 +165,14 @@ impl Operation {
             Self::Listxattr { ino } => on.read(|fs| fs.listxattr(ino)),
             Self::Removexattr { ino, ref name } => on.change(|fs| fs.removexattr(ino, name)),
             Self::Seek { ino, offset, sought } => on.read(|fs| fs.seek(ino, offset, sought)),
-            Self::Allocate { ino, offset, length, how } => {
-                on.store(true, |fs| fs.fallocate(ino, offset, length, how))
-            }
+            Self::Allocate { ino, offset, length, how } => on
+                .store(true, |fs| fs.where_named(ino, |fs| fs.fallocate(ino, offset, length, how))),
             Self::Copy { ino, offset, target, target_offset, length, touch } => {
-                on.store(true, |fs| fs.copy((ino, offset), (target, target_offset), length, touch))
+                on.store(true, |fs| {
+                    fs.where_named(target, |fs| {
+                        fs.copy((ino, offset), (target, target_offset), length, touch)
+                    })
+                })
             }
             Self::SetLock { ino, lock, wait } => {
                 on.change(|fs| fs.set_lock(ino, (lock, Any), wait))
@@ -179,9 +185,10 @@ impl Operation {
             Self::ListClients { after } => on.read(|fs| fs.list_clients(after)),
             Self::Subscribe { seen } => on.change(|fs| fs.subscribe(seen)),
             Self::Hold { ref inos } => on.change(|fs| fs.hold(inos)),
-            Self::WriteBack { ino, offset, ref runs, ref data } => {
-                on.store(!data.is_empty(), |fs| fs.write_back(ino, offset, runs, data))
-            }
+            Self::WriteBack { ino, offset, ref runs, ref data } => on
+                .store(!data.is_empty(), |fs| {
+                    fs.where_named(ino, |fs| fs.write_back(ino, offset, runs, data))
+                }),
             Self::SetCapacity { bytes, inodes, memory_bytes } => {
                 on.change(|fs| fs.set_capacity(bytes, inodes, memory_bytes))
             }
@@ -213,6 +220,19 @@ impl Operation {
             Self::Tmpfile { parent, mode } => on.change(|fs| fs.tmpfile(parent, mode)),
             Self::Accessed { ino, ctime } => {
                 on.access(Some(ino), Touch::Relative, |fs| fs.accessed(ino, ctime))
+            }
+            // Its admission replaces a well-formed one by the read in it.
+            Self::At { .. } => on.read(|_| Err(Errno::EROFS)),
+            Self::Snapshots { ino, ref name } => {
+                on.read(|fs| fs.snapshots_of(ino, name.as_deref()))
+            }
+            Self::RetainedTop { ino } => {
+                on.read(|fs| Ok(Response::RetainedTop(fs.retained_top(ino).map(|top| top.0))))
+            }
+            Self::ListHistory => on.read(|fs| Ok(fs.list_history())),
+            Self::ChangeHistory(ref change) => on.change(|fs| fs.change_history(change)),
+            Self::ReportHistory { is_disk_short } => {
+                on.change(|fs| fs.report_history(is_disk_short))
             }
         }
     }

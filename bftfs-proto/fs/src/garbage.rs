@@ -9,6 +9,7 @@ use bftfs_state::Tree;
 use crate::admin::capacity::reports;
 use crate::attributes::Ino;
 use crate::errno::Errno;
+use crate::history::{past, snapshots};
 use crate::layout::{self, Garbage, table};
 use crate::operation::{Outcome, RELEASES_MAX, Response};
 use crate::sessions::limbo;
@@ -36,7 +37,7 @@ pub(crate) fn unswept_session(tree: &Tree) -> Option<SessionId> {
     let (key, _) = tree.range(&first, &[table::GARBAGE + 1]).next()?;
     match Garbage::from_key(key)? {
         Garbage::Session(session) => Some(session),
-        Garbage::Fork(_) | Garbage::Xattrs(_) => None,
+        Garbage::Fork(_) | Garbage::Xattrs(_) | Garbage::Snapshot(_) => None,
     }
 }
 
@@ -95,20 +96,24 @@ impl Writer<'_> {
 
     /// Removes garbage at once if it is small. Otherwise leaves it to later operations.
     pub(crate) fn discard(&mut self, garbage: Garbage) {
-        if self.tree.prefix(&garbage.prefix()).nth(self.removals).is_some() {
-            self.tree.insert(&garbage.key(), Vec::new());
+        let keeper = self.keeper_of(&garbage.prefix());
+        if self.tree.prefix(&garbage.prefix()).nth(self.removals).is_none() {
+            self.remove_below(&garbage.prefix(), keeper);
+        } else if let Some(keeper) = keeper {
+            layout::store(self.tree, &garbage.key(), &keeper);
         } else {
-            self.remove_below(&garbage.prefix());
+            self.tree.insert(&garbage.key(), Vec::new());
         }
     }
 
     /// Removes keys that start with `prefix`, within the limit of this operation.
-    fn remove_below(&mut self, prefix: &[u8]) {
+    /// `keeper` is the newest snapshot that has them.
+    fn remove_below(&mut self, prefix: &[u8], keeper: Option<u64>) {
         let keys = self.tree.prefix(prefix).take(self.removals);
         let keys: Vec<Vec<u8>> = keys.map(|(key, _)| key.into()).collect();
         self.removals -= keys.len();
         for key in keys {
-            self.tree.remove(&key);
+            past::remove(self.tree, &key, keeper);
         }
     }
 
@@ -118,15 +123,23 @@ impl Writer<'_> {
         self.build_index();
         self.sweep_limbo();
         while self.may_remove()
-            && let Some((key, _)) = self.tree.prefix(&[table::GARBAGE]).next()
+            && let Some((key, keeper)) = self.tree.prefix(&[table::GARBAGE]).next()
         {
             let garbage = Garbage::from_key(key).expect("garbage has a kind and a number");
             match garbage {
-                Garbage::Fork(_) | Garbage::Xattrs(_) => self.remove_below(&garbage.prefix()),
+                Garbage::Fork(_) | Garbage::Xattrs(_) => {
+                    let keeper = (!keeper.is_empty()).then(|| layout::decode(keeper));
+                    let keeper = keeper.and_then(|it| snapshots::newest_up_to(self.tree, it));
+                    self.remove_below(&garbage.prefix(), keeper);
+                }
+                Garbage::Snapshot(number) => self.sweep_snapshot(number),
                 Garbage::Session(session) => self.sweep_session(session),
             }
             if self.removals > 0 {
                 self.tree.remove(&garbage.key());
+                if let Garbage::Snapshot(_) = garbage {
+                    self.end_history();
+                }
             }
         }
     }

@@ -12,7 +12,7 @@
 //! block         5 fork index        raw contents, 1 to 32 KiB
 //! target        6 ino               raw target of a symbolic link
 //! orphan        7 session ino       empty: the session keeps a file without names
-//! garbage       8 kind number       empty: records that are removed step by step
+//! garbage       8 kind number       records to remove; the newest snapshot that has them, or empty
 //! xattr         9 ino name          raw value of an extended attribute
 //! locks         10 ino              FileLocks: locks of the file, and waits for them
 //! session       11 session          SessionLocks: number of its locks, and its waits
@@ -40,6 +40,8 @@
 //! granted       26 session          Rule: under which its delegations were granted, unless free
 //! intact        27 top              empty: no directory was moved out of this home
 //! ```
+//! `history/keys.rs` has the tables from 28 on.
+//!
 //! A fork is the contents of a file. Its number is that of the file at first. A big file that is
 //! truncated gets a new fork, so that the old blocks can be removed later. Bytes without a block,
 //! or beyond the end of a short one, are zeros. No block extends beyond the size of the file.
@@ -114,9 +116,14 @@ pub(crate) mod table {
     pub(crate) const GUARD: u8 = 25;
     pub(crate) const GRANTED: u8 = 26;
     pub(crate) const INTACT: u8 = 27;
+    pub(crate) const HISTORY: u8 = 28;
+    pub(crate) const PAST: u8 = 29;
+    pub(crate) const KEPT: u8 = 30;
+    pub(crate) const RETAINED: u8 = 31;
+    pub(crate) const SHORT_DISKS: u8 = 32;
 
-    /// Tables whose records belong to an inode or a client. That is always read first, and its
-    /// record has the time of the last change ([`bftfs_state::Tree::note_version`]).
+    /// Tables whose records belong to an inode, a client or a snapshot. That is read first, and
+    /// its record has the time of the last change ([`bftfs_state::Tree::note_version`]).
     pub(crate) const VERSIONED: u64 = 1 << INODE
         | 1 << DENTRY
         | 1 << SLOT
@@ -129,7 +136,9 @@ pub(crate) mod table {
         | 1 << GRANTED
         | 1 << HOME
         | 1 << INTACT
-        | 1 << LEVEL;
+        | 1 << LEVEL
+        | 1 << HISTORY
+        | 1 << PAST;
 }
 
 /// Internal bits of an inode's mode. They tell which of the extended attributes that affect
@@ -255,18 +264,22 @@ pub(crate) enum Garbage {
     Session(SessionId),
     /// The extended attributes of an inode that no longer exists.
     Xattrs(Ino),
+    /// The past records of a removed snapshot. They come last: the others may add some.
+    Snapshot(u64),
 }
 
 impl Garbage {
     const FORK: u8 = 0;
     const SESSION: u8 = 1;
     const XATTRS: u8 = 2;
+    const SNAPSHOT: u8 = 3;
 
     pub(crate) fn key(self) -> [u8; 10] {
         let (kind, number) = match self {
             Self::Fork(fork) => (Self::FORK, fork),
             Self::Session(session) => (Self::SESSION, session.0),
             Self::Xattrs(ino) => (Self::XATTRS, ino.0),
+            Self::Snapshot(number) => (Self::SNAPSHOT, number),
         };
         let mut key = [table::GARBAGE; 10];
         key[1] = kind;
@@ -281,6 +294,7 @@ impl Garbage {
             Self::FORK => Some(Self::Fork(number)),
             Self::SESSION => Some(Self::Session(SessionId(number))),
             Self::XATTRS => Some(Self::Xattrs(Ino(number))),
+            Self::SNAPSHOT => Some(Self::Snapshot(number)),
             _ => None,
         }
     }
@@ -291,6 +305,7 @@ impl Garbage {
             Self::Fork(fork) => one(table::BLOCK, fork),
             Self::Session(session) => orphans_key(session),
             Self::Xattrs(ino) => xattrs_key(ino),
+            Self::Snapshot(number) => one(table::KEPT, number),
         }
     }
 }
@@ -491,6 +506,7 @@ pub(crate) fn split_two(key: &[u8]) -> Option<(u64, u64)> {
 /// Whether the value of a key stays in memory, however long it is, so that it is never missing.
 /// The others can take much space, and only operations read them.
 pub(crate) fn is_resident(key: &[u8]) -> bool {
+    let key = key.strip_prefix(&[table::PAST]).unwrap_or(key);
     !matches!(key, [table::BLOCK | table::TARGET | table::XATTR, ..])
 }
 

@@ -22,6 +22,8 @@ mod errno;
 mod execute;
 mod files;
 mod garbage;
+pub mod history;
+mod inspect;
 mod layout;
 mod level;
 mod level1;
@@ -48,6 +50,7 @@ pub use deprecated::clients::*;
 pub use deprecated::*;
 pub use errno::Errno;
 pub use execute::Effect;
+pub use inspect::inspect;
 pub use level::{LEVEL, LevelOf, agreed_level, highest_level, level_report};
 pub use operation::{
     AdminLogEntry, AdminRequest, Allocation, COPY_BYTES_MAX, Capacity, DirectoryEntry, DiskSpace,

@@ -69,6 +69,14 @@ pub(crate) const ROOM: Object = refusal(Ino(0));
 /// What all replicas can do. No directory has the number 0.
 pub(crate) const LEVEL: Object = Object(7);
 
+/// The list of snapshots.
+pub(crate) const SNAPSHOTS: Object = atime(Ino(0));
+
+/// All that is in a snapshot. If a file shares the object, that costs a recall.
+pub(crate) const fn snapshot(number: u64) -> Object {
+    rights(Ino(number))
+}
+
 const fn kind(object: Object) -> u64 {
     object.0 & ((1 << KIND_BITS) - 1)
 }

@@ -2,6 +2,7 @@
 
 mod arguments;
 mod clients;
+mod history;
 mod reply;
 mod traits;
 
@@ -21,6 +22,7 @@ pub use arguments::{
     SetAttributes, Sought, Touch, XattrMode, masked,
 };
 pub use clients::{IdRange, RANGES_MAX, RegisteredClient, Rule};
+pub use history::{History, HistoryChange, RetainedDirectory, Schedule, SnapshotInfo};
 pub use reply::{AdminLogEntry, AdminRequest, Capacity, DirectoryEntry, Outcome, Response};
 
 /// Maximum number of bytes of one [`Operation::Read`]. A longer read returns this many.
@@ -38,7 +40,8 @@ pub const COPY_BYTES_MAX: u64 = 1 << 20;
 pub const RELEASES_MAX: usize = 1024;
 
 /// Maximum number of steps of any operation in any state, counted by [`bftfs_state::Tree::steps`].
-/// They take some milliseconds. Listings of short names take the most.
+/// They take some milliseconds. Listings of short names take the most. Only a list of extended
+/// attributes in a snapshot can take more: 512 for each other snapshot in which all differ.
 pub const OPERATION_STEPS_MAX: u64 = 1 << 16;
 
 /// Bits of an access mask, as in access(2).
@@ -615,5 +618,36 @@ pub enum Operation {
     ConfirmLocks {
         /// The question, as it came.
         question: LockQuestion,
+    },
+    /// Reads in a snapshot; [`Self::at`] makes it. Returns what the read returns, but a listing may
+    /// also return [`Response::Reached`] with a cookie. [`crate::Errno::ESTALE`] if the snapshot is
+    /// removed, and [`crate::Errno::EROFS`] if this is no such read.
+    At {
+        /// The number of the snapshot.
+        snapshot: u64,
+        /// The encoded read. A nested operation could be nested without end.
+        read: Bytes,
+    },
+    /// Lists the snapshots in which the caller can get to a directory. Returns
+    /// [`Response::Snapshots`].
+    Snapshots {
+        /// The directory.
+        ino: Ino,
+        /// Only this one, or else [`crate::Errno::ENOENT`] or [`crate::Errno::EACCES`].
+        name: Option<Bytes>,
+    },
+    /// Asks which retained directory a file is or lies below. Returns [`Response::RetainedTop`].
+    RetainedTop {
+        /// The file.
+        ino: Ino,
+    },
+    /// For administrators. Returns [`Response::History`].
+    ListHistory,
+    /// For administrators. Returns [`Response::Done`] or [`Response::Requested`].
+    ChangeHistory(HistoryChange),
+    /// Takes and removes the snapshots that are due. For replicas. Returns [`Response::Done`].
+    ReportHistory {
+        /// The disk of this replica has no room for a second copy of the files.
+        is_disk_short: bool,
     },
 }

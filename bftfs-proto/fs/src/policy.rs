@@ -6,11 +6,13 @@
 //!
 //! - `disk` reports a shortage of space, and its end.
 //! - `freeing` has the space of removed files freed on an idle cluster.
+//! - `history` has snapshots taken and removed in time.
 //! - `overdue` nudges the holders of delegations that others want, and reclaims what they keep.
 //!   `ordering_time` is its clock.
 
 mod disk;
 mod freeing;
+mod history;
 mod ordering_time;
 mod overdue;
 mod reporter;
@@ -42,6 +44,7 @@ pub use self::overdue::{Lapse, SILENCE_NANOS_MAX};
 
 use self::disk::Disk;
 use self::freeing::Freeing;
+use self::history::HistoryWatch;
 use self::ordering_time::OrderingTime;
 use self::overdue::{Holder, Overdue};
 pub use self::reporter::Reporter;
@@ -93,6 +96,7 @@ pub struct ReplicaPolicy {
     reporter: Reporter,
     disk: Disk,
     freeing: Freeing,
+    history: HistoryWatch,
     time: OrderingTime,
     overdue: Overdue,
 }
@@ -114,6 +118,7 @@ impl ReplicaPolicy {
             reporter: Reporter::new(me, cluster, signer),
             disk: Disk::new(reserve_bytes),
             freeing: Freeing::default(),
+            history: HistoryWatch::default(),
             time: OrderingTime::default(),
             overdue: Overdue::default(),
         }
@@ -176,6 +181,10 @@ impl ReplicaPolicy {
                 .or_else(|| recount(tree, replica.replicas(), next, self.level).filter(|_| votes))
                 .or_else(|| {
                     Some(votes.then(|| self.overdue(now.mono, &mut outputs))??.report(tree))
+                })
+                .or_else(|| {
+                    let disk = disk.map(|_| self.disk.report());
+                    votes.then(|| self.history.due(now, (tree, me), disk))?
                 })
                 // Saying the same again changes nothing.
                 .or_else(|| {

@@ -93,8 +93,9 @@ impl Writer<'_> {
             // An administrator may have lowered the quota below what was acknowledged.
             self.set_quota(None, None);
         }
-        if must_stop {
-            // Nobody has told it if a directory was moved, or its rule was narrowed at level 1.
+        // Nobody has told it if a directory was moved, or its rule was narrowed at level 1. And its
+        // budget does not bound what snapshots keep of its files.
+        if must_stop || is_short && self.newest.is_some() {
             self.want_own();
         }
         if is_broken {

@@ -16,12 +16,13 @@ use crate::attributes::{Attributes, Ino, ROOT};
 use crate::call::{Call, Credentials, GROUPS_MAX};
 use crate::errno::Errno;
 use crate::execute::{Classifier, Effect};
+use crate::history::snapshots;
 use crate::layout::{self, COOKIE_PARENT};
 use crate::level::{Feature, LevelOf, check_level, has};
 use crate::operation::{
     IdRange, LockKind, Operation, Outcome, RELEASES_MAX, Response, Rule, Touch, access,
 };
-use crate::state::{Reach, Reader};
+use crate::state::{Moment, Reach, Reader};
 
 fn allows(ranges: &[IdRange], id: u32) -> bool {
     ranges.is_empty() || ranges.iter().any(|range| (range.first..=range.last).contains(&id))
@@ -62,10 +63,10 @@ impl Rule {
         if call.credentials.groups.len() > GROUPS_MAX {
             return Err(Errno::EINVAL);
         }
-        call.credentials = match call.operation.inos().next() {
-            Some(_) => self.map(call.credentials)?,
-            None => Credentials::default(),
-        };
+        let is_of_user = call.operation.inos().next().is_some()
+            || matches!(call.operation, Operation::Snapshots { .. });
+        call.credentials =
+            if is_of_user { self.map(call.credentials)? } else { Credentials::default() };
         Ok(call)
     }
 
@@ -109,12 +110,15 @@ impl Rule {
             | Operation::AdminLog { .. }
             | Operation::Withdraw
             | Operation::RaiseLevel { .. }
+            | Operation::ListHistory
+            | Operation::ChangeHistory(_)
             | Operation::SetCapacity { .. } => {
                 return if self.admin { Ok(()) } else { Err(Errno::EPERM) };
             }
             Operation::ReportDisk { .. }
             | Operation::ReportLevel { .. }
             | Operation::ReportVoting
+            | Operation::ReportHistory { .. }
             | Operation::ReclaimGrant { .. }
             | Operation::Reclaim { .. } => {
                 return Err(Errno::EPERM);
@@ -136,6 +140,9 @@ impl Rule {
             | Operation::Budget
             | Operation::GetLockOf { .. }
             | Operation::Accessed { .. }
+            | Operation::At { .. }
+            | Operation::Snapshots { .. }
+            | Operation::RetainedTop { .. }
             | Operation::GetLock { .. } => true,
             // A client releases what it held before it became read-only. It subscribes, which
             // renews its session, but keeps no file that it did not keep before.
@@ -191,6 +198,8 @@ pub(crate) struct Admitted {
     pub(crate) sweeps: bool,
     /// The top of the client's subtree, if the call has to be kept within that.
     top: Option<Ino>,
+    /// The snapshot that it reads.
+    at: Option<Moment>,
 }
 
 /// Decodes a call and applies the rule of its client, except that the location of inodes is not
@@ -208,7 +217,11 @@ pub(crate) fn admit(
         None => Rule::default(),
         Some(client) => client.rule.ok_or(Errno::EACCES)?,
     };
-    let mut call = rule.apply(decode(tree, bytes, level_of)?)?;
+    let (mut call, mut at) = (decode(tree, bytes, level_of)?, None);
+    if let Some((number, read)) = call.operation.split_at() {
+        (call.operation, at) = (read, Some(snapshots::open(tree, number, &rule)?));
+    }
+    let mut call = rule.apply(call)?;
     // A holder whose rule was changed may still send what it has.
     if !(matches!(call.operation, Operation::Log { .. }) && has(tree, Feature::GrantedRules)) {
         rule.check_operation(&call.operation)?;
@@ -216,7 +229,7 @@ pub(crate) fn admit(
     if let Some(top) = rule.subtree {
         call.operation.inos().filter(|ino| **ino == ROOT).for_each(|ino| *ino = top);
     }
-    Ok(Admitted { call, reach: Reach::Shared, top: rule.subtree, rule, sweeps: true })
+    Ok(Admitted { call, reach: Reach::Shared, top: rule.subtree, rule, sweeps: true, at })
 }
 
 /// Decodes a call. An operation that some replicas cannot decode is refused by all of them alike.
@@ -230,7 +243,14 @@ impl Admitted {
     /// A call of a session on files that were granted to it under this rule. They are all within
     /// its subtree.
     pub(crate) fn by_holder(call: Call, reach: Reach, rule: &Rule) -> Result<Self, Errno> {
-        Ok(Self { call: rule.apply(call)?, reach, rule: rule.clone(), sweeps: true, top: None })
+        Ok(Self {
+            call: rule.apply(call)?,
+            reach,
+            rule: rule.clone(),
+            sweeps: true,
+            top: None,
+            at: None,
+        })
     }
 }
 
@@ -241,6 +261,7 @@ fn admit_replica(Call { operation, .. }: Call) -> Result<Admitted, Errno> {
         Operation::ReportDisk { .. }
             | Operation::ReportLevel { .. }
             | Operation::ReportVoting
+            | Operation::ReportHistory { .. }
             | Operation::ReclaimGrant { .. }
             | Operation::Reclaim { .. }
     );
@@ -248,12 +269,26 @@ fn admit_replica(Call { operation, .. }: Call) -> Result<Admitted, Errno> {
         return Err(Errno::EPERM);
     }
     let call = Call { credentials: Credentials::default(), operation };
-    Ok(Admitted { call, reach: Reach::Shared, rule: Rule::default(), sweeps: true, top: None })
+    Ok(Admitted {
+        call,
+        reach: Reach::Shared,
+        rule: Rule::default(),
+        sweeps: true,
+        top: None,
+        at: None,
+    })
 }
 
 impl Admitted {
     pub(crate) fn reader<'a>(&'a self, tree: &'a Tree, session: SessionId) -> Reader<'a> {
-        Reader { tree, who: &self.call.credentials, rule: &self.rule, session, reach: self.reach }
+        Reader {
+            tree,
+            who: &self.call.credentials,
+            rule: &self.rule,
+            session,
+            reach: self.reach,
+            at: self.at,
+        }
     }
 
     /// Reads by a client that may not change anything never update atime.
@@ -274,7 +309,8 @@ impl Admitted {
     /// ESTALE if the call names an inode outside of the client's subtree that the session does not
     /// keep. What it keeps had its last name within, and so has what it holds and locks.
     pub(crate) fn check_place_in(&mut self, tree: &Tree, session: SessionId) -> Result<(), Errno> {
-        let is_kept = |ino| tree.contains(&layout::orphan_key(session, ino));
+        let is_live = self.at.is_none();
+        let is_kept = |ino| is_live && tree.contains(&layout::orphan_key(session, ino));
         if let Operation::Hold { inos } = &mut self.call.operation
             && self.rule.read_only
         {
@@ -293,7 +329,8 @@ impl Admitted {
     fn check_place_but(&mut self, tree: &Tree, is_kept: impl Fn(Ino) -> bool) -> Result<(), Errno> {
         let Some(top) = self.top else { return Ok(()) };
         let Call { credentials: who, operation } = &mut self.call;
-        let reader = Reader { tree, who, rule: &FREE, session: NO_SESSION, reach: self.reach };
+        let reader =
+            Reader { tree, who, rule: &FREE, session: NO_SESSION, reach: self.reach, at: self.at };
         let is_in = |ino| reader.is_within(ino, top) || is_kept(ino);
         // `Hold` only concerns files without names, which no path leads to. A list that is too long
         // is refused later, before any file is looked up.
@@ -309,7 +346,8 @@ impl Admitted {
         // Only a delegation may be in the way. That of a file outside is none of its business.
         let anywhere = reader.anywhere();
         let mut inos = operation.inos();
-        let is_held = has(tree, Feature::ReadsOfDelegated)
+        let is_held = self.at.is_none()
+            && has(tree, Feature::ReadsOfDelegated)
             && inos.all(|&mut ino| anywhere.is_within(ino, top) || is_kept(ino));
         Err(if is_held { Errno::EBUSY } else { Errno::ESTALE })
     }
@@ -332,7 +370,12 @@ impl Admitted {
                 for entry in entries {
                     if of_top && entry.cookie == COOKIE_PARENT {
                         entry.ino = top;
-                        let own = || attributes_of(tree, top);
+                        let own = || {
+                            attributes_of(
+                                Reader { reach: Reach::Shared, ..self.reader(tree, NO_SESSION) },
+                                top,
+                            )
+                        };
                         entry.attributes = entry.attributes.and_then(|_| own());
                     }
                     hide(&mut entry.ino);
@@ -340,10 +383,7 @@ impl Admitted {
                 }
             }
             Response::Unlinked { inos, .. } => {
-                let who = &Credentials::default();
-                let reader =
-                    Reader { tree, who, rule: &FREE, session: NO_SESSION, reach: self.reach };
-                let reader = reader.anywhere();
+                let reader = self.reader(tree, NO_SESSION).anywhere();
                 inos.retain(|&ino| reader.is_within(ino, top));
             }
             Response::Regranted { parent, .. } => hide(parent),
@@ -371,14 +411,15 @@ impl Admitted {
             | Response::Capacity(_)
             | Response::Delegated { .. }
             | Response::Granted { .. }
+            | Response::Snapshots(_)
+            | Response::RetainedTop(_)
+            | Response::History(_)
             | Response::Replayed { .. } => {}
         }
         outcome
     }
 }
 
-fn attributes_of(tree: &Tree, ino: Ino) -> Option<Attributes> {
-    let (who, reach) = (&Credentials::default(), Reach::Shared);
-    let reader = Reader { tree, who, rule: &FREE, session: NO_SESSION, reach };
+fn attributes_of(reader: Reader<'_>, ino: Ino) -> Option<Attributes> {
     Some(reader.attributes(ino, &reader.inode(ino).ok()?))
 }

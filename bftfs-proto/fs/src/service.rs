@@ -23,6 +23,7 @@ use crate::call::{Credentials, encode_outcome, encode_result};
 use crate::errno::Errno;
 use crate::files::inode::mode_bits;
 use crate::garbage::{sessions, unswept_session};
+use crate::history::{keys, snapshots};
 use crate::layout::{
     self, COOKIE_FIRST, Inode, REMOVED_BLOCKS_MAX, SUPERBLOCK_KEY, Superblock, mark, table,
 };
@@ -184,6 +185,7 @@ impl Service for FileSystem {
         let mut writer = Writer {
             removals: REMOVED_BLOCKS_MAX,
             began: state.steps(),
+            newest: snapshots::newest(state),
             tree: state,
             who: &Credentials::default(),
             now: time.into(),
@@ -251,6 +253,7 @@ impl FileSystem {
     /// they had asked for is forgotten.
     pub fn begin_restored(&self, state: &mut Tree, time: Wall) {
         state.remove(layout::REPLICAS_KEY);
+        state.remove(keys::SHORT_DISKS);
         approvals::begin(state, approvals::needed(state));
         for session in sessions(state) {
             self.session_closed(state, session, time, &mut Vec::new());

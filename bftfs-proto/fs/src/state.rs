@@ -5,6 +5,7 @@ use alloc::vec::Vec;
 use bftfs_proto::service::Nudge;
 use bftfs_proto::types::{ClientId, Seq, SessionId};
 use bftfs_state::Tree;
+use serde::{Deserialize, Serialize};
 
 use crate::attributes::{Attributes, Ino, Time};
 use crate::call::Credentials;
@@ -59,6 +60,15 @@ impl Delegated {
     }
 }
 
+/// What a reader knows of its snapshot.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Moment {
+    pub(crate) number: u64,
+    pub(crate) time: Time,
+    /// The index of names was complete. Otherwise nothing tells what a confined client may see.
+    pub(crate) is_indexed: bool,
+}
+
 /// Reads the state on behalf of a caller.
 #[derive(Clone, Copy)]
 pub(crate) struct Reader<'a> {
@@ -67,6 +77,8 @@ pub(crate) struct Reader<'a> {
     pub(crate) rule: &'a Rule,
     pub(crate) session: SessionId,
     pub(crate) reach: Reach,
+    /// The snapshot that it reads, or none for the live files.
+    pub(crate) at: Option<Moment>,
 }
 
 /// Changes the state on behalf of a caller, within one operation.
@@ -90,6 +102,8 @@ pub(crate) struct Writer<'a> {
     pub(crate) removals: usize,
     /// The steps of the tree at the start of the operation.
     pub(crate) began: u64,
+    /// The number of the newest snapshot.
+    pub(crate) newest: Option<u64>,
     /// Sessions to nudge because they got a lock that they waited for.
     pub(crate) nudges: &'a mut Vec<Nudge>,
 }
@@ -101,19 +115,25 @@ impl Reader<'_> {
 
     /// Reads an inode that a client named.
     pub(crate) fn inode(&self, ino: Ino) -> Result<Inode, Errno> {
-        self.tree.note_read(objects::file(ino).0);
+        self.note(objects::file(ino));
         self.load(ino)
     }
 
     /// Reads an inode only for what [`objects::rights`] covers.
     pub(crate) fn rights(&self, ino: Ino) -> Result<Inode, Errno> {
-        self.tree.note_read(objects::rights(ino).0);
+        self.note(objects::rights(ino));
         self.load(ino)
     }
 
     /// All code reads inodes through this method, so that it records the versions of everything
     /// that an operation reads. A missing inode has no version.
     fn load(&self, ino: Ino) -> Result<Inode, Errno> {
+        if let Some(at) = self.at {
+            // Updates of atime keep no past record. No path leads to a file without names.
+            let inode = self.entry(&layout::inode_key(ino)).map(layout::decode::<Inode>);
+            let inode = inode.filter(|inode| inode.nlink > 0).ok_or(Errno::ESTALE)?;
+            return Ok(Inode { atime: at.time, ..inode });
+        }
         self.check_reach(ino)?;
         let inode: Option<Inode> = layout::load(self.tree, &layout::inode_key(ino));
         self.tree.note_version(inode.as_ref().map_or(u64::MAX, Inode::version));
@@ -122,7 +142,7 @@ impl Reader<'_> {
 
     /// The attributes of an inode that was read.
     pub(crate) fn attributes(&self, ino: Ino, inode: &Inode) -> Attributes {
-        self.tree.note_read(objects::atime(ino).0);
+        self.note(objects::atime(ino));
         inode.attributes(ino)
     }
 }
@@ -143,7 +163,7 @@ impl Writer<'_> {
 
     pub(crate) fn reader(&self) -> Reader<'_> {
         let &Self { who, rule, session, reach, .. } = self;
-        Reader { tree: self.tree, who, rule, session, reach }
+        Reader { tree: self.tree, who, rule, session, reach, at: None }
     }
 
     pub(crate) fn save(&mut self, ino: Ino, inode: &Inode) {
@@ -154,7 +174,7 @@ impl Writer<'_> {
     /// Saves an inode of which nothing changed that [`objects::rights`] covers.
     pub(crate) fn save_contents(&mut self, ino: Ino, inode: &Inode) {
         self.tree.note_changed(objects::file(ino).0);
-        layout::store(self.tree, &layout::inode_key(ino), inode);
+        self.set_record(&layout::inode_key(ino), inode);
     }
 
     /// Changes an existing inode.
@@ -181,6 +201,7 @@ impl Writer<'_> {
             superblock.used_inodes += 1;
             superblock.used_bytes += bytes;
         });
+        self.begin_inode(ino);
         ino
     }
 }

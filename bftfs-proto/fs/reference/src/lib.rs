@@ -7,12 +7,14 @@
 //! tests of the file service compare the two after every operation; the simulator does so in the
 //! order that the replicas agreed on.
 
+mod history;
 mod limbo;
 mod locks;
 mod looks;
 mod numbers;
 mod perform;
 mod ranges;
+mod retention;
 mod xattr;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -42,6 +44,7 @@ struct File {
     attributes: BTreeMap<Bytes, Bytes>,
     acl: Option<Acl>,
     default_acl: Option<Acl>,
+    term: retention::Term,
 }
 
 impl File {
@@ -103,6 +106,7 @@ pub struct Reference {
     kept: BTreeSet<(u64, u64)>,
     limbo: limbo::Limbo,
     locks: locks::Locks,
+    history: history::History,
 }
 
 fn may(who: &Credentials, file: &File, mask: u8) -> Result<(), Errno> {
@@ -173,6 +177,7 @@ impl Reference {
             kept: BTreeSet::new(),
             limbo: limbo::Limbo::default(),
             locks: locks::Locks::default(),
+            history: history::History::default(),
         };
         let root = Credentials::default();
         let at = Circumstances { who: &root, session: 0, now: Time::default() };
@@ -290,6 +295,8 @@ impl Reference {
             return Ok(Response::Removed { kept: None });
         }
         self.at(ino).parent = ino;
+        self.at(ino).term.is_frozen = true;
+        self.history.periods.remove(&ino);
         if keep {
             self.kept.insert((at.session, ino));
         }
@@ -317,7 +324,8 @@ impl Reference {
         } else if mode & 0o010 != 0 && !(at.who.uid == 0 || in_group(at.who, gid)) {
             mode &= !0o2000;
         }
-        let ino = self.numbers.take(dir, self.level >= 2 && kind == FileType::Directory);
+        let may_be_delegated = kind == FileType::Directory && self.top(dir).is_none();
+        let ino = self.numbers.take(dir, self.level >= 2 && may_be_delegated);
         let (uid, now) = (at.who.uid, at.now);
         let times = (now, now, now, now);
         let (atime, mtime, ctime, btime) = times;
@@ -348,6 +356,7 @@ impl Reference {
             attributes: BTreeMap::new(),
             acl: None,
             default_acl: None,
+            term: retention::Term::default(),
         };
         self.files.insert(ino, file);
         ino
@@ -362,6 +371,7 @@ impl Reference {
     ) -> Outcome {
         self.find_free(at.who, dir, name)?;
         let default = self.file(dir)?.default_acl.clone().filter(|_| kind != FileType::Symlink);
+        let is_placeholder = kind == FileType::Regular && mode & (0o777 << 16 | 0o7777) == 0;
         // The bits that the umask removed.
         let masked = if default.is_some() { (mode >> 16) & 0o777 } else { 0 };
         let mode = u16::try_from((mode | masked) % 0o10000).unwrap();
@@ -373,6 +383,7 @@ impl Reference {
         let inherited = after.at(ino).held();
         self.room((64 + name.len() + target.len()) as u64 + inherited, 1)?;
         *self = after;
+        self.at(ino).term.since = (!is_placeholder).then(|| self.history.age(at.now));
         let file = self.at(ino);
         file.target = Bytes::copy_from_slice(target);
         file.size = target.len() as u64;
@@ -444,6 +455,7 @@ impl Reference {
         self.movable(at.who, ino, from, to)?;
         let whiteout = mode == RenameMode::Whiteout;
         let inherited = if whiteout && self.level >= 2 { self.whiteout_bytes(at, from) } else { 0 };
+        let mut needed = None;
         match target {
             Some(other) if mode == RenameMode::Exchange => self.movable(at.who, other, to, from)?,
             Some(other) => {
@@ -452,19 +464,18 @@ impl Reference {
                 when(Errno::ENOTDIR, file.is_dir() && !other.is_dir())?;
                 when(Errno::EISDIR, !file.is_dir() && other.is_dir())?;
                 when(Errno::ENOTEMPTY, !other.names.is_empty())?;
-                if whiteout {
-                    self.room(inherited, 1)?;
-                }
+                needed = whiteout.then_some((inherited, 1));
             }
             None => {
                 when(Errno::ENOENT, self.stat(to.0).nlink == 0)?;
                 may(at.who, self.file(to)?, 2)?;
                 let added = new_name.len().saturating_sub(name.len()) as u64;
                 let more = (64 + new_name.len() as u64 + inherited, 1);
-                let (bytes, inodes) = if whiteout { more } else { (added, 0) };
-                self.room(bytes, inodes)?;
+                needed = Some(if whiteout { more } else { (added, 0) });
             }
         }
+        [ino, to.0].into_iter().chain(target).try_for_each(|ino| self.when_retained(ino, true))?;
+        needed.map_or(Ok(()), |(bytes, inodes)| self.room(bytes, inodes))?;
         self.take_name(at.now, from.0, name);
         if target.is_some() {
             self.take_name(at.now, to.0, new_name);

@@ -32,4 +32,9 @@ impl Numbers {
         }
         number
     }
+
+    /// The last number that was taken begins no range after all.
+    pub(crate) fn return_range(&mut self) {
+        self.last = self.ranges.pop_last().unwrap().0;
+    }
 }

@@ -13,9 +13,17 @@ use super::{
 impl Reference {
     /// Executes an operation.
     ///
-    /// The model has neither limits on the size of calls nor a registry of clients.
-    #[expect(clippy::too_many_lines, reason = "a table: one arm for each operation")]
+    /// The model has neither limits on the size of calls nor a registry of clients. Its snapshots
+    /// take no room, and it has no schedules.
     pub fn perform(&mut self, at: Circumstances<'_>, operation: &Operation) -> Outcome {
+        when(Errno::EOPNOTSUPP, operation.level() > self.level)?;
+        let outcome = self.dispatch(at, operation);
+        self.note_growth(at.now);
+        outcome
+    }
+
+    #[expect(clippy::too_many_lines, reason = "a table: one arm for each operation")]
+    fn dispatch(&mut self, at: Circumstances<'_>, operation: &Operation) -> Outcome {
         let who = at.who;
         match operation {
             Operation::Null => Ok(Response::Done),
@@ -98,7 +106,13 @@ impl Reference {
                 self.check_disks(!data.is_empty())?;
                 self.write_back(at, *ino, *offset, runs, data)
             }
+            Operation::At { .. } => self.read_at(at, operation),
+            Operation::Snapshots { ino, name } => self.snapshots_of(who, *ino, name.as_ref()),
+            Operation::RetainedTop { ino } => Ok(Response::RetainedTop(self.top(ino.0))),
+            Operation::ChangeHistory(change) => self.change_history(at, change),
+            Operation::ReportHistory { .. } => Ok(self.report_history(at.now)),
             Operation::SetClient { .. }
+            | Operation::ListHistory
             | Operation::RevokeClient { .. }
             | Operation::ListClients { .. }
             | Operation::SetReplica { .. }
@@ -255,6 +269,8 @@ impl Reference {
         when(Errno::EISDIR, !directory && file.is_dir())?;
         when(Errno::ENOTDIR, directory && !file.is_dir())?;
         when(Errno::ENOTEMPTY, !file.names.is_empty())?;
+        self.may_lose_name(ino, at.now)?;
+        self.at(ino).term.former_top = self.top(ino);
         self.take_name(at.now, dir.0, name);
         self.settle(at, ino, keep)
     }
@@ -280,20 +296,24 @@ impl Reference {
         when(Errno::EINVAL, truncate && file.stat.kind != FileType::Regular || mask > 7)?;
         may(at.who, file, mask)?;
         if truncate {
-            self.cut(at, ino.0, 0);
+            self.cut(at, ino, 0)?;
             self.at(ino.0).stat.ctime = at.now;
         }
         self.reply(ino.0)
     }
 
-    fn cut(&mut self, at: Circumstances<'_>, ino: u64, size: u64) {
-        let file = self.at(ino);
+    fn cut(&mut self, at: Circumstances<'_>, ino: Ino, size: u64) -> Result<(), Errno> {
+        if size != self.file(ino)?.size {
+            self.may_change_from(ino, size)?;
+        }
+        let file = self.at(ino.0);
         file.resize(size);
         file.stat.mtime = at.now;
         file.lose_capability();
         if at.who.uid != 0 {
             strip_privileges(at.who, &mut file.stat);
         }
+        Ok(())
     }
 
     fn setattr(
@@ -339,7 +359,7 @@ impl Reference {
         }
 
         if let Some(size) = set.size {
-            self.cut(at, ino.0, size);
+            self.cut(at, ino, size)?;
         }
         let chown = set.uid.is_some() || set.gid.is_some() || nothing;
         if chown {
@@ -363,6 +383,9 @@ impl Reference {
             }
         }
         stat.ctime = at.now;
+        if set.mode.is_some() {
+            self.note_mode(ino, at.now);
+        }
         self.reply(ino.0)
     }
 
@@ -371,7 +394,9 @@ impl Reference {
         self.find_free(at.who, dir, name)?;
         when(Errno::EPERM, is_dir)?;
         when(Errno::ENOENT, self.stat(ino.0).nlink == 0)?;
+        when(Errno::EPERM, self.top(ino.0) != self.top(dir.0))?;
         self.room(64 + name.len() as u64, 0)?;
+        self.at(ino.0).term.since = self.file(ino)?.term.since.map(|_| self.history.age(at.now));
         self.add_name(at.now, dir.0, name, ino.0);
         self.at(ino.0).stat.ctime = at.now;
         self.reply(ino.0)
@@ -391,6 +416,7 @@ impl Reference {
         let end = u128::from(offset) + data.len() as u128;
         when(Errno::EFBIG, end > i64::MAX as u128)?;
         if !data.is_empty() {
+            self.may_change_from(ino, offset)?;
             let mut after = file.clone();
             after.write(offset, data);
             let after_held = after.held();

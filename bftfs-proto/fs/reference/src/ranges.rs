@@ -78,11 +78,15 @@ impl Reference {
         when(Errno::EACCES, !may_write(at, file))?;
         when(Errno::EINVAL, length == 0)?;
         when(Errno::EFBIG, u128::from(offset) + u128::from(length) > i64::MAX as u128)?;
+        let end = offset + length;
+        self.may_change_from(ino, file.size)?;
+        if !matches!(how, Allocation::Reserve { .. }) {
+            self.may_erase(ino, &(offset..end))?;
+        }
         if how != Allocation::Punch {
             let contents = file.held() - file.held_by_xattrs() as u64;
             self.room(length.saturating_sub(contents), 0)?;
         }
-        let end = offset + length;
         let file = self.at(ino.0);
         if !matches!(how, Allocation::Reserve { .. }) {
             file.erase(&(offset..end));
@@ -116,6 +120,7 @@ impl Reference {
             offset += u64::from(before);
             for byte in data.by_ref().take(length as usize) {
                 if offset < file.size {
+                    self.may_change_from(ino, offset)?;
                     after.write(offset, &[*byte]);
                 }
                 offset += 1;
@@ -147,6 +152,7 @@ impl Reference {
         when(Errno::EFBIG, length > 0 && target >= largest)?;
         let length = length.min(COPY_BYTES_MAX).min(largest.saturating_sub(target));
         if length > 0 {
+            self.may_change_from(to, target)?;
             let mut after = file.clone();
             after.erase(&(target..target + length));
             for step in (0..length).filter(|step| source.holds(offset + step)) {

@@ -215,6 +215,9 @@ impl Reference {
         self.room(after.held().saturating_sub(before.held()), 0)?;
         after.stat.ctime = at.now;
         self.files.insert(ino.0, after);
+        if name == ACCESS {
+            self.note_mode(ino, at.now);
+        }
         Ok(Response::Done)
     }
 

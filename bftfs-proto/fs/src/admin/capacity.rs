@@ -21,6 +21,7 @@ use bftfs_state::Tree;
 
 use crate::admin::guard::is_guarded;
 use crate::errno::Errno;
+use crate::history::kept_bytes;
 use crate::layout::{self, DISK_KEY, MEMORY_KEY, Superblock, table};
 use crate::level::{Feature, has};
 use crate::operation::{Capacity, DiskSpace, Operation, Outcome, Response};
@@ -51,14 +52,14 @@ pub fn reported_disk(tree: &Tree, replica: ReplicaId) -> DiskSpace {
     report.map_or(DiskSpace::Enough, |(space, _)| space)
 }
 
-/// The agreed capacity, and how much of it is in use.
+/// The agreed capacity, and how much of it is in use, also by snapshots.
 #[must_use]
 pub fn agreed_capacity(tree: &Tree) -> Capacity {
     let Superblock { capacity_bytes, capacity_inodes, used_bytes, used_inodes, .. } =
         Superblock::of(tree);
     Capacity {
         bytes: capacity_bytes,
-        used_bytes,
+        used_bytes: used_bytes.saturating_add(kept_bytes(tree)).min(capacity_bytes),
         inodes: capacity_inodes,
         used_inodes,
         memory_bytes: layout::load(tree, MEMORY_KEY).unwrap_or(u64::MAX),
@@ -139,6 +140,7 @@ impl Writer<'_> {
     /// Removes the report of a replica that is changed. The number of replicas may be another.
     pub(crate) fn forget_disk_of(&mut self, replica: ReplicaId) {
         self.tree.remove(&layout::disk_key(replica));
+        self.note_disk(replica, false);
         self.agree_on_space();
     }
 
@@ -187,7 +189,8 @@ impl Writer<'_> {
                 return Ok(answer);
             }
         }
-        self.set_quota(bytes, inodes);
+        let used_bytes = self.tree.uncounted(|| self.reader().capacity().used_bytes);
+        self.set_quota(bytes.map(|bytes| bytes.max(used_bytes)), inodes);
         if let Some(memory_bytes) = memory_bytes {
             bound_memory(self.tree, memory_bytes);
         }

@@ -34,6 +34,8 @@ const FILE_BYTES: u64 = 512;
 const PAUSE_NANOS: u64 = 5_000_000_000;
 /// How long nudges may arrive after the answer to the operation that caused them, in nanoseconds.
 const LATE_NANOS: u64 = 30_000_000;
+/// The most files whose refusals are remembered.
+const REFUSED_MAX: usize = 1024;
 
 /// The changes that a mount has sent to the replicas one by one.
 #[derive(Debug, Default)]
@@ -84,6 +86,7 @@ impl WriteBehind {
         if self.may_hold()
             && self.knocks.is_empty()
             && self.credit.is_even()
+            && self.refused.get(&ino) != Some(&true)
             && self.wish.grows(self.now)
         {
             self.wished = ino;
@@ -105,6 +108,7 @@ impl WriteBehind {
                 self.wish.again_at = Some(2 * self.wish.sent);
                 return self.wish.refused(self.now);
             }
+            Some(Err(Errno::EOPNOTSUPP)) => return self.ask_if_retained(),
             None => return self.expect_strays(),
             Some(_) => return self.wish.refused(self.now),
         };
@@ -117,6 +121,7 @@ impl WriteBehind {
             | Request::Search(..)
             | Request::Outside(..)
             | Request::Grant
+            | Request::Retained(_)
             | Request::Budget
             | Request::Knock
             | Request::Log(_) => false,
@@ -129,6 +134,25 @@ impl WriteBehind {
         }
         if self.hold(last, held, sent_at) {
             self.copy(last, Bytes::new());
+        }
+    }
+
+    /// A retained file is never delegated. A program that keeps appending to one would use up the
+    /// requests, and keep other directories from being asked for.
+    fn ask_if_retained(&mut self) {
+        self.wish.refused(self.now);
+        if self.refused.len() >= REFUSED_MAX {
+            self.refused.clear();
+        }
+        let ino = self.wished;
+        if self.refused.insert(ino, false).is_none() {
+            self.ask(Request::Retained(ino), Operation::RetainedTop { ino }, How::Read);
+        }
+    }
+
+    pub(super) fn on_retained(&mut self, ino: Ino, result: &Result<Bytes, Failure>) {
+        if let Some(Ok(Response::RetainedTop(Some(_)))) = outcome_of(result) {
+            self.refused.insert(ino, true);
         }
     }
 

@@ -109,6 +109,7 @@ impl WriteBehind {
             Request::Search(..)
             | Request::Outside(..)
             | Request::Proof(_)
+            | Request::Retained(_)
             | Request::Copy(_)
             | Request::Blocks(..) => (0, false),
         };

@@ -12,6 +12,7 @@
 //! | atime updates | `atime.rs` |
 //! | reads, listings and prefetch | `prefetch.rs` |
 //! | callers whose groups are unknown | `groups.rs` |
+//! | the directory of snapshots | `snapshots.rs` |
 //!
 //! Each duty adds methods to [`Step`]. None is entered again while it runs: an answer that is at
 //! hand goes through a queue, unless nothing follows from it.
@@ -26,6 +27,7 @@ mod order;
 mod prefetch;
 mod releases;
 mod renewal;
+mod snapshots;
 mod writes;
 
 use alloc::boxed::Box;
@@ -45,7 +47,9 @@ use crate::operation::{Operation, Outcome, Response};
 
 use super::calls::{Notice, OpenId};
 use super::faults::FileFault;
-use super::sources::{self, Cache};
+use super::sources::Cache;
+
+pub use self::snapshots::{is_of_snapshots, lists_snapshots};
 
 use self::jobs::Job;
 use self::order::{Key, Order, Waiter};
@@ -124,6 +128,7 @@ pub(super) struct Session {
     locks: locks::Locks,
     atimes: atime::Atimes,
     prefetch: prefetch::Prefetch,
+    pub(super) snapshots: snapshots::Snapshots,
     pub(super) fault: Option<FileFault>,
     pub(super) outputs: VecDeque<FileOutput>,
     pub(super) notices: VecDeque<Notice>,
@@ -259,6 +264,7 @@ impl<'a> Step<'a> {
     }
 
     fn answered(&mut self, ticket: u64, answer: Answer) {
+        let Some(answer) = self.translate(ticket, answer) else { return };
         match self.session.pending.remove(&ticket) {
             None => self.job_answered(ticket, answer),
             Some(Pending::Release) => self.released(&answer),
@@ -317,10 +323,6 @@ impl<'a> Step<'a> {
             Ok(Ok(Response::Held { inos })) => self.kept(&inos),
             _ => {}
         }
-    }
-
-    fn submit(&mut self, ticket: u64, call: Call, how: How) -> Option<Outcome> {
-        sources::submit(self.behind, self.session.now, ticket, (call, how), self.cache)
     }
 
     /// Sends an operation of the session itself, and returns its ticket.

@@ -28,7 +28,8 @@ pub trait AnswerStore {
 pub(super) trait Cache {
     fn encoded(&self, key: &Bytes) -> Option<Bytes>;
     fn outcome(&self, call: &Call) -> Option<Outcome>;
-    fn contents(&self, who: &Credentials, range: FileRange) -> Option<Bytes>;
+    fn contents(&self, who: &Credentials, snapshot: Option<u64>, range: FileRange)
+    -> Option<Bytes>;
 }
 
 impl<S: AnswerStore> Cache for S {
@@ -40,8 +41,13 @@ impl<S: AnswerStore> Cache for S {
         self.read_cache(|cache| find(call, cache))
     }
 
-    fn contents(&self, who: &Credentials, range: FileRange) -> Option<Bytes> {
-        self.read_cache(|cache| pieces::read(who, range, cache))
+    fn contents(
+        &self,
+        who: &Credentials,
+        snapshot: Option<u64>,
+        range: FileRange,
+    ) -> Option<Bytes> {
+        self.read_cache(|cache| pieces::read(who, snapshot, range, cache))
     }
 }
 

@@ -187,7 +187,7 @@ impl Acl {
 impl Reader<'_> {
     /// Reads an ACL. The inode is marked as having it.
     pub(crate) fn acl(&self, ino: Ino, kind: AclKind) -> Acl {
-        match self.tree.try_get(&layout::xattr_key(ino, kind.name())) {
+        match self.value(&layout::xattr_key(ino, kind.name())) {
             Ok(stored) => stored.and_then(|bytes| Acl::decode(&bytes).ok()).unwrap_or_default(),
             // The replica discards an operation that misses a block: any ACL will do.
             Err(_) => Acl::default(),

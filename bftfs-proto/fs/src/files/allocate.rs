@@ -37,6 +37,11 @@ impl Writer<'_> {
         }
         let end = offset.checked_add(length).filter(|&end| end <= FILE_BYTES_MAX);
         let end = end.ok_or(Errno::EFBIG)?;
+        self.reader().check_append(ino, &inode, inode.size)?;
+        if !matches!(how, Allocation::Reserve { .. }) {
+            self.reader().check_hole(ino, &inode, (offset, end))?;
+        }
+        self.check_room_to_keep(ino, 0)?;
         if how != Allocation::Punch {
             let contents = inode.held - self.reader().held_by_xattrs(ino);
             self.reader().check_room(length.saturating_sub(contents), 0)?;
@@ -47,7 +52,7 @@ impl Writer<'_> {
             Allocation::Punch | Allocation::Zero { .. } => self.punch(&mut inode, offset, end),
         };
         if reached == end && how.extends() {
-            inode.size = inode.size.max(end);
+            self.grow(ino, &mut inode, end);
         }
         self.lose_privileges(ino, &mut inode);
         (inode.mtime, inode.ctime) = (self.now, self.now);
@@ -87,9 +92,9 @@ impl Writer<'_> {
         // A missing block keeps its length, and the batch goes on before it is discarded.
         let mut is_erased = start == 0 && len <= end;
         if is_erased {
-            self.tree.remove(&key);
+            self.unset(&key);
         } else {
-            self.tree.update(&key, |block| {
+            self.unshared(&key).update(&key, |block| {
                 erase(block, start, end);
                 is_erased = true;
             });
@@ -114,7 +119,7 @@ impl Writer<'_> {
         let left = blocks.next().and_then(|(key, _)| layout::split_two(key));
         self.removals -= gone.len();
         for (key, _) in &gone {
-            self.tree.remove(key);
+            self.unset(key);
         }
         self.resize_held(inode, 0, gone.iter().map(|(_, len)| len).sum());
         left.map(|(_, index)| index)

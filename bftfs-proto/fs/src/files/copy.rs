@@ -76,6 +76,10 @@ impl Writer<'_> {
     pub(crate) fn copy(&mut self, from: Place, to: Place, length: u64, touch: Touch) -> Outcome {
         let (source, mut target) = (self.reader().inode(from.0)?, self.reader().inode(to.0)?);
         let length = self.reader().copy_length(from, to, length, (&source, &target))?;
+        if length > 0 {
+            self.reader().check_append(to.0, &target, to.1)?;
+            self.check_room_to_keep(to.0, length as u64)?;
+        }
         let mut blocks = Vec::new();
         let (mut offset, mut added, mut removed) = (from.1, 0, 0);
         for piece in pieces(to.1, length) {
@@ -90,13 +94,13 @@ impl Writer<'_> {
         if length > 0 {
             for (key, block) in blocks {
                 if block.is_empty() {
-                    self.tree.remove(&key);
+                    self.unset(&key);
                 } else {
-                    self.tree.insert(&key, block);
+                    self.set_value(&key, block);
                 }
             }
             self.resize_held(&mut target, added, removed);
-            target.size = target.size.max(to.1 + length as u64);
+            self.grow(to.0, &mut target, to.1 + length as u64);
             self.lose_privileges(to.0, &mut target);
             (target.mtime, target.ctime) = (self.now, self.now);
             self.save_contents(to.0, &target);

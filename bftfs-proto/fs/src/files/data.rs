@@ -51,7 +51,7 @@ impl Reader<'_> {
         let length = length.expect("at most what is wanted");
         let (mut data, mut blocks) = (Vec::new(), Vec::new());
         for piece in pieces(offset, length) {
-            let block = self.tree.entry(&layout::block_key(inode.fork, piece.index));
+            let block = self.entry(&layout::block_key(inode.fork, piece.index));
             let is_whole = piece.length == BLOCK_BYTES;
             let whole = block.filter(|block| is_whole && block.len() == BLOCK_BYTES);
             if let Some(block) = whole.and_then(TreeEntry::share) {
@@ -73,7 +73,7 @@ impl Reader<'_> {
 
     /// The length of a block; 0 if it is missing.
     pub(crate) fn block_len(&self, fork: u64, index: u64) -> usize {
-        self.tree.entry(&layout::block_key(fork, index)).map_or(0, |block| block.len())
+        self.entry(&layout::block_key(fork, index)).map_or(0, |block| block.len())
     }
 }
 
@@ -98,6 +98,14 @@ fn place_runs<'a>(
         data = rest;
     }
     data.is_empty().then_some(placed)
+}
+
+/// The size of the blocks that sorted runs lie in.
+fn bytes_of_blocks(runs: &[(u64, &[u8])]) -> u64 {
+    let mut last = None;
+    let all = runs.iter().flat_map(|(offset, run)| pieces(*offset, run.len()));
+    let blocks = all.filter(|piece| last.replace(piece.index) != Some(piece.index)).count();
+    blocks as u64 * BLOCK_BYTES as u64
 }
 
 impl Reader<'_> {
@@ -129,6 +137,8 @@ impl Writer<'_> {
         let end = offset.checked_add(data.len() as u64).filter(|&end| end <= FILE_BYTES_MAX);
         let end = end.ok_or(Errno::EFBIG)?;
         if !data.is_empty() {
+            self.reader().check_append(ino, &inode, offset)?;
+            self.check_room_to_keep(ino, data.len() as u64)?;
             let grown = |piece: Piece| {
                 piece.end().saturating_sub(self.reader().block_len(inode.fork, piece.index)) as u64
             };
@@ -136,7 +146,7 @@ impl Writer<'_> {
             self.reader().check_room(grown, 0)?;
             self.put(inode.fork, offset, data);
             self.resize_held(&mut inode, grown, 0);
-            inode.size = inode.size.max(end);
+            self.grow(ino, &mut inode, end);
             self.lose_privileges(ino, &mut inode);
             (inode.mtime, inode.ctime) = (self.now, self.now);
             self.save_contents(ino, &inode);
@@ -161,6 +171,10 @@ impl Writer<'_> {
             return Err(Errno::EINVAL);
         }
         let runs = place_runs(offset, runs, data, inode.size).ok_or(Errno::EINVAL)?;
+        if let Some(&(first, _)) = runs.first() {
+            self.reader().check_append(ino, &inode, first)?;
+        }
+        self.check_room_to_keep(ino, bytes_of_blocks(&runs).min(inode.held))?;
         let grown = self.reader().growth(inode.fork, &runs);
         self.reader().check_room(grown, 0)?;
         for (offset, data) in runs {
@@ -181,10 +195,10 @@ impl Writer<'_> {
             let key = layout::block_key(fork, piece.index);
             if now.len() == BLOCK_BYTES {
                 // What was there before need not be read.
-                self.tree.insert(&key, now);
+                self.set_value(&key, now);
                 continue;
             }
-            self.tree.upsert(&key, |block| {
+            self.unshared(&key).upsert(&key, |block| {
                 if block.len() < piece.start {
                     block.resize(piece.start, 0);
                 }
@@ -219,6 +233,7 @@ impl Writer<'_> {
                 return;
             }
         }
+        self.grow(ino, inode, size);
         inode.size = size;
     }
 
@@ -230,7 +245,8 @@ impl Writer<'_> {
         }
         // A missing block keeps its length, and the batch goes on before it is discarded.
         let mut removed = 0;
-        self.tree.update(&layout::block_key(fork, index), |block| {
+        let key = layout::block_key(fork, index);
+        self.unshared(&key).update(&key, |block| {
             block.truncate(end);
             removed = len - end;
         });
@@ -262,8 +278,8 @@ impl Writer<'_> {
         for (key, block) in kept {
             let (_, index) = layout::split_two(&key).expect("a block's key has two numbers");
             held += block.len() as u64;
-            self.tree.remove(&key);
-            self.tree.insert(&layout::block_key(new, index), block);
+            self.unset(&key);
+            self.set_value(&layout::block_key(new, index), block);
         }
         inode.fork = new;
         let removed = inode.held - held;

@@ -17,6 +17,8 @@ use crate::state::{Reader, Writer};
 const DIRENT_BYTES: usize = 24;
 /// Size of struct `fuse_direntplus` without the name, in bytes.
 const DIRENTPLUS_BYTES: usize = 152;
+/// Names of other snapshots that one listing passes over.
+const SKIPPED_MAX: usize = 4 << 10;
 
 /// ENAMETOOLONG or EINVAL if the name is not valid for a file.
 fn check_name(name: &[u8]) -> Result<(), Errno> {
@@ -47,8 +49,8 @@ impl Reader<'_> {
         }
         check_name(name)?;
         self.check(parent, &directory, access::EXECUTE)?;
-        self.tree.note_read(objects::name(parent, name).0);
-        Ok((directory, layout::load(self.tree, &layout::dentry_key(parent, name))))
+        self.note(objects::name(parent, name));
+        Ok((directory, self.entry(&layout::dentry_key(parent, name)).map(layout::decode)))
     }
 
     pub(crate) fn lookup(&self, parent: Ino, name: &[u8]) -> Outcome {
@@ -98,11 +100,23 @@ impl Reader<'_> {
     pub(crate) fn readdir(&self, ino: Ino, cookie: u64, bytes_max: u32, plus: bool) -> Outcome {
         let directory = self.directory(ino)?;
         self.check_read_open(ino, &directory)?;
-        let mut room = usize::try_from(bytes_max.min(READDIR_BYTES_MAX)).unwrap_or(0);
+        // In a snapshot, each name takes more steps.
+        let most = if self.at.is_some() { READDIR_BYTES_MAX / 2 } else { READDIR_BYTES_MAX };
+        let mut room = usize::try_from(bytes_max.min(most)).unwrap_or(0);
         let header = if plus { DIRENTPLUS_BYTES } else { DIRENT_BYTES };
         let searches = plus && self.check(ino, &self.rights(ino)?, access::EXECUTE).is_ok();
+        if self.at.is_some() && directory.next_cookie > SKIPPED_MAX as u64 {
+            // It may get further when earlier snapshots are removed.
+            self.tree.note_version(u64::MAX);
+        }
         let mut entries = Vec::new();
-        for mut entry in self.entries_after(ino, &directory, cookie) {
+        for (seen, entry) in self.entries_after(ino, &directory, cookie).enumerate() {
+            let mut entry = match entry {
+                Ok(entry) => entry,
+                Err(_) if seen < SKIPPED_MAX => continue,
+                Err(cookie) if entries.is_empty() => return Ok(Response::Reached(cookie)),
+                Err(_) => return Ok(Response::Entries { entries, end: false }),
+            };
             let needed = (header + entry.name.len()).next_multiple_of(8);
             if needed > room {
                 // As in getdents(2): an empty listing would mean the end of the directory.
@@ -113,7 +127,7 @@ impl Reader<'_> {
             }
             room -= needed;
             if searches {
-                self.tree.note_read(objects::name(ino, &entry.name).0);
+                self.note(objects::name(ino, &entry.name));
             }
             if searches || entry.cookie == COOKIE_SELF {
                 entry.attributes = match self.inode(entry.ino) {
@@ -127,12 +141,13 @@ impl Reader<'_> {
         Ok(Response::Entries { entries, end: true })
     }
 
+    /// In a snapshot, also the cookies of names that only earlier snapshots have, as errors.
     fn entries_after(
         &self,
         ino: Ino,
         directory: &Inode,
         cookie: u64,
-    ) -> impl Iterator<Item = DirectoryEntry> {
+    ) -> impl Iterator<Item = Result<DirectoryEntry, u64>> {
         let dots = [(COOKIE_SELF, ino, "."), (COOKIE_PARENT, directory.parent, "..")];
         let dots = dots.into_iter().map(|(cookie, ino, name)| DirectoryEntry {
             cookie,
@@ -142,13 +157,13 @@ impl Reader<'_> {
             attributes: None,
         });
         let from = layout::slot_key(ino, cookie.saturating_add(1).max(COOKIE_FIRST));
-        let slots =
-            self.tree.range(&from, &layout::slot_key(ino, u64::MAX)).map(|(key, record)| {
-                let (_, cookie) = layout::split_two(key).expect("a slot's key has two numbers");
-                let Slot { ino, kind, name } = layout::decode(record);
-                DirectoryEntry { cookie, ino, kind, name, attributes: None }
-            });
-        dots.filter(move |dot| dot.cookie > cookie).chain(slots)
+        let end = if self.at.is_some() { directory.next_cookie } else { u64::MAX };
+        let slots = self.scan(&from, &layout::slot_key(ino, end)).map(|(key, record)| {
+            let (_, cookie) = layout::split_two(key).expect("a slot's key has two numbers");
+            let Slot { ino, kind, name } = layout::decode(record.ok_or(cookie)?);
+            Ok(DirectoryEntry { cookie, ino, kind, name, attributes: None })
+        });
+        dots.filter(move |dot| dot.cookie > cookie).map(Ok).chain(slots)
     }
 }
 
@@ -174,10 +189,10 @@ impl Writer<'_> {
             (directory.mtime, directory.ctime) = (now, now);
         });
         let dentry = Dentry { ino, kind, cookie };
-        layout::store(self.tree, &layout::dentry_key(parent, name), &dentry);
+        self.set_record(&layout::dentry_key(parent, name), &dentry);
         self.index_name(parent, name, dentry);
         let slot = Slot { ino, kind, name: bytes::Bytes::copy_from_slice(name) };
-        layout::store(self.tree, &layout::slot_key(parent, cookie), &slot);
+        self.set_record(&layout::slot_key(parent, cookie), &slot);
     }
 
     /// Removes a name from a directory. The caller updates the quota.
@@ -190,7 +205,7 @@ impl Writer<'_> {
             (directory.mtime, directory.ctime) = (now, now);
         });
         self.unindex_name(parent, name, dentry);
-        self.tree.remove(&layout::dentry_key(parent, name));
-        self.tree.remove(&layout::slot_key(parent, dentry.cookie));
+        self.unset(&layout::dentry_key(parent, name));
+        self.unset(&layout::slot_key(parent, dentry.cookie));
     }
 }

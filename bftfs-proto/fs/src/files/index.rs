@@ -21,6 +21,11 @@ const STEPS_MAX: usize = 1 << 12;
 /// The cursor of a complete index. It is greater than every key of the table.
 const END: [u8; 1] = [table::DENTRY + 1];
 
+fn key_of(directory: Ino, dentry: Dentry) -> Option<[u8; 25]> {
+    (dentry.kind != FileType::Directory)
+        .then(|| layout::named_key(dentry.ino, directory, dentry.cookie))
+}
+
 impl Reader<'_> {
     /// Whether the index is complete.
     pub(crate) fn is_indexed(&self) -> bool {
@@ -40,15 +45,27 @@ impl Reader<'_> {
         }
         let mut from = layout::named_key(ino, Ino(0), 0);
         let end = layout::named_key(ino, Ino(u64::MAX), u64::MAX);
+        let began = self.tree.steps();
         while steps > 0
-            && let Some((key, _)) = self.tree.range(&from, &end).next()
+            && let Some((key, name)) = self.scan(&from, &end).next()
         {
-            let (_, directory, _) =
+            let (_, directory, cookie) =
                 layout::split_indexed(key).expect("a key of the index has three numbers");
-            if self.leads_to(directory, top, &mut steps) {
+            if name.is_some() && self.leads_to(directory, top, &mut steps) {
                 return true;
             }
-            from = layout::named_key(ino, Ino(directory.0 + 1), 0);
+            if self.has_scanned_enough(began) {
+                self.tree.note_version(u64::MAX);
+                break;
+            }
+            // A snapshot passes over the names that a directory got later all at once.
+            let is_earlier =
+                name.is_none() && self.rights(directory).is_ok_and(|it| cookie < it.next_cookie);
+            from = if is_earlier {
+                layout::named_key(ino, directory, cookie + 1)
+            } else {
+                layout::named_key(ino, Ino(directory.0 + 1), 0)
+            };
         }
         false
     }
@@ -105,29 +122,27 @@ impl Writer<'_> {
         };
         for (key, dentry) in next {
             let directory = layout::directory_of(&key).expect("a name's key has a number");
-            self.add_to_index(directory, dentry);
+            // No snapshot reads an index that was not complete.
+            if let Some(key) = key_of(directory, dentry) {
+                self.tree.insert(&key, Vec::new());
+            }
         }
         self.tree.insert(INDEX_KEY, cursor);
     }
 
-    fn add_to_index(&mut self, directory: Ino, dentry: Dentry) {
-        if dentry.kind != FileType::Directory {
-            let key = layout::named_key(dentry.ino, directory, dentry.cookie);
-            self.tree.insert(&key, Vec::new());
-        }
-    }
-
     /// Adds a new name to the index.
     pub(crate) fn index_name(&mut self, directory: Ino, name: &[u8], dentry: Dentry) {
-        if self.has_index_reached(directory, name) {
-            self.add_to_index(directory, dentry);
+        if self.has_index_reached(directory, name)
+            && let Some(key) = key_of(directory, dentry)
+        {
+            self.set_value(&key, Vec::new());
         }
     }
 
     /// Removes a name from the index.
     pub(crate) fn unindex_name(&mut self, directory: Ino, name: &[u8], dentry: Dentry) {
         if self.has_index_reached(directory, name) {
-            self.tree.remove(&layout::named_key(dentry.ino, directory, dentry.cookie));
+            self.unset(&layout::named_key(dentry.ino, directory, dentry.cookie));
         }
     }
 

@@ -97,13 +97,14 @@ impl Reader<'_> {
 
     pub(crate) fn readlink(&self, ino: Ino) -> Outcome {
         self.inode(ino)?;
-        let target = self.tree.try_get(&layout::target_key(ino))?.ok_or(Errno::EINVAL)?;
+        let target = self.value(&layout::target_key(ino))?.ok_or(Errno::EINVAL)?;
         Ok(Response::Target(Bytes::copy_from_slice(&target)))
     }
 
     pub(crate) fn statfs(&self) -> Outcome {
         let Superblock { capacity_bytes, capacity_inodes, used_bytes, used_inodes, .. } =
             self.superblock();
+        let used_bytes = used_bytes.saturating_add(self.kept_bytes()).min(capacity_bytes);
         Ok(Response::Statistics(Statistics {
             capacity_bytes,
             used_bytes,
@@ -145,6 +146,12 @@ impl Writer<'_> {
         }
         self.reader().check_set(ino, &inode, set, open)?;
         if *set != SetAttributes::default() || self.reader().may_change(ino, &inode) {
+            if let Some(size) = set.size.filter(|&size| size != inode.size) {
+                self.reader().check_append(ino, &inode, size)?;
+            }
+            if set.size != Some(0) || inode.size == 0 {
+                self.check_room_to_keep(ino, 0)?;
+            }
             self.apply(ino, &mut inode, set);
             self.save(ino, &inode);
         }
@@ -173,6 +180,7 @@ impl Writer<'_> {
             let mode = mode_bits(mode) | inode.mode & mark::ALL;
             inode.mode = permissions::mode_after_chmod(self.who, inode.gid, mode);
             self.fit_acl(ino, inode);
+            self.retain_mode(ino, inode);
         }
         inode.atime = set.atime.map_or(inode.atime, |time| resolve(time, self.now));
         inode.mtime = set.mtime.map_or(inode.mtime, |time| resolve(time, self.now));
@@ -187,6 +195,9 @@ impl Writer<'_> {
         inode.nlink = if inode.is_directory() { 0 } else { inode.nlink - 1 };
         inode.ctime = self.now;
         let is_last = inode.nlink == 0;
+        if is_last {
+            self.end_retention(ino);
+        }
         let concerns_others = is_last && self.reader().concerns_others(&inode);
         if is_last && !keep && !concerns_others {
             self.free(ino, &inode);
@@ -210,16 +221,18 @@ impl Writer<'_> {
     pub(crate) fn free(&mut self, ino: Ino, inode: &Inode) {
         self.tree.note_changed(objects::rights(ino).0);
         self.tree.note_changed(objects::file(ino).0);
-        self.tree.remove(&layout::inode_key(ino));
+        self.unset_inode(ino, |fs| fs.free_records(ino, inode));
+    }
+
+    fn free_records(&mut self, ino: Ino, inode: &Inode) {
         if inode.is_directory() {
             self.leave_home(ino);
         }
         self.discard(Garbage::Xattrs(ino));
         self.drop_locks(ino);
+        self.forget_retained(ino);
         match inode.kind {
-            FileType::Symlink => {
-                self.tree.remove(&layout::target_key(ino));
-            }
+            FileType::Symlink => self.unset(&layout::target_key(ino)),
             FileType::Regular if inode.held > 0 => self.discard(Garbage::Fork(inode.fork)),
             _ => {}
         }

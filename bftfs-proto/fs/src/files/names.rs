@@ -32,6 +32,7 @@ impl New<'_> {
     }
 }
 
+const HOMELESS: New<'static> = New::of(FileType::Directory, 0o755);
 const WHITEOUT: New<'static> = New::of(FileType::CharDevice, 0);
 
 fn acl_bytes(acls: &[(AclKind, Vec<u8>)]) -> u64 {
@@ -48,6 +49,14 @@ impl Reader<'_> {
     /// The bytes of the ACL that a whiteout inherits in this directory.
     pub(crate) fn whiteout_acl_bytes(&self, parent: Ino, directory: &Inode) -> u64 {
         acl_bytes(&self.inherit(parent, directory, &WHITEOUT).2)
+    }
+
+    /// Whether [`Writer::mkdir_without_home`] is possible.
+    pub(crate) fn check_mkdir_without_home(&self, parent: Ino, name: &[u8]) -> Result<(), Errno> {
+        let directory = self.find_free(parent, name)?;
+        check_subdirectory(&directory, FileType::Directory)?;
+        let (.., acls) = self.inherit(parent, &directory, &HOMELESS);
+        self.check_room(entry_bytes(name) + acl_bytes(&acls), 1)
     }
 
     /// The group, mode and ACLs that a new file inherits from its directory.
@@ -95,6 +104,15 @@ impl Writer<'_> {
             self.begin_home(made.ino);
         }
         Ok(made)
+    }
+
+    /// Makes a directory that cannot be delegated, in one that cannot.
+    pub(crate) fn mkdir_without_home(&mut self, parent: Ino, name: &[u8]) -> Ino {
+        let Ok(Response::Attributes(made)) = self.make_if(parent, name, HOMELESS, |_| Ok(()))
+        else {
+            unreachable!("the caller has checked that it is possible")
+        };
+        made.ino
     }
 
     pub(crate) fn symlink(&mut self, parent: Ino, name: &[u8], target: &Bytes) -> Outcome {
@@ -161,9 +179,11 @@ impl Writer<'_> {
         let (ino, inode) = self.make_inode((parent, &directory), new, entry_bytes(name), decide)?;
         self.save(ino, &inode);
         if new.kind == FileType::Symlink {
-            self.tree.insert(&layout::target_key(ino), new.target);
+            self.set_value(&layout::target_key(ino), new.target);
         }
         self.attach(parent, name, ino, new.kind);
+        let is_placeholder = new.kind == FileType::Regular && mode_bits(unmasked(new.mode)) == 0;
+        self.retain_name(ino, parent, is_placeholder);
         Ok(Response::Attributes(inode.attributes(ino)))
     }
 
@@ -234,6 +254,7 @@ impl Writer<'_> {
             LINKS_MAX.. => return Err(Errno::EMLINK),
             _ => {}
         }
+        reader.check_linkable(ino, &inode, parent)?;
         reader.check_room(entry_bytes(name), 0)?;
 
         if inode.is_temporary() {
@@ -245,6 +266,7 @@ impl Writer<'_> {
         self.save(ino, &inode);
         self.edit_superblock(|superblock| superblock.used_bytes += entry_bytes(name));
         self.attach(parent, name, ino, inode.kind);
+        self.retain_name(ino, parent, false);
         Ok(Response::Attributes(inode.attributes(ino)))
     }
 
@@ -253,6 +275,7 @@ impl Writer<'_> {
         if victim.is_directory() {
             return Err(Errno::EISDIR);
         }
+        self.check_expired(dentry.ino)?;
         self.detach(parent, name, dentry);
         self.edit_superblock(|superblock| superblock.used_bytes -= entry_bytes(name));
         Ok(Response::Removed { kept: self.lose_name(dentry.ino, parent, keep) })
@@ -265,6 +288,7 @@ impl Writer<'_> {
             0 => {}
             _ => return Err(Errno::ENOTEMPTY),
         }
+        self.check_expired(dentry.ino)?;
         self.detach(parent, name, dentry);
         self.edit_superblock(|superblock| superblock.used_bytes -= entry_bytes(name));
         Ok(Response::Removed { kept: self.lose_name(dentry.ino, parent, keep) })

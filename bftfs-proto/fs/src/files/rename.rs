@@ -136,6 +136,11 @@ impl Writer<'_> {
             reader.check_replace(inode.kind, &to)?;
         }
         check_subdirectory(&to.directory, inode.kind)?;
+        let replaced = to.there.map(|(there, _)| there.ino);
+        reader.check_movable([dentry.ino, to.parent].into_iter().chain(replaced))?;
+        for ino in [dentry.ino, from.parent, to.parent].into_iter().chain(replaced) {
+            self.check_room_to_keep(ino, 0)?;
+        }
         let (old, new) = (entry_bytes(from.name), entry_bytes(to.name));
         let (more, is_new) = (mode == RenameMode::Whiteout, to.there.is_none());
         let added = if is_new { new.saturating_sub(if more { 0 } else { old }) } else { 0 };

@@ -19,23 +19,35 @@ impl Reader<'_> {
         if offset >= inode.size {
             return Err(Errno::ENXIO);
         }
+        if self.at.is_some() {
+            // How far it gets depends on later writes.
+            self.tree.note_version(u64::MAX);
+        }
         match sought {
-            Sought::Data => self.seek_data(inode.fork, offset).map(Response::Found),
+            Sought::Data => self.seek_data(inode.fork, offset),
             Sought::Hole => Ok(self.seek_hole(&inode, offset)),
         }
     }
 
     /// The first offset from `offset` on that has data.
-    fn seek_data(&self, fork: u64, offset: u64) -> Result<u64, Errno> {
+    pub(crate) fn seek_data(&self, fork: u64, offset: u64) -> Outcome {
         let (index, place) = layout::place(offset);
         if place < self.block_len(fork, index) {
-            return Ok(offset);
+            return Ok(Response::Found(offset));
         }
         let from = layout::block_key(fork, index + 1);
-        let next = self.tree.range(&from, &layout::block_key(fork, u64::MAX)).next();
-        let (key, _) = next.ok_or(Errno::ENXIO)?;
-        let (_, index) = layout::split_two(key).expect("a block's key has two numbers");
-        Ok(index * BLOCK_BYTES as u64)
+        let began = self.tree.steps();
+        for (key, block) in self.scan(&from, &layout::block_key(fork, u64::MAX)) {
+            let (_, index) = layout::split_two(key).expect("a block's key has two numbers");
+            let start = index * BLOCK_BYTES as u64;
+            if block.is_some() {
+                return Ok(Response::Found(start));
+            }
+            if self.has_scanned_enough(began) {
+                return Ok(Response::Reached(start));
+            }
+        }
+        Err(Errno::ENXIO)
     }
 
     /// The first offset from `offset` on that has no data, if it is close. The end of the file is a
@@ -45,14 +57,18 @@ impl Reader<'_> {
         let end = first + SOUGHT_BLOCKS_MAX;
         let (from, below) =
             (layout::block_key(inode.fork, first), layout::block_key(inode.fork, end));
-        let mut blocks = self.tree.range(&from, &below);
+        let (began, mut blocks) = (self.tree.steps(), self.scan(&from, &below));
         for index in first..end {
             let start = index * BLOCK_BYTES as u64;
             let here = layout::block_key(inode.fork, index);
-            let len = blocks.next().filter(|(key, _)| *key == here).map_or(0, |(_, b)| b.len());
+            let block = blocks.next().filter(|(key, _)| *key == here).and_then(|(_, block)| block);
+            let len = block.map_or(0, |block| block.len());
             if len < BLOCK_BYTES {
                 let len = if index == first { len.max(place) } else { len };
                 return Response::Found(start + len as u64);
+            }
+            if index > first && self.has_scanned_enough(began) {
+                return Response::Reached(start);
             }
         }
         let reached = end * BLOCK_BYTES as u64;

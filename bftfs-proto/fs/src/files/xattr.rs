@@ -81,7 +81,7 @@ impl Reader<'_> {
             Namespace::Acl(_) if inode.kind == FileType::Symlink => return Err(Errno::EOPNOTSUPP),
             Namespace::Trusted | Namespace::Security | Namespace::Acl(_) => {}
         }
-        let value = self.tree.try_get(&layout::xattr_key(ino, name))?.ok_or(Errno::ENODATA)?;
+        let value = self.value(&layout::xattr_key(ino, name))?.ok_or(Errno::ENODATA)?;
         Ok(Response::Data(Bytes::copy_from_slice(&value).into()))
     }
 
@@ -89,7 +89,8 @@ impl Reader<'_> {
     pub(crate) fn listxattr(&self, ino: Ino) -> Outcome {
         self.inode(ino)?;
         let mut names = Vec::new();
-        for (key, _) in self.tree.prefix(&layout::xattrs_key(ino)) {
+        let [from, below] = [ino, Ino(ino.0 + 1)].map(layout::xattrs_key);
+        for (key, _) in self.scan(&from, &below).filter(|(_, value)| value.is_some()) {
             let (_, name) = layout::split_named(key).expect("an attribute's key has a name");
             if self.who.is_root() || !name.starts_with(TRUSTED) {
                 names.extend_from_slice(name);
@@ -167,6 +168,7 @@ impl Writer<'_> {
             (XattrMode::Replace, 0) => return Err(Errno::ENODATA),
             _ => {}
         }
+        self.check_room_to_keep(ino, value.len() as u64)?;
         if let Namespace::Acl(kind) = namespace {
             return self.set_acl(ino, inode, kind, value);
         }
@@ -192,6 +194,7 @@ impl Writer<'_> {
             (_, 0) => return Err(Errno::ENODATA),
             _ => {}
         }
+        self.check_room_to_keep(ino, 0)?;
         self.put_xattr(ino, &mut inode, name, None);
         inode.ctime = self.now;
         self.save(ino, &inode);
@@ -215,10 +218,10 @@ impl Writer<'_> {
                 0 => inode.mode &= !mark::BARE,
                 mark => inode.mode |= mark,
             }
-            self.tree.insert(&key, value);
+            self.set_value(&key, value);
         } else {
             inode.mode &= !mark_of(name);
-            self.tree.remove(&key);
+            self.unset(&key);
         }
         self.resize_held(inode, new, old);
     }

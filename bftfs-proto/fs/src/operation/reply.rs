@@ -1,5 +1,6 @@
 //! Outcomes: the results of operations, as data.
 
+use alloc::string::String;
 use alloc::vec::Vec;
 
 use bftfs_proto::contents::Contents;
@@ -11,7 +12,7 @@ use serde::{Deserialize, Serialize};
 use crate::attributes::{Attributes, FileType, Ino, Statistics, Time};
 use crate::errno::Errno;
 
-use super::{Lock, Operation, RegisteredClient, Rule};
+use super::{History, Lock, Operation, RegisteredClient, Rule};
 
 /// The result of a call.
 pub type Outcome = Result<Response, Errno>;
@@ -186,6 +187,12 @@ pub enum Response {
         /// The number of the question.
         number: u64,
     },
+    /// The numbers and names of snapshots, the oldest first.
+    Snapshots(Vec<(u64, String)>),
+    /// A number that stands for the retained directory, if there is one.
+    RetainedTop(Option<u64>),
+    /// All snapshots, schedules and retained directories.
+    History(History),
 }
 
 /// A change that administrators have made.

@@ -15,6 +15,7 @@ impl Operation {
     /// symbolic link. In strict mode, mounts have these operations ordered even though they only
     /// read.
     #[must_use]
+    #[expect(clippy::too_many_lines, reason = "a table: one line for each operation")]
     pub const fn reads_contents(&self) -> bool {
         match self {
             Self::Lookup { .. }
@@ -82,11 +83,18 @@ impl Operation {
             | Self::Delegate { .. }
             | Self::Redelegate { .. }
             | Self::Blocks { .. }
+            | Self::At { .. }
+            | Self::Snapshots { .. }
+            | Self::ListHistory
+            | Self::ChangeHistory(_)
+            | Self::ReportHistory { .. }
+            | Self::RetainedTop { .. }
             | Self::Records { .. } => false,
         }
     }
 
     /// The data that the operation writes. [`crate::Call::encode`] appends it to the call.
+    #[expect(clippy::too_many_lines, reason = "a table: one line for each operation")]
     pub(crate) const fn data(&self) -> Option<&Bytes> {
         match self {
             Self::Write { data, .. } | Self::WriteBack { data, .. } | Self::Log { data, .. } => {
@@ -154,6 +162,12 @@ impl Operation {
             | Self::Delegate { .. }
             | Self::Redelegate { .. }
             | Self::Blocks { .. }
+            | Self::At { .. }
+            | Self::Snapshots { .. }
+            | Self::ListHistory
+            | Self::ChangeHistory(_)
+            | Self::ReportHistory { .. }
+            | Self::RetainedTop { .. }
             | Self::Records { .. } => None,
         }
     }
@@ -222,12 +236,19 @@ impl Operation {
             Self::Reclaim { .. } | Self::ReclaimGrant { .. } => "reclaim",
             Self::Delegate { .. } | Self::Redelegate { .. } => "delegate",
             Self::Records { .. } | Self::Blocks { .. } => "records",
+            Self::At { .. } => "snapshot-read",
+            Self::Snapshots { .. } => "snapshots",
+            Self::RetainedTop { .. } => "retained-top",
+            Self::ListHistory => "list history",
+            Self::ChangeHistory(_) => "change history",
+            Self::ReportHistory { .. } => "report history",
         }
     }
 
     /// The level at which the operation was added ([`crate::LEVEL`]). That of a new one is one more
     /// than the level of the last release.
     #[must_use]
+    #[expect(clippy::too_many_lines, reason = "a table: one line for each operation")]
     pub const fn level(&self) -> u32 {
         match self {
             Self::Null
@@ -296,11 +317,18 @@ impl Operation {
             | Self::Redelegate { .. }
             | Self::Blocks { .. }
             | Self::ReclaimGrant { .. } => 2,
+            Self::At { .. }
+            | Self::Snapshots { .. }
+            | Self::ListHistory
+            | Self::ChangeHistory(_)
+            | Self::ReportHistory { .. }
+            | Self::RetainedTop { .. } => 3,
         }
     }
 
     /// Whether a holder may log the operation, if it uses only delegated files. Replicas execute
     /// this, so the answer for a released operation never changes: that for all of level 1 is yes.
+    #[expect(clippy::too_many_lines, reason = "a table: one line for each operation")]
     pub(crate) const fn may_be_logged(&self) -> bool {
         match self {
             Self::Null
@@ -368,6 +396,12 @@ impl Operation {
             | Self::ConfirmLocks { .. }
             | Self::Redelegate { .. }
             | Self::Blocks { .. }
+            | Self::At { .. }
+            | Self::Snapshots { .. }
+            | Self::ListHistory
+            | Self::ChangeHistory(_)
+            | Self::ReportHistory { .. }
+            | Self::RetainedTop { .. }
             | Self::ReclaimGrant { .. } => false,
         }
     }
@@ -385,6 +419,8 @@ impl Operation {
                 | Self::Accessed { .. }
                 | Self::Statfs
                 | Self::Records { .. }
+                | Self::ListHistory
+                | Self::RetainedTop { .. }
                 | Self::Blocks { .. }
         );
         self.effect().allows_fast_read() && !depends_on_more
@@ -394,6 +430,7 @@ impl Operation {
     ///
     /// Operations that release what the session itself keeps or has locked give none. An operation
     /// without inodes is executed without credentials.
+    #[expect(clippy::too_many_lines, reason = "a table: one line for each operation")]
     pub(crate) fn inos(&mut self) -> impl Iterator<Item = &mut Ino> {
         let (first, second) = match self {
             Self::Lookup { parent: ino, .. }
@@ -424,6 +461,7 @@ impl Operation {
             | Self::SetLockOf { ino, .. }
             | Self::GetLockOf { ino, .. }
             | Self::Accessed { ino, .. }
+            | Self::RetainedTop { ino }
             | Self::GetLock { ino, .. } => (Some(ino), None),
             Self::Copy { ino, target, .. } => (Some(ino), Some(target)),
             Self::Link { ino, parent, .. } => (Some(ino), Some(parent)),
@@ -461,6 +499,11 @@ impl Operation {
             | Self::Delegate { .. }
             | Self::Redelegate { .. }
             | Self::Blocks { .. }
+            | Self::At { .. }
+            | Self::Snapshots { .. }
+            | Self::ListHistory
+            | Self::ChangeHistory(_)
+            | Self::ReportHistory { .. }
             | Self::Records { .. } => (None, None),
         };
         first.into_iter().chain(second)

@@ -247,7 +247,7 @@ impl Reader<'_> {
     }
 
     fn check_all_room(&self, bytes: u64, inodes: u64) -> Result<(), Errno> {
-        self.check_capacity(bytes, inodes)?;
+        self.check_capacity(bytes.saturating_add(self.kept_bytes()), inodes)?;
         if self.has_memory() && !self.is_disk_scarce() { Ok(()) } else { Err(Errno::ENOSPC) }
     }
 
@@ -261,7 +261,7 @@ impl Reader<'_> {
     pub(crate) fn has_room(&self, more: u64) -> bool {
         let (bytes, inodes) = (more * UNSENT_BYTES_MAX, more * UNSENT_INODES_MAX);
         let fits = self.check_room_beside_holders(bytes, inodes).is_ok();
-        fits && self.disk_space() == DiskSpace::Enough
+        fits && self.disk_space() == DiskSpace::Enough && !self.excludes_holders()
     }
 
     /// ESTALE unless this session holds the delegation of a directory, and may use it.

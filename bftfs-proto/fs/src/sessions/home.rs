@@ -92,7 +92,9 @@ impl Reader<'_> {
     /// The top of a directory's intact home, if the way there cannot pass `goal`.
     pub(crate) fn top_above(&self, directory: Ino, goal: Ino) -> Option<Ino> {
         // Only then has reading the directory noted its home, so that a cache hears of a move.
-        let is_noted = self.reach == Reach::Shared && has(self.tree, Feature::IntactHomes);
+        let is_noted = self.reach == Reach::Shared
+            && self.at.is_none()
+            && has(self.tree, Feature::IntactHomes);
         let (last, Home { top, .. }) = is_noted.then(|| find(self.tree, directory))??;
         let leads_past = top < goal && goal <= last;
         (top != directory && !leads_past && self.tree.contains(&layout::intact_key(top)))
@@ -111,6 +113,7 @@ impl Reader<'_> {
     pub(crate) fn needs_home(&self, parent: Ino) -> bool {
         self.reach == Reach::Shared
             && has(self.tree, Feature::EarlyHomes)
+            && self.retained_top(parent).is_none()
             && find(self.tree, parent).is_none_or(|(_, home)| !self.is_below_root(home.top))
     }
 

@@ -111,8 +111,14 @@ fn is_clock_running(tree: &Tree) -> bool {
 /// Whether a file waits in limbo only for the next operation.
 pub(crate) fn is_overdue(tree: &Tree) -> bool {
     let who = &Credentials::default();
-    let reader =
-        Reader { tree, who, rule: &Rule::default(), session: SessionId(0), reach: Reach::Shared };
+    let reader = Reader {
+        tree,
+        who,
+        rule: &Rule::default(),
+        session: SessionId(0),
+        reach: Reach::Shared,
+        at: None,
+    };
     reader.leaving_limbo().is_some()
 }
 

@@ -9,6 +9,8 @@ mod orphans;
 mod overlaps;
 mod reads;
 mod renewal;
+mod retention;
 mod rig;
+mod snapshots;
 mod waits;
 mod writes;

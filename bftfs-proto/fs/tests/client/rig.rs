@@ -11,7 +11,9 @@ use std::collections::BTreeMap;
 
 use bftfs_fs::behind::BehindSettings;
 use bftfs_fs::client::{FileCall, FileClient, FileOutput, Notice, ReadPolicy};
-use bftfs_fs::{Call, FileSystem, Ino, LEVEL, Operation, Outcome, check, decode_outcome};
+use bftfs_fs::{
+    Call, FileSystem, Ino, LEVEL, Operation, Outcome, check, decode_outcome, encode_outcome,
+};
 use bftfs_proto::Tree;
 use bftfs_proto::caching::Caching;
 use bftfs_proto::client::{ClientEvent, Failure, How};
@@ -24,6 +26,7 @@ use self::calls::as_root;
 
 pub(crate) const MILLI: u64 = 1_000_000;
 pub(crate) const SECOND: u64 = 1000 * MILLI;
+const ADMIN: ClientId = ClientId(2);
 
 /// A set of operations.
 pub(crate) type Kind = fn(&Operation) -> bool;
@@ -101,7 +104,11 @@ impl Rig {
     }
 
     pub(crate) fn with(level: u32, caches: bool, delegates: bool) -> Self {
-        let service = FileSystem { founders: 4, ..FileSystem::new(1 << 40, 1 << 20) };
+        let service = FileSystem {
+            founders: 4,
+            administrators: vec![ADMIN],
+            ..FileSystem::new(1 << 40, 1 << 20)
+        };
         let mut tree = Tree::new();
         service.genesis(&mut tree);
         service.begin_at_level(&mut tree, level);
@@ -133,7 +140,7 @@ impl Rig {
         }
     }
 
-    fn number(&mut self) -> u64 {
+    pub(crate) fn number(&mut self) -> u64 {
         self.numbers += 1;
         self.numbers
     }
@@ -309,6 +316,13 @@ impl Rig {
         self.fail(id, Failure::Deadline);
     }
 
+    /// The only request that is held gets this answer, and is not executed.
+    pub(crate) fn answer_held(&mut self, outcome: &Outcome) {
+        let [id] = self.held();
+        self.end(id, Ok(encode_outcome(outcome)));
+        self.settle();
+    }
+
     fn answer(&mut self, id: usize) {
         if self.requests[id].result.is_none() {
             self.execute(id);
@@ -391,6 +405,10 @@ impl Rig {
         let outcome = self.order_as(ClientId(1), operation);
         self.settle();
         outcome
+    }
+
+    pub(crate) fn administer(&mut self, operation: Operation) -> Outcome {
+        self.order_as(ADMIN, operation)
     }
 
     /// The replicas take a delegation away. Its holder has not heard that it was wanted.

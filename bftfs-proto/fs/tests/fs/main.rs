@@ -11,6 +11,7 @@ mod damage;
 mod document;
 mod guard;
 mod harness;
+mod history;
 mod homes;
 mod keeping;
 mod level;

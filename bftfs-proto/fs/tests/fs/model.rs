@@ -22,7 +22,7 @@ use super::harness::{ADMIN, Host, acl_bytes, root, user};
 const CAPACITY_BYTES: u64 = 100_000;
 const CAPACITY_INODES: u64 = 9;
 /// The usual extended attributes.
-const XATTRS: [&str; 6] = [
+pub(super) const XATTRS: [&str; 6] = [
     "user.a",
     "user.b",
     "trusted.a",
@@ -85,6 +85,7 @@ pub(super) fn aim(operation: &mut Operation, model: &Reference) {
         | Operation::Symlink { parent, .. }
         | Operation::Unlink { parent, .. }
         | Operation::Rmdir { parent, .. }
+        | Operation::Snapshots { ino: parent, .. }
         | Operation::Readdir { ino: parent, .. } => choose(parent, &directories),
         Operation::Rename { parent, new_parent, .. } => {
             choose(parent, &directories);
@@ -116,6 +117,7 @@ pub(super) fn aim(operation: &mut Operation, model: &Reference) {
         | Operation::Setxattr { ino, .. }
         | Operation::Getxattr { ino, .. }
         | Operation::Listxattr { ino }
+        | Operation::RetainedTop { ino }
         | Operation::Removexattr { ino, .. } => choose(ino, &all),
         Operation::Release { inos } | Operation::Hold { inos } => {
             inos.iter_mut().for_each(|ino| choose(ino, &all));
@@ -154,6 +156,10 @@ pub(super) fn aim(operation: &mut Operation, model: &Reference) {
         | Operation::Delegate { .. }
         | Operation::Redelegate { .. }
         | Operation::Blocks { .. }
+        | Operation::At { .. }
+        | Operation::ListHistory
+        | Operation::ChangeHistory(_)
+        | Operation::ReportHistory { .. }
         | Operation::Records { .. } => {}
     }
 }

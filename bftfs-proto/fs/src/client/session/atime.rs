@@ -24,6 +24,7 @@ use crate::operation::{Operation, Response};
 
 use super::jobs::{Job, Kind};
 use super::order::{Key, Name};
+use super::snapshots::is_of_snapshots;
 use super::{Answer, OWN_TICKETS, Pending, SECOND_NANOS, Step, Timer, Work, attributes, call_of};
 
 /// How long updates are put off. Other clients see an atime that is older by this.
@@ -74,6 +75,9 @@ impl Atimes {
 impl Step<'_> {
     /// A file is read without an update. Has one follow if that is due.
     pub(super) fn note_read(&mut self, ino: Ino, who: &Credentials, read: Operation) {
+        if is_of_snapshots(ino) {
+            return;
+        }
         let (number, time) = (self.session.number(), self.session.time());
         let ticket = OWN_TICKETS + number;
         let outcome = self.submit(ticket, call_of(who, Operation::Getattr { ino }), How::Read);

@@ -39,9 +39,14 @@ impl Timeouts {
         }
     }
 
+    /// Whether any change that has timed out may still be executed.
+    pub(super) const fn are_open(&self) -> bool {
+        self.fenced < self.last
+    }
+
     /// The number to pass to [`Self::fenced`], if a call that does this needs a fence.
     pub(super) fn unfenced(&self, changes: bool, opens: bool) -> Option<u64> {
-        (changes && self.fenced < self.last || opens && self.fenced < self.last_freeing)
+        (changes && self.are_open() || opens && self.fenced < self.last_freeing)
             .then_some(self.last)
     }
 

@@ -47,11 +47,15 @@ impl Need {
     }
 }
 
+/// Whether all groups of a caller are known. A full list may have been cut.
+pub(super) fn are_known(who: &Credentials) -> bool {
+    who.groups != [UNKNOWN_GROUPS] && who.groups.len() < GROUPS_MAX
+}
+
 /// What has to be checked before a call is sent. Nothing if the groups of its caller are known.
 #[expect(clippy::too_many_lines, reason = "a table: one line for each operation")]
 fn needs(Call { credentials, operation }: &Call) -> Vec<Need> {
-    // A full list may have been cut.
-    if credentials.groups != [UNKNOWN_GROUPS] && credentials.groups.len() < GROUPS_MAX {
+    if are_known(credentials) {
         return Vec::new();
     }
     let change = |directory| Need::of(directory, WRITE | EXECUTE);
@@ -142,6 +146,12 @@ fn needs(Call { credentials, operation }: &Call) -> Vec<Need> {
         | Operation::ConfirmLocks { .. }
         | Operation::Redelegate { .. }
         | Operation::Blocks { .. }
+        | Operation::At { .. }
+        | Operation::Snapshots { .. }
+        | Operation::RetainedTop { .. }
+        | Operation::ListHistory
+        | Operation::ChangeHistory(_)
+        | Operation::ReportHistory { .. }
         | Operation::ReclaimGrant { .. } => Vec::new(),
     }
 }

@@ -97,6 +97,8 @@ pub(super) struct Change {
     /// The bytes that its parts have written so far, and the attributes after that.
     pub(super) written: Option<(u32, Attributes)>,
     pub(super) synced: bool,
+    /// It continues the write before it, and fails with that.
+    pub(super) continues: bool,
 }
 
 #[derive(Debug)]
@@ -218,7 +220,9 @@ impl Step<'_> {
                 return self.hasten_atime(&key);
             }
         }
-        if !job.is_fenced && !self.session.breaks(FileFault::NoFence) {
+        let may_overtake =
+            self.session.timeouts.are_open() || self.session.order.is_running(&Key::Cancelled);
+        if may_overtake && !job.is_fenced && !self.session.breaks(FileFault::NoFence) {
             let (changes, waiter) = (is_change(&job.call.operation), Waiter::Job(job.ticket));
             if changes && self.session.order.wait(&Key::Cancelled, job.number, waiter) {
                 self.session.jobs.insert(job.ticket, job);
@@ -261,6 +265,11 @@ impl Step<'_> {
             }
             Kind::Change(change) if !self.may_change(change.writer, &job.call.operation) => {
                 return self.conclude(job, IO_ERROR);
+            }
+            Kind::Change(change) if change.continues => {
+                if let Some(error) = self.failure_since(change.writer.open, job.number) {
+                    return self.conclude(job, error);
+                }
             }
             Kind::Remove(name, _) => self.choose_keep(name.clone(), &mut job),
             Kind::Open { .. } if !matches!(job.call.operation, Operation::Open { .. }) => {

@@ -26,6 +26,7 @@ use crate::operation::{Operation, Response, access};
 use super::jobs::{Job, Kind};
 use super::order::{Key, Name};
 use super::prefetch::Reading;
+use super::writes::Growth;
 use super::{Answer, INVALID, Step};
 
 /// The open files of one client.
@@ -58,6 +59,7 @@ pub(super) struct Handle {
     is_file: bool,
     pub(super) writes: bool,
     pub(super) reading: Reading,
+    pub(super) growth: Growth,
     /// The losses of the file from before it was opened, or that an fsync through it has reported.
     pub(super) reported: u64,
     /// How often the file had lost its locks when it was opened.
@@ -167,6 +169,7 @@ impl Step<'_> {
     ) {
         let handle = self.add_handle(job, open, found.ino);
         (handle.is_file, handle.writes, handle.reading) = (true, writes, Reading::new(found.size));
+        handle.growth.size = found.size;
         self.end_job(job, Ok(Ok(Response::Attributes(found))));
     }
 
@@ -177,6 +180,7 @@ impl Step<'_> {
             is_file: false,
             writes: false,
             reading: Reading::new(0),
+            growth: Growth::default(),
             reported: self.behind.losses(ino),
             lost_locks: self.session.locks.losses(ino),
             has_error: false,

@@ -91,7 +91,8 @@ impl Step<'_> {
         let (at_once, later) = policy.split(touch);
         reading.follow_link(self.session.prefetch.is_slow);
         let caches = policy.caches && !self.behind.owns(ino);
-        let cached = caches.then(|| self.cache.contents(&who, (ino, offset, length))).flatten();
+        let find = || self.session.snapshots.contents(self.cache, &who, (ino, offset, length));
+        let cached = caches.then(find).flatten();
         let misses = caches && cached.is_none();
         let (from, size) = if misses { reading.wanted(offset, length) } else { (offset, length) };
         let ahead = caches.then(|| reading.ahead(offset, length, policy.pieces_ahead));
@@ -138,7 +139,8 @@ impl Step<'_> {
             if place >= PIECES_MIN && !self.session.prefetch.has_room(now) {
                 return;
             }
-            if self.cache.contents(who, range).is_none() && self.begin_piece(range) {
+            let cached = self.session.snapshots.contents(self.cache, who, range);
+            if cached.is_none() && self.begin_piece(range) {
                 let read = call_of(who, Operation::Read { ino, offset, length, touch });
                 self.ask(Pending::Prefetch(Asked::Piece(range, now)), read, How::Read);
             }

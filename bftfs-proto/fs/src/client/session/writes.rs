@@ -28,6 +28,35 @@ fn is_change_of(file: Ino, operation: &Operation) -> bool {
     )
 }
 
+/// Keeps the pieces of a write in order if it extends its file.
+///
+/// The kernel cuts an asynchronous write into pieces of about 1 MiB, and sends all at once. If one
+/// overtook another, a retained file would keep a hole, which nothing can fill.
+#[derive(Debug, Default)]
+pub(super) struct Growth {
+    /// The size of the file at the open, or after the last write through the handle.
+    pub(super) size: u64,
+    /// The end of the last write, if that may have been such a piece.
+    piece_end: Option<u64>,
+    /// The last error of a write, with a number above those of all jobs that had begun.
+    failure: Option<(u64, Answer)>,
+}
+
+/// A smaller write is taken to be whole, or the last piece.
+const PIECE_BYTES_MIN: u64 = 512 << 10;
+
+impl Growth {
+    /// Notes a change. Returns whether it has to wait for the earlier ones.
+    fn continues(&mut self, parts: &[Operation]) -> bool {
+        let Some(&Operation::Write { offset, append, .. }) = parts.first() else { return false };
+        let bytes = parts.iter().filter_map(Operation::data).map(|data| data.len() as u64).sum();
+        let end = offset.saturating_add(bytes);
+        let is_piece = bytes >= PIECE_BYTES_MIN && (append || end > self.size);
+        let before = core::mem::replace(&mut self.piece_end, is_piece.then_some(end));
+        before.is_some_and(|before| append || before == offset)
+    }
+}
+
 impl Step<'_> {
     /// Has a job act for a handle.
     fn writer(&mut self, job: &mut Job, open: OpenId) -> Option<Writer> {
@@ -46,6 +75,13 @@ impl Step<'_> {
     ) {
         let writer = self.writer(&mut job, open);
         let writer = writer.filter(|it| parts.iter().all(|part| is_change_of(it.ino, part)));
+        let mut continues = false;
+        if let Some(handle) = self.session.files.handles.get_mut(&open)
+            && handle.growth.continues(&parts)
+        {
+            continues = true;
+            job.waits.push(Key::Writes(handle.ino));
+        }
         let mut rest = parts.into_iter();
         let (Some(mut writer), Some(first)) = (writer, rest.next()) else {
             return self.end_job(&job, INVALID);
@@ -60,7 +96,7 @@ impl Step<'_> {
         }
         self.mark(&mut job, Key::Writes(writer.ino));
         self.after_atime(&mut job, writer.ino);
-        job.kind = Kind::Change(Change { writer, rest, written: None, synced });
+        job.kind = Kind::Change(Change { writer, rest, written: None, synced, continues });
         job.call.operation = first;
         self.advance(job);
     }
@@ -73,13 +109,30 @@ impl Step<'_> {
             && (keeps_contents || self.behind.losses(writer.ino) <= writer.reported)
     }
 
+    /// The error of a change through a handle that has failed after the job with this number began.
+    pub(super) fn failure_since(&self, open: OpenId, number: u64) -> Option<Answer> {
+        let (failed, error) = self.session.files.handles.get(&open)?.growth.failure.as_ref()?;
+        (*failed > number).then(|| error.clone())
+    }
+
     pub(super) fn changed(&mut self, mut job: Box<Job>, mut change: Change, answer: Answer) {
         let writer = change.writer;
+        if !matches!(answer, Ok(Ok(_))) && !job.is_cancelled {
+            let failure = Some((self.session.number(), answer.clone()));
+            self.session
+                .files
+                .handles
+                .entry(writer.open)
+                .and_modify(|it| it.growth.failure = failure);
+        }
         let response = match (answer, change.written) {
             (Ok(Ok(mut response)), written) => {
                 if let Response::Written { count, attributes } = &mut response {
                     *count = count.saturating_add(written.map_or(0, |(before, _)| before));
                     change.written = Some((*count, *attributes));
+                    if let Some(handle) = self.session.files.handles.get_mut(&writer.open) {
+                        handle.growth.size = attributes.size;
+                    }
                 }
                 if let Some(next) = change.rest.next() {
                     (job.kind, job.call.operation) = (Kind::Change(change), next);

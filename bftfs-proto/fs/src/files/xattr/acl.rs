@@ -49,6 +49,7 @@ impl Writer<'_> {
         if kind == AclKind::Access {
             let mode = inode.mode & !0o777 | acl.mode();
             inode.mode = permissions::mode_after_chmod(self.who, inode.gid, mode);
+            self.retain_mode(ino, &inode);
         }
         self.put_xattr(ino, &mut inode, kind.name(), kept);
         inode.ctime = self.now;

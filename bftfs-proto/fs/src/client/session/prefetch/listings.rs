@@ -90,7 +90,13 @@ impl Step<'_> {
         self.advance(job);
     }
 
-    pub(in super::super) fn listed(&mut self, job: &Job, answer: Answer) {
+    pub(in super::super) fn listed(&mut self, job: &Job, mut answer: Answer) {
+        if let Operation::Readdir { ino, .. } = job.call.operation
+            && let Some(hidden) = self.session.snapshots.hidden_in(ino)
+            && let Ok(Ok(Response::Entries { entries, .. })) = &mut answer
+        {
+            entries.retain(|entry| entry.name != hidden);
+        }
         if let Operation::Readdir { ino, cookie: 1.., .. } = job.call.operation
             && let Ok(Ok(Response::Entries { entries, .. })) = &answer
         {

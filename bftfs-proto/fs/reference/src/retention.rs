@@ -1,0 +1,105 @@
+//! Retained directories. Whether a file lies below one is found from its names.
+
+use std::ops::Range;
+
+use bftfs_fs::{Credentials, Errno, FileType, Ino, ROOT, Time};
+use bytes::Bytes;
+
+use super::history::has_passed;
+use super::{BLOCK, Circumstances, Reference, when};
+
+/// What every file has, and what matters if it is retained.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Term {
+    /// The age at which it last grew or got a name. `None` for a placeholder: it was made with mode
+    /// 0, and has got neither contents nor a mode since.
+    pub(crate) since: Option<u64>,
+    /// Its size after the last operation.
+    pub(crate) size: u64,
+    /// It was made read-only when it had contents, or has no name.
+    pub(crate) is_frozen: bool,
+    /// The retained directory below which it has lost a name.
+    pub(crate) former_top: Option<u64>,
+}
+
+impl Reference {
+    /// The retained directory that a file is, or lies or lay below.
+    pub(crate) fn top(&self, ino: u64) -> Option<u64> {
+        let present = self.history.periods.keys().copied().find(|top| self.leads_to(*top, ino));
+        present.or_else(|| self.files.get(&ino)?.term.former_top)
+    }
+
+    fn leads_to(&self, from: u64, to: u64) -> bool {
+        from == to || self.files[&from].names.values().any(|name| self.leads_to(name.1, to))
+    }
+
+    /// EPERM if the file is retained and this would be wrong then.
+    pub(crate) fn when_retained(&self, ino: u64, wrong: bool) -> Result<(), Errno> {
+        when(Errno::EPERM, wrong && self.top(ino).is_some())
+    }
+
+    pub(crate) fn may_change_from(&self, ino: Ino, offset: u64) -> Result<(), Errno> {
+        let file = self.file(ino)?;
+        self.when_retained(ino.0, offset < file.size || file.term.is_frozen)
+    }
+
+    pub(crate) fn may_erase(&self, ino: Ino, range: &Range<u64>) -> Result<(), Errno> {
+        let overlaps = |(index, block): (&u64, &Vec<u8>)| {
+            index * BLOCK < range.end && range.start < index * BLOCK + block.len() as u64
+        };
+        self.when_retained(ino.0, self.file(ino)?.blocks.iter().any(overlaps))
+    }
+
+    pub(crate) fn may_lose_name(&self, ino: u64, now: Time) -> Result<(), Errno> {
+        let Some((top, since)) = self.top(ino).zip(self.files[&ino].term.since) else {
+            return Ok(());
+        };
+        let period = self.history.periods[&top];
+        let is_over = ino != top && has_passed(period, since, self.history.age(now));
+        when(Errno::EPERM, period > 0 && !is_over)
+    }
+
+    /// The mode of a file was set.
+    pub(crate) fn note_mode(&mut self, ino: Ino, now: Time) {
+        let age = self.history.age(now);
+        let file = self.at(ino.0);
+        file.term.since.get_or_insert(age);
+        file.term.is_frozen |= file.stat.mode & 0o222 == 0 && file.size > 0;
+    }
+
+    /// Begins the periods of files that have grown anew.
+    pub(crate) fn note_growth(&mut self, now: Time) {
+        for file in self.files.values_mut().filter(|file| file.size > file.term.size) {
+            (file.term.since, file.term.size) = (Some(self.history.age(now)), file.size);
+        }
+    }
+
+    pub(crate) fn retain(
+        &mut self,
+        at: Circumstances<'_>,
+        name: &Bytes,
+        period_secs: u64,
+        owner: Option<(u32, u32)>,
+    ) -> Result<(), Errno> {
+        let who = &Credentials::default();
+        let is_new = self.find(who, ROOT, name)?.and_then(|old| self.top(old)).is_none();
+        if is_new {
+            when(Errno::ERANGE, self.history.periods.len() == 256)?;
+            self.make(
+                Circumstances { who, ..at },
+                (ROOT, name),
+                (FileType::Directory, 0o755, 0),
+                b"",
+            )?;
+            self.numbers.return_range();
+        }
+        let top = self.find(who, ROOT, name)?.unwrap();
+        let stat = &mut self.at(top).stat;
+        if is_new {
+            (stat.uid, stat.gid) = owner.unwrap_or((0, 0));
+        }
+        when(Errno::EINVAL, owner.is_some_and(|owner| owner != (stat.uid, stat.gid)))?;
+        self.history.periods.insert(top, period_secs);
+        Ok(())
+    }
+}

@@ -1,0 +1,143 @@
+//! Checks snapshots, schedules and retained directories.
+
+use alloc::collections::{BTreeMap, BTreeSet};
+use alloc::format;
+use alloc::vec::Vec;
+
+use bftfs_state::TreeEntry;
+
+use super::{Tables, is_name, record};
+use crate::attributes::{Ino, ROOT};
+use crate::history::keys::{self, Past};
+use crate::history::past::record_bytes;
+use crate::history::retention::Retained;
+use crate::history::room::ShortDisks;
+use crate::history::schedules::TAKEN_MAX;
+use crate::history::snapshots::Taken;
+use crate::history::{
+    Head, MANUAL_MAX, RETAINED_MAX, RetainedDirectory, SCHEDULED_MAX, Schedule, is_snapshot_name,
+};
+use crate::layout::{self, FILE_BYTES_MAX, Garbage, table};
+
+/// What was read of their tables.
+#[derive(Default)]
+pub(super) struct HistoryTables {
+    head: Option<Head>,
+    snapshots: BTreeMap<u64, Taken>,
+    schedules: usize,
+    /// The bytes of the past records under each number.
+    bytes: BTreeMap<u64, u64>,
+    /// Past records that the table by snapshots has not listed so far.
+    unlisted: BTreeSet<Vec<u8>>,
+    tops: BTreeMap<Ino, RetainedDirectory>,
+    retained: BTreeMap<Ino, Retained>,
+}
+
+impl HistoryTables {
+    pub(super) fn read(&mut self, key: &[u8], entry: TreeEntry<'_>) -> Option<()> {
+        let read = || entry.try_read().ok();
+        let is_sound = match key {
+            keys::HEAD => self.head.replace(record(&read()?)?).is_none(),
+            keys::SHORT_DISKS => record::<ShortDisks>(&read()?).is_some(),
+            [table::PAST, ..] => return self.read_past(Past::decode(key)?, entry),
+            [table::KEPT, ..] => entry.is_empty() && self.unlisted.remove(key),
+            [table::RETAINED, ..] => {
+                self.retained.insert(Ino(layout::number_of(key)?), record(&read()?)?).is_none()
+            }
+            _ if key.starts_with(keys::SNAPSHOTS) => {
+                let taken: Taken = record(&read()?)?;
+                key == keys::snapshot(taken.moment.number)
+                    && is_snapshot_name(&taken.name)
+                    && self.snapshots.insert(taken.moment.number, taken).is_none()
+            }
+            _ if key.starts_with(keys::SCHEDULES) => {
+                let schedule: Schedule = record(&read()?)?;
+                self.schedules += 1;
+                key == keys::schedule(&schedule.name) && schedule.is_valid()
+            }
+            _ => {
+                let top: RetainedDirectory = record(&read()?)?;
+                key == keys::top(top.ino) && self.tops.insert(top.ino, top).is_none()
+            }
+        };
+        is_sound.then_some(())
+    }
+
+    fn read_past(&mut self, past: Past<'_>, entry: TreeEntry<'_>) -> Option<()> {
+        let (owner, rest) = layout::split_named(past.key)?;
+        let has_form = match past.key[0] {
+            table::INODE | table::TARGET => rest.is_empty(),
+            table::DENTRY | table::XATTR => is_name(rest),
+            table::SLOT => rest.len() == 8,
+            table::BLOCK => layout::split_two(past.key)?.1 <= layout::place(FILE_BYTES_MAX).0,
+            table::INDEX => layout::split_indexed(past.key)?.1 < Ino(u64::MAX),
+            _ => false,
+        };
+        (has_form && owner < Ino(u64::MAX) && (past.is_present || entry.is_empty()))
+            .then_some(())?;
+        if past.is_present {
+            let mut alone = Tables::default();
+            alone.read(past.key, entry)?;
+            alone.inodes.values().all(|inode| inode.size <= FILE_BYTES_MAX).then_some(())?;
+        }
+        *self.bytes.entry(past.number).or_default() += record_bytes(past.key, entry.len());
+        self.unlisted.insert(past.kept()).then_some(())
+    }
+}
+
+impl Tables {
+    pub(super) fn check_history(&mut self) {
+        let history = core::mem::take(&mut self.history);
+        let HistoryTables { head, snapshots, schedules, bytes, unlisted, tops, .. } = &history;
+        self.require(unlisted.is_empty(), || "past records are not listed by snapshot".into());
+        let is_needed = snapshots.len() + schedules + bytes.len() + tops.len() > 0;
+        self.require(head.is_some() || !is_needed, || "there is a history but no age".into());
+        let Head { bytes: counted, last, .. } = head.unwrap_or_default();
+        let found: u64 = bytes.values().sum();
+        self.require(counted == found, || {
+            format!("snapshots are counted as {counted} bytes but take {found}")
+        });
+        let is_bounded = last < 3 << 62
+            && snapshots.len() <= MANUAL_MAX + TAKEN_MAX
+            && *schedules as u64 <= SCHEDULED_MAX
+            && tops.len() <= RETAINED_MAX;
+        self.require(is_bounded, || "the history exceeds a limit".into());
+        let is_past = self.garbage.last() <= Some(&Garbage::Snapshot(last));
+        self.require(is_past, || "a snapshot is removed that was never taken".into());
+        for number in snapshots.keys().chain(bytes.keys()) {
+            let is_removed = self.garbage.contains(&Garbage::Snapshot(*number));
+            let found = bytes.get(number).copied().unwrap_or(0);
+            let is_sound =
+                snapshots.get(number).map_or(is_removed, |it| !is_removed && it.bytes == found);
+            self.require(is_sound && *number <= last, || {
+                format!("snapshot {number} does not match its past records")
+            });
+        }
+        let names: BTreeSet<_> = snapshots.values().map(|taken| &taken.name).collect();
+        self.require(names.len() == snapshots.len(), || "snapshots share a name".into());
+        self.check_retention(&history);
+    }
+
+    /// Exactly the tops and the files below them are retained, and none can be delegated.
+    fn check_retention(&mut self, HistoryTables { tops, retained, .. }: &HistoryTables) {
+        let top_of = |ino| retained.get(&ino).map(|retained| retained.top);
+        let is_closed =
+            self.dentries.iter().all(|((directory, name), dentry)| match tops.get(&dentry.ino) {
+                Some(top) => *directory == ROOT && top.name == name,
+                None => top_of(*directory) == top_of(dentry.ino),
+            });
+        self.require(is_closed, || "a name leads into or out of a retained directory".into());
+        let are_tops = tops.keys().all(|&top| top_of(top) == Some(top));
+        self.require(are_tops, || "a retained directory is not retained itself".into());
+        for (ino, Retained { top, .. }) in retained {
+            let home = self.homes.range(ino..).next().map(|(_, home)| home.top);
+            let held = self.delegations.range(ino..).next().map(|(_, held)| held.top);
+            let is_sound = *ino != ROOT
+                && self.inodes.get(ino).is_some_and(|it| tops.contains_key(top) || it.nlink == 0)
+                && home.into_iter().chain(held).all(|first| first > *ino);
+            self.require(is_sound, || {
+                format!("retained file {ino} has no inode or no period, or can be delegated")
+            });
+        }
+    }
+}

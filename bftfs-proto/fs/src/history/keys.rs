@@ -1,0 +1,73 @@
+//! The keys of snapshots and retention. `!` inverts the bits, and so the order.
+//!
+//! ```text
+//! table      key                      record
+//! history    28                       Head
+//!            28 0 !number             Taken: a snapshot
+//!            28 1 name                Schedule
+//!            28 2 top                 RetainedDirectory
+//! past       29 key 0 number present  the value that the key had in that snapshot, if present
+//! kept       30 number !table rest    empty: there is such a past record
+//! retained   31 ino                   Retained: a file at or below a retained directory
+//! short      32                       ShortDisks: replicas without room for a copy of the files
+//! ```
+//! Names have no NUL, so past records sort like their keys.
+
+use alloc::vec::Vec;
+
+use crate::attributes::Ino;
+use crate::layout::{one, table};
+
+pub(crate) const HEAD: &[u8] = &[table::HISTORY];
+pub(crate) const SNAPSHOTS: &[u8] = &[table::HISTORY, 0];
+pub(crate) const SCHEDULES: &[u8] = &[table::HISTORY, 1];
+pub(crate) const TOPS: &[u8] = &[table::HISTORY, 2];
+pub(crate) const SHORT_DISKS: &[u8] = &[table::SHORT_DISKS];
+
+pub(crate) fn snapshot(number: u64) -> Vec<u8> {
+    [SNAPSHOTS, &(!number).to_be_bytes()].concat()
+}
+
+pub(crate) fn schedule(name: &str) -> Vec<u8> {
+    [SCHEDULES, name.as_bytes()].concat()
+}
+
+pub(crate) fn top(ino: Ino) -> Vec<u8> {
+    [TOPS, &ino.0.to_be_bytes()].concat()
+}
+
+pub(crate) fn retained(ino: Ino) -> [u8; 9] {
+    one(table::RETAINED, ino.0)
+}
+
+/// The key of a past record.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Past<'a> {
+    /// The key of the live record.
+    pub(crate) key: &'a [u8],
+    pub(crate) number: u64,
+    pub(crate) is_present: bool,
+}
+
+impl<'a> Past<'a> {
+    pub(crate) fn encode(self) -> Vec<u8> {
+        let (number, present) = (self.number.to_be_bytes(), [u8::from(self.is_present)]);
+        [&[table::PAST], self.key, &[0], &number, &present].concat()
+    }
+
+    pub(crate) fn decode(bytes: &'a [u8]) -> Option<Self> {
+        let [table::PAST, rest @ .., present @ (0 | 1)] = bytes else { return None };
+        let ([key @ .., 0], number) = rest.split_last_chunk::<8>()? else { return None };
+        Some(Self { key, number: u64::from_be_bytes(*number), is_present: *present == 1 })
+    }
+
+    /// Its key in the table by snapshots. Inodes come after all that belongs to them.
+    pub(crate) fn kept(self) -> Vec<u8> {
+        [&one(table::KEPT, self.number)[..], &[!self.key[0]], &self.key[1..]].concat()
+    }
+}
+
+/// The key of the live record in a key that [`Past::kept`] made.
+pub(super) fn of_kept(kept: &[u8]) -> Vec<u8> {
+    [&[!kept[9]], &kept[10..]].concat()
+}

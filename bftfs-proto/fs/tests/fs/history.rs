@@ -1,0 +1,15 @@
+//! Snapshots and retained directories.
+
+mod administration;
+mod changes;
+mod damage;
+mod expiry;
+mod ledger;
+mod model;
+mod overlaps;
+mod reading;
+mod retention;
+mod rig;
+mod room;
+mod twin;
+mod work;
