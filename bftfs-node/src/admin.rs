@@ -1,9 +1,10 @@
-//! `bftfs-node admin`: manages the clients of a cluster, its capacity and its replicas.
+//! `bftfs-node admin`: manages the clients of a cluster, its capacity, replicas and snapshots.
 
 mod approvals;
 mod clients;
 mod guard;
 mod handout;
+mod history;
 mod level;
 mod presence;
 mod refresh;
@@ -12,6 +13,8 @@ mod rule;
 
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
+use std::sync::mpsc::{self, RecvTimeoutError};
+use std::thread;
 use std::time::Duration;
 
 use anyhow::{Context as _, bail, ensure};
@@ -28,6 +31,9 @@ use clap::{Args, Subcommand};
 use approvals::Requested;
 pub(crate) use refresh::{Refresh, refresh};
 use rule::RuleOptions;
+
+/// After so long, the user is told what the command waits for.
+const QUIET: Duration = Duration::from_secs(1);
 
 /// No reply tells what became of a change. Replicas cut an administrator off as soon as it has
 /// replaced or revoked its own key, which may be before their replies have left.
@@ -106,8 +112,9 @@ enum Command {
         command: replicas::Command,
     },
     /// List what waits for other administrators, or set how many have to ask for a change of a
-    /// replica, of an administrator, of the level, or of this number. A joint cluster begins with
-    /// f+1, who also have to ask for access of clients and for capacity; any other with one
+    /// replica, of an administrator, of the level, of snapshots, of retention, or of this number. A
+    /// joint cluster begins with f+1, who also have to ask for access of clients and for capacity;
+    /// any other with one
     Approvals {
         /// How many
         administrators: Option<u32>,
@@ -149,6 +156,16 @@ enum Command {
         #[arg(long, value_parser = parse_bytes)]
         memory: Option<u64>,
     },
+    /// Take, list, remove and schedule snapshots: read-only states of the whole file system
+    Snapshot {
+        #[command(subcommand)]
+        command: history::Command,
+    },
+    /// Make a directory in the root in which files only grow and names stay, even for root, or
+    /// change its period. This needs the approvals
+    Retain(history::Retain),
+    /// List the retained directories and their periods
+    Retained,
 }
 
 /// Runs a command of an administrator.
@@ -175,6 +192,9 @@ pub(crate) fn run(admin: Admin) -> anyhow::Result<ExitCode> {
         Command::Withdraw => session.withdraw(),
         Command::RaiseLevel { level } => session.raise_level(level, &identity, admin.json),
         Command::Capacity { bytes, inodes, memory } => session.capacity(bytes, inodes, memory),
+        Command::Snapshot { command } => session.snapshot(command, admin.json),
+        Command::Retain(retain) => session.retain(retain),
+        Command::Retained => session.list_retained(admin.json),
     };
     session.close();
     match done {
@@ -237,6 +257,24 @@ impl Session {
             }
             outcome => Ok(outcome),
         }
+    }
+
+    /// The same for an operation that the connection repeats while mounts return delegations. If
+    /// that takes long, says `waiting`.
+    fn request_patiently(
+        &self,
+        operation: Operation,
+        waiting: &'static str,
+    ) -> anyhow::Result<Outcome> {
+        let (waits, answered) = mpsc::channel::<()>();
+        thread::spawn(move || {
+            if answered.recv_timeout(QUIET) == Err(RecvTimeoutError::Timeout) {
+                eprintln!("{waiting}");
+            }
+        });
+        let outcome = self.request(operation);
+        drop(waits);
+        outcome
     }
 
     fn capacity(

@@ -1,5 +1,7 @@
 //! Measures the disk for the policy (`bftfs-fs`, `policy/disk.rs`), and logs the result.
 
+mod copies;
+
 use std::path::Path;
 
 use bftfs_fs::DiskSpace;
@@ -10,6 +12,8 @@ use rustix::fs::statvfs;
 use tracing::{info, warn};
 
 use crate::data::DataOptions;
+
+pub(crate) use copies::Copies;
 
 /// The maximum part of a disk for one pack, and for dead blocks.
 const PACK_PART: u64 = 16;

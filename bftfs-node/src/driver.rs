@@ -10,13 +10,14 @@ use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, ensure};
+use bftfs_fs::history::copied_bytes;
 use bftfs_fs::policy::{Lapse, PolicyOutput, ReplicaPolicy, TICK_NANOS};
 use bftfs_fs::{FileSystem, replicas_below};
 use bftfs_net::identity::days_left;
 use bftfs_net::{Clock, Event, Events, Identity, Links};
 use bftfs_ops::{OperatorCommand, notify_ready};
 use bftfs_proto::Digest;
-use bftfs_proto::engine::{Input, Outbox, Release, To};
+use bftfs_proto::engine::{Input, Outbox, Output, Release, To};
 use bftfs_proto::replica::Replica;
 use bftfs_proto::types::{Mono, Principal, ReplicaId, Seq, View};
 use tokio::signal::unix::{Signal, SignalKind, signal};
@@ -27,7 +28,7 @@ use tracing::{error, info, warn};
 use crate::certifier::Certifier;
 use crate::clients::ClientWatch;
 use crate::data::Owner;
-use crate::disk_space;
+use crate::disk_space::{self, Copies};
 use crate::evidence::Witness;
 use crate::last_run::promises_ended;
 use crate::level::levels;
@@ -144,6 +145,7 @@ struct Driver {
     /// one that is stored.
     journalled_at: VecDeque<u64>,
     stored: u64,
+    copies: Copies,
     diverged: bool,
     /// The last view that was logged, and whether it was active.
     view: (View, bool),
@@ -191,6 +193,7 @@ impl Driver {
             journalled: node.unstored_bytes,
             journalled_at: VecDeque::new(),
             stored: 0,
+            copies: node.copies,
             diverged: false,
             clients: ClientWatch::default(),
             members: MemberWatch::new(node.me, &node.file, &node.data),
@@ -218,6 +221,10 @@ impl Driver {
         let result = loop {
             if let Err(error) = self.flush() {
                 break Err(error);
+            }
+            if self.copies.needs_measuring() {
+                self.follow_policy();
+                continue;
             }
             if self.stopping_since.is_some_and(|since| self.may_stop(since)) {
                 break Ok(());
@@ -321,6 +328,7 @@ impl Driver {
                 let seq = stored.context(STORE_FAILED)?;
                 self.storing -= 1;
                 self.stored = self.journalled_at.pop_front().unwrap_or(self.stored);
+                self.copies.stored(seq);
                 self.step(Input::CheckpointDurable(seq));
             }
             Done::Format(raised) => raised.context(FORMAT_FAILED)?,
@@ -368,8 +376,16 @@ impl Driver {
         ensure!(agreed <= self.level, OUTDATED);
         self.store.follow_level(agreed);
         while let Some(output) = self.replica.poll_output() {
+            // The blocks of a fetched state were stored as they came.
+            if let Output::Checkpoint(state) = &output
+                && state.rewrite
+            {
+                let [_, service] = &state.trees;
+                self.copies = Copies::new(copied_bytes(service.tree()));
+            }
             self.outbox.push(output);
         }
+        self.copies.watch(self.replica.executed(), || copied_bytes(self.replica.tree()));
         self.members.prepare_to_part(&self.replica);
         if !self.writing {
             let (records, lsn) = self.outbox.take_records();
@@ -424,11 +440,12 @@ impl Driver {
     /// Tells others what only this replica can: how its disk is, and which mounts it misses.
     fn follow_policy(&mut self) {
         self.step(Input::RoundTrips(self.links.round_trips()));
+        let unstored_bytes = self.copies.measure().saturating_add(self.journalled - self.stored);
         // It must not report that it votes from its former address.
         if self.members.is_parting() {
             return;
         }
-        let disk = disk_space::measure(&self.data, self.journalled - self.stored);
+        let disk = disk_space::measure(&self.data, unstored_bytes);
         for output in self.policy.tick(self.clock.now(), &self.replica, disk) {
             match output {
                 PolicyOutput::Submit(report) => {

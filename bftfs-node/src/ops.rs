@@ -72,6 +72,7 @@ impl Operated for Commands {
         measure::replica(report, metrics);
         measure::process(report, metrics);
         measure::peers(report, metrics);
+        measure::history(&report.agreed.history, metrics);
     }
 
     fn unready(report: &StatusReport) -> Option<String> {

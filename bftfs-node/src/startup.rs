@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use anyhow::{Context as _, anyhow, bail, ensure};
+use bftfs_fs::history::copied_bytes;
 use bftfs_fs::{FileSystem, highest_level};
 use bftfs_net::{Clock, ClusterFile, Durability, Identity};
 use bftfs_proto::engine::{Record, Recovery};
@@ -19,7 +20,7 @@ use tracing::warn;
 
 use crate::archive;
 use crate::data::{self, DataOptions, Opened};
-use crate::disk_space;
+use crate::disk_space::{self, Copies};
 use crate::journal::{Entry, Journal};
 use crate::last_run::take_promises_ended;
 use crate::level::{known_level, levels};
@@ -73,6 +74,7 @@ pub struct Node {
     /// Receives the digests of damaged or lost blocks.
     pub damaged: UnboundedReceiver<Digest>,
     pub(crate) origins: Origins,
+    pub(crate) copies: Copies,
 }
 
 impl Node {
@@ -87,7 +89,6 @@ impl Node {
         let Member { mut file, identity, owner, options } = Member::new(file, identity, me)?;
         let options =
             DataOptions { scrub_bytes_per_second, ..disk_space::fit_to_disk(options, &paths.data) };
-        let durability = options.durability;
         let alone = file.replicas.len() == 1;
         let options = DataOptions { others: !alone, ..options };
         let Opened { mut journal, records, lost, mut store, checkpoint } =
@@ -123,6 +124,7 @@ impl Node {
         let setup = Setup { cluster, me, signer, source };
         let origins = Origins::new(&file.id, loaded.as_ref().map(|loaded| loaded.root));
         loaded.iter_mut().for_each(|loaded| begin(&service, loaded));
+        let copies = Copies::new(loaded.as_ref().map_or(0, |it| copied_bytes(&it.service)));
         let clock = Clock::default();
         let replica = Replica::recover(setup, service, clock.now(), loaded, records);
         let mut replica = replica.with_context(|| unusable("the journal", &paths.data))?;
@@ -144,7 +146,7 @@ impl Node {
             identity,
             clock,
             replica,
-            durability,
+            durability: options.durability,
             data: paths.data.clone(),
             reserve_bytes: None,
             unstored_bytes,
@@ -153,6 +155,7 @@ impl Node {
             damaged,
             store,
             origins,
+            copies,
         })
     }
 }

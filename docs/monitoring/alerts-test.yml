@@ -103,3 +103,21 @@ tests:
           - exp_labels: {severity: warning, instance: b, job: node}
             exp_annotations:
               summary: The last backup at b is more than two days old
+  # A schedule stops. Replica c only catches up after a restart.
+  - interval: 1m
+    input_series:
+      - series: bftfs_snapshot_schedule_late{instance="b", job="bftfs-node", schedule="hourly"}
+        values: 0x4 1x10
+      - series: bftfs_snapshot_schedule_late{instance="b", job="bftfs-node", schedule="daily"}
+        values: 0x15
+      - series: bftfs_snapshot_schedule_late{instance="c", job="bftfs-node", schedule="daily"}
+        values: 0x8 1x2 0x3
+    alert_rule_test:
+      - eval_time: 9m
+        alertname: BftfsScheduleLate
+      - eval_time: 11m
+        alertname: BftfsScheduleLate
+        exp_alerts:
+          - exp_labels: {severity: warning, instance: b, job: bftfs-node, schedule: hourly}
+            exp_annotations:
+              summary: The replica at b misses a snapshot of hourly

@@ -41,6 +41,12 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: The last backup at {{ $labels.instance }} is more than two days old
+      - alert: BftfsScheduleLate
+        expr: bftfs_snapshot_schedule_late == 1
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: The replica at {{ $labels.instance }} misses a snapshot of {{ $labels.schedule }}
       - alert: BftfsReplicaNotReady
         expr: bftfs_ready{job="bftfs-node"} == 0
         for: 5m

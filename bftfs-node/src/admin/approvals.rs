@@ -4,23 +4,24 @@
 use std::collections::BTreeSet;
 use std::fmt;
 use std::process::ExitCode;
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::{SystemTime, UNIX_EPOCH};
 
 use anyhow::{Context as _, bail};
 use bftfs_fs::approvals::REQUESTS_MAX;
-use bftfs_fs::{AdminRequest, Errno, Operation, Response, Time, approved_level};
+use bftfs_fs::history::History;
+use bftfs_fs::{AdminRequest, Errno, Operation, Response, approved_level};
 use bftfs_net::Identity;
 use bftfs_net::cluster_file::ReplicaMember;
 use bftfs_proto::Digest;
 use bftfs_proto::auth::PublicKey;
 use bftfs_proto::types::ClientId;
-use humantime::format_rfc3339_seconds;
 use serde_json::{Value, json};
 
 use super::clients::{KnownClient, name_of};
 use super::guard::GUARDED;
 use super::level::WARNING;
-use super::{NO_ADMINISTRATOR, Session, encode, replicas};
+use super::{NO_ADMINISTRATOR, Session, encode, history, replicas};
+use crate::period::date;
 
 /// The exit status if a change waits for other administrators.
 const REQUESTED: u8 = 3;
@@ -66,6 +67,8 @@ pub(super) struct Requests {
     /// How many have to ask for the same.
     pub(super) needed: u32,
     requests: Vec<AdminRequest>,
+    /// The snapshots, schedules and retained directories, if a request concerns them.
+    history: Option<History>,
 }
 
 impl Requests {
@@ -104,7 +107,7 @@ impl Requests {
             let by = by.into_iter().map(|AdminRequest { administrator, until, .. }| {
                 json!({ "administrator": administrator.0, "until": date(*until) })
             });
-            let (digest, what) = (digest.to_string(), describe(change));
+            let (digest, what) = (digest.to_string(), describe(change, self.history.as_ref()));
             json!({ "change": digest, "what": what, "asked": Value::from_iter(by) })
         });
         json!({ "needed": self.needed, "guarded": guarded, "changes": Value::from_iter(changes) })
@@ -113,11 +116,6 @@ impl Requests {
 
 pub(super) fn digest(change: &Operation) -> Digest {
     Digest::of(&encode(change.clone()))
-}
-
-pub(super) fn date(time: Time) -> String {
-    let seconds = Duration::from_secs(time.sec.try_into().unwrap_or(0));
-    format_rfc3339_seconds(UNIX_EPOCH + seconds).to_string()
 }
 
 impl Session {
@@ -135,7 +133,9 @@ impl Session {
                 request.change = Operation::RaiseLevel { level };
             }
         }
-        Ok(Requests { needed, requests })
+        let is_of_history = |it: &AdminRequest| matches!(it.change, Operation::ChangeHistory(_));
+        let history = requests.iter().any(is_of_history).then(|| self.history()).transpose()?;
+        Ok(Requests { needed, requests, history })
     }
 
     /// Lists what administrators ask for.
@@ -152,7 +152,7 @@ impl Session {
             println!("{GUARDED}");
         }
         for (digest, change, by) in all.changes() {
-            println!("\n{}", describe_among(&clients, change));
+            println!("\n{}", describe_among(&clients, change, all.history.as_ref()));
             if let Operation::SetClient { client, record } = change
                 && let Some(now) = clients.iter().find(|known| known.id == *client)
             {
@@ -199,7 +199,7 @@ impl Session {
                  `bftfs-node admin approvals`"
             )
         })?;
-        println!("{}", describe_among(&self.clients()?, change));
+        println!("{}", describe_among(&self.clients()?, change, all.history.as_ref()));
         if let Operation::SetReplica { replica, key, address, former } = *change {
             let new = key.map(|key| ReplicaMember { key, address });
             let file = self.agreed()?.file;
@@ -221,6 +221,8 @@ impl Session {
             self.capacity(bytes, inodes, memory_bytes)
         } else if let Operation::RaiseLevel { level } = *change {
             self.raise_level(level, identity, as_json)
+        } else if let Operation::ChangeHistory(change) = change {
+            self.change_history(change)
         } else {
             bail!("the replicas run another version")
         }
@@ -248,18 +250,22 @@ fn rule(needed: u32) -> String {
 }
 
 /// As [`describe`], with the names of the first administrators, which their records lack.
-pub(super) fn describe_among(clients: &[KnownClient], change: &Operation) -> String {
+pub(super) fn describe_among(
+    clients: &[KnownClient],
+    change: &Operation,
+    before: Option<&History>,
+) -> String {
     let mut change = change.clone();
     if let Operation::SetClient { client, record } = &mut change
         && record.name.is_empty()
     {
         record.name = name_of(clients, *client);
     }
-    describe(&change)
+    describe(&change, before)
 }
 
-/// Says what an administrator approves, with the keys.
-fn describe(change: &Operation) -> String {
+/// Says what an administrator approves, with the keys. See [`history::describe`] for `before`.
+fn describe(change: &Operation, before: Option<&History>) -> String {
     if let Operation::SetReplica { replica, key, address, former } = change {
         match (key, former) {
             (None, _) => format!("remove replica {replica}"),
@@ -285,6 +291,8 @@ fn describe(change: &Operation) -> String {
         format!("raise the level to {level}; then {WARNING}")
     } else if *change == Operation::Guard {
         format!("guard the cluster: {GUARDED}")
+    } else if let Operation::ChangeHistory(change) = change {
+        history::describe(change, before)
     } else {
         change.name().to_owned()
     }

@@ -5,9 +5,10 @@ use bftfs_fs::{AdminLogEntry, Errno, Operation, Response, Rule};
 use bftfs_proto::types::ClientId;
 use serde_json::{Value, json};
 
-use super::approvals::{date, describe_among};
+use super::approvals::describe_among;
 use super::clients::name_of;
 use super::{NO_ADMINISTRATOR, Session};
+use crate::period::date;
 
 /// What guarding means.
 pub(super) const GUARDED: &str = "approvals also cover the access of clients and the capacity, and \
@@ -67,7 +68,7 @@ impl Session {
                 json!({
                     "number": entry.number,
                     "time": date(entry.time),
-                    "what": describe_among(&clients, &entry.change),
+                    "what": describe_among(&clients, &entry.change, None),
                     "asked_by": who(&entry.asked_by),
                     "approved_by": Value::from_iter(entry.approved_by.iter().map(who)),
                 })
@@ -82,7 +83,7 @@ impl Session {
             Some(first) => println!("the changes before number {first} are forgotten"),
         }
         for AdminLogEntry { number, time, change, asked_by, approved_by, .. } in &entries {
-            println!("{number} {} {}", date(*time), describe_among(&clients, change));
+            println!("{number} {} {}", date(*time), describe_among(&clients, change, None));
             let others: Vec<_> = approved_by.iter().map(name).collect();
             match others.join(", ").as_str() {
                 "" => println!("    by {} alone", name(asked_by)),

@@ -2,19 +2,13 @@
 
 use std::path::{Path, PathBuf};
 use std::str::FromStr;
-use std::sync::mpsc::{self, RecvTimeoutError};
-use std::thread;
-use std::time::Duration;
 
 use anyhow::{bail, ensure};
-use bftfs_fs::{IdRange, Ino, Operation, Outcome, ROOT, Response, Rule};
+use bftfs_fs::{IdRange, Ino, Operation, ROOT, Response, Rule};
 use bytes::Bytes;
 use clap::Args;
 
 use super::Session;
-
-/// After so long, the user is told what the command waits for.
-const QUIET: Duration = Duration::from_secs(1);
 
 /// An access rule. A new client may do everything except administer, unless restricted here.
 #[derive(Args)]
@@ -124,7 +118,8 @@ impl Session {
         let mut at = ROOT;
         for part in path.iter().filter(|part| *part != "/") {
             let name = Bytes::copy_from_slice(part.as_bytes());
-            match self.look_up(at, &name)? {
+            let waiting = "waiting for a mount that has to return the subtree";
+            match self.request_patiently(Operation::Lookup { parent: at, name }, waiting)? {
                 Ok(Response::Attributes(found)) => at = found.ino,
                 Err(errno) => {
                     let (part, path) = (part.display(), path.display());
@@ -134,18 +129,5 @@ impl Session {
             }
         }
         Ok(at)
-    }
-
-    /// Looks up a name. Waits as mounts do while another one returns the directory.
-    fn look_up(&self, parent: Ino, name: &Bytes) -> anyhow::Result<Outcome> {
-        let (waits, answered) = mpsc::channel::<()>();
-        thread::spawn(move || {
-            if answered.recv_timeout(QUIET) == Err(RecvTimeoutError::Timeout) {
-                eprintln!("waiting for a mount that has to return the subtree");
-            }
-        });
-        let outcome = self.request(Operation::Lookup { parent, name: name.clone() });
-        drop(waits);
-        outcome
     }
 }

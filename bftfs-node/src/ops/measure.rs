@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use bftfs_ops::metrics::Metrics;
 
 use super::report::StatusReport;
+use crate::history::HistoryReport;
 
 /// Reasons for a suspicion. Their counters begin at zero, or `increase` would miss the first one.
 const REASONS: [&str; 6] = ["Absent", "Clock", "Overdue", "Rejected", "Slow", "Unfair"];
@@ -90,6 +91,26 @@ pub(super) fn peers(report: &StatusReport, metrics: &mut Metrics) {
             metrics.count("peer_faults", help, &[("peer", peer), ("reason", why)], *n);
         }
     }
+}
+
+/// Snapshots and retained directories.
+pub(super) fn history(history: &HistoryReport, metrics: &mut Metrics) {
+    metrics.gauge("snapshots", "Snapshots that exist", &[], number(history.snapshots as u64));
+    let help = "What snapshots take of the capacity";
+    metrics.gauge("snapshot_bytes", help, &[], number(history.bytes));
+    let help = "Whether the disks are too small for delegations beside the snapshots";
+    metrics.flag("snapshots_stop_delegations", help, &[], history.stops_delegations);
+    for schedule in &history.schedules {
+        let help = "Whether it is late by the clock of this replica";
+        metrics.flag(
+            "snapshot_schedule_late",
+            help,
+            &[("schedule", &schedule.name)],
+            schedule.late,
+        );
+    }
+    let retained = number(history.retained.len() as u64);
+    metrics.gauge("retained_directories", "Retained directories that exist", &[], retained);
 }
 
 /// A number as Prometheus keeps it. Above 2^53 it is rounded.

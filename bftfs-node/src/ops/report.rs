@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 
+use bftfs_fs::history::history;
 use bftfs_fs::{Capacity, DiskSpace, agreed_capacity, approvals, registry, reported_disk};
 use bftfs_net::Links;
 use bftfs_net::counters::CounterReport;
@@ -18,6 +19,7 @@ use super::views::why_not_begun;
 use crate::certified::Certified;
 use crate::certifier::CheckpointRequests;
 use crate::disk_space::DiskReport;
+use crate::history::HistoryReport;
 use crate::store::StoreReport;
 
 /// The lag above which a replica is not ready, in batches.
@@ -95,6 +97,7 @@ pub(crate) struct Agreed {
     capacity: Capacity,
     /// Requests of administrators that wait for others.
     waiting_approvals: usize,
+    pub(super) history: HistoryReport,
 }
 
 impl Agreed {
@@ -114,6 +117,7 @@ impl Agreed {
             names,
             capacity: agreed_capacity(tree),
             waiting_approvals: approvals::waiting(tree, now),
+            history: HistoryReport::new(&history(tree), now),
         }
     }
 
@@ -137,6 +141,7 @@ impl StatusReport {
         let is_faulty = |who: &&String| self.caught.contains_key(*who) || self.is_proven(who);
         let faulty =
             self.connected.iter().filter(|who| who.starts_with("client")).filter(is_faulty);
+        let late = self.agreed.history.schedules.iter().filter(|schedule| schedule.late);
         let facts = Facts {
             seats: (0..).zip(&self.agreed.disks).map(seat).collect(),
             heard: self.heard(),
@@ -145,6 +150,8 @@ impl StatusReport {
             certificate_days: self.certificate_days,
             used_percent: self.agreed.used_percent(),
             waiting_approvals: self.agreed.waiting_approvals,
+            late_schedules: late.map(|schedule| schedule.name.clone()).collect(),
+            snapshots_stop_delegations: self.agreed.history.stops_delegations,
         };
         Self { verdict: facts.verdict(), ..self }
     }

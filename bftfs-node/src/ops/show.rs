@@ -13,6 +13,7 @@ use serde::Deserialize;
 use super::report::Caught;
 use super::verdict::Verdict;
 use super::views::view_name;
+use crate::history::HistoryReport;
 
 /// Interval at which `--watch` asks again.
 const PERIOD: Duration = Duration::from_secs(1);
@@ -57,6 +58,8 @@ struct Seen {
     addresses: Vec<String>,
     #[serde(default)]
     names: BTreeMap<String, String>,
+    /// Replicas of 0.2.0 do not say.
+    history: Option<HistoryReport>,
 }
 
 #[derive(Debug, Deserialize)]
@@ -152,6 +155,11 @@ impl Seen {
             let (used, all) = (mebibytes(used_bytes), mebibytes(bytes));
             line("capacity", format!("{used} of {all} MiB, {used_inodes} of {inodes} inodes"));
         }
+        if let Some(history) = &self.history {
+            line("snapshots", snapshots(history));
+            history.schedules.iter().for_each(|it| line("schedule", it.to_string()));
+            history.retained.iter().for_each(|it| line("retained", it.to_string()));
+        }
         let scarce = match self.disk.space {
             DiskSpace::Enough => "",
             DiskSpace::Low => ", LOW: mounts wait for their changes",
@@ -243,6 +251,11 @@ impl Seen {
         let peers = self.peers.iter().map(|peer| peer.last_executed);
         peers.max().unwrap_or(0).max(self.last_executed)
     }
+}
+
+fn snapshots(history: &HistoryReport) -> String {
+    let Some(newest) = &history.newest else { return "none".to_owned() };
+    format!("{} with {} MiB; the newest is {newest}", history.snapshots, mebibytes(history.bytes))
 }
 
 fn counts(counts: &BTreeMap<String, u64>) -> String {

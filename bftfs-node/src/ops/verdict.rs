@@ -5,6 +5,8 @@ use bftfs_fs::DiskSpace;
 use bftfs_proto::config::quorum;
 use serde::{Deserialize, Serialize};
 
+use crate::history::NO_DELEGATIONS;
+
 /// A certificate should be renewed when it has fewer days left.
 const RENEWAL_DAYS: i64 = 30;
 /// The part of the capacity, in percent, above which it is nearly used up.
@@ -59,6 +61,8 @@ pub(crate) struct Facts {
     /// The largest part of the bytes, inodes or memory that is in use, in percent.
     pub(crate) used_percent: u64,
     pub(crate) waiting_approvals: usize,
+    pub(crate) late_schedules: Vec<String>,
+    pub(crate) snapshots_stop_delegations: bool,
 }
 
 /// The state of the cluster, as one replica sees it.
@@ -129,8 +133,15 @@ impl Facts {
                 format!("a certificate here has {days} days left: `bftfs-certs renew`")
             }),
             (asked > 0).then(|| "a change waits for approval: `bftfs-node admin approvals`".into()),
+            self.snapshots_stop_delegations.then(|| NO_DELEGATIONS.into()),
         ];
-        let warnings = disks.chain(others.into_iter().flatten());
+        let late = self.late_schedules.iter().map(|name| {
+            format!(
+                "the schedule {name} is late: check the clocks of the replicas, and see \
+                 `bftfs-node admin snapshot list`"
+            )
+        });
+        let warnings = disks.chain(late).chain(others.into_iter().flatten());
         troubles.chain(clients).chain(warnings.map(|text| (Health::Warning, text))).collect()
     }
 }
@@ -207,10 +218,12 @@ mod tests {
         let mut facts = cluster(7, &[Trouble::Down, Trouble::Proven]);
         facts.seats[5].disk = DiskSpace::Scarce;
         (facts.certificate_days, facts.used_percent, facts.waiting_approvals) = (Some(3), 95, 1);
+        facts.late_schedules.push("hourly".into());
         let begins = [
             "replica 1 is proven",
             "replica 0 is not connected",
             "the disk of replica 5",
+            "the schedule hourly is late",
             "95 % of the capacity",
             "a certificate here has 3 days",
             "a change waits",

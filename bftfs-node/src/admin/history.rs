@@ -1,0 +1,155 @@
+//! `bftfs-node admin snapshot`, `retain` and `retained`.
+
+mod arguments;
+mod wording;
+
+use anyhow::{Context as _, bail};
+use bftfs_fs::history::{History, HistoryChange};
+use bftfs_fs::{Errno, Operation, Response};
+use bftfs_net::Clock;
+use comfy_table::{Table, presets};
+use serde_json::{Value, json};
+
+use super::clients::name_of;
+use super::{NO_ADMINISTRATOR, Session};
+use crate::history::{HistoryReport, NO_DELEGATIONS};
+use crate::period::date;
+
+pub(super) use arguments::{Command, Retain};
+pub(super) use wording::describe;
+
+const TOO_EARLY: &str = "snapshots and retained directories need a cluster of level 3: upgrade the \
+                         replicas that `bftfs-node status` names";
+const WAITING: &str = "waiting for the replicas; if room is short, mounts first have to return \
+                       their delegations";
+const ALONE: &str = "warning: one administrator alone can remove snapshots and end retention. To \
+                     prevent that, appoint another and run `bftfs-node admin approvals 2`";
+
+impl Session {
+    pub(super) fn history(&self) -> anyhow::Result<History> {
+        match self.request(Operation::ListHistory)? {
+            Ok(Response::History(history)) => Ok(history),
+            Err(Errno::EOPNOTSUPP) => bail!(TOO_EARLY),
+            Err(Errno::EPERM) => bail!(NO_ADMINISTRATOR),
+            Err(errno) => bail!("cannot list the snapshots and retained directories: {errno}"),
+            Ok(_) => bail!("the replicas sent an unexpected reply"),
+        }
+    }
+
+    pub(super) fn snapshot(&self, command: Command, as_json: bool) -> anyhow::Result<()> {
+        let change = match command {
+            Command::List => return self.list_snapshots(as_json),
+            Command::Take { name, keep } => HistoryChange::Take { name, keep_secs: keep.0 },
+            Command::Remove { names } => HistoryChange::Remove { numbers: self.numbers(&names)? },
+            Command::Schedule { name, every, keep } => {
+                HistoryChange::Schedule { name, every_secs: every.0, keep_secs: keep.0 }
+            }
+            Command::Unschedule { name } => HistoryChange::Unschedule { name },
+        };
+        self.change_history(&change)
+    }
+
+    pub(super) fn retain(&self, Retain { name, period, owner }: Retain) -> anyhow::Result<()> {
+        self.change_history(&HistoryChange::Retain { name, period_secs: period.0, owner })
+    }
+
+    /// The numbers of these snapshots, ascending. Others approve numbers, since a name can come to
+    /// stand for another snapshot.
+    fn numbers(&self, names: &[String]) -> anyhow::Result<Vec<u64>> {
+        let snapshots = self.history()?.snapshots;
+        let number = |name: &String| {
+            snapshots.iter().find(|it| it.name == *name).map(|it| it.number).with_context(|| {
+                format!("there is no snapshot {name:?}, so none was removed: {}", wording::SEE_LIST)
+            })
+        };
+        let mut numbers = names.iter().map(number).collect::<anyhow::Result<Vec<_>>>()?;
+        numbers.sort_unstable();
+        numbers.dedup();
+        Ok(numbers)
+    }
+
+    /// Has a change made, or records that this administrator asks for it.
+    pub(super) fn change_history(&self, change: &HistoryChange) -> anyhow::Result<()> {
+        let (before, needed) = (self.history()?, self.requests()?.needed);
+        let operation = Operation::ChangeHistory(change.clone());
+        if let Err(errno) = self.request_patiently(operation, WAITING)? {
+            bail!("nothing was changed: {}", wording::refusal(change, errno, &before));
+        }
+        println!("done: {}", describe(change, Some(&before)));
+        let takes = matches!(change, HistoryChange::Take { .. } | HistoryChange::Schedule { .. });
+        if takes && before.is_disk_short {
+            eprintln!("warning: {NO_DELEGATIONS}");
+        }
+        if needed == 1
+            && (takes || matches!(change, HistoryChange::Retain { period_secs: 1.., .. }))
+        {
+            eprintln!("{ALONE}");
+        }
+        Ok(())
+    }
+
+    fn list_snapshots(&self, as_json: bool) -> anyhow::Result<()> {
+        let (history, clients) = (self.history()?, self.clients()?);
+        let HistoryReport { schedules, bytes, stops_delegations, .. } = report(&history);
+        if as_json {
+            let snapshots = history.snapshots.iter().map(|snapshot| {
+                let by = snapshot.taken_by;
+                json!({
+                    "name": snapshot.name,
+                    "number": snapshot.number,
+                    "time": date(snapshot.time),
+                    "expires": snapshot.expires.map(date),
+                    "bytes": snapshot.bytes,
+                    "taken_by": by.map(|id| json!({ "id": id.0, "name": name_of(&clients, id) })),
+                })
+            });
+            let list = json!({
+                "snapshots": Value::from_iter(snapshots),
+                "schedules": schedules,
+                "bytes": bytes,
+                "stops_delegations": stops_delegations,
+            });
+            println!("{list}");
+            return Ok(());
+        }
+        let mut table = Table::new();
+        table.load_style(presets::NOTHING);
+        table.set_header(["snapshot", "taken", "by", "expires", "bytes"]);
+        for snapshot in &history.snapshots {
+            let by =
+                snapshot.taken_by.map_or_else(|| "a schedule".into(), |id| name_of(&clients, id));
+            let expires = snapshot.expires.map_or_else(|| "never".into(), date);
+            let (name, bytes) = (snapshot.name.clone(), snapshot.bytes.to_string());
+            table.add_row([name, date(snapshot.time), by, expires, bytes]);
+        }
+        match (history.snapshots.len(), bytes) {
+            (0, 0) => println!("there are no snapshots"),
+            (0, _) => println!("there are no snapshots; {bytes} bytes are being freed"),
+            _ => println!(
+                "{table}\n\nSnapshots take {bytes} bytes of the capacity. Only removing the oldest \
+                 frees all of its bytes:\nthose of a later one may belong to earlier ones, too."
+            ),
+        }
+        schedules.iter().for_each(|schedule| println!("schedule {schedule}"));
+        if history.is_disk_short {
+            println!("{NO_DELEGATIONS}");
+        }
+        Ok(())
+    }
+
+    pub(super) fn list_retained(&self, as_json: bool) -> anyhow::Result<()> {
+        let retained = report(&self.history()?).retained;
+        if as_json {
+            println!("{}", json!({ "retained": retained }));
+        } else if retained.is_empty() {
+            println!("there are no retained directories");
+        } else {
+            retained.iter().for_each(|directory| println!("{directory}"));
+        }
+        Ok(())
+    }
+}
+
+fn report(history: &History) -> HistoryReport {
+    HistoryReport::new(history, Clock::default().now().wall)
+}
