@@ -7,6 +7,7 @@
 mod age;
 mod command;
 mod directory;
+mod extract;
 mod packs;
 mod prune;
 mod restore;

@@ -22,6 +22,8 @@ mod admin;
 mod aged;
 #[path = "replica/backups.rs"]
 mod backups;
+#[path = "replica/extract.rs"]
+mod extract;
 #[path = "replica/holders.rs"]
 mod holders;
 #[path = "replica/mistakes.rs"]

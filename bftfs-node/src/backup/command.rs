@@ -16,6 +16,7 @@ use serde::Serialize;
 use serde_json::json;
 
 use super::directory::{Access, Directory};
+use super::extract;
 use super::prune::{Policy, Pruned, prune};
 use super::restore::{Restore, restore};
 use super::summary::Summary;
@@ -67,16 +68,12 @@ enum Command {
         common: Common,
         /// Check only this backup
         name: Option<String>,
-        /// The cluster file with whose keys the signatures are checked. It must not come from
-        /// whoever keeps the backups
-        #[arg(long, value_name = "FILE", default_value = "/etc/bftfs/cluster.toml")]
-        #[arg(visible_alias = "cluster")]
-        signed_by: PathBuf,
-        /// Also accept backups that were signed with keys which the replicas no longer have.
-        /// Whoever has collected these keys can have forged them
-        #[arg(long)]
-        accept_former_keys: bool,
+        #[command(flatten)]
+        trust: Trust,
     },
+    /// Write a file or directory of a backup to a local directory, or list what is there. Checks
+    /// the signatures and all that it reads, needs no cluster, and overwrites nothing
+    Extract(Extract),
     /// Remove backups, and the blocks that no other one needs
     Prune {
         #[command(flatten)]
@@ -95,6 +92,46 @@ struct Common {
     json: bool,
 }
 
+#[derive(Args)]
+struct Trust {
+    /// The cluster file with whose keys the signatures are checked. It must not come from
+    /// whoever keeps the backups
+    #[arg(long, value_name = "FILE", default_value = "/etc/bftfs/cluster.toml")]
+    #[arg(visible_alias = "cluster")]
+    signed_by: PathBuf,
+    /// Also accept backups that were signed with keys which the replicas no longer have.
+    /// Whoever has collected these keys can have forged them
+    #[arg(long)]
+    accept_former_keys: bool,
+}
+
+#[derive(Args)]
+struct Extract {
+    #[command(flatten)]
+    common: Common,
+    /// The file or directory, from the root of the file system. With /, all that is in the root
+    #[arg(required_unless_present = "list")]
+    path: Option<PathBuf>,
+    /// The local directory in which it gets its name. It is created if necessary. Devices, sockets,
+    /// set-ID bits and security attributes are left out, and only root keeps the owners
+    #[arg(long, value_name = "DIR", required_unless_present = "list")]
+    to: Option<PathBuf>,
+    /// List the snapshots and what is at the path, by default in the root
+    #[arg(long, conflicts_with = "to")]
+    list: bool,
+    /// With --list, also all that is below
+    #[arg(long, conflicts_with = "to")]
+    recursive: bool,
+    /// The backup [default: the newest]
+    #[arg(long, value_name = "NAME")]
+    backup: Option<String>,
+    /// Read this snapshot in the backup
+    #[arg(long, value_name = "NAME")]
+    snapshot: Option<String>,
+    #[command(flatten)]
+    trust: Trust,
+}
+
 impl Backup {
     /// Whether exit code 1 is a verdict, so that a failure needs another.
     pub(crate) fn is_check(&self) -> bool {
@@ -110,8 +147,10 @@ pub(crate) fn run(backup: &Backup) -> anyhow::Result<ExitCode> {
             true
         }
         Some(Command::List(common)) => list(common)?,
-        Some(Command::Verify { common, name, signed_by, accept_former_keys }) => {
-            check(common, name.as_deref(), signed_by, *accept_former_keys)?
+        Some(Command::Verify { common, name, trust }) => check(common, name.as_deref(), trust)?,
+        Some(Command::Extract(options)) => {
+            run_extract(options)?;
+            true
         }
         Some(Command::Prune { common, policy }) => {
             remove(common, policy)?;
@@ -188,12 +227,8 @@ fn list(common: &Common) -> anyhow::Result<bool> {
 }
 
 /// Returns whether all is intact.
-fn check(
-    common: &Common,
-    name: Option<&str>,
-    signed_by: &Path,
-    accept_former_keys: bool,
-) -> anyhow::Result<bool> {
+fn check(common: &Common, name: Option<&str>, trust: &Trust) -> anyhow::Result<bool> {
+    let Trust { signed_by, accept_former_keys } = trust;
     let file = ClusterFile::load(signed_by)?;
     let found = verify(&Directory::open(&common.dir, Access::Read)?, &file, name)?;
     if common.json {
@@ -226,6 +261,21 @@ fn print_verdicts(found: &Verified) {
             "`bftfs-node backup --recheck` copies again what the cluster still has. `bftfs-node \
              backup prune --compact` then removes the damaged copies"
         );
+    }
+}
+
+fn run_extract(options: &Extract) -> anyhow::Result<()> {
+    let Extract { common, backup, trust: Trust { signed_by, accept_former_keys }, .. } = options;
+    // Its lock keeps `prune` away until the end.
+    let dir = Directory::open(&common.dir, Access::Read)?;
+    let mut files = extract::open(&dir, backup.as_deref(), signed_by, *accept_former_keys)?;
+    if let Some(name) = &options.snapshot {
+        files.enter_snapshot(name)?;
+    }
+    let path = options.path.clone().unwrap_or_default();
+    match &options.to {
+        Some(to) => extract::write(&files, &path, to, common.json),
+        None => extract::list(&files, &path, options.recursive, common.json),
     }
 }
 

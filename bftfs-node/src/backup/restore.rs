@@ -18,7 +18,7 @@ use serde::Serialize;
 
 use super::directory::{Access, Directory};
 use super::packs::{Packs, blocks_of};
-use super::summary::{Admitted, Summary};
+use super::summary::{Admitted, Summary, former_keys};
 use crate::certified::{Certified, Signers};
 use crate::level::known_level;
 use crate::startup::{Member, Paths};
@@ -92,11 +92,9 @@ pub(super) fn restore(paths: &Paths, me: ReplicaId, what: &Restore) -> anyhow::R
     check_clients(&old, &member.file).with_context(refused)?;
     ensure!(
         !signed.former_keys || what.accept_former_keys,
-        "{}: its signers have other keys by now, and whoever has collected the former ones can \
-         have forged it. If these were destroyed, or if its digest {} is the one that `bftfs-node \
-         backup` printed, add --accept-former-keys",
+        "{}: {}",
         refused(),
-        backup.digest()
+        former_keys(&backup)
     );
     let admitted = create(paths, &member, &backup, &dir.packs()?).with_context(refused)?;
     used_ids::note(&paths.data, &member.owner);

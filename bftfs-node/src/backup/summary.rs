@@ -46,6 +46,16 @@ pub(super) fn name_of(backup: &Certified) -> String {
     format!("{}-{}", time_of(backup).replace(['-', ':'], ""), backup.root.seq.0)
 }
 
+/// Why a backup that is signed with former keys is refused.
+pub(super) fn former_keys(backup: &Certified) -> String {
+    format!(
+        "its signers have other keys by now, and whoever has collected the former ones can have \
+         forged it. If these were destroyed, or if its digest {} is the one that `bftfs-node \
+         backup` printed, add --accept-former-keys",
+        backup.digest()
+    )
+}
+
 /// Who has access to a file system.
 #[derive(Debug, Serialize)]
 pub(super) struct Admitted {

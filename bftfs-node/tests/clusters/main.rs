@@ -4,6 +4,7 @@ mod listing;
 
 use std::collections::BTreeMap;
 use std::fs;
+use std::os::unix::fs::MetadataExt as _;
 use std::os::unix::process::ExitStatusExt as _;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
@@ -21,7 +22,7 @@ use bftfs_proto::types::{ClientId, ReplicaId, Seq, SessionId};
 use serde_json::Value;
 use tempfile::TempDir;
 
-use crate::listing::Seen;
+use crate::listing::{Seen, crc32};
 
 const NODE: &str = env!("CARGO_BIN_EXE_bftfs-node");
 const PATIENCE: Duration = Duration::from_secs(60);
@@ -223,6 +224,27 @@ fn the_backup_of_0_2_0_is_verified_and_restored() {
     let seen = cluster.open("new");
     assert!(!seen.is_locked && seen.unnamed == 0, "the sessions have ended");
     cluster.assert_stored(seen);
+}
+
+#[test]
+fn files_are_extracted_from_the_backup_of_0_2_0() {
+    let cluster = Recorded::unpack("0.2.0");
+    let extract = "backup extract backup /stored/a --to stored --signed-by ca/cluster.toml";
+    succeed(Command::new(NODE).args(extract.split(' ')).current_dir(cluster.path("")));
+    let listing = cluster.listing("./stored/a");
+    assert_eq!((listing.len(), files(&cluster.path("stored")).len()), (7, 5));
+    for line in listing {
+        let words: Vec<&str> = line.split(' ').collect();
+        let path = cluster.path(words[0]);
+        let found = path.metadata().unwrap();
+        let mode = u32::from_str_radix(words[2], 8).unwrap();
+        assert_eq!(found.mode() & 0o7777, mode & 0o1777, "{line}");
+        let mtime = found.mtime() * 1_000_000_000 + found.mtime_nsec();
+        assert_eq!(mtime.to_string(), words[10], "{line}");
+        if found.is_file() {
+            assert!(line.ends_with(&format!(" {}", crc32(&fs::read(path).unwrap()))), "{line}");
+        }
+    }
 }
 
 #[test]

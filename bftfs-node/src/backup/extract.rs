@@ -1,0 +1,41 @@
+//! Listing the files of a backup and writing them to a local directory, without a cluster.
+//!
+//! Names and attributes come from users, or from whoever has forged a backup with former keys. So
+//! `walk` checks them although they are signed, and `target` gives them no rights.
+
+mod attributes;
+mod files;
+mod list;
+mod target;
+mod walk;
+mod write;
+
+use std::path::Path;
+
+use anyhow::{Context as _, ensure};
+use bftfs_net::ClusterFile;
+
+use super::directory::Directory;
+use super::summary::{Summary, former_keys};
+
+pub(super) use self::files::Files;
+pub(super) use self::list::list;
+pub(super) use self::write::write;
+
+/// Checks the signatures and the file system of a backup, by default the newest. Reads no contents.
+pub(super) fn open(
+    dir: &Directory,
+    name: Option<&str>,
+    signed_by: &Path,
+    accept_former_keys: bool,
+) -> anyhow::Result<Files> {
+    let file = ClusterFile::load(signed_by)?;
+    let name = dir.find(name)?;
+    let open = || {
+        let backup = dir.read(&name)?;
+        let signed = backup.check(&file)?;
+        ensure!(!signed.former_keys || accept_former_keys, former_keys(&backup));
+        Files::open(Summary::of(&backup), backup.root.service, dir.packs()?)
+    };
+    open().with_context(|| format!("backup {name} is refused"))
+}

@@ -1,0 +1,76 @@
+//! Giving an extracted file its attributes, except those that would give a program rights.
+
+use std::fs::File;
+use std::os::fd::OwnedFd;
+
+use bftfs_fs::{Attributes, Time};
+use bytes::Bytes;
+use rustix::fs::{
+    AtFlags, Gid, Mode, Timespec, Timestamps, Uid, XattrFlags, chownat, fchmod, fchown, fsetxattr,
+    futimens, utimensat,
+};
+use rustix::process::geteuid;
+
+use super::walk::shown;
+
+const ACCESS_ACL: &[u8] = b"system.posix_acl_access";
+pub(super) const DEFAULT_ACL: &[u8] = b"system.posix_acl_default";
+const SET_ID: Mode = Mode::SUID.union(Mode::SGID);
+
+/// Sets what it can, and describes what it has left out.
+pub(super) fn set(local: &File, file: &Attributes, xattrs: &[(Bytes, Bytes)]) -> Vec<String> {
+    let (mut left_out, mut mode) = (Vec::new(), Mode::from_raw_mode(file.mode.into()));
+    left_out.extend(set_owner(file, |uid, gid| fchown(local, uid, gid)));
+    // `user.` before the ACL, which may take away the permission to write them.
+    for (name, value) in xattrs.iter().rev() {
+        // Capabilities, and the labels of security modules.
+        if name.starts_with(b"security.") {
+            left_out.push(attribute(name));
+        } else if let Err(errno) = fsetxattr(local, &name[..], value, XattrFlags::empty()) {
+            left_out.push(format!("{}: {errno}", attribute(name)));
+            if name == ACCESS_ACL {
+                // The bits alone may allow what the ACL has refused.
+                mode -= Mode::RWXG | Mode::RWXO;
+                left_out.push("the permissions of group and others".to_owned());
+            }
+        }
+    }
+    left_out.extend(mode.intersects(SET_ID).then(|| "the set-ID bits".to_owned()));
+    left_out.extend(failure("mode", fchmod(local, mode - SET_ID)));
+    left_out.extend(failure("times", futimens(local, &times(file))));
+    left_out
+}
+
+/// The same for a symbolic link in the stage, which cannot be opened.
+pub(super) fn set_of_symlink(
+    stage: &OwnedFd,
+    file: &Attributes,
+    xattrs: &[(Bytes, Bytes)],
+) -> Vec<String> {
+    let (name, flags) = (file.ino.to_string(), AtFlags::SYMLINK_NOFOLLOW);
+    let mut left_out: Vec<_> = xattrs.iter().map(|(name, _)| attribute(name)).collect();
+    left_out.extend(set_owner(file, |uid, gid| chownat(stage, &name, uid, gid, flags)));
+    left_out.extend(failure("times", utimensat(stage, &name, &times(file), flags)));
+    left_out
+}
+
+fn set_owner(
+    file: &Attributes,
+    chown: impl FnOnce(Option<Uid>, Option<Gid>) -> rustix::io::Result<()>,
+) -> Option<String> {
+    let (uid, gid) = (Uid::from_raw_unchecked(file.uid), Gid::from_raw_unchecked(file.gid));
+    failure("owner", geteuid().is_root().then(|| chown(Some(uid), Some(gid)))?)
+}
+
+fn times(file: &Attributes) -> Timestamps {
+    let local = |time: Time| Timespec { tv_sec: time.sec, tv_nsec: time.nsec.into() };
+    Timestamps { last_access: local(file.atime), last_modification: local(file.mtime) }
+}
+
+fn attribute(name: &[u8]) -> String {
+    format!("the attribute {}", shown(name))
+}
+
+fn failure(what: &str, result: rustix::io::Result<()>) -> Option<String> {
+    result.err().map(|errno| format!("the {what}: {errno}"))
+}
