@@ -93,6 +93,17 @@ branches! {
     ReadAhead "read-ahead" "A mount reads ahead.",
 }
 
+branches! {
+    Sight "Something that the checkers of snapshots and retention may have to judge.":
+    Scheduled "scheduled" "A schedule takes a snapshot.",
+    BesideHolder "beside-holder" "A snapshot is taken while a mount has a delegation.",
+    Synced "synced" "A snapshot is taken after the fsync of an append.",
+    PastRead "past-read" "A mount reads something in a snapshot that changes while that exists.",
+    RemovedRead "removed-read" "A mount repeats a read after its snapshot was removed.",
+    Appended "appended" "A retained file grows.",
+    Refused "refused" "A retained file cannot be overwritten or removed.",
+}
+
 /// The branches of which each two must meet.
 const MECHANISMS: [Branch; 13] = [
     Branch::FastPath,

@@ -40,7 +40,7 @@ pub type Violation = String;
 
 /// The observed actions of all correct replicas.
 #[derive(Debug)]
-pub struct History {
+pub struct RunHistory {
     decided: BTreeMap<Seq, Digest>,
     /// When each sequence number was first observed as decided.
     times: BTreeMap<Seq, u64>,
@@ -66,7 +66,7 @@ pub struct History {
     epochs: Epochs,
 }
 
-impl History {
+impl RunHistory {
     /// The history of a cluster of which `liars` replicas are not correct, and all have `fault`.
     #[must_use]
     pub fn new(cluster: &Cluster, liars: usize, fault: Option<Fault>) -> Self {

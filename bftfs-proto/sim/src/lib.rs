@@ -20,6 +20,7 @@ pub mod invariants;
 pub mod linear;
 pub mod network;
 pub mod order;
+pub mod past;
 pub mod register;
 pub mod rogue;
 pub mod signatures;

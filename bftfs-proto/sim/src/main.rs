@@ -10,7 +10,7 @@ use std::time::Instant;
 use bftfs_adversary::Role;
 use bftfs_sim::faults::Sabotage;
 use bftfs_sim::trace::note_panics;
-use bftfs_sim::workload::{DiariesLoad, FilesLoad, ListsLoad, MixedLoad};
+use bftfs_sim::workload::{DiariesLoad, FilesLoad, HistoryLoad, ListsLoad, MixedLoad};
 use bftfs_sim::{Choices, RunReport, World};
 use clap::{Parser, ValueEnum as _};
 use signal_hook::consts::SIGPIPE;
@@ -112,6 +112,8 @@ enum Load {
     Diaries,
     /// Files and diaries together, while an administrator changes members, keys and the level
     Mixed,
+    /// The same, with snapshots and a retained directory
+    History,
     /// Programs open, lock, write, sync, unlink, close and die, while their mounts are cut off
     Handles,
 }
@@ -255,6 +257,7 @@ fn run(arguments: &Arguments, seed: u64) -> RunReport {
         Load::Diaries => World::new(seed, &choices, DiariesLoad::of(seed)).run(),
         Load::Handles => World::with_handles(seed, &choices).run(),
         Load::Mixed => World::new(seed, &choices, MixedLoad::of(seed)).run(),
+        Load::History => World::new(seed, &choices, HistoryLoad::of(seed)).run(),
     };
     let mut report = once();
     if arguments.twice && once().trace != report.trace {

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use bftfs_proto::config::EPOCH_VIEWS;
 use bftfs_sim::RunReport;
-use bftfs_sim::coverage::{Branch, Case, pairs};
+use bftfs_sim::coverage::{Branch, Case, Sight, pairs};
 use serde::Serialize;
 
 /// The summary names so many of the pairs that met most seldom.
@@ -71,6 +71,12 @@ impl Totals {
         if let Some(cases) = &report.cases {
             for case in Case::ALL {
                 *self.branches.entry(case.name()).or_default() += u64::from(cases.contains(case));
+            }
+            return;
+        }
+        if let Some(seen) = &report.sights {
+            for sight in Sight::ALL {
+                *self.branches.entry(sight.name()).or_default() += u64::from(seen.contains(sight));
             }
             return;
         }

@@ -2,10 +2,11 @@
 
 mod diaries;
 mod files;
+mod history;
 mod lists;
 mod mixed;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use bftfs_fs::behind::BehindSettings;
 use bftfs_proto::Tree;
@@ -17,11 +18,13 @@ use bftfs_proto::types::{ClientId, ReplicaId};
 use bytes::Bytes;
 use fastrand::Rng;
 
+use crate::coverage::Sight;
 use crate::invariants::Violation;
 use crate::order::Order;
 
 pub use diaries::DiariesLoad;
 pub use files::FilesLoad;
+pub use history::HistoryLoad;
 pub use lists::ListsLoad;
 pub use mixed::MixedLoad;
 
@@ -176,4 +179,9 @@ pub trait Workload {
     /// # Errors
     /// The violation.
     fn judge(&self, order: &Order, state: &Tree) -> Result<(), Violation>;
+
+    /// What [`Self::judge`] saw of snapshots and retention, if the workload has those.
+    fn sights(&self) -> Option<BTreeSet<Sight>> {
+        None
+    }
 }

@@ -47,7 +47,7 @@ use crate::dice::{Concern, Dice};
 use crate::faults::FaultPlan;
 use crate::handles::Programs;
 use crate::host::ClientHost;
-use crate::invariants::{History, Violation};
+use crate::invariants::{RunHistory, Violation};
 use crate::network::Network;
 use crate::rogue::Rogue;
 use crate::trace::{Trace, caught};
@@ -120,7 +120,7 @@ pub struct World<W: Workload> {
     waits: Waits,
     /// Clients that have completed all operations and are closing their sessions.
     left: BTreeSet<Mount>,
-    history: History,
+    history: RunHistory,
     trace: blake3::Hasher,
     last_events: Trace<Event>,
     steps: u64,
@@ -158,6 +158,7 @@ impl<W: Workload> World<W> {
                 (None, _) => Vec::new(),
             },
             cases: self.programs.as_ref().map(Programs::cases),
+            sights: self.workload.sights(),
             violation,
             trace: Digest(*self.trace.finalize().as_bytes()),
             events: self.steps,

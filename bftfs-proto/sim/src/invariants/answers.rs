@@ -7,7 +7,7 @@ use bftfs_proto::message::{Basis, Phase, Reply, Tag};
 use bftfs_proto::types::{ReplicaId, Seq};
 
 use super::lineage::history_after;
-use super::{History, Violation};
+use super::{RunHistory, Violation};
 
 /// Correct replicas that answered, and what their answers depend on.
 type Witnesses = Vec<(ReplicaId, Basis)>;
@@ -28,7 +28,7 @@ pub(super) fn histories(decided: &[Digest]) -> impl Iterator<Item = Digest> {
     })
 }
 
-impl History {
+impl RunHistory {
     /// A reply of a correct replica reached its client.
     pub fn heard(&mut self, from: ReplicaId, reply: &Reply) {
         self.beliefs.heard.entry(reply.tag).or_default().push((from, reply.basis));

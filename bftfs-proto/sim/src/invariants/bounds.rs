@@ -8,14 +8,14 @@ use bftfs_proto::config::{
 use bftfs_proto::replica::Sizes;
 use bftfs_proto::types::{ReplicaId, Seq, Wall};
 
-use super::{History, Violation};
+use super::{RunHistory, Violation};
 
 /// Checkpoint claims that a replica keeps of each other replica.
 const CLAIMS_EACH: usize = 4;
 /// Bytes of large replies that a replica keeps.
 const ANSWERS_BYTES: usize = 64 << 20;
 
-impl History {
+impl RunHistory {
     /// I15 (section 6.2): the time of a batch that a correct replica accepts is not further ahead
     /// of the fastest correct clock than the bound.
     ///

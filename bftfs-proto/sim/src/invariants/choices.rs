@@ -11,7 +11,7 @@ use bftfs_proto::message::{ViewChange, Vote};
 use bftfs_proto::replica::{Fault, choose_breaking};
 use bftfs_proto::types::{ReplicaId, Seq, View};
 
-use super::{History, Violation};
+use super::{RunHistory, Violation};
 
 /// The VIEW-CHANGEs of the first epoch, in which the same replicas are correct throughout.
 #[derive(Debug)]
@@ -67,7 +67,7 @@ fn lies(said: &[ViewChange]) -> Vec<ViewChange> {
     pairs.map(|(prepared, accepted)| ViewChange { prepared, accepted, ..blank.clone() }).collect()
 }
 
-impl History {
+impl RunHistory {
     /// I6 (section 4.4): no valid NEW-VIEW can be made without a batch that a client may have
     /// believed.
     pub(super) fn any_choice(&mut self, change: &ViewChange) -> Result<(), Violation> {

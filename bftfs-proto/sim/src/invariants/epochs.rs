@@ -6,7 +6,7 @@ use bftfs_proto::config::Cluster;
 use bftfs_proto::members::Members;
 use bftfs_proto::types::{Principal, ReplicaId, Seq, View};
 
-use super::{History, Violation};
+use super::{RunHistory, Violation};
 
 /// The epochs that any replica has begun.
 #[derive(Debug, Default)]
@@ -15,7 +15,7 @@ pub(super) struct Epochs {
     begun: BTreeMap<u64, (Members, Seq)>,
 }
 
-impl History {
+impl RunHistory {
     /// An epoch has begun, of which `liars` replicas are not correct.
     pub fn begin_epoch(&mut self, cluster: &Cluster, liars: usize) {
         let known = (cluster.members.clone(), cluster.begun());

@@ -10,7 +10,7 @@ use bftfs_proto::message::{Answer, Lease, Reply, Tag};
 use bftfs_proto::types::{Mono, Object, ReplicaId, Seq, SessionId};
 
 use super::lineage::Ran;
-use super::{History, Violation};
+use super::{RunHistory, Violation};
 
 /// What one session may count on from the present run of one replica.
 #[derive(Debug, Default)]
@@ -108,7 +108,7 @@ impl Leases {
     }
 }
 
-impl History {
+impl RunHistory {
     /// A replica starts. It must wait for the promises of its last run, and of the `former`
     /// machines whose place it takes.
     pub(crate) fn starts(&mut self, id: ReplicaId, former: &[ReplicaId], now: u64) {

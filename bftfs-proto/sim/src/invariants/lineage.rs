@@ -8,7 +8,7 @@ use bftfs_proto::Digest;
 use bftfs_proto::replica::ExecutedBatch;
 use bftfs_proto::types::{Object, Seq};
 
-use super::History;
+use super::RunHistory;
 
 /// A batch after certain others.
 #[derive(Debug)]
@@ -45,7 +45,7 @@ impl Lineage {
     }
 }
 
-impl History {
+impl RunHistory {
     /// A correct replica has executed these batches, the latest first.
     pub(crate) fn ran<'a>(&mut self, batches: impl Iterator<Item = ExecutedBatch<'a>>) {
         let Lineage { by_history, by_seq } = &mut self.lineage;

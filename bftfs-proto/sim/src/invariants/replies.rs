@@ -11,7 +11,7 @@ use bytes::Bytes;
 use crate::order::Replay;
 
 use super::answers::histories;
-use super::{History, Violation};
+use super::{RunHistory, Violation};
 
 /// A reply of a correct replica.
 #[derive(Clone, Copy, Debug)]
@@ -36,7 +36,7 @@ pub(super) struct Replies {
     said: Vec<(ReplicaId, Said)>,
 }
 
-impl History {
+impl RunHistory {
     /// A fast read reaches a correct replica that knows the decisions up to `known`.
     pub(crate) fn asked(&mut self, id: ReplicaId, client: ClientId, read: &Read, known: Seq) {
         let key = (id, client, Tag::Read(read.session, read.number));

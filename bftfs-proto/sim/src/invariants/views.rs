@@ -10,7 +10,7 @@ use bftfs_proto::types::{ReplicaId, Seq, View};
 
 use crate::disk::DurableVote;
 
-use super::{History, Violation};
+use super::{RunHistory, Violation};
 
 /// Possible decisions, and the new views that must respect them.
 #[derive(Debug)]
@@ -39,7 +39,7 @@ fn enough(cluster: &Cluster, liars: usize) -> [usize; 2] {
     [cluster.n(), cluster.quorum()].map(|needed| needed.saturating_sub(liars).max(1))
 }
 
-impl History {
+impl RunHistory {
     /// So many replicas are not correct in the present epoch.
     pub(super) fn tolerate(&mut self, cluster: &Cluster, liars: usize) {
         self.views.enough.insert(cluster.members.generation, enough(cluster, liars));

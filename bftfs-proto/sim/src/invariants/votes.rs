@@ -10,7 +10,7 @@ use bftfs_proto::types::{ReplicaId, Seq, View};
 
 use crate::disk::{Disk, DurableVote};
 
-use super::{History, Violation};
+use super::{RunHistory, Violation};
 
 /// The phase of PREPARE in a [`DurableVote`].
 const ACCEPTED: u8 = 0;
@@ -49,7 +49,7 @@ impl Votes {
     }
 }
 
-impl History {
+impl RunHistory {
     /// Checks a message of a correct replica at the time when it is sent.
     ///
     /// # Errors
@@ -273,7 +273,7 @@ mod tests {
     #[test]
     fn a_vote_at_the_checkpoint_of_its_view_is_a_violation() {
         let cluster = Cluster::new(Digest::ZERO, vec![PublicKey([0; 32]); 4], BTreeMap::new());
-        let mut history = History::new(&cluster, 0, None);
+        let mut history = RunHistory::new(&cluster, 0, None);
         let (id, view, signature) = (ReplicaId(2), View(1), Signature::NONE);
         let (changes, chosen) = (Vec::new(), Vec::new());
         history.entered(id, &NewView { view, changes, stable: Seq(128), chosen, signature });

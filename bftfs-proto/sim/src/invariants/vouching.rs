@@ -12,7 +12,7 @@ use bftfs_proto::replica::Replica;
 use bftfs_proto::service::Service;
 use bftfs_proto::types::{ReplicaId, Seq};
 
-use super::{History, Violation};
+use super::{RunHistory, Violation};
 
 /// The states from which each replica has answered, in all its runs.
 #[derive(Debug, Default)]
@@ -37,7 +37,7 @@ impl Answered {
     }
 }
 
-impl History {
+impl RunHistory {
     /// Whether a replica may answer a fast read now. Its state must also be of its epoch: other
     /// machines answer for those before and after.
     pub(crate) fn may_read<S: Service>(

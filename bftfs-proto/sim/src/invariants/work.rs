@@ -7,7 +7,7 @@ use bftfs_proto::types::ReplicaId;
 
 use crate::clock::MILLI;
 
-use super::{History, Violation};
+use super::{RunHistory, Violation};
 
 /// The period over which work is counted, in nanoseconds.
 const PERIOD_NANOS: u64 = 100 * MILLI;
@@ -24,7 +24,7 @@ pub(super) struct Works {
     wrong: BTreeMap<(ReplicaId, PublicKey), VecDeque<u64>>,
 }
 
-impl History {
+impl RunHistory {
     /// I20 (work): whatever others send, few of their wrong signatures are verified.
     ///
     /// # Errors

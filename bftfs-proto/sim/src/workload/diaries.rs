@@ -164,7 +164,7 @@ fn read(ino: Ino) -> Operation {
     Operation::Read { ino, offset: 0, length: READ_BYTES, touch: Touch::Never }
 }
 
-fn encode(operation: Operation) -> Bytes {
+pub(super) fn encode(operation: Operation) -> Bytes {
     Call { credentials: Credentials::default(), operation }.encode()
 }
 

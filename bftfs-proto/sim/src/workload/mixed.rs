@@ -25,7 +25,7 @@ use super::{
 };
 use crate::dice::{Concern, Dice};
 use crate::invariants::Violation;
-use crate::linear::{Marked, Model, mark};
+use crate::linear::{Calls, Marked, Model, mark};
 use crate::order::{Order, State};
 
 /// The workload of the default run.
@@ -40,7 +40,7 @@ pub struct MixedLoad {
     /// The mounts that do, and their clients.
     writers: BTreeMap<u64, ClientId>,
     /// Mounts whose clients may have been revoked.
-    excused: BTreeSet<u64>,
+    pub(super) excused: BTreeSet<u64>,
 }
 
 impl MixedLoad {
@@ -64,7 +64,22 @@ impl MixedLoad {
         }
     }
 
-    fn is_of_diaries(&self, ticket: u64) -> bool {
+    /// The first two clients, which are correct, administer too. Few seeds begin below the present
+    /// level, and so perhaps without snapshots.
+    pub(super) fn for_history(mut self, seed: u64) -> Self {
+        self.service.administrators.extend([ClientId(1), ClientId(2)]);
+        if !seed.is_multiple_of(8) {
+            self.level = LEVEL;
+        }
+        self
+    }
+
+    /// The calls that are judged by the decided order, unless this one passes a file client.
+    pub(super) fn direct_calls(&mut self, ticket: u64) -> Option<&mut Calls> {
+        (!self.is_of_diaries(ticket)).then_some(&mut self.files.calls)
+    }
+
+    pub(super) fn is_of_diaries(&self, ticket: u64) -> bool {
         self.writers.contains_key(&mount_of(ticket))
     }
 }

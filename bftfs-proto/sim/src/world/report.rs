@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use bftfs_proto::Digest;
 
 use crate::cast::Cast;
-use crate::coverage::{Case, Coverage};
+use crate::coverage::{Case, Coverage, Sight};
 use crate::invariants::Violation;
 
 /// The result of a run.
@@ -65,6 +65,8 @@ pub struct RunReport {
     pub coverage: Coverage,
     /// What its programs saw, if it had programs with handles.
     pub cases: Option<BTreeSet<Case>>,
+    /// What was judged of snapshots and retention, if it had those.
+    pub sights: Option<BTreeSet<Sight>>,
 }
 
 /// Running totals for the [`RunReport`].

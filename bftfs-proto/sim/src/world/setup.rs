@@ -18,7 +18,7 @@ use crate::clock::{EPOCH, MILLI, SimClock};
 use crate::coverage::Coverage;
 use crate::dice::{Concern, Dice};
 use crate::faults::{FaultPlan, Faulty};
-use crate::invariants::History;
+use crate::invariants::RunHistory;
 use crate::network::Network;
 use crate::rogue::Rogue;
 use crate::signatures;
@@ -207,7 +207,7 @@ impl<W: Workload> World<W> {
         let first_victim = liars::first_victim(&plan, &cast).filter(|_| betrayed);
         Self {
             rogues,
-            history: History::new(&cluster, incorrect, choices.fault),
+            history: RunHistory::new(&cluster, incorrect, choices.fault),
             network: Network::new(cluster.id, Digest::of(b"links").0),
             links: Links::new(&cluster),
             now: 0,

@@ -104,6 +104,8 @@ pub(crate) struct User {
 
 pub(crate) struct Net {
     pub(crate) nanos: u64,
+    /// What all wall clocks add to that.
+    pub(crate) epoch: u64,
     pub(crate) cluster: Cluster,
     service: FileSystem,
     /// The level that machines report which start from now on. At first, that of the cluster.
@@ -155,6 +157,7 @@ impl Net {
         let (founders, administrators) = (n as usize, (1..=3).map(ClientId).collect());
         let mut net = Self {
             nanos: SECOND,
+            epoch: 1_800_000_000 * SECOND,
             cluster: Cluster::new(id, replicas, clients),
             level: first_level(&id),
             fault: FAULT.get(),
@@ -177,7 +180,7 @@ impl Net {
     }
 
     pub(crate) fn now(&self) -> Now {
-        Now { mono: Mono(self.nanos), wall: Wall(1_800_000_000 * SECOND + self.nanos) }
+        Now { mono: Mono(self.nanos), wall: Wall(self.epoch + self.nanos) }
     }
 
     pub(crate) fn summary(&self) -> String {

@@ -10,6 +10,7 @@ mod controls;
 mod diaries;
 mod drip;
 mod handles;
+mod history;
 mod honest;
 mod mixed;
 mod search;

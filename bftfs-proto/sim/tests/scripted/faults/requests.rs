@@ -5,7 +5,7 @@ use bftfs_proto::config::{CLIENT_PENDING_REQUESTS_MAX, Cluster};
 use bftfs_proto::message::{Body, Message, Request};
 use bftfs_proto::replica::Fault;
 use bftfs_proto::types::{ClientId, ReplicaId, Seq, SlotIndex, View};
-use bftfs_sim::invariants::History;
+use bftfs_sim::invariants::RunHistory;
 
 use super::put_back;
 use crate::liar::Liar;
@@ -73,7 +73,9 @@ fn a_client_has_a_quota() {
         let held = net.hosts[1].replica.sizes();
         assert!(held.pending >= CLIENT_PENDING_REQUESTS_MAX);
         let cluster = Cluster { window: 8, ..net.cluster.clone() };
-        History::new(&cluster, 0, None).memory(ReplicaId(1), (&cluster, 4), Seq(0), &held).is_ok()
+        RunHistory::new(&cluster, 0, None)
+            .memory(ReplicaId(1), (&cluster, 4), Seq(0), &held)
+            .is_ok()
     });
 }
 
