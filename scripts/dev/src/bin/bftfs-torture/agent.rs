@@ -13,7 +13,7 @@ use anyhow::{Context as _, Result, ensure};
 
 use crate::calls::Program;
 use crate::cluster::Cluster;
-use crate::history::{Action, Call, Kind, Op, Outcome, Span};
+use crate::history::{Action, Call, Failure, Kind, Op, Outcome, Span};
 
 /// An operation that takes longer hangs. Faults end with their round, after less than a minute, and
 /// a call may wait 150 s for a slow holder, and 30 s for the replicas.
@@ -53,7 +53,11 @@ impl<'a> Agent<'a> {
 
     /// Performs and records an operation. Once a call hangs, nothing more is begun.
     pub(crate) fn call(&mut self, kind: Kind, path: &str, action: Action) -> Result<&Call> {
-        let op = Op { kind, path: path.to_owned(), action };
+        self.perform(Op::new(kind, path, action))
+    }
+
+    /// As [`call`](Self::call), also in a snapshot.
+    pub(crate) fn perform(&mut self, op: Op) -> Result<&Call> {
         let _mounted = self.cluster.use_mount(self.mount);
         ensure!(!self.cluster.hangs.load(Ordering::Relaxed), "a call hangs");
         let start = self.cluster.clock.now();
@@ -73,13 +77,46 @@ impl<'a> Agent<'a> {
     /// As [`call`](Self::call), and again if it fails: an earlier loss may be told only now. The
     /// checker judges the failures.
     pub(crate) fn insist(&mut self, kind: Kind, path: &str, action: Action) -> Result<&Call> {
+        self.insist_on(&Op::new(kind, path, action))
+    }
+
+    pub(crate) fn insist_on(&mut self, op: &Op) -> Result<&Call> {
         for _ in 0..3 {
-            if !matches!(self.call(kind, path, action)?.outcome, Outcome::Failed(_)) {
+            if !matches!(self.perform(op.clone())?.outcome, Outcome::Failed(_)) {
                 break;
             }
             thread::sleep(Duration::from_millis(500));
         }
         Ok(&self.calls[self.calls.len() - 1])
+    }
+
+    /// Has the administrators take a snapshot. Returns whether they know that they have.
+    pub(crate) fn take_snapshot(&mut self, name: &str, id: u32) -> bool {
+        let action = Action::Change { id, sync: false, wait: false };
+        self.administer(name, action, |cluster| cluster.take_snapshot(name))
+    }
+
+    /// The same for a removal.
+    pub(crate) fn remove_snapshot(&mut self, name: &str) -> bool {
+        self.administer(name, Action::Remove, |cluster| cluster.remove_snapshots(&[name]))
+    }
+
+    fn administer(
+        &mut self,
+        name: &str,
+        action: Action,
+        command: impl FnOnce(&Cluster) -> Result<()>,
+    ) -> bool {
+        let (op, start) = (Op::new(Kind::Snapshot, name, action), self.cluster.clock.now());
+        let failure = command(self.cluster).err().map(|error| Failure {
+            call: "admin".to_owned(),
+            errno: None,
+            text: format!("{error:#}"),
+        });
+        let (is_done, span) = (failure.is_none(), Span { start, end: self.cluster.clock.now() });
+        let outcome = failure.map_or(Outcome::Done, Outcome::Failed);
+        self.calls.push(Call { mount: self.mount, op, span, outcome });
+        is_done
     }
 }
 

@@ -8,11 +8,11 @@ use std::process::{Command, Stdio};
 use std::thread;
 use std::time::Duration;
 
-use rustix::fs::{FlockOperation, XattrFlags};
+use rustix::fs::{FallocateFlags, FlockOperation, XattrFlags};
 use rustix::io::Errno;
 
 use crate::contents::{self, Source, TREE_DIRECTORIES};
-use crate::history::{Action, Clock, Failure, Kind, Op, Outcome, Span};
+use crate::history::{Action, Attack, Clock, Failure, Kind, Op, Outcome, Span};
 
 const ATTRIBUTE: &str = "user.torture";
 /// Lists and registers are shorter, so one read(2) returns them.
@@ -52,7 +52,8 @@ pub(crate) struct Program {
 
 impl Program {
     pub(crate) fn perform(&self, op: &Op) -> Outcome {
-        let path = &self.root.join(&op.path);
+        let snapshot = op.snapshot.as_ref().map(|name| self.root.join(".snapshots").join(name));
+        let path = &snapshot.as_ref().unwrap_or(&self.root).join(&op.path);
         let done = |()| Outcome::Done;
         let outcome = match (op.action, op.kind) {
             (Action::Make, Kind::Database) => sqlite(path, "CREATE TABLE t(id UNIQUE, filler);"),
@@ -74,6 +75,7 @@ impl Program {
             (Action::Lock, kind) => wait_for_lock(path, kind).map(done),
             (Action::Remove, _) => found("remove", fs::remove_dir_all(path)).map(|_| Outcome::Done),
             (Action::Describe, _) => describe(path, &op.path).map(Outcome::Files),
+            (Action::Attack(how), _) => attack(path, how),
         };
         outcome.unwrap_or_else(Outcome::Failed)
     }
@@ -147,10 +149,10 @@ fn sync_directory(path: &Path) -> Tried<()> {
 
 fn change_file(path: &Path, kind: Kind, id: u32, sync: bool) -> Tried<()> {
     let mut options = OpenOptions::new();
-    options.create(true).write(true).append(kind == Kind::Log);
+    options.create(true).write(true).append(matches!(kind, Kind::Log | Kind::Retained));
     let mut file = tried("open", options.open(path))?;
     match kind {
-        Kind::Log => tried("write", file.write_all(&contents::record(id)))?,
+        Kind::Log | Kind::Retained => tried("write", file.write_all(&contents::record(id)))?,
         Kind::Size => tried("ftruncate", file.set_len(id.into()))?,
         Kind::Attribute => {
             let value = id.to_string();
@@ -179,6 +181,23 @@ fn change_name(path: &Path, kind: Kind, id: u32, sync: bool) -> Tried<()> {
         tried("rename", fs::rename(&new, path))?;
     }
     finish(directory, sync)
+}
+
+fn attack(path: &Path, how: Attack) -> Tried<Outcome> {
+    let open = || OpenOptions::new().write(true).open(path);
+    let punch = FallocateFlags::PUNCH_HOLE | FallocateFlags::KEEP_SIZE;
+    let result = match how {
+        Attack::Overwrite => open().and_then(|mut file| file.write_all(b"forged")),
+        Attack::Truncate => open().and_then(|file| file.set_len(1)),
+        Attack::Recreate => File::create(path).map(drop),
+        Attack::Punch => open().and_then(|file| Ok(rustix::fs::fallocate(file, punch, 0, 8)?)),
+        Attack::Rename => fs::rename(path, with_suffix(path, ".old")),
+        Attack::Unlink => fs::remove_file(path),
+    };
+    match result {
+        Err(error) if Errno::from_io_error(&error) == Some(Errno::PERM) => Ok(Outcome::Refused),
+        other => tried("attack", other).map(|()| Outcome::Done),
+    }
 }
 
 fn read(path: &Path, kind: Kind) -> Tried<Outcome> {

@@ -7,6 +7,7 @@
 mod excuses;
 mod lists;
 mod registers;
+mod snapshots;
 #[cfg(test)]
 mod tests;
 
@@ -14,7 +15,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::Serialize;
 
-use crate::history::{Call, Effect, Episode, Kind, MOUNTS, Outcome};
+use crate::history::{Action, Call, Effect, Episode, Kind, MOUNTS, Outcome};
 use excuses::Excuses;
 
 /// The promise that is broken.
@@ -32,7 +33,7 @@ pub(crate) enum Breach {
     /// A call failed on a healthy mount of a cluster with a quorum.
     Error,
     Hang,
-    /// Files that nobody used, or their backup, are not as they were.
+    /// Files that nobody used, their backup, a snapshot or a retained log are not as they were.
     Changed,
 }
 
@@ -61,9 +62,12 @@ impl Verdict {
 pub(crate) fn round(calls: &[Call], episodes: &[Episode]) -> Verdict {
     let excuses = Excuses::new(calls, episodes);
     let mut verdict = Verdict::default();
-    let mut objects: BTreeMap<(&str, Kind), Vec<&Call>> = BTreeMap::new();
+    let mut objects: BTreeMap<(&str, Kind, Option<&str>), Vec<&Call>> = BTreeMap::new();
     for call in calls {
-        objects.entry((&call.op.path, call.op.kind)).or_default().push(call);
+        objects
+            .entry((&call.op.path, call.op.kind, call.op.snapshot.as_deref()))
+            .or_default()
+            .push(call);
         match &call.outcome {
             Outcome::Hung => verdict.add(Breach::Hang, call, format!("{call} did not return")),
             Outcome::Garbled(what) => verdict.add(Breach::Garbled, call, format!("{call}: {what}")),
@@ -74,23 +78,32 @@ pub(crate) fn round(calls: &[Call], episodes: &[Episode]) -> Verdict {
                 let text = format!("{call}: {}: {}", failure.call, failure.text);
                 verdict.add(Breach::Error, call, text);
             }
+            Outcome::Done if matches!(call.op.action, Action::Attack(_)) => {
+                verdict.add(Breach::Changed, call, format!("{call} was not refused"));
+            }
             _ => {}
         }
     }
-    for ((_, kind), calls) in objects {
+    let live = |path, kind| objects.get(&(path, kind, None)).map_or(&[][..], Vec::as_slice);
+    for (&(path, kind, snapshot), calls) in &objects {
+        if let Some(name) = snapshot {
+            let context = (live(name, Kind::Snapshot), live(path, kind));
+            snapshots::check(calls, context, &excuses, &mut verdict);
+            continue;
+        }
         match kind {
-            Kind::Log | Kind::Names | Kind::Database => {
-                lists::check(&calls, &excuses, &mut verdict);
+            Kind::Log | Kind::Names | Kind::Database | Kind::Retained => {
+                lists::check(calls, &excuses, &mut verdict);
             }
             Kind::Flocked | Kind::Locked => {
-                lists::check(&calls, &excuses, &mut verdict);
-                locks(&calls, &excuses, &mut verdict);
+                lists::check(calls, &excuses, &mut verdict);
+                locks(calls, &excuses, &mut verdict);
             }
             Kind::Contents | Kind::Replaced | Kind::Symlink | Kind::Attribute | Kind::Size => {
-                registers::check(&calls, &excuses, &mut verdict);
+                registers::check(calls, &excuses, &mut verdict);
             }
-            Kind::Tree => tree(&calls, &excuses, &mut verdict),
-            Kind::Directory => {}
+            Kind::Tree => tree(calls, &excuses, &mut verdict),
+            Kind::Directory | Kind::Snapshot => {}
         }
     }
     verdict

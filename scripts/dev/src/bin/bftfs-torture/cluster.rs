@@ -6,6 +6,7 @@
 
 mod keys;
 mod members;
+mod past;
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
@@ -58,6 +59,8 @@ pub(crate) struct Cluster {
     pipes: BTreeMap<&'static str, LogPipe>,
     /// Keeps programs from the directory below a mount while that is not mounted.
     gates: [RwLock<()>; MOUNTS.len()],
+    /// Held during a command for snapshots.
+    snapshot_command: Mutex<()>,
 }
 
 impl Cluster {
@@ -77,6 +80,7 @@ impl Cluster {
             processes: Mutex::default(),
             pipes: pipes.collect::<Result<_>>()?,
             gates: Default::default(),
+            snapshot_command: Mutex::default(),
         };
         cluster.make_keys()?;
         cluster.format(&["format"])?;

@@ -80,7 +80,28 @@ pub(crate) enum Kind {
     Tree,
     /// A directory that contains the others.
     Directory,
+    /// A list: a log in a retained directory.
+    Retained,
+    /// A snapshot, whose name is the path. A change takes it.
+    Snapshot,
 }
+
+/// What root tries with a retained log.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum Attack {
+    Overwrite,
+    Truncate,
+    Recreate,
+    Punch,
+    Rename,
+    Unlink,
+}
+
+pub(crate) const ATTACKS: [Attack; 6] = {
+    use Attack::{Overwrite, Punch, Recreate, Rename, Truncate, Unlink};
+    [Overwrite, Truncate, Recreate, Punch, Rename, Unlink]
+};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
@@ -97,10 +118,12 @@ pub(crate) enum Action {
     Sync,
     /// Waits for the lock of a file, and changes nothing.
     Lock,
-    /// Removes a tree.
+    /// Removes a tree or a snapshot.
     Remove,
     /// Describes all files below a directory.
     Describe,
+    /// Has to be refused.
+    Attack(Attack),
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -109,6 +132,19 @@ pub(crate) struct Op {
     /// Relative to the directory that all mounts see.
     pub(crate) path: String,
     pub(crate) action: Action,
+    /// The snapshot in which the path is read.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) snapshot: Option<String>,
+}
+
+impl Op {
+    pub(crate) fn new(kind: Kind, path: &str, action: Action) -> Self {
+        Self { kind, path: path.to_owned(), action, snapshot: None }
+    }
+
+    pub(crate) fn at(self, snapshot: &str) -> Self {
+        Self { snapshot: Some(snapshot.to_owned()), ..self }
+    }
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -128,6 +164,8 @@ pub(crate) enum Outcome {
     Held(Span),
     /// Another has the lock.
     Busy,
+    /// An attack got EPERM.
+    Refused,
     List(Vec<u32>),
     Value(Option<u32>),
     /// A tree is as its source.
@@ -181,6 +219,9 @@ impl fmt::Display for Call {
             Action::Change { id, sync: true, .. } => write!(f, "synced change {id}")?,
             Action::Change { id, .. } => write!(f, "change {id}")?,
             other => write!(f, "{}", format!("{other:?}").to_lowercase())?,
+        }
+        if let Some(snapshot) = &self.op.snapshot {
+            write!(f, " in snapshot {snapshot}")?;
         }
         write!(f, " by {} ({})", MOUNTS[self.mount], self.span)
     }

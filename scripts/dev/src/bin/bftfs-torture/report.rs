@@ -7,7 +7,7 @@ use std::path::PathBuf;
 use serde::Serialize;
 
 use crate::check::{Breach, Verdict, Violation};
-use crate::history::{Action, Call, Kind, SECOND};
+use crate::history::{Action, Call, Kind, Outcome, SECOND};
 use crate::workload;
 
 /// Violations of one kind that are printed. The kept directory has all.
@@ -31,6 +31,11 @@ pub(crate) struct Report {
     pub(crate) calls: usize,
     pub(crate) syncs: usize,
     pub(crate) commits: usize,
+    /// Whether the cluster has snapshots and retention.
+    pub(crate) keeps_past: bool,
+    /// Both during the faults.
+    pub(crate) removed_snapshots: usize,
+    pub(crate) refused_attacks: usize,
     pub(crate) longest_call_seconds: u64,
     pub(crate) work: BTreeMap<Kind, Work>,
     pub(crate) faults: BTreeMap<&'static str, usize>,
@@ -53,7 +58,16 @@ impl Report {
                     self.work.entry(call.op.kind).or_default().changes += 1;
                     self.commits += usize::from(call.op.kind == Kind::Database);
                 }
-                Action::Read => self.work.entry(call.op.kind).or_default().reads += 1,
+                Action::Read => {
+                    let kind = call.op.snapshot.as_ref().map_or(call.op.kind, |_| Kind::Snapshot);
+                    self.work.entry(kind).or_default().reads += 1;
+                }
+                Action::Remove => {
+                    self.removed_snapshots += usize::from(call.op.kind == Kind::Snapshot);
+                }
+                Action::Attack(_) => {
+                    self.refused_attacks += usize::from(call.outcome == Outcome::Refused);
+                }
                 _ => {}
             }
             self.syncs += usize::from(call.synced());
@@ -72,7 +86,9 @@ impl Report {
     /// The kinds that were never changed, or never read.
     pub(crate) fn idle(&self) -> Vec<Kind> {
         let idle = |work: &Work| work.changes == 0 || work.reads == 0;
-        workload::kinds().filter(|kind| self.work.get(kind).is_none_or(idle)).collect()
+        workload::kinds(self.keeps_past)
+            .filter(|kind| self.work.get(kind).is_none_or(idle))
+            .collect()
     }
 
     pub(crate) fn progress(&self) -> String {
@@ -94,6 +110,12 @@ impl fmt::Display for Report {
         writeln!(f, "{:<18}{:>8}{:>8}", "work", "changes", "reads")?;
         for (kind, Work { changes, reads }) in &self.work {
             writeln!(f, "  {:<16}{changes:>8}{reads:>8}", format!("{kind:?}").to_lowercase())?;
+        }
+        if self.keeps_past {
+            let (removed, refused) = (self.removed_snapshots, self.refused_attacks);
+            writeln!(f, "{removed} snapshots removed, {refused} attacks on retained logs refused")?;
+        } else {
+            writeln!(f, "snapshots and retention, which need level 3, were not used")?;
         }
         writeln!(f, "faults")?;
         for (kind, count) in &self.faults {

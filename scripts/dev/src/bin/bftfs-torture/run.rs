@@ -11,17 +11,19 @@ use serde::Serialize;
 
 use crate::agent::Agent;
 use crate::check;
-use crate::cluster::Cluster;
-use crate::history::{Action, Call, Episode, Kind, MOUNTS, Micros, Outcome, SECOND};
+use crate::cluster::{CONFINED, Cluster};
+use crate::history::{Action, Call, Episode, Kind, MOUNTS, Micros, Op, Outcome, SECOND};
 use crate::nemesis::{self, Nemesis};
 use crate::plan::{self, Lane, Planner, Temper};
 use crate::report::Report;
-use crate::workload::{JOBS, Round};
+use crate::workload::{RETAINED, Round, SHARED};
 
 /// The faults of a round take this long at most, unless it has to wait for a liar or a change.
 const ROUND: Micros = 55 * SECOND;
 /// After so many rounds, the session of a killed mount has ended, whatever outages there were.
 const SESSION_ROUNDS: usize = 6;
+/// In so many rounds, a program has removed a snapshot, whatever faults there were.
+const REMOVAL_ROUNDS: usize = 3;
 
 pub(crate) struct Run<'a> {
     cluster: &'a Cluster,
@@ -38,6 +40,9 @@ pub(crate) struct Run<'a> {
     judged: usize,
     /// The rounds that are over, with the files that each left.
     past: Vec<(Round, Vec<String>)>,
+    /// The description of a directory in the snapshot from the end of the last round, and the live
+    /// files of that time.
+    kept: Option<(Op, Vec<String>)>,
 }
 
 impl<'a> Run<'a> {
@@ -46,11 +51,26 @@ impl<'a> Run<'a> {
         report: &'a mut Report,
         temper: Temper,
     ) -> Result<Self> {
+        report.keeps_past = cluster.keeps_past()?;
+        if report.keeps_past {
+            cluster.retain(RETAINED)?;
+        }
         let auditors = (0..MOUNTS.len()).map(|mount| Agent::start(cluster, mount));
         let auditors = auditors.collect::<Result<_>>()?;
-        let (planner, (planned, calls, episodes, past)) =
+        let (planner, (planned, calls, episodes, past, kept)) =
             (Planner::new(temper), Default::default());
-        Ok(Self { cluster, report, planner, planned, auditors, calls, episodes, judged: 0, past })
+        Ok(Self {
+            cluster,
+            report,
+            planner,
+            planned,
+            auditors,
+            calls,
+            episodes,
+            judged: 0,
+            past,
+            kept,
+        })
     }
 
     /// Runs for about `length`, or until a round has a violation.
@@ -75,6 +95,11 @@ impl<'a> Run<'a> {
         done?;
         let idle = self.report.idle();
         ensure!(idle.is_empty(), "changes or reads of {idle:?} never succeeded during the faults");
+        if self.report.keeps_past {
+            let removes = self.report.removed_snapshots > 0 || self.report.rounds < REMOVAL_ROUNDS;
+            ensure!(removes, "no snapshot was removed during the faults");
+            ensure!(self.report.refused_attacks > 0, "no attack was refused during the faults");
+        }
         let missed = self.planned.iter().filter(|kind| !self.report.faults.contains_key(*kind));
         let missed = Vec::from_iter(missed);
         ensure!(missed.is_empty(), "these faults were planned, and never made: {missed:?}");
@@ -88,7 +113,8 @@ impl<'a> Run<'a> {
             self.planned.extend(plan::kinds(&lanes, length / 1000));
         }
         self.append("plan.jsonl", &[&lanes])?;
-        let round = Round::new(self.past.len() + 1, !plan::kills_a_mount(&lanes));
+        let round =
+            Round::new(self.past.len() + 1, !plan::kills_a_mount(&lanes), self.report.keeps_past);
         round.prepare(&mut self.auditors)?;
         self.work(&round, &lanes, &mut random, self.cluster.clock.now() + length)?;
         self.cluster.ensure_alive()?;
@@ -103,10 +129,31 @@ impl<'a> Run<'a> {
             if let Some((old, _)) = self.past.iter().rev().nth(SESSION_ROUNDS) {
                 old.take_locks(&mut self.auditors[mount])?;
             }
+            if round.keeps_past {
+                self.compare_snapshot(CONFINED, "a round later")?;
+                self.renew_snapshot(&round, mount)?;
+            }
             round.remove_trees(&mut self.auditors[mount])?;
             let files = describe(&mut self.auditors[1 - mount], &round)?;
             self.past.push((round, files));
         }
+        Ok(())
+    }
+
+    /// Replaces all snapshots by one of the present files, which are synced.
+    fn renew_snapshot(&mut self, round: &Round, mount: usize) -> Result<()> {
+        let (name, op) = (round.top(), description(&round.place(SHARED)));
+        let files = files(&mut self.auditors[mount], &op)?;
+        self.cluster.take_snapshot(&name)?;
+        self.kept = Some((op.at(&name), files));
+        self.cluster.keep_only(&name)
+    }
+
+    fn compare_snapshot(&mut self, mount: usize, when: &str) -> Result<()> {
+        let Some((op, before)) = &self.kept else { return Ok(()) };
+        let after = files(&mut self.auditors[mount], op)?;
+        let when = format!("in its snapshot {when}");
+        self.report.violations.extend(check::same_files(&op.path, before, &after, &when));
         Ok(())
     }
 
@@ -121,7 +168,7 @@ impl<'a> Run<'a> {
         let (cluster, nemesis) = (self.cluster, &Nemesis::new(self.cluster, until, lanes));
         let mut workers = Vec::new();
         for mount in 0..MOUNTS.len() {
-            for job in JOBS {
+            for job in round.jobs() {
                 workers.push((job, Agent::start(cluster, mount)?));
             }
         }
@@ -180,6 +227,10 @@ impl<'a> Run<'a> {
     /// Compares the files with what their rounds left, through a new mount. Returns their number.
     fn compare(&mut self, when: &str) -> Result<usize> {
         self.cluster.mount(0)?;
+        self.compare_snapshot(0, when)?;
+        if let Some((first, _)) = self.past.first().filter(|(round, _)| round.keeps_past) {
+            first.attack(&mut self.auditors[0])?;
+        }
         for (round, before) in &self.past {
             let after = describe(&mut self.auditors[0], round)?;
             self.report.violations.extend(check::same_files(&round.top(), before, &after, when));
@@ -199,8 +250,20 @@ impl<'a> Run<'a> {
 }
 
 fn describe(agent: &mut Agent<'_>, round: &Round) -> Result<Vec<String>> {
-    match &agent.insist(Kind::Directory, &round.top(), Action::Describe)?.outcome {
+    let mut all = files(agent, &description(&round.top()))?;
+    if round.keeps_past {
+        all.extend(files(agent, &description(&round.retained_log()))?);
+    }
+    Ok(all)
+}
+
+fn description(path: &str) -> Op {
+    Op::new(Kind::Directory, path, Action::Describe)
+}
+
+fn files(agent: &mut Agent<'_>, op: &Op) -> Result<Vec<String>> {
+    match &agent.insist_on(op)?.outcome {
         Outcome::Files(files) => Ok(files.clone()),
-        other => bail!("{} cannot be read: {other:?}", round.top()),
+        other => bail!("{} cannot be read: {other:?}", op.path),
     }
 }

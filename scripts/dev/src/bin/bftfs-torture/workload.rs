@@ -4,7 +4,10 @@
 //! round-N/tree-N/     trees, each a new directory
 //! round-N/shared/     lists, registers, a database and trees that all mounts change
 //! round-N/NAME/       the same, changed by one mount and seldom read by others
+//! ../retained/round-N a log that root attacks
 //! ```
+
+mod past;
 
 use std::ops::Range;
 use std::sync::atomic::{AtomicU32, Ordering};
@@ -19,8 +22,9 @@ use crate::agent::Agent;
 use crate::cluster::CONFINED;
 use crate::history::{Action, Kind, MOUNTS, Micros};
 use crate::plan::pick;
+pub(crate) use past::RETAINED;
 
-const SHARED: &str = "shared";
+pub(crate) const SHARED: &str = "shared";
 const PLAIN: [Kind; 7] = [
     Kind::Log,
     Kind::Names,
@@ -33,16 +37,17 @@ const PLAIN: [Kind; 7] = [
 const LOCKED: [Kind; 2] = [Kind::Flocked, Kind::Locked];
 
 /// Every kind that is changed and read.
-pub(crate) fn kinds() -> impl Iterator<Item = Kind> {
-    PLAIN.into_iter().chain(LOCKED).chain([Kind::Database, Kind::Tree])
+pub(crate) fn kinds(keeps_past: bool) -> impl Iterator<Item = Kind> {
+    let past = [Kind::Retained, Kind::Snapshot].into_iter().filter(move |_| keeps_past);
+    PLAIN.into_iter().chain(LOCKED).chain([Kind::Database, Kind::Tree]).chain(past)
 }
 
 /// One turn of a program, and the milliseconds that it pauses before each. The pauses keep a run at
 /// about half a core, and the writes under 2 GiB an hour.
 pub(crate) type Job = (fn(&Round, &mut Agent<'_>, &mut Rng) -> Result<()>, Range<u64>);
 
-/// The programs on each mount.
-pub(crate) const JOBS: [Job; 6] = [
+/// The programs on each mount, at any level.
+const JOBS: [Job; 6] = [
     (Round::use_own_files, 200..2000),
     (Round::use_shared_files, 100..1000),
     (Round::use_locks, 100..1500),
@@ -58,11 +63,21 @@ pub(crate) struct Round {
     ids: AtomicU32,
     /// The trees that others know of.
     trees: Mutex<Vec<String>>,
+    /// Whether the cluster has snapshots and retention.
+    pub(crate) keeps_past: bool,
+    /// The snapshots that the program on each mount has taken, and has not tried to remove.
+    snapshots: [Mutex<Vec<past::Taken>>; MOUNTS.len()],
 }
 
 impl Round {
-    pub(crate) fn new(number: usize, waits: bool) -> Self {
-        Self { number, waits, ids: AtomicU32::new(1), trees: Mutex::default() }
+    pub(crate) fn new(number: usize, waits: bool, keeps_past: bool) -> Self {
+        let (trees, snapshots) = Default::default();
+        Self { number, waits, ids: AtomicU32::new(1), trees, keeps_past, snapshots }
+    }
+
+    /// The programs on each mount.
+    pub(crate) fn jobs(&self) -> impl Iterator<Item = Job> {
+        JOBS.into_iter().chain(past::JOBS.into_iter().filter(|_| self.keeps_past))
     }
 
     pub(crate) fn top(&self) -> String {
@@ -82,7 +97,7 @@ impl Round {
             }
             agent.insist(Kind::Directory, &self.place(place), Action::Sync)?;
         }
-        Ok(())
+        if self.keeps_past { self.prepare_past(agents) } else { Ok(()) }
     }
 
     /// Runs a program until the round ends.
@@ -106,6 +121,9 @@ impl Round {
     pub(crate) fn audit(&self, agents: &mut [Agent<'_>]) -> Result<()> {
         for agent in agents.iter_mut() {
             agent.insist(Kind::Directory, &self.place(MOUNTS[agent.mount]), Action::Sync)?;
+        }
+        if self.keeps_past {
+            self.audit_past(agents)?;
         }
         for agent in agents {
             for place in MOUNTS.into_iter().chain([SHARED]) {
@@ -141,7 +159,7 @@ impl Round {
         Ok(())
     }
 
-    fn place(&self, place: &str) -> String {
+    pub(crate) fn place(&self, place: &str) -> String {
         format!("{}/{place}", self.top())
     }
 

@@ -4,7 +4,7 @@
 
 use rustix::io::Errno;
 
-use crate::history::{Call, Effect, Episode, Failure, Micros, SECOND, Span};
+use crate::history::{Call, Effect, Episode, Failure, Kind, Micros, SECOND, Span};
 
 /// A mount that is away for longer is not healthy.
 const HEALTHY_ABSENCE_MAX: Micros = 10 * SECOND;
@@ -35,14 +35,29 @@ impl<'a> Excuses<'a> {
 
     /// Whether `change` may have been lost by the time `by`.
     pub(super) fn may_lose(&self, change: &Call, by: Micros) -> bool {
-        let covers =
-            |sync: &&&Call| sync.mount == change.mount && sync.span.start >= change.effective();
-        let safe = self.syncs.iter().filter(covers).map(|sync| sync.span.end).fold(by, Micros::min);
+        let safe = self.synced_at(change).min(by);
         !change.synced()
             && self.unhealthy(change.mount, Span { start: change.span.start, end: safe })
     }
 
+    /// Whether the replicas surely had `change` before this time.
+    pub(super) fn is_durable(&self, change: &Call, by: Micros) -> bool {
+        self.synced_at(change) < by && !self.may_lose(change, by)
+    }
+
+    /// The end of the first fsync that covers `change`, unless that was lost before.
+    fn synced_at(&self, change: &Call) -> Micros {
+        let covers =
+            |sync: &&&Call| sync.mount == change.mount && sync.span.start >= change.effective();
+        let own = if change.synced() { change.span.end } else { Micros::MAX };
+        self.syncs.iter().filter(covers).map(|sync| sync.span.end).fold(own, Micros::min)
+    }
+
     pub(super) fn may_fail(&self, call: &Call, failure: &Failure) -> bool {
+        // An episode does not tell whether it has cut the administrators off.
+        if call.op.kind == Kind::Snapshot {
+            return self.episodes.iter().any(|episode| episode.span.overlaps(call.span));
+        }
         let may_be = |errno: Errno| failure.errno.is_none_or(|it| it == errno.raw_os_error());
         let unreachable = self.episodes.iter().any(|episode| {
             [Effect::Outage, Effect::Away(call.mount)].contains(&episode.effect)

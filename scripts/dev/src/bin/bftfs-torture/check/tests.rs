@@ -4,7 +4,7 @@ use rustix::io::Errno;
 
 use super::Breach::{Changed, Error, Garbled, Hang, LockShared, Lost, NotLinearizable};
 use super::*;
-use crate::history::{Action, Failure, Op, SECOND, Span};
+use crate::history::{Action, Attack, Failure, Op, SECOND, Span};
 
 const ALICE: usize = 0;
 const BOB: usize = 1;
@@ -15,7 +15,7 @@ fn span(start: u64, end: u64) -> Span {
 
 /// A call of one second. [`judge`] gives it its kind.
 fn call(mount: usize, at: u64, action: Action, outcome: Outcome) -> Call {
-    let op = Op { kind: Kind::Log, path: "file".to_owned(), action };
+    let op = Op::new(Kind::Log, "file", action);
     Call { mount, op, span: span(at, at + 1), outcome }
 }
 
@@ -268,4 +268,60 @@ fn a_backup_has_the_same_files() {
     for other in [&files[..1], &files[1..], &files[..]] {
         assert_eq!(compared(other), Some(Changed));
     }
+}
+
+/// Judges with a snapshot that is taken at 10 s and removed at 50 s.
+fn snapshot(kind: Kind, live: &[Call], reads: &[Call], episodes: &[Episode]) -> Vec<Breach> {
+    let on =
+        |kind, path, call: &Call| Call { op: Op::new(kind, path, call.op.action), ..call.clone() };
+    let commands = [change(BOB, 10, 99), call(BOB, 50, Action::Remove, Outcome::Done)];
+    let mut calls = Vec::from(commands.map(|call| on(Kind::Snapshot, "s", &call)));
+    calls.extend(live.iter().map(|call| on(kind, "file", call)));
+    let read = Op::new(kind, "file", Action::Read).at("s");
+    calls.extend(reads.iter().map(|call| Call { op: read.clone(), ..call.clone() }));
+    calls.sort_by_key(|call| call.span.start);
+    round(&calls, episodes).violations.iter().map(|violation| violation.breach).collect()
+}
+
+#[test]
+fn a_snapshot_has_what_was_synced_and_never_changes_until_it_is_removed() {
+    let changes = [change(ALICE, 1, 1), synced(ALICE, 3, 2), change(BOB, 5, 3), change(BOB, 15, 4)];
+    let live = [&changes[..], &[list(BOB, 99, &[1, 2, 3, 4])]].concat();
+    let reads = |reads: &[Call]| snapshot(Kind::Log, &live, reads, &[]);
+    let right = || list(BOB, 20, &[1, 2]);
+    assert_eq!(reads(&[right(), list(ALICE, 30, &[1, 2]), list(BOB, 60, &[])]), []);
+    assert_eq!(reads(&[list(BOB, 20, &[1, 2, 3])]), []);
+    assert_eq!(reads(&[list(BOB, 20, &[1])]), [Lost]);
+    assert_eq!(reads(&[list(BOB, 20, &[1, 2, 3, 4])]), [Garbled]);
+    assert_eq!(reads(&[list(BOB, 20, &[2, 1])]), [NotLinearizable]);
+    assert_eq!(reads(&[right(), list(ALICE, 30, &[1, 2, 3])]), [Changed]);
+    assert_eq!(reads(&[right(), list(BOB, 60, &[1, 2])]), [NotLinearizable]);
+    for (id, found) in [(1, &[Lost][..]), (2, &[]), (3, &[]), (4, &[Garbled])] {
+        assert_eq!(snapshot(Kind::Contents, &changes, &[value(BOB, 20, id)], &[]), found);
+    }
+}
+
+#[test]
+fn a_snapshot_may_lack_what_was_lost_before_a_sync_or_synced_too_late() {
+    let lacks = |sync, episodes: &[Episode]| {
+        let empty = [read(BOB, 20, Outcome::Value(None))];
+        snapshot(Kind::Contents, &[change(ALICE, 1, 1), sync], &empty, episodes)
+    };
+    assert_eq!(lacks(sync(ALICE, 6), &[]), [Lost]);
+    assert_eq!(lacks(sync(ALICE, 6), &[fault(Effect::Killed(ALICE), 8, 9)]), [Lost]);
+    assert_eq!(lacks(sync(ALICE, 6), &[fault(Effect::Killed(ALICE), 3, 4)]), []);
+    assert_eq!(lacks(sync(ALICE, 10), &[]), []);
+    assert_eq!(lacks(sync(BOB, 6), &[]), []);
+}
+
+#[test]
+fn nothing_excuses_a_change_of_a_retained_log() {
+    let killed = [fault(Effect::Killed(ALICE), 0, 99)];
+    let attacked = |outcome, left| {
+        let attack = call(ALICE, 3, Action::Attack(Attack::Unlink), outcome);
+        judge(Kind::Retained, &[synced(ALICE, 1, 1), attack, list(BOB, 9, left)], &killed)
+    };
+    assert_eq!(attacked(Outcome::Refused, &[1]), []);
+    assert_eq!(attacked(Outcome::Done, &[1]), [Changed]);
+    assert_eq!(attacked(Outcome::Refused, &[]), [Lost]);
 }

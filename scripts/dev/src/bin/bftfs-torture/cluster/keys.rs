@@ -13,7 +13,8 @@ use crate::history::MOUNTS;
 
 /// The administrators of a joint cluster, in the order of their replicas. The first has the name
 /// of an owner's only one.
-const FOUNDERS: [&str; 4] = ["admin", "north", "south", "west"];
+pub(super) const FOUNDERS: [&str; 4] = ["admin", "north", "south", "west"];
+const FILE: &str = "keys/cluster.toml";
 
 impl Cluster {
     pub(super) fn make_keys(&self) -> Result<()> {
@@ -57,7 +58,7 @@ impl Cluster {
             fs::create_dir_all(self.dir.join(&etc))?;
             let own = self.dir.join(&etc).join("cluster.toml");
             if !own.exists() {
-                fs::copy(self.dir.join("keys/cluster.toml"), own)?;
+                fs::copy(self.dir.join(FILE), own)?;
             }
             self.certs(&etc, &replica)?;
         } else {
@@ -75,7 +76,7 @@ impl Cluster {
                 self.certs(&folder, &["new-id"])?;
             } else {
                 let own = self.dir.join(folder).join("cluster.toml");
-                fs::copy(self.dir.join("keys/cluster.toml"), own)?;
+                fs::copy(self.dir.join(FILE), own)?;
             }
         }
         Ok(())
@@ -97,19 +98,26 @@ impl Cluster {
     /// Has all but one administrator ask for a change. Returns the command that makes it.
     pub(super) fn ask_for(&self, office: &str, change: &[&str]) -> Result<Command> {
         if self.is_joint {
-            let status = self.launch(office, self.admin_as(FOUNDERS[1], change))?.wait()?;
-            let waits = status.code() == Some(WAITS.into());
-            ensure!(waits, "{change:?} waits for no approval ({status}): see logs/{office}.log");
+            self.request(office, (FOUNDERS[1], FILE), change)?;
         }
         Ok(self.admin(change))
     }
 
-    pub(super) fn admin(&self, arguments: &[&str]) -> Command {
-        self.admin_as(FOUNDERS[0], arguments)
+    /// Has the first administrator ask for a change that needs two.
+    pub(super) fn request(&self, office: &str, who: (&str, &str), change: &[&str]) -> Result<()> {
+        let status = self.launch(office, self.admin_as(who, change))?.wait()?;
+        let waits = status.code() == Some(WAITS.into());
+        ensure!(waits, "{change:?} waits for no approval ({status}): see logs/{office}.log");
+        Ok(())
     }
 
-    fn admin_as(&self, name: &str, arguments: &[&str]) -> Command {
-        let mut admin = self.program("bftfs-node", &["admin", "--cluster=keys/cluster.toml"]);
+    pub(super) fn admin(&self, arguments: &[&str]) -> Command {
+        self.admin_as((FOUNDERS[0], FILE), arguments)
+    }
+
+    /// A command of the administrator with this name and cluster file.
+    pub(super) fn admin_as(&self, (name, file): (&str, &str), arguments: &[&str]) -> Command {
+        let mut admin = self.program("bftfs-node", &["admin", "--cluster", file]);
         admin.args(&credentials(&format!("keys/client-{name}"), "client")[1..]);
         admin.args(["--timeout", &PATIENCE.as_secs().to_string()]).args(arguments);
         admin

@@ -1,0 +1,65 @@
+//! The commands for snapshots and retention. They may run during a change of members, so they have
+//! their own cluster file, and other administrators: each has one request at a time.
+
+use std::fs;
+use std::process::Stdio;
+
+use anyhow::{Context as _, Result, ensure};
+use bftfs_dev::{query, wait_until};
+use serde_json::Value;
+
+use super::keys::FOUNDERS;
+use super::{Cluster, PATIENCE, REPLICAS, SPARES};
+
+/// The level that has both.
+const LEVEL: u64 = 3;
+/// Where the commands run. Its link fails only in hostile runs.
+const OFFICE: &str = SPARES[1];
+const FILE: &str = "keys/snapshots.toml";
+
+impl Cluster {
+    /// Whether a new cluster has snapshots and retention. Those of earlier releases have not.
+    pub(crate) fn keeps_past(&self) -> Result<bool> {
+        let status = || query(&self.socket(REPLICAS[0]));
+        wait_until(PATIENCE, || status().is_ok());
+        Ok(status()?.other.get("agreed_level").and_then(Value::as_u64) >= Some(LEVEL))
+    }
+
+    pub(crate) fn retain(&self, name: &str) -> Result<()> {
+        self.command(&["retain", name, "--for", "1y"], true).map(drop)
+    }
+
+    pub(crate) fn take_snapshot(&self, name: &str) -> Result<()> {
+        self.command(&["snapshot", "take", name], false).map(drop)
+    }
+
+    pub(crate) fn remove_snapshots(&self, names: &[&str]) -> Result<()> {
+        self.command(&[&["snapshot", "remove"], names].concat(), true).map(drop)
+    }
+
+    /// Removes all other snapshots, also those whose commands were not confirmed.
+    pub(crate) fn keep_only(&self, snapshot: &str) -> Result<()> {
+        let list = self.command(&["snapshot", "list", "--json"], false)?;
+        let list: Value = serde_json::from_slice(&list).context("no list of the snapshots")?;
+        let all = list["snapshots"].as_array().into_iter().flatten();
+        let (kept, others): (Vec<_>, _) =
+            all.filter_map(|it| it["name"].as_str()).partition(|name| *name == snapshot);
+        ensure!(kept == [snapshot], "snapshot {snapshot} is not in the list: {list}");
+        if others.is_empty() { Ok(()) } else { self.remove_snapshots(&others) }
+    }
+
+    /// Returns what it prints.
+    fn command(&self, words: &[&str], needs_approval: bool) -> Result<Vec<u8>> {
+        let _alone = self.snapshot_command.lock();
+        fs::copy(self.dir.join("keys/cluster.toml"), self.dir.join(FILE))?;
+        if self.is_joint && needs_approval {
+            self.request(OFFICE, (FOUNDERS[3], FILE), words)?;
+        }
+        let name = FOUNDERS[if self.is_joint { 2 } else { 0 }];
+        let mut admin = self.on_host(OFFICE, self.admin_as((name, FILE), words))?;
+        let output = admin.stdout(Stdio::piped()).output()?;
+        let status = output.status;
+        ensure!(status.success(), "{words:?} failed ({status}): see logs/{OFFICE}.log");
+        Ok(output.stdout)
+    }
+}
