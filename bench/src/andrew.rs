@@ -23,9 +23,10 @@ mod run;
 mod table;
 mod tree;
 
+pub(crate) use phases::Phase;
 use report::Report;
 use run::Plan;
-pub(crate) use tree::Tree;
+pub(crate) use tree::{Tree, choose as choose_tree};
 
 /// Options of `bftfs-bench andrew`.
 #[derive(Debug, Args)]

@@ -27,6 +27,7 @@ mod peers;
 mod procstat;
 mod programs;
 mod setting;
+mod snapshots;
 mod store;
 mod target;
 
@@ -59,6 +60,8 @@ enum Command {
     Rehearse(faults::rehearse::RehearseOptions),
     /// Cost of a replica's store: many files, large files, checkpoints and starts
     Store(store::Options),
+    /// Cost of snapshots: for other work, to take and read them, and to remove what they keep
+    Snapshots(snapshots::Options),
     /// pjdfstest on ext4 and on a mount: POSIX conformance
     Pjdfstest(pjdfstest::PjdfstestOptions),
     /// fsx on mounts: random operations on a file whose every byte is known
@@ -98,6 +101,7 @@ fn run(command: Command) -> Result<()> {
         Command::Faults(options) => faults::run(&options),
         Command::Rehearse(options) => faults::rehearse::run(&options),
         Command::Store(options) => store::run(&options),
+        Command::Snapshots(options) => snapshots::run(&options),
         Command::Pjdfstest(options) => pjdfstest::run_both(&options),
         Command::Fsx(options) => fsx::exercise(&options),
         Command::Workloads(options) => {

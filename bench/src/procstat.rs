@@ -52,6 +52,14 @@ pub(crate) fn written(pid: u32) -> Result<u64> {
     Ok(Process::new(pid.try_into()?)?.io()?.wchar)
 }
 
+/// Returns the bytes that the process `pid` has read by system calls, also from the page cache.
+///
+/// # Errors
+/// If the process has ended or belongs to another user.
+pub(crate) fn read(pid: u32) -> Result<u64> {
+    Ok(Process::new(pid.try_into()?)?.io()?.rchar)
+}
+
 /// Returns a counter that grows whenever the process `pid` modifies pages of files, by system calls
 /// or through a mapping.
 ///

@@ -15,13 +15,13 @@ use crate::{machine, output};
 
 mod amplification;
 mod checkpoint;
-mod client;
+pub(crate) mod client;
 mod contents;
 mod files;
-mod large;
+pub(crate) mod large;
 mod report;
 mod start;
-mod testbed;
+pub(crate) mod testbed;
 
 use files::{DIRECTORY_FILES, Population};
 use report::Report;

@@ -6,7 +6,8 @@ use std::time::Duration;
 use anyhow::{Context as _, Result, anyhow, bail, ensure};
 use bftfs_client::{Connection, undelegated};
 use bftfs_dev::DevCluster;
-use bftfs_fs::{Call, Credentials, Ino, Operation, Response, Touch, access};
+use bftfs_fs::history::History;
+use bftfs_fs::{Call, Capacity, Credentials, Ino, Operation, Response, Touch, access};
 use bftfs_net::ClientHandle;
 use bftfs_proto::client::How;
 
@@ -15,7 +16,7 @@ const DEADLINE: Duration = Duration::from_secs(120);
 
 /// A client of the replicas with root's credentials.
 #[derive(Clone, Debug)]
-pub(super) struct Client(Connection);
+pub(crate) struct Client(Connection);
 
 impl Client {
     /// Connects, and waits until the replicas answer.
@@ -66,7 +67,7 @@ impl Client {
         self.ask(Operation::Getattr { ino }, How::Ordered).map(drop)
     }
 
-    pub(super) fn unlink(&self, parent: Ino, name: &str) -> Result<()> {
+    pub(crate) fn unlink(&self, parent: Ino, name: &str) -> Result<()> {
         let operation = Operation::Unlink { parent, name: bytes(name), keep: false };
         self.ask(operation, How::Ordered).map(drop)
     }
@@ -85,6 +86,30 @@ impl Client {
             Response::Data(data) => Ok(data.to_bytes().to_vec()),
             other => unexpected(&other),
         }
+    }
+
+    /// Returns the capacity and its use, by an ordered operation. For administrators.
+    pub(crate) fn capacity(&self) -> Result<Capacity> {
+        match self.order(Operation::SetCapacity {
+            bytes: None,
+            inodes: None,
+            memory_bytes: None,
+        })? {
+            Response::Capacity(capacity) => Ok(capacity),
+            other => unexpected(&other),
+        }
+    }
+
+    /// Lists the snapshots. For administrators.
+    pub(crate) fn history(&self) -> Result<History> {
+        match self.order(Operation::ListHistory)? {
+            Response::History(history) => Ok(history),
+            other => unexpected(&other),
+        }
+    }
+
+    pub(crate) fn order(&self, operation: Operation) -> Result<Response> {
+        self.ask(operation, How::Ordered)
     }
 
     fn ask(&self, operation: Operation, how: How) -> Result<Response> {

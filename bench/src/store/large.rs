@@ -117,7 +117,7 @@ fn path(testbed: &Testbed, local: &Path, location: Location) -> PathBuf {
 }
 
 /// Writes a file. Returns the time spent in system calls, without generating the data.
-fn write(testbed: &Testbed, path: &Path, chunks: u64) -> Result<Duration> {
+pub(crate) fn write(testbed: &Testbed, path: &Path, chunks: u64) -> Result<Duration> {
     let (noise, mut chunk) = (Noise::new(2), vec![0; CHUNK_BYTES]);
     let cannot = || format!("cannot write {}", path.display());
     let mut took = Duration::ZERO;

@@ -34,17 +34,17 @@ const STATUS_POLL: Duration = Duration::from_millis(50);
 
 /// The parameters of a cluster.
 #[derive(Clone, Debug)]
-pub(super) struct Plan {
+pub(crate) struct Plan {
     /// Parent of the data directory.
-    pub(super) parent: PathBuf,
-    pub(super) replicas: u32,
-    pub(super) durability: Durability,
-    pub(super) mode: MountMode,
+    pub(crate) parent: PathBuf,
+    pub(crate) replicas: u32,
+    pub(crate) durability: Durability,
+    pub(crate) mode: MountMode,
 }
 
 /// Replicas and a mount. Dropping it unmounts, stops and removes everything.
 #[derive(Debug)]
-pub(super) struct Testbed {
+pub(crate) struct Testbed {
     // In the order in which they must be dropped.
     mount: Option<MountGuard>,
     cluster: DevCluster,
@@ -93,29 +93,36 @@ impl fmt::Display for Written {
 
 /// Resident memory of the replica.
 #[derive(Clone, Copy, Debug, Serialize)]
-pub(super) struct Memory {
+pub(crate) struct Memory {
     /// Current value.
-    pub(super) resident: Bytes,
+    pub(crate) resident: Bytes,
     /// Maximum since the process started.
-    pub(super) peak: Bytes,
+    pub(crate) peak: Bytes,
 }
 
 impl Testbed {
     /// Sets up a cluster and mounts it.
-    pub(super) fn new(plan: &Plan) -> Result<Self> {
+    pub(crate) fn new(plan: &Plan) -> Result<Self> {
+        Self::with_programs(plan, None)
+    }
+
+    /// The same with the `bftfs-node` of a folder, and its `bftfs-mount` if it has one.
+    pub(crate) fn with_programs(plan: &Plan, folder: Option<&Path>) -> Result<Self> {
         let cluster = DevCluster::temporary(&plan.parent, |options| UpOptions {
             replicas: plan.replicas,
             durability: plan.durability,
             clients: vec![CLIENT.to_owned()],
+            programs: folder.map(Path::to_owned),
             ..options
         })?;
-        let options = cluster.mount_request("mnt", plan.mode)?;
+        let programs = folder.filter(|it| it.join("bftfs-mount").is_file()).map(Path::to_owned);
+        let options = MountRequest { programs, ..cluster.mount_request("mnt", plan.mode)? };
         let mount = Some(cluster.mount(&options)?);
         Ok(Self { mount, space: FreeSpace::of(cluster.dir()), cluster, options })
     }
 
     /// Returns the mount point.
-    pub(super) fn point(&self) -> &Path {
+    pub(crate) fn point(&self) -> &Path {
         &self.options.point
     }
 
@@ -128,13 +135,18 @@ impl Testbed {
         Client::connect(&self.cluster, CLIENT)
     }
 
+    /// Returns a client that is the administrator.
+    pub(crate) fn admin(&self) -> Result<Client> {
+        Client::connect(&self.cluster, "admin")
+    }
+
     /// Unmounts, so that only additional clients send operations.
-    pub(super) fn unmount(&mut self) -> Result<()> {
+    pub(crate) fn unmount(&mut self) -> Result<()> {
         self.mount.take().map_or(Ok(()), MountGuard::unmount)
     }
 
     /// Remounts, which empties the kernel's caches of the mount.
-    pub(super) fn remount(&mut self) -> Result<()> {
+    pub(crate) fn remount(&mut self) -> Result<()> {
         self.unmount()?;
         self.mount = Some(self.cluster.mount(&self.options)?);
         Ok(())
@@ -145,12 +157,12 @@ impl Testbed {
     }
 
     /// Restarts the replica after it has ended.
-    pub(super) fn start(&self) -> Result<()> {
+    pub(crate) fn start(&self) -> Result<()> {
         self.cluster.restart(ID)
     }
 
     /// Returns the replica's counters. Waits while it is too busy to answer.
-    pub(super) fn counters(&self) -> Result<Counters> {
+    pub(crate) fn counters(&self) -> Result<Counters> {
         let deadline = Instant::now() + TIMEOUT;
         loop {
             let status = self.cluster.status_of(ID);
@@ -166,7 +178,7 @@ impl Testbed {
         }
     }
 
-    pub(super) fn memory(&self) -> Result<Memory> {
+    pub(crate) fn memory(&self) -> Result<Memory> {
         let pid = self.pid()?;
         let (resident, peak) = procstat::memory(pid)?;
         Ok(Memory { resident: Bytes(resident), peak: Bytes(peak) })
@@ -180,13 +192,19 @@ impl Testbed {
         Ok(Written { replica, disk: procstat::disk_written(self.cluster.dir()) })
     }
 
-    fn pid(&self) -> Result<u32> {
+    /// Returns the processes of all replicas and of the mount.
+    pub(crate) fn pids(&self) -> Vec<u32> {
+        let mount = self.mount.as_ref().and_then(|mount| mount.process().pid());
+        self.cluster.pids().into_iter().chain(mount).collect()
+    }
+
+    pub(crate) fn pid(&self) -> Result<u32> {
         self.process()?.pid().context("the replica has ended")
     }
 
     /// Makes the replica take a checkpoint and waits until it is idle. The last sequence number is
     /// then that of a checkpoint.
-    pub(super) fn settle(&self, client: &Client) -> Result<()> {
+    pub(crate) fn settle(&self, client: &Client) -> Result<()> {
         let next = next_checkpoint(self.counters()?.last_executed);
         self.advance(client, next)?;
         let deadline = Instant::now() + TIMEOUT;

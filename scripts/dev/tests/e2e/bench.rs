@@ -138,12 +138,41 @@ fn every_figure_of_a_store_is_measured() {
     assert_eq!(report["memory"]["stopped"], Value::Null);
 }
 
+mod long {
+    use super::*;
+    use crate::lab::with_more_options;
+
+    #[test]
+    fn every_figure_of_snapshots_is_measured() -> Result<()> {
+        let old = with_more_options("bftfs-node-byzantine", "--level 2")?;
+        let old = format!("--old={}", old.path().display());
+        let sizes = "--runs=1 --snapshots=66 --files=20 --writes=1 --many-files=2000";
+        let arguments: Vec<_> = sizes.split(' ').chain(["--large-bytes=16MiB", &old]).collect();
+        let (report, text) = with_tiny_tree("snapshots", &arguments)?;
+        let figures = report["figures"].as_array().context("figures")?;
+        assert_eq!(figures.len(), 24, "{text}");
+        for figure in figures {
+            let value = figure["value"].as_f64().context("a value")?;
+            match figure["quantity"].as_str().context("a quantity")? {
+                "used bytes" | "state memory bytes" => assert_eq!(figure["base"], value, "{text}"),
+                "read bytes" => assert!(value < 1e6, "contents were read: {text}"),
+                _ => assert!(figure["ratio"]["median"].as_f64() > Some(0.0), "{text}"),
+            }
+        }
+        Ok(())
+    }
+}
+
 /// Runs the Andrew benchmark over a tree of one file; its report and its tables.
 fn andrew(arguments: &[&str]) -> Result<(Value, String)> {
+    with_tiny_tree("andrew", arguments)
+}
+
+fn with_tiny_tree(command: &str, arguments: &[&str]) -> Result<(Value, String)> {
     let tree = tempfile::tempdir()?;
     fs::write(tree.path().join("main.c"), "int main(void) { return 0; }\n")?;
     let tree = format!("--tree={}", tree.path().display());
-    run_and_read(&[&["andrew", &tree], arguments].concat())
+    run_and_read(&[&[command, &tree], arguments].concat())
 }
 
 /// Runs a benchmark; its report.

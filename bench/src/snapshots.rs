@@ -1,0 +1,130 @@
+//! What snapshots cost. Each figure is the ratio of two measurements of the same run.
+
+use std::path::PathBuf;
+
+use anyhow::{Result, ensure};
+use bftfs_dev::{Durability, MountMode, say};
+use bftfs_fs::Operation;
+use bftfs_fs::history::{HistoryChange, MANUAL_MAX, SCHEDULED_MAX};
+use clap::builder::RangedU64ValueParser;
+use clap::{Args, ValueEnum};
+use serde::Serialize;
+use serde_json::json;
+
+use crate::bytes::Bytes;
+use crate::store::testbed::Plan;
+use crate::{machine, output};
+
+mod figure;
+mod large;
+mod mounts;
+mod service;
+
+/// The period of all snapshots: longer than a run.
+const KEEP_SECS: u64 = 7 * 24 * 3600;
+/// Beyond the places of administrators, each snapshot needs a schedule, which takes two.
+const SNAPSHOTS_MAX: u64 = MANUAL_MAX as u64 + SCHEDULED_MAX / 2;
+
+/// Options of `bftfs-bench snapshots`.
+#[derive(Debug, Args, Serialize)]
+pub(crate) struct Options {
+    /// The parts to measure; all by default
+    #[arg(long, value_name = "PART,PART", value_delimiter = ',')]
+    only: Vec<Part>,
+    /// Folder with a bftfs-node of level 2, such as that of 0.2.0; its bftfs-mount is used if it
+    /// has one. Without this, the base is a cluster of this release without snapshots
+    #[arg(long, value_name = "DIR")]
+    old: Option<PathBuf>,
+    /// Interleaved runs of Andrew and tar; shorter measurements have ten times as many
+    #[arg(long, default_value_t = 5, value_parser = up_to(1000))]
+    runs: usize,
+    /// Snapshots that exist during Andrew, the writes and tar
+    #[arg(long, default_value_t = 100, value_parser = up_to(SNAPSHOTS_MAX))]
+    snapshots: usize,
+    /// Source tree for Andrew [default: the built-in Lua 5.4]
+    #[arg(long, value_name = "DIR")]
+    tree: Option<PathBuf>,
+    /// Files of 8 KiB that change between the snapshots, and that tar reads
+    #[arg(long, value_name = "N", default_value_t = 2000, value_parser = up_to(100_000))]
+    files: usize,
+    /// Writes with fsync in each run
+    #[arg(long, value_name = "N", default_value_t = 25, value_parser = up_to(100_000))]
+    writes: usize,
+    /// Files of which a snapshot is taken; the base has a thousandth of them
+    #[arg(long, value_name = "N", default_value_t = 1_000_000, value_parser = up_to(10_000_000))]
+    many_files: usize,
+    /// Size of the file that is removed
+    #[arg(long, value_name = "BYTES", default_value = "4GiB")]
+    large_bytes: Bytes,
+    /// Data directory of the servers, on a disk
+    #[arg(long, value_name = "DIR", default_value = "/var/tmp")]
+    dir: PathBuf,
+    /// Write the report as JSON
+    #[arg(long, value_name = "FILE")]
+    json: Option<PathBuf>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, ValueEnum)]
+#[serde(rename_all = "lowercase")]
+enum Part {
+    /// Taking a snapshot, and what the last one leaves, in the file service alone
+    Service,
+    /// Writes with fsync
+    Fsync,
+    /// The Andrew benchmark
+    Andrew,
+    /// tar from the oldest snapshot
+    Tar,
+    /// Removing a large file that a snapshot keeps, and then the snapshot
+    Large,
+}
+
+impl Options {
+    fn has(&self, part: Part) -> bool {
+        self.only.is_empty() || self.only.contains(&part)
+    }
+
+    fn short_runs(&self) -> usize {
+        10 * self.runs
+    }
+
+    fn plan(&self, replicas: u32) -> Plan {
+        let (durability, mode) = (Durability::default(), MountMode::default());
+        Plan { parent: self.dir.clone(), replicas, durability, mode }
+    }
+}
+
+fn up_to(most: u64) -> RangedU64ValueParser<usize> {
+    (1..=most).into()
+}
+
+/// Takes a snapshot whose name is a number.
+fn take(name: usize) -> Operation {
+    Operation::ChangeHistory(HistoryChange::Take { name: name.to_string(), keep_secs: KEEP_SECS })
+}
+
+fn remove(number: u64) -> Operation {
+    Operation::ChangeHistory(HistoryChange::Remove { numbers: vec![number] })
+}
+
+/// Runs the benchmark, prints its table and writes its file.
+///
+/// # Errors
+/// If something cannot be set up, or a call fails. What was measured until then is reported.
+pub(crate) fn run(options: &Options) -> Result<()> {
+    if let Some(file) = &options.json {
+        output::check_writable(file)?;
+    }
+    ensure!(options.dir.is_dir(), "--dir {}: that is not a directory", options.dir.display());
+    let mut figures = Vec::new();
+    let parts = [mounts::measure, large::measure, service::measure];
+    let outcome = parts.iter().try_for_each(|measure| measure(options, &mut figures));
+    if !figures.is_empty() {
+        say(figure::render(&figures));
+        say(machine::pinning(None));
+        let report =
+            json!({ "settings": machine::describe(), "options": options, "figures": figures });
+        output::write_json(options.json.as_deref(), &report)?;
+    }
+    outcome
+}

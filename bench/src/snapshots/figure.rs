@@ -1,0 +1,111 @@
+//! Interleaved runs, their ratios, and the table.
+
+use std::time::{Duration, Instant};
+
+use anyhow::{Context as _, Result};
+use serde::Serialize;
+
+use crate::progress::Progress;
+use crate::stats::{self, Summary};
+use crate::{bytes, interrupt, output, procstat};
+
+const LEGEND: &str = "Times are medians. A ratio is the median of the ratios within each run.\n\
+    CPU time is that of four replicas and a default mount, unless the row says otherwise.\n\
+    In process: the file service alone, without agreement, disk or mount.";
+
+/// Seconds of wall time and of CPU time.
+pub(super) type Times = [f64; 2];
+
+/// Measures work, and the CPU time of the processes `pids`.
+pub(super) fn timed(pids: &[u32], work: impl FnOnce() -> Result<()>) -> Result<Times> {
+    let (before, start) = (procstat::cpu_time(pids)?, Instant::now());
+    work()?;
+    let times = [start.elapsed(), procstat::cpu_time(pids)?.saturating_sub(before)];
+    Ok(times.map(|time| time.as_secs_f64()))
+}
+
+/// A measurement beside its base.
+#[derive(Debug, Serialize)]
+pub(super) struct Figure {
+    what: String,
+    /// `CASE / BASE`.
+    cases: String,
+    /// Ends with the unit: `seconds` or `bytes`.
+    quantity: &'static str,
+    value: f64,
+    base: f64,
+    /// `None` if the base is zero.
+    ratio: Option<Summary>,
+}
+
+impl Figure {
+    /// Each of the `pairs` has the base first.
+    fn new(what: &str, cases: &str, quantity: &'static str, pairs: &[[f64; 2]]) -> Self {
+        let [base, value] = [0, 1].map(|side| {
+            let samples: Vec<_> = pairs.iter().map(|pair| pair[side]).collect();
+            stats::median(&samples).expect("there is at least one run")
+        });
+        let ratios = pairs.iter().map(|[base, value]| value / base).filter(|it| it.is_finite());
+        let ratio = Summary::of(&ratios.collect::<Vec<_>>());
+        Self { what: what.into(), cases: cases.into(), quantity, value, base, ratio }
+    }
+
+    /// Numbers that were measured once in a file system that never had a snapshot, and in its twin.
+    pub(super) fn of_twins<const N: usize>(
+        what: &str,
+        quantities: [&'static str; N],
+        twins: [[f64; N]; 2],
+    ) -> [Self; N] {
+        std::array::from_fn(|at| {
+            Self::new(what, "snapshot / never one", quantities[at], &[twins.map(|twin| twin[at])])
+        })
+    }
+
+    fn cells(&self) -> [String; 7] {
+        let [value, base] = [self.value, self.base].map(|number| {
+            if self.quantity.ends_with("bytes") {
+                bytes::show(number)
+            } else {
+                format!("{:.2?}", Duration::from_secs_f64(number))
+            }
+        });
+        let ratio = self.ratio.map(|it| format!("{:.3}", it.median));
+        let spread = self.ratio.filter(|it| it.iqr > 0.0).map(|it| format!("{:.3}", it.iqr));
+        let [ratio, spread] = [ratio, spread].map(|cell| cell.unwrap_or_else(|| "–".into()));
+        [self.what.clone(), self.cases.clone(), self.quantity.into(), value, base, ratio, spread]
+    }
+}
+
+/// Calls `measure` with each run and case, and compares all cases with the first. Each run starts
+/// with another case, so that a drift of the machine affects all alike.
+pub(super) fn compare(
+    what: &str,
+    cases: &[String],
+    runs: usize,
+    mut measure: impl FnMut(usize, usize) -> Result<Times>,
+) -> Result<Vec<Figure>> {
+    let (progress, start) = (Progress::new(1), Instant::now());
+    progress.begin(what);
+    let mut times = vec![vec![Times::default(); cases.len()]; runs];
+    for (run, times) in times.iter_mut().enumerate() {
+        for case in (run..run + cases.len()).map(|turn| turn % cases.len()) {
+            interrupt::check()?;
+            times[case] = measure(run, case).with_context(|| format!("{what}, {}", cases[case]))?;
+        }
+    }
+    progress.end(&format!("{what}: {runs} runs in {:.1?}", start.elapsed()));
+    let mut figures = Vec::new();
+    for (case, name) in cases.iter().enumerate().skip(1) {
+        for (at, quantity) in ["wall seconds", "CPU seconds"].into_iter().enumerate() {
+            let pairs: Vec<_> = times.iter().map(|run| [run[0][at], run[case][at]]).collect();
+            figures.push(Figure::new(what, &format!("{name} / {}", cases[0]), quantity, &pairs));
+        }
+    }
+    Ok(figures)
+}
+
+pub(super) fn render(figures: &[Figure]) -> String {
+    let mut table = output::table(["", "case / base", "", "case", "base", "ratio", "IQR"]);
+    table.add_rows(figures.iter().map(Figure::cells));
+    format!("{}\n{LEGEND}", output::right(table, 3))
+}
