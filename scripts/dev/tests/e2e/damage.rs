@@ -54,7 +54,7 @@ fn damage_of_every_kind_is_repaired_under_load() {
 }
 
 /// A scrub of the running replica finds what is damaged, and it comes back from the others.
-fn bits_flip_in_a_running_store(lab: &Lab) -> Result<()> {
+pub(crate) fn bits_flip_in_a_running_store(lab: &Lab) -> Result<()> {
     let mut numbers = Rng::with_seed(7);
     for pack in packs(lab, 0) {
         for _ in 0..20 {
@@ -114,7 +114,7 @@ fn a_disk_fills(small: &SmallDisk, lab: &Lab) -> Result<()> {
     level(lab, 3)
 }
 
-fn all_are_whole_and_equal(lab: &Lab) -> Result<()> {
+pub(crate) fn all_are_whole_and_equal(lab: &Lab) -> Result<()> {
     let stable = || -> Vec<Option<u64>> {
         let status = lab.cluster.status();
         status.into_iter().map(|r| r.counters.map(|c| c.last_stable)).collect()

@@ -18,7 +18,7 @@ use bftfs_dev::MountMode;
 
 use crate::lab::{Lab, with_cluster};
 
-fn connect(lab: &Lab) -> Result<Files> {
+pub(crate) fn connect(lab: &Lab) -> Result<Files> {
     let [cluster, certificate, key] = lab.cluster.client_files("admin");
     Ok(Files::connect(cluster, certificate, key)?)
 }

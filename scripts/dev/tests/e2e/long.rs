@@ -13,15 +13,16 @@ use serde_json::{Value, json};
 
 use crate::admin::admin;
 use crate::lab::{Lab, refused, with_options};
+use crate::ransom;
 use crate::workload::Load;
 
 /// Time in which a replica takes part again, and reports its level.
 const PATIENCE: Duration = Duration::from_secs(60);
 
 /// The commit of release 0.2.0.
-const RELEASE_0_2_0: &str = "89d5f491";
+pub(crate) const RELEASE_0_2_0: &str = "89d5f491";
 
-fn released(commit: &str) -> Result<PathBuf> {
+pub(crate) fn released(commit: &str) -> Result<PathBuf> {
     let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("../release");
     let output = Command::new(script).arg(commit).output()?;
     ensure!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
@@ -118,6 +119,11 @@ fn a_replica_can_go_back_to_0_2_0_until_the_level_is_3() {
             ledger.verify(&lab.mount("new", MountMode::Relatime)?.point().join("work"))
         },
     );
+}
+
+#[test]
+fn a_mount_of_0_2_0_loses_nothing_while_a_thief_is_at_work_and_the_others_recover() {
+    ransom::rehearse(Some(released(RELEASE_0_2_0).expect("the release is built")), ransom::PLACES);
 }
 
 /// The format of the data directory in the folder of a replica.

@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, ensure};
 
+use crate::admin::admin;
 use crate::lab::{with_cluster, with_more_options};
 use crate::timing::bound;
 
@@ -35,7 +36,17 @@ fn the_page_shows_every_replica_and_how_many_may_fail() {
                 ensure!(Instant::now() < deadline, "the page does not show {texts:?}: {page}");
             }
         };
-        shows(&["dev as replica 0 sees it", ". 1 replica may fail<", ">primary<", ">itself<"])?;
+        admin(lab, &["retain", "<b>", "--for", "7y"])?;
+        admin(lab, &["snapshot", "schedule", "daily", "--every", "1d", "--keep", "1w"])?;
+        shows(&[
+            ">/&lt;b&gt;: 7y<",
+            "the newest is daily-2",
+            ">daily: every 1d, kept for 7d",
+            "dev as replica 0 sees it",
+            ". 1 replica may fail<",
+            ">primary<",
+            ">itself<",
+        ])?;
         lab.cluster.kill(2)?;
         lab.cluster.kill(3)?;
         shows(&["class=\"bad\">No quorum", ">replica 3 is not connected"])

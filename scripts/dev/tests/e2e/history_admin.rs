@@ -1,0 +1,244 @@
+//! The commands for snapshots and retention, and what the status says of them.
+
+use std::fs;
+use std::io::{self, Write as _};
+use std::net::{TcpListener, TcpStream};
+use std::os::unix::fs::MetadataExt as _;
+use std::process::Command;
+use std::time::Duration;
+
+use anyhow::{Context as _, Result, ensure};
+use bftfs_dev::{MountMode, find, wait_until};
+use rustix::fs::statvfs;
+use serde_json::{Value, json};
+
+use crate::lab::{Lab, with_cluster, with_more_options, with_options};
+use crate::small_disk::said;
+use crate::timing::bound;
+
+const PATIENCE: Duration = Duration::from_secs(60);
+
+/// Exit statuses: the replicas refuse, the command line is wrong, others have to approve.
+const REFUSED: i32 = 1;
+const USAGE: i32 = 2;
+const REQUESTED: i32 = 3;
+
+/// Runs the words of `line` as a client, and returns all that is printed.
+fn run_as(lab: &Lab, client: &str, line: &str, status: i32) -> Result<String> {
+    let output = lab.cluster.admin_as(client)?.args(line.split(' ')).output()?;
+    ensure!(output.status.code() == Some(status), "{line}: {}: {}", output.status, said(&output));
+    Ok(said(&output))
+}
+
+fn run(lab: &Lab, line: &str) -> Result<String> {
+    run_as(lab, "admin", line, 0)
+}
+
+fn json_of(lab: &Lab, line: &str) -> Result<Value> {
+    let output = lab.cluster.admin_as("admin")?.arg("--json").args(line.split(' ')).output()?;
+    serde_json::from_slice(&output.stdout).with_context(|| said(&output))
+}
+
+fn lists(lab: &Lab) -> Result<[Value; 2]> {
+    Ok([json_of(lab, "snapshot list")?, json_of(lab, "retained")?])
+}
+
+#[track_caller]
+fn has(text: &str, parts: &[&str]) {
+    parts.iter().for_each(|part| assert!(text.contains(part), "no {part:?} in: {text}"));
+}
+
+fn status(lab: &Lab) -> Result<String> {
+    let mut command = Command::new(find("bftfs-node")?);
+    Ok(said(&command.args(["status", "--socket"]).arg(lab.cluster.socket(0)).output()?))
+}
+
+/// Waits until the status has this value for snapshots and retention.
+fn await_status(lab: &Lab, name: &str, value: u64) -> Result<()> {
+    let is_so = || lab.cluster.counters(0).is_ok_and(|it| it.other["history"][name] == value);
+    ensure!(wait_until(bound(PATIENCE), is_so), "{name} is not {value}: {}", status(lab)?);
+    Ok(())
+}
+
+#[test]
+fn the_list_and_df_show_what_a_snapshot_keeps_until_it_is_removed() {
+    with_cluster(4, |lab| {
+        let mount = lab.mount("mnt", MountMode::Strict)?;
+        let used = || statvfs(mount.point()).map(|df| (df.f_blocks - df.f_bfree) * df.f_frsize);
+        let (file, empty) = (mount.point().join("file"), used()?);
+        fs::write(&file, vec![1; 1 << 20])?;
+        has(&run(lab, "snapshot take first")?, &["for 30d", "warning: one administrator alone"]);
+        fs::write(&file, "")?;
+        run(lab, "snapshot take second --keep forever")?;
+
+        let list = json_of(lab, "snapshot list")?;
+        let (first, bytes) = (&list["snapshots"][0], list["bytes"].as_u64().context("a sum")?);
+        ensure!(bytes >> 20 == 1 && first["name"] == "first" && first["bytes"] == bytes, "{list}");
+        let date = |name| humantime::parse_rfc3339(first[name].as_str().unwrap_or_default());
+        let stays = date("expires")?.duration_since(date("time")?)?;
+        assert_eq!(stays.as_secs(), 30 * 86_400 + 31 * 60);
+        has(
+            &run(lab, "snapshot list")?,
+            &[&bytes.to_string(), "never", "Only removing the oldest"],
+        );
+        assert_eq!((used()? - empty) >> 20, 1);
+
+        run(lab, "snapshot remove second first second")?;
+        await_status(lab, "bytes", 0)?;
+        assert_eq!((used()? - empty) >> 20, 0);
+        assert_eq!(run(lab, "snapshot list")?, "there are no snapshots\n");
+        Ok(())
+    });
+}
+
+#[test]
+fn the_status_and_the_metrics_show_a_schedule_its_first_snapshot_and_retention() {
+    with_cluster(1, |lab| {
+        let address = TcpListener::bind("127.0.0.1:0")?.local_addr()?;
+        let programs = with_more_options("bftfs-node", &format!("--http {}", address.port()))?;
+        lab.cluster.install(0, Some(programs.path()))?;
+        lab.cluster.restart(0)?;
+        run(lab, "retain /audit/ --for 7y --owner 104:root")?;
+        let audit = fs::metadata(lab.mount("mnt", MountMode::Strict)?.point().join("audit"))?;
+        assert_eq!((audit.uid(), audit.gid()), (104, 0));
+        let retained = json!({ "name": "audit", "period": "7y", "period_secs": 7 * 366 * 86_400 });
+        assert_eq!(json_of(lab, "retained")?, json!({ "retained": [retained] }));
+        run(lab, "snapshot schedule yearly --every 1y --keep 2y")?;
+        await_status(lab, "snapshots", 1)?;
+
+        let shown = ["newest is yearly-2", "yearly: every 1y, kept for 2y", "\"/audit\" for 7y"];
+        has(&status(lab)?, &shown);
+        let mut http = TcpStream::connect(address)?;
+        write!(http, "GET /metrics HTTP/1.0\r\nHost: {address}\r\n\r\n")?;
+        let metrics = [
+            "\nbftfs_snapshots 1",
+            "\nbftfs_retained_directories 1",
+            "\nbftfs_snapshot_schedule_late{schedule=\"yearly\"} 0",
+        ];
+        has(&io::read_to_string(http)?, &metrics);
+
+        run(lab, "snapshot unschedule yearly")?;
+        let list = json_of(lab, "snapshot list")?;
+        ensure!(list["schedules"] == json!([]) && list["snapshots"][0].is_object(), "{list}");
+        Ok(())
+    });
+}
+
+#[test]
+fn an_approver_sees_what_is_asked_and_nothing_changes_before() {
+    with_cluster(1, |lab| {
+        for line in
+            ["set dev --admin", "guard", "snapshot schedule s --every 1y --keep 2y", "approvals 2"]
+        {
+            run(lab, line)?;
+        }
+        await_status(lab, "snapshots", 1)?;
+        ensure!(!run(lab, "snapshot take alone")?.contains("one administrator"));
+        for (line, shown) in [
+            ("snapshot take long --keep 30d1s", "\"long\", and keep it for 30d1s"),
+            ("snapshot remove long alone", "remove 2 snapshots: \"alone\" of 2"),
+            ("retain a --for 7y", "directory \"/a\" with the owner 0:0, and retain it for 7y"),
+            ("retain a --for 1d", "SHORTEN the retention of \"/a\" from 7y to 1d"),
+            ("retain \"\n\x1b --for forever", r#""/\"\n\u{1b}" with"#),
+        ] {
+            let before = lists(lab)?;
+            let approve = ask(lab, line, shown)?;
+            assert_eq!(lists(lab)?, before);
+            has(&run_as(lab, "dev", &approve, 0)?, &[shown]);
+            assert_ne!(lists(lab)?, before);
+        }
+        let old = "(until now every 1y, kept for 2y)";
+        ask(lab, "snapshot schedule s --every 1w --keep 1h", &format!("7d, kept for 1h {old}"))?;
+        ask(lab, "snapshot unschedule s", &format!("end the schedule \"s\" {old}"))?;
+        let logged = "retain \"/a\" for 7y\n    asked for by admin, approved by dev";
+        has(&run(lab, "log")?, &[logged, "remove 2 snapshots: number "]);
+        Ok(())
+    });
+}
+
+/// Asks for a change that others are `shown`. Returns the command that approves it.
+fn ask(lab: &Lab, line: &str, shown: &str) -> Result<String> {
+    run_as(lab, "admin", line, REQUESTED)?;
+    let waiting = run_as(lab, "dev", "approvals", 0)?;
+    has(&waiting, &[shown]);
+    let (_, approve) = waiting.split_once("to agree: bftfs-node admin ").context("a request")?;
+    Ok(approve.trim().to_owned())
+}
+
+#[test]
+fn a_mistake_is_named_and_changes_nothing() {
+    with_cluster(1, |lab| {
+        fs::write(lab.mount("mnt", MountMode::Strict)?.point().join("plain"), "")?;
+        run(lab, "retain audit --for 1d")?;
+        run(lab, "snapshot take one")?;
+        let (before, long) = (lists(lab)?, "x".repeat(256));
+        for (line, status, words) in [
+            ("snapshot take a/b", USAGE, "ASCII letter or digit"),
+            (&format!("snapshot take {long:.65}"), USAGE, "at most 64"),
+            ("snapshot take a-2027-01-31T1200Z", USAGE, "only schedules"),
+            ("snapshot take a --keep 0", USAGE, "must stay"),
+            ("snapshot take a --keep 30", USAGE, "with the units"),
+            ("snapshot take one", REFUSED, "a snapshot \"one\" already"),
+            ("snapshot remove one two", REFUSED, "no snapshot \"two\""),
+            (&format!("snapshot schedule {long:.48} --every 1h --keep 1d"), USAGE, "at most 47"),
+            ("snapshot schedule s --every 59s --keep 1h", USAGE, "from 1min to 10y"),
+            ("snapshot schedule s --every 1h --keep 30d", REFUSED, "up to 722 snapshots"),
+            ("snapshot schedule s --every 1h --keep forever", REFUSED, "must expire"),
+            ("snapshot unschedule s", REFUSED, "no schedule \"s\""),
+            ("retain audit --for 6m", USAGE, "minutes or months"),
+            ("retain audit --for 583344214029y", USAGE, "longest period"),
+            ("retain a/b --for 1d", USAGE, "directly in the root"),
+            ("retain / --for 1d", USAGE, "below the root"),
+            ("retain .. --for 1d", USAGE, "below the root"),
+            (&format!("retain {long} --for 1d"), REFUSED, "too long"),
+            ("retain plain --for 1d", REFUSED, "\"/plain\" exists"),
+            ("retain audit --for 2d --owner 1:1", REFUSED, "another owner"),
+            ("retain a --for 1d --owner root", USAGE, "a user and a group"),
+            ("retain a --for 1d --owner 4294967296:0", USAGE, "from 0 to"),
+            ("retain a --for 1d --owner root:no-such", USAGE, "no group \"no-such\""),
+        ] {
+            has(&run_as(lab, "admin", line, status)?, &[words]);
+        }
+        has(&run_as(lab, "dev", "snapshot take a", REFUSED)?, &["not an administrator's"]);
+        assert_eq!(lists(lab)?, before);
+        Ok(())
+    });
+}
+
+mod long {
+    use super::*;
+    use crate::long::{RELEASE_0_2_0, released};
+
+    #[test]
+    fn a_cluster_of_0_2_0_shows_its_status_and_is_told_to_upgrade() {
+        let old = released(RELEASE_0_2_0).expect("the release is built");
+        with_options(
+            |options| (options.replicas, options.programs) = (1, Some(old)),
+            |lab| {
+                for line in ["snapshot list", "snapshot take a", "retain a --for 1d", "retained"] {
+                    has(&run_as(lab, "admin", line, REFUSED)?, &["a cluster of level 3"]);
+                }
+                has(&status(lab)?, &["the cluster is at level 2"]);
+                Ok(())
+            },
+        );
+    }
+
+    #[test]
+    fn the_limits_of_snapshots_are_named() {
+        with_cluster(1, |lab| {
+            run(lab, "snapshot schedule s --every 1y --keep 1d")?;
+            await_status(lab, "snapshots", 1)?;
+            let list = json_of(lab, "snapshot list")?;
+            let mut names = list["snapshots"][0]["name"].as_str().context("a name")?.to_owned();
+            for name in 0..64 {
+                run(lab, &format!("snapshot take {name}"))?;
+                names += &format!(" {name}");
+            }
+            has(&run_as(lab, "admin", "snapshot take more", REFUSED)?, &["can be 64 snapshots"]);
+            let remove = format!("snapshot remove {names}");
+            has(&run_as(lab, "admin", &remove, REFUSED)?, &["at most 64 snapshots at once"]);
+            await_status(lab, "snapshots", 65)
+        });
+    }
+}
