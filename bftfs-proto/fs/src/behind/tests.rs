@@ -235,6 +235,26 @@ impl World {
         self.submit(credentials, operation);
     }
 
+    /// Leaves two logs under way, so that the second can overtake the first.
+    fn send_two_logs(&mut self) {
+        let (name, mode, kind) = (Bytes::from("first"), 0o777, FileType::Regular);
+        self.submit(
+            Credentials::default(),
+            Operation::Mkdir { parent: ROOT, name: name.clone(), mode },
+        );
+        self.drain();
+        let parent = self.pick(true);
+        self.submit(Credentials::default(), Operation::Mknod { parent, name, kind, mode, rdev: 0 });
+        self.drain();
+        let ino = self.pick(false);
+        for length in [1, 3000] {
+            let write =
+                Operation::Write { ino, offset: 0, append: true, data: vec![1; length].into() };
+            self.submit(Credentials::default(), write);
+            self.pass_time(1100 * MILLI);
+        }
+    }
+
     /// Executes a request, usually the oldest.
     fn execute(&mut self) {
         let at = if self.rng.u8(..4) == 0 { self.rng.usize(..self.requests.len()) } else { 0 };
@@ -307,6 +327,9 @@ impl World {
         let made =
             self.neighbour(Operation::Mknod { parent: ROOT, name, kind, mode: 0o666, rdev: 0 });
         let Ok(Response::Attributes(filler)) = made else { panic!("{made:?}") };
+        if self.rng.u8(..4) == 0 {
+            self.send_two_logs();
+        }
         for _ in 0..1500 {
             match self.rng.u8(..64) {
                 0..30 if self.calls.len() < 4 => self.call(),
