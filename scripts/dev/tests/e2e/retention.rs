@@ -14,8 +14,7 @@ const FILL: &str = r#"
     fails 'cross-device' ln a/moved/text a/audit/link
     mv a/moved a/audit; same local b/audit/moved; [[ ! -e b/moved ]]
     rsync -aH --inplace --ignore-existing local/ a/audit/synced; same local b/audit/synced
-    echo more >>local/text; rsync -a --append local/text a/audit/synced
-    cmp {local,b/audit/synced}/text
+    cat local/text{,} >text; rsync -a --append text a/audit/synced; cmp text b/audit/synced/text
     dd if=local/large of=a/audit/large bs=4M; cmp local/large b/audit/large
     log() { for line in {1..20}; do echo "$1 $line"; done; }
     log a >>a/audit/log & log b >>b/audit/log; wait $!
