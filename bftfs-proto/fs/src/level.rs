@@ -121,7 +121,13 @@ pub fn level_report(tree: &Tree, replica: ReplicaId, level: u32) -> Option<Opera
 pub(crate) fn check_level(tree: &Tree, operation: &Operation, level: u32) -> Result<(), Errno> {
     // The refusal of a read may be cached, until the level rises. That of a change never is, and
     // stays exactly the answer of a program that cannot decode it.
-    let agreed = || if operation.is_cached() { agreed_level(tree) } else { peek(tree) };
+    let agreed = || {
+        let levels = if operation.is_cached() { Levels::load(tree) } else { Levels::peek(tree) };
+        if level <= levels.agreed && Feature::VersionedRise.holds_at(levels.agreed) {
+            tree.note_version(levels.since.to_wall().0);
+        }
+        levels.agreed
+    };
     // Such a program takes no step for it, and steps decide how much of a log is executed.
     if level <= LEVEL_MIN || level <= tree.uncounted(agreed) {
         Ok(())

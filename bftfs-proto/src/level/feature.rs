@@ -33,6 +33,7 @@ features! {
     2 FormerReplicas "The reports and sessions of a replica's former machine do not count.",
     2 LevelApprovals "The approval of a level is no request for a name.",
     2 SettledRise "The level does not rise by itself during a change of the members.",
+    3 VersionedRise "No answer has a version from before its operation existed.",
     // Delegations.
     2 Budgets "A log has a budget, and a refused change ends the delegations of its session.",
     2 RoomRecalls "Holders return the room that is set aside for them when others need it.",

@@ -194,3 +194,15 @@ fn below_level_3_a_read_of_a_snapshot_takes_the_steps_of_an_unknown_operation() 
     });
     assert_eq!(known, unknown);
 }
+
+#[test]
+fn a_refusal_that_changes_with_the_level_gets_another_version() {
+    let mut host = host_at(2);
+    let ask =
+        |host: &Host| [Operation::ListHistory, take("s", DAY)].map(|it| host.answer(&root(), it));
+    host.order_as(ADMIN, &confine(ROOT));
+    host.client = GUEST;
+    assert_eq!(ask(&host), [Errno::EOPNOTSUPP; 2].map(Err));
+    (0..4).for_each(|id| host.order_as(replica(id), &Operation::ReportLevel { level: 3 }));
+    assert_eq!(ask(&host), [Errno::EPERM; 2].map(Err));
+}
