@@ -287,6 +287,7 @@ impl Mount {
                 SESSION_NANOS / 1_000_000_000
             );
         }
+        self.backlog.connection.session_closed();
     }
 }
 

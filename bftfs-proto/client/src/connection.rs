@@ -77,6 +77,8 @@ struct State {
     planned: Option<Mono>,
     /// Takes what is left of lost changes.
     rescuer: Option<Box<dyn Fn(Box<Rescue>) + Send>>,
+    /// No request is answered any more.
+    is_closed: bool,
 }
 
 impl<B> Clone for Connection<B> {
@@ -144,6 +146,7 @@ impl<B: Backend> Connection<B> {
             drainers: Vec::new(),
             planned: None,
             rescuer: None,
+            is_closed: false,
         };
         let shared = Shared {
             backend,
@@ -362,6 +365,14 @@ impl<B: Backend> Connection<B> {
     /// Gives up what the replicas have not confirmed: it is lost.
     pub fn abandon(&self) {
         self.shared.step(FileClient::abandon);
+    }
+
+    /// The owner has closed the session, which drops its requests. Calls that wait, now or later,
+    /// end as if their deadline had passed.
+    pub fn session_closed(&self) {
+        let mut state = self.shared.state.lock();
+        state.is_closed = true;
+        self.shared.act(state);
     }
 }
 

@@ -68,6 +68,9 @@ impl<B: Backend> Shared<B> {
                 ),
             }
         }
+        if state.is_closed {
+            done.extend(state.callers.drain().map(|(_, caller)| (caller, Err(Failure::Deadline))));
+        }
         self.plan(&mut state);
         let notices: Vec<_> = std::iter::from_fn(|| state.files.poll_notice()).collect();
         drop(state);

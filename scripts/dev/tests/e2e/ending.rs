@@ -34,8 +34,10 @@ const INSTALL: &str = r#"
     mount -t overlay -o lowerdir=dev:/dev overlay /dev
 "#;
 
-/// Changes each page of a file through a shared mapping, says so, and keeps the mapping.
+/// Changes each page of a file through a shared mapping, says so, and keeps the mapping. When
+/// /mnt/flush exists, it has the kernel begin to write back, and removes that file.
 const MAPPER: &str = r#"
+    #define _GNU_SOURCE
     #include <fcntl.h>
     #include <string.h>
     #include <sys/mman.h>
@@ -46,7 +48,13 @@ const MAPPER: &str = r#"
         char *map = mmap(0, size, PROT_READ | PROT_WRITE, MAP_SHARED, fd, 0);
         for (off_t at = 0; at < size; at += 4096) memcpy(map + at, "\nmapped\n", 8);
         write(2, "mapped\n", 7);
-        while (access("/mnt/closed", F_OK)) usleep(100000);
+        while (access("/mnt/closed", F_OK)) {
+            if (!access("/mnt/flush", F_OK)) {
+                sync_file_range(fd, 0, 0, SYNC_FILE_RANGE_WRITE);
+                unlink("/mnt/flush");
+            }
+            usleep(100000);
+        }
     }
 "#;
 
@@ -364,13 +372,17 @@ fn without_a_quorum_a_signal_saves_what_a_mapping_has_changed() {
             ("delegated", "-o commit=3600 --timeout 3s"),
             ("direct", "-o cache=none --timeout 3s"),
             ("impatient", "-o cache=none --timeout 1h"),
+            ("under-way", "-o cache=none --timeout 1h"),
         ];
         for (directory, options) in ways {
             let mount = alice.serve(&format!("{options} --rescue-dir /mnt/{directory}"))?;
             let log = alice.with_mapping(directory, || {
                 alice.cut(true)?;
+                if directory == "under-way" {
+                    alice.run("touch /mnt/flush; while test -e /mnt/flush; do sleep 0.1; done")?;
+                }
                 alice.run("kill $(cat /mnt/pid)")?;
-                if directory == "impatient" {
+                if options.ends_with("1h") {
                     alice.tells("STOPPING=1")?;
                     alice.run("kill $(cat /mnt/pid)")?;
                 }
