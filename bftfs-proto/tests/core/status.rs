@@ -18,6 +18,14 @@ fn a_replica_names_who_contradicts_itself() {
 }
 
 #[test]
+fn a_replica_does_not_blame_itself_for_what_its_former_machine_sends() {
+    let mut node = Node::new(1);
+    node.receive(replica(1), &prepare(1, &batch(&[&open(1, 9)])));
+    let by = node.replica.status().rejects_by;
+    assert_eq!(by, [("nobody".to_owned(), [("Role".to_owned(), 1)].into())].into());
+}
+
+#[test]
 fn a_replica_names_who_contradicts_a_quorum() {
     let mut node = Node::new(1);
     node.order(1, &[&open(1, 9)]);
