@@ -23,6 +23,7 @@ mod run;
 mod table;
 mod tree;
 
+use comparison::{DEFAULT_MOUNT, PAPER, PAPER_CLIENT};
 pub(crate) use phases::Phase;
 use report::Report;
 use run::Plan;
@@ -63,14 +64,15 @@ pub(crate) struct Options {
     html: Option<PathBuf>,
 }
 
-/// The columns of both comparisons. Scripts that read JSON also find the columns that they found in
-/// release da18de4, which had no testbed.
+/// The columns of all comparisons. Scripts that read JSON also find the columns that they found in
+/// release da18de4, which had no testbed, and those of 0.2.0 in their places.
 fn default_columns(columns: Arg) -> Arg {
+    let compared = [PAPER, DEFAULT_MOUNT, PAPER_CLIENT].concat();
     columns
-        .default_values(comparison::columns())
-        .default_values_if("delay", IsPresent, comparison::columns())
-        .default_values_if("rate", IsPresent, comparison::columns())
-        .default_values_if("json", IsPresent, comparison::columns().chain(USUAL))
+        .default_values(compared.clone())
+        .default_values_if("delay", IsPresent, compared.clone())
+        .default_values_if("rate", IsPresent, compared)
+        .default_values_if("json", IsPresent, [PAPER, DEFAULT_MOUNT, USUAL, PAPER_CLIENT].concat())
 }
 
 /// Runs the benchmark, prints its table and writes its files.

@@ -22,6 +22,8 @@ pub(crate) struct ClusterColumn {
     mode: MountMode,
     /// Whether the mount caches and writes behind. In strict mode it never does.
     cached: bool,
+    /// Whether names, attributes and contents are kept for a time, as by NFS.
+    actimeo: bool,
 }
 
 /// The properties of a cluster. Columns of the same kind share one.
@@ -59,12 +61,16 @@ impl Trouble {
 
 /// Suffix of the columns whose votes do not wait for the disk.
 pub(crate) const REPLICATED: &str = "-replicated";
-/// Suffix of the columns that are mounted with `-o cache=none`; [`REPLICATED`] may follow it.
+/// Suffix of the columns that are mounted with `-o cache=none`.
 const NOCACHE: &str = "-nocache";
+/// Suffix of those with [`ACTIMEO_OPTION`], between [`NOCACHE`] and [`REPLICATED`].
+const ACTIMEO: &str = "-actimeo";
+/// Longer than a run of Andrew, so that a slower column does not also ask more often.
+const ACTIMEO_OPTION: &str = "actimeo=60";
 /// The UDP port of the first cluster on a testbed, where all ports are free.
 pub(crate) const TESTBED_PORT: u16 = 4800;
-/// The clients of each cluster, one per kind of mount. Mounts that shared a client would also
-/// receive some of each other's replies.
+/// The clients of each cluster, one per kind of mount, and each also with [`ACTIMEO`]. Mounts that
+/// shared a client would also receive some of each other's replies.
 pub(crate) const CLIENTS: [&str; 5] =
     ["strict", "relatime", "ro-lookup", "relatime-nocache", "ro-lookup-nocache"];
 /// The default number of replicas.
@@ -83,6 +89,7 @@ impl ClusterColumn {
             Some(base) => (base, Durability::Replicated),
             None => (name, Durability::Sync),
         };
+        let (base, actimeo) = base.strip_suffix(ACTIMEO).map_or((base, false), |base| (base, true));
         let (base, cached) = base.strip_suffix(NOCACHE).map_or((base, true), |base| (base, false));
         let (base, grown) = match base.rsplit_once("-n") {
             Some((base, number)) => (base, replicas(number).ok()?),
@@ -99,7 +106,7 @@ impl ClusterColumn {
             _ => return None,
         };
         let cached = cached && mode != MountMode::Strict;
-        Some(Self { kind: Kind { replicas, durability, trouble }, mode, cached })
+        Some(Self { kind: Kind { replicas, durability, trouble }, mode, cached, actimeo })
     }
 
     /// Returns the number of replicas.
@@ -114,15 +121,21 @@ impl ClusterColumn {
         Self { kind: Kind { replicas: 1, trouble: None, ..self.kind }, mode, ..self }
     }
 
-    /// Returns its cache and durability, by the words of `-o cache=` and of the cluster file.
+    /// Returns its cache and durability, by the words of the mount options and of the cluster file.
     pub(crate) fn setting(self) -> Setting {
-        let cache = if self.cached { "all" } else { "none" };
+        let cache = match (self.cached, self.actimeo) {
+            (true, false) => "all",
+            (true, true) => "all,actimeo",
+            (false, false) => "none",
+            (false, true) => "none,actimeo",
+        };
         Setting { cache, durability: self.kind.durability.name() }
     }
 
-    /// Returns [`NOCACHE`] if the mode would cache, but the mount does not.
-    fn cache_suffix(self) -> &'static str {
-        if self.cached || self.mode == MountMode::Strict { "" } else { NOCACHE }
+    /// Returns [`NOCACHE`] if the mode would cache, but the mount does not, and [`ACTIMEO`].
+    fn cache_suffixes(self) -> String {
+        let own = if self.cached || self.mode == MountMode::Strict { "" } else { NOCACHE };
+        [own, if self.actimeo { ACTIMEO } else { "" }].concat()
     }
 
     /// Returns this column with each of these numbers of replicas, unless its name says a number.
@@ -144,7 +157,7 @@ impl ClusterColumn {
             (REPLICAS, mode) => mode.name().to_owned(),
             (replicas, mode) => format!("{}-n{replicas}", mode.name()),
         };
-        let base = base + self.cache_suffix();
+        let base = base + &self.cache_suffixes();
         let name = match self.kind.durability {
             Durability::Sync => base,
             Durability::Replicated => base + REPLICATED,
@@ -184,7 +197,11 @@ impl ClusterColumn {
             false => synced.clone(),
             true => format!("in delegated directories in the mount's memory, elsewhere {synced}"),
         };
-        Guarantees::new(&returned, &synced, "only mappings and sendfile")
+        let stale = match self.actimeo {
+            false => "only mappings and sendfile".to_owned(),
+            true => format!("names, attributes and contents: {ACTIMEO_OPTION}"),
+        };
+        Guarantees::new(&returned, &synced, &stale)
     }
 }
 
@@ -225,10 +242,12 @@ impl<'a> Clusters<'a> {
         let cluster = self.cluster(column.kind, clusters)?;
         let point = dir.join("mnt");
         fs::create_dir(&point).with_context(|| format!("cannot make {}", point.display()))?;
-        let client = Some([column.mode.name(), column.cache_suffix()].concat());
+        let client = Some([column.mode.name(), &column.cache_suffixes()].concat());
         let mut options = MountRequest { client, ..MountRequest::new(&point, column.mode) };
-        if !column.cached {
-            options.extra = ["-o", "cache=none"].map(str::to_owned).into();
+        for (is_set, option) in [(!column.cached, "cache=none"), (column.actimeo, ACTIMEO_OPTION)] {
+            if is_set {
+                options.extra.extend(["-o", option].map(str::to_owned));
+            }
         }
         let mount = Some(cluster.mount(&options)?);
         Ok(ClusterMount { mount, options, replicas: cluster })
@@ -242,7 +261,7 @@ impl<'a> Clusters<'a> {
         let mut options = UpOptions {
             replicas: kind.replicas,
             durability: kind.durability,
-            clients: CLIENTS.map(str::to_owned).into(),
+            clients: CLIENTS.map(|name| [name.to_owned(), [name, ACTIMEO].concat()]).concat(),
             ..UpOptions::new(&dir)
         };
         let last = kind.replicas - 1;
@@ -294,7 +313,8 @@ impl Backing for ClusterMount {
         let mount = self.mounted()?.counters()?;
         let messages = mount.messages_sent + self.replicas.messages_sent();
         let operations = mount.operations().context("the mount counts no operations")?;
-        Ok(Some(Counters { messages, operations }))
+        let ordered = mount.other["operations"]["ordered"].as_u64().context("it is a count")?;
+        Ok(Some(Counters { messages, operations, ordered }))
     }
 
     fn remount(&mut self) -> Result<()> {
@@ -329,6 +349,8 @@ mod tests {
             "relatime-n7-replicated+slow",
             "ro-lookup-nocache",
             "nr-relatime-nocache",
+            "nr-actimeo",
+            "ro-lookup-n7-nocache-actimeo-replicated",
             "ro-lookup-n7-nocache-replicated+down",
         ];
         for name in names.chain(more.map(String::from)) {

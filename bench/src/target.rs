@@ -56,6 +56,8 @@ pub(crate) struct Counters {
     pub messages: u64,
     /// Operations that the replicas executed for the mount.
     pub operations: u64,
+    /// Those of them that were ordered.
+    pub ordered: u64,
 }
 
 /// An existing directory, possibly a mount that we did not set up.
@@ -138,6 +140,7 @@ impl Target {
             counters: counters.zip(meter.counters).map(|(after, before)| Counters {
                 messages: after.messages.saturating_sub(before.messages),
                 operations: after.operations.saturating_sub(before.operations),
+                ordered: after.ordered.saturating_sub(before.ordered),
             }),
         })
     }

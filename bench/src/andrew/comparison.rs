@@ -1,5 +1,5 @@
-//! The two comparisons of like with like that the default report makes: that of the paper, and that
-//! of the default mount.
+//! The comparisons of like with like that the default report makes: that of the paper, with its
+//! client and without caches, and that of the default mount.
 
 use std::collections::BTreeMap;
 
@@ -10,7 +10,11 @@ use crate::setting::Setting;
 use crate::stats::percent;
 
 /// The paper's columns: strict, r/o lookup and BFS-nr. Ours neither cache nor wait for a disk.
-const PAPER: [&str; 3] = ["strict-replicated", "ro-lookup-nocache-replicated", "nr-replicated"];
+pub(crate) const PAPER: [&str; 3] =
+    ["strict-replicated", "ro-lookup-nocache-replicated", "nr-replicated"];
+/// The same with the paper's client, which caches as NFS does.
+pub(crate) const PAPER_CLIENT: [&str; 3] =
+    ["strict-actimeo-replicated", "ro-lookup-nocache-actimeo-replicated", "nr-actimeo-replicated"];
 /// Their seconds in the paper, per phase and in total (Castro and Liskov, OSDI '99, table 2).
 const PAPER_SECONDS: [[f64; 6]; 3] = [
     [0.55, 9.24, 7.24, 8.77, 38.68, 64.48],
@@ -20,7 +24,29 @@ const PAPER_SECONDS: [[f64; 6]; 3] = [
 /// The column of the default mount of one server.
 pub(crate) const ONE_SERVER: &str = "nr-relatime";
 /// The default mount, the same of one server, and a local directory.
-const DEFAULT_MOUNT: [&str; 3] = ["relatime", ONE_SERVER, "ext4"];
+pub(crate) const DEFAULT_MOUNT: [&str; 3] = ["relatime", ONE_SERVER, "ext4"];
+
+/// A client with which the paper's comparison is made.
+struct Client {
+    name: &'static str,
+    question: &'static str,
+    columns: [&'static str; 3],
+    /// How it relates to that of the paper.
+    note: &'static str,
+}
+
+const WITH_CACHES: Client = Client {
+    name: "paper-client",
+    question: "What does the read-only fast path save, and what does replication cost?",
+    columns: PAPER_CLIENT,
+    note: "As there, the client caches names, attributes and data, and every change is sent.",
+};
+const WITHOUT_CACHES: Client = Client {
+    name: "paper",
+    question: "Without caches: what does the fast path save, and what does replication cost?",
+    columns: PAPER,
+    note: "Its client cached names, attributes and data; this one sends every call.",
+};
 
 /// Whole percents by row.
 type Percents = BTreeMap<&'static str, f64>;
@@ -28,7 +54,7 @@ type Percents = BTreeMap<&'static str, f64>;
 /// Three columns that answer a question.
 #[derive(Debug, Serialize)]
 pub(crate) struct Comparison {
-    /// `paper` or `default-mount`.
+    /// `paper-client`, `paper` (without caches) or `default-mount`.
     pub name: &'static str,
     /// The title of its table.
     pub question: &'static str,
@@ -52,21 +78,23 @@ pub(crate) struct Comparison {
     pub notes: Vec<String>,
 }
 
-/// Returns the columns of both comparisons.
-pub(crate) fn columns() -> impl Iterator<Item = &'static str> {
-    PAPER.into_iter().chain(DEFAULT_MOUNT)
-}
-
 /// Returns the comparisons whose columns were measured, on a machine with `cpus` CPUs.
 pub(crate) fn all(columns: &BTreeMap<String, Column>, cpus: usize) -> Vec<Comparison> {
     // A directory of the user may have any name.
     let own = |name: &str| columns.get(name).filter(|column| column.setting != Setting::UNKNOWN);
     let three = |[a, b, c]: [&str; 3]| Some([own(a)?, own(b)?, own(c)?]);
-    let paper = three(PAPER).and_then(|columns| paper(columns, cpus));
-    paper.into_iter().chain(three(DEFAULT_MOUNT).and_then(default_mount)).collect()
+    let mount = three(DEFAULT_MOUNT).and_then(default_mount);
+    let [without, with] =
+        [WITHOUT_CACHES, WITH_CACHES].map(|it| paper(&it, three(it.columns)?, cpus));
+    // A new one comes last: scripts find the others in JSON by their places.
+    [without, mount, with].into_iter().flatten().collect()
 }
 
-fn paper([strict, lookup, alone]: [&Column; 3], cpus: usize) -> Option<Comparison> {
+fn paper(
+    client: &Client,
+    [strict, lookup, alone]: [&Column; 3],
+    cpus: usize,
+) -> Option<Comparison> {
     let ours = [strict, lookup].map(|column| overheads(column, alone));
     let [then_strict, then_lookup, then_alone] = PAPER_SECONDS;
     let theirs = [then_strict, then_lookup].map(|seconds| -> Percents {
@@ -93,18 +121,18 @@ fn paper([strict, lookup, alone]: [&Column; 3], cpus: usize) -> Option<Compariso
         "In brackets: the overhead over BFS-nr, the same server without replication.".to_owned(),
         "Paper: Castro and Liskov, OSDI 1999, table 2. As there, no server waits for its disk."
             .to_owned(),
-        "Unlike ours, its client cached attributes, and its r/o lookup ordered reads of data."
-            .to_owned(),
+        client.note.to_owned(),
+        "Unlike ours, its r/o lookup ordered reads of data.".to_owned(),
     ];
     Some(Comparison {
-        name: "paper",
-        question: "What does the read-only fast path save, and what does replication cost?",
+        name: client.name,
+        question: client.question,
         answers,
-        columns: PAPER,
+        columns: client.columns,
         labels: ["strict", "r/o lookup", "BFS-nr"],
-        baseline: PAPER[2],
-        overhead_percent: PAPER.into_iter().zip(ours).collect(),
-        paper_overhead_percent: PAPER.into_iter().zip(theirs).collect(),
+        baseline: client.columns[2],
+        overhead_percent: client.columns.into_iter().zip(ours).collect(),
+        paper_overhead_percent: client.columns.into_iter().zip(theirs).collect(),
         fast_path_saves_percent: Some(saved),
         notes,
     })

@@ -114,7 +114,7 @@ fn setting(value: &Value) -> Markup {
 /// Draws a chart for each comparison, and one of all columns unless those show them all.
 fn charts(report: &Report) -> Result<Markup> {
     let mut charts = Vec::new();
-    for comparison in &report.comparisons {
+    for comparison in report.shown() {
         let bars: Vec<_> = comparison.labels.into_iter().zip(comparison.columns).collect();
         charts.push((comparison.question, chart(report, &bars)?, None));
     }

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use serde::Serialize;
 use serde_json::Value;
 
-use super::comparison::{Comparison, ONE_SERVER};
+use super::comparison::{Comparison, ONE_SERVER, PAPER_CLIENT};
 use super::phases::Phase;
 use super::result::TreeResult;
 use super::run::Sample;
@@ -13,6 +13,7 @@ use crate::clusters::{BFS_NR, ClusterColumn, REPLICATED};
 use crate::guarantees::ObservedGuarantees;
 use crate::setting::{Setting, Settings};
 use crate::stats::{Summary, median};
+use crate::target::Counters;
 
 /// Name of the row after the phases.
 pub(crate) const TOTAL: &str = "total";
@@ -60,6 +61,8 @@ pub(crate) struct Column {
     pub flushes: Option<BTreeMap<&'static str, f64>>,
     /// Median number of operations that the replicas executed for the mount.
     pub operations: Option<BTreeMap<&'static str, f64>>,
+    /// Those of them that were ordered. The others took the read-only fast path.
+    pub ordered: Option<BTreeMap<&'static str, f64>>,
     /// Messages per operation.
     pub messages_per_operation: Option<BTreeMap<&'static str, f64>>,
     /// The column that this one is compared with.
@@ -93,15 +96,12 @@ impl Column {
         let cpu = collect(samples, |sample, phase| {
             sample.usage[phase].cpu.map(|time| time.as_secs_f64())
         });
-        let messages = collect(samples, |sample, phase| {
-            sample.usage[phase].counters.map(|counters| counters.messages as f64)
-        });
-        let operations = collect(samples, |sample, phase| {
-            sample.usage[phase].counters.map(|counters| counters.operations as f64)
-        });
+        let count = |of: fn(Counters) -> u64| {
+            collect(samples, |run, phase| Some(of(run.usage[phase].counters?) as f64)).map(medians)
+        };
         let flushes =
             collect(samples, |sample, phase| sample.flushes[phase].map(|flushes| flushes as f64));
-        let (messages, operations) = (messages.map(medians), operations.map(medians));
+        let (messages, operations) = (count(|it| it.messages), count(|it| it.operations));
         let durable = |run: &Sample| Some(run.seconds.iter().sum::<f64>() + run.sync_seconds?);
         let durable: Option<Vec<_>> = samples.iter().map(durable).collect();
         Self {
@@ -116,6 +116,7 @@ impl Column {
             messages_per_operation: shares(messages.as_ref(), operations.as_ref()),
             messages,
             operations,
+            ordered: count(|it| it.ordered),
             baseline: None,
             setting: Setting::UNKNOWN,
             until_durable: durable.as_deref().and_then(Summary::of),
@@ -191,6 +192,13 @@ impl Report {
         self.order.iter().filter_map(|name| Some((name.as_str(), self.columns.get(name)?)))
     }
 
+    /// Returns the comparisons in the order of their tables: that with the paper's client first.
+    pub(crate) fn shown(&self) -> impl Iterator<Item = &Comparison> {
+        let mut shown = Vec::from_iter(&self.comparisons);
+        shown.sort_by_key(|comparison| comparison.columns != PAPER_CLIENT);
+        shown.into_iter()
+    }
+
     /// Returns the names of the columns that are in no comparison, from left to right.
     pub(crate) fn uncompared(&self) -> Vec<&str> {
         let compared = |name: &&str| self.comparisons.iter().any(|one| one.columns.contains(name));
@@ -229,11 +237,11 @@ fn baseline_of(name: &str, order: &[String]) -> Option<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::target::{Counters, Usage};
+    use crate::target::Usage;
     use std::time::Duration;
 
     fn sample(scale: u32) -> Sample {
-        let counters = Counters { messages: 29, operations: 1 };
+        let counters = Counters { messages: 29, operations: 1, ordered: 1 };
         let usage =
             Usage { cpu: Some(Duration::from_millis(10) * scale), counters: Some(counters) };
         Sample {

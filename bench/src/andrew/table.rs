@@ -53,7 +53,7 @@ pub(crate) fn missing(report: &Report) -> impl Iterator<Item = String> {
 /// Returns all tables: the comparisons of like with like, a table of the columns that are in none
 /// of them, and with peers the lecture's two and more.
 pub(crate) fn sheets(report: &Report) -> Vec<Sheet> {
-    let mut sheets: Vec<_> = report.comparisons.iter().map(|one| compared(report, one)).collect();
+    let mut sheets: Vec<_> = report.shown().map(|one| compared(report, one)).collect();
     let mut rest = report.uncompared();
     if report.guarantees.is_empty() {
         if !rest.is_empty() {
@@ -148,6 +148,7 @@ fn lines(
     }
     if columns.iter().any(|column| column.messages.is_some()) {
         lines.push(line("operations", &|c| number(c.operations.as_ref()?.get(TOTAL), 0)));
+        lines.push(line("of them ordered", &|c| number(c.ordered.as_ref()?.get(TOTAL), 0)));
         lines.push(line("messages per operation", &|column| {
             number(column.messages_per_operation.as_ref()?.get(TOTAL), 1)
         }));
@@ -160,13 +161,14 @@ fn overview(report: &Report, first: &str) -> Sheet {
     let base = [EXT4, first].into_iter().find(|name| report.columns.contains_key(*name));
     let times = || rows().chain([DURABLE]);
     let titles = ["seconds"].into_iter().chain(times());
-    let header = titles.chain(["spread of total", "CPU seconds", "disk flushes"]);
+    let header = titles.chain(["spread of total", "CPU seconds", "disk flushes", "operations"]);
     let lines = report.columns().map(|(name, column)| {
         let phases = times().map(|row| seconds(report, column, row, base));
         let cost = [
             spread(column),
             column.cpu.as_ref().and_then(|cpu| number(cpu.get(TOTAL), 2)),
             column.flushes.as_ref().and_then(|flushes| number(flushes.get(TOTAL), 0)),
+            column.operations.as_ref().and_then(|operations| number(operations.get(TOTAL), 0)),
         ];
         let values = phases.chain(cost).map(|value| value.unwrap_or_else(dash));
         [name.to_owned()].into_iter().chain(values).collect()

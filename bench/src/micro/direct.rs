@@ -115,8 +115,8 @@ impl Backing for DirectBacking {
     fn counters(&self) -> Result<Option<Counters>> {
         let client = self.client.report_blocking();
         let messages = self.replicas.messages_sent() + client.messages.total_sent().messages;
-        let operations = client.operations.ordered + client.operations.reads;
-        Ok(Some(Counters { messages, operations }))
+        let ordered = client.operations.ordered;
+        Ok(Some(Counters { messages, operations: ordered + client.operations.reads, ordered }))
     }
 
     fn remount(&mut self) -> Result<()> {

@@ -11,14 +11,16 @@ use serde_json::{Value, json};
 #[test]
 fn the_default_report_of_andrew_compares_like_with_like() {
     let (report, text) = andrew(&["--runs=1"]).expect("it works");
-    let [paper, mount] = [0, 1].map(|at| &report["comparisons"][at]);
+    let [paper, mount, client] = [0, 1, 2].map(|at| &report["comparisons"][at]);
     let column = |table: &Value, at: usize| {
         &report["columns"][table["columns"][at].as_str().expect("three columns")]
     };
     let count = |table, at, what: &str| column(table, at)[what]["total"].as_f64().expect("counted");
-    for (table, columns, setting) in
-        [(paper, 3, ["none", "replicated"]), (mount, 2, ["all", "sync"])]
-    {
+    for (table, columns, setting) in [
+        (paper, 3, ["none", "replicated"]),
+        (mount, 2, ["all", "sync"]),
+        (client, 3, ["none,actimeo", "replicated"]),
+    ] {
         for column in (0..columns).map(|at| column(table, at)) {
             assert_eq!(json!([column["cache"], column["durability"]]), json!(setting));
             assert_eq!(column["baseline"], table["baseline"]);
@@ -31,15 +33,26 @@ fn the_default_report_of_andrew_compares_like_with_like() {
     // Without caches, r/o lookup asks about as often as BFS-nr, but in a cheaper way than strict.
     assert!(count(paper, 1, "operations") > 0.8 * count(paper, 2, "operations"), "{text}");
     assert!(count(paper, 1, "messages") < count(paper, 0, "messages"), "{text}");
+    for at in 0..3 {
+        assert!(count(client, at, "operations") < 0.8 * count(paper, at, "operations"), "{text}");
+    }
+    for table in [paper, client] {
+        assert!(count(table, 1, "ordered") < 0.8 * count(table, 0, "ordered"), "{text}");
+    }
+    // These caches save no change.
+    let copied = column(client, 1)["ordered"]["copy"].as_f64();
+    assert!(copied >= Some(2.0), "a create and a write: {text}");
+    assert!(text.find("nr-actimeo-replicated") < text.find("nr-replicated"), "{text}");
+    assert_eq!(text.matches("of them ordered").count(), 4, "{text}");
     assert_eq!(paper["paper_overhead_percent"]["strict-replicated"]["total"], 26.0);
     assert!(text.trim_start().starts_with("What does the read-only fast path save"), "{text}");
     assert!(text.contains("a machine for each process"), "{text}");
 
     // With --json, the columns of earlier releases follow, and their table says what they are.
-    let (alike, text) = text.split_once("Against each column's baseline").expect("a third table");
+    let (alike, text) = text.split_once("Against each column's baseline").expect("a fourth table");
     assert!(!alike.contains("Not like for like"), "{alike}");
     let order = report["order"].as_array().expect("names");
-    assert_eq!(json!(order[6..]), json!(["strict", "ro-lookup", "nr"]));
+    assert_eq!(json!(order[6..9]), json!(["strict", "ro-lookup", "nr"]));
     assert_eq!(report["columns"]["ro-lookup"]["baseline"], "nr");
     assert!(text.contains("Not like for like"), "{text}");
     assert!(text.contains("ro-lookup: cache all, durability sync"), "{text}");
@@ -48,7 +61,7 @@ fn the_default_report_of_andrew_compares_like_with_like() {
 #[test]
 fn andrew_on_the_testbed_waits_for_the_links() {
     let (report, text) = andrew(&["--delay=5ms", "--rate=100mbit"]).expect("it works");
-    assert_eq!(report["comparisons"].as_array().map(Vec::len), Some(2), "{text}");
+    assert_eq!(report["comparisons"].as_array().map(Vec::len), Some(3), "{text}");
     assert_eq!(report["settings"]["delay_seconds"], 0.005);
     assert_eq!(report["settings"]["bits_per_second"], 100_000_000);
     for name in report["comparisons"][0]["columns"].as_array().expect("columns") {
