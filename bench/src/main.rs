@@ -16,6 +16,7 @@ mod caches;
 mod clusters;
 mod columns;
 mod far;
+mod figure;
 mod fuse;
 mod growth;
 mod guarantees;

@@ -13,9 +13,8 @@ use serde_json::json;
 
 use crate::bytes::Bytes;
 use crate::store::testbed::Plan;
-use crate::{machine, output};
+use crate::{figure, machine, output};
 
-mod figure;
 mod large;
 mod mounts;
 mod service;

@@ -3,8 +3,8 @@
 use anyhow::{Context as _, Result, ensure};
 use bftfs_fs::{Operation, ROOT};
 
-use super::figure::{Figure, timed};
 use super::{Options, Part, remove, take};
+use crate::figure::{Figure, timed};
 use crate::fill::{self, CHUNK_BYTES};
 use crate::free_space::FreeSpace;
 use crate::store::client::Client;

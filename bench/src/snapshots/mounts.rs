@@ -11,10 +11,10 @@ use bftfs_dev::wait_until;
 use bftfs_fs::Operation;
 use bftfs_fs::history::{HistoryChange, MANUAL_MAX};
 
-use super::figure::{Figure, compare, timed};
 use super::{KEEP_SECS, Options, Part, take};
 use crate::andrew::{self, Phase};
 use crate::clusters::REPLICAS;
+use crate::figure::{Figure, compare, timed};
 use crate::fill::Noise;
 use crate::interrupt;
 use crate::store::testbed::Testbed;

@@ -11,8 +11,8 @@ use bftfs_proto::Tree;
 use bftfs_proto::service::{Context, Service as _};
 use bftfs_proto::types::{ClientId, Seq, SessionId, Wall};
 
-use super::figure::{Figure, compare, timed};
 use super::{Options, Part, remove, take};
+use crate::figure::{Figure, compare, timed};
 use crate::interrupt;
 
 const ADMIN: ClientId = ClientId(1);

@@ -14,10 +14,10 @@ const LEGEND: &str = "Times are medians. A ratio is the median of the ratios wit
     In process: the file service alone, without agreement, disk or mount.";
 
 /// Seconds of wall time and of CPU time.
-pub(super) type Times = [f64; 2];
+pub(crate) type Times = [f64; 2];
 
 /// Measures work, and the CPU time of the processes `pids`.
-pub(super) fn timed(pids: &[u32], work: impl FnOnce() -> Result<()>) -> Result<Times> {
+pub(crate) fn timed(pids: &[u32], work: impl FnOnce() -> Result<()>) -> Result<Times> {
     let (before, start) = (procstat::cpu_time(pids)?, Instant::now());
     work()?;
     let times = [start.elapsed(), procstat::cpu_time(pids)?.saturating_sub(before)];
@@ -26,7 +26,7 @@ pub(super) fn timed(pids: &[u32], work: impl FnOnce() -> Result<()>) -> Result<T
 
 /// A measurement beside its base.
 #[derive(Debug, Serialize)]
-pub(super) struct Figure {
+pub(crate) struct Figure {
     what: String,
     /// `CASE / BASE`.
     cases: String,
@@ -51,7 +51,7 @@ impl Figure {
     }
 
     /// Numbers that were measured once in a file system that never had a snapshot, and in its twin.
-    pub(super) fn of_twins<const N: usize>(
+    pub(crate) fn of_twins<const N: usize>(
         what: &str,
         quantities: [&'static str; N],
         twins: [[f64; N]; 2],
@@ -78,7 +78,7 @@ impl Figure {
 
 /// Calls `measure` with each run and case, and compares all cases with the first. Each run starts
 /// with another case, so that a drift of the machine affects all alike.
-pub(super) fn compare(
+pub(crate) fn compare(
     what: &str,
     cases: &[String],
     runs: usize,
@@ -104,7 +104,7 @@ pub(super) fn compare(
     Ok(figures)
 }
 
-pub(super) fn render(figures: &[Figure]) -> String {
+pub(crate) fn render(figures: &[Figure]) -> String {
     let mut table = output::table(["", "case / base", "", "case", "base", "ratio", "IQR"]);
     table.add_rows(figures.iter().map(Figure::cells));
     format!("{}\n{LEGEND}", output::right(table, 3))
