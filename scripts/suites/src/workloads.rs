@@ -39,6 +39,9 @@ pub struct WorkloadsOptions {
     /// Run the full amount of work instead of a few minutes in total
     #[arg(long)]
     full: bool,
+    /// Interleaved runs of each workload; medians are reported
+    #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u16).range(1..=1000))]
+    runs: u16,
     /// How the mounts execute reads
     #[arg(long, value_enum, default_value_t)]
     mode: MountMode,
@@ -82,13 +85,14 @@ pub fn run(options: &WorkloadsOptions, write_lua: fn(&Path) -> Result<()>) -> Re
     settings.extend([
         ("mode", json!(options.mode.name())),
         ("full", json!(options.full)),
+        ("runs", json!(options.runs)),
         ("local", json!(local_disk::file_system(&workspace.local))),
     ]);
     let mut report = Report { settings, workloads: BTreeMap::new() };
     let progress = Progress::new(chosen.len());
     for workload in chosen {
         progress.begin(workload.name);
-        let row = workspace.work(workload)?;
+        let row = workspace.work(workload, options.runs)?;
         progress.end(&format!("{}: {}", workload.name, row.summary()));
         report.workloads.insert(workload.name, row);
     }
@@ -124,8 +128,8 @@ impl Workspace {
         Ok(Self { mounts, local, shell, testbed })
     }
 
-    /// Runs one workload in both directories.
-    fn work(&self, workload: &Workload) -> Result<Row> {
+    /// Runs one workload in both directories in turn, `runs` times or until it fails.
+    fn work(&self, workload: &Workload, runs: u16) -> Result<Row> {
         let missing = workload.missing(&self.shell);
         if !missing.is_empty() {
             return Ok(Row::none(State::Missing, missing.join(", ")));
@@ -144,9 +148,17 @@ impl Workspace {
             return Ok(Row::none(State::Failed, format!("the preparation failed: {failure}")));
         }
         let [local, mounted] = [[self.local.as_path(); 2], [one, two]];
-        let local = self.work_in(workload, local)?;
-        let mounted = self.work_in(workload, mounted)?;
-        Ok(compare(&local, &mounted))
+        let mut pairs = Vec::new();
+        for _ in 0..runs {
+            let pair = [self.work_in(workload, local)?, self.work_in(workload, mounted)?];
+            if let Err(error) = compare(&pair) {
+                return Ok(Row::timed(State::Failed, error.to_string(), &[pair]));
+            }
+            pairs.push(pair);
+            // The replicas would otherwise remove the files during the next local run.
+            fs::File::open(one)?.sync_all()?;
+        }
+        Ok(Row::timed(State::Passed, String::new(), &pairs))
     }
 
     /// Runs a workload in a new directory, which is visible at two paths, and removes the
@@ -174,20 +186,13 @@ impl Workspace {
 }
 
 /// Compares the results of the same work.
-fn compare(local: &Done, mounted: &Done) -> Row {
-    let verdict = || -> Result<()> {
-        if let Some(failure) = &local.failure {
-            bail!("it also fails in the local directory: {failure}");
-        }
-        if let Some(failure) = &mounted.failure {
-            bail!("{failure}");
-        }
-        contents::ensure_same("the output", &local.output, &mounted.output)?;
-        contents::ensure_same("the resulting tree", &local.files, &mounted.files)
-    };
-    let (state, note) = match verdict() {
-        Ok(()) => (State::Passed, String::new()),
-        Err(error) => (State::Failed, error.to_string()),
-    };
-    Row::timed(state, note, local, mounted)
+fn compare([local, mounted]: &[Done; 2]) -> Result<()> {
+    if let Some(failure) = &local.failure {
+        bail!("it also fails in the local directory: {failure}");
+    }
+    if let Some(failure) = &mounted.failure {
+        bail!("{failure}");
+    }
+    contents::ensure_same("the output", &local.output, &mounted.output)?;
+    contents::ensure_same("the resulting tree", &local.files, &mounted.files)
 }

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::fmt::Write as _;
 
 use bftfs_dev::harness::output::table;
+use bftfs_dev::harness::stats::median;
 use comfy_table::CellAlignment;
 use serde::Serialize;
 use serde_json::Value;
@@ -44,15 +45,17 @@ impl Row {
         Self { state, unit: "s", local: None, mounted: None, ratio: None, note }
     }
 
-    /// A workload that ran on both.
-    pub(super) fn timed(state: State, note: String, local: &Done, mounted: &Done) -> Self {
-        let (unit, figures) = match (local.figure, mounted.figure) {
-            (Some(local), Some(mounted)) => ("MB/s", [local, mounted]),
-            _ => ("s", [local.seconds, mounted.seconds]),
+    /// A workload that ran on both: the medians of `runs`, each local and mounted.
+    pub(super) fn timed(state: State, note: String, runs: &[[Done; 2]]) -> Self {
+        let rates = runs.iter().map(|[local, mounted]| Some([local.figure?, mounted.figure?]));
+        let (unit, figures) = match rates.collect::<Option<Vec<_>>>() {
+            Some(rates) => ("MB/s", rates),
+            None => ("s", runs.iter().map(|run| run.each_ref().map(|it| it.seconds)).collect()),
         };
-        let ratio = if unit == "s" { figures[1] / figures[0] } else { figures[0] / figures[1] };
-        let [local, mounted] = figures.map(Some);
-        Self { state, unit, local, mounted, ratio: Some(ratio), note }
+        let middle = |of: fn(&[f64; 2]) -> f64| median(&Vec::from_iter(figures.iter().map(of)));
+        let ratio =
+            if unit == "s" { middle(|it| it[1] / it[0]) } else { middle(|it| it[0] / it[1]) };
+        Self { state, unit, local: middle(|it| it[0]), mounted: middle(|it| it[1]), ratio, note }
     }
 
     /// Formats the result as one line.
