@@ -109,7 +109,15 @@ pub(super) const ALL: &[Workload] = &[
     Workload {
         name: "hdf5",
         about: "two mounts take turns to append to an HDF5 file and to read it",
-        script: script!("hdf5"),
+        script: script!("hdf5-append", "hdf5"),
+        needs: RESEARCH,
+        wants: &[Feature::Locks],
+        seconds: [300, 1800],
+    },
+    Workload {
+        name: "hdf5-chunks",
+        about: "as hdf5, with a chunk for each row that is appended",
+        script: script!("hdf5-append", "hdf5-chunks"),
         needs: RESEARCH,
         wants: &[Feature::Locks],
         seconds: [300, 1800],
@@ -180,6 +188,14 @@ pub(super) const ALL: &[Workload] = &[
             need("bsdutils", "logger"),
         ],
         wants: &[],
+        seconds: [300, 1800],
+    },
+    Workload {
+        name: "sqlite-exclusive",
+        about: "transactions with a write-ahead log, by one process that keeps its lock",
+        script: script!("sqlite-exclusive"),
+        needs: SQLITE,
+        wants: &[Feature::Locks],
         seconds: [300, 1800],
     },
     Workload {

@@ -1,0 +1,2 @@
+# shellcheck shell=bash
+work() { append_rows 1; }
