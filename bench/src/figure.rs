@@ -1,17 +1,19 @@
 //! Interleaved runs, their ratios, and the table.
 
+use std::path::Path;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result};
+use bftfs_dev::say;
+use clap::builder::RangedU64ValueParser;
 use serde::Serialize;
+use serde_json::json;
 
 use crate::progress::Progress;
 use crate::stats::{self, Summary};
-use crate::{bytes, interrupt, output, procstat};
+use crate::{bytes, interrupt, machine, output, procstat};
 
-const LEGEND: &str = "Times are medians. A ratio is the median of the ratios within each run.\n\
-    CPU time is that of four replicas and a default mount, unless the row says otherwise.\n\
-    In process: the file service alone, without agreement, disk or mount.";
+const LEGEND: &str = "Times are medians. A ratio is the median of the ratios within each run.";
 
 /// Seconds of wall time and of CPU time.
 pub(crate) type Times = [f64; 2];
@@ -84,9 +86,20 @@ pub(crate) fn compare(
     runs: usize,
     mut measure: impl FnMut(usize, usize) -> Result<Times>,
 ) -> Result<Vec<Figure>> {
+    compare_steps([what], cases, runs, |run, case| Ok(vec![measure(run, case)?]))
+}
+
+/// As [`compare`], for work of several steps. `measure` returns the times of each.
+pub(crate) fn compare_steps<const N: usize>(
+    steps: [&str; N],
+    cases: &[String],
+    runs: usize,
+    mut measure: impl FnMut(usize, usize) -> Result<Vec<Times>>,
+) -> Result<Vec<Figure>> {
+    let what = &steps.join(", ");
     let (progress, start) = (Progress::new(1), Instant::now());
     progress.begin(what);
-    let mut times = vec![vec![Times::default(); cases.len()]; runs];
+    let mut times = vec![vec![Vec::new(); cases.len()]; runs];
     for (run, times) in times.iter_mut().enumerate() {
         for case in (run..run + cases.len()).map(|turn| turn % cases.len()) {
             interrupt::check()?;
@@ -96,16 +109,36 @@ pub(crate) fn compare(
     progress.end(&format!("{what}: {runs} runs in {:.1?}", start.elapsed()));
     let mut figures = Vec::new();
     for (case, name) in cases.iter().enumerate().skip(1) {
-        for (at, quantity) in ["wall seconds", "CPU seconds"].into_iter().enumerate() {
-            let pairs: Vec<_> = times.iter().map(|run| [run[0][at], run[case][at]]).collect();
-            figures.push(Figure::new(what, &format!("{name} / {}", cases[0]), quantity, &pairs));
+        let names = format!("{name} / {}", cases[0]);
+        for (step, what) in steps.into_iter().enumerate() {
+            for (at, quantity) in ["wall seconds", "CPU seconds"].into_iter().enumerate() {
+                let pairs = times.iter().map(|run| [0, case].map(|side| run[side][step][at]));
+                figures.push(Figure::new(what, &names, quantity, &Vec::from_iter(pairs)));
+            }
         }
     }
     Ok(figures)
 }
 
-pub(crate) fn render(figures: &[Figure]) -> String {
+/// Prints the figures, if there are any, and writes them to `file`. `notes` say what they cover.
+pub(crate) fn report(
+    figures: &[Figure],
+    notes: &str,
+    options: &impl Serialize,
+    file: Option<&Path>,
+) -> Result<()> {
+    if figures.is_empty() {
+        return Ok(());
+    }
     let mut table = output::table(["", "case / base", "", "case", "base", "ratio", "IQR"]);
     table.add_rows(figures.iter().map(Figure::cells));
-    format!("{}\n{LEGEND}", output::right(table, 3))
+    say(format_args!("{}\n{LEGEND}\n{notes}", output::right(table, 3)));
+    say(machine::pinning(None));
+    let report = json!({ "settings": machine::describe(), "options": options, "figures": figures });
+    output::write_json(file, &report)
+}
+
+/// Parses a count of runs or of work, from 1 on.
+pub(crate) fn up_to(most: u64) -> RangedU64ValueParser<usize> {
+    (1..=most).into()
 }

@@ -61,6 +61,8 @@ enum Command {
     Rehearse(faults::rehearse::RehearseOptions),
     /// Cost of a replica's store: many files, large files, checkpoints and starts
     Store(store::Options),
+    /// Calls in a large tree beside a small one, and in an old tree beside a new one
+    Trees(store::trees::Options),
     /// Cost of snapshots: for other work, to take and read them, and to remove what they keep
     Snapshots(snapshots::Options),
     /// pjdfstest on ext4 and on a mount: POSIX conformance
@@ -102,6 +104,7 @@ fn run(command: Command) -> Result<()> {
         Command::Faults(options) => faults::run(&options),
         Command::Rehearse(options) => faults::rehearse::run(&options),
         Command::Store(options) => store::run(&options),
+        Command::Trees(options) => store::trees::run(&options),
         Command::Snapshots(options) => snapshots::run(&options),
         Command::Pjdfstest(options) => pjdfstest::run_both(&options),
         Command::Fsx(options) => fsx::exercise(&options),

@@ -3,22 +3,24 @@
 use std::path::PathBuf;
 
 use anyhow::{Result, ensure};
-use bftfs_dev::{Durability, MountMode, say};
+use bftfs_dev::{Durability, MountMode};
 use bftfs_fs::Operation;
 use bftfs_fs::history::{HistoryChange, MANUAL_MAX, SCHEDULED_MAX};
-use clap::builder::RangedU64ValueParser;
 use clap::{Args, ValueEnum};
 use serde::Serialize;
-use serde_json::json;
 
 use crate::bytes::Bytes;
+use crate::figure::{self, up_to};
+use crate::output;
 use crate::store::testbed::Plan;
-use crate::{figure, machine, output};
 
 mod large;
 mod mounts;
 mod service;
 
+const NOTES: &str = "\
+    CPU time is that of four replicas and a default mount, unless the row says otherwise.\n\
+    In process: the file service alone, without agreement, disk or mount.";
 /// The period of all snapshots: longer than a run.
 const KEEP_SECS: u64 = 7 * 24 * 3600;
 /// Beyond the places of administrators, each snapshot needs a schedule, which takes two.
@@ -93,10 +95,6 @@ impl Options {
     }
 }
 
-fn up_to(most: u64) -> RangedU64ValueParser<usize> {
-    (1..=most).into()
-}
-
 /// Takes a snapshot whose name is a number.
 fn take(name: usize) -> Operation {
     Operation::ChangeHistory(HistoryChange::Take { name: name.to_string(), keep_secs: KEEP_SECS })
@@ -118,12 +116,6 @@ pub(crate) fn run(options: &Options) -> Result<()> {
     let mut figures = Vec::new();
     let parts = [mounts::measure, large::measure, service::measure];
     let outcome = parts.iter().try_for_each(|measure| measure(options, &mut figures));
-    if !figures.is_empty() {
-        say(figure::render(&figures));
-        say(machine::pinning(None));
-        let report =
-            json!({ "settings": machine::describe(), "options": options, "figures": figures });
-        output::write_json(options.json.as_deref(), &report)?;
-    }
+    figure::report(&figures, NOTES, options, options.json.as_deref())?;
     outcome
 }

@@ -22,6 +22,7 @@ pub(crate) mod large;
 mod report;
 mod start;
 pub(crate) mod testbed;
+pub(crate) mod trees;
 
 use files::{DIRECTORY_FILES, Population};
 use report::Report;

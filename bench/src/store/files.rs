@@ -136,6 +136,11 @@ impl Population {
         spread(self.files).skip(self.files - count).map(file).collect()
     }
 
+    /// Returns at most `count` files. Each round has different ones, as long as there are enough.
+    pub(super) fn sample(&self, round: usize, count: usize) -> impl Iterator<Item = usize> {
+        spread(self.files).cycle().skip(round * count % self.files).take(count.min(self.files))
+    }
+
     fn contents(&self, file: usize) -> Vec<u8> {
         self.noise.chunk(file as u64, FILE_BYTES)
     }
@@ -177,10 +182,7 @@ pub(super) fn measure(
     let mut rates: BTreeMap<Op, Vec<f64>> = BTreeMap::new();
     for round in 0..rounds {
         for op in Op::ALL {
-            // Each round uses different files, as long as there are enough.
-            let sampled =
-                spread(files).cycle().skip(round * sample % files).take(sample.min(files));
-            let rate = rate(testbed, population, op, sampled);
+            let rate = rate(testbed, population, op, population.sample(round, sample));
             let rate = rate.with_context(|| format!("{} with {files} files", op.name()))?;
             eprintln!("{files} files, round {}: {} {rate:.0}/s", round + 1, op.name());
             rates.entry(op).or_default().push(rate);
@@ -191,7 +193,8 @@ pub(super) fn measure(
     Ok(Size { files, fill_seconds, rates, memory: testbed.memory()? })
 }
 
-fn rate(
+/// Performs an operation on `files`, and returns how many it did in a second.
+pub(super) fn rate(
     testbed: &Testbed,
     population: &Population,
     op: Op,

@@ -156,6 +156,18 @@ mod long {
     use crate::lab::with_more_options;
 
     #[test]
+    fn large_and_old_trees_are_compared_with_small_and_new_ones() -> Result<()> {
+        let sizes = "trees --runs=2 --sample=10 --files=55 --base-files=20 --removed=30";
+        let (report, text) = run_and_read(&Vec::from_iter(sizes.split(' ')))?;
+        let figures = report["figures"].as_array().context("figures")?;
+        for (cases, steps) in [("60 files / 20 files", 4), ("30 removed / new tree", 2)] {
+            let measured = figures.iter().filter(|it| it["ratio"]["median"].as_f64() > Some(0.0));
+            assert_eq!(measured.filter(|it| it["cases"] == cases).count(), 2 * steps, "{text}");
+        }
+        Ok(())
+    }
+
+    #[test]
     fn every_figure_of_snapshots_is_measured() -> Result<()> {
         let old = with_more_options("bftfs-node-byzantine", "--level 2")?;
         let old = format!("--old={}", old.path().display());
