@@ -1,10 +1,11 @@
 //! The system calls behind each operation.
 
+mod database;
+
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, ErrorKind, Read as _, Write as _};
 use std::os::unix::fs::{MetadataExt as _, symlink};
 use std::path::{Path, PathBuf};
-use std::process::{Command, Stdio};
 use std::thread;
 use std::time::Duration;
 
@@ -13,6 +14,7 @@ use rustix::io::Errno;
 
 use crate::contents::{self, Source, TREE_DIRECTORIES};
 use crate::history::{Action, Attack, Clock, Failure, Kind, Op, Outcome, Span};
+use database::{commit, sqlite};
 
 const ATTRIBUTE: &str = "user.torture";
 /// Lists and registers are shorter, so one read(2) returns them.
@@ -59,7 +61,7 @@ impl Program {
             (Action::Make, Kind::Database) => sqlite(path, "CREATE TABLE t(id UNIQUE, filler);"),
             (Action::Make, _) => tried("mkdir", fs::create_dir(path)).map(done),
             (Action::Change { .. }, Kind::Tree) => copy(path, &op.path).map(done),
-            (Action::Change { id, .. }, Kind::Database) => commit(path, id),
+            (Action::Change { id, .. }, Kind::Database) => commit(path, id, self.clock),
             (Action::Change { id, sync, wait }, Kind::Flocked | Kind::Locked) => {
                 self.append_locked(path, op.kind, id, sync, wait)
             }
@@ -246,30 +248,6 @@ fn names(path: &Path) -> Tried<Vec<String>> {
 fn list<'a>(items: impl Iterator<Item = &'a str>) -> Outcome {
     let ids: Result<_, &str> = items.map(|item| item.parse::<u32>().map_err(|_| item)).collect();
     ids.map_or_else(|item| Outcome::Garbled(format!("{item:?}")), Outcome::List)
-}
-
-/// Runs statements. Returns the numbers that they select.
-fn sqlite(database: &Path, statements: &str) -> Tried<Outcome> {
-    let mut command = Command::new("sqlite3");
-    command.args(["-bail", "-init", "/dev/null", "-cmd", ".timeout 2000"]).arg(database);
-    let output = tried("sqlite3", command.arg(statements).stdin(Stdio::null()).output())?;
-    let text = String::from_utf8_lossy(&output.stderr).trim().to_owned();
-    if output.status.success() {
-        Ok(list(String::from_utf8_lossy(&output.stdout).lines().filter(|line| *line != "ok")))
-    } else if text.contains("database is locked") {
-        Ok(Outcome::Busy)
-    } else {
-        Err(Failure { call: "sqlite3".to_owned(), errno: None, text })
-    }
-}
-
-fn commit(database: &Path, id: u32) -> Tried<Outcome> {
-    // Removing the journal commits. SQLite would not report every failure to sync that.
-    let directory = tried("open", File::open(database.parent().unwrap_or(database)))?;
-    match sqlite(database, &format!("INSERT INTO t VALUES({id}, randomblob(1500));"))? {
-        Outcome::List(_) => finish(directory, true).map(|()| Outcome::Done),
-        other => Ok(other),
-    }
 }
 
 fn copy(top: &Path, tree: &str) -> Tried<()> {

@@ -92,10 +92,10 @@ pub(crate) fn round(calls: &[Call], episodes: &[Episode]) -> Verdict {
             continue;
         }
         match kind {
-            Kind::Log | Kind::Names | Kind::Database | Kind::Retained => {
+            Kind::Log | Kind::Names | Kind::Retained => {
                 lists::check(calls, &excuses, &mut verdict);
             }
-            Kind::Flocked | Kind::Locked => {
+            Kind::Flocked | Kind::Locked | Kind::Database => {
                 lists::check(calls, &excuses, &mut verdict);
                 locks(calls, &excuses, &mut verdict);
             }
@@ -112,7 +112,7 @@ pub(crate) fn round(calls: &[Call], episodes: &[Episode]) -> Verdict {
 fn locks(calls: &[&Call], excuses: &Excuses<'_>, verdict: &mut Verdict) {
     let mut holds = Vec::new();
     for call in calls.iter().filter(|call| !excuses.may_lose_locks(call)) {
-        if let Outcome::Held(span) = call.outcome {
+        if let Outcome::Held(span) | Outcome::Committed { held: span, .. } = call.outcome {
             holds.push((span, *call));
         }
     }

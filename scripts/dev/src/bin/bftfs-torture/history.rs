@@ -162,6 +162,11 @@ pub(crate) enum Outcome {
     Done,
     /// Done, under a lock that was held at least for this time.
     Held(Span),
+    /// The same for a transaction, with the time that it took to get the lock.
+    Committed {
+        waited: Micros,
+        held: Span,
+    },
     /// Another has the lock.
     Busy,
     /// An attack got EPERM.

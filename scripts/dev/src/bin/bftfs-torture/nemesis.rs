@@ -20,6 +20,8 @@ pub(crate) struct Nemesis<'a> {
     until: Micros,
     /// Whether the lane with the awaited faults is not done.
     is_busy: AtomicBool,
+    /// Tells the programs that a mount was killed.
+    has_killed: &'a AtomicBool,
     /// Held during an outage and during an unmount. A mount that is told to end cannot wait for a
     /// quorum for ever.
     quorum: Mutex<()>,
@@ -27,9 +29,15 @@ pub(crate) struct Nemesis<'a> {
 }
 
 impl<'a> Nemesis<'a> {
-    pub(crate) fn new(cluster: &'a Cluster, until: Micros, lanes: &[Lane]) -> Self {
+    pub(crate) fn new(
+        cluster: &'a Cluster,
+        until: Micros,
+        lanes: &[Lane],
+        has_killed: &'a AtomicBool,
+    ) -> Self {
         let is_busy = AtomicBool::new(lanes.iter().any(|lane| is_awaited(lane)));
-        Self { cluster, until, is_busy, quorum: Mutex::new(()), episodes: Mutex::default() }
+        let (quorum, episodes) = Default::default();
+        Self { cluster, until, is_busy, has_killed, quorum, episodes }
     }
 
     /// Whether the round will still go on after this time.
@@ -61,6 +69,7 @@ impl<'a> Nemesis<'a> {
                 })
             }
             Fault::Mount(mount, Means::Kill) => self.record(fault, Effect::Killed(mount), || {
+                self.has_killed.store(true, Ordering::Relaxed);
                 cluster.kill(MOUNTS[mount])?;
                 let _reserved = cluster.reserve_mount(mount);
                 self.pause(length_ms);

@@ -3,15 +3,19 @@
 use std::collections::BTreeMap;
 use std::fmt;
 use std::path::PathBuf;
+use std::time::Duration;
 
 use serde::Serialize;
 
 use crate::check::{Breach, Verdict, Violation};
+use crate::cluster::GOOD_LINK;
 use crate::history::{Action, Call, Kind, Outcome, SECOND};
 use crate::workload;
 
 /// Violations of one kind that are printed. The kept directory has all.
 const PRINTED_MAX: usize = 10;
+/// A transaction begins with three locks. If the replicas grant them, that takes three round trips.
+const ORDERED_LOCKS_MIN: Duration = GOOD_LINK.delay.saturating_mul(3 * 2);
 
 /// Operations that succeeded while the nemesis was at work.
 #[derive(Clone, Copy, Debug, Default, Serialize)]
@@ -31,6 +35,10 @@ pub(crate) struct Report {
     pub(crate) calls: usize,
     pub(crate) syncs: usize,
     pub(crate) commits: usize,
+    /// Those that got their lock faster than the links allow. A slow machine counts too few.
+    pub(crate) local_commits: usize,
+    /// Those of them after which another mount made the next commit.
+    pub(crate) handovers: usize,
     /// Whether the cluster has snapshots and retention.
     pub(crate) keeps_past: bool,
     /// Both during the faults.
@@ -81,6 +89,18 @@ impl Report {
         self.excused_losses += verdict.excused_losses;
         self.excused_errors += verdict.excused_errors;
         self.violations.extend(verdict.violations);
+        self.count_local_commits(calls);
+    }
+
+    fn count_local_commits(&mut self, calls: &[Call]) {
+        let mut holders = BTreeMap::new();
+        for call in calls {
+            let Outcome::Committed { waited, .. } = call.outcome else { continue };
+            let is_local = Duration::from_micros(waited) < ORDERED_LOCKS_MIN;
+            let before = holders.insert(&call.op.path, is_local.then_some(call.mount)).flatten();
+            self.local_commits += usize::from(is_local);
+            self.handovers += usize::from(before.is_some_and(|holder| holder != call.mount));
+        }
     }
 
     /// The kinds that were never changed, or never read.
@@ -111,6 +131,8 @@ impl fmt::Display for Report {
         for (kind, Work { changes, reads }) in &self.work {
             writeln!(f, "  {:<16}{changes:>8}{reads:>8}", format!("{kind:?}").to_lowercase())?;
         }
+        let (local, handovers) = (self.local_commits, self.handovers);
+        writeln!(f, "{local} commits under local locks, {handovers} followed by another mount's")?;
         if self.keeps_past {
             let (removed, refused) = (self.removed_snapshots, self.refused_attacks);
             writeln!(f, "{removed} snapshots removed, {refused} attacks on retained logs refused")?;

@@ -165,7 +165,8 @@ impl<'a> Run<'a> {
         random: &mut Rng,
         until: Micros,
     ) -> Result<()> {
-        let (cluster, nemesis) = (self.cluster, &Nemesis::new(self.cluster, until, lanes));
+        let cluster = self.cluster;
+        let nemesis = &Nemesis::new(cluster, until, lanes, &round.has_killed);
         let mut workers = Vec::new();
         for mount in 0..MOUNTS.len() {
             for job in round.jobs() {
@@ -251,6 +252,9 @@ impl<'a> Run<'a> {
 
 fn describe(agent: &mut Agent<'_>, round: &Round) -> Result<Vec<String>> {
     let mut all = files(agent, &description(&round.top()))?;
+    for home in round.homes() {
+        all.extend(files(agent, &description(&home))?);
+    }
     if round.keeps_past {
         all.extend(files(agent, &description(&round.retained_log()))?);
     }

@@ -4,13 +4,15 @@
 //! round-N/tree-N/     trees, each a new directory
 //! round-N/shared/     lists, registers, a database and trees that all mounts change
 //! round-N/NAME/       the same, changed by one mount and seldom read by others
+//! round-N-NAME/       a database of one mount, which another visits
 //! ../retained/round-N a log that root attacks
 //! ```
 
 mod past;
+mod visits;
 
 use std::ops::Range;
-use std::sync::atomic::{AtomicU32, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::thread;
 use std::time::Duration;
 
@@ -67,17 +69,30 @@ pub(crate) struct Round {
     pub(crate) keeps_past: bool,
     /// The snapshots that the program on each mount has taken, and has not tried to remove.
     snapshots: [Mutex<Vec<past::Taken>>; MOUNTS.len()],
+    alone: [Mutex<visits::Alone>; MOUNTS.len()],
+    /// Whether the nemesis has killed a mount in this round.
+    pub(crate) has_killed: AtomicBool,
 }
 
 impl Round {
     pub(crate) fn new(number: usize, waits: bool, keeps_past: bool) -> Self {
-        let (trees, snapshots) = Default::default();
-        Self { number, waits, ids: AtomicU32::new(1), trees, keeps_past, snapshots }
+        let (trees, snapshots, alone, has_killed) = Default::default();
+        Self {
+            number,
+            waits,
+            ids: AtomicU32::new(1),
+            trees,
+            keeps_past,
+            snapshots,
+            alone,
+            has_killed,
+        }
     }
 
     /// The programs on each mount.
     pub(crate) fn jobs(&self) -> impl Iterator<Item = Job> {
-        JOBS.into_iter().chain(past::JOBS.into_iter().filter(|_| self.keeps_past))
+        let past = past::JOBS.into_iter().filter(|_| self.keeps_past);
+        JOBS.into_iter().chain(visits::JOBS).chain(past)
     }
 
     pub(crate) fn top(&self) -> String {
@@ -97,6 +112,7 @@ impl Round {
             }
             agent.insist(Kind::Directory, &self.place(place), Action::Sync)?;
         }
+        self.prepare_visits(agents)?;
         if self.keeps_past { self.prepare_past(agents) } else { Ok(()) }
     }
 
@@ -134,6 +150,9 @@ impl Round {
             for kind in LOCKED {
                 agent.insist(kind, &self.path(SHARED, kind), Action::Inspect)?;
             }
+            for database in self.visited() {
+                agent.insist(Kind::Database, &database, Action::Inspect)?;
+            }
             for (number, tree) in self.trees.lock().iter().enumerate() {
                 let thorough = number % MOUNTS.len() == agent.mount;
                 let action = if thorough { Action::Inspect } else { Action::Read };
@@ -156,6 +175,9 @@ impl Round {
         for kind in LOCKED.into_iter().chain([Kind::Database]) {
             agent.insist(kind, &self.path(SHARED, kind), Action::Lock)?;
         }
+        for database in self.visited() {
+            agent.insist(Kind::Database, &database, Action::Lock)?;
+        }
         Ok(())
     }
 
@@ -169,6 +191,10 @@ impl Round {
 
     fn id(&self) -> u32 {
         self.ids.fetch_add(1, Ordering::Relaxed)
+    }
+
+    fn append(&self) -> Action {
+        Action::Change { id: self.id(), sync: true, wait: false }
     }
 
     /// Changes or reads something.

@@ -249,6 +249,21 @@ fn locks_exclude_while_their_session_lasts() {
 }
 
 #[test]
+fn transactions_exclude_and_stay_although_a_delegation_is_revoked() {
+    let commit = |mount, start, end| Call {
+        outcome: Outcome::Committed { waited: 0, held: span(start, end) },
+        ..until(end, synced(mount, start, u32::from(mount == BOB)))
+    };
+    let found = |second, rows: &[u32]| {
+        let calls = [commit(ALICE, 1, 35), commit(BOB, second, second + 1), list(BOB, 99, rows)];
+        judge(Kind::Database, &calls, &[fault(Effect::Away(ALICE), 2, 34)])
+    };
+    assert_eq!(found(36, &[0, 1]), []);
+    assert_eq!(found(20, &[1, 0]), [LockShared]);
+    assert_eq!(found(36, &[1]), [Lost]);
+}
+
+#[test]
 fn an_error_status_needs_a_long_absence_of_that_process() {
     let ended =
         |clean| fault(Effect::Unmounted { mount: ALICE, since: 40 * SECOND, clean }, 90, 91);

@@ -62,10 +62,6 @@ impl Round {
         Ok(())
     }
 
-    fn append(&self) -> Action {
-        Action::Change { id: self.id(), sync: true, wait: false }
-    }
-
     fn reads(&self, taken: &Taken) -> [Op; PLAIN.len()] {
         PLAIN.map(|kind| Op::new(kind, &self.path(taken.place, kind), Action::Read).at(&taken.name))
     }
