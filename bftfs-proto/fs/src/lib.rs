@@ -9,6 +9,7 @@ extern crate alloc;
 extern crate std;
 
 mod admin;
+mod allowance;
 mod apply;
 mod attributes;
 pub mod behind;

@@ -7,15 +7,17 @@ use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 use core::ops::Range;
 
-use crate::attributes::Ino;
+use crate::allowance::Allowance;
+use crate::attributes::{Ino, ROOT};
 use crate::layout::BLOCK_BYTES;
+use crate::operation::DirectoryEntry;
 use crate::sessions::records::ANSWER_BLOCKS;
 
 /// The indexes of all blocks of a file.
 pub(super) const ALL: Range<u64> = 0..u64::MAX;
 /// A file of this size is copied whole, and may be copied beside one that is needed.
 const SMALL_BYTES: u64 = 64 << 10;
-/// How many files are copied beside it, and how large they are together.
+/// The most files that are copied beside it, and how large they are together.
 const GUESSES_MAX: usize = 64;
 const GUESSES_BYTES_MAX: u64 = 512 << 10;
 /// The most blocks that are copied ahead of a program that goes through a file.
@@ -80,6 +82,10 @@ pub(super) struct Absent {
     bytes: u64,
     /// Whether an operation has needed contents before.
     has_missed: bool,
+    /// For the files that are copied beside one that is needed.
+    pub(super) allowance: Allowance,
+    /// The directory of the last lookup. A file does not know its own.
+    pub(super) directory: Option<Ino>,
 }
 
 impl Absent {
@@ -139,9 +145,15 @@ impl Absent {
         requests
     }
 
+    /// A program has listed these entries, and may read them next.
+    pub(super) fn listed(&mut self, entries: &[DirectoryEntry]) {
+        let absent = entries.iter().filter(|entry| self.files.contains_key(&entry.ino));
+        self.allowance.listed(entries, absent.count());
+    }
+
     /// An operation needs these blocks, of which some were not asked for. Returns others that
     /// programs will probably need: the rest of a small file, and from the second time on the small
-    /// files after it; or ever more of a large one that is used in sequence.
+    /// files after it while that pays; or ever more of a large one that is used in sequence.
     pub(super) fn guess(&mut self, ino: Ino, needed: &Range<u64>) -> Vec<(Ino, Range<u64>)> {
         let has_missed = core::mem::replace(&mut self.has_missed, true);
         let Some(file) = self.files.get_mut(&ino) else { return Vec::new() };
@@ -151,6 +163,7 @@ impl Absent {
             file.reached = needed.end.saturating_add(file.ahead);
             return [(ino, needed.end..file.reached)].into();
         }
+        self.allowance.missed(self.directory.unwrap_or(ROOT));
         let is_new = |file: &File| file.gaps.values().all(|(_, asked)| *asked == Asked::No);
         let others = self.files.range(ino..).skip(1).chain(self.files.range(..ino));
         let near = others.take(if has_missed { 4 * GUESSES_MAX } else { 0 });
@@ -160,7 +173,9 @@ impl Absent {
             left = left.checked_sub(file.bytes)?;
             Some(*ino)
         };
-        let others = small.map_while(fits).take(GUESSES_MAX);
+        let most = GUESSES_MAX.min(self.allowance.left());
+        let others: Vec<Ino> = small.map_while(fits).take(most).collect();
+        others.iter().for_each(|ino| self.allowance.spend(Some(*ino)));
         [ino].into_iter().chain(others).map(|ino| (ino, ALL)).collect()
     }
 

@@ -250,6 +250,16 @@ impl Held {
         lacking.map_or(Missing::Nothing, |(ino, blocks)| Missing::Blocks(ino, blocks))
     }
 
+    /// An operation has all that it needs. Prefetch learns from that.
+    pub(super) fn note_use(&mut self, operation: &Operation) {
+        if let Operation::Lookup { parent, .. } = *operation {
+            self.absent.directory = Some(parent);
+        } else if !self.absent.is_empty() {
+            let used = self.blocks_of(operation).into_iter().flatten();
+            used.for_each(|(ino, _)| self.absent.allowance.used(ino));
+        }
+    }
+
     /// The blocks that an operation reads, changes or counts.
     fn blocks_of(&self, operation: &Operation) -> [Option<(Ino, Range<u64>)>; 2] {
         let size = |ino| self.inode(ino).map_or(0, |inode| inode.size);

@@ -132,7 +132,7 @@ impl WriteBehind {
             call.operation = Operation::Getattr { ino: held.top() };
         }
         match held.missing(&call.operation) {
-            Missing::Nothing => {}
+            Missing::Nothing => held.note_use(&call.operation),
             Missing::Blocks(of, blocks)
                 if blocks != ALL || self.credit.covers(held.absent.unasked_bytes(of, &blocks)) =>
             {
@@ -154,6 +154,8 @@ impl WriteBehind {
             let bytes = held.unread.min(data.len() as u64);
             held.unread -= bytes;
             self.credit.used(bytes);
+        } else if let Ok(Response::Entries { entries, .. }) = &outcome {
+            held.absent.listed(entries);
         }
         Some(outcome)
     }

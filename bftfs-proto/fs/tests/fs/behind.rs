@@ -8,6 +8,7 @@ mod large;
 mod links;
 mod memory;
 mod origins;
+mod prefetch;
 mod released;
 mod rules;
 mod together;

@@ -1,11 +1,13 @@
 //! Prefetches of one kind: which is next, and whether it is paid for.
 //!
 //! They cost units of about 4 KiB. Each use of a file or directory pays for a few of its kind.
-//! Those come first that are closest in the tree to where a program last had to wait.
+//! Those come first that are closest in the tree to where a program last had to wait. Their
+//! number is bounded too, by an [`Allowance`].
 
 use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
 use alloc::vec::Vec;
 
+use crate::allowance::Allowance;
 use crate::attributes::Ino;
 
 const UNIT_BYTES: u64 = 4 << 10;
@@ -73,6 +75,7 @@ pub(super) struct Lane {
     ahead: usize,
     credit: usize,
     flying: usize,
+    pub(super) allowance: Allowance,
 }
 
 impl Lane {
@@ -83,6 +86,7 @@ impl Lane {
 
     /// A program uses something. Returns whether it has used that before.
     pub(super) fn pay(&mut self, ino: Ino, has_waited: bool) -> bool {
+        self.allowance.used(ino);
         let mark = self.marks.insert(ino, 0);
         self.ahead = if has_waited {
             0
@@ -113,7 +117,8 @@ impl Lane {
 
     /// Forgets which prefetches wait or were sent.
     pub(super) fn forget(&mut self) {
-        *self = Self { credit: self.credit, flying: self.flying, ..Self::default() };
+        let allowance = core::mem::take(&mut self.allowance);
+        *self = Self { credit: self.credit, flying: self.flying, allowance, ..Self::default() };
     }
 
     /// Also forgets what was paid.
@@ -147,11 +152,15 @@ impl Lane {
 
     /// Takes the prefetch that is closest to a directory, if it may be sent.
     pub(super) fn next(&mut self, parents: &Parents, here: Ino) -> Option<Candidate> {
+        if self.allowance.left() == 0 {
+            return None;
+        }
         let directory = upwards(parents, here).find_map(|top| self.first_below(top, DEPTH_MAX))?;
         let fits = |candidate: &mut Candidate| {
             candidate.units() <= self.credit && self.flying + candidate.units() <= FLYING_UNITS_MAX
         };
         let candidate = self.waiting.get_mut(&directory)?.candidates.pop_front_if(fits)?;
+        self.allowance.spend(Some(candidate.ino()));
         self.start(candidate);
         Some(candidate)
     }

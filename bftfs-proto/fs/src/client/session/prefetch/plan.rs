@@ -47,8 +47,20 @@ pub(super) struct Plan {
 impl Plan {
     /// A program has got these entries of a directory.
     pub(super) fn listed(&mut self, directory: Ino, entries: &[DirectoryEntry]) {
+        self.add_children(directory, entries);
+        let count = |kind| children(entries).filter(|entry| entry.kind == kind).count();
+        self.listings.allowance.listed(entries, 1 + count(FileType::Directory));
+        self.files.allowance.listed(entries, count(FileType::Regular));
+    }
+
+    fn add_children(&mut self, directory: Ino, entries: &[DirectoryEntry]) {
         self.make_room();
         self.parents.extend(children(entries).map(|entry| (entry.ino, directory)));
+    }
+
+    /// A program has found a name in a directory, cached or not.
+    pub(super) fn searched(&mut self, directory: Ino) {
+        self.listings.allowance.used(directory);
     }
 
     /// A program has waited for a name.
@@ -60,6 +72,7 @@ impl Plan {
             return;
         }
         *missed += 1;
+        self.listings.allowance.missed(directory);
         self.has_advanced = true;
         // The names in between may only have been missed because the listing was under way.
         if *missed % PART_NAMES != 2 {
@@ -91,6 +104,9 @@ impl Plan {
         let Some(&directory) = self.parents.get(&ino) else { return };
         self.has_advanced |= has_waited || self.files.has_prefetched(ino);
         let is_again = self.files.pay(ino, has_waited);
+        if has_waited {
+            self.files.allowance.missed(directory);
+        }
         if !has_waited
             || !self.reads && self.missed_files.insert(directory, ino).is_none_or(|it| it == ino)
         {
@@ -108,7 +124,15 @@ impl Plan {
     /// The next thing to fetch. [`Self::end`] has to follow.
     pub(super) fn next(&mut self) -> Option<Candidate> {
         let here = self.here?;
-        if let Some(part) = self.parts.pop_front_if(|_| self.listings.may_send()) {
+        let is_allowed = |part: &Candidate| self.listings.allowance.left() > 0 || !is_first(part);
+        if self.listings.may_send()
+            && let Some(place) = self.parts.iter().position(is_allowed)
+            && let Some(part) = self.parts.remove(place)
+        {
+            if is_first(&part) {
+                // Paths lead through the directories above, whether a program scans or not.
+                self.listings.allowance.spend((part.ino() == here).then_some(here));
+            }
             self.listings.start(part);
             return Some(part);
         }
@@ -121,7 +145,7 @@ impl Plan {
             return self.files.end(candidate, 0);
         };
         self.listings.end(candidate, entries.len() / UNIT_ENTRIES);
-        self.listed(directory, entries);
+        self.add_children(directory, entries);
         // An entry without attributes is delegated, or may not be used.
         let found = |kind| {
             let all = children(entries).filter_map(|entry| entry.attributes);
@@ -181,6 +205,11 @@ impl Plan {
         if self.here.replace(directory) == Some(directory) {
             return;
         }
+        // The next scan must not begin with the directories that random reads have left behind.
+        if self.listings.allowance.left() == 0 {
+            self.parts.retain(|part| !is_first(part));
+            self.expanded.clear();
+        }
         self.parts.push_front(Candidate::Listing(directory, 0, 0));
         let above = upwards(&self.parents, directory).skip(1);
         let above = above.take_while(|ino| self.scanned.contains(ino));
@@ -201,6 +230,11 @@ impl Plan {
             self.reset();
         }
     }
+}
+
+/// Whether a part begins a listing. The others need no allowance.
+const fn is_first(part: &Candidate) -> bool {
+    matches!(part, Candidate::Listing(_, 0, _))
 }
 
 fn children(entries: &[DirectoryEntry]) -> impl Iterator<Item = &DirectoryEntry> {

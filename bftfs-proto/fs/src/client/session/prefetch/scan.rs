@@ -34,6 +34,10 @@ pub(super) struct Scan {
 impl Step<'_> {
     /// A program has found a file in a directory.
     pub(in super::super) fn note_lookup(&mut self, job: &Job, directory: Ino, ino: Ino) {
+        let mut scans = self.session.prefetch.scans.values_mut();
+        if let Some(scan) = scans.find(|scan| scan.who == job.call.credentials) {
+            scan.plan.searched(directory);
+        }
         if job.has_waited {
             self.follow_scan(job, directory, |plan| plan.found(directory, ino));
         }

@@ -115,6 +115,7 @@ impl Mount {
     }
 
     fn stat(&mut self, directory: Ino, ino: Ino) {
+        self.plan.searched(directory);
         if self.names.insert(ino) {
             self.wait();
             self.plan.found(directory, ino);
@@ -238,6 +239,44 @@ fn wrong_prefetches_cost_a_bounded_multiple_of_what_is_used() {
     assert!(mount.plan.is_idle());
     let [listings, files] = mount.prefetched;
     assert!(listings <= 4 * USE_UNITS && files * 3 <= 2 * USE_UNITS, "{listings} {files}");
+}
+
+/// Reads so many files anywhere in the tree.
+fn read_at_random(mount: &mut Mount, count: usize) {
+    let mut rng = fastrand::Rng::with_seed(count as u64);
+    for _ in 0..count {
+        let mut directory = TOP;
+        while let Some(entry) = rng.choice(&mount.tree[index(directory)]).cloned() {
+            let visit = if entry.kind == FileType::Directory { Mount::stat } else { Mount::cat };
+            visit(mount, directory, entry.ino);
+            directory = entry.ino;
+        }
+    }
+}
+
+#[test]
+fn random_reads_prefetch_little_and_leave_a_scan_enough_allowance() {
+    let [spent, ample] = [0, 1 << 20].map(|gift| {
+        let mut mount = Mount::with_tree(&[10, 300, 10]);
+        read_at_random(&mut mount, 300);
+        assert!(mount.plan.reads && mount.plan.descends);
+        mount.prefetched = [0, 0];
+        read_at_random(&mut mount, 200);
+        assert!(mount.prefetched.iter().sum::<usize>() <= 3 * 200, "{:?}", mount.prefetched);
+
+        mount.plan.listings.allowance.listed(&[], gift);
+        mount.plan.files.allowance.listed(&[], gift);
+        mount.round_trips = 0;
+        mount.walk(Ino(1), true, Mount::cat);
+        mount.round_trips
+    });
+    assert!(spent <= ample + ample / 4, "{spent} instead of {ample}");
+}
+
+#[test]
+fn a_large_directory_that_was_listed_is_prefetched_whole() {
+    let count = round_trips(&[1, 20_000], true, Mount::cat);
+    assert!(count <= 1100, "{count}");
 }
 
 #[test]
