@@ -96,7 +96,9 @@ impl<C: Backend> Volume<C> {
             return with_groups(process, visible(process).unwrap_or_else(|| vec![UNKNOWN_GROUPS]));
         }
         let is_same_for_all_groups = |who: &Credentials| {
-            let Some(found) = self.client().attributes_at_hand(who, directory) else {
+            let exact = self.client().attributes_at_hand(who, directory);
+            let rights = || self.connection().cached_rights(who, directory);
+            let Some(found) = exact.or_else(rights) else {
                 if self.client().knows(who, lookup) {
                     self.fetch_attributes(who, directory);
                 }
@@ -120,8 +122,9 @@ impl<C: Backend> Volume<C> {
         let next = move |_| {
             volume.inner.groups.is_fetching.store(false, Ordering::Relaxed);
         };
-        let getattr = Call { credentials: who.clone(), operation: Operation::Getattr { ino } };
-        self.connection().submit(getattr, How::Guess, next);
+        // The rights in its answer outlast changes of the entries.
+        let operation = Operation::Open { ino, mask: 0, truncate: false };
+        self.connection().submit(Call { credentials: who.clone(), operation }, How::Guess, next);
     }
 }
 

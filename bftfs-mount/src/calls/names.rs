@@ -31,6 +31,27 @@ impl<C: Backend> Volume<C> {
         name: &[u8],
         call: Completion<Attributes>,
     ) {
+        self.lookup_by(FileCall::Plain, process, (parent, name), call);
+    }
+
+    /// The same for the kernel, which asks again for stat(2). See [`FileCall::Resolve`].
+    pub(crate) fn resolve(
+        &self,
+        process: Requester,
+        parent: u64,
+        name: &[u8],
+        call: Completion<Attributes>,
+    ) {
+        self.lookup_by(FileCall::Resolve, process, (parent, name), call);
+    }
+
+    fn lookup_by(
+        &self,
+        how: fn(Call) -> FileCall,
+        process: Requester,
+        (parent, name): (u64, &[u8]),
+        call: Completion<Attributes>,
+    ) {
         let parent = Ino(parent);
         match name {
             b"." => return self.ask(process, Operation::Getattr { ino: parent }, call),
@@ -41,8 +62,8 @@ impl<C: Backend> Volume<C> {
         self.inner.lookups.start(process, parent, &name);
         let operation = Operation::Lookup { parent, name };
         let who = self.credentials_to_search(process, parent, &operation);
-        let volume = self.clone();
-        self.client().ask(who, operation, call, move |call, answer: Result<Attributes, Error>| {
+        let (volume, asked) = (self.clone(), how(Call { credentials: who, operation }));
+        self.client().start(asked, call, move |call, answer: Result<Attributes, Error>| {
             volume.inner.lookups.found(process, answer.ok());
             call.finish(answer.map_err(read_in(parent)));
         });

@@ -51,7 +51,7 @@ impl<C: Backend> Filesystem for Fuse<C> {
             Err(errno) => reply.error(kernel.keep_mounts(errno)),
         };
         let call = self.call(request, Kind::Lookup, answer);
-        self.volume.lookup(process(request), number(parent), name.as_bytes(), call);
+        self.volume.resolve(process(request), number(parent), name.as_bytes(), call);
     }
 
     fn forget(&self, _request: &Request, ino: INodeNo, nlookup: u64) {

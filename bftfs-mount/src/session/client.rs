@@ -48,9 +48,10 @@ fn bytes_of(call: &FileCall) -> Option<usize> {
     match call {
         FileCall::Sync(_) => None,
         FileCall::Change { parts, .. } => Some(parts.iter().map(of_part).sum()),
-        FileCall::Plain(call) | FileCall::Remove { call, .. } | FileCall::Open { call, .. } => {
-            Some(call.encoded_len())
-        }
+        FileCall::Plain(call)
+        | FileCall::Resolve(call)
+        | FileCall::Remove { call, .. }
+        | FileCall::Open { call, .. } => Some(call.encoded_len()),
         _ => Some(0),
     }
 }

@@ -421,7 +421,7 @@ fn a_cached_lookup_fetches_the_attributes_of_its_directory_once() {
     let guesses = queue.held.iter().filter(|(_, how, _)| *how == How::Guess);
     let guessed: Vec<_> =
         guesses.map(|it| Call::decode(&it.0).expect("a call").operation).collect();
-    assert_eq!(guessed, [Operation::Getattr { ino: Ino(1) }]);
+    assert_eq!(guessed, [Operation::Open { ino: Ino(1), mask: 0, truncate: false }]);
 }
 
 /// A backend that claims to have all lookups in its cache.

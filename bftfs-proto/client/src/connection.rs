@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 
 use bftfs_fs::behind::{BehindSettings, BehindStatus, Rescue};
 use bftfs_fs::client::{FileCall, FileClient, FileOutput, OpenId, ReadPolicy, SnapshotDirectory};
-use bftfs_fs::{Call, Credentials, Errno, Ino, Outcome};
+use bftfs_fs::{Attributes, Call, Credentials, Errno, Ino, Outcome};
 use bftfs_net::{ClientHandle, Clock};
 use bftfs_proto::client::{ClientEvent, Failure, How};
 use bftfs_proto::types::Mono;
@@ -279,6 +279,12 @@ impl<B: Backend> Connection<B> {
     #[must_use]
     pub fn cached_contents(&self, who: &Credentials, range: (Ino, u64, u32)) -> Option<Bytes> {
         self.shared.state.lock().files.cached_contents(who, range, &self.shared.backend)
+    }
+
+    /// See [`FileClient::cached_rights`].
+    #[must_use]
+    pub fn cached_rights(&self, who: &Credentials, directory: Ino) -> Option<Attributes> {
+        self.shared.state.lock().files.cached_rights(who, directory, &self.shared.backend)
     }
 
     /// Whether a read of names or attributes needs no replicas.

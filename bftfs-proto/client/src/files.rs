@@ -266,6 +266,12 @@ impl Files {
         self.attributes(Operation::Lookup { parent, name: name.clone() })
     }
 
+    /// The same, but the times and the size of a directory may be old.
+    fn resolve(&self, parent: Ino, name: &Bytes) -> Result<Attributes, Cause> {
+        let lookup = self.call_of(Operation::Lookup { parent, name: name.clone() });
+        attributes_in(self.session.call(FileCall::Resolve(lookup)))
+    }
+
     fn look_up_directory(&self, parent: Ino, name: &Bytes) -> Result<(), Cause> {
         let is_directory = self.look_up(parent, name)?.kind == FileType::Directory;
         if is_directory { Ok(()) } else { Err(Errno::ENOTDIR.into()) }

@@ -1,5 +1,6 @@
 //! What mounts may cache, and what their own operations may change.
 
+pub(crate) mod paths;
 pub(crate) mod pieces;
 mod snapshots;
 
@@ -61,8 +62,13 @@ impl Caching for FileSystem {
             _ => None,
         };
         let way = attributes.as_ref().map(|known| KnownResult::SameAs(known.key.clone()));
+        let mut lasting = paths::known_rights(&seen, &call.operation, &outcome);
         let own = if let (Some((parent, name)), Some(way)) = (found(&call.operation), &way) {
-            Some(seen.name(parent, name, way.clone()))
+            let lookup = seen.name(parent, name, way.clone());
+            if let Ok(Response::Attributes(found)) = &outcome {
+                lasting.extend(paths::known_way(&lookup, found));
+            }
+            Some(lookup)
         } else if let (Some((parent, name)), Ok(_)) = (removed(&call.operation), &outcome) {
             let absent = encode_outcome(&Err(Errno::ENOENT));
             Some(seen.name(parent, name, KnownResult::Bytes(absent)))
@@ -78,7 +84,7 @@ impl Caching for FileSystem {
             key.map(|key| Known { key, result, objects })
         };
         let listed = seen.listed(&call.operation, outcome);
-        attributes.into_iter().chain(own).chain(listed).collect()
+        attributes.into_iter().chain(own).chain(lasting).chain(listed).collect()
     }
 }
 
@@ -220,7 +226,9 @@ impl<'a> Seen<'a> {
                     let lookup = Operation::Lookup { parent: ino, name: entry.name.clone() };
                     let result = KnownResult::SameAs(attributes.key.clone());
                     let objects = self.access_and([own]);
-                    known.push(Known { key: self.key(&lookup), result, objects });
+                    let lookup = Known { key: self.key(&lookup), result, objects };
+                    known.extend(entry.attributes.and_then(|it| paths::known_way(&lookup, &it)));
+                    known.push(lookup);
                 }
                 known.push(attributes);
             }

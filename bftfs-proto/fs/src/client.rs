@@ -18,7 +18,7 @@ use bftfs_proto::client::{ClientEvent, Failure, How};
 use bftfs_proto::types::{Mono, Now};
 use bytes::Bytes;
 
-use crate::attributes::Ino;
+use crate::attributes::{Attributes, Ino};
 use crate::behind::{BehindSettings, BehindStatus, Rescue, WriteBehind};
 use crate::call::{Call, Credentials};
 use crate::operation::{LockQuestion, Outcome};
@@ -157,6 +157,17 @@ impl FileClient {
             return None;
         }
         cache.contents(who, None, (ino, offset, length))
+    }
+
+    /// The attributes of a directory as [`FileCall::Resolve`] gives them, if the cache has them
+    /// from an [`Open`](crate::Operation::Open) of it.
+    pub fn cached_rights(
+        &self,
+        who: &Credentials,
+        directory: Ino,
+        cache: &impl AnswerStore,
+    ) -> Option<Attributes> {
+        cache.rights(who, directory).filter(|_| !self.owns(directory))
     }
 
     /// Whether a read of names or attributes needs no replicas.

@@ -52,7 +52,7 @@ impl Files {
     pub(super) fn place_of_file(&self, path: &Path) -> Result<(Ino, Bytes), Cause> {
         let mut walk = Walk::new(self);
         let place = walk.place(path.as_os_str().as_bytes())?;
-        let (place, found) = walk.follow(place)?;
+        let (place, found) = walk.follow(place, Self::look_up)?;
         if found.is_some_and(|it| !matches!(it.kind, FileType::Regular | FileType::Directory)) {
             return Err(Errno::EINVAL.into());
         }
@@ -69,7 +69,7 @@ impl Files {
     pub(super) fn find(&self, path: &Path) -> Result<Attributes, Cause> {
         let mut walk = Walk::new(self);
         let place = walk.place(path.as_os_str().as_bytes())?;
-        let (place, found) = walk.follow(place)?;
+        let (place, found) = walk.follow(place, Self::look_up)?;
         let found = match place.name {
             Some(_) => found.ok_or(Errno::ENOENT)?,
             None => self.attributes(Operation::Getattr { ino: place.directory })?,
@@ -114,7 +114,7 @@ impl<'a> Walk<'a> {
     }
 
     fn enter(&mut self, place: Place) -> Result<(), Cause> {
-        let (place, found) = self.follow(place)?;
+        let (place, found) = self.follow(place, Files::resolve)?;
         if place.name.is_some() {
             let found = found.ok_or(Errno::ENOENT)?;
             if found.kind != FileType::Directory {
@@ -126,10 +126,14 @@ impl<'a> Walk<'a> {
     }
 
     /// Follows symbolic links. Returns the place where they end, and the file with its name.
-    fn follow(&mut self, mut place: Place) -> Result<(Place, Option<Attributes>), Cause> {
+    fn follow(
+        &mut self,
+        mut place: Place,
+        look_up: fn(&Files, Ino, &Bytes) -> Result<Attributes, Cause>,
+    ) -> Result<(Place, Option<Attributes>), Cause> {
         loop {
             let Some(name) = &place.name else { return Ok((place, None)) };
-            let ino = match self.files.look_up(place.directory, name) {
+            let ino = match look_up(self.files, place.directory, name) {
                 Ok(found) if found.kind == FileType::Symlink => found.ino,
                 Ok(found) => return Ok((place, Some(found))),
                 Err(Cause::Refused(Errno::ENOENT)) => return Ok((place, None)),

@@ -178,6 +178,10 @@ pub enum FileCall {
     },
     /// Sends the atime updates that were put off, and answers with `Done`.
     UpdateAtimes,
+    /// An [`Operation::Lookup`] on the way along a path. If it finds a directory, the times, the
+    /// size and the link count may be old, so that changes of its entries cost no request. All else
+    /// is as with [`Self::Plain`].
+    Resolve(Call),
 }
 
 /// What a driver should know or do. See [`super::FileClient::poll_notice`].

@@ -9,6 +9,7 @@
 //! | renewal, and files that other clients unlink | `renewal.rs` |
 //! | writes, fsync and write-back errors | `writes.rs` |
 //! | locks | `locks.rs` |
+//! | paths through directories that change | `paths.rs` |
 //! | atime updates | `atime.rs` |
 //! | reads, listings and prefetch | `prefetch.rs` |
 //! | callers whose groups are unknown | `groups.rs` |
@@ -24,6 +25,7 @@ mod jobs;
 mod locks;
 mod open;
 mod order;
+mod paths;
 mod prefetch;
 mod releases;
 mod renewal;

@@ -5,11 +5,13 @@ use bftfs_proto::client::How;
 use bftfs_proto::types::Mono;
 use bytes::Bytes;
 
+use crate::attributes::{Attributes, Ino};
 use crate::behind::{Route, WriteBehind};
+use crate::caching::paths::{self, Way};
 use crate::caching::pieces::FileRange;
 use crate::caching::{find, pieces};
 use crate::call::{Call, Credentials};
-use crate::operation::Outcome;
+use crate::operation::{Operation, Outcome};
 
 /// The cache of the client below. By default there is none.
 pub trait AnswerStore {
@@ -28,6 +30,8 @@ pub trait AnswerStore {
 pub(super) trait Cache {
     fn encoded(&self, key: &Bytes) -> Option<Bytes>;
     fn outcome(&self, call: &Call) -> Option<Outcome>;
+    fn way(&self, lookup: &Call) -> Option<Way>;
+    fn rights(&self, who: &Credentials, directory: Ino) -> Option<Attributes>;
     fn contents(&self, who: &Credentials, snapshot: Option<u64>, range: FileRange)
     -> Option<Bytes>;
 }
@@ -39,6 +43,14 @@ impl<S: AnswerStore> Cache for S {
 
     fn outcome(&self, call: &Call) -> Option<Outcome> {
         self.read_cache(|cache| find(call, cache))
+    }
+
+    fn way(&self, lookup: &Call) -> Option<Way> {
+        self.read_cache(|cache| paths::way(lookup, cache))
+    }
+
+    fn rights(&self, who: &Credentials, directory: Ino) -> Option<Attributes> {
+        self.read_cache(|cache| paths::rights(who, directory, cache))
     }
 
     fn contents(
@@ -71,9 +83,13 @@ pub(super) fn submit(
                 None
             }
         },
-        Route::Search(submission, last, question) => match cached(&question) {
+        Route::Search(submission, last, mut question) => match cached(&question) {
             Some(right) => behind.searched(submission, last, right, &known),
             None => {
+                // The answer to an open outlasts changes of the directory's entries.
+                if let Operation::Access { ino, mask } = question.operation {
+                    question.operation = Operation::Open { ino, mask, truncate: false };
+                }
                 behind.search(submission, last, &question);
                 None
             }

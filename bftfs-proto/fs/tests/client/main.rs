@@ -7,6 +7,7 @@ mod late;
 mod locks;
 mod orphans;
 mod overlaps;
+mod paths;
 mod reads;
 mod renewal;
 mod retention;

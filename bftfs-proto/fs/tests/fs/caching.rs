@@ -41,6 +41,8 @@ fn look(host: &Host, model: &Reference) -> Readings {
         [
             Operation::Access { ino, mask: access::WRITE },
             Operation::Open { ino, mask: access::READ, truncate: false },
+            Operation::Access { ino, mask: access::EXECUTE },
+            Operation::Open { ino, mask: access::EXECUTE, truncate: false },
             seek(0, Sought::Data),
             seek(0, Sought::Hole),
         ]

@@ -215,7 +215,8 @@ impl<'a> Process<'a> {
     }
 
     pub(super) async fn lookup(&self, parent: Ino, name: Bytes) -> Returns<Ino> {
-        Ok(attributes(self.plain(Operation::Lookup { parent, name }).await?).ino)
+        let lookup = FileCall::Resolve(call_of(Operation::Lookup { parent, name }));
+        Ok(attributes(self.call(lookup).await?).ino)
     }
 
     pub(super) async fn stat(&self, ino: Ino) -> Returns<Attributes> {

@@ -34,6 +34,7 @@ mod memory;
 mod mirror;
 mod outage;
 mod page;
+mod paths;
 mod posix;
 mod ransom;
 mod refusals;

@@ -8,7 +8,7 @@ use alloc::vec::{IntoIter, Vec};
 use bftfs_proto::client::{Failure, How};
 use bytes::Bytes;
 
-use crate::attributes::{Attributes, Ino};
+use crate::attributes::{Attributes, FileType, Ino};
 use crate::call::Call;
 use crate::client::calls::{FileCall, OpenId, ReadPolicy};
 use crate::client::faults::FileFault;
@@ -45,6 +45,10 @@ pub(super) struct Job {
 #[derive(Debug)]
 pub(super) enum Kind {
     Plain,
+    /// A lookup for which the rights of a directory are enough.
+    Resolve,
+    /// It has asked for them instead.
+    Rights,
     /// It has no operation.
     Wait,
     /// With whether a thread had just looked the name up.
@@ -102,7 +106,7 @@ pub(super) struct Change {
 }
 
 #[derive(Debug)]
-enum State {
+pub(super) enum State {
     Waiting,
     /// Its fence was sent after so many timeouts.
     Fencing(u64),
@@ -155,6 +159,10 @@ impl Step<'_> {
         }
         match call {
             FileCall::Plain(call) => self.start_plain(job, call),
+            FileCall::Resolve(call) => {
+                job.kind = Kind::Resolve;
+                self.start_plain(job, call);
+            }
             FileCall::Stat { who, ino } => {
                 job.call = Call { credentials: who, operation: Operation::Getattr { ino } };
                 self.after_atime(&mut job, ino);
@@ -248,11 +256,12 @@ impl Step<'_> {
     }
 
     /// Sends the operation of a job.
-    fn perform(&mut self, mut job: Box<Job>) {
+    pub(super) fn perform(&mut self, mut job: Box<Job>) {
         match &job.kind {
             &Kind::Created { open, writes, found } => {
                 return self.created(job, (open, writes), found);
             }
+            Kind::Resolve => return self.resolve(job),
             Kind::Wait => return self.end_job(&job, DONE),
             Kind::Sync(..) if self.session.breaks(FileFault::EarlySync) => {
                 return self.end_job(&job, DONE);
@@ -287,14 +296,23 @@ impl Step<'_> {
         self.send(job, State::Sent, call, how);
     }
 
-    fn send(&mut self, mut job: Box<Job>, state: State, call: Call, how: How) {
+    pub(super) fn send(&mut self, mut job: Box<Job>, state: State, call: Call, how: How) {
         if job.is_cancelled {
             return self.conclude(job, Err(Failure::Deadline));
         }
-        let outcome = self.submit(job.ticket, call, how);
+        let outcome = if let (State::Checking(_), &Operation::Getattr { ino }) =
+            (&state, &call.operation)
+            && !self.behind.owns(ino)
+            && let Some(rights) = self.cache.rights(&call.credentials, ino)
+        {
+            Some(Ok(Response::Attributes(rights)))
+        } else {
+            self.submit(job.ticket, call, how)
+        };
         // The most frequent calls skip the queue. No further operation follows these.
         if let (State::Sent, Operation::Lookup { .. } | Operation::Getattr { .. }) =
             (&state, &job.call.operation)
+            && !matches!(job.kind, Kind::Rights)
             && let Some(outcome) = outcome
         {
             return self.conclude(job, Ok(outcome));
@@ -329,7 +347,7 @@ impl Step<'_> {
     }
 
     /// The operation of a job has an answer, or could not be sent.
-    fn conclude(&mut self, mut job: Box<Job>, mut answer: Answer) {
+    pub(super) fn conclude(&mut self, mut job: Box<Job>, mut answer: Answer) {
         if job.goes_on(&answer) {
             return self.advance(job);
         }
@@ -337,15 +355,20 @@ impl Step<'_> {
             answer = self.session.error(answer);
         }
         match core::mem::replace(&mut job.kind, Kind::Plain) {
-            Kind::Plain | Kind::Wait => {
+            Kind::Plain | Kind::Resolve | Kind::Wait => {
                 if let (Operation::Lookup { parent, name }, Some(found)) =
                     (&job.call.operation, attributes(&answer))
                 {
                     self.note_name((*parent, name), found.ino);
                     self.note_lookup(&job, *parent, found.ino);
+                } else if let Operation::Getattr { ino } = job.call.operation
+                    && attributes(&answer).is_some_and(|it| it.kind == FileType::Directory)
+                {
+                    self.note_stat(&job, ino);
                 }
                 self.end_job(&job, answer);
             }
+            Kind::Rights => self.resolved(job, answer),
             Kind::Remove(name, is_sought) => self.removed(&job, name, is_sought, answer),
             Kind::Open { open, writes } => self.opened(job, (open, writes), answer),
             Kind::Created { found, .. } => {

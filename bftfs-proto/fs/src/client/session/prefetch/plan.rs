@@ -65,8 +65,7 @@ impl Plan {
 
     /// A program has waited for a name.
     pub(super) fn found(&mut self, directory: Ino, ino: Ino) {
-        self.make_room();
-        self.parents.insert(ino, directory);
+        self.passed(directory, ino);
         let (missed, last) = self.missed_names.entry(directory).or_insert((0, directory));
         if core::mem::replace(last, ino) == ino {
             return;
@@ -83,6 +82,19 @@ impl Plan {
             self.listings.lend();
         } else {
             self.opened_directory(directory, true);
+        }
+    }
+
+    /// A program has found a file in a directory.
+    pub(super) fn passed(&mut self, directory: Ino, ino: Ino) {
+        self.make_room();
+        self.parents.insert(ino, directory);
+    }
+
+    /// A program has waited for attributes that a listing would have brought.
+    pub(super) fn examined(&mut self, ino: Ino) {
+        if let Some(&directory) = self.parents.get(&ino) {
+            self.found(directory, ino);
         }
     }
 

@@ -43,6 +43,18 @@ impl Step<'_> {
         }
     }
 
+    /// A program has found a directory in another, but not its present attributes.
+    pub(in super::super) fn note_passed(&mut self, job: &Job, directory: Ino, ino: Ino) {
+        self.follow_scan(job, directory, |plan| plan.passed(directory, ino));
+    }
+
+    /// A program has got the attributes of a directory.
+    pub(in super::super) fn note_stat(&mut self, job: &Job, ino: Ino) {
+        if job.has_waited {
+            self.follow_scan(job, ino, |plan| plan.examined(ino));
+        }
+    }
+
     /// A program has opened a file to read it.
     pub(in super::super) fn note_open(&mut self, job: &Job, ino: Ino) {
         self.follow_scan(job, ino, |plan| plan.opened_file(ino, job.has_waited));
