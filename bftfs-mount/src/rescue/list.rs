@@ -197,6 +197,8 @@ fn arguments(path: &dyn Fn(Ino, Option<&[u8]>) -> String, operation: &Operation)
         | O::CancelLockOf { .. }
         | O::DoubtLocks { .. }
         | O::ConfirmLocks { .. }
+        | O::TakeCustody { .. }
+        | O::ReturnCustody { .. }
         | O::Accessed { .. }
         | O::At { .. }
         | O::Snapshots { .. }

@@ -116,6 +116,7 @@ fn stream() -> String {
         administration::joint,
     );
     script.first_scene("snapshots and retention", (id(), 1), history::play);
+    script.first_scene("custody of locks", (id(), 1), sharing::custody);
     script.first_scene("the level rises", (LEVEL_1, 1), levels::rise);
     script.first_scene("administrators raise the level", (LEVEL_1, 1), levels::raise);
     script.text

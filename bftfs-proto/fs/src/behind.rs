@@ -10,13 +10,14 @@
 //!   changed, or when somebody waits for it. They are numbered and executed in order, so after a
 //!   crash the replicas have the changes up to some moment.
 //! - An operation that changes other files waits until the log before it was executed. So do
-//!   locks, which only the replicas keep.
+//!   locks, unless this mount keeps them itself (`custody.rs`).
 //! - No more is acknowledged than the link carries in about a second (`pace.rs`), and than the
 //!   budget allows that the replicas gave (`terms.rs`). Without a budget, nothing is.
 
 mod absent;
 mod answers;
 mod credit;
+mod custody;
 mod encoded;
 mod existing;
 mod held;
@@ -59,6 +60,7 @@ pub use self::rescue::Rescue;
 pub(crate) use self::route::Route;
 
 use self::credit::Credit;
+use self::custody::Custodies;
 use self::existing::Wish;
 use self::held::Held;
 use self::knocks::Knocks;
@@ -142,6 +144,8 @@ enum Request {
     /// A lookup in a delegation that leads to this file outside of it.
     Outside(Submission, Ino),
     Log(Sent),
+    /// The custody of the locks in the range of this file, or its return.
+    Custody(Ino),
     /// The budget and the time. Any answer shows that the replicas order requests.
     Budget,
     /// A look at the files of an operation that was refused.
@@ -162,6 +166,7 @@ impl Request {
             | Self::Copy(_)
             | Self::Blocks(..)
             | Self::Log(_)
+            | Self::Custody(_)
             | Self::Budget
             | Self::Knock => None,
         }
@@ -179,6 +184,7 @@ pub struct WriteBehind {
     /// `None` while that cannot have happened.
     strays: Option<BTreeSet<Ino>>,
     log: Log,
+    pub(crate) custodies: Custodies,
     pace: Pace,
     terms: Terms,
     /// With the position in the log that must be executed before.
@@ -218,6 +224,7 @@ impl WriteBehind {
             held: BTreeMap::new(),
             strays: None,
             log: Log::default(),
+            custodies: Custodies::default(),
             pace: Pace::default(),
             terms: Terms::default(),
             waiting: VecDeque::new(),
@@ -243,7 +250,12 @@ impl WriteBehind {
     #[must_use]
     pub fn poll_timeout(&self) -> Option<Mono> {
         let retries = self.retries.iter().map(|(due, _)| *due);
-        let others = [self.log.due(&self.settings), self.waits_due(), self.knocks.due()];
+        let others = [
+            self.log.due(&self.settings),
+            self.waits_due(),
+            self.knocks.due(),
+            self.custodies.due(),
+        ];
         retries.chain(others.into_iter().flatten()).min()
     }
 
@@ -307,6 +319,7 @@ impl WriteBehind {
                 self.on_outside(submission, ino, result, known);
             }
             Request::Log(sent) => self.on_log(sent, result, known),
+            Request::Custody(ino) => self.on_custody(ino, &result),
             Request::Budget => self.on_budget(sent_at, &result),
             Request::Knock => self.knocks.answered(),
         }
@@ -338,7 +351,10 @@ impl WriteBehind {
     #[must_use]
     pub fn needs_answer(&self, request: u64) -> bool {
         let request = self.requests.get(&request).map(|(_, request)| request);
-        matches!(request, Some(Request::Log(_) | Request::Grant | Request::Budget))
+        matches!(
+            request,
+            Some(Request::Log(_) | Request::Grant | Request::Budget | Request::Custody(_))
+        )
     }
 
     /// Whether a file is delegated to this mount.

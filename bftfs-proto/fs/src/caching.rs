@@ -294,6 +294,8 @@ fn scope(operation: &Operation) -> Scope {
         | Operation::CancelLockOf { .. }
         | Operation::DoubtLocks { .. }
         | Operation::ConfirmLocks { .. }
+        | Operation::TakeCustody { .. }
+        | Operation::ReturnCustody { .. }
         | Operation::Tmpfile { .. }
         | Operation::Holds { .. }
         | Operation::Records { .. }

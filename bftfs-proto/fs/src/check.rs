@@ -206,6 +206,7 @@ impl Tables {
                 let (session, ino) = layout::split_two(key)?;
                 self.locked.insert((SessionId(session), Ino(ino)));
             }
+            table::CUSTODY => self.read_custody(key, &read()?)?,
             table::MEMORY | table::DISK => self.read_capacity(key, &read()?)?,
             table::LEVEL if key.len() == 1 => drop(record::<Levels>(&read()?)?),
             table::REPLICAS if key.len() == 1 => drop(record::<Replicas>(&read()?)?),

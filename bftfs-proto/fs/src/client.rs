@@ -53,6 +53,7 @@ impl FileClient {
     #[must_use]
     pub fn breaking(mut self, fault: Option<FileFault>) -> Self {
         self.session.fault = fault;
+        self.behind.custodies.forgets = fault == Some(FileFault::ForgetLocalLocks);
         self
     }
 

@@ -217,6 +217,8 @@ impl Operation {
             }
             Self::DoubtLocks { ino, owner } => on.change(|fs| fs.doubt_locks(ino, owner)),
             Self::ConfirmLocks { question } => on.change(|fs| fs.confirm_locks(question)),
+            Self::TakeCustody { ino } => on.change(|fs| fs.take_custody(ino)),
+            Self::ReturnCustody { ino, ref locks } => on.change(|fs| fs.return_custody(ino, locks)),
             Self::Tmpfile { parent, mode } => on.change(|fs| fs.tmpfile(parent, mode)),
             Self::Accessed { ino, ctime } => {
                 on.access(Some(ino), Touch::Relative, |fs| fs.accessed(ino, ctime))

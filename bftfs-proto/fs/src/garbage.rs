@@ -13,6 +13,7 @@ use crate::history::{past, snapshots};
 use crate::layout::{self, Garbage, table};
 use crate::operation::{Outcome, RELEASES_MAX, Response};
 use crate::sessions::limbo;
+use crate::sessions::locks::custody::custodians;
 use crate::state::Writer;
 
 /// The owner of files that a session released and that are still to be freed. No session has this
@@ -46,14 +47,15 @@ pub(crate) fn has_garbage(tree: &Tree) -> bool {
     tree.prefix(&[table::GARBAGE]).next().is_some() || limbo::is_overdue(tree)
 }
 
-/// The sessions that have locks or wait for some. One that was closed may still have some.
+/// The sessions that have locks, waits or a custody. One that was closed may still have locks.
 pub(crate) fn lockers(tree: &Tree) -> impl Iterator<Item = SessionId> {
     let from = |first: u64| {
         let first = layout::session_locks_key(SessionId(first));
         let (key, _) = tree.range(&first, &[table::SESSION_LOCKS + 1]).next()?;
         layout::number_of(key.get(..9)?)
     };
-    core::iter::successors(from(0), move |last| from(last.checked_add(1)?)).map(SessionId)
+    let lockers = core::iter::successors(from(0), move |last| from(last.checked_add(1)?));
+    lockers.map(SessionId).chain(custodians(tree))
 }
 
 impl Writer<'_> {
@@ -78,6 +80,7 @@ impl Writer<'_> {
     /// Releases the files and locks of this session, now or with the operations that follow. Locks
     /// go first, because others wait for them.
     pub(crate) fn close_session(&mut self) {
+        self.end_custodies();
         self.forget_holder();
         self.unsubscribe();
         self.sweep_locks(self.session);

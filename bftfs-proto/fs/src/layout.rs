@@ -39,8 +39,9 @@
 //!               25 number           AdminLogEntry: a change, and who asked for it
 //! granted       26 session          Rule: under which its delegations were granted, unless free
 //! intact        27 top              empty: no directory was moved out of this home
+//! custody       34 last             Custody: one session keeps the locks of files up to this one
 //! ```
-//! `history/keys.rs` has the tables from 28 on.
+//! `history/keys.rs` has the tables from 28 to 32.
 //!
 //! A fork is the contents of a file. Its number is that of the file at first. A big file that is
 //! truncated gets a new fork, so that the old blocks can be removed later. Bytes without a block,
@@ -121,6 +122,7 @@ pub(crate) mod table {
     pub(crate) const KEPT: u8 = 30;
     pub(crate) const RETAINED: u8 = 31;
     pub(crate) const SHORT_DISKS: u8 = 32;
+    pub(crate) const CUSTODY: u8 = 34;
 
     /// Tables whose records belong to an inode, a client or a snapshot. That is read first, and
     /// its record has the time of the last change ([`bftfs_state::Tree::note_version`]).

@@ -650,4 +650,18 @@ pub enum Operation {
         /// The disk of this replica has no room for a second copy of the files.
         is_disk_short: bool,
     },
+    /// From now on this session keeps the locks of a range of files that is delegated to it, also
+    /// after the delegation. Operations on them give [`crate::Errno::EBUSY`]. Returns
+    /// [`Response::Data`] with the range and its locks, or [`crate::Errno::EAGAIN`].
+    TakeCustody {
+        /// Any of the files.
+        ino: Ino,
+    },
+    /// Ends such a custody, if this session has it. Returns [`Response::Done`].
+    ReturnCustody {
+        /// Any of its files.
+        ino: Ino,
+        /// All their locks, encoded.
+        locks: Bytes,
+    },
 }

@@ -154,6 +154,8 @@ impl Rule {
             | Operation::CancelLockOf { .. }
             | Operation::DoubtLocks { .. }
             | Operation::ConfirmLocks { .. }
+            | Operation::TakeCustody { .. }
+            | Operation::ReturnCustody { .. }
             | Operation::ReleaseLocks { .. } => true,
             // Readers may lock out writers, but not other readers.
             Operation::SetLock { ref lock, .. } | Operation::SetLockOf { ref lock, .. } => {

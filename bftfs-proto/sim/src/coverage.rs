@@ -80,6 +80,8 @@ branches! {
     SessionLost "session-lost" "A mount finds its session closed.",
     LockLost "lock-lost" "A write fails because its lock was lost.",
     LockRefused "lock-refused" "A request for a lock is refused.",
+    LockedLocally "locked-locally" "A mount grants a lock without the replicas.",
+    AwayWithLocalLock "away-with-local-lock" "Another mount asks for it while that is away.",
     WaitGranted "wait-granted" "A program gets a lock for which it has waited.",
     WaitPolled "wait-polled" "It does so although all notifications are lost.",
     WaitCancelled "wait-cancelled" "A signal ends a wait.",

@@ -47,6 +47,7 @@ features! {
     2 IntactHomes "The way up from a directory in an intact home takes one step.",
     2 NumberGaps "Inode numbers are left out between ranges.",
     2 LongTurns "A delegation counts as used after 250 ms, not 20 ms.",
+    3 LockCustody "Operations on locks are refused while a session keeps those itself.",
     // Files.
     2 RenamesAcrossRanges "A delegated rename finds a loop through directories of other ranges.",
     2 WhiteoutAcls "A whiteout needs room for the ACL that it inherits.",

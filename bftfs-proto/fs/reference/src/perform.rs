@@ -130,6 +130,8 @@ impl Reference {
             | Operation::CancelLockOf { .. }
             | Operation::DoubtLocks { .. }
             | Operation::ConfirmLocks { .. }
+            | Operation::TakeCustody { .. }
+            | Operation::ReturnCustody { .. }
             | Operation::Tmpfile { .. }
             | Operation::Accessed { .. }
             | Operation::SetCapacity { .. }

@@ -31,6 +31,7 @@ impl WriteBehind {
     }
 
     pub(super) fn on_result(&mut self, submission: Submission, result: Result<Outcome, Failure>) {
+        self.weigh_custody(&submission, &result);
         let ticket = submission.ticket;
         if let Some(result) = result.map(|outcome| self.judge(submission, outcome)).transpose() {
             self.complete(ticket, result);

@@ -121,6 +121,7 @@ impl WriteBehind {
             | Request::Search(..)
             | Request::Outside(..)
             | Request::Grant
+            | Request::Custody(_)
             | Request::Retained(_)
             | Request::Budget
             | Request::Knock

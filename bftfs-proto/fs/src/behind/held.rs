@@ -9,7 +9,7 @@ use bftfs_proto::types::{ClientId, Mono, Seq, SessionId, Wall};
 use bftfs_state::Tree;
 use bytes::Bytes;
 
-use crate::apply::query;
+use crate::apply::{execute, query};
 use crate::attributes::{Attributes, FileType, Ino, ROOT};
 use crate::budget::execute_within;
 use crate::call::Call;
@@ -21,18 +21,24 @@ use crate::operation::{Allocation, Operation, Outcome, READ_BYTES_MAX, Rule};
 use crate::rules::Admitted;
 use crate::service::FileSystem;
 use crate::sessions::delegation::{NUMBERS_AT_ONCE, new_top, swap_next_number};
+use crate::sessions::locks::FileLocks;
 use crate::sessions::records::{Record, continuation};
 use crate::state::{Circumstances, Delegated, Reach};
 
 use super::Submission;
 use super::absent::{ALL, Absent};
+use super::custody::CALLS;
 use super::terms::BUDGET_LEVEL;
 
 /// There is only one session here.
-const SESSION: SessionId = SessionId(1);
+pub(super) const SESSION: SessionId = SessionId(1);
 const CLIENT: ClientId = ClientId(0);
 /// The steps that the replicas take to remove a block: they count it, list it and remove it.
 const BLOCK_STEPS: u64 = 3;
+
+fn circumstances(time: Wall) -> Circumstances {
+    Circumstances { client: CLIENT, session: SESSION, now: time.into(), seq: Seq(0), founders: 1 }
+}
 
 /// What came of executing a change here.
 pub(super) struct Executed {
@@ -85,6 +91,8 @@ pub(super) struct Held {
     pub(super) unread: u64,
     /// The changes that were made in it.
     pub(super) changes: u64,
+    /// After so many more locks and unlocks at the replicas, the mount asks for their custody.
+    pub(super) locks_to_custody: u32,
     /// Files that had no name at the grant.
     unnamed: BTreeSet<Ino>,
     /// The memory that the files take.
@@ -128,6 +136,7 @@ impl Held {
             absent: Absent::default(),
             unread: 0,
             changes: 0,
+            locks_to_custody: CALLS,
             unnamed: BTreeSet::new(),
             bytes: 0,
             used: Mono(0),
@@ -341,6 +350,20 @@ impl Held {
         }
     }
 
+    /// Executes an operation on these locks of one of its files.
+    pub(super) fn lock(
+        &mut self,
+        last: Ino,
+        call: Call,
+        (ino, locks): (Ino, &mut FileLocks),
+    ) -> Outcome {
+        let mut admitted = self.admit(last, call)?;
+        admitted.sweeps = false;
+        locks.lend(&mut self.tree, (ino, SESSION), |tree| {
+            execute(tree, &circumstances(Wall(0)), admitted, &mut Vec::new())
+        })
+    }
+
     /// Executes a change with this charge, for which so much of the budget is left.
     pub(super) fn change(
         &mut self,
@@ -353,13 +376,7 @@ impl Held {
         if next + NUMBERS_AT_ONCE > last.0 {
             return Executed::failed(Errno::EBUSY);
         }
-        let circumstances = Circumstances {
-            client: CLIENT,
-            session: SESSION,
-            now: time.into(),
-            seq: Seq(0),
-            founders: 1,
-        };
+        let circumstances = circumstances(time);
         let (removed, before) = (self.removes_absent(&call.operation), self.tree.steps());
         let admitted = match self.admit(last, call) {
             Ok(admitted) => admitted,

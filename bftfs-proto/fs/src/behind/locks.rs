@@ -1,13 +1,30 @@
 //! The forms of operations on locks. Those with a class also work in a delegation, at level 2.
 
-use crate::operation::{LockClass, Operation};
+use crate::attributes::Ino;
+use crate::operation::{LockClass, LockQuestion, Operation};
 
-/// A lock that this mount had granted alone would be lost with its delegation, while a program
-/// relies on it. And limits and deadlocks concern all files at once.
+/// Whether an operation takes, tests or releases locks. It is never logged: a log can be lost while
+/// a program relies on its lock.
 pub(super) fn is_of_locks(operation: &Operation) -> bool {
-    matches!(operation, Operation::CancelLock { .. } | Operation::ReleaseLocks { .. })
-        || with_class(operation).is_some()
-        || without_class(operation).is_some()
+    locked_file(operation).is_some()
+        && !matches!(operation, Operation::DoubtLocks { .. } | Operation::ConfirmLocks { .. })
+}
+
+/// The file whose locks an operation uses in any way.
+pub(super) fn locked_file(operation: &Operation) -> Option<Ino> {
+    let (Operation::SetLock { ino, .. }
+    | Operation::SetLockOf { ino, .. }
+    | Operation::GetLock { ino, .. }
+    | Operation::GetLockOf { ino, .. }
+    | Operation::CancelLock { ino, .. }
+    | Operation::CancelLockOf { ino, .. }
+    | Operation::ReleaseLocks { ino, .. }
+    | Operation::DoubtLocks { ino, .. }
+    | Operation::ConfirmLocks { question: LockQuestion { ino, .. } }) = *operation
+    else {
+        return None;
+    };
+    Some(ino)
 }
 
 /// The form for a holder of an operation that names no class.

@@ -174,6 +174,8 @@ impl WriteBehind {
             }
         }
         self.log.clear();
+        self.custodies.give_all_back();
+        self.send_custodies();
         self.strays = Some(BTreeSet::new());
         let held = core::mem::take(&mut self.held);
         let blocked = core::mem::take(&mut self.blocked);

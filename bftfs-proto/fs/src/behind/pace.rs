@@ -104,7 +104,11 @@ impl WriteBehind {
     ) {
         let (bytes, is_ordered) = match request {
             Request::Log(sent) => (sent.bytes, true),
-            Request::Grant | Request::Budget | Request::Knock | Request::Mkdir(..) => (0, true),
+            Request::Grant
+            | Request::Budget
+            | Request::Custody(_)
+            | Request::Knock
+            | Request::Mkdir(..) => (0, true),
             Request::Pass(passed) => (passed.bulk_bytes(), !passed.how.is_read()),
             Request::Search(..)
             | Request::Outside(..)

@@ -17,7 +17,7 @@ use crate::operation::{Operation, Outcome, Response, access};
 
 use super::absent::ALL;
 use super::held::{Executed, Missing};
-use super::locks::{is_of_locks, with_class, without_class};
+use super::locks::{is_of_locks, locked_file, with_class, without_class};
 use super::log::{CALL_BYTES_MAX, Entry, size_in_log};
 use super::lost::is_durable;
 use super::waits::Waiting;
@@ -59,6 +59,9 @@ impl WriteBehind {
         let operation = &mut submission.call.operation;
         if self.lost.forbids(operation) {
             return Route::Taken(Some(Err(Errno::EIO)));
+        }
+        if let Some(last) = self.custodies.delegation_for(operation) {
+            return Route::Taken(self.take_here(last, submission, known));
         }
         let files = operation.files().unwrap_or_default();
         let homes = files.iter().map(|ino| self.home_of(*ino)).collect::<Vec<_>>();
@@ -120,6 +123,9 @@ impl WriteBehind {
 
     /// Executes an operation in a delegation that stands.
     pub(super) fn execute(&mut self, last: Ino, submission: Submission) -> Option<Outcome> {
+        if let Some(ino) = locked_file(&submission.call.operation) {
+            return self.lock_here(last, ino, submission);
+        }
         if submission.call.operation.level() > self.terms.level {
             return self.leave_to_replicas(last, submission);
         }
@@ -258,7 +264,7 @@ impl WriteBehind {
         all.find(|(_, held)| held.is_named(*parent, name)).map(|(last, _)| *last)
     }
 
-    fn pass_after_log(&mut self, submission: Submission) {
+    pub(super) fn pass_after_log(&mut self, submission: Submission) {
         if self.log.is_empty() {
             self.pass(submission);
         } else {
@@ -289,6 +295,8 @@ impl WriteBehind {
             return self.send(Request::Mkdir(submission, parent, name), encoded, how);
         }
         if is_ordered && is_of_locks(operation) {
+            // It would be refused before the return of a custody.
+            self.send_custodies();
             how = How::Fenced;
         }
         let may_hold = self.terms.has_budget() && (is_ordered || self.settings.delegates);

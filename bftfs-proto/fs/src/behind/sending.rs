@@ -15,8 +15,9 @@ use super::log::Sent;
 use super::{CachedRead, Request, WriteBehind, home_of};
 
 impl WriteBehind {
-    /// Sends the parts of the log that are due, and returns delegations.
+    /// Sends the parts of the log that are due, and returns delegations and custodies.
     pub(crate) fn send_log(&mut self) {
+        self.send_custodies();
         while self.is_log_ready() {
             let (held, strays) = (&self.held, self.strays.iter().flatten().copied());
             let returned = |position| {
@@ -114,11 +115,13 @@ impl WriteBehind {
     }
 
     pub(super) fn give_back(&mut self, last: Ino) {
+        self.custodies.give_back(last);
         self.held.get_mut(&last).into_iter().for_each(|held| held.is_returning = true);
         self.log.hurry();
     }
 
     pub(super) fn give_all_back(&mut self) {
+        self.custodies.give_all_back();
         self.held.values_mut().for_each(|held| held.is_returning = true);
         self.log.hurry();
     }

@@ -6,9 +6,10 @@ use alloc::format;
 
 use bftfs_proto::types::SessionId;
 
-use super::Tables;
-use crate::attributes::FileType;
-use crate::layout::FILE_BYTES_MAX;
+use super::{Tables, record};
+use crate::attributes::{FileType, Ino};
+use crate::layout::{self, FILE_BYTES_MAX};
+use crate::sessions::locks::custody::Custody;
 use crate::sessions::locks::{Claim, FileLocks, SessionLocks};
 
 impl FileLocks {
@@ -28,6 +29,21 @@ impl FileLocks {
 }
 
 impl Tables {
+    /// A custody belongs to a session that is or was a holder. Nobody else has its files or their
+    /// locks, and nobody waits for one. Those tables come before.
+    pub(super) fn read_custody(&mut self, key: &[u8], bytes: &[u8]) -> Option<()> {
+        let Custody { first, session } = record(bytes)?;
+        let last = layout::number_of(key).map(Ino).filter(|last| first <= *last)?;
+        let is_own = |locks: &FileLocks| {
+            locks.waiting.is_empty() && locks.held.iter().all(|it| it.owner.session == session)
+        };
+        let is_alone = self.holders.contains_key(&session)
+            && self.delegations.range(first..=last).all(|(_, held)| held.session == session)
+            && self.locks.range(first..=last).all(|(_, locks)| is_own(locks));
+        self.require(is_alone, || format!("session {session} cannot keep the locks in {first}"));
+        Some(())
+    }
+
     pub(super) fn check_locks(&mut self) {
         let mut sessions: BTreeMap<SessionId, SessionLocks> = BTreeMap::new();
         for (ino, locks) in self.locks.clone() {

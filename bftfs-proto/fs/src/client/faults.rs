@@ -60,6 +60,8 @@ faults! {
     ReportAgain = "report-again";
     /// A request for a lock that the replicas have queued counts as granted.
     GrantQueued = "grant-queued";
+    /// The locks that the client has granted itself are not handed back to the replicas.
+    ForgetLocalLocks = "forget-local-locks";
     /// Files stay usable when their locks end with the session.
     KeepLostLocks = "keep-lost-locks";
     /// A wait for a lock relies on its notification.

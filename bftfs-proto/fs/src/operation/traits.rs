@@ -88,6 +88,8 @@ impl Operation {
             | Self::ListHistory
             | Self::ChangeHistory(_)
             | Self::ReportHistory { .. }
+            | Self::TakeCustody { .. }
+            | Self::ReturnCustody { .. }
             | Self::RetainedTop { .. }
             | Self::Records { .. } => false,
         }
@@ -167,6 +169,8 @@ impl Operation {
             | Self::ListHistory
             | Self::ChangeHistory(_)
             | Self::ReportHistory { .. }
+            | Self::TakeCustody { .. }
+            | Self::ReturnCustody { .. }
             | Self::RetainedTop { .. }
             | Self::Records { .. } => None,
         }
@@ -174,6 +178,7 @@ impl Operation {
 
     /// The name of the operation, for counters and logs.
     #[must_use]
+    #[expect(clippy::too_many_lines, reason = "a table: one line for each operation")]
     pub const fn name(&self) -> &'static str {
         match self {
             Self::Null => "null",
@@ -209,6 +214,8 @@ impl Operation {
             Self::ReleaseLocks { .. } => "release-locks",
             Self::DoubtLocks { .. } => "doubt-locks",
             Self::ConfirmLocks { .. } => "confirm-locks",
+            Self::TakeCustody { .. } => "take-lock-custody",
+            Self::ReturnCustody { .. } => "return-lock-custody",
             Self::SetClient { .. } => "set client",
             Self::RevokeClient { .. } => "revoke client",
             Self::ListClients { .. } => "list clients",
@@ -322,6 +329,8 @@ impl Operation {
             | Self::ListHistory
             | Self::ChangeHistory(_)
             | Self::ReportHistory { .. }
+            | Self::TakeCustody { .. }
+            | Self::ReturnCustody { .. }
             | Self::RetainedTop { .. } => 3,
         }
     }
@@ -401,6 +410,8 @@ impl Operation {
             | Self::ListHistory
             | Self::ChangeHistory(_)
             | Self::ReportHistory { .. }
+            | Self::TakeCustody { .. }
+            | Self::ReturnCustody { .. }
             | Self::RetainedTop { .. }
             | Self::ReclaimGrant { .. } => false,
         }
@@ -504,6 +515,8 @@ impl Operation {
             | Self::ListHistory
             | Self::ChangeHistory(_)
             | Self::ReportHistory { .. }
+            | Self::TakeCustody { .. }
+            | Self::ReturnCustody { .. }
             | Self::Records { .. } => (None, None),
         };
         first.into_iter().chain(second)

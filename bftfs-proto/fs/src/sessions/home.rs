@@ -200,7 +200,9 @@ impl Writer<'_> {
             !has(self.tree, Feature::GrantedRules) || self.reader().is_below_root(home.top)
         };
         let (last, home) = found.filter(is_own).ok_or(Errno::EOPNOTSUPP)?;
-        if home.shared_until.is_some_and(|until| until > self.now) {
+        if home.shared_until.is_some_and(|until| until > self.now)
+            || self.reader().has_custody((home.top, last))
+        {
             return Err(Errno::EAGAIN);
         }
         let holder = self.reader().holder().unwrap_or_default();

@@ -9,6 +9,7 @@
 //! when they ask again.
 
 mod claim;
+pub(crate) mod custody;
 mod doubt;
 mod record;
 
@@ -230,6 +231,7 @@ impl Reader<'_> {
     /// remove.
     pub(crate) fn get_lock(&self, ino: Ino, asked @ (lock, _): (Lock, LockClass)) -> Outcome {
         self.check_lock(ino, &self.inode(ino)?, &lock)?;
+        self.check_custody(ino)?;
         let claim = Claim::new(self.session, asked);
         let locks = self.file_locks(ino);
         let found = match lock.kind {
@@ -317,6 +319,7 @@ impl Writer<'_> {
         if lock.kind == LockKind::Write && !claim.is_flock() {
             reader.check_write_open(ino, &inode)?;
         }
+        reader.check_custody(ino)?;
         let before = reader.file_locks(ino);
         let mut after = before.clone();
         let granted = lock.kind == LockKind::Unlock || after.blockers(&claim).next().is_none();
@@ -364,6 +367,7 @@ impl Writer<'_> {
         if asked.0.kind == LockKind::Unlock {
             return Err(Errno::EINVAL);
         }
+        self.reader().check_own_custody(ino)?;
         let claim = Claim::new(self.session, asked);
         let before = self.reader().file_locks(ino);
         let mut after = before.clone();
@@ -384,6 +388,7 @@ impl Writer<'_> {
 
     /// Removes all locks and waits of an owner on one file.
     pub(crate) fn release_locks(&mut self, ino: Ino, owner: u64) -> Outcome {
+        self.reader().check_own_custody(ino)?;
         let owner = Owner { session: self.session, number: owner };
         self.release_locks_of(ino, |other| other == owner);
         Ok(Response::Done)

@@ -2,6 +2,7 @@
 
 mod atime;
 mod closes;
+mod custody;
 mod input;
 mod late;
 mod locks;

@@ -411,6 +411,14 @@ impl Rig {
         self.order_as(ADMIN, operation)
     }
 
+    /// All replicas get today's program.
+    pub(crate) fn raise_level(&mut self) {
+        for id in 0..4 {
+            let report = Operation::ReportLevel { level: LEVEL };
+            self.order_as(ReplicaId(id).as_client(), report).unwrap();
+        }
+    }
+
     /// The replicas take a delegation away. Its holder has not heard that it was wanted.
     pub(crate) fn reclaim(&mut self, top: Ino) {
         let before = self.nudges.len();

@@ -143,6 +143,8 @@ pub(super) fn aim(operation: &mut Operation, model: &Reference) {
         | Operation::CancelLockOf { .. }
         | Operation::DoubtLocks { .. }
         | Operation::ConfirmLocks { .. }
+        | Operation::TakeCustody { .. }
+        | Operation::ReturnCustody { .. }
         | Operation::Tmpfile { .. }
         | Operation::Accessed { .. }
         | Operation::SetCapacity { .. }

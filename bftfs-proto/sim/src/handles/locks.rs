@@ -25,6 +25,8 @@ struct Claim {
     is_of_first_session: bool,
     /// A number that tells the order of grants.
     granted: Option<u64>,
+    /// Whether that took no time.
+    is_local: bool,
     /// Whether its program counts on the lock.
     is_held: bool,
     /// When its program learned that it has no lock.
@@ -42,6 +44,7 @@ impl Claim {
             class,
             is_of_first_session: true,
             granted: None,
+            is_local: false,
             is_held: false,
             ended_at: u64::MAX,
         }
@@ -71,18 +74,28 @@ pub(super) struct Locks {
     /// With the class that most of their locks have.
     files: Vec<(Ino, LockClass)>,
     claims: RefCell<BTreeMap<u64, Claim>>,
+    /// Until then, or until an outage, only the mount that made them uses them.
+    private_until: u64,
 }
 
 impl Locks {
-    /// Makes the files. Those in `home` may be delegated.
-    pub(super) async fn new(me: &Process<'_>, home: Ino) -> Returns<Self> {
-        let mut files = Vec::new();
+    /// Makes the files. Those in `home` may be delegated, and their locks be in custody.
+    pub(super) async fn new(me: &Process<'_>, home: Ino, are_used: bool) -> Returns<Self> {
+        let (mut files, is_private) = (Vec::new(), are_used && me.one_in(2));
         for _ in 0..me.draw(1..3) {
-            let file = me.create(me.pick(&[ROOT, home]), me.new_name()).await?;
+            let parent = if is_private { home } else { me.pick(&[ROOT, home]) };
+            let file = me.create(parent, me.new_name()).await?;
             me.sync(file).await?;
+            if is_private {
+                let claim = Claim::new(me, file, LockClass::Fcntl);
+                for kind in [LockKind::Read, LockKind::Unlock] {
+                    me.call(claim.call(kind, false)).await?;
+                }
+            }
             files.push((file.ino, me.pick(&[LockClass::Fcntl, LockClass::Flock])));
         }
-        Ok(Self { files, claims: RefCell::default() })
+        let private_until = if is_private { me.now() + me.draw(0..2 * SECOND) } else { 0 };
+        Ok(Self { files, claims: RefCell::default(), private_until })
     }
 
     fn update(&self, me: &Process<'_>, change: impl FnOnce(&mut Claim)) {
@@ -98,6 +111,9 @@ impl Locks {
     }
 
     pub(super) async fn work(&self, me: &Process<'_>) -> Returns {
+        if me.mount != 0 {
+            me.until(self.private_until, |kernel| kernel.troubles.outage.is_some()).await;
+        }
         let (ino, usual) = me.pick(&self.files);
         let class = me.pick(&[usual, usual, usual, LockClass::Fcntl, LockClass::Flock]);
         let mut claim = Claim::new(me, me.open(ino, true).await?, class);
@@ -130,13 +146,18 @@ impl Locks {
     async fn take(&self, me: &Process<'_>, claim: Claim, wait: Option<u64>) -> Returns {
         let (began, was_held) = (me.now(), self.rivals(&claim).iter().any(|it| it.is_held));
         self.claims.borrow_mut().insert(me.id, claim);
+        let outage = me.kernel().troubles.outage.clone().filter(|it| it.time.contains(&began));
+        let away = outage.map(|outage| outage.mount).filter(|mount| *mount != me.mount);
+        let is_unknown = |it: &Claim| it.is_held && it.is_local && Some(it.mount) == away;
+        me.note(Case::AwayWithLocalLock, self.rivals(&claim).iter().any(is_unknown));
         let call = claim.call(claim.lock.kind, wait.is_some());
         let result = me.call_until(call, wait.unwrap_or(u64::MAX)).await.map(drop);
         let rivals = self.rivals(&claim);
         if result.is_ok() {
             let is_of_first_session = !me.kernel().mounts[me.mount].has_lost_session;
-            let granted = Some(me.number());
-            let claim = Claim { is_of_first_session, granted, is_held: true, ..claim };
+            let (granted, is_local) = (Some(me.number()), me.now() == began);
+            me.note(Case::LockedLocally, is_local);
+            let claim = Claim { is_of_first_session, granted, is_local, is_held: true, ..claim };
             self.claims.borrow_mut().insert(me.id, claim);
             for rival in rivals.iter().filter(|rival| rival.is_held) {
                 me.require(rival.may_be_lost(me) || claim.may_be_lost(me), || {

@@ -95,7 +95,7 @@ impl<'a> Script<'a> {
                 homes.push(me.mkdir(ROOT, me.new_name()).await?);
             }
         }
-        let locks = Locks::new(&first, homes[0]).await?;
+        let locks = Locks::new(&first, homes[0], jobs.contains(&Job::Lock)).await?;
         let scans = if jobs.contains(&Job::Scan) { Some(Scans::new(&first).await?) } else { None };
         first.exit().await;
         let (at_home, (shells, spool, syncs)) = (first.pick(&[0, 2, 4, 4]), Default::default());

@@ -7,6 +7,7 @@ mod byzantine;
 mod caches;
 #[cfg(feature = "faults")]
 mod controls;
+mod custody;
 mod diaries;
 mod drip;
 mod handles;

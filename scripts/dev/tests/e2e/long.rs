@@ -122,6 +122,14 @@ fn a_replica_can_go_back_to_0_2_0_until_the_level_is_3() {
 }
 
 #[test]
+fn local_locks_exclude_a_mount_of_0_2_0_after_a_recall_and_after_a_reclaim() {
+    let old = released(RELEASE_0_2_0).expect("the release is built");
+    for is_frozen in [false, true] {
+        with_options(|_| {}, |lab| crate::custody::excludes(lab, Some(old.clone()), is_frozen));
+    }
+}
+
+#[test]
 fn a_mount_of_0_2_0_loses_nothing_while_a_thief_is_at_work_and_the_others_recover() {
     ransom::rehearse(Some(released(RELEASE_0_2_0).expect("the release is built")), ransom::PLACES);
 }

@@ -8,6 +8,7 @@ mod andrew;
 mod behind;
 mod bench;
 mod crashes;
+mod custody;
 mod damage;
 mod ending;
 mod evidence;

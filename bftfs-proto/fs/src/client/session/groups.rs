@@ -144,6 +144,8 @@ fn needs(Call { credentials, operation }: &Call) -> Vec<Need> {
         | Operation::CancelLockOf { .. }
         | Operation::DoubtLocks { .. }
         | Operation::ConfirmLocks { .. }
+        | Operation::TakeCustody { .. }
+        | Operation::ReturnCustody { .. }
         | Operation::Redelegate { .. }
         | Operation::Blocks { .. }
         | Operation::At { .. }

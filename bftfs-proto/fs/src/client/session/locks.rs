@@ -1,7 +1,7 @@
 //! Locks: fcntl(2) and flock(2).
 //!
-//! The replicas hold all locks. A flock is a lock of the whole file, of a class of its own, whose
-//! owner is the open file.
+//! The replicas hold the locks, or the layer below in their place (`behind/custody.rs`). A flock is
+//! a lock of the whole file, of a class of its own, whose owner is the open file.
 //!
 //! A POSIX lock is released when its process closes any descriptor of the file: FUSE's FLUSH. The
 //! lock of an open file is released with its last descriptor: RELEASE, which names the owner only

@@ -72,6 +72,7 @@ impl LockQuestion {
 impl Writer<'_> {
     /// [`Operation::DoubtLocks`](crate::Operation::DoubtLocks).
     pub(crate) fn doubt_locks(&mut self, ino: Ino, owner: u64) -> Outcome {
+        self.reader().check_own_custody(ino)?;
         let owner = Owner { session: self.session, number: owner };
         let before = self.reader().file_locks(ino);
         let mut after = before.clone();
@@ -97,6 +98,7 @@ impl Writer<'_> {
 
     /// [`Operation::ConfirmLocks`](crate::Operation::ConfirmLocks).
     pub(crate) fn confirm_locks(&mut self, question: LockQuestion) -> Outcome {
+        self.reader().check_own_custody(question.ino)?;
         let owner = Owner { session: self.session, number: question.owner };
         // Other locks are newer, perhaps of another file with the same owner number.
         let is_meant = |held: &Claim| held.owner == owner && held.sort.in_doubt;

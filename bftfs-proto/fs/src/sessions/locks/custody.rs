@@ -1,0 +1,230 @@
+//! Custody: one session keeps the locks of a range of files itself (decision 0030).
+//!
+//! Only the holder of their delegation gets it. But it does not end with the delegation, because
+//! programs may rely on locks that only their mount knows. It ends when the session hands the locks
+//! back, or is closed. Until then the records of these locks are out of date, and every operation
+//! that needs them is refused with EBUSY.
+//!
+//! Nobody waits for a lock in custody, so no deadlock leads through one. The mount's side is
+//! `behind/custody.rs`. Change a rule in the model first: `sim/tests/sim/custody.rs`.
+
+use alloc::collections::BTreeMap;
+use alloc::vec::Vec;
+use core::ops::RangeInclusive;
+
+use bftfs_proto::types::SessionId;
+use bftfs_state::Tree;
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+
+use super::{Claim, FILE_LOCKS_MAX, FileLocks, Record as _};
+use crate::attributes::{FileType, Ino};
+use crate::errno::Errno;
+use crate::layout::{self, FILE_BYTES_MAX, Inode, one, table};
+use crate::level::{Feature, has};
+use crate::operation::{Outcome, Response};
+use crate::sessions::delegation::DELEGATIONS_MAX;
+use crate::state::{Reader, Writer};
+
+/// The most locks that a mount keeps itself. The replicas take so many back whatever their own
+/// limits are, and give no custody to a session that has more.
+pub(crate) const CUSTODY_LOCKS_MAX: usize = if cfg!(test) { 4 } else { 512 };
+/// More than the encoding of one lock takes, in bytes.
+const LOCK_BYTES_MAX: usize = 64;
+
+// Each lock that is handed back may split another.
+const _: () = assert!(2 * CUSTODY_LOCKS_MAX <= FILE_LOCKS_MAX);
+
+/// A custody. Its key has the last number of the range.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Custody {
+    pub(crate) first: Ino,
+    pub(crate) session: SessionId,
+}
+
+/// The locks of one session, by file. None is waited for.
+#[derive(Debug, Default)]
+pub(crate) struct LockTable(BTreeMap<Ino, FileLocks>);
+
+impl LockTable {
+    /// The number of locks.
+    pub(crate) fn len(&self) -> usize {
+        self.0.values().map(FileLocks::len).sum()
+    }
+
+    pub(crate) fn get(&self, ino: Ino) -> FileLocks {
+        self.0.get(&ino).cloned().unwrap_or_default()
+    }
+
+    pub(crate) fn set(&mut self, ino: Ino, locks: FileLocks) {
+        if locks.held.is_empty() {
+            self.0.remove(&ino);
+        } else {
+            self.0.insert(ino, locks);
+        }
+    }
+
+    /// Each lock with its file and its user.
+    pub(crate) fn encode(&self) -> Bytes {
+        let mut all = Vec::new();
+        for (ino, FileLocks { held, users, .. }) in &self.0 {
+            all.extend(held.iter().map(|it| (ino, it, users.get(&it.owner).unwrap_or(&0))));
+        }
+        postcard::to_allocvec(&all).expect("locks serialise into memory").into()
+    }
+
+    /// Decodes locks, and gives them to a session. `None` if they are malformed, too many, or of
+    /// other files.
+    fn decode(bytes: &[u8], files: &RangeInclusive<Ino>, session: SessionId) -> Option<Self> {
+        let bytes = (bytes.len() <= CUSTODY_LOCKS_MAX * LOCK_BYTES_MAX).then_some(bytes)?;
+        let all: Vec<(Ino, Claim, u32)> = postcard::from_bytes(bytes).ok()?;
+        let is_sound = |(ino, claim, _): &(Ino, Claim, u32)| {
+            files.contains(ino) && claim.start <= claim.end && claim.end <= FILE_BYTES_MAX
+        };
+        if all.len() > CUSTODY_LOCKS_MAX || !all.iter().all(is_sound) {
+            return None;
+        }
+        let mut table = Self::default();
+        for (ino, mut claim, user) in all {
+            claim.owner.session = session;
+            let locks = table.0.entry(ino).or_default();
+            locks.hold(&claim);
+            locks.set_user(claim.owner, user);
+        }
+        Some(table)
+    }
+
+    /// Decodes what [`Writer::take_custody`] returns: the files, and their locks.
+    pub(crate) fn taken(bytes: &[u8], session: SessionId) -> Option<(RangeInclusive<Ino>, Self)> {
+        let ((first, last), locks) = postcard::take_from_bytes(bytes).ok()?;
+        Some((first..=last, Self::decode(locks, &(first..=last), session)?))
+    }
+}
+
+impl FileLocks {
+    /// Has `execute` find these locks of a file in a tree that has none, and takes them out again.
+    pub(crate) fn lend(
+        &mut self,
+        tree: &mut Tree,
+        (ino, session): (Ino, SessionId),
+        execute: impl FnOnce(&mut Tree) -> Outcome,
+    ) -> Outcome {
+        let key = layout::locks_key(ino);
+        tree.insert(&key, core::mem::take(self).encode());
+        let outcome = execute(tree);
+        *self = Self::load(tree, &key);
+        tree.remove(&key);
+        tree.remove(&layout::session_locks_key(session));
+        tree.remove(&layout::locked_key(session, ino));
+        outcome
+    }
+}
+
+fn key(last: Ino) -> [u8; 9] {
+    one(table::CUSTODY, last.0)
+}
+
+/// The custodies that end at this file or later: their files and sessions.
+fn from(tree: &Tree, ino: Ino) -> impl Iterator<Item = (RangeInclusive<Ino>, SessionId)> {
+    let records = || tree.range(&key(ino), &[table::CUSTODY + 1]);
+    has(tree, Feature::LockCustody).then(records).into_iter().flatten().map(|(key, record)| {
+        let Custody { first, session } = layout::decode(record);
+        (first..=Ino(layout::number_of(key).expect("a custody's key has a number")), session)
+    })
+}
+
+fn find(tree: &Tree, ino: Ino) -> Option<(RangeInclusive<Ino>, SessionId)> {
+    from(tree, ino).next().filter(|(files, _)| files.contains(&ino))
+}
+
+/// The session of each custody.
+pub(crate) fn custodians(tree: &Tree) -> impl Iterator<Item = SessionId> {
+    from(tree, Ino(0)).map(|(_, session)| session)
+}
+
+impl Reader<'_> {
+    /// Whether a session keeps locks in this range.
+    pub(crate) fn has_custody(&self, (first, last): (Ino, Ino)) -> bool {
+        from(self.tree, first).next().is_some_and(|(files, _)| *files.start() <= last)
+    }
+
+    /// EBUSY if any session keeps the locks of this file.
+    pub(super) fn check_custody(&self, ino: Ino) -> Result<(), Errno> {
+        find(self.tree, ino).map_or(Ok(()), |_| Err(Errno::EBUSY))
+    }
+
+    /// EBUSY if this session does. For operations on its own locks: others have none there.
+    pub(super) fn check_own_custody(&self, ino: Ino) -> Result<(), Errno> {
+        self.own_custody(ino).map_or(Ok(()), |_| Err(Errno::EBUSY))
+    }
+
+    fn own_custody(&self, ino: Ino) -> Option<RangeInclusive<Ino>> {
+        find(self.tree, ino).filter(|(_, session)| *session == self.session).map(|it| it.0)
+    }
+
+    fn locks_within(&self, files: &RangeInclusive<Ino>) -> impl Iterator<Item = (Ino, FileLocks)> {
+        let [from, below] = [*files.start(), Ino(files.end().0 + 1)].map(layout::locks_key);
+        self.tree.range(&from, &below).map(|(key, _)| {
+            let ino = layout::number_of(key).expect("the key of locks has a number");
+            (Ino(ino), FileLocks::load(self.tree, key))
+        })
+    }
+
+    /// The range of a delegated file, if this session can get custody of its locks.
+    fn vacant_custody(&self, ino: Ino) -> Option<RangeInclusive<Ino>> {
+        let (last, delegation) = self.delegation(ino).filter(|_| self.holds_file(ino))?;
+        let files = delegation.top..=last;
+        let own = custodians(self.tree).filter(|session| *session == self.session);
+        // No other session has locks or a custody there: either keeps files from being delegated.
+        let is_vacant = own.count() < DELEGATIONS_MAX as usize
+            && self.session_locks(self.session).claims <= CUSTODY_LOCKS_MAX as u64
+            && self.locks_within(&files).all(|(_, locks)| locks.waiting.is_empty());
+        is_vacant.then_some(files)
+    }
+}
+
+impl Writer<'_> {
+    /// [`Operation::TakeCustody`](crate::Operation::TakeCustody). The records stay, so that it can
+    /// be repeated if its answer is lost.
+    pub(crate) fn take_custody(&mut self, ino: Ino) -> Outcome {
+        let reader = self.reader();
+        let files = reader.own_custody(ino).or_else(|| reader.vacant_custody(ino));
+        let files = files.ok_or(Errno::EAGAIN)?;
+        let locks = LockTable(reader.locks_within(&files).collect());
+        let (first, last) = files.into_inner();
+        layout::store(self.tree, &key(last), &Custody { first, session: self.session });
+        let mut answer = postcard::to_allocvec(&(first, last)).expect("numbers serialise");
+        answer.extend(locks.encode());
+        Ok(Response::Data(answer.into()))
+    }
+
+    /// [`Operation::ReturnCustody`](crate::Operation::ReturnCustody). It asks for no permission:
+    /// programs have these locks already.
+    pub(crate) fn return_custody(&mut self, ino: Ino, locks: &[u8]) -> Outcome {
+        let Some(files) = self.reader().own_custody(ino) else { return Ok(Response::Done) };
+        let LockTable(mut all) =
+            LockTable::decode(locks, &files, self.session).ok_or(Errno::EINVAL)?;
+        // A file may have been removed, or its creation lost.
+        all.retain(|ino, _| {
+            let inode: Option<Inode> = layout::load(self.tree, &layout::inode_key(*ino));
+            inode.is_some_and(|inode| inode.kind == FileType::Regular)
+        });
+        for (ino, _) in self.reader().locks_within(&files) {
+            all.entry(ino).or_default();
+        }
+        for (ino, after) in all {
+            let before = self.reader().file_locks(ino);
+            self.save_locks(ino, &before, after);
+        }
+        self.tree.remove(&key(*files.end()));
+        Ok(Response::Done)
+    }
+
+    /// The session ended.
+    pub(crate) fn end_custodies(&mut self) {
+        let own = from(self.tree, Ino(0)).filter(|(_, session)| *session == self.session);
+        for (files, _) in own.collect::<Vec<_>>() {
+            self.tree.remove(&key(*files.end()));
+        }
+    }
+}
