@@ -34,6 +34,7 @@ mod contents;
 mod directories;
 mod groups;
 mod handles;
+mod kept;
 mod known;
 mod listing;
 mod locks;
@@ -47,6 +48,7 @@ mod truncate;
 
 use std::fmt;
 use std::sync::Arc;
+use std::time::Duration;
 
 use bftfs_fs::client::is_of_snapshots;
 use bftfs_fs::{Ino, Operation};
@@ -64,6 +66,7 @@ use crate::session::wire::Answer;
 use crate::session::{Backend, Completion, Connection, Error, Session};
 use groups::Groups;
 use handles::{Handle, Handles};
+use kept::Kept;
 use known::Known;
 use lookups::Lookups;
 
@@ -77,6 +80,7 @@ struct Inner<C> {
     policy: Policy,
     groups: Groups,
     handles: Handles,
+    kept: Kept,
     known: Known,
     lookups: Lookups,
     mapped: Mapped,
@@ -101,12 +105,24 @@ impl<C: Backend> Volume<C> {
     /// The file system of the cluster behind `connection`. A mode alone is a policy, too.
     #[must_use]
     pub fn new(connection: Connection<C>, policy: impl Into<Policy>) -> Self {
-        let policy = policy.into();
+        Self::with_actimeo(connection, policy.into(), Duration::ZERO, 0)
+    }
+
+    /// The same with `-o actimeo`: names, attributes and contents may be as old as `lifetime`. If
+    /// the policy has no cache, contents take up to `cache_bytes`.
+    #[must_use]
+    pub fn with_actimeo(
+        connection: Connection<C>,
+        policy: Policy,
+        lifetime: Duration,
+        cache_bytes: usize,
+    ) -> Self {
         let inner = Inner {
             session: Session::new(connection, policy.of_reads()),
             policy,
             groups: Groups::new(policy.kernel_checks),
             handles: Handles::default(),
+            kept: Kept::new(lifetime, (!policy.caches).then_some(cache_bytes)),
             known: Known::default(),
             lookups: Lookups::default(),
             mapped: Mapped::default(),
@@ -138,6 +154,10 @@ impl<C: Backend> Volume<C> {
     /// The directories that the kernel knows.
     pub(crate) fn known(&self) -> &Known {
         &self.inner.known
+    }
+
+    pub(crate) fn kept(&self) -> &Kept {
+        &self.inner.kept
     }
 
     pub(crate) fn mapped(&self) -> &Mapped {

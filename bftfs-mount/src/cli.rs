@@ -8,7 +8,7 @@ use bftfs_net::input::{parse_bytes, parse_duration};
 use bftfs_ops::parse_http;
 use clap::{Parser, ValueEnum};
 
-use crate::options::{CacheLevel, MountOptions, OptionsError};
+use crate::options::{CacheLevel, MountOptions, OptionsError, actimeo};
 use crate::session::Mode;
 
 /// Mounts a bftfs cluster on a directory.
@@ -37,7 +37,9 @@ pub struct Cli {
     /// Mount options: allow_other, default_permissions, ro, rw, dev, nodev, suid, nosuid, exec,
     /// noexec, nosymfollow, hard, rdirplus, nordirplus, strictatime, relatime, noatime, nodiratime,
     /// cache=all, cache=read, cache=none, commit=TIME, sync, page_cache, snapdir=NAME, fsname=NAME,
-    /// subtype=NAME. See mount(8), mount.fuse3(8) and nfs(5).
+    /// subtype=NAME, actimeo=SECONDS. See mount(8), mount.fuse3(8) and nfs(5). With actimeo,
+    /// changes of other mounts may show that much later, until the file is opened or locked. It
+    /// excludes allow_other.
     #[arg(short = 'o', value_name = "OPTION,…", value_delimiter = ',')]
     pub options: Vec<String>,
     /// Memory for files in directories that only this mount uses, such as 512M; an eighth of the
@@ -125,6 +127,13 @@ pub enum UsageError {
     /// A cache in a mode that orders every read.
     #[error("-o cache has no effect in the mode strict, which orders every read: leave it out")]
     StrictCache,
+    /// `actimeo` on a mount for several users.
+    #[error(
+        "-o actimeo cannot be used with allow_other: names that the kernel keeps for one user \
+         would let others through directories that they may not search. Leave out one of them, or \
+         give each user a mount"
+    )]
+    SharedNames,
 }
 
 impl Cli {
@@ -145,6 +154,9 @@ impl Cli {
             && let Some(CacheLevel::Read | CacheLevel::All) = options.cache
         {
             return Err(UsageError::StrictCache);
+        }
+        if options.allow_other && !actimeo(&self.options).is_zero() {
+            return Err(UsageError::SharedNames);
         }
         Ok((mode, options))
     }

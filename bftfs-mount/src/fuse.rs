@@ -16,11 +16,11 @@ mod last_pages;
 mod locks;
 mod page_cache;
 mod replies;
+mod revalidation;
 mod writes;
 
 use std::fmt;
 use std::sync::Arc;
-use std::time::Duration;
 
 use fuser::{Generation, InitFlags, KernelConfig};
 use parking_lot::Mutex;
@@ -37,8 +37,6 @@ pub(crate) use page_cache::NEEDS_PAGE_CACHE;
 use locks::Interrupts;
 use page_cache::PageCache;
 
-/// The kernel asks for names and attributes each time (decision 0020).
-const NOT_KEPT: Duration = Duration::ZERO;
 /// Inode numbers are never reused.
 const GENERATION: Generation = Generation(0);
 /// The size of the largest write request.

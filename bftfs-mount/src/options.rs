@@ -100,7 +100,8 @@ pub enum OptionsError {
         "-o {0}: unknown option. Known are allow_other, default_permissions, ro, rw, dev, nodev, \
          suid, nosuid, exec, noexec, nosymfollow, hard, soft, rdirplus, nordirplus, strictatime, \
          relatime, noatime, diratime, nodiratime, cache=none, cache=read, cache=all, commit=TIME, \
-         sync, async, dirsync, lazytime, page_cache, snapdir=NAME, fsname=NAME, subtype=NAME"
+         sync, async, dirsync, lazytime, page_cache, actimeo=SECONDS, snapdir=NAME, fsname=NAME, \
+         subtype=NAME"
     )]
     Unknown(String),
     /// An option whose value is missing or has a comma, backslash or control character.
@@ -194,10 +195,13 @@ impl MountOptions {
 
     fn set_value(&mut self, word: &str) -> Result<(), OptionsError> {
         let (key, value) = word.split_once('=').unwrap_or((word, ""));
+        let time = || parse_duration(value).map_err(|_| OptionsError::Seconds(word.to_owned()));
         if key == "commit" {
-            self.commit =
-                parse_duration(value).map_err(|_| OptionsError::Seconds(word.to_owned()))?;
+            self.commit = time()?;
             return Ok(());
+        }
+        if key == "actimeo" {
+            return time().map(drop);
         }
         if key == "snapdir" {
             let is_name = value.len() <= NAME_BYTES_MAX && !value.contains(['/', '\0']);
@@ -309,6 +313,12 @@ pub(crate) fn snapshot_directory(words: &[String]) -> Option<SnapshotDirectory> 
         Some("") => None,
         Some(name) => Some(SnapshotDirectory::Always(name.to_owned().into())),
     }
+}
+
+/// The time of `actimeo` in valid options, which has no field for the same reason.
+pub(crate) fn actimeo(words: &[String]) -> Duration {
+    let value = words.iter().rev().find_map(|word| word.strip_prefix("actimeo="));
+    value.and_then(|value| parse_duration(value).ok()).unwrap_or_default()
 }
 
 fn flag_if(yes: bool, flag: MountFlags) -> MountFlags {

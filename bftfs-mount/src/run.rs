@@ -22,7 +22,7 @@ use crate::ending::Ending;
 use crate::fuse::{Fuse, Kernel};
 use crate::mappings::Mappings;
 use crate::ops::{MountFacts, OperatedMount};
-use crate::options::{CacheLevel, MountOptions, snapshot_directory};
+use crate::options::{CacheLevel, MountOptions, actimeo, snapshot_directory};
 use crate::rescue::{RescuePlaces, Rescuer};
 use crate::serve::Watch;
 use crate::session::{Backend, Completion, Connection, Error, Mode};
@@ -96,8 +96,9 @@ pub fn run(cli: Cli) -> Result<(), MountError> {
     if let Some(directory) = snapshot_directory(&cli.options) {
         connection.show_snapshots(directory);
     }
+    let policy = options.policy(mode).with_cache_bytes(cli.cache_bytes);
     let volume =
-        Volume::new(connection.clone(), options.policy(mode).with_cache_bytes(cli.cache_bytes));
+        Volume::with_actimeo(connection.clone(), policy, actimeo(&cli.options), cli.cache_bytes);
     let backlog = Arc::new(Backlog::new(connection, rescuer));
     let (stats, followers) = Default::default();
     let mount =

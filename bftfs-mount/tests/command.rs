@@ -37,6 +37,20 @@ fn wrong_usage_is_status_1() {
 }
 
 #[test]
+fn actimeo_needs_a_time_and_a_mount_of_one_user() {
+    let directory = tempfile::tempdir().expect("temporary directory");
+    let with =
+        |options, status, words| refused(&["-o", options, "."], directory.path(), status, words);
+    with("actimeo=3,allow_other", 1, "directories that they may not search");
+    with("allow_other,actimeo=0,actimeo=1ms", 1, "cannot be used with allow_other");
+    with("actimeo=3,allow_root", 1, "-o allow_root: unknown");
+    for wrong in ["actimeo", "actimeo=", "actimeo=-1", "actimeo=soon"] {
+        with(wrong, 1, "it needs a number of seconds");
+    }
+    with("actimeo=3,allow_other,actimeo=0", 2, "cluster.toml");
+}
+
+#[test]
 fn an_unusable_mount_point_is_status_32() {
     let directory = tempfile::tempdir().expect("temporary directory");
     let here = directory.path();

@@ -103,15 +103,17 @@ impl<C: Backend> Volume<C> {
         none: Result<Bytes, Error>,
         call: Completion<Bytes>,
     ) {
+        let has_none = |found: Attributes| !found.has_xattrs && found.kind != FileType::Symlink;
+        if self.kept().attributes(ino).is_some_and(|(kept, _)| has_none(kept)) {
+            return call.finish(none);
+        }
         if !self.inner.policy.caches {
             return self.ask(process, operation, call);
         }
         let (volume, who) = (self.clone(), self.last_credentials(process));
         let reader = who.clone();
         let next = move |call: Completion<_>, answer| match answer {
-            Ok(Attributes { has_xattrs: false, kind, .. }) if kind != FileType::Symlink => {
-                call.finish(none);
-            }
+            Ok(found) if has_none(found) => call.finish(none),
             _ => volume.client().ask(reader, operation, call, Completion::finish),
         };
         self.client().ask(who, Operation::Getattr { ino }, call, next);

@@ -9,6 +9,7 @@ use tracing::warn;
 use super::handles::Handle;
 use super::{Requester, Volume};
 use crate::session::pages::{self, Changes, Pages};
+use crate::session::wire::Answer;
 use crate::session::{Backend, Completion, Error};
 
 /// What a read is for.
@@ -66,7 +67,14 @@ impl<C: Backend> Volume<C> {
         self.write_as(handle, to, data, true, call);
     }
 
-    fn write_as(&self, handle: u64, to: WriteTo, data: &[u8], synced: bool, call: Completion<u32>) {
+    pub(crate) fn write_as<T: Answer + From<u32>>(
+        &self,
+        handle: u64,
+        to: WriteTo,
+        data: &[u8],
+        synced: bool,
+        call: Completion<T>,
+    ) {
         let file = match self.inner.handles.get(handle) {
             Ok(file) => file,
             Err(error) => return call.finish(Err(error)),
@@ -85,7 +93,13 @@ impl<C: Backend> Volume<C> {
         self.change(&file, parts, synced || file.how.synced, call);
     }
 
-    fn write_mapping(&self, file: &Handle, offset: u64, data: &[u8], call: Completion<u32>) {
+    fn write_mapping<T: From<u32> + 'static>(
+        &self,
+        file: &Handle,
+        offset: u64,
+        data: &[u8],
+        call: Completion<T>,
+    ) {
         // The remembered pages stay as they are.
         if self.connection().has_lost_locks(file.open) {
             return call.finish(Err(Error::IO));
@@ -113,7 +127,8 @@ impl<C: Backend> Volume<C> {
                      {error}"
                 );
             }
-            call.finish(answer.map(|_| u32::try_from(length).expect("a request of the kernel")));
+            let count = u32::try_from(length).expect("a request of the kernel");
+            call.finish(answer.map(|_| count.into()));
         });
     }
 
@@ -136,6 +151,7 @@ impl<C: Backend> Volume<C> {
         else {
             return;
         };
+        self.kept().paged(file.ino);
         let files = self.mapped();
         files.with_pages(file.ino, |pages| pages.overwrite(offset, data));
         // The kernel keeps those that were written whole, without reading them.

@@ -42,7 +42,9 @@ impl<C: Backend> Volume<C> {
         name: &[u8],
         call: Completion<Attributes>,
     ) {
-        self.lookup_by(FileCall::Resolve, process, (parent, name), call);
+        // With `actimeo` a stat(2) may not ask, and copy what a lookup is just storing.
+        let how = if self.kept().is_on() { FileCall::Plain } else { FileCall::Resolve };
+        self.lookup_by(how, process, (parent, name), call);
     }
 
     fn lookup_by(
@@ -65,7 +67,10 @@ impl<C: Backend> Volume<C> {
         let (volume, asked) = (self.clone(), how(Call { credentials: who, operation }));
         self.client().start(asked, call, move |call, answer: Result<Attributes, Error>| {
             volume.inner.lookups.found(process, answer.ok());
-            call.finish(answer.map_err(read_in(parent)));
+            let kept = volume.kept();
+            kept.looked_up(process, answer.ok().map(|found| found.ino));
+            // After ESTALE the kernel finds the directory that has taken the name of a removed one.
+            call.finish(if kept.is_on() { answer } else { answer.map_err(read_in(parent)) });
         });
     }
 

@@ -28,11 +28,21 @@ pub struct OpenHow {
 impl<C: Backend> Volume<C> {
     /// Opens a file and returns its handle.
     pub fn open(&self, process: Requester, ino: u64, how: OpenHow, call: Completion<u64>) {
+        self.open_as(process, ino, how, call, |(_, handle)| handle);
+    }
+
+    /// The same with the result that `pick` makes of its attributes and handle.
+    pub(crate) fn open_as<T: 'static>(
+        &self,
+        process: Requester,
+        ino: u64,
+        how: OpenHow,
+        call: Completion<T>,
+        pick: fn((Attributes, u64)) -> T,
+    ) {
         let (ino, who) = (Ino(ino), self.credentials(process));
         let operation = Operation::Open { ino, mask: how.mask, truncate: how.truncate };
-        self.open_by(who, operation, how, call, |call, opened| {
-            call.finish(opened.map(|(_, handle)| handle));
-        });
+        self.open_by(who, operation, how, call, move |call, opened| call.finish(opened.map(pick)));
         self.inner.lookups.end(process);
     }
 
@@ -111,7 +121,7 @@ impl<C: Backend> Volume<C> {
     /// Closes a file. The replicas are told in the background, if they have to be.
     pub fn release(&self, handle: u64) {
         if let Some(file) = self.inner.handles.remove(handle) {
-            self.mapped().closed(file.ino);
+            self.mapped().closed(file.ino, || self.kept().closed(file.ino));
             self.connection().close(file.open, self.inner.lookups.is_sought(file.ino));
         }
     }

@@ -143,6 +143,11 @@ pub(super) fn keeps_atime(open: OpenFlags) -> bool {
     flags(open).contains(OFlags::NOATIME)
 }
 
+/// Whether the flags of a read have `O_DIRECT`.
+pub(super) fn is_direct(open: OpenFlags) -> bool {
+    flags(open).contains(OFlags::DIRECT)
+}
+
 /// Whether a file that is opened so may use the page cache. An append through it would not be one
 /// request.
 pub(super) fn may_use_pages(open: OpenFlags) -> bool {

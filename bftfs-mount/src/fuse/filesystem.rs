@@ -15,10 +15,10 @@ use fuser::{
     WriteFlags,
 };
 
-use super::page_cache::{self, PageCache};
+use super::page_cache::PageCache;
 use super::replies::{self, number, place, process};
 use super::{Fuse, configure, convert};
-use crate::calls::{Listing, Node, ReadHow};
+use crate::calls::{Listing, Node};
 use crate::session::{Backend, Error};
 use crate::stats::Kind;
 
@@ -42,11 +42,11 @@ impl<C: Backend> Filesystem for Fuse<C> {
     fn lookup(&self, request: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEntry) {
         let (kernel, volume) = (self.kernel.clone(), self.volume.clone());
         let cache = self.page_cache.follows(name.as_bytes()).then(|| self.page_cache.clone());
-        let place = place(parent, name);
+        let (place, asked) = (place(parent, name), Instant::now());
         let answer = move |result: Result<Attributes, Errno>| match result {
             Ok(attributes) => {
                 cache.inspect(|cache| cache.found(attributes.ino));
-                replies::entry(&volume, reply, place, &attributes);
+                replies::entry(&volume, reply, place, &attributes, asked);
             }
             Err(errno) => reply.error(kernel.keep_mounts(errno)),
         };
@@ -56,17 +56,18 @@ impl<C: Backend> Filesystem for Fuse<C> {
 
     fn forget(&self, _request: &Request, ino: INodeNo, nlookup: u64) {
         self.volume.known().forget(Node(ino.0), nlookup);
+        self.volume.kept().forget(Ino(number(ino)), nlookup);
         self.page_cache.forget(Ino(ino.0), nlookup);
         self.stats.note(Kind::Forget, Instant::now(), false);
     }
 
     fn getattr(&self, request: &Request, ino: INodeNo, of: Option<FileHandle>, reply: ReplyAttr) {
-        let call = self.attr(request, Kind::Getattr, reply);
+        let call = |asked| self.attr(request, Kind::Getattr, asked, reply);
         // A read from the page cache asks for nothing else.
         if of.is_some_and(|handle| self.volume.has_unusable_pages(handle.0)) {
-            return call.finish(Err(Error::IO));
+            return call(Instant::now()).finish(Err(Error::IO));
         }
-        self.volume.getattr(process(request), number(ino), call);
+        self.stat(process(request), ino, call);
     }
 
     fn statx(
@@ -78,7 +79,7 @@ impl<C: Backend> Filesystem for Fuse<C> {
         _mask: StatxMask,
         reply: ReplyStatx,
     ) {
-        self.volume.getattr(process(request), number(ino), self.statx_of(request, reply));
+        self.stat(process(request), ino, |asked| self.statx_of(request, asked, reply));
     }
 
     fn setattr(
@@ -100,7 +101,8 @@ impl<C: Backend> Filesystem for Fuse<C> {
         _kill_suid_gid: bool,
         reply: ReplyAttr,
     ) {
-        let call = self.attr(request, Kind::Setattr, reply);
+        let call = self.attr(request, Kind::Setattr, Instant::now(), reply);
+        let call = self.setting(process(request), ino, call);
         let changes = convert::changes(mode, uid, gid, size, atime, mtime);
         let (volume, who, handle) = (self.volume.clone(), process(request), handle.map(|h| h.0));
         let set = move || volume.setattr(who, number(ino), handle, changes, call);
@@ -114,11 +116,8 @@ impl<C: Backend> Filesystem for Fuse<C> {
     }
 
     fn readlink(&self, request: &Request, ino: INodeNo, reply: ReplyData) {
-        self.volume.readlink(
-            process(request),
-            number(ino),
-            self.data(request, Kind::Readlink, reply),
-        );
+        let call = self.touching(ino, self.data(request, Kind::Readlink, reply));
+        self.volume.readlink(process(request), number(ino), call);
     }
 
     fn mknod(
@@ -153,12 +152,12 @@ impl<C: Backend> Filesystem for Fuse<C> {
     }
 
     fn unlink(&self, request: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEmpty) {
-        let call = self.empty(request, Kind::Unlink, reply);
+        let call = self.unlinking([parent], self.empty(request, Kind::Unlink, reply));
         self.volume.unlink(process(request), number(parent), name.as_bytes(), call);
     }
 
     fn rmdir(&self, request: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEmpty) {
-        let call = self.empty(request, Kind::Rmdir, reply);
+        let call = self.unlinking([parent], self.empty(request, Kind::Rmdir, reply));
         self.volume.rmdir(process(request), number(parent), name.as_bytes(), call);
     }
 
@@ -188,7 +187,8 @@ impl<C: Backend> Filesystem for Fuse<C> {
         reply: ReplyEmpty,
     ) {
         let places = [place(parent, name), place(new_parent, new_name)];
-        let call = self.renamed(request, places, flags, reply);
+        let call =
+            self.unlinking([parent, new_parent], self.renamed(request, places, flags, reply));
         let from = (number(parent), name.as_bytes());
         let to = (number(new_parent), new_name.as_bytes());
         self.volume.rename(process(request), from, to, flags.bits(), call);
@@ -208,16 +208,12 @@ impl<C: Backend> Filesystem for Fuse<C> {
             number(ino),
             number(new_parent),
             new_name.as_bytes(),
-            call,
+            self.changing([ino], call),
         );
     }
 
     fn open(&self, request: &Request, ino: INodeNo, flags: OpenFlags, _: bool, reply: ReplyOpen) {
-        let (volume, how) = (self.volume.clone(), self.page_cache.open(Ino(ino.0), flags));
-        let call = self
-            .opened(request, Kind::Open, page_cache::flags(how), reply)
-            .if_killed(move |handle| volume.release(handle));
-        self.volume.open(process(request), number(ino), how, call);
+        self.open_file(request, ino, self.page_cache.open(Ino(ino.0), flags), reply);
     }
 
     fn create(
@@ -235,6 +231,7 @@ impl<C: Backend> Filesystem for Fuse<C> {
         let is_index = self.page_cache.follows(name.as_bytes());
         let (mode, how) = (masked(mode, umask), self.page_cache.create(is_index, OpenFlags(flags)));
         let call = self.created(request, Kind::Create, (how, is_index), reply);
+        let call = self.changing([parent], call);
         self.volume.create(process(request), number(parent), name.as_bytes(), mode, how, call);
     }
 
@@ -257,7 +254,7 @@ impl<C: Backend> Filesystem for Fuse<C> {
     fn read(
         &self,
         request: &Request,
-        _ino: INodeNo,
+        ino: INodeNo,
         handle: FileHandle,
         offset: u64,
         size: u32,
@@ -266,9 +263,7 @@ impl<C: Backend> Filesystem for Fuse<C> {
         reply: ReplyData,
     ) {
         // A read for the page cache has no lock owner.
-        let how =
-            ReadHow { is_for_pages: owner.is_none(), keeps_atime: convert::keeps_atime(flags) };
-        self.volume.read_as(handle.0, (offset, size), how, self.data(request, Kind::Read, reply));
+        self.read_file(request, (ino, handle), (offset, size), (flags, owner.is_none()), reply);
     }
 
     fn write(
@@ -327,7 +322,7 @@ impl<C: Backend> Filesystem for Fuse<C> {
     fn setlk(
         &self,
         request: &Request,
-        _ino: INodeNo,
+        ino: INodeNo,
         handle: FileHandle,
         owner: LockOwner,
         start: u64,
@@ -338,13 +333,13 @@ impl<C: Backend> Filesystem for Fuse<C> {
         reply: ReplyEmpty,
     ) {
         let lock = convert::lock(owner, (start, end), kind, pid);
-        self.set_lock(request, handle, (lock, LockClass::Fcntl), wait, reply);
+        self.set_lock(request, (ino, handle), (lock, LockClass::Fcntl), wait, reply);
     }
 
     fn flock(
         &self,
         request: &Request,
-        _ino: INodeNo,
+        ino: INodeNo,
         handle: FileHandle,
         owner: LockOwner,
         kind: i32,
@@ -353,7 +348,7 @@ impl<C: Backend> Filesystem for Fuse<C> {
         reply: ReplyEmpty,
     ) {
         let lock = convert::lock(owner, (0, i64::MAX.cast_unsigned()), kind, pid);
-        self.set_lock(request, handle, (lock, LockClass::Flock), wait, reply);
+        self.set_lock(request, (ino, handle), (lock, LockClass::Flock), wait, reply);
     }
 
     fn release(
@@ -397,13 +392,13 @@ impl<C: Backend> Filesystem for Fuse<C> {
         let call = self
             .call(request, Kind::Opendir, opened)
             .if_killed(move |handle| volume.releasedir(handle));
-        self.volume.opendir(process(request), number(ino), convert::open_how(flags), call);
+        self.open_directory(process(request), ino, convert::open_how(flags), call);
     }
 
     fn readdir(
         &self,
         request: &Request,
-        _ino: INodeNo,
+        ino: INodeNo,
         handle: FileHandle,
         offset: u64,
         mut reply: ReplyDirectory,
@@ -416,7 +411,7 @@ impl<C: Backend> Filesystem for Fuse<C> {
                 }
                 Err(errno) => reply.error(errno),
             });
-        self.volume.readdir(handle.0, offset, call);
+        self.volume.readdir(handle.0, offset, self.touching(ino, call));
     }
 
     fn releasedir(
@@ -466,7 +461,7 @@ impl<C: Backend> Filesystem for Fuse<C> {
         _position: u32,
         reply: ReplyEmpty,
     ) {
-        let call = self.empty(request, Kind::Setxattr, reply);
+        let call = self.changing([ino], self.empty(request, Kind::Setxattr, reply));
         match convert::xattr_mode(flags) {
             Ok(mode) => {
                 let name = name.as_bytes();
@@ -494,7 +489,7 @@ impl<C: Backend> Filesystem for Fuse<C> {
     }
 
     fn removexattr(&self, request: &Request, ino: INodeNo, name: &OsStr, reply: ReplyEmpty) {
-        let call = self.empty(request, Kind::Removexattr, reply);
+        let call = self.changing([ino], self.empty(request, Kind::Removexattr, reply));
         self.volume.removexattr(process(request), number(ino), name.as_bytes(), call);
     }
 
@@ -530,7 +525,9 @@ impl<C: Backend> Filesystem for Fuse<C> {
         let how = convert::allocation(mode);
         let call = self.allocated(request, ino, offset..offset.saturating_add(length), how, reply);
         match how {
-            Ok(how) => self.volume.allocate(handle.0, offset, length, how, call),
+            Ok(how) => {
+                self.volume.allocate(handle.0, offset, length, how, self.changing([ino], call));
+            }
             Err(error) => call.finish(Err(error)),
         }
     }
@@ -553,6 +550,6 @@ impl<C: Backend> Filesystem for Fuse<C> {
             return call.finish(Err(Error::INVAL));
         }
         let (from, to) = ((handle_in.0, offset_in), (handle_out.0, offset_out));
-        self.volume.copy(from, to, length, call);
+        self.volume.copy(from, to, length, self.touching(ino_in, self.changing([ino_out], call)));
     }
 }

@@ -41,6 +41,18 @@ impl Kernel {
         }
     }
 
+    /// Has the kernel drop the attributes of a file, and ignore those of replies that are under
+    /// way. That waits for no call. At the end it could wait for an unmount, which waits for the
+    /// last write-back.
+    pub(super) fn expire(&self, node: INodeNo) {
+        if !self.last_pages.is_ending()
+            && let Some((_, notifier)) = self.mount.get()
+            && let Err(error) = notifier.inval_inode(node, -1, 0)
+        {
+            warn!("inode {node:?}: stat may show old attributes for the time of actimeo: {error}");
+        }
+    }
+
     /// The error for a failed lookup. After most errors the kernel forgets the name, and unmounts
     /// everything that is mounted below it. If there is something, ETIMEDOUT becomes ENOMEM, which
     /// the kernel only passes on.

@@ -2,15 +2,16 @@
 
 use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt;
+use std::time::{Duration, Instant};
 
 use bftfs_fs::Attributes;
 use bytes::Bytes;
 use fuser::{
-    Errno, FileAttr, FileHandle, FopenFlags, INodeNo, RenameFlags, ReplyAttr, ReplyCreate,
-    ReplyData, ReplyEmpty, ReplyEntry, ReplyOpen, ReplyStatx, ReplyXattr, Request,
+    Errno, FileAttr, FileHandle, INodeNo, RenameFlags, ReplyAttr, ReplyCreate, ReplyData,
+    ReplyEmpty, ReplyEntry, ReplyStatx, ReplyXattr, Request,
 };
 
-use super::{Fuse, GENERATION, NOT_KEPT, convert, page_cache};
+use super::{Fuse, GENERATION, convert, page_cache};
 use crate::calls::{Node, OpenHow, Place, Requester, Volume};
 use crate::session::{Backend, Completion, Error};
 use crate::stats::Kind;
@@ -37,11 +38,16 @@ pub(super) fn entry<C: Backend>(
     reply: ReplyEntry,
     place: Place,
     attributes: &Attributes,
+    asked: Instant,
 ) {
     volume.follow_kernel(attributes.ino.0, |pages| pages.sized(attributes.size));
-    // fuser takes the node from the attributes. stat(2) asks for them again.
-    let ino = INodeNo(volume.node(place, attributes).0);
-    reply.entry(&NOT_KEPT, &FileAttr { ino, ..convert::attributes(attributes) }, GENERATION);
+    // fuser takes the node from the attributes. If it is not their number, stat(2) asks again.
+    let (ino, kept) = (INodeNo(volume.node(place, attributes).0), volume.kept());
+    let of_name = kept.named(attributes, asked);
+    let is_exact = ino.0 == attributes.ino.0;
+    let of_attributes = if is_exact { kept.told(attributes, asked) } else { Duration::ZERO };
+    let attributes = FileAttr { ino, ..convert::attributes(attributes) };
+    reply.entry_with_ttls(&of_attributes, &of_name, &attributes, GENERATION);
 }
 
 impl<C: Backend> Fuse<C> {
@@ -52,13 +58,22 @@ impl<C: Backend> Fuse<C> {
         kind: Kind,
         reply: impl FnOnce(Result<T, Errno>) + Send + 'static,
     ) -> Completion<T> {
+        self.volume.begin(process(request), self.unwatched(kind, reply))
+    }
+
+    /// The same for a call that has yet to pass [`Volume::begin`].
+    pub(super) fn unwatched<T: 'static>(
+        &self,
+        kind: Kind,
+        reply: impl FnOnce(Result<T, Errno>) + Send + 'static,
+    ) -> Completion<T> {
         let reply = move |result: Result<T, Error>| reply(result.map_err(convert::errno));
         let call = Completion::new(reply).measured(&self.stats, kind);
         // The last pages of mappings would undo what it changes.
         if self.kernel.last_pages.is_ending() {
             call.refuse(Error::NOTCONN);
         }
-        self.volume.begin(process(request), call)
+        call
     }
 
     pub(super) fn entry(
@@ -68,11 +83,12 @@ impl<C: Backend> Fuse<C> {
         place: Place,
         reply: ReplyEntry,
     ) -> Completion<Attributes> {
-        let volume = self.volume.clone();
-        self.call(request, kind, move |result| match result {
-            Ok(attributes) => entry(&volume, reply, place, &attributes),
+        let (volume, Node(parent), asked) = (self.volume.clone(), place.0, Instant::now());
+        let call = self.call(request, kind, move |result| match result {
+            Ok(attributes) => entry(&volume, reply, place, &attributes, asked),
             Err(errno) => reply.error(errno),
-        })
+        });
+        self.changing([INodeNo(parent)], call)
     }
 
     /// The kernel moves the directories that it has in these places now, whatever the replicas
@@ -100,6 +116,7 @@ impl<C: Backend> Fuse<C> {
         &self,
         request: &Request,
         kind: Kind,
+        asked: Instant,
         reply: ReplyAttr,
     ) -> Completion<Attributes> {
         let volume = self.volume.clone();
@@ -109,7 +126,8 @@ impl<C: Backend> Fuse<C> {
                     Kind::Setattr => pages.cut(attributes.size),
                     _ => pages.sized(attributes.size),
                 });
-                reply.attr(&NOT_KEPT, &convert::attributes(&attributes));
+                let lifetime = volume.kept().told(&attributes, asked);
+                reply.attr(&lifetime, &convert::attributes(&attributes));
             }
             Err(errno) => reply.error(errno),
         })
@@ -134,19 +152,6 @@ impl<C: Backend> Fuse<C> {
         })
     }
 
-    pub(super) fn opened(
-        &self,
-        request: &Request,
-        kind: Kind,
-        flags: FopenFlags,
-        reply: ReplyOpen,
-    ) -> Completion<u64> {
-        self.call(request, kind, move |result| match result {
-            Ok(handle) => reply.opened(FileHandle(handle), flags),
-            Err(errno) => reply.error(errno),
-        })
-    }
-
     pub(super) fn created(
         &self,
         request: &Request,
@@ -154,26 +159,33 @@ impl<C: Backend> Fuse<C> {
         (how, is_index): (OpenHow, bool),
         reply: ReplyCreate,
     ) -> Completion<(Attributes, u64)> {
-        let (cache, volume) = (self.page_cache.clone(), self.volume.clone());
+        let (cache, volume, asked) = (self.page_cache.clone(), self.volume.clone(), Instant::now());
         let reply = move |result: Result<(Attributes, u64), _>| match result {
             Ok((made, handle)) => {
                 if is_index {
                     cache.found(made.ino);
                 }
+                let lifetime = volume.kept().created(&made, asked);
                 let (made, flags) = (convert::attributes(&made), page_cache::flags(how));
-                reply.created(&NOT_KEPT, &made, GENERATION, FileHandle(handle), flags);
+                reply.created(&lifetime, &made, GENERATION, FileHandle(handle), flags);
             }
             Err(errno) => reply.error(errno),
         };
+        let volume = self.volume.clone();
         self.call(request, kind, reply).if_killed(move |(_, handle)| volume.release(handle))
     }
 
-    pub(super) fn statx_of(&self, request: &Request, reply: ReplyStatx) -> Completion<Attributes> {
+    pub(super) fn statx_of(
+        &self,
+        request: &Request,
+        asked: Instant,
+        reply: ReplyStatx,
+    ) -> Completion<Attributes> {
         let volume = self.volume.clone();
         self.call(request, Kind::Getattr, move |result: Result<Attributes, _>| match result {
             Ok(attributes) => {
                 volume.follow_kernel(attributes.ino.0, |pages| pages.sized(attributes.size));
-                reply.statx(&NOT_KEPT, &convert::statx(&attributes));
+                reply.statx(&volume.kept().told(&attributes, asked), &convert::statx(&attributes));
             }
             Err(errno) => reply.error(errno),
         })

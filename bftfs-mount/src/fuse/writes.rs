@@ -1,6 +1,7 @@
 //! Requests that change contents, and what the kernel does to its pages when it has the reply.
 
 use std::ops::Range;
+use std::time::Instant;
 
 use bftfs_fs::{Allocation, Ino};
 use fuser::{Errno, FileHandle, INodeNo, OpenFlags, ReplyEmpty, ReplyWrite, Request, WriteFlags};
@@ -8,8 +9,12 @@ use fuser::{Errno, FileHandle, INodeNo, OpenFlags, ReplyEmpty, ReplyWrite, Reque
 use super::replies::process;
 use super::{Extent, Fuse, convert};
 use crate::calls::WriteTo;
+use crate::session::wire::Written;
 use crate::session::{Backend, Completion, Error};
 use crate::stats::Kind;
+
+/// A write of so many bytes is one operation, whatever groups its user has.
+const ATOMIC_BYTES_MAX: usize = 1000 << 10;
 
 impl<C: Backend> Fuse<C> {
     pub(super) fn write_file(
@@ -32,14 +37,16 @@ impl<C: Backend> Fuse<C> {
             self.volume.follow_write(handle, offset, data);
         }
         let (volume, who) = (self.volume.clone(), process(request));
-        let call = self.call(request, Kind::Write, move |result: Result<u32, _>| {
+        let call = self.call(request, Kind::Write, move |result: Result<Written, _>| {
             if let Some((last_pages, ticket)) = started {
                 last_pages.write_ends(ticket, result.is_ok());
             }
             match result {
-                Ok(written) => {
-                    volume.follow_kernel(ino.0, |pages| pages.written(offset + u64::from(written)));
-                    reply.written(written);
+                Ok(Written { count, .. }) => {
+                    let end = offset + u64::from(count);
+                    volume.follow_kernel(ino.0, |pages| pages.written(end));
+                    volume.kept().extended(Ino(ino.0), end);
+                    reply.written(count);
                 }
                 Err(errno) => {
                     volume.write_failed(handle, who);
@@ -47,11 +54,32 @@ impl<C: Backend> Fuse<C> {
                 }
             }
         });
-        if convert::is_synced(flags) {
-            self.volume.write_synced(handle, to, data, call);
-        } else {
-            self.volume.write(handle, to, data, call);
+        let call = self.writing(ino, to, data, call);
+        self.volume.write_as(handle, to, data, convert::is_synced(flags), call);
+    }
+
+    /// As [`Self::changing`], but the mount keeps what the write tells of the file.
+    fn writing(
+        &self,
+        node: INodeNo,
+        to: WriteTo,
+        data: &[u8],
+        call: Completion<Written>,
+    ) -> Completion<Written> {
+        if !self.volume.kept().has_copies() {
+            return self.changing([node], call);
         }
+        let (volume, kernel, asked) = (self.volume.clone(), self.kernel.clone(), Instant::now());
+        let may_be_all = to == WriteTo::Offset(0) && data.len() <= ATOMIC_BYTES_MAX;
+        let start = may_be_all.then(|| data.to_vec());
+        call.map(move |result| {
+            match result.as_ref().ok().and_then(|written| written.after) {
+                Some(after) => volume.kept().written(&after, start.as_deref(), asked),
+                None => volume.kept().changed(Ino(node.0)),
+            }
+            kernel.expire(node);
+            result
+        })
     }
 
     pub(super) fn allocated(
@@ -86,6 +114,7 @@ impl<C: Backend> Fuse<C> {
             Ok(written) => {
                 let end = offset_out + u64::from(written);
                 volume.follow_kernel(ino_out.0, |pages| pages.written(end));
+                volume.kept().extended(Ino(ino_out.0), end);
                 reply.written(written);
             }
             // The kernel copies by itself, from pages that may be old. Those of a mapping stay:

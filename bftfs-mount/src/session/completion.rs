@@ -75,6 +75,20 @@ impl<T: 'static> Completion<T> {
         self
     }
 
+    /// Passes the result through `map` before the reply, and before those that were added earlier.
+    #[must_use]
+    pub(crate) fn map(
+        self,
+        map: impl FnOnce(Result<T, Error>) -> Result<T, Error> + Send + 'static,
+    ) -> Self {
+        let mut call = self.caller.lock();
+        if let Some(reply) = call.reply.take() {
+            call.reply = Some(Box::new(move |result| reply(map(result))));
+        }
+        drop(call);
+        self
+    }
+
     /// Adds something to do after the reply, whatever the result is.
     #[must_use]
     pub(crate) fn afterwards(mut self, action: impl FnOnce() + Send + 'static) -> Self {

@@ -49,14 +49,20 @@ impl Mapped {
         }
     }
 
-    pub(crate) fn closed(&self, ino: Ino) {
+    /// Calls `last` at the last close, before the file can be opened again.
+    pub(crate) fn closed(&self, ino: Ino, last: impl FnOnce()) {
         let table = &mut *self.lock();
         let Some(open) = table.open.get_mut(&ino) else { return };
         open.handles -= 1;
         if open.handles == 0 {
             table.pages -= open.pages.len();
             table.open.remove(&ino);
+            last();
         }
+    }
+
+    pub(crate) fn is_open(&self, ino: Ino) -> bool {
+        self.lock().open.contains_key(&ino)
     }
 
     /// The kernel's page cache holds `data` of a file from `offset` on, then zeros up to `length`.

@@ -85,6 +85,25 @@ impl Answer for u32 {
     }
 }
 
+/// The same with the attributes that the write has left, if they are known.
+pub(crate) struct Written {
+    pub(crate) count: u32,
+    pub(crate) after: Option<Attributes>,
+}
+
+impl From<u32> for Written {
+    fn from(count: u32) -> Self {
+        Self { count, after: None }
+    }
+}
+
+impl Answer for Written {
+    fn of(response: Response) -> Option<Self> {
+        let Response::Written { count, attributes } = response else { return None };
+        Some(Self { count, after: Some(attributes) })
+    }
+}
+
 impl Answer for Response {
     fn of(response: Response) -> Option<Self> {
         Some(response)

@@ -1,6 +1,7 @@
 //! The volume and the mount over a double of the replicas, with and without a kernel.
 
 mod acl;
+mod actimeo;
 mod costs;
 mod double;
 mod groups;

@@ -28,6 +28,9 @@ const WORK: &str = "work";
 /// Time to return all delegations.
 const LEAVING: Duration = Duration::from_secs(60);
 
+/// The memory for contents with `actimeo`.
+pub(crate) const KEPT_BYTES: usize = 256 << 10;
+
 /// A mounted test double.
 #[derive(Debug)]
 pub(crate) struct Mounted {
@@ -89,7 +92,7 @@ impl Mounted {
         Self::with_option(double, mode, "rw")
     }
 
-    /// The same with one more mount option.
+    /// The same with more mount options.
     pub(crate) fn with_option(double: &Double, mode: Mode, option: &str) -> Self {
         let (setting, options) = (double.setting, ["dev", "suid", option]);
         if setting == Setting::Uncached {
@@ -124,9 +127,14 @@ impl Mounted {
     }
 
     fn serve(double: &Double, mode: Mode, options: &[&str], commit_nanos: Option<u64>) -> Self {
-        let options = MountOptions::parse([&["allow_other"], options].concat()).expect("options");
+        let options: Vec<_> = options.iter().flat_map(|option| option.split(',')).collect();
+        let seconds = options.iter().find_map(|option| option.strip_prefix("actimeo="));
+        let actimeo = Duration::from_secs_f64(seconds.unwrap_or("0").parse().expect("seconds"));
+        let options =
+            MountOptions::parse([&["allow_other"], &options[..]].concat()).expect("options");
         let (behind, replicas) = connect(double, commit_nanos);
-        let volume = Volume::new(behind.clone(), options.policy(mode));
+        let volume =
+            Volume::with_actimeo(behind.clone(), options.policy(mode), actimeo, KEPT_BYTES);
         let (point, stats) = (tempfile::tempdir().expect("a directory"), Arc::<Stats>::default());
         let fuse = Fuse::new(volume.clone(), Arc::clone(&stats), || {});
         let session = mountpoint::mount(point.path(), &options, mode, fuse).expect("mounts");

@@ -3,6 +3,7 @@
 //! Run them with `scripts/test --e2e-only`, which builds the programs first. They run side by
 //! side, and each leaves no process and no mount behind, however it ends.
 
+mod actimeo;
 mod admin;
 mod andrew;
 mod behind;

@@ -1,0 +1,345 @@
+//! What is kept with `-o actimeo`, and for how long (decision 0020).
+//!
+//! The kernel keeps names and attributes. It takes no attributes from the reply to an open or a
+//! write, and its pages cannot be dropped safely. So a mount without a cache keeps the attributes
+//! too, and the contents of small files. A mount with a cache has both there, and never stale.
+//!
+//! Without the option there are no records, and every lifetime is zero.
+
+use std::collections::{BTreeMap, HashMap};
+use std::time::{Duration, Instant};
+
+use bftfs_fs::{Attributes, FileType, Ino, READ_BYTES_MAX, ROOT};
+use bytes::Bytes;
+use parking_lot::{Mutex, MutexGuard};
+
+use super::Requester;
+
+/// The most threads of which it is remembered that they repeat a call.
+const RETRIES_MAX: usize = 1024;
+
+/// See the module. It has a record for each file that the kernel knows.
+#[derive(Debug, Default)]
+pub(crate) struct Kept {
+    lifetime: Duration,
+    table: Mutex<Table>,
+}
+
+#[derive(Debug, Default)]
+struct Table {
+    files: HashMap<Ino, File>,
+    /// `None` in a mount with a cache.
+    copies: Option<Copies>,
+    /// When a name was last removed or moved. The mount does not learn which file that changed.
+    unlinked: Option<Instant>,
+    /// The threads that repeat a call after ESTALE, each with the file that it has found last.
+    retries: HashMap<u32, Ino>,
+}
+
+#[derive(Debug, Default)]
+struct File {
+    /// How often the kernel was told of it.
+    answers: u64,
+    /// The kernel may keep a name of it.
+    is_named: bool,
+    /// The size that the kernel knows.
+    size: u64,
+    /// These two hold until its last close.
+    is_locked: bool,
+    has_pages: bool,
+    /// Answers to questions from before then may be outdated.
+    changed: Option<Instant>,
+    /// The same for their atime.
+    touched: Option<Instant>,
+    version: Option<Version>,
+}
+
+/// The latest state of a file that the mount has seen.
+#[derive(Debug)]
+struct Version {
+    attributes: Attributes,
+    /// When they were last asked for. Their lifetime counts from then.
+    asked: Instant,
+    /// An open has had the kernel drop the attributes of earlier versions.
+    is_opened: bool,
+    /// The number of its contents, which may have been evicted.
+    copy: Option<u64>,
+}
+
+/// Contents of files, numbered as they came.
+#[derive(Debug, Default)]
+struct Copies {
+    contents: BTreeMap<u64, Bytes>,
+    last: u64,
+    bytes: usize,
+    bytes_max: usize,
+}
+
+impl Copies {
+    fn insert(&mut self, contents: &[u8]) -> u64 {
+        self.last += 1;
+        self.bytes += contents.len();
+        self.contents.insert(self.last, Bytes::copy_from_slice(contents));
+        while self.bytes > self.bytes_max
+            && let Some((&oldest, _)) = self.contents.first_key_value()
+        {
+            self.remove(oldest);
+        }
+        self.last
+    }
+
+    fn remove(&mut self, number: u64) {
+        self.bytes -= self.contents.remove(&number).map_or(0, |contents| contents.len());
+    }
+}
+
+/// Neither its name nor its attributes are kept. SQLite takes an empty journal for an absent one,
+/// and would not roll back what another mount has left unfinished.
+fn is_empty_file(found: &Attributes) -> bool {
+    found.kind == FileType::Regular && found.size == 0
+}
+
+fn is_same_version(one: &Attributes, other: &Attributes) -> bool {
+    Attributes { atime: other.atime, ..*one } == *other
+}
+
+impl Table {
+    fn void(&mut self, ino: Ino) {
+        let Some(file) = self.files.get_mut(&ino) else { return };
+        file.changed = Some(Instant::now());
+        let copy = file.version.take().and_then(|version| version.copy);
+        copy.zip(self.copies.as_mut()).into_iter().for_each(|(copy, copies)| copies.remove(copy));
+    }
+
+    /// Notes an answer, and returns its version if that is kept. Answers can overtake each other,
+    /// so neither of two is kept that differ and were under way together.
+    fn see(&mut self, found: &Attributes, asked: Instant) -> Option<&mut Version> {
+        let file = self.files.get(&found.ino).filter(|file| !file.is_locked)?;
+        if !file.version.as_ref().is_some_and(|old| is_same_version(&old.attributes, found)) {
+            let is_latest = Some(asked) > file.changed;
+            self.void(found.ino);
+            is_latest.then_some(())?;
+        }
+        let new = Version { attributes: *found, asked, is_opened: false, copy: None };
+        let version = self.files.get_mut(&found.ino)?.version.get_or_insert(new);
+        if asked > version.asked {
+            (version.attributes, version.asked) = (*found, asked);
+        }
+        Some(version)
+    }
+
+    /// Keeps bytes from the start of the present version, if they are all that it has.
+    fn copy(&mut self, ino: Ino, contents: &[u8]) {
+        if let Some(version) = self.files.get_mut(&ino).and_then(|file| file.version.as_mut())
+            && let Some(copies) = &mut self.copies
+            && version.attributes.size == contents.len() as u64
+            && let Some(former) = version.copy.replace(copies.insert(contents))
+        {
+            copies.remove(former);
+        }
+    }
+}
+
+impl Kept {
+    /// `bytes_max` is the memory for contents, if the mount has no cache.
+    pub(super) fn new(lifetime: Duration, bytes_max: Option<usize>) -> Self {
+        let files = HashMap::from([(ROOT, File { answers: 1, ..File::default() })]);
+        let copies = bytes_max.map(|bytes_max| Copies { bytes_max, ..Copies::default() });
+        Self { lifetime, table: Mutex::new(Table { files, copies, ..Table::default() }) }
+    }
+
+    pub(crate) fn is_on(&self) -> bool {
+        !self.lifetime.is_zero()
+    }
+
+    fn table(&self) -> Option<MutexGuard<'_, Table>> {
+        self.is_on().then(|| self.table.lock())
+    }
+
+    fn with<T>(&self, ino: Ino, with: impl FnOnce(&mut File) -> T) -> Option<T> {
+        self.table()?.files.get_mut(&ino).map(with)
+    }
+
+    fn left(&self, asked: Instant) -> Duration {
+        self.lifetime.saturating_sub(asked.elapsed())
+    }
+
+    /// The kernel is about to be told what a name stands for. Returns the lifetime of the name.
+    pub(crate) fn named(&self, found: &Attributes, asked: Instant) -> Duration {
+        self.count(found.ino, !is_empty_file(found), asked)
+    }
+
+    /// The same for a file that is created and opened, and for its attributes. The kernel takes
+    /// them even if it has later ones, as it may of a file that was there already.
+    pub(crate) fn created(&self, made: &Attributes, asked: Instant) -> Duration {
+        let is_new = self.with(made.ino, |_| ()).is_none();
+        let lifetime = self.count(made.ino, made.nlink > 0 && is_new, asked);
+        self.told(made, asked);
+        lifetime
+    }
+
+    fn count(&self, ino: Ino, keeps_name: bool, asked: Instant) -> Duration {
+        let Some(mut table) = self.table() else { return Duration::ZERO };
+        let file = table.files.entry(ino).or_default();
+        file.answers += 1;
+        file.is_named |= keeps_name;
+        if keeps_name { self.left(asked) } else { Duration::ZERO }
+    }
+
+    /// The kernel forgets so many answers about a file.
+    pub(crate) fn forget(&self, ino: Ino, answers: u64) {
+        let Some(mut table) = self.table() else { return };
+        let Some(file) = table.files.get_mut(&ino) else { return };
+        file.answers = file.answers.saturating_sub(answers);
+        if file.answers == 0 {
+            table.void(ino);
+            table.files.remove(&ino);
+        }
+    }
+
+    /// The kernel is about to be told attributes. Returns their lifetime.
+    pub(crate) fn told(&self, found: &Attributes, asked: Instant) -> Duration {
+        self.with(found.ino, |file| file.size = found.size);
+        let is_kept = self.table().is_some_and(|mut table| table.see(found, asked).is_some());
+        if is_kept && !is_empty_file(found) { self.left(asked) } else { Duration::ZERO }
+    }
+
+    /// An open has found these attributes. Calls `expire` if the kernel may keep earlier ones.
+    /// Other opens wait for that.
+    pub(crate) fn opened(&self, found: &Attributes, asked: Instant, expire: impl FnOnce()) {
+        let Some(mut table) = self.table() else { return };
+        let is_locked = table.files.get(&found.ino).is_some_and(|file| file.is_locked);
+        let version = table.see(found, asked);
+        if !is_locked && version.is_none_or(|it| !std::mem::replace(&mut it.is_opened, true)) {
+            expire();
+        }
+    }
+
+    /// The last descriptor of a file is closed.
+    pub(super) fn closed(&self, ino: Ino) {
+        self.with(ino, |file| {
+            if std::mem::take(&mut file.is_locked) {
+                file.changed = Some(Instant::now());
+            }
+            file.has_pages = false;
+        });
+    }
+
+    /// This mount has changed a file, or may have.
+    pub(crate) fn changed(&self, ino: Ino) {
+        self.table().into_iter().for_each(|mut table| table.void(ino));
+    }
+
+    /// The same for a write that has left these attributes. It began the file with `start`.
+    pub(crate) fn written(&self, after: &Attributes, start: Option<&[u8]>, asked: Instant) {
+        if let Some(mut table) = self.table()
+            && table.see(after, asked).is_some()
+            && let Some(contents) = start
+        {
+            table.copy(after.ino, contents);
+        }
+    }
+
+    /// This mount has removed or moved a name, or may have.
+    pub(crate) fn unlinked(&self) {
+        self.table().into_iter().for_each(|mut table| table.unlinked = Some(Instant::now()));
+    }
+
+    /// A read may have updated the atime of a file.
+    pub(crate) fn touched(&self, ino: Ino) {
+        self.with(ino, |file| file.touched = Some(Instant::now()));
+    }
+
+    /// The kernel learns that a write ended here.
+    pub(crate) fn extended(&self, ino: Ino, end: u64) {
+        self.with(ino, |file| file.size = file.size.max(end));
+    }
+
+    pub(crate) fn knows_size(&self, found: &Attributes) -> bool {
+        self.with(found.ino, |file| file.size) == Some(found.size)
+    }
+
+    /// A lock is requested: nothing is kept of the file until its last close. True the first time.
+    pub(crate) fn lock(&self, ino: Ino) -> bool {
+        let is_first = self.with(ino, |file| !std::mem::replace(&mut file.is_locked, true));
+        self.changed(ino);
+        is_first == Some(true)
+    }
+
+    /// The kernel may have pages of an open file from now on.
+    pub(crate) fn paged(&self, ino: Ino) {
+        self.with(ino, |file| file.has_pages = true);
+    }
+
+    pub(crate) fn has_pages(&self, ino: Ino) -> bool {
+        self.with(ino, |file| file.has_pages) == Some(true)
+    }
+
+    /// Whether the mount itself keeps attributes and contents.
+    pub(crate) fn has_copies(&self) -> bool {
+        self.table().is_some_and(|table| table.copies.is_some())
+    }
+
+    fn version<'a>(&self, table: &'a Table, ino: Ino) -> Option<&'a Version> {
+        let version = table.files.get(&ino)?.version.as_ref()?;
+        let is_alive = !is_empty_file(&version.attributes) && !self.left(version.asked).is_zero();
+        (table.copies.is_some() && is_alive).then_some(version)
+    }
+
+    /// The attributes that the mount keeps, and when they were asked for.
+    pub(crate) fn attributes(&self, ino: Ino) -> Option<(Attributes, Instant)> {
+        let table = self.table()?;
+        let &Version { attributes, asked, .. } = self.version(&table, ino)?;
+        let outdated = table.files.get(&ino)?.touched.max(table.unlinked);
+        (Some(asked) > outdated).then_some((attributes, asked))
+    }
+
+    /// The contents that the mount keeps.
+    pub(crate) fn contents(&self, ino: Ino) -> Option<Bytes> {
+        let table = self.table()?;
+        table.copies.as_ref()?.contents.get(&self.version(&table, ino)?.copy?).cloned()
+    }
+
+    /// The length of a read that passes the end of a file, if its contents would be kept.
+    pub(crate) fn whole_read(&self, ino: Ino) -> Option<u32> {
+        let size = self.version(&*self.table()?, ino)?.attributes.size;
+        u32::try_from(size).ok()?.checked_add(1).filter(|length| *length <= READ_BYTES_MAX)
+    }
+
+    /// The answer to such a read.
+    pub(crate) fn fetched(&self, ino: Ino, contents: &[u8], asked: Instant) {
+        if let Some(mut table) = self.table()
+            && table.files.get(&ino).is_some_and(|file| Some(asked) > file.changed)
+        {
+            table.copy(ino, contents);
+        }
+    }
+
+    /// A call begins. True if it may have come by a kept name, and the kernel would repeat it after
+    /// ESTALE, which it does only once.
+    pub(crate) fn first_try(&self, process: Requester, ino: Ino) -> bool {
+        self.table().is_some_and(|mut table| {
+            let is_repeated = table.retries.remove(&process.pid) == Some(ino);
+            !is_repeated && table.files.get(&ino).is_some_and(|file| file.is_named)
+        })
+    }
+
+    /// Such a call gets ESTALE.
+    pub(crate) fn refused(&self, process: Requester, ino: Ino) {
+        let Some(mut table) = self.table() else { return };
+        // Those of killed threads stay behind.
+        if table.retries.len() >= RETRIES_MAX {
+            table.retries.clear();
+        }
+        table.retries.insert(process.pid, ino);
+    }
+
+    /// A thread has looked up a name, perhaps to repeat a call.
+    pub(super) fn looked_up(&self, process: Requester, found: Option<Ino>) {
+        if let Some(mut table) = self.table()
+            && table.retries.remove(&process.pid).is_some()
+        {
+            table.retries.extend(found.map(|ino| (process.pid, ino)));
+        }
+    }
+}

@@ -1,0 +1,231 @@
+//! Requests that use, check or outdate what is kept with `-o actimeo` (decision 0020).
+//!
+//! The mount never has the kernel drop a name, which would wait for other calls. It answers with
+//! ESTALE instead: then the kernel looks up the whole path again, and repeats the call once.
+
+use std::time::Instant;
+
+use bftfs_fs::{Attributes, FileType, Ino, Touch};
+use bytes::Bytes;
+use fuser::{FileHandle, INodeNo, OpenFlags, ReplyData, ReplyOpen, Request};
+
+use super::replies::{number, process};
+use super::{Fuse, convert, page_cache};
+use crate::calls::{OpenHow, ReadHow, Requester};
+use crate::session::{Backend, Completion, Error};
+use crate::stats::Kind;
+
+impl<C: Backend> Fuse<C> {
+    /// A call that changes these files, perhaps even if it fails. The kernel drops only some of
+    /// their attributes by itself, and would keep those of a reply that is under way.
+    pub(super) fn changing<T: 'static, const N: usize>(
+        &self,
+        nodes: [INodeNo; N],
+        call: Completion<T>,
+    ) -> Completion<T> {
+        if !self.volume.kept().is_on() {
+            return call;
+        }
+        let (volume, kernel) = (self.volume.clone(), self.kernel.clone());
+        call.map(move |result| {
+            for node in nodes {
+                volume.kept().changed(Ino(number(node)));
+                kernel.expire(node);
+            }
+            result
+        })
+    }
+
+    /// A call that removes or moves a name in these directories.
+    pub(super) fn unlinking<const N: usize>(
+        &self,
+        parents: [INodeNo; N],
+        call: Completion<()>,
+    ) -> Completion<()> {
+        if !self.volume.kept().is_on() {
+            return call;
+        }
+        let volume = self.volume.clone();
+        self.changing(parents, call).map(move |result| {
+            volume.kept().unlinked();
+            result
+        })
+    }
+
+    /// A call that may update atime.
+    pub(super) fn touching<T: 'static>(&self, node: INodeNo, call: Completion<T>) -> Completion<T> {
+        if self.volume.policy().touch == Touch::Never || !self.volume.kept().has_copies() {
+            return call;
+        }
+        let volume = self.volume.clone();
+        call.map(move |result| result.inspect(|_| volume.kept().touched(Ino(number(node)))))
+    }
+
+    /// Also returns whether the kernel would repeat the call after ESTALE.
+    fn trying<T: 'static>(
+        &self,
+        who: Requester,
+        ino: Ino,
+        call: Completion<T>,
+    ) -> (Completion<T>, bool) {
+        if !self.volume.kept().first_try(who, ino) {
+            return (call, false);
+        }
+        let volume = self.volume.clone();
+        let call = call.map(move |result| {
+            if matches!(result, Err(Error::STALE)) {
+                volume.kept().refused(who, ino);
+            }
+            result
+        });
+        (call, true)
+    }
+
+    /// A change of attributes. If their file has no name and is not open, another one was meant.
+    pub(super) fn setting(
+        &self,
+        who: Requester,
+        node: INodeNo,
+        call: Completion<Attributes>,
+    ) -> Completion<Attributes> {
+        let (call, is_first) = self.trying(who, Ino(number(node)), self.changing([node], call));
+        if !is_first || self.volume.mapped().is_open(Ino(node.0)) {
+            return call;
+        }
+        call.map(|result| match result {
+            Ok(Attributes { kind: FileType::Regular, nlink: 0, .. }) => Err(Error::STALE),
+            other => other,
+        })
+    }
+
+    /// Answers with the attributes that the mount keeps, or else with the present ones. `call` is
+    /// told when they were asked for.
+    pub(super) fn stat(
+        &self,
+        who: Requester,
+        node: INodeNo,
+        call: impl FnOnce(Instant) -> Completion<Attributes>,
+    ) {
+        match self.volume.kept().attributes(Ino(number(node))) {
+            Some((attributes, asked)) => call(asked).finish(Ok(attributes)),
+            None => self.volume.getattr(who, number(node), call(Instant::now())),
+        }
+    }
+
+    /// Fetches the attributes of a file, and goes on unless a first try finds it removed.
+    fn examine<T: 'static>(
+        &self,
+        who: Requester,
+        node: INodeNo,
+        (call, is_first): (Completion<T>, bool),
+        next: impl FnOnce(Completion<T>) + Send + 'static,
+    ) {
+        let (volume, kernel, asked) = (self.volume.clone(), self.kernel.clone(), Instant::now());
+        let judge = Completion::new(move |found: Result<Attributes, Error>| match found {
+            Ok(found) if is_first && found.nlink == 0 => call.finish(Err(Error::STALE)),
+            Ok(found) => {
+                volume.kept().opened(&found, asked, || kernel.expire(node));
+                next(call);
+            }
+            Err(error) => call.finish(Err(error)),
+        });
+        self.volume.getattr(who, number(node), judge);
+    }
+
+    pub(super) fn open_directory(
+        &self,
+        who: Requester,
+        node: INodeNo,
+        how: OpenHow,
+        call: Completion<u64>,
+    ) {
+        let volume = self.volume.clone();
+        let open = move |call| volume.opendir(who, number(node), how, call);
+        if self.volume.kept().is_on() {
+            self.examine(who, node, self.trying(who, Ino(number(node)), call), open);
+        } else {
+            open(call);
+        }
+    }
+
+    pub(super) fn open_file(
+        &self,
+        request: &Request,
+        node: INodeNo,
+        how: OpenHow,
+        reply: ReplyOpen,
+    ) {
+        let (volume, who) = (self.volume.clone(), process(request));
+        let reply = move |result: Result<(Attributes, u64), _>| match result {
+            Ok((_, handle)) => reply.opened(FileHandle(handle), page_cache::flags(how)),
+            Err(errno) => reply.error(errno),
+        };
+        let call = self
+            .call(request, Kind::Open, reply)
+            .if_killed(move |(_, handle)| volume.release(handle));
+        let volume = self.volume.clone();
+        let open = move |call| volume.open_as(who, number(node), how, call, |opened| opened);
+        if !self.volume.kept().is_on() {
+            return open(call);
+        }
+        let (call, is_first) = self.trying(who, Ino(node.0), call);
+        let (volume, kernel, asked) = (self.volume.clone(), self.kernel.clone(), Instant::now());
+        let call = call.map(move |result| {
+            let ((found, handle), kept) = (result?, volume.kept());
+            if how.truncate {
+                kept.told(&found, asked);
+            } else if is_first && (found.nlink == 0 || !kept.knows_size(&found)) {
+                // Only a lookup tells the kernel the size, at which mappings and splice end.
+                volume.release(handle);
+                return Err(Error::STALE);
+            } else {
+                kept.opened(&found, asked, || kernel.expire(node));
+            }
+            Ok((found, handle))
+        });
+        let call = if how.truncate { self.changing([node], call) } else { call };
+        // Others may still read a file that was replaced.
+        if how.truncate && is_first {
+            self.examine(who, node, (call, is_first), open);
+        } else {
+            open(call);
+        }
+    }
+
+    /// Reads from the contents that the mount keeps, or else from the file client.
+    pub(super) fn read_file(
+        &self,
+        request: &Request,
+        (node, FileHandle(handle)): (INodeNo, FileHandle),
+        (offset, length): (u64, u32),
+        (flags, is_for_pages): (OpenFlags, bool),
+        reply: ReplyData,
+    ) {
+        let how = ReadHow { is_for_pages, keeps_atime: convert::keeps_atime(flags) };
+        let (kept, ino) = (self.volume.kept(), Ino(node.0));
+        let call = self.data(request, Kind::Read, reply);
+        if is_for_pages {
+            kept.paged(ino);
+        } else if !convert::is_direct(flags) {
+            if let Some(contents) = kept.contents(ino) {
+                return call.finish(Ok(part(&contents, offset, length)));
+            }
+            // A program that begins elsewhere may follow a file that keeps changing.
+            if let Some(whole) = kept.whole_read(ino).filter(|_| offset == 0) {
+                let (volume, asked) = (self.volume.clone(), Instant::now());
+                let call = self.touching(node, call).map(move |result| {
+                    let contents = result?;
+                    volume.kept().fetched(ino, &contents, asked);
+                    Ok(part(&contents, 0, length))
+                });
+                return self.volume.read_as(handle, (0, whole.max(length)), how, call);
+            }
+        }
+        self.volume.read_as(handle, (offset, length), how, self.touching(node, call));
+    }
+}
+
+fn part(contents: &Bytes, offset: u64, length: u32) -> Bytes {
+    let start = usize::try_from(offset).unwrap_or(usize::MAX).min(contents.len());
+    contents.slice(start..contents.len().min(start + length as usize))
+}
