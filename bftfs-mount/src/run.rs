@@ -200,6 +200,7 @@ impl Mount {
         let stats = Arc::clone(&self.stats);
         let fuse = Fuse::new(self.volume.clone(), stats, watch.ended());
         let kernel = fuse.kernel();
+        kernel.last_pages.heed(Arc::clone(&watch.signalled));
         let hint = if rustix::process::geteuid().is_root() {
             "is /dev/fuse there? (modprobe fuse)"
         } else {

@@ -5,7 +5,7 @@
 //! and they fail at once, because no msync may take them for written.
 
 use std::collections::{BTreeMap, VecDeque};
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use bftfs_fs::Ino;
 use parking_lot::Mutex;
@@ -21,6 +21,19 @@ pub(crate) struct Extent {
     pub(crate) data: Vec<u8>,
 }
 
+impl Extent {
+    /// Takes over the bytes that a later write-back has for the same pages.
+    fn update(&mut self, later: &Self) {
+        let rest = |of: &Self, from: &Self| usize::try_from(from.offset.saturating_sub(of.offset));
+        if let (true, Ok(here), Ok(there)) =
+            (self.ino == later.ino, rest(self, later), rest(later, self))
+        {
+            let new = later.data.iter().skip(there);
+            self.data.iter_mut().skip(here).zip(new).for_each(|(old, new)| *old = *new);
+        }
+    }
+}
+
 /// What the kernel has written back and the mount has not written. Clones share everything.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct LastPages {
@@ -30,13 +43,20 @@ pub(crate) struct LastPages {
 #[derive(Debug, Default)]
 struct State {
     is_ending: bool,
+    /// Set by the first signal.
+    signalled: Arc<OnceLock<()>>,
     last_ticket: u64,
-    /// Write-backs from before the end that are under way, or have failed since it began.
+    /// Write-backs from before the end that are under way, or have failed since it was asked for.
     started: BTreeMap<u64, Extent>,
     kept: VecDeque<Extent>,
 }
 
 impl LastPages {
+    /// Once `signalled` is set, the pages of write-backs that fail are kept.
+    pub(crate) fn heed(&self, signalled: Arc<OnceLock<()>>) {
+        self.state.lock().signalled = signalled;
+    }
+
     /// From now on, pages are kept, calls fail, and files stay open and locked.
     pub(crate) fn begin(&self) {
         self.state.lock().is_ending = true;
@@ -49,6 +69,7 @@ impl LastPages {
     /// The kernel writes back. Returns a ticket for the write, or `None` if the pages are kept.
     pub(super) fn write_starts(&self, new: Extent) -> Option<u64> {
         let state = &mut *self.state.lock();
+        state.started.values_mut().for_each(|older| older.update(&new));
         if !state.is_ending {
             state.last_ticket += 1;
             state.started.insert(state.last_ticket, new);
@@ -68,10 +89,12 @@ impl LastPages {
         None
     }
 
-    pub(super) fn write_ends(&self, ticket: u64, is_written: bool) {
-        let mut state = self.state.lock();
-        if is_written || !state.is_ending {
-            state.started.remove(&ticket);
+    pub(super) fn write_ends(&self, ticket: u64, is_written: impl FnOnce() -> bool) {
+        let state = self.state.lock();
+        let keeps = state.is_ending || state.signalled.get().is_some();
+        drop(state);
+        if !keeps || is_written() {
+            self.state.lock().started.remove(&ticket);
         }
     }
 
@@ -87,5 +110,24 @@ impl LastPages {
             return Vec::new();
         }
         std::mem::take(&mut state.started).into_values().chain(state.kept.drain(..)).collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn pages_that_have_failed_are_saved_as_they_were_last_written_back() {
+        let pages = LastPages::default();
+        pages.heed(Arc::new(OnceLock::from(())));
+        for (ino, offset, data) in [(2, 4, "older"), (2, 2, "ABC"), (2, 8, "YZ"), (3, 5, "x")] {
+            let extent = Extent { ino: Ino(ino), handle: 1, offset, data: data.into() };
+            let ticket = pages.write_starts(extent).expect("it is not ending");
+            pages.write_ends(ticket, || data != "older");
+        }
+        pages.begin();
+        let saved: Vec<_> = pages.take_rest().into_iter().map(|extent| extent.data).collect();
+        assert_eq!(saved, [b"CldeY"]);
     }
 }

@@ -39,7 +39,9 @@ impl<C: Backend> Fuse<C> {
         let (volume, who) = (self.volume.clone(), process(request));
         let call = self.call(request, Kind::Write, move |result: Result<Written, _>| {
             if let Some((last_pages, ticket)) = started {
-                last_pages.write_ends(ticket, result.is_ok());
+                // After a loss, such a write does not tell that it has failed.
+                let is_written = || result.is_ok() && volume.connection().losses(Ino(ino.0)) == 0;
+                last_pages.write_ends(ticket, is_written);
             }
             match result {
                 Ok(Written { count, .. }) => {

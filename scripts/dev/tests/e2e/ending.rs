@@ -367,22 +367,30 @@ fn a_signal_sends_what_a_mapping_has_changed() {
 
 #[test]
 fn without_a_quorum_a_signal_saves_what_a_mapping_has_changed() {
+    saves_mapping(false);
+}
+
+#[test]
+fn without_a_quorum_a_signal_saves_a_mapping_that_the_kernel_is_writing_back() {
+    saves_mapping(true);
+}
+
+fn saves_mapping(is_under_way: bool) {
     with_alice(|alice| {
         let ways = [
             ("delegated", "-o commit=3600 --timeout 3s"),
             ("direct", "-o cache=none --timeout 3s"),
             ("impatient", "-o cache=none --timeout 1h"),
-            ("under-way", "-o cache=none --timeout 1h"),
         ];
         for (directory, options) in ways {
             let mount = alice.serve(&format!("{options} --rescue-dir /mnt/{directory}"))?;
             let log = alice.with_mapping(directory, || {
                 alice.cut(true)?;
-                if directory == "under-way" {
-                    alice.run("touch /mnt/flush; while test -e /mnt/flush; do sleep 0.1; done")?;
-                }
                 alice.run("kill $(cat /mnt/pid)")?;
-                if options.ends_with("1h") {
+                if is_under_way {
+                    alice.run("touch /mnt/flush")?;
+                }
+                if directory == "impatient" {
                     alice.tells("STOPPING=1")?;
                     alice.run("kill $(cat /mnt/pid)")?;
                 }
