@@ -54,6 +54,12 @@ number!(
     /// numbers them.
     Object(u64), "object "
 );
+
+impl Object {
+    /// A service notes it as changed to have all cached answers dropped.
+    pub const ALL: Self = Self(u64::MAX);
+}
+
 number!(
     /// A slot of a session. At most one ordered request is outstanding in each.
     SlotIndex(u16), "slot "

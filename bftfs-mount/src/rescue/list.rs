@@ -180,6 +180,7 @@ fn arguments(path: &dyn Fn(Ino, Option<&[u8]>) -> String, operation: &Operation)
         | O::Reclaim { .. }
         | O::Delegate { .. }
         | O::Redelegate { .. }
+        | O::RedelegateRanges { .. }
         | O::Records { .. }
         | O::Blocks { .. }
         | O::ReportLevel { .. }

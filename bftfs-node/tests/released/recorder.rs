@@ -99,6 +99,7 @@ fn stream() -> String {
     script.scene("a confined client and a delegation", delegations::confined);
     script.scene("capacity and disks", delegations::room);
     script.scene("grants of directories in use", grants::in_use);
+    script.scene("a used-up range", grants::used_up);
     script.scene("turns", grants::turns);
     script.scene("the ends of grants", grants::ends);
     script.scene("a grant leaves a subtree", grants::moved);

@@ -483,6 +483,7 @@ impl WriteBehind {
 }
 
 fn home_of(held: &BTreeMap<Ino, Held>, ino: Ino) -> Option<Ino> {
-    let (last, held) = held.range(ino..).next()?;
-    (held.top() <= ino).then_some(*last)
+    // Later ranges have higher numbers than the first.
+    let mut candidates = held.range(ino..).take(1).chain(held.range(..ino));
+    candidates.find(|(_, held)| held.ranges.contains(ino)).map(|(last, _)| *last)
 }

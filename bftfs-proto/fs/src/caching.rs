@@ -307,7 +307,10 @@ fn scope(operation: &Operation) -> Scope {
         | Operation::ListHistory
         | Operation::ReportHistory { .. }
         | Operation::Reclaim { .. } => Vec::new(),
-        Operation::Delegate { .. } | Operation::ChangeHistory(_) | Operation::Redelegate { .. } => {
+        Operation::Delegate { .. }
+        | Operation::ChangeHistory(_)
+        | Operation::Redelegate { .. }
+        | Operation::RedelegateRanges { .. } => {
             return Scope::Everything;
         }
         // The answers about delegated files do not come from the replicas.

@@ -33,6 +33,7 @@ use crate::sessions::delegation::{Delegation, Holder};
 use crate::sessions::home::Home;
 use crate::sessions::limbo::{Limbo, Subscriber, Subscriptions, Unnamed};
 use crate::sessions::locks::{FileLocks, Record as _, SessionLocks};
+use crate::sessions::ranges::Later;
 
 /// A description of a broken invariant.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -119,6 +120,8 @@ struct Tables {
     delegations: BTreeMap<Ino, Delegation>,
     homes: BTreeMap<Ino, Home>,
     intact: BTreeSet<Ino>,
+    old_numbers: u64,
+    later: BTreeMap<Ino, Later>,
     holders: BTreeMap<SessionId, Holder>,
     holders_count: Option<u64>,
     history: history::HistoryTables,
@@ -161,6 +164,7 @@ fn read_guard(key: &[u8], bytes: &[u8]) -> Option<()> {
 impl Tables {
     /// Reads one record. `None` if its key belongs to no table or the record is missing or
     /// malformed.
+    #[expect(clippy::too_many_lines, reason = "a table: one arm for each table")]
     fn read(&mut self, key: &[u8], entry: TreeEntry<'_>) -> Option<()> {
         let read = || entry.try_read().ok();
         match *key.first()? {
@@ -226,7 +230,12 @@ impl Tables {
             table::SUBSCRIPTION | table::LIMBO | table::UNNAMED => {
                 self.read_limbo(key, &read()?)?;
             }
-            table::DELEGATION | table::HOLDER | table::GRANTED | table::HOME | table::INTACT => {
+            table::DELEGATION
+            | table::HOLDER
+            | table::GRANTED
+            | table::HOME
+            | table::INTACT
+            | table::RANGE => {
                 self.read_delegation(key, &read()?)?;
             }
             _ => return None,

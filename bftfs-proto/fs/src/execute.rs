@@ -140,7 +140,12 @@ impl Operation {
             Self::Reclaim { ino } => on.change(|fs| fs.reclaim(ino, None)),
             Self::ReclaimGrant { ino, since } => on.change(|fs| fs.reclaim(ino, Some(since))),
             Self::Delegate { ino } => on.change(|fs| fs.delegate(ino)),
-            Self::Redelegate { ino, files_max } => on.change(|fs| fs.redelegate(ino, files_max)),
+            Self::Redelegate { ino, files_max } => {
+                on.change(|fs| fs.redelegate(ino, files_max, false))
+            }
+            Self::RedelegateRanges { ino, files_max } => {
+                on.change(|fs| fs.redelegate(ino, files_max, true))
+            }
             Self::Blocks { top, of, first, end } => on.read(|fs| fs.blocks(top, of, first..end)),
             Self::Records { top, of, ref after } => on.read(|fs| fs.records(top, of, after)),
             Self::Symlink { parent, ref name, ref target } => {

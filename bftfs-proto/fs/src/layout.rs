@@ -39,6 +39,8 @@
 //!               25 number           AdminLogEntry: a change, and who asked for it
 //! granted       26 session          Rule: under which its delegations were granted, unless free
 //! intact        27 top              empty: no directory was moved out of this home
+//! range         33                  the next number when level 3 began, unless nothing was made
+//!               33 last             Later: more numbers of a home, up to this one
 //! custody       34 last             Custody: one session keeps the locks of files up to this one
 //! ```
 //! `history/keys.rs` has the tables from 28 to 32.
@@ -123,6 +125,7 @@ pub(crate) mod table {
     pub(crate) const RETAINED: u8 = 31;
     pub(crate) const SHORT_DISKS: u8 = 32;
     pub(crate) const CUSTODY: u8 = 34;
+    pub(crate) const RANGE: u8 = 33;
 
     /// Tables whose records belong to an inode, a client or a snapshot. That is read first, and
     /// its record has the time of the last change ([`bftfs_state::Tree::note_version`]).
@@ -138,6 +141,7 @@ pub(crate) mod table {
         | 1 << GRANTED
         | 1 << HOME
         | 1 << INTACT
+        | 1 << RANGE
         | 1 << LEVEL
         | 1 << HISTORY
         | 1 << PAST;
@@ -422,6 +426,7 @@ pub(crate) fn disk_key(replica: ReplicaId) -> [u8; 9] {
 
 /// What all replicas can do.
 pub(crate) const LEVEL_KEY: &[u8] = &[table::LEVEL];
+pub(crate) const OLD_NUMBERS_KEY: &[u8] = &[table::RANGE];
 
 /// The replicas that were changed.
 pub(crate) const REPLICAS_KEY: &[u8] = &[table::REPLICAS];

@@ -14,9 +14,9 @@ use bftfs_proto::types::ReplicaId;
 use bftfs_state::Tree;
 use serde::{Deserialize, Serialize};
 
-use crate::attributes::Time;
+use crate::attributes::{ROOT, Time};
 use crate::errno::Errno;
-use crate::layout::{self, LEVEL_KEY};
+use crate::layout::{self, LEVEL_KEY, OLD_NUMBERS_KEY, Superblock};
 use crate::objects;
 use crate::operation::Operation;
 
@@ -60,6 +60,7 @@ impl Levels {
     }
 
     pub(crate) fn raise(&mut self, tree: &mut Tree, level: u32, now: Time) {
+        note_old_numbers(tree, self.agreed, level);
         (self.agreed, self.since) = (level, now);
         tree.note_changed(objects::LEVEL.0);
     }
@@ -71,6 +72,16 @@ impl Levels {
     /// The lowest level of so many replicas.
     pub(crate) fn lowest(&self, replicas: usize) -> u32 {
         (0_u32..).take(replicas).map(|id| self.of(ReplicaId(id))).min().unwrap_or(LEVEL_MIN)
+    }
+}
+
+/// Notes which numbers may be of homes that were used up for good, when that can happen no more.
+fn note_old_numbers(tree: &mut Tree, from: u32, to: u32) {
+    if Feature::LaterRanges.holds_at(to) && !Feature::LaterRanges.holds_at(from) {
+        let next = Superblock::of(tree).next_number;
+        if next > ROOT.0 + 1 {
+            layout::store(tree, OLD_NUMBERS_KEY, &next);
+        }
     }
 }
 
@@ -106,7 +117,9 @@ pub(crate) fn has_operation(tree: &Tree, operation: &Operation) -> bool {
 /// Writes the level of a new cluster. Its replicas need not report it: no older program takes
 /// part. An archive may bring a higher level, and the reports of other replicas.
 pub(crate) fn begin(tree: &mut Tree, level: u32, founders: usize) {
-    let agreed = peek(tree).max(level);
+    let before = peek(tree);
+    let agreed = before.max(level);
+    note_old_numbers(tree, before, agreed);
     let reported = (0_u32..).take(founders).map(|id| (id, agreed)).collect();
     Levels { agreed, since: Time::default(), reported }.store(tree);
 }

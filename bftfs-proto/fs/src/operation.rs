@@ -664,4 +664,12 @@ pub enum Operation {
         /// All their locks, encoded.
         locks: Bytes,
     },
+    /// As [`Self::Redelegate`], which gives [`crate::Errno::ERANGE`] for a directory with several
+    /// ranges of numbers. Returns [`Response::RegrantedRanges`].
+    RedelegateRanges {
+        /// Any file in it.
+        ino: Ino,
+        /// With more files, the result is [`crate::Errno::EFBIG`].
+        files_max: u64,
+    },
 }

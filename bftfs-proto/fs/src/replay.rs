@@ -17,6 +17,7 @@ use crate::rules::Admitted;
 use crate::sessions::delegation::{
     Delegation, NUMBERS_AT_ONCE, UNSENT_BYTES_MAX, swap_next_number,
 };
+use crate::sessions::ranges;
 use crate::state::{Circumstances, Delegated, Reach, Writer, limit};
 
 /// After so many steps, the rest of a log is left to be sent again.
@@ -168,7 +169,7 @@ impl Writer<'_> {
         if delegation.session != self.session {
             return Err(Errno::ESTALE);
         }
-        if delegation.next + NUMBERS_AT_ONCE > last.0 {
+        if delegation.next + NUMBERS_AT_ONCE > ranges::end(self.tree, last, delegation.next) {
             return Err(Errno::ENOSPC);
         }
         operation.only_touch();

@@ -170,6 +170,7 @@ impl Rule {
             | Operation::Log { .. }
             | Operation::Delegate { .. }
             | Operation::Redelegate { .. }
+            | Operation::RedelegateRanges { .. }
             | Operation::Symlink { .. }
             | Operation::Link { .. }
             | Operation::Unlink { .. }
@@ -388,7 +389,9 @@ impl Admitted {
                 let reader = self.reader(tree, NO_SESSION).anywhere();
                 inos.retain(|&ino| reader.is_within(ino, top));
             }
-            Response::Regranted { parent, .. } => hide(parent),
+            Response::Regranted { parent, .. } | Response::RegrantedRanges { parent, .. } => {
+                hide(parent);
+            }
             // These name no inodes, or only files without a name.
             Response::Done
             | Response::Data(_)

@@ -5,4 +5,5 @@ pub(crate) mod entitlement;
 pub(crate) mod home;
 pub(crate) mod limbo;
 pub(crate) mod locks;
+pub(crate) mod ranges;
 pub(crate) mod records;

@@ -47,11 +47,13 @@ features! {
     2 IntactHomes "The way up from a directory in an intact home takes one step.",
     2 NumberGaps "Inode numbers are left out between ranges.",
     2 LongTurns "A delegation counts as used after 250 ms, not 20 ms.",
+    3 LaterRanges "A home that has used up its inode numbers gets another range.",
     3 LockCustody "Operations on locks are refused while a session keeps those itself.",
     // Files.
     2 RenamesAcrossRanges "A delegated rename finds a loop through directories of other ranges.",
     2 WhiteoutAcls "A whiteout needs room for the ACL that it inherits.",
     2 LimboClock "Every change advances the clock of unlinked files.",
+    3 BlockEdits "A write-back edits each block once, not once for each run.",
     // Storage.
     3 DiskFormat5 "A data directory has format 5, which release 0.2.0 refuses.",
     // These go by the level at which the cluster began.

@@ -27,7 +27,7 @@ impl Changes {
     ) -> Self {
         objects.sort_unstable();
         objects.dedup();
-        let concerns_all = objects.iter().any(|object| service.hides_others(*object));
+        let concerns_all = objects.iter().any(|&it| it == Object::ALL || service.hides_others(it));
         Self { after, until, objects, concerns_all }
     }
 

@@ -78,6 +78,17 @@ fn the_answer_to_a_change_waits_until_caches_have_dropped_the_old_state() {
 }
 
 #[test]
+fn a_change_of_all_objects_empties_the_caches_before_it_is_answered() {
+    let mut node = backup();
+    let lease = renew(&mut node, 0, 1).expect("a lease");
+    look(&mut node, 1);
+    let sent = messages(node.order(3, &[&append(1, b"anything")]));
+    assert_eq!(sent, [Message::Recall(READER, lease + 1, Vec::new())]);
+    let sent = messages(node.receive(client(2), &Message::Dropped(READER, lease + 1)));
+    assert_eq!(replies(&sent), 1);
+}
+
+#[test]
 fn a_replica_that_stops_promises_nothing_and_waits_until_caches_are_empty() {
     let mut node = backup();
     let lease = renew(&mut node, 0, 1).expect("a lease");

@@ -81,7 +81,7 @@ impl Service for Appends {
         if let Some(members) = operation.strip_prefix(MEMBERS) {
             state.insert(MEMBERS, members.to_vec());
         } else if &operation[..] != GET {
-            state.note_changed(TEXT.0);
+            state.note_changed(if &operation[..] == b"anything" { Object::ALL } else { TEXT }.0);
             state.upsert(b"text", |text| text.extend_from_slice(operation));
         }
         Self::text(state).into()

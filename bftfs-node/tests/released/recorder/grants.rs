@@ -155,3 +155,16 @@ pub(super) fn room(s: &mut Script) {
     }
     leave(s, admin, 1 << 39);
 }
+
+/// Holders that lose their changes use up the first range of a directory.
+pub(super) fn used_up(s: &mut Script) {
+    let holder = s.open(2);
+    let ino = s.file(holder, mkdir(ROOT, "old"));
+    for _ in 0..16 {
+        let log = s.log(0, &[], &[Ino(ino.0 + 1)]);
+        s.all(holder, [redelegate(ino), log]);
+    }
+    s.all(holder, [create(ino, "late", 0o666), redelegate(ino)]);
+    s.all(holder, [Operation::RedelegateRanges { ino, files_max: 9 }]);
+    s.close(holder);
+}

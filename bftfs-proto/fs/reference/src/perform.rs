@@ -144,6 +144,7 @@ impl Reference {
             | Operation::Reclaim { .. }
             | Operation::Delegate { .. }
             | Operation::Redelegate { .. }
+            | Operation::RedelegateRanges { .. }
             | Operation::Blocks { .. }
             | Operation::Records { .. } => panic!("the model has no {}", operation.name()),
         }

@@ -98,12 +98,13 @@ impl WriteBehind {
             return self.on_result(submission, result);
         };
         // The answer may be so late that the directory was used, and asked for again. The replicas
-        // would then confirm the new delegation, in which it is not empty.
-        if self.held.contains_key(&last) || (attributes.ino..=last).contains(&self.wished) {
+        // would then confirm the new delegation, in which it is not empty. Any later number may be
+        // of one of its ranges.
+        if self.held.contains_key(&last) || attributes.ino <= self.wished {
             self.expect_strays();
         } else {
             self.learn_time(attributes.ctime, sent_at);
-            self.hold(last, Held::new(&attributes, (parent, name)), sent_at);
+            self.hold(last, Held::new(&attributes, last, (parent, name)), sent_at);
             self.make_way(0);
         }
         self.complete(submission.ticket, Ok(Ok(Response::Attributes(attributes))));

@@ -14,6 +14,7 @@ use crate::attributes::Ino;
 use crate::errno::Errno;
 use crate::operation::{Operation, Response};
 use crate::sessions::home::TURN_NANOS;
+use crate::sessions::ranges::Ranges;
 use crate::sessions::records::{Record, continuation, decode_records};
 
 use super::absent::Asked;
@@ -91,17 +92,31 @@ impl WriteBehind {
         {
             self.wished = ino;
             self.make_way(PAUSE_NANOS);
-            let paid = FILES + FILES_FOR_A_CHANGE * self.wish.sent;
-            let files_max = paid.min(self.settings.bytes_max / FILE_BYTES);
+            let files_max = self.files_max();
             self.ask(Request::Grant, Operation::Redelegate { ino, files_max }, How::Ordered);
         }
     }
 
+    fn files_max(&self) -> u64 {
+        (FILES + FILES_FOR_A_CHANGE * self.wish.sent).min(self.settings.bytes_max / FILE_BYTES)
+    }
+
     pub(super) fn on_granted(&mut self, sent_at: Mono, result: &Result<Bytes, Failure>) {
         self.wish.is_asking = false;
-        let (last, mut held, time) = match outcome_of(result) {
+        let (mut held, time) = match outcome_of(result) {
             Some(Ok(Response::Regranted { top, last, next, parent, name, time, rule })) => {
-                (last, Held::again(top, next, (parent, name), rule), time)
+                (Held::again(Ranges(Vec::from([(top, last)])), next, (parent, name), rule), time)
+            }
+            Some(Ok(Response::RegrantedRanges { ranges, next, parent, name, time, rule }))
+                if !ranges.is_empty() =>
+            {
+                (Held::again(Ranges(ranges), next, (parent, name), rule), time)
+            }
+            Some(Err(Errno::ERANGE)) if self.may_hold() && self.knocks.is_empty() => {
+                self.wish.is_asking = true;
+                let again =
+                    Operation::RedelegateRanges { ino: self.wished, files_max: self.files_max() };
+                return self.ask(Request::Grant, again, How::Ordered);
             }
             Some(Err(Errno::EAGAIN)) => return,
             Some(Err(Errno::EFBIG)) => {
@@ -112,6 +127,7 @@ impl WriteBehind {
             None => return self.expect_strays(),
             Some(_) => return self.wish.refused(self.now),
         };
+        let (_, last) = held.ranges.0[0];
         self.wish = Wish::default();
         // What is said of an earlier delegation does not concern this one.
         let is_earlier = |request: &Request| match request {
@@ -152,7 +168,9 @@ impl WriteBehind {
     }
 
     pub(super) fn on_retained(&mut self, ino: Ino, result: &Result<Bytes, Failure>) {
-        if let Some(Ok(Response::RetainedTop(Some(_)))) = outcome_of(result) {
+        let Some(Ok(Response::RetainedTop(top))) = outcome_of(result) else { return };
+        self.terms.edits_blocks = true;
+        if top.is_some() {
             self.refused.insert(ino, true);
         }
     }

@@ -17,11 +17,13 @@ use crate::errno::Errno;
 use crate::layout::{
     self, BLOCK_BYTES, Dentry, Inode, REMOVED_BLOCKS_MAX, SUPERBLOCK_KEY, Superblock, table,
 };
+use crate::level::{self, Feature};
 use crate::operation::{Allocation, Operation, Outcome, READ_BYTES_MAX, Rule};
 use crate::rules::Admitted;
 use crate::service::FileSystem;
 use crate::sessions::delegation::{NUMBERS_AT_ONCE, new_top, swap_next_number};
 use crate::sessions::locks::FileLocks;
+use crate::sessions::ranges::{self, Ranges};
 use crate::sessions::records::{Record, continuation};
 use crate::state::{Circumstances, Delegated, Reach};
 
@@ -70,7 +72,8 @@ pub(super) enum Missing {
 /// A delegation that this mount holds.
 #[derive(Debug)]
 pub(super) struct Held {
-    top: Ino,
+    /// The numbers of its files.
+    pub(super) ranges: Ranges,
     /// The directory that has it, and its name there.
     name: (Ino, Bytes),
     /// The rule under which it was granted.
@@ -107,24 +110,26 @@ pub(super) struct Held {
 
 impl Held {
     /// A new directory, which is empty.
-    pub(super) fn new(attributes: &Attributes, name: (Ino, Bytes)) -> Self {
+    pub(super) fn new(attributes: &Attributes, last: Ino, name: (Ino, Bytes)) -> Self {
         let inode = new_top(attributes, name.0);
-        let mut held = Self::again(attributes.ino, attributes.ino.0 + 1, name, Rule::default());
+        let ranges = Ranges(Vec::from([(attributes.ino, last)]));
+        let mut held = Self::again(ranges, attributes.ino.0 + 1, name, Rule::default());
         layout::store(&mut held.tree, &layout::inode_key(attributes.ino), &inode);
         held.is_incomplete = false;
         held
     }
 
     /// An existing directory. Its records must be copied.
-    pub(super) fn again(top: Ino, next: u64, name: (Ino, Bytes), rule: Rule) -> Self {
+    pub(super) fn again(ranges: Ranges, next: u64, name: (Ino, Bytes), rule: Rule) -> Self {
         let mut tree = Tree::new();
         // There is no room here but that of the budget.
         let service = FileSystem::new(0, 0);
         service.genesis(&mut tree);
         service.begin_at_level(&mut tree, BUDGET_LEVEL);
         swap_next_number(&mut tree, next);
+        ranges.store(&mut tree);
         Self {
-            top,
+            ranges,
             name,
             rule,
             tree,
@@ -145,6 +150,13 @@ impl Held {
         }
     }
 
+    /// From now on it executes write-backs as replicas of level 3 do.
+    pub(super) fn edit_blocks(&mut self) {
+        if !level::has(&self.tree, Feature::BlockEdits) {
+            level::begin(&mut self.tree, Feature::BlockEdits.level(), 0);
+        }
+    }
+
     pub(super) fn is_incomplete(&self) -> bool {
         self.is_incomplete
     }
@@ -157,8 +169,9 @@ impl Held {
         if is_last {
             self.count_files();
             // A confined client knows its root by another number.
-            let top = self.inode(self.top).map(|top| Inode { parent: self.name.0, ..top });
-            top.inspect(|top| layout::store(&mut self.tree, &layout::inode_key(self.top), top));
+            let top = self.inode(self.top()).map(|top| Inode { parent: self.name.0, ..top });
+            let key = layout::inode_key(self.top());
+            top.inspect(|top| layout::store(&mut self.tree, &key, top));
         }
         self.weigh();
     }
@@ -217,9 +230,9 @@ impl Held {
     }
 
     /// The file of another range that an operation looks up, if it does.
-    pub(super) fn leads_outside(&self, last: Ino, operation: &Operation) -> Option<Ino> {
+    pub(super) fn leads_outside(&self, operation: &Operation) -> Option<Ino> {
         let Operation::Lookup { parent, name } = operation else { return None };
-        self.named(*parent, name).filter(|ino| !(self.top..=last).contains(ino))
+        self.named(*parent, name).filter(|ino| !self.ranges.contains(*ino))
     }
 
     /// The files without contents here that an operation may remove, each with the most blocks
@@ -306,7 +319,7 @@ impl Held {
     }
 
     pub(super) fn top(&self) -> Ino {
-        self.top
+        self.ranges.top()
     }
 
     pub(super) fn name(&self) -> &Bytes {
@@ -335,7 +348,11 @@ impl Held {
     fn admit(&self, last: Ino, call: Call) -> Result<Admitted, Errno> {
         // Nobody caches what is read here.
         self.tree.objects();
-        Admitted::by_holder(call, Reach::Delegated(Delegated::numbers(self.top, last)), &self.rule)
+        Admitted::by_holder(
+            call,
+            Reach::Delegated(Delegated::numbers(self.top(), last)),
+            &self.rule,
+        )
     }
 
     /// The answer to an operation that changes nothing, if its files are here.
@@ -373,7 +390,7 @@ impl Held {
         budget: (u64, u64),
     ) -> Executed {
         let next = Superblock::of(&self.tree).next_number;
-        if next + NUMBERS_AT_ONCE > last.0 {
+        if next + NUMBERS_AT_ONCE > ranges::end(&self.tree, last, next) {
             return Executed::failed(Errno::EBUSY);
         }
         let circumstances = circumstances(time);

@@ -117,7 +117,7 @@ impl WriteBehind {
                 continue;
             }
             self.lost.add(&own);
-            ranges.push((held.top(), *last));
+            ranges.extend_from_slice(&held.ranges.0);
             let changes = own.len() as u64;
             self.status.lost += changes;
             self.outputs.push_back(FileOutput::Lost { name: held.name().clone(), changes });

@@ -47,7 +47,7 @@ impl WriteBehind {
     ) -> Option<Outcome> {
         let Call { credentials, operation } = &submission.call;
         let usable = || self.held.iter().filter(|(_, it)| !it.is_returning && !it.is_incomplete());
-        let from = usable().find(|(last, held)| held.leads_outside(**last, operation) == Some(ino));
+        let from = usable().find(|(_, held)| held.leads_outside(operation) == Some(ino));
         let Some((&from, _)) = from else { return self.take(submission, known) };
         let found = match (usable().find(|(last, _)| self.home_of(ino) == Some(**last)), answer) {
             (Some((&last, held)), Ok(Response::Done)) => {

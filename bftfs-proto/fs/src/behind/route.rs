@@ -133,7 +133,7 @@ impl WriteBehind {
         held.used = self.now;
         if let Operation::Lookup { parent, name } = &call.operation
             && held.is_named(*parent, name)
-            && !(held.top()..=last).contains(parent)
+            && !held.ranges.contains(*parent)
         {
             call.operation = Operation::Getattr { ino: held.top() };
         }
@@ -150,7 +150,7 @@ impl WriteBehind {
             }
         }
         let Some(outcome) = held.read(last, &call, self.terms.clock.time(self.now)) else {
-            return match held.leads_outside(last, &call.operation) {
+            return match held.leads_outside(&call.operation) {
                 Some(ino) => self.look_outside(submission, ino),
                 None => self.change(last, submission, call),
             };
@@ -181,7 +181,11 @@ impl WriteBehind {
         }
         let (charge, left) = (charge(&call.operation, submission.bytes), self.budget_left());
         let (mut changed, is_durable) = (changed(&mut call.operation), is_durable(&call.operation));
+        self.probe_level(&call.operation);
         let (time, held) = (self.terms.clock.time(self.now), self.held.get_mut(&last)?);
+        if self.terms.edits_blocks {
+            held.edit_blocks();
+        }
         let Executed { outcome, charge, steps, made } = if needed(&call.operation, charge) <= left {
             held.change(last, call, time, (charge, left))
         } else {

@@ -7,7 +7,7 @@ use bftfs_proto::client::{Failure, How};
 use bftfs_proto::types::{Mono, Now, Wall};
 use bytes::Bytes;
 
-use crate::attributes::Time;
+use crate::attributes::{ROOT, Time};
 use crate::level::Feature;
 use crate::operation::{Operation, Response};
 
@@ -16,8 +16,9 @@ use super::{Request, WriteBehind};
 
 /// How long an answer is used, in nanoseconds. Clocks drift, and the level may rise.
 const TERMS_NANOS: u64 = 30_000_000_000;
-/// The level that replicas have at least if they give a budget. A holder knows no more of theirs,
-/// so it executes at this one.
+const MANY_RUNS: usize = 64;
+/// The level that replicas have at least if they give a budget. A holder executes no operation
+/// of a higher one.
 pub(super) const BUDGET_LEVEL: u32 = Feature::Budgets.level();
 
 #[derive(Debug, Default)]
@@ -36,6 +37,10 @@ pub(super) struct Terms {
     pub(super) is_barred: bool,
     /// When the replicas last refused a lock because it names a class.
     pub(super) classless_at: Option<Mono>,
+    /// The replicas are known to edit each block of a write-back once.
+    pub(super) edits_blocks: bool,
+    /// When they were last asked for that.
+    probed: Option<Mono>,
 }
 
 impl Terms {
@@ -105,6 +110,18 @@ impl WriteBehind {
         let is_old = self.terms.asked.is_none_or(|asked| asked.after(TERMS_NANOS) <= self.now);
         if self.settings.delegates && is_old {
             self.ask_for_terms();
+        }
+    }
+
+    /// Many runs take many steps below level 3, and so fill a log. For those it pays to find out
+    /// the level, with a question that only level 3 answers.
+    pub(super) fn probe_level(&mut self, operation: &Operation) {
+        if matches!(operation, Operation::WriteBack { runs, .. } if runs.len() >= MANY_RUNS)
+            && !self.terms.edits_blocks
+            && self.terms.probed.is_none_or(|at| at.after(TERMS_NANOS) <= self.now)
+        {
+            self.terms.probed = Some(self.now);
+            self.ask(Request::Retained(ROOT), Operation::RetainedTop { ino: ROOT }, How::Read);
         }
     }
 

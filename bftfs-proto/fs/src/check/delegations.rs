@@ -2,18 +2,22 @@
 
 use alloc::collections::BTreeMap;
 use alloc::format;
+use alloc::vec::Vec;
 
 use bftfs_proto::types::{ClientId, SessionId, Wall};
 
 use super::{Tables, record};
 use crate::attributes::Ino;
-use crate::layout::{self, HOLDERS_KEY, ROOM_KEY, table};
+use crate::layout::{self, HOLDERS_KEY, OLD_NUMBERS_KEY, ROOM_KEY, table};
 use crate::operation::Rule;
+use crate::sessions::ranges::Ranges;
 
 impl Tables {
     pub(super) fn read_delegation(&mut self, key: &[u8], bytes: &[u8]) -> Option<()> {
         if key == HOLDERS_KEY {
             self.holders_count = Some(record(bytes)?);
+        } else if key == OLD_NUMBERS_KEY {
+            self.old_numbers = record(bytes)?;
         } else if key == ROOM_KEY {
             record::<Wall>(bytes)?;
         } else if let ([table::HOLDER, .., 0], Some(holder)) = (key, key.get(..9))
@@ -23,6 +27,8 @@ impl Tables {
             self.holders.get(&SessionId(layout::number_of(holder)?))?;
         } else if key.starts_with(&[table::HOME]) {
             self.homes.insert(Ino(layout::number_of(key)?), record(bytes)?);
+        } else if key.starts_with(&[table::RANGE]) {
+            self.later.insert(Ino(layout::number_of(key)?), record(bytes)?);
         } else if key.starts_with(&[table::INTACT]) {
             self.intact.insert(Ino(layout::number_of(key).filter(|_| bytes.is_empty())?));
         } else if key.starts_with(&[table::GRANTED]) {
@@ -36,11 +42,45 @@ impl Tables {
         Some(())
     }
 
-    fn check_intact(&mut self, top: Ino, last: Ino) {
-        let mut below = self.inodes.range(top..).take_while(|(ino, _)| **ino <= last).skip(1);
-        let is_intact =
-            below.all(|(_, it)| !it.is_directory() || (top..=last).contains(&it.parent));
+    fn check_intact(&mut self, ranges: &Ranges) {
+        let (top, is_inside) = (ranges.top(), |ino| ranges.contains(ino));
+        let within = |&(first, last): &(Ino, Ino)| {
+            self.inodes.range(first..).take_while(move |(ino, _)| **ino <= last)
+        };
+        let mut below = ranges.0.iter().flat_map(within).skip(1);
+        let is_intact = below.all(|(_, it)| !it.is_directory() || is_inside(it.parent));
         self.require(is_intact, || format!("a directory was moved out of the intact home {top}"));
+    }
+
+    /// Returns the last number of all ranges.
+    fn check_ranges(&mut self) -> Ino {
+        let held = self.delegations.iter().map(|(last, held)| (held.top, *last, held.next));
+        let homes = self.homes.iter().map(|(last, home)| (home.top, *last, home.next));
+        let mut later: BTreeMap<_, _> =
+            self.later.iter().map(|(last, it)| ((it.top, it.before), (it.first, *last))).collect();
+        let (mut all, mut found) = (Vec::new(), 0);
+        for (top, last, next) in held.chain(homes).collect::<Vec<_>>() {
+            let after = |(_, last): &(Ino, Ino)| later.remove(&(top, *last));
+            let ranges = Ranges(core::iter::successors(Some((top, last)), after).collect());
+            let has_next = |(first, last): &(Ino, Ino)| first.0 < next && next <= last.0;
+            let is_even = ranges.0.is_sorted() && ranges.grow_evenly();
+            self.require(is_even && ranges.0.last().is_some_and(has_next), || {
+                format!("the numbers of the files in {top} overlap with others")
+            });
+            if self.intact.contains(&top) {
+                self.check_intact(&ranges);
+            }
+            found += ranges.0.len() - 1;
+            all.extend(ranges.0);
+        }
+        self.require(found == self.later.len(), || "a range of numbers has no home".into());
+        all.sort_unstable();
+        all.into_iter().fold(Ino(0), |below, (first, last)| {
+            self.require(below < first && first < last, || {
+                format!("the numbers of the files in {first} overlap with others")
+            });
+            last
+        })
     }
 
     /// Ranges of numbers do not overlap, and sessions count theirs.
@@ -49,24 +89,13 @@ impl Tables {
         for delegation in self.delegations.values() {
             *counts.entry(delegation.session).or_default() += 1;
         }
-        let held = self.delegations.iter().map(|(last, held)| (*last, (held.top, held.next)));
-        let homes = self.homes.iter().map(|(last, home)| (*last, (home.top, home.next)));
-        let ranges: BTreeMap<Ino, (Ino, u64)> = held.chain(homes).collect();
-        let mut below = Ino(0);
-        for (last, (top, next)) in ranges {
-            let next = Ino(next);
-            self.require(below < top && top < next && next <= last, || {
-                format!("the numbers of the files in {top} overlap with others")
-            });
-            below = last;
-            if self.intact.contains(&top) {
-                self.check_intact(top, last);
-            }
-        }
+        let below = self.check_ranges();
         let gone = self.intact.iter().filter(|top| !self.inodes.contains_key(top)).count();
         self.require(gone == 0, || format!("{gone} homes are intact but have no directory"));
         let unused = self.superblock.map_or(0, |superblock| superblock.next_number);
         self.require(below.0 < unused, || format!("the next number {unused} is delegated"));
+        let new = self.later.values().map(|later| later.first.0).fold(unused, u64::min);
+        self.require(self.old_numbers <= new, || format!("{new} counts as from below level 3"));
         let counted = self.holders.iter().filter(|(_, holder)| holder.delegations > 0);
         let counted = counted.map(|(session, holder)| (*session, holder.delegations));
         let counted: BTreeMap<SessionId, u32> = counted.collect();

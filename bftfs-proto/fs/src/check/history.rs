@@ -132,9 +132,11 @@ impl Tables {
         for (ino, Retained { top, .. }) in retained {
             let home = self.homes.range(ino..).next().map(|(_, home)| home.top);
             let held = self.delegations.range(ino..).next().map(|(_, held)| held.top);
+            let later = self.later.range(ino..).next().map(|(_, later)| later.first);
             let is_sound = *ino != ROOT
+                && ino.0 >= self.old_numbers
                 && self.inodes.get(ino).is_some_and(|it| tops.contains_key(top) || it.nlink == 0)
-                && home.into_iter().chain(held).all(|first| first > *ino);
+                && home.into_iter().chain(held).chain(later).all(|first| first > *ino);
             self.require(is_sound, || {
                 format!("retained file {ino} has no inode or no period, or can be delegated")
             });

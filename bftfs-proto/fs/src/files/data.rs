@@ -10,6 +10,7 @@ use crate::attributes::Ino;
 use crate::errno::Errno;
 use crate::files::inode::check_regular;
 use crate::layout::{self, BLOCK_BYTES, FILE_BYTES_MAX, Garbage, Inode, REMOVED_BLOCKS_MAX};
+use crate::level::{Feature, has};
 use crate::operation::{Outcome, READ_BYTES_MAX, RUNS_MAX, Response, WRITE_BYTES_MAX};
 use crate::state::{Reader, Writer};
 
@@ -100,6 +101,16 @@ fn place_runs<'a>(
     data.is_empty().then_some(placed)
 }
 
+/// Writes into a block, which grows as far as that needs.
+fn overwrite(block: &mut Vec<u8>, start: usize, data: &[u8]) {
+    if block.len() < start {
+        block.resize(start, 0);
+    }
+    let (over, beyond) = data.split_at(data.len().min(block.len() - start));
+    block[start..start + over.len()].copy_from_slice(over);
+    block.extend_from_slice(beyond);
+}
+
 /// The size of the blocks that sorted runs lie in.
 fn bytes_of_blocks(runs: &[(u64, &[u8])]) -> u64 {
     let mut last = None;
@@ -144,7 +155,7 @@ impl Writer<'_> {
             };
             let grown = pieces(offset, data.len()).map(grown).sum();
             self.reader().check_room(grown, 0)?;
-            self.put(inode.fork, offset, data);
+            self.put(inode.fork, &[(offset, data)]);
             self.resize_held(&mut inode, grown, 0);
             self.grow(ino, &mut inode, end);
             self.lose_privileges(ino, &mut inode);
@@ -177,8 +188,11 @@ impl Writer<'_> {
         self.check_room_to_keep(ino, bytes_of_blocks(&runs).min(inode.held))?;
         let grown = self.reader().growth(inode.fork, &runs);
         self.reader().check_room(grown, 0)?;
-        for (offset, data) in runs {
-            self.put(inode.fork, offset, data);
+        if has(self.tree, Feature::BlockEdits) {
+            self.put(inode.fork, &runs);
+        } else {
+            // Each edit is a step, and may change the shape of the tree.
+            runs.chunks(1).for_each(|run| self.put(inode.fork, run));
         }
         self.resize_held(&mut inode, grown, 0);
         self.lose_privileges(ino, &mut inode);
@@ -188,23 +202,23 @@ impl Writer<'_> {
         Ok(Response::Written { count, attributes: inode.attributes(ino) })
     }
 
-    fn put(&mut self, fork: u64, offset: u64, mut data: &[u8]) {
-        for piece in pieces(offset, data.len()) {
-            let (now, rest) = data.split_at(piece.length);
-            data = rest;
-            let key = layout::block_key(fork, piece.index);
-            if now.len() == BLOCK_BYTES {
+    /// Writes sorted runs, with one edit for each block.
+    fn put(&mut self, fork: u64, runs: &[(u64, &[u8])]) {
+        let parts = runs.iter().flat_map(|&(offset, mut data)| {
+            pieces(offset, data.len()).map(move |piece| {
+                (piece, data.split_off(..piece.length).expect("the pieces add up to the run"))
+            })
+        });
+        for parts in parts.collect::<Vec<_>>().chunk_by(|(a, _), (b, _)| a.index == b.index) {
+            let (first, data) = parts[0];
+            let key = layout::block_key(fork, first.index);
+            if data.len() == BLOCK_BYTES {
                 // What was there before need not be read.
-                self.set_value(&key, now);
+                self.set_value(&key, data);
                 continue;
             }
             self.unshared(&key).upsert(&key, |block| {
-                if block.len() < piece.start {
-                    block.resize(piece.start, 0);
-                }
-                let over = now.len().min(block.len() - piece.start);
-                block[piece.start..piece.start + over].copy_from_slice(&now[..over]);
-                block.extend_from_slice(&now[over..]);
+                parts.iter().for_each(|(piece, data)| overwrite(block, piece.start, data));
             });
         }
     }

@@ -193,6 +193,21 @@ pub enum Response {
     RetainedTop(Option<u64>),
     /// All snapshots, schedules and retained directories.
     History(History),
+    /// As [`Self::Regranted`], with several ranges.
+    RegrantedRanges {
+        /// The first and last number of each, in ascending order. The very first is the directory.
+        ranges: Vec<(Ino, Ino)>,
+        /// The next number, which is in the last range.
+        next: u64,
+        /// The directory that has it.
+        parent: Ino,
+        /// Its name there.
+        name: Bytes,
+        /// The agreed time.
+        time: Time,
+        /// The rule of the client.
+        rule: Rule,
+    },
 }
 
 /// A change that administrators have made.

@@ -82,6 +82,7 @@ impl Operation {
             | Self::Reclaim { .. }
             | Self::Delegate { .. }
             | Self::Redelegate { .. }
+            | Self::RedelegateRanges { .. }
             | Self::Blocks { .. }
             | Self::At { .. }
             | Self::Snapshots { .. }
@@ -163,6 +164,7 @@ impl Operation {
             | Self::Reclaim { .. }
             | Self::Delegate { .. }
             | Self::Redelegate { .. }
+            | Self::RedelegateRanges { .. }
             | Self::Blocks { .. }
             | Self::At { .. }
             | Self::Snapshots { .. }
@@ -241,7 +243,9 @@ impl Operation {
             Self::Log { .. } => "log",
             Self::Holds { .. } => "holds",
             Self::Reclaim { .. } | Self::ReclaimGrant { .. } => "reclaim",
-            Self::Delegate { .. } | Self::Redelegate { .. } => "delegate",
+            Self::Delegate { .. } | Self::Redelegate { .. } | Self::RedelegateRanges { .. } => {
+                "delegate"
+            }
             Self::Records { .. } | Self::Blocks { .. } => "records",
             Self::At { .. } => "snapshot-read",
             Self::Snapshots { .. } => "snapshots",
@@ -331,6 +335,7 @@ impl Operation {
             | Self::ReportHistory { .. }
             | Self::TakeCustody { .. }
             | Self::ReturnCustody { .. }
+            | Self::RedelegateRanges { .. }
             | Self::RetainedTop { .. } => 3,
         }
     }
@@ -404,6 +409,7 @@ impl Operation {
             | Self::DoubtLocks { .. }
             | Self::ConfirmLocks { .. }
             | Self::Redelegate { .. }
+            | Self::RedelegateRanges { .. }
             | Self::Blocks { .. }
             | Self::At { .. }
             | Self::Snapshots { .. }
@@ -509,6 +515,7 @@ impl Operation {
             | Self::Reclaim { .. }
             | Self::Delegate { .. }
             | Self::Redelegate { .. }
+            | Self::RedelegateRanges { .. }
             | Self::Blocks { .. }
             | Self::At { .. }
             | Self::Snapshots { .. }

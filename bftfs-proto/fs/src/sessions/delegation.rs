@@ -34,6 +34,7 @@ use crate::layout::{self, HOLDERS_KEY, Inode, ROOM_KEY, SUPERBLOCK_KEY, Superblo
 use crate::level::{Feature, has};
 use crate::objects;
 use crate::operation::{DiskSpace, Operation, Outcome, Response};
+use crate::sessions::ranges::{belongs, in_first};
 use crate::state::{Delegated, Reach, Reader, Writer, limit};
 
 /// The most numbers that one operation takes.
@@ -57,7 +58,7 @@ pub(crate) const EXCUSED_NANOS_MAX: u64 = 2 * VIEW_TIMEOUT_NANOS_MAX;
 /// The longest time that others wait for a delegation while the replicas work, in nanoseconds.
 pub const WANTED_NANOS_MAX: u64 = RETURN_NANOS_MAX + EXCUSED_NANOS_MAX;
 
-/// A delegation. Its key has the last number of the range.
+/// A delegation. Its key has the last number of the first range.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Delegation {
     /// The directory. Its number is the first of the range.
@@ -90,6 +91,7 @@ pub(crate) struct Holder {
 
 /// The delegation that a file belongs to, and its key.
 fn find(tree: &Tree, ino: Ino) -> Option<(Ino, Delegation)> {
+    let ino = in_first(tree, ino);
     let (key, record) =
         tree.range(&layout::delegation_key(ino), &[table::DELEGATION + 1]).next()?;
     let (last, delegation) = decode(key, &layout::resident(record));
@@ -214,7 +216,7 @@ impl Reader<'_> {
                 self.note_home(ino);
                 find(self.tree, ino).is_none()
             }
-            Reach::Delegated(Delegated { top, last, .. }) => top <= ino && ino <= last,
+            Reach::Delegated(Delegated { top, last, .. }) => belongs(self.tree, (top, last), ino),
         };
         if !is_reachable {
             self.tree.note_read(objects::refusal(ino).0);
@@ -415,7 +417,7 @@ impl Writer<'_> {
     pub(crate) fn end_delegation(&mut self, last: Ino, ended: &Delegation, is_returned: bool) {
         self.tree.remove(&layout::delegation_key(last));
         let unknown = if is_returned && !ended.is_torn { 0 } else { UNSENT_NUMBERS_MAX };
-        self.come_home(last, (ended.top, ended.next + unknown), ended.since, ended.wanted);
+        self.come_home(last, (ended.top, ended.next, unknown), ended.since, ended.wanted);
         self.tree.note_changed(objects::delegation(ended.top).0);
         let holder = self.reader().holder().expect("who has a delegation is a holder");
         self.save_holder(holder, Holder { delegations: holder.delegations - 1, ..holder });

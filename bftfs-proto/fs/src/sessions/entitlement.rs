@@ -17,6 +17,7 @@ use crate::files::xattr::TRUSTED;
 use crate::layout::{self, Dentry, Garbage, Inode, one, table};
 use crate::level::{Feature, has};
 use crate::operation::Rule;
+use crate::sessions::ranges::Ranges;
 use crate::state::{Reader, Writer};
 
 /// How far below the root of a confined client a delegated directory may be.
@@ -60,10 +61,10 @@ impl Reader<'_> {
         own.is_some_and(|(_, held)| self.is_entitled(held.top))
     }
 
-    /// Whether the client may see all records of a range whose directory is below its root. EFBIG
+    /// Whether the client may see all records of a home whose directory is below its root. EFBIG
     /// if there are more files than `files_max`.
-    pub(crate) fn may_copy(&self, top: Ino, last: Ino, files_max: u64) -> Result<bool, Errno> {
-        let within = |table| self.tree.range(&one(table, top.0), &one(table, last.0 + 1));
+    pub(crate) fn may_copy(&self, ranges: &Ranges, files_max: u64) -> Result<bool, Errno> {
+        let within = |table| ranges.records(self.tree, table);
         let most = usize::try_from(files_max).map_or(LOOKS_MAX, |most| most.min(LOOKS_MAX));
         let decode = |(key, inode)| -> (Ino, Inode) {
             (
@@ -76,8 +77,10 @@ impl Reader<'_> {
             return Err(Errno::EFBIG);
         }
         // What is left of removed files tells nothing of whose they were.
-        let [from, below] = [top, Ino(last.0 + 1)].map(|ino| Garbage::Xattrs(ino).key());
-        let is_swept = self.tree.range(&from, &below).next().is_none();
+        let is_swept = ranges.0.iter().all(|&(first, last)| {
+            let [from, below] = [first, Ino(last.0 + 1)].map(|ino| Garbage::Xattrs(ino).key());
+            self.tree.range(&from, &below).next().is_none()
+        });
         // An owner can give itself any permission, but some attributes are for the superuser.
         let owns_all = || {
             let is_open =
@@ -88,7 +91,8 @@ impl Reader<'_> {
                     .all(|(at, (key, _))| at < LOOKS_MAX && is_open(key))
         };
         let is_enclosed = |root| {
-            let is_own = |dentry: &Dentry| top < dentry.ino && dentry.ino <= last;
+            let is_own =
+                |dentry: &Dentry| dentry.ino != ranges.top() && ranges.contains(dentry.ino);
             let inside = within(table::DENTRY).take(LOOKS_MAX).map(|(_, it)| layout::decode(it));
             let below = files.get(1..).unwrap_or_default();
             inside.filter(is_own).count() == below.iter().map(names).sum::<usize>()

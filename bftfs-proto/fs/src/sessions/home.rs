@@ -3,11 +3,14 @@
 //! New files get their numbers from the range of the directory that they are made in, also while
 //! all use it. So the range tells which files a delegation has. Its holder copies their records
 //! before it uses them (`records.rs`). A file from another range that was moved into the directory
-//! is not delegated with it. A change that needs both ends the delegation.
+//! is not delegated with it. A change that needs both ends the delegation. A home can have
+//! several ranges (`ranges.rs`).
 //!
 //! A home is *intact* until one of its directories gets a parent with a number from elsewhere. So
 //! long they all lie below its top, and the way up from any of them takes one step. Homes from
 //! below level 2 are not known to be intact.
+
+mod used_up;
 
 use alloc::vec::Vec;
 
@@ -24,9 +27,10 @@ use crate::objects;
 use crate::operation::{Outcome, Response};
 use crate::sessions::delegation::{Holder, NUMBERS_AT_ONCE, swap_next_number};
 use crate::sessions::locks::{FileLocks, Record as _};
+use crate::sessions::ranges::{Ranges, belongs, end, in_first};
 use crate::state::{Reach, Reader, Writer, limit};
 
-/// Numbers for the files of one home.
+/// Numbers in the first range of a home.
 const NUMBERS: u64 = limit(1 << 20, 256);
 /// Numbers that are left out after them, from level 2 on. Archive formats keep as few as 16 bits of
 /// an inode number. This is the golden section of 2^16, which spreads the ranges best among those.
@@ -38,6 +42,7 @@ const RESTORE_NUMBERS_MIN: u64 = NUMBERS / 16;
 /// Files of a directory that [`Writer::delegate`] grants.
 const FILES_MAX: usize = 8 << 10;
 /// Files that [`Writer::redelegate`] counts. Beyond, each number that was used stands for one.
+/// From level 3 on it counts up to [`NUMBERS`], without steps: a key in a row costs little.
 const COUNTED_MAX: u64 = 32 << 10;
 /// Those of them that may be locked.
 const LOCKED_MAX: usize = 64;
@@ -53,7 +58,7 @@ pub(crate) const USED_NANOS: u64 = 250_000_000;
 const USED_NANOS_AT_LEVEL_1: u64 = 20_000_000;
 const RETURN_NANOS: u64 = 500_000_000;
 
-/// A directory that can be delegated. Its key has the last number of the range.
+/// A directory that can be delegated. Its key has the last number of the first range.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Home {
     /// The directory. Its number is the first of the range.
@@ -64,8 +69,14 @@ pub(crate) struct Home {
     shared_until: Option<Time>,
 }
 
+/// Whether a range with this last number has too few left for an operation.
+fn is_used_up(last: Ino, next: u64) -> bool {
+    next + NUMBERS_AT_ONCE >= last.0
+}
+
 /// The home that a file belongs to, and its key.
 pub(crate) fn find(tree: &Tree, ino: Ino) -> Option<(Ino, Home)> {
+    let ino = in_first(tree, ino);
     let (key, record) = tree.range(&layout::home_key(ino), &[table::HOME + 1]).next()?;
     let last = layout::number_of(key).expect("a home's key has a number");
     let home: Home = layout::decode(record);
@@ -78,9 +89,10 @@ pub(crate) fn skip_lost_numbers(tree: &mut Tree) {
     let homes = tree.prefix(&[table::HOME]).map(|(key, home)| (key.to_vec(), layout::decode(home)));
     for (key, home) in homes.collect::<Vec<(_, Home)>>() {
         let last = layout::number_of(&key).expect("a home's key has a number");
+        let last = end(tree, Ino(last), home.next);
         let next = home.next.midpoint(last).max(home.next + RESTORE_NUMBERS_MIN);
-        if next < last {
-            layout::store(tree, &key, &Home { next, ..home });
+        if next < last || has(tree, Feature::LaterRanges) {
+            layout::store(tree, &key, &Home { next: next.min(last), ..home });
         } else {
             tree.remove(&key);
         }
@@ -96,7 +108,7 @@ impl Reader<'_> {
             && self.at.is_none()
             && has(self.tree, Feature::IntactHomes);
         let (last, Home { top, .. }) = is_noted.then(|| find(self.tree, directory))??;
-        let leads_past = top < goal && goal <= last;
+        let leads_past = top != goal && belongs(self.tree, (top, last), goal);
         (top != directory && !leads_past && self.tree.contains(&layout::intact_key(top)))
             .then_some(top)
     }
@@ -109,19 +121,25 @@ impl Reader<'_> {
     }
 
     /// Whether a new directory in `parent` begins a home. From level 2 on it does unless it can be
-    /// delegated to its client with that of `parent`.
+    /// delegated to its client with that of `parent`. One that has used up its first range may
+    /// have too many files for that.
     pub(crate) fn needs_home(&self, parent: Ino) -> bool {
         self.reach == Reach::Shared
             && has(self.tree, Feature::EarlyHomes)
             && self.retained_top(parent).is_none()
-            && find(self.tree, parent).is_none_or(|(_, home)| !self.is_below_root(home.top))
+            && find(self.tree, parent)
+                .is_none_or(|(last, home)| home.next > last.0 || !self.is_below_root(home.top))
     }
 
-    /// The name of a directory in its parent. Scans a bounded number of names.
-    fn name_of(&self, directory: Ino, parent: Ino) -> Option<Bytes> {
+    /// A bounded number of the names in a directory.
+    fn siblings(&self, parent: Ino) -> impl Iterator<Item = Slot> {
         let names = self.tree.prefix(&one(table::SLOT, parent.0)).take(SIBLINGS_MAX);
-        let mut slots = names.map(|(_, slot)| -> Slot { layout::decode(slot) });
-        slots.find(|slot| slot.ino == directory).map(|slot| slot.name)
+        names.map(|(_, slot)| layout::decode(slot))
+    }
+
+    /// The name of a directory in its parent, if it is among those.
+    fn name_of(&self, directory: Ino, parent: Ino) -> Option<Bytes> {
+        self.siblings(parent).find(|slot| slot.ino == directory).map(|slot| slot.name)
     }
 
     /// Whether the files of a range are few, and nobody keeps or locks any of them.
@@ -135,19 +153,27 @@ impl Reader<'_> {
             && inodes().nth(FILES_MAX).is_none()
     }
 
-    /// Whether other sessions lock files of a range, or this one too many.
-    fn is_locked_by_others(&self, top: Ino, last: Ino) -> bool {
-        let locks = || self.tree.range(&one(table::LOCKS, top.0), &one(table::LOCKS, last.0 + 1));
+    /// Whether other sessions lock files of a home, or this one too many.
+    fn is_locked_by_others(&self, ranges: &Ranges) -> bool {
+        let locks = || ranges.records(self.tree, table::LOCKS);
         let is_own = |locks: FileLocks| locks.owners().iter().all(|it| it.session == self.session);
         locks().nth(LOCKED_MAX).is_some()
             || !locks().all(|(key, _)| is_own(FileLocks::load(self.tree, key)))
     }
 
     /// Whether a home has no more files than this.
-    fn has_at_most(&self, home: Home, files_max: u64) -> bool {
-        let counted = usize::try_from(files_max.min(COUNTED_MAX)).expect("it is small");
-        let [from, below] = [home.top.0, home.next].map(|number| one(table::INODE, number));
-        home.next - home.top.0 <= files_max || self.tree.range(&from, &below).nth(counted).is_none()
+    fn has_at_most(&self, ranges: &Ranges, next: u64, files_max: u64) -> bool {
+        let used: u64 = ranges.0.iter().map(|(first, last)| next.min(last.0) - first.0).sum();
+        let are_few = |most: u64| {
+            let counted = usize::try_from(files_max.min(most)).expect("it is small");
+            ranges.records(self.tree, table::INODE).nth(counted).is_none()
+        };
+        used <= files_max
+            || if has(self.tree, Feature::LaterRanges) {
+                self.tree.uncounted(|| are_few(NUMBERS))
+            } else {
+                are_few(COUNTED_MAX)
+            }
     }
 }
 
@@ -174,7 +200,7 @@ impl Writer<'_> {
         if has(self.tree, Feature::IntactHomes)
             && let Some((last, Home { top, .. })) = find(self.tree, directory)
             && top != directory
-            && !(top..=last).contains(&parent)
+            && !belongs(self.tree, (top, last), parent)
             && self.tree.remove(&layout::intact_key(top))
         {
             self.tree.note_changed(objects::shared(top).0);
@@ -201,70 +227,102 @@ impl Writer<'_> {
         };
         let (last, home) = found.filter(is_own).ok_or(Errno::EOPNOTSUPP)?;
         if home.shared_until.is_some_and(|until| until > self.now)
-            || self.reader().has_custody((home.top, last))
+            || self.reader().has_custody((home.top, last), home.next)
         {
             return Err(Errno::EAGAIN);
         }
         let holder = self.reader().holder().unwrap_or_default();
-        let is_vacant = self.may_hold(holder) && home.next + NUMBERS_AT_ONCE < last.0;
+        let is_vacant = self.may_hold(holder) && self.has_numbers(last, home.next);
         if is_vacant { Ok((last, home, holder)) } else { Err(Errno::EOPNOTSUPP) }
     }
 
-    /// Delegates a home to this session. Returns the inode of its directory, and its name.
+    /// Whether a home can give more numbers, perhaps from another range.
+    fn has_numbers(&self, last: Ino, next: u64) -> bool {
+        !is_used_up(last, next) || has(self.tree, Feature::LaterRanges)
+    }
+
+    /// Delegates a home to this session. Returns the inode of its directory, its name, and the next
+    /// number.
     fn grant_home(
         &mut self,
         last: Ino,
         home: Home,
         holder: Holder,
-    ) -> Result<(Inode, Bytes), Errno> {
+    ) -> Result<(Inode, Bytes, u64), Errno> {
         let inode = self.reader().inode(home.top)?;
         let name = self.reader().name_of(home.top, inode.parent).ok_or(Errno::EOPNOTSUPP)?;
         self.tree.remove(&layout::home_key(last));
         self.tree.note_changed(objects::shared(home.top).0);
-        self.grant(last, home.top, home.next, holder);
-        Ok((inode, name))
+        let next = self.next_after(last, home, 0);
+        self.grant(last, home.top, next, holder);
+        Ok((inode, name, next))
     }
 
     /// [`Operation::Delegate`](crate::Operation::Delegate), for mounts of release da18de4.
     pub(crate) fn delegate(&mut self, ino: Ino) -> Outcome {
         let (last, home, holder) = self.vacant_home(ino)?;
-        if !self.rule.is_free() || !self.reader().is_quiet(home.top, last) {
+        if is_used_up(last, home.next)
+            || !self.rule.is_free()
+            || !self.reader().is_quiet(home.top, last)
+        {
             return Err(Errno::EOPNOTSUPP);
         }
-        let (inode, name) = self.grant_home(last, home, holder)?;
-        let (attributes, next, parent) = (inode.attributes(home.top), home.next, inode.parent);
+        let (inode, name, next) = self.grant_home(last, home, holder)?;
+        let (attributes, parent) = (inode.attributes(home.top), inode.parent);
         Ok(Response::Granted { attributes, last, next, parent, name, time: self.now })
     }
 
-    /// [`Operation::Redelegate`](crate::Operation::Redelegate).
-    pub(crate) fn redelegate(&mut self, ino: Ino, files_max: u64) -> Outcome {
+    /// [`Operation::Redelegate`](crate::Operation::Redelegate), also for one who `knows_ranges`.
+    pub(crate) fn redelegate(&mut self, ino: Ino, files_max: u64, knows_ranges: bool) -> Outcome {
         let (last, home @ Home { top, next, .. }, holder) = self.vacant_home(ino)?;
-        let reader = self.reader();
+        if is_used_up(last, next) && !knows_ranges {
+            return Err(Errno::ERANGE);
+        }
+        let (reader, ranges) = (self.reader(), Ranges::of(self.tree, (top, last), next));
         // The holder would return it for its next change of that file.
         let is_unnamed = reader.inode(ino).is_ok_and(|inode| inode.nlink == 0);
-        if is_unnamed || reader.is_locked_by_others(top, last) {
+        if is_unnamed || reader.is_locked_by_others(&ranges) {
             return Err(Errno::EOPNOTSUPP);
         }
         if self.rule.may_be(0) && self.rule.subtree.is_none() {
-            reader.has_at_most(home, files_max).then_some(()).ok_or(Errno::EFBIG)?;
-        } else if !reader.may_copy(top, last, files_max)? {
+            reader.has_at_most(&ranges, next, files_max).then_some(()).ok_or(Errno::EFBIG)?;
+        } else if !reader.may_copy(&ranges, files_max)? {
             return Err(Errno::EOPNOTSUPP);
         }
-        let (Inode { parent, .. }, name) = self.grant_home(last, home, holder)?;
+        let (Inode { parent, .. }, name, next) = self.grant_home(last, home, holder)?;
         let (time, rule) = (self.now, self.rule.clone());
-        Ok(Response::Regranted { top, last, next, parent, name, time, rule })
+        Ok(if knows_ranges {
+            let Ranges(ranges) = Ranges::of(self.tree, (top, last), next);
+            Response::RegrantedRanges { ranges, next, parent, name, time, rule }
+        } else {
+            Response::Regranted { top, last, next, parent, name, time, rule }
+        })
+    }
+
+    /// The next number of a home after it has given none or one. If too few would be left, that is
+    /// the second of a new range.
+    fn next_after(&mut self, last: Ino, Home { top, next, .. }: Home, given: u64) -> u64 {
+        if !is_used_up(Ino(end(self.tree, last, next)), next + given) {
+            return next + given;
+        }
+        let (first, last) = Ranges::of(self.tree, (top, last), next).extend(self.tree);
+        swap_next_number(self.tree, last.0 + 1 + GAP);
+        first.0 + 1
     }
 
     /// A delegation has ended. Its directory can be delegated again while there are numbers.
-    /// It was granted `since`, and others wanted it at `wanted`.
+    /// It was granted `since`, and others wanted it at `wanted`. The holder may have used so many
+    /// `unknown` numbers from `next` on.
     pub(crate) fn come_home(
         &mut self,
         last: Ino,
-        (top, next): (Ino, u64),
+        (top, next, unknown): (Ino, u64, u64),
         since: Time,
         wanted: Option<Time>,
     ) {
-        if next + NUMBERS_AT_ONCE < last.0 {
+        // Another range must wait: in a restore, the next free numbers may be those of lost files.
+        let next = (next + unknown).min(end(self.tree, last, next));
+        if self.has_numbers(last, next) {
             let after =
                 |time: Time, nanos| Time::from(Wall(time.to_wall().0.saturating_add(nanos)));
             let used =
@@ -281,12 +339,10 @@ impl Writer<'_> {
 
     /// A number for a file that is made in this directory, if the directory has a home.
     pub(crate) fn number_at_home(&mut self, parent: Ino) -> Option<Ino> {
-        let (last, home) = find(self.tree, parent)?;
-        let next = home.next + 1;
-        (next + NUMBERS_AT_ONCE < last.0).then(|| {
-            layout::store(self.tree, &layout::home_key(last), &Home { next, ..home });
-            Ino(home.next)
-        })
+        let (last, home) = find(self.tree, parent).or_else(|| self.recover_home(parent))?;
+        let next = self.has_numbers(last, home.next + 1).then(|| self.next_after(last, home, 1))?;
+        layout::store(self.tree, &layout::home_key(last), &Home { next, ..home });
+        Some(Ino(next - 1))
     }
 
     /// A directory is removed. What was moved out of it is never delegated again.
@@ -294,6 +350,7 @@ impl Writer<'_> {
         if let Some((last, home)) = find(self.tree, directory)
             && home.top == directory
         {
+            Ranges::of(self.tree, (directory, last), home.next).remove(self.tree);
             self.tree.remove(&layout::home_key(last));
         }
         if has(self.tree, Feature::IntactHomes) {

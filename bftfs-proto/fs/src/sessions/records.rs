@@ -11,6 +11,7 @@ use crate::layout::{self, Inode, one, table};
 use crate::level::{Feature, has};
 use crate::objects;
 use crate::operation::{Outcome, Response};
+use crate::sessions::ranges::Ranges;
 use crate::state::Reader;
 
 /// Bytes of records in one answer. The largest record is a block.
@@ -42,21 +43,22 @@ impl Reader<'_> {
     /// The records of all files that this session holds with `top`, or the contents of one, after
     /// the key `after`.
     pub(crate) fn records(&self, top: Ino, of: Option<Ino>, after: &[u8]) -> Outcome {
-        let end = self.end_of_held(top)?;
+        let held = self.held_ranges(top)?;
         if let Some(ino) = of {
-            let fork = self.fork_within(top..end, ino)?;
+            let fork = self.fork_within(&held, ino)?;
             return self.collect(&[(one(table::BLOCK, fork), one(table::BLOCK, fork + 1))], after);
         }
         // A log changes them. All of them together have no version but the time of the state.
         if has(self.tree, Feature::VersionedRecords) {
             self.tree.note_version(u64::MAX);
         }
-        self.collect(&TABLES.map(|table| (one(table, top.0), one(table, end.0))), after)
+        let keys: Vec<_> = TABLES.into_iter().flat_map(|table| held.keys(table)).collect();
+        self.collect(&keys, after)
     }
 
     /// The blocks of such a file that have these indexes.
     pub(crate) fn blocks(&self, top: Ino, of: Ino, indexes: Range<u64>) -> Outcome {
-        let fork = self.fork_within(top..self.end_of_held(top)?, of)?;
+        let fork = self.fork_within(&self.held_ranges(top)?, of)?;
         if indexes.is_empty() {
             return Err(Errno::EINVAL);
         }
@@ -64,19 +66,19 @@ impl Reader<'_> {
         self.collect(&[keys], &[])
     }
 
-    /// The number after those that this session holds with `top`.
-    fn end_of_held(&self, top: Ino) -> Result<Ino, Errno> {
+    /// The numbers that this session holds with `top`.
+    fn held_ranges(&self, top: Ino) -> Result<Ranges, Errno> {
         self.holds(top)?;
-        let (last, _) = self.delegation(top).ok_or(Errno::ESTALE)?;
-        Ok(Ino(last.0 + 1))
+        let (last, held) = self.delegation(top).ok_or(Errno::ESTALE)?;
+        Ok(Ranges::of(self.tree, (top, last), held.next))
     }
 
-    fn fork_within(&self, held: Range<Ino>, ino: Ino) -> Result<u64, Errno> {
+    fn fork_within(&self, held: &Ranges, ino: Ino) -> Result<u64, Errno> {
         if has(self.tree, Feature::VersionedRecords) {
             self.tree.note_read(objects::file(ino).0);
         }
         let load = || -> Option<Inode> { layout::load(self.tree, &layout::inode_key(ino)) };
-        Ok(held.contains(&ino).then(load).flatten().ok_or(Errno::ESTALE)?.fork)
+        Ok(held.contains(ino).then(load).flatten().ok_or(Errno::ESTALE)?.fork)
     }
 
     /// The records in these ranges of keys that follow `after` and fit into an answer.

@@ -7,6 +7,8 @@ mod flushes;
 mod large;
 mod links;
 mod memory;
+mod old_tree_overlaps;
+mod old_trees;
 mod origins;
 mod prefetch;
 mod released;

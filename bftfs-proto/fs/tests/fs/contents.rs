@@ -113,6 +113,31 @@ fn holes_are_zeros_and_take_no_space() {
 }
 
 #[test]
+fn a_write_back_takes_a_step_for_each_run_below_level_3_and_then_for_each_block() {
+    let steps = |level, count: u32| {
+        let mut host = Host::new();
+        host.service.begin_at_level(&mut host.tree, level);
+        let ino = host.make(create(ROOT, "a", 0o644)).ino;
+        // The first block ends early, and the second is a hole.
+        host.make(write(ino, 0, vec![b'.'; 20_000]));
+        host.make(truncate(ino, 60_000));
+        let (mut expected, apart) = (host.read(ino, 0, 60_000).to_vec(), 60_000 / count);
+        expected.rchunks_mut(apart as usize).for_each(|it| it[apart as usize - 3..].fill(b'x'));
+        let runs = vec![(apart - 3, 3); count as usize];
+        let data = vec![b'x'; 3 * runs.len()].into();
+        host.checked = false;
+        let before = host.tree.steps();
+        host.order(Operation::WriteBack { ino, offset: 0, runs, data }).unwrap();
+        let steps = host.tree.steps() - before;
+        host.checked = true;
+        assert_eq!(host.read(ino, 0, 60_000), expected);
+        steps
+    };
+    // One of the 6000 runs lies in both blocks.
+    assert_eq!([2, 3].map(|level| steps(level, 6000) - steps(level, 2)), [5999, 0]);
+}
+
+#[test]
 fn only_changed_bytes_of_a_mapping_are_written_and_never_beyond_the_end() {
     let mut host = Host::new();
     let ino = host.make(create(ROOT, "a", 0o644)).ino;

@@ -157,6 +157,7 @@ pub(super) fn aim(operation: &mut Operation, model: &Reference) {
         | Operation::Reclaim { .. }
         | Operation::Delegate { .. }
         | Operation::Redelegate { .. }
+        | Operation::RedelegateRanges { .. }
         | Operation::Blocks { .. }
         | Operation::At { .. }
         | Operation::ListHistory

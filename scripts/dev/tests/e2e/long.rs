@@ -1,6 +1,7 @@
 //! Tests with today's release programs and with those of earlier releases: `scripts/test --long`.
 
 mod joint;
+mod old_trees;
 
 use std::fs;
 use std::path::{Path, PathBuf};

@@ -147,6 +147,7 @@ fn needs(Call { credentials, operation }: &Call) -> Vec<Need> {
         | Operation::TakeCustody { .. }
         | Operation::ReturnCustody { .. }
         | Operation::Redelegate { .. }
+        | Operation::RedelegateRanges { .. }
         | Operation::Blocks { .. }
         | Operation::At { .. }
         | Operation::Snapshots { .. }

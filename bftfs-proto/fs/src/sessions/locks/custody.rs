@@ -24,6 +24,7 @@ use crate::layout::{self, FILE_BYTES_MAX, Inode, one, table};
 use crate::level::{Feature, has};
 use crate::operation::{Outcome, Response};
 use crate::sessions::delegation::DELEGATIONS_MAX;
+use crate::sessions::ranges::Ranges;
 use crate::state::{Reader, Writer};
 
 /// The most locks that a mount keeps itself. The replicas take so many back whatever their own
@@ -143,9 +144,11 @@ pub(crate) fn custodians(tree: &Tree) -> impl Iterator<Item = SessionId> {
 }
 
 impl Reader<'_> {
-    /// Whether a session keeps locks in this range.
-    pub(crate) fn has_custody(&self, (first, last): (Ino, Ino)) -> bool {
-        from(self.tree, first).next().is_some_and(|(files, _)| *files.start() <= last)
+    /// Whether a session keeps locks in the home with this first range and next number.
+    pub(crate) fn has_custody(&self, first: (Ino, Ino), next: u64) -> bool {
+        Ranges::of(self.tree, first, next).0.into_iter().any(|(first, last)| {
+            from(self.tree, first).next().is_some_and(|(files, _)| *files.start() <= last)
+        })
     }
 
     /// EBUSY if any session keeps the locks of this file.
@@ -173,7 +176,9 @@ impl Reader<'_> {
     /// The range of a delegated file, if this session can get custody of its locks.
     fn vacant_custody(&self, ino: Ino) -> Option<RangeInclusive<Ino>> {
         let (last, delegation) = self.delegation(ino).filter(|_| self.holds_file(ino))?;
-        let files = delegation.top..=last;
+        let Ranges(all) = Ranges::of(self.tree, (delegation.top, last), delegation.next);
+        let files =
+            all.into_iter().map(|(first, last)| first..=last).find(|it| it.contains(&ino))?;
         let own = custodians(self.tree).filter(|session| *session == self.session);
         // No other session has locks or a custody there: either keeps files from being delegated.
         let is_vacant = own.count() < DELEGATIONS_MAX as usize
