@@ -26,6 +26,7 @@ mod lending;
 mod locks;
 mod log;
 mod lost;
+mod new_names;
 pub(crate) mod output;
 mod outside;
 mod pace;

@@ -22,7 +22,8 @@ use crate::sessions::locks::custody::{CUSTODY_LOCKS_MAX, LockTable};
 
 use super::answers::outcome_of;
 use super::held::SESSION;
-use super::locks::locked_file;
+use super::locks::{locked_file, takes_lock};
+use super::new_names::NewNames;
 use super::{Request, Submission, WriteBehind};
 
 /// So many locks and unlocks in a delegation are worth a custody. One of each is not.
@@ -34,6 +35,9 @@ const CALLS_AFTER_FAILURE: u32 = 64;
 const CUSTODY_IDLE_NANOS: u64 = 10_000_000_000;
 /// The pause before a request is repeated that has failed, in nanoseconds.
 const RETRY_NANOS: u64 = 1_000_000_000;
+/// A lock renews a session that has ordered nothing for so long, in nanoseconds. So it survives
+/// about as long an absence as one that the replicas grant.
+const UNUSED_NANOS: u64 = 8_000_000_000;
 
 /// A custody that the replicas have given, or may have.
 #[derive(Debug)]
@@ -46,8 +50,7 @@ struct Custody {
     is_asking: bool,
     retry_at: Option<Mono>,
     used: Mono,
-    /// The end of the log then. Others must not see an unlock before the changes under the lock,
-    /// and the replicas keep no lock of a file that they do not have yet.
+    /// The end of the log then. Others must not see an unlock before the changes under the lock.
     until: u64,
 }
 
@@ -76,6 +79,7 @@ impl Custody {
 pub(crate) struct Custodies {
     /// By the file that their requests name.
     all: BTreeMap<Ino, Custody>,
+    pub(super) new_names: NewNames,
     /// A test has injected the fault that no lock is handed back.
     pub(crate) forgets: bool,
 }
@@ -114,6 +118,14 @@ impl WriteBehind {
         submission: Submission,
     ) -> Option<Outcome> {
         if self.custodies.delegation_for(&submission.call.operation).is_some() {
+            if takes_lock(&submission.call.operation) {
+                if self.custodies.new_names.may_lead_to(last, ino, &self.log) {
+                    return self.block(submission);
+                }
+                if self.pace.heard.after(UNUSED_NANOS) <= self.now {
+                    self.ask_for_terms();
+                }
+            }
             if let Some(outcome) = self.try_lock(last, ino, &submission) {
                 self.status.local += 1;
                 return Some(outcome);

@@ -1,13 +1,19 @@
 //! The forms of operations on locks. Those with a class also work in a delegation, at level 2.
 
 use crate::attributes::Ino;
-use crate::operation::{LockClass, LockQuestion, Operation};
+use crate::operation::{LockClass, LockKind, LockQuestion, Operation};
 
 /// Whether an operation takes, tests or releases locks. It is never logged: a log can be lost while
 /// a program relies on its lock.
 pub(super) fn is_of_locks(operation: &Operation) -> bool {
     locked_file(operation).is_some()
         && !matches!(operation, Operation::DoubtLocks { .. } | Operation::ConfirmLocks { .. })
+}
+
+/// Whether it asks for a lock.
+pub(super) fn takes_lock(operation: &Operation) -> bool {
+    matches!(operation, Operation::SetLock { lock, .. } | Operation::SetLockOf { lock, .. }
+        if lock.kind != LockKind::Unlock)
 }
 
 /// The file whose locks an operation uses in any way.

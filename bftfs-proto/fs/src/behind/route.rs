@@ -205,6 +205,7 @@ impl WriteBehind {
         let rewritten = self.log.rewrites.count(&call.operation, &outcome);
         let entry =
             Entry { last, time, call, bytes, charge, steps, rewritten, changed, made, is_durable };
+        self.custodies.new_names.note(&entry, &self.log);
         held.until = self.log.push(entry, self.now);
         held.changes += 1;
         self.terms.clock.used(time);
@@ -218,8 +219,8 @@ impl WriteBehind {
         None
     }
 
-    /// Has a change wait for room in the log.
-    fn block(&mut self, submission: Submission) -> Option<Outcome> {
+    /// Has a change wait for room in the log, or a lock for the log. Later changes wait too.
+    pub(super) fn block(&mut self, submission: Submission) -> Option<Outcome> {
         self.log.hurry();
         self.blocked.push_back(submission);
         None

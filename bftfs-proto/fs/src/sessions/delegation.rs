@@ -417,6 +417,7 @@ impl Writer<'_> {
     pub(crate) fn end_delegation(&mut self, last: Ino, ended: &Delegation, is_returned: bool) {
         self.tree.remove(&layout::delegation_key(last));
         let unknown = if is_returned && !ended.is_torn { 0 } else { UNSENT_NUMBERS_MAX };
+        self.trim_custody(ended.next, unknown);
         self.come_home(last, (ended.top, ended.next, unknown), ended.since, ended.wanted);
         self.tree.note_changed(objects::delegation(ended.top).0);
         let holder = self.reader().holder().expect("who has a delegation is a holder");

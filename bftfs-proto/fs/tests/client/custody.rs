@@ -63,10 +63,12 @@ fn locks_tests_and_closes_send_nothing() {
 }
 
 #[test]
-fn a_recall_hands_back_what_is_locked_now_also_in_files_that_were_not_sent() {
+fn a_recall_hands_back_what_is_locked_now() {
     let (mut rig, top, file) = locked();
     let new = rig.create(0, top, "new");
-    for call in [new.lock(1), file.flush(9), file.unlock(1)] {
+    assert!(is_local(&mut rig, file.lock(1)), "an older file need not wait");
+    assert!(!is_local(&mut rig, new.lock(1)), "it waits for its name");
+    for call in [new.unlock(1), new.lock(1), file.flush(9), file.unlock(1)] {
         assert!(is_local(&mut rig, call));
     }
     recall(&mut rig, top);
@@ -94,7 +96,6 @@ fn a_lock_outlives_a_reclaim_of_which_its_holder_never_hears() {
 fn a_lock_outlives_the_loss_of_the_log() {
     let (mut rig, top, file) = locked();
     let lost = rig.create(0, top, "lost");
-    assert!(is_local(&mut rig, lost.lock(1)));
     rig.reclaim(top);
     assert_eq!(rig.call(0, lost.sync()), EIO);
     assert!(rig.is_locked(file.ino) && !rig.exists(lost.ino));

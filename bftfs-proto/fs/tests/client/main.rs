@@ -3,6 +3,7 @@
 mod atime;
 mod closes;
 mod custody;
+mod custody_overlaps;
 mod input;
 mod late;
 mod locks;

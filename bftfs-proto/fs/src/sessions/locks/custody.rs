@@ -23,13 +23,14 @@ use crate::errno::Errno;
 use crate::layout::{self, FILE_BYTES_MAX, Inode, one, table};
 use crate::level::{Feature, has};
 use crate::operation::{Outcome, Response};
-use crate::sessions::delegation::DELEGATIONS_MAX;
 use crate::sessions::ranges::Ranges;
 use crate::state::{Reader, Writer};
 
 /// The most locks that a mount keeps itself. The replicas take so many back whatever their own
 /// limits are, and give no custody to a session that has more.
 pub(crate) const CUSTODY_LOCKS_MAX: usize = if cfg!(test) { 4 } else { 512 };
+/// Custodies of one session.
+const CUSTODIES_MAX: usize = 8;
 /// More than the encoding of one lock takes, in bytes.
 const LOCK_BYTES_MAX: usize = 64;
 
@@ -181,7 +182,7 @@ impl Reader<'_> {
             all.into_iter().map(|(first, last)| first..=last).find(|it| it.contains(&ino))?;
         let own = custodians(self.tree).filter(|session| *session == self.session);
         // No other session has locks or a custody there: either keeps files from being delegated.
-        let is_vacant = own.count() < DELEGATIONS_MAX as usize
+        let is_vacant = own.count() < CUSTODIES_MAX
             && self.session_locks(self.session).claims <= CUSTODY_LOCKS_MAX as u64
             && self.locks_within(&files).all(|(_, locks)| locks.waiting.is_empty());
         is_vacant.then_some(files)
@@ -223,6 +224,17 @@ impl Writer<'_> {
         }
         self.tree.remove(&key(*files.end()));
         Ok(Response::Done)
+    }
+
+    /// A delegation has ended whose holder has used the numbers below `next`, and perhaps so many
+    /// more. A custody gives no power over the files that others make from now on.
+    pub(crate) fn trim_custody(&mut self, next: u64, unknown: u64) {
+        if let Some((files, session)) = find(self.tree, Ino(next)) {
+            let (first, last) = files.into_inner();
+            self.tree.remove(&key(last));
+            let last = last.min(Ino(next + unknown - 1));
+            layout::store(self.tree, &key(last), &Custody { first, session });
+        }
     }
 
     /// The session ended.
