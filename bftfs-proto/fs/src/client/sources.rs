@@ -46,7 +46,13 @@ impl<S: AnswerStore> Cache for S {
     }
 
     fn way(&self, lookup: &Call) -> Option<Way> {
-        self.read_cache(|cache| paths::way(lookup, cache))
+        let mut way = None;
+        // It is no hit if a request follows.
+        self.read_cache(|cache| {
+            way = paths::way(lookup, cache);
+            matches!(way, Some(Way::Exact(_) | Way::Rights(_))).then_some(())
+        });
+        way
     }
 
     fn rights(&self, who: &Credentials, directory: Ino) -> Option<Attributes> {
