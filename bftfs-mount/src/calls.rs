@@ -43,6 +43,7 @@ mod names;
 mod open;
 mod policy;
 mod ranges;
+mod stale;
 mod syncs;
 mod truncate;
 

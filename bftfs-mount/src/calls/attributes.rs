@@ -15,7 +15,7 @@ impl<C: Backend> Volume<C> {
         let next = move |call: Completion<_>, answer| {
             let removed = answer == Err(Error::STALE) && !is_of_snapshots(ino);
             let known = removed.then(|| volume.last_known(process, ino)).flatten();
-            call.finish(known.map_or(answer, Ok));
+            call.finish(volume.unless_stale(process, ino, known.map_or(answer, Ok)));
         };
         self.client().start(
             FileCall::Stat { who: self.last_credentials(process), ino },

@@ -6,7 +6,7 @@
 use bftfs_fs::client::{FileCall, is_of_snapshots};
 use bftfs_fs::{Attributes, Call, Credentials, Ino, Operation, Response};
 
-use super::{Volume, in_removed};
+use super::Volume;
 use crate::session::wire::Answer;
 use crate::session::{Backend, Completion, Error};
 
@@ -43,9 +43,12 @@ impl<C: Backend> Volume<C> {
             return call.finish(Err(Error::XDEV));
         }
         let crossing = crossing.map(|crossing| (self.clone(), crossing));
-        self.client().start(asked, call, |call, answer: Result<T, _>| match (answer, crossing) {
-            (Err(Error::PERM), Some((volume, crossing))) => volume.explain(crossing, call),
-            (answer, _) => call.finish(answer.map_err(in_removed)),
+        let error = self.naming_error();
+        self.client().start(asked, call, move |call, answer: Result<T, _>| {
+            match (answer, crossing) {
+                (Err(Error::PERM), Some((volume, crossing))) => volume.explain(crossing, call),
+                (answer, _) => call.finish(answer.map_err(error)),
+            }
         });
     }
 

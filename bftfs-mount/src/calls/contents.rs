@@ -151,7 +151,6 @@ impl<C: Backend> Volume<C> {
         else {
             return;
         };
-        self.kept().paged(file.ino);
         let files = self.mapped();
         files.with_pages(file.ino, |pages| pages.overwrite(offset, data));
         // The kernel keeps those that were written whole, without reading them.

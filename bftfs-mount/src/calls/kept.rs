@@ -6,14 +6,14 @@
 //!
 //! Without the option there are no records, and every lifetime is zero.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, HashMap, HashSet};
 use std::time::{Duration, Instant};
 
 use bftfs_fs::{Attributes, FileType, Ino, READ_BYTES_MAX, ROOT};
 use bytes::Bytes;
 use parking_lot::{Mutex, MutexGuard};
 
-use super::Requester;
+use super::{Place, Requester};
 
 /// The most threads of which it is remembered that they repeat a call.
 const RETRIES_MAX: usize = 1024;
@@ -28,6 +28,8 @@ pub(crate) struct Kept {
 #[derive(Debug, Default)]
 struct Table {
     files: HashMap<Ino, File>,
+    /// The names that the kernel may keep. A rename does not say which file it has in mind.
+    names: HashMap<Place, Ino>,
     /// `None` in a mount with a cache.
     copies: Option<Copies>,
     /// When a name was last removed or moved. The mount does not learn which file that changed.
@@ -42,11 +44,14 @@ struct File {
     answers: u64,
     /// The kernel may keep a name of it.
     is_named: bool,
-    /// The size that the kernel knows.
-    size: u64,
-    /// These two hold until its last close.
+    /// Its entries in [`Table::names`].
+    places: HashSet<Place>,
+    /// The size that the kernel knows, if that is certain.
+    size: Option<u64>,
+    /// It was opened or written since the kernel was last told attributes.
+    is_untold: bool,
+    /// This holds until its last close.
     is_locked: bool,
-    has_pages: bool,
     /// Answers to questions from before then may be outdated.
     changed: Option<Instant>,
     /// The same for their atime.
@@ -95,7 +100,7 @@ impl Copies {
 
 /// Neither its name nor its attributes are kept. SQLite takes an empty journal for an absent one,
 /// and would not roll back what another mount has left unfinished.
-fn is_empty_file(found: &Attributes) -> bool {
+pub(super) fn is_empty_file(found: &Attributes) -> bool {
     found.kind == FileType::Regular && found.size == 0
 }
 
@@ -104,6 +109,22 @@ fn is_same_version(one: &Attributes, other: &Attributes) -> bool {
 }
 
 impl Table {
+    /// Notes which file the kernel keeps under a name, and returns the former one.
+    fn name(&mut self, place: &Place, ino: Option<Ino>) -> Option<Ino> {
+        let former = self.names.remove(place);
+        if let Some(file) = former.and_then(|former| self.files.get_mut(&former)) {
+            file.places.remove(place);
+        }
+        if let Some(ino) = ino
+            && let Some(file) = self.files.get_mut(&ino)
+        {
+            file.is_named = true;
+            file.places.insert(place.clone());
+            self.names.insert(place.clone(), ino);
+        }
+        former
+    }
+
     fn void(&mut self, ino: Ino) {
         let Some(file) = self.files.get_mut(&ino) else { return };
         file.changed = Some(Instant::now());
@@ -165,25 +186,57 @@ impl Kept {
     }
 
     /// The kernel is about to be told what a name stands for. Returns the lifetime of the name.
-    pub(crate) fn named(&self, found: &Attributes, asked: Instant) -> Duration {
-        self.count(found.ino, !is_empty_file(found), asked)
+    pub(crate) fn named(&self, place: &Place, found: &Attributes, asked: Instant) -> Duration {
+        self.count(Some(place), found.ino, !is_empty_file(found), asked)
     }
 
     /// The same for a file that is created and opened, and for its attributes. The kernel takes
     /// them even if it has later ones, as it may of a file that was there already.
-    pub(crate) fn created(&self, made: &Attributes, asked: Instant) -> Duration {
+    pub(crate) fn created(
+        &self,
+        place: Option<&Place>,
+        made: &Attributes,
+        asked: Instant,
+    ) -> Duration {
         let is_new = self.with(made.ino, |_| ()).is_none();
-        let lifetime = self.count(made.ino, made.nlink > 0 && is_new, asked);
+        let lifetime = self.count(place, made.ino, made.nlink > 0 && is_new, asked);
+        self.resized(made);
         self.told(made, asked);
         lifetime
     }
 
-    fn count(&self, ino: Ino, keeps_name: bool, asked: Instant) -> Duration {
+    fn count(&self, place: Option<&Place>, ino: Ino, keeps_name: bool, asked: Instant) -> Duration {
         let Some(mut table) = self.table() else { return Duration::ZERO };
-        let file = table.files.entry(ino).or_default();
-        file.answers += 1;
-        file.is_named |= keeps_name;
+        table.files.entry(ino).or_default().answers += 1;
+        if let Some(place) = place {
+            table.name(place, keeps_name.then_some(ino));
+        }
         if keeps_name { self.left(asked) } else { Duration::ZERO }
+    }
+
+    /// Whether a call may have reached this file by a kept name.
+    pub(crate) fn is_named(&self, ino: Ino) -> bool {
+        self.with(ino, |file| file.is_named) == Some(true)
+    }
+
+    /// The file that the kernel may keep under a name.
+    pub(super) fn at(&self, place: &Place) -> Option<Ino> {
+        self.table()?.names.get(place).copied()
+    }
+
+    /// The kernel is about to move what it has under these names.
+    pub(crate) fn renamed(&self, from: &Place, to: &Place, exchanges: bool) {
+        let Some(mut table) = self.table() else { return };
+        let moved = table.name(from, None);
+        let back = table.name(to, moved).filter(|_| exchanges);
+        table.name(from, back);
+    }
+
+    /// The kernel is about to drop a name.
+    pub(crate) fn removed(&self, place: &Place) {
+        if let Some(mut table) = self.table() {
+            table.name(place, None);
+        }
     }
 
     /// The kernel forgets so many answers about a file.
@@ -192,6 +245,9 @@ impl Kept {
         let Some(file) = table.files.get_mut(&ino) else { return };
         file.answers = file.answers.saturating_sub(answers);
         if file.answers == 0 {
+            for place in std::mem::take(&mut file.places) {
+                table.names.remove(&place);
+            }
             table.void(ino);
             table.files.remove(&ino);
         }
@@ -199,16 +255,28 @@ impl Kept {
 
     /// The kernel is about to be told attributes. Returns their lifetime.
     pub(crate) fn told(&self, found: &Attributes, asked: Instant) -> Duration {
-        self.with(found.ino, |file| file.size = found.size);
+        self.with(found.ino, |file| {
+            file.is_untold = false;
+            // The kernel discards a reply that a change has overtaken.
+            let is_certain = file.size == Some(found.size) || Some(asked) > file.changed;
+            file.size = is_certain.then_some(found.size);
+        });
         let is_kept = self.table().is_some_and(|mut table| table.see(found, asked).is_some());
         if is_kept && !is_empty_file(found) { self.left(asked) } else { Duration::ZERO }
+    }
+
+    /// The kernel is about to take this size, whatever has happened meanwhile.
+    pub(crate) fn resized(&self, found: &Attributes) {
+        self.with(found.ino, |file| file.size = Some(found.size));
     }
 
     /// An open has found these attributes. Calls `expire` if the kernel may keep earlier ones.
     /// Other opens wait for that.
     pub(crate) fn opened(&self, found: &Attributes, asked: Instant, expire: impl FnOnce()) {
         let Some(mut table) = self.table() else { return };
-        let is_locked = table.files.get(&found.ino).is_some_and(|file| file.is_locked);
+        let Some(file) = table.files.get_mut(&found.ino) else { return expire() };
+        file.is_untold = true;
+        let is_locked = file.is_locked;
         let version = table.see(found, asked);
         if !is_locked && version.is_none_or(|it| !std::mem::replace(&mut it.is_opened, true)) {
             expire();
@@ -221,7 +289,6 @@ impl Kept {
             if std::mem::take(&mut file.is_locked) {
                 file.changed = Some(Instant::now());
             }
-            file.has_pages = false;
         });
     }
 
@@ -232,6 +299,7 @@ impl Kept {
 
     /// The same for a write that has left these attributes. It began the file with `start`.
     pub(crate) fn written(&self, after: &Attributes, start: Option<&[u8]>, asked: Instant) {
+        self.with(after.ino, |file| file.is_untold = true);
         if let Some(mut table) = self.table()
             && table.see(after, asked).is_some()
             && let Some(contents) = start
@@ -252,11 +320,11 @@ impl Kept {
 
     /// The kernel learns that a write ended here.
     pub(crate) fn extended(&self, ino: Ino, end: u64) {
-        self.with(ino, |file| file.size = file.size.max(end));
+        self.with(ino, |file| file.size = file.size.map(|size| size.max(end)));
     }
 
     pub(crate) fn knows_size(&self, found: &Attributes) -> bool {
-        self.with(found.ino, |file| file.size) == Some(found.size)
+        self.with(found.ino, |file| file.size).flatten() == Some(found.size)
     }
 
     /// A lock is requested: nothing is kept of the file until its last close. True the first time.
@@ -264,15 +332,6 @@ impl Kept {
         let is_first = self.with(ino, |file| !std::mem::replace(&mut file.is_locked, true));
         self.changed(ino);
         is_first == Some(true)
-    }
-
-    /// The kernel may have pages of an open file from now on.
-    pub(crate) fn paged(&self, ino: Ino) {
-        self.with(ino, |file| file.has_pages = true);
-    }
-
-    pub(crate) fn has_pages(&self, ino: Ino) -> bool {
-        self.with(ino, |file| file.has_pages) == Some(true)
     }
 
     /// Whether the mount itself keeps attributes and contents.
@@ -287,11 +346,17 @@ impl Kept {
     }
 
     /// The attributes that the mount keeps, and when they were asked for.
-    pub(crate) fn attributes(&self, ino: Ino) -> Option<(Attributes, Instant)> {
+    pub(super) fn attributes(&self, ino: Ino) -> Option<(Attributes, Instant)> {
         let table = self.table()?;
         let &Version { attributes, asked, .. } = self.version(&table, ino)?;
         let outdated = table.files.get(&ino)?.touched.max(table.unlinked);
         (Some(asked) > outdated).then_some((attributes, asked))
+    }
+
+    /// The same if they come from an open or a write, and the kernel has not had them. Otherwise it
+    /// may ask because it doubts its own, as before it refuses an exec.
+    pub(crate) fn untold(&self, ino: Ino) -> Option<(Attributes, Instant)> {
+        self.with(ino, |file| file.is_untold)?.then(|| self.attributes(ino))?
     }
 
     /// The contents that the mount keeps.

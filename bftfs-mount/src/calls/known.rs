@@ -60,10 +60,19 @@ struct Table {
 
 #[derive(Debug)]
 struct Directory {
-    /// What the kernel was told last.
+    /// The latest that the kernel was told.
     attributes: Attributes,
     /// The one that was last put in a place, or found by a handle, is the last.
     nodes: Vec<Told>,
+}
+
+impl Directory {
+    /// A lookup may have older times than a stat(2) before it.
+    fn see(&mut self, found: &Attributes) {
+        if (found.ctime, found.atime) >= (self.attributes.ctime, self.attributes.atime) {
+            self.attributes = *found;
+        }
+    }
 }
 
 #[derive(Debug)]
@@ -103,7 +112,7 @@ impl Table {
     fn count(&mut self, node: Node, attributes: &Attributes) {
         let new = Directory { attributes: *attributes, nodes: Vec::new() };
         let known = self.directories.entry(node.ino()).or_insert(new);
-        known.attributes = *attributes;
+        known.see(attributes);
         match known.nodes.iter_mut().find(|told| told.node == node) {
             Some(told) => told.answers += 1,
             None => known.nodes.push(Told { node, answers: 1, place: None }),
@@ -159,6 +168,15 @@ impl Known {
         node
     }
 
+    /// The kernel is about to be told the attributes of a file that it knows.
+    pub(crate) fn seen(&self, found: &Attributes) {
+        if found.kind == FileType::Directory
+            && let Some(known) = self.table.lock().directories.get_mut(&found.ino)
+        {
+            known.see(found);
+        }
+    }
+
     /// The kernel is about to be told that it has opened a directory.
     pub(crate) fn opened(&self, node: Node) {
         self.table.lock().open.entry(node.ino()).or_default().push(node);
@@ -202,7 +220,7 @@ impl Known {
         }
     }
 
-    /// The attributes of a removed directory: as at its last lookup, but without entries.
+    /// The attributes of a removed directory: as they were last seen, but without entries.
     pub(super) fn removed(&self, ino: Ino) -> Option<Attributes> {
         let table = self.table.lock();
         table.directories.get(&ino).map(|known| Attributes { size: 0, ..known.attributes })

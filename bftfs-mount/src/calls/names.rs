@@ -69,8 +69,11 @@ impl<C: Backend> Volume<C> {
             volume.inner.lookups.found(process, answer.ok());
             let kept = volume.kept();
             kept.looked_up(process, answer.ok().map(|found| found.ino));
-            // After ESTALE the kernel finds the directory that has taken the name of a removed one.
-            call.finish(if kept.is_on() { answer } else { answer.map_err(read_in(parent)) });
+            // After ESTALE the kernel finds what has the name of a removed or lost directory.
+            call.finish(answer.map_err(|error| match error {
+                Error::STALE | Error::IO if kept.is_named(parent) => Error::STALE,
+                error => read_in(parent)(error),
+            }));
         });
     }
 

@@ -5,7 +5,7 @@ use bftfs_fs::{Attributes, Call, Credentials, Ino, Operation, access};
 use bytes::Bytes;
 
 use super::handles::Handle;
-use super::{Requester, Volume, in_removed};
+use super::{Requester, Volume};
 use crate::session::{Backend, Completion, Error};
 
 /// The flags of open(2) that matter to the replicas.
@@ -87,7 +87,7 @@ impl<C: Backend> Volume<C> {
         };
         let volume = self.clone();
         self.open_by(who.clone(), operation, how, call, move |call, opened| match opened {
-            Err(Error::STALE) => volume.explain_stale(who, parent, call),
+            Err(Error::STALE) if !volume.kept().is_on() => volume.explain_stale(who, parent, call),
             opened => call.finish(opened),
         });
     }
@@ -103,8 +103,9 @@ impl<C: Backend> Volume<C> {
     ) {
         let who = self.credentials(process);
         let operation = Operation::Tmpfile { parent: Ino(parent), mode };
-        self.open_by(who, operation, how, call, |call, opened| {
-            call.finish(opened.map_err(in_removed));
+        let error = self.naming_error();
+        self.open_by(who, operation, how, call, move |call, opened| {
+            call.finish(opened.map_err(error));
         });
     }
 

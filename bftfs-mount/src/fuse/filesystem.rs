@@ -102,16 +102,22 @@ impl<C: Backend> Filesystem for Fuse<C> {
         reply: ReplyAttr,
     ) {
         let call = self.attr(request, Kind::Setattr, Instant::now(), reply);
-        let call = self.setting(process(request), ino, call);
+        let call = self.changing([ino], call);
         let changes = convert::changes(mode, uid, gid, size, atime, mtime);
         let (volume, who, handle) = (self.volume.clone(), process(request), handle.map(|h| h.0));
-        let set = move || volume.setattr(who, number(ino), handle, changes, call);
+        // fchmod(2) and futimens(2) have no handle either.
+        let is_by_name = self.volume.kept().is_on()
+            && handle.is_none()
+            && (size.is_some() || !self.volume.mapped().is_open(Ino(ino.0)));
+        let set = move |call| volume.setattr(who, number(ino), handle, changes, call);
         // Pages that a mapping changed before must be written first, or they would undo this. The
         // kernel writes nothing back while it truncates a file.
         if size.is_none() && self.volume.is_mapped(ino.0) {
-            self.kernel.write_back(ino, set);
+            self.kernel.write_back(ino, move || set(call));
+        } else if is_by_name {
+            self.set_by_name(who, ino, call, set);
         } else {
-            set();
+            set(call);
         }
     }
 
@@ -152,12 +158,12 @@ impl<C: Backend> Filesystem for Fuse<C> {
     }
 
     fn unlink(&self, request: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEmpty) {
-        let call = self.unlinking([parent], self.empty(request, Kind::Unlink, reply));
+        let call = self.removing(parent, name, self.empty(request, Kind::Unlink, reply));
         self.volume.unlink(process(request), number(parent), name.as_bytes(), call);
     }
 
     fn rmdir(&self, request: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEmpty) {
-        let call = self.unlinking([parent], self.empty(request, Kind::Rmdir, reply));
+        let call = self.removing(parent, name, self.empty(request, Kind::Rmdir, reply));
         self.volume.rmdir(process(request), number(parent), name.as_bytes(), call);
     }
 
@@ -187,11 +193,8 @@ impl<C: Backend> Filesystem for Fuse<C> {
         reply: ReplyEmpty,
     ) {
         let places = [place(parent, name), place(new_parent, new_name)];
-        let call =
-            self.unlinking([parent, new_parent], self.renamed(request, places, flags, reply));
-        let from = (number(parent), name.as_bytes());
-        let to = (number(new_parent), new_name.as_bytes());
-        self.volume.rename(process(request), from, to, flags.bits(), call);
+        let call = self.renamed(request, places.clone(), flags, reply);
+        self.move_name(process(request), places, flags, call);
     }
 
     fn link(
@@ -203,13 +206,7 @@ impl<C: Backend> Filesystem for Fuse<C> {
         reply: ReplyEntry,
     ) {
         let call = self.entry(request, Kind::Link, place(new_parent, new_name), reply);
-        self.volume.link(
-            process(request),
-            number(ino),
-            number(new_parent),
-            new_name.as_bytes(),
-            self.changing([ino], call),
-        );
+        self.link_file(process(request), ino, place(new_parent, new_name), call);
     }
 
     fn open(&self, request: &Request, ino: INodeNo, flags: OpenFlags, _: bool, reply: ReplyOpen) {
@@ -230,7 +227,8 @@ impl<C: Backend> Filesystem for Fuse<C> {
     ) {
         let is_index = self.page_cache.follows(name.as_bytes());
         let (mode, how) = (masked(mode, umask), self.page_cache.create(is_index, OpenFlags(flags)));
-        let call = self.created(request, Kind::Create, (how, is_index), reply);
+        let kind = (Kind::Create, Some(place(parent, name)));
+        let call = self.created(request, kind, (how, is_index), reply);
         let call = self.changing([parent], call);
         self.volume.create(process(request), number(parent), name.as_bytes(), mode, how, call);
     }
@@ -247,7 +245,7 @@ impl<C: Backend> Filesystem for Fuse<C> {
         reply: ReplyCreate,
     ) {
         let (mode, how) = (masked(mode, umask), self.page_cache.create(false, OpenFlags(flags)));
-        let call = self.created(request, Kind::Tmpfile, (how, false), reply);
+        let call = self.created(request, (Kind::Tmpfile, None), (how, false), reply);
         self.volume.tmpfile(process(request), number(parent), mode, how, call);
     }
 

@@ -8,7 +8,6 @@ use fuser::{FileHandle, INodeNo, ReplyEmpty, Request, RequestId};
 use parking_lot::Mutex;
 
 use super::Fuse;
-use super::replies::process;
 use crate::session::{Backend, Error, Interrupt};
 use crate::stats::Kind;
 
@@ -28,9 +27,6 @@ impl Interrupts {
 
 impl<C: Backend> Fuse<C> {
     /// Takes, changes or releases a lock. It is `None` if its kind is unknown.
-    ///
-    /// With `-o actimeo`, pages are dropped when a lock is granted, and written back before one is
-    /// released or may be downgraded.
     pub(super) fn set_lock(
         &self,
         request: &Request,
@@ -39,17 +35,12 @@ impl<C: Backend> Fuse<C> {
         waits: bool,
         reply: ReplyEmpty,
     ) {
-        let (volume, kernel, ino) = (self.volume.clone(), self.kernel.clone(), Ino(node.0));
-        let takes = lock.is_some_and(|lock| lock.kind != LockKind::Unlock);
-        let mut call = self.unwatched(Kind::Setlk, move |result| match result {
-            Ok(()) if takes && volume.kept().has_pages(ino) => {
-                kernel.write_back(node, || reply.ok());
-            }
-            Ok(()) => reply.ok(),
-            Err(errno) => reply.error(errno),
-        });
+        let mut call = self.empty(request, Kind::Setlk, reply);
         let Some(lock) = lock else { return call.finish(Err(Error::INVAL)) };
-        if takes && self.volume.kept().lock(ino) {
+        if self.kernel.last_pages.is_ending() {
+            return;
+        }
+        if lock.kind != LockKind::Unlock && self.volume.kept().lock(Ino(node.0)) {
             self.kernel.expire(node);
         }
         let wait = waits.then(Interrupt::default);
@@ -58,19 +49,6 @@ impl<C: Backend> Fuse<C> {
             table.lock().insert(id, interrupt.clone());
             call = call.afterwards(move || drop(table.lock().remove(&id)));
         }
-        let (volume, kernel, who) = (self.volume.clone(), self.kernel.clone(), process(request));
-        let set = move || {
-            if kernel.last_pages.is_ending() {
-                return call.finish(Err(Error::NOTCONN));
-            }
-            // Watched only from now on: a killed process must not get a lock after its last close.
-            volume.set_lock(handle.0, (lock, class), wait, volume.begin(who, call));
-        };
-        let may_release = lock.kind != LockKind::Write;
-        if may_release && self.volume.kept().is_on() && self.volume.is_mapped(ino.0) {
-            self.kernel.write_back(node, set);
-        } else {
-            set();
-        }
+        self.volume.set_lock(handle.0, (lock, class), wait, call);
     }
 }

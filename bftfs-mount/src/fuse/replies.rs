@@ -41,9 +41,10 @@ pub(super) fn entry<C: Backend>(
     asked: Instant,
 ) {
     volume.follow_kernel(attributes.ino.0, |pages| pages.sized(attributes.size));
+    let kept = volume.kept();
+    let of_name = kept.named(&place, attributes, asked);
     // fuser takes the node from the attributes. If it is not their number, stat(2) asks again.
-    let (ino, kept) = (INodeNo(volume.node(place, attributes).0), volume.kept());
-    let of_name = kept.named(attributes, asked);
+    let ino = INodeNo(volume.node(place, attributes).0);
     let is_exact = ino.0 == attributes.ino.0;
     let of_attributes = if is_exact { kept.told(attributes, asked) } else { Duration::ZERO };
     let attributes = FileAttr { ino, ..convert::attributes(attributes) };
@@ -58,22 +59,13 @@ impl<C: Backend> Fuse<C> {
         kind: Kind,
         reply: impl FnOnce(Result<T, Errno>) + Send + 'static,
     ) -> Completion<T> {
-        self.volume.begin(process(request), self.unwatched(kind, reply))
-    }
-
-    /// The same for a call that has yet to pass [`Volume::begin`].
-    pub(super) fn unwatched<T: 'static>(
-        &self,
-        kind: Kind,
-        reply: impl FnOnce(Result<T, Errno>) + Send + 'static,
-    ) -> Completion<T> {
         let reply = move |result: Result<T, Error>| reply(result.map_err(convert::errno));
         let call = Completion::new(reply).measured(&self.stats, kind);
         // The last pages of mappings would undo what it changes.
         if self.kernel.last_pages.is_ending() {
             call.refuse(Error::NOTCONN);
         }
-        call
+        self.volume.begin(process(request), call)
     }
 
     pub(super) fn entry(
@@ -101,11 +93,13 @@ impl<C: Backend> Fuse<C> {
         reply: ReplyEmpty,
     ) -> Completion<()> {
         let (volume, known) = (self.volume.clone(), self.volume.known());
-        let back = known.at(&to).filter(|_| flags.contains(RenameFlags::RENAME_EXCHANGE));
-        let moves = [known.at(&from).zip(Some(to)), back.zip(Some(from))];
+        let exchanges = flags.contains(RenameFlags::RENAME_EXCHANGE);
+        let back = known.at(&to).filter(|_| exchanges);
+        let moves = [known.at(&from).zip(Some(to.clone())), back.zip(Some(from.clone()))];
         self.call(request, Kind::Rename, move |result| match result {
             Ok(()) => {
                 moves.into_iter().flatten().for_each(|(node, to)| volume.known().moved(node, to));
+                volume.kept().renamed(&from, &to, exchanges);
                 reply.ok();
             }
             Err(errno) => reply.error(errno),
@@ -126,6 +120,10 @@ impl<C: Backend> Fuse<C> {
                     Kind::Setattr => pages.cut(attributes.size),
                     _ => pages.sized(attributes.size),
                 });
+                if matches!(kind, Kind::Setattr) {
+                    volume.kept().resized(&attributes);
+                }
+                volume.known().seen(&attributes);
                 let lifetime = volume.kept().told(&attributes, asked);
                 reply.attr(&lifetime, &convert::attributes(&attributes));
             }
@@ -155,7 +153,7 @@ impl<C: Backend> Fuse<C> {
     pub(super) fn created(
         &self,
         request: &Request,
-        kind: Kind,
+        (kind, place): (Kind, Option<Place>),
         (how, is_index): (OpenHow, bool),
         reply: ReplyCreate,
     ) -> Completion<(Attributes, u64)> {
@@ -165,7 +163,7 @@ impl<C: Backend> Fuse<C> {
                 if is_index {
                     cache.found(made.ino);
                 }
-                let lifetime = volume.kept().created(&made, asked);
+                let lifetime = volume.kept().created(place.as_ref(), &made, asked);
                 let (made, flags) = (convert::attributes(&made), page_cache::flags(how));
                 reply.created(&lifetime, &made, GENERATION, FileHandle(handle), flags);
             }
@@ -185,6 +183,7 @@ impl<C: Backend> Fuse<C> {
         self.call(request, Kind::Getattr, move |result: Result<Attributes, _>| match result {
             Ok(attributes) => {
                 volume.follow_kernel(attributes.ino.0, |pages| pages.sized(attributes.size));
+                volume.known().seen(&attributes);
                 reply.statx(&volume.kept().told(&attributes, asked), &convert::statx(&attributes));
             }
             Err(errno) => reply.error(errno),

@@ -3,15 +3,16 @@
 //! The mount never has the kernel drop a name, which would wait for other calls. It answers with
 //! ESTALE instead: then the kernel looks up the whole path again, and repeats the call once.
 
+use std::ffi::OsStr;
 use std::time::Instant;
 
-use bftfs_fs::{Attributes, FileType, Ino, Touch};
+use bftfs_fs::{Attributes, Ino, Touch};
 use bytes::Bytes;
-use fuser::{FileHandle, INodeNo, OpenFlags, ReplyData, ReplyOpen, Request};
+use fuser::{FileHandle, INodeNo, OpenFlags, RenameFlags, ReplyData, ReplyOpen, Request};
 
-use super::replies::{number, process};
+use super::replies::{number, place, process};
 use super::{Fuse, convert, page_cache};
-use crate::calls::{OpenHow, ReadHow, Requester};
+use crate::calls::{OpenHow, Place, ReadHow, Requester};
 use crate::session::{Backend, Completion, Error};
 use crate::stats::Kind;
 
@@ -37,7 +38,7 @@ impl<C: Backend> Fuse<C> {
     }
 
     /// A call that removes or moves a name in these directories.
-    pub(super) fn unlinking<const N: usize>(
+    fn unlinking<const N: usize>(
         &self,
         parents: [INodeNo; N],
         call: Completion<()>,
@@ -50,6 +51,41 @@ impl<C: Backend> Fuse<C> {
             volume.kept().unlinked();
             result
         })
+    }
+
+    /// A call that removes this name.
+    pub(super) fn removing(
+        &self,
+        parent: INodeNo,
+        name: &OsStr,
+        call: Completion<()>,
+    ) -> Completion<()> {
+        if !self.volume.kept().is_on() {
+            return call;
+        }
+        let (volume, place) = (self.volume.clone(), place(parent, name));
+        self.unlinking([parent], call)
+            .map(move |result| result.inspect(|()| volume.kept().removed(&place)))
+    }
+
+    /// The kernel gives the new name to the file that it keeps under the old one, whichever the
+    /// replicas move. So the name is confirmed first.
+    pub(super) fn move_name(
+        &self,
+        who: Requester,
+        [from, to]: [Place; 2],
+        flags: RenameFlags,
+        call: Completion<()>,
+    ) {
+        let call = self.unlinking([from.0, to.0].map(|parent| INodeNo(parent.0)), call);
+        let back = flags.contains(RenameFlags::RENAME_EXCHANGE).then(|| to.clone());
+        let volume = self.volume.clone();
+        self.volume.confirm(who, Some(from.clone()), call, move |call| {
+            volume.clone().confirm(who, back, call, move |call| {
+                let [from, to] = [&from, &to].map(|(parent, name)| (parent.ino().0, &name[..]));
+                volume.rename(who, from, to, flags.bits(), call);
+            });
+        });
     }
 
     /// A call that may update atime.
@@ -81,21 +117,35 @@ impl<C: Backend> Fuse<C> {
         (call, true)
     }
 
-    /// A change of attributes. If their file has no name and is not open, another one was meant.
-    pub(super) fn setting(
+    /// Goes on with a change of attributes by name, unless the file has lost its last one.
+    pub(super) fn set_by_name(
         &self,
         who: Requester,
         node: INodeNo,
         call: Completion<Attributes>,
-    ) -> Completion<Attributes> {
-        let (call, is_first) = self.trying(who, Ino(number(node)), self.changing([node], call));
-        if !is_first || self.volume.mapped().is_open(Ino(node.0)) {
-            return call;
+        set: impl FnOnce(Completion<Attributes>) + Send + 'static,
+    ) {
+        match self.trying(who, Ino(number(node)), call) {
+            (call, false) => set(call),
+            first => self.examine(who, node, first, set),
         }
-        call.map(|result| match result {
-            Ok(Attributes { kind: FileType::Regular, nlink: 0, .. }) => Err(Error::STALE),
-            other => other,
-        })
+    }
+
+    /// Gives a file another name, unless it has lost its last one.
+    pub(super) fn link_file(
+        &self,
+        who: Requester,
+        node: INodeNo,
+        (parent, name): Place,
+        call: Completion<Attributes>,
+    ) {
+        let (volume, call) = (self.volume.clone(), self.changing([node], call));
+        let link = move |call| volume.link(who, number(node), parent.ino().0, &name, call);
+        if self.volume.kept().is_named(Ino(node.0)) {
+            self.examine(who, node, (call, true), link);
+        } else {
+            link(call);
+        }
     }
 
     /// Answers with the attributes that the mount keeps, or else with the present ones. `call` is
@@ -106,7 +156,7 @@ impl<C: Backend> Fuse<C> {
         node: INodeNo,
         call: impl FnOnce(Instant) -> Completion<Attributes>,
     ) {
-        match self.volume.kept().attributes(Ino(number(node))) {
+        match self.volume.kept().untold(Ino(number(node))) {
             Some((attributes, asked)) => call(asked).finish(Ok(attributes)),
             None => self.volume.getattr(who, number(node), call(Instant::now())),
         }
@@ -171,8 +221,16 @@ impl<C: Backend> Fuse<C> {
         let (call, is_first) = self.trying(who, Ino(node.0), call);
         let (volume, kernel, asked) = (self.volume.clone(), self.kernel.clone(), Instant::now());
         let call = call.map(move |result| {
-            let ((found, handle), kept) = (result?, volume.kept());
+            let (found, handle) = result.map_err(|error| match error {
+                // The file may be lost or replaced. Threads without a number share one mark, so a
+                // refusal could stay ESTALE for them.
+                Error::IO if is_first => Error::STALE,
+                Error::ACCESS if is_first && who.pid != 0 => Error::STALE,
+                error => error,
+            })?;
+            let kept = volume.kept();
             if how.truncate {
+                kept.resized(&found);
                 kept.told(&found, asked);
             } else if is_first && (found.nlink == 0 || !kept.knows_size(&found)) {
                 // Only a lookup tells the kernel the size, at which mappings and splice end.
@@ -204,9 +262,7 @@ impl<C: Backend> Fuse<C> {
         let how = ReadHow { is_for_pages, keeps_atime: convert::keeps_atime(flags) };
         let (kept, ino) = (self.volume.kept(), Ino(node.0));
         let call = self.data(request, Kind::Read, reply);
-        if is_for_pages {
-            kept.paged(ino);
-        } else if !convert::is_direct(flags) {
+        if !is_for_pages && !convert::is_direct(flags) {
             if let Some(contents) = kept.contents(ino) {
                 return call.finish(Ok(part(&contents, offset, length)));
             }

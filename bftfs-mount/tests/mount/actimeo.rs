@@ -29,7 +29,7 @@ in_every_setting! {
     an_open_or_a_chmod_finds_what_has_replaced_a_file,
     a_file_that_is_replaced_again_and_again_can_always_be_opened,
     new_names_and_empty_files_are_never_stale,
-    a_lock_shows_changes_and_an_unlock_writes_back,
+    a_lock_shows_new_contents_and_attributes,
     appends_go_to_the_true_end,
 }
 
@@ -231,7 +231,7 @@ fn new_names_and_empty_files_are_never_stale(setting: Setting) {
     assert_eq!(size(&path), 3);
 }
 
-fn a_lock_shows_changes_and_an_unlock_writes_back(setting: Setting) {
+fn a_lock_shows_new_contents_and_attributes(setting: Setting) {
     for [take, leave, share] in [
         ["set 3 w 0 0", "set 3 u 0 0", "set 3 r 0 0"],
         ["ofd-wait 3 w 0 0", "ofd-set 3 r 0 0", "ofd-wait 3 r 0 0"],
@@ -240,13 +240,11 @@ fn a_lock_shows_changes_and_an_unlock_writes_back(setting: Setting) {
         let Some([here, there]) = two(setting) else { return };
         let file = File::open(here.at("f")).expect("open");
         let [mut reader, mut other] = [&here, &there].map(|mount| Locker::with(&mount.at("f")));
-        assert_eq!(["map 3 5", "peek 0"].map(|order| reader.ask(order)), ["ok", "ok f"]);
         assert_eq!([contents(&file), reader.ask("fstat 3")], ["first", "ok 5"]);
-        for order in ["map 3 5", take, "cut 3 4", "poke 0 F", leave] {
-            assert_eq!(other.ask(order), "ok", "{order}");
-        }
-        let seen = [share, "peek 0", "fstat 3"].map(|order| reader.ask(order));
-        assert_eq!(seen, ["ok", "ok F", "ok 4"], "{take}");
+        assert_eq!([take, "cut 3 4"].map(|order| other.ask(order)), ["ok"; 2]);
+        writer(&there.at("f")).write_all_at(b"F", 0).expect("write");
+        assert_eq!(other.ask(leave), "ok");
+        assert_eq!([share, "fstat 3"].map(|order| reader.ask(order)), ["ok", "ok 4"], "{take}");
         assert_eq!(contents(&file), "Firs");
     }
 }

@@ -2,6 +2,7 @@
 
 mod acl;
 mod actimeo;
+mod actimeo_overlaps;
 mod costs;
 mod double;
 mod groups;

@@ -22,7 +22,9 @@ const CHANGES: &str = r#"
     busy; guest stat b/d/f; chmod 700 a/d; fails 'Permission denied' guest stat b/d/f
     busy; chown 7 a/d; same '%a %u' --cached=always; guest stat b/d/f
     busy; mv a/d a/e; [[ ! -e b/d/f && -e b/e/f ]]; mv a/e a/d
-    busy; rm -r a/d; [[ ! -e b/d ]]
+    busy; exec 3<b/d; busy; last=$(stat -Lc %z /dev/fd/3)
+    touch a/d/g; [[ -e b/d/f ]]; rm -r a/d; [[ ! -e b/d ]]
+    removed=$(stat -Lc %z /dev/fd/3); [[ ! $removed < $last ]]
 "#;
 
 #[test]

@@ -1,0 +1,59 @@
+//! Calls that came by a name which is kept with `-o actimeo`, and no longer true.
+//!
+//! They end with ESTALE before they change anything. Then the kernel looks up the whole path again,
+//! and repeats the call once.
+
+use bftfs_fs::{Attributes, Ino, Operation};
+
+use super::kept::is_empty_file;
+use super::{Place, Requester, Volume, in_removed};
+use crate::session::{Backend, Completion, Error};
+
+impl<C: Backend> Volume<C> {
+    /// How the errors of a change of names reach the kernel. With kept names, another directory may
+    /// have taken the place of a removed one.
+    pub(super) fn naming_error(&self) -> fn(Error) -> Error {
+        if self.kept().is_on() { |error| error } else { in_removed }
+    }
+
+    /// The answer to a request for attributes, or ESTALE if the file may hide another one.
+    pub(super) fn unless_stale(
+        &self,
+        process: Requester,
+        ino: Ino,
+        answer: Result<Attributes, Error>,
+    ) -> Result<Attributes, Error> {
+        let is_gone = match &answer {
+            // It was made in a log that is lost, or this client can no longer reach it.
+            Err(error) => [Error::IO, Error::ACCESS].contains(error),
+            // The name of an empty file is kept only if it was made here or was not empty then.
+            Ok(found) => {
+                let last = || self.inner.lookups.last(process, ino);
+                found.nlink == 0
+                    && is_empty_file(found)
+                    && !self.mapped().is_open(ino)
+                    && !last().is_some_and(|(_, _, found)| is_empty_file(&found))
+            }
+        };
+        if is_gone && self.kept().is_named(ino) { Err(Error::STALE) } else { answer }
+    }
+
+    /// Goes on unless the kernel keeps another file under this name than the one that has it.
+    pub(crate) fn confirm(
+        &self,
+        process: Requester,
+        place: Option<Place>,
+        call: Completion<()>,
+        next: impl FnOnce(Completion<()>) + Send + 'static,
+    ) {
+        let kept = place.as_ref().and_then(|place| self.kept().at(place));
+        let Some(((parent, name), kept)) = place.zip(kept) else { return next(call) };
+        let judge = move |call: Completion<()>, found: Result<Attributes, Error>| match found {
+            Ok(found) if found.ino == kept => next(call),
+            Ok(_) | Err(Error::IO) => call.finish(Err(Error::STALE)),
+            Err(error) => call.finish(Err(error)),
+        };
+        let lookup = Operation::Lookup { parent: parent.ino(), name };
+        self.client().ask(self.credentials(process), lookup, call, judge);
+    }
+}

@@ -1,0 +1,179 @@
+//! Mounts with `-o actimeo` where it meets locks, lost changes and replaced files.
+
+use std::fs::{self, File, Permissions};
+use std::io::{Seek as _, SeekFrom};
+use std::os::unix::fs::{FileExt as _, MetadataExt as _, PermissionsExt as _};
+use std::process::Command;
+use std::thread;
+use std::time::Duration;
+
+use bftfs_fs::Ino;
+use bftfs_mount::session::Mode;
+use rustix::fs::{CWD, FlockOperation, OFlags, RenameFlags, flock, renameat_with};
+
+use crate::double::Double;
+use crate::kernel::eventually;
+use crate::locker::Locker;
+use crate::mounted::{Mounted, has_fuse};
+use crate::setting::Setting;
+
+const OPTION: &str = "actimeo=86400";
+
+/// A mount with the option that has written `f`, and one without. Neither has a cache.
+fn pair() -> Option<(Double, Mounted, Mounted)> {
+    let double = has_fuse().then(Double::default)?;
+    let [here, there] = [OPTION, "rw"].map(|it| Mounted::with_option(&double, Mode::RoLookup, it));
+    put(&here, "f", "old");
+    Some((double, here, there))
+}
+
+fn put(mount: &Mounted, name: &str, text: &str) {
+    fs::write(mount.at(name), text).expect("write");
+}
+
+fn text(mount: &Mounted, name: &str) -> String {
+    fs::read_to_string(mount.at(name)).expect("read")
+}
+
+fn rename(mount: &Mounted, from: &str, to: &str) {
+    fs::rename(mount.at(from), mount.at(to)).expect("rename");
+}
+
+/// Replaces `f`, and returns the former file.
+fn replace(mount: &Mounted) -> File {
+    let former = File::open(mount.at("f")).expect("open");
+    put(mount, "next", "new");
+    rename(mount, "next", "f");
+    former
+}
+
+#[test]
+fn the_holder_of_a_lock_finds_the_true_end_while_another_process_is_refused() {
+    let Some((double, here, there)) = pair() else { return };
+    let mut file = File::options().write(true).open(here.at("f")).expect("open");
+    let mut reader = Locker::with(&here.at("f"));
+    assert_eq!(["map 3 3", "peek 0"].map(|order| reader.ask(order)), ["ok", "ok o"]);
+    put(&there, "f", "old, theirs");
+    flock(&file, FlockOperation::LockExclusive).expect("flock");
+    double.set_silent(true);
+    let (end, early) = thread::scope(|scope| {
+        let seeker = scope.spawn(|| file.seek(SeekFrom::End(0)).expect("lseek"));
+        eventually("the size is asked for", || double.has_held());
+        // LOCK_SH | LOCK_NB
+        reader.tell("flock 3 5");
+        let early = reader.answer_within(Duration::from_millis(500));
+        double.set_silent(false);
+        (seeker.join().expect("no panic"), early)
+    });
+    assert_eq!(early.unwrap_or_else(|| reader.answer()), "error 11");
+    file.write_all_at(b", mine", end).expect("write");
+    assert_eq!(text(&there, "f"), "old, theirs, mine");
+}
+
+#[test]
+fn the_new_name_of_an_own_rename_leads_to_the_file_that_was_moved() {
+    let Some((_, here, there)) = pair() else { return };
+    rename(&there, "f", "backup");
+    put(&there, "f", "new");
+    rename(&here, "f", "mine");
+    put(&here, "mine", "edited");
+    assert_eq!(["backup", "mine"].map(|name| text(&there, name)), ["old", "edited"]);
+}
+
+#[test]
+fn an_exchange_confirms_both_names_also_after_an_own_rename() {
+    let Some((_, here, there)) = pair() else { return };
+    rename(&here, "f", "g");
+    put(&here, "mine", "mine");
+    rename(&there, "g", "backup");
+    put(&there, "g", "new");
+    renameat_with(CWD, here.at("mine"), CWD, here.at("g"), RenameFlags::EXCHANGE)
+        .expect("exchange");
+    assert_eq!(["mine", "g"].map(|name| text(&here, name)), ["new", "mine"]);
+}
+
+#[test]
+fn truncate_by_name_spares_the_replaced_file_that_another_mount_reads() {
+    let Some((_, here, there)) = pair() else { return };
+    let former = replace(&there);
+    // truncate(1) would open the file.
+    let program = ["-c", "import os, sys; os.truncate(sys.argv[1], 1)"];
+    let status = Command::new("python3").args(program).arg(here.at("f")).status();
+    assert!(status.expect("python runs").success());
+    assert_eq!(text(&there, "f"), "n");
+    assert_eq!(former.metadata().expect("fstat").len(), 3);
+}
+
+#[test]
+fn names_that_were_lost_lead_to_what_the_replicas_have() {
+    if !has_fuse() {
+        return;
+    }
+    let double = Setting::New.double();
+    let here = Mounted::with_option(&double, Mode::Relatime, OPTION);
+    let work = Ino(fs::metadata(here.path()).expect("stat").ino());
+    put(&here, "f", "old");
+    File::open(here.at("f")).and_then(|file| file.sync_all()).expect("fsync");
+    put(&here, "next", "new");
+    rename(&here, "next", "f");
+    for name in ["d", "e"] {
+        fs::create_dir(here.at(name)).expect("mkdir");
+    }
+    put(&here, "g", "text");
+    double.reclaim(work);
+    rustix::fs::statvfs(here.point()).expect("statfs waits for the log");
+    // On a slow machine the log may have been sent already.
+    let there = Mounted::new(&double, Mode::Relatime);
+    assert_eq!(text(&here, "f"), text(&there, "f"));
+    let seen = |mount: &Mounted| {
+        let [file, below] = ["g", "d/absent"].map(|name| fs::metadata(mount.at(name)).map(drop));
+        [file, below, fs::read_dir(mount.at("e")).map(drop)]
+            .map(|it| it.map_err(|error| error.kind()))
+    };
+    assert_eq!(seen(&here), seen(&there));
+    // Otherwise the end of the mount asserts that nothing was lost.
+    double.set_dead(true);
+}
+
+#[test]
+fn a_journal_that_was_emptied_here_does_not_hide_its_successor() {
+    let Some((_, here, there)) = pair() else { return };
+    put(&here, "f", "");
+    let _former = replace(&there);
+    assert_eq!(fs::metadata(here.at("f")).expect("stat").len(), 3);
+}
+
+#[test]
+fn a_name_that_always_exists_can_be_linked() {
+    let Some((_, here, there)) = pair() else { return };
+    let _former = replace(&there);
+    fs::hard_link(here.at("f"), here.at("g")).expect("link");
+    assert_eq!(text(&here, "g"), "new");
+}
+
+#[test]
+fn unlink_and_tmpfile_find_a_directory_that_was_made_anew() {
+    let Some((_, here, there)) = pair() else { return };
+    let fill = |mount: &Mounted, name: &str| {
+        fs::create_dir(mount.at(name)).expect("mkdir");
+        put(mount, &format!("{name}/f"), "text");
+    };
+    for name in ["d", "e"] {
+        fill(&here, name);
+        fs::remove_dir_all(there.at(name)).expect("remove");
+        fill(&there, name);
+    }
+    let flags = OFlags::TMPFILE | OFlags::RDWR;
+    let made = rustix::fs::open(here.at("e"), flags, rustix::fs::Mode::RUSR).map(drop);
+    assert_eq!([rustix::fs::unlink(here.at("d/f")), made], [Ok(()); 2]);
+}
+
+#[test]
+fn a_program_runs_once_another_mount_has_made_it_executable() {
+    let Some((_, here, there)) = pair() else { return };
+    put(&there, "run", "#!/bin/sh\n");
+    assert_eq!(text(&here, "run"), "#!/bin/sh\n");
+    fs::set_permissions(there.at("run"), Permissions::from_mode(0o755)).expect("chmod");
+    let status = Command::new("env").arg(here.at("run")).status();
+    assert!(status.expect("env runs").success());
+}
