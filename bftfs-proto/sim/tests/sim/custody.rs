@@ -6,7 +6,7 @@
 //!
 //! The replicas are one correct server. Requests about the custody are late, lose their answers, or
 //! are given up and executed afterwards. Other requests take no time, and leases are exact
-//! (`caches.rs`). Waits, limits and the log are left out.
+//! (`caches.rs`). Waits and limits are left out, and of the log all but the name of the file.
 
 use std::collections::HashMap;
 
@@ -28,6 +28,8 @@ enum Broken {
     TakesNothing,
     ReturnsNothing,
     NoFence,
+    /// It grants the lock of a file whose name is only in its log.
+    IgnoresNames,
     /// It does not repeat a request that has failed.
     NoRetry,
     /// It returns a custody only when it learns that the delegation has ended.
@@ -110,6 +112,8 @@ struct State {
     session: Session,
     custody: Custody,
     is_returning: bool,
+    /// The mount has put another file under the name, which the replicas do not know yet.
+    has_new_name: bool,
     under_way: Option<Message>,
     given_up: Option<Request>,
     /// Whether the program of each mount was told that it has the lock.
@@ -144,6 +148,13 @@ impl State {
     fn end(&mut self, end: End, broken: Broken) {
         self.replicas.delegation.take_if(|who| *who == Who::Mount);
         self.replicas.has_custody &= broken != Broken::EndsWith(end);
+        // With the log, the name is lost. It leads to the former file, which has no lock.
+        if std::mem::take(&mut self.has_new_name)
+            && end != End::Return
+            && let Custody::Taken(lock) = &mut self.custody
+        {
+            *lock = None;
+        }
         match end {
             End::Return | End::RefusedEntry => self.give_back(),
             End::Reclaim => {}
@@ -205,7 +216,11 @@ impl Steps {
     fn of_programs(&mut self) {
         let (now @ State { replicas, relies, .. }, broken) = (self.from, self.broken);
         let is_holder = |who| replicas.delegation == Some(who);
+        let may_replace = is_holder(Who::Mount) && now.is_connected() && !relies[0];
+        self.may("the mount replaces the file", may_replace, |it| it.has_new_name = true);
+        self.will("its log arrives", now.is_connected(), |it| it.has_new_name = false);
         if let Custody::Taken(lock) = now.custody
+            && (!now.has_new_name || broken == Broken::IgnoresNames)
             && !now.is_returning
             && is_holder(Who::Mount)
         {
@@ -215,7 +230,7 @@ impl Steps {
         }
         // Such a request may have been sent at any earlier time.
         let passes = !replicas.has_custody || broken == Broken::OwnLocksPass;
-        if now.is_connected() && !is_holder(Who::Other) && passes {
+        if now.is_connected() && !now.has_new_name && !is_holder(Who::Other) && passes {
             self.add(("the mount locks or unlocks at the replicas", relies[0]), |it| {
                 it.replicas.lock = it.toggle(Who::Mount, replicas.lock);
             });
@@ -353,6 +368,7 @@ fn the_model_notices_each_rule_of_custody_that_is_left_out() {
         Broken::TakesNothing,
         Broken::ReturnsNothing,
         Broken::NoFence,
+        Broken::IgnoresNames,
         Broken::KeepsAfterSession,
     ];
     for broken in WITHIN_SESSION.map(Broken::EndsWith).into_iter().chain(others) {
