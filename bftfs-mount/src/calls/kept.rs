@@ -17,6 +17,8 @@ use super::{Place, Requester};
 
 /// The most threads of which it is remembered that they repeat a call.
 const RETRIES_MAX: usize = 1024;
+/// A later request is no repetition: that has ended in the kernel.
+const RETRY_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// See the module. It has a record for each file that the kernel knows.
 #[derive(Debug, Default)]
@@ -34,8 +36,9 @@ struct Table {
     copies: Option<Copies>,
     /// When a name was last removed or moved. The mount does not learn which file that changed.
     unlinked: Option<Instant>,
-    /// The threads that repeat a call after ESTALE, each with the file that it has found last.
-    retries: HashMap<u32, Ino>,
+    /// The threads that repeat a call after ESTALE, each with the file that it has found last,
+    /// and when.
+    retries: HashMap<u32, (Ino, Instant)>,
 }
 
 #[derive(Debug, Default)]
@@ -125,6 +128,12 @@ impl Table {
         former
     }
 
+    /// The file of the call that a thread repeats with a request that came `now`.
+    fn take_retry(&mut self, process: Requester, now: Instant) -> Option<Ino> {
+        let (ino, answered) = self.retries.remove(&process.pid)?;
+        (now < answered + RETRY_TIMEOUT).then_some(ino)
+    }
+
     fn void(&mut self, ino: Ino) {
         let Some(file) = self.files.get_mut(&ino) else { return };
         file.changed = Some(Instant::now());
@@ -197,12 +206,11 @@ impl Kept {
         place: Option<&Place>,
         made: &Attributes,
         asked: Instant,
-    ) -> Duration {
+    ) -> (Duration, Duration) {
         let is_new = self.with(made.ino, |_| ()).is_none();
         let lifetime = self.count(place, made.ino, made.nlink > 0 && is_new, asked);
         self.resized(made);
-        self.told(made, asked);
-        lifetime
+        (lifetime, lifetime.min(self.told(made, asked)))
     }
 
     fn count(&self, place: Option<&Place>, ino: Ino, keeps_name: bool, asked: Instant) -> Duration {
@@ -384,7 +392,7 @@ impl Kept {
     /// ESTALE, which it does only once.
     pub(crate) fn first_try(&self, process: Requester, ino: Ino) -> bool {
         self.table().is_some_and(|mut table| {
-            let is_repeated = table.retries.remove(&process.pid) == Some(ino);
+            let is_repeated = table.take_retry(process, Instant::now()) == Some(ino);
             !is_repeated && table.files.get(&ino).is_some_and(|file| file.is_named)
         })
     }
@@ -396,15 +404,15 @@ impl Kept {
         if table.retries.len() >= RETRIES_MAX {
             table.retries.clear();
         }
-        table.retries.insert(process.pid, ino);
+        table.retries.insert(process.pid, (ino, Instant::now()));
     }
 
     /// A thread has looked up a name, perhaps to repeat a call.
-    pub(super) fn looked_up(&self, process: Requester, found: Option<Ino>) {
+    pub(super) fn looked_up(&self, process: Requester, found: Option<Ino>, asked: Instant) {
         if let Some(mut table) = self.table()
-            && table.retries.remove(&process.pid).is_some()
+            && table.take_retry(process, asked).is_some()
         {
-            table.retries.extend(found.map(|ino| (process.pid, ino)));
+            table.retries.extend(found.map(|ino| (process.pid, (ino, Instant::now()))));
         }
     }
 }

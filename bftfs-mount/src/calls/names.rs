@@ -65,10 +65,11 @@ impl<C: Backend> Volume<C> {
         let operation = Operation::Lookup { parent, name };
         let who = self.credentials_to_search(process, parent, &operation);
         let (volume, asked) = (self.clone(), how(Call { credentials: who, operation }));
+        let began = std::time::Instant::now();
         self.client().start(asked, call, move |call, answer: Result<Attributes, Error>| {
             volume.inner.lookups.found(process, answer.ok());
             let kept = volume.kept();
-            kept.looked_up(process, answer.ok().map(|found| found.ino));
+            kept.looked_up(process, answer.ok().map(|found| found.ino), began);
             // After ESTALE the kernel finds what has the name of a removed or lost directory.
             call.finish(answer.map_err(|error| match error {
                 Error::STALE | Error::IO if kept.is_named(parent) => Error::STALE,

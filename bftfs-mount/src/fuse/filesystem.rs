@@ -48,7 +48,12 @@ impl<C: Backend> Filesystem for Fuse<C> {
                 cache.inspect(|cache| cache.found(attributes.ino));
                 replies::entry(&volume, reply, place, &attributes, asked);
             }
-            Err(errno) => reply.error(kernel.keep_mounts(errno)),
+            Err(errno) => {
+                if errno.code() == Errno::ENOENT.code() {
+                    volume.kept().removed(&place);
+                }
+                reply.error(kernel.keep_mounts(errno));
+            }
         };
         let call = self.call(request, Kind::Lookup, answer);
         self.volume.resolve(process(request), number(parent), name.as_bytes(), call);

@@ -163,9 +163,9 @@ impl<C: Backend> Fuse<C> {
                 if is_index {
                     cache.found(made.ino);
                 }
-                let lifetime = volume.kept().created(place.as_ref(), &made, asked);
+                let (name, rest) = volume.kept().created(place.as_ref(), &made, asked);
                 let (made, flags) = (convert::attributes(&made), page_cache::flags(how));
-                reply.created(&lifetime, &made, GENERATION, FileHandle(handle), flags);
+                reply.created_with_ttls(&rest, &name, &made, GENERATION, FileHandle(handle), flags);
             }
             Err(errno) => reply.error(errno),
         };

@@ -144,6 +144,15 @@ fn a_journal_that_was_emptied_here_does_not_hide_its_successor() {
 }
 
 #[test]
+fn a_journal_that_was_made_here_and_filled_there_is_not_empty() {
+    let Some((_, here, there)) = pair() else { return };
+    put(&here, "journal", "");
+    put(&there, "journal", "hot");
+    // Unlike std, SQLite asks for no time of birth, which the kernel would have to fetch.
+    assert_eq!(rustix::fs::stat(here.at("journal")).expect("stat").st_size, 3);
+}
+
+#[test]
 fn a_name_that_always_exists_can_be_linked() {
     let Some((_, here, there)) = pair() else { return };
     let _former = replace(&there);
