@@ -50,7 +50,7 @@ fn each_fault_of_the_file_client_is_found() {
             FileFault::ReportToOne => ("I36", 15),
             FileFault::ReportAgain => ("I36", 11),
             FileFault::GrantQueued => ("I37", 7),
-            FileFault::ForgetLocalLocks => ("I37", 1),
+            FileFault::ForgetLocalLocks => ("I37", 7),
             FileFault::KeepLostLocks => ("I38", 16),
             FileFault::NoPolls => ("I39", 29),
             FileFault::KeepWait => ("I40", 29),
