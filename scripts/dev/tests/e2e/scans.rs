@@ -9,7 +9,8 @@ use bftfs_dev::{MountGuard, MountMode, wait_until};
 use crate::lab::with_cluster;
 
 const FILES: u8 = 20;
-const FILE_BYTES: u16 = 8000;
+/// More than the cached names and attributes of one path take.
+const FILE_BYTES: u16 = 16_000;
 
 fn count(mount: &MountGuard, part: &str, name: &str) -> anyhow::Result<u64> {
     mount.counters()?.other[part][name].as_u64().context("a number in its status")
