@@ -7,6 +7,7 @@
 //! Only time in which the replica did not run at all counts. Members cannot delay it by keeping it
 //! busy with messages, and no request waits forever ([`EXCUSED_FACTOR`]).
 
+use crate::config::VIEW_TIMEOUT_NANOS_MAX;
 use crate::types::Mono;
 
 /// A replica that runs this much later than requested was delayed, in nanoseconds.
@@ -36,9 +37,10 @@ impl Scheduling {
         now < self.excused_until
     }
 
-    /// When a timeout expires that started at `since`.
+    /// When a timeout expires that started at `since`. Delays never take it past the longest view
+    /// timeout, or a faulty primary could outlast the calls of clients.
     pub(super) fn due(&self, since: Mono, patience: u64) -> Mono {
-        let last = since.after(patience.saturating_mul(EXCUSED_FACTOR));
+        let last = since.after(patience.saturating_mul(EXCUSED_FACTOR).min(VIEW_TIMEOUT_NANOS_MAX));
         since.after(patience).max(self.excused_until.min(last))
     }
 }
@@ -73,6 +75,14 @@ mod tests {
         assert_eq!(due(&[(100, 200), (300, 900)]), 1400);
         let always: Vec<_> = (1..100).map(|k| (100 * k - 50, 100 * k)).collect();
         assert_eq!(due(&always), 4000);
+    }
+
+    #[test]
+    fn delays_do_not_multiply_a_timeout_that_view_changes_have_doubled() {
+        let always_late = Scheduling { excused_until: at(1_000_000) };
+        let due = |millis| always_late.due(at(0), millis * MILLI).0 / MILLI;
+        assert_eq!([1_000, 4_000, 16_000].map(due), [8_000, 16_000, 16_000]);
+        assert_eq!(due(64_000), 64_000, "the end of an epoch keeps its longer timeout");
     }
 
     #[test]
