@@ -70,6 +70,7 @@ fn each_fault_of_the_file_client_is_found() {
         let Some(seed) = (first..first + SEEDS).find(finds) else {
             panic!("{invariant} does not find {fault:?}")
         };
+        println!("{fault:?}: seed {seed}");
         assert_eq!(run(seed, None), None, "seed {seed} fails without {fault:?}");
     }
 }
