@@ -11,6 +11,7 @@ pub(crate) mod index;
 pub(crate) mod inode;
 pub(crate) mod names;
 pub(crate) mod permissions;
+pub(crate) mod read;
 pub(crate) mod rename;
 pub(crate) mod seek;
 pub(crate) mod xattr;
