@@ -6,6 +6,8 @@
 //!
 //! Without the option there are no records, and every lifetime is zero.
 
+mod retries;
+
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::time::{Duration, Instant};
 
@@ -14,11 +16,7 @@ use bytes::Bytes;
 use parking_lot::{Mutex, MutexGuard};
 
 use super::{Place, Requester};
-
-/// The most threads of which it is remembered that they repeat a call.
-const RETRIES_MAX: usize = 1024;
-/// A later request is no repetition: that has ended in the kernel.
-const RETRY_TIMEOUT: Duration = Duration::from_secs(5);
+use retries::Retries;
 
 /// See the module. It has a record for each file that the kernel knows.
 #[derive(Debug, Default)]
@@ -36,9 +34,7 @@ struct Table {
     copies: Option<Copies>,
     /// When a name was last removed or moved. The mount does not learn which file that changed.
     unlinked: Option<Instant>,
-    /// The threads that repeat a call after ESTALE, each with the file that it has found last,
-    /// and when.
-    retries: HashMap<u32, (Ino, Instant)>,
+    retries: Retries,
 }
 
 #[derive(Debug, Default)]
@@ -49,6 +45,8 @@ struct File {
     is_named: bool,
     /// Its entries in [`Table::names`].
     places: HashSet<Place>,
+    /// A name that a rename has given it in the kernel, but that another file has.
+    wrong: Option<Place>,
     /// The size that the kernel knows, if that is certain.
     size: Option<u64>,
     /// It was opened or written since the kernel was last told attributes.
@@ -126,12 +124,6 @@ impl Table {
             self.names.insert(place.clone(), ino);
         }
         former
-    }
-
-    /// The file of the call that a thread repeats with a request that came `now`.
-    fn take_retry(&mut self, process: Requester, now: Instant) -> Option<Ino> {
-        let (ino, answered) = self.retries.remove(&process.pid)?;
-        (now < answered + RETRY_TIMEOUT).then_some(ino)
     }
 
     fn void(&mut self, ino: Ino) {
@@ -215,7 +207,10 @@ impl Kept {
 
     fn count(&self, place: Option<&Place>, ino: Ino, keeps_name: bool, asked: Instant) -> Duration {
         let Some(mut table) = self.table() else { return Duration::ZERO };
-        table.files.entry(ino).or_default().answers += 1;
+        let keeps_name = keeps_name && !table.retries.is_expected(ino, Instant::now());
+        let file = table.files.entry(ino).or_default();
+        file.answers += 1;
+        file.wrong.take_if(|wrong| Some(&*wrong) == place);
         if let Some(place) = place {
             table.name(place, keeps_name.then_some(ino));
         }
@@ -238,6 +233,20 @@ impl Kept {
         let moved = table.name(from, None);
         let back = table.name(to, moved).filter(|_| exchanges);
         table.name(from, back);
+    }
+
+    /// The kernel is about to move a file to a name that it may not have.
+    pub(super) fn misnamed(&self, ino: Ino, place: Place) {
+        self.with(ino, |file| file.wrong = Some(place));
+    }
+
+    /// Whether a kept name of this file is known to be untrue.
+    pub(crate) fn has_untrue_name(&self, found: &Attributes) -> bool {
+        let is_misnamed =
+            |file: &mut File| file.wrong.as_ref().is_some_and(|it| file.places.contains(it));
+        // A repetition by the true name is recognised only for a regular file.
+        found.nlink == 0
+            || (found.kind == FileType::Regular && self.with(found.ino, is_misnamed) == Some(true))
     }
 
     /// The kernel is about to drop a name.
@@ -331,8 +340,13 @@ impl Kept {
         self.with(ino, |file| file.size = file.size.map(|size| size.max(end)));
     }
 
-    pub(crate) fn knows_size(&self, found: &Attributes) -> bool {
-        self.with(found.ino, |file| file.size).flatten() == Some(found.size)
+    /// Whether the kernel has this size, or else one from a lookup of the same call.
+    pub(crate) fn knows_size(&self, found: &Attributes, asked: Instant) -> bool {
+        let Some(table) = self.table() else { return false };
+        table.files.get(&found.ino).is_some_and(|file| {
+            file.size == Some(found.size)
+                || (file.places.is_empty() && table.retries.is_expected(found.ino, asked))
+        })
     }
 
     /// A lock is requested: nothing is kept of the file until its last close. True the first time.
@@ -373,9 +387,10 @@ impl Kept {
         table.copies.as_ref()?.contents.get(&self.version(&table, ino)?.copy?).cloned()
     }
 
-    /// The length of a read that passes the end of a file, if its contents would be kept.
+    /// The length of a read that passes the end of a file, if its contents would be kept. That is
+    /// only for what an open has found: a file that changes while it is open will change again.
     pub(crate) fn whole_read(&self, ino: Ino) -> Option<u32> {
-        let size = self.version(&*self.table()?, ino)?.attributes.size;
+        let size = self.version(&*self.table()?, ino).filter(|it| it.is_opened)?.attributes.size;
         u32::try_from(size).ok()?.checked_add(1).filter(|length| *length <= READ_BYTES_MAX)
     }
 
@@ -392,27 +407,29 @@ impl Kept {
     /// ESTALE, which it does only once.
     pub(crate) fn first_try(&self, process: Requester, ino: Ino) -> bool {
         self.table().is_some_and(|mut table| {
-            let is_repeated = table.take_retry(process, Instant::now()) == Some(ino);
+            let is_repeated = table.retries.take(process.pid, ino, Instant::now());
             !is_repeated && table.files.get(&ino).is_some_and(|file| file.is_named)
         })
     }
 
-    /// Such a call gets ESTALE.
-    pub(crate) fn refused(&self, process: Requester, ino: Ino) {
-        let Some(mut table) = self.table() else { return };
-        // Those of killed threads stay behind.
-        if table.retries.len() >= RETRIES_MAX {
-            table.retries.clear();
+    /// A request gets ESTALE. The repetition may come to `ino` without a lookup.
+    pub(crate) fn refused(&self, process: Requester, ino: Option<Ino>) {
+        if let Some(mut table) = self.table() {
+            table.retries.refused(process.pid, ino, Instant::now());
         }
-        table.retries.insert(process.pid, (ino, Instant::now()));
+    }
+
+    /// Some thread is about to repeat a call on this file.
+    pub(crate) fn expect(&self, ino: Ino) {
+        if let Some(mut table) = self.table() {
+            table.retries.expect(ino, Instant::now());
+        }
     }
 
     /// A thread has looked up a name, perhaps to repeat a call.
-    pub(super) fn looked_up(&self, process: Requester, found: Option<Ino>, asked: Instant) {
-        if let Some(mut table) = self.table()
-            && table.take_retry(process, asked).is_some()
-        {
-            table.retries.extend(found.map(|ino| (process.pid, (ino, Instant::now()))));
+    pub(super) fn looked_up(&self, process: Requester, found: &Attributes, asked: Instant) {
+        if let Some(mut table) = self.table() {
+            table.retries.found(process.pid, (found.ino, found.kind), asked, Instant::now());
         }
     }
 }

@@ -69,7 +69,9 @@ impl<C: Backend> Volume<C> {
         self.client().start(asked, call, move |call, answer: Result<Attributes, Error>| {
             volume.inner.lookups.found(process, answer.ok());
             let kept = volume.kept();
-            kept.looked_up(process, answer.ok().map(|found| found.ino), began);
+            if let Ok(found) = &answer {
+                kept.looked_up(process, found, began);
+            }
             // After ESTALE the kernel finds what has the name of a removed or lost directory.
             call.finish(answer.map_err(|error| match error {
                 Error::STALE | Error::IO if kept.is_named(parent) => Error::STALE,

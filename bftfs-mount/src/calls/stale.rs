@@ -56,4 +56,35 @@ impl<C: Backend> Volume<C> {
         let lookup = Operation::Lookup { parent: parent.ino(), name };
         self.client().ask(self.credentials(process), lookup, call, judge);
     }
+
+    /// A rename that moves a confirmed name. Another mount may still replace the file first, and
+    /// the answer does not say which one was moved.
+    pub(crate) fn moving(
+        &self,
+        process: Requester,
+        from: &Place,
+        to: &Place,
+        call: Completion<()>,
+    ) -> Completion<()> {
+        let Some(kept) = self.kept().at(from) else { return call };
+        let (volume, who, to) = (self.clone(), self.credentials(process), to.clone());
+        call.then(move |call, moved| {
+            if moved.is_err() {
+                return call.finish(moved);
+            }
+            let lookup = Operation::Lookup { parent: to.0.ino(), name: to.1.clone() };
+            let keeper = volume.clone();
+            volume.client().ask(
+                who,
+                lookup,
+                call,
+                move |call, found: Result<Attributes, Error>| {
+                    if !found.is_ok_and(|found| found.ino == kept) {
+                        keeper.kept().misnamed(kept, to);
+                    }
+                    call.finish(Ok(()));
+                },
+            );
+        })
+    }
 }

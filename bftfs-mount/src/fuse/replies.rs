@@ -59,7 +59,15 @@ impl<C: Backend> Fuse<C> {
         kind: Kind,
         reply: impl FnOnce(Result<T, Errno>) + Send + 'static,
     ) -> Completion<T> {
-        let reply = move |result: Result<T, Error>| reply(result.map_err(convert::errno));
+        let keeper = self.volume.kept().is_on().then(|| (self.volume.clone(), process(request)));
+        let reply = move |result: Result<T, Error>| {
+            if let Some((volume, who)) = keeper
+                && matches!(result, Err(Error::STALE))
+            {
+                volume.kept().refused(who, None);
+            }
+            reply(result.map_err(convert::errno));
+        };
         let call = Completion::new(reply).measured(&self.stats, kind);
         // The last pages of mappings would undo what it changes.
         if self.kernel.last_pages.is_ending() {

@@ -69,7 +69,7 @@ impl<C: Backend> Fuse<C> {
     }
 
     /// The kernel gives the new name to the file that it keeps under the old one, whichever the
-    /// replicas move. So the name is confirmed first.
+    /// replicas move. So the name is confirmed first, and checked afterwards.
     pub(super) fn move_name(
         &self,
         who: Requester,
@@ -82,6 +82,10 @@ impl<C: Backend> Fuse<C> {
         let volume = self.volume.clone();
         self.volume.confirm(who, Some(from.clone()), call, move |call| {
             volume.clone().confirm(who, back, call, move |call| {
+                let mut call = volume.moving(who, &from, &to, call);
+                if flags.contains(RenameFlags::RENAME_EXCHANGE) {
+                    call = volume.moving(who, &to, &from, call);
+                }
                 let [from, to] = [&from, &to].map(|(parent, name)| (parent.ino().0, &name[..]));
                 volume.rename(who, from, to, flags.bits(), call);
             });
@@ -110,14 +114,20 @@ impl<C: Backend> Fuse<C> {
         let volume = self.volume.clone();
         let call = call.map(move |result| {
             if matches!(result, Err(Error::STALE)) {
-                volume.kept().refused(who, ino);
+                // The next call without a number may be another thread's, by the same kept name.
+                // But one through `/proc/self/fd` has to pass.
+                if who.pid != 0 || volume.mapped().is_open(ino) {
+                    volume.kept().refused(who, Some(ino));
+                } else {
+                    volume.kept().expect(ino);
+                }
             }
             result
         });
         (call, true)
     }
 
-    /// Goes on with a change of attributes by name, unless the file has lost its last one.
+    /// Goes on with a change of attributes by name, unless that is untrue.
     pub(super) fn set_by_name(
         &self,
         who: Requester,
@@ -131,7 +141,7 @@ impl<C: Backend> Fuse<C> {
         }
     }
 
-    /// Gives a file another name, unless it has lost its last one.
+    /// Gives a file another name, unless the call came by an untrue one.
     pub(super) fn link_file(
         &self,
         who: Requester,
@@ -141,11 +151,7 @@ impl<C: Backend> Fuse<C> {
     ) {
         let (volume, call) = (self.volume.clone(), self.changing([node], call));
         let link = move |call| volume.link(who, number(node), parent.ino().0, &name, call);
-        if self.volume.kept().is_named(Ino(node.0)) {
-            self.examine(who, node, (call, true), link);
-        } else {
-            link(call);
-        }
+        self.set_by_name(who, node, call, link);
     }
 
     /// Answers with the attributes that the mount keeps, or else with the present ones. `call` is
@@ -162,7 +168,7 @@ impl<C: Backend> Fuse<C> {
         }
     }
 
-    /// Fetches the attributes of a file, and goes on unless a first try finds it removed.
+    /// Fetches the attributes of a file, and goes on unless a first try finds a name untrue.
     fn examine<T: 'static>(
         &self,
         who: Requester,
@@ -172,7 +178,9 @@ impl<C: Backend> Fuse<C> {
     ) {
         let (volume, kernel, asked) = (self.volume.clone(), self.kernel.clone(), Instant::now());
         let judge = Completion::new(move |found: Result<Attributes, Error>| match found {
-            Ok(found) if is_first && found.nlink == 0 => call.finish(Err(Error::STALE)),
+            Ok(found) if is_first && volume.kept().has_untrue_name(&found) => {
+                call.finish(Err(Error::STALE))
+            }
             Ok(found) => {
                 volume.kept().opened(&found, asked, || kernel.expire(node));
                 next(call);
@@ -232,7 +240,8 @@ impl<C: Backend> Fuse<C> {
             if how.truncate {
                 kept.resized(&found);
                 kept.told(&found, asked);
-            } else if is_first && (found.nlink == 0 || !kept.knows_size(&found)) {
+            } else if is_first && (kept.has_untrue_name(&found) || !kept.knows_size(&found, asked))
+            {
                 // Only a lookup tells the kernel the size, at which mappings and splice end.
                 volume.release(handle);
                 return Err(Error::STALE);

@@ -13,6 +13,7 @@ use super::watch::Watched;
 use crate::stats::{Kind, Stats};
 
 type Reply<T> = Box<dyn FnOnce(Result<T, Error>) + Send>;
+type Step<T> = Box<dyn FnOnce(Completion<T>, Result<T, Error>) + Send>;
 
 /// A call without a result yet, and everything that depends on the result.
 ///
@@ -21,6 +22,7 @@ type Reply<T> = Box<dyn FnOnce(Result<T, Error>) + Send>;
 pub struct Completion<T> {
     caller: Arc<Caller<T>>,
     unclaimed: Option<Box<dyn FnOnce(T) + Send>>,
+    steps: Vec<Step<T>>,
     afterwards: Vec<Action>,
     /// Taken with the first operation of the call.
     permit: Option<Permit>,
@@ -57,7 +59,7 @@ impl<T: 'static> Completion<T> {
         let reply: Option<Reply<T>> = Some(Box::new(reply));
         let state = Unanswered { reply, meter: None, ticket: None, is_interruptible: false };
         let caller = Arc::new(Caller(Mutex::new(state)));
-        Self { caller, unclaimed: None, afterwards: Vec::new(), permit: None }
+        Self { caller, unclaimed: None, steps: Vec::new(), afterwards: Vec::new(), permit: None }
     }
 
     /// Counts the call in the statistics, with the time from now on.
@@ -89,6 +91,16 @@ impl<T: 'static> Completion<T> {
         self
     }
 
+    /// Passes the call and its result to `step`, which may send more and has to finish it again.
+    #[must_use]
+    pub(crate) fn then(
+        mut self,
+        step: impl FnOnce(Self, Result<T, Error>) + Send + 'static,
+    ) -> Self {
+        self.steps.push(Box::new(step));
+        self
+    }
+
     /// Adds something to do after the reply, whatever the result is.
     #[must_use]
     pub(crate) fn afterwards(mut self, action: impl FnOnce() + Send + 'static) -> Self {
@@ -109,8 +121,11 @@ impl<T: 'static> Completion<T> {
     /// 4. *Do what was put off*. The process need not wait for that.
     /// 5. *Return the permit*, last: an unmount waits for all permits before it closes the session,
     ///    and everything above may still need the session.
-    pub fn finish(self, result: Result<T, Error>) {
-        let Self { caller, unclaimed, afterwards, permit } = self;
+    pub fn finish(mut self, result: Result<T, Error>) {
+        if let Some(step) = self.steps.pop() {
+            return step(self, result);
+        }
+        let Self { caller, unclaimed, afterwards, permit, .. } = self;
         if let Err(Ok(result)) = caller.answer(result, drop)
             && let Some(unclaimed) = unclaimed
         {

@@ -7,7 +7,7 @@ use std::process::Command;
 use std::thread;
 use std::time::Duration;
 
-use bftfs_fs::Ino;
+use bftfs_fs::{Ino, Operation};
 use bftfs_mount::session::Mode;
 use rustix::fs::{CWD, FlockOperation, OFlags, RenameFlags, flock, renameat_with};
 
@@ -185,4 +185,70 @@ fn a_program_runs_once_another_mount_has_made_it_executable() {
     fs::set_permissions(there.at("run"), Permissions::from_mode(0o755)).expect("chmod");
     let status = Command::new("env").arg(here.at("run")).status();
     assert!(status.expect("env runs").success());
+}
+
+#[test]
+fn a_growing_file_can_be_opened_in_a_directory_that_was_made_anew() {
+    let Some((double, here, there)) = pair() else { return };
+    fs::create_dir(here.at("d")).expect("mkdir");
+    fs::remove_dir(there.at("d")).expect("rmdir");
+    fs::create_dir(there.at("d")).expect("mkdir");
+    put(&there, "d/log", "one");
+    let log = there.at("d/log");
+    let grow = move || fs::write(log, "one, two").expect("write");
+    double.before(|it| matches!(it, Operation::Open { .. }), grow);
+    assert_eq!(text(&here, "d/log"), "one, two");
+}
+
+#[test]
+fn a_rename_that_another_mount_overtakes_does_not_lead_writes_to_the_former_file() {
+    let Some((double, here, there)) = pair() else { return };
+    let [path, backup] = ["f", "backup"].map(|name| there.at(name));
+    let overtake = move || {
+        fs::rename(&path, backup).expect("rename");
+        fs::write(path, "new").expect("write");
+    };
+    double.before(|it| matches!(it, Operation::Rename { .. }), overtake);
+    rename(&here, "f", "mine");
+    assert_eq!(text(&here, "backup"), "old");
+    put(&here, "mine", "edited");
+    assert_eq!(["backup", "mine"].map(|name| text(&there, name)), ["old", "edited"]);
+}
+
+#[test]
+fn o_trunc_and_chmod_spare_a_replaced_file_also_after_a_repetition_that_ended_in_the_kernel() {
+    for (is_repeated, cuts) in [(false, false), (false, true), (true, false), (true, true)] {
+        let Some((_, here, there)) = pair() else { return };
+        if is_repeated {
+            let open = |flags| rustix::fs::open(here.at("f"), flags, rustix::fs::Mode::empty());
+            fs::remove_file(there.at("f")).expect("unlink");
+            std::os::unix::fs::symlink("nowhere", there.at("f")).expect("symlink");
+            assert_eq!(open(OFlags::NOFOLLOW).map(drop), Err(rustix::io::Errno::LOOP));
+        }
+        put(&there, "g", "old");
+        assert!(here.at("g").exists());
+        let former = File::open(there.at("g")).expect("open");
+        put(&there, "next", "new");
+        rename(&there, "next", "g");
+        if cuts {
+            put(&here, "g", "mine");
+        } else {
+            fs::set_permissions(here.at("g"), Permissions::from_mode(0o700)).expect("chmod");
+        }
+        let is_changed = |seen: fs::Metadata| seen.len() != 3 || seen.mode() & 0o100 != 0;
+        let seen = [former.metadata(), fs::metadata(there.at("g"))];
+        assert_eq!(seen.map(|it| is_changed(it.expect("stat"))), [false, true]);
+    }
+}
+
+#[test]
+fn a_small_read_after_a_write_does_not_fetch_the_rest() {
+    let Some((_, here, there)) = pair() else { return };
+    let file = File::options().read(true).write(true).open(here.at("f")).expect("open");
+    let mut byte = [0];
+    file.write_all_at(b"L", 1).expect("write");
+    file.read_exact_at(&mut byte, 0).expect("read");
+    put(&there, "f", "new");
+    file.read_exact_at(&mut byte, 2).expect("read");
+    assert_eq!(&byte, b"w");
 }

@@ -28,6 +28,9 @@ const LOST: u64 = 0;
 /// Called with messages that are not answers.
 type Listener = Box<dyn Fn(ClientEvent) + Send>;
 
+/// Which operation to wait for, and what to do before it is executed.
+type Hook = (fn(&Operation) -> bool, Box<dyn FnOnce() + Send>);
+
 /// A connection to `backend` that sends every call to it.
 pub(crate) fn direct<B: Backend>(backend: B) -> Connection<B> {
     Connection::with_backend(backend, undelegated(Duration::from_secs(86_400)))
@@ -57,6 +60,7 @@ struct Shared {
     /// The sessions that were renewed.
     renewed: Mutex<BTreeSet<u64>>,
     listeners: Mutex<Vec<(Arc<AtomicU64>, Listener)>>,
+    hook: Mutex<Option<Hook>>,
 }
 
 struct State {
@@ -104,6 +108,7 @@ impl Double {
             has_held: AtomicBool::new(false),
             renewed: Mutex::default(),
             listeners: Mutex::default(),
+            hook: Mutex::default(),
         }))
     }
 }
@@ -164,6 +169,15 @@ impl Double {
     /// Whether an operation has had to wait for the end of a silence.
     pub(crate) fn has_held(&self) -> bool {
         self.shared.has_held.load(Ordering::SeqCst)
+    }
+
+    /// Calls `act` before the next such operation is executed. Only its session waits for that.
+    pub(crate) fn before(
+        &self,
+        is_it: fn(&Operation) -> bool,
+        act: impl FnOnce() + Send + 'static,
+    ) {
+        *self.shared.hook.lock().expect("lock") = Some((is_it, Box::new(act)));
     }
 
     /// Takes a delegated directory away from its mount, which does not hear of it.
@@ -236,6 +250,10 @@ impl Shared {
         if operation.len() > OPERATION_BYTES_MAX {
             return Err(Failure::TooLarge);
         }
+        let is_due =
+            |hook: &mut Hook| Call::decode(operation).is_ok_and(|it| hook.0(&it.operation));
+        let hook = self.hook.lock().expect("lock").take_if(is_due);
+        hook.into_iter().for_each(|(_, act)| act());
         let failure = *self.failure.lock().expect("lock");
         if let Some(failure) = failure {
             thread::sleep(Duration::from_millis(50));
