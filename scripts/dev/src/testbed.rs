@@ -54,7 +54,7 @@ const HOSTS: [(&str, Ipv4Addr); 9] = [
 pub const REPLICA_HOSTS: u32 = 4;
 /// The socket for requests, in the testbed's directory.
 const SOCKET: &str = "switch.sock";
-/// Time that the hosts have to start.
+/// Time that each host has to start. They start one after the other.
 const START_PATIENCE: Duration = Duration::from_secs(30);
 
 /// A request to the process behind a testbed. It answers with the reports of all hosts.
@@ -112,7 +112,8 @@ impl Testbed {
         switch.arg("--dir").arg(&testbed.dir).args(["switch", &serde_json::to_string(&link)?]);
         switch.arg(isolation.to_possible_value().context("it has a name")?.get_name());
         process.start(&mut switch)?;
-        wait_until(START_PATIENCE, || process.pid().is_none() || testbed.hosts().is_ok());
+        let patience = START_PATIENCE * u32::try_from(HOSTS.len())?;
+        wait_until(patience, || process.pid().is_none() || testbed.hosts().is_ok());
         testbed.hosts().with_context(|| format!("no hosts: {}", process.log_tail()))?;
         Ok(testbed)
     }
