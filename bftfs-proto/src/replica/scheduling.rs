@@ -38,7 +38,7 @@ impl Scheduling {
     }
 
     /// When a timeout expires that started at `since`. Delays never take it past the longest view
-    /// timeout, or a faulty primary could outlast the calls of clients.
+    /// timeout, or a faulty primary could stop the cluster for minutes.
     pub(super) fn due(&self, since: Mono, patience: u64) -> Mono {
         let last = since.after(patience.saturating_mul(EXCUSED_FACTOR).min(VIEW_TIMEOUT_NANOS_MAX));
         since.after(patience).max(self.excused_until.min(last))
