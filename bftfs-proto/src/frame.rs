@@ -6,6 +6,7 @@
 use core::ops::Deref;
 
 use bftfs_state::Digest;
+use bytes::Bytes;
 
 use crate::auth::{MAC_BYTES, MacKey, Reject};
 use crate::codec;
@@ -39,6 +40,8 @@ pub struct Messages<'a> {
     from: Principal,
     /// `None` after the last message, and after an invalid one.
     rest: Option<&'a [u8]>,
+    /// The frame, if its first message may share it and is still to come.
+    shared: Option<&'a Bytes>,
 }
 
 impl Iterator for Messages<'_> {
@@ -48,6 +51,9 @@ impl Iterator for Messages<'_> {
 
     fn next(&mut self) -> Option<Self::Item> {
         let bytes = self.rest.take()?;
+        if let Some(only) = self.shared.take().and_then(|it| Message::decode_sharing(it, bytes)) {
+            return Some(check(self.from, only).map(|only| (only, bytes.len())));
+        }
         let decoded = codec::decode_first::<Message>(bytes).map_err(|_| Reject::Malformed);
         Some(decoded.and_then(|(message, rest)| {
             let message = check(self.from, message)?;
@@ -65,10 +71,23 @@ impl Iterator for Messages<'_> {
 /// # Errors
 /// The [`Reject`] of the first rule that the frame breaks. The caller drops and counts it.
 pub fn open<'a>(key: &MacKey, from: Principal, frame: &'a [u8]) -> Result<Messages<'a>, Reject> {
-    Ok(Messages { from, rest: Some(authenticate(key, frame)?) })
+    Ok(Messages { from, rest: Some(authenticate(key, frame)?), shared: None })
 }
 
-/// The same for a frame that must contain exactly one message.
+/// As [`open`], but an operation, result or block that is nearly all of a large frame is not
+/// copied. It keeps the frame in memory, which should therefore be no part of a larger buffer.
+///
+/// # Errors
+/// As [`open`].
+pub fn open_shared<'a>(
+    key: &MacKey,
+    from: Principal,
+    frame: &'a Bytes,
+) -> Result<Messages<'a>, Reject> {
+    Ok(Messages { shared: Some(frame), ..open(key, from, frame)? })
+}
+
+/// As [`open`], for a frame that must contain exactly one message.
 ///
 /// # Errors
 /// As [`open`] and [`Messages`].

@@ -24,6 +24,7 @@
 //!
 //! Sections without a title are those of OSDI'99. `docs/protocol.md` has the rules of our own.
 
+mod payload;
 mod request;
 mod succession;
 

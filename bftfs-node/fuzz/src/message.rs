@@ -2,10 +2,12 @@
 
 use bftfs_proto::auth::{MAC_BYTES, Reject};
 use bftfs_proto::codec;
+use bftfs_proto::config::BULK_BYTES;
 use bftfs_proto::engine::Record;
-use bftfs_proto::frame::{Verified, open, verify};
+use bftfs_proto::frame::{Messages, Verified, open, open_shared, verify};
 use bftfs_proto::message::{Data, Message};
 use bftfs_proto::types::Principal;
+use bytes::Bytes;
 
 use crate::cast::{self, client, client_signer, replica, replica_signer};
 
@@ -16,6 +18,8 @@ pub fn run(data: &[u8]) {
     for from in [replica(0), client(1)] {
         receive(from, data);
         receive_several(from, data);
+        receive_shared(from, data);
+        inflated(data).for_each(|large| receive_shared(from, &large));
     }
     if let Ok(record) = codec::decode::<Record>(data) {
         let again = codec::encode(&record);
@@ -61,6 +65,35 @@ fn receive_several(from: Principal, mut encoded: &[u8]) {
         encoded = rest;
     }
     assert!(encoded.is_empty(), "no byte is ignored");
+}
+
+/// A frame means the same whether its messages share it or copy from it.
+fn receive_shared(from: Principal, encoded: &[u8]) {
+    let key = cast::link(from, TO);
+    let frame = Bytes::from(key.seal(encoded));
+    let all = |messages: Messages<'_>| -> Vec<_> {
+        messages.map(|next| next.map(|(message, bytes)| (message.into_inner(), bytes))).collect()
+    };
+    let shared = open_shared(&key, from, &frame).map(all);
+    assert_eq!(shared, open(&key, from, &frame).map(all));
+    assert!(frame.is_unique() || matches!(shared.as_deref(), Ok([Ok(_)])), "only one shares it");
+}
+
+/// Inputs are too short to be shared. This takes an early byte for the length of a string, and
+/// makes that string long: wherever that leaves a message, and in one place in any case.
+fn inflated(data: &[u8]) -> impl Iterator<Item = Vec<u8>> {
+    /// The strings of messages begin within about so many bytes.
+    const HEAD_BYTES: usize = 64;
+    let longer = |at: usize, by: usize| {
+        let length = codec::encode(&(usize::from(data[at]) + by));
+        [&data[..at], &length, &vec![0xff; by], &data[at + 1..]].concat()
+    };
+    let is_message = codec::decode::<Message>(data).is_ok();
+    let is_length = move |at| is_message && codec::decode::<Message>(&longer(at, 200)).is_ok();
+    let chosen = data.last().map(|last| usize::from(*last) % HEAD_BYTES);
+    let places =
+        (0..data.len().min(HEAD_BYTES)).filter(move |at| Some(*at) == chosen || is_length(*at));
+    places.map(move |at| longer(at, BULK_BYTES))
 }
 
 /// An accepted message must survive forwarding unchanged, and must have no valid signature that

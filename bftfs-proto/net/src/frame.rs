@@ -1,9 +1,12 @@
 //! Frames within a QUIC stream: a length, then a MAC and one or more encoded messages.
 
+use std::{hint, mem};
+
 use bftfs_proto::Digest;
 use bftfs_proto::auth::{MAC_BYTES, MacKey, Reject};
 use bftfs_proto::config::{BULK_BYTES, MESSAGE_BYTES_MAX};
-use bytes::{Buf as _, Bytes, BytesMut};
+use bftfs_proto::message::Message;
+use bytes::Bytes;
 
 /// Size of the length field that starts a frame, little-endian.
 pub(crate) const LENGTH_BYTES: usize = 4;
@@ -14,14 +17,39 @@ pub(crate) const OVERHEAD_BYTES: usize = LENGTH_BYTES + MAC_BYTES;
 #[derive(Clone, Debug)]
 pub(crate) struct Encoded {
     bytes: Bytes,
+    /// The parts that follow, of a large message.
+    rest: Vec<Bytes>,
     /// Of a large message, which has a frame of its own: it is hashed once for all peers.
     digest: Option<Digest>,
 }
 
+impl Encoded {
+    fn new((bytes, rest): (Bytes, Vec<Bytes>)) -> Self {
+        let digest = (size(&bytes, &rest) > BULK_BYTES).then(|| {
+            let mut hasher = blake3::Hasher::new();
+            for part in [&bytes].into_iter().chain(&rest) {
+                hasher.update(part);
+            }
+            Digest(hasher.finalize().into())
+        });
+        Self { bytes, rest, digest }
+    }
+}
+
+impl From<&Message> for Encoded {
+    fn from(message: &Message) -> Self {
+        Self::new(message.encode_in_parts())
+    }
+}
+
 impl From<Bytes> for Encoded {
     fn from(bytes: Bytes) -> Self {
-        Self { digest: (bytes.len() > BULK_BYTES).then(|| Digest::of(&bytes)), bytes }
+        Self::new((bytes, Vec::new()))
     }
+}
+
+fn size(first: &Bytes, rest: &[Bytes]) -> usize {
+    first.len() + rest.iter().map(Bytes::len).sum::<usize>()
 }
 
 /// An outgoing message for one peer.
@@ -29,20 +57,27 @@ impl From<Bytes> for Encoded {
 pub(crate) struct Parcel {
     /// Length and MAC, if it has a frame of its own. Otherwise it shares one when it is written.
     pub header: Option<[u8; OVERHEAD_BYTES]>,
-    /// The encoded message.
+    /// The encoded message, or its first part.
     pub encoded: Bytes,
+    /// The other parts. Only a message with a header has any.
+    pub rest: Vec<Bytes>,
 }
 
 impl Parcel {
     /// Prepares an encoded message for the connection with this key.
-    pub(crate) fn new(key: &MacKey, Encoded { bytes, digest }: &Encoded) -> Self {
-        let header = digest.map(|digest| header(key, bytes.len(), &digest));
-        Self { header, encoded: bytes.clone() }
+    pub(crate) fn new(key: &MacKey, Encoded { bytes, rest, digest }: &Encoded) -> Self {
+        let header = digest.map(|digest| header(key, size(bytes, rest), &digest));
+        Self { header, encoded: bytes.clone(), rest: rest.clone() }
+    }
+
+    /// Returns the size of the encoded message.
+    pub(crate) fn message_bytes(&self) -> usize {
+        size(&self.encoded, &self.rest)
     }
 
     /// Returns its size on the wire, at most.
     pub(crate) fn len(&self) -> usize {
-        OVERHEAD_BYTES + self.encoded.len()
+        OVERHEAD_BYTES + self.message_bytes()
     }
 }
 
@@ -63,6 +98,7 @@ pub(crate) fn pack(key: &MacKey, mut parcels: &[Parcel]) -> Vec<Bytes> {
     while let Some((first, others)) = parcels.split_first() {
         if let Some(header) = &first.header {
             chunks.extend([Bytes::copy_from_slice(header), first.encoded.clone()]);
+            chunks.extend_from_slice(&first.rest);
             parcels = others;
             continue;
         }
@@ -88,35 +124,50 @@ fn share(key: &MacKey, parcels: &[Parcel]) -> Bytes {
     frame.into()
 }
 
-/// Splits received bytes into frames.
+/// Has the allocator reuse the memory of large frames from the start. glibc maps each large buffer
+/// anew, with a fault for each page, until a larger one was freed (mallopt(3), `M_MMAP_THRESHOLD`).
+pub(crate) fn prime_allocator() {
+    drop(hint::black_box(Vec::<u8>::with_capacity(2 * MESSAGE_BYTES_MAX)));
+}
+
+/// Splits received bytes into frames. Each gets a buffer of exactly its size, which its message may
+/// keep.
 #[derive(Debug, Default)]
 pub(crate) struct Decoder {
-    buffer: BytesMut,
+    /// What has arrived of the length field.
+    length: Vec<u8>,
+    /// What has arrived after it.
+    frame: Vec<u8>,
 }
 
 impl Decoder {
-    /// Adds received bytes. Call [`Self::next`] until it returns `None` before the next push.
-    pub(crate) fn push(&mut self, bytes: &[u8]) {
-        self.buffer.extend_from_slice(bytes);
-    }
-
-    /// Returns the next complete frame, MAC and messages.
+    /// Takes bytes from `received` until a frame is complete, and returns it: MAC and messages.
+    /// `None` if it has taken all and needs more.
     ///
     /// A length over the limit is refused before memory is allocated for it.
-    pub(crate) fn next(&mut self) -> Result<Option<Bytes>, Reject> {
-        let Some((length, rest)) = self.buffer.split_first_chunk::<LENGTH_BYTES>() else {
-            return Ok(None);
-        };
+    pub(crate) fn next(&mut self, received: &mut &[u8]) -> Result<Option<Bytes>, Reject> {
+        fill(&mut self.length, LENGTH_BYTES, received);
+        let Some(length) = self.length.first_chunk() else { return Ok(None) };
         let length = u32::from_le_bytes(*length) as usize;
         if length > MAC_BYTES + MESSAGE_BYTES_MAX {
             return Err(Reject::Size);
         }
-        if rest.len() < length {
+        fill(&mut self.frame, length, received);
+        if self.frame.len() < length {
             return Ok(None);
         }
-        self.buffer.advance(LENGTH_BYTES);
-        Ok(Some(self.buffer.split_to(length).freeze()))
+        self.length.clear();
+        Ok(Some(mem::take(&mut self.frame).into()))
     }
+}
+
+/// Moves bytes from `received` to `buffer` until that has `length`.
+fn fill(buffer: &mut Vec<u8>, length: usize, received: &mut &[u8]) {
+    let missing = length - buffer.len();
+    let (taken, rest) = received.split_at(missing.min(received.len()));
+    buffer.reserve_exact(missing);
+    buffer.extend_from_slice(taken);
+    *received = rest;
 }
 
 #[cfg(test)]
@@ -141,23 +192,35 @@ mod tests {
         for size in [1, 3, 19, 20, 4096, wire.len()] {
             let mut decoder = Decoder::default();
             let mut frames = Vec::new();
-            for piece in wire.chunks(size) {
-                decoder.push(piece);
-                while let Some(frame) = decoder.next().unwrap() {
+            for mut piece in wire.chunks(size) {
+                while let Some(frame) = decoder.next(&mut piece).unwrap() {
                     frames.push(frame);
                 }
             }
             assert_eq!(frames, expected, "cut into {size}");
+            for frame in frames {
+                assert!(frame.is_unique(), "a frame has a buffer of its own");
+                assert_eq!(frame.len(), Vec::from(frame).capacity(), "without spare room");
+            }
         }
+    }
+
+    #[test]
+    fn a_message_in_parts_is_sent_as_if_it_were_whole() {
+        let whole: Bytes = (0..=250).cycle().take(2 * BULK_BYTES).collect();
+        let rest = vec![whole.slice(9..BULK_BYTES), whole.slice(BULK_BYTES..)];
+        let parts = Parcel::new(&key(), &Encoded::new((whole.slice(..9), rest)));
+        assert_eq!(parts.message_bytes(), whole.len());
+        let wire = pack(&key(), &[parts]).concat();
+        assert_eq!(Decoder::default().next(&mut &wire[..]), Ok(Some(key().seal(&whole).into())));
     }
 
     #[test]
     fn an_oversized_frame_is_refused_by_its_length() {
         let most = u32::try_from(MAC_BYTES + MESSAGE_BYTES_MAX).unwrap();
         for (length, refused) in [(most, false), (most + 1, true), (u32::MAX, true)] {
-            let mut decoder = Decoder::default();
-            decoder.push(&length.to_le_bytes());
-            assert_eq!(decoder.next().is_err(), refused, "{length}");
+            let next = Decoder::default().next(&mut &length.to_le_bytes()[..]);
+            assert_eq!(next.is_err(), refused, "{length}");
         }
     }
 }

@@ -39,7 +39,7 @@ use tracing::warn;
 
 use crate::cluster_file::ClusterFile;
 use crate::counters::{CounterReport, Counters, kind};
-use crate::frame::Encoded;
+use crate::frame::{Encoded, prime_allocator};
 use crate::identity::{Identity, IdentityError};
 use crate::members::{Members, Standing};
 use crate::presented;
@@ -273,6 +273,7 @@ impl Links {
         if matches!(me, Principal::Replica(_)) {
             tasks.push(tokio::spawn(accept::run(shared.clone())).abort_handle());
         }
+        prime_allocator();
         let links = Self {
             shared,
             tasks: Arc::new(tasks),
@@ -289,7 +290,7 @@ impl Links {
         if self.divert(to, message) {
             return;
         }
-        let encoded = Encoded::from(message.encode());
+        let encoded = Encoded::from(message);
         let topic = Topic::of(message);
         // A client must have this before any later answer, and one stream can overtake the other.
         if matches!((to, message), (To::One(Principal::Client(_)), Message::Members(_))) {

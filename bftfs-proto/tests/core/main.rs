@@ -24,6 +24,7 @@ mod recovery;
 mod repair;
 mod restart;
 mod sessions;
+mod sharing;
 mod signed;
 mod status;
 mod support;

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use bftfs_proto::auth::{MacKey, PublicKey, Reject};
 use bftfs_proto::config::BULK_BYTES;
-use bftfs_proto::frame::{Verified, open};
+use bftfs_proto::frame::{Verified, open_shared};
 use bftfs_proto::message::Message;
 use bftfs_proto::types::Principal;
 use bytes::Bytes;
@@ -260,15 +260,15 @@ impl Connection {
         let parcel = Parcel::new(&self.key_out, encoded);
         let dropped = self.lanes().map(|lane| lane.push_kept(parcel.clone())).iter().sum();
         self.speaks.notify_one();
-        Queued { bytes: parcel.encoded.len(), dropped }
+        Queued { bytes: parcel.message_bytes(), dropped }
     }
 
     /// Queues a parcel.
     pub(super) fn enqueue_parcel(&self, parcel: Parcel, follows: bool) -> Queued {
-        let bulk = follows || parcel.encoded.len() > BULK_BYTES;
+        let bulk = follows || parcel.message_bytes() > BULK_BYTES;
         let lane = if bulk { &self.bulk } else { &self.control };
         self.speaks.notify_one();
-        Queued { bytes: parcel.encoded.len(), dropped: lane.push(parcel) }
+        Queued { bytes: parcel.message_bytes(), dropped: lane.push(parcel) }
     }
 
     /// Waits until a message was queued since the last call.
@@ -386,12 +386,14 @@ impl Connection {
         let mut decoder = Decoder::default();
         let mut chunks: [Bytes; READ_CHUNKS] = Default::default();
         while let Ok(Some(count)) = stream.read_chunks(&mut chunks).await {
-            chunks[..count].iter().for_each(|chunk| decoder.push(chunk));
-            while let Some(frame) = decoder.next()? {
-                for message in open(&self.key_in, self.peer, &frame)? {
-                    let (message, bytes) = message?;
-                    if self.may_say(&message) && !self.deliver(shared, message, bytes).await {
-                        return Ok(());
+            for chunk in chunks[..count].iter_mut().map(std::mem::take) {
+                let mut received = &chunk[..];
+                while let Some(frame) = decoder.next(&mut received)? {
+                    for message in open_shared(&self.key_in, self.peer, &frame)? {
+                        let (message, bytes) = message?;
+                        if self.may_say(&message) && !self.deliver(shared, message, bytes).await {
+                            return Ok(());
+                        }
                     }
                 }
             }
@@ -498,11 +500,11 @@ mod tests {
 
     fn parcel(bytes: usize) -> Parcel {
         let encoded = Bytes::from(vec![0; bytes - OVERHEAD_BYTES]);
-        Parcel { header: None, encoded }
+        Parcel { header: None, encoded, rest: Vec::new() }
     }
 
     fn message(byte: u8) -> Parcel {
-        Parcel { header: None, encoded: Bytes::from(vec![byte; 4]) }
+        Parcel { header: None, encoded: Bytes::from(vec![byte; 4]), rest: Vec::new() }
     }
 
     #[test]

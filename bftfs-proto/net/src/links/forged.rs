@@ -44,7 +44,7 @@ fn raw(bytes: &Bytes) -> Parcel {
     header[..LENGTH_BYTES].copy_from_slice(&length.to_le_bytes());
     let mac = bytes.len().min(MAC_BYTES);
     header[LENGTH_BYTES..][..mac].copy_from_slice(&bytes[..mac]);
-    Parcel { header: Some(header), encoded: bytes.slice(mac..) }
+    Parcel { header: Some(header), encoded: bytes.slice(mac..), rest: Vec::new() }
 }
 
 impl Links {
@@ -82,10 +82,8 @@ mod tests {
         for length in [0, 1, MAC_BYTES - 1, MAC_BYTES, MAC_BYTES + 1, 1000] {
             let bytes: Bytes = (0..=255).cycle().take(length).collect::<Vec<u8>>().into();
             let frame = raw(&bytes);
-            let mut decoder = Decoder::default();
-            decoder.push(&frame.header.unwrap());
-            decoder.push(&frame.encoded);
-            assert_eq!(decoder.next(), Ok(Some(bytes)), "{length} bytes");
+            let wire = [&frame.header.unwrap()[..], &frame.encoded].concat();
+            assert_eq!(Decoder::default().next(&mut &wire[..]), Ok(Some(bytes)), "{length} bytes");
         }
     }
 }
