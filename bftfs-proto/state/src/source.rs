@@ -18,6 +18,12 @@ pub trait Source: fmt::Debug + Send + Sync {
     /// refer to it.
     fn keep(&self, block: &Block);
 
+    /// Stores a block whose bytes keep a larger buffer alive, if the source holds them only until
+    /// they are written. Otherwise returns false, and [`Source::keep`] is called with a copy.
+    fn keep_slice(&self, _block: &Block) -> bool {
+        false
+    }
+
     /// Whether the source has the block, without verifying it. Cheaper than reading it.
     fn has(&self, digest: &Digest) -> bool {
         self.get(digest).is_some()

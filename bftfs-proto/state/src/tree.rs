@@ -13,6 +13,7 @@ mod range;
 mod snapshot;
 #[cfg(test)]
 mod tests;
+mod value;
 
 use alloc::sync::Arc;
 use alloc::vec::Vec;
@@ -265,6 +266,24 @@ impl Tree {
         let value = value.into();
         let new = self.edit(key, |leaf, at, freed| {
             leaf.put(at, key, value, freed);
+            at.is_err()
+        });
+        self.len += u64::from(new);
+    }
+
+    /// As [`Self::insert`], for a slice of a buffer that stays in memory anyway until the tree is
+    /// sealed. The value is not copied if it then moves to the source ([`Source::keep_slice`]). So
+    /// no sealed tree keeps the buffer alive, and no [`Shared`] does.
+    ///
+    /// # Panics
+    /// If the key or the value is out of bounds.
+    pub fn insert_slice(&mut self, key: &[u8], value: Bytes) {
+        check_key(key);
+        if self.source.is_none() || (self.resident)(key) || value.len() <= page::MAX_INLINE {
+            return self.insert(key, &value[..]);
+        }
+        let new = self.edit(key, |leaf, at, freed| {
+            leaf.put_slice(at, key, value, freed);
             at.is_err()
         });
         self.len += u64::from(new);

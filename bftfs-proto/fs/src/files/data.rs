@@ -12,6 +12,10 @@ use crate::level::{Feature, has};
 use crate::operation::{Outcome, RUNS_MAX, Response, WRITE_BYTES_MAX};
 use crate::state::{Reader, Writer};
 
+/// The whole blocks of a write of this size share the memory of its request, which a replica keeps
+/// until the next checkpoint anyway. Those of smaller writes are copied, so the store caches them.
+const SHARED_WRITE_BYTES_MIN: usize = 128 << 10;
+
 /// The part of a byte range that lies in one block.
 #[derive(Clone, Copy)]
 pub(crate) struct Piece {
@@ -115,7 +119,7 @@ impl Writer<'_> {
             };
             let grown = pieces(offset, data.len()).map(grown).sum();
             self.reader().check_room(grown, 0)?;
-            self.put(inode.fork, &[(offset, data)]);
+            self.put(inode.fork, data, &[(offset, data)]);
             self.resize_held(&mut inode, grown, 0);
             self.grow(ino, &mut inode, end);
             self.lose_privileges(ino, &mut inode);
@@ -133,7 +137,7 @@ impl Writer<'_> {
         ino: Ino,
         offset: u64,
         runs: &[(u32, u32)],
-        data: &[u8],
+        data: &Bytes,
     ) -> Outcome {
         let mut inode = self.reader().inode(ino)?;
         check_regular(&inode)?;
@@ -149,10 +153,10 @@ impl Writer<'_> {
         let grown = self.reader().growth(inode.fork, &runs);
         self.reader().check_room(grown, 0)?;
         if has(self.tree, Feature::BlockEdits) {
-            self.put(inode.fork, &runs);
+            self.put(inode.fork, data, &runs);
         } else {
             // Each edit is a step, and may change the shape of the tree.
-            runs.chunks(1).for_each(|run| self.put(inode.fork, run));
+            runs.chunks(1).for_each(|run| self.put(inode.fork, data, run));
         }
         self.resize_held(&mut inode, grown, 0);
         self.lose_privileges(ino, &mut inode);
@@ -162,8 +166,8 @@ impl Writer<'_> {
         Ok(Response::Written { count, attributes: inode.attributes(ino) })
     }
 
-    /// Writes sorted runs, with one edit for each block.
-    fn put(&mut self, fork: u64, runs: &[(u64, &[u8])]) {
+    /// Writes sorted runs, which are parts of `all`, with one edit for each block.
+    fn put(&mut self, fork: u64, all: &Bytes, runs: &[(u64, &[u8])]) {
         let parts = runs.iter().flat_map(|&(offset, mut data)| {
             pieces(offset, data.len()).map(move |piece| {
                 (piece, data.split_off(..piece.length).expect("the pieces add up to the run"))
@@ -174,7 +178,11 @@ impl Writer<'_> {
             let key = layout::block_key(fork, first.index);
             if data.len() == BLOCK_BYTES {
                 // What was there before need not be read.
-                self.set_value(&key, data);
+                if all.len() >= SHARED_WRITE_BYTES_MIN {
+                    self.set_slice(&key, all.slice_ref(data));
+                } else {
+                    self.set_value(&key, data);
+                }
                 continue;
             }
             self.unshared(&key).upsert(&key, |block| {

@@ -12,6 +12,7 @@
 use alloc::vec::Vec;
 
 use bftfs_state::{Tree, TreeEntry};
+use bytes::Bytes;
 use serde::Serialize;
 
 use super::keys::{self, Past};
@@ -137,6 +138,12 @@ impl Writer<'_> {
     pub(crate) fn set_value(&mut self, key: &[u8], value: impl Into<Vec<u8>>) {
         for_snapshot(self.tree, key, self.newest, keep);
         self.tree.insert(key, value);
+    }
+
+    /// The same for a part of the operation, which need not be copied.
+    pub(crate) fn set_slice(&mut self, key: &[u8], value: Bytes) {
+        for_snapshot(self.tree, key, self.newest, keep);
+        self.tree.insert_slice(key, value);
     }
 
     /// Sets a record of a file.

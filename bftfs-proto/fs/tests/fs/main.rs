@@ -25,6 +25,7 @@ mod ranges;
 mod replicas;
 mod rights;
 mod rules;
+mod sharing;
 mod temporary;
 mod work;
 mod xattr;

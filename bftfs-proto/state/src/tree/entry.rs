@@ -4,6 +4,7 @@ use bytes::Bytes;
 
 use super::node::{Leaf, value_digest};
 use super::page::Reference;
+use super::value::Value;
 use super::{Tree, fetch};
 use crate::{Digest, Found, MissingValue};
 
@@ -80,7 +81,7 @@ impl<'a> TreeEntry<'a> {
     #[must_use]
     pub fn share(self) -> Option<Shared> {
         let reference = self.leaf.reference(self.at)?;
-        let here = self.leaf.link(self.at).as_deref().cloned();
+        let here = self.leaf.link(self.at).as_deref().map(Value::to_keep);
         let bytes = here.or_else(|| self.fetch(reference).ok())?;
         let digest = Some(reference.digest).filter(|_| reference != Reference::DIRTY);
         Some(Shared { bytes, digest })

@@ -10,6 +10,7 @@ use super::node::{Inner, Leaf, Node, page_digest, value_digest};
 use super::page::{
     MAX_INLINE, MAX_KEY, MAX_PAGE, MAX_VALUE, MIN_PAGE, Payload, RawEntry, Reference, read_entry,
 };
+use super::value::Value;
 use crate::Digest;
 
 /// Maximum number of levels above the leaves. Pages have at least two children and usually dozens:
@@ -184,7 +185,9 @@ fn load_page(
     page.check_bounds(bounds)?;
     if page.level == 0 {
         let mut load = |entry: &RawEntry<'_>| match entry.reference() {
-            Some(reference) if fetch.values => load_value(reference, fetch).map(Arc::new).map(Some),
+            Some(reference) if fetch.values => {
+                load_value(reference, fetch).map(Value::whole).map(Some)
+            }
             Some(_) | None => Ok(None),
         };
         let mut links = page.entries.iter().map(&mut load).collect::<Result<Vec<_>, _>>()?;

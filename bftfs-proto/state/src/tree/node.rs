@@ -7,11 +7,12 @@ use bytes::Bytes;
 
 use super::Block;
 use super::page::{MAX_INLINE, MAX_PAGE, MAX_VALUE, MIN_PAGE, Page, Payload, Reference};
+use super::value::Value;
 use crate::{Digest, MissingValue, Source};
 
 /// Keys and values. An entry links to its value if that is too long for the page and in memory.
 /// Most entries have no link, so it is one word: what [`Page::memory`] counts.
-pub(super) type Leaf = Page<Option<Arc<Bytes>>>;
+pub(super) type Leaf = Page<Option<Arc<Value>>>;
 /// The lower bounds of subtrees. The first one is the bound of the whole page.
 pub(super) type Inner = Page<Arc<Node>>;
 
@@ -161,7 +162,7 @@ impl Node {
                     && (away.resident)(page.key(at))
                 {
                     let value = away.source.get(&digest).ok_or(MissingValue(digest))?;
-                    *page.link_mut(at) = Some(Arc::new(value));
+                    *page.link_mut(at) = Some(Value::whole(value));
                 }
                 Ok(())
             }),
@@ -180,14 +181,14 @@ impl Node {
 /// A value on its way to another key.
 pub(super) enum Detached {
     Short(Vec<u8>),
-    Long(Reference, Option<Arc<Bytes>>),
+    Long(Reference, Option<Arc<Value>>),
 }
 
 impl Leaf {
     /// The value at `at`, or as an error the reference to its block if it is not in memory.
     pub(super) fn value(&self, at: usize) -> Result<&[u8], Reference> {
         match (self.link(at), self.reference(at)) {
-            (Some(value), _) => Ok(value),
+            (Some(value), _) => Ok(&value.bytes),
             (None, Some(reference)) => Err(reference),
             (None, None) => Ok(self.payload(at)),
         }
@@ -217,6 +218,27 @@ impl Leaf {
         }
     }
 
+    /// The same for a long value that is a slice of a larger buffer.
+    pub(super) fn put_slice(
+        &mut self,
+        at: Result<usize, usize>,
+        key: &[u8],
+        bytes: Bytes,
+        freed: &mut Vec<Digest>,
+    ) {
+        check_value(&bytes);
+        let dirty = Payload::Reference(Reference::DIRTY);
+        let link = Some(Arc::new(Value { bytes, is_slice: true }));
+        match at {
+            Ok(at) => {
+                free(self.reference(at), freed);
+                self.set_payload(at, dirty);
+                *self.link_mut(at) = link;
+            }
+            Err(at) => self.insert(at, key, dirty, link),
+        }
+    }
+
     /// Changes the value at `at` in place, without a copy if it is long and not shared. Calls
     /// `fetch` for a value that is not in memory, and changes nothing if that fails.
     pub(super) fn modify(
@@ -227,7 +249,7 @@ impl Leaf {
         change: impl FnOnce(&mut Vec<u8>),
     ) {
         let mut value = match (self.link_mut(at).take(), self.reference(at)) {
-            (Some(value), _) => Arc::unwrap_or_clone(value).into(),
+            (Some(value), _) => Arc::unwrap_or_clone(value).bytes.into(),
             (None, Some(reference)) => match fetch(&reference.digest) {
                 Ok(value) => value.into(),
                 Err(_) => return,
@@ -279,13 +301,17 @@ impl Leaf {
             if self.reference(at) != Some(Reference::DIRTY) {
                 continue;
             }
-            let bytes = self.link(at).as_deref().cloned().expect("a new value is in memory");
+            let value = self.link(at).clone().expect("a new value is in memory");
+            let bytes = value.bytes.clone();
             let digest = value_digest(&bytes);
             let reference = Reference { digest, weight: bytes.len() as u64 };
             self.set_payload(at, Payload::Reference(reference));
-            let block = Block { digest, bytes };
+            let mut block = Block { digest, bytes };
             if let Some(Away { source, resident }) = away {
-                source.keep(&block);
+                if !(value.is_slice && source.keep_slice(&block)) {
+                    block.bytes = value.to_keep();
+                    source.keep(&block);
+                }
                 if !resident(self.key(at)) {
                     *self.link_mut(at) = None;
                 }
@@ -299,8 +325,8 @@ impl Leaf {
         let mut page = self.clone();
         for at in 0..page.len() {
             if let Some(value) = self.link(at) {
-                let digest = value_digest(value);
-                let reference = Reference { digest, weight: value.len() as u64 };
+                let digest = value_digest(&value.bytes);
+                let reference = Reference { digest, weight: value.bytes.len() as u64 };
                 page.set_payload(at, Payload::Reference(reference));
             }
         }
@@ -391,9 +417,9 @@ fn free(reference: Option<Reference>, freed: &mut Vec<Digest>) {
 }
 
 /// A value as it is kept and stored, without spare room.
-fn exact(mut value: Vec<u8>) -> Arc<Bytes> {
+fn exact(mut value: Vec<u8>) -> Arc<Value> {
     value.shrink_to_fit();
-    Arc::new(value.into())
+    Value::whole(value.into())
 }
 
 fn check_value(value: &[u8]) {
