@@ -6,6 +6,7 @@
 //!
 //! Without the option there are no records, and every lifetime is zero.
 
+mod absent;
 mod retries;
 
 use std::collections::{BTreeMap, HashMap, HashSet};
@@ -16,6 +17,7 @@ use bytes::Bytes;
 use parking_lot::{Mutex, MutexGuard};
 
 use super::{Place, Requester};
+use absent::Absent;
 use retries::Retries;
 
 /// See the module. It has a record for each file that the kernel knows.
@@ -35,6 +37,7 @@ struct Table {
     /// When a name was last removed or moved. The mount does not learn which file that changed.
     unlinked: Option<Instant>,
     retries: Retries,
+    absent: Absent,
 }
 
 #[derive(Debug, Default)]
@@ -165,7 +168,8 @@ impl Table {
 impl Kept {
     /// `bytes_max` is the memory for contents, if the mount has no cache.
     pub(super) fn new(lifetime: Duration, bytes_max: Option<usize>) -> Self {
-        let files = HashMap::from([(ROOT, File { answers: 1, ..File::default() })]);
+        let root = File { answers: 1, changed: Some(Instant::now()), ..File::default() };
+        let files = HashMap::from([(ROOT, root)]);
         let copies = bytes_max.map(|bytes_max| Copies { bytes_max, ..Copies::default() });
         Self { lifetime, table: Mutex::new(Table { files, copies, ..Table::default() }) }
     }

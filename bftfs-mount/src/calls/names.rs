@@ -40,8 +40,21 @@ impl<C: Backend> Volume<C> {
         process: Requester,
         parent: u64,
         name: &[u8],
-        call: Completion<Attributes>,
+        mut call: Completion<Attributes>,
     ) {
+        if self.kept().has_copies() {
+            let (sought, asked) = ((Ino(parent), copied(name)), std::time::Instant::now());
+            if self.kept().is_absent(&sought) {
+                return call.finish(Err(Error::NOENT));
+            }
+            let volume = self.clone();
+            call = call.map(move |answer| {
+                if matches!(answer, Err(Error::NOENT)) {
+                    volume.kept().missed(sought, asked);
+                }
+                answer
+            });
+        }
         // With `actimeo` a stat(2) may not ask, and copy what a lookup is just storing.
         let how = if self.kept().is_on() { FileCall::Plain } else { FileCall::Resolve };
         self.lookup_by(how, process, (parent, name), call);

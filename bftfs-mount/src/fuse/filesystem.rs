@@ -414,7 +414,7 @@ impl<C: Backend> Filesystem for Fuse<C> {
                 }
                 Err(errno) => reply.error(errno),
             });
-        self.volume.readdir(handle.0, offset, self.touching(ino, call));
+        self.volume.readdir(handle.0, offset, self.revealing(self.touching(ino, call)));
     }
 
     fn releasedir(

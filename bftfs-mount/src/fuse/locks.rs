@@ -35,7 +35,7 @@ impl<C: Backend> Fuse<C> {
         waits: bool,
         reply: ReplyEmpty,
     ) {
-        let mut call = self.empty(request, Kind::Setlk, reply);
+        let mut call = self.revealing(self.empty(request, Kind::Setlk, reply));
         let Some(lock) = lock else { return call.finish(Err(Error::INVAL)) };
         if self.kernel.last_pages.is_ending() {
             return;

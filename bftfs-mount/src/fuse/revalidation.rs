@@ -101,6 +101,15 @@ impl<C: Backend> Fuse<C> {
         call.map(move |result| result.inspect(|_| volume.kept().touched(Ino(number(node)))))
     }
 
+    /// A call after which a program expects the names that other mounts have made.
+    pub(super) fn revealing<T: 'static>(&self, call: Completion<T>) -> Completion<T> {
+        if !self.volume.kept().has_copies() {
+            return call;
+        }
+        let volume = self.volume.clone();
+        call.map(move |result| result.inspect(|_| volume.kept().void_absent()))
+    }
+
     /// Also returns whether the kernel would repeat the call after ESTALE.
     fn trying<T: 'static>(
         &self,
@@ -179,7 +188,7 @@ impl<C: Backend> Fuse<C> {
         let (volume, kernel, asked) = (self.volume.clone(), self.kernel.clone(), Instant::now());
         let judge = Completion::new(move |found: Result<Attributes, Error>| match found {
             Ok(found) if is_first && volume.kept().has_untrue_name(&found) => {
-                call.finish(Err(Error::STALE))
+                call.finish(Err(Error::STALE));
             }
             Ok(found) => {
                 volume.kept().opened(&found, asked, || kernel.expire(node));

@@ -28,7 +28,7 @@ in_every_setting! {
     an_open_shows_new_contents_and_attributes,
     an_open_or_a_chmod_finds_what_has_replaced_a_file,
     a_file_that_is_replaced_again_and_again_can_always_be_opened,
-    new_names_and_empty_files_are_never_stale,
+    empty_files_are_never_stale_nor_are_new_names_with_a_cache,
     a_lock_shows_new_contents_and_attributes,
     appends_go_to_the_true_end,
 }
@@ -149,12 +149,13 @@ fn changes_of_others_show_when_the_time_is_over(setting: Setting) {
     let Some([here, there]) = two_with(setting, "actimeo=0.2") else { return };
     let file = File::open(here.at("f")).expect("open");
     assert_eq!(contents(&file), "first");
+    assert!(!here.at("g").exists());
     fs::write(there.at("f"), "second").expect("write");
     fs::rename(there.at("f"), there.at("g")).expect("rename");
     thread::sleep(Duration::from_millis(250));
     assert_eq!(contents(&file), "second");
     assert_eq!(file.metadata().expect("fstat").len(), 6);
-    assert!(!here.at("f").exists());
+    assert!(!here.at("f").exists() && here.at("g").exists());
 }
 
 fn an_open_shows_new_contents_and_attributes(setting: Setting) {
@@ -217,11 +218,13 @@ fn a_file_that_is_replaced_again_and_again_can_always_be_opened(setting: Setting
     );
 }
 
-fn new_names_and_empty_files_are_never_stale(setting: Setting) {
+fn empty_files_are_never_stale_nor_are_new_names_with_a_cache(setting: Setting) {
     let Some([here, there]) = two(setting) else { return };
     let (path, other) = (here.at("journal"), there.at("journal"));
     assert!(!path.exists());
     let _old = File::create(&other).expect("create");
+    assert_eq!(path.exists(), setting != Setting::Uncached);
+    assert_eq!(fs::read_dir(here.path()).expect("opendir").count(), 2);
     assert_eq!(size(&path), 0);
     replace(&other, "hot");
     assert_eq!(size(&path), 3);

@@ -252,3 +252,31 @@ fn a_small_read_after_a_write_does_not_fetch_the_rest() {
     file.read_exact_at(&mut byte, 2).expect("read");
     assert_eq!(&byte, b"w");
 }
+
+#[test]
+fn an_absent_name_is_kept_until_a_lock_a_listing_or_a_change_beside_it() {
+    let Some((_, here, there)) = pair() else { return };
+    let file = File::open(here.at("f")).expect("open");
+    let mut listing = fs::read_dir(here.path()).expect("opendir");
+    let shows = |name: &str, act: &mut dyn FnMut()| {
+        assert!(!here.at(name).exists());
+        put(&there, name, "theirs");
+        assert!(!here.at(name).exists(), "{name}");
+        act();
+        assert_eq!(text(&here, name), "theirs");
+    };
+    shows("listed", &mut || assert!(listing.next().is_some()));
+    for name in ["journal", "next journal"] {
+        shows(name, &mut || flock(&file, FlockOperation::LockShared).expect("flock"));
+        flock(&file, FlockOperation::Unlock).expect("flock");
+    }
+    shows("beside", &mut || put(&here, "other", "mine"));
+    shows("taken", &mut || {
+        let error = File::create_new(here.at("taken")).expect_err("exists");
+        assert_eq!(error.kind(), std::io::ErrorKind::AlreadyExists);
+    });
+    shows("log", &mut || {
+        let log = File::options().create(true).append(true).open(here.at("log")).expect("open");
+        assert_eq!(log.metadata().expect("fstat").len(), 6);
+    });
+}
