@@ -5,6 +5,7 @@
 //! simulate a crash at each of them.
 
 mod blob;
+mod direct;
 mod directory;
 mod error;
 mod identity;
@@ -13,17 +14,22 @@ mod permissions;
 #[cfg(test)]
 pub(crate) mod record;
 mod seal;
+#[cfg(test)]
+mod tests;
 
 use std::fmt;
 use std::fs::{self, File};
-use std::io;
+use std::io::{self, IoSlice};
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use bftfs_net::Durability;
+use rustix::buffer::spare_capacity;
+use rustix::io::{pread, pwritev, retry_on_intr};
 
 pub(crate) use self::blob::Blob;
+pub(crate) use self::direct::{ALIGNMENT, AlignedBuffer, Direct};
 pub(crate) use self::directory::{Lock, exists, lock, make_directory, sync_directory};
 pub use self::error::DataError;
 #[cfg(test)]
@@ -55,7 +61,8 @@ pub(crate) struct DiskFile {
 /// A change of a file or directory.
 pub(crate) enum Op<'a> {
     Create(&'a Path),
-    Write(&'a Path, u64, &'a [u8]),
+    Write(&'a Path, u64, &'a [&'a [u8]]),
+    WriteDirect(&'a Path, u64, &'a [u8]),
     Truncate(&'a Path, u64),
     Sync(&'a Path),
     SyncNames(&'a Path),
@@ -67,8 +74,12 @@ impl fmt::Display for Op<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Create(path) => write!(f, "create {}", path.display()),
-            Self::Write(path, at, bytes) => {
-                write!(f, "write {} bytes at {at} of {}", bytes.len(), path.display())
+            Self::Write(path, at, parts) => {
+                let len: usize = parts.iter().map(|part| part.len()).sum();
+                write!(f, "write {len} bytes at {at} of {}", path.display())
+            }
+            Self::WriteDirect(path, at, pages) => {
+                write!(f, "{} with O_DIRECT", Op::Write(path, *at, &[pages]))
             }
             Self::Truncate(path, len) => write!(f, "cut {} to {len} bytes", path.display()),
             Self::Sync(path) | Self::SyncNames(path) => write!(f, "sync {}", path.display()),
@@ -120,6 +131,21 @@ impl DiskFile {
         #[cfg(test)]
         record::check_read(&self.path, at, bytes.len())?;
         self.file.read_exact_at(bytes, at)
+    }
+
+    /// Reads exactly `len` bytes into new memory, without zeroing it first.
+    pub(crate) fn read_vec(&self, len: usize, at: u64) -> io::Result<Vec<u8>> {
+        #[cfg(test)]
+        record::check_read(&self.path, at, len)?;
+        let mut bytes = Vec::with_capacity(len);
+        while bytes.len() < len {
+            let at = at + bytes.len() as u64;
+            if retry_on_intr(|| pread(&self.file, spare_capacity(&mut bytes), at))? == 0 {
+                return Err(io::ErrorKind::UnexpectedEof.into());
+            }
+        }
+        bytes.truncate(len);
+        Ok(bytes)
     }
 
     /// Fills unreadable sectors with zeros. The caller must verify the data.
@@ -195,8 +221,25 @@ impl Disk {
     }
 
     pub(crate) fn write(&self, file: &DiskFile, bytes: &[u8], at: u64) -> io::Result<()> {
-        let op = Op::Write(&file.path, at, bytes);
-        perform(&op, || file.file.write_all_at(bytes, at))
+        perform(&Op::Write(&file.path, at, &[bytes]), || file.file.write_all_at(bytes, at))
+    }
+
+    /// Writes `parts` one behind the other, without joining them in memory.
+    pub(crate) fn write_parts(&self, file: &DiskFile, parts: &[&[u8]], at: u64) -> io::Result<()> {
+        perform(&Op::Write(&file.path, at, parts), || {
+            let filled = parts.iter().filter(|part| !part.is_empty());
+            let mut slices: Vec<_> = filled.map(|part| IoSlice::new(part)).collect();
+            let (mut rest, mut at) = (&mut slices[..], at);
+            while !rest.is_empty() {
+                let written = retry_on_intr(|| pwritev(&file.file, rest, at))?;
+                if written == 0 {
+                    return Err(io::ErrorKind::WriteZero.into());
+                }
+                IoSlice::advance_slices(&mut rest, written);
+                at += written as u64;
+            }
+            Ok(())
+        })
     }
 
     pub(crate) fn truncate(&self, file: &DiskFile, len: u64) -> io::Result<()> {

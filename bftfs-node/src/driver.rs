@@ -534,6 +534,7 @@ impl Driver {
             certificate_days: self.ca.iter().map(|ca| days_left(ca)).fold(own_days, Option::min),
             disk: self.policy.disk(),
             store: self.blocks.report(),
+            store_read_bytes: self.blocks.read_bytes(),
             caught: caught(&replica.rejects_by, &counters.rejects),
             proofs: self.witness.proofs().clone(),
             replica,

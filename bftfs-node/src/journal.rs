@@ -26,7 +26,7 @@ pub(crate) use self::kept::Kept;
 pub(crate) use self::kept::pretend_reboot;
 pub(crate) use self::recover::{Found, Gap, Gaps, read};
 use self::segment::Segment;
-use crate::disk::{DataError, DataOptions, Defect, Disk, Lock, Seal, exists};
+use crate::disk::{AlignedBuffer, DataError, DataOptions, Defect, Disk, Lock, Seal, exists};
 
 /// Free segments that are always kept for reuse.
 const MIN_FREE: usize = 2;
@@ -47,6 +47,38 @@ pub struct Entry {
     pub keep: Keep,
     /// The encoded record.
     pub bytes: Vec<u8>,
+}
+
+/// A record that writes itself into its group, so that its bytes are copied only once.
+pub(crate) trait Encode {
+    /// How long it must be kept.
+    fn keep(&self) -> Keep;
+
+    /// Size of its encoding, in bytes.
+    fn size(&self) -> usize;
+
+    /// Fills `bytes`, which have that size.
+    fn encode(&self, bytes: &mut [u8]);
+
+    fn to_entry(&self) -> Entry {
+        let mut bytes = vec![0; self.size()];
+        self.encode(&mut bytes);
+        Entry { keep: self.keep(), bytes }
+    }
+}
+
+impl Encode for Entry {
+    fn keep(&self) -> Keep {
+        self.keep
+    }
+
+    fn size(&self) -> usize {
+        self.bytes.len()
+    }
+
+    fn encode(&self, bytes: &mut [u8]) {
+        bytes.copy_from_slice(&self.bytes);
+    }
 }
 
 /// The journal of one replica.
@@ -74,7 +106,7 @@ pub struct Journal {
     /// The oldest live group according to the newest durable group.
     durable_oldest: u64,
     latest: BTreeMap<u8, Vec<u8>>,
-    buffer: Vec<u8>,
+    buffer: AlignedBuffer,
     /// The file `kept` covers the last group.
     is_marked: bool,
     /// Records are lost, and nothing durable says so yet.
@@ -127,7 +159,7 @@ impl Journal {
             free: recovered.free,
             reserve: MIN_FREE,
             spare: None,
-            buffer: Vec::new(),
+            buffer: AlignedBuffer::default(),
             is_marked: !lost,
             lost,
             failed: false,
@@ -162,6 +194,11 @@ impl Journal {
     /// is longer than half a segment. The journal then accepts no more records: the state of the
     /// disk is unknown, so the replica must stop.
     pub fn append(&mut self, entries: &[Entry]) -> io::Result<()> {
+        self.append_records(entries)
+    }
+
+    /// [`Self::append`] for records that need not be encoded yet.
+    pub(crate) fn append_records(&mut self, entries: &[impl Encode]) -> io::Result<()> {
         if self.failed {
             return Err(io::Error::other("the journal has failed and accepts no more records"));
         }
@@ -232,24 +269,24 @@ impl Journal {
 
     /// How many of the entries fit into one group. A group takes at most half a segment, so that
     /// the latest record of each kind fits beside it.
-    fn group_len(&self, entries: &[Entry]) -> io::Result<usize> {
+    fn group_len(&self, entries: &[impl Encode]) -> io::Result<usize> {
         let most = self.segment_size() / 2;
         let mut size = group::HEADER;
         let fits = entries.iter().take_while(|entry| {
-            size += group::entry_len(entry);
+            size += group::entry_len(*entry);
             size <= most
         });
         match fits.count() {
             0 => Err(io::Error::other(format!(
                 "a record of {} bytes is too long for the journal's segments of {} bytes",
-                entries[0].bytes.len(),
+                entries[0].size(),
                 self.segment_size(),
             ))),
             count => Ok(count),
         }
     }
 
-    fn append_group(&mut self, entries: &[Entry]) -> io::Result<()> {
+    fn append_group(&mut self, entries: &[impl Encode]) -> io::Result<()> {
         if !self.current.has_room(group::padded_len(entries)) {
             self.next_segment()?;
         }
@@ -269,7 +306,7 @@ impl Journal {
         if self.disk.has_defect(Defect::SilentSegments) { Ok(()) } else { self.mark() }
     }
 
-    fn write(&mut self, entries: &[Entry]) -> io::Result<()> {
+    fn write(&mut self, entries: &[impl Encode]) -> io::Result<()> {
         let oldest = self.older.front().map_or(self.current.first, |segment| segment.first);
         let len = group::padded_len(entries);
         if !self.current.has_room(len) {
@@ -277,15 +314,15 @@ impl Journal {
                 "the latest records of all kinds do not fit into a segment",
             ));
         }
-        self.buffer.resize(len, 0);
+        let pages = self.buffer.get(len);
         let place = (self.number, oldest, &self.previous);
-        let hash = group::write(&mut self.buffer, place, entries, &self.seal);
+        let hash = group::write(pages, place, entries, &self.seal);
         self.is_marked = false;
-        self.current.append(&self.buffer)?;
+        self.current.append(pages)?;
         self.current.note(self.number, entries);
         for entry in entries {
-            if let Keep::Latest(kind) = entry.keep {
-                self.latest.insert(kind, entry.bytes.clone());
+            if let Keep::Latest(kind) = entry.keep() {
+                self.latest.insert(kind, entry.to_entry().bytes);
             }
         }
         self.number += 1;

@@ -251,7 +251,7 @@ impl Store {
         let mut appender = self.shared.appender();
         for block in blocks {
             let Block { digest, bytes } = block?;
-            appender.append(&self.shared, &digest, &bytes)?;
+            appender.append(&self.shared, &digest, bytes)?;
         }
         appender.flush(&self.shared)?;
         drop(appender);
@@ -387,7 +387,7 @@ impl Store {
         for block in blocks {
             let block = block.borrow();
             if !self.shared.index().is_placed(&block.digest) && seen.insert(block.digest) {
-                appender.append(&self.shared, &block.digest, &block.bytes)?;
+                appender.append(&self.shared, &block.digest, block.bytes.clone())?;
             }
         }
         appender.flush(&self.shared)

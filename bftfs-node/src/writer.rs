@@ -18,7 +18,7 @@ use tokio::sync::mpsc::UnboundedSender;
 use tracing::{error, warn};
 
 use crate::disk::{BASE_FORMAT, DataError, IdentityFile, Owner, SEGMENT_BYTES, format_at};
-use crate::journal::{Entry, Journal, Keep};
+use crate::journal::{Encode, Entry, Journal, Keep};
 use crate::store::{NewCheckpoint, Reader, Store};
 
 /// Maximum number of queued block requests of a peer. More than it sends at once.
@@ -32,7 +32,7 @@ const JOURNAL_IDLE: Duration = Duration::from_millis(50);
 /// Idle time after which the store frees disk space on its own.
 const STORE_IDLE: Duration = Duration::from_secs(5);
 
-/// Number of kinds of records of which the latest is kept; see [`entry`].
+/// Number of kinds of records of which the latest is kept; see [`measure`].
 const LATEST_KINDS: u64 = 6;
 const _: () = assert!(
     (LATEST_KINDS + 1) * RECORD_BYTES_MAX as u64 <= SEGMENT_BYTES / 2,
@@ -126,11 +126,37 @@ impl JournalWriter {
 }
 
 fn append(journal: &mut Journal, records: &[Record], lsn: Lsn) -> io::Result<Lsn> {
-    let entries: Vec<Entry> = records.iter().map(entry).collect();
-    journal.append(&entries).map(|()| lsn)
+    let entries: Vec<_> = records.iter().map(measure).collect();
+    journal.append_records(&entries).map(|()| lsn)
 }
 
 pub(crate) fn entry(record: &Record) -> Entry {
+    measure(record).to_entry()
+}
+
+/// A record with the size of its encoding.
+struct Measured<'a> {
+    record: &'a Record,
+    keep: Keep,
+    size: usize,
+}
+
+impl Encode for Measured<'_> {
+    fn keep(&self) -> Keep {
+        self.keep
+    }
+
+    fn size(&self) -> usize {
+        self.size
+    }
+
+    fn encode(&self, bytes: &mut [u8]) {
+        let written = postcard::to_slice(self.record, bytes).map(|written| written.len());
+        assert_eq!(written, Ok(self.size), "the record was measured");
+    }
+}
+
+fn measure(record: &Record) -> Measured<'_> {
     let keep = match record {
         Record::Accepted { seq, .. }
         | Record::Prepared { seq, .. }
@@ -143,7 +169,7 @@ pub(crate) fn entry(record: &Record) -> Entry {
         Record::Recovery(_) => Keep::Latest(4),
         Record::Members(..) => Keep::Latest(5),
     };
-    Entry { keep, bytes: codec::encode(record) }
+    Measured { record, keep, size: codec::size(record) }
 }
 
 /// Returns the next job, or `None` when the channel is closed. After each `pause` without a job it

@@ -5,13 +5,15 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::io;
 use std::ops::Range;
+use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
 use fastrand::Rng;
 use parking_lot::{Mutex, MutexGuard};
+use rustix::io::Errno;
 use tempfile::TempDir;
 
-use super::{Defect, Op, SECTOR};
+use super::{ALIGNMENT, Defect, Op, SECTOR};
 
 /// A recorded [`Op`].
 #[derive(Clone, Debug)]
@@ -34,7 +36,9 @@ impl Change {
     fn of(op: &Op<'_>) -> Self {
         match *op {
             Op::Create(path) => Self::Create(path.to_owned()),
-            Op::Write(path, at, bytes) => Self::Write(path.to_owned(), at, bytes.to_vec()),
+            Op::Write(path, at, parts) => Self::Write(path.to_owned(), at, parts.concat()),
+            // Until a sync it may be only in the cache of the disk.
+            Op::WriteDirect(path, at, bytes) => Self::Write(path.to_owned(), at, bytes.to_vec()),
             Op::Truncate(path, len) => Self::Truncate(path.to_owned(), len),
             Op::Sync(path) => Self::Sync(path.to_owned()),
             Op::SyncNames(path) => Self::SyncNames(path.to_owned()),
@@ -55,6 +59,13 @@ pub(crate) enum Failure {
     Halt,
 }
 
+/// When a file system refuses `O_DIRECT`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Refusal {
+    AtOpen,
+    AtWrite,
+}
+
 /// A watched directory with everything below it.
 #[derive(Debug, Default)]
 struct Watch {
@@ -65,6 +76,8 @@ struct Watch {
     /// Byte ranges that cannot be read.
     bad: Vec<(PathBuf, Range<u64>)>,
     put_back: Option<Defect>,
+    refusal: Option<Refusal>,
+    direct_writes: u64,
 }
 
 static WATCHES: Mutex<BTreeMap<PathBuf, Watch>> = Mutex::new(BTreeMap::new());
@@ -132,6 +145,21 @@ pub(super) fn has_defect(dir: &Path, defect: Defect) -> bool {
     find(&mut watches(), dir).is_some_and(|watch| watch.put_back == Some(defect))
 }
 
+/// Lets the file system below `dir` refuse `O_DIRECT`, or accept it.
+pub(crate) fn refuse_direct(dir: &Path, refusal: Option<Refusal>) {
+    watches().entry(dir.to_owned()).or_default().refusal = refusal;
+}
+
+/// How many direct writes were tried below `dir`.
+pub(super) fn direct_writes(dir: &Path) -> u64 {
+    watches()[dir].direct_writes
+}
+
+pub(super) fn check_direct_open(path: &Path) -> io::Result<()> {
+    let refusal = find(&mut watches(), path).and_then(|watch| watch.refusal);
+    if refusal == Some(Refusal::AtOpen) { Err(Errno::INVAL.into()) } else { Ok(()) }
+}
+
 /// Makes bytes of a file below `dir` unreadable.
 pub(crate) fn spoil(dir: &Path, file: &Path, bytes: Range<u64>) {
     watches().entry(dir.to_owned()).or_default().bad.push((file.to_owned(), bytes));
@@ -172,6 +200,19 @@ impl Watch {
         self.failed = true;
         Some(failure)
     }
+
+    /// Writes some sectors of a direct write. No page cache hides that from the next process.
+    fn tear(&mut self, path: &Path, at: u64, pages: &[u8], seed: u64) {
+        let file = fs::File::options().write(true).open(path).unwrap();
+        let mut dice = Rng::with_seed(seed);
+        let sectors = pages.chunks(SECTOR).zip((at..).step_by(SECTOR));
+        for (sector, at) in sectors.filter(|_| dice.bool()) {
+            file.write_all_at(sector, at).unwrap();
+            if let Some(record) = &mut self.record {
+                record.push(Change::Write(path.to_owned(), at, sector.to_vec()));
+            }
+        }
+    }
 }
 
 /// Performs a change and, if the directory is watched, records it. Both happen under one lock, so
@@ -180,6 +221,7 @@ pub(super) fn perform<T>(op: &Op<'_>, act: impl FnOnce() -> io::Result<T>) -> io
     let path = match op {
         Op::Create(path)
         | Op::Write(path, ..)
+        | Op::WriteDirect(path, ..)
         | Op::Truncate(path, _)
         | Op::Sync(path)
         | Op::SyncNames(path)
@@ -191,6 +233,15 @@ pub(super) fn perform<T>(op: &Op<'_>, act: impl FnOnce() -> io::Result<T>) -> io
         drop(watches);
         return act();
     };
+    if let Op::WriteDirect(_, at, pages) = op {
+        // tmpfs would accept anything.
+        let numbers = [pages.as_ptr().addr(), pages.len(), usize::try_from(*at).unwrap()];
+        assert_eq!(numbers.map(|number| number % ALIGNMENT), [0; 3], "{op}");
+        watch.direct_writes += 1;
+        if watch.refusal == Some(Refusal::AtWrite) {
+            return Err(Errno::INVAL.into());
+        }
+    }
     match watch.failure(op) {
         Some(Failure::Halt) => return Err(error()),
         Some(Failure::Full) => return Err(io::ErrorKind::StorageFull.into()),
@@ -198,9 +249,13 @@ pub(super) fn perform<T>(op: &Op<'_>, act: impl FnOnce() -> io::Result<T>) -> io
             let change = match op {
                 Op::Sync(path) => Change::SyncFailed((*path).to_owned(), seed),
                 // A failed change may still have taken effect.
-                Op::Write(..) | Op::Create(_) if seed % 2 == 0 => {
+                Op::Write(..) | Op::WriteDirect(..) | Op::Create(_) if seed % 2 == 0 => {
                     act()?;
                     Change::of(op)
+                }
+                Op::WriteDirect(_, at, pages) if seed % 4 == 1 => {
+                    watch.tear(path, *at, pages, seed);
+                    return Err(error());
                 }
                 _ => return Err(error()),
             };

@@ -1,7 +1,7 @@
 //! The layout of a group of records in the pages of a segment.
 
 use super::segment::PAGE;
-use super::{Entry, Keep};
+use super::{Encode, Entry, Keep};
 use crate::disk::{BASE_FORMAT, Seal};
 
 pub(super) type Hash = [u8; 32];
@@ -34,12 +34,12 @@ pub(super) struct Header {
     entries_hash: Hash,
 }
 
-pub(super) fn entry_len(entry: &Entry) -> usize {
-    ENTRY_HEADER + entry.bytes.len()
+pub(super) fn entry_len(entry: &impl Encode) -> usize {
+    ENTRY_HEADER + entry.size()
 }
 
 /// Size of a group of these entries in whole pages, in bytes.
-pub(super) fn padded_len(entries: &[Entry]) -> usize {
+pub(super) fn padded_len(entries: &[impl Encode]) -> usize {
     (HEADER + entries.iter().map(entry_len).sum::<usize>()).next_multiple_of(PAGE)
 }
 
@@ -47,20 +47,20 @@ pub(super) fn padded_len(entries: &[Entry]) -> usize {
 pub(super) fn write(
     pages: &mut [u8],
     (number, oldest, previous): (u64, u64, &Hash),
-    entries: &[Entry],
+    entries: &[impl Encode],
     seal: &Seal,
 ) -> Hash {
     let mut body = &mut pages[HEADER..];
     let mut len = 0;
     for entry in entries {
-        let (form, kind, number) = match entry.keep {
+        let (form, kind, number) = match entry.keep() {
             Keep::Until(number) => (0, 0, number),
             Keep::Latest(kind) => (1, kind, 0),
         };
         put(&mut body, &[form, kind]);
         put(&mut body, &number.to_le_bytes());
-        put(&mut body, &u32_of(entry.bytes.len()).to_le_bytes());
-        put(&mut body, &entry.bytes);
+        put(&mut body, &u32_of(entry.size()).to_le_bytes());
+        entry.encode(take(&mut body, entry.size()));
         len += entry_len(entry);
     }
     body.fill(0);
@@ -148,9 +148,11 @@ fn hash(bytes: &[u8], seal: &Seal) -> Hash {
 }
 
 fn put(rest: &mut &mut [u8], bytes: &[u8]) {
-    let (head, after) = std::mem::take(rest).split_at_mut(bytes.len());
-    head.copy_from_slice(bytes);
-    *rest = after;
+    take(rest, bytes.len()).copy_from_slice(bytes);
+}
+
+fn take<'a>(rest: &mut &'a mut [u8], len: usize) -> &'a mut [u8] {
+    rest.split_off_mut(..len).expect("the pages have room for the group")
 }
 
 fn array<const N: usize>(bytes: &[u8], at: usize) -> [u8; N] {

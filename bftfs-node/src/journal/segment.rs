@@ -3,17 +3,19 @@
 use std::io;
 use std::path::Path;
 
-use super::{Entry, Keep};
-use crate::disk::{Disk, DiskFile};
+use super::{Encode, Keep};
+use crate::disk::{ALIGNMENT, AlignedBuffer, Direct, Disk, DiskFile};
 
 /// The unit of writing, in bytes. No two groups share a page.
 pub(super) const PAGE: usize = 4096;
+const _: () = assert!(PAGE.is_multiple_of(ALIGNMENT));
 
 #[derive(Debug)]
 pub(super) struct Segment {
     disk: Disk,
     name: String,
     file: DiskFile,
+    direct: Direct,
     /// Size of the file, in bytes.
     pub(super) size: usize,
     /// The offset of the next group.
@@ -41,11 +43,13 @@ impl Segment {
     pub(super) fn create(disk: &Disk, id: u64, size: u64) -> io::Result<Self> {
         let (name, new) = (Self::name_of(id), format!("{id:010}.new"));
         let file = disk.create(&new)?;
-        let zeros = vec![0; 1 << 20];
+        let (mut direct, mut buffer) = (disk.direct(&file), AlignedBuffer::default());
+        let zeros = &*buffer.get(1 << 20);
         let mut at = 0;
         while at < size {
             let len = (size - at).min(zeros.len() as u64);
-            disk.write(&file, &zeros[..usize::try_from(len).unwrap_or(zeros.len())], at)?;
+            let pages = &zeros[..usize::try_from(len).unwrap_or(zeros.len())];
+            disk.write_pages(&file, &mut direct, pages, at)?;
             at += len;
         }
         disk.sync(&file)?;
@@ -58,7 +62,8 @@ impl Segment {
         let file = disk.reopen(&name)?;
         let size = usize::try_from(file.len()?).map_err(io::Error::other)?;
         let (position, first, last, ceiling) = (0, 0, 0, 0);
-        Ok(Self { disk: disk.clone(), name, file, size, position, first, last, ceiling })
+        let direct = disk.direct(&file);
+        Ok(Self { disk: disk.clone(), name, file, direct, size, position, first, last, ceiling })
     }
 
     pub(super) fn has_room(&self, len: usize) -> bool {
@@ -71,21 +76,19 @@ impl Segment {
     }
 
     /// Overwrites the next pages. When this returns they are as durable as the options require.
-    ///
-    /// On a preallocated file this is as fast as direct synchronous writes (O_DIRECT|O_DSYNC): 0.12
-    /// ms for a page on one of the disks measured, 0.19 ms with four processes at once.
+    /// `pages` come from an [`AlignedBuffer`].
     pub(super) fn append(&mut self, pages: &[u8]) -> io::Result<()> {
-        self.disk.write(&self.file, pages, self.position as u64)?;
+        self.disk.write_pages(&self.file, &mut self.direct, pages, self.position as u64)?;
         self.disk.sync(&self.file)?;
         self.position += pages.len();
         Ok(())
     }
 
     /// Updates the highest numbers after a group was written.
-    pub(super) fn note(&mut self, number: u64, entries: &[Entry]) {
+    pub(super) fn note(&mut self, number: u64, entries: &[impl Encode]) {
         self.last = number;
         for entry in entries {
-            if let Keep::Until(ceiling) = entry.keep {
+            if let Keep::Until(ceiling) = entry.keep() {
                 self.ceiling = self.ceiling.max(ceiling);
             }
         }

@@ -71,6 +71,8 @@ pub struct StatusReport {
     pub(crate) certificate_days: Option<i64>,
     pub(crate) disk: DiskReport,
     pub(crate) store: StoreReport,
+    /// Bytes of blocks that were read from packs, except for scrubbing and cleaning.
+    pub(crate) store_read_bytes: u64,
     /// Messages that no correct member sends, by sender and reason.
     pub(crate) caught: Caught,
     /// The names of the proofs against members that `bftfs-node evidence` shows.

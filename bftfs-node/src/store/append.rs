@@ -1,9 +1,13 @@
 //! Appending blocks to the current pack.
+//!
+//! Packs are written through the page cache. The agreement's thread reads them, and would wait for
+//! the disk after a direct write.
 
 use std::io;
 use std::sync::Arc;
 
 use bftfs_state::Digest;
+use bytes::Bytes;
 use tracing::warn;
 
 use super::blocks::Shared;
@@ -12,7 +16,7 @@ use super::pack::{self, BlockPlace};
 use crate::disk::DiskFile;
 
 /// Size at which the write buffer is written, in bytes.
-const BUFFER: usize = 1 << 20;
+const BUFFER: u64 = 1 << 20;
 
 /// The end of the log. Its lock serializes all writers of blocks.
 #[derive(Debug)]
@@ -34,9 +38,10 @@ pub(super) struct Current {
     pub(super) len: u64,
     /// All of its blocks.
     pub(super) blocks: Vec<BlockPlace>,
-    /// How many of them are in the file.
-    written: usize,
-    buffer: Vec<u8>,
+    /// Size of those that are in the file, in bytes.
+    written: u64,
+    /// The others, each with its header.
+    buffer: Vec<([u8; pack::HEADER], Bytes)>,
     /// Found at startup and not written since.
     found: bool,
 }
@@ -50,7 +55,7 @@ impl Current {
 
     /// A pack that was found with these blocks in its first `len` bytes.
     pub(super) fn resume(id: u32, file: Arc<DiskFile>, len: u64, blocks: Vec<BlockPlace>) -> Self {
-        Self { len, written: blocks.len(), blocks, found: true, ..Self::new(id, file) }
+        Self { len, written: len, blocks, found: true, ..Self::new(id, file) }
     }
 
     /// Removes what was written behind the last superblock before a crash.
@@ -94,7 +99,7 @@ impl Appender {
         &mut self,
         shared: &Shared,
         digest: &Digest,
-        bytes: &[u8],
+        bytes: Bytes,
     ) -> io::Result<()> {
         let size = (pack::HEADER + bytes.len()) as u64;
         let most = shared.options.pack_bytes;
@@ -107,10 +112,10 @@ impl Appender {
         };
         let at = current.len + pack::HEADER as u64;
         let len = u32::try_from(bytes.len()).map_err(io::Error::other)?;
-        pack::put(&mut current.buffer, digest, bytes);
+        current.buffer.push((pack::encode(len, digest), bytes));
         current.blocks.push(BlockPlace { digest: *digest, at, len });
         current.len += size;
-        if current.buffer.len() >= BUFFER { self.flush(shared) } else { Ok(()) }
+        if current.len - current.written >= BUFFER { self.flush(shared) } else { Ok(()) }
     }
 
     /// Writes the buffer and adds its blocks to the index.
@@ -119,11 +124,13 @@ impl Appender {
         else {
             return Ok(());
         };
-        let at = current.len - current.buffer.len() as u64;
+        let at = current.written;
         if current.found {
             current.clear(shared, at)?;
         }
-        shared.disk.write(&current.file, &current.buffer, at)?;
+        let parts = current.buffer.iter().flat_map(|(header, bytes)| [&header[..], &bytes[..]]);
+        shared.disk.write_parts(&current.file, &parts.collect::<Vec<_>>(), at)?;
+        let first = current.blocks.len() - current.buffer.len();
         current.buffer.clear();
         if !self.dirty.iter().any(|file| Arc::ptr_eq(file, &current.file)) {
             self.dirty.push(current.file.clone());
@@ -131,10 +138,10 @@ impl Appender {
         let mut index = shared.index();
         let pack = index.packs.get_mut(&current.id).expect("the current pack is in the index");
         pack.len = current.len;
-        for block in &current.blocks[current.written..] {
+        for block in &current.blocks[first..] {
             index.place(block.digest, current.id, block.at, block.len);
         }
-        current.written = current.blocks.len();
+        current.written = current.len;
         Ok(())
     }
 

@@ -2,6 +2,7 @@
 
 use std::io;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use bftfs_state::{Block, Digest, Source};
 use bytes::Bytes;
@@ -22,6 +23,9 @@ use crate::disk::{DataOptions, Disk, Seal};
 const EARLY_MAX: usize = 256;
 /// Memory that a cached block takes in addition to its bytes.
 const CACHED_OVERHEAD: u64 = 128;
+/// New blocks are cached while at most this many wait for a checkpoint. More are a bulk write,
+/// which is not worth a copy and would displace the blocks that are in use.
+pub(super) const CACHED_PINS_MAX: usize = 512;
 
 /// The state that a store's threads share.
 #[derive(Debug)]
@@ -34,7 +38,9 @@ pub(super) struct Shared {
     appender: Mutex<Appender>,
     /// Signals that a block is queued for a background write, or that the store is closing.
     work: Condvar,
+    /// Each block has memory of its own: a slice would keep more alive than it weighs.
     cache: Cache<Digest, Bytes, Weight>,
+    read_bytes: AtomicU64,
     pub(super) scrub: Scrub,
     damaged: UnboundedSender<Digest>,
 }
@@ -67,6 +73,7 @@ impl Shared {
             appender: Mutex::new(appender),
             work: Condvar::new(),
             cache: Cache::with_weighter(items, options.cache_bytes, Weight),
+            read_bytes: AtomicU64::new(0),
             scrub: Scrub::default(),
             damaged,
         }
@@ -86,6 +93,11 @@ impl Shared {
     /// With [`io::ErrorKind::InvalidData`] if the block should be there but is lost or damaged. Its
     /// repair is then requested.
     pub(super) fn read(&self, digest: &Digest) -> io::Result<Option<Bytes>> {
+        self.read_with(digest, |_| {})
+    }
+
+    /// Like [`Self::read`], and shows the block to `loaded` if it came from a pack.
+    fn read_with(&self, digest: &Digest, loaded: impl Fn(&Bytes)) -> io::Result<Option<Bytes>> {
         loop {
             let place = self.index().find(digest);
             let (file, pack, at, len) = match place {
@@ -98,8 +110,9 @@ impl Shared {
                     return Err(io::Error::new(io::ErrorKind::InvalidData, error));
                 }
             };
-            match pack::read_block(&file, at, len, digest) {
-                Ok(bytes) => return Ok(Some(bytes.into())),
+            self.read_bytes.fetch_add(len.into(), Ordering::Relaxed);
+            match pack::read_block(&file, at, len, digest).map(Bytes::from).inspect(&loaded) {
+                Ok(bytes) => return Ok(Some(bytes)),
                 // It was moved or repaired in the meantime.
                 Err(_) if !self.index().is_at(digest, pack, at) => {}
                 Err(error) => {
@@ -156,7 +169,7 @@ impl Shared {
         let mut appender = self.appender();
         for _ in 0..most {
             let Some((digest, bytes)) = self.index().next_queued() else { break };
-            appender.append(self, &digest, &bytes)?;
+            appender.append(self, &digest, bytes)?;
         }
         appender.flush(self)
     }
@@ -222,6 +235,11 @@ impl StoreBlocks {
         StoreReport { contents: self.0.contents(), scrub: self.0.scrub.report() }
     }
 
+    /// Bytes of blocks that were read from packs, except for scrubbing and cleaning.
+    pub(crate) fn read_bytes(&self) -> u64 {
+        self.0.read_bytes.load(Ordering::Relaxed)
+    }
+
     /// Starts a new pass of scrubbing, at the configured rate, or at full speed if that is 0.
     pub fn scrub(&self) {
         self.0.scrub.request();
@@ -233,21 +251,18 @@ impl Source for StoreBlocks {
         if let Some(bytes) = self.0.cache.get(digest) {
             return Some(bytes);
         }
-        match self.0.read(digest) {
-            Ok(Some(bytes)) => {
-                self.0.cache.insert(*digest, bytes.clone());
-                Some(bytes)
-            }
-            // The block may belong to a state that is still being fetched. `read` has reported lost
-            // ones.
-            Ok(None) | Err(_) => None,
-        }
+        // An unknown block may belong to a state that is still being fetched. Reading reports lost
+        // ones.
+        self.0.read_with(digest, |bytes| self.0.cache.insert(*digest, bytes.clone())).ok()?
     }
 
-    /// Also replaces a damaged or lost copy.
+    /// Also replaces a damaged or lost copy. The bytes may be a slice of a large buffer: they are
+    /// held only until they are written.
     fn keep(&self, block: &Block) {
         let mut index = self.0.index();
         index.pin(block.digest);
+        // Execution may be waiting for a repaired block, and the disk may damage it again.
+        let cache = index.pinned() <= CACHED_PINS_MAX || index.is_damaged(&block.digest);
         let write = !index.is_placed(&block.digest);
         if write {
             index.enqueue(block.digest, block.bytes.clone());
@@ -256,7 +271,9 @@ impl Source for StoreBlocks {
         if write {
             self.0.work.notify_one();
         }
-        self.0.cache.insert(block.digest, block.bytes.clone());
+        if cache && !self.0.cache.contains_key(&block.digest) {
+            self.0.cache.insert(block.digest, Bytes::copy_from_slice(&block.bytes));
+        }
     }
 
     fn has(&self, digest: &Digest) -> bool {

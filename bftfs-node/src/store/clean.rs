@@ -49,7 +49,7 @@ fn empty(shared: &Shared, id: u32, file: &DiskFile, len: u64, budget: u64) -> io
         }
         match pack::read_block(file, block.at, block.len, &block.digest) {
             Ok(bytes) => {
-                appender.append(shared, &block.digest, &bytes)?;
+                appender.append(shared, &block.digest, bytes.into())?;
                 moved += pack::size(block.len);
             }
             Err(error) => shared.mark_damaged(block.digest, &error.to_string()),

@@ -288,6 +288,11 @@ impl Index {
         (pin.count, pin.since) = (pin.count.saturating_add(1), since);
     }
 
+    /// Number of blocks that wait for a checkpoint.
+    pub(super) fn pinned(&self) -> usize {
+        self.pins.len()
+    }
+
     /// A checkpoint now contains the block.
     pub(super) fn unpin(&mut self, digest: &Digest) {
         if let Some(pin) = self.pins.get_mut(digest) {
@@ -336,6 +341,10 @@ impl Index {
     /// Marks the current copy as damaged. Returns whether that was unknown.
     pub(super) fn mark_damaged(&mut self, digest: Digest) -> bool {
         self.damaged.insert(digest)
+    }
+
+    pub(super) fn is_damaged(&self, digest: &Digest) -> bool {
+        self.damaged.contains(digest)
     }
 
     /// Number of damaged or lost blocks.

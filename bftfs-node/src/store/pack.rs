@@ -59,13 +59,6 @@ pub(super) fn files(dir: &Path) -> Result<Vec<(u32, PathBuf)>, DataError> {
     Ok(files)
 }
 
-/// Appends a block with its header to `buffer`.
-pub(super) fn put(buffer: &mut Vec<u8>, digest: &Digest, bytes: &[u8]) {
-    let len = u32::try_from(bytes.len()).expect("blocks are at most a MiB");
-    buffer.extend_from_slice(&encode(len, digest));
-    buffer.extend_from_slice(bytes);
-}
-
 /// The headers of a pack.
 #[derive(Debug, Default)]
 pub(super) struct Scan {
@@ -146,13 +139,13 @@ pub(super) fn read_block(
     len: u32,
     digest: &Digest,
 ) -> io::Result<Vec<u8>> {
-    let mut bytes = vec![0; len as usize];
     let path = file.path().display();
     let damaged = |what: &str| {
         let reason = format!("block {digest} at byte {at} of {path} {what}");
         io::Error::new(io::ErrorKind::InvalidData, reason)
     };
-    file.read_exact_at(&mut bytes, at)
+    let bytes = file
+        .read_vec(len as usize, at)
         .map_err(|error| damaged(&format!("cannot be read: {error}")))?;
     if is_block(digest, &bytes) { Ok(bytes) } else { Err(damaged("is damaged")) }
 }
@@ -218,7 +211,8 @@ pub(super) fn blocks(disk: &Disk, file: &DiskFile, id: u32, len: u64, seal: &Sea
     }
 }
 
-fn encode(len: u32, digest: &Digest) -> [u8; HEADER] {
+/// Returns the header of a block.
+pub(super) fn encode(len: u32, digest: &Digest) -> [u8; HEADER] {
     let mut header = [0; HEADER];
     header[0] = BLOCK;
     header[4..8].copy_from_slice(&len.to_le_bytes());

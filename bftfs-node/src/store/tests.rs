@@ -1,5 +1,6 @@
 //! Compares the store with the trees whose checkpoints were written to it.
 
+mod cache;
 mod crash;
 mod damage;
 

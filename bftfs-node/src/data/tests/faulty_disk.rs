@@ -14,7 +14,7 @@ use tempfile::TempDir;
 
 use crate::data::{self, DataOptions, Opened, Owner};
 use crate::disk::Defect;
-use crate::disk::record::{self, Disks, Failure, Fate};
+use crate::disk::record::{self, Disks, Failure, Fate, Refusal};
 use crate::journal::tests::{Model, entry, latest};
 use crate::store::tests::{Contents, World, load};
 
@@ -54,6 +54,12 @@ impl Site {
         let disks = Disks::of(dir.path());
         record::start(dir.path());
         record::put_back(dir.path(), defect);
+        let refusal = match seed % 8 {
+            0 => Some(Refusal::AtOpen),
+            1 => Some(Refusal::AtWrite),
+            _ => None,
+        };
+        record::refuse_direct(dir.path(), refusal);
         let (journal, checkpoints) = (Model::default(), BTreeMap::new());
         Self { dir, disks, dice: Rng::with_seed(seed), journal, next: 1, checkpoints, reported: 0 }
     }
