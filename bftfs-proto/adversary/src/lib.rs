@@ -23,6 +23,7 @@ mod ordering;
 mod proposals;
 mod reads;
 mod role;
+mod senders;
 mod silence;
 mod state;
 mod turncoat;
@@ -199,5 +200,7 @@ fn lie_of(role: Role, env: &mut Environment) -> Box<dyn Lie> {
         Role::Fickle => Box::new(answers::Fickle::default()),
         Role::OneSided => Box::new(answers::OneSided),
         Role::FalseBasis => Box::new(answers::FalseBasis::default()),
+        Role::Trickle => Box::new(senders::Trickle::default()),
+        Role::WrongBytes => Box::new(senders::WrongBytes),
     }
 }

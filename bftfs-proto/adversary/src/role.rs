@@ -101,6 +101,10 @@ roles! {
     OneSided = "one-sided",
     /// Right answers that name other phases, old views and foreign histories.
     FalseBasis = "false-basis",
+    /// Sends digests at once, and full answers at 1 MB/s.
+    Trickle = "trickle",
+    /// Sends wrong results under the right digests.
+    WrongBytes = "wrong-bytes",
 }
 
 impl fmt::Display for Role {

@@ -101,9 +101,10 @@ pub(crate) const AGAINST_FAST_PATH: [Role; 4] =
 
 /// [`Role::EmptyPromises`] only matters where clients cache, and [`Role::FalseMembers`] where
 /// replicas are replaced. [`Role::Turncoat`] has a network scheduler of its own. `World::new`
-/// chooses them, and those against the fast path.
+/// chooses them, and those against the fast path. Those of senders play only if they are named.
 fn any_role(rng: &mut Rng) -> Role {
-    let special = [Role::EmptyPromises, Role::FalseMembers, Role::Turncoat];
+    let special =
+        [Role::EmptyPromises, Role::FalseMembers, Role::Turncoat, Role::Trickle, Role::WrongBytes];
     let usual = |role: &&Role| !special.contains(role) && !AGAINST_FAST_PATH.contains(role);
     let roles: Vec<_> = Role::ALL.iter().filter(usual).collect();
     rng.choice(roles).copied().unwrap_or(Role::Silent)

@@ -83,6 +83,8 @@ each_role! {
     fickle: Fickle,
     one_sided: OneSided,
     false_basis: FalseBasis,
+    trickle: Trickle,
+    wrong_bytes: WrongBytes,
 }
 
 /// A workload on a cluster whose replica `liar` plays `role`.
