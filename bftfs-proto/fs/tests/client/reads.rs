@@ -100,3 +100,14 @@ fn a_read_waits_only_for_the_same_contents() {
     rig.fail(third, Failure::Deadline);
     assert_eq!((have_data(rig), rig.requests.len()), ([true; 3], sent + 1), "it asks itself");
 }
+
+#[test]
+fn a_read_across_pieces_under_way_does_not_fetch_them_again() {
+    let mut reader = Reader::after(SMALL);
+    let pieces: [_; 2] = reader.rig.held();
+    let (read, rig) = (reader.read(2 * SMALL), &mut reader.rig);
+    pieces.into_iter().for_each(|id| rig.deliver(id));
+    let zeros = bytes::Bytes::from(vec![0; 2 * SMALL as usize]);
+    assert_eq!(rig.result(read), Some(Ok(Ok(Response::Data(zeros.into())))));
+    assert_eq!(rig.all_held().len(), 2, "only the next two pieces");
+}

@@ -1,6 +1,7 @@
 //! Waiting for what began earlier, but not for what begins later. So no waits form a cycle.
 
 use alloc::collections::{BTreeMap, BTreeSet};
+use alloc::vec::Vec;
 
 use bytes::Bytes;
 
@@ -90,6 +91,19 @@ impl Order {
     /// Whether somebody waits for the work with this number.
     pub(super) fn is_awaited(&self, key: Key, number: u64) -> bool {
         self.waiting.range((key.clone(), number)..=(key, u64::MAX)).next().is_some()
+    }
+
+    /// The prefetches that bring parts of these contents, if one brings their end. Otherwise the
+    /// contents would have to be asked for all the same.
+    pub(super) fn pieces_of(&self, (ino, offset, length): FileRange) -> Vec<Key> {
+        let end = offset.saturating_add(length.into());
+        let reaches = |key: &Key, to: u64| matches!(*key, Key::Piece((_, from, size)) if from.saturating_add(size.into()) >= to);
+        let before = (Key::Piece((ino, 0, 0)), 0)..(Key::Piece((ino, end, 0)), 0);
+        let pieces = self.running.range(before).map(|(key, _)| key);
+        if !pieces.clone().any(|key| reaches(key, end)) {
+            return Vec::new();
+        }
+        pieces.filter(|key| reaches(key, offset.saturating_add(1))).cloned().collect()
     }
 
     pub(super) fn keys(&self) -> impl Iterator<Item = &Key> {

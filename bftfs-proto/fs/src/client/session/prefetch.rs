@@ -101,7 +101,9 @@ impl Step<'_> {
         } else {
             let skip = usize::try_from(offset - from).expect("less than a piece");
             let read = Operation::Read { ino, offset: from, length: size, touch: at_once };
-            job.waits.extend(misses.then_some(Key::Piece((ino, from, size))));
+            if misses {
+                job.waits.extend(self.session.order.pieces_of((ino, from, size)));
+            }
             job.kind = Kind::Read { open, skip, length: length as usize };
             job.call = call_of(&who, read);
             self.advance(job);
