@@ -54,6 +54,8 @@ pub struct MountReport {
     /// Whole days until the client's certificate expires.
     certificate_days: Option<i64>,
     operations: OperationReport,
+    /// Bytes of large answers that were accepted, by the replica that sent them.
+    senders: BTreeMap<u32, u64>,
     /// The cache of answers, if there is one.
     cache: Option<CacheStats>,
     /// Changes that are sent later.
@@ -127,6 +129,7 @@ impl<B: Backend> Operated for OperatedMount<B> {
                 mismatches: done.mismatches.into_iter().map(|(id, n)| (id.0, n)).collect(),
                 outvoted: done.outvoted.into_iter().map(|(id, n)| (id.0, n)).collect(),
             },
+            senders: self.client.senders().into_iter().map(|(id, n)| (id.0, n)).collect(),
             cache: client.cache,
             behind: self.connection.status(),
             rescue: self.rescuer.status(),

@@ -371,6 +371,12 @@ impl ClientHandle {
         lock(&self.core).members().clone()
     }
 
+    /// See [`Client::senders`].
+    #[must_use]
+    pub fn senders(&self) -> BTreeMap<ReplicaId, u64> {
+        lock(&self.core).senders()
+    }
+
     /// Returns the statistics of this client.
     pub async fn report(&self) -> ClientReport {
         self.ask_report().await.unwrap_or_default()
@@ -475,7 +481,7 @@ impl Driver {
                 event = events.recv() => self.on_event(event),
                 () = &mut timer, if armed.is_some() => {
                     armed = None;
-                    self.step(ClientInput::Timeout);
+                    self.on_timeout();
                 }
             }
             for _ in 0..INPUTS_MAX {
@@ -528,6 +534,14 @@ impl Driver {
     fn is_over(&self) -> bool {
         let cannot = |until| self.connected.len() < self.quorum() || until <= self.clock.now().mono;
         self.closing_until.is_some_and(|until| self.has_left || cannot(until))
+    }
+
+    fn on_timeout(&mut self) {
+        let now = self.clock.now().mono;
+        for (from, age) in self.links.bulk_ages() {
+            lock(&self.core).note_bulk(from, Mono(now.0.saturating_sub(nanos(age))));
+        }
+        self.step(ClientInput::Timeout);
     }
 
     fn on_job(&mut self, job: Job) {

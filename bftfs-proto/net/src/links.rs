@@ -25,6 +25,7 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
 
 use bftfs_proto::Digest;
 use bftfs_proto::auth::PublicKey;
@@ -425,6 +426,16 @@ impl Links {
         let nanos = |to: &Connection| u64::try_from(to.traffic().round_trip.as_nanos());
         let peers = self.shared.peers();
         peers.replicas.iter().map(|(id, to)| (*id, nanos(to).unwrap_or(u64::MAX))).collect()
+    }
+
+    /// Returns how long ago a part of a large message last arrived from each replica.
+    pub(crate) fn bulk_ages(&self) -> Vec<(ReplicaId, Duration)> {
+        let peers = self.shared.peers();
+        peers
+            .replicas
+            .iter()
+            .filter_map(|(id, to)| Some((*id, (*to.bulk_at())?.elapsed())))
+            .collect()
     }
 
     /// Whether a replica that was dialled has ever shown its pinned key. It may have refused this

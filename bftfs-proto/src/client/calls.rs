@@ -10,6 +10,7 @@ use crate::message::{Message, Read, Request, Tag};
 use crate::types::{Mono, ReplicaId};
 
 use super::How;
+use super::repliers::Mark;
 use super::tally::Tally;
 
 /// The most that the deadline of a large operation is extended by, in nanoseconds.
@@ -110,8 +111,12 @@ pub(super) struct Call {
     pub(super) awaited: u32,
     /// When `weak` replicas first said that the answer is bulk, and its size.
     pub(super) announced: Option<(Mono, u32)>,
-    /// The replier that was designated first, until it has sent bulk.
-    pub(super) first_replier: Option<ReplicaId>,
+    /// When it was first announced or agreed on.
+    pub(super) missed: Option<Mark>,
+    /// The most bytes of bulk that were announced at once during this call.
+    pub(super) backlog: u64,
+    /// The repliers so far. Each with the time of its designation, until it sends a full answer.
+    pub(super) repliers: BTreeMap<ReplicaId, Option<Mark>>,
     /// When a quorum had answered, if that did not suffice.
     pub(super) quorum_at: Option<Mono>,
     /// How many times other repliers were asked for the full answer.
@@ -129,7 +134,6 @@ impl Call {
         Self {
             submission,
             tag,
-            first_replier: Some(question.replier()),
             question,
             tally: Tally::default(),
             sent_at: now,
@@ -137,6 +141,9 @@ impl Call {
             agreed: None,
             awaited: 0,
             announced: None,
+            missed: None,
+            backlog: 0,
+            repliers: BTreeMap::new(),
             quorum_at: None,
             asks: 0,
             offered: BTreeSet::new(),
@@ -151,9 +158,16 @@ impl Call {
         Self::new(Submission::own(Bytes::new()), tag, Question::Request(request), now)
     }
 
-    /// Designates another replica to send the full answer.
-    pub(super) fn set_replier(&mut self, replier: ReplicaId) {
+    /// Designates a replica to send the full answer.
+    pub(super) fn designate(&mut self, replier: ReplicaId, now: Mark) {
         *self.question.replier_mut() = replier;
+        self.repliers.insert(replier, Some(now));
+    }
+
+    /// Since when the present replier owes the full answer. `None` once it has sent one.
+    pub(super) fn owed_since(&self) -> Option<Mono> {
+        let asked = (*self.repliers.get(&self.question.replier())?)?;
+        Some(asked.max(self.missed.unwrap_or(asked)).at)
     }
 
     fn due(&self) -> Mono {
@@ -173,6 +187,10 @@ impl Calls {
         let tag = call.tag;
         self.by_tag.insert(tag, call);
         self.reschedule(tag);
+    }
+
+    pub(super) fn get(&self, tag: &Tag) -> Option<&Call> {
+        self.by_tag.get(tag)
     }
 
     pub(super) fn get_mut(&mut self, tag: &Tag) -> Option<&mut Call> {
@@ -211,6 +229,16 @@ impl Calls {
     /// The total size of the answers that are agreed on but have not arrived in full.
     pub(super) fn awaited(&self) -> u64 {
         self.by_tag.values().map(|call| u64::from(call.awaited)).sum()
+    }
+
+    /// Notes that the answer to `tag` is bulk of this size, unless that is known.
+    pub(super) fn announce(&mut self, tag: Tag, size: u32, now: Mark) {
+        if let Some(call) = self.by_tag.get_mut(&tag).filter(|call| call.announced.is_none()) {
+            call.announced = Some((now.at, size));
+            call.missed.get_or_insert(now);
+            let backlog = self.announced();
+            self.by_tag.values_mut().for_each(|call| call.backlog = call.backlog.max(backlog));
+        }
     }
 
     /// The total size of the answers that are announced as bulk.

@@ -6,13 +6,14 @@
 //! timeouts follow measured delays, which grow with the data that is queued. No call is retried
 //! while its answer may be queued behind bulk: another copy would only make a slow link slower.
 
-use crate::config::{LAST_ANSWER_NANOS, POSTPONED_NANOS};
+use crate::config::{LAST_ANSWER_NANOS, POSTPONED_NANOS, RESULT_INLINE_BYTES_MAX};
 use crate::engine::To;
-use crate::message::{Answer, Message, Tag};
+use crate::message::{Answer, Message, Reply, Tag};
 use crate::types::{Mono, Principal, ReplicaId};
 
-use super::calls::Question;
+use super::calls::{Call, Question};
 use super::delay::{Delay, Deliveries, Loss};
+use super::repliers::PIECE_BYTES;
 use super::{Client, ClientOutput};
 
 /// The minimum pause before a request is repeated, in nanoseconds. Doubles up to
@@ -23,8 +24,8 @@ pub(super) const RETRY_NANOS_MAX: u64 = 4_000_000_000;
 /// The minimum time after which a read without a quorum is ordered, in nanoseconds.
 const READ_NANOS: u64 = 100_000_000;
 /// The minimum time that the designated replier has to deliver a large answer on which the others
-/// agree, in nanoseconds, in addition to [`BYTE_NANOS`].
-const REPLIER_NANOS: u64 = 5_000_000;
+/// agree, in nanoseconds. Only the replier may have to read its disk.
+const REPLIER_NANOS: u64 = 25_000_000;
 /// The time that a byte takes at about 100 Mbit/s, in nanoseconds. Counts for all answers that are
 /// awaited.
 const BYTE_NANOS: u64 = 85;
@@ -32,6 +33,10 @@ const BYTE_NANOS: u64 = 85;
 const BYTE_NANOS_MAX: u64 = 16_000;
 /// The maximum of the whole time, however slow all replicas are.
 const REPLIER_NANOS_MAX: u64 = 16_000_000_000;
+/// Bulk may take so many times as long as the pace of the link predicts.
+const PACE_FACTOR: u64 = 3;
+/// The longest pause within bulk that is still arriving, in nanoseconds.
+const GAP_NANOS: u64 = 1_000_000_000;
 
 /// How many times other replicas are asked for a full answer before it counts as lost. The last
 /// time, all are asked. Large answers are kept only in memory: after a power cut, no replica may
@@ -48,9 +53,22 @@ pub(super) struct Delays {
     /// From a read to the agreement of a quorum.
     read: Delay,
     deliveries: Deliveries,
-    /// The same from the announcement of bulk, for each KiB of all that is announced.
-    paces: Deliveries,
     loss: Loss,
+}
+
+/// Whether the replier has sent another answer than the agreed one, and others are left to ask.
+fn has_wrong_answer(call: &Call) -> bool {
+    call.agreed.is_some() && call.owed_since().is_none() && call.asks < ASKS_MAX
+}
+
+/// The nanoseconds that these bytes may take on a link that needs `pace` for a KiB.
+fn time_for(bytes: u64, pace: u64) -> u64 {
+    (PACE_FACTOR * pace.min(BYTE_NANOS_MAX << 10)).saturating_mul(bytes >> 10)
+}
+
+/// The middle between a time and the deadline of a call. The second half is left for retries.
+fn halfway(call: &Call, since: Mono) -> Mono {
+    since.after(call.submission.deadline.map_or(u64::MAX, |at| at.0.saturating_sub(since.0)) / 2)
 }
 
 impl Client {
@@ -81,9 +99,10 @@ impl Client {
             Tag::Open(_) => {}
         }
         if !here {
+            call.missed.get_or_insert_with(|| self.repliers.mark(self.now));
             call.awaited =
                 call.answer.map_or(0, |answer| call.tally.size(&answer, self.cluster.weak()));
-            let least = REPLIER_NANOS + BYTE_NANOS.saturating_mul(self.calls.awaited());
+            let least = BYTE_NANOS.saturating_mul(self.calls.awaited()).max(REPLIER_NANOS);
             let measured = self.delays.deliveries.timeout(self.cluster.weak());
             let patience = measured.clamp(least, self.longest_delivery());
             let at = self.now.after(patience.min(REPLIER_NANOS_MAX));
@@ -98,7 +117,6 @@ impl Client {
 
     /// A replica delivered the full answer that it was designated to send, or that was awaited.
     pub(super) fn delivered(&mut self, tag: Tag, by: ReplicaId) {
-        self.replier_failures.remove(&by);
         let agreed = self.calls.get_mut(&tag).and_then(|call| call.agreed);
         let took = agreed.map(|since| self.now.0.saturating_sub(since.0));
         took.into_iter().for_each(|took| self.delays.deliveries.measure(by, took));
@@ -137,21 +155,33 @@ impl Client {
         }
     }
 
-    /// An answer of so many bytes has arrived, which is bulk. Only the first replier tells the pace
-    /// of the link: the time of a later one includes the wait for those before it.
-    pub(super) fn carried(&mut self, tag: Tag, by: ReplicaId, bytes: usize) {
-        let kibibytes = self.calls.announced().max(bytes as u64) >> 10;
-        if let Some(call) = self.calls.get_mut(&tag)
-            && call.first_replier.take_if(|first| *first == by).is_some()
+    /// Learns from a reply how near its sender is, and how soon it sends large answers.
+    pub(super) fn measure_reply(&mut self, from: ReplicaId, reply: &Reply) {
+        let Some(call) = self.calls.get_mut(&reply.tag) else { return };
+        let bytes = reply.answer.as_ref().map(Answer::bytes);
+        let is_large = bytes > Some(RESULT_INLINE_BYTES_MAX);
+        if matches!(reply.tag, Tag::Read(..)) {
+            self.repliers.replied(from, self.now.0.saturating_sub(call.sent_at.0), is_large);
+        }
+        if let Some(bytes) = bytes
+            && let Some(asked) = call.repliers.get_mut(&from).and_then(Option::take)
+            && is_large
         {
-            let took = call.announced.map_or(0, |(since, _)| self.now.0.saturating_sub(since.0));
-            self.delays.paces.measure(by, took / kibibytes);
+            self.repliers.delivered(from, bytes, (asked, call.missed), self.now);
+        }
+    }
+
+    /// The agreed answer is missing. Does not wait for a replier that has sent another.
+    pub(super) fn retry_if_wrong(&mut self, tag: Tag) {
+        if self.calls.get(&tag).is_some_and(has_wrong_answer) {
+            self.calls.retry_by(tag, self.now);
         }
     }
 
     /// The time of a call has run out. Retries it, unless bulk explains the delay.
     pub(super) fn on_overdue(&mut self, tag: Tag) {
-        let Some(until) = self.excused_until(tag).filter(|until| *until > self.now) else {
+        let until = self.calls.get(&tag).and_then(|call| self.excused_until(call));
+        let Some(until) = until.filter(|until| *until > self.now) else {
             return self.retry(tag);
         };
         let at = until.min(self.now.after(RETRY_NANOS));
@@ -159,19 +189,35 @@ impl Client {
     }
 
     /// Until when the link may be busy with the bulk that is announced. Each copy that was asked
-    /// for doubles the time. Half of the time until the deadline is left for retries.
-    fn excused_until(&mut self, tag: Tag) -> Option<Mono> {
-        let pace = self.delays.paces.timeout(self.cluster.weak());
-        let queued = pace.saturating_mul(self.calls.announced() >> 10).min(REPLIER_NANOS_MAX);
-        let call = self.calls.get_mut(&tag)?;
-        let (since, patience) = match call.announced {
+    /// for doubles the time.
+    fn excused_until(&self, call: &Call) -> Option<Mono> {
+        let (since, copies, most) = match call.announced {
+            _ if has_wrong_answer(call) => return None,
             Some(_) if call.tally.is_forgotten(&self.cluster) => return None,
-            Some((since, _)) => (since, (queued << call.asks.min(ASKS_MAX)).min(REPLIER_NANOS_MAX)),
+            Some((since, _)) => (since, 1 << call.asks.min(ASKS_MAX), REPLIER_NANOS_MAX),
             None if call.quorum_at.is_some() => return None,
-            None => (call.sent_at, queued.min(RETRY_NANOS_MAX)),
+            None => (call.sent_at, 1, RETRY_NANOS_MAX),
         };
-        let left = call.submission.deadline.map_or(u64::MAX, |at| at.0.saturating_sub(since.0));
-        Some(since.after(patience.min(left / 2)))
+        let backlog = call.backlog.max(self.calls.announced()) * copies;
+        let pace = self.repliers.pace(self.cluster.weak(), None).unwrap_or(0);
+        let expected = since.after(time_for(backlog, pace).min(most)).min(halfway(call, since));
+        Some(expected).max(self.arriving_until(call, backlog))
+    }
+
+    /// The same while bulk is seen to arrive. Only a faster replica shows that the replier trickles
+    /// and the link is not to blame.
+    fn arriving_until(&self, call: &Call, backlog: u64) -> Option<Mono> {
+        // A request without an answer may be lost.
+        if call.missed.is_none() && !matches!(call.tag, Tag::Read(..)) {
+            return None;
+        }
+        let quiet = self.repliers.heard(1)?.after(GAP_NANOS);
+        let since = call.owed_since().unwrap_or(call.sent_at);
+        let pace = self.repliers.pace(1, Some(call.question.replier())).unwrap_or(u64::MAX);
+        let expected = since.after(time_for(backlog.max(PIECE_BYTES), pace));
+        // Until then a correct replica was sending, too.
+        let shared = self.repliers.heard(self.cluster.weak()).map_or(since, |at| at.max(since));
+        Some(expected.min(quiet).min(halfway(call, shared)))
     }
 
     /// Retries a call that did not complete in time. Replicas may have been replaced meanwhile.
@@ -208,17 +254,19 @@ impl Client {
             (call.asks, call.pause) = (ASKS_MAX, 0);
         }
         let (asks, failed) = (call.asks, call.question.replier());
-        let failures = self.replier_failures.entry(failed).or_default();
-        *failures = (*failures + 1).min(8);
+        let waited =
+            call.owed_since().or(call.agreed).map_or(0, |at| self.now.0.saturating_sub(at.0));
+        self.repliers.failed(failed, waited, self.now);
         if asks > ASKS_MAX {
             return match tag {
                 Tag::Read(..) => self.order_read(tag),
                 Tag::Ordered(..) | Tag::Open(_) => self.finish(tag, Answer::Forgotten),
             };
         }
-        let replier = self.pick_replier();
-        let Some(call) = self.calls.get_mut(&tag) else { return };
-        call.set_replier(replier);
+        let fresh = self.cluster.ids().filter(|id| !call.repliers.contains_key(id)).collect();
+        let replier = self.repliers.pick_among(fresh, self.cluster.weak());
+        let replier = replier.unwrap_or_else(|| self.repliers.pick(&self.cluster, self.now));
+        call.designate(replier, self.repliers.mark(self.now));
         let message = match &call.question {
             Question::Read(_) => call.question.message(),
             Question::Request(_) => Message::Ask(tag),

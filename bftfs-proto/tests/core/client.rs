@@ -1,5 +1,6 @@
 //! The client accepts only what a quorum agrees on, and gives up at its deadline.
 
+mod repliers;
 mod slow_link;
 
 use bftfs_proto::client::{Client, ClientEvent, ClientInput, ClientOutput, Failure, How};

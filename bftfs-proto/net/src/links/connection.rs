@@ -182,6 +182,8 @@ pub(super) struct Connection {
     is_asked: AtomicBool,
     /// The last topics that the peer mentioned.
     last_topics: Mutex<LastTopics>,
+    /// When bytes last arrived on the stream for bulk.
+    bulk_at: Mutex<Option<Instant>>,
     control: Lane,
     bulk: Lane,
     precedence: Precedence,
@@ -222,6 +224,7 @@ impl Connection {
             is_asked: AtomicBool::new(false),
             quic,
             last_topics: Mutex::default(),
+            bulk_at: Mutex::default(),
             control: Lane::new(control),
             bulk: Lane::new(bulk),
             precedence: Precedence::default(),
@@ -279,6 +282,11 @@ impl Connection {
     /// The last topics that the peer mentioned.
     pub(super) fn last_topics(&self) -> MutexGuard<'_, LastTopics> {
         self.last_topics.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// When bytes last arrived on the stream for bulk.
+    pub(super) fn bulk_at(&self) -> MutexGuard<'_, Option<Instant>> {
+        self.bulk_at.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     fn lanes(&self) -> [&Lane; 2] {
@@ -367,7 +375,7 @@ impl Connection {
         let result = if known && class[0] > Class::Bulk as u8 {
             Err(Reject::Malformed)
         } else {
-            self.receive_frames(&shared, &mut stream).await
+            self.receive_frames(&shared, &mut stream, class[0] == Class::Bulk as u8).await
         };
         if let Err(reject) = result {
             // A stranger only claims its name.
@@ -382,10 +390,18 @@ impl Connection {
         }
     }
 
-    async fn receive_frames(&self, shared: &Shared, stream: &mut RecvStream) -> Result<(), Reject> {
+    async fn receive_frames(
+        &self,
+        shared: &Shared,
+        stream: &mut RecvStream,
+        is_bulk: bool,
+    ) -> Result<(), Reject> {
         let mut decoder = Decoder::default();
         let mut chunks: [Bytes; READ_CHUNKS] = Default::default();
         while let Ok(Some(count)) = stream.read_chunks(&mut chunks).await {
+            if is_bulk {
+                *self.bulk_at() = Some(Instant::now());
+            }
             for chunk in chunks[..count].iter_mut().map(std::mem::take) {
                 let mut received = &chunk[..];
                 while let Some(frame) = decoder.next(&mut received)? {

@@ -1,0 +1,241 @@
+//! Which replica is designated to send a large answer (decision 0037).
+//!
+//! Those are left out that failed to send one, and then those whose answers are twice as late as
+//! the best. The nearest of the rest take turns. Now and then another one is tried.
+//!
+//! Times are divided by the bytes that *all* replicas sent meanwhile. So a replica is not blamed
+//! for a link that it shares, nor for the answers that it had to send first.
+
+use alloc::collections::BTreeMap;
+use alloc::vec::Vec;
+
+use crate::config::{BULK_BYTES, Cluster};
+use crate::types::{Mono, ReplicaId};
+
+/// A replica that is less late is never left out, in nanoseconds for a KiB.
+const LATENESS_MIN: u64 = 4_000;
+/// A smaller answer may be as late as one of this size.
+pub(super) const PIECE_BYTES: u64 = 64 << 10;
+/// Round trips that differ by less count as equal, in nanoseconds.
+const NEAR_NANOS: u64 = 2_000_000;
+/// One of so many calls is a trial. A prime, so that no loop of a program hides its large reads.
+const TRIAL_CALLS: u64 = 31;
+/// A wait of so many nanoseconds counts as a call, so that a slow replier soon has a rival.
+const CALL_NANOS: u64 = 50_000_000;
+/// A replica is not tried for so many times as long as it was last waited for.
+const REST_FACTOR: u64 = 8;
+/// The least such time after a failure, in nanoseconds. Doubles with each further one.
+const REST_NANOS: u64 = 500_000_000;
+const FAILURES_MAX: u32 = 8;
+
+/// A time, and the bytes of large answers that had arrived by then.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Mark {
+    pub(super) at: Mono,
+    bytes: u64,
+}
+
+impl Mark {
+    /// The nanoseconds and bytes since an earlier mark.
+    fn since(self, start: Self) -> (u64, u64) {
+        (self.at.0.saturating_sub(start.at.0), self.bytes.saturating_sub(start.bytes))
+    }
+}
+
+/// Sums in which earlier answers count less and less.
+#[derive(Clone, Copy, Debug, Default)]
+struct Meter {
+    nanos: u64,
+    bytes: u64,
+}
+
+impl Meter {
+    fn add(&mut self, (nanos, bytes): (u64, u64)) {
+        self.nanos = (self.nanos / 8 * 7).saturating_add(nanos);
+        self.bytes = (self.bytes / 8 * 7).saturating_add(bytes);
+    }
+
+    /// Nanoseconds for a KiB, if anything was measured.
+    fn pace(self) -> Option<u64> {
+        self.nanos.checked_div(self.bytes >> 10)
+    }
+}
+
+/// What is known of one replica.
+#[derive(Clone, Copy, Debug, Default)]
+struct Replier {
+    /// About the shortest of its recent round trips, in nanoseconds.
+    round_trip: Option<u64>,
+    /// From the digests of the others to its answer. This leaves out the distance, which read-ahead
+    /// hides.
+    lateness: Meter,
+    /// From the question to an answer that is bulk. The link is at least so fast.
+    link: Meter,
+    /// When its last large answer arrived.
+    delivered: Mark,
+    /// When a part of one last did.
+    heard: Option<Mono>,
+    /// Failures in a row. Those within one rest count once.
+    failures: u32,
+    rests_until: Mono,
+    /// The bytes of its large answers that were accepted.
+    accepted: u64,
+}
+
+/// See the module.
+#[derive(Debug, Default)]
+pub(super) struct Repliers {
+    known: BTreeMap<ReplicaId, Replier>,
+    /// See [`Mark`].
+    bytes: u64,
+    /// Whose turn it was last, and whose trial.
+    turn: u32,
+    trial: u32,
+    /// The calls since that trial.
+    calls: u64,
+}
+
+/// The next of these replicas after `last`, which it replaces.
+fn take_turn(last: &mut u32, ids: &[ReplicaId]) -> Option<ReplicaId> {
+    let next = *ids.iter().find(|id| id.0 > *last).or_else(|| ids.first())?;
+    *last = next.0;
+    Some(next)
+}
+
+impl Repliers {
+    fn of(&self, id: ReplicaId) -> Replier {
+        self.known.get(&id).copied().unwrap_or_default()
+    }
+
+    pub(super) fn mark(&self, at: Mono) -> Mark {
+        Mark { at, bytes: self.bytes }
+    }
+
+    /// The replier of a new call.
+    pub(super) fn pick(&mut self, cluster: &Cluster, now: Mono) -> ReplicaId {
+        let best = self.best(cluster.ids().collect(), cluster.weak());
+        self.calls += 1;
+        if self.calls >= TRIAL_CALLS {
+            let is_due = |id: &ReplicaId| !best.contains(id) && self.of(*id).rests_until <= now;
+            let due: Vec<ReplicaId> = cluster.ids().filter(is_due).collect();
+            if let Some(tried) = take_turn(&mut self.trial, &due) {
+                self.calls = 0;
+                return tried;
+            }
+        }
+        take_turn(&mut self.turn, &best).unwrap_or(ReplicaId(0))
+    }
+
+    /// The one of these replicas that takes over from a replier that failed.
+    pub(super) fn pick_among(&mut self, ids: Vec<ReplicaId>, weak: usize) -> Option<ReplicaId> {
+        let best = self.best(ids, weak);
+        take_turn(&mut self.turn, &best)
+    }
+
+    fn best(&self, mut ids: Vec<ReplicaId>, weak: usize) -> Vec<ReplicaId> {
+        let fewest = ids.iter().map(|id| self.of(*id).failures).min();
+        ids.retain(|id| Some(self.of(*id).failures) == fewest);
+        let lateness = |id: &ReplicaId| self.of(*id).lateness.pace();
+        // A correct replica must be among those that are compared.
+        if ids.iter().filter_map(lateness).count() < weak {
+            return ids;
+        }
+        let least = ids.iter().filter_map(lateness).min().unwrap_or(0);
+        ids.retain(|id| lateness(id).unwrap_or(0) <= least.saturating_mul(2).max(LATENESS_MIN));
+        let round_trip = |id: &ReplicaId| self.of(*id).round_trip.unwrap_or(u64::MAX);
+        let nearest = ids.iter().map(round_trip).min().unwrap_or(0);
+        ids.retain(|id| round_trip(id) <= nearest.saturating_mul(2).saturating_add(NEAR_NANOS));
+        ids
+    }
+
+    /// A replica replied to a fast read after so many nanoseconds.
+    pub(super) fn replied(&mut self, by: ReplicaId, took: u64, is_large: bool) {
+        let round_trip = &mut self.known.entry(by).or_default().round_trip;
+        let most = |old: u64| if is_large { old } else { old.saturating_add(old / 16 + 1) };
+        *round_trip = Some(round_trip.map_or(took, most).min(took));
+    }
+
+    /// A large answer has arrived, which was `asked` for then, and `missed` since then.
+    pub(super) fn delivered(
+        &mut self,
+        by: ReplicaId,
+        bytes: usize,
+        (asked, missed): (Mark, Option<Mark>),
+        now: Mono,
+    ) {
+        let missed = missed.unwrap_or_else(|| self.mark(now));
+        self.bytes += bytes as u64;
+        let end = self.mark(now);
+        let replier = self.known.entry(by).or_default();
+        let start = asked.max(replier.delivered);
+        replier.delivered = end;
+        if bytes > BULK_BYTES {
+            replier.link.add(end.since(start));
+        }
+        // One that took over is late by a round trip, through no fault of its own.
+        if asked > missed {
+            return;
+        }
+        let (waited, carried) = end.since(start.max(missed));
+        replier.lateness.add((waited, carried.max(PIECE_BYTES)));
+        self.calls += waited / CALL_NANOS;
+        if replier.failures == 0 {
+            replier.rest(now, waited.saturating_mul(REST_FACTOR));
+        }
+    }
+
+    /// A quorum vouches for a large answer of this replica. That ends no rest, or a replica could
+    /// withhold every other answer.
+    pub(super) fn accept(&mut self, by: ReplicaId, bytes: usize, now: Mono) {
+        let replier = self.known.entry(by).or_default();
+        replier.accepted += bytes as u64;
+        if replier.rests_until <= now {
+            replier.failures = 0;
+        }
+    }
+
+    /// A replica has not sent the right answer within so many nanoseconds.
+    pub(super) fn failed(&mut self, id: ReplicaId, waited: u64, now: Mono) {
+        let replier = self.known.entry(id).or_default();
+        if replier.failures == 0 || replier.rests_until <= now {
+            replier.failures = (replier.failures + 1).min(FAILURES_MAX);
+        }
+        let least = REST_NANOS << (replier.failures - 1);
+        replier.rest(now, waited.saturating_mul(REST_FACTOR).max(least));
+    }
+
+    /// The pace of the link by the fastest replica, in nanoseconds for a KiB, if `count` besides
+    /// `except` were measured. One that has failed counts only if all have.
+    pub(super) fn pace(&self, count: usize, except: Option<ReplicaId>) -> Option<u64> {
+        let others = self.known.iter().filter(|(id, _)| Some(**id) != except);
+        let paces = others.filter_map(|(_, it)| Some((it.failures > 0, it.link.pace()?)));
+        paces.clone().min().filter(|_| paces.count() >= count).map(|(_, pace)| pace)
+    }
+
+    pub(super) fn hear(&mut self, from: ReplicaId, at: Mono) {
+        self.known.entry(from).or_default().heard = Some(at);
+    }
+
+    /// The last time since which bulk has come from so many replicas.
+    pub(super) fn heard(&self, count: usize) -> Option<Mono> {
+        let mut times: Vec<Mono> = self.known.values().filter_map(|it| it.heard).collect();
+        times.sort_unstable();
+        times.into_iter().nth_back(count.saturating_sub(1))
+    }
+
+    /// The replica is another machine now, or none.
+    pub(super) fn forget(&mut self, id: ReplicaId) {
+        self.known.insert(id, Replier { accepted: self.of(id).accepted, ..Replier::default() });
+    }
+
+    pub(super) fn accepted(&self) -> BTreeMap<ReplicaId, u64> {
+        let all = self.known.iter().map(|(id, it)| (*id, it.accepted));
+        all.filter(|(_, bytes)| *bytes > 0).collect()
+    }
+}
+
+impl Replier {
+    fn rest(&mut self, now: Mono, nanos: u64) {
+        self.rests_until = self.rests_until.max(now.after(nanos.min(REST_NANOS << FAILURES_MAX)));
+    }
+}

@@ -1,0 +1,208 @@
+//! Who sends the large answers of a sequential read, in virtual time.
+
+use std::collections::{BTreeSet, VecDeque};
+
+use bftfs_proto::types::Wall;
+
+use super::*;
+
+const MILLI: u64 = SECOND / 1000;
+const MIB: usize = 1 << 20;
+/// Rates in bytes a millisecond.
+const GIGABIT: usize = 125_000;
+const MEGABIT: usize = 125;
+
+/// How a replica sends full answers.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Sends {
+    Well,
+    WrongBytes,
+    AtRate(usize),
+}
+
+struct Sender {
+    round_trip: u64,
+    sends: Sends,
+    /// The reads that it answers, each with the time at which the reply begins to arrive.
+    digests: VecDeque<(u64, u64)>,
+    answers: VecDeque<(u64, u64)>,
+    /// The bytes of the first answer that have arrived.
+    arrived: usize,
+}
+
+/// A program that reads pieces in order, over a link that the replicas share equally.
+struct Reader {
+    mount: Mount,
+    senders: [Sender; 4],
+    rate: usize,
+    piece: Bytes,
+    digest_only: Reply,
+    asked: u64,
+    open: BTreeSet<u64>,
+}
+
+impl Reader {
+    /// The round trip to replica 0 takes so many milliseconds, and that to the others 40.
+    fn new(first: u64, rate: usize, piece_bytes: usize) -> Self {
+        let senders = [first, 40, 40, 40].map(|millis| Sender {
+            round_trip: millis * MILLI,
+            sends: Sends::Well,
+            digests: VecDeque::new(),
+            answers: VecDeque::new(),
+            arrived: 0,
+        });
+        let piece = Bytes::from(vec![7; piece_bytes]);
+        let size = answer_of(piece.clone()).size();
+        let Message::Reply(whole) = reply(read_tag(0), answer_of(piece.clone())) else {
+            unreachable!()
+        };
+        let digest_only = Reply { answer: None, size, ..whole };
+        Self { mount: Mount::new(), senders, rate, piece, digest_only, asked: 0, open: [].into() }
+    }
+
+    /// Reads up to this piece, with a read-ahead that grows to `ahead` pieces. Returns the time.
+    fn read_to(&mut self, last: u64, ahead: u64) -> u64 {
+        while self.asked < last || !self.open.is_empty() {
+            let used = self.open.first().map_or(self.asked, |first| first - 1);
+            for ticket in self.asked + 1..=last.min(used + ahead.min(used + 2)) {
+                self.asked = ticket;
+                self.open.insert(ticket);
+                let (operation, how) = (Bytes::from_static(GET), How::Read);
+                let deadline = self.mount.now.mono.after(30 * SECOND);
+                self.input(ClientInput::Submit { ticket, operation, how, deadline });
+            }
+            self.pass_a_millisecond();
+        }
+        self.mount.now.mono.0
+    }
+
+    fn pass_a_millisecond(&mut self) {
+        let now = self.mount.now.mono.0 + MILLI;
+        self.mount.now = at(now);
+        let is_busy = |it: &Sender| it.answers.front().is_some_and(|(from, _)| *from < now);
+        let shares = |it: &&Sender| is_busy(it) && !matches!(it.sends, Sends::AtRate(_));
+        let share = self.rate / self.senders.iter().filter(shares).count().max(1);
+        let mut replies = Vec::new();
+        for (by, sender) in (0..).zip(&mut self.senders) {
+            while let Some((_, number)) = sender.digests.pop_front_if(|(at, _)| *at <= now) {
+                replies.push((by, number, None));
+            }
+            let rate = if let Sends::AtRate(rate) = sender.sends { rate } else { share };
+            if is_busy(sender) && rate > 0 {
+                sender.arrived += rate;
+                self.mount.client.note_bulk(ReplicaId(by), Mono(now));
+            }
+            if sender.arrived >= self.piece.len() {
+                sender.arrived = 0;
+                let bytes = self.piece.slice(usize::from(sender.sends == Sends::WrongBytes)..);
+                replies.push((by, sender.answers.pop_front().unwrap().1, Some(answer_of(bytes))));
+            }
+        }
+        for (by, number, answer) in replies {
+            let reply = Reply { tag: read_tag(number), answer, ..self.digest_only.clone() };
+            let message = verified(replica(by), client(1), &Message::Reply(reply));
+            self.input(ClientInput::Message(ReplicaId(by), message));
+        }
+        self.input(ClientInput::Timeout);
+    }
+
+    fn input(&mut self, input: ClientInput) {
+        self.mount.client.handle(self.mount.now, input);
+        while let Some(output) = self.mount.client.poll_output() {
+            match output {
+                ClientOutput::Send { to, message: Message::Read(read) } => {
+                    for (id, sender) in (0..).zip(&mut self.senders) {
+                        let reply = (self.mount.now.mono.0 + sender.round_trip, read.number);
+                        if id == read.replier.0 {
+                            sender.answers.push_back(reply);
+                        } else if to == To::Replicas {
+                            sender.digests.push_back(reply);
+                        }
+                    }
+                }
+                ClientOutput::Complete { ticket, result } => {
+                    assert!(result.is_ok_and(|bytes| bytes == self.piece), "piece {ticket}");
+                    self.open.remove(&ticket);
+                }
+                other => panic!("no read is ordered: {other:?}"),
+            }
+        }
+    }
+
+    /// The pieces that were accepted from each replica.
+    fn sent(&self) -> [u64; 4] {
+        let senders = self.mount.client.senders();
+        [0, 1, 2, 3].map(|id| senders.get(&ReplicaId(id)).unwrap_or(&0) / self.piece.len() as u64)
+    }
+}
+
+fn answer_of(bytes: Bytes) -> Answer {
+    Answer::Read(bytes.into(), Wall(1), Vec::new())
+}
+
+#[test]
+fn the_near_replica_sends_nine_tenths() {
+    let mut reader = Reader::new(2, GIGABIT, MIB);
+    reader.read_to(100, 16);
+    let sent = reader.sent();
+    assert!(sent[0] >= 90 && sent.iter().sum::<u64>() == 100, "{sent:?}");
+    assert_eq!(reader.mount.client.stats().retries, 0);
+}
+
+#[test]
+fn equal_replicas_take_turns() {
+    let mut reader = Reader::new(40, GIGABIT, MIB / 16);
+    reader.read_to(40, 1);
+    assert_eq!(reader.sent(), [10; 4]);
+}
+
+#[test]
+fn wrong_bytes_cost_a_round_trip_and_their_sender_its_place_for_a_while() {
+    let mut reader = Reader::new(2, GIGABIT, MIB / 16);
+    let before = reader.read_to(2, 1);
+    reader.senders[0].sends = Sends::WrongBytes;
+    assert_eq!(reader.read_to(3, 1) - before, 81 * MILLI);
+    reader.read_to(20, 1);
+    assert_eq!((reader.sent()[0], reader.mount.client.stats().retries), (0, 1));
+    reader.senders[0].sends = Sends::Well;
+    reader.read_to(50, 1);
+    assert!(reader.sent()[0] >= 20, "{:?}", reader.sent());
+}
+
+#[test]
+fn at_a_megabit_no_read_is_repeated() {
+    for (piece_bytes, pieces) in [(MIB / 16, 40), (MIB, 3)] {
+        let mut reader = Reader::new(40, MEGABIT, piece_bytes);
+        reader.read_to(pieces, 3);
+        assert_eq!(reader.mount.client.stats().retries, 0, "pieces of {piece_bytes} bytes");
+    }
+}
+
+#[test]
+fn a_first_answer_that_trickles_does_not_make_the_read_fail() {
+    let mut reader = Reader::new(40, GIGABIT, MIB);
+    reader.senders[2].sends = Sends::AtRate(1);
+    reader.read_to(1, 1);
+    assert_eq!((reader.sent(), reader.mount.client.stats().retries), ([0, 0, 0, 1], 1));
+}
+
+mod long {
+    use super::*;
+
+    #[test]
+    fn a_faulty_near_replica_leaves_half_of_the_rate() {
+        let without = Reader::new(40, GIGABIT, MIB).read_to(256, 16);
+        let link = (256 * MIB / GIGABIT) as u64 * MILLI;
+        assert!(7 * without <= 10 * link, "{without} ns on a link that needs {link}");
+        let slowly = [0, 1000, 20_000].map(Sends::AtRate);
+        for sends in slowly.into_iter().chain([Sends::WrongBytes]) {
+            for good in [0, 64] {
+                let mut reader = Reader::new(2, GIGABIT, MIB);
+                reader.read_to(good, 16);
+                reader.senders[0].sends = sends;
+                let took = reader.read_to(256, 16);
+                assert!(took <= 2 * without, "{sends:?} after {good}: {took} and {without} ns");
+            }
+        }
+    }
+}
