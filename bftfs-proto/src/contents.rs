@@ -16,7 +16,38 @@ pub const PIECE_BYTES: usize = 32 << 10;
 pub struct Contents {
     start: Bytes,
     /// Each of [`PIECE_BYTES`].
-    blocks: Vec<Shared>,
+    blocks: Vec<WholePiece>,
+}
+
+/// A part of [`Contents`] that has [`PIECE_BYTES`].
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub enum WholePiece {
+    /// A block of the state.
+    Shared(Shared),
+    /// Other bytes.
+    Made(Bytes),
+    /// The digest of a block that was not read. Only for the result of
+    /// [`Service::query_digest`](crate::service::Service::query_digest): such contents have a
+    /// length and a digest, and panic if they are read, compared or encoded.
+    Unread(Digest),
+}
+
+impl WholePiece {
+    fn bytes(&self) -> Option<&[u8]> {
+        match self {
+            Self::Shared(Shared { bytes, .. }) | Self::Made(bytes) => Some(bytes),
+            Self::Unread(_) => None,
+        }
+    }
+
+    fn digest(&self) -> Digest {
+        match self {
+            Self::Shared(block) => block.digest(),
+            Self::Made(bytes) => value_digest(bytes),
+            Self::Unread(digest) => *digest,
+        }
+    }
 }
 
 impl Contents {
@@ -26,8 +57,18 @@ impl Contents {
     /// If a block does not have [`PIECE_BYTES`].
     #[must_use]
     pub fn new(start: impl Into<Bytes>, blocks: Vec<Shared>) -> Self {
-        assert!(blocks.iter().all(|block| block.bytes.len() == PIECE_BYTES), "blocks are pieces");
-        Self { start: start.into(), blocks }
+        Self::with_pieces(start, blocks.into_iter().map(WholePiece::Shared).collect())
+    }
+
+    /// These bytes, and after them these pieces.
+    ///
+    /// # Panics
+    /// If a piece does not have [`PIECE_BYTES`].
+    #[must_use]
+    pub fn with_pieces(start: impl Into<Bytes>, pieces: Vec<WholePiece>) -> Self {
+        let mut read = pieces.iter().filter_map(WholePiece::bytes);
+        assert!(read.all(|bytes| bytes.len() == PIECE_BYTES), "pieces are whole");
+        Self { start: start.into(), blocks: pieces }
     }
 
     /// The same with `before` in front.
@@ -56,9 +97,17 @@ impl Contents {
             return self.start.clone();
         }
         let mut bytes = Vec::with_capacity(self.len());
-        bytes.extend_from_slice(&self.start);
-        self.blocks.iter().for_each(|block| bytes.extend_from_slice(&block.bytes));
+        self.append_to(&mut bytes);
         bytes.into()
+    }
+
+    pub(crate) fn append_to(&self, bytes: &mut Vec<u8>) {
+        bytes.extend_from_slice(&self.start);
+        for block in &self.blocks {
+            #[expect(clippy::expect_used, reason = "the replica chose not to read it")]
+            let block = block.bytes().expect("of unread contents only the digest is used");
+            bytes.extend_from_slice(block);
+        }
     }
 
     /// What a digest of these bytes covers: the digests of their pieces, counted from the end, and
@@ -66,7 +115,7 @@ impl Contents {
     pub(crate) fn hashed(&self) -> (&[u8], Vec<u8>) {
         let (rest, pieces) = self.start.split_at(self.start.len() % PIECE_BYTES);
         let pieces = pieces.chunks(PIECE_BYTES).map(value_digest);
-        let digests = pieces.chain(self.blocks.iter().map(Shared::digest));
+        let digests = pieces.chain(self.blocks.iter().map(WholePiece::digest));
         (rest, digests.flat_map(|Digest(digest)| digest).collect())
     }
 }

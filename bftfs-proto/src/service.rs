@@ -112,6 +112,13 @@ pub trait Service: Caching {
     /// the client claims (OSDI'99, 5.1).
     fn query(&self, state: &Tree, context: &Context, operation: &Bytes) -> Option<Reading>;
 
+    /// Like [`Self::query`], for a replica that sends only the digest of a long result. So blocks
+    /// may stay [unread](crate::contents::WholePiece::Unread). Length, digest, version and the
+    /// notes in the tree must be the same.
+    fn query_digest(&self, state: &Tree, context: &Context, operation: &Bytes) -> Option<Reading> {
+        self.query(state, context, operation)
+    }
+
     /// The result of an operation that needs a part of the state which is damaged and which no
     /// other replica has. Such an operation changes nothing. The default has no bytes: a service
     /// that also has such results must return an error of its own.

@@ -203,6 +203,8 @@ pub(crate) struct Admitted {
     top: Option<Ino>,
     /// The snapshot that it reads.
     at: Option<Moment>,
+    /// Only the digest of a long answer is needed.
+    pub(crate) is_for_digest: bool,
 }
 
 /// Decodes a call and applies the rule of its client, except that the location of inodes is not
@@ -232,7 +234,15 @@ pub(crate) fn admit(
     if let Some(top) = rule.subtree {
         call.operation.inos().filter(|ino| **ino == ROOT).for_each(|ino| *ino = top);
     }
-    Ok(Admitted { call, reach: Reach::Shared, top: rule.subtree, rule, sweeps: true, at })
+    Ok(Admitted {
+        call,
+        reach: Reach::Shared,
+        top: rule.subtree,
+        rule,
+        sweeps: true,
+        at,
+        is_for_digest: false,
+    })
 }
 
 /// Decodes a call. An operation that some replicas cannot decode is refused by all of them alike.
@@ -253,6 +263,7 @@ impl Admitted {
             sweeps: true,
             top: None,
             at: None,
+            is_for_digest: false,
         })
     }
 }
@@ -279,6 +290,7 @@ fn admit_replica(Call { operation, .. }: Call) -> Result<Admitted, Errno> {
         sweeps: true,
         top: None,
         at: None,
+        is_for_digest: false,
     })
 }
 
@@ -291,6 +303,7 @@ impl Admitted {
             session,
             reach: self.reach,
             at: self.at,
+            is_for_digest: self.is_for_digest,
         }
     }
 
@@ -332,8 +345,15 @@ impl Admitted {
     fn check_place_but(&mut self, tree: &Tree, is_kept: impl Fn(Ino) -> bool) -> Result<(), Errno> {
         let Some(top) = self.top else { return Ok(()) };
         let Call { credentials: who, operation } = &mut self.call;
-        let reader =
-            Reader { tree, who, rule: &FREE, session: NO_SESSION, reach: self.reach, at: self.at };
+        let reader = Reader {
+            tree,
+            who,
+            rule: &FREE,
+            session: NO_SESSION,
+            reach: self.reach,
+            at: self.at,
+            is_for_digest: false,
+        };
         let is_in = |ino| reader.is_within(ino, top) || is_kept(ino);
         // `Hold` only concerns files without names, which no path leads to. A list that is too long
         // is refused later, before any file is looked up.

@@ -156,19 +156,11 @@ impl Service for FileSystem {
     }
 
     fn query(&self, state: &Tree, context: &Context, operation: &Bytes) -> Option<Reading> {
-        state.seen();
-        let admitted = admit(state, context.client, operation, self.level_of);
-        let outcome = match admitted {
-            Ok(admitted) => query(state, context, admitted)?,
-            Err(errno) => Err(errno),
-        };
-        let seen = state.seen();
-        if seen.tables & !table::VERSIONED != 0 {
-            // Nothing tells when the answer changes, so it must not be cached.
-            state.objects();
-        }
-        let version = version(seen, context.time);
-        Some(Reading { result: encode_result(&outcome), version })
+        self.reading(state, context, operation, false)
+    }
+
+    fn query_digest(&self, state: &Tree, context: &Context, operation: &Bytes) -> Option<Reading> {
+        self.reading(state, context, operation, true)
     }
 
     fn unreadable(&self) -> Bytes {
@@ -240,6 +232,31 @@ impl Service for FileSystem {
 }
 
 impl FileSystem {
+    fn reading(
+        &self,
+        state: &Tree,
+        context: &Context,
+        operation: &Bytes,
+        is_for_digest: bool,
+    ) -> Option<Reading> {
+        state.seen();
+        let admitted = admit(state, context.client, operation, self.level_of);
+        let outcome = match admitted {
+            Ok(mut admitted) => {
+                admitted.is_for_digest = is_for_digest;
+                query(state, context, admitted)?
+            }
+            Err(errno) => Err(errno),
+        };
+        let seen = state.seen();
+        if seen.tables & !table::VERSIONED != 0 {
+            // Nothing tells when the answer changes, so it must not be cached.
+            state.objects();
+        }
+        let version = version(seen, context.time);
+        Some(Reading { result: encode_result(&outcome), version })
+    }
+
     /// Prepares the state of another cluster for a new one: releases everything that sessions held
     /// there, because their numbers are used again. Its replicas are those of the new cluster file,
     /// and one administrator suffices: the keys of the others may be lost.

@@ -79,6 +79,8 @@ pub(crate) struct Reader<'a> {
     pub(crate) reach: Reach,
     /// The snapshot that it reads, or none for the live files.
     pub(crate) at: Option<Moment>,
+    /// Only the digest of a long answer is needed.
+    pub(crate) is_for_digest: bool,
 }
 
 /// Changes the state on behalf of a caller, within one operation.
@@ -163,7 +165,7 @@ impl Writer<'_> {
 
     pub(crate) fn reader(&self) -> Reader<'_> {
         let &Self { who, rule, session, reach, .. } = self;
-        Reader { tree: self.tree, who, rule, session, reach, at: None }
+        Reader { tree: self.tree, who, rule, session, reach, at: None, is_for_digest: false }
     }
 
     pub(crate) fn save(&mut self, ino: Ino, inode: &Inode) {

@@ -117,6 +117,10 @@ impl<S: Service> Service for Marked<S> {
         self.0.query(state, context, &plain(context, operation))
     }
 
+    fn query_digest(&self, state: &Tree, context: &Context, operation: &Bytes) -> Option<Reading> {
+        self.0.query_digest(state, context, &plain(context, operation))
+    }
+
     fn unreadable(&self) -> Bytes {
         self.0.unreadable()
     }

@@ -295,16 +295,18 @@ impl<S: Service> State<S> {
     }
 
     /// Executes a read-only operation. The answer names all objects that it read, however many.
-    /// Returns the missing block if there is one.
+    /// Only the replier can send it if it is long. Returns the missing block if there is one.
     pub(super) fn query(
         &self,
         client: ClientId,
         session: SessionId,
         operation: &Bytes,
+        is_replier: bool,
     ) -> Result<Answer, Digest> {
         let context = Context { client, session, time: self.time, seq: self.executed };
         self.tree.objects();
-        let reading = self.service.query(&self.tree, &context, operation);
+        let query = if is_replier { S::query } else { S::query_digest };
+        let reading = query(&self.service, &self.tree, &context, operation);
         let objects = sorted(self.tree.objects().read);
         let answer = |Reading { result, version }| Answer::Read(result, version, objects);
         self.missed().map_or(Ok(reading.map_or(Answer::NotRead, answer)), Err)

@@ -1,9 +1,10 @@
 //! Repair of damaged blocks. Until a block is back, no operation that needs it is executed.
 
 use bftfs_proto::Digest;
+use bftfs_proto::contents::PIECE_BYTES;
 use bftfs_proto::engine::{Input, Record, To};
-use bftfs_proto::message::{Answer, Data, Fetch, Message, StateRoot, Tag};
-use bftfs_proto::types::{Principal, Seq, SessionId, SlotIndex};
+use bftfs_proto::message::{Answer, Data, Fetch, Message, Read, Reply, StateRoot, Tag};
+use bftfs_proto::types::{Principal, ReplicaId, Seq, SessionId, SlotIndex};
 use bftfs_state::Source as _;
 use bytes::Bytes;
 
@@ -14,9 +15,13 @@ const LONG: &[u8] = &[b'x'; 600];
 
 /// A replica at a checkpoint whose text is in one block, that block, and its content.
 fn with_a_block() -> (Node, Digest, Bytes) {
+    with_a_block_of(LONG)
+}
+
+fn with_a_block_of(text: &'static [u8]) -> (Node, Digest, Bytes) {
     let mut node = Node::new(1);
     node.order(1, &[&open(1, 9)]);
-    node.order(2, &[&append(1, LONG)]);
+    node.order(2, &[&append(1, text)]);
     (3..=K).for_each(|seq| drop(node.order(seq, &[])));
     let block = node.replica.tree().entry(b"text").and_then(|text| text.away()).expect("sealed");
     let bytes = node.blocks.get(&block).expect("kept");
@@ -102,6 +107,30 @@ fn a_fast_read_of_a_damaged_block_gets_no_reply_until_the_repair() {
     assert_eq!(wanted, Fetch::Block(block));
     node.receive(of, &Message::Data(Data::Block(block, bytes)));
     assert_eq!(answers(&node.receive(client(1), &read(2, GET))).len(), 1);
+}
+
+#[test]
+fn only_the_replier_of_a_fast_read_needs_its_whole_blocks() {
+    static TEXT_OF_A_PIECE: [u8; PIECE_BYTES] = [b'x'; PIECE_BYTES];
+    let (mut node, block, bytes) = with_a_block_of(&TEXT_OF_A_PIECE);
+    let [own, other] = [1, 2].map(ReplicaId).map(|replier| {
+        Message::Read(Read { session: SessionId(1), number: 1, operation: GET.into(), replier })
+    });
+    let reply_to = |node: &mut Node, read: &Message| {
+        node.receive(client(1), read).into_iter().find_map(|out| match out {
+            Out::Send(_, Message::Reply(reply), _) => Some(reply),
+            _ => None,
+        })
+    };
+    let whole = reply_to(&mut node, &own).expect("the block is intact");
+    assert!(matches!(&whole.answer, Some(Answer::Read(text, ..)) if text.to_bytes() == bytes));
+    node.blocks.damage(block);
+    assert_eq!(reply_to(&mut node, &other), Some(Reply { answer: None, ..whole.clone() }));
+    assert_eq!(node.replica.status().lacking, 0);
+    node.refuses(client(1), &own, "Damaged");
+    let (of, _) = asked(&mut node).expect("it fetches the block");
+    node.receive(of, &Message::Data(Data::Block(block, bytes)));
+    assert_eq!(reply_to(&mut node, &own).and_then(|reply| reply.answer), whole.answer);
 }
 
 #[test]

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use bftfs_proto::auth::{MacKey, PublicKey, Reject, Signature, Signer};
 use bftfs_proto::caching::{Caching, Scope};
 use bftfs_proto::config::Cluster;
-use bftfs_proto::contents::Contents;
+use bftfs_proto::contents::{Contents, PIECE_BYTES, WholePiece};
 use bftfs_proto::engine::{Input, Output, Record, To};
 use bftfs_proto::evidence::Evidence;
 use bftfs_proto::frame::{Verified, verify};
@@ -91,6 +91,16 @@ impl Service for Appends {
         state.note_read(TEXT.0);
         let reading = || Reading { result: Self::text(state).into(), version: context.time };
         (&operation[..] == GET).then(reading)
+    }
+
+    fn query_digest(&self, state: &Tree, context: &Context, operation: &Bytes) -> Option<Reading> {
+        let whole = state.entry(b"text").filter(|text| text.len() == PIECE_BYTES);
+        let Some(digest) = whole.and_then(|text| text.away()) else {
+            return self.query(state, context, operation);
+        };
+        state.note_read(TEXT.0);
+        let result = Contents::with_pieces("", vec![WholePiece::Unread(digest)]);
+        (&operation[..] == GET).then_some(Reading { result, version: context.time })
     }
 
     fn unreadable(&self) -> Bytes {

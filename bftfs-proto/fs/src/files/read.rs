@@ -2,11 +2,11 @@
 
 use alloc::vec::Vec;
 
-use bftfs_proto::contents::{Contents, PIECE_BYTES};
-use bftfs_state::{Shared, TreeEntry};
+use bftfs_proto::contents::{Contents, PIECE_BYTES, WholePiece};
+use bftfs_state::{MissingValue, TreeEntry, value_digest};
 
 use crate::attributes::Ino;
-use crate::files::data::pieces;
+use crate::files::data::{Piece, pieces};
 use crate::files::inode::check_regular;
 use crate::layout::{self, BLOCK_BYTES};
 use crate::operation::{Outcome, READ_BYTES_MAX, Response};
@@ -22,30 +22,54 @@ impl Reader<'_> {
         let wanted = u64::from(length.min(READ_BYTES_MAX));
         let length = usize::try_from(wanted.min(inode.size.saturating_sub(offset)));
         let length = length.expect("at most what is wanted");
-        let (mut data, mut blocks) = (Vec::new(), Vec::new());
+        // An answer is hashed in pieces from its end. They are blocks only if it ends with one.
+        let is_aligned = layout::place(offset + length as u64).1 == 0;
+        let mut start = Vec::with_capacity(if is_aligned { length % BLOCK_BYTES } else { length });
+        let mut whole = Vec::new();
         for piece in pieces(offset, length) {
             let block = self.entry(&layout::block_key(inode.fork, piece.index));
-            let is_whole = piece.length == BLOCK_BYTES;
-            let whole = block.filter(|block| is_whole && block.len() == BLOCK_BYTES);
-            if let Some(block) = whole.and_then(TreeEntry::share) {
-                blocks.push(block);
-                continue;
+            if !is_aligned || piece.length < BLOCK_BYTES {
+                append(&mut start, block, piece)?;
+            } else if let Some(block) = block.and_then(|block| self.as_piece(block)) {
+                whole.push(block);
+            } else {
+                let mut bytes = Vec::with_capacity(BLOCK_BYTES);
+                append(&mut bytes, block, piece)?;
+                whole.push(WholePiece::Made(bytes.into()));
             }
-            // Blocks are shared with the tree only if nothing else follows.
-            data.reserve(BLOCK_BYTES * blocks.len() + piece.length);
-            blocks.drain(..).for_each(|block: Shared| data.extend_from_slice(&block.bytes));
-            let end = data.len() + piece.length;
-            if let Some(block) = block.map(TreeEntry::try_read).transpose()? {
-                let there = piece.start.min(block.len())..piece.end().min(block.len());
-                data.extend_from_slice(&block[there]);
-            }
-            data.resize(end, 0);
         }
-        Ok(Response::Data(Contents::new(data, blocks)))
+        Ok(Response::Data(Contents::with_pieces(start, whole)))
+    }
+
+    /// A block as it is in the tree. `None` if it is short, or needed and missing.
+    fn as_piece(&self, block: TreeEntry<'_>) -> Option<WholePiece> {
+        if block.len() != BLOCK_BYTES {
+            return None;
+        }
+        if !self.is_for_digest {
+            return block.share().map(WholePiece::Shared);
+        }
+        // A block in memory has changed since the last checkpoint, and has no digest yet.
+        let digest = block.away().or_else(|| Some(value_digest(&block.try_read().ok()?)));
+        digest.map(WholePiece::Unread)
     }
 
     /// The length of a block; 0 if it is missing.
     pub(crate) fn block_len(&self, fork: u64, index: u64) -> usize {
         self.entry(&layout::block_key(fork, index)).map_or(0, |block| block.len())
     }
+}
+
+/// Appends a piece of a block, with zeros for what the block does not have.
+fn append(
+    bytes: &mut Vec<u8>,
+    block: Option<TreeEntry<'_>>,
+    piece: Piece,
+) -> Result<(), MissingValue> {
+    let end = bytes.len() + piece.length;
+    if let Some(block) = block.map(TreeEntry::try_read).transpose()? {
+        bytes.extend_from_slice(&block[piece.start.min(block.len())..piece.end().min(block.len())]);
+    }
+    bytes.resize(end, 0);
+    Ok(())
 }

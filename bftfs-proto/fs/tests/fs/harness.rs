@@ -84,7 +84,7 @@ impl Host {
         Self { service, tree, client, session, time, seq, checked: true, nudges, past }
     }
 
-    fn context(&self) -> Context {
+    pub(crate) fn context(&self) -> Context {
         Context { client: self.client, session: self.session, time: Wall(self.time), seq: self.seq }
     }
 

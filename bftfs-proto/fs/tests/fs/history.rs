@@ -3,6 +3,7 @@
 mod administration;
 mod changes;
 mod damage;
+mod digests;
 mod expiry;
 mod ledger;
 mod model;
