@@ -24,6 +24,7 @@
 //!
 //! Sections without a title are those of OSDI'99. `docs/protocol.md` has the rules of our own.
 
+mod long_reply;
 mod payload;
 mod request;
 mod succession;
@@ -418,7 +419,7 @@ impl Message {
     /// Encodes the message, without a MAC.
     #[must_use]
     pub fn encode(&self) -> Bytes {
-        codec::encode(self).into()
+        long_reply::encode(self).unwrap_or_else(|| codec::encode(self)).into()
     }
 
     /// The session to which a message between a client and a replica belongs, if any.
