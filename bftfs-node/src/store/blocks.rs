@@ -102,7 +102,8 @@ impl Shared {
             let place = self.index().find(digest);
             let (file, pack, at, len) = match place {
                 None => return Ok(None),
-                Some(Location::Pending(bytes)) => return Ok(Some(bytes)),
+                // It may be a slice of a frame, which an answer that is kept must not hold on to.
+                Some(Location::Pending(bytes)) => return Ok(Some(Bytes::copy_from_slice(&bytes))),
                 Some(Location::In(file, pack, at, len)) => (file, pack, at, len),
                 Some(Location::Lost) => {
                     let error = format!("block {digest} is lost");
@@ -274,6 +275,11 @@ impl Source for StoreBlocks {
         if cache && !self.0.cache.contains_key(&block.digest) {
             self.0.cache.insert(block.digest, Bytes::copy_from_slice(&block.bytes));
         }
+    }
+
+    fn keep_slice(&self, block: &Block) -> bool {
+        self.keep(block);
+        true
     }
 
     fn has(&self, digest: &Digest) -> bool {
