@@ -32,6 +32,10 @@ pub(crate) use tree::{Tree, choose as choose_tree};
 /// Options of `bftfs-bench andrew`.
 #[derive(Debug, Args)]
 #[command(mut_arg("columns", default_columns))]
+#[command(mut_arg("json", |json| json.help(
+    "Write the report as JSON. Without --columns, --delay and --rate, this also measures strict, \
+     ro-lookup and nr"
+)))]
 pub(crate) struct Options {
     #[command(flatten)]
     chosen: Chosen,
@@ -55,10 +59,6 @@ pub(crate) struct Options {
     /// Start every phase with cold caches: remount bftfs, drop the kernel's caches (needs root)
     #[arg(long)]
     cold: bool,
-    /// Write the report as JSON. Without --columns, --delay and --rate, this also measures strict,
-    /// ro-lookup and nr
-    #[arg(long, value_name = "FILE")]
-    json: Option<PathBuf>,
     /// Write the report as a self-contained HTML page with a chart
     #[arg(long, value_name = "FILE")]
     html: Option<PathBuf>,
@@ -82,7 +82,7 @@ fn default_columns(columns: Arg) -> Arg {
 /// written.
 pub(crate) fn run(options: &Options) -> Result<()> {
     let tree = tree::choose(options.tree.as_deref())?;
-    for file in [&options.json, &options.html].into_iter().flatten() {
+    for file in [&options.chosen.paths.json, &options.html].into_iter().flatten() {
         output::check_writable(file)?;
     }
     let pinning = options.chosen.pin()?;
@@ -99,7 +99,7 @@ pub(crate) fn run(options: &Options) -> Result<()> {
     let mut reports = Vec::new();
     for copies in &options.copies {
         let copies = usize::from(*copies);
-        let plan = Plan { disk: options.chosen.dir(), runs, copies, caches };
+        let plan = Plan { disk: &options.chosen.paths.dir, runs, copies, caches };
         let measured = run::run(&tree, &mut setup.targets, plan)?;
         let mut settings = machine::describe();
         settings.extend([
@@ -142,7 +142,7 @@ pub(crate) fn run(options: &Options) -> Result<()> {
 
 /// Writes a single report as an object, several as a list in the order of `--copies`.
 fn write(options: &Options, reports: &[Report]) -> Result<()> {
-    if let Some(file) = &options.json {
+    if let Some(file) = &options.chosen.paths.json {
         let text = match reports {
             [report] => serde_json::to_string_pretty(report)?,
             reports => serde_json::to_string_pretty(reports)?,

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::fs;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::str::FromStr;
 
 use anyhow::{Context as _, Result, bail, ensure};
@@ -19,7 +19,7 @@ use crate::passthrough::child::PassthroughChild;
 use crate::peers::{Peer, Peers};
 use crate::setting::{Setting, Settings};
 use crate::target::{External, Target};
-use crate::{interrupt, machine};
+use crate::{interrupt, machine, output};
 
 /// The columns of a benchmark that has no choice of its own.
 pub(crate) const USUAL: [&str; 3] = ["strict", "ro-lookup", "nr"];
@@ -59,9 +59,8 @@ pub(crate) struct Chosen {
         value_parser = clusters::replicas
     )]
     replicas: Vec<u32>,
-    /// Data directory of own columns, on a disk
-    #[arg(long, value_name = "DIR", default_value = "/var/tmp")]
-    dir: PathBuf,
+    #[command(flatten)]
+    pub paths: output::Paths,
     /// Run everything on these CPUs, including servers
     #[arg(long, value_name = "CPU,CPU", value_delimiter = ',')]
     pin: Option<Vec<usize>>,
@@ -75,11 +74,6 @@ impl Chosen {
             machine::pin(cpus)?;
         }
         Ok(machine::pinning(self.pin.as_deref()))
-    }
-
-    /// Returns the data directory of own columns.
-    pub(crate) fn dir(&self) -> &Path {
-        &self.dir
     }
 
     /// Returns own columns with each number of replicas, followed by the remaining peers.
@@ -218,10 +212,7 @@ pub(crate) fn set_up(chosen: &Chosen) -> Result<Setup> {
 /// # Errors
 /// Also if a column cannot run on the testbed.
 pub(crate) fn set_up_with(chosen: &Chosen, link: Option<Link>) -> Result<Setup> {
-    let dir =
-        tempfile::Builder::new().prefix("bftfs-bench-").tempdir_in(&chosen.dir).with_context(
-            || format!("--dir {}: cannot make a directory there", chosen.dir.display()),
-        )?;
+    let dir = chosen.paths.temporary()?;
     let columns = chosen.all();
     let wanted: Vec<_> = columns.iter().filter_map(Column::peer).collect();
     let testbed = link.map(|link| start_testbed(&columns, dir.path(), link)).transpose()?;

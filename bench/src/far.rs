@@ -1,7 +1,7 @@
 //! The default mount beside sshfs over long links, and many mounts of one cluster.
 
 use std::num::NonZeroU64;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result};
@@ -73,12 +73,9 @@ pub(crate) struct Options {
     /// every 30 s
     #[arg(long, value_name = "TIME", default_value = "30s", value_parser = time)]
     idle: Duration,
-    /// Data directory of the servers, on a disk
-    #[arg(long, value_name = "DIR", default_value = "/var/tmp")]
-    dir: PathBuf,
-    /// Write the report as JSON
-    #[arg(long, value_name = "FILE")]
-    json: Option<PathBuf>,
+    #[command(flatten)]
+    #[serde(flatten)]
+    paths: output::Paths,
 }
 
 /// A part of the benchmark.
@@ -125,13 +122,8 @@ fn time(text: &str) -> Result<Duration, String> {
 /// # Errors
 /// If something cannot be set up, a step fails, or contents differ from what was written.
 pub(crate) fn run(options: &Options) -> Result<()> {
-    if let Some(file) = &options.json {
-        output::check_writable(file)?;
-    }
-    let dir = tempfile::Builder::new().prefix("bftfs-bench-").tempdir_in(&options.dir);
-    let dir = dir.with_context(|| {
-        format!("--dir {}: cannot make a directory there", options.dir.display())
-    })?;
+    options.paths.check()?;
+    let dir = options.paths.temporary()?;
     let path = dir.path().canonicalize()?;
     FreeSpace::of(&path).require(options.disk_bytes(), "this run")?;
     let mut report = json!({"settings": machine::describe(), "options": options});
@@ -141,7 +133,7 @@ pub(crate) fn run(options: &Options) -> Result<()> {
         report["idle"] = json!(mounts::idle(options, &path)?);
     }
     say(format_args!("{} rounds, {}", options.rounds, machine::pinning(None)));
-    output::write_json(options.json.as_deref(), &report)
+    options.paths.write(&report)
 }
 
 /// Measures the chosen parts that run on the testbed, and adds them to `report`.

@@ -1,6 +1,5 @@
 //! Interleaved runs, their ratios, and the table.
 
-use std::path::Path;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result};
@@ -120,12 +119,12 @@ pub(crate) fn compare_steps<const N: usize>(
     Ok(figures)
 }
 
-/// Prints the figures, if there are any, and writes them to `file`. `notes` say what they cover.
+/// Prints the figures, if there are any, and writes the report. `notes` say what they cover.
 pub(crate) fn report(
     figures: &[Figure],
     notes: &str,
     options: &impl Serialize,
-    file: Option<&Path>,
+    paths: &output::Paths,
 ) -> Result<()> {
     if figures.is_empty() {
         return Ok(());
@@ -135,7 +134,7 @@ pub(crate) fn report(
     say(format_args!("{}\n{LEGEND}\n{notes}", output::right(table, 3)));
     say(machine::pinning(None));
     let report = json!({ "settings": machine::describe(), "options": options, "figures": figures });
-    output::write_json(file, &report)
+    paths.write(&report)
 }
 
 /// Parses a count of runs or of work, from 1 on.

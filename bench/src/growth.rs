@@ -1,6 +1,5 @@
 //! How costs grow: each thing that users scale, at a size N and at ten times that.
 
-use std::path::PathBuf;
 use std::time::Instant;
 
 use anyhow::{Context as _, Result, ensure};
@@ -36,12 +35,9 @@ pub(crate) struct Options {
     /// A factor for every N, such as 0.01 for a trial. 10 N stays within the file system's limits
     #[arg(long, value_name = "FACTOR", default_value_t = 1.0, value_parser = scale)]
     scale: f64,
-    /// Data directory of the servers, on a disk
-    #[arg(long, value_name = "DIR", default_value = "/var/tmp")]
-    dir: PathBuf,
-    /// Write the report as JSON
-    #[arg(long, value_name = "FILE")]
-    json: Option<PathBuf>,
+    #[command(flatten)]
+    #[serde(flatten)]
+    paths: output::Paths,
 }
 
 impl Options {
@@ -80,11 +76,7 @@ fn sizes(dimension: &Dimension, scale: f64) -> [u64; 2] {
 /// If something cannot be set up, a call fails, or a result is wrong. The other dimensions are
 /// measured all the same.
 pub(crate) fn run(options: &Options) -> Result<()> {
-    if let Some(file) = &options.json {
-        output::check_writable(file)?;
-    }
-    let dir = &options.dir;
-    ensure!(dir.is_dir(), "--dir {}: that is not a directory", dir.display());
+    options.paths.check()?;
     let chosen: Vec<_> = DIMENSIONS.iter().filter(|it| options.has(it)).collect();
     let progress = Progress::new(2 * chosen.len());
     let (mut results, mut failed) = (Vec::new(), Vec::new());
@@ -111,7 +103,7 @@ pub(crate) fn run(options: &Options) -> Result<()> {
         "dimensions": results,
         "failed": failed,
     });
-    output::write_json(options.json.as_deref(), &report)?;
+    options.paths.write(&report)?;
     ensure!(failed.is_empty(), "these failed:\n{}", failed.join("\n"));
     Ok(())
 }
@@ -122,7 +114,7 @@ fn measure(dimension: &Dimension, options: &Options, progress: &Progress) -> Res
         let label = format!("{}: {size} {}", dimension.name, dimension.unit);
         progress.begin(&label);
         let start = Instant::now();
-        let phases = Lab::start(&options.dir, options.scale).and_then(|mut lab| {
+        let phases = Lab::start(&options.paths.dir, options.scale).and_then(|mut lab| {
             (dimension.run)(&mut lab, size)?;
             lab.finish()
         });

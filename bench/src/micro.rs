@@ -1,7 +1,6 @@
 //! Latency, throughput and cost of single operations.
 
 use std::collections::BTreeMap;
-use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result};
@@ -10,7 +9,6 @@ use clap::Args;
 use serde_json::json;
 
 use crate::columns::{self, Chosen};
-use crate::output;
 use crate::progress::Progress;
 use crate::target::Target;
 use crate::{interrupt, machine};
@@ -63,9 +61,6 @@ pub(crate) struct Options {
     /// One small round as a functional test; its numbers are meaningless
     #[arg(long, conflicts_with_all = ["count", "rounds", "entries", "mebibytes"])]
     quick: bool,
-    /// Write the report as JSON
-    #[arg(long, value_name = "FILE")]
-    json: Option<PathBuf>,
 }
 
 /// The operation that is measured.
@@ -136,7 +131,7 @@ impl Plan {
 /// # Errors
 /// If a target cannot be set up or fails, or the file cannot be written.
 pub(crate) fn run(options: &Options) -> Result<()> {
-    options.json.as_deref().map_or(Ok(()), output::check_writable)?;
+    options.chosen.paths.check()?;
     let plan = Plan::new(options)?;
     let pinning = options.chosen.pin()?;
     let setup = columns::set_up(&options.chosen)?;
@@ -170,7 +165,7 @@ pub(crate) fn run(options: &Options) -> Result<()> {
     say(report.tables());
     unlike.into_iter().for_each(say);
     say(format_args!("{rounds} rounds of {} operations, {pinning}", plan.count));
-    output::write_json(options.json.as_deref(), &report)
+    options.chosen.paths.write(&report)
 }
 
 /// Returns every operation with every meaningful number in flight.

@@ -69,9 +69,6 @@ pub(crate) struct Options {
     /// Interleaved rounds over every target; medians are reported
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u16).range(1..))]
     rounds: u16,
-    /// Write the report as JSON
-    #[arg(long, value_name = "FILE")]
-    json: Option<PathBuf>,
 }
 
 /// Seconds by program, then by target, for cold and for warm caches.
@@ -83,12 +80,10 @@ type Times = BTreeMap<(usize, Caches), BTreeMap<String, Vec<f64>>>;
 /// If a target cannot be set up, or a program fails there or prints something else than in the
 /// original tree.
 pub(crate) fn run(options: &Options) -> Result<()> {
-    if let Some(file) = &options.json {
-        output::check_writable(file)?;
-    }
+    options.chosen.paths.check()?;
     let pinning = options.chosen.pin()?;
     let mut setup = columns::set_up(&options.chosen)?;
-    let original = tempfile::tempdir_in(options.chosen.dir())?;
+    let original = tempfile::tempdir_in(&options.chosen.paths.dir)?;
     let sizes = [("FILES", options.files), ("MEBIBYTES", options.mebibytes)];
     let sizes = sizes.map(|(name, value)| (name, value.to_string()));
     shell(original.path(), TREE, &sizes).context("cannot make the tree")?;
@@ -111,7 +106,7 @@ pub(crate) fn run(options: &Options) -> Result<()> {
     say(table(&order, &times));
     setup.settings.unlike(&order).into_iter().for_each(say);
     say(format_args!("{} files, {} rounds, {pinning}", options.files, options.rounds));
-    if let Some(file) = &options.json {
+    if let Some(file) = &options.chosen.paths.json {
         let rows: Vec<_> = times
             .iter()
             .map(|(&(program, caches), times)| {

@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 
-use anyhow::{Result, ensure};
+use anyhow::Result;
 use bftfs_dev::{Durability, MountMode};
 use bftfs_fs::Operation;
 use bftfs_fs::history::{HistoryChange, MANUAL_MAX, SCHEDULED_MAX};
@@ -57,12 +57,9 @@ pub(crate) struct Options {
     /// Size of the file that is removed
     #[arg(long, value_name = "BYTES", default_value = "4GiB")]
     large_bytes: Bytes,
-    /// Data directory of the servers, on a disk
-    #[arg(long, value_name = "DIR", default_value = "/var/tmp")]
-    dir: PathBuf,
-    /// Write the report as JSON
-    #[arg(long, value_name = "FILE")]
-    json: Option<PathBuf>,
+    #[command(flatten)]
+    #[serde(flatten)]
+    paths: output::Paths,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, ValueEnum)]
@@ -91,7 +88,7 @@ impl Options {
 
     fn plan(&self, replicas: u32) -> Plan {
         let (durability, mode) = (Durability::default(), MountMode::default());
-        Plan { parent: self.dir.clone(), replicas, durability, mode }
+        Plan { parent: self.paths.dir.clone(), replicas, durability, mode }
     }
 }
 
@@ -109,13 +106,10 @@ fn remove(number: u64) -> Operation {
 /// # Errors
 /// If something cannot be set up, or a call fails. What was measured until then is reported.
 pub(crate) fn run(options: &Options) -> Result<()> {
-    if let Some(file) = &options.json {
-        output::check_writable(file)?;
-    }
-    ensure!(options.dir.is_dir(), "--dir {}: that is not a directory", options.dir.display());
+    options.paths.check()?;
     let mut figures = Vec::new();
     let parts = [mounts::measure, large::measure, service::measure];
     let outcome = parts.iter().try_for_each(|measure| measure(options, &mut figures));
-    figure::report(&figures, NOTES, options, options.json.as_deref())?;
+    figure::report(&figures, NOTES, options, &options.paths)?;
     outcome
 }

@@ -1,6 +1,5 @@
 //! The cost of a replica's store.
 
-use std::path::PathBuf;
 use std::time::Instant;
 
 use anyhow::{Context as _, Result, ensure};
@@ -125,12 +124,8 @@ pub(crate) struct Options {
     /// memory: total size of the files
     #[arg(long, value_name = "BYTES", default_value = "20GiB")]
     contents_bytes: Bytes,
-    /// Directory for replicas and local files, on a disk
-    #[arg(long, value_name = "DIR", default_value = "/var/tmp")]
-    dir: PathBuf,
-    /// Write the report as JSON
-    #[arg(long, value_name = "FILE")]
-    json: Option<PathBuf>,
+    #[command(flatten)]
+    paths: output::Paths,
 }
 
 /// A part of the measurements.
@@ -193,7 +188,7 @@ impl Options {
 /// If a replica cannot be set up or fails, there is not enough space, or the report cannot be
 /// written.
 pub(crate) fn run(options: &Options) -> Result<()> {
-    options.json.as_deref().map_or(Ok(()), output::check_writable)?;
+    options.paths.check()?;
     ensure!(
         options.replicas == 1 || !options.wants(Part::Start),
         "--replicas {}: start measures a single replica, because others would answer in its place; \
@@ -209,10 +204,9 @@ pub(crate) fn run(options: &Options) -> Result<()> {
         ("mode", json!(options.mode.name())),
         ("replicas", json!(options.replicas)),
         ("durability", json!(options.durability.name())),
-        ("disk", json!(crate::local_disk::file_system(&options.dir))),
+        ("disk", json!(crate::local_disk::file_system(&options.paths.dir))),
     ]);
-    let dir = tempfile::Builder::new().prefix("bftfs-bench-").tempdir_in(&options.dir);
-    let dir = dir.with_context(|| format!("--dir {}", options.dir.display()))?;
+    let dir = options.paths.temporary()?;
     let plan = Plan {
         parent: dir.path().to_owned(),
         replicas: options.replicas,
@@ -222,7 +216,7 @@ pub(crate) fn run(options: &Options) -> Result<()> {
     let mut report = Report::new(settings);
     let measured = measure(options, &plan, &mut report);
     say(report.tables());
-    output::write_json(options.json.as_deref(), &report)?;
+    options.paths.write(&report)?;
     measured
 }
 

@@ -24,7 +24,7 @@ pub(super) fn measure(options: &Options, figures: &mut Vec<Figure>) -> Result<()
     }
     let bytes = options.large_bytes;
     // In the journal and the store of both.
-    FreeSpace::of(&options.dir).require(bytes.0.saturating_mul(4), "--large-bytes")?;
+    FreeSpace::of(&options.paths.dir).require(bytes.0.saturating_mul(4), "--large-bytes")?;
     let mut twins = [Testbed::new(&options.plan(1))?, Testbed::new(&options.plan(1))?];
     fill::run_parallel_with_progress(&format!("files of {bytes}"), 2, 2, |twin| {
         let path = twins[twin].point().join(FILE);

@@ -1,7 +1,7 @@
 //! Whether calls on a default mount get slower as a tree grows large or old.
 
 use std::fs::{self, File};
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 use anyhow::{Result, ensure};
 use bftfs_dev::{Durability, MountMode};
@@ -38,12 +38,9 @@ pub(crate) struct Options {
     /// old: files that were made and removed in the old tree
     #[arg(long, value_name = "N", default_value_t = 1 << 20, value_parser = up_to(100_000_000))]
     removed: usize,
-    /// Data directory of the servers, on a disk
-    #[arg(long, value_name = "DIR", default_value = "/var/tmp")]
-    dir: PathBuf,
-    /// Write the report as JSON
-    #[arg(long, value_name = "FILE")]
-    json: Option<PathBuf>,
+    #[command(flatten)]
+    #[serde(flatten)]
+    paths: output::Paths,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, ValueEnum)]
@@ -58,7 +55,7 @@ enum Part {
 impl Options {
     fn testbed(&self) -> Result<Testbed> {
         let (durability, mode) = (Durability::Replicated, MountMode::default());
-        Testbed::new(&Plan { parent: self.dir.clone(), replicas: 1, durability, mode })
+        Testbed::new(&Plan { parent: self.paths.dir.clone(), replicas: 1, durability, mode })
     }
 
     /// Compares two cases, after runs that do not count.
@@ -78,7 +75,7 @@ impl Options {
 /// # Errors
 /// If something cannot be set up, or a call fails. What was measured until then is reported.
 pub(crate) fn run(options: &Options) -> Result<()> {
-    options.json.as_deref().map_or(Ok(()), output::check_writable)?;
+    options.paths.check()?;
     let parts = if options.only.is_empty() { Part::value_variants() } else { &options.only };
     let mut figures = Vec::new();
     let outcome = parts.iter().try_for_each(|part| {
@@ -88,7 +85,7 @@ pub(crate) fn run(options: &Options) -> Result<()> {
         });
         Ok(())
     });
-    figure::report(&figures, NOTES, options, options.json.as_deref())?;
+    figure::report(&figures, NOTES, options, &options.paths)?;
     outcome
 }
 

@@ -1,7 +1,7 @@
 //! The effects on users when replicas crash, lie or return.
 
 use std::fmt;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result};
@@ -67,12 +67,8 @@ pub struct FaultsOptions {
     /// compared
     #[arg(long, default_value_t = 50, value_parser = clap::value_parser!(u32).range(1..=100_000))]
     crashes: u32,
-    /// Data directory of the clusters, on a disk
-    #[arg(long, value_name = "DIR", default_value = "/var/tmp")]
-    dir: PathBuf,
-    /// Write the report as JSON
-    #[arg(long, value_name = "FILE")]
-    json: Option<PathBuf>,
+    #[command(flatten)]
+    paths: output::Paths,
 }
 
 /// A part of the measurements.
@@ -127,7 +123,7 @@ impl FaultsOptions {
 /// # Errors
 /// If a cluster cannot be set up, does not recover, or the file cannot be written.
 pub fn run(options: &FaultsOptions) -> Result<()> {
-    options.json.as_deref().map_or(Ok(()), output::check_writable)?;
+    options.paths.check()?;
     let mut settings = machine::describe();
     settings.extend([
         ("pinning", json!(machine::pinning(None))),
@@ -138,8 +134,7 @@ pub fn run(options: &FaultsOptions) -> Result<()> {
         ("state_bytes", json!(options.state_bytes)),
         ("cluster", json!("4 replicas, strict, durability sync")),
     ]);
-    let dir = tempfile::Builder::new().prefix("bftfs-bench-").tempdir_in(&options.dir);
-    let dir = dir.with_context(|| format!("--dir {}", options.dir.display()))?;
+    let dir = options.paths.temporary()?;
     let mut report = Report::new(settings);
     if options.wants(Part::Kill) {
         report.kill = Some(kill::measure(dir.path(), options.kills.into())?);
@@ -160,7 +155,7 @@ pub fn run(options: &FaultsOptions) -> Result<()> {
         measure_lies(options, dir.path(), &mut report)?;
     }
     say(report.tables());
-    output::write_json(options.json.as_deref(), &report)
+    options.paths.write(&report)
 }
 
 /// Measures every behaviour once in each position per round.

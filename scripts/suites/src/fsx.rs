@@ -10,14 +10,14 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
 use bftfs_dev::harness::machine;
-use bftfs_dev::harness::output::table;
+use bftfs_dev::harness::output::{Paths, table};
 use bftfs_dev::harness::progress::Progress;
 use bftfs_dev::{MountGuard, MountMode, say};
 use clap::{Args, ValueEnum as _};
 use serde::Serialize;
 use serde_json::{Value, json};
 
-use crate::common::{CommonOptions, Testbed};
+use crate::common::Testbed;
 use crate::limited::{Finished, run};
 use crate::tool;
 
@@ -52,7 +52,7 @@ pub struct FsxOptions {
     #[arg(long = "mode", value_name = "MODE,MODE", value_delimiter = ',', value_enum)]
     modes: Vec<MountMode>,
     #[command(flatten)]
-    common: CommonOptions,
+    paths: Paths,
 }
 
 /// The whole report, as written to JSON.
@@ -81,7 +81,7 @@ struct Exercise {
 /// If fsx cannot run, or it failed in a mode.
 pub fn exercise(options: &FsxOptions) -> Result<()> {
     let program = tool::installed("fsx", VERSION)?;
-    let testbed = options.common.testbed()?;
+    let testbed = Testbed::start(&options.paths)?;
     let modes = if options.modes.is_empty() { MountMode::value_variants() } else { &options.modes };
     let seeds = options.operations.div_ceil(RUN_OPERATIONS);
     let progress = Progress::new(modes.len() * usize::try_from(seeds)?);
@@ -111,7 +111,7 @@ pub fn exercise(options: &FsxOptions) -> Result<()> {
     }
     drop(progress);
     say(report.table());
-    options.common.write(&report)?;
+    options.paths.write(&report)?;
     let failed = report.modes.values().filter(|exercise| exercise.failure.is_some()).count();
     ensure!(failed == 0, "fsx fails in {failed} modes");
     Ok(())

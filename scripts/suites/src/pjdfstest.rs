@@ -9,13 +9,13 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
 use bftfs_dev::harness::machine;
-use bftfs_dev::harness::output::table;
+use bftfs_dev::harness::output::{Paths, table};
 use bftfs_dev::{MountMode, say};
 use clap::Args;
 use serde::Serialize;
 use serde_json::{Value, json};
 
-use crate::common::{CommonOptions, Testbed};
+use crate::common::Testbed;
 use crate::ext4::Ext4;
 use crate::limited::run;
 use crate::tool;
@@ -54,7 +54,7 @@ pub struct PjdfstestOptions {
     #[arg(long, default_value_t = 20, value_parser = clap::value_parser!(u16).range(1..=600))]
     minutes: u16,
     #[command(flatten)]
-    common: CommonOptions,
+    paths: Paths,
 }
 
 /// The whole report, as written to JSON.
@@ -75,7 +75,7 @@ struct Report {
 /// If it cannot run, or a case passes on ext4 and not on bftfs.
 pub fn run_both(options: &PjdfstestOptions) -> Result<()> {
     let program = tool::installed("pjdfstest", VERSION)?;
-    let testbed = options.common.testbed()?;
+    let testbed = Testbed::start(&options.paths)?;
     let suite = Suite { program, filter: options.filter.clone(), minutes: options.minutes };
 
     let local = testbed.cluster.directory("ext4")?;
@@ -83,7 +83,7 @@ pub fn run_both(options: &PjdfstestOptions) -> Result<()> {
     if let Err(error) = &own {
         eprintln!(
             "cannot mount a private ext4, using {} instead: {error:#}",
-            options.common.dir.display()
+            options.paths.dir.display()
         );
     }
     let mount = testbed.mount_as("mnt", options.mode, &remounter(&testbed)?)?;
@@ -105,7 +105,7 @@ pub fn run_both(options: &PjdfstestOptions) -> Result<()> {
     worse.retain(|worse| undecided.iter().all(|(name, _)| name != worse));
     let report = Report { settings, ext4, bftfs, worse, undecided };
     say(report.tables());
-    options.common.write(&report)?;
+    options.paths.write(&report)?;
     ensure!(report.worse.is_empty(), "{} cases pass on ext4 and not on bftfs", report.worse.len());
     Ok(())
 }

@@ -7,13 +7,14 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Result, bail, ensure};
+use bftfs_dev::harness::output::Paths;
 use bftfs_dev::harness::progress::Progress;
 use bftfs_dev::harness::{local_disk, machine};
 use bftfs_dev::{MountGuard, MountMode, say};
 use clap::Args;
 use serde_json::json;
 
-use crate::common::{CommonOptions, Testbed};
+use crate::common::Testbed;
 
 mod catalog;
 mod contents;
@@ -52,7 +53,7 @@ pub struct WorkloadsOptions {
     #[arg(long)]
     list: bool,
     #[command(flatten)]
-    common: CommonOptions,
+    paths: Paths,
 }
 
 impl WorkloadsOptions {
@@ -99,7 +100,7 @@ pub fn run(options: &WorkloadsOptions, write_lua: fn(&Path) -> Result<()>) -> Re
     workspace.close()?;
     drop(progress);
     say(report.table());
-    options.common.write(&report)?;
+    options.paths.write(&report)?;
     let failed = report.failed();
     ensure!(failed.is_empty(), "failed: {}", failed.join(", "));
     Ok(())
@@ -115,7 +116,7 @@ struct Workspace {
 
 impl Workspace {
     fn new(options: &WorkloadsOptions, write_lua: fn(&Path) -> Result<()>) -> Result<Self> {
-        let testbed = options.common.testbed()?;
+        let testbed = Testbed::start(&options.paths)?;
         let input = testbed.cluster.directory("input")?;
         write_lua(&input.join("lua"))?;
         let shell = Shell::new(&input, &testbed.cluster.directory("logs")?, options.full)?;

@@ -35,16 +35,12 @@ pub struct RehearseOptions {
     /// Rehearse only these days
     #[arg(value_name = "DAY", value_enum)]
     days: Vec<Day>,
-    /// Data directory of the clusters, on a disk
-    #[arg(long, value_name = "DIR", default_value = "/var/tmp")]
-    dir: PathBuf,
+    #[command(flatten)]
+    paths: output::Paths,
     /// Directory with `bftfs-node` and `bftfs-mount` of an earlier release, from which `upgrade`
     /// begins
     #[arg(long, value_name = "DIR")]
     old: Option<PathBuf>,
-    /// Write the report as JSON
-    #[arg(long, value_name = "FILE")]
-    json: Option<PathBuf>,
 }
 
 /// What happens, and what the operator does.
@@ -94,9 +90,8 @@ struct Notice {
 /// # Errors
 /// If a call of a user failed, or the cluster is not whole in the end.
 pub fn run(options: &RehearseOptions) -> Result<()> {
-    options.json.as_deref().map_or(Ok(()), output::check_writable)?;
-    let dir = tempfile::Builder::new().prefix("bftfs-bench-").tempdir_in(&options.dir);
-    let dir = dir.with_context(|| format!("--dir {}", options.dir.display()))?;
+    options.paths.check()?;
+    let dir = options.paths.temporary()?;
     let days = if options.days.is_empty() { Day::value_variants() } else { &options.days };
     let progress = Progress::new(days.len());
     let mut notices = Vec::new();
@@ -113,7 +108,7 @@ pub fn run(options: &RehearseOptions) -> Result<()> {
         rows.add_row([day.name(), format!("{waited_ms:.0}"), format!("{mended_s:.1}")]);
     }
     say(right(rows, 1));
-    output::write_json(options.json.as_deref(), &notices)
+    options.paths.write(&notices)
 }
 
 fn rehearse(dir: &Path, day: Day, old: Option<PathBuf>) -> Result<Notice> {
