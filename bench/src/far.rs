@@ -17,6 +17,7 @@ use crate::{links, machine, output};
 
 mod limit;
 mod mounts;
+mod near;
 mod report;
 mod rounds;
 mod site;
@@ -28,8 +29,8 @@ use site::Site;
 /// Options of `bftfs-bench far`.
 #[derive(Debug, Args, Serialize)]
 pub(crate) struct Options {
-    /// The parts to measure; all by default. All but mounts need root, and install sshfs with
-    /// apt-get if it is missing
+    /// The parts to measure; by default all but bulk and near. All but mounts need root, and
+    /// install sshfs with apt-get if it is missing
     #[arg(long, value_name = "PART,PART", value_delimiter = ',')]
     only: Vec<Part>,
     /// Interleaved rounds over every column; medians are reported
@@ -47,13 +48,20 @@ pub(crate) struct Options {
     /// tree: files of 6 kB, ten to a directory
     #[arg(long, default_value_t = 300, value_parser = value_parser!(u32).range(1..))]
     files: u32,
-    /// large: the size of the file
+    /// large, bulk, near: the size of the file
     #[arg(long, value_name = "SIZE", default_value = "48MiB")]
     large_bytes: Bytes,
     /// large: how many of a thousand packets the link of the mounts' host loses
     #[arg(long, value_name = "PERMILLE", default_value_t = 0)]
     #[arg(value_parser = value_parser!(u16).range(..1000))]
     loss: u16,
+    /// near: the delay of each of the four replicas, in place of --delay
+    #[arg(long, value_name = "TIME,TIME", value_delimiter = ',', value_parser = links::delay)]
+    #[arg(default_value = "20ms,20ms,20ms,1ms")]
+    delays: Vec<Duration>,
+    /// near: roles that the last replica also plays. They need bftfs-node-byzantine
+    #[arg(long, value_name = "ROLE,ROLE", value_delimiter = ',')]
+    roles: Vec<String>,
     /// git: files in the repository, 100 to a directory
     #[arg(long, value_name = "FILES", default_value_t = 10_000)]
     #[arg(value_parser = value_parser!(u32).range(100..))]
@@ -86,6 +94,10 @@ enum Part {
     Tree,
     /// Write and read one large file, also beside plain TCP
     Large,
+    /// The same only in a new directory and beside TCP, which is quicker for a larger file
+    Bulk,
+    /// Read a large file while the last replica is near, down or lies
+    Near,
     /// git status, an incremental build and git checkout in a large repository
     Git,
     /// Many mounts on the loopback interface: in one directory, and idle
@@ -94,7 +106,8 @@ enum Part {
 
 impl Options {
     fn has(&self, part: Part) -> bool {
-        self.only.is_empty() || self.only.contains(&part)
+        let is_usual = !matches!(part, Part::Bulk | Part::Near);
+        (self.only.is_empty() && is_usual) || self.only.contains(&part)
     }
 
     /// Estimates the bytes that the chosen parts write on the testbed.
@@ -103,6 +116,8 @@ impl Options {
         let sizes = [
             (Part::Tree, u64::from(self.files) * rounds * (16 << 10)),
             (Part::Large, self.large_bytes.0.saturating_mul(2 * rounds)),
+            (Part::Bulk, self.large_bytes.0.saturating_mul(rounds)),
+            (Part::Near, self.large_bytes.0.saturating_mul(near::cases(self).len() as u64)),
             (Part::Git, u64::from(self.repository_files) * (8 << 10)),
         ];
         // Each replica has a journal and a store; sshfs and the original have a copy each.
@@ -127,6 +142,9 @@ pub(crate) fn run(options: &Options) -> Result<()> {
     let path = dir.path().canonicalize()?;
     FreeSpace::of(&path).require(options.disk_bytes(), "this run")?;
     let mut report = json!({"settings": machine::describe(), "options": options});
+    if options.has(Part::Near) {
+        report["near"] = json!(near::measure(options, &path)?);
+    }
     on_testbed(options, &path, &mut report)?;
     if options.has(Part::Mounts) {
         report["drops"] = json!(mounts::drops(options, &path)?);
@@ -139,7 +157,12 @@ pub(crate) fn run(options: &Options) -> Result<()> {
 /// Measures the chosen parts that run on the testbed, and adds them to `report`.
 fn on_testbed(options: &Options, dir: &Path, report: &mut serde_json::Value) -> Result<()> {
     // git is the last: it changes the delay, which misleads the replicas' congestion control.
-    let parts = [(Part::Tree, steps::TREE), (Part::Large, steps::LARGE), (Part::Git, steps::GIT)];
+    let parts = [
+        (Part::Tree, steps::TREE),
+        (Part::Large, steps::LARGE),
+        (Part::Bulk, steps::BULK),
+        (Part::Git, steps::GIT),
+    ];
     let parts: Vec<_> = parts.into_iter().filter(|(part, _)| options.has(*part)).collect();
     if parts.is_empty() {
         return Ok(());

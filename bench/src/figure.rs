@@ -12,7 +12,7 @@ use crate::progress::Progress;
 use crate::stats::{self, Summary};
 use crate::{bytes, interrupt, machine, output, procstat};
 
-const LEGEND: &str = "Times are medians. A ratio is the median of the ratios within each run.";
+const LEGEND: &str = "Values are medians. A ratio is the median of the ratios within each run.";
 
 /// Seconds of wall time and of CPU time.
 pub(crate) type Times = [f64; 2];
@@ -31,7 +31,7 @@ pub(crate) struct Figure {
     what: String,
     /// `CASE / BASE`.
     cases: String,
-    /// Ends with the unit: `seconds` or `bytes`.
+    /// Ends with the unit: `seconds`, `bytes`, `rate` (bytes per second) or `per byte`.
     quantity: &'static str,
     value: f64,
     base: f64,
@@ -66,6 +66,10 @@ impl Figure {
         let [value, base] = [self.value, self.base].map(|number| {
             if self.quantity.ends_with("bytes") {
                 bytes::show(number)
+            } else if self.quantity.ends_with("rate") {
+                format!("{:.1} MB/s", number / 1e6)
+            } else if self.quantity.ends_with("per byte") {
+                format!("{number:.3}")
             } else {
                 format!("{:.2?}", Duration::from_secs_f64(number))
             }
@@ -93,7 +97,18 @@ pub(crate) fn compare_steps<const N: usize>(
     steps: [&str; N],
     cases: &[String],
     runs: usize,
-    mut measure: impl FnMut(usize, usize) -> Result<Vec<Times>>,
+    measure: impl FnMut(usize, usize) -> Result<Vec<Times>>,
+) -> Result<Vec<Figure>> {
+    compare_quantities(steps, ["wall seconds", "CPU seconds"], cases, runs, measure)
+}
+
+/// As [`compare_steps`], for any quantities.
+pub(crate) fn compare_quantities<const N: usize, const Q: usize>(
+    steps: [&str; N],
+    quantities: [&'static str; Q],
+    cases: &[String],
+    runs: usize,
+    mut measure: impl FnMut(usize, usize) -> Result<Vec<[f64; Q]>>,
 ) -> Result<Vec<Figure>> {
     let what = &steps.join(", ");
     let (progress, start) = (Progress::new(1), Instant::now());
@@ -110,13 +125,20 @@ pub(crate) fn compare_steps<const N: usize>(
     for (case, name) in cases.iter().enumerate().skip(1) {
         let names = format!("{name} / {}", cases[0]);
         for (step, what) in steps.into_iter().enumerate() {
-            for (at, quantity) in ["wall seconds", "CPU seconds"].into_iter().enumerate() {
+            for (at, quantity) in quantities.into_iter().enumerate() {
                 let pairs = times.iter().map(|run| [0, case].map(|side| run[side][step][at]));
                 figures.push(Figure::new(what, &names, quantity, &Vec::from_iter(pairs)));
             }
         }
     }
     Ok(figures)
+}
+
+/// Prints a table of the figures, and `notes` below it.
+pub(crate) fn print(figures: &[Figure], notes: &str) {
+    let mut table = output::table(["", "case / base", "", "case", "base", "ratio", "IQR"]);
+    table.add_rows(figures.iter().map(Figure::cells));
+    say(format_args!("{}\n{LEGEND}\n{notes}", output::right(table, 3)));
 }
 
 /// Prints the figures, if there are any, and writes the report. `notes` say what they cover.
@@ -129,9 +151,7 @@ pub(crate) fn report(
     if figures.is_empty() {
         return Ok(());
     }
-    let mut table = output::table(["", "case / base", "", "case", "base", "ratio", "IQR"]);
-    table.add_rows(figures.iter().map(Figure::cells));
-    say(format_args!("{}\n{LEGEND}\n{notes}", output::right(table, 3)));
+    print(figures, notes);
     say(machine::pinning(None));
     let report = json!({ "settings": machine::describe(), "options": options, "figures": figures });
     paths.write(&report)

@@ -27,6 +27,7 @@ mod passthrough;
 mod peers;
 mod procstat;
 mod programs;
+mod sequential;
 mod setting;
 mod snapshots;
 mod store;

@@ -1,6 +1,7 @@
 //! Latency, throughput and cost of single operations.
 
 use std::collections::BTreeMap;
+use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result};
@@ -14,6 +15,7 @@ use crate::target::Target;
 use crate::{interrupt, machine};
 
 mod direct;
+mod large;
 mod load;
 mod ops;
 mod report;
@@ -61,6 +63,12 @@ pub(crate) struct Options {
     /// One small round as a functional test; its numbers are meaningless
     #[arg(long, conflicts_with_all = ["count", "rounds", "entries", "mebibytes"])]
     quick: bool,
+    /// Compare only the sequential write and a cold read, with the programs of an earlier release
+    /// in this directory, on new clusters with default mounts
+    #[arg(long, value_name = "DIR")]
+    #[arg(conflicts_with_all = ["targets", "pids", "columns", "peers", "replicas", "pin"])]
+    #[arg(conflicts_with_all = ["only", "in_flight", "count", "entries", "minutes"])]
+    old: Option<PathBuf>,
 }
 
 /// The operation that is measured.
@@ -134,6 +142,9 @@ pub(crate) fn run(options: &Options) -> Result<()> {
     options.chosen.paths.check()?;
     let plan = Plan::new(options)?;
     let pinning = options.chosen.pin()?;
+    if let Some(old) = &options.old {
+        return large::run(old, plan.sizes.mebibytes, plan.rounds, &options.chosen.paths);
+    }
     let setup = columns::set_up(&options.chosen)?;
     let cases = cases(options);
     let subjects = setup.targets.iter().map(Subject::new).collect::<Result<Vec<_>>>()?;

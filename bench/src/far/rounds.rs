@@ -31,11 +31,13 @@ pub(super) fn measure(
         ("LARGE_BYTES", options.large_bytes.0.to_string().into()),
         ("REPOSITORY_FILES", options.repository_files.to_string().into()),
     ]);
-    shell.run(&source, plan.source).context("cannot make the originals")?;
     let (rounds, columns) = (usize::from(options.rounds), plan.columns.len());
     let mut rows: Vec<_> = plan.steps.iter().map(|step| Row::new(step.name)).collect();
     let progress = Progress::new(rounds * columns * plan.steps.len());
     for (round, turn) in (0..rounds).flat_map(|round| (0..columns).map(move |turn| (round, turn))) {
+        if turn == 0 && (round == 0 || plan.renews) {
+            shell.run(&source, plan.source).context("cannot make the originals")?;
+        }
         let column = plan.columns[(round + turn) % columns];
         let own = format!("{}-{}", plan.name, column.name());
         let mut shell = shell.clone();

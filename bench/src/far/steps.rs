@@ -13,6 +13,8 @@ pub(super) struct Plan {
     pub columns: &'static [Column],
     /// Makes the originals, in `$SOURCE`.
     pub source: &'static str,
+    /// Whether each round has new originals: bftfs stores no block that it has already.
+    pub renews: bool,
     /// Runs before each round of a column, untimed and without the links' delay.
     pub prepare: Option<&'static str>,
     pub steps: &'static [Step],
@@ -70,6 +72,7 @@ pub(super) const TREE: Plan = Plan {
         done
         cp -r tree appended
         for file in appended/*/*/*; do echo 'int more;' >>$file; done"#,
+    renews: false,
     prepare: None,
     steps: &[
         Step::cold("copy in, fsync", r#"cp -r "$SOURCE/tree" $NEW; sync $NEW"#).needed(),
@@ -90,24 +93,35 @@ pub(super) const TREE: Plan = Plan {
 /// The file of [`LARGE`] in `$SOURCE`.
 pub(super) const LARGE_FILE: &str = "large";
 
+const WRITE_NEW: Step = Step::cold(
+    "write in a new directory, fsync",
+    r#"mkdir $NEW.d; dd if="$SOURCE/large" of=$NEW.d/large bs=1M conv=fsync"#,
+)
+.like(Transfer::ToAll);
+const READ_NEW: &str = r#"cmp "$SOURCE/large" $NEW.d/large"#;
+
 /// One large file.
 pub(super) const LARGE: Plan = Plan {
     name: "large",
     columns: &[Column::Bftfs, Column::Sshfs, Column::Tcp],
     source: "head -c $LARGE_BYTES /dev/urandom >large",
+    renews: true,
     prepare: None,
     steps: &[
         Step::cold("write in the root, fsync", r#"dd if="$SOURCE/large" of=$NEW bs=1M conv=fsync"#)
             .needed()
             .like(Transfer::ToAll),
-        Step::cold(
-            "write in a new directory, fsync",
-            r#"mkdir $NEW.d; dd if="$SOURCE/large" of=$NEW.d/large bs=1M conv=fsync"#,
-        )
-        .check(r#"cmp "$SOURCE/large" $NEW.d/large"#)
-        .like(Transfer::ToAll),
+        WRITE_NEW.check(READ_NEW),
         Step::cold("read, cold", r#"cmp "$SOURCE/large" $NEW"#).like(Transfer::FromOne),
     ],
+};
+
+/// [`LARGE`] without its slow steps and columns.
+pub(super) const BULK: Plan = Plan {
+    name: "bulk",
+    columns: &[Column::Bftfs, Column::Tcp],
+    steps: &[WRITE_NEW.needed(), Step::cold("read, cold", READ_NEW).like(Transfer::FromOne)],
+    ..LARGE
 };
 
 const STATUS: &str = r#"cd $OWN; changed=$(git status --porcelain); test -z "$changed""#;
@@ -148,6 +162,7 @@ pub(super) const GIT: Plan = Plan {
         make -r
         sleep 1
         git status"#,
+    renews: false,
     prepare: Some(
         r#"
         test -d $OWN || cp -r --preserve=timestamps "$SOURCE/repository" $OWN

@@ -10,7 +10,10 @@ use std::os::unix::fs::FileExt as _;
 use std::path::Path;
 
 use anyhow::{Context as _, Result, ensure};
-use rustix::fs::{Advice, AtFlags, Dir, Mode, OFlags};
+use rustix::fs::{AtFlags, Dir, Mode, OFlags};
+
+use crate::fill::CHUNK_BYTES;
+use crate::sequential::Sequential;
 
 /// Size of a small read or write.
 const BLOCK_BYTES: usize = 4 << 10;
@@ -18,10 +21,6 @@ const BLOCK_BYTES: usize = 4 << 10;
 const FILE_BLOCKS: u64 = 256;
 /// Distance between consecutive blocks: odd, so that all are visited, and far from sequential.
 const BLOCK_STRIDE: u64 = 97;
-/// Size of a sequential read or write.
-const CHUNK_BYTES: usize = 1 << 20;
-/// Where programs that read or write as much at once let their buffers begin.
-const PAGE_BYTES: usize = 4 << 10;
 
 /// A file operation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -131,8 +130,12 @@ impl FileOp {
             Self::WriteFsync => write(dir, true)?,
             Self::Rename => rename(at)?,
             Self::Readdir => readdir(at, sizes.entries)?,
-            Self::SequentialWrite => sequential_write(dir, steps)?,
-            Self::SequentialRead => sequential_read(dir, steps)?,
+            Self::SequentialWrite => Box::new(Sequential::new(dir, steps).writer()?),
+            Self::SequentialRead => {
+                let file = Sequential::new(dir, steps);
+                file.write()?;
+                Box::new(file.reader()?)
+            }
         })
     }
 
@@ -267,45 +270,6 @@ fn readdir(at: OwnedFd, entries: usize) -> Result<Step> {
     Ok(Box::new(move |_| {
         let found = list(&at)?;
         ensure!(found == entries, "the listing had {found} entries, not {entries}");
-        Ok(())
-    }))
-}
-
-/// The chunk within a buffer that is a page longer. It begins at a page: the kernel would send any
-/// other one to a FUSE file system in two requests.
-fn chunk_in(buffer: &mut [u8]) -> &mut [u8] {
-    let start = buffer.as_ptr().align_offset(PAGE_BYTES);
-    &mut buffer[start..start + CHUNK_BYTES]
-}
-
-fn sequential_write(dir: &Path, steps: usize) -> Result<Step> {
-    let file = File::create_new(dir.join("file"))?;
-    let mut buffer = vec![0x5a; CHUNK_BYTES + PAGE_BYTES];
-    Ok(Box::new(move |index| {
-        let chunk = chunk_in(&mut buffer);
-        chunk[..size_of::<u64>()].copy_from_slice(&(index as u64).to_le_bytes());
-        file.write_all_at(chunk, (index * CHUNK_BYTES) as u64)?;
-        if index + 1 == steps {
-            file.sync_all()?;
-        }
-        Ok(())
-    }))
-}
-
-fn sequential_read(dir: &Path, steps: usize) -> Result<Step> {
-    let mut fill = sequential_write(dir, steps)?;
-    for index in 0..steps {
-        fill(index)?;
-    }
-    drop(fill);
-    let file = File::open(dir.join("file"))?;
-    // This drops only the target's own pages; the layers below may still have the data in memory.
-    rustix::fs::fadvise(&file, 0, None, Advice::DontNeed)?;
-    let mut buffer = vec![0; CHUNK_BYTES + PAGE_BYTES];
-    Ok(Box::new(move |index| {
-        let chunk = chunk_in(&mut buffer);
-        file.read_exact_at(chunk, (index * CHUNK_BYTES) as u64)?;
-        ensure!(chunk.starts_with(&(index as u64).to_le_bytes()), "chunk {index} is wrong");
         Ok(())
     }))
 }

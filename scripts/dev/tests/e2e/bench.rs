@@ -156,6 +156,25 @@ mod long {
     use crate::lab::with_more_options;
 
     #[test]
+    fn a_large_file_is_compared_between_two_releases() -> Result<()> {
+        let old = format!("--old={}", find("bftfs-node")?.with_file_name("").display());
+        let (report, text) = run_and_read(&["micro", "--quick", &old])?;
+        assert_eq!(report["figures"].as_array().map(Vec::len), Some(12), "{text}");
+        let written = &report["figures"][5];
+        assert_eq!(written["quantity"], "replicas write per byte");
+        assert!(written["value"].as_f64() > Some(3.0), "the journals of a quorum: {text}");
+        Ok(())
+    }
+
+    #[test]
+    fn the_near_replica_has_a_share_unless_it_is_down() -> Result<()> {
+        let report = run(&["far", "--only=near", "--rounds=1", "--large-bytes=4MiB"])?;
+        let share = &report["near"][1];
+        assert!(share["base"] == 0.0 && share["value"].as_f64() > Some(0.0), "{share}");
+        Ok(())
+    }
+
+    #[test]
     fn large_and_old_trees_are_compared_with_small_and_new_ones() -> Result<()> {
         let sizes = "trees --runs=2 --sample=10 --files=55 --base-files=20 --removed=30";
         let (report, text) = run_and_read(&Vec::from_iter(sizes.split(' ')))?;
