@@ -1,6 +1,7 @@
 //! The system calls behind each operation.
 
 mod database;
+mod large;
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, ErrorKind, Read as _, Write as _};
@@ -61,6 +62,9 @@ impl Program {
             (Action::Make, Kind::Database) => sqlite(path, "CREATE TABLE t(id UNIQUE, filler);"),
             (Action::Make, _) => tried("mkdir", fs::create_dir(path)).map(done),
             (Action::Change { .. }, Kind::Tree) => copy(path, &op.path).map(done),
+            (Action::Change { sync, .. }, Kind::Large) => {
+                large::write(path, &op.path, sync).map(done)
+            }
             (Action::Change { id, .. }, Kind::Database) => commit(path, id, self.clock),
             (Action::Change { id, sync, wait }, Kind::Flocked | Kind::Locked) => {
                 self.append_locked(path, op.kind, id, sync, wait)
@@ -69,6 +73,7 @@ impl Program {
                 change_name(path, op.kind, id, sync).map(done)
             }
             (Action::Change { id, sync, .. }, kind) => change_file(path, kind, id, sync).map(done),
+            (Action::Read, Kind::Large) => large::compare(path, &op.path),
             (Action::Read, Kind::Tree) => compare(path, &op.path, false),
             (Action::Inspect, Kind::Tree) => compare(path, &op.path, true),
             (Action::Inspect, Kind::Database) => self.inspect_database(path),

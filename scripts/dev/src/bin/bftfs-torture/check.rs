@@ -102,7 +102,7 @@ pub(crate) fn round(calls: &[Call], episodes: &[Episode]) -> Verdict {
             Kind::Contents | Kind::Replaced | Kind::Symlink | Kind::Attribute | Kind::Size => {
                 registers::check(calls, &excuses, &mut verdict);
             }
-            Kind::Tree => tree(calls, &excuses, &mut verdict),
+            Kind::Tree | Kind::Large => tree(calls, &excuses, &mut verdict),
             Kind::Directory | Kind::Snapshot => {}
         }
     }
@@ -125,7 +125,7 @@ fn locks(calls: &[&Call], excuses: &Excuses<'_>, verdict: &mut Verdict) {
     }
 }
 
-/// A tree is whole once its copy has returned, or another mount has seen it whole.
+/// A tree or a segment is whole once its copy has returned, or another mount has seen it whole.
 fn tree(calls: &[&Call], excuses: &Excuses<'_>, verdict: &mut Verdict) {
     let Some(copy) = calls.iter().find(|call| call.id().is_some()) else { return };
     let seen = calls.iter().filter(|c| c.outcome == Outcome::Whole && c.mount != copy.mount);

@@ -37,6 +37,9 @@ pub(crate) const GOOD_LINK: Link =
 /// The mount whose client is confined to [`SUBTREE`], in which all work is done.
 pub(crate) const CONFINED: usize = 2;
 const SUBTREE: &str = "work";
+/// The mount that runs the earlier release in a mixed cluster, and all hosts that do.
+pub(crate) const OLD_MOUNT: usize = 1;
+const OLD_HOSTS: [&str; 3] = [REPLICAS[0], REPLICAS[2], MOUNTS[OLD_MOUNT]];
 /// The program of replicas that lie.
 pub(crate) const LIAR: &str = "bftfs-node-byzantine";
 /// Time that a process has to mount, or to send what it has and end.
@@ -48,6 +51,8 @@ pub(crate) struct Cluster {
     /// Whether a call has not returned.
     pub(crate) hangs: AtomicBool,
     programs: PathBuf,
+    /// The programs of the earlier release, if the cluster is mixed.
+    pub(crate) old: Option<PathBuf>,
     /// Whether several organisations own it.
     is_joint: bool,
     testbed: Mutex<Testbed>,
@@ -64,7 +69,13 @@ pub(crate) struct Cluster {
 }
 
 impl Cluster {
-    pub(crate) fn start(dir: &Path, programs: &Path, clock: Clock, is_joint: bool) -> Result<Self> {
+    pub(crate) fn start(
+        dir: &Path,
+        programs: &Path,
+        old: Option<PathBuf>,
+        clock: Clock,
+        is_joint: bool,
+    ) -> Result<Self> {
         let testbed = Testbed::start_with(&dir.join("testbed"), GOOD_LINK, Isolation::Network)?;
         fs::create_dir(dir.join("logs"))?;
         let hosts = REPLICAS.into_iter().chain(SPARES).chain(MOUNTS);
@@ -74,6 +85,7 @@ impl Cluster {
             clock,
             hangs: AtomicBool::new(false),
             programs: programs.to_owned(),
+            old,
             is_joint,
             testbed: Mutex::new(testbed),
             members: Mutex::new(REPLICAS.to_vec()),
@@ -118,9 +130,10 @@ impl Cluster {
         log(&self.dir, host)
     }
 
-    /// Blocks all that replicas and mounts log, until `wait` returns.
+    /// Blocks all that replicas and mounts log, until `wait` returns. 0.2.0 does not bear that.
     pub(crate) fn with_stalled_logs(&self, wait: impl FnOnce()) -> Result<()> {
-        let stalled = self.pipes.values().try_for_each(LogPipe::stall).map(|()| wait());
+        let mut pipes = self.pipes.iter().filter(|(host, _)| self.old_on(host).is_none());
+        let stalled = pipes.try_for_each(|(_, pipe)| pipe.stall()).map(|()| wait());
         self.pipes.values().for_each(LogPipe::resume);
         Ok(stalled?)
     }
@@ -174,7 +187,7 @@ impl Cluster {
         // Without a quorum the program gives up after some seconds.
         let began = self.clock.now();
         while Duration::from_micros(self.clock.now() - began) < PATIENCE {
-            let mut command = self.program("bftfs-mount", &[]);
+            let mut command = self.program_of(host, "bftfs-mount", &[]);
             command.args(credentials(&format!("keys/client-{host}"), "client")).arg(&point);
             self.spawn(host, command)?;
             wait_until(PATIENCE, || is_mounted(&point) || self.status(host).is_some());
@@ -216,8 +229,9 @@ impl Cluster {
 
     /// Makes a backup beside a running replica, and stops all.
     fn back_up(&self) -> Result<()> {
-        let mut backup = self.program("bftfs-node", &["backup", "--cluster", "keys/cluster.toml"]);
         let host = self.members()[0];
+        let mut backup =
+            self.program_of(host, "bftfs-node", &["backup", "--cluster", "keys/cluster.toml"]);
         backup.args(["--to", "backups", "--data"]).arg(Path::new("data").join(host));
         self.run(host, backup)?;
         self.stop_replicas(0)
@@ -261,12 +275,15 @@ impl Cluster {
         self.dir.join("mnt").join(MOUNTS[mount])
     }
 
-    /// Makes the data directories with this command, and starts the replicas.
+    /// Makes the data directories with this command of the first replica's release, and
+    /// starts the replicas.
     fn format(&self, command: &[&str]) -> Result<()> {
         fs::create_dir(self.dir.join("data"))?;
         let hosts = self.members();
         for host in &hosts {
-            self.run(host, self.node(command, host))?;
+            let mut format = self.program_of(REPLICAS[0], "bftfs-node", command);
+            format.args(self.node(&[], host).get_args());
+            self.run(host, format)?;
         }
         hosts.into_iter().try_for_each(|host| self.start_replica(host))
     }
@@ -286,7 +303,7 @@ impl Cluster {
     }
 
     fn node(&self, arguments: &[&str], host: &str) -> Command {
-        let mut command = self.program("bftfs-node", arguments);
+        let mut command = self.program_of(host, "bftfs-node", arguments);
         command.args(["--data", &format!("data/{host}")]);
         command.args(credentials(&format!("etc/{host}"), "replica"));
         command
@@ -296,6 +313,17 @@ impl Cluster {
         let mut command = Command::new(self.programs.join(name));
         command.args(arguments);
         command
+    }
+
+    /// As [`program`](Self::program), in the release of a host.
+    fn program_of(&self, host: &str, name: &str, arguments: &[&str]) -> Command {
+        let mut command = Command::new(self.old_on(host).unwrap_or(&self.programs).join(name));
+        command.args(arguments);
+        command
+    }
+
+    fn old_on(&self, host: &str) -> Option<&PathBuf> {
+        self.old.as_ref().filter(|_| OLD_HOSTS.contains(&host))
     }
 
     /// Has a command run in the network of a host, with that host's log.

@@ -78,6 +78,8 @@ pub(crate) enum Kind {
     Size,
     /// A tree of files that is copied in once.
     Tree,
+    /// A segment of a large file, which is written once. The path is `DIRECTORY/NUMBER`.
+    Large,
     /// A directory that contains the others.
     Directory,
     /// A list: a log in a retained directory.
@@ -173,9 +175,9 @@ pub(crate) enum Outcome {
     Refused,
     List(Vec<u32>),
     Value(Option<u32>),
-    /// A tree is as its source.
+    /// A tree or a segment is as its source.
     Whole,
-    /// Files of a tree, or their ends, are missing.
+    /// Files of a tree, their ends, or the end of a segment are missing.
     Partial(String),
     /// A line for each file.
     Files(Vec<String>),

@@ -58,6 +58,13 @@ struct Cli {
     /// The directory with bftfs-node, bftfs-mount and bftfs-certs [default: those of this build]
     #[arg(long, value_name = "DIR")]
     programs: Option<PathBuf>,
+    /// The directory with those of 0.2.0, which found the cluster, and run two replicas and a mount
+    // Beside a liar, replicas of 0.2.0 may give stale reads.
+    #[arg(long, value_name = "DIR", conflicts_with = "hostile")]
+    old: Option<PathBuf>,
+    /// Each mount also writes large files, which the others read
+    #[arg(long)]
+    large: bool,
     /// Where the directory of the run is made. It is kept if the run fails [default: /tmp]
     #[arg(long, value_name = "DIR")]
     dir: Option<PathBuf>,
@@ -120,6 +127,7 @@ fn torture(cli: Cli) -> Result<ExitCode> {
         let _ended = io::copy(&mut io::stdin(), &mut io::sink());
         process::exit(1)
     });
+    let old = cli.old.map(|old| programs(Some(old), false)).transpose()?;
     let programs = programs(cli.programs, cli.hostile)?;
     let sqlite = Command::new("sqlite3").arg("-version").output();
     sqlite.context("cannot run sqlite3: apt-get install sqlite3")?;
@@ -137,8 +145,8 @@ fn torture(cli: Cli) -> Result<ExitCode> {
     };
     let began = humantime::format_rfc3339_millis(SystemTime::now()).to_string();
     let clock = Clock::start();
-    let mut report = Report { seed, began, ..Report::default() };
-    let ran = Cluster::start(&dir, &programs, clock, cli.joint).and_then(|cluster| {
+    let mut report = Report { seed, began, large: cli.large, ..Report::default() };
+    let ran = Cluster::start(&dir, &programs, old, clock, cli.joint).and_then(|cluster| {
         let ran =
             Run::new(&cluster, &mut report, temper).and_then(|mut run| run.torture(cli.minutes));
         let stopped = cluster.stop();

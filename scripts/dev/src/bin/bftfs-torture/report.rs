@@ -41,6 +41,8 @@ pub(crate) struct Report {
     pub(crate) handovers: usize,
     /// Whether the cluster has snapshots and retention.
     pub(crate) keeps_past: bool,
+    /// Whether large files are written.
+    pub(crate) large: bool,
     /// Both during the faults.
     pub(crate) removed_snapshots: usize,
     pub(crate) refused_attacks: usize,
@@ -107,6 +109,7 @@ impl Report {
     pub(crate) fn idle(&self) -> Vec<Kind> {
         let idle = |work: &Work| work.changes == 0 || work.reads == 0;
         workload::kinds(self.keeps_past)
+            .chain(self.large.then_some(Kind::Large))
             .filter(|kind| self.work.get(kind).is_none_or(idle))
             .collect()
     }

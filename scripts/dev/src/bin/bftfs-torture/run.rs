@@ -11,7 +11,7 @@ use serde::Serialize;
 
 use crate::agent::Agent;
 use crate::check;
-use crate::cluster::{CONFINED, Cluster};
+use crate::cluster::{CONFINED, Cluster, OLD_MOUNT};
 use crate::history::{Action, Call, Episode, Kind, MOUNTS, Micros, Op, Outcome, SECOND};
 use crate::nemesis::{self, Nemesis};
 use crate::plan::{self, Lane, Planner, Temper};
@@ -113,12 +113,18 @@ impl<'a> Run<'a> {
             self.planned.extend(plan::kinds(&lanes, length / 1000));
         }
         self.append("plan.jsonl", &[&lanes])?;
-        let round =
-            Round::new(self.past.len() + 1, !plan::kills_a_mount(&lanes), self.report.keeps_past);
+        // On a mount of 0.2.0, a call that fails may keep its lock until the unmount.
+        let may_keep_locks = self.cluster.old.is_some() && plan::has_long_absence(&lanes);
+        let waits = !plan::kills_a_mount(&lanes) && !may_keep_locks;
+        let round = Round::new(self.past.len() + 1, waits, self.report.keeps_past);
         round.prepare(&mut self.auditors)?;
         self.work(&round, &lanes, &mut random, self.cluster.clock.now() + length)?;
         self.cluster.ensure_alive()?;
         round.audit(&mut self.auditors)?;
+        if may_keep_locks {
+            self.episodes.push(nemesis::unmount(self.cluster, OLD_MOUNT)?);
+            self.cluster.mount(OLD_MOUNT)?;
+        }
         self.judge()?;
         if self.report.violations.is_empty() {
             if is_hostile {
@@ -133,6 +139,7 @@ impl<'a> Run<'a> {
                 self.compare_snapshot(CONFINED, "a round later")?;
                 self.renew_snapshot(&round, mount)?;
             }
+            round.remove_large_files(&mut self.auditors[mount])?;
             round.remove_trees(&mut self.auditors[mount])?;
             let files = describe(&mut self.auditors[1 - mount], &round)?;
             self.past.push((round, files));
@@ -169,7 +176,7 @@ impl<'a> Run<'a> {
         let nemesis = &Nemesis::new(cluster, until, lanes, &round.has_killed);
         let mut workers = Vec::new();
         for mount in 0..MOUNTS.len() {
-            for job in round.jobs() {
+            for job in round.jobs(self.report.large) {
                 workers.push((job, Agent::start(cluster, mount)?));
             }
         }

@@ -2,12 +2,14 @@
 //!
 //! ```text
 //! round-N/tree-N/     trees, each a new directory
+//! round-N/large-N/    large files, each in a new directory
 //! round-N/shared/     lists, registers, a database and trees that all mounts change
 //! round-N/NAME/       the same, changed by one mount and seldom read by others
 //! round-N-NAME/       a database of one mount, which another visits
 //! ../retained/round-N a log that root attacks
 //! ```
 
+mod large;
 mod past;
 mod visits;
 
@@ -65,6 +67,8 @@ pub(crate) struct Round {
     ids: AtomicU32,
     /// The trees that others know of.
     trees: Mutex<Vec<String>>,
+    /// The large files of each mount.
+    large: [Mutex<Vec<large::LargeFile>>; MOUNTS.len()],
     /// Whether the cluster has snapshots and retention.
     pub(crate) keeps_past: bool,
     /// The snapshots that the program on each mount has taken, and has not tried to remove.
@@ -76,12 +80,13 @@ pub(crate) struct Round {
 
 impl Round {
     pub(crate) fn new(number: usize, waits: bool, keeps_past: bool) -> Self {
-        let (trees, snapshots, alone, has_killed) = Default::default();
+        let (trees, large, snapshots, alone, has_killed) = Default::default();
         Self {
             number,
             waits,
             ids: AtomicU32::new(1),
             trees,
+            large,
             keeps_past,
             snapshots,
             alone,
@@ -90,9 +95,10 @@ impl Round {
     }
 
     /// The programs on each mount.
-    pub(crate) fn jobs(&self) -> impl Iterator<Item = Job> {
+    pub(crate) fn jobs(&self, large: bool) -> impl Iterator<Item = Job> {
         let past = past::JOBS.into_iter().filter(|_| self.keeps_past);
-        JOBS.into_iter().chain(visits::JOBS).chain(past)
+        let large = large::JOBS.into_iter().filter(move |_| large);
+        JOBS.into_iter().chain(visits::JOBS).chain(past).chain(large)
     }
 
     pub(crate) fn top(&self) -> String {
@@ -142,6 +148,7 @@ impl Round {
             self.audit_past(agents)?;
         }
         for agent in agents {
+            self.audit_large_files(agent)?;
             for place in MOUNTS.into_iter().chain([SHARED]) {
                 for kind in PLAIN.into_iter().chain([Kind::Database]) {
                     agent.insist(kind, &self.path(place, kind), Action::Inspect)?;

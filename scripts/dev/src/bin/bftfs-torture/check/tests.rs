@@ -77,6 +77,7 @@ fn only_the_death_or_long_absence_of_its_own_mount_excuses_a_loss() {
     let cases = [
         (Kind::Log, list(BOB, 99, &[]), Lost),
         (Kind::Database, list(BOB, 99, &[]), Lost),
+        (Kind::Large, partial.clone(), Lost),
         (Kind::Tree, partial, Lost),
         (Kind::Contents, read(BOB, 99, Outcome::Value(None)), NotLinearizable),
     ];

@@ -124,7 +124,7 @@ impl Cluster {
     }
 
     fn certs(&self, folder: &str, arguments: &[&str]) -> Result<()> {
-        let mut certs = self.program("bftfs-certs", arguments);
+        let mut certs = self.program_of(REPLICAS[0], "bftfs-certs", arguments);
         certs.args(["--dir", folder]);
         self.run("alice", certs)
     }
