@@ -48,8 +48,8 @@ struct File {
     is_named: bool,
     /// Its entries in [`Table::names`].
     places: HashSet<Place>,
-    /// A name that a rename has given it in the kernel, but that another file has.
-    wrong: Option<Place>,
+    /// Names that renames have given it in the kernel, but that other files have.
+    wrong: Vec<Place>,
     /// The size that the kernel knows, if that is certain.
     size: Option<u64>,
     /// It was opened or written since the kernel was last told attributes.
@@ -61,6 +61,12 @@ struct File {
     /// The same for their atime.
     touched: Option<Instant>,
     version: Option<Version>,
+}
+
+impl File {
+    fn is_misnamed(&self) -> bool {
+        self.wrong.iter().any(|wrong| self.places.contains(wrong))
+    }
 }
 
 /// The latest state of a file that the mount has seen.
@@ -214,7 +220,7 @@ impl Kept {
         let keeps_name = keeps_name && !table.retries.is_expected(ino, Instant::now());
         let file = table.files.entry(ino).or_default();
         file.answers += 1;
-        file.wrong.take_if(|wrong| Some(&*wrong) == place);
+        file.wrong.retain(|wrong| Some(wrong) != place);
         if let Some(place) = place {
             table.name(place, keeps_name.then_some(ino));
         }
@@ -241,13 +247,15 @@ impl Kept {
 
     /// The kernel is about to move a file to a name that it may not have.
     pub(super) fn misnamed(&self, ino: Ino, place: Place) {
-        self.with(ino, |file| file.wrong = Some(place));
+        self.with(ino, |file| {
+            file.wrong.retain(|wrong| *wrong != place && file.places.contains(wrong));
+            file.wrong.push(place);
+        });
     }
 
     /// Whether a kept name of this file is known to be untrue.
     pub(crate) fn has_untrue_name(&self, found: &Attributes) -> bool {
-        let is_misnamed =
-            |file: &mut File| file.wrong.as_ref().is_some_and(|it| file.places.contains(it));
+        let is_misnamed = |file: &mut File| file.is_misnamed();
         // A repetition by the true name is recognised only for a regular file.
         found.nlink == 0
             || (found.kind == FileType::Regular && self.with(found.ino, is_misnamed) == Some(true))
@@ -431,8 +439,13 @@ impl Kept {
     }
 
     /// A thread has looked up a name, perhaps to repeat a call.
-    pub(super) fn looked_up(&self, process: Requester, found: &Attributes, asked: Instant) {
-        if let Some(mut table) = self.table() {
+    pub(super) fn looked_up(&self, process: Requester, found: Option<Attributes>, asked: Instant) {
+        let Some(mut table) = self.table() else { return };
+        let Some(found) = found else { return table.retries.missed(process.pid) };
+        // After a wrong guess, the thread's next call could come by the untrue name.
+        if table.retries.is_about(process.pid, found.ino)
+            || !table.files.get(&found.ino).is_some_and(File::is_misnamed)
+        {
             table.retries.found(process.pid, (found.ino, found.kind), asked, Instant::now());
         }
     }

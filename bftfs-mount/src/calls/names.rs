@@ -82,9 +82,7 @@ impl<C: Backend> Volume<C> {
         self.client().start(asked, call, move |call, answer: Result<Attributes, Error>| {
             volume.inner.lookups.found(process, answer.ok());
             let kept = volume.kept();
-            if let Ok(found) = &answer {
-                kept.looked_up(process, found, began);
-            }
+            kept.looked_up(process, answer.ok(), began);
             // After ESTALE the kernel finds what has the name of a removed or lost directory.
             call.finish(answer.map_err(|error| match error {
                 Error::STALE | Error::IO if kept.is_named(parent) => Error::STALE,

@@ -200,15 +200,56 @@ fn a_growing_file_can_be_opened_in_a_directory_that_was_made_anew() {
     assert_eq!(text(&here, "d/log"), "one, two");
 }
 
-#[test]
-fn a_rename_that_another_mount_overtakes_does_not_lead_writes_to_the_former_file() {
-    let Some((double, here, there)) = pair() else { return };
-    let [path, backup] = ["f", "backup"].map(|name| there.at(name));
+/// Before the next rename, `there` moves a file to the second name and makes a new one.
+fn overtake_rename(double: &Double, there: &Mounted, names: [&str; 2]) {
+    let [path, backup] = names.map(|name| there.at(name));
     let overtake = move || {
         fs::rename(&path, backup).expect("rename");
         fs::write(path, "new").expect("write");
     };
     double.before(|it| matches!(it, Operation::Rename { .. }), overtake);
+}
+
+#[test]
+fn two_overtaken_renames_of_one_file_do_not_lead_writes_to_it() {
+    let Some((double, here, there)) = pair() else { return };
+    for [from, theirs, mine] in [["f", "g", "one"], ["g", "backup", "two"]] {
+        overtake_rename(&double, &there, [from, theirs]);
+        rename(&here, from, mine);
+    }
+    put(&here, "two", "2");
+    put(&here, "one", "1");
+    assert_eq!(["backup", "one", "two"].map(|name| text(&there, name)), ["old", "1", "2"]);
+}
+
+#[test]
+fn a_repeated_stat_does_not_let_a_write_pass_by_the_name_of_an_overtaken_rename() {
+    let Some((double, here, there)) = pair() else { return };
+    overtake_rename(&double, &there, ["f", "backup"]);
+    rename(&here, "f", "mine");
+    fs::create_dir(here.at("d")).expect("mkdir");
+    fs::remove_dir(there.at("d")).expect("rmdir");
+    assert_eq!(["d/f", "backup"].map(|name| here.at(name).exists()), [false, true]);
+    put(&here, "mine", "edited");
+    assert_eq!(["backup", "mine"].map(|name| text(&there, name)), ["old", "edited"]);
+}
+
+#[test]
+fn a_write_spares_a_replaced_file_after_its_other_name_was_found_removed() {
+    let Some((_, here, there)) = pair() else { return };
+    fs::hard_link(here.at("f"), here.at("g")).expect("link");
+    let former = replace(&there);
+    fs::remove_file(there.at("g")).expect("unlink");
+    assert_eq!(File::open(here.at("g")).expect_err("removed").kind(), std::io::ErrorKind::NotFound);
+    put(&here, "f", "mine");
+    assert_eq!(text(&there, "f"), "mine");
+    assert_eq!(former.metadata().expect("fstat").len(), 3);
+}
+
+#[test]
+fn a_rename_that_another_mount_overtakes_does_not_lead_writes_to_the_former_file() {
+    let Some((double, here, there)) = pair() else { return };
+    overtake_rename(&double, &there, ["f", "backup"]);
     rename(&here, "f", "mine");
     assert_eq!(text(&here, "backup"), "old");
     put(&here, "mine", "edited");

@@ -75,9 +75,26 @@ impl Retries {
         }
     }
 
+    /// A thread's path no longer leads to the refused file, but another kept name may. After a
+    /// find, this is the new name of a link.
+    pub(super) fn missed(&mut self, thread: u32) {
+        if let Some(retry) = self.threads.get_mut(&thread)
+            && thread != 0
+            && retry.finds == 0
+        {
+            retry.ino = None;
+        }
+    }
+
+    pub(super) fn is_about(&self, thread: u32, ino: Ino) -> bool {
+        self.threads.get(&thread).is_some_and(|retry| retry.ino == Some(ino))
+    }
+
     /// A call on a file begins. True if it is taken for a repetition.
     pub(super) fn take(&mut self, thread: u32, ino: Ino, now: Instant) -> bool {
-        self.threads.remove(&thread).is_some_and(|retry| retry.ino == Some(ino))
+        self.threads
+            .remove(&thread)
+            .is_some_and(|retry| retry.ino == Some(ino) && now < retry.until)
             && self.is_expected(ino, now)
     }
 }
@@ -101,6 +118,15 @@ mod tests {
         assert_eq!([(); 2].map(|()| retries.take(0, FILE, now)), [true, false]);
         assert!(retries.is_expected(FILE, now));
         assert!(!retries.is_expected(FILE, now + RETRY_TIMEOUT));
+    }
+
+    #[test]
+    fn the_refusal_of_another_thread_does_not_revive_an_old_repetition() {
+        let (mut retries, then) = (Retries::default(), Instant::now());
+        let now = then + 2 * RETRY_TIMEOUT;
+        retries.refused(7, Some(FILE), then);
+        retries.refused(8, Some(FILE), now);
+        assert_eq!([7, 8].map(|thread| retries.take(thread, FILE, now)), [false, true]);
     }
 
     #[test]
