@@ -11,8 +11,10 @@ fn keep_slices(store: &Store) -> (Bytes, Vec<Digest>) {
     let (blocks, writer_waits) = (store.blocks(), store.shared.appender());
     let keep = |bytes| {
         let block = Block { digest: value_digest(bytes), bytes: frame.slice_ref(bytes) };
-        blocks.keep(&block);
-        assert_eq!(blocks.get(&block.digest), Some(block.bytes));
+        assert!(blocks.keep_slice(&block));
+        let read = blocks.get(&block.digest).unwrap();
+        assert_eq!(read, block.bytes);
+        assert_ne!(read.as_ptr(), block.bytes.as_ptr(), "a reader must not keep the frame");
         block.digest
     };
     let digests: Vec<_> = frame.chunks(8).map(keep).collect();

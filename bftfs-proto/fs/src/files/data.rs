@@ -13,7 +13,7 @@ use crate::operation::{Outcome, RUNS_MAX, Response, WRITE_BYTES_MAX};
 use crate::state::{Reader, Writer};
 
 /// The whole blocks of a write of this size share the memory of its request, which a replica keeps
-/// until the next checkpoint anyway. Those of smaller writes are copied, so the store caches them.
+/// until the next checkpoint anyway. Those of smaller writes are copied.
 const SHARED_WRITE_BYTES_MIN: usize = 128 << 10;
 
 /// The part of a byte range that lies in one block.
