@@ -97,7 +97,10 @@ impl Order {
     /// contents would have to be asked for all the same.
     pub(super) fn pieces_of(&self, (ino, offset, length): FileRange) -> Vec<Key> {
         let end = offset.saturating_add(length.into());
-        let reaches = |key: &Key, to: u64| matches!(*key, Key::Piece((_, from, size)) if from.saturating_add(size.into()) >= to);
+        let reaches = |key: &Key, to: u64| {
+            let Key::Piece((_, from, size)) = *key else { return false };
+            from.saturating_add(size.into()) >= to
+        };
         let before = (Key::Piece((ino, 0, 0)), 0)..(Key::Piece((ino, end, 0)), 0);
         let pieces = self.running.range(before).map(|(key, _)| key);
         if !pieces.clone().any(|key| reaches(key, end)) {
