@@ -189,6 +189,10 @@ impl Calls {
         self.reschedule(tag);
     }
 
+    pub(super) fn is_empty(&self) -> bool {
+        self.by_tag.is_empty()
+    }
+
     pub(super) fn get(&self, tag: &Tag) -> Option<&Call> {
         self.by_tag.get(tag)
     }

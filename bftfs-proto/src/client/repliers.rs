@@ -111,16 +111,24 @@ impl Repliers {
         Mark { at, bytes: self.bytes }
     }
 
-    /// The replier of a new call.
-    pub(super) fn pick(&mut self, cluster: &Cluster, now: Mono) -> ReplicaId {
+    /// The replier of a new call. `is_alone` tells that no other call is under way.
+    pub(super) fn pick(&mut self, cluster: &Cluster, is_alone: bool, now: Mono) -> ReplicaId {
         let best = self.best(cluster.ids().collect(), cluster.weak());
         self.calls += 1;
-        if self.calls >= TRIAL_CALLS {
+        // Until a correct replica has sent bulk, one that trickles looks like a slow link.
+        let is_unmeasured = self.pace(cluster.weak(), None).is_none();
+        let needs_rival = is_unmeasured && !is_alone && best.len() < cluster.weak();
+        if self.calls >= TRIAL_CALLS || needs_rival {
             let is_due = |id: &ReplicaId| !best.contains(id) && self.of(*id).rests_until <= now;
             let due: Vec<ReplicaId> = cluster.ids().filter(is_due).collect();
             if let Some(tried) = take_turn(&mut self.trial, &due) {
                 self.calls = 0;
                 return tried;
+            }
+            // Skips a turn, or a loop of a program could leave all bulk to one replica.
+            if is_unmeasured {
+                self.calls = 0;
+                take_turn(&mut self.turn, &best);
             }
         }
         take_turn(&mut self.turn, &best).unwrap_or(ReplicaId(0))
@@ -173,7 +181,7 @@ impl Repliers {
             replier.link.add(end.since(start));
         }
         // One that took over is late by a round trip, through no fault of its own.
-        if asked > missed {
+        if asked >= missed {
             return;
         }
         let (waited, carried) = end.since(start.max(missed));

@@ -102,7 +102,10 @@ impl Client {
             call.missed.get_or_insert_with(|| self.repliers.mark(self.now));
             call.awaited =
                 call.answer.map_or(0, |answer| call.tally.size(&answer, self.cluster.weak()));
-            let least = BYTE_NANOS.saturating_mul(self.calls.awaited()).max(REPLIER_NANOS);
+            // Once the pace of the link is known, only that excuses a long wait.
+            let most =
+                self.repliers.pace(self.cluster.weak(), None).map_or(u64::MAX, |_| RETRY_NANOS);
+            let least = BYTE_NANOS.saturating_mul(self.calls.awaited()).clamp(REPLIER_NANOS, most);
             let measured = self.delays.deliveries.timeout(self.cluster.weak());
             let patience = measured.clamp(least, self.longest_delivery());
             let at = self.now.after(patience.min(REPLIER_NANOS_MAX));
@@ -265,7 +268,7 @@ impl Client {
         }
         let fresh = self.cluster.ids().filter(|id| !call.repliers.contains_key(id)).collect();
         let replier = self.repliers.pick_among(fresh, self.cluster.weak());
-        let replier = replier.unwrap_or_else(|| self.repliers.pick(&self.cluster, self.now));
+        let replier = replier.unwrap_or_else(|| self.repliers.pick(&self.cluster, true, self.now));
         call.designate(replier, self.repliers.mark(self.now));
         let message = match &call.question {
             Question::Read(_) => call.question.message(),

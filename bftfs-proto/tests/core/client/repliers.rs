@@ -60,6 +60,12 @@ impl Reader {
         Self { mount: Mount::new(), senders, rate, piece, digest_only, asked: 0, open: [].into() }
     }
 
+    /// Goes on with pieces of another size.
+    fn with_pieces_of(self, bytes: usize) -> Self {
+        let Self { piece, digest_only, .. } = Self::new(0, 0, bytes);
+        Self { piece, digest_only, ..self }
+    }
+
     /// Reads up to this piece, with a read-ahead that grows to `ahead` pieces. Returns the time.
     fn read_to(&mut self, last: u64, ahead: u64) -> u64 {
         while self.asked < last || !self.open.is_empty() {
@@ -124,6 +130,16 @@ impl Reader {
                     assert!(result.is_ok_and(|bytes| bytes == self.piece), "piece {ticket}");
                     self.open.remove(&ticket);
                 }
+                // The session is kept alive.
+                ClientOutput::Send { message: Message::Request(request), .. } if matches!(&request.body, Body::Operation(.., it) if it.is_empty()) =>
+                {
+                    let Body::Operation(_, _, number, _) = request.body else { unreachable!() };
+                    for by in 0..3 {
+                        let answer = reply(ordered(number), result(b""));
+                        let message = verified(replica(by), client(1), &answer);
+                        self.input(ClientInput::Message(ReplicaId(by), message));
+                    }
+                }
                 other => panic!("no read is ordered: {other:?}"),
             }
         }
@@ -186,23 +202,60 @@ fn a_first_answer_that_trickles_does_not_make_the_read_fail() {
     assert_eq!((reader.sent(), reader.mount.client.stats().retries), ([0, 0, 0, 1], 1));
 }
 
+#[test]
+fn small_files_do_not_earn_a_replica_all_of_the_first_bulk() {
+    let mut reader = Reader::new(2, GIGABIT, 4096);
+    let before = reader.read_to(8, 1);
+    let mut reader = reader.with_pieces_of(MIB / 16);
+    reader.senders[0].sends = Sends::AtRate(1);
+    let took = reader.read_to(16, 3) - before;
+    assert!(took < SECOND, "{took} ns");
+}
+
+#[test]
+fn a_loop_of_four_calls_does_not_leave_all_bulk_to_one_that_trickles() {
+    let mut reader = Reader::new(40, GIGABIT, 1);
+    reader.senders[2].sends = Sends::AtRate(30);
+    for call in 0..24 {
+        reader = reader.with_pieces_of(if call % 4 == 0 { MIB / 16 } else { 1 });
+        reader.read_to(call + 1, 1);
+    }
+    assert_eq!(reader.with_pieces_of(MIB / 16).sent()[2], 1);
+}
+
+#[test]
+fn a_vote_that_is_taken_back_does_not_order_a_read_whose_answer_is_arriving() {
+    let mut mount = Mount::new();
+    mount.submit(1, How::Read, GET);
+    let Reader { piece, digest_only, .. } = Reader::new(0, 0, MIB / 16);
+    let vote = Message::Reply(Reply { tag: read_tag(1), ..digest_only });
+    for by in [0, 1, 3] {
+        assert_eq!(mount.receive(by, &vote), []);
+    }
+    assert_eq!(mount.receive(0, &reply(read_tag(1), reading(b"lie", 7))), []);
+    let whole = reply(read_tag(1), answer_of(piece.clone()));
+    assert_eq!(mount.receive(2, &whole), [Sent::Done(1, Ok(piece))]);
+}
+
 mod long {
     use super::*;
 
     #[test]
     fn a_faulty_near_replica_leaves_half_of_the_rate() {
-        let without = Reader::new(40, GIGABIT, MIB).read_to(256, 16);
-        let link = (256 * MIB / GIGABIT) as u64 * MILLI;
+        let without = Reader::new(40, GIGABIT, MIB).read_to(128, 16);
+        let link = (128 * MIB / GIGABIT) as u64 * MILLI;
         assert!(7 * without <= 10 * link, "{without} ns on a link that needs {link}");
-        let slowly = [0, 1000, 20_000].map(Sends::AtRate);
+        let slowly = [0, 1000, 20_000, 55_000].map(Sends::AtRate);
+        let mut late = Vec::new();
         for sends in slowly.into_iter().chain([Sends::WrongBytes]) {
             for good in [0, 64] {
                 let mut reader = Reader::new(2, GIGABIT, MIB);
                 reader.read_to(good, 16);
                 reader.senders[0].sends = sends;
-                let took = reader.read_to(256, 16);
-                assert!(took <= 2 * without, "{sends:?} after {good}: {took} and {without} ns");
+                let took = reader.read_to(128, 16);
+                late.extend((took > 2 * without).then_some((sends, good, took)));
             }
         }
+        assert_eq!(late, [], "{without} ns without it");
     }
 }
