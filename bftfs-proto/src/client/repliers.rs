@@ -80,6 +80,8 @@ struct Replier {
     rests_until: Mono,
     /// The bytes of its large answers that were accepted.
     accepted: u64,
+    /// When the last of them that is bulk was accepted.
+    served: Mono,
 }
 
 /// See the module.
@@ -197,6 +199,9 @@ impl Repliers {
     pub(super) fn accept(&mut self, by: ReplicaId, bytes: usize, now: Mono) {
         let replier = self.known.entry(by).or_default();
         replier.accepted += bytes as u64;
+        if bytes > BULK_BYTES {
+            replier.served = now;
+        }
         if replier.rests_until <= now {
             replier.failures = 0;
         }
@@ -218,6 +223,11 @@ impl Repliers {
         let others = self.known.iter().filter(|(id, _)| Some(**id) != except);
         let paces = others.filter_map(|(_, it)| Some((it.failures > 0, it.link.pace()?)));
         paces.clone().min().filter(|_| paces.count() >= count).map(|(_, pace)| pace)
+    }
+
+    /// When bulk of this replica was last accepted.
+    pub(super) fn served(&self, by: ReplicaId) -> Mono {
+        self.of(by).served
     }
 
     pub(super) fn hear(&mut self, from: ReplicaId, at: Mono) {

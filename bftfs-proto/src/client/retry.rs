@@ -220,7 +220,9 @@ impl Client {
         let expected = since.after(time_for(backlog.max(PIECE_BYTES), pace));
         // Until then a correct replica was sending, too.
         let shared = self.repliers.heard(self.cluster.weak()).map_or(since, |at| at.max(since));
-        Some(expected.min(quiet).min(halfway(call, shared)))
+        // Or the replier was sending other answers.
+        let busy = shared.max(self.repliers.served(call.question.replier()));
+        Some(expected.min(quiet).min(halfway(call, busy)))
     }
 
     /// Retries a call that did not complete in time. Replicas may have been replaced meanwhile.

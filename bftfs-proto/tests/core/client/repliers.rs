@@ -237,6 +237,16 @@ fn a_vote_that_is_taken_back_does_not_order_a_read_whose_answer_is_arriving() {
     assert_eq!(mount.receive(2, &whole), [Sent::Done(1, Ok(piece))]);
 }
 
+#[test]
+fn at_a_megabit_no_read_from_a_near_replica_is_repeated() {
+    let retries = [(MIB / 16, 80), (MIB / 8, 80), (MIB, 8)].map(|(piece_bytes, pieces)| {
+        let mut reader = Reader::new(2, MEGABIT, piece_bytes);
+        reader.read_to(pieces, if piece_bytes == MIB { 2 } else { 3 });
+        reader.mount.client.stats().retries
+    });
+    assert_eq!(retries, [0; 3]);
+}
+
 mod long {
     use super::*;
 
