@@ -131,9 +131,9 @@ impl Reader {
                     self.open.remove(&ticket);
                 }
                 // The session is kept alive.
-                ClientOutput::Send { message: Message::Request(request), .. } if matches!(&request.body, Body::Operation(.., it) if it.is_empty()) =>
-                {
-                    let Body::Operation(_, _, number, _) = request.body else { unreachable!() };
+                ClientOutput::Send { message: Message::Request(request), .. } => {
+                    let Body::Operation(_, _, number, what) = request.body else { unreachable!() };
+                    assert!(what.is_empty(), "no read is ordered");
                     for by in 0..3 {
                         let answer = reply(ordered(number), result(b""));
                         let message = verified(replica(by), client(1), &answer);
