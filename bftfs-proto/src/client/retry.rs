@@ -277,7 +277,13 @@ impl Client {
             Question::Request(_) => Message::Ask(tag),
         };
         if asks == ASKS_MAX {
-            return self.resend(tag, To::Replicas, message);
+            let is_gone = call.tally.forgotten_by() == self.cluster.n();
+            self.resend(tag, To::Replicas, message);
+            if is_gone {
+                // The measured delays may be those of the outage in which it was lost.
+                self.calls.retry_by(tag, self.now.after(RETRY_NANOS));
+            }
+            return;
         }
         self.resend(tag, To::One(Principal::Replica(replier)), message);
         self.calls.retry_by(tag, self.now.after(self.longest_delivery()));

@@ -255,6 +255,22 @@ fn an_answer_that_a_quorum_has_forgotten_is_asked_for_once() {
 }
 
 #[test]
+fn an_outage_prolongs_the_wait_for_an_answer_only_if_a_replica_may_have_it() {
+    let Message::Reply(kept) = digest_only() else { unreachable!() };
+    let forgotten = Message::Reply(Reply { size: u32::MAX, ..kept });
+    for (replicas, wait) in [(4, SECOND / 2), (3, 4 * SECOND)] {
+        let mut mount = Mount::new();
+        mount.submit(1, How::Ordered, b"x");
+        (0..5).for_each(|_| assert_eq!(mount.tick(), [operation(1, b"x")]));
+        (0..replicas).for_each(|by| drop(mount.receive(by, &forgotten)));
+        assert_eq!(mount.tick(), [Sent::Ask(ordered(1))]);
+        let asked = mount.now.mono;
+        assert_eq!(mount.tick(), [Sent::Done(1, Err(Failure::ResultLost))]);
+        assert_eq!(mount.now.mono, asked.after(wait));
+    }
+}
+
+#[test]
 fn a_long_pause_ends_when_replicas_answer_in_vain() {
     let Message::Reply(decided) = digest_only() else { unreachable!() };
     let basis = Basis { phase: Phase::Prepared(View(EPOCH_VIEWS)), ..Basis::DECIDED };
