@@ -76,6 +76,11 @@ impl Epochs {
         self.unshown.contains_key(&client) && !self.chain.gave_key(me)
     }
 
+    /// The latest members that are proven. They are in effect by the end of this step.
+    pub(super) fn proven(&self) -> &Members {
+        self.chain.members()
+    }
+
     /// The latest changes of the members with their proofs, the oldest first.
     pub(super) fn steps(&self) -> Vec<Succession> {
         self.chain.steps()
@@ -95,8 +100,8 @@ pub(super) fn is_replica(cluster: &Cluster, id: ReplicaId) -> bool {
 }
 
 /// The batch in which a replica got its key in place of another.
-pub(super) fn succeeded_in(cluster: &Cluster, id: ReplicaId) -> Option<Seq> {
-    let own = cluster.members.replicas.get(&id)?;
+pub(super) fn succeeded_in(members: &Members, id: ReplicaId) -> Option<Seq> {
+    let own = members.replicas.get(&id)?;
     let other = own.former.iter().rfind(|former| former.key.is_some() && former.key != own.key);
     other.map(|former| former.until)
 }

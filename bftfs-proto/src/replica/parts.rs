@@ -5,7 +5,6 @@
 
 use alloc::boxed::Box;
 use alloc::vec::Vec;
-use core::mem;
 
 use bftfs_state::Digest;
 use bytes::Bytes;
@@ -180,6 +179,8 @@ impl<S: Service> Replica<S> {
         if !self.membership().knows_members_of(&service, &certificate, root) {
             return;
         }
+        // The state may have proven later members, and answers follow before their epoch begins.
+        self.outwait_earlier_epochs();
         self.repair.drop_all();
         self.undo_undecided();
         self.state.install(&root, sessions, service);
@@ -230,12 +231,10 @@ impl<S: Service> Replica<S> {
     /// Begins the next epoch if it is due. As long as it waits for a checkpoint, this becomes
     /// stable although nobody has requests.
     pub(super) fn begin_epoch(&mut self) {
-        let (known, generation) = (self.cluster.members.since(), self.cluster.members.generation);
+        let generation = self.cluster.members.generation;
+        self.outwait_earlier_epochs();
         if let Some(changed) = self.membership().follow_chain() {
-            if succeeded_in(&self.cluster, self.me) > Some(known) {
-                self.outwait_predecessor();
-            }
-            self.outwait_earlier_epochs(generation);
+            self.epochs.entered = self.now.mono;
             self.on_other_members(&changed, generation);
         }
         let last = self.membership().last_of_epoch();
@@ -256,7 +255,7 @@ impl<S: Service> Replica<S> {
     /// a successor before its epoch has begun.
     pub(super) fn awaits_succession(&self) -> bool {
         let proven = self.lag.ahead().unwrap_or(Seq(0)).max(self.log.low());
-        let change = succeeded_in(&self.cluster, self.me);
+        let change = succeeded_in(&self.cluster.members, self.me);
         change.is_some_and(|change| proven < self.cluster.in_effect(change))
     }
 
@@ -267,15 +266,21 @@ impl<S: Service> Replica<S> {
         }
     }
 
-    /// This replica has left generation `known`. Quorums of two epochs in a row share a correct
-    /// replica; those of three need not. So it answers nobody until the leases from before the last
-    /// epoch are over.
-    fn outwait_earlier_epochs(&mut self, known: u64) {
-        let (now, generation) = (self.now.mono, self.cluster.members.generation);
-        let entered = mem::replace(&mut self.epochs.entered, now);
-        if generation > 1 {
-            let ended = if generation > known + 1 { now } else { entered };
+    /// If later members are proven, answers nobody until the leases of a predecessor are over, and
+    /// those from before the last epoch. Quorums of two epochs in a row share a correct replica;
+    /// those of three need not.
+    fn outwait_earlier_epochs(&mut self) {
+        let (known, next) = (&self.cluster.members, self.epochs.proven());
+        if next.generation <= known.generation {
+            return;
+        }
+        if next.generation > 1 {
+            let skips = next.generation > known.generation + 1;
+            let ended = if skips { self.now.mono } else { self.epochs.entered };
             self.promises.keep_silent(ended.after(self.cluster.lease_nanos));
+        }
+        if succeeded_in(next, self.me) > Some(known.since()) {
+            self.outwait_predecessor();
         }
     }
 
@@ -330,7 +335,8 @@ impl<S: Service> Replica<S> {
     pub(super) fn forget_former_requests(&mut self) {
         let (cluster, low) = (&self.cluster, self.log.low());
         self.pool.discard_if(|request| {
-            let change = request.client.as_replica().and_then(|id| succeeded_in(cluster, id));
+            let change =
+                request.client.as_replica().and_then(|id| succeeded_in(&cluster.members, id));
             change.is_some_and(|change| low < cluster.in_effect(change))
         });
     }

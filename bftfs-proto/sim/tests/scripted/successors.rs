@@ -7,7 +7,7 @@ use bftfs_proto::types::{ReplicaId, Seq, SessionId, SlotIndex, View};
 
 use super::admin::{awaited, recovered, set};
 use super::liar::Liar;
-use super::net::End::Machine;
+use super::net::End::{Machine, Mount};
 use super::net::*;
 
 #[test]
@@ -136,6 +136,28 @@ fn a_successor_is_silent_although_its_cluster_file_names_it_early() {
     assert!(net.hosts[new].replica.is_silent(net.now().mono));
     net.run(LEASE_NANOS);
     assert!(!net.hosts[new].replica.is_silent(net.now().mono));
+}
+
+/// The same state has the answer to a request that waits at the new machine.
+#[test]
+fn a_successor_that_learns_of_its_epoch_from_a_fetched_state_is_silent() {
+    let net = &mut Net::new(4);
+    let admin = net.mount(1);
+    net.hosts[3].runs = false;
+    net.call(admin, set(3, 3, Some(13))).unwrap();
+    let waiting = net.last_request(admin);
+    assert!(net.until(10 * SECOND, |net| net.hosts[0].replica.members().generation == 1));
+    net.run(SECOND);
+    net.lose(|packet| matches!(packet.message, Message::Members(_)));
+    let new = net.start(3, key(13), Vec::new());
+    net.say(Mount(admin), Machine(new), Message::Request(waiting));
+    let has_answered = |net: &Net| {
+        let mut own = net.sent.iter().filter(|packet| packet.from == Machine(new));
+        own.any(|packet| matches!(packet.message, Message::Reply(_)))
+    };
+    assert!(net.until(10 * SECOND, |net| net.hosts[new].transfers > 0));
+    assert!(!net.until(LEASE_NANOS - MILLI, has_answered));
+    assert!(net.until(SECOND, has_answered));
 }
 
 /// It would keep its place for minutes, with a few batches before each timeout.
