@@ -86,7 +86,7 @@ impl<W: Workload> World<W> {
 
     fn file(&self, of: Principal) -> &Cluster {
         match of {
-            Principal::Replica(id) => self.node(id).file(),
+            Principal::Replica(id) => &self.node(id).linked,
             Principal::Client(id) => &self.links.clients[&id].file,
         }
     }

@@ -289,12 +289,12 @@ impl<W: Workload> World<W> {
         }
     }
 
-    /// Writes the members that a replica knows into its cluster file. The first one to follow
+    /// Has the links of a replica follow the members that it knows. The first one to follow
     /// begins the epoch.
     ///
     /// I23: the members are those that the administrator asked for.
     pub(super) fn follow_members(&mut self, id: ReplicaId) -> Result<(), Violation> {
-        let Some(members) = self.node_mut(id).update_file() else { return Ok(()) };
+        let Some(members) = self.node_mut(id).update_links() else { return Ok(()) };
         let (old, generation) = (self.cluster.clone(), members.generation);
         let Some(changed) = self.cluster.follow(members) else { return Ok(()) };
         let is_asked = |change: &&Change| {

@@ -91,6 +91,8 @@ fn branches_of(record: &Record) -> &'static [Branch] {
 #[derive(Debug)]
 pub(super) struct Node<S> {
     setup: Setup,
+    /// The cluster as its links know it. A crash takes them back to the cluster file.
+    pub(super) linked: Cluster,
     /// The rule of the core that it violates.
     #[cfg(feature = "faults")]
     fault: Option<Fault>,
@@ -136,6 +138,7 @@ impl<S: Service + Clone> Node<S> {
     ) -> Self {
         assert!(fault.is_none() || cfg!(feature = "faults"), "built without faults");
         Self {
+            linked: setup.cluster.clone(),
             setup,
             #[cfg(feature = "faults")]
             fault,
@@ -182,6 +185,7 @@ impl<S: Service + Clone> Node<S> {
                 if std::mem::take(&mut self.ended_promises) {
                     replica.forget_earlier_promises();
                 }
+                self.setup.cluster.follow(replica.members().clone());
                 self.replica = Some(replica);
             }
             Err(contradiction) => {
@@ -236,6 +240,7 @@ impl<S: Service + Clone> Node<S> {
         self.effects.clear();
         self.outbox = Outbox::default();
         self.replica = None;
+        self.linked.clone_from(&self.setup.cluster);
         self.armed = None;
         self.followed = None;
         self.life += 1;
@@ -306,6 +311,11 @@ impl<S: Service + Clone> Node<S> {
         }
         let Some((records, lsn)) = self.syncing.take() else { return false };
         self.disk.append(cluster, &records);
+        for record in records {
+            if let Record::Members(members, _) = record {
+                self.setup.cluster.follow(members);
+            }
+        }
         self.outbox.durable(lsn.max(self.outbox.durable_to()));
         true
     }
@@ -448,16 +458,16 @@ impl<S: Service + Clone> Node<S> {
         self.setup.signer = signer;
     }
 
-    /// Its cluster file, which its links follow.
+    /// Its cluster file. As in the real driver, it has no members whose proof a crash can lose.
     pub(super) fn file(&self) -> &Cluster {
         &self.setup.cluster
     }
 
-    /// Writes the members into the cluster file and returns them, if its replica has later ones.
-    pub(super) fn update_file(&mut self) -> Option<Members> {
-        let (file, members) = (&mut self.setup.cluster, self.replica.as_ref()?.members());
-        (members.generation > file.members.generation).then(|| {
-            file.follow(members.clone());
+    /// Has its links follow the members and returns them, if its replica has later ones.
+    pub(super) fn update_links(&mut self) -> Option<Members> {
+        let (linked, members) = (&mut self.linked, self.replica.as_ref()?.members());
+        (members.generation > linked.members.generation).then(|| {
+            linked.follow(members.clone());
             members.clone()
         })
     }
