@@ -299,7 +299,8 @@ impl WriteBehind {
             let encoded = encode_call(credentials, &operation);
             return self.send(Request::Mkdir(submission, parent, name), encoded, how);
         }
-        if is_ordered && is_of_locks(operation) {
+        let is_mark = matches!(operation, Operation::DoubtLocks { .. });
+        if is_ordered && (is_mark || is_of_locks(operation)) {
             // It would be refused before the return of a custody.
             self.send_custodies();
             how = How::Fenced;

@@ -257,6 +257,7 @@ impl<'a> Step<'a> {
             match self.session.work.pop_front() {
                 Some(Work::Wake(Waiter::Job(ticket))) => self.resume(ticket),
                 Some(Work::Wake(Waiter::Unlock(number))) => self.resume_unlock(number),
+                Some(Work::Wake(Waiter::Mark(ticket, owner))) => self.send_mark(ticket, owner),
                 Some(Work::Wake(Waiter::Orphan(ino, is_sought))) => self.release(ino, is_sought),
                 Some(Work::Answered(ticket, answer)) => self.answered(ticket, answer),
                 Some(Work::Late(result)) => self.late(&result),

@@ -1,5 +1,6 @@
 //! Locks of open files between close(2) and RELEASE. Owner 1 is the open file, 2 its process.
 
+use bftfs_fs::ROOT;
 use bftfs_fs::client::Notice;
 
 use crate::locks::locked;
@@ -71,4 +72,25 @@ fn no_question_is_confirmed_after_a_failed_unlock() {
     rig.resume();
     rig.pass(2 * SECOND);
     assert_eq!([before, after].map(|ticket| rig.outcome(ticket)), [DONE; 2]);
+}
+
+#[test]
+fn a_cancelled_lock_refuses_nobody_after_its_close() {
+    for delays_withdrawals in [false, true] {
+        let mut rig = Rig::new();
+        let file = rig.create(0, ROOT, "a");
+        rig.delays_withdrawals = delays_withdrawals;
+        rig.hold(kind!(SetLockOf));
+        let locking = rig.start(0, file.lock(1));
+        let [request] = rig.held();
+        rig.hold(kind!(ReleaseLocks));
+        rig.cancel(0, locking);
+        let closing = rig.start(0, file.flush(2));
+        assert_eq!(rig.result(closing), None, "the lock may still be granted");
+        rig.deliver(request);
+        assert_eq!((rig.outcome(closing), rig.is_locked(file.ino)), (DONE, true));
+        let next = ask(&mut rig, file, 7);
+        rig.resume();
+        assert_eq!(rig.outcome(next), DONE);
+    }
 }

@@ -9,6 +9,8 @@ use crate::attributes::Ino;
 use crate::caching::pieces::FileRange;
 use crate::client::calls::OpenId;
 
+use super::locks::Owner;
+
 /// A name in a directory.
 pub(super) type Name = (Ino, Bytes);
 
@@ -50,6 +52,8 @@ pub(super) enum Waiter {
     Job(u64),
     /// The unlock with this number.
     Unlock(u64),
+    /// The close with this ticket, to mark the locks of an owner as pending release.
+    Mark(u64, Owner),
     /// An orphan that may be open, and whether it was just looked up.
     Orphan(Ino, bool),
 }

@@ -10,6 +10,7 @@ use bftfs_proto::client::How;
 
 use crate::client::calls::{Notice, OpenId};
 use crate::client::faults::FileFault;
+use crate::client::session::order::{Key, Waiter};
 use crate::client::session::{Answer, DONE, Pending, SECOND_NANOS, Step, Timer, own_call};
 use crate::operation::{LockQuestion, Operation};
 
@@ -28,8 +29,9 @@ impl Step<'_> {
     pub(super) fn other_owners(&mut self, process: Owner, open: OpenId) -> Vec<Owner> {
         let mut others = Vec::new();
         for (owner, known) in self.session.locks.owners.range_mut(of_file(process.ino)) {
-            let is_concerned = *owner != process && known.may_hold && known.handles.contains(&open);
-            if is_concerned && !core::mem::replace(&mut known.is_marked, true) {
+            let needs_mark = known.may_hold && !known.is_marked || known.abandoned > 0;
+            if needs_mark && *owner != process && known.handles.contains(&open) {
+                known.is_marked = true;
                 others.push(*owner);
             }
         }
@@ -43,10 +45,18 @@ impl Step<'_> {
             return self.end_close(ticket);
         }
         for owner in close.unmarked.clone() {
-            let mark = own_call(Operation::DoubtLocks { ino: owner.ino, owner: owner.number });
-            self.ask(Pending::Lock(Asked::Mark(ticket, owner)), mark, How::Ordered);
+            // A cancelled lock must not follow its mark. Once it has failed, the fence sees to it.
+            let number = self.session.number();
+            if !self.session.order.wait(&Key::Cancelled, number, Waiter::Mark(ticket, owner)) {
+                self.send_mark(ticket, owner);
+            }
         }
         self.session.set_timer(Timer::Lock(Due::EndClose(ticket)), PATIENCE_NANOS);
+    }
+
+    pub(in super::super) fn send_mark(&mut self, ticket: u64, owner: Owner) {
+        let mark = own_call(Operation::DoubtLocks { ino: owner.ino, owner: owner.number });
+        self.ask(Pending::Lock(Asked::Mark(ticket, owner)), mark, How::Ordered);
     }
 
     pub(super) fn marked(&mut self, ticket: u64, owner: Owner, answer: &Answer) {
