@@ -277,7 +277,7 @@ impl Client {
             Question::Request(_) => Message::Ask(tag),
         };
         if asks == ASKS_MAX {
-            let is_gone = call.tally.forgotten_by() == self.cluster.n();
+            let is_gone = self.cluster.ids().all(|id| call.tally.is_forgotten_by(id));
             self.resend(tag, To::Replicas, message);
             if is_gone {
                 // The measured delays may be those of the outage in which it was lost.
