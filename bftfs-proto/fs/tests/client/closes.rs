@@ -94,3 +94,19 @@ fn a_cancelled_lock_refuses_nobody_after_its_close() {
         assert_eq!(rig.outcome(next), DONE);
     }
 }
+
+#[test]
+fn a_close_waits_for_the_end_of_its_abandoned_wait() {
+    let (mut rig, file) = locked();
+    let other = rig.open(1, file.ino);
+    let waiting = rig.start(1, other.wait(1));
+    rig.hold(kind!(CancelLockOf));
+    rig.cancel(1, waiting);
+    rig.pass(SECOND);
+    assert_eq!(rig.outcome(waiting), EAGAIN);
+    let closing = rig.start(1, other.flush(2));
+    assert_eq!(rig.call(0, file.unlock(1)), DONE);
+    assert_eq!(rig.result(closing), None, "the wait has the lock, without a mark");
+    rig.resume();
+    assert_eq!((rig.outcome(closing), rig.call(0, file.lock(1))), (DONE, DONE));
+}

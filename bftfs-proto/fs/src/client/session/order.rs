@@ -23,6 +23,8 @@ pub(super) enum Key {
     Writes(Ino),
     /// Changes and locks that were cancelled, and have no answer yet.
     Cancelled,
+    /// The lock requests of an owner that outlive their calls. Together they have the number 0.
+    Abandoned(Owner),
     /// The call that opens this handle.
     Opening(OpenId),
     /// Calls that create and open a file.

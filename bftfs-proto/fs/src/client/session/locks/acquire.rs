@@ -339,6 +339,7 @@ impl Step<'_> {
         let result = if request.waits { NOT_GRANTED } else { Err(Failure::Deadline) };
         let known = self.session.locks.owners.entry(request.owner).or_default();
         known.abandoned += 1;
+        self.session.order.begin(Key::Abandoned(request.owner), 0);
         // A wait that is granted later would turn an exclusive lock into a shared one, unnoticed.
         if request.waits && request.sent.is_some() && known.exclusive.is_downgraded_by(request.lock)
         {
@@ -416,6 +417,9 @@ impl Step<'_> {
             known.exclusive.set(lock);
         }
         known.was_granted |= result == DONE;
+        if known.abandoned == 0 {
+            self.session.end(Key::Abandoned(owner), 0);
+        }
         if caller != Caller::Gone {
             self.session.complete(ticket, result);
         }

@@ -46,8 +46,8 @@ impl Step<'_> {
         }
         for owner in close.unmarked.clone() {
             // A cancelled lock must not follow its mark. Once it has failed, the fence sees to it.
-            let number = self.session.number();
-            if !self.session.order.wait(&Key::Cancelled, number, Waiter::Mark(ticket, owner)) {
+            let (key, number) = (Key::Abandoned(owner), self.session.number());
+            if !self.session.order.wait(&key, number, Waiter::Mark(ticket, owner)) {
                 self.send_mark(ticket, owner);
             }
         }
