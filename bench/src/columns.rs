@@ -60,7 +60,7 @@ pub(crate) struct Chosen {
     )]
     replicas: Vec<u32>,
     #[command(flatten)]
-    pub paths: output::Paths,
+    pub paths: output::RunPaths,
     /// Run everything on these CPUs, including servers
     #[arg(long, value_name = "CPU,CPU", value_delimiter = ',')]
     pin: Option<Vec<usize>>,

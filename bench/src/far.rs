@@ -83,7 +83,7 @@ pub(crate) struct Options {
     idle: Duration,
     #[command(flatten)]
     #[serde(flatten)]
-    paths: output::Paths,
+    paths: output::RunPaths,
 }
 
 /// A part of the benchmark.

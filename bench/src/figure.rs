@@ -146,7 +146,7 @@ pub(crate) fn report(
     figures: &[Figure],
     notes: &str,
     options: &impl Serialize,
-    paths: &output::Paths,
+    paths: &output::RunPaths,
 ) -> Result<()> {
     if figures.is_empty() {
         return Ok(());

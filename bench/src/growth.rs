@@ -37,7 +37,7 @@ pub(crate) struct Options {
     scale: f64,
     #[command(flatten)]
     #[serde(flatten)]
-    paths: output::Paths,
+    paths: output::RunPaths,
 }
 
 impl Options {

@@ -59,7 +59,7 @@ pub(crate) struct Options {
     large_bytes: Bytes,
     #[command(flatten)]
     #[serde(flatten)]
-    paths: output::Paths,
+    paths: output::RunPaths,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, ValueEnum)]

@@ -125,7 +125,7 @@ pub(crate) struct Options {
     #[arg(long, value_name = "BYTES", default_value = "20GiB")]
     contents_bytes: Bytes,
     #[command(flatten)]
-    paths: output::Paths,
+    paths: output::RunPaths,
 }
 
 /// A part of the measurements.

@@ -12,7 +12,7 @@ use crate::clusters::REPLICAS;
 use crate::figure::{self, compare_quantities};
 use crate::fill::CHUNK_BYTES;
 use crate::free_space::FreeSpace;
-use crate::output::Paths;
+use crate::output::RunPaths;
 use crate::sequential::Sequential;
 use crate::store::testbed::{Plan, Testbed};
 use crate::{caches, local_disk, procstat};
@@ -28,7 +28,7 @@ const QUANTITIES: [&str; 6] = [
 ];
 
 /// Measures a file of `mebibytes` with the programs in `old` and with our own, and reports that.
-pub(super) fn run(old: &Path, mebibytes: usize, rounds: usize, paths: &Paths) -> Result<()> {
+pub(super) fn run(old: &Path, mebibytes: usize, rounds: usize, paths: &RunPaths) -> Result<()> {
     for name in ["bftfs-node", "bftfs-mount", "bftfs-certs"] {
         ensure!(old.join(name).is_file(), "--old {}: it has no {name}", old.display());
     }

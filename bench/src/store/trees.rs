@@ -40,7 +40,7 @@ pub(crate) struct Options {
     removed: usize,
     #[command(flatten)]
     #[serde(flatten)]
-    paths: output::Paths,
+    paths: output::RunPaths,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, ValueEnum)]

@@ -3,7 +3,7 @@
 use std::fmt;
 
 use anyhow::Result;
-use bftfs_dev::harness::output::Paths;
+use bftfs_dev::harness::output::RunPaths;
 use bftfs_dev::{DevCluster, MountGuard, MountMode};
 
 /// A missing requirement that cannot be installed, so that a suite cannot run at all.
@@ -26,7 +26,7 @@ pub(crate) struct Testbed {
 
 impl Testbed {
     /// Starts a cluster, after checking that the report can be written.
-    pub(crate) fn start(paths: &Paths) -> Result<Self> {
+    pub(crate) fn start(paths: &RunPaths) -> Result<Self> {
         paths.check()?;
         Ok(Self { cluster: DevCluster::temporary(&paths.dir, |defaults| defaults)? })
     }

@@ -68,7 +68,7 @@ pub struct FaultsOptions {
     #[arg(long, default_value_t = 50, value_parser = clap::value_parser!(u32).range(1..=100_000))]
     crashes: u32,
     #[command(flatten)]
-    paths: output::Paths,
+    paths: output::RunPaths,
 }
 
 /// A part of the measurements.

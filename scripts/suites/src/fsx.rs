@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
 use bftfs_dev::harness::machine;
-use bftfs_dev::harness::output::{Paths, table};
+use bftfs_dev::harness::output::{RunPaths, table};
 use bftfs_dev::harness::progress::Progress;
 use bftfs_dev::{MountGuard, MountMode, say};
 use clap::{Args, ValueEnum as _};
@@ -52,7 +52,7 @@ pub struct FsxOptions {
     #[arg(long = "mode", value_name = "MODE,MODE", value_delimiter = ',', value_enum)]
     modes: Vec<MountMode>,
     #[command(flatten)]
-    paths: Paths,
+    paths: RunPaths,
 }
 
 /// The whole report, as written to JSON.

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
 use bftfs_dev::harness::machine;
-use bftfs_dev::harness::output::{Paths, table};
+use bftfs_dev::harness::output::{RunPaths, table};
 use bftfs_dev::{MountMode, say};
 use clap::Args;
 use serde::Serialize;
@@ -54,7 +54,7 @@ pub struct PjdfstestOptions {
     #[arg(long, default_value_t = 20, value_parser = clap::value_parser!(u16).range(1..=600))]
     minutes: u16,
     #[command(flatten)]
-    paths: Paths,
+    paths: RunPaths,
 }
 
 /// The whole report, as written to JSON.

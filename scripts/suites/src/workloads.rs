@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Result, bail, ensure};
-use bftfs_dev::harness::output::Paths;
+use bftfs_dev::harness::output::RunPaths;
 use bftfs_dev::harness::progress::Progress;
 use bftfs_dev::harness::{local_disk, machine};
 use bftfs_dev::{MountGuard, MountMode, say};
@@ -53,7 +53,7 @@ pub struct WorkloadsOptions {
     #[arg(long)]
     list: bool,
     #[command(flatten)]
-    paths: Paths,
+    paths: RunPaths,
 }
 
 impl WorkloadsOptions {

@@ -11,7 +11,7 @@ use tempfile::TempDir;
 
 /// Where a benchmark or a suite keeps its data and writes its report.
 #[derive(Debug, Args, Serialize)]
-pub struct Paths {
+pub struct RunPaths {
     /// Data directory of the servers, on a disk
     #[arg(long, value_name = "DIR", default_value = "/var/tmp")]
     pub dir: PathBuf,
@@ -20,7 +20,7 @@ pub struct Paths {
     pub json: Option<PathBuf>,
 }
 
-impl Paths {
+impl RunPaths {
     /// Fails before the measurements if one of them cannot be used.
     pub fn check(&self) -> Result<()> {
         ensure!(self.dir.is_dir(), "--dir {}: that is not a directory", self.dir.display());

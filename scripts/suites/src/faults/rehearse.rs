@@ -36,7 +36,7 @@ pub struct RehearseOptions {
     #[arg(value_name = "DAY", value_enum)]
     days: Vec<Day>,
     #[command(flatten)]
-    paths: output::Paths,
+    paths: output::RunPaths,
     /// Directory with `bftfs-node` and `bftfs-mount` of an earlier release, from which `upgrade`
     /// begins
     #[arg(long, value_name = "DIR")]
