@@ -1,9 +1,10 @@
 //! How reads are sent, and what is read ahead.
 
-use bftfs_fs::{Operation, Response, Touch};
+use bftfs_fs::client::{FileCall, OpenId};
+use bftfs_fs::{Operation, ROOT, Response, Touch};
 use bftfs_proto::client::{Failure, How};
 
-use crate::rig::calls::{File, lookup, plain, stat, truncate};
+use crate::rig::calls::{File, as_root, lookup, plain, stat, truncate};
 use crate::rig::{MILLI, Rig, kind};
 
 /// The sizes of pieces.
@@ -110,4 +111,55 @@ fn a_read_across_pieces_under_way_does_not_fetch_them_again() {
     let zeros = bytes::Bytes::from(vec![0; 2 * SMALL as usize]);
     assert_eq!(rig.result(read), Some(Ok(Ok(Response::Data(zeros.into())))));
     assert_eq!(rig.all_held().len(), 2, "only the next two pieces");
+}
+
+/// Begins to read a new file of this size. Returns it, and whether a probe was sent beside that.
+fn read_whole(rig: &mut Rig, size: u32) -> (File, bool) {
+    let name = rig.number().to_string();
+    let ino = rig.make(&name);
+    rig.outside(truncate(ino, size.into())).unwrap();
+    let file = rig.open(0, ino);
+    rig.start(0, file.read(0, LARGE, Touch::Never));
+    let probe = Operation::Read { ino, offset: SMALL.into(), length: SMALL, touch: Touch::Never };
+    (file, rig.requests.last().is_some_and(|it| (&it.operation, it.how) == (&probe, How::Guess)))
+}
+
+#[test]
+fn only_the_first_large_read_that_is_alone_has_a_probe_beside_it() {
+    for mut rig in [Rig::new(), Rig::caching()] {
+        let sizes = [2 * SMALL - 1, 2 * SMALL, LARGE];
+        assert_eq!(sizes.map(|size| read_whole(&mut rig, size).1), [false, true, false]);
+    }
+    assert!(!read_whole(&mut Rig::caching(), 4 * LARGE).1, "it reads ahead");
+}
+
+#[test]
+fn neither_a_scan_of_small_files_nor_a_failure_uses_up_the_probe() {
+    let mut rig = Rig::caching();
+    let inos: Vec<_> = (0..8).map(|k| rig.make(&format!("f{k}"))).collect();
+    inos.iter().for_each(|ino| drop(rig.outside(truncate(*ino, 10))));
+    let (open, who) = (OpenId(1000), as_root(Operation::Null).credentials);
+    rig.call(0, FileCall::OpenDirectory { open, who, ino: ROOT }).unwrap();
+    rig.call(0, FileCall::List { open, cookie: 0, touch: Touch::Never }).unwrap();
+    for (open, ino) in (1001..).map(OpenId).zip(inos) {
+        let call = as_root(Operation::Open { ino, mask: 4, truncate: false });
+        rig.call(0, FileCall::Open { open, call, writes: false }).unwrap();
+    }
+    assert!(rig.sent(kind!(Read)) > 0, "it scans");
+    rig.hold(kind!(Read));
+    assert!(read_whole(&mut rig, LARGE).1);
+    let [read, probe] = rig.held();
+    rig.fail(probe, Failure::NotRead);
+    rig.deliver(read);
+    assert!(read_whole(&mut rig, LARGE).1);
+}
+
+#[test]
+fn a_late_probe_does_not_displace_the_large_piece() {
+    let mut rig = Rig::caching();
+    rig.hold(kind!(Read));
+    let (file, _) = read_whole(&mut rig, LARGE);
+    rig.held::<2>().into_iter().for_each(|id| rig.deliver(id));
+    rig.call(0, file.read(0, LARGE, Touch::Never)).unwrap();
+    assert_eq!(rig.sent(kind!(Read)), 2);
 }

@@ -17,6 +17,7 @@ use alloc::boxed::Box;
 use alloc::collections::BTreeMap;
 
 use bftfs_proto::client::How;
+use bftfs_proto::config::BULK_BYTES;
 use bftfs_proto::types::Mono;
 
 use crate::attributes::Ino;
@@ -52,6 +53,8 @@ pub(super) struct Prefetch {
     rate: RateMeter,
     /// Whether the last piece was late.
     is_slow: bool,
+    /// Whether bulk has arrived beside a read, or a probe is under way.
+    is_probed: bool,
     /// By a number of their own.
     scans: BTreeMap<u64, scan::Scan>,
 }
@@ -62,6 +65,7 @@ pub(super) enum Asked {
     /// With the time at which it was sent.
     Piece(FileRange, Mono),
     Scan(u64, lane::Candidate),
+    Probe,
 }
 
 impl Prefetch {
@@ -90,12 +94,14 @@ impl Step<'_> {
         let (reading, policy) = (&mut handle.reading, job.policy);
         let (at_once, later) = policy.split(touch);
         reading.follow_link(self.session.prefetch.is_slow);
-        let caches = policy.caches && !self.behind.owns(ino);
+        let is_remote = !self.behind.owns(ino);
+        let caches = policy.caches && is_remote;
         let find = || self.session.snapshots.contents(self.cache, &who, (ino, offset, length));
         let cached = caches.then(find).flatten();
         let misses = caches && cached.is_none();
         let (from, size) = if misses { reading.wanted(offset, length) } else { (offset, length) };
         let ahead = caches.then(|| reading.ahead(offset, length, policy.pieces_ahead));
+        let probe = reading.probe(from, size).filter(|_| is_remote && cached.is_none());
         if let Some(data) = cached {
             self.end_job(&job, Ok(Ok(Response::Data(data.into()))));
         } else {
@@ -109,6 +115,9 @@ impl Step<'_> {
             self.advance(job);
         }
         self.read_ahead(&who, ino, &ahead.unwrap_or_default());
+        if let Some((offset, length)) = probe {
+            self.probe_link(&who, (ino, offset, length));
+        }
         if let Some(touch) = later.filter(|_| length > 0) {
             self.note_read(ino, &who, Operation::Read { ino, offset: 0, length: 1, touch });
         }
@@ -149,6 +158,16 @@ impl Step<'_> {
         }
     }
 
+    /// Has another replica send a part of a large read, unless two have sent contents before. Only
+    /// that tells a replica that trickles from a slow link (decision 0037).
+    fn probe_link(&mut self, who: &Credentials, (ino, offset, length): FileRange) {
+        let prefetch = &mut self.session.prefetch;
+        if prefetch.pieces == 0 && !core::mem::replace(&mut prefetch.is_probed, true) {
+            let read = Operation::Read { ino, offset, length, touch: Touch::Never };
+            self.ask(Pending::Prefetch(Asked::Probe), call_of(who, read), How::Guess);
+        }
+    }
+
     /// Contents are about to be fetched. False if they already are.
     fn begin_piece(&mut self, range: FileRange) -> bool {
         let is_new = !self.session.order.is_running(&Key::Piece(range));
@@ -164,13 +183,18 @@ impl Step<'_> {
     }
 
     pub(super) fn prefetched(&mut self, asked: Asked, answer: &Answer) {
+        let length = if let Ok(Ok(Response::Data(data))) = answer { data.len() } else { 0 };
+        let (prefetch, now) = (&mut self.session.prefetch, self.session.now);
         let (range, sent_at) = match asked {
             Asked::Piece(range, sent_at) => (range, sent_at),
             Asked::Scan(scan, candidate) => return self.scan_answered(scan, candidate, answer),
+            Asked::Probe => {
+                prefetch.is_probed = length > BULK_BYTES;
+                return;
+            }
         };
-        let (prefetch, now) = (&mut self.session.prefetch, self.session.now);
-        let is_large =
-            matches!(answer, Ok(Ok(Response::Data(data))) if data.len() == READ_BYTES_MAX as usize);
+        prefetch.is_probed |= length > BULK_BYTES;
+        let is_large = length == READ_BYTES_MAX as usize;
         let horizon = if is_large { LARGE_HORIZON_NANOS } else { HORIZON_NANOS };
         prefetch.is_slow = now > sent_at.after(horizon);
         if is_large {

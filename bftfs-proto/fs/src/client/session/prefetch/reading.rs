@@ -79,6 +79,14 @@ impl Reading {
         if fits && is_shared && !follows { (from, size) } else { (offset, length) }
     }
 
+    /// The second small piece of this range, if the file has it. In the cache, the first would
+    /// replace the whole.
+    pub(super) fn probe(&self, offset: u64, length: u32) -> Option<(u64, u32)> {
+        let answer = self.size.saturating_sub(offset).min(length.into());
+        (answer >= u64::from(2 * SMALL_PIECE))
+            .then(|| (offset + u64::from(SMALL_PIECE), SMALL_PIECE))
+    }
+
     /// Notes a read, and returns what to fetch for the following ones: so many pieces, when the
     /// program begins one.
     pub(super) fn ahead(&mut self, offset: u64, length: u32, count: usize) -> Vec<(u64, u32)> {
