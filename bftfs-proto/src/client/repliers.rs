@@ -27,6 +27,9 @@ const REST_FACTOR: u64 = 8;
 /// The least such time after a failure, in nanoseconds. Doubles with each further one.
 const REST_NANOS: u64 = 500_000_000;
 const FAILURES_MAX: u32 = 8;
+/// The link is taken to have carried at most so many times the bytes of an answer meanwhile. Of a
+/// longer one that ended then, most may have come before.
+const SHARES_MAX: u64 = 4;
 
 /// A time, and the bytes of large answers that had arrived by then.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -180,7 +183,8 @@ impl Repliers {
         let start = asked.max(replier.delivered);
         replier.delivered = end;
         if bytes > BULK_BYTES {
-            replier.link.add(end.since(start));
+            let (took, carried) = end.since(start);
+            replier.link.add((took, carried.min(SHARES_MAX * bytes as u64)));
         }
         // One that took over is late by a round trip, through no fault of its own.
         if asked >= missed {
@@ -225,6 +229,15 @@ impl Repliers {
         paces.clone().min().filter(|_| paces.count() >= count).map(|(_, pace)| pace)
     }
 
+    /// An answer that is owed `since` then is overdue. If `weak` replicas have sent bulk meanwhile
+    /// and none got to an end, the link has become slow: one of them is correct.
+    pub(super) fn doubt_pace(&mut self, since: Mono, weak: usize) {
+        let is_shared = self.heard(weak).is_some_and(|at| at > since);
+        if is_shared && self.known.values().all(|it| it.delivered.at <= since) {
+            self.known.values_mut().for_each(|it| it.link = Meter::default());
+        }
+    }
+
     /// When bulk of this replica was last accepted.
     pub(super) fn served(&self, by: ReplicaId) -> Mono {
         self.of(by).served
@@ -255,5 +268,21 @@ impl Repliers {
 impl Replier {
     fn rest(&mut self, now: Mono, nanos: u64) {
         self.rests_until = self.rests_until.max(now.after(nanos.min(REST_NANOS << FAILURES_MAX)));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const SECOND: u64 = 1_000_000_000;
+
+    #[test]
+    fn a_short_answer_across_the_end_of_a_long_one_does_not_make_the_link_look_fast() {
+        let mut repliers = Repliers::default();
+        let [long, short] = [0, 8 * SECOND].map(|at| (repliers.mark(Mono(at)), None));
+        repliers.delivered(ReplicaId(0), 1 << 20, long, Mono(8 * SECOND + 1));
+        repliers.delivered(ReplicaId(1), 64 << 10, short, Mono(9 * SECOND));
+        assert_eq!(repliers.pace(2, None), Some(SECOND / 256));
     }
 }

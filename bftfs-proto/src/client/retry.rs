@@ -183,12 +183,19 @@ impl Client {
 
     /// The time of a call has run out. Retries it, unless bulk explains the delay.
     pub(super) fn on_overdue(&mut self, tag: Tag) {
-        let until = self.calls.get(&tag).and_then(|call| self.excused_until(call));
-        let Some(until) = until.filter(|until| *until > self.now) else {
-            return self.retry(tag);
-        };
+        if self.excuse(tag).is_none()
+            && let Some(since) = self.calls.get(&tag).and_then(Call::owed_since)
+        {
+            self.repliers.doubt_pace(since, self.cluster.weak());
+        }
+        let Some(until) = self.excuse(tag) else { return self.retry(tag) };
         let at = until.min(self.now.after(RETRY_NANOS));
         self.calls.retry_at(tag, at);
+    }
+
+    /// Until when a call is still excused, if it is.
+    fn excuse(&self, tag: Tag) -> Option<Mono> {
+        self.excused_until(self.calls.get(&tag)?).filter(|until| *until > self.now)
     }
 
     /// Until when the link may be busy with the bulk that is announced. Each copy that was asked

@@ -195,11 +195,32 @@ fn at_a_megabit_no_read_is_repeated() {
 }
 
 #[test]
+fn a_link_that_drops_to_a_megabit_costs_one_repetition() {
+    for first in [2, 40] {
+        let mut reader = Reader::new(first, GIGABIT, MIB);
+        reader.read_to(16, 1);
+        reader.rate = MEGABIT;
+        reader.read_to(20, 1);
+        assert_eq!(reader.mount.client.stats().retries, 1, "{first} ms");
+    }
+}
+
+#[test]
 fn a_first_answer_that_trickles_does_not_make_the_read_fail() {
     let mut reader = Reader::new(40, GIGABIT, MIB);
     reader.senders[2].sends = Sends::AtRate(1);
     reader.read_to(1, 1);
     assert_eq!((reader.sent(), reader.mount.client.stats().retries), ([0, 0, 0, 1], 1));
+}
+
+#[test]
+fn one_small_piece_of_another_replica_exposes_one_that_trickles() {
+    let mut reader = Reader::new(40, GIGABIT, MIB / 16);
+    let before = reader.read_to(1, 1);
+    let mut reader = reader.with_pieces_of(MIB);
+    reader.senders[3].sends = Sends::AtRate(1);
+    let took = reader.read_to(2, 1) - before;
+    assert!(took < 3 * SECOND && reader.mount.client.stats().retries == 1, "{took} ns");
 }
 
 #[test]
