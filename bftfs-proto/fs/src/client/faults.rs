@@ -61,6 +61,7 @@ faults! {
     /// A request for a lock that the replicas have queued counts as granted.
     GrantQueued = "grant-queued";
     /// The locks that the client has granted itself are not handed back to the replicas.
+    #[cfg_attr(not(feature = "faults"), expect(dead_code, reason = "only `breaking` names it"))]
     ForgetLocalLocks = "forget-local-locks";
     /// Files stay usable when their locks end with the session.
     KeepLostLocks = "keep-lost-locks";
