@@ -43,6 +43,8 @@ pub(super) struct Operator {
     resizes: bool,
     /// Whether replicas are restarted with a later program.
     pub(super) upgrades: bool,
+    /// How often a client gets another key without a barrier: at level 1, or as its record's first.
+    pub(super) omitted_barriers: u64,
     /// Whether somebody sleeps through the changes.
     pub(super) lulls: bool,
     /// Changes of members, errands about clients and requests for a level that have not begun.
@@ -222,8 +224,11 @@ impl<W: Workload> World<W> {
         // The first key in a record ends no delegation, and at level 1 no key does. Others wait
         // until the replicas take it. After a revocation, a request in flight may get a new one.
         let is_first = self.operator.recorded.insert(client) && !deeds.contains(&record);
-        let keeps_delegations =
-            deeds == [rekey] || is_first || !Feature::ClientChanges.holds_at(self.workload.level());
+        let omits_barrier = is_first || !Feature::ClientChanges.holds_at(self.workload.level());
+        // A Byzantine client gets its first key back.
+        let keys = u64::from(deeds.contains(&rekey)) + u64::from(deeds == [record, rekey, record]);
+        self.operator.omitted_barriers += if omits_barrier { keys } else { 0 };
+        let keeps_delegations = deeds == [rekey] || omits_barrier;
         let mut mounts = self.mounts_at(self.address_of(client)).into_iter();
         if keeps_delegations && mounts.any(|id| self.files(id).is_some()) {
             self.waits.holders_nanos += GONE_NANOS;

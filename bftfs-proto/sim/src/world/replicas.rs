@@ -287,7 +287,11 @@ impl<W: Workload> World<W> {
             self.history.progress(id, view, replica.stable())?;
         }
         if view > View(0) && self.is_undisturbed() {
-            self.history.undisturbed(id, view, self.granted_views())?;
+            let excused = self.views_for_former_keys();
+            // Such a view change may bring a Byzantine primary.
+            if (1..=excused).all(|view| self.is_correct(self.cluster.primary(View(view)))) {
+                self.history.undisturbed(id, view, self.granted_views() + excused)?;
+            }
         }
         if self.steps.is_multiple_of(MEMORY_CHECK_STEPS) {
             let replicas = self.nodes.len();

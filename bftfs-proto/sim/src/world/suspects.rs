@@ -2,7 +2,7 @@
 
 use bftfs_proto::config::Cluster;
 use bftfs_proto::evidence::Evidence;
-use bftfs_proto::types::{Principal, ReplicaId};
+use bftfs_proto::types::{Principal, ReplicaId, View};
 
 use crate::coverage::Branch;
 use crate::invariants::Violation;
@@ -34,6 +34,21 @@ impl<W: Workload> World<W> {
             }
         }
         Ok(())
+    }
+
+    /// One view change for each key without a barrier, once more than f backups have refused a
+    /// request of the first primary for its signature (`docs/protocol.md`, what the mechanisms rely
+    /// on). Byzantine backups may refuse anything, but a correct one has to be among them.
+    pub(super) fn views_for_former_keys(&self) -> u64 {
+        let primary = Principal::Replica(self.cluster.primary(View(0))).to_string();
+        let has_refused = |id: &ReplicaId| {
+            let replica = self.node(*id).replica().filter(|_| self.is_correct(*id));
+            let reasons = replica.and_then(|it| it.status().rejects_by.remove(&primary));
+            reasons.is_some_and(|reasons| reasons.contains_key("Signature"))
+        };
+        let refusing = self.cluster.ids().filter(has_refused).count();
+        let is_blocked = refusing > 0 && refusing + self.cast.liars.len() > self.cluster.f();
+        if is_blocked { self.operator.omitted_barriers } else { 0 }
     }
 
     /// Evidence of a correct replica holds against a key that a Byzantine member has or had. That
