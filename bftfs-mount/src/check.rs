@@ -22,7 +22,7 @@ use crate::request_timeout;
 
 /// How long replicas, the cluster and the directory have to answer.
 const PATIENCE: Duration = Duration::from_secs(3);
-/// How long the last replicas may take after a quorum has answered.
+/// The pause between looks at the last replicas, after a quorum has answered.
 const REST: Duration = Duration::from_millis(500);
 
 /// Prints which replicas answer, and how fast the cluster and the mount do. Returns whether the
@@ -35,7 +35,8 @@ pub fn run(cli: &Cli) -> anyhow::Result<bool> {
     let identity = Identity::load(&cli.cert, &cli.key)?;
     let client = ClientHandle::spawn(&cli.cluster, &cli.cert, &cli.key)?;
     let mut readiness = client.ready_blocking(PATIENCE);
-    if readiness.is_ready() && !readiness.missing.is_empty() {
+    let began = Instant::now();
+    while readiness.is_ready() && !readiness.missing.is_empty() && began.elapsed() < PATIENCE {
         thread::sleep(REST);
         readiness = client.ready_blocking(PATIENCE);
     }
