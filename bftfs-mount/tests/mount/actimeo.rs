@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use bftfs_mount::session::Mode;
 use bftfs_mount::stats::Kind;
-use rustix::fd::AsRawFd as _;
+use rustix::fd::{AsRawFd as _, OwnedFd};
 use rustix::fs::{FallocateFlags, OFlags, XattrFlags};
 
 use crate::locker::Locker;
@@ -61,6 +61,11 @@ fn contents(file: &File) -> String {
     let mut bytes = [0; 100];
     let length = file.read_at(&mut bytes, 0).expect("read");
     String::from_utf8_lossy(&bytes[..length]).into_owned()
+}
+
+/// Keeps the kernel from evicting a name, which it may do at any time. This opens no file.
+fn pin(path: &Path) -> OwnedFd {
+    rustix::fs::open(path, OFlags::PATH, rustix::fs::Mode::empty()).expect("open")
 }
 
 fn writer(path: &Path) -> File {
@@ -140,6 +145,8 @@ fn own_changes_show_at_once_while_another_thread_looks(setting: Setting) {
 fn a_repeated_stat_does_not_reach_the_mount(setting: Setting) {
     let Some([here, there]) = two(setting) else { return };
     let requests = || [Kind::Lookup, Kind::Getattr].map(|kind| here.stats.count(kind));
+    let _pinned = pin(&here.at("f"));
+    assert_eq!(size(&here.at("f")), 5);
     let before = requests();
     fs::write(there.at("f"), "second").expect("write");
     assert_eq!((size(&here.at("f")), requests()), (5, before));
@@ -295,9 +302,10 @@ fn without_a_cache_reading_a_small_file_again_costs_only_the_open() {
             operations() - before
         };
         fs::create_dir(mount.at("d")).expect("mkdir");
-        for name in ["d/a", "d/b", "d/c"] {
+        let _pinned = ["d/a", "d/b", "d/c"].map(|name| {
             fs::write(mount.at(name), &text).expect("write");
-        }
+            pin(&mount.at(name))
+        });
         assert_eq!(["d/b", "d/c"].map(cost), [1, 1], "{mode}");
         let atime = || fs::metadata(mount.at("d/a")).and_then(|seen| seen.accessed()).ok();
         let before = atime();

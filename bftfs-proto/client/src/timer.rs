@@ -134,14 +134,18 @@ mod tests {
             let done = done.clone();
             Box::new(move || done.send(number).expect("the test listens"))
         };
+        // The timer's thread is held up until all is planned, however long that takes.
+        let (planned, gate) = mpsc::channel::<()>();
+        timer.after(Duration::ZERO, Box::new(move || gate.recv().unwrap_or_default()));
         let start = Instant::now();
         let cancelled = timer.after(Duration::from_millis(10), action(1));
-        timer.after(Duration::from_millis(40), action(2));
-        timer.after(Duration::from_millis(20), action(3));
+        let two = timer.after(Duration::from_millis(40), action(2));
+        let three = timer.after(Duration::from_millis(20), action(3));
         assert!(timer.take(cancelled).is_some());
         assert!(timer.take(cancelled).is_none());
+        drop(planned);
         let order = [(); 2].map(|()| order.recv_timeout(Duration::from_secs(10)).expect("done"));
-        assert_eq!(order, [3, 2]);
+        assert_eq!(order, if three.due() < two.due() { [3, 2] } else { [2, 3] });
         assert!(start.elapsed() >= Duration::from_millis(40));
     }
 

@@ -1,9 +1,12 @@
 //! SQLite on mounts with `-o actimeo`.
 
+use std::time::Duration;
+
 use anyhow::Result;
 use bftfs_dev::{MountGuard, MountMode};
 
 use crate::lab::{Lab, with_cluster};
+use crate::timing::bound;
 use crate::tools::bash;
 
 /// `count DATABASE SETUP` adds ten rows, each of which depends on all earlier ones.
@@ -34,13 +37,15 @@ const SHARED: &str = r#"
     sql a/d/wal 'pragma journal_mode=wal; create table t(n, filler)'
     both a/d/wal a/d/wal 'pragma wal_autocheckpoint=8'; has b/d/wal 20
 
-    echo old >a/f; [[ $(stat -c %s b/f) == 4 ]]
+    # The kernel may evict a name at any time, but not that of an open file.
+    echo old >a/f; exec 3<b/f; [[ $(stat -c %s b/f) == 4 ]]
     echo newer >a/f; [[ $(stat -c %s b/f) == 4 && $(<b/f) == newer ]]
 "#;
 
 fn mount(lab: &Lab, name: &str, (mode, cache): (MountMode, &str)) -> Result<MountGuard> {
     let mut request = lab.cluster.mount_request(name, mode)?;
-    request.extra = vec![format!("-ocache={cache},actimeo=86400")];
+    let seconds = bound(Duration::from_secs(30)).as_secs();
+    request.extra = vec![format!("-ocache={cache},actimeo=86400"), format!("--timeout={seconds}")];
     lab.cluster.mount(&request)
 }
 

@@ -255,6 +255,10 @@ fn databases_and_repositories_are_sound_after_their_mount_was_killed() {
             let mut first = [0];
             let steps = worker.stdout.as_mut().context("its output is a pipe")?;
             io::Read::read_exact(steps, &mut first).context("the first step fails")?;
+            // Git does not sync, and a busy machine may not send its first commit before the kill.
+            if name == "git" {
+                File::open(&dir)?.sync_all()?;
+            }
             thread::sleep(Duration::from_secs(2));
             mount.process().signal(Signal::KILL)?;
             let done =

@@ -15,6 +15,7 @@ use bftfs_dev::testbed::{Link, Testbed};
 use bftfs_dev::wait_until;
 use tempfile::TempDir;
 
+use crate::lab::short_timeout;
 use crate::testbed::with_testbed;
 
 const PATIENCE: Duration = Duration::from_secs(120);
@@ -91,10 +92,11 @@ impl Alice<'_> {
     fn start(&self, commands: &str) -> Result<Child> {
         let mut shell = self.testbed.command("alice", "sh")?;
         shell.env_remove("XDG_STATE_HOME").env("NOTIFY_SOCKET", self.sockets.path().join("socket"));
+        shell.env("SHORT", short_timeout());
         Ok(shell.args(["-e", "-c", commands]).stderr(Stdio::piped()).spawn()?)
     }
 
-    /// Starts a mount on /mnt/m as a service. Its PID is in /mnt/pid.
+    /// Starts a mount on /mnt/m as a service. Its PID is in /mnt/pid. `$SHORT` is a timeout.
     fn serve(&self, options: &str) -> Result<Child> {
         // A shell stays between: nsenter(1) would stop together with its child.
         let mount = format!("sh -c 'echo $$ >/mnt/pid; exec bftfs-mount {options} /mnt/m'; exit");
@@ -217,7 +219,7 @@ fn an_unmounted_mount_goes_on_sending_and_shows_it() {
 #[test]
 fn a_mount_that_gives_up_saves_its_changes_and_fails() {
     with_alice(|alice| {
-        let mount = alice.serve("-o commit=3600 --timeout 3s --rescue-dir /proc/none")?;
+        let mount = alice.serve("-o commit=3600 --timeout $SHORT --rescue-dir /proc/none")?;
         alice.write("late")?;
         alice.cut(true)?;
         let said = ends_with(LOST, alice.start("umount -c /mnt/m")?)?;
@@ -282,7 +284,7 @@ fn a_mount_whose_log_cannot_be_written_sends_or_saves_its_changes() {
         ends_with(0, mount)?;
         alice.has_sent("hangup")?;
 
-        let mut mount = alice.serve("-o commit=3600 --timeout 3s --rescue-dir /mnt/saved")?;
+        let mut mount = alice.serve("-o commit=3600 --timeout $SHORT --rescue-dir /mnt/saved")?;
         alice.write("mute")?;
         drop(mount.stderr.take());
         alice.cut(true)?;
@@ -378,8 +380,8 @@ fn without_a_quorum_a_signal_saves_a_mapping_that_the_kernel_is_writing_back() {
 fn saves_mapping(is_under_way: bool) {
     with_alice(|alice| {
         let ways = [
-            ("delegated", "-o commit=3600 --timeout 3s"),
-            ("direct", "-o cache=none --timeout 3s"),
+            ("delegated", "-o commit=3600 --timeout $SHORT"),
+            ("direct", "-o cache=none --timeout $SHORT"),
             ("impatient", "-o cache=none --timeout 1h"),
         ];
         for (directory, options) in ways {
@@ -473,7 +475,7 @@ fn syncs_reach_mounts_that_have_no_path_and_late_changes() {
 #[test]
 fn a_loss_decides_the_status_after_a_forced_unmount() {
     with_alice(|alice| {
-        let mount = alice.serve("-o commit=3600 --timeout 3s")?;
+        let mount = alice.serve("-o commit=3600 --timeout $SHORT")?;
         alice.write("forced")?;
         alice.run("mkfifo /mnt/go")?;
         let mut user = alice.start("cd /mnt/m; echo >&2; read -r _ </mnt/go; umount -cf /mnt/m")?;
@@ -488,7 +490,7 @@ fn a_loss_decides_the_status_after_a_forced_unmount() {
 #[test]
 fn lost_changes_are_not_saved_in_a_bftfs_mount() {
     with_alice(|alice| {
-        let mount = alice.serve("-o commit=3600 --timeout 3s --rescue-dir /mnt/b/saved")?;
+        let mount = alice.serve("-o commit=3600 --timeout $SHORT --rescue-dir /mnt/b/saved")?;
         alice.write("lost")?;
         alice.run("mkdir /mnt/b; mount --bind /mnt/bftfs /mnt/b")?;
         alice.cut(true)?;
@@ -506,7 +508,7 @@ fn lost_changes_are_saved_although_a_place_hangs() {
             "mkdir /mnt/b; bftfs-mount -o subtype=other /mnt/b >/dev/null 2>&1 & echo $! >/mnt/b.pid
             until mountpoint -q /mnt/b; do sleep 0.1; done",
         )?;
-        let mount = alice.serve("-o commit=3600 --timeout 3s --rescue-dir /mnt/b/saved")?;
+        let mount = alice.serve("-o commit=3600 --timeout $SHORT --rescue-dir /mnt/b/saved")?;
         alice.write("lost")?;
         alice.run("kill -STOP $(cat /mnt/b.pid)")?;
         alice.cut(true)?;
@@ -520,7 +522,7 @@ fn lost_changes_are_saved_although_a_place_hangs() {
 #[test]
 fn lost_changes_are_saved_beyond_the_limit_of_file_sizes() {
     with_alice(|alice| {
-        let mount = alice.serve("-o commit=3600 --timeout 3s")?;
+        let mount = alice.serve("-o commit=3600 --timeout $SHORT")?;
         alice.run("prlimit --pid $(cat /mnt/pid) --fsize=100000")?;
         alice.run("mkdir /mnt/m/vast; truncate -s 1M /mnt/m/vast/f; echo text >>/mnt/m/vast/f")?;
         alice.cut(true)?;

@@ -25,6 +25,12 @@ fn patience() -> Duration {
     seconds.map_or_else(|| bound(TEST_PATIENCE), Duration::from_secs)
 }
 
+/// The timeout of a mount in a test that waits for it. The set-up has to end within it too.
+pub(crate) fn short_timeout() -> String {
+    let timeout = bound(Duration::from_secs(3)).min(Duration::from_secs(8));
+    format!("{}s", timeout.as_secs())
+}
+
 /// Tests run side by side only in processes of their own (`.config/nextest.toml`). Within one, a
 /// child of one test would inherit the open files of another, whose mount may be stopped.
 static ONE_AT_A_TIME: Mutex<()> = Mutex::new(());

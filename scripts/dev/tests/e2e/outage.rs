@@ -13,13 +13,11 @@ use rustix::io::Errno;
 use rustix::process::Signal;
 
 use crate::crashes::backup;
-use crate::lab::{Lab, MODES, with_cluster};
+use crate::lab::{Lab, MODES, short_timeout, with_cluster};
 use crate::locker::Locker;
 use crate::timing::bound;
 
-/// The deadline of the mount, as it is told.
-const DEADLINE: &str = "3s";
-/// What a request may take with it: the kernel makes up to three of one call.
+/// What a request may take with a short timeout: the kernel makes up to three of one call.
 const CALL_PATIENCE: Duration = Duration::from_secs(12);
 /// A process that was killed is gone so soon.
 const KILL_PATIENCE: Duration = Duration::from_secs(5);
@@ -30,7 +28,7 @@ const RECOVERY_PATIENCE: Duration = Duration::from_secs(20);
 fn requests_end_while_two_replicas_are_stopped() {
     with_cluster(4, |lab| {
         for mode in MODES {
-            let mount = lab.mount_with(mode.name(), mode, &["--timeout", DEADLINE])?;
+            let mount = lab.mount_with(mode.name(), mode, &["--timeout", &short_timeout()])?;
             let two = two_backups(lab)?;
             works(mount.point())?;
             for id in two {
@@ -51,7 +49,7 @@ fn requests_end_while_two_replicas_are_stopped() {
 #[test]
 fn requests_end_while_two_replicas_are_dead() {
     with_cluster(4, |lab| {
-        let mount = lab.mount_with("mnt", MountMode::Strict, &["--timeout", DEADLINE])?;
+        let mount = lab.mount_with("mnt", MountMode::Strict, &["--timeout", &short_timeout()])?;
         works(mount.point())?;
         let two = two_backups(lab)?;
         for id in two {
@@ -101,7 +99,7 @@ fn a_check_tells_why_a_mount_is_stuck() {
 #[test]
 fn a_mount_can_be_unmounted_when_the_whole_cluster_is_gone() {
     with_cluster(4, |lab| {
-        let mount = lab.mount_with("mnt", MountMode::RoLookup, &["--timeout", DEADLINE])?;
+        let mount = lab.mount_with("mnt", MountMode::RoLookup, &["--timeout", &short_timeout()])?;
         works(mount.point())?;
         for id in 0..4 {
             lab.cluster.kill(id)?;
@@ -141,7 +139,7 @@ fn killed_processes_go_while_two_replicas_are_stopped() {
 #[test]
 fn a_write_that_an_outage_ends_takes_nothing_that_others_appended() {
     with_cluster(4, |lab| {
-        let here = lab.mount_with("here", MountMode::Relatime, &["--timeout", DEADLINE])?;
+        let here = lab.mount_with("here", MountMode::Relatime, &["--timeout", &short_timeout()])?;
         let there = lab.mount("there", MountMode::Relatime)?;
         let mut program = Locker::with(&here.point().join("f"));
         let mut log = OpenOptions::new().append(true).open(there.point().join("f"))?;

@@ -35,6 +35,8 @@ pub(crate) fn bash(lab: &Lab, script: &str) -> Result<()> {
     bash.args(["-euxo", "pipefail", "-c", &format!("{FUNCTIONS}{script}")]).env("LC_ALL", "C");
     let output = bash.current_dir(lab.cluster.beside(".")).output()?;
     let [out, trace] = [&output.stdout, &output.stderr].map(|it| String::from_utf8_lossy(it));
-    ensure!(output.status.success(), "{trace}{out}");
+    // The summary of `scripts/test` shows only the beginning of an error.
+    let last: Vec<&str> = trace.lines().rev().take(4).collect();
+    ensure!(output.status.success(), "the last lines, backwards: {last:?}\n{trace}{out}");
     Ok(())
 }

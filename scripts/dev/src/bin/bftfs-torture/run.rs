@@ -77,12 +77,14 @@ impl<'a> Run<'a> {
     pub(crate) fn torture(&mut self, length: Micros) -> Result<()> {
         let mut random = Rng::with_seed(self.report.seed);
         let clock = self.cluster.clock;
-        let left = || length.checked_sub(clock.now()).filter(|it| *it > ROUND / 4);
+        // The set-up does not count, or a slow machine would get fewer faults, or no round at all.
+        let end = clock.now() + length;
+        let left = || end.checked_sub(clock.now()).filter(|it| *it > ROUND / 4);
         while let Some(left) = left() {
             let done = self.round(random.fork(), ROUND.min(left));
             self.report.rounds += 1;
             self.judge()?;
-            let (seconds, all) = (clock.now() / SECOND, length / SECOND);
+            let (seconds, all) = (clock.now() / SECOND, end / SECOND);
             eprintln!("{seconds:>5} of {all} s: {}", self.report.progress());
             done?;
             if !self.report.violations.is_empty() {
