@@ -27,9 +27,6 @@ const REST_FACTOR: u64 = 8;
 /// The least such time after a failure, in nanoseconds. Doubles with each further one.
 const REST_NANOS: u64 = 500_000_000;
 const FAILURES_MAX: u32 = 8;
-/// The link is taken to have carried at most so many times the bytes of an answer meanwhile. Of a
-/// longer one that ended then, most may have come before.
-const SHARES_MAX: u64 = 4;
 
 /// A time, and the bytes of large answers that had arrived by then.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -74,10 +71,12 @@ struct Replier {
     lateness: Meter,
     /// From the question to an answer that is bulk. The link is at least so fast.
     link: Meter,
-    /// When its last large answer arrived.
+    /// When its last large answer arrived, and the bytes of that.
     delivered: Mark,
-    /// When a part of one last did.
+    last_bytes: u64,
+    /// When a part of one last did, and the end of one that is bulk, awaited or not.
     heard: Option<Mono>,
+    ended: Mono,
     /// Failures in a row. Those within one rest count once.
     failures: u32,
     rests_until: Mono,
@@ -179,12 +178,15 @@ impl Repliers {
         let missed = missed.unwrap_or_else(|| self.mark(now));
         self.bytes += bytes as u64;
         let end = self.mark(now);
+        let start = asked.max(self.of(by).delivered);
+        // Of a longer answer that has ended meanwhile, the excess may have come before.
+        let ended = self.known.values().filter(|it| it.delivered.bytes > start.bytes);
+        let earlier: u64 = ended.map(|it| it.last_bytes.saturating_sub(bytes as u64)).sum();
         let replier = self.known.entry(by).or_default();
-        let start = asked.max(replier.delivered);
-        replier.delivered = end;
+        (replier.delivered, replier.last_bytes) = (end, bytes as u64);
         if bytes > BULK_BYTES {
             let (took, carried) = end.since(start);
-            replier.link.add((took, carried.min(SHARES_MAX * bytes as u64)));
+            replier.link.add((took, carried.saturating_sub(earlier)));
         }
         // One that took over is late by a round trip, through no fault of its own.
         if asked >= missed {
@@ -230,10 +232,12 @@ impl Repliers {
     }
 
     /// An answer that is owed `since` then is overdue. If `weak` replicas have sent bulk meanwhile
-    /// and none got to an end, the link has become slow: one of them is correct.
+    /// without getting to an end, and none was accepted, the link has become slow: one of them is
+    /// correct.
     pub(super) fn doubt_pace(&mut self, since: Mono, weak: usize) {
-        let is_shared = self.heard(weak).is_some_and(|at| at > since);
-        if is_shared && self.known.values().all(|it| it.delivered.at <= since) {
+        let is_held_up = |it: &&Replier| it.heard > Some(since) && it.ended <= since;
+        let has_nothing = self.known.values().all(|it| it.served <= since);
+        if has_nothing && self.known.values().filter(is_held_up).count() >= weak {
             self.known.values_mut().for_each(|it| it.link = Meter::default());
         }
     }
@@ -245,6 +249,10 @@ impl Repliers {
 
     pub(super) fn hear(&mut self, from: ReplicaId, at: Mono) {
         self.known.entry(from).or_default().heard = Some(at);
+    }
+
+    pub(super) fn hear_end(&mut self, from: ReplicaId, at: Mono) {
+        self.known.entry(from).or_default().ended = at;
     }
 
     /// The last time since which bulk has come from so many replicas.
@@ -283,6 +291,19 @@ mod tests {
         let [long, short] = [0, 8 * SECOND].map(|at| (repliers.mark(Mono(at)), None));
         repliers.delivered(ReplicaId(0), 1 << 20, long, Mono(8 * SECOND + 1));
         repliers.delivered(ReplicaId(1), 64 << 10, short, Mono(9 * SECOND));
-        assert_eq!(repliers.pace(2, None), Some(SECOND / 256));
+        assert_eq!(repliers.pace(2, None), Some(SECOND / 128));
+    }
+
+    #[test]
+    fn only_bulk_that_gets_to_no_end_shows_a_slow_link() {
+        let is_forgotten = [None, Some(1), Some(2)].map(|ends| {
+            let (mut repliers, since) = (Repliers::default(), Mono(2 * SECOND));
+            repliers.delivered(ReplicaId(0), 1 << 20, (Mark::default(), None), Mono(SECOND));
+            (0..2).for_each(|id| repliers.hear(ReplicaId(id), since.after(1)));
+            ends.into_iter().for_each(|id| repliers.hear_end(ReplicaId(id), since.after(1)));
+            repliers.doubt_pace(since, 2);
+            repliers.pace(1, None).is_none()
+        });
+        assert_eq!(is_forgotten, [true, false, true]);
     }
 }

@@ -6,7 +6,7 @@
 //! timeouts follow measured delays, which grow with the data that is queued. No call is retried
 //! while its answer may be queued behind bulk: another copy would only make a slow link slower.
 
-use crate::config::{LAST_ANSWER_NANOS, POSTPONED_NANOS, RESULT_INLINE_BYTES_MAX};
+use crate::config::{BULK_BYTES, LAST_ANSWER_NANOS, POSTPONED_NANOS, RESULT_INLINE_BYTES_MAX};
 use crate::engine::To;
 use crate::message::{Answer, Message, Reply, Tag};
 use crate::types::{Mono, Principal, ReplicaId};
@@ -160,8 +160,11 @@ impl Client {
 
     /// Learns from a reply how near its sender is, and how soon it sends large answers.
     pub(super) fn measure_reply(&mut self, from: ReplicaId, reply: &Reply) {
-        let Some(call) = self.calls.get_mut(&reply.tag) else { return };
         let bytes = reply.answer.as_ref().map(Answer::bytes);
+        if bytes > Some(BULK_BYTES) {
+            self.repliers.hear_end(from, self.now);
+        }
+        let Some(call) = self.calls.get_mut(&reply.tag) else { return };
         let is_large = bytes > Some(RESULT_INLINE_BYTES_MAX);
         if matches!(reply.tag, Tag::Read(..)) {
             self.repliers.replied(from, self.now.0.saturating_sub(call.sent_at.0), is_large);
@@ -184,7 +187,8 @@ impl Client {
     /// The time of a call has run out. Retries it, unless bulk explains the delay.
     pub(super) fn on_overdue(&mut self, tag: Tag) {
         if self.excuse(tag).is_none()
-            && let Some(since) = self.calls.get(&tag).and_then(Call::owed_since)
+            && let Some(call) = self.calls.get(&tag).filter(|call| call.announced.is_some())
+            && let Some(since) = call.owed_since()
         {
             self.repliers.doubt_pace(since, self.cluster.weak());
         }
