@@ -51,8 +51,8 @@ fn processes_on_two_mounts_lock_each_other_out() {
                 locker.tell(&format!("count 3 {how} {ROUNDS}"));
             }
             for locker in &lockers {
-                let answer = locker.answer();
-                ensure!(answer == "ok", "{how}: {answer}");
+                let answer = locker.answer_within(bound(Duration::from_secs(30)));
+                ensure!(answer.as_deref() == Some("ok"), "{how}: {answer:?}");
             }
             let number: u32 = fs::read_to_string(&two)?.parse()?;
             ensure!(number == 3 * ROUNDS, "{how}: {number} of {} were counted", 3 * ROUNDS);
