@@ -1,6 +1,8 @@
 //! At-most-once execution, sessions, and fast reads.
 
-use bftfs_proto::config::{CLIENT_SESSIONS_MAX, RESULT_CACHED_BYTES_MAX, RESULT_INLINE_BYTES_MAX};
+use bftfs_proto::config::{
+    BULK_BYTES, CLIENT_SESSIONS_MAX, RESULT_CACHED_BYTES_MAX, RESULT_INLINE_BYTES_MAX,
+};
 use bftfs_proto::engine::Input;
 use bftfs_proto::message::{Answer, Body, Message, Request, Tag};
 use bftfs_proto::types::{ClientId, SessionId, SlotIndex};
@@ -41,6 +43,15 @@ fn any_replica_sends_the_full_answer_when_asked() {
         node.refuses(client(2), &Message::Ask(tag(2)), "Stale");
         node.refuses(client(1), &Message::Ask(tag(3)), "Stale");
     }
+}
+
+#[test]
+fn a_repeated_request_brings_no_copy_of_bulk() {
+    let (mut node, request) = (executed_x(), append(2, &[b'x'; BULK_BYTES]));
+    node.order(3, &[&request]);
+    assert_eq!(answers(&node.ask(&request)), [(tag(2), None)]);
+    let whole = Answer::Result(vec![b'x'; BULK_BYTES + 1].into());
+    assert_eq!(answers(&node.receive(client(1), &Message::Ask(tag(2)))), [(tag(2), Some(whole))]);
 }
 
 #[test]
