@@ -6,6 +6,7 @@
 //! the core asks again.
 
 mod accept;
+mod arrivals;
 pub(crate) mod closed;
 mod connection;
 mod dial;
@@ -431,11 +432,7 @@ impl Links {
     /// Returns how long ago a part of a large message last arrived from each replica.
     pub(crate) fn bulk_ages(&self) -> Vec<(ReplicaId, Duration)> {
         let peers = self.shared.peers();
-        peers
-            .replicas
-            .iter()
-            .filter_map(|(id, to)| Some((*id, (*to.bulk_at())?.elapsed())))
-            .collect()
+        peers.replicas.iter().filter_map(|(id, to)| Some((*id, to.bulk_at()?.elapsed()))).collect()
     }
 
     /// Whether a replica that was dialled has ever shown its pinned key. It may have refused this

@@ -6,6 +6,7 @@ use alloc::vec::Vec;
 use bftfs_state::Digest;
 use bytes::Bytes;
 
+use crate::config::{BULK_BYTES, Cluster};
 use crate::message::{Message, Read, Request, Tag};
 use crate::types::{Mono, ReplicaId};
 
@@ -13,7 +14,7 @@ use super::How;
 use super::repliers::Mark;
 use super::tally::Tally;
 
-/// The most that the deadline of a large operation is extended by, in nanoseconds.
+/// The most that the deadline of a large operation or answer is extended by, in nanoseconds.
 const EXCUSED_NANOS_MAX: u64 = 150_000_000_000;
 
 /// An operation that was submitted by the user or by the client itself.
@@ -51,7 +52,12 @@ impl Submission {
         self.ticket.is_none() && !self.operation.is_empty()
     }
 
-    /// Restarts the time until the deadline at `served`, when another operation was last completed.
+    /// Half of its timeout after `since`. The second half is left for retries.
+    pub(super) fn halfway(&self, since: Mono) -> Mono {
+        since.after(self.deadline.map_or(u64::MAX, |_| self.patience) / 2)
+    }
+
+    /// Restarts the time until the deadline at `served`, when the link last made progress.
     pub(super) fn extend_deadline(&mut self, served: Mono) {
         self.deadline = self.deadline.map(|deadline| deadline.max(served.after(self.patience)));
     }
@@ -170,6 +176,11 @@ impl Call {
         Some(asked.max(self.missed.unwrap_or(asked)).at)
     }
 
+    /// Whether the answer is bulk, and a quorum lacks only the vote that comes with it.
+    pub(super) fn lacks_only_replier(&self, cluster: &Cluster) -> bool {
+        self.announced.is_some() && self.tally.lacks_only(self.question.replier(), cluster)
+    }
+
     fn due(&self) -> Mono {
         self.submission.deadline.map_or(self.retry_at, |deadline| deadline.min(self.retry_at))
     }
@@ -250,6 +261,21 @@ impl Calls {
         self.by_tag.values().filter_map(|call| call.announced).map(|it| u64::from(it.1)).sum()
     }
 
+    /// Since when so many replicas have each owed an answer that is bulk.
+    pub(super) fn owed_since(&self, replicas: usize) -> Option<Mono> {
+        let mut owed = BTreeMap::new();
+        for call in self.by_tag.values() {
+            let Some((announced, _)) = call.announced else { continue };
+            for (id, asked) in &call.repliers {
+                let Some(since) = asked.map(|asked| asked.at.max(announced)) else { continue };
+                owed.entry(id).and_modify(|first| *first = since.min(*first)).or_insert(since);
+            }
+        }
+        let mut times: Vec<Mono> = owed.into_values().collect();
+        times.sort_unstable();
+        times.get(replicas.saturating_sub(1)).copied()
+    }
+
     /// Whether an operation may still be executed that nobody waits for.
     pub(super) fn is_any_given_up(&self) -> bool {
         self.by_tag.values().any(|call| call.submission.is_given_up())
@@ -265,16 +291,19 @@ impl Calls {
         self.by_due.first().filter(|(due, _)| *due <= now).map(|(_, tag)| *tag)
     }
 
-    /// Restarts the time until the deadline at `served`, for operations of more than `bytes` that
-    /// would be late. A slow link takes long to carry them, while small ones overtake them.
-    pub(super) fn excuse_large(&mut self, now: Mono, served: Mono, bytes: usize) {
+    /// Restarts the time until the deadline for calls that a slow link takes long to carry: for a
+    /// large operation when another was `served`; for a large answer, and whatever may queue behind
+    /// it, when bulk was `heard`.
+    pub(super) fn excuse_large(&mut self, now: Mono, served: Mono, heard: Option<Mono>) {
+        let announced = self.by_tag.values().filter(|call| call.announced.is_some());
+        let first = announced.map(|call| call.sent_at).min();
         let due = self.by_due.iter().take_while(|(due, _)| *due <= now);
         for tag in due.map(|(_, tag)| *tag).collect::<Vec<_>>() {
-            let call = self.by_tag.get_mut(&tag);
-            if let Some(large) = call.filter(|call| call.submission.operation.len() > bytes) {
-                large
-                    .submission
-                    .extend_deadline(served.min(large.sent_at.after(EXCUSED_NANOS_MAX)));
+            let Some(call) = self.by_tag.get_mut(&tag) else { continue };
+            let sent = (call.submission.operation.len() > BULK_BYTES).then_some(served);
+            let received = first.filter(|first| *first <= call.sent_at).and(heard);
+            if let Some(at) = sent.max(received) {
+                call.submission.extend_deadline(at.min(call.sent_at.after(EXCUSED_NANOS_MAX)));
                 self.reschedule(tag);
             }
         }

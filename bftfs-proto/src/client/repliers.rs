@@ -71,19 +71,20 @@ struct Replier {
     lateness: Meter,
     /// From the question to an answer that is bulk. The link is at least so fast.
     link: Meter,
-    /// When its last large answer arrived, and the bytes of that.
+    /// When its last large answer arrived, the bytes of that, and when it was asked for.
     delivered: Mark,
     last_bytes: u64,
-    /// When a part of one last did, and the end of one that is bulk, awaited or not.
+    last_asked: Mono,
+    /// When a part of one last did.
     heard: Option<Mono>,
-    ended: Mono,
     /// Failures in a row. Those within one rest count once.
     failures: u32,
     rests_until: Mono,
     /// The bytes of its large answers that were accepted.
     accepted: u64,
-    /// When the last of them that is bulk was accepted.
+    /// When the last of them that is bulk was accepted, and asked for.
     served: Mono,
+    served_asked: Mono,
 }
 
 /// See the module.
@@ -183,7 +184,7 @@ impl Repliers {
         let ended = self.known.values().filter(|it| it.delivered.bytes > start.bytes);
         let earlier: u64 = ended.map(|it| it.last_bytes.saturating_sub(bytes as u64)).sum();
         let replier = self.known.entry(by).or_default();
-        (replier.delivered, replier.last_bytes) = (end, bytes as u64);
+        (replier.delivered, replier.last_bytes, replier.last_asked) = (end, bytes as u64, asked.at);
         if bytes > BULK_BYTES {
             let (took, carried) = end.since(start);
             replier.link.add((took, carried.saturating_sub(earlier)));
@@ -206,7 +207,7 @@ impl Repliers {
         let replier = self.known.entry(by).or_default();
         replier.accepted += bytes as u64;
         if bytes > BULK_BYTES {
-            replier.served = now;
+            (replier.served, replier.served_asked) = (now, replier.last_asked);
         }
         if replier.rests_until <= now {
             replier.failures = 0;
@@ -231,15 +232,9 @@ impl Repliers {
         paces.clone().min().filter(|_| paces.count() >= count).map(|(_, pace)| pace)
     }
 
-    /// An answer that is owed `since` then is overdue. If `weak` replicas have sent bulk meanwhile
-    /// without getting to an end, and none was accepted, the link has become slow: one of them is
-    /// correct.
-    pub(super) fn doubt_pace(&mut self, since: Mono, weak: usize) {
-        let is_held_up = |it: &&Replier| it.heard > Some(since) && it.ended <= since;
-        let has_nothing = self.known.values().all(|it| it.served <= since);
-        if has_nothing && self.known.values().filter(is_held_up).count() >= weak {
-            self.known.values_mut().for_each(|it| it.link = Meter::default());
-        }
+    /// The link has become slower.
+    pub(super) fn forget_pace(&mut self) {
+        self.known.values_mut().for_each(|it| it.link = Meter::default());
     }
 
     /// When bulk of this replica was last accepted.
@@ -247,12 +242,18 @@ impl Repliers {
         self.of(by).served
     }
 
-    pub(super) fn hear(&mut self, from: ReplicaId, at: Mono) {
-        self.known.entry(from).or_default().heard = Some(at);
+    /// When that of any replica was.
+    pub(super) fn last_served(&self) -> Mono {
+        self.known.values().map(|it| it.served).max().unwrap_or_default()
     }
 
-    pub(super) fn hear_end(&mut self, from: ReplicaId, at: Mono) {
-        self.known.entry(from).or_default().ended = at;
+    /// Whether bulk that was `asked` for after one time was `accepted` after another.
+    pub(super) fn has_served(&self, asked: Mono, accepted: Mono) -> bool {
+        self.known.values().any(|it| it.served_asked > asked && it.served > accepted)
+    }
+
+    pub(super) fn hear(&mut self, from: ReplicaId, at: Mono) {
+        self.known.entry(from).or_default().heard = Some(at);
     }
 
     /// The last time since which bulk has come from so many replicas.
@@ -292,18 +293,5 @@ mod tests {
         repliers.delivered(ReplicaId(0), 1 << 20, long, Mono(8 * SECOND + 1));
         repliers.delivered(ReplicaId(1), 64 << 10, short, Mono(9 * SECOND));
         assert_eq!(repliers.pace(2, None), Some(SECOND / 128));
-    }
-
-    #[test]
-    fn only_bulk_that_gets_to_no_end_shows_a_slow_link() {
-        let is_forgotten = [None, Some(1), Some(2)].map(|ends| {
-            let (mut repliers, since) = (Repliers::default(), Mono(2 * SECOND));
-            repliers.delivered(ReplicaId(0), 1 << 20, (Mark::default(), None), Mono(SECOND));
-            (0..2).for_each(|id| repliers.hear(ReplicaId(id), since.after(1)));
-            ends.into_iter().for_each(|id| repliers.hear_end(ReplicaId(id), since.after(1)));
-            repliers.doubt_pace(since, 2);
-            repliers.pace(1, None).is_none()
-        });
-        assert_eq!(is_forgotten, [true, false, true]);
     }
 }

@@ -4,16 +4,15 @@
 //! one is offered first, and sent again only to replicas that do not have it. If a quorum agrees on
 //! a large answer that does not arrive, other replicas are asked for it, one after the other. The
 //! timeouts follow measured delays, which grow with the data that is queued. No call is retried
-//! while its answer may be queued behind bulk: another copy would only make a slow link slower.
+//! while its answer may be queued behind [bulk](super::bulk).
 
-use crate::config::{BULK_BYTES, LAST_ANSWER_NANOS, POSTPONED_NANOS, RESULT_INLINE_BYTES_MAX};
+use crate::config::{LAST_ANSWER_NANOS, POSTPONED_NANOS, RESULT_INLINE_BYTES_MAX};
 use crate::engine::To;
 use crate::message::{Answer, Message, Reply, Tag};
 use crate::types::{Mono, Principal, ReplicaId};
 
 use super::calls::{Call, Question};
 use super::delay::{Delay, Deliveries, Loss};
-use super::repliers::PIECE_BYTES;
 use super::{Client, ClientOutput};
 
 /// The minimum pause before a request is repeated, in nanoseconds. Doubles up to
@@ -25,23 +24,19 @@ pub(super) const RETRY_NANOS_MAX: u64 = 4_000_000_000;
 const READ_NANOS: u64 = 100_000_000;
 /// The minimum time that the designated replier has to deliver a large answer on which the others
 /// agree, in nanoseconds. Only the replier may have to read its disk.
-const REPLIER_NANOS: u64 = 25_000_000;
+pub(super) const REPLIER_NANOS: u64 = 25_000_000;
 /// The time that a byte takes at about 100 Mbit/s, in nanoseconds. Counts for all answers that are
 /// awaited.
 const BYTE_NANOS: u64 = 85;
 /// The same at 500 kbit/s. A longer time that was measured is that of an outage.
-const BYTE_NANOS_MAX: u64 = 16_000;
+pub(super) const BYTE_NANOS_MAX: u64 = 16_000;
 /// The maximum of the whole time, however slow all replicas are.
-const REPLIER_NANOS_MAX: u64 = 16_000_000_000;
-/// Bulk may take so many times as long as the pace of the link predicts.
-const PACE_FACTOR: u64 = 3;
-/// The longest pause within bulk that is still arriving, in nanoseconds.
-const GAP_NANOS: u64 = 1_000_000_000;
+pub(super) const REPLIER_NANOS_MAX: u64 = 16_000_000_000;
 
 /// How many times other replicas are asked for a full answer before it counts as lost. The last
 /// time, all are asked. Large answers are kept only in memory: after a power cut, no replica may
 /// have the answer.
-const ASKS_MAX: u32 = 4;
+pub(super) const ASKS_MAX: u32 = 4;
 
 const _: () = assert!(READ_NANOS < RETRY_NANOS && RETRY_NANOS < RETRY_NANOS_MAX);
 
@@ -54,21 +49,13 @@ pub(super) struct Delays {
     read: Delay,
     deliveries: Deliveries,
     loss: Loss,
+    /// When the latest call was sent on whose answer a quorum has agreed.
+    pub(super) last_agreed: Mono,
 }
 
 /// Whether the replier has sent another answer than the agreed one, and others are left to ask.
-fn has_wrong_answer(call: &Call) -> bool {
+pub(super) fn has_wrong_answer(call: &Call) -> bool {
     call.agreed.is_some() && call.owed_since().is_none() && call.asks < ASKS_MAX
-}
-
-/// The nanoseconds that these bytes may take on a link that needs `pace` for a KiB.
-fn time_for(bytes: u64, pace: u64) -> u64 {
-    (PACE_FACTOR * pace.min(BYTE_NANOS_MAX << 10)).saturating_mul(bytes >> 10)
-}
-
-/// The middle between a time and the deadline of a call. The second half is left for retries.
-fn halfway(call: &Call, since: Mono) -> Mono {
-    since.after(call.submission.deadline.map_or(u64::MAX, |at| at.0.saturating_sub(since.0)) / 2)
 }
 
 impl Client {
@@ -88,6 +75,7 @@ impl Client {
             return;
         };
         call.agreed = Some(self.now);
+        self.delays.last_agreed = self.delays.last_agreed.max(call.sent_at);
         // After a repetition, the replicas have left the fast path already.
         if let Some(quorum_at) = call.quorum_at.filter(|_| call.pause == 0) {
             self.delays.loss.measure(call.sent_at, quorum_at, self.now);
@@ -161,9 +149,6 @@ impl Client {
     /// Learns from a reply how near its sender is, and how soon it sends large answers.
     pub(super) fn measure_reply(&mut self, from: ReplicaId, reply: &Reply) {
         let bytes = reply.answer.as_ref().map(Answer::bytes);
-        if bytes > Some(BULK_BYTES) {
-            self.repliers.hear_end(from, self.now);
-        }
         let Some(call) = self.calls.get_mut(&reply.tag) else { return };
         let is_large = bytes > Some(RESULT_INLINE_BYTES_MAX);
         if matches!(reply.tag, Tag::Read(..)) {
@@ -186,54 +171,13 @@ impl Client {
 
     /// The time of a call has run out. Retries it, unless bulk explains the delay.
     pub(super) fn on_overdue(&mut self, tag: Tag) {
-        if self.excuse(tag).is_none()
-            && let Some(call) = self.calls.get(&tag).filter(|call| call.announced.is_some())
-            && let Some(since) = call.owed_since()
-        {
-            self.repliers.doubt_pace(since, self.cluster.weak());
+        self.check_pace();
+        match self.calls.get(&tag).and_then(|call| self.excused_until(call)) {
+            Some(until) if until > self.now => {
+                self.calls.retry_at(tag, until.min(self.now.after(RETRY_NANOS)));
+            }
+            _ => self.retry(tag),
         }
-        let Some(until) = self.excuse(tag) else { return self.retry(tag) };
-        let at = until.min(self.now.after(RETRY_NANOS));
-        self.calls.retry_at(tag, at);
-    }
-
-    /// Until when a call is still excused, if it is.
-    fn excuse(&self, tag: Tag) -> Option<Mono> {
-        self.excused_until(self.calls.get(&tag)?).filter(|until| *until > self.now)
-    }
-
-    /// Until when the link may be busy with the bulk that is announced. Each copy that was asked
-    /// for doubles the time.
-    fn excused_until(&self, call: &Call) -> Option<Mono> {
-        let (since, copies, most) = match call.announced {
-            _ if has_wrong_answer(call) => return None,
-            Some(_) if call.tally.is_forgotten(&self.cluster) => return None,
-            Some((since, _)) => (since, 1 << call.asks.min(ASKS_MAX), REPLIER_NANOS_MAX),
-            None if call.quorum_at.is_some() => return None,
-            None => (call.sent_at, 1, RETRY_NANOS_MAX),
-        };
-        let backlog = call.backlog.max(self.calls.announced()) * copies;
-        let pace = self.repliers.pace(self.cluster.weak(), None).unwrap_or(0);
-        let expected = since.after(time_for(backlog, pace).min(most)).min(halfway(call, since));
-        Some(expected).max(self.arriving_until(call, backlog))
-    }
-
-    /// The same while bulk is seen to arrive. Only a faster replica shows that the replier trickles
-    /// and the link is not to blame.
-    fn arriving_until(&self, call: &Call, backlog: u64) -> Option<Mono> {
-        // A request without an answer may be lost.
-        if call.missed.is_none() && !matches!(call.tag, Tag::Read(..)) {
-            return None;
-        }
-        let quiet = self.repliers.heard(1)?.after(GAP_NANOS);
-        let since = call.owed_since().unwrap_or(call.sent_at);
-        let pace = self.repliers.pace(1, Some(call.question.replier())).unwrap_or(u64::MAX);
-        let expected = since.after(time_for(backlog.max(PIECE_BYTES), pace));
-        // Until then a correct replica was sending, too.
-        let shared = self.repliers.heard(self.cluster.weak()).map_or(since, |at| at.max(since));
-        // Or the replier was sending other answers.
-        let busy = shared.max(self.repliers.served(call.question.replier()));
-        Some(expected.min(quiet).min(halfway(call, busy)))
     }
 
     /// Retries a call that did not complete in time. Replicas may have been replaced meanwhile.
@@ -247,6 +191,9 @@ impl Client {
             let took = self.now.0.saturating_sub(call.sent_at.0);
             if call.quorum_at.is_none() {
                 self.delays.read.measure(took.min(RETRY_NANOS_MAX));
+            }
+            if call.lacks_only_replier(&self.cluster) {
+                self.repliers.failed(call.question.replier(), took, self.now);
             }
             return self.order_read(tag);
         }

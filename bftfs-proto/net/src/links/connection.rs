@@ -18,6 +18,7 @@ use tokio::sync::Notify;
 use tokio::task::JoinSet;
 use tracing::{debug, info, warn};
 
+use super::arrivals::Arrivals;
 use super::closed::{explain, is_revoked};
 use super::endpoint::{RECEIVE_WINDOW_BYTES, SEND_WINDOW_BYTES};
 use super::mounts::{LastTopics, Topic};
@@ -182,8 +183,7 @@ pub(super) struct Connection {
     is_asked: AtomicBool,
     /// The last topics that the peer mentioned.
     last_topics: Mutex<LastTopics>,
-    /// When bytes last arrived on the stream for bulk.
-    bulk_at: Mutex<Option<Instant>>,
+    arrivals: Mutex<Arrivals>,
     control: Lane,
     bulk: Lane,
     precedence: Precedence,
@@ -224,7 +224,7 @@ impl Connection {
             is_asked: AtomicBool::new(false),
             quic,
             last_topics: Mutex::default(),
-            bulk_at: Mutex::default(),
+            arrivals: Mutex::default(),
             control: Lane::new(control),
             bulk: Lane::new(bulk),
             precedence: Precedence::default(),
@@ -284,9 +284,15 @@ impl Connection {
         self.last_topics.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// When bytes last arrived on the stream for bulk.
-    pub(super) fn bulk_at(&self) -> MutexGuard<'_, Option<Instant>> {
-        self.bulk_at.lock().unwrap_or_else(PoisonError::into_inner)
+    /// When a part of a large message last arrived.
+    pub(super) fn bulk_at(&self) -> Option<Instant> {
+        let mut arrivals = self.arrivals();
+        let received = self.quic.stats().udp_rx;
+        arrivals.look(Instant::now(), received.datagrams, received.bytes)
+    }
+
+    fn arrivals(&self) -> MutexGuard<'_, Arrivals> {
+        self.arrivals.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     fn lanes(&self) -> [&Lane; 2] {
@@ -400,7 +406,7 @@ impl Connection {
         let mut chunks: [Bytes; READ_CHUNKS] = Default::default();
         while let Ok(Some(count)) = stream.read_chunks(&mut chunks).await {
             if is_bulk {
-                *self.bulk_at() = Some(Instant::now());
+                self.arrivals().note(Instant::now());
             }
             for chunk in chunks[..count].iter_mut().map(std::mem::take) {
                 let mut received = &chunk[..];

@@ -11,6 +11,8 @@ const MIB: usize = 1 << 20;
 /// Rates in bytes a millisecond.
 const GIGABIT: usize = 125_000;
 const MEGABIT: usize = 125;
+/// A buffer that holds four seconds at a megabit.
+const BLOATED: usize = MIB / 2;
 
 /// How a replica sends full answers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -18,6 +20,8 @@ enum Sends {
     Well,
     WrongBytes,
     AtRate(usize),
+    /// Not even digests.
+    Nothing,
 }
 
 struct Sender {
@@ -35,6 +39,10 @@ struct Reader {
     mount: Mount,
     senders: [Sender; 4],
     rate: usize,
+    /// The bytes that can queue at the link. Later replies wait behind them.
+    buffer: usize,
+    /// When the link drops to a megabit.
+    slows_at: u64,
     piece: Bytes,
     digest_only: Reply,
     asked: u64,
@@ -57,7 +65,8 @@ impl Reader {
             unreachable!()
         };
         let digest_only = Reply { answer: None, size, ..whole };
-        Self { mount: Mount::new(), senders, rate, piece, digest_only, asked: 0, open: [].into() }
+        let (mount, open, slows_at) = (Mount::new(), BTreeSet::new(), u64::MAX);
+        Self { mount, senders, rate, buffer: 0, slows_at, piece, digest_only, asked: 0, open }
     }
 
     /// Goes on with pieces of another size.
@@ -85,6 +94,9 @@ impl Reader {
     fn pass_a_millisecond(&mut self) {
         let now = self.mount.now.mono.0 + MILLI;
         self.mount.now = at(now);
+        if now >= self.slows_at {
+            self.rate = MEGABIT;
+        }
         let is_busy = |it: &Sender| it.answers.front().is_some_and(|(from, _)| *from < now);
         let shares = |it: &&Sender| is_busy(it) && !matches!(it.sends, Sends::AtRate(_));
         let share = self.rate / self.senders.iter().filter(shares).count().max(1);
@@ -117,8 +129,13 @@ impl Reader {
         while let Some(output) = self.mount.client.poll_output() {
             match output {
                 ClientOutput::Send { to, message: Message::Read(read) } => {
-                    for (id, sender) in (0..).zip(&mut self.senders) {
-                        let reply = (self.mount.now.mono.0 + sender.round_trip, read.number);
+                    for id in 0..4 {
+                        let leaves = self.mount.now.mono.0 + self.queueing();
+                        let sender = &mut self.senders[id as usize];
+                        let reply = (leaves + sender.round_trip, read.number);
+                        if sender.sends == Sends::Nothing {
+                            continue;
+                        }
                         if id == read.replier.0 {
                             sender.answers.push_back(reply);
                         } else if to == To::Replicas {
@@ -143,6 +160,12 @@ impl Reader {
                 other => panic!("no read is ordered: {other:?}"),
             }
         }
+    }
+
+    /// How long a new reply waits at the link.
+    fn queueing(&self) -> u64 {
+        let left = self.senders.iter().map(|it| it.answers.len() * self.piece.len() - it.arrived);
+        (left.sum::<usize>().min(self.buffer) / self.rate) as u64 * MILLI
     }
 
     /// The pieces that were accepted from each replica.
@@ -203,6 +226,43 @@ fn a_link_that_drops_to_a_megabit_costs_one_repetition() {
         reader.read_to(20, 1);
         assert_eq!(reader.mount.client.stats().retries, 1, "{first} ms");
     }
+}
+
+#[test]
+fn digests_that_queue_behind_the_answer_are_waited_for() {
+    let mut reader = Reader { buffer: BLOATED, ..Reader::new(40, MEGABIT, MIB) };
+    reader.read_to(8, 1);
+    assert_eq!(reader.mount.client.stats().retries, 0);
+}
+
+#[test]
+fn a_second_copy_that_queues_behind_the_first_brings_no_third() {
+    for (first, fast) in [(2, 16), (40, 16), (40, 17), (40, 18), (40, 19)] {
+        let mut reader = Reader { buffer: BLOATED, ..Reader::new(first, GIGABIT, MIB) };
+        reader.slows_at = reader.read_to(fast, 1);
+        reader.read_to(fast + 4, 1);
+        assert_eq!(reader.mount.client.stats().retries, 1, "{first} ms, after {fast} pieces");
+    }
+}
+
+#[test]
+fn a_full_read_ahead_outlasts_its_deadline_when_the_link_drops() {
+    for (first, repeated) in [(2, 2), (40, 0)] {
+        let reader = Reader::new(first, GIGABIT, MIB);
+        let mut reader = Reader { buffer: BLOATED, slows_at: 400 * MILLI, ..reader };
+        let took = reader.read_to(56, 16);
+        assert!(took > 100 * SECOND, "{took} ns");
+        assert_eq!(reader.mount.client.stats().retries, repeated, "{first} ms");
+    }
+}
+
+#[test]
+fn a_replier_whose_vote_is_needed_is_waited_for_when_the_link_drops() {
+    let mut reader = Reader::new(2, GIGABIT, MIB);
+    reader.slows_at = reader.read_to(16, 1);
+    reader.senders[3].sends = Sends::Nothing;
+    reader.read_to(17, 1);
+    assert_eq!(reader.mount.client.stats().retries, 0);
 }
 
 #[test]

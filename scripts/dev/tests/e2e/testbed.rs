@@ -1,6 +1,7 @@
 //! What needs hosts of their own: the deploy document, and links that are cut.
 
 use std::fs;
+use std::num::NonZeroU64;
 use std::path::Path;
 use std::time::Duration;
 
@@ -119,5 +120,21 @@ fn a_mount_that_is_cut_off_shows_nothing_old() {
         testbed.change_link("alice", |link| link.cut = false)?;
         ensure!(read("")? == "changed\n", "alice reads what bob wrote");
         Ok(())
+    });
+}
+
+#[test]
+fn large_reads_go_on_when_the_link_drops_to_a_megabit() {
+    with_testbed(Link { delay: Duration::from_millis(10), ..Link::default() }, |testbed| {
+        let (copy, file) = ("/mnt/exchange/large", "/mnt/bftfs/large");
+        testbed.shell("bob", &format!("head -c 12M /dev/urandom >{copy}; cp {copy} {file}"))?;
+        // Backwards, so that nothing is read ahead.
+        let compare = |mib: u32| {
+            let read = format!("dd if={file} bs=1M count=1 skip={mib}");
+            testbed.shell("alice", &format!("{read} | cmp -n 1M - {copy} 0 {mib}M")).map(drop)
+        };
+        (3..12).rev().try_for_each(compare)?;
+        testbed.change_link("alice", |link| link.rate = NonZeroU64::new(1_000_000))?;
+        [2, 1].into_iter().try_for_each(compare)
     });
 }

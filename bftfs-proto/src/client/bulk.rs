@@ -1,0 +1,119 @@
+//! How long bulk on the link excuses a late call (decision 0037).
+//!
+//! Another copy of an answer cures a replier that trickles, but makes a slow link slower. So while
+//! bulk arrives, a call is retried only if the link is known to be faster than that, or if half of
+//! its timeout has passed.
+
+use crate::message::Tag;
+use crate::types::Mono;
+
+use super::Client;
+use super::calls::Call;
+use super::repliers::PIECE_BYTES;
+use super::retry::{
+    ASKS_MAX, BYTE_NANOS_MAX, REPLIER_NANOS, REPLIER_NANOS_MAX, RETRY_NANOS_MAX, has_wrong_answer,
+};
+
+/// Bulk may take so many times as long as the pace of the link predicts.
+const PACE_FACTOR: u64 = 3;
+/// Bulk that is still arriving may pause for as long as it has taken so far, within these bounds in
+/// nanoseconds.
+const GAP_NANOS: u64 = 1_000_000_000;
+const GAP_NANOS_MAX: u64 = 4_000_000_000;
+/// How long a digest may queue behind bulk in the buffers of a link, in nanoseconds.
+const QUEUE_NANOS: u64 = 8_000_000_000;
+
+/// The nanoseconds that these bytes may take on a link that needs `pace` for a KiB.
+fn time_for(bytes: u64, pace: u64) -> u64 {
+    (PACE_FACTOR * pace.min(BYTE_NANOS_MAX << 10)).saturating_mul(bytes >> 10)
+}
+
+impl Client {
+    /// Forgets the pace if bulk arrives, but that of a correct replica is overdue.
+    pub(super) fn check_pace(&mut self) {
+        if self.repliers.heard(1).is_some_and(|at| self.now < at.after(GAP_NANOS))
+            && let Some(pace) = self.repliers.pace(1, None)
+            && let Some(since) = self.calls.owed_since(self.cluster.weak())
+        {
+            let patience = time_for(self.calls.announced(), pace).max(GAP_NANOS);
+            if since.max(self.repliers.last_served()).after(patience) <= self.now {
+                self.repliers.forget_pace();
+            }
+        }
+    }
+
+    /// Until when the link may be busy with the bulk that is announced. Each copy that was asked
+    /// for doubles the time.
+    pub(super) fn excused_until(&self, call: &Call) -> Option<Mono> {
+        let (since, copies, most) = match call.announced {
+            _ if has_wrong_answer(call) => return None,
+            Some(_) if call.tally.is_forgotten(&self.cluster) => return None,
+            Some((since, _)) => (since, 1 << call.asks.min(ASKS_MAX), REPLIER_NANOS_MAX),
+            None if call.quorum_at.is_some() => return None,
+            None => (call.sent_at, 1, RETRY_NANOS_MAX),
+        };
+        let backlog = call.backlog.max(self.calls.announced()) * copies;
+        let pace = self.repliers.pace(self.cluster.weak(), None).unwrap_or(0);
+        let left = call.submission.deadline.map_or(u64::MAX, |at| at.0.saturating_sub(since.0));
+        let expected = since.after(time_for(backlog, pace).min(most).min(left / 2));
+        Some(expected).max(self.arriving_until(call, backlog.max(PIECE_BYTES)))
+    }
+
+    /// The same while bulk is seen to arrive.
+    fn arriving_until(&self, call: &Call, backlog: u64) -> Option<Mono> {
+        let since = call.owed_since().unwrap_or(call.sent_at);
+        let mut heard = self.repliers.heard(1);
+        let is_queued = self.may_votes_be_queued(call);
+        let expected = if is_queued {
+            // The first digest can be well ahead of the first bytes.
+            heard = heard.max(call.tally.announced_bulk(1).map(|_| call.sent_at));
+            since.after(time_for(backlog, u64::MAX).max(QUEUE_NANOS))
+        } else if call.missed.is_some() || matches!(call.tag, Tag::Read(..)) {
+            self.answer_due(call, since, backlog)
+        } else {
+            // A request without an answer may be lost.
+            return None;
+        };
+        let quiet = heard?.after(heard?.0.saturating_sub(since.0).clamp(GAP_NANOS, GAP_NANOS_MAX));
+        let stalled = if is_queued || call.announced.is_some() {
+            self.stalled_at(call, since)
+        } else {
+            call.submission.halfway(since)
+        };
+        Some(expected.min(quiet).min(stalled))
+    }
+
+    /// When the replier has had the link to itself for too long, without getting to an end.
+    fn stalled_at(&self, call: &Call, since: Mono) -> Mono {
+        let (weak, replier) = (self.cluster.weak(), call.question.replier());
+        let shared = self.repliers.heard(weak).map_or(since, |at| at.max(since));
+        let alone = shared.max(self.repliers.served(replier));
+        // It may first have to send an answer that another has sent meanwhile.
+        let pace = self.repliers.pace(weak - 1, Some(replier)).unwrap_or(0);
+        let least = time_for(call.announced.map_or(0, |(_, size)| size.into()), pace);
+        call.submission.halfway(alone).max(alone.after(least))
+    }
+
+    /// Whether the answer may be bulk, and the votes that a quorum lacks may be on their way. A
+    /// later call overtakes only the vote of the replier, which comes with the answer.
+    fn may_votes_be_queued(&self, call: &Call) -> bool {
+        let is_overtaken = self.delays.last_agreed > call.sent_at;
+        call.agreed.is_none()
+            && !call.tally.has_quorum(&self.cluster)
+            && !call.tally.is_small(self.cluster.weak())
+            && (!is_overtaken || call.lacks_only_replier(&self.cluster))
+    }
+
+    /// When a faster replica shows that the replier trickles, and that the link is not to blame.
+    fn answer_due(&self, call: &Call, since: Mono, backlog: u64) -> Mono {
+        let pace = self.repliers.pace(1, Some(call.question.replier())).unwrap_or(u64::MAX);
+        let due = since.after(time_for(backlog, pace));
+        // The pace may be outdated. If a correct replica owes bulk too, that will tell.
+        let is_undecided = due <= self.now
+            && call.announced.is_some()
+            && pace <= BYTE_NANOS_MAX << 10
+            && !self.repliers.has_served(since, due)
+            && self.calls.owed_since(self.cluster.weak()).is_some();
+        if is_undecided { self.now.after(REPLIER_NANOS) } else { due }
+    }
+}
