@@ -62,10 +62,6 @@ impl Fetches {
         self.pending.is_empty()
     }
 
-    pub(super) fn contains(&self, what: &Fetch) -> bool {
-        self.pending.contains_key(what)
-    }
-
     pub(super) fn iter(&self) -> impl Iterator<Item = &Fetch> {
         self.pending.keys()
     }

@@ -4,7 +4,7 @@
 //! The certificate proves the root digest. From there on, every block is checked against the digest
 //! by which its parent refers to it. So one correct source is enough, and a faulty replica wastes
 //! one answer at a time. Blocks that this replica already has are not fetched. All blocks are kept
-//! in the replica's source; only the digests of the missing ones are kept here.
+//! in the replica's source, and a [`Frontier`] finds the missing ones.
 
 use alloc::boxed::Box;
 use alloc::collections::BTreeSet;
@@ -25,6 +25,7 @@ use super::budget::{Budgets, Work};
 use super::checkpoint::{Checkpoints, is_certificate};
 use super::faults::Faults;
 use super::fetch::Fetches;
+use super::frontier::Frontier;
 use super::log::Log;
 use super::pool::Pool;
 use super::repair::Repair;
@@ -42,8 +43,7 @@ struct PartialState {
     root: StateRoot,
     /// The replicas whose offers have begun this transfer, and those that it replaced.
     offered_by: BTreeSet<ReplicaId>,
-    /// Blocks of the new state that are missing.
-    missing: BTreeSet<Digest>,
+    frontier: Frontier,
     /// When the last blocks arrived, the oldest first. Initially, when the transfer began.
     came: [Mono; SLOW.0],
 }
@@ -59,31 +59,6 @@ impl PartialState {
     fn is_stalled(&self, now: Mono) -> bool {
         let [first, .., last] = self.came;
         last.after(STATUS_BUSY_NANOS) < now || first.after(SLOW.1) < now
-    }
-
-    /// Visits the tree below the page `digest` as far as its blocks are here, and notes the missing
-    /// ones.
-    fn walk(&mut self, source: &dyn Source, digest: Digest) {
-        let mut pages = Vec::from([digest]);
-        while let Some(digest) = pages.pop() {
-            match source.get(&digest).map(|bytes| block_children(&digest, &bytes)) {
-                Some(Ok(children)) => pages.extend(self.pages_of(source, children)),
-                Some(Err(_)) | None => {
-                    self.missing.insert(digest);
-                }
-            }
-        }
-    }
-
-    /// Returns the pages among the children of a block. Notes the missing ones among its values.
-    fn pages_of(&mut self, source: &dyn Source, children: Children) -> Vec<Digest> {
-        match children {
-            Children::Pages(pages) => pages,
-            Children::Values(values) => {
-                self.missing.extend(values.into_iter().filter(|digest| !source.has(digest)));
-                Vec::new()
-            }
-        }
     }
 }
 
@@ -127,9 +102,9 @@ impl Lag {
         self.is_transferring() || self.ahead().is_some()
     }
 
-    /// Whether this block of the state that is being fetched is missing.
+    /// Whether the transfer waits for this block.
     pub(super) fn misses(&self, digest: &Digest) -> bool {
-        self.partial.as_ref().is_some_and(|partial| partial.missing.contains(digest))
+        self.partial.as_ref().is_some_and(|partial| partial.frontier.awaits(digest))
     }
 
     /// The state at `seq` was installed.
@@ -283,7 +258,7 @@ impl<S: Service> Transfer<'_, S> {
 
     fn abandon_transfer(&mut self) {
         let Some(transfer) = self.lag.partial.take() else { return };
-        let needless = |digest| transfer.missing.contains(&digest) && !self.repair.awaits(&digest);
+        let needless = |digest| transfer.frontier.awaits(&digest) && !self.repair.awaits(&digest);
         self.fetches.retain(|what| !matches!(what, Fetch::Block(digest) if needless(*digest)));
     }
 
@@ -295,18 +270,17 @@ impl<S: Service> Transfer<'_, S> {
     ) -> Progress {
         let earlier = self.lag.partial.iter().flat_map(|transfer| &transfer.offered_by);
         let offered_by = earlier.copied().chain([from]).collect();
+        let earlier = self.lag.partial.as_ref().map(|transfer| &transfer.frontier);
+        let frontier = Frontier::new(&[root.sessions, root.service], earlier);
         self.abandon_transfer();
-        let (missing, came) = (BTreeSet::new(), [self.now; SLOW.0]);
-        let mut transfer = PartialState { certificate, root, offered_by, missing, came };
-        transfer.walk(&**self.source, root.sessions);
-        transfer.walk(&**self.source, root.service);
-        self.lag.partial = Some(transfer);
+        let came = [self.now; SLOW.0];
+        self.lag.partial = Some(PartialState { certificate, root, offered_by, frontier, came });
         self.continue_transfer()
     }
 
-    /// A block of a state arrived. It is used iff it is missing here and has that digest.
+    /// A block of a state arrived. It is used iff it is awaited and has that digest.
     pub(super) fn on_block(&mut self, digest: Digest, bytes: Bytes) -> Result<Progress, Reject> {
-        let transfer = self.lag.partial.as_mut().filter(|t| t.missing.contains(&digest));
+        let transfer = self.lag.partial.as_mut().filter(|t| t.frontier.awaits(&digest));
         let transfer = transfer.ok_or(Reject::Unasked)?;
         let children = match block_children(&digest, &bytes) {
             Ok(children) => children,
@@ -314,27 +288,21 @@ impl<S: Service> Transfer<'_, S> {
             Err(_) => return Err(Reject::Hash),
         };
         transfer.note_progress(self.now);
-        transfer.missing.remove(&digest);
         self.fetches.remove(&Fetch::Block(digest));
         self.repair.forget(&digest);
         self.source.keep(&Block { digest, bytes });
-        let pages = transfer.pages_of(&**self.source, children);
-        pages.into_iter().for_each(|page| transfer.walk(&**self.source, page));
+        transfer.frontier.arrived(&**self.source, &digest, children);
         Ok(self.continue_transfer())
     }
 
     fn continue_transfer(&mut self) -> Progress {
-        let Some(transfer) = &self.lag.partial else { return Progress::Waiting };
-        if transfer.missing.is_empty() {
-            return self.finish_transfer();
-        }
+        let Some(transfer) = &mut self.lag.partial else { return Progress::Waiting };
         let asked = self.fetches.iter().filter(|what| matches!(what, Fetch::Block(_))).count();
-        let room = FETCH_BLOCKS_MAX.saturating_sub(asked);
-        let next = transfer.missing.iter().map(|digest| Fetch::Block(*digest));
-        let next = next.filter(|what| !self.fetches.contains(what)).take(room);
-        let next: Vec<Fetch> = next.collect();
-        next.into_iter().for_each(|what| self.fetches.add(what, self.now));
-        Progress::Waiting
+        for _ in asked..FETCH_BLOCKS_MAX {
+            let Some(digest) = transfer.frontier.next_missing(&**self.source) else { break };
+            self.fetches.add(Fetch::Block(digest), self.now);
+        }
+        if transfer.frontier.is_empty() { self.finish_transfer() } else { Progress::Waiting }
     }
 
     fn finish_transfer(&mut self) -> Progress {
@@ -344,9 +312,10 @@ impl<S: Service> Transfer<'_, S> {
             Ok(loaded) => Progress::Fetched(Box::new(loaded), transfer.certificate),
             Err(OpenError::Missing(digest) | OpenError::Mismatch(digest)) => {
                 // The block was here a moment ago: this disk damages its data.
-                transfer.missing.insert(digest);
+                transfer.frontier.await_again(digest);
+                self.fetches.add(Fetch::Block(digest), self.now);
                 self.lag.partial = Some(transfer);
-                self.continue_transfer()
+                Progress::Waiting
             }
             Err(OpenError::Malformed { .. }) => Progress::Malformed,
         }
