@@ -8,6 +8,7 @@
 
 mod append;
 mod blocks;
+mod bookmark;
 mod clean;
 mod index;
 mod open;

@@ -11,6 +11,7 @@ use tracing::{info, warn};
 
 use super::append::{Appender, Current, write_list};
 use super::blocks::Shared;
+use super::bookmark::Bookmark;
 use super::index::{Index, Pack};
 use super::pack::{self, BlockPlace};
 use super::superblock::Superblock;
@@ -171,9 +172,11 @@ impl Store {
             unlisted.iter().for_each(|(id, len, blocks)| write_list(&early, *id, *len, blocks));
             early.write_early();
         };
+        let bookmark = Bookmark::resume(&self.shared);
+        let scrub = move || scrub::run(&scrubbed, bookmark);
         let threads = [
             thread::Builder::new().name("early".into()).spawn(write),
-            thread::Builder::new().name("scrub".into()).spawn(move || scrub::run(&scrubbed)),
+            thread::Builder::new().name("scrub".into()).spawn(scrub),
         ];
         for started in threads {
             let started =

@@ -1,16 +1,16 @@
 //! Scrubbing: reads all live blocks slowly, to find damage while other replicas still have intact
 //! copies.
 
+use std::ops::RangeInclusive;
 use std::time::{Duration, Instant};
 
 use parking_lot::{Condvar, Mutex};
 use serde::{Deserialize, Serialize};
 
 use super::blocks::Shared;
+use super::bookmark::Bookmark;
 use super::pack;
 
-/// Time from the start, or from the end of a pass, to the next automatic pass.
-const PAUSE: Duration = Duration::from_hours(6);
 /// Longer than any process runs.
 const NEVER: Duration = Duration::from_hours(24 * 365 * 100);
 /// Bytes after which the reader pauses to keep its rate.
@@ -86,33 +86,46 @@ impl Scrub {
     }
 }
 
-/// Scrubs until the store is closed.
-pub(super) fn run(shared: &Shared) {
+/// Scrubs until the store is closed, from `bookmark` on.
+pub(super) fn run(shared: &Shared, mut bookmark: Bookmark) {
     let scrub = &shared.scrub;
     let rate = shared.options.scrub_bytes_per_second;
     loop {
         let last = scrub.state.lock().report.finished;
         // A rate of 0 disables automatic passes.
-        let by_itself = scrub.pause(last, if rate == 0 { NEVER } else { PAUSE });
+        let by_itself = scrub.pause(last, if rate == 0 { NEVER } else { bookmark.pause() });
         if scrub.state.lock().closing {
             return;
         }
         let request = if by_itself { last } else { scrub.state.lock().report.requested };
-        pass(shared, request, rate);
+        let packs = match bookmark {
+            Bookmark::Reading { next, last } if by_itself => next..=last,
+            Bookmark::Reading { .. } | Bookmark::PausedAt(_) => 0..=u32::MAX,
+        };
+        pass(shared, &packs, request, rate);
+        bookmark = Bookmark::paused();
     }
 }
 
-/// Reads all live blocks once.
-fn pass(shared: &Shared, request: u64, rate: u64) {
+/// Reads the live blocks of these packs once.
+fn pass(shared: &Shared, packs: &RangeInclusive<u32>, request: u64, rate: u64) {
     let scrub = &shared.scrub;
-    let ids: Vec<u32> = shared.index().packs.keys().copied().collect();
-    let (_, total) = shared.index().bytes();
+    let index = shared.index();
+    let ids: Vec<u32> = index.packs.keys().copied().filter(|id| packs.contains(id)).collect();
+    let total = ids.iter().map(|id| index.packs[id].live).sum();
+    drop(index);
     let mut state = scrub.state.lock();
     let report = state.report;
     state.report =
         ScrubReport { running: true, done_bytes: 0, total_bytes: total, damaged: 0, ..report };
     drop(state);
-    let whole = ids.into_iter().all(|id| scrub_pack(shared, id, request, rate));
+    let whole = ids.iter().all(|&next| {
+        Bookmark::Reading { next, last: ids[ids.len() - 1] }.write(shared);
+        scrub_pack(shared, next, request, rate)
+    });
+    if whole {
+        Bookmark::paused().write(shared);
+    }
     let mut state = scrub.state.lock();
     state.report.running = false;
     if whole {

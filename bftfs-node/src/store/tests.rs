@@ -3,6 +3,7 @@
 mod cache;
 mod crash;
 mod damage;
+mod scrub;
 
 use std::collections::BTreeMap;
 use std::fs;

@@ -1,0 +1,56 @@
+//! Scrubbing goes on after a restart.
+
+use std::time::{Duration, Instant};
+
+use super::*;
+use crate::store::bookmark::{Bookmark, NAME, PAUSE};
+
+fn wait_until(what: &str, holds: impl Fn() -> bool) {
+    let start = Instant::now();
+    while !holds() {
+        assert!(start.elapsed() < Duration::from_mins(2), "never: {what}");
+        std::thread::sleep(Duration::from_millis(1));
+    }
+}
+
+fn first_pass(store: &Store) -> ScrubReport {
+    wait_until("a pass ends", || store.blocks().report().scrub.passes == 1);
+    store.blocks().report().scrub
+}
+
+#[test]
+fn an_interrupted_pass_reads_only_the_packs_that_were_left() {
+    let (dir, mut world) = used();
+    let slow = DataOptions { scrub_bytes_per_second: 1, ..options() };
+    let mut store = data::open_or_format(dir.path(), &IDENTITY, &slow).unwrap().store;
+    // The first block after which the pass keeps its rate. It has a pack of its own.
+    world.trees[1].insert(b"large", vec![7; 1 << 20]);
+    world.write(&mut store).unwrap();
+    store.blocks().scrub();
+    wait_until("it reads that block", || store.blocks().report().scrub.done_bytes > 1 << 20);
+    let before = store.blocks().report().scrub.done_bytes - pack::size(1 << 20);
+    drop(store);
+    let (store, _) = open(dir.path()).unwrap();
+    let ScrubReport { done_bytes, total_bytes, .. } = first_pass(&store);
+    assert!(before > 0);
+    assert_eq!([done_bytes, total_bytes], [store.live() - before; 2]);
+    assert!(Bookmark::read(&store.shared).unwrap().pause() > PAUSE / 2);
+}
+
+#[test]
+fn restarts_do_not_put_off_the_next_pass() {
+    let (dir, _) = used();
+    for at in [1, u64::MAX] {
+        Bookmark::PausedAt(at).write(&open(dir.path()).unwrap().0.shared);
+        let (store, _) = open(dir.path()).unwrap();
+        assert_eq!(first_pass(&store).done_bytes, store.live());
+    }
+}
+
+#[test]
+fn a_damaged_bookmark_begins_a_pause() {
+    let (dir, _) = used();
+    fs::write(dir.path().join("store").join(NAME), [7; 300]).unwrap();
+    let (store, _) = open(dir.path()).unwrap();
+    assert!(Bookmark::read(&store.shared).unwrap().pause() > PAUSE / 2);
+}
