@@ -29,6 +29,11 @@ fn time_for(bytes: u64, pace: u64) -> u64 {
 }
 
 impl Client {
+    /// When the first call was sent whose answer is bulk, and when bulk last arrived.
+    pub(super) fn bulk_under_way(&self) -> Option<(Mono, Mono)> {
+        self.calls.first_bulk(&self.cluster).zip(self.repliers.heard(1))
+    }
+
     /// Forgets the pace if bulk arrives, but that of a correct replica is overdue.
     pub(super) fn check_pace(&mut self) {
         if self.repliers.heard(1).is_some_and(|at| self.now < at.after(GAP_NANOS))
@@ -62,12 +67,22 @@ impl Client {
     /// The same while bulk is seen to arrive.
     fn arriving_until(&self, call: &Call, backlog: u64) -> Option<Mono> {
         let since = call.owed_since().unwrap_or(call.sent_at);
+        // A replica sends its answers in order, so it has dropped this one.
+        if self.repliers.served_asked(call.question.replier()) > since.after(GAP_NANOS) {
+            return None;
+        }
         let mut heard = self.repliers.heard(1);
         let is_queued = self.may_votes_be_queued(call);
         let expected = if is_queued {
             // The first digest can be well ahead of the first bytes.
             heard = heard.max(call.tally.announced_bulk(1).map(|_| call.sent_at));
-            since.after(time_for(backlog, u64::MAX).max(QUEUE_NANOS))
+            let ahead = match call.owed_since() {
+                // Nobody announces its answers.
+                _ if self.cluster.n() == 1 => u64::MAX,
+                Some(_) if self.calls.announced() > 0 => backlog,
+                Some(_) | None => 0,
+            };
+            since.after(time_for(ahead, u64::MAX).max(QUEUE_NANOS))
         } else if call.missed.is_some() || matches!(call.tag, Tag::Read(..)) {
             self.answer_due(call, since, backlog)
         } else {
@@ -94,14 +109,15 @@ impl Client {
         call.submission.halfway(alone).max(alone.after(least))
     }
 
-    /// Whether the answer may be bulk, and the votes that a quorum lacks may be on their way. A
-    /// later call overtakes only the vote of the replier, which comes with the answer.
+    /// Whether the answer may be bulk, and the votes that a quorum lacks may be on their way. No
+    /// later call overtakes them, but a small one overtakes the vote that comes with the answer.
     fn may_votes_be_queued(&self, call: &Call) -> bool {
         let is_overtaken = self.delays.last_agreed > call.sent_at;
+        let is_passed = self.repliers.has_served(call.sent_at, call.sent_at.after(GAP_NANOS));
         call.agreed.is_none()
             && !call.tally.has_quorum(&self.cluster)
             && !call.tally.is_small(self.cluster.weak())
-            && (!is_overtaken || call.lacks_only_replier(&self.cluster))
+            && (!is_overtaken || call.lacks_only_replier(&self.cluster) && !is_passed)
     }
 
     /// When a faster replica shows that the replier trickles, and that the link is not to blame.

@@ -12,10 +12,16 @@ use crate::types::{Mono, ReplicaId};
 
 use super::How;
 use super::repliers::Mark;
+use super::retry::BYTE_NANOS_MAX;
 use super::tally::Tally;
 
-/// The most that the deadline of a large operation or answer is extended by, in nanoseconds.
+/// The most that a deadline is extended by, in nanoseconds, apart from the time for large answers.
 const EXCUSED_NANOS_MAX: u64 = 150_000_000_000;
+
+/// The same with so many bytes of them.
+pub(super) fn excused_nanos_max(backlog: u64) -> u64 {
+    EXCUSED_NANOS_MAX.saturating_add(BYTE_NANOS_MAX.saturating_mul(backlog))
+}
 
 /// An operation that was submitted by the user or by the client itself.
 #[derive(Debug)]
@@ -176,9 +182,14 @@ impl Call {
         Some(asked.max(self.missed.unwrap_or(asked)).at)
     }
 
-    /// Whether the answer is bulk, and a quorum lacks only the vote that comes with it.
+    /// Whether the answer is announced as bulk, or there is no other replica that would say so.
+    fn may_be_bulk(&self, cluster: &Cluster) -> bool {
+        self.announced.is_some() || cluster.n() == 1
+    }
+
+    /// Whether that is so, and a quorum lacks only the vote that comes with the answer.
     pub(super) fn lacks_only_replier(&self, cluster: &Cluster) -> bool {
-        self.announced.is_some() && self.tally.lacks_only(self.question.replier(), cluster)
+        self.may_be_bulk(cluster) && self.tally.lacks_only(self.question.replier(), cluster)
     }
 
     fn due(&self) -> Mono {
@@ -261,6 +272,11 @@ impl Calls {
         self.by_tag.values().filter_map(|call| call.announced).map(|it| u64::from(it.1)).sum()
     }
 
+    /// When the first call was sent whose answer may be bulk.
+    pub(super) fn first_bulk(&self, cluster: &Cluster) -> Option<Mono> {
+        self.by_tag.values().filter(|call| call.may_be_bulk(cluster)).map(|call| call.sent_at).min()
+    }
+
     /// Since when so many replicas have each owed an answer that is bulk.
     pub(super) fn owed_since(&self, replicas: usize) -> Option<Mono> {
         let mut owed = BTreeMap::new();
@@ -293,17 +309,17 @@ impl Calls {
 
     /// Restarts the time until the deadline for calls that a slow link takes long to carry: for a
     /// large operation when another was `served`; for a large answer, and whatever may queue behind
-    /// it, when bulk was `heard`.
-    pub(super) fn excuse_large(&mut self, now: Mono, served: Mono, heard: Option<Mono>) {
-        let announced = self.by_tag.values().filter(|call| call.announced.is_some());
-        let first = announced.map(|call| call.sent_at).min();
+    /// it, when [`bulk`](super::Client::bulk_under_way) last arrived.
+    pub(super) fn excuse_large(&mut self, now: Mono, served: Mono, bulk: Option<(Mono, Mono)>) {
+        let backlog = self.announced();
         let due = self.by_due.iter().take_while(|(due, _)| *due <= now);
         for tag in due.map(|(_, tag)| *tag).collect::<Vec<_>>() {
             let Some(call) = self.by_tag.get_mut(&tag) else { continue };
             let sent = (call.submission.operation.len() > BULK_BYTES).then_some(served);
-            let received = first.filter(|first| *first <= call.sent_at).and(heard);
+            let received = bulk.and_then(|(first, heard)| (first <= call.sent_at).then_some(heard));
             if let Some(at) = sent.max(received) {
-                call.submission.extend_deadline(at.min(call.sent_at.after(EXCUSED_NANOS_MAX)));
+                let most = excused_nanos_max(received.map_or(0, |_| call.backlog.max(backlog)));
+                call.submission.extend_deadline(at.min(call.sent_at.after(most)));
                 self.reschedule(tag);
             }
         }

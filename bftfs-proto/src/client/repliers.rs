@@ -242,7 +242,12 @@ impl Repliers {
         self.of(by).served
     }
 
-    /// When that of any replica was.
+    /// When that was asked for.
+    pub(super) fn served_asked(&self, by: ReplicaId) -> Mono {
+        self.of(by).served_asked
+    }
+
+    /// When bulk of any replica was last accepted.
     pub(super) fn last_served(&self) -> Mono {
         self.known.values().map(|it| it.served).max().unwrap_or_default()
     }

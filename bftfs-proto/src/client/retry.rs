@@ -8,7 +8,7 @@
 
 use crate::config::{LAST_ANSWER_NANOS, POSTPONED_NANOS, RESULT_INLINE_BYTES_MAX};
 use crate::engine::To;
-use crate::message::{Answer, Message, Reply, Tag};
+use crate::message::{Answer, Message, Reply, Request, Tag};
 use crate::types::{Mono, Principal, ReplicaId};
 
 use super::calls::{Call, Question};
@@ -201,6 +201,10 @@ impl Client {
             Question::Request(request) if request.bytes() > self.cluster.bulk_bytes => {
                 call.offered = self.cluster.ids().collect();
                 Message::Offer(tag, request.digest(&self.cluster.id))
+            }
+            // Otherwise each replica would send a copy of the answer.
+            Question::Request(request) if self.repliers.heard(1) > Some(call.sent_at) => {
+                Message::Request(Request { replier: Request::NO_REPLIER, ..request.clone() })
             }
             Question::Request(_) | Question::Read(_) => call.question.message(),
         };

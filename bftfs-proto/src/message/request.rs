@@ -67,6 +67,9 @@ pub struct Request {
 }
 
 impl Request {
+    /// The replier of a repetition that needs only votes, because its answer may be on its way.
+    pub(crate) const NO_REPLIER: ReplicaId = ReplicaId(u32::MAX);
+
     /// Creates a request without a signature.
     #[must_use]
     pub fn new(client: ClientId, body: Body, replier: ReplicaId) -> Self {

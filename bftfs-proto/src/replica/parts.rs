@@ -18,6 +18,7 @@ use crate::types::{ClientId, Principal, ReplicaId, Seq};
 use super::budget::Budgets;
 use super::fetch::Fetching;
 use super::members::{Membership, succeeded_in};
+use super::replies::Again;
 use super::restart::Loaded;
 use super::state::{CachedAnswer, RequestState};
 use super::suspicion::{Standing, Suspicion};
@@ -195,7 +196,7 @@ impl<S: Service> Replica<S> {
         }
         // Before the requests are dropped from the pool, which knows who waits for them.
         for (client, tag, kept) in self.answers_due() {
-            self.answer_again(client, tag, kept, Basis::DECIDED);
+            self.answer_again(client, tag, kept, Basis::DECIDED, Again::Whole);
         }
         self.pool.discard_if(|request| self.state.is_done(request));
         let mut snapshots = self.state.seal();

@@ -5,7 +5,7 @@ use bftfs_proto::config::{
 };
 use bftfs_proto::engine::Input;
 use bftfs_proto::message::{Answer, Body, Message, Request, Tag};
-use bftfs_proto::types::{ClientId, SessionId, SlotIndex};
+use bftfs_proto::types::{ClientId, ReplicaId, SessionId, SlotIndex};
 use bytes::Bytes;
 
 use super::support::*;
@@ -46,12 +46,13 @@ fn any_replica_sends_the_full_answer_when_asked() {
 }
 
 #[test]
-fn a_repeated_request_brings_no_copy_of_bulk() {
+fn a_repetition_without_a_replier_brings_no_copy_of_bulk() {
     let (mut node, request) = (executed_x(), append(2, &[b'x'; BULK_BYTES]));
     node.order(3, &[&request]);
-    assert_eq!(answers(&node.ask(&request)), [(tag(2), None)]);
     let whole = Answer::Result(vec![b'x'; BULK_BYTES + 1].into());
-    assert_eq!(answers(&node.receive(client(1), &Message::Ask(tag(2)))), [(tag(2), Some(whole))]);
+    assert_eq!(answers(&node.ask(&request)), [(tag(2), Some(whole))]);
+    let for_votes = Request { replier: ReplicaId(u32::MAX), ..request };
+    assert_eq!(answers(&node.ask(&for_votes)), [(tag(2), None)]);
 }
 
 #[test]

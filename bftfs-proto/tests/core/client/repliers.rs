@@ -1,5 +1,7 @@
 //! Who sends the large answers of a sequential read, in virtual time.
 
+mod losses;
+
 use std::collections::{BTreeSet, VecDeque};
 
 use bftfs_proto::types::Wall;
@@ -330,6 +332,19 @@ fn at_a_megabit_no_read_from_a_near_replica_is_repeated() {
 
 mod long {
     use super::*;
+
+    #[test]
+    fn at_a_megabit_reads_get_past_a_faulty_replica() {
+        for (who, sends) in [(3, Sends::Nothing), (0, Sends::AtRate(1)), (0, Sends::WrongBytes)] {
+            for (fast, ahead) in [(0, 2), (16, 16)] {
+                let mut reader = Reader { buffer: BLOATED, ..Reader::new(2, GIGABIT, MIB) };
+                reader.slows_at = reader.read_to(fast, 1);
+                (reader.rate, reader.senders[who].sends) = (MEGABIT, sends);
+                reader.read_to(fast + 16, ahead);
+                assert_eq!(reader.sent().iter().sum::<u64>(), fast + 16);
+            }
+        }
+    }
 
     #[test]
     fn a_faulty_near_replica_leaves_half_of_the_rate() {
