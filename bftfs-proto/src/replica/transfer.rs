@@ -298,7 +298,8 @@ impl<S: Service> Transfer<'_, S> {
     fn continue_transfer(&mut self) -> Progress {
         let Some(transfer) = &mut self.lag.partial else { return Progress::Waiting };
         let asked = self.fetches.iter().filter(|what| matches!(what, Fetch::Block(_))).count();
-        for _ in asked..FETCH_BLOCKS_MAX {
+        // At least one: only the arrival of its own blocks continues a transfer.
+        for _ in asked.min(FETCH_BLOCKS_MAX - 1)..FETCH_BLOCKS_MAX {
             let Some(digest) = transfer.frontier.next_missing(&**self.source) else { break };
             self.fetches.add(Fetch::Block(digest), self.now);
         }

@@ -206,3 +206,35 @@ fn a_fetched_state_ends_all_repairs() {
     (0..40).for_each(|_| drop(node.tick()));
     assert_eq!(node.replica.sizes().fetches, 0);
 }
+
+#[test]
+fn a_transfer_ends_although_repairs_filled_its_window() {
+    let (mut node, ..) = with_a_block();
+    let state = node.records.iter().find_map(|record| match record {
+        Record::Claimed(claim, _) => Some(claim.state),
+        _ => None,
+    });
+    for by in [2, 3] {
+        node.receive(replica(by), &Message::Checkpoint(claim(by, K, state.unwrap())));
+    }
+    let root = node.records.iter().find_map(|record| match record {
+        Record::Stable(_, root) => Some(*root),
+        _ => None,
+    });
+    for round in [2, 3] {
+        let root = StateRoot { seq: Seq(u64::from(round) * K), ..root.unwrap() };
+        let claims = [0, 2, 3].map(|by| claim(by, root.seq.0, root.digest(&id())));
+        let later = Message::Data(Data::Stable(claims.into(), root));
+        for tick in 0..200 {
+            if tick < 4 {
+                (0..32).for_each(|n| drop(node.input(Input::Damaged(Digest::of(&[round, n])))));
+            }
+            node.receive(replica(2), &later);
+            if node.replica.executed() == root.seq {
+                break;
+            }
+            node.tick();
+        }
+        assert_eq!(node.replica.executed(), root.seq, "{} fetches", node.replica.sizes().fetches);
+    }
+}
