@@ -47,7 +47,9 @@ impl Bookmark {
     pub(super) fn resume(shared: &Shared) -> Self {
         Self::read(shared).unwrap_or_else(|| {
             let paused = Self::paused();
-            paused.write(shared);
+            if shared.options.scrub_bytes_per_second > 0 {
+                paused.write(shared);
+            }
             paused
         })
     }
