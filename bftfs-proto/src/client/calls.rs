@@ -34,6 +34,7 @@ pub(super) struct Submission {
     pub(super) deadline: Option<Mono>,
     /// The time from the submission to the deadline, in nanoseconds.
     patience: u64,
+    pub(super) submitted: Mono,
     pub(super) how: How,
 }
 
@@ -45,12 +46,12 @@ impl Submission {
         now: Mono,
     ) -> Self {
         let patience = deadline.map_or(0, |deadline| deadline.0.saturating_sub(now.0));
-        Self { ticket, operation, deadline, patience, how: How::Ordered }
+        Self { ticket, operation, deadline, patience, submitted: now, how: How::Ordered }
     }
 
     /// An operation of the client itself, without a deadline.
     pub(super) fn own(operation: Bytes) -> Self {
-        Self { ticket: None, operation, deadline: None, patience: 0, how: How::Ordered }
+        Self::new(None, operation, None, Mono(0))
     }
 
     /// Whether it is the user's, who does not wait for it any more.

@@ -48,12 +48,19 @@ impl Queue {
 
     /// Removes and returns the submissions whose deadline has passed. While other operations are
     /// completed, the last of them at `served`, a queued one is not late: its turn will come.
-    pub(super) fn expire(&mut self, now: Mono, served: Mono) -> Vec<Submission> {
+    /// Nor is it while `bulk` arrives that was asked for before.
+    pub(super) fn expire(
+        &mut self,
+        now: Mono,
+        served: Mono,
+        bulk: Option<(Mono, Mono)>,
+    ) -> Vec<Submission> {
         let mut late = Vec::new();
         while let Some((_, place)) = self.by_deadline.first().copied().filter(|(at, _)| *at <= now)
             && let Some(mut submission) = self.remove(place)
         {
-            submission.extend_deadline(served);
+            let ahead = bulk.filter(|(first, _)| *first <= submission.submitted.max(served));
+            submission.extend_deadline(ahead.map_or(served, |(_, heard)| heard.max(served)));
             if submission.deadline.is_some_and(|deadline| deadline > now) {
                 self.insert(place, submission);
             } else {

@@ -407,6 +407,8 @@ impl Connection {
         while let Ok(Some(count)) = stream.read_chunks(&mut chunks).await {
             if is_bulk {
                 self.arrivals().note(Instant::now());
+            } else {
+                self.arrivals().note_small(chunks[..count].iter().map(Bytes::len).sum());
             }
             for chunk in chunks[..count].iter_mut().map(std::mem::take) {
                 let mut received = &chunk[..];

@@ -247,3 +247,30 @@ fn only_beside_bulk_does_a_repetition_name_no_replier() {
         assert_eq!(again.replier == ReplicaId(u32::MAX), has_bulk);
     }
 }
+
+/// The seconds until a call fails that waits for a slot, while nothing is ordered.
+fn queued_call_fails_after(up: &[u32]) -> u64 {
+    let mut it = Stage { up: up.into(), ..Stage::new(4) };
+    (0..SESSION_SLOTS).for_each(|_| _ = it.submit(How::Ordered));
+    let (operation, deadline) = (Bytes::from_static(GET), Mono(it.now + it.timeout));
+    it.input(ClientInput::Submit { ticket: 0, operation, how: How::Ordered, deadline });
+    while !it.failed.iter().any(|it| it.0 == 0) && it.now < 600 * SECOND {
+        it.now += SECOND;
+        let (tag, by) = it.submit(How::Read);
+        it.digests(tag, MIB / 32, &[by]);
+        if up.len() == 4 {
+            it.input(ClientInput::Timeout);
+        }
+        if up.contains(&by) {
+            it.deliver(tag, MIB / 32, by);
+        }
+        it.input(ClientInput::Timeout);
+    }
+    it.now / SECOND
+}
+
+#[test]
+fn later_reads_do_not_keep_a_queued_call_from_failing() {
+    let took = [&[0, 1][..], &[0, 1, 2, 3]].map(queued_call_fails_after);
+    assert!(took.iter().all(|took| *took < 200), "{took:?} s");
+}
