@@ -38,7 +38,7 @@ impl Stage {
             failed: vec![],
         };
         it.input(ClientInput::Timeout);
-        (0..n).for_each(|by| it.receive(by, reply(Tag::Open(9), Answer::Opened(SessionId(1)))));
+        (0..n).for_each(|by| it.receive(by, &reply(Tag::Open(9), Answer::Opened(SessionId(1)))));
         (0..8).for_each(|_| it.other_read());
         it.sent.clear();
         it
@@ -55,20 +55,20 @@ impl Stage {
                     ..
                 } if what.is_empty() => {
                     for by in self.up.clone() {
-                        self.receive(by, reply(Tag::Ordered(s, slot, n), result(b"")));
+                        self.receive(by, &reply(Tag::Ordered(s, slot, n), result(b"")));
                     }
                 }
                 ClientOutput::Send { to, message } => self.sent.push((to, message)),
                 ClientOutput::Complete { ticket, result: Err(why) } => {
-                    self.failed.push((ticket, why))
+                    self.failed.push((ticket, why));
                 }
                 _ => {}
             }
         }
     }
 
-    fn receive(&mut self, by: u32, message: Message) {
-        self.input(ClientInput::Message(ReplicaId(by), verified(replica(by), client(1), &message)));
+    fn receive(&mut self, by: u32, message: &Message) {
+        self.input(ClientInput::Message(ReplicaId(by), verified(replica(by), client(1), message)));
     }
 
     fn submit(&mut self, how: How) -> (Tag, u32) {
@@ -88,14 +88,14 @@ impl Stage {
     fn digests(&mut self, tag: Tag, bytes: usize, except: &[u32]) {
         let vote = Reply { answer: None, ..whole(tag, bytes) };
         for by in self.up.clone().into_iter().filter(|by| !except.contains(by)) {
-            self.receive(by, Message::Reply(vote.clone()));
+            self.receive(by, &Message::Reply(vote.clone()));
         }
     }
 
     fn deliver(&mut self, tag: Tag, bytes: usize, by: u32) {
         self.now += bytes as u64 * 8;
         self.client.note_bulk(ReplicaId(by), Mono(self.now));
-        self.receive(by, Message::Reply(whole(tag, bytes)));
+        self.receive(by, &Message::Reply(whole(tag, bytes)));
     }
 
     /// Another program reads 32 KiB at a gigabit.
@@ -132,7 +132,7 @@ impl Stage {
             if matches!(message, Message::Request(it) if it.replier != ReplicaId(u32::MAX)) {
                 self.deliver(tag, MIB, by);
             } else {
-                self.receive(by, Message::Reply(Reply { answer: None, ..whole(tag, MIB) }));
+                self.receive(by, &Message::Reply(Reply { answer: None, ..whole(tag, MIB) }));
             }
         }
     }
@@ -212,7 +212,7 @@ fn a_queued_call_waits_while_large_replies_arrive() {
     for (tag, replier) in calls {
         (0..4)
             .filter(|by| *by != replier)
-            .for_each(|by| it.receive(by, Message::Reply(Reply { tag, ..vote.clone() })));
+            .for_each(|by| it.receive(by, &Message::Reply(Reply { tag, ..vote.clone() })));
     }
     let (operation, deadline) = (Bytes::from_static(GET), Mono(it.now + it.timeout));
     it.input(ClientInput::Submit { ticket: 999, operation, how: How::Ordered, deadline });
