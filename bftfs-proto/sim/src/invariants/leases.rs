@@ -102,7 +102,8 @@ impl Leases {
         };
         if reply.promise.lease != 0 && reply.promise.lease == holder.lease.number {
             holder.promised.extend(objects.iter().map(|of| (*of, (reply.promise.number, after))));
-            holder.judged_to.get_or_insert_with(|| Seq(after.0.saturating_sub(1)));
+            // Not from `after`: for a read that came twice, it can exceed that of later promises.
+            holder.judged_to.get_or_insert(Seq(0));
         }
         Some(())
     }
