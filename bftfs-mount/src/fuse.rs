@@ -15,6 +15,7 @@ mod kernel;
 mod last_pages;
 mod locks;
 mod page_cache;
+mod refresh;
 mod replies;
 mod revalidation;
 mod writes;

@@ -12,6 +12,7 @@ pub(crate) mod client;
 pub(crate) mod completion;
 pub(crate) mod mapped;
 pub(crate) mod pages;
+pub(crate) mod refresh;
 pub(crate) mod wire;
 
 mod drain;

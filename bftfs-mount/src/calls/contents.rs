@@ -48,6 +48,7 @@ impl<C: Backend> Volume<C> {
         let (ino, (offset, length)) = (file.ino, range);
         let read = FileCall::Read { open: file.open, offset, length, touch };
         let volume = how.is_for_pages.then(|| self.clone());
+        volume.iter().for_each(|volume| volume.mapped().fills_pages(ino));
         self.client().start(read, call, move |call, answer: Result<Bytes, Error>| {
             if let (Some(volume), Ok(data)) = (volume, &answer) {
                 volume.mapped().hold_pages(ino, offset, length as usize, data);
@@ -152,6 +153,7 @@ impl<C: Backend> Volume<C> {
             return;
         };
         let files = self.mapped();
+        files.fills_pages(file.ino);
         files.with_pages(file.ino, |pages| pages.overwrite(offset, data));
         // The kernel keeps those that were written whole, without reading them.
         if let Some((at, whole)) = pages::whole(offset, data) {

@@ -1,10 +1,10 @@
 //! Calls about locks. Those that release some go on when their process is killed.
 
 use bftfs_fs::client::FileCall;
-use bftfs_fs::{Lock, LockClass, LockKind, Operation};
+use bftfs_fs::{Attributes, Credentials, Ino, Lock, LockClass, LockKind, Operation};
 
 use super::Volume;
-use crate::session::{Backend, Completion, Interrupt};
+use crate::session::{Backend, Completion, Error, Interrupt};
 
 impl<C: Backend> Volume<C> {
     /// Takes, changes or releases a lock of an open file. With `wait`, the call waits until no
@@ -27,6 +27,21 @@ impl<C: Backend> Volume<C> {
         } else {
             self.client().start(asked, call, Completion::finish);
         }
+    }
+
+    /// Who opened a file.
+    pub(crate) fn opener(&self, handle: u64) -> Option<Credentials> {
+        self.inner.handles.get(handle).ok().map(|file| file.who.clone())
+    }
+
+    /// Gets the attributes of a file that is locked, for the mount itself.
+    pub(crate) fn stat_anyway(
+        &self,
+        who: Credentials,
+        ino: Ino,
+        next: impl FnOnce(Result<Attributes, Error>) + Send + 'static,
+    ) {
+        self.client().start_anyway(FileCall::Stat { who, ino }, next);
     }
 
     /// Returns the first lock of fcntl(2) that conflicts with this one.

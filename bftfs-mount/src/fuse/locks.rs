@@ -43,6 +43,7 @@ impl<C: Backend> Fuse<C> {
         if lock.kind != LockKind::Unlock && self.volume.kept().lock(Ino(node.0)) {
             self.kernel.expire(node);
         }
+        call = self.refreshing((node, handle), &lock, call);
         let wait = waits.then(Interrupt::default);
         if let Some(interrupt) = &wait {
             let (id, table) = (request.request_id(), Arc::clone(&self.interrupts.table));

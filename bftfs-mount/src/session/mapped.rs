@@ -1,11 +1,13 @@
 //! The pages that the kernel holds of open files, which shared mappings may change.
 
 use std::collections::HashMap;
+use std::sync::Arc;
 
 use bftfs_fs::Ino;
 use parking_lot::{Mutex, MutexGuard};
 
 use super::pages::{self, Pages};
+use super::refresh::Refresh;
 
 /// The most pages that are remembered, 64 MiB. Others are written back whole.
 const PAGES_MAX: usize = 16 << 10;
@@ -32,6 +34,8 @@ struct Open {
     mapped: u64,
     /// What the kernel's page cache holds of it.
     pages: Pages,
+    /// From the first time that the kernel fills a page.
+    refresh: Option<Arc<Refresh>>,
 }
 
 impl Mapped {
@@ -63,6 +67,18 @@ impl Mapped {
 
     pub(crate) fn is_open(&self, ino: Ino) -> bool {
         self.lock().open.contains_key(&ino)
+    }
+
+    /// The kernel fills pages of a file.
+    pub(crate) fn fills_pages(&self, ino: Ino) {
+        if let Some(open) = self.lock().open.get_mut(&ino) {
+            open.refresh.get_or_insert_default();
+        }
+    }
+
+    /// What a lock of a file waits for, if the kernel may hold pages of it.
+    pub(crate) fn refresh(&self, ino: Ino) -> Option<Arc<Refresh>> {
+        self.lock().open.get(&ino)?.refresh.clone()
     }
 
     /// The kernel's page cache holds `data` of a file from `offset` on, then zeros up to `length`.

@@ -1,4 +1,4 @@
-//! SQLite on mounts with `-o actimeo`.
+//! SQLite on mounts whose kernel keeps attributes (`-o actimeo`) or pages.
 
 use std::time::Duration;
 
@@ -64,4 +64,26 @@ fn mounts_with_caches_share_a_database_and_roll_back_for_each_other() {
 #[test]
 fn mounts_without_caches_share_a_database_and_roll_back_for_each_other() {
     share_a_database((MountMode::Strict, "none"), (MountMode::RoLookup, "none"));
+}
+
+/// A connection has the first page in its mapping when the other mount commits.
+#[test]
+fn a_mapped_database_loses_no_commit_of_another_mount() {
+    const TURNS: &str = r#"
+        sql a/db 'create table t(n)'
+        add='insert into t select count(*) from t'
+        turn=('select count(*) from t' ".system sqlite3 b/db '$add'" "$add")
+        sql a/db 'pragma mmap_size=65536' "${turn[@]}" "${turn[@]}" "${turn[@]}"
+        has b/db 6; rm a/db
+    "#;
+    with_cluster(4, |lab| {
+        let _other = mount(lab, "b", (MountMode::Relatime, "all"))?;
+        for option in ["-ocache=all", "-ocache=none,actimeo=86400", "-opage_cache"] {
+            let mut request = lab.cluster.mount_request("a", MountMode::Relatime)?;
+            request.extra.push(option.into());
+            let _mount = lab.cluster.mount(&request)?;
+            bash(lab, &[FUNCTIONS, TURNS].concat())?;
+        }
+        Ok(())
+    });
 }
