@@ -1,20 +1,16 @@
 //! Scrubbing goes on after a restart.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
+
+use bftfs_dev::wait_until;
 
 use super::*;
 use crate::store::bookmark::{Bookmark, NAME, PAUSE};
 
-fn wait_until(what: &str, holds: impl Fn() -> bool) {
-    let start = Instant::now();
-    while !holds() {
-        assert!(start.elapsed() < Duration::from_mins(2), "never: {what}");
-        std::thread::sleep(Duration::from_millis(1));
-    }
-}
+const PATIENCE: Duration = Duration::from_mins(2);
 
 fn first_pass(store: &Store) -> ScrubReport {
-    wait_until("a pass ends", || store.blocks().report().scrub.passes == 1);
+    assert!(wait_until(PATIENCE, || store.blocks().report().scrub.passes == 1), "a pass ends");
     store.blocks().report().scrub
 }
 
@@ -27,7 +23,7 @@ fn an_interrupted_pass_reads_only_the_packs_that_were_left() {
     world.trees[1].insert(b"large", vec![7; 1 << 20]);
     world.write(&mut store).unwrap();
     store.blocks().scrub();
-    wait_until("it reads that block", || store.blocks().report().scrub.done_bytes > 1 << 20);
+    assert!(wait_until(PATIENCE, || store.blocks().report().scrub.done_bytes > 1 << 20));
     let before = store.blocks().report().scrub.done_bytes - pack::size(1 << 20);
     drop(store);
     let (store, _) = open(dir.path()).unwrap();
