@@ -18,6 +18,7 @@ pub use deprecated::*;
 pub use digest::Digest;
 pub use source::{Found, MissingValue, Source};
 pub use tree::{
-    Block, Blocks, Children, MAX_KEY, MAX_VALUE, Objects, OpenError, Part, Parts, Range, Sealed,
-    Seen, Shared, Snapshot, Touched, Tree, TreeEntry, block_children, is_block, value_digest,
+    Block, Blocks, Children, Difference, Differing, MAX_KEY, MAX_VALUE, Met, Objects, OpenError,
+    Part, Parts, Range, Sealed, Seen, Shared, Side, Snapshot, Touched, Tree, TreeEntry,
+    block_children, is_block, value_digest,
 };

@@ -4,11 +4,13 @@
 //! root to one leaf. The shape depends on the sequence of operations alone, so replicas that
 //! execute the same operations have the same blocks and the same root digest.
 
+mod difference;
 mod entry;
 mod load;
 mod node;
 mod notes;
 mod page;
+mod paging;
 mod range;
 mod snapshot;
 #[cfg(test)]
@@ -24,8 +26,10 @@ use bytes::Bytes;
 
 use self::node::{Away, Leaf, Node};
 use self::notes::Notes;
+use self::paging::Pager;
 use crate::{Digest, Found, MissingValue, Source};
 
+pub use self::difference::{Difference, Differing, Met, Side};
 pub use self::entry::{Shared, TreeEntry};
 pub use self::load::{Children, OpenError, block_children, is_block};
 pub use self::node::value_digest;
@@ -80,6 +84,8 @@ pub struct Tree {
     source: Option<Arc<dyn Source>>,
     /// The keys whose values stay in memory.
     resident: fn(&[u8]) -> bool,
+    /// Set if pages are loaded on demand.
+    pager: Option<Arc<Pager>>,
     missed: Cell<Option<Digest>>,
     notes: Notes,
 }
@@ -107,6 +113,7 @@ impl Tree {
             freed: Vec::new(),
             source,
             resident: |_| false,
+            pager: None,
             missed: Cell::new(None),
             notes: Notes::default(),
         }
@@ -131,7 +138,7 @@ impl Tree {
     /// # Errors
     /// If a page is missing, does not match its digest, or breaks an invariant of the tree.
     pub fn open_over(root: Digest, source: Arc<dyn Source>) -> Result<Self, OpenError> {
-        let mut block = |digest: &Digest| source.get(digest);
+        let mut block = |digest: &Digest| source.get_now(digest);
         let mut fetch = load::Fetch { block: &mut block, values: false };
         let (node, len) = load::open(root, &mut fetch)?;
         Ok(Self::with(node, root, len, Some(source)))
@@ -139,13 +146,17 @@ impl Tree {
 
     /// Reads the values of the keys that `resident` selects, and keeps them in memory from now on,
     /// so that reading them cannot fail. Takes time in proportion to the number of keys. Changes
-    /// neither digests nor [steps](Self::steps).
+    /// neither digests nor [steps](Self::steps). A paged tree reads them with their leaves.
     ///
     /// # Errors
     /// If one of them is missing in the source.
     pub fn keep_in_memory(&mut self, resident: fn(&[u8]) -> bool) -> Result<(), MissingValue> {
         self.resident = resident;
-        let away = self.source.as_deref().map(|source| Away { source, resident });
+        if let Some(pager) = &mut self.pager {
+            Arc::make_mut(pager).resident = resident;
+        }
+        let pager = self.pager.as_deref();
+        let away = self.source.as_deref().map(|source| Away { source, resident, pager });
         away.map_or(Ok(()), |away| Node::fetch_resident(&mut self.root, away))
     }
 
@@ -247,7 +258,7 @@ impl Tree {
     #[must_use]
     pub fn entry(&self, key: &[u8]) -> Option<TreeEntry<'_>> {
         self.notes.read(key);
-        let (leaf, at) = self.root.find(key)?;
+        let (leaf, at) = self.root.find(key, self.pager.as_deref())?;
         Some(TreeEntry::new(self, leaf, at))
     }
 
@@ -377,7 +388,8 @@ impl Tree {
         let mut added = Vec::new();
         if self.digest == Digest::ZERO {
             let resident = self.resident;
-            let away = self.source.as_deref().map(|source| Away { source, resident });
+            let pager = self.pager.as_deref();
+            let away = self.source.as_deref().map(|source| Away { source, resident, pager });
             let reference = Node::seal(&mut self.root, away, &mut added);
             assert_eq!(reference.weight, self.len, "the tree counts its keys");
             self.digest = reference.digest;
@@ -425,7 +437,8 @@ impl Tree {
             *memory = *memory - before + leaf.memory();
             result
         };
-        let result = Arc::make_mut(&mut self.root).edit(key, &mut self.freed, change);
+        let pager = self.pager.as_deref();
+        let result = Arc::make_mut(&mut self.root).edit(key, pager, &mut self.freed, change);
         Node::settle_root(&mut self.root);
         result
     }

@@ -10,11 +10,12 @@ use super::node::{Inner, Leaf, Node, page_digest, value_digest};
 use super::page::{
     MAX_INLINE, MAX_KEY, MAX_PAGE, MAX_VALUE, MIN_PAGE, Payload, RawEntry, Reference, read_entry,
 };
+use super::paging::Child;
 use super::value::Value;
 use crate::Digest;
 
 /// Maximum number of levels above the leaves. Pages have at least two children and usually dozens:
-/// a higher tree would have more keys than fit in memory.
+/// a higher tree would have more keys than fit on any disk.
 const MAX_LEVEL: u8 = 24;
 
 /// The reason why a tree cannot be loaded from its blocks.
@@ -86,25 +87,72 @@ pub(super) struct Fetch<'a> {
 /// Loads the whole tree below `root`; returns its root node and its number of keys.
 pub(super) fn open(root: Digest, fetch: &mut Fetch<'_>) -> Result<(Arc<Node>, u64), OpenError> {
     let bytes = (fetch.block)(&root).ok_or(OpenError::Missing(root))?;
-    let page = RawPage::read(root, &bytes)?;
-    load_page(&page, &Bounds { lower: &[], upper: None }, fetch)
+    let page = RawPage::read_at(&Spot::root(root), &bytes)?;
+    Ok((load_page(&page, None, fetch)?, page.weight))
 }
 
-/// The range of keys that a page may have.
-struct Bounds<'a> {
-    lower: &'a [u8],
-    upper: Option<&'a [u8]>,
+/// The place of a page in its tree, as its parent describes it.
+pub(super) struct Spot<'a> {
+    pub(super) digest: Digest,
+    /// Its level and its number of keys, unless it is the root.
+    pub(super) size: Option<(u8, u64)>,
+    /// The range of keys that it may have.
+    pub(super) lower: &'a [u8],
+    pub(super) upper: Option<&'a [u8]>,
+}
+
+impl Spot<'_> {
+    pub(super) fn root(digest: Digest) -> Self {
+        Self { digest, size: None, lower: &[], upper: None }
+    }
 }
 
 /// A page that matches its digest and is well-formed in itself.
-struct RawPage<'a> {
+pub(super) struct RawPage<'a> {
     digest: Digest,
-    level: u8,
+    pub(super) level: u8,
     bytes: &'a [u8],
-    entries: Vec<RawEntry<'a>>,
+    pub(super) entries: Vec<RawEntry<'a>>,
+    /// The number of keys in it, or below it according to its references.
+    pub(super) weight: u64,
 }
 
 impl<'a> RawPage<'a> {
+    /// Reads a page and checks that it fits its place.
+    pub(super) fn read_at(spot: &Spot<'_>, bytes: &'a [u8]) -> Result<Self, OpenError> {
+        let page = Self::read(spot.digest, bytes)?;
+        if let Some((level, _)) = spot.size {
+            page.require(page.level == level, "its level is not the one below its parent's")?;
+            page.require(bytes.len() >= MIN_PAGE, "it is too short")?;
+        }
+        page.check_bounds(spot)?;
+        let fits = spot.size.is_none_or(|(_, weight)| weight == page.weight);
+        page.require(fits, "its number of keys is not what its parent says")?;
+        Ok(page)
+    }
+
+    /// The places of the children of an inner page whose keys are below `upper`.
+    pub(super) fn spots(
+        &self,
+        upper: Option<&'a [u8]>,
+    ) -> impl DoubleEndedIterator<Item = Spot<'a>> {
+        self.entries.iter().enumerate().map(move |(at, entry)| {
+            let Reference { digest, weight } =
+                entry.reference().expect("inner pages have references only");
+            let upper = self.entries.get(at + 1).map_or(upper, |next| Some(next.key));
+            Spot { digest, size: Some((self.level - 1, weight)), lower: entry.key, upper }
+        })
+    }
+
+    /// The node of this page alone.
+    pub(super) fn to_node(&self) -> Node {
+        let (bytes, entries) = (self.bytes.to_vec(), &self.entries);
+        match self.level {
+            0 => Node::Leaf(Leaf::from_parts(bytes, entries)),
+            _ => Node::Inner(Inner::from_parts(bytes, entries)),
+        }
+    }
+
     fn read(digest: Digest, bytes: &'a [u8]) -> Result<Self, OpenError> {
         if page_digest(bytes) != digest {
             return Err(OpenError::Mismatch(digest));
@@ -127,7 +175,15 @@ impl<'a> RawPage<'a> {
             rest = after;
         }
         require(level == 0 || entries.len() > 1, "an inner page has less than two children")?;
-        Ok(Self { digest, level, bytes, entries })
+        let weight = match level {
+            0 => entries.len() as u64,
+            _ => entries
+                .iter()
+                .filter_map(RawEntry::reference)
+                .try_fold(0_u64, |sum, child| sum.checked_add(child.weight))
+                .ok_or("it has too many keys")?,
+        };
+        Ok(Self { digest, level, bytes, entries, weight })
     }
 
     fn require(&self, holds: bool, reason: &'static str) -> Result<(), OpenError> {
@@ -135,7 +191,7 @@ impl<'a> RawPage<'a> {
         require(holds, reason).map_err(|reason| OpenError::Malformed { digest, reason })
     }
 
-    fn check_bounds(&self, bounds: &Bounds<'_>) -> Result<(), OpenError> {
+    fn check_bounds(&self, bounds: &Spot<'_>) -> Result<(), OpenError> {
         let (first, last) = (self.entries.first(), self.entries.last());
         let above = if self.level == 0 {
             first.is_none_or(|entry| bounds.lower <= entry.key)
@@ -148,7 +204,7 @@ impl<'a> RawPage<'a> {
 }
 
 impl RawEntry<'_> {
-    fn reference(&self) -> Option<Reference> {
+    pub(super) fn reference(&self) -> Option<Reference> {
         match self.payload {
             Payload::Reference(reference) => Some(reference),
             Payload::Inline(_) => None,
@@ -176,54 +232,30 @@ fn check_entry(entry: &RawEntry<'_>, level: u8) -> Result<(), &'static str> {
     }
 }
 
-/// Loads the node of a page with everything below it; returns it with its number of keys.
-fn load_page(
-    page: &RawPage<'_>,
-    bounds: &Bounds<'_>,
-    fetch: &mut Fetch<'_>,
-) -> Result<(Arc<Node>, u64), OpenError> {
-    page.check_bounds(bounds)?;
-    if page.level == 0 {
-        let mut load = |entry: &RawEntry<'_>| match entry.reference() {
-            Some(reference) if fetch.values => {
-                load_value(reference, fetch).map(Value::whole).map(Some)
-            }
-            Some(_) | None => Ok(None),
-        };
-        let mut links = page.entries.iter().map(&mut load).collect::<Result<Vec<_>, _>>()?;
-        links.shrink_to_fit();
-        let leaf = Leaf::from_parts(page.bytes.to_vec(), &page.entries, links);
-        return Ok((Arc::new(Node::Leaf(leaf)), page.entries.len() as u64));
-    }
-
-    let mut links = Vec::with_capacity(page.entries.len());
-    let mut weight = 0_u64;
-    for (at, entry) in page.entries.iter().enumerate() {
-        let upper = page.entries.get(at + 1).map_or(bounds.upper, |next| Some(next.key));
-        let reference = entry.reference().expect("inner pages have references only");
-        let bounds = Bounds { lower: entry.key, upper };
-        let child = load_child(reference, page.level - 1, &bounds, fetch)?;
-        // Each child's weight was counted, so the sum is that of keys in memory.
-        weight += reference.weight;
-        links.push(child);
-    }
-    let inner = Inner::from_parts(page.bytes.to_vec(), &page.entries, links);
-    Ok((Arc::new(Node::Inner(inner)), weight))
-}
-
-fn load_child(
-    reference: Reference,
-    level: u8,
-    bounds: &Bounds<'_>,
+/// Loads the node of a page with everything below it.
+fn load_page<'a>(
+    page: &RawPage<'a>,
+    upper: Option<&'a [u8]>,
     fetch: &mut Fetch<'_>,
 ) -> Result<Arc<Node>, OpenError> {
-    let bytes = (fetch.block)(&reference.digest).ok_or(OpenError::Missing(reference.digest))?;
-    let page = RawPage::read(reference.digest, &bytes)?;
-    page.require(page.level == level, "its level is not the one below its parent's")?;
-    page.require(bytes.len() >= MIN_PAGE, "it is too short")?;
-    let (node, weight) = load_page(&page, bounds, fetch)?;
-    page.require(weight == reference.weight, "its number of keys is not what its parent says")?;
-    Ok(node)
+    let mut node = page.to_node();
+    match &mut node {
+        Node::Leaf(leaf) => {
+            for (at, entry) in page.entries.iter().enumerate() {
+                if let Some(reference) = entry.reference().filter(|_| fetch.values) {
+                    *leaf.link_mut(at) = Some(Value::whole(load_value(reference, fetch)?));
+                }
+            }
+        }
+        Node::Inner(inner) => {
+            for (at, spot) in page.spots(upper).enumerate() {
+                let bytes = (fetch.block)(&spot.digest).ok_or(OpenError::Missing(spot.digest))?;
+                let child = load_page(&RawPage::read_at(&spot, &bytes)?, spot.upper, fetch)?;
+                *inner.link_mut(at) = Child::new(child);
+            }
+        }
+    }
+    Ok(Arc::new(node))
 }
 
 fn load_value(reference: Reference, fetch: &mut Fetch<'_>) -> Result<Bytes, OpenError> {

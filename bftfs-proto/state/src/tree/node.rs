@@ -7,6 +7,7 @@ use bytes::Bytes;
 
 use super::Block;
 use super::page::{MAX_INLINE, MAX_PAGE, MAX_VALUE, MIN_PAGE, Page, Payload, Reference};
+use super::paging::{Child, Pager};
 use super::value::Value;
 use crate::{Digest, MissingValue, Source};
 
@@ -14,7 +15,7 @@ use crate::{Digest, MissingValue, Source};
 /// Most entries have no link, so it is one word: what [`Page::memory`] counts.
 pub(super) type Leaf = Page<Option<Arc<Value>>>;
 /// The lower bounds of subtrees. The first one is the bound of the whole page.
-pub(super) type Inner = Page<Arc<Node>>;
+pub(super) type Inner = Page<Child>;
 
 // A hash key for each kind of block, so that a page cannot pass for a value or the reverse.
 const PAGE_KEY: &[u8; 32] = b"bftfs state tree: page, format 1";
@@ -37,6 +38,8 @@ pub(super) struct Away<'a> {
     pub(super) source: &'a dyn Source,
     /// The keys whose values are in memory as well.
     pub(super) resident: fn(&[u8]) -> bool,
+    /// Set if pages go there as well.
+    pub(super) pager: Option<&'a Pager>,
 }
 
 /// A node of the tree. All nodes except the root have between [`MIN_PAGE`] and [`MAX_PAGE`] bytes.
@@ -54,20 +57,21 @@ impl Node {
         }
     }
 
-    /// Bytes that the keys below this node take in memory, see [`super::Tree::memory`].
+    /// Bytes that the keys below this node take in memory, see [`super::Tree::memory`]. All its
+    /// pages must be loaded.
     pub(super) fn memory(&self) -> u64 {
         match self {
             Self::Leaf(page) => page.memory(),
-            Self::Inner(page) => (0..page.len()).map(|at| page.link(at).memory()).sum(),
+            Self::Inner(page) => (0..page.len()).map(|at| page.child(at, None).memory()).sum(),
         }
     }
 
     /// Finds the leaf that has `key`, and its position there.
-    pub(super) fn find(&self, key: &[u8]) -> Option<(&Leaf, usize)> {
+    pub(super) fn find(&self, key: &[u8], pager: Option<&Pager>) -> Option<(&Leaf, usize)> {
         let mut node = self;
         loop {
             match node {
-                Self::Inner(page) => node = page.link(page.child_of(key)),
+                Self::Inner(page) => node = page.child(page.child_of(key), pager),
                 Self::Leaf(page) => return page.search(key).ok().map(|at| (page, at)),
             }
         }
@@ -75,7 +79,13 @@ impl Node {
 
     /// Calls `change` with the leaf of `key`, then splits or merges pages whose size is out of
     /// bounds. Adds the digests of sealed blocks that left the tree to `freed`.
-    pub(super) fn edit<F, T>(&mut self, key: &[u8], freed: &mut Vec<Digest>, change: F) -> T
+    pub(super) fn edit<F, T>(
+        &mut self,
+        key: &[u8],
+        pager: Option<&Pager>,
+        freed: &mut Vec<Digest>,
+        change: F,
+    ) -> T
     where
         F: FnOnce(&mut Leaf, Result<usize, usize>, &mut Vec<Digest>) -> T,
     {
@@ -86,8 +96,9 @@ impl Node {
             }
             Self::Inner(page) => {
                 let at = page.child_of(key);
-                let result = page.child_mut(at, freed).edit(key, freed, change);
-                page.settle(at, freed);
+                page.child(at, pager);
+                let result = page.child_mut(at, freed).edit(key, pager, freed, change);
+                page.settle(at, pager, freed);
                 result
             }
         }
@@ -122,14 +133,14 @@ impl Node {
         if this.bytes().len() > MAX_PAGE {
             let mut root = Inner::new(this.bytes()[0] + 1);
             let (separator, right) = Arc::make_mut(this).split();
-            root.insert(0, &[], dirty, this.clone());
-            root.insert(1, &separator, dirty, Arc::new(right));
+            root.insert(0, &[], dirty, Child::new(this.clone()));
+            root.insert(1, &separator, dirty, Child::new(Arc::new(right)));
             *this = Arc::new(Self::Inner(root));
         } else if let Self::Inner(page) = &**this
             && page.len() == 1
         {
             assert_eq!(page.child_reference(0), Reference::DIRTY, "the only child was just merged");
-            *this = page.link(0).clone();
+            *this = page.child(0, None).clone();
         }
     }
 
@@ -147,21 +158,27 @@ impl Node {
         };
         let bytes = Bytes::copy_from_slice(node.bytes());
         let digest = page_digest(&bytes);
-        added.push(Block { digest, bytes });
+        let block = Block { digest, bytes };
+        if let Some(pager) = away.and_then(|away| away.pager) {
+            pager.keep(&block);
+        }
+        added.push(block);
         Reference { digest, weight }
     }
 
-    /// Reads the resident values at and below this node that are not in memory.
+    /// Reads the resident values of the loaded leaves at and below this node.
     pub(super) fn fetch_resident(this: &mut Arc<Self>, away: Away<'_>) -> Result<(), MissingValue> {
         match Arc::make_mut(this) {
-            Self::Inner(page) => {
-                (0..page.len()).try_for_each(|at| Self::fetch_resident(page.link_mut(at), away))
-            }
+            Self::Inner(page) => (0..page.len()).try_for_each(|at| {
+                let child = page.link_mut(at).get_mut();
+                child.map_or(Ok(()), |child| Self::fetch_resident(child, away))
+            }),
             Self::Leaf(page) => (0..page.len()).try_for_each(|at| {
                 if let Err(Reference { digest, .. }) = page.value(at)
                     && (away.resident)(page.key(at))
                 {
-                    let value = away.source.get(&digest).ok_or(MissingValue(digest))?;
+                    let value = away.source.get_now(&digest).ok_or(MissingValue(digest))?;
+                    away.pager.inspect(|pager| pager.count(value.len()));
                     *page.link_mut(at) = Some(Value::whole(value));
                 }
                 Ok(())
@@ -169,7 +186,7 @@ impl Node {
         }
     }
 
-    /// The reference to this node, with all digests below it recomputed.
+    /// The reference to this node, with the digests of all blocks in memory recomputed.
     pub(super) fn reference_from_scratch(&self) -> Reference {
         match self {
             Self::Leaf(page) => page.reference_from_scratch(),
@@ -307,13 +324,15 @@ impl Leaf {
             let reference = Reference { digest, weight: bytes.len() as u64 };
             self.set_payload(at, Payload::Reference(reference));
             let mut block = Block { digest, bytes };
-            if let Some(Away { source, resident }) = away {
+            if let Some(Away { source, resident, pager }) = away {
                 if !(value.is_slice && source.keep_slice(&block)) {
                     block.bytes = value.to_keep();
                     source.keep(&block);
                 }
                 if !resident(self.key(at)) {
                     *self.link_mut(at) = None;
+                } else if let Some(pager) = pager {
+                    pager.count(block.bytes.len());
                 }
             }
             added.push(block);
@@ -345,25 +364,25 @@ impl Inner {
         self.reference(at).expect("every entry of an inner page is a reference")
     }
 
-    /// Returns the child at `at` for a change, and marks it as changed.
+    /// Returns the loaded child at `at` for a change, and marks it as changed.
     fn child_mut(&mut self, at: usize, freed: &mut Vec<Digest>) -> &mut Node {
         let reference = self.child_reference(at);
         if reference != Reference::DIRTY {
             free(Some(reference), freed);
             self.set_payload(at, Payload::Reference(Reference::DIRTY));
         }
-        Arc::make_mut(self.link_mut(at))
+        Arc::make_mut(self.link_mut(at).loaded_mut())
     }
 
     /// Splits or merges the child at `at` if its size is out of bounds.
-    fn settle(&mut self, at: usize, freed: &mut Vec<Digest>) {
-        let size = self.link(at).bytes().len();
+    fn settle(&mut self, at: usize, pager: Option<&Pager>, freed: &mut Vec<Digest>) {
+        let size = self.child(at, pager).bytes().len();
         if size > MAX_PAGE {
             self.split_child(at, freed);
         } else if size < MIN_PAGE && self.len() > 1 {
             let left = at.saturating_sub(1);
-            self.merge_children(left, freed);
-            if self.link(left).bytes().len() > MAX_PAGE {
+            self.merge_children(left, pager, freed);
+            if self.child(left, pager).bytes().len() > MAX_PAGE {
                 self.split_child(left, freed);
             }
         }
@@ -372,13 +391,14 @@ impl Inner {
     fn split_child(&mut self, at: usize, freed: &mut Vec<Digest>) {
         let (separator, right) = self.child_mut(at, freed).split();
         let reference = Payload::Reference(Reference::DIRTY);
-        self.insert(at + 1, &separator, reference, Arc::new(right));
+        self.insert(at + 1, &separator, reference, Child::new(Arc::new(right)));
     }
 
     /// Merges the child after `at` into the one at `at`.
-    fn merge_children(&mut self, at: usize, freed: &mut Vec<Digest>) {
-        let (reference, right) = self.remove(at + 1);
-        free(reference, freed);
+    fn merge_children(&mut self, at: usize, pager: Option<&Pager>, freed: &mut Vec<Digest>) {
+        self.child(at, pager);
+        let right = self.child(at + 1, pager).clone();
+        free(self.remove(at + 1).0, freed);
         self.child_mut(at, freed).absorb(Arc::unwrap_or_clone(right));
     }
 
@@ -387,7 +407,7 @@ impl Inner {
         for at in 0..self.len() {
             let mut reference = self.child_reference(at);
             if reference == Reference::DIRTY {
-                reference = Node::seal(self.link_mut(at), away, added);
+                reference = Node::seal(self.link_mut(at).loaded_mut(), away, added);
                 self.set_payload(at, Payload::Reference(reference));
             }
             weight += reference.weight;
@@ -399,7 +419,10 @@ impl Inner {
         let mut page = self.clone();
         let mut weight = 0;
         for at in 0..page.len() {
-            let reference = self.link(at).reference_from_scratch();
+            let reference = match self.link(at).get() {
+                Some(child) => child.reference_from_scratch(),
+                None => self.child_reference(at),
+            };
             page.set_payload(at, Payload::Reference(reference));
             weight += reference.weight;
         }

@@ -94,8 +94,12 @@ impl<L> Page<L> {
         Self { bytes: [level].to_vec(), starts: Vec::new(), links: Vec::new() }
     }
 
-    /// Builds a page from verified bytes and a link for each entry, in order.
-    pub(super) fn from_parts(bytes: Vec<u8>, entries: &[RawEntry<'_>], links: Vec<L>) -> Self {
+    /// Builds a page from verified bytes. Its links are empty.
+    pub(super) fn from_parts(bytes: Vec<u8>, entries: &[RawEntry<'_>]) -> Self
+    where
+        L: Default,
+    {
+        let links = entries.iter().map(|_| L::default()).collect();
         let starts = entries.iter().map(|entry| u16_of(entry.start)).collect();
         Self { bytes, starts, links }
     }
@@ -111,8 +115,7 @@ impl<L> Page<L> {
 
     /// Bytes that the entries take in memory: their encoding, offsets and links.
     pub(super) fn memory(&self) -> u64 {
-        const OF_ENTRY: usize = size_of::<u16>() + 8;
-        (self.bytes.len() - PAGE_HEADER + self.len() * OF_ENTRY) as u64
+        memory(self.bytes.len(), self.len())
     }
 
     /// The number of entries.
@@ -274,6 +277,12 @@ impl<L> Page<L> {
             self.starts[next..].iter_mut().for_each(|start| *start -= shift);
         }
     }
+}
+
+/// [`Page::memory`] of a page of so many bytes and entries. It is part of the agreed rules.
+pub(super) fn memory(bytes: usize, entries: usize) -> u64 {
+    const OF_ENTRY: usize = size_of::<u16>() + 8;
+    (bytes - PAGE_HEADER + entries * OF_ENTRY) as u64
 }
 
 /// Makes room for `more`. Doubling would leave up to half of the memory of a tree unused.

@@ -30,7 +30,7 @@ impl<'a> Range<'a> {
                 Node::Inner(page) => {
                     let at = page.child_of(from);
                     self.above.push((page, at + 1));
-                    node = page.link(at);
+                    node = page.child(at, self.tree.pager.as_deref());
                 }
                 Node::Leaf(page) => {
                     self.leaf = Some((page, page.search(from).unwrap_or_else(|at| at)));
@@ -45,7 +45,7 @@ impl<'a> Range<'a> {
         self.leaf = None;
         while let Some((page, next)) = self.above.last_mut() {
             if *next < page.len() {
-                let child = page.link(*next);
+                let child = page.child(*next, self.tree.pager.as_deref());
                 *next += 1;
                 return self.descend(child, &[]);
             }

@@ -5,6 +5,7 @@ use alloc::vec::Vec;
 use bytes::Bytes;
 
 use super::node::Node;
+use super::paging::Pager;
 use super::{Block, Tree};
 use crate::Digest;
 
@@ -30,12 +31,19 @@ impl Snapshot {
         &self.0
     }
 
+    /// See [`Tree::unload`].
+    pub fn unload(&mut self) {
+        self.0.unload();
+    }
+
     /// Iterates over all blocks of the tree, parents before children, and equal values as often as
     /// they occur. Gives only the digests of values that are not in memory. Hashes nothing; copies
-    /// pages as the iterator reaches them and shares long values.
+    /// pages as the iterator reaches them and shares long values. A paged tree is loaded
+    /// completely: [`super::Difference`] needs little memory.
     #[must_use]
     pub fn parts(&self) -> Parts<'_> {
-        Parts { pending: [(self.0.digest, Item::Node(&self.0.root))].to_vec() }
+        let pending = [(self.0.digest, Item::Node(&self.0.root))].to_vec();
+        Parts { pending, pager: self.0.pager.as_deref() }
     }
 
     /// Iterates over all blocks of the tree like [`Self::parts`], but reads values from the source.
@@ -61,6 +69,7 @@ pub enum Part {
 #[derive(Clone)]
 pub struct Parts<'a> {
     pending: Vec<(Digest, Item<'a>)>,
+    pager: Option<&'a Pager>,
 }
 
 /// Iterator of [`Snapshot::blocks`].
@@ -81,7 +90,7 @@ impl<'a> Parts<'a> {
     fn push_children(&mut self, node: &'a Node) {
         match node {
             Node::Inner(page) => self.pending.extend((0..page.len()).map(|at| {
-                let child: &Node = page.link(at);
+                let child: &Node = page.child(at, self.pager);
                 (page.child_reference(at).digest, Item::Node(child))
             })),
             Node::Leaf(page) => self.pending.extend((0..page.len()).filter_map(|at| {

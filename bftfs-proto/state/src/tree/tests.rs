@@ -1,5 +1,7 @@
 //! The tree against a `BTreeMap`, its blocks against a store that counts references.
 
+mod paging;
+
 use alloc::collections::BTreeMap;
 use alloc::sync::Arc;
 use alloc::vec;
@@ -223,8 +225,8 @@ fn assert_shape(node: &Node, is_root: bool) {
     if let Node::Inner(page) = node {
         assert!(page.len() > 1);
         for at in 0..page.len() {
-            assert_eq!(page.link(at).bytes()[0] + 1, page.level());
-            assert_shape(page.link(at), false);
+            assert_eq!(page.child(at, None).bytes()[0] + 1, page.level());
+            assert_shape(page.child(at, None), false);
         }
     }
 }
