@@ -9,6 +9,7 @@
 mod admin;
 mod archive;
 mod backup;
+pub mod bucket;
 #[cfg(feature = "byzantine")]
 mod byzantine;
 mod certified;

@@ -1,0 +1,198 @@
+//! Where a replica keeps its cold packs: an S3 bucket, or a directory on slow disks.
+//!
+//! Nothing here verifies bytes. The store does, by their digests.
+
+mod directory;
+mod http;
+mod s3;
+mod settings;
+#[cfg(test)]
+mod tests;
+
+use std::fmt;
+use std::ops::Range;
+use std::sync::{Arc, mpsc};
+use std::thread;
+use std::time::Duration;
+
+use anyhow::Context as _;
+use bytes::Bytes;
+use parking_lot::Mutex;
+use tokio::runtime::{self, Handle};
+use tokio::sync::oneshot;
+
+use self::directory::Directory;
+use self::s3::S3;
+pub use self::settings::ColdSettings;
+use self::settings::Place;
+
+/// The time that a call may take, apart from that for its bytes.
+const TIMEOUT: Duration = Duration::from_secs(30);
+/// A slower call fails. At this rate, 64 MiB take 17 minutes.
+const BYTES_PER_SECOND_MIN: u64 = 64 << 10;
+/// A disk that hangs blocks at most so many threads.
+const DISK_THREADS_MAX: usize = 32;
+
+/// Why a call of a [`Bucket`] failed.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum BucketError {
+    /// The store says that the object is absent, or shorter than the range. That is damage.
+    #[error("{0}")]
+    Lost(String),
+    /// Any other failure. It says nothing about the object, so try again later.
+    #[error("{0}")]
+    Unavailable(String),
+}
+
+impl BucketError {
+    fn absent() -> Self {
+        Self::Lost("the object does not exist".into())
+    }
+
+    fn short() -> Self {
+        Self::Lost("the object is too short".into())
+    }
+
+    fn unavailable(why: impl fmt::Display) -> Self {
+        Self::Unavailable(why.to_string())
+    }
+}
+
+enum Backend {
+    Directory(Directory),
+    S3(S3),
+}
+
+/// Objects by name. Calls block, and any number of threads may make them at once.
+///
+/// A name is `TAG/REST`, where the tag is that of the replica's data directory.
+pub struct Bucket {
+    place: String,
+    backend: Arc<Backend>,
+    timeout: Duration,
+    runtime: Handle,
+    /// The runtime ends, and drops its tasks, when this sender is dropped.
+    running: Mutex<Option<oneshot::Sender<()>>>,
+}
+
+impl Bucket {
+    /// Prepares for calls. It touches neither the network nor the directory.
+    pub fn open(settings: &ColdSettings) -> anyhow::Result<Self> {
+        let place = settings.place.to_string();
+        let backend = match &settings.place {
+            Place::Directory(path) => Directory::new(path).map(Backend::Directory),
+            Place::S3(server) => S3::new(server, TIMEOUT).map(Backend::S3),
+        };
+        let backend = Arc::new(backend.with_context(|| format!("cannot use {place}"))?);
+        let (running, ended) = oneshot::channel();
+        let runtime = start_runtime(ended).context("cannot start the thread for cold packs")?;
+        Ok(Self { place, backend, timeout: TIMEOUT, runtime, running: Mutex::new(Some(running)) })
+    }
+
+    /// Notes that an earlier run has stored objects under `tag`.
+    ///
+    /// A directory without that subdirectory is then taken for an unmounted disk, and not written.
+    pub fn expect_tag(&self, tag: &str) {
+        if let Backend::Directory(directory) = &*self.backend {
+            directory.expect_tag(tag);
+        }
+    }
+
+    /// Stores the object `name`, whole or not at all, in place of any that has this name.
+    pub fn put(&self, name: &str, bytes: Bytes) -> Result<(), BucketError> {
+        self.call("write", name, bytes.len() as u64, |backend, name| async move {
+            match &*backend {
+                Backend::Directory(directory) => directory.put(&name, bytes).await,
+                Backend::S3(s3) => s3.put(&name, bytes).await,
+            }
+        })
+    }
+
+    /// Reads `range` of the object `name`. The result has exactly the length of the range.
+    pub fn get(&self, name: &str, range: Range<u64>) -> Result<Bytes, BucketError> {
+        let asked = range.end.saturating_sub(range.start);
+        self.call("read", name, asked, |backend, name| async move {
+            let bytes = match &*backend {
+                _ if asked == 0 => Bytes::new(),
+                Backend::Directory(directory) => directory.get(&name, range).await?,
+                Backend::S3(s3) => s3.get(&name, range).await?,
+            };
+            match bytes.len() as u64 {
+                got if got == asked => Ok(bytes),
+                got => Err(BucketError::Unavailable(format!("{got} of {asked} bytes arrived"))),
+            }
+        })
+    }
+
+    /// Removes the object `name`, if it exists.
+    pub fn delete(&self, name: &str) -> Result<(), BucketError> {
+        self.call("delete", name, 0, |backend, name| async move {
+            match &*backend {
+                Backend::Directory(directory) => directory.delete(&name).await,
+                Backend::S3(s3) => s3.delete(&name).await,
+            }
+        })
+    }
+
+    /// Makes present and later calls fail at once. A present one may still take effect.
+    pub fn close(&self) {
+        self.running.lock().take();
+    }
+
+    fn call<T: Send + 'static, F: Future<Output = Result<T, BucketError>> + Send + 'static>(
+        &self,
+        verb: &str,
+        name: &str,
+        bytes: u64,
+        work: impl FnOnce(Arc<Backend>, String) -> F,
+    ) -> Result<T, BucketError> {
+        let limit = self.timeout + Duration::from_secs(bytes / BYTES_PER_SECOND_MIN);
+        let work = work(Arc::clone(&self.backend), name.to_owned());
+        let (done, outcome) = mpsc::channel();
+        let task = async move { done.send(tokio::time::timeout(limit, work).await).is_ok() };
+        match *self.running.lock() {
+            Some(_) => drop(self.runtime.spawn(task)),
+            None => drop(task),
+        }
+        let outcome = match outcome.recv() {
+            Ok(Ok(outcome)) => outcome,
+            Ok(Err(_)) => Err(BucketError::Unavailable(format!("timed out after {limit:?}"))),
+            Err(_) => Err(BucketError::unavailable("the replica is stopping")),
+        };
+        outcome.map_err(|mut error| {
+            let (BucketError::Lost(why) | BucketError::Unavailable(why)) = &mut error;
+            *why = format!("cannot {verb} {name} in {self}: {why}");
+            error
+        })
+    }
+}
+
+/// The thread makes and drops the runtime, since the caller may be inside another.
+fn start_runtime(ended: oneshot::Receiver<()>) -> anyhow::Result<Handle> {
+    let (started, handle) = mpsc::channel();
+    thread::Builder::new().name("bucket".into()).spawn(move || {
+        let mut builder = runtime::Builder::new_current_thread();
+        builder.enable_all().thread_name("bucket-disk").max_blocking_threads(DISK_THREADS_MAX);
+        match builder.build() {
+            Ok(runtime) => {
+                let _ = started.send(Ok(runtime.handle().clone()));
+                let _ = runtime.block_on(ended);
+                runtime.shutdown_background();
+            }
+            Err(error) => drop(started.send(Err(error))),
+        }
+    })?;
+    Ok(handle.recv()??)
+}
+
+impl fmt::Display for Bucket {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.place)
+    }
+}
+
+impl fmt::Debug for Bucket {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_tuple("Bucket").field(&self.place).finish()
+    }
+}

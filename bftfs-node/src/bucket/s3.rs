@@ -1,0 +1,107 @@
+//! Objects in an S3 bucket, and what the server's refusals mean.
+
+use std::error::Error;
+use std::iter::successors;
+use std::ops::Range;
+use std::time::Duration;
+
+use bytes::Bytes;
+use object_store::aws::{AmazonS3, AmazonS3Builder};
+use object_store::prefix::PrefixStore;
+use object_store::{GetOptions, ObjectStore as _, ObjectStoreExt as _, RetryConfig, RetryError};
+use reqwest::StatusCode;
+
+use super::BucketError;
+use super::http::Http;
+use super::settings::Server;
+
+/// One is enough for a connection that the server has closed meanwhile. The store tries again.
+const RETRIES_MAX: usize = 1;
+/// A request that took longer to fail is not repeated.
+const RETRY_WITHIN: Duration = Duration::from_secs(5);
+const CODE_BYTES_MAX: usize = 64;
+const REASON_CHARS_MAX: usize = 300;
+
+pub(super) struct S3(PrefixStore<AmazonS3>);
+
+impl S3 {
+    pub(super) fn new(server: &Server, silence: Duration) -> anyhow::Result<Self> {
+        let retry = RetryConfig {
+            max_retries: RETRIES_MAX,
+            retry_timeout: RETRY_WITHIN,
+            ..RetryConfig::default()
+        };
+        // Without keys the builder would ask a cloud's metadata address. A `Server` has both.
+        let bucket = AmazonS3Builder::new()
+            .with_access_key_id(&server.access_key.0)
+            .with_secret_access_key(&server.secret_key.0)
+            .with_endpoint(server.endpoint.as_str())
+            .with_bucket_name(&server.bucket)
+            .with_region(&server.region)
+            .with_http_connector(Http::new(server, silence)?)
+            .with_retry(retry)
+            // The store reads each object back and verifies it. Hashing here would delay reads.
+            .with_unsigned_payload(true)
+            .with_disable_bulk_delete(true)
+            .build()?;
+        Ok(Self(PrefixStore::new(bucket, server.prefix.as_str())))
+    }
+
+    pub(super) async fn put(&self, name: &str, bytes: Bytes) -> Result<(), BucketError> {
+        self.0.put(&name.into(), bytes.into()).await.map(drop).map_err(|error| unavailable(&error))
+    }
+
+    pub(super) async fn get(&self, name: &str, range: Range<u64>) -> Result<Bytes, BucketError> {
+        let options = GetOptions::new().with_range(Some(range.clone()));
+        match self.0.get_opts(&name.into(), options).await {
+            Ok(found) if found.meta.size < range.end => Err(BucketError::short()),
+            Ok(found) => found.bytes().await.map_err(|error| unavailable(&error)),
+            Err(error) => Err(match refusal(&error) {
+                Some(NO_SUCH_KEY) => BucketError::absent(),
+                Some((StatusCode::RANGE_NOT_SATISFIABLE, _)) => BucketError::short(),
+                _ => unavailable(&error),
+            }),
+        }
+    }
+
+    pub(super) async fn delete(&self, name: &str) -> Result<(), BucketError> {
+        match self.0.delete(&name.into()).await {
+            Err(error) if refusal(&error) != Some(NO_SUCH_KEY) => Err(unavailable(&error)),
+            _ => Ok(()),
+        }
+    }
+}
+
+/// The status alone proves no loss: a missing bucket or a gateway without a route has it too.
+const NO_SUCH_KEY: (StatusCode, Option<&str>) = (StatusCode::NOT_FOUND, Some("NoSuchKey"));
+
+fn causes(error: &object_store::Error) -> impl Iterator<Item = &(dyn Error + 'static)> {
+    successors(Some(error as &(dyn Error + 'static)), |&error| error.source())
+}
+
+/// The status and S3's error code. The rest of an answer is never shown, since it may quote keys.
+fn refusal(error: &object_store::Error) -> Option<(StatusCode, Option<&str>)> {
+    let answer = causes(error).find_map(|cause| cause.downcast_ref::<RetryError>())?;
+    let code = answer.body().and_then(|body| {
+        let (code, _) = body.split_once("<Code>")?.1.split_once("</Code>")?;
+        let is_word = code.bytes().all(|byte| byte.is_ascii_alphabetic());
+        (is_word && code.len() <= CODE_BYTES_MAX).then_some(code)
+    });
+    Some((answer.status()?, code))
+}
+
+fn unavailable(error: &object_store::Error) -> BucketError {
+    let Some((status, code)) = refusal(error) else {
+        let reason = causes(error).last().unwrap_or(error).to_string();
+        return BucketError::Unavailable(reason.chars().take(REASON_CHARS_MAX).collect());
+    };
+    let advice = match status.as_u16() {
+        300..=399 => ": redirects are not followed, so check `endpoint` and `region`",
+        400 => ": check `region` and this machine's clock",
+        401 | 403 => ": check the keys, their permissions and the bucket's quota",
+        404 => ": check `endpoint` and `bucket`",
+        _ => "",
+    };
+    let code = code.map(|code| format!(" ({code})")).unwrap_or_default();
+    BucketError::Unavailable(format!("the server answered {status}{code}{advice}"))
+}

@@ -1,0 +1,200 @@
+//! The argument of `--cold`. No error quotes a value, since any may be a misplaced key.
+
+use std::fmt;
+use std::fs::File;
+use std::io::Read as _;
+use std::path::{self, Component, Path, PathBuf};
+use std::time::Duration;
+
+use anyhow::{Context as _, Result, anyhow, bail, ensure};
+use bftfs_net::input::parse_bytes;
+use reqwest::Url;
+use toml::{Table, Value};
+
+const FILE_BYTES_MAX: u64 = 64 << 10;
+/// Some servers acknowledge an object before they sync it.
+const SERVER_SETTLE: Duration = Duration::from_mins(10);
+const SETTLE_MAX: Duration = Duration::from_hours(7 * 24);
+const SCRUB_BYTES_PER_SECOND: u64 = 1 << 20;
+const SERVER_NAMES: [&str; 7] =
+    ["endpoint", "bucket", "access_key", "secret_key", "region", "prefix", "ca"];
+const OTHER_NAMES: [&str; 3] = ["directory", "settle", "scrub_rate"];
+
+/// Where cold packs go, and how they are treated there.
+#[derive(Clone, Debug)]
+pub struct ColdSettings {
+    pub(super) place: Place,
+    /// How long a pack stays local after its object was read back.
+    pub settle: Duration,
+    /// How fast cold packs are scrubbed. With 0 they are scrubbed only on request.
+    pub scrub_bytes_per_second: u64,
+}
+
+#[derive(Clone, Debug)]
+pub(super) enum Place {
+    Directory(PathBuf),
+    S3(Box<Server>),
+}
+
+#[derive(Clone, Debug)]
+pub(super) struct Server {
+    pub(super) endpoint: Url,
+    pub(super) bucket: String,
+    pub(super) access_key: Secret,
+    pub(super) secret_key: Secret,
+    pub(super) region: String,
+    pub(super) prefix: String,
+    pub(super) ca: Option<PathBuf>,
+}
+
+#[derive(Clone)]
+pub(super) struct Secret(pub(super) String);
+
+impl ColdSettings {
+    /// Takes a directory for itself, and reads a file as TOML.
+    ///
+    /// Relative paths in the file start at its directory. A file that names no directory must name
+    /// an endpoint, a bucket and both keys.
+    pub fn load(path: &Path) -> Result<Self> {
+        let load = || {
+            let path = path::absolute(path)?;
+            if path.is_dir() {
+                return Ok(Self::defaults(directory(path)?));
+            }
+            let mut bytes = Vec::new();
+            File::open(&path)
+                .and_then(|file| file.take(FILE_BYTES_MAX + 1).read_to_end(&mut bytes))
+                .map_err(|error| anyhow!("{error}: name a directory or a file of settings"))?;
+            ensure!(bytes.len() as u64 <= FILE_BYTES_MAX, "it is too long for a file of settings");
+            let text = str::from_utf8(&bytes).ok().context("save it as UTF-8")?;
+            Self::parse(text, path.parent().unwrap_or(&path))
+        };
+        load().with_context(|| format!("cannot use {} for cold packs", path.display()))
+    }
+
+    fn defaults(place: Place) -> Self {
+        let settle = match place {
+            Place::Directory(_) => Duration::ZERO,
+            Place::S3(_) => SERVER_SETTLE,
+        };
+        Self { place, settle, scrub_bytes_per_second: SCRUB_BYTES_PER_SECOND }
+    }
+
+    pub(super) fn parse(text: &str, base: &Path) -> Result<Self> {
+        let text = text.trim_start_matches('\u{feff}');
+        let table: Table = text.parse().map_err(|error: toml::de::Error| {
+            let before = text.bytes().take(error.span().map_or(0, |span| span.start));
+            let line = 1 + before.filter(|&byte| byte == b'\n').count();
+            anyhow!("line {line} is not valid: write each setting once, as name = \"value\"")
+        })?;
+        let names = [&SERVER_NAMES[..], &OTHER_NAMES].concat();
+        if let Some(name) = table.keys().find(|name| !names.contains(&name.as_str())) {
+            let is_word = name.bytes().all(|byte| matches!(byte, b'a'..=b'z' | b'_' | b'-'));
+            let name = if is_word { format!("`{name}`") } else { "a setting".into() };
+            bail!("{name} is unknown: the settings are {}", names.join(", "));
+        }
+        let mut settings = Self::defaults(match optional(&table, "directory")? {
+            Some(path) => match SERVER_NAMES.iter().find(|&&name| table.contains_key(name)) {
+                Some(name) => bail!("`directory` and `{name}` exclude each other: remove one"),
+                None => directory(base.join(path))?,
+            },
+            None => Place::S3(Box::new(server(&table, base)?)),
+        });
+        if let Some(settle) = amount(&table, "settle") {
+            let settle = humantime::parse_duration(&settle).ok().filter(|&time| time <= SETTLE_MAX);
+            settings.settle =
+                settle.context("write `settle` like \"10min\", and at most 7 days")?;
+        }
+        if let Some(rate) = amount(&table, "scrub_rate") {
+            // A number alone could be meant as bytes or as MiB.
+            let is_clear = rate == "0" || rate.ends_with(char::is_alphabetic);
+            let rate = parse_bytes(rate.trim_end_matches("/s")).ok().filter(|_| is_clear);
+            settings.scrub_bytes_per_second =
+                rate.context("write `scrub_rate` like \"1MiB/s\", or 0 for only on request")?;
+        }
+        Ok(settings)
+    }
+}
+
+/// The directory may be missing for now, unless it takes a look at the disk to resolve its path.
+fn directory(path: PathBuf) -> Result<Place> {
+    if path.components().any(|part| part == Component::ParentDir) {
+        return path.canonicalize().map(Place::Directory).context("write `directory` without ..");
+    }
+    Ok(Place::Directory(path))
+}
+
+fn server(table: &Table, base: &Path) -> Result<Server> {
+    let required = |name| {
+        optional(table, name)?.with_context(|| {
+            format!(
+                "`{name}` is missing or empty: set `endpoint`, `bucket`, `access_key` and \
+                 `secret_key`, or else `directory`; nothing is taken from the environment"
+            )
+        })
+    };
+    let word = |name: &str, value: &str| {
+        let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b"._-".contains(&byte);
+        let is_word = value.bytes().all(is_plain) && !value.starts_with('.');
+        ensure!(is_word, "write `{name}` with letters, digits, dots, dashes and underscores");
+        Ok(value.to_owned())
+    };
+    let secret = |name| {
+        let value = required(name)?;
+        ensure!(!value.contains(char::is_control), "`{name}` has a control character: remove it");
+        Ok(Secret(value.to_owned()))
+    };
+    let endpoint = Url::parse(required("endpoint")?).ok().filter(|url| {
+        ["http", "https"].contains(&url.scheme())
+            && url.username().is_empty()
+            && [url.password(), url.query(), url.fragment()] == [None; 3]
+    });
+    let endpoint =
+        endpoint.context("write `endpoint` like \"https://HOST:PORT\", without user or query")?;
+    let ca = optional(table, "ca")?.map(|path| base.join(path));
+    ensure!(ca.is_none() || endpoint.scheme() == "https", "`ca` needs an endpoint with https://");
+    let prefix = optional(table, "prefix")?.unwrap_or_default().split('/');
+    let prefix = prefix.filter(|part| !part.is_empty()).map(|part| word("prefix", part));
+    Ok(Server {
+        endpoint,
+        bucket: word("bucket", required("bucket")?)?,
+        access_key: secret("access_key")?,
+        secret_key: secret("secret_key")?,
+        region: word("region", optional(table, "region")?.unwrap_or("us-east-1"))?,
+        prefix: prefix.collect::<Result<Vec<_>>>()?.join("/"),
+        ca,
+    })
+}
+
+/// An empty text counts as none.
+fn optional<'a>(table: &'a Table, name: &str) -> Result<Option<&'a str>> {
+    match table.get(name) {
+        None => Ok(None),
+        Some(Value::String(text)) => Ok(Some(text.trim()).filter(|text| !text.is_empty())),
+        Some(_) => bail!("put the value of `{name}` in quotes"),
+    }
+}
+
+/// Zero may be written without quotes.
+fn amount(table: &Table, name: &str) -> Option<String> {
+    table.get(name).map(|value| value.as_str().map_or_else(|| value.to_string(), str::to_owned))
+}
+
+impl fmt::Display for Place {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Directory(path) => write!(f, "{}", path.display()),
+            Self::S3(server) => {
+                let endpoint = server.endpoint.as_str().trim_end_matches('/');
+                let slash = if server.prefix.is_empty() { "" } else { "/" };
+                write!(f, "{endpoint}/{}{slash}{}", server.bucket, server.prefix)
+            }
+        }
+    }
+}
+
+impl fmt::Debug for Secret {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("(secret)")
+    }
+}

@@ -1,0 +1,178 @@
+//! Settings, directories, and servers on loopback that misbehave. `tests/garage.rs` has a real one.
+
+use std::fs;
+use std::io::{self, BufRead as _, BufReader, Write as _};
+use std::net::{TcpListener, TcpStream};
+use std::os::unix::fs::PermissionsExt as _;
+use std::path::Path;
+
+use super::*;
+
+const SERVER: &str = "endpoint = 'http://127.0.0.1:1'\nbucket = 'cold'\n\
+                      access_key = 'Access4711'\nsecret_key = 'Secret4711'\n";
+
+fn parse(text: &str) -> anyhow::Result<ColdSettings> {
+    ColdSettings::parse(text, Path::new("/etc/bftfs"))
+}
+
+#[track_caller]
+fn assert_refused(text: &str, reason: &str) {
+    let error = format!("{:#}", parse(text).unwrap_err());
+    assert!(error.contains(reason) && !error.contains("4711"), "{error}");
+}
+
+#[track_caller]
+fn assert_unavailable<T: fmt::Debug>(outcome: Result<T, BucketError>, reason: &str) {
+    match outcome {
+        Err(BucketError::Unavailable(why)) if why.contains(reason) && !why.contains("4711") => {}
+        other => panic!("{other:?}"),
+    }
+}
+
+#[test]
+fn the_parser_refuses_settings_without_endpoint_or_keys() {
+    assert_refused("", "`endpoint` is missing");
+    for line in SERVER.lines() {
+        let (name, _) = line.split_once(' ').unwrap();
+        for instead in [String::new(), format!("{name} = ''"), format!("{name} = ' '")] {
+            assert_refused(&SERVER.replace(line, &instead), &format!("`{name}` is missing"));
+        }
+    }
+}
+
+#[test]
+fn mistakes_are_named_without_secrets() {
+    for (right, wrong, reason) in [
+        ("'Secret4711'", "Secret4711", "line 4"),
+        ("'Secret4711'", "4711", "in quotes"),
+        ("secret_key", "secret", "`secret` is unknown"),
+        ("access_key", "Access4711", "a setting is unknown"),
+        ("http://", "", "`endpoint`"),
+        ("http://", "http://me:4711@", "`endpoint`"),
+        ("'cold'", "'s3://cold'", "`bucket`"),
+    ] {
+        assert_refused(&SERVER.replace(right, wrong), reason);
+    }
+    for more in ["directory = 'a'", "settle = 5", "scrub_rate = 5", "ca = 'a'", "prefix = '../a'"] {
+        assert_refused(&format!("{SERVER}{more}"), more.split_once(' ').unwrap().0);
+    }
+    assert!(!format!("{:?}", parse(SERVER).unwrap()).contains("4711"));
+}
+
+#[test]
+fn settings_have_defaults_and_may_come_from_windows() {
+    let read = |text: &str| {
+        let all = parse(&format!("\u{feff}{}", text.replace('\n', "\r\n"))).unwrap();
+        format!("{} {:?} {}", all.place, all.settle, all.scrub_bytes_per_second)
+    };
+    assert_eq!(read(SERVER), "http://127.0.0.1:1/cold 600s 1048576");
+    let more = format!("{SERVER}prefix = '/a/b/'\nsettle = 0\nscrub_rate = '2KiB/s'\n");
+    assert_eq!(read(&more), "http://127.0.0.1:1/cold/a/b 0ns 2048");
+    assert_eq!(read("directory = 'cold'\nscrub_rate = 0"), "/etc/bftfs/cold 0ns 0");
+    assert_eq!(read("directory = '/cold'\nsettle = '1min'"), "/cold 60s 1048576");
+}
+
+fn open(path: &Path) -> Bucket {
+    Bucket::open(&ColdSettings::load(path).unwrap()).unwrap()
+}
+
+#[tokio::test]
+async fn a_directory_keeps_objects_even_inside_a_runtime() {
+    let dir = tempfile::Builder::new().prefix("cold ä%20#").tempdir().unwrap();
+    let bucket = open(dir.path());
+    bucket.put("tag/1", "abcdef".into()).unwrap();
+    assert_eq!(fs::read(dir.path().join("tag/1")).unwrap(), b"abcdef");
+    assert_eq!(dir.path().join("tag").metadata().unwrap().permissions().mode() & 0o077, 0);
+    assert_eq!(bucket.get("tag/1", 2..6).unwrap(), "cdef");
+    for range in [2..7, 6..7] {
+        assert!(matches!(bucket.get("tag/1", range), Err(BucketError::Lost(_))));
+    }
+    for _ in 0..2 {
+        bucket.delete("tag/1").unwrap();
+        assert!(matches!(bucket.get("tag/1", 0..1), Err(BucketError::Lost(_))));
+    }
+}
+
+#[test]
+fn an_unmounted_directory_loses_nothing_and_is_not_written() {
+    let dir = tempfile::tempdir().unwrap();
+    let (point, away) = (dir.path().join("point"), dir.path().join("away"));
+    fs::create_dir(&point).unwrap();
+    let (bucket, restarted) = (open(&point), open(&point));
+    let refuses_all = |bucket: &Bucket| {
+        assert_unavailable(bucket.put("tag/2", "b".into()), "mount its disk");
+        assert_unavailable(bucket.get("tag/1", 0..1), "mount its disk");
+        assert_unavailable(bucket.delete("tag/1"), "mount its disk");
+    };
+    bucket.put("tag/1", "a".into()).unwrap();
+    fs::rename(&point, &away).unwrap();
+    refuses_all(&restarted);
+    fs::create_dir(&point).unwrap();
+    restarted.expect_tag("tag");
+    refuses_all(&bucket);
+    refuses_all(&restarted);
+    fs::rename(&away, &point).unwrap();
+    assert_eq!(restarted.get("tag/1", 0..1).unwrap(), "a");
+}
+
+/// A bucket whose server calls `answer` after the head of each request.
+fn served(answer: impl Fn(TcpStream) -> io::Result<()> + Send + 'static) -> Bucket {
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let text = SERVER.replace("127.0.0.1:1", &listener.local_addr().unwrap().to_string());
+    thread::spawn(move || {
+        for stream in listener.incoming().map(Result::unwrap) {
+            BufReader::new(&stream).lines().map_while(Result::ok).find(String::is_empty);
+            let _ = answer(stream);
+        }
+    });
+    Bucket::open(&parse(&text).unwrap()).unwrap()
+}
+
+const PARTIAL: &str = "206 Partial Content\r\ncontent-range: bytes 0-999/2000";
+
+#[test]
+fn other_answers_than_no_such_key_prove_no_loss() {
+    for (head, body, reason) in [
+        ("404 Not Found", "no route", "404"),
+        ("403 Forbidden", "<Code>AccessDenied</Code> Access4711", "AccessDenied"),
+        ("500 Error", "<Code>NoSuchKey</Code>", "500"),
+        ("307 Elsewhere\r\nlocation: /other", "", "redirects are not followed"),
+        (&*format!("{PARTIAL}\r\ncontent-length: 3").leak(), "abc", "3 of 1000 bytes"),
+    ] {
+        let bucket = served(move |mut stream| write!(stream, "HTTP/1.1 {head}\r\n\r\n{body}"));
+        assert_unavailable(bucket.get("tag/1", 0..1000), reason);
+    }
+}
+
+fn endless(head: &'static str, pause: Duration) -> Bucket {
+    served(move |mut stream| {
+        write!(stream, "HTTP/1.1 {head}\r\n\r\n")?;
+        loop {
+            stream.write_all(b"endless")?;
+            thread::sleep(pause);
+        }
+    })
+}
+
+#[test]
+fn endless_and_trickling_answers_are_ended() {
+    for head in [PARTIAL, "200 OK", "403 Forbidden"] {
+        assert_unavailable(endless(head, Duration::ZERO).get("tag/1", 0..1000), "too long");
+    }
+    let mut bucket = endless(PARTIAL, Duration::from_millis(100));
+    bucket.timeout = Duration::from_millis(300);
+    assert_unavailable(bucket.get("tag/1", 0..1000), "timed out");
+}
+
+#[test]
+fn closing_ends_present_and_later_calls() {
+    let (arrived, requests) = mpsc::channel();
+    let bucket = served(move |stream| arrived.send(stream).map_err(io::Error::other));
+    thread::scope(|scope| {
+        let call = scope.spawn(|| bucket.get("tag/1", 0..1));
+        let _unanswered = requests.recv().unwrap();
+        bucket.close();
+        assert_unavailable(call.join().unwrap(), "stopping");
+    });
+    assert_unavailable(bucket.delete("tag/1"), "stopping");
+}
