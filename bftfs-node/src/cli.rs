@@ -31,10 +31,12 @@ use crate::evidence;
 use crate::export::{self, Exported};
 use crate::ops::{self, Reception};
 use crate::startup::{self, Node, Paths};
+use crate::storage::Storage;
 use crate::{driver, tools};
 
 /// The default log filter; `RUST_LOG` overrides it.
-const LOG: &str = "info,quinn=warn,quinn_proto=warn,quinn_udp=error";
+const LOG: &str = "info,quinn=warn,quinn_proto=warn,quinn_udp=error,fjall=error,lsm_tree=error,\
+                   object_store=error";
 
 const UNSIGNED: &str = "is not signed: whoever has kept it can have changed it. Clients have the \
                         access of its time, and one administrator suffices for every change; a \
@@ -218,10 +220,8 @@ struct Run {
     /// Listen here instead of on the replica's address in the cluster file, as behind NAT
     #[arg(long, value_name = "IP:PORT")]
     listen: Option<SocketAddr>,
-    /// How much of the store is read in a second to find damage; a number alone is in MiB. 0 does
-    /// so only when `scrub` requests it
-    #[arg(long, value_name = "SIZE", default_value = "16M", value_parser = parse_rate)]
-    scrub_rate: u64,
+    #[command(flatten)]
+    storage: Storage,
     /// Disk space to keep free, such as 200M or 1T. With less, the replica asks the others to
     /// refuse new file contents [default: 64M and a 64th of the disk]
     #[arg(long, value_parser = parse_bytes)]
@@ -229,10 +229,6 @@ struct Run {
     #[cfg(feature = "byzantine")]
     #[command(flatten)]
     byzantine_options: byzantine::ByzantineOptions,
-}
-
-fn parse_rate(text: &str) -> Result<u64, String> {
-    text.parse::<u32>().map(|mebibytes| u64::from(mebibytes) << 20).or_else(|_| parse_bytes(text))
 }
 
 /// The command line, for manual pages.
@@ -408,7 +404,7 @@ fn run(options: Run) -> anyhow::Result<()> {
     let (paths, id) = options.which.split()?;
     let socket = options.status_socket.unwrap_or_else(|| paths.data.join("status.sock"));
     let reception = Reception { socket, http: options.http };
-    let node = Node::open(&paths, id, options.scrub_rate)?;
+    let node = Node::open(&paths, id, &options.storage)?;
     let node = Node { reserve_bytes: options.reserve, ..node };
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     runtime.block_on(async {

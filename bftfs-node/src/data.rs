@@ -75,7 +75,7 @@ pub(crate) fn format_with(
     create(path, identity, options, records, fill, lock)
 }
 
-/// Opens the data directory at `path`. Changes nothing before it has read everything.
+/// Opens the data directory at `path`. Changes only the index before it has read everything.
 ///
 /// # Errors
 /// If there is no data, if another process has the directory open, if it belongs to another replica
@@ -98,6 +98,9 @@ pub fn open(path: &Path, identity: &Owner, options: &DataOptions) -> Result<Open
     if kept.is_unknown() {
         let what = "the file `kept` is damaged, or the machine was restarted after writes that \
                     were not synced: it is unknown what is missing";
+        // It was synced, and may tell of blocks that were not.
+        let store = path.join("store");
+        store::discard_index(&store).map_err(DataError::io("remove the index in", &store))?;
         if options.others {
             found.declare_lost(what);
         } else {

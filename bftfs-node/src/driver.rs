@@ -12,12 +12,13 @@ use std::time::{Duration, Instant};
 use anyhow::{Context as _, ensure};
 use bftfs_fs::history::copied_bytes;
 use bftfs_fs::policy::{Lapse, PolicyOutput, ReplicaPolicy, TICK_NANOS};
-use bftfs_fs::{FileSystem, replicas_below};
+use bftfs_fs::{DiskSpace, FileSystem, replicas_below};
 use bftfs_net::identity::days_left;
 use bftfs_net::{Clock, Event, Events, Identity, Links};
 use bftfs_ops::{OperatorCommand, notify_ready};
 use bftfs_proto::Digest;
 use bftfs_proto::engine::{Input, Outbox, Output, Release, To};
+use bftfs_proto::message::{Data, Message};
 use bftfs_proto::replica::Replica;
 use bftfs_proto::types::{Mono, Principal, ReplicaId, Seq, View};
 use tokio::signal::unix::{Signal, SignalKind, signal};
@@ -46,6 +47,8 @@ const INPUTS_TIME: Duration = Duration::from_millis(2);
 /// Number of checkpoints in progress above which no events are received, because the disk is too
 /// slow.
 const STORING_MAX: usize = 3;
+/// Interval at which the repair of blocks is tried again that no replica has sent.
+const REPAIR_AGAIN: Duration = Duration::from_secs(20);
 
 /// Runs a replica until SIGTERM or SIGINT. SIGUSR2 makes it request a view change. Must be called
 /// on a current-thread runtime.
@@ -217,6 +220,8 @@ impl Driver {
         tokio::pin!(timer);
         let mut checks = tokio::time::interval(Duration::from_nanos(TICK_NANOS));
         checks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let mut repairs = tokio::time::interval(REPAIR_AGAIN);
+        repairs.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let mut armed: Option<Mono> = None;
         let result = loop {
             if let Err(error) = self.flush() {
@@ -262,6 +267,7 @@ impl Driver {
                 Some(digest) = damaged.recv(), if self.replica.accepts_damage_reports() => {
                     self.step(Input::Damaged(digest));
                 }
+                _ = repairs.tick(), if damaged.is_empty() => self.blocks.repeat_repairs(),
                 () = &mut timer, if armed.is_some() => {
                     armed = None;
                     self.step(Input::Timeout);
@@ -298,6 +304,8 @@ impl Driver {
     fn on_event(&mut self, event: Event) {
         match event {
             Event::Message(_, message) if self.origins.hear(&message) => {}
+            // It is fetched again later.
+            Event::Message(_, message) if self.has_no_room_for(&message) => {}
             Event::Message(from, message) => self.step(Input::Message(from, message)),
             Event::BadFrame(from) => self.step(Input::BadFrame(from)),
             Event::ClientAdded(id, key) => self.step(Input::Client(id, key)),
@@ -316,6 +324,10 @@ impl Driver {
             Event::Refused(from) => self.members.refused(from),
             Event::Disconnected(Principal::Client(_)) => {}
         }
+    }
+
+    fn has_no_room_for(&self, message: &Message) -> bool {
+        matches!(message, Message::Data(Data::Block(..))) && self.blocks.is_backlogged()
     }
 
     fn on_done(&mut self, done: Done) -> anyhow::Result<()> {
@@ -463,6 +475,7 @@ impl Driver {
                 }
                 PolicyOutput::DiskChanged(before) => {
                     disk_space::log_change(&self.data, before, self.policy.disk());
+                    self.blocks.set_disk_short(self.policy.disk().space == DiskSpace::Scarce);
                 }
             }
         }

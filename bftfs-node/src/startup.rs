@@ -27,6 +27,8 @@ use crate::level::{known_level, levels};
 use crate::migrate;
 use crate::origin::Origins;
 use crate::parting;
+use crate::relaunch;
+use crate::storage::Storage;
 use crate::store::{LoadedCheckpoint, Store, StoreBlocks};
 use crate::used_ids;
 use crate::writer::entry;
@@ -78,17 +80,15 @@ pub struct Node {
 }
 
 impl Node {
-    /// Reads and checks all files and locks the data directory. The store is scrubbed at
-    /// `scrub_bytes_per_second`.
+    /// Reads and checks all files and locks the data directory.
     ///
     /// # Errors
     /// If a file is missing, malformed, damaged or another replica's, or if another process runs
     /// this replica. The message names the file and the remedy.
-    pub fn open(paths: &Paths, me: ReplicaId, scrub_bytes_per_second: u64) -> anyhow::Result<Self> {
+    pub fn open(paths: &Paths, me: ReplicaId, storage: &Storage) -> anyhow::Result<Self> {
         let (file, identity) = identify(paths)?;
         let Member { mut file, identity, owner, options } = Member::new(file, identity, me)?;
-        let options =
-            DataOptions { scrub_bytes_per_second, ..disk_space::fit_to_disk(options, &paths.data) };
+        let options = storage.apply(options, &paths.data, &owner)?;
         let alone = file.replicas.len() == 1;
         let options = DataOptions { others: !alone, ..options };
         let Opened { mut journal, records, lost, mut store, checkpoint } =
@@ -102,6 +102,7 @@ impl Node {
         }
         let stable_seq = last_stable(&records);
         let blocks = store.blocks();
+        blocks.serve(if alone { relaunch::alone } else { relaunch::among_others });
         let source: Arc<dyn Source> = Arc::new(blocks.clone());
         let mut loaded = match checkpoint {
             Some(checkpoint) => {
@@ -113,7 +114,7 @@ impl Node {
                 let unknown =
                     || unusable("the journal, which has no record of the checkpoint,", &paths.data);
                 ensure!(known || lost.is_some(), unknown());
-                let loaded = load(root, &source, &service(&file), !alone);
+                let loaded = load(root, &store, &service(&file), !alone);
                 loaded.with_context(|| unusable("the checkpoint", &paths.data))?.filter(|_| known)
             }
             None => None,
@@ -357,19 +358,25 @@ fn unusable(what: &str, data: &Path) -> String {
     )
 }
 
-/// Opens the trees of a checkpoint and verifies each page and each record that stays in memory. If
-/// one is damaged and there are other replicas, returns `None`: the replica fetches their state,
-/// and its votes are in the journal. Nobody serves checkpoint 0, that of a restore or an import.
+/// Opens the trees of a checkpoint. If a page is known or found to be damaged and there are other
+/// replicas, returns `None`: the replica fetches their state, and its votes are in the journal.
+/// Nobody serves checkpoint 0, that of a restore or an import.
 fn load(
     root: StateRoot,
-    source: &Arc<dyn Source>,
+    store: &Store,
     service: &FileSystem,
     others: bool,
 ) -> anyhow::Result<Option<Loaded>> {
     let others = others && root.seq > Seq(0);
-    match Loaded::open(root, source).and_then(|loaded| loaded.with_resident(service)) {
+    let source: Arc<dyn Source> = Arc::new(store.blocks());
+    let loaded = match store.unreadable_page().or_else(relaunch::unreadable_block) {
+        Some(block) => Err(OpenError::Missing(block)),
+        None => Loaded::open(root, &source).and_then(|loaded| loaded.with_resident(service)),
+    };
+    match loaded {
         Ok(loaded) => Ok(Some(loaded)),
-        Err(error @ (OpenError::Missing(_) | OpenError::Mismatch(_))) if others => {
+        Err(error @ (OpenError::Missing(block) | OpenError::Mismatch(block))) if others => {
+            store.blocks().distrust(&block);
             warn!(
                 "checkpoint {} is damaged: {error}; the missing blocks are fetched from other \
                  replicas",

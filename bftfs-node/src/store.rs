@@ -2,30 +2,40 @@
 //!
 //! Blocks are appended to packs, files of about 64 MiB. A checkpoint appends its missing blocks and
 //! then overwrites the older of two superblocks, which records the valid length of each pack.
-//! References to blocks are counted in memory; at startup they are counted from the pages of the
-//! trees. A mostly dead pack is emptied by moving its live blocks to the last pack, and removed
-//! when no superblock refers to it.
+//! An index, which is derived from them, has the place of each block and counts its references. A
+//! mostly dead pack is emptied by moving its live blocks to the last pack, and removed when no
+//! superblock refers to it. Full packs of contents may go [`cold`].
 
 mod append;
+mod audit;
 mod blocks;
 mod bookmark;
 mod clean;
+mod cold;
+mod count;
+mod damaged;
+mod import;
 mod index;
+mod listing;
 mod open;
 mod pack;
 mod pinned;
+mod progress;
+mod queue;
 mod scrub;
+mod shared;
+mod stamp;
 mod superblock;
+mod table;
 #[cfg(test)]
 pub(crate) mod tests;
 mod verify;
-mod walk;
 
-use std::collections::HashMap;
-use std::io;
+use std::collections::HashSet;
 use std::path::Path;
 use std::sync::Arc;
 use std::thread::JoinHandle;
+use std::{io, mem};
 
 use bftfs_net::Durability;
 use bftfs_state::{Block, Digest, Part, Snapshot};
@@ -34,15 +44,21 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::mpsc::UnboundedReceiver;
 use tracing::warn;
 
-use self::blocks::Shared;
-pub use self::blocks::{Reader, StoreBlocks, StoreContents, StoreReport};
-use self::pack::BlockPlace;
+use self::append::Appender;
+pub(crate) use self::blocks::Fatal;
+pub use self::blocks::{HeldCheckpoint, Reader, StoreBlocks, StoreContents, StoreReport};
+pub use self::cold::ColdReport;
+pub(crate) use self::cold::remember_settings;
+use self::count::Counting;
+use self::index::{Obsolete, Tier};
 pub(crate) use self::pinned::{Pinned, PinnedBlocks};
 pub use self::scrub::ScrubReport;
+use self::shared::Shared;
+use self::stamp::IndexStamp;
 use self::superblock::Superblock;
+pub(crate) use self::table::discard as discard_index;
 pub use self::verify::Damage;
 pub(crate) use self::verify::verify;
-use self::walk::walk;
 use crate::disk::{DataError, Disk, Lock, Seal};
 
 /// A checkpoint to be written.
@@ -58,8 +74,8 @@ pub struct NewCheckpoint<'a> {
     pub freed: &'a [Digest],
     /// All of its trees. Their roots are stored; the rest is read only for `rewrite`.
     pub trees: &'a [Snapshot],
-    /// The checkpoint does not follow from the previous one. All of its missing blocks are written
-    /// and all references are counted again.
+    /// The checkpoint does not follow from the previous one. The store has the blocks of its paged
+    /// trees already, and finds the difference itself.
     pub rewrite: bool,
 }
 
@@ -74,34 +90,25 @@ pub struct LoadedCheckpoint {
     pub roots: Vec<Digest>,
 }
 
-/// The checkpoints whose references to blocks are unknown, because pages are damaged.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum UnknownReferences {
-    Nothing,
-    /// The previous checkpoint.
-    Before,
-    /// Both checkpoints.
-    Newest,
+fn roots_of(checkpoint: &Option<LoadedCheckpoint>) -> &[Digest] {
+    checkpoint.as_ref().map_or(&[], |checkpoint| &checkpoint.roots)
 }
 
 /// The checkpoints of one replica on disk.
 #[derive(Debug)]
 pub struct Store {
     shared: Arc<Shared>,
-    /// The threads for background writes and for scrubbing.
+    /// The threads for background writes, scrubbing and the bucket.
     threads: Vec<JoinHandle<()>>,
     newest: Option<LoadedCheckpoint>,
     before: Option<LoadedCheckpoint>,
-    /// Blocks that only the previous checkpoint needs.
-    retiring: Vec<Digest>,
-    /// Bytes that have become dead since the newest checkpoint was written.
-    dead_since_checkpoint: u64,
+    /// That of the index on disk.
+    stamp: IndexStamp,
     /// Packs that the newest superblock does not refer to. They are removed after the next
     /// superblock is written: until then they may be needed, if the newest one is damaged.
-    obsolete: Vec<u32>,
-    /// Full packs without a list, each with its length and blocks.
-    unlisted: Vec<(u32, u64, Vec<BlockPlace>)>,
-    unknown: UnknownReferences,
+    obsolete: Vec<Obsolete>,
+    /// The damaged pages because of which references cannot be counted. Nothing is removed then.
+    unreadable: HashSet<Digest>,
     failed: bool,
     damaged: Option<UnboundedReceiver<Digest>>,
     _lock: Lock,
@@ -138,8 +145,7 @@ impl Store {
         StoreBlocks(self.shared.clone())
     }
 
-    /// Returns the receiver of the digests of damaged or lost blocks. Each is sent once until the
-    /// block is repaired. `None` after the first call.
+    /// Returns the receiver of the digests of damaged or lost blocks. `None` after the first call.
     pub fn take_damaged(&mut self) -> Option<UnboundedReceiver<Digest>> {
         self.damaged.take()
     }
@@ -149,69 +155,30 @@ impl Store {
     /// # Errors
     /// If the block is damaged or lost.
     pub fn get(&self, digest: &Digest) -> io::Result<Option<Bytes>> {
-        self.shared.read(digest)
+        self.reader().get(digest)
     }
 
     /// Total size of all packs, in bytes.
     #[must_use]
     pub fn size(&self) -> u64 {
-        self.shared.index().bytes().0
+        self.contents().bytes
     }
 
     /// Size of all live blocks, in bytes.
     #[must_use]
     pub fn live(&self) -> u64 {
-        self.shared.index().bytes().1
+        self.contents().live_bytes
     }
 
     /// Returns statistics of the store.
     #[must_use]
     pub fn contents(&self) -> StoreContents {
-        self.shared.contents()
+        self.blocks().contents()
     }
 
-    /// Counts the references to all blocks from the pages of both checkpoints. Done at startup, and
-    /// useful again after damaged pages were repaired. Returns whether the newest checkpoint is
-    /// complete. Until both checkpoints can be read, nothing is removed.
-    pub fn recount(&mut self) -> bool {
-        let shared = &self.shared;
-        shared.index().forget_references();
-        let roots = |checkpoint: &Option<LoadedCheckpoint>| {
-            checkpoint.as_ref().map_or_else(Vec::new, |found| found.roots.clone())
-        };
-        let unreadable = walk(shared, &roots(&self.newest), &mut |digest| {
-            shared.index().refer(*digest);
-            true
-        });
-        let mut retiring = Vec::new();
-        let unreadable_before = walk(shared, &roots(&self.before), &mut |digest| {
-            let mut index = shared.index();
-            let news = !index.is_referred_to(digest) && index.retire(*digest);
-            if news {
-                retiring.push(*digest);
-            }
-            news
-        });
-        self.retiring = retiring;
-        self.unknown = match (unreadable.is_empty(), unreadable_before.is_empty()) {
-            (true, true) => UnknownReferences::Nothing,
-            (true, false) => UnknownReferences::Before,
-            (false, _) => UnknownReferences::Newest,
-        };
-        if self.unknown == UnknownReferences::Nothing {
-            self.shared.index().sweep();
-        }
-        let lost = self.mark_lost();
-        lost == 0 && unreadable.is_empty()
-    }
-
-    /// Requests the repair of blocks that the newest checkpoint needs and that are in no pack.
-    fn mark_lost(&self) -> usize {
-        let lost = self.shared.index().lost();
-        for digest in &lost {
-            self.shared.mark_damaged(*digest, &format!("block {digest} is lost"));
-        }
-        lost.len()
+    /// A page of the newest checkpoint that was found damaged when the index was built.
+    pub(crate) fn unreadable_page(&self) -> Option<Digest> {
+        self.unreadable.iter().next().copied()
     }
 
     /// Writes a checkpoint. When this returns, `data::open` finds it as the newest one, and the
@@ -222,213 +189,162 @@ impl Store {
     /// checkpoint to this one. The store then accepts no more checkpoints.
     pub fn write_checkpoint(&mut self, checkpoint: &NewCheckpoint<'_>) -> io::Result<()> {
         self.begin()?;
-        // Repaired blocks become durable with this checkpoint.
-        let queued = self.shared.index().queued();
-        self.shared.write_queued(queued)?;
+        let shared = &*self.shared.clone();
         let roots: Vec<Digest> = checkpoint.trees.iter().map(Snapshot::root).collect();
-        let retired = if checkpoint.rewrite {
-            self.rewrite(checkpoint.trees, &roots)?
-        } else {
-            self.extend(checkpoint)?
-        };
-        let added = checkpoint.added.iter().map(|block| block.bytes.len() as u64).sum::<u64>();
-        let budget = self.shared.options.clean_bytes + 2 * (added + self.dead_since_checkpoint);
+        if checkpoint.rewrite {
+            self.offer_unpaged(checkpoint.trees);
+        }
+        checkpoint.added.iter().for_each(|block| shared.index().offer(block));
+        let mut appender = shared.appender();
+        self.check_threads()?;
+        // Repaired blocks become durable with this checkpoint, too.
+        appender.write_queued(shared, usize::MAX)?;
+        let live = shared.index().bytes(Tier::Local).1;
+        shared.index().next_round();
+        let died = live.saturating_sub(shared.index().bytes(Tier::Local).1);
+        self.count(checkpoint, &roots, &appender)?;
         let (seq, meta) = (checkpoint.seq, checkpoint.meta.to_vec());
-        let loaded = LoadedCheckpoint { seq, meta, roots };
-        self.complete(loaded, retired, budget, checkpoint.rewrite)
-    }
-
-    /// Writes the first checkpoint from `blocks` of another source, in any order.
-    ///
-    /// # Errors
-    /// If the disk fails, if a block cannot be read, or if a block is missing or superfluous. The
-    /// store then accepts no more checkpoints.
-    pub(crate) fn import(
-        &mut self,
-        checkpoint: LoadedCheckpoint,
-        blocks: impl Iterator<Item = io::Result<Block>>,
-    ) -> io::Result<()> {
-        self.begin()?;
-        let mut appender = self.shared.appender();
-        for block in blocks {
-            let Block { digest, bytes } = block?;
-            appender.append(&self.shared, &digest, bytes)?;
-        }
-        appender.flush(&self.shared)?;
+        self.before = self.newest.replace(LoadedCheckpoint { seq, meta, roots });
+        self.review(&appender)?;
         drop(appender);
-        let refuse = |reason| Err(io::Error::new(io::ErrorKind::InvalidData, reason));
-        let retired = match self.count_whole(&checkpoint.roots) {
-            Ok(retired) => retired,
-            Err(page) => return refuse(format!("page {page} is missing or malformed")),
-        };
-        let index = self.shared.index();
-        let (lost, idle) = (index.lost(), index.unreferenced());
-        drop(index);
-        if let Some(lost) = lost.first() {
-            return refuse(format!("block {lost} is missing"));
-        }
-        if let Some(idle) = idle.first() {
-            return refuse(format!("block {idle} is not part of it"));
-        }
-        self.complete(checkpoint, retired, 0, true)
-    }
-
-    /// Marks the store as failed until the operation has succeeded.
-    fn begin(&mut self) -> io::Result<()> {
-        if self.failed {
-            return Err(io::Error::other("the store has failed and accepts no more checkpoints"));
-        }
-        self.failed = true;
-        let failure = self.shared.index().failure.clone();
-        failure.map_or(Ok(()), |failure| Err(io::Error::other(failure)))
-    }
-
-    /// Cleans packs, makes the checkpoint the newest, and releases the blocks that became dead.
-    fn complete(
-        &mut self,
-        checkpoint: LoadedCheckpoint,
-        retired: Vec<Digest>,
-        budget: u64,
-        rewritten: bool,
-    ) -> io::Result<()> {
-        let mut roots = checkpoint.roots.iter();
-        if let Some(root) = roots.find(|root| !self.shared.index().is_referred_to(root)) {
-            return Err(io::Error::other(format!("the checkpoint's root {root} was not added")));
-        }
-        let emptied = match self.unknown {
-            UnknownReferences::Nothing => clean::clean(&self.shared, budget)?,
-            UnknownReferences::Before | UnknownReferences::Newest => Vec::new(),
-        };
-        let before = self.newest.take();
-        self.commit(checkpoint, before, emptied)?;
-        self.release_retired(retired, rewritten);
+        let added = checkpoint.added.iter().map(|block| block.bytes.len() as u64).sum::<u64>();
+        clean::clean(shared, Tier::Local, shared.options.clean_bytes + 2 * (added + died))?;
+        self.commit()?;
         self.failed = false;
         Ok(())
     }
 
-    /// Appends the missing blocks of `added`. Returns the blocks that this checkpoint no longer
-    /// refers to.
-    fn extend(&self, checkpoint: &NewCheckpoint<'_>) -> io::Result<Vec<Digest>> {
-        let shared = &self.shared;
-        self.append_missing(checkpoint.added.iter())?;
-        for block in checkpoint.added {
-            let mut index = shared.index();
-            index.refer(block.digest);
-            index.unpin(&block.digest);
+    /// Marks the store as failed until the operation has succeeded.
+    fn begin(&mut self) -> io::Result<()> {
+        if mem::replace(&mut self.failed, true) {
+            return Err(io::Error::other("the store has failed and accepts no more checkpoints"));
         }
-        let mut retired = Vec::new();
-        for digest in checkpoint.freed {
-            match shared.index().drop_reference(digest) {
-                Some(true) => retired.push(*digest),
-                Some(false) => {}
-                None if self.unknown == UnknownReferences::Newest => {}
-                None => {
-                    let error = format!("block {digest} is freed more often than added");
-                    return Err(io::Error::other(error));
-                }
-            }
-        }
-        Ok(retired)
+        self.check_threads()
     }
 
-    /// Appends the missing blocks of the trees and counts all references again. Returns the blocks
-    /// that the previous checkpoint had and this one has not.
-    fn rewrite(&mut self, trees: &[Snapshot], roots: &[Digest]) -> io::Result<Vec<Digest>> {
-        // A page that seemed present may turn out to be damaged. The second round then writes it.
-        for _ in 0..2 {
-            for tree in trees {
-                self.append_missing(tree.parts().filter_map(|part| match part {
-                    Part::Page(block) => Some(block),
-                    Part::Value(block) => {
-                        // Reading marks a damaged copy, so that it counts as missing. Pages are
-                        // read in any case.
-                        drop(self.shared.read(&block.digest));
-                        Some(block)
-                    }
-                    // It is already in the store.
-                    Part::Away(..) => None,
-                }))?;
-            }
-            if let Ok(retired) = self.count_whole(roots) {
-                self.mark_lost();
-                return Ok(retired);
-            }
-        }
-        Err(io::Error::other("pages of the checkpoint cannot be read back from the disk"))
+    fn check_threads(&self) -> io::Result<()> {
+        let failure = self.shared.index().failure.clone();
+        failure.map_or(Ok(()), |failure| Err(io::Error::other(failure)))
     }
 
-    /// Counts all references again, from the pages below `roots`. Returns the blocks that lost
-    /// their last reference, or a page that cannot be read.
-    fn count_whole(&mut self, roots: &[Digest]) -> Result<Vec<Digest>, Digest> {
-        let mut counts: HashMap<Digest, u32> = HashMap::new();
-        let unreadable = walk(&self.shared, roots, &mut |digest| {
-            let count = counts.entry(*digest).or_insert(0);
-            *count = count.saturating_add(1);
-            true
-        });
-        if let Some(page) = unreadable.first() {
-            return Err(*page);
+    /// Queues the blocks in memory of which the store has no intact copy.
+    fn offer_unpaged(&self, trees: &[Snapshot]) {
+        for part in trees.iter().filter(|it| !it.tree().is_paged()).flat_map(Snapshot::parts) {
+            if let Part::Page(block) | Part::Value(block) = part {
+                // Reading marks a damaged copy.
+                drop(self.shared.read_with(&block.digest, shared::IfCold::Request, |_| {}));
+                self.shared.index().offer(&block);
+            }
         }
-        let mut index = self.shared.index();
-        counts.keys().for_each(|digest| index.unpin(digest));
-        let retired = index.recount(counts);
-        // The references of the previous checkpoint are still unknown.
-        if self.unknown == UnknownReferences::Newest {
-            self.unknown = UnknownReferences::Before;
-        }
-        Ok(retired)
     }
 
-    fn append_missing<B: std::borrow::Borrow<Block>>(
-        &self,
-        blocks: impl Iterator<Item = B>,
+    /// Brings the counts of references to a new checkpoint.
+    fn count(
+        &mut self,
+        checkpoint: &NewCheckpoint<'_>,
+        roots: &[Digest],
+        writing: &Appender,
     ) -> io::Result<()> {
-        let mut appender = self.shared.appender();
-        let mut seen = std::collections::HashSet::new();
-        for block in blocks {
-            let block = block.borrow();
-            if !self.shared.index().is_placed(&block.digest) && seen.insert(block.digest) {
-                appender.append(&self.shared, &block.digest, block.bytes.clone())?;
-            }
+        let counting = Counting { shared: &self.shared, writing };
+        if checkpoint.rewrite {
+            // If this fails, the damaged page may be one that the new state does not have.
+            counting.follow(roots)?;
+            self.unreadable.clear();
+            self.shared.index().lacks_page = false;
+        } else if let Err(why) = counting.extend(checkpoint.added, checkpoint.freed, roots)? {
+            // The next start must not meet the same counts.
+            self.shared.write_entries(writing, &[])?;
+            return Err(io::Error::other(why));
         }
-        appender.flush(&self.shared)
+        for digest in checkpoint.freed {
+            self.unreadable.remove(digest);
+        }
+        Ok(())
     }
 
-    /// Frees disk space as checkpoints do, while there is none to write. Returns false if nothing
-    /// is left to do before the next checkpoint.
+    /// Counts all references if they are unknown and no damaged page prevents it.
+    fn review(&mut self, writing: &Appender) -> io::Result<()> {
+        let shared = &*self.shared;
+        self.unreadable
+            .retain(|page| shared.index().damaged.contains(page) || shared.read(page).is_err());
+        if shared.index().counted.is_none() && self.unreadable.is_empty() {
+            let counting = Counting { shared, writing };
+            self.unreadable = counting.recount(roots_of(&self.newest), roots_of(&self.before))?;
+            // The stamp on disk may vouch for wrong counts.
+            shared.index().spilled |= !self.stamp.packs.is_empty();
+        }
+        shared.review_damage(writing)
+    }
+
+    /// Does what checkpoints do, while there is none to write: frees disk space, and makes fetched
+    /// blocks durable. Returns false if there was nothing to do.
     ///
     /// # Errors
     /// If the disk fails. The store then accepts no more checkpoints.
     pub fn reclaim(&mut self) -> io::Result<bool> {
-        let Some(newest) =
-            self.newest.clone().filter(|_| self.unknown == UnknownReferences::Nothing)
-        else {
-            return Ok(false);
-        };
         self.begin()?;
-        let moved = self.shared.index().moved;
-        let emptied = clean::clean(&self.shared, self.shared.options.clean_bytes)?;
-        let moved = self.shared.index().moved > moved;
-        let busy = moved || !emptied.is_empty() || !self.obsolete.is_empty();
+        let shared = &*self.shared.clone();
+        self.review(&shared.appender())?;
+        clean::clean(shared, Tier::Local, shared.options.clean_bytes)?;
+        let has_news = shared.appender().is_unsynced();
+        let busy = has_news || self.has_obsolete() || self.is_index_due();
         if busy {
-            let before = self.before.take();
-            self.commit(newest, before, emptied)?;
+            self.commit()?;
         }
         self.failed = false;
         Ok(busy)
     }
 
-    /// Syncs everything that was written and then overwrites the older superblock with these two
-    /// checkpoints. Afterwards removes the packs to which neither superblock refers. The other
-    /// superblock still refers to those in `emptied`.
-    fn commit(
-        &mut self,
-        newest: LoadedCheckpoint,
-        before: Option<LoadedCheckpoint>,
-        emptied: Vec<u32>,
-    ) -> io::Result<()> {
-        let shared = &self.shared;
-        let unsynced = shared.appender().take_unsynced(shared)?;
+    fn has_obsolete(&self) -> bool {
+        !self.obsolete.is_empty() || !self.shared.index().leaving.is_empty()
+    }
+
+    /// Closes the store, so that the next start need not catch up.
+    ///
+    /// # Errors
+    /// If the disk fails. No checkpoint is lost.
+    pub fn close(mut self) -> io::Result<()> {
+        self.begin()?;
+        self.end_threads();
+        let shared = &*self.shared.clone();
+        shared.appender().write_queued(shared, usize::MAX)?;
+        if shared.appender().is_unsynced() || !shared.index().leaving.is_empty() {
+            self.commit()?;
+        }
+        let is_written = shared.index().changed.is_empty();
+        if is_written { Ok(()) } else { self.write_index(&shared.appender()) }
+    }
+
+    /// Whether the index must be written with the next superblock.
+    fn is_index_due(&self) -> bool {
+        let index = self.shared.index();
+        // A start could not catch up without such a pack.
+        let is_stamped = |id| self.stamp.packs.contains_key(&id) && index.pack(id).is_none();
+        let loses_pack = self.obsolete.iter().any(|obsolete| match obsolete {
+            Obsolete::File(id) => is_stamped(*id),
+            Obsolete::Object(name) => is_stamped(name.id),
+        });
+        let lacks_hold = index.is_transferring() && self.stamp.held_until <= index.seq;
+        index.changed.len() >= self.shared.options.changed_entries
+            || index.counted.is_some() && (index.spilled || loses_pack || lacks_hold)
+    }
+
+    /// Nothing may have been appended since the newest superblock.
+    fn write_index(&mut self, writing: &Appender) -> io::Result<()> {
+        let stamp = IndexStamp::of(&self.shared.index());
+        let encoded = stamp.as_ref().map(|stamp| stamp.encode(&self.shared.seal));
+        self.stamp = stamp.unwrap_or_default();
+        self.shared.write_entries(writing, &encoded.unwrap_or_default())
+    }
+
+    /// Syncs everything that was written, overwrites the older superblock, writes the index if that
+    /// is due, and removes the packs to which neither superblock refers. In this order.
+    fn commit(&mut self) -> io::Result<()> {
+        let shared = &*self.shared.clone();
+        let mut appender = shared.appender();
+        let unsynced = appender.take_unsynced(shared)?;
+        let leaving = mem::take(&mut shared.index().leaving);
+        let writing = self.is_index_due().then_some(appender);
         for file in &unsynced.files {
             shared.disk.sync(file)?;
         }
@@ -436,42 +352,26 @@ impl Store {
             shared.disk.sync_names()?;
         }
         let generation = shared.index().generation + 1;
-        let superblock =
-            Superblock { generation, newest: Some(newest), before, packs: unsynced.packs };
+        let (newest, before) = (self.newest.clone(), self.before.clone());
+        let superblock = Superblock { generation, newest, before, packs: unsynced.packs };
         superblock.write(&shared.disk, &shared.seal)?;
-        shared.index().generation = generation;
-        (self.newest, self.before) = (superblock.newest, superblock.before);
-        for id in std::mem::replace(&mut self.obsolete, emptied) {
-            self.remove_pack(id);
+        let mut index = shared.index();
+        (index.generation, index.seq) = (generation, superblock.newest.map(|it| it.seq));
+        for (id, len) in superblock.packs {
+            index.packs.entry(id).and_modify(|pack| pack.stored = len);
         }
-        Ok(())
+        drop(index);
+        if let Some(writing) = writing {
+            self.write_index(&writing)?;
+        }
+        mem::replace(&mut self.obsolete, leaving).into_iter().try_for_each(|it| self.remove(it))
     }
 
-    /// Releases the blocks that neither of the two checkpoints needs.
-    fn release_retired(&mut self, retired: Vec<Digest>, rewritten: bool) {
-        let mut index = self.shared.index();
-        if self.unknown == UnknownReferences::Newest {
-            for digest in retired {
-                index.retire(digest);
-                self.retiring.push(digest);
-            }
-            return;
-        }
-        let old = std::mem::replace(&mut self.retiring, retired);
-        old.iter().for_each(|digest| index.unretire(digest));
-        for digest in &self.retiring {
-            index.retire(*digest);
-        }
-        self.dead_since_checkpoint = old.iter().map(|digest| index.release(digest)).sum();
-        index.expire_pins();
-        if self.unknown == UnknownReferences::Before && !rewritten {
-            self.unknown = UnknownReferences::Nothing;
-            index.sweep();
-        }
-    }
-
-    /// Removes a pack to which no superblock refers.
-    fn remove_pack(&self, id: u32) {
+    fn remove(&self, obsolete: Obsolete) -> io::Result<()> {
+        let id = match obsolete {
+            Obsolete::File(id) => id,
+            Obsolete::Object(name) => return self.shared.cold().give_up(name),
+        };
         for name in [pack::name(id), pack::list_name(id)] {
             match self.shared.disk.remove(&name) {
                 Err(error) if error.kind() != io::ErrorKind::NotFound => {
@@ -480,16 +380,22 @@ impl Store {
                 Ok(()) | Err(_) => {}
             }
         }
+        Ok(())
+    }
+
+    fn end_threads(&mut self) {
+        self.shared.close();
+        for thread in self.threads.drain(..) {
+            // A panic would have aborted the process.
+            drop(thread.join());
+        }
     }
 }
 
 impl Drop for Store {
     fn drop(&mut self) {
         // The threads must not write after the directory is unlocked.
-        self.shared.close();
-        for thread in self.threads.drain(..) {
-            // A panic would have aborted the process.
-            drop(thread.join());
-        }
+        self.end_threads();
+        self.shared.close_table();
     }
 }

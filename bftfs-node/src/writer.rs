@@ -29,8 +29,8 @@ const UNSENT_BYTES_MAX: usize = 16 << 20;
 const UNSENT_PAUSE: Duration = Duration::from_millis(2);
 /// Idle time after which the journal records that all groups are durable.
 const JOURNAL_IDLE: Duration = Duration::from_millis(50);
-/// Idle time after which the store frees disk space on its own.
-const STORE_IDLE: Duration = Duration::from_secs(5);
+/// Idle time after which the store frees disk space and syncs fetched blocks on its own.
+const STORE_IDLE: Duration = Duration::from_secs(1);
 
 /// Number of kinds of records of which the latest is kept; see [`measure`].
 const LATEST_KINDS: u64 = 6;
@@ -236,8 +236,9 @@ impl StoreWriter {
         let (jobs, receiver) = channel();
         let run = move || {
             loop {
-                let result = match next_job(&receiver, STORE_IDLE, || store.reclaim()) {
-                    Ok(None) => return,
+                let result = match next_job(&receiver, STORE_IDLE, || store.reclaim().and(Ok(true)))
+                {
+                    Ok(None) => break,
                     Ok(Some(StoreJob::Checkpoint(snapshots))) => {
                         Done::Store(write_checkpoint(&mut store, &snapshots))
                     }
@@ -250,6 +251,9 @@ impl StoreWriter {
                 if done.send(result).is_err() || failed {
                     return;
                 }
+            }
+            if let Err(error) = store.close() {
+                warn!("the next start takes longer: {error}");
             }
         };
         let thread = Builder::new().name("store".into()).spawn(run)?;

@@ -21,6 +21,14 @@ pub struct DataOptions {
     pub clean_bytes: u64,
     /// Size of the cache of blocks, in bytes.
     pub cache_bytes: u64,
+    /// Bytes of pages that a tree keeps in memory.
+    pub page_bytes: u64,
+    /// Size of the cache of the index, in bytes.
+    pub index_cache_bytes: u64,
+    /// Number of changed entries at which the index is written.
+    pub changed_entries: usize,
+    /// Full packs of contents move to the bucket that the store remembers.
+    pub cold: bool,
     /// Bytes that scrubbing reads per second; 0 scrubs only on request.
     pub scrub_bytes_per_second: u64,
     /// Opened read-only: damage is neither logged nor repaired.
@@ -35,7 +43,7 @@ pub(crate) const SEGMENT_BYTES: u64 = 32 << 20;
 
 impl DataOptions {
     /// Segments of 32 MiB, a journal of at most 2 GiB, 64 MiB of dead blocks, packs of 64 MiB, 16
-    /// MiB moved per checkpoint, a cache of 128 MiB, and scrubbing at 16 MiB per second.
+    /// MiB moved per checkpoint, caches of 256 MiB, and scrubbing at 16 MiB per second.
     #[must_use]
     pub fn new(durability: Durability) -> Self {
         Self {
@@ -45,10 +53,25 @@ impl DataOptions {
             dead_bytes: 64 << 20,
             pack_bytes: 64 << 20,
             clean_bytes: 16 << 20,
-            cache_bytes: 128 << 20,
+            cache_bytes: 0,
+            page_bytes: 0,
+            index_cache_bytes: 0,
+            changed_entries: 0,
+            cold: false,
             scrub_bytes_per_second: 16 << 20,
             quiet: false,
             others: false,
         }
+        .with_caches(256 << 20)
+    }
+
+    /// Divides so many bytes among the caches. Cold blocks get a quarter more.
+    #[must_use]
+    pub fn with_caches(self, bytes: u64) -> Self {
+        let (cache_bytes, page_bytes, index_cache_bytes) = (bytes / 2, bytes / 4, bytes / 8);
+        // More would only make the start after a crash longer.
+        let changed_entries =
+            usize::try_from((bytes >> 13).clamp(16, 1 << 18)).expect("it is small");
+        Self { cache_bytes, page_bytes, index_cache_bytes, changed_entries, ..self }
     }
 }

@@ -414,7 +414,9 @@ impl Disks {
             fs::create_dir(to.join(dir)).unwrap();
         }
         for (path, bytes) in files {
-            fs::write(to.join(path.strip_prefix(&self.dir).unwrap()), bytes).unwrap();
+            let path = to.join(path.strip_prefix(&self.dir).unwrap());
+            fs::create_dir_all(path.parent().unwrap()).unwrap();
+            fs::write(path, bytes).unwrap();
         }
     }
 }

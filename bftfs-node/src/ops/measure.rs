@@ -54,6 +54,13 @@ pub(super) fn process(report: &StatusReport, metrics: &mut Metrics) {
     metrics.count("store_repaired_blocks", "Blocks that were repaired", &[], store.repaired);
     let help = "Size of the blocks that were read from packs, except for scrubbing and cleaning";
     metrics.count("store_read_bytes", help, &[], report.store_read_bytes);
+    let cold = report.store.cold.clone().unwrap_or_default();
+    for (kind, bytes) in [("moved", cold.bytes), ("waiting", cold.waiting_bytes)] {
+        let help = "Size of the packs that are cold, or wait for that";
+        metrics.gauge("cold_bytes", help, &[("kind", kind)], number(bytes));
+    }
+    let fails = number(u64::from(cold.problem.is_some()));
+    metrics.gauge("cold_problem", "1 if the bucket fails or is slow", &[], fails);
     metrics.certificate(report.certificate_days);
     metrics.dropped_lines(report.log_lines_dropped);
     let (sent, received) = (&report.counters.sent, &report.counters.received);

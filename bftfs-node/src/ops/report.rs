@@ -149,6 +149,7 @@ impl StatusReport {
             heard: self.heard(),
             faulty_clients: faulty.cloned().collect(),
             damaged_blocks: self.store.contents.damaged,
+            cold_problem: self.store.cold.as_ref().and_then(|cold| cold.problem.clone()),
             certificate_days: self.certificate_days,
             used_percent: self.agreed.used_percent(),
             waiting_approvals: self.agreed.waiting_approvals,

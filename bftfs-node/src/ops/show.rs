@@ -82,6 +82,7 @@ struct SeenDisk {
 struct SeenStore {
     live_bytes: u64,
     damaged: u64,
+    cold: Option<crate::store::ColdReport>,
 }
 
 /// Returns the status of the replicas behind these sockets as text.
@@ -167,6 +168,10 @@ impl Seen {
         };
         let (free, live) = (mebibytes(self.disk.free_bytes), mebibytes(self.store.live_bytes));
         line("disk", format!("{free} MiB free{scarce}; {live} MiB stored"));
+        if let Some(cold) = &self.store.cold {
+            let (moved, waiting) = (mebibytes(cold.bytes), mebibytes(cold.waiting_bytes));
+            line("cold", format!("{moved} MiB in {} packs; {waiting} MiB wait", cold.packs));
+        }
         if self.store.damaged > 0 {
             line("DAMAGED", format!("{} blocks await repair", self.store.damaged));
         }

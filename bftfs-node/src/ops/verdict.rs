@@ -57,6 +57,7 @@ pub(crate) struct Facts {
     pub(crate) heard: usize,
     pub(crate) faulty_clients: Vec<String>,
     pub(crate) damaged_blocks: usize,
+    pub(crate) cold_problem: Option<String>,
     pub(crate) certificate_days: Option<i64>,
     /// The largest part of the bytes, inodes or memory that is in use, in percent.
     pub(crate) used_percent: u64,
@@ -126,6 +127,7 @@ impl Facts {
             *self;
         let others = [
             (damaged > 0).then(|| format!("{damaged} blocks here are damaged: check this disk")),
+            self.cold_problem.as_ref().map(|why| format!("check the place of cold packs: {why}")),
             (used >= FULL_PERCENT).then(|| {
                 format!("{used} % of the capacity is used: see `bftfs-node admin capacity`")
             }),

@@ -6,22 +6,27 @@
 use std::io;
 use std::sync::Arc;
 
+use bftfs_proto::contents::PIECE_BYTES;
 use bftfs_state::Digest;
 use bytes::Bytes;
 use tracing::warn;
 
-use super::blocks::Shared;
-use super::index::Pack;
+use super::index::{Pack, PackHome, PackSizes};
 use super::pack::{self, BlockPlace};
+use super::queue::QueuedWrite;
+use super::shared::Shared;
 use crate::disk::DiskFile;
 
 /// Size at which the write buffer is written, in bytes.
 const BUFFER: u64 = 1 << 20;
+/// Maximum number of blocks in one background write.
+const EARLY_MAX: usize = 256;
 
-/// The end of the log. Its lock serializes all writers of blocks.
-#[derive(Debug)]
+/// The end of the log. Its lock serializes all writers of blocks and of the index.
+#[derive(Debug, Default)]
 pub(super) struct Appender {
-    current: Option<Current>,
+    /// The second pack has the whole blocks of contents, if packs go cold.
+    current: [Option<Current>; 2],
     next_id: u32,
     /// Files written since their last sync.
     dirty: Vec<Arc<DiskFile>>,
@@ -84,14 +89,44 @@ pub(super) struct Unsynced {
 
 impl Appender {
     pub(super) fn new(current: Option<Current>, next_id: u32) -> Self {
-        let new_names = false;
-        Self { current, next_id, dirty: Vec::new(), new_names }
+        Self { current: [current, None], next_id, ..Self::default() }
     }
 
-    /// The blocks of the pack that is being filled, if it has this number.
+    /// The blocks of a pack that is being filled, if one has this number.
     pub(super) fn blocks_of(&self, id: u32) -> Option<Vec<BlockPlace>> {
-        let current = self.current.as_ref().filter(|current| current.id == id);
+        let current = self.current.iter().flatten().find(|current| current.id == id);
         current.map(|current| current.blocks.clone())
+    }
+
+    /// Does up to `most` of the jobs that are queued now.
+    pub(super) fn write_queued(&mut self, shared: &Shared, most: usize) -> io::Result<()> {
+        let (queued, mut subtrees) = (shared.index().queue.jobs.len(), Vec::new());
+        for _ in 0..most.min(queued) {
+            let job = shared.index().queue.jobs.pop_front();
+            match job.expect("only the holder of the appender takes jobs") {
+                QueuedWrite::Block(digest) => self.write_if_new(shared, digest)?,
+                QueuedWrite::Subtree(page, removals) => subtrees.push((page, removals)),
+            }
+        }
+        self.flush(shared)?;
+        subtrees.into_iter().try_for_each(|(page, removals)| {
+            shared.update(self, page, |entry, _| entry.complete_at = removals)
+        })
+    }
+
+    fn write_if_new(&mut self, shared: &Shared, digest: Digest) -> io::Result<()> {
+        let entry = shared.entry(&digest)?;
+        let mut index = shared.index();
+        let Some((bytes, replaces)) = index.queue.get(&digest).cloned() else { return Ok(()) };
+        // A dead copy is not scrubbed.
+        if !replaces && index.is_live(&entry) && index.is_placed(&digest, &entry) {
+            index.queue.remove(&digest);
+            return Ok(());
+        }
+        // It saves a second look at the disk.
+        index.changed.insert(digest, entry);
+        drop(index);
+        self.append(shared, &digest, bytes)
     }
 
     /// Appends a block. The index knows its place after [`Self::flush`].
@@ -101,14 +136,15 @@ impl Appender {
         digest: &Digest,
         bytes: Bytes,
     ) -> io::Result<()> {
+        let kind = usize::from(shared.options.cold && bytes.len() == PIECE_BYTES);
         let size = (pack::HEADER + bytes.len()) as u64;
         let most = shared.options.pack_bytes;
-        if self.current.as_ref().is_some_and(|current| current.len + size > most.max(size)) {
-            self.finish_pack(shared)?;
+        if self.current[kind].as_ref().is_some_and(|current| current.len + size > most.max(size)) {
+            self.finish_pack(shared, kind)?;
         }
-        let current = match &mut self.current {
+        let current = match &mut self.current[kind] {
             Some(current) => current,
-            None => self.start_pack(shared)?,
+            None => self.start_pack(shared, kind)?,
         };
         let at = current.len + pack::HEADER as u64;
         let len = u32::try_from(bytes.len()).map_err(io::Error::other)?;
@@ -118,56 +154,71 @@ impl Appender {
         if current.len - current.written >= BUFFER { self.flush(shared) } else { Ok(()) }
     }
 
-    /// Writes the buffer and adds its blocks to the index.
+    /// Writes the buffers and adds their blocks to the index.
     pub(super) fn flush(&mut self, shared: &Shared) -> io::Result<()> {
-        let Some(current) = self.current.as_mut().filter(|current| !current.buffer.is_empty())
-        else {
+        (0..self.current.len()).try_for_each(|kind| self.flush_pack(shared, kind))
+    }
+
+    fn flush_pack(&mut self, shared: &Shared, kind: usize) -> io::Result<()> {
+        let Some(current) = self.current[kind].as_mut().filter(|it| !it.buffer.is_empty()) else {
             return Ok(());
         };
-        let at = current.written;
+        let (id, at) = (current.id, current.written);
         if current.found {
             current.clear(shared, at)?;
         }
         let parts = current.buffer.iter().flat_map(|(header, bytes)| [&header[..], &bytes[..]]);
         shared.disk.write_parts(&current.file, &parts.collect::<Vec<_>>(), at)?;
-        let first = current.blocks.len() - current.buffer.len();
+        let blocks = current.blocks[current.blocks.len() - current.buffer.len()..].to_vec();
         current.buffer.clear();
+        current.written = current.len;
         if !self.dirty.iter().any(|file| Arc::ptr_eq(file, &current.file)) {
             self.dirty.push(current.file.clone());
         }
         let mut index = shared.index();
-        let pack = index.packs.get_mut(&current.id).expect("the current pack is in the index");
-        pack.len = current.len;
-        for block in &current.blocks[first..] {
-            index.place(block.digest, current.id, block.at, block.len);
-        }
-        current.written = current.len;
-        Ok(())
+        let sizes = &mut index.pack_mut(id).expect("the current pack is in the index").sizes;
+        sizes.len = current.len;
+        sizes.contents += blocks.iter().map(BlockPlace::contents).sum::<u64>();
+        drop(index);
+        blocks.iter().try_for_each(|block| {
+            shared.update(self, block.digest, |entry, index| {
+                (entry.pack, entry.at, entry.len) = (id, block.at, block.len);
+                index.queue.remove(&block.digest);
+                index.damaged.mend(&block.digest);
+            })
+        })
     }
 
-    /// Writes the buffer and returns what must be synced.
+    /// Whether packs have changed since the last superblock.
+    pub(super) fn is_unsynced(&self) -> bool {
+        !self.dirty.is_empty() || self.new_names
+    }
+
+    /// Writes the buffers and returns what must be synced.
     pub(super) fn take_unsynced(&mut self, shared: &Shared) -> io::Result<Unsynced> {
         self.flush(shared)?;
-        let packs = shared.index().packs.iter().map(|(id, pack)| (*id, pack.len)).collect();
+        let packs = shared.index().packs.iter().map(|(id, pack)| (*id, pack.sizes.len)).collect();
         let (files, new_names) =
             (std::mem::take(&mut self.dirty), std::mem::take(&mut self.new_names));
         Ok(Unsynced { files, new_names, packs })
     }
 
-    fn start_pack(&mut self, shared: &Shared) -> io::Result<&mut Current> {
+    fn start_pack(&mut self, shared: &Shared, kind: usize) -> io::Result<&mut Current> {
         let id = self.next_id;
         self.next_id += 1;
         let file = Arc::new(shared.disk.create(&pack::name(id))?);
         self.new_names = true;
-        let pack = Pack { file: file.clone(), len: 0, live: 0, full: false };
-        shared.index().packs.insert(id, pack);
-        Ok(self.current.insert(Current::new(id, file)))
+        let (home, sizes) = (PackHome::Local(file.clone()), PackSizes::default());
+        shared.index().packs.insert(id, Pack { home, sizes, full: false, stored: 0 });
+        Ok(self.current[kind].insert(Current::new(id, file)))
     }
 
-    /// Closes the current pack. Its list only saves reading the pack at the next start.
-    fn finish_pack(&mut self, shared: &Shared) -> io::Result<()> {
+    /// Closes a pack. Its list only saves reading all its headers.
+    fn finish_pack(&mut self, shared: &Shared, kind: usize) -> io::Result<()> {
         self.flush(shared)?;
-        let Some(Current { id, len, blocks, .. }) = self.current.take() else { return Ok(()) };
+        let Some(Current { id, len, blocks, .. }) = self.current[kind].take() else {
+            return Ok(());
+        };
         write_list(shared, id, len, &blocks);
         if let Some(pack) = shared.index().packs.get_mut(&id) {
             pack.full = true;
@@ -176,14 +227,45 @@ impl Appender {
     }
 }
 
-/// Writes the list of a full pack. If this fails, the next start reads the pack instead.
-pub(super) fn write_list(shared: &Shared, id: u32, len: u64, blocks: &[BlockPlace]) {
+impl Shared {
+    /// Writes blocks in the background, so that a checkpoint finds most of them written.
+    pub(super) fn write_early(&self) -> io::Result<()> {
+        loop {
+            let mut index = self.index();
+            while index.queue.jobs.is_empty() && !index.closing {
+                self.work.wait(&mut index);
+            }
+            if index.closing {
+                return Ok(());
+            }
+            drop(index);
+            let mut appender = self.appender();
+            // A checkpoint that gets the appender next must know that jobs were lost.
+            appender.write_queued(self, EARLY_MAX).inspect_err(|error| self.fail(error))?;
+        }
+    }
+}
+
+/// Writes the list of a full pack again if it is damaged, and the headers are not.
+pub(super) fn mend_list(shared: &Shared, id: u32) {
+    let pack = shared.index().packs.get(&id).cloned();
+    if let Some(Pack { home: PackHome::Local(file), sizes, full: true, .. }) = pack
+        && let (scan, false) = pack::blocks(&shared.disk, &file, id, sizes.len, &shared.seal)
+        && scan.bad.is_empty()
+        && sizes.missing == 0
+    {
+        write_list(shared, id, sizes.len, &scan.blocks);
+    }
+}
+
+/// Writes the list of a full pack. If this fails, the pack is read instead.
+fn write_list(shared: &Shared, id: u32, len: u64, blocks: &[BlockPlace]) {
     let write = || {
         let list = pack::encode_list(blocks, len, &shared.seal)?;
         let file = shared.disk.create(&pack::list_name(id))?;
         shared.disk.write(&file, &list, 0)
     };
     if let Err(error) = write() {
-        warn!("cannot write the list of pack {id}, so the next start takes longer: {error}");
+        warn!("cannot write the list of pack {id}, so reading it takes longer: {error}");
     }
 }

@@ -1,52 +1,34 @@
-//! Reading, storing and repairing blocks by digest, from any thread.
+//! The handles with which trees, other replicas and backups use a store, from any thread.
 
 use std::io;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::Ordering;
 
-use bftfs_state::{Block, Digest, Source};
+use bftfs_state::{Block, Digest, OpenError, Source};
 use bytes::Bytes;
-use parking_lot::{Condvar, Mutex, MutexGuard};
 use quick_cache::Weighter;
 use quick_cache::sync::Cache;
 use serde::Serialize;
-use tokio::sync::mpsc::UnboundedSender;
-use tracing::{error, warn};
 
-use super::append::Appender;
-use super::index::{Index, Location};
-use super::pack;
-use super::scrub::{Scrub, ScrubReport};
-use crate::disk::{DataOptions, Disk, Seal};
+use super::cold::ColdReport;
+use super::index::Tier;
+use super::queue::QueuedWrite;
+use super::scrub::ScrubReport;
+use super::shared::{IfCold, Shared};
 
-/// Maximum number of blocks in one background write.
-const EARLY_MAX: usize = 256;
+/// Bytes that wait for the disk, above which no more blocks should be fetched.
+const BACKLOG_BYTES: usize = 64 << 20;
 /// Memory that a cached block takes in addition to its bytes.
 const CACHED_OVERHEAD: u64 = 128;
 /// New blocks are cached while at most this many wait for a checkpoint. More are a bulk write,
 /// which is not worth a copy and would displace the blocks that are in use.
 pub(super) const CACHED_PINS_MAX: usize = 512;
 
-/// The state that a store's threads share.
-#[derive(Debug)]
-pub(super) struct Shared {
-    pub(super) disk: Disk,
-    pub(super) seal: Seal,
-    pub(super) options: DataOptions,
-    index: Mutex<Index>,
-    /// Locked before the index, never after it.
-    appender: Mutex<Appender>,
-    /// Signals that a block is queued for a background write, or that the store is closing.
-    work: Condvar,
-    /// Each block has memory of its own: a slice would keep more alive than it weighs.
-    cache: Cache<Digest, Bytes, Weight>,
-    read_bytes: AtomicU64,
-    pub(super) scrub: Scrub,
-    damaged: UnboundedSender<Digest>,
-}
+/// Each block has memory of its own: a slice would keep more alive than it weighs.
+pub(super) type BlockCache = Cache<Digest, Bytes, Weight>;
 
 #[derive(Clone, Debug)]
-struct Weight;
+pub(super) struct Weight;
 
 impl Weighter<Digest, Bytes> for Weight {
     fn weight(&self, _: &Digest, bytes: &Bytes) -> u64 {
@@ -54,152 +36,24 @@ impl Weighter<Digest, Bytes> for Weight {
     }
 }
 
-impl Shared {
-    pub(super) fn new(
-        disk: Disk,
-        seal: Seal,
-        options: DataOptions,
-        index: Index,
-        appender: Appender,
-        damaged: UnboundedSender<Digest>,
-    ) -> Self {
-        // The number of blocks of 32 KiB, the size of a chunk of a file.
-        let items = usize::try_from(options.cache_bytes >> 15).unwrap_or(0).max(16);
-        Self {
-            disk,
-            seal,
-            options,
-            index: Mutex::new(index),
-            appender: Mutex::new(appender),
-            work: Condvar::new(),
-            cache: Cache::with_weighter(items, options.cache_bytes, Weight),
-            read_bytes: AtomicU64::new(0),
-            scrub: Scrub::default(),
-            damaged,
-        }
-    }
+pub(super) fn new_cache(bytes: u64) -> BlockCache {
+    // The number of blocks of 32 KiB, the size of a chunk of a file.
+    Cache::with_weighter(usize::try_from(bytes >> 15).unwrap_or(0).max(16), bytes, Weight)
+}
 
-    pub(super) fn index(&self) -> MutexGuard<'_, Index> {
-        self.index.lock()
-    }
-
-    pub(super) fn appender(&self) -> MutexGuard<'_, Appender> {
-        self.appender.lock()
-    }
-
-    /// Reads and verifies a block; `None` if no checkpoint needs it.
-    ///
-    /// # Errors
-    /// With [`io::ErrorKind::InvalidData`] if the block should be there but is lost or damaged. Its
-    /// repair is then requested.
-    pub(super) fn read(&self, digest: &Digest) -> io::Result<Option<Bytes>> {
-        self.read_with(digest, |_| {})
-    }
-
-    /// Like [`Self::read`], and shows the block to `loaded` if it came from a pack.
-    fn read_with(&self, digest: &Digest, loaded: impl Fn(&Bytes)) -> io::Result<Option<Bytes>> {
-        loop {
-            let place = self.index().find(digest);
-            let (file, pack, at, len) = match place {
-                None => return Ok(None),
-                // It may be a slice of a frame, which an answer that is kept must not hold on to.
-                Some(Location::Pending(bytes)) => return Ok(Some(Bytes::copy_from_slice(&bytes))),
-                Some(Location::In(file, pack, at, len)) => (file, pack, at, len),
-                Some(Location::Lost) => {
-                    let error = format!("block {digest} is lost");
-                    self.mark_damaged(*digest, &error);
-                    return Err(io::Error::new(io::ErrorKind::InvalidData, error));
-                }
-            };
-            self.read_bytes.fetch_add(len.into(), Ordering::Relaxed);
-            match pack::read_block(&file, at, len, digest).map(Bytes::from).inspect(&loaded) {
-                Ok(bytes) => return Ok(Some(bytes)),
-                // It was moved or repaired in the meantime.
-                Err(_) if !self.index().is_at(digest, pack, at) => {}
-                Err(error) => {
-                    self.mark_damaged(*digest, &error.to_string());
-                    return Err(error);
-                }
-            }
-        }
-    }
-
-    /// Requests the repair of a damaged block, unless that has already been done.
-    pub(super) fn mark_damaged(&self, digest: Digest, what: &str) {
-        if self.index().mark_damaged(digest) && !self.options.quiet {
-            warn!("{what}; it will be fetched from another replica");
-            // Without a receiver, the next start finds the damage again.
-            let _ = self.damaged.send(digest);
-        }
-    }
-
-    /// Writes an intact block with a damaged header again. If the pack lost its list, the block
-    /// could not be found.
-    pub(super) fn write_again(&self, digest: Digest, bytes: Vec<u8>) {
-        let mut index = self.index();
-        if index.mark_damaged(digest) {
-            index.enqueue(digest, bytes.into());
-            drop(index);
-            self.work.notify_one();
-        }
-    }
-
-    /// Writes blocks in the background, so that a checkpoint finds most of them written.
-    pub(super) fn write_early(&self) {
-        loop {
-            let mut index = self.index();
-            while index.queued() == 0 && !index.closing {
-                self.work.wait(&mut index);
-            }
-            if index.closing {
-                return;
-            }
-            drop(index);
-            if let Err(error) = self.write_queued(EARLY_MAX) {
-                // The next checkpoint reports the error and stops the replica. Until then the
-                // blocks are in memory.
-                error!("blocks cannot be written: {error}");
-                self.index().failure = Some(error.to_string());
-                return;
-            }
-        }
-    }
-
-    /// Writes up to `most` queued blocks.
-    pub(super) fn write_queued(&self, most: usize) -> io::Result<()> {
-        let mut appender = self.appender();
-        for _ in 0..most {
-            let Some((digest, bytes)) = self.index().next_queued() else { break };
-            appender.append(self, &digest, bytes)?;
-        }
-        appender.flush(self)
-    }
-
-    pub(super) fn close(&self) {
-        self.index().closing = true;
-        self.work.notify_all();
-        self.scrub.close();
-    }
-
-    pub(super) fn contents(&self) -> StoreContents {
-        let index = self.index();
-        let (bytes, live_bytes) = index.bytes();
-        StoreContents {
-            packs: index.packs.len(),
-            bytes,
-            live_bytes,
-            dead_bytes: bytes - live_bytes,
-            damaged: index.damaged(),
-            repaired: index.repaired,
-            moved_bytes: index.moved,
-        }
-    }
+/// Why a process cannot go on with its store.
+#[derive(Debug)]
+pub(crate) enum Fatal {
+    /// A tree cannot load a page.
+    Page(OpenError),
+    /// The index fails. If it is discarded, the next start rebuilds it.
+    Index { why: String, is_discarded: bool },
 }
 
 /// Statistics of a store.
 #[derive(Clone, Copy, Debug, Serialize)]
 pub struct StoreContents {
-    /// Number of packs.
+    /// Number of packs, also cold ones.
     pub packs: usize,
     /// Their total size.
     pub bytes: u64,
@@ -216,13 +70,15 @@ pub struct StoreContents {
 }
 
 /// The store's part of the replica's status.
-#[derive(Clone, Copy, Debug, Serialize)]
+#[derive(Clone, Debug, Serialize)]
 pub struct StoreReport {
     /// Statistics of the store.
     #[serde(flatten)]
     pub contents: StoreContents,
     /// Progress of scrubbing.
     pub scrub: ScrubReport,
+    /// The packs in a bucket, if there is one.
+    pub cold: Option<ColdReport>,
 }
 
 /// A handle for trees whose values are in the store. Cheap to clone.
@@ -233,7 +89,23 @@ impl StoreBlocks {
     /// Returns the statistics of the store and the progress of scrubbing.
     #[must_use]
     pub fn report(&self) -> StoreReport {
-        StoreReport { contents: self.0.contents(), scrub: self.0.scrub.report() }
+        let cold = self.0.cold.is_some().then(|| self.0.cold_report());
+        StoreReport { contents: self.contents(), scrub: self.0.scrub_report(), cold }
+    }
+
+    pub(super) fn contents(&self) -> StoreContents {
+        let index = self.0.index();
+        let (local, cold) = (index.bytes(Tier::Local), index.bytes(Tier::Cold));
+        let (bytes, live_bytes) = (local.0 + cold.0, local.1 + cold.1);
+        StoreContents {
+            packs: index.packs.len() + index.cold.len(),
+            bytes,
+            live_bytes,
+            dead_bytes: bytes.saturating_sub(live_bytes),
+            damaged: index.damaged.digests.len(),
+            repaired: index.damaged.repaired,
+            moved_bytes: index.moved,
+        }
     }
 
     /// Bytes of blocks that were read from packs, except for scrubbing and cleaning.
@@ -243,37 +115,99 @@ impl StoreBlocks {
 
     /// Starts a new pass of scrubbing, at the configured rate, or at full speed if that is 0.
     pub fn scrub(&self) {
-        self.0.scrub.request();
+        self.0.request_scrub();
+    }
+
+    /// Holds the newest stored checkpoint, if there is one.
+    #[must_use]
+    pub fn hold(&self) -> Option<HeldCheckpoint> {
+        let mut index = self.0.index();
+        let seq = index.seq?;
+        index.readers += 1;
+        Some(HeldCheckpoint { reader: Reader(self.0.clone()), seq })
+    }
+
+    /// Makes this the store of a running replica: [`Source::get`] does not wait for the bucket,
+    /// and `on_fatal` ends the process.
+    pub(crate) fn serve(&self, on_fatal: fn(&Fatal) -> !) {
+        self.0.on_fatal.get_or_init(|| on_fatal);
+    }
+
+    /// The stored checkpoint cannot be used because of this block. The next state transfer finds
+    /// it, and any other page that is damaged.
+    pub(crate) fn distrust(&self, block: &Digest) {
+        // Reading marks a damaged copy.
+        drop(self.0.read(block));
+        let mut index = self.0.index();
+        index.lacks_page = true;
+        index.removals += 1;
+    }
+
+    /// Requests the repair of all damaged blocks again: a replica gives up after some seconds.
+    pub(crate) fn repeat_repairs(&self) {
+        for digest in &self.0.index().damaged.digests {
+            // The receiver is the caller's.
+            let _ = self.0.repairs.send(*digest);
+        }
+    }
+
+    pub(crate) fn set_disk_short(&self, is_short: bool) {
+        self.0.index().disk_is_short = is_short;
+    }
+
+    /// Whether fetched blocks come faster than the disk, or the bucket behind it, takes them.
+    pub(crate) fn is_backlogged(&self) -> bool {
+        let index = self.0.index();
+        index.queue.bytes > BACKLOG_BYTES
+            || index.disk_is_short && self.0.options.cold && index.going_cold().next().is_some()
+    }
+
+    fn cached(&self, digest: &Digest, if_cold: IfCold) -> Option<Bytes> {
+        let loaded = |bytes: &Bytes| {
+            count_read(&self.0, bytes);
+            self.0.cache.insert(*digest, bytes.clone());
+        };
+        // An unknown block may belong to a state that is still being fetched. Reading reports lost
+        // ones.
+        self.0.cache.get(digest).or_else(|| self.0.read_with(digest, if_cold, loaded).ok()?)
+    }
+
+    fn cache(&self, block: &Block) {
+        if !self.0.cache.contains_key(&block.digest) {
+            self.0.cache.insert(block.digest, Bytes::copy_from_slice(&block.bytes));
+        }
     }
 }
 
 impl Source for StoreBlocks {
     fn get(&self, digest: &Digest) -> Option<Bytes> {
-        if let Some(bytes) = self.0.cache.get(digest) {
-            return Some(bytes);
+        let serves = self.0.on_fatal.get().is_some();
+        self.cached(digest, if serves { IfCold::Request } else { IfCold::Wait })
+    }
+
+    fn get_now(&self, digest: &Digest) -> Option<Bytes> {
+        // A transfer must not take a page for stored that is only in the cache.
+        if self.0.index().is_transferring() && !self.has(digest) {
+            self.0.cache.remove(digest);
         }
-        // An unknown block may belong to a state that is still being fetched. Reading reports lost
-        // ones.
-        self.0.read_with(digest, |bytes| self.0.cache.insert(*digest, bytes.clone())).ok()?
+        self.cached(digest, IfCold::Wait)
+    }
+
+    fn is_coming(&self, digest: &Digest) -> bool {
+        self.0.cold.as_ref().is_some_and(|cold| cold.reads.is_coming(digest))
     }
 
     /// Also replaces a damaged or lost copy. The bytes may be a slice of a large buffer: they are
     /// held only until they are written.
     fn keep(&self, block: &Block) {
         let mut index = self.0.index();
+        index.offer(block);
         index.pin(block.digest);
-        // Execution may be waiting for a repaired block, and the disk may damage it again.
-        let cache = index.pinned() <= CACHED_PINS_MAX || index.is_damaged(&block.digest);
-        let write = !index.is_placed(&block.digest);
-        if write {
-            index.enqueue(block.digest, block.bytes.clone());
-        }
+        let cache = index.pinned() <= CACHED_PINS_MAX;
         drop(index);
-        if write {
-            self.0.work.notify_one();
-        }
-        if cache && !self.0.cache.contains_key(&block.digest) {
-            self.0.cache.insert(block.digest, Bytes::copy_from_slice(&block.bytes));
+        self.0.work.notify_one();
+        if cache {
+            self.cache(block);
         }
     }
 
@@ -282,8 +216,55 @@ impl Source for StoreBlocks {
         true
     }
 
+    fn keep_fetched(&self, block: &Block) {
+        let mut index = self.0.index();
+        index.queue.push_block(block, true);
+        // Execution may be waiting for a repaired block, and the disk may damage it again.
+        let cache = index.damaged.contains(&block.digest);
+        drop(index);
+        self.0.work.notify_one();
+        if cache {
+            self.cache(block);
+        }
+    }
+
     fn has(&self, digest: &Digest) -> bool {
-        self.0.index().is_here(digest)
+        let is_queued = self.0.index().queue.get(digest).is_some();
+        is_queued || self.0.entry(digest).is_ok_and(|it| self.0.index().is_placed(digest, &it))
+    }
+
+    fn page_budget(&self) -> Option<u64> {
+        Some(self.0.options.page_bytes)
+    }
+
+    fn give_up(&self, error: OpenError) -> ! {
+        if let Some(end) = self.0.on_fatal.get() {
+            end(&Fatal::Page(error));
+        }
+        self.0.close_table();
+        let store = self.0.disk.dir().display();
+        eprintln!("bftfs-node: {store} is damaged: {error}. `bftfs-node verify` says what to do");
+        std::process::exit(1)
+    }
+
+    fn hold_until(&self, seq: u64) {
+        self.0.index().held_until = Some(seq);
+    }
+
+    fn note_subtree(&self, page: &Digest) {
+        let mut index = self.0.index();
+        let job = QueuedWrite::Subtree(*page, index.removals);
+        index.queue.jobs.push_back(job);
+        drop(index);
+        self.0.work.notify_one();
+    }
+
+    fn has_subtree(&self, page: &Digest) -> bool {
+        self.0.entry(page).is_ok_and(|entry| {
+            let index = self.0.index();
+            let is_stored = entry.references > 0 && index.counted.is_some() && !index.lacks_page;
+            index.is_placed(page, &entry) && (is_stored || entry.complete_at == index.removals)
+        })
     }
 }
 
@@ -293,11 +274,45 @@ pub struct Reader(pub(super) Arc<Shared>);
 
 impl Reader {
     /// Returns the verified block with this digest if it belongs to one of the last two checkpoints
-    /// or was stored for a coming one.
+    /// or was stored for a coming one. Older blocks may be there, too. Waits for the bucket.
     ///
     /// # Errors
     /// With [`io::ErrorKind::InvalidData`] if the block is damaged or lost.
     pub fn get(&self, digest: &Digest) -> io::Result<Option<Bytes>> {
-        self.0.read(digest)
+        self.0.read_with(digest, IfCold::Wait, |bytes| count_read(&self.0, bytes))
+    }
+}
+
+fn count_read(shared: &Shared, bytes: &Bytes) {
+    shared.read_bytes.fetch_add(bytes.len() as u64, Ordering::Relaxed);
+}
+
+/// A stored checkpoint whose blocks stay until this is dropped, unless the disk runs short.
+#[derive(Debug)]
+pub struct HeldCheckpoint {
+    reader: Reader,
+    seq: u64,
+}
+
+impl HeldCheckpoint {
+    /// Its sequence number.
+    #[must_use]
+    pub fn seq(&self) -> u64 {
+        self.seq
+    }
+
+    /// Reads a block and verifies it.
+    ///
+    /// # Errors
+    /// If it is damaged, lost or removed, or the bucket fails.
+    pub fn read(&self, digest: &Digest) -> io::Result<Bytes> {
+        let gone = || format!("block {digest} is lost, or was removed because the disk is short");
+        self.reader.get(digest)?.ok_or_else(|| io::Error::other(gone()))
+    }
+}
+
+impl Drop for HeldCheckpoint {
+    fn drop(&mut self) {
+        self.reader.0.index().readers -= 1;
     }
 }

@@ -8,7 +8,8 @@ use std::time::{Duration, SystemTime};
 use serde::{Deserialize, Serialize};
 use tracing::warn;
 
-use super::blocks::Shared;
+use super::index::Tier;
+use super::shared::Shared;
 use crate::disk::Blob;
 
 pub(super) const NAME: &str = "scrub.bookmark";
@@ -25,6 +26,13 @@ pub(super) enum Bookmark {
     PausedAt(u64),
     /// A pass has yet to read the packs from `next` to `last`.
     Reading { next: u32, last: u32 },
+}
+
+fn name(tier: Tier) -> &'static str {
+    match tier {
+        Tier::Local => NAME,
+        Tier::Cold => "scrub-cold.bookmark",
+    }
 }
 
 fn since_1970() -> Duration {
@@ -44,26 +52,27 @@ impl Bookmark {
     }
 
     /// That of the last run. Without one, a pause begins.
-    pub(super) fn resume(shared: &Shared) -> Self {
-        Self::read(shared).unwrap_or_else(|| {
+    pub(super) fn resume(shared: &Shared, tier: Tier) -> Self {
+        Self::read(shared, tier).unwrap_or_else(|| {
             let paused = Self::paused();
             if shared.options.scrub_bytes_per_second > 0 {
-                paused.write(shared);
+                paused.write(shared, tier);
             }
             paused
         })
     }
 
-    pub(super) fn read(shared: &Shared) -> Option<Self> {
-        let payload = Blob::read(&shared.disk.path(NAME), &MAGIC, &shared.seal, MAX).ok()?;
+    pub(super) fn read(shared: &Shared, tier: Tier) -> Option<Self> {
+        let payload = Blob::read(&shared.disk.path(name(tier)), &MAGIC, &shared.seal, MAX).ok()?;
         postcard::from_bytes(&payload).ok()
     }
 
     /// Overwrites the file in place. It is smaller than a sector.
-    pub(super) fn write(self, shared: &Shared) {
+    pub(super) fn write(self, shared: &Shared, tier: Tier) {
         let write = || {
             let payload = postcard::to_allocvec(&self).map_err(io::Error::other)?;
-            let file = shared.disk.reopen(NAME).or_else(|_| shared.disk.create(NAME))?;
+            let file =
+                shared.disk.reopen(name(tier)).or_else(|_| shared.disk.create(name(tier)))?;
             shared.disk.write(&file, &Blob::encode(&MAGIC, &shared.seal, &payload, MAX)?, 0)
         };
         if let Err(error) = write() {

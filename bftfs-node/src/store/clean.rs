@@ -1,72 +1,110 @@
 //! Cleaning: moves live blocks out of mostly dead packs, a limited amount at a time.
 
 use std::io;
-use std::sync::Arc;
 
-use super::blocks::Shared;
-use super::pack;
-use crate::disk::DiskFile;
+use super::index::{Pack, PackHome, Tier};
+use super::pack::{self, BlockPlace};
+use super::shared::Shared;
+use super::table::IndexEntry;
 
-/// Moves blocks until `budget` bytes are moved or the packs are dense enough. Returns the packs
-/// without live blocks: they are no longer in the index, but still on disk.
-pub(super) fn clean(shared: &Shared, mut budget: u64) -> io::Result<Vec<u32>> {
-    let mut emptied = drop_empty(shared);
-    for (id, file, len) in sparse(shared) {
-        let (total, live) = shared.index().bytes();
-        if budget == 0 || total <= 2 * live + shared.options.dead_bytes {
-            break;
-        }
-        let moved = empty(shared, id, &file, len, budget)?;
-        budget = budget.saturating_sub(moved);
-        emptied.extend(drop_empty(shared));
-    }
-    Ok(emptied)
-}
+/// Blocks that are visited at a time, in addition to one for each `BYTES_PER_BLOCK` of the budget.
+const VISITED_BLOCKS: u64 = 1 << 15;
+const BYTES_PER_BLOCK: u64 = 1 << 10;
 
-/// Returns the packs that are less than half live, the emptiest first.
-fn sparse(shared: &Shared) -> Vec<(u32, Arc<DiskFile>, u64)> {
-    let index = shared.index();
-    let full = index.packs.iter().filter(|(_, pack)| pack.full && 2 * pack.live < pack.len);
-    let mut sparse: Vec<_> =
-        full.map(|(id, pack)| (pack.live, *id, pack.file.clone(), pack.len)).collect();
-    drop(index);
-    sparse.sort_by_key(|(live, id, ..)| (*live, *id));
-    sparse.into_iter().map(|(_, id, file, len)| (id, file, len)).collect()
-}
-
-/// Appends the live blocks of a pack to the current one and returns the bytes moved. Damaged blocks
-/// stay, and their pack with them, until they are repaired.
-fn empty(shared: &Shared, id: u32, file: &DiskFile, len: u64, budget: u64) -> io::Result<u64> {
-    let (scan, _) = pack::blocks(&shared.disk, file, id, len, &shared.seal);
-    let mut moved = 0;
-    let mut appender = shared.appender();
-    for block in scan.blocks {
-        if moved >= budget {
-            break;
-        }
-        if !shared.index().is_at(&block.digest, id, block.at) {
+/// Moves blocks until `budget` bytes are moved or the packs are dense enough, and drops the packs
+/// that became empty.
+pub(super) fn clean(shared: &Shared, tier: Tier, mut budget: u64) -> io::Result<()> {
+    let mut visits = VISITED_BLOCKS + budget / BYTES_PER_BLOCK;
+    let (total, live) = shared.index().bytes(tier);
+    let mut excess = total.saturating_sub(2 * live + shared.options.dead_bytes);
+    for (live, id) in candidates(shared, tier) {
+        let Some(pack) = shared.index().tier(tier).get(&id).cloned() else { continue };
+        let is_worth = live == 0 || budget > 0 && (excess > 0 || is_mixed(shared, &pack));
+        if visits == 0 || !is_worth {
             continue;
         }
-        match pack::read_block(file, block.at, block.len, &block.digest) {
-            Ok(bytes) => {
-                appender.append(shared, &block.digest, bytes.into())?;
-                moved += pack::size(block.len);
-            }
-            Err(error) => shared.mark_damaged(block.digest, &error.to_string()),
+        let blocks = shared.list(id, &pack)?;
+        let pinned = blocks.iter().filter(|block| shared.index().is_pinned(&block.digest));
+        let pinned: u64 = pinned.map(|block| pack::size(block.len)).sum();
+        excess = excess.saturating_sub(pack.sizes.len.saturating_sub(live));
+        // Its blocks are not dead, but wait for their checkpoint.
+        if pinned > 0 && 2 * (live + pinned) >= pack.sizes.len {
+            continue;
         }
+        visits = visits.saturating_sub(blocks.len() as u64);
+        empty(shared, (id, &pack), &blocks, &mut budget)?;
     }
-    appender.flush(shared)?;
-    shared.index().moved += moved;
-    Ok(moved)
+    Ok(())
 }
 
-/// Removes the packs without live blocks from the index.
-fn drop_empty(shared: &Shared) -> Vec<u32> {
-    let mut index = shared.index();
-    let empty = |(_, pack): &(&u32, &super::index::Pack)| pack.full && pack.live == 0;
-    let ids: Vec<u32> = index.packs.iter().filter(empty).map(|(id, _)| *id).collect();
-    for id in &ids {
-        index.packs.remove(id);
+/// Whether a pack has many contents that cannot go cold, because of its other blocks.
+fn is_mixed(shared: &Shared, pack: &Pack) -> bool {
+    let (sizes, is_local) = (pack.sizes, matches!(pack.home, PackHome::Local(_)));
+    shared.options.cold && is_local && !sizes.has_only_contents() && 4 * sizes.contents > sizes.len
+}
+
+/// Returns the packs that are mixed or less than half live, the emptiest first.
+fn candidates(shared: &Shared, tier: Tier) -> Vec<(u64, u32)> {
+    let index = shared.index();
+    let full = index.tier(tier).iter().filter(|(_, pack)| pack.full && index.may_remove());
+    let sparse = full.filter_map(|(id, pack)| {
+        let live = pack.sizes.live(index.round);
+        (live == 0 || 2 * live < pack.sizes.len || is_mixed(shared, pack)).then_some((live, *id))
+    });
+    let mut sparse: Vec<_> = sparse.collect();
+    drop(index);
+    sparse.sort_unstable();
+    sparse
+}
+
+/// Appends the needed blocks of a pack to the current one, and forgets the others. Damaged blocks
+/// stay, and their pack with them, until they are repaired.
+fn empty(
+    shared: &Shared,
+    (id, pack): (u32, &Pack),
+    blocks: &[BlockPlace],
+    budget: &mut u64,
+) -> io::Result<()> {
+    let (mut read, mut is_empty) = (shared.pack_reader(pack), true);
+    for block in blocks {
+        let stays = shared.update(&shared.appender(), block.digest, |entry, index| {
+            let is_here = (entry.pack, entry.at) == (id, block.at);
+            let stays = index.is_needed(&block.digest, entry) || !index.may_remove();
+            if is_here && !stays {
+                *entry = IndexEntry::default();
+            }
+            is_here && stays
+        })?;
+        if !stays {
+            continue;
+        }
+        if *budget == 0 || !shared.index().may_remove() {
+            return shared.appender().flush(shared);
+        }
+        if shared.index().damaged.contains(&block.digest) {
+            is_empty = false;
+            continue;
+        }
+        match read(block) {
+            Ok(bytes) => {
+                shared.appender().append(shared, &block.digest, bytes)?;
+                *budget = budget.saturating_sub(pack::size(block.len));
+                shared.index().moved += pack::size(block.len);
+            }
+            Err(error) if error.kind() == io::ErrorKind::InvalidData => {
+                shared.mark_damaged(block.digest, &error.to_string());
+                is_empty = false;
+            }
+            Err(error) => return Err(error),
+        }
     }
-    ids
+    let mut appender = shared.appender();
+    appender.flush(shared)?;
+    let mut index = shared.index();
+    // A block whose header is damaged may be in no list.
+    let is_dead = index.pack(id).is_some_and(|pack| pack.sizes.live(index.round) == 0);
+    if is_empty && is_dead && index.may_remove() {
+        index.drop_pack(id);
+    }
+    Ok(())
 }

@@ -4,6 +4,7 @@ use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 
+use bftfs_proto::contents::PIECE_BYTES;
 use bftfs_state::{Digest, MAX_VALUE, is_block};
 
 use crate::disk::{Blob, DataError, Defect, Disk, DiskFile, Seal};
@@ -29,6 +30,13 @@ pub(super) struct BlockPlace {
     /// The offset of its first byte.
     pub(super) at: u64,
     pub(super) len: u32,
+}
+
+impl BlockPlace {
+    /// Its size with its header if it is a whole block of contents, and otherwise 0.
+    pub(super) fn contents(&self) -> u64 {
+        if self.len as usize == PIECE_BYTES { size(self.len) } else { 0 }
+    }
 }
 
 /// Size of a block of `len` bytes with its header.

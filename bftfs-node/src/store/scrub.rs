@@ -1,20 +1,28 @@
 //! Scrubbing: reads all live blocks slowly, to find damage while other replicas still have intact
-//! copies.
+//! copies. Cold packs have passes and a rate of their own, because reading them may cost money.
 
+use std::io;
 use std::ops::RangeInclusive;
 use std::time::{Duration, Instant};
 
+use bftfs_state::Block;
 use parking_lot::{Condvar, Mutex};
 use serde::{Deserialize, Serialize};
 
-use super::blocks::Shared;
+use super::append::mend_list;
+use super::audit::audit;
 use super::bookmark::Bookmark;
+use super::cold::is_unavailable;
+use super::index::{PackHome, Tier};
 use super::pack;
+use super::shared::Shared;
 
 /// Longer than any process runs.
 const NEVER: Duration = Duration::from_hours(24 * 365 * 100);
 /// Bytes after which the reader pauses to keep its rate.
 const STEP: u64 = 1 << 20;
+/// Pause while the bucket fails, or too many blocks await repair.
+const RETRY: Duration = Duration::from_millis(500);
 
 /// Progress of scrubbing.
 #[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
@@ -56,12 +64,8 @@ impl State {
 }
 
 impl Scrub {
-    pub(super) fn report(&self) -> ScrubReport {
-        self.state.lock().report
-    }
-
     /// Requests a new pass.
-    pub(super) fn request(&self) {
+    fn request(&self) {
         self.state.lock().report.requested += 1;
         self.changed.notify_all();
     }
@@ -86,99 +90,162 @@ impl Scrub {
     }
 }
 
-/// Scrubs until the store is closed, from `bookmark` on.
-pub(super) fn run(shared: &Shared, mut bookmark: Bookmark) {
-    let scrub = &shared.scrub;
-    let rate = shared.options.scrub_bytes_per_second;
+impl Shared {
+    pub(super) fn request_scrub(&self) {
+        self.scrub.request();
+        self.cold.iter().for_each(|cold| cold.scrub.request());
+    }
+
+    /// The progress with all packs.
+    pub(super) fn scrub_report(&self) -> ScrubReport {
+        let local = self.scrub.state.lock().report;
+        let Some(cold) = self.cold.as_ref().map(|cold| cold.scrub.state.lock().report) else {
+            return local;
+        };
+        ScrubReport {
+            running: local.running || cold.running,
+            done_bytes: local.done_bytes + cold.done_bytes,
+            total_bytes: local.total_bytes + cold.total_bytes,
+            damaged: local.damaged + cold.damaged,
+            finished: local.finished.min(cold.finished),
+            ..local
+        }
+    }
+}
+
+/// Scrubs these packs until the store is closed, from `bookmark` on.
+pub(super) fn run(shared: &Shared, tier: Tier, mut bookmark: Bookmark) -> io::Result<()> {
+    let requested_rate = shared.options.scrub_bytes_per_second;
+    let (scrub, rate) = match tier {
+        Tier::Local => (&shared.scrub, requested_rate),
+        Tier::Cold => (&shared.cold().scrub, shared.cold().scrub_bytes_per_second),
+    };
     loop {
         let last = scrub.state.lock().report.finished;
         // A rate of 0 disables automatic passes.
         let by_itself = scrub.pause(last, if rate == 0 { NEVER } else { bookmark.pause() });
         if scrub.state.lock().closing {
-            return;
+            return Ok(());
         }
-        let request = if by_itself { last } else { scrub.state.lock().report.requested };
+        let requested = scrub.state.lock().report.requested;
+        let (request, rate) = if by_itself { (last, rate) } else { (requested, requested_rate) };
         let packs = match bookmark {
             Bookmark::Reading { next, last } if by_itself => next..=last,
             Bookmark::Reading { .. } | Bookmark::PausedAt(_) => 0..=u32::MAX,
         };
-        pass(shared, &packs, request, rate);
+        let since = Instant::now();
+        let whole = ScrubPass { shared, tier, scrub, request, rate, read: 0, since }.run(&packs)?;
         bookmark = Bookmark::paused();
+        if whole {
+            bookmark.write(shared, tier);
+        }
+        let report = &mut scrub.state.lock().report;
+        report.running = false;
+        if whole {
+            (report.passes, report.finished) = (report.passes + 1, request);
+        }
     }
 }
 
-/// Reads the live blocks of these packs once.
-fn pass(shared: &Shared, packs: &RangeInclusive<u32>, request: u64, rate: u64) {
-    let scrub = &shared.scrub;
-    let index = shared.index();
-    let ids: Vec<u32> = index.packs.keys().copied().filter(|id| packs.contains(id)).collect();
-    let total = ids.iter().map(|id| index.packs[id].live).sum();
-    drop(index);
-    let mut state = scrub.state.lock();
-    let report = state.report;
-    state.report =
-        ScrubReport { running: true, done_bytes: 0, total_bytes: total, damaged: 0, ..report };
-    drop(state);
-    let whole = ids.iter().all(|&next| {
-        Bookmark::Reading { next, last: ids[ids.len() - 1] }.write(shared);
-        scrub_pack(shared, next, request, rate)
-    });
-    if whole {
-        Bookmark::paused().write(shared);
-    }
-    let mut state = scrub.state.lock();
-    state.report.running = false;
-    if whole {
-        state.report.passes += 1;
-        state.report.finished = request;
-    }
-    scrub.changed.notify_all();
+/// One pass. Its methods return false if it must be abandoned.
+struct ScrubPass<'a> {
+    shared: &'a Shared,
+    tier: Tier,
+    scrub: &'a Scrub,
+    request: u64,
+    rate: u64,
+    /// Bytes read since the last pause.
+    read: u64,
+    since: Instant,
 }
 
-/// Reads the live blocks of a pack. Returns false if the pass must be abandoned.
-fn scrub_pack(shared: &Shared, id: u32, request: u64, rate: u64) -> bool {
-    let found = shared.index().packs.get(&id).map(|pack| (pack.file.clone(), pack.len));
-    // It may have been cleaned in the meantime.
-    let Some((file, len)) = found else { return true };
-    file.drop_cache();
-    // The pack that is being filled has no list yet, and damage would hide its headers.
-    let current = shared.appender().blocks_of(id);
-    let blocks = current
-        .unwrap_or_else(|| pack::blocks(&shared.disk, &file, id, len, &shared.seal).0.blocks);
-    let mut read = 0;
-    let mut since = Instant::now();
-    for block in blocks {
-        if !shared.index().is_at(&block.digest, id, block.at) {
-            continue;
-        }
-        let result = pack::read_block(&file, block.at, block.len, &block.digest);
-        let mut state = shared.scrub.state.lock();
-        state.report.done_bytes += pack::size(block.len);
-        if state.is_overtaken(request) {
-            return false;
-        }
+impl ScrubPass<'_> {
+    /// Reads the live blocks of these packs once.
+    fn run(mut self, packs: &RangeInclusive<u32>) -> io::Result<bool> {
+        let index = self.shared.index();
+        let chosen = index.tier(self.tier).iter().filter(|(id, _)| packs.contains(id));
+        let ids: Vec<u32> = chosen.clone().map(|(id, _)| *id).collect();
+        let total_bytes = chosen.map(|(_, pack)| pack.sizes.live(index.round)).sum();
+        drop(index);
+        let mut state = self.scrub.state.lock();
+        state.report =
+            ScrubReport { running: true, done_bytes: 0, total_bytes, damaged: 0, ..state.report };
         drop(state);
-        if shared.index().is_at(&block.digest, id, block.at) {
-            match result {
-                Ok(_) if pack::has_header(&file, &block) => {}
-                Ok(bytes) => {
-                    shared.scrub.state.lock().report.damaged += 1;
-                    shared.write_again(block.digest, bytes);
-                }
-                Err(error) => {
-                    shared.scrub.state.lock().report.damaged += 1;
-                    shared.mark_damaged(block.digest, &error.to_string());
-                }
+        for &next in &ids {
+            Bookmark::Reading { next, last: ids[ids.len() - 1] }.write(self.shared, self.tier);
+            if !self.scrub_pack(next)? {
+                return Ok(false);
             }
         }
-        read += pack::size(block.len);
-        if read >= STEP && rate > 0 {
-            let due = Duration::from_secs_f64(read as f64 / rate as f64);
-            if !shared.scrub.pause(request, due.saturating_sub(since.elapsed())) {
-                return false;
+        if self.tier == Tier::Local {
+            let faults = audit(self.shared, |bytes| self.proceed(bytes))?;
+            self.scrub.state.lock().report.damaged += faults;
+        }
+        Ok(self.proceed(0))
+    }
+
+    /// Keeps the rate, and does not find more damage than can be remembered.
+    fn proceed(&mut self, bytes: u64) -> bool {
+        self.read += bytes;
+        if self.read >= STEP && self.rate > 0 {
+            let due = Duration::from_secs_f64(self.read as f64 / self.rate as f64);
+            self.scrub.pause(self.request, due.saturating_sub(self.since.elapsed()));
+            (self.read, self.since) = (0, Instant::now());
+        }
+        let is_full = || self.shared.options.others && self.shared.index().damaged.is_full();
+        while is_full() && self.scrub.pause(self.request, RETRY) {}
+        !self.scrub.state.lock().is_overtaken(self.request)
+    }
+
+    /// Repeats a read while the bucket fails. `None` if the pass must be abandoned.
+    fn patiently<T>(&self, mut read: impl FnMut() -> io::Result<T>) -> Option<io::Result<T>> {
+        loop {
+            match read() {
+                Err(error) if is_unavailable(&error) => {
+                    self.scrub.pause(self.request, RETRY).then_some(())?;
+                }
+                result => return Some(result),
             }
-            (read, since) = (0, Instant::now());
         }
     }
-    true
+
+    fn scrub_pack(&mut self, id: u32) -> io::Result<bool> {
+        let shared = self.shared;
+        // The pack that is being filled has no list yet, and damage would hide its headers.
+        let current = shared.appender().blocks_of(id);
+        // It may have been cleaned or moved in the meantime.
+        let Some(pack) = shared.index().tier(self.tier).get(&id).cloned() else { return Ok(true) };
+        let file = if let PackHome::Local(file) = &pack.home { Some(file) } else { None };
+        file.inspect(|file| file.drop_cache());
+        mend_list(shared, id);
+        let blocks = current.map(Ok).or_else(|| self.patiently(|| shared.list(id, &pack)));
+        let Some(blocks) = blocks.transpose()? else { return Ok(false) };
+        let mut read = shared.pack_reader(&pack);
+        for block in shared.with_unlisted(id, &pack, blocks)? {
+            if !shared.is_in_use(id, &block)? {
+                continue;
+            }
+            let Some(result) = self.patiently(|| read(&block)) else { return Ok(false) };
+            let is_intact = result.is_ok() && file.is_none_or(|it| pack::has_header(it, &block));
+            let is_damaged = !is_intact && shared.is_in_use(id, &block)?;
+            match result {
+                // If the pack lost its list, the block could not be found.
+                Ok(bytes) if is_damaged => {
+                    shared.index().queue.push_block(&Block { digest: block.digest, bytes }, true);
+                    shared.work.notify_one();
+                }
+                Ok(_) => shared.index().damaged.mend(&block.digest),
+                Err(error) if is_damaged => shared.mark_damaged(block.digest, &error.to_string()),
+                Err(_) => {}
+            }
+            let mut state = self.scrub.state.lock();
+            state.report.done_bytes += pack::size(block.len);
+            state.report.damaged += u64::from(is_damaged);
+            drop(state);
+            if !self.proceed(pack::size(block.len)) {
+                return Ok(false);
+            }
+        }
+        Ok(true)
+    }
 }

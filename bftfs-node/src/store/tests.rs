@@ -1,8 +1,10 @@
 //! Compares the store with the trees whose checkpoints were written to it.
 
 mod cache;
+mod cold;
 mod crash;
 mod damage;
+mod index;
 mod scrub;
 
 use std::collections::BTreeMap;
@@ -10,6 +12,7 @@ use std::fs;
 use std::path::PathBuf;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
 
 use bftfs_state::Tree;
 use tempfile::TempDir;
@@ -18,6 +21,7 @@ use super::*;
 use crate::data::{self, DataOptions, Opened, Owner};
 
 const IDENTITY: Owner = Owner { cluster: Digest([1; 32]), replica: 0 };
+const PATIENCE: Duration = Duration::from_mins(2);
 
 fn options() -> DataOptions {
     DataOptions {
@@ -25,6 +29,7 @@ fn options() -> DataOptions {
         dead_bytes: 20_000,
         pack_bytes: 30_000,
         clean_bytes: 50_000,
+        changed_entries: 20,
         ..DataOptions::new(Durability::Replicated)
     }
 }
@@ -127,18 +132,35 @@ impl World {
 fn check(store: &Store, found: Option<&LoadedCheckpoint>, seq: u64, contents: &[Contents; 2]) {
     let found = found.expect("there is a checkpoint");
     assert_eq!((found.seq, found.meta.as_slice()), (seq, seq.to_be_bytes().as_slice()));
-    assert_eq!(load(store, found).iter().map(contents_of).collect::<Vec<_>>(), contents);
+    let trees = load(store, found);
+    assert!(trees.iter().map(contents_of).collect::<Vec<_>>() == contents);
+    let (mut expected, shared) = (BTreeMap::<Digest, u64>::new(), &store.shared);
+    for tree in trees {
+        tree.snapshot().blocks().for_each(|block| *expected.entry(block.digest).or_default() += 1);
+    }
+    let (mut counted, mut bytes, writing) = (BTreeMap::new(), 0, shared.appender());
+    for (digest, entry) in shared.entries(&writing).unwrap().map(Result::unwrap) {
+        if entry.references > 0 {
+            counted.insert(digest, entry.references);
+            bytes += pack::size(entry.len);
+        }
+    }
+    assert_eq!(counted, expected, "the index counts each reference");
+    let index = shared.index();
+    let packs = index.packs.values().chain(index.cold.values());
+    assert_eq!(packs.map(|pack| pack.sizes.referenced).sum::<u64>(), bytes);
 }
 
-/// Size of all files in the store.
+/// Size of all files in the store, without its index.
 fn disk_use(dir: &Path) -> u64 {
     let files = fs::read_dir(dir.join("store")).unwrap();
-    files.map(|file| file.unwrap().metadata().unwrap().len()).sum()
+    let files = files.map(|file| file.unwrap().metadata().unwrap());
+    files.filter(fs::Metadata::is_file).map(|file| file.len()).sum()
 }
 
 #[test]
 fn each_checkpoint_is_found_again() {
-    let dir = TempDir::new().unwrap();
+    let dir = crate::disk::record::memory();
     let mut world = World::new();
     let mut packs = std::collections::BTreeSet::new();
     for round in 1..60 {
@@ -160,7 +182,7 @@ fn each_checkpoint_is_found_again() {
 
 #[test]
 fn the_size_stays_below_twice_the_live_bytes_and_a_constant() {
-    let dir = TempDir::new().unwrap();
+    let dir = crate::disk::record::memory();
     let (mut store, _) = open(dir.path()).unwrap();
     let mut world = World::new();
     let options = options();
@@ -193,12 +215,15 @@ fn the_size_stays_below_twice_the_live_bytes_and_a_constant() {
     check(&store, found.as_ref(), world.seq, &world.contents());
 }
 
-/// The contents of all files of the store.
+/// The contents of all files of the store, without its index.
 type Image = BTreeMap<PathBuf, Vec<u8>>;
 
 fn image(dir: &Path) -> Image {
     let paths = fs::read_dir(dir.join("store")).unwrap().map(|entry| entry.unwrap().path());
-    paths.map(|path| (path.clone(), fs::read(path).unwrap())).collect()
+    paths
+        .filter(|path| path.is_file())
+        .map(|path| (path.clone(), fs::read(path).unwrap()))
+        .collect()
 }
 
 fn restore(dir: &Path, image: &Image) {
@@ -230,7 +255,7 @@ fn used() -> (TempDir, World) {
 }
 
 fn after(checkpoints: u64) -> (TempDir, World) {
-    let dir = TempDir::new().unwrap();
+    let dir = crate::disk::record::memory();
     let (mut store, _) = open(dir.path()).unwrap();
     let mut world = World::new();
     for _ in 0..checkpoints {
@@ -242,7 +267,7 @@ fn after(checkpoints: u64) -> (TempDir, World) {
 
 #[test]
 fn a_full_disk_is_an_error() {
-    let dir = TempDir::new().unwrap();
+    let dir = crate::disk::record::memory();
     let (mut store, _) = open(dir.path()).unwrap();
     let pack = dir.path().join("store").join(pack::name(1));
     std::os::unix::fs::symlink("/dev/full", pack).unwrap();
@@ -274,7 +299,7 @@ fn the_store_works_without_room_for_lists() {
 
 #[test]
 fn space_is_freed_without_another_checkpoint() {
-    let dir = TempDir::new().unwrap();
+    let dir = crate::disk::record::memory();
     let (mut store, _) = open(dir.path()).unwrap();
     let mut world = World::new();
     for n in 0..400_u64 {
@@ -359,7 +384,7 @@ fn blocks_are_read_while_a_checkpoint_is_written() {
 fn only_complete_trees_are_imported() {
     type Change = fn(&mut Vec<Block>);
     let import = |change: Change| -> Result<(), String> {
-        let dir = TempDir::new().unwrap();
+        let dir = crate::disk::record::memory();
         let (mut store, _) = open(dir.path()).unwrap();
         let mut world = World::new();
         (0..5).for_each(|_| world.change());

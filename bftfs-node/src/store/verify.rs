@@ -1,19 +1,22 @@
 //! Checks a whole store without changing it.
 
-use std::fmt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::{fmt, io};
 
-use bftfs_state::Tree;
+use bftfs_state::{Digest, Tree};
 use serde::Serialize;
 
+use super::cold::is_unavailable;
+use super::index::{Pack, PackHome};
 use super::pack;
+use super::shared::Shared;
 use super::superblock::{SLOTS, Superblock};
-use super::{LoadedCheckpoint, Store, open};
+use super::{LoadedCheckpoint, Store};
 use crate::disk::{DataError, DataOptions, Disk, Lock, Seal};
 
-/// Number of blocks between two progress reports.
-const STEP: usize = 256;
+/// Maximum number of damaged blocks that are named.
+const NAMED_MAX: usize = 100_000;
 
 /// Damage in a data directory.
 #[derive(Clone, Debug, Serialize)]
@@ -69,10 +72,10 @@ pub(crate) fn verify(
         damages.push(Damage::new(dir, None, what, RECOVER));
         return Ok(damages);
     };
-    let headers = check_packs(dir, &seal, &options, &newest, &mut damages)?;
     let (store, _) = Store::open_read_only(dir, seal, options, lock)?;
-    check_blocks(&store, &mut damages, progress);
-    let lost = store.shared.index().lost();
+    let headers = check_packs(&store.shared, &newest, &mut damages);
+    let lost = check_blocks(&store.shared, &mut damages, progress);
+    let lost = lost.map_err(DataError::io("check", dir))?;
     // Otherwise they are of blocks that no checkpoint needs.
     if !lost.is_empty() {
         damages.extend(headers);
@@ -96,61 +99,69 @@ fn reason(error: &DataError) -> String {
 }
 
 /// Returns the damaged headers, each of a block that may be needed.
-fn check_packs(
-    dir: &Path,
-    seal: &Seal,
-    options: &DataOptions,
-    superblock: &Superblock,
-    damages: &mut Vec<Damage>,
-) -> Result<Vec<Damage>, DataError> {
-    let mut headers = Vec::new();
-    let disk = Disk::new(dir, options.durability);
-    let found = open::read(&disk, seal, superblock)?;
+fn check_packs(shared: &Shared, superblock: &Superblock, damages: &mut Vec<Damage>) -> Vec<Damage> {
+    let (disk, mut headers) = (&shared.disk, Vec::new());
     let last = superblock.packs.last().map(|(id, _)| *id);
     for &(id, len) in &superblock.packs {
         let (path, list) = (disk.path(&pack::name(id)), disk.path(&pack::list_name(id)));
-        let Some(pack) = found.get(&id) else {
+        let Some(Pack { home, sizes, .. }) = shared.index().pack(id).cloned() else {
             damages.push(Damage::new(&path, None, "the pack is lost".to_owned(), REPAIR));
             continue;
         };
-        if pack.actual < len {
-            let what = format!("the pack has {} bytes of {len}", pack.actual);
-            damages.push(Damage::new(&path, Some(pack.actual), what, REPAIR));
+        let PackHome::Local(file) = home else { continue };
+        let actual = len - sizes.missing;
+        if actual < len {
+            let what = format!("the pack has {actual} bytes of {len}");
+            damages.push(Damage::new(&path, Some(actual), what, REPAIR));
         }
-        for at in &pack.bad {
+        let (scan, listed) = pack::blocks(disk, &file, id, len, &shared.seal);
+        for at in scan.bad {
             let what = "the header of a block is damaged".to_owned();
-            headers.push(Damage::new(&path, Some(*at), what, REPAIR));
+            headers.push(Damage::new(&path, Some(at), what, REPAIR));
         }
-        // A crash can leave a list that belongs to other contents of the last pack.
-        if !pack.listed && list.exists() && Some(id) != last {
+        // A crash can leave a list that belongs to other contents of a pack that was being filled.
+        let was_filled = Some(id) == last || file.len().is_ok_and(|actual| actual > len);
+        if !listed && list.exists() && !was_filled {
             let what = "the list of a pack is damaged".to_owned();
             damages.push(Damage::new(&list, None, what, NOTHING));
         }
     }
-    Ok(headers)
+    headers
 }
 
-fn check_blocks(store: &Store, damages: &mut Vec<Damage>, progress: &mut dyn FnMut(u64, u64)) {
-    let shared = &store.shared;
-    let blocks = shared.index().blocks();
-    let total = blocks.iter().map(|(_, block)| pack::size(block.len)).sum();
-    let mut done = 0;
-    for (n, (id, block)) in blocks.into_iter().enumerate() {
-        let file = shared.index().packs.get(&id).map(|pack| pack.file.clone());
-        let Some(file) = file else { continue };
-        if pack::read_block(&file, block.at, block.len, &block.digest).is_err() {
-            let what = format!("block {} of a checkpoint is damaged", block.digest);
-            damages.push(Damage::new(file.path(), Some(block.at), what, REPAIR));
-        } else if !pack::has_header(&file, &block) {
-            let what = format!("the header of block {} is damaged", block.digest);
-            damages.push(Damage::new(file.path(), Some(block.at), what, SCRUB));
+/// Returns the lost blocks.
+fn check_blocks(
+    shared: &Shared,
+    damages: &mut Vec<Damage>,
+    progress: &mut dyn FnMut(u64, u64),
+) -> io::Result<Vec<Digest>> {
+    let mut packs = shared.index().packs.clone();
+    packs.extend(shared.index().cold.clone());
+    let (mut done, total) = (0, packs.values().map(|pack| pack.sizes.len).sum());
+    for (id, pack) in packs {
+        let (path, file) = match &pack.home {
+            PackHome::Local(file) => (file.path().to_owned(), Some(file)),
+            PackHome::Cold(name) => (shared.cold().describe(*name).into(), None),
+        };
+        let mut read = shared.pack_reader(&pack);
+        for block in shared.list(id, &pack)? {
+            if damages.len() >= NAMED_MAX || !shared.is_in_use(id, &block)? {
+                continue;
+            }
+            let (what, remedy) = match read(&block) {
+                Ok(_) if file.is_none_or(|file| pack::has_header(file, &block)) => continue,
+                Ok(_) => (format!("the header of block {} is damaged", block.digest), SCRUB),
+                Err(error) if is_unavailable(&error) => return Err(error),
+                Err(_) => (format!("block {} of a checkpoint is damaged", block.digest), REPAIR),
+            };
+            damages.push(Damage::new(&path, Some(block.at), what, remedy));
         }
-        done += pack::size(block.len);
-        if n % STEP == 0 {
-            progress(done, total);
-        }
+        done += pack.sizes.len;
+        progress(done, total);
     }
-    progress(total, total);
+    let entries = shared.entries(&shared.appender())?;
+    let lost = entries.filter(|it| it.as_ref().map_or(true, |it| shared.index().is_lost(&it.1)));
+    lost.take(NAMED_MAX).map(|found| Ok(found?.0)).collect()
 }
 
 /// Checks the structure of the trees. Missing and damaged blocks have already been reported.
@@ -161,7 +172,7 @@ fn check_trees(
     damages: &mut Vec<Damage>,
 ) {
     for root in &checkpoint.roots {
-        match Tree::open_over(*root, Arc::new(store.blocks())) {
+        match Tree::open_paged(*root, Arc::new(store.blocks()), None) {
             Err(bftfs_state::OpenError::Malformed { digest, reason }) => {
                 let what = format!(
                     "block {digest} of checkpoint {} is intact but malformed: {reason}",

@@ -135,7 +135,7 @@ fn node(verb: &str, id: u32, Paths { cluster, certificate, key, data }: &Paths) 
 
 /// Opens replica 0, and answers the reads of an administrator from its state.
 fn reader(paths: &Paths) -> impl Fn(Operation) -> Response + use<> {
-    let node = Node::open(paths, ReplicaId(0), 0).unwrap();
+    let node = Node::open(paths, ReplicaId(0), &bftfs_node::storage::Storage::default()).unwrap();
     move |operation| {
         let Node { replica, file, .. } = &node;
         let (client, time) = (file.administrators()[0], replica.time());

@@ -19,7 +19,7 @@ fn keep_slices(store: &Store) -> (Bytes, Vec<Digest>) {
     };
     let digests: Vec<_> = frame.chunks(8).map(keep).collect();
     drop(writer_waits);
-    store.shared.write_queued(digests.len()).unwrap();
+    store.shared.appender().write_queued(&store.shared, digests.len()).unwrap();
     (frame, digests)
 }
 
@@ -45,7 +45,7 @@ fn a_repaired_block_is_cached_during_a_bulk_write() {
     let last = Block { digest: *digests.last().unwrap(), bytes: frame.slice(frame.len() - 8..) };
     store.shared.mark_damaged(last.digest, "it is damaged");
     let blocks = store.blocks();
-    blocks.keep(&last);
-    store.shared.write_queued(1).unwrap();
+    blocks.keep_fetched(&last);
+    store.shared.appender().write_queued(&store.shared, 1).unwrap();
     assert_eq!((blocks.get(&last.digest), blocks.read_bytes()), (Some(last.bytes), 0));
 }

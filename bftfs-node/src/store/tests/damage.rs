@@ -8,12 +8,12 @@ use super::*;
 use crate::disk::{Defect, record};
 use crate::store::superblock::SLOTS;
 
-fn drain(damaged: &mut UnboundedReceiver<Digest>) -> Vec<Digest> {
+pub(super) fn drain(damaged: &mut UnboundedReceiver<Digest>) -> Vec<Digest> {
     std::iter::from_fn(|| damaged.try_recv().ok()).collect()
 }
 
 /// All blocks of the trees, as other replicas have them.
-fn blocks_of(world: &World) -> BTreeMap<Digest, Block> {
+pub(super) fn blocks_of(world: &World) -> BTreeMap<Digest, Block> {
     let trees = world.trees.each_ref().map(Tree::snapshot);
     let blocks = trees.iter().flat_map(|tree| tree.blocks().collect::<Vec<_>>());
     blocks.map(|block| (block.digest, block)).collect()
@@ -36,11 +36,13 @@ fn repair_all(store: &mut Store, world: &World) -> usize {
         }
         for digest in found {
             let Some(block) = blocks.get(&digest) else { continue };
-            handle.keep(block);
+            handle.keep_fetched(block);
             assert_eq!(store.get(&digest).unwrap().unwrap(), block.bytes);
             repaired += 1;
         }
-        store.recount();
+        let shared = store.shared.clone();
+        shared.appender().write_queued(&shared, usize::MAX).unwrap();
+        store.review(&shared.appender()).unwrap();
     }
     repaired
 }
@@ -240,6 +242,17 @@ fn lose_sectors(dir: &TempDir, world: &World, defect: Option<Defect>) -> (usize,
     (lost, most)
 }
 
+/// The live blocks, in the order of their places.
+fn places(store: &Store) -> Vec<(u32, pack::BlockPlace)> {
+    let (shared, mut places) = (&store.shared, Vec::new());
+    let packs = shared.index().packs.clone();
+    for (id, pack) in packs {
+        places.extend(shared.list(id, &pack).unwrap().into_iter().map(|block| (id, block)));
+    }
+    places.retain(|(id, block)| shared.is_in_use(*id, block).unwrap());
+    places
+}
+
 fn flip(path: &Path, at: u64) {
     let mut bytes = fs::read(path).unwrap();
     bytes[usize::try_from(at).unwrap()] ^= 1;
@@ -249,7 +262,7 @@ fn flip(path: &Path, at: u64) {
 #[test]
 fn scrubbing_rewrites_blocks_with_damaged_headers() {
     let (dir, world) = used();
-    let (id, block) = open(dir.path()).unwrap().0.shared.index().blocks()[0];
+    let (id, block) = places(&open(dir.path()).unwrap().0)[0];
     let path = dir.path().join("store").join(pack::name(id));
     flip(&path, block.at - 10);
     assert!(path.with_extension("list").exists(), "its list hides that");
@@ -270,7 +283,7 @@ fn scrubbing_rewrites_blocks_with_damaged_headers() {
     assert_eq!((scrub(2), store.contents().damaged), (0, 0));
 
     // The last pack has no list that tells of a block whose header is damaged.
-    let (id, block) = *store.shared.index().blocks().last().unwrap();
+    let (id, block) = *places(&store).last().unwrap();
     let path = dir.path().join("store").join(pack::name(id));
     assert!(pack::read_list(&path.with_extension("list"), block.at, &store.shared.seal).is_err());
     flip(&path, block.at - 10);

@@ -1,13 +1,9 @@
 //! Scrubbing goes on after a restart.
 
-use std::time::Duration;
-
 use bftfs_dev::wait_until;
 
 use super::*;
 use crate::store::bookmark::{Bookmark, NAME, PAUSE};
-
-const PATIENCE: Duration = Duration::from_mins(2);
 
 fn first_pass(store: &Store) -> ScrubReport {
     assert!(wait_until(PATIENCE, || store.blocks().report().scrub.passes == 1), "a pass ends");
@@ -30,14 +26,14 @@ fn an_interrupted_pass_reads_only_the_packs_that_were_left() {
     let ScrubReport { done_bytes, total_bytes, .. } = first_pass(&store);
     assert!(before > 0);
     assert_eq!([done_bytes, total_bytes], [store.live() - before; 2]);
-    assert!(Bookmark::read(&store.shared).unwrap().pause() > PAUSE / 2);
+    assert!(Bookmark::read(&store.shared, Tier::Local).unwrap().pause() > PAUSE / 2);
 }
 
 #[test]
 fn restarts_do_not_put_off_the_next_pass() {
     let (dir, _) = used();
     for at in [1, u64::MAX] {
-        Bookmark::PausedAt(at).write(&open(dir.path()).unwrap().0.shared);
+        Bookmark::PausedAt(at).write(&open(dir.path()).unwrap().0.shared, Tier::Local);
         let (store, _) = open(dir.path()).unwrap();
         assert_eq!(first_pass(&store).done_bytes, store.live());
     }
@@ -48,5 +44,5 @@ fn a_damaged_bookmark_begins_a_pause() {
     let (dir, _) = used();
     fs::write(dir.path().join("store").join(NAME), [7; 300]).unwrap();
     let (store, _) = open(dir.path()).unwrap();
-    assert!(Bookmark::read(&store.shared).unwrap().pause() > PAUSE / 2);
+    assert!(Bookmark::read(&store.shared, Tier::Local).unwrap().pause() > PAUSE / 2);
 }

@@ -1,0 +1,260 @@
+//! Reading cold blocks. Threads of their own get the window around a block, and those after it if
+//! reads are sequential. The agreement's thread never waits for them (C6).
+
+use std::collections::{HashMap, HashSet, VecDeque};
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+use std::{io, mem, thread};
+
+use bftfs_state::Digest;
+use bytes::Bytes;
+use parking_lot::{Condvar, Mutex};
+use tokio::sync::Notify;
+
+use super::{ObjectName, UNAVAILABLE, WINDOW, is_unavailable};
+use crate::bucket::BucketError;
+use crate::store::StoreBlocks;
+use crate::store::pack::BlockPlace;
+use crate::store::shared::{IfCold, Shared};
+
+/// Number of GETs at a time.
+pub(in crate::store) const READERS: usize = 16;
+/// Number of windows that are read ahead.
+const AHEAD: u64 = 6;
+/// The least number of windows that are cached.
+const WINDOWS_MIN: usize = 16;
+/// Maximum number of windows that wait for a reader.
+const QUEUED_MAX: usize = 256;
+/// Number of requested blocks that are kept, and that while a batch waits for more.
+const KEPT: usize = 512;
+const KEPT_MAX: usize = 1 << 15;
+/// A failure is reported so late, which paces the attempts.
+const RETRY: Duration = Duration::from_millis(200);
+
+/// An object, and the first byte of a window in it.
+type WindowKey = (ObjectName, u64);
+type WindowBytes = Arc<OnceLock<Result<Bytes, BucketError>>>;
+
+#[derive(Debug, Default)]
+struct ColdWindow {
+    bytes: WindowBytes,
+    /// The blocks in it that the agreement waits for.
+    requested: Vec<BlockPlace>,
+}
+
+#[derive(Debug, Default)]
+struct ColdWindows {
+    all: HashMap<WindowKey, ColdWindow>,
+    /// Those that no reader has begun, and those that are complete; the oldest first.
+    queued: VecDeque<WindowKey>,
+    cached: VecDeque<WindowKey>,
+    /// Requested blocks of whose end the agreement has not been told.
+    coming: HashSet<Digest>,
+    /// Those for which the queue had no room. They end with the next window.
+    refused: Vec<Digest>,
+    ended: VecDeque<Digest>,
+    /// Requested blocks that have come. A batch may need more windows than are cached.
+    kept: HashMap<Digest, Bytes>,
+    kept_order: VecDeque<Digest>,
+    closing: bool,
+}
+
+impl ColdWindows {
+    fn window(&mut self, key: WindowKey) -> &mut ColdWindow {
+        self.all.entry(key).or_insert_with(|| {
+            self.queued.push_back(key);
+            ColdWindow::default()
+        })
+    }
+
+    fn forget(&mut self, key: WindowKey) {
+        if let Some(at) = self.cached.iter().position(|cached| *cached == key) {
+            self.cached.remove(at);
+            self.all.remove(&key);
+        }
+    }
+
+    fn keep_only(&mut self, blocks: usize) {
+        for digest in self.kept_order.drain(..self.kept_order.len().saturating_sub(blocks)) {
+            self.kept.remove(&digest);
+        }
+    }
+
+    fn fail_queued(&mut self, error: &BucketError) {
+        for window in self.queued.drain(..).filter_map(|key| self.all.remove(&key)) {
+            window.bytes.get_or_init(|| Err(error.clone()));
+            self.ended.extend(window.requested.iter().map(|block| block.digest));
+        }
+    }
+}
+
+/// See the module.
+#[derive(Debug)]
+pub(in crate::store) struct ColdReads {
+    windows: Mutex<ColdWindows>,
+    cached_max: usize,
+    queued: Condvar,
+    ended: Notify,
+}
+
+impl ColdReads {
+    pub(super) fn new(cache_bytes: u64) -> Self {
+        let cached_max = usize::try_from(cache_bytes / WINDOW).unwrap_or(0).max(WINDOWS_MIN);
+        Self { windows: Mutex::default(), cached_max, queued: Condvar::new(), ended: Notify::new() }
+    }
+
+    pub(in crate::store) fn is_coming(&self, digest: &Digest) -> bool {
+        self.windows.lock().coming.contains(digest)
+    }
+
+    pub(super) fn close(&self) {
+        let mut windows = self.windows.lock();
+        windows.closing = true;
+        windows.fail_queued(&BucketError::Unavailable("the store is closed".into()));
+        self.queued.notify_all();
+    }
+
+    /// Has a window read, unless it is here or coming.
+    fn start(&self, windows: &mut ColdWindows, key @ (name, start): WindowKey) -> WindowBytes {
+        let bytes = windows.window(key).bytes.clone();
+        let before = start.checked_sub(WINDOW);
+        if before.is_some_and(|before| windows.all.contains_key(&(name, before))) {
+            for next in (1..=AHEAD).map(|n| start + n * WINDOW).filter(|at| *at < name.len) {
+                if windows.queued.len() < READERS {
+                    windows.window((name, next));
+                }
+            }
+        }
+        if !windows.queued.is_empty() {
+            self.queued.notify_all();
+        }
+        bytes
+    }
+}
+
+impl Shared {
+    pub(in crate::store) fn read_cold(
+        &self,
+        name: ObjectName,
+        block: &BlockPlace,
+        if_cold: IfCold,
+    ) -> io::Result<Bytes> {
+        let (cold, digest) = (self.cold(), block.digest);
+        let key = (name, name.window(block.at, WINDOW).start);
+        // Nobody waits for a damaged block. It is read again, in case the bucket has recovered.
+        let is_damaged = self.index().damaged.contains(&digest);
+        let mut windows = cold.reads.windows.lock();
+        if let Some(bytes) = windows.kept.get(&digest) {
+            return Ok(bytes.clone());
+        }
+        if windows.closing {
+            return Err(io::Error::new(UNAVAILABLE, "the store is closed"));
+        }
+        let has_room = windows.queued.len() < QUEUED_MAX || windows.all.contains_key(&key);
+        let waits = if_cold == IfCold::Wait;
+        let window = (has_room || waits).then(|| cold.reads.start(&mut windows, key));
+        let Some(window) = window.filter(|window| waits || window.get().is_some()) else {
+            if !is_damaged && windows.coming.insert(digest) {
+                match windows.all.get_mut(&key) {
+                    Some(window) => window.requested.push(*block),
+                    None => windows.refused.push(digest),
+                }
+            }
+            return Err(io::ErrorKind::WouldBlock.into());
+        };
+        drop(windows);
+        let read = cold.cut(key, window.wait(), block);
+        match read {
+            Ok(_) => self.index().damaged.mend(&digest),
+            Err(_) => cold.reads.windows.lock().forget(key),
+        }
+        read
+    }
+}
+
+/// Reads windows until the store is closed.
+pub(in crate::store) fn serve_reads(shared: &Shared) -> io::Result<()> {
+    let (cold, reads) = (shared.cold(), &shared.cold().reads);
+    loop {
+        let mut windows = reads.windows.lock();
+        reads.queued.wait_while(&mut windows, |it| it.queued.is_empty() && !it.closing);
+        let Some(key @ (name, start)) = windows.queued.pop_front() else { return Ok(()) };
+        drop(windows);
+        let result = cold.get(name, name.window(start, WINDOW));
+        match &result {
+            Ok(_) => {}
+            Err(BucketError::Lost(_)) => drop(cold.orders.lock().suspects.insert(name.id)),
+            Err(error @ BucketError::Unavailable(_)) => {
+                thread::sleep(RETRY);
+                // Otherwise each of them would take its own timeout.
+                reads.windows.lock().fail_queued(error);
+            }
+        }
+        finish(shared, key, &result)?;
+        reads.ended.notify_one();
+    }
+}
+
+/// Gives the result of a GET to those who wait for it.
+fn finish(shared: &Shared, key: WindowKey, result: &Result<Bytes, BucketError>) -> io::Result<()> {
+    let (cold, reads) = (shared.cold(), &shared.cold().reads);
+    let mut windows = reads.windows.lock();
+    let window = windows.window(key);
+    window.bytes.get_or_init(|| result.clone());
+    let requested = mem::take(&mut window.requested);
+    if result.is_ok() {
+        windows.cached.push_back(key);
+    } else {
+        windows.all.remove(&key);
+    }
+    if windows.cached.len() > reads.cached_max {
+        let oldest = windows.cached[0];
+        windows.forget(oldest);
+    }
+    drop(windows);
+    let mut arrived = Vec::new();
+    for block in &requested {
+        match cold.cut(key, result, block) {
+            Ok(bytes) => arrived.push((block.digest, bytes)),
+            Err(error)
+                if !is_unavailable(&error) && shared.entry_at(key.0.id, block)?.is_some() =>
+            {
+                shared.mark_damaged(block.digest, &error.to_string());
+            }
+            Err(_) => {}
+        }
+    }
+    let windows = &mut *reads.windows.lock();
+    windows.kept_order.extend(arrived.iter().map(|(digest, _)| *digest));
+    windows.kept.extend(arrived);
+    windows.keep_only(KEPT_MAX);
+    windows.ended.extend(requested.iter().map(|block| block.digest));
+    windows.ended.extend(windows.refused.drain(..));
+    Ok(())
+}
+
+impl StoreBlocks {
+    /// Waits until the read of a block that [is coming](bftfs_state::Source::is_coming) has ended,
+    /// well or not. Loses nothing if it is cancelled.
+    pub(crate) async fn arrival(&self) -> Digest {
+        let Some(cold) = &self.0.cold else { return std::future::pending().await };
+        loop {
+            if let Some(digest) = self.try_arrival() {
+                return digest;
+            }
+            cold.reads.ended.notified().await;
+        }
+    }
+
+    pub(crate) fn try_arrival(&self) -> Option<Digest> {
+        let mut windows = self.0.cold.as_ref()?.reads.windows.lock();
+        let digest = windows.ended.pop_front()?;
+        windows.coming.remove(&digest);
+        Some(digest)
+    }
+
+    /// No batch needs the blocks that have arrived so far.
+    pub(crate) fn release_arrived(&self) {
+        self.0.cold.iter().for_each(|cold| cold.reads.windows.lock().keep_only(KEPT));
+    }
+}

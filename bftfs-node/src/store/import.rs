@@ -1,0 +1,83 @@
+//! Filling an empty store from an archive or a backup.
+
+use std::time::Duration;
+use std::{io, thread};
+
+use bftfs_state::Block;
+use rustix::fs::statvfs;
+use tracing::info;
+
+use super::count::Counting;
+use super::{LoadedCheckpoint, Store};
+
+/// Packs for which the disk must have room, or else the import waits for others to go cold.
+const ROOM_PACKS: u64 = 4;
+
+impl Store {
+    /// Writes the first checkpoint from `blocks` of another source, in any order.
+    ///
+    /// # Errors
+    /// If the disk fails, if a block cannot be read, or if a block is missing or superfluous. The
+    /// store then accepts no more checkpoints.
+    pub(crate) fn import(
+        &mut self,
+        checkpoint: LoadedCheckpoint,
+        blocks: impl Iterator<Item = io::Result<Block>>,
+    ) -> io::Result<()> {
+        self.begin()?;
+        let shared = &*self.shared.clone();
+        shared.index().held_until = Some(checkpoint.seq);
+        let mut unstored = 0;
+        for block in blocks {
+            let Block { digest, bytes } = block?;
+            unstored += bytes.len() as u64;
+            shared.appender().append(shared, &digest, bytes)?;
+            shared.spill(&shared.appender())?;
+            if shared.options.cold && unstored >= shared.options.pack_bytes {
+                self.make_room()?;
+                unstored = 0;
+            }
+        }
+        let mut appender = shared.appender();
+        appender.flush(shared)?;
+        let refuse = |reason| Err(io::Error::new(io::ErrorKind::InvalidData, reason));
+        let unreadable = Counting { shared, writing: &appender }.follow(&checkpoint.roots)?;
+        if let Some(page) = unreadable.iter().next() {
+            return refuse(format!("page {page} is missing or malformed"));
+        }
+        if let Some(lost) = shared.index().damaged.digests.first() {
+            return refuse(format!("block {lost} is missing"));
+        }
+        for found in shared.entries(&appender)? {
+            let (digest, entry) = found?;
+            if entry.references == 0 {
+                return refuse(format!("block {digest} is not part of it"));
+            }
+        }
+        drop(appender);
+        self.newest = Some(checkpoint);
+        self.commit()?;
+        self.failed = false;
+        Ok(())
+    }
+
+    /// Lets the full packs go cold, and waits for that while the disk is nearly full.
+    fn make_room(&mut self) -> io::Result<()> {
+        for seconds in 1_u64.. {
+            self.check_threads()?;
+            self.commit()?;
+            let (disk, cold) = (statvfs(self.shared.disk.dir())?, self.shared.cold_report());
+            let has_room =
+                disk.f_bavail * disk.f_frsize >= ROOM_PACKS * self.shared.options.pack_bytes;
+            if has_room || cold.waiting_bytes == 0 && !self.has_obsolete() {
+                break;
+            }
+            if seconds.is_multiple_of(10) {
+                let why = cold.problem.map(|problem| format!(": {problem}")).unwrap_or_default();
+                info!("the disk is full until {} bytes have gone cold{why}", cold.waiting_bytes);
+            }
+            thread::sleep(Duration::from_secs(1));
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,177 @@
+//! The index on disk: stale, damaged and wrong ones, and what keeps blocks without references.
+
+use bftfs_dev::wait_until;
+use bftfs_state::Source as _;
+
+use super::*;
+use crate::disk::record;
+
+fn advance(world: &mut World, store: &mut Store, checkpoints: u64) {
+    for _ in 0..checkpoints {
+        world.change();
+        world.write(store).unwrap();
+    }
+}
+
+fn index_files(dir: &Path) -> Image {
+    let mut files = record::files(&dir.join("store/index"));
+    // fjall's journal is a long hole.
+    files.values_mut().filter(|bytes| bytes.len() > 1 << 20).for_each(Vec::clear);
+    files
+}
+
+fn put_back(dir: &Path, index: &Image) {
+    discard_index(&dir.join("store")).unwrap();
+    for (path, bytes) in index {
+        fs::create_dir_all(path.parent().unwrap()).unwrap();
+        fs::write(path, bytes).unwrap();
+    }
+}
+
+#[test]
+fn a_start_after_a_close_visits_no_block() {
+    let (dir, world) = used();
+    open(dir.path()).unwrap().0.close().unwrap();
+    let (store, found) = open(dir.path()).unwrap();
+    assert!(store.shared.index().changed.is_empty() && !store.stamp.packs.is_empty());
+    check(&store, found.as_ref(), world.seq, &world.contents());
+}
+
+#[test]
+fn an_index_of_any_other_time_catches_up_or_is_rebuilt() {
+    let (dir, mut world) = after(1);
+    let mut times = Vec::new();
+    for checkpoints in [1, 1, 2, 9, 30, 1] {
+        let (mut store, _) = open(dir.path()).unwrap();
+        advance(&mut world, &mut store, checkpoints);
+        let live = store.live();
+        store.close().unwrap();
+        drop(open(dir.path()).unwrap());
+        times.push((index_files(dir.path()), image(dir.path()), world.seq, world.contents(), live));
+    }
+    let mut kept = 0;
+    for (index, ..) in &times {
+        for (_, packs, seq, contents, live) in &times {
+            restore(dir.path(), packs);
+            put_back(dir.path(), index);
+            let roomy = DataOptions { changed_entries: 1 << 20, ..options() };
+            let Opened { store, checkpoint, .. } =
+                data::open(dir.path(), &IDENTITY, &roomy).unwrap();
+            check(&store, checkpoint.as_ref(), *seq, contents);
+            assert_eq!(store.live(), *live);
+            kept += usize::from(!store.stamp.packs.is_empty());
+        }
+    }
+    assert!(times.len() < kept && kept < 21, "{kept} were not rebuilt");
+}
+
+#[test]
+fn damage_to_any_file_of_the_index_hides_no_block() {
+    let (dir, world) = used();
+    open(dir.path()).unwrap().0.close().unwrap();
+    drop(open(dir.path()).unwrap());
+    let (index, blocks) = (index_files(dir.path()), damage::blocks_of(&world));
+    for (path, bytes) in &index {
+        for at in (0..bytes.len()).step_by(bytes.len() / 7 + 1).map(Some).chain([None]) {
+            let mut damaged = index.clone();
+            match at {
+                Some(at) => damaged.get_mut(path).unwrap()[at] ^= 1,
+                None => drop(damaged.remove(path)),
+            }
+            put_back(dir.path(), &damaged);
+            // The first run may fail, or end in a panic of fjall.
+            let hides = std::panic::catch_unwind(|| {
+                let (store, _) = open(dir.path()).unwrap();
+                drop(audit::audit(&store.shared, |_| true));
+                blocks.keys().any(|digest| matches!(store.get(digest), Ok(None)))
+            });
+            assert!(!matches!(hides, Ok(true)), "{} at {at:?}", path.display());
+            let (store, found) = open(dir.path()).unwrap();
+            check(&store, found.as_ref(), world.seq, &world.contents());
+        }
+    }
+}
+
+#[test]
+fn scrubbing_finds_a_wrong_count_and_has_all_counted_again() {
+    for references in [0, 2] {
+        let (dir, world) = used();
+        let (mut store, found) = open(dir.path()).unwrap();
+        let (shared, root) = (store.shared.clone(), world.trees[1].snapshot().root());
+        shared.update(&shared.appender(), root, |entry, _| entry.references = references).unwrap();
+        store.blocks().scrub();
+        assert!(wait_until(PATIENCE, || store.blocks().report().scrub.finished == 1));
+        assert_eq!(store.blocks().report().scrub.damaged, 1);
+        assert!(!shared.index().may_remove());
+        store.reclaim().unwrap();
+        assert!(shared.index().may_remove());
+        check(&store, found.as_ref(), world.seq, &world.contents());
+    }
+}
+
+#[test]
+fn a_held_checkpoint_stays_until_the_disk_runs_short() {
+    let (dir, mut world) = used();
+    let (mut store, _) = open(dir.path()).unwrap();
+    let (held, blocks) = (store.blocks().hold().unwrap(), damage::blocks_of(&world));
+    assert_eq!(held.seq(), world.seq);
+    advance(&mut world, &mut store, 40);
+    assert!(blocks.keys().all(|digest| held.read(digest).is_ok()));
+    store.blocks().set_disk_short(true);
+    advance(&mut world, &mut store, 2);
+    assert!(blocks.keys().any(|digest| held.read(digest).is_err()));
+}
+
+#[test]
+fn a_transfer_keeps_its_blocks_over_a_crash_until_another_checkpoint_is_stored() {
+    let (dir, mut world) = used();
+    let mut other = Tree::new();
+    (0..100_u8).for_each(|n| other.insert(&[n], vec![n; 2000]));
+    let fetched = other.seal();
+    let (mut store, _) = open(dir.path()).unwrap();
+    let blocks = store.blocks();
+    blocks.hold_until(1000);
+    fetched.added.iter().for_each(|block| blocks.keep_fetched(block));
+    assert!(!blocks.has_subtree(&fetched.root));
+    blocks.note_subtree(&fetched.root);
+    assert!(wait_until(PATIENCE, || blocks.has_subtree(&fetched.root)));
+    store.reclaim().unwrap();
+    drop(store);
+
+    let (mut store, _) = open(dir.path()).unwrap();
+    while store.reclaim().unwrap() {}
+    let blocks = store.blocks();
+    assert!(fetched.added.iter().all(|block| blocks.has(&block.digest)));
+    assert!(blocks.has_subtree(&fetched.root));
+    advance(&mut world, &mut store, 2);
+    assert!(!blocks.has(&fetched.added[50].digest) && !blocks.has_subtree(&fetched.root));
+    let root = world.trees[1].snapshot().root();
+    assert!(blocks.has_subtree(&root));
+    blocks.distrust(&Digest([3; 32]));
+    assert!(!blocks.has_subtree(&root));
+}
+
+#[test]
+fn more_damage_than_is_remembered_is_repaired() {
+    let (dir, mut world) = after(0);
+    let among_others = DataOptions { others: true, ..options() };
+    let mut store = data::open(dir.path(), &IDENTITY, &among_others).unwrap().store;
+    for n in 0..2 * damaged::REMEMBERED_MAX {
+        world.trees[1].insert(&n.to_be_bytes(), n.to_be_bytes().repeat(100));
+    }
+    world.write(&mut store).unwrap();
+    let (intact, mut reports) = (damage::blocks_of(&world), store.take_damaged().unwrap());
+    for (path, bytes) in image(dir.path()).iter().filter(|(_, bytes)| bytes.len() > 10_000) {
+        fs::write(path, vec![0; bytes.len()]).unwrap();
+    }
+    let lost = intact.keys().filter(|digest| store.get(digest).is_err()).count();
+    assert!(lost > damaged::REMEMBERED_MAX && store.contents().damaged == damaged::REMEMBERED_MAX);
+    let blocks = store.blocks();
+    assert!(wait_until(PATIENCE, || {
+        blocks.repeat_repairs();
+        damage::drain(&mut reports).iter().for_each(|digest| blocks.keep_fetched(&intact[digest]));
+        store.reclaim().unwrap();
+        blocks.report().scrub.finished > 0 && store.contents().damaged == 0
+    }));
+    check(&store, store.newest.as_ref(), world.seq, &world.contents());
+}
