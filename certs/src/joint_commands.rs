@@ -84,10 +84,11 @@ pub(crate) struct Found {
     /// Maximum number of files
     #[arg(long, default_value = "16M", value_parser = parse_count)]
     inodes: u64,
-    /// Maximum size of names, attributes and other records in the memory of each replica. Its
-    /// process takes up to three times as much
-    #[arg(long, default_value = "1G", value_parser = parse_bytes)]
-    memory: u64,
+    /// Maximum size of metadata: names, attributes and other records. They take up to three
+    /// times as much of each replica's disk, and with release 0.2.0 of its memory [default:
+    /// derived from capacity and inodes, 12G with their defaults; 1G below level 3]
+    #[arg(long, value_parser = parse_bytes)]
+    memory: Option<u64>,
     /// The level at which the cluster begins: 2 if a founder has release 0.2.0 [default: the
     /// newest]
     #[arg(long)]
@@ -100,9 +101,9 @@ impl Found {
     pub(crate) fn run(self) -> anyhow::Result<()> {
         let Machine { dir, days } = &self.machine;
         let mut founding = Founding::named(&self.name);
-        (founding.durability, founding.memory_bytes) = (self.durability, self.memory);
+        (founding.durability, founding.level) = (self.durability, self.level);
         (founding.capacity_bytes, founding.capacity_inodes) = (self.capacity, self.inodes);
-        founding.level = self.level;
+        founding.memory_bytes = self.memory.unwrap_or_else(|| founding.metadata_bound(dir));
         joint::found(dir, &founding, &self.members, *days).context("no cluster was founded")?;
         show(dir)?;
         if dir.join("replica.key").exists() {
@@ -205,7 +206,7 @@ pub(crate) fn show(dir: &Path) -> anyhow::Result<()> {
     println!("joint cluster {:?} {}", file.name, file.id);
     println!("  {} replicas, {} of them may be faulty", cluster.n(), cluster.f());
     println!(
-        "  founded with durability {}, {} bytes, {} inodes, {} bytes of memory",
+        "  founded with durability {}, {} bytes, {} inodes, {} bytes of metadata",
         file.durability,
         file.capacity_bytes,
         file.capacity_inodes,

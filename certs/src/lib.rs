@@ -37,7 +37,7 @@ pub use authority::{Authority, BACKDATING, Key, Period, Subject};
 pub use client_ids::allotted_id;
 pub use deprecated::*;
 pub use error::CertsError;
-pub use plan::ClusterPlan;
+pub use plan::{ClusterPlan, metadata_bound};
 
 /// Maximum number of days for which a certificate is valid.
 pub const DAYS_MAX: u32 = 36_500;

@@ -12,8 +12,8 @@ use std::sync::atomic::AtomicBool;
 use anyhow::{Context as _, bail};
 use bftfs_certs::{
     ClusterPlan, Subject, add_client, cluster_path, finish_new_ca, former_cluster_path,
-    init_with_hosts, leaf_paths, make_client, new_ca, renew, renew_id, renew_id_at_level,
-    replace_key, replace_replica, subjects,
+    init_with_hosts, leaf_paths, make_client, metadata_bound, new_ca, renew, renew_id,
+    renew_id_at_level, replace_key, replace_replica, subjects,
 };
 use bftfs_net::cluster_file::{ClusterFile, Durability, parse_bytes};
 use bftfs_net::hosts::{Hosts, Machine, Place};
@@ -79,10 +79,11 @@ enum Command {
         /// Maximum number of files
         #[arg(long, default_value = "16M", value_parser = parse_count)]
         inodes: u64,
-        /// Maximum size of names, attributes and other records in the memory of each replica. Its
-        /// process takes up to three times as much
-        #[arg(long, default_value = "1G", value_parser = parse_bytes)]
-        memory: u64,
+        /// Maximum size of metadata: names, attributes and other records. They take up to three
+        /// times as much of each replica's disk, and with release 0.2.0 of its memory [default:
+        /// derived from capacity and inodes, 12G with their defaults; 1G below level 3]
+        #[arg(long, value_parser = parse_bytes)]
+        memory: Option<u64>,
         /// The level at which the cluster begins. Programs of a lower one cannot take part
         #[arg(long, default_value_t = LEVEL)]
         level: u32,
@@ -232,9 +233,9 @@ fn run_other(command: Command) -> anyhow::Result<()> {
             port,
             durability,
             days,
-            capacity: capacity_bytes,
-            inodes: capacity_inodes,
-            memory: memory_bytes,
+            capacity,
+            inodes,
+            memory,
             level,
         } => {
             let plan = ClusterPlan {
@@ -246,9 +247,9 @@ fn run_other(command: Command) -> anyhow::Result<()> {
                 port,
                 durability,
                 days,
-                capacity_bytes,
-                capacity_inodes,
-                memory_bytes,
+                capacity_bytes: capacity,
+                capacity_inodes: inodes,
+                memory_bytes: memory.unwrap_or_else(|| metadata_bound(capacity, inodes, level)),
             };
             let file = init_with_hosts(&plan, level, &names(&hosts, replicas));
             let file = file.context("no cluster was created")?;

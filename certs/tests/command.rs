@@ -33,6 +33,23 @@ fn a_script_is_warned_of_full_access() {
 }
 
 #[test]
+fn the_bound_on_metadata_follows_the_capacity_from_level_3_on() {
+    for (options, gibibytes) in [
+        ("init", 12),
+        ("init --capacity 100T --inodes 128M", 464),
+        ("init --capacity 200M", 1),
+        ("init --inodes 9223372036854775807", 128),
+        ("init --capacity 100T --level 2", 1),
+        ("init --capacity 100T --memory 2G", 2),
+    ] {
+        let dir = tempfile::tempdir().unwrap();
+        done(dir.path(), &Vec::from_iter(options.split(' ')));
+        let file = bftfs_net::ClusterFile::load(&dir.path().join("cluster.toml")).unwrap();
+        assert_eq!(file.memory_bytes, Some(gibibytes << 30), "{options}");
+    }
+}
+
+#[test]
 fn new_id_names_the_file_that_proves_backups() {
     let dir = tempfile::tempdir().unwrap();
     done(dir.path(), &["init"]);

@@ -32,7 +32,7 @@ pub struct Founding {
     pub capacity_bytes: u64,
     /// Maximum number of files.
     pub capacity_inodes: u64,
-    /// Maximum size of names, attributes and other records in the memory of each replica, in bytes.
+    /// Maximum size of names, attributes and other records, in bytes.
     pub memory_bytes: u64,
     /// The level at which it begins. Programs of a lower one cannot take part. If `None`, that of
     /// the cluster file which the directory has already, or else the newest.
@@ -40,7 +40,7 @@ pub struct Founding {
 }
 
 impl Founding {
-    /// A cluster with the defaults of `bftfs-certs found`.
+    /// A cluster with the defaults of `bftfs-certs found`, but 1 GiB of metadata at any level.
     #[must_use]
     pub fn named(name: &str) -> Self {
         Self {
@@ -51,6 +51,17 @@ impl Founding {
             memory_bytes: 1 << 30,
             level: None,
         }
+    }
+
+    /// The [bound on metadata](crate::metadata_bound) that suits it if it is founded in `dir`.
+    #[must_use]
+    pub fn metadata_bound(&self, dir: &Path) -> u64 {
+        crate::metadata_bound(self.capacity_bytes, self.capacity_inodes, self.first_level(dir))
+    }
+
+    fn first_level(&self, dir: &Path) -> u32 {
+        let founded = || ClusterFile::load(&cluster_path(dir)).ok().filter(ClusterFile::is_joint);
+        self.level.or_else(|| Some(founded()?.level())).unwrap_or(LEVEL)
     }
 }
 
@@ -156,8 +167,7 @@ fn assemble(dir: &Path, founding: &Founding, all: &[Founder]) -> Result<ClusterF
     if capacity.iter().any(|most| *most == 0 || i64::try_from(*most).is_err()) {
         return Err(CertsError::Capacity);
     }
-    let founded = || ClusterFile::load(&cluster_path(dir)).ok().filter(ClusterFile::is_joint);
-    let level = founding.level.or_else(|| Some(founded()?.level())).unwrap_or(LEVEL);
+    let level = founding.first_level(dir);
     if !Feature::JointClusters.holds_at(level) || level > LEVEL {
         return Err(CertsError::JointLevel(level));
     }

@@ -264,6 +264,8 @@ fn founders_choose_the_first_level_and_a_new_id_has_level_2() {
     }
     let (older, newest) = (all.found("east", &at("2")), all.found("west", &files));
     assert_eq!(["east", "west"].map(|name| all.cluster(name).level()), [2, 3]);
+    let bounds = ["east", "west"].map(|name| all.cluster(name).memory_bytes);
+    assert_eq!(bounds, [Some(1 << 30), Some(12 << 30)]);
     assert_ne!(older, newest, "founders notice that they differ");
     assert_eq!(all.found("east", &files), older, "a repetition keeps the level");
     assert!(done(&all.dir("west"), &["show"]).contains("begins at level 3"));
