@@ -79,6 +79,13 @@ build_byzantine() {
         release --features bftfs-node/byzantine --bin bftfs-node-byzantine "$@"
 }
 
+# Puts garage into PATH if it can be had. A program that needs it says what to install otherwise.
+get_garage() {
+    need_rust
+    "$root/scripts/tools" "$target/tools" garage >&2 || true
+    PATH=$target/tools/bin:$PATH
+}
+
 # run_bench ARGUMENT...: builds the programs and becomes bftfs-bench.
 run_bench() {
     build_programs

@@ -28,12 +28,13 @@ jobs:
         with:
           components: rustfmt, clippy
       - uses: Swatinem/rust-cache@v2
+      - uses: mamba-org/setup-micromamba@v2 # scripts/tools gets garage with it
       # Mounts and packages need root, and root needs the toolchain of this user.
       - run: sudo --preserve-env=CI,PATH,HOME,CARGO_HOME,RUSTUP_HOME .ci/run
   long:
     if: github.event_name == 'schedule' || github.event_name == 'workflow_dispatch'
     runs-on: ubuntu-24.04
-    timeout-minutes: 300
+    timeout-minutes: 360
     strategy:
       fail-fast: false
       matrix:
@@ -45,6 +46,7 @@ jobs:
       - uses: dtolnay/rust-toolchain@1.95
         with:
           components: rustfmt, clippy
+      - uses: mamba-org/setup-micromamba@v2 # scripts/tools gets garage with it
       - run: sudo --preserve-env=CI,PATH,HOME,CARGO_HOME,RUSTUP_HOME .ci/run --long "$PART"
         env:
           PART: ${{ matrix.part }}

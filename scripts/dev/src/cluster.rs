@@ -332,7 +332,10 @@ impl DevCluster {
         node.arg("--id").arg(id.to_string());
         node.arg("--cert").arg(folder.join("replica.crt"));
         node.arg("--key").arg(folder.join("replica.key"));
-        node.arg("--data").arg(folder.join("data"));
+        node.arg("--data").arg(self.data_dir(id));
+        if verb == "run" {
+            node.args(self.options(id).lines());
+        }
         node.envs(self.settings.log.iter().map(|log| ("RUST_LOG", log)));
         Ok(node)
     }
@@ -378,7 +381,7 @@ impl DevCluster {
     /// The status socket of replica `id`.
     #[must_use]
     pub fn socket(&self, id: u32) -> PathBuf {
-        self.replica_dir(id).join("data").join("status.sock")
+        self.data_dir(id).join("status.sock")
     }
 }
 

@@ -8,12 +8,13 @@
 //!
 //! ```text
 //! DIR/cluster.toml  ca.crt  ca.key  client-NAME/{client.crt,client.key}  dev.json
-//! DIR/replica-N/{replica.crt,replica.key}  data/  pid  log  [programs]
+//! DIR/replica-N/{replica.crt,replica.key}  data/  pid  log  [programs]  [options]
 //! DIR/mounts/N/{point,stats.sock}          pid  log
 //! ```
 
 mod binaries;
 mod cluster;
+mod garage;
 pub mod harness;
 pub mod interrupt;
 pub mod lies;
@@ -29,11 +30,12 @@ mod versions;
 pub use bftfs_net::Durability;
 pub use binaries::{command, find};
 pub use cluster::{DevCluster, Lie, ReplicaReport, UpOptions};
+pub use garage::{BucketFault, Garage, Proxy};
 pub use log_pipe::LogPipe;
 pub use mount::{MountGuard, MountMode, MountRequest, is_mounted, unmount};
 pub use ports::free_ports;
 pub use process::{Daemon, cpu_time, wait_until};
-pub use status::{Counters, query};
+pub use status::{ColdStatus, Counters, query};
 
 /// Prints a line. Whoever does not read to the end, as head(1), ends nothing: there may be a
 /// cluster to stop, and a report to write.

@@ -37,7 +37,26 @@ pub struct Counters {
     pub other: Map<String, Value>,
 }
 
+/// What a replica says of its cold packs.
+#[derive(Clone, Debug, Deserialize)]
+pub struct ColdStatus {
+    /// Packs in the bucket.
+    pub packs: u64,
+    /// Their size.
+    pub bytes: u64,
+    /// Size of the full packs that are still local.
+    pub waiting_bytes: u64,
+    /// Why the bucket cannot be used now.
+    pub problem: Option<String>,
+}
+
 impl Counters {
+    /// The cold packs of a replica. Fails unless it runs with `--cold`.
+    pub fn cold(&self) -> Result<ColdStatus> {
+        let cold = self.other.get("store").map_or(&Value::Null, |store| &store["cold"]);
+        ColdStatus::deserialize(cold).context("the status does not tell of cold packs")
+    }
+
     /// The operations that the replicas executed for a mount, ordered or as fast reads.
     #[must_use]
     pub fn operations(&self) -> Option<u64> {

@@ -75,6 +75,30 @@ impl DevCluster {
         Ok(admin)
     }
 
+    /// The data directory of replica `id`.
+    #[must_use]
+    pub fn data_dir(&self, id: u32) -> PathBuf {
+        self.replica_dir(id).join("data")
+    }
+
+    /// Gives `bftfs-node run` of replica `id` these further options, from its next start on.
+    pub fn set_options(&self, id: u32, options: &[&str]) -> Result<()> {
+        Ok(fs::write(self.replica_dir(id).join("options"), options.join("\n"))?)
+    }
+
+    /// Those options, one on each line.
+    pub(super) fn options(&self, id: u32) -> String {
+        fs::read_to_string(self.replica_dir(id).join("options")).unwrap_or_default()
+    }
+
+    /// The command that adds a backup to the directory `to`, beside replica `id`.
+    pub fn backup_command(&self, id: u32, to: &Path) -> Result<Command> {
+        let mut backup = self.program(id, "bftfs-node", None)?;
+        backup.args(["backup", "--cluster"]).arg(self.cluster_file());
+        backup.arg("--data").arg(self.data_dir(id)).arg("--to").arg(to);
+        Ok(backup)
+    }
+
     /// The counters of replica `id`.
     ///
     /// # Errors
