@@ -1,9 +1,10 @@
 //! Four or five replicas and three mounts on a testbed, run with the commands that users have.
 //!
 //! ```text
-//! DIR/keys/  testbed/  etc/HOST/  data/HOST/  mnt/NAME/  logs/HOST.log
+//! DIR/keys/  testbed/  etc/HOST/  data/HOST/  mnt/NAME/  logs/HOST.log  [garage/]
 //! ```
 
+mod buckets;
 mod keys;
 mod members;
 mod past;
@@ -25,6 +26,8 @@ use parking_lot::{Mutex, MutexGuard, RwLock};
 use rustix::mount::UnmountFlags;
 use rustix::process::{Pid, Signal, kill_process};
 
+use self::buckets::Buckets;
+pub(crate) use self::buckets::{BucketUse, COLD};
 use crate::history::{Clock, Effect, MOUNTS, Micros};
 
 /// The hosts on which the replicas begin.
@@ -55,6 +58,7 @@ pub(crate) struct Cluster {
     pub(crate) old: Option<PathBuf>,
     /// Whether several organisations own it.
     is_joint: bool,
+    buckets: Option<Buckets>,
     testbed: Mutex<Testbed>,
     /// The host of each replica, in the order of their ids.
     members: Mutex<Vec<&'static str>>,
@@ -75,6 +79,7 @@ impl Cluster {
         old: Option<PathBuf>,
         clock: Clock,
         is_joint: bool,
+        is_cold: bool,
     ) -> Result<Self> {
         let testbed = Testbed::start_with(&dir.join("testbed"), GOOD_LINK, Isolation::Network)?;
         fs::create_dir(dir.join("logs"))?;
@@ -87,6 +92,7 @@ impl Cluster {
             programs: programs.to_owned(),
             old,
             is_joint,
+            buckets: is_cold.then(|| Buckets::start(dir, &testbed)).transpose()?,
             testbed: Mutex::new(testbed),
             members: Mutex::new(REPLICAS.to_vec()),
             processes: Mutex::default(),
@@ -168,12 +174,14 @@ impl Cluster {
     }
 
     pub(crate) fn start_replica(&self, host: &'static str) -> Result<()> {
-        self.spawn(host, self.node(&["run"], host))
+        let mut command = self.node(&["run"], host);
+        command.args(self.store_options(host));
+        self.spawn(host, command)
     }
 
     pub(crate) fn start_liar(&self, host: &'static str, role: &str) -> Result<()> {
         let mut command = self.program(LIAR, &["run", "--byzantine", role]);
-        command.args(self.node(&[], host).get_args());
+        command.args(self.node(&[], host).get_args()).args(self.store_options(host));
         self.spawn(host, command)
     }
 
@@ -280,7 +288,8 @@ impl Cluster {
     fn format(&self, command: &[&str]) -> Result<()> {
         fs::create_dir(self.dir.join("data"))?;
         let hosts = self.members();
-        for host in &hosts {
+        for (id, host) in hosts.iter().enumerate() {
+            self.offer_bucket(host, id)?;
             let mut format = self.program_of(REPLICAS[0], "bftfs-node", command);
             format.args(self.node(&[], host).get_args());
             self.run(host, format)?;

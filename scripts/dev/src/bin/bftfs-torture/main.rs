@@ -20,11 +20,11 @@ use std::time::{Duration, SystemTime};
 use std::{env, fs, io, thread};
 
 use anyhow::{Context as _, Result, ensure};
-use bftfs_dev::{find, say};
+use bftfs_dev::{Garage, find, say};
 use clap::{Parser, Subcommand};
 
 use crate::calls::Program;
-use crate::cluster::{Cluster, LIAR};
+use crate::cluster::{BucketUse, Cluster, LIAR};
 use crate::history::{Clock, Micros, SECOND};
 use crate::plan::Temper;
 use crate::report::Report;
@@ -37,7 +37,7 @@ const CANNOT_RUN: u8 = 77;
 /// that programs saw one correct file system. Needs root
 #[derive(Debug, Parser)]
 #[command(name = "bftfs-torture", version)]
-#[command(after_help = "Exit status: 0 passed, 1 failed, 2 wrong usage, 77 not run as root.")]
+#[command(after_help = "Exit status: 0 passed, 1 failed, 2 wrong usage, 77 cannot run here.")]
 struct Cli {
     /// Determines the faults and the choices of the programs, but not their timing [default: any]
     #[arg(long)]
@@ -65,6 +65,10 @@ struct Cli {
     /// Each mount also writes large files, which the others read
     #[arg(long)]
     large: bool,
+    /// As --large, with tiny caches. Two replicas keep their contents on Garage, which fails too,
+    /// and are replaced. Needs the program garage
+    #[arg(long, conflicts_with = "old")]
+    cold: bool,
     /// Where the directory of the run is made. It is kept if the run fails [default: /tmp]
     #[arg(long, value_name = "DIR")]
     dir: Option<PathBuf>,
@@ -94,7 +98,7 @@ fn parse_minutes(text: &str) -> Result<Micros, String> {
 fn main() -> ExitCode {
     let mut cli = Cli::parse();
     let ended = match cli.role.take() {
-        None => isolate(),
+        None => isolate(&cli),
         Some(Role::Inside) => torture(cli),
         Some(Role::Agent { root, scratch, origin }) => {
             let program = Program { root, scratch, clock: Clock { origin } };
@@ -109,9 +113,15 @@ fn main() -> ExitCode {
 
 /// Runs this program again in namespaces for processes and mounts. However this process ends, that
 /// one sees the end of its input and exits, and the kernel removes all that it has started.
-fn isolate() -> Result<ExitCode> {
+fn isolate(cli: &Cli) -> Result<ExitCode> {
     if !rustix::process::geteuid().is_root() {
         eprintln!("bftfs-torture: only root may make the namespaces of a testbed: run it as root");
+        return Ok(CANNOT_RUN.into());
+    }
+    if cli.cold
+        && let Err(error) = Garage::require()
+    {
+        eprintln!("bftfs-torture: {error}");
         return Ok(CANNOT_RUN.into());
     }
     let mut unshare = Command::new("unshare");
@@ -145,13 +155,15 @@ fn torture(cli: Cli) -> Result<ExitCode> {
     };
     let began = humantime::format_rfc3339_millis(SystemTime::now()).to_string();
     let clock = Clock::start();
-    let mut report = Report { seed, began, large: cli.large, ..Report::default() };
-    let ran = Cluster::start(&dir, &programs, old, clock, cli.joint).and_then(|cluster| {
-        let ran =
-            Run::new(&cluster, &mut report, temper).and_then(|mut run| run.torture(cli.minutes));
-        let stopped = cluster.stop();
-        ran.and(stopped)
-    });
+    let (large, cold) = (cli.large || cli.cold, cli.cold.then(BucketUse::default));
+    let mut report = Report { seed, began, large, cold, ..Report::default() };
+    let ran =
+        Cluster::start(&dir, &programs, old, clock, cli.joint, cli.cold).and_then(|cluster| {
+            let ran = Run::new(&cluster, &mut report, temper)
+                .and_then(|mut run| run.torture(cli.minutes));
+            let stopped = cluster.stop();
+            ran.and(stopped)
+        });
     report.seconds = clock.now() / SECOND;
     report.error = ran.err().map(|error| format!("{error:#}"));
     report.passed = report.error.is_none() && report.violations.is_empty();

@@ -96,6 +96,11 @@ impl<'a> Nemesis<'a> {
                 let _quorum = (effect == Effect::Outage).then(|| self.quorum.lock());
                 self.record(fault, effect, || self.take_away(hosts, means, length_ms))
             }
+            Fault::Bucket(host, how) => self.record(fault, Effect::None, || {
+                cluster.disturb_bucket(host, Some(how))?;
+                thread::sleep(Duration::from_millis(length_ms));
+                cluster.disturb_bucket(host, None)
+            }),
             Fault::Lie(host, role) => self.record(fault, Effect::None, || {
                 self.corrupt(host, role)?;
                 thread::sleep(Duration::from_millis(length_ms));

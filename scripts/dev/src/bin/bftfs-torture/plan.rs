@@ -6,12 +6,14 @@
 mod members;
 
 use std::ops::Range;
+use std::time::Duration;
 
 use bftfs_adversary::Role;
+use bftfs_dev::BucketFault;
 use fastrand::Rng;
 use serde::Serialize;
 
-use crate::cluster::{CONFINED, REPLICAS, SPARES};
+use crate::cluster::{COLD, CONFINED, REPLICAS, SPARES};
 use crate::history::MOUNTS;
 use members::Members;
 pub(crate) use members::{Change, Trouble};
@@ -20,6 +22,10 @@ pub(crate) use members::{Change, Trouble};
 const SLOW_START_MS: u64 = 15_000;
 /// The time that is planned for a change of members.
 const CHANGE_MS: u64 = 8000;
+/// The part of a round in which buckets fail, and no replica does.
+const BUCKET_MS: u64 = 15_000;
+/// A replica with cold packs is replaced in the first round, and again after so many.
+const REPLACEMENT_ROUNDS: usize = 5;
 
 /// What happens to replicas.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -59,6 +65,8 @@ pub(crate) enum Fault {
     Logs,
     /// One replica, or more in an outage.
     Replicas(Vec<&'static str>, Means),
+    /// The bucket fails for one replica, which counts as faulty meanwhile.
+    Bucket(&'static str, BucketFault),
     /// A replica plays this role of the adversary.
     Lie(&'static str, &'static str),
     /// The members change. The length is the time for which the trouble lasts after that, or a
@@ -84,15 +92,19 @@ impl Fault {
             Self::Replicas(_, Means::Stop) => "replica stopped",
             Self::Replicas(_, Means::Cut) => "replica cut off",
             Self::Replicas(_, Means::Kill) => "replica killed",
+            Self::Bucket(_, BucketFault::Delay(_)) => "bucket slow",
+            Self::Bucket(_, BucketFault::Error(_)) => "bucket refuses",
+            Self::Bucket(_, BucketFault::WrongBytes) => "bucket sends wrong bytes",
+            Self::Bucket(_, BucketFault::Down) => "bucket down",
             Self::Lie(..) => "replica lies",
             Self::Change { kind, .. } => kind,
         }
     }
 
     /// Whether the round waits for it. Later plans count on a change, and a liar needs work to lie
-    /// about.
+    /// about. Faults of buckets come last in their lane, and would often be cut off.
     pub(crate) fn is_awaited(&self) -> bool {
-        matches!(self, Self::Lie(..) | Self::Change { .. })
+        matches!(self, Self::Bucket(..) | Self::Lie(..) | Self::Change { .. })
     }
 }
 
@@ -110,24 +122,32 @@ pub(crate) type Lane = Vec<Step>;
 #[derive(Debug)]
 pub(crate) struct Planner {
     pub(crate) temper: Temper,
+    is_cold: bool,
+    rounds: usize,
     members: Members,
 }
 
 impl Planner {
-    pub(crate) fn new(temper: Temper) -> Self {
-        Self { temper, members: Members::new() }
+    pub(crate) fn new(temper: Temper, is_cold: bool) -> Self {
+        Self { temper, is_cold, rounds: 0, members: Members::new() }
     }
 
     /// The lanes of the next round, which has this length.
     pub(crate) fn draw(&mut self, random: &mut Rng, round_ms: u64) -> Vec<Lane> {
         let mut lanes = vec![lane(random, round_ms, 4000..8000, mount_fault)];
-        let mut hosts = REPLICAS.to_vec();
-        if self.temper == Temper::Benign {
-            lanes.push(lane(random, round_ms, 4000..10_000, |it| replica_fault(it, &hosts)));
+        let mut hosts = self.members.hosts.clone();
+        let replicas_ms = if self.is_cold { round_ms - BUCKET_MS } else { round_ms };
+        let mut replicas = if self.temper == Temper::Benign {
+            lane(random, replicas_ms, 4000..10_000, |it| replica_fault(it, &hosts))
         } else {
-            lanes.push(self.hostile_lane(random, round_ms));
-            hosts.extend(SPARES);
+            hosts = REPLICAS.into_iter().chain(SPARES).collect();
+            self.hostile_lane(random, replicas_ms)
+        };
+        if self.is_cold {
+            replicas.extend(self.cold_steps(random));
         }
+        lanes.push(replicas);
+        self.rounds += 1;
         lanes.push(lane(random, round_ms, 2000..10_000, |random| replica_link(random, &hosts)));
         // The first trees are copied at once, one of them over the slowest uplink.
         let slow = MOUNTS[random.usize(..CONFINED)];
@@ -141,6 +161,17 @@ impl Planner {
         }
         lanes.push(lane(random, round_ms, 2000..20_000, |_| (Fault::Logs, 5000..25_000)));
         lanes
+    }
+
+    /// Faults of buckets, and perhaps a replacement, which makes the round longer.
+    fn cold_steps(&mut self, random: &mut Rng) -> Lane {
+        let hosts = COLD.map(|id| self.members.hosts[id]);
+        let mut steps = lane(random, BUCKET_MS, 2000..4000, |it| bucket_fault(it, &hosts));
+        if self.rounds.is_multiple_of(REPLACEMENT_ROUNDS) {
+            let fault = self.members.replace(pick(random, &hosts));
+            steps.push(Step { pause_ms: 0, fault, length_ms: 0 });
+        }
+        steps
     }
 
     /// As [`lane`], but a change is only drawn when it is known to fit.
@@ -241,6 +272,13 @@ fn replica_fault(random: &mut Rng, hosts: &[&'static str]) -> (Fault, Range<u64>
     (Fault::Replicas(hosts, pick(random, &MEANS)), lengths_ms)
 }
 
+fn bucket_fault(random: &mut Rng, hosts: &[&'static str]) -> (Fault, Range<u64>) {
+    let slow = BucketFault::Delay(Duration::from_millis(pick(random, &[20, 200, 2000])));
+    let error = BucketFault::Error(pick(random, &[403, 404, 500, 503]));
+    let how = pick(random, &[slow, error, BucketFault::WrongBytes, BucketFault::Down]);
+    (Fault::Bucket(pick(random, hosts), how), 3000..11_000)
+}
+
 fn mount_link(random: &mut Rng, host: &'static str) -> (Fault, Range<u64>) {
     // Congestion control carries about 1 / (delay × √loss). With these pairs that stays well above
     // the 1 Mbit/s of a healthy link.
@@ -265,7 +303,7 @@ mod tests {
     fn a_seed_determines_a_plan_that_fits_its_round() {
         let plan = |seed: u8| {
             let temper = [Temper::Benign, Temper::Hostile, Temper::Changing][usize::from(seed % 3)];
-            Planner::new(temper).draw(&mut Rng::with_seed(seed.into()), 55_000)
+            Planner::new(temper, seed >= 50).draw(&mut Rng::with_seed(seed.into()), 55_000)
         };
         assert_eq!(plan(1), plan(1));
         assert_ne!(plan(1), plan(4));

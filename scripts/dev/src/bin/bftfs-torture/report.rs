@@ -8,7 +8,7 @@ use std::time::Duration;
 use serde::Serialize;
 
 use crate::check::{Breach, Verdict, Violation};
-use crate::cluster::GOOD_LINK;
+use crate::cluster::{BucketUse, GOOD_LINK};
 use crate::history::{Action, Call, Kind, Outcome, SECOND};
 use crate::workload;
 
@@ -43,6 +43,8 @@ pub(crate) struct Report {
     pub(crate) keeps_past: bool,
     /// Whether large files are written.
     pub(crate) large: bool,
+    /// Set if replicas have cold packs.
+    pub(crate) cold: Option<BucketUse>,
     /// Both during the faults.
     pub(crate) removed_snapshots: usize,
     pub(crate) refused_attacks: usize,
@@ -141,6 +143,11 @@ impl fmt::Display for Report {
             writeln!(f, "{removed} snapshots removed, {refused} attacks on retained logs refused")?;
         } else {
             writeln!(f, "snapshots and retention, which need level 3, were not used")?;
+        }
+        if let Some(cold) = self.cold {
+            let (written, read) = (cold.written_bytes >> 20, cold.read_bytes >> 20);
+            write!(f, "bucket: {:?} packs, {written} MiB written, {read} MiB read, ", cold.packs)?;
+            writeln!(f, "{} requests disturbed", cold.disturbed_requests)?;
         }
         writeln!(f, "faults")?;
         for (kind, count) in &self.faults {

@@ -24,6 +24,8 @@ const ROUND: Micros = 55 * SECOND;
 const SESSION_ROUNDS: usize = 6;
 /// In so many rounds, a program has removed a snapshot, whatever faults there were.
 const REMOVAL_ROUNDS: usize = 3;
+/// In so many rounds, a replica has used its bucket during a fault.
+const DISTURBED_ROUNDS: usize = 3;
 
 pub(crate) struct Run<'a> {
     cluster: &'a Cluster,
@@ -58,7 +60,7 @@ impl<'a> Run<'a> {
         let auditors = (0..MOUNTS.len()).map(|mount| Agent::start(cluster, mount));
         let auditors = auditors.collect::<Result<_>>()?;
         let (planner, (planned, calls, episodes, past, kept)) =
-            (Planner::new(temper), Default::default());
+            (Planner::new(temper, report.cold.is_some()), Default::default());
         Ok(Self {
             cluster,
             report,
@@ -102,6 +104,16 @@ impl<'a> Run<'a> {
             ensure!(removes, "no snapshot was removed during the faults");
             ensure!(self.report.refused_attacks > 0, "no attack was refused during the faults");
         }
+        if let Some(cold) = self.report.cold {
+            ensure!(!cold.packs.contains(&0), "a replica never had a cold pack");
+            // Each object is read back once.
+            ensure!(cold.read_bytes > cold.written_bytes, "no cold pack was read");
+            let is_short = self.report.rounds < DISTURBED_ROUNDS;
+            ensure!(
+                cold.disturbed_requests > 0 || is_short,
+                "no fault of the bucket met a request"
+            );
+        }
         let missed = self.planned.iter().filter(|kind| !self.report.faults.contains_key(*kind));
         let missed = Vec::from_iter(missed);
         ensure!(missed.is_empty(), "these faults were planned, and never made: {missed:?}");
@@ -123,13 +135,16 @@ impl<'a> Run<'a> {
         self.work(&round, &lanes, &mut random, self.cluster.clock.now() + length)?;
         self.cluster.ensure_alive()?;
         round.audit(&mut self.auditors)?;
+        if let Some(cold) = &mut self.report.cold {
+            self.cluster.note_bucket_use(cold);
+        }
         if may_keep_locks {
             self.episodes.push(nemesis::unmount(self.cluster, OLD_MOUNT)?);
             self.cluster.mount(OLD_MOUNT)?;
         }
         self.judge()?;
         if self.report.violations.is_empty() {
-            if is_hostile {
+            if is_hostile || self.report.cold.is_some() {
                 self.cluster.ensure_followed()?;
             }
             // Not the confined mount, whose changes all wait.

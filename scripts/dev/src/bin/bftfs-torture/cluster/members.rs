@@ -20,7 +20,7 @@ impl Cluster {
     pub(crate) fn change(&self, change: Change, trouble: Option<Trouble>) -> Result<()> {
         let (before, subject) = (self.members(), change.subject());
         let id = before.iter().position(|host| *host == subject).unwrap_or(before.len());
-        let mut command = self.prepare(change, &id.to_string())?;
+        let mut command = self.prepare(change, id)?;
         // A liar need not answer. Beside an absent replica, one that restarts leaves no quorum.
         let restarts = matches!(change, Change::NewKey(_) | Change::Move { .. });
         if trouble.is_some_and(|trouble| restarts || matches!(trouble, Trouble::Lie(..))) {
@@ -49,7 +49,8 @@ impl Cluster {
     }
 
     /// Does what comes before the command of the administrators, and returns that.
-    fn prepare(&self, change: Change, id: &str) -> Result<Vec<String>> {
+    fn prepare(&self, change: Change, place: usize) -> Result<Vec<String>> {
+        let id = &place.to_string();
         let address = |host| self.address(host).map(|address| format!("--address={address}"));
         let make_key = |host, options: &[&str]| {
             self.make_key(host, id, options).map(|path| format!("--certificate={path}"))
@@ -57,6 +58,7 @@ impl Cluster {
         let set_up = |host| -> Result<String> {
             self.wipe(host)?;
             let certificate = make_key(host, &[&address(host)?])?;
+            self.offer_bucket(host, place)?;
             self.run(host, self.node(&["format"], host))?;
             self.start_replica(host).map(|()| certificate)
         };

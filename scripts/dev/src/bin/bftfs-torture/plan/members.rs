@@ -129,9 +129,7 @@ impl Members {
 
     pub(super) fn change(&mut self, random: &mut Rng) -> Fault {
         let (verb, meanwhile, kind) = self.deal(random);
-        let all = REPLICAS.into_iter().chain(SPARES);
-        let vacant: Vec<_> = all.filter(|host| !self.hosts.contains(host)).collect();
-        let (old, new) = (pick(random, &self.hosts), pick(random, &vacant));
+        let (old, new) = (pick(random, &self.hosts), pick(random, &self.vacant()));
         let change = match verb {
             Verb::Add => Change::Add(new),
             Verb::Remove => Change::Remove(self.hosts[REPLICAS.len()]),
@@ -152,6 +150,17 @@ impl Members {
         };
         change.apply(&mut self.hosts);
         Fault::Change { kind, change, trouble }
+    }
+
+    /// Replaces a replica with cold packs, out of turn.
+    pub(super) fn replace(&mut self, old: &'static str) -> Fault {
+        let change = Change::Replace { old, new: self.vacant()[0] };
+        change.apply(&mut self.hosts);
+        Fault::Change { kind: "cold replica replaced", change, trouble: None }
+    }
+
+    fn vacant(&self) -> Vec<&'static str> {
+        REPLICAS.into_iter().chain(SPARES).filter(|host| !self.hosts.contains(host)).collect()
     }
 
     /// Takes the first card that leaves four or five replicas.
