@@ -64,6 +64,8 @@ enum Command {
     Store(store::Options),
     /// Calls in a large tree beside a small one, and in an old tree beside a new one
     Trees(store::trees::Options),
+    /// Replicas larger than their memory and their disks: many files, copies and cold packs
+    Scale(store::scale::Options),
     /// Cost of snapshots: for other work, to take and read them, and to remove what they keep
     Snapshots(snapshots::Options),
     /// pjdfstest on ext4 and on a mount: POSIX conformance
@@ -106,6 +108,7 @@ fn run(command: Command) -> Result<()> {
         Command::Rehearse(options) => faults::rehearse::run(&options),
         Command::Store(options) => store::run(&options),
         Command::Trees(options) => store::trees::run(&options),
+        Command::Scale(options) => store::scale::run(&options),
         Command::Snapshots(options) => snapshots::run(&options),
         Command::Pjdfstest(options) => pjdfstest::run_both(&options),
         Command::Fsx(options) => fsx::exercise(&options),

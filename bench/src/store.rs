@@ -19,6 +19,7 @@ mod contents;
 mod files;
 pub(crate) mod large;
 mod report;
+pub(crate) mod scale;
 mod start;
 pub(crate) mod testbed;
 pub(crate) mod trees;

@@ -122,7 +122,7 @@ fn bytes<T: From<Vec<u8>>>(text: &str) -> T {
     T::from(text.as_bytes().to_vec())
 }
 
-fn ino(reply: Response) -> Result<Ino> {
+pub(super) fn ino(reply: Response) -> Result<Ino> {
     match reply {
         Response::Attributes(attributes) => Ok(attributes.ino),
         other => unexpected(&other),

@@ -7,10 +7,10 @@ use std::path::{Path, PathBuf};
 use std::time::Instant;
 
 use anyhow::{Context as _, Result, ensure};
-use bftfs_fs::{Ino, ROOT};
+use bftfs_fs::{FileType, Ino, Operation, ROOT, Response};
 use serde::Serialize;
 
-use super::client::Client;
+use super::client::{Client, ino};
 use super::testbed::{Memory, Testbed};
 use crate::fill::{self, Noise};
 use crate::interrupt;
@@ -93,6 +93,27 @@ impl Population {
         Ok(Self { top: client.mkdir(ROOT, TOP)?, files: 0, noise: Noise::new(1) })
     }
 
+    /// Creates the top directory and `files` files through `execute`, one after the other.
+    pub(super) fn made_by(
+        files: usize,
+        mut execute: impl FnMut(Operation) -> Result<Response>,
+    ) -> Result<Self> {
+        let mkdir =
+            |parent, name: String| Operation::Mkdir { parent, name: name.into(), mode: 0o755 };
+        let top = ino(execute(mkdir(ROOT, TOP.into()))?)?;
+        let (population, mut parent) = (Self { top, files, noise: Noise::new(1) }, top);
+        for file in 0..files {
+            if file.is_multiple_of(DIRECTORY_FILES) {
+                parent = ino(execute(mkdir(top, directory_name(file / DIRECTORY_FILES)))?)?;
+            }
+            let (name, kind) = (file_name(file).into(), FileType::Regular);
+            let ino = ino(execute(Operation::Mknod { parent, name, kind, mode: 0o644, rdev: 0 })?)?;
+            let data = population.contents(file).into();
+            execute(Operation::Write { ino, offset: 0, append: false, data })?;
+        }
+        Ok(population)
+    }
+
     pub(super) fn files(&self) -> usize {
         self.files
     }
@@ -129,11 +150,17 @@ impl Population {
     /// created again come last: in the state they are adjacent, in the order of their creation.
     pub(super) fn some_files(&self, client: &Client, count: usize) -> Result<Vec<Ino>> {
         let count = count.min(self.files);
-        let file = |number: usize| {
-            let parent = client.lookup(self.top, &directory_name(number / DIRECTORY_FILES))?;
-            client.lookup(parent, &file_name(number))
-        };
-        spread(self.files).skip(self.files - count).map(file).collect()
+        spread(self.files).skip(self.files - count).map(|file| self.find(client, file)).collect()
+    }
+
+    /// Looks up the files of the first [sample](Self::sample), and their directories.
+    pub(super) fn look_up(&self, client: &Client, count: usize) -> Result<()> {
+        self.sample(0, count).try_for_each(|file| self.find(client, file).map(drop))
+    }
+
+    fn find(&self, client: &Client, file: usize) -> Result<Ino> {
+        let parent = client.lookup(self.top, &directory_name(file / DIRECTORY_FILES))?;
+        client.lookup(parent, &file_name(file))
     }
 
     /// Returns at most `count` files. Each round has different ones, as long as there are enough.

@@ -68,7 +68,7 @@ fn write_tail(testbed: &Testbed, file: Ino, contents: &[u8]) -> Result<()> {
 }
 
 /// Ends the replica. Returns the seconds that this took.
-fn end(testbed: &Testbed, signal: Signal) -> Result<f64> {
+pub(super) fn end(testbed: &Testbed, signal: Signal) -> Result<f64> {
     let (process, start) = (testbed.process()?, Instant::now());
     process.signal(signal)?;
     while !process.ended_within(Duration::from_millis(100)) {
@@ -79,7 +79,7 @@ fn end(testbed: &Testbed, signal: Signal) -> Result<f64> {
 }
 
 /// Starts the replica. Returns the seconds until a client had an answer.
-fn start(testbed: &Testbed) -> Result<f64> {
+pub(super) fn start(testbed: &Testbed) -> Result<f64> {
     let start = Instant::now();
     testbed.start()?;
     let client: Client = testbed.client()?;

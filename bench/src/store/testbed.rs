@@ -108,6 +108,13 @@ impl Testbed {
 
     /// The same with the `bftfs-node` of a folder, and its `bftfs-mount` if it has one.
     pub(crate) fn with_programs(plan: &Plan, folder: Option<&Path>) -> Result<Self> {
+        let mut testbed = Self::unmounted(plan, folder)?;
+        testbed.remount()?;
+        Ok(testbed)
+    }
+
+    /// The same without a mount, until [`Self::remount`].
+    pub(super) fn unmounted(plan: &Plan, folder: Option<&Path>) -> Result<Self> {
         let cluster = DevCluster::temporary(&plan.parent, |options| UpOptions {
             replicas: plan.replicas,
             durability: plan.durability,
@@ -117,8 +124,16 @@ impl Testbed {
         })?;
         let programs = folder.filter(|it| it.join("bftfs-mount").is_file()).map(Path::to_owned);
         let options = MountRequest { programs, ..cluster.mount_request("mnt", plan.mode)? };
-        let mount = Some(cluster.mount(&options)?);
-        Ok(Self { mount, space: FreeSpace::of(cluster.dir()), cluster, options })
+        Ok(Self { mount: None, space: FreeSpace::of(cluster.dir()), cluster, options })
+    }
+
+    /// Takes effect with the next mount.
+    pub(super) fn add_mount_option(&mut self, option: &str) {
+        self.options.extra.extend(["-o", option].map(str::to_owned));
+    }
+
+    pub(super) fn cluster(&self) -> &DevCluster {
+        &self.cluster
     }
 
     /// Returns the mount point.

@@ -1,0 +1,147 @@
+//! Replicas that are larger than their memory and their disks.
+
+mod cold;
+mod copies;
+mod seed;
+
+use std::time::Duration;
+
+use anyhow::{Result, ensure};
+use bftfs_dev::{Durability, Garage, MountMode};
+use bftfs_net::input::parse_duration;
+use clap::{Args, ValueEnum};
+use rustix::process::Signal;
+use serde::Serialize;
+
+use super::files::{self, DIRECTORY_FILES, Op, Population};
+use super::start;
+use super::testbed::{Plan, Testbed};
+use crate::figure::{self, Figure, compare_quantities, compare_steps, timed, up_to};
+use crate::{output, procstat};
+
+const NOTES: &str = "Peak bytes are resident memory. bench/README.md describes the rows.";
+const COSTS: [&str; 3] = ["wall seconds", "CPU seconds", "peak bytes"];
+const FILES_MAX: u64 = 1_000_000_000;
+const MEBIBYTES_MAX: u64 = 1 << 24;
+
+/// Options of `bftfs-bench scale`.
+#[derive(Debug, Args, Serialize)]
+pub(crate) struct Options {
+    /// The parts to measure; all by default
+    #[arg(long, value_name = "PART,PART", value_delimiter = ',')]
+    only: Vec<Part>,
+    /// Interleaved runs; medians are reported. `contents` has one
+    #[arg(long, default_value_t = 3, value_parser = up_to(1000))]
+    runs: usize,
+    /// Lookups, calls or changes in a run
+    #[arg(long, value_name = "N", default_value_t = 1000, value_parser = up_to(100_000))]
+    sample: usize,
+    /// files: their number; the bases have a hundredth and a thousandth
+    #[arg(long, value_name = "N", default_value_t = 10_000_000, value_parser = up_to(FILES_MAX))]
+    files: usize,
+    /// changes: the number of files; the base has a tenth
+    #[arg(long, value_name = "N", default_value_t = 1_000_000, value_parser = up_to(FILES_MAX))]
+    changed_among: usize,
+    /// contents: their size; the base has a quarter. The disk needs five times as much
+    #[arg(long, value_name = "MIB", default_value_t = 8192, value_parser = up_to(MEBIBYTES_MAX))]
+    contents: usize,
+    /// cold: the size of the file. The disk needs twelve times as much
+    #[arg(long, value_name = "MIB", default_value_t = 512, value_parser = up_to(MEBIBYTES_MAX))]
+    cold_contents: usize,
+    /// cold: the time that is added to each request to the bucket
+    #[arg(long, value_name = "TIME", default_value = "20ms", value_parser = parse_duration)]
+    delay: Duration,
+    #[command(flatten)]
+    #[serde(flatten)]
+    paths: output::RunPaths,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, ValueEnum)]
+#[serde(rename_all = "lowercase")]
+enum Part {
+    /// Memory, start, lookups and calls of one replica with many files
+    Files,
+    /// State transfer and backup after a few changes among many files
+    Changes,
+    /// Memory while contents are written, transferred and backed up
+    Contents,
+    /// Reads from a bucket beside reads from local packs. Needs the program garage
+    Cold,
+}
+
+impl Options {
+    fn plan(&self, replicas: u32, durability: Durability) -> Plan {
+        Plan { parent: self.paths.dir.clone(), replicas, durability, mode: MountMode::default() }
+    }
+
+    /// An unmounted cluster with a checkpoint of so many files. Its mount will cache nothing.
+    fn populated(&self, replicas: u32, files: usize) -> Result<(Testbed, Population)> {
+        let mut testbed = Testbed::unmounted(&self.plan(replicas, Durability::Replicated), None)?;
+        testbed.add_mount_option("cache=none");
+        let population = seed::populate(&testbed, files.next_multiple_of(DIRECTORY_FILES))?;
+        testbed.settle(&testbed.client()?)?;
+        Ok((testbed, population))
+    }
+
+    fn check_sample(&self, files: usize) -> Result<()> {
+        ensure!(self.sample <= files, "a base has only {files} files: lower --sample");
+        Ok(())
+    }
+}
+
+/// Runs the benchmark, prints its table and writes its file.
+///
+/// # Errors
+/// If something cannot be set up, or a call fails. What was measured until then is reported.
+pub(crate) fn run(options: &Options) -> Result<()> {
+    options.paths.check()?;
+    let parts = if options.only.is_empty() { Part::value_variants() } else { &options.only };
+    if parts.contains(&Part::Cold) {
+        Garage::require()?;
+    }
+    let mut figures = Vec::new();
+    let outcome = parts.iter().try_for_each(|part| match part {
+        Part::Files => many_files(options, &mut figures),
+        Part::Changes => copies::after_changes(options).map(|new| figures.extend(new)),
+        Part::Contents => copies::of_contents(options).map(|new| figures.extend(new)),
+        Part::Cold => cold::measure(options).map(|new| figures.extend(new)),
+    });
+    figure::report(&figures, NOTES, options, &options.paths)?;
+    outcome
+}
+
+fn cases(trees: &[(Testbed, Population); 2]) -> [String; 2] {
+    trees.each_ref().map(|(_, population)| format!("{} files", population.files()))
+}
+
+fn many_files(options: &Options, figures: &mut Vec<Figure>) -> Result<()> {
+    let Options { files, sample, runs, .. } = *options;
+    options.check_sample(files / 1000)?;
+    let mut trees = [options.populated(1, files / 100)?, options.populated(1, files)?];
+    let steps = ["start", "first lookups", "warm lookups"];
+    figures.extend(compare_quantities(steps, COSTS, &cases(&trees), runs, |_, case| {
+        let (testbed, population) = &trees[case];
+        start::end(testbed, Signal::TERM)?;
+        let started = [start::start(testbed)?, procstat::cpu_time(&testbed.pids())?.as_secs_f64()];
+        let client = testbed.client()?;
+        let lookups = || timed(&testbed.pids(), || population.look_up(&client, sample));
+        let costs = |[wall, cpu]: [f64; 2]| peak(testbed.pid()?).map(|peak| [wall, cpu, peak]);
+        Ok(vec![costs(started)?, costs(lookups()?)?, costs(lookups()?)?])
+    })?);
+
+    trees[0] = options.populated(1, files / 1000)?;
+    trees.iter_mut().try_for_each(|(testbed, _)| testbed.remount())?;
+    figures.extend(compare_steps(Op::ALL.map(Op::name), &cases(&trees), runs, |run, case| {
+        let (testbed, population) = &trees[case];
+        // The lookups have warmed the first sample.
+        let calls = |op| files::rate(testbed, population, op, population.sample(1 + run, sample));
+        Op::ALL.into_iter().map(|op| timed(&testbed.pids(), || calls(op).map(drop))).collect()
+    })?);
+    let memory = |_, case: usize| Ok(vec![[peak(trees[case].0.pid()?)?]]);
+    figures.extend(compare_quantities(["all calls"], ["peak bytes"], &cases(&trees), 1, memory)?);
+    Ok(())
+}
+
+fn peak(pid: u32) -> Result<f64> {
+    Ok(procstat::memory(pid)?.1 as f64)
+}

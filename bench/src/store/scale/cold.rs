@@ -1,0 +1,108 @@
+//! A cluster whose replicas all keep their contents on Garage, beside one with local packs.
+
+use std::fs::{self, File};
+use std::os::unix::fs::FileExt as _;
+use std::thread;
+use std::time::{Duration, Instant};
+
+use anyhow::{Result, ensure};
+use bftfs_dev::{BucketFault, Durability, Garage, MountMode};
+
+use super::Options;
+use crate::figure::{Figure, compare_quantities};
+use crate::sequential::Sequential;
+use crate::store::testbed::Testbed;
+
+const REPLICAS: u32 = 4;
+/// The contents are so many times as large as the local packs, and as the caches.
+const OVERSIZE: usize = 8;
+/// With less, the packs that are not full take too large a part.
+const MEBIBYTES_MIN: usize = 32;
+const TIMEOUT: Duration = Duration::from_hours(1);
+/// Between two small writes, so that they leave the processors to the read.
+const PAUSE: Duration = Duration::from_millis(20);
+
+pub(super) fn measure(options: &Options) -> Result<Vec<Figure>> {
+    let size = options.cold_contents;
+    ensure!(size >= MEBIBYTES_MIN, "--cold-contents must be at least {MEBIBYTES_MIN}");
+    let dir = tempfile::Builder::new().prefix("bftfs-bench-").tempdir_in(&options.paths.dir)?;
+    let garage = Garage::start(&dir.path().join("garage"))?;
+    let (proxy, settings) = (garage.proxy()?, dir.path().join("cold.toml"));
+    fs::write(&settings, garage.settings(&proxy)? + "scrub_rate = 0")?;
+    let flags = [
+        format!("--cache={}", (size / OVERSIZE).min(128)),
+        format!("--pack-size={}", (size / MEBIBYTES_MIN).min(64)),
+        format!("--cold={}", settings.display()),
+    ];
+    let flags = flags.each_ref().map(String::as_str);
+    let mut sites = [filled(options, &flags[..2])?, filled(options, &flags)?];
+    wait_until_cold(&sites[1].0, ((size as u64) << 20) / OVERSIZE as u64)?;
+    proxy.set(Some(BucketFault::Delay(options.delay)));
+
+    let cases = ["local packs".to_owned(), format!("bucket at {:?}", options.delay)];
+    let quantities = ["rate", "mean fsync seconds", "from the bucket per byte"];
+    compare_quantities(["sequential read"], quantities, &cases, options.runs, |_, case| {
+        let (testbed, file) = &mut sites[case];
+        testbed.remount()?;
+        let before = proxy.read_bytes();
+        let (rate, fsync) = read_beside_fsyncs(testbed, file)?;
+        Ok(vec![[rate, fsync, (proxy.read_bytes() - before) as f64 / (size << 20) as f64]])
+    })
+}
+
+fn filled(options: &Options, flags: &[&str]) -> Result<(Testbed, Sequential)> {
+    let mut testbed = Testbed::unmounted(&options.plan(REPLICAS, Durability::Sync), None)?;
+    let bytes = (options.cold_contents as u64) << 20;
+    testbed.space().require(2 * u64::from(REPLICAS) * bytes, "the contents")?;
+    for id in 0..REPLICAS {
+        testbed.cluster().set_options(id, flags)?;
+        testbed.cluster().restart(id)?;
+    }
+    testbed.remount()?;
+    let dir = testbed.point().join("large");
+    fs::create_dir(&dir)?;
+    let file = Sequential::new(&dir, options.cold_contents);
+    file.write()?;
+    testbed.unmount()?;
+    testbed.settle(&testbed.client()?)?;
+    Ok((testbed, file))
+}
+
+/// Makes checkpoints until no replica has more than `local_bytes` of packs on its disk.
+fn wait_until_cold(testbed: &Testbed, local_bytes: u64) -> Result<()> {
+    let (cluster, client, start) = (testbed.cluster(), testbed.client()?, Instant::now());
+    for id in 0..REPLICAS {
+        loop {
+            let files = fs::read_dir(cluster.data_dir(id).join("store"))?.flatten();
+            let bytes: u64 = files.filter_map(|file| Some(file.metadata().ok()?.len())).sum();
+            let cold = cluster.counters(id)?.cold()?;
+            if bytes <= local_bytes && cold.waiting_bytes == 0 {
+                break;
+            }
+            let goes_on = cold.problem.is_none() && start.elapsed() < TIMEOUT;
+            ensure!(goes_on, "replica {id} keeps {bytes} bytes on its disk: {cold:?}");
+            testbed.settle(&client)?;
+        }
+    }
+    Ok(())
+}
+
+/// Returns the rate of the read, and the mean time of another mount's 4 KiB with fsync meanwhile.
+fn read_beside_fsyncs(testbed: &Testbed, file: &Sequential) -> Result<(f64, f64)> {
+    let cluster = testbed.cluster();
+    let other = cluster.mount(&cluster.mount_request("other", MountMode::default())?)?;
+    let small = File::create(other.point().join("small"))?;
+    small.sync_all()?;
+    thread::scope(|scope| {
+        let read = scope.spawn(|| file.read(Duration::MAX));
+        let (mut count, mut waited) = (0_u32, Duration::ZERO);
+        while count == 0 || !read.is_finished() {
+            let start = Instant::now();
+            small.write_all_at(&count.to_le_bytes().repeat(1024), 0)?;
+            small.sync_all()?;
+            (count, waited) = (count + 1, waited + start.elapsed());
+            thread::sleep(PAUSE);
+        }
+        Ok((read.join().expect("it does not panic")?, (waited / count).as_secs_f64()))
+    })
+}
