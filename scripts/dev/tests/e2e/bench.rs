@@ -220,7 +220,7 @@ fn with_tiny_tree(command: &str, arguments: &[&str]) -> Result<(Value, String)> 
 }
 
 /// Runs a benchmark; its report.
-fn run(arguments: &[&str]) -> Result<Value> {
+pub(crate) fn run(arguments: &[&str]) -> Result<Value> {
     Ok(run_and_read(arguments)?.0)
 }
 

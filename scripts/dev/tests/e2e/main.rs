@@ -8,6 +8,7 @@ mod admin;
 mod andrew;
 mod behind;
 mod bench;
+mod cold;
 mod crashes;
 mod custody;
 mod damage;
