@@ -6,6 +6,9 @@ use std::net::{TcpListener, TcpStream};
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
 
+use rustls::pki_types::PrivateKeyDer;
+use rustls::{ServerConfig, ServerConnection, StreamOwned};
+
 use super::*;
 
 const SERVER: &str = "endpoint = 'http://127.0.0.1:1'\nbucket = 'cold'\n\
@@ -137,7 +140,7 @@ fn other_answers_than_no_such_key_prove_no_loss() {
         ("403 Forbidden", "<Code>AccessDenied</Code> Access4711", "AccessDenied"),
         ("500 Error", "<Code>NoSuchKey</Code>", "500"),
         ("307 Elsewhere\r\nlocation: /other", "", "redirects are not followed"),
-        (&*format!("{PARTIAL}\r\ncontent-length: 3").leak(), "abc", "3 of 1000 bytes"),
+        (&*format!("{PARTIAL}\r\ncontent-length: 3").leak(), "abc", "expected 1000 bytes"),
     ] {
         let bucket = served(move |mut stream| write!(stream, "HTTP/1.1 {head}\r\n\r\n{body}"));
         assert_unavailable(bucket.get("tag/1", 0..1000), reason);
@@ -175,4 +178,31 @@ fn closing_ends_present_and_later_calls() {
         assert_unavailable(call.join().unwrap(), "stopping");
     });
     assert_unavailable(bucket.delete("tag/1"), "stopping");
+}
+
+#[test]
+fn a_server_with_tls_is_trusted_only_under_its_authority() {
+    let [own, other] =
+        [(); 2].map(|()| rcgen::generate_simple_self_signed(["127.0.0.1".into()]).unwrap());
+    let key = PrivateKeyDer::Pkcs8(own.signing_key.serialize_der().into());
+    let config = ServerConfig::builder().with_no_client_auth();
+    let config = Arc::new(config.with_single_cert(vec![own.cert.der().clone()], key).unwrap());
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let endpoint = format!("https://{}", listener.local_addr().unwrap());
+    thread::spawn(move || {
+        for stream in listener.incoming().map(Result::unwrap) {
+            let mut tls = StreamOwned::new(ServerConnection::new(config.clone()).unwrap(), stream);
+            BufReader::new(&mut tls).lines().map_while(Result::ok).find(String::is_empty);
+            let _ = tls.write_all(b"HTTP/1.1 204 No Content\r\n\r\n");
+        }
+    });
+    let dir = tempfile::tempdir().unwrap();
+    let text = SERVER.replace("http://127.0.0.1:1", &endpoint) + "ca = 'ca.pem'";
+    let trusting = |pem: &str| {
+        fs::write(dir.path().join("ca.pem"), pem).unwrap();
+        Bucket::open(&ColdSettings::parse(&text, dir.path()).unwrap())
+    };
+    assert_eq!(trusting(&own.cert.pem()).unwrap().delete("tag/1"), Ok(()));
+    assert_unavailable(trusting(&other.cert.pem()).unwrap().delete("tag/1"), "certificate");
+    assert!(format!("{:#}", trusting("").unwrap_err()).contains("has no certificate"));
 }
