@@ -5,7 +5,7 @@ use crate::chain::Proven;
 use crate::config::MESSAGE_STEPS_MAX;
 use crate::engine::To;
 use crate::members::Members;
-use crate::message::{Basis, Message, Succession};
+use crate::message::{Basis, Message, Reply, Succession, Tag};
 use crate::replica::{Fault, is_certificate};
 use crate::types::{Principal, ReplicaId};
 
@@ -30,6 +30,17 @@ impl Client {
         let known = self.cluster.members.generation;
         basis.phase.view().is_none_or(|view| view.epoch() == known)
             || self.has_fault(Fault::MixEpochs)
+    }
+
+    /// Such a reply is no vote. It may still bring the ordered answer that a quorum has agreed on.
+    pub(super) fn on_reply_of_other_epoch(&mut self, Reply { tag, answer, .. }: Reply) {
+        let call = self.calls.get(&tag).filter(|_| matches!(tag, Tag::Ordered(..)));
+        match call.and_then(|call| call.answer).zip(answer) {
+            Some((agreed, answer)) if answer.digest(&self.cluster.id) == agreed => {
+                self.finish(tag, answer);
+            }
+            _ => self.retry_soon(tag),
+        }
     }
 
     /// Takes over later members that are proven. Answers of the former epoch do not count any more,

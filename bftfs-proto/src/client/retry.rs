@@ -33,9 +33,9 @@ pub(super) const BYTE_NANOS_MAX: u64 = 16_000;
 /// The maximum of the whole time, however slow all replicas are.
 pub(super) const REPLIER_NANOS_MAX: u64 = 16_000_000_000;
 
-/// How many times other replicas are asked for a full answer before it counts as lost. The last
-/// time, all are asked. Large answers are kept only in memory: after a power cut, no replica may
-/// have the answer.
+/// How many times other replicas are asked for a full answer. The last time, all are asked. Large
+/// answers are kept only in memory, so after a power cut no replica may have one. It counts as lost
+/// once a quorum says so.
 pub(super) const ASKS_MAX: u32 = 4;
 
 const _: () = assert!(READ_NANOS < RETRY_NANOS && RETRY_NANOS < RETRY_NANOS_MAX);
@@ -162,10 +162,14 @@ impl Client {
         }
     }
 
-    /// The agreed answer is missing. Does not wait for a replier that has sent another.
+    /// The agreed answer is missing. Does not wait for a replier that has sent another, nor
+    /// long for the last replicas if a quorum has forgotten it.
     pub(super) fn retry_if_wrong(&mut self, tag: Tag) {
-        if self.calls.get(&tag).is_some_and(has_wrong_answer) {
+        let Some(call) = self.calls.get(&tag) else { return };
+        if has_wrong_answer(call) {
             self.calls.retry_by(tag, self.now);
+        } else if call.asks > ASKS_MAX && call.tally.is_forgotten(&self.cluster) {
+            self.calls.retry_by(tag, self.now.after(RETRY_NANOS));
         }
     }
 
@@ -227,7 +231,13 @@ impl Client {
         if asks > ASKS_MAX {
             return match tag {
                 Tag::Read(..) => self.order_read(tag),
-                Tag::Ordered(..) | Tag::Open(_) => self.finish(tag, Answer::Forgotten),
+                _ if call.tally.is_forgotten(&self.cluster) => self.finish(tag, Answer::Forgotten),
+                // The client may be cut off. Unlike an ASK, a request gets a reply in any case.
+                Tag::Ordered(..) | Tag::Open(_) => {
+                    let request = call.question.message();
+                    self.resend(tag, To::Replicas, request);
+                    self.ask_members(To::Replicas);
+                }
             };
         }
         let fresh = self.cluster.ids().filter(|id| !call.repliers.contains_key(id)).collect();

@@ -232,6 +232,10 @@ fn a_lost_answer_is_given_up_and_frees_its_slot() {
     (0..3).for_each(|by| drop(mount.receive(by, &digest_only())));
     (0..4).for_each(|_| assert_eq!(mount.tick(), [Sent::Ask(ordered(1))]));
     assert!(mount.now.mono.0 < 2 * SECOND, "a small one needs no long pause: {:?}", mount.now.mono);
+    assert_eq!(mount.tick(), [operation(1, b"x")], "silence proves no loss");
+    let Message::Reply(kept) = digest_only() else { unreachable!() };
+    let forgotten = Message::Reply(Reply { size: u32::MAX, ..kept });
+    (0..3).for_each(|by| assert_eq!(mount.receive(by, &forgotten), []));
     assert_eq!(mount.tick(), [Sent::Done(1, Err(Failure::ResultLost))]);
     assert_eq!(mount.submit(2, How::Ordered, b"y"), [operation(2, b"y")]);
 }
