@@ -24,12 +24,19 @@ const RELEASED: SessionId = SessionId(0);
 /// reports.
 pub(crate) fn sessions(tree: &Tree) -> BTreeSet<SessionId> {
     let tables = [table::ORPHAN, table::SESSION_LOCKS, table::SUBSCRIPTION, table::HOLDER];
-    let keys = tables.into_iter().flat_map(|table| {
-        // A key without a session number belongs to the table as a whole.
-        tree.prefix(&[table]).filter_map(|(key, _)| layout::number_of(key.get(..9)?))
-    });
+    let holders = tables.into_iter().flat_map(|table| sessions_in(tree, table));
     let of_replicas = reports(tree).map(|(.., session)| session);
-    keys.map(SessionId).chain(of_replicas).collect()
+    holders.chain(of_replicas).collect()
+}
+
+/// The sessions with which the keys of a table begin. Reads one key of each.
+fn sessions_in(tree: &Tree, table: u8) -> impl Iterator<Item = SessionId> {
+    let from = move |first: u64| {
+        let mut keys = tree.range(&layout::one(table, first), &[table + 1]);
+        // A key without a session number belongs to the table as a whole.
+        keys.find_map(|(key, _)| layout::number_of(key.get(..9)?))
+    };
+    core::iter::successors(from(0), move |last| from(last.checked_add(1)?)).map(SessionId)
 }
 
 /// A closed session whose files and locks are still to be released.
@@ -49,13 +56,7 @@ pub(crate) fn has_garbage(tree: &Tree) -> bool {
 
 /// The sessions that have locks, waits or a custody. One that was closed may still have locks.
 pub(crate) fn lockers(tree: &Tree) -> impl Iterator<Item = SessionId> {
-    let from = |first: u64| {
-        let first = layout::session_locks_key(SessionId(first));
-        let (key, _) = tree.range(&first, &[table::SESSION_LOCKS + 1]).next()?;
-        layout::number_of(key.get(..9)?)
-    };
-    let lockers = core::iter::successors(from(0), move |last| from(last.checked_add(1)?));
-    lockers.map(SessionId).chain(custodians(tree))
+    sessions_in(tree, table::SESSION_LOCKS).chain(custodians(tree))
 }
 
 impl Writer<'_> {

@@ -211,6 +211,7 @@ impl Service for FileSystem {
         // A later sweep would take the locks and files of a new session with the same number.
         while let Some(session) = unswept_session(state) {
             self.session_closed(state, session, Wall(0), &mut Vec::new());
+            state.unload();
         }
         let is_restored = Superblock::of(state).next_number > ROOT.0 + 1;
         if is_restored {
@@ -274,6 +275,7 @@ impl FileSystem {
         approvals::begin(state, approvals::needed(state));
         for session in sessions(state) {
             self.session_closed(state, session, time, &mut Vec::new());
+            state.unload();
         }
     }
 }

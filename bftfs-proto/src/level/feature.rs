@@ -56,6 +56,7 @@ features! {
     3 BlockEdits "A write-back edits each block once, not once for each run.",
     // Storage.
     3 DiskFormat5 "A data directory has format 5, which release 0.2.0 refuses.",
+    3 RecordedMemory "A checkpoint records the memory that the keys of the service take.",
     // These go by the level at which the cluster began.
     2 ComparedSettings "Replicas whose cluster files differ in a setting refuse each other.",
     2 Restores "A cluster can begin with a backup, or with an archive of a higher level.",

@@ -5,6 +5,8 @@ use alloc::collections::BTreeMap;
 use alloc::vec;
 use alloc::vec::Vec;
 
+use bftfs_state::Snapshot;
+
 use crate::auth::Reject;
 use crate::config::Cluster;
 use crate::engine::{Output, Record, Snapshots};
@@ -62,6 +64,11 @@ impl Checkpoints {
     pub(super) fn restore(&mut self, root: StateRoot, certificate: Vec<Checkpoint>) {
         self.own.insert(root.seq, root);
         self.stable = certificate;
+    }
+
+    /// Drops the pages of the checkpoints that are not stored yet.
+    pub(super) fn unload(&mut self) {
+        self.unstored.values_mut().flat_map(|own| &mut own.trees).for_each(Snapshot::unload);
     }
 
     /// The number of unstable checkpoints held.

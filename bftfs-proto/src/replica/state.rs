@@ -5,6 +5,7 @@
 //! reply, and nothing is executed twice (OSDI'99 section 4.1, at-most-once semantics).
 
 mod openings;
+mod paging;
 
 use alloc::collections::BTreeSet;
 use alloc::sync::Arc;
@@ -32,6 +33,7 @@ use crate::types::{ClientId, Object, Seq, SessionId, SlotIndex, Wall};
 
 pub(super) use openings::NewKey;
 use openings::last_opening_in;
+pub(super) use paging::open_service;
 
 /// The recorded time of a session's last use may be out of date by this fraction of the session
 /// timeout, so that not every request rewrites it.
@@ -89,6 +91,8 @@ pub(super) struct State<S> {
     tree: Tree,
     executed: Seq,
     time: Wall,
+    /// [`Tree::loaded_bytes`] when the tree was last unloaded.
+    unloaded_bytes: u64,
     /// The session timeout, in nanoseconds.
     patience: u64,
     /// The nudges of the operations executed since [`Self::begin`].
@@ -150,7 +154,8 @@ impl<S: Service> State<S> {
     }
 
     pub(super) fn genesis(service: S, patience: u64, source: &Arc<dyn Source>) -> Self {
-        let mut tree = Tree::over(source.clone());
+        let new = if source.page_budget().is_some() { Tree::paged } else { Tree::over };
+        let mut tree = new(source.clone());
         let kept = tree.keep_in_memory(service.resident());
         assert!(kept.is_ok(), "an empty tree lacks no value");
         service.genesis(&mut tree);
@@ -177,6 +182,7 @@ impl<S: Service> State<S> {
             tree,
             executed: root.seq,
             time: root.time,
+            unloaded_bytes: 0,
             patience,
             nudges: Vec::new(),
             new_keys: Vec::new(),
@@ -210,6 +216,7 @@ impl<S: Service> State<S> {
         assert!(root.seq > self.executed, "state transfer only goes forward");
         self.sessions = sessions;
         self.tree = tree;
+        self.unloaded_bytes = 0;
         self.executed = root.seq;
         self.time = root.time;
     }

@@ -108,14 +108,17 @@ impl<S: Service> State<S> {
     /// Ends the execution of a batch. If it is the last of an epoch, so ends the key of the replica
     /// that is replaced or removed, from level 2 on. Until here, that replica could sign requests.
     pub(in crate::replica) fn finish(&mut self, cluster: &Cluster) {
-        if self.executed.0.is_multiple_of(cluster.checkpoint_interval)
-            && Feature::FormerReplicas.holds_at(self.service.level(&self.tree))
+        if !self.executed.0.is_multiple_of(cluster.checkpoint_interval) {
+            return;
+        }
+        if Feature::FormerReplicas.holds_at(self.service.level(&self.tree))
             && let Some(change) = self.members(0).and_then(|members| members.last_change())
             && cluster.in_effect(change.former.until) == self.executed
             && change.key != change.former.key
         {
             self.end_key(change.replica.as_client(), self.time);
         }
+        self.record_memory();
     }
 
     /// Closes the sessions of a client, and gives back numbers that were used up at level 1. Lower
