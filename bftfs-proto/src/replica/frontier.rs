@@ -5,6 +5,9 @@
 //!
 //! A newer state is visited from where the last one was left, and then from its start. Otherwise
 //! the first keys could take all the time, if they keep changing.
+//!
+//! The source is told of each page below which nothing is missing. Such a page is not visited
+//! again, for a newer state or after a restart.
 
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
@@ -14,9 +17,16 @@ use bftfs_state::{Children, Digest, Source, block_children};
 /// The way to a block: the number of its tree, and its position on each level.
 type Path = Vec<u16>;
 
-/// A block that is not visited yet.
+/// The work for one input. Looking for a block counts 1.
+const WORK_MAX: usize = 2048;
+/// What reading a page counts.
+const PAGE_WORK: usize = 16;
+/// Places that may wait for blocks at once. One value may fill a whole file.
+const PLACES_MAX: usize = 1024;
+
+/// A block of a tree.
 #[derive(Clone, Copy, Debug)]
-enum Unvisited {
+enum Item {
     Page(Digest),
     Value(Digest),
 }
@@ -25,9 +35,15 @@ enum Unvisited {
 #[derive(Debug, Default)]
 pub(super) struct Frontier {
     /// By whether they are before `start`, and then by their paths.
-    unvisited: BTreeMap<(bool, Path), Unvisited>,
-    /// Missing blocks that are being fetched.
-    awaited: BTreeMap<Digest, Path>,
+    unvisited: BTreeMap<(bool, Path), Item>,
+    /// Missing blocks that are being fetched, each with the places at which it was met.
+    awaited: BTreeMap<Digest, Vec<(Path, Item)>>,
+    /// The number of those places.
+    places: usize,
+    /// Pages that are here, each with the number of its children that are not complete.
+    open: BTreeMap<Path, (Digest, usize)>,
+    /// The work since [`Self::resume`].
+    work: usize,
     start: Path,
     /// The last block that was found missing.
     last: Path,
@@ -38,7 +54,7 @@ impl Frontier {
     pub(super) fn new(roots: &[Digest], earlier: Option<&Self>) -> Self {
         let start = earlier.map(|earlier| earlier.last.clone()).unwrap_or_default();
         let mut frontier = Self { last: start.clone(), start, ..Self::default() };
-        (0..).zip(roots).for_each(|(at, root)| frontier.add(&[], at, Unvisited::Page(*root)));
+        (0..).zip(roots).for_each(|(at, root)| frontier.add(&[], at, Item::Page(*root)));
         frontier
     }
 
@@ -51,54 +67,95 @@ impl Frontier {
         self.awaited.contains_key(digest)
     }
 
-    /// Finds the next block that `source` lacks, and awaits it.
+    /// Allows the work of another input.
+    pub(super) fn resume(&mut self) {
+        self.work = 0;
+    }
+
+    /// Whether that is used up.
+    pub(super) fn is_paused(&self) -> bool {
+        self.work >= WORK_MAX
+    }
+
+    /// Finds the next block that `source` lacks, and awaits it. `None` also if it
+    /// [pauses](Self::is_paused), or blocks have to arrive first.
     pub(super) fn next_missing(&mut self, source: &dyn Source) -> Option<Digest> {
-        loop {
-            let ((_, path), block) = self.unvisited.pop_first()?;
-            let digest = match block {
-                Unvisited::Value(digest) if source.has(&digest) => continue,
-                Unvisited::Value(digest) => digest,
-                Unvisited::Page(digest) => {
-                    let page = source.get(&digest).map(|bytes| block_children(&digest, &bytes));
-                    if let Some(Ok(children)) = page {
-                        self.add_children(source, &path, children);
-                        continue;
-                    }
-                    digest
-                }
-            };
-            if !self.awaits(&digest) {
-                self.last.clone_from(&path);
-                self.awaited.insert(digest, path);
+        while !self.is_paused() && self.places < PLACES_MAX {
+            let ((_, path), item) = self.unvisited.pop_first()?;
+            if self.visit(source, &path, item) {
+                continue;
+            }
+            let (Item::Page(digest) | Item::Value(digest)) = item;
+            let is_new = !self.awaits(&digest);
+            self.places += 1;
+            self.awaited.entry(digest).or_default().push((path.clone(), item));
+            if is_new {
+                self.last = path;
                 return Some(digest);
             }
         }
+        None
+    }
+
+    /// Returns false if the block is missing.
+    fn visit(&mut self, source: &dyn Source, path: &[u16], item: Item) -> bool {
+        self.work += 1;
+        match item {
+            Item::Value(digest) if !source.has(&digest) => return false,
+            Item::Page(digest) if !source.has_subtree(&digest) => {
+                let page = source.get_now(&digest).map(|bytes| block_children(&digest, &bytes));
+                let Some(Ok(children)) = page else { return false };
+                self.work += PAGE_WORK;
+                self.enter(source, path, digest, &children);
+            }
+            Item::Value(_) | Item::Page(_) => self.complete(source, path),
+        }
+        true
     }
 
     /// Awaits a block that was here and is damaged.
     pub(super) fn await_again(&mut self, digest: Digest) {
-        self.awaited.insert(digest, Path::new());
+        self.awaited.entry(digest).or_default();
     }
 
-    /// An awaited block with these children has arrived.
-    pub(super) fn arrived(&mut self, source: &dyn Source, digest: &Digest, children: Children) {
-        if let Some(path) = self.awaited.remove(digest) {
-            self.add_children(source, &path, children);
-        }
-    }
-
-    fn add_children(&mut self, source: &dyn Source, parent: &[u16], children: Children) {
-        let are_pages = matches!(children, Children::Pages(_));
-        for (at, digest) in (0..).zip(children.into_digests()) {
-            if are_pages {
-                self.add(parent, at, Unvisited::Page(digest));
-            } else if !source.has(&digest) {
-                self.add(parent, at, Unvisited::Value(digest));
+    /// An awaited block with these children has arrived, and is kept in `source`.
+    pub(super) fn arrived(&mut self, source: &dyn Source, digest: &Digest, children: &Children) {
+        for (path, item) in self.awaited.remove(digest).unwrap_or_default() {
+            self.places -= 1;
+            match item {
+                Item::Page(_) => self.enter(source, &path, *digest, children),
+                Item::Value(_) => self.complete(source, &path),
             }
         }
     }
 
-    fn add(&mut self, parent: &[u16], at: u16, block: Unvisited) {
+    fn enter(&mut self, source: &dyn Source, path: &[u16], page: Digest, children: &Children) {
+        let (Children::Pages(digests) | Children::Values(digests)) = children;
+        if digests.is_empty() {
+            source.note_subtree(&page);
+            return self.complete(source, path);
+        }
+        let item = if matches!(children, Children::Pages(_)) { Item::Page } else { Item::Value };
+        self.open.insert(path.to_vec(), (page, digests.len()));
+        (0..).zip(digests).for_each(|(at, digest)| self.add(path, at, item(*digest)));
+    }
+
+    /// Nothing is missing at or below this place.
+    fn complete(&mut self, source: &dyn Source, mut path: &[u16]) {
+        while let Some((_, parent)) = path.split_last()
+            && let Some((page, incomplete)) = self.open.get_mut(parent)
+        {
+            *incomplete -= 1;
+            if *incomplete > 0 {
+                return;
+            }
+            source.note_subtree(page);
+            self.open.remove(parent);
+            path = parent;
+        }
+    }
+
+    fn add(&mut self, parent: &[u16], at: u16, block: Item) {
         let path = [parent, &[at]].concat();
         let is_before = path < self.start && !self.start.starts_with(&path);
         self.unvisited.insert((is_before, path), block);
@@ -132,6 +189,7 @@ mod tests {
         fn new() -> Self {
             let (tree, frontier) = (Tree::new(), Frontier::default());
             let (from, to) = (Memory::new(), Memory::new());
+            to.hold_until(1);
             let mut copying = Self { tree, from, to, frontier, keys: Vec::new(), unvisited_max: 0 };
             copying.change(KEYS, 0);
             copying
@@ -148,11 +206,21 @@ mod tests {
             self.frontier = Frontier::new(&[sealed.root], Some(&self.frontier));
         }
 
+        fn next_missing(&mut self) -> Option<Digest> {
+            loop {
+                self.frontier.resume();
+                let missing = self.frontier.next_missing(&*self.to);
+                if missing.is_some() || !self.frontier.is_paused() {
+                    return missing;
+                }
+            }
+        }
+
         /// Fetches so many blocks at most, with `window` under way.
         fn fetch(&mut self, window: usize, blocks: usize) {
             let mut asked = VecDeque::new();
             for _ in 0..blocks {
-                let missing = core::iter::from_fn(|| self.frontier.next_missing(&*self.to));
+                let missing = core::iter::from_fn(|| self.next_missing());
                 asked.extend(missing.take(window - asked.len()));
                 let Some(digest) = asked.pop_front() else { return };
                 assert!(!self.to.has(&digest), "no block is fetched twice");
@@ -162,7 +230,7 @@ mod tests {
                     self.keys.push(u32::from_be_bytes(*bytes.first_chunk().unwrap()));
                 }
                 self.to.keep(&Block { digest, bytes });
-                self.frontier.arrived(&*self.to, &digest, children);
+                self.frontier.arrived(&*self.to, &digest, &children);
                 self.unvisited_max = self.unvisited_max.max(self.frontier.unvisited.len());
             }
         }
@@ -172,6 +240,37 @@ mod tests {
             assert!(self.frontier.is_empty());
             Tree::open(self.tree.digest().unwrap(), &mut |digest| self.to.get(digest)).unwrap();
         }
+    }
+
+    #[test]
+    fn local_pages_are_visited_in_parts_and_only_once() {
+        let mut copying = Copying::new();
+        copying.to = copying.from.clone();
+        copying.to.hold_until(1);
+        assert_eq!(copying.frontier.next_missing(&*copying.to), None);
+        assert!(copying.frontier.is_paused() && !copying.frontier.is_empty());
+        copying.finish(4);
+        copying.change(1, 1);
+        assert_eq!(copying.frontier.next_missing(&*copying.to), None);
+        assert!(copying.frontier.is_empty() && copying.frontier.work < 200);
+    }
+
+    #[test]
+    fn no_page_is_complete_before_a_value_that_all_leaves_share() {
+        let mut copying = Copying::new();
+        copying.tree = Tree::new();
+        (0..KEYS).for_each(|key| copying.tree.insert(&key.to_be_bytes(), [7; 600]));
+        copying.change(0, 0);
+        let blocks = copying.tree.snapshot().blocks().collect::<Vec<_>>();
+        let (values, pages): (Vec<_>, Vec<_>) = blocks.iter().partition(|it| it.bytes[0] == 7);
+        pages.iter().for_each(|page| copying.to.keep(page));
+        assert_eq!(copying.next_missing(), Some(values[0].digest));
+        assert_eq!((copying.next_missing(), copying.frontier.places), (None, PLACES_MAX));
+        assert!(pages.iter().all(|page| !copying.to.has_subtree(&page.digest)));
+        copying.to.keep(values[0]);
+        copying.frontier.arrived(&*copying.to, &values[0].digest, &Children::Values(Vec::new()));
+        copying.finish(4);
+        assert!(pages.iter().all(|page| copying.to.has_subtree(&page.digest)));
     }
 
     #[test]

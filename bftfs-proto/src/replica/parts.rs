@@ -178,7 +178,7 @@ impl<S: Service> Replica<S> {
         let Loaded { root, sessions, service } = loaded;
         let seq = root.seq;
         if !self.membership().knows_members_of(&service, &certificate, root) {
-            return;
+            return self.transfer().abandon_transfer();
         }
         // The state may have proven later members, and answers follow before their epoch begins.
         self.outwait_earlier_epochs();

@@ -99,7 +99,7 @@ impl Fetching<'_> {
         self.repair.damaged.remove(&digest);
         self.repair.repaired += 1;
         self.fetches.remove(&Fetch::Block(digest));
-        self.source.keep(&Block { digest, bytes });
+        self.source.keep_fetched(&Block { digest, bytes });
         Ok(self.repair.stalled.take_if(|stalled| *stalled == digest).is_some())
     }
 }

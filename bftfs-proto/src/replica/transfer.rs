@@ -46,6 +46,8 @@ struct PartialState {
     frontier: Frontier,
     /// When the last blocks arrived, the oldest first. Initially, when the transfer began.
     came: [Mono; SLOW.0],
+    /// When the visit of local pages was interrupted, to let other inputs in.
+    paused: Option<Mono>,
 }
 
 impl PartialState {
@@ -96,6 +98,11 @@ impl Lag {
     pub(super) fn is_receiving(&self, now: Mono) -> bool {
         let last = self.partial.as_ref().and_then(|partial| partial.came.last());
         last.is_some_and(|last| now < last.after(RECEIVING_NANOS))
+    }
+
+    /// When the transfer continues without a block.
+    pub(super) fn due(&self) -> Option<Mono> {
+        self.partial.as_ref()?.paused
     }
 
     pub(super) fn is_behind(&self) -> bool {
@@ -256,7 +263,13 @@ impl<S: Service> Transfer<'_, S> {
         }
     }
 
-    fn abandon_transfer(&mut self) {
+    /// Ends a transfer that no other replaces. Its blocks may go with the next checkpoint.
+    pub(super) fn abandon_transfer(&mut self) {
+        self.drop_target();
+        self.source.hold_until(self.settled.next().0);
+    }
+
+    fn drop_target(&mut self) {
         let Some(transfer) = self.lag.partial.take() else { return };
         let needless = |digest| transfer.frontier.awaits(&digest) && !self.repair.awaits(&digest);
         self.fetches.retain(|what| !matches!(what, Fetch::Block(digest) if needless(*digest)));
@@ -272,9 +285,11 @@ impl<S: Service> Transfer<'_, S> {
         let offered_by = earlier.copied().chain([from]).collect();
         let earlier = self.lag.partial.as_ref().map(|transfer| &transfer.frontier);
         let frontier = Frontier::new(&[root.sessions, root.service], earlier);
-        self.abandon_transfer();
-        let came = [self.now; SLOW.0];
-        self.lag.partial = Some(PartialState { certificate, root, offered_by, frontier, came });
+        self.drop_target();
+        self.source.hold_until(root.seq.0);
+        let (came, paused) = ([self.now; SLOW.0], None);
+        self.lag.partial =
+            Some(PartialState { certificate, root, offered_by, frontier, came, paused });
         self.continue_transfer()
     }
 
@@ -290,17 +305,25 @@ impl<S: Service> Transfer<'_, S> {
         transfer.note_progress(self.now);
         self.fetches.remove(&Fetch::Block(digest));
         self.repair.forget(&digest);
-        self.source.keep(&Block { digest, bytes });
-        transfer.frontier.arrived(&**self.source, &digest, children);
+        self.source.keep_fetched(&Block { digest, bytes });
+        transfer.frontier.arrived(&**self.source, &digest, &children);
         Ok(self.continue_transfer())
     }
 
-    fn continue_transfer(&mut self) -> Progress {
+    pub(super) fn continue_transfer(&mut self) -> Progress {
         let Some(transfer) = &mut self.lag.partial else { return Progress::Waiting };
         let asked = self.fetches.iter().filter(|what| matches!(what, Fetch::Block(_))).count();
+        transfer.frontier.resume();
+        transfer.paused = None;
         // At least one: only the arrival of its own blocks continues a transfer.
         for _ in asked.min(FETCH_BLOCKS_MAX - 1)..FETCH_BLOCKS_MAX {
-            let Some(digest) = transfer.frontier.next_missing(&**self.source) else { break };
+            let Some(digest) = transfer.frontier.next_missing(&**self.source) else {
+                if transfer.frontier.is_paused() {
+                    transfer.paused = Some(self.now);
+                    transfer.came.fill(self.now);
+                }
+                break;
+            };
             self.fetches.add(Fetch::Block(digest), self.now);
         }
         if transfer.frontier.is_empty() { self.finish_transfer() } else { Progress::Waiting }

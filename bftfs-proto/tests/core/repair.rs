@@ -1,11 +1,13 @@
 //! Repair of damaged blocks. Until a block is back, no operation that needs it is executed.
 
-use bftfs_proto::Digest;
 use bftfs_proto::contents::PIECE_BYTES;
 use bftfs_proto::engine::{Input, Record, To};
+use bftfs_proto::members::{Change, Former, Members};
 use bftfs_proto::message::{Answer, Data, Fetch, Message, Read, Reply, StateRoot, Tag};
+use bftfs_proto::replica::{Replica, Setup};
 use bftfs_proto::types::{Principal, ReplicaId, Seq, SessionId, SlotIndex};
-use bftfs_state::Source as _;
+use bftfs_proto::{Digest, codec};
+use bftfs_state::{Source as _, value_digest};
 use bytes::Bytes;
 
 use super::support::*;
@@ -237,4 +239,37 @@ fn a_transfer_ends_although_repairs_filled_its_window() {
         }
         assert_eq!(node.replica.executed(), root.seq, "{} fetches", node.replica.sizes().fetches);
     }
+}
+
+#[test]
+fn a_start_without_a_state_fetches_only_a_damaged_resident_value() {
+    let mut members = Members::default();
+    for id in 0..20 {
+        let (key, address) = (Some(replica_signer(id).public()), ([192, 0, 2, 1], 1).into());
+        let former = Former { key: None, until: Seq(1) };
+        members.change(&Change { replica: ReplicaId(id), key, address, former });
+    }
+    // A long record that changes nothing.
+    members.generation = 0;
+    let mut node = Node::new(1);
+    node.order_on(1, &[&open(1, 9)]);
+    node.order_on(2, &[&change_members(1, &members)]);
+    (3..=K).for_each(|seq| drop(node.order_on(seq, &[])));
+    let (root, certificate) = node.replica.stable_certificate().unwrap();
+    let (certificate, value) = (certificate.to_vec(), Bytes::from(codec::encode(&members)));
+    let block = value_digest(&value);
+    node.blocks.damage(block);
+    node.blocks.set_page_budget(Some(0));
+
+    let (signer, source) = (replica_signer(1), node.blocks.clone());
+    let setup = Setup { cluster: cluster(4), me: ReplicaId(1), signer, source };
+    let records = vec![Record::Stable(certificate.clone(), root)];
+    node.replica = Replica::recover(setup, Appends, node.now, None, records).unwrap();
+    let (of, _) = asked(&mut node).expect("it asks for the state");
+    node.receive(of, &Message::Data(Data::Stable(certificate, root)));
+    assert_eq!(fetches(node.tick()), [Fetch::Block(block)]);
+    assert!(!node.blocks.has_subtree(&root.service) && node.blocks.has_subtree(&root.sessions));
+    node.receive(of, &Message::Data(Data::Block(block, value)));
+    assert_eq!(node.replica.executed(), Seq(K));
+    assert!(node.replica.tree().is_paged());
 }
