@@ -89,6 +89,8 @@ pub enum Input {
     /// The round trips that the links to other replicas have measured, in nanoseconds. Timeouts
     /// follow them. Without, they are those for a local network.
     RoundTrips(Vec<(ReplicaId, u64)>),
+    /// The read of a block that [was coming](bftfs_state::Source::is_coming) has ended or failed.
+    Arrived(Digest),
 }
 
 /// What a replica must remember across a restart.

@@ -84,6 +84,9 @@ pub enum Message {
     /// received the request by now answers with [`Self::Want`].
     Offer(Tag, Digest),
     /// A replica does not have the announced request.
+    ///
+    /// With the tag of a fast read: the replica waits for cold blocks. The client should repeat the
+    /// read after a while instead of having it ordered. Clients of release 0.2.0 ignore that.
     Want(Tag),
     /// A caching client extends the lease under which a replica keeps its promises to this session.
     Renew(SessionId, Lease),

@@ -201,6 +201,7 @@ impl ReplicaPolicy {
     /// Follows the sessions that others may wait for.
     fn watch<S: Service>(&mut self, now: Mono, replica: &Replica<S>, votes: bool) {
         let view = (votes && !replica.is_silent(now)).then(|| replica.view());
+        self.time.note_awaited(replica.awaited_nanos());
         let passed = self.time.tick(now, view, replica.executed());
         let holder = |session| Holder {
             sign: Sign::of(replica, session, now),

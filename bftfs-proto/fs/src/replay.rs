@@ -83,7 +83,8 @@ impl Writer<'_> {
             };
             // Mounts of release da18de4 log locks. No later change depends on one.
             let is_of_lock = matches!(outcome, Err(Errno::EAGAIN | Errno::EDEADLK | Errno::ENOLCK));
-            is_broken |= has_budget && outcome.is_err() && !is_of_lock;
+            // A log that misses a block is discarded. It goes on to find the other ones.
+            is_broken |= has_budget && outcome.is_err() && !is_of_lock && !self.tree.has_missed();
             refused += u32::from(outcome.is_err());
         }
         self.save_holder(before, holder);

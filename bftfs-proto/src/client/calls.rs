@@ -11,6 +11,7 @@ use crate::message::{Message, Read, Request, Tag};
 use crate::types::{Mono, ReplicaId};
 
 use super::How;
+use super::parked::Parking;
 use super::repliers::Mark;
 use super::retry::BYTE_NANOS_MAX;
 use super::tally::Tally;
@@ -136,6 +137,7 @@ pub(super) struct Call {
     pub(super) asks: u32,
     /// Replicas that the request was offered to, and that may ask for it.
     pub(super) offered: BTreeSet<ReplicaId>,
+    pub(super) parking: Parking,
     pub(super) pause: u64,
     pub(super) retry_at: Mono,
     /// The time under which [`Calls::by_due`] lists this call.
@@ -160,6 +162,7 @@ impl Call {
             quorum_at: None,
             asks: 0,
             offered: BTreeSet::new(),
+            parking: Parking::default(),
             pause: 0,
             retry_at: now,
             indexed: now,

@@ -186,6 +186,9 @@ impl Client {
 
     /// Retries a call that did not complete in time. Replicas may have been replaced meanwhile.
     fn retry(&mut self, tag: Tag) {
+        if self.awaits_parked(tag) {
+            return;
+        }
         self.stats.retries += 1;
         let Some(call) = self.calls.get_mut(&tag) else { return };
         if call.agreed.is_some() {
@@ -271,11 +274,12 @@ impl Client {
     }
 
     /// A replica does not have the request that it was offered. It gets the request once for each
-    /// offer.
+    /// offer. Or it has parked a read.
     pub(super) fn on_want(&mut self, from: ReplicaId, tag: Tag) {
-        if let Some(call) = self.calls.get_mut(&tag)
-            && call.offered.remove(&from)
-        {
+        let Some(call) = self.calls.get_mut(&tag) else { return };
+        if matches!(tag, Tag::Read(..)) {
+            call.parking.by.insert(from);
+        } else if call.offered.remove(&from) {
             let (to, message) = (To::One(Principal::Replica(from)), call.question.message());
             self.outputs.push_back(ClientOutput::Send { to, message });
         }

@@ -53,7 +53,10 @@ impl<S: Service> Replica<S> {
             is_gone: self.peers.is_silent(primary),
             is_alone: self.cluster.n() == 1,
             may_vote: self.may_vote(),
-            is_catching_up: self.lag.is_behind() || next.is_some_and(|slot| slot.decided.is_some()),
+            is_catching_up: self.lag.is_behind()
+                || self.awaits_block()
+                || next.is_some_and(|slot| slot.decided.is_some()),
+            stalled_at: self.repair.stalled_at,
             active: self.views.active,
             since: self.views.since,
             waiting: self.views.waiting,
@@ -158,9 +161,10 @@ impl<S: Service> Replica<S> {
         if self.lag.misses(&digest) {
             let progress = self.transfer().on_block(digest, bytes)?;
             self.on_progress(progress);
-        } else if self.fetching().store_repaired(digest, bytes)? {
-            self.execute_ready();
+        } else {
+            self.fetching().store_repaired(digest, bytes)?;
         }
+        self.end_waits(&[digest]);
         Ok(())
     }
 

@@ -11,7 +11,9 @@ use bytes::Bytes;
 
 use crate::auth::Reject;
 use crate::message::Fetch;
+use crate::types::Mono;
 
+use super::cold::{BATCH_PATIENCE_NANOS, Cold};
 use super::fetch::Fetching;
 
 /// The maximum number of blocks under repair. Further damage is reported again later.
@@ -25,8 +27,13 @@ const ATTEMPTS_MAX: u32 = 6;
 pub(super) struct Repair {
     /// Damaged blocks.
     damaged: BTreeSet<Digest>,
-    /// The block that execution waits for.
-    pub(super) stalled: Option<Digest>,
+    pub(super) cold: Cold,
+    /// The damaged and cold blocks that execution waits for.
+    pub(super) stalled: BTreeSet<Digest>,
+    /// For how long it has waited since the start, in nanoseconds.
+    pub(super) stalled_nanos: u64,
+    /// When it last waited.
+    pub(super) stalled_at: Mono,
     /// The number of blocks that were repaired.
     pub(super) repaired: u64,
 }
@@ -35,17 +42,24 @@ impl Repair {
     /// Drops all repairs, because another state replaces the damaged one.
     pub(super) fn drop_all(&mut self) {
         self.damaged.clear();
-        self.stalled = None;
+        self.stalled.clear();
     }
 
-    /// Whether this block is under repair.
+    pub(super) fn is_stalled(&self) -> bool {
+        !self.stalled.is_empty()
+    }
+
+    /// Counts the time between two inputs.
+    pub(super) fn pass_time(&mut self, before: Mono, now: Mono) {
+        if self.is_stalled() {
+            self.stalled_nanos += now.0.saturating_sub(before.0);
+            self.stalled_at = now;
+        }
+    }
+
+    /// Whether other replicas are asked for this block.
     pub(super) fn awaits(&self, digest: &Digest) -> bool {
-        self.damaged.contains(digest)
-    }
-
-    /// Drops the repair of a block that a state transfer has fetched.
-    pub(super) fn forget(&mut self, digest: &Digest) {
-        self.damaged.remove(digest);
+        self.damaged.contains(digest) || self.cold.is_asked_for(digest)
     }
 
     /// The number of blocks under repair.
@@ -72,34 +86,52 @@ impl Fetching<'_> {
     /// nothing waits for.
     pub(super) fn gives_up_on(&mut self, what: &Fetch, attempts: u32) -> bool {
         let Fetch::Block(digest) = what else { return false };
-        let fetched = self.lag.misses(digest);
-        if attempts < ATTEMPTS_MAX || fetched || self.repair.stalled == Some(*digest) {
+        let fetched = self.lag.misses(digest) || self.repair.cold.is_asked_for(digest);
+        if attempts < ATTEMPTS_MAX || fetched || self.repair.stalled.contains(digest) {
             return false;
         }
         self.repair.damaged.remove(digest);
         true
     }
 
-    /// Suspends execution until this block is repaired.
-    pub(super) fn stall_for(&mut self, digest: Digest) {
-        self.repair.stalled = Some(digest);
-        self.repair.damaged.insert(digest);
-        self.fetch(Fetch::Block(digest));
+    /// Suspends execution until these blocks are here. The next attempt finds the damaged ones
+    /// again for which there is no room now.
+    pub(super) fn stall_for(&mut self, missed: BTreeSet<Digest>) {
+        for digest in missed {
+            if self.source.is_coming(&digest) {
+                self.await_cold(digest, BATCH_PATIENCE_NANOS);
+            } else if self.cluster.n() > 1 && (self.repair.has_room() || !self.repair.is_stalled())
+            {
+                self.repair.damaged.insert(digest);
+                self.fetch(Fetch::Block(digest));
+            } else {
+                continue;
+            }
+            self.repair.stalled.insert(digest);
+        }
+    }
+
+    /// Neither repairs this block any longer, nor waits for it.
+    pub(super) fn forget_block(&mut self, digest: &Digest) {
+        self.repair.damaged.remove(digest);
+        self.repair.stalled.remove(digest);
+        self.repair.cold.remove(digest);
+        if !self.lag.misses(digest) {
+            self.fetches.remove(&Fetch::Block(*digest));
+        }
     }
 
     /// A block of this replica's state arrived. It is used iff it is under repair and has that
-    /// digest. Returns whether execution waited for it.
-    pub(super) fn store_repaired(&mut self, digest: Digest, bytes: Bytes) -> Result<bool, Reject> {
+    /// digest.
+    pub(super) fn store_repaired(&mut self, digest: Digest, bytes: Bytes) -> Result<(), Reject> {
         if !self.repair.awaits(&digest) {
             return Err(Reject::Unasked);
         }
         if !is_block(&digest, &bytes) && !self.faults.accepts_any_block() {
             return Err(Reject::Hash);
         }
-        self.repair.damaged.remove(&digest);
-        self.repair.repaired += 1;
-        self.fetches.remove(&Fetch::Block(digest));
+        self.repair.repaired += u64::from(self.repair.damaged.contains(&digest));
         self.source.keep_fetched(&Block { digest, bytes });
-        Ok(self.repair.stalled.take_if(|stalled| *stalled == digest).is_some())
+        Ok(())
     }
 }

@@ -104,6 +104,8 @@ pub(super) struct State<S> {
     /// No other replica can repair this state. Operations that need a missing block fail without
     /// changing anything, and all others are executed.
     pub(super) unrepairable: bool,
+    /// The blocks for which operations have failed in that way.
+    pub(super) unread: Vec<Digest>,
     /// Injected fault: it forgets which sessions were opened before.
     #[cfg(feature = "faults")]
     pub(super) reopens: bool,
@@ -188,6 +190,7 @@ impl<S: Service> State<S> {
             new_keys: Vec::new(),
             founders: Vec::new(),
             unrepairable: false,
+            unread: Vec::new(),
             #[cfg(feature = "faults")]
             reopens: false,
             #[cfg(feature = "faults")]
@@ -221,9 +224,9 @@ impl<S: Service> State<S> {
         self.time = root.time;
     }
 
-    /// The block that an operation needed and that is missing, since this was last called.
-    pub(super) fn missed(&self) -> Option<Digest> {
-        self.tree.missed()
+    /// The blocks that operations needed and that are missing, since this was last called.
+    pub(super) fn missed(&self) -> BTreeSet<Digest> {
+        self.tree.all_missed().into_iter().collect()
     }
 
     /// The agreed time of the last operation.
@@ -302,21 +305,24 @@ impl<S: Service> State<S> {
     }
 
     /// Executes a read-only operation. The answer names all objects that it read, however many.
-    /// Only the replier can send it if it is long. Returns the missing block if there is one.
+    /// Only the replier can send it if it is long. Returns the missing blocks if there are any.
     pub(super) fn query(
         &self,
         client: ClientId,
         session: SessionId,
         operation: &Bytes,
         is_replier: bool,
-    ) -> Result<Answer, Digest> {
+    ) -> Result<Answer, BTreeSet<Digest>> {
         let context = Context { client, session, time: self.time, seq: self.executed };
         self.tree.objects();
         let query = if is_replier { S::query } else { S::query_digest };
         let reading = query(&self.service, &self.tree, &context, operation);
         let objects = sorted(self.tree.objects().read);
         let answer = |Reading { result, version }| Answer::Read(result, version, objects);
-        self.missed().map_or(Ok(reading.map_or(Answer::NotRead, answer)), Err)
+        if self.tree.has_missed() {
+            return Err(self.missed());
+        }
+        Ok(reading.map_or(Answer::NotRead, answer))
     }
 
     /// The objects that were read and changed since this was last called.
@@ -549,8 +555,9 @@ impl<S: Service> State<S> {
         let before = self.unrepairable.then(|| (self.tree.clone(), self.nudges.len()));
         let result = act(&self.service, &mut self.tree, &mut self.nudges);
         if let Some((tree, nudges)) = before
-            && self.tree.missed().is_some()
+            && self.tree.has_missed()
         {
+            self.unread.extend(self.tree.all_missed());
             self.tree = tree;
             self.nudges.truncate(nudges);
             return None;

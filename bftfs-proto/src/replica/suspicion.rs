@@ -9,7 +9,7 @@ use alloc::collections::{BTreeMap, BTreeSet};
 use bftfs_state::Digest;
 
 use crate::auth::Reject;
-use crate::config::{Cluster, PIPELINE_BATCHES};
+use crate::config::{Cluster, PIPELINE_BATCHES, VIEW_TIMEOUT_NANOS_MAX};
 use crate::message::{Answer, Request};
 use crate::service::Service;
 use crate::types::{Mono, ReplicaId, Seq, View};
@@ -72,6 +72,8 @@ pub(super) struct Standing {
     pub(super) may_vote: bool,
     /// Whether this replica lags, so that it cannot judge its primary.
     pub(super) is_catching_up: bool,
+    /// When its execution last waited for a block. That of the primary may have, too.
+    pub(super) stalled_at: Mono,
     /// This and the next two are those of [`Views`](super::views::Views).
     pub(super) active: bool,
     pub(super) since: Mono,
@@ -153,7 +155,9 @@ impl Suspicions {
         if at.is_catching_up {
             return None;
         }
-        let due = |since, patience| {
+        let due = |since: Mono, patience| {
+            // Within a bound, since a faulty primary can order reads of cold blocks for ever.
+            let since = at.stalled_at.clamp(since, since.after(VIEW_TIMEOUT_NANOS_MAX));
             if at.faults.ignores_own_delays() {
                 return Mono::after(since, patience);
             }
@@ -349,7 +353,7 @@ impl<S: Service> Suspicion<'_, S> {
         if self.is_full_after(self.state.executed()) {
             return self.at.now;
         }
-        self.suspicions.stats.full_until.max(self.at.since)
+        self.suspicions.stats.full_until.max(self.at.since).max(self.at.stalled_at)
     }
 
     /// The primary proposes `seq`, and could not before it had executed the first of a pipeline of

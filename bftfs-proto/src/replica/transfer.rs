@@ -246,7 +246,7 @@ impl<S: Service> Transfer<'_, S> {
             batch.is_some_and(|batch| self.pool.missing_of(batch).is_empty())
         };
         let mut between = self.settled.0 + 1..=transfer.root.seq.0;
-        if self.repair.stalled.is_none() && between.all(is_complete) {
+        if !self.repair.is_stalled() && between.all(is_complete) {
             self.learn_of_stable(transfer.certificate.clone());
             self.abandon_transfer();
         }
@@ -304,7 +304,6 @@ impl<S: Service> Transfer<'_, S> {
         };
         transfer.note_progress(self.now);
         self.fetches.remove(&Fetch::Block(digest));
-        self.repair.forget(&digest);
         self.source.keep_fetched(&Block { digest, bytes });
         transfer.frontier.arrived(&**self.source, &digest, &children);
         Ok(self.continue_transfer())

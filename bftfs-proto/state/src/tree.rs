@@ -19,7 +19,7 @@ mod value;
 
 use alloc::sync::Arc;
 use alloc::vec::Vec;
-use core::cell::Cell;
+use core::cell::RefCell;
 use core::fmt;
 
 use bytes::Bytes;
@@ -37,6 +37,9 @@ pub use self::notes::{Objects, Seen, Touched};
 pub use self::page::{MAX_KEY, MAX_VALUE};
 pub use self::range::Range;
 pub use self::snapshot::{Blocks, Part, Parts, Snapshot};
+
+/// Failed reads of values that a tree remembers.
+const MISSED_MAX: usize = 4096;
 
 /// A page of the tree, or a value too long for a page. Content-addressed.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -86,7 +89,7 @@ pub struct Tree {
     resident: fn(&[u8]) -> bool,
     /// Set if pages are loaded on demand.
     pager: Option<Arc<Pager>>,
-    missed: Cell<Option<Digest>>,
+    missed: RefCell<Vec<Digest>>,
     notes: Notes,
 }
 
@@ -114,7 +117,7 @@ impl Tree {
             source,
             resident: |_| false,
             pager: None,
-            missed: Cell::new(None),
+            missed: RefCell::default(),
             notes: Notes::default(),
         }
     }
@@ -162,7 +165,18 @@ impl Tree {
 
     /// Returns and resets the first value that was read but missing in the source.
     pub fn missed(&self) -> Option<Digest> {
+        self.all_missed().first().copied()
+    }
+
+    /// The same for all such values, up to 4,096 reads.
+    pub fn all_missed(&self) -> Vec<Digest> {
         self.missed.take()
+    }
+
+    /// Whether there is one. Resets nothing.
+    #[must_use]
+    pub fn has_missed(&self) -> bool {
+        !self.missed.borrow().is_empty()
     }
 
     /// The work done with the tree so far: one step for each key looked up or changed, and for each
@@ -319,7 +333,7 @@ impl Tree {
     /// If the key is out of bounds or the value becomes too long.
     pub fn upsert(&mut self, key: &[u8], change: impl FnOnce(&mut Vec<u8>)) {
         check_key(key);
-        let (source, missed) = (self.source.clone(), Cell::new(None));
+        let (source, missed) = (self.source.clone(), core::mem::take(&mut self.missed));
         let fetch = |digest: &Digest| fetch(source.as_deref(), digest, &missed);
         let new = self.edit(key, |leaf, at, freed| {
             match at {
@@ -333,7 +347,7 @@ impl Tree {
             at.is_err()
         });
         self.len += u64::from(new);
-        self.missed.set(self.missed.get().or_else(|| missed.get()));
+        self.missed = missed;
     }
 
     /// Removes `key` and its value; returns false if it has none.
@@ -461,10 +475,13 @@ impl fmt::Debug for Tree {
 fn fetch(
     source: Option<&dyn Source>,
     digest: &Digest,
-    missed: &Cell<Option<Digest>>,
+    missed: &RefCell<Vec<Digest>>,
 ) -> Result<Bytes, MissingValue> {
     source.and_then(|source| source.get(digest)).ok_or_else(|| {
-        missed.set(missed.get().or(Some(*digest)));
+        let mut missed = missed.borrow_mut();
+        if missed.len() < MISSED_MAX {
+            missed.push(*digest);
+        }
         MissingValue(*digest)
     })
 }

@@ -50,17 +50,21 @@ impl Reader<'_> {
         offset: u64,
     ) -> Result<Vec<u8>, Errno> {
         let key = layout::block_key(target.fork, piece.index);
-        let mut block = self.tree.try_get(&key)?.map_or_else(Vec::new, |block| Vec::from(&*block));
+        // It goes on after a missing block, so that all cold ones are read together.
+        let mut missing = None;
+        let mut get =
+            |key: &[u8]| self.tree.try_get(key).inspect_err(|it| missing = Some(*it)).ok()?;
+        let mut block = get(&key).map_or_else(Vec::new, |block| Vec::from(&*block));
         erase(&mut block, piece.start, piece.end());
         let mut at = piece.start;
         for part in pieces(offset, piece.length) {
-            if let Some(bytes) = self.tree.try_get(&layout::block_key(source.fork, part.index))? {
+            if let Some(bytes) = get(&layout::block_key(source.fork, part.index)) {
                 let there = part.start.min(bytes.len())..part.end().min(bytes.len());
                 overlay(&mut block, at, &bytes[there]);
             }
             at += part.length;
         }
-        Ok(block)
+        missing.map_or(Ok(block), |missing| Err(missing.into()))
     }
 }
 
@@ -82,13 +86,16 @@ impl Writer<'_> {
         }
         let mut blocks = Vec::new();
         let (mut offset, mut added, mut removed) = (from.1, 0, 0);
+        let mut read = Ok(());
         for piece in pieces(to.1, length) {
-            let block = self.reader().copied_into(piece, &target, &source, offset)?;
+            let block = self.reader().copied_into(piece, &target, &source, offset);
+            let block = block.inspect_err(|errno| read = Err(*errno)).unwrap_or_default();
             added += block.len() as u64;
             removed += self.reader().block_len(target.fork, piece.index) as u64;
             blocks.push((layout::block_key(target.fork, piece.index), block));
             offset += piece.length as u64;
         }
+        read?;
         self.reader().check_room(added.saturating_sub(removed), 0)?;
 
         if length > 0 {

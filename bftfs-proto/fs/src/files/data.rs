@@ -255,8 +255,9 @@ impl Writer<'_> {
         let mut held = self.reader().held_by_xattrs(ino);
         let kept = self.tree.range(&layout::block_key(old, 0), &layout::block_key(old, first));
         let kept = kept.map(|(key, block)| Ok((Vec::from(key), Vec::from(&*block.try_read()?))));
-        // The replica discards an operation that misses a block.
-        let Ok(kept) = kept.collect::<Result<Vec<_>, Errno>>() else { return };
+        // The replica discards an operation that misses blocks. It should learn of all at once.
+        let kept: Vec<Result<_, Errno>> = kept.collect();
+        let Ok(kept) = Result::<Vec<_>, _>::from_iter(kept) else { return };
         for (key, block) in kept {
             let (_, index) = layout::split_two(&key).expect("a block's key has two numbers");
             held += block.len() as u64;

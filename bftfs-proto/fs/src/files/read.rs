@@ -26,18 +26,21 @@ impl Reader<'_> {
         let is_aligned = layout::place(offset + length as u64).1 == 0;
         let mut start = Vec::with_capacity(if is_aligned { length % BLOCK_BYTES } else { length });
         let mut whole = Vec::new();
+        // It goes on after a missing block, so that all cold ones are read together.
+        let mut read = Ok(());
         for piece in pieces(offset, length) {
             let block = self.entry(&layout::block_key(inode.fork, piece.index));
             if !is_aligned || piece.length < BLOCK_BYTES {
-                append(&mut start, block, piece)?;
+                read = read.and(append(&mut start, block, piece));
             } else if let Some(block) = block.and_then(|block| self.as_piece(block)) {
                 whole.push(block);
             } else {
                 let mut bytes = Vec::with_capacity(BLOCK_BYTES);
-                append(&mut bytes, block, piece)?;
+                read = read.and(append(&mut bytes, block, piece));
                 whole.push(WholePiece::Made(bytes.into()));
             }
         }
+        read?;
         Ok(Response::Data(Contents::with_pieces(start, whole)))
     }
 

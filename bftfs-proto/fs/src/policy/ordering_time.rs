@@ -1,7 +1,8 @@
 //! The time in which this replica could have ordered the request of any client.
 //!
 //! Only a decided batch shows that there is a quorum. So time counts in arrears, from one decision
-//! to the next, and only if the replica ran and voted in one view in between.
+//! to the next, and only if the replica ran and voted in one view in between. The time for which
+//! its execution waited for blocks is left out: a slow bucket is not the fault of a holder.
 
 use bftfs_proto::types::{Mono, Seq, View};
 
@@ -34,9 +35,18 @@ pub(super) struct OrderingTime {
     counted_at: Mono,
     /// The last one that found the replica unable to order, or late.
     broken_at: Mono,
+    /// For how long execution has waited for blocks, in nanoseconds.
+    awaited: u64,
+    /// The same at the later one of `counted_at` and `broken_at`.
+    awaited_before: u64,
 }
 
 impl OrderingTime {
+    /// Before a tick: execution has waited for so many nanoseconds since the start.
+    pub(super) fn note_awaited(&mut self, nanos: u64) {
+        self.awaited = nanos;
+    }
+
     /// `view` is the one in which the replica votes and answers, if it does.
     pub(super) fn tick(&mut self, now: Mono, view: Option<View>, executed: Seq) -> Passed {
         let (ticked, voted, before) = core::mem::replace(&mut self.last, (now, view, executed));
@@ -44,16 +54,18 @@ impl OrderingTime {
             self.decided_at = now;
         }
         if view.is_none() || view != voted || now > ticked.after(LATE_NANOS) {
-            self.broken_at = now;
+            (self.broken_at, self.awaited_before) = (now, self.awaited);
         }
         if self.decided_at < now || self.broken_at == now {
             return Passed::Nanos(0);
         }
         let counted_at = core::mem::replace(&mut self.counted_at, now);
+        let awaited = self.awaited - core::mem::replace(&mut self.awaited_before, self.awaited);
         if now > counted_at.after(OUTAGE_NANOS) {
             return Passed::Outage;
         }
-        Passed::Nanos(now.0.saturating_sub(counted_at.max(self.broken_at).0).min(STEP_NANOS))
+        let passed = now.0.saturating_sub(counted_at.max(self.broken_at).0);
+        Passed::Nanos(passed.saturating_sub(awaited).min(STEP_NANOS))
     }
 
     /// Whether time has counted a moment ago, and nothing has happened since that stops it.

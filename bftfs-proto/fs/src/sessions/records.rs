@@ -84,6 +84,8 @@ impl Reader<'_> {
     /// The records in these ranges of keys that follow `after` and fit into an answer.
     fn collect<const N: usize>(&self, ranges: &[([u8; N], [u8; N])], after: &[u8]) -> Outcome {
         let (mut records, mut bytes) = (Vec::<Record>::new(), 0);
+        // It goes on after a missing block, so that all cold ones are read together.
+        let mut read = Ok(());
         for (from, below) in ranges {
             let from = if after >= &from[..] { after } else { from };
             let rest = self.tree.range(from, below).skip_while(|(key, _)| *key == after);
@@ -91,11 +93,16 @@ impl Reader<'_> {
                 if bytes >= RECORDS_BYTES {
                     break;
                 }
-                let record = (Vec::from(key), Vec::from(&*value.try_read()?));
+                let Ok(found) = value.try_read().inspect_err(|missing| read = Err(*missing)) else {
+                    bytes += value.len();
+                    continue;
+                };
+                let record = (Vec::from(key), Vec::from(&*found));
                 bytes += record_bytes(&record);
                 records.push(record);
             }
         }
+        read?;
         let encoded = postcard::to_allocvec(&records).expect("records serialise into memory");
         Ok(Response::Data(encoded.into()))
     }

@@ -94,6 +94,10 @@ pub(crate) struct Host {
     pub(crate) stores: bool,
     /// The state transfers that it completed.
     pub(crate) transfers: u64,
+    /// How long the read of a cold block takes, and whether it succeeds.
+    pub(crate) bucket: (u64, bool),
+    /// The reads under way, each with its end.
+    pub(crate) reads: Vec<(u64, Digest)>,
 }
 
 pub(crate) struct User {
@@ -208,6 +212,7 @@ impl Net {
             let timers = timers.chain(self.users.iter().map(|user| user.host.poll_timeout()));
             let packet = self.under_way.keys().next().map(|(at, _)| *at);
             let due = timers.flatten().map(|at| at.0).chain(packet).chain([self.report_at]);
+            let due = due.chain(self.hosts.iter().flat_map(|host| &host.reads).map(|(at, _)| *at));
             self.nanos = due.fold(end, u64::min).max(self.nanos + HOP);
             self.tick();
         }
@@ -219,6 +224,7 @@ impl Net {
         mem::replace(&mut self.under_way, later).values().for_each(|packet| self.deliver(packet));
         let now = self.now().mono;
         for at in 0..self.hosts.len() {
+            self.end_reads(at);
             if self.hosts[at].replica.poll_timeout().is_some_and(|due| due <= now) {
                 self.step(at, Input::Timeout);
             }

@@ -79,6 +79,8 @@ impl Net {
             runs,
             stores: true,
             transfers,
+            bucket: (0, true),
+            reads: Vec::new(),
         }
     }
 
@@ -122,6 +124,16 @@ impl Net {
                 Output::Accuse(whom, _) => self.accused.push(whom),
                 Output::Truncate(_) | Output::Close(..) => {}
             }
+        }
+        let Host { blocks, bucket: (nanos, _), reads, .. } = &mut self.hosts[at];
+        reads.extend(blocks.take_reads().into_iter().map(|digest| (self.nanos + *nanos, digest)));
+    }
+
+    pub(super) fn end_reads(&mut self, at: usize) {
+        let ended = self.hosts[at].reads.extract_if(.., |(end, _)| *end <= self.nanos);
+        for (_, digest) in ended.collect::<Vec<_>>() {
+            self.hosts[at].blocks.end_read(&digest, self.hosts[at].bucket.1);
+            self.step(at, Input::Arrived(digest));
         }
     }
 

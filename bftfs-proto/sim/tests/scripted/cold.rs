@@ -1,0 +1,159 @@
+//! Blocks in slow storage.
+
+use bftfs_fs::{Errno, Ino, Operation, ROOT, Response, Touch};
+use bftfs_proto::level::LEVEL;
+use bftfs_proto::message::{Message, Read};
+use bftfs_proto::types::{ReplicaId, View};
+
+use super::net::End::{Machine, Mount};
+use super::net::*;
+
+const BLOCK: u32 = 32 << 10;
+const BLOCKS: u32 = 8;
+
+fn contents(offset: u32, length: u32) -> Vec<u8> {
+    (offset..offset + length).map(|at| (at % 251) as u8).collect()
+}
+
+fn create(net: &mut Net, name: &'static str) -> Ino {
+    let (parent, name) = (ROOT, name.into());
+    let create =
+        Operation::Create { parent, name, mode: 0o644, exclusive: true, mask: 0, truncate: false };
+    let Ok(Response::Attributes(file)) = net.call(0, create) else { panic!() };
+    file.ino
+}
+
+fn chill(net: &Net) {
+    for host in &net.hosts {
+        let values = host.replica.tree().prefix(&[]).filter_map(|(_, value)| value.away());
+        values.for_each(|digest| host.blocks.chill(digest));
+    }
+}
+
+/// A cluster with mount 0 and a file whose blocks take so long to read.
+fn with_cold_file(n: u32, nanos: u64) -> (Net, Ino) {
+    let mut net = Net::at_level(n, LEVEL);
+    net.mount(1);
+    let (ino, data) = (create(&mut net, "cold"), contents(0, BLOCKS * BLOCK).into());
+    net.call(0, Operation::Write { ino, offset: 0, append: false, data }).unwrap();
+    net.order_to(0, net.cluster.checkpoint_interval);
+    net.hosts.iter_mut().for_each(|host| host.bucket.0 = nanos);
+    chill(&net);
+    (net, ino)
+}
+
+fn read(ino: Ino, offset: u32, length: u32) -> Operation {
+    Operation::Read { ino, offset: offset.into(), length, touch: Touch::Never }
+}
+
+#[track_caller]
+fn reads_unordered(net: &mut Net, ino: Ino, offset: u32, length: u32) {
+    let outcome = net.call(0, read(ino, offset, length));
+    assert!(outcome == Ok(Response::Data(contents(offset, length).into())));
+    assert_eq!(net.users[0].host.client.stats().fallbacks, 0);
+}
+
+fn copy(from: Ino, to: Ino) -> Operation {
+    let (length, touch) = ((BLOCKS * BLOCK).into(), Touch::Never);
+    Operation::Copy { ino: from, offset: 0, target: to, target_offset: 0, length, touch }
+}
+
+fn has_fetched(net: &Net) -> bool {
+    net.sent.iter().any(|packet| matches!(packet.message, Message::Fetch(_)))
+}
+
+#[test]
+fn only_the_replier_reads_whole_blocks_and_all_at_once() {
+    let (mut net, ino) = with_cold_file(4, 150 * MILLI);
+    let ticket = net.submit(0, read(ino, 0, BLOCKS * BLOCK));
+    net.run(140 * MILLI);
+    let mut reads: Vec<usize> = net.hosts.iter().map(|host| host.reads.len()).collect();
+    reads.sort_unstable();
+    assert_eq!(reads, [0, 0, 0, BLOCKS as usize]);
+    assert!(net.wait(ticket).unwrap().is_ok() && !has_fetched(&net));
+}
+
+#[test]
+fn a_slow_read_is_not_ordered() {
+    for (n, down) in [(1, 0), (4, 0), (4, 1)] {
+        let (mut net, ino) = with_cold_file(n, 20 * SECOND);
+        net.hosts.iter_mut().rev().take(down).for_each(|host| host.runs = false);
+        reads_unordered(&mut net, ino, 100, 5000);
+        reads_unordered(&mut net, ino, BLOCK, 2 * BLOCK);
+    }
+}
+
+#[test]
+fn a_quorum_may_need_a_replica_whose_bucket_is_down() {
+    let (mut net, ino) = with_cold_file(4, 20 * MILLI);
+    (net.hosts[1].bucket.1, net.hosts[3].runs) = (false, false);
+    reads_unordered(&mut net, ino, 100, 5000);
+    (1..6).for_each(|block| reads_unordered(&mut net, ino, block * BLOCK, BLOCK));
+    let to = create(&mut net, "copy");
+    net.call(0, copy(ino, to)).unwrap();
+    assert_eq!(net.hosts[1].replica.status().mended, 0, "that is no damage");
+}
+
+#[test]
+fn a_batch_reads_its_blocks_together_and_asks_nobody() {
+    for n in [1, 4] {
+        let (mut net, ino) = with_cold_file(n, 150 * MILLI);
+        let to = create(&mut net, "copy");
+        let ticket = net.submit(0, copy(ino, to));
+        net.run(100 * MILLI);
+        assert!(net.hosts[0].replica.awaits_block());
+        assert_eq!(net.hosts[0].reads.len(), BLOCKS as usize);
+        assert!(net.wait(ticket).unwrap().is_ok() && !has_fetched(&net));
+        reads_unordered(&mut net, to, 0, BLOCKS * BLOCK);
+    }
+}
+
+#[test]
+fn a_single_replica_waits_for_its_bucket_and_fails_only_for_damage() {
+    let (mut net, ino) = with_cold_file(1, SECOND);
+    net.hosts[0].bucket.1 = false;
+    let to = create(&mut net, "copy");
+    let ticket = net.submit(0, copy(ino, to));
+    assert_eq!(net.wait(ticket), None);
+    net.hosts[0].blocks.damage(net.hosts[0].reads[0].1);
+    net.hosts[0].bucket.1 = true;
+    assert_eq!(net.wait(ticket), Some(Err(Errno::EIO)));
+}
+
+#[test]
+fn parked_reads_are_bounded_and_expire() {
+    let (mut net, ino) = with_cold_file(1, SECOND);
+    net.hosts[0].bucket.1 = false;
+    let (session, replier) = (net.users[0].host.client.session().unwrap(), ReplicaId(0));
+    for number in 1..300 {
+        let read = Read { session, number, operation: encode(read(ino, 0, 10)), replier };
+        net.say(Mount(0), Machine(0), Message::Read(read));
+    }
+    net.run(SECOND);
+    assert_eq!(net.hosts[0].replica.parked_reads().count(), 128);
+    net.run(15 * SECOND);
+    assert_eq!((net.hosts[0].replica.parked_reads().count(), net.hosts[0].reads.len()), (0, 0));
+}
+
+#[test]
+fn slow_buckets_cost_neither_a_holder_its_changes_nor_the_primary_its_view() {
+    let (mut net, ino) = with_cold_file(4, 900 * MILLI);
+    let (to, holder) = (create(&mut net, "copy"), net.mount(2));
+    let (top, log) = net.work_alone(holder);
+    assert_eq!(net.call(0, mkdir(top, "other")), Err(Errno::EBUSY));
+    let end = net.nanos + 2 * PATIENCE;
+    while net.nanos < end {
+        chill(&net);
+        net.submit(0, copy(ino, to));
+        // More than the pipeline takes.
+        let nulls = (0..8).map(|_| {
+            net.run(MILLI);
+            net.submit(0, Operation::Null)
+        });
+        let last = nulls.max().unwrap();
+        net.wait(last).unwrap().unwrap();
+    }
+    assert!(matches!(net.call(holder, log), Ok(Response::Replayed { refused: 0, .. })));
+    net.call(0, lookup(top, "new")).unwrap();
+    assert_eq!(net.hosts[1].replica.view(), View(0), "{}", net.summary());
+}
