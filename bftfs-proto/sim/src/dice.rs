@@ -36,6 +36,8 @@ pub(crate) enum Concern {
     Mix,
     /// What operators and administrators do.
     Operator,
+    /// How many pages a replica keeps, which blocks are cold, and how their reads go.
+    Storage(ReplicaId),
 }
 
 /// The generators of a run.

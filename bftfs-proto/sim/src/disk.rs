@@ -102,6 +102,8 @@ pub struct Disk {
     checkpoints: Vec<Stored>,
     /// The superblock of the newest checkpoint is damaged.
     superblock_lost: bool,
+    /// The last run could not load a page, so the next one begins without a state.
+    pub(crate) gave_up: bool,
     /// The disk is full.
     pub full: bool,
     /// The newest groups, which are only in the page cache because their sync failed.
@@ -145,9 +147,24 @@ impl Disk {
         self.blocks.mended()
     }
 
-    /// Power loss: blocks that are not yet part of a checkpoint are lost.
+    /// Power loss: blocks that are not yet part of a checkpoint are lost, unless they are held.
     pub fn crash(&self) {
-        self.blocks.retain(|digest| self.checkpoints.iter().any(|c| c.blocks.contains(digest)));
+        self.blocks.crash();
+        self.sweep();
+    }
+
+    pub(crate) fn blocks(&self) -> &Memory {
+        &self.blocks
+    }
+
+    /// Moves about half of the values of the newest checkpoint to slow storage.
+    pub(crate) fn chill(&self, rng: &mut Rng) {
+        let values = self.checkpoints.last().into_iter().flat_map(|newest| &newest.away);
+        values.filter(|_| rng.bool()).for_each(|digest| self.blocks.chill(*digest));
+    }
+
+    fn sweep(&self) {
+        self.blocks.sweep(|digest| self.checkpoints.iter().any(|c| c.blocks.contains(digest)));
     }
 
     /// The sync of these records failed. They stay in the page cache, marked as clean.
@@ -261,8 +278,8 @@ impl Disk {
         for part in snapshots.trees.iter().flat_map(bftfs_state::Snapshot::parts) {
             let digest = match part {
                 Part::Page(block) | Part::Value(block) => {
-                    if added.contains(&block.digest) || snapshots.rewrite {
-                        self.blocks.keep(&block);
+                    if added.contains(&block.digest) {
+                        self.blocks.keep_fetched(&block);
                     }
                     block.digest
                 }
@@ -280,9 +297,13 @@ impl Disk {
         }
         // This overwrites the other superblock, which becomes the newest.
         self.superblock_lost = false;
+        self.blocks.note_stored(snapshots.root.seq.0, blocks.clone(), &snapshots.added);
         self.checkpoints.push(Stored { root: snapshots.root, blocks, away });
         if self.checkpoints.len() > 2 {
             self.checkpoints.remove(0);
+        }
+        if !self.keeps_old_blocks {
+            self.sweep();
         }
     }
 
@@ -290,7 +311,8 @@ impl Disk {
     #[must_use]
     pub fn block(&self, digest: &Digest) -> Option<Bytes> {
         let stored = self.checkpoints.iter().any(|stored| stored.blocks.contains(digest));
-        self.blocks.get(digest).filter(|_| stored || self.keeps_old_blocks)
+        let is_served = (stored || self.keeps_old_blocks) && !self.is_damaged(digest);
+        self.blocks.get_now(digest).filter(|_| is_served)
     }
 
     /// Returns what a restarting replica reads. If records may be lost and there are other
@@ -332,9 +354,12 @@ impl Disk {
             self.checkpoints.pop();
         }
         let source: Arc<dyn Source> = self.blocks.clone();
-        let newest = self.checkpoints.last();
+        let gave_up = take(&mut self.gave_up);
+        let newest = self.checkpoints.last().filter(|_| !gave_up);
         // A damaged state is replaced by that of the other replicas.
         let loaded = newest.and_then(|stored| Loaded::open(stored.root, &source).ok());
+        let trusted = newest.filter(|_| loaded.is_some()).map(|stored| stored.blocks.clone());
+        self.blocks.note_loaded(trusted.unwrap_or_default());
         let groups = self.journal.iter().flat_map(|segment| &segment.groups);
         let intact = groups.filter(|group| group.condition == Condition::Intact);
         let records = intact.flat_map(|group| &group.records).map(|bytes| codec::decode(bytes));

@@ -21,6 +21,7 @@ mod replicas;
 mod report;
 mod scheme;
 mod setup;
+mod storage;
 mod suspects;
 mod trouble;
 mod uplinks;
@@ -352,6 +353,7 @@ impl<W: Workload> World<W> {
             Event::Synced(id, life) | Event::Stored(id, life) if self.stops_for_room(id, life) => {}
             Event::Synced(id, life) => return self.on_synced(id, life),
             Event::Stored(id, life) => return self.on_stored(id, life),
+            Event::Arrived(id, life, digest) => return self.on_arrived(id, life, digest),
             Event::Doom(id) => self.doom(id),
             Event::Crash(id) if self.plan.stops => {
                 self.after(STOP_NANOS, Event::Stop(id));

@@ -1,9 +1,9 @@
 //! The events of a run.
 
 use bftfs_proto::auth::MAC_BYTES;
-use bftfs_proto::codec;
 use bftfs_proto::message::Message;
 use bftfs_proto::types::{Principal, ReplicaId};
+use bftfs_proto::{Digest, codec};
 
 use crate::workload::Deed;
 
@@ -21,6 +21,8 @@ pub(super) enum Event {
     ClientTimer(Mount),
     Synced(ReplicaId, u64),
     Stored(ReplicaId, u64),
+    /// The read of a cold block ends.
+    Arrived(ReplicaId, u64, Digest),
     /// The plan has a replica crash, if it is up.
     Doom(ReplicaId),
     Crash(ReplicaId),
@@ -93,6 +95,7 @@ impl Event {
             Self::Frame { to: Principal::Replica(id), .. }
             | Self::Timer(id, _)
             | Self::Policy(id, _)
+            | Self::Arrived(id, ..)
             | Self::Synced(id, _)
             | Self::Stored(id, _) => Some(*id),
             _ => None,

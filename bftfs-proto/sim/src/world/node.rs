@@ -170,7 +170,7 @@ impl<S: Service + Clone> Node<S> {
         assert!(self.replica.is_none(), "a node starts when it is down");
         self.life += 1;
         let (cluster, others) = (self.setup.cluster.id, self.setup.cluster.n() > 1);
-        let Ok((loaded, records)) = self.disk.load(&cluster, others) else {
+        let Some(Ok((loaded, records))) = self.run(|node| node.disk.load(&cluster, others)) else {
             self.damaged = true;
             return;
         };
@@ -180,7 +180,8 @@ impl<S: Service + Clone> Node<S> {
             _ => None,
         });
         self.note(entered.into_iter().collect());
-        match self.recover(now, loaded, records) {
+        let Some(recovered) = self.run(|node| node.recover(now, loaded, records)) else { return };
+        match recovered {
             Ok(mut replica) => {
                 if std::mem::take(&mut self.ended_promises) {
                     replica.forget_earlier_promises();
@@ -250,7 +251,7 @@ impl<S: Service + Clone> Node<S> {
     pub(super) fn poll(&mut self) -> Vec<Recorded> {
         let cluster = self.setup.cluster.id;
         let mut recorded = Vec::new();
-        while let Some(output) = self.replica.as_mut().and_then(Replica::poll_output) {
+        while let Some(output) = self.run(|node| node.replica.as_mut()?.poll_output()).flatten() {
             let mut effect = None;
             recorded.extend(self.said_in(&output).map(Recorded::Said));
             if let Output::Append(record) = &output {

@@ -18,6 +18,7 @@ use crate::signatures;
 use crate::workload::Workload;
 
 use super::node::{AcceptedBatch, Effect, Recorded};
+use super::storage::Parked;
 use super::{Event, World};
 
 /// When others notice that a replica does not answer.
@@ -99,7 +100,9 @@ impl<W: Workload> World<W> {
         }
         let clients = self.cluster.clients.clone().into_iter();
         self.note_start(id);
+        self.choose_page_budget(id);
         self.node_mut(id).start(now);
+        self.restart_if_given_up(id);
         if let Some(replica) = self.node_mut(id).replica_mut() {
             let clients = clients.filter(|(id, _)| id.as_replica().is_none());
             clients.for_each(|(id, key)| replica.handle(now, Input::Client(id, key)));
@@ -176,14 +179,18 @@ impl<W: Workload> World<W> {
         let now = self.clock(id);
         let outdated = self.note_question(id, &input);
         let Some(signs) = self.signs(id) else { return Ok(()) };
-        let Some(replica) = self.nodes[id.0 as usize].replica_mut() else { return Ok(()) };
+        let Some(replica) = self.nodes[id.0 as usize].replica() else { return Ok(()) };
         let before = replica.executed();
         let outdated = outdated.err().map(|violation| (violation, refused_by(replica)));
         let shown = new_view_in(&input).map(|new_view| (new_view, refused_by(replica)));
         let is_proof = is_proof(&input);
         let was_replaced = replica.is_replaced();
         signatures::take_wrong();
-        replica.handle(now, input);
+        let parked = Parked::of(replica);
+        self.node_mut(id).handle(now, input);
+        self.restart_if_given_up(id);
+        self.note_resumed(id, parked);
+        let Some(replica) = self.nodes[id.0 as usize].replica() else { return Ok(()) };
         let wrong = signatures::take_wrong();
         let accepted = shown.filter(|(_, refused)| refused_by(replica) == *refused);
         let returned =
@@ -222,6 +229,7 @@ impl<W: Workload> World<W> {
             level: if self.operator.upgrades { replica.level() } else { 0 },
             undone: replica.undone(),
             is_transferring: replica.is_transferring(),
+            skipped: node.disk().blocks().skipped(),
             mended: node.disk().mended(),
         })
     }
@@ -237,6 +245,7 @@ impl<W: Workload> World<W> {
             (Branch::Chain, now.generation > before.generation && is_proof),
             (Branch::Level, now.level > before.level),
             (Branch::Undo, now.undone > before.undone),
+            (Branch::Skipped, now.skipped > before.skipped),
             (Branch::Repair, now.mended > before.mended),
         ];
         branches
@@ -265,7 +274,11 @@ impl<W: Workload> World<W> {
 
     pub(super) fn on_stored(&mut self, id: ReplicaId, life: u64) -> Result<(), Violation> {
         match self.node_mut(id).stored(life) {
-            Some(seq) => self.input(id, Input::CheckpointDurable(seq)),
+            Some(seq) => {
+                self.chill(id);
+                self.damage_stored(id);
+                self.input(id, Input::CheckpointDurable(seq))
+            }
             None => Ok(()),
         }
     }
@@ -355,6 +368,11 @@ impl<W: Workload> World<W> {
     fn pump(&mut self, id: ReplicaId) -> Result<(), Violation> {
         let life = self.node(id).life();
         let records = self.node_mut(id).poll();
+        if self.node(id).life() != life {
+            self.restart_if_given_up(id);
+            return Ok(());
+        }
+        self.start_reads(id);
         if let Some(replica) = self.nodes[id.0 as usize].replica().filter(|_| self.is_correct(id)) {
             self.history.reached(replica.reached());
             self.history.ran(replica.last_batches());
@@ -375,7 +393,7 @@ impl<W: Workload> World<W> {
         }
         if self.node_mut(id).sync() {
             let takes = self.plan.sync_time(self.dice.of(Concern::Disk(id)));
-            self.after_write(takes, Event::Synced(id, life));
+            self.after_disk(takes, Event::Synced(id, life));
         }
         let early = self.plan.sabotage == Some(Sabotage::EarlySend);
         for release in self.node_mut(id).release(early) {
@@ -389,7 +407,7 @@ impl<W: Workload> World<W> {
                     }
                     self.node_mut(id).store(*snapshots);
                     let takes = self.plan.store_time(self.dice.of(Concern::Disk(id)));
-                    self.after_write(takes, Event::Stored(id, life));
+                    self.after_disk(takes, Event::Stored(id, life));
                 }
                 Release::Truncate(seq) => self.node_mut(id).truncate(seq),
                 // The sender of a wrong signature would reconnect immediately.
@@ -410,7 +428,7 @@ impl<W: Workload> World<W> {
         Ok(())
     }
 
-    fn after_write(&mut self, takes: u64, event: Event) {
+    pub(super) fn after_disk(&mut self, takes: u64, event: Event) {
         if self.rough {
             self.waits.calm_at = self.waits.calm_at.max(self.now + takes);
         }
@@ -462,6 +480,7 @@ struct Signs {
     level: u32,
     undone: u64,
     is_transferring: bool,
+    skipped: u64,
     mended: u64,
 }
 
