@@ -265,7 +265,9 @@ impl Chooser<'_> {
     }
 
     fn name(&mut self) -> Bytes {
-        let names: [&[u8]; 7] = [b"a", b"b", b"c", b"dd", b"e", b"..", b"x/y"];
+        // The long ones spread these few files over several pages.
+        let names: [&[u8]; 7] =
+            [b"a", b"bb", &[b'c'; 255], &[b'd'; 255], &[b'e'; 200], b"..", b"x/y"];
         let odd = self.rng.u8(0..30) == 0;
         let name = self.rng.usize(0..if odd { names.len() } else { 5 });
         Bytes::from_static(names[name])

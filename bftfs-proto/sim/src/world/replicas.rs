@@ -187,6 +187,7 @@ impl<W: Workload> World<W> {
         let was_replaced = replica.is_replaced();
         signatures::take_wrong();
         let parked = Parked::of(replica);
+        self.trouble_reads(id);
         self.node_mut(id).handle(now, input);
         self.restart_if_given_up(id);
         self.note_resumed(id, parked);
@@ -276,7 +277,7 @@ impl<W: Workload> World<W> {
         match self.node_mut(id).stored(life) {
             Some(seq) => {
                 self.chill(id);
-                self.damage_stored(id);
+
                 self.input(id, Input::CheckpointDurable(seq))
             }
             None => Ok(()),

@@ -13,7 +13,6 @@ use bftfs_state_memory::GaveUp;
 use crate::clock::MILLI;
 use crate::coverage::Branch;
 use crate::dice::Concern;
-use crate::disk::Defect;
 use crate::faults::Faulty;
 use crate::invariants::Violation;
 use crate::workload::Workload;
@@ -23,6 +22,8 @@ use super::{Event, World};
 
 /// A replica draws one of these at each start, in bytes.
 const PAGE_BUDGETS: [Option<u64>; 5] = [None, Some(0), Some(0), Some(0), Some(16 << 10)];
+/// A tree whose keys take more memory has several pages, in bytes.
+const PAGES_BYTES: u64 = 6 << 10;
 /// The longest read of a cold block is one of these, in nanoseconds. Without faults, the first.
 const READ_NANOS: [u64; 4] = [2 * MILLI, 2 * MILLI, 30 * MILLI, 600 * MILLI];
 /// The time that a replica takes to restart itself, in nanoseconds.
@@ -74,9 +75,6 @@ impl<W: Workload> World<W> {
     pub(super) fn choose_page_budget(&mut self, id: ReplicaId) {
         let budget = self.dice.of(Concern::Storage(id)).choice(PAGE_BUDGETS).flatten();
         self.node(id).disk().blocks().set_page_budget(budget);
-        if budget.is_some() {
-            self.reach_by(id, Branch::Paged);
-        }
     }
 
     pub(super) fn restart_if_given_up(&mut self, id: ReplicaId) {
@@ -91,16 +89,21 @@ impl<W: Workload> World<W> {
     pub(super) fn chill(&mut self, id: ReplicaId) {
         let node = &self.nodes[id.0 as usize];
         let has_bucket = self.dice.at(Concern::Storage(id), 1).u8(0..4) > 0;
+        let tree = node.replica().map(Replica::tree);
+        let is_paged = tree.is_some_and(|tree| tree.is_paged() && tree.memory() > PAGES_BYTES);
         if has_bucket && !node.replica().is_some_and(Replica::awaits_block) {
             node.disk().chill(self.dice.of(Concern::Storage(id)));
         }
+        if is_paged {
+            self.reach_by(id, Branch::Paged);
+        }
     }
 
-    /// A faulty disk may damage a checkpoint at once. Other damage seldom hits a page in use.
-    pub(super) fn damage_stored(&mut self, id: ReplicaId) {
-        let rng = self.dice.of(Concern::Storage(id));
-        if self.rough && self.cast.faulty.get(&id) == Some(&Faulty::Disk) && rng.bool() {
-            self.nodes[id.0 as usize].disk_mut().damage(rng, Defect::Block);
+    /// A faulty disk may damage what the next input reads. Other damage seldom hits a page in use.
+    pub(super) fn trouble_reads(&mut self, id: ReplicaId) {
+        if self.cast.faulty.get(&id) == Some(&Faulty::Disk) {
+            let rots = self.rough && self.dice.of(Concern::Storage(id)).u8(0..3) == 0;
+            self.node(id).disk().blocks().damage_next_read(rots);
         }
     }
 

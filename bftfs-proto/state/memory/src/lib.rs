@@ -34,6 +34,7 @@ struct Blocks {
     coming: BTreeSet<Digest>,
     started: Vec<Digest>,
     is_inspected: bool,
+    damages_next_read: bool,
 }
 
 /// The payload with which [`Source::give_up`] unwinds.
@@ -58,6 +59,11 @@ impl Memory {
     /// Damages a block. [`Source::get`] does not return it until it is kept again.
     pub fn damage(&self, digest: Digest) {
         self.blocks().damaged.insert(digest);
+    }
+
+    /// Sets whether the next block that is read turns out to be damaged.
+    pub fn damage_next_read(&self, damages: bool) {
+        self.blocks().damages_next_read = damages;
     }
 
     /// Whether a block is damaged.
@@ -184,7 +190,13 @@ impl Source for Memory {
     }
 
     fn get_now(&self, digest: &Digest) -> Option<Bytes> {
-        let blocks = self.blocks();
+        let mut blocks = self.blocks();
+        if !blocks.is_inspected
+            && blocks.held.contains_key(digest)
+            && take(&mut blocks.damages_next_read)
+        {
+            blocks.damaged.insert(*digest);
+        }
         let intact = blocks.is_inspected || !blocks.damaged.contains(digest);
         blocks.held.get(digest).filter(|_| intact).cloned()
     }
