@@ -1,9 +1,11 @@
 //! Consistency check of the whole state: recomputes every invariant of the tables.
 
 mod delegations;
+mod files;
 mod history;
 mod limbo;
 mod locks;
+mod view;
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::format;
@@ -16,24 +18,28 @@ use bftfs_proto::types::{ClientId, SessionId};
 use bftfs_state::{Digest, Source, Tree, TreeEntry};
 use serde::de::DeserializeOwned;
 
+use self::files::Xattrs;
+use self::view::View;
 use crate::admin::approvals::{Approvals, REQUESTS_MAX, approved_level};
 use crate::admin::registry::{self, Registry};
 use crate::admin::replicas::Replicas;
-use crate::attributes::{FileType, Ino, ROOT};
-use crate::files::acl::{Acl, AclKind};
-use crate::files::directory::entry_bytes;
-use crate::files::xattr::{VALUE_BYTES_MAX, XATTRS_MAX, mark_of, xattr_bytes};
+use crate::attributes::{FileType, Ino};
+use crate::files::xattr::VALUE_BYTES_MAX;
 use crate::layout::{
-    self, BLOCK_BYTES, COOKIE_FIRST, DISK_KEY, Dentry, FILE_BYTES_MAX, Garbage, INDEX_KEY, Inode,
-    MEMORY_KEY, NAME_BYTES_MAX, REGISTRY_KEY, Slot, Superblock, TARGET_BYTES_MAX, mark, table,
+    self, BLOCK_BYTES, DISK_KEY, Dentry, Garbage, INDEX_KEY, Inode, MEMORY_KEY, NAME_BYTES_MAX,
+    REGISTRY_KEY, Slot, Superblock, TARGET_BYTES_MAX, table,
 };
 use crate::level::Levels;
 use crate::operation::{AdminLogEntry, AdminRequest, DiskSpace, RegisteredClient};
 use crate::sessions::delegation::{Delegation, Holder};
-use crate::sessions::home::Home;
-use crate::sessions::limbo::{Limbo, Subscriber, Subscriptions, Unnamed};
+use crate::sessions::limbo::{Subscriber, Subscriptions};
 use crate::sessions::locks::{FileLocks, Record as _, SessionLocks};
 use crate::sessions::ranges::Later;
+
+pub use self::view::Tally;
+
+/// Inconsistencies that are described one by one.
+const NAMED_MAX: usize = 1000;
 
 /// A description of a broken invariant.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -47,31 +53,41 @@ impl fmt::Display for Inconsistency {
 
 /// Checks the state of a file system. Returns nothing if it is consistent.
 ///
-/// Takes memory and time in proportion to the number of keys. Reads all records, but no contents
-/// of files.
+/// Takes memory in proportion to the number of files. Reads all records, but no contents of files.
 #[must_use]
 pub fn check(tree: &Tree) -> Vec<Inconsistency> {
-    let mut tables = Tables::default();
-    for (key, record) in tree.prefix(&[]) {
+    check_with(tree, &mut BTreeMap::new())
+}
+
+/// Like [`check`], but what grows with the files is in `tally`, and few pages of a paged tree are
+/// in memory at a time.
+#[must_use]
+pub fn check_with(tree: &Tree, tally: &mut dyn Tally) -> Vec<Inconsistency> {
+    let (view, mut tables) = (&View::new(tree, tally), Tables::default());
+    let read = |key: &[u8], record: TreeEntry<'_>| {
         if tables.read(key, record).is_none() {
             tables.damage(match record.try_read() {
                 Ok(_) => format!("key {key:02x?} or its record is malformed"),
                 Err(missing) => format!("key {key:02x?} cannot be read: {missing}"),
             });
         }
-    }
-    tables.check_names();
-    tables.check_inodes();
-    tables.check_orphans();
+        None
+    };
+    view.scan([], read).for_each(|()| {});
+    tables.check_names(view);
+    tables.check_inodes(view);
+    tables.check_orphans(view);
     tables.check_subscriptions();
-    tables.check_xattrs();
-    tables.check_forks();
-    tables.check_locks();
+    tables.check_xattrs(view);
+    tables.check_forks(view);
+    tables.check_locks(view);
     tables.check_superblock();
     tables.check_clients();
-    tables.check_index();
-    tables.check_history();
-    tables.check_delegations();
+    tables.check_index(view);
+    tables.check_history(view);
+    tables.check_delegations(view);
+    let more = tables.more_damages;
+    tables.damages.extend((more > 0).then(|| Inconsistency(format!("{more} more are broken"))));
     tables.damages
 }
 
@@ -86,25 +102,21 @@ pub fn open_checked(root: Digest, source: Arc<dyn Source>) -> Result<Tree, Incon
     check(&tree).into_iter().next().map_or(Ok(tree), Err)
 }
 
+/// The tables that do not grow with the files, and sums of the others.
 #[derive(Default)]
 struct Tables {
     superblock: Option<Superblock>,
-    inodes: BTreeMap<Ino, Inode>,
-    /// Whether directories lead to the root, as far as that is known.
-    rooted: BTreeMap<Ino, bool>,
-    dentries: BTreeMap<(Ino, Vec<u8>), Dentry>,
-    slots: BTreeMap<(Ino, u64), Slot>,
-    /// Blocks of each fork: the end of the last one, and the sum of their bytes.
-    forks: BTreeMap<u64, (u64, u64)>,
-    targets: BTreeMap<Ino, u64>,
-    /// Files that sessions keep, with the number of sessions.
-    orphans: BTreeMap<Ino, u64>,
+    inodes: u64,
+    /// The bytes that the inodes count.
+    held: u64,
+    /// The highest number of an inode or a fork.
+    last_number: Option<u64>,
+    slots: u64,
+    targets: u64,
     subscriptions: Option<Subscriptions>,
     subscribers: BTreeMap<SessionId, Subscriber>,
-    limbo: BTreeMap<u64, Limbo>,
-    unnamed: BTreeMap<Ino, Unnamed>,
-    xattrs: BTreeMap<Ino, Xattrs>,
-    garbage: BTreeSet<Garbage>,
+    last_in_limbo: u64,
+    last_garbage: Option<Garbage>,
     locks: BTreeMap<Ino, FileLocks>,
     session_locks: BTreeMap<SessionId, SessionLocks>,
     /// The files of which sessions have a record that they locked them.
@@ -116,30 +128,15 @@ struct Tables {
     disk: Option<DiskSpace>,
     disks: BTreeMap<u64, DiskSpace>,
     indexed_below: Option<Vec<u8>>,
-    named: BTreeSet<(Ino, Ino, u64)>,
+    indexed: u64,
     delegations: BTreeMap<Ino, Delegation>,
-    homes: BTreeMap<Ino, Home>,
-    intact: BTreeSet<Ino>,
     old_numbers: u64,
     later: BTreeMap<Ino, Later>,
     holders: BTreeMap<SessionId, Holder>,
     holders_count: Option<u64>,
     history: history::HistoryTables,
     damages: Vec<Inconsistency>,
-}
-
-/// The extended attributes of an inode.
-#[derive(Clone, Copy, Debug, Default)]
-struct Xattrs {
-    count: usize,
-    /// Bytes that they take of the quota.
-    held: u64,
-    /// The marks that the inode must have.
-    marks: u16,
-    /// There are attributes without a mark.
-    has_others: bool,
-    /// The permission bits that correspond to the access ACL.
-    mode: Option<u16>,
+    more_damages: u64,
 }
 
 fn record<T: DeserializeOwned>(bytes: &[u8]) -> Option<T> {
@@ -153,6 +150,12 @@ fn is_name(name: &[u8]) -> bool {
     (1..=NAME_BYTES_MAX).contains(&name.len()) && !name.contains(&0)
 }
 
+/// The offset in its file at which a block ends, unless it is malformed.
+fn block_end(key: &[u8], entry: TreeEntry<'_>) -> Option<u64> {
+    let (_, index) = layout::split_two(key).filter(|_| (1..=BLOCK_BYTES).contains(&entry.len()))?;
+    index.checked_mul(BLOCK_BYTES as u64)?.checked_add(entry.len() as u64)
+}
+
 /// Checks the count of logged changes, or an entry of the log.
 fn read_guard(key: &[u8], bytes: &[u8]) -> Option<()> {
     match layout::number_of(key) {
@@ -164,41 +167,35 @@ fn read_guard(key: &[u8], bytes: &[u8]) -> Option<()> {
 impl Tables {
     /// Reads one record. `None` if its key belongs to no table or the record is missing or
     /// malformed.
-    #[expect(clippy::too_many_lines, reason = "a table: one arm for each table")]
     fn read(&mut self, key: &[u8], entry: TreeEntry<'_>) -> Option<()> {
         let read = || entry.try_read().ok();
         match *key.first()? {
             table::SUPERBLOCK if key.len() == 1 => self.superblock = Some(record(&read()?)?),
             table::INODE => {
-                self.inodes.insert(Ino(layout::number_of(key)?), record(&read()?)?);
+                let (ino, inode) = (layout::number_of(key)?, record::<Inode>(&read()?)?);
+                self.last_number = Some(ino);
+                self.inodes += 1;
+                self.held = self.held.saturating_add(inode.held);
             }
             table::DENTRY => {
-                let (directory, name) = layout::split_named(key).filter(|it| is_name(it.1))?;
-                self.dentries.insert((directory, name.into()), record(&read()?)?);
+                layout::split_named(key).filter(|it| is_name(it.1))?;
+                record::<Dentry>(&read()?)?;
             }
             table::SLOT => {
-                let (directory, cookie) = layout::split_two(key)?;
-                self.slots.insert((Ino(directory), cookie), record(&read()?)?);
+                layout::split_two(key).and(record::<Slot>(&read()?))?;
+                self.slots += 1;
             }
-            table::BLOCK if (1..=BLOCK_BYTES).contains(&entry.len()) => {
-                let (fork, index) = layout::split_two(key)?;
-                let start = index.checked_mul(BLOCK_BYTES as u64)?;
-                let (end, held) = self.forks.entry(fork).or_default();
-                *end = start.checked_add(entry.len() as u64)?;
-                *held += entry.len() as u64;
-            }
+            table::BLOCK => drop(block_end(key, entry)?),
             table::TARGET if (1..=TARGET_BYTES_MAX).contains(&entry.len()) => {
-                self.targets.insert(Ino(layout::number_of(key)?), entry.len() as u64);
+                layout::number_of(key)?;
+                self.targets += 1;
             }
-            table::ORPHAN if entry.is_empty() => {
-                let (_, ino) = layout::split_two(key)?;
-                *self.orphans.entry(Ino(ino)).or_default() += 1;
-            }
+            table::ORPHAN if entry.is_empty() => drop(layout::split_two(key)?),
             table::HISTORY..=table::SHORT_DISKS => self.history.read(key, entry)?,
             table::GARBAGE if entry.is_empty() || record::<u64>(&read()?).is_some() => {
-                self.garbage.insert(Garbage::from_key(key)?);
+                self.last_garbage = Some(Garbage::from_key(key)?);
             }
-            table::XATTR if entry.len() <= VALUE_BYTES_MAX => self.read_xattr(key, entry)?,
+            table::XATTR if entry.len() <= VALUE_BYTES_MAX => Xattrs::default().add(key, entry)?,
             table::LOCKS => {
                 self.locks.insert(Ino(layout::number_of(key)?), FileLocks::decode(&read()?)?);
             }
@@ -225,7 +222,8 @@ impl Tables {
                 self.indexed_below = Some(read()?.to_vec());
             }
             table::INDEX if entry.is_empty() => {
-                self.named.insert(layout::split_indexed(key)?);
+                layout::split_indexed(key)?;
+                self.indexed += 1;
             }
             table::SUBSCRIPTION | table::LIMBO | table::UNNAMED => {
                 self.read_limbo(key, &read()?)?;
@@ -256,26 +254,11 @@ impl Tables {
         Some(())
     }
 
-    fn read_xattr(&mut self, key: &[u8], entry: TreeEntry<'_>) -> Option<()> {
-        let (ino, name) = layout::split_named(key)?;
-        let xattrs = self.xattrs.entry(ino).or_default();
-        xattrs.count += 1;
-        xattrs.held += xattr_bytes(name, entry.len());
-        xattrs.marks |= mark_of(name);
-        xattrs.has_others |= mark_of(name) == 0;
-        if let Some(kind) = AclKind::of(name) {
-            let bytes = entry.try_read().ok()?;
-            let acl = Acl::decode(&bytes).ok().filter(|acl| acl.encode() == *bytes)?;
-            if kind == AclKind::Access {
-                xattrs.mode = Some(acl.mode()).filter(|_| !acl.is_minimal());
-                xattrs.mode?;
-            }
-        }
-        is_name(name).then_some(())
-    }
-
     fn damage(&mut self, what: String) {
-        self.damages.push(Inconsistency(what));
+        match self.damages.len() {
+            NAMED_MAX => self.more_damages += 1,
+            _ => self.damages.push(Inconsistency(what)),
+        }
     }
 
     fn require(&mut self, sound: bool, what: impl FnOnce() -> String) {
@@ -284,189 +267,12 @@ impl Tables {
         }
     }
 
-    /// Names and slots correspond to each other, and refer to existing directories and files.
-    fn check_names(&mut self) {
-        for ((directory, name), dentry) in self.dentries.clone() {
-            let slot = self.slots.get(&(directory, dentry.cookie));
-            let matches = slot.is_some_and(|slot| {
-                (slot.ino, slot.kind, slot.name.as_ref()) == (dentry.ino, dentry.kind, &name[..])
-            });
-            let parent = self.inodes.get(&directory).copied();
-            let cookies = COOKIE_FIRST..parent.map_or(0, |parent| parent.next_cookie);
-            let kind = self.inodes.get(&dentry.ino).map(|inode| inode.kind);
-            let name = String::from_utf8_lossy(&name).into_owned();
-            let at = || format!("name {name:?} in directory {directory}");
-            self.require(matches, || format!("{} has no matching slot", at()));
-            self.require(cookies.contains(&dentry.cookie), || {
-                format!("{} has an invalid cookie", at())
-            });
-            self.require(parent.is_some_and(|parent| parent.is_directory()), || {
-                format!("{} has no directory", at())
-            });
-            self.require(kind == Some(dentry.kind), || format!("{} refers to no such file", at()));
-        }
-        let (names, slots) = (self.dentries.len(), self.slots.len());
-        self.require(names == slots, || format!("there are {names} names but {slots} slots"));
-    }
-
-    fn check_inodes(&mut self) {
-        let mut names: BTreeMap<Ino, Vec<Ino>> = BTreeMap::new();
-        let mut contents: BTreeMap<Ino, (u64, u64, u32)> = BTreeMap::new();
-        for ((directory, name), dentry) in &self.dentries {
-            names.entry(dentry.ino).or_default().push(*directory);
-            let (entries, held, subdirectories) = contents.entry(*directory).or_default();
-            *entries += 1;
-            *held += entry_bytes(name);
-            *subdirectories += u32::from(dentry.kind == FileType::Directory);
-        }
-        for (ino, mut inode) in self.inodes.clone() {
-            let parents = names.get(&ino).map_or(&[][..], Vec::as_slice);
-            self.check_common(ino, &inode, parents);
-            self.check_marks(ino, &inode);
-            // The extended attributes are checked. The rest is what the contents take.
-            let xattrs = self.xattrs.get(&ino).copied().unwrap_or_default();
-            self.require(inode.held >= xattrs.held, || {
-                format!("inode {ino} counts fewer bytes than its attributes take")
-            });
-            inode.held = inode.held.saturating_sub(xattrs.held);
-            match inode.kind {
-                FileType::Directory => {
-                    let within = contents.get(&ino).copied().unwrap_or_default();
-                    self.check_directory(ino, &inode, parents, within);
-                }
-                FileType::Symlink => {
-                    let len = self.targets.get(&ino).copied();
-                    self.require(len == Some(inode.size) && inode.held == inode.size, || {
-                        format!("link {ino} and its target differ in length")
-                    });
-                }
-                FileType::Regular => self.check_file(ino, &inode),
-                _ => self.require(inode.size == 0 && inode.held == 0, || {
-                    format!("inode {ino} has contents but is not a regular file")
-                }),
-            }
-        }
-        let links = self.inodes.values().filter(|inode| inode.kind == FileType::Symlink).count();
-        let targets = self.targets.len();
-        self.require(links == targets, || format!("there are {links} links, {targets} targets"));
-    }
-
-    fn check_common(&mut self, ino: Ino, inode: &Inode, parents: &[Ino]) {
-        let times = [inode.atime, inode.mtime, inode.ctime, inode.btime];
-        self.require(times.iter().all(|time| time.nsec < 1_000_000_000), || {
-            format!("inode {ino} has a malformed time")
-        });
-        let nlink = inode.nlink as usize;
-        self.require(inode.is_directory() || nlink == parents.len(), || {
-            format!("inode {ino} counts {nlink} names but has {}", parents.len())
-        });
-        self.require(nlink == 0 || !inode.is_temporary(), || {
-            format!("inode {ino} has names, and is recorded as never having had one")
-        });
-    }
-
-    fn check_marks(&mut self, ino: Ino, inode: &Inode) {
-        let xattrs = self.xattrs.get(&ino).copied().unwrap_or_default();
-        let Xattrs { count, marks, has_others, mode, .. } = xattrs;
-        let is_bare = inode.mode & mark::BARE != 0;
-        let marked = inode.mode & !0o7777 & !mark::BARE;
-        self.require(marked == marks && !(is_bare && has_others), || {
-            format!("inode {ino} has a malformed mode, or marks that contradict its attributes")
-        });
-        self.require(mode.is_none_or(|mode| mode == inode.mode & 0o777), || {
-            format!("inode {ino} has a mode and an ACL that contradict each other")
-        });
-        self.require(count <= XATTRS_MAX, || format!("inode {ino} has {count} attributes"));
-    }
-
-    fn check_directory(
-        &mut self,
-        ino: Ino,
-        inode: &Inode,
-        parents: &[Ino],
-        (entries, held, subdirectories): (u64, u64, u32),
-    ) {
-        self.require((inode.size, inode.held) == (entries, held), || {
-            format!("directory {ino} counts its entries wrongly: {entries} of {held} bytes")
-        });
-        let (nlink, named): (u32, &[Ino]) = match inode.nlink {
-            0 => (0, &[]),
-            _ if ino == ROOT => (2 + subdirectories, &[]),
-            _ => (2 + subdirectories, &[inode.parent]),
-        };
-        self.require(inode.nlink == nlink && parents == named, || {
-            format!("directory {ino} counts its links wrongly or has another parent")
-        });
-        let leads_to_root = self.leads_to_root(ino);
-        self.require(leads_to_root, || format!("directory {ino} does not lead to the root"));
-    }
-
-    /// Whether the parents of a directory lead to the root, or to a directory without name.
-    fn leads_to_root(&mut self, mut ino: Ino) -> bool {
-        let mut way = Vec::new();
-        let leads = loop {
-            if let Some(known) = self.rooted.get(&ino) {
-                break *known;
-            }
-            // Whoever comes here again on this way is in a cycle.
-            self.rooted.insert(ino, false);
-            way.push(ino);
-            match self.inodes.get(&ino) {
-                Some(inode) if inode.parent == ino => break ino == ROOT || inode.nlink == 0,
-                Some(inode) => ino = inode.parent,
-                None => break false,
-            }
-        };
-        self.rooted.extend(way.into_iter().map(|ino| (ino, leads)));
-        leads
-    }
-
-    fn check_file(&mut self, ino: Ino, inode: &Inode) {
-        let (end, held) = self.forks.get(&inode.fork).copied().unwrap_or_default();
-        self.require(end <= inode.size && inode.size <= FILE_BYTES_MAX, || {
-            format!("file {ino} of {} bytes has a block up to {end}", inode.size)
-        });
-        self.require(inode.held == held, || {
-            format!("file {ino} holds {held} bytes but counts {}", inode.held)
-        });
-    }
-
-    /// Extended attributes belong to an inode, or are garbage.
-    fn check_xattrs(&mut self) {
-        let owners: Vec<Ino> = self.xattrs.keys().copied().collect();
-        for ino in owners {
-            let garbage = self.garbage.contains(&Garbage::Xattrs(ino));
-            self.require(self.inodes.contains_key(&ino) != garbage, || {
-                format!("attributes belong to no inode, or to {ino} although they are garbage")
-            });
-        }
-    }
-
-    /// Each fork belongs to one file, or is garbage.
-    fn check_forks(&mut self) {
-        let files = self.inodes.values().filter(|inode| inode.kind == FileType::Regular);
-        let mut owned = BTreeSet::new();
-        let shared: Vec<u64> =
-            files.map(|file| file.fork).filter(|&fork| !owned.insert(fork)).collect();
-        for fork in shared {
-            self.damage(format!("fork {fork} belongs to several files"));
-        }
-        let forks: Vec<u64> = self.forks.keys().copied().collect();
-        for fork in forks {
-            let garbage = self.garbage.contains(&Garbage::Fork(fork));
-            self.require(owned.contains(&fork) != garbage, || {
-                format!("fork {fork} belongs to no file, or to one although it is garbage")
-            });
-        }
-    }
-
     fn check_superblock(&mut self) {
         let Some(superblock) = self.superblock else {
             return self.damage("there is no superblock".into());
         };
-        let held = self.inodes.values().fold(0, |sum: u64, inode| sum.saturating_add(inode.held));
         let used = (superblock.used_bytes, superblock.used_inodes);
-        let found = (held, self.inodes.len() as u64);
+        let found = (self.held, self.inodes);
         self.require(used == found, || {
             format!("bytes and inodes are counted as {used:?} but are {found:?}")
         });
@@ -477,8 +283,7 @@ impl Tables {
         self.require(self.disk <= self.disks.values().max().copied(), || {
             "disk space is limited but no replica reports that".into()
         });
-        let inos = self.inodes.keys().chain(self.xattrs.keys()).map(|ino| ino.0);
-        let last = inos.chain(self.forks.keys().copied()).max();
+        let last = self.last_number;
         self.require(last < Some(superblock.next_number), || {
             format!("the next number is {} but {last:?} is taken", superblock.next_number)
         });
@@ -521,17 +326,18 @@ impl Tables {
     }
 
     /// The index has exactly the names of files below its cursor.
-    fn check_index(&mut self) {
-        let names = self.dentries.iter().filter(|((directory, name), dentry)| {
-            dentry.kind != FileType::Directory
-                && self
-                    .indexed_below
-                    .as_ref()
-                    .is_some_and(|cursor| layout::dentry_key(*directory, name) < *cursor)
-        });
-        let names: BTreeSet<_> =
-            names.map(|((directory, _), name)| (name.ino, *directory, name.cookie)).collect();
-        let wrong = names.symmetric_difference(&self.named).count();
+    fn check_index(&mut self, view: &View<'_>) {
+        let (mut due, mut found) = (0, 0);
+        if let Some(cursor) = &self.indexed_below {
+            for (directory, name, Dentry { ino, kind, cookie }) in view.dentries() {
+                if kind != FileType::Directory && layout::dentry_key(directory, &name) < *cursor {
+                    due += 1;
+                    found +=
+                        u64::from(view.size(&layout::named_key(ino, directory, cookie)) == Some(0));
+                }
+            }
+        }
+        let wrong = due - found + self.indexed.abs_diff(found);
         self.require(wrong == 0, || format!("{wrong} names differ from the index"));
         let confined = |client: &RegisteredClient| {
             client.rule.as_ref().is_some_and(|rule| rule.subtree.is_some())

@@ -6,10 +6,12 @@ use alloc::vec::Vec;
 
 use bftfs_proto::types::{ClientId, SessionId, Wall};
 
+use super::view::{View, decoded};
 use super::{Tables, record};
 use crate::attributes::Ino;
-use crate::layout::{self, HOLDERS_KEY, OLD_NUMBERS_KEY, ROOM_KEY, table};
+use crate::layout::{self, HOLDERS_KEY, Inode, OLD_NUMBERS_KEY, ROOM_KEY, table};
 use crate::operation::Rule;
+use crate::sessions::home::Home;
 use crate::sessions::ranges::Ranges;
 
 impl Tables {
@@ -26,11 +28,11 @@ impl Tables {
             record::<ClientId>(bytes)?;
             self.holders.get(&SessionId(layout::number_of(holder)?))?;
         } else if key.starts_with(&[table::HOME]) {
-            self.homes.insert(Ino(layout::number_of(key)?), record(bytes)?);
+            layout::number_of(key).and(record::<Home>(bytes))?;
         } else if key.starts_with(&[table::RANGE]) {
             self.later.insert(Ino(layout::number_of(key)?), record(bytes)?);
         } else if key.starts_with(&[table::INTACT]) {
-            self.intact.insert(Ino(layout::number_of(key).filter(|_| bytes.is_empty())?));
+            layout::number_of(key).filter(|_| bytes.is_empty())?;
         } else if key.starts_with(&[table::GRANTED]) {
             record::<Rule>(bytes)?;
             self.holders.get(&SessionId(layout::number_of(key)?))?;
@@ -42,24 +44,27 @@ impl Tables {
         Some(())
     }
 
-    fn check_intact(&mut self, ranges: &Ranges) {
+    fn check_intact(&mut self, view: &View<'_>, ranges: &Ranges) {
         let (top, is_inside) = (ranges.top(), |ino| ranges.contains(ino));
         let within = |&(first, last): &(Ino, Ino)| {
-            self.inodes.range(first..).take_while(move |(ino, _)| **ino <= last)
+            let keys = (layout::inode_key(first).into(), layout::inode_key(last).into());
+            view.range(keys, |_, entry| decoded::<Inode>(entry))
         };
         let mut below = ranges.0.iter().flat_map(within).skip(1);
-        let is_intact = below.all(|(_, it)| !it.is_directory() || is_inside(it.parent));
+        let is_intact = below.all(|it| !it.is_directory() || is_inside(it.parent));
         self.require(is_intact, || format!("a directory was moved out of the intact home {top}"));
     }
 
     /// Returns the last number of all ranges.
-    fn check_ranges(&mut self) -> Ino {
+    fn check_ranges(&mut self, view: &View<'_>) -> Ino {
         let held = self.delegations.iter().map(|(last, held)| (held.top, *last, held.next));
-        let homes = self.homes.iter().map(|(last, home)| (home.top, *last, home.next));
+        let held: Vec<_> = held.collect();
+        let mut others: Vec<_> = held.iter().map(|&(top, last, _)| (top, last)).collect();
+        let homes = || view.records::<Home>(table::HOME).map(|(last, it)| (it.top, last, it.next));
         let mut later: BTreeMap<_, _> =
             self.later.iter().map(|(last, it)| ((it.top, it.before), (it.first, *last))).collect();
-        let (mut all, mut found) = (Vec::new(), 0);
-        for (top, last, next) in held.chain(homes).collect::<Vec<_>>() {
+        let mut found = 0;
+        for (top, last, next) in held.into_iter().chain(homes()) {
             let after = |(_, last): &(Ino, Ino)| later.remove(&(top, *last));
             let ranges = Ranges(core::iter::successors(Some((top, last)), after).collect());
             let has_next = |(first, last): &(Ino, Ino)| first.0 < next && next <= last.0;
@@ -67,15 +72,21 @@ impl Tables {
             self.require(is_even && ranges.0.last().is_some_and(has_next), || {
                 format!("the numbers of the files in {top} overlap with others")
             });
-            if self.intact.contains(&top) {
-                self.check_intact(&ranges);
+            if view.size(&layout::intact_key(top)).is_some() {
+                self.check_intact(view, &ranges);
             }
             found += ranges.0.len() - 1;
-            all.extend(ranges.0);
+            others.extend(&ranges.0[1..]);
         }
         self.require(found == self.later.len(), || "a range of numbers has no home".into());
-        all.sort_unstable();
-        all.into_iter().fold(Ino(0), |below, (first, last)| {
+        others.sort_unstable();
+        let mut others = others.into_iter().peekable();
+        let mut homes = homes().map(|(top, last, _)| (top, last)).peekable();
+        let merged = || {
+            let is_next = |other: &_| homes.peek().is_none_or(|home| other < home);
+            others.next_if(is_next).or_else(|| homes.next())
+        };
+        core::iter::from_fn(merged).fold(Ino(0), |below, (first, last)| {
             self.require(below < first && first < last, || {
                 format!("the numbers of the files in {first} overlap with others")
             });
@@ -84,13 +95,13 @@ impl Tables {
     }
 
     /// Ranges of numbers do not overlap, and sessions count theirs.
-    pub(super) fn check_delegations(&mut self) {
+    pub(super) fn check_delegations(&mut self, view: &View<'_>) {
         let mut counts: BTreeMap<SessionId, u32> = BTreeMap::new();
         for delegation in self.delegations.values() {
             *counts.entry(delegation.session).or_default() += 1;
         }
-        let below = self.check_ranges();
-        let gone = self.intact.iter().filter(|top| !self.inodes.contains_key(top)).count();
+        let below = self.check_ranges(view);
+        let gone = view.owners(table::INTACT).filter(|top| view.inode(*top).is_none()).count();
         self.require(gone == 0, || format!("{gone} homes are intact but have no directory"));
         let unused = self.superblock.map_or(0, |superblock| superblock.next_number);
         self.require(below.0 < unused, || format!("the next number {unused} is delegated"));

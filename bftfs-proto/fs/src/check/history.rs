@@ -6,6 +6,7 @@ use alloc::vec::Vec;
 
 use bftfs_state::TreeEntry;
 
+use super::view::{View, decoded};
 use super::{Tables, is_name, record};
 use crate::attributes::{Ino, ROOT};
 use crate::history::keys::{self, Past};
@@ -17,7 +18,8 @@ use crate::history::snapshots::Taken;
 use crate::history::{
     Head, MANUAL_MAX, RETAINED_MAX, RetainedDirectory, SCHEDULED_MAX, Schedule, is_snapshot_name,
 };
-use crate::layout::{self, FILE_BYTES_MAX, Garbage, table};
+use crate::layout::{self, FILE_BYTES_MAX, Garbage, Inode, table};
+use crate::sessions::home::Home;
 
 /// What was read of their tables.
 #[derive(Default)]
@@ -27,10 +29,11 @@ pub(super) struct HistoryTables {
     schedules: usize,
     /// The bytes of the past records under each number.
     bytes: BTreeMap<u64, u64>,
-    /// Past records that the table by snapshots has not listed so far.
-    unlisted: BTreeSet<Vec<u8>>,
+    /// The keys in the table by snapshots.
+    listed: usize,
+    /// The key that the last past record must have there.
+    last_kept: Vec<u8>,
     tops: BTreeMap<Ino, RetainedDirectory>,
-    retained: BTreeMap<Ino, Retained>,
 }
 
 impl HistoryTables {
@@ -40,9 +43,12 @@ impl HistoryTables {
             keys::HEAD => self.head.replace(record(&read()?)?).is_none(),
             keys::SHORT_DISKS => record::<ShortDisks>(&read()?).is_some(),
             [table::PAST, ..] => return self.read_past(Past::decode(key)?, entry),
-            [table::KEPT, ..] => entry.is_empty() && self.unlisted.remove(key),
+            [table::KEPT, ..] => {
+                self.listed += 1;
+                entry.is_empty()
+            }
             [table::RETAINED, ..] => {
-                self.retained.insert(Ino(layout::number_of(key)?), record(&read()?)?).is_none()
+                layout::number_of(key).and(decoded::<Retained>(entry)).is_some()
             }
             _ if key.starts_with(keys::SNAPSHOTS) => {
                 let taken: Taken = record(&read()?)?;
@@ -76,20 +82,26 @@ impl HistoryTables {
         (has_form && owner < Ino(u64::MAX) && (past.is_present || entry.is_empty()))
             .then_some(())?;
         if past.is_present {
-            let mut alone = Tables::default();
-            alone.read(past.key, entry)?;
-            alone.inodes.values().all(|inode| inode.size <= FILE_BYTES_MAX).then_some(())?;
+            Tables::default().read(past.key, entry)?;
+            if past.key[0] == table::INODE {
+                decoded::<Inode>(entry).filter(|inode| inode.size <= FILE_BYTES_MAX)?;
+            }
         }
         *self.bytes.entry(past.number).or_default() += record_bytes(past.key, entry.len());
-        self.unlisted.insert(past.kept()).then_some(())
+        let before = core::mem::replace(&mut self.last_kept, past.kept());
+        (before != self.last_kept).then_some(())
     }
 }
 
 impl Tables {
-    pub(super) fn check_history(&mut self) {
+    pub(super) fn check_history(&mut self, view: &View<'_>) {
         let history = core::mem::take(&mut self.history);
-        let HistoryTables { head, snapshots, schedules, bytes, unlisted, tops, .. } = &history;
-        self.require(unlisted.is_empty(), || "past records are not listed by snapshot".into());
+        let HistoryTables { head, snapshots, schedules, bytes, listed, tops, .. } = &history;
+        let mut kept = view.scan([table::PAST], |key, _| {
+            Past::decode(key).filter(|past| !past.key.is_empty()).map(Past::kept)
+        });
+        let found = kept.try_fold(0, |found, key| view.size(&key).map(|_| found + 1));
+        self.require(found == Some(*listed), || "past records are not listed by snapshot".into());
         let is_needed = snapshots.len() + schedules + bytes.len() + tops.len() > 0;
         self.require(head.is_some() || !is_needed, || "there is a history but no age".into());
         let Head { bytes: counted, last, .. } = head.unwrap_or_default();
@@ -102,10 +114,10 @@ impl Tables {
             && *schedules as u64 <= SCHEDULED_MAX
             && tops.len() <= RETAINED_MAX;
         self.require(is_bounded, || "the history exceeds a limit".into());
-        let is_past = self.garbage.last() <= Some(&Garbage::Snapshot(last));
+        let is_past = self.last_garbage <= Some(Garbage::Snapshot(last));
         self.require(is_past, || "a snapshot is removed that was never taken".into());
         for number in snapshots.keys().chain(bytes.keys()) {
-            let is_removed = self.garbage.contains(&Garbage::Snapshot(*number));
+            let is_removed = view.is_garbage(Garbage::Snapshot(*number));
             let found = bytes.get(number).copied().unwrap_or(0);
             let is_sound =
                 snapshots.get(number).map_or(is_removed, |it| !is_removed && it.bytes == found);
@@ -115,28 +127,31 @@ impl Tables {
         }
         let names: BTreeSet<_> = snapshots.values().map(|taken| &taken.name).collect();
         self.require(names.len() == snapshots.len(), || "snapshots share a name".into());
-        self.check_retention(&history);
+        self.check_retention(view, tops);
     }
 
     /// Exactly the tops and the files below them are retained, and none can be delegated.
-    fn check_retention(&mut self, HistoryTables { tops, retained, .. }: &HistoryTables) {
-        let top_of = |ino| retained.get(&ino).map(|retained| retained.top);
+    fn check_retention(&mut self, view: &View<'_>, tops: &BTreeMap<Ino, RetainedDirectory>) {
+        if tops.is_empty() && view.owners(table::RETAINED).next().is_none() {
+            return;
+        }
+        let top_of = |ino| view.get::<Retained>(&keys::retained(ino)).map(|retained| retained.top);
         let is_closed =
-            self.dentries.iter().all(|((directory, name), dentry)| match tops.get(&dentry.ino) {
-                Some(top) => *directory == ROOT && top.name == name,
-                None => top_of(*directory) == top_of(dentry.ino),
+            view.dentries().all(|(directory, name, dentry)| match tops.get(&dentry.ino) {
+                Some(top) => directory == ROOT && top.name == name,
+                None => top_of(directory) == top_of(dentry.ino),
             });
         self.require(is_closed, || "a name leads into or out of a retained directory".into());
         let are_tops = tops.keys().all(|&top| top_of(top) == Some(top));
         self.require(are_tops, || "a retained directory is not retained itself".into());
-        for (ino, Retained { top, .. }) in retained {
-            let home = self.homes.range(ino..).next().map(|(_, home)| home.top);
+        for (ino, Retained { top, .. }) in view.records(table::RETAINED) {
+            let home = view.first_from::<Home>(table::HOME, ino).map(|home| home.top);
             let held = self.delegations.range(ino..).next().map(|(_, held)| held.top);
             let later = self.later.range(ino..).next().map(|(_, later)| later.first);
-            let is_sound = *ino != ROOT
+            let is_sound = ino != ROOT
                 && ino.0 >= self.old_numbers
-                && self.inodes.get(ino).is_some_and(|it| tops.contains_key(top) || it.nlink == 0)
-                && home.into_iter().chain(held).chain(later).all(|first| first > *ino);
+                && view.inode(ino).is_some_and(|it| tops.contains_key(&top) || it.nlink == 0)
+                && home.into_iter().chain(held).chain(later).all(|first| first > ino);
             self.require(is_sound, || {
                 format!("retained file {ino} has no inode or no period, or can be delegated")
             });

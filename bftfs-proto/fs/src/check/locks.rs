@@ -6,7 +6,7 @@ use alloc::format;
 
 use bftfs_proto::types::SessionId;
 
-use super::{Tables, record};
+use super::{Tables, View, record};
 use crate::attributes::{FileType, Ino};
 use crate::layout::{self, FILE_BYTES_MAX};
 use crate::sessions::locks::custody::Custody;
@@ -44,10 +44,10 @@ impl Tables {
         Some(())
     }
 
-    pub(super) fn check_locks(&mut self) {
+    pub(super) fn check_locks(&mut self, view: &View<'_>) {
         let mut sessions: BTreeMap<SessionId, SessionLocks> = BTreeMap::new();
         for (ino, locks) in self.locks.clone() {
-            let kind = self.inodes.get(&ino).map(|inode| inode.kind);
+            let kind = view.inode(ino).map(|inode| inode.kind);
             self.require(kind == Some(FileType::Regular), || {
                 format!("inode {ino} has locks but is not a regular file")
             });
