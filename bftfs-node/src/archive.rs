@@ -13,7 +13,6 @@
 //!     hash    32   BLAKE3 of all before it
 //! ```
 
-use std::collections::HashSet;
 use std::fs::{self, File, Permissions};
 use std::io::{self, BufReader, BufWriter, Read, Write};
 use std::os::unix::fs::PermissionsExt as _;
@@ -21,6 +20,8 @@ use std::path::{Path, PathBuf};
 
 use bftfs_state::{Block, Digest, MAX_VALUE, is_block};
 use tracing::warn;
+
+use crate::scratch::Scratch;
 
 const MAGIC: [u8; 8] = *b"bftfs-AR";
 const VERSION: u32 = 2;
@@ -103,7 +104,8 @@ impl Writer {
 /// it certain that the archive is complete and unaltered.
 pub(crate) struct Reader {
     file: Hashed<BufReader<File>>,
-    seen: HashSet<Digest>,
+    seen: Scratch<()>,
+    count: u64,
     done: bool,
 }
 
@@ -130,7 +132,7 @@ impl Reader {
         let (time, root) = (u64::from_le_bytes(file.array()?), Digest(file.array()?));
         let cluster = if version == 1 { None } else { Some(Digest(file.array()?)) };
         let head = Head { time, root, cluster };
-        Ok((Self { file, seen: HashSet::new(), done: false }, head))
+        Ok((Self { file, seen: Scratch::new(), count: 0, done: false }, head))
     }
 
     fn read(&mut self) -> io::Result<Option<Block>> {
@@ -144,9 +146,10 @@ impl Reader {
         let digest = Digest(self.file.array()?);
         let mut bytes = vec![0; len];
         self.file.fill(&mut bytes)?;
-        if !is_block(&digest, &bytes) || !self.seen.insert(digest) {
+        if !is_block(&digest, &bytes) || !self.seen.insert(&digest.0)? {
             return Err(bad(&format!("block {digest} was altered")));
         }
+        self.count += 1;
         Ok(Some(Block { digest, bytes: bytes.into() }))
     }
 
@@ -154,7 +157,7 @@ impl Reader {
         let count = u64::from_le_bytes(self.file.array()?);
         let hash = self.file.hasher.finalize();
         let stored: [u8; 32] = self.file.array()?;
-        if count != self.seen.len() as u64 || hash != stored {
+        if count != self.count || hash != stored {
             return Err(bad("it was altered: its hash does not match"));
         }
         if self.file.inner.read(&mut [0])? > 0 {

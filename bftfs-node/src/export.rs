@@ -3,7 +3,7 @@
 //! The store contains the last checkpoint and the journal the later batches. The replica's core
 //! executes them again in memory; the data directory is not changed.
 
-use std::collections::{BTreeMap, HashSet};
+use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::Arc;
 
@@ -16,14 +16,16 @@ use bftfs_proto::message::{Batch, Request, StateRoot, Vote};
 use bftfs_proto::replica::{Loaded, Replica, Setup};
 use bftfs_proto::types::{Now, ReplicaId, Seq, View};
 use bftfs_proto::{Digest, codec};
-use bftfs_state::{Block, Part, Source};
+use bftfs_state::{Block, Difference, Differing, Met, OpenError, Part, Source};
 use bytes::Bytes;
 use parking_lot::Mutex;
 
 use crate::archive;
+use crate::checked::check;
 use crate::data::Owner;
 use crate::level::known_level;
 use crate::migrate::{OldDirectory, Replayed};
+use crate::scratch::Scratch;
 use crate::startup;
 use crate::store::{LoadedCheckpoint, Store, StoreBlocks};
 use crate::tools::{StoppedReplica, progress_bar};
@@ -59,6 +61,14 @@ impl Source for Overlay {
 
     fn keep(&self, block: &Block) {
         self.new.lock().insert(block.digest, block.bytes.clone());
+    }
+
+    fn page_budget(&self) -> Option<u64> {
+        self.store.page_budget()
+    }
+
+    fn give_up(&self, error: OpenError) -> ! {
+        self.store.give_up(error)
     }
 }
 
@@ -113,21 +123,32 @@ fn write(
     out: &Path,
 ) -> anyhow::Result<Exported> {
     let head = archive::Head { time: time.0, root: tree.seal().root, cluster: Some(file.id) };
+    if !tree.is_paged() {
+        // It is in memory, and has not given its new pages to the source.
+        for part in tree.snapshot().parts() {
+            if let Part::Page(block) | Part::Value(block) = part {
+                source.keep(&block);
+            }
+        }
+    }
 
     let failed = || format!("cannot write {}", out.display());
     let mut writer = archive::Writer::create(out, &head).with_context(failed)?;
     let bar = progress_bar("exporting");
     bar.set_length(store.live());
-    let mut written = HashSet::new();
-    let mut bytes = 0;
-    let snapshot = tree.snapshot();
+    let (mut blocks, mut bytes) = (0, 0);
     let mut copy = || -> anyhow::Result<()> {
-        for part in snapshot.parts() {
-            let (digest, block) = match part {
-                Part::Page(block) | Part::Value(block) => (block.digest, Some(block.bytes)),
-                Part::Away(digest, _) => (digest, None),
+        let mut written = Scratch::new();
+        let all = Difference::new(None, Some(head.root), |page: &Digest| source.get(page));
+        for Differing { digest, met, .. } in all {
+            let block = match met {
+                Met::Page { bytes, .. } => Some(bytes),
+                Met::Value { .. } => None,
+                Met::Unreadable(why) => return Err(why).context(DAMAGED),
             };
-            if written.insert(digest) {
+            // Only values can occur twice.
+            if block.is_some() || written.insert(&digest.0)? {
+                blocks += 1;
                 let block = block.or_else(|| source.get(&digest)).context(DAMAGED)?;
                 writer.add(&digest, &block).with_context(failed)?;
                 bytes += block.len() as u64;
@@ -144,14 +165,15 @@ fn write(
     }
     writer.finish().with_context(failed)?;
     // It may be all that is left of the files, so it is written even then.
-    if let Some(broken) = bftfs_fs::check(&tree).first() {
+    let unchecked = || format!("{} was written, but not checked", out.display());
+    if let Some(broken) = check(&tree).with_context(unchecked)?.first() {
         bail!(
             "{} was written, but `format --import` will refuse it, because its file system breaks \
              a rule: {broken}. Export from another replica",
             out.display()
         );
     }
-    Ok(Exported { seq: seq.0, last_vote: last_vote.0, blocks: written.len(), bytes })
+    Ok(Exported { seq: seq.0, last_vote: last_vote.0, blocks, bytes })
 }
 
 /// Recovers the replica and executes every batch that it had accepted last. Only those can have

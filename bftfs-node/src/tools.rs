@@ -17,6 +17,7 @@ use bftfs_proto::{Tree, codec};
 use indicatif::{ProgressBar, ProgressStyle};
 use serde::{Deserialize, Serialize};
 
+use crate::checked::check;
 use crate::data::{self, DataError, ReadOnlyData};
 use crate::disk::IdentityFile;
 use crate::journal::Gap;
@@ -138,7 +139,7 @@ pub fn inspect(cluster: &Path, me: ReplicaId, data: &Path) -> anyhow::Result<Ins
     }
     let checkpoint = found.map(|found| -> anyhow::Result<_> {
         let root: StateRoot = codec::decode(&found.meta)?;
-        let tree = Tree::open_over(root.service, Arc::new(store.blocks()));
+        let tree = Tree::open_paged(root.service, Arc::new(store.blocks()), None);
         let used = tree.ok().and_then(|tree| statistics(&tree, &root));
         Ok(CheckpointInspection {
             seq: root.seq.0,
@@ -282,8 +283,8 @@ fn check_file_system(stored_data: &ReadOnlyData, data: &Path) -> anyhow::Result<
         let what = format!("the journal has no record of the stored checkpoint {}", root.seq);
         damages.push(Damage::new(&data.join("journal"), None, what, RECOVER));
     }
-    let tree = Tree::open_over(root.service, Arc::new(store.blocks()))?;
-    for broken in bftfs_fs::check(&tree) {
+    let tree = Tree::open_paged(root.service, Arc::new(store.blocks()), None)?;
+    for broken in check(&tree)? {
         let what = format!("the file system of checkpoint {} breaks a rule: {broken}", found.seq);
         damages.push(Damage::new(&path, None, what, RECOVER));
     }
@@ -298,4 +299,10 @@ pub(crate) fn progress_bar(what: &'static str) -> ProgressBar {
     let style = "{msg} {wide_bar} {bytes}/{total_bytes} {binary_bytes_per_sec} {eta}";
     let style = ProgressStyle::with_template(style).expect("the template is valid");
     ProgressBar::new(0).with_style(style).with_message(what)
+}
+
+/// The same where the total is not known.
+pub(crate) fn progress_count(what: &'static str) -> ProgressBar {
+    let style = ProgressStyle::with_template("{msg} {bytes} {binary_bytes_per_sec}");
+    progress_bar(what).with_style(style.expect("the template is valid"))
 }

@@ -14,14 +14,15 @@ use clap::{Args, Subcommand};
 use indicatif::HumanBytes;
 use serde::Serialize;
 use serde_json::json;
+use tracing::warn;
 
 use super::directory::{Access, Directory};
-use super::extract;
 use super::prune::{Policy, Pruned, prune};
 use super::restore::{Restore, restore};
 use super::summary::Summary;
 use super::take::{Taken, fresh_checkpoint, previous, take};
 use super::verify::{Verdict, Verified, verify};
+use super::{catalog, extract};
 use crate::startup::Paths;
 
 /// The arguments of `bftfs-node backup`.
@@ -182,7 +183,11 @@ fn make(options: &Backup, to: &Path) -> anyhow::Result<()> {
     let previous = previous(&dir, &file)?;
     let (mut backup, store) = fresh_checkpoint(&file, (&options.data, &socket), options.patience)?;
     previous.iter().for_each(|previous| backup.inherit_chain(previous));
-    let taken = take(&dir, &backup, &store, options.recheck)?;
+    let home = catalog::home(&options.data, to).inspect_err(|why| {
+        let data = options.data.display();
+        warn!("looking for all blocks, because no catalog can be kept in {data}: {why}");
+    });
+    let taken = take(&dir, &backup, &store, home.ok().as_deref(), options.recheck)?;
     if let Some(path) = &options.metrics {
         let failed = || format!("the backup was made, but {} cannot be written", path.display());
         write_metrics(path, Duration::from_nanos(backup.root.time.0)).with_context(failed)?;

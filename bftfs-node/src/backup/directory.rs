@@ -34,7 +34,7 @@ pub(super) struct Directory {
     /// Size in bytes at which a new pack is full.
     pub(super) pack_bytes: u64,
     backups: Disk,
-    packs: Disk,
+    pub(super) packs: Disk,
     _lock: Option<File>,
 }
 

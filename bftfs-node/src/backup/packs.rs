@@ -7,15 +7,17 @@
 //! ```
 //! A pack is named by the hash of its list and count, so no byte can change unnoticed.
 
-use std::collections::HashSet;
 use std::fs;
 use std::io;
 
 use anyhow::{Context as _, anyhow, ensure};
-use bftfs_state::{Block, Children, Digest, MAX_VALUE, Source, block_children, is_block};
+use bftfs_state::{
+    Block, Children, Digest, MAX_VALUE, OpenError, Source, block_children, is_block,
+};
 use bytes::Bytes;
 
 use crate::disk::{Disk, DiskFile};
+use crate::scratch::{Scratch, ScratchError};
 
 /// Size at which a pack is full, in bytes.
 pub(super) const PACK_BYTES: u64 = 64 << 20;
@@ -30,7 +32,7 @@ const BLOCKS_MAX: usize = 1 << 18;
 const BUFFER_BYTES: usize = 1 << 20;
 
 /// A copy of a block.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Place {
     pub(super) digest: Digest,
     /// An index into [`Packs::names`].
@@ -44,51 +46,71 @@ pub(super) struct Place {
 pub(super) struct Packs {
     pub(super) disk: Disk,
     pub(super) names: Vec<String>,
-    /// Sorted.
-    pub(super) places: Vec<Place>,
+    /// Pack, offset and length by [`key`]. The first copy of a block also has the number of copies.
+    places: Scratch<((usize, u64, u32), u64)>,
+    /// The size of all copies.
+    pub(super) bytes: u64,
     /// Packs whose lists cannot be used, each with the reason.
     pub(super) unusable: Vec<(String, String)>,
 }
 
+fn key(digest: &Digest, copy: u64) -> Vec<u8> {
+    [&digest.0[..], &copy.to_be_bytes()].concat()
+}
+
 impl Packs {
     pub(super) fn open(disk: &Disk) -> anyhow::Result<Self> {
-        let (mut names, mut places, mut unusable) = (Vec::new(), Vec::new(), Vec::new());
-        for name in file_names(disk)?.into_iter().filter(|name| is_pack(name)) {
-            match read_list(disk, &name, names.len()) {
+        let (names, places, unusable) = (Vec::new(), Scratch::new(), Vec::new());
+        let mut packs = Self { disk: disk.clone(), names, places, bytes: 0, unusable };
+        for name in pack_names(disk)? {
+            match read_list(disk, &name, packs.names.len()) {
                 Ok(list) => {
-                    places.extend(list);
-                    names.push(name);
+                    list.into_iter().try_for_each(|place| packs.add(place))?;
+                    packs.names.push(name);
                 }
-                Err(error) => {
-                    let why = format!("{} cannot be used: {error}", disk.path(&name).display());
-                    unusable.push((name, why));
-                }
+                Err(why) => packs.unusable.push((name, format!("{why:#}"))),
             }
         }
-        places.sort_unstable();
-        Ok(Self { disk: disk.clone(), names, places, unusable })
+        Ok(packs)
+    }
+
+    fn add(&mut self, Place { digest, pack, at, len }: Place) -> Result<(), ScratchError> {
+        let place = (pack, at, len);
+        let (first, copies) = self.places.get(&key(&digest, 0))?.unwrap_or((place, 0));
+        if copies > 0 {
+            self.places.set(&key(&digest, copies), &(place, 0))?;
+        }
+        self.bytes += u64::from(len);
+        self.places.set(&key(&digest, 0), &(first, copies + 1))
     }
 
     /// The copies of a block. There are several after damage, or after a `prune` that was killed.
-    pub(super) fn copies(&self, digest: &Digest) -> &[Place] {
-        let rest = &self.places[self.places.partition_point(|place| place.digest < *digest)..];
-        &rest[..rest.iter().take_while(|place| place.digest == *digest).count()]
+    pub(super) fn copies(&self, digest: &Digest) -> Result<Vec<Place>, ScratchError> {
+        let (mut copies, mut count) = (Vec::new(), 1);
+        while (copies.len() as u64) < count
+            && let Some(((pack, at, len), all)) =
+                self.places.get(&key(digest, copies.len() as u64))?
+        {
+            copies.push(Place { digest: *digest, pack, at, len });
+            count = count.max(all);
+        }
+        Ok(copies)
+    }
+
+    /// The blocks of a pack, in their order on the disk.
+    pub(super) fn list(&self, pack: usize) -> anyhow::Result<Vec<Place>> {
+        read_list(&self.disk, &self.names[pack], pack)
     }
 
     /// Reads a copy and verifies it.
     pub(super) fn read_at(&self, place: &Place) -> anyhow::Result<Bytes> {
-        let (name, mut bytes) = (&self.names[place.pack], vec![0; place.len as usize]);
-        let read = self.disk.open(name).and_then(|file| file.read_exact_at(&mut bytes, place.at));
-        let which = || format!("block {} in {}", place.digest, self.disk.path(name).display());
-        read.with_context(|| format!("{} cannot be read", which()))?;
-        ensure!(is_block(&place.digest, &bytes), "{} is damaged or was altered", which());
-        Ok(bytes.into())
+        read_block(&self.disk, &self.names[place.pack], place)
     }
 
     /// Reads an intact copy of a block.
     pub(super) fn read(&self, digest: &Digest) -> anyhow::Result<Bytes> {
         let mut failure = None;
-        for place in self.copies(digest) {
+        for place in &self.copies(digest)? {
             match self.read_at(place) {
                 Ok(bytes) => return Ok(bytes),
                 Err(error) => failure = Some(error),
@@ -105,9 +127,31 @@ impl Packs {
         }
     }
 
-    /// The length of a block in bytes; 0 if it is missing.
-    pub(super) fn size(&self, digest: &Digest) -> u64 {
-        self.copies(digest).first().map_or(0, |place| place.len.into())
+    /// The blocks of a tree that are not in `seen`, in the order of the keys. Adds them to `seen`.
+    /// Reads only pages.
+    pub(super) fn blocks_of(
+        &self,
+        root: Digest,
+        seen: &mut Scratch<()>,
+    ) -> impl Iterator<Item = anyhow::Result<Digest>> {
+        let mut ahead = vec![(root, true)];
+        let mut next = move || {
+            while let Some((digest, is_page)) = ahead.pop() {
+                if !seen.insert(&digest.0)? {
+                    continue;
+                }
+                if is_page {
+                    let children = block_children(&digest, &self.read(&digest)?)?;
+                    let are_pages = matches!(children, Children::Pages(_));
+                    ahead.extend(
+                        children.into_digests().into_iter().rev().map(|it| (it, are_pages)),
+                    );
+                }
+                return Ok(Some(digest));
+            }
+            Ok(None)
+        };
+        std::iter::from_fn(move || next().transpose())
     }
 }
 
@@ -119,29 +163,32 @@ impl Source for Packs {
     fn keep(&self, _: &Block) {
         unreachable!("the tree of a backup is only read");
     }
+
+    /// All pages were read when the tree was opened.
+    fn give_up(&self, error: OpenError) -> ! {
+        let why = match error {
+            OpenError::Missing(digest) => self.read(&digest).err(),
+            _ => None,
+        };
+        let (why, dir) = (why.unwrap_or_else(|| error.into()), self.disk.dir().display());
+        bftfs_ops::log::complain(&format!(
+            "bftfs-node: {dir} can no longer be read: {why:#}. Check its disk, and try again"
+        ));
+        std::process::exit(1)
+    }
 }
 
-/// The blocks of a tree that are not in `seen`, in the order of the keys. Adds them to `seen`.
-/// Reads only pages.
-pub(super) fn blocks_of(
-    root: Digest,
-    seen: &mut HashSet<Digest>,
-    read: impl Fn(&Digest) -> anyhow::Result<Bytes>,
-) -> anyhow::Result<Vec<Digest>> {
-    let (mut blocks, mut pages) = (Vec::new(), vec![root]);
-    while let Some(page) = pages.pop() {
-        if !seen.insert(page) {
-            continue;
-        }
-        blocks.push(page);
-        match block_children(&page, &read(&page)?)? {
-            Children::Pages(children) => pages.extend(children.into_iter().rev()),
-            Children::Values(values) => {
-                blocks.extend(values.into_iter().filter(|value| seen.insert(*value)));
-            }
-        }
-    }
-    Ok(blocks)
+/// Reads a block in the pack of this name, and verifies it.
+pub(super) fn read_block(disk: &Disk, name: &str, place: &Place) -> anyhow::Result<Bytes> {
+    let read = disk.open(name).and_then(|file| file.read_vec(place.len as usize, place.at));
+    let which = || format!("block {} in {}", place.digest, disk.path(name).display());
+    let bytes = read.with_context(|| format!("{} cannot be read", which()))?;
+    ensure!(is_block(&place.digest, &bytes), "{} is damaged or was altered", which());
+    Ok(bytes.into())
+}
+
+pub(super) fn pack_names(disk: &Disk) -> anyhow::Result<impl Iterator<Item = String>> {
+    Ok(file_names(disk)?.into_iter().filter(|name| is_pack(name)))
 }
 
 fn is_pack(name: &str) -> bool {
@@ -153,7 +200,13 @@ fn name_of(list: &[u8]) -> String {
     format!("{}{SUFFIX}", blake3::hash(list))
 }
 
-fn read_list(disk: &Disk, name: &str, pack: usize) -> anyhow::Result<Vec<Place>> {
+/// The blocks in the pack of this name, to which the caller gives the number `pack`.
+pub(super) fn read_list(disk: &Disk, name: &str, pack: usize) -> anyhow::Result<Vec<Place>> {
+    parse_list(disk, name, pack)
+        .with_context(|| format!("{} cannot be used", disk.path(name).display()))
+}
+
+fn parse_list(disk: &Disk, name: &str, pack: usize) -> anyhow::Result<Vec<Place>> {
     const DAMAGED: &str = "its list is damaged or was altered";
     let (file, len) = open_file(disk, name)?;
     let mut count = [0; 4];
@@ -226,6 +279,11 @@ impl PackWriter {
     pub(super) fn new(disk: &Disk, pack_bytes: u64) -> Self {
         let (buffer, list, names) = (Vec::new(), Vec::new(), Vec::new());
         Self { disk: disk.clone(), pack_bytes, file: None, len: 0, buffer, list, names, bytes: 0 }
+    }
+
+    /// Where the next block goes: an index into [`Self::names`], and the offset.
+    pub(super) fn position(&self) -> (usize, u64) {
+        (self.names.len(), self.len + self.buffer.len() as u64)
     }
 
     pub(super) fn add(&mut self, digest: &Digest, bytes: &[u8]) -> io::Result<()> {

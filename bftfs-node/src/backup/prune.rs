@@ -3,7 +3,6 @@
 //! A backup goes before its blocks, and a pack only after its live blocks are durable in another.
 //! So every backup that is there is whole, wherever this is interrupted.
 
-use std::collections::HashSet;
 use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
@@ -12,8 +11,9 @@ use serde::Serialize;
 
 use super::age::Age;
 use super::directory::Directory;
-use super::packs::{Packs, Place, blocks_of, remove_unfinished};
+use super::packs::{Packs, Place, remove_unfinished};
 use crate::certified::Certified;
+use crate::scratch::{Scratch, ScratchError};
 use crate::tools::progress_bar;
 
 /// A pack is written anew when more than one in so many of its bytes are dead.
@@ -58,7 +58,8 @@ pub(super) fn prune(dir: &Directory, policy: &Policy) -> anyhow::Result<Pruned> 
     let mut rest = dir.names()?;
     rest.retain(|name| !removed.contains(name));
     let packs = dir.packs()?;
-    let (mut kept, mut live, mut newest) = (Vec::new(), HashSet::new(), None);
+    let mut live = Live { blocks: Scratch::new(), chosen: Scratch::new() };
+    let (mut kept, mut newest) = (Vec::new(), None);
     for (place, name) in (0..).zip(rest.into_iter().rev()) {
         let broken = || format!("backup {name}: {BROKEN}");
         let Certified { cluster, root, .. } = dir.read(&name).with_context(broken)?;
@@ -73,7 +74,10 @@ pub(super) fn prune(dir: &Directory, policy: &Policy) -> anyhow::Result<Pruned> 
         let by_count = policy.keep.map(|keep| place < keep);
         let by_age = policy.keep_within.as_ref().map(|within| age <= within.duration);
         if by_count.into_iter().chain(by_age).max().unwrap_or(true) {
-            keep_blocks(&packs, root.service, &mut live).with_context(broken)?;
+            match live.keep(&packs, root.service) {
+                Err(error) if error.is::<ScratchError>() => return Err(error),
+                other => other.with_context(broken)?,
+            }
             kept.push(name);
         } else {
             removed.push(name);
@@ -90,49 +94,60 @@ pub(super) fn prune(dir: &Directory, policy: &Policy) -> anyhow::Result<Pruned> 
     Ok(Pruned { removed, kept, freed_bytes })
 }
 
-/// Adds the blocks of a backup to `live`. One that lacks a block must not displace a whole one, and
-/// the block may be in a pack that only seems unusable.
-fn keep_blocks(packs: &Packs, root: Digest, live: &mut HashSet<Digest>) -> anyhow::Result<()> {
-    let blocks = blocks_of(root, live, |page| packs.read(page))?;
-    let missing = blocks.iter().find(|digest| packs.copies(digest).is_empty());
-    missing.map_or(Ok(()), |digest| Err(packs.missing(digest)))
+/// The blocks that stay.
+struct Live {
+    blocks: Scratch<()>,
+    /// Of several copies, the place of an intact one. If there is none, all stay.
+    chosen: Scratch<(usize, u64, u32)>,
 }
 
-/// The blocks of a pack.
-#[derive(Default)]
+/// How much of a pack stays.
 struct Use {
-    live: Vec<Place>,
+    pack: usize,
     live_bytes: u64,
     dead_bytes: u64,
 }
 
-/// Of several copies of a block, an intact one is live. If there is none, all stay.
-fn uses(packs: &Packs, live: &HashSet<Digest>) -> Vec<Use> {
-    let mut uses: Vec<Use> = packs.names.iter().map(|_| Use::default()).collect();
-    for copies in packs.places.chunk_by(|a, b| a.digest == b.digest) {
-        let is_needed = live.contains(&copies[0].digest);
-        let mut candidates = copies.iter().filter(|_| is_needed && copies.len() > 1);
-        let chosen = candidates.find(|place| packs.read_at(place).is_ok());
-        for place in copies {
-            let of_pack = &mut uses[place.pack];
-            if is_needed && chosen.is_none_or(|chosen| chosen == place) {
-                of_pack.live.push(*place);
-                of_pack.live_bytes += u64::from(place.len);
-            } else {
-                of_pack.dead_bytes += u64::from(place.len);
+impl Live {
+    /// Adds the blocks of a backup. One that lacks a block must not displace a whole one, and the
+    /// block may be in a pack that only seems unusable.
+    fn keep(&mut self, packs: &Packs, root: Digest) -> anyhow::Result<()> {
+        for digest in packs.blocks_of(root, &mut self.blocks) {
+            let digest = digest?;
+            let copies = packs.copies(&digest)?;
+            ensure!(!copies.is_empty(), packs.missing(&digest));
+            if copies.len() > 1
+                && let Some(intact) = copies.iter().find(|place| packs.read_at(place).is_ok())
+            {
+                self.chosen.set(&digest.0, &(intact.pack, intact.at, intact.len))?;
             }
         }
+        Ok(())
     }
-    uses
+
+    fn has(&self, Place { digest, pack, at, len }: Place) -> Result<bool, ScratchError> {
+        Ok(self.blocks.get(&digest.0)?.is_some()
+            && self.chosen.get(&digest.0)?.is_none_or(|chosen| chosen == (pack, at, len)))
+    }
+
+    /// The packs with too many dead bytes.
+    fn sparse(&self, packs: &Packs, compact: bool) -> anyhow::Result<Vec<Use>> {
+        let mut sparse = Vec::new();
+        for pack in 0..packs.names.len() {
+            let (mut live_bytes, mut dead_bytes) = (0, 0);
+            for place in packs.list(pack)? {
+                let sum = if self.has(place)? { &mut live_bytes } else { &mut dead_bytes };
+                *sum += u64::from(place.len);
+            }
+            let tolerated = if compact { 0 } else { (live_bytes + dead_bytes) / DEAD_PART };
+            sparse.extend((dead_bytes > tolerated).then_some(Use { pack, live_bytes, dead_bytes }));
+        }
+        Ok(sparse)
+    }
 }
 
 /// Removes dead blocks and returns their size.
-fn sweep(
-    dir: &Directory,
-    packs: &Packs,
-    live: &HashSet<Digest>,
-    compact: bool,
-) -> anyhow::Result<u64> {
+fn sweep(dir: &Directory, packs: &Packs, live: &Live, compact: bool) -> anyhow::Result<u64> {
     let disk = &packs.disk;
     // The copy that stays may be in a pack of a killed command.
     disk.sync_names()?;
@@ -140,25 +155,22 @@ fn sweep(
     if compact {
         packs.unusable.iter().try_for_each(|(name, _)| disk.remove(name))?;
     }
-    let is_sparse = |(_, of): &(&String, Use)| {
-        let tolerated = if compact { 0 } else { (of.live_bytes + of.dead_bytes) / DEAD_PART };
-        of.dead_bytes > tolerated
-    };
-    let mut sparse: Vec<_> = packs.names.iter().zip(uses(packs, live)).filter(is_sparse).collect();
+    let mut sparse = live.sparse(packs, compact)?;
     // Those without live blocks go first: the disk may be full.
-    sparse.sort_by_key(|(_, of)| of.live_bytes);
+    sparse.sort_by_key(|of| of.live_bytes);
     let bar = progress_bar("compacting");
-    bar.set_length(sparse.iter().map(|(_, of)| of.live_bytes).sum());
+    bar.set_length(sparse.iter().map(|of| of.live_bytes).sum());
     let (mut writer, mut emptied, mut moved) = (dir.writer(), Vec::new(), 0);
-    for (done, (name, of)) in (1..).zip(&sparse) {
-        let mut places = of.live.clone();
-        places.sort_unstable_by_key(|place| place.at);
-        for place in &places {
+    for (done, of) in (1..).zip(&sparse) {
+        for place in &packs.list(of.pack)? {
+            if !live.has(*place)? {
+                continue;
+            }
             let damaged = "a backup that is kept is damaged: run `bftfs-node backup verify`";
             writer.add(&place.digest, &packs.read_at(place).context(damaged)?)?;
             bar.inc(place.len.into());
         }
-        emptied.push(*name);
+        emptied.push(&packs.names[of.pack]);
         moved += of.live_bytes;
         if moved == 0 || moved >= dir.pack_bytes || done == sparse.len() {
             writer.finish()?;
@@ -169,5 +181,5 @@ fn sweep(
             moved = 0;
         }
     }
-    Ok(sparse.iter().map(|(_, of)| of.dead_bytes).sum())
+    Ok(sparse.iter().map(|of| of.dead_bytes).sum())
 }

@@ -1,13 +1,11 @@
 //! Creating the data directory of a new cluster's replica from a backup.
 
-use std::collections::HashSet;
 use std::fmt;
 use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
 
 use anyhow::{Context as _, ensure};
-use bftfs_fs::open_checked;
 use bftfs_net::ClusterFile;
 use bftfs_proto::level::{Feature, LEVEL_MIN};
 use bftfs_proto::message::StateRoot;
@@ -17,10 +15,12 @@ use bftfs_state::Block;
 use serde::Serialize;
 
 use super::directory::{Access, Directory};
-use super::packs::{Packs, blocks_of};
+use super::packs::Packs;
 use super::summary::{Admitted, Summary, former_keys};
 use crate::certified::{Certified, Signers};
+use crate::checked::open_checked;
 use crate::level::known_level;
+use crate::scratch::Scratch;
 use crate::startup::{Member, Paths};
 use crate::store::{LoadedCheckpoint, Store};
 use crate::tools::progress_bar;
@@ -123,7 +123,11 @@ fn create(
     packs: &Packs,
 ) -> anyhow::Result<Admitted> {
     let StateRoot { time, service, .. } = backup.root;
-    let digests = blocks_of(service, &mut HashSet::new(), |page| packs.read(page))?;
+    // Finds a missing page before anything is written.
+    let mut bytes = 0;
+    for digest in packs.blocks_of(service, &mut Scratch::new()) {
+        bytes += packs.copies(&digest?)?.first().map_or(0, |place| u64::from(place.len));
+    }
     // The new cluster has no sessions. For `members`, see `startup::begin`.
     let sessions = Tree::new().seal();
     let members = backup.digest();
@@ -131,17 +135,20 @@ fn create(
     let (meta, roots) = (codec::encode(&root), vec![sessions.root, service]);
     let checkpoint = LoadedCheckpoint { seq: 0, meta, roots };
     let bar = progress_bar("restoring");
-    bar.set_length(digests.iter().map(|digest| packs.size(digest)).sum());
+    bar.set_length(bytes);
+    let failed = |why: anyhow::Error| io::Error::other(format!("{why:#}"));
     let mut admitted = None;
     let mut fill = |store: &mut Store| {
-        let blocks = digests.iter().map(|&digest| {
-            let bytes = packs.read(&digest).map_err(|why| io::Error::other(format!("{why:#}")))?;
+        let mut seen = Scratch::new();
+        let blocks = packs.blocks_of(service, &mut seen).map(|digest| {
+            let digest = digest.map_err(failed)?;
+            let bytes = packs.read(&digest).map_err(failed)?;
             bar.inc(bytes.len() as u64);
             Ok(Block { digest, bytes })
         });
         store.import(checkpoint.clone(), sessions.added.iter().cloned().map(Ok).chain(blocks))?;
-        let tree = open_checked(service, Arc::new(store.blocks()));
-        let tree = tree.map_err(|why| io::Error::other(format!("it breaks a rule: {why}")))?;
+        drop(seen);
+        let tree = open_checked(service, Arc::new(store.blocks())).map_err(failed)?;
         admitted = Some(Admitted::of(&tree, &member.file));
         known_level(&tree)
     };

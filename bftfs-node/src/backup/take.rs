@@ -1,6 +1,6 @@
 //! Making a backup beside a running replica.
 
-use std::collections::HashSet;
+use std::cell::{Cell, LazyCell, RefCell};
 use std::path::Path;
 use std::thread::sleep;
 use std::time::{Duration, Instant};
@@ -8,18 +8,22 @@ use std::time::{Duration, Instant};
 use anyhow::{Context as _, ensure};
 use bftfs_net::ClusterFile;
 use bftfs_ops::{OperatorCommand, ask};
+use bftfs_state::{Difference, Differing, Digest, Met, Side};
+use bytes::Bytes;
 use indicatif::ProgressBar;
 use serde::{Deserialize, Serialize};
-use tracing::warn;
+use tracing::{info, warn};
 
+use super::catalog::{Catalog, Outdated};
 use super::directory::Directory;
-use super::packs::blocks_of;
+use super::packs::PackWriter;
 use super::summary::Summary;
 use crate::certified::Certified;
 use crate::certifier::CheckpointRequests;
 use crate::data::Owner;
-use crate::store::{Pinned, PinnedBlocks};
-use crate::tools::progress_bar;
+use crate::scratch::ScratchError;
+use crate::store::Pinned;
+use crate::tools::progress_count;
 
 /// Interval at which the replica and its store are looked at.
 const POLL: Duration = Duration::from_millis(50);
@@ -28,6 +32,9 @@ const STOPPED: &str = "a backup needs a running replica, because a quorum has to
                        stopped one there is `bftfs-node export`, whose archive is not signed";
 const DAMAGED: &str = "the replica's store is damaged: run `bftfs-node scrub` and try again, or \
                        make the backup beside another replica";
+
+/// Reads a block of the replica's checkpoint, and verifies it.
+pub(super) type ReadBlock<'a> = dyn Fn(&Digest) -> anyhow::Result<Bytes> + 'a;
 
 /// A backup that was made.
 #[derive(Debug, Serialize)]
@@ -74,7 +81,7 @@ pub(super) fn fresh_checkpoint(
     file: &ClusterFile,
     (data, socket): (&Path, &Path),
     patience: Duration,
-) -> anyhow::Result<(Certified, PinnedBlocks)> {
+) -> anyhow::Result<(Certified, Box<ReadBlock<'static>>)> {
     let start = Instant::now();
     let first = Status::ask(socket, OperatorCommand::Status)?;
     first.requests()?;
@@ -102,7 +109,7 @@ pub(super) fn fresh_checkpoint(
         {
             let unproven = || format!("{} does not prove the checkpoint", file.path.display());
             certified.check(file).with_context(unproven)?;
-            return Ok((certified, pinned.index()));
+            return Ok((certified, read_pinned(pinned)));
         }
         ensure!(
             start.elapsed() < patience,
@@ -114,6 +121,11 @@ pub(super) fn fresh_checkpoint(
         bar.tick();
         sleep(POLL);
     }
+}
+
+pub(super) fn read_pinned(pinned: Pinned) -> Box<ReadBlock<'static>> {
+    let blocks = LazyCell::new(|| pinned.index());
+    Box::new(move |digest| blocks.read(digest).context(DAMAGED))
 }
 
 /// The newest backup that can be read. It must be of this cluster.
@@ -129,30 +141,72 @@ pub(super) fn previous(dir: &Directory, file: &ClusterFile) -> anyhow::Result<Op
 }
 
 /// Copies the blocks that the directory lacks, and then adds the backup. With `recheck`, it also
-/// lacks those that are damaged there.
+/// lacks those that are damaged there. `home` is the place of its catalog.
 pub(super) fn take(
     dir: &Directory,
     backup: &Certified,
-    store: &PinnedBlocks,
+    read: &ReadBlock<'_>,
+    home: Option<&Path>,
     recheck: bool,
 ) -> anyhow::Result<Taken> {
-    let packs = dir.packs()?;
-    packs.unusable.iter().for_each(|(_, why)| warn!("{why}; run `bftfs-node backup verify`"));
-    let read = |digest: &_| store.read(digest).context(DAMAGED);
-    // Every block is looked for, also below a page that is there: a pack may have been lost.
-    let mut blocks = blocks_of(backup.root.service, &mut HashSet::new(), read)?;
-    let bytes = blocks.iter().map(|digest| store.size(digest)).sum();
-    blocks.retain(|digest| recheck || packs.copies(digest).is_empty());
-    let bar = progress_bar("copying");
-    bar.set_length(blocks.iter().map(|digest| store.size(digest)).sum());
-    let mut writer = dir.writer();
-    for digest in &blocks {
-        if !recheck || packs.read(digest).is_err() {
-            writer.add(digest, &read(digest)?)?;
+    let (root, mut written_bytes) = (backup.root.service, 0);
+    let mut attempt = |catalog| {
+        let mut writer = dir.writer();
+        let copied = copy(catalog, root, read, &mut writer, recheck);
+        written_bytes += writer.bytes;
+        copied.map(|catalog| (catalog, writer.names))
+    };
+    let known = home.filter(|home| !recheck && home.exists());
+    let copied = match known.map(|home| attempt(Catalog::open(&dir.packs, home)?)) {
+        Some(Err(why)) if why.is::<Outdated>() || why.is::<ScratchError>() => {
+            info!("{why}: looking for all blocks");
+            None
         }
-        bar.inc(store.size(digest));
+        other => other,
+    };
+    let (catalog, packs) = copied.unwrap_or_else(|| attempt(Catalog::create(&dir.packs, home)?))?;
+    let bytes = catalog.bytes();
+    written_bytes += dir.add(backup)?;
+    if home.is_some()
+        && let Err(why) = catalog.save(root, packs)
+    {
+        warn!("{why}; the next backup takes longer");
+    }
+    Ok(Taken { backup: Summary::of(backup), bytes, written_bytes })
+}
+
+/// Goes from the tree that the catalog counts to that of `root`, and writes what no pack has.
+fn copy(
+    catalog: Catalog,
+    root: Digest,
+    read: &ReadBlock<'_>,
+    writer: &mut PackWriter,
+    recheck: bool,
+) -> anyhow::Result<Catalog> {
+    let (old, catalog, failure) = (catalog.root(), RefCell::new(catalog), Cell::new(None));
+    let page = |digest: &Digest| {
+        let counted = catalog.borrow().read_counted(digest).transpose();
+        counted.unwrap_or_else(|| read(digest)).map_err(|why| failure.set(Some(why))).ok()
+    };
+    let bar = progress_count("copying");
+    for Differing { side, digest, met, .. } in Difference::new(old, Some(root), page) {
+        let (len, page) = match met {
+            Met::Page { bytes, .. } => (bytes.len() as u64, Some(bytes)),
+            Met::Value { len } => (len, None),
+            Met::Unreadable(why) => return Err(failure.take().unwrap_or_else(|| why.into())),
+        };
+        let block = (digest, u32::try_from(len)?);
+        if side == Side::Old {
+            catalog.borrow_mut().subtract(block)?;
+            continue;
+        }
+        catalog.borrow_mut().add(block, recheck, || {
+            let position = writer.position();
+            writer.add(&digest, &page.map_or_else(|| read(&digest), Ok)?)?;
+            Ok(position)
+        })?;
+        bar.inc(len);
     }
     writer.finish()?;
-    let written_bytes = writer.bytes + dir.add(backup)?;
-    Ok(Taken { backup: Summary::of(backup), bytes, written_bytes })
+    Ok(catalog.into_inner())
 }

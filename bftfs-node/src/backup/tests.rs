@@ -1,6 +1,7 @@
 //! Backups of a real store, with checkpoints that the test signs in the name of the replicas.
 
 mod crashes;
+mod differences;
 mod forgeries;
 mod pruning;
 
@@ -23,7 +24,7 @@ use tempfile::TempDir;
 use super::directory::{Access, Directory};
 use super::prune::{Policy, prune};
 use super::restore::{Restore, Restored, restore};
-use super::take::{Taken, take};
+use super::take::{ReadBlock, Taken, read_pinned, take};
 use super::verify::{Verified, verify};
 use crate::certified::Certified;
 use crate::data::{self, DataOptions, Owner};
@@ -140,9 +141,9 @@ impl World {
         Certified { cluster: self.file.id, root, certificate, chain }
     }
 
-    fn pin(&self) -> Pinned {
+    fn pin(&self) -> Box<ReadBlock<'static>> {
         let owner = Owner { cluster: self.file.id, replica: 0 };
-        Pinned::open(&self.dir.path().join("data"), &owner, self.seq).unwrap().unwrap()
+        read_pinned(Pinned::open(&self.dir.path().join("data"), &owner, self.seq).unwrap().unwrap())
     }
 
     fn backups(&self) -> PathBuf {
@@ -157,7 +158,7 @@ impl World {
 
     fn back_up(&mut self) -> Taken {
         let backup = self.checkpoint();
-        take(&self.open(&self.backups()), &backup, &self.pin().index(), false).unwrap()
+        take(&self.open(&self.backups()), &backup, &self.pin(), None, false).unwrap()
     }
 
     fn verify(&self, path: &Path) -> Verified {
@@ -208,7 +209,7 @@ fn a_pinned_checkpoint_outlives_its_packs() {
         world.checkpoint();
     }
     assert!(!world.dir.path().join("data/store/0000000001.pack").exists());
-    take(&world.open(&world.backups()), &backup, &pinned.index(), false).unwrap();
+    take(&world.open(&world.backups()), &backup, &pinned, None, false).unwrap();
     assert!(world.verify(&world.backups()).is_intact());
 }
 
@@ -219,7 +220,7 @@ fn no_backup_is_made_of_a_damaged_store() {
     let backup = world.checkpoint();
     flip(&world.dir.path().join("data/store/0000000001.pack"), 1000);
     let dir = world.open(&world.backups());
-    let said = take(&dir, &backup, &world.pin().index(), false).unwrap_err().to_string();
+    let said = take(&dir, &backup, &world.pin(), None, false).unwrap_err().to_string();
     assert!(said.contains("bftfs-node scrub"), "{said}");
     assert_eq!(dir.names().unwrap(), [""; 0]);
 }
@@ -245,7 +246,7 @@ fn damaged_and_lost_blocks_are_copied_again() {
     flip(&packs[2].0, 50_000);
     let backup = world.checkpoint();
     assert!(world.verify(&world.backups()).backups[0].error.is_some());
-    let taken = take(&world.open(&world.backups()), &backup, &world.pin().index(), true).unwrap();
+    let taken = take(&world.open(&world.backups()), &backup, &world.pin(), None, true).unwrap();
     assert!(taken.written_bytes < 2 * BLOCK as u64, "{taken:?}");
     let found = world.verify(&world.backups());
     assert!(!found.is_intact() && found.backups.iter().all(|found| found.error.is_none()));

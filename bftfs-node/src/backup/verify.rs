@@ -1,17 +1,17 @@
 //! Checking backups as a restore does, without writing anything.
 
-use std::collections::HashSet;
 use std::sync::Arc;
 
-use anyhow::bail;
-use bftfs_fs::open_checked;
 use bftfs_net::ClusterFile;
+use bftfs_state::Digest;
 use serde::Serialize;
 
 use super::directory::Directory;
-use super::packs::{Packs, Place, blocks_of};
+use super::packs::Packs;
 use crate::certified::Signers;
-use crate::tools::progress_bar;
+use crate::checked::open_checked;
+use crate::scratch::{Scratch, ScratchError};
+use crate::tools::{progress_bar, progress_count};
 
 /// Damaged blocks that are named one by one.
 const NAMED_MAX: usize = 20;
@@ -54,68 +54,55 @@ pub(super) fn verify(
     let found = dir.find(only)?;
     let names = if only.is_some() { vec![found] } else { dir.names()? };
     let packs = Arc::new(dir.packs()?);
-    let mut reading = Reading { packs, read: HashSet::new(), damaged: HashSet::new() };
-    let mut damages = Vec::new();
-    if only.is_none() {
-        damages.extend(reading.packs.unusable.iter().map(|(_, why)| why.clone()));
-        damages.extend(reading.read(reading.packs.places.clone()));
+    let (mut backups, mut damages) = (Vec::new(), Vec::new());
+    let damaged = only.is_none().then(|| read_all(&packs, &mut damages)).transpose()?;
+    for name in names {
+        let checked = dir.read(&name).and_then(|backup| {
+            let signers = backup.check(file)?;
+            check(&packs, backup.root.service, damaged.as_ref()).map(|()| signers)
+        });
+        backups.push(match checked {
+            Ok(signers) => Verdict { name, signed: Some(signers), error: None },
+            Err(error) if error.is::<ScratchError>() => return Err(error),
+            Err(error) => Verdict { name, signed: None, error: Some(format!("{error:#}")) },
+        });
     }
-    let mut verdict = |name: String| match reading.check(dir, file, &name) {
-        Ok(signers) => Verdict { name, signed: Some(signers), error: None },
-        Err(error) => Verdict { name, signed: None, error: Some(format!("{error:#}")) },
-    };
-    Ok(Verified { backups: names.into_iter().map(&mut verdict).collect(), damages })
+    Ok(Verified { backups, damages })
 }
 
-/// Reads each value once, however many backups have it.
-struct Reading {
-    packs: Arc<Packs>,
-    read: HashSet<Place>,
-    damaged: HashSet<Place>,
-}
-
-impl Reading {
-    /// Reads copies in the order in which they are on the disk, and describes the damaged ones.
-    fn read(&mut self, mut places: Vec<Place>) -> Vec<String> {
-        places.retain(|place| self.read.insert(*place));
-        places.sort_unstable_by_key(|place| (place.pack, place.at));
-        let bar = progress_bar("checking");
-        bar.set_length(places.iter().map(|place| u64::from(place.len)).sum());
-        let (mut named, mut others) = (Vec::new(), 0);
-        for place in places {
-            if let Err(error) = self.packs.read_at(&place) {
-                self.damaged.insert(place);
-                match named.len() {
-                    NAMED_MAX => others += 1,
-                    _ => named.push(format!("{error:#}")),
-                }
+/// Reads all copies in their order on the disk, and describes the damage. Returns the blocks that
+/// have a damaged copy.
+fn read_all(packs: &Packs, damages: &mut Vec<String>) -> anyhow::Result<Scratch<()>> {
+    damages.extend(packs.unusable.iter().map(|(_, why)| why.clone()));
+    let bar = progress_bar("checking");
+    bar.set_length(packs.bytes);
+    let (mut damaged, mut count) = (Scratch::new(), 0);
+    for pack in 0..packs.names.len() {
+        for place in packs.list(pack)? {
+            if let Err(error) = packs.read_at(&place) {
+                damaged.insert(&place.digest.0)?;
+                count += 1;
+                damages.extend((count <= NAMED_MAX).then(|| format!("{error:#}")));
             }
             bar.inc(place.len.into());
         }
-        named.extend((others > 0).then(|| format!("{others} more blocks are damaged")));
-        named
     }
+    damages.extend(
+        (count > NAMED_MAX).then(|| format!("{} more blocks are damaged", count - NAMED_MAX)),
+    );
+    Ok(damaged)
+}
 
-    fn check(
-        &mut self,
-        dir: &Directory,
-        file: &ClusterFile,
-        name: &str,
-    ) -> anyhow::Result<Signers> {
-        let backup = dir.read(name)?;
-        let signers = backup.check(file)?;
-        let packs = self.packs.clone();
-        let blocks = blocks_of(backup.root.service, &mut HashSet::new(), |page| packs.read(page))?;
-        self.read(blocks.iter().flat_map(|digest| packs.copies(digest)).copied().collect());
-        for digest in &blocks {
-            if packs.copies(digest).iter().all(|place| self.damaged.contains(place)) {
-                // For the reason.
-                packs.read(digest)?;
-            }
-        }
-        if let Err(broken) = open_checked(backup.root.service, packs) {
-            bail!("its file system breaks a rule: {broken}");
-        }
-        Ok(signers)
+/// Checks a tree. If the `damaged` blocks are known, other values are not read again.
+fn check(packs: &Arc<Packs>, root: Digest, damaged: Option<&Scratch<()>>) -> anyhow::Result<()> {
+    let bar = progress_count("checking");
+    for digest in packs.blocks_of(root, &mut Scratch::new()) {
+        let digest = digest?;
+        let len = match (damaged, packs.copies(&digest)?.first()) {
+            (Some(damaged), Some(place)) if damaged.get(&digest.0)?.is_none() => place.len.into(),
+            _ => packs.read(&digest)?.len() as u64,
+        };
+        bar.inc(len);
     }
+    open_checked(root, packs.clone()).map(drop)
 }

@@ -74,11 +74,6 @@ impl Pinned {
 }
 
 impl PinnedBlocks {
-    /// The length of a block in bytes; 0 if it is lost.
-    pub(crate) fn size(&self, digest: &Digest) -> u64 {
-        self.places.get(digest).map_or(0, |(.., len)| u64::from(*len))
-    }
-
     /// Reads a block and verifies it.
     pub(crate) fn read(&self, digest: &Digest) -> io::Result<Bytes> {
         let lost = || io::Error::other(format!("block {digest} is lost"));

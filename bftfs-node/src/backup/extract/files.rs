@@ -1,5 +1,6 @@
 //! Reading the files of a backup or of one of its snapshots, and verifying each block on the way.
 
+use std::cell::{Cell, RefCell};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -7,19 +8,25 @@ use anyhow::{Context as _, anyhow, ensure};
 use bftfs_fs::history::{SnapshotInfo, history};
 use bftfs_fs::{
     Attributes, Errno, Ino, Operation, READ_BYTES_MAX, READDIR_BYTES_MAX, Response, Sought, Touch,
-    inspect, open_checked,
+    inspect,
 };
-use bftfs_state::{Block, Digest, Source, Tree};
+use bftfs_state::{Block, Digest, OpenError, Source, Tree};
 use bytes::Bytes;
 use indicatif::ProgressBar;
 use parking_lot::Mutex;
 
 use crate::backup::packs::Packs;
 use crate::backup::summary::Summary;
+use crate::checked::open_checked;
 use crate::level::known_level;
+use crate::scratch::{Scratch, Values};
 
 /// The cookie of `..`, after which the names of a directory begin.
 const COOKIE_PARENT: u64 = 2;
+/// Only a forged name is longer.
+const NAME_BYTES_MAX: usize = 255;
+/// Bytes of pages after which the tree is unloaded.
+const LOADED_BYTES_MAX: u64 = 16 << 20;
 
 /// Remembers why a block could not be read. The tree only learns that it is missing.
 #[derive(Debug)]
@@ -43,6 +50,10 @@ impl Source for Blocks {
     fn keep(&self, block: &Block) {
         self.packs.keep(block);
     }
+
+    fn give_up(&self, error: OpenError) -> ! {
+        self.packs.give_up(error)
+    }
 }
 
 /// The file system in a backup.
@@ -50,7 +61,9 @@ pub(in crate::backup) struct Files {
     pub(super) backup: Summary,
     /// The snapshot that is read instead of the files of the backup's time.
     pub(super) snapshot: Option<SnapshotInfo>,
-    tree: Tree,
+    tree: RefCell<Tree>,
+    /// [`Tree::loaded_bytes`] when it was last unloaded.
+    unloaded_at: Cell<u64>,
     blocks: Arc<Blocks>,
 }
 
@@ -59,16 +72,15 @@ impl Files {
         let bar = ProgressBar::new_spinner().with_message("checking names and attributes");
         bar.enable_steady_tick(Duration::from_millis(100));
         let blocks = Arc::new(Blocks { packs, failure: Mutex::default() });
-        let tree = open_checked(root, blocks.clone()).map_err(|broken| {
-            blocks.damage().unwrap_or_else(|| anyhow!("its file system breaks a rule: {broken}"))
-        })?;
+        let tree = open_checked(root, blocks.clone())
+            .map_err(|broken| blocks.damage().unwrap_or(broken))?;
         known_level(&tree)?;
-        Ok(Self { backup, snapshot: None, tree, blocks })
+        Ok(Self { backup, snapshot: None, tree: tree.into(), unloaded_at: Cell::new(0), blocks })
     }
 
     /// The oldest first.
     pub(super) fn snapshots(&self) -> Vec<SnapshotInfo> {
-        history(&self.tree).snapshots
+        history(&self.tree.borrow()).snapshots
     }
 
     /// Reads this snapshot from now on.
@@ -86,7 +98,12 @@ impl Files {
     }
 
     fn ask(&self, read: &Operation) -> anyhow::Result<Response> {
-        let outcome = inspect(&self.tree, self.snapshot.as_ref().map(|it| it.number), read);
+        let mut tree = self.tree.borrow_mut();
+        if tree.loaded_bytes() - self.unloaded_at.get() > LOADED_BYTES_MAX {
+            tree.unload();
+            self.unloaded_at.set(tree.loaded_bytes());
+        }
+        let outcome = inspect(&tree, self.snapshot.as_ref().map(|it| it.number), read);
         let damage = self.blocks.damage();
         outcome.map_err(|errno| damage.unwrap_or_else(|| errno.into()))
     }
@@ -119,18 +136,21 @@ impl Files {
     }
 
     /// The names in a directory, sorted. They are not checked.
-    pub(super) fn names(&self, ino: Ino) -> anyhow::Result<Vec<(Bytes, Ino)>> {
-        let (mut names, mut cookie) = (Vec::new(), COOKIE_PARENT);
+    pub(super) fn names(&self, ino: Ino) -> anyhow::Result<Values<(Bytes, Ino)>> {
+        let (mut names, mut cookie) = (Scratch::new(), COOKIE_PARENT);
         let (bytes_max, touch) = (READDIR_BYTES_MAX, Touch::Never);
         loop {
             match self.ask(&Operation::Readdir { ino, cookie, bytes_max, plus: false, touch })? {
                 Response::Reached(reached) => cookie = reached,
                 Response::Entries { entries, end } => {
                     cookie = entries.last().map_or(cookie, |last| last.cookie);
-                    names.extend(entries.into_iter().map(|entry| (entry.name, entry.ino)));
+                    for entry in entries {
+                        let name = entry.name.get(..NAME_BYTES_MAX).unwrap_or(&entry.name);
+                        let key = [name, &[0], &entry.cookie.to_be_bytes()].concat();
+                        names.set(&key, &(entry.name, entry.ino))?;
+                    }
                     if end {
-                        names.sort_unstable();
-                        return Ok(names);
+                        return Ok(names.into_values()?);
                     }
                 }
                 other => unreachable!("a listing returned {other:?}"),

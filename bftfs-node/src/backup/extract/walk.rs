@@ -1,18 +1,17 @@
 //! Finding a path in a backup, and going through all below it. Trees may have any depth.
 
-use std::collections::HashSet;
+use std::iter;
 use std::os::unix::ffi::OsStrExt as _;
 use std::path::Path;
-use std::vec;
 
 use anyhow::{anyhow, ensure};
 use bftfs_fs::{Attributes, FileType, Ino, ROOT};
 use bytes::Bytes;
 
 use super::files::Files;
+use crate::scratch::{Scratch, Values};
 
 /// A file, with a name that leads nowhere but into its directory.
-#[derive(Clone)]
 pub(super) struct Entry {
     pub(super) name: Bytes,
     pub(super) file: Attributes,
@@ -27,21 +26,19 @@ pub(super) enum Step {
     Finished(Entry),
 }
 
-#[derive(Clone)]
 struct Level {
     /// `None` for the names with which the walk begins.
     directory: Option<Entry>,
-    rest: vec::IntoIter<(Bytes, Ino)>,
+    rest: Values<(Bytes, Ino)>,
     /// The length of the directory's path.
     path_len: usize,
 }
 
 /// Goes through files depth first, in the order of their names.
-#[derive(Clone)]
 pub(super) struct Walk<'a> {
     files: &'a Files,
     levels: Vec<Level>,
-    entered: HashSet<Ino>,
+    entered: Scratch<()>,
     /// The path of the last step, as it is [`shown`].
     pub(super) path: String,
 }
@@ -69,12 +66,13 @@ impl<'a> Walk<'a> {
             })?;
             last = Some((name, path_len));
         }
-        let (names, path_len) = match last.filter(|_| !inside || file.kind != FileType::Directory) {
-            Some((name, path_len)) => (vec![(name, file.ino)], path_len),
+        let only = last.filter(|_| !inside || file.kind != FileType::Directory);
+        let (rest, path_len): (Values<_>, _) = match only {
+            Some((name, path_len)) => (Box::new(iter::once(Ok((name, file.ino)))), path_len),
             None => (files.names(file.ino)?, path.len()),
         };
-        let levels = vec![Level { directory: None, rest: names.into_iter(), path_len }];
-        Ok(Self { files, levels, entered: HashSet::from([ROOT]), path })
+        let levels = vec![Level { directory: None, rest, path_len }];
+        Ok(Self { files, levels, entered: Scratch::new(), path })
     }
 
     /// Goes on in the directory of the last step, if `prepare` succeeds.
@@ -84,8 +82,9 @@ impl<'a> Walk<'a> {
         prepare: impl FnOnce(Ino) -> anyhow::Result<()>,
     ) -> anyhow::Result<()> {
         let ino = directory.file.ino;
-        ensure!(self.entered.insert(ino), "this directory has two names, which no cluster allows");
-        let rest = self.files.names(ino)?.into_iter();
+        let is_new = ino != ROOT && self.entered.insert(&ino.0.to_be_bytes())?;
+        ensure!(is_new, "this directory has two names, which no cluster allows");
+        let rest = self.files.names(ino)?;
         prepare(ino)?;
         self.levels.push(Level { directory: Some(directory), rest, path_len: self.path.len() });
         Ok(())
@@ -98,7 +97,7 @@ impl<'a> Walk<'a> {
 
     /// Only finishes the directories that were entered.
     pub(super) fn stop(&mut self) {
-        self.levels.iter_mut().for_each(|level| level.rest = vec::IntoIter::default());
+        self.levels.iter_mut().for_each(|level| level.rest = Box::new(iter::empty()));
     }
 
     fn step(&self, name: Bytes, ino: Ino) -> anyhow::Result<Step> {
@@ -118,8 +117,10 @@ impl Iterator for Walk<'_> {
     fn next(&mut self) -> Option<Self::Item> {
         let level = self.levels.last_mut()?;
         self.path.truncate(level.path_len);
-        let Some((name, ino)) = level.rest.next() else {
-            return Some(Ok(Step::Finished(self.levels.pop()?.directory?)));
+        let (name, ino) = match level.rest.next() {
+            Some(Ok(next)) => next,
+            Some(Err(error)) => return Some(Err(error.into())),
+            None => return Some(Ok(Step::Finished(self.levels.pop()?.directory?))),
         };
         self.path.extend(["/", &shown(&name)]);
         Some(self.step(name, ino))

@@ -1,6 +1,5 @@
 //! `backup extract --to`. A file that cannot be read or written does not keep the others back.
 
-use std::collections::{HashMap, HashSet};
 use std::io::{self, ErrorKind};
 use std::os::unix::fs::FileExt as _;
 use std::path::Path;
@@ -15,6 +14,7 @@ use super::files::Files;
 use super::target::Target;
 use super::walk::{Entry, Step, Walk};
 use crate::backup::summary::Summary;
+use crate::scratch::Scratch;
 use crate::tools::progress_bar;
 
 /// What was extracted. Standard error names all that `left_out` and `failed` count.
@@ -45,18 +45,18 @@ pub(in crate::backup) fn write(
     to: &Path,
     json: bool,
 ) -> anyhow::Result<()> {
-    let walk = Walk::new(files, path, false)?;
-    let tops = walk.clone().flatten();
+    let walk = || Walk::new(files, path, false);
+    let tops = walk()?.flatten();
     let tops = tops.map(|(Step::File(it) | Step::Directory(it) | Step::Finished(it))| it);
     let target = Target::open(to, tops);
     let to = to.display();
     let target = target.with_context(|| format!("cannot extract to {to}"))?;
     let bar = progress_bar("extracting");
     if !bar.is_hidden() {
-        bar.set_length(estimate_bytes(walk.clone()));
+        bar.set_length(estimate_bytes(walk()?));
     }
-    let (linked, counts) = (HashMap::new(), Counts::default());
-    let (counts, is_full) = Writing { files, walk, target: &target, bar, linked, counts }.run();
+    let (walk, linked, counts) = (walk()?, Scratch::new(), Counts::default());
+    let (counts, is_full) = Writing { files, walk, target: &target, bar, linked, counts }.run()?;
     target.close()?;
     if json {
         let snapshot = files.snapshot.as_ref().map(|it| it.name.as_str());
@@ -78,10 +78,11 @@ pub(in crate::backup) fn write(
 
 /// About the size of all contents, without holes.
 fn estimate_bytes(mut walk: Walk<'_>) -> u64 {
-    let (mut bytes, mut linked) = (0_u64, HashSet::new());
+    let (mut bytes, mut linked) = (0_u64, Scratch::new());
+    let mut is_new = |ino: Ino| linked.insert(&ino.0.to_be_bytes()).unwrap_or(true);
     while let Some(step) = walk.next() {
         match step {
-            Ok(Step::File(Entry { file, .. })) if file.nlink == 1 || linked.insert(file.ino) => {
+            Ok(Step::File(Entry { file, .. })) if file.nlink == 1 || is_new(file.ino) => {
                 bytes = bytes.saturating_add(file.size.min(file.blocks.saturating_mul(512)));
             }
             // Errors come again when the files are written.
@@ -98,13 +99,13 @@ struct Writing<'a> {
     target: &'a Target,
     bar: ProgressBar,
     /// Files that stay in the stage, each with the number of its names that were not met yet.
-    linked: HashMap<Ino, u32>,
+    linked: Scratch<Option<(Ino, u32)>>,
     counts: Counts,
 }
 
 impl Writing<'_> {
     /// Also returns whether it has stopped for lack of space.
-    fn run(mut self) -> (Counts, bool) {
+    fn run(mut self) -> anyhow::Result<(Counts, bool)> {
         let mut is_full = false;
         while let Some(step) = self.walk.next() {
             let Err(error) = step.and_then(|step| self.take(step)) else { continue };
@@ -116,8 +117,12 @@ impl Writing<'_> {
                 self.walk.stop();
             }
         }
-        self.linked.keys().for_each(|ino| self.target.discard(*ino));
-        (self.counts, is_full)
+        for left in self.linked.into_values()? {
+            if let Some((ino, _)) = left? {
+                self.target.discard(ino);
+            }
+        }
+        Ok((self.counts, is_full))
     }
 
     fn take(&mut self, step: Step) -> anyhow::Result<()> {
@@ -151,8 +156,9 @@ impl Writing<'_> {
 
     fn file(&mut self, entry: &Entry) -> anyhow::Result<()> {
         let (file, parent) = (&entry.file, self.walk.parent());
-        let names = match self.linked.remove(&file.ino) {
-            Some(names) => names,
+        let key = file.ino.0.to_be_bytes();
+        let names = match self.linked.get(&key)?.flatten() {
+            Some((_, names)) => self.linked.set(&key, &None).map(|()| names)?,
             None if self.make(file)? => file.nlink,
             None => return Ok(()),
         };
@@ -163,7 +169,7 @@ impl Writing<'_> {
             self.target.rename(parent, entry)?;
             self.leave_out([format!("the hard link to its other names: {error}")]);
         } else {
-            self.linked.insert(file.ino, names - 1);
+            self.linked.set(&key, &Some((file.ino, names - 1)))?;
         }
         self.counts.files += 1;
         Ok(())

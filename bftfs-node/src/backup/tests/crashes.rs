@@ -57,8 +57,8 @@ fn interrupt(world: &World, kept: &[String], command: impl Fn(&Directory)) -> Ve
 fn an_interrupted_backup_harms_no_earlier_one() {
     let (mut world, names) = world();
     (0..16).for_each(|block| world.write(block, 1000));
-    let (backup, store) = (world.checkpoint(), world.pin().index());
-    let back_up = |dir: &Directory| drop(take(dir, &backup, &store, false).unwrap());
+    let (backup, store) = (world.checkpoint(), world.pin());
+    let back_up = |dir: &Directory| drop(take(dir, &backup, &store, None, false).unwrap());
     assert_eq!(interrupt(&world, &names, back_up), [3, 4]);
 }
 

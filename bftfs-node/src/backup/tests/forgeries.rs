@@ -61,7 +61,7 @@ fn a_changed_file_with_new_hashes_is_refused() {
             .iter_mut()
             .filter(|_| renames_state)
             .for_each(|claim| claim.state = state);
-        take(&world.open(&world.backups()), &forged, &world.pin().index(), false).unwrap();
+        take(&world.open(&world.backups()), &forged, &world.pin(), None, false).unwrap();
         let said = world.restore(&world.first, true).unwrap_err();
         assert!(said.contains("is not signed by a quorum"), "{said}");
         let found = world.verify(&world.backups());
@@ -77,9 +77,11 @@ fn an_empty_block_hides_no_altered_one() {
     world.back_up();
     let (dir, empty) = (world.open(&world.backups()), value_digest(&[]));
     let (packs, mut writer) = (dir.packs().unwrap(), dir.writer());
-    let last = packs.places.iter().rfind(|place| place.len as usize == BLOCK).unwrap();
+    let lists = (0..packs.names.len()).flat_map(|pack| packs.list(pack).unwrap());
+    let places: std::collections::BTreeSet<_> = lists.collect();
+    let last = places.iter().rfind(|place| place.len as usize == BLOCK).unwrap();
     assert!(last.digest > empty);
-    for place in &packs.places {
+    for place in &places {
         let mut bytes = packs.read_at(place).unwrap().to_vec();
         if place == last {
             writer.add(&empty, &[]).unwrap();

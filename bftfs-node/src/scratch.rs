@@ -1,0 +1,228 @@
+//! A map for tools that moves to disk when it becomes large.
+
+use std::collections::BTreeMap;
+use std::fs::{self, File};
+use std::marker::PhantomData;
+use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _};
+use std::path::{Path, PathBuf};
+use std::{env, fmt, io};
+
+use fjall::config::PartitioningPolicy;
+use fjall::{Database, Keyspace, KeyspaceCreateOptions, Slice};
+use rustix::process::geteuid;
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+use tempfile::TempDir;
+
+/// Bytes of entries that stay in memory. Unit tests must reach it.
+const RECENT_BYTES_MAX: usize = if cfg!(test) { 128 << 10 } else { 16 << 20 };
+/// About what an entry takes in memory besides its key and value.
+const ENTRY_BYTES: usize = 80;
+const CACHE_BYTES: u64 = 16 << 20;
+const OPEN_FILES_MAX: usize = 128;
+/// Tables that may wait to be merged. fjall does not slow down ingestion by itself.
+const UNMERGED_MAX: usize = 32;
+const PREFIX: &str = "bftfs-scratch-";
+
+/// A map cannot be read or written. That says nothing about what the tool works on.
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
+pub(crate) struct ScratchError(String);
+
+impl From<ScratchError> for io::Error {
+    fn from(error: ScratchError) -> Self {
+        Self::other(error)
+    }
+}
+
+/// A map from keys of 1 to 65,535 bytes to values.
+pub(crate) struct Scratch<V> {
+    recent: BTreeMap<Slice, Slice>,
+    recent_bytes: usize,
+    disk: Option<(Keyspace, Database)>,
+    /// Its directory, if it outlasts the process.
+    home: Option<PathBuf>,
+    /// Otherwise this one, with a lock that shows that it is in use.
+    temporary: Option<(TempDir, File)>,
+    values: PhantomData<V>,
+}
+
+impl<V: Serialize + DeserializeOwned + 'static> Scratch<V> {
+    pub(crate) fn new() -> Self {
+        let (recent, values) = (BTreeMap::new(), PhantomData);
+        Self { recent, recent_bytes: 0, disk: None, home: None, temporary: None, values }
+    }
+
+    /// A map that stays in a directory. It has the entries up to the last [`Self::spill`].
+    pub(crate) fn at(home: &Path) -> Result<Self, ScratchError> {
+        let mut map = Self { home: Some(home.to_owned()), ..Self::new() };
+        if home.exists() {
+            map.disk = Some(open(home).map_err(|error| map.failed(error))?);
+        }
+        Ok(map)
+    }
+
+    fn failed(&self, error: impl fmt::Display) -> ScratchError {
+        ScratchError(match &self.home {
+            Some(home) => format!("cannot use the index in {}: {error}", home.display()),
+            None => format!(
+                "cannot use a temporary index in {}: {error}. Set TMPDIR to a directory on a local \
+                 disk with free space",
+                temporary_root().display()
+            ),
+        })
+    }
+
+    fn decode(&self, bytes: &[u8]) -> Result<V, ScratchError> {
+        postcard::from_bytes(bytes).map_err(|error| self.failed(error))
+    }
+
+    pub(crate) fn get(&self, key: &[u8]) -> Result<Option<V>, ScratchError> {
+        let found = match (self.recent.get(key), &self.disk) {
+            (None, Some((keys, _))) => keys.get(key).map_err(|error| self.failed(error))?,
+            (recent, _) => recent.cloned(),
+        };
+        found.map(|bytes| self.decode(&bytes)).transpose()
+    }
+
+    pub(crate) fn set(&mut self, key: &[u8], value: &V) -> Result<(), ScratchError> {
+        let value = postcard::to_allocvec(value).expect("values serialise into memory");
+        let bytes = ENTRY_BYTES + key.len() + value.len();
+        if self.recent.insert(key.into(), value.into()).is_none() {
+            self.recent_bytes += bytes;
+        }
+        if self.recent_bytes > RECENT_BYTES_MAX { self.spill() } else { Ok(()) }
+    }
+
+    /// Moves the entries in memory to disk, all or none.
+    pub(crate) fn spill(&mut self) -> Result<(), ScratchError> {
+        self.ingest().map_err(|error| match error {
+            fjall::Error::Io(error) => self.failed(error),
+            other => self.failed(other),
+        })
+    }
+
+    fn ingest(&mut self) -> fjall::Result<()> {
+        if self.recent.is_empty() {
+            return Ok(());
+        }
+        let (keys, _) = match (&mut self.disk, &self.home) {
+            (Some(disk), _) => disk,
+            (none, Some(home)) => none.insert(open(home)?),
+            (none, None) => none.insert(open(self.temporary.insert(temporary()?).0.path())?),
+        };
+        if keys.l0_table_count() >= UNMERGED_MAX {
+            keys.major_compact()?;
+        }
+        let mut table = keys.start_ingestion()?;
+        self.recent.iter().try_for_each(|(key, value)| table.write(key.clone(), value.clone()))?;
+        table.finish()?;
+        (self.recent, self.recent_bytes) = (BTreeMap::new(), 0);
+        Ok(())
+    }
+
+    /// The values in the order of their keys. They end after an error.
+    pub(crate) fn into_values(mut self) -> Result<Values<V>, ScratchError> {
+        if self.disk.is_some() {
+            self.spill()?;
+        }
+        let mut stored = self.disk.as_ref().map(|(keys, _)| keys.iter());
+        Ok(Box::new(std::iter::from_fn(move || {
+            let next = match &mut stored {
+                Some(stored) => stored.next()?.value().map_err(|error| self.failed(error)),
+                None => Ok(self.recent.pop_first()?.1),
+            };
+            Some(next.inspect_err(|_| stored = None).and_then(|bytes| self.decode(&bytes)))
+        })))
+    }
+}
+
+pub(crate) type Values<V> = Box<dyn Iterator<Item = Result<V, ScratchError>>>;
+
+impl Scratch<()> {
+    /// Returns whether the key is new.
+    pub(crate) fn insert(&mut self, key: &[u8]) -> Result<bool, ScratchError> {
+        match self.get(key)? {
+            Some(()) => Ok(false),
+            None => self.set(key, &()).map(|()| true),
+        }
+    }
+}
+
+impl<V> fmt::Debug for Scratch<V> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Scratch").field("home", &self.home).finish_non_exhaustive()
+    }
+}
+
+fn open(dir: &Path) -> fjall::Result<(Keyspace, Database)> {
+    let builder = Database::builder(dir).cache_size(CACHE_BYTES).worker_threads(1);
+    let database = builder.max_cached_files(Some(OPEN_FILES_MAX)).open()?;
+    // The whole filter of a large table does not fit into the cache.
+    let options = || {
+        KeyspaceCreateOptions::default()
+            .filter_block_partitioning_policy(PartitioningPolicy::all(true))
+            .index_block_partitioning_policy(PartitioningPolicy::all(true))
+    };
+    Ok((database.keyspace("map", options)?, database))
+}
+
+/// Not `/tmp`, which may be memory.
+fn temporary_root() -> PathBuf {
+    env::var_os("TMPDIR").filter(|dir| !dir.is_empty()).unwrap_or_else(|| "/var/tmp".into()).into()
+}
+
+fn temporary() -> io::Result<(TempDir, File)> {
+    let root = temporary_root();
+    remove_abandoned(&root);
+    let private = fs::Permissions::from_mode(0o700);
+    let dir = tempfile::Builder::new().prefix(PREFIX).permissions(private).tempdir_in(root)?;
+    let lock = File::open(&dir)?;
+    lock.lock()?;
+    Ok((dir, lock))
+}
+
+/// Removes what killed commands of this user have left, as far as that is possible.
+fn remove_abandoned(root: &Path) {
+    for entry in fs::read_dir(root).into_iter().flatten().flatten() {
+        if entry.file_name().to_string_lossy().starts_with(PREFIX)
+            && entry.metadata().is_ok_and(|it| it.is_dir() && it.uid() == geteuid().as_raw())
+            // An empty one may be about to be locked.
+            && fs::read_dir(entry.path()).is_ok_and(|mut names| names.next().is_some())
+            && File::open(entry.path()).is_ok_and(|dir| dir.try_lock().is_ok())
+        {
+            let _removed = fs::remove_dir_all(entry.path());
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_map_that_spills_is_like_one_in_memory_and_leaves_nothing() {
+        let (mut map, mut model) = (Scratch::new(), BTreeMap::new());
+        let mut random = fastrand::Rng::with_seed(1);
+        for value in 0..20_000_u32 {
+            let key = random.u16(..8000).to_be_bytes();
+            assert_eq!(map.get(&key).unwrap(), model.insert(key, value));
+            map.set(&key, &value).unwrap();
+            assert!(map.recent.len() <= RECENT_BYTES_MAX / ENTRY_BYTES);
+        }
+        let dir = map.temporary.as_ref().unwrap().0.path().to_owned();
+        assert!(map.into_values().unwrap().map(Result::unwrap).eq(model.into_values()));
+        assert!(!dir.exists());
+    }
+
+    #[test]
+    fn only_abandoned_maps_are_removed() {
+        let root = TempDir::new().unwrap();
+        let dirs = ["bftfs-scratch-a", "bftfs-scratch-b", "other"].map(|it| root.path().join(it));
+        dirs.iter().for_each(|dir| fs::create_dir_all(dir.join("tables")).unwrap());
+        let lock = File::open(&dirs[0]).unwrap();
+        lock.lock().unwrap();
+        remove_abandoned(root.path());
+        assert_eq!(dirs.map(|dir| dir.exists()), [true, false, true]);
+    }
+}
