@@ -298,7 +298,7 @@ pub fn import(paths: &Paths, me: ReplicaId, archive: &Path) -> anyhow::Result<()
                  one begins. Run `bftfs-certs new-id` of this release again, without `--level`",
             ));
         }
-        match bftfs_fs::check(&loaded.service).first() {
+        match crate::checked::check(&loaded.service)?.first() {
             Some(broken) => {
                 Err(io::Error::other(format!("its file system breaks a rule: {broken}")))
             }

@@ -51,7 +51,7 @@ pub use self::cold::ColdReport;
 pub(crate) use self::cold::remember_settings;
 use self::count::Counting;
 use self::index::{Obsolete, Tier};
-pub(crate) use self::pinned::{Pinned, PinnedBlocks};
+pub(crate) use self::pinned::Pinned;
 pub use self::scrub::ScrubReport;
 use self::shared::Shared;
 use self::stamp::IndexStamp;
