@@ -12,6 +12,7 @@ mod extract;
 mod packs;
 mod prune;
 mod restore;
+mod socket;
 mod summary;
 mod take;
 #[cfg(test)]
@@ -20,3 +21,4 @@ mod verify;
 
 pub(crate) use command::{Backup, run, run_restore};
 pub(crate) use restore::Restore;
+pub(crate) use socket::BlockSocket;

@@ -17,10 +17,12 @@ use tracing::{info, warn};
 use super::catalog::{Catalog, Outdated};
 use super::directory::Directory;
 use super::packs::PackWriter;
+use super::socket::Held;
 use super::summary::Summary;
 use crate::certified::Certified;
 use crate::certifier::CheckpointRequests;
 use crate::data::Owner;
+use crate::disk::IdentityFile;
 use crate::scratch::ScratchError;
 use crate::store::Pinned;
 use crate::tools::progress_count;
@@ -75,7 +77,7 @@ impl Status {
     }
 }
 
-/// Has the cluster reach a checkpoint with everything that it has acknowledged so far, and pins
+/// Has the cluster reach a checkpoint with everything that it has acknowledged so far, and holds
 /// that in the replica's store.
 pub(super) fn fresh_checkpoint(
     file: &ClusterFile,
@@ -93,7 +95,7 @@ pub(super) fn fresh_checkpoint(
     );
     let owner = Owner { cluster: file.id, replica: first.id };
     // Finds a wrong directory before the cluster has any work.
-    Pinned::open(data, &owner, u64::MAX)?;
+    IdentityFile::read(data, &owner)?;
     let before = Status::ask(socket, OperatorCommand::Checkpoint)?.requests()?.requested;
     let bar = ProgressBar::new_spinner().with_message("waiting for a quorum to sign a checkpoint");
     let certificate = |seq| Status::ask(socket, OperatorCommand::Certificate { seq });
@@ -104,12 +106,12 @@ pub(super) fn fresh_checkpoint(
         let requests = status.requests()?;
         least = least.or_else(|| (requests.served > before).then_some(requests.seq));
         if let Some(least) = least
-            && let Some(pinned) = Pinned::open(data, &owner, least)?
-            && let Some(certified) = certificate(pinned.seq)?.certified
+            && let Some((seq, read)) = hold(data, &owner, least)?
+            && let Some(certified) = certificate(seq)?.certified
         {
             let unproven = || format!("{} does not prove the checkpoint", file.path.display());
             certified.check(file).with_context(unproven)?;
-            return Ok((certified, read_pinned(pinned)));
+            return Ok((certified, read));
         }
         ensure!(
             start.elapsed() < patience,
@@ -123,8 +125,24 @@ pub(super) fn fresh_checkpoint(
     }
 }
 
+/// The newest stored checkpoint, if its batch is at least `least`.
+fn hold(
+    data: &Path,
+    owner: &Owner,
+    least: u64,
+) -> anyhow::Result<Option<(u64, Box<ReadBlock<'static>>)>> {
+    Ok(match Held::connect(data)? {
+        Some(held) if held.seq < least => None,
+        Some(held) => Some((held.seq, Box::new(move |digest| held.read(digest)))),
+        None => Pinned::open(data, owner, least)?.map(|pinned| (pinned.seq, read_pinned(pinned))),
+    })
+}
+
 pub(super) fn read_pinned(pinned: Pinned) -> Box<ReadBlock<'static>> {
-    let blocks = LazyCell::new(|| pinned.index());
+    let blocks = LazyCell::new(|| {
+        info!("the replica serves no blocks, like release 0.2.0: indexing its packs in memory");
+        pinned.index()
+    });
     Box::new(move |digest| blocks.read(digest).context(DAMAGED))
 }
 

@@ -1,4 +1,5 @@
-//! Reading a checkpoint from the store of a replica that runs, without a lock and without its help.
+//! Reading a checkpoint from the store of a running replica of release 0.2.0, which serves no
+//! blocks to a backup. Like that replica, this has the places of all blocks in memory.
 //!
 //! No byte of a pack below the length that a superblock names ever changes, and a file that is open
 //! stays readable when the replica removes it.

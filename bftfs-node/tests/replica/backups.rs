@@ -245,6 +245,33 @@ fn a_backup_leaves_its_time_for_prometheus() {
     assert_eq!(path.metadata().unwrap().permissions().mode() & 0o777, 0o644);
 }
 
+#[test]
+fn blocks_come_through_a_private_socket_however_long_its_path_is() {
+    use std::os::unix::fs::PermissionsExt as _;
+    let mut cluster = Cluster::format(1, None, LEVEL);
+    let (data, status) =
+        (cluster.dir.path().join("d".repeat(200)), cluster.data(0).join("status.sock"));
+    fs::rename(cluster.data(0), &data).unwrap();
+    fs::create_dir(cluster.data(0)).unwrap();
+    let mut replica = cluster.command_with("run", 0, &data);
+    cluster.replicas[0] = Some(replica.arg("--status-socket").arg(&status).spawn().unwrap());
+    cluster.wait_until(0, |_| true);
+    let socket = data.join("blocks.sock");
+    assert_eq!(socket.metadata().unwrap().permissions().mode() & 0o777, 0o600);
+    let mut backup = Command::new(env!("CARGO_BIN_EXE_bftfs-node"));
+    backup.args(["backup", "--to"]).arg(cluster.backups()).arg("--socket").arg(status);
+    backup.arg("--cluster").arg(cluster_path(cluster.dir.path())).arg("--data").arg(data);
+    let mut reads_packs = || {
+        let output = backup.env("RUST_LOG", "info").output().unwrap();
+        assert!(output.status.success(), "{output:?}");
+        String::from_utf8_lossy(&output.stderr).contains("serves no blocks")
+    };
+    assert!(!reads_packs());
+    // As with a replica of release 0.2.0.
+    fs::remove_file(socket).unwrap();
+    assert!(reads_packs());
+}
+
 /// No client has a request for which the other replicas would give up the primary.
 #[test]
 fn an_idle_cluster_is_backed_up_without_its_primary() {
