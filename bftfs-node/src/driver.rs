@@ -26,6 +26,7 @@ use tokio::sync::mpsc;
 use tokio::time::MissedTickBehavior;
 use tracing::{error, info, warn};
 
+use crate::backup::BlockSocket;
 use crate::certifier::Certifier;
 use crate::clients::ClientWatch;
 use crate::data::Owner;
@@ -64,6 +65,7 @@ pub async fn run(
 ) -> anyhow::Result<()> {
     let mut signals = Signals::new()?;
     let (desk, orders) = reception.open()?;
+    let _backups = BlockSocket::open(&node.data, node.blocks.clone())?;
     let cluster = node.file.cluster();
     let at = node.replica.status();
     info!(
