@@ -1,6 +1,7 @@
 //! Making a backup beside a running replica.
 
 use std::cell::{Cell, LazyCell, RefCell};
+use std::collections::HashMap;
 use std::path::Path;
 use std::thread::sleep;
 use std::time::{Duration, Instant};
@@ -29,6 +30,8 @@ use crate::tools::progress_count;
 
 /// Interval at which the replica and its store are looked at.
 const POLL: Duration = Duration::from_millis(50);
+/// Blocks of a difference among which equal ones cancel out: those of dozens of leaves.
+const WINDOW_BLOCKS: usize = 4096;
 
 const STOPPED: &str = "a backup needs a running replica, because a quorum has to sign it. For a \
                        stopped one there is `bftfs-node export`, whose archive is not signed";
@@ -207,7 +210,7 @@ fn copy(
         counted.unwrap_or_else(|| read(digest)).map_err(|why| failure.set(Some(why))).ok()
     };
     let bar = progress_count("copying");
-    for Differing { side, digest, met, .. } in Difference::new(old, Some(root), page) {
+    for Differing { side, digest, met, .. } in net(Difference::new(old, Some(root), page)) {
         let (len, page) = match met {
             Met::Page { bytes, .. } => (bytes.len() as u64, Some(bytes)),
             Met::Value { len } => (len, None),
@@ -227,4 +230,22 @@ fn copy(
     }
     writer.finish()?;
     Ok(catalog.into_inner())
+}
+
+/// Leaves out most values that both trees have. A leaf changes with one of its values, and looking
+/// up the others would take most of the time. An unreadable page replaces its window.
+fn net(mut blocks: impl Iterator<Item = Differing>) -> impl Iterator<Item = Differing> {
+    let next = move || {
+        let (mut window, mut sums) = (Vec::new(), HashMap::<Digest, i32>::new());
+        for block in blocks.by_ref().take(WINDOW_BLOCKS) {
+            if matches!(block.met, Met::Unreadable(_)) {
+                return Some(vec![block]);
+            }
+            *sums.entry(block.digest).or_default() += if block.side == Side::New { 1 } else { -1 };
+            window.push(block);
+        }
+        window.retain(|block| sums[&block.digest] != 0);
+        (!sums.is_empty()).then_some(window)
+    };
+    std::iter::from_fn(next).flatten()
 }
