@@ -5,8 +5,10 @@ use std::fs::{self, File};
 use std::marker::PhantomData;
 use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _};
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::{env, fmt, io};
 
+use fjall::compaction::Leveled;
 use fjall::config::PartitioningPolicy;
 use fjall::{Database, Keyspace, KeyspaceCreateOptions, Slice};
 use rustix::process::geteuid;
@@ -20,6 +22,8 @@ const RECENT_BYTES_MAX: usize = if cfg!(test) { 128 << 10 } else { 16 << 20 };
 const ENTRY_BYTES: usize = 80;
 const CACHE_BYTES: u64 = 16 << 20;
 const OPEN_FILES_MAX: usize = 128;
+/// New tables that are merged together. Each merge rewrites much of the older ones.
+const MERGED_MIN: u8 = 12;
 /// Tables that may wait to be merged. fjall does not slow down ingestion by itself.
 const UNMERGED_MAX: usize = 32;
 const PREFIX: &str = "bftfs-scratch-";
@@ -102,6 +106,12 @@ impl<V: Serialize + DeserializeOwned + 'static> Scratch<V> {
         })
     }
 
+    /// Merges all that is on disk, which makes lookups faster.
+    pub(crate) fn merge(&self) -> Result<(), ScratchError> {
+        let merged = self.disk.iter().try_for_each(|(keys, _)| keys.major_compact());
+        merged.map_err(|error| self.failed(error))
+    }
+
     fn ingest(&mut self) -> fjall::Result<()> {
         if self.recent.is_empty() {
             return Ok(());
@@ -161,7 +171,8 @@ fn open(dir: &Path) -> fjall::Result<(Keyspace, Database)> {
     // The whole filter of a large table does not fit into the cache.
     let options = || {
         KeyspaceCreateOptions::default()
-            .filter_block_partitioning_policy(PartitioningPolicy::all(true))
+            .compaction_strategy(Arc::new(Leveled::default().with_l0_threshold(MERGED_MIN)))
+            .filter_block_partitioning_policy(PartitioningPolicy::new([false, true]))
             .index_block_partitioning_policy(PartitioningPolicy::all(true))
     };
     Ok((database.keyspace("map", options)?, database))

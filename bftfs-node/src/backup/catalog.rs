@@ -257,7 +257,12 @@ impl Catalog {
             (pack.stamp, pack.name) = (stamp(&self.disk, &name), name);
             self.head.next += 1;
         }
-        self.records.set(HEAD, &Record::Head(Some(Head { root: Some(root), ..self.head })))?;
-        Ok(self.records.spill()?)
+        let is_new = self.head.root.replace(root).is_none();
+        self.records.set(HEAD, &Record::Head(Some(self.head)))?;
+        self.records.spill()?;
+        if is_new {
+            self.records.merge()?;
+        }
+        Ok(())
     }
 }
