@@ -27,6 +27,7 @@ mod history;
 pub mod journal;
 mod last_run;
 mod level;
+mod manifests;
 mod members;
 mod migrate;
 pub mod ops;

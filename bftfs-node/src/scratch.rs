@@ -16,6 +16,8 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tempfile::TempDir;
 
+use crate::manifests;
+
 /// Bytes of entries that stay in memory. Unit tests must reach it.
 const RECENT_BYTES_MAX: usize = if cfg!(test) { 128 << 10 } else { 16 << 20 };
 /// About what an entry takes in memory besides its key and value.
@@ -61,6 +63,7 @@ impl<V: Serialize + DeserializeOwned + 'static> Scratch<V> {
     pub(crate) fn at(home: &Path) -> Result<Self, ScratchError> {
         let mut map = Self { home: Some(home.to_owned()), ..Self::new() };
         if home.exists() {
+            manifests::check(home).map_err(|error| map.failed(error))?;
             map.disk = Some(open(home).map_err(|error| map.failed(error))?);
         }
         Ok(map)
@@ -183,7 +186,8 @@ fn temporary_root() -> PathBuf {
     env::var_os("TMPDIR").filter(|dir| !dir.is_empty()).unwrap_or_else(|| "/var/tmp".into()).into()
 }
 
-fn temporary() -> io::Result<(TempDir, File)> {
+/// A directory that a later command removes if this one is killed, and its lock.
+pub(crate) fn temporary() -> io::Result<(TempDir, File)> {
     let root = temporary_root();
     remove_abandoned(&root);
     let private = fs::Permissions::from_mode(0o700);

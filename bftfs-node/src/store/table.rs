@@ -6,13 +6,15 @@
 use std::path::{Path, PathBuf};
 use std::sync::OnceLock;
 use std::time::Duration;
-use std::{env, fmt, fs, io, thread};
+use std::{fmt, fs, io, thread};
 
 use bftfs_state::Digest;
 use fjall::config::{CompressionPolicy, PartitioningPolicy};
 use fjall::{CompressionType, Database, Keyspace, KeyspaceCreateOptions, PersistMode};
 use serde::{Deserialize, Serialize};
 use tempfile::TempDir;
+
+use crate::{manifests, scratch};
 
 pub(super) const DIRECTORY: &str = "index";
 /// A file in it that says not to open it again.
@@ -39,12 +41,15 @@ pub(super) struct IndexEntry {
     pub(super) complete_at: u64,
 }
 
+/// With the directory of a temporary one, which is dropped last.
+type OpenTable = (Keyspace, Database, Option<(TempDir, fs::File)>);
+
 /// See the module. Nothing is created before the first write.
 pub(super) struct IndexTable {
     /// `None` for a temporary one.
     path: Option<PathBuf>,
     cache_bytes: u64,
-    open: OnceLock<(Keyspace, Database, Option<TempDir>)>,
+    open: OnceLock<OpenTable>,
 }
 
 impl fmt::Debug for IndexTable {
@@ -90,6 +95,7 @@ impl IndexTable {
         if unusable.try_exists()? {
             return Err(io::Error::other("it has failed before"));
         }
+        manifests::check(&path)?;
         fs::File::create(&unusable)?;
         let table = Self { path: Some(path), ..Self::temporary(cache_bytes) };
         let stamp = table.opened()?.0.get(STAMP).map_err(failed)?;
@@ -97,15 +103,12 @@ impl IndexTable {
         Ok(Some((table, stamp.map(|stamp| stamp.to_vec()).unwrap_or_default())))
     }
 
-    fn opened(&self) -> io::Result<&(Keyspace, Database, Option<TempDir>)> {
+    fn opened(&self) -> io::Result<&OpenTable> {
         if let Some(open) = self.open.get() {
             return Ok(open);
         }
-        // `/tmp` is often in memory.
-        let parent = env::var_os("TMPDIR").unwrap_or_else(|| "/var/tmp".into());
-        let make = || TempDir::with_prefix_in("bftfs-index-", parent);
-        let temporary = self.path.is_none().then(make).transpose()?;
-        let path = temporary.as_ref().map(TempDir::path).or(self.path.as_deref());
+        let temporary = self.path.is_none().then(scratch::temporary).transpose()?;
+        let path = temporary.as_ref().map(|(dir, _)| dir.path()).or(self.path.as_deref());
         let builder = Database::builder(path.expect("there is one of them"));
         let database = builder.cache_size(self.cache_bytes).worker_threads(1).open();
         let database = database.map_err(failed)?;
