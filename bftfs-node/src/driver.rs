@@ -269,6 +269,7 @@ impl Driver {
                 Some(digest) = damaged.recv(), if self.replica.accepts_damage_reports() => {
                     self.step(Input::Damaged(digest));
                 }
+                digest = self.blocks.arrival() => self.step(Input::Arrived(digest)),
                 _ = repairs.tick(), if damaged.is_empty() => self.blocks.repeat_repairs(),
                 () = &mut timer, if armed.is_some() => {
                     armed = None;
@@ -329,7 +330,9 @@ impl Driver {
     }
 
     fn has_no_room_for(&self, message: &Message) -> bool {
-        matches!(message, Message::Data(Data::Block(..))) && self.blocks.is_backlogged()
+        matches!(message, Message::Data(Data::Block(..)))
+            && !self.replica.awaits_block()
+            && self.blocks.is_backlogged()
     }
 
     fn on_done(&mut self, done: Done) -> anyhow::Result<()> {
@@ -351,7 +354,11 @@ impl Driver {
     }
 
     fn step(&mut self, input: Input) {
+        let executed = self.replica.executed();
         self.replica.handle(self.clock.now(), input);
+        if !self.replica.awaits_block() || self.replica.executed() != executed {
+            self.blocks.release_arrived();
+        }
         self.log_view();
         self.update_clients();
         self.certifier.watch(&self.replica);

@@ -168,7 +168,7 @@ pub struct ColdReport {
 #[derive(Debug)]
 pub(super) struct ColdStore {
     bucket: Arc<dyn ObjectCalls>,
-    tag: u128,
+    tag: String,
     lists: Disk,
     settle: Duration,
     pub(super) scrub_bytes_per_second: u64,
@@ -186,14 +186,18 @@ impl ColdStore {
         seal: &Seal,
         options: &DataOptions,
     ) -> io::Result<Option<Arc<Self>>> {
-        if !options.cold && listed(store)?.is_empty() {
+        let has_objects = !listed(store)?.is_empty();
+        if !options.cold && !has_objects {
             return Ok(None);
         }
         let open = || -> anyhow::Result<Self> {
             let path = fs::read(store.join(DIRECTORY).join(SETTINGS))?;
             let settings = ColdSettings::load(&PathBuf::from(OsString::from_vec(path)))?;
             let bucket = Arc::new(Bucket::open(&settings)?);
-            let cold = Self::new(store, seal, options, bucket, settings.settle);
+            let cold = Self::new(store, seal, options, bucket.clone(), settings.settle);
+            if has_objects {
+                bucket.expect_tag(&cold.tag);
+            }
             Ok(Self { scrub_bytes_per_second: settings.scrub_bytes_per_second, ..cold })
         };
         let advice = "`bftfs-node run --cold` says where they are";
@@ -211,7 +215,7 @@ impl ColdStore {
     ) -> Self {
         Self {
             bucket,
-            tag: u128::from_be_bytes(seal.tag),
+            tag: format!("{:032x}", u128::from_be_bytes(seal.tag)),
             lists: Disk::new(&store.join(DIRECTORY), Durability::Sync),
             settle,
             scrub_bytes_per_second: 0,
@@ -250,7 +254,7 @@ impl ColdStore {
     }
 
     fn key(&self, name: ObjectName) -> String {
-        format!("{:032x}/{}", self.tag, name.file("pack"))
+        format!("{}/{}", self.tag, name.file("pack"))
     }
 
     pub(super) fn describe(&self, name: ObjectName) -> String {

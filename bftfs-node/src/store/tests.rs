@@ -311,10 +311,12 @@ fn space_is_freed_without_another_checkpoint() {
     for n in (0..400_u64).filter(|n| n % 8 > 0) {
         world.trees[1].remove(&n.to_be_bytes());
     }
+    let backup = store.blocks().hold();
     for n in 0..2 {
         world.trees[0].insert(&[n], vec![1; 10]);
         world.write(&mut store).unwrap();
     }
+    drop(backup);
     let before = disk_use(dir.path());
     let rounds = (0..100).take_while(|_| store.reclaim().unwrap()).count();
     let (after, live) = (disk_use(dir.path()), world.live());

@@ -197,7 +197,8 @@ impl Mover {
 fn delete_loose(shared: &Shared) -> io::Result<bool> {
     let cold = shared.cold();
     let loose = cold.orders.lock().loose.clone();
-    let gone = loose.into_iter().filter(|name| shared.index().pack(name.id).is_none());
+    let len = |id| shared.index().pack(id).map(|pack| pack.sizes.len);
+    let gone = loose.into_iter().filter(|name| len(name.id) != Some(name.len));
     let gone: Vec<_> = gone.take(DELETES_MAX).collect();
     if gone.is_empty() {
         cold.health.set(BucketCall::Delete, None);
