@@ -52,8 +52,9 @@ pub fn format(
     format_with(path, identity, options, records, None)
 }
 
-/// Fills a store that was just created. Returns the agreed level of the state in it.
-pub(crate) type Fill<'a> = &'a mut dyn FnMut(&mut Store) -> io::Result<u32>;
+/// Fills a store that was just created. Returns the agreed level of the state in it. With the
+/// path of a bucket's settings, packs go cold meanwhile.
+pub(crate) type Fill<'a> = (&'a mut dyn FnMut(&mut Store) -> io::Result<u32>, Option<&'a Path>);
 
 /// Like [`format()`], with a store that `fill` has written to.
 ///
@@ -243,7 +244,7 @@ fn create_filled(
     seal: Seal,
     options: DataOptions,
     lock: &Lock,
-    fill: Fill<'_>,
+    (fill, cold): Fill<'_>,
 ) -> Result<u32, DataError> {
     let (new, dir) = (path.join("store.new"), path.join("store"));
     if exists(&new)? {
@@ -251,10 +252,13 @@ fn create_filled(
         fs::remove_dir_all(&new).map_err(DataError::io("remove", &new))?;
     }
     store::create(&new, &seal)?;
+    if let Some(settings) = cold {
+        store::remember_settings(&new, settings).map_err(DataError::io("write in", &new))?;
+    }
+    let options = DataOptions { cold: cold.is_some(), ..options };
     let (mut store, _) = Store::open(&new, seal, options, lock.clone())?;
     store.start()?;
-    let filled = fill(&mut store);
-    drop(store);
+    let filled = fill(&mut store).and_then(move |level| store.close().map(|()| level));
     if filled.is_err() {
         fs::remove_dir_all(&new).map_err(DataError::io("remove", &new))?;
     }

@@ -305,7 +305,7 @@ pub fn import(paths: &Paths, me: ReplicaId, archive: &Path) -> anyhow::Result<()
             None => known_level(&loaded.service),
         }
     };
-    data::format_with(&paths.data, &owner, &options, &[], Some(&mut fill))
+    data::format_with(&paths.data, &owner, &options, &[], Some((&mut fill, None)))
         .with_context(unusable)?;
     used_ids::note(&paths.data, &owner);
     Ok(())

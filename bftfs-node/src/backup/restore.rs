@@ -2,7 +2,7 @@
 
 use std::fmt;
 use std::io;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use anyhow::{Context as _, ensure};
@@ -17,11 +17,14 @@ use serde::Serialize;
 use super::directory::{Access, Directory};
 use super::packs::Packs;
 use super::summary::{Admitted, Summary, former_keys};
+use crate::bucket::ColdSettings;
 use crate::certified::{Certified, Signers};
 use crate::checked::open_checked;
+use crate::disk_space::fit_to_disk;
 use crate::level::known_level;
 use crate::scratch::Scratch;
 use crate::startup::{Member, Paths};
+use crate::storage::COLD_NEEDS_LEVEL;
 use crate::store::{LoadedCheckpoint, Store};
 use crate::tools::progress_bar;
 use crate::{data, used_ids};
@@ -43,6 +46,9 @@ pub(crate) struct Restore {
     /// Whoever has collected these keys can have forged it
     #[arg(long)]
     pub(super) accept_former_keys: bool,
+    /// As for `run`: contents move there meanwhile, so they need not fit on the local disk
+    #[arg(long, value_name = "PATH")]
+    pub(super) cold: Option<PathBuf>,
     /// Print one line of JSON
     #[arg(long)]
     pub(super) json: bool,
@@ -64,6 +70,9 @@ pub(super) struct Restored {
 /// Checks a backup and creates a data directory with its file system. After an error there is none.
 pub(super) fn restore(paths: &Paths, me: ReplicaId, what: &Restore) -> anyhow::Result<Restored> {
     let member = Member::load(paths, me)?;
+    let cold = what.cold.as_deref();
+    cold.map(ColdSettings::load).transpose()?;
+    ensure!(cold.is_none() || Feature::DiskFormat5.holds_at(member.file.level()), COLD_NEEDS_LEVEL);
     let old = ClusterFile::load(&what.signed_by)?;
     let dir = Directory::open(&what.from, Access::Read)?;
     let name = dir.find(what.backup.as_deref())?;
@@ -96,7 +105,7 @@ pub(super) fn restore(paths: &Paths, me: ReplicaId, what: &Restore) -> anyhow::R
         refused(),
         former_keys(&backup)
     );
-    let admitted = create(paths, &member, &backup, &dir.packs()?).with_context(refused)?;
+    let admitted = create(paths, &member, &backup, &dir.packs()?, cold).with_context(refused)?;
     used_ids::note(&paths.data, &member.owner);
     Ok(Restored { cluster_name: old.name, backup: Summary::of(&backup), signed, admitted })
 }
@@ -121,6 +130,7 @@ fn create(
     member: &Member,
     backup: &Certified,
     packs: &Packs,
+    cold: Option<&Path>,
 ) -> anyhow::Result<Admitted> {
     let StateRoot { time, service, .. } = backup.root;
     // Finds a missing page before anything is written.
@@ -152,7 +162,11 @@ fn create(
         admitted = Some(Admitted::of(&tree, &member.file));
         known_level(&tree)
     };
-    data::format_with(&paths.data, &member.owner, &member.options, &[], Some(&mut fill))?;
+    let options = fit_to_disk(
+        member.options,
+        paths.data.ancestors().find(|it| it.exists()).unwrap_or(&paths.data),
+    );
+    data::format_with(&paths.data, &member.owner, &options, &[], Some((&mut fill, cold)))?;
     Ok(admitted.expect("the store was filled"))
 }
 

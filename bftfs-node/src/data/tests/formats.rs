@@ -14,7 +14,8 @@ fn a_new_directory_has_the_format_of_its_first_level_or_of_its_contents() {
     for (first, imported, format) in [(1, 1, 4), (2, 2, 4), (3, 1, 5), (2, 3, 5)] {
         let dir = TempDir::new().unwrap();
         let owner = Owner { cluster: cluster_id([7; 32], first), ..IDENTITY };
-        format_with(dir.path(), &owner, &options(), &[], Some(&mut |_| Ok(imported))).unwrap();
+        format_with(dir.path(), &owner, &options(), &[], Some((&mut |_| Ok(imported), None)))
+            .unwrap();
         drop(open(dir.path(), &owner, &options()).unwrap());
         assert_eq!(format_of(&dir), format, "level {first}, contents of level {imported}");
         assert_eq!(open_read_only(dir.path(), &owner).unwrap().format, u32::from(format));
