@@ -1,5 +1,6 @@
 //! Locks of processes on two mounts of one cluster of four replicas.
 
+use std::collections::BTreeSet;
 use std::fs::{self, File};
 use std::time::{Duration, Instant};
 
@@ -51,7 +52,14 @@ fn processes_on_two_mounts_lock_each_other_out() {
                 locker.tell(&format!("count 3 {how} {ROUNDS}"));
             }
             for locker in &lockers {
-                let answer = locker.answer_within(bound(Duration::from_secs(30)));
+                // For as long as the processes count, however slow the machine is.
+                let mut counts = BTreeSet::new();
+                let answer = loop {
+                    let answer = locker.answer_within(bound(PATIENCE));
+                    if answer.is_some() || !counts.insert(fs::read(&one)?) {
+                        break answer;
+                    }
+                };
                 ensure!(answer.as_deref() == Some("ok"), "{how}: {answer:?}");
             }
             let number: u32 = fs::read_to_string(&two)?.parse()?;
