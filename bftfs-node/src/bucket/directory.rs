@@ -52,12 +52,12 @@ impl Directory {
     pub(super) async fn get(&self, name: &str, range: Range<u64>) -> Result<Bytes, BucketError> {
         let key = Key::from(name);
         // Before and after, since the disk may come or go in between.
-        self.require(tag_of(name)).await?;
+        self.require(self.parent_of(name)).await?;
         match self.files.head(&key).await {
             Ok(file) if file.size < range.end => Err(BucketError::short()),
             Ok(_) => self.files.get_range(&key, range).await.map_err(BucketError::unavailable),
             Err(Error::NotFound { .. }) => {
-                self.require(tag_of(name)).await?;
+                self.require(self.parent_of(name)).await?;
                 Err(BucketError::absent())
             }
             Err(error) => Err(BucketError::unavailable(error)),
@@ -66,12 +66,14 @@ impl Directory {
 
     pub(super) async fn delete(&self, name: &str) -> Result<(), BucketError> {
         match self.files.delete(&name.into()).await {
-            Err(Error::NotFound { .. }) => {
-                let is_expected = self.expected.lock().contains(tag_of(name));
-                self.require(if is_expected { tag_of(name) } else { "" }).await
-            }
+            Err(Error::NotFound { .. }) => self.require(self.parent_of(name)).await,
             outcome => outcome.map_err(BucketError::unavailable),
         }
+    }
+
+    /// What must exist for an object to count as absent: its subdirectory, if that ever did.
+    fn parent_of<'a>(&self, name: &'a str) -> &'a str {
+        if self.expected.lock().contains(tag_of(name)) { tag_of(name) } else { "" }
     }
 
     async fn require(&self, tag: &str) -> Result<(), BucketError> {
