@@ -152,7 +152,7 @@ enum Command {
         /// Maximum number of files
         #[arg(long, value_parser = parse_count)]
         inodes: Option<u64>,
-        /// Maximum size of names, attributes and other records in the memory of each replica
+        /// Maximum size of the metadata: names, attributes and references to contents
         #[arg(long, value_parser = parse_bytes)]
         memory: Option<u64>,
     },
