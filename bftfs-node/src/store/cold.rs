@@ -21,6 +21,7 @@ use bftfs_state::{is_block, value_digest};
 use bytes::Bytes;
 use parking_lot::{Condvar, Mutex};
 use serde::{Deserialize, Serialize};
+use tracing::info;
 
 use self::health::{BucketCall, BucketHealth};
 #[cfg(test)]
@@ -229,6 +230,7 @@ impl ColdStore {
 
     /// Takes over from the last run, which may have ended between a rename and its sync.
     pub(super) fn resume(&self) -> io::Result<()> {
+        info!("cold packs are in {}, below {}/", self.bucket, self.tag);
         self.lists.sync_names()?;
         self.orders.lock().loose.extend(names(self.lists.dir(), LOOSE)?);
         Ok(())

@@ -233,9 +233,7 @@ impl Tables {
             | table::GRANTED
             | table::HOME
             | table::INTACT
-            | table::RANGE => {
-                self.read_delegation(key, &read()?)?;
-            }
+            | table::RANGE => self.read_delegation(key, &read()?)?,
             _ => return None,
         }
         Some(())

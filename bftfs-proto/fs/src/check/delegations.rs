@@ -28,7 +28,7 @@ impl Tables {
             record::<ClientId>(bytes)?;
             self.holders.get(&SessionId(layout::number_of(holder)?))?;
         } else if key.starts_with(&[table::HOME]) {
-            layout::number_of(key).and(record::<Home>(bytes))?;
+            layout::number_of(key).and_then(|_| record::<Home>(bytes))?;
         } else if key.starts_with(&[table::RANGE]) {
             self.later.insert(Ino(layout::number_of(key)?), record(bytes)?);
         } else if key.starts_with(&[table::INTACT]) {

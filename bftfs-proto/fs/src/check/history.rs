@@ -48,7 +48,7 @@ impl HistoryTables {
                 entry.is_empty()
             }
             [table::RETAINED, ..] => {
-                layout::number_of(key).and(decoded::<Retained>(entry)).is_some()
+                layout::number_of(key).and_then(|_| decoded::<Retained>(entry)).is_some()
             }
             _ if key.starts_with(keys::SNAPSHOTS) => {
                 let taken: Taken = record(&read()?)?;

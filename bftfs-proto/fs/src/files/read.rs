@@ -31,12 +31,12 @@ impl Reader<'_> {
         for piece in pieces(offset, length) {
             let block = self.entry(&layout::block_key(inode.fork, piece.index));
             if !is_aligned || piece.length < BLOCK_BYTES {
-                read = read.and(append(&mut start, block, piece));
+                read = append(&mut start, block, piece).and(read);
             } else if let Some(block) = block.and_then(|block| self.as_piece(block)) {
                 whole.push(block);
             } else {
                 let mut bytes = Vec::with_capacity(BLOCK_BYTES);
-                read = read.and(append(&mut bytes, block, piece));
+                read = append(&mut bytes, block, piece).and(read);
                 whole.push(WholePiece::Made(bytes.into()));
             }
         }
