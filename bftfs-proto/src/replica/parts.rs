@@ -56,6 +56,8 @@ impl<S: Service> Replica<S> {
             is_catching_up: self.lag.is_behind()
                 || self.awaits_block()
                 || next.is_some_and(|slot| slot.decided.is_some()),
+            stalled_since: (self.awaits_block() && !self.lag.is_behind())
+                .then_some(self.repair.stalled_since),
             stalled_at: self.repair.stalled_at,
             active: self.views.active,
             since: self.views.since,

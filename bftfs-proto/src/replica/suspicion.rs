@@ -72,6 +72,8 @@ pub(super) struct Standing {
     pub(super) may_vote: bool,
     /// Whether this replica lags, so that it cannot judge its primary.
     pub(super) is_catching_up: bool,
+    /// Since when it waits for blocks, if that is the only reason.
+    pub(super) stalled_since: Option<Mono>,
     /// When its execution last waited for a block. That of the primary may have, too.
     pub(super) stalled_at: Mono,
     /// This and the next two are those of [`Views`](super::views::Views).
@@ -152,9 +154,13 @@ impl Suspicions {
         if self.must_be_replaced(at) {
             return Some(at.since);
         }
-        if at.is_catching_up {
-            return None;
-        }
+        // One long wait for blocks says nothing about the primary. But it can order new ones
+        // without a gap, so what was overdue before a wait stays so.
+        self.overdue_at(at, pool).filter(|due| !at.is_catching_up || Some(*due) <= at.stalled_since)
+    }
+
+    /// When the primary has taken too long, for a replica that keeps up.
+    fn overdue_at(&self, at: &Standing, pool: &Pool) -> Option<Mono> {
         let due = |since: Mono, patience| {
             // Within a bound, since a faulty primary can order reads of cold blocks for ever.
             let since = at.stalled_at.clamp(since, since.after(VIEW_TIMEOUT_NANOS_MAX));

@@ -2,7 +2,7 @@
 //!
 //! Only a decided batch shows that there is a quorum. So time counts in arrears, from one decision
 //! to the next, and only if the replica ran and voted in one view in between. The time for which
-//! its execution waited for blocks is left out: a slow bucket is not the fault of a holder.
+//! its execution waited for blocks counts little: a slow bucket is not the fault of a holder.
 
 use bftfs_proto::types::{Mono, Seq, View};
 
@@ -14,6 +14,8 @@ const STEP_NANOS: u64 = 1_000_000_000;
 const LATE_NANOS: u64 = 5 * TICK_NANOS;
 /// A longer time in which nothing counted is an outage, in nanoseconds.
 const OUTAGE_NANOS: u64 = 5_000_000_000;
+/// One part in so many of a wait for blocks counts, since a client can cause such waits for ever.
+const AWAITED_PART: u64 = 8;
 
 /// The time since the last tick.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -61,11 +63,11 @@ impl OrderingTime {
         }
         let counted_at = core::mem::replace(&mut self.counted_at, now);
         let awaited = self.awaited - core::mem::replace(&mut self.awaited_before, self.awaited);
-        if now > counted_at.after(OUTAGE_NANOS) {
+        if now > counted_at.after(OUTAGE_NANOS + awaited) {
             return Passed::Outage;
         }
         let passed = now.0.saturating_sub(counted_at.max(self.broken_at).0);
-        Passed::Nanos(passed.saturating_sub(awaited).min(STEP_NANOS))
+        Passed::Nanos(passed.saturating_sub(awaited - awaited / AWAITED_PART).min(STEP_NANOS))
     }
 
     /// Whether time has counted a moment ago, and nothing has happened since that stops it.

@@ -2,8 +2,8 @@
 
 use bftfs_fs::{Errno, Ino, Operation, ROOT, Response, Touch};
 use bftfs_proto::level::LEVEL;
-use bftfs_proto::message::{Message, Read};
-use bftfs_proto::types::{ReplicaId, View};
+use bftfs_proto::message::{Data, Message, Read};
+use bftfs_proto::types::{ClientId, ReplicaId, View};
 
 use super::net::End::{Machine, Mount};
 use super::net::*;
@@ -156,4 +156,52 @@ fn slow_buckets_cost_neither_a_holder_its_changes_nor_the_primary_its_view() {
     assert!(matches!(net.call(holder, log), Ok(Response::Replayed { refused: 0, .. })));
     net.call(0, lookup(top, "new")).unwrap();
     assert_eq!(net.hosts[1].replica.view(), View(0), "{}", net.summary());
+}
+
+/// For so long at most, mount 0 has batches ordered that wait for cold blocks without a gap.
+/// Returns whether `done` came true.
+fn stall_until(net: &mut Net, ino: Ino, nanos: u64, done: impl Fn(&Net) -> bool) -> bool {
+    let (target, end, mut tickets) = (create(net, "copy"), net.nanos + nanos, Vec::new());
+    for block in (0..BLOCKS).cycle().map(|block| u64::from(block * BLOCK)) {
+        chill(net);
+        let (length, touch) = (10, Touch::Never);
+        let copy = Operation::Copy { ino, offset: block, target, target_offset: 0, length, touch };
+        tickets.push(net.submit(0, copy));
+        net.run(5 * MILLI);
+        if let [.., oldest, _, _] = tickets[..] {
+            net.wait(oldest).unwrap().unwrap();
+        }
+        if done(net) || net.nanos >= end {
+            break;
+        }
+    }
+    done(net)
+}
+
+#[test]
+fn endless_waits_for_cold_blocks_keep_no_delegation_of_a_silent_holder() {
+    for nanos in [900 * MILLI, 6 * SECOND] {
+        let (mut net, ino) = with_cold_file(1, nanos);
+        let holder = net.mount(2);
+        let (top, _) = net.work_alone(holder);
+        assert_eq!(net.call(0, mkdir(top, "other")), Err(Errno::EBUSY));
+        net.lose(move |packet| packet.from == Mount(holder));
+        stall_until(&mut net, ino, 12 * PATIENCE, |_| false);
+        net.call(0, mkdir(top, "other")).unwrap();
+    }
+}
+
+#[test]
+fn endless_waits_for_cold_blocks_keep_no_primary_that_ignores_a_client() {
+    let (mut net, ino) = with_cold_file(4, 150 * MILLI);
+    let ignored = net.mount(2);
+    net.lose(|packet| match &packet.message {
+        Message::Request(request) | Message::Data(Data::Request(request)) => {
+            packet.to == Machine(0) && request.client == ClientId(2)
+        }
+        _ => false,
+    });
+    let ticket = net.submit(ignored, Operation::Null);
+    let is_served = stall_until(&mut net, ino, 40 * SECOND, |it| it.outcomes.contains_key(&ticket));
+    assert!(is_served, "{}", net.summary());
 }
