@@ -82,6 +82,10 @@ impl IndexStamp {
             for found in shared.entries(writing)? {
                 let (digest, entry) = found?;
                 if shared.index().is_lost(&entry) {
+                    // Its only repair is a copy of the pack that was put back.
+                    if !shared.options.others {
+                        return Err(stale("it lacks blocks"));
+                    }
                     shared.mark_lost(digest);
                 }
             }

@@ -175,3 +175,26 @@ fn more_damage_than_is_remembered_is_repaired() {
     }));
     check(&store, store.newest.as_ref(), world.seq, &world.contents());
 }
+
+#[test]
+fn a_single_replica_finds_lost_blocks_in_a_pack_that_is_put_back() {
+    let (dir, mut world) = after(0);
+    let (mut store, _) = open(dir.path()).unwrap();
+    world.trees[1].insert(b"key", vec![7; 2000]);
+    world.write(&mut store).unwrap();
+    let digest = bftfs_state::value_digest(&[7; 2000]);
+    let entry = store.shared.entry(&digest).unwrap();
+    drop(store);
+    let path = dir.path().join("store").join(pack::name(entry.pack));
+    let intact = fs::read(&path).unwrap();
+    let mut damaged = intact.clone();
+    damaged[usize::try_from(entry.at).unwrap() - 1] ^= 1;
+    fs::write(&path, damaged).unwrap();
+    let (store, _) = open(dir.path()).unwrap();
+    assert!(store.get(&digest).is_err());
+    store.close().unwrap();
+
+    fs::write(&path, intact).unwrap();
+    let (store, found) = open(dir.path()).unwrap();
+    check(&store, found.as_ref(), world.seq, &world.contents());
+}
