@@ -361,7 +361,11 @@ impl Store {
             index.packs.entry(id).and_modify(|pack| pack.stored = len);
         }
         drop(index);
-        if let Some(writing) = writing {
+        if let Some(writing) = writing
+            && self.write_index(&writing).is_err()
+        {
+            // On a full disk only this makes room. A crash in between costs a rebuild.
+            mem::take(&mut self.obsolete).into_iter().try_for_each(|it| self.remove(it))?;
             self.write_index(&writing)?;
         }
         mem::replace(&mut self.obsolete, leaving).into_iter().try_for_each(|it| self.remove(it))

@@ -198,3 +198,20 @@ fn a_single_replica_finds_lost_blocks_in_a_pack_that_is_put_back() {
     let (store, found) = open(dir.path()).unwrap();
     check(&store, found.as_ref(), world.seq, &world.contents());
 }
+
+#[test]
+fn obsolete_packs_are_removed_although_the_index_cannot_be_written() {
+    let (dir, mut world) = used();
+    let (mut store, _) = open(dir.path()).unwrap();
+    while store.obsolete.is_empty() {
+        advance(&mut world, &mut store, 1);
+    }
+    let before = disk_use(dir.path());
+    store.shared.index().spilled = true;
+    store.shared.close_table();
+    assert!(store.commit().is_err());
+    assert!(disk_use(dir.path()) + options().pack_bytes / 2 < before);
+    drop(store);
+    let (store, found) = open(dir.path()).unwrap();
+    check(&store, found.as_ref(), world.seq, &world.contents());
+}
