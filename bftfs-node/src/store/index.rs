@@ -110,7 +110,7 @@ pub(super) struct Index {
     pub(super) held_until: Option<u64>,
     /// Backups and scrubs that read a checkpoint.
     pub(super) readers: usize,
-    /// Readers no longer keep blocks.
+    /// Readers no longer keep local blocks.
     pub(super) disk_is_short: bool,
     pins: HashMap<Digest, Pin>,
     pub(super) queue: WriteQueue,
@@ -158,9 +158,9 @@ impl Index {
         self.held_until > self.seq
     }
 
-    /// Whether blocks that are not needed may be removed now.
-    pub(super) fn may_remove(&self) -> bool {
-        let is_read = self.readers > 0 && !self.disk_is_short;
+    /// Whether blocks that are not needed may be removed from these packs now.
+    pub(super) fn may_remove(&self, tier: Tier) -> bool {
+        let is_read = self.readers > 0 && (tier == Tier::Cold || !self.disk_is_short);
         self.counted.is_some() && !self.is_transferring() && !is_read
     }
 

@@ -362,3 +362,18 @@ fn a_damaged_list_is_made_again_from_its_object() {
     ColdRig::open(dir.path()).check(&world);
     assert!(lists.len() == 3 && lists == record::files(&dir.path().join("store/cold")));
 }
+
+#[test]
+fn a_short_disk_costs_a_held_checkpoint_no_object() {
+    let dir = record::memory();
+    let (mut rig, mut world) = ColdRig::filled(dir.path());
+    assert_eq!(rig.settle().packs, 3);
+    let held = rig.store.blocks().hold().unwrap();
+    rig.store.blocks().set_disk_short(true);
+    (0..10).for_each(|n| assert!(world.trees[1].remove(&[n])));
+    (0..2).for_each(|_| rig.write(&mut world, 0..0));
+    rig.settle();
+    (0..9).for_each(|n| assert_eq!(held.read(&block(n).digest).unwrap(), block(n).bytes));
+    drop(held);
+    assert_eq!(rig.settle().packs, 0);
+}

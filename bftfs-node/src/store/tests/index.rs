@@ -102,9 +102,9 @@ fn scrubbing_finds_a_wrong_count_and_has_all_counted_again() {
         store.blocks().scrub();
         assert!(wait_until(PATIENCE, || store.blocks().report().scrub.finished == 1));
         assert_eq!(store.blocks().report().scrub.damaged, 1);
-        assert!(!shared.index().may_remove());
+        assert!(!shared.index().may_remove(Tier::Local));
         store.reclaim().unwrap();
-        assert!(shared.index().may_remove());
+        assert!(shared.index().may_remove(Tier::Local));
         check(&store, found.as_ref(), world.seq, &world.contents());
     }
 }
