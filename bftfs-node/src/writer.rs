@@ -249,7 +249,8 @@ impl StoreWriter {
                 };
                 let failed = matches!(result, Done::Store(Err(_)) | Done::Format(Err(_)));
                 if done.send(result).is_err() || failed {
-                    return;
+                    // The replica reads until it has stopped, and a closed store looks damaged.
+                    return receiver.iter().for_each(drop);
                 }
             }
             if let Err(error) = store.close() {
@@ -273,7 +274,7 @@ impl StoreWriter {
     }
 
     fn send(&self, job: StoreJob) {
-        // The thread ends only after a failure, which it has already reported.
+        // The thread takes jobs until `finish`.
         let _ = self.jobs.send(job);
     }
 
