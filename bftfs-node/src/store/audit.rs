@@ -21,7 +21,7 @@ pub(super) fn audit(shared: &Shared, mut proceed: impl FnMut(u64) -> bool) -> io
     let writing = shared.appender();
     let entries = shared.entries(&writing)?;
     let roots = shared.index().counted.clone();
-    shared.index().readers += 1;
+    shared.index().add_reader();
     drop(writing);
     let expected = roots.and_then(|roots| {
         difference(shared, &[], &roots).try_fold(0_u128, |sum, block| match block.met {

@@ -123,7 +123,7 @@ impl StoreBlocks {
     pub fn hold(&self) -> Option<HeldCheckpoint> {
         let mut index = self.0.index();
         let seq = index.seq?;
-        index.readers += 1;
+        index.add_reader();
         Some(HeldCheckpoint { reader: Reader(self.0.clone()), seq })
     }
 

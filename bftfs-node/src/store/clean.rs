@@ -32,7 +32,7 @@ pub(super) fn clean(shared: &Shared, tier: Tier, mut budget: u64) -> io::Result<
             continue;
         }
         visits = visits.saturating_sub(blocks.len() as u64);
-        empty(shared, tier, (id, &pack), &blocks, &mut budget)?;
+        empty(shared, (id, &pack), &blocks, &mut budget)?;
     }
     Ok(())
 }
@@ -46,7 +46,7 @@ fn is_mixed(shared: &Shared, pack: &Pack) -> bool {
 /// Returns the packs that are mixed or less than half live, the emptiest first.
 fn candidates(shared: &Shared, tier: Tier) -> Vec<(u64, u32)> {
     let index = shared.index();
-    let full = index.tier(tier).iter().filter(|(_, pack)| pack.full && index.may_remove(tier));
+    let full = index.tier(tier).iter().filter(|(id, pack)| pack.full && index.may_remove(**id));
     let sparse = full.filter_map(|(id, pack)| {
         let live = pack.sizes.live(index.round);
         (live == 0 || 2 * live < pack.sizes.len || is_mixed(shared, pack)).then_some((live, *id))
@@ -61,7 +61,6 @@ fn candidates(shared: &Shared, tier: Tier) -> Vec<(u64, u32)> {
 /// stay, and their pack with them, until they are repaired.
 fn empty(
     shared: &Shared,
-    tier: Tier,
     (id, pack): (u32, &Pack),
     blocks: &[BlockPlace],
     budget: &mut u64,
@@ -70,7 +69,7 @@ fn empty(
     for block in blocks {
         let stays = shared.update(&shared.appender(), block.digest, |entry, index| {
             let is_here = (entry.pack, entry.at) == (id, block.at);
-            let stays = index.is_needed(&block.digest, entry) || !index.may_remove(tier);
+            let stays = index.is_needed(&block.digest, entry) || !index.may_remove(id);
             if is_here && !stays {
                 *entry = IndexEntry::default();
             }
@@ -79,7 +78,7 @@ fn empty(
         if !stays {
             continue;
         }
-        if *budget == 0 || !shared.index().may_remove(tier) {
+        if *budget == 0 || !shared.index().may_remove(id) {
             return shared.appender().flush(shared);
         }
         if shared.index().damaged.contains(&block.digest) {
@@ -104,7 +103,7 @@ fn empty(
     let mut index = shared.index();
     // A block whose header is damaged may be in no list.
     let is_dead = index.pack(id).is_some_and(|pack| pack.sizes.live(index.round) == 0);
-    if is_empty && is_dead && index.may_remove(tier) {
+    if is_empty && is_dead && index.may_remove(id) {
         index.drop_pack(id);
     }
     Ok(())

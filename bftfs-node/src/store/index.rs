@@ -110,6 +110,8 @@ pub(super) struct Index {
     pub(super) held_until: Option<u64>,
     /// Backups and scrubs that read a checkpoint.
     pub(super) readers: usize,
+    /// The last pack that may have one of their blocks.
+    read_to: u32,
     /// Readers no longer keep local blocks.
     pub(super) disk_is_short: bool,
     pins: HashMap<Digest, Pin>,
@@ -158,10 +160,16 @@ impl Index {
         self.held_until > self.seq
     }
 
-    /// Whether blocks that are not needed may be removed from these packs now.
-    pub(super) fn may_remove(&self, tier: Tier) -> bool {
-        let is_read = self.readers > 0 && (tier == Tier::Cold || !self.disk_is_short);
+    /// Whether blocks that are not needed may be removed from this pack now.
+    pub(super) fn may_remove(&self, id: u32) -> bool {
+        let is_in_the_way = self.disk_is_short && self.packs.contains_key(&id);
+        let is_read = self.readers > 0 && id <= self.read_to && !is_in_the_way;
         self.counted.is_some() && !self.is_transferring() && !is_read
+    }
+
+    pub(super) fn add_reader(&mut self) {
+        let last = self.packs.keys().next_back().max(self.cold.keys().next_back());
+        (self.readers, self.read_to) = (self.readers + 1, last.copied().unwrap_or(0));
     }
 
     /// Replaces an entry, and keeps the sizes of the packs true.
@@ -174,6 +182,9 @@ impl Index {
             *bytes += pack::size(new.len);
         }
         self.removals += u64::from(old.pack != 0 && new.pack == 0);
+        if *old != IndexEntry::default() && old.pack <= self.read_to {
+            self.read_to = self.read_to.max(new.pack);
+        }
         self.changed.insert(digest, new);
     }
 

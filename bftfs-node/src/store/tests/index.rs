@@ -102,9 +102,9 @@ fn scrubbing_finds_a_wrong_count_and_has_all_counted_again() {
         store.blocks().scrub();
         assert!(wait_until(PATIENCE, || store.blocks().report().scrub.finished == 1));
         assert_eq!(store.blocks().report().scrub.damaged, 1);
-        assert!(!shared.index().may_remove(Tier::Local));
+        assert!(!shared.index().may_remove(1));
         store.reclaim().unwrap();
-        assert!(shared.index().may_remove(Tier::Local));
+        assert!(shared.index().may_remove(1));
         check(&store, found.as_ref(), world.seq, &world.contents());
     }
 }
@@ -214,4 +214,18 @@ fn obsolete_packs_are_removed_although_the_index_cannot_be_written() {
     drop(store);
     let (store, found) = open(dir.path()).unwrap();
     check(&store, found.as_ref(), world.seq, &world.contents());
+}
+
+#[test]
+fn what_is_written_after_a_checkpoint_was_held_is_cleaned() {
+    let (dir, mut world) = used();
+    let (mut store, _) = open(dir.path()).unwrap();
+    let (held, blocks) = (store.blocks().hold().unwrap(), damage::blocks_of(&world));
+    let before = store.size();
+    for n in 100..200 {
+        world.trees[1].insert(b"often", vec![n; 20_000]);
+        world.write(&mut store).unwrap();
+    }
+    assert!(store.size() < before + 10 * 20_000, "{} after {before}", store.size());
+    assert!(blocks.keys().all(|digest| held.read(digest).is_ok()));
 }
