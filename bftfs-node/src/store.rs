@@ -205,6 +205,7 @@ impl Store {
         self.count(checkpoint, &roots, &appender)?;
         let (seq, meta) = (checkpoint.seq, checkpoint.meta.to_vec());
         self.before = self.newest.replace(LoadedCheckpoint { seq, meta, roots });
+        shared.index().held_until.take_if(|until| *until <= seq);
         self.review(&appender)?;
         drop(appender);
         let added = checkpoint.added.iter().map(|block| block.bytes.len() as u64).sum::<u64>();
@@ -295,6 +296,31 @@ impl Store {
         Ok(busy)
     }
 
+    /// Whether the disk takes a few more packs.
+    fn has_room(&self) -> io::Result<bool> {
+        let disk = rustix::fs::statvfs(self.shared.disk.dir())?;
+        Ok(disk.f_bavail * disk.f_frsize >= 4 * self.shared.options.pack_bytes)
+    }
+
+    /// Drops what an interrupted state transfer has fetched, if the disk is full. Much of it may
+    /// belong to states that others have replaced, and would stop every further run, too.
+    fn give_up_transfer(&mut self) -> io::Result<()> {
+        let shared = &*self.shared.clone();
+        let gets_room = shared.options.cold && shared.index().going_cold().next().is_some();
+        if !shared.index().is_transferring() || gets_room || self.has_room()? {
+            return Ok(());
+        }
+        warn!("the disk is full, so the interrupted state transfer begins anew");
+        shared.index().held_until = None;
+        loop {
+            clean::clean(shared, Tier::Local, 0)?;
+            if !self.has_obsolete() {
+                return Ok(());
+            }
+            self.commit()?;
+        }
+    }
+
     fn has_obsolete(&self) -> bool {
         !self.obsolete.is_empty() || !self.shared.index().leaving.is_empty()
     }
@@ -324,7 +350,7 @@ impl Store {
             Obsolete::File(id) => is_stamped(*id),
             Obsolete::Object(name) => is_stamped(name.id),
         });
-        let lacks_hold = index.is_transferring() && self.stamp.held_until <= index.seq;
+        let lacks_hold = index.held_until > index.seq && self.stamp.held_until <= index.seq;
         index.changed.len() >= self.shared.options.changed_entries
             || index.counted.is_some() && (index.spilled || loses_pack || lacks_hold)
     }

@@ -4,14 +4,10 @@ use std::time::Duration;
 use std::{io, thread};
 
 use bftfs_state::Block;
-use rustix::fs::statvfs;
 use tracing::info;
 
 use super::count::Counting;
 use super::{LoadedCheckpoint, Store};
-
-/// Packs for which the disk must have room, or else the import waits for others to go cold.
-const ROOM_PACKS: u64 = 4;
 
 impl Store {
     /// Writes the first checkpoint from `blocks` of another source, in any order.
@@ -55,6 +51,7 @@ impl Store {
             }
         }
         drop(appender);
+        shared.index().held_until = None;
         self.newest = Some(checkpoint);
         self.commit()?;
         self.failed = false;
@@ -66,10 +63,8 @@ impl Store {
         for seconds in 1_u64.. {
             self.check_threads()?;
             self.commit()?;
-            let (disk, cold) = (statvfs(self.shared.disk.dir())?, self.shared.cold_report());
-            let has_room =
-                disk.f_bavail * disk.f_frsize >= ROOM_PACKS * self.shared.options.pack_bytes;
-            if has_room || cold.waiting_bytes == 0 && !self.has_obsolete() {
+            let cold = self.shared.cold_report();
+            if self.has_room()? || cold.waiting_bytes == 0 && !self.has_obsolete() {
                 break;
             }
             if seconds.is_multiple_of(10) {

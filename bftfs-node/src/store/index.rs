@@ -157,7 +157,7 @@ impl Index {
     }
 
     pub(super) fn is_transferring(&self) -> bool {
-        self.held_until > self.seq
+        self.held_until.is_some()
     }
 
     /// Whether blocks that are not needed may be removed from this pack now.

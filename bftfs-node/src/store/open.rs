@@ -183,6 +183,7 @@ impl Store {
             let written = self.write_index(&shared.appender());
             written.map_err(DataError::io("write the index in", disk.dir()))?;
         }
+        self.give_up_transfer().map_err(DataError::io("make room in", disk.dir()))?;
         // Scrubbing checks the lists of the others.
         let mut recent: HashSet<u32> = shared.index().packs.keys().copied().collect();
         recent.retain(|id| {

@@ -103,7 +103,7 @@ impl IndexStamp {
         (index.round, index.removals) = (self.round.max(1), self.removals.max(1));
         index.counted = Some(self.roots.clone());
         // A transfer that is still needed says so again.
-        index.held_until = self.held_until.map(|seq| seq.min(index.seq.unwrap_or(0) + 1));
+        index.held_until = (self.held_until > index.seq).then_some(index.seq.unwrap_or(0) + 1);
         for (&id, &sizes) in &self.packs {
             let Some(pack) = index.pack_mut(id) else {
                 let file =

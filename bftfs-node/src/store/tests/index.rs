@@ -229,3 +229,33 @@ fn what_is_written_after_a_checkpoint_was_held_is_cleaned() {
     assert!(store.size() < before + 10 * 20_000, "{} after {before}", store.size());
     assert!(blocks.keys().all(|digest| held.read(digest).is_ok()));
 }
+
+/// Has the store fetch 200 kB for the state at `seq`, and become idle.
+fn fetch(store: &mut Store, seq: u64) -> Vec<Block> {
+    let mut other = Tree::new();
+    (0..100_u8).for_each(|n| other.insert(&[n], vec![n; 2000]));
+    let fetched = other.seal().added;
+    store.blocks().hold_until(seq);
+    fetched.iter().for_each(|block| store.blocks().keep_fetched(block));
+    store.shared.appender().write_queued(&store.shared, usize::MAX).unwrap();
+    while store.reclaim().unwrap() {}
+    fetched
+}
+
+#[test]
+fn a_transfer_of_an_older_state_than_the_stored_one_keeps_its_blocks() {
+    let (dir, world) = used();
+    let (mut store, _) = open(dir.path()).unwrap();
+    assert!(fetch(&mut store, world.seq - 1).iter().all(|it| store.blocks().has(&it.digest)));
+}
+
+#[test]
+fn a_transfer_that_has_filled_the_disk_begins_anew() {
+    let (dir, world) = used();
+    fetch(&mut open(dir.path()).unwrap().0, 1000);
+    let (before, no_room) =
+        (disk_use(dir.path()), DataOptions { pack_bytes: 1 << 60, ..options() });
+    let opened = data::open(dir.path(), &IDENTITY, &no_room).unwrap();
+    assert!(disk_use(dir.path()) + 140_000 < before);
+    check(&opened.store, opened.checkpoint.as_ref(), world.seq, &world.contents());
+}
