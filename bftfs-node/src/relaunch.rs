@@ -47,7 +47,9 @@ fn relaunch(why: &str, block: Option<Digest>) -> ! {
     let name = arguments.next().unwrap_or_default();
     let run =
         |program| Command::new(program).arg0(name).args(arguments).env(VARIABLE, block).exec();
-    let error = env::current_exe().map_or_else(|error| error, run);
+    // An upgrade may have replaced the file. The link still works, but renames the process.
+    let program = env::current_exe().ok().filter(|program| program.exists());
+    let error = run(program.unwrap_or_else(|| "/proc/self/exe".into()));
     stop(&format!("its program cannot be run: {error}. Start it again"))
 }
 

@@ -15,7 +15,7 @@ fn weight(digest: &Digest) -> u128 {
 }
 
 /// Compares the sum of all references in the trees with that in the index, and has them counted
-/// again if they differ. Reports lost blocks. `proceed` is told of the bytes that are read, and
+/// again if they differ. `proceed` is told of the bytes that are read, and
 /// ends the check by returning false. Returns the number of faults.
 pub(super) fn audit(shared: &Shared, mut proceed: impl FnMut(u64) -> bool) -> io::Result<u64> {
     let writing = shared.appender();
@@ -31,22 +31,19 @@ pub(super) fn audit(shared: &Shared, mut proceed: impl FnMut(u64) -> bool) -> io
         })
     });
     shared.index().readers -= 1;
-    let (mut sum, mut faults) = (0_u128, 0);
+    let mut sum = 0_u128;
     for found in entries {
         let (digest, entry) = found?;
         sum = sum.wrapping_add(weight(&digest).wrapping_mul(entry.references.into()));
         if !proceed(size_of::<Digest>() as u64) {
-            return Ok(faults);
-        }
-        if shared.index().is_lost(&entry) && shared.read(&digest).is_err() {
-            faults += 1;
+            return Ok(0);
         }
     }
     if expected.is_some_and(|expected| expected != sum) {
         error!("the index has wrong counts of references; they are counted again");
         let _writing = shared.appender();
         shared.index().counted = None;
-        faults += 1;
+        return Ok(1);
     }
-    Ok(faults)
+    Ok(0)
 }

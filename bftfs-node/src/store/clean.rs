@@ -47,10 +47,12 @@ fn is_mixed(shared: &Shared, pack: &Pack) -> bool {
 fn candidates(shared: &Shared, tier: Tier) -> Vec<(u64, u32)> {
     let index = shared.index();
     let full = index.tier(tier).iter().filter(|(id, pack)| pack.full && index.may_remove(**id));
-    let sparse = full.filter_map(|(id, pack)| {
-        let live = pack.sizes.live(index.round);
-        (live == 0 || 2 * live < pack.sizes.len || is_mixed(shared, pack)).then_some((live, *id))
-    });
+    let sparse =
+        full.filter(|(id, _)| !index.damaged.blocking.contains_key(id)).filter_map(|(id, pack)| {
+            let live = pack.sizes.live(index.round);
+            (live == 0 || 2 * live < pack.sizes.len || is_mixed(shared, pack))
+                .then_some((live, *id))
+        });
     let mut sparse: Vec<_> = sparse.collect();
     drop(index);
     sparse.sort_unstable();
@@ -65,7 +67,7 @@ fn empty(
     blocks: &[BlockPlace],
     budget: &mut u64,
 ) -> io::Result<()> {
-    let (mut read, mut is_empty) = (shared.pack_reader(pack), true);
+    let (mut read, mut damaged) = (shared.pack_reader(pack), None);
     for block in blocks {
         let stays = shared.update(&shared.appender(), block.digest, |entry, index| {
             let is_here = (entry.pack, entry.at) == (id, block.at);
@@ -82,7 +84,7 @@ fn empty(
             return shared.appender().flush(shared);
         }
         if shared.index().damaged.contains(&block.digest) {
-            is_empty = false;
+            damaged = Some(block.digest);
             continue;
         }
         match read(block) {
@@ -93,7 +95,7 @@ fn empty(
             }
             Err(error) if error.kind() == io::ErrorKind::InvalidData => {
                 shared.mark_damaged(block.digest, &error.to_string());
-                is_empty = false;
+                damaged = Some(block.digest);
             }
             Err(error) => return Err(error),
         }
@@ -103,7 +105,8 @@ fn empty(
     let mut index = shared.index();
     // A block whose header is damaged may be in no list.
     let is_dead = index.pack(id).is_some_and(|pack| pack.sizes.live(index.round) == 0);
-    if is_empty && is_dead && index.may_remove(id) {
+    index.damaged.blocking.extend(damaged.map(|digest| (id, digest)));
+    if damaged.is_none() && is_dead && index.may_remove(id) {
         index.drop_pack(id);
     }
     Ok(())

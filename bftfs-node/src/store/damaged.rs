@@ -1,7 +1,7 @@
 //! The blocks that await repair. A lost disk or bucket has more than fit in memory: scrubbing finds
 //! the others as room becomes free.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 
 use bftfs_state::Digest;
@@ -20,6 +20,8 @@ const LOGGED_MAX: usize = 100;
 #[derive(Debug, Default)]
 pub(super) struct DamagedBlocks {
     pub(super) digests: BTreeSet<Digest>,
+    /// Packs that cannot be emptied before this block is repaired.
+    pub(super) blocking: BTreeMap<u32, Digest>,
     /// Some were forgotten.
     pub(super) overflowed: bool,
     /// Damaged blocks that have an intact copy again.
@@ -79,6 +81,7 @@ impl Shared {
             })?;
         }
         let damaged = &mut self.index().damaged;
+        damaged.blocking.retain(|_, digest| damaged.digests.contains(digest));
         if damaged.digests.is_empty() && std::mem::take(&mut damaged.overflowed) {
             self.request_scrub();
         }

@@ -171,6 +171,9 @@ impl ScrubPass<'_> {
         state.report =
             ScrubReport { running: true, done_bytes: 0, total_bytes, damaged: 0, ..state.report };
         drop(state);
+        if self.tier == Tier::Local && !self.find_lost()? {
+            return Ok(false);
+        }
         for &next in &ids {
             Bookmark::Reading { next, last: ids[ids.len() - 1] }.write(self.shared, self.tier);
             if !self.scrub_pack(next)? {
@@ -182,6 +185,22 @@ impl ScrubPass<'_> {
             self.scrub.state.lock().report.damaged += faults;
         }
         Ok(self.proceed(0))
+    }
+
+    /// Reports the blocks that are in no pack.
+    fn find_lost(&mut self) -> io::Result<bool> {
+        let shared = self.shared;
+        let entries = shared.entries(&shared.appender())?;
+        for found in entries {
+            let (digest, entry) = found?;
+            if shared.index().is_lost(&entry) && shared.read(&digest).is_err() {
+                self.scrub.state.lock().report.damaged += 1;
+            }
+            if !self.proceed(0) {
+                return Ok(false);
+            }
+        }
+        Ok(true)
     }
 
     /// Keeps the rate, and does not find more damage than can be remembered.
