@@ -23,11 +23,13 @@ use crate::disk::Disk;
 use crate::scratch::Scratch;
 
 /// The key of the [`Head`]. Its number changes with the encoding.
-const HEAD: &[u8] = b"head 1";
+const HEAD: &[u8] = b"head 2";
 /// With fewer blocks, making a catalog anew is faster than opening it.
 const SAVED_BLOCKS_MIN: u64 = 1024;
 /// Directories of backups for which a replica has catalogs.
 const CATALOGS_MAX: usize = 4;
+/// Entries of known lists that each backup reads again: those of 4 GiB of contents.
+const REREAD_ENTRIES: usize = 1 << 17;
 
 /// The catalog has to be made anew.
 #[derive(Debug, thiserror::Error)]
@@ -54,6 +56,8 @@ struct Head {
     packs: BTreeMap<usize, Pack>,
     /// The number for the next pack. None is used twice.
     next: usize,
+    /// The pack with which [`Catalog::reread_lists`] goes on.
+    reread_from: usize,
 }
 
 #[derive(Default, Serialize, Deserialize)]
@@ -118,7 +122,7 @@ impl Catalog {
         Self { disk: disk.clone(), records, head: Head::default() }.follow_packs()
     }
 
-    /// Reads only the lists of packs that are new or have changed.
+    /// Reads the lists of packs that are new or have changed, and a few others.
     pub(super) fn open(disk: &Disk, home: &Path) -> anyhow::Result<Self> {
         let mut records = Scratch::at(home)?;
         let Some(Record::Head(Some(head))) = records.get(HEAD)? else {
@@ -129,7 +133,26 @@ impl Catalog {
         Self { disk: disk.clone(), records, head }.follow_packs()
     }
 
+    /// A failing disk changes no stamp, and no block of a pack can be restored without its list.
+    fn reread_lists(&mut self) {
+        let Head { packs, reread_from, .. } = &mut self.head;
+        let (earlier, later): (Vec<_>, Vec<_>) =
+            packs.iter_mut().partition(|(number, _)| **number < *reread_from);
+        let mut entries = 0;
+        for (&number, pack) in later.into_iter().chain(earlier) {
+            if entries >= REREAD_ENTRIES {
+                *reread_from = number;
+                break;
+            }
+            match read_list(&self.disk, &pack.name, number) {
+                Ok(list) => entries += list.len(),
+                Err(_) => pack.stamp = None,
+            }
+        }
+    }
+
     fn follow_packs(mut self) -> anyhow::Result<Self> {
+        self.reread_lists();
         let stamped = |name: String| stamp(&self.disk, &name).map(|stamp| (name, stamp));
         let mut new: BTreeMap<_, _> = pack_names(&self.disk)?.filter_map(stamped).collect();
         for pack in self.head.packs.values_mut() {
@@ -264,5 +287,30 @@ impl Catalog {
             self.records.merge()?;
         }
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use bftfs_net::Durability;
+    use bftfs_state::value_digest;
+
+    use super::*;
+    use crate::backup::packs::PackWriter;
+
+    #[test]
+    fn a_list_that_decays_without_a_new_stamp_is_noticed() {
+        let dir = crate::disk::record::memory();
+        let (disk, digest) = (Disk::new(dir.path(), Durability::Sync), value_digest(b"a"));
+        PackWriter::new(&disk, 1).add(&digest, b"a").unwrap();
+        let mut catalog = Catalog::create(&disk, None).unwrap();
+        catalog.add((digest, 1), false, || unreachable!()).unwrap();
+        let mut catalog = catalog.follow_packs().unwrap();
+        let pack = catalog.head.packs.get_mut(&0).unwrap();
+        let mut bytes = fs::read(disk.path(&pack.name)).unwrap();
+        bytes[10] ^= 1;
+        fs::write(disk.path(&pack.name), bytes).unwrap();
+        pack.stamp = stamp(&disk, &pack.name);
+        assert!(catalog.follow_packs().is_err_and(|why| why.is::<Outdated>()));
     }
 }
