@@ -15,11 +15,14 @@ use rustix::process::geteuid;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tempfile::TempDir;
+use tracing::warn;
 
 use crate::manifests;
 
 /// Bytes of entries that stay in memory. Unit tests must reach it.
 const RECENT_BYTES_MAX: usize = if cfg!(test) { 128 << 10 } else { 16 << 20 };
+/// The same after the disk has failed.
+const UNSPILLED_BYTES_MAX: usize = 1 << 30;
 /// About what an entry takes in memory besides its key and value.
 const ENTRY_BYTES: usize = 80;
 const CACHE_BYTES: u64 = 16 << 20;
@@ -29,6 +32,8 @@ const MERGED_MIN: u8 = 12;
 /// Tables that may wait to be merged. fjall does not slow down ingestion by itself.
 const UNMERGED_MAX: usize = 32;
 const PREFIX: &str = "bftfs-scratch-";
+/// A file in the directory of a map. It stays if damaged files make fjall end the process.
+const OPENING: &str = "opening";
 
 /// A map cannot be read or written. That says nothing about what the tool works on.
 #[derive(Debug, thiserror::Error)]
@@ -64,7 +69,13 @@ impl<V: Serialize + DeserializeOwned + 'static> Scratch<V> {
         let mut map = Self { home: Some(home.to_owned()), ..Self::new() };
         if home.exists() {
             manifests::check(home).map_err(|error| map.failed(error))?;
+            let mark = home.join(OPENING);
+            if mark.exists() {
+                return Err(map.failed("it has failed before"));
+            }
+            File::create(&mark).map_err(|error| map.failed(error))?;
             map.disk = Some(open(home).map_err(|error| map.failed(error))?);
+            fs::remove_file(mark).map_err(|error| map.failed(error))?;
         }
         Ok(map)
     }
@@ -92,13 +103,22 @@ impl<V: Serialize + DeserializeOwned + 'static> Scratch<V> {
         found.map(|bytes| self.decode(&bytes)).transpose()
     }
 
+    /// If the disk takes no entries, they stay in memory as far as that is reasonable: `prune` is
+    /// the cure for a full disk.
     pub(crate) fn set(&mut self, key: &[u8], value: &V) -> Result<(), ScratchError> {
+        let had_room = self.recent_bytes <= RECENT_BYTES_MAX;
         let value = postcard::to_allocvec(value).expect("values serialise into memory");
         let bytes = ENTRY_BYTES + key.len() + value.len();
         if self.recent.insert(key.into(), value.into()).is_none() {
             self.recent_bytes += bytes;
         }
-        if self.recent_bytes > RECENT_BYTES_MAX { self.spill() } else { Ok(()) }
+        if had_room
+            && self.recent_bytes > RECENT_BYTES_MAX
+            && let Err(why) = self.spill()
+        {
+            warn!("using more memory: {why}");
+        }
+        if self.recent_bytes > UNSPILLED_BYTES_MAX { self.spill() } else { Ok(()) }
     }
 
     /// Moves the entries in memory to disk, all or none.
@@ -228,6 +248,19 @@ mod tests {
         let dir = map.temporary.as_ref().unwrap().0.path().to_owned();
         assert!(map.into_values().unwrap().map(Result::unwrap).eq(model.into_values()));
         assert!(!dir.exists());
+    }
+
+    #[test]
+    fn a_map_whose_opening_ended_a_process_is_refused() {
+        let root = TempDir::new().unwrap();
+        let home = root.path().join("map");
+        for round in 0..3 {
+            let mut map = Scratch::at(&home).unwrap();
+            assert_eq!(map.insert(b"a").unwrap(), round == 0);
+            map.spill().unwrap();
+        }
+        File::create(home.join("opening")).unwrap();
+        assert!(Scratch::<()>::at(&home).is_err());
     }
 
     #[test]

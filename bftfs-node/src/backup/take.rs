@@ -2,6 +2,7 @@
 
 use std::cell::{Cell, LazyCell, RefCell};
 use std::collections::HashMap;
+use std::fs;
 use std::path::Path;
 use std::thread::sleep;
 use std::time::{Duration, Instant};
@@ -188,10 +189,11 @@ pub(super) fn take(
     let (catalog, packs) = copied.unwrap_or_else(|| attempt(Catalog::create(&dir.packs, home)?))?;
     let bytes = catalog.bytes();
     written_bytes += dir.add(backup)?;
-    if home.is_some()
+    if let Some(home) = home
         && let Err(why) = catalog.save(root, packs)
     {
         warn!("{why}; the next backup takes longer");
+        let _frees_the_disk = fs::remove_dir_all(home);
     }
     Ok(Taken { backup: Summary::of(backup), bytes, written_bytes })
 }

@@ -87,3 +87,12 @@ fn lost_packs_and_a_damaged_catalog_are_noticed() {
     assert!(world.reads(400) > Some(0));
     assert_eq!(world.reads(0), Some(0));
 }
+
+#[test]
+fn a_backup_is_made_although_its_catalog_cannot_be_written() {
+    let mut world = large();
+    let (backup, dir) = (world.checkpoint(), world.open(&world.backups()));
+    let home = world.dir.path().join("data/identity/catalog");
+    take(&dir, &backup, &world.pin(), Some(&home), false).unwrap();
+    assert!(verify(&dir, &world.first, None).unwrap().is_intact());
+}
