@@ -35,7 +35,11 @@ fn keep_out(path: &Path, mended: &mut usize) -> Result<(), DataError> {
             let entry = entry.map_err(DataError::io("read", path))?;
             let kind = entry.file_type().map_err(DataError::io("examine", path))?;
             if kind.is_dir() || kind.is_file() {
-                keep_out(&entry.path(), mended)?;
+                match keep_out(&entry.path(), mended) {
+                    // A backup may be changing its catalog.
+                    Err(error) if error.is_loss() => {}
+                    result => result?,
+                }
             }
         }
     }

@@ -10,7 +10,7 @@ use quick_cache::Weighter;
 use quick_cache::sync::Cache;
 use serde::Serialize;
 
-use super::cold::ColdReport;
+use super::cold::{ColdReport, is_unavailable};
 use super::index::Tier;
 use super::queue::QueuedWrite;
 use super::scrub::ScrubReport;
@@ -169,7 +169,19 @@ impl StoreBlocks {
         };
         // An unknown block may belong to a state that is still being fetched. Reading reports lost
         // ones.
-        self.0.cache.get(digest).or_else(|| self.0.read_with(digest, if_cold, loaded).ok()?)
+        self.0.cache.get(digest).or_else(|| match self.0.read_with(digest, if_cold, loaded) {
+            // A tool would take it for damage, and a replay would leave out the change.
+            Err(error) if is_unavailable(&error) && self.0.on_fatal.get().is_none() => {
+                self.end_tool(2, &format!("needs its cold packs: {error}"))
+            }
+            read => read.ok()?,
+        })
+    }
+
+    fn end_tool(&self, status: i32, why: &str) -> ! {
+        self.0.close_table();
+        eprintln!("bftfs-node: {} {why}", self.0.disk.dir().display());
+        std::process::exit(status)
     }
 
     fn cache(&self, block: &Block) {
@@ -241,10 +253,7 @@ impl Source for StoreBlocks {
         if let Some(end) = self.0.on_fatal.get() {
             end(&Fatal::Page(error));
         }
-        self.0.close_table();
-        let store = self.0.disk.dir().display();
-        eprintln!("bftfs-node: {store} is damaged: {error}. `bftfs-node verify` says what to do");
-        std::process::exit(1)
+        self.end_tool(1, &format!("is damaged: {error}. `bftfs-node verify` says what to do"))
     }
 
     fn hold_until(&self, seq: u64) {
