@@ -1,7 +1,8 @@
 //! Which replica is designated to send a large answer (decision 0037).
 //!
 //! Those are left out that failed to send one, and then those whose answers are twice as late as
-//! the best. The nearest of the rest take turns. Now and then another one is tried.
+//! the best. The nearest of the rest take turns. Now and then another one is tried. One that reads
+//! from its bucket keeps its turn: it reads ahead there, and so would each of the others.
 //!
 //! Times are divided by the bytes that *all* replicas sent meanwhile. So a replica is not blamed
 //! for a link that it shares, nor for the answers that it had to send first.
@@ -27,6 +28,8 @@ const REST_FACTOR: u64 = 8;
 /// The least such time after a failure, in nanoseconds. Doubles with each further one.
 const REST_NANOS: u64 = 500_000_000;
 const FAILURES_MAX: u32 = 8;
+/// For so many calls after it last waited for its bucket, a replier keeps its turn.
+const KEPT_CALLS: u32 = 256;
 
 /// A time, and the bytes of large answers that had arrived by then.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -98,6 +101,8 @@ pub(super) struct Repliers {
     trial: u32,
     /// The calls since that trial.
     calls: u64,
+    /// Who keeps the turn while it is among the best, and for how many more calls.
+    keeper: Option<(ReplicaId, u32)>,
 }
 
 /// The next of these replicas after `last`, which it replaces.
@@ -136,7 +141,18 @@ impl Repliers {
                 take_turn(&mut self.turn, &best);
             }
         }
-        take_turn(&mut self.turn, &best).unwrap_or(ReplicaId(0))
+        let keeper = self.keeper.filter(|(id, _)| best.contains(id));
+        self.keeper = keeper.and_then(|(id, calls)| Some((id, calls.checked_sub(1)?)));
+        // Without others to compare it with, one that trickles would stay among the best.
+        let keeper = self.keeper.map(|(id, _)| id).filter(|_| !is_unmeasured);
+        keeper.or_else(|| take_turn(&mut self.turn, &best)).unwrap_or(ReplicaId(0))
+    }
+
+    /// A replier waits for its bucket.
+    pub(super) fn parked(&mut self, by: ReplicaId) {
+        if self.keeper.is_none_or(|(id, _)| id == by) {
+            self.keeper = Some((by, KEPT_CALLS));
+        }
     }
 
     /// The one of these replicas that takes over from a replier that failed.

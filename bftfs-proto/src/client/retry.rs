@@ -279,6 +279,9 @@ impl Client {
         let Some(call) = self.calls.get_mut(&tag) else { return };
         if matches!(tag, Tag::Read(..)) {
             call.parking.by.insert(from);
+            if from == call.question.replier() {
+                self.repliers.parked(from);
+            }
         } else if call.offered.remove(&from) {
             let (to, message) = (To::One(Principal::Replica(from)), call.question.message());
             self.outputs.push_back(ClientOutput::Send { to, message });

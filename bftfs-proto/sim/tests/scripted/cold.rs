@@ -74,6 +74,19 @@ fn only_the_replier_reads_whole_blocks_and_all_at_once() {
 }
 
 #[test]
+fn one_replica_answers_a_sequence_of_cold_reads() {
+    let (mut net, ino) = with_cold_file(4, 20 * MILLI);
+    let replier = |_| {
+        chill(&net);
+        reads_unordered(&mut net, ino, 0, BLOCKS * BLOCK);
+        net.last(|it| if let Message::Read(read) = &it.message { Some(read.replier) } else { None })
+    };
+    let mut repliers: Vec<_> = (0..20).map(replier).collect();
+    repliers.dedup();
+    assert!(repliers.len() <= 5, "{repliers:?}");
+}
+
+#[test]
 fn a_slow_read_is_not_ordered() {
     for (n, down) in [(1, 0), (4, 0), (4, 1)] {
         let (mut net, ino) = with_cold_file(n, 20 * SECOND);
