@@ -11,6 +11,7 @@ use crate::config::{
 use crate::message::{Fetch, Message};
 use crate::types::{Mono, ReplicaId, Seq, View};
 
+use super::block_delays::BlockDelays;
 use super::distance::Distance;
 use super::faults::Faults;
 use super::log::Log;
@@ -35,6 +36,8 @@ struct Pending {
     attempts: u32,
     /// The replicas asked in the current round, the last one last.
     asked: Vec<ReplicaId>,
+    /// When each replica was last asked.
+    asked_at: BTreeMap<ReplicaId, Mono>,
 }
 
 /// Everything that this replica is fetching.
@@ -47,6 +50,7 @@ pub(super) struct Fetches {
     unanswered: BTreeMap<ReplicaId, u32>,
     /// When `unanswered` was last halved.
     halved: Mono,
+    delays: BlockDelays,
 }
 
 impl Fetches {
@@ -107,6 +111,14 @@ impl Fetches {
         self.pending.values().map(|pending| pending.due).min()
     }
 
+    /// Notes how long `from` took for a block.
+    pub(super) fn time_block(&mut self, from: ReplicaId, digest: Digest, now: Mono) {
+        let pending = self.pending.get(&Fetch::Block(digest));
+        if let Some(asked) = pending.and_then(|pending| pending.asked_at.get(&from)) {
+            self.delays.add(from, now.0.saturating_sub(asked.0));
+        }
+    }
+
     /// Notes that `from` sent content that it was asked for.
     pub(super) fn on_answer(&mut self, from: ReplicaId) {
         if let Some(unanswered) = self.unanswered.get_mut(&from) {
@@ -119,6 +131,7 @@ impl Fetches {
         let rounds = u64::from(UNANSWERED_KEPT) * distance.pause();
         if now >= self.halved.after(UNANSWERED_HALVING_NANOS.max(rounds)) {
             self.halved = now;
+            self.delays.age();
             self.unanswered.values_mut().for_each(|unanswered| *unanswered /= 2);
         }
     }
@@ -159,6 +172,7 @@ impl Fetches {
         let mut asked: Vec<ReplicaId> = next.into_iter().collect();
         if let Some(next) = next {
             pending.asked.push(next);
+            pending.asked_at.insert(next, now);
             let proposer = sources.proposer(what).filter(|id| pending.attempts == 1 && *id != next);
             asked.extend(proposer);
         }
@@ -167,7 +181,11 @@ impl Fetches {
             Fetch::Request(_) | Fetch::Batch(_) | Fetch::Stable(_) => FETCH_PAUSE_NANOS,
         };
         let pause = pause.max(sources.distance.pause());
-        pending.due = now.after(pause.saturating_mul(u64::from(pending.attempts.min(16))));
+        let mut pause = pause.saturating_mul(u64::from(pending.attempts.min(16)));
+        if matches!(what, Fetch::Block(_)) {
+            pause = pause.max(self.delays.pause(sources.n as usize));
+        }
+        pending.due = now.after(pause);
         self.pending.insert(*what, pending);
         asked
     }

@@ -152,6 +152,7 @@ impl<S: Service> Replica<S> {
         digest: Digest,
         bytes: Bytes,
     ) -> Result<(), Reject> {
+        self.fetches.time_block(from, digest, self.now.mono);
         let taken = self.take_block(digest, bytes);
         if taken == Err(Reject::Hash) {
             self.fetching().fetch_elsewhere(from, &Fetch::Block(digest));
