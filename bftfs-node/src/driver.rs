@@ -330,9 +330,8 @@ impl Driver {
     }
 
     fn has_no_room_for(&self, message: &Message) -> bool {
-        matches!(message, Message::Data(Data::Block(..)))
-            && !self.replica.awaits_block()
-            && self.blocks.is_backlogged()
+        let Message::Data(Data::Block(digest, bytes)) = message else { return false };
+        !self.replica.awaits_block() && !self.blocks.has_room_for(digest, bytes.len())
     }
 
     fn on_done(&mut self, done: Done) -> anyhow::Result<()> {

@@ -4,6 +4,7 @@ use std::io;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
+use bftfs_proto::contents::PIECE_BYTES;
 use bftfs_state::{Block, Digest, OpenError, Source};
 use bytes::Bytes;
 use quick_cache::Weighter;
@@ -155,11 +156,23 @@ impl StoreBlocks {
         self.0.index().disk_is_short = is_short;
     }
 
-    /// Whether fetched blocks come faster than the disk, or the bucket behind it, takes them.
-    pub(crate) fn is_backlogged(&self) -> bool {
+    /// False while fetched blocks come faster than the disk, or the bucket behind it, takes them.
+    pub(crate) fn has_room_for(&self, digest: &Digest, len: usize) -> bool {
         let index = self.0.index();
-        index.queue.bytes > BACKLOG_BYTES
-            || index.disk_is_short && self.0.options.cold && index.going_cold().next().is_some()
+        let is_behind = index.queue.bytes > BACKLOG_BYTES;
+        let awaits_bucket =
+            index.disk_is_short && self.0.options.cold && index.going_cold().next().is_some();
+        drop(index);
+        !is_behind && (!awaits_bucket || len != PIECE_BYTES || self.is_cold(digest))
+    }
+
+    /// Whether the bucket has a copy that is not known to be damaged.
+    fn is_cold(&self, digest: &Digest) -> bool {
+        self.0.cold.is_some()
+            && self.0.entry(digest).is_ok_and(|entry| {
+                let index = self.0.index();
+                index.cold.contains_key(&entry.pack) && !index.damaged.contains(digest)
+            })
     }
 
     fn cached(&self, digest: &Digest, if_cold: IfCold) -> Option<Bytes> {
@@ -229,6 +242,10 @@ impl Source for StoreBlocks {
     }
 
     fn keep_fetched(&self, block: &Block) {
+        // It was only late. Reads must not fill the disk while the bucket is down.
+        if self.is_cold(&block.digest) && self.0.cold().reads.keep(block) {
+            return;
+        }
         let mut index = self.0.index();
         index.queue.push_block(block, true);
         // Execution may be waiting for a repaired block, and the disk may damage it again.

@@ -6,7 +6,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 use std::{io, mem, thread};
 
-use bftfs_state::Digest;
+use bftfs_state::{Block, Digest};
 use bytes::Bytes;
 use parking_lot::{Condvar, Mutex};
 use tokio::sync::Notify;
@@ -105,6 +105,17 @@ impl ColdReads {
 
     pub(in crate::store) fn is_coming(&self, digest: &Digest) -> bool {
         self.windows.lock().coming.contains(digest)
+    }
+
+    /// Takes a block as if it had come from the bucket. False if a batch needs too many.
+    pub(in crate::store) fn keep(&self, block: &Block) -> bool {
+        let mut windows = self.windows.lock();
+        let has_room = windows.kept_order.len() < KEPT_MAX;
+        if has_room {
+            windows.kept.insert(block.digest, Bytes::copy_from_slice(&block.bytes));
+            windows.kept_order.push_back(block.digest);
+        }
+        has_room
     }
 
     pub(super) fn close(&self) {

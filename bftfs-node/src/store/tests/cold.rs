@@ -377,3 +377,20 @@ fn a_short_disk_costs_a_held_checkpoint_no_object() {
     drop(held);
     assert_eq!(rig.settle().packs, 0);
 }
+
+#[test]
+fn while_the_bucket_is_down_reads_take_no_room_and_pages_are_repaired() {
+    let dir = record::memory();
+    let (mut rig, mut world) = ColdRig::filled(dir.path());
+    rig.settle();
+    rig.bucket.set(Mood::Down);
+    rig.write(&mut world, 10..20);
+    let blocks = rig.store.blocks();
+    blocks.set_disk_short(true);
+    assert!(!blocks.has_room_for(&block(99).digest, PIECE_BYTES));
+    assert!(blocks.has_room_for(&block(4).digest, PIECE_BYTES));
+    assert!(blocks.has_room_for(&Digest([3; 32]), 4000));
+    blocks.keep_fetched(&block(4));
+    assert_eq!(rig.store.get(&block(4).digest).unwrap(), Some(block(4).bytes));
+    assert_eq!(rig.store.shared.index().queue.bytes, 0);
+}
