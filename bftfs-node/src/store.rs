@@ -306,8 +306,14 @@ impl Store {
     /// belong to states that others have replaced, and would stop every further run, too.
     fn give_up_transfer(&mut self) -> io::Result<()> {
         let shared = &*self.shared.clone();
+        if !shared.index().is_transferring() || self.has_room()? {
+            return Ok(());
+        }
+        while self.has_obsolete() {
+            self.commit()?;
+        }
         let gets_room = shared.options.cold && shared.index().going_cold().next().is_some();
-        if !shared.index().is_transferring() || gets_room || self.has_room()? {
+        if gets_room || self.has_room()? {
             return Ok(());
         }
         warn!("the disk is full, so the interrupted state transfer begins anew");

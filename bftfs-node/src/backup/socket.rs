@@ -103,6 +103,8 @@ fn begin(stream: UnixStream, blocks: StoreBlocks, connections: &Arc<()>) -> io::
 fn serve(mut stream: &UnixStream, blocks: &StoreBlocks) -> io::Result<()> {
     let Some(held) = blocks.hold() else { return stream.write_all(&[MAGIC, [0; 8]].concat()) };
     stream.write_all(&[MAGIC, held.seq().to_le_bytes()].concat())?;
+    // A backup that was suspended must not hold its blocks for ever.
+    stream.set_read_timeout(Some(Duration::from_hours(24)))?;
     loop {
         let read = held.read(&Digest(array(stream)?));
         let failed = [u8::from(read.is_err())];

@@ -118,8 +118,9 @@ impl Appender {
         let entry = shared.entry(&digest)?;
         let mut index = shared.index();
         let Some((bytes, replaces)) = index.queue.get(&digest).cloned() else { return Ok(()) };
-        // A dead copy is not scrubbed.
-        if !replaces && index.is_live(&entry) && index.is_placed(&digest, &entry) {
+        // A copy that has been dead for longer has not been scrubbed.
+        let is_recent = index.is_live(&entry) || index.may_be_read(&entry);
+        if !replaces && is_recent && index.is_placed(&digest, &entry) {
             index.queue.remove(&digest);
             return Ok(());
         }

@@ -259,6 +259,10 @@ impl ColdStore {
         format!("{}/{}", self.tag, name.file("pack"))
     }
 
+    pub(super) fn list_path(&self, name: ObjectName) -> PathBuf {
+        self.lists.path(&name.file(LISTED))
+    }
+
     pub(super) fn describe(&self, name: ObjectName) -> String {
         format!("{} in {}", self.key(name), self.bucket)
     }
@@ -323,7 +327,7 @@ impl Shared {
     /// The blocks of a cold pack. A damaged list is made again from the object.
     pub(super) fn cold_list(&self, name: ObjectName) -> io::Result<Vec<BlockPlace>> {
         let (cold, mut blocks) = (self.cold(), Vec::new());
-        let path = cold.lists.path(&name.file(LISTED));
+        let path = cold.list_path(name);
         if let Ok(blocks) = pack::read_list(&path, name.len, &self.seal) {
             return Ok(blocks);
         }

@@ -112,6 +112,8 @@ pub(super) struct Index {
     pub(super) readers: usize,
     /// The last pack that may have one of their blocks.
     read_to: u32,
+    /// The round in which the first of them began.
+    read_since: u64,
     /// Readers no longer keep local blocks.
     pub(super) disk_is_short: bool,
     pins: HashMap<Digest, Pin>,
@@ -168,8 +170,17 @@ impl Index {
     }
 
     pub(super) fn add_reader(&mut self) {
+        if self.readers == 0 {
+            self.read_since = self.round;
+        }
         let last = self.packs.keys().next_back().max(self.cold.keys().next_back());
         (self.readers, self.read_to) = (self.readers + 1, last.copied().unwrap_or(0));
+    }
+
+    /// Whether the block may belong to the checkpoint of a reader.
+    pub(super) fn may_be_read(&self, entry: &IndexEntry) -> bool {
+        let was_live = entry.references > 0 || entry.retired_in >= self.read_since;
+        self.readers > 0 && entry.pack <= self.read_to && was_live
     }
 
     /// Replaces an entry, and keeps the sizes of the packs true.
@@ -182,7 +193,7 @@ impl Index {
             *bytes += pack::size(new.len);
         }
         self.removals += u64::from(old.pack != 0 && new.pack == 0);
-        if *old != IndexEntry::default() && old.pack <= self.read_to {
+        if self.may_be_read(old) {
             self.read_to = self.read_to.max(new.pack);
         }
         self.changed.insert(digest, new);

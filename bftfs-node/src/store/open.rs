@@ -179,11 +179,11 @@ impl Store {
         if disk.has_defect(Defect::ClearEarly) {
             std::mem::take(&mut self.obsolete).into_iter().for_each(|it| drop(self.remove(it)));
         }
+        self.give_up_transfer().map_err(DataError::io("make room in", disk.dir()))?;
         if shared.index().spilled {
             let written = self.write_index(&shared.appender());
             written.map_err(DataError::io("write the index in", disk.dir()))?;
         }
-        self.give_up_transfer().map_err(DataError::io("make room in", disk.dir()))?;
         // Scrubbing checks the lists of the others.
         let mut recent: HashSet<u32> = shared.index().packs.keys().copied().collect();
         recent.retain(|id| {

@@ -193,10 +193,12 @@ impl ScrubPass<'_> {
         let entries = shared.entries(&shared.appender())?;
         for found in entries {
             let (digest, entry) = found?;
-            if shared.index().is_lost(&entry) && shared.read(&digest).is_err() {
+            if shared.index().is_lost(&entry)
+                && shared.read(&digest).is_err_and(|error| !is_unavailable(&error))
+            {
                 self.scrub.state.lock().report.damaged += 1;
             }
-            if !self.proceed(0) {
+            if !self.proceed(size_of_val(&digest) as u64) {
                 return Ok(false);
             }
         }

@@ -141,7 +141,14 @@ fn check_blocks(
     for (id, pack) in packs {
         let (path, file) = match &pack.home {
             PackHome::Local(file) => (file.path().to_owned(), Some(file)),
-            PackHome::Cold(name) => (shared.cold().describe(*name).into(), None),
+            PackHome::Cold(name) => {
+                let list = shared.cold().list_path(*name);
+                if pack::read_list(&list, name.len, &shared.seal).is_err() {
+                    let what = "the list of a cold pack is damaged".to_owned();
+                    damages.push(Damage::new(&list, None, what, SCRUB));
+                }
+                (shared.cold().describe(*name).into(), None)
+            }
         };
         let mut read = shared.pack_reader(&pack);
         for block in shared.list(id, &pack)? {

@@ -208,7 +208,7 @@ fn delete_loose(shared: &Shared) -> io::Result<bool> {
     cold.lists.sync_names()?;
     for name in gone {
         // A copy of the directory that was put back may have left both files.
-        if !cold.lists.path(&name.file(LISTED)).try_exists()? {
+        if !cold.list_path(name).try_exists()? {
             let delete = || cold.bucket.delete(&cold.key(name));
             let deleted = cold.health.watch(BucketCall::Delete, 0, delete);
             deleted.map_err(|error| io::Error::new(UNAVAILABLE, error.to_string()))?;

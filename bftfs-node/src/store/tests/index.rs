@@ -224,6 +224,7 @@ fn what_is_written_after_a_checkpoint_was_held_is_cleaned() {
     let before = store.size();
     for n in 100..200 {
         world.trees[1].insert(b"often", vec![n; 20_000]);
+        world.trees[1].insert(b"again", vec![n % 5; 600]);
         world.write(&mut store).unwrap();
     }
     assert!(store.size() < before + 10 * 20_000, "{} after {before}", store.size());
