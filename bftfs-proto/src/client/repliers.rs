@@ -129,7 +129,8 @@ impl Repliers {
         let is_unmeasured = self.pace(cluster.weak(), None).is_none();
         let needs_rival = is_unmeasured && !is_alone && best.len() < cluster.weak();
         if self.calls >= TRIAL_CALLS || needs_rival {
-            let is_due = |id: &ReplicaId| !best.contains(id) && self.of(*id).rests_until <= now;
+            let has_turns = |id| best.contains(&id) && self.keeper.is_none_or(|it| it.0 == id);
+            let is_due = |id: &ReplicaId| !has_turns(*id) && self.of(*id).rests_until <= now;
             let due: Vec<ReplicaId> = cluster.ids().filter(is_due).collect();
             if let Some(tried) = take_turn(&mut self.trial, &due) {
                 self.calls = 0;
@@ -306,6 +307,25 @@ mod tests {
     use super::*;
 
     const SECOND: u64 = 1_000_000_000;
+
+    #[test]
+    fn a_replier_that_claims_to_wait_for_its_bucket_is_compared_with_the_others() {
+        let keys = (0..4).map(|n| crate::auth::Signer::from_seed(&[n; 32]).public());
+        let cluster = Cluster::new(bftfs_state::Digest::ZERO, keys.collect(), BTreeMap::new());
+        let (mut repliers, mut now, liar) = (Repliers::default(), Mono(0), ReplicaId(1));
+        let read = |call| {
+            let (by, asked) = (repliers.pick(&cluster, true, now), repliers.mark(now));
+            let missed = repliers.mark(now.after(1));
+            now = now.after(if call < 100 || by == liar { SECOND / 25 } else { SECOND / 1000 });
+            repliers.delivered(by, 1 << 20, (asked, Some(missed)), now);
+            if call > 50 && by == liar {
+                repliers.parked(liar);
+            }
+            by
+        };
+        let picked: Vec<_> = (0..2000).map(read).collect();
+        assert!(picked[1500..].iter().filter(|by| **by == liar).count() < 50);
+    }
 
     #[test]
     fn a_short_answer_across_the_end_of_a_long_one_does_not_make_the_link_look_fast() {

@@ -182,7 +182,7 @@ impl Fetches {
         };
         let pause = pause.max(sources.distance.pause());
         let mut pause = pause.saturating_mul(u64::from(pending.attempts.min(16)));
-        if matches!(what, Fetch::Block(_)) {
+        if matches!(what, Fetch::Block(_)) && sources.is_transferring {
             pause = pause.max(self.delays.pause(sources.n as usize));
         }
         pending.due = now.after(pause);
@@ -220,6 +220,8 @@ struct Sources {
     /// The primary of the present view.
     primary: ReplicaId,
     distance: Distance,
+    /// Otherwise few blocks are under way, and execution may wait for them.
+    is_transferring: bool,
 }
 
 impl Sources {
@@ -312,7 +314,8 @@ impl Fetching<'_> {
         let now = self.now;
         let n = u32::try_from(self.cluster.n()).unwrap_or(u32::MAX);
         let (primary, distance) = (self.cluster.primary(self.view), self.distance);
-        let sources = Sources { n, me: self.me, primary, distance };
+        let is_transferring = self.lag.is_transferring();
+        let sources = Sources { n, me: self.me, primary, distance, is_transferring };
         let due = self.fetches.due_by(now);
         let silent = self.fetches.silent(&due);
         let mut wanted: BTreeMap<ReplicaId, Vec<Fetch>> = BTreeMap::new();
