@@ -222,6 +222,10 @@ impl Service for Registers {
 
     fn session_closed(&self, _: &mut Tree, _: SessionId, _: Wall, _: &mut Vec<Nudge>) {}
 
+    fn resident(&self) -> fn(&[u8]) -> bool {
+        |key| key == MEMBERS
+    }
+
     fn members(&self, state: &Tree, known: u64) -> Option<Members> {
         let members: Members = codec::decode(&Self::value(state, MEMBERS)?).ok()?;
         (members.generation > known).then_some(members)
