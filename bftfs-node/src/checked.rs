@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use anyhow::{Context as _, bail};
-use bftfs_fs::{FileSystem, Inconsistency, Tally, check_with};
+use bftfs_fs::{CheckNotes, FileSystem, Inconsistency, check_with};
 use bftfs_proto::service::Service as _;
 use bftfs_state::{Digest, Source, Tree};
 
@@ -12,7 +12,7 @@ use crate::scratch::{Scratch, ScratchError};
 /// Holds the first failure in place of the map.
 struct Notes(Result<Scratch<u64>, ScratchError>);
 
-impl Tally for Notes {
+impl CheckNotes for Notes {
     fn get(&mut self, key: [u8; 9]) -> u64 {
         // With 0, the check would follow a cycle of directories for ever.
         const AFTER_FAILURE: u64 = 1;

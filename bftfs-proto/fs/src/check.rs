@@ -36,7 +36,7 @@ use crate::sessions::limbo::{Subscriber, Subscriptions};
 use crate::sessions::locks::{FileLocks, Record as _, SessionLocks};
 use crate::sessions::ranges::Later;
 
-pub use self::view::Tally;
+pub use self::view::CheckNotes;
 
 /// Inconsistencies that are described one by one.
 const NAMED_MAX: usize = 1000;
@@ -62,7 +62,7 @@ pub fn check(tree: &Tree) -> Vec<Inconsistency> {
 /// Like [`check`], but what grows with the files is in `tally`, and few pages of a paged tree are
 /// in memory at a time.
 #[must_use]
-pub fn check_with(tree: &Tree, tally: &mut dyn Tally) -> Vec<Inconsistency> {
+pub fn check_with(tree: &Tree, tally: &mut dyn CheckNotes) -> Vec<Inconsistency> {
     let (view, mut tables) = (&View::new(tree, tally), Tables::default());
     let read = |key: &[u8], record: TreeEntry<'_>| {
         if tables.read(key, record).is_none() {

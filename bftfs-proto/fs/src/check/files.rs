@@ -205,15 +205,15 @@ impl Tables {
 
 /// Whether the parents of a directory lead to the root, or to a directory without name.
 fn leads_to_root(view: &View<'_>, start: Ino) -> bool {
-    const ASTRAY: u64 = 1;
+    const UNROOTED: u64 = 1;
     const ROOTED: u64 = 2;
     let (mut ino, mut steps) = (start, 0);
     let leads = loop {
-        if let known @ ASTRAY.. = view.noted(Note::Way, ino.0) {
+        if let known @ UNROOTED.. = view.noted(Note::Way, ino.0) {
             break known == ROOTED;
         }
         // Whoever comes here again on this way is in a cycle.
-        view.note(Note::Way, ino.0, ASTRAY);
+        view.note(Note::Way, ino.0, UNROOTED);
         steps += 1;
         match view.inode(ino) {
             Some(inode) if inode.parent == ino => break ino == ROOT || inode.nlink == 0,

@@ -17,14 +17,14 @@ const LOADED_BYTES_MAX: u64 = 16 << 20;
 const CHUNK_KEYS: usize = 128;
 
 /// Where a check notes a few numbers for each file. It must be empty at first.
-pub trait Tally {
+pub trait CheckNotes {
     /// The number that was last set for `key`, or else 0.
     fn get(&mut self, key: [u8; 9]) -> u64;
     /// Sets the number for `key`.
     fn set(&mut self, key: [u8; 9], number: u64);
 }
 
-impl Tally for BTreeMap<[u8; 9], u64> {
+impl CheckNotes for BTreeMap<[u8; 9], u64> {
     fn get(&mut self, key: [u8; 9]) -> u64 {
         Self::get(self, &key).copied().unwrap_or(0)
     }
@@ -55,7 +55,7 @@ pub(super) struct View<'a> {
     tree: RefCell<Tree>,
     /// [`Tree::loaded_bytes`] when it was last unloaded.
     unloaded_at: Cell<u64>,
-    tally: RefCell<&'a mut dyn Tally>,
+    tally: RefCell<&'a mut dyn CheckNotes>,
 }
 
 pub(super) fn decoded<T: DeserializeOwned>(entry: TreeEntry<'_>) -> Option<T> {
@@ -63,7 +63,7 @@ pub(super) fn decoded<T: DeserializeOwned>(entry: TreeEntry<'_>) -> Option<T> {
 }
 
 impl<'a> View<'a> {
-    pub(super) fn new(tree: &Tree, tally: &'a mut dyn Tally) -> Self {
+    pub(super) fn new(tree: &Tree, tally: &'a mut dyn CheckNotes) -> Self {
         let mut tree = tree.clone();
         // Otherwise the original would keep what is loaded.
         tree.unload();
