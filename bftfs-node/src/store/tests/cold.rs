@@ -286,6 +286,8 @@ fn c3_c4_a_power_cut_at_any_step_loses_no_block_and_leaks_no_object() {
             model.restore(copy.path(), fate);
             lost.inspect(|slot| fs::remove_file(copy.path().join("store").join(slot)).unwrap());
             let mut rig = ColdRig::open(copy.path());
+            let cold = rig.store.shared.cold_report().packs;
+            assert!(cold <= rig.bucket.objects().len(), "step {at}: a list has no object");
             let newest = rig.store.newest.clone();
             assert!(lost.is_some() || newest.as_ref().map(|it| it.seq) >= durable);
             assert_eq!(rig.settle().packs, rig.bucket.objects().len(), "step {at}, {fate:?}");
