@@ -4,7 +4,7 @@
 //! then overwrites the older of two superblocks, which records the valid length of each pack.
 //! An index, which is derived from them, has the place of each block and counts its references. A
 //! mostly dead pack is emptied by moving its live blocks to the last pack, and removed when no
-//! superblock refers to it. Full packs of contents may go [`cold`].
+//! superblock refers to it. Full packs of contents may move to a bucket.
 
 mod append;
 mod audit;
