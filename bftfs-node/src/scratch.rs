@@ -17,7 +17,7 @@ use serde::de::DeserializeOwned;
 use tempfile::TempDir;
 use tracing::warn;
 
-use crate::manifests;
+use crate::reopen;
 
 /// Bytes of entries that stay in memory. Unit tests must reach it.
 const RECENT_BYTES_MAX: usize = if cfg!(test) { 128 << 10 } else { 16 << 20 };
@@ -32,8 +32,6 @@ const MERGED_MIN: u8 = 12;
 /// Tables that may wait to be merged. fjall does not slow down ingestion by itself.
 const UNMERGED_MAX: usize = 32;
 const PREFIX: &str = "bftfs-scratch-";
-/// A file in the directory of a map. It stays if damaged files make fjall end the process.
-const OPENING: &str = "opening";
 
 /// A map cannot be read or written. That says nothing about what the tool works on.
 #[derive(Debug, thiserror::Error)]
@@ -68,14 +66,8 @@ impl<V: Serialize + DeserializeOwned + 'static> Scratch<V> {
     pub(crate) fn at(home: &Path) -> Result<Self, ScratchError> {
         let mut map = Self { home: Some(home.to_owned()), ..Self::new() };
         if home.exists() {
-            manifests::check(home).map_err(|error| map.failed(error))?;
-            let mark = home.join(OPENING);
-            if mark.exists() {
-                return Err(map.failed("it has failed before"));
-            }
-            File::create(&mark).map_err(|error| map.failed(error))?;
-            map.disk = Some(open(home).map_err(|error| map.failed(error))?);
-            fs::remove_file(mark).map_err(|error| map.failed(error))?;
+            let opened = reopen::guarded(home, || open(home).map_err(io::Error::other));
+            map.disk = Some(opened.map_err(|error| map.failed(error))?);
         }
         Ok(map)
     }

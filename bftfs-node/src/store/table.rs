@@ -14,11 +14,9 @@ use fjall::{CompressionType, Database, Keyspace, KeyspaceCreateOptions, PersistM
 use serde::{Deserialize, Serialize};
 use tempfile::TempDir;
 
-use crate::{manifests, scratch};
+use crate::{reopen, scratch};
 
 pub(super) const DIRECTORY: &str = "index";
-/// A file in it that says not to open it again.
-const UNUSABLE: &str = "unusable";
 /// The key of the stamp. It is below all digests.
 const STAMP: [u8; 1] = [0];
 /// Runs that wait for compaction, above which the writer waits too: each slows down lookups.
@@ -90,16 +88,8 @@ impl IndexTable {
         if !path.try_exists()? {
             return Ok(None);
         }
-        // It stays if damaged files make fjall end the process.
-        let unusable = path.join(UNUSABLE);
-        if unusable.try_exists()? {
-            return Err(io::Error::other("it has failed before"));
-        }
-        manifests::check(&path)?;
-        fs::File::create(&unusable)?;
-        let table = Self { path: Some(path), ..Self::temporary(cache_bytes) };
-        let stamp = table.opened()?.0.get(STAMP).map_err(failed)?;
-        fs::remove_file(unusable)?;
+        let table = Self { path: Some(path.clone()), ..Self::temporary(cache_bytes) };
+        let stamp = reopen::guarded(&path, || table.opened()?.0.get(STAMP).map_err(failed))?;
         Ok(Some((table, stamp.map(|stamp| stamp.to_vec()).unwrap_or_default())))
     }
 
@@ -166,9 +156,7 @@ impl IndexTable {
 
     /// Has the next start rebuild it.
     pub(super) fn condemn(&self) -> io::Result<()> {
-        self.path.as_ref().map_or(Ok(()), |path| {
-            fs::create_dir_all(path).and_then(|()| fs::write(path.join(UNUSABLE), []))
-        })
+        self.path.as_deref().map_or(Ok(()), reopen::forbid)
     }
 }
 
