@@ -10,7 +10,7 @@ use clap::Args;
 
 use crate::bucket::ColdSettings;
 use crate::data::{self, DataOptions, FORMAT, Owner};
-use crate::disk::IdentityFile;
+use crate::disk::{IdentityFile, lock};
 use crate::disk_space::fit_to_disk;
 use crate::store::remember_settings;
 
@@ -67,6 +67,16 @@ impl Storage {
 
 fn enable_cold(settings: &Path, data: &Path, owner: &Owner) -> anyhow::Result<()> {
     ColdSettings::load(settings)?;
+    if !IdentityFile::read(data, owner).is_ok_and(|identity| identity.format == FORMAT) {
+        raise_if_empty(data, owner)?;
+    }
+    let _lock = lock(data)?;
+    let failed = || format!("cannot note the place of cold packs in {}", data.display());
+    remember_settings(&data.join("store"), settings).with_context(failed)
+}
+
+/// Reads the whole journal.
+fn raise_if_empty(data: &Path, owner: &Owner) -> anyhow::Result<()> {
     let found = data::open_read_only(data, owner)?;
     if found.format < FORMAT {
         // It learns the level only with a state, which may not fit its disk. And it has nothing
@@ -76,6 +86,5 @@ fn enable_cold(settings: &Path, data: &Path, owner: &Owner) -> anyhow::Result<()
         ensure!(is_empty, COLD_NEEDS_LEVEL);
         IdentityFile::raise(data, owner, FORMAT)?;
     }
-    let failed = || format!("cannot note the place of cold packs in {}", data.display());
-    remember_settings(&data.join("store"), settings).with_context(failed)
+    Ok(())
 }

@@ -24,7 +24,7 @@ const OTHER_NAMES: [&str; 3] = ["directory", "settle", "scrub_rate"];
 #[derive(Clone, Debug)]
 pub struct ColdSettings {
     pub(super) place: Place,
-    /// How long a pack stays local after its object was read back.
+    /// How long a pack stays local after its upload, before its object is read back.
     pub settle: Duration,
     /// How fast cold packs are scrubbed. With 0 they are scrubbed only on request.
     pub scrub_bytes_per_second: u64,
