@@ -2,6 +2,7 @@
 //! which may hang itself.
 
 use std::fmt::Write as _;
+use std::io::{self, Write as _};
 use std::path::Path;
 use std::sync::mpsc;
 use std::thread;
@@ -40,26 +41,31 @@ pub fn run(cli: &Cli) -> anyhow::Result<bool> {
         thread::sleep(REST);
         readiness = client.ready_blocking(PATIENCE);
     }
-    print!("{}", replicas(&cluster, &readiness));
+    replicas(&cluster, &readiness).lines().for_each(say);
     let days = identity.days_left().unwrap_or_default();
-    println!("certificate  {} is valid for {days} more days", cli.cert.display());
+    say(&format!("certificate  {} is valid for {days} more days", cli.cert.display()));
     let call = Call { credentials: Credentials::default(), operation: Operation::Null };
     let start = Instant::now();
     let answer = client.call_blocking(call.encode(), How::Ordered, PATIENCE);
     let took = start.elapsed();
     let name = printable(&cluster.name);
     match &answer {
-        Ok(_) => println!("cluster      {name} agrees on a call in {took:.1?}"),
-        Err(failure) => println!("cluster      {name} does not answer: {failure}"),
+        Ok(_) => say(&format!("cluster      {name} agrees on a call in {took:.1?}")),
+        Err(failure) => say(&format!("cluster      {name} does not answer: {failure}")),
     }
-    println!("mount        {}", directory(&cli.mountpoint));
-    println!("kernel       {}", kernel(&uname().release().to_string_lossy()));
+    say(&format!("mount        {}", directory(&cli.mountpoint)));
+    say(&format!("kernel       {}", kernel(&uname().release().to_string_lossy())));
     if let Some(warning) = request_timeout::warning() {
-        println!("warning      {warning}");
+        say(&format!("warning      {warning}"));
     }
     // Otherwise the session expires.
     let _closed = client.close_blocking();
     Ok(answer.is_ok())
+}
+
+/// If a reader such as head(1) has left, the session is still closed, and the exit status is true.
+fn say(line: &str) {
+    let _printed = writeln!(io::stdout(), "{line}");
 }
 
 fn replicas(cluster: &ClusterFile, readiness: &Readiness) -> String {

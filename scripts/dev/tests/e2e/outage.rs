@@ -67,23 +67,25 @@ fn requests_end_while_two_replicas_are_dead() {
 fn a_check_tells_why_a_mount_is_stuck() {
     with_cluster(4, |lab| {
         let mount = lab.mount("mnt", MountMode::Relatime)?;
-        let check = || -> Result<(Option<i32>, String)> {
+        let check = |out: Stdio| -> Result<(Option<i32>, String)> {
             let keys = lab.cluster.dir().join("client-dev");
             let mut check = Command::new(find("bftfs-mount")?);
             check.arg("--check").arg("--cluster").arg(lab.cluster.cluster_file());
-            check.arg("--cert").arg(keys.join("client.crt"));
+            check.arg("--cert").arg(keys.join("client.crt")).stdout(out);
             let output =
                 check.arg("--key").arg(keys.join("client.key")).arg(mount.point()).output()?;
             Ok((output.status.code(), String::from_utf8(output.stdout)?))
         };
-        let (status, said) = check()?;
+        let (_, unread) = std::io::pipe()?;
+        ensure!(check(unread.into())?.0 == Some(0), "it fails when its reader has left");
+        let (status, said) = check(Stdio::piped())?;
         ensure!(status == Some(0) && said.matches(": answers").count() == 4, "{status:?}: {said}");
         ensure!(said.contains("agrees on a call") && said.contains("mnt answers in"), "{said}");
         let two = two_backups(lab)?;
         for id in two {
             lab.cluster.kill(id)?;
         }
-        let (status, said) = check()?;
+        let (status, said) = check(Stdio::piped())?;
         ensure!(status == Some(32), "{status:?}: {said}");
         ensure!(
             said.matches(": answers").count() == 2 && said.contains("does not answer"),
