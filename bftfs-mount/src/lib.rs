@@ -15,7 +15,7 @@
 //! The other modules are the command: [`cli`], [`options`] and [`helper`] read its arguments,
 //! [`run`] puts the parts together, [`mountpoint`] mounts and unmounts, [`serve`] waits for the
 //! end, [`daemon`] runs it in the background, [`stats`] counts, [`ops`] reports to operators, and
-//! [`check`] finds out why a mount does not work.
+//! [`check`] finds out why a mount does not work. The [`sentinel`] frees a mount that was killed.
 //!
 //! Changes that the replicas do not have yet are the `backlog`. After an unmount, `ending` sends
 //! it, and `rescue` saves what is lost. After a signal, `stopping` has it copied in advance. The
@@ -40,6 +40,7 @@ pub mod options;
 mod request_timeout;
 mod rescue;
 pub mod run;
+pub mod sentinel;
 pub mod serve;
 pub mod session;
 pub mod stats;

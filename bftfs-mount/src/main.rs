@@ -8,10 +8,13 @@ use bftfs_mount::cli::Cli;
 use bftfs_mount::helper::Task;
 use bftfs_mount::sync::{self, SyncCli};
 use bftfs_mount::umount::{self, UmountCli};
-use bftfs_mount::{check, daemon, helper, mountpoint, run};
+use bftfs_mount::{check, daemon, helper, mountpoint, run, sentinel};
 use clap::Parser;
 
 fn main() -> ExitCode {
+    if let Some(status) = sentinel::take_over() {
+        return status;
+    }
     let program = PathBuf::from(std::env::args_os().next().unwrap_or_default());
     let status = match program.file_name().and_then(|name| name.to_str()) {
         Some(umount::NAME | umount::FUSE_NAME) => UmountCli::try_parse().map(UmountCli::run),

@@ -19,7 +19,7 @@ mod drain;
 mod gate;
 mod interrupt;
 mod mode;
-mod signals;
+pub(crate) mod signals;
 mod watch;
 
 use std::fmt;

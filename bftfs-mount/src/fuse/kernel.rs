@@ -9,17 +9,24 @@ use tracing::warn;
 
 use super::last_pages::LastPages;
 use crate::mount_table::{self, Entry};
+use crate::sentinel::Sentinel;
 
 /// The kernel, once the file system is mounted. Clones share everything.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Kernel {
     mount: Arc<OnceLock<(PathBuf, Notifier)>>,
+    sentinel: Arc<OnceLock<Sentinel>>,
     pub(crate) last_pages: LastPages,
 }
 
 impl Kernel {
     /// The file system is mounted on `point`.
     pub(crate) fn mounted(&self, point: &Path, notifier: Notifier) {
+        if let Some(sentinel) =
+            mount_table::find(point).ok().and_then(|it| Sentinel::of(&it.device))
+        {
+            let _first = self.sentinel.set(sentinel);
+        }
         let _first = self.mount.set((point.to_owned(), notifier));
     }
 
@@ -29,6 +36,9 @@ impl Kernel {
     pub(crate) fn write_back(&self, ino: INodeNo, next: impl FnOnce() + Send + 'static) {
         let kernel = self.clone();
         let written = thread::Builder::new().name("write-back".to_owned()).spawn(move || {
+            if let Some(sentinel) = kernel.sentinel.get() {
+                sentinel.post();
+            }
             if let Some((_, notifier)) = kernel.mount.get()
                 && let Err(error) = notifier.inval_inode(ino, 0, 0)
             {

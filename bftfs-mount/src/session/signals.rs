@@ -7,7 +7,7 @@ const KILL: u64 = 1 << 8;
 
 /// Whether a thread was killed, or is exiting: it closes its files and waits for that. False if it
 /// cannot be seen.
-pub(super) fn is_ending(thread: u32) -> bool {
+pub(crate) fn is_ending(thread: u32) -> bool {
     let read = |file| fs::read_to_string(format!("/proc/{thread}/{file}")).unwrap_or_default();
     is_killed(&read("status")) || is_exiting(&read("stat"))
 }

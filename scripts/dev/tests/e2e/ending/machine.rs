@@ -3,7 +3,7 @@
 use std::fs;
 use std::os::unix::net::UnixDatagram;
 
-use anyhow::ensure;
+use anyhow::{bail, ensure};
 use bftfs_dev::wait_until;
 
 use super::{LOST, PATIENCE, ends_with, first_line, with_alice};
@@ -102,5 +102,29 @@ fn df_leaves_out_a_remote_source_and_a_timeout_of_the_kernel_is_named() {
         let log = ends_with(2, mount)?;
         ensure!(log.matches("fs.fuse.max_request_timeout").count() == 2, "{log}");
         Ok(())
+    });
+}
+
+#[test]
+fn a_mount_that_is_killed_during_a_write_back_ends_and_frees_its_callers() {
+    with_alice(|alice| {
+        let mut mount = alice.serve("-o cache=none --timeout 1h")?;
+        alice.with_mapping("direct", || {
+            let mut chmod = alice.start(
+                r#"perl -e 'open my $f, "<", "/mnt/m/direct/f" or die; warn "open";
+                    sleep 1 until -e "/mnt/cut"; exit(chmod(0600, $f) ? 0 : 7)'"#,
+            )?;
+            first_line(chmod.stderr.as_mut().expect("it is piped"))?;
+            alice.cut(true)?;
+            alice.run("touch /mnt/cut")?;
+            let waits = "cat /proc/$(cat /mnt/pid)/task/*/stat | grep '(write-back) D'";
+            ensure!(wait_until(PATIENCE, || alice.run(waits).is_ok()), "nothing is written back");
+            alice.run("kill -KILL $(cat /mnt/pid)")?;
+            if !wait_until(PATIENCE, || matches!(mount.try_wait(), Ok(Some(_)))) {
+                alice.run("umount -cifl /mnt/m")?;
+                bail!("the killed mount does not end");
+            }
+            ends_with(7, chmod).map(drop)
+        })
     });
 }
