@@ -20,7 +20,7 @@ pub(crate) fn installed(name: &str, version: &str) -> Result<PathBuf> {
         return Ok(program);
     }
     eprintln!("installing {name} {version} from crates.io into {}", tools.display());
-    let build = tools.join("build");
+    let build = tools.join(format!("build-{}", std::process::id()));
     let status = Command::new("cargo")
         .args(["install", "--quiet", "--locked", "--force", "--version", version, name])
         .arg("--root")
