@@ -31,7 +31,8 @@ fn a_replica_with_its_next_key_agrees_that_the_former_one_was_right() {
     });
     assert_eq!(net.call(admin, set(3, 3, Some(13))), Ok(Response::Done));
     net.run(SECOND);
-    let tag = net.last_request(admin).tag();
+    let request = net.last_request(admin);
+    let tag = request.tag();
     let answer = |net: &Net| {
         net.last(|packet| match (packet.from, &packet.message) {
             (Machine(3), Message::Reply(reply)) if reply.tag == tag => reply.answer.clone(),
@@ -42,7 +43,12 @@ fn a_replica_with_its_next_key_agrees_that_the_former_one_was_right() {
     net.sent.clear();
     net.restart(3, key(13));
     net.run(3 * SECOND);
-    assert_eq!(answer(net), Some(first));
+    assert_eq!(answer(net), None, "it cannot know which leases its former key still gives");
+    net.rule(|_| Fate::Pass);
+    assert!(net.until(10 * SECOND, |net| net.hosts[3].replica.is_voting()));
+    net.say(Mount(admin), Machine(3), Message::Request(request));
+    net.run(3 * SECOND);
+    assert_eq!((answer(net), net.hosts[3].transfers), (Some(first), 0));
 }
 
 #[test]
