@@ -91,8 +91,6 @@ pub(super) struct State<S> {
     tree: Tree,
     executed: Seq,
     time: Wall,
-    /// [`Tree::loaded_bytes`] when the tree was last unloaded.
-    unloaded_bytes: u64,
     /// The session timeout, in nanoseconds.
     patience: u64,
     /// The nudges of the operations executed since [`Self::begin`].
@@ -184,7 +182,6 @@ impl<S: Service> State<S> {
             tree,
             executed: root.seq,
             time: root.time,
-            unloaded_bytes: 0,
             patience,
             nudges: Vec::new(),
             new_keys: Vec::new(),
@@ -219,7 +216,6 @@ impl<S: Service> State<S> {
         assert!(root.seq > self.executed, "state transfer only goes forward");
         self.sessions = sessions;
         self.tree = tree;
-        self.unloaded_bytes = 0;
         self.executed = root.seq;
         self.time = root.time;
     }

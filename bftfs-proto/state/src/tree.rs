@@ -89,6 +89,8 @@ pub struct Tree {
     resident: fn(&[u8]) -> bool,
     /// Set if pages are loaded on demand.
     pager: Option<Arc<Pager>>,
+    /// [`Self::loaded_bytes`] when [`Self::unload_above`] last unloaded.
+    unloaded_at: u64,
     missed: RefCell<Vec<Digest>>,
     notes: Notes,
 }
@@ -117,6 +119,7 @@ impl Tree {
             source,
             resident: |_| false,
             pager: None,
+            unloaded_at: 0,
             missed: RefCell::default(),
             notes: Notes::default(),
         }

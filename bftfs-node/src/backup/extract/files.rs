@@ -1,6 +1,6 @@
 //! Reading the files of a backup or of one of its snapshots, and verifying each block on the way.
 
-use std::cell::{Cell, RefCell};
+use std::cell::RefCell;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -62,8 +62,6 @@ pub(in crate::backup) struct Files {
     /// The snapshot that is read instead of the files of the backup's time.
     pub(super) snapshot: Option<SnapshotInfo>,
     tree: RefCell<Tree>,
-    /// [`Tree::loaded_bytes`] when it was last unloaded.
-    unloaded_at: Cell<u64>,
     blocks: Arc<Blocks>,
 }
 
@@ -75,7 +73,7 @@ impl Files {
         let tree = open_checked(root, blocks.clone())
             .map_err(|broken| blocks.damage().unwrap_or(broken))?;
         known_level(&tree)?;
-        Ok(Self { backup, snapshot: None, tree: tree.into(), unloaded_at: Cell::new(0), blocks })
+        Ok(Self { backup, snapshot: None, tree: tree.into(), blocks })
     }
 
     /// The oldest first.
@@ -99,10 +97,7 @@ impl Files {
 
     fn ask(&self, read: &Operation) -> anyhow::Result<Response> {
         let mut tree = self.tree.borrow_mut();
-        if tree.loaded_bytes() - self.unloaded_at.get() > LOADED_BYTES_MAX {
-            tree.unload();
-            self.unloaded_at.set(tree.loaded_bytes());
-        }
+        tree.unload_above(LOADED_BYTES_MAX);
         let outcome = inspect(&tree, self.snapshot.as_ref().map(|it| it.number), read);
         let damage = self.blocks.damage();
         outcome.map_err(|errno| damage.unwrap_or_else(|| errno.into()))

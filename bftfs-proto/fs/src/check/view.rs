@@ -2,7 +2,7 @@
 
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
-use core::cell::{Cell, Ref, RefCell};
+use core::cell::{Ref, RefCell};
 
 use bftfs_state::{Tree, TreeEntry};
 use serde::de::DeserializeOwned;
@@ -53,8 +53,6 @@ pub(super) enum Note {
 /// A tree in which malformed records are absent, and notes about it.
 pub(super) struct View<'a> {
     tree: RefCell<Tree>,
-    /// [`Tree::loaded_bytes`] when it was last unloaded.
-    unloaded_at: Cell<u64>,
     tally: RefCell<&'a mut dyn CheckNotes>,
 }
 
@@ -67,16 +65,11 @@ impl<'a> View<'a> {
         let mut tree = tree.clone();
         // Otherwise the original would keep what is loaded.
         tree.unload();
-        Self { unloaded_at: tree.loaded_bytes().into(), tree: tree.into(), tally: tally.into() }
+        Self { tree: tree.into(), tally: tally.into() }
     }
 
     fn tree(&self) -> Ref<'_, Tree> {
-        let mut tree = self.tree.borrow_mut();
-        if tree.loaded_bytes() - self.unloaded_at.get() > LOADED_BYTES_MAX {
-            tree.unload();
-            self.unloaded_at.set(tree.loaded_bytes());
-        }
-        drop(tree);
+        self.tree.borrow_mut().unload_above(LOADED_BYTES_MAX);
         self.tree.borrow()
     }
 

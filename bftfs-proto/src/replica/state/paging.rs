@@ -44,14 +44,8 @@ impl<S: Service> State<S> {
         }
     }
 
-    /// Drops the sealed pages if more than `budget` bytes were loaded since the last time. Returns
-    /// whether it did.
+    /// See [`Tree::unload_above`].
     pub(in crate::replica) fn unload_above(&mut self, budget: u64) -> bool {
-        let is_due = self.tree.loaded_bytes() - self.unloaded_bytes > budget;
-        if is_due {
-            self.unloaded_bytes = self.tree.loaded_bytes();
-            self.tree.unload();
-        }
-        is_due
+        self.tree.unload_above(budget)
     }
 }

@@ -156,6 +156,16 @@ impl Tree {
             unload(&mut self.root);
         }
     }
+
+    /// Unloads if more than `budget` bytes were loaded since this last did. Returns whether it did.
+    pub fn unload_above(&mut self, budget: u64) -> bool {
+        let is_due = self.loaded_bytes() - self.unloaded_at > budget;
+        if is_due {
+            self.unloaded_at = self.loaded_bytes();
+            self.unload();
+        }
+        is_due
+    }
 }
 
 /// Checks all pages, and returns [`Tree::memory`].
