@@ -2,6 +2,8 @@
 //!
 //! They run in the root of a file system. `$SOURCE` is a local directory with the originals.
 //! `$OWN` is a name for the column's files, and `$NEW` another that changes with each round.
+//!
+//! git has `core.checkStat=minimal`, because the inode numbers of sshfs change with each mount.
 
 use super::site::Column;
 use super::tcp::Transfer;

@@ -1,4 +1,6 @@
 //! A new cluster with default mounts, and what phases of work cost it.
+//!
+//! A phase ends with an fsync(2). A later checkpoint counts for the next phase or for none.
 
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};

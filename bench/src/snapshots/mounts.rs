@@ -1,4 +1,6 @@
 //! Programs on the mounts of clusters that differ only in their level and their snapshots.
+//!
+//! tar runs on a new mount each time, while the replicas' caches stay warm.
 
 use std::fs::{self, File};
 use std::io::{self, Write as _};

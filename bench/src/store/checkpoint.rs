@@ -1,4 +1,7 @@
 //! The cost of a checkpoint: latency of concurrent operations, and bytes written to disk.
+//!
+//! A single replica orders a batch for each operation, so more than 127 changed files need
+//! `--replicas 4`.
 
 use std::time::Instant;
 

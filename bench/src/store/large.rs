@@ -1,4 +1,6 @@
 //! Sequential write and read of a large file, compared with the local file system.
+//!
+//! Before each read, the benchmark remounts and, as root, drops the kernel's caches.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};

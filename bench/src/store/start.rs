@@ -1,4 +1,6 @@
 //! Start times of a replica, after a clean stop and after a kill.
+//!
+//! A start lasts until the first reply of the new process.
 
 use std::time::{Duration, Instant};
 

@@ -1,4 +1,6 @@
 //! The time and the memory of state transfers and backups.
+//!
+//! The times of a backup include the filling of a checkpoint, which costs the same at any size.
 
 use std::fs::{self, File};
 use std::process::Stdio;

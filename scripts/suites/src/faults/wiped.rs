@@ -1,4 +1,6 @@
 //! A replica loses its disk and is recovered by its operator.
+//!
+//! A light load goes on meanwhile. Afterwards a write must succeed with another replica stopped.
 
 use std::fs;
 use std::path::Path;
