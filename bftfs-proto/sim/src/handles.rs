@@ -3,6 +3,10 @@
 //! A program is an `async` function of a `Process`, and judges what its calls return. `script` says
 //! which programs run, and `troubles` what happens to their mounts meanwhile. The world polls them
 //! as one future, and carries their calls to real file clients.
+//!
+//! Requests execute after their timeout, notifications are lost, and a mount is disconnected for
+//! longer than a delegation or a session lasts. There is one replica, or four in every eighth seed,
+//! and none fails. The tests in `bftfs-proto/fs/src/policy` cover long outages of replicas.
 
 mod kernel;
 mod locks;

@@ -1,6 +1,8 @@
 //! I46 to I49: snapshots and retained directories, in a run that is shorter than any period.
 //!
 //! The model of a snapshot is a whole copy: the live files of the state in which it was taken.
+//!
+//! `tests/scripted/periods.rs` covers expiry.
 
 use std::collections::{BTreeMap, BTreeSet};
 

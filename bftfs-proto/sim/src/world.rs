@@ -304,6 +304,7 @@ impl<W: Workload> World<W> {
     }
 
     /// I13 (liveness): operations that were pending at the end of the faults are not complete.
+    /// They and changes of members must complete, and all replicas converge, within 60 s.
     fn stuck(&self) -> Violation {
         let replicas: Vec<String> = self.correct().map(|id| self.node(id).describe()).collect();
         let waiting = self.outstanding.len();

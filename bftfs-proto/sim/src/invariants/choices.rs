@@ -2,6 +2,8 @@
 //!
 //! The harmful lie depends on what the others report, so a liar that draws at random hardly ever
 //! tells it. This tries every lie that could matter, whoever is primary.
+//!
+//! It does so only in the first epoch, and with the same lie for all liars.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -3,6 +3,8 @@
 //! The books are kept from the messages alone. A promise counts from when it is sent. It ends with
 //! its lease, or when the replica has *heard* that the client has dropped it: whatever else the
 //! replica has sent may be late.
+//!
+//! I31 does not judge repeated answers that name no batch, nor the order within a batch.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -106,7 +106,9 @@ impl DiariesLoad {
         }
     }
 
-    /// I28: a healthy mount loses nothing, and no call of it fails as if it had.
+    /// I28: a healthy mount loses nothing, and no call of it fails as if it had. A mount is
+    /// healthy unless it was away for more than 10 s, its client was revoked or got a new key, or
+    /// its session ended in a run with shortened sessions.
     fn judge_health(&self, missing: &[u64], state: &Tree) -> Result<(), Violation> {
         let is_healthy = |mount: u64| !self.excused.contains(&mount);
         if let Some(ticket) = missing.iter().find(|ticket| is_healthy(mount_of(**ticket))) {

@@ -36,6 +36,8 @@ impl<W: Workload> World<W> {
         Ok(())
     }
 
+    /// What I14 allows for former keys.
+    ///
     /// One view change for each key without a barrier, once more than f backups have refused a
     /// request of the first primary for its signature (`docs/protocol.md`, what the mechanisms rely
     /// on). Byzantine backups may refuse anything, but a correct one has to be among them.

@@ -1,4 +1,6 @@
 //! I22 (latency): how long a correct client may wait once the faults have ended.
+//!
+//! This bound and that of I13 grow while holders of delegations are slow, away or dead.
 
 use std::collections::BTreeMap;
 

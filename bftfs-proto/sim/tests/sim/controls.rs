@@ -3,6 +3,12 @@
 //!
 //! A row belongs here if at least one seed in 20 finds it. The rarer ones are scenes in
 //! `tests/scripted/faults`. A row names an invariant only if it is there to show that checker.
+//!
+//! Some published faults of other implementations have no switch. An unsigned NEW-VIEW (CCF 2760)
+//! could only repeat a valid one, because backups recompute the choice. An assertion excludes
+//! commits out of order (FISCO-BCOS 5167), and `core::tentative` tests an undo past a checkpoint
+//! (CCF 951). One timer for all requests (libbyz) cannot be told from a slow primary in runs this
+//! short.
 
 use std::fs;
 use std::path::Path;

@@ -1,4 +1,7 @@
 //! A run: rounds of work and faults, each judged when it ends, and then a backup.
+//!
+//! `--old` leaves out level 3, and avoids the faults of 0.2.0: no replica lies, only new programs
+//! have stalled logs, and nobody waits for locks while calls may time out.
 
 use std::collections::BTreeSet;
 use std::fs::File;

@@ -1,6 +1,9 @@
 //! What faults excuse. A mount that was killed, or away for more than 10 s, may lose changes that
 //! were not synced, and its calls may fail meanwhile. Calls may time out while their mount is away
 //! or the cluster has no quorum. The nemesis makes no link so slow that it would excuse anything.
+//!
+//! The calls of such a mount may fail until it is mounted again or has been back for 15 s, and so
+//! may the next fsync of each file. After 60 s away it may also lose its locks.
 
 use rustix::io::Errno;
 

@@ -1,4 +1,8 @@
 //! Garage for `--cold`. Each host of replicas reaches it through a proxy on its own loopback.
+//!
+//! Two replicas use it. It fails for one of them at a time, while no other replica has a fault. One
+//! of them is replaced in the first round and then in every fifth, and the backup is made beside
+//! one. The run fails unless both had cold packs, and some were read.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
