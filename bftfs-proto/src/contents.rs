@@ -1,4 +1,8 @@
 //! Results of operations, which may contain large parts of the state.
+//!
+//! A result is hashed in pieces like the values of the tree, so replicas reuse the digests that the
+//! tree has. If a fast read ends at the end of a block, only the replica that sends the result
+//! reads its whole blocks. Damage on the others is left to their scrubs.
 
 use alloc::vec::Vec;
 

@@ -9,6 +9,9 @@
 //! - `history` has snapshots taken and removed in time.
 //! - `overdue` nudges the holders of delegations that others want, and reclaims what they keep.
 //!   `ordering_time` is its clock.
+//!
+//! An idle cluster orders repeated disk reports while time has to pass or removed files have to be
+//! freed.
 
 mod disk;
 mod freeing;

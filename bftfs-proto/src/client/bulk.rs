@@ -3,6 +3,23 @@
 //! Another copy of an answer cures a replier that trickles, but makes a slow link slower. So while
 //! bulk arrives, a call is retried only if the link is known to be faster than that, or if half of
 //! its timeout has passed.
+//!
+//! While bulk arrives:
+//! - A read is repeated only if another replica is known to be three times as fast, or if its
+//!   replier has been alone on the link for half of the timeout or has answered a later read.
+//! - If w replicas owe large answers, no more are asked until a later answer has arrived. If none
+//!   arrives in time, the link has become slow, and all known rates are forgotten.
+//! - Missing votes are waited for, until a later call has overtaken them.
+//! - The timeout of such a read and of later calls restarts, for 150 s and 17 s for each MiB that
+//!   other replicas have announced.
+//! - A repeated request names no replier. Replicas that have executed it then send only the digest
+//!   of an answer above 16 KiB; those of release 0.2.0 each send all of it.
+//!
+//! Faulty replicas can use this patience. A replier that stops sending holds up a full read-ahead
+//! for about 0.5 s. One that trickles the first large answer of a mount can hold it for about 50
+//! round trips, or up to 6 s if that has less than 128 KiB; two together can for half of the
+//! timeout. One that sends junk can delay the repetition of a lost request by 8 s, or longer while
+//! large answers are awaited.
 
 use crate::message::Tag;
 use crate::types::Mono;

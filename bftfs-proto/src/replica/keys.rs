@@ -1,5 +1,16 @@
 //! The signatures of clients, and what becomes of their requests when they get other keys
 //! (`docs/protocol.md`, new key).
+//!
+//! A replica stops waiting for requests that the new key does not verify: they would depose a
+//! correct primary.
+//!
+//! A client has no barrier at level 1. Nor does the first key in the record of a client that is no
+//! administrator make one, since it may be the key of the cluster file. Without a barrier:
+//! - A faulty primary can have requests of the former key executed, and open a session for whoever
+//!   had that key, who can send nothing new.
+//! - A backup takes a former key's signature only for a proposal that arrived before it decided the
+//!   new key. If the proposal is later at more than f backups, and only the primary has the
+//!   request, the view changes once. A correct client that is busy can cause that.
 
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;

@@ -4,6 +4,10 @@
 //! A change ends an epoch. Nothing is ordered past the checkpoint with which it takes effect before
 //! that checkpoint is stable. Then a view begins among the new members. Their votes cannot meet any
 //! of the old ones: these concern earlier batches, in earlier views.
+//!
+//! A client must learn of a new epoch from a replica before it counts that replica again. So the
+//! proofs are sent first, without waiting for the journal. The links ask for them on each new
+//! connection, send them on both streams, and close rather than drop them.
 
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;

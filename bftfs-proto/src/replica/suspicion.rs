@@ -3,6 +3,10 @@
 //!
 //! A suspicion is only reported, in STATUS messages. The view changes when w replicas suspect the
 //! primary. So no single replica can cause a view change, or leave a view in which all others work.
+//!
+//! No delay counts while this replica is catching up. A request stays due until a decided batch
+//! contains it, even if an undecided one has ended its session. One that was refused and is sent
+//! again waits again, at the primary as at the backups.
 
 use alloc::collections::{BTreeMap, BTreeSet};
 

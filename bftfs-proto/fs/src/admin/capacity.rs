@@ -1,6 +1,6 @@
 //! Capacity of the file system: bytes of contents, inodes, and memory of the replicas.
 //!
-//! Every replica keeps all keys of the state in memory, with short values. Their size is a function
+//! The memory is what all keys and short values would take if they were loaded. It is a function
 //! of the state (`Tree::memory`), so all replicas enforce a bound on it alike: once it is reached,
 //! they refuse every operation that would add to it.
 //!

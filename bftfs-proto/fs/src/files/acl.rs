@@ -3,6 +3,8 @@
 //! ACLs are stored as the extended attributes in which Linux shows them. The permission bits of a
 //! file always agree with its access ACL about owner, mask and others: changing either changes the
 //! other. An ACL that permission bits can express is not stored.
+//!
+//! Hidden bits of the mode say whether an inode has an ACL, so other files pay nothing.
 
 use alloc::vec::Vec;
 

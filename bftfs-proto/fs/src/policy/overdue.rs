@@ -3,6 +3,9 @@
 //! A mount may have crashed, be cut off, or still be sending. Each replica waits by its own clock
 //! (`ordering_time.rs`) and then reports that; a quorum of reports ends a delegation
 //! (`delegation.rs`). Nudges can be lost, and an asker may give up, so it repeats them meanwhile.
+//!
+//! A sign of life is a lease or a request. After an outage the wait for one begins again, because
+//! the holder may have to reconnect. A report cannot be withdrawn, so it names its grant.
 
 use alloc::collections::BTreeMap;
 

@@ -1,4 +1,7 @@
 //! Why a connection was closed or not established.
+//!
+//! A refusal counts only from the key of a replica. A restarted replica tells no client that it is
+//! revoked until it has executed what it had voted for.
 
 use quinn::{ConnectionError, TransportErrorCode};
 

@@ -1,4 +1,7 @@
 //! Dials replicas: one task per replica, which never gives up.
+//!
+//! A restarted peer is noticed by its stateless resets, or else by its silence. No test covers the
+//! resets alone.
 
 use std::net::SocketAddr;
 use std::sync::Arc;

@@ -1,4 +1,7 @@
 //! The service's tree, if its pages are loaded on demand.
+//!
+//! The memory that all keys would take decides ENOSPC, so from level 3 on each checkpoint records
+//! it in the session table. Without that record, a start or a state transfer reads all pages once.
 
 use alloc::sync::Arc;
 

@@ -1,4 +1,8 @@
 //! Long values in memory. Until the tree is sealed, one may be a slice of a larger buffer.
+//!
+//! The blocks of a large write are slices of the frame that brought its request. A slice keeps its
+//! whole frame in memory, so none outlives the writing of the next checkpoint: answers and the
+//! cache get copies. A mount's own tree has no checkpoints, and copies all blocks.
 
 use alloc::sync::Arc;
 

@@ -2,6 +2,9 @@
 //!
 //! Such a home is made again when a file is made in it. Any numbers from before level 3 can be a
 //! home if no other has them: none is retained, and new files get those of a later range.
+//!
+//! Making it again empties all caches once. A home from which a directory was moved out is
+//! recognised by the numbers around it, which can fail.
 
 use bftfs_proto::types::Object;
 
