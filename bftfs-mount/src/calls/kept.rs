@@ -4,6 +4,8 @@
 //! write, and its pages cannot be dropped safely. So a mount without a cache keeps the attributes
 //! too, and the contents of small files. A mount with a cache has both there, and never stale.
 //!
+//! A kept name sends no lookup, so it starts no prefetch of the files beside it.
+//!
 //! Without the option there are no records, and every lifetime is zero.
 
 mod absent;

@@ -1,5 +1,5 @@
-//! What calls cost: requests of the kernel and operations of the cluster. The tables in
-//! `docs/mount.md` and `bftfs_mount::calls` follow from this one.
+//! What calls cost: requests of the kernel and operations of the cluster. The table in
+//! `bftfs_mount::calls` follows from this one.
 
 use std::fs::{self, File, OpenOptions};
 use std::os::unix::fs::{FileExt, PermissionsExt};
