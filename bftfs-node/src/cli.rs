@@ -122,7 +122,7 @@ enum Command {
         /// Check these proofs instead, which may come from others
         files: Vec<PathBuf>,
     },
-    /// Manage the clients of a running cluster and its capacity
+    /// Manage a running cluster: clients, replicas, capacity, snapshots and retention
     Admin(Admin),
     /// Give one replica after the other a clean host and a new key, while the cluster runs: what a
     /// break-in left there ends with the round. Stops with exit code 1 if not all replicas are well

@@ -243,8 +243,8 @@ fn rule(needed: u32) -> String {
     match needed {
         1 => "one administrator changes replicas and administrators".to_owned(),
         _ => format!(
-            "{needed} administrators have to ask for a change of replicas or of them, and to raise \
-             the level"
+            "{needed} administrators have to ask for a change of replicas, administrators, \
+             schedules or periods, to remove a snapshot, and to raise the level"
         ),
     }
 }
