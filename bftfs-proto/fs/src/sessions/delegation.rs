@@ -56,6 +56,7 @@ pub const RETURN_NANOS_MAX: u64 = 150_000_000_000;
 /// primary that passes over a request is replaced in half of it.
 pub(crate) const EXCUSED_NANOS_MAX: u64 = 2 * VIEW_TIMEOUT_NANOS_MAX;
 /// The longest time that others wait for a delegation while the replicas work, in nanoseconds.
+/// Waits for cold blocks prolong it.
 pub const WANTED_NANOS_MAX: u64 = RETURN_NANOS_MAX + EXCUSED_NANOS_MAX;
 
 /// A delegation. Its key has the last number of the first range.
