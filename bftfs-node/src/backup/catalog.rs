@@ -23,13 +23,11 @@ use crate::disk::Disk;
 use crate::scratch::Scratch;
 
 /// The key of the [`Head`]. Its number changes with the encoding.
-const HEAD: &[u8] = b"head 2";
+const HEAD: &[u8] = b"head 3";
 /// With fewer blocks, making a catalog anew is faster than opening it.
 const SAVED_BLOCKS_MIN: u64 = 1024;
 /// Directories of backups for which a replica has catalogs.
 const CATALOGS_MAX: usize = 4;
-/// Entries of known lists that each backup reads again: those of 4 GiB of contents.
-const REREAD_ENTRIES: usize = 1 << 17;
 
 /// The catalog has to be made anew.
 #[derive(Debug, thiserror::Error)]
@@ -56,8 +54,6 @@ struct Head {
     packs: BTreeMap<usize, Pack>,
     /// The number for the next pack. None is used twice.
     next: usize,
-    /// The pack with which [`Catalog::reread_lists`] goes on.
-    reread_from: usize,
 }
 
 #[derive(Default, Serialize, Deserialize)]
@@ -122,7 +118,7 @@ impl Catalog {
         Self { disk: disk.clone(), records, head: Head::default() }.follow_packs()
     }
 
-    /// Reads the lists of packs that are new or have changed, and a few others.
+    /// Checks the lists of all packs, and takes in those that are new or have changed.
     pub(super) fn open(disk: &Disk, home: &Path) -> anyhow::Result<Self> {
         let mut records = Scratch::at(home)?;
         let Some(Record::Head(Some(head))) = records.get(HEAD)? else {
@@ -133,30 +129,13 @@ impl Catalog {
         Self { disk: disk.clone(), records, head }.follow_packs()
     }
 
-    /// A failing disk changes no stamp, and no block of a pack can be restored without its list.
-    fn reread_lists(&mut self) {
-        let Head { packs, reread_from, .. } = &mut self.head;
-        let (earlier, later): (Vec<_>, Vec<_>) =
-            packs.iter_mut().partition(|(number, _)| **number < *reread_from);
-        let mut entries = 0;
-        for (&number, pack) in later.into_iter().chain(earlier) {
-            if entries >= REREAD_ENTRIES {
-                *reread_from = number;
-                break;
-            }
-            match read_list(&self.disk, &pack.name, number) {
-                Ok(list) => entries += list.len(),
-                Err(_) => pack.stamp = None,
-            }
-        }
-    }
-
     fn follow_packs(mut self) -> anyhow::Result<Self> {
-        self.reread_lists();
         let stamped = |name: String| stamp(&self.disk, &name).map(|stamp| (name, stamp));
         let mut new: BTreeMap<_, _> = pack_names(&self.disk)?.filter_map(stamped).collect();
-        for pack in self.head.packs.values_mut() {
-            let is_same = new.get(&pack.name) == pack.stamp.as_ref();
+        for (&number, pack) in &mut self.head.packs {
+            // A failing disk changes no stamp, and no block can be restored without its list.
+            let is_same = new.get(&pack.name) == pack.stamp.as_ref()
+                && read_list(&self.disk, &pack.name, number).is_ok();
             pack.stamp = if is_same { new.remove(&pack.name) } else { None };
         }
         for (name, stamp) in new {
@@ -299,14 +278,19 @@ mod tests {
     use crate::backup::packs::PackWriter;
 
     #[test]
-    fn a_list_that_decays_without_a_new_stamp_is_noticed() {
+    fn a_list_that_decays_without_a_new_stamp_is_noticed_behind_many_others() {
         let dir = crate::disk::record::memory();
         let (disk, digest) = (Disk::new(dir.path(), Durability::Sync), value_digest(b"a"));
-        PackWriter::new(&disk, 1).add(&digest, b"a").unwrap();
         let mut catalog = Catalog::create(&disk, None).unwrap();
-        catalog.add((digest, 1), false, || unreachable!()).unwrap();
+        // As many entries as 8 GiB of contents have.
+        let (mut many, other) = (PackWriter::new(&disk, u64::MAX), value_digest(b"b"));
+        (0..1 << 18).for_each(|_| many.add(&other, b"b").unwrap());
+        let name = &many.names[0];
+        catalog.add_pack(name.clone(), stamp(&disk, name).unwrap(), &[]).unwrap();
+        PackWriter::new(&disk, 1).add(&digest, b"a").unwrap();
         let mut catalog = catalog.follow_packs().unwrap();
-        let pack = catalog.head.packs.get_mut(&0).unwrap();
+        catalog.add((digest, 1), false, || unreachable!()).unwrap();
+        let pack = catalog.head.packs.get_mut(&1).unwrap();
         let mut bytes = fs::read(disk.path(&pack.name)).unwrap();
         bytes[10] ^= 1;
         fs::write(disk.path(&pack.name), bytes).unwrap();
