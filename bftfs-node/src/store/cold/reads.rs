@@ -1,11 +1,15 @@
 //! Reading cold blocks. Threads of their own get the window around a block, and those after it if
 //! reads are sequential. The agreement's thread never waits for them (C6).
+//!
+//! The blocks that a batch waits for go before all others, and stay until it is executed.
 
 use std::collections::{HashMap, HashSet, VecDeque};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 use std::{io, mem, thread};
 
+use bftfs_proto::engine::Input;
+use bftfs_proto::message::Message;
 use bftfs_state::{Block, Digest};
 use bytes::Bytes;
 use parking_lot::{Condvar, Mutex};
@@ -23,8 +27,9 @@ pub(in crate::store) const READERS: usize = 16;
 const AHEAD: u64 = 6;
 /// The least number of windows that are cached.
 const WINDOWS_MIN: usize = 16;
-/// Maximum number of windows that wait for a reader.
+/// Maximum number of windows that wait for a reader, and that with those of batches.
 const QUEUED_MAX: usize = 256;
+const QUEUED_WITH_BATCHES_MAX: usize = 2 * QUEUED_MAX;
 /// Number of requested blocks that are kept, and that while a batch waits for more.
 const KEPT: usize = 512;
 const KEPT_MAX: usize = 1 << 15;
@@ -56,6 +61,12 @@ struct ColdWindows {
     /// Requested blocks that have come. A batch may need more windows than are cached.
     kept: HashMap<Digest, Bytes>,
     kept_order: VecDeque<Digest>,
+    /// The blocks that were missed during the agreement's present input.
+    missed: Vec<(WindowKey, BlockPlace)>,
+    /// Those that the waiting batch has missed.
+    of_batch: HashSet<Digest>,
+    /// Those of them that would have been dropped.
+    spared: Vec<Digest>,
     closing: bool,
 }
 
@@ -74,9 +85,55 @@ impl ColdWindows {
         }
     }
 
+    fn keep(&mut self, digest: Digest, bytes: Bytes) {
+        if self.kept.insert(digest, bytes).is_none() {
+            self.kept_order.push_back(digest);
+        }
+    }
+
+    /// Drops the oldest blocks, but none of the batch.
     fn keep_only(&mut self, blocks: usize) {
-        for digest in self.kept_order.drain(..self.kept_order.len().saturating_sub(blocks)) {
+        while self.kept.len() > blocks
+            && let Some(digest) = self.kept_order.pop_front()
+        {
+            if self.of_batch.contains(&digest) {
+                self.spared.push(digest);
+            } else {
+                self.kept.remove(&digest);
+            }
+        }
+    }
+
+    fn release(&mut self) {
+        self.of_batch.clear();
+        for digest in self.spared.drain(..) {
             self.kept.remove(&digest);
+        }
+        self.keep_only(KEPT);
+    }
+
+    fn end(&mut self, digest: Digest) {
+        if self.of_batch.contains(&digest) {
+            self.ended.push_front(digest);
+        } else {
+            self.ended.push_back(digest);
+        }
+    }
+
+    /// Has a block of the batch read next. Without room it is refused, and so requested again.
+    fn hurry(&mut self, key: WindowKey, block: BlockPlace) {
+        if self.of_batch.len() < KEPT_MAX {
+            self.of_batch.insert(block.digest);
+        }
+        if self.queued.len() < QUEUED_WITH_BATCHES_MAX || self.all.contains_key(&key) {
+            let window = self.window(key);
+            if window.bytes.get().is_none() && !window.requested.contains(&block) {
+                window.requested.push(block);
+            }
+        }
+        if let Some(at) = self.queued.iter().position(|queued| *queued == key) {
+            self.queued.remove(at);
+            self.queued.push_front(key);
         }
     }
 
@@ -110,10 +167,9 @@ impl ColdReads {
     /// Takes a block as if it had come from the bucket. False if a batch needs too many.
     pub(in crate::store) fn keep(&self, block: &Block) -> bool {
         let mut windows = self.windows.lock();
-        let has_room = windows.kept_order.len() < KEPT_MAX;
+        let has_room = windows.kept.len() < KEPT_MAX;
         if has_room {
-            windows.kept.insert(block.digest, Bytes::copy_from_slice(&block.bytes));
-            windows.kept_order.push_back(block.digest);
+            windows.keep(block.digest, Bytes::copy_from_slice(&block.bytes));
         }
         has_room
     }
@@ -165,6 +221,7 @@ impl Shared {
         let waits = if_cold == IfCold::Wait;
         let window = (has_room || waits).then(|| cold.reads.start(&mut windows, key));
         let Some(window) = window.filter(|window| waits || window.get().is_some()) else {
+            windows.missed.extend((!is_damaged).then_some((key, *block)));
             if !is_damaged && windows.coming.insert(digest) {
                 match windows.all.get_mut(&key) {
                     Some(window) => window.requested.push(*block),
@@ -175,8 +232,14 @@ impl Shared {
         };
         drop(windows);
         let read = cold.cut(key, window.wait(), block);
-        match read {
-            Ok(_) => self.index().damaged.mend(&digest),
+        match &read {
+            Ok(bytes) => {
+                self.index().damaged.mend(&digest);
+                let mut windows = cold.reads.windows.lock();
+                if windows.of_batch.contains(&digest) {
+                    windows.keep(digest, bytes.clone());
+                }
+            }
             Err(_) => cold.reads.windows.lock().forget(key),
         }
         read
@@ -236,11 +299,10 @@ fn finish(shared: &Shared, key: WindowKey, result: &Result<Bytes, BucketError>) 
         }
     }
     let windows = &mut *reads.windows.lock();
-    windows.kept_order.extend(arrived.iter().map(|(digest, _)| *digest));
-    windows.kept.extend(arrived);
+    arrived.into_iter().for_each(|(digest, bytes)| windows.keep(digest, bytes));
     windows.keep_only(KEPT_MAX);
-    windows.ended.extend(requested.iter().map(|block| block.digest));
-    windows.ended.extend(windows.refused.drain(..));
+    requested.iter().for_each(|block| windows.end(block.digest));
+    mem::take(&mut windows.refused).into_iter().for_each(|digest| windows.end(digest));
     Ok(())
 }
 
@@ -264,8 +326,49 @@ impl StoreBlocks {
         Some(digest)
     }
 
+    /// Whether an input concerns only fast reads, and so cannot make a waiting batch run again.
+    pub(crate) fn is_for_reads(&self, input: &Input) -> bool {
+        match (input, &self.0.cold) {
+            (Input::Arrived(digest), Some(cold)) => {
+                !cold.reads.windows.lock().of_batch.contains(digest)
+            }
+            (Input::Message(_, message), _) => matches!(**message, Message::Read(_)),
+            _ => false,
+        }
+    }
+
+    /// The agreement has handled an input. Says whether a batch waits for what it has missed.
+    pub(crate) fn end_input(&self, has_batch_missed: bool) {
+        let Some(cold) = &self.0.cold else { return };
+        let mut windows = cold.reads.windows.lock();
+        let missed = mem::take(&mut windows.missed);
+        if has_batch_missed && !missed.is_empty() {
+            missed.into_iter().rev().for_each(|(key, block)| windows.hurry(key, block));
+            cold.reads.queued.notify_all();
+        }
+    }
+
     /// No batch needs the blocks that have arrived so far.
     pub(crate) fn release_arrived(&self) {
-        self.0.cold.iter().for_each(|cold| cold.reads.windows.lock().keep_only(KEPT));
+        self.0.cold.iter().for_each(|cold| cold.reads.windows.lock().release());
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn other_blocks_displace_none_of_a_waiting_batch() {
+        let (mut windows, digest) =
+            (ColdWindows::default(), |n: usize| Digest::of(&n.to_le_bytes()));
+        windows.hurry(WindowKey::default(), BlockPlace { digest: digest(0), at: 0, len: 0 });
+        for n in 0..2 * KEPT_MAX {
+            windows.keep(digest(n), Bytes::new());
+            windows.keep_only(KEPT_MAX);
+        }
+        assert!(windows.kept.len() == KEPT_MAX && windows.kept.contains_key(&digest(0)));
+        windows.release();
+        assert!(windows.kept.len() == KEPT && !windows.kept.contains_key(&digest(0)));
     }
 }

@@ -7,13 +7,14 @@ use std::time::Instant;
 
 use bftfs_dev::wait_until;
 use bftfs_proto::contents::PIECE_BYTES;
+use bftfs_proto::engine::Input;
 use bftfs_state::{Source as _, value_digest};
 
 use super::*;
 use crate::bucket::BucketError;
 use crate::disk::lock;
 use crate::disk::record::{self, Change, Disks, Fate};
-use crate::store::cold::{ColdStore, Mover, ObjectCalls};
+use crate::store::cold::{ColdStore, Mover, ObjectCalls, READERS};
 use crate::store::open::Found;
 use crate::store::superblock::SLOTS;
 
@@ -28,6 +29,8 @@ enum Mood {
     Hanging,
     /// One has begun.
     Hung,
+    /// So many more calls may return.
+    Rationed(usize),
 }
 
 /// A server that syncs late.
@@ -36,6 +39,8 @@ struct Folder {
     disk: Disk,
     mood: parking_lot::Mutex<Mood>,
     unsynced: parking_lot::Mutex<Vec<crate::disk::DiskFile>>,
+    /// The objects of all calls that have begun.
+    asked: parking_lot::Mutex<Vec<String>>,
 }
 
 impl fmt::Display for Folder {
@@ -54,10 +59,16 @@ impl Folder {
     }
 
     fn enter(&self, name: &str, bytes: u64) -> Result<String, BucketError> {
+        self.asked.lock().push(name.to_owned());
         if bytes > 1 && self.is(Mood::Hanging) {
             self.set(Mood::Hung);
             assert!(wait_until(PATIENCE, || !self.is(Mood::Hung)), "nothing waits for the bucket");
         }
+        let has_turn = || match &mut *self.mood.lock() {
+            Mood::Rationed(calls) => calls.checked_sub(1).map(|left| *calls = left).is_some(),
+            _ => true,
+        };
+        assert!(wait_until(PATIENCE, has_turn));
         let down = || BucketError::Unavailable("503".into());
         if self.is(Mood::Down) { Err(down()) } else { Ok(name.replace('/', "_")) }
     }
@@ -124,8 +135,8 @@ impl ColdRig {
             .iter()
             .for_each(|it| fs::create_dir_all(it).unwrap());
         let disk = Disk::new(&dir.join("bucket"), Durability::Sync);
-        let bucket =
-            Arc::new(Folder { disk, mood: Mood::Well.into(), unsynced: Vec::new().into() });
+        let (unsynced, asked) = (Vec::new().into(), Vec::new().into());
+        let bucket = Arc::new(Folder { disk, mood: Mood::Well.into(), unsynced, asked });
         let (durability, pack_bytes) = (Durability::Sync, 100_000);
         let options = DataOptions { durability, pack_bytes, cold, ..options() };
         let mut found = Found::read(&path, seal, options, lock(&path).unwrap()).unwrap();
@@ -395,4 +406,38 @@ fn while_the_bucket_is_down_reads_take_no_room_and_pages_are_repaired() {
     blocks.keep_fetched(&block(4));
     assert_eq!(rig.store.get(&block(4).digest).unwrap(), Some(block(4).bytes));
     assert_eq!(rig.store.shared.index().queue.bytes, 0);
+}
+
+#[test]
+fn the_blocks_of_a_batch_overtake_a_flood_of_reads() {
+    let (dir, mut world) = (record::memory(), World::new());
+    let mut rig = ColdRig::open(dir.path());
+    let value = |n: u32| n.to_le_bytes().repeat(PIECE_BYTES / 4);
+    (0..1000_u32).for_each(|n| world.trees[1].insert(&n.to_be_bytes(), value(n)));
+    world.write(&mut rig.store).unwrap();
+    assert_eq!(rig.settle().packs, 333);
+    let (blocks, digest) = (rig.store.blocks(), |n| value_digest(&value(n)));
+    blocks.serve(|fatal| panic!("{fatal:?}"));
+    rig.bucket.set(Mood::Rationed(0));
+    rig.bucket.asked.lock().clear();
+    (0..990).for_each(|n| assert!(blocks.get(&digest(n)).is_none()));
+    blocks.end_input(false);
+    // One is far back in the queue, one was refused, and one is new.
+    let mut batch = HashSet::from([700, 980, 995].map(digest));
+    assert!(batch.iter().all(|it| blocks.get(it).is_none()));
+    blocks.end_input(true);
+    assert_eq!([0, 995].map(|n| blocks.is_for_reads(&Input::Arrived(digest(n)))), [true, false]);
+    rig.bucket.set(Mood::Rationed(READERS));
+    let place = |digest: &Digest| rig.store.shared.entry(digest).unwrap().pack;
+    let is_asked = |it: &Digest| {
+        rig.bucket.asked.lock().iter().any(|name| name.contains(&format!("/{:010}-", place(it))))
+    };
+    assert!(wait_until(PATIENCE, || batch.iter().all(is_asked)));
+    rig.bucket.set(Mood::Well);
+    assert!(wait_until(PATIENCE, || {
+        while let Some(arrived) = blocks.try_arrival() {
+            batch.retain(|it| *it != arrived || blocks.get(it).is_none());
+        }
+        batch.is_empty()
+    }));
 }
