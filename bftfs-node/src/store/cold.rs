@@ -108,18 +108,27 @@ impl ObjectName {
     }
 }
 
-fn names(dir: &Path, extension: &str) -> io::Result<Vec<ObjectName>> {
-    let entries = match fs::read_dir(dir) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
-        entries => entries?,
-    };
-    let parse = |entry: fs::DirEntry| ObjectName::parse(entry.file_name().to_str()?, extension);
-    entries.filter_map(|entry| entry.map(parse).transpose()).collect()
+/// The objects of which a store has lists.
+#[derive(Debug, Default)]
+pub(super) struct ObjectNames {
+    pub(super) listed: Vec<ObjectName>,
+    pub(super) loose: Vec<ObjectName>,
 }
 
-/// The cold packs of a store.
-pub(super) fn listed(store: &Path) -> io::Result<Vec<ObjectName>> {
-    names(&store.join(DIRECTORY), LISTED)
+impl ObjectNames {
+    pub(super) fn read(store: &Path) -> io::Result<Self> {
+        let mut names = Self::default();
+        let entries = match fs::read_dir(store.join(DIRECTORY)) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(names),
+            entries => entries?,
+        };
+        for entry in entries {
+            let Ok(file) = entry?.file_name().into_string() else { continue };
+            names.listed.extend(ObjectName::parse(&file, LISTED));
+            names.loose.extend(ObjectName::parse(&file, LOOSE));
+        }
+        Ok(names)
+    }
 }
 
 /// Tells a store that is not open where the settings of its bucket are.
@@ -186,8 +195,8 @@ impl ColdStore {
         store: &Path,
         seal: &Seal,
         options: &DataOptions,
+        has_objects: bool,
     ) -> io::Result<Option<Arc<Self>>> {
-        let has_objects = !listed(store)?.is_empty();
         if !options.cold && !has_objects {
             return Ok(None);
         }
@@ -231,9 +240,12 @@ impl ColdStore {
     /// Takes over from the last run, which may have ended between a rename and its sync.
     pub(super) fn resume(&self) -> io::Result<()> {
         info!("cold packs are in {}, below {}/", self.bucket, self.tag);
-        self.lists.sync_names()?;
-        self.orders.lock().loose.extend(names(self.lists.dir(), LOOSE)?);
-        Ok(())
+        self.lists.sync_names()
+    }
+
+    /// Has the objects deleted that the last run has left, unless their packs are still local.
+    pub(super) fn inherit(&self, loose: &[ObjectName]) {
+        self.orders.lock().loose.extend(loose);
     }
 
     /// Has an object deleted that no superblock needs (C4).

@@ -11,7 +11,7 @@ use tracing::{info, warn};
 
 use super::append::{Appender, Current, mend_list};
 use super::bookmark::Bookmark;
-use super::cold::{self, ColdStore};
+use super::cold::{self, ColdStore, ObjectNames};
 use super::index::{Index, Obsolete, Pack, PackHome, PackSizes, Tier};
 use super::shared::Shared;
 use super::stamp::IndexStamp;
@@ -28,6 +28,7 @@ pub(super) struct Found {
     lock: Lock,
     newest: Superblock,
     has_both_superblocks: bool,
+    objects: ObjectNames,
     pub(super) cold: Option<Arc<ColdStore>>,
 }
 
@@ -42,11 +43,14 @@ impl Found {
         let disk = Disk::new(dir, options.durability);
         let (newest, other) = Superblock::newest(&disk, &seal)?;
         let has_both_superblocks = other.is_some();
-        Ok(Self { disk, seal, options, lock, newest, has_both_superblocks, cold: None })
+        let objects =
+            ObjectNames::read(dir).map_err(DataError::io("list the cold packs of", dir))?;
+        Ok(Self { disk, seal, options, lock, newest, has_both_superblocks, objects, cold: None })
     }
 
     fn with_bucket(self) -> Result<Self, DataError> {
-        let cold = ColdStore::find(self.disk.dir(), &self.seal, &self.options);
+        let has_objects = !self.objects.listed.is_empty();
+        let cold = ColdStore::find(self.disk.dir(), &self.seal, &self.options, has_objects);
         let cold = cold.map_err(DataError::io("use the cold packs of", self.disk.dir()))?;
         Ok(Self { cold, ..self })
     }
@@ -57,8 +61,7 @@ impl Found {
         index.generation = self.newest.generation;
         index.seq = self.newest.newest.as_ref().map(|checkpoint| checkpoint.seq);
         let full = |home, sizes: PackSizes| Pack { home, sizes, full: true, stored: sizes.len };
-        let dir = self.disk.dir();
-        for name in cold::listed(dir).map_err(DataError::io("list the cold packs of", dir))? {
+        for &name in &self.objects.listed {
             index.cold.insert(name.id, full(PackHome::Cold(name), PackSizes::of(name.len, 0)));
         }
         for &(id, len) in &self.newest.packs {
@@ -139,6 +142,7 @@ impl Found {
         *store.shared.appender() = Appender::new(current, last.saturating_add(1));
         let obsolete = ids.into_iter().filter(|id| !self.newest.mentions(*id));
         store.obsolete = obsolete.map(Obsolete::File).collect();
+        self.cold.iter().for_each(|cold| cold.inherit(&self.objects.loose));
         Ok((store, self.newest.newest))
     }
 }
