@@ -213,7 +213,7 @@ fn create(
     journal::create(&journal, options)?;
     let store = path.join("store");
     if exists(&path.join(UNFINISHED))? && exists(&store)? {
-        fs::remove_dir_all(&store).map_err(DataError::io("remove", &store))?;
+        store::remove_unfinished(&store)?;
     }
     store::create(&store, &seal)?;
     let mut level = first_level(&identity.cluster);
@@ -249,7 +249,7 @@ fn create_filled(
     let (new, dir) = (path.join("store.new"), path.join("store"));
     if exists(&new)? {
         // Left by an interrupted attempt.
-        fs::remove_dir_all(&new).map_err(DataError::io("remove", &new))?;
+        store::remove_unfinished(&new)?;
     }
     store::create(&new, &seal)?;
     if let Some(settings) = cold {
@@ -258,9 +258,10 @@ fn create_filled(
     let options = DataOptions { cold: cold.is_some(), ..options };
     let (mut store, _) = Store::open(&new, seal, options, lock.clone())?;
     store.start()?;
-    let filled = fill(&mut store).and_then(move |level| store.close().map(|()| level));
+    let filled = fill(&mut store).inspect_err(|_| store.finish_upload());
+    let filled = filled.and_then(move |level| store.close().map(|()| level));
     if filled.is_err() {
-        fs::remove_dir_all(&new).map_err(DataError::io("remove", &new))?;
+        store::remove_unfinished(&new)?;
     }
     let level = filled.map_err(DataError::io("fill the store in", path))?;
     // Without this, the next attempt would take the store for one whose `identity` is lost.

@@ -50,6 +50,7 @@ pub use self::blocks::{HeldCheckpoint, Reader, StoreBlocks, StoreContents, Store
 pub use self::cold::ColdReport;
 pub(crate) use self::cold::remember_settings;
 use self::count::Counting;
+pub(crate) use self::import::remove_unfinished;
 use self::index::{Obsolete, Tier};
 pub(crate) use self::pinned::Pinned;
 pub use self::scrub::ScrubReport;

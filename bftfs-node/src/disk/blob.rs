@@ -1,6 +1,8 @@
 //! Small files that are written as a whole and verified when they are read.
 
+use std::fs::File;
 use std::io;
+use std::os::unix::fs::FileExt as _;
 use std::path::Path;
 
 use super::{BASE_FORMAT, DataError, DiskFile, Seal};
@@ -12,6 +14,13 @@ const HEADER: usize = 64;
 pub(crate) struct Blob;
 
 impl Blob {
+    /// The tag that a file claims to have.
+    pub(crate) fn unverified_tag(path: &Path) -> io::Result<[u8; 16]> {
+        let mut tag = [0; 16];
+        File::open(path)?.read_exact_at(&mut tag, 16)?;
+        Ok(tag)
+    }
+
     /// Returns the bytes of a file with this payload.
     pub(crate) fn encode(
         magic: &[u8; 8],

@@ -15,6 +15,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use std::{fmt, fs, io};
 
+use anyhow::Context as _;
 use bftfs_net::Durability;
 use bftfs_proto::contents::PIECE_BYTES;
 use bftfs_state::{is_block, value_digest};
@@ -34,9 +35,12 @@ use super::index::Tier;
 use super::pack::{self, BlockPlace};
 use super::scrub::Scrub;
 use super::shared::Shared;
+use super::superblock::SLOTS;
 use crate::bucket::{Bucket, BucketError, ColdSettings};
-use crate::disk::{DataOptions, Disk, Seal, make_directory};
+use crate::disk::{Blob, DataOptions, Disk, Seal, make_directory};
 
+/// The name of the mover's thread.
+pub(super) const MOVER: &str = "cold";
 const DIRECTORY: &str = "cold";
 /// The file in it with the path that `--cold` named last.
 const SETTINGS: &str = "settings";
@@ -90,6 +94,10 @@ impl ObjectName {
         format!("{:010}-{}-{:016x}.{extension}", self.id, self.len, self.hash)
     }
 
+    fn key(self, tag: &str) -> String {
+        format!("{tag}/{}", self.file("pack"))
+    }
+
     fn parse(file: &str, extension: &str) -> Option<Self> {
         let mut parts = file.split(['-', '.']);
         let (id, len) = (parts.next()?.parse().ok()?, parts.next()?.parse().ok()?);
@@ -140,6 +148,32 @@ pub(crate) fn remember_settings(store: &Path, settings: &Path) -> io::Result<()>
     }
     make_directory(disk.dir()).map_err(io::Error::other)?;
     write_file(&disk, SETTINGS, path.as_os_str().as_bytes())
+}
+
+fn remembered_settings(store: &Path) -> anyhow::Result<ColdSettings> {
+    let path = fs::read(store.join(DIRECTORY).join(SETTINGS))?;
+    ColdSettings::load(&PathBuf::from(OsString::from_vec(path)))
+}
+
+fn tag_name(tag: [u8; 16]) -> String {
+    format!("{:032x}", u128::from_be_bytes(tag))
+}
+
+/// Deletes all objects of a store that no replica has run with. Its secret may be lost.
+pub(super) fn delete_objects(store: &Path) -> anyhow::Result<()> {
+    let ObjectNames { listed, loose } = ObjectNames::read(store)?;
+    if listed.is_empty() && loose.is_empty() {
+        return Ok(());
+    }
+    let tag = tag_name(Blob::unverified_tag(&store.join(SLOTS[0]))?);
+    let delete = || -> anyhow::Result<()> {
+        let bucket = Bucket::open(&remembered_settings(store)?)?;
+        if !listed.is_empty() {
+            bucket.expect_tag(&tag);
+        }
+        Ok(listed.iter().chain(&loose).try_for_each(|name| bucket.delete(&name.key(&tag)))?)
+    };
+    delete().with_context(|| format!("delete those below {tag}/ yourself"))
 }
 
 fn write_file(disk: &Disk, name: &str, bytes: &[u8]) -> io::Result<()> {
@@ -201,8 +235,7 @@ impl ColdStore {
             return Ok(None);
         }
         let open = || -> anyhow::Result<Self> {
-            let path = fs::read(store.join(DIRECTORY).join(SETTINGS))?;
-            let settings = ColdSettings::load(&PathBuf::from(OsString::from_vec(path)))?;
+            let settings = remembered_settings(store)?;
             let bucket = Arc::new(Bucket::open(&settings)?);
             let cold = Self::new(store, seal, options, bucket.clone(), settings.settle);
             if has_objects {
@@ -225,7 +258,7 @@ impl ColdStore {
     ) -> Self {
         Self {
             bucket,
-            tag: format!("{:032x}", u128::from_be_bytes(seal.tag)),
+            tag: tag_name(seal.tag),
             lists: Disk::new(&store.join(DIRECTORY), Durability::Sync),
             settle,
             scrub_bytes_per_second: 0,
@@ -258,9 +291,14 @@ impl ColdStore {
         Ok(())
     }
 
-    pub(super) fn close(&self) {
+    /// Has the mover end after its present step.
+    pub(super) fn stop_mover(&self) {
         self.orders.lock().closing = true;
         self.ordered.notify_all();
+    }
+
+    pub(super) fn close(&self) {
+        self.stop_mover();
         self.scrub.close();
         self.health.close();
         self.bucket.close();
@@ -268,7 +306,7 @@ impl ColdStore {
     }
 
     fn key(&self, name: ObjectName) -> String {
-        format!("{}/{}", self.tag, name.file("pack"))
+        name.key(&self.tag)
     }
 
     pub(super) fn list_path(&self, name: ObjectName) -> PathBuf {

@@ -1,15 +1,34 @@
 //! Filling an empty store from an archive or a backup.
 
+use std::path::Path;
 use std::time::Duration;
-use std::{io, thread};
+use std::{fs, io, thread};
 
 use bftfs_state::Block;
-use tracing::info;
+use tracing::{info, warn};
 
 use super::count::Counting;
-use super::{LoadedCheckpoint, Store};
+use super::{LoadedCheckpoint, Store, cold};
+use crate::disk::DataError;
+
+/// Removes the store of an import that has failed or was interrupted, with its cold packs.
+pub(crate) fn remove_unfinished(store: &Path) -> Result<(), DataError> {
+    if let Err(why) = cold::delete_objects(store) {
+        warn!("the cold packs of the unfinished store stay in their bucket: {why:#}");
+    }
+    fs::remove_dir_all(store).map_err(DataError::io("remove", store))
+}
 
 impl Store {
+    /// Ends the uploads. One that is merely cancelled may arrive after its object was deleted.
+    pub(crate) fn finish_upload(&mut self) {
+        self.shared.cold.iter().for_each(|cold| cold.stop_mover());
+        for mover in self.threads.extract_if(.., |it| it.thread().name() == Some(cold::MOVER)) {
+            // A panic would have aborted the process.
+            drop(mover.join());
+        }
+    }
+
     /// Writes the first checkpoint from `blocks` of another source, in any order.
     ///
     /// # Errors

@@ -202,7 +202,7 @@ impl Store {
             cold.resume().map_err(DataError::io("sync the cold packs of", disk.dir()))?;
             self.start_cold_readers()?;
             self.start_scrub(Tier::Cold)?;
-            self.spawn("cold", cold::tend)?;
+            self.spawn(cold::MOVER, cold::tend)?;
         }
         Ok(())
     }
