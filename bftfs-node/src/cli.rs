@@ -62,6 +62,10 @@ enum Command {
         /// with the same archive
         #[arg(long)]
         import: Option<PathBuf>,
+        /// As for `run`: contents move there during the import, so they need not fit on the local
+        /// disk
+        #[arg(long, value_name = "PATH", requires = "import")]
+        cold: Option<PathBuf>,
     },
     /// Create the data directory of a replica that lost its data. It listens to the other replicas
     /// and votes again once it cannot contradict its earlier votes
@@ -299,12 +303,12 @@ fn abort_on_panic() {
 
 fn execute(command: Command) -> anyhow::Result<ExitCode> {
     match command {
-        Command::Format { which, import } => {
+        Command::Format { which, import, cold } => {
             let (paths, id) = which.split()?;
             match import {
                 None => startup::format(&paths, id, false)?,
                 Some(archive) => {
-                    startup::import(&paths, id, &archive)?;
+                    startup::import_with(&paths, id, &archive, cold.as_deref())?;
                     eprintln!("{} {UNSIGNED}", archive.display());
                 }
             }

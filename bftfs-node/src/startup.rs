@@ -19,6 +19,7 @@ use tokio::sync::mpsc::UnboundedReceiver;
 use tracing::warn;
 
 use crate::archive;
+use crate::bucket::ColdSettings;
 use crate::data::{self, DataOptions, Opened};
 use crate::disk_space::{self, Copies};
 use crate::journal::{Entry, Journal};
@@ -28,7 +29,7 @@ use crate::migrate;
 use crate::origin::Origins;
 use crate::parting;
 use crate::relaunch;
-use crate::storage::Storage;
+use crate::storage::{COLD_NEEDS_LEVEL, Storage};
 use crate::store::{LoadedCheckpoint, Store, StoreBlocks};
 use crate::used_ids;
 use crate::writer::entry;
@@ -265,7 +266,20 @@ pub fn format(paths: &Paths, me: ReplicaId, lost: bool) -> anyhow::Result<()> {
 /// As [`format()`], or if the archive comes from a cluster with the same id, is truncated or
 /// altered, or contains a broken file system. No data directory is created then.
 pub fn import(paths: &Paths, me: ReplicaId, archive: &Path) -> anyhow::Result<()> {
-    let Member { file, owner, options, .. } = Member::load(paths, me)?;
+    import_with(paths, me, archive, None)
+}
+
+/// Like [`import`]. With the path of a bucket's settings, packs go cold meanwhile.
+pub(crate) fn import_with(
+    paths: &Paths,
+    me: ReplicaId,
+    archive: &Path,
+    cold: Option<&Path>,
+) -> anyhow::Result<()> {
+    let member = Member::load(paths, me)?;
+    member.check_cold(cold)?;
+    let options = member.options_for(&paths.data);
+    let Member { file, owner, .. } = member;
     let unusable = || format!("the archive {} cannot be used", archive.display());
     used_ids::check(&paths.data, &owner)?;
     let (reader, head) = archive::Reader::open(archive).with_context(unusable)?;
@@ -305,7 +319,7 @@ pub fn import(paths: &Paths, me: ReplicaId, archive: &Path) -> anyhow::Result<()
             None => known_level(&loaded.service),
         }
     };
-    data::format_with(&paths.data, &owner, &options, &[], Some((&mut fill, None)))
+    data::format_with(&paths.data, &owner, &options, &[], Some((&mut fill, cold)))
         .with_context(unusable)?;
     used_ids::note(&paths.data, &owner);
     Ok(())
@@ -323,6 +337,24 @@ impl Member {
     pub(crate) fn load(paths: &Paths, me: ReplicaId) -> anyhow::Result<Self> {
         let file = ClusterFile::load(&paths.cluster)?;
         Self::new(file, Identity::load(&paths.certificate, &paths.key)?, me)
+    }
+
+    /// Checks the `--cold` of a restore or an import.
+    pub(crate) fn check_cold(&self, cold: Option<&Path>) -> anyhow::Result<()> {
+        cold.map(ColdSettings::load).transpose()?;
+        ensure!(
+            cold.is_none() || Feature::DiskFormat5.holds_at(self.file.level()),
+            COLD_NEEDS_LEVEL
+        );
+        Ok(())
+    }
+
+    /// The options for a data directory that may not exist yet.
+    pub(crate) fn options_for(&self, data: &Path) -> DataOptions {
+        disk_space::fit_to_disk(
+            self.options,
+            data.ancestors().find(|it| it.exists()).unwrap_or(data),
+        )
     }
 
     fn new(mut file: ClusterFile, identity: Identity, me: ReplicaId) -> anyhow::Result<Self> {

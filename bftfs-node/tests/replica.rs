@@ -32,6 +32,8 @@ mod mistakes;
 mod parting;
 #[path = "replica/sessions.rs"]
 mod sessions;
+#[path = "replica/store.rs"]
+mod store;
 #[path = "../../bftfs-mount/tests/mount/timing.rs"]
 mod timing;
 #[path = "replica/tools.rs"]

@@ -17,14 +17,11 @@ use serde::Serialize;
 use super::directory::{Access, Directory};
 use super::packs::Packs;
 use super::summary::{Admitted, Summary, former_keys};
-use crate::bucket::ColdSettings;
 use crate::certified::{Certified, Signers};
 use crate::checked::open_checked;
-use crate::disk_space::fit_to_disk;
 use crate::level::known_level;
 use crate::scratch::Scratch;
 use crate::startup::{Member, Paths};
-use crate::storage::COLD_NEEDS_LEVEL;
 use crate::store::{LoadedCheckpoint, Store};
 use crate::tools::progress_bar;
 use crate::{data, used_ids};
@@ -71,8 +68,7 @@ pub(super) struct Restored {
 pub(super) fn restore(paths: &Paths, me: ReplicaId, what: &Restore) -> anyhow::Result<Restored> {
     let member = Member::load(paths, me)?;
     let cold = what.cold.as_deref();
-    cold.map(ColdSettings::load).transpose()?;
-    ensure!(cold.is_none() || Feature::DiskFormat5.holds_at(member.file.level()), COLD_NEEDS_LEVEL);
+    member.check_cold(cold)?;
     let old = ClusterFile::load(&what.signed_by)?;
     let dir = Directory::open(&what.from, Access::Read)?;
     let name = dir.find(what.backup.as_deref())?;
@@ -162,10 +158,7 @@ fn create(
         admitted = Some(Admitted::of(&tree, &member.file));
         known_level(&tree)
     };
-    let options = fit_to_disk(
-        member.options,
-        paths.data.ancestors().find(|it| it.exists()).unwrap_or(&paths.data),
-    );
+    let options = member.options_for(&paths.data);
     data::format_with(&paths.data, &member.owner, &options, &[], Some((&mut fill, cold)))?;
     Ok(admitted.expect("the store was filled"))
 }

@@ -1,0 +1,95 @@
+//! Tests what only a process does with its store.
+
+use std::fs;
+use std::io::Write as _;
+
+use bftfs_dev::wait_until;
+use bftfs_fs::{Ino, Response, Touch};
+use bftfs_proto::contents::PIECE_BYTES;
+
+use super::tools::{exported, write_file};
+use super::*;
+
+/// The first file.
+const FILE: Ino = Ino(2);
+
+fn block(number: usize, len: usize) -> Bytes {
+    (!number).to_le_bytes().repeat(len / size_of::<usize>()).into()
+}
+
+/// A cluster whose stable checkpoint has a file of so many blocks, of `len` bytes each.
+fn filled(replicas: u32, blocks: usize, len: usize) -> Cluster {
+    let cluster = Cluster::start(replicas);
+    let client = cluster.client("alice");
+    write_file(&client, "f", b"x");
+    for number in 0..blocks {
+        let (offset, data) = ((number * PIECE_BYTES) as u64, block(number, len));
+        call(&client, Operation::Write { ino: FILE, offset, data, append: false }, How::Ordered)
+            .unwrap();
+    }
+    let all = || (0..cluster.replicas.len()).map(|id| cluster.wait_until(id, |_| true));
+    let written = all().filter_map(|status| status["last_executed"].as_u64()).max();
+    while all().any(|status| status["last_stable"].as_u64() < written) {
+        call(&client, Operation::Null, How::Ordered).unwrap();
+    }
+    cluster
+}
+
+fn check_block(client: &ClientHandle, number: usize, len: usize) {
+    let (offset, length) = ((number * PIECE_BYTES) as u64, len.try_into().unwrap());
+    match call(
+        client,
+        Operation::Read { ino: FILE, offset, length, touch: Touch::Never },
+        How::Read,
+    ) {
+        Ok(Response::Data(contents)) => assert!(contents.to_bytes() == block(number, len)),
+        other => panic!("block {number}: {other:?}"),
+    }
+}
+
+fn files_below(dir: &Path) -> Vec<PathBuf> {
+    let paths = fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().path());
+    paths.flat_map(|path| if path.is_dir() { files_below(&path) } else { vec![path] }).collect()
+}
+
+fn files_ending(dir: &Path, extension: &str) -> Vec<PathBuf> {
+    files_below(dir).into_iter().filter(|it| it.extension() == Some(extension.as_ref())).collect()
+}
+
+#[test]
+fn an_import_moves_contents_to_a_bucket_and_leaves_none_there_if_it_fails() {
+    // A little more than a pack.
+    const BLOCKS: usize = 2200;
+    let mut cluster = filled(1, BLOCKS, PIECE_BYTES);
+    cluster.stop(0);
+    let archive = fs::read(exported(&cluster, 0).unwrap()).unwrap();
+    let (most, end) = archive.split_at(archive.len() - 10);
+    let (data, bucket) = (cluster.data(0), cluster.dir.path().join("bucket"));
+    fs::remove_dir_all(&data).unwrap();
+    fs::create_dir(&bucket).unwrap();
+    bftfs_certs::renew_id(cluster.dir.path()).unwrap();
+    let begin = || {
+        let mut format = cluster.command_with("format", 0, &data);
+        format.args(["--import", "/dev/stdin", "--cold"]).arg(&bucket);
+        let mut import = format.stdin(Stdio::piped()).spawn().unwrap();
+        import.stdin.as_mut().unwrap().write_all(most).unwrap();
+        assert!(
+            wait_until(PATIENCE, || !files_ending(&data.join("store.new/cold"), "list").is_empty())
+        );
+        assert_eq!(files_below(&bucket).len(), 1);
+        import
+    };
+    assert!(!begin().wait().unwrap().success(), "the archive is truncated");
+    assert_eq!(files_below(&bucket).len(), 0);
+
+    let mut killed = begin();
+    killed.kill().unwrap();
+    killed.wait().unwrap();
+    let mut whole = begin();
+    whole.stdin.as_mut().unwrap().write_all(end).unwrap();
+    assert!(whole.wait().unwrap().success());
+    cluster.start_all();
+    assert_eq!(cluster.wait_until(0, |_| true)["store"]["cold"]["packs"], 1);
+    let client = cluster.client("alice");
+    (0..BLOCKS).step_by(50).for_each(|number| check_block(&client, number, PIECE_BYTES));
+}
