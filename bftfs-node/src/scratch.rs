@@ -21,7 +21,7 @@ use crate::reopen;
 
 /// Bytes of entries that stay in memory. Unit tests must reach it.
 const RECENT_BYTES_MAX: usize = if cfg!(test) { 128 << 10 } else { 16 << 20 };
-/// The same after the disk has failed.
+/// The same after the disk has failed, for a map with a home. It shares a machine with a replica.
 const UNSPILLED_BYTES_MAX: usize = 1 << 30;
 /// About what an entry takes in memory besides its key and value.
 const ENTRY_BYTES: usize = 80;
@@ -37,6 +37,16 @@ const PREFIX: &str = "bftfs-scratch-";
 #[derive(Debug, thiserror::Error)]
 #[error("{0}")]
 pub(crate) struct ScratchError(String);
+
+impl ScratchError {
+    pub(crate) fn of_temporary(error: impl fmt::Display) -> Self {
+        Self(format!(
+            "cannot use a temporary index in {}: {error}. Set TMPDIR to a directory on a local \
+             disk with free space",
+            temporary_root().display()
+        ))
+    }
+}
 
 impl From<ScratchError> for io::Error {
     fn from(error: ScratchError) -> Self {
@@ -73,14 +83,12 @@ impl<V: Serialize + DeserializeOwned + 'static> Scratch<V> {
     }
 
     fn failed(&self, error: impl fmt::Display) -> ScratchError {
-        ScratchError(match &self.home {
-            Some(home) => format!("cannot use the index in {}: {error}", home.display()),
-            None => format!(
-                "cannot use a temporary index in {}: {error}. Set TMPDIR to a directory on a local \
-                 disk with free space",
-                temporary_root().display()
-            ),
-        })
+        match &self.home {
+            Some(home) => {
+                ScratchError(format!("cannot use the index in {}: {error}", home.display()))
+            }
+            None => ScratchError::of_temporary(error),
+        }
     }
 
     fn decode(&self, bytes: &[u8]) -> Result<V, ScratchError> {
@@ -95,8 +103,8 @@ impl<V: Serialize + DeserializeOwned + 'static> Scratch<V> {
         found.map(|bytes| self.decode(&bytes)).transpose()
     }
 
-    /// If the disk takes no entries, they stay in memory as far as that is reasonable: `prune` is
-    /// the cure for a full disk.
+    /// If the disk takes no entries, they stay in memory: `prune` is the cure for a full disk, and
+    /// `export` the last resort.
     pub(crate) fn set(&mut self, key: &[u8], value: &V) -> Result<(), ScratchError> {
         let had_room = self.recent_bytes <= RECENT_BYTES_MAX;
         let value = postcard::to_allocvec(value).expect("values serialise into memory");
@@ -110,7 +118,8 @@ impl<V: Serialize + DeserializeOwned + 'static> Scratch<V> {
         {
             warn!("using more memory: {why}");
         }
-        if self.recent_bytes > UNSPILLED_BYTES_MAX { self.spill() } else { Ok(()) }
+        let is_too_large = self.home.is_some() && self.recent_bytes > UNSPILLED_BYTES_MAX;
+        if is_too_large { self.spill() } else { Ok(()) }
     }
 
     /// Moves the entries in memory to disk, all or none.

@@ -93,6 +93,8 @@ pub(super) struct Index {
     pub(super) changed: HashMap<Digest, IndexEntry>,
     /// Some were written without a stamp, because they were too many.
     pub(super) spilled: bool,
+    /// A tool could not write them.
+    pub(super) stays_in_memory: bool,
     pub(super) packs: BTreeMap<u32, Pack>,
     /// Apart from the others, because they may be millions and no checkpoint visits them.
     pub(super) cold: BTreeMap<u32, Pack>,

@@ -10,6 +10,7 @@ use bftfs_state::Digest;
 use bytes::Bytes;
 use parking_lot::{Condvar, Mutex, MutexGuard};
 use tokio::sync::mpsc::UnboundedSender;
+use tracing::warn;
 
 use super::append::Appender;
 use super::blocks::{BlockCache, Fatal, new_cache};
@@ -19,6 +20,7 @@ use super::pack::{self, BlockPlace};
 use super::scrub::Scrub;
 use super::table::{IndexEntry, IndexTable};
 use crate::disk::{DataOptions, Disk, Seal};
+use crate::scratch::ScratchError;
 
 /// See the module.
 #[derive(Debug)]
@@ -153,10 +155,22 @@ impl Shared {
         Ok(())
     }
 
-    /// Bounds the memory of a change that may concern all blocks.
+    /// Bounds the memory of a change that may concern all blocks. A tool goes on without that if it
+    /// cannot write its index: it may run on a rescue system, or beside a full disk.
     pub(super) fn spill(&self, writing: &Appender) -> io::Result<()> {
-        let is_full = self.index().changed.len() >= 3 * self.options.changed_entries;
-        if is_full { self.write_entries(writing, &[]) } else { Ok(()) }
+        let index = self.index();
+        if index.stays_in_memory || index.changed.len() < 3 * self.options.changed_entries {
+            return Ok(());
+        }
+        drop(index);
+        match self.write_entries(writing, &[]) {
+            Err(error) if self.with_table(|table| Ok(table.is_temporary()))? => {
+                warn!("using more memory: {}", ScratchError::of_temporary(error));
+                self.index().stays_in_memory = true;
+                Ok(())
+            }
+            written => written,
+        }
     }
 
     /// Reads and verifies a block; `None` if it is not here and no checkpoint needs it.

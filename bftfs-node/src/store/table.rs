@@ -76,6 +76,10 @@ impl IndexTable {
         Self { path: None, cache_bytes, open: OnceLock::new() }
     }
 
+    pub(super) fn is_temporary(&self) -> bool {
+        self.path.is_none()
+    }
+
     /// An empty one in place of that of `store`.
     pub(super) fn anew(store: &Path, cache_bytes: u64) -> io::Result<Self> {
         discard(store)?;
@@ -97,7 +101,7 @@ impl IndexTable {
         if let Some(open) = self.open.get() {
             return Ok(open);
         }
-        let temporary = self.path.is_none().then(scratch::temporary).transpose()?;
+        let temporary = self.is_temporary().then(scratch::temporary).transpose()?;
         let path = temporary.as_ref().map(|(dir, _)| dir.path()).or(self.path.as_deref());
         let builder = Database::builder(path.expect("there is one of them"));
         let database = builder.cache_size(self.cache_bytes).worker_threads(1).open();

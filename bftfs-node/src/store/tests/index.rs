@@ -4,7 +4,8 @@ use bftfs_dev::wait_until;
 use bftfs_state::Source as _;
 
 use super::*;
-use crate::disk::record;
+use crate::disk::{IdentityFile, lock, record};
+use crate::scratch::Scratch;
 
 fn advance(world: &mut World, store: &mut Store, checkpoints: u64) {
     for _ in 0..checkpoints {
@@ -259,4 +260,30 @@ fn a_transfer_that_has_filled_the_disk_begins_anew() {
     let opened = data::open(dir.path(), &IDENTITY, &no_room).unwrap();
     assert!(disk_use(dir.path()) + 140_000 < before);
     check(&opened.store, opened.checkpoint.as_ref(), world.seq, &world.contents());
+}
+
+#[test]
+fn tools_need_no_temporary_directory() {
+    const NAME: &str = "store::tests::index::tools_need_no_temporary_directory";
+    const DATA: &str = "BFTFS_TEST_DATA";
+    // Only another process can have another environment.
+    let Some(dir) = std::env::var_os(DATA).map(PathBuf::from) else {
+        let (dir, _) = used();
+        let mut child = std::process::Command::new(std::env::current_exe().unwrap());
+        child.args(["--exact", NAME]).env(DATA, dir.path()).env("TMPDIR", dir.path().join("none"));
+        let said = String::from_utf8(child.output().unwrap().stdout).unwrap();
+        assert!(said.contains(" 1 passed"), "{said}");
+        return;
+    };
+    let seal = Seal::new(&IdentityFile::read(&dir, &IDENTITY).unwrap().secret);
+    let tool = DataOptions { quiet: true, changed_entries: 1, ..options() };
+    let (path, lock) = (dir.join("store"), lock(&dir).unwrap());
+    assert!(verify(&path, seal, tool, lock.clone(), &mut |_, _| {}).unwrap().is_empty());
+    let (store, found) = Store::open_read_only(&path, seal, tool, lock).unwrap();
+    assert!(store.shared.index().stays_in_memory);
+    assert!(load(&store, &found.unwrap()).iter().all(|tree| !contents_of(tree).is_empty()));
+    let mut seen = Scratch::new();
+    assert!(
+        (0..20_000_u32).all(|n| seen.insert(&(n % 10_000).to_be_bytes()).unwrap() == (n < 10_000))
+    );
 }
