@@ -2,6 +2,7 @@
 
 use std::fs;
 use std::io::Write as _;
+use std::os::unix::fs::FileExt as _;
 
 use bftfs_dev::wait_until;
 use bftfs_fs::{Ino, Response, Touch};
@@ -92,4 +93,67 @@ fn an_import_moves_contents_to_a_bucket_and_leaves_none_there_if_it_fails() {
     assert_eq!(cluster.wait_until(0, |_| true)["store"]["cold"]["packs"], 1);
     let client = cluster.client("alice");
     (0..BLOCKS).step_by(50).for_each(|number| check_block(&client, number, PIECE_BYTES));
+}
+
+/// Length of a value that is just too long for its page.
+const SHORT: usize = 600;
+
+fn overwrite(path: &Path, at: usize, len: usize) {
+    let file = File::options().write(true).open(path).unwrap();
+    file.write_all_at(&vec![0xee; len], at as u64).unwrap();
+}
+
+fn restarts(cluster: &Cluster, id: usize, why: &str) -> usize {
+    let log = fs::read_to_string(cluster.log(id)).unwrap();
+    log.lines().filter(|line| line.contains(why) && line.contains("the replica restarts")).count()
+}
+
+#[test]
+fn a_replica_restarts_for_a_damaged_page_and_then_serves_the_right_contents() {
+    const BLOCKS: usize = 300;
+    let mut cluster = filled(4, BLOCKS, SHORT);
+    // It forgets its pages.
+    cluster.stop(3);
+    cluster.replicas[3] = Some(cluster.command(3).spawn().unwrap());
+    let before = cluster.wait_until(3, |_| true);
+    let digest = bftfs_state::value_digest(&block(BLOCKS / 2, SHORT));
+    let reference = [&digest.0[..], &(SHORT as u64).to_le_bytes()].concat();
+    for pack in files_ending(&cluster.data(3), "pack") {
+        let bytes = fs::read(&pack).unwrap();
+        let places = (0..bytes.len()).filter(|at| bytes[*at..].starts_with(&reference));
+        places.for_each(|at| overwrite(&pack, at, reference.len()));
+    }
+    let client = cluster.client("alice");
+    assert!(wait_until(PATIENCE, || {
+        check_block(&client, BLOCKS / 2, SHORT);
+        restarts(&cluster, 3, "of the metadata is damaged") > 0
+    }));
+    let executed = |status: &Value| status["last_executed"].as_u64();
+    let after = cluster.wait_until(3, |status| executed(status) >= executed(&before));
+    assert_eq!(after["pid"], before["pid"]);
+    // No quorum is left without it.
+    cluster.kill(2);
+    (0..BLOCKS).for_each(|number| check_block(&client, number, SHORT));
+    mkdir(&client, "after").unwrap();
+    assert_eq!(restarts(&cluster, 3, ""), 1);
+    cluster.stop(3);
+    assert_eq!(cluster.look("verify", 3), (0, serde_json::json!({ "damages": [] })));
+}
+
+#[test]
+fn a_replica_restarts_for_a_damaged_index_and_then_serves_the_right_contents() {
+    // So many that a start does not bring the whole index into the cache.
+    const BLOCKS: usize = 1500;
+    let mut cluster = filled(1, BLOCKS, SHORT);
+    cluster.stop(0);
+    cluster.start_all();
+    let client = cluster.client("alice");
+    for file in files_below(&cluster.data(0).join("store/index")) {
+        if file.parent().unwrap().ends_with("tables") {
+            overwrite(&file, 0, fs::read(&file).unwrap().len());
+        }
+    }
+    (0..BLOCKS).for_each(|number| check_block(&client, number, SHORT));
+    mkdir(&client, "after").unwrap();
+    assert_eq!(restarts(&cluster, 0, "the index of blocks fails"), 1);
 }
