@@ -35,6 +35,7 @@ mod parting;
 mod period;
 mod relaunch;
 mod reopen;
+mod runs;
 mod scratch;
 pub mod startup;
 pub mod storage;

@@ -18,6 +18,7 @@ use tempfile::TempDir;
 use tracing::warn;
 
 use crate::reopen;
+use crate::runs::{add_run, cause};
 
 /// Bytes of entries that stay in memory. Unit tests must reach it.
 const RECENT_BYTES_MAX: usize = if cfg!(test) { 128 << 10 } else { 16 << 20 };
@@ -29,8 +30,6 @@ const CACHE_BYTES: u64 = 16 << 20;
 const OPEN_FILES_MAX: usize = 128;
 /// New tables that are merged together. Each merge rewrites much of the older ones.
 const MERGED_MIN: u8 = 12;
-/// Tables that may wait to be merged. fjall does not slow down ingestion by itself.
-const UNMERGED_MAX: usize = 32;
 const PREFIX: &str = "bftfs-scratch-";
 
 /// A map cannot be read or written. That says nothing about what the tool works on.
@@ -124,10 +123,7 @@ impl<V: Serialize + DeserializeOwned + 'static> Scratch<V> {
 
     /// Moves the entries in memory to disk, all or none.
     pub(crate) fn spill(&mut self) -> Result<(), ScratchError> {
-        self.ingest().map_err(|error| match error {
-            fjall::Error::Io(error) => self.failed(error),
-            other => self.failed(other),
-        })
+        self.ingest().map_err(|error| self.failed(cause(error)))
     }
 
     /// Merges all that is on disk, which makes lookups faster.
@@ -140,17 +136,13 @@ impl<V: Serialize + DeserializeOwned + 'static> Scratch<V> {
         if self.recent.is_empty() {
             return Ok(());
         }
-        let (keys, _) = match (&mut self.disk, &self.home) {
+        let (keys, database) = match (&mut self.disk, &self.home) {
             (Some(disk), _) => disk,
             (none, Some(home)) => none.insert(open(home)?),
             (none, None) => none.insert(open(self.temporary.insert(temporary()?).0.path())?),
         };
-        if keys.l0_table_count() >= UNMERGED_MAX {
-            keys.major_compact()?;
-        }
-        let mut table = keys.start_ingestion()?;
-        self.recent.iter().try_for_each(|(key, value)| table.write(key.clone(), value.clone()))?;
-        table.finish()?;
+        let entries = self.recent.iter().map(|(key, value)| (key.clone(), Some(value.clone())));
+        add_run(database, keys, entries)?;
         (self.recent, self.recent_bytes) = (BTreeMap::new(), 0);
         Ok(())
     }

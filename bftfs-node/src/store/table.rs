@@ -1,26 +1,23 @@
 //! The index on disk, in fjall. It is derived from packs and pages, and discarded if in doubt.
 //!
-//! Changes collect in memory, where most of them cancel out. They are added as one sorted run,
-//! which fjall makes durable atomically, so its own journal stays empty.
+//! Changes collect in memory, where most of them cancel out. They are added as one sorted run.
 
 use std::path::{Path, PathBuf};
 use std::sync::OnceLock;
-use std::time::Duration;
-use std::{fmt, fs, io, thread};
+use std::{fmt, fs, io, iter};
 
 use bftfs_state::Digest;
 use fjall::config::{CompressionPolicy, PartitioningPolicy};
-use fjall::{CompressionType, Database, Keyspace, KeyspaceCreateOptions, PersistMode};
+use fjall::{CompressionType, Database, Keyspace, KeyspaceCreateOptions, Slice};
 use serde::{Deserialize, Serialize};
 use tempfile::TempDir;
 
+use crate::runs::{add_run, cause};
 use crate::{reopen, scratch};
 
 pub(super) const DIRECTORY: &str = "index";
 /// The key of the stamp. It is below all digests.
 const STAMP: [u8; 1] = [0];
-/// Runs that wait for compaction, above which the writer waits too: each slows down lookups.
-const RUNS_MAX: usize = 24;
 
 /// What is known of a block. The default is an absent entry.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -57,13 +54,14 @@ impl fmt::Debug for IndexTable {
 }
 
 fn failed(error: fjall::Error) -> io::Error {
-    let (kind, why) = match error {
-        fjall::Error::Io(error) | fjall::Error::Storage(fjall::LsmError::Io(error)) => {
-            (error.kind(), error.to_string())
-        }
-        other => (io::ErrorKind::Other, other.to_string()),
-    };
-    io::Error::new(kind, format!("the index of blocks fails: {why}"))
+    let why = cause(error);
+    io::Error::new(why.kind(), format!("the index of blocks fails: {why}"))
+}
+
+/// `None` for an absent entry.
+fn encode(entry: &IndexEntry) -> Option<Slice> {
+    let is_present = *entry != IndexEntry::default();
+    is_present.then(|| Slice::new(postcard::to_slice(entry, &mut [0; 64]).expect("it fits")))
 }
 
 fn decode(bytes: &[u8]) -> io::Result<IndexEntry> {
@@ -137,25 +135,10 @@ impl IndexTable {
         stamp: &[u8],
     ) -> io::Result<()> {
         let (blocks, database, _) = self.opened()?;
-        // It is the only call that tells of a compaction that failed.
-        database.persist(PersistMode::Buffer).map_err(failed)?;
-        while blocks.l0_table_count() > RUNS_MAX && database.active_compactions() > 0 {
-            thread::sleep(Duration::from_millis(10));
-            database.persist(PersistMode::Buffer).map_err(failed)?;
-        }
         entries.sort_unstable_by_key(|(digest, _)| digest.0);
-        let mut run = blocks.start_ingestion().map_err(failed)?;
-        run.write(STAMP, stamp).map_err(failed)?;
-        let mut buffer = [0; 64];
-        for (digest, entry) in entries {
-            let written = if entry == IndexEntry::default() {
-                run.write_tombstone(digest.0)
-            } else {
-                run.write(digest.0, &*postcard::to_slice(&entry, &mut buffer).expect("it fits"))
-            };
-            written.map_err(failed)?;
-        }
-        run.finish().map_err(failed)
+        let entries = entries.iter().map(|(digest, entry)| (Slice::new(&digest.0), encode(entry)));
+        let stamp = (Slice::new(&STAMP), Some(Slice::new(stamp)));
+        add_run(database, blocks, iter::once(stamp).chain(entries)).map_err(failed)
     }
 
     /// Has the next start rebuild it.
