@@ -38,7 +38,7 @@ pub(crate) fn check(tree: &Tree) -> Result<Vec<Inconsistency>, ScratchError> {
 }
 
 /// Opens a paged file system that nobody vouches for. Reads all pages and records, but no contents.
-pub(crate) fn open_checked(root: Digest, source: Arc<dyn Source>) -> anyhow::Result<Tree> {
+pub(crate) fn open_untrusted(root: Digest, source: Arc<dyn Source>) -> anyhow::Result<Tree> {
     const BROKEN: &str = "its file system breaks a rule";
     let mut tree = Tree::open_paged(root, source, None).context(BROKEN)?;
     if let Some(broken) = check(&tree)?.first() {

@@ -18,7 +18,7 @@ use super::directory::{Access, Directory};
 use super::packs::Packs;
 use super::summary::{Admitted, Summary, former_keys};
 use crate::certified::{Certified, Signers};
-use crate::checked::open_checked;
+use crate::checked::open_untrusted;
 use crate::level::known_level;
 use crate::scratch::Scratch;
 use crate::startup::{Member, Paths};
@@ -154,7 +154,7 @@ fn create(
         });
         store.import(checkpoint.clone(), sessions.added.iter().cloned().map(Ok).chain(blocks))?;
         drop(seen);
-        let tree = open_checked(service, Arc::new(store.blocks())).map_err(failed)?;
+        let tree = open_untrusted(service, Arc::new(store.blocks())).map_err(failed)?;
         admitted = Some(Admitted::of(&tree, &member.file));
         known_level(&tree)
     };

@@ -9,7 +9,7 @@ use serde::Serialize;
 use super::directory::Directory;
 use super::packs::Packs;
 use crate::certified::Signers;
-use crate::checked::open_checked;
+use crate::checked::open_untrusted;
 use crate::scratch::{Scratch, ScratchError};
 use crate::tools::{progress_bar, progress_count};
 
@@ -104,5 +104,5 @@ fn check(packs: &Arc<Packs>, root: Digest, damaged: Option<&Scratch<()>>) -> any
         };
         bar.inc(len);
     }
-    open_checked(root, packs.clone()).map(drop)
+    open_untrusted(root, packs.clone()).map(drop)
 }

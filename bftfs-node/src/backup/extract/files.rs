@@ -17,7 +17,7 @@ use parking_lot::Mutex;
 
 use crate::backup::packs::Packs;
 use crate::backup::summary::Summary;
-use crate::checked::open_checked;
+use crate::checked::open_untrusted;
 use crate::level::known_level;
 use crate::scratch::{Scratch, Values};
 
@@ -70,7 +70,7 @@ impl Files {
         let bar = ProgressBar::new_spinner().with_message("checking names and attributes");
         bar.enable_steady_tick(Duration::from_millis(100));
         let blocks = Arc::new(Blocks { packs, failure: Mutex::default() });
-        let tree = open_checked(root, blocks.clone())
+        let tree = open_untrusted(root, blocks.clone())
             .map_err(|broken| blocks.damage().unwrap_or(broken))?;
         known_level(&tree)?;
         Ok(Self { backup, snapshot: None, tree: tree.into(), blocks })
