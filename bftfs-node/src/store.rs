@@ -174,7 +174,7 @@ impl Store {
     /// Returns statistics of the store.
     #[must_use]
     pub fn contents(&self) -> StoreContents {
-        self.blocks().contents()
+        self.blocks().report().contents
     }
 
     /// A page of the newest checkpoint that was found damaged when the index was built.

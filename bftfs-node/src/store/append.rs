@@ -247,16 +247,16 @@ impl Shared {
     }
 }
 
-/// Writes the list of a full pack again if it is damaged, and the headers are not.
-pub(super) fn mend_list(shared: &Shared, id: u32) {
-    let pack = shared.index().packs.get(&id).cloned();
-    if let Some(Pack { home: PackHome::Local(file), sizes, full: true, .. }) = pack
-        && let (scan, false) = pack::blocks(&shared.disk, &file, id, sizes.len, &shared.seal)
-        && scan.bad.is_empty()
-        && sizes.missing == 0
-    {
+/// Writes the list of a full pack again if it is damaged, and the headers are not. Returns the
+/// blocks, if the pack is local, full and not truncated.
+pub(super) fn mend_list(shared: &Shared, id: u32) -> Option<Vec<BlockPlace>> {
+    let pack = shared.index().packs.get(&id).filter(|pack| pack.sizes.missing == 0).cloned();
+    let Pack { home: PackHome::Local(file), sizes, full: true, .. } = pack? else { return None };
+    let (scan, is_listed) = pack::blocks(&shared.disk, &file, id, sizes.len, &shared.seal);
+    if !is_listed && scan.bad.is_empty() {
         write_list(shared, id, sizes.len, &scan.blocks);
     }
+    Some(scan.blocks)
 }
 
 /// Writes the list of a full pack. If this fails, the pack is read instead.

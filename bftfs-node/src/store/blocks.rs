@@ -90,13 +90,15 @@ impl StoreBlocks {
     /// Returns the statistics of the store and the progress of scrubbing.
     #[must_use]
     pub fn report(&self) -> StoreReport {
-        let cold = self.0.cold.is_some().then(|| self.0.cold_report());
-        StoreReport { contents: self.contents(), scrub: self.0.scrub_report(), cold }
+        // Cold packs may be many, so they are summed once.
+        let sizes = self.0.index().bytes(Tier::Cold);
+        let cold = self.0.cold.is_some().then(|| self.0.cold_report_with(sizes.0));
+        StoreReport { contents: self.contents_with(sizes), scrub: self.0.scrub_report(), cold }
     }
 
-    pub(super) fn contents(&self) -> StoreContents {
+    fn contents_with(&self, cold: (u64, u64)) -> StoreContents {
         let index = self.0.index();
-        let (local, cold) = (index.bytes(Tier::Local), index.bytes(Tier::Cold));
+        let local = index.bytes(Tier::Local);
         let (bytes, live_bytes) = (local.0 + cold.0, local.1 + cold.1);
         StoreContents {
             packs: index.packs.len() + index.cold.len(),

@@ -367,11 +367,16 @@ impl Shared {
     }
 
     pub(super) fn cold_report(&self) -> ColdReport {
+        let (bytes, _) = self.index().bytes(Tier::Cold);
+        self.cold_report_with(bytes)
+    }
+
+    /// The same, if the total size of the cold packs is known.
+    pub(super) fn cold_report_with(&self, bytes: u64) -> ColdReport {
         let (problem, index) = (self.cold().health.problem(), self.index());
         let waiting = index.going_cold().filter(|_| self.options.cold);
         let waiting_bytes = waiting.map(|(_, pack)| pack.sizes.len).sum();
-        let (packs, bytes) = (index.cold.len(), index.bytes(Tier::Cold).0);
-        ColdReport { packs, bytes, waiting_bytes, problem }
+        ColdReport { packs: index.cold.len(), bytes, waiting_bytes, problem }
     }
 
     /// The blocks of a cold pack. A damaged list is made again from the object.

@@ -118,6 +118,7 @@ impl Counting<'_> {
         index.packs.values_mut().for_each(|pack| pack.sizes.referenced = 0);
         index.cold.values_mut().for_each(|pack| pack.sizes.referenced = 0);
         index.counted = Some(Vec::new());
+        index.damaged.reviewed.clear();
         drop(index);
         let unreadable = self.follow(roots)?;
         self.retire(roots, before)?;

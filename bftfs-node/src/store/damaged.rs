@@ -20,6 +20,8 @@ const LOGGED_MAX: usize = 100;
 #[derive(Debug, Default)]
 pub(super) struct DamagedBlocks {
     pub(super) digests: BTreeSet<Digest>,
+    /// Those that were found to be needed since the counts last changed.
+    pub(super) reviewed: BTreeSet<Digest>,
     /// Packs that cannot be emptied before this block is repaired.
     pub(super) blocking: BTreeMap<u32, Digest>,
     /// Some were forgotten.
@@ -71,16 +73,22 @@ impl Shared {
     /// Forgets damaged blocks that nothing needs any more, and looks for further ones when all
     /// known ones are repaired.
     pub(super) fn review_damage(&self, writing: &Appender) -> io::Result<()> {
-        let digests = self.index().damaged.digests.clone();
-        for digest in digests {
+        let index = self.index();
+        let new = index.damaged.digests.difference(&index.damaged.reviewed);
+        let new: Vec<_> = new.copied().filter(|_| !index.is_transferring()).collect();
+        drop(index);
+        for digest in new {
             self.update(writing, digest, |entry, index| {
-                if !index.is_needed(&digest, entry) && !index.is_transferring() {
+                if index.is_needed(&digest, entry) {
+                    index.damaged.reviewed.insert(digest);
+                } else if !index.is_transferring() {
                     index.damaged.digests.remove(&digest);
                     *entry = IndexEntry::default();
                 }
             })?;
         }
         let damaged = &mut self.index().damaged;
+        damaged.reviewed.retain(|digest| damaged.digests.contains(digest));
         damaged.blocking.retain(|_, digest| damaged.digests.contains(digest));
         if damaged.digests.is_empty() && std::mem::take(&mut damaged.overflowed) {
             self.request_scrub();

@@ -218,6 +218,7 @@ impl Index {
     /// written, for example because a fetched state replaced them.
     pub(super) fn next_round(&mut self) {
         self.round += 1;
+        self.damaged.reviewed.clear();
         self.pins.retain(|_, pin| self.round < pin.since + PIN_CHECKPOINTS);
     }
 

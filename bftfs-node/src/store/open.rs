@@ -194,7 +194,7 @@ impl Store {
             !self.stamp.packs.contains_key(id) || !disk.path(&pack::list_name(*id)).exists()
         });
         self.spawn("early", move |shared| {
-            recent.into_iter().for_each(|id| mend_list(shared, id));
+            recent.into_iter().for_each(|id| drop(mend_list(shared, id)));
             shared.write_early()
         })?;
         self.start_scrub(Tier::Local)?;

@@ -238,8 +238,8 @@ impl ScrubPass<'_> {
         let Some(pack) = shared.index().tier(self.tier).get(&id).cloned() else { return Ok(true) };
         let file = if let PackHome::Local(file) = &pack.home { Some(file) } else { None };
         file.inspect(|file| file.drop_cache());
-        mend_list(shared, id);
-        let blocks = current.map(Ok).or_else(|| self.patiently(|| shared.list(id, &pack)));
+        let known = mend_list(shared, id).or(current);
+        let blocks = known.map(Ok).or_else(|| self.patiently(|| shared.list(id, &pack)));
         let Some(blocks) = blocks.transpose()? else { return Ok(false) };
         let mut read = shared.pack_reader(&pack);
         for block in shared.with_unlisted(id, &pack, blocks)? {

@@ -287,3 +287,18 @@ fn tools_need_no_temporary_directory() {
         (0..20_000_u32).all(|n| seen.insert(&(n % 10_000).to_be_bytes()).unwrap() == (n < 10_000))
     );
 }
+
+#[test]
+fn a_damaged_block_is_looked_up_once_for_each_checkpoint() {
+    let (dir, world) = used();
+    open(dir.path()).unwrap().0.close().unwrap();
+    let (store, _) = open(dir.path()).unwrap();
+    let shared = &store.shared;
+    shared.mark_lost(world.trees[1].snapshot().root());
+    shared.review_damage(&shared.appender()).unwrap();
+    // Any further lookup fails.
+    shared.close_table();
+    shared.review_damage(&shared.appender()).unwrap();
+    shared.index().next_round();
+    shared.review_damage(&shared.appender()).unwrap_err();
+}
