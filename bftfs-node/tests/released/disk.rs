@@ -1,22 +1,26 @@
 //! The files of a release: a cluster file, a data directory, its archive, and a proof.
 //!
 //! The directory is that of the player after the first scene of the stream. `new/` is the same
-//! directory when it was just formatted, with the same secret.
+//! directory when it was just formatted, with the same secret. From format 5 on, `cold/` has the
+//! object and the list that its first checkpoint gives with a bucket.
 
 use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
+use std::time::Duration;
 
 use bftfs_certs::{ClusterPlan, Subject, cluster_path, init, leaf_paths};
+use bftfs_dev::wait_until;
 use bftfs_net::{ClusterFile, Durability};
 use bftfs_node::data::{self, DataOptions, Opened, Owner};
 use bftfs_node::export::export;
 use bftfs_node::journal::{self, Keep};
 use bftfs_node::startup::{self, Paths};
-use bftfs_node::store::NewCheckpoint;
+use bftfs_node::store::{NewCheckpoint, Store};
 use bftfs_node::tools::{inspect, verify};
 use bftfs_proto::engine::{Record, Snapshots};
+use bftfs_proto::level::Feature;
 use bftfs_proto::types::ReplicaId;
 use bftfs_proto::{Digest, codec};
 use serde_json::Value;
@@ -76,12 +80,38 @@ pub(crate) fn fill(
     for group in records.chunks(50) {
         journal.append(&group.iter().map(entry).collect::<Vec<_>>()).unwrap();
     }
+    store_all(&mut store, checkpoints);
+    journal.close().unwrap();
+}
+
+fn store_all(store: &mut Store, checkpoints: &[Snapshots]) {
     for Snapshots { root, trees, added, freed, .. } in checkpoints {
         let (seq, meta) = (root.seq.0, &codec::encode(root));
         let checkpoint = NewCheckpoint { seq, meta, added, freed, trees, rewrite: false };
         store.write_checkpoint(&checkpoint).unwrap();
     }
-    journal.close().unwrap();
+}
+
+/// Has a copy of a directory that was just formatted move one pack to `bucket`, and adds its list.
+pub(crate) fn make_cold(release: &Path, new: &Path, bucket: &Path) {
+    let copy = tempfile::tempdir().unwrap();
+    files(new).iter().for_each(|(path, bytes)| put(&copy.path().join(path), bytes));
+    let lists = copy.path().join("store/cold");
+    fs::create_dir(bucket).unwrap();
+    put(&lists.join("settings"), bucket.as_os_str().as_encoded_bytes());
+    let options = DataOptions { cold: true, pack_bytes: 80 << 10, ..options() };
+    let mut store = data::open(copy.path(), &owner(release), &options).unwrap().store;
+    store_all(&mut store, &first_scene(release).checkpoints[..1]);
+    let has_moved = || store.blocks().report().cold.unwrap().packs == 1;
+    assert!(wait_until(Duration::from_secs(60), has_moved), "no pack goes cold");
+    drop(store);
+    fs::remove_file(lists.join("settings")).unwrap();
+    files(&lists).iter().for_each(|(path, bytes)| put(&bucket.join(path), bytes));
+}
+
+pub(crate) fn put(path: &Path, bytes: &[u8]) {
+    fs::create_dir_all(path.parent().unwrap()).unwrap();
+    fs::write(path, bytes).unwrap();
 }
 
 /// All files below a directory, by their paths in it.
@@ -100,10 +130,8 @@ pub(crate) fn files(directory: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
 fn unpack(release: &Path) -> TempDir {
     let place = tempfile::tempdir().unwrap();
     for file in text::read(&release.join(FILE)) {
-        let path = place.path().join(&file.head);
-        fs::create_dir_all(path.parent().unwrap()).unwrap();
         let bytes: Vec<u8> = file.given.iter().flat_map(|line| unhex(line)).collect();
-        fs::write(path, bytes).unwrap();
+        put(&place.path().join(&file.head), &bytes);
     }
     place
 }
@@ -165,8 +193,15 @@ pub(crate) fn check_writing(release: &Path) {
         ["data", "new", "archive", "again"].map(|name| place.path().join(name));
     let mut expected = files(&old);
     expected.retain(|path, _| !path.starts_with("evidence"));
+    let mut actual = BTreeMap::new();
+    if Feature::DiskFormat5.holds_at(cluster(release).level()) {
+        let [recorded, bucket] = ["cold", "bucket"].map(|name| place.path().join(name));
+        make_cold(release, &new, &bucket);
+        expected.extend(files(&recorded));
+        actual.extend(files(&bucket));
+    }
     fill(&new, &owner(release), &records(release, &old), &first_scene(release).checkpoints);
-    let mut actual = files(&new);
+    actual.extend(files(&new));
 
     export(&release.join(CLUSTER_FILE), ME, &old, &again).expect(RULE);
     expected.insert("archive".into(), fs::read(archive).unwrap());

@@ -10,6 +10,7 @@
 //! idle TIME BATCHES PAUSE                   batches without requests
 //! read                                      a fast read:
 //!   call CLIENT SESSION 0 0 NAME BYTES
+//! restore LEVEL                             what an import and a restore make of a copy
 //! ```
 //! Times are in nanoseconds. NAME is for people. Before any `begin`, the cluster is [`LEVEL_1`].
 
@@ -24,6 +25,7 @@ use bftfs_proto::message::{
     Answer, Batch, Body, Checkpoint, Data, Decided, Message, Read, Reply, Request, Tag,
 };
 use bftfs_proto::replica::{Replica, Setup};
+use bftfs_proto::service::Service as _;
 use bftfs_proto::types::{ClientId, Mono, Now, Principal, ReplicaId, SessionId, SlotIndex, Wall};
 use bftfs_proto::{Digest, codec, frame};
 use bftfs_state::Source as _;
@@ -41,6 +43,13 @@ const CLIENTS: u8 = 9;
 /// Replicas have the keys 0 to 3 at first, and clients those from 101 on.
 pub(crate) fn signer(number: u8) -> Signer {
     Signer::from_seed(&[number; 32])
+}
+
+fn service(administrators: u32) -> FileSystem {
+    let mut service = FileSystem::new(1 << 40, 1 << 20);
+    service.administrators = (1..=administrators).map(ClientId).collect();
+    (service.founders, service.memory_bytes) = (4, 1 << 30);
+    service
 }
 
 pub(crate) struct Player {
@@ -74,14 +83,12 @@ impl Player {
         let mut cluster = Cluster::new(id, replicas, clients.collect());
         // Signatures are not part of the state.
         cluster.verify = |_, _, _| Ok(());
-        let mut service = FileSystem::new(1 << 40, 1 << 20);
-        service.administrators = (1..=administrators).map(ClientId).collect();
-        (service.founders, service.memory_bytes) = (4, 1 << 30);
         let (blocks, now) = (Memory::new(), Now::default());
         let setup = Setup { cluster, me: ME, signer: signer(1), source: blocks.clone() };
         Self {
             id,
-            replica: Replica::recover(setup, service, now, None, Vec::new()).unwrap(),
+            replica: Replica::recover(setup, service(administrators), now, None, Vec::new())
+                .unwrap(),
             blocks,
             now,
             replies: Vec::new(),
@@ -111,6 +118,7 @@ impl Player {
             ("idle", &[time, batches, pause]) => {
                 (0..batches).for_each(|batch| self.decide(time + batch * pause, &[]));
             }
+            ("restore", &[level]) => return self.restore(level.try_into().unwrap()),
             ("read", []) => tags = requests.iter().map(|request| self.read(request)).collect(),
             _ => panic!("{}: this is no step", step.place),
         }
@@ -130,6 +138,17 @@ impl Player {
 
     fn state(&self) -> String {
         format!("state {:?}", self.replica.digest_from_scratch())
+    }
+
+    /// All replicas of a new cluster have to begin with the same state, whatever their releases.
+    fn restore(&self, level: u32) -> Vec<String> {
+        let states = [FileSystem::begin_anew, FileSystem::begin_restored].map(|begin| {
+            let (service, mut tree) = (service(1), self.replica.tree().clone());
+            begin(&service, &mut tree, self.replica.time());
+            service.begin_at_level(&mut tree, level);
+            format!("begins with {:?}", tree.digest_from_scratch())
+        });
+        states.into()
     }
 
     fn decide(&mut self, time: u64, requests: &[Request]) {

@@ -1,15 +1,19 @@
 //! Records the data of a release with the code at hand.
 
 mod administration;
+mod custody;
 mod delegations;
 mod files;
 mod grants;
 mod history;
 mod levels;
 mod random;
+mod ranges;
+mod retention;
 mod samples;
 mod script;
 mod sharing;
+mod space;
 
 use std::fmt::Write as _;
 use std::fs;
@@ -24,6 +28,7 @@ use bftfs_proto::message::Checkpoint;
 use bftfs_proto::types::{ReplicaId, Seq};
 use bftfs_proto::{Digest, codec};
 
+use crate::disk::put;
 use crate::player::{LEVEL_1, ME, signer};
 use crate::text::{Entry, hex};
 use crate::{disk, encodings, stream};
@@ -99,7 +104,6 @@ fn stream() -> String {
     script.scene("a confined client and a delegation", delegations::confined);
     script.scene("capacity and disks", delegations::room);
     script.scene("grants of directories in use", grants::in_use);
-    script.scene("a used-up range", grants::used_up);
     script.scene("turns", grants::turns);
     script.scene("the ends of grants", grants::ends);
     script.scene("a grant leaves a subtree", grants::moved);
@@ -116,11 +120,36 @@ fn stream() -> String {
         (joint_id_at_level(id(), LEVEL), 4),
         administration::joint,
     );
-    script.first_scene("snapshots and retention", (id(), 1), history::play);
-    script.first_scene("custody of locks", (id(), 1), sharing::custody);
     script.first_scene("the level rises", (LEVEL_1, 1), levels::rise);
     script.first_scene("administrators raise the level", (LEVEL_1, 1), levels::raise);
+    scenes_of_level_3(&mut script);
+    assert!(script.surprises.is_empty(), "scenes miss their rules: {:#?}", script.surprises);
     script.text
+}
+
+fn scenes_of_level_3(script: &mut Script) {
+    let (new, of_level_2) = ((id(), 1), (cluster_id(LEVEL_1.0, 2), 1));
+    script.first_scene("reads in a snapshot", new, history::reads);
+    script.scene("snapshots hand their records down", history::removals);
+    script.scene("access to snapshots", history::access);
+    script.scene("snapshots expire, and a schedule", history::periods);
+    script.first_scene("approvals of snapshots and retention", (id(), 2), history::approvals);
+    script.first_scene("limits of snapshots and retention", new, history::limits);
+    script.first_scene("a long search in a snapshot", new, history::long_scan);
+    script.first_scene("snapshots and logs", new, space::logs);
+    script.scene("snapshots and a full quota", space::quota);
+    script.scene("snapshots and short disks", space::disks);
+    script.first_scene("periods of retention", new, retention::periods);
+    script.scene("retained contents", retention::contents);
+    script.scene("retained names", retention::names);
+    script.first_scene("rules for the next scene", new, administration::rules);
+    script.scene("random with snapshots and retention", random::with_history);
+    script.first_scene("limits of custody", new, custody::limits);
+    script.scene("custody of locks", custody::refusals);
+    script.scene("later ranges", ranges::play);
+    script.first_scene("level 2 rises to 3", of_level_2, levels::rise_to_3);
+    script.first_scene("administrators raise level 2 to 3", of_level_2, levels::raise_to_3);
+    script.first_scene("level 1 rises to 3", (LEVEL_1, 1), levels::leap_to_3);
 }
 
 fn cluster_file() -> String {
@@ -143,15 +172,12 @@ fn cluster_file() -> String {
 }
 
 fn make_files(release: &Path, place: &Path) {
-    let write = |path: &Path, bytes: &[u8]| {
-        fs::create_dir_all(path.parent().unwrap()).unwrap();
-        fs::write(path, bytes).unwrap();
-    };
     let (directory, owner) = (place.join("data"), disk::owner(release));
     data::format(&directory, &owner, &disk::options(), &[]).unwrap();
     for (path, bytes) in disk::files(&directory) {
-        write(&place.join("new").join(path), &bytes);
+        put(&place.join("new").join(path), &bytes);
     }
+    disk::make_cold(release, &place.join("new"), &place.join("cold"));
     let player = disk::first_scene(release);
     let records: Vec<Vec<u8>> = player.records.iter().map(codec::encode).collect();
     disk::fill(&directory, &owner, &records, &player.checkpoints);
@@ -162,9 +188,9 @@ fn make_files(release: &Path, place: &Path) {
     let evidence = Evidence::State(sign(Digest::of(b"one")), vec![sign(Digest::of(b"other"))]);
     let proof = codec::encode(&(id(), 1_800_000_007_u64, evidence));
     let proof = [b"bftfs evidence 1\n", &proof[..]].concat();
-    write(&directory.join("evidence/replica-2-state"), &proof);
+    put(&directory.join("evidence/replica-2-state"), &proof);
     let seen = br#"{"replica 3":{"Mac":{"times":5,"first":1800000001,"last":1800000002}}}"#;
-    write(&directory.join("evidence/seen.json"), seen);
+    put(&directory.join("evidence/seen.json"), seen);
 }
 
 fn file(path: &Path, bytes: &[u8]) -> Entry {

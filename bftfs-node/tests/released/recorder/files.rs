@@ -25,6 +25,9 @@ pub(super) fn everyday(s: &mut Script) {
         let name = bytes(&format!("node-{rdev}"));
         s.all(root, [Operation::Mknod { parent: home, name, kind, mode: 0o604, rdev }]);
     }
+    // Enough whole blocks to fill a cold pack.
+    let blocks = s.file(user, create(home, "blocks", 0o600));
+    s.all(user, [0, 1 << 15].map(|offset| write(blocks, offset, 1 << 15)));
     s.idle(128, 1000);
     let time = |sec, nsec| Some(SetTime::At(Time { sec, nsec }));
     let operations = [

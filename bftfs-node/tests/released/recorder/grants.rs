@@ -124,7 +124,7 @@ pub(super) fn rules(s: &mut Script) {
 }
 
 /// Sets the capacity to so many bytes more than are in use.
-fn leave(s: &mut Script, admin: Actor, more: u64) {
+pub(super) fn leave(s: &mut Script, admin: Actor, more: u64) {
     let capacity = |bytes| Operation::SetCapacity { bytes, inodes: None, memory_bytes: None };
     let Ok(Response::Capacity(now)) = s.call(admin, capacity(None)) else { panic!("no capacity") };
     s.all(admin, [capacity(Some(now.used_bytes + more))]);
@@ -154,17 +154,4 @@ pub(super) fn room(s: &mut Script) {
         s.all(other, [rename((listed, "a"), (listed, "b"), RenameMode::Whiteout)]);
     }
     leave(s, admin, 1 << 39);
-}
-
-/// Holders that lose their changes use up the first range of a directory.
-pub(super) fn used_up(s: &mut Script) {
-    let holder = s.open(2);
-    let ino = s.file(holder, mkdir(ROOT, "old"));
-    for _ in 0..16 {
-        let log = s.log(0, &[], &[Ino(ino.0 + 1)]);
-        s.all(holder, [redelegate(ino), log]);
-    }
-    s.all(holder, [create(ino, "late", 0o666), redelegate(ino)]);
-    s.all(holder, [Operation::RedelegateRanges { ino, files_max: 9 }]);
-    s.close(holder);
 }

@@ -1,14 +1,20 @@
 //! Scenes in which replicas report levels, and the level rises.
 
+use bftfs_fs::Errno::{EAGAIN, EOPNOTSUPP, ERANGE};
 use bftfs_fs::{
-    LEVEL, LockClass, LockKind, Operation, ROOT, RegisteredClient, Rule, level_approval,
+    Ino, LEVEL, LockClass, LockKind, Operation, ROOT, RUNS_MAX, RegisteredClient, RenameMode, Rule,
+    level_approval,
 };
-use bftfs_proto::config::PIPELINE_BATCHES;
+use bftfs_proto::config::{CHECKPOINT_INTERVAL_SEQS, PIPELINE_BATCHES};
 use bftfs_proto::types::ClientId;
 
 use super::administration::{revoke, set_client};
+use super::custody::hand_back;
+use super::history::{at, report, snapshot, take};
+use super::ranges::{LOSSES, lose, with_ranges};
 use super::script::{
-    SECOND, Script, create, lock, lock_all, mkdir, mkdir_delegated, redelegate, unlink,
+    Actor, SECOND, Script, create, list, lock, lock_all, mkdir, mkdir_delegated, redelegate,
+    rename, resize, scatter, unlink,
 };
 
 /// Neither all replicas nor n - f of them, so the cluster stays at its level.
@@ -57,14 +63,16 @@ pub(super) fn rise(s: &mut Script) {
     }
 }
 
+/// That of administrator 7.
+fn approval(level: u32) -> Operation {
+    let rule = Some(Rule { admin: true, ..Rule::default() });
+    level_approval(ClientId(7), RegisteredClient { rule, ..RegisteredClient::default() }, level)
+}
+
 /// Replica 1 never reports. Two administrators have to ask.
 pub(super) fn raise(s: &mut Script) {
     let (one, two, replicas) = (s.open(1), s.open(7), s.open_replicas());
     let raise = || [Operation::RaiseLevel { level: 2 }];
-    let approval = |level| {
-        let rule = Some(Rule { admin: true, ..Rule::default() });
-        level_approval(ClientId(7), RegisteredClient { rule, ..RegisteredClient::default() }, level)
-    };
     s.all(one, [set_client(7, None, |rule| rule.admin = true)]);
     s.all(one, [Operation::SetApprovals { needed: 2 }]);
     for replica in [0, 2, 3] {
@@ -77,4 +85,101 @@ pub(super) fn raise(s: &mut Script) {
     // From now on, nobody approves the name itself.
     s.all(two, [Operation::ListRequests, approval(3)]);
     s.all(one, [approval(3)]);
+}
+
+fn report_3(s: &mut Script, replicas: &[Actor]) {
+    for replica in replicas {
+        s.succeed(*replica, [Operation::ReportLevel { level: 3 }]);
+    }
+}
+
+pub(super) fn rise_to_3(s: &mut Script) {
+    around_3(s, |s, _, replicas| report_3(s, &replicas));
+}
+
+pub(super) fn raise_to_3(s: &mut Script) {
+    around_3(s, |s, one, replicas| {
+        let (two, raise) = (s.open(7), || [Operation::RaiseLevel { level: 3 }]);
+        s.succeed(one, [set_client(7, None, |rule| rule.admin = true)]);
+        s.succeed(one, [Operation::SetApprovals { needed: 2 }]);
+        s.succeed(two, [approval(3)]);
+        report_3(s, &replicas[..2]);
+        s.refuse(one, EAGAIN, raise());
+        report_3(s, &replicas[2..3]);
+        s.refuse(two, EAGAIN, raise());
+        s.succeed(one, raise());
+        s.succeed(two, [Operation::ListRequests, Operation::AdminLog { after: 0 }]);
+    });
+}
+
+/// Meets each rule of level 3 at level 2, and again after `rise`.
+fn around_3(s: &mut Script, rise: fn(&mut Script, Actor, [Actor; 4])) {
+    let (admin, holder, other, replicas) = (s.open(1), s.open(2), s.open(3), s.open_replicas());
+    // Two homes are used up, of which one is not intact.
+    let homes = ["intact", "broken"].map(|name| s.file(other, mkdir(ROOT, name)));
+    let below = homes.map(|top| s.file(other, mkdir(top, "below")));
+    let moved = s.file(other, mkdir(homes[1], "moved"));
+    s.succeed(other, [rename((homes[1], "moved"), (ROOT, "moved"), RenameMode::Replace)]);
+    for top in homes {
+        lose(s, other, top, redelegate, LOSSES);
+        s.succeed(other, [create(top, "homeless", 0o600)]);
+    }
+    s.refuse(other, EOPNOTSUPP, homes.map(redelegate));
+    let shared = s.file(other, create(ROOT, "shared", 0o600));
+    let top = s.file(holder, mkdir_delegated(ROOT, "held"));
+    let ino = Ino(top.0 + 1);
+    let calls = [create(top, "file", 0o600), resize(ino, 1 << 20)].map(|it| holder.encode(it));
+    s.replay(holder, 0, &calls);
+    let mapped = vec![holder.encode(scatter(ino, RUNS_MAX, 2)); 3];
+    assert_eq!(s.replay(holder, 2, &mapped), 3, "each run is a step");
+    let (lock, class) = (lock(LockKind::Read, 1, 0, 0), LockClass::Fcntl);
+    let uncached = [Operation::GetLockOf { ino: shared, lock, class }];
+    s.succeed(other, uncached.clone());
+    let new = [
+        (other, Operation::Snapshots { ino: ROOT, name: None }),
+        (other, Operation::RetainedTop { ino: shared }),
+        (admin, Operation::ListHistory),
+        (admin, take("first", 60)),
+        (replicas[0], report(false)),
+        (holder, Operation::TakeCustody { ino }),
+        (holder, hand_back(ino, &[])),
+        (other, with_ranges(s.file(other, mkdir(ROOT, "roomy")))),
+    ];
+    for (who, operation) in new.clone() {
+        s.refuse(who, EOPNOTSUPP, [operation]);
+    }
+    s.refuse(other, EOPNOTSUPP, at(1, [list(ROOT, false)]));
+    s.idle(CHECKPOINT_INTERVAL_SEQS, 1000);
+    s.restore();
+
+    rise(s, admin, replicas);
+    s.succeed(other, uncached);
+    for (who, operation) in new {
+        s.succeed(who, [operation]);
+    }
+    assert_eq!(s.replay(holder, 3, &mapped), 6, "each block is a step");
+    s.succeed(other, [moved, below[0], below[1]].map(|it| create(it, "late", 0o600)));
+    s.refuse(other, ERANGE, homes.map(redelegate));
+    s.succeed(other, homes.map(with_ranges));
+    let number = snapshot(s, admin, "second");
+    s.succeed(other, at(number, [list(top, true)]));
+    s.idle(CHECKPOINT_INTERVAL_SEQS, 1000);
+}
+
+/// Level 2 is left out. Only the directory that was a home becomes one again.
+pub(super) fn leap_to_3(s: &mut Script) {
+    let (user, replicas) = (s.open(2), s.open_replicas());
+    let plain = ["one", "two"].map(|name| s.file(user, mkdir(ROOT, name)));
+    let mut holder = s.open(3);
+    let top = s.file(holder, mkdir_delegated(ROOT, "home"));
+    for _ in 0..LOSSES {
+        s.close(holder);
+        holder = s.open(3);
+        s.all(holder, [Operation::Delegate { ino: top }]);
+    }
+    report_3(s, &replicas);
+    s.refuse(user, EOPNOTSUPP, [with_ranges(top)]);
+    s.succeed(user, [plain[0], plain[1], top].map(|it| create(it, "late", 0o600)));
+    s.refuse(user, EOPNOTSUPP, plain.map(with_ranges));
+    s.succeed(user, [with_ranges(top)]);
 }

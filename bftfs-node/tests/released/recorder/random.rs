@@ -8,6 +8,8 @@ use bytes::Bytes;
 use fastrand::Rng;
 
 use super::administration::{CONFINED, MAPPED, READER};
+use super::history::{at, remove, snapshot};
+use super::retention::retained;
 use super::script::{
     Actor, Script, bytes, list, lock, lookup, mkdir, mkdir_delegated, read, redelegate, rename,
     set, setxattr, unlink, write,
@@ -25,14 +27,41 @@ struct Dice {
 }
 
 pub(super) fn play(s: &mut Script) {
+    run(s, STEPS, |_, _, _| ());
+}
+
+/// The same with a retained directory, while snapshots come, are read and go.
+pub(super) fn with_history(s: &mut Script) {
+    let (admin, confined, mut numbers) = (s.open(1), s.open(CONFINED), Vec::new());
+    let top = retained(s, admin, "retained");
+    run(s, STEPS / 2, |s, dice, step| {
+        if step % 25 == 0 {
+            dice.directories.push(top);
+            numbers.push(snapshot(s, admin, &step.to_string()));
+        }
+        if numbers.len() > 4 {
+            s.succeed(admin, [remove(&[numbers.remove(dice.rng.usize(..5))])]);
+        }
+        if step % 10 == 0 {
+            let who = dice.pick(&[admin, admin.user(1000), confined]);
+            let reads = [list(dice.directory(), false), read(dice.file(), 0, 200)];
+            for read in at(dice.pick(&numbers), reads) {
+                s.read(who, &who.encode(read));
+            }
+        }
+    });
+}
+
+fn run(s: &mut Script, steps: usize, mut before_step: impl FnMut(&mut Script, &mut Dice, usize)) {
     let actors = [2, 2, 3, 3, CONFINED, CONFINED, READER, MAPPED].map(|client| s.open(client));
     let tops = [mkdir(ROOT, "random"), lookup(ROOT, "confined")].map(|it| s.file(actors[0], it));
     let mut dice = Dice { rng: Rng::with_seed(SEED), directories: Vec::new(), files: vec![ROOT] };
     // There is one delegation at a time. The operations in the logs of each session are numbered.
     let (mut held, mut logged) = (None::<(usize, Ino)>, [0; 8]);
-    for step in 0..STEPS {
+    for step in 0..steps {
         dice.directories.retain(|ino| !tops.contains(ino));
         dice.directories.extend(tops);
+        before_step(s, &mut dice, step);
         if let Some((holder, top)) = held.filter(|_| dice.rng.u8(..8) == 0) {
             let calls = dice.calls_within(actors[holder], top);
             held = held.filter(|_| dice.rng.bool());

@@ -1,11 +1,13 @@
 //! Plays the steps of scenes, and writes them down with what came of them.
 
 use std::collections::BTreeMap;
-use std::fmt::Write as _;
+use std::fmt::{Debug, Write as _};
+use std::panic::Location;
 
 use bftfs_fs::{
-    Call, Credentials, Ino, Lock, LockClass, LockKind, LockNudge, LockQuestion, Logged, Operation,
-    Outcome, RenameMode, Response, SetAttributes, Touch, XattrMode, decode_outcome,
+    Allocation, Call, Credentials, Errno, Ino, LEVEL, Lock, LockClass, LockKind, LockNudge,
+    LockQuestion, Logged, Operation, Outcome, RenameMode, Response, SetAttributes, Touch,
+    XattrMode, decode_outcome,
 };
 use bftfs_proto::Digest;
 use bftfs_proto::message::Answer;
@@ -16,6 +18,8 @@ use crate::player::Player;
 use crate::text::{Entry, hex, variant};
 
 pub(super) const SECOND: u64 = 1_000_000_000;
+/// The bytes of a block of a file.
+pub(super) const BLOCK: u32 = 32 << 10;
 /// The time between two steps, in nanoseconds.
 const PAUSE_NANOS: u64 = 7_000_003;
 
@@ -50,18 +54,28 @@ pub(super) struct Script {
     opened: u64,
     /// The number of the last request of each session in slot 0.
     numbers: BTreeMap<u64, u64>,
+    /// The steps that did not reach the rule for which they are there.
+    pub(super) surprises: Vec<String>,
 }
 
 impl Script {
     pub(super) fn new() -> Self {
         let (text, time) = (String::new(), 1_800_000_000 * SECOND);
-        Self { player: Player::new(), text, time, opened: 0, numbers: BTreeMap::new() }
+        Self {
+            player: Player::new(),
+            text,
+            time,
+            opened: 0,
+            numbers: BTreeMap::new(),
+            surprises: Vec::new(),
+        }
     }
 
     /// Plays a scene. Its sessions expire at its end.
     pub(super) fn scene(&mut self, heading: &str, play: impl FnOnce(&mut Self)) {
         writeln!(self.text, "# {heading}").unwrap();
         play(self);
+        self.restore();
         self.idle(95, SECOND);
     }
 
@@ -95,6 +109,16 @@ impl Script {
     pub(super) fn idle(&mut self, batches: u64, pause: u64) {
         self.step(format!("idle {} {batches} {pause}", self.time + pause), Vec::new());
         self.time += batches * pause;
+    }
+
+    /// Records how a cluster of today's level would begin with these files.
+    pub(super) fn restore(&mut self) {
+        self.step(format!("restore {LEVEL}"), Vec::new());
+    }
+
+    /// Waits for the start of a second, so that the next steps have the same age.
+    pub(super) fn next_second(&mut self) {
+        self.idle(1, SECOND - self.time % SECOND);
     }
 
     /// A request to open a session.
@@ -135,10 +159,7 @@ impl Script {
 
     pub(super) fn order(&mut self, who: Actor, call: &Bytes) -> Outcome {
         let request = self.request(who, call);
-        match self.batch(vec![request]) {
-            Some(Answer::Result(result)) => decode_outcome(&result.to_bytes()).unwrap(),
-            other => panic!("no result: {other:?}"),
-        }
+        outcome(self.batch(vec![request]))
     }
 
     /// Sends a call by the fast path. `None` if there is no result.
@@ -163,6 +184,56 @@ impl Script {
     /// The same for several, whatever comes of them.
     pub(super) fn all(&mut self, who: Actor, operations: impl IntoIterator<Item = Operation>) {
         operations.into_iter().for_each(|operation| drop(self.call(who, operation)));
+    }
+
+    /// Fails the recording at its end, unless this holds of what was found.
+    #[track_caller]
+    pub(super) fn expect(&mut self, holds: bool, found: &dyn Debug) {
+        if !holds {
+            self.surprises.push(format!("{}: {found:?}", Location::caller()));
+        }
+    }
+
+    /// Calls operations that have to succeed.
+    #[track_caller]
+    pub(super) fn succeed(&mut self, who: Actor, operations: impl IntoIterator<Item = Operation>) {
+        self.end_with(who, None, operations.into_iter().collect());
+    }
+
+    /// Calls operations that have to give this error.
+    #[track_caller]
+    pub(super) fn refuse(
+        &mut self,
+        who: Actor,
+        errno: Errno,
+        operations: impl IntoIterator<Item = Operation>,
+    ) {
+        self.end_with(who, Some(errno), operations.into_iter().collect());
+    }
+
+    #[track_caller]
+    fn end_with(&mut self, who: Actor, errno: Option<Errno>, operations: Vec<Operation>) {
+        for (index, operation) in operations.into_iter().enumerate() {
+            let found = self.call(who, operation).err();
+            self.expect(found == errno, &(index, found));
+        }
+    }
+
+    /// Orders operations in one batch. The last has to succeed.
+    #[track_caller]
+    pub(super) fn together(&mut self, who: Actor, operations: impl Iterator<Item = Operation>) {
+        let requests = operations.map(|it| self.request(who, &who.encode(it))).collect();
+        let last = outcome(self.batch(requests));
+        self.expect(last.is_ok(), &last);
+    }
+
+    /// Sends a log of which nothing is refused. Returns the count of the session's executed calls.
+    #[track_caller]
+    pub(super) fn replay(&mut self, who: Actor, first: u64, calls: &[Bytes]) -> u64 {
+        match self.call(who, self.log(first, calls, &[])) {
+            Ok(Response::Replayed { executed, refused: 0, .. }) if executed > first => executed,
+            other => panic!("not executed: {other:?}"),
+        }
     }
 
     /// Calls what makes or finds a file, and returns that.
@@ -193,6 +264,13 @@ impl Script {
         };
         let entries = (1..).zip(calls).map(entry).collect();
         Operation::Log { first, entries, returned: returned.to_vec(), data: calls.concat().into() }
+    }
+}
+
+fn outcome(answer: Option<Answer>) -> Outcome {
+    match answer {
+        Some(Answer::Result(result)) => decode_outcome(&result.to_bytes()).unwrap(),
+        other => panic!("no result: {other:?}"),
     }
 }
 
@@ -229,6 +307,29 @@ pub(super) fn create(parent: Ino, name: &str, mode: u32) -> Operation {
 pub(super) fn write(ino: Ino, offset: u64, length: usize) -> Operation {
     let data = vec![b'a' + (offset % 26).to_le_bytes()[0]; length].into();
     Operation::Write { ino, offset, append: false, data }
+}
+
+/// Writes back so many single bytes, at this distance from each other.
+pub(super) fn scatter(ino: Ino, count: usize, distance: u32) -> Operation {
+    let mut runs = vec![(distance - 1, 1); count];
+    runs[0].0 = 0;
+    Operation::WriteBack { ino, offset: 0, runs, data: vec![b'm'; count].into() }
+}
+
+pub(super) fn copy(ino: Ino, target: Ino, target_offset: u64) -> Operation {
+    Operation::Copy { ino, offset: 0, target, target_offset, length: 5, touch: Touch::Never }
+}
+
+pub(super) fn allocate(ino: Ino, offset: u64, how: Allocation) -> Operation {
+    Operation::Allocate { ino, offset, length: 5, how }
+}
+
+pub(super) fn resize(ino: Ino, size: u64) -> Operation {
+    set(ino, |set| set.size = Some(size))
+}
+
+pub(super) fn link(ino: Ino, parent: Ino, name: &str) -> Operation {
+    Operation::Link { ino, parent, name: bytes(name) }
 }
 
 pub(super) fn read(ino: Ino, offset: u64, length: u32) -> Operation {

@@ -3,9 +3,7 @@
 use bftfs_fs::{FILE_LOCKS_MAX, LockClass, LockKind, Operation, ROOT, Response};
 use bftfs_proto::config::CLIENT_SESSIONS_MAX;
 
-use super::script::{
-    Actor, SECOND, Script, create, lock, lock_all, mkdir, read, redelegate, unlink, write,
-};
+use super::script::{Actor, SECOND, Script, create, lock, lock_all, read, unlink, write};
 use crate::text::hex;
 
 pub(super) fn sessions(s: &mut Script) {
@@ -107,24 +105,6 @@ pub(super) fn doubts(s: &mut Script) {
     s.all(other, [confirm.clone()]);
     s.all(holder, [confirm.clone(), Operation::ReleaseLocks { ino, owner: 11 }, confirm]);
     s.all(other, [take(LockClass::Flock, 22)]);
-}
-
-pub(super) fn custody(s: &mut Script) {
-    let (holder, other) = (s.open(2), s.open(3));
-    let top = s.file(holder, mkdir(ROOT, "kept"));
-    let ino = s.file(holder, create(top, "file", 0o666));
-    let lock = |owner| lock_all(ino, LockClass::Flock, LockKind::Write, owner);
-    let take = Operation::TakeCustody { ino };
-    s.all(holder, [lock(11), take.clone(), redelegate(ino)]);
-    let Ok(Response::Data(taken)) = s.call(holder, take.clone()) else { panic!("no custody") };
-    let taken = taken.to_bytes();
-    let (_, locks) = postcard::take_from_bytes::<(u64, u64)>(&taken).unwrap();
-    let returned = s.log(0, &[], &[top]);
-    s.all(holder, [lock(12), returned, take.clone()]);
-    s.all(other, [lock(22), take, redelegate(ino)]);
-    let back = |locks: &[u8]| Operation::ReturnCustody { ino, locks: locks.to_vec().into() };
-    s.all(holder, [&locks[..3], locks, &[0]].map(back));
-    s.all(other, [lock(22)]);
 }
 
 pub(super) fn too_many_locks(s: &mut Script) {
