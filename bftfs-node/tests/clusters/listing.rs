@@ -1,6 +1,6 @@
 //! Lists a file system as `scripts/record-cluster` lists a mount.
 
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 use std::fmt::Write as _;
 
 use bftfs_fs::{
@@ -14,24 +14,35 @@ const WHOLE_BYTES_MAX: u32 = 1 << 20;
 const TOUCH: Touch = Touch::Never;
 
 /// Answers an operation that reads.
-type Ask<'a> = &'a dyn Fn(Operation) -> Response;
+pub(crate) type Ask<'a> = &'a dyn Fn(Operation) -> Response;
 
 /// All that an administrator sees of a file system.
 #[derive(Default)]
 pub(crate) struct Seen {
     pub(crate) listing: Vec<String>,
     pub(crate) rules: Vec<String>,
+    /// The listings of the snapshots. Of those that schedules took, only the first.
+    pub(crate) snapshots: Vec<String>,
+    /// Those snapshots, the schedules and the retained directories, with their periods.
+    pub(crate) history: Vec<String>,
+    /// The retained files.
+    pub(crate) retained: Vec<(String, Ino)>,
     /// Whether any file has a lock.
     pub(crate) is_locked: bool,
     /// The number of files without names.
     pub(crate) unnamed: u64,
-    named: BTreeSet<Ino>,
+    named: BTreeMap<Ino, (String, FileType)>,
 }
 
 impl Seen {
     pub(crate) fn through(ask: Ask<'_>) -> Self {
         let mut seen = Self::default();
         seen.list(ask, ROOT, ".");
+        for (&ino, _) in seen.named.iter().filter(|(_, (_, kind))| *kind == FileType::Regular) {
+            let end = i64::MAX.unsigned_abs();
+            let lock = Lock { start: 0, end, kind: LockKind::Write, owner: 0, pid: 0 };
+            seen.is_locked |= ask(Operation::GetLock { ino, lock }) != Response::Conflict(None);
+        }
         let Response::Statistics(statistics) = ask(Operation::Statfs) else { panic!("statfs") };
         seen.unnamed = statistics.used_inodes - seen.named.len() as u64;
         let Response::Clients { clients, .. } = ask(Operation::ListClients { after: None }) else {
@@ -41,15 +52,36 @@ impl Seen {
         seen
     }
 
+    /// The same with what level 3 adds.
+    pub(crate) fn with_history(ask: Ask<'_>) -> Self {
+        let mut seen = Self::through(ask);
+        let Response::History(history) = ask(Operation::ListHistory) else { panic!("history") };
+        // A cluster that runs on another day takes one more.
+        let first = history.snapshots.iter().find(|it| it.taken_by.is_none());
+        for snapshot in history.snapshots.iter().filter(|it| it.taken_by.is_some()).chain(first) {
+            seen.snapshots.extend(list_snapshot(ask, &snapshot.name));
+            let name = snapshot.name.split('-').next().unwrap();
+            let end = if snapshot.expires.is_some() { "expires" } else { "stays" };
+            seen.history.push(format!("snapshot {name} {end}"));
+        }
+        for it in history.schedules {
+            seen.history.push(format!("schedule {} {} {}", it.name, it.every_secs, it.keep_secs));
+        }
+        for it in history.retained {
+            seen.history.push(format!("retained {} {}", it.name.escape_ascii(), it.period_secs));
+        }
+        for (&ino, (name, _)) in &seen.named {
+            if ask(Operation::RetainedTop { ino }) != Response::RetainedTop(None) {
+                seen.retained.push((name.clone(), ino));
+            }
+        }
+        seen
+    }
+
     fn list(&mut self, ask: Ask<'_>, ino: Ino, name: &str) {
         let Response::Attributes(found) = ask(Operation::Getattr { ino }) else { panic!("{name}") };
         self.listing.push(line(ask, name, &found));
-        self.named.insert(ino);
-        if found.kind == FileType::Regular {
-            let end = i64::MAX.unsigned_abs();
-            let lock = Lock { start: 0, end, kind: LockKind::Write, owner: 0, pid: 0 };
-            self.is_locked |= ask(Operation::GetLock { ino, lock }) != Response::Conflict(None);
-        }
+        self.named.insert(ino, (name.to_owned(), found.kind));
         if found.kind != FileType::Directory {
             return;
         }
@@ -66,6 +98,14 @@ impl Seen {
             self.list(ask, entry.ino, &format!("{name}/{}", shown.collect::<String>()));
         }
     }
+}
+
+pub(crate) fn list_snapshot(ask: Ask<'_>, name: &str) -> Vec<String> {
+    let found = ask(Operation::Snapshots { ino: ROOT, name: Some(name.to_owned().into()) });
+    let Response::Snapshots(found) = found else { panic!("{name}") };
+    let mut past = Seen::default();
+    past.list(&|read| ask(read.at(found[0].0).unwrap()), ROOT, name);
+    past.listing
 }
 
 fn line(ask: Ask<'_>, name: &str, found: &Attributes) -> String {

@@ -1,5 +1,7 @@
 //! Clusters that the programs of each release really ran (`README.md`).
 
+mod format5;
+mod history;
 mod listing;
 
 use std::collections::BTreeMap;
@@ -70,6 +72,20 @@ impl Recorded {
         command
     }
 
+    fn move_to_free_ports(&self) -> ClusterFile {
+        let (path, first) = (cluster_path(&self.path("ca")), free_ports(4).unwrap());
+        let mut file = ClusterFile::load(&path).unwrap();
+        (first..).zip(&mut file.replicas).for_each(|(port, it)| it.address.set_port(port));
+        fs::write(path, file.to_toml()).unwrap();
+        file
+    }
+
+    /// The status of a replica after a command, if it runs.
+    fn ask(&self, id: u32, command: OperatorCommand) -> Option<Value> {
+        let status = ask(&self.path(&format!("data/{id}/status.sock")), command);
+        Some(serde_json::from_str(&status.ok()?).unwrap())
+    }
+
     fn export(&self, id: u32, archive: &str) -> Command {
         let mut command = self.node("export", id, &format!("data/{id}"));
         command.args(["--out", archive]);
@@ -95,7 +111,7 @@ impl Recorded {
     fn open(&self, data: &str) -> Seen {
         // Not in this process: a child of another test could inherit the lock for a moment.
         succeed(&mut self.node("verify", 0, data));
-        Seen::through(&reader(&self.paths(0, data)))
+        self.see(&reader(&self.paths(0, data)))
     }
 
     /// Checks the backups in a directory, gives the cluster a new id, and restores replica 0.
@@ -110,7 +126,9 @@ impl Recorded {
     }
 
     /// Compares with what was there at the last checkpoint.
-    fn assert_stored(&self, Seen { mut listing, rules, .. }: Seen) {
+    fn assert_stored(&self, seen: Seen) {
+        self.assert_history(&seen, false);
+        let Seen { mut listing, rules, .. } = seen;
         assert!(!listing.iter().any(|line| line.starts_with("./recent/a")), "only in the journal");
         listing.retain(|line| line.starts_with("./stored"));
         assert_eq!(listing, self.listing("./stored"));
@@ -120,6 +138,7 @@ impl Recorded {
     fn assert_whole(&self, seen: &Seen) {
         assert_eq!(seen.listing, self.listing("."));
         assert_eq!(seen.rules, RULES);
+        self.assert_history(seen, true);
     }
 }
 
@@ -180,7 +199,7 @@ impl Drop for Running {
 
 #[test]
 fn the_directories_of_every_release_are_exported_whole_and_stay_unchanged() {
-    for release in ["0905bbe", "da18de4", "0.2.0"] {
+    for release in ["0905bbe", "da18de4", "0.2.0", "0.3.0"] {
         let cluster = Recorded::unpack(release);
         for (id, _) in EXPORTED {
             let data = cluster.path(&format!("data/{id}"));
@@ -209,7 +228,7 @@ fn the_archives_of_0905bbe_bring_its_last_checkpoint() {
 
 #[test]
 fn the_archives_of_later_releases_bring_everything() {
-    for cluster in ["da18de4", "0.2.0"].map(Recorded::unpack) {
+    for cluster in ["da18de4", "0.2.0", "0.3.0"].map(Recorded::unpack) {
         renew_id(&cluster.path("ca")).unwrap();
         for (_, archive) in EXPORTED {
             cluster.assert_whole(&cluster.restore(archive));
@@ -218,17 +237,22 @@ fn the_archives_of_later_releases_bring_everything() {
 }
 
 #[test]
-fn the_backup_of_0_2_0_is_verified_and_restored() {
-    let cluster = Recorded::unpack("0.2.0");
-    cluster.restore_backup("backup", &cluster.paths(0, "new"), |dir| drop(renew_id(dir).unwrap()));
-    let seen = cluster.open("new");
-    assert!(!seen.is_locked && seen.unnamed == 0, "the sessions have ended");
-    cluster.assert_stored(seen);
+fn backups_are_verified_and_restored() {
+    for cluster in ["0.2.0", "0.3.0"].map(Recorded::unpack) {
+        cluster
+            .restore_backup("backup", &cluster.paths(0, "new"), |dir| drop(renew_id(dir).unwrap()));
+        let seen = cluster.open("new");
+        assert!(!seen.is_locked && seen.unnamed == 0, "the sessions have ended");
+        cluster.assert_stored(seen);
+    }
 }
 
 #[test]
-fn files_are_extracted_from_the_backup_of_0_2_0() {
-    let cluster = Recorded::unpack("0.2.0");
+fn files_are_extracted_from_backups() {
+    ["0.2.0", "0.3.0"].map(Recorded::unpack).iter().for_each(extract_files);
+}
+
+fn extract_files(cluster: &Recorded) {
     let extract = "backup extract backup /stored/a --to stored --signed-by ca/cluster.toml";
     succeed(Command::new(NODE).args(extract.split(' ')).current_dir(cluster.path("")));
     let listing = cluster.listing("./stored/a");
@@ -249,7 +273,17 @@ fn files_are_extracted_from_the_backup_of_0_2_0() {
 
 #[test]
 fn the_joint_cluster_of_0_2_0_keeps_its_fingerprint_and_its_administration() {
-    let cluster = Recorded::unpack("0.2.0");
+    restore_joint(&Recorded::unpack("0.2.0"), JOINT_ID_RENEWED, 4);
+}
+
+#[test]
+fn the_joint_cluster_of_0_3_0_keeps_its_fingerprint_and_its_administration() {
+    let cluster = Recorded::unpack("0.3.0");
+    let renewed = ClusterFile::load(&cluster.path("joint/renewed.toml")).unwrap();
+    restore_joint(&cluster, &renewed.id.to_string(), 5);
+}
+
+fn restore_joint(cluster: &Recorded, renewed_id: &str, format: u8) {
     let [file, certificate, key, data, shown] =
         ["cluster.toml", "replica.crt", "replica.key", "new", "shown.txt"]
             .map(|name| cluster.path("joint").join(name));
@@ -260,8 +294,12 @@ fn the_joint_cluster_of_0_2_0_keeps_its_fingerprint_and_its_administration() {
     let paths = Paths { cluster: file, certificate, key, data };
     cluster.restore_backup("joint/backup", &paths, |dir| drop(joint::renew_id(dir).unwrap()));
     let renewed = ClusterFile::load(&paths.cluster).unwrap().id.to_string();
-    assert_eq!(renewed, JOINT_ID_RENEWED);
-    assert_eq!(fs::read(paths.data.join("identity")).unwrap()[8], 4, "0.2.0 can open it");
+    assert_eq!(renewed, renewed_id);
+    assert_eq!(
+        fs::read(paths.data.join("identity")).unwrap()[8],
+        format,
+        "the release can open it"
+    );
     let read = reader(&paths);
     let founder = " admin read-only";
     assert_eq!(Seen::through(&read).rules, [founder, founder, founder, founder, "carol read-only"]);
@@ -282,36 +320,42 @@ fn the_cluster_of_0_2_0_goes_on_in_place() {
     goes_on_in_place("0.2.0");
 }
 
+#[test]
+fn the_cluster_of_0_3_0_goes_on_in_place() {
+    goes_on_in_place("0.3.0");
+}
+
 fn goes_on_in_place(release: &str) {
     let cluster = Recorded::unpack(release);
-    let (ca, first) = (cluster.path("ca"), free_ports(4).unwrap());
-    let mut file = ClusterFile::load(&cluster_path(&ca)).unwrap();
-    (first..).zip(&mut file.replicas).for_each(|(port, replica)| replica.address.set_port(port));
-    fs::write(cluster_path(&ca), file.to_toml()).unwrap();
+    let (ca, file) = (cluster.path("ca"), cluster.move_to_free_ports());
     let run = |id| Running(cluster.node("run", id, &format!("data/{id}")).spawn().unwrap());
     let format = |id| fs::read(cluster.path(&format!("data/{id}/identity"))).unwrap()[8];
-    let status = |id| -> Option<Value> {
-        let status = ask(&cluster.path(&format!("data/{id}/status.sock")), OperatorCommand::Status);
-        Some(serde_json::from_str(&status.ok()?).unwrap())
-    };
+    let status = |id| cluster.ask(id, OperatorCommand::Status);
     let mut replicas: Vec<_> = (0..3).map(run).collect();
-    let awaits_the_last = |id| status(id).is_some_and(|it| it["below_level"] == Value::from([3]));
-    assert!(wait_until(PATIENCE, || (0..3).all(awaits_the_last)));
-    assert_eq!([0, 1, 2].map(format), [4; 3], "the release can still open them");
+    if file.level() < 3 {
+        let awaits_the_last =
+            |id| status(id).is_some_and(|it| it["below_level"] == Value::from([3]));
+        assert!(wait_until(PATIENCE, || (0..3).all(awaits_the_last)));
+        assert_eq!([0, 1, 2].map(format), [4; 3], "the release can still open them");
+    }
     replicas.push(run(3));
     assert!(wait_until(PATIENCE, || (0..4).all(|id| format(id) == 5)), "the format rises");
+    assert!(wait_until(PATIENCE, || status(0).is_some()));
     assert_eq!(status(0).unwrap()["agreed_level"], 3);
 
     let (certificate, key) = leaf_paths(&ca, &Subject::Client("admin".into()));
     let client = ClientHandle::spawn(&cluster_path(&ca), &certificate, &key).unwrap();
     let readiness = client.ready_blocking(PATIENCE);
     assert!(readiness.is_ready(), "{readiness}");
-    let seen = Seen::through(&|operation| {
+    let seen = cluster.see(&|operation| {
         let result = client.call_blocking(call(operation), How::Read, PATIENCE).unwrap();
         decode_outcome(&result).unwrap().unwrap()
     });
     cluster.assert_whole(&seen);
     assert!(seen.is_locked && seen.unnamed == 1, "the sessions go on");
+    if cluster.has_history() {
+        history::assert_enforced(&client, &seen);
+    }
 
     // Whoever upgrades stops the next replica when the last one is ready.
     let is_ready = |id| {
