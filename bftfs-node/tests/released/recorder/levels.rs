@@ -1,6 +1,6 @@
 //! Scenes in which replicas report levels, and the level rises.
 
-use bftfs_fs::Errno::{EAGAIN, EOPNOTSUPP, ERANGE};
+use bftfs_fs::Errno::{EAGAIN, EOPNOTSUPP, EPERM, ERANGE};
 use bftfs_fs::{
     Ino, LEVEL, LockClass, LockKind, Operation, ROOT, RUNS_MAX, RegisteredClient, RenameMode, Rule,
     level_approval,
@@ -132,9 +132,9 @@ fn around_3(s: &mut Script, rise: fn(&mut Script, Actor, [Actor; 4])) {
     s.replay(holder, 0, &calls);
     let mapped = vec![holder.encode(scatter(ino, RUNS_MAX, 2)); 3];
     assert_eq!(s.replay(holder, 2, &mapped), 3, "each run is a step");
-    let (lock, class) = (lock(LockKind::Read, 1, 0, 0), LockClass::Fcntl);
-    let uncached = [Operation::GetLockOf { ino: shared, lock, class }];
-    s.succeed(other, uncached.clone());
+    // Only the rise gives these refusals new versions.
+    let uncached = [Operation::ListHistory, Operation::AdminLog { after: 0 }];
+    s.all(other, uncached.clone());
     let new = [
         (other, Operation::Snapshots { ino: ROOT, name: None }),
         (other, Operation::RetainedTop { ino: shared }),
@@ -153,10 +153,10 @@ fn around_3(s: &mut Script, rise: fn(&mut Script, Actor, [Actor; 4])) {
     s.restore();
 
     rise(s, admin, replicas);
-    s.succeed(other, uncached);
     for (who, operation) in new {
         s.succeed(who, [operation]);
     }
+    s.refuse(other, EPERM, uncached);
     assert_eq!(s.replay(holder, 3, &mapped), 6, "each block is a step");
     s.succeed(other, [moved, below[0], below[1]].map(|it| create(it, "late", 0o600)));
     s.refuse(other, ERANGE, homes.map(redelegate));
