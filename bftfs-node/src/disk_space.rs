@@ -1,6 +1,6 @@
 //! Measures the disk for the policy (`bftfs-fs`, `policy/disk.rs`), and logs the result.
 
-mod copies;
+mod unstored;
 
 use std::path::Path;
 
@@ -13,7 +13,7 @@ use tracing::{info, warn};
 
 use crate::data::DataOptions;
 
-pub(crate) use copies::Copies;
+pub(crate) use unstored::Unstored;
 
 /// The maximum part of a disk for one pack, and for dead blocks.
 const PACK_PART: u64 = 16;

@@ -4,20 +4,19 @@
 //! The core runs on one thread. While the disk writes one group of records, the next group
 //! collects. No message is sent before the records that it depends on are durable (`engine.rs`).
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::BTreeMap;
 use std::io;
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, ensure};
-use bftfs_fs::history::copied_bytes;
 use bftfs_fs::policy::{Lapse, PolicyOutput, ReplicaPolicy, TICK_NANOS};
 use bftfs_fs::{DiskSpace, FileSystem, replicas_below};
 use bftfs_net::identity::days_left;
 use bftfs_net::{Clock, Event, Events, Identity, Links};
 use bftfs_ops::{OperatorCommand, notify_ready};
 use bftfs_proto::Digest;
-use bftfs_proto::engine::{Input, Outbox, Output, Release, To};
+use bftfs_proto::engine::{Input, Outbox, Release, To};
 use bftfs_proto::message::{Data, Message};
 use bftfs_proto::replica::Replica;
 use bftfs_proto::types::{Mono, Principal, ReplicaId, Seq, View};
@@ -30,7 +29,7 @@ use crate::backup::BlockSocket;
 use crate::certifier::Certifier;
 use crate::clients::ClientWatch;
 use crate::data::Owner;
-use crate::disk_space::{self, Copies};
+use crate::disk_space::{self, Unstored};
 use crate::evidence::Witness;
 use crate::last_run::promises_ended;
 use crate::level::levels;
@@ -135,7 +134,6 @@ struct Driver {
     /// A group of records is being written.
     writing: bool,
     store: StoreWriter,
-    storing: usize,
     block_server: BlockServer,
     blocks: StoreBlocks,
     policy: ReplicaPolicy,
@@ -144,13 +142,7 @@ struct Driver {
     data: PathBuf,
     /// When it was told to stop.
     stopping_since: Option<Instant>,
-    /// Bytes of file contents that were written to the journal.
-    journalled: u64,
-    /// The value of `journalled` when each checkpoint in progress was taken, and that of the last
-    /// one that is stored.
-    journalled_at: VecDeque<u64>,
-    stored: u64,
-    copies: Copies,
+    unstored: Unstored,
     diverged: bool,
     /// The last view that was logged, and whether it was active.
     view: (View, bool),
@@ -191,14 +183,10 @@ impl Driver {
             journal: JournalWriter::start(node.journal, node.durability, done.clone())?,
             writing: false,
             store: StoreWriter::start(node.store, node.data.clone(), owner, done)?,
-            storing: 0,
             policy,
             data: node.data.clone(),
             stopping_since: None,
-            journalled: node.unstored_bytes,
-            journalled_at: VecDeque::new(),
-            stored: 0,
-            copies: node.copies,
+            unstored: Unstored::default(),
             diverged: false,
             clients: ClientWatch::default(),
             members: MemberWatch::new(node.me, &node.file, &node.data),
@@ -206,6 +194,7 @@ impl Driver {
             witness: Witness::open(&node.data, node.file.id),
             level: levels().0,
         };
+        driver.unstored.add_requests(node.unstored_bytes);
         driver.update_clients();
         Ok((driver, receiver, node.damaged))
     }
@@ -229,7 +218,7 @@ impl Driver {
             if let Err(error) = self.flush() {
                 break Err(error);
             }
-            if self.copies.needs_measuring() {
+            if self.unstored.needs_measuring(self.replica.tree()) {
                 self.follow_policy();
                 continue;
             }
@@ -288,7 +277,7 @@ impl Driver {
     /// Events wait while the disk is too slow, and until the links know the present members: the
     /// core would take what a former machine has sent for a message of its successor.
     fn takes_events(&self) -> bool {
-        self.storing <= STORING_MAX && !self.members.lags(&self.replica)
+        self.unstored.checkpoints() <= STORING_MAX && !self.members.lags(&self.replica)
     }
 
     /// Handles further events that have already arrived, up to a limit. The more are handled at
@@ -342,9 +331,7 @@ impl Driver {
             }
             Done::Store(stored) => {
                 let seq = stored.context(STORE_FAILED)?;
-                self.storing -= 1;
-                self.stored = self.journalled_at.pop_front().unwrap_or(self.stored);
-                self.copies.stored(seq);
+                self.unstored.end_checkpoint();
                 self.step(Input::CheckpointDurable(seq));
             }
             Done::Format(raised) => raised.context(FORMAT_FAILED)?,
@@ -407,23 +394,15 @@ impl Driver {
         self.store.follow_level(agreed);
         let executed = self.replica.executed();
         while let Some(output) = self.replica.poll_output() {
-            // The blocks of a fetched state were stored as they came.
-            if let Output::Checkpoint(state) = &output
-                && state.rewrite
-            {
-                let [_, service] = &state.trees;
-                self.copies = Copies::new(copied_bytes(service.tree()));
-            }
             self.outbox.push(output);
         }
         // A primary proposes when it is polled, and a single one then executes.
         self.serve_batch(executed, false);
-        self.copies.watch(self.replica.executed(), || copied_bytes(self.replica.tree()));
         self.members.prepare_to_part(&self.replica);
         if !self.writing {
             let (records, lsn) = self.outbox.take_records();
             if !records.is_empty() {
-                self.journalled += records.iter().map(disk_space::content_bytes).sum::<u64>();
+                self.unstored.add_requests(records.iter().map(disk_space::content_bytes).sum());
                 match self.journal.append(records, lsn) {
                     Some(written) => self.outbox.durable(written.context(JOURNAL_FAILED)?),
                     None => self.writing = true,
@@ -449,8 +428,8 @@ impl Driver {
                 Release::Close(client, tag) => self.links.expel(client, tag),
                 Release::Accuse(accused, evidence) => self.witness.keep(accused, *evidence),
                 Release::Checkpoint(snapshots) => {
-                    self.storing += 1;
-                    self.journalled_at.push_back(self.journalled);
+                    let [_, files] = &snapshots.trees;
+                    self.unstored.begin_checkpoint(files.tree());
                     self.store.write(snapshots);
                 }
             }
@@ -473,7 +452,7 @@ impl Driver {
     /// Tells others what only this replica can: how its disk is, and which mounts it misses.
     fn follow_policy(&mut self) {
         self.step(Input::RoundTrips(self.links.round_trips()));
-        let unstored_bytes = self.copies.measure().saturating_add(self.journalled - self.stored);
+        let unstored_bytes = self.unstored.measure(self.replica.tree());
         // It must not report that it votes from its former address.
         if self.members.is_parting() {
             return;

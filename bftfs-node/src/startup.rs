@@ -5,7 +5,6 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use anyhow::{Context as _, anyhow, bail, ensure};
-use bftfs_fs::history::copied_bytes;
 use bftfs_fs::{FileSystem, highest_level};
 use bftfs_net::{Clock, ClusterFile, Durability, Identity};
 use bftfs_proto::engine::{Record, Recovery};
@@ -21,7 +20,7 @@ use tracing::warn;
 use crate::archive;
 use crate::bucket::ColdSettings;
 use crate::data::{self, DataOptions, Opened};
-use crate::disk_space::{self, Copies};
+use crate::disk_space;
 use crate::journal::{Entry, Journal};
 use crate::last_run::take_promises_ended;
 use crate::level::{known_level, levels};
@@ -77,7 +76,6 @@ pub struct Node {
     /// Receives the digests of damaged or lost blocks.
     pub damaged: UnboundedReceiver<Digest>,
     pub(crate) origins: Origins,
-    pub(crate) copies: Copies,
 }
 
 impl Node {
@@ -126,7 +124,6 @@ impl Node {
         let setup = Setup { cluster, me, signer, source };
         let origins = Origins::new(&file.id, loaded.as_ref().map(|loaded| loaded.root));
         loaded.iter_mut().for_each(|loaded| begin(&service, loaded));
-        let copies = Copies::new(loaded.as_ref().map_or(0, |it| copied_bytes(&it.service)));
         let clock = Clock::default();
         let replica = Replica::recover(setup, service, clock.now(), loaded, records);
         let mut replica = replica.with_context(|| unusable("the journal", &paths.data))?;
@@ -157,7 +154,6 @@ impl Node {
             damaged,
             store,
             origins,
-            copies,
         })
     }
 }

@@ -83,6 +83,7 @@ pub struct Tree {
     digest: Digest,
     len: u64,
     memory: u64,
+    written: u64,
     freed: Vec<Digest>,
     source: Option<Arc<dyn Source>>,
     /// The keys whose values stay in memory.
@@ -120,6 +121,7 @@ impl Tree {
             resident: |_| false,
             pager: None,
             unloaded_at: 0,
+            written: 0,
             missed: RefCell::default(),
             notes: Notes::default(),
         }
@@ -248,6 +250,13 @@ impl Tree {
     #[must_use]
     pub fn memory(&self) -> u64 {
         self.memory
+    }
+
+    /// Bytes of the long values that were sealed since the tree was opened, and of those that the
+    /// next seal would add. It is no part of the contents.
+    #[must_use]
+    pub fn written_bytes(&self) -> u64 {
+        self.written
     }
 
     /// Whether there is no key.
@@ -447,11 +456,12 @@ impl Tree {
             self.freed.push(self.digest);
             self.digest = Digest::ZERO;
         }
-        let memory = &mut self.memory;
+        let (memory, written) = (&mut self.memory, &mut self.written);
         let change = |leaf: &mut Leaf, at: Result<usize, usize>, freed: &mut Vec<Digest>| {
-            let before = leaf.memory();
+            let (before, unsealed) = (leaf.memory(), leaf.unsealed_bytes(at, key));
             let result = change(leaf, at, freed);
             *memory = *memory - before + leaf.memory();
+            *written = *written - unsealed + leaf.unsealed_bytes(at, key);
             result
         };
         let pager = self.pager.as_deref();

@@ -211,6 +211,20 @@ impl Leaf {
         }
     }
 
+    /// The length of the value of `key`, if it is long and not sealed. `at` is the result of
+    /// [`Page::search`], also from before a change of that key.
+    pub(super) fn unsealed_bytes(&self, at: Result<usize, usize>, key: &[u8]) -> u64 {
+        let (Ok(at) | Err(at)) = at;
+        if at < self.len()
+            && let Some(value) = self.link(at)
+            && self.reference(at) == Some(Reference::DIRTY)
+            && self.key(at) == key
+        {
+            return value.bytes.len() as u64;
+        }
+        0
+    }
+
     /// Sets the value of `key`. `at` is the result of [`Page::search`].
     pub(super) fn put(
         &mut self,

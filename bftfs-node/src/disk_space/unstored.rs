@@ -1,0 +1,88 @@
+//! Counts the bytes that the store must still write. The journal alone does not tell: a copy, or a
+//! write of one byte, makes whole blocks.
+
+use std::collections::VecDeque;
+
+use bftfs_proto::Tree;
+
+/// After so many new bytes the disk is measured at once. Copying is much faster than writing over
+/// the network, for which the usual interval is made.
+const UNMEASURED_BYTES_MAX: u64 = 4 << 20;
+
+/// The bytes of the requests in the journal, and [`Tree::written_bytes`], up to some point.
+#[derive(Clone, Copy, Debug, Default)]
+struct Totals {
+    journalled: u64,
+    written: u64,
+}
+
+/// See the module.
+#[derive(Debug, Default)]
+pub(crate) struct Unstored {
+    journalled: u64,
+    /// At each checkpoint that is being stored, and at the last one that is stored.
+    storing: VecDeque<Totals>,
+    stored: Totals,
+    /// [`Tree::written_bytes`] at the last measurement.
+    measured: u64,
+}
+
+impl Unstored {
+    pub(crate) fn add_requests(&mut self, bytes: u64) {
+        self.journalled += bytes;
+    }
+
+    /// The store gets a checkpoint with this tree of files.
+    pub(crate) fn begin_checkpoint(&mut self, tree: &Tree) {
+        let written = tree.written_bytes();
+        self.storing.push_back(Totals { journalled: self.journalled, written });
+        // The count of a fetched state begins anew.
+        self.stored.written = self.stored.written.min(written);
+    }
+
+    /// It has written the oldest one.
+    pub(crate) fn end_checkpoint(&mut self) {
+        self.stored = self.storing.pop_front().unwrap_or(self.stored);
+    }
+
+    /// The number of checkpoints that it has yet to write.
+    pub(crate) fn checkpoints(&self) -> usize {
+        self.storing.len()
+    }
+
+    pub(crate) fn needs_measuring(&self, tree: &Tree) -> bool {
+        tree.written_bytes().abs_diff(self.measured) >= UNMEASURED_BYTES_MAX
+    }
+
+    /// The bytes for a measurement of the disk. Both counts have those of plain writes.
+    pub(crate) fn measure(&mut self, tree: &Tree) -> u64 {
+        self.measured = tree.written_bytes();
+        let written = self.measured.saturating_sub(self.stored.written);
+        written.max(self.journalled - self.stored.journalled)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_changed_block_counts_once_for_each_checkpoint_that_is_not_stored() {
+        let (mut unstored, mut tree) = (Unstored::default(), Tree::new());
+        for key in [b"a", b"b", b"a", b"c"] {
+            tree.insert(key, vec![0; 1000]);
+        }
+        assert!(tree.remove(b"c") && tree.rename(b"b", b"d"));
+        assert_eq!(unstored.measure(&tree), 2000);
+        tree.seal();
+        unstored.begin_checkpoint(&tree);
+        (0..3).for_each(|at| tree.upsert(b"a", |block| block[at] = 1));
+        assert!(tree.rename(b"d", b"e") && tree.remove(b"e"));
+        unstored.add_requests(300);
+        assert_eq!(unstored.measure(&tree), 3000);
+        unstored.end_checkpoint();
+        assert_eq!(unstored.measure(&tree), 1000);
+        unstored.add_requests(1200);
+        assert_eq!(unstored.measure(&tree), 1500);
+    }
+}
