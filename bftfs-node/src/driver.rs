@@ -274,10 +274,12 @@ impl Driver {
         result
     }
 
-    /// Events wait while the disk is too slow, and until the links know the present members: the
-    /// core would take what a former machine has sent for a message of its successor.
+    /// Events wait while the disk is too slow or full, and until the links know the present
+    /// members: the core would take what a former machine has sent for a message of its successor.
     fn takes_events(&self) -> bool {
-        self.unstored.checkpoints() <= STORING_MAX && !self.members.lags(&self.replica)
+        self.unstored.checkpoints() <= STORING_MAX
+            && !self.blocks.awaits_room()
+            && !self.members.lags(&self.replica)
     }
 
     /// Handles further events that have already arrived, up to a limit. The more are handled at
@@ -457,6 +459,7 @@ impl Driver {
         if self.members.is_parting() {
             return;
         }
+        self.policy.set_local_bytes(self.blocks.local_bytes());
         let disk = disk_space::measure(&self.data, unstored_bytes);
         for output in self.policy.tick(self.clock.now(), &self.replica, disk) {
             match output {
@@ -479,6 +482,7 @@ impl Driver {
                 }
             }
         }
+        self.blocks.set_needed_bytes(self.policy.disk().needed_bytes);
         self.witness
             .note(|| caught(&self.replica.status().rejects_by, &self.links.counters().rejects));
     }
@@ -572,6 +576,7 @@ impl Driver {
     async fn stop(self) {
         let are_promises_over = self.replica.are_promises_over();
         self.links.close().await;
+        self.blocks.stop_waiting();
         self.store.finish();
         self.journal.finish();
         if are_promises_over {

@@ -22,6 +22,7 @@ mod pack;
 mod pinned;
 mod progress;
 mod queue;
+mod room;
 mod scrub;
 mod shared;
 mod stamp;
@@ -196,6 +197,7 @@ impl Store {
             self.offer_unpaged(checkpoint.trees);
         }
         checkpoint.added.iter().for_each(|block| shared.index().offer(block));
+        self.write_within_room()?;
         let mut appender = shared.appender();
         self.check_threads()?;
         // Repaired blocks become durable with this checkpoint, too.
@@ -286,6 +288,7 @@ impl Store {
     pub fn reclaim(&mut self) -> io::Result<bool> {
         self.begin()?;
         let shared = &*self.shared.clone();
+        self.write_within_room()?;
         self.review(&shared.appender())?;
         clean::clean(shared, Tier::Local, shared.options.clean_bytes)?;
         let has_news = shared.appender().is_unsynced();
@@ -298,23 +301,22 @@ impl Store {
     }
 
     /// Whether the disk takes a few more packs.
-    fn has_room(&self) -> io::Result<bool> {
-        let disk = rustix::fs::statvfs(self.shared.disk.dir())?;
-        Ok(disk.f_bavail * disk.f_frsize >= 4 * self.shared.options.pack_bytes)
+    fn has_room(&self) -> bool {
+        self.shared.has_free(4 * self.shared.options.pack_bytes)
     }
 
     /// Drops what an interrupted state transfer has fetched, if the disk is full. Much of it may
     /// belong to states that others have replaced, and would stop every further run, too.
     fn give_up_transfer(&mut self) -> io::Result<()> {
         let shared = &*self.shared.clone();
-        if !shared.index().is_transferring() || self.has_room()? {
+        if !shared.index().is_transferring() || self.has_room() {
             return Ok(());
         }
         while self.has_obsolete() {
             self.commit()?;
         }
         let gets_room = shared.options.cold && shared.index().going_cold().next().is_some();
-        if gets_room || self.has_room()? {
+        if gets_room || self.has_room() {
             return Ok(());
         }
         warn!("the disk is full, so the interrupted state transfer begins anew");
@@ -340,7 +342,9 @@ impl Store {
         self.begin()?;
         self.end_threads();
         let shared = &*self.shared.clone();
-        shared.appender().write_queued(shared, usize::MAX)?;
+        if !shared.is_full() {
+            shared.appender().write_queued(shared, usize::MAX)?;
+        }
         if shared.appender().is_unsynced() || !shared.index().leaving.is_empty() {
             self.commit()?;
         }

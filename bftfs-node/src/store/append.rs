@@ -14,13 +14,14 @@ use tracing::warn;
 use super::index::{Pack, PackHome, PackSizes};
 use super::pack::{self, BlockPlace};
 use super::queue::QueuedWrite;
+use super::room;
 use super::shared::Shared;
 use crate::disk::DiskFile;
 
 /// Size at which the write buffer is written, in bytes.
 const BUFFER: u64 = 1 << 20;
 /// Maximum number of blocks in one background write.
-const EARLY_MAX: usize = 256;
+pub(super) const EARLY_MAX: usize = 256;
 
 /// The end of the log. Its lock serializes all writers of blocks and of the index.
 #[derive(Debug, Default)]
@@ -240,6 +241,10 @@ impl Shared {
                 return Ok(());
             }
             drop(index);
+            if self.is_full() {
+                self.work.wait_while_for(&mut self.index(), |index| !index.closing, room::PAUSE);
+                continue;
+            }
             let mut appender = self.appender();
             // A checkpoint that gets the appender next must know that jobs were lost.
             appender.write_queued(self, EARLY_MAX).inspect_err(|error| self.fail(error))?;

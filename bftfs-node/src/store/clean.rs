@@ -19,6 +19,9 @@ pub(super) fn clean(shared: &Shared, tier: Tier, mut budget: u64) -> io::Result<
     let mut excess = total.saturating_sub(2 * live + shared.options.dead_bytes);
     for (live, id) in candidates(shared, tier) {
         let Some(pack) = shared.index().tier(tier).get(&id).cloned() else { continue };
+        if shared.is_full() {
+            budget = 0;
+        }
         let is_worth = live == 0 || budget > 0 && (excess > 0 || is_mixed(shared, &pack));
         if visits == 0 || !is_worth {
             continue;

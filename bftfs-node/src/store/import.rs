@@ -1,11 +1,10 @@
 //! Filling an empty store from an archive or a backup.
 
 use std::path::Path;
-use std::time::Duration;
-use std::{fs, io, thread};
+use std::{fs, io};
 
 use bftfs_state::Block;
-use tracing::{info, warn};
+use tracing::warn;
 
 use super::count::Counting;
 use super::{LoadedCheckpoint, Store, cold};
@@ -49,7 +48,9 @@ impl Store {
             shared.appender().append(shared, &digest, bytes)?;
             shared.spill(&shared.appender())?;
             if shared.options.cold && unstored >= shared.options.pack_bytes {
-                self.make_room()?;
+                // Only the packs of a superblock go cold.
+                self.commit()?;
+                self.await_room(4 * shared.options.pack_bytes)?;
                 unstored = 0;
             }
         }
@@ -74,24 +75,6 @@ impl Store {
         self.newest = Some(checkpoint);
         self.commit()?;
         self.failed = false;
-        Ok(())
-    }
-
-    /// Lets the full packs go cold, and waits for that while the disk is nearly full.
-    fn make_room(&mut self) -> io::Result<()> {
-        for seconds in 1_u64.. {
-            self.check_threads()?;
-            self.commit()?;
-            let cold = self.shared.cold_report();
-            if self.has_room()? || cold.waiting_bytes == 0 && !self.has_obsolete() {
-                break;
-            }
-            if seconds.is_multiple_of(10) {
-                let why = cold.problem.map(|problem| format!(": {problem}")).unwrap_or_default();
-                info!("the disk is full until {} bytes have gone cold{why}", cold.waiting_bytes);
-            }
-            thread::sleep(Duration::from_secs(1));
-        }
         Ok(())
     }
 }

@@ -118,6 +118,10 @@ pub(super) struct Index {
     read_since: u64,
     /// Readers no longer keep local blocks.
     pub(super) disk_is_short: bool,
+    /// The free space below which it is.
+    pub(super) needed_bytes: u64,
+    /// The disk is full, so packs go cold even if no checkpoint has their blocks yet.
+    pub(super) awaits_room: bool,
     pins: HashMap<Digest, Pin>,
     pub(super) queue: WriteQueue,
     pub(super) damaged: DamagedBlocks,

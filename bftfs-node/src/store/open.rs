@@ -184,7 +184,7 @@ impl Store {
             std::mem::take(&mut self.obsolete).into_iter().for_each(|it| drop(self.remove(it)));
         }
         self.give_up_transfer().map_err(DataError::io("make room in", disk.dir()))?;
-        if shared.index().spilled {
+        if !shared.is_full() && shared.index().spilled {
             let written = self.write_index(&shared.appender());
             written.map_err(DataError::io("write the index in", disk.dir()))?;
         }
@@ -204,7 +204,7 @@ impl Store {
             self.start_scrub(Tier::Cold)?;
             self.spawn(cold::MOVER, cold::tend)?;
         }
-        Ok(())
+        self.write_within_room().map_err(DataError::io("make room in", disk.dir()))
     }
 
     fn start_scrub(&mut self, tier: Tier) -> Result<(), DataError> {

@@ -3,7 +3,7 @@
 //! Any thread looks entries up. Only the holder of the appender changes them.
 
 use std::io;
-use std::sync::atomic::AtomicU64;
+use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::sync::{Arc, OnceLock};
 
 use bftfs_state::Digest;
@@ -42,6 +42,7 @@ pub(super) struct Shared {
     pub(super) cold: Option<Arc<ColdStore>>,
     /// Set in a running replica.
     pub(super) on_fatal: OnceLock<fn(&Fatal) -> !>,
+    pub(super) is_stopping: AtomicBool,
 }
 
 /// What a read of a block in the bucket does.
@@ -74,6 +75,7 @@ impl Shared {
             repairs,
             cold,
             on_fatal: OnceLock::new(),
+            is_stopping: AtomicBool::new(false),
         }
     }
 

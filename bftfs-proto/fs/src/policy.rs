@@ -147,6 +147,12 @@ impl ReplicaPolicy {
         self.reporter.on_reply(message);
     }
 
+    /// For a replica with cold packs: only so many bytes of the files are on its disk. Copies of
+    /// the others go cold, too, so snapshots need no room for them.
+    pub fn set_local_bytes(&mut self, bytes: Option<u64>) {
+        self.history.local_bytes = bytes;
+    }
+
     /// What follows from the last measurement of the disk.
     #[must_use]
     pub fn disk(&self) -> DiskReport {

@@ -36,7 +36,8 @@ impl Index {
     /// The local packs that should be cold. Those that are mostly dead are left to cleaning.
     pub(in crate::store) fn going_cold(&self) -> impl Iterator<Item = (&u32, &Pack)> {
         self.packs.iter().filter(|(_, Pack { sizes, full, stored, .. })| {
-            let is_dense = 2 * sizes.referenced >= sizes.len || self.is_transferring();
+            let is_dense =
+                2 * sizes.referenced >= sizes.len || self.is_transferring() || self.awaits_room;
             *full && *stored == sizes.len && sizes.has_only_contents() && is_dense
         })
     }
@@ -104,9 +105,12 @@ impl Mover {
         busy |= tolerate(self.switch(shared, now()))?;
         if self.next_cleaning <= Some(now()) {
             let packs = shared.index().cold.len();
-            // Blocks that move need local room, which a failing bucket does not give back.
-            let has_room =
-                !shared.index().disk_is_short && shared.cold().health.problem().is_none();
+            // Blocks that move need local room, which a failing bucket does not give back. They
+            // must not take that of clients.
+            let needed = shared.index().needed_bytes.saturating_add(4 * shared.options.pack_bytes);
+            let has_room = shared.has_free(needed)
+                && !shared.index().disk_is_short
+                && shared.cold().health.problem().is_none();
             let budget = if has_room { shared.options.pack_bytes } else { 0 };
             tolerate(clean(shared, Tier::Cold, budget).map(|()| true))?;
             let has_cleaned = shared.index().cold.len() < packs;
@@ -145,7 +149,15 @@ impl Mover {
                 shared.mark_damaged(block.digest, &what);
             }
         }
-        write_file(&cold.lists, &name.file(LOOSE), &list)?;
+        match write_file(&cold.lists, &name.file(LOOSE), &list) {
+            // Those that were uploaded make room.
+            Err(error)
+                if error.kind() == io::ErrorKind::StorageFull && !self.uploaded.is_empty() =>
+            {
+                return Ok(false);
+            }
+            written => written?,
+        }
         cold.orders.lock().loose.insert(name);
         let put = || cold.bucket.put(&cold.key(name), bytes.into());
         let put = cold.health.watch(BucketCall::Put, name.len, put);

@@ -21,6 +21,8 @@ const AGING_SECS: u64 = STEP_SECS / 3;
 pub(super) struct HistoryWatch {
     /// When the schedules and periods are looked at again.
     look_at: Mono,
+    /// The most bytes of the files that are on this disk.
+    pub(super) local_bytes: Option<u64>,
 }
 
 impl HistoryWatch {
@@ -33,7 +35,8 @@ impl HistoryWatch {
     ) -> Option<Operation> {
         let reported = has_reported_short(tree, me);
         let is_disk_short = disk.map_or(reported, |disk| {
-            let needed = disk.needed_bytes.saturating_add(Superblock::of(tree).used_bytes);
+            let copy = Superblock::of(tree).used_bytes.min(self.local_bytes.unwrap_or(u64::MAX));
+            let needed = disk.needed_bytes.saturating_add(copy);
             // Hysteresis, as for a shortage of space.
             disk.free_bytes < needed.saturating_add(if reported { needed / 8 } else { 0 })
         });

@@ -1,0 +1,96 @@
+//! A store whose disk is full waits for its packs to go cold, instead of failing.
+//!
+//! Clients get ENOSPC only when f+1 disks are short, and one checkpoint can have more new blocks
+//! than the disk has room for.
+
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+use std::{io, thread};
+
+use tracing::warn;
+
+use super::append::EARLY_MAX;
+use super::shared::Shared;
+use super::{Store, StoreBlocks};
+
+/// With less, the disk is full. It is more than a segment of the journal and one write of the
+/// store, and less than the space at which a replica reports a shortage by default.
+pub(super) const FREE_BYTES_MIN: u64 = 56 << 20;
+/// The pause between two looks at a full disk.
+pub(super) const PAUSE: Duration = Duration::from_secs(1);
+
+impl Shared {
+    /// Whether the disk has so many free bytes. If that is unknown, the next write tells.
+    pub(super) fn has_free(&self, bytes: u64) -> bool {
+        let disk = rustix::fs::statvfs(self.disk.dir());
+        !disk.is_ok_and(|disk| disk.f_bavail.saturating_mul(disk.f_frsize) < bytes)
+    }
+
+    /// Whether only [`Store::write_within_room`] may write blocks.
+    pub(super) fn is_full(&self) -> bool {
+        self.options.cold && !self.has_free(FREE_BYTES_MIN)
+    }
+}
+
+impl Store {
+    /// Writes the queued blocks of a store with a bucket, as there is room for them.
+    pub(super) fn write_within_room(&mut self) -> io::Result<()> {
+        let shared = &*self.shared.clone();
+        if shared.options.cold {
+            let writes = shared.index().queue.jobs.len() / EARLY_MAX;
+            for _ in 0..=writes {
+                self.await_room(FREE_BYTES_MIN)?;
+                shared.appender().write_queued(shared, EARLY_MAX)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Waits until so many bytes are free, or no pack is left that can go cold.
+    pub(super) fn await_room(&mut self, bytes: u64) -> io::Result<()> {
+        let shared = &*self.shared.clone();
+        for pauses in (1_u64..).take_while(|_| !shared.has_free(bytes)) {
+            shared.index().awaits_room = true;
+            self.check_threads()?;
+            if shared.appender().is_unsynced() || self.has_obsolete() {
+                self.commit()?;
+            }
+            let cold = shared.cold_report();
+            if cold.waiting_bytes == 0 && !self.has_obsolete() {
+                break;
+            }
+            if shared.is_stopping.load(Ordering::Relaxed) {
+                return Err(io::ErrorKind::StorageFull.into());
+            }
+            if pauses % 60 == 5 {
+                let why = cold.problem.map(|problem| format!(": {problem}")).unwrap_or_default();
+                warn!("the disk is full: waiting for {} bytes to go cold{why}", cold.waiting_bytes);
+            }
+            thread::sleep(PAUSE);
+        }
+        shared.index().awaits_room = false;
+        Ok(())
+    }
+}
+
+impl StoreBlocks {
+    /// Whether the replica should take no requests, because its journal shares the full disk.
+    pub(crate) fn awaits_room(&self) -> bool {
+        self.0.options.cold && self.0.index().awaits_room
+    }
+
+    /// The replica stops. What has no room is in its journal.
+    pub(crate) fn stop_waiting(&self) {
+        self.0.is_stopping.store(true, Ordering::Relaxed);
+    }
+
+    /// With less free space than this, the replica reports a shortage.
+    pub(crate) fn set_needed_bytes(&self, bytes: u64) {
+        self.0.index().needed_bytes = bytes;
+    }
+
+    /// If contents go cold, the size of the live blocks that are on the local disk.
+    pub(crate) fn local_bytes(&self) -> Option<u64> {
+        self.0.options.cold.then(|| self.0.index().bytes(super::Tier::Local).1)
+    }
+}
