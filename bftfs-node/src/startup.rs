@@ -103,6 +103,7 @@ impl Node {
         let blocks = store.blocks();
         blocks.serve(if alone { relaunch::alone } else { relaunch::among_others });
         let source: Arc<dyn Source> = Arc::new(blocks.clone());
+        let stored_seq = checkpoint.as_ref().map(|checkpoint| Seq(checkpoint.seq));
         let mut loaded = match checkpoint {
             Some(checkpoint) => {
                 let root: StateRoot = codec::decode(&checkpoint.meta)
@@ -125,7 +126,10 @@ impl Node {
         let origins = Origins::new(&file.id, loaded.as_ref().map(|loaded| loaded.root));
         loaded.iter_mut().for_each(|loaded| begin(&service, loaded));
         let clock = Clock::default();
+        // Only its journal leads a single replica to its stable checkpoint.
+        blocks.set_replaying(alone && stable_seq > stored_seq);
         let replica = Replica::recover(setup, service, clock.now(), loaded, records);
+        blocks.set_replaying(false);
         let mut replica = replica.with_context(|| unusable("the journal", &paths.data))?;
         if take_promises_ended(&paths.data) {
             replica.forget_earlier_promises();

@@ -136,6 +136,15 @@ impl StoreBlocks {
         self.0.on_fatal.get_or_init(|| on_fatal);
     }
 
+    /// While this is set, [`Source::get`] waits for the bucket as in a tool.
+    pub(crate) fn set_replaying(&self, is_replaying: bool) {
+        self.0.is_replaying.store(is_replaying, Ordering::Relaxed);
+    }
+
+    fn serves(&self) -> bool {
+        self.0.on_fatal.get().is_some() && !self.0.is_replaying.load(Ordering::Relaxed)
+    }
+
     /// The stored checkpoint cannot be used because of this block. The next state transfer finds
     /// it, and any other page that is damaged.
     pub(crate) fn distrust(&self, block: &Digest) {
@@ -186,7 +195,7 @@ impl StoreBlocks {
         // ones.
         self.0.cache.get(digest).or_else(|| match self.0.read_with(digest, if_cold, loaded) {
             // A tool would take it for damage, and a replay would leave out the change.
-            Err(error) if is_unavailable(&error) && self.0.on_fatal.get().is_none() => {
+            Err(error) if is_unavailable(&error) && !self.serves() => {
                 self.end_tool(2, &format!("needs its cold packs: {error}"))
             }
             read => read.ok()?,
@@ -208,8 +217,7 @@ impl StoreBlocks {
 
 impl Source for StoreBlocks {
     fn get(&self, digest: &Digest) -> Option<Bytes> {
-        let serves = self.0.on_fatal.get().is_some();
-        self.cached(digest, if serves { IfCold::Request } else { IfCold::Wait })
+        self.cached(digest, if self.serves() { IfCold::Request } else { IfCold::Wait })
     }
 
     fn get_now(&self, digest: &Digest) -> Option<Bytes> {

@@ -42,6 +42,8 @@ pub(super) struct Shared {
     pub(super) cold: Option<Arc<ColdStore>>,
     /// Set in a running replica.
     pub(super) on_fatal: OnceLock<fn(&Fatal) -> !>,
+    /// Reads wait for the bucket all the same.
+    pub(super) is_replaying: AtomicBool,
     pub(super) is_stopping: AtomicBool,
 }
 
@@ -75,6 +77,7 @@ impl Shared {
             repairs,
             cold,
             on_fatal: OnceLock::new(),
+            is_replaying: AtomicBool::new(false),
             is_stopping: AtomicBool::new(false),
         }
     }
