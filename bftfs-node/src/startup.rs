@@ -119,6 +119,10 @@ impl Node {
             }
             None => None,
         };
+        if loaded.is_none() {
+            // As if the journal had been truncated. They need not begin with an empty file system.
+            records.retain(|record| record.seq().is_none_or(|seq| Some(seq) > stored_seq));
+        }
         let unstored_bytes = records.iter().map(disk_space::content_bytes).sum();
         let (cluster, signer) = (file.cluster(), identity.signer());
         let service = service(&file);
