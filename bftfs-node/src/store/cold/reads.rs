@@ -122,9 +122,8 @@ impl ColdWindows {
 
     /// Has a block of the batch read next. Without room it is refused, and so requested again.
     fn hurry(&mut self, key: WindowKey, block: BlockPlace) {
-        if self.of_batch.len() < KEPT_MAX {
-            self.of_batch.insert(block.digest);
-        }
+        self.of_batch.insert(block.digest);
+
         if self.queued.len() < QUEUED_WITH_BATCHES_MAX || self.all.contains_key(&key) {
             let window = self.window(key);
             if window.bytes.get().is_none() && !window.requested.contains(&block) {
