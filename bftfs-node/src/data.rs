@@ -217,6 +217,7 @@ fn create(
     }
     store::create(&store, &seal)?;
     let mut level = first_level(&identity.cluster);
+    let is_cold = matches!(fill, Some((_, Some(_))));
     if let Some(fill) = fill {
         let brought = create_filled(path, seal, *options, &lock, fill)?;
         if brought > level {
@@ -235,7 +236,8 @@ fn create(
         journal.append(records).map_err(DataError::io("write the journal in", path))?;
     }
 
-    IdentityFile { identity: *identity, secret, format: format_at(level) }.write(path)
+    let format = if is_cold { FORMAT } else { format_at(level) };
+    IdentityFile { identity: *identity, secret, format }.write(path)
 }
 
 /// Replaces the empty store with one that `fill` writes to, and returns what that returns.

@@ -28,7 +28,7 @@ use crate::migrate;
 use crate::origin::Origins;
 use crate::parting;
 use crate::relaunch;
-use crate::storage::{COLD_NEEDS_LEVEL, Storage};
+use crate::storage::Storage;
 use crate::store::{LoadedCheckpoint, Store, StoreBlocks};
 use crate::used_ids;
 use crate::writer::entry;
@@ -281,7 +281,7 @@ pub(crate) fn import_with(
     cold: Option<&Path>,
 ) -> anyhow::Result<()> {
     let member = Member::load(paths, me)?;
-    member.check_cold(cold)?;
+    cold.map(ColdSettings::load).transpose()?;
     let options = member.options_for(&paths.data);
     let Member { file, owner, .. } = member;
     let unusable = || format!("the archive {} cannot be used", archive.display());
@@ -341,16 +341,6 @@ impl Member {
     pub(crate) fn load(paths: &Paths, me: ReplicaId) -> anyhow::Result<Self> {
         let file = ClusterFile::load(&paths.cluster)?;
         Self::new(file, Identity::load(&paths.certificate, &paths.key)?, me)
-    }
-
-    /// Checks the `--cold` of a restore or an import.
-    pub(crate) fn check_cold(&self, cold: Option<&Path>) -> anyhow::Result<()> {
-        cold.map(ColdSettings::load).transpose()?;
-        ensure!(
-            cold.is_none() || Feature::DiskFormat5.holds_at(self.file.level()),
-            COLD_NEEDS_LEVEL
-        );
-        Ok(())
     }
 
     /// The options for a data directory that may not exist yet.

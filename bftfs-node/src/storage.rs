@@ -15,7 +15,7 @@ use crate::disk_space::fit_to_disk;
 use crate::store::remember_settings;
 
 /// Why `--cold` is refused.
-pub(crate) const COLD_NEEDS_LEVEL: &str = "\
+const COLD_NEEDS_LEVEL: &str = "\
     `--cold` needs a cluster at level 3, because release 0.2.0 cannot read cold packs. Run all \
     replicas with this release and without `--cold` until `bftfs-node status` shows that level";
 

@@ -17,6 +17,7 @@ use serde::Serialize;
 use super::directory::{Access, Directory};
 use super::packs::Packs;
 use super::summary::{Admitted, Summary, former_keys};
+use crate::bucket::ColdSettings;
 use crate::certified::{Certified, Signers};
 use crate::checked::open_untrusted;
 use crate::level::known_level;
@@ -68,7 +69,7 @@ pub(super) struct Restored {
 pub(super) fn restore(paths: &Paths, me: ReplicaId, what: &Restore) -> anyhow::Result<Restored> {
     let member = Member::load(paths, me)?;
     let cold = what.cold.as_deref();
-    member.check_cold(cold)?;
+    cold.map(ColdSettings::load).transpose()?;
     let old = ClusterFile::load(&what.signed_by)?;
     let dir = Directory::open(&what.from, Access::Read)?;
     let name = dir.find(what.backup.as_deref())?;
