@@ -139,7 +139,7 @@ pub(crate) fn read(disk: &Disk, seal: &Seal, kept: u64) -> Result<Found, DataErr
         torn: None,
     };
     match chain(disk, &scans, kept) {
-        Ok(chain) => found.load_chain(&scans, &chain, seal)?,
+        Ok(chain) => found.load_chain(&scans, &chain, kept, seal)?,
         Err(lost) => found.salvage(&scans, lost, kept, seal),
     }
     Ok(found)
@@ -262,6 +262,7 @@ impl Found {
         &mut self,
         scans: &[Scan],
         chain: &[usize],
+        kept: u64,
         seal: &Seal,
     ) -> Result<(), DataError> {
         for (at, scan) in scans.iter().enumerate() {
@@ -283,7 +284,8 @@ impl Found {
                     let (number, len) = (next.number, next.len());
                     format!("group {number} of {len} bytes was cut short by a crash")
                 }
-                End::Unknown if Some(scan.id) == newest => {
+                // After a clean stop, it is left from an earlier use of the segment.
+                End::Unknown if Some(scan.id) == newest && self.number > kept + 1 => {
                     "the data behind the last group is not a group: a crash cut it short, or it is \
                      left from older ones"
                         .to_owned()
