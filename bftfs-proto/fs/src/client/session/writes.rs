@@ -30,8 +30,9 @@ fn is_change_of(file: Ino, operation: &Operation) -> bool {
 
 /// Keeps the pieces of a write in order if it extends its file.
 ///
-/// The kernel cuts an asynchronous write into pieces of about 1 MiB, and sends all at once. If one
-/// overtook another, a retained file would keep a hole, which nothing can fill.
+/// The kernel cuts an asynchronous write into pieces of 256 pages or buffers, and sends all at
+/// once. If one overtook another, an append would be scrambled, and a retained file would keep a
+/// hole that nothing can fill.
 #[derive(Debug, Default)]
 pub(super) struct Growth {
     /// The size of the file at the open, or after the last write through the handle.
@@ -43,7 +44,7 @@ pub(super) struct Growth {
 }
 
 /// A smaller write is taken to be whole, or the last piece.
-const PIECE_BYTES_MIN: u64 = 512 << 10;
+const PIECE_BYTES_MIN: u64 = 256;
 
 impl Growth {
     /// Notes a change. Returns whether it has to wait for the earlier ones.
