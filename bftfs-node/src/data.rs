@@ -136,6 +136,10 @@ pub struct ReadOnlyData {
 }
 
 impl ReadOnlyData {
+    pub(crate) fn has_checkpoint(&self) -> Result<bool, DataError> {
+        store::has_checkpoint(&self.store, &self.seal)
+    }
+
     /// Opens the store read-only and returns it with its newest checkpoint.
     ///
     /// # Errors

@@ -5,7 +5,8 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context as _, ensure};
 use bftfs_net::cluster_file::parse_bytes;
 use bftfs_proto::codec;
-use bftfs_proto::engine::{Record, Recovery};
+use bftfs_proto::engine::Record;
+use bftfs_proto::types::Seq;
 use clap::Args;
 
 use crate::bucket::ColdSettings;
@@ -81,9 +82,11 @@ fn raise_if_empty(data: &Path, owner: &Owner) -> anyhow::Result<()> {
     if found.format < FORMAT {
         // It learns the level only with a state, which may not fit its disk. And it has nothing
         // that an earlier release would miss.
-        let begun = codec::encode(&Record::Recovery(Recovery::Begun));
-        let is_empty = found.records.as_ref().is_ok_and(|records| *records == [begun]);
-        ensure!(is_empty, COLD_NEEDS_LEVEL);
+        let is_first = |record: &Vec<u8>| {
+            codec::decode::<Record>(record).is_ok_and(|it| it.seq() == Some(Seq(1)))
+        };
+        let has_state = found.has_checkpoint()? || found.records?.iter().any(is_first);
+        ensure!(!has_state, COLD_NEEDS_LEVEL);
         IdentityFile::raise(data, owner, FORMAT)?;
     }
     Ok(())

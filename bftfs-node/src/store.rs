@@ -134,6 +134,11 @@ pub(crate) fn create(dir: &Path, seal: &Seal) -> Result<(), DataError> {
     make().map_err(DataError::io("write a superblock in", dir))
 }
 
+/// Whether a store has a checkpoint. Only its superblocks are read.
+pub(crate) fn has_checkpoint(dir: &Path, seal: &Seal) -> Result<bool, DataError> {
+    Ok(Superblock::newest(&Disk::new(dir, Durability::Sync), seal)?.0.newest.is_some())
+}
+
 impl Store {
     /// Returns a handle with which other threads read blocks.
     #[must_use]

@@ -28,11 +28,7 @@ fn filled(replicas: u32, blocks: usize, len: usize) -> Cluster {
         call(&client, Operation::Write { ino: FILE, offset, data, append: false }, How::Ordered)
             .unwrap();
     }
-    let all = || (0..cluster.replicas.len()).map(|id| cluster.wait_until(id, |_| true));
-    let written = all().filter_map(|status| status["last_executed"].as_u64()).max();
-    while all().any(|status| status["last_stable"].as_u64() < written) {
-        call(&client, Operation::Null, How::Ordered).unwrap();
-    }
+    pass_checkpoint(&cluster, &client);
     cluster
 }
 
@@ -156,4 +152,41 @@ fn a_replica_restarts_for_a_damaged_index_and_then_serves_the_right_contents() {
     (0..BLOCKS).for_each(|number| check_block(&client, number, SHORT));
     mkdir(&client, "after").unwrap();
     assert_eq!(restarts(&cluster, 0, "the index of blocks fails"), 1);
+}
+
+/// The command of a replica whose packs of 1 MiB go to the directory that is returned.
+fn with_bucket(cluster: &Cluster, id: usize) -> (Command, PathBuf) {
+    let (mut command, bucket) = (cluster.command(id), cluster.dir.path().join("bucket"));
+    fs::create_dir_all(&bucket).unwrap();
+    command.args(["--pack-size=1", "--cold"]).arg(&bucket);
+    (command, bucket)
+}
+
+/// Returns when all running replicas have a stable checkpoint of what was executed.
+fn pass_checkpoint(cluster: &Cluster, client: &ClientHandle) {
+    let running = || (0..cluster.replicas.len()).filter(|id| cluster.replicas[*id].is_some());
+    let all = || running().map(|id| cluster.wait_until(id, |_| true));
+    let written = all().filter_map(|status| status["last_executed"].as_u64()).max();
+    while all().any(|status| status["last_stable"].as_u64() <= written) {
+        call(client, Operation::Null, How::Ordered).unwrap();
+    }
+}
+
+#[test]
+fn below_level_3_only_a_replica_without_a_state_may_have_cold_packs() {
+    let mut cluster = Cluster::start_three_at_level_1();
+    let client = cluster.client("alice");
+    for name in ["in the journal", "in a checkpoint"] {
+        mkdir(&client, name).unwrap();
+        cluster.stop(2);
+        let (mut command, bucket) = with_bucket(&cluster, 2);
+        let output = command.stderr(Stdio::piped()).output().unwrap();
+        let said = String::from_utf8_lossy(&output.stderr);
+        assert!(!output.status.success() && said.contains("`--cold` needs a cluster at level 3"));
+        assert_eq!(fs::read_dir(bucket).unwrap().count(), 0);
+        cluster.replicas[2] = Some(cluster.command(2).spawn().unwrap());
+        pass_checkpoint(&cluster, &client);
+    }
+    cluster.replicas[3] = Some(with_bucket(&cluster, 3).0.spawn().unwrap());
+    cluster.wait_until(3, |status| status["agreed_level"] == 3);
 }

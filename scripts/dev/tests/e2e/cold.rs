@@ -10,14 +10,13 @@ use std::thread;
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
-use bftfs_certs::{ClusterPlan, init_at_level};
 use bftfs_dev::{
-    BucketFault, ColdStatus, Garage, MountGuard, MountMode, Proxy, command, free_ports, wait_until,
+    BucketFault, ColdStatus, Garage, MountGuard, MountMode, Proxy, command, wait_until,
 };
 use bftfs_proto::config::CHECKPOINT_INTERVAL_SEQS;
 
 use crate::admin::admin;
-use crate::lab::{Lab, alone, refused, with_cluster};
+use crate::lab::{Lab, with_cluster};
 use crate::timing::bound;
 
 const PATIENCE: Duration = Duration::from_secs(60);
@@ -133,31 +132,6 @@ fn a_recovered_replica_fetches_from_cold_peers() {
         cluster.kill((cluster.latest()?.primary + 1) % 3)?;
         site.compare("0", &contents(0), MountMode::Strict)
     });
-}
-
-#[test]
-fn cold_packs_are_refused_below_level_3() -> Result<()> {
-    let (_alone, dir) = alone();
-    init_at_level(
-        &ClusterPlan { port: free_ports(4)?, ..ClusterPlan::development(dir.path()) },
-        2,
-    )?;
-    let cold = dir.path().join("cold");
-    fs::create_dir(&cold)?;
-    let options = [
-        ("cluster", "cluster.toml"),
-        ("cert", "replica-0/replica.crt"),
-        ("key", "replica-0/replica.key"),
-        ("data", "data"),
-        ("cold", "cold"),
-    ];
-    let options = options.map(|(name, path)| format!("--{name}={}/{path}", dir.path().display()));
-    let options = options.each_ref().map(String::as_str);
-    run(command("bftfs-node", None)?.arg("format").args(&options[..4]))?;
-    let said = refused("bftfs-node", &[&["run"], &options[..]].concat())?;
-    ensure!(said.contains("--cold") && said.contains("level 3"), "{said}");
-    ensure!(fs::read_dir(cold)?.count() == 0, "the directory was written");
-    Ok(())
 }
 
 mod long {
