@@ -314,7 +314,9 @@ impl Store {
     /// belong to states that others have replaced, and would stop every further run, too.
     fn give_up_transfer(&mut self) -> io::Result<()> {
         let shared = &*self.shared.clone();
-        if !shared.index().is_transferring() || self.has_room() {
+        // Neither 0.2.0 nor a rebuilt index tells of one.
+        let may_be_one = shared.options.others || shared.index().is_transferring();
+        if !may_be_one || self.has_room() {
             return Ok(());
         }
         while self.has_obsolete() {
@@ -324,8 +326,9 @@ impl Store {
         if gets_room || self.has_room() {
             return Ok(());
         }
-        warn!("the disk is full, so the interrupted state transfer begins anew");
-        shared.index().held_until = None;
+        if shared.index().held_until.take().is_some() {
+            warn!("the disk is full, so the interrupted state transfer begins anew");
+        }
         loop {
             clean::clean(shared, Tier::Local, 0)?;
             if !self.has_obsolete() {
