@@ -102,11 +102,17 @@ pub fn export(cluster: &Path, me: ReplicaId, data: &Path, out: &Path) -> anyhow:
         stored.is_some() || !has_recovered,
         "this replica is recovering and has no checkpoint yet: export from another replica"
     );
+    let knows_of_more =
+        records.iter().any(|it| matches!(it, Record::Members(..) | Record::Stable(..)));
     let last_vote = records.iter().filter_map(Record::seq).max().unwrap_or_default();
 
     let layer = Overlay { store: store.blocks(), new: Mutex::default() };
     let source: Arc<dyn Source> = Arc::new(layer);
     let replica = execute_again(&file, me, &source, stored.as_ref(), records)?;
+    ensure!(
+        stored.is_some() || replica.executed() > Seq(0) || !knows_of_more,
+        "this replica has not fetched the state yet: export from another replica"
+    );
     ensure!(replica.status().lacking == 0, DAMAGED);
     known_level(replica.tree()).with_context(|| format!("cannot export {}", data.display()))?;
     let last_vote = last_vote.max(replica.executed());
