@@ -47,6 +47,8 @@ const INPUTS_TIME: Duration = Duration::from_millis(2);
 /// Number of checkpoints in progress above which no events are received, because the disk is too
 /// slow.
 const STORING_MAX: usize = 3;
+/// Other replicas are compared with this one as it was so many ticks ago.
+const REMEMBERED_TICKS: usize = 15;
 /// Interval at which the repair of blocks is tried again that no replica has sent.
 const REPAIR_AGAIN: Duration = Duration::from_secs(20);
 
@@ -143,6 +145,8 @@ struct Driver {
     /// When it was told to stop.
     stopping_since: Option<Instant>,
     unstored: Unstored,
+    /// The last batch at each of the latest ticks, the oldest first.
+    executed_at: [Seq; REMEMBERED_TICKS],
     diverged: bool,
     /// The last view that was logged, and whether it was active.
     view: (View, bool),
@@ -187,6 +191,7 @@ impl Driver {
             data: node.data.clone(),
             stopping_since: None,
             unstored: Unstored::default(),
+            executed_at: [Seq(0); REMEMBERED_TICKS],
             diverged: false,
             clients: ClientWatch::default(),
             members: MemberWatch::new(node.me, &node.file, &node.data),
@@ -249,6 +254,8 @@ impl Driver {
                 }
                 Some(order) = orders.recv() => self.on_order(order),
                 _ = checks.tick() => {
+                    self.executed_at[0] = self.replica.executed();
+                    self.executed_at.rotate_left(1);
                     self.check_divergence();
                     self.members.expect_moves(&self.replica, &self.links);
                     self.follow_policy();
@@ -529,6 +536,7 @@ impl Driver {
         let now = self.clock.now().wall;
         StatusReport {
             pid: std::process::id(),
+            executed_earlier: self.executed_at[0].0,
             version: env!("CARGO_PKG_VERSION"),
             level: self.level,
             agreed_level: self.replica.level(),

@@ -24,13 +24,14 @@ use crate::store::StoreReport;
 
 /// The lag above which a replica is not ready, in batches.
 const LAG_MAX: u64 = CHECKPOINT_INTERVAL_SEQS;
-/// The same for another replica. What it said last may be a second old.
-const FAR: u64 = 64 * LAG_MAX;
 
 /// The state of a replica and its counters since the start.
 #[derive(Debug, Serialize)]
 pub struct StatusReport {
     pub(crate) pid: u32,
+    /// What it had executed some seconds ago. What others said last may be a second old.
+    #[serde(skip)]
+    pub(crate) executed_earlier: u64,
     /// The version of the program.
     pub(crate) version: &'static str,
     /// What this program can do, and what the cluster uses.
@@ -186,7 +187,7 @@ impl StatusReport {
                 "it began with other files than this one: all must restore the same backup, or \
                  import the same archive"
             }
-            Some(peer) if peer.last_executed < self.replica.last_executed.saturating_sub(FAR) => {
+            Some(peer) if peer.last_executed < self.executed_earlier.saturating_sub(LAG_MAX) => {
                 "it is far behind"
             }
             Some(_) => return None,
