@@ -537,6 +537,7 @@ impl Driver {
         StatusReport {
             pid: std::process::id(),
             executed_earlier: self.executed_at[0].0,
+            awaits_room: self.blocks.awaits_room(),
             version: env!("CARGO_PKG_VERSION"),
             level: self.level,
             agreed_level: self.replica.level(),

@@ -32,6 +32,8 @@ pub struct StatusReport {
     /// What it had executed some seconds ago. What others said last may be a second old.
     #[serde(skip)]
     pub(crate) executed_earlier: u64,
+    #[serde(skip)]
+    pub(crate) awaits_room: bool,
     /// The version of the program.
     pub(crate) version: &'static str,
     /// What this program can do, and what the cluster uses.
@@ -200,6 +202,7 @@ impl StatusReport {
         let lag = self.lag();
         let why = match () {
             () if *diverged => "its state differs from that of a quorum",
+            () if self.awaits_room => "its disk is full until packs have gone cold",
             () if listening.is_some() => "it recovers without its state and does not vote",
             () if *transferring => "it fetches the state from other replicas",
             () if !self.hears_quorum() => "it hears fewer replicas than a quorum",
