@@ -59,6 +59,7 @@ fn an_import_moves_contents_to_a_bucket_and_leaves_none_there_if_it_fails() {
     const BLOCKS: usize = 2200;
     let mut cluster = filled(1, BLOCKS, PIECE_BYTES);
     cluster.stop(0);
+    assert_eq!(cluster.look("verify", 0).0, 0, "although the journal has reused a segment");
     let archive = fs::read(exported(&cluster, 0).unwrap()).unwrap();
     let (most, end) = archive.split_at(archive.len() - 10);
     let (data, bucket) = (cluster.data(0), cluster.dir.path().join("bucket"));
@@ -107,7 +108,11 @@ fn restarts(cluster: &Cluster, id: usize, why: &str) -> usize {
 #[test]
 fn a_replica_restarts_for_a_damaged_page_and_then_serves_the_right_contents() {
     const BLOCKS: usize = 300;
-    let mut cluster = filled(4, BLOCKS, SHORT);
+    // Its journal alone does not lead to its state.
+    let mut former = filled(1, BLOCKS, SHORT);
+    former.stop(0);
+    let mut cluster = Cluster::start_from(4, Some(&exported(&former, 0).unwrap()));
+    pass_checkpoint(&cluster, &cluster.client("alice"));
     // It forgets its pages.
     cluster.stop(3);
     cluster.replicas[3] = Some(cluster.command(3).spawn().unwrap());
@@ -189,4 +194,32 @@ fn below_level_3_only_a_replica_without_a_state_may_have_cold_packs() {
     }
     cluster.replicas[3] = Some(with_bucket(&cluster, 3).0.spawn().unwrap());
     cluster.wait_until(3, |status| status["agreed_level"] == 3);
+}
+
+#[test]
+fn a_single_replica_reaches_its_stable_checkpoint_through_cold_blocks() {
+    let mut cluster = filled(1, 100, PIECE_BYTES);
+    let start = |cluster: &mut Cluster| {
+        cluster.replicas[0] = Some(with_bucket(cluster, 0).0.spawn().unwrap());
+        cluster.wait_until(0, |status| status["store"]["cold"]["packs"] == 3);
+    };
+    cluster.stop(0);
+    start(&mut cluster);
+    cluster.stop(0);
+    let (store, earlier) = (cluster.data(0).join("store"), cluster.dir.path().join("earlier"));
+    assert!(Command::new("cp").arg("-a").args([&store, &earlier]).status().unwrap().success());
+    start(&mut cluster);
+    let client = cluster.client("alice");
+    let (offset, data) = (50 * PIECE_BYTES as u64, block(7, 8));
+    call(&client, Operation::Write { ino: FILE, offset, data, append: false }, How::Ordered)
+        .unwrap();
+    pass_checkpoint(&cluster, &client);
+    cluster.stop(0);
+    // As if it had stopped before it stored that checkpoint.
+    fs::remove_dir_all(&store).unwrap();
+    fs::rename(earlier, store).unwrap();
+    start(&mut cluster);
+    let read = Operation::Read { ino: FILE, offset, length: 16, touch: Touch::Never };
+    let expected = Bytes::from([block(7, 8), block(50, 8)].concat());
+    assert_eq!(call(&client, read, How::Read), Ok(Response::Data(expected.into())));
 }

@@ -27,16 +27,19 @@ fn an_appender_asks_for_a_delegation_once_and_hears_of_a_refusal_at_once() {
 }
 
 #[test]
-fn the_last_piece_of_a_large_write_does_not_overtake_the_first() {
-    let (mut rig, file) = retained_file();
-    rig.hold(kind!(Write));
-    let (ino, data) = (file.ino, vec![1; 600_000].into());
-    let first = Operation::Write { ino, offset: 0, append: false, data };
-    let tickets = [first, write(ino, 600_000, "end")].map(|it| rig.start(0, file.change([it])));
-    while let Some(&latest) = rig.all_held().last() {
-        rig.deliver(latest);
+fn the_last_piece_of_a_write_does_not_overtake_the_first() {
+    for bytes in [256, 600_000] {
+        let (mut rig, file) = retained_file();
+        rig.hold(kind!(Write));
+        let (ino, data) = (file.ino, vec![1; bytes].into());
+        let first = Operation::Write { ino, offset: 0, append: false, data };
+        let tickets =
+            [first, write(ino, bytes as u64, "end")].map(|it| rig.start(0, file.change([it])));
+        while let Some(&latest) = rig.all_held().last() {
+            rig.deliver(latest);
+        }
+        assert_eq!(tickets.map(|ticket| rig.outcome(ticket).err()), [None, None]);
     }
-    assert_eq!(tickets.map(|ticket| rig.outcome(ticket).err()), [None, None]);
 }
 
 #[test]

@@ -1,13 +1,17 @@
 //! Small disks, and what happens when they fill.
 
-use std::fs;
+use std::fs::{self, File};
+use std::os::unix::fs::FileExt as _;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
 use anyhow::{Result, ensure};
-use bftfs_dev::MountMode;
+use bftfs_dev::{MountMode, wait_until};
+use rustix::fs::copy_file_range;
 use rustix::io::Errno;
 
+use crate::admin::admin;
+use crate::history_space::{contents, pass_checkpoints};
 use crate::lab::{Lab, with_cluster};
 use crate::small_disk::SmallDisk;
 use crate::timing::bound;
@@ -64,4 +68,96 @@ fn fills_and_empties(lab: &Lab, directory: &Path) -> Result<()> {
     eprintln!("there was room again after {:?}", start.elapsed());
     ensure!(lab.executed().iter().all(Option::is_some), "all replicas are there");
     Ok(())
+}
+
+/// Appends about 1 MiB of `source` to `target` in one small request. Its blocks are all new.
+fn copy(source: &File, target: &File, number: u64) -> Result<usize, Errno> {
+    copy_file_range(source, Some(&mut (number + 1)), target, Some(&mut (number << 20)), 1 << 20)
+}
+
+fn source_and_target(directory: &Path) -> Result<(File, File)> {
+    fs::write(directory.join("source"), contents(64))?;
+    Ok((File::open(directory.join("source"))?, File::create_new(directory.join("target"))?))
+}
+
+#[test]
+fn copies_are_refused_before_the_disk_is_full() {
+    with_cluster(1, |lab| {
+        let _disk = SmallDisk::under(lab, 0, 130 << 20)?;
+        let mount = lab.mount("files", MountMode::Relatime)?;
+        let (source, target) = source_and_target(mount.point())?;
+        let refusal = (0..130).find_map(|number| copy(&source, &target, number).err());
+        ensure!(refusal == Some(Errno::NOSPC), "{refusal:?}");
+        pass_checkpoints(lab, 2)?;
+        Ok(fs::remove_file(mount.point().join("target"))?)
+    });
+}
+
+/// One short disk of four gives clients no ENOSPC.
+#[test]
+fn a_replica_whose_disk_fills_waits_for_its_packs_to_go_cold() {
+    const COPIES: u64 = 150;
+    with_cluster(4, |lab| {
+        let (cluster, _disk) = (&lab.cluster, SmallDisk::under(lab, 3, 140 << 20)?);
+        let [bucket, settings] = ["bucket", "cold.toml"].map(|name| cluster.beside(name));
+        fs::create_dir(&bucket)?;
+        cluster.set_options(3, &[&format!("--cold={}", settings.display())])?;
+        let restart = |settle: &str| {
+            fs::write(&settings, format!("directory = {bucket:?}\nsettle = {settle:?}"))?;
+            cluster.restart(3)
+        };
+        restart("1h")?;
+        let mount = lab.mount("files", MountMode::Strict)?;
+        let (source, target) = source_and_target(mount.point())?;
+        (0..COPIES).try_for_each(|number| copy(&source, &target, number).map(drop))?;
+        pass_checkpoints(lab, 1)?;
+        let unready = || cluster.counters(3).map(|it| it.other["unready"].to_string());
+        let waits = || unready().is_ok_and(|why| why.contains("its disk is full"));
+        ensure!(wait_until(bound(PATIENCE), waits), "{:?}", unready());
+
+        restart("0s")?;
+        let stable = cluster.counters(0)?.last_stable;
+        let is_cold = || {
+            let status = cluster.counters(3)?;
+            anyhow::Ok(status.last_stable >= stable && status.cold()?.bytes >= 100 << 20)
+        };
+        ensure!(wait_until(bound(PATIENCE), || is_cold().unwrap_or(false)), "{:?}", unready());
+        // Every quorum needs its answer now.
+        cluster.kill(2)?;
+        let (expected, mut found) = (contents(64), vec![0; 1 << 20]);
+        for number in (0..COPIES).step_by(15) {
+            target.read_exact_at(&mut found, number << 20)?;
+            ensure!(expected[usize::try_from(number + 1)?..].starts_with(&found), "{number}");
+        }
+        Ok(())
+    });
+}
+
+#[test]
+fn cold_contents_need_no_local_room_for_a_snapshot() {
+    with_cluster(1, |lab| {
+        let (cluster, _disk) = (&lab.cluster, SmallDisk::under(lab, 0, 220 << 20)?);
+        let mount = lab.mount("files", MountMode::Relatime)?;
+        let (source, target) = source_and_target(mount.point())?;
+        for number in 0..150 {
+            // Equal blocks are stored once.
+            copy_file_range(&source, Some(&mut (number % 40)), &target, None, 1 << 20)?;
+            if number % 30 == 29 {
+                pass_checkpoints(lab, 1)?;
+            }
+        }
+        admin(lab, &["snapshot", "take", "all"])?;
+        let says = |stops: bool| {
+            let said =
+                || cluster.counters(0).map(|it| it.other["history"]["stops_delegations"].clone());
+            wait_until(bound(PATIENCE), || said().is_ok_and(|said| said == stops))
+        };
+        ensure!(says(true), "the disk has no room for a second copy");
+        let bucket = cluster.beside("bucket");
+        fs::create_dir(&bucket)?;
+        cluster.set_options(0, &[&format!("--cold={}", bucket.display())])?;
+        cluster.restart(0)?;
+        ensure!(says(false), "{:?}", cluster.counters(0)?.other);
+        Ok(())
+    });
 }

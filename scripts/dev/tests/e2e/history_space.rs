@@ -29,7 +29,7 @@ const RUNS: u32 = 64;
 const PATIENCE: Duration = Duration::from_secs(90);
 
 /// Equal blocks are stored once, so no two are.
-fn contents(blocks: u32) -> Vec<u8> {
+pub(crate) fn contents(blocks: u32) -> Vec<u8> {
     let block = |index: u32| u64::from(index + 1).to_be_bytes().repeat(BLOCK_BYTES as usize / 8);
     (0..blocks).map(block).collect::<Vec<_>>().concat()
 }
@@ -71,7 +71,7 @@ fn write_back(target: &Target<'_>, round: u32) -> Result<u32> {
 }
 
 /// Orders operations that change nothing, until replica 0 has so many more stable checkpoints.
-fn pass_checkpoints(lab: &Lab, checkpoints: u64) -> Result<()> {
+pub(crate) fn pass_checkpoints(lab: &Lab, checkpoints: u64) -> Result<()> {
     let files = connect(lab)?;
     let goal = (lab.cluster.counters(0)?.last_executed / 128 + checkpoints) * 128;
     while lab.cluster.counters(0)?.last_stable < goal {
