@@ -140,12 +140,7 @@ impl Node {
         }
         follow(&mut file, &identity, &replica)?;
         if let Some(stable_seq) = stable_seq.filter(|seq| alone && *seq > replica.executed()) {
-            bail!(
-                "the store in {} is older than the journal: it lacks checkpoint {stable_seq}, and \
-                 there is no other replica to fetch it from. Nothing was removed: `bftfs-node \
-                 verify` names the damaged file. Restore it, or the whole directory, from a backup",
-                paths.data.display()
-            );
+            bail!(outdated(&paths.data, stable_seq));
         }
         Ok(Self {
             me,
@@ -374,6 +369,15 @@ impl Member {
         let options = DataOptions::new(file.durability);
         Ok(Self { file, identity, owner, options })
     }
+}
+
+fn outdated(data: &Path, stable_seq: Seq) -> String {
+    format!(
+        "the store in {} is older than the journal: it lacks checkpoint {stable_seq}, and there is \
+         no other replica to fetch it from. Nothing was removed: `bftfs-node verify` names the \
+         damaged file. Restore it, or the whole directory, from a backup",
+        data.display()
+    )
 }
 
 fn unusable(what: &str, data: &Path) -> String {

@@ -76,7 +76,7 @@ fn a_check_tells_why_a_mount_is_stuck() {
                 check.arg("--key").arg(keys.join("client.key")).arg(mount.point()).output()?;
             Ok((output.status.code(), String::from_utf8(output.stdout)?))
         };
-        let (_, unread) = std::io::pipe()?;
+        let (_, unread) = io::pipe()?;
         ensure!(check(unread.into())?.0 == Some(0), "it fails when its reader has left");
         let (status, said) = check(Stdio::piped())?;
         ensure!(status == Some(0) && said.matches(": answers").count() == 4, "{status:?}: {said}");
