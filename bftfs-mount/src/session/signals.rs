@@ -14,8 +14,8 @@ pub(crate) fn is_ending(thread: u32) -> bool {
 
 /// Parses `/proc/TID/stat`, proc(5). The name of the program may contain spaces.
 fn is_exiting(stat: &str) -> bool {
-    /// The kernel's `PF_EXITING`.
-    const EXITING: u32 = 4;
+    /// The kernel's `PF_EXITING`, and `PF_SIGNALED`, which it sets before it dumps core.
+    const EXITING: u32 = 4 | 0x400;
     let fields = stat.rsplit(')').next().unwrap_or_default();
     let flags = fields.split_ascii_whitespace().nth(6).and_then(|flags| flags.parse().ok());
     flags.is_some_and(|flags: u32| flags & EXITING != 0)

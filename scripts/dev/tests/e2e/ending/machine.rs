@@ -107,6 +107,11 @@ fn df_leaves_out_a_remote_source_and_a_timeout_of_the_kernel_is_named() {
 
 #[test]
 fn a_mount_that_is_killed_during_a_write_back_ends_and_frees_its_callers() {
+    // The watchdog sends the second, which waits for all threads to dump core.
+    ["KILL", "ABRT"].into_iter().for_each(ends_during_a_write_back);
+}
+
+fn ends_during_a_write_back(signal: &str) {
     with_alice(|alice| {
         let mut mount = alice.serve("-o cache=none --timeout 1h")?;
         alice.with_mapping("direct", || {
@@ -119,7 +124,8 @@ fn a_mount_that_is_killed_during_a_write_back_ends_and_frees_its_callers() {
             alice.run("touch /mnt/cut")?;
             let waits = "cat /proc/$(cat /mnt/pid)/task/*/stat | grep '(write-back) D'";
             ensure!(wait_until(PATIENCE, || alice.run(waits).is_ok()), "nothing is written back");
-            alice.run("kill -KILL $(cat /mnt/pid)")?;
+            alice.run("prlimit --core=0 --pid $(cat /mnt/pid)")?;
+            alice.run(&format!("kill -{signal} $(cat /mnt/pid)"))?;
             if !wait_until(PATIENCE, || matches!(mount.try_wait(), Ok(Some(_)))) {
                 alice.run("umount -cifl /mnt/m")?;
                 bail!("the killed mount does not end");
