@@ -37,7 +37,7 @@ use crate::members::MemberWatch;
 use crate::ops::{Agreed, Order, Reception, StatusReport, Verdict, caught, cpu_us};
 use crate::origin::Origins;
 use crate::startup::Node;
-use crate::store::StoreBlocks;
+use crate::store::{FREE_BYTES_MIN, StoreBlocks};
 use crate::writer::{BlockServer, Done, JournalWriter, StoreWriter};
 
 /// Maximum number of inputs to handle before records are written and messages sent.
@@ -462,12 +462,16 @@ impl Driver {
     fn follow_policy(&mut self) {
         self.step(Input::RoundTrips(self.links.round_trips()));
         let unstored_bytes = self.unstored.measure(self.replica.tree());
-        // It must not report that it votes from its former address.
-        if self.members.is_parting() {
+        // It must not report that it votes from its former address, nor miss mounts whose messages
+        // it does not take.
+        if self.members.is_parting() || self.blocks.awaits_room() {
             return;
         }
-        self.policy.set_local_bytes(self.blocks.local_bytes());
-        let disk = disk_space::measure(&self.data, unstored_bytes);
+        let local_bytes = self.blocks.local_bytes();
+        self.policy.set_local_bytes(local_bytes);
+        // Clients should get ENOSPC before a store with cold packs waits.
+        let margin = local_bytes.map_or(0, |_| FREE_BYTES_MIN);
+        let disk = disk_space::measure(&self.data, unstored_bytes + margin);
         for output in self.policy.tick(self.clock.now(), &self.replica, disk) {
             match output {
                 PolicyOutput::Submit(report) => {
@@ -489,7 +493,7 @@ impl Driver {
                 }
             }
         }
-        self.blocks.set_needed_bytes(self.policy.disk().needed_bytes);
+        self.blocks.set_demand(self.policy.disk().needed_bytes, unstored_bytes);
         self.witness
             .note(|| caught(&self.replica.status().rejects_by, &self.links.counters().rejects));
     }

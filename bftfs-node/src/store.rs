@@ -54,6 +54,7 @@ use self::count::Counting;
 pub(crate) use self::import::remove_unfinished;
 use self::index::{Obsolete, Tier};
 pub(crate) use self::pinned::Pinned;
+pub(crate) use self::room::FREE_BYTES_MIN;
 pub use self::scrub::ScrubReport;
 use self::shared::Shared;
 use self::stamp::IndexStamp;

@@ -4,6 +4,7 @@ use std::io;
 
 use super::index::{Pack, PackHome, Tier};
 use super::pack::{self, BlockPlace};
+use super::room::FEW_BYTES;
 use super::shared::Shared;
 use super::table::IndexEntry;
 
@@ -19,7 +20,8 @@ pub(super) fn clean(shared: &Shared, tier: Tier, mut budget: u64) -> io::Result<
     let mut excess = total.saturating_sub(2 * live + shared.options.dead_bytes);
     for (live, id) in candidates(shared, tier) {
         let Some(pack) = shared.index().tier(tier).get(&id).cloned() else { continue };
-        if shared.is_full() {
+        // On a full disk, packs that go cold must make room first.
+        if shared.options.cold && !shared.has_free(live.min(budget) + 2 * FEW_BYTES) {
             budget = 0;
         }
         let is_worth = live == 0 || budget > 0 && (excess > 0 || is_mixed(shared, &pack));

@@ -120,6 +120,8 @@ pub(super) struct Index {
     pub(super) disk_is_short: bool,
     /// The free space below which it is.
     pub(super) needed_bytes: u64,
+    /// What the next checkpoints will add.
+    pub(super) unstored_bytes: u64,
     /// The disk is full, so packs go cold even if no checkpoint has their blocks yet.
     pub(super) awaits_room: bool,
     pins: HashMap<Digest, Pin>,

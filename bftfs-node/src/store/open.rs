@@ -17,7 +17,7 @@ use super::shared::Shared;
 use super::stamp::IndexStamp;
 use super::superblock::Superblock;
 use super::table::IndexTable;
-use super::{LoadedCheckpoint, Store, pack, scrub};
+use super::{FREE_BYTES_MIN, LoadedCheckpoint, Store, pack, scrub};
 use crate::disk::{DataError, DataOptions, Defect, Disk, Lock, Seal};
 
 /// A store as it was found.
@@ -204,7 +204,11 @@ impl Store {
             self.start_scrub(Tier::Cold)?;
             self.spawn(cold::MOVER, cold::tend)?;
         }
-        self.write_within_room().map_err(DataError::io("make room in", disk.dir()))
+        if shared.options.cold && shared.options.others {
+            // Others go on, so its journal would fill the disk again before any upload has settled.
+            self.await_room(FREE_BYTES_MIN).map_err(DataError::io("make room in", disk.dir()))?;
+        }
+        Ok(())
     }
 
     fn start_scrub(&mut self, tier: Tier) -> Result<(), DataError> {

@@ -10,12 +10,17 @@ use std::{io, thread};
 use tracing::warn;
 
 use super::append::EARLY_MAX;
+use super::clean::clean;
+use super::index::Tier;
 use super::shared::Shared;
 use super::{Store, StoreBlocks};
 
 /// With less, the disk is full. It is more than a segment of the journal and one write of the
-/// store, and less than the space at which a replica reports a shortage by default.
-pub(super) const FREE_BYTES_MIN: u64 = 56 << 20;
+/// store. A replica with cold packs reports a shortage earlier by so much.
+pub(crate) const FREE_BYTES_MIN: u64 = 56 << 20;
+/// Less than this is written even then, while twice as much is free: clients must be able to remove
+/// files.
+pub(super) const FEW_BYTES: u64 = 8 << 20;
 /// The pause between two looks at a full disk.
 pub(super) const PAUSE: Duration = Duration::from_secs(1);
 
@@ -39,7 +44,10 @@ impl Store {
         if shared.options.cold {
             let writes = shared.index().queue.jobs.len() / EARLY_MAX;
             for _ in 0..=writes {
-                self.await_room(FREE_BYTES_MIN)?;
+                let index = shared.index();
+                let is_little = index.unstored_bytes.max(index.queue.bytes as u64) < FEW_BYTES;
+                drop(index);
+                self.await_room(if is_little { 2 * FEW_BYTES } else { FREE_BYTES_MIN })?;
                 shared.appender().write_queued(shared, EARLY_MAX)?;
             }
         }
@@ -52,6 +60,7 @@ impl Store {
         for pauses in (1_u64..).take_while(|_| !shared.has_free(bytes)) {
             shared.index().awaits_room = true;
             self.check_threads()?;
+            clean(shared, Tier::Local, 0)?;
             if shared.appender().is_unsynced() || self.has_obsolete() {
                 self.commit()?;
             }
@@ -84,13 +93,14 @@ impl StoreBlocks {
         self.0.is_stopping.store(true, Ordering::Relaxed);
     }
 
-    /// With less free space than this, the replica reports a shortage.
-    pub(crate) fn set_needed_bytes(&self, bytes: u64) {
-        self.0.index().needed_bytes = bytes;
+    /// Below `needed` free bytes the replica reports a shortage. So many are still `unstored`.
+    pub(crate) fn set_demand(&self, needed: u64, unstored: u64) {
+        let mut index = self.0.index();
+        (index.needed_bytes, index.unstored_bytes) = (needed, unstored);
     }
 
     /// If contents go cold, the size of the live blocks that are on the local disk.
     pub(crate) fn local_bytes(&self) -> Option<u64> {
-        self.0.options.cold.then(|| self.0.index().bytes(super::Tier::Local).1)
+        self.0.options.cold.then(|| self.0.index().bytes(Tier::Local).1)
     }
 }

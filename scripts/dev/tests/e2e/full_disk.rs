@@ -136,7 +136,7 @@ fn a_replica_whose_disk_fills_waits_for_its_packs_to_go_cold() {
 #[test]
 fn cold_contents_need_no_local_room_for_a_snapshot() {
     with_cluster(1, |lab| {
-        let (cluster, _disk) = (&lab.cluster, SmallDisk::under(lab, 0, 220 << 20)?);
+        let (cluster, _disk) = (&lab.cluster, SmallDisk::under(lab, 0, 240 << 20)?);
         let mount = lab.mount("files", MountMode::Relatime)?;
         let (source, target) = source_and_target(mount.point())?;
         for number in 0..150 {
