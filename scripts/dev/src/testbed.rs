@@ -136,6 +136,20 @@ impl Testbed {
         guide::follow(self)
     }
 
+    /// Has later commands on a host run the programs of this folder, or those of this build. The
+    /// host must be a whole machine.
+    ///
+    /// # Errors
+    /// If there is no such host or folder.
+    pub fn install(&self, host: &str, folder: Option<&Path>) -> Result<()> {
+        self.shell(host, &format!("rm -f {}", host::PROGRAMS))?;
+        let Some(folder) = folder else { return Ok(()) };
+        let mut link = self.command(host, "ln")?;
+        link.arg("-s").arg(folder.canonicalize()?).arg(host::PROGRAMS);
+        ensure!(link.status()?.success(), "cannot install {} on {host}", folder.display());
+        Ok(())
+    }
+
     /// Keeps the testbed running after this is dropped; [`open`](Self::open) finds it again.
     pub fn leave_running(mut self) {
         interrupt::disown(&self.dir);

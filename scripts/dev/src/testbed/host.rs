@@ -1,12 +1,14 @@
 //! A host: namespaces for its network, processes, mounts and name, and directories of its own.
 
-use std::fs;
+use std::fs::{self, File};
 use std::io::{BufRead as _, BufReader};
-use std::net::Ipv4Addr;
+use std::net::{Ipv4Addr, TcpListener};
 use std::path::Path;
 use std::process::{ChildStdin, Command, Stdio};
+use std::thread;
 
 use anyhow::{Context as _, Result, ensure};
+use nix::sched::{CloneFlags, setns};
 use serde::{Deserialize, Serialize};
 
 use super::switch::Link;
@@ -14,6 +16,8 @@ use super::{HOSTS, nat};
 
 /// The network of all hosts.
 const NETWORK: Ipv4Addr = Ipv4Addr::new(192, 0, 2, 0);
+/// A link to the folder with a host's programs, if it has its own.
+pub(super) const PROGRAMS: &str = "/mnt/bftfs-programs";
 /// What the first process of a host does.
 const INIT: &str = include_str!("init.sh");
 /// The same for a host that has only a network of its own.
@@ -42,7 +46,8 @@ pub struct HostReport {
 }
 
 impl HostReport {
-    /// A command that runs `program` on this host, with the programs of this workspace in its path.
+    /// A command that runs `program` on this host, with its own programs in its path, and then
+    /// those of this workspace.
     ///
     /// # Errors
     /// If those are not there.
@@ -50,9 +55,23 @@ impl HostReport {
         let programs = crate::find("bftfs-node")?;
         let programs = programs.parent().context("a program is in a folder")?.display();
         let mut command = enter(self.pid);
-        command.arg("env").arg(format!("PATH={programs}:/usr/sbin:/usr/bin:/sbin:/bin"));
+        command.arg("env").arg(format!("PATH={PROGRAMS}:{programs}:/usr/sbin:/usr/bin:/sbin:/bin"));
         command.arg(program);
         Ok(command)
+    }
+
+    /// Listens on this port of the host's loopback.
+    ///
+    /// # Errors
+    /// If the host has ended, or the port is taken.
+    pub fn listen(&self, port: u16) -> Result<TcpListener> {
+        let network = File::open(format!("/proc/{}/ns/net", self.pid))?;
+        // A socket stays in the network of the thread that made it.
+        let listener = thread::spawn(move || {
+            setns(network, CloneFlags::CLONE_NEWNET)?;
+            TcpListener::bind((Ipv4Addr::LOCALHOST, port))
+        });
+        Ok(listener.join().expect("it does not panic")?)
     }
 }
 
