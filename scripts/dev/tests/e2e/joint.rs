@@ -11,28 +11,32 @@ use bftfs_dev::wait_until;
 use crate::testbed::with_testbed;
 
 const PATIENCE: Duration = Duration::from_secs(120);
-const EAST: &str = "replica-0";
-const NORTH: &str = "replica-1";
-const SOUTH: &str = "replica-2";
+pub(crate) const EAST: &str = "replica-0";
+pub(crate) const NORTH: &str = "replica-1";
+pub(crate) const SOUTH: &str = "replica-2";
 /// The organisation that turns against the others.
-const WEST: &str = "replica-3";
+pub(crate) const WEST: &str = "replica-3";
 /// The one that takes its place.
-const NEWCOMER: &str = "carol";
+pub(crate) const NEWCOMER: &str = "carol";
 const START: &str = "nohup bftfs-node run >>/var/log/bftfs.log 2>&1 &";
 
-struct Hosts<'a> {
-    testbed: &'a Testbed,
+pub(crate) struct Hosts<'a> {
+    pub(crate) testbed: &'a Testbed,
     /// The host on which each private key was first seen.
     keys: BTreeMap<String, String>,
 }
 
-impl Hosts<'_> {
-    fn run(&self, host: &str, commands: &str) -> Result<String> {
+impl<'a> Hosts<'a> {
+    pub(crate) fn new(testbed: &'a Testbed) -> Self {
+        Self { testbed, keys: BTreeMap::new() }
+    }
+
+    pub(crate) fn run(&self, host: &str, commands: &str) -> Result<String> {
         self.testbed.shell(host, &format!("cd /mnt/exchange\n{commands}"))
     }
 
     /// Runs a command of an administrator that has to end with this status. Returns what it says.
-    fn admin(&self, host: &str, arguments: &str, status: u8) -> Result<String> {
+    pub(crate) fn admin(&self, host: &str, arguments: &str, status: u8) -> Result<String> {
         let said =
             self.run(host, &format!("bftfs-node admin {arguments} 2>&1 || echo status $?"))?;
         let found = said.lines().last().and_then(|line| line.strip_prefix("status "));
@@ -41,13 +45,13 @@ impl Hosts<'_> {
     }
 
     /// One administrator asks for a change, and another one approves it.
-    fn agree(&self, asker: &str, approver: &str, arguments: &str) -> Result<String> {
+    pub(crate) fn agree(&self, asker: &str, approver: &str, arguments: &str) -> Result<String> {
         let said = self.admin(asker, arguments, 3)?;
         let change = said.split_whitespace().skip_while(|word| *word != "approve").nth(1);
         self.admin(approver, &format!("--timeout 120 approve {}", change.context("none")?), 0)
     }
 
-    fn stop(&self, host: &str) -> Result<()> {
+    pub(crate) fn stop(&self, host: &str) -> Result<()> {
         let status = self.run(host, "bftfs-node status --json")?;
         let pid = &serde_json::from_str::<serde_json::Value>(&status)?["pid"];
         self.run(host, &format!("kill {pid}"))?;
@@ -55,14 +59,14 @@ impl Hosts<'_> {
     }
 
     /// Waits until the replica of a host has let go of its data.
-    fn ends(&self, host: &str) -> Result<()> {
+    pub(crate) fn ends(&self, host: &str) -> Result<()> {
         let has_ended = || self.run(host, "! grep -qx bftfs-node /proc/[0-9]*/comm").is_ok();
         ensure!(wait_until(PATIENCE, has_ended), "the replica on {host} does not end");
         Ok(())
     }
 
     /// Checks that all have the same fingerprint, once they have written their files.
-    fn compare(&self, hosts: &[&str]) -> Result<()> {
+    pub(crate) fn compare(&self, hosts: &[&str]) -> Result<()> {
         let of = |host: &&str| self.run(host, "bftfs-certs show | grep ^fingerprint").ok();
         let agree = || {
             of(&hosts[0]).is_some_and(|it| hosts.iter().all(|host| of(host) == Some(it.clone())))
@@ -139,7 +143,7 @@ impl Hosts<'_> {
     }
 
     /// The others give the place of west to a newcomer, while its replica runs.
-    fn expel_west(&self) -> Result<()> {
+    pub(crate) fn expel_west(&self) -> Result<()> {
         self.agree(EAST, SOUTH, "revoke west")?;
         self.run(NEWCOMER, "bftfs-certs request centre; cp /etc/bftfs/client.crt centre.crt")?;
         self.agree(
@@ -186,7 +190,7 @@ impl Hosts<'_> {
 #[test]
 fn four_organisations_run_a_cluster_and_none_of_them_is_trusted() {
     with_testbed(Link::default(), |testbed| {
-        let mut hosts = Hosts { testbed, keys: BTreeMap::new() };
+        let mut hosts = Hosts::new(testbed);
         hosts.compare(&[EAST, NORTH, SOUTH, WEST, "alice", "bob"])?;
         hosts.check_keys()?;
         ensure!(hosts.keys.len() == 10, "two keys of each founder, and one of each user");

@@ -34,8 +34,21 @@ pub(crate) const PLACES: usize = 64;
 /// What the quota has to set aside for a mount that writes behind.
 const HOLDER_BYTES: u64 = 64 << 20;
 
-const EPERM: &str = "Operation not permitted";
-const ENOSPC: &str = "No space left on device";
+pub(crate) const EPERM: &str = "Operation not permitted";
+pub(crate) const ENOSPC: &str = "No space left on device";
+
+/// What retention refuses. One of them leaves the file `other`.
+pub(crate) const CHANGES_OF_THE_LOG: [&str; 9] = [
+    "echo x >audit/log",
+    "echo x | dd of=audit/log conv=notrunc",
+    "truncate -s 1 audit/log",
+    "fallocate --punch-hole --length 4 audit/log",
+    "echo x >other; mv other audit/log",
+    "mv audit/log audit/old",
+    "mv audit/log moved",
+    "mv audit gone",
+    "rm -rf audit",
+];
 
 const MAKE_TREE: &str = "mkdir -p tree/src/deep tree/empty; cd tree
     seq 40000 >large; seq 9 >src/small; echo secret >'src/deep/a name'; touch nothing
@@ -219,29 +232,20 @@ impl Scene<'_> {
 
     /// The names of all snapshots, the oldest first.
     fn snapshots(&self) -> Result<Vec<String>> {
-        let list = self.admin(HONEST[0], "--json snapshot list", 0)?;
-        let list: Value = serde_json::from_slice(&list)?;
-        let name = |snapshot: &Value| Some(snapshot["name"].as_str()?.to_owned());
-        let names = list["snapshots"].as_array().and_then(|all| all.iter().map(name).collect());
-        names.with_context(|| list.to_string())
+        snapshot_names(&self.admin(HONEST[0], "--json snapshot list", 0)?)
     }
 }
 
+/// The names in the JSON of `admin snapshot list`.
+pub(crate) fn snapshot_names(list: &[u8]) -> Result<Vec<String>> {
+    let list: Value = serde_json::from_slice(list)?;
+    let name = |snapshot: &Value| Some(snapshot["name"].as_str()?.to_owned());
+    let names = list["snapshots"].as_array().and_then(|all| all.iter().map(name).collect());
+    names.with_context(|| list.to_string())
+}
+
 fn cannot_change_the_log(root: &Path) -> Result<()> {
-    for change in [
-        "echo x >audit/log",
-        "echo x | dd of=audit/log conv=notrunc",
-        "truncate -s 1 audit/log",
-        "fallocate --punch-hole --length 4 audit/log",
-        "echo x >other; mv other audit/log",
-        "mv audit/log audit/old",
-        "mv audit/log moved",
-        "mv audit gone",
-        "rm -rf audit",
-    ] {
-        fails(root, change, EPERM)?;
-    }
-    Ok(())
+    CHANGES_OF_THE_LOG.iter().try_for_each(|change| fails(root, change, EPERM))
 }
 
 fn wait_for(what: &str, has_come: impl Fn() -> Result<bool>) -> Result<()> {

@@ -20,9 +20,14 @@ const TAIL_BYTES: usize = 2048;
 
 /// Runs `test` on a cluster that was deployed as the document says.
 pub(crate) fn with_testbed(link: Link, test: impl FnOnce(&Testbed) -> Result<()>) {
+    with_bare_testbed(link, |testbed, _| testbed.deploy().and_then(|()| test(testbed)));
+}
+
+/// Runs `test` on hosts without a cluster. It also gets their directory.
+pub(crate) fn with_bare_testbed(link: Link, test: impl FnOnce(&Testbed, &Path) -> Result<()>) {
     let (_alone, dir) = alone();
     let testbed = Testbed::start(dir.path(), link).expect("hosts can be made here");
-    if let Err(error) = testbed.deploy().and_then(|()| test(&testbed)) {
+    if let Err(error) = test(&testbed, dir.path()) {
         show_logs(dir.path()).expect("logs can be read");
         panic!("{error:#}");
     }

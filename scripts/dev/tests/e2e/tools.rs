@@ -31,9 +31,13 @@ const FUNCTIONS: &str = r#"
 
 /// Runs a script in the directory that has the mount points. Each command must succeed.
 pub(crate) fn bash(lab: &Lab, script: &str) -> Result<()> {
-    let mut bash = Command::new("bash");
+    run_script(Command::new("bash").current_dir(lab.cluster.beside(".")), script)
+}
+
+/// The same with a command that starts bash anywhere.
+pub(crate) fn run_script(bash: &mut Command, script: &str) -> Result<()> {
     bash.args(["-euxo", "pipefail", "-c", &format!("{FUNCTIONS}{script}")]).env("LC_ALL", "C");
-    let output = bash.current_dir(lab.cluster.beside(".")).output()?;
+    let output = bash.output()?;
     let [out, trace] = [&output.stdout, &output.stderr].map(|it| String::from_utf8_lossy(it));
     // The summary of `scripts/test` shows only the beginning of an error.
     let last: Vec<&str> = trace.lines().rev().take(4).collect();
