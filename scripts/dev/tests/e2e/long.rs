@@ -1,6 +1,7 @@
 //! Tests with today's release programs and with those of earlier releases: `scripts/test --long`.
 
 mod joint;
+mod life;
 mod old_trees;
 
 use std::fs;
