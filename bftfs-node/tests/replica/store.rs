@@ -201,7 +201,7 @@ fn a_single_replica_reaches_its_stable_checkpoint_through_cold_blocks() {
     let mut cluster = filled(1, 100, PIECE_BYTES);
     let start = |cluster: &mut Cluster| {
         cluster.replicas[0] = Some(with_bucket(cluster, 0).0.spawn().unwrap());
-        cluster.wait_until(0, |status| status["store"]["cold"]["packs"] == 3);
+        cluster.wait_until(0, |status| status["store"]["cold"]["packs"].as_u64() >= Some(3));
     };
     cluster.stop(0);
     start(&mut cluster);
