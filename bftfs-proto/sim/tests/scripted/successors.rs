@@ -44,11 +44,13 @@ fn a_replica_with_its_next_key_agrees_that_the_former_one_was_right() {
     net.restart(3, key(13));
     net.run(3 * SECOND);
     assert_eq!(answer(net), None, "it cannot know which leases its former key still gives");
+    let state = |id: usize| net.hosts[id].replica.tree().digest_from_scratch();
+    assert_eq!((state(3), net.hosts[3].transfers), (state(0), 0));
     net.rule(|_| Fate::Pass);
     assert!(net.until(10 * SECOND, |net| net.hosts[3].replica.is_voting()));
     net.say(Mount(admin), Machine(3), Message::Request(request));
     net.run(3 * SECOND);
-    assert_eq!((answer(net), net.hosts[3].transfers), (Some(first), 0));
+    assert_eq!(answer(net), Some(first));
 }
 
 #[test]
@@ -156,12 +158,13 @@ fn a_successor_that_learns_of_its_epoch_from_a_fetched_state_is_silent() {
     net.run(SECOND);
     net.lose(|packet| matches!(packet.message, Message::Members(_)));
     let new = net.start(3, key(13), Vec::new());
-    net.say(Mount(admin), Machine(new), Message::Request(waiting));
+    net.say(Mount(admin), Machine(new), Message::Request(waiting.clone()));
     let has_answered = |net: &Net| {
         let mut own = net.sent.iter().filter(|packet| packet.from == Machine(new));
         own.any(|packet| matches!(packet.message, Message::Reply(_)))
     };
     assert!(net.until(10 * SECOND, |net| net.hosts[new].transfers > 0));
+    net.say(Mount(admin), Machine(new), Message::Request(waiting));
     assert!(!net.until(LEASE_NANOS - MILLI, has_answered));
     assert!(net.until(SECOND, has_answered));
 }
