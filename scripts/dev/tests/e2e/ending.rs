@@ -36,12 +36,14 @@ const INSTALL: &str = r#"
 "#;
 
 /// Changes each page of a file through a shared mapping, says so, and keeps the mapping. When
-/// /mnt/flush exists, it has the kernel begin to write back, and removes that file.
+/// /mnt/flush exists, it has the kernel begin to write back, and removes that file. When
+/// /mnt/chmod exists, it expects an fchmod to fail, and ends.
 const MAPPER: &str = r#"
     #define _GNU_SOURCE
     #include <fcntl.h>
     #include <string.h>
     #include <sys/mman.h>
+    #include <sys/stat.h>
     #include <unistd.h>
     int main(int count, char **words) {
         int fd = open(words[1], O_RDWR);
@@ -54,6 +56,7 @@ const MAPPER: &str = r#"
                 sync_file_range(fd, 0, 0, SYNC_FILE_RANGE_WRITE);
                 unlink("/mnt/flush");
             }
+            if (!access("/mnt/chmod", F_OK)) return !fchmod(fd, 0600);
             usleep(100000);
         }
     }
