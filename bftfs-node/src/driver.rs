@@ -493,7 +493,7 @@ impl Driver {
                 }
             }
         }
-        self.blocks.set_demand(self.policy.disk().needed_bytes, unstored_bytes);
+        self.blocks.set_demand(self.policy.disk().needed_bytes, self.unstored.block_bytes());
         self.witness
             .note(|| caught(&self.replica.status().rejects_by, &self.links.counters().rejects));
     }

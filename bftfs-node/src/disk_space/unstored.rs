@@ -57,8 +57,12 @@ impl Unstored {
     /// The bytes for a measurement of the disk. Both counts have those of plain writes.
     pub(crate) fn measure(&mut self, tree: &Tree) -> u64 {
         self.measured = tree.written_bytes();
-        let written = self.measured.saturating_sub(self.stored.written);
-        written.max(self.journalled - self.stored.journalled)
+        self.block_bytes().max(self.journalled - self.stored.journalled)
+    }
+
+    /// The new blocks at the last measurement. A write that was refused has made none.
+    pub(crate) fn block_bytes(&self) -> u64 {
+        self.measured.saturating_sub(self.stored.written)
     }
 }
 
@@ -83,6 +87,6 @@ mod tests {
         unstored.end_checkpoint();
         assert_eq!(unstored.measure(&tree), 1000);
         unstored.add_requests(1200);
-        assert_eq!(unstored.measure(&tree), 1500);
+        assert_eq!((unstored.measure(&tree), unstored.block_bytes()), (1500, 1000));
     }
 }

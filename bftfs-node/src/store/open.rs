@@ -204,7 +204,8 @@ impl Store {
             self.start_scrub(Tier::Cold)?;
             self.spawn(cold::MOVER, cold::tend)?;
         }
-        if shared.options.cold && shared.options.others {
+        let options = &shared.options;
+        if options.cold && options.others && !shared.has_free(options.segment_bytes) {
             // Others go on, so its journal would fill the disk again before any upload has settled.
             self.await_room(FREE_BYTES_MIN).map_err(DataError::io("make room in", disk.dir()))?;
         }
