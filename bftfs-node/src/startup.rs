@@ -319,7 +319,7 @@ pub(crate) fn import_with(
         }
     };
     data::format_with(&paths.data, &owner, &options, &[], Some((&mut fill, cold)))
-        .with_context(unusable)?;
+        .with_context(|| format!("the archive {} is not imported", archive.display()))?;
     used_ids::note(&paths.data, &owner);
     Ok(())
 }

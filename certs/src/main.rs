@@ -318,7 +318,8 @@ fn new_key(dir: &Path, days: u32, name: &str) -> anyhow::Result<()> {
         );
     }
     println!("An administrator replaces the old key with");
-    println!("  bftfs-node admin ... set {name} --certificate {}", certificate.display());
+    println!("  bftfs-node admin ... set {name} --certificate {} \\", certificate.display());
+    println!("    --out {}", certificate.with_file_name("cluster.toml").display());
     Ok(())
 }
 
