@@ -198,12 +198,13 @@ impl Store {
     pub fn write_checkpoint(&mut self, checkpoint: &NewCheckpoint<'_>) -> io::Result<()> {
         self.begin()?;
         let shared = &*self.shared.clone();
+        // It cleans, so it comes before the blocks that are not pinned.
+        self.write_within_room()?;
         let roots: Vec<Digest> = checkpoint.trees.iter().map(Snapshot::root).collect();
         if checkpoint.rewrite {
             self.offer_unpaged(checkpoint.trees);
         }
         checkpoint.added.iter().for_each(|block| shared.index().offer(block));
-        self.write_within_room()?;
         let mut appender = shared.appender();
         self.check_threads()?;
         // Repaired blocks become durable with this checkpoint, too.

@@ -150,10 +150,8 @@ impl Mover {
             }
         }
         match write_file(&cold.lists, &name.file(LOOSE), &list) {
-            // Those that were uploaded make room.
-            Err(error)
-                if error.kind() == io::ErrorKind::StorageFull && !self.uploaded.is_empty() =>
-            {
+            // Those that were uploaded make room, or the operator does.
+            Err(error) if error.kind() == io::ErrorKind::StorageFull => {
                 return Ok(false);
             }
             written => written?,
