@@ -45,6 +45,8 @@ pub(crate) struct Certifier {
     /// That operation is decided.
     is_placed: bool,
     is_due: bool,
+    /// The checkpoint that the replica wants for itself.
+    wanted: u64,
     recent: VecDeque<(StateRoot, Vec<Checkpoint>)>,
 }
 
@@ -59,6 +61,7 @@ impl Certifier {
             serving: None,
             is_placed: false,
             is_due: false,
+            wanted: 0,
             recent: VecDeque::new(),
         }
     }
@@ -71,6 +74,11 @@ impl Certifier {
     pub(crate) fn request(&mut self) {
         self.requests.requested += 1;
         self.is_due = true;
+    }
+
+    /// Leads the cluster to the checkpoint that contains this batch, which frees the journal.
+    pub(crate) fn hasten(&mut self, seq: Seq) {
+        self.wanted = seq.0.next_multiple_of(CHECKPOINT_INTERVAL_SEQS);
     }
 
     /// Whether [`Self::next`] is to be called at once. Otherwise now and then suffices.
@@ -94,7 +102,7 @@ impl Certifier {
                 requests.seq = replica.executed().0.next_multiple_of(CHECKPOINT_INTERVAL_SEQS);
             }
             self.serving = (requests.requested > requests.served).then_some(requests.requested);
-            if self.serving.is_some() || replica.reached().0 < requests.seq {
+            if self.serving.is_some() || replica.reached().0 < requests.seq.max(self.wanted) {
                 self.client.report(now, Operation::Null);
             }
         }

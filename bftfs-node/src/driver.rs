@@ -493,6 +493,10 @@ impl Driver {
                 }
             }
         }
+        // Writes that are refused fill the journal too.
+        if self.policy.disk().space == DiskSpace::Scarce && self.unstored.has_long_journal() {
+            self.certifier.hasten(self.replica.executed());
+        }
         self.blocks.set_demand(self.policy.disk().needed_bytes, self.unstored.block_bytes());
         self.witness
             .note(|| caught(&self.replica.status().rejects_by, &self.links.counters().rejects));

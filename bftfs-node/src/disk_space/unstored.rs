@@ -8,6 +8,7 @@ use bftfs_proto::Tree;
 /// After so many new bytes the disk is measured at once. Copying is much faster than writing over
 /// the network, for which the usual interval is made.
 const UNMEASURED_BYTES_MAX: u64 = 4 << 20;
+const LONG_JOURNAL_BYTES: u64 = 8 << 20;
 
 /// The bytes of the requests in the journal, and [`Tree::written_bytes`], up to some point.
 #[derive(Clone, Copy, Debug, Default)]
@@ -48,6 +49,12 @@ impl Unstored {
     /// The number of checkpoints that it has yet to write.
     pub(crate) fn checkpoints(&self) -> usize {
         self.storing.len()
+    }
+
+    /// Whether the journal has grown much since the last checkpoint.
+    pub(crate) fn has_long_journal(&self) -> bool {
+        self.journalled - self.storing.back().unwrap_or(&self.stored).journalled
+            > LONG_JOURNAL_BYTES
     }
 
     pub(crate) fn needs_measuring(&self, tree: &Tree) -> bool {
