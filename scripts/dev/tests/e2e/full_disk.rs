@@ -86,7 +86,8 @@ fn copies_are_refused_before_the_disk_is_full() {
         let _disk = SmallDisk::under(lab, 0, 130 << 20)?;
         let mount = lab.mount("files", MountMode::Relatime)?;
         let (source, target) = source_and_target(mount.point())?;
-        let refusal = (0..130).find_map(|number| copy(&source, &target, number).err());
+        // The journal and the reserve leave about 30 MiB.
+        let refusal = (0..50).find_map(|number| copy(&source, &target, number).err());
         ensure!(refusal == Some(Errno::NOSPC), "{refusal:?}");
         pass_checkpoints(lab, 2)?;
         Ok(fs::remove_file(mount.point().join("target"))?)
