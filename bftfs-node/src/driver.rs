@@ -350,23 +350,20 @@ impl Driver {
 
     fn step(&mut self, input: Input) {
         let executed = self.replica.executed();
-        let is_beside_batch = self.replica.awaits_block() && self.blocks.is_for_reads(&input);
         self.replica.handle(self.clock.now(), input);
-        self.serve_batch(executed, is_beside_batch);
+        self.serve_batch(executed);
         self.log_view();
         self.update_clients();
         self.certifier.watch(&self.replica);
     }
 
     /// Tells the store which cold blocks execution waits for, after the core has run. It had
-    /// `executed` so far. Blocks that it has missed beside a waiting batch are for fast reads.
-    fn serve_batch(&self, executed: Seq, is_beside_batch: bool) {
-        let waits = self.replica.awaits_block();
-        let has_advanced = self.replica.executed() != executed;
-        if !waits || has_advanced {
+    /// `executed` so far.
+    fn serve_batch(&self, executed: Seq) {
+        if !self.replica.awaits_block() || self.replica.executed() != executed {
             self.blocks.release_arrived();
         }
-        self.blocks.end_input(waits && (has_advanced || !is_beside_batch));
+        self.blocks.hurry_missed(|block| self.replica.awaits(block));
     }
 
     /// Makes the links and the core accept the clients that administrators admitted, and
@@ -406,7 +403,7 @@ impl Driver {
             self.outbox.push(output);
         }
         // A primary proposes when it is polled, and a single one then executes.
-        self.serve_batch(executed, false);
+        self.serve_batch(executed);
         self.members.prepare_to_part(&self.replica);
         if !self.writing {
             let (records, lsn) = self.outbox.take_records();

@@ -79,7 +79,13 @@ impl<S: Service> Replica<S> {
         self.repair.is_stalled()
     }
 
-    /// For how long it has done so from its start to its last input, in nanoseconds.
+    /// Whether this is one of them. A source should read those first.
+    #[must_use]
+    pub fn awaits(&self, block: &Digest) -> bool {
+        self.repair.stalled.contains(block)
+    }
+
+    /// For how long it has waited from its start to its last input, in nanoseconds.
     #[must_use]
     pub fn awaited_nanos(&self) -> u64 {
         self.repair.stalled_nanos

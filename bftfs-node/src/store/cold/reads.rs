@@ -8,8 +8,6 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 use std::{io, mem, thread};
 
-use bftfs_proto::engine::Input;
-use bftfs_proto::message::Message;
 use bftfs_state::{Block, Digest};
 use bytes::Bytes;
 use parking_lot::{Condvar, Mutex};
@@ -325,23 +323,14 @@ impl StoreBlocks {
         Some(digest)
     }
 
-    /// Whether an input concerns only fast reads, and so cannot make a waiting batch run again.
-    pub(crate) fn is_for_reads(&self, input: &Input) -> bool {
-        match (input, &self.0.cold) {
-            (Input::Arrived(digest), Some(cold)) => {
-                !cold.reads.windows.lock().of_batch.contains(digest)
-            }
-            (Input::Message(_, message), _) => matches!(**message, Message::Read(_)),
-            _ => false,
-        }
-    }
-
-    /// The agreement has handled an input. Says whether a batch waits for what it has missed.
-    pub(crate) fn end_input(&self, has_batch_missed: bool) {
+    /// The agreement has handled an input. Of the blocks that it has missed, those of a waiting
+    /// batch are read next.
+    pub(crate) fn hurry_missed(&self, is_of_batch: impl Fn(&Digest) -> bool) {
         let Some(cold) = &self.0.cold else { return };
         let mut windows = cold.reads.windows.lock();
-        let missed = mem::take(&mut windows.missed);
-        if has_batch_missed && !missed.is_empty() {
+        let mut missed = mem::take(&mut windows.missed);
+        missed.retain(|(_, block)| is_of_batch(&block.digest));
+        if !missed.is_empty() {
             missed.into_iter().rev().for_each(|(key, block)| windows.hurry(key, block));
             cold.reads.queued.notify_all();
         }

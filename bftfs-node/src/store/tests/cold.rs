@@ -7,7 +7,6 @@ use std::time::Instant;
 
 use bftfs_dev::wait_until;
 use bftfs_proto::contents::PIECE_BYTES;
-use bftfs_proto::engine::Input;
 use bftfs_state::{Source as _, value_digest};
 
 use super::*;
@@ -421,12 +420,10 @@ fn the_blocks_of_a_batch_overtake_a_flood_of_reads() {
     rig.bucket.set(Mood::Rationed(0));
     rig.bucket.asked.lock().clear();
     (0..990).for_each(|n| assert!(blocks.get(&digest(n)).is_none()));
-    blocks.end_input(false);
     // One is far back in the queue, one was refused, and one is new.
     let mut batch = HashSet::from([700, 980, 995].map(digest));
     assert!(batch.iter().all(|it| blocks.get(it).is_none()));
-    blocks.end_input(true);
-    assert_eq!([0, 995].map(|n| blocks.is_for_reads(&Input::Arrived(digest(n)))), [true, false]);
+    blocks.hurry_missed(|block| batch.contains(block));
     rig.bucket.set(Mood::Rationed(READERS));
     let place = |digest: &Digest| rig.store.shared.entry(digest).unwrap().pack;
     let is_asked = |it: &Digest| {
