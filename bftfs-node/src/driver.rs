@@ -486,7 +486,6 @@ impl Driver {
                 }
                 PolicyOutput::DiskChanged(before) => {
                     disk_space::log_change(&self.data, before, self.policy.disk());
-                    self.blocks.set_disk_short(self.policy.disk().space == DiskSpace::Scarce);
                 }
             }
         }
@@ -494,7 +493,7 @@ impl Driver {
         if self.policy.disk().space == DiskSpace::Scarce && self.unstored.has_long_journal() {
             self.certifier.hasten(self.replica.executed());
         }
-        self.blocks.set_demand(self.policy.disk().needed_bytes, self.unstored.block_bytes());
+        self.blocks.set_demand(self.policy.disk(), self.unstored.block_bytes());
         self.witness
             .note(|| caught(&self.replica.status().rejects_by, &self.links.counters().rejects));
     }

@@ -309,7 +309,7 @@ impl Store {
 
     /// Whether the disk takes a few more packs.
     fn has_room(&self) -> bool {
-        self.shared.has_free(4 * self.shared.options.pack_bytes)
+        self.shared.has_free(self.shared.headroom())
     }
 
     /// Drops what an interrupted state transfer has fetched, if the disk is full. Much of it may

@@ -163,10 +163,6 @@ impl StoreBlocks {
         }
     }
 
-    pub(crate) fn set_disk_short(&self, is_short: bool) {
-        self.0.index().disk_is_short = is_short;
-    }
-
     /// False while fetched blocks come faster than the disk, or the bucket behind it, takes them.
     pub(crate) fn has_room_for(&self, digest: &Digest, len: usize) -> bool {
         let index = self.0.index();

@@ -373,10 +373,14 @@ impl Shared {
 
     /// The same, if the total size of the cold packs is known.
     pub(super) fn cold_report_with(&self, bytes: u64) -> ColdReport {
-        let (problem, index) = (self.cold().health.problem(), self.index());
-        let waiting = index.going_cold().filter(|_| self.options.cold);
-        let waiting_bytes = waiting.map(|(_, pack)| pack.sizes.len).sum();
-        ColdReport { packs: index.cold.len(), bytes, waiting_bytes, problem }
+        let (problem, waiting_bytes) = (self.cold().health.problem(), self.waiting_bytes());
+        ColdReport { packs: self.index().cold.len(), bytes, waiting_bytes, problem }
+    }
+
+    /// The size of the local packs that will go cold.
+    pub(super) fn waiting_bytes(&self) -> u64 {
+        let index = self.index();
+        index.going_cold().filter(|_| self.options.cold).map(|(_, pack)| pack.sizes.len).sum()
     }
 
     /// The blocks of a cold pack. A damaged list is made again from the object.

@@ -50,7 +50,7 @@ impl Store {
             if shared.options.cold && unstored >= shared.options.pack_bytes {
                 // Only the packs of a superblock go cold.
                 self.commit()?;
-                self.await_room(4 * shared.options.pack_bytes)?;
+                self.await_room(shared.headroom())?;
                 unstored = 0;
             }
         }

@@ -7,6 +7,8 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 use std::{io, thread};
 
+use bftfs_fs::DiskSpace;
+use bftfs_fs::policy::DiskReport;
 use tracing::warn;
 
 use super::append::EARLY_MAX;
@@ -29,6 +31,11 @@ impl Shared {
     pub(super) fn has_free(&self, bytes: u64) -> bool {
         let disk = rustix::fs::statvfs(self.disk.dir());
         !disk.is_ok_and(|disk| disk.f_bavail.saturating_mul(disk.f_frsize) < bytes)
+    }
+
+    /// The room for a few more packs.
+    pub(super) fn headroom(&self) -> u64 {
+        4 * self.options.pack_bytes
     }
 
     /// Whether only [`Store::write_within_room`] may write blocks.
@@ -64,16 +71,17 @@ impl Store {
             if shared.appender().is_unsynced() || self.has_obsolete() {
                 self.commit()?;
             }
-            let cold = shared.cold_report();
-            if cold.waiting_bytes == 0 && !self.has_obsolete() {
+            let waiting = shared.waiting_bytes();
+            if waiting == 0 && !self.has_obsolete() {
                 break;
             }
             if shared.is_stopping.load(Ordering::Relaxed) {
                 return Err(io::ErrorKind::StorageFull.into());
             }
             if pauses % 60 == 5 {
-                let why = cold.problem.map(|problem| format!(": {problem}")).unwrap_or_default();
-                warn!("the disk is full: waiting for {} bytes to go cold{why}", cold.waiting_bytes);
+                let problem = shared.cold_report().problem;
+                let why = problem.map(|problem| format!(": {problem}")).unwrap_or_default();
+                warn!("the disk is full: waiting for {waiting} bytes to go cold{why}");
             }
             thread::sleep(PAUSE);
         }
@@ -93,10 +101,11 @@ impl StoreBlocks {
         self.0.is_stopping.store(true, Ordering::Relaxed);
     }
 
-    /// Below `needed` free bytes the replica reports a shortage. So many are still `unstored`.
-    pub(crate) fn set_demand(&self, needed: u64, unstored: u64) {
+    /// Notes what the replica reports of its disk, and how many bytes are still `unstored`.
+    pub(crate) fn set_demand(&self, disk: DiskReport, unstored: u64) {
         let mut index = self.0.index();
-        (index.needed_bytes, index.unstored_bytes) = (needed, unstored);
+        index.disk_is_short = disk.space == DiskSpace::Scarce;
+        (index.needed_bytes, index.unstored_bytes) = (disk.needed_bytes, unstored);
     }
 
     /// If contents go cold, the size of the live blocks that are on the local disk.

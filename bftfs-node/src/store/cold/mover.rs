@@ -107,7 +107,7 @@ impl Mover {
             let packs = shared.index().cold.len();
             // Blocks that move need local room, which a failing bucket does not give back. They
             // must not take that of clients.
-            let needed = shared.index().needed_bytes.saturating_add(4 * shared.options.pack_bytes);
+            let needed = shared.index().needed_bytes.saturating_add(shared.headroom());
             let has_room = shared.has_free(needed)
                 && !shared.index().disk_is_short
                 && shared.cold().health.problem().is_none();

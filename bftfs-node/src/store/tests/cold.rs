@@ -381,7 +381,7 @@ fn a_short_disk_costs_a_held_checkpoint_no_object() {
     let (mut rig, mut world) = ColdRig::filled(dir.path());
     assert_eq!(rig.settle().packs, 3);
     let held = rig.store.blocks().hold().unwrap();
-    rig.store.blocks().set_disk_short(true);
+    rig.store.shared.index().disk_is_short = true;
     (0..10).for_each(|n| assert!(world.trees[1].remove(&[n])));
     (0..2).for_each(|_| rig.write(&mut world, 0..0));
     rig.settle();
@@ -398,7 +398,7 @@ fn while_the_bucket_is_down_reads_take_no_room_and_pages_are_repaired() {
     rig.bucket.set(Mood::Down);
     rig.write(&mut world, 10..20);
     let blocks = rig.store.blocks();
-    blocks.set_disk_short(true);
+    rig.store.shared.index().disk_is_short = true;
     assert!(!blocks.has_room_for(&block(99).digest, PIECE_BYTES));
     assert!(blocks.has_room_for(&block(4).digest, PIECE_BYTES));
     assert!(blocks.has_room_for(&Digest([3; 32]), 4000));

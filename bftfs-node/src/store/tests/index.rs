@@ -118,7 +118,7 @@ fn a_held_checkpoint_stays_until_the_disk_runs_short() {
     assert_eq!(held.seq(), world.seq);
     advance(&mut world, &mut store, 40);
     assert!(blocks.keys().all(|digest| held.read(digest).is_ok()));
-    store.blocks().set_disk_short(true);
+    store.shared.index().disk_is_short = true;
     advance(&mut world, &mut store, 2);
     assert!(blocks.keys().any(|digest| held.read(digest).is_err()));
 }
