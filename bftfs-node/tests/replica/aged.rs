@@ -188,3 +188,23 @@ fn export_fails_if_its_archive_could_not_be_imported() {
     let said = tools::exported(&cluster, 0).unwrap_err();
     assert!(said.contains("`format --import` will refuse it"), "{said}");
 }
+
+#[test]
+fn a_replica_that_knows_of_a_state_and_has_not_fetched_it_is_not_exported() {
+    let cluster = Cluster::format(4, None, LEVEL);
+    let mut past = Past::new(ClusterFile::load(&cluster_path(cluster.dir.path())).unwrap());
+    past.replace(ReplicaId(0), invented(4));
+    let (root, certificate) = past.certify();
+    let members = Record::Members(past.file.members.clone(), past.chain.clone());
+    let options = DataOptions::new(past.file.durability);
+    for (replica, kind, record) in [(0_u32, 5, members), (1, 0, Record::Stable(certificate, root))]
+    {
+        let (id, owner) = (replica as usize, Owner { cluster: past.file.id, replica });
+        let entry = Entry { keep: Keep::Latest(kind), bytes: codec::encode(&record) };
+        fs::remove_dir_all(cluster.data(id)).unwrap();
+        data::format(&cluster.data(id), &owner, &options, &[entry]).unwrap();
+        let said = tools::exported(&cluster, id).unwrap_err();
+        assert!(said.contains("has not fetched the state yet"), "{said}");
+    }
+    tools::exported(&cluster, 2).expect("as far as it knows, the file system is empty");
+}

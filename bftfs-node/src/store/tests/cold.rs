@@ -438,3 +438,21 @@ fn the_blocks_of_a_batch_overtake_a_flood_of_reads() {
         batch.is_empty()
     }));
 }
+
+#[test]
+fn cleaning_of_cold_packs_takes_no_room_that_clients_need() {
+    let dir = record::memory();
+    let (mut rig, mut world) = ColdRig::filled(dir.path());
+    assert_eq!(rig.settle().packs, 3);
+    let objects = rig.bucket.objects();
+    (0..9).filter(|n| n % 3 > 0).for_each(|n| assert!(world.trees[1].remove(&[n])));
+    (0..2).for_each(|_| rig.write(&mut world, 0..0));
+    for (needed, is_short, cleans) in [(u64::MAX, false, false), (0, true, false), (0, false, true)]
+    {
+        rig.store.shared.index().needed_bytes = needed;
+        rig.store.shared.index().disk_is_short = is_short;
+        rig.settle();
+        assert_eq!(rig.bucket.objects() != objects, cleans, "needed: {needed}, short: {is_short}");
+    }
+    rig.check(&world);
+}

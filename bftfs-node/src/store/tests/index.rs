@@ -263,6 +263,18 @@ fn a_transfer_that_has_filled_the_disk_begins_anew() {
 }
 
 #[test]
+fn a_start_on_a_full_disk_frees_what_a_transfer_left_although_the_index_is_lost() {
+    let (dir, world) = used();
+    fetch(&mut open(dir.path()).unwrap().0, 1000);
+    discard_index(&dir.path().join("store")).unwrap();
+    let before = disk_use(dir.path());
+    let no_room = DataOptions { pack_bytes: 1 << 60, others: true, ..options() };
+    let opened = data::open(dir.path(), &IDENTITY, &no_room).unwrap();
+    assert!(disk_use(dir.path()) + 140_000 < before);
+    check(&opened.store, opened.checkpoint.as_ref(), world.seq, &world.contents());
+}
+
+#[test]
 fn tools_need_no_temporary_directory() {
     const NAME: &str = "store::tests::index::tools_need_no_temporary_directory";
     const DATA: &str = "BFTFS_TEST_DATA";

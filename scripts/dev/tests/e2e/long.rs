@@ -3,6 +3,7 @@
 mod joint;
 mod life;
 mod old_trees;
+mod short_disks;
 
 use std::fs;
 use std::path::{Path, PathBuf};

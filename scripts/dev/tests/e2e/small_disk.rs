@@ -30,6 +30,13 @@ impl SmallDisk {
         Ok(disk)
     }
 
+    /// Changes its size so that this many bytes are free.
+    pub(crate) fn leave_free(&self, bytes: u64) -> Result<()> {
+        let disk = rustix::fs::statvfs(&self.data)?;
+        let size = (disk.f_blocks - disk.f_bfree) * disk.f_frsize + bytes;
+        run("mount", &["-o", &format!("remount,size={size}"), &self.data.display().to_string()])
+    }
+
     pub(crate) fn path(&self) -> &Path {
         &self.data
     }
