@@ -415,7 +415,8 @@ pub enum Operation {
         memory_bytes: Option<u64>,
     },
     /// Reports how much room the disk of a replica has. For replicas, each as a client of its own.
-    /// The report is valid until the session ends. Returns [`Response::Done`].
+    /// The report is valid until the session ends. From level 3 on, that of a nearly full disk is
+    /// valid until the next one. Returns [`Response::Done`].
     ReportDisk {
         /// The room.
         space: DiskSpace,

@@ -12,7 +12,7 @@ use bftfs_state::{Seen, Tree};
 use bytes::Bytes;
 
 use crate::admin::approvals;
-use crate::admin::capacity::bound_memory;
+use crate::admin::capacity::{bound_memory, forget_disks};
 use crate::admin::guard;
 use crate::admin::raise;
 use crate::admin::registry;
@@ -277,6 +277,7 @@ impl FileSystem {
             self.session_closed(state, session, time, &mut Vec::new());
             state.unload();
         }
+        forget_disks(state);
     }
 }
 

@@ -57,6 +57,7 @@ features! {
     // Storage.
     3 DiskFormat5 "A data directory has format 5, which release 0.2.0 refuses.",
     3 RecordedMemory "A checkpoint records the memory that the keys of the service take.",
+    3 LastingShortage "The report of a nearly full disk outlasts the session that made it.",
     // These go by the level at which the cluster began.
     2 ComparedSettings "Replicas whose cluster files differ in a setting refuse each other.",
     2 Restores "A cluster can begin with a backup, or with an archive of a higher level.",

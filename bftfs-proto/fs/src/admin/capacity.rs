@@ -45,6 +45,14 @@ pub(crate) fn reports(tree: &Tree) -> impl Iterator<Item = (&[u8], DiskSpace, Se
     })
 }
 
+/// Removes all reports, for a cluster with other disks.
+pub(crate) fn forget_disks(tree: &mut Tree) {
+    let all = tree.range(DISK_KEY, &[table::DISK + 1]).map(|(key, _)| key.to_vec());
+    for key in all.collect::<Vec<_>>() {
+        tree.remove(&key);
+    }
+}
+
 /// The valid report of this replica about its disk.
 #[must_use]
 pub fn reported_disk(tree: &Tree, replica: ReplicaId) -> DiskSpace {
@@ -116,7 +124,7 @@ impl Reader<'_> {
 }
 
 impl Writer<'_> {
-    /// Records the report of a replica about its disk, which is valid until its session ends.
+    /// Records the report of a replica about its disk.
     pub(crate) fn report_disk(&mut self, space: DiskSpace) -> Outcome {
         let key = layout::disk_key(self.reporter()?);
         if space == DiskSpace::Enough {
@@ -128,10 +136,13 @@ impl Writer<'_> {
         Ok(Response::Done)
     }
 
-    /// Removes the report of this session about a disk, if there is one.
+    /// Removes the report of this session about a disk, if there is one. That of a nearly full disk
+    /// stays: its replica may have stopped for that reason, and the cluster cannot spare another.
     pub(crate) fn forget_report(&mut self) {
         let own = reports(self.tree).find(|(.., session)| *session == self.session);
-        if let Some(key) = own.map(|(key, ..)| key.to_vec()) {
+        if let Some((key, space)) = own.map(|(key, space, _)| (key.to_vec(), space))
+            && !(space == DiskSpace::Scarce && has(self.tree, Feature::LastingShortage))
+        {
             self.tree.remove(&key);
             self.agree_on_space();
         }

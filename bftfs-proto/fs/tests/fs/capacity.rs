@@ -4,6 +4,7 @@ use bftfs_fs::{
     Capacity, DiskSpace, Errno, FileSystem, Ino, Operation, Outcome, ROOT, Response,
     WRITE_BYTES_MAX, reported_disk,
 };
+use bftfs_proto::service::Service as _;
 use bftfs_proto::types::{ReplicaId, SessionId};
 use bftfs_state::Part;
 use bytes::Bytes;
@@ -177,6 +178,31 @@ fn contents_are_refused_while_a_correct_replica_reports_a_nearly_full_disk() {
     assert_eq!(errno(host.root(write(ino, 0, "text"))), Errno::ENOSPC);
     host.begin_anew();
     host.make(write(ino, 0, "text"));
+}
+
+#[test]
+fn from_level_3_a_replica_that_stopped_with_a_full_disk_still_counts() {
+    for level in [2, 3] {
+        let mut host = Host::with(FileSystem { founders: 4, ..FileSystem::new(1 << 40, 1 << 20) });
+        host.service.begin_at_level(&mut host.tree, level);
+        let ino = host.make(create(ROOT, "f", 0o644)).ino;
+        let refusal = |host: &mut Host| host.root(write(ino, 0, "text")).err();
+        report(&mut host, 0, 70, DiskSpace::Low);
+        report(&mut host, 3, 71, DiskSpace::Scarce);
+        host.close(SessionId(70));
+        host.close(SessionId(71));
+        assert_eq!(reported_disk(&host.tree, ReplicaId(0)), DiskSpace::Enough);
+        assert_eq!(refusal(&mut host), None, "one replica may lie");
+        report(&mut host, 1, 72, DiskSpace::Scarce);
+        assert_eq!(refusal(&mut host), (level == 3).then_some(Errno::ENOSPC));
+        report(&mut host, 3, 73, DiskSpace::Enough);
+        assert_eq!(refusal(&mut host), None, "it is back, with room");
+
+        report(&mut host, 3, 73, DiskSpace::Scarce);
+        host.begin_anew();
+        assert_eq!(reported_disk(&host.tree, ReplicaId(3)), DiskSpace::Enough);
+        assert_eq!(refusal(&mut host), None, "a restored cluster has other disks");
+    }
 }
 
 #[test]
