@@ -8,6 +8,7 @@
 //! Mounts that use directories alone acknowledge changes before the replicas have them. These must
 //! fit, too, so the replica reports low space before, and the mounts return the directories.
 
+use bftfs_proto::config::{BATCH_BYTES_MAX, WINDOW_SEQS};
 use bftfs_proto::types::Mono;
 use serde::Serialize;
 
@@ -18,6 +19,11 @@ const RESERVE_BYTES: u64 = 64 << 20;
 /// The part of a disk that stays free in addition, up to [`RESERVE_BYTES_MORE`].
 const RESERVE_PART: u64 = 64;
 const RESERVE_BYTES_MORE: u64 = 1 << 30;
+/// The least that stays free: writes that are refused still pass through the journal, and can fill
+/// a whole window of batches.
+const JOURNAL_BYTES: u64 = WINDOW_SEQS * BATCH_BYTES_MAX as u64 + RESERVE_BYTES;
+/// That rule leaves so much of a small disk, which would otherwise be full from the start.
+const USABLE_BYTES: u64 = 512 << 20;
 /// Interval at which a shortage is reported again, in nanoseconds. This keeps the session open and
 /// the sequence numbers advancing without other clients: removed files leave the disk only with the
 /// following checkpoints.
@@ -72,7 +78,8 @@ impl Disk {
     /// returns the earlier one.
     pub(super) fn measure(&mut self, disk: DiskUse, unsent: u64) -> Option<DiskSpace> {
         let DiskUse { free_bytes, total_bytes, unstored_bytes } = disk;
-        let usual = RESERVE_BYTES + (total_bytes / RESERVE_PART).min(RESERVE_BYTES_MORE);
+        let usual = (RESERVE_BYTES + (total_bytes / RESERVE_PART).min(RESERVE_BYTES_MORE))
+            .max(total_bytes.saturating_sub(USABLE_BYTES).min(JOURNAL_BYTES));
         let needed_bytes = self.reserve.unwrap_or(usual).saturating_add(unstored_bytes);
         let before = self.report.space;
         let known = if before == DiskSpace::Enough { 0 } else { self.unsent_bytes };
@@ -122,6 +129,17 @@ mod tests {
         let steps = [(1600, 400), (1599, 400), (1799, 0), (799, 0), (899, 0), (900, 0), (1800, 0)];
         let found = steps.map(|(free, unsent)| space(&mut disk, free, unsent));
         assert_eq!(found, [Enough, Low, Low, Scarce, Scarce, Low, Enough]);
+    }
+
+    #[test]
+    fn a_disk_of_a_gigabyte_keeps_room_for_a_window_of_refused_writes() {
+        let reserve = |total_bytes| {
+            let mut disk = Disk::new(None);
+            disk.measure(DiskUse { free_bytes: 0, total_bytes, unstored_bytes: 0 }, 0);
+            disk.report().needed_bytes >> 20
+        };
+        let disks = [256 << 20, 1_000_000_000, 16 << 30, 32 << 30, 1 << 40];
+        assert_eq!(disks.map(reserve), [68, 320, 320, 576, 1088]);
     }
 
     #[test]
