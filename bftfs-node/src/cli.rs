@@ -226,7 +226,7 @@ struct Run {
     listen: Option<SocketAddr>,
     #[command(flatten)]
     storage: Storage,
-    /// Disk space to keep free, such as 200M or 1T. With less, the replica asks the others to
+    /// Disk space to keep free, such as 500M or 1T. With less, the replica asks the others to
     /// refuse new file contents. Refused writes can fill up to 320M [default: from 320M on a disk
     /// of 1G to 1088M on one of 64G]
     #[arg(long, value_parser = parse_bytes)]

@@ -106,6 +106,9 @@ pub(super) fn room(s: &mut Script) {
     s.all(user, [s.log(0, &[user.encode(create(top, "fits", 0o600))], &[])]);
     s.all(replicas[3], report(DiskSpace::Enough));
     s.close(replicas[0]);
+    let restarted = s.open(replicas[0].client);
+    s.all(restarted, report(DiskSpace::Enough));
+    s.close(restarted);
     s.all(user, [s.log(1, &[], &[top]), Operation::ReportDisk { space: DiskSpace::Low }]);
     let capacity =
         |bytes, inodes, memory_bytes| Operation::SetCapacity { bytes, inodes, memory_bytes };

@@ -141,11 +141,17 @@ impl Writer<'_> {
     pub(crate) fn forget_report(&mut self) {
         let own = reports(self.tree).find(|(.., session)| *session == self.session);
         if let Some((key, space)) = own.map(|(key, space, _)| (key.to_vec(), space))
-            && !(space == DiskSpace::Scarce && has(self.tree, Feature::LastingShortage))
+            && !(space == DiskSpace::Scarce && self.keeps_shortage(&key))
         {
             self.tree.remove(&key);
             self.agree_on_space();
         }
+    }
+
+    /// Only a member can withdraw its report, and a removal at level 1 leaves one behind.
+    fn keeps_shortage(&self, key: &[u8]) -> bool {
+        has(self.tree, Feature::LastingShortage)
+            && layout::number_of(key).is_some_and(|id| id < self.replicas() as u64)
     }
 
     /// Removes the report of a replica that is changed. The number of replicas may be another.

@@ -233,3 +233,21 @@ fn the_disk_of_a_former_replica_does_not_count() {
         assert_eq!(host.order(create(ROOT, "g", 0o644)), Err(Errno::ENOSPC));
     });
 }
+
+#[test]
+fn the_full_disk_of_a_replica_that_was_removed_at_level_1_does_not_last() {
+    let mut host = host(5);
+    let scarce = Operation::ReportDisk { space: DiskSpace::Scarce };
+    let own = std::mem::replace(&mut host.session, SessionId(74));
+    host.order_as(ReplicaId(4).as_client(), &scarce);
+    host.session = own;
+    assert_eq!(change(&mut host, 4, Some(9), None), Ok(Response::Done));
+    take_effect(&mut host);
+    for replica in 0..4 {
+        report(&mut host, replica, &Operation::ReportLevel { level: 3 });
+    }
+    assert_eq!(host.service.level(&host.tree), 3);
+    host.close(SessionId(74));
+    report(&mut host, 0, &scarce);
+    host.order(create(ROOT, "f", 0o644)).expect("one report may be a lie");
+}
