@@ -1,6 +1,7 @@
 //! Snapshots: sealed trees that no longer change.
 
 use alloc::vec::Vec;
+use core::panic::{RefUnwindSafe, UnwindSafe};
 
 use bytes::Bytes;
 
@@ -71,6 +72,10 @@ pub struct Parts<'a> {
     pending: Vec<(Digest, Item<'a>)>,
     pager: Option<&'a Pager>,
 }
+
+// Released programs may rely on these. A panic of the source leaves a page unloaded, not broken.
+impl UnwindSafe for Parts<'_> {}
+impl RefUnwindSafe for Parts<'_> {}
 
 /// Iterator of [`Snapshot::blocks`].
 #[derive(Clone)]
