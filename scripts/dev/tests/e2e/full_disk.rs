@@ -39,8 +39,9 @@ fn clients_are_told_that_disks_are_full_and_make_room_by_removing_files() {
 fn fills_and_empties(lab: &Lab, directory: &Path) -> Result<()> {
     let file = |n: u64| directory.join(format!("f{n}"));
     // Blocks that are equal are stored once, so no two are.
-    let contents = |n: u64| -> Vec<u8> {
-        (n << 32..(n << 32) + (1 << 17)).flat_map(u64::to_le_bytes).collect()
+    let contents = |n: u64| {
+        let pages = (1..=256).map(|page| (n << 32 | page).to_le_bytes().repeat(512));
+        pages.collect::<Vec<_>>().concat()
     };
     let refused = (0..800).find_map(|n| Some((n, fs::write(file(n), contents(n)).err()?)));
     let (written, error) = refused.expect("the disk is smaller than that");
@@ -83,12 +84,12 @@ fn source_and_target(directory: &Path) -> Result<(File, File)> {
 #[test]
 fn copies_are_refused_before_the_disk_is_full() {
     with_cluster(1, |lab| {
-        let _disk = SmallDisk::under(lab, 0, 130 << 20)?;
+        let _disk = SmallDisk::under(lab, 0, 162 << 20)?;
         let mount = lab.mount("files", MountMode::Relatime)?;
         let (source, target) = source_and_target(mount.point())?;
-        // The journal and the reserve leave about 30 MiB.
-        let refusal = (0..50).find_map(|number| copy(&source, &target, number).err());
-        ensure!(refusal == Some(Errno::NOSPC), "{refusal:?}");
+        // Two segments of the journal and the reserve leave about 30 MiB.
+        let refusal = (0..50).find_map(|n| Some((n, copy(&source, &target, n).err()?)));
+        ensure!(matches!(refusal, Some((10.., Errno::NOSPC))), "{refusal:?}");
         pass_checkpoints(lab, 2)?;
         Ok(fs::remove_file(mount.point().join("target"))?)
     });
