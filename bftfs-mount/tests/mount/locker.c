@@ -154,6 +154,8 @@ static int obey(const char *line, char *answer) {
 int main(void) {
     char line[4200];
     struct sigaction action = {.sa_handler = on_signal};
+    /* Tests name descriptors by number, and a profiler or make(1) may have left some open. */
+    for (int inherited = 3; inherited < 64; inherited++) close(inherited);
     sigaction(SIGUSR1, &action, NULL);
     action.sa_flags = SA_RESTART;
     sigaction(SIGUSR2, &action, NULL);
