@@ -18,6 +18,7 @@ mod handles;
 pub mod host;
 pub mod invariants;
 pub mod linear;
+mod load;
 pub mod network;
 pub mod order;
 pub mod past;
@@ -30,4 +31,5 @@ pub mod world;
 
 pub use cast::Choices;
 pub use faults::FaultPlan;
+pub use load::Load;
 pub use world::{RunReport, World};

@@ -10,8 +10,7 @@ use std::time::Instant;
 use bftfs_adversary::Role;
 use bftfs_sim::faults::Sabotage;
 use bftfs_sim::trace::note_panics;
-use bftfs_sim::workload::{DiariesLoad, FilesLoad, HistoryLoad, ListsLoad, MixedLoad};
-use bftfs_sim::{Choices, RunReport, World};
+use bftfs_sim::{Choices, Load, RunReport};
 use clap::{Parser, ValueEnum as _};
 use signal_hook::consts::SIGPIPE;
 use signal_hook::flag::register_conditional_default;
@@ -93,29 +92,6 @@ struct Arguments {
     /// Fail if no seed reached some branch, or some pair of mechanisms never met
     #[arg(long)]
     require_coverage: bool,
-}
-
-/// The workload of clients.
-#[derive(Clone, Copy, Debug, clap::ValueEnum)]
-enum Load {
-    /// Append to lists and write registers
-    Lists,
-    /// Alternate one register between two values, and read it
-    Flips,
-    /// The same with large values, and with ordered reads
-    Large,
-    /// Append to lists, and revoke the Byzantine clients and admit them again
-    Revocations,
-    /// Use a file system
-    Files,
-    /// Append to files through mounts that write behind
-    Diaries,
-    /// Files and diaries together, while an administrator changes members, keys and the level
-    Mixed,
-    /// The same, with snapshots and a retained directory
-    History,
-    /// Programs open, lock, write, sync, unlink, close and die, while their mounts are cut off
-    Handles,
 }
 
 /// The rules that can be violated.
@@ -248,17 +224,7 @@ fn run(arguments: &Arguments, seed: u64) -> RunReport {
         #[cfg(feature = "faults")]
         file_fault: arguments.file_fault,
     };
-    let once = || match arguments.workload.unwrap_or(Load::Mixed) {
-        Load::Lists => World::new(seed, &choices, ListsLoad::default()).run(),
-        Load::Flips => World::new(seed, &choices, ListsLoad::flips()).run(),
-        Load::Large => World::new(seed, &choices, ListsLoad::large()).run(),
-        Load::Revocations => World::new(seed, &choices, ListsLoad::revocations()).run(),
-        Load::Files => World::new(seed, &choices, FilesLoad::of(seed)).run(),
-        Load::Diaries => World::new(seed, &choices, DiariesLoad::of(seed)).run(),
-        Load::Handles => World::with_handles(seed, &choices).run(),
-        Load::Mixed => World::new(seed, &choices, MixedLoad::of(seed)).run(),
-        Load::History => World::new(seed, &choices, HistoryLoad::of(seed)).run(),
-    };
+    let once = || arguments.workload.unwrap_or(Load::Mixed).run(seed, &choices);
     let mut report = once();
     if arguments.twice && once().trace != report.trace {
         report.violation = Some("the same seed gave two different runs".into());
