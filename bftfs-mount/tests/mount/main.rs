@@ -5,6 +5,7 @@ mod actimeo;
 mod actimeo_overlaps;
 mod costs;
 mod double;
+mod effort;
 mod groups;
 mod kernel;
 mod killed;

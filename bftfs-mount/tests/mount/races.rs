@@ -11,6 +11,7 @@ use std::thread;
 use bftfs_mount::session::{Completion, Mode};
 use rustix::io::Errno;
 
+use crate::effort::rounds;
 use crate::mounted::{Mounted, has_fuse};
 use crate::setting::{Setting, in_every_setting};
 
@@ -24,7 +25,7 @@ in_every_setting! {
 }
 
 /// How often each thread repeats its action.
-const ROUNDS: usize = 400;
+const ROUNDS: u32 = 400;
 
 type Act = fn(&Path, usize) -> io::Result<()>;
 
@@ -34,7 +35,7 @@ fn race(what: &str, mounts: [&Path; 2], acts: &[Act]) {
     thread::scope(|scope| {
         for (act, mount) in acts.iter().flat_map(|act| mounts.map(|mount| (act, mount))) {
             scope.spawn(move || {
-                for round in 0..ROUNDS {
+                for round in 0..rounds(ROUNDS) as usize {
                     if let Err(error) = act(mount, round) {
                         let stale = error.raw_os_error() == Some(Errno::STALE.raw_os_error());
                         assert!(!stale, "{what}: {error} in round {round}");

@@ -2,6 +2,9 @@
 //!
 //! Inputs that fail are written to `artifacts/`, for `scripts/fuzz --input FILE TARGET`.
 
+#[path = "../../../bftfs-mount/tests/mount/effort.rs"]
+mod effort;
+
 use std::fs;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::Path;
@@ -12,7 +15,7 @@ use fastrand::Rng;
 /// Maximum size of a mutated input, in bytes.
 const INPUT_BYTES_MAX: usize = 4096;
 
-fn smoke(name: &str, mutations: usize) {
+fn smoke(name: &str, mutations: u32) {
     let (_, run) = TARGETS.into_iter().find(|(target, _)| *target == name).expect("a target");
     let here = Path::new(env!("CARGO_MANIFEST_DIR"));
     let mut corpus = corpus(&here.join("corpus").join(name));
@@ -28,7 +31,7 @@ fn smoke(name: &str, mutations: usize) {
     corpus.iter().for_each(|input| attempt(input));
     corpus.push(Vec::new());
     let mut rng = Rng::with_seed(7);
-    for _ in 0..mutations {
+    for _ in 0..effort::rounds(mutations) {
         let mut input = corpus[rng.usize(..corpus.len())].clone();
         for _ in 0..rng.usize(1..6) {
             let other = &corpus[rng.usize(..corpus.len())];

@@ -13,6 +13,7 @@ use bftfs_dev::{MountGuard, MountMode, MountRequest, UpOptions, wait_until};
 use fastrand::Rng;
 use rustix::process::Signal;
 
+use crate::effort::rounds;
 use crate::lab::{Lab, with_cluster, with_options};
 use crate::mirror::{Call, compare};
 use crate::timing::bound;
@@ -133,7 +134,7 @@ fn a_mount_that_writes_behind_and_a_visitor_do_what_one_local_directory_does() {
         let [mount, visitor] =
             ["mount", "visitor"].map(|name| lab.mount(name, MountMode::Relatime));
         let (mount, visitor) = (mount?, visitor?);
-        for seed in 0..20 {
+        for seed in 0..u64::from(rounds(20)) {
             let place = format!("seed-{seed}");
             fs::create_dir(local.join(&place))?;
             fs::create_dir(mount.point().join(&place))?;

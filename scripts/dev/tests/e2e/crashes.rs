@@ -8,6 +8,7 @@ use bftfs_dev::{DevCluster, MountMode, UpOptions, wait_until};
 use bftfs_proto::config::WINDOW_SEQS;
 use rustix::process::Signal;
 
+use crate::effort::rounds;
 use crate::failover::{catches_up, goes_on};
 use crate::lab::{Lab, with_cluster, with_options};
 use crate::timing::bound;
@@ -80,7 +81,7 @@ fn a_primary_that_is_killed_and_restarted_loses_nothing() {
 
 #[test]
 fn all_four_killed_at_once_forget_nothing_that_was_acknowledged() {
-    with_cluster(4, |lab| kill_all_under_load(lab, 3));
+    with_cluster(4, |lab| kill_all_under_load(lab, rounds(3)));
 }
 
 #[test]

@@ -10,6 +10,7 @@ use bftfs_dev::{Counters, MountMode};
 use rustix::process::Signal;
 
 use crate::crashes::backup;
+use crate::effort::rounds;
 use crate::holder::Holder;
 use crate::lab::{Lab, with_cluster};
 use crate::timing::bound;
@@ -19,7 +20,7 @@ use crate::workload::Load;
 const PATIENCE: Duration = Duration::from_secs(30);
 
 /// Rounds of the load that show that it goes on.
-const ROUNDS: u64 = 20;
+const ROUNDS: u32 = 20;
 
 #[test]
 fn work_goes_on_without_the_primary_and_without_the_next_one() {
@@ -109,7 +110,7 @@ fn primary(lab: &Lab) -> Result<u32> {
 }
 
 pub(crate) fn goes_on(load: &Load) -> Result<()> {
-    let enough = load.rounds() + ROUNDS;
+    let enough = load.rounds() + u64::from(rounds(ROUNDS));
     wait_until(|| load.rounds() >= enough).context("the load goes on")
 }
 

@@ -12,6 +12,8 @@ mod cold;
 mod crashes;
 mod custody;
 mod damage;
+#[path = "../../../../bftfs-mount/tests/mount/effort.rs"]
+mod effort;
 mod ending;
 mod evidence;
 mod failover;

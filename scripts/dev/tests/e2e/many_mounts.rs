@@ -9,6 +9,7 @@ use anyhow::{Context as _, Result, ensure};
 use bftfs_dev::{MountGuard, MountMode};
 use fastrand::Rng;
 
+use crate::effort::rounds;
 use crate::lab::with_cluster;
 use crate::mirror::{Call, compare, look};
 
@@ -53,7 +54,7 @@ fn compare_histories(seeds: Range<u64>) {
 fn work(seed: u64, local: &Path, points: &[impl AsRef<Path>]) -> Result<()> {
     let mut numbers = Rng::with_seed(seed);
     let mut any = |bound: usize| (numbers.usize(..bound), Call::any(&mut numbers));
-    for number in 0..CALLS {
+    for number in 0..rounds(CALLS) {
         let (by, call) = any(points.len());
         let (further, _) = any(points.len() - 1);
         let other = (by + 1 + further) % points.len();

@@ -13,6 +13,7 @@ use anyhow::{Context as _, Result, ensure};
 use bftfs_dev::{MountGuard, MountMode};
 use rustix::process::Signal;
 
+use crate::effort::rounds;
 use crate::lab::{Lab, with_cluster};
 
 const PAIRS: [(MountMode, MountMode); 4] = [
@@ -62,7 +63,7 @@ fn of_two_mounts_that_create_one_name_one_wins() {
 /// other mount has dropped what it knows of that directory.
 #[test]
 fn mounts_that_change_one_directory_finish_and_show_the_same() {
-    with_cluster(4, |lab| change_together(lab, |round, _| round < 60).map(drop));
+    with_cluster(4, |lab| change_together(lab, |round, _| round < rounds(60)).map(drop));
 }
 
 mod long {
@@ -193,8 +194,8 @@ fn contents_are_seen(writer: &Path, reader: &Path) -> Result<()> {
     fs::write(writer.join(name), "first")?;
     // Held open from before the changes.
     let held = File::open(reader.join(name))?;
-    for round in 0..50_u64 {
-        let text = format!("round {round} {}", "x".repeat(usize::try_from(round * 199)?));
+    for round in 0..rounds(50) {
+        let text = format!("round {round} {}", "x".repeat(usize::try_from(round * 797)?));
         fs::write(writer.join(name), &text)?;
         ensure!(fs::read_to_string(reader.join(name))? == text, "round {round}: opened anew");
         let mut bytes = vec![0; text.len() + 1];
@@ -211,7 +212,7 @@ fn names_are_seen(writer: &Path, reader: &Path) -> Result<()> {
     let missing = |name: &str| {
         fs::symlink_metadata(reader.join(name)).is_err_and(|e| e.kind() == ErrorKind::NotFound)
     };
-    for round in 0..20 {
+    for round in 0..rounds(20) {
         ensure!(missing("dir"), "round {round}: it is not there yet");
         fs::create_dir(writer.join("dir"))?;
         ensure!(fs::read_dir(reader.join("dir"))?.next().is_none(), "round {round}: it is empty");
