@@ -40,7 +40,7 @@ fn each_fault_of_the_file_client_is_found() {
         // The search begins where it last succeeded, which only saves time.
         let (invariant, first) = match fault {
             FileFault::ReleaseOpen => ("I32", 28),
-            FileFault::OvertakeRelease => ("I32", 521),
+            FileFault::OvertakeRelease => ("I32", 787),
             FileFault::TrustKept => ("I32", 30),
             FileFault::TrustLostUnlink => ("I32", 30),
             FileFault::NoFence => ("I32", 179),
@@ -51,10 +51,10 @@ fn each_fault_of_the_file_client_is_found() {
             FileFault::ReportAgain => ("I36", 11),
             FileFault::GrantQueued => ("I37", 7),
             FileFault::ForgetLocalLocks => ("I37", 7),
-            FileFault::KeepLostLocks => ("I38", 16),
+            FileFault::KeepLostLocks => ("I38", 50),
             FileFault::NoPolls => ("I39", 29),
-            FileFault::KeepWait => ("I40", 29),
-            FileFault::NoPendingRelease => ("I40", 21),
+            FileFault::KeepWait => ("I40", 46),
+            FileFault::NoPendingRelease => ("I40", 271),
             FileFault::EarlyStat => ("I41", 2),
             FileFault::PieceStart => ("I42", 6),
             FileFault::PrefetchAtime => ("I43", 6),
