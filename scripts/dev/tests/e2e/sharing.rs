@@ -63,7 +63,7 @@ fn of_two_mounts_that_create_one_name_one_wins() {
 /// other mount has dropped what it knows of that directory.
 #[test]
 fn mounts_that_change_one_directory_finish_and_show_the_same() {
-    with_cluster(4, |lab| change_together(lab, |round, _| round < rounds(60)).map(drop));
+    with_cluster(4, |lab| change_together(lab, |round, _| round < 60).map(drop));
 }
 
 mod long {
