@@ -54,7 +54,8 @@ fn compare_histories(seeds: Range<u64>) {
 fn work(seed: u64, local: &Path, points: &[impl AsRef<Path>]) -> Result<()> {
     let mut numbers = Rng::with_seed(seed);
     let mut any = |bound: usize| (numbers.usize(..bound), Call::any(&mut numbers));
-    for number in 0..rounds(CALLS) {
+    // In the first quarter of seed 0, no rename replaces a file.
+    for number in 0..rounds(CALLS).max(CALLS / 2) {
         let (by, call) = any(points.len());
         let (further, _) = any(points.len() - 1);
         let other = (by + 1 + further) % points.len();
