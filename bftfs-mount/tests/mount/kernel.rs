@@ -40,9 +40,7 @@ fn every_call_does_what_it_does_on_a_local_file_system(setting: Setting) {
     if !has_fuse() {
         return;
     }
-    let local = tempfile::tempdir().expect("temporary directory");
-    fs::set_permissions(local.path(), fs::Permissions::from_mode(0o755)).expect("chmod");
-    let expected = script::run(local.path());
+    let expected = script::run_locally();
     for (mode, option) in setting.variants(&[
         (Mode::Strict, "rw"),
         (Mode::Relatime, "rw"),

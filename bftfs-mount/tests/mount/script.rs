@@ -17,6 +17,13 @@ use rustix::fs::{
     AtFlags, CWD, FallocateFlags, RenameFlags, Timespec, Timestamps, UTIME_NOW, UTIME_OMIT,
 };
 
+/// The record on a local disk. /tmp may be a tmpfs, which cannot zero a range.
+pub(crate) fn run_locally() -> Vec<String> {
+    let local = tempfile::tempdir_in("/var/tmp").expect("temporary directory");
+    fs::set_permissions(local.path(), fs::Permissions::from_mode(0o755)).expect("chmod");
+    run(local.path())
+}
+
 /// Runs the script below `root` and returns its record, one line for each step.
 pub(crate) fn run(root: &Path) -> Vec<String> {
     let mut scribe = Scribe { root: root.to_owned(), lines: Vec::new() };
