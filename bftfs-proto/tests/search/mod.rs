@@ -37,12 +37,36 @@ pub(crate) fn search<M: Model>(model: &mut M, first: Vec<M::Replica>) -> Result<
 
 /// Equal for states that differ only in the names of the replicas.
 fn fingerprint(state: &[impl Hash]) -> u64 {
+    let mut hasher = Buffered(Vec::with_capacity(512));
     let hash = |replica| {
-        let mut hasher = DefaultHasher::new();
+        hasher.0.clear();
         Hash::hash(replica, &mut hasher);
         hasher.finish()
     };
     state.iter().map(hash).fold(0, u64::wrapping_add)
+}
+
+/// The default hasher, which is slow if it gets each small field by itself.
+struct Buffered(Vec<u8>);
+
+impl Hasher for Buffered {
+    fn write(&mut self, bytes: &[u8]) {
+        self.0.extend_from_slice(bytes);
+    }
+
+    fn write_u8(&mut self, byte: u8) {
+        self.0.push(byte);
+    }
+
+    fn write_usize(&mut self, number: usize) {
+        self.0.push(number.try_into().expect("lengths and variants in a model are small"));
+    }
+
+    fn finish(&self) -> u64 {
+        let mut hasher = DefaultHasher::new();
+        hasher.write(&self.0);
+        hasher.finish()
+    }
 }
 
 /// The steps that led to a state.
