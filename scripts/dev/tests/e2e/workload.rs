@@ -14,7 +14,7 @@ use fastrand::Rng;
 use crate::holder::{Holder, PLACES};
 
 /// Rounds after which a delegated directory is synced.
-const SYNC_ROUNDS: u64 = 4;
+pub(crate) const SYNC_ROUNDS: u64 = 4;
 
 /// What was acknowledged: the contents of a file, or `None` if it was removed. What failed or was
 /// not answered is not in it.
