@@ -4,6 +4,7 @@
 # shellcheck source=scripts/lib.sh
 . "$(dirname "${BASH_SOURCE[0]}")/lib.sh"
 cd "$root" || exit
+export RUSTC_WRAPPER=${RUSTC_WRAPPER-$root/scripts/rustc-wrapper}
 
 child='' background='' listing=no
 # The names of the steps to run. If empty, all run.
@@ -11,6 +12,8 @@ chosen=()
 # Results are kept in files, because steps also run in the background.
 notes=$(mktemp -d)
 touch "$notes"/{results,failed,missing,reasons}
+# A directory in /dev/shm, if the tests have one.
+in_memory=''
 
 # Ends the running steps with all their processes.
 end_steps() {
@@ -20,7 +23,7 @@ end_steps() {
         wait "$process" 2>/dev/null || true
     done
 }
-trap 'end_steps; rm -rf "$notes"' EXIT
+trap 'end_steps; rm -rf --one-file-system "$notes" ${in_memory:+"$in_memory"}' EXIT
 trap 'echo "${0##*/}: interrupted" >&2; exit 130' INT TERM HUP
 
 # refuse MESSAGE: ends the script because of its arguments.
