@@ -138,7 +138,8 @@ fn each_change_is_listed_with_the_paths_of_its_time() {
 
 #[test]
 fn files_are_saved_whatever_their_names_and_sizes_are() {
-    let (mut holder, place) = (Holder::new(), tempfile::tempdir().unwrap());
+    // A tmpfs would take the vast file in one piece.
+    let (mut holder, place) = (Holder::new(), tempfile::tempdir_in("/var/tmp").unwrap());
     let (top, long) = (holder.top, [b'n'; 255]);
     holder.file(top, b"a\n\xff\"b", 0o6751, 0);
     holder.file(top, b"sparse", 0, 1 << 30);

@@ -5,10 +5,13 @@ use tempfile::TempDir;
 use super::record::{Failure, Refusal};
 use super::*;
 
+/// A tmpfs ignores `O_DIRECT`, or refuses it before Linux 6.6.
+const ON_DISK: &str = "/var/tmp";
+
 /// Writes long and short runs of pages over each other, and reads the file after each. Returns how
 /// many direct writes were tried.
 fn overwrite(durability: Durability, refusal: Option<Refusal>) -> u64 {
-    let dir = TempDir::new().unwrap();
+    let dir = TempDir::new_in(ON_DISK).unwrap();
     record::refuse_direct(dir.path(), refusal);
     let disk = Disk::new(dir.path(), durability);
     let file = disk.create("file").unwrap();
@@ -29,7 +32,7 @@ fn overwrite(durability: Durability, refusal: Option<Refusal>) -> u64 {
 
 #[test]
 fn long_synced_writes_are_direct_until_one_is_refused() {
-    let probe = tempfile::NamedTempFile::new().unwrap();
+    let probe = tempfile::NamedTempFile::new_in(ON_DISK).unwrap();
     let possible = u64::from(direct::open(probe.path()).is_ok());
     assert_eq!(overwrite(Durability::Sync, None), 3 * possible);
     assert_eq!(overwrite(Durability::Sync, Some(Refusal::AtWrite)), possible);
@@ -39,7 +42,7 @@ fn long_synced_writes_are_direct_until_one_is_refused() {
 
 #[test]
 fn a_failed_direct_write_is_not_repeated() {
-    let dir = TempDir::new().unwrap();
+    let dir = TempDir::new_in(ON_DISK).unwrap();
     let disk = Disk::new(dir.path(), Durability::Sync);
     let (file, mut buffer) = (disk.create("file").unwrap(), AlignedBuffer::default());
     record::fail_after(dir.path(), 0, Failure::Once(3));
