@@ -24,7 +24,8 @@ end_steps() {
     done
 }
 trap 'end_steps; rm -rf --one-file-system "$notes" ${in_memory:+"$in_memory"}' EXIT
-trap 'echo "${0##*/}: interrupted" >&2; exit 130' INT TERM HUP
+# A second Ctrl-C must not interrupt the cleanup.
+trap 'trap "" INT TERM HUP; echo "${0##*/}: interrupted" >&2; exit 130' INT TERM HUP
 
 # refuse MESSAGE: ends the script because of its arguments.
 refuse() {
