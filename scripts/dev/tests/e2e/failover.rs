@@ -51,7 +51,6 @@ fn work_goes_on_while_a_backup_is_stopped() {
     with_cluster(4, |lab| goes_on_while_stopped(lab, backup(lab)?));
 }
 
-/// Waits for further rounds of the load, among them a whole one that syncs.
 pub(crate) fn goes_on_while_stopped(lab: &Lab, id: u32) -> Result<()> {
     let mount = lab.mount("mnt", MountMode::Strict)?;
     let holder = Holder::mount(lab)?;
@@ -110,6 +109,7 @@ fn primary(lab: &Lab) -> Result<u32> {
     Ok(lab.cluster.latest()?.primary)
 }
 
+/// Waits for further rounds of the load, among them a whole one that syncs.
 pub(crate) fn goes_on(load: &Load) -> Result<()> {
     let enough = load.rounds() + u64::from(rounds(ROUNDS)).max(SYNC_ROUNDS + 1);
     wait_until(|| load.rounds() >= enough).context("the load goes on")
