@@ -23,7 +23,18 @@ end_steps() {
         wait "$process" 2>/dev/null || true
     done
 }
-trap 'end_steps; rm -rf --one-file-system "$notes" ${in_memory:+"$in_memory"}' EXIT
+
+# A killed test leaves its mounts. If it served one itself, rm(1) could wait for it for ever.
+free_memory() {
+    local point
+    [[ -n $in_memory ]] || return 0
+    for point in $(findmnt -n --raw --output TARGET | grep "^$in_memory/" | tac); do
+        umount --internal-only --no-canonicalize --force --lazy "$point" ||
+            fusermount3 -uz "$point" || true
+    done
+    rm -rf --one-file-system "$in_memory"
+}
+trap 'end_steps; rm -rf "$notes"; free_memory' EXIT
 # A second Ctrl-C must not interrupt the cleanup.
 trap 'trap "" INT TERM HUP; echo "${0##*/}: interrupted" >&2; exit 130' INT TERM HUP
 
