@@ -19,6 +19,7 @@ use bftfs_proto::service::{Context, Service as _};
 use bftfs_proto::types::{ClientId, ReplicaId, Seq, SessionId, Wall};
 use bftfs_proto::{Digest, Tree, codec};
 use bytes::Bytes;
+use rustix::fs::{XattrFlags, setxattr};
 use tempfile::TempDir;
 
 const ADMIN: ClientId = ClientId(1);
@@ -39,10 +40,17 @@ pub(super) struct Made {
     time: Wall,
 }
 
+/// In memory if possible: the command syncs the whole file system, and other tests keep the disk
+/// busy. Before Linux 6.6, a tmpfs has no attributes of users.
+fn new_directory() -> TempDir {
+    let suits = |dir: &TempDir| setxattr(dir.path(), "user.x", b"", XattrFlags::CREATE).is_ok();
+    let in_memory = tempfile::tempdir_in("/dev/shm").ok().filter(suits);
+    in_memory.unwrap_or_else(|| tempfile::tempdir_in("/var/tmp").unwrap())
+}
+
 impl Made {
     pub(super) fn new() -> Self {
-        // The command syncs the whole file system, and other tests keep the disk busy.
-        let dir = tempfile::tempdir_in("/dev/shm").unwrap();
+        let dir = new_directory();
         init(&ClusterPlan { replicas: 1, ..ClusterPlan::development(dir.path()) }).unwrap();
         let mut file = ClusterFile::load(&cluster_path(dir.path())).unwrap();
         file.replicas[0].key = signer(0).public();
