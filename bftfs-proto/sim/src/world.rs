@@ -220,6 +220,9 @@ impl<W: Workload> World<W> {
                 self.step_before(bound)?;
             }
         }
+        while self.is_witness_ahead(goal) {
+            self.step_before(bound)?;
+        }
         self.judge_states()?;
         self.judge_order(goal)
     }

@@ -3,6 +3,7 @@
 use bftfs_proto::Digest;
 use bftfs_proto::config::{SESSION_LEAP_NANOS, TIME_BOUND_NANOS};
 use bftfs_proto::message::Batch;
+use bftfs_proto::replica::Replica;
 use bftfs_proto::types::{ReplicaId, Seq};
 
 use super::World;
@@ -15,8 +16,7 @@ impl<W: Workload> World<W> {
     /// Compares what a correct replica has that executed up to `goal`, what clients got, and what
     /// replicas said, with the execution on one server.
     pub(super) fn judge_order(&self, goal: Seq) -> Result<(), Violation> {
-        let mut replicas = self.correct().filter_map(|id| self.node(id).replica());
-        let Some(witness) = replicas.find(|replica| replica.executed() >= goal) else {
+        let Some(witness) = self.witness(goal) else {
             return Err("I13: no replica is up".into());
         };
         let (decided, replay) = self.replay(witness.executed())?;
@@ -33,6 +33,22 @@ impl<W: Workload> World<W> {
             return Err("I7: the state is not that of one server after the decided order".into());
         }
         self.history.replies_are_true(&self.cluster.id, &decided, &replay)
+    }
+
+    /// Whether the replica that would be judged has executed more than the history knows. That
+    /// learns of a decision only when the journal is synced.
+    pub(super) fn is_witness_ahead(&self, goal: Seq) -> bool {
+        let last = self.witness(goal).map(Replica::executed);
+        last.is_some_and(|last| last > Seq(0) && self.decision(last).is_none())
+    }
+
+    fn witness(&self, goal: Seq) -> Option<&Replica<W::Service>> {
+        let mut replicas = self.correct().filter_map(|id| self.node(id).replica());
+        replicas.find(|replica| replica.executed() >= goal)
+    }
+
+    fn decision(&self, seq: Seq) -> Option<Digest> {
+        self.history.decided(seq).or_else(|| self.alone(seq))
     }
 
     /// I18 (sessions): whatever agreed time primaries propose, it ages sessions by little more than
@@ -55,8 +71,7 @@ impl<W: Workload> World<W> {
         let null = Batch::null().digest(&self.cluster.id);
         let mut decided = Vec::new();
         for seq in (1..=last.0).map(Seq) {
-            let digest = self.history.decided(seq).or_else(|| self.alone(seq));
-            let Some(digest) = digest else {
+            let Some(digest) = self.decision(seq) else {
                 return Err(format!("I5: no replica knows the decision for {seq:?}"));
             };
             decided.push(digest);

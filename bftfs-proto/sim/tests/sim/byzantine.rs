@@ -3,7 +3,7 @@
 
 use bftfs_adversary::Role;
 use bftfs_sim::workload::{FilesLoad, ListsLoad};
-use bftfs_sim::{Choices, RunReport, World};
+use bftfs_sim::{Choices, Load, RunReport, World};
 
 use super::search::{SEEDS_MAX, first_finding};
 
@@ -95,4 +95,10 @@ fn more_liars_than_are_tolerated_are_noticed() {
         let run = |seed| World::new(seed, &choices, ListsLoad::default()).run();
         first_finding(&by, run).unwrap_or_else(|others| panic!("{role}: {others}"));
     }
+}
+
+/// A Byzantine client has another batch decided while the last replica catches up.
+#[test]
+fn a_run_is_judged_only_when_its_last_decision_is_durable() {
+    assert_eq!(Load::Files.run(20_262_617, &Choices::default()).violation, None);
 }
