@@ -2,16 +2,16 @@
 //! more Byzantine replicas than are tolerated.
 
 use bftfs_adversary::Role;
-use bftfs_sim::workload::{FilesLoad, ListsLoad};
+use bftfs_sim::workload::ListsLoad;
 use bftfs_sim::{Choices, Load, RunReport, World};
 
 use super::search::{SEEDS_MAX, first_finding};
 
 fn run(seed: u64, choices: &Choices) -> RunReport {
     if seed.is_multiple_of(2) {
-        World::new(seed, choices, FilesLoad::of(seed)).run()
+        Load::Files.run(seed, choices)
     } else {
-        World::new(seed, choices, ListsLoad::default()).run()
+        Load::Lists.run(seed, choices)
     }
 }
 
@@ -92,7 +92,7 @@ fn more_liars_than_are_tolerated_are_noticed() {
         (Role::Silent, ["I13", "I22"]),
     ] {
         let choices = Choices { role: Some(role), liars: Some(2), ..Choices::honest(Some(4)) };
-        let run = |seed| World::new(seed, &choices, ListsLoad::default()).run();
+        let run = |seed| Load::Lists.run(seed, &choices);
         first_finding(&by, run).unwrap_or_else(|others| panic!("{role}: {others}"));
     }
 }

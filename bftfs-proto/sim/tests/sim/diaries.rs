@@ -2,12 +2,12 @@
 
 use bftfs_sim::faults::Sabotage;
 use bftfs_sim::workload::DiariesLoad;
-use bftfs_sim::{Choices, World};
+use bftfs_sim::{Choices, Load, World};
 
 use super::search::first_finding;
 
 fn run(seed: u64) -> Option<String> {
-    World::new(seed, &Choices::default(), DiariesLoad::of(seed)).run().violation
+    Load::Diaries.run(seed, &Choices::default()).violation
 }
 
 #[test]

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use bftfs_sim::coverage::Case;
-use bftfs_sim::{Choices, World};
+use bftfs_sim::{Choices, Load};
 
 use crate::search::SEEDS_MAX;
 
@@ -11,7 +11,7 @@ use crate::search::SEEDS_MAX;
 fn programs_see_every_case_and_no_violation() {
     let mut unseen: BTreeSet<Case> = Case::ALL.iter().copied().collect();
     for seed in 1..=SEEDS_MAX {
-        let report = World::with_handles(seed, &Choices::honest(Some(1))).run();
+        let report = Load::Handles.run(seed, &Choices::honest(Some(1)));
         assert_eq!(report.violation, None, "seed {seed}");
         unseen = &unseen - &report.cases.expect("it has programs");
         if unseen.is_empty() {
@@ -23,7 +23,7 @@ fn programs_see_every_case_and_no_violation() {
 
 #[test]
 fn a_seed_with_handles_repeats_its_run() {
-    let trace = |seed| World::with_handles(seed, &Choices::honest(Some(4))).run().trace;
+    let trace = |seed| Load::Handles.run(seed, &Choices::honest(Some(4))).trace;
     assert_eq!(trace(1), trace(1));
     assert_ne!(trace(1), trace(2));
 }
@@ -63,7 +63,7 @@ fn each_fault_of_the_file_client_is_found() {
         };
         let run = |seed, file_fault| {
             let choices = Choices { file_fault, ..Choices::honest(Some(1)) };
-            World::with_handles(seed, &choices).run().violation
+            Load::Handles.run(seed, &choices).violation
         };
         let finds =
             |seed: &u64| run(*seed, Some(fault)).is_some_and(|it| it.starts_with(invariant));

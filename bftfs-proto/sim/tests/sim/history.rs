@@ -12,8 +12,7 @@ use bftfs_proto::service::{Context, Service};
 use bftfs_proto::types::{ClientId, Seq, SessionId, Wall};
 use bftfs_sim::coverage::Sight;
 use bftfs_sim::linear::Calls;
-use bftfs_sim::workload::HistoryLoad;
-use bftfs_sim::{Choices, World, past};
+use bftfs_sim::{Choices, Load, past};
 use bytes::Bytes;
 
 use crate::search::SEEDS_MAX;
@@ -22,7 +21,7 @@ use crate::search::SEEDS_MAX;
 fn seeds_give_each_checker_something_to_judge() {
     let mut unseen = BTreeSet::from_iter(Sight::ALL);
     for seed in 1..=SEEDS_MAX {
-        let report = World::new(seed, &Choices::default(), HistoryLoad::of(seed)).run();
+        let report = Load::History.run(seed, &Choices::default());
         assert_eq!(report.violation, None, "seed {seed}");
         let seen = report.sights.unwrap();
         unseen.retain(|sight| !seen.contains(sight));

@@ -11,7 +11,7 @@ use bftfs_sim::linear::Marked;
 use bftfs_sim::order::Order;
 use bftfs_sim::register::{Command, CommandResult, Registers};
 use bftfs_sim::workload::{ListsLoad, Workload};
-use bftfs_sim::{Choices, World};
+use bftfs_sim::{Choices, Load, World};
 use bytes::Bytes;
 use fastrand::Rng;
 
@@ -21,14 +21,14 @@ use super::search::first_finding;
 fn replicas_on_overloaded_machines_keep_their_primary() {
     for seed in 1..=40 {
         let choices = Choices { starved: true, ..Choices::honest(None) };
-        let report = World::new(seed, &choices, ListsLoad::default()).run();
+        let report = Load::Lists.run(seed, &choices);
         assert_eq!(report.violation, None, "seed {seed}");
     }
 }
 
 #[test]
 fn equal_seeds_give_equal_runs() {
-    let run = |seed| World::new(seed, &Choices::honest(Some(4)), ListsLoad::default()).run();
+    let run = |seed| Load::Lists.run(seed, &Choices::honest(Some(4)));
     let (first, second) = (run(1), run(1));
     assert_eq!(first.trace, second.trace);
     assert!(first.completed > 0, "the run did something");

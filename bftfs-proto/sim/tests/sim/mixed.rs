@@ -1,11 +1,10 @@
 //! The default run, in which all mechanisms meet. `scripts/test` runs many more of its seeds.
 
 use bftfs_sim::coverage::Branch;
-use bftfs_sim::workload::MixedLoad;
-use bftfs_sim::{Choices, RunReport, World};
+use bftfs_sim::{Choices, Load, RunReport};
 
 fn run(seed: u64, choices: &Choices) -> RunReport {
-    World::new(seed, choices, MixedLoad::of(seed)).run()
+    Load::Mixed.run(seed, choices)
 }
 
 #[test]
