@@ -244,6 +244,7 @@ pub fn replace_key(dir: &Path, name: &str, days: u32) -> Result<bool, CertsError
     files::set_aside(&dir.join(subject.dir()))?;
     let key = authority.make_leaf_with_id(dir, &file.name, &subject, period, id)?;
     let Some(member) = file.clients.values_mut().find(|member| member.name == name) else {
+        copy_ca(dir, &subject)?;
         return Ok(false);
     };
     let old = std::mem::replace(&mut member.key, key);
@@ -410,6 +411,11 @@ pub fn make_client(dir: &Path, name: &str, days: u32) -> Result<(), CertsError> 
     let id = client_ids::next(dir, &file)?;
     authority.make_leaf_with_id(dir, &file.name, &subject, period, Some(id))?;
     client_ids::record(dir, id)?;
+    copy_ca(dir, &subject)
+}
+
+/// Copies the certificate of the CA to the directory of one member.
+fn copy_ca(dir: &Path, subject: &Subject) -> Result<(), CertsError> {
     let certificate = files::read(&dir.join(authority::CA_CERTIFICATE))?;
     let path = dir.join(subject.dir()).join(authority::CA_CERTIFICATE);
     files::replace(&path, &certificate, files::PUBLIC)

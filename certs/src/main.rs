@@ -318,8 +318,12 @@ fn new_key(dir: &Path, days: u32, name: &str) -> anyhow::Result<()> {
         );
     }
     println!("An administrator replaces the old key with");
-    println!("  bftfs-node admin ... set {name} --certificate {} \\", certificate.display());
-    println!("    --out {}", certificate.with_file_name("cluster.toml").display());
+    print!("  bftfs-node admin ... set {name} --certificate {}", certificate.display());
+    // A listed client has its cluster file already, and `--out` overwrites none.
+    if !listed {
+        print!(" \\\n    --out {}", certificate.with_file_name("cluster.toml").display());
+    }
+    println!();
     Ok(())
 }
 

@@ -50,6 +50,19 @@ fn the_bound_on_metadata_follows_the_capacity_from_level_3_on() {
 }
 
 #[test]
+fn new_key_and_the_command_that_it_prints_give_a_client_all_its_files() {
+    let dir = tempfile::tempdir().unwrap();
+    done(dir.path(), &["init"]);
+    done(dir.path(), &["client", "carol", "--unlisted"]);
+    for name in ["admin", "carol"] {
+        let said = done(dir.path(), &["new-key", name]);
+        let own = dir.path().join(format!("client-{name}"));
+        assert!(own.join("ca.crt").exists(), "{name}");
+        assert_ne!(said.contains("--out"), own.join("cluster.toml").exists(), "{said}");
+    }
+}
+
+#[test]
 fn new_id_names_the_file_that_proves_backups() {
     let dir = tempfile::tempdir().unwrap();
     done(dir.path(), &["init"]);
