@@ -40,7 +40,7 @@ const LOG: &str = "info,quinn=warn,quinn_proto=warn,quinn_udp=error,fjall=error,
 
 const UNSIGNED: &str = "is not signed: whoever has kept it can have changed it. Clients have the \
                         access of its time, and one administrator suffices for every change; a \
-                        joint cluster takes only the files. `bftfs-node backup` makes backups \
+                        joint cluster takes no clients. `bftfs-node backup` makes backups \
                         that are signed";
 
 /// One replica of a bftfs cluster.
