@@ -278,8 +278,7 @@ pub fn replace_replica(
     }
     let key = authority.make_leaf(dir, &file.name, &subject, period)?;
     let member = give_key(&mut file, replica, key);
-    let ca = files::read(&dir.join(authority::CA_CERTIFICATE))?;
-    files::replace(&own.join(authority::CA_CERTIFICATE), &ca, files::PUBLIC)?;
+    copy_ca(dir, &subject)?;
     files::replace(&cluster_path(&own), &file.to_toml_with(&file.hosts()), files::PUBLIC)?;
     Ok(member)
 }
