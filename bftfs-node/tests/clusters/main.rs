@@ -14,7 +14,7 @@ use std::time::Duration;
 
 use bftfs_certs::{Subject, cluster_path, former_cluster_path, joint, leaf_paths, renew_id};
 use bftfs_dev::{free_ports, wait_until};
-use bftfs_fs::{Call, Credentials, FileSystem, Operation, Response, decode_outcome};
+use bftfs_fs::{Call, Credentials, FileSystem, LEVEL, Operation, Response, decode_outcome};
 use bftfs_net::{ClientHandle, ClusterFile};
 use bftfs_node::startup::{Node, Paths};
 use bftfs_ops::{OperatorCommand, ask};
@@ -331,17 +331,19 @@ fn goes_on_in_place(release: &str) {
     let run = |id| Running(cluster.node("run", id, &format!("data/{id}")).spawn().unwrap());
     let format = |id| fs::read(cluster.path(&format!("data/{id}/identity"))).unwrap()[8];
     let status = |id| cluster.ask(id, OperatorCommand::Status);
+    let released = [0, 1, 2].map(format);
     let mut replicas: Vec<_> = (0..3).map(run).collect();
-    if file.level() < 3 {
+    if file.level() < LEVEL {
         let awaits_the_last =
             |id| status(id).is_some_and(|it| it["below_level"] == Value::from([3]));
         assert!(wait_until(PATIENCE, || (0..3).all(awaits_the_last)));
-        assert_eq!([0, 1, 2].map(format), [4; 3], "the release can still open them");
+        assert_eq!(status(0).unwrap()["agreed_level"], file.level());
+        assert_eq!([0, 1, 2].map(format), released, "the release can still open them");
     }
     replicas.push(run(3));
     assert!(wait_until(PATIENCE, || (0..4).all(|id| format(id) == 5)), "the format rises");
-    assert!(wait_until(PATIENCE, || status(0).is_some()));
-    assert_eq!(status(0).unwrap()["agreed_level"], 3);
+    let has_risen = |id| status(id).is_some_and(|it| it["agreed_level"] == LEVEL);
+    assert!(wait_until(PATIENCE, || (0..4).all(has_risen)), "the level rises");
 
     let (certificate, key) = leaf_paths(&ca, &Subject::Client("admin".into()));
     let client = ClientHandle::spawn(&cluster_path(&ca), &certificate, &key).unwrap();

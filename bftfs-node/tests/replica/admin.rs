@@ -307,24 +307,31 @@ fn two_administrators_raise_the_level_without_a_replica_that_never_reports() {
     let asked: Value = serde_json::from_slice(&asked.stdout).unwrap();
     let change = asked["change"].as_str().unwrap();
     let waiting = done(&cluster, &["approvals"]);
-    for part in [change, "raise the level to 3", "counts as faulty", "asked for by alice"] {
+    for part in
+        [change, &format!("raise the level to {LEVEL}"), "counts as faulty", "asked for by alice"]
+    {
         assert!(waiting.contains(part), "{part}: {waiting}");
     }
     assert_eq!(cluster.wait_until(0, |_| true)["agreed_level"], 1);
 
     let said = done(&cluster, &["approve", change]);
-    assert!(said.contains("the cluster is at level 3\nreplica 3 has not reported"), "{said}");
-    assert_eq!(done(&cluster, &["raise-level", "--json"]), "{\"below\":[3],\"level\":3}\n");
+    let risen = format!("the cluster is at level {LEVEL}\nreplica 3 has not reported");
+    assert!(said.contains(&risen), "{said}");
+    assert_eq!(
+        done(&cluster, &["raise-level", "--json"]),
+        format!("{{\"below\":[3],\"level\":{LEVEL}}}\n")
+    );
     assert_eq!(listed(&cluster, "alice")["rule"]["admin"], true);
     cluster.replicas[3] = Some(cluster.command(3).spawn().unwrap());
-    cluster.wait_until(3, |status| status["agreed_level"] == 3);
+    cluster.wait_until(3, |status| status["agreed_level"] == LEVEL);
     cluster.wait_until(0, |status| status["below_level"] == Value::Array(Vec::new()));
 }
 
 #[test]
 fn the_level_is_raised_to_that_of_an_earlier_release() {
     let cluster = Cluster::start_three_at_level_1();
-    assert_eq!(admin(&cluster, "admin", &["raise-level", "--level", "4"]).status.code(), Some(2));
+    let next = (LEVEL + 1).to_string();
+    assert_eq!(admin(&cluster, "admin", &["raise-level", "--level", &next]).status.code(), Some(2));
     let said = done(&cluster, &["raise-level", "--level", "2", "--json"]);
     assert_eq!(said, "{\"below\":[3],\"level\":2}\n");
 }

@@ -193,7 +193,7 @@ fn below_level_3_only_a_replica_without_a_state_may_have_cold_packs() {
         pass_checkpoint(&cluster, &client);
     }
     cluster.replicas[3] = Some(with_bucket(&cluster, 3).0.spawn().unwrap());
-    cluster.wait_until(3, |status| status["agreed_level"] == 3);
+    cluster.wait_until(3, |status| status["agreed_level"] == LEVEL);
 }
 
 #[test]

@@ -5,6 +5,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use bftfs_net::{ClusterFile, Identity};
+use bftfs_proto::level::LEVEL;
 use bftfs_proto::types::{ClientId, ReplicaId};
 use tempfile::TempDir;
 
@@ -259,16 +260,16 @@ fn founders_choose_the_first_level_and_a_new_id_has_level_2() {
     let all = Founders::new();
     let files = NAMES.map(|name| all.file(name));
     let at = |level: &str| [&files[..], &["--level".into(), level.into()]].concat();
-    for level in ["0", "1", "4"] {
-        refused(&all.dir("east"), &found(&at(level)), "at a level from 2 to 3");
+    for level in ["0", "1", &(LEVEL + 1).to_string()] {
+        refused(&all.dir("east"), &found(&at(level)), &format!("at a level from 2 to {LEVEL}"));
     }
     let (older, newest) = (all.found("east", &at("2")), all.found("west", &files));
-    assert_eq!(["east", "west"].map(|name| all.cluster(name).level()), [2, 3]);
+    assert_eq!(["east", "west"].map(|name| all.cluster(name).level()), [2, LEVEL]);
     let bounds = ["east", "west"].map(|name| all.cluster(name).memory_bytes);
     assert_eq!(bounds, [Some(1 << 30), Some(12 << 30)]);
     assert_ne!(older, newest, "founders notice that they differ");
     assert_eq!(all.found("east", &files), older, "a repetition keeps the level");
-    assert!(done(&all.dir("west"), &["show"]).contains("begins at level 3"));
+    assert!(done(&all.dir("west"), &["show"]).contains(&format!("begins at level {LEVEL}")));
 
     refused(&all.dir("west"), &["new-id", "--level", "3"], "leave out --level");
     done(&all.dir("west"), &["new-id"]);

@@ -12,6 +12,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
 use bftfs_dev::{MountMode, MountRequest, wait_until};
+use bftfs_proto::level::LEVEL;
 use serde_json::{Value, json};
 
 use crate::admin::admin;
@@ -24,6 +25,11 @@ const PATIENCE: Duration = Duration::from_secs(60);
 
 /// The commit of release 0.2.0.
 pub(crate) const RELEASE_0_2_0: &str = "89d5f491";
+/// The commit of release 0.3.0.
+const RELEASE_0_3_0: &str = "5a8c8a0c";
+
+/// What a replica says when the cluster has risen above its level.
+const OUTDATED: &str = "a later version of this program";
 
 pub(crate) fn released(commit: &str) -> Result<PathBuf> {
     let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("../release");
@@ -45,7 +51,12 @@ fn a_replica_of_da18de4_stays_in_step_until_the_level_is_raised() {
 
 #[test]
 fn a_replica_of_0_2_0_stays_in_step_until_the_level_is_raised() {
-    stays_in_step(RELEASE_0_2_0, |lab| has_ended_with(lab, 3, "a later version of this program"));
+    stays_in_step(RELEASE_0_2_0, |lab| has_ended_with(lab, 3, OUTDATED));
+}
+
+#[test]
+fn a_replica_of_0_3_0_stays_in_step_until_the_level_is_raised() {
+    stays_in_step(RELEASE_0_3_0, |lab| has_ended_with(lab, 3, OUTDATED));
 }
 
 fn stays_in_step(commit: &str, is_left_behind: fn(&Lab) -> bool) {
@@ -71,7 +82,7 @@ fn stays_in_step(commit: &str, is_left_behind: fn(&Lab) -> bool) {
             reach_checkpoint(lab, mount.point(), &[0, 1, 2, 3])?;
 
             let said = String::from_utf8(raise("admin")?.stdout)?;
-            ensure!(said.contains("level 3\nreplica 3 has not reported"), "{said}");
+            ensure!(said.contains(&format!("level {LEVEL}\nreplica 3 has not reported")), "{said}");
             reach_checkpoint(lab, mount.point(), &[0, 1, 2])?;
             ensure!(wait_until(PATIENCE, || is_left_behind(lab)), "it is faulty");
 
@@ -84,8 +95,18 @@ fn stays_in_step(commit: &str, is_left_behind: fn(&Lab) -> bool) {
 }
 
 #[test]
-fn a_replica_can_go_back_to_0_2_0_until_the_level_is_3() {
-    let old = released(RELEASE_0_2_0).expect("the release is built");
+fn a_replica_can_go_back_to_0_2_0_until_the_level_rises() {
+    goes_back(RELEASE_0_2_0, 2, 4, "has format 5");
+}
+
+#[test]
+fn a_replica_can_go_back_to_0_3_0_until_the_level_rises() {
+    goes_back(RELEASE_0_3_0, 3, 5, OUTDATED);
+}
+
+/// The release has this level and disk format, and ends with `refusal` after the rise.
+fn goes_back(commit: &str, level: u32, format: u8, refusal: &str) {
+    let old = released(commit).expect("the release is built");
     with_options(
         |options| options.programs = Some(old.clone()),
         |lab| {
@@ -108,12 +129,18 @@ fn a_replica_can_go_back_to_0_2_0_until_the_level_is_3() {
             ensure!(wait_until(PATIENCE, || field(lab, 1, "below_level") == json!([0, 3])));
             upgrade(lab, 3)?;
             reach_checkpoint(lab, strict.point(), &[0, 1, 2, 3])?;
-            ensure!(field(lab, 3, "agreed_level") == 2 && formats() == [4; 4], "{:?}", formats());
+            ensure!(field(lab, 3, "agreed_level") == level, "the level rose too early");
+            ensure!(formats() == [format; 4], "{:?}", formats());
 
             upgrade(lab, 0)?;
             ensure!(wait_until(PATIENCE, || formats() == [5; 4]), "{:?}", formats());
-            ensure!(field(lab, 0, "agreed_level") == 3);
-            ensure!(go_back(2).is_err() && has_ended_with(lab, 2, "has format 5"));
+            let has_risen = |id| field(lab, id, "agreed_level") == LEVEL;
+            ensure!(wait_until(PATIENCE, || (0..4).all(has_risen)), "the level does not rise");
+            // With an unchanged format, only the state tells the release that it is too old.
+            if formats() == [format; 4] {
+                reach_checkpoint(lab, strict.point(), &[0, 1, 2, 3])?;
+            }
+            ensure!(go_back(2).is_err() && has_ended_with(lab, 2, refusal));
             upgrade(lab, 2)?;
             reach_checkpoint(lab, strict.point(), &[0, 1, 2, 3])?;
 

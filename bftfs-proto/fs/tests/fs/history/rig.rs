@@ -4,8 +4,8 @@ use std::ops::Range;
 
 use bftfs_fs::history::{FOR_EVER, HistoryChange, history};
 use bftfs_fs::{
-    Call, Credentials, FileSystem, Ino, Logged, OPERATION_STEPS_MAX, Operation, Outcome, ROOT,
-    RegisteredClient, Response, Rule, Touch, decode_outcome,
+    Call, Credentials, FileSystem, Ino, LEVEL, Logged, OPERATION_STEPS_MAX, Operation, Outcome,
+    ROOT, RegisteredClient, Response, Rule, Touch, decode_outcome,
 };
 use bftfs_proto::service::Service as _;
 use bftfs_proto::types::{ClientId, ReplicaId, Wall};
@@ -47,7 +47,7 @@ pub(super) fn host_at(level: u32) -> Host {
 }
 
 pub(super) fn host() -> Host {
-    host_at(3)
+    host_at(LEVEL)
 }
 
 /// One whose state is not checked after each operation.

@@ -6,6 +6,7 @@ use std::process::{Child, Command};
 
 use anyhow::{Context as _, Result, ensure};
 use bftfs_dev::{find, free_ports, wait_until};
+use bftfs_proto::level::LEVEL;
 use serde_json::{Value, json};
 
 use super::{PATIENCE, RELEASE_0_2_0, format_of, released};
@@ -125,9 +126,9 @@ fn founders_with_0_2_0_found_and_restore_with_the_others_and_the_level_rises_lat
         founder.release = None;
         founder.restart()?;
     }
-    all.iter().try_for_each(|founder| founder.wait_for("agreed_level", &json!(3)))?;
+    all.iter().try_for_each(|founder| founder.wait_for("agreed_level", &json!(LEVEL)))?;
 
-    restore(&mut all, "../of-level-3")?;
+    restore(&mut all, "../of-the-newest-level")?;
     ensure!(all.iter().all(|founder| format_of(&founder.dir) == 5));
-    all[0].wait_for("agreed_level", &json!(3))
+    all[0].wait_for("agreed_level", &json!(LEVEL))
 }

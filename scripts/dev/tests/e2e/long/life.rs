@@ -20,6 +20,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context as _, Result, ensure};
 use bftfs_dev::testbed::Link;
 use bftfs_dev::{Garage, Proxy, say};
+use bftfs_proto::level::LEVEL;
 
 use self::users::{ALICE, AUDITOR, BOB, MOUNT, THIEF};
 use super::{RELEASE_0_2_0, released};
@@ -107,7 +108,7 @@ impl Life<'_> {
             }
             self.on_each_replica(|host| {
                 eventually(|| {
-                    ensure!(self.status(host)?["agreed_level"] == 3, "the level does not rise");
+                    ensure!(self.status(host)?["agreed_level"] == LEVEL, "the level does not rise");
                     Ok(())
                 })
             })

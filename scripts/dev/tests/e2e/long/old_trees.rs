@@ -6,6 +6,7 @@ use std::path::Path;
 use anyhow::{Context as _, Result, ensure};
 use bftfs_client::{Cause, Errno, Files, Operation};
 use bftfs_dev::{MountGuard, MountMode, MountRequest, wait_until};
+use bftfs_proto::level::LEVEL;
 use bytes::Bytes;
 
 use super::{PATIENCE, RELEASE_0_2_0, field, released, upgrade};
@@ -30,7 +31,7 @@ fn a_tree_that_0_2_0_has_used_up_is_delegated_again_and_no_retained_one_is() {
             let request = MountRequest { programs: Some(programs.clone()), ..request };
             let old = lab.cluster.mount(&request)?;
             (0..4).try_for_each(|id| upgrade(lab, id))?;
-            ensure!(wait_until(PATIENCE, || field(lab, 0, "agreed_level") == 3));
+            ensure!(wait_until(PATIENCE, || field(lab, 0, "agreed_level") == LEVEL));
             let new = lab.mount_with("new", MountMode::Relatime, &["-o", "commit=3600"])?;
 
             // The first round caches files that have no home, the second those of both ranges.
