@@ -14,6 +14,8 @@ mod text;
 use std::fs;
 use std::path::{Path, PathBuf};
 
+use bftfs_fs::LEVEL;
+
 /// The releases, the oldest first.
 const RELEASES: &[&str] = &["da18de4", "0.2.0", "0.3.0"];
 
@@ -33,6 +35,32 @@ fn messages_operations_and_records_keep_their_bytes() {
 #[test]
 fn every_variant_has_a_sample_and_keeps_its_place() {
     releases().for_each(|release| encodings::check_variants(&release, &recorder::enums()));
+}
+
+#[test]
+fn a_call_that_a_release_cannot_decode_has_a_higher_level() {
+    for release in releases() {
+        let (enums, level) = (encodings::enums(&release), disk::cluster(&release).level());
+        for (name, variant, call) in recorder::calls() {
+            let is_known = enums.get(&name).is_some_and(|known| known.contains(&variant));
+            assert!(
+                is_known || (level + 1..=LEVEL).contains(&call.operation.level()),
+                "replicas of level {level} refuse {name}::{variant}: give it level {LEVEL} in \
+                 `Operation::level`"
+            );
+        }
+    }
+}
+
+/// No level protects mounts: they may be of any release.
+#[test]
+fn mounts_of_every_release_know_every_error_and_file_type() {
+    let today = recorder::enums();
+    for known in releases().map(|release| encodings::enums(&release)) {
+        for name in ["Errno", "FileType"] {
+            assert_eq!(today[name], known[name], "released mounts cannot decode a new {name}");
+        }
+    }
 }
 
 #[test]

@@ -33,7 +33,7 @@ use crate::player::{LEVEL_1, ME, signer};
 use crate::text::{Entry, hex};
 use crate::{disk, encodings, stream};
 
-pub(crate) use samples::enums;
+pub(crate) use samples::{calls, enums};
 use script::Script;
 
 /// Bytes of a file in one line, unless they are all equal.

@@ -12,7 +12,7 @@ use crate::history::snapshots;
 use crate::layout::REMOVED_BLOCKS_MAX;
 use crate::operation::{Outcome, Response, Touch};
 use crate::rules::Admitted;
-use crate::state::{Circumstances, Reach, Reader, Writer};
+use crate::state::{Circumstances, Reader, Writer};
 
 /// Executes a call in the agreed order, or that of the session that holds its files.
 pub(crate) fn execute(
@@ -79,7 +79,7 @@ impl Executor for Ordered<'_> {
             founders,
             nudges: self.nudges,
         };
-        let refused = contents && reach == Reach::Shared && writer.reader().is_disk_scarce();
+        let refused = contents && reach.is_shared() && writer.reader().is_disk_scarce();
         let outcome = if refused { Err(Errno::ENOSPC) } else { change(&mut writer) };
         if sweeps {
             writer.sweep();

@@ -202,4 +202,15 @@ mod tests {
         assert!(batches.count() < 10);
         assert_eq!(Superblock::of(&tree).used_inodes, 1);
     }
+
+    /// Sweeping any other kind may add past records, and `end_history` takes all that follows for
+    /// snapshots. So new records have to be swept with an existing kind.
+    #[test]
+    fn no_kind_of_garbage_sorts_after_snapshots() {
+        let mut key = Garbage::Snapshot(0).key();
+        for kind in key[1] + 1..=u8::MAX {
+            key[1] = kind;
+            assert_eq!(Garbage::from_key(&key), None);
+        }
+    }
 }

@@ -92,59 +92,53 @@ pub(crate) const COOKIE_FIRST: u64 = 3;
 
 /// The first byte of the keys of each table.
 pub(crate) mod table {
-    pub(crate) const SUPERBLOCK: u8 = 1;
-    pub(crate) const INODE: u8 = 2;
-    pub(crate) const DENTRY: u8 = 3;
-    pub(crate) const SLOT: u8 = 4;
-    pub(crate) const BLOCK: u8 = 5;
-    pub(crate) const TARGET: u8 = 6;
-    pub(crate) const ORPHAN: u8 = 7;
-    pub(crate) const GARBAGE: u8 = 8;
-    pub(crate) const XATTR: u8 = 9;
-    pub(crate) const LOCKS: u8 = 10;
-    pub(crate) const SESSION_LOCKS: u8 = 11;
-    pub(crate) const CLIENT: u8 = 12;
-    pub(crate) const INDEX: u8 = 13;
-    pub(crate) const SUBSCRIPTION: u8 = 14;
-    pub(crate) const LIMBO: u8 = 15;
-    pub(crate) const UNNAMED: u8 = 16;
-    pub(crate) const MEMORY: u8 = 17;
-    pub(crate) const DISK: u8 = 18;
-    pub(crate) const DELEGATION: u8 = 19;
-    pub(crate) const HOLDER: u8 = 20;
-    pub(crate) const HOME: u8 = 21;
-    pub(crate) const LEVEL: u8 = 22;
-    pub(crate) const REPLICAS: u8 = 23;
-    pub(crate) const APPROVALS: u8 = 24;
-    pub(crate) const GUARD: u8 = 25;
-    pub(crate) const GRANTED: u8 = 26;
-    pub(crate) const INTACT: u8 = 27;
-    pub(crate) const HISTORY: u8 = 28;
-    pub(crate) const PAST: u8 = 29;
-    pub(crate) const KEPT: u8 = 30;
-    pub(crate) const RETAINED: u8 = 31;
-    pub(crate) const SHORT_DISKS: u8 = 32;
-    pub(crate) const CUSTODY: u8 = 34;
-    pub(crate) const RANGE: u8 = 33;
+    macro_rules! tables {
+        ($($name:ident = $number:literal, versioned: $is_versioned:literal;)*) => {
+            $(pub(crate) const $name: u8 = $number;)*
 
-    /// Tables whose records belong to an inode, a client or a snapshot. That is read first, and
-    /// its record has the time of the last change ([`bftfs_state::Tree::note_version`]).
-    pub(crate) const VERSIONED: u64 = 1 << INODE
-        | 1 << DENTRY
-        | 1 << SLOT
-        | 1 << BLOCK
-        | 1 << TARGET
-        | 1 << XATTR
-        | 1 << CLIENT
-        | 1 << INDEX
-        | 1 << DELEGATION
-        | 1 << GRANTED
-        | 1 << HOME
-        | 1 << INTACT
-        | 1 << RANGE
-        | 1 << LEVEL
-        | 1 << HISTORY
-        | 1 << PAST;
+            /// Tables whose records belong to an inode, a client or a snapshot. That is read first,
+            /// and its record has the time of the last change
+            /// ([`bftfs_state::Tree::note_version`]). No answer that reads another is cached.
+            pub(crate) const VERSIONED: u64 = $((if $is_versioned { 1 << $name } else { 0 }))|*;
+        };
+    }
+
+    tables! {
+        SUPERBLOCK = 1, versioned: false;
+        INODE = 2, versioned: true;
+        DENTRY = 3, versioned: true;
+        SLOT = 4, versioned: true;
+        BLOCK = 5, versioned: true;
+        TARGET = 6, versioned: true;
+        ORPHAN = 7, versioned: false;
+        GARBAGE = 8, versioned: false;
+        XATTR = 9, versioned: true;
+        LOCKS = 10, versioned: false;
+        SESSION_LOCKS = 11, versioned: false;
+        CLIENT = 12, versioned: true;
+        INDEX = 13, versioned: true;
+        SUBSCRIPTION = 14, versioned: false;
+        LIMBO = 15, versioned: false;
+        UNNAMED = 16, versioned: false;
+        MEMORY = 17, versioned: false;
+        DISK = 18, versioned: false;
+        DELEGATION = 19, versioned: true;
+        HOLDER = 20, versioned: false;
+        HOME = 21, versioned: true;
+        LEVEL = 22, versioned: true;
+        REPLICAS = 23, versioned: false;
+        APPROVALS = 24, versioned: false;
+        GUARD = 25, versioned: false;
+        GRANTED = 26, versioned: true;
+        INTACT = 27, versioned: true;
+        HISTORY = 28, versioned: true;
+        PAST = 29, versioned: true;
+        KEPT = 30, versioned: false;
+        RETAINED = 31, versioned: false;
+        SHORT_DISKS = 32, versioned: false;
+        RANGE = 33, versioned: true;
+        CUSTODY = 34, versioned: false;
+    }
 }
 
 /// Internal bits of an inode's mode. They tell which of the extended attributes that affect

@@ -223,7 +223,10 @@ pub(crate) fn admit(
         Some(client) => client.rule.ok_or(Errno::EACCES)?,
     };
     let (mut call, mut at) = (decode(tree, bytes, level_of)?, None);
-    if let Some((number, read)) = call.operation.split_at() {
+    // A read above the agreed level stays wrapped, as in a program that cannot decode it.
+    if let Some((number, read)) = call.operation.split_at()
+        && check_level(tree, &read, level_of(&read)).is_ok()
+    {
         (call.operation, at) = (read, Some(snapshots::open(tree, number, &rule)?));
     }
     let mut call = rule.apply(call)?;

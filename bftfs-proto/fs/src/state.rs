@@ -32,12 +32,23 @@ pub(crate) struct Circumstances {
 }
 
 /// The files that an operation can use. Others are refused with EBUSY.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+///
+/// It has no `==`, with which a new variant would skip checks such as retention in silence.
+#[derive(Clone, Copy, Debug)]
 pub(crate) enum Reach {
     /// All that are not delegated.
     Shared,
     /// Those of one delegation.
     Delegated(Delegated),
+}
+
+impl Reach {
+    pub(crate) const fn is_shared(self) -> bool {
+        match self {
+            Self::Shared => true,
+            Self::Delegated(_) => false,
+        }
+    }
 }
 
 /// The files of a delegation, and what an operation may do with them.

@@ -255,6 +255,16 @@ pub(crate) fn enums() -> Enums {
     Collection::new().enums
 }
 
+/// A call for each of today's variants that calls can have, with the names of enum and variant.
+pub(crate) fn calls() -> impl Iterator<Item = (String, String, Call)> {
+    let mut all = Collection::default();
+    all.explore("call", |call: &Call| call.encode().to_vec());
+    all.samples.into_iter().map(|(_, label, bytes)| {
+        let (name, variant) = label.trim_end_matches(", empty").split_once("::").unwrap();
+        (name.to_owned(), variant.to_owned(), Call::decode(&bytes.into()).unwrap())
+    })
+}
+
 /// The text of all samples.
 pub(crate) fn samples() -> String {
     let mut samples = Collection::new().samples;

@@ -43,7 +43,11 @@ fn permit(is_allowed: bool) -> Result<(), Errno> {
 impl Reader<'_> {
     fn retained(&self, ino: Ino) -> Option<Retained> {
         let load = || layout::load(self.tree, &keys::retained(ino));
-        (self.reach == Reach::Shared).then(|| self.tree.uncounted(load))?
+        match self.reach {
+            Reach::Shared => self.tree.uncounted(load),
+            // No retained file is delegated.
+            Reach::Delegated(_) => None,
+        }
     }
 
     /// The retained directory that a file is, or lies below.

@@ -20,7 +20,7 @@ use crate::layout;
 use crate::objects;
 use crate::operation::WRITE_BYTES_MAX;
 use crate::sessions::delegation::{unsent_bytes, want_all, wanted};
-use crate::state::{Reach, Reader, Writer};
+use crate::state::{Reader, Writer};
 
 /// The most that one operation copies while the disks are short. Replicas measure theirs only
 /// between operations.
@@ -83,7 +83,7 @@ impl Writer<'_> {
     /// ENOSPC if a snapshot has this file, and there is no room to keep its inode and so many of
     /// its bytes. EBUSY until short disks were measured again. Removals do not ask.
     pub(crate) fn check_room_to_keep(&self, ino: Ino, bytes: u64) -> Result<(), Errno> {
-        if self.reach != Reach::Shared || self.keeper_of(&layout::inode_key(ino)).is_none() {
+        if !self.reach.is_shared() || self.keeper_of(&layout::inode_key(ino)).is_none() {
             return Ok(());
         }
         if bytes > COPIED_BYTES_MAX && is_disk_short(self.tree) {

@@ -29,25 +29,90 @@ impl Operation {
     }
 
     /// This read without an update of atime, if a snapshot can answer it.
+    #[expect(clippy::too_many_lines, reason = "a table: one line for each operation")]
     pub(crate) fn for_snapshot(mut self) -> Option<Self> {
-        if let Self::Readlink { touch, .. }
-        | Self::Read { touch, .. }
-        | Self::Readdir { touch, .. } = &mut self
-        {
-            *touch = Touch::Never;
-            return Some(self);
-        }
-        if let Self::Access { mask, .. } | Self::Open { mask, truncate: false, .. } = self {
-            return (mask & access::WRITE == 0).then_some(self);
-        }
-        let reads = matches!(
-            self,
+        let reads = match &mut self {
+            Self::Readlink { touch, .. }
+            | Self::Read { touch, .. }
+            | Self::Readdir { touch, .. } => {
+                *touch = Touch::Never;
+                true
+            }
+            Self::Access { mask, .. } | Self::Open { mask, truncate: false, .. } => {
+                *mask & access::WRITE == 0
+            }
             Self::Lookup { .. }
-                | Self::Getattr { .. }
-                | Self::Getxattr { .. }
-                | Self::Listxattr { .. }
-                | Self::Seek { .. }
-        );
+            | Self::Getattr { .. }
+            | Self::Getxattr { .. }
+            | Self::Listxattr { .. }
+            | Self::Seek { .. } => true,
+            Self::Null
+            | Self::Statfs
+            | Self::Open { .. }
+            | Self::Setattr { .. }
+            | Self::Create { .. }
+            | Self::Mknod { .. }
+            | Self::Mkdir { .. }
+            | Self::Symlink { .. }
+            | Self::Link { .. }
+            | Self::Unlink { .. }
+            | Self::Rmdir { .. }
+            | Self::Rename { .. }
+            | Self::Write { .. }
+            | Self::Release { .. }
+            | Self::Setxattr { .. }
+            | Self::Removexattr { .. }
+            | Self::Allocate { .. }
+            | Self::Copy { .. }
+            | Self::SetLock { .. }
+            | Self::GetLock { .. }
+            | Self::CancelLock { .. }
+            | Self::ReleaseLocks { .. }
+            | Self::SetClient { .. }
+            | Self::RevokeClient { .. }
+            | Self::ListClients { .. }
+            | Self::SetReplica { .. }
+            | Self::ListReplicas
+            | Self::ReportVoting
+            | Self::SetApprovals { .. }
+            | Self::ListRequests
+            | Self::Withdraw
+            | Self::Subscribe { .. }
+            | Self::Hold { .. }
+            | Self::WriteBack { .. }
+            | Self::SetCapacity { .. }
+            | Self::ReportDisk { .. }
+            | Self::ReportLevel { .. }
+            | Self::MkdirDelegated { .. }
+            | Self::Log { .. }
+            | Self::Holds { .. }
+            | Self::Reclaim { .. }
+            | Self::Delegate { .. }
+            | Self::Records { .. }
+            | Self::Accessed { .. }
+            | Self::Tmpfile { .. }
+            | Self::RaiseLevel { .. }
+            | Self::Budget
+            | Self::SetLockOf { .. }
+            | Self::GetLockOf { .. }
+            | Self::Guard
+            | Self::AdminLog { .. }
+            | Self::CancelLockOf { .. }
+            | Self::DoubtLocks { .. }
+            | Self::ConfirmLocks { .. }
+            | Self::Redelegate { .. }
+            | Self::RedelegateRanges { .. }
+            | Self::Blocks { .. }
+            | Self::At { .. }
+            | Self::Snapshots { .. }
+            | Self::ListHistory
+            | Self::ChangeHistory(_)
+            | Self::ReportHistory { .. }
+            | Self::TakeCustody { .. }
+            | Self::ReturnCustody { .. }
+            | Self::RetainedTop { .. }
+            | Self::ReclaimGrant { .. } => false,
+        };
         reads.then_some(self)
     }
 }

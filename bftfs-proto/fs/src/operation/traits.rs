@@ -4,7 +4,7 @@ use alloc::vec::Vec;
 
 use bytes::Bytes;
 
-use super::Operation;
+use super::{HistoryChange, Operation};
 use crate::attributes::Ino;
 
 /// Size of a listing that is only read to update the time of last access. Any name fits.
@@ -257,7 +257,7 @@ impl Operation {
     }
 
     /// The level at which the operation was added ([`crate::LEVEL`]). That of a new one is one more
-    /// than the level of the last release.
+    /// than the level of the last release. So is that of an old one with a new variant in it.
     #[must_use]
     #[expect(clippy::too_many_lines, reason = "a table: one line for each operation")]
     pub const fn level(&self) -> u32 {
@@ -331,7 +331,13 @@ impl Operation {
             Self::At { .. }
             | Self::Snapshots { .. }
             | Self::ListHistory
-            | Self::ChangeHistory(_)
+            | Self::ChangeHistory(
+                HistoryChange::Take { .. }
+                | HistoryChange::Remove { .. }
+                | HistoryChange::Schedule { .. }
+                | HistoryChange::Unschedule { .. }
+                | HistoryChange::Retain { .. },
+            )
             | Self::ReportHistory { .. }
             | Self::TakeCustody { .. }
             | Self::ReturnCustody { .. }

@@ -28,7 +28,7 @@ use crate::operation::{Outcome, Response};
 use crate::sessions::delegation::{Holder, NUMBERS_AT_ONCE, swap_next_number};
 use crate::sessions::locks::{FileLocks, Record as _};
 use crate::sessions::ranges::{Ranges, belongs, end, in_first};
-use crate::state::{Reach, Reader, Writer, limit};
+use crate::state::{Reader, Writer, limit};
 
 /// Numbers in the first range of a home.
 const NUMBERS: u64 = limit(1 << 20, 256);
@@ -104,9 +104,8 @@ impl Reader<'_> {
     /// The top of a directory's intact home, if the way there cannot pass `goal`.
     pub(crate) fn top_above(&self, directory: Ino, goal: Ino) -> Option<Ino> {
         // Only then has reading the directory noted its home, so that a cache hears of a move.
-        let is_noted = self.reach == Reach::Shared
-            && self.at.is_none()
-            && has(self.tree, Feature::IntactHomes);
+        let is_noted =
+            self.reach.is_shared() && self.at.is_none() && has(self.tree, Feature::IntactHomes);
         let (last, Home { top, .. }) = is_noted.then(|| find(self.tree, directory))??;
         let leads_past = top != goal && belongs(self.tree, (top, last), goal);
         (top != directory && !leads_past && self.tree.contains(&layout::intact_key(top)))
@@ -124,7 +123,7 @@ impl Reader<'_> {
     /// delegated to its client with that of `parent`. One that has used up its first range may
     /// have too many files for that.
     pub(crate) fn needs_home(&self, parent: Ino) -> bool {
-        self.reach == Reach::Shared
+        self.reach.is_shared()
             && has(self.tree, Feature::EarlyHomes)
             && self.retained_top(parent).is_none()
             && find(self.tree, parent)

@@ -323,7 +323,7 @@ impl Writer<'_> {
         }
         // A log is not checked against the subtree of its client.
         let reader = self.reader();
-        let reader = if self.reach == Reach::Shared { reader.anywhere() } else { reader };
+        let reader = if self.reach.is_shared() { reader.anywhere() } else { reader };
         let Ok(inode) = reader.inode(ino) else { return false };
         let is_unnamed = inode.nlink == 0 && inode.kind == FileType::Regular;
         if !is_unnamed || inode.is_temporary() || !self.reader().has_memory() {

@@ -11,7 +11,7 @@ use bftfs_proto::types::Object;
 use crate::attributes::{Ino, ROOT};
 use crate::layout::{self, Inode, OLD_NUMBERS_KEY, one, table};
 use crate::sessions::delegation::Delegation;
-use crate::state::{Reach, Reader, Writer};
+use crate::state::{Reader, Writer};
 
 use super::{GAP, Home, NUMBERS};
 
@@ -67,7 +67,7 @@ impl Writer<'_> {
     /// The former home of a directory that has none, and its key. The caller stores it.
     pub(super) fn recover_home(&mut self, directory: Ino) -> Option<(Ino, Home)> {
         let end = self.tree.uncounted(|| layout::load(self.tree, OLD_NUMBERS_KEY)).map(Ino)?;
-        if self.reach != Reach::Shared || directory >= end {
+        if !self.reach.is_shared() || directory >= end {
             return None;
         }
         let top = self.reader().former_top(directory)?;

@@ -206,3 +206,14 @@ fn a_refusal_that_changes_with_the_level_gets_another_version() {
     (0..4).for_each(|id| host.order_as(replica(id), &Operation::ReportLevel { level: 3 }));
     assert_eq!(ask(&host), [Errno::EPERM; 2].map(Err));
 }
+
+#[test]
+fn a_new_read_in_a_snapshot_waits_for_its_own_level() {
+    let mut host = host_at(3);
+    host.service.level_of = |it| if let Operation::Getattr { .. } = it { 4 } else { it.level() };
+    let (snapshot, new) = (host.take(), Operation::Getattr { ino: ROOT });
+    let unknown = host.answer(&root(), Operation::At { snapshot, read: vec![0xff].into() });
+    assert_eq!(host.at(snapshot, new.clone()), unknown);
+    (0..4).for_each(|id| host.order_as(replica(id), &Operation::ReportLevel { level: 4 }));
+    host.at(snapshot, new).unwrap();
+}
