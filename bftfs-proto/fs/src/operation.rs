@@ -591,7 +591,8 @@ pub enum Operation {
     Redelegate {
         /// Any file in it.
         ino: Ino,
-        /// With more files, the result is [`crate::Errno::EFBIG`].
+        /// With more files, the result is [`crate::Errno::EFBIG`]. In a large directory, removed
+        /// files may count too.
         files_max: u64,
     },
     /// As [`Self::Records`], for some of the blocks of a file.
@@ -670,7 +671,8 @@ pub enum Operation {
     RedelegateRanges {
         /// Any file in it.
         ino: Ino,
-        /// With more files, the result is [`crate::Errno::EFBIG`].
+        /// With more files, the result is [`crate::Errno::EFBIG`]. In a large directory, removed
+        /// files may count too.
         files_max: u64,
     },
 }

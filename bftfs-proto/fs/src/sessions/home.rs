@@ -10,6 +10,7 @@
 //! long they all lie below its top, and the way up from any of them takes one step. Homes from
 //! below level 2 are not known to be intact.
 
+mod count;
 mod used_up;
 
 use alloc::vec::Vec;
@@ -41,10 +42,7 @@ const RESTORE_GAP: u64 = (1 << 40) + GAP;
 const RESTORE_NUMBERS_MIN: u64 = NUMBERS / 16;
 /// Files of a directory that [`Writer::delegate`] grants.
 const FILES_MAX: usize = 8 << 10;
-/// Files that [`Writer::redelegate`] counts. Beyond, each number that was used stands for one.
-/// From level 3 on it counts up to [`NUMBERS`], without steps: a key in a row costs little.
-const COUNTED_MAX: u64 = 32 << 10;
-/// Those of them that may be locked.
+/// Files of a directory that may be locked when [`Writer::redelegate`] grants it.
 const LOCKED_MAX: usize = 64;
 /// Names beside it.
 const SIBLINGS_MAX: usize = 4 << 10;
@@ -158,21 +156,6 @@ impl Reader<'_> {
         let is_own = |locks: FileLocks| locks.owners().iter().all(|it| it.session == self.session);
         locks().nth(LOCKED_MAX).is_some()
             || !locks().all(|(key, _)| is_own(FileLocks::load(self.tree, key)))
-    }
-
-    /// Whether a home has no more files than this.
-    fn has_at_most(&self, ranges: &Ranges, next: u64, files_max: u64) -> bool {
-        let used: u64 = ranges.0.iter().map(|(first, last)| next.min(last.0) - first.0).sum();
-        let are_few = |most: u64| {
-            let counted = usize::try_from(files_max.min(most)).expect("it is small");
-            ranges.records(self.tree, table::INODE).nth(counted).is_none()
-        };
-        used <= files_max
-            || if has(self.tree, Feature::LaterRanges) {
-                self.tree.uncounted(|| are_few(NUMBERS))
-            } else {
-                are_few(COUNTED_MAX)
-            }
     }
 }
 

@@ -1,23 +1,29 @@
 //! What follows from the ranges of numbers that directories have.
 
 use std::collections::BTreeSet;
+use std::ops::Range;
 
 use bftfs_fs::{
-    Call, Errno, FileSystem, Ino, LEVEL, Operation, Outcome, ROOT, RegisteredClient, RenameMode,
-    Rule, decode_outcome,
+    Call, Errno, FileSystem, IdRange, Ino, LEVEL, OPERATION_STEPS_MAX, Operation, Outcome, ROOT,
+    RegisteredClient, RenameMode, Rule, decode_outcome,
 };
 use bftfs_proto::service::Service as _;
-use bftfs_proto::types::ClientId;
+use bftfs_proto::types::{ClientId, ReplicaId};
+use bytes::Bytes;
 use fastrand::Rng;
 
-use super::harness::{ADMIN, Host, create, mkdir, rename, root};
+use super::harness::{ADMIN, Host, attributes, create, mkdir, rename, root, setxattr, unlink};
 
 const GUEST: ClientId = ClientId(2);
 
 fn host() -> Host {
+    host_at(LEVEL)
+}
+
+fn host_at(level: u32) -> Host {
     let plain = FileSystem::new(1 << 40, 1 << 20);
     let mut host = Host::with(FileSystem { administrators: vec![ADMIN], ..plain });
-    host.service.begin_at_level(&mut host.tree, LEVEL);
+    host.service.begin_at_level(&mut host.tree, level);
     host
 }
 
@@ -107,4 +113,78 @@ fn a_restore_does_not_give_out_the_numbers_of_files_that_it_lost() {
     host.service.begin_at_level(&mut host.tree, LEVEL);
     assert!(make(&mut host).is_disjoint(&lost));
     host.order(Operation::Redelegate { ino: dir, files_max: 100 }).expect("still delegated");
+}
+
+fn fill(host: &mut Host, directory: Ino, names: Range<u64>) -> Vec<Ino> {
+    names.map(|at| attributes(host.order(create(directory, &at.to_string(), 0o644))).ino).collect()
+}
+
+/// Leaves out 65,536 numbers each time, as a holder does that loses its changes.
+fn skip_numbers(host: &mut Host, top: Ino, times: u32) {
+    for _ in 0..times {
+        host.order(Operation::RedelegateRanges { ino: top, files_max: u64::MAX }).unwrap();
+        let (entries, returned) = (Vec::new(), vec![Ino(top.0 + 1)]);
+        host.order(Operation::Log { first: 0, entries, returned, data: Bytes::new() }).unwrap();
+    }
+}
+
+/// Asks for a grant and undoes it. Returns its error, and whether it read no more keys than an
+/// operation may, with or without steps.
+fn try_grant(host: &mut Host, ino: Ino, files_max: u64) -> (Option<Errno>, bool) {
+    let before = host.tree.clone();
+    host.tree.touched();
+    let errno = host.order(Operation::RedelegateRanges { ino, files_max }).err();
+    let keys = host.tree.touched().read.len() as u64;
+    host.tree = before;
+    (errno, keys <= OPERATION_STEPS_MAX)
+}
+
+#[test]
+fn from_level_4_the_grant_of_a_large_tree_reads_few_of_its_files() {
+    const FILES: u64 = 70_000;
+    let mut host = Host { checked: false, ..host_at(3) };
+    let top = host.make(mkdir(ROOT, "top", 0o755)).ino;
+    // With the top they are `FILES`, in two ranges.
+    fill(&mut host, top, 1..50_000);
+    skip_numbers(&mut host, top, 20);
+    fill(&mut host, top, 50_000..FILES);
+    assert_eq!(try_grant(&mut host, top, FILES - 1), (Some(Errno::EFBIG), false));
+    assert_eq!(try_grant(&mut host, top, FILES), (None, false));
+
+    host.order_as(ReplicaId(0).as_client(), &Operation::ReportLevel { level: 4 });
+    for most in [0, 32_768, 32_769, 50_000, FILES - 1] {
+        assert_eq!(try_grant(&mut host, top, most), (Some(Errno::EFBIG), true), "{most}");
+    }
+    for most in [FILES + 100, 1 << 20, u64::MAX] {
+        assert_eq!(try_grant(&mut host, top, most), (None, true), "{most}");
+    }
+
+    // Removed files count only if they lie among those that are not counted one by one.
+    for at in (50_000..FILES).step_by(2) {
+        host.order(unlink(top, &at.to_string())).unwrap();
+    }
+    assert_eq!(try_grant(&mut host, top, FILES - 5000), (Some(Errno::EFBIG), true));
+    for at in (1..20_000).step_by(2) {
+        host.order(unlink(top, &at.to_string())).unwrap();
+    }
+    assert_eq!(try_grant(&mut host, top, FILES - 5000), (None, true));
+}
+
+#[test]
+fn the_grant_of_the_largest_tree_of_a_restricted_client_is_bounded() {
+    let mut host = Host { checked: false, ..host() };
+    let subtree = host.make(mkdir(ROOT, "subtree", 0o777)).ino;
+    let (uids, squash) = (vec![IdRange { first: 7, last: 7 }], Some((7, 7)));
+    let rule = Some(Rule { subtree: Some(subtree), uids, squash, ..Rule::default() });
+    let record = RegisteredClient { rule, ..RegisteredClient::default() };
+    host.order_as(ADMIN, &Operation::SetClient { client: GUEST, record });
+    fill(&mut host, subtree, 1..4096);
+    host.client = GUEST;
+    let top = host.make(mkdir(ROOT, "top", 0o755)).ino;
+    for ino in fill(&mut host, top, 1..16_384) {
+        host.order(setxattr(ino, "user.a", "b")).unwrap();
+    }
+    assert_eq!(try_grant(&mut host, top, u64::MAX), (None, true));
+    fill(&mut host, top, 0..1);
+    assert_eq!(try_grant(&mut host, top, u64::MAX), (Some(Errno::EFBIG), true));
 }
