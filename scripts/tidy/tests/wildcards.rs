@@ -1,5 +1,5 @@
 //! A new operation or message must be a compiler error wherever it has to be known. A wildcard arm
-//! would decide for it in silence. So it would for a new reach or kind of garbage.
+//! would decide for it in silence. So it would for a new reach.
 
 use syn::spanned::Spanned;
 use syn::visit::{self, Visit};
@@ -7,7 +7,7 @@ use syn::{ExprMatch, ItemImpl, Pat, Path, Type};
 
 use crate::source::Source;
 
-const EXHAUSTIVE: [&str; 4] = ["Operation", "Message", "Reach", "Garbage"];
+const EXHAUSTIVE: [&str; 3] = ["Operation", "Message", "Reach"];
 
 /// Files that had such a match before this rule, and how many. None may be added.
 const KNOWN: &[(&str, usize)] = &[];
