@@ -259,7 +259,7 @@ impl Leaf {
     ) {
         check_value(&bytes);
         let dirty = Payload::Reference(Reference::DIRTY);
-        let link = Some(Arc::new(Value { bytes, is_slice: true }));
+        let link = Some(Value::slice(bytes));
         match at {
             Ok(at) => {
                 free(self.reference(at), freed);
@@ -334,12 +334,12 @@ impl Leaf {
             }
             let value = self.link(at).clone().expect("a new value is in memory");
             let bytes = value.bytes.clone();
-            let digest = value_digest(&bytes);
+            let digest = value.slice_digest.unwrap_or_else(|| value_digest(&bytes));
             let reference = Reference { digest, weight: bytes.len() as u64 };
             self.set_payload(at, Payload::Reference(reference));
             let mut block = Block { digest, bytes };
             if let Some(Away { source, resident, pager }) = away {
-                if !(value.is_slice && source.keep_slice(&block)) {
+                if !(value.slice_digest.is_some() && source.keep_slice(&block)) {
                     block.bytes = value.to_keep();
                     source.keep(&block);
                 }

@@ -8,23 +8,36 @@ use alloc::sync::Arc;
 
 use bytes::Bytes;
 
+use super::node::value_digest;
+use crate::Digest;
+
 /// A value that is too long for its page.
 #[derive(Clone)]
 pub(super) struct Value {
     pub(super) bytes: Bytes,
-    /// It may keep more than its length in memory: see [`super::Tree::insert_slice`].
-    pub(super) is_slice: bool,
+    /// Set if it may keep more than its length in memory: see [`super::Tree::insert_slice`].
+    pub(super) slice_digest: Option<Digest>,
 }
 
 impl Value {
     /// A value with a buffer of its own.
     pub(super) fn whole(bytes: Bytes) -> Arc<Self> {
-        Arc::new(Self { bytes, is_slice: false })
+        Arc::new(Self { bytes, slice_digest: None })
+    }
+
+    /// A slice of a larger buffer. It is hashed now: a replica that left all blocks of a large
+    /// write to the next checkpoint would fall silent there for so long that it is suspected.
+    pub(super) fn slice(bytes: Bytes) -> Arc<Self> {
+        Arc::new(Self { slice_digest: Some(value_digest(&bytes)), bytes })
     }
 
     /// The bytes, for somebody who may keep them and counts only their length.
     pub(super) fn to_keep(&self) -> Bytes {
-        if self.is_slice { Bytes::copy_from_slice(&self.bytes) } else { self.bytes.clone() }
+        if self.slice_digest.is_some() {
+            Bytes::copy_from_slice(&self.bytes)
+        } else {
+            self.bytes.clone()
+        }
     }
 }
 
@@ -33,7 +46,7 @@ mod tests {
     use alloc::vec::Vec;
 
     use super::*;
-    use crate::{Block, Digest, Source, Tree};
+    use crate::{Block, Source, Tree};
 
     const VALUE_BYTES: usize = 1000;
 
