@@ -4,6 +4,7 @@
 //! (`reporter.rs`), and the file service acts when enough replicas have. A [`ReplicaPolicy`] is
 //! stepped beside the replica, by the node and by the simulator alike.
 //!
+//! - `abandoned` finds the sessions of dead mounts.
 //! - `disk` reports a shortage of space, and its end.
 //! - `freeing` has the space of removed files freed on an idle cluster.
 //! - `history` has snapshots taken and removed in time.
@@ -13,6 +14,7 @@
 //! An idle cluster orders repeated disk reports while time has to pass or removed files have to be
 //! freed.
 
+mod abandoned;
 mod disk;
 mod freeing;
 mod history;
@@ -45,6 +47,7 @@ use crate::sessions::limbo::awaited_subscribers;
 pub use self::disk::{DiskReport, DiskUse};
 pub use self::overdue::{Lapse, SILENCE_NANOS_MAX};
 
+use self::abandoned::Abandoned;
 use self::disk::Disk;
 use self::freeing::Freeing;
 use self::history::HistoryWatch;
@@ -97,6 +100,7 @@ pub struct ReplicaPolicy {
     /// The level of this program.
     level: u32,
     reporter: Reporter,
+    abandoned: Abandoned,
     disk: Disk,
     freeing: Freeing,
     history: HistoryWatch,
@@ -119,6 +123,7 @@ impl ReplicaPolicy {
             me,
             level,
             reporter: Reporter::new(me, cluster, signer),
+            abandoned: Abandoned::default(),
             disk: Disk::new(reserve_bytes),
             freeing: Freeing::default(),
             history: HistoryWatch::default(),
@@ -210,6 +215,7 @@ impl ReplicaPolicy {
     /// Follows the sessions that others may wait for.
     fn watch<S: Service>(&mut self, now: Mono, replica: &Replica<S>, votes: bool) {
         let view = (votes && !replica.is_silent(now)).then(|| replica.view());
+        self.abandoned.watch(now, replica);
         self.time.note_awaited(replica.awaited_nanos());
         let passed = self.time.tick(now, view, replica.executed());
         let holder = |session| Holder {
@@ -229,12 +235,12 @@ impl ReplicaPolicy {
     /// Whether time has to pass that only batches count, and nobody else orders any.
     ///
     /// A batch ages sessions by a second at most, so that an outage closes none. On an idle cluster
-    /// the locks of a dead mount would therefore stay, and the files in limbo that wait for it. A
-    /// living one uses its session in time.
+    /// the session of a dead mount would therefore stay, with its locks and the files in limbo that
+    /// wait for it. A living one uses its session in time.
     fn needs_batch<S: Service>(&self, now: Mono, replica: &Replica<S>) -> bool {
         let may_be_dead = |session| !replica.has_lease(session, now);
         let awaited = || lockers(replica.tree()).chain(awaited_subscribers(replica.tree()));
         self.time.decided_at().after(IDLE_NANOS) <= now
-            && (self.overdue.is_waiting() || awaited().any(may_be_dead))
+            && (self.overdue.is_waiting() || self.abandoned.any() || awaited().any(may_be_dead))
     }
 }

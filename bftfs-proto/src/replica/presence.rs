@@ -9,6 +9,11 @@ use super::Replica;
 use super::state::RequestState;
 
 impl<S: Service> Replica<S> {
+    /// The sessions that are open.
+    pub fn open_sessions(&self) -> impl Iterator<Item = SessionId> {
+        self.state.open_sessions()
+    }
+
     /// The client of a session that is open.
     #[must_use]
     pub fn client_of(&self, session: SessionId) -> Option<ClientId> {

@@ -431,6 +431,12 @@ impl<S: Service> State<S> {
         self.session(id).map(|session| session.client)
     }
 
+    /// The open sessions.
+    pub(super) fn open_sessions(&self) -> impl Iterator<Item = SessionId> {
+        let keys = self.sessions.prefix(&[0]).filter_map(|(key, _)| key.last_chunk().copied());
+        keys.map(|id| SessionId(u64::from_be_bytes(id)))
+    }
+
     /// The number of requests that were executed in a session.
     pub(super) fn requests_of(&self, id: SessionId) -> u64 {
         let slots = self.sessions.prefix(&tagged(1, &[&id.0.to_be_bytes()]));
