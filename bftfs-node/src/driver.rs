@@ -182,7 +182,7 @@ impl Driver {
             clock: node.clock,
             outbox: Outbox::default(),
             blocks: node.blocks,
-            block_server: BlockServer::new(node.store.reader(), links.clone()),
+            block_server: BlockServer::new(node.store.reader(), links.clone(), done.clone()),
             links,
             journal: JournalWriter::start(node.journal, node.durability, done.clone())?,
             writing: false,
@@ -343,6 +343,7 @@ impl Driver {
                 self.unstored.end_checkpoint();
                 self.step(Input::CheckpointDurable(seq));
             }
+            Done::Served(to, bytes) => self.step(Input::Served(to, bytes)),
             Done::Format(raised) => raised.context(FORMAT_FAILED)?,
         }
         Ok(())

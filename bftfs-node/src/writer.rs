@@ -27,6 +27,8 @@ const SERVE_MAX: usize = 2 * FETCH_BLOCKS_MAX;
 const UNSENT_BYTES_MAX: usize = 16 << 20;
 /// Interval at which that is checked again.
 const UNSENT_PAUSE: Duration = Duration::from_millis(2);
+/// Bytes that are read for a peer before the core is told.
+const CHARGED_BYTES: u64 = 1 << 20;
 /// Idle time after which the journal records that all groups are durable.
 const JOURNAL_IDLE: Duration = Duration::from_millis(50);
 /// Idle time after which the store frees disk space and syncs fetched blocks on its own.
@@ -48,6 +50,8 @@ pub(crate) enum Done {
     Store(io::Result<Seq>),
     /// The data directory has the format of the agreed level.
     Format(Result<(), DataError>),
+    /// So many bytes were read for this replica.
+    Served(ReplicaId, u64),
 }
 
 enum Job {
@@ -302,12 +306,13 @@ fn write_checkpoint(store: &mut Store, snapshots: &Snapshots) -> io::Result<Seq>
 pub(crate) struct BlockServer {
     reader: Reader,
     links: Links,
+    done: UnboundedSender<Done>,
     requests: BTreeMap<ReplicaId, SyncSender<Digest>>,
 }
 
 impl BlockServer {
-    pub(crate) fn new(reader: Reader, links: Links) -> Self {
-        Self { reader, links, requests: BTreeMap::new() }
+    pub(crate) fn new(reader: Reader, links: Links, done: UnboundedSender<Done>) -> Self {
+        Self { reader, links, done, requests: BTreeMap::new() }
     }
 
     pub(crate) fn serve(&mut self, to: Principal, digest: Digest) {
@@ -324,26 +329,40 @@ impl BlockServer {
 
     fn start(&self, peer: ReplicaId) -> io::Result<SyncSender<Digest>> {
         let (requests, receiver) = sync_channel(SERVE_MAX);
-        let (reader, links) = (self.reader.clone(), self.links.clone());
-        let run = move || serve_blocks(peer, &receiver, &reader, &links);
+        let (reader, links, done) = (self.reader.clone(), self.links.clone(), self.done.clone());
+        let run = move || serve_blocks(peer, &receiver, &reader, &links, &done);
         Builder::new().name(format!("blocks-{peer}")).spawn(run)?;
         Ok(requests)
     }
 }
 
-fn serve_blocks(peer: ReplicaId, requests: &Receiver<Digest>, reader: &Reader, links: &Links) {
+fn serve_blocks(
+    peer: ReplicaId,
+    requests: &Receiver<Digest>,
+    reader: &Reader,
+    links: &Links,
+    done: &UnboundedSender<Done>,
+) {
+    let mut uncharged = 0;
     for digest in requests {
         // Blocks are read only as fast as the peer receives them.
         while links.waiting(Principal::Replica(peer)) > UNSENT_BYTES_MAX {
             sleep(UNSENT_PAUSE);
         }
+        let before = reader.bucket_bytes();
         match reader.get(&digest) {
             Ok(Some(bytes)) => {
+                uncharged += bytes.len() as u64;
                 let to = To::One(Principal::Replica(peer));
                 links.send(to, &Message::Data(Data::Block(digest, bytes)));
             }
             Ok(None) => {}
             Err(error) => warn!("cannot read block {digest} for replica {peer}: {error}"),
+        }
+        uncharged += reader.bucket_bytes() - before;
+        if uncharged >= CHARGED_BYTES {
+            // The replica may have stopped.
+            let _ = done.send(Done::Served(peer, std::mem::take(&mut uncharged)));
         }
     }
 }

@@ -85,6 +85,10 @@ pub const RECALL_OBJECTS_MAX: usize = 256;
 pub const CLIENT_PENDING_BYTES_MAX: usize = 128 << 20;
 /// Unexecuted requests that a replica holds for one client.
 pub const CLIENT_PENDING_REQUESTS_MAX: usize = 4096;
+/// The same for a replica as a client, which cannot be revoked. A correct one has two at a time.
+pub(crate) const REPLICA_PENDING_REQUESTS_MAX: usize = 8;
+/// The total size of those.
+pub(crate) const REPLICA_PENDING_BYTES_MAX: usize = 8 << 10;
 /// How far a proposed time may be ahead of a backup's clock (delta), in nanoseconds.
 pub const TIME_BOUND_NANOS: u64 = 2_000_000_000;
 /// How far a proposed time may be behind a backup's clock, in nanoseconds. A faulty primary that
@@ -118,7 +122,7 @@ pub const MESSAGE_STEPS_MAX: usize = 64;
 /// Initial view timeout, in nanoseconds: how long a request may wait before a replica suspects the
 /// primary.
 pub const VIEW_TIMEOUT_NANOS: u64 = 500_000_000;
-/// The maximum of the view timeout, which doubles with each failed view, in nanoseconds.
+/// The maximum of the view timeout, which doubles while views fail, in nanoseconds.
 pub const VIEW_TIMEOUT_NANOS_MAX: u64 = 16_000_000_000;
 
 const _: () = assert!(WINDOW_SEQS >= 2 * CHECKPOINT_INTERVAL_SEQS, "a window holds two intervals");

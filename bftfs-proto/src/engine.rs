@@ -91,6 +91,8 @@ pub enum Input {
     RoundTrips(Vec<(ReplicaId, u64)>),
     /// The read of a block that [was coming](bftfs_state::Source::is_coming) has ended or failed.
     Arrived(Digest),
+    /// So many bytes were read from the disk or the bucket to [serve](Output::Serve) this replica.
+    Served(ReplicaId, u64),
 }
 
 /// What a replica must remember across a restart.

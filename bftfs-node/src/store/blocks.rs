@@ -313,6 +313,11 @@ impl Reader {
     pub fn get(&self, digest: &Digest) -> io::Result<Option<Bytes>> {
         self.0.read_with(digest, IfCold::Wait, |bytes| count_read(&self.0, bytes))
     }
+
+    /// The bytes that all readers have asked the bucket for.
+    pub(crate) fn bucket_bytes(&self) -> u64 {
+        self.0.cold.as_ref().map_or(0, |cold| cold.reads.awaited_bytes())
+    }
 }
 
 fn count_read(shared: &Shared, bytes: &Bytes) {

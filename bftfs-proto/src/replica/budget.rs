@@ -3,8 +3,8 @@
 //! A faulty replica can cause much work with small messages, each of which may contain certificates
 //! to verify, or digests of megabytes to send. So every other replica has a budget for each kind of
 //! work, in time of this replica's thread, and work is charged before it is done. The f replicas
-//! that may be faulty get a quarter of that time in total. Messages over budget are dropped as if
-//! they had been lost; their sender repeats them.
+//! that may be faulty get an eighth of that time for each kind. Messages over budget are dropped as
+//! if they had been lost; their sender repeats them.
 
 use crate::auth::Reject;
 use crate::config::Cluster;
@@ -31,6 +31,8 @@ pub(super) enum Work {
     Signatures(usize),
     /// Looking up content and sending this many bytes of it.
     Answer(usize),
+    /// Having a block read and sent. Its bytes are [charged later](Budgets::charge_served).
+    Block,
 }
 
 /// The budget of one replica: for each kind of work, the time at which it will have been
@@ -39,6 +41,7 @@ pub(super) enum Work {
 pub(super) struct Budget {
     signatures: Mono,
     answers: Mono,
+    blocks: Mono,
 }
 
 impl Budget {
@@ -52,6 +55,7 @@ impl Budget {
                 let sent = (bytes as u64 / 1024).saturating_mul(SENT_KIB_NANOS);
                 (&mut self.answers, SEARCH_NANOS + sent)
             }
+            Work::Block => (&mut self.blocks, SEARCH_NANOS),
         };
         let from = (*spent).max(now);
         if from > now.after(BURST_NANOS.saturating_mul(part)) {
@@ -85,6 +89,14 @@ impl<'a> Budgets<'a> {
             return Ok(());
         }
         self.peers.get_mut(from).budget.take(work, self.part, self.now)
+    }
+
+    /// Charges the bytes that were read for a replica's fetches of blocks. Only the store knows
+    /// them, so they are charged afterwards, also beyond the budget.
+    pub(super) fn charge_served(&mut self, to: ReplicaId, bytes: u64) {
+        let spent = &mut self.peers.get_mut(to).budget.blocks;
+        let nanos = bytes.saturating_mul(SENT_KIB_NANOS * self.part) / 1024;
+        *spent = (*spent).max(self.now).after(nanos);
     }
 }
 

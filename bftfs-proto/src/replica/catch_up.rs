@@ -62,7 +62,7 @@ impl<S: Service> Replica<S> {
         let peer = self.peers.get_mut(from);
         peer.note(status);
         peer.recovery_bounds = status.recovery_bounds;
-        peer.out_of_view = status.view != view || !status.active;
+        peer.out_of_view = status.view != view || !status.active || status.suspects;
         if self.suspicions.note(from, status.view == view && status.suspects) {
             self.consider_leaving();
         }
@@ -130,8 +130,8 @@ impl<S: Service> Replica<S> {
     }
 
     /// Sends a decision at once to replicas that are out of view. A faulty replica can make a
-    /// correct one leave the view alone. Its clients may still need its answers to complete a
-    /// quorum, if the faulty replica does not answer.
+    /// correct one leave the view alone, or mislead it. Its clients may still need its answers to
+    /// complete a quorum, if the faulty replica does not answer.
     pub(super) fn notify_out_of_view(&mut self, seq: Seq) {
         let decided = self.log.get(seq).and_then(|slot| slot.decided);
         let sends = self.views.active && !self.faults.hides_decided();
@@ -195,12 +195,14 @@ impl<S: Service> Replica<S> {
     /// Sends the content that a peer fetches.
     pub(super) fn on_fetch(&mut self, from: ReplicaId, wanted: &[Fetch]) -> Result<(), Reject> {
         for what in wanted {
-            let bytes = match what {
-                Fetch::Request(digest) => self.find_request(digest).map_or(0, Request::bytes),
-                // A separate thread reads and sends blocks, as fast as the receiver takes them.
-                Fetch::Batch(_) | Fetch::Stable(_) | Fetch::Block(_) => 0,
+            let work = match what {
+                Fetch::Request(digest) => {
+                    Work::Answer(self.find_request(digest).map_or(0, Request::bytes))
+                }
+                Fetch::Batch(_) | Fetch::Stable(_) => Work::Answer(0),
+                Fetch::Block(_) => Work::Block,
             };
-            self.charge(from, Work::Answer(bytes))?;
+            self.charge(from, work)?;
             match what {
                 Fetch::Request(digest) => {
                     if let Some(request) = self.find_request(digest).cloned() {

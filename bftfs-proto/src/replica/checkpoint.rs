@@ -260,7 +260,6 @@ impl<S: Service> Replica<S> {
         self.cut_log(seq);
         self.truncate_journal();
         self.membership().follow_stable(seq);
-        self.views.halve_timeout();
         // The window has moved: it may contain more of what the view chose, and room to propose.
         self.adopt_choice();
         self.pipeline.propose_next = true;
@@ -291,7 +290,7 @@ impl<S: Service> Replica<S> {
         self.tail = Tail::up_to(seq, &self.log, &self.pool);
         self.log.truncate(seq);
         self.pool.release(seq);
-        self.pool.enforce_quotas(seq, self.log.iter().flat_map(|(_, slot)| slot.awaited()));
+        self.enforce_quotas();
         self.fetching().forget_up_to(seq);
         self.pipeline.next_seq.skip(seq);
     }

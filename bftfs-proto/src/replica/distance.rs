@@ -33,6 +33,10 @@ impl Distance {
         (timeout / VIEW_TIMEOUT_NANOS * least).clamp(timeout, VIEW_TIMEOUT_NANOS_MAX)
     }
 
+    pub(super) const fn round_trip(self) -> u64 {
+        self.0
+    }
+
     /// The shortest pause before a repetition.
     pub(super) const fn pause(self) -> u64 {
         self.0 * REPEAT_ROUND_TRIPS

@@ -226,6 +226,12 @@ faults! {
     EndLease = "end-lease", ends_leases_silently;
     /// View changes omit accepted batches.
     DropAccepted = "drop-accepted", omits_accepted;
+    /// The time of a proposal is checked only on arrival, however long it waits for its requests.
+    SaveTime = "save-time", saves_time;
+    /// The view timeout doubles with every view that is left.
+    AlwaysDouble = "always-double", always_doubles;
+    /// A primary stays for as long as it is just in time for the view timeout.
+    IgnoreLateness = "ignore-lateness", ignores_lateness;
 }
 
 impl fmt::Display for Fault {

@@ -28,6 +28,13 @@ const UNANSWERED_KEPT: u32 = 16;
 /// asked again.
 const UNANSWERED_HALVING_NANOS: u64 = 1_000_000_000;
 
+/// After a large request, more of them are expected for so many nanoseconds for each of its bytes.
+const BULK_BYTE_NANOS: u64 = 240;
+/// They are expected for at most so long after the last one, in nanoseconds.
+const BULK_NANOS_MAX: u64 = 300_000_000;
+/// Decided batches whose contents are fetched at once.
+const FETCHED_BATCHES: u64 = 16 * PIPELINE_BATCHES;
+
 /// Content that is being fetched.
 #[derive(Debug, Default)]
 struct Pending {
@@ -51,6 +58,9 @@ pub(super) struct Fetches {
     /// When `unanswered` was last halved.
     halved: Mono,
     delays: BlockDelays,
+    /// Until when more large requests are expected from clients. A missing request may be queued
+    /// behind them, and a second copy would only slow this replica down further.
+    bulk_until: Mono,
 }
 
 impl Fetches {
@@ -79,10 +89,38 @@ impl Fetches {
     /// client's own message may arrive.
     pub(super) fn add(&mut self, what: Fetch, now: Mono) {
         let due = match what {
-            Fetch::Request(_) => now.after(FETCH_PAUSE_NANOS),
+            Fetch::Request(_) => now.after(FETCH_PAUSE_NANOS).max(self.bulk_until),
             Fetch::Batch(_) | Fetch::Stable(_) | Fetch::Block(_) => now,
         };
         self.pending.entry(what).or_insert_with(|| Pending { due, ..Pending::default() });
+    }
+
+    /// A large request arrives from its client. If a batch has waited for it, the requests of later
+    /// batches probably follow. Those of earlier ones are fetched as planned.
+    pub(super) fn on_bulk(&mut self, digest: &Digest, bytes: usize, now: Mono) {
+        let until = self.bulk_until.max(now).after(BULK_BYTE_NANOS * bytes as u64);
+        self.bulk_until = until.min(now.after(BULK_NANOS_MAX));
+        if let Some(seq) = self.blocked.get(digest).and_then(|seqs| seqs.first()) {
+            self.await_bulk_from(*seq);
+        }
+    }
+
+    /// This replica did not run between these times, so no large request could arrive.
+    pub(super) fn on_delay(&mut self, before: Mono, now: Mono) {
+        if before < self.bulk_until {
+            self.bulk_until = now.after(self.bulk_until.0 - before.0);
+            let requests =
+                self.pending.iter_mut().filter(|(of, _)| matches!(of, Fetch::Request(_)));
+            requests.for_each(|(_, it)| it.due = it.due.after(now.0.saturating_sub(before.0)));
+        }
+    }
+
+    fn await_bulk_from(&mut self, seq: Seq) {
+        for (digest, _) in self.blocked.iter().filter(|(_, seqs)| seqs.first() >= Some(&seq)) {
+            if let Some(pending) = self.pending.get_mut(&Fetch::Request(*digest)) {
+                pending.due = pending.due.max(self.bulk_until);
+            }
+        }
     }
 
     /// A request arrived. Returns the sequence numbers that waited for it.
@@ -186,6 +224,9 @@ impl Fetches {
             pause = pause.max(self.delays.pause(sources.n as usize));
         }
         pending.due = now.after(pause);
+        if matches!(what, Fetch::Request(_)) {
+            pending.due = pending.due.max(self.bulk_until);
+        }
         self.pending.insert(*what, pending);
         asked
     }
@@ -284,7 +325,7 @@ impl Fetching<'_> {
     /// While execution waits for the contents of `first`, fetches those of the decided batches
     /// after it. The others order several batches at a time, so one at a time would not keep up.
     pub(super) fn fetch_after(&mut self, first: Seq) {
-        for seq in (first.0 + 1..first.0 + PIPELINE_BATCHES).map(Seq) {
+        for seq in (first.0 + 1..first.0 + FETCHED_BATCHES).map(Seq) {
             let Some(slot) = self.log.get(seq) else { continue };
             let Some(digest) = slot.decided else { continue };
             match slot.batch(&digest).map(|batch| self.pool.missing_of(batch)) {

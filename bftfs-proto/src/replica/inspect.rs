@@ -7,7 +7,7 @@ use alloc::string::{String, ToString as _};
 use alloc::vec::Vec;
 
 use bftfs_state::{Digest, Tree};
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 
 use crate::members::Members;
 use crate::message::{Checkpoint, Fetch, StateRoot, Succession};
@@ -66,6 +66,22 @@ pub struct ReplicaStatus {
     pub rejects_by: BTreeMap<String, BTreeMap<String, u64>>,
     /// What the other replicas last said of themselves.
     pub peers: Vec<PeerStatus>,
+    /// Its view timeout, in milliseconds.
+    pub view_timeout_ms: u64,
+    /// The primaries under which calls were slow since its start.
+    pub slow_primaries: Vec<SlowPrimary>,
+}
+
+/// A primary whose views ended after long waits, although batches were decided in them.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct SlowPrimary {
+    /// Its id.
+    pub id: u32,
+    /// The number of such views.
+    pub views: u64,
+    /// The time since the last one ended.
+    pub seconds_ago: u64,
 }
 
 /// The amounts of data that other members can cause a replica to hold.
@@ -118,6 +134,11 @@ impl<S: Service> Replica<S> {
             rejects_by.entry(from).or_default().insert(why, *n);
         }
         let suspicions = self.suspicions.counts().iter().map(|(why, n)| (format!("{why:?}"), *n));
+        let slow = self.views.slow.iter().map(|(id, &(views, at))| SlowPrimary {
+            id: id.0,
+            views,
+            seconds_ago: self.now.mono.0.saturating_sub(at.0) / 1_000_000_000,
+        });
         ReplicaStatus {
             id: self.me.0,
             view: self.view.0,
@@ -143,6 +164,8 @@ impl<S: Service> Replica<S> {
             rejects,
             rejects_by,
             peers: self.peers.status(),
+            view_timeout_ms: self.standing().timeout / 1_000_000,
+            slow_primaries: slow.collect(),
         }
     }
 

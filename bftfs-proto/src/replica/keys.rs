@@ -79,7 +79,7 @@ impl<S: Service> Replica<S> {
     ) -> Option<Seq> {
         let former = self.signatures.former.get(&request.client)?;
         let seq = *self.fetches.blocked().get(digest)?.first()?;
-        let proposed = self.log.get(seq)?.proposed.map(|(at, _)| at);
+        let proposed = self.log.get(seq)?.proposed;
         let barrier = self.state.barrier_of(request.client, None).map(|barrier| barrier.seq);
         let signed = request.signed_above(&self.cluster.id, *digest);
         former.iter().find_map(|(key, ended)| {

@@ -69,9 +69,8 @@ pub(super) struct Slot {
     pub(super) accepted: Option<Accepted>,
     /// The one accepted before that, if this replica prepared it: others may need the batch.
     pub(super) earlier: Option<Accepted>,
-    /// When the primary proposed the batch, and how long its oldest request had waited at that
-    /// time, unless the batch passes over a late one.
-    pub(super) proposed: Option<(Mono, Option<u64>)>,
+    /// When the pre-prepare of the present view arrived.
+    pub(super) proposed: Option<Mono>,
     pub(super) prepares: Votes,
     pub(super) commits: Votes,
     /// The latest view in which this replica prepared a batch, and the batch: its entry in P.

@@ -20,7 +20,7 @@ impl<S: Service> Replica<S> {
     /// - `seq` is above the checkpoint from which the view began, between the watermarks, and not
     ///   decided yet;
     /// - no other digest was accepted for this view and sequence number;
-    /// - the proposed time is close to this replica's clock;
+    /// - the proposed time is close to this replica's clock, on arrival and on acceptance;
     /// - every request has arrived, with the authentication that [`Self::on_request`] describes.
     pub(super) fn on_pre_prepare(
         &mut self,
@@ -53,15 +53,13 @@ impl<S: Service> Replica<S> {
             }
             return Err(reject);
         }
-        self.suspicion().note_full_before(seq);
-        let proposed = (self.now.mono, self.suspicion().on_proposal(&batch.requests));
         let counts_as_vote = self.faults.counts_proposals();
         let fast = fast && self.fast_path.may_follow();
         if let Some(slot) = self.log.get_mut(seq) {
             if counts_as_vote {
                 let _ = slot.prepares.add(from, &Vote { view, seq, digest });
             }
-            slot.proposed = Some(proposed);
+            slot.proposed = Some(self.now.mono);
             slot.proposal = Some(Accepted { view, digest, batch, fast });
         }
         self.try_accept(seq);
@@ -120,6 +118,11 @@ impl<S: Service> Replica<S> {
             let primary = self.cluster.primary(self.view);
             self.offences.count_reject(Some(Principal::Replica(primary)), Reject::Size);
             self.reject_primary();
+            return;
+        }
+        // A primary can name requests before they exist, so the proposal may have waited for any
+        // length of time. A chosen batch had a valid time when a correct replica accepted it.
+        if !chosen && self.check_time(proposal.batch.time).is_err() && !self.faults.saves_time() {
             return;
         }
         if !chosen && !self.is_under_present_keys(seq, &proposal.batch.requests.clone()) {
@@ -198,8 +201,7 @@ impl<S: Service> Replica<S> {
         let vote = Vote { view, seq, digest };
         let requests = self.pool.copies(&batch.requests);
         assert!(requests.len() == batch.requests.len(), "a batch is accepted with its requests");
-        let now = self.now.mono;
-        batch.requests.iter().for_each(|digest| self.pool.order(digest, seq, now));
+        batch.requests.iter().for_each(|digest| self.pool.order(digest, seq));
         let has_won = self.decided(seq) == Some(digest) || self.faults.buries_requests();
         if seq <= self.settled() && has_won {
             batch.requests.iter().for_each(|digest| self.pool.executed(digest));

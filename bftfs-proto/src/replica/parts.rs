@@ -13,7 +13,7 @@ use crate::auth::Reject;
 use crate::engine::Output;
 use crate::message::{Basis, Checkpoint, Fetch, Request, Tag};
 use crate::service::Service;
-use crate::types::{ClientId, Principal, ReplicaId, Seq};
+use crate::types::{ClientId, Mono, Principal, ReplicaId, Seq};
 
 use super::budget::Budgets;
 use super::fetch::Fetching;
@@ -30,12 +30,12 @@ impl<S: Service> Replica<S> {
         Suspicion {
             at: self.standing(),
             me: self.me,
-            view: self.view,
             cluster: &self.cluster,
             log: &self.log,
             state: &self.state,
             undecided: &self.undecided,
             suspicions: &mut self.suspicions,
+            timeout: &mut self.views.timeout,
             pool: &mut self.pool,
             signatures: &mut self.signatures,
             offences: &mut self.offences,
@@ -45,7 +45,6 @@ impl<S: Service> Replica<S> {
 
     pub(super) fn standing(&self) -> Standing {
         let primary = self.cluster.primary(self.view);
-        let next = self.log.get(self.settled().next());
         Standing {
             now: self.now.mono,
             primary,
@@ -53,18 +52,34 @@ impl<S: Service> Replica<S> {
             is_gone: self.peers.is_silent(primary),
             is_alone: self.cluster.n() == 1,
             may_vote: self.may_vote(),
-            is_catching_up: self.lag.is_behind()
-                || self.awaits_block()
-                || next.is_some_and(|slot| slot.decided.is_some()),
-            stalled_since: (self.awaits_block() && !self.lag.is_behind())
-                .then_some(self.repair.stalled_since),
+            is_catching_up: self.is_catching_up(),
             stalled_at: self.repair.stalled_at,
             active: self.views.active,
             since: self.views.since,
             waiting: self.views.waiting,
-            timeout: self.peers.distance.stretch(self.views.timeout),
+            timeout: self.peers.distance.stretch(self.views.timeout.nanos()),
             distance: self.peers.distance,
             faults: self.faults,
+        }
+    }
+
+    /// Whether execution waits for a state, for blocks, or for the contents of a decided batch.
+    fn is_catching_up(&self) -> bool {
+        let next = self.log.get(self.settled().next());
+        self.lag.is_behind()
+            || self.awaits_block()
+            || next.is_some_and(|slot| slot.decided.is_some())
+    }
+
+    /// Counts the time since the last input.
+    pub(super) fn pass_time(&mut self, now: Mono) {
+        let (before, due) = (self.now.mono, self.poll_timeout());
+        let delay = self.suspicions.scheduling.on_run(before, due, now, self.views.timeout.nanos());
+        let passed = now.0.saturating_sub(before.0);
+        self.pool.stop_waits(if self.is_catching_up() { passed } else { delay });
+        self.repair.pass_time(before, now);
+        if delay > 0 {
+            self.fetches.on_delay(before, now);
         }
     }
 
@@ -93,6 +108,7 @@ impl<S: Service> Replica<S> {
         if self.cluster.n() == 1 || !self.may_vote() {
             return;
         }
+        self.views.timeout.age(self.now.mono);
         if self.suspicion().observe() {
             self.report_suspicion();
         }

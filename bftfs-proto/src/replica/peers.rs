@@ -45,7 +45,7 @@ pub(super) struct Peer {
     /// When its last STATUS was answered.
     pub(super) status_answered: Option<Mono>,
     /// Its last STATUS was of another view, or of one that has not begun for it. It ignores the
-    /// votes of this replica's view.
+    /// votes of this replica's view. Or it suspects the primary, which may keep it from deciding.
     pub(super) out_of_view: bool,
     /// It recovers without its state, and votes again when the others have passed these.
     pub(super) recovery_bounds: Option<(Seq, View)>,

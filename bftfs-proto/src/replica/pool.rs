@@ -1,15 +1,23 @@
 //! The requests that a replica holds: from their arrival until the checkpoint after their execution
 //! is stable.
 
+mod waits;
+
 use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
 use alloc::vec::Vec;
 
 use bftfs_state::Digest;
 
 use crate::auth::Reject;
-use crate::config::{BATCH_REQUESTS_MAX, CLIENT_PENDING_BYTES_MAX, CLIENT_PENDING_REQUESTS_MAX};
+use crate::config::{
+    BATCH_REQUESTS_MAX, CLIENT_PENDING_BYTES_MAX, CLIENT_PENDING_REQUESTS_MAX,
+    REPLICA_PENDING_BYTES_MAX, REPLICA_PENDING_REQUESTS_MAX,
+};
 use crate::message::{Batch, Request};
 use crate::types::{ClientId, Mono, Seq};
+
+pub(super) use waits::Wait;
+use waits::Waits;
 
 /// The progress of a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -41,11 +49,14 @@ pub(super) struct HeldRequest {
     pub(super) signed: Signed,
     /// When it arrived.
     since: Mono,
-    /// When it was forwarded to the primary of the present view, which has it since then at the
-    /// latest.
+    /// When its wait began, on the clock of [`Wait::until`].
+    began: Mono,
+    /// Its size while it counts as a large request that is not decided, else 0.
+    own_bulk_bytes: usize,
+    /// See [`Wait::bulk_bytes`].
+    bulk_bytes: usize,
+    /// Set once the primary of the present view has it: since when the view timeout runs for it.
     forwarded: Option<Mono>,
-    /// Since when the primary is expected to order it.
-    due_since: Mono,
     stage: Stage,
     /// The last sequence number under which it was ordered. It is held until that is stable.
     held: Option<Seq>,
@@ -59,7 +70,9 @@ impl HeldRequest {
             signed,
             since: now,
             forwarded: None,
-            due_since: now,
+            began: now,
+            own_bulk_bytes: 0,
+            bulk_bytes: 0,
             stage: Stage::Waiting,
             held: None,
         }
@@ -80,30 +93,11 @@ impl HeldRequest {
         self.stage == Stage::Executed
     }
 
-    /// How long the primary has had this request and could have proposed it, which it could since
-    /// `free`. Zero if the request was not forwarded: the primary may not have it.
-    pub(super) fn waited(&self, free: Mono, now: Mono) -> u64 {
-        self.forwarded.map_or(0, |since| now.0.saturating_sub(since.max(free).0))
-    }
-
-    /// The same, on the assumption that the client sent the request to the primary, too.
-    pub(super) fn waited_here(&self, free: Mono, now: Mono) -> u64 {
-        now.0.saturating_sub(self.since.max(free).0)
-    }
-
     /// Whether it was forwarded to the primary.
     pub(super) fn is_forwarded(&self) -> bool {
         self.forwarded.is_some()
     }
 }
-
-/// The initial number of requests of a client that are forwarded to the primary on arrival, after
-/// the primary has overlooked one. Doubles each time that happens again, up to [`FORWARDED_MAX`].
-const FORWARDED_MIN: u32 = 64;
-/// See [`FORWARDED_MIN`].
-const FORWARDED_MAX: u32 = 2048;
-/// The maximum size of such a request.
-const FORWARDED_BYTES_MAX: usize = 16 << 10;
 
 /// The requests of one client that are not ordered yet, oldest first.
 #[derive(Debug, Default)]
@@ -119,22 +113,8 @@ struct Queue {
     /// The number at which `forward_next` last started, less one for each request that the primary
     /// proposed in time without being sent it.
     forward_quota: u32,
-    /// The latest arrival of a request that was ordered, and when one was ordered last. With the
-    /// arrival of the last one instead, a primary could hold a request back for as long as it
-    /// released another old one from time to time.
-    last_ordered: (Mono, Mono),
-}
-
-/// How much later than another request one may arrive here and still be ordered before it:
-/// requests reach replicas in different orders.
-const REORDERING_NANOS: u64 = 100_000_000;
-
-/// A request that was forwarded to the primary and not executed yet.
-#[derive(Clone, Copy, Debug)]
-pub(super) struct Forwarded {
-    pub(super) digest: Digest,
-    /// Since when the primary is expected to order it.
-    pub(super) since: Mono,
+    /// When a request of this client was last decided that had waited here.
+    decided_at: Mono,
 }
 
 /// All requests, and for each client the queue of those to be proposed.
@@ -150,6 +130,7 @@ pub(super) struct Pool {
     queues: BTreeMap<ClientId, Queue>,
     /// The client that was served last. The next batch begins with the client after it.
     turn: ClientId,
+    waits: Waits,
 }
 
 impl Pool {
@@ -194,110 +175,6 @@ impl Pool {
         self.pending.is_empty()
     }
 
-    /// The request that the primary has been expected to order for the longest time.
-    pub(super) fn oldest_forwarded(&self) -> Option<Forwarded> {
-        let (since, digest) = *self.forwarded.first()?;
-        Some(Forwarded { digest, since })
-    }
-
-    /// The same of those that are not proposed yet.
-    pub(super) fn next_due(&self) -> Option<&HeldRequest> {
-        let mut bodies = self.forwarded.iter().filter_map(|(_, digest)| self.get(digest));
-        bodies.find(|body| body.is_waiting())
-    }
-
-    /// Notes that the primary has this request from now on.
-    pub(super) fn mark_forwarded(&mut self, digest: &Digest, now: Mono) {
-        let Some(body) = self.bodies.get_mut(digest) else { return };
-        if body.forwarded.is_none() && body.stage != Stage::Executed {
-            (body.forwarded, body.due_since) = (Some(now), now);
-            self.forwarded.insert((now, *digest));
-        }
-    }
-
-    /// Whether the primary has ordered an earlier request of the same client since it was expected
-    /// to order this one. The wait then starts again: a client with many requests in flight waits
-    /// longer for the last of them, which is not the primary's fault. There is no such grace for a
-    /// primary that passes over a request.
-    pub(super) fn awaits_turn(&mut self, digest: &Digest) -> bool {
-        let Some(body) = self.bodies.get_mut(digest) else { return false };
-        let Some(forwarded) = body.forwarded else { return false };
-        let Some(queue) = self.queues.get(&body.request.client) else { return false };
-        let (arrived, ordered) = queue.last_ordered;
-        let passed_over = arrived > forwarded.after(REORDERING_NANOS);
-        if ordered <= body.due_since || passed_over || body.stage == Stage::Ordered {
-            return false;
-        }
-        self.forwarded.remove(&(body.due_since, *digest));
-        body.due_since = ordered;
-        self.forwarded.insert((ordered, *digest));
-        true
-    }
-
-    /// Forwards the client's next requests to the primary on arrival. The primary has not proposed
-    /// a request of this client until it was forwarded, although it could have. If the primary
-    /// ignores a client, or a client does not send to its primary, that now costs a message and no
-    /// time.
-    pub(super) fn forward_more_of(&mut self, client: ClientId) {
-        if let Some(queue) = self.queues.get_mut(&client) {
-            queue.forward_quota = (2 * queue.forward_quota).clamp(FORWARDED_MIN, FORWARDED_MAX);
-            queue.forward_next = queue.forward_quota;
-        }
-    }
-
-    /// The primary proposed a request of this client in time without being sent it.
-    pub(super) fn forward_fewer_of(&mut self, client: ClientId) {
-        if let Some(queue) = self.queues.get_mut(&client) {
-            queue.forward_quota = queue.forward_quota.saturating_sub(1);
-        }
-    }
-
-    /// Whether this request, which just arrived, must be forwarded to the primary at once.
-    pub(super) fn take_forward_credit(&mut self, digest: &Digest) -> bool {
-        let Some(body) = self.bodies.get(digest).filter(|body| body.is_waiting()) else {
-            return false;
-        };
-        let small = body.request.bytes() <= FORWARDED_BYTES_MAX;
-        let Some(queue) = self.queues.get_mut(&body.request.client).filter(|_| small) else {
-            return false;
-        };
-        let forward_next = queue.forward_next > 0;
-        queue.forward_next = queue.forward_next.saturating_sub(1);
-        forward_next
-    }
-
-    /// The last batch that served this client.
-    pub(super) fn served(&self, client: ClientId) -> Option<Seq> {
-        self.queues.get(&client).map(|queue| queue.served)
-    }
-
-    /// Restarts the time for a request that cannot be executed, or not yet, as if it had arrived
-    /// now.
-    pub(super) fn postpone(&mut self, digest: &Digest, now: Mono) {
-        let Some(body) = self.bodies.get_mut(digest) else { return };
-        body.forwarded.take().map(|_| self.forwarded.remove(&(body.due_since, *digest)));
-        if self.pending.remove(&(body.since, *digest)) {
-            self.pending.insert((now, *digest));
-        }
-        body.since = now;
-    }
-
-    /// The requests that arrived by `until` and that the primary may not have: the oldest of each
-    /// client, and up to `most` in total if the clients are fewer.
-    pub(super) fn not_forwarded(&self, until: Mono, most: usize) -> Vec<Digest> {
-        let clients = self.queues.values().filter(|queue| queue.count > 0).count();
-        let share = (most / clients.max(1)).max(1);
-        let mut taken: BTreeMap<ClientId, usize> = BTreeMap::new();
-        let late = self.pending.iter().take_while(|(since, _)| *since <= until);
-        let not_forwarded = late.filter_map(|(_, digest)| {
-            let body = self.bodies.get(digest).filter(|body| body.forwarded.is_none())?;
-            let taken = taken.entry(body.request.client).or_default();
-            *taken += 1;
-            (*taken <= share).then_some(*digest)
-        });
-        not_forwarded.take(most.max(clients)).collect()
-    }
-
     /// Notes that the signature is valid.
     pub(super) fn mark_verified(&mut self, digest: &Digest) {
         if let Some(body) = self.bodies.get_mut(digest) {
@@ -305,23 +182,11 @@ impl Pool {
         }
     }
 
-    /// A request that waits although the primary has had it since `until`, of a client that had no
-    /// request in any batch after `served`.
-    pub(super) fn neglected(&self, served: Seq, until: Mono) -> Option<Digest> {
-        let late = self.forwarded.iter().take_while(|(since, _)| *since <= until);
-        let passed_over = |digest: &Digest| {
-            let body = self.bodies.get(digest).filter(|body| body.is_waiting());
-            body.and_then(|body| self.served(body.request.client)).is_some_and(|at| at < served)
-        };
-        late.map(|(_, digest)| *digest).find(passed_over)
-    }
-
     /// Whether the client stays within its quota with this request.
     pub(super) fn has_room(&self, request: &Request) -> bool {
-        self.queues.get(&request.client).is_none_or(|queue| {
-            queue.count < CLIENT_PENDING_REQUESTS_MAX
-                && queue.bytes + request.bytes() <= CLIENT_PENDING_BYTES_MAX
-        })
+        let queue = self.queues.get(&request.client);
+        let (count, bytes) = queue.map_or((0, 0), |queue| (queue.count, queue.bytes));
+        is_within_quota(request.client, count + 1, bytes + request.bytes())
     }
 
     /// Adds a request. `executed` is the last sequence number executed. If the request is already
@@ -354,7 +219,9 @@ impl Pool {
         }
         queue.enter(digest, bytes);
         self.pending.insert((now, digest));
-        self.bodies.insert(digest, HeldRequest::new(request, signed, now));
+        let mut body = HeldRequest::new(request, signed, now);
+        self.waits.begin(&mut body);
+        self.bodies.insert(digest, body);
         Ok(())
     }
 
@@ -367,23 +234,14 @@ impl Pool {
     }
 
     /// Notes that the request was put into the batch `seq`. It is held until that is stable.
-    pub(super) fn order(&mut self, digest: &Digest, seq: Seq, now: Mono) {
+    pub(super) fn order(&mut self, digest: &Digest, seq: Seq) {
         let Some(body) = self.bodies.get_mut(digest) else { return };
-        let waited = body.stage == Stage::Waiting;
-        if waited {
+        if body.stage == Stage::Waiting {
             leave(&mut self.queues, &body.request);
             body.stage = Stage::Ordered;
-            // Its execution may take as long again.
-            if self.forwarded.remove(&(body.due_since, *digest)) {
-                body.due_since = now;
-                self.forwarded.insert((now, *digest));
-            }
         }
         if let Some(queue) = self.queues.get_mut(&body.request.client) {
             queue.served = queue.served.max(seq);
-            if waited {
-                queue.last_ordered = (queue.last_ordered.0.max(body.since), now);
-            }
         }
         body.held = body.held.max(Some(seq));
     }
@@ -396,7 +254,21 @@ impl Pool {
         }
         body.stage = Stage::Executed;
         self.pending.remove(&(body.since, *digest));
-        body.forwarded.take().map(|_| self.forwarded.remove(&(body.due_since, *digest)));
+        body.forwarded.take().map(|since| self.forwarded.remove(&(since, *digest)));
+        self.waits.end(body);
+    }
+
+    /// Notes that the request was executed in batch `seq`, which is decided.
+    pub(super) fn decided(&mut self, digest: &Digest, seq: Seq, now: Mono) {
+        // Proposing an old request again is no progress.
+        if let Some(body) = self.bodies.get(digest).filter(|body| !body.is_executed())
+            && let Some(queue) = self.queues.get_mut(&body.request.client)
+        {
+            queue.decided_at = now;
+            queue.forward_quota = queue.forward_quota.saturating_sub((!body.is_forwarded()).into());
+        }
+        self.order(digest, seq);
+        self.executed(digest);
     }
 
     /// Keeps a request for batch `seq`, although nobody waits for it.
@@ -420,7 +292,7 @@ impl Pool {
 
     /// Begins a new view: requests that an earlier view ordered and that were not executed wait
     /// again, in the order of their arrival. Nothing was forwarded to the new primary yet.
-    pub(super) fn requeue(&mut self) {
+    pub(super) fn requeue(&mut self, now: Mono) {
         self.forwarded.clear();
         let queues = &mut self.queues;
         for queue in queues.values_mut() {
@@ -429,7 +301,7 @@ impl Pool {
         }
         for (_, digest) in &self.pending {
             let Some(body) = self.bodies.get_mut(digest) else { continue };
-            body.forwarded = None;
+            (body.forwarded, body.began) = (None, self.waits.clock(now));
             let queue = queues.entry(body.request.client).or_default();
             if body.stage == Stage::Waiting {
                 queue.waiting.push_back(*digest);
@@ -466,15 +338,14 @@ impl Pool {
         stable: Seq,
         awaited: impl Iterator<Item = &'a Digest>,
     ) {
-        if !self.queues.values().any(Queue::is_above_quota) {
+        if !self.queues.keys().any(|client| self.is_above_quota(*client)) {
             return;
         }
         let awaited: BTreeSet<&Digest> = awaited.collect();
         for (_, digest) in self.pending.clone().iter().rev() {
             let is_surplus = self.bodies.get(digest).is_some_and(|body| {
-                let queue = self.queues.get(&body.request.client);
                 let is_free = body.is_waiting() && body.held <= Some(stable);
-                is_free && !awaited.contains(digest) && queue.is_some_and(Queue::is_above_quota)
+                is_free && !awaited.contains(digest) && self.is_above_quota(body.request.client)
             });
             if is_surplus {
                 self.executed(digest);
@@ -482,6 +353,10 @@ impl Pool {
             }
         }
         self.compact_queues();
+    }
+
+    fn is_above_quota(&self, client: ClientId) -> bool {
+        self.queues.get(&client).is_some_and(|it| !is_within_quota(client, it.count, it.bytes))
     }
 
     /// Takes the next batch: requests of `bytes_max` in total, or a single larger one. The clients
@@ -622,11 +497,15 @@ impl Pool {
     }
 }
 
-impl Queue {
-    fn is_above_quota(&self) -> bool {
-        self.count > CLIENT_PENDING_REQUESTS_MAX || self.bytes > CLIENT_PENDING_BYTES_MAX
+/// Whether so many requests of this total size may wait for one client.
+pub(super) fn is_within_quota(client: ClientId, count: usize, bytes: usize) -> bool {
+    match client.as_replica() {
+        Some(_) => count <= REPLICA_PENDING_REQUESTS_MAX && bytes <= REPLICA_PENDING_BYTES_MAX,
+        None => count <= CLIENT_PENDING_REQUESTS_MAX && bytes <= CLIENT_PENDING_BYTES_MAX,
     }
+}
 
+impl Queue {
     fn enter(&mut self, digest: Digest, bytes: usize) {
         self.waiting.push_back(digest);
         self.count += 1;

@@ -7,7 +7,7 @@ use bftfs_state::Digest;
 
 use crate::config::PIPELINE_BATCHES;
 use crate::engine::Record;
-use crate::message::{Batch, Message, PrePrepare, Tag};
+use crate::message::{Batch, Data, Message, PrePrepare, Tag};
 use crate::service::Service;
 use crate::types::{ClientId, Lsn, Seq};
 
@@ -112,6 +112,12 @@ impl<S: Service> Replica<S> {
         let after = self.name_view();
         let message = Message::PrePrepare(PrePrepare { view, seq, batch: batch.clone(), fast });
         self.broadcast_after(after, message);
+        // Backups lack the requests of replicas, and the pause before a fetch holds up all others.
+        let bodies = batch.requests.iter().filter_map(|digest| self.pool.get(digest));
+        let reports = bodies.filter(|body| body.request.client.as_replica().is_some());
+        for report in reports.map(|body| body.request.clone()).collect::<Vec<_>>() {
+            self.broadcast_after(after, Message::Data(Data::Request(report)));
+        }
         self.accept(seq, batch, fast);
     }
 

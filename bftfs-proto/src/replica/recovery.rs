@@ -61,6 +61,10 @@ impl<S: Service> Replica<S> {
         if !self.views.active || self.suspicions.suspects() || !self.may_vote() {
             return;
         }
+        // Or a faulty replica could be the primary again before what it has delayed is decided.
+        if self.pool.arrived_by(self.views.since).next().is_some() {
+            return;
+        }
         let (low, view, now) = (self.log.low(), self.view, self.now.mono);
         let near = View(view.0 + GRANTED_VIEWS);
         let due = self.peers.recovering().find(|(_, peer, (seq, wanted))| {

@@ -32,8 +32,6 @@ pub(super) struct Repair {
     pub(super) stalled: BTreeSet<Digest>,
     /// For how long it has waited since the start, in nanoseconds.
     pub(super) stalled_nanos: u64,
-    /// When its last wait began.
-    pub(super) stalled_since: Mono,
     /// When it last waited.
     pub(super) stalled_at: Mono,
     /// The number of blocks that were repaired.
@@ -99,7 +97,6 @@ impl Fetching<'_> {
     /// Suspends execution until these blocks are here. The next attempt finds the damaged ones
     /// again for which there is no room now.
     pub(super) fn stall_for(&mut self, missed: BTreeSet<Digest>) {
-        self.repair.stalled_since = self.now;
         for digest in missed {
             if self.source.is_coming(&digest) {
                 self.await_cold(digest, BATCH_PATIENCE_NANOS);

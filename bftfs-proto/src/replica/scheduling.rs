@@ -1,8 +1,8 @@
 //! Whether this replica was scheduled in time.
 //!
 //! On an overloaded machine it is not. Then it cannot judge its primary: the messages that it waits
-//! for may be in its own queues, and time has passed that it did not observe. So it does not
-//! suspect the primary for a while.
+//! for may be in its own queues, and time has passed that it did not observe. So its view timeout
+//! does not expire for a while.
 //!
 //! Only time in which the replica did not run at all counts. Members cannot delay it by keeping it
 //! busy with messages, and no request waits forever ([`EXCUSED_FACTOR`]).
@@ -24,12 +24,20 @@ pub(super) struct Scheduling {
 impl Scheduling {
     /// The replica runs at `now`. It last ran at `before` and had asked to run at `due`. If it was
     /// delayed, it must first handle the queued messages, so for one timeout it does not judge its
-    /// primary.
-    pub(super) fn on_run(&mut self, before: Mono, due: Option<Mono>, now: Mono, patience: u64) {
+    /// primary. Returns the delay in nanoseconds, or 0.
+    pub(super) fn on_run(
+        &mut self,
+        before: Mono,
+        due: Option<Mono>,
+        now: Mono,
+        patience: u64,
+    ) -> u64 {
         let due = due.map_or(now, |due| due.max(before));
-        if now >= due.after(LATE_NANOS) {
-            self.excused_until = now.after(patience);
+        if now < due.after(LATE_NANOS) {
+            return 0;
         }
+        self.excused_until = now.after(patience);
+        now.0 - due.0
     }
 
     /// Whether the replica was delayed recently.

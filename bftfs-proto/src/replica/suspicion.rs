@@ -1,5 +1,5 @@
-//! When a replica suspects its primary: the primary is too slow, or treats clients unfairly
-//! (TOCS'02 section 4.5; Aardvark, NSDI'09, for fairness and throughput).
+//! When a replica suspects its primary: a client gets nothing decided for a view timeout (TOCS'02
+//! section 4.5), or the requests of a session stay [late](super::lateness).
 //!
 //! A suspicion is only reported, in STATUS messages. The view changes when w replicas suspect the
 //! primary. So no single replica can cause a view change, or leave a view in which all others work.
@@ -9,6 +9,7 @@
 //! again waits again, at the primary as at the backups.
 
 use alloc::collections::{BTreeMap, BTreeSet};
+use alloc::vec::Vec;
 
 use bftfs_state::Digest;
 
@@ -16,31 +17,27 @@ use crate::auth::Reject;
 use crate::config::{Cluster, PIPELINE_BATCHES, VIEW_TIMEOUT_NANOS_MAX};
 use crate::message::{Answer, Request};
 use crate::service::Service;
-use crate::types::{Mono, ReplicaId, Seq, View};
+use crate::types::{Mono, ReplicaId, Seq};
 
 use super::distance::Distance;
 use super::evidence::twins;
 use super::faults::Faults;
 use super::forwarding::FORWARD_NANOS;
 use super::keys::Signatures;
-use super::log::{Log, Slot};
+use super::lateness::{Account, Lateness, Limits};
+use super::log::Log;
 use super::offences::Offences;
 use super::outputs::Outputs;
-use super::pool::{Pool, Signed};
-use super::primary_stats::PrimaryStats;
+use super::pool::{HeldRequest, Pool, Signed, is_within_quota};
 use super::scheduling::Scheduling;
 use super::state::{RequestState, State};
-use super::tentative::Undecided;
+use super::tentative::{Fresh, Undecided};
+use super::timeout::ViewTimeout;
 
-/// A client that has waited for longer, and had no request in [`NEGLECT_BATCHES`], is treated
-/// unfairly.
-const NEGLECT_NANOS: u64 = 300_000_000;
-/// The number of batches without a request of a waiting client after which that is unfair.
-const NEGLECT_BATCHES: u64 = 64;
 /// How long a proposal with an invalid time counts against its primary.
 const BAD_TIME_NANOS: u64 = 1_000_000_000;
-/// How long the speed of a new primary does not count.
-const GRACE_NANOS: u64 = 2_000_000_000;
+/// In so many view timeouts, a primary must begin its view. It may have to fetch batches first.
+const BEGINNING_TIMEOUTS: u64 = 2;
 /// In so many view timeouts, a primary must bring an epoch that ends one pipeline closer to its
 /// end. More than a request gets: the contents of these batches may still be on their way.
 const ENDING_TIMEOUTS: u64 = 4;
@@ -50,14 +47,12 @@ const ENDING_TIMEOUTS: u64 = 4;
 pub(super) enum Reason {
     /// It sent an invalid message, or an operator or a recovering replica needs another view.
     Rejected,
-    /// It lets requests wait for longer than the rest of the protocol takes.
+    /// The requests of a session stay late.
     Slow,
-    /// A request was not executed in time, or an epoch does not reach its end.
+    /// A waiting client had no request decided in time, or an epoch does not reach its end.
     Overdue,
     /// It did not begin its view in time.
     Absent,
-    /// It lets a client wait while it serves others.
-    Unfair,
     /// It proposes times that are far from this replica's clock.
     Clock,
 }
@@ -76,8 +71,6 @@ pub(super) struct Standing {
     pub(super) may_vote: bool,
     /// Whether this replica lags, so that it cannot judge its primary.
     pub(super) is_catching_up: bool,
-    /// Since when it waits for blocks, if that is the only reason.
-    pub(super) stalled_since: Option<Mono>,
     /// When its execution last waited for a block. That of the primary may have, too.
     pub(super) stalled_at: Mono,
     /// This and the next two are those of [`Views`](super::views::Views).
@@ -90,14 +83,32 @@ pub(super) struct Standing {
     pub(super) faults: Faults,
 }
 
+impl Standing {
+    pub(super) fn limits(&self) -> Limits {
+        Limits::new(self.timeout, self.distance)
+    }
+}
+
+/// The balance to which the wait of a request is added. Requests of replicas have none: a faulty
+/// one could make its own late under any primary.
+pub(super) fn account_of(body: &HeldRequest) -> Option<Account> {
+    let request = &body.request;
+    request.client.as_replica().is_none().then(|| (request.client, request.tag().session()))
+}
+
 /// Who suspects the primary of the present view, and what this replica has observed of it.
 #[derive(Debug, Default)]
 pub(super) struct Suspicions {
     suspects: bool,
     /// Other replicas that suspect it.
     others: BTreeSet<ReplicaId>,
-    /// How well it has served so far.
-    pub(super) stats: PrimaryStats,
+    /// It signed an invalid message, or the operator wants another primary.
+    rejected: bool,
+    /// When it last proposed a time that is too far from this replica's clock.
+    bad_time_at: Option<Mono>,
+    /// When a batch was last decided in its view.
+    decided_at: Option<Mono>,
+    pub(super) lateness: Lateness,
     /// While it owes the batches up to the end of an epoch: what was decided when it last made
     /// enough progress, and when that was.
     ending: Option<(Seq, Mono)>,
@@ -133,14 +144,15 @@ impl Suspicions {
 
     /// Marks the primary as one that must be replaced.
     pub(super) fn reject(&mut self) {
-        self.stats.rejected = true;
+        self.rejected = true;
     }
 
     /// Forgets everything about the primary, because its view is over.
     pub(super) fn reset(&mut self) {
         self.suspects = false;
         self.others.clear();
-        self.stats = PrimaryStats::default();
+        (self.rejected, self.bad_time_at, self.decided_at) = (false, None, None);
+        self.lateness = Lateness::default();
         self.ending = None;
     }
 
@@ -155,16 +167,17 @@ impl Suspicions {
         if self.suspects || at.is_alone || !at.may_vote {
             return None;
         }
-        if self.must_be_replaced(at) {
+        if self.rejected {
             return Some(at.since);
         }
-        // One long wait for blocks says nothing about the primary. But it can order new ones
-        // without a gap, so what was overdue before a wait stays so.
-        self.overdue_at(at, pool).filter(|due| !at.is_catching_up || Some(*due) <= at.stalled_since)
+        self.overdue_at(at, pool)
     }
 
-    /// When the primary has taken too long, for a replica that keeps up.
+    /// When the view timeout expires.
     fn overdue_at(&self, at: &Standing, pool: &Pool) -> Option<Mono> {
+        if at.is_catching_up {
+            return None;
+        }
         let due = |since: Mono, patience| {
             // Within a bound, since a faulty primary can order reads of cold blocks for ever.
             let since = at.stalled_at.clamp(since, since.after(VIEW_TIMEOUT_NANOS_MAX));
@@ -180,15 +193,10 @@ impl Suspicions {
             let ending = self.ending.map(|(_, since)| due(since, ENDING_TIMEOUTS * at.timeout));
             request.into_iter().chain(ending).min()
         } else {
-            at.waiting.map(|since| due(since, at.timeout))
+            at.waiting.map(|since| {
+                due(since, (BEGINNING_TIMEOUTS * at.timeout).min(VIEW_TIMEOUT_NANOS_MAX))
+            })
         }
-    }
-
-    /// Whether the primary must be replaced even if no request waits.
-    fn must_be_replaced(&self, at: &Standing) -> bool {
-        let past_grace = at.active && at.now >= at.since.after(GRACE_NANOS);
-        let judges = past_grace && !at.is_primary && !at.is_catching_up && !self.is_late(at);
-        self.stats.rejected || (judges && self.stats.is_slow())
     }
 
     /// Whether this replica was itself delayed, so that it cannot judge its primary.
@@ -197,17 +205,17 @@ impl Suspicions {
     }
 }
 
-/// The part that judges the primary. It blames the primary only for valid requests that it has
-/// forwarded, so it checks and drops requests. It never leaves a view.
+/// The part that judges the primary. It blames the primary only for valid requests, so it checks
+/// and drops requests. It never leaves a view.
 pub(super) struct Suspicion<'a, S> {
     pub(super) at: Standing,
     pub(super) me: ReplicaId,
-    pub(super) view: View,
     pub(super) cluster: &'a Cluster,
     pub(super) log: &'a Log,
     pub(super) state: &'a State<S>,
     pub(super) undecided: &'a Undecided,
     pub(super) suspicions: &'a mut Suspicions,
+    pub(super) timeout: &'a mut ViewTimeout,
     pub(super) pool: &'a mut Pool,
     pub(super) signatures: &'a mut Signatures,
     pub(super) offences: &'a mut Offences,
@@ -218,28 +226,38 @@ impl<S: Service> Suspicion<'_, S> {
     /// Suspects the primary if that is due. Returns whether it does so from now on.
     #[must_use]
     pub(super) fn review(&mut self) -> bool {
-        while self.is_due() {
-            let must_be_replaced = self.suspicions.must_be_replaced(&self.at);
-            if self.at.active
-                && !must_be_replaced
-                && let Some(oldest) = self.pool.oldest_forwarded()
-                && (!self.must_be_served(&oldest.digest) || self.pool.awaits_turn(&oldest.digest))
-            {
-                continue;
-            }
-            self.suspect(match () {
-                () if self.suspicions.stats.rejected => Reason::Rejected,
-                () if must_be_replaced => Reason::Slow,
-                () if self.at.active => Reason::Overdue,
-                () => Reason::Absent,
-            });
-            return true;
+        let due = self.suspicions.due(&self.at, self.pool);
+        if due.is_none_or(|due| due > self.at.now) {
+            return false;
         }
-        false
+        self.urgent_reason().map(|why| self.suspect(why)).is_some()
     }
 
-    fn is_due(&self) -> bool {
-        self.suspicions.due(&self.at, self.pool).is_some_and(|due| due <= self.at.now)
+    /// The reasons that do not wait for the end of a STATUS period.
+    fn urgent_reason(&mut self) -> Option<Reason> {
+        if self.suspicions.rejected {
+            return Some(Reason::Rejected);
+        }
+        let why = if self.at.active { Reason::Overdue } else { Reason::Absent };
+        self.is_overdue(self.at).then_some(why)
+    }
+
+    /// Whether the view timeout of `at` has expired. It begins anew for a request whenever another
+    /// one of its client is decided.
+    fn is_overdue(&mut self, at: Standing) -> bool {
+        while self.suspicions.overdue_at(&at, self.pool).is_some_and(|due| due <= at.now) {
+            let Some(oldest) = self.pool.oldest_forwarded().filter(|_| at.active) else {
+                return true;
+            };
+            let client = self.pool.get(&oldest.digest).map(|body| body.request.client);
+            let decided_at = client.map_or(Mono(0), |client| self.pool.decided_at(client));
+            if self.must_be_served(&oldest.digest)
+                && !self.pool.restart_timeout(&oldest.digest, decided_at.after(FORWARD_NANOS))
+            {
+                return true;
+            }
+        }
+        false
     }
 
     fn is_late(&self) -> bool {
@@ -252,30 +270,96 @@ impl<S: Service> Suspicion<'_, S> {
     }
 
     /// Withdraws a suspicion if the primary serves after all, and suspects a primary that is
-    /// unfair. Returns whether it suspects the primary from now on.
+    /// slow. Returns whether it suspects the primary from now on.
     #[must_use]
     pub(super) fn observe(&mut self) -> bool {
+        self.charge_waiting();
+        let why = self.urgent_reason().or_else(|| self.bad_service());
         if self.suspicions.suspects {
-            self.suspicions.suspects = false;
-            self.suspicions.suspects = self.is_due() || self.bad_service().is_some();
+            self.suspicions.suspects = why.is_some();
             return false;
         }
-        let Some(why) = self.bad_service() else { return false };
-        self.suspect(why);
-        true
+        why.map(|why| self.suspect(why)).is_some()
     }
 
     fn bad_service(&mut self) -> Option<Reason> {
-        let now = self.at.now;
-        if !self.at.active || self.at.is_catching_up || self.at.is_primary || self.is_late() {
-            return None;
-        }
-        let bad_time =
-            self.suspicions.stats.bad_time_at.is_some_and(|at| now < at.after(BAD_TIME_NANOS));
-        if bad_time {
+        let is_recent = |at: Mono| self.at.now < at.after(BAD_TIME_NANOS);
+        if self.suspicions.bad_time_at.is_some_and(is_recent)
+            && !self.at.is_catching_up
+            && !self.is_late()
+        {
             return Some(Reason::Clock);
         }
-        self.is_unfair().then_some(Reason::Unfair)
+        let is_slow = self.suspicions.lateness.highest() >= self.at.limits().balance;
+        let is_slow = (is_slow || self.is_starving()) && !self.at.faults.ignores_lateness();
+        is_slow.then_some(Reason::Slow)
+    }
+
+    /// Whether batches are decided without a request that has waited for the longest view timeout.
+    /// Nothing excuses that, because they age its session.
+    fn is_starving(&mut self) -> bool {
+        let until =
+            self.suspicions.decided_at.and_then(|at| at.0.checked_sub(VIEW_TIMEOUT_NANOS_MAX));
+        let Some(until) = until.map(Mono).filter(|until| *until >= self.at.since) else {
+            return false;
+        };
+        let old = self.pool.arrived_by(until).filter(|(_, body)| account_of(body).is_some());
+        let old: Vec<Digest> = old.map(|(digest, _)| digest).collect();
+        old.iter().any(|digest| self.must_be_served(digest))
+    }
+
+    /// Charges each session with the oldest of its requests that are late and still undecided.
+    fn charge_waiting(&mut self) {
+        if !self.at.active {
+            return;
+        }
+        let (now, limits) = (self.at.now, self.at.limits());
+        self.suspicions.lateness.retain(|session| self.state.client_of(session).is_some());
+        let late = self.pool.arrived_by(now).filter_map(|(digest, body)| {
+            let wait = self.pool.wait_of(body, now);
+            limits.lateness(wait).and(Some((digest, account_of(body)?, wait)))
+        });
+        let mut charged = BTreeSet::new();
+        for (digest, account, wait) in late.collect::<Vec<_>>() {
+            if !charged.contains(&account) && self.must_be_served(&digest) {
+                self.suspicions.lateness.charge(account, wait, limits);
+                charged.insert(account);
+            }
+        }
+    }
+
+    /// Measures the waits of the requests that took effect in a batch which is decided now.
+    pub(super) fn on_decided(&mut self, fresh: &[Fresh]) {
+        if !self.at.active || !self.at.may_vote || self.at.is_alone {
+            return;
+        }
+        let Standing { now, distance, .. } = self.at;
+        self.suspicions.decided_at = Some(now);
+        let bodies = fresh.iter().filter_map(|(.., digest)| self.pool.get(digest));
+        for body in bodies.filter(|body| !body.is_executed()) {
+            let Some(account) = account_of(body) else { continue };
+            let wait = self.pool.wait_of(body, now);
+            self.suspicions.lateness.settle(account, wait, body.request.bytes(), self.at.limits());
+            let shorter = Limits::new(distance.stretch(self.timeout.shorter()), distance);
+            self.timeout.on_request(shorter.lateness(wait).is_none(), now);
+        }
+    }
+
+    /// The view ends. If waits were long in it, that counts towards a longer timeout. Half of a
+    /// limit is long, because the others may have reached it first.
+    ///
+    /// Returns whether the primary was slow although it got batches decided.
+    #[must_use]
+    pub(super) fn end_view(&mut self) -> bool {
+        let half = Standing { timeout: self.at.timeout / 2, is_gone: false, ..self.at };
+        let was_slow =
+            self.suspicions.lateness.highest() >= half.limits().balance || self.is_overdue(half);
+        if self.at.faults.always_doubles() {
+            self.timeout.on_slow_view(self.at.primary, 1, self.at.now);
+        } else if was_slow {
+            self.timeout.on_slow_view(self.at.primary, self.cluster.weak(), self.at.now);
+        }
+        (was_slow || self.is_starving()) && self.suspicions.decided_at.is_some()
     }
 
     /// The primary proposed a time that this replica cannot accept. Either clock may be wrong; if w
@@ -283,25 +367,13 @@ impl<S: Service> Suspicion<'_, S> {
     /// replica suspects the primary from now on.
     #[must_use]
     pub(super) fn on_bad_time(&mut self) -> bool {
-        self.suspicions.stats.bad_time_at = Some(self.at.now);
+        self.suspicions.bad_time_at = Some(self.at.now);
         let judges = self.at.may_vote && !self.at.is_catching_up && !self.is_late();
         let suspects = judges && !self.suspicions.suspects;
         if suspects {
             self.suspect(Reason::Clock);
         }
         suspects
-    }
-
-    /// Whether a client waits while many batches are executed without it.
-    fn is_unfair(&mut self) -> bool {
-        let served = Seq(self.state.executed().0.saturating_sub(NEGLECT_BATCHES));
-        let until = Mono(self.at.now.0.saturating_sub(NEGLECT_NANOS));
-        while let Some(digest) = self.pool.neglected(served, until) {
-            if self.must_be_served(&digest) {
-                return true;
-            }
-        }
-        false
     }
 
     /// Whether the primary must order this request: it is signed by its client and the next of its
@@ -313,6 +385,11 @@ impl<S: Service> Suspicion<'_, S> {
         let Some(body) = self.pool.get(digest) else { return false };
         if self.undecided.contains(digest) {
             return true;
+        }
+        // It came with a proposal, and no primary takes it from a backup.
+        if body.is_waiting() && !is_within_quota(body.request.client, 1, body.request.bytes()) {
+            self.pool.discard(digest);
+            return false;
         }
         // An empty batch may end a session, and nothing else may wait for its decision.
         let awaits_decision = |request: &Request| {
@@ -356,70 +433,5 @@ impl<S: Service> Suspicion<'_, S> {
             }
         }
         false
-    }
-
-    /// The time since when the primary could propose the requests that are not proposed yet.
-    pub(super) fn free(&self) -> Mono {
-        if self.is_full_after(self.state.executed()) {
-            return self.at.now;
-        }
-        self.suspicions.stats.full_until.max(self.at.since).max(self.at.stalled_at)
-    }
-
-    /// The primary proposes `seq`, and could not before it had executed the first of a pipeline of
-    /// batches below it. A backup may never see these in flight together: the last one is still on
-    /// its way when it executes the first.
-    pub(super) fn note_full_before(&mut self, seq: Seq) {
-        let below = seq.0.checked_sub(PIPELINE_BATCHES + 1);
-        if below.is_some_and(|below| self.is_full_after(Seq(below))) {
-            let stats = &mut self.suspicions.stats;
-            stats.full_until = stats.full_until.max(*stats.place_free_at(seq));
-        }
-    }
-
-    /// Whether the primary had to wait after executing `executed`, because its pipeline was full or
-    /// the window ended. Empty batches do not fill the pipeline.
-    fn is_full_after(&self, executed: Seq) -> bool {
-        let (view, high) = (self.view, self.log.high());
-        let next = (1..=PIPELINE_BATCHES).map(|ahead| Seq(executed.0 + ahead));
-        let busy = |seq: Seq| self.log.get(seq).is_some_and(|slot| fills_pipeline(slot, view));
-        next.into_iter().all(|seq| seq > high || busy(seq))
-    }
-
-    /// Measures the primary when a batch of this view was executed. It is responsible for the time
-    /// before its pre-prepare. Returns whether half the view timeout would be plenty.
-    #[must_use]
-    pub(super) fn measure_primary(&mut self, seq: Seq) -> bool {
-        let view = self.view;
-        *self.suspicions.stats.place_free_at(seq) = self.at.now;
-        if self.is_full_after(Seq(seq.0 - 1)) {
-            self.suspicions.stats.full_until = self.at.now;
-        }
-        let here = |slot: &&Slot| slot.accepted.as_ref().is_some_and(|a| a.view == view);
-        let Some(slot) = self.log.get(seq).filter(here) else { return false };
-        let fast = slot.accepted.as_ref().is_some_and(|accepted| accepted.fast);
-        let Some((proposed, waited)) = slot.proposed.filter(|_| !self.is_late()) else {
-            return false;
-        };
-        let stats = &mut self.suspicions.stats;
-        // A batch that was proposed early may have waited for one that was proposed late.
-        stats.proposed = stats.proposed.max(proposed);
-        let rest = self.at.now.0.saturating_sub(stats.proposed.0);
-        stats.measure(waited, (!fast).then_some(rest));
-        stats.is_fast(self.at.timeout)
-    }
-}
-
-/// Whether the batch of this slot in `view` contains requests, and passes over no late one. A
-/// chosen batch that is missing is assumed to.
-fn fills_pipeline(slot: &Slot, view: View) -> bool {
-    if slot.proposed.is_some_and(|(_, waited)| waited.is_none()) {
-        return false;
-    }
-    let known = slot.accepted.iter().chain(&slot.proposal);
-    let mut known = known.filter(|known| known.view == view);
-    match known.next() {
-        Some(known) => !known.batch.requests.is_empty(),
-        None => slot.chosen.is_some_and(|(of, _)| of == view),
     }
 }

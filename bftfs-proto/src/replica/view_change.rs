@@ -13,7 +13,6 @@ use core::slice;
 use bftfs_state::Digest;
 
 use crate::auth::{Reject, Signature};
-use crate::config::VIEW_TIMEOUT_NANOS_MAX;
 use crate::engine::Record;
 use crate::evidence::Evidence;
 use crate::message::{Batch, Checkpoint, Fetch, Message, NewView, ViewChange, Vote};
@@ -31,10 +30,13 @@ impl<S: Service> Replica<S> {
     pub(super) fn leave_view(&mut self, target: View) {
         assert!(target > self.view, "views only go forward");
         self.send_votes();
+        if self.suspicion().end_view() {
+            let (views, at) = self.views.slow.entry(self.cluster.primary(self.view)).or_default();
+            (*views, *at) = (*views + 1, self.now.mono);
+        }
         self.view = target;
         self.views.left += 1;
         self.views.active = false;
-        self.views.timeout = self.views.timeout.saturating_mul(2).min(VIEW_TIMEOUT_NANOS_MAX);
         self.views.reset(self.now.mono);
         self.suspicions.reset();
         // Before the view change: messages are sent after all records that precede them.
@@ -275,10 +277,12 @@ impl<S: Service> Replica<S> {
         // The view is not active yet, so nothing is proposed before the choice is adopted.
         self.on_stable(certificate);
         if !self.faults.loses_requests() {
-            self.pool.requeue();
+            self.pool.requeue(self.now.mono);
         }
         self.views.active = true;
         self.adopt_choice();
+        // A faulty primary must not leave a flood of its own requests to the next one.
+        self.enforce_quotas();
         // Sent after the chosen batches are durable here, too.
         if self.is_primary() {
             self.broadcast(Message::NewView(new_view));

@@ -3,9 +3,11 @@
 use alloc::collections::BTreeMap;
 
 use crate::auth::Reject;
-use crate::config::{STATUS_BUSY_NANOS, VIEW_TIMEOUT_NANOS};
+use crate::config::STATUS_BUSY_NANOS;
 use crate::message::{NewView, ViewChange};
 use crate::types::{Lsn, Mono, ReplicaId, Seq};
+
+use super::timeout::ViewTimeout;
 
 /// The state of the present view, and view changes for later ones.
 #[derive(Debug)]
@@ -25,10 +27,11 @@ pub(super) struct Views {
     processed: BTreeMap<(ReplicaId, Proof), Mono>,
     /// Since when a quorum has been waiting for this view to begin.
     pub(super) waiting: Option<Mono>,
-    /// The view timeout for a local network, in nanoseconds.
-    pub(super) timeout: u64,
+    pub(super) timeout: ViewTimeout,
     /// Views that this replica has left since its start.
     pub(super) left: u64,
+    /// For each primary, how many of them were slow, and when the last of those ended.
+    pub(super) slow: BTreeMap<ReplicaId, (u64, Mono)>,
 }
 
 /// Messages that are large or whose signatures take long to verify.
@@ -50,7 +53,8 @@ impl Views {
             changes: BTreeMap::new(),
             processed: BTreeMap::new(),
             waiting: None,
-            timeout: VIEW_TIMEOUT_NANOS,
+            timeout: ViewTimeout::starting_at(now),
+            slow: BTreeMap::new(),
             left: 0,
         }
     }
@@ -93,12 +97,6 @@ impl Views {
     /// Forgets the view changes that were signed in an earlier epoch.
     pub(super) fn forget_changes(&mut self) {
         self.changes.clear();
-    }
-
-    /// Halves the view timeout after progress, so that the next primary does not get more time than
-    /// this one needed.
-    pub(super) fn halve_timeout(&mut self) {
-        self.timeout = (self.timeout / 2).max(VIEW_TIMEOUT_NANOS);
     }
 
     pub(super) fn reset(&mut self, now: Mono) {

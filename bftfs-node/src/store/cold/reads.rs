@@ -65,6 +65,8 @@ struct ColdWindows {
     of_batch: HashSet<Digest>,
     /// Those of them that would have been dropped.
     spared: Vec<Digest>,
+    /// The number of windows that were begun for callers who wait, with those read ahead.
+    awaited: u64,
     closing: bool,
 }
 
@@ -161,6 +163,11 @@ impl ColdReads {
         self.windows.lock().coming.contains(digest)
     }
 
+    /// The bytes that the bucket was asked for by callers who wait: other replicas and backups.
+    pub(in crate::store) fn awaited_bytes(&self) -> u64 {
+        self.windows.lock().awaited * WINDOW
+    }
+
     /// Takes a block as if it had come from the bucket. False if a batch needs too many.
     pub(in crate::store) fn keep(&self, block: &Block) -> bool {
         let mut windows = self.windows.lock();
@@ -216,7 +223,11 @@ impl Shared {
         }
         let has_room = windows.queued.len() < QUEUED_MAX || windows.all.contains_key(&key);
         let waits = if_cold == IfCold::Wait;
+        let queued = windows.queued.len();
         let window = (has_room || waits).then(|| cold.reads.start(&mut windows, key));
+        if waits {
+            windows.awaited += (windows.queued.len() - queued) as u64;
+        }
         let Some(window) = window.filter(|window| waits || window.get().is_some()) else {
             windows.missed.extend((!is_damaged).then_some((key, *block)));
             if !is_damaged && windows.coming.insert(digest) {

@@ -1,0 +1,160 @@
+//! For how long the requests of each session have been late under the present primary.
+//!
+//! Only the result counts: the time from the arrival of a request to its decision. It does not
+//! matter who is to blame, because the next primary may do better (Aardvark, NSDI'09). Each session
+//! has a balance of its own, so that serving one well does not make up for delaying another.
+
+use alloc::collections::BTreeMap;
+
+use crate::types::{ClientId, Mono, SessionId};
+
+use super::distance::Distance;
+use super::pool::Wait;
+
+/// A request may take this fraction of the view timeout, and a round trip.
+const REQUEST_PART: u64 = 5;
+/// A primary has to get so many bytes of large requests decided in one view timeout.
+const TIMEOUT_BYTES: u64 = 8 << 20;
+/// A primary is slow when a balance reaches so many view timeouts.
+const SLOW_TIMEOUTS: u64 = 4;
+/// This fraction of the time in which a session is served promptly is taken off its balance.
+const REPAID_PART: u64 = 4;
+
+/// A session, or without one the requests of a client to open one.
+pub(super) type Account = (ClientId, Option<SessionId>);
+
+/// The times that follow from a view timeout, in nanoseconds.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Limits {
+    timeout: u64,
+    /// The time that a request may take if no large ones are ahead of it.
+    request: u64,
+    /// The balance at which the primary is slow.
+    pub(super) balance: u64,
+}
+
+impl Limits {
+    pub(super) fn new(timeout: u64, distance: Distance) -> Self {
+        let request = timeout / REQUEST_PART + distance.round_trip();
+        Self { timeout, request, balance: SLOW_TIMEOUTS * timeout }
+    }
+
+    /// The time that so many bytes of large requests may take.
+    pub(super) fn of_bulk(self, bytes: usize) -> u64 {
+        (self.timeout / TIMEOUT_BYTES).saturating_mul(bytes as u64)
+    }
+
+    /// How long a request has waited beyond the time for the large ones, if it is late.
+    pub(super) fn lateness(self, wait: Wait) -> Option<u64> {
+        let nanos = wait.nanos.saturating_sub(self.of_bulk(wait.bulk_bytes));
+        (nanos > self.request).then_some(nanos)
+    }
+}
+
+#[derive(Debug, Default)]
+struct Balance {
+    nanos: u64,
+    /// Until when waits were added, on the clock of [`Wait::until`]. Requests that wait at the same
+    /// time count once.
+    charged_to: Mono,
+    /// When a request was last decided in time.
+    repaid_at: Mono,
+}
+
+/// The balances that are above zero.
+#[derive(Debug, Default)]
+pub(super) struct Lateness {
+    balances: BTreeMap<Account, Balance>,
+}
+
+impl Lateness {
+    /// Adds the wait of a request to the balance of its session, if it is late.
+    pub(super) fn charge(&mut self, account: Account, wait: Wait, limits: Limits) {
+        let Some(nanos) = limits.lateness(wait) else { return };
+        let balance = self.balances.entry(account).or_default();
+        let new = nanos.min(wait.until.0.saturating_sub(balance.charged_to.0));
+        // Nothing makes up for one long wait, and a few prompt requests end a suspicion.
+        balance.nanos = (balance.nanos + new).max(nanos).min(limits.balance + limits.request);
+        balance.charged_to = wait.until;
+    }
+
+    /// A request of so many bytes was decided. Time in which its session was idle repays nothing,
+    /// or a primary could delay every request of a session that has few.
+    pub(super) fn settle(&mut self, account: Account, wait: Wait, bytes: usize, limits: Limits) {
+        if limits.lateness(wait).is_some() {
+            return self.charge(account, wait, limits);
+        }
+        let Some(balance) = self.balances.get_mut(&account) else { return };
+        let since = balance.repaid_at.max(balance.charged_to);
+        let served = wait.until.0.saturating_sub(since.0).min(limits.request);
+        let repaid = served.max(limits.of_bulk(bytes)) / REPAID_PART;
+        (balance.nanos, balance.repaid_at) = (balance.nanos.saturating_sub(repaid), wait.until);
+        if balance.nanos == 0 {
+            self.balances.remove(&account);
+        }
+    }
+
+    /// The balance of a session, in nanoseconds.
+    pub(super) fn of(&self, account: Account) -> u64 {
+        self.balances.get(&account).map_or(0, |balance| balance.nanos)
+    }
+
+    /// The highest balance, in nanoseconds.
+    pub(super) fn highest(&self) -> u64 {
+        self.balances.values().map(|balance| balance.nanos).max().unwrap_or(0)
+    }
+
+    /// Forgets the balances of closed sessions.
+    pub(super) fn retain(&mut self, is_open: impl Fn(SessionId) -> bool) {
+        self.balances.retain(|(_, session), _| session.is_none_or(&is_open));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::config::VIEW_TIMEOUT_NANOS;
+
+    const MILLI: u64 = 1_000_000;
+
+    /// How many of these requests are decided until the primary is slow. Each has its session, the
+    /// milliseconds since the last decision, its wait, and the mebibytes ahead of it.
+    fn slow_after(requests: &[(u64, u64, u64, usize)]) -> Option<usize> {
+        let limits = Limits::new(VIEW_TIMEOUT_NANOS, Distance::default());
+        let (mut lateness, mut until) = (Lateness::default(), Mono(10_000 * MILLI));
+        let is_slow = |&(session, gap, millis, ahead): &(u64, u64, u64, usize)| {
+            until = until.after(gap * MILLI);
+            let wait = Wait { nanos: millis * MILLI, bulk_bytes: ahead << 20, until };
+            lateness.settle((ClientId(1), Some(SessionId(session))), wait, 0, limits);
+            lateness.highest() >= limits.balance
+        };
+        requests.iter().cycle().take(1000).position(is_slow).map(|last| last + 1)
+    }
+
+    #[test]
+    fn late_requests_add_up_however_rare_they_are() {
+        assert_eq!(slow_after(&[(1, 100, 100, 0)]), None);
+        assert_eq!(slow_after(&[(1, 101, 101, 0)]), Some(20));
+        assert_eq!(slow_after(&[(1, 30_000, 101, 0)]), Some(20));
+        assert_eq!(slow_after(&[(1, 30_000, 200, 0), (1, 30_000, 1, 0)]), Some(23));
+    }
+
+    #[test]
+    fn only_prompt_requests_of_the_same_session_make_up_for_a_late_one() {
+        let beside = |other| [&[(1, 400, 400, 0)][..], &[(other, 100, 1, 0); 16]].concat();
+        assert_eq!(slow_after(&beside(1)), None);
+        assert_eq!(slow_after(&beside(2)), Some(4 * 17 + 1));
+    }
+
+    #[test]
+    fn requests_that_wait_together_count_once() {
+        assert_eq!(slow_after(&[(1, 0, 1900, 0)]), None);
+        assert_eq!(slow_after(&[(1, 0, 1900, 0), (1, 0, 2000, 0)]), Some(2));
+    }
+
+    #[test]
+    fn a_queue_of_large_requests_may_take_its_time() {
+        assert_eq!(slow_after(&[(1, 60, 32 * 60, 32)]), None);
+        assert!(slow_after(&[(1, 70, 32 * 70, 32)]).is_some());
+    }
+}

@@ -1,0 +1,166 @@
+//! How long the requests in the pool have waited, and which of them the primary is known to have.
+
+use alloc::collections::BTreeMap;
+use core::mem;
+
+use bftfs_state::Digest;
+
+use crate::config::{BATCH_BYTES_MAX, BULK_BYTES, PIPELINE_BATCHES};
+use crate::types::{ClientId, Mono, Seq};
+
+use super::{HeldRequest, Pool};
+
+/// The initial number of requests of a client that are forwarded to the primary on arrival, after
+/// the primary has overlooked one. Doubles each time that happens again, up to [`FORWARDED_MAX`].
+const FORWARDED_MIN: u32 = 64;
+/// See [`FORWARDED_MIN`].
+const FORWARDED_MAX: u32 = 2048;
+/// The size of the batches in flight.
+const PIPELINE_BYTES: usize = 4 * BATCH_BYTES_MAX;
+const _: () = assert!((PIPELINE_BYTES / BATCH_BYTES_MAX) as u64 == PIPELINE_BATCHES);
+
+/// The wait of a request in the present view.
+#[derive(Clone, Copy, Debug)]
+pub(in crate::replica) struct Wait {
+    /// The present time, on a clock that stops while this replica cannot execute.
+    pub(in crate::replica) until: Mono,
+    /// The length of the wait on that clock.
+    pub(in crate::replica) nanos: u64,
+    /// The size of the large requests that a correct primary may order up to this one, of those
+    /// that were undecided when it arrived.
+    pub(in crate::replica) bulk_bytes: usize,
+}
+
+/// A request that was forwarded to the primary and not executed yet.
+#[derive(Clone, Copy, Debug)]
+pub(in crate::replica) struct Forwarded {
+    pub(in crate::replica) digest: Digest,
+    /// Since when the view timeout runs for it.
+    pub(in crate::replica) since: Mono,
+}
+
+/// What the waits of all requests depend on.
+#[derive(Debug, Default)]
+pub(super) struct Waits {
+    /// For how long this replica could not execute since its start.
+    stopped_nanos: u64,
+    /// The size of the undecided large requests, for each client that has any.
+    bulk_bytes: BTreeMap<ClientId, usize>,
+}
+
+impl Waits {
+    pub(super) fn clock(&self, now: Mono) -> Mono {
+        Mono(now.0.saturating_sub(self.stopped_nanos))
+    }
+
+    /// A request has arrived. Clients take turns, so each other one is ahead of it with no more
+    /// than its own client, and the batches in flight.
+    pub(super) fn begin(&mut self, body: &mut HeldRequest) {
+        let (client, bytes) = (body.request.client, body.request.bytes());
+        // A primary must not gain time with requests of its own.
+        if bytes > BULK_BYTES && client.as_replica().is_none() {
+            body.own_bulk_bytes = bytes;
+            *self.bulk_bytes.entry(client).or_default() += bytes;
+        }
+        let most = self.bulk_bytes.get(&client).unwrap_or(&0) + PIPELINE_BYTES;
+        body.bulk_bytes = self.bulk_bytes.values().map(|bytes| most.min(*bytes)).sum();
+        body.began = self.clock(body.since);
+    }
+
+    pub(super) fn end(&mut self, body: &mut HeldRequest) {
+        let Some(bytes) = self.bulk_bytes.get_mut(&body.request.client) else { return };
+        *bytes -= mem::take(&mut body.own_bulk_bytes);
+        if *bytes == 0 {
+            self.bulk_bytes.remove(&body.request.client);
+        }
+    }
+}
+
+impl Pool {
+    /// This replica could not execute for so long, which says nothing about the primary.
+    pub(in crate::replica) fn stop_waits(&mut self, nanos: u64) {
+        self.waits.stopped_nanos += nanos;
+    }
+
+    pub(in crate::replica) fn wait_of(&self, body: &HeldRequest, now: Mono) -> Wait {
+        let until = self.waits.clock(now);
+        Wait { until, nanos: until.0.saturating_sub(body.began.0), bulk_bytes: body.bulk_bytes }
+    }
+
+    /// The undecided requests that arrived by `until`, the oldest first.
+    pub(in crate::replica) fn arrived_by(
+        &self,
+        until: Mono,
+    ) -> impl Iterator<Item = (Digest, &HeldRequest)> {
+        let old = self.pending.iter().take_while(move |(since, _)| *since <= until);
+        old.filter_map(|(_, digest)| Some((*digest, self.get(digest)?)))
+    }
+
+    /// The number of clients with requests that wait to be ordered.
+    pub(in crate::replica) fn waiting_clients(&self) -> usize {
+        self.queues.values().filter(|queue| queue.count > 0).count()
+    }
+
+    /// The request for which the view timeout has run longest.
+    pub(in crate::replica) fn oldest_forwarded(&self) -> Option<Forwarded> {
+        let (since, digest) = *self.forwarded.first()?;
+        Some(Forwarded { digest, since })
+    }
+
+    /// Notes that the primary has this request from now on.
+    pub(in crate::replica) fn mark_forwarded(&mut self, digest: &Digest, now: Mono) {
+        let Some(body) = self.bodies.get_mut(digest) else { return };
+        if body.forwarded.is_none() && !body.is_executed() {
+            body.forwarded = Some(now);
+            self.forwarded.insert((now, *digest));
+        }
+    }
+
+    /// Has the view timeout of a forwarded request run from `since`, if that is later. Returns
+    /// whether it is.
+    pub(in crate::replica) fn restart_timeout(&mut self, digest: &Digest, since: Mono) -> bool {
+        let before = self.bodies.get_mut(digest).and_then(|body| body.forwarded.as_mut());
+        let Some(before) = before.filter(|before| **before < since) else { return false };
+        self.forwarded.remove(&(mem::replace(before, since), *digest));
+        self.forwarded.insert((since, *digest));
+        true
+    }
+
+    /// Forwards the client's next requests to the primary on arrival. The primary has not proposed
+    /// a request of this client until it was forwarded, although it could have. If the primary
+    /// ignores a client, or a client does not send to its primary, that now costs a message and no
+    /// time.
+    pub(in crate::replica) fn forward_more_of(&mut self, client: ClientId) {
+        if let Some(queue) = self.queues.get_mut(&client) {
+            queue.forward_quota = (2 * queue.forward_quota).clamp(FORWARDED_MIN, FORWARDED_MAX);
+            queue.forward_next = queue.forward_quota;
+        }
+    }
+
+    /// Whether a request of this client, which just arrived, is one of those.
+    pub(in crate::replica) fn take_forward_credit(&mut self, client: ClientId) -> bool {
+        let queue = self.queues.get_mut(&client).filter(|queue| queue.forward_next > 0);
+        queue.map(|queue| queue.forward_next -= 1).is_some()
+    }
+
+    /// The last batch that served this client.
+    pub(in crate::replica) fn served(&self, client: ClientId) -> Option<Seq> {
+        self.queues.get(&client).map(|queue| queue.served)
+    }
+
+    /// When a request of this client was last decided.
+    pub(in crate::replica) fn decided_at(&self, client: ClientId) -> Mono {
+        self.queues.get(&client).map_or(Mono(0), |queue| queue.decided_at)
+    }
+
+    /// Restarts the time for a request that cannot be executed, or not yet, as if it had arrived
+    /// now.
+    pub(in crate::replica) fn postpone(&mut self, digest: &Digest, now: Mono) {
+        let Some(body) = self.bodies.get_mut(digest) else { return };
+        body.forwarded.take().map(|since| self.forwarded.remove(&(since, *digest)));
+        if self.pending.remove(&(body.since, *digest)) {
+            self.pending.insert((now, *digest));
+        }
+        (body.since, body.began) = (now, self.waits.clock(now));
+    }
+}

@@ -1,0 +1,124 @@
+//! The view timeout, which follows the speed of the correct replicas.
+//!
+//! A faulty replica can end views, and can be slow as a primary. Neither may lengthen the timeout.
+//! So it doubles only once requests have waited for long under w primaries, one of which is correct.
+
+use alloc::collections::BTreeSet;
+
+use crate::config::{VIEW_TIMEOUT_NANOS, VIEW_TIMEOUT_NANOS_MAX};
+use crate::types::{Mono, ReplicaId};
+
+/// The timeout is halved after so many prompt requests in a row.
+const PROMPT_REQUESTS: u32 = 16;
+/// They count once no request has been tardy for so long, in nanoseconds.
+const PROMPT_NANOS: u64 = 10_000_000_000;
+/// The timeout is halved after so many nanoseconds in any case. Otherwise a faulty primary could
+/// keep that of a past overload by being just in time.
+const KEPT_NANOS: u64 = 60_000_000_000;
+
+/// See the module.
+#[derive(Debug)]
+pub(super) struct ViewTimeout {
+    nanos: u64,
+    /// The primaries under which requests have waited for long since they were last prompt.
+    slow: BTreeSet<ReplicaId>,
+    /// When a view last ended with a long wait, or the timeout was halved.
+    changed_at: Mono,
+    /// When a request was last decided that would have been late with the shorter timeout.
+    tardy_at: Mono,
+    prompt_requests: u32,
+}
+
+impl ViewTimeout {
+    pub(super) fn starting_at(now: Mono) -> Self {
+        let (nanos, slow) = (VIEW_TIMEOUT_NANOS, BTreeSet::new());
+        Self { nanos, slow, changed_at: now, tardy_at: now, prompt_requests: 0 }
+    }
+
+    /// The timeout for a local network, in nanoseconds.
+    pub(super) fn nanos(&self) -> u64 {
+        self.nanos
+    }
+
+    /// The timeout after it is halved.
+    pub(super) fn shorter(&self) -> u64 {
+        (self.nanos / 2).max(VIEW_TIMEOUT_NANOS)
+    }
+
+    /// The view of this primary has ended with a long wait.
+    pub(super) fn on_slow_view(&mut self, primary: ReplicaId, weak: usize, now: Mono) {
+        self.slow.insert(primary);
+        if self.slow.len() >= weak {
+            self.nanos = (2 * self.nanos).min(VIEW_TIMEOUT_NANOS_MAX);
+        }
+        (self.changed_at, self.tardy_at, self.prompt_requests) = (now, now, 0);
+    }
+
+    /// A request was decided. It `is_prompt` if it was in time even for the [`Self::shorter`] one.
+    pub(super) fn on_request(&mut self, is_prompt: bool, now: Mono) {
+        if !is_prompt {
+            (self.tardy_at, self.prompt_requests) = (now, 0);
+        } else if now >= self.tardy_at.after(PROMPT_NANOS) {
+            self.prompt_requests += 1;
+        }
+        if self.prompt_requests == PROMPT_REQUESTS {
+            self.slow.clear();
+            self.halve(now);
+        }
+    }
+
+    /// Called once in a STATUS period.
+    pub(super) fn age(&mut self, now: Mono) {
+        if now >= self.changed_at.after(KEPT_NANOS) {
+            self.halve(now);
+        }
+    }
+
+    fn halve(&mut self, now: Mono) {
+        (self.nanos, self.changed_at, self.prompt_requests) = (self.shorter(), now, 0);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The timeout after slow views of these primaries, in a cluster of seven.
+    fn after(primaries: &[u32]) -> ViewTimeout {
+        let mut timeout = ViewTimeout::starting_at(Mono(0));
+        primaries.iter().for_each(|id| timeout.on_slow_view(ReplicaId(*id), 3, Mono(0)));
+        timeout
+    }
+
+    fn millis(timeout: &ViewTimeout) -> u64 {
+        timeout.nanos() / 1_000_000
+    }
+
+    #[test]
+    fn only_a_correct_primary_makes_it_grow() {
+        assert_eq!(millis(&after(&[1, 2, 1, 2, 1, 2])), 500);
+        assert_eq!(millis(&after(&[1, 2, 3])), 1000);
+        assert_eq!(millis(&after(&[1, 2, 3, 4, 5, 6, 0, 1, 2, 3])), 16_000);
+    }
+
+    #[test]
+    fn prompt_requests_halve_it_and_clear_the_primaries() {
+        let mut timeout = after(&[1, 2, 3, 4]);
+        (0..100).for_each(|_| timeout.on_request(true, Mono(PROMPT_NANOS - 1)));
+        assert_eq!(millis(&timeout), 2000);
+        (0..PROMPT_REQUESTS).for_each(|_| timeout.on_request(true, Mono(PROMPT_NANOS)));
+        timeout.on_slow_view(ReplicaId(5), 3, Mono(PROMPT_NANOS));
+        assert_eq!(millis(&timeout), 1000);
+    }
+
+    #[test]
+    fn no_primary_keeps_it_long() {
+        let mut timeout = after(&[1, 2, 3, 4, 5, 6, 0, 1]);
+        let by_minute = [1, 2, 3, 4, 5, 6].map(|minute| {
+            timeout.on_request(false, Mono(minute * KEPT_NANOS));
+            timeout.age(Mono(minute * KEPT_NANOS));
+            millis(&timeout)
+        });
+        assert_eq!(by_minute, [8000, 4000, 2000, 1000, 500, 500]);
+    }
+}
