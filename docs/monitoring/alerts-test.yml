@@ -121,3 +121,28 @@ tests:
           - exp_labels: {severity: warning, instance: b, job: bftfs-node, schedule: hourly}
             exp_annotations:
               summary: The replica at b misses a snapshot of hourly
+  # Views change at a because its cluster is slow, and at b for other reasons. c runs 0.3.0.
+  - interval: 1m
+    input_series:
+      - series: bftfs_view_changes_total{instance="a", job="bftfs-node"}
+        values: 0+2x10
+      - series: bftfs_slow_views_total{instance="a", job="bftfs-node", primary="0"}
+        values: 0+1x10
+      - series: bftfs_slow_views_total{instance="a", job="bftfs-node", primary="1"}
+        values: 0+1x10
+      - series: bftfs_view_changes_total{instance="b", job="bftfs-node"}
+        values: 0+1x10
+      - series: bftfs_slow_views_total{instance="b", job="bftfs-node", primary="0"}
+        values: 0x10
+      - series: bftfs_view_changes_total{instance="c", job="bftfs-node"}
+        values: 0+1x10
+    alert_rule_test:
+      - eval_time: 10m
+        alertname: BftfsViewsChange
+        exp_alerts:
+          - exp_labels: {severity: warning, instance: b, job: bftfs-node}
+            exp_annotations:
+              summary: The replica at b left several views within ten minutes
+          - exp_labels: {severity: warning, instance: c, job: bftfs-node}
+            exp_annotations:
+              summary: The replica at c left several views within ten minutes

@@ -76,7 +76,11 @@ groups:
         annotations:
           summary: The mount at {{ $labels.instance }} does not answer
       - alert: BftfsViewsChange
-        expr: increase(bftfs_view_changes_total[10m]) > 3
+        # A slow cluster tries other primaries by design. Releases up to 0.3.0 have no slow views.
+        expr: >-
+          (increase(bftfs_view_changes_total[10m])
+          - sum without (primary) (increase(bftfs_slow_views_total[10m]))
+          or increase(bftfs_view_changes_total[10m])) > 3
         labels: {severity: warning}
         annotations:
           summary: The replica at {{ $labels.instance }} left several views within ten minutes

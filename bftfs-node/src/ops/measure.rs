@@ -8,6 +8,7 @@ use super::report::StatusReport;
 use crate::history::HistoryReport;
 
 /// Reasons for a suspicion. Their counters begin at zero, or `increase` would miss the first one.
+/// Only releases up to 0.3.0 count `Unfair`.
 const REASONS: [&str; 6] = ["Absent", "Clock", "Overdue", "Rejected", "Slow", "Unfair"];
 
 /// Its place in the agreement.
@@ -19,6 +20,11 @@ pub(super) fn replica(report: &StatusReport, metrics: &mut Metrics) {
     metrics.flag("ready", "Whether it takes part in the agreement", &[], report.unready.is_none());
     metrics.flag("diverged", "Whether its state differs from a quorum's", &[], at.diverged);
     metrics.count("view_changes", "Views that were left", &[], at.view_changes);
+    for id in (0_u32..).take(report.replicas) {
+        let views = at.slow_primaries.iter().find(|it| it.id == id).map_or(0, |it| it.views);
+        let help = "Views that were left because calls were slow under this primary";
+        metrics.count("slow_views", help, &[("primary", &id.to_string())], views);
+    }
     let tolerated = number(report.verdict.faults_tolerated as u64);
     metrics.gauge("faults_tolerated", "How many more replicas may fail", &[], tolerated);
     let mut suspicions = BTreeMap::from(REASONS.map(|why| (why.to_owned(), 0)));

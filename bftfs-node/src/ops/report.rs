@@ -151,6 +151,8 @@ impl StatusReport {
             seats: (0..).zip(&self.agreed.disks).map(seat).collect(),
             heard: self.heard(),
             faulty_clients: faulty.cloned().collect(),
+            slow_primaries: self.replica.slow_primaries.clone(),
+            lacks_recovery_bounds: self.replica.listening == Some(None) && self.hears_quorum(),
             damaged_blocks: self.store.contents.damaged,
             cold_problem: self.store.cold.as_ref().and_then(|cold| cold.problem.clone()),
             certificate_days: self.certificate_days,

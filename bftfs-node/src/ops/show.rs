@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 use bftfs_fs::{Capacity, DiskSpace};
 use bftfs_net::input::printable;
 use bftfs_ops::{OperatorCommand, ask};
+use bftfs_proto::replica::SlowPrimary;
 use comfy_table::{Table, presets};
 use serde::Deserialize;
 
@@ -60,6 +61,9 @@ struct Seen {
     names: BTreeMap<String, String>,
     /// Replicas of 0.2.0 do not say.
     history: Option<HistoryReport>,
+    /// Replicas up to 0.3.0 do not say.
+    #[serde(default)]
+    slow_primaries: Vec<SlowPrimary>,
 }
 
 #[derive(Debug, Deserialize)]
@@ -150,6 +154,9 @@ impl Seen {
         line("waiting", format!("{} requests", self.waiting));
         line("view changes", self.view_changes.to_string());
         line("suspicions", counts(&self.suspicions));
+        for SlowPrimary { id, views, seconds_ago, .. } in &self.slow_primaries {
+            line("slow views", format!("{views} under replica {id}, the last {seconds_ago} s ago"));
+        }
         let clients = self.connected.iter().filter(|who| who.starts_with("client"));
         line("connected", or_none(&clients.map(|who| self.named(who)).collect::<Vec<_>>()));
         if let Some(Capacity { bytes, used_bytes, inodes, used_inodes, .. }) = self.capacity {

@@ -3,6 +3,7 @@
 
 use bftfs_fs::DiskSpace;
 use bftfs_proto::config::quorum;
+use bftfs_proto::replica::SlowPrimary;
 use serde::{Deserialize, Serialize};
 
 use crate::history::NO_DELEGATIONS;
@@ -11,6 +12,14 @@ use crate::history::NO_DELEGATIONS;
 const RENEWAL_DAYS: i64 = 30;
 /// The part of the capacity, in percent, above which it is nearly used up.
 const FULL_PERCENT: u64 = 90;
+/// A primary stands out with so many more slow views than any other. In a cluster that is merely
+/// slow, all take turns.
+const SLOW_VIEWS_AHEAD: u64 = 2;
+/// For how long after its last slow view it needs attention, in seconds.
+const SLOW_SECONDS: u64 = 3600;
+const KEPT_FROM_VOTING: &str = "this replica cannot vote until enough others have told it how far \
+    they are. If they all run and this lasts, one keeps it from voting: give it a new key with \
+    `bftfs-certs replica` and `bftfs-node admin replica set`";
 
 /// How urgent it is to act.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -56,6 +65,9 @@ pub(crate) struct Facts {
     /// The replicas that this one hears, including itself.
     pub(crate) heard: usize,
     pub(crate) faulty_clients: Vec<String>,
+    pub(crate) slow_primaries: Vec<SlowPrimary>,
+    /// This replica recovers without its state, and does not know yet from when it may vote.
+    pub(crate) lacks_recovery_bounds: bool,
     pub(crate) damaged_blocks: usize,
     pub(crate) cold_problem: Option<String>,
     pub(crate) certificate_days: Option<i64>,
@@ -108,6 +120,14 @@ impl Facts {
         Verdict { health, faults_tolerated, summary, advice }
     }
 
+    fn slowest_primary(&self) -> Option<&SlowPrimary> {
+        self.slow_primaries.iter().find(|slow| {
+            let others = self.slow_primaries.iter().filter(|other| other.id != slow.id);
+            let usual = others.map(|other| other.views).max().unwrap_or(0);
+            slow.views >= usual + SLOW_VIEWS_AHEAD && slow.seconds_ago < SLOW_SECONDS
+        })
+    }
+
     fn advice(&self) -> Vec<(Health, String)> {
         let seats = || (0_u32..).zip(&self.seats);
         let troubles = seats().filter_map(|(id, seat)| Some(seat.trouble.as_ref()?.advice(id)));
@@ -126,6 +146,13 @@ impl Facts {
         let Self { damaged_blocks: damaged, used_percent: used, waiting_approvals: asked, .. } =
             *self;
         let others = [
+            self.lacks_recovery_bounds.then(|| KEPT_FROM_VOTING.into()),
+            self.slowest_primary().map(|SlowPrimary { id, views, .. }| {
+                format!(
+                    "calls were slow in {views} views of replica {id}: check its machine and its \
+                     links, or replace it"
+                )
+            }),
             (damaged > 0).then(|| format!("{damaged} blocks here are damaged: check this disk")),
             self.cold_problem.as_ref().map(|why| format!("check the place of cold packs: {why}")),
             (used >= FULL_PERCENT).then(|| {
@@ -213,6 +240,26 @@ mod tests {
             );
             assert_eq!(verdict.advice.len(), troubles.len());
         }
+    }
+
+    #[test]
+    fn a_slow_primary_is_named_only_if_it_stands_out() {
+        let advice = |views: [u64; 2], seconds_ago: u64| {
+            let slow = |(id, views): (u32, u64)| {
+                let it = serde_json::json!({"id": id, "views": views, "seconds_ago": seconds_ago});
+                serde_json::from_value(it).unwrap()
+            };
+            let slow_primaries = (0..).zip(views).map(slow).collect();
+            Facts { slow_primaries, ..cluster(4, &[]) }.verdict().advice.concat()
+        };
+        assert!(advice([1, 3], 60).starts_with("calls were slow in 3 views of replica 1:"));
+        assert_eq!([advice([8, 9], 60), advice([1, 3], 3600)], ["", ""]);
+    }
+
+    #[test]
+    fn a_replica_that_is_kept_from_voting_is_advised_a_new_key() {
+        let advice = Facts { lacks_recovery_bounds: true, ..cluster(4, &[]) }.verdict().advice;
+        assert!(advice.concat().contains("give it a new key"), "{advice:?}");
     }
 
     #[test]
