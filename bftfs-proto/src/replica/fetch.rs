@@ -32,8 +32,8 @@ const UNANSWERED_HALVING_NANOS: u64 = 1_000_000_000;
 const BULK_BYTE_NANOS: u64 = 240;
 /// They are expected for at most so long after the last one, in nanoseconds.
 const BULK_NANOS_MAX: u64 = 300_000_000;
-/// Decided batches whose contents are fetched at once.
-const FETCHED_BATCHES: u64 = 16 * PIPELINE_BATCHES;
+/// Decided batches whose contents are fetched at once by a replica that its primary misleads.
+const MISLED_BATCHES: u64 = 16 * PIPELINE_BATCHES;
 
 /// Content that is being fetched.
 #[derive(Debug, Default)]
@@ -263,6 +263,7 @@ struct Sources {
     distance: Distance,
     /// Otherwise few blocks are under way, and execution may wait for them.
     is_transferring: bool,
+    is_misled: bool,
 }
 
 impl Sources {
@@ -278,10 +279,10 @@ impl Sources {
     fn first(&self, what: &Fetch) -> ReplicaId {
         let next = ReplicaId((self.me.0 + 1) % self.n);
         match what {
-            Fetch::Request(_) => self.proposer(what).unwrap_or(next),
+            Fetch::Request(_) if !self.is_misled => self.proposer(what).unwrap_or(next),
             // Several replicas have accepted the batch, and a faulty primary may leave this one
             // out.
-            Fetch::Batch(_) => ReplicaId((self.primary.0 + 1) % self.n),
+            Fetch::Request(_) | Fetch::Batch(_) => ReplicaId((self.primary.0 + 1) % self.n),
             // Spreads the blocks of a state over all replicas.
             Fetch::Block(digest) => ReplicaId(u32::from(digest.0[0]) % self.n),
             Fetch::Stable(_) => next,
@@ -296,6 +297,8 @@ pub(super) struct Fetching<'a> {
     pub(super) distance: Distance,
     pub(super) me: ReplicaId,
     pub(super) view: View,
+    /// This replica has rejected the primary. Clients may need its answers while that one stays.
+    pub(super) is_misled: bool,
     pub(super) faults: Faults,
     pub(super) cluster: &'a Cluster,
     pub(super) log: &'a Log,
@@ -325,7 +328,8 @@ impl Fetching<'_> {
     /// While execution waits for the contents of `first`, fetches those of the decided batches
     /// after it. The others order several batches at a time, so one at a time would not keep up.
     pub(super) fn fetch_after(&mut self, first: Seq) {
-        for seq in (first.0 + 1..first.0 + FETCHED_BATCHES).map(Seq) {
+        let batches = if self.is_misled { MISLED_BATCHES } else { PIPELINE_BATCHES };
+        for seq in (first.0 + 1..first.0 + batches).map(Seq) {
             let Some(slot) = self.log.get(seq) else { continue };
             let Some(digest) = slot.decided else { continue };
             match slot.batch(&digest).map(|batch| self.pool.missing_of(batch)) {
@@ -355,8 +359,8 @@ impl Fetching<'_> {
         let now = self.now;
         let n = u32::try_from(self.cluster.n()).unwrap_or(u32::MAX);
         let (primary, distance) = (self.cluster.primary(self.view), self.distance);
-        let is_transferring = self.lag.is_transferring();
-        let sources = Sources { n, me: self.me, primary, distance, is_transferring };
+        let (is_transferring, is_misled) = (self.lag.is_transferring(), self.is_misled);
+        let sources = Sources { n, me: self.me, primary, distance, is_transferring, is_misled };
         let due = self.fetches.due_by(now);
         let silent = self.fetches.silent(&due);
         let mut wanted: BTreeMap<ReplicaId, Vec<Fetch>> = BTreeMap::new();

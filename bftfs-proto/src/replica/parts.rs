@@ -131,6 +131,7 @@ impl<S: Service> Replica<S> {
             distance: self.peers.distance,
             me: self.me,
             view: self.view,
+            is_misled: self.suspicions.has_rejected(),
             faults: self.faults,
             cluster: &self.cluster,
             log: &self.log,

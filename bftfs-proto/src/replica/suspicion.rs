@@ -124,6 +124,10 @@ impl Suspicions {
         self.suspects
     }
 
+    pub(super) fn has_rejected(&self) -> bool {
+        self.rejected
+    }
+
     pub(super) fn is_suspected_by(&self, other: ReplicaId) -> bool {
         self.others.contains(&other)
     }

@@ -2,6 +2,7 @@
 
 use bftfs_proto::Digest;
 use bftfs_proto::config::{CLIENT_PENDING_REQUESTS_MAX, PIPELINE_BATCHES, STATUS_BUSY_NANOS};
+use bftfs_proto::engine::Input;
 use bftfs_proto::message::{Body, Checkpoint, Data, Decided, Fetch, Message, Request};
 use bftfs_proto::types::{ClientId, ReplicaId, Seq, SessionId, SlotIndex};
 use bytes::Bytes;
@@ -118,4 +119,21 @@ fn checkpoints_beyond_the_budget_are_not_verified() {
 fn claim_unsigned(by: u32, seq: u64) -> Checkpoint {
     let (replica, seq, state) = (ReplicaId(by), Seq(seq), Digest::ZERO);
     Checkpoint { replica, seq, state, signature: bftfs_proto::auth::Signature::NONE }
+}
+
+#[test]
+fn fetches_of_blocks_are_charged_by_the_bytes_that_were_read() {
+    let served_in_a_second = |bytes| {
+        let (mut node, fetch) = (Node::new(1), Message::Fetch(vec![Fetch::Block(id())]));
+        let is_served = |millis: &u64| {
+            node.now = at(millis * 1_000_000);
+            let is_served = node.receive(replica(2), &fetch) == [Out::Serve(replica(2), id())];
+            node.input(Input::Served(ReplicaId(2), if is_served { bytes } else { 0 }));
+            is_served
+        };
+        let served = (0..1000).filter(is_served).count();
+        assert_eq!(node.receive(replica(3), &fetch).len(), 1, "each replica has its own budget");
+        served
+    };
+    assert_eq!([32 << 10, 1 << 20].map(served_in_a_second), [1000, 147]);
 }

@@ -129,7 +129,9 @@ fn the_table_of_limits_is_complete() {
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));
     let read = |path: PathBuf| std::fs::read_to_string(&path).expect("a file of the repository");
     let config = read(root.join("src/config.rs"));
-    let limits = config.lines().filter_map(|line| line.strip_prefix("pub const "));
+    let limits = config.lines().filter_map(|line| {
+        line.strip_prefix("pub const ").or_else(|| line.strip_prefix("pub(crate) const "))
+    });
     let limits: BTreeSet<&str> = limits.filter_map(|line| Some(line.split_once(':')?.0)).collect();
 
     let protocol = read(root.join("../docs/protocol.md"));

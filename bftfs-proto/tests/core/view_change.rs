@@ -146,10 +146,10 @@ fn the_view_timeout_follows_the_round_trip_of_a_quorum() {
 }
 
 #[test]
-fn the_view_timeout_doubles_with_each_view_that_does_not_begin() {
+fn the_view_timeout_doubles_once_w_primaries_have_not_begun_their_views() {
     let mut node = Node::new(0);
-    // It passes through view 4 without waiting: that is its own, which it would begin.
-    let waited = [1, 2, 3, 5, 6].map(|view| {
+    // It passes through views 4 and 8 without waiting: those are its own, which it would begin.
+    let waited = [1, 2, 3, 5, 6, 7, 9].map(|view| {
         let since = node.now.mono.0;
         for by in [1, 2] {
             node.receive(replica(by), &Message::ViewChange(change(by, view, &[], &[])));
@@ -157,7 +157,7 @@ fn the_view_timeout_doubles_with_each_view_that_does_not_begin() {
         while !summary(&node.tick()).contains(&"suspects".into()) {}
         (node.now.mono.0 - since) / 1_000_000
     });
-    assert_eq!(waited, [1000, 2000, 4000, 16_000, 16_000]);
+    assert_eq!(waited, [1000, 1000, 2000, 4000, 8000, 16_000, 16_000]);
 }
 
 #[test]
@@ -284,8 +284,8 @@ fn suspects_after_waits_of(wait: u64) -> bool {
 
 #[test]
 fn a_primary_that_delays_requests_below_the_timeout_is_suspected() {
-    assert!(suspects_after_waits_of(50_000_000));
-    assert!(!suspects_after_waits_of(5_000_000));
+    assert!(suspects_after_waits_of(101_000_000));
+    assert!(!suspects_after_waits_of(100_000_000));
 }
 
 #[test]

@@ -1,7 +1,7 @@
 //! A faulty primary names requests in a proposal that loses, and sends them afterwards.
 
 use bftfs_fs::{Call, Credentials, Errno, Operation, Outcome, ROOT};
-use bftfs_proto::config::{BATCH_REQUESTS_MAX, CLIENT_PENDING_REQUESTS_MAX};
+use bftfs_proto::config::BATCH_REQUESTS_MAX;
 use bftfs_proto::message::{Body, Data, Message, Request};
 use bftfs_proto::replica::Fault;
 use bftfs_proto::types::{ClientId, ReplicaId, Seq, SessionId, SlotIndex};
@@ -63,17 +63,17 @@ fn junk(net: &Net, batch: usize) -> Vec<Request> {
     numbers.map(|number| net.request_of(0, body(number))).collect()
 }
 
-/// The batches that fill a client's quota.
-const QUOTA_BATCHES: usize = CLIENT_PENDING_REQUESTS_MAX / BATCH_REQUESTS_MAX;
+/// The requests that a replica may have waiting as a client.
+const QUOTA: usize = 8;
 
 #[test]
 fn requests_of_proposals_that_lost_stay_within_the_quota() {
     let net = &mut Net::new(4);
     let mut liar = Liar::take_over(net, 0);
-    for batch in 0..QUOTA_BATCHES + 2 {
+    for batch in 0..3 {
         smuggle(net, &mut liar, &junk(net, batch));
     }
-    assert!(net.hosts[1].replica.sizes().pending <= CLIENT_PENDING_REQUESTS_MAX);
+    assert!(net.hosts[1].replica.sizes().pending <= QUOTA);
 }
 
 /// The requests arrive while their proposal can still win.
@@ -81,18 +81,18 @@ fn requests_of_proposals_that_lost_stay_within_the_quota() {
 fn a_stable_checkpoint_brings_requests_back_within_the_quota() {
     let net = &mut Net::new(4);
     let mut liar = Liar::take_over(net, 0);
-    for batch in 0..QUOTA_BATCHES + 2 {
+    for batch in 0..3 {
         let (requests, seq) = (junk(net, batch), liar.seq);
         liar.propose(net, &[1], &requests.iter().collect::<Vec<_>>(), false);
         send(net, &liar, &requests[1..]);
         liar.order(net, &[2, 3], &[]);
         assert!(net.until(SECOND, |net| net.hosts[1].replica.executed() == seq));
     }
-    assert!(net.hosts[1].replica.sizes().pending > CLIENT_PENDING_REQUESTS_MAX);
+    assert!(net.hosts[1].replica.sizes().pending > QUOTA);
     while net.hosts[1].replica.stable() == Seq(0) {
         liar.order(net, &BACKUPS, &[]);
         net.run(MILLI);
         assert!(liar.seq < Seq(256), "{}", net.summary());
     }
-    assert_eq!(net.hosts[1].replica.sizes().pending, CLIENT_PENDING_REQUESTS_MAX);
+    assert_eq!(net.hosts[1].replica.sizes().pending, QUOTA);
 }

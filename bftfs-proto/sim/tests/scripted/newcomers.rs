@@ -79,7 +79,7 @@ fn the_view_timeout_does_not_grow_while_a_quorum_waits_for_a_state() {
         assert!(net.until(5 * SECOND, |net| net.hosts[new].transfers == 1));
         let is_answered = net.until(4 * SECOND, |net| net.outcomes.contains_key(&ticket));
         assert!(is_answered, "after a transfer of {seconds} s{}", net.summary());
-        let views = net.hosts[1].replica.status().view % 1_000_000_000;
-        assert!(views <= 2, "after a transfer of {seconds} s{}", net.summary());
+        let millis = net.hosts[1].replica.status().view_timeout_ms;
+        assert!(millis <= 2000, "after a transfer of {seconds} s{}", net.summary());
     }
 }

@@ -82,11 +82,15 @@ fn an_idle_cluster_takes_scheduled_snapshots_and_expires_them() {
     net.lose(|packet| !packet.is_between_machines());
     let names = ["s-2027-01-15T0800Z", "s-2027-01-15T0815Z", "s-2027-01-15T0830Z"];
     assert_eq!(snapshots(net), names[..1]);
-    net.run((keep_secs + MARGIN_SECS - 10) * SECOND);
+    // It takes batches to close the sessions of the mounts that are cut off.
+    net.run(150 * SECOND);
+    let idle_from = net.hosts[1].replica.executed().0;
+    net.run((keep_secs + MARGIN_SECS - 160) * SECOND);
     assert_eq!(snapshots(net), names);
     net.run(15 * SECOND);
     assert_eq!(snapshots(net), names[1..]);
-    assert!(net.hosts[1].replica.executed().0 < 100, "it is not idle:{}", net.summary());
+    let batches = net.hosts[1].replica.executed().0 - idle_from;
+    assert!(batches < 100, "it is not idle:{}", net.summary());
 }
 
 #[test]

@@ -20,7 +20,7 @@ fn a_backup_that_was_misled_needs_the_decisions_of_the_others() {
         let ticket = net.submit(mount, mkdir(ROOT, "a"));
         liar.propose(net, &[3], &[], false);
         liar.order(net, &[1, 2], &[&net.last_request(mount)]);
-        net.wait(ticket).is_some()
+        net.until(5 * SECOND, |net| net.outcomes.contains_key(&ticket))
     });
 }
 

@@ -117,6 +117,9 @@ impl Net {
                 }
                 Output::Serve(to, digest) => {
                     if let Some(bytes) = host.blocks.get(&digest) {
+                        if let Principal::Replica(to) = to {
+                            host.replica.handle(now, Input::Served(to, bytes.len() as u64));
+                        }
                         let block = Message::Data(Data::Block(digest, bytes));
                         self.send(Machine(at), To::One(to), &block);
                     }
