@@ -41,6 +41,8 @@ struct Pending {
     /// When the next replica is asked.
     due: Mono,
     attempts: u32,
+    /// For a request: a correct replica is known to have it.
+    is_vouched: bool,
     /// The replicas asked in the current round, the last one last.
     asked: Vec<ReplicaId>,
     /// When each replica was last asked.
@@ -133,6 +135,14 @@ impl Fetches {
     pub(super) fn forget_proposals(&mut self) {
         self.blocked.clear();
         self.retain(|what| matches!(what, Fetch::Stable(_) | Fetch::Block(_)));
+    }
+
+    /// Stops fetching the requests of a proposal that has lost. They may not exist.
+    pub(super) fn forget_proposal(&mut self, seq: Seq) {
+        let unneeded = self.blocked.extract_if(.., |_, seqs| seqs.remove(&seq) && seqs.is_empty());
+        for (digest, _) in unneeded {
+            self.pending.remove(&Fetch::Request(digest));
+        }
     }
 
     /// Stops fetching `what`. Returns whether it was being fetched.
@@ -321,7 +331,18 @@ impl Fetching<'_> {
     pub(super) fn block(&mut self, seq: Seq, missing: &[Digest]) {
         for digest in missing {
             self.fetches.blocked.entry(*digest).or_default().insert(seq);
-            self.fetch(Fetch::Request(*digest));
+            let what = Fetch::Request(*digest);
+            self.fetch(what);
+            let pending = self.fetches.pending.get_mut(&what).filter(|it| !it.is_vouched);
+            if let Some(pending) = pending
+                && self.log.get(seq).is_some_and(|slot| slot.vouches_for(digest))
+            {
+                pending.is_vouched = true;
+                // A primary can name a request before anybody has it, so that the pauses are long.
+                if self.is_misled || pending.attempts as usize >= self.cluster.n() {
+                    *pending = Pending { due: self.now, is_vouched: true, ..Pending::default() };
+                }
+            }
         }
     }
 

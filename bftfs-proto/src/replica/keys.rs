@@ -65,6 +65,7 @@ impl<S: Service> Replica<S> {
         for digest in valid {
             self.pool.mark_verified(digest);
             self.pool.wait_again(digest);
+            self.pool.postpone(digest, self.now.mono);
         }
         self.pipeline.propose_next = true;
     }

@@ -104,9 +104,13 @@ impl Lateness {
         self.balances.values().map(|balance| balance.nanos).max().unwrap_or(0)
     }
 
-    /// Forgets the balances of closed sessions.
-    pub(super) fn retain(&mut self, is_open: impl Fn(SessionId) -> bool) {
-        self.balances.retain(|(_, session), _| session.is_none_or(&is_open));
+    /// Forgets the balances that no request may ever repay: those of closed sessions, and those of
+    /// past openings. `now` is on the clock of [`Wait::until`].
+    pub(super) fn retain(&mut self, now: Mono, is_open: impl Fn(SessionId) -> bool) {
+        self.balances.retain(|(_, session), balance| match session {
+            Some(session) => is_open(*session),
+            None => now < balance.charged_to.after(balance.nanos),
+        });
     }
 }
 

@@ -369,6 +369,9 @@ impl<S: Service> Replica<S> {
         let has_lost = slot.known_in(self.view).is_some_and(|known| known != digest);
         if self.views.active && has_lost && !self.faults.buries_requests() {
             self.suspicions.reject();
+            if !self.faults.takes_any_body() {
+                self.fetches.forget_proposal(seq);
+            }
         }
         // Before an answer says that it is decided.
         if !is_final && let Some(batch) = self.undecided.batch(seq, &digest).cloned() {

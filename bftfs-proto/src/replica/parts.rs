@@ -45,6 +45,7 @@ impl<S: Service> Replica<S> {
 
     pub(super) fn standing(&self) -> Standing {
         let primary = self.cluster.primary(self.view);
+        let next = self.log.get(self.settled().next());
         Standing {
             now: self.now.mono,
             primary,
@@ -52,7 +53,7 @@ impl<S: Service> Replica<S> {
             is_gone: self.peers.is_silent(primary),
             is_alone: self.cluster.n() == 1,
             may_vote: self.may_vote(),
-            is_catching_up: self.is_catching_up(),
+            is_catching_up: self.lacks_state() || next.is_some_and(|slot| slot.decided.is_some()),
             stalled_at: self.repair.stalled_at,
             active: self.views.active,
             since: self.views.since,
@@ -63,12 +64,9 @@ impl<S: Service> Replica<S> {
         }
     }
 
-    /// Whether execution waits for a state, for blocks, or for the contents of a decided batch.
-    fn is_catching_up(&self) -> bool {
-        let next = self.log.get(self.settled().next());
-        self.lag.is_behind()
-            || self.awaits_block()
-            || next.is_some_and(|slot| slot.decided.is_some())
+    /// Whether execution waits for a state or for blocks.
+    fn lacks_state(&self) -> bool {
+        self.lag.is_behind() || self.awaits_block()
     }
 
     /// Counts the time since the last input.
@@ -76,7 +74,7 @@ impl<S: Service> Replica<S> {
         let (before, due) = (self.now.mono, self.poll_timeout());
         let delay = self.suspicions.scheduling.on_run(before, due, now, self.views.timeout.nanos());
         let passed = now.0.saturating_sub(before.0);
-        self.pool.stop_waits(if self.is_catching_up() { passed } else { delay });
+        self.pool.stop_waits(if self.lacks_state() { passed } else { delay });
         self.repair.pass_time(before, now);
         if delay > 0 {
             self.fetches.on_delay(before, now);

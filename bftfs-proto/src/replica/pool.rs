@@ -160,6 +160,11 @@ impl Pool {
         self.queues.values().map(|queue| queue.count).sum()
     }
 
+    /// The same for one client.
+    pub(super) fn waiting_of(&self, client: ClientId) -> usize {
+        self.queues.get(&client).map_or(0, |queue| queue.count)
+    }
+
     /// The number of requests held.
     pub(super) fn len(&self) -> usize {
         self.bodies.len()

@@ -7,7 +7,7 @@ use bftfs_state::Digest;
 
 use crate::config::PIPELINE_BATCHES;
 use crate::engine::Record;
-use crate::message::{Batch, Data, Message, PrePrepare, Tag};
+use crate::message::{Batch, Data, Message, PrePrepare, Request, Tag};
 use crate::service::Service;
 use crate::types::{ClientId, Lsn, Seq};
 
@@ -82,7 +82,9 @@ impl<S: Service> Replica<S> {
             if requests.is_empty() {
                 return;
             }
-            let fast = requests.len() == 1 && self.may_hurry();
+            // A replica waits for the decision, and must not drive the primary ahead of the others.
+            let fast =
+                requests.len() == 1 && self.may_hurry() && self.of_replicas(&requests).is_empty();
             self.propose_batch(requests, fast);
         }
     }
@@ -113,12 +115,16 @@ impl<S: Service> Replica<S> {
         let message = Message::PrePrepare(PrePrepare { view, seq, batch: batch.clone(), fast });
         self.broadcast_after(after, message);
         // Backups lack the requests of replicas, and the pause before a fetch holds up all others.
-        let bodies = batch.requests.iter().filter_map(|digest| self.pool.get(digest));
-        let reports = bodies.filter(|body| body.request.client.as_replica().is_some());
-        for report in reports.map(|body| body.request.clone()).collect::<Vec<_>>() {
-            self.broadcast_after(after, Message::Data(Data::Request(report)));
+        for request in self.of_replicas(&batch.requests) {
+            self.broadcast_after(after, Message::Data(Data::Request(request)));
         }
         self.accept(seq, batch, fast);
+    }
+
+    /// Copies of those of these requests whose client is a replica.
+    fn of_replicas(&self, requests: &[Digest]) -> Vec<Request> {
+        let all = requests.iter().filter_map(|digest| Some(&self.pool.get(digest)?.request));
+        all.filter(|request| request.client.as_replica().is_some()).cloned().collect()
     }
 
     /// Returns the record after which this replica may propose: one that names its view. If it

@@ -318,7 +318,8 @@ impl<S: Service> Suspicion<'_, S> {
             return;
         }
         let (now, limits) = (self.at.now, self.at.limits());
-        self.suspicions.lateness.retain(|session| self.state.client_of(session).is_some());
+        let is_open = |session| self.state.client_of(session).is_some();
+        self.suspicions.lateness.retain(self.pool.clock(now), is_open);
         let late = self.pool.arrived_by(now).filter_map(|(digest, body)| {
             let wait = self.pool.wait_of(body, now);
             limits.lateness(wait).and(Some((digest, account_of(body)?, wait)))
@@ -339,6 +340,7 @@ impl<S: Service> Suspicion<'_, S> {
         }
         let Standing { now, distance, .. } = self.at;
         self.suspicions.decided_at = Some(now);
+        let timeout = self.timeout.nanos();
         let bodies = fresh.iter().filter_map(|(.., digest)| self.pool.get(digest));
         for body in bodies.filter(|body| !body.is_executed()) {
             let Some(account) = account_of(body) else { continue };
@@ -346,6 +348,10 @@ impl<S: Service> Suspicion<'_, S> {
             self.suspicions.lateness.settle(account, wait, body.request.bytes(), self.at.limits());
             let shorter = Limits::new(distance.stretch(self.timeout.shorter()), distance);
             self.timeout.on_request(shorter.lateness(wait).is_none(), now);
+        }
+        // The primary is prompt by now. What is left of earlier waits may exceed the new limit.
+        if self.timeout.nanos() < timeout {
+            self.suspicions.lateness = Lateness::default();
         }
     }
 

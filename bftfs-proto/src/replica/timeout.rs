@@ -1,9 +1,9 @@
 //! The view timeout, which follows the speed of the correct replicas.
 //!
 //! A faulty replica can end views, and can be slow as a primary. Neither may lengthen the timeout.
-//! So it doubles only once requests have waited for long under w primaries, one of which is correct.
+//! So it doubles only once waits were long under w primaries, one of which is correct.
 
-use alloc::collections::BTreeSet;
+use alloc::collections::BTreeMap;
 
 use crate::config::{VIEW_TIMEOUT_NANOS, VIEW_TIMEOUT_NANOS_MAX};
 use crate::types::{Mono, ReplicaId};
@@ -15,14 +15,17 @@ const PROMPT_NANOS: u64 = 10_000_000_000;
 /// The timeout is halved after so many nanoseconds in any case. Otherwise a faulty primary could
 /// keep that of a past overload by being just in time.
 const KEPT_NANOS: u64 = 60_000_000_000;
+/// For so many nanoseconds a slow view counts. A cluster that stays slow has more by then.
+const COUNTED_NANOS: u64 = 5 * KEPT_NANOS / 2;
 
 /// See the module.
 #[derive(Debug)]
 pub(super) struct ViewTimeout {
     nanos: u64,
-    /// The primaries under which requests have waited for long since they were last prompt.
-    slow: BTreeSet<ReplicaId>,
-    /// When a view last ended with a long wait, or the timeout was halved.
+    /// The primaries under which requests have waited for long since they were last prompt, each
+    /// with the end of that view.
+    slow: BTreeMap<ReplicaId, Mono>,
+    /// When the timeout was last doubled or halved.
     changed_at: Mono,
     /// When a request was last decided that would have been late with the shorter timeout.
     tardy_at: Mono,
@@ -31,7 +34,7 @@ pub(super) struct ViewTimeout {
 
 impl ViewTimeout {
     pub(super) fn starting_at(now: Mono) -> Self {
-        let (nanos, slow) = (VIEW_TIMEOUT_NANOS, BTreeSet::new());
+        let (nanos, slow) = (VIEW_TIMEOUT_NANOS, BTreeMap::new());
         Self { nanos, slow, changed_at: now, tardy_at: now, prompt_requests: 0 }
     }
 
@@ -47,11 +50,14 @@ impl ViewTimeout {
 
     /// The view of this primary has ended with a long wait.
     pub(super) fn on_slow_view(&mut self, primary: ReplicaId, weak: usize, now: Mono) {
-        self.slow.insert(primary);
-        if self.slow.len() >= weak {
-            self.nanos = (2 * self.nanos).min(VIEW_TIMEOUT_NANOS_MAX);
+        self.slow.retain(|_, ended| now < ended.after(COUNTED_NANOS));
+        // A faulty primary could otherwise use one slow view of a correct one again and again.
+        let last = self.slow.iter().max_by_key(|(_, ended)| **ended).map(|(id, _)| *id);
+        self.slow.insert(primary, now);
+        if self.slow.len() >= weak && (last != Some(primary) || weak == 1) {
+            (self.nanos, self.changed_at) = ((2 * self.nanos).min(VIEW_TIMEOUT_NANOS_MAX), now);
         }
-        (self.changed_at, self.tardy_at, self.prompt_requests) = (now, now, 0);
+        (self.tardy_at, self.prompt_requests) = (now, 0);
     }
 
     /// A request was decided. It `is_prompt` if it was in time even for the [`Self::shorter`] one.
@@ -86,7 +92,7 @@ mod tests {
     /// The timeout after slow views of these primaries, in a cluster of seven.
     fn after(primaries: &[u32]) -> ViewTimeout {
         let mut timeout = ViewTimeout::starting_at(Mono(0));
-        primaries.iter().for_each(|id| timeout.on_slow_view(ReplicaId(*id), 3, Mono(0)));
+        (0..).zip(primaries).for_each(|(at, id)| timeout.on_slow_view(ReplicaId(*id), 3, Mono(at)));
         timeout
     }
 
@@ -97,7 +103,7 @@ mod tests {
     #[test]
     fn only_a_correct_primary_makes_it_grow() {
         assert_eq!(millis(&after(&[1, 2, 1, 2, 1, 2])), 500);
-        assert_eq!(millis(&after(&[1, 2, 3])), 1000);
+        assert_eq!(millis(&after(&[1, 2, 3, 3, 3])), 1000);
         assert_eq!(millis(&after(&[1, 2, 3, 4, 5, 6, 0, 1, 2, 3])), 16_000);
     }
 
@@ -106,8 +112,8 @@ mod tests {
         let mut timeout = after(&[1, 2, 3, 4]);
         (0..100).for_each(|_| timeout.on_request(true, Mono(PROMPT_NANOS - 1)));
         assert_eq!(millis(&timeout), 2000);
-        (0..PROMPT_REQUESTS).for_each(|_| timeout.on_request(true, Mono(PROMPT_NANOS)));
-        timeout.on_slow_view(ReplicaId(5), 3, Mono(PROMPT_NANOS));
+        (0..PROMPT_REQUESTS).for_each(|_| timeout.on_request(true, Mono(2 * PROMPT_NANOS)));
+        timeout.on_slow_view(ReplicaId(5), 3, Mono(2 * PROMPT_NANOS));
         assert_eq!(millis(&timeout), 1000);
     }
 
@@ -115,8 +121,8 @@ mod tests {
     fn no_primary_keeps_it_long() {
         let mut timeout = after(&[1, 2, 3, 4, 5, 6, 0, 1]);
         let by_minute = [1, 2, 3, 4, 5, 6].map(|minute| {
-            timeout.on_request(false, Mono(minute * KEPT_NANOS));
-            timeout.age(Mono(minute * KEPT_NANOS));
+            timeout.on_request(false, Mono(minute * KEPT_NANOS + 10));
+            timeout.age(Mono(minute * KEPT_NANOS + 10));
             millis(&timeout)
         });
         assert_eq!(by_minute, [8000, 4000, 2000, 1000, 500, 500]);

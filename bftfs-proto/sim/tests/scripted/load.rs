@@ -8,7 +8,7 @@ use bftfs_proto::message::{Data, Message};
 use super::net::End::{Machine, Mount};
 use super::net::*;
 
-fn write(bytes: usize) -> Operation {
+pub(crate) fn write(bytes: usize) -> Operation {
     Operation::Write { ino: ROOT, offset: 0, append: false, data: vec![0; bytes].into() }
 }
 

@@ -82,6 +82,11 @@ impl Pool {
         self.waits.stopped_nanos += nanos;
     }
 
+    /// See [`Wait::until`].
+    pub(in crate::replica) fn clock(&self, now: Mono) -> Mono {
+        self.waits.clock(now)
+    }
+
     pub(in crate::replica) fn wait_of(&self, body: &HeldRequest, now: Mono) -> Wait {
         let until = self.waits.clock(now);
         Wait { until, nanos: until.0.saturating_sub(body.began.0), bulk_bytes: body.bulk_bytes }
