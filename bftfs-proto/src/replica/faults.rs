@@ -232,6 +232,8 @@ faults! {
     AlwaysDouble = "always-double", always_doubles;
     /// A primary stays for as long as it is just in time for the view timeout.
     IgnoreLateness = "ignore-lateness", ignores_lateness;
+    /// A promise is forgotten without a recall when its own session changes the object.
+    ForgetOwn = "forget-own", forgets_own_changes;
 }
 
 impl fmt::Display for Fault {

@@ -44,6 +44,9 @@ impl<S: Service> Replica<S> {
         let now = self.now.mono;
         let scope = || self.state.scope(operation);
         let mut promise = self.promises.change(Some(session), &footprint.changed, scope, now);
+        if self.faults.forgets_own_changes() {
+            self.promises.forget(session, &promise.changed);
+        }
         // The second bound is the lower one only in the simulator, which so reaches this branch.
         let named_max = RECALL_OBJECTS_MAX.min(self.cluster.bulk_bytes / size_of::<Object>());
         if promise.changed.len() > named_max {

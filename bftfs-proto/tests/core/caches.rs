@@ -171,6 +171,17 @@ fn a_client_learns_from_the_answer_what_its_own_operation_changed() {
     assert_eq!(reply.promise, Promise::default(), "the first answer may be lost");
 }
 
+/// The client may have completed its operation with the answers of other replicas.
+#[test]
+fn a_promise_outlasts_a_change_by_its_own_client() {
+    let mut node = backup();
+    let lease = renew(&mut node, 0, 1).expect("a lease");
+    look(&mut node, 1);
+    assert_eq!(replies(&messages(node.order(3, &[&append_in(2, READER, 1, b"a")]))), 1);
+    let sent = messages(node.order(4, &[&append(1, b"b")]));
+    assert_eq!(sent, [Message::Recall(READER, lease + 2, vec![TEXT])]);
+}
+
 #[test]
 fn a_lease_is_extended_and_begins_anew_for_a_client_that_has_none() {
     let mut node = backup();

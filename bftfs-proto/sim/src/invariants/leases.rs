@@ -4,7 +4,9 @@
 //! its lease, or when the replica has *heard* that the client has dropped it: whatever else the
 //! replica has sent may be late.
 //!
-//! I31 does not judge repeated answers that name no batch, nor the order within a batch.
+//! I31 does not judge repeated answers that name no batch, nor the order within a batch. Nor can
+//! it tell whose change it is in a batch with a request of the promise's own session. The promise
+//! stands after such a batch as it did before.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -51,19 +53,13 @@ impl Holder {
         self.promised.clear();
     }
 
-    /// An object that this batch changed after a promise that stands. What the session's `own`
-    /// requests in it change, its client does not use until they are answered.
-    fn broken_by(&mut self, batch: &Ran, own: usize) -> Option<Object> {
-        for object in &batch.changed {
-            let Some(&(number, after)) = self.promised.get(object) else { continue };
-            let is_later = after < batch.seq;
-            if own > 0 && is_later || own > 1 && after == batch.seq {
-                self.promised.remove(object);
-            } else if is_later && self.stands(*object, number) {
-                return Some(*object);
-            }
-        }
-        None
+    /// An object that this batch changed after a promise that stands.
+    fn broken_by(&self, batch: &Ran) -> Option<Object> {
+        batch.changed.iter().copied().find(|object| {
+            let promise = self.promised.get(object);
+            promise
+                .is_some_and(|&(number, after)| after < batch.seq && self.stands(*object, number))
+        })
     }
 }
 
@@ -205,7 +201,8 @@ impl RunHistory {
         }
     }
 
-    /// I31: no reply follows from a change of an object for which its replica's promise stands.
+    /// I31: no reply follows from another session's change of an object for which its replica's
+    /// promise stands.
     pub(crate) fn keeps_promises(
         &mut self,
         id: ReplicaId,
@@ -223,9 +220,9 @@ impl RunHistory {
             let batches = self.lineage.back_from(&reply.basis.history).skip(usize::from(is_part));
             let batches: Vec<&Ran> = batches.take_while(|batch| batch.seq > judged_to).collect();
             for batch in batches.into_iter().rev() {
-                let is_own = |request: &&_| self.issued.get(*request) == Some(&Some(*session));
-                let own = requests(batch).iter().filter(is_own).count();
-                if let Some(object) = holder.broken_by(batch, own) {
+                let is_own = |request| self.issued.get(request) == Some(&Some(*session));
+                let is_foreign = !requests(batch).iter().any(is_own);
+                if let Some(object) = holder.broken_by(batch).filter(|_| is_foreign) {
                     let broken = format!("{:?} changed {object:?} of {session:?}", batch.seq);
                     return Err(format!("I31: {id:?} answers after {broken}, which it promised"));
                 }

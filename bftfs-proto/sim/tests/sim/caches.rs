@@ -35,21 +35,23 @@ enum Operation {
     Write(u8, u8),
     /// Copies X to Y.
     Copy,
+    /// Changes a set of objects, but no answer and no version.
+    Touch(u8),
 }
-use Operation::{Copy as CopyXy, Read, Write};
+use Operation::{Copy as CopyXy, Read, Touch, Write};
 
 impl Operation {
     fn changed(self) -> u8 {
         match self {
             Read(_) => 0,
-            Write(set, _) => set,
+            Write(set, _) | Touch(set) => set,
             CopyXy => Y,
         }
     }
 
     fn apply(self, values: &mut Values) {
         match self {
-            Read(_) => {}
+            Read(_) | Touch(_) => {}
             Write(set, value) => each(set).for_each(|object| values[object] = value),
             CopyXy => values[1] = values[0],
         }
@@ -80,6 +82,7 @@ enum Broken {
     LateLease,
     ServeChanging,
     KeepChanged,
+    ForgetOwn,
 }
 
 /// The threads, each with its mount, and how often other events may happen.
@@ -233,7 +236,9 @@ impl Model {
         for (number, operation) in (1..=executed).zip(&state.log) {
             let operation = self.operations[usize::from(*operation)].1;
             operation.apply(&mut values);
-            each(operation.changed()).for_each(|object| versions[object] = number);
+            if !matches!(operation, Touch(_)) {
+                each(operation.changed()).for_each(|object| versions[object] = number);
+            }
         }
         (values, versions)
     }
@@ -293,7 +298,7 @@ impl Model {
         if state.threads[thread].1 {
             match operation {
                 Read(set) => self.answer_read(state, (thread, number), (mount, set), next),
-                Write(..) | CopyXy => self.answer_change(state, thread, number, next),
+                Write(..) | CopyXy | Touch(_) => self.answer_change(state, thread, number, next),
             }
             return;
         }
@@ -430,7 +435,9 @@ impl Model {
         let mut told = 0;
         for mount in 0..CACHES {
             let hit = replica.leases[mount].2 & changed;
-            replica.leases[mount].2 &= !changed;
+            if mount != own || self.is(Broken::ForgetOwn) {
+                replica.leases[mount].2 &= !changed;
+            }
             if mount == own {
                 told = hit;
             } else if hit != 0 {
@@ -608,6 +615,12 @@ fn seen_change() -> Scene {
     scene(&[(0, &[Read(X)]), (0, &[Write(X, 1)]), (1, &[Read(X)])])
 }
 
+/// Answers from before and after a change by mount 0 agree. Then another mount changes X.
+fn unseen_change() -> Scene {
+    let threads = scene(&[(0, &[Read(X), Read(X)]), (0, &[Touch(X)]), (PLAIN, &[Write(X, 1)])]);
+    Scene { begins_cached: false, ..threads }
+}
+
 fn restart() -> Scene {
     Scene { restarts: 2, ..scene(&[(0, &[Read(X), Read(X)]), (PLAIN, &[Write(X, 1)])]) }
 }
@@ -629,6 +642,7 @@ fn no_cached_answer_is_stale_in_any_state() {
         ("sharing", sharing()),
         ("own change", own_change()),
         ("seen change", seen_change()),
+        ("unseen change", unseen_change()),
         ("restart", restart()),
         ("transfer", transfer()),
         ("time", time()),
@@ -650,6 +664,7 @@ fn the_model_notices_each_rule_that_is_left_out() {
         (Broken::ReadEarly, sharing()),
         (Broken::ServeChanging, seen_change()),
         (Broken::KeepChanged, own_change()),
+        (Broken::ForgetOwn, unseen_change()),
         (Broken::NoGrace, restart()),
         (Broken::SilentTransfer, transfer()),
         (Broken::LateLease, time()),

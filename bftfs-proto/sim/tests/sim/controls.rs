@@ -99,6 +99,7 @@ fn faults() -> Vec<Control<Fault>> {
         (Fault::NoGrace, caching, &["I30"]),
         (Fault::AnswerEarly, caching, &["I31"]),
         (Fault::ReadEarly, caching, &["I31"]),
+        (Fault::ForgetOwn, caching, &["I31"]),
         (
             Fault::ShowUndecided,
             turncoat.with(|choices| choices.rogues = Some(1)).on(ListsLoad::revocations),

@@ -30,8 +30,10 @@ fn a_reply_that_is_not_that_of_the_decided_state_is_found() {
 #[cfg(feature = "faults")]
 #[test]
 fn ordinary_seeds_find_each_way_to_a_stale_read() {
-    use bftfs_proto::replica::Fault::{EndLease, ForgetUndone, PromiseAny};
-    for (fault, by) in [(ForgetUndone, "I26"), (PromiseAny, "I26"), (EndLease, "I30")] {
+    use bftfs_proto::replica::Fault::{EndLease, ForgetOwn, ForgetUndone, PromiseAny};
+    for (fault, by) in
+        [(ForgetUndone, "I26"), (PromiseAny, "I26"), (EndLease, "I30"), (ForgetOwn, "I31")]
+    {
         let choices = Choices { fault: Some(fault), ..Choices::default() };
         let found = (1..=300).find_map(|seed| Some((seed, run(seed, &choices).violation?)));
         let (seed, found) = found.unwrap_or_else(|| panic!("no seed finds {fault}"));
