@@ -21,8 +21,9 @@ pub(super) fn replica(report: &StatusReport, metrics: &mut Metrics) {
     metrics.flag("diverged", "Whether its state differs from a quorum's", &[], at.diverged);
     metrics.count("view_changes", "Views that were left", &[], at.view_changes);
     for id in (0_u32..).take(report.replicas) {
-        let views = at.slow_primaries.iter().find(|it| it.id == id).map_or(0, |it| it.views);
-        let help = "Views that were left because calls were slow under this primary";
+        let slow = at.slow_primaries.iter().find(|it| it.id == id);
+        let views = slow.map_or(0, |it| it.views - it.stalled_views);
+        let help = "Views of this primary that made progress, and were left for being slow";
         metrics.count("slow_views", help, &[("primary", &id.to_string())], views);
     }
     let tolerated = number(report.verdict.faults_tolerated as u64);

@@ -246,7 +246,9 @@ mod tests {
     fn a_slow_primary_is_named_only_if_it_stands_out() {
         let advice = |views: [u64; 2], seconds_ago: u64| {
             let slow = |(id, views): (u32, u64)| {
-                let it = serde_json::json!({"id": id, "views": views, "seconds_ago": seconds_ago});
+                let it = serde_json::json!({
+                    "id": id, "views": views, "stalled_views": 0, "seconds_ago": seconds_ago,
+                });
                 serde_json::from_value(it).unwrap()
             };
             let slow_primaries = (0..).zip(views).map(slow).collect();

@@ -72,7 +72,7 @@ pub struct ReplicaStatus {
     pub slow_primaries: Vec<SlowPrimary>,
 }
 
-/// A primary whose views ended after long waits, although batches were decided in them.
+/// A primary whose views ended after long waits.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct SlowPrimary {
@@ -80,6 +80,8 @@ pub struct SlowPrimary {
     pub id: u32,
     /// The number of such views.
     pub views: u64,
+    /// Those of them in which no batch was decided at all.
+    pub stalled_views: u64,
     /// The time since the last one ended.
     pub seconds_ago: u64,
 }
@@ -134,10 +136,11 @@ impl<S: Service> Replica<S> {
             rejects_by.entry(from).or_default().insert(why, *n);
         }
         let suspicions = self.suspicions.counts().iter().map(|(why, n)| (format!("{why:?}"), *n));
-        let slow = self.views.slow.iter().map(|(id, &(views, at))| SlowPrimary {
+        let slow = self.views.slow.iter().map(|(id, slow)| SlowPrimary {
             id: id.0,
-            views,
-            seconds_ago: self.now.mono.0.saturating_sub(at.0) / 1_000_000_000,
+            views: slow.all,
+            stalled_views: slow.stalled,
+            seconds_ago: self.now.mono.0.saturating_sub(slow.last_ended.0) / 1_000_000_000,
         });
         ReplicaStatus {
             id: self.me.0,

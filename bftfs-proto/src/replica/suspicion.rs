@@ -124,6 +124,11 @@ impl Suspicions {
         self.suspects
     }
 
+    /// Whether a batch was decided in the present view.
+    pub(super) fn has_decided(&self) -> bool {
+        self.decided_at.is_some()
+    }
+
     pub(super) fn has_rejected(&self) -> bool {
         self.rejected
     }
@@ -358,7 +363,7 @@ impl<S: Service> Suspicion<'_, S> {
     /// The view ends. If waits were long in it, that counts towards a longer timeout. Half of a
     /// limit is long, because the others may have reached it first.
     ///
-    /// Returns whether the primary was slow although it got batches decided.
+    /// Returns whether the view had begun, and calls were slow in it.
     #[must_use]
     pub(super) fn end_view(&mut self) -> bool {
         let half = Standing { timeout: self.at.timeout / 2, is_gone: false, ..self.at };
@@ -369,7 +374,7 @@ impl<S: Service> Suspicion<'_, S> {
         } else if was_slow {
             self.timeout.on_slow_view(self.at.primary, self.cluster.weak(), self.at.now);
         }
-        (was_slow || self.is_starving()) && self.suspicions.decided_at.is_some()
+        self.at.active && (was_slow || self.is_starving())
     }
 
     /// The primary proposed a time that this replica cannot accept. Either clock may be wrong; if w

@@ -31,8 +31,10 @@ impl<S: Service> Replica<S> {
         assert!(target > self.view, "views only go forward");
         self.send_votes();
         if self.suspicion().end_view() {
-            let (views, at) = self.views.slow.entry(self.cluster.primary(self.view)).or_default();
-            (*views, *at) = (*views + 1, self.now.mono);
+            let slow = self.views.slow.entry(self.cluster.primary(self.view)).or_default();
+            slow.all += 1;
+            slow.stalled += u64::from(!self.suspicions.has_decided());
+            slow.last_ended = self.now.mono;
         }
         self.view = target;
         self.views.left += 1;

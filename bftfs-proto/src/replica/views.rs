@@ -30,8 +30,16 @@ pub(super) struct Views {
     pub(super) timeout: ViewTimeout,
     /// Views that this replica has left since its start.
     pub(super) left: u64,
-    /// For each primary, how many of them were slow, and when the last of those ended.
-    pub(super) slow: BTreeMap<ReplicaId, (u64, Mono)>,
+    /// Those of them in which calls were slow, by their primary.
+    pub(super) slow: BTreeMap<ReplicaId, SlowViews>,
+}
+
+/// See [`SlowPrimary`](super::SlowPrimary).
+#[derive(Debug, Default)]
+pub(super) struct SlowViews {
+    pub(super) all: u64,
+    pub(super) stalled: u64,
+    pub(super) last_ended: Mono,
 }
 
 /// Messages that are large or whose signatures take long to verify.

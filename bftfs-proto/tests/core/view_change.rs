@@ -268,7 +268,7 @@ fn suspects_after_waits_of(wait: u64) -> bool {
     let mut node = Node::new(1);
     node.now = at(3_000_000_000);
     (1..60).any(|seq| {
-        let request = open(1, seq);
+        let request = if seq == 1 { open(1, 9) } else { append(seq - 1, b"x") };
         node.ask(&request);
         let until = node.now.mono.0 + wait;
         while node.replica.poll_timeout().is_some_and(|due| due.0 < until) {

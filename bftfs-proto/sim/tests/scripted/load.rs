@@ -98,7 +98,7 @@ fn a_cluster_with_slow_disks_keeps_its_rate_and_returns_to_the_short_timeout() {
         let seconds = (net.nanos - began) / SECOND;
         assert!(seconds < 210, "{seconds} s for two syncs a call{}", net.summary());
         let status = net.hosts[0].replica.status();
-        let slow: u64 = status.slow_primaries.iter().map(|it| it.views).sum();
+        let slow: u64 = status.slow_primaries.iter().map(|it| it.views - it.stalled_views).sum();
         assert!(slow <= 8 && status.view_changes - slow <= 3, "{slow} were slow{}", net.summary());
         net.heal();
         net.run(11 * SECOND);
