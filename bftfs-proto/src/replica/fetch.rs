@@ -32,8 +32,11 @@ const UNANSWERED_HALVING_NANOS: u64 = 1_000_000_000;
 const BULK_BYTE_NANOS: u64 = 240;
 /// They are expected for at most so long after the last one, in nanoseconds.
 const BULK_NANOS_MAX: u64 = 300_000_000;
-/// Decided batches whose contents are fetched at once by a replica that its primary misleads.
-const MISLED_BATCHES: u64 = 16 * PIPELINE_BATCHES;
+/// A replica that lags by so many batches waits for no client. One that its primary misleads
+/// fetches the contents of as many at once.
+const LAG_BATCHES: u64 = 16 * PIPELINE_BATCHES;
+/// After so many attempts, the pause before the next one is long.
+const PROMPT_ATTEMPTS: u32 = 3;
 
 /// Content that is being fetched.
 #[derive(Debug, Default)]
@@ -216,7 +219,8 @@ impl Fetches {
     fn ask(&mut self, what: &Fetch, sources: &Sources, now: Mono) -> Vec<ReplicaId> {
         let Some(mut pending) = self.pending.remove(what) else { return Vec::new() };
         pending.attempts += 1;
-        let next = self.next_source(what, sources, &mut pending.asked);
+        let next =
+            self.next_source(sources.first(what, pending.is_vouched), sources, &mut pending.asked);
         let mut asked: Vec<ReplicaId> = next.into_iter().collect();
         if let Some(next) = next {
             pending.asked.push(next);
@@ -246,14 +250,13 @@ impl Fetches {
     /// does not cost a pause for each fetch.
     fn next_source(
         &self,
-        what: &Fetch,
+        first: ReplicaId,
         sources: &Sources,
         asked: &mut Vec<ReplicaId>,
     ) -> Option<ReplicaId> {
         if asked.len() + 1 >= sources.n as usize {
             asked.clear();
         }
-        let first = sources.first(what);
         let others = (0..sources.n).map(|step| ReplicaId((first.0 + step) % sources.n));
         let others = others.filter(|id| *id != sources.me && !asked.contains(id));
         let silence = |id: &ReplicaId| {
@@ -273,7 +276,6 @@ struct Sources {
     distance: Distance,
     /// Otherwise few blocks are under way, and execution may wait for them.
     is_transferring: bool,
-    is_misled: bool,
 }
 
 impl Sources {
@@ -286,10 +288,10 @@ impl Sources {
     }
 
     /// The replica that is asked first.
-    fn first(&self, what: &Fetch) -> ReplicaId {
+    fn first(&self, what: &Fetch, is_vouched: bool) -> ReplicaId {
         let next = ReplicaId((self.me.0 + 1) % self.n);
         match what {
-            Fetch::Request(_) if !self.is_misled => self.proposer(what).unwrap_or(next),
+            Fetch::Request(_) if !is_vouched => self.proposer(what).unwrap_or(next),
             // Several replicas have accepted the batch, and a faulty primary may leave this one
             // out.
             Fetch::Request(_) | Fetch::Batch(_) => ReplicaId((self.primary.0 + 1) % self.n),
@@ -307,7 +309,8 @@ pub(super) struct Fetching<'a> {
     pub(super) distance: Distance,
     pub(super) me: ReplicaId,
     pub(super) view: View,
-    /// This replica has rejected the primary. Clients may need its answers while that one stays.
+    /// This replica has rejected the primary, or left the view alone. Clients may need its answers
+    /// while that primary stays.
     pub(super) is_misled: bool,
     pub(super) faults: Faults,
     pub(super) cluster: &'a Cluster,
@@ -329,19 +332,21 @@ impl Fetching<'_> {
     /// Defers `seq` until these requests arrive, and fetches them if they do not arrive by
     /// themselves.
     pub(super) fn block(&mut self, seq: Seq, missing: &[Digest]) {
+        let later = self.log.get(Seq(seq.0 + LAG_BATCHES));
+        let is_urgent = self.is_misled || later.is_some_and(|slot| slot.decided.is_some());
         for digest in missing {
             self.fetches.blocked.entry(*digest).or_default().insert(seq);
             let what = Fetch::Request(*digest);
             self.fetch(what);
-            let pending = self.fetches.pending.get_mut(&what).filter(|it| !it.is_vouched);
-            if let Some(pending) = pending
-                && self.log.get(seq).is_some_and(|slot| slot.vouches_for(digest))
-            {
+            let Some(pending) = self.fetches.pending.get_mut(&what) else { continue };
+            if !pending.is_vouched && self.log.get(seq).is_some_and(|it| it.vouches_for(digest)) {
                 pending.is_vouched = true;
                 // A primary can name a request before anybody has it, so that the pauses are long.
-                if self.is_misled || pending.attempts as usize >= self.cluster.n() {
+                if is_urgent || pending.attempts >= PROMPT_ATTEMPTS {
                     *pending = Pending { due: self.now, is_vouched: true, ..Pending::default() };
                 }
+            } else if is_urgent && pending.is_vouched && pending.attempts == 0 {
+                pending.due = self.now;
             }
         }
     }
@@ -349,7 +354,7 @@ impl Fetching<'_> {
     /// While execution waits for the contents of `first`, fetches those of the decided batches
     /// after it. The others order several batches at a time, so one at a time would not keep up.
     pub(super) fn fetch_after(&mut self, first: Seq) {
-        let batches = if self.is_misled { MISLED_BATCHES } else { PIPELINE_BATCHES };
+        let batches = if self.is_misled { LAG_BATCHES } else { PIPELINE_BATCHES };
         for seq in (first.0 + 1..first.0 + batches).map(Seq) {
             let Some(slot) = self.log.get(seq) else { continue };
             let Some(digest) = slot.decided else { continue };
@@ -380,8 +385,8 @@ impl Fetching<'_> {
         let now = self.now;
         let n = u32::try_from(self.cluster.n()).unwrap_or(u32::MAX);
         let (primary, distance) = (self.cluster.primary(self.view), self.distance);
-        let (is_transferring, is_misled) = (self.lag.is_transferring(), self.is_misled);
-        let sources = Sources { n, me: self.me, primary, distance, is_transferring, is_misled };
+        let is_transferring = self.lag.is_transferring();
+        let sources = Sources { n, me: self.me, primary, distance, is_transferring };
         let due = self.fetches.due_by(now);
         let silent = self.fetches.silent(&due);
         let mut wanted: BTreeMap<ReplicaId, Vec<Fetch>> = BTreeMap::new();

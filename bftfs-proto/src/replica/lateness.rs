@@ -104,6 +104,13 @@ impl Lateness {
         self.balances.values().map(|balance| balance.nanos).max().unwrap_or(0)
     }
 
+    /// Whether a balance has reached half of its limit, and has grown lately.
+    pub(super) fn is_high(&self, now: Mono, limits: Limits) -> bool {
+        let mut recent =
+            self.balances.values().filter(|it| now < it.charged_to.after(limits.balance));
+        recent.any(|balance| balance.nanos >= limits.balance / 2)
+    }
+
     /// Forgets the balances that no request may ever repay: those of closed sessions, and those of
     /// past openings. `now` is on the clock of [`Wait::until`].
     pub(super) fn retain(&mut self, now: Mono, is_open: impl Fn(SessionId) -> bool) {

@@ -10,6 +10,7 @@ use bftfs_state::Digest;
 use bytes::Bytes;
 
 use crate::auth::Reject;
+use crate::config::STATUS_BUSY_NANOS;
 use crate::engine::Output;
 use crate::message::{Basis, Checkpoint, Fetch, Request, Tag};
 use crate::service::Service;
@@ -124,12 +125,15 @@ impl<S: Service> Replica<S> {
     }
 
     pub(super) fn fetching(&mut self) -> Fetching<'_> {
+        let has_left_alone = !self.views.active
+            && self.views.waiting.is_none()
+            && self.now.mono >= self.views.since.after(STATUS_BUSY_NANOS);
         Fetching {
             now: self.now.mono,
             distance: self.peers.distance,
             me: self.me,
             view: self.view,
-            is_misled: self.suspicions.has_rejected(),
+            is_misled: self.suspicions.has_rejected() || has_left_alone,
             faults: self.faults,
             cluster: &self.cluster,
             log: &self.log,

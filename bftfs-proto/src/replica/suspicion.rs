@@ -368,7 +368,8 @@ impl<S: Service> Suspicion<'_, S> {
     pub(super) fn end_view(&mut self) -> bool {
         let half = Standing { timeout: self.at.timeout / 2, is_gone: false, ..self.at };
         let was_slow =
-            self.suspicions.lateness.highest() >= half.limits().balance || self.is_overdue(half);
+            self.suspicions.lateness.is_high(self.pool.clock(self.at.now), self.at.limits())
+                || self.is_overdue(half);
         if self.at.faults.always_doubles() {
             self.timeout.on_slow_view(self.at.primary, 1, self.at.now);
         } else if was_slow {

@@ -3,7 +3,7 @@
 //! A faulty replica can end views, and can be slow as a primary. Neither may lengthen the timeout.
 //! So it doubles only once waits were long under w primaries, one of which is correct.
 
-use alloc::collections::BTreeMap;
+use alloc::collections::VecDeque;
 
 use crate::config::{VIEW_TIMEOUT_NANOS, VIEW_TIMEOUT_NANOS_MAX};
 use crate::types::{Mono, ReplicaId};
@@ -23,8 +23,8 @@ const COUNTED_NANOS: u64 = 5 * KEPT_NANOS / 2;
 pub(super) struct ViewTimeout {
     nanos: u64,
     /// The primaries under which requests have waited for long since they were last prompt, each
-    /// with the end of that view.
-    slow: BTreeMap<ReplicaId, Mono>,
+    /// with the end of that view. The oldest is first.
+    slow: VecDeque<(ReplicaId, Mono)>,
     /// When the timeout was last doubled or halved.
     changed_at: Mono,
     /// When a request was last decided that would have been late with the shorter timeout.
@@ -34,7 +34,7 @@ pub(super) struct ViewTimeout {
 
 impl ViewTimeout {
     pub(super) fn starting_at(now: Mono) -> Self {
-        let (nanos, slow) = (VIEW_TIMEOUT_NANOS, BTreeMap::new());
+        let (nanos, slow) = (VIEW_TIMEOUT_NANOS, VecDeque::new());
         Self { nanos, slow, changed_at: now, tardy_at: now, prompt_requests: 0 }
     }
 
@@ -50,11 +50,11 @@ impl ViewTimeout {
 
     /// The view of this primary has ended with a long wait.
     pub(super) fn on_slow_view(&mut self, primary: ReplicaId, weak: usize, now: Mono) {
-        self.slow.retain(|_, ended| now < ended.after(COUNTED_NANOS));
-        // A faulty primary could otherwise use one slow view of a correct one again and again.
-        let last = self.slow.iter().max_by_key(|(_, ended)| **ended).map(|(id, _)| *id);
-        self.slow.insert(primary, now);
-        if self.slow.len() >= weak && (last != Some(primary) || weak == 1) {
+        self.slow.retain(|(id, ended)| *id != primary && now < ended.after(COUNTED_NANOS));
+        self.slow.push_back((primary, now));
+        if self.slow.len() >= weak {
+            // Faulty primaries must not use one slow view of a correct one again and again.
+            self.slow.pop_front();
             (self.nanos, self.changed_at) = ((2 * self.nanos).min(VIEW_TIMEOUT_NANOS_MAX), now);
         }
         (self.tardy_at, self.prompt_requests) = (now, 0);
@@ -103,7 +103,7 @@ mod tests {
     #[test]
     fn only_a_correct_primary_makes_it_grow() {
         assert_eq!(millis(&after(&[1, 2, 1, 2, 1, 2])), 500);
-        assert_eq!(millis(&after(&[1, 2, 3, 3, 3])), 1000);
+        assert_eq!(millis(&after(&[3, 1, 2, 1, 2, 2])), 1000);
         assert_eq!(millis(&after(&[1, 2, 3, 4, 5, 6, 0, 1, 2, 3])), 16_000);
     }
 

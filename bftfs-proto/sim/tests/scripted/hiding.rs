@@ -24,7 +24,7 @@ fn own(net: &Net, replica: usize, number: u64) -> Request {
     net.request_of(replica, Body::Open(number + 1, number + 1))
 }
 
-fn show(request: &Request) -> Message {
+pub(crate) fn show(request: &Request) -> Message {
     Message::Data(Data::Request(request.clone()))
 }
 

@@ -77,3 +77,33 @@ fn a_late_opening_is_forgotten() {
     net.run(SECOND);
     assert_eq!(view(net), View(0), "{}", net.summary());
 }
+
+/// Six calls take 300 ms each. Ten idle minutes later, replica 1 is granted a view, and stalls.
+#[test]
+fn the_balance_of_an_idle_mount_is_forgotten() {
+    let net = &mut cluster();
+    let mount = net.default_mount(1);
+    net.rule(|it| match it.message {
+        Message::PrePrepare(_) => Fate::Delay(300 * MILLI),
+        _ => Fate::Pass,
+    });
+    for _ in 0..6 {
+        net.call(mount, Operation::Null).unwrap();
+    }
+    net.heal();
+    net.run(601 * SECOND);
+    assert_eq!(view(net), View(0), "the setup");
+    net.lose(|it| {
+        it.from == Machine(1) && matches!(it.message, Message::PrePrepare(_) | Message::Status(_))
+    });
+    net.run(10 * MILLI);
+    net.say(Machine(1), Machine(2), status(net, false, Some(View(1))));
+    net.until(2 * SECOND, |net| net.hosts[2].replica.status().suspects);
+    for to in [0, 2, 3] {
+        net.say(Machine(1), Machine(to), status(net, true, None));
+    }
+    net.run(200 * MILLI);
+    assert_eq!(view(net), View(1), "the setup");
+    net.call(mount, Operation::Null).unwrap();
+    assert_eq!(net.hosts[2].replica.status().view_timeout_ms, 500, "{}", net.summary());
+}
