@@ -20,6 +20,8 @@ use crate::disk::DiskFile;
 
 /// Size at which the write buffer is written, in bytes.
 const BUFFER: u64 = 1 << 20;
+/// A pack is synced each time that queued blocks have added so many bytes to it.
+const SYNC_BYTES: u64 = 4 << 20;
 /// Maximum number of blocks in one background write.
 pub(super) const EARLY_MAX: usize = 256;
 
@@ -48,6 +50,8 @@ pub(super) struct Current {
     written: u64,
     /// The others, each with its header.
     buffer: Vec<([u8; pack::HEADER], Bytes)>,
+    /// Its size when it was found or last [synced early](Appender::sync_early).
+    synced: u64,
     /// Found at startup and not written since.
     found: bool,
 }
@@ -56,12 +60,12 @@ impl Current {
     /// A new pack.
     fn new(id: u32, file: Arc<DiskFile>) -> Self {
         let (len, blocks, written, buffer) = (0, Vec::new(), 0, Vec::new());
-        Self { id, file, len, blocks, written, buffer, found: false }
+        Self { id, file, len, blocks, written, buffer, synced: 0, found: false }
     }
 
     /// A pack that was found with these blocks in its first `len` bytes.
     pub(super) fn resume(id: u32, file: Arc<DiskFile>, len: u64, blocks: Vec<BlockPlace>) -> Self {
-        Self { len, written: len, blocks, found: true, ..Self::new(id, file) }
+        Self { len, written: len, synced: len, blocks, found: true, ..Self::new(id, file) }
     }
 
     /// Removes what was written behind the last superblock before a crash.
@@ -128,7 +132,21 @@ impl Appender {
         // It saves a second look at the disk.
         index.changed.insert(digest, entry);
         drop(index);
-        self.append(shared, &digest, bytes)
+        self.append(shared, &digest, bytes)?;
+        self.sync_early(shared)
+    }
+
+    /// Syncs in small steps what the checkpoint would sync at once. The journal shares the disk,
+    /// and behind a whole checkpoint its votes would wait for longer than the view timeout.
+    fn sync_early(&mut self, shared: &Shared) -> io::Result<()> {
+        for current in self.current.iter_mut().flatten() {
+            if current.written >= current.synced + SYNC_BYTES {
+                // Linux reports a failed write once to each open file. The checkpoint must see it.
+                shared.disk.sync(&shared.disk.reopen(&pack::name(current.id))?)?;
+                current.synced = current.written;
+            }
+        }
+        Ok(())
     }
 
     /// Appends a block. The index knows its place after [`Self::flush`].

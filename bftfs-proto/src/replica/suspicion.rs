@@ -258,10 +258,13 @@ impl<S: Service> Suspicion<'_, S> {
             let Some(oldest) = self.pool.oldest_forwarded().filter(|_| at.active) else {
                 return true;
             };
-            let client = self.pool.get(&oldest.digest).map(|body| body.request.client);
-            let decided_at = client.map_or(Mono(0), |client| self.pool.decided_at(client));
+            let began = self.pool.get(&oldest.digest).map_or(Mono(0), |body| {
+                let (arrived, bulk_bytes) = body.arrival();
+                let served = arrived.max(self.pool.decided_at(body.request.client));
+                served.after(at.limits().of_bulk(bulk_bytes))
+            });
             if self.must_be_served(&oldest.digest)
-                && !self.pool.restart_timeout(&oldest.digest, decided_at.after(FORWARD_NANOS))
+                && !self.pool.restart_timeout(&oldest.digest, began.after(FORWARD_NANOS))
             {
                 return true;
             }

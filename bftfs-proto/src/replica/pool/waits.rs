@@ -39,6 +39,13 @@ pub(in crate::replica) struct Forwarded {
     pub(in crate::replica) since: Mono,
 }
 
+impl HeldRequest {
+    /// Its arrival, and the size of the large requests that may have been in flight then.
+    pub(in crate::replica) fn arrival(&self) -> (Mono, usize) {
+        (self.since, self.bulk_bytes.min(PIPELINE_BYTES))
+    }
+}
+
 /// What the waits of all requests depend on.
 #[derive(Debug, Default)]
 pub(super) struct Waits {
