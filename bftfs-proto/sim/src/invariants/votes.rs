@@ -220,10 +220,12 @@ impl RunHistory {
         for ((_, _, view, seq), digest) in
             self.votes.sent.range(first..(id, PREPARED, change.view, Seq(0)))
         {
-            let owned = change.prepared.iter().any(|p| {
-                p.seq == *seq && (p.view > *view || (p.view == *view && p.digest == *digest))
-            });
-            let open = *seq > change.stable && !owned;
+            let is_owned = || {
+                change.prepared.iter().any(|p| {
+                    p.seq == *seq && (p.view > *view || (p.view == *view && p.digest == *digest))
+                })
+            };
+            let open = *seq > change.stable && !is_owned();
             let vote = Vote { view: *view, seq: *seq, digest: *digest };
             if open && !self.is_refuted(&vote, change.view, self.votes.window) {
                 return Err(format!("I9: {id:?} omits its COMMIT of {view:?} {seq:?}: {change:?}"));
