@@ -25,6 +25,7 @@ mod reads;
 mod role;
 mod senders;
 mod silence;
+mod stalling;
 mod state;
 mod turncoat;
 mod views;
@@ -104,6 +105,11 @@ trait Lie: fmt::Debug + Send {
     fn tick(&mut self, _: &mut Environment) -> Vec<Outgoing> {
         Vec::new()
     }
+
+    /// Describes the present moves, if the role has several.
+    fn moves(&self) -> Option<String> {
+        None
+    }
 }
 
 /// A correct replica's Byzantine shell.
@@ -134,6 +140,12 @@ impl Adversary {
     #[must_use]
     pub fn role(&self) -> Role {
         self.role
+    }
+
+    /// Describes the present moves, if the role has several.
+    #[must_use]
+    pub fn moves(&self) -> Option<String> {
+        self.lie.moves()
     }
 
     /// Handles a verified incoming message. Returns whether the inner replica may receive it.
@@ -202,5 +214,7 @@ fn lie_of(role: Role, env: &mut Environment) -> Box<dyn Lie> {
         Role::FalseBasis => Box::new(answers::FalseBasis::default()),
         Role::Trickle => Box::new(senders::Trickle::default()),
         Role::WrongBytes => Box::new(senders::WrongBytes),
+        Role::Usurper => Box::new(stalling::Staller::usurper()),
+        Role::Staller => Box::new(stalling::Staller::new(env)),
     }
 }

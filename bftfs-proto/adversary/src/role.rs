@@ -105,6 +105,12 @@ roles! {
     Trickle = "trickle",
     /// Sends wrong results under the right digests.
     WrongBytes = "wrong-bytes",
+    /// Claims to recover until it is the primary after many view changes, and then delays each
+    /// request twice by almost the longest timeout.
+    Usurper = "usurper",
+    /// Makes itself the primary by such claims or by floods, proposes requests before they exist,
+    /// withholds its own, and is just in time. The seed combines these moves anew for each view.
+    Staller = "staller",
 }
 
 impl fmt::Display for Role {

@@ -75,7 +75,9 @@ fn script(role: Role) -> (Occasion, &'static [&'static str]) {
         Role::WithholdBodies | Role::BadTime | Role::GiantBatches | Role::HeldTime => {
             (Occasion::Leading, &["withholds PrePrepare"])
         }
-        Role::FarProposals => (Occasion::Leading, &["invents PrePrepare"]),
+        Role::FarProposals | Role::Usurper | Role::Staller => {
+            (Occasion::Leading, &["invents PrePrepare"])
+        }
         Role::Starve => (Occasion::Leading, &["withholds PrePrepare", "ignores Request"]),
         Role::TwoNewViews => (Occasion::ViewChange, &["withholds ViewChange", "withholds NewView"]),
         Role::Drip => (Occasion::Transfer, &["invents Data", "delays Data"]),

@@ -85,6 +85,8 @@ each_role! {
     false_basis: FalseBasis,
     trickle: Trickle,
     wrong_bytes: WrongBytes,
+    usurper: Usurper,
+    staller: Staller,
 }
 
 /// A workload on a cluster whose replica `liar` plays `role`.
