@@ -10,7 +10,7 @@ use fastrand::Rng;
 use crate::faults::{Faulty, Sabotage};
 
 /// Overrides of what the seed would choose.
-#[derive(Clone, Copy, Debug, Default)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Choices {
     /// Number of replicas in the cluster.
     pub replicas: Option<usize>,
@@ -49,6 +49,11 @@ impl Choices {
     #[must_use]
     pub fn honest(replicas: Option<usize>) -> Self {
         Self { replicas, liars: Some(0), rogues: Some(0), faulty: Some(0), ..Self::default() }
+    }
+
+    /// Whether the seed chooses the whole world. A rule of the core may be violated in it.
+    pub(crate) fn leave_all_to_seed(&self) -> bool {
+        Self { fault: None, events: None, ..*self } == Self::default()
     }
 }
 
@@ -99,13 +104,18 @@ impl Cast {
 pub(crate) const AGAINST_FAST_PATH: [Role; 4] =
     [Role::Linger, Role::Fickle, Role::OneSided, Role::FalseBasis];
 
+/// The roles that make themselves the primary and stall. They need the minutes of a timed run.
+pub(crate) const STALLING: [Role; 2] = [Role::Usurper, Role::Staller];
+
 /// [`Role::EmptyPromises`] only matters where clients cache, and [`Role::FalseMembers`] where
 /// replicas are replaced. [`Role::Turncoat`] has a network scheduler of its own. `World::new`
 /// chooses them, and those against the fast path. Those of senders play only if they are named.
 fn any_role(rng: &mut Rng) -> Role {
     let special =
         [Role::EmptyPromises, Role::FalseMembers, Role::Turncoat, Role::Trickle, Role::WrongBytes];
-    let usual = |role: &&Role| !special.contains(role) && !AGAINST_FAST_PATH.contains(role);
+    let usual = |role: &&Role| {
+        !special.contains(role) && !AGAINST_FAST_PATH.contains(role) && !STALLING.contains(role)
+    };
     let roles: Vec<_> = Role::ALL.iter().filter(usual).collect();
     rng.choice(roles).copied().unwrap_or(Role::Silent)
 }

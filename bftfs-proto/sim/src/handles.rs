@@ -5,8 +5,11 @@
 //! as one future, and carries their calls to real file clients.
 //!
 //! Requests execute after their timeout, notifications are lost, and a mount is disconnected for
-//! longer than a delegation or a session lasts. There is one replica, or four in every eighth seed,
-//! and none fails. The tests in `bftfs-proto/fs/src/policy` cover long outages of replicas.
+//! longer than a delegation or a session lasts. There is one replica, or four in every eighth seed.
+//! In most runs with four they crash and lie, which excuses nothing. The tests in
+//! `bftfs-proto/fs/src/policy` cover long outages of replicas.
+//!
+//! `timed` is another workload on the same processes.
 
 mod kernel;
 mod locks;
@@ -15,10 +18,11 @@ mod scans;
 mod script;
 mod spool;
 mod syncs;
+mod timed;
 mod troubles;
 
 use std::cell::RefCell;
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::BTreeSet;
 use std::fmt;
 use std::rc::Rc;
 use std::task::{Context, Waker};
@@ -32,19 +36,24 @@ use fastrand::Rng;
 use crate::coverage::Case;
 use crate::host::HostOutput;
 use crate::invariants::Violation;
-use crate::trace::Trace;
 
+use kernel::Kernel;
 pub(crate) use kernel::{Command, MountPlan};
-use kernel::{Kernel, Mounted};
 use script::{Job, Task};
+pub(crate) use timed::{Schedule, Times};
+use troubles::SECOND;
 pub(crate) use troubles::SESSION_NANOS;
-use troubles::{SECOND, Troubles};
+
+/// The default time after which a mount gives up a request.
+const TIMEOUT_NANOS: u64 = 30 * SECOND;
 
 /// The programs of a run. Their mounts are numbered from 0.
 pub(crate) struct Programs {
     kernel: Rc<RefCell<Kernel>>,
     /// `None` once it has ended.
     script: Option<Task<'static>>,
+    /// Only the workload `timed` has one.
+    pub(crate) schedule: Option<Schedule>,
 }
 
 impl fmt::Debug for Programs {
@@ -54,41 +63,36 @@ impl fmt::Debug for Programs {
 }
 
 /// Mostly the default; otherwise `cache=read`, as the library has it, or `strict`.
-fn mounted(rng: &mut Rng, timeout_nanos: u64, is_idle: bool) -> Mounted {
+fn any_mount(rng: &mut Rng, timeout_nanos: u64, is_idle: bool) -> MountPlan {
     let (mut policy, kind) = (ReadPolicy::default(), rng.u8(0..12));
     (policy.is_strict, policy.caches) = (kind == 0, kind > 2);
-    Mounted {
-        plan: MountPlan { policy, writes_behind: kind > 3, timeout_nanos, is_idle },
-        losses: 0,
-        has_lost_session: false,
-        recalled: BTreeSet::new(),
-        fetched: BTreeMap::new(),
-    }
+    MountPlan { policy, writes_behind: kind > 3, timeout_nanos, is_idle }
 }
 
 impl Programs {
-    /// A failed run reports so many `events`.
-    pub(crate) fn new(mut rng: Rng, events: Option<usize>) -> Self {
+    /// Those of the workload `handles`. If `replicas_fail`, mounts have the default timeout. A
+    /// failed run reports so many `events`.
+    pub(crate) fn new(mut rng: Rng, replicas_fail: bool, events: Option<usize>) -> Self {
         let jobs: Vec<Job> = (0..rng.u8(1..4)).filter_map(|_| rng.choice(Job::MIX)).collect();
         let points: Vec<_> = jobs.iter().filter_map(|job| job.point()).collect();
-        let timeout = if rng.u8(0..3) == 0 { 30 * SECOND } else { SECOND };
+        let timeout = if rng.u8(0..3) == 0 || replicas_fail { TIMEOUT_NANOS } else { SECOND };
         let (count, idles) = (rng.u8(2..4), rng.u8(0..12) == 0);
-        let kernel = Rc::new(RefCell::new(Kernel {
-            now: 0,
-            mounts: (0..count).map(|at| mounted(&mut rng, timeout, idles && at == 2)).collect(),
-            troubles: Troubles::new(rng.fork(), &points),
-            commands: VecDeque::new(),
-            delayed: BTreeMap::new(),
-            calls: BTreeMap::new(),
-            wake_at: 0,
-            last_number: 0,
-            violation: None,
-            cases: BTreeSet::new(),
-            trace: Trace::keeping(events),
-            rng,
-        }));
+        let mounts = (0..count).map(|at| any_mount(&mut rng, timeout, idles && at == 2)).collect();
+        let kernel = Rc::new(RefCell::new(Kernel::new(rng, mounts, &points, events)));
         let shared = Rc::clone(&kernel);
-        Self { kernel, script: Some(Box::pin(async move { script::run(&shared, &jobs).await })) }
+        let script = Box::pin(async move { script::run(&shared, &jobs).await });
+        Self { kernel, script: Some(script), schedule: None }
+    }
+
+    /// Those of the workload `timed`. Their mounts have no troubles.
+    pub(crate) fn timed(mut rng: Rng, schedule: Schedule, events: Option<usize>) -> Self {
+        let rival = any_mount(&mut rng, TIMEOUT_NANOS, false);
+        let mut logger = MountPlan { writes_behind: true, ..rival };
+        (logger.policy.is_strict, logger.policy.caches) = (false, true);
+        let kernel = Rc::new(RefCell::new(Kernel::new(rng, vec![logger, rival], &[], events)));
+        let shared = Rc::clone(&kernel);
+        let script = Box::pin(async move { timed::run(&shared, schedule).await });
+        Self { kernel, script: Some(script), schedule: Some(schedule) }
     }
 
     pub(crate) fn mounts(&self) -> Vec<MountPlan> {
@@ -187,8 +191,13 @@ impl Programs {
         self.kernel.borrow().troubles.carries_down(now, mount, message)
     }
 
-    pub(crate) fn cases(&self) -> BTreeSet<Case> {
-        self.kernel.borrow().cases.clone()
+    pub(crate) fn times(&self) -> Times {
+        self.kernel.borrow().times
+    }
+
+    /// The cases that were reached, in the workload `handles`.
+    pub(crate) fn cases(&self) -> Option<BTreeSet<Case>> {
+        self.schedule.is_none().then(|| self.kernel.borrow().cases.clone())
     }
 
     /// The last calls, requests and results, and the outage.

@@ -1,7 +1,13 @@
 //! The workloads by name. Their worlds are compiled here once, for the program and for the tests.
 
+use bftfs_adversary::Role;
+
 use crate::workload::{DiariesLoad, FilesLoad, HistoryLoad, ListsLoad, MixedLoad};
 use crate::{Choices, RunReport, World};
+
+/// One seed of so many of the default workload is a timed run against [`Role::Staller`]. The number
+/// is prime to those by which seeds choose other things.
+const TIMED_SEEDS: u64 = 31;
 
 /// The workload of clients.
 #[derive(Clone, Copy, Debug, clap::ValueEnum)]
@@ -24,6 +30,8 @@ pub enum Load {
     History,
     /// Programs open, lock, write, sync, unlink, close and die, while their mounts are cut off
     Handles,
+    /// Programs sync, lock and measure their calls for up to 20 minutes, while a replica lies
+    Timed,
 }
 
 impl Load {
@@ -37,6 +45,10 @@ impl Load {
             Self::Files => World::new(seed, choices, FilesLoad::of(seed)).run(),
             Self::Diaries => World::new(seed, choices, DiariesLoad::of(seed)).run(),
             Self::Handles => World::with_handles(seed, choices).run(),
+            Self::Timed => World::timed(seed, choices).run(),
+            Self::Mixed if seed.is_multiple_of(TIMED_SEEDS) && choices.leave_all_to_seed() => {
+                Self::Timed.run(seed, &Choices { role: Some(Role::Staller), ..*choices })
+            }
             Self::Mixed => World::new(seed, choices, MixedLoad::of(seed)).run(),
             Self::History => World::new(seed, choices, HistoryLoad::of(seed)).run(),
         }

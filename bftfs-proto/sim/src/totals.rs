@@ -36,6 +36,8 @@ pub(crate) struct Totals {
     proven: BTreeMap<&'static str, u64>,
     view_changes: u64,
     longest_wait: u64,
+    longest_call: u64,
+    median_growth: u64,
     /// The runs that reached each branch, and in which each pair of mechanisms met.
     branches: BTreeMap<&'static str, u64>,
     pairs: BTreeMap<String, u64>,
@@ -52,6 +54,8 @@ impl Totals {
         }
         self.view_changes = self.view_changes.saturating_add(report.view % EPOCH_VIEWS);
         self.longest_wait = self.longest_wait.max(report.longest_wait);
+        self.longest_call = self.longest_call.max(report.longest_call);
+        self.median_growth = self.median_growth.max(report.median_growth);
         self.events += report.events;
         self.nanos += report.nanos;
         self.completed += report.completed;
@@ -145,6 +149,10 @@ pub(crate) fn summarise(totals: &Totals, seconds: f64) {
         totals.beyond_checkpoint,
         totals.longest_wait / 1_000_000,
     );
+    if totals.longest_call > 0 {
+        let (longest, growth) = (totals.longest_call / 1_000_000, totals.median_growth / 1_000_000);
+        println!("timed runs: longest call {longest} ms, a median grew by at most {growth} ms");
+    }
     totals.print_coverage();
     println!("{} passed, {} failed", totals.runs - totals.failed, totals.failed);
 }

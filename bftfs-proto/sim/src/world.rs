@@ -152,13 +152,15 @@ impl<W: Workload> World<W> {
         let stable = self.nodes.iter().filter_map(Node::stable).max().unwrap_or(0);
         let correct = self.correct().filter_map(|id| self.node(id).replica());
         let forgotten: u64 = self.nodes.iter().map(|node| node.disk().forgotten).sum();
+        let times = self.programs.as_ref().map(Programs::times).unwrap_or_default();
+        let moves = self.liars.values().filter_map(Adversary::moves);
         RunReport {
             last_events: match (&violation, &self.programs) {
-                (Some(_), Some(programs)) => programs.last_events(),
+                (Some(_), Some(programs)) => moves.chain(programs.last_events()).collect(),
                 (Some(_), None) => self.last_events.lines(Event::text),
                 (None, _) => Vec::new(),
             },
-            cases: self.programs.as_ref().map(Programs::cases),
+            cases: self.programs.as_ref().and_then(Programs::cases),
             sights: self.workload.sights(),
             violation,
             trace: Digest(*self.trace.finalize().as_bytes()),
@@ -183,6 +185,8 @@ impl<W: Workload> World<W> {
             proven: self.counts.proven.clone(),
             view: correct.map(|replica| replica.status().view).max().unwrap_or(0),
             longest_wait: self.waits.longest,
+            longest_call: times.longest,
+            median_growth: times.growth,
             coverage: self.coverage,
             cast: self.cast,
         }
@@ -197,6 +201,10 @@ impl<W: Workload> World<W> {
         // Programs bound the time of each call themselves.
         while !self.programs.as_ref().is_none_or(Programs::is_done) {
             self.step()?;
+        }
+        if self.schedule().is_some() {
+            // I21 counts the views of one minute, and a timed run is judged by its calls.
+            self.scheme.left_before = self.views_left();
         }
         let bound = self.now + LIVENESS_NANOS;
         while !self.finished() {
@@ -386,6 +394,7 @@ impl<W: Workload> World<W> {
             Event::Rogue(index) => self.tick_rogue(index),
             Event::LoseDisk(id) => return self.lose_disk(id),
             Event::Betray(id) => self.betray(id),
+            Event::Attack => self.start_liars(),
             Event::Change => return self.change_next(),
             Event::Install(id) => return self.install(id),
             Event::Part => return self.part(),

@@ -12,7 +12,8 @@ use crate::coverage::Case;
 use crate::invariants::Violation;
 use crate::trace::Trace;
 
-use super::troubles::Troubles;
+use super::timed::Times;
+use super::troubles::{Point, Troubles};
 
 /// An input for the file client of a mount.
 #[derive(Clone, Debug)]
@@ -67,10 +68,42 @@ pub(super) struct Kernel {
     pub(super) last_number: u64,
     pub(super) violation: Option<Violation>,
     pub(super) cases: BTreeSet<Case>,
+    pub(super) times: Times,
     pub(super) trace: Trace<String>,
 }
 
+impl Mounted {
+    fn new(plan: MountPlan) -> Self {
+        let (recalled, fetched) = Default::default();
+        Self { plan, losses: 0, has_lost_session: false, recalled, fetched }
+    }
+}
+
 impl Kernel {
+    /// Programs will come to these `points`. A failed run reports so many `events`.
+    pub(super) fn new(
+        mut rng: Rng,
+        mounts: Vec<MountPlan>,
+        points: &[Point],
+        events: Option<usize>,
+    ) -> Self {
+        Self {
+            now: 0,
+            mounts: mounts.into_iter().map(Mounted::new).collect(),
+            troubles: Troubles::new(rng.fork(), points),
+            commands: VecDeque::new(),
+            delayed: BTreeMap::new(),
+            calls: BTreeMap::new(),
+            wake_at: 0,
+            last_number: 0,
+            violation: None,
+            cases: BTreeSet::new(),
+            times: Times::default(),
+            trace: Trace::keeping(events),
+            rng,
+        }
+    }
+
     /// A new ticket, handle, process or record.
     pub(super) fn number(&mut self) -> u64 {
         self.last_number += 1;

@@ -46,7 +46,7 @@ impl Job {
 }
 
 /// Runs tasks side by side.
-async fn join(mut tasks: Vec<Task<'_>>) {
+pub(super) async fn join(mut tasks: Vec<Task<'_>>) {
     poll_fn(|context| {
         tasks.retain_mut(|task| task.as_mut().poll(context).is_pending());
         if tasks.is_empty() { Poll::Ready(()) } else { Poll::Pending }

@@ -50,6 +50,8 @@ pub(super) enum Event {
     LoseDisk(ReplicaId),
     /// The Byzantine replicas start, if that replica votes again.
     Betray(ReplicaId),
+    /// The Byzantine replicas of a timed run begin to lie.
+    Attack,
     /// An operator changes the next replica, if the last one votes.
     Change,
     /// A new machine is switched on.

@@ -3,10 +3,10 @@
 use bftfs_adversary::{Adversary, Outgoing, Payload, Role};
 use bftfs_proto::config::Cluster;
 use bftfs_proto::engine::To;
-use bftfs_proto::message::Message;
+use bftfs_proto::message::{Data, Message};
 use bftfs_proto::types::{Principal, ReplicaId};
 
-use crate::cast::Cast;
+use crate::cast::{Cast, STALLING};
 use crate::clock::MILLI;
 use crate::dice::Concern;
 use crate::faults::FaultPlan;
@@ -19,15 +19,16 @@ use super::{Event, FAULTS_NANOS, World};
 const TICK_NANOS: u64 = 50 * MILLI;
 
 impl<W: Workload> World<W> {
-    /// Starts the Byzantine replicas and clients, immediately or after another replica lost its
-    /// disk.
+    /// Starts the Byzantine replicas and clients, immediately, after another replica lost its
+    /// disk, or when the schedule says.
     pub(super) fn cast_liars(&mut self) {
-        match self.first_victim {
-            Some(id) => {
+        match (self.first_victim, self.schedule()) {
+            (Some(id), _) => {
                 let at = self.dice.of(Concern::Liars).u64(0..FAULTS_NANOS / 4);
                 self.after(at, Event::LoseDisk(id));
             }
-            None => self.start_liars(),
+            (None, Some(schedule)) => self.after(schedule.attack().start, Event::Attack),
+            (None, None) => self.start_liars(),
         }
         for index in 0..self.rogues.len() {
             self.after(TICK_NANOS, Event::Rogue(index));
@@ -54,7 +55,7 @@ impl<W: Workload> World<W> {
     }
 
     /// Gives every Byzantine replica its first role and schedules the others.
-    fn start_liars(&mut self) {
+    pub(super) fn start_liars(&mut self) {
         for (id, roles) in self.cast.liars.clone() {
             for _ in roles.iter().skip(1) {
                 let at = self.dice.of(Concern::Liars).u64(0..FAULTS_NANOS);
@@ -141,6 +142,11 @@ impl<W: Workload> World<W> {
     fn transmit(&mut self, id: ReplicaId, outgoing: Vec<Outgoing>) {
         let from = Principal::Replica(id);
         for Outgoing { to, delay_nanos, payload } in outgoing {
+            if let Payload::Message(Message::Data(Data::Request(request))) = &payload
+                && request.client == self.node(id).name().as_client()
+            {
+                self.history.issued(request.digest(&self.cluster.id), request);
+            }
             for to in self.receivers(from, To::One(to)) {
                 let key = self.network.key(from, to);
                 let frame = match &payload {
@@ -180,6 +186,7 @@ impl<W: Workload> World<W> {
         let led = self.granted_views() > 0 && self.roles().any(|role| role != Role::FalseAwaits);
         calm && tolerated
             && !led
+            && !self.roles().any(|role| STALLING.contains(&role))
             && !self.scheme.sides_with_liars
             && !self.plot.is_on()
             && !self.operator.changes_members

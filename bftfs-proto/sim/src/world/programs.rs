@@ -2,60 +2,128 @@
 
 use std::sync::Arc;
 
+use bftfs_adversary::Role;
 use bftfs_fs::FileSystem;
 use bftfs_fs::behind::BehindSettings;
 use bftfs_fs::client::FileClient;
 use bftfs_proto::client::{Client, ClientInput};
-use bftfs_proto::config::{Cluster, LEASE_NANOS};
+use bftfs_proto::config::{
+    self, BATCH_BYTES_MAX, BULK_BYTES, CHECKPOINT_INTERVAL_SEQS, Cluster, LEASE_NANOS,
+};
 use bftfs_proto::types::ClientId;
 use fastrand::Rng;
 
-use crate::cast::Choices;
+use crate::cast::{Choices, STALLING};
 use crate::clock::{MILLI, SimClock};
 use crate::faults::FaultPlan;
-use crate::handles::{Command, MountPlan, Programs, SESSION_NANOS};
+use crate::handles::{Command, MountPlan, Programs, SESSION_NANOS, Schedule};
 use crate::host::ClientHost;
 use crate::invariants::Violation;
 use crate::workload::{DiariesLoad, Workload};
 
 use super::setup::signer;
-use super::{Event, Mount, World};
+use super::{Event, FAULTS_NANOS, Mount, World};
 
 /// The memory of a mount for its cache, and for delegated files.
 const MEMORY_BYTES: u32 = 16 << 20;
 /// One seed of so many has four replicas. The others have one, which costs far less.
 const REPLICATED_SEEDS: u64 = 8;
+/// Of so many runs with several replicas, one has none that fails.
+const SOUND_RUNS: u8 = 4;
+/// How long the roles that stall are played in the workload `timed`: twice the time after which a
+/// replica that recovers is granted views again.
+const LONG_ATTACK_NANOS: u64 = 20 * 60_000 * MILLI;
+/// The same for other roles. They send much more, and have no plans.
+const SHORT_ATTACK_NANOS: u64 = 60_000 * MILLI;
+/// The longest delay of a message on a timely network, beside half of the typical one.
+const TIMELY_DELAY_NANOS: u64 = 5 * MILLI;
+/// Clocks that begin with this error drift no further apart in a long run than replicas tolerate.
+const TIMED_SKEW_NANOS: u64 = 250 * MILLI;
+
+/// Gives sessions and leases the times of the product.
+fn real_times(cluster: &mut Cluster) {
+    (cluster.session_nanos, cluster.lease_nanos) = (config::SESSION_NANOS, LEASE_NANOS);
+}
+
+fn short_sessions(cluster: &mut Cluster) {
+    (cluster.session_nanos, cluster.lease_nanos) = (SESSION_NANOS, LEASE_NANOS);
+}
 
 impl World<DiariesLoad> {
-    /// Creates the world of `seed` for the workload `handles`. Its replicas are correct and stay
-    /// up: the programs know only of the troubles of their mounts.
+    /// Creates the world of `seed` for the workload `handles`.
     #[must_use]
     pub fn with_handles(seed: u64, choices: &Choices) -> Self {
         let mut rng = Rng::with_seed(seed);
-        let programs = Programs::new(rng.fork(), choices.events);
-        let mounts = programs.mounts();
+        let of_programs = rng.fork();
         let replicas = if seed.is_multiple_of(REPLICATED_SEEDS) { 4 } else { 1 };
+        let rough = FaultPlan::of(&mut rng, choices.replicas.or(Some(replicas)));
+        let fail = rough.replicas > 1 && (rng.u8(0..SOUND_RUNS) > 0 || choices.role.is_some());
+        let programs = Programs::new(of_programs, fail, choices.events);
+        let crash_mean = if fail { rough.crash_mean } else { 0 };
+        let plan = FaultPlan { checkpoint_interval: 64, crash_mean, ..rough.calm() };
+        let choices = Choices { liars: if fail { choices.liars } else { Some(0) }, ..*choices };
+        // A short session has no room for the time by which a faulty primary can age it.
+        let tune = if fail { real_times } else { short_sessions };
+        let mut world = Self::with_programs((seed, &mut rng), &choices, plan, programs, tune);
+        // What is promised of atime holds only if clocks agree.
+        world.nodes.iter_mut().for_each(|node| node.set_clock(SimClock::default()));
+        world
+    }
+
+    /// Creates the world of `seed` for the workload `timed`.
+    #[must_use]
+    pub fn timed(seed: u64, choices: &Choices) -> Self {
+        let mut rng = Rng::with_seed(seed);
+        let any = Role::ALL[rng.usize(..Role::ALL.len())];
+        let role = choices.role.unwrap_or(if rng.bool() { Role::Staller } else { any });
+        let is_long = STALLING.contains(&role);
+        let attack_nanos = if is_long { LONG_ATTACK_NANOS } else { SHORT_ATTACK_NANOS };
+        let schedule = Schedule { calm_at: FAULTS_NANOS, attack_nanos };
+        let programs = Programs::timed(rng.fork(), schedule, choices.events);
+        let rough = FaultPlan::of(&mut rng, choices.replicas.or(Some(4)));
+        let plan = FaultPlan {
+            checkpoint_interval: CHECKPOINT_INTERVAL_SEQS,
+            delay_max: rough.delay_max.min(TIMELY_DELAY_NANOS),
+            skew: rough.skew.min(TIMED_SKEW_NANOS),
+            stalls: 0,
+            ..rough
+        };
+        let choices = Choices { role: Some(role), ..*choices };
+        Self::with_programs((seed, &mut rng), &choices, plan, programs, |cluster| {
+            real_times(cluster);
+            (cluster.batch_bytes, cluster.bulk_bytes) = (BATCH_BYTES_MAX, BULK_BYTES);
+        })
+    }
+
+    fn with_programs(
+        (seed, rng): (u64, &mut Rng),
+        choices: &Choices,
+        plan: FaultPlan,
+        programs: Programs,
+        tune: fn(&mut Cluster),
+    ) -> Self {
+        let mounts = programs.mounts();
         let plan = FaultPlan {
             clients: u32::try_from(mounts.len()).expect("there are few mounts"),
             mounts: 1,
-            checkpoint_interval: 64,
             sync_max: 2 * MILLI,
             work_takes_time: false,
-            ..FaultPlan::of(&mut rng, choices.replicas.or(Some(replicas))).calm()
+            ..plan
         };
-        let choices = Choices { liars: Some(0), rogues: Some(0), faulty: Some(0), ..*choices };
+        let choices = Choices { rogues: Some(0), faulty: Some(0), ..*choices };
         let workload = DiariesLoad::on(FileSystem::new(1 << 40, 1 << 30), false);
-        let tune =
-            |it: &mut Cluster| (it.session_nanos, it.lease_nanos) = (SESSION_NANOS, LEASE_NANOS);
-        let mut world = Self::without_mounts((seed, &mut rng), &choices, plan, workload, tune);
-        // What is promised of atime holds only if clocks agree.
-        world.nodes.iter_mut().for_each(|node| node.set_clock(SimClock::default()));
+        let mut world = Self::without_mounts((seed, rng), &choices, plan, workload, tune);
         (0..).zip(mounts).for_each(|(id, plan)| world.mount_as(Mount(id), plan, rng.u64(..)));
         Self { programs: Some(programs), ..world }
     }
 }
 
 impl<W: Workload> World<W> {
+    /// The times of a run of the workload `timed`.
+    pub(super) fn schedule(&self) -> Option<Schedule> {
+        self.programs.as_ref()?.schedule
+    }
+
     fn mount_as(&mut self, id: Mount, plan: MountPlan, nonce: u64) {
         let name = ClientId(id.0 + 1);
         let mut known = self.cluster.clone();

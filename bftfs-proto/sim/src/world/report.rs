@@ -61,6 +61,10 @@ pub struct RunReport {
     pub view: u64,
     /// The longest time that a client waited for a result in the liveness phase, in nanoseconds.
     pub longest_wait: u64,
+    /// The longest call of a timed run, in nanoseconds.
+    pub longest_call: u64,
+    /// What the Byzantine replicas of a timed run added to a median call, in nanoseconds.
+    pub median_growth: u64,
     /// The branches that it reached.
     pub coverage: Coverage,
     /// What its programs saw, if it had programs with handles.

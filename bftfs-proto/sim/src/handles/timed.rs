@@ -1,0 +1,221 @@
+//! The workload `timed`: programs that measure their calls beside faulty replicas.
+//!
+//! A logger holds a lock, appends and syncs. On another mount, a rival asks for that lock and uses
+//! a file of its own. Both rest at night. No call waits for another mount, a lock or a bucket, and
+//! the checkers know nothing of views, timeouts or who is to blame.
+
+use std::cell::RefCell;
+use std::ops::Range;
+
+use bftfs_fs::client::FileCall;
+use bftfs_fs::{Errno, Lock, LockClass, LockKind, ROOT, Touch};
+use bftfs_proto::config::SESSION_NANOS;
+
+use crate::clock::MILLI;
+
+use super::kernel::Kernel;
+use super::process::{Failed, File, Process, Returns};
+use super::script::join;
+use super::troubles::SECOND;
+
+/// The bounds hold once the network has been timely, and all correct replicas up, for so long.
+const TIMELY_NANOS: u64 = 30 * SECOND;
+/// No call takes longer.
+const CALL_NANOS_MAX: u64 = 5 * SECOND;
+/// Faulty replicas add no more to the median of a program's ordered calls.
+const GROWTH_NANOS_MAX: u64 = 150 * MILLI;
+/// The calls of each program that give its median without faulty replicas.
+const USUAL_CALLS: usize = 9;
+/// The time for them.
+const USUAL_NANOS: u64 = 5 * SECOND;
+/// By day, each program makes about so many ordered calls in a run, less those of the nights.
+const CALLS: u64 = 300;
+/// A night is long enough to observe idle mounts, and then for their sessions to run out.
+const NIGHT_NANOS: u64 = 2 * SESSION_NANOS + 30 * SECOND;
+
+/// The times of a run, in nanoseconds.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Schedule {
+    /// When the faults of the network and of correct replicas end.
+    pub(crate) calm_at: u64,
+    /// For how long the Byzantine replicas lie.
+    pub(crate) attack_nanos: u64,
+}
+
+impl Schedule {
+    fn judged_from(self) -> u64 {
+        self.calm_at + TIMELY_NANOS
+    }
+
+    pub(crate) fn attack(self) -> Range<u64> {
+        let start = self.judged_from() + USUAL_NANOS;
+        start..start + self.attack_nanos
+    }
+}
+
+/// What the programs of a run have measured, in nanoseconds.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Times {
+    pub(crate) longest: u64,
+    pub(crate) growth: u64,
+}
+
+/// The logger or its rival.
+struct Program<'a> {
+    me: Process<'a>,
+    schedule: Schedule,
+    is_logger: bool,
+    lock: File,
+    log: File,
+    /// The appends that have returned.
+    records: Vec<u64>,
+}
+
+/// Runs both programs. I52: no call of a connected mount fails, and it loses no lock and no
+/// acknowledged change. I28 and I34 judge the losses that the mount itself reports.
+pub(super) async fn run(kernel: &RefCell<Kernel>, schedule: Schedule) {
+    let judge = |ended: Returns| {
+        if let Err(failed) = ended {
+            kernel.borrow_mut().fail(format!("I52: a call of a connected mount gives {failed:?}"));
+        }
+    };
+    let all = async {
+        let mut logger = Program::start(Process::new(kernel, 0), schedule, None).await?;
+        let mut rival = Program::start(Process::new(kernel, 1), schedule, Some(&logger)).await?;
+        let dusk = schedule.attack().start + logger.me.draw(60 * SECOND..120 * SECOND);
+        let night = dusk..dusk + NIGHT_NANOS;
+        join(vec![
+            Box::pin(async { judge(logger.work(&night).await) }),
+            Box::pin(async { judge(rival.work(&night).await) }),
+        ])
+        .await;
+        rival.round().await?;
+        logger.audit(&rival.me).await?;
+        rival.audit(&logger.me).await
+    };
+    judge(all.await);
+}
+
+fn median(mut nanos: Vec<u64>) -> u64 {
+    nanos.sort_unstable();
+    nanos.get(nanos.len() / 2).copied().unwrap_or(0)
+}
+
+impl<'a> Program<'a> {
+    /// Starts the rival of a `logger`, or else the logger.
+    async fn start(me: Process<'a>, schedule: Schedule, logger: Option<&Self>) -> Returns<Self> {
+        me.sleep(me.draw(0..2 * SECOND)).await;
+        me.call(FileCall::Renew { interval_nanos: SESSION_NANOS / 3 }).await?;
+        let lock = match logger {
+            Some(logger) => me.open(logger.lock.ino, true).await?,
+            None => me.create(ROOT, me.new_name()).await?,
+        };
+        let log = me.create(me.mkdir(ROOT, me.new_name()).await?, me.new_name()).await?;
+        let is_logger = logger.is_none();
+        let program = Self { me, schedule, is_logger, lock, log, records: Vec::new() };
+        if is_logger {
+            program.try_lock().await?;
+        }
+        Ok(program)
+    }
+
+    /// I51: faulty replicas add little to the median of the ordered calls.
+    async fn work(&mut self, night: &Range<u64>) -> Returns {
+        while self.me.now() < self.schedule.calm_at {
+            self.round().await?;
+            self.me.sleep(SECOND).await;
+        }
+        let (attack, mut usual, mut attacked) = (self.schedule.attack(), Vec::new(), Vec::new());
+        self.sleep_until(self.schedule.judged_from()).await;
+        for _ in 0..USUAL_CALLS {
+            usual.push(self.round().await?);
+        }
+        let is_early = self.me.now() < attack.start;
+        self.me.require(is_early, || format!("I51: without a liar, calls take {usual:?} ns"));
+        self.sleep_until(attack.start).await;
+        // A primary may be judged differently by single calls and by calls in a row.
+        let in_a_row = self.me.pick(&[1, 1, 5, 25]);
+        while self.me.now() < attack.end {
+            for _ in 0..in_a_row {
+                attacked.push(self.round().await?);
+            }
+            let pause = self.me.draw(0..2 * in_a_row * self.schedule.attack_nanos / CALLS);
+            let next = self.me.now() + pause;
+            let next = if night.contains(&next) { night.end } else { next };
+            self.sleep_until(next.min(attack.end)).await;
+        }
+        let (calls, usual, attacked) = (attacked.len(), median(usual), median(attacked));
+        let growth = attacked.saturating_sub(usual);
+        self.note(|times| times.growth = times.growth.max(growth));
+        self.me.require(growth <= GROWTH_NANOS_MAX, || {
+            let (usual, attacked) = (usual / MILLI, attacked / MILLI);
+            format!("I51: the median of {calls} calls has grown from {usual} to {attacked} ms")
+        });
+        Ok(())
+    }
+
+    /// Makes one call that has to be ordered, and returns its time. Sometimes others follow.
+    async fn round(&mut self) -> Returns<u64> {
+        let began = self.me.now();
+        if self.is_logger {
+            self.append(true).await?;
+        } else {
+            let taken = self.timed("a lock", self.try_lock()).await;
+            self.me.require(taken == Err(Failed::With(Errno::EAGAIN)), || {
+                format!("I52: a lock that another mount holds gives {taken:?}")
+            });
+        }
+        let took = self.me.now() - began;
+        if self.me.one_in(8) {
+            self.append(false).await?;
+            let read = self.timed("a read", self.me.read(self.log, 0..4096, Touch::Never)).await?;
+            self.require_all(&read);
+        }
+        Ok(took)
+    }
+
+    async fn append(&mut self, synced: bool) -> Returns {
+        let record = self.me.number();
+        self.timed("a write", self.me.write(self.log, None, record, synced)).await?;
+        self.records.push(record);
+        Ok(())
+    }
+
+    async fn try_lock(&self) -> Returns {
+        let (open, end) = (self.lock.open, i64::MAX.unsigned_abs());
+        let lock = Lock { start: 0, end, kind: LockKind::Write, owner: open.0, pid: 1 };
+        let call = FileCall::Lock { open, lock, class: LockClass::Flock, wait: false };
+        self.me.call(call).await.map(drop)
+    }
+
+    /// I50: every call ends within the bound.
+    async fn timed<T>(&self, name: &str, call: impl Future<Output = T>) -> T {
+        let began = self.me.now().max(self.schedule.judged_from());
+        let result = call.await;
+        let took = self.me.now().saturating_sub(began);
+        self.note(|times| times.longest = times.longest.max(took));
+        self.me.require(took <= CALL_NANOS_MAX, || format!("I50: {name} took {} ms", took / MILLI));
+        result
+    }
+
+    /// Has a process of the other mount read the log.
+    async fn audit(&self, other: &Process<'_>) -> Returns {
+        self.timed("a sync", self.me.sync(self.log)).await?;
+        self.require_all(&other.contents(self.log.ino).await?);
+        Ok(())
+    }
+
+    fn require_all(&self, found: &[u64]) {
+        self.me.require(found == self.records, || {
+            format!("I52: a log has {found:?} after the appends {:?}", self.records)
+        });
+    }
+
+    fn note(&self, change: impl FnOnce(&mut Times)) {
+        change(&mut self.me.kernel().times);
+    }
+
+    async fn sleep_until(&self, end: u64) {
+        self.me.until(end, |_| false).await;
+    }
+}
