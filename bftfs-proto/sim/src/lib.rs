@@ -31,5 +31,5 @@ pub mod world;
 
 pub use cast::Choices;
 pub use faults::FaultPlan;
-pub use load::Load;
+pub use load::{Load, TIMED_SEEDS};
 pub use world::{RunReport, World};

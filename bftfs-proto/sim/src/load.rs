@@ -7,7 +7,7 @@ use crate::{Choices, RunReport, World};
 
 /// One seed of so many of the default workload is a timed run against [`Role::Staller`]. The number
 /// is prime to those by which seeds choose other things.
-const TIMED_SEEDS: u64 = 31;
+pub const TIMED_SEEDS: u64 = 31;
 
 /// The workload of clients.
 #[derive(Clone, Copy, Debug, clap::ValueEnum)]

@@ -158,7 +158,9 @@ fn code_of(path: &Path) -> String {
 #[test]
 fn every_fault_and_every_sabotage_has_a_control() {
     let tests = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests");
-    let code = ["scripted", "sim/diaries.rs"].map(|path| code_of(&tests.join(path))).concat();
+    let code = ["scripted", "sim/diaries.rs", "sim/timed.rs"]
+        .map(|path| code_of(&tests.join(path)))
+        .concat();
     let scripted: Vec<&str> = code.split(|c: char| !c.is_alphanumeric() && c != ':').collect();
     let every_sabotage = every_sabotage![
         Amnesia,

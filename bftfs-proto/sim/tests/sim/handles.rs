@@ -22,6 +22,17 @@ fn programs_see_every_case_and_no_violation() {
 }
 
 #[test]
+fn programs_go_on_while_replicas_crash_and_lie() {
+    let choices = Choices { replicas: Some(4), ..Choices::default() };
+    let has_both = |seed| {
+        let report = Load::Handles.run(seed, &choices);
+        assert_eq!(report.violation, None, "seed {seed}, {:?}", report.cast);
+        report.crashes > 0 && !report.cast.liars.is_empty()
+    };
+    assert!((1..=SEEDS_MAX).any(has_both));
+}
+
+#[test]
 fn a_seed_with_handles_repeats_its_run() {
     let trace = |seed| Load::Handles.run(seed, &Choices::honest(Some(4))).trace;
     assert_eq!(trace(1), trace(1));

@@ -15,4 +15,5 @@ mod history;
 mod honest;
 mod mixed;
 mod search;
+mod timed;
 mod twins;
