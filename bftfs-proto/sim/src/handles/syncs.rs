@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use bftfs_fs::{Errno, Ino, ROOT, Touch};
 
-use crate::clock::MILLI;
+use crate::clock::{EPOCH, MILLI};
 use crate::coverage::Case;
 
 use super::process::{Failed, File, Process, Returns};
@@ -101,18 +101,22 @@ impl Syncs {
     }
 }
 
-/// I41: a stat after the first read since a change sees a new atime.
+/// I41: a stat after the first read since a change sees a new atime, unless the change is dated
+/// after the read.
 pub(super) async fn read_and_stat(me: &Process<'_>, parent: Ino) -> Returns {
     let file = me.create(parent, me.new_name()).await?;
     for record in 0..me.draw(1..3) {
         me.write(file, None, record, false).await?;
         let before = me.stat(file.ino).await?;
         me.sleep(MILLI + me.moment()).await;
+        // A faulty primary can date a change ahead, so that it seems to follow the read.
+        let changed = i128::from(before.ctime.sec) * 1_000_000_000 + i128::from(before.ctime.nsec);
+        let is_past = changed < i128::from(EPOCH + me.now());
         me.read(file, 0..1, Touch::Relative).await?;
         me.sleep(me.moment()).await;
         let after = me.stat(file.ino).await?;
         // An update that times out is dropped.
-        if me.is_calm_since(file.opened_at) {
+        if is_past && me.is_calm_since(file.opened_at) {
             me.require(before.atime < after.atime && after.mtime <= after.atime, || {
                 format!("I41: {before:?} before a read, and {after:?} after it")
             });
