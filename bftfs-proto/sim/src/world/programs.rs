@@ -64,7 +64,7 @@ impl World<DiariesLoad> {
         let choices = Choices { liars: if fail { choices.liars } else { Some(0) }, ..*choices };
         // A short session has no room for the time by which a faulty primary can age it.
         let tune = if fail { real_times } else { short_sessions };
-        let mut world = Self::with_programs((seed, &mut rng), &choices, plan, programs, tune);
+        let mut world = Self::with_programs((seed, &mut rng), &choices, &plan, programs, tune);
         // What is promised of atime holds only if clocks agree.
         world.nodes.iter_mut().for_each(|node| node.set_clock(SimClock::default()));
         world
@@ -75,7 +75,8 @@ impl World<DiariesLoad> {
     pub fn timed(seed: u64, choices: &Choices) -> Self {
         let mut rng = Rng::with_seed(seed);
         let any = Role::ALL[rng.usize(..Role::ALL.len())];
-        let role = choices.role.unwrap_or(if rng.bool() { Role::Staller } else { any });
+        let drawn = if rng.bool() { Role::Staller } else { any };
+        let role = choices.role.unwrap_or(drawn);
         let is_long = STALLING.contains(&role);
         let attack_nanos = if is_long { LONG_ATTACK_NANOS } else { SHORT_ATTACK_NANOS };
         let schedule = Schedule { calm_at: FAULTS_NANOS, attack_nanos };
@@ -89,7 +90,7 @@ impl World<DiariesLoad> {
             ..rough
         };
         let choices = Choices { role: Some(role), ..*choices };
-        Self::with_programs((seed, &mut rng), &choices, plan, programs, |cluster| {
+        Self::with_programs((seed, &mut rng), &choices, &plan, programs, |cluster| {
             real_times(cluster);
             (cluster.batch_bytes, cluster.bulk_bytes) = (BATCH_BYTES_MAX, BULK_BYTES);
         })
@@ -98,7 +99,7 @@ impl World<DiariesLoad> {
     fn with_programs(
         (seed, rng): (u64, &mut Rng),
         choices: &Choices,
-        plan: FaultPlan,
+        plan: &FaultPlan,
         programs: Programs,
         tune: fn(&mut Cluster),
     ) -> Self {
@@ -108,7 +109,7 @@ impl World<DiariesLoad> {
             mounts: 1,
             sync_max: 2 * MILLI,
             work_takes_time: false,
-            ..plan
+            ..*plan
         };
         let choices = Choices { rogues: Some(0), faulty: Some(0), ..*choices };
         let workload = DiariesLoad::on(FileSystem::new(1 << 40, 1 << 30), false);
