@@ -215,7 +215,8 @@ impl Fetches {
     }
 
     /// Chooses the replicas to ask for `what` next: one, and the first time the primary as well if
-    /// it proposed that. A replica alone has nobody to ask.
+    /// it proposed that, or the second time if a correct replica is known to have it. A replica
+    /// alone has nobody to ask.
     fn ask(&mut self, what: &Fetch, sources: &Sources, now: Mono) -> Vec<ReplicaId> {
         let Some(mut pending) = self.pending.remove(what) else { return Vec::new() };
         pending.attempts += 1;
@@ -225,7 +226,9 @@ impl Fetches {
         if let Some(next) = next {
             pending.asked.push(next);
             pending.asked_at.insert(next, now);
-            let proposer = sources.proposer(what).filter(|id| pending.attempts == 1 && *id != next);
+            let is_turn = pending.attempts == 1 + u32::from(pending.is_vouched);
+            let proposer =
+                sources.proposer(what).filter(|id| is_turn && !pending.asked.contains(id));
             asked.extend(proposer);
         }
         let pause = match what {
@@ -279,7 +282,7 @@ struct Sources {
 }
 
 impl Sources {
-    /// The primary, if `what` is a request that it proposed. It is asked at once, whether or not it
+    /// The primary, if `what` is a request that it proposed. It is asked early, whether or not it
     /// has answered before: its client may have sent the request to the primary alone. Asking only
     /// the others could take until a correct primary is suspected.
     fn proposer(&self, what: &Fetch) -> Option<ReplicaId> {

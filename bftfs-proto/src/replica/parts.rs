@@ -73,11 +73,13 @@ impl<S: Service> Replica<S> {
     /// Counts the time since the last input.
     pub(super) fn pass_time(&mut self, now: Mono) {
         let (before, due) = (self.now.mono, self.poll_timeout());
-        let delay = self.suspicions.scheduling.on_run(before, due, now, self.views.timeout.nanos());
-        let passed = now.0.saturating_sub(before.0);
-        self.pool.stop_waits(if self.lacks_state() { passed } else { delay });
+        let timeout = self.views.timeout.nanos();
+        let was_delayed = self.suspicions.scheduling.on_run(before, due, now, timeout);
+        if was_delayed || self.lacks_state() {
+            self.pool.stop_waits(now.0.saturating_sub(before.0));
+        }
         self.repair.pass_time(before, now);
-        if delay > 0 {
+        if was_delayed {
             self.fetches.on_delay(before, now);
         }
     }

@@ -24,20 +24,20 @@ pub(super) struct Scheduling {
 impl Scheduling {
     /// The replica runs at `now`. It last ran at `before` and had asked to run at `due`. If it was
     /// delayed, it must first handle the queued messages, so for one timeout it does not judge its
-    /// primary. Returns the delay in nanoseconds, or 0.
+    /// primary. Returns whether it was.
     pub(super) fn on_run(
         &mut self,
         before: Mono,
         due: Option<Mono>,
         now: Mono,
         patience: u64,
-    ) -> u64 {
+    ) -> bool {
         let due = due.map_or(now, |due| due.max(before));
-        if now < due.after(LATE_NANOS) {
-            return 0;
+        let is_delayed = now >= due.after(LATE_NANOS);
+        if is_delayed {
+            self.excused_until = now.after(patience);
         }
-        self.excused_until = now.after(patience);
-        now.0 - due.0
+        is_delayed
     }
 
     /// Whether the replica was delayed recently.

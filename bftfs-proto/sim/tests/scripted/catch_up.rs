@@ -105,9 +105,8 @@ fn after_a_forged_block_another_replica_is_asked_at_once() {
     assert!(next.is_some_and(|next| next != asked), "{next:?}");
 }
 
-/// The primary proposes requests that replica 3 lacks, and ignores its FETCHes. After a few of
-/// them, another replica is asked in the first round. The primary still is, too: a client may have
-/// sent a request to it alone.
+/// The primary proposes requests that replica 3 lacks, and ignores its FETCHes. Others have
+/// accepted them, so one of those is asked first.
 #[test]
 fn a_primary_that_ignores_fetches_does_not_cost_a_pause_for_each() {
     let net = &mut Net::new(4);
@@ -126,8 +125,7 @@ fn a_primary_that_ignores_fetches_does_not_cost_a_pause_for_each() {
         asked
     };
     let asked: Vec<Vec<End>> = (0..6).map(&mut first_round).collect();
-    assert_eq!(asked[0], [Machine(0)]);
-    assert_eq!(asked[5], [Machine(0), Machine(1)]);
+    assert_eq!(asked, [[Machine(1)]; 6]);
 }
 
 /// The liar has kept all certificates. It offers each until its state is being fetched.
