@@ -349,17 +349,16 @@ fn serve_blocks(
         while links.waiting(Principal::Replica(peer)) > UNSENT_BYTES_MAX {
             sleep(UNSENT_PAUSE);
         }
-        let before = reader.bucket_bytes();
-        match reader.get(&digest) {
+        let (read, cost) = reader.get_with_cost(&digest);
+        match read {
             Ok(Some(bytes)) => {
-                uncharged += bytes.len() as u64;
                 let to = To::One(Principal::Replica(peer));
                 links.send(to, &Message::Data(Data::Block(digest, bytes)));
             }
             Ok(None) => {}
             Err(error) => warn!("cannot read block {digest} for replica {peer}: {error}"),
         }
-        uncharged += reader.bucket_bytes() - before;
+        uncharged += cost;
         if uncharged >= CHARGED_BYTES {
             // The replica may have stopped.
             let _ = done.send(Done::Served(peer, std::mem::take(&mut uncharged)));

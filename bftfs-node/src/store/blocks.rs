@@ -314,9 +314,13 @@ impl Reader {
         self.0.read_with(digest, IfCold::Wait, |bytes| count_read(&self.0, bytes))
     }
 
-    /// The bytes that all readers have asked the bucket for.
-    pub(crate) fn bucket_bytes(&self) -> u64 {
-        self.0.cold.as_ref().map_or(0, |cold| cold.reads.awaited_bytes())
+    /// Like [`Self::get`], with the bytes that it took: the block's, and what the bucket was asked
+    /// for.
+    pub(crate) fn get_with_cost(&self, digest: &Digest) -> (io::Result<Option<Bytes>>, u64) {
+        let before = Shared::asked_bytes();
+        let read = self.get(digest);
+        let len = read.iter().flatten().map(Bytes::len).sum::<usize>();
+        (read, len as u64 + Shared::asked_bytes() - before)
     }
 }
 

@@ -3,6 +3,7 @@
 //!
 //! The blocks that a batch waits for go before all others, and stay until it is executed.
 
+use std::cell::Cell;
 use std::collections::{HashMap, HashSet, VecDeque};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -33,6 +34,11 @@ const KEPT: usize = 512;
 const KEPT_MAX: usize = 1 << 15;
 /// A failure is reported so late, which paces the attempts.
 const RETRY: Duration = Duration::from_millis(200);
+
+thread_local! {
+    /// The size of the windows that reads of this thread have begun, with those read ahead.
+    static ASKED_BYTES: Cell<u64> = const { Cell::new(0) };
+}
 
 /// An object, and the first byte of a window in it.
 type WindowKey = (ObjectName, u64);
@@ -65,8 +71,6 @@ struct ColdWindows {
     of_batch: HashSet<Digest>,
     /// Those of them that would have been dropped.
     spared: Vec<Digest>,
-    /// The number of windows that were begun for callers who wait, with those read ahead.
-    awaited: u64,
     closing: bool,
 }
 
@@ -163,11 +167,6 @@ impl ColdReads {
         self.windows.lock().coming.contains(digest)
     }
 
-    /// The bytes that the bucket was asked for by callers who wait: other replicas and backups.
-    pub(in crate::store) fn awaited_bytes(&self) -> u64 {
-        self.windows.lock().awaited * WINDOW
-    }
-
     /// Takes a block as if it had come from the bucket. False if a batch needs too many.
     pub(in crate::store) fn keep(&self, block: &Block) -> bool {
         let mut windows = self.windows.lock();
@@ -204,6 +203,11 @@ impl ColdReads {
 }
 
 impl Shared {
+    /// The bytes that this thread has asked a bucket for.
+    pub(in crate::store) fn asked_bytes() -> u64 {
+        ASKED_BYTES.get()
+    }
+
     pub(in crate::store) fn read_cold(
         &self,
         name: ObjectName,
@@ -225,9 +229,7 @@ impl Shared {
         let waits = if_cold == IfCold::Wait;
         let queued = windows.queued.len();
         let window = (has_room || waits).then(|| cold.reads.start(&mut windows, key));
-        if waits {
-            windows.awaited += (windows.queued.len() - queued) as u64;
-        }
+        ASKED_BYTES.set(ASKED_BYTES.get() + (windows.queued.len() - queued) as u64 * WINDOW);
         let Some(window) = window.filter(|window| waits || window.get().is_some()) else {
             windows.missed.extend((!is_damaged).then_some((key, *block)));
             if !is_damaged && windows.coming.insert(digest) {

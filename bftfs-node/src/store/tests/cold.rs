@@ -456,3 +456,14 @@ fn cleaning_of_cold_packs_takes_no_room_that_clients_need() {
     }
     rig.check(&world);
 }
+
+#[test]
+fn a_read_for_another_replica_costs_its_block_and_the_window_that_it_begins() {
+    let dir = record::memory();
+    let (mut rig, _) = ColdRig::filled(dir.path());
+    assert_eq!(rig.settle().packs, 3);
+    let cost = |n| rig.store.reader().get_with_cost(&block(n).digest).1;
+    let blocks = 10 * PIECE_BYTES as u64;
+    assert_eq!(((0..10).map(cost).sum::<u64>() - blocks) >> 20, 3, "a window for each pack");
+    assert_eq!((0..10).map(cost).sum::<u64>(), blocks, "the windows are cached");
+}
