@@ -194,6 +194,7 @@ impl<S: Service> Replica<S> {
 
     /// Sends the content that a peer fetches.
     pub(super) fn on_fetch(&mut self, from: ReplicaId, wanted: &[Fetch]) -> Result<(), Reject> {
+        let mut result = Ok(());
         for what in wanted {
             let work = match what {
                 Fetch::Request(digest) => {
@@ -202,7 +203,10 @@ impl<S: Service> Replica<S> {
                 Fetch::Batch(_) | Fetch::Stable(_) => Work::Answer(0),
                 Fetch::Block(_) => Work::Block,
             };
-            self.charge(from, work)?;
+            if let Err(reject) = self.charge(from, work) {
+                result = Err(reject);
+                continue;
+            }
             match what {
                 Fetch::Request(digest) => {
                     if let Some(request) = self.find_request(digest).cloned() {
@@ -223,7 +227,7 @@ impl<S: Service> Replica<S> {
                 }
             }
         }
-        Ok(())
+        result
     }
 
     fn find_request(&self, digest: &Digest) -> Option<&Request> {

@@ -35,8 +35,8 @@ const BULK_NANOS_MAX: u64 = 300_000_000;
 /// A replica that lags by so many batches waits for no client. One that its primary misleads
 /// fetches the contents of as many at once.
 const LAG_BATCHES: u64 = 16 * PIPELINE_BATCHES;
-/// After so many attempts, the pause before the next one is long.
-const PROMPT_ATTEMPTS: u32 = 3;
+/// After so many attempts, it can take long until a replica is asked again.
+const PROMPT_ATTEMPTS: u32 = 2;
 
 /// Content that is being fetched.
 #[derive(Debug, Default)]

@@ -330,6 +330,7 @@ impl<S: Service> Replica<S> {
         // No answer or lease may overtake the proof.
         self.execution.lsn = self.outputs.appended();
         self.enter_epoch();
+        self.views.slow.retain(|id, _| !changed.contains(id));
         for (from, message) in self.membership().take_early() {
             // Nobody waits for a reply.
             let _ = self.on_message(Principal::Replica(from), message);

@@ -7,15 +7,15 @@ use alloc::collections::BTreeMap;
 
 use bftfs_state::Digest;
 
-use crate::config::PIPELINE_BATCHES;
+use crate::config::{BATCH_BYTES_MAX, CHECKPOINT_INTERVAL_SEQS};
 use crate::message::{Batch, Request};
 use crate::types::Seq;
 
 use super::log::Log;
 use super::pool::Pool;
 
-/// The number of batches that are kept. They are decided, so each is within the size limit.
-const TAIL_BATCHES: u64 = 4 * PIPELINE_BATCHES;
+/// No earlier batch is kept once the requests have this size.
+const TAIL_BYTES: usize = 16 * BATCH_BYTES_MAX;
 
 /// Batches and their requests, by digest. They are only served, and not kept across a restart.
 #[derive(Debug, Default)]
@@ -27,12 +27,19 @@ pub(super) struct Tail {
 impl Tail {
     /// The last decided batches up to `stable`, before the log and the pool drop them.
     pub(super) fn up_to(stable: Seq, log: &Log, pool: &Pool) -> Self {
-        let last = (stable.0.saturating_sub(TAIL_BATCHES) + 1..=stable.0).filter_map(|seq| {
+        let first = stable.0.saturating_sub(CHECKPOINT_INTERVAL_SEQS) + 1;
+        let last = (first..=stable.0).rev().filter_map(|seq| {
             let slot = log.get(Seq(seq))?;
             let digest = slot.decided?;
             Some((digest, slot.batch(&digest)?.clone()))
         });
-        let batches: BTreeMap<Digest, Batch> = last.collect();
+        let mut bytes = 0;
+        let kept = last.take_while(|(_, batch)| {
+            let has_room = bytes < TAIL_BYTES;
+            bytes += pool.bytes_of(&batch.requests);
+            has_room
+        });
+        let batches: BTreeMap<Digest, Batch> = kept.collect();
         let digests = batches.values().flat_map(|batch| &batch.requests);
         let requests = digests.filter_map(|of| Some((*of, pool.get(of)?.request.clone())));
         Self { requests: requests.collect(), batches }

@@ -14,7 +14,7 @@ use super::load::write;
 use super::net::End::{Machine, Mount};
 use super::net::*;
 
-fn assert_median(net: &Net, mut millis: Vec<u64>, most: u64) {
+pub(crate) fn assert_median(net: &Net, mut millis: Vec<u64>, most: u64) {
     millis.sort_unstable();
     assert!(millis[millis.len() / 2] <= most, "{millis:?}{}", net.summary());
 }
