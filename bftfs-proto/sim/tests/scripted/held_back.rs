@@ -1,12 +1,12 @@
 //! A faulty primary answers no client, and keeps one backup in a transfer or in a pause.
 
-use bftfs_fs::{Operation, ROOT, Response};
+use bftfs_fs::Operation;
 use bftfs_proto::engine::Record;
 use bftfs_proto::message::{Batch, Body, Checkpoint, Data, Message, PrePrepare};
 use bftfs_proto::types::{ReplicaId, Seq, View};
 
-use super::hiding::{cluster, show};
-use super::left_out::assert_median;
+use super::cold::create;
+use super::hiding::{assert_median, cluster, show};
 use super::liar::Liar;
 use super::net::End::{Machine, Mount};
 use super::net::*;
@@ -23,11 +23,7 @@ fn stable_of_primary(net: &Net) -> Option<Message> {
 fn lured_into_a_transfer(lures: bool) {
     let net = &mut cluster();
     let mount = net.mount(1);
-    let (parent, name) = (ROOT, "file".into());
-    let create =
-        Operation::Create { parent, name, mode: 0o644, exclusive: true, mask: 0, truncate: false };
-    let Ok(Response::Attributes(file)) = net.call(mount, create) else { panic!() };
-    let ino = file.ino;
+    let ino = create(net, "file");
     for k in 0..10_u32 {
         let mut data = vec![1_u8; 1 << 20];
         for (at, part) in (256 * k..).zip(data.chunks_mut(4096)) {

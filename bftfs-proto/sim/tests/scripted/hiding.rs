@@ -28,9 +28,9 @@ pub(crate) fn show(request: &Request) -> Message {
     Message::Data(Data::Request(request.clone()))
 }
 
-fn median(mut millis: Vec<u64>) -> u64 {
+pub(crate) fn assert_median(net: &Net, mut millis: Vec<u64>, most: u64) {
     millis.sort_unstable();
-    millis[millis.len() / 2]
+    assert!(millis[millis.len() / 2] <= most, "{millis:?}{}", net.summary());
 }
 
 /// The primary answers no client, and orders each call at once with a request of its own that
@@ -53,7 +53,7 @@ fn misled_backup(announces: bool) {
         net.wait(ticket).expect("an answer").unwrap();
         millis.push((net.nanos - began) / MILLI);
     }
-    assert!(median(millis.clone()) <= 150, "{millis:?}{}", net.summary());
+    assert_median(net, millis, 150);
 }
 
 #[test]

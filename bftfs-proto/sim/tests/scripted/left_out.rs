@@ -8,16 +8,11 @@ use bftfs_proto::Digest;
 use bftfs_proto::message::{Body, Message, PrePrepare, Request};
 use bftfs_proto::types::View;
 
-use super::hiding::{cluster, show, view};
+use super::hiding::{assert_median, cluster, show, view};
 use super::liar::Liar;
 use super::load::write;
 use super::net::End::{Machine, Mount};
 use super::net::*;
-
-pub(crate) fn assert_median(net: &Net, mut millis: Vec<u64>, most: u64) {
-    millis.sort_unstable();
-    assert!(millis[millis.len() / 2] <= most, "{millis:?}{}", net.summary());
-}
 
 /// Replica 0, which leaves out replica 3.
 struct Primary {
