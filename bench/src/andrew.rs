@@ -14,19 +14,24 @@ use crate::links::Links;
 use crate::{machine, output};
 
 mod comparison;
+mod contention;
+mod estimate;
 mod html;
 mod make;
 mod phases;
 mod report;
 mod result;
 mod run;
+mod sentences;
 mod table;
+mod terminal;
 mod tree;
 
 use comparison::{DEFAULT_MOUNT, PAPER, PAPER_CLIENT};
 pub(crate) use phases::Phase;
 use report::Report;
 use run::Plan;
+use table::Detail;
 pub(crate) use tree::{Tree, choose as choose_tree};
 
 /// Options of `bftfs-bench andrew`.
@@ -59,7 +64,7 @@ pub(crate) struct Options {
     /// Start every phase with cold caches: remount bftfs, drop the kernel's caches (needs root)
     #[arg(long)]
     cold: bool,
-    /// Write the report as a self-contained HTML page with a chart
+    /// Write the report as a self-contained HTML page with a chart, and print comparisons briefly
     #[arg(long, value_name = "FILE")]
     html: Option<PathBuf>,
 }
@@ -96,6 +101,7 @@ pub(crate) fn run(options: &Options) -> Result<()> {
         eprintln!("on the {network}");
         eprintln!("a column without caches waits for these links in each call: that can take long");
     }
+    let detail = if options.html.is_some() { Detail::Brief } else { Detail::Full };
     let mut reports = Vec::new();
     for copies in &options.copies {
         let copies = usize::from(*copies);
@@ -124,16 +130,14 @@ pub(crate) fn run(options: &Options) -> Result<()> {
             guarantees: setup.guarantees.clone(),
             ..Report::new(order, &samples, &setup.settings, measured.result, settings)
         };
-        report.comparisons = comparison::all(&report.columns, machine::cpus());
-        say(table::render(&report));
+        let busy = report.contention.is_some_and(|contention| contention.busy);
+        report.comparisons = comparison::all(&report.columns, machine::cpus(), busy);
+        say(terminal::render(&report, detail));
         say(format_args!(
-            "\nRuns: {runs}; copies of the tree: {copies}; start of a phase: {}; {pinning}",
+            "Runs: {runs}; copies of the tree: {copies}; start of a phase: {}; {pinning}",
             caches.describe()
         ));
         say(format_args!("Network of bftfs: {network}"));
-        if runs == 1 {
-            say("One run does not show small differences: --runs 5 gives medians and the spread.");
-        }
         reports.push(report);
     }
     drop(setup);

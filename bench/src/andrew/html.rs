@@ -6,7 +6,7 @@ use plotters::prelude::*;
 use serde_json::Value;
 
 use super::report::{Report, rows};
-use super::table::{self, Sheet};
+use super::table::{self, Detail, Sheet};
 
 /// Width of the chart in CSS pixels; height of a panel, and of each bar in it.
 const CHART_WIDTH: u32 = 1200;
@@ -59,13 +59,13 @@ fn section(report: &Report) -> Result<Markup> {
         @if let Some(network) = report.settings.get("network") {
             p { "Network of bftfs: " (setting(network)) }
         }
-        @for sheet in table::sheets(report) {
+        @for sheet in table::sheets(report, Detail::Full) {
             h3 { (sheet.title) }
             @for line in &sheet.answers { p { strong { (line) } } }
             (table(&sheet))
             @for line in &sheet.notes { p.note { (line) } }
         }
-        @for line in table::missing(report) { p { (line) } }
+        @for line in table::remarks(report) { p { (line) } }
         (charts)
         h3 { "How it was measured" }
         (settings(report))

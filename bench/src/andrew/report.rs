@@ -6,6 +6,7 @@ use serde::Serialize;
 use serde_json::Value;
 
 use super::comparison::{Comparison, ONE_SERVER, PAPER_CLIENT};
+use super::contention::Contention;
 use super::phases::Phase;
 use super::result::TreeResult;
 use super::run::Sample;
@@ -25,6 +26,8 @@ pub(crate) const DURABLE: &str = "until_durable";
 pub(crate) struct Report {
     /// The comparisons of like with like whose columns were measured.
     pub comparisons: Vec<Comparison>,
+    /// What others took of the CPUs while bftfs and local directories were measured.
+    pub contention: Option<Contention>,
     /// The columns by name; `order` has their order in the table.
     pub columns: BTreeMap<String, Column>,
     /// The columns' names from left to right.
@@ -63,6 +66,8 @@ pub(crate) struct Column {
     pub operations: Option<BTreeMap<&'static str, f64>>,
     /// Those of them that were ordered. The others took the read-only fast path.
     pub ordered: Option<BTreeMap<&'static str, f64>>,
+    /// The operations of a whole run that took the read-only fast path.
+    pub unordered: Option<Summary>,
     /// Messages per operation.
     pub messages_per_operation: Option<BTreeMap<&'static str, f64>>,
     /// The column that this one is compared with.
@@ -73,6 +78,8 @@ pub(crate) struct Column {
     /// Seconds of all phases and of the wait until everything is durable; `None` if the target
     /// cannot tell.
     pub until_durable: Option<Summary>,
+    /// The same seconds of every run.
+    pub until_durable_samples: Option<Vec<f64>>,
 }
 
 /// Returns the rows of the table: the phases and the total.
@@ -89,6 +96,14 @@ impl Column {
         }
     }
 
+    /// Returns the seconds of a phase, of [`TOTAL`] or of [`DURABLE`] in every round.
+    pub(crate) fn rounds(&self, row: &str) -> Option<&[f64]> {
+        match row {
+            DURABLE => self.until_durable_samples.as_deref(),
+            row => self.samples.get(row).map(Vec::as_slice),
+        }
+    }
+
     /// Summarizes the runs of one target.
     pub(crate) fn new(samples: &[Sample]) -> Self {
         let seconds = collect(samples, |sample, phase| Some(sample.seconds[phase]));
@@ -96,9 +111,11 @@ impl Column {
         let cpu = collect(samples, |sample, phase| {
             sample.usage[phase].cpu.map(|time| time.as_secs_f64())
         });
-        let count = |of: fn(Counters) -> u64| {
-            collect(samples, |run, phase| Some(of(run.usage[phase].counters?) as f64)).map(medians)
+        let counts = |of: fn(Counters) -> u64| {
+            collect(samples, |run, phase| Some(of(run.usage[phase].counters?) as f64))
         };
+        let count = |of| counts(of).map(medians);
+        let unordered = counts(|it| it.operations.saturating_sub(it.ordered));
         let flushes =
             collect(samples, |sample, phase| sample.flushes[phase].map(|flushes| flushes as f64));
         let (messages, operations) = (count(|it| it.messages), count(|it| it.operations));
@@ -117,9 +134,11 @@ impl Column {
             messages,
             operations,
             ordered: count(|it| it.ordered),
+            unordered: unordered.and_then(|rows| Summary::of(rows.get(TOTAL)?)),
             baseline: None,
             setting: Setting::UNKNOWN,
             until_durable: durable.as_deref().and_then(Summary::of),
+            until_durable_samples: durable,
         }
     }
 }
@@ -178,7 +197,21 @@ impl Report {
         let ratios = ratios(&columns);
         let (missing, guarantees) = (BTreeMap::new(), BTreeMap::new());
         let comparisons = Vec::new();
-        Self { comparisons, columns, order, missing, guarantees, ratios, result, settings }
+        // The servers of other file systems would count as foreign processes.
+        let own = |name: &str| ![Setting::UNKNOWN, Setting::PEER].contains(&of_columns.of(name));
+        let runs = order.iter().zip(samples).filter(|(name, _)| own(name)).flat_map(|it| it.1);
+        let contention = Contention::of(&Vec::from_iter(runs.filter_map(|run| run.ticks)));
+        Self {
+            comparisons,
+            contention,
+            columns,
+            order,
+            missing,
+            guarantees,
+            ratios,
+            result,
+            settings,
+        }
     }
 
     /// Says how the columns `names` differ in cache or durability, if they do.
@@ -249,6 +282,7 @@ mod tests {
             usage: [usage; 5],
             flushes: [Some(3); 5],
             sync_seconds: Some(0.5),
+            ticks: None,
         }
     }
 

@@ -6,6 +6,7 @@ use std::time::Instant;
 
 use anyhow::{Context as _, Result, ensure};
 
+use super::contention::CpuTicks;
 use super::make::warm_compiler;
 use super::phases::Phase;
 use super::result::TreeResult;
@@ -27,6 +28,8 @@ pub(crate) struct Sample {
     /// Seconds from the end of the last phase until everything was durable; `None` if the target
     /// cannot tell.
     pub sync_seconds: Option<f64>,
+    /// What the CPUs did during all phases; `None` if the kernel does not tell.
+    pub ticks: Option<CpuTicks>,
 }
 
 /// Parameters of a measurement.
@@ -134,9 +137,11 @@ fn run_once(
         usage: [Usage::default(); 5],
         flushes: [None; 5],
         sync_seconds: None,
+        ticks: None,
     };
     // Dirty pages of the previous run must not be written back during this one.
     rustix::fs::sync();
+    let ticks = CpuTicks::now();
     let mut end = Instant::now();
     for (index, phase) in Phase::ALL.into_iter().enumerate() {
         interrupt::check()?;
@@ -158,6 +163,7 @@ fn run_once(
     }
     let durable = target.backing.make_durable(scratch.path()).context("the final sync failed")?;
     sample.sync_seconds = durable.then(|| end.elapsed().as_secs_f64());
+    sample.ticks = CpuTicks::now().zip(ticks).map(|(after, before)| after.since(before));
     begin("checking");
     let result = check_copies(tree, &roots)?;
     let path = scratch.path().to_owned();

@@ -1,10 +1,15 @@
 //! The report as tables, for the terminal and for the HTML page.
 
 use super::comparison::{Comparison, signed};
+use super::contention::Contention;
+use super::estimate::ROUNDS_MIN;
 use super::report::{Column, DURABLE, Report, TOTAL, rows};
 use crate::clusters::{BFS_NR, ClusterColumn, REPLICATED};
 use crate::peers::NFS_STD;
-use crate::{guarantees, output, stats};
+use crate::{guarantees, stats};
+
+/// The title of the least and the greatest total.
+const SPREAD: &str = "spread of total";
 
 /// A table with its title.
 #[derive(Debug, Default)]
@@ -21,39 +26,37 @@ pub(crate) struct Sheet {
     pub notes: Vec<String>,
 }
 
-/// Draws all tables and lists the columns that were not measured.
-pub(crate) fn render(report: &Report) -> String {
-    let mut text = String::new();
-    for sheet in sheets(report) {
-        text += &format!("\n{}\n{}\n", sheet.title, draw(&sheet));
-        for line in sheet.answers.iter().chain(&sheet.notes) {
-            text += &format!("{line}\n");
-        }
-    }
-    for line in missing(report) {
-        text += &format!("{line}\n");
-    }
-    text.trim_end().to_owned()
+/// How much the table of a comparison shows.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Detail {
+    /// The main times.
+    Brief,
+    /// All times, settings, counts and notes.
+    Full,
 }
 
-fn draw(sheet: &Sheet) -> String {
-    if sheet.header == guarantees::TITLES {
-        return guarantees::draw(&sheet.lines);
+/// Returns what follows the tables: the columns that are missing, and how far times can be trusted.
+pub(crate) fn remarks(report: &Report) -> Vec<String> {
+    let missing = report.missing.iter().map(|(name, why)| format!("not measured: {name}: {why}"));
+    let mut remarks = Vec::from_iter(missing.chain(report.contention.map(Contention::describe)));
+    if report.contention.is_some_and(|contention| contention.busy) {
+        remarks.push("Repeat the benchmark on an idle machine to compare times.".to_owned());
     }
-    let mut table = output::table(sheet.header.clone());
-    table.add_rows(sheet.lines.clone());
-    output::right(table, 1).to_string()
-}
-
-/// Describes the requested columns that were not measured.
-pub(crate) fn missing(report: &Report) -> impl Iterator<Item = String> {
-    report.missing.iter().map(|(name, why)| format!("not measured: {name}: {why}"))
+    let mut estimates = report.comparisons.iter().flat_map(|one| one.estimates.values());
+    if estimates.any(|estimate| estimate.interval.is_some()) {
+        let legend = "Tables have medians, and sentences 95 % confidence intervals";
+        remarks.push(format!("{legend}, which more --runs narrow."));
+    }
+    if report.columns.values().filter_map(|it| it.rounds(TOTAL)).any(|it| it.len() < ROUNDS_MIN) {
+        remarks.push(format!("It takes --runs {ROUNDS_MIN} to tell a difference from noise."));
+    }
+    remarks
 }
 
 /// Returns all tables: the comparisons of like with like, a table of the columns that are in none
 /// of them, and with peers the lecture's two and more.
-pub(crate) fn sheets(report: &Report) -> Vec<Sheet> {
-    let mut sheets: Vec<_> = report.shown().map(|one| compared(report, one)).collect();
+pub(crate) fn sheets(report: &Report, detail: Detail) -> Vec<Sheet> {
+    let mut sheets: Vec<_> = report.shown().map(|one| compared(report, one, detail)).collect();
     let mut rest = report.uncompared();
     if report.guarantees.is_empty() {
         if !rest.is_empty() {
@@ -83,7 +86,7 @@ pub(crate) fn sheets(report: &Report) -> Vec<Sheet> {
 }
 
 /// A comparison as the paper prints it: seconds and overheads, with the paper's own beside them.
-fn compared(report: &Report, comparison: &Comparison) -> Sheet {
+fn compared(report: &Report, comparison: &Comparison, detail: Detail) -> Sheet {
     let mut header = vec!["seconds".to_owned()];
     header.extend(comparison.labels.map(str::to_owned));
     let mut lines = lines(report, &comparison.columns, &|name, row| {
@@ -103,6 +106,13 @@ fn compared(report: &Report, comparison: &Comparison) -> Sheet {
     }
     let mut notes = comparison.notes.clone();
     notes.push(format!("In --columns and JSON: {}.", comparison.columns.join(", ")));
+    if detail == Detail::Brief {
+        // Phases are only shown beside those of the paper.
+        let with_phases = !comparison.paper_overhead_percent.is_empty();
+        let shown = if with_phases { rows().collect() } else { vec![TOTAL] };
+        lines.retain(|line| line[0] == SPREAD || shown.contains(&line[0].as_str()));
+        notes.truncate(usize::from(with_phases));
+    }
     let (title, answers) = (comparison.question.to_owned(), comparison.answers.clone());
     Sheet { title, header, lines, answers, notes }
 }
@@ -139,7 +149,7 @@ fn lines(
     };
     let mut lines: Vec<_> = rows().chain([DURABLE]).map(times).collect();
     if columns.iter().any(|column| column.samples.get(TOTAL).is_some_and(|runs| runs.len() > 1)) {
-        lines.push(line("spread of total", &spread));
+        lines.push(line(SPREAD, &spread));
     }
     lines.push(line("cache", &|column| Some(column.setting.cache.to_owned())));
     lines.push(line("durability", &|column| Some(column.setting.durability.to_owned())));
@@ -161,7 +171,7 @@ fn overview(report: &Report, first: &str) -> Sheet {
     let base = [EXT4, first].into_iter().find(|name| report.columns.contains_key(*name));
     let times = || rows().chain([DURABLE]);
     let titles = ["seconds"].into_iter().chain(times());
-    let header = titles.chain(["spread of total", "CPU seconds", "disk flushes", "operations"]);
+    let header = titles.chain([SPREAD, "CPU seconds", "disk flushes", "operations"]);
     let lines = report.columns().map(|(name, column)| {
         let phases = times().map(|row| seconds(report, column, row, base));
         let cost = [

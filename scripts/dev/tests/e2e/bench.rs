@@ -59,6 +59,24 @@ fn the_default_report_of_andrew_compares_like_with_like() {
 }
 
 #[test]
+fn beside_a_page_andrew_prints_a_screen_and_a_half_and_leads_with_the_count() {
+    let page = tempfile::NamedTempFile::new().expect("a file");
+    let html = format!("--html={}", page.path().display());
+    let columns = "--columns=relatime,nr-relatime,ext4,strict-actimeo-replicated,\
+                   ro-lookup-nocache-actimeo-replicated,nr-actimeo-replicated";
+    let (report, text) = andrew(&["--runs=3", columns, &html]).expect("it works");
+    let lines: Vec<_> = text.trim().lines().collect();
+    assert!(lines.len() <= 36 && lines[1].starts_with("The fast path kept"), "{text}");
+    let page = fs::read_to_string(page).expect("a page");
+    assert!(page.contains("of them ordered") && page.contains(lines[1]), "{page}");
+    let busy = report["contention"]["busy"].as_bool().expect("it was measured");
+    for shown in [&text, &page] {
+        assert_eq!(shown.matches("machine was busy").count(), if busy { 7 } else { 0 }, "{shown}");
+        assert_eq!(shown.contains("confidence intervals"), !busy, "{shown}");
+    }
+}
+
+#[test]
 fn andrew_on_the_testbed_waits_for_the_links() {
     let (report, text) = andrew(&["--delay=5ms", "--rate=100mbit"]).expect("it works");
     assert_eq!(report["comparisons"].as_array().map(Vec::len), Some(3), "{text}");
