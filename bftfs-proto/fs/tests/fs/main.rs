@@ -17,7 +17,7 @@ mod keeping;
 mod level;
 mod limbo;
 mod locks;
-mod long;
+mod long_values;
 mod model;
 mod names;
 mod pieces;
