@@ -72,54 +72,6 @@ fn faulty_compiler(dir: &Path, script: &str) -> PathBuf {
 }
 
 #[test]
-fn two_directories_give_all_keys_and_equal_trees() {
-    let bench = Bench::new();
-    let html = bench.path("report.html");
-    let output = bench.run(&["--runs=1", "--copies=2", &format!("--html={}", html.display())]);
-    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
-    bench.assert_clean();
-
-    let report = bench.report();
-    for column in ["nr", "other"] {
-        let column = &report["columns"][column];
-        for row in ["mkdir", "copy", "stat", "read", "make", "total"] {
-            let seconds = column[row].as_f64().expect("a median");
-            assert!(seconds > 0.0, "{row} took {seconds} s");
-            assert_eq!(column["spread"][row]["min"].as_f64(), Some(seconds));
-            assert_eq!(column["samples"][row].as_array().map(Vec::len), Some(1));
-        }
-        assert!(column["cpu"].is_null(), "no process is known for a plain directory");
-        assert_eq!(column["baseline"], "nr");
-    }
-    assert_eq!(report["order"], serde_json::json!(["nr", "other"]));
-    assert_eq!(report["settings"]["copies"], 2);
-    assert_eq!(report["settings"]["runs"], 1);
-    assert_eq!(report["settings"]["caches"], "warm");
-    for key in ["kernel", "cpus", "compiler", "pinning", "tree", "bftfs"] {
-        assert!(!report["settings"][key].is_null(), "the setting {key} is missing");
-    }
-    // Sources, one object per C file, and the program.
-    let files = report["result"]["files"].as_u64().expect("a number");
-    assert!(files > 90, "{files} files were left");
-
-    let table = String::from_utf8(output.stdout).expect("UTF-8");
-    assert!(table.contains("(100 %)"), "no share of the baseline in {table}");
-    let page = fs::read_to_string(html).expect("a page was written");
-    assert!(page.contains("<svg") && page.contains("(100 %)") && !page.contains("src="));
-}
-
-#[test]
-fn cpu_time_is_measured_for_the_given_processes() {
-    let bench = Bench::new();
-    let own = format!("--pids=nr={}", std::process::id());
-    let output = bench.run(&["--runs=1", &own]);
-    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
-    let report = bench.report();
-    assert!(report["columns"]["nr"]["cpu"]["total"].is_f64());
-    assert!(report["columns"]["other"]["cpu"].is_null());
-}
-
-#[test]
 fn a_target_that_changes_a_source_is_reported() {
     let bench = Bench::new();
     let compiler = faulty_compiler(
@@ -132,20 +84,6 @@ fn a_target_that_changes_a_source_is_reported() {
     assert!(message.contains("target other"), "{message}");
     assert!(message.contains("lgc.c is no longer the file that was copied"), "{message}");
     assert!(!bench.path("report.json").exists(), "a broken target must not give times");
-    bench.assert_clean();
-}
-
-#[test]
-fn targets_that_end_with_different_trees_are_reported() {
-    let bench = Bench::new();
-    let compiler = faulty_compiler(
-        bench.dir.path(),
-        "case \"$PWD\" in */two/*) echo ' ' >> core/gc/lgc.o;; esac",
-    );
-    let output = bench.command(&["--runs=1"]).env("CC", compiler).output().expect("it runs");
-    let message = String::from_utf8_lossy(&output.stderr).into_owned();
-    assert!(!output.status.success());
-    assert!(message.contains("targets nr and other ended with different trees"), "{message}");
     bench.assert_clean();
 }
 
@@ -255,4 +193,70 @@ fn wrong_arguments_are_named() {
         "sshfs does not run on the testbed",
     );
     bench.assert_clean();
+}
+
+mod long {
+    use super::*;
+
+    #[test]
+    fn two_directories_give_all_keys_and_equal_trees() {
+        let bench = Bench::new();
+        let html = bench.path("report.html");
+        let output = bench.run(&["--runs=1", "--copies=2", &format!("--html={}", html.display())]);
+        assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+        bench.assert_clean();
+
+        let report = bench.report();
+        for column in ["nr", "other"] {
+            let column = &report["columns"][column];
+            for row in ["mkdir", "copy", "stat", "read", "make", "total"] {
+                let seconds = column[row].as_f64().expect("a median");
+                assert!(seconds > 0.0, "{row} took {seconds} s");
+                assert_eq!(column["spread"][row]["min"].as_f64(), Some(seconds));
+                assert_eq!(column["samples"][row].as_array().map(Vec::len), Some(1));
+            }
+            assert!(column["cpu"].is_null(), "no process is known for a plain directory");
+            assert_eq!(column["baseline"], "nr");
+        }
+        assert_eq!(report["order"], serde_json::json!(["nr", "other"]));
+        assert_eq!(report["settings"]["copies"], 2);
+        assert_eq!(report["settings"]["runs"], 1);
+        assert_eq!(report["settings"]["caches"], "warm");
+        for key in ["kernel", "cpus", "compiler", "pinning", "tree", "bftfs"] {
+            assert!(!report["settings"][key].is_null(), "the setting {key} is missing");
+        }
+        // Sources, one object per C file, and the program.
+        let files = report["result"]["files"].as_u64().expect("a number");
+        assert!(files > 90, "{files} files were left");
+
+        let table = String::from_utf8(output.stdout).expect("UTF-8");
+        assert!(table.contains("(100 %)"), "no share of the baseline in {table}");
+        let page = fs::read_to_string(html).expect("a page was written");
+        assert!(page.contains("<svg") && page.contains("(100 %)") && !page.contains("src="));
+    }
+
+    #[test]
+    fn cpu_time_is_measured_for_the_given_processes() {
+        let bench = Bench::new();
+        let own = format!("--pids=nr={}", std::process::id());
+        let output = bench.run(&["--runs=1", &own]);
+        assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+        let report = bench.report();
+        assert!(report["columns"]["nr"]["cpu"]["total"].is_f64());
+        assert!(report["columns"]["other"]["cpu"].is_null());
+    }
+
+    #[test]
+    fn targets_that_end_with_different_trees_are_reported() {
+        let bench = Bench::new();
+        let compiler = faulty_compiler(
+            bench.dir.path(),
+            "case \"$PWD\" in */two/*) echo ' ' >> core/gc/lgc.o;; esac",
+        );
+        let output = bench.command(&["--runs=1"]).env("CC", compiler).output().expect("it runs");
+        let message = String::from_utf8_lossy(&output.stderr).into_owned();
+        assert!(!output.status.success());
+        assert!(message.contains("targets nr and other ended with different trees"), "{message}");
+        bench.assert_clean();
+    }
 }

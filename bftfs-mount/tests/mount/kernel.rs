@@ -22,7 +22,6 @@ in_every_setting! {
     every_call_does_what_it_does_on_a_local_file_system,
     permissions_of_others_are_those_of_a_local_file_system,
     changes_of_one_mount_are_seen_by_another_at_once,
-    a_listing_ends_while_its_entries_are_renamed,
     a_program_that_another_mount_replaced_runs_in_its_new_version,
     the_earliest_and_the_latest_times_are_kept,
     appends_of_two_mounts_do_not_overwrite_each_other,
@@ -168,6 +167,34 @@ fn changes_of_one_mount_are_seen_by_another_at_once(setting: Setting) {
             assert!(!here.at(&name).exists(), "{mode}: stale name, round {round}");
             let listed = fs::read_dir(here.path()).expect("list").count();
             assert_eq!(listed, 2, "{mode}: stale listing, round {round}");
+        }
+    }
+}
+
+mod a_listing_ends_while_its_entries_are_renamed {
+    use super::*;
+
+    #[test]
+    fn new_directory() {
+        a_listing_ends_while_its_entries_are_renamed(Setting::New);
+    }
+
+    #[test]
+    fn existing_directory() {
+        a_listing_ends_while_its_entries_are_renamed(Setting::Existing);
+    }
+
+    mod long {
+        use super::*;
+
+        #[test]
+        fn uncached() {
+            a_listing_ends_while_its_entries_are_renamed(Setting::Uncached);
+        }
+
+        #[test]
+        fn page_cache() {
+            a_listing_ends_while_its_entries_are_renamed(Setting::PageCache);
         }
     }
 }

@@ -55,18 +55,6 @@ fn two_turncoats_among_seven_are_tolerated() {
 }
 
 #[test]
-fn replicas_are_replaced_by_others() {
-    let choices = Choices { replace: true, faulty: Some(0), ..Choices::default() };
-    pass(60, choices, ListsLoad::default, |report| report.replaced);
-}
-
-#[test]
-fn replicas_are_added_and_removed() {
-    let choices = Choices { resize: true, faulty: Some(0), ..Choices::default() };
-    pass(100, choices, ListsLoad::default, |report| report.resized);
-}
-
-#[test]
 fn every_role_is_tolerated_as_primary_and_as_backup() {
     for role in Role::ALL {
         let honest = Choices::honest(Some(4));
@@ -101,4 +89,20 @@ fn more_liars_than_are_tolerated_are_noticed() {
 #[test]
 fn a_run_is_judged_only_when_its_last_decision_is_durable() {
     assert_eq!(Load::Files.run(20_262_617, &Choices::default()).violation, None);
+}
+
+mod long {
+    use super::*;
+
+    #[test]
+    fn replicas_are_replaced_by_others() {
+        let choices = Choices { replace: true, faulty: Some(0), ..Choices::default() };
+        pass(60, choices, ListsLoad::default, |report| report.replaced);
+    }
+
+    #[test]
+    fn replicas_are_added_and_removed() {
+        let choices = Choices { resize: true, faulty: Some(0), ..Choices::default() };
+        pass(100, choices, ListsLoad::default, |report| report.resized);
+    }
 }

@@ -10,13 +10,6 @@ fn run(seed: u64) -> Option<String> {
     Load::Diaries.run(seed, &Choices::default()).violation
 }
 
-#[test]
-fn what_a_mount_has_acknowledged_is_true() {
-    for seed in 1..=60 {
-        assert_eq!(run(seed), None, "seed {seed}");
-    }
-}
-
 /// Some seed finds that a rule is broken, and passes with the rule. Only every third one has links
 /// that fail.
 fn is_found(by: &str, sabotage: Sabotage) {
@@ -36,4 +29,15 @@ fn broken_rules_of_mounts_are_found() {
 #[test]
 fn replicas_that_reclaim_after_five_seconds_are_found() {
     is_found("I28", Sabotage::ReclaimEarly);
+}
+
+mod long {
+    use super::*;
+
+    #[test]
+    fn what_a_mount_has_acknowledged_is_true() {
+        for seed in 1..=60 {
+            assert_eq!(run(seed), None, "seed {seed}");
+        }
+    }
 }

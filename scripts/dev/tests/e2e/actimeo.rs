@@ -56,16 +56,6 @@ fn share_a_database(a: (MountMode, &str), b: (MountMode, &str)) {
     });
 }
 
-#[test]
-fn mounts_with_caches_share_a_database_and_roll_back_for_each_other() {
-    share_a_database((MountMode::Relatime, "all"), (MountMode::Relatime, "read"));
-}
-
-#[test]
-fn mounts_without_caches_share_a_database_and_roll_back_for_each_other() {
-    share_a_database((MountMode::Strict, "none"), (MountMode::RoLookup, "none"));
-}
-
 /// A connection has the first page in its mapping when the other mount commits.
 #[test]
 fn a_mapped_database_loses_no_commit_of_another_mount() {
@@ -86,4 +76,18 @@ fn a_mapped_database_loses_no_commit_of_another_mount() {
         }
         Ok(())
     });
+}
+
+mod long {
+    use super::*;
+
+    #[test]
+    fn mounts_with_caches_share_a_database_and_roll_back_for_each_other() {
+        share_a_database((MountMode::Relatime, "all"), (MountMode::Relatime, "read"));
+    }
+
+    #[test]
+    fn mounts_without_caches_share_a_database_and_roll_back_for_each_other() {
+        share_a_database((MountMode::Strict, "none"), (MountMode::RoLookup, "none"));
+    }
 }

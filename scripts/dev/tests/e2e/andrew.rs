@@ -18,11 +18,6 @@ const PHASES: [&str; 5] = ["mkdir", "copy", "stat", "read", "make"];
 const COPYING_CALLS: u64 = 1000;
 
 #[test]
-fn the_andrew_benchmark_runs() {
-    with_cluster(4, |lab| run_phases(lab, MountMode::Strict, |_, _| Ok(())));
-}
-
-#[test]
 fn the_andrew_benchmark_completes_although_a_backup_is_killed() {
     with_cluster(4, |lab| {
         run_phases(lab, MountMode::RoLookup, |bench, mount| {
@@ -30,28 +25,6 @@ fn the_andrew_benchmark_completes_although_a_backup_is_killed() {
             ensure!(makes_calls(bench, mount, COPYING_CALLS)?, "it ended before the kill");
             lab.cluster.kill(victim)?;
             ensure!(makes_calls(bench, mount, COPYING_CALLS)?, "it did little after the kill");
-            Ok(())
-        })
-    });
-}
-
-#[test]
-fn the_andrew_benchmark_completes_although_any_node_is_killed_at_any_moment() {
-    let given = env::var("BFTFS_SEED").ok().map(|seed| seed.parse().expect("a number"));
-    let seed = given.unwrap_or(1);
-    println!("moments and victims are those of BFTFS_SEED={seed}");
-    let mut numbers = Rng::with_seed(seed);
-    with_cluster(4, |lab| {
-        run_phases(lab, MountMode::Strict, |bench, _| {
-            while bench.try_wait()?.is_none() {
-                thread::sleep(Duration::from_millis(numbers.u64(..2000)));
-                let victim = numbers.u32(..4);
-                lab.cluster.kill(victim)?;
-                thread::sleep(Duration::from_millis(numbers.u64(..2000)));
-                lab.cluster.restart(victim)?;
-                // One at a time: until it has caught up, it is one of the f.
-                catches_up(lab, victim)?;
-            }
             Ok(())
         })
     });
@@ -98,4 +71,35 @@ fn run_phases(
     }
     ensure!(fs::read_dir(mount.point())?.next().is_none(), "the benchmark cleans up");
     Ok(())
+}
+
+mod long {
+    use super::*;
+
+    #[test]
+    fn the_andrew_benchmark_runs() {
+        with_cluster(4, |lab| run_phases(lab, MountMode::Strict, |_, _| Ok(())));
+    }
+
+    #[test]
+    fn the_andrew_benchmark_completes_although_any_node_is_killed_at_any_moment() {
+        let given = env::var("BFTFS_SEED").ok().map(|seed| seed.parse().expect("a number"));
+        let seed = given.unwrap_or(1);
+        println!("moments and victims are those of BFTFS_SEED={seed}");
+        let mut numbers = Rng::with_seed(seed);
+        with_cluster(4, |lab| {
+            run_phases(lab, MountMode::Strict, |bench, _| {
+                while bench.try_wait()?.is_none() {
+                    thread::sleep(Duration::from_millis(numbers.u64(..2000)));
+                    let victim = numbers.u32(..4);
+                    lab.cluster.kill(victim)?;
+                    thread::sleep(Duration::from_millis(numbers.u64(..2000)));
+                    lab.cluster.restart(victim)?;
+                    // One at a time: until it has caught up, it is one of the f.
+                    catches_up(lab, victim)?;
+                }
+                Ok(())
+            })
+        });
+    }
 }

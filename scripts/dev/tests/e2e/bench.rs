@@ -77,21 +77,6 @@ fn beside_a_page_andrew_prints_a_screen_and_a_half_and_leads_with_the_count() {
 }
 
 #[test]
-fn andrew_on_the_testbed_waits_for_the_links() {
-    let (report, text) = andrew(&["--delay=5ms", "--rate=100mbit"]).expect("it works");
-    assert_eq!(report["comparisons"].as_array().map(Vec::len), Some(3), "{text}");
-    assert_eq!(report["settings"]["delay_seconds"], 0.005);
-    assert_eq!(report["settings"]["bits_per_second"], 100_000_000);
-    for name in report["comparisons"][0]["columns"].as_array().expect("columns") {
-        let column = &report["columns"][name.as_str().expect("a name")];
-        // No machine is faster than the links. An operation takes two delays, 10 ms, and the mount
-        // has hardly any beside those that the one process waits for.
-        let least = column["operations"]["total"].as_f64().expect("counted") * 0.008;
-        assert!(least > 0.1 && column["total"].as_f64() > Some(least), "{name}: {text}");
-    }
-}
-
-#[test]
 fn the_testbed_tells_other_users_that_it_needs_root() {
     let dir = tempfile::tempdir_in("/var/tmp").expect("a directory");
     let mut bench = Command::new("unshare");
@@ -111,62 +96,6 @@ fn a_wiped_replica_is_measured_until_it_votes_again() {
     assert!(wiped["state_bytes_received"]["median"].as_f64() >= Some(4e6), "{wiped}");
     assert!(wiped["state_seconds"]["median"].as_f64() > Some(0.0), "{wiped}");
     assert!(wiped["voting_seconds"]["median"].as_f64() > Some(0.0), "{wiped}");
-}
-
-#[test]
-fn nothing_that_was_acknowledged_is_lost_when_replicas_are_killed_at_random() {
-    let report = run(&["faults", "--only=disk", "--crashes=10"]).expect("nothing is lost");
-    let disk = &report["disk"];
-    assert_eq!((disk["kills"].as_u64(), disk["all_at_once"].as_u64() >= Some(2)), (Some(10), true));
-    assert!(disk["compared_bytes"].as_u64() >= disk["acknowledged_bytes"].as_u64(), "{disk}");
-    assert!(disk["acknowledged_bytes"].as_u64() > Some(100_000), "{disk}");
-    assert_eq!(disk["filled"], true, "{disk}");
-}
-
-#[test]
-fn every_figure_of_a_store_is_measured() {
-    let report = run(&[
-        "store",
-        "--rounds=1",
-        "--files=100,200",
-        "--sample=20",
-        "--starts=1",
-        "--operations=600",
-        "--changed=0,20",
-        "--large-bytes=2MiB",
-        "--small-files=20",
-        "--amplified-bytes=2MiB",
-        "--overwrites=20",
-        "--overwritten-bytes=1MiB",
-        "--contents-bytes=10MiB",
-    ]);
-    let report = report.expect("it works");
-    for size in report["files"].as_array().expect("sizes") {
-        for op in ["create", "stat", "read", "delete"] {
-            assert!(size["rates"][op]["median"].as_f64() > Some(0.0), "{op}: {size}");
-        }
-        assert!(size["memory"]["resident"].as_u64() > Some(1 << 20), "{size}");
-    }
-    let checkpoint = &report["checkpoint"];
-    for (class, at_least) in [("with", 8), ("after", 128), ("without", 1000)] {
-        assert!(checkpoint[class]["count"].as_u64() >= Some(at_least), "{class}: {checkpoint}");
-        assert!(checkpoint[class]["max_ms"].as_f64() > Some(0.0), "{class}: {checkpoint}");
-    }
-    assert_eq!(checkpoint["bytes"].as_array().map(Vec::len), Some(2));
-    assert!(report["start"]["killed_seconds"]["median"].as_f64() > Some(0.0));
-    for (op, place) in
-        [("write", "local"), ("write", "mount"), ("read", "local"), ("read", "mount")]
-    {
-        assert!(report["large"]["rates"][op][place]["median"].as_f64() > Some(0.0), "{op} {place}");
-    }
-    let cases = report["amplification"].as_array().expect("cases");
-    assert_eq!(cases.len(), 4);
-    for case in &cases[1..] {
-        let user = case["user_bytes"].as_f64();
-        assert!(case["written"]["replica"]["median"].as_f64() > user, "{case}");
-    }
-    assert_eq!(report["memory"]["points"].as_array().map(Vec::len), Some(11));
-    assert_eq!(report["memory"]["stopped"], Value::Null);
 }
 
 mod long {
@@ -222,6 +151,83 @@ mod long {
             }
         }
         Ok(())
+    }
+
+    #[test]
+    fn andrew_on_the_testbed_waits_for_the_links() {
+        let (report, text) = andrew(&["--delay=5ms", "--rate=100mbit"]).expect("it works");
+        assert_eq!(report["comparisons"].as_array().map(Vec::len), Some(3), "{text}");
+        assert_eq!(report["settings"]["delay_seconds"], 0.005);
+        assert_eq!(report["settings"]["bits_per_second"], 100_000_000);
+        for name in report["comparisons"][0]["columns"].as_array().expect("columns") {
+            let column = &report["columns"][name.as_str().expect("a name")];
+            // No machine is faster than the links. An operation takes two delays, 10 ms, and the
+            // mount has hardly any beside those that the one process waits for.
+            let least = column["operations"]["total"].as_f64().expect("counted") * 0.008;
+            assert!(least > 0.1 && column["total"].as_f64() > Some(least), "{name}: {text}");
+        }
+    }
+
+    #[test]
+    fn nothing_that_was_acknowledged_is_lost_when_replicas_are_killed_at_random() {
+        let report = run(&["faults", "--only=disk", "--crashes=10"]).expect("nothing is lost");
+        let disk = &report["disk"];
+        assert_eq!(
+            (disk["kills"].as_u64(), disk["all_at_once"].as_u64() >= Some(2)),
+            (Some(10), true)
+        );
+        assert!(disk["compared_bytes"].as_u64() >= disk["acknowledged_bytes"].as_u64(), "{disk}");
+        assert!(disk["acknowledged_bytes"].as_u64() > Some(100_000), "{disk}");
+        assert_eq!(disk["filled"], true, "{disk}");
+    }
+
+    #[test]
+    fn every_figure_of_a_store_is_measured() {
+        let report = run(&[
+            "store",
+            "--rounds=1",
+            "--files=100,200",
+            "--sample=20",
+            "--starts=1",
+            "--operations=600",
+            "--changed=0,20",
+            "--large-bytes=2MiB",
+            "--small-files=20",
+            "--amplified-bytes=2MiB",
+            "--overwrites=20",
+            "--overwritten-bytes=1MiB",
+            "--contents-bytes=10MiB",
+        ]);
+        let report = report.expect("it works");
+        for size in report["files"].as_array().expect("sizes") {
+            for op in ["create", "stat", "read", "delete"] {
+                assert!(size["rates"][op]["median"].as_f64() > Some(0.0), "{op}: {size}");
+            }
+            assert!(size["memory"]["resident"].as_u64() > Some(1 << 20), "{size}");
+        }
+        let checkpoint = &report["checkpoint"];
+        for (class, at_least) in [("with", 8), ("after", 128), ("without", 1000)] {
+            assert!(checkpoint[class]["count"].as_u64() >= Some(at_least), "{class}: {checkpoint}");
+            assert!(checkpoint[class]["max_ms"].as_f64() > Some(0.0), "{class}: {checkpoint}");
+        }
+        assert_eq!(checkpoint["bytes"].as_array().map(Vec::len), Some(2));
+        assert!(report["start"]["killed_seconds"]["median"].as_f64() > Some(0.0));
+        for (op, place) in
+            [("write", "local"), ("write", "mount"), ("read", "local"), ("read", "mount")]
+        {
+            assert!(
+                report["large"]["rates"][op][place]["median"].as_f64() > Some(0.0),
+                "{op} {place}"
+            );
+        }
+        let cases = report["amplification"].as_array().expect("cases");
+        assert_eq!(cases.len(), 4);
+        for case in &cases[1..] {
+            let user = case["user_bytes"].as_f64();
+            assert!(case["written"]["replica"]["median"].as_f64() > user, "{case}");
+        }
+        assert_eq!(report["memory"]["points"].as_array().map(Vec::len), Some(11));
+        assert_eq!(report["memory"]["stopped"], Value::Null);
     }
 }
 

@@ -46,11 +46,6 @@ fn work_goes_on_while_the_primary_is_stopped() {
     with_cluster(4, |lab| goes_on_while_stopped(lab, primary(lab)?));
 }
 
-#[test]
-fn work_goes_on_while_a_backup_is_stopped() {
-    with_cluster(4, |lab| goes_on_while_stopped(lab, backup(lab)?));
-}
-
 pub(crate) fn goes_on_while_stopped(lab: &Lab, id: u32) -> Result<()> {
     let mount = lab.mount("mnt", MountMode::Strict)?;
     let holder = Holder::mount(lab)?;
@@ -138,4 +133,13 @@ pub(crate) fn nothing_is_lost(lab: &Lab, load: Load, holder: Holder, point: &Pat
 fn wait_until(done: impl Fn() -> bool) -> Result<()> {
     ensure!(bftfs_dev::wait_until(bound(PATIENCE), done), "not in time");
     Ok(())
+}
+
+mod long {
+    use super::*;
+
+    #[test]
+    fn work_goes_on_while_a_backup_is_stopped() {
+        with_cluster(4, |lab| goes_on_while_stopped(lab, backup(lab)?));
+    }
 }

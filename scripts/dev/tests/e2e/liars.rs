@@ -27,19 +27,9 @@ const WORK: Duration = Duration::from_millis(2000);
 const HELD_UP: Duration = Duration::from_millis(1500);
 
 macro_rules! each_role {
-    ($($name:ident: $role:ident,)*) => {
+    ($($name:ident: $role:ident $($mark:ident)*,)*) => {
         $(mod $name {
-            use super::*;
-
-            #[test]
-            fn as_primary() {
-                nobody_can_tell(Role::$role, 0);
-            }
-
-            #[test]
-            fn as_backup() {
-                nobody_can_tell(Role::$role, 2);
-            }
+            in_each_place!($role $($mark)*);
         })*
 
         #[test]
@@ -49,44 +39,75 @@ macro_rules! each_role {
     };
 }
 
+/// The two tests of a role. `long` marks both, or the one that it names.
+macro_rules! in_each_place {
+    ($role:ident as_primary) => {
+        #[test]
+        fn as_primary() {
+            crate::liars::nobody_can_tell(bftfs_adversary::Role::$role, 0);
+        }
+    };
+    ($role:ident as_backup) => {
+        #[test]
+        fn as_backup() {
+            crate::liars::nobody_can_tell(bftfs_adversary::Role::$role, 2);
+        }
+    };
+    ($role:ident) => {
+        in_each_place!($role as_primary);
+        in_each_place!($role as_backup);
+    };
+    ($role:ident long) => {
+        mod long { in_each_place!($role); }
+    };
+    ($role:ident long as_primary) => {
+        mod long { in_each_place!($role as_primary); }
+        in_each_place!($role as_backup);
+    };
+    ($role:ident long as_backup) => {
+        in_each_place!($role as_primary);
+        mod long { in_each_place!($role as_backup); }
+    };
+}
+
 each_role! {
-    equivocate: Equivocate,
+    equivocate: Equivocate long as_primary,
     silent: Silent,
-    silent_to_one: SilentToOne,
-    slow: Slow,
+    silent_to_one: SilentToOne long,
+    slow: Slow long,
     wrong_votes: WrongVotes,
-    bad_auth: BadAuth,
-    replay: Replay,
+    bad_auth: BadAuth long,
+    replay: Replay long,
     garbage: Garbage,
-    withhold_bodies: WithholdBodies,
-    vc_lies: VcLies,
-    bad_new_view: BadNewView,
-    bad_checkpoint: BadCheckpoint,
-    poison_transfer: PoisonTransfer,
+    withhold_bodies: WithholdBodies long as_backup,
+    vc_lies: VcLies long,
+    bad_new_view: BadNewView long,
+    bad_checkpoint: BadCheckpoint long,
+    poison_transfer: PoisonTransfer long,
     wrong_reads: WrongReads,
-    any_answer: AnyAnswer,
-    bad_time: BadTime,
-    giant_batches: GiantBatches,
-    far_proposals: FarProposals,
-    held_time: HeldTime,
-    false_awaits: FalseAwaits,
-    starve: Starve,
-    gaps: Gaps,
-    drip: Drip,
-    flood: Flood,
-    deserter: Deserter,
-    two_new_views: TwoNewViews,
-    empty_promises: EmptyPromises,
-    false_members: FalseMembers,
-    turncoat: Turncoat,
-    linger: Linger,
-    fickle: Fickle,
-    one_sided: OneSided,
-    false_basis: FalseBasis,
-    trickle: Trickle,
-    wrong_bytes: WrongBytes,
-    usurper: Usurper,
-    staller: Staller,
+    any_answer: AnyAnswer long,
+    bad_time: BadTime long,
+    giant_batches: GiantBatches long,
+    far_proposals: FarProposals long,
+    held_time: HeldTime long,
+    false_awaits: FalseAwaits long,
+    starve: Starve long,
+    gaps: Gaps long,
+    drip: Drip long,
+    flood: Flood long,
+    deserter: Deserter long,
+    two_new_views: TwoNewViews long,
+    empty_promises: EmptyPromises long,
+    false_members: FalseMembers long,
+    turncoat: Turncoat long,
+    linger: Linger long,
+    fickle: Fickle long,
+    one_sided: OneSided long,
+    false_basis: FalseBasis long,
+    trickle: Trickle long,
+    wrong_bytes: WrongBytes long,
+    usurper: Usurper long,
+    staller: Staller long,
 }
 
 /// A workload on a cluster whose replica `liar` plays `role`.

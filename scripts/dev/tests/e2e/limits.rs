@@ -90,16 +90,6 @@ fn sizes_and_counts_hold() {
     try_limits(&SIZES);
 }
 
-#[test]
-fn the_limits_of_links_and_depth_hold() {
-    try_limits(&LINKS);
-}
-
-#[test]
-fn the_limit_of_locks_of_a_mount_holds() {
-    try_limits(&LOCKS);
-}
-
 /// `call` succeeds with `most`, and gives `error` with one more.
 fn holds(most: u64, error: Errno, call: impl Fn(usize) -> Result<(), Errno>) -> Result<()> {
     let most = usize::try_from(most)?;
@@ -227,4 +217,18 @@ fn mount_locks(dir: &Path, most: u64) -> Result<()> {
         threads.into_iter().map(|it| it.join().expect("it does not panic")).collect::<Result<_>>()
     });
     is_full(lockers?)
+}
+
+mod long {
+    use super::*;
+
+    #[test]
+    fn the_limits_of_links_and_depth_hold() {
+        try_limits(&LINKS);
+    }
+
+    #[test]
+    fn the_limit_of_locks_of_a_mount_holds() {
+        try_limits(&LOCKS);
+    }
 }

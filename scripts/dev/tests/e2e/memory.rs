@@ -40,37 +40,6 @@ fn follows_setting(option: &str, [small, large]: [u64; 2]) -> Result<()> {
 }
 
 #[test]
-fn the_settings_of_a_mount_hold_within_a_quarter() {
-    with_cluster(4, |lab| {
-        let mut directories = 0;
-        let mut own = |size: &str| {
-            let mount = lab.mount_with(size, MountMode::default(), &["--own-bytes", size])?;
-            let top = mount.point().join(size);
-            fs::create_dir(&top)?;
-            let mut most = 0;
-            directories = 0;
-            while mount.counters()?.other["behind"]["delegations"] != 0 {
-                most = memory(&mount)?;
-                fill(&top.join(directories.to_string()))?;
-                directories += 1;
-            }
-            anyhow::Ok(most)
-        };
-        follows_setting("--own-bytes", [own("2M")?, own("18M")?])?;
-        let cached = |size: &str| {
-            let mount = lab.mount_with("mnt", MountMode::default(), &["--cache-bytes", size])?;
-            for n in 0..directories.min(300) {
-                for entry in fs::read_dir(mount.point().join(format!("18M/{n}")))? {
-                    entry?.metadata()?;
-                }
-            }
-            memory(&mount)
-        };
-        follows_setting("--cache-bytes", [cached("8M")?, cached("24M")?])
-    });
-}
-
-#[test]
 fn a_mount_does_not_grow_with_its_reads() {
     with_cluster(4, |lab| {
         let mount = lab.mount("mnt", MountMode::default())?;
@@ -88,20 +57,56 @@ fn a_mount_does_not_grow_with_its_reads() {
     });
 }
 
-#[test]
-fn a_replica_does_not_keep_all_blocks_that_small_writes_change() {
-    const BLOCK_BYTES: u64 = 32 << 10;
-    with_cluster(4, |lab| {
-        let mount = lab.mount("mnt", MountMode::default())?;
-        fs::create_dir(mount.point().join("d"))?;
-        let file = File::create(mount.point().join("d/f"))?;
-        for block in 1..=900 * MIB / BLOCK_BYTES {
-            file.write_all_at(b"x", block * BLOCK_BYTES - 1)?;
-        }
-        file.sync_all()?;
-        for pid in lab.cluster.pids() {
-            ensure!(peak(pid)? < 600 * MIB, "{} bytes for a file of 900 MiB", peak(pid)?);
-        }
-        Ok(())
-    });
+mod long {
+    use super::*;
+
+    #[test]
+    fn the_settings_of_a_mount_hold_within_a_quarter() {
+        with_cluster(4, |lab| {
+            let mut directories = 0;
+            let mut own = |size: &str| {
+                let mount = lab.mount_with(size, MountMode::default(), &["--own-bytes", size])?;
+                let top = mount.point().join(size);
+                fs::create_dir(&top)?;
+                let mut most = 0;
+                directories = 0;
+                while mount.counters()?.other["behind"]["delegations"] != 0 {
+                    most = memory(&mount)?;
+                    fill(&top.join(directories.to_string()))?;
+                    directories += 1;
+                }
+                anyhow::Ok(most)
+            };
+            follows_setting("--own-bytes", [own("2M")?, own("18M")?])?;
+            let cached = |size: &str| {
+                let mount =
+                    lab.mount_with("mnt", MountMode::default(), &["--cache-bytes", size])?;
+                for n in 0..directories.min(300) {
+                    for entry in fs::read_dir(mount.point().join(format!("18M/{n}")))? {
+                        entry?.metadata()?;
+                    }
+                }
+                memory(&mount)
+            };
+            follows_setting("--cache-bytes", [cached("8M")?, cached("24M")?])
+        });
+    }
+
+    #[test]
+    fn a_replica_does_not_keep_all_blocks_that_small_writes_change() {
+        const BLOCK_BYTES: u64 = 32 << 10;
+        with_cluster(4, |lab| {
+            let mount = lab.mount("mnt", MountMode::default())?;
+            fs::create_dir(mount.point().join("d"))?;
+            let file = File::create(mount.point().join("d/f"))?;
+            for block in 1..=900 * MIB / BLOCK_BYTES {
+                file.write_all_at(b"x", block * BLOCK_BYTES - 1)?;
+            }
+            file.sync_all()?;
+            for pid in lab.cluster.pids() {
+                ensure!(peak(pid)? < 600 * MIB, "{} bytes for a file of 900 MiB", peak(pid)?);
+            }
+            Ok(())
+        });
+    }
 }

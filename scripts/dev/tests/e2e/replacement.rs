@@ -89,97 +89,6 @@ fn all_replicas_are_replaced_under_a_mount() {
 }
 
 #[test]
-fn a_cluster_grows_to_seven_and_back_under_a_mount() {
-    with_cluster(4, |lab| {
-        let mount = lab.mount("mnt", MountMode::Relatime)?;
-        let process = mount.process().pid();
-        let holder = Holder::mount(lab)?;
-        let load = Load::with_holder(mount.point(), &holder);
-        for id in 4..7 {
-            goes_on(&load)?;
-            let paused = longest_pause(&load, || lab.cluster.add(id))?;
-            eprintln!("replica {id} was added: the longest round took {paused:?}");
-        }
-        ensure!(members(lab)?.len() == 2 * 7, "the cluster file has all of them");
-        for id in (4..7).rev() {
-            goes_on(&load)?;
-            let paused = longest_pause(&load, || lab.cluster.remove(id))?;
-            eprintln!("replica {id} was removed: the longest round took {paused:?}");
-        }
-        goes_on(&load)?;
-        ensure!(mount.process().pid() == process, "the mount is the same");
-        nothing_is_lost(lab, load, holder, mount.point())?;
-        ensure!(members(lab)?.len() == 2 * 4, "none is left");
-
-        // Everybody knows after a restart how many there are.
-        mount.unmount()?;
-        all_find_each_other_again(lab)
-    });
-}
-
-#[test]
-fn a_replica_gets_another_key_under_a_mount() {
-    with_cluster(4, |lab| {
-        let mount = lab.mount("mnt", MountMode::Relatime)?;
-        let holder = Holder::mount(lab)?;
-        let load = Load::with_holder(mount.point(), &holder);
-        for id in 0..4 {
-            goes_on(&load)?;
-            let paused = longest_pause(&load, || lab.cluster.rotate_key(id))?;
-            eprintln!("replica {id} has another key: the longest round took {paused:?}");
-        }
-        goes_on(&load)?;
-        nothing_is_lost(lab, load, holder, mount.point())
-    });
-}
-
-#[test]
-fn all_replicas_are_refreshed_under_a_mount() {
-    with_cluster(4, |lab| {
-        let (first, known) = (keys(lab)?, fs::read(lab.cluster.cluster_file())?);
-        let mount = lab.mount("mnt", MountMode::Relatime)?;
-        let holder = Holder::mount(lab)?;
-        let load = Load::with_holder(mount.point(), &holder);
-        goes_on(&load)?;
-        let started = Instant::now();
-        let refresh = || lab.cluster.refresh("", &[]).map(drop);
-        let paused = longest_pause(&load, refresh)?;
-        eprintln!(
-            "all were refreshed in {:?}: the longest round took {paused:?}",
-            started.elapsed()
-        );
-        goes_on(&load)?;
-        nothing_is_lost(lab, load, holder, mount.point())?;
-        let now = keys(lab)?;
-        ensure!(!now.iter().any(|key| first.contains(key)), "none is left: {now:?}");
-
-        let office = lab.cluster.dir().join("office");
-        let left = (0..4).any(|id| office.join(format!("replica-{id}/replica.key")).exists());
-        ensure!(!left, "only the hosts have the new keys");
-
-        // Whoever was away meanwhile knows no key any more, and mounts all the same.
-        fs::write(lab.cluster.cluster_file(), &known)?;
-        let started = Instant::now();
-        let late = lab.mount("late", MountMode::Relatime)?;
-        fs::write(late.point().join("late"), "all")?;
-        eprintln!("a mount with the first cluster file works after {:?}", started.elapsed());
-        ensure!(fs::read_to_string(mount.point().join("late"))? == "all", "they are one cluster");
-        let file = members(lab)?;
-        ensure!(now.iter().all(|key| file.contains(key)), "it knows all of them now: {file:?}");
-
-        // All certificates are new.
-        let said = lab.cluster.refresh("exit 1", &[])?;
-        ensure!(keys(lab)? == now && said.contains("no certificate is older"), "{said}");
-
-        // The first one is the oldest again.
-        let said = lab.cluster.refresh("", &["--older-than", "0s", "--most", "1", "--json"])?;
-        let report: serde_json::Value = serde_json::from_str(&said)?;
-        ensure!(report["replica"] == 0 && keys(lab)?[1..] == now[1..], "{said}");
-        Ok(())
-    });
-}
-
-#[test]
 fn a_round_stops_when_a_replica_is_down_and_goes_on_later() {
     with_cluster(4, |lab| {
         let first = keys(lab)?;
@@ -270,4 +179,102 @@ fn wrong_replacements_are_refused_with_the_reason() {
         ensure!(said.contains("replica 2 was changed and does not vote yet"), "{said}");
         Ok(())
     });
+}
+
+mod long {
+    use super::*;
+
+    #[test]
+    fn a_cluster_grows_to_seven_and_back_under_a_mount() {
+        with_cluster(4, |lab| {
+            let mount = lab.mount("mnt", MountMode::Relatime)?;
+            let process = mount.process().pid();
+            let holder = Holder::mount(lab)?;
+            let load = Load::with_holder(mount.point(), &holder);
+            for id in 4..7 {
+                goes_on(&load)?;
+                let paused = longest_pause(&load, || lab.cluster.add(id))?;
+                eprintln!("replica {id} was added: the longest round took {paused:?}");
+            }
+            ensure!(members(lab)?.len() == 2 * 7, "the cluster file has all of them");
+            for id in (4..7).rev() {
+                goes_on(&load)?;
+                let paused = longest_pause(&load, || lab.cluster.remove(id))?;
+                eprintln!("replica {id} was removed: the longest round took {paused:?}");
+            }
+            goes_on(&load)?;
+            ensure!(mount.process().pid() == process, "the mount is the same");
+            nothing_is_lost(lab, load, holder, mount.point())?;
+            ensure!(members(lab)?.len() == 2 * 4, "none is left");
+
+            // Everybody knows after a restart how many there are.
+            mount.unmount()?;
+            all_find_each_other_again(lab)
+        });
+    }
+
+    #[test]
+    fn a_replica_gets_another_key_under_a_mount() {
+        with_cluster(4, |lab| {
+            let mount = lab.mount("mnt", MountMode::Relatime)?;
+            let holder = Holder::mount(lab)?;
+            let load = Load::with_holder(mount.point(), &holder);
+            for id in 0..4 {
+                goes_on(&load)?;
+                let paused = longest_pause(&load, || lab.cluster.rotate_key(id))?;
+                eprintln!("replica {id} has another key: the longest round took {paused:?}");
+            }
+            goes_on(&load)?;
+            nothing_is_lost(lab, load, holder, mount.point())
+        });
+    }
+
+    #[test]
+    fn all_replicas_are_refreshed_under_a_mount() {
+        with_cluster(4, |lab| {
+            let (first, known) = (keys(lab)?, fs::read(lab.cluster.cluster_file())?);
+            let mount = lab.mount("mnt", MountMode::Relatime)?;
+            let holder = Holder::mount(lab)?;
+            let load = Load::with_holder(mount.point(), &holder);
+            goes_on(&load)?;
+            let started = Instant::now();
+            let refresh = || lab.cluster.refresh("", &[]).map(drop);
+            let paused = longest_pause(&load, refresh)?;
+            eprintln!(
+                "all were refreshed in {:?}: the longest round took {paused:?}",
+                started.elapsed()
+            );
+            goes_on(&load)?;
+            nothing_is_lost(lab, load, holder, mount.point())?;
+            let now = keys(lab)?;
+            ensure!(!now.iter().any(|key| first.contains(key)), "none is left: {now:?}");
+
+            let office = lab.cluster.dir().join("office");
+            let left = (0..4).any(|id| office.join(format!("replica-{id}/replica.key")).exists());
+            ensure!(!left, "only the hosts have the new keys");
+
+            // Whoever was away meanwhile knows no key any more, and mounts all the same.
+            fs::write(lab.cluster.cluster_file(), &known)?;
+            let started = Instant::now();
+            let late = lab.mount("late", MountMode::Relatime)?;
+            fs::write(late.point().join("late"), "all")?;
+            eprintln!("a mount with the first cluster file works after {:?}", started.elapsed());
+            ensure!(
+                fs::read_to_string(mount.point().join("late"))? == "all",
+                "they are one cluster"
+            );
+            let file = members(lab)?;
+            ensure!(now.iter().all(|key| file.contains(key)), "it knows all of them now: {file:?}");
+
+            // All certificates are new.
+            let said = lab.cluster.refresh("exit 1", &[])?;
+            ensure!(keys(lab)? == now && said.contains("no certificate is older"), "{said}");
+
+            // The first one is the oldest again.
+            let said = lab.cluster.refresh("", &["--older-than", "0s", "--most", "1", "--json"])?;
+            let report: serde_json::Value = serde_json::from_str(&said)?;
+            ensure!(report["replica"] == 0 && keys(lab)?[1..] == now[1..], "{said}");
+            Ok(())
+        });
+    }
 }

@@ -55,33 +55,6 @@ fn a_place_in_a_directory_is_found_again() {
 }
 
 #[test]
-fn a_listing_goes_on_while_the_directory_changes() {
-    same_as_local(|s| {
-        populate(s)?;
-        let mut dir = Dir::read_from(s.dir())?;
-        let mut seen = BTreeMap::new();
-        for round in 0..NAMES {
-            let Some(entry) = dir.read() else { break };
-            let name = entry?.file_name().to_string_lossy().into_owned();
-            // What was seen goes, and what may or may not be seen comes.
-            if name.starts_with("name-") {
-                unlinkat(s.dir(), name.as_str(), AtFlags::empty())?;
-            }
-            *seen.entry(name).or_insert(0) += 1;
-            let fresh = format!("fresh-{round}");
-            mknodat(s.dir(), fresh.as_str(), FileType::RegularFile, FILE, 0)?;
-        }
-        while let Some(entry) = dir.read() {
-            *seen.entry(entry?.file_name().to_string_lossy().into_owned()).or_insert(0) += 1;
-        }
-        let stayed: Vec<_> = seen.iter().filter(|(name, _)| name.starts_with("name-")).collect();
-        s.note("every name that was there is seen", stayed.len());
-        s.note("and seen once", stayed.iter().all(|(_, times)| **times == 1));
-        Ok(())
-    });
-}
-
-#[test]
 fn a_mount_tells_its_size() {
     with_cluster(1, |lab| {
         let mount = lab.mount("mnt", bftfs_dev::MountMode::Strict)?;
@@ -123,4 +96,36 @@ fn names(dir: &mut Dir) -> Result<Vec<String>> {
         names.push(entry?.file_name().to_string_lossy().into_owned());
     }
     Ok(names)
+}
+
+mod long {
+    use super::*;
+
+    #[test]
+    fn a_listing_goes_on_while_the_directory_changes() {
+        same_as_local(|s| {
+            populate(s)?;
+            let mut dir = Dir::read_from(s.dir())?;
+            let mut seen = BTreeMap::new();
+            for round in 0..NAMES {
+                let Some(entry) = dir.read() else { break };
+                let name = entry?.file_name().to_string_lossy().into_owned();
+                // What was seen goes, and what may or may not be seen comes.
+                if name.starts_with("name-") {
+                    unlinkat(s.dir(), name.as_str(), AtFlags::empty())?;
+                }
+                *seen.entry(name).or_insert(0) += 1;
+                let fresh = format!("fresh-{round}");
+                mknodat(s.dir(), fresh.as_str(), FileType::RegularFile, FILE, 0)?;
+            }
+            while let Some(entry) = dir.read() {
+                *seen.entry(entry?.file_name().to_string_lossy().into_owned()).or_insert(0) += 1;
+            }
+            let stayed: Vec<_> =
+                seen.iter().filter(|(name, _)| name.starts_with("name-")).collect();
+            s.note("every name that was there is seen", stayed.len());
+            s.note("and seen once", stayed.iter().all(|(_, times)| **times == 1));
+            Ok(())
+        });
+    }
 }
