@@ -1,6 +1,6 @@
 //! A test double of the replicas: one file service in memory, on a thread of its own.
 
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::mpsc::{self, Sender};
 use std::sync::{Arc, Mutex};
@@ -57,8 +57,8 @@ struct Shared {
     silent: AtomicBool,
     /// An operation has had to wait for the end of a silence.
     has_held: AtomicBool,
-    /// The sessions that were renewed.
-    renewed: Mutex<BTreeSet<u64>>,
+    /// How often each session was renewed.
+    renewals: Mutex<BTreeMap<u64, u64>>,
     listeners: Mutex<Vec<(Arc<AtomicU64>, Listener)>>,
     hook: Mutex<Option<Hook>>,
 }
@@ -106,7 +106,7 @@ impl Double {
             failed: AtomicU64::new(0),
             silent: AtomicBool::new(false),
             has_held: AtomicBool::new(false),
-            renewed: Mutex::default(),
+            renewals: Mutex::default(),
             listeners: Mutex::default(),
             hook: Mutex::default(),
         }))
@@ -220,9 +220,10 @@ impl Session {
         self.shared.is_served()
     }
 
-    /// Whether its mount has renewed it, or its successor if it was closed.
-    pub(crate) fn is_renewed(&self) -> bool {
-        self.shared.renewed.lock().expect("lock").contains(&self.number.load(Ordering::SeqCst))
+    /// How often its mount has renewed it, or its successor if it was closed.
+    pub(crate) fn renewals(&self) -> u64 {
+        let renewals = self.shared.renewals.lock().expect("lock");
+        renewals.get(&self.number.load(Ordering::SeqCst)).copied().unwrap_or(0)
     }
 
     /// Closes the session. Its mount learns that with the next ordered operation.
@@ -288,7 +289,7 @@ impl Shared {
         let result = service.execute(tree, &context(*time), operation, &mut nudges);
         drop(state);
         if let Ok(Call { operation: Operation::Subscribe { .. }, .. }) = Call::decode(operation) {
-            self.renewed.lock().expect("lock").insert(id.0);
+            *self.renewals.lock().expect("lock").entry(id.0).or_default() += 1;
         }
         self.nudge(&nudges);
         Ok(result.to_bytes())

@@ -7,6 +7,7 @@ use std::path::Path;
 use std::thread;
 
 use bftfs_fs::Ino;
+use bftfs_mount::calls::WriteTo;
 use rustix::fs::{FallocateFlags, OFlags, copy_file_range, fallocate, ftruncate};
 use rustix::io::{Errno, ReadWriteFlags, pwrite, pwritev2};
 
@@ -14,6 +15,7 @@ use crate::double::Double;
 use crate::kernel::eventually;
 use crate::locker::Locker;
 use crate::mounted::{Mounted, has_fuse};
+use crate::volume::{BOTH, ROOT, call};
 
 /// As in Linux's `asm-generic/fcntl.h`. In rustix, `OFlags::DSYNC` is `O_SYNC`.
 pub(crate) const O_DSYNC: OFlags = OFlags::from_bits_retain(0o10000);
@@ -60,6 +62,22 @@ fn synchronous_changes_are_at_the_replicas_when_they_return() {
             assert_eq!(behind.status().unsent, 0, "{name} {flags:?}");
         }
     }
+}
+
+#[test]
+fn a_volume_syncs_one_write_through_an_ordinary_handle() {
+    if !has_fuse() {
+        return;
+    }
+    let (mount, behind) = Mounted::by_default(&Double::default());
+    let (volume, parent) = (&mount.volume, fs::metadata(mount.at("new")).expect("stat").ino());
+    let (_, handle) =
+        call(|then| volume.create(ROOT, parent, b"f", 0o644, BOTH, then)).expect("create");
+    assert_eq!(call(|then| volume.write_synced(handle, WriteTo::End, b"some", then)), Ok(4));
+    assert_eq!(behind.status().unsent, 0);
+    assert_eq!(call(|then| volume.write(handle, WriteTo::End, b" text", then)), Ok(5));
+    assert!(behind.status().unsent > 0);
+    assert_eq!(fs::read(mount.at("new/f")).expect("read"), b"some text");
 }
 
 #[test]

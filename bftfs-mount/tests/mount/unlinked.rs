@@ -143,13 +143,33 @@ fn an_orphan_is_freed_when_the_session_that_keeps_it_ends(setting: Setting) {
     let error = open.read_at(&mut [0; 4], 0).expect_err("gone");
     assert_eq!(error.raw_os_error(), Some(Error::STALE.raw_os_error()));
     let start = Instant::now();
-    eventually("the new session is renewed like the old one", || there.replicas.is_renewed());
+    eventually("the new session is renewed", || there.replicas.renewals() > 0);
     assert!(start.elapsed() < bound(4 * RENEWAL), "{:?}", start.elapsed());
+    // The other mount is the clock: a busy machine slows down both.
+    let earlier = here.replicas.renewals();
+    eventually("it is renewed like the old one", || {
+        let (elapsed, own) = (here.replicas.renewals() - earlier, there.replicas.renewals());
+        assert!(own >= 25 || elapsed < 4 * 25, "{own} renewals in the time of {elapsed}");
+        own >= 25
+    });
     fs::write(here.at("g"), b"text").expect("write");
     let open = File::open(there.at("g")).expect("open");
     fs::remove_file(here.at("g")).expect("unlink");
     thread::sleep(4 * RENEWAL);
     open.read_exact_at(&mut [0; 4], 0).expect("read");
+}
+
+#[test]
+fn a_new_session_is_renewed_without_waiting_for_the_interval() {
+    if !has_fuse() {
+        return;
+    }
+    let mount = Mounted::new(&Double::default(), Mode::Strict);
+    call(|then| mount.volume.session().keep(Duration::from_hours(24), then)).expect("renewed");
+    mount.replicas.lose();
+    assert_eq!(mount.replicas.renewals(), 0);
+    eventually("a call gets a new session", || fs::write(mount.at("f"), b"").is_ok());
+    eventually("that is renewed", || mount.replicas.renewals() > 0);
 }
 
 fn many_files_that_another_mount_unlinks_are_freed_soon(setting: Setting) {

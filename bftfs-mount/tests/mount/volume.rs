@@ -19,7 +19,7 @@ use crate::double::{Double, direct};
 use crate::kernel::eventually;
 use crate::timing::bound;
 
-const ROOT: Requester = Requester { pid: 0, uid: 0, gid: 0 };
+pub(crate) const ROOT: Requester = Requester { pid: 0, uid: 0, gid: 0 };
 const USER: Requester = Requester { pid: 0, uid: 7, gid: 7 };
 const READ: OpenHow = OpenHow {
     mask: access::READ,
@@ -29,7 +29,7 @@ const READ: OpenHow = OpenHow {
     keeps_atime: false,
     uses_pages: false,
 };
-const BOTH: OpenHow = OpenHow {
+pub(crate) const BOTH: OpenHow = OpenHow {
     mask: access::READ | access::WRITE,
     truncate: false,
     exclusive: true,

@@ -9,6 +9,8 @@ use bftfs_dev::{MountGuard, MountMode, wait_until};
 use crate::lab::with_cluster;
 
 const FILES: u8 = 20;
+/// The files that a scan reads itself.
+const READ: u8 = 5;
 /// More than the cached names and attributes of one path take.
 const FILE_BYTES: u16 = 16_000;
 
@@ -20,35 +22,41 @@ fn contents(number: u8) -> Vec<u8> {
     vec![number; FILE_BYTES.into()]
 }
 
-/// Reads some files of `read`. Returns whether all get into the cache.
-fn scan(reader: &MountGuard) -> anyhow::Result<bool> {
+/// Reads some files of `read`. Returns how many get into the cache.
+fn scan(reader: &MountGuard) -> anyhow::Result<u64> {
     let read = |number: u8| fs::read(reader.point().join(format!("read/{number}")));
     let cached_files = || count(reader, "cache", "bytes").map(|it| it / u64::from(FILE_BYTES));
     ensure!(read(0)? == contents(0) && cached_files()? <= 1, "one file starts nothing");
     ensure!(fs::read_dir(reader.point())?.count() == 2);
     ensure!(fs::read_dir(reader.point().join("read"))?.count() == usize::from(FILES));
-    for number in 1..5 {
+    for number in 1..READ {
         ensure!(read(number)? == contents(number));
     }
-    Ok(wait_until(Duration::from_secs(3), || cached_files().is_ok_and(|it| it >= FILES.into())))
+    let mut most = 0;
+    wait_until(Duration::from_secs(3), || {
+        most = most.max(cached_files().unwrap_or(0));
+        most >= FILES.into()
+    });
+    Ok(most)
 }
 
 #[test]
 fn a_scan_shows_nothing_stale_and_recalls_no_delegation() {
-    scan_beside_a_writer();
+    // A busy machine may give up the prefetches of a scan. That one proves nothing.
+    assert!((0..5).any(|_| scan_beside_a_writer() > READ.into()), "no scan fetched ahead");
 }
 
 mod long {
     /// On a busy machine, prefetches are given up and leases run out.
     #[test]
     fn a_scan_fetches_all_files_ahead() {
-        assert!(super::scan_beside_a_writer());
+        assert!(super::scan_beside_a_writer() >= super::FILES.into());
     }
 }
 
-/// Returns whether all files got into the cache.
-fn scan_beside_a_writer() -> bool {
-    let mut has_fetched_all = false;
+/// Returns how many files got into the cache.
+fn scan_beside_a_writer() -> u64 {
+    let mut cached = 0;
     with_cluster(4, |lab| {
         let writer = lab.mount("writer", MountMode::Relatime)?;
         for directory in ["read", "held"] {
@@ -58,7 +66,7 @@ fn scan_beside_a_writer() -> bool {
             }
         }
         let reader = lab.mount("reader", MountMode::Relatime)?;
-        has_fetched_all = scan(&reader)?;
+        cached = scan(&reader)?;
         let read = |number: u8| fs::read(reader.point().join(format!("read/{number}")));
         ensure!(count(&writer, "behind", "delegations")? == 1, "nobody has asked for the other");
 
@@ -66,5 +74,5 @@ fn scan_beside_a_writer() -> bool {
         ensure!(read(FILES - 1)? == b"new" && read(FILES - 2)? == contents(FILES - 2));
         Ok(())
     });
-    has_fetched_all
+    cached
 }
