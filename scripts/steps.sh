@@ -67,6 +67,19 @@ is_due() {
     [[ $listing == no ]] && is_chosen "$1"
 }
 
+# count_cpu FILE COMMAND...: runs a command, and writes its seconds of CPU time to FILE. They include
+# the descendants for which somebody has waited.
+count_cpu() {
+    local status=0 fields
+    # The command gets these signals too, and may have to clean up.
+    trap : INT TERM HUP
+    "${@:2}" || status=$?
+    read -ra fields <"/proc/$$/stat"
+    echo $(((fields[15] + fields[16]) / $(getconf CLK_TCK))) >"$1"
+    return "$status"
+}
+export -f count_cpu
+
 # run_step NAME MINUTES COMMAND...: runs a command with a time limit. Exit status 77 means that this
 # machine cannot run it, as in Automake.
 run_step() {
@@ -74,7 +87,8 @@ run_step() {
     shift 2
     printf '\n=== %s: %s\n' "$name" "$*"
     # timeout(1) creates a process group, so that a step that hangs is killed with its descendants.
-    timeout --kill-after=30 "${minutes}m" "$@" </dev/null > >(tee "$said") 2>&1 &
+    timeout --kill-after=30 "${minutes}m" bash -c 'count_cpu "$@"' - "$notes/$name.cpu" "$@" \
+        </dev/null > >(tee "$said") 2>&1 &
     child=$!
     wait "$child" || status=$?
     child=
@@ -104,8 +118,10 @@ prepare() {
 
 # ended NAME RESULT [SECONDS]: records a step for the summary.
 ended() {
-    echo "=== $1: $2${3:+ in $3 s}"
-    printf '%5s s  %-18s %s\n' "${3:-0}" "$1" "$2" >>"$notes/results"
+    local cpu=0
+    [[ ! -s $notes/$1.cpu ]] || cpu=$(<"$notes/$1.cpu")
+    echo "=== $1: $2${3:+ in $3 s, with $cpu s of CPU}"
+    printf '%5s s %5s s CPU  %-18s %s\n' "${3:-0}" "$cpu" "$1" "$2" >>"$notes/results"
 }
 
 # broken NAME REASON [SECONDS]: records a step that failed.
@@ -239,6 +255,7 @@ summarise() {
     printf '\nscripts/%s: %d passed, %d failed, %d not run, in %d s\n' "${0##*/}" \
         $((${#results[@]} - ${#failed[@]} - ${#missing[@]})) ${#failed[@]} ${#missing[@]} "$SECONDS"
     printf '%s\n' "${results[@]}"
+    awk '{ sum += $3 } END { printf "%13d s CPU  in all\n", sum }' "$notes/results"
     [[ ${#missing[@]} == 0 ]] || printf '  not run: %s\n' "${missing[@]}"
     has_failed || exit 0
     # Again at the end, because whoever reads a long log begins there.
