@@ -12,6 +12,9 @@ programs=(bftfs-node bftfs-mount bftfs-certs bftfs-dev bftfs-testbed bftfs-bench
 # choice, dependencies get other features and are compiled again.
 test_features=bftfs-node/byzantine,bftfs-sim/faults,bftfs-liar/faults,bftfs-dev/e2e
 
+# What scripts/quickstart runs.
+first_programs=(bftfs-node bftfs-mount bftfs-certs bftfs-dev bftfs-bench)
+
 # Ends the script unless Rust is new enough. Sets `target` to the build directory.
 need_rust() {
     local needed found problem=
@@ -44,9 +47,15 @@ need_commit() {
     exit 77
 }
 
+# compile ARGUMENT...: runs cargo build. With huge pages, the compiler has fewer page faults.
+compile() {
+    MALLOC_CONF=${MALLOC_CONF:-thp:always,metadata_thp:always} \
+        cargo build --locked --manifest-path "$root/Cargo.toml" "$@"
+}
+
 # release ARGUMENT...: builds these targets of the workspace in the release profile.
 release() {
-    cargo build --release --locked --workspace --manifest-path "$root/Cargo.toml" "$@"
+    compile --release --workspace "$@"
 }
 
 # Whether BFTFS_BIN_DIR has these programs.
@@ -67,6 +76,21 @@ build_programs() {
     else
         bin=$target/release
         release "${programs[@]/#/--bin=}" "$@"
+    fi
+}
+
+# build_first_programs [OPTION OF CARGO...]: the same for a first run. Unless there are release
+# programs already, it builds reduced ones, in a directory of their own.
+# shellcheck disable=SC2120
+build_first_programs() {
+    local programs=("${first_programs[@]}")
+    need_rust
+    if provided "${programs[@]}" || [[ -e $target/release/bftfs-node ]]; then
+        build_programs "$@"
+    else
+        bin=$target/quickstart
+        BFTFS_PROFILE=quickstart compile --profile quickstart --no-default-features \
+            "${programs[@]/#/--package=}" "${programs[@]/#/--bin=}" "$@"
     fi
 }
 

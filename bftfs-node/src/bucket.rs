@@ -3,6 +3,7 @@
 //! Nothing here verifies bytes. The store does, by their digests.
 
 mod directory;
+mod error;
 mod http;
 mod s3;
 mod settings;
@@ -22,6 +23,7 @@ use tokio::runtime::{self, Handle};
 use tokio::sync::oneshot;
 
 use self::directory::Directory;
+pub use self::error::BucketError;
 use self::s3::S3;
 pub use self::settings::ColdSettings;
 use self::settings::Place;
@@ -32,17 +34,6 @@ const TIMEOUT: Duration = Duration::from_secs(30);
 const BYTES_PER_SECOND_MIN: u64 = 64 << 10;
 /// A disk that hangs blocks at most so many threads.
 const DISK_THREADS_MAX: usize = 32;
-
-/// Why a call of a [`Bucket`] failed.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum BucketError {
-    /// The store says that the object is absent, or shorter than the range. That is damage.
-    #[error("{0}")]
-    Lost(String),
-    /// Any other failure. It says nothing about the object, so try again later.
-    #[error("{0}")]
-    Unavailable(String),
-}
 
 impl BucketError {
     fn absent() -> Self {

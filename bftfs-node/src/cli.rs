@@ -4,8 +4,8 @@ use std::io::{IsTerminal as _, stderr};
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::process::ExitCode;
-use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
+use std::sync::{Arc, LazyLock};
 
 use anyhow::Context as _;
 use bftfs_net::Links;
@@ -43,9 +43,14 @@ const UNSIGNED: &str = "is not signed: whoever has kept it can have changed it. 
                         joint cluster takes no clients. `bftfs-node backup` makes backups \
                         that are signed";
 
+static VERSION: LazyLock<String> = LazyLock::new(|| {
+    let lacks = if cfg!(feature = "cold") { "" } else { ", reduced: no cold packs" };
+    format!("{}{lacks}", bftfs_net::VERSION)
+});
+
 /// One replica of a bftfs cluster.
 #[derive(Parser)]
-#[command(version = bftfs_net::VERSION)]
+#[command(version = VERSION.as_str())]
 struct Cli {
     #[command(subcommand)]
     command: Command,

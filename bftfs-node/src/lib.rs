@@ -9,6 +9,7 @@
 mod admin;
 mod archive;
 mod backup;
+#[cfg_attr(not(feature = "cold"), path = "bucket/absent.rs")]
 pub mod bucket;
 #[cfg(feature = "byzantine")]
 mod byzantine;

@@ -48,7 +48,7 @@ pub fn describe() -> BTreeMap<&'static str, Value> {
         ("memory", json!(field("/proc/meminfo", "MemTotal"))),
         ("compiler", json!(compiler_version())),
         ("bftfs", json!(env!("CARGO_PKG_VERSION"))),
-        ("build", json!(if cfg!(debug_assertions) { "debug" } else { "release" })),
+        ("build", json!(build())),
     ])
 }
 
@@ -72,4 +72,9 @@ fn compiler_version() -> Option<String> {
     let output = Command::new(compiler()).arg("--version").output().ok()?;
     let text = String::from_utf8_lossy(&output.stdout);
     text.lines().next().map(str::to_owned)
+}
+
+/// The profile of this program. `scripts/lib.sh` names any but cargo's own two.
+fn build() -> &'static str {
+    option_env!("BFTFS_PROFILE").unwrap_or(if cfg!(debug_assertions) { "debug" } else { "release" })
 }

@@ -1,0 +1,58 @@
+//! The commands that the Andrew benchmark does not need.
+
+use anyhow::Result;
+use bftfs_suites::{faults, fsx, pjdfstest, workloads};
+use clap::Subcommand;
+
+use crate::{andrew, far, growth, micro, programs, snapshots, store};
+
+/// Exit code for a suite that cannot run on this machine, as in Automake.
+pub(crate) const EXIT_SKIPPED: u8 = 77;
+
+#[derive(Debug, Subcommand)]
+pub(crate) enum Other {
+    /// Latency, throughput and cost of single operations
+    Micro(micro::Options),
+    /// Programs that read a tree of files, with cold and with warm caches
+    Programs(programs::Options),
+    /// The default mount beside sshfs over long links, and many mounts of one cluster
+    Far(far::Options),
+    /// How costs grow from N to 10 N: names, depth, files, sizes, locks and more
+    Growth(growth::Options),
+    /// Effects on a mount when replicas crash, lie or return
+    Faults(faults::FaultsOptions),
+    /// The bad days of docs/operations.md: what operators do, and what users notice
+    Rehearse(faults::rehearse::RehearseOptions),
+    /// Cost of a replica's store: many files, large files, checkpoints and starts
+    Store(store::Options),
+    /// Calls in a large tree beside a small one, and in an old tree beside a new one
+    Trees(store::trees::Options),
+    /// Replicas larger than their memory and their disks: many files, copies and cold packs
+    Scale(store::scale::Options),
+    /// Cost of snapshots: for other work, to take and read them, and to remove what they keep
+    Snapshots(snapshots::Options),
+    /// pjdfstest on ext4 and on a mount: POSIX conformance
+    Pjdfstest(pjdfstest::PjdfstestOptions),
+    /// fsx on mounts: random operations on a file whose every byte is known
+    Fsx(fsx::FsxOptions),
+    /// Real workloads on a mount and in a local directory: git, databases, compilers and more
+    Workloads(workloads::WorkloadsOptions),
+}
+
+pub(crate) fn run(command: Other) -> Result<()> {
+    match command {
+        Other::Micro(options) => micro::run(&options),
+        Other::Programs(options) => programs::run(&options),
+        Other::Far(options) => far::run(&options),
+        Other::Growth(options) => growth::run(&options),
+        Other::Faults(options) => faults::run(&options),
+        Other::Rehearse(options) => faults::rehearse::run(&options),
+        Other::Store(options) => store::run(&options),
+        Other::Trees(options) => store::trees::run(&options),
+        Other::Scale(options) => store::scale::run(&options),
+        Other::Snapshots(options) => snapshots::run(&options),
+        Other::Pjdfstest(options) => pjdfstest::run_both(&options),
+        Other::Fsx(options) => fsx::exercise(&options),
+        Other::Workloads(options) => workloads::run(&options, |dir| andrew::Tree::lua().write(dir)),
+    }
+}
