@@ -228,6 +228,10 @@ impl<W: Workload> World<W> {
                 self.step_before(bound)?;
             }
         }
+        self.judge_end(goal, bound)
+    }
+
+    fn judge_end(&mut self, goal: Seq, bound: u64) -> Result<(), Violation> {
         while self.is_witness_ahead(goal) {
             self.step_before(bound)?;
         }

@@ -92,3 +92,29 @@ impl<W: Workload> World<W> {
         node.disk().accepted(seq)
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::Choices;
+    use crate::workload::ListsLoad;
+
+    /// Byzantine clients have more batches decided after the others have finished.
+    #[test]
+    fn a_run_is_judged_only_when_its_last_decision_is_durable() {
+        let choices = Choices { rogues: Some(2), ..Choices::honest(Some(4)) };
+        let ahead = (1..=20).find_map(|seed| {
+            let mut world = World::new(seed, &choices, ListsLoad::default());
+            world.run_to_end().unwrap();
+            let goal = world.history.last();
+            let is_ahead = (0..20_000).any(|_| {
+                world.step().unwrap();
+                world.is_witness_ahead(goal)
+            });
+            is_ahead.then_some((world, goal))
+        });
+        let (mut world, goal) = ahead.expect("a replica executes before its journal is synced");
+        assert!(world.judge_order(goal).unwrap_err().starts_with("I5"));
+        assert_eq!(world.judge_end(goal, world.now + crate::world::LIVENESS_NANOS), Ok(()));
+    }
+}

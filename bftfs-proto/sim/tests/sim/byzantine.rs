@@ -85,12 +85,6 @@ fn more_liars_than_are_tolerated_are_noticed() {
     }
 }
 
-/// A Byzantine client has another batch decided while the last replica catches up.
-#[test]
-fn a_run_is_judged_only_when_its_last_decision_is_durable() {
-    assert_eq!(Load::Files.run(20_262_617, &Choices::default()).violation, None);
-}
-
 mod long {
     use super::*;
 
