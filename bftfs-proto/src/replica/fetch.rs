@@ -6,7 +6,8 @@ use alloc::vec::Vec;
 use bftfs_state::{Digest, Source};
 
 use crate::config::{
-    BATCH_REQUESTS_MAX, Cluster, FETCH_BLOCK_PAUSE_NANOS, FETCH_PAUSE_NANOS, PIPELINE_BATCHES,
+    BATCH_REQUESTS_MAX, Cluster, FETCH_BLOCK_PAUSE_NANOS, FETCH_BLOCKS_MAX, FETCH_PAUSE_NANOS,
+    PIPELINE_BATCHES,
 };
 use crate::message::{Fetch, Message};
 use crate::types::{Mono, ReplicaId, Seq, View};
@@ -220,8 +221,7 @@ impl Fetches {
     fn ask(&mut self, what: &Fetch, sources: &Sources, now: Mono) -> Vec<ReplicaId> {
         let Some(mut pending) = self.pending.remove(what) else { return Vec::new() };
         pending.attempts += 1;
-        let next =
-            self.next_source(sources.first(what, pending.is_vouched), sources, &mut pending.asked);
+        let next = self.next_source(what, sources, &mut pending);
         let mut asked: Vec<ReplicaId> = next.into_iter().collect();
         if let Some(next) = next {
             pending.asked.push(next);
@@ -251,12 +251,16 @@ impl Fetches {
     /// The replica to ask next. All are asked in turn, beginning with the one that most likely has
     /// the content. Replicas that have not answered recently come last, so that a faulty replica
     /// does not cost a pause for each fetch.
+    ///
+    /// The blocks that a replica still owes count like unanswered fetches. Otherwise the slowest
+    /// replica would soon owe all that are under way, and set the pace of a state transfer.
     fn next_source(
         &self,
-        first: ReplicaId,
+        what: &Fetch,
         sources: &Sources,
-        asked: &mut Vec<ReplicaId>,
+        pending: &mut Pending,
     ) -> Option<ReplicaId> {
+        let (first, asked) = (sources.first(what, pending.is_vouched), &mut pending.asked);
         if asked.len() + 1 >= sources.n as usize {
             asked.clear();
         }
@@ -266,7 +270,13 @@ impl Fetches {
             let unanswered = self.unanswered.get(id).copied().unwrap_or(0);
             if unanswered < UNANSWERED_MAX { 0 } else { unanswered }
         };
-        others.min_by_key(silence)
+        let is_block = matches!(what, Fetch::Block(_));
+        others.min_by_key(|id| silence(id) + if is_block { self.blocks_owed_by(*id) } else { 0 })
+    }
+
+    fn blocks_owed_by(&self, id: ReplicaId) -> u32 {
+        let blocks = self.pending.range(Fetch::Block(Digest::ZERO)..).take(FETCH_BLOCKS_MAX);
+        blocks.map(|(_, pending)| u32::from(pending.asked.last() == Some(&id))).sum()
     }
 }
 

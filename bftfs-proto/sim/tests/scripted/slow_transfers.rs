@@ -1,4 +1,4 @@
-//! A state transfer over a link that takes longer for its window than the first pause.
+//! State transfers over a slow link, and beside a replica that serves slowly.
 
 use std::collections::VecDeque;
 
@@ -15,9 +15,8 @@ fn is_block(packet: &Packet) -> bool {
     matches!(packet.message, Message::Data(Data::Block(..)))
 }
 
-/// Returns how many blocks the link could have carried until the transfer was complete. The senders
-/// share it fairly. It counts blocks, so they can be short.
-fn transfer(nanos_per_block: u64, senders: usize) -> u64 {
+/// A cluster in which replica 3 has missed [`BLOCKS`] blocks, and is still cut off.
+fn with_laggard() -> Net {
     let mut net = Net::at_level(4, LEVEL);
     net.lose(|packet| packet.concerns(3));
     net.mount(1);
@@ -34,6 +33,13 @@ fn transfer(nanos_per_block: u64, senders: usize) -> u64 {
         }
     }
     net.order_to(0, net.hosts[0].replica.executed().0 + 2 * net.cluster.window);
+    net
+}
+
+/// Returns how many blocks the link could have carried until the transfer was complete. The senders
+/// share it fairly. It counts blocks, so they can be short.
+fn transfer(nanos_per_block: u64, senders: usize) -> u64 {
+    let mut net = with_laggard();
     net.lose(is_block);
     assert!(net.until(60_000 * MILLI, |net| net.sent.iter().rev().take(50).any(is_block)));
     let (mut queues, mut turn) = (vec![VecDeque::new(); senders], 0);
@@ -61,4 +67,17 @@ fn copies_do_not_fill_a_slow_link() {
     // About 50 and 10 Mbit/s with blocks of 32 KiB. A third replica may send nothing.
     let carried = [(5, 3), (25, 3), (25, 2)].map(|(millis, from)| transfer(millis * MILLI, from));
     assert!(carried.iter().all(|carried| *carried < 3 * BLOCKS / 2), "{carried:?}");
+}
+
+/// Replica 0 sends each block just before another replica would be asked. If it were asked for half
+/// of them, that alone would take 1.1 s.
+#[test]
+fn a_slow_source_does_not_set_the_pace() {
+    let mut net = with_laggard();
+    net.rule(|it| {
+        if is_block(it) && it.from == Machine(0) { Fate::Delay(95 * MILLI) } else { Fate::Pass }
+    });
+    assert!(net.until(60 * SECOND, |net| net.hosts[3].transfers > 0));
+    let slow = net.sent.iter().filter(|it| is_block(it) && it.from == Machine(0)).count();
+    assert!((slow as u64) < BLOCKS / 10, "{slow}");
 }
