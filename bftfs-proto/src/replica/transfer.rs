@@ -35,6 +35,9 @@ use super::restart::{Loaded, Proven};
 const SLOW: (usize, u64) = (8, 500_000_000);
 /// A transfer is under way for so long after its last block, in nanoseconds.
 const RECEIVING_NANOS: u64 = 2_000_000_000;
+/// A replica that is behind a stable checkpoint keeps to its log while it executes so many batches
+/// in a STATUS period. The others may have dropped them, and a faulty one could send them slowly.
+const LOG_PACE_BATCHES: u64 = 64;
 
 /// A state that is being fetched.
 #[derive(Debug)]
@@ -70,6 +73,9 @@ pub(super) struct Lag {
     certificate: Vec<Checkpoint>,
     /// The last sequence number executed when the certificate was last considered.
     since: Seq,
+    /// Whether any progress will do in this STATUS period: the lag began within it, or a client
+    /// has sent a request that a batch up to the checkpoint lacked.
+    may_be_slow: bool,
     partial: Option<PartialState>,
     /// The stable checkpoint of the journal, if the replica has started from an older state.
     pub(super) of_journal: Option<Proven>,
@@ -79,6 +85,11 @@ impl Lag {
     /// A stable checkpoint that this replica has not reached.
     pub(super) fn ahead(&self) -> Option<Seq> {
         self.certificate.first().map(|claim| claim.seq)
+    }
+
+    /// A request for which batch `seq` has waited arrives from its client.
+    pub(super) fn on_awaited_request(&mut self, seq: Seq) {
+        self.may_be_slow |= Some(seq) <= self.ahead();
     }
 
     /// The certificate of that checkpoint. Empty if there is none.
@@ -167,22 +178,26 @@ pub(super) struct Transfer<'a, S> {
 
 impl<S: Service> Transfer<'_, S> {
     /// The others have a stable checkpoint that this replica has not reached. If its log does not
-    /// bring it closer within a STATUS period, it fetches the state.
+    /// bring it much closer within a STATUS period, it fetches the state.
     pub(super) fn learn_of_stable(&mut self, certificate: Vec<Checkpoint>) {
         let seq = |certificate: &[Checkpoint]| certificate.first().map_or(Seq(0), |c| c.seq);
         if seq(&certificate) > seq(&self.lag.certificate) {
+            if self.lag.certificate.is_empty() {
+                (self.lag.since, self.lag.may_be_slow) = (self.settled, true);
+            }
             self.lag.certificate = certificate;
-            self.lag.since = self.settled;
         }
     }
 
-    /// Called once in a STATUS period.
+    /// Called once in a STATUS period. While clients send what the log lacks, any progress will do:
+    /// the state would only be a second copy of their requests.
     pub(super) fn consider(&mut self) {
+        let least = if mem::take(&mut self.lag.may_be_slow) { 1 } else { LOG_PACE_BATCHES };
         let Some(ahead) = self.lag.ahead() else { return };
         let executed = self.settled;
         if executed >= ahead {
             self.lag.certificate.clear();
-        } else if executed == self.lag.since && self.lag.partial.is_none() {
+        } else if executed.0 < self.lag.since.0 + least && self.lag.partial.is_none() {
             self.fetches.add(Fetch::Stable(ahead), self.now);
         }
         self.lag.since = executed;

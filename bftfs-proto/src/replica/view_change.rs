@@ -94,8 +94,8 @@ impl<S: Service> Replica<S> {
     /// moves as far as one correct replica has.
     ///
     /// A replica that is receiving a state stays. If a quorum needs it, no view would help before
-    /// that is done, and each would double the timeout. Beside a silent replica, the others start
-    /// no timer without it.
+    /// that is done, and the timeout would grow. Beside a silent replica, the others start no timer
+    /// without it.
     pub(super) fn consider_leaving(&mut self) {
         if !self.may_vote() || self.lag.is_receiving(self.now.mono) {
             return;
