@@ -16,11 +16,11 @@
 //!   of an answer above 16 KiB; those of release 0.2.0 each send all of it.
 //!
 //! Faulty replicas can use this patience. A replier that stops sending holds up a full read-ahead
-//! for about 0.5 s. One that trickles the first large answer of a mount can hold it for about 50
-//! round trips, or up to 6 s if that has less than 128 KiB; two together can for half of the
-//! timeout. One that sends junk can delay the repetition of a lost request by 8 s, or longer while
-//! large answers are awaited.
+//! for about 0.5 s. One that trickles the first large answer of a mount can hold it for 3 s or 256
+//! round trips; two together can for half of the timeout. One that sends junk can delay the
+//! repetition of a lost request by 8 s, or longer while large answers are awaited.
 
+use crate::config::RESULT_BYTES_MAX;
 use crate::message::Tag;
 use crate::types::Mono;
 
@@ -39,10 +39,21 @@ const GAP_NANOS: u64 = 1_000_000_000;
 const GAP_NANOS_MAX: u64 = 4_000_000_000;
 /// How long a digest may queue behind bulk in the buffers of a link, in nanoseconds.
 const QUEUE_NANOS: u64 = 8_000_000_000;
+/// While no other replica has been measured, a replier has the link to itself for so many
+/// round trips, and for at least so many nanoseconds.
+const UNRIVALLED_ROUND_TRIPS: u64 = 256;
+const UNRIVALLED_NANOS: u64 = 3_000_000_000;
 
 /// The nanoseconds that these bytes may take on a link that needs `pace` for a KiB.
 fn time_for(bytes: u64, pace: u64) -> u64 {
     (PACE_FACTOR * pace.min(BYTE_NANOS_MAX << 10)).saturating_mul(bytes >> 10)
+}
+
+/// Whether an ordered answer that took so many nanoseconds makes the link look slow, although the
+/// primary may have caused the delay.
+pub(super) fn may_be_ordering(took: u64, bytes: usize) -> bool {
+    let pace = took / (bytes as u64 >> 10).max(1);
+    took < UNRIVALLED_NANOS && time_for(RESULT_BYTES_MAX as u64, pace) > UNRIVALLED_NANOS
 }
 
 impl Client {
@@ -121,8 +132,18 @@ impl Client {
         let shared = self.repliers.heard(weak).map_or(since, |at| at.max(since));
         let alone = shared.max(self.repliers.served(replier));
         // It may first have to send an answer that another has sent meanwhile.
-        let pace = self.repliers.pace(weak - 1, Some(replier)).unwrap_or(0);
-        let least = time_for(call.announced.map_or(0, |(_, size)| size.into()), pace);
+        let pace = self.repliers.pace(weak - 1, Some(replier));
+        // A copy that is queued behind the first answer must not bring a third.
+        let is_only_copy = call.asks == 0
+            || self.repliers.is_heard_since(replier, since)
+                && self.repliers.heard(weak) <= Some(call.sent_at);
+        if pace.is_none() && weak > 1 && call.agreed.is_some() && is_only_copy {
+            let trips = self.repliers.round_trip(weak).unwrap_or(0) * UNRIVALLED_ROUND_TRIPS;
+            let began = if call.asks == 0 { alone } else { call.sent_at };
+            let end = began.after(trips.max(UNRIVALLED_NANOS)).max(alone.after(GAP_NANOS));
+            return call.submission.halfway(alone).min(end);
+        }
+        let least = time_for(call.announced.map_or(0, |(_, size)| size.into()), pace.unwrap_or(0));
         call.submission.halfway(alone).max(alone.after(least))
     }
 

@@ -24,6 +24,10 @@ impl Delay {
         }
     }
 
+    pub(super) fn mean(&self) -> u64 {
+        self.mean
+    }
+
     /// The time after which a message counts as lost, in nanoseconds.
     pub(super) fn timeout(&self) -> u64 {
         self.mean.saturating_add(self.deviation.saturating_mul(4))

@@ -68,7 +68,10 @@ impl Client {
             let (to, message) = (To::One(Principal::Replica(id)), call.question.message());
             self.outputs.push_back(ClientOutput::Send { to, message });
         }
-        self.calls.retry_at(tag, self.retry_at(tag).max(self.now.after(RETRY_NANOS)));
+        let is_doubtful =
+            call.parking.doubtful_rounds > 0 && call.tally.has_correct_vote(&self.cluster);
+        let measured = if is_doubtful { self.now } else { self.retry_at(tag) };
+        self.calls.retry_at(tag, measured.max(self.now.after(RETRY_NANOS)));
         true
     }
 }

@@ -185,6 +185,21 @@ impl Repliers {
         *round_trip = Some(round_trip.map_or(took, most).min(took));
     }
 
+    /// Learns the pace of the link from a large answer, before that counts as
+    /// [delivered](Self::delivered).
+    pub(super) fn measure_link(&mut self, by: ReplicaId, bytes: usize, asked: Mark, now: Mono) {
+        if bytes <= BULK_BYTES {
+            return;
+        }
+        let start = asked.max(self.of(by).delivered);
+        // Of a longer answer that has ended meanwhile, the excess may have come before.
+        let ended = self.known.values().filter(|it| it.delivered.bytes > start.bytes);
+        let earlier: u64 = ended.map(|it| it.last_bytes.saturating_sub(bytes as u64)).sum();
+        let (took, others) = self.mark(now).since(start);
+        let carried = (others + bytes as u64).saturating_sub(earlier);
+        self.known.entry(by).or_default().link.add((took, carried));
+    }
+
     /// A large answer has arrived, which was `asked` for then, and `missed` since then.
     pub(super) fn delivered(
         &mut self,
@@ -197,15 +212,8 @@ impl Repliers {
         self.bytes += bytes as u64;
         let end = self.mark(now);
         let start = asked.max(self.of(by).delivered);
-        // Of a longer answer that has ended meanwhile, the excess may have come before.
-        let ended = self.known.values().filter(|it| it.delivered.bytes > start.bytes);
-        let earlier: u64 = ended.map(|it| it.last_bytes.saturating_sub(bytes as u64)).sum();
         let replier = self.known.entry(by).or_default();
         (replier.delivered, replier.last_bytes, replier.last_asked) = (end, bytes as u64, asked.at);
-        if bytes > BULK_BYTES {
-            let (took, carried) = end.since(start);
-            replier.link.add((took, carried.saturating_sub(earlier)));
-        }
         // One that took over is late by a round trip, through no fault of its own.
         if asked >= missed {
             return;
@@ -278,6 +286,18 @@ impl Repliers {
         self.known.entry(from).or_default().heard = Some(at);
     }
 
+    /// Whether bulk has come from this replica after that time.
+    pub(super) fn is_heard_since(&self, from: ReplicaId, since: Mono) -> bool {
+        self.of(from).heard > Some(since)
+    }
+
+    /// The round trip within which `weak` replicas reply to a read, in nanoseconds.
+    pub(super) fn round_trip(&self, weak: usize) -> Option<u64> {
+        let mut all: Vec<u64> = self.known.values().filter_map(|it| it.round_trip).collect();
+        all.sort_unstable();
+        all.get(weak - 1).copied()
+    }
+
     /// The last time since which bulk has come from so many replicas.
     pub(super) fn heard(&self, count: usize) -> Option<Mono> {
         let mut times: Vec<Mono> = self.known.values().filter_map(|it| it.heard).collect();
@@ -317,6 +337,7 @@ mod tests {
             let (by, asked) = (repliers.pick(&cluster, true, now), repliers.mark(now));
             let missed = repliers.mark(now.after(1));
             now = now.after(if call < 100 || by == liar { SECOND / 25 } else { SECOND / 1000 });
+            repliers.measure_link(by, 1 << 20, asked, now);
             repliers.delivered(by, 1 << 20, (asked, Some(missed)), now);
             if call > 50 && by == liar {
                 repliers.parked(liar);
@@ -331,8 +352,9 @@ mod tests {
     fn a_short_answer_across_the_end_of_a_long_one_does_not_make_the_link_look_fast() {
         let mut repliers = Repliers::default();
         let [long, short] = [0, 8 * SECOND].map(|at| (repliers.mark(Mono(at)), None));
+        repliers.measure_link(ReplicaId(0), 1 << 20, long.0, Mono(8 * SECOND + 1));
         repliers.delivered(ReplicaId(0), 1 << 20, long, Mono(8 * SECOND + 1));
-        repliers.delivered(ReplicaId(1), 64 << 10, short, Mono(9 * SECOND));
+        repliers.measure_link(ReplicaId(1), 64 << 10, short.0, Mono(9 * SECOND));
         assert_eq!(repliers.pace(2, None), Some(SECOND / 128));
     }
 }

@@ -8,9 +8,10 @@
 
 use crate::config::{LAST_ANSWER_NANOS, POSTPONED_NANOS, RESULT_INLINE_BYTES_MAX};
 use crate::engine::To;
-use crate::message::{Answer, Message, Reply, Request, Tag};
+use crate::message::{Answer, Message, Read, Reply, Request, Tag};
 use crate::types::{Mono, Principal, ReplicaId};
 
+use super::bulk::may_be_ordering;
 use super::calls::{Call, Question};
 use super::delay::{Delay, Deliveries, Loss};
 use super::{Client, ClientOutput};
@@ -22,6 +23,8 @@ pub(super) const RETRY_NANOS: u64 = 500_000_000;
 pub(super) const RETRY_NANOS_MAX: u64 = 4_000_000_000;
 /// The minimum time after which a read without a quorum is ordered, in nanoseconds.
 const READ_NANOS: u64 = 100_000_000;
+/// The longest wait for a quorum once a correct replica has answered a read, in nanoseconds.
+const LAST_VOTES_NANOS: u64 = 1_000_000_000;
 /// The minimum time that the designated replier has to deliver a large answer on which the others
 /// agree, in nanoseconds. Only the replier may have to read its disk.
 pub(super) const REPLIER_NANOS: u64 = 25_000_000;
@@ -137,6 +140,13 @@ impl Client {
         self.calls.retry_by(tag, self.now.after(patience));
     }
 
+    /// A correct replica has answered a read. The others get a bounded time, unless ordering is
+    /// slow too: a faulty primary can make the measured timeout of reads grow.
+    pub(super) fn await_last_votes(&mut self, tag: Tag) {
+        let patience = LAST_VOTES_NANOS.max(self.delays.ordered.mean().saturating_mul(2));
+        self.calls.retry_by(tag, self.now.after(patience));
+    }
+
     /// Replicas answer a request, but not so that it counts. The long pauses are for those that do
     /// not answer.
     pub(super) fn retry_soon(&mut self, tag: Tag) {
@@ -158,6 +168,11 @@ impl Client {
             && let Some(asked) = call.repliers.get_mut(&from).and_then(Option::take)
             && is_large
         {
+            let took = self.now.0.saturating_sub(asked.at.0);
+            let is_ordered = !matches!(reply.tag, Tag::Read(..));
+            if !(is_ordered && may_be_ordering(took, bytes)) {
+                self.repliers.measure_link(from, bytes, asked, self.now);
+            }
             self.repliers.delivered(from, bytes, (asked, call.missed), self.now);
         }
     }
@@ -178,9 +193,30 @@ impl Client {
         self.check_pace();
         match self.calls.get(&tag).and_then(|call| self.excused_until(call)) {
             Some(until) if until > self.now => {
+                self.ask_for_votes(tag);
                 self.calls.retry_at(tag, until.min(self.now.after(RETRY_NANOS)));
             }
             _ => self.retry(tag),
+        }
+    }
+
+    /// Asks for the digests that a large read lacks, except from replicas that are sending bulk.
+    /// One that fetches a state drops reads, and the bulk that excuses the call may be junk.
+    fn ask_for_votes(&mut self, tag: Tag) {
+        let Some(call) = self.calls.get(&tag).filter(|call| call.agreed.is_none()) else { return };
+        let (Question::Read(read), Some((announced, _))) = (&call.question, call.announced) else {
+            return;
+        };
+        if self.now < announced.after(RETRY_NANOS) || self.repliers.heard(1) <= Some(call.sent_at) {
+            return;
+        }
+        let lately = Mono(self.now.0 - RETRY_NANOS);
+        let is_quiet =
+            |id: &_| !call.tally.has_voted(*id) && !self.repliers.is_heard_since(*id, lately);
+        for id in self.cluster.ids().filter(is_quiet) {
+            let message = Message::Read(Read { replier: Request::NO_REPLIER, ..read.clone() });
+            let to = To::One(Principal::Replica(id));
+            self.outputs.push_back(ClientOutput::Send { to, message });
         }
     }
 
