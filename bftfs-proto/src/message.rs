@@ -8,6 +8,7 @@
 //! | [`Offer`](Message::Offer) | client → replicas | MAC | own |
 //! | [`Want`](Message::Want) | replica → client | MAC | own |
 //! | [`Reply`] | replica → client | MAC | 4.1, 5.1 |
+//! | [`Complaint`] | client → replicas that have replied | MAC | own |
 //! | [`Nudge`](Message::Nudge) | replica → client | MAC; accepted from w replicas | own |
 //! | [`Renew`](Message::Renew), [`Dropped`](Message::Dropped) | client → replicas | MAC | own |
 //! | [`Renewed`](Message::Renewed), [`Recall`](Message::Recall) | replica → client | MAC | own |
@@ -43,7 +44,9 @@ use crate::config::{
 };
 use crate::types::{Mono, Object, Principal, ReplicaId, Seq, SessionId, View, Wall};
 
-pub use request::{Answer, Basis, Body, Phase, Promise, Read, Reply, Request, Tag, sign_together};
+pub use request::{
+    Answer, Basis, Body, Complaint, Phase, Promise, Read, Reply, Request, Tag, sign_together,
+};
 pub use succession::Succession;
 
 /// Any message of the protocol.
@@ -102,6 +105,8 @@ pub enum Message {
     AskMembers(u64),
     /// Changes of the members, in order, each with its proof.
     Members(Vec<Succession>),
+    /// A client lacks a quorum of replies. Links of wire version `bftfs/5` do not carry this.
+    Complaint(Complaint),
 }
 
 /// The lease under which a replica keeps its promises to a session.
@@ -432,7 +437,9 @@ impl Message {
             Self::Request(request) => request.tag().session(),
             Self::Read(read) => Some(read.session),
             Self::Ask(tag) | Self::Offer(tag, _) | Self::Want(tag) => tag.session(),
-            Self::Reply(reply) => reply.tag.session(),
+            Self::Reply(Reply { tag, .. }) | Self::Complaint(Complaint { tag, .. }) => {
+                tag.session()
+            }
             Self::Nudge(session, _)
             | Self::Renew(session, _)
             | Self::Renewed(session, _)
@@ -468,6 +475,7 @@ impl Message {
                 | Self::Offer(..)
                 | Self::Renew(..)
                 | Self::Dropped(..)
+                | Self::Complaint(_)
         );
         if client != for_client && !matches!(self, Self::AskMembers(_)) {
             return Err(Reject::Role);
@@ -488,6 +496,7 @@ impl Message {
                 }
             }
             Self::Recall(_, _, objects) => within(objects.len(), RECALL_OBJECTS_MAX),
+            Self::Complaint(complaint) => within(complaint.missing.len(), REPLICAS_MAX),
             Self::Nudge(_, about) => within(about.len(), NUDGE_BYTES_MAX),
             Self::PrePrepare(PrePrepare { batch, .. }) | Self::Data(Data::Batch(batch)) => {
                 batch.check()

@@ -145,6 +145,7 @@ fn use_message(from: Principal, message: &Message, bytes: usize) {
         | Message::Renewed(..)
         | Message::Recall(..)
         | Message::Dropped(..)
+        | Message::Complaint(_)
         | Message::AskMembers(_)
         | Message::Nudge(..) => {}
     }

@@ -81,6 +81,7 @@ impl Environment {
             | Message::Renewed(..)
             | Message::Recall(..)
             | Message::Dropped(..)
+            | Message::Complaint(_)
             | Message::Offer(..)
             | Message::AskMembers(_)
             | Message::Want(_) => {}

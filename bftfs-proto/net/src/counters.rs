@@ -139,5 +139,6 @@ pub(crate) fn kind(message: &Message) -> &'static str {
         Message::Dropped(..) => "dropped",
         Message::AskMembers(_) => "ask-members",
         Message::Members(_) => "members",
+        Message::Complaint(_) => "complaint",
     }
 }

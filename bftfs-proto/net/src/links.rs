@@ -296,10 +296,13 @@ impl Links {
         let topic = Topic::of(message);
         // A client must have this before any later answer, and one stream can overtake the other.
         if matches!((to, message), (To::One(Principal::Client(_)), Message::Members(_))) {
-            return self.enqueue(to, topic, kind(message), |link| link.enqueue_twice(&encoded));
+            return self
+                .enqueue(to, topic, kind(message), |link| Some(link.enqueue_twice(&encoded)));
         }
         let follows = matches!(message, Message::Offer(..));
-        self.enqueue(to, topic, kind(message), |connection| connection.enqueue(&encoded, follows));
+        self.enqueue(to, topic, kind(message), |connection| {
+            connection.carries(message).then(|| connection.enqueue(&encoded, follows))
+        });
     }
 
     /// Calls `enqueue` for every connection that should carry the message, and counts what it
@@ -309,11 +312,11 @@ impl Links {
         to: To,
         topic: Option<Topic>,
         kind: &'static str,
-        enqueue: impl Fn(&Connection) -> Queued,
+        enqueue: impl Fn(&Connection) -> Option<Queued>,
     ) {
         let peers = self.shared.peers();
         let send = |connection: &Arc<Connection>| {
-            let Queued { bytes, dropped } = enqueue(connection);
+            let Some(Queued { bytes, dropped }) = enqueue(connection) else { return };
             self.shared.counters.sent(kind, bytes);
             if dropped > 0 {
                 self.shared.counters.unsent(connection.peer, dropped);

@@ -2,6 +2,7 @@
 //! compares the cluster and, between replicas, their settings.
 
 use bftfs_proto::level::Feature;
+use bftfs_proto::message::Message;
 use bftfs_proto::types::Principal;
 use bftfs_proto::{Digest, codec};
 use quinn::crypto::rustls::HandshakeData;
@@ -11,11 +12,13 @@ use crate::cluster_file::ClusterFile;
 /// What `--version` prints after the name of a program: the release, and the newest formats and
 /// level that it knows.
 pub const VERSION: &str =
-    concat!(env!("CARGO_PKG_VERSION"), " (disk 5, archive 2, wire bftfs/5, level 4)");
+    concat!(env!("CARGO_PKG_VERSION"), " (disk 5, archive 2, wire bftfs/6, level 4)");
 
 /// The wire versions that this program speaks, the newest first. None is ever taken out: a peer
 /// that shares none of them would be taken for one of [`FIRST`].
-const SPOKEN: &[&str] = &["bftfs/5"];
+const SPOKEN: &[&str] = &["bftfs/6", WITHOUT_COMPLAINTS];
+/// The wire version of the releases up to 0.3.0, which close a connection for an unknown message.
+const WITHOUT_COMPLAINTS: &str = "bftfs/5";
 /// The wire version of release 0905bbe, whose protocol could give wrong answers.
 const FIRST: &str = "bftfs/1";
 
@@ -60,11 +63,22 @@ impl Protocols {
 
     /// Why a connection must not be used.
     pub(crate) fn mismatch(&self, quic: &quinn::Connection) -> Option<String> {
-        let data = quic.handshake_data().and_then(|any| any.downcast::<HandshakeData>().ok());
-        let chosen = data.and_then(|data| data.protocol).unwrap_or_default();
+        let chosen = chosen_name(quic);
         let found = self.0.iter().find(|(name, _)| name.as_bytes() == chosen);
         found.map_or_else(|| Some(OTHER_ID.to_owned()), |(_, reason)| reason.clone())
     }
+}
+
+fn chosen_name(quic: &quinn::Connection) -> Vec<u8> {
+    let data = quic.handshake_data().and_then(|any| any.downcast::<HandshakeData>().ok());
+    data.and_then(|data| data.protocol).unwrap_or_default()
+}
+
+/// Whether the wire version of a connection has this kind of message.
+pub(crate) fn carries(quic: &quinn::Connection, message: &Message) -> bool {
+    !matches!(message, Message::Complaint(_))
+        || chosen_name(quic).split(|byte| *byte == b' ').next()
+            != Some(WITHOUT_COMPLAINTS.as_bytes())
 }
 
 /// A name with a digest of all settings, then one without the last setting, and so on. The first

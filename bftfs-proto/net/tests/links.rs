@@ -24,7 +24,7 @@ use bftfs_net::{ClientHandle, Event, Standing};
 use bftfs_proto::Digest;
 use bftfs_proto::client::{Failure, How};
 use bftfs_proto::engine::To;
-use bftfs_proto::message::{Data, Message, Read, Tag, Vote};
+use bftfs_proto::message::{Complaint, Data, Message, Read, Tag, Vote};
 use bftfs_proto::types::{ClientId, Principal, ReplicaId, Seq, SessionId, View};
 use bytes::Bytes;
 use support::{Dir, Node, PERIOD, next, next_message};
@@ -496,10 +496,10 @@ async fn a_replica_chooses_a_wire_version_and_tells_the_first_release_what_to_do
     let dir = Dir::new(1);
     let _zero = Node::replica(&dir, 0);
     let alice = support::files(dir.path(), &Subject::Client("alice".into()));
-    let [later, today] = [6, 5].map(|version| format!("bftfs/{version} {}", dir.file().id));
+    let [later, today] = [7, 6].map(|version| format!("bftfs/{version} {}", dir.file().id));
     support::dial_offering(&dir, &alice, 0, &[&later, &today, "bftfs/1"]).await.unwrap();
     let told = support::dial_offering(&dir, &alice, 0, &["bftfs/1"]).await.unwrap_err();
-    assert!(told.contains("speaks bftfs/1 (release 0905bbe) and the other bftfs/5"), "{told}");
+    assert!(told.contains("speaks bftfs/1 (release 0905bbe) and the other bftfs/6"), "{told}");
     assert!(told.contains("docs/upgrading.md"), "{told}");
 }
 
@@ -512,6 +512,20 @@ async fn a_client_tells_the_first_release_from_another_cluster() {
         let mut alice = Node::client(&dir, "alice");
         support::until(|| alice.links.failures().values().any(|why| why.contains(told))).await;
         assert!(alice.events.try_recv().is_none(), "there was no link");
+    }
+}
+
+#[tokio::test]
+async fn a_replica_of_an_earlier_release_gets_no_complaints() {
+    for (version, kinds) in [(5, &["ask"][..]), (6, &["ask", "complaint"])] {
+        let dir = Dir::new(1);
+        let _zero = support::accept_only(&dir, &format!("bftfs/{version} {}", dir.file().id));
+        let mut alice = Node::client(&dir, "alice");
+        alice.connected(&[R0]).await;
+        let complaint = Complaint { tag: Tag::Open(5), waited_nanos: 1, missing: Vec::new() };
+        alice.links.send(To::One(R0), &Message::Complaint(complaint));
+        alice.links.send(To::One(R0), &Message::Ask(Tag::Open(5)));
+        assert_eq!(alice.links.counters().sent.into_keys().collect::<Vec<_>>(), kinds);
     }
 }
 

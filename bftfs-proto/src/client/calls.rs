@@ -11,6 +11,7 @@ use crate::message::{Message, Read, Request, Tag};
 use crate::types::{Mono, ReplicaId};
 
 use super::How;
+use super::complaints::Complaints;
 use super::parked::Parking;
 use super::repliers::Mark;
 use super::retry::BYTE_NANOS_MAX;
@@ -138,6 +139,7 @@ pub(super) struct Call {
     /// Replicas that the request was offered to, and that may ask for it.
     pub(super) offered: BTreeSet<ReplicaId>,
     pub(super) parking: Parking,
+    pub(super) complaints: Complaints,
     pub(super) pause: u64,
     pub(super) retry_at: Mono,
     /// The time under which [`Calls::by_due`] lists this call.
@@ -163,6 +165,7 @@ impl Call {
             asks: 0,
             offered: BTreeSet::new(),
             parking: Parking::default(),
+            complaints: Complaints::default(),
             pause: 0,
             retry_at: now,
             indexed: now,
@@ -197,7 +200,8 @@ impl Call {
     }
 
     fn due(&self) -> Mono {
-        self.submission.deadline.map_or(self.retry_at, |deadline| deadline.min(self.retry_at))
+        let timers = [self.submission.deadline, self.complaints.due];
+        timers.into_iter().flatten().fold(self.retry_at, Mono::min)
     }
 }
 
@@ -233,7 +237,7 @@ impl Calls {
         Some(call)
     }
 
-    /// Must be called after a call's `retry_at` or deadline has changed.
+    /// Must be called after one of a call's timers has changed.
     pub(super) fn reschedule(&mut self, tag: Tag) {
         if let Some(call) = self.by_tag.get_mut(&tag) {
             self.by_due.remove(&(call.indexed, tag));
@@ -306,6 +310,11 @@ impl Calls {
         self.by_due.first().map(|(due, _)| *due)
     }
 
+    /// The calls with a timer that has expired by `now`.
+    pub(super) fn due_by(&self, now: Mono) -> Vec<Tag> {
+        self.by_due.iter().take_while(|(due, _)| *due <= now).map(|(_, tag)| *tag).collect()
+    }
+
     /// The next call to retry, if it is due by `now`.
     pub(super) fn next_due(&self, now: Mono) -> Option<Tag> {
         self.by_due.first().filter(|(due, _)| *due <= now).map(|(_, tag)| *tag)
@@ -316,8 +325,7 @@ impl Calls {
     /// it, when [`bulk`](super::Client::bulk_under_way) last arrived.
     pub(super) fn excuse_large(&mut self, now: Mono, served: Mono, bulk: Option<(Mono, Mono)>) {
         let backlog = self.announced();
-        let due = self.by_due.iter().take_while(|(due, _)| *due <= now);
-        for tag in due.map(|(_, tag)| *tag).collect::<Vec<_>>() {
+        for tag in self.due_by(now) {
             let Some(call) = self.by_tag.get_mut(&tag) else { continue };
             let sent = (call.submission.operation.len() > BULK_BYTES).then_some(served);
             let received = bulk.and_then(|(first, heard)| (first <= call.sent_at).then_some(heard));
@@ -333,8 +341,7 @@ impl Calls {
     /// ordered requests continue without a user.
     pub(super) fn expire(&mut self, now: Mono) -> Vec<u64> {
         let late = |call: &Call| call.submission.deadline.is_some_and(|deadline| deadline <= now);
-        let due = self.by_due.iter().take_while(|(due, _)| *due <= now);
-        let tags: Vec<Tag> = due.map(|(_, tag)| *tag).collect();
+        let tags = self.due_by(now);
         let late = tags.into_iter().filter(|tag| self.by_tag.get(tag).is_some_and(late));
         let late: Vec<Tag> = late.collect();
         late.into_iter().filter_map(|tag| self.give_up(tag)).collect()
@@ -365,6 +372,7 @@ impl Calls {
         let open = self.by_tag.values_mut().filter(|call| call.agreed.is_none());
         let open = open.map(|call| {
             (call.tally, call.retry_at) = (Tally::default(), now);
+            call.complaints = Complaints::default();
             call.tag
         });
         let open: Vec<Tag> = open.collect();

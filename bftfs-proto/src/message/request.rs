@@ -210,6 +210,17 @@ pub struct Reply {
     pub promise: Promise,
 }
 
+/// COMPLAINT: a client has a replica's reply to an ordered request, and still lacks a quorum.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Complaint {
+    /// The request.
+    pub tag: Tag,
+    /// The time since that reply arrived, in nanoseconds.
+    pub waited_nanos: u64,
+    /// The replicas that have not confirmed that reply.
+    pub missing: Vec<ReplicaId>,
+}
+
 /// The batches that an answer depends on. A replica answers before it knows them to be decided. The
 /// client believes the answer when it knows that they will be (`docs/protocol.md`, tentative
 /// execution).

@@ -3,10 +3,13 @@
 //! Only the result counts: the time from the arrival of a request to its decision. It does not
 //! matter who is to blame, because the next primary may do better (Aardvark, NSDI'09). Each session
 //! has a balance of its own, so that serving one well does not make up for delaying another.
+//!
+//! If the client complains that it lacks a quorum of replies, that time is added to the wait.
 
 use alloc::collections::BTreeMap;
 
-use crate::types::{ClientId, Mono, SessionId};
+use crate::message::{Complaint, Tag};
+use crate::types::{ClientId, Mono, SessionId, SlotIndex};
 
 use super::distance::Distance;
 use super::pool::Wait;
@@ -61,10 +64,18 @@ struct Balance {
     repaid_at: Mono,
 }
 
-/// The balances that are above zero.
+/// The slot of a request. The openings of a client share one.
+fn slot_of(tag: Tag) -> SlotIndex {
+    if let Tag::Ordered(_, slot, _) = tag { slot } else { SlotIndex(0) }
+}
+
+/// The waits of all sessions in the present view.
 #[derive(Debug, Default)]
 pub(super) struct Lateness {
+    /// The balances that are above zero.
     balances: BTreeMap<Account, Balance>,
+    /// The last decided request of each slot, with its wait until then.
+    decided: BTreeMap<Account, BTreeMap<SlotIndex, (Tag, Wait)>>,
 }
 
 impl Lateness {
@@ -75,7 +86,7 @@ impl Lateness {
         let new = nanos.min(wait.until.0.saturating_sub(balance.charged_to.0));
         // Nothing makes up for one long wait, and a few prompt requests end a suspicion.
         balance.nanos = (balance.nanos + new).max(nanos).min(limits.balance + limits.request);
-        balance.charged_to = wait.until;
+        balance.charged_to = balance.charged_to.max(wait.until);
     }
 
     /// A request of so many bytes was decided. Time in which its session was idle repays nothing,
@@ -92,6 +103,29 @@ impl Lateness {
         if balance.nanos == 0 {
             self.balances.remove(&account);
         }
+    }
+
+    /// Keeps the wait of a decided request, in case its client complains.
+    pub(super) fn remember(&mut self, client: ClientId, tag: Tag, wait: Wait) {
+        self.decided.entry((client, tag.session())).or_default().insert(slot_of(tag), (tag, wait));
+    }
+
+    /// The wait of a request that was decided in this view, with the time that its client reports.
+    /// It ends by `now`, which is on the clock of [`Wait::until`].
+    pub(super) fn prolonged(
+        &self,
+        client: ClientId,
+        complaint: &Complaint,
+        now: Mono,
+    ) -> Option<Wait> {
+        let slots = self.decided.get(&(client, complaint.tag.session()))?;
+        let (_, wait) = slots.get(&slot_of(complaint.tag)).filter(|it| it.0 == complaint.tag)?;
+        let more = complaint.waited_nanos.min(now.0.saturating_sub(wait.until.0));
+        Some(Wait { until: wait.until.after(more), nanos: wait.nanos + more, ..*wait })
+    }
+
+    pub(super) fn clear_balances(&mut self) {
+        self.balances.clear();
     }
 
     /// The balance of a session, in nanoseconds.
@@ -114,6 +148,7 @@ impl Lateness {
     /// Forgets the balances that no request may ever repay: those of closed sessions, and those of
     /// past openings. `now` is on the clock of [`Wait::until`].
     pub(super) fn retain(&mut self, now: Mono, is_open: impl Fn(SessionId) -> bool) {
+        self.decided.retain(|(_, session), _| session.is_none_or(&is_open));
         self.balances.retain(|(_, session), balance| match session {
             Some(session) => is_open(*session),
             None => now < balance.charged_to.after(balance.nanos),
@@ -161,6 +196,19 @@ mod tests {
     fn requests_that_wait_together_count_once() {
         assert_eq!(slow_after(&[(1, 0, 1900, 0)]), None);
         assert_eq!(slow_after(&[(1, 0, 1900, 0), (1, 0, 2000, 0)]), Some(2));
+    }
+
+    #[test]
+    fn a_complaint_prolongs_only_its_own_request_and_not_beyond_the_present() {
+        let mut lateness = Lateness::default();
+        let tag = |number| Tag::Ordered(SessionId(1), SlotIndex(0), number);
+        lateness.remember(ClientId(1), tag(7), Wait { nanos: 10, bulk_bytes: 0, until: Mono(100) });
+        let nanos = |client, number, waited_nanos| {
+            let complaint = Complaint { tag: tag(number), waited_nanos, missing: [].into() };
+            lateness.prolonged(ClientId(client), &complaint, Mono(150)).map(|wait| wait.nanos)
+        };
+        assert_eq!([nanos(1, 7, 30), nanos(1, 7, u64::MAX)], [Some(40), Some(60)]);
+        assert_eq!([nanos(1, 6, 30), nanos(2, 7, 30)], [None, None]);
     }
 
     #[test]

@@ -12,7 +12,7 @@ use bytes::Bytes;
 use crate::auth::Reject;
 use crate::config::STATUS_BUSY_NANOS;
 use crate::engine::Output;
-use crate::message::{Basis, Checkpoint, Fetch, Request, Tag};
+use crate::message::{Basis, Checkpoint, Complaint, Fetch, Request, Tag};
 use crate::service::Service;
 use crate::types::{ClientId, Mono, Principal, ReplicaId, Seq};
 
@@ -114,6 +114,17 @@ impl<S: Service> Replica<S> {
             self.report_suspicion();
         }
         self.suspicion().forward_overdue();
+    }
+
+    /// A complaint counts against the primary if its reply is missing, or that of a replica which
+    /// it may be holding back. Otherwise no other primary would serve that client better.
+    pub(super) fn on_complaint(&mut self, client: ClientId, complaint: &Complaint) {
+        let primary = self.cluster.primary(self.view);
+        let counts = |id: &ReplicaId| *id == primary || self.suspicions.is_suspected_by(*id);
+        if complaint.missing.iter().any(counts) && self.suspicion().on_complaint(client, complaint)
+        {
+            self.report_suspicion();
+        }
     }
 
     /// The link to another replica reports that it acknowledges nothing. If it is the primary, what

@@ -4,9 +4,8 @@
 //! A suspicion is only reported, in STATUS messages. The view changes when w replicas suspect the
 //! primary. So no single replica can cause a view change, or leave a view in which all others work.
 //!
-//! No delay counts while this replica is catching up. A request stays due until a decided batch
-//! contains it, even if an undecided one has ended its session. One that was refused and is sent
-//! again waits again, at the primary as at the backups.
+//! A request stays due until a decided batch contains it, even if an undecided one has ended its
+//! session. One that was refused and is sent again waits again, at the primary as at the backups.
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
@@ -15,9 +14,9 @@ use bftfs_state::Digest;
 
 use crate::auth::Reject;
 use crate::config::{Cluster, PIPELINE_BATCHES, VIEW_TIMEOUT_NANOS_MAX};
-use crate::message::{Answer, Request};
+use crate::message::{Answer, Complaint, Request};
 use crate::service::Service;
-use crate::types::{Mono, ReplicaId, Seq};
+use crate::types::{ClientId, Mono, ReplicaId, Seq};
 
 use super::distance::Distance;
 use super::evidence::twins;
@@ -28,7 +27,7 @@ use super::lateness::{Account, Lateness, Limits};
 use super::log::Log;
 use super::offences::Offences;
 use super::outputs::Outputs;
-use super::pool::{HeldRequest, Pool, Signed, is_within_quota};
+use super::pool::{HeldRequest, Pool, Signed, Wait, is_within_quota};
 use super::scheduling::Scheduling;
 use super::state::{RequestState, State};
 use super::tentative::{Fresh, Undecided};
@@ -346,7 +345,7 @@ impl<S: Service> Suspicion<'_, S> {
         if !self.at.active || !self.at.may_vote || self.at.is_alone {
             return;
         }
-        let Standing { now, distance, .. } = self.at;
+        let now = self.at.now;
         self.suspicions.decided_at = Some(now);
         let timeout = self.timeout.nanos();
         let bodies = fresh.iter().filter_map(|(.., digest)| self.pool.get(digest));
@@ -354,13 +353,42 @@ impl<S: Service> Suspicion<'_, S> {
             let Some(account) = account_of(body) else { continue };
             let wait = self.pool.wait_of(body, now);
             self.suspicions.lateness.settle(account, wait, body.request.bytes(), self.at.limits());
-            let shorter = Limits::new(distance.stretch(self.timeout.shorter()), distance);
-            self.timeout.on_request(shorter.lateness(wait).is_none(), now);
+            // If execution has waited for blocks here, the other replies may wait for them, too.
+            if self.at.stalled_at <= body.arrival().0 {
+                self.suspicions.lateness.remember(body.request.client, body.request.tag(), wait);
+            }
+            self.timeout.on_request(self.is_prompt(wait), now);
         }
         // The primary is prompt by now. What is left of earlier waits may exceed the new limit.
         if self.timeout.nanos() < timeout {
-            self.suspicions.lateness = Lateness::default();
+            self.suspicions.lateness.clear_balances();
         }
+    }
+
+    /// Adds the time for which a client has lacked a quorum to the wait of its request. Returns
+    /// whether this replica suspects the primary from now on.
+    #[must_use]
+    pub(super) fn on_complaint(&mut self, client: ClientId, complaint: &Complaint) -> bool {
+        let (lateness, limits) = (&mut self.suspicions.lateness, self.at.limits());
+        let now = self.pool.clock(self.at.now);
+        let Some(wait) = lateness.prolonged(client, complaint, now) else { return false };
+        let account = (client, complaint.tag.session());
+        lateness.charge(account, wait, limits);
+        let is_slow = lateness.of(account) >= limits.balance && !self.at.faults.ignores_lateness();
+        if !self.is_prompt(wait) {
+            self.timeout.on_request(false, self.at.now);
+        }
+        let suspects = is_slow && !self.suspicions.suspects;
+        if suspects {
+            self.suspect(Reason::Slow);
+        }
+        suspects
+    }
+
+    /// Whether a request with this wait would be in time if the view timeout were halved.
+    fn is_prompt(&self, wait: Wait) -> bool {
+        let distance = self.at.distance;
+        Limits::new(distance.stretch(self.timeout.shorter()), distance).lateness(wait).is_none()
     }
 
     /// The view ends. If waits were long in it, that counts towards a longer timeout. Half of a

@@ -94,8 +94,11 @@ impl Mount {
     fn drain(&mut self) -> Vec<Sent> {
         let mut outputs = Vec::new();
         while let Some(output) = self.client.poll_output() {
-            // `members.rs` tests these.
-            if matches!(output, ClientOutput::Send { message: Message::AskMembers(_), .. }) {
+            // `members.rs` and the scripted runs test these.
+            if matches!(
+                output,
+                ClientOutput::Send { message: Message::AskMembers(_) | Message::Complaint(_), .. }
+            ) {
                 continue;
             }
             outputs.push(match output {
@@ -286,7 +289,9 @@ fn a_long_pause_ends_when_replicas_answer_in_vain() {
         (0..4).for_each(|_| assert_eq!(mount.tick(), [operation(1, b"x")]));
         let since = mount.now.mono;
         (0..).zip(&answers).for_each(|(by, answer)| assert_eq!(mount.receive(by, answer), []));
-        assert_eq!(mount.tick(), [operation(1, b"x")]);
+        // The timers before it are those of complaints.
+        let repeated = (0..10).map(|_| mount.tick()).find(|sent| !sent.is_empty());
+        assert_eq!(repeated.unwrap(), [operation(1, b"x")]);
         assert_eq!(mount.now.mono, since.after(SECOND / 2));
     }
 }

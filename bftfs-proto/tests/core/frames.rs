@@ -7,7 +7,7 @@ use bftfs_proto::config::{
 };
 use bftfs_proto::frame::{self, Verified, verify};
 use bftfs_proto::message::{
-    Answer, Batch, Body, Data, Decided, Fetch, Message, Read, SlotStatus, Status, Tag,
+    Answer, Batch, Body, Complaint, Data, Decided, Fetch, Message, Read, SlotStatus, Status, Tag,
 };
 use bftfs_proto::types::{Principal, ReplicaId, Seq, SessionId, SlotIndex, View, Wall};
 use bftfs_proto::{Digest, codec};
@@ -90,7 +90,14 @@ fn of_replicas() -> Vec<Message> {
 /// One message of each kind that a client may send.
 fn of_clients() -> Vec<Message> {
     let offer = Message::Offer(Tag::Open(9), open(1, 9).digest(&id()));
-    vec![Message::Request(open(1, 9)), read(1, GET), Message::Ask(Tag::Open(1)), offer]
+    let complaint = Complaint { tag: Tag::Open(9), waited_nanos: 1, missing: Vec::new() };
+    vec![
+        Message::Request(open(1, 9)),
+        read(1, GET),
+        Message::Ask(Tag::Open(1)),
+        offer,
+        Message::Complaint(complaint),
+    ]
 }
 
 #[test]

@@ -3,8 +3,8 @@
 use bftfs_proto::Digest;
 use bftfs_proto::config::WINDOW_SEQS;
 use bftfs_proto::message::{
-    Batch, Body, Checkpoint, Data, Decided, Fetch, Message, PrePrepare, Read, Request, SlotStatus,
-    StateRoot, Status, Tag, Vote,
+    Batch, Body, Checkpoint, Complaint, Data, Decided, Fetch, Message, PrePrepare, Read, Request,
+    SlotStatus, StateRoot, Status, Tag, Vote,
 };
 use bftfs_proto::types::{ReplicaId, Seq, SessionId, SlotIndex, View, Wall};
 use proptest::collection::vec;
@@ -180,8 +180,9 @@ fn of_client() -> impl Strategy<Value = Message> {
         operation: GET.into(),
         replier: ReplicaId(replier),
     });
-    let asks = (tag, 0_u8..2).prop_map(|(tag, offers)| match offers {
+    let asks = (tag, 0_u8..3, number()).prop_map(|(tag, kind, waited_nanos)| match kind {
         0 => Message::Ask(tag),
+        1 => Message::Complaint(Complaint { tag, waited_nanos, missing: vec![ReplicaId(0)] }),
         _ => Message::Offer(tag, open(1, 9).digest(&id())),
     });
     prop_oneof![

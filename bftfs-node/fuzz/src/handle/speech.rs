@@ -4,8 +4,8 @@ use bftfs_proto::Digest;
 use bftfs_proto::auth::Signature;
 use bftfs_proto::codec;
 use bftfs_proto::message::{
-    Batch, Body, Checkpoint, Data, Decided, Fetch, Message, NewView, PrePrepare, Read, Request,
-    SlotStatus, StateRoot, Status, Tag, ViewChange, Vote,
+    Batch, Body, Checkpoint, Complaint, Data, Decided, Fetch, Message, NewView, PrePrepare, Read,
+    Request, SlotStatus, StateRoot, Status, Tag, ViewChange, Vote,
 };
 use bftfs_proto::replica::choose;
 use bftfs_proto::service::Service;
@@ -120,7 +120,14 @@ impl<S: Service + Clone> Cast<'_, S> {
                     _ => Tag::Read(session, number),
                 };
                 let digest = self.request(pick, from).digest(&id());
-                if pick.flip() { Message::Ask(tag) } else { Message::Offer(tag, digest) }
+                match pick.byte() % 3 {
+                    0 => Message::Ask(tag),
+                    1 => Message::Offer(tag, digest),
+                    _ => {
+                        let missing = vec![ReplicaId(u32::from(pick.byte() % 6))];
+                        Message::Complaint(Complaint { tag, waited_nanos: pick.number(4), missing })
+                    }
+                }
             }
         }
     }

@@ -28,6 +28,7 @@ use crate::counters::kind;
 use crate::frame::{Decoder, Encoded, Parcel, pack};
 use crate::identity::public_key;
 use crate::members::Members;
+use crate::version;
 
 /// Label for deriving MAC keys from the TLS secrets (RFC 8446 section 7.5).
 const EXPORTER_LABEL: &[u8] = b"bftfs/1 link";
@@ -246,6 +247,11 @@ impl Connection {
     pub(super) fn ask(&self, question: &Encoded) {
         self.is_asked.store(true, Ordering::Relaxed);
         self.enqueue(question, false);
+    }
+
+    /// Whether the peer can decode this message.
+    pub(super) fn carries(&self, message: &Message) -> bool {
+        version::carries(&self.quic, message)
     }
 
     fn may_say(&self, message: &Message) -> bool {

@@ -59,7 +59,7 @@ impl Links {
     /// Queues something that is not a message.
     pub fn send_forged(&self, to: Principal, forged: &Forged) {
         self.enqueue(To::One(to), None, "forged", |connection| {
-            connection.enqueue_parcel(forged.parcel(&connection.key_out), false)
+            Some(connection.enqueue_parcel(forged.parcel(&connection.key_out), false))
         });
     }
 

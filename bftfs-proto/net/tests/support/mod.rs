@@ -221,7 +221,10 @@ pub(crate) fn accept_only(dir: &Dir, name: &str) -> tokio::task::JoinSet<()> {
     let mut task = tokio::task::JoinSet::new();
     task.spawn(async move {
         while let Some(incoming) = endpoint.accept().await {
-            if let Ok(connection) = incoming.await {
+            if let Ok(connection) = incoming.await
+                && let Ok(mut control) = connection.open_uni().await
+                && control.write_all(&[0]).await.is_ok()
+            {
                 connection.closed().await;
             }
         }

@@ -258,6 +258,7 @@ fn votes_in(cluster: &Digest, message: &Message) -> Vec<DurableVote> {
         | Message::Renewed(..)
         | Message::Recall(..)
         | Message::Dropped(..)
+        | Message::Complaint(_)
         | Message::Offer(..)
         | Message::AskMembers(_)
         | Message::Members(_)

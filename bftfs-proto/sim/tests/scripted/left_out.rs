@@ -15,14 +15,14 @@ use super::net::End::{Machine, Mount};
 use super::net::*;
 
 /// Replica 0, which leaves out replica 3.
-struct Primary {
+pub(crate) struct Primary {
     liar: Liar,
     openings: u64,
     ordered: BTreeSet<Digest>,
 }
 
 impl Primary {
-    fn take_over(net: &mut Net) -> Self {
+    pub(crate) fn take_over(net: &mut Net) -> Self {
         let liar = Liar::take_over(net, 0);
         net.sent.clear();
         Self { liar, openings: 0, ordered: BTreeSet::new() }
@@ -34,7 +34,7 @@ impl Primary {
     }
 
     /// Orders so many batches, each with a request of its own.
-    fn hide(&mut self, net: &mut Net, batches: u64) {
+    pub(crate) fn hide(&mut self, net: &mut Net, batches: u64) {
         for _ in 0..batches {
             let hidden = self.own(net);
             self.liar.order(net, &[1, 2], &[&hidden]);
@@ -44,7 +44,7 @@ impl Primary {
     }
 
     /// Orders all new requests of mounts.
-    fn serve(&mut self, net: &mut Net) {
+    pub(crate) fn serve(&mut self, net: &mut Net) {
         for packet in mem::take(&mut net.sent) {
             if let (Mount(_), Machine(1), Message::Request(request)) =
                 (packet.from, packet.to, &packet.message)

@@ -91,8 +91,8 @@ fn repeated_request(again_to: &[usize]) {
     liar.propose(net, &BACKUPS, &[&request], true);
     liar.seq = liar.seq.next();
     liar.propose(net, again_to, &[&request], true);
-    let is_answered = net.until(5 * SECOND, |net| net.outcomes.contains_key(&ticket));
-    assert!(is_answered, "no answer in 5 s{}", net.summary());
+    let is_answered = net.until(SECOND, |net| net.outcomes.contains_key(&ticket));
+    assert!(is_answered, "no answer in a second{}", net.summary());
 }
 
 #[test]

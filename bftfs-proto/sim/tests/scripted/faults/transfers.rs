@@ -11,7 +11,7 @@ use crate::liar::Liar;
 use crate::net::End::Machine;
 use crate::net::*;
 
-/// The primary misleads replica 3, and does not answer.
+/// The primary misleads replica 3, and does not answer. Complaints would take 2 s to end its view.
 #[test]
 fn a_backup_that_was_misled_needs_the_decisions_of_the_others() {
     put_back(Fault::HideDecided, |net| {
@@ -20,7 +20,7 @@ fn a_backup_that_was_misled_needs_the_decisions_of_the_others() {
         let ticket = net.submit(mount, mkdir(ROOT, "a"));
         liar.propose(net, &[3], &[], false);
         liar.order(net, &[1, 2], &[&net.last_request(mount)]);
-        net.until(5 * SECOND, |net| net.outcomes.contains_key(&ticket))
+        net.until(SECOND, |net| net.outcomes.contains_key(&ticket))
     });
 }
 
