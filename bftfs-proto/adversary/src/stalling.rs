@@ -39,6 +39,8 @@ struct Moves {
     delay_nanos: u64,
     /// Of five batches, so many are delayed.
     late_of_five: u64,
+    /// Whether it answers no client, and proposes nothing to one backup.
+    leaves_out: bool,
 }
 
 impl Moves {
@@ -50,6 +52,7 @@ impl Moves {
         trick: Trick::ProposalAndBody,
         delay_nanos: VIEW_TIMEOUT_NANOS_MAX - MARGIN_NANOS,
         late_of_five: 5,
+        leaves_out: false,
     };
 
     fn draw(env: &mut Environment) -> Self {
@@ -66,6 +69,7 @@ impl Moves {
             trick: Trick::ALL[env.rng.usize(..Trick::ALL.len())],
             delay_nanos,
             late_of_five: if env.once_in(4) { 3 } else { 5 },
+            leaves_out: env.once_in(3),
         }
     }
 }
@@ -115,7 +119,13 @@ impl Staller {
     }
 
     fn present_moves(&self) -> Moves {
-        let prompt = Moves { circles: false, begins_late: false, late_of_five: 0, ..self.moves };
+        let prompt = Moves {
+            circles: false,
+            begins_late: false,
+            late_of_five: 0,
+            leaves_out: false,
+            ..self.moves
+        };
         if self.foresight.is_some() { prompt } else { self.moves }
     }
 
@@ -158,6 +168,8 @@ impl Lie for Staller {
             status.recovery_bounds = self.campaign.claim(to);
         } else if matches!(sent, Message::ViewChange(_)) && self.keeps_view(env) {
             self.campaign.pause(env);
+        } else if matches!(sent, Message::Reply(_)) && self.present_moves().leaves_out {
+            return Vec::new();
         } else if let Message::NewView(new) = &sent {
             let Moves { begins_late, delay_nanos: late, .. } = self.present_moves();
             let first = Seq(new.stable.0 + new.chosen.len() as u64).next();
@@ -189,7 +201,7 @@ impl Lie for Staller {
             if let Some(foresight) = self.foresight.take_if(|foresight| foresight.is_quiet(now)) {
                 reign.save_time(env, &mut self.own, &foresight);
             }
-            return reign.take_due(env);
+            return reign.take_due(env, moves);
         }
         if self.keeps_view(env) || self.foresight.as_ref().is_some_and(|it| !it.is_quiet(now)) {
             self.campaign.pause(env);

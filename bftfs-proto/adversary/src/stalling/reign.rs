@@ -55,7 +55,7 @@ pub(super) struct Reign {
     known: BTreeSet<Digest>,
     /// Requests without a number, with their arrival and size.
     waiting: VecDeque<(Digest, Mono, usize)>,
-    /// What all backups will get, and when.
+    /// What the backups will get, and when.
     planned: BTreeMap<Mono, Vec<Message>>,
     /// The backups that have said that the view has begun.
     followers: BTreeSet<Principal>,
@@ -135,13 +135,13 @@ impl Reign {
         (1..=seconds).for_each(|k| self.propose(env, now.after(k * SECOND), Vec::new()));
     }
 
-    pub(super) fn take_due(&mut self, env: &Environment) -> Vec<Outgoing> {
+    pub(super) fn take_due(&mut self, env: &Environment, moves: Moves) -> Vec<Outgoing> {
         let (now, mut outgoing) = (env.now.mono, Vec::new());
         for (at, messages) in self.planned.extract_if(..now.after(TICK_NANOS), |_, _| true) {
             let delay_nanos = at.0.saturating_sub(now.0);
             for message in messages {
                 let copy = |to| Outgoing { delay_nanos, ..Outgoing::now(to, message.clone()) };
-                outgoing.extend(env.peers().map(copy));
+                outgoing.extend(env.peers().skip(usize::from(moves.leaves_out)).map(copy));
                 self.early.extend((self.early.len() < WINDOW_SLOTS).then_some(message));
             }
         }
