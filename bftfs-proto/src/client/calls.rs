@@ -183,6 +183,16 @@ impl Call {
         self.repliers.insert(replier, Some(now));
     }
 
+    /// A vote of this replica is about to be counted. If it is its first, and the request has been
+    /// repeated, another early repetition is allowed. The last one may have come before this
+    /// replica executed the request, and its tentative reply matches none of the decided ones.
+    pub(super) fn note_voter(&mut self, id: ReplicaId) {
+        let is_repeated = self.pause > 0 && matches!(self.question, Question::Request(_));
+        if is_repeated && self.agreed.is_none() && !self.tally.has_voted(id) {
+            self.quorum_at = None;
+        }
+    }
+
     /// Since when the present replier owes the full answer. `None` once it has sent one.
     pub(super) fn owed_since(&self) -> Option<Mono> {
         let asked = (*self.repliers.get(&self.question.replier())?)?;
