@@ -8,6 +8,7 @@
 
 use alloc::collections::BTreeMap;
 
+use crate::config::SESSION_SLOTS;
 use crate::message::{Complaint, Tag};
 use crate::types::{ClientId, Mono, SessionId, SlotIndex};
 
@@ -22,6 +23,8 @@ const TIMEOUT_BYTES: u64 = 8 << 20;
 const SLOW_TIMEOUTS: u64 = 4;
 /// This fraction of the time in which a session is served promptly is taken off its balance.
 const REPAID_PART: u64 = 4;
+/// A session can have so many late requests before its balance reaches the limit.
+const LATE_REQUESTS_MAX: u64 = SLOW_TIMEOUTS * REQUEST_PART * SESSION_SLOTS as u64;
 
 /// A session, or without one the requests of a client to open one.
 pub(super) type Account = (ClientId, Option<SessionId>);
@@ -62,6 +65,19 @@ struct Balance {
     charged_to: Mono,
     /// When a request was last decided in time.
     repaid_at: Mono,
+    /// By how many the late requests outnumber the prompt ones. Meanwhile nothing is repaid, or a
+    /// few requests in a row would make up for many that were late together.
+    late_requests: u64,
+}
+
+/// A request that was decided in the present view.
+#[derive(Debug)]
+struct DecidedRequest {
+    tag: Tag,
+    /// Its wait until the decision.
+    wait: Wait,
+    /// Whether a complaint has made it late.
+    has_become_late: bool,
 }
 
 /// The slot of a request. The openings of a client share one.
@@ -74,8 +90,8 @@ fn slot_of(tag: Tag) -> SlotIndex {
 pub(super) struct Lateness {
     /// The balances that are above zero.
     balances: BTreeMap<Account, Balance>,
-    /// The last decided request of each slot, with its wait until then.
-    decided: BTreeMap<Account, BTreeMap<SlotIndex, (Tag, Wait)>>,
+    /// The last decided request of each slot.
+    decided: BTreeMap<Account, BTreeMap<SlotIndex, DecidedRequest>>,
 }
 
 impl Lateness {
@@ -84,7 +100,7 @@ impl Lateness {
         let Some(nanos) = limits.lateness(wait) else { return };
         let balance = self.balances.entry(account).or_default();
         let new = nanos.min(wait.until.0.saturating_sub(balance.charged_to.0));
-        // Nothing makes up for one long wait, and a few prompt requests end a suspicion.
+        // Nothing makes up for one long wait, and prompt requests soon end a suspicion.
         balance.nanos = (balance.nanos + new).max(nanos).min(limits.balance + limits.request);
         balance.charged_to = balance.charged_to.max(wait.until);
     }
@@ -93,9 +109,14 @@ impl Lateness {
     /// or a primary could delay every request of a session that has few.
     pub(super) fn settle(&mut self, account: Account, wait: Wait, bytes: usize, limits: Limits) {
         if limits.lateness(wait).is_some() {
-            return self.charge(account, wait, limits);
+            self.charge(account, wait, limits);
+            return self.count_late(account, wait, 1);
         }
         let Some(balance) = self.balances.get_mut(&account) else { return };
+        balance.late_requests = balance.late_requests.saturating_sub(1);
+        if balance.late_requests > 0 {
+            return;
+        }
         let since = balance.repaid_at.max(balance.charged_to);
         let served = wait.until.0.saturating_sub(since.0).min(limits.request);
         let repaid = served.max(limits.of_bulk(bytes)) / REPAID_PART;
@@ -105,23 +126,44 @@ impl Lateness {
         }
     }
 
-    /// Keeps the wait of a decided request, in case its client complains.
-    pub(super) fn remember(&mut self, client: ClientId, tag: Tag, wait: Wait) {
-        self.decided.entry((client, tag.session())).or_default().insert(slot_of(tag), (tag, wait));
+    /// Counts a late request so many times, unless it was queued with large ones. Those are judged
+    /// by their rate.
+    fn count_late(&mut self, account: Account, wait: Wait, times: u64) {
+        if let Some(balance) = self.balances.get_mut(&account).filter(|_| wait.bulk_bytes == 0) {
+            balance.late_requests = LATE_REQUESTS_MAX.min(balance.late_requests + times);
+        }
     }
 
-    /// The wait of a request that was decided in this view, with the time that its client reports.
-    /// It ends by `now`, which is on the clock of [`Wait::until`].
-    pub(super) fn prolonged(
-        &self,
+    /// Keeps the wait of a decided request, in case its client complains.
+    pub(super) fn remember(&mut self, client: ClientId, tag: Tag, wait: Wait) {
+        let slots = self.decided.entry((client, tag.session())).or_default();
+        slots.insert(slot_of(tag), DecidedRequest { tag, wait, has_become_late: false });
+    }
+
+    /// Charges the wait of a request that was decided in this view, with the time that its client
+    /// reports, and returns it. It ends by `now`, which is on the clock of [`Wait::until`].
+    pub(super) fn prolong(
+        &mut self,
         client: ClientId,
         complaint: &Complaint,
         now: Mono,
+        limits: Limits,
     ) -> Option<Wait> {
-        let slots = self.decided.get(&(client, complaint.tag.session()))?;
-        let (_, wait) = slots.get(&slot_of(complaint.tag)).filter(|it| it.0 == complaint.tag)?;
-        let more = complaint.waited_nanos.min(now.0.saturating_sub(wait.until.0));
-        Some(Wait { until: wait.until.after(more), nanos: wait.nanos + more, ..*wait })
+        let (tag, account) = (complaint.tag, (client, complaint.tag.session()));
+        let slots = self.decided.get_mut(&account)?;
+        let request = slots.get_mut(&slot_of(tag)).filter(|request| request.tag == tag)?;
+        let before = request.wait;
+        let more = complaint.waited_nanos.min(now.0.saturating_sub(before.until.0));
+        let wait = Wait { until: before.until.after(more), nanos: before.nanos + more, ..before };
+        let was_late = request.has_become_late || limits.lateness(before).is_some();
+        let becomes_late = !was_late && limits.lateness(wait).is_some();
+        request.has_become_late |= becomes_late;
+        self.charge(account, wait, limits);
+        if becomes_late {
+            // It has been counted as prompt.
+            self.count_late(account, wait, 2);
+        }
+        Some(wait)
     }
 
     pub(super) fn clear_balances(&mut self) {
@@ -203,9 +245,10 @@ mod tests {
         let mut lateness = Lateness::default();
         let tag = |number| Tag::Ordered(SessionId(1), SlotIndex(0), number);
         lateness.remember(ClientId(1), tag(7), Wait { nanos: 10, bulk_bytes: 0, until: Mono(100) });
-        let nanos = |client, number, waited_nanos| {
+        let limits = Limits::new(VIEW_TIMEOUT_NANOS, Distance::default());
+        let mut nanos = |client, number, waited_nanos| {
             let complaint = Complaint { tag: tag(number), waited_nanos, missing: [].into() };
-            lateness.prolonged(ClientId(client), &complaint, Mono(150)).map(|wait| wait.nanos)
+            lateness.prolong(ClientId(client), &complaint, Mono(150), limits).map(|wait| wait.nanos)
         };
         assert_eq!([nanos(1, 7, 30), nanos(1, 7, u64::MAX)], [Some(40), Some(60)]);
         assert_eq!([nanos(1, 6, 30), nanos(2, 7, 30)], [None, None]);

@@ -371,9 +371,8 @@ impl<S: Service> Suspicion<'_, S> {
     pub(super) fn on_complaint(&mut self, client: ClientId, complaint: &Complaint) -> bool {
         let (lateness, limits) = (&mut self.suspicions.lateness, self.at.limits());
         let now = self.pool.clock(self.at.now);
-        let Some(wait) = lateness.prolonged(client, complaint, now) else { return false };
+        let Some(wait) = lateness.prolong(client, complaint, now, limits) else { return false };
         let account = (client, complaint.tag.session());
-        lateness.charge(account, wait, limits);
         let is_slow = lateness.of(account) >= limits.balance && !self.at.faults.ignores_lateness();
         if !self.is_prompt(wait) {
             self.timeout.on_request(false, self.at.now);

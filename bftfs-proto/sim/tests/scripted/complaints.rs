@@ -1,4 +1,4 @@
-//! The complaints of a client depose a primary that makes calls wait for one backup, and no other.
+//! The complaints of a client depose a primary that makes calls wait for one backup.
 
 use bftfs_fs::{Operation, Touch};
 use bftfs_proto::message::{Message, Phase};
@@ -92,7 +92,7 @@ fn view_with_late_replies(slow: usize) -> View {
 }
 
 #[test]
-fn backups_that_reply_late_or_never_depose_no_primary() {
+fn late_replies_of_backups_that_suspect_nobody_change_no_view() {
     assert_eq!(view_with_late_replies(3), View(0));
 }
 
