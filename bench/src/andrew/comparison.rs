@@ -91,8 +91,9 @@ pub(crate) fn all(columns: &BTreeMap<String, Column>, cpus: usize, busy: bool) -
     let mount = three(DEFAULT_MOUNT).and_then(|table| default_mount(table, busy));
     let [without, with] =
         [WITHOUT_CACHES, WITH_CACHES].map(|it| paper(&it, three(it.columns)?, cpus, busy));
-    // A new one comes last: scripts find the others in JSON by their places.
-    [without, mount, with].into_iter().flatten().collect()
+    // Scripts find them in JSON by their places: one of the paper, then the default mount.
+    let places = if without.is_some() { [without, mount, with] } else { [with, mount, None] };
+    places.into_iter().flatten().collect()
 }
 
 fn paper(client: &Client, table: [&Column; 3], cpus: usize, busy: bool) -> Option<Comparison> {

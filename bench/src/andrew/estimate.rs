@@ -7,7 +7,7 @@ use crate::stats::{Summary, median};
 /// Fewer rounds give no verdict.
 pub(crate) const ROUNDS_MIN: usize = 3;
 /// An interval reaches at least this factor to each side. All rounds use the same clusters, and
-/// ratios on new ones differ by about that much (`bench/RESULTS.md`).
+/// with caches, ratios on new ones differ by about that much (`bench/RESULTS.md`).
 const MARGIN_FACTOR_MIN: f64 = 1.05;
 /// The 97.5 % quantiles of Student's t, by degrees of freedom.
 const STUDENT_T: [(usize, f64); 11] = [

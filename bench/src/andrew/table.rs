@@ -44,8 +44,8 @@ pub(crate) fn remarks(report: &Report) -> Vec<String> {
     }
     let mut estimates = report.comparisons.iter().flat_map(|one| one.estimates.values());
     if estimates.any(|estimate| estimate.interval.is_some()) {
-        let legend = "Tables have medians, and sentences 95 % confidence intervals";
-        remarks.push(format!("{legend}, which more --runs narrow."));
+        remarks.push("Tables have medians, and sentences 95 % confidence intervals.".to_owned());
+        remarks.push("A wide one can hide a real difference; more --runs narrow it.".to_owned());
     }
     if report.columns.values().filter_map(|it| it.rounds(TOTAL)).any(|it| it.len() < ROUNDS_MIN) {
         remarks.push(format!("It takes --runs {ROUNDS_MIN} to tell a difference from noise."));
