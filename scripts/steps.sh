@@ -67,8 +67,8 @@ is_due() {
     [[ $listing == no ]] && is_chosen "$1"
 }
 
-# count_cpu FILE COMMAND...: runs a command, and writes its seconds of CPU time to FILE. They include
-# the descendants for which somebody has waited.
+# count_cpu FILE COMMAND...: runs a command, and writes its seconds of CPU time to FILE. They
+# include the descendants for which somebody has waited.
 count_cpu() {
     local status=0 fields
     # The command gets these signals too, and may have to clean up.
