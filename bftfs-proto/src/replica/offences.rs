@@ -24,6 +24,8 @@ pub(super) struct Offences {
     rejects: BTreeMap<(Option<Principal>, Reject), u64>,
     /// Wrong signatures that each member sent since this replica's last STATUS.
     forgeries: BTreeMap<Principal, u32>,
+    /// Clients of whose requests a copy from another replica had a wrong signature since then.
+    pub(super) miscopied: BTreeSet<ClientId>,
     /// Members against which evidence was output, and the offences.
     accused: BTreeSet<(Principal, &'static str)>,
 }
@@ -48,6 +50,7 @@ impl Offences {
 
     pub(super) fn forget_forgeries(&mut self) {
         self.forgeries.clear();
+        self.miscopied.clear();
     }
 
     /// A request of this client has an invalid signature. Closes the connection on which it was

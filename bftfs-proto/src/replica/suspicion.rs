@@ -16,7 +16,7 @@ use crate::auth::Reject;
 use crate::config::{Cluster, PIPELINE_BATCHES, VIEW_TIMEOUT_NANOS_MAX};
 use crate::message::{Answer, Complaint, Request};
 use crate::service::Service;
-use crate::types::{ClientId, Mono, ReplicaId, Seq};
+use crate::types::{ClientId, Mono, Principal, ReplicaId, Seq};
 
 use super::distance::Distance;
 use super::evidence::twins;
@@ -459,23 +459,41 @@ impl<S: Service> Suspicion<'_, S> {
                     self.pool.postpone(digest, self.at.now);
                 }
             }
-            RequestState::Fresh | RequestState::Refused(_)
-                if body.is_checked()
-                    || self.at.faults.suspects_for_unsigned()
-                    || self.signatures.is_signed(self.cluster, digest, &body.request) =>
+            RequestState::Fresh | RequestState::Refused(_) => return self.check_signature(digest),
+        }
+        false
+    }
+
+    /// Whether the client has signed this request. If not, the request is dropped.
+    ///
+    /// A faulty primary can fill its batches with the unsigned requests of a faulty client. So one
+    /// wrong signature ends the checks of that client's requests for this STATUS period.
+    fn check_signature(&mut self, digest: &Digest) -> bool {
+        let Some(HeldRequest { request, signed, .. }) = self.pool.get(digest) else { return false };
+        let (client, tag, faults) = (request.client, request.tag(), self.at.faults);
+        match *signed {
+            Signed::Checked => return true,
+            Signed::Claimed if self.offences.forgeries(Principal::Client(client)) > 0 => {
+                self.pool.discard(digest);
+            }
+            // The client may be correct.
+            Signed::Unknown if self.offences.miscopied.contains(&client) => {
+                self.pool.postpone(digest, self.at.now);
+            }
+            _ if faults.suspects_for_unsigned()
+                || self.signatures.is_signed(self.cluster, digest, request) =>
             {
                 self.pool.mark_verified(digest);
                 return true;
             }
-            RequestState::Fresh | RequestState::Refused(_) => {
-                let (client, tag, signed) = (body.request.client, body.request.tag(), body.signed);
+            Signed::Claimed => {
                 self.pool.discard(digest);
-                if signed == Signed::Claimed {
-                    let faults = self.at.faults;
-                    self.offences.reject_forger(client, tag, self.pool, self.outputs, faults);
-                } else {
-                    self.offences.count_reject(None, Reject::Signature);
-                }
+                self.offences.reject_forger(client, tag, self.pool, self.outputs, faults);
+            }
+            Signed::Unknown => {
+                self.pool.discard(digest);
+                self.offences.miscopied.insert(client);
+                self.offences.count_reject(None, Reject::Signature);
             }
         }
         false
