@@ -23,6 +23,8 @@ const TIMEOUT_BYTES: u64 = 8 << 20;
 const SLOW_TIMEOUTS: u64 = 4;
 /// This fraction of the time in which a session is served promptly is taken off its balance.
 const REPAID_PART: u64 = 4;
+/// Beside large requests, one counts among the late ones after so many times the usual limit.
+const BESIDE_BULK_TIMES: u64 = 4;
 /// A session can have so many late requests before its balance reaches the limit.
 const LATE_REQUESTS_MAX: u64 = SLOW_TIMEOUTS * REQUEST_PART * SESSION_SLOTS as u64;
 
@@ -110,7 +112,7 @@ impl Lateness {
     pub(super) fn settle(&mut self, account: Account, wait: Wait, bytes: usize, limits: Limits) {
         if limits.lateness(wait).is_some() {
             self.charge(account, wait, limits);
-            return self.count_late(account, wait, 1);
+            return self.count_late(account, wait, limits, 1);
         }
         let Some(balance) = self.balances.get_mut(&account) else { return };
         balance.late_requests = balance.late_requests.saturating_sub(1);
@@ -126,10 +128,13 @@ impl Lateness {
         }
     }
 
-    /// Counts a late request so many times, unless it was queued with large ones. Those are judged
-    /// by their rate.
-    fn count_late(&mut self, account: Account, wait: Wait, times: u64) {
-        if let Some(balance) = self.balances.get_mut(&account).filter(|_| wait.bulk_bytes == 0) {
+    /// Counts a late request so many times, unless it was queued with large ones and is only a
+    /// little late. Those are judged by their rate.
+    fn count_late(&mut self, account: Account, wait: Wait, limits: Limits, times: u64) {
+        let allowed = if wait.bulk_bytes > 0 { BESIDE_BULK_TIMES * limits.request } else { 0 };
+        if let Some(balance) = self.balances.get_mut(&account)
+            && limits.lateness(wait) > Some(allowed)
+        {
             balance.late_requests = LATE_REQUESTS_MAX.min(balance.late_requests + times);
         }
     }
@@ -161,7 +166,7 @@ impl Lateness {
         self.charge(account, wait, limits);
         if becomes_late {
             // It has been counted as prompt.
-            self.count_late(account, wait, 2);
+            self.count_late(account, wait, limits, 2);
         }
         Some(wait)
     }
@@ -232,6 +237,16 @@ mod tests {
         let beside = |other| [&[(1, 400, 400, 0)][..], &[(other, 100, 1, 0); 16]].concat();
         assert_eq!(slow_after(&beside(1)), None);
         assert_eq!(slow_after(&beside(2)), Some(4 * 17 + 1));
+    }
+
+    #[test]
+    fn a_large_request_does_not_let_few_prompt_ones_make_up_for_a_late_burst() {
+        let rounds = |millis| {
+            [&[(1, millis, millis, 1)][..], &[(1, 0, millis, 1); 31], &[(1, 100, 1, 0); 24]]
+                .concat()
+        };
+        assert_eq!(slow_after(&rounds(450)), None);
+        assert!(slow_after(&rounds(530)).is_some());
     }
 
     #[test]
