@@ -24,7 +24,7 @@ const SLOW_TIMEOUTS: u64 = 4;
 /// This fraction of the time in which a session is served promptly is taken off its balance.
 const REPAID_PART: u64 = 4;
 /// Beside large requests, one counts among the late ones after so many times the usual limit.
-const BESIDE_BULK_TIMES: u64 = 4;
+const BESIDE_BULK_TIMES: u64 = 3;
 /// A session can have so many late requests before its balance reaches the limit.
 const LATE_REQUESTS_MAX: u64 = SLOW_TIMEOUTS * REQUEST_PART * SESSION_SLOTS as u64;
 
@@ -57,6 +57,13 @@ impl Limits {
         let nanos = wait.nanos.saturating_sub(self.of_bulk(wait.bulk_bytes));
         (nanos > self.request).then_some(nanos)
     }
+
+    /// How a request changes the number by which the late ones outnumber the prompt ones. One that
+    /// is a little late beside large ones is neither: those are judged by their rate.
+    fn weight(self, wait: Wait) -> i64 {
+        let allowed = if wait.bulk_bytes > 0 { BESIDE_BULK_TIMES * self.request } else { 0 };
+        self.lateness(wait).map_or(-1, |nanos| i64::from(nanos > allowed))
+    }
 }
 
 #[derive(Debug, Default)]
@@ -78,8 +85,8 @@ struct DecidedRequest {
     tag: Tag,
     /// Its wait until the decision.
     wait: Wait,
-    /// Whether a complaint has made it late.
-    has_become_late: bool,
+    /// Its highest [weight](Limits::weight) that a complaint has caused.
+    weight: i64,
 }
 
 /// The slot of a request. The openings of a client share one.
@@ -112,7 +119,7 @@ impl Lateness {
     pub(super) fn settle(&mut self, account: Account, wait: Wait, bytes: usize, limits: Limits) {
         if limits.lateness(wait).is_some() {
             self.charge(account, wait, limits);
-            return self.count_late(account, wait, limits, 1);
+            return self.count_late(account, limits.weight(wait).unsigned_abs());
         }
         let Some(balance) = self.balances.get_mut(&account) else { return };
         balance.late_requests = balance.late_requests.saturating_sub(1);
@@ -128,13 +135,9 @@ impl Lateness {
         }
     }
 
-    /// Counts a late request so many times, unless it was queued with large ones and is only a
-    /// little late. Those are judged by their rate.
-    fn count_late(&mut self, account: Account, wait: Wait, limits: Limits, times: u64) {
-        let allowed = if wait.bulk_bytes > 0 { BESIDE_BULK_TIMES * limits.request } else { 0 };
-        if let Some(balance) = self.balances.get_mut(&account)
-            && limits.lateness(wait) > Some(allowed)
-        {
+    /// Adds to the number of a session's late requests.
+    pub(super) fn count_late(&mut self, account: Account, times: u64) {
+        if let Some(balance) = self.balances.get_mut(&account) {
             balance.late_requests = LATE_REQUESTS_MAX.min(balance.late_requests + times);
         }
     }
@@ -142,7 +145,7 @@ impl Lateness {
     /// Keeps the wait of a decided request, in case its client complains.
     pub(super) fn remember(&mut self, client: ClientId, tag: Tag, wait: Wait) {
         let slots = self.decided.entry((client, tag.session())).or_default();
-        slots.insert(slot_of(tag), DecidedRequest { tag, wait, has_become_late: false });
+        slots.insert(slot_of(tag), DecidedRequest { tag, wait, weight: -1 });
     }
 
     /// Charges the wait of a request that was decided in this view, with the time that its client
@@ -160,14 +163,11 @@ impl Lateness {
         let before = request.wait;
         let more = complaint.waited_nanos.min(now.0.saturating_sub(before.until.0));
         let wait = Wait { until: before.until.after(more), nanos: before.nanos + more, ..before };
-        let was_late = request.has_become_late || limits.lateness(before).is_some();
-        let becomes_late = !was_late && limits.lateness(wait).is_some();
-        request.has_become_late |= becomes_late;
+        let counted = request.weight.max(limits.weight(before));
+        request.weight = counted.max(limits.weight(wait));
+        let uncounted = request.weight.abs_diff(counted);
         self.charge(account, wait, limits);
-        if becomes_late {
-            // It has been counted as prompt.
-            self.count_late(account, wait, limits, 2);
-        }
+        self.count_late(account, uncounted);
         Some(wait)
     }
 
@@ -245,7 +245,7 @@ mod tests {
             [&[(1, millis, millis, 1)][..], &[(1, 0, millis, 1); 31], &[(1, 100, 1, 0); 24]]
                 .concat()
         };
-        assert_eq!(slow_after(&rounds(450)), None);
+        assert_eq!(slow_after(&rounds(350)), None);
         assert!(slow_after(&rounds(530)).is_some());
     }
 

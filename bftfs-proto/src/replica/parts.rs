@@ -237,6 +237,7 @@ impl<S: Service> Replica<S> {
         for (client, tag, kept) in self.answers_due() {
             self.answer_again(client, tag, kept, Basis::DECIDED, Again::Whole);
         }
+        self.suspicion().on_skipped();
         self.pool.discard_if(|request| self.state.is_done(request));
         let mut snapshots = self.state.seal();
         snapshots.rewrite = true;

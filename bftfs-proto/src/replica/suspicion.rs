@@ -365,6 +365,15 @@ impl<S: Service> Suspicion<'_, S> {
         }
     }
 
+    /// A fetched state has executed requests that waited here. They count as late, or a primary
+    /// could hide its late ones from each backup in turn, by leaving that one behind.
+    pub(super) fn on_skipped(&mut self) {
+        let waiting = self.pool.arrived_by(self.at.now).map(|(_, body)| body);
+        for account in waiting.filter(|it| self.state.is_done(&it.request)).filter_map(account_of) {
+            self.suspicions.lateness.count_late(account, 1);
+        }
+    }
+
     /// Adds the time for which a client has lacked a quorum to the wait of its request. Returns
     /// whether this replica suspects the primary from now on.
     #[must_use]
