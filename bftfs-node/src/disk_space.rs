@@ -1,34 +1,19 @@
 //! Measures the disk for the policy (`bftfs-fs`, `policy/disk.rs`), and logs the result.
 
-mod unstored;
-
 use std::path::Path;
 
 use bftfs_fs::DiskSpace;
 pub use bftfs_fs::policy::DiskReport;
 use bftfs_fs::policy::DiskUse;
-use bftfs_proto::engine::Record;
 use rustix::fs::statvfs;
 use tracing::{info, warn};
 
-use crate::data::DataOptions;
-
-pub(crate) use unstored::Unstored;
+use crate::disk::DataOptions;
 
 /// The maximum part of a disk for one pack, and for dead blocks.
 const PACK_PART: u64 = 16;
 /// Size of the smallest pack, in bytes.
 const PACK_BYTES_MIN: u64 = 4 << 20;
-
-/// Upper bound of the bytes that the store must write for a record of the journal.
-pub(crate) fn content_bytes(record: &Record) -> u64 {
-    match record {
-        Record::Accepted { requests, .. } | Record::Learned { requests, .. } => {
-            requests.iter().map(|request| request.bytes() as u64).sum()
-        }
-        _ => 0,
-    }
-}
 
 /// Adapts the options to the disk of `data`. Small disks get small packs, so that dead blocks are
 /// freed earlier.

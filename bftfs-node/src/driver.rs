@@ -1,8 +1,5 @@
-//! The event loop of a replica: passes inputs to the core, records to the journal and messages to
-//! the links.
-//!
-//! The core runs on one thread. While the disk writes one group of records, the next group
-//! collects. No message is sent before the records that it depends on are durable (`engine.rs`).
+//! The event loop of a replica: passes inputs to its host, records to the journal and messages to
+//! the links. The host makes all decisions, on one thread.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -11,46 +8,38 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, ensure};
 use bftfs_fs::policy::{Lapse, PolicyOutput, ReplicaPolicy, TICK_NANOS};
-use bftfs_fs::{DiskSpace, FileSystem, replicas_below};
+use bftfs_fs::{FileSystem, registry, replicas_below};
+use bftfs_host::{HostStore as _, ReplicaHost};
 use bftfs_net::identity::days_left;
-use bftfs_net::{Clock, Event, Events, Identity, Links};
+use bftfs_net::{Clock, Event, Events, Identity, Links, Standing};
 use bftfs_ops::{OperatorCommand, notify_ready};
 use bftfs_proto::Digest;
-use bftfs_proto::engine::{Input, Outbox, Release, To};
-use bftfs_proto::message::{Data, Message};
-use bftfs_proto::replica::Replica;
-use bftfs_proto::types::{Mono, Principal, ReplicaId, Seq, View};
+use bftfs_proto::engine::{Input, Release, To};
+use bftfs_proto::types::{Mono, Now, Principal, ReplicaId, Seq, View};
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::sync::mpsc;
 use tokio::time::MissedTickBehavior;
 use tracing::{error, info, warn};
 
 use crate::backup::BlockSocket;
-use crate::certifier::Certifier;
-use crate::clients::ClientWatch;
+use crate::certified::Certified;
 use crate::data::Owner;
-use crate::disk_space::{self, Unstored};
+use crate::disk_space;
 use crate::evidence::Witness;
 use crate::last_run::promises_ended;
 use crate::level::levels;
 use crate::members::MemberWatch;
 use crate::ops::{Agreed, Order, Reception, StatusReport, Verdict, caught, cpu_us};
-use crate::origin::Origins;
 use crate::startup::Node;
-use crate::store::{FREE_BYTES_MIN, StoreBlocks};
+use crate::store::StoreBlocks;
 use crate::writer::{BlockServer, Done, JournalWriter, StoreWriter};
 
 /// Maximum number of inputs to handle before records are written and messages sent.
 const INPUTS_MAX: usize = 128;
 /// Maximum time to spend on them: some inputs are large reads, while other replicas wait for votes.
 const INPUTS_TIME: Duration = Duration::from_millis(2);
-/// Number of checkpoints in progress above which no events are received, because the disk is too
-/// slow.
-const STORING_MAX: usize = 3;
 /// Other replicas are compared with this one as it was so many ticks ago.
 const REMEMBERED_TICKS: usize = 15;
-/// Interval at which the repair of blocks is tried again that no replica has sent.
-const REPAIR_AGAIN: Duration = Duration::from_secs(20);
 
 /// Runs a replica until SIGTERM or SIGINT. SIGUSR2 makes it request a view change. Must be called
 /// on a current-thread runtime.
@@ -123,36 +112,29 @@ struct Driver {
     me: ReplicaId,
     /// The name of the cluster.
     cluster: String,
+    cluster_id: Digest,
     /// The names of the clients in the cluster file.
     names: BTreeMap<String, String>,
     identity: Identity,
     /// The certificate of the CA.
     ca: Option<PathBuf>,
-    replica: Replica<FileSystem>,
+    replica: ReplicaHost<FileSystem>,
     clock: Clock,
-    outbox: Outbox,
     links: Links,
     journal: JournalWriter,
-    /// A group of records is being written.
-    writing: bool,
     store: StoreWriter,
     block_server: BlockServer,
     blocks: StoreBlocks,
-    policy: ReplicaPolicy,
-    certifier: Certifier,
     /// Its data directory.
     data: PathBuf,
-    /// When it was told to stop.
-    stopping_since: Option<Instant>,
-    unstored: Unstored,
     /// The last batch at each of the latest ticks, the oldest first.
     executed_at: [Seq; REMEMBERED_TICKS],
     diverged: bool,
     /// The last view that was logged, and whether it was active.
     view: (View, bool),
-    clients: ClientWatch,
+    /// The registry of clients that the links know.
+    registry_version: u64,
     members: MemberWatch,
-    origins: Origins,
     witness: Witness,
     /// The level of this program.
     level: u32,
@@ -173,33 +155,27 @@ impl Driver {
         let mut driver = Self {
             names: names.collect(),
             me: node.me,
-            certifier: Certifier::new(node.me, node.file.id, node.identity.signer()),
             cluster: node.file.name.clone(),
+            cluster_id: node.file.id,
             identity: node.identity,
             ca: (!node.file.is_joint()).then(|| node.file.ca_path()),
             view: (node.replica.view(), node.replica.is_active()),
             replica: node.replica,
             clock: node.clock,
-            outbox: Outbox::default(),
             blocks: node.blocks,
             block_server: BlockServer::new(node.store.reader(), links.clone(), done.clone()),
             links,
-            journal: JournalWriter::start(node.journal, node.durability, done.clone())?,
-            writing: false,
+            journal: JournalWriter::start(node.journal, node.file.durability, done.clone())?,
             store: StoreWriter::start(node.store, node.data.clone(), owner, done)?,
-            policy,
             data: node.data.clone(),
-            stopping_since: None,
-            unstored: Unstored::default(),
             executed_at: [Seq(0); REMEMBERED_TICKS],
             diverged: false,
-            clients: ClientWatch::default(),
+            registry_version: 0,
             members: MemberWatch::new(node.me, &node.file, &node.data),
-            origins: node.origins,
             witness: Witness::open(&node.data, node.file.id),
             level: levels().0,
         };
-        driver.unstored.add_requests(node.unstored_bytes);
+        driver.replica.policy = Some(policy);
         driver.update_clients();
         Ok((driver, receiver, node.damaged))
     }
@@ -216,18 +192,17 @@ impl Driver {
         tokio::pin!(timer);
         let mut checks = tokio::time::interval(Duration::from_nanos(TICK_NANOS));
         checks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        let mut repairs = tokio::time::interval(REPAIR_AGAIN);
-        repairs.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let mut armed: Option<Mono> = None;
         let result = loop {
-            if let Err(error) = self.flush() {
+            let now = self.clock.now().mono;
+            if let Err(error) = self.flush(now) {
                 break Err(error);
             }
-            if self.unstored.needs_measuring(self.replica.tree()) {
-                self.follow_policy();
+            if self.replica.needs_measuring() {
+                self.consult(ReplicaHost::follow_policy);
                 continue;
             }
-            if self.stopping_since.is_some_and(|since| self.may_stop(since)) {
+            if self.replica.may_stop(now) {
                 break Ok(());
             }
             let due = self.replica.poll_timeout();
@@ -240,11 +215,8 @@ impl Driver {
             tokio::select! {
                 action = signals.next() => match action {
                     // Who asks twice does not wait.
-                    SignalAction::Stop if self.stopping_since.is_some() => break Ok(()),
-                    SignalAction::Stop => {
-                        self.stopping_since = Some(Instant::now());
-                        self.step(Input::Stop);
-                    }
+                    SignalAction::Stop if self.replica.is_stopping() => break Ok(()),
+                    SignalAction::Stop => self.step(Input::Stop),
                     SignalAction::Rotate => self.step(Input::Rotate),
                 },
                 Some(done) = done.recv() => {
@@ -254,24 +226,23 @@ impl Driver {
                 }
                 Some(order) = orders.recv() => self.on_order(order),
                 _ = checks.tick() => {
-                    self.executed_at[0] = self.replica.executed();
-                    self.executed_at.rotate_left(1);
-                    self.check_divergence();
-                    self.members.expect_moves(&self.replica, &self.links);
-                    self.follow_policy();
-                    self.serve_backups();
+                    self.on_tick();
+                    if damaged.is_empty() {
+                        self.replica.repeat_repairs(self.clock.now().mono);
+                    }
                 }
-                () = std::future::ready(()), if self.certifier.is_due() => self.serve_backups(),
+                () = std::future::ready(()), if self.replica.certifier.is_due() => {
+                    self.consult(ReplicaHost::serve_backups);
+                }
                 Some(digest) = damaged.recv(), if self.replica.accepts_damage_reports() => {
                     self.step(Input::Damaged(digest));
                 }
                 digest = self.blocks.arrival() => self.step(Input::Arrived(digest)),
-                _ = repairs.tick(), if damaged.is_empty() => self.blocks.repeat_repairs(),
                 () = &mut timer, if armed.is_some() => {
                     armed = None;
                     self.step(Input::Timeout);
                 }
-                event = events.recv(), if self.takes_events() => {
+                event = events.recv(), if self.replica.takes_messages() => {
                     self.on_event(event);
                     self.on_pending_events(&mut events);
                 }
@@ -281,20 +252,12 @@ impl Driver {
         result
     }
 
-    /// Events wait while the disk is too slow or full, and until the links know the present
-    /// members: the core would take what a former machine has sent for a message of its successor.
-    fn takes_events(&self) -> bool {
-        self.unstored.checkpoints() <= STORING_MAX
-            && !self.blocks.awaits_room()
-            && !self.members.lags(&self.replica)
-    }
-
     /// Handles further events that have already arrived, up to a limit. The more are handled at
     /// once, the fewer writes are needed.
     fn on_pending_events(&mut self, events: &mut Events) {
         let started = Instant::now();
         for _ in 1..INPUTS_MAX {
-            if !self.takes_events() || started.elapsed() >= INPUTS_TIME {
+            if !self.replica.takes_messages() || started.elapsed() >= INPUTS_TIME {
                 return;
             }
             let Some(event) = events.try_recv() else { return };
@@ -304,9 +267,6 @@ impl Driver {
 
     fn on_event(&mut self, event: Event) {
         match event {
-            Event::Message(_, message) if self.origins.hear(&message) => {}
-            // It is fetched again later.
-            Event::Message(_, message) if self.has_no_room_for(&message) => {}
             Event::Message(from, message) => self.step(Input::Message(from, message)),
             Event::BadFrame(from) => self.step(Input::BadFrame(from)),
             Event::ClientAdded(id, key) => self.step(Input::Client(id, key)),
@@ -314,35 +274,21 @@ impl Driver {
                 self.step(Input::Silent(id));
             }
             // Apart from that hint, the protocol does not depend on connections.
-            Event::Connected(from) => {
-                self.members.accepted(from);
-                if matches!(from, Principal::Replica(_))
-                    && let Some(greeting) = self.origins.greeting(self.me, &self.replica)
-                {
+            Event::Connected(from @ Principal::Replica(id)) => {
+                self.replica.parting.set_refusing(id, false);
+                if let Some(greeting) = self.replica.origins.greeting(self.me, &self.replica) {
                     self.links.send(To::One(from), &greeting);
                 }
             }
-            Event::Refused(from) => self.members.refused(from),
-            Event::Disconnected(Principal::Client(_)) => {}
+            Event::Refused(Principal::Replica(id)) => self.replica.parting.set_refusing(id, true),
+            Event::Connected(_) | Event::Refused(_) | Event::Disconnected(_) => {}
         }
-    }
-
-    fn has_no_room_for(&self, message: &Message) -> bool {
-        let Message::Data(Data::Block(digest, bytes)) = message else { return false };
-        !self.replica.awaits_block() && !self.blocks.has_room_for(digest, bytes.len())
     }
 
     fn on_done(&mut self, done: Done) -> anyhow::Result<()> {
         match done {
-            Done::Journal(written) => {
-                self.outbox.durable(written.context(JOURNAL_FAILED)?);
-                self.writing = false;
-            }
-            Done::Store(stored) => {
-                let seq = stored.context(STORE_FAILED)?;
-                self.unstored.end_checkpoint();
-                self.step(Input::CheckpointDurable(seq));
-            }
+            Done::Journal(written) => self.replica.on_durable(written.context(JOURNAL_FAILED)?),
+            Done::Store(seq) => self.step(Input::CheckpointDurable(seq.context(STORE_FAILED)?)),
             Done::Served(to, bytes) => self.step(Input::Served(to, bytes)),
             Done::Format(raised) => raised.context(FORMAT_FAILED)?,
         }
@@ -350,34 +296,21 @@ impl Driver {
     }
 
     fn step(&mut self, input: Input) {
-        let executed = self.replica.executed();
         self.replica.handle(self.clock.now(), input);
-        self.serve_batch(executed);
         self.log_view();
         self.update_clients();
-        self.certifier.watch(&self.replica);
     }
 
-    /// Tells the store which cold blocks execution waits for, after the core has run. It had
-    /// `executed` so far.
-    fn serve_batch(&self, executed: Seq) {
-        if !self.replica.awaits_block() || self.replica.executed() != executed {
-            self.blocks.release_arrived();
-        }
-        self.blocks.hurry_missed(|block| self.replica.awaits(block));
-    }
-
-    /// Makes the links and the core accept the clients that administrators admitted, and
-    /// disconnects the revoked ones.
+    /// Makes the links accept the clients that administrators admitted, and disconnects the revoked
+    /// ones.
     fn update_clients(&mut self) {
         self.links.set_behind(self.replica.is_behind_its_past());
-        let Some(standings) = self.clients.poll(&self.replica) else { return };
-        for (&id, standing) in &standings {
-            if let Some(key) = standing.key {
-                self.replica.handle(self.clock.now(), Input::Client(id, key));
-            }
+        if self.registry_version != self.replica.registry_version() {
+            self.registry_version = self.replica.registry_version();
+            let standings = registry::clients(self.replica.tree())
+                .map(|(id, of)| (id, Standing { key: of.key, revoked: of.rule.is_none() }));
+            self.links.set_standings(standings.collect());
         }
-        self.links.set_standings(standings);
     }
 
     /// Logs the end of a view and the start of the next one.
@@ -394,51 +327,34 @@ impl Driver {
 
     /// Takes what the last inputs gave, writes the pending records, unless a write is in progress,
     /// and performs the outputs that are released.
-    fn flush(&mut self) -> anyhow::Result<()> {
+    fn flush(&mut self, now: Mono) -> anyhow::Result<()> {
         // Before anything leaves that follows from operations which this program does not know.
         let agreed = self.replica.level();
         ensure!(agreed <= self.level, OUTDATED);
         self.store.follow_level(agreed);
-        let executed = self.replica.executed();
-        while let Some(output) = self.replica.poll_output() {
-            self.outbox.push(output);
-        }
-        // A primary proposes when it is polled, and a single one then executes.
-        self.serve_batch(executed);
+        self.replica.collect(|_, _| {});
         self.members.prepare_to_part(&self.replica);
-        if !self.writing {
-            let (records, lsn) = self.outbox.take_records();
-            if !records.is_empty() {
-                self.unstored.add_requests(records.iter().map(disk_space::content_bytes).sum());
-                match self.journal.append(records, lsn) {
-                    Some(written) => self.outbox.durable(written.context(JOURNAL_FAILED)?),
-                    None => self.writing = true,
-                }
-            }
+        if let Some((records, last)) = self.replica.take_records()
+            && let Some(written) = self.journal.append(records, last)
+        {
+            self.replica.on_durable(written.context(JOURNAL_FAILED)?);
         }
-        self.members.check(&self.replica, &self.links, &self.identity)?;
-        // Neither a refusal nor the cluster file may tell of members whose proof a crash can lose.
-        if self.members.lags(&self.replica) && self.outbox.durable_to() == self.outbox.appended() {
-            for former in self.members.follow(&self.replica, &self.links) {
+        let departure = self.replica.parting.departure(now, self.links.replicas());
+        self.members.check(&self.replica, departure, &self.identity)?;
+        if self.replica.follow_members(now) {
+            for former in self.members.follow(&mut self.replica, &self.links, now) {
                 self.witness.part_with(former, self.replica.members().generation);
             }
         }
-        for release in self.outbox.release() {
+        for release in self.replica.release() {
             match release {
-                Release::Send(To::One(to), message) if to == self.policy.client() => {
-                    self.policy.on_reply(&message);
-                    self.certifier.on_reply(&message);
-                }
+                Release::Send(To::One(to), _) if to == self.replica.own_client() => {}
                 Release::Send(to, message) => self.links.send(to, &message),
                 Release::Truncate(seq) => self.journal.truncate(seq),
                 Release::Serve(to, digest) => self.block_server.serve(to, digest),
                 Release::Close(client, tag) => self.links.expel(client, tag),
                 Release::Accuse(accused, evidence) => self.witness.keep(accused, *evidence),
-                Release::Checkpoint(snapshots) => {
-                    let [_, files] = &snapshots.trees;
-                    self.unstored.begin_checkpoint(files.tree());
-                    self.store.write(snapshots);
-                }
+                Release::Checkpoint(snapshots) => self.store.write(snapshots),
             }
         }
         Ok(())
@@ -456,24 +372,26 @@ impl Driver {
         }
     }
 
-    /// Tells others what only this replica can: how its disk is, and which mounts it misses.
-    fn follow_policy(&mut self) {
+    fn on_tick(&mut self) {
+        self.executed_at[0] = self.replica.executed();
+        self.executed_at.rotate_left(1);
+        self.check_divergence();
+        self.members.expect_moves(&self.replica, &self.links);
         self.step(Input::RoundTrips(self.links.round_trips()));
-        let unstored_bytes = self.unstored.measure(self.replica.tree());
-        // It must not report that it votes from its former address, nor miss mounts whose messages
-        // it does not take.
-        if self.members.is_parting() || self.blocks.awaits_room() {
-            return;
-        }
-        let local_bytes = self.blocks.local_bytes();
-        self.policy.set_local_bytes(local_bytes);
-        // Clients should get ENOSPC before a store with cold packs waits.
-        let margin = local_bytes.map_or(0, |_| FREE_BYTES_MIN);
-        let disk = disk_space::measure(&self.data, unstored_bytes + margin);
-        for output in self.policy.tick(self.clock.now(), &self.replica, disk) {
+        self.consult(ReplicaHost::tick);
+        self.witness
+            .note(|| caught(&self.replica.status().rejects_by, &self.links.counters().rejects));
+    }
+
+    /// Calls a method of the host, and carries out what it wants.
+    fn consult<O>(&mut self, method: fn(&mut ReplicaHost<FileSystem>, Now) -> O)
+    where
+        O: IntoIterator<Item = PolicyOutput>,
+    {
+        for output in method(&mut self.replica, self.clock.now()) {
             match output {
                 PolicyOutput::Submit(report) => {
-                    self.step(Input::Message(self.policy.client(), *report));
+                    self.step(Input::Message(self.replica.own_client(), *report));
                 }
                 PolicyOutput::Nudge(client, nudge) => {
                     self.links.send(To::One(Principal::Client(client)), &nudge);
@@ -486,36 +404,31 @@ impl Driver {
                     info!("others want directory {ino}, and its mount {does}: taking it back");
                 }
                 PolicyOutput::DiskChanged(before) => {
-                    disk_space::log_change(&self.data, before, self.policy.disk());
+                    disk_space::log_change(&self.data, before, self.replica.disk());
                 }
             }
         }
-        // Writes that are refused fill the journal too.
-        if self.policy.disk().space == DiskSpace::Scarce && self.unstored.has_long_journal() {
-            self.certifier.hasten(self.replica.executed());
-        }
-        self.blocks.set_demand(self.policy.disk(), self.unstored.block_bytes());
-        self.witness
-            .note(|| caught(&self.replica.status().rejects_by, &self.links.counters().rejects));
     }
 
-    fn serve_backups(&mut self) {
-        if let Some(request) = self.certifier.next(&self.replica, self.clock.now().wall) {
-            self.step(Input::Message(Principal::Client(self.me.as_client()), request));
-        }
+    /// The proof of a checkpoint, if that was stable here of late.
+    fn certify(&self, seq: Seq) -> Option<Certified> {
+        let (root, certificate) = self.replica.certifier.certificate(seq)?;
+        let mut chain = self.replica.successions();
+        chain.retain(|step| step.root.seq < seq);
+        Some(Certified { cluster: self.cluster_id, root, certificate, chain })
     }
 
     /// Reports to an operator, then carries out the command.
     fn on_order(&mut self, order: Order) {
         let mut report = self.report();
         if let OperatorCommand::Certificate { seq } = order.command {
-            report.certified = self.certifier.certify(&self.replica, Seq(seq));
+            report.certified = self.certify(Seq(seq));
         }
         // The operator may have left.
         let _ = order.report.send(report);
         match order.command {
             OperatorCommand::Status | OperatorCommand::Certificate { .. } => {}
-            OperatorCommand::Checkpoint => self.certifier.request(),
+            OperatorCommand::Checkpoint => self.replica.certifier.request(),
             OperatorCommand::Scrub => {
                 info!("an operator has the store scrubbed");
                 self.blocks.scrub();
@@ -550,7 +463,7 @@ impl Driver {
             cluster: self.cluster.clone(),
             replicas: self.links.replicas(),
             unready: None,
-            other_origins: self.origins.others(&self.replica),
+            other_origins: self.replica.origins.others(&self.replica),
             link_failures: self.links.failures(),
             verdict: Verdict::default(),
             agreed: Agreed::of(self.replica.tree(), &self.links, self.names.clone(), now),
@@ -563,7 +476,7 @@ impl Driver {
             cpu_us: cpu_us(),
             log_lines_dropped: bftfs_ops::log::dropped_lines(),
             certificate_days: self.ca.iter().map(|ca| days_left(ca)).fold(own_days, Option::min),
-            disk: self.policy.disk(),
+            disk: self.replica.disk(),
             store: self.blocks.report(),
             store_read_bytes: self.blocks.read_bytes(),
             caught: caught(&replica.rejects_by, &counters.rejects),
@@ -571,19 +484,10 @@ impl Driver {
             replica,
             counters,
             recovering: self.replica.is_recovering(),
-            checkpoints: self.certifier.requests(),
+            checkpoints: self.replica.certifier.requests(),
             certified: None,
         }
         .judged()
-    }
-
-    /// Whether the replica may stop now. It does not wait for others that may be stopped, too. One
-    /// that has diverged sends nothing, so it has nothing to hand over.
-    fn may_stop(&self, since: Instant) -> bool {
-        let waited = since.elapsed() >= VIEW_PATIENCE;
-        self.diverged
-            || self.replica.is_ready_to_stop()
-            || waited && self.replica.are_promises_over()
     }
 
     /// Closes the connections and waits for pending writes.
@@ -599,9 +503,6 @@ impl Driver {
         info!("replica {} stopped", self.me);
     }
 }
-
-/// How long a primary that stops waits for the next view.
-const VIEW_PATIENCE: Duration = Duration::from_millis(300);
 
 const OUTDATED: &str = "the other replicas have a later version of this program, and the cluster \
                         uses what only that can do: install it on this machine, too";

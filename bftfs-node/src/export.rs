@@ -9,6 +9,7 @@ use std::sync::Arc;
 
 use anyhow::{Context as _, bail, ensure};
 use bftfs_fs::FileSystem;
+use bftfs_host::HostedService as _;
 use bftfs_net::ClusterFile;
 use bftfs_proto::auth::Signer;
 use bftfs_proto::engine::Record;
@@ -196,7 +197,7 @@ fn execute_again(
         let root: StateRoot = codec::decode(&checkpoint.meta)?;
         let loaded = Loaded::open(root, source).and_then(|loaded| loaded.with_resident(&service));
         let mut loaded = loaded.context(DAMAGED)?;
-        startup::begin(&service, &mut loaded);
+        service.adopt(&mut loaded);
         anyhow::Ok(loaded)
     };
     let loaded = stored.map(open).transpose()?;

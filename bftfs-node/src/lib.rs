@@ -14,10 +14,8 @@ pub mod bucket;
 #[cfg(feature = "byzantine")]
 mod byzantine;
 mod certified;
-mod certifier;
 mod checked;
 pub mod cli;
-mod clients;
 pub mod data;
 mod disk;
 pub mod disk_space;
@@ -31,7 +29,6 @@ mod level;
 mod members;
 mod migrate;
 pub mod ops;
-mod origin;
 mod parting;
 mod period;
 mod relaunch;

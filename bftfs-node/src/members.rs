@@ -1,28 +1,21 @@
 //! Follows replicas that an administrator added, removed, or gave another key or address.
 
-use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
-use std::time::{Duration, Instant};
 
 use anyhow::{bail, ensure};
 use bftfs_fs::FileSystem;
+use bftfs_host::{Departure, ReplicaHost};
 use bftfs_net::cluster_file::ReplicaMember;
 use bftfs_net::{ClusterFile, Identity, Links};
-use bftfs_proto::config::weak;
 use bftfs_proto::members::{Changed, Members};
 use bftfs_proto::replica::Replica;
 use bftfs_proto::service::Service as _;
-use bftfs_proto::types::{Principal, ReplicaId};
+use bftfs_proto::types::{Mono, ReplicaId};
 use tokio::task::spawn_blocking;
 use tracing::{error, info};
 
 use crate::parting;
-
-/// How long a replica that was removed, replaced or moved shows the proof to others that do not
-/// know yet: they dial its former address. It ends sooner when w of them refuse its key: one that
-/// is correct has the proof then.
-const PARTING: Duration = Duration::from_secs(6);
 
 const UNHEARD: &str = "\
     The other replicas have not confirmed that they know this. If the cluster waits, start this \
@@ -45,10 +38,6 @@ pub(crate) struct MemberWatch {
     data: PathBuf,
     has_kept_file: bool,
     generation: u64,
-    /// The replicas that refuse this one's key.
-    refusing: BTreeSet<ReplicaId>,
-    /// Since when this one knows that it was removed, replaced or moved.
-    parting: Option<Instant>,
     /// Whether the log says that the next members are not proven.
     unproven: bool,
 }
@@ -56,39 +45,8 @@ pub(crate) struct MemberWatch {
 impl MemberWatch {
     pub(crate) fn new(me: ReplicaId, file: &ClusterFile, data: &Path) -> Self {
         let own = file.replicas[me.0 as usize];
-        // Its file may be older.
-        let (refusing, parting) = (BTreeSet::new(), None);
         let (file, data) = (file.clone(), data.to_owned());
-        Self {
-            me,
-            own,
-            file,
-            data,
-            has_kept_file: false,
-            generation: 0,
-            refusing,
-            parting,
-            unproven: false,
-        }
-    }
-
-    /// Another replica reports that this one has another key now. Its own state may never tell,
-    /// because the others do not talk to it any more.
-    pub(crate) fn refused(&mut self, by: Principal) {
-        if let Principal::Replica(id) = by {
-            self.refusing.insert(id);
-        }
-    }
-
-    pub(crate) fn accepted(&mut self, by: Principal) {
-        if let Principal::Replica(id) = by {
-            self.refusing.remove(&id);
-        }
-    }
-
-    /// Whether the core has other members than the links.
-    pub(crate) fn lags(&self, replica: &Replica<FileSystem>) -> bool {
-        replica.members().generation != self.generation
+        Self { me, own, file, data, has_kept_file: false, generation: 0, unproven: false }
     }
 
     /// Keeps the cluster file if this replica was replaced. Call it before the proof is written:
@@ -111,11 +69,6 @@ impl MemberWatch {
         links.expect(changed.filter(moves).map(|(id, next)| (id, next.address)).collect());
     }
 
-    /// Whether this replica stops soon, because it was removed, replaced or moved.
-    pub(crate) fn is_parting(&self) -> bool {
-        self.parting.is_some()
-    }
-
     /// Logs once if the next members are not proven.
     ///
     /// # Errors
@@ -123,12 +76,11 @@ impl MemberWatch {
     pub(crate) fn check(
         &mut self,
         replica: &Replica<FileSystem>,
-        links: &Links,
+        departure: Option<Departure>,
         identity: &Identity,
     ) -> anyhow::Result<()> {
-        let is_known = self.refusing.len() >= weak(links.replicas());
-        let parted = self.parting.is_some_and(|since| since.elapsed() >= PARTING);
-        if is_known {
+        let parted = departure.is_some();
+        if departure == Some(Departure::Confirmed) {
             parting::remove(&self.data);
             bail!(identity.replaced(self.me));
         }
@@ -149,8 +101,9 @@ impl MemberWatch {
     /// replicas whose keys have ended.
     pub(crate) fn follow(
         &mut self,
-        replica: &Replica<FileSystem>,
+        replica: &mut ReplicaHost<FileSystem>,
         links: &Links,
+        now: Mono,
     ) -> Vec<ReplicaId> {
         let (members, before) = (replica.members(), self.file.cluster().replicas);
         info!("replicas have changed: following generation {}", members.generation);
@@ -159,19 +112,17 @@ impl MemberWatch {
             parting::remove(&self.data);
             links.follow(members);
             self.file.follow(members);
-            // A former machine does not speak for its successor.
-            self.refusing.clear();
         }
         if replica.is_replaced() || self.agreed_address(members) != self.own.address {
             // The next start finds that there.
             ClusterFile::update_of(self.file.id, &self.file.path, members);
-            self.parting = Some(Instant::now());
+            replica.parting.begin(now);
         } else {
             let (id, file, known) = (self.file.id, self.file.path.clone(), members.clone());
             spawn_blocking(move || ClusterFile::update_of(id, &file, &known));
         }
-        let now = self.file.cluster().replicas;
-        let ended = (0..).map(ReplicaId).zip(before).filter(|(_, key)| !now.contains(key));
+        let keys = self.file.cluster().replicas;
+        let ended = (0..).map(ReplicaId).zip(before).filter(|(_, key)| !keys.contains(key));
         ended.map(|(id, _)| id).collect()
     }
 

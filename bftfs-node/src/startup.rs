@@ -4,16 +4,17 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use anyhow::{Context as _, anyhow, bail, ensure};
+use anyhow::{Context as _, anyhow, ensure};
 use bftfs_fs::{FileSystem, highest_level};
-use bftfs_net::{Clock, ClusterFile, Durability, Identity};
+use bftfs_host::{HostSetup, RecoveryError, Remains, ReplicaHost};
+use bftfs_net::{Clock, ClusterFile, Identity};
 use bftfs_proto::engine::{Record, Recovery};
 use bftfs_proto::level::{Feature, LEVEL_MIN};
 use bftfs_proto::message::StateRoot;
 use bftfs_proto::replica::{Loaded, Replica, Setup};
 use bftfs_proto::types::{ReplicaId, Seq, Wall};
 use bftfs_proto::{Digest, Tree, codec};
-use bftfs_state::{OpenError, Source};
+use bftfs_state::Source;
 use tokio::sync::mpsc::UnboundedReceiver;
 use tracing::warn;
 
@@ -25,7 +26,6 @@ use crate::journal::{Entry, Journal};
 use crate::last_run::take_promises_ended;
 use crate::level::{known_level, levels};
 use crate::migrate;
-use crate::origin::Origins;
 use crate::parting;
 use crate::relaunch;
 use crate::storage::Storage;
@@ -58,15 +58,11 @@ pub struct Node {
     /// The clocks that drive it.
     pub clock: Clock,
     /// The core and the file service, recovered from disk.
-    pub replica: Replica<FileSystem>,
-    /// What a record must have reached before the replica acts on it.
-    pub durability: Durability,
+    pub replica: ReplicaHost<FileSystem>,
     /// Its data directory.
     pub data: PathBuf,
     /// Disk space to keep free; if `None`, it depends on the size of the disk.
     pub reserve_bytes: Option<u64>,
-    /// Bytes of file contents that are in the journal and possibly not in the store.
-    pub unstored_bytes: u64,
     /// The journal for its records.
     pub journal: Journal,
     /// The store for its checkpoints.
@@ -75,7 +71,6 @@ pub struct Node {
     pub blocks: StoreBlocks,
     /// Receives the digests of damaged or lost blocks.
     pub damaged: UnboundedReceiver<Digest>,
-    pub(crate) origins: Origins,
 }
 
 impl Node {
@@ -94,70 +89,56 @@ impl Node {
             data::open(&paths.data, &owner, &options)?;
         let damaged = store.take_damaged().expect("it is taken only here");
         let records = records.iter().map(|bytes| codec::decode(bytes)).collect::<Result<_, _>>();
-        let mut records: Vec<Record> =
-            records.with_context(|| unusable("the journal", &paths.data))?;
-        if let Some(lost) = &lost {
-            records = restart_listening(&mut journal, records, lost)?;
+        let checkpoint = checkpoint.map(|it| codec::decode(&it.meta)).transpose();
+        let mut remains = Remains {
+            records: records.with_context(|| unusable("the journal", &paths.data))?,
+            checkpoint: checkpoint.with_context(|| unusable("the checkpoint", &paths.data))?,
+            unreadable: store.unreadable_page().or_else(relaunch::unreadable_block),
+            has_lost_votes: false,
+            are_promises_over: take_promises_ended(&paths.data),
+        };
+        if let Some(lost) = lost {
+            warn!(
+                "{lost}. This replica may have forgotten votes: it listens until it may vote again"
+            );
+            remains.forget_votes();
+            let entries: Vec<Entry> = remains.records.iter().map(entry).collect();
+            journal.restart(&entries).context("the journal cannot be restarted")?;
         }
-        let stable_seq = last_stable(&records);
         let blocks = store.blocks();
         blocks.serve(if alone { relaunch::alone } else { relaunch::among_others });
-        let source: Arc<dyn Source> = Arc::new(blocks.clone());
-        let stored_seq = checkpoint.as_ref().map(|checkpoint| Seq(checkpoint.seq));
-        let mut loaded = match checkpoint {
-            Some(checkpoint) => {
-                let root: StateRoot = codec::decode(&checkpoint.meta)
-                    .with_context(|| unusable("the checkpoint", &paths.data))?;
-                // A checkpoint is stored only after the journal has recorded it as stable. Without
-                // that record, later votes are lost.
-                let known = stable_seq >= Some(root.seq) || root.seq == Seq(0);
-                let unknown =
-                    || unusable("the journal, which has no record of the checkpoint,", &paths.data);
-                ensure!(known || lost.is_some(), unknown());
-                let loaded = load(root, &store, &service(&file), !alone);
-                loaded.with_context(|| unusable("the checkpoint", &paths.data))?.filter(|_| known)
-            }
-            None => None,
-        };
-        if loaded.is_none() {
-            // As if the journal had been truncated. They need not begin with an empty file system.
-            records.retain(|record| record.seq().is_none_or(|seq| Some(seq) > stored_seq));
-        }
-        let unstored_bytes = records.iter().map(disk_space::content_bytes).sum();
         let (cluster, signer) = (file.cluster(), identity.signer());
-        let service = service(&file);
-        let setup = Setup { cluster, me, signer, source };
-        let origins = Origins::new(&file.id, loaded.as_ref().map(|loaded| loaded.root));
-        loaded.iter_mut().for_each(|loaded| begin(&service, loaded));
+        let setup = Setup { cluster, me, signer, source: Arc::new(blocks.clone()) };
+        let setup =
+            HostSetup { store: Box::new(blocks.clone()), ..HostSetup::new(setup, service(&file)) };
         let clock = Clock::default();
-        // Only its journal leads a single replica to its stable checkpoint.
-        blocks.set_replaying(alone && stable_seq > stored_seq);
-        let replica = Replica::recover(setup, service, clock.now(), loaded, records);
-        blocks.set_replaying(false);
-        let mut replica = replica.with_context(|| unusable("the journal", &paths.data))?;
-        if take_promises_ended(&paths.data) {
-            replica.forget_earlier_promises();
-        }
+        let replica = ReplicaHost::start(setup, remains, clock.now());
+        let replica = replica.map_err(|error| explain(error, &paths.data))?;
         follow(&mut file, &identity, &replica)?;
-        if let Some(stable_seq) = stable_seq.filter(|seq| alone && *seq > replica.executed()) {
-            bail!(outdated(&paths.data, stable_seq));
-        }
         Ok(Self {
             me,
             file,
             identity,
             clock,
             replica,
-            durability: options.durability,
             data: paths.data.clone(),
             reserve_bytes: None,
-            unstored_bytes,
             journal,
             blocks,
             damaged,
             store,
-            origins,
         })
+    }
+}
+
+fn explain(error: RecoveryError, data: &Path) -> anyhow::Error {
+    match error {
+        RecoveryError::UnknownCheckpoint => {
+            anyhow!(unusable("the journal, which has no record of the checkpoint,", data))
+        }
+        RecoveryError::Checkpoint(why) => anyhow!(why).context(unusable("the checkpoint", data)),
+        RecoveryError::Journal(why) => anyhow!(why).context(unusable("the journal", data)),
+        RecoveryError::Outdated(stable_seq) => anyhow!(outdated(data, stable_seq)),
     }
 }
 
@@ -187,46 +168,6 @@ fn follow(
         file.replicas[me.0 as usize] = own;
     }
     Ok(())
-}
-
-/// The highest sequence number that the records prove to be stable.
-fn last_stable(records: &[Record]) -> Option<Seq> {
-    let stable = |record: &Record| match record {
-        Record::Stable(_, root) => Some(root.seq),
-        _ => None,
-    };
-    records.iter().filter_map(stable).max()
-}
-
-/// Restarts a replica that may have lost votes like one that lost its disk: it listens first
-/// (`docs/protocol.md`, a lost disk). It keeps its checkpoint. Returns the remaining records.
-fn restart_listening(
-    journal: &mut Journal,
-    records: Vec<Record>,
-    lost: &str,
-) -> anyhow::Result<Vec<Record>> {
-    warn!("{lost}. This replica may have forgotten votes: it listens until it may vote again");
-    let stable_seq = last_stable(&records);
-    let is_last = |record: &Record| match record {
-        Record::Stable(_, root) => Some(root.seq) == stable_seq,
-        _ => false,
-    };
-    let mut kept: Vec<Record> = records.into_iter().filter(is_last).take(1).collect();
-    kept.push(Record::Recovery(Recovery::Begun));
-    let entries: Vec<Entry> = kept.iter().map(entry).collect();
-    journal.restart(&entries).context("the journal cannot be restarted")?;
-    Ok(kept)
-}
-
-/// Prepares a checkpoint for a new cluster, if it comes from another one. That of a backup has the
-/// digest of the backup in place of the members, and that of an archive has zeros.
-pub(crate) fn begin(service: &FileSystem, loaded: &mut Loaded) {
-    let StateRoot { seq, time, members, .. } = loaded.root;
-    match (seq, members) {
-        (Seq(0), Digest::ZERO) => service.begin_anew(&mut loaded.service, time),
-        (Seq(0), _) => service.begin_restored(&mut loaded.service, time),
-        _ => {}
-    }
 }
 
 /// The file service with the limits of a cluster.
@@ -386,34 +327,4 @@ fn unusable(what: &str, data: &Path) -> String {
          damaged; move the directory away and run `bftfs-node recover`",
         data.display()
     )
-}
-
-/// Opens the trees of a checkpoint. If a page is known or found to be damaged and there are other
-/// replicas, returns `None`: the replica fetches their state, and its votes are in the journal.
-/// Nobody serves checkpoint 0, that of a restore or an import.
-fn load(
-    root: StateRoot,
-    store: &Store,
-    service: &FileSystem,
-    others: bool,
-) -> anyhow::Result<Option<Loaded>> {
-    let others = others && root.seq > Seq(0);
-    let source: Arc<dyn Source> = Arc::new(store.blocks());
-    let loaded = match store.unreadable_page().or_else(relaunch::unreadable_block) {
-        Some(block) => Err(OpenError::Missing(block)),
-        None => Loaded::open(root, &source).and_then(|loaded| loaded.with_resident(service)),
-    };
-    match loaded {
-        Ok(loaded) => Ok(Some(loaded)),
-        Err(error @ (OpenError::Missing(block) | OpenError::Mismatch(block))) if others => {
-            store.blocks().distrust(&block);
-            warn!(
-                "checkpoint {} is damaged: {error}; the missing blocks are fetched from other \
-                 replicas",
-                root.seq.0
-            );
-            Ok(None)
-        }
-        Err(error) => Err(error.into()),
-    }
 }

@@ -14,6 +14,7 @@ mod clean;
 mod cold;
 mod count;
 mod damaged;
+mod hosted;
 mod import;
 mod index;
 mod listing;

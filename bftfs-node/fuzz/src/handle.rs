@@ -9,10 +9,10 @@ mod chronicle;
 mod node;
 mod speech;
 
+use bftfs_host::HostedService;
 use bftfs_proto::engine::Input;
 use bftfs_proto::message::{Message, NewView, Status, ViewChange, Vote};
 use bftfs_proto::replica::Setup;
-use bftfs_proto::service::Service;
 use bftfs_proto::types::{ClientId, Principal, ReplicaId, Seq, View};
 use bftfs_state_memory::Memory;
 
@@ -51,7 +51,7 @@ pub fn run(data: &[u8]) {
     }
 }
 
-fn play<S: Service + Clone>(
+fn play<S: HostedService + Clone>(
     service: S,
     chronicle: &Chronicle,
     (n, me): (u32, u32),
@@ -78,7 +78,7 @@ fn play<S: Service + Clone>(
     stage.node.end();
 }
 
-impl<S: Service + Clone> Cast<'_, S> {
+impl<S: HostedService + Clone> Cast<'_, S> {
     fn step(&mut self, pick: &mut Pick<'_>) {
         match pick.byte() % 41 {
             0..=11 => self.any_message(pick),

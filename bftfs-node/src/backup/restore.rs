@@ -135,7 +135,7 @@ fn create(
     for digest in packs.blocks_of(service, &mut Scratch::new()) {
         bytes += packs.copies(&digest?)?.first().map_or(0, |place| u64::from(place.len));
     }
-    // The new cluster has no sessions. For `members`, see `startup::begin`.
+    // The new cluster has no sessions. For `members`, see `HostedService::adopt`.
     let sessions = Tree::new().seal();
     let members = backup.digest();
     let root = StateRoot { seq: Seq(0), time, sessions: sessions.root, service, members };

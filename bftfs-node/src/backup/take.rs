@@ -8,6 +8,7 @@ use std::thread::sleep;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, ensure};
+use bftfs_host::CheckpointRequests;
 use bftfs_net::ClusterFile;
 use bftfs_ops::{OperatorCommand, ask};
 use bftfs_state::{Difference, Differing, Digest, Met, Side};
@@ -22,7 +23,6 @@ use super::packs::PackWriter;
 use super::socket::Held;
 use super::summary::Summary;
 use crate::certified::Certified;
-use crate::certifier::CheckpointRequests;
 use crate::data::Owner;
 use crate::disk::IdentityFile;
 use crate::scratch::ScratchError;

@@ -5,6 +5,7 @@ use std::net::SocketAddr;
 
 use bftfs_fs::history::history;
 use bftfs_fs::{Capacity, DiskSpace, agreed_capacity, approvals, registry, reported_disk};
+use bftfs_host::CheckpointRequests;
 use bftfs_net::Links;
 use bftfs_net::counters::CounterReport;
 use bftfs_proto::config::{CHECKPOINT_INTERVAL_SEQS, quorum};
@@ -17,7 +18,6 @@ use serde::Serialize;
 use super::verdict::{Facts, Seat, Trouble, Verdict};
 use super::views::why_not_begun;
 use crate::certified::Certified;
-use crate::certifier::CheckpointRequests;
 use crate::disk_space::DiskReport;
 use crate::history::HistoryReport;
 use crate::store::StoreReport;

@@ -7,8 +7,6 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 use std::{io, thread};
 
-use bftfs_fs::DiskSpace;
-use bftfs_fs::policy::DiskReport;
 use tracing::warn;
 
 use super::append::EARLY_MAX;
@@ -91,25 +89,8 @@ impl Store {
 }
 
 impl StoreBlocks {
-    /// Whether the replica should take no requests, because its journal shares the full disk.
-    pub(crate) fn awaits_room(&self) -> bool {
-        self.0.options.cold && self.0.index().awaits_room
-    }
-
     /// The replica stops. What has no room is in its journal.
     pub(crate) fn stop_waiting(&self) {
         self.0.is_stopping.store(true, Ordering::Relaxed);
-    }
-
-    /// Notes what the replica reports of its disk, and how many bytes are still `unstored`.
-    pub(crate) fn set_demand(&self, disk: DiskReport, unstored: u64) {
-        let mut index = self.0.index();
-        index.disk_is_short = disk.space == DiskSpace::Scarce;
-        (index.needed_bytes, index.unstored_bytes) = (disk.needed_bytes, unstored);
-    }
-
-    /// If contents go cold, the size of the live blocks that are on the local disk.
-    pub(crate) fn local_bytes(&self) -> Option<u64> {
-        self.0.options.cold.then(|| self.0.index().bytes(Tier::Local).1)
     }
 }

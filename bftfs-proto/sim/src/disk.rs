@@ -12,13 +12,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::mem::take;
 use std::sync::Arc;
 
+use bftfs_host::{HostStore, Remains};
 use bftfs_proto::config::RECORD_BYTES_MAX;
 use bftfs_proto::engine::{Record, Recovery, Snapshots};
 use bftfs_proto::message::{Batch, Request, StateRoot};
-use bftfs_proto::replica::Loaded;
 use bftfs_proto::types::{Seq, View};
 use bftfs_proto::{Digest, codec};
-use bftfs_state::{Part, Source};
+use bftfs_state::{OpenError, Part, Source};
 use bftfs_state_memory::Memory;
 use bytes::Bytes;
 use fastrand::Rng;
@@ -102,8 +102,8 @@ pub struct Disk {
     checkpoints: Vec<Stored>,
     /// The superblock of the newest checkpoint is damaged.
     superblock_lost: bool,
-    /// The last run could not load a page, so the next one begins without a state.
-    pub(crate) gave_up: bool,
+    /// The last run could not load this page.
+    pub(crate) unreadable: Option<Digest>,
     /// The disk is full.
     pub full: bool,
     /// The newest groups, which are only in the page cache because their sync failed.
@@ -320,32 +320,24 @@ impl Disk {
     ///
     /// # Errors
     /// If the replica must not start.
-    pub fn load(
-        &mut self,
-        cluster: &Digest,
-        others: bool,
-    ) -> Result<(Option<Loaded>, Vec<Record>), Damaged> {
+    pub fn load(&mut self, cluster: &Digest, others: bool) -> Result<Remains, Damaged> {
         if self.gone {
             return Err(Damaged);
         }
         let cached = take(&mut self.cached);
         if self.sabotage == Some(Sabotage::TrustCache) {
             // Continues as if these records were durable.
-            let (loaded, mut records) = self.load_durable(cluster, others)?;
-            records.extend(cached.iter().flatten().cloned());
+            let mut remains = self.load_durable(cluster, others)?;
+            remains.records.extend(cached.iter().flatten().cloned());
             self.cached = cached;
-            return Ok((loaded, records));
+            return Ok(remains);
         }
         // Write them again and sync before anything depends on them.
         cached.iter().for_each(|records| self.append(cluster, records));
         self.load_durable(cluster, others)
     }
 
-    fn load_durable(
-        &mut self,
-        cluster: &Digest,
-        others: bool,
-    ) -> Result<(Option<Loaded>, Vec<Record>), Damaged> {
+    fn load_durable(&mut self, cluster: &Digest, others: bool) -> Result<Remains, Damaged> {
         let whole = self.cut_torn().is_ok() && !take(&mut self.missing);
         if !whole && !others {
             return Err(Damaged);
@@ -353,43 +345,29 @@ impl Disk {
         if take(&mut self.superblock_lost) {
             self.checkpoints.pop();
         }
-        let source: Arc<dyn Source> = self.blocks.clone();
-        let gave_up = take(&mut self.gave_up);
-        let newest = self.checkpoints.last().filter(|_| !gave_up);
-        // A damaged state is replaced by that of the other replicas.
-        let loaded = newest.and_then(|stored| Loaded::open(stored.root, &source).ok());
-        let trusted = newest.filter(|_| loaded.is_some()).map(|stored| stored.blocks.clone());
-        self.blocks.note_loaded(trusted.unwrap_or_default());
+        let newest = self.checkpoints.last();
+        self.blocks.note_loaded(newest.map(|stored| stored.blocks.clone()).unwrap_or_default());
         let groups = self.journal.iter().flat_map(|segment| &segment.groups);
         let intact = groups.filter(|group| group.condition == Condition::Intact);
         let records = intact.flat_map(|group| &group.records).map(|bytes| codec::decode(bytes));
-        let mut records: Vec<Record> = records.collect::<Result<_, _>>().map_err(|_| Damaged)?;
+        let mut remains = Remains {
+            checkpoint: newest.map(|stored| stored.root),
+            unreadable: self.unreadable.take(),
+            records: records.collect::<Result<_, _>>().map_err(|_| Damaged)?,
+            ..Remains::default()
+        };
         if !whole {
-            records = self.begin_anew(cluster, &records);
+            remains.forget_votes();
+            self.forgotten += 1;
+            self.journal.clear();
+            self.latest.clear();
+            self.append(cluster, &remains.records);
         }
-        // A checkpoint is stored only once it is stable. If no record says so, the journal has lost
-        // it.
-        let stable = |seq: Seq| records.iter().any(|record| proves(record, seq));
-        match loaded {
-            Some(loaded) if !stable(loaded.root.seq) && whole => Err(Damaged),
-            loaded => Ok((loaded.filter(|loaded| stable(loaded.root.seq)), records)),
-        }
+        Ok(remains)
     }
 
-    /// Replaces the journal by the record that the replica may have lost votes.
-    fn begin_anew(&mut self, cluster: &Digest, records: &[Record]) -> Vec<Record> {
-        self.forgotten += 1;
-        let last = records.iter().filter(|record| matches!(record, Record::Stable(..)));
-        let last = last.max_by_key(|record| match record {
-            Record::Stable(_, root) => root.seq,
-            _ => Seq(0),
-        });
-        let mut kept: Vec<Record> = last.cloned().into_iter().collect();
-        kept.push(Record::Recovery(Recovery::Begun));
-        self.journal.clear();
-        self.latest.clear();
-        self.append(cluster, &kept);
-        kept
+    pub(crate) fn host_store(&self) -> Box<dyn HostStore> {
+        Box::new(ModelStore(self.blocks.clone()))
     }
 
     /// The operator replaces the contents by the record that the replica lost its votes.
@@ -458,9 +436,14 @@ impl Disk {
     }
 }
 
-/// Whether a record says that a checkpoint at `seq` or later is stable.
-fn proves(record: &Record, seq: Seq) -> bool {
-    matches!(record, Record::Stable(_, root) if root.seq >= seq)
+/// The blocks of a [`Disk`], as the host of its replica sees them.
+#[derive(Debug)]
+struct ModelStore(Arc<Memory>);
+
+impl HostStore for ModelStore {
+    fn distrust(&self, _: u64, _: &OpenError) {
+        self.0.note_loaded(BTreeSet::new());
+    }
 }
 
 #[cfg(test)]
@@ -483,9 +466,7 @@ mod tests {
             Record::View(view) => Some(view.0),
             _ => None,
         };
-        disk.load(&Digest::ZERO, false)
-            .ok()
-            .map(|(_, records)| records.iter().filter_map(view).collect())
+        disk.load(&Digest::ZERO, false).ok().map(|it| it.records.iter().filter_map(view).collect())
     }
 
     #[test]
@@ -516,7 +497,7 @@ mod tests {
         let mut disk = disk(9);
         disk.damage(&mut Rng::with_seed(1), Defect::Record);
         for _ in 0..2 {
-            let (_, records) = disk.load(&Digest::ZERO, true).expect("it starts");
+            let Remains { records, .. } = disk.load(&Digest::ZERO, true).expect("it starts");
             assert_eq!(records, [Record::Recovery(Recovery::Begun)]);
         }
         assert_eq!(disk.forgotten, 1, "it recovers once");

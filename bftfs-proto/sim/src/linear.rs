@@ -10,11 +10,13 @@
 
 use std::collections::BTreeMap;
 
+use bftfs_host::HostedService;
+use bftfs_proto::auth::PublicKey;
 use bftfs_proto::caching::{CacheView, Caching, Known, Scope};
 use bftfs_proto::contents::Contents;
 use bftfs_proto::members::Members;
 use bftfs_proto::service::{Context, Keys, Nudge, Reading, Service};
-use bftfs_proto::types::{Object, SessionId, Wall};
+use bftfs_proto::types::{ClientId, Object, SessionId, Wall};
 use bftfs_proto::{Tree, codec};
 use bytes::Bytes;
 
@@ -84,6 +86,16 @@ impl<S: Caching> Caching for Marked<S> {
 
     fn known(&self, operation: &Bytes, result: &Bytes, objects: &[Object]) -> Vec<Known> {
         self.0.known(&unmark(operation).1, result, objects)
+    }
+}
+
+impl<S: HostedService> HostedService for Marked<S> {
+    fn registry_version(state: &Tree) -> u64 {
+        S::registry_version(state)
+    }
+
+    fn client_keys(state: &Tree) -> Vec<(ClientId, PublicKey)> {
+        S::client_keys(state)
     }
 }
 
@@ -378,7 +390,7 @@ pub(crate) fn show<T: serde::de::DeserializeOwned + std::fmt::Debug>(result: &By
 
 #[cfg(test)]
 mod tests {
-    use bftfs_proto::types::{ClientId, Seq};
+    use bftfs_proto::types::Seq;
 
     use super::*;
 

@@ -17,6 +17,7 @@
 //! Then pass the service to `Replica::recover`, and submit encoded operations from clients. `cargo
 //! run -p bftfs-sim --example registers` shows four replicas that are driven by hand.
 
+use bftfs_host::HostedService;
 use bftfs_proto::auth::PublicKey;
 use bftfs_proto::caching::{Caching, Known, KnownResult, Scope};
 use bftfs_proto::codec;
@@ -164,6 +165,8 @@ impl Caching for Registers {
 fn object(name: &[u8]) -> u64 {
     u64::from_le_bytes(*Digest::of(name).0.first_chunk().expect("a digest is longer"))
 }
+
+impl HostedService for Registers {}
 
 impl Service for Registers {
     fn genesis(&self, _: &mut Tree) {}

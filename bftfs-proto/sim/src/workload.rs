@@ -9,11 +9,11 @@ mod mixed;
 use std::collections::{BTreeMap, BTreeSet};
 
 use bftfs_fs::behind::BehindSettings;
+use bftfs_host::HostedService;
 use bftfs_proto::Tree;
 use bftfs_proto::auth::PublicKey;
 use bftfs_proto::client::How;
 use bftfs_proto::level::LEVEL_MIN;
-use bftfs_proto::service::Service;
 use bftfs_proto::types::{ClientId, ReplicaId};
 use bytes::Bytes;
 use fastrand::Rng;
@@ -86,7 +86,7 @@ fn mount_of(ticket: u64) -> u64 {
 /// A workload and its checker.
 pub trait Workload {
     /// The service that it uses.
-    type Service: Service + Clone + Send + Sync + 'static;
+    type Service: HostedService + Clone + Send + Sync + 'static;
 
     /// Learns the number of replicas, before the service is asked for.
     fn set_founders(&mut self, _replicas: usize) {}

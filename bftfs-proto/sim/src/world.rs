@@ -32,7 +32,6 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use bftfs_adversary::Adversary;
-use bftfs_fs::policy::ReplicaPolicy;
 use bftfs_proto::Digest;
 use bftfs_proto::auth::MAC_BYTES;
 use bftfs_proto::config::Cluster;
@@ -107,7 +106,6 @@ pub struct World<W: Workload> {
     addresses: BTreeMap<Mount, ClientId>,
     /// Mounts whose client is being revoked, or getting another key.
     doomed: BTreeSet<Mount>,
-    policies: BTreeMap<ReplicaId, ReplicaPolicy>,
     uplinks: Uplinks,
     workload: W,
     /// If there are any, the workload only provides the service and checks its last state.

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::LazyLock;
 
 use bftfs_fs::{Call, Credentials, FileSystem, Ino, Operation, ROOT};
+use bftfs_host::HostedService;
 use bftfs_proto::caching::Caching;
 use bftfs_proto::contents::Contents;
 use bftfs_proto::engine::{Output, Record};
@@ -25,6 +26,8 @@ pub(super) const SEQS: u64 = 16;
 pub(super) struct Appends;
 
 impl Caching for Appends {}
+
+impl HostedService for Appends {}
 
 impl Service for Appends {
     fn genesis(&self, _: &mut Tree) {}

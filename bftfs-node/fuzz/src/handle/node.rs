@@ -3,15 +3,15 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use bftfs_host::{HostSetup, HostedService, RecoveryError, Remains, ReplicaHost};
 use bftfs_proto::Digest;
 use bftfs_proto::codec;
 use bftfs_proto::config::MESSAGE_BYTES_MAX;
-use bftfs_proto::engine::{Input, Outbox, Output, Record, Release, Snapshots, To};
+use bftfs_proto::engine::{Input, Output, Record, Release, Snapshots, To};
 use bftfs_proto::message::{Batch, Fetch, Message, NewView, StateRoot, ViewChange, Vote};
-use bftfs_proto::replica::{Loaded, Replica, Setup, choose};
-use bftfs_proto::service::Service;
+use bftfs_proto::replica::{Setup, choose};
 use bftfs_proto::types::{Mono, Now, Principal, Seq, View, Wall};
-use bftfs_state::{Part, Source};
+use bftfs_state::{Block, Part, Source};
 use bftfs_state_memory::Memory;
 
 use crate::cast::{EPOCH, id};
@@ -39,6 +39,8 @@ struct Disk {
     blocks: Arc<Memory>,
     /// The blocks of the last checkpoint.
     digests: Vec<Digest>,
+    /// The blocks that were damaged, as they were before.
+    copies: Vec<Block>,
     /// All votes that were ever durable.
     votes: BTreeSet<(Phase, View, Seq, Digest)>,
     /// The latest durable view.
@@ -70,8 +72,7 @@ pub(super) struct Place {
 pub(super) struct Node<S> {
     setup: Setup,
     service: S,
-    replica: Replica<S>,
-    outbox: Outbox,
+    replica: ReplicaHost<S>,
     disk: Disk,
     /// Checkpoints that must still be stored, oldest first.
     storing: Vec<Snapshots>,
@@ -93,18 +94,21 @@ pub(super) struct Node<S> {
     traced: bool,
 }
 
-impl<S: Service + Clone> Node<S> {
+impl<S: HostedService + Clone> Node<S> {
     pub(super) fn new(setup: Setup, service: S) -> Self {
         let disk = Disk::default();
         let setup = Setup { source: disk.blocks.clone(), ..setup };
         let now = Now { mono: Mono(0), wall: Wall(EPOCH) };
-        let replica = Replica::recover(setup.clone(), service.clone(), now, None, Vec::new())
-            .expect("an empty disk is consistent");
+        let replica = ReplicaHost::start(
+            HostSetup::new(setup.clone(), service.clone()),
+            Remains::default(),
+            now,
+        )
+        .expect("an empty disk is consistent");
         let mut node = Self {
             setup,
             service,
             replica,
-            outbox: Outbox::default(),
             disk,
             storing: Vec::new(),
             said: Said::default(),
@@ -177,17 +181,27 @@ impl<S: Service + Clone> Node<S> {
 
     fn drain(&mut self) {
         let mut count = 0;
-        while let Some(output) = self.replica.poll_output() {
+        self.replica.collect(|replica, output| {
             count += 1;
-            match &output {
+            match output {
                 Output::Send { message, after, .. } => {
                     assert!(
-                        *after <= self.outbox.appended(),
+                        *after <= replica.outbox().appended(),
                         "a message depends only on appended records: {message:?}"
                     );
-                    self.note(message);
+                    match message {
+                        Message::Fetch(wanted) => self.asked.extend(wanted),
+                        Message::ViewChange(change) => self.change = Some(change.clone()),
+                        _ => {}
+                    }
                 }
-                Output::Checkpoint(snapshots) => self.note_checkpoint(snapshots),
+                Output::Checkpoint(snapshots) => {
+                    let root = snapshots.root;
+                    self.roots.insert(root.seq, root);
+                    if replica.executed() == root.seq {
+                        assert_eq!(root.digest(&id()), replica.digest_from_scratch(), "I7");
+                    }
+                }
                 Output::Append(Record::Accepted { seq, batch, .. }) => {
                     self.batches.insert(*seq, batch.clone());
                 }
@@ -197,33 +211,17 @@ impl<S: Service + Clone> Node<S> {
                 | Output::Close(..)
                 | Output::Accuse(..) => {}
             }
-            self.outbox.push(output);
-        }
+        });
         assert!(count <= OUTPUTS_MAX, "{count} outputs");
-    }
-
-    fn note(&mut self, message: &Message) {
-        match message {
-            Message::Fetch(wanted) => self.asked.extend(wanted),
-            Message::ViewChange(change) => self.change = Some(change.clone()),
-            _ => {}
-        }
-    }
-
-    fn note_checkpoint(&mut self, snapshots: &Snapshots) {
-        let root = snapshots.root;
-        self.roots.insert(root.seq, root);
-        if self.replica.executed() == root.seq {
-            assert_eq!(root.digest(&id()), self.replica.digest_from_scratch(), "I7");
-        }
     }
 
     /// Makes all records durable and releases the messages that depend on them.
     pub(super) fn sync(&mut self) {
-        let (records, lsn) = self.outbox.take_records();
-        self.disk.append(&records);
-        self.outbox.durable(lsn);
-        for release in self.outbox.release() {
+        if let Some((records, last)) = self.replica.take_records() {
+            self.disk.append(&records);
+            self.replica.on_durable(last);
+        }
+        for release in self.replica.release() {
             match release {
                 Release::Send(to, message) => self.check_sent(to, &message),
                 Release::Checkpoint(snapshots) => self.storing.push(*snapshots),
@@ -245,7 +243,7 @@ impl<S: Service + Clone> Node<S> {
 
     /// A power failure. Only the first `torn` of the unsynced records reach the disk.
     pub(super) fn crash(&mut self, torn: usize) {
-        let (mut records, _) = self.outbox.take_records();
+        let (mut records, _) = self.replica.take_records().unwrap_or_default();
         records.truncate(torn);
         self.disk.append(&records);
         self.recover();
@@ -254,6 +252,9 @@ impl<S: Service + Clone> Node<S> {
     /// Damages a block of the last checkpoint, and possibly reports it.
     pub(super) fn damage(&mut self, pick: &mut Pick<'_>) {
         if let Some(digest) = pick.one(&self.disk.digests).copied() {
+            self.disk
+                .copies
+                .extend(self.disk.blocks.get(&digest).map(|bytes| Block { digest, bytes }));
             self.disk.blocks.damage(digest);
             if pick.flip() {
                 self.input(Input::Damaged(digest));
@@ -261,18 +262,31 @@ impl<S: Service + Clone> Node<S> {
         }
     }
 
+    fn start(&self) -> Result<ReplicaHost<S>, RecoveryError> {
+        let (checkpoint, records) = (self.disk.checkpoint, self.disk.records.clone());
+        let setup = HostSetup::new(self.setup.clone(), self.service.clone());
+        ReplicaHost::start(setup, Remains { checkpoint, records, ..Remains::default() }, self.now())
+    }
+
     fn recover(&mut self) {
         if self.traced {
             eprintln!("crash: {:?}", self.disk.records);
         }
-        self.outbox = Outbox::default();
         self.storing.clear();
-        let (loaded, records) = self.disk.load();
-        let from = loaded.as_ref().map_or(Seq(0), |loaded| loaded.root.seq);
-        let (setup, service) = (self.setup.clone(), self.service.clone());
-        self.replica = Replica::recover(setup, service, self.now(), loaded, records)
-            .expect("the journal is consistent");
-        assert!(self.replica.executed() >= from);
+        let is_damaged = self.disk.digests.iter().any(|it| self.disk.blocks.is_damaged(it));
+        let started = match self.start() {
+            Err(RecoveryError::Checkpoint(_) | RecoveryError::Outdated(_))
+                if is_damaged && self.setup.cluster.n() == 1 =>
+            {
+                // The operator puts back a copy of the damaged files.
+                self.disk.copies.iter().for_each(|block| self.disk.blocks.keep_fetched(block));
+                self.start()
+            }
+            started => started,
+        };
+        self.replica = started.expect("the disk is consistent");
+        let stored = self.disk.checkpoint.map(|root| root.seq);
+        assert!(is_damaged || Some(self.replica.executed()) >= stored);
         assert!(self.status().view >= self.disk.view.0, "the replica stays in its view");
         self.drain();
     }
@@ -458,11 +472,5 @@ impl Disk {
             }
         }
         self.checkpoint = Some(snapshots.root);
-    }
-
-    fn load(&self) -> (Option<Loaded>, Vec<Record>) {
-        let source: Arc<dyn Source> = self.blocks.clone();
-        let loaded = self.checkpoint.and_then(|root| Loaded::open(root, &source).ok());
-        (loaded, self.records.clone())
     }
 }

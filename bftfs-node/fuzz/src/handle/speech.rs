@@ -1,5 +1,6 @@
 //! Messages of the other participants: of every kind, and plausible in most cases.
 
+use bftfs_host::HostedService;
 use bftfs_proto::Digest;
 use bftfs_proto::auth::Signature;
 use bftfs_proto::codec;
@@ -8,7 +9,6 @@ use bftfs_proto::message::{
     Request, SlotStatus, StateRoot, Status, Tag, ViewChange, Vote,
 };
 use bftfs_proto::replica::choose;
-use bftfs_proto::service::Service;
 use bftfs_proto::types::{ClientId, ReplicaId, Seq, SessionId, SlotIndex, View, Wall};
 
 use super::Cast;
@@ -21,7 +21,7 @@ const SLOT_STATUS: [SlotStatus; 4] =
 /// Maximum number of view changes that are kept for a new view.
 const CHANGES_MAX: usize = 32;
 
-impl<S: Service + Clone> Cast<'_, S> {
+impl<S: HostedService + Clone> Cast<'_, S> {
     /// A view near the present one; for the faulty replica any view.
     fn some_view(&self, pick: &mut Pick<'_>, faulty: bool) -> View {
         let now = self.view().0;

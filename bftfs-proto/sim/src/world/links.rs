@@ -9,7 +9,7 @@ use std::ops::Range;
 
 use bftfs_proto::auth::PublicKey;
 use bftfs_proto::config::Cluster;
-use bftfs_proto::engine::{Input, To};
+use bftfs_proto::engine::To;
 use bftfs_proto::message::Message;
 use bftfs_proto::types::{ClientId, Principal, ReplicaId};
 
@@ -144,7 +144,7 @@ impl<W: Workload> World<W> {
     ///
     /// I27: none of these is ever undone.
     pub(super) fn follow_registry(&mut self, id: ReplicaId) -> Result<(), Violation> {
-        let (now, node) = (self.clock(id), self.node(id));
+        let node = self.node(id);
         let Some(replica) = node.replica() else { return Ok(()) };
         let (changes, followed) = (self.workload.registry_changes(replica.tree()), node.followed);
         if followed == Some(changes) {
@@ -164,9 +164,6 @@ impl<W: Workload> World<W> {
             }
             if followed.is_some() && standing.key.or(in_file) != former.key.or(in_file) {
                 self.reach_by(id, Branch::ClientKey);
-            }
-            if let Some((key, replica)) = standing.key.zip(self.node_mut(id).replica_mut()) {
-                replica.handle(now, Input::Client(client, key));
             }
         }
         Ok(())

@@ -4,15 +4,15 @@ use std::collections::{BTreeMap, VecDeque};
 use std::ops::Range;
 use std::sync::Arc;
 
+use bftfs_host::{HostSetup, HostedService, Injected, RecoveryError, ReplicaHost};
 use bftfs_proto::Digest;
 use bftfs_proto::auth::{PublicKey, Signer};
 use bftfs_proto::config::Cluster;
-use bftfs_proto::engine::{Outbox, Output, Record, Recovery, Release, Snapshots, To};
+use bftfs_proto::engine::{Output, Record, Recovery, Release, Snapshots, To};
 use bftfs_proto::level::LEVEL_MIN;
 use bftfs_proto::members::Members;
 use bftfs_proto::message::{Batch, Message, NewView, Reply, Request};
-use bftfs_proto::replica::{Contradiction, Fault, Loaded, Replica, Setup};
-use bftfs_proto::service::Service;
+use bftfs_proto::replica::{Contradiction, Fault, Replica, Setup};
 use bftfs_proto::types::{ClientId, Lsn, Mono, Now, Principal, ReplicaId, Seq, Wall};
 use bftfs_state_memory::Memory;
 use fastrand::Rng;
@@ -25,8 +25,6 @@ use crate::workload::Admission;
 
 use super::work::InputQueue;
 
-/// Checkpoints being written above which a replica accepts no input, as in the real driver.
-const STORING_MAX: usize = 3;
 /// The longest time that a replica waits for the CPU of an overloaded machine, in nanoseconds.
 const STARVED_NANOS: u64 = 250 * MILLI;
 /// How long it then runs, in nanoseconds.
@@ -94,11 +92,9 @@ pub(super) struct Node<S> {
     /// The cluster as its links know it. A crash takes them back to the cluster file.
     pub(super) linked: Cluster,
     /// The rule of the core that it violates.
-    #[cfg(feature = "faults")]
     fault: Option<Fault>,
     service: S,
-    replica: Option<Replica<S>>,
-    outbox: Outbox,
+    replica: Option<ReplicaHost<S>>,
     disk: Disk,
     /// Counts starts, so that events of a previous run are ignored.
     life: u64,
@@ -128,7 +124,7 @@ pub(super) struct Node<S> {
     pub(super) followed: Option<u64>,
 }
 
-impl<S: Service + Clone> Node<S> {
+impl<S: HostedService + Clone> Node<S> {
     pub(super) fn new(
         setup: Setup,
         blocks: Arc<Memory>,
@@ -140,11 +136,9 @@ impl<S: Service + Clone> Node<S> {
         Self {
             linked: setup.cluster.clone(),
             setup,
-            #[cfg(feature = "faults")]
             fault,
             service,
             replica: None,
-            outbox: Outbox::default(),
             disk: Disk::over(blocks),
             life: 0,
             syncing: None,
@@ -165,49 +159,40 @@ impl<S: Service + Clone> Node<S> {
         }
     }
 
-    /// Starts the replica, unless its disk is damaged.
-    pub(super) fn start(&mut self, now: Now) {
+    /// Starts the replica, unless its disk is damaged. Its cluster file has these `clients`.
+    pub(super) fn start(&mut self, now: Now, clients: BTreeMap<ClientId, PublicKey>) {
         assert!(self.replica.is_none(), "a node starts when it is down");
         self.life += 1;
         let (cluster, others) = (self.setup.cluster.id, self.setup.cluster.n() > 1);
-        let Some(Ok((loaded, records))) = self.run(|node| node.disk.load(&cluster, others)) else {
+        let Ok(mut remains) = self.disk.load(&cluster, others) else {
             self.damaged = true;
             return;
         };
+        remains.are_promises_over = std::mem::take(&mut self.ended_promises);
         // A crash may have kept the record of a view, but not the note of its effect.
-        let entered = records.iter().rev().find_map(|record| match record {
+        let entered = remains.records.iter().rev().find_map(|record| match record {
             Record::NewView(new_view) => Some(Effect::Entered(new_view.clone())),
             _ => None,
         });
         self.note(entered.into_iter().collect());
-        let Some(recovered) = self.run(|node| node.recover(now, loaded, records)) else { return };
-        match recovered {
-            Ok(mut replica) => {
-                if std::mem::take(&mut self.ended_promises) {
-                    replica.forget_earlier_promises();
-                }
+        let mut setup = self.setup.clone();
+        setup.cluster.clients.extend(clients);
+        let setup = HostSetup {
+            store: self.disk.host_store(),
+            injected: Injected { core: self.fault.into_iter().collect(), ..Injected::default() },
+            ..HostSetup::new(setup, self.service.clone())
+        };
+        match self.run(|_| ReplicaHost::start(setup, remains, now)) {
+            Some(Ok(replica)) => {
                 self.setup.cluster.follow(replica.members().clone());
                 self.replica = Some(replica);
             }
-            Err(contradiction) => {
-                self.damaged = true;
-                self.contradiction = Some(contradiction);
+            Some(Err(RecoveryError::Journal(contradiction))) => {
+                (self.damaged, self.contradiction) = (true, Some(contradiction));
             }
+            Some(Err(_)) => self.damaged = true,
+            None => {}
         }
-    }
-
-    fn recover(
-        &self,
-        now: Now,
-        loaded: Option<Loaded>,
-        records: Vec<Record>,
-    ) -> Result<Replica<S>, Contradiction> {
-        let (setup, service) = (self.setup.clone(), self.service.clone());
-        #[cfg(feature = "faults")]
-        if let Some(fault) = self.fault {
-            return Replica::recover_breaking(fault, setup, service, now, loaded, records);
-        }
-        Replica::recover(setup, service, now, loaded, records)
     }
 
     /// Power loss. Of the records being written, a random prefix is on the disk.
@@ -234,12 +219,11 @@ impl<S: Service + Clone> Node<S> {
 
     /// Drops everything that is not on the disk.
     fn end(&mut self) {
-        self.ended_promises = self.replica.as_ref().is_some_and(Replica::are_promises_over);
+        self.ended_promises = self.replica().is_some_and(Replica::are_promises_over);
         self.disk.crash();
         self.storing.clear();
         self.inputs.clear();
         self.effects.clear();
-        self.outbox = Outbox::default();
         self.replica = None;
         self.linked.clone_from(&self.setup.cluster);
         self.armed = None;
@@ -250,11 +234,10 @@ impl<S: Service + Clone> Node<S> {
     /// Moves the replica's outputs to the outbox. Returns the actions that its records show.
     pub(super) fn poll(&mut self) -> Vec<Recorded> {
         let cluster = self.setup.cluster.id;
-        let mut recorded = Vec::new();
-        while let Some(output) = self.run(|node| node.replica.as_mut()?.poll_output()).flatten() {
-            let mut effect = None;
-            recorded.extend(self.said_in(&output).map(Recorded::Said));
-            if let Output::Append(record) = &output {
+        let (mut recorded, mut effects) = (Vec::new(), Vec::new());
+        let observe = |replica: &ReplicaHost<S>, output: &Output| {
+            recorded.extend(Self::said_in(replica, output).map(Recorded::Said));
+            if let Output::Append(record) = output {
                 recorded.extend(branches_of(record).iter().copied().map(Recorded::Reached));
                 match record {
                     Record::Accepted { seq, batch, requests, .. } => {
@@ -269,22 +252,26 @@ impl<S: Service + Clone> Node<S> {
                         recorded.push(Recorded::Passed(*seq));
                     }
                     Record::Prepared { seq, .. } => recorded.push(Recorded::Passed(*seq)),
-                    Record::NewView(new_view) => effect = Some(Effect::Entered(new_view.clone())),
+                    Record::NewView(new_view) => {
+                        let lsn = Lsn(replica.outbox().appended().0 + 1);
+                        effects.push((lsn, Effect::Entered(new_view.clone())));
+                    }
                     _ => {}
                 }
             }
-            self.outbox.push(output);
-            self.note(effect.into_iter().collect());
+        };
+        self.run(|node| node.replica.as_mut().map(|replica| replica.collect(observe)));
+        if self.replica.is_some() {
+            self.effects.extend(effects);
         }
         recorded
     }
 
-    fn said_in(&self, output: &Output) -> Option<Said> {
+    fn said_in(replica: &Replica<S>, output: &Output) -> Option<Said> {
         let Output::Send { to: To::One(Principal::Client(client)), message, .. } = output else {
             return None;
         };
         let &Message::Reply(Reply { tag, basis, digest, .. }) = message else { return None };
-        let replica = self.replica.as_ref()?;
         let executed = replica.executed();
         let mut known = executed;
         while replica.decided(known.next()).is_some() {
@@ -298,12 +285,8 @@ impl<S: Service + Clone> Node<S> {
         if self.syncing.is_some() {
             return false;
         }
-        let (records, lsn) = self.outbox.take_records();
-        if records.is_empty() {
-            return false;
-        }
-        self.syncing = Some((records, lsn));
-        true
+        self.syncing = self.replica.as_mut().and_then(ReplicaHost::take_records);
+        self.syncing.is_some()
     }
 
     pub(super) fn synced(&mut self, cluster: &Digest, life: u64) -> bool {
@@ -317,18 +300,18 @@ impl<S: Service + Clone> Node<S> {
                 self.setup.cluster.follow(members);
             }
         }
-        self.outbox.durable(lsn.max(self.outbox.durable_to()));
+        self.replica.iter_mut().for_each(|it| it.on_durable(lsn.max(it.outbox().durable_to())));
         true
     }
 
     pub(super) fn note(&mut self, effects: Vec<Effect>) {
-        let lsn = self.outbox.appended();
+        let lsn = self.replica.as_ref().map_or(Lsn(0), |it| it.outbox().appended());
         self.effects.extend(effects.into_iter().map(|effect| (lsn, effect)));
     }
 
     /// Returns the actions that a crash can no longer undo.
     pub(super) fn durable_effects(&mut self) -> Vec<Effect> {
-        let durable = self.outbox.durable_to();
+        let durable = self.replica.as_ref().map_or(Lsn(0), |it| it.outbox().durable_to());
         let mut effects = Vec::new();
         while let Some((_, effect)) = self.effects.pop_front_if(|(lsn, _)| *lsn <= durable) {
             effects.push(effect);
@@ -338,7 +321,7 @@ impl<S: Service + Clone> Node<S> {
 
     /// Whether it accepts no input until its disk has caught up.
     pub(super) fn is_backlogged(&self) -> bool {
-        self.storing.len() > STORING_MAX
+        self.replica.as_ref().is_some_and(|replica| !replica.takes_messages())
     }
 
     pub(super) fn store(&mut self, snapshots: Snapshots) {
@@ -360,11 +343,13 @@ impl<S: Service + Clone> Node<S> {
     }
 
     /// Returns the outputs that may leave. With `early`, outputs do not wait for the disk.
-    pub(super) fn release(&mut self, early: bool) -> Vec<Release> {
+    pub(super) fn release(&mut self, now: Mono, early: bool) -> Vec<Release> {
+        let Some(replica) = &mut self.replica else { return Vec::new() };
         if early {
-            self.outbox.durable(self.outbox.appended());
+            replica.on_durable(replica.outbox().appended());
         }
-        self.outbox.release()
+        replica.follow_members(now);
+        replica.release()
     }
 
     /// Returns the delay of a new timer, if one is due earlier than the current one.
@@ -385,7 +370,7 @@ impl<S: Service + Clone> Node<S> {
     }
 
     pub(super) fn replica(&self) -> Option<&Replica<S>> {
-        self.replica.as_ref()
+        self.replica.as_deref()
     }
 
     /// Returns the last executed sequence number, if a crash can no longer undo it.
@@ -394,7 +379,7 @@ impl<S: Service + Clone> Node<S> {
         self.replica().filter(|_| is_durable).map(Replica::executed)
     }
 
-    pub(super) fn replica_mut(&mut self) -> Option<&mut Replica<S>> {
+    pub(super) fn replica_mut(&mut self) -> Option<&mut ReplicaHost<S>> {
         self.replica.as_mut()
     }
 

@@ -3,7 +3,6 @@
 
 use bftfs_fs::policy::{PolicyOutput, ReplicaPolicy, TICK_NANOS};
 use bftfs_proto::engine::{Input, To};
-use bftfs_proto::message::Message;
 use bftfs_proto::types::{Principal, ReplicaId};
 
 use crate::clock::MILLI;
@@ -30,17 +29,18 @@ impl<W: Workload> World<W> {
         } else if self.plan.sabotage == Some(Sabotage::ReclaimEarly) {
             policy = policy.with_patience(EARLY_NANOS);
         }
-        self.policies.insert(id, policy);
+        if let Some(replica) = self.node_mut(id).replica_mut() {
+            replica.policy = Some(policy);
+        }
         self.after(TICK_NANOS, Event::Policy(id, self.node(id).life()));
     }
 
     pub(super) fn tick_policy(&mut self, id: ReplicaId, life: u64) -> Result<(), Violation> {
-        let (now, node) = (self.clock(id), &self.nodes[id.0 as usize]);
-        let replica = node.replica().filter(|_| node.life() == life);
-        let Some((replica, policy)) = replica.zip(self.policies.get_mut(&id)) else {
+        let (now, is_due) = (self.clock(id), self.node(id).life() == life);
+        let Some(replica) = self.node_mut(id).replica_mut().filter(|_| is_due) else {
             return Ok(());
         };
-        let (outputs, me) = (policy.tick(now, replica, None), policy.client());
+        let (outputs, me) = (replica.tick(now), replica.own_client());
         self.after(TICK_NANOS, Event::Policy(id, life));
         let others = self.cluster.ids().filter(|other| *other != self.node(id).name());
         let round_trips = others.map(|other| (other, 2 * self.plan.delay)).collect();
@@ -60,11 +60,5 @@ impl<W: Workload> World<W> {
             }
         }
         Ok(())
-    }
-
-    /// Gives a message of a replica to its own policy, if it is for that.
-    pub(super) fn tell_policy(&mut self, id: ReplicaId, to: To, message: &Message) -> bool {
-        let policy = self.policies.get_mut(&id).filter(|policy| to == To::One(policy.client()));
-        policy.map(|policy| policy.on_reply(message)).is_some()
     }
 }

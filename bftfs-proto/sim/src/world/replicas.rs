@@ -7,7 +7,7 @@ use bftfs_proto::frame::verify;
 use bftfs_proto::message::{Data, Message, NewView, Phase};
 use bftfs_proto::replica::Replica;
 use bftfs_proto::service::Service;
-use bftfs_proto::types::{Principal, ReplicaId, Seq, View};
+use bftfs_proto::types::{Mono, Principal, ReplicaId, Seq, View};
 
 use crate::clock::{MILLI, SimClock};
 use crate::coverage::Branch;
@@ -98,15 +98,12 @@ impl<W: Workload> World<W> {
         if self.node(id).life() > 0 {
             self.reach_by(id, Branch::Restart);
         }
-        let clients = self.cluster.clients.clone().into_iter();
+        let mut clients = self.cluster.clients.clone();
+        clients.retain(|id, _| id.as_replica().is_none());
         self.note_start(id);
         self.choose_page_budget(id);
-        self.node_mut(id).start(now);
+        self.node_mut(id).start(now, clients);
         self.restart_if_given_up(id);
-        if let Some(replica) = self.node_mut(id).replica_mut() {
-            let clients = clients.filter(|(id, _)| id.as_replica().is_none());
-            clients.for_each(|(id, key)| replica.handle(now, Input::Client(id, key)));
-        }
         self.follow_registry(id)?;
         self.follow_members(id)?;
         let contradiction = self.node_mut(id).take_contradiction();
@@ -397,7 +394,8 @@ impl<W: Workload> World<W> {
             self.after_disk(takes, Event::Synced(id, life));
         }
         let early = self.plan.sabotage == Some(Sabotage::EarlySend);
-        for release in self.node_mut(id).release(early) {
+        let now = self.now;
+        for release in self.node_mut(id).release(Mono(now), early) {
             match release {
                 // Only mounts that write behind wait for nudges.
                 Release::Send(_, Message::Nudge(..)) if !self.has_file_clients() => {}
@@ -422,7 +420,6 @@ impl<W: Workload> World<W> {
                 }
             }
         }
-        let now = self.now;
         if let Some(delay) = self.node_mut(id).arm(now) {
             self.after(delay, Event::Timer(id, life));
         }
@@ -450,7 +447,7 @@ impl<W: Workload> World<W> {
         } else if is_proof && self.is_parting(id) {
             self.reach_by(id, Branch::Parting);
         }
-        if !self.tell_policy(id, to, message) {
+        if to != To::One(Principal::Client(self.node(id).name().as_client())) {
             self.send_from(id, to, message);
         }
         Ok(())

@@ -218,7 +218,6 @@ impl<W: Workload> World<W> {
             clients: BTreeMap::new(),
             addresses: BTreeMap::new(),
             doomed: BTreeSet::new(),
-            policies: BTreeMap::new(),
             uplinks: Uplinks::new(seed, if is_far { plan.clients * plan.mounts } else { 0 }),
             workload,
             programs: None,

@@ -2,12 +2,14 @@
 
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 
+use bftfs_host::HostedService;
 use bftfs_proto::Digest;
 use bftfs_proto::engine::Input;
 use bftfs_proto::message::Read;
 use bftfs_proto::replica::Replica;
 use bftfs_proto::service::Service;
 use bftfs_proto::types::{ClientId, Now, ReplicaId, Seq};
+use bftfs_state::OpenError;
 use bftfs_state_memory::GaveUp;
 
 use crate::clock::MILLI;
@@ -43,7 +45,7 @@ impl Parked {
     }
 }
 
-impl<S: Service + Clone> Node<S> {
+impl<S: HostedService + Clone> Node<S> {
     /// Runs code of the replica. Unlike checkers, it meets damaged and cold blocks. If it gives up
     /// on a page, the machine crashes.
     pub(super) fn run<T>(&mut self, code: impl FnOnce(&mut Self) -> T) -> Option<T> {
@@ -52,13 +54,15 @@ impl<S: Service + Clone> Node<S> {
         self.disk().blocks().set_inspected(true);
         match ended {
             Ok(result) => Some(result),
-            Err(panic) if panic.is::<GaveUp>() => {
+            Err(panic) => {
+                let Some(&GaveUp(OpenError::Missing(page))) = panic.downcast_ref() else {
+                    resume_unwind(panic)
+                };
                 let cluster = self.file().id;
                 self.crash(&cluster, 0, false);
-                self.disk_mut().gave_up = true;
+                self.disk_mut().unreadable = Some(page);
                 None
             }
-            Err(panic) => resume_unwind(panic),
         }
     }
 
@@ -78,7 +82,7 @@ impl<W: Workload> World<W> {
     }
 
     pub(super) fn restart_if_given_up(&mut self, id: ReplicaId) {
-        if self.node(id).disk().gave_up {
+        if self.node(id).disk().unreadable.is_some() {
             self.counts.crashes += 1;
             self.reach_by(id, Branch::GaveUp);
             self.after(RESTART_NANOS, Event::Restart(id));

@@ -276,7 +276,7 @@ fn certificate_with(signatures: usize) {
     let net = &mut Net::new(4);
     let admin = net.mount(1);
     net.start(4, key(14), Vec::new());
-    net.hosts[4].policy = None;
+    net.hosts[4].replica.policy = None;
     net.rule(|packet| match &packet.message {
         _ if packet.to != Machine(1) => Fate::Pass,
         Message::Checkpoint(claim) if claim.seq < END => Fate::Pass,

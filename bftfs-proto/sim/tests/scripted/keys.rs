@@ -49,7 +49,7 @@ fn after_the_highest_number(level: u32) {
     send_to_all(net, thief, &opening(net, u64::MAX));
     net.run(SECOND);
     assert_eq!(net.hosts[0].replica.sessions_opened(), if level == 1 { 3 } else { 2 });
-    net.hosts.iter_mut().for_each(|host| host.policy = None);
+    net.hosts.iter_mut().for_each(|host| host.replica.policy = None);
     (0..4).for_each(|at| net.report(at, &Operation::ReportLevel { level: 2 }));
     net.call(admin, new_key(202, Some(plain()))).unwrap();
     cut_off(net, thief);
@@ -151,14 +151,10 @@ fn at_level_1_a_former_key_counts_only_for_a_proposal_that_came_before_the_new_o
         net.submit(admin, new_key(202, Some(plain())));
         liar.order(net, &[1, 2, 3], &[&net.last_request(admin)]);
         let (late, seq) = (opening(net, 10), liar.seq);
-        for is_proposal in [proposed_before, !proposed_before] {
+        if !proposed_before {
             net.run(10 * MILLI);
-            if is_proposal {
-                liar.order(net, &[1, 2, 3], &[&late]);
-            } else {
-                (1..4).for_each(|at| net.step(at, Input::Client(ClientId(2), key(202).public())));
-            }
         }
+        liar.order(net, &[1, 2, 3], &[&late]);
         net.run(10 * MILLI);
         liar.say(net, &[1, 2, 3], &Message::Data(Data::Request(late)));
         net.run(50 * MILLI);

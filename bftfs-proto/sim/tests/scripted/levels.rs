@@ -33,7 +33,7 @@ fn the_level_rises_when_the_last_old_replica_is_removed() {
 fn level_with_successor(level: u32) -> u32 {
     let net = &mut Net::at_level(4, 2);
     let admin = net.mount(1);
-    net.hosts.iter_mut().for_each(|host| host.policy = None);
+    net.hosts.iter_mut().for_each(|host| host.replica.policy = None);
     net.report(3, &Operation::ReportLevel { level: 3 });
     net.call(admin, set(3, 3, Some(13))).unwrap();
     net.run(5 * SECOND);

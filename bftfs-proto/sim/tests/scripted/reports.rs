@@ -12,11 +12,12 @@ use super::net::*;
 /// What replica 1 asks for next. It forwards that to the primary.
 fn next_request(net: &mut Net, disk: Option<DiskUse>) -> Request {
     let now = net.now();
-    let Host { policy: Some(policy), replica, .. } = &mut net.hosts[1] else { panic!() };
-    let me = policy.client();
+    let replica = &mut net.hosts[1].replica;
+    let (mut policy, me) = (replica.policy.take().unwrap(), replica.own_client());
     let Some(PolicyOutput::Submit(message)) = policy.tick(now, replica, disk).pop() else {
         panic!("it has nothing to report")
     };
+    replica.policy = Some(policy);
     let Message::Request(request) = (**message).clone() else { panic!() };
     net.step(1, Input::Message(me, *message));
     request
@@ -35,7 +36,8 @@ fn a_primary_gets_no_evidence_against_a_replica_that_reports() {
     let net = &mut Net::new(4);
     net.mount(1);
     let mut liar = Liar::take_over(net, 0);
-    net.hosts[1].policy = Some(ReplicaPolicy::new(ReplicaId(1), net.cluster.id, key(1), 2, None));
+    net.hosts[1].replica.policy =
+        Some(ReplicaPolicy::new(ReplicaId(1), net.cluster.id, key(1), 2, None));
     let open = next_request(net, None);
     liar.propose(net, &[1], &[&open], true);
     net.run(MILLI);

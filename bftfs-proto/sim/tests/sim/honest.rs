@@ -1,5 +1,6 @@
 //! Runs without Byzantine members: overloaded machines, determinism, and a service that is wrong.
 
+use bftfs_host::HostedService;
 use bftfs_proto::caching::Caching;
 use bftfs_proto::client::How;
 use bftfs_proto::contents::Contents;
@@ -45,6 +46,8 @@ fn before(name: &[u8]) -> Vec<u8> {
 }
 
 impl Caching for Stale {}
+
+impl HostedService for Stale {}
 
 impl Service for Stale {
     fn genesis(&self, _: &mut Tree) {}

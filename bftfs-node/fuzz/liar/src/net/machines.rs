@@ -4,11 +4,12 @@ use std::sync::Arc;
 
 use bftfs_fs::FileSystem;
 use bftfs_fs::policy::{PolicyOutput, ReplicaPolicy};
+use bftfs_host::{HostSetup, Remains, ReplicaHost};
 use bftfs_proto::config::Cluster;
-use bftfs_proto::engine::{Input, Output, Record, To};
+use bftfs_proto::engine::{Input, Record, Release, To};
 use bftfs_proto::level::LEVEL;
 use bftfs_proto::message::{Answer, Data, Message, Reply, StateRoot};
-use bftfs_proto::replica::{Loaded, Replica, Setup};
+use bftfs_proto::replica::Setup;
 use bftfs_proto::types::{Principal, ReplicaId, Seq, View};
 use bftfs_state::Source;
 use bftfs_state_memory::Memory;
@@ -27,7 +28,7 @@ struct Disk {
 pub(crate) struct Machine {
     pub(crate) id: ReplicaId,
     pub(crate) key: usize,
-    pub(crate) replica: Replica<FileSystem>,
+    pub(crate) replica: ReplicaHost<FileSystem>,
     /// Its cluster file.
     pub(crate) known: Cluster,
     pub(crate) runs: bool,
@@ -39,7 +40,6 @@ pub(crate) struct Machine {
     /// The views that it has been in, after the first.
     pub(crate) views: u32,
     pub(super) due: u64,
-    policy: ReplicaPolicy,
     disk: Disk,
     /// The last checkpoint that waits for the store.
     unstored: Option<StateRoot>,
@@ -74,18 +74,17 @@ impl Net<'_> {
         let ((known, disk), signer) = (files, signer(key).clone());
         let policy = ReplicaPolicy::new(id, known.id, signer.clone(), LEVEL, None);
         let source: Arc<dyn Source> = disk.blocks.clone();
-        let loaded = disk.stored.map(|root| Loaded::open(root, &source).expect("it was stored"));
         let setup = Setup { cluster: known.clone(), me: id, signer, source };
-        let (service, now, records) = (self.service.clone(), clocks(nanos), disk.records.clone());
-        let faults = &self.options.faults;
-        #[cfg(feature = "faults")]
-        let replica = Replica::recover_breaking_all(faults, setup, service, now, loaded, records);
-        #[cfg(not(feature = "faults"))]
-        let replica = {
-            assert!(faults.is_empty(), "faults are put back only with the feature `faults`");
-            Replica::recover(setup, service, now, loaded, records)
+        let mut setup = HostSetup::new(setup, self.service.clone());
+        setup.injected.core.extend(&self.options.faults);
+        let remains = Remains {
+            checkpoint: disk.stored,
+            records: disk.records.clone(),
+            ..Remains::default()
         };
-        let replica = replica.expect("a replica can read its own journal");
+        let replica = ReplicaHost::start(setup, remains, clocks(nanos));
+        let mut replica = replica.expect("a replica can read its own disk");
+        replica.policy = Some(policy);
         Machine {
             id,
             key,
@@ -98,7 +97,6 @@ impl Net<'_> {
             reports_since: None,
             views: 0,
             due: 0,
-            policy,
             disk,
             unstored: None,
         }
@@ -134,10 +132,19 @@ impl Net<'_> {
     fn drain(&mut self, at: usize) {
         loop {
             self.observe(at);
-            while let Some(output) = self.machines[at].replica.poll_output() {
-                self.carry_out(at, output);
+            self.machines[at].replica.collect(|_, _| {});
+            let written = self.machines[at].replica.take_records();
+            let (records, last) = written.unzip();
+            let (now, replica) = (self.now(), &mut self.machines[at].replica);
+            last.into_iter().for_each(|last| replica.on_durable(last));
+            replica.follow_members(now.mono);
+            let released = replica.release();
+            for record in records.into_iter().flatten() {
+                self.machines[at].disk.records.push(record.clone());
+                self.read_record(at, record);
             }
-            let (now, machine) = (self.now(), &mut self.machines[at]);
+            released.into_iter().for_each(|release| self.carry_out(at, release));
+            let machine = &mut self.machines[at];
             let stores = !machine.stalls;
             let Some(root) = machine.unstored.take_if(|_| stores) else { break };
             machine.disk.stored = Some(root);
@@ -168,54 +175,48 @@ impl Net<'_> {
         }
     }
 
-    fn carry_out(&mut self, at: usize, output: Output) {
+    fn carry_out(&mut self, at: usize, release: Release) {
         let liar = self.machines.get(self.cast.liar).map(|liar| liar.id);
         let (machine, from) = (&mut self.machines[at], End::Machine(at));
-        match output {
-            Output::Append(record) => {
-                machine.disk.records.push(record.clone());
-                self.read_record(at, record);
-            }
-            Output::Truncate(last) => {
+        match release {
+            Release::Truncate(last) => {
                 machine.disk.records.retain(|record| record.seq().is_none_or(|seq| seq > last));
             }
-            Output::Checkpoint(snapshots) => {
+            Release::Checkpoint(snapshots) => {
                 snapshots.added.iter().for_each(|block| machine.disk.blocks.keep(block));
                 machine.unstored = Some(snapshots.root);
             }
-            Output::Send { to, message, .. } => {
+            Release::Send(to, message) => {
                 if at != self.cast.liar {
                     self.judge.on_output(at, &machine.replica, to, &message);
                 }
-                if to != To::One(machine.policy.client()) {
+                if to != To::One(machine.replica.own_client()) {
                     return self.send(from, to, &message);
                 }
-                machine.policy.on_reply(&message);
                 if let Message::Reply(Reply { answer: Some(answer), .. }) = message
                     && matches!(answer, Answer::Opened(_) | Answer::Result(_))
                 {
                     machine.reports_since = None;
                 }
             }
-            Output::Serve(to, digest) => {
+            Release::Serve(to, digest) => {
                 if let Some(bytes) = machine.disk.blocks.get(&digest) {
                     self.send(from, To::One(to), &Message::Data(Data::Block(digest, bytes)));
                 }
             }
-            Output::Accuse(whom, evidence) if at != self.cast.liar => {
+            Release::Accuse(whom, evidence) if at != self.cast.liar => {
                 self.judge.on_accusation(at, whom, &evidence, liar);
             }
-            Output::Accuse(..) | Output::Close(..) => {}
+            Release::Accuse(..) | Release::Close(..) => {}
         }
     }
 
     pub(super) fn follow_policy(&mut self, at: usize) {
         let now = self.now();
-        let Machine { policy, replica, reports_since, runs: true, .. } = &mut self.machines[at]
-        else {
+        let Machine { replica, reports_since, runs: true, .. } = &mut self.machines[at] else {
             return;
         };
-        let (me, outputs) = (policy.client(), policy.tick(now, replica, None));
+        let (me, outputs) = (replica.own_client(), replica.tick(now));
         let reports = outputs.iter().any(|output| matches!(output, PolicyOutput::Submit(_)));
         *reports_since = reports.then(|| reports_since.unwrap_or(now.mono.0));
         for output in outputs {

@@ -100,7 +100,7 @@ fn votes_twice_only_with(sabotage: Sabotage, harm: fn(&mut Disk)) {
         disk.sabotage = sabotage;
         net.hosts[1].records.chunks(1).for_each(|group| disk.append(&id, group));
         harm(&mut disk);
-        let (_, records) = disk.load(&id, true).expect("there are others");
+        let records = disk.load(&id, true).expect("there are others").records;
         assert_ne!(records, net.hosts[1].records, "records are lost");
         net.hosts[1].records = records;
         net.restart(1, key(1));

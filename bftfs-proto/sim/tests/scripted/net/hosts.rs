@@ -4,12 +4,13 @@ use std::sync::Arc;
 
 use bftfs_fs::Operation;
 use bftfs_fs::policy::{PolicyOutput, ReplicaPolicy, Reporter};
+use bftfs_host::{HostSetup, Remains, ReplicaHost};
 use bftfs_proto::auth::Signer;
 use bftfs_proto::config::Cluster;
-use bftfs_proto::engine::{Input, Output, Record, To};
+use bftfs_proto::engine::{Input, Record, Release, To};
 use bftfs_proto::message::{Body, Data, Message, Request, StateRoot};
-use bftfs_proto::replica::{Loaded, Replica, Setup};
-use bftfs_proto::types::{Lsn, Principal, ReplicaId};
+use bftfs_proto::replica::Setup;
+use bftfs_proto::types::{Principal, ReplicaId};
 use bftfs_state::Source;
 use bftfs_state_memory::Memory;
 
@@ -50,20 +51,15 @@ impl Net {
         (blocks, records, stored): (Arc<Memory>, Vec<Record>, Option<StateRoot>),
     ) -> Host {
         let source: Arc<dyn Source> = blocks.clone();
-        let loaded = stored.map(|root| Loaded::open(root, &source).expect("as stored"));
         let setup = Setup { cluster: known.clone(), me: id, signer: signer.clone(), source };
-        let (service, now) = (self.service.clone(), self.now());
-        let replica = match self.fault {
-            #[cfg(feature = "faults")]
-            Some(fault) => {
-                Replica::recover_breaking(fault, setup, service, now, loaded, records.clone())
-            }
-            _ => Replica::recover(setup, service, now, loaded, records.clone()),
-        };
-        let replica = replica.unwrap();
+        let mut setup = HostSetup::new(setup, self.service.clone());
+        setup.injected.core.extend(self.fault.filter(|_| cfg!(feature = "faults")));
+        let remains =
+            Remains { checkpoint: stored, records: records.clone(), ..Remains::default() };
+        let mut replica = ReplicaHost::start(setup, remains, self.now()).unwrap();
         let reporter = Reporter::new(id, known.id, signer.clone());
         let policy = ReplicaPolicy::new(id, known.id, signer.clone(), self.level, None);
-        let (policy, runs, transfers) = (Some(policy.with_patience(PATIENCE)), true, 0);
+        replica.policy = Some(policy.with_patience(PATIENCE));
         Host {
             id,
             signer,
@@ -71,14 +67,12 @@ impl Net {
             known,
             blocks,
             records,
-            durable: Lsn(0),
             syncs: true,
             stored,
             reporter,
-            policy,
-            runs,
+            runs: true,
             stores: true,
-            transfers,
+            transfers: 0,
             bucket: (0, true),
             reads: Vec::new(),
         }
@@ -92,44 +86,50 @@ impl Net {
         }
         host.replica.handle(now, input);
         host.known.follow(host.replica.members().clone());
-        let own = Principal::Client(host.id.as_client());
-        while let Some(output) = self.hosts[at].replica.poll_output() {
-            let host = &mut self.hosts[at];
-            match output {
-                Output::Append(_) if !host.syncs => {}
-                Output::Append(record) => {
-                    host.records.push(record);
-                    host.durable.0 += 1;
-                }
-                Output::Send { after, .. } if !host.syncs && after > host.durable => {}
-                Output::Send { to: To::One(to), message, .. } if to == own => {
-                    host.policy.iter_mut().for_each(|policy| policy.on_reply(&message));
-                    host.reporter.on_reply(&message);
-                }
-                Output::Send { to, message, .. } => self.send(Machine(at), to, &message),
-                Output::Checkpoint(snapshots) => {
-                    snapshots.added.iter().for_each(|block| host.blocks.keep(block));
-                    host.transfers += u64::from(snapshots.rewrite);
-                    if host.stores {
-                        host.stored = Some(snapshots.root);
-                        host.replica.handle(now, Input::CheckpointDurable(snapshots.root.seq));
-                    }
-                }
-                Output::Serve(to, digest) => {
-                    if let Some(bytes) = host.blocks.get(&digest) {
-                        if let Principal::Replica(to) = to {
-                            host.replica.handle(now, Input::Served(to, bytes.len() as u64));
-                        }
-                        let block = Message::Data(Data::Block(digest, bytes));
-                        self.send(Machine(at), To::One(to), &block);
-                    }
-                }
-                Output::Accuse(whom, _) => self.accused.push(whom),
-                Output::Truncate(_) | Output::Close(..) => {}
+        loop {
+            let Host { replica, records, syncs, .. } = &mut self.hosts[at];
+            replica.collect(|_, _| {});
+            if let Some((written, last)) = replica.take_records().filter(|_| *syncs) {
+                records.extend(written);
+                replica.on_durable(last);
             }
+            replica.follow_members(now.mono);
+            let released = replica.release();
+            if released.is_empty() {
+                break;
+            }
+            released.into_iter().for_each(|release| self.carry_out(at, release));
         }
         let Host { blocks, bucket: (nanos, _), reads, .. } = &mut self.hosts[at];
         reads.extend(blocks.take_reads().into_iter().map(|digest| (self.nanos + *nanos, digest)));
+    }
+
+    fn carry_out(&mut self, at: usize, release: Release) {
+        let (now, host) = (self.now(), &mut self.hosts[at]);
+        match release {
+            Release::Send(To::One(to), message) if to == host.replica.own_client() => {
+                host.reporter.on_reply(&message);
+            }
+            Release::Send(to, message) => self.send(Machine(at), to, &message),
+            Release::Checkpoint(snapshots) => {
+                snapshots.added.iter().for_each(|block| host.blocks.keep(block));
+                host.transfers += u64::from(snapshots.rewrite);
+                if host.stores {
+                    host.stored = Some(snapshots.root);
+                    host.replica.handle(now, Input::CheckpointDurable(snapshots.root.seq));
+                }
+            }
+            Release::Serve(to, digest) => {
+                if let Some(bytes) = host.blocks.get(&digest) {
+                    if let Principal::Replica(to) = to {
+                        host.replica.handle(now, Input::Served(to, bytes.len() as u64));
+                    }
+                    self.send(Machine(at), To::One(to), &Message::Data(Data::Block(digest, bytes)));
+                }
+            }
+            Release::Accuse(whom, _) => self.accused.push(whom),
+            Release::Truncate(_) | Release::Close(..) => {}
+        }
     }
 
     pub(super) fn end_reads(&mut self, at: usize) {
@@ -142,11 +142,11 @@ impl Net {
 
     pub(super) fn follow_policy(&mut self, at: usize) {
         let now = self.now();
-        let Host { policy: Some(policy), replica, runs: true, .. } = &mut self.hosts[at] else {
+        let Host { replica, runs: true, .. } = &mut self.hosts[at] else {
             return;
         };
-        let me = policy.client();
-        for output in policy.tick(now, replica, None) {
+        let me = replica.own_client();
+        for output in replica.tick(now) {
             match output {
                 PolicyOutput::Submit(report) => self.step(at, Input::Message(me, *report)),
                 PolicyOutput::Nudge(client, nudge) => {

@@ -5,37 +5,37 @@
 //! it, also if this replica lags or the primary lies. More such operations lead an idle cluster to
 //! its next checkpoint. Replicas of every release execute them.
 
-use std::collections::VecDeque;
+use alloc::collections::VecDeque;
+use alloc::vec::Vec;
 
+use bftfs_fs::Operation;
 use bftfs_fs::policy::Reporter;
-use bftfs_fs::{FileSystem, Operation};
-use bftfs_proto::Digest;
-use bftfs_proto::auth::Signer;
-use bftfs_proto::config::CHECKPOINT_INTERVAL_SEQS;
 use bftfs_proto::frame::Verified;
 use bftfs_proto::message::{Answer, Checkpoint, Message, Phase, StateRoot, Tag};
-use bftfs_proto::replica::Replica;
-use bftfs_proto::types::{ReplicaId, Seq, Wall};
+use bftfs_proto::replica::{Replica, Setup};
+use bftfs_proto::service::Service;
+use bftfs_proto::types::{Seq, Wall};
 use serde::{Deserialize, Serialize};
-
-use crate::certified::Certified;
 
 /// Stable checkpoints whose certificates are kept. The store is a few behind the last one.
 const RECENT_MAX: usize = 64;
 
 /// The requests for a checkpoint since the replica started.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct CheckpointRequests {
-    pub(crate) requested: u64,
+pub struct CheckpointRequests {
+    /// Their number.
+    pub requested: u64,
     /// For so many of them, `seq` is known.
-    pub(crate) served: u64,
+    pub served: u64,
     /// A checkpoint from this one on has everything that was acknowledged before them.
-    pub(crate) seq: u64,
+    pub seq: u64,
 }
 
 /// Serves the requests of backups.
-pub(crate) struct Certifier {
-    cluster: Digest,
+#[derive(Debug)]
+pub struct Certifier {
+    /// Sequence numbers between two checkpoints.
+    interval: u64,
     /// Orders the operations, in a session of its own.
     client: Reporter,
     requests: CheckpointRequests,
@@ -51,13 +51,11 @@ pub(crate) struct Certifier {
 }
 
 impl Certifier {
-    pub(crate) fn new(me: ReplicaId, cluster: Digest, signer: Signer) -> Self {
-        let (client, requests) =
-            (Reporter::new(me, cluster, signer), CheckpointRequests::default());
+    pub(crate) fn new(setup: &Setup) -> Self {
         Self {
-            cluster,
-            client,
-            requests,
+            interval: setup.cluster.checkpoint_interval,
+            client: Reporter::new(setup.me, setup.cluster.id, setup.signer.clone()),
+            requests: CheckpointRequests::default(),
             serving: None,
             is_placed: false,
             is_due: false,
@@ -66,40 +64,41 @@ impl Certifier {
         }
     }
 
-    pub(crate) fn requests(&self) -> CheckpointRequests {
+    /// How far the requests are served.
+    pub fn requests(&self) -> CheckpointRequests {
         self.requests
     }
 
     /// Somebody wants a checkpoint.
-    pub(crate) fn request(&mut self) {
+    pub fn request(&mut self) {
         self.requests.requested += 1;
         self.is_due = true;
     }
 
     /// Leads the cluster to the checkpoint that contains this batch, which frees the journal.
     pub(crate) fn hasten(&mut self, seq: Seq) {
-        self.wanted = seq.0.next_multiple_of(CHECKPOINT_INTERVAL_SEQS);
+        self.wanted = seq.0.next_multiple_of(self.interval);
     }
 
-    /// Whether [`Self::next`] is to be called at once. Otherwise now and then suffices.
-    pub(crate) fn is_due(&self) -> bool {
+    /// Whether the next operation is to be submitted at once, and not with the next tick.
+    pub fn is_due(&self) -> bool {
         self.is_due
     }
 
     /// The request to submit now, if any.
     pub(crate) fn next(
         &mut self,
-        replica: &Replica<FileSystem>,
+        replica: &Replica<impl Service>,
         now: Wall,
     ) -> Option<Verified<Message>> {
         self.is_due = false;
         if self.client.is_free() {
             let requests = &mut self.requests;
-            if std::mem::take(&mut self.is_placed)
+            if core::mem::take(&mut self.is_placed)
                 && let Some(served) = self.serving
             {
                 requests.served = served;
-                requests.seq = replica.executed().0.next_multiple_of(CHECKPOINT_INTERVAL_SEQS);
+                requests.seq = replica.executed().0.next_multiple_of(self.interval);
             }
             self.serving = (requests.requested > requests.served).then_some(requests.requested);
             if self.serving.is_some() || replica.reached().0 < requests.seq.max(self.wanted) {
@@ -128,7 +127,7 @@ impl Certifier {
     }
 
     /// Remembers the certificate of the last stable checkpoint.
-    pub(crate) fn watch(&mut self, replica: &Replica<FileSystem>) {
+    pub(crate) fn watch(&mut self, replica: &Replica<impl Service>) {
         if self.recent.back().is_some_and(|(root, _)| root.seq == replica.stable()) {
             return;
         }
@@ -140,10 +139,7 @@ impl Certifier {
     }
 
     /// The proof of a checkpoint, if that was stable here of late.
-    pub(crate) fn certify(&self, replica: &Replica<FileSystem>, seq: Seq) -> Option<Certified> {
-        let (root, certificate) = self.recent.iter().find(|(root, _)| root.seq == seq)?.clone();
-        let mut chain = replica.successions();
-        chain.retain(|step| step.root.seq < seq);
-        Some(Certified { cluster: self.cluster, root, certificate, chain })
+    pub fn certificate(&self, seq: Seq) -> Option<(StateRoot, Vec<Checkpoint>)> {
+        self.recent.iter().find(|(root, _)| root.seq == seq).cloned()
     }
 }

@@ -1,14 +1,16 @@
 //! Counts the bytes that the store must still write. The journal alone does not tell: a copy, or a
 //! write of one byte, makes whole blocks.
 
-use std::collections::VecDeque;
+use alloc::collections::VecDeque;
 
 use bftfs_proto::Tree;
+use bftfs_proto::engine::Record;
 
-/// After so many new bytes the disk is measured at once. Copying is much faster than writing over
-/// the network, for which the usual interval is made.
-const UNMEASURED_BYTES_MAX: u64 = 4 << 20;
-const LONG_JOURNAL_BYTES: u64 = 8 << 20;
+/// After this fraction of a journal segment in new bytes, the disk is measured at once. Copying is
+/// much faster than writing over the network, for which the usual interval is made.
+const UNMEASURED_PART: u64 = 8;
+/// With this fraction of a segment since the last checkpoint, the journal is long.
+const LONG_JOURNAL_PART: u64 = 4;
 
 /// The bytes of the requests in the journal, and [`Tree::written_bytes`], up to some point.
 #[derive(Clone, Copy, Debug, Default)]
@@ -17,9 +19,10 @@ struct Totals {
     written: u64,
 }
 
-/// See the module.
+/// What was journalled and executed since the last stored checkpoint.
 #[derive(Debug, Default)]
 pub(crate) struct Unstored {
+    segment_bytes: u64,
     journalled: u64,
     /// At each checkpoint that is being stored, and at the last one that is stored.
     storing: VecDeque<Totals>,
@@ -29,8 +32,16 @@ pub(crate) struct Unstored {
 }
 
 impl Unstored {
-    pub(crate) fn add_requests(&mut self, bytes: u64) {
-        self.journalled += bytes;
+    pub(crate) fn new(segment_bytes: u64) -> Self {
+        Self { segment_bytes, ..Self::default() }
+    }
+
+    pub(crate) fn add_records(&mut self, records: &[Record]) {
+        for record in records {
+            if let Record::Accepted { requests, .. } | Record::Learned { requests, .. } = record {
+                self.journalled += requests.iter().map(|it| it.bytes() as u64).sum::<u64>();
+            }
+        }
     }
 
     /// The store gets a checkpoint with this tree of files.
@@ -41,12 +52,12 @@ impl Unstored {
         self.stored.written = self.stored.written.min(written);
     }
 
-    /// It has written the oldest one.
+    /// The store has written the oldest checkpoint.
     pub(crate) fn end_checkpoint(&mut self) {
         self.stored = self.storing.pop_front().unwrap_or(self.stored);
     }
 
-    /// The number of checkpoints that it has yet to write.
+    /// The number of checkpoints that the store has yet to write.
     pub(crate) fn checkpoints(&self) -> usize {
         self.storing.len()
     }
@@ -54,11 +65,11 @@ impl Unstored {
     /// Whether the journal has grown much since the last checkpoint.
     pub(crate) fn has_long_journal(&self) -> bool {
         self.journalled - self.storing.back().unwrap_or(&self.stored).journalled
-            > LONG_JOURNAL_BYTES
+            > self.segment_bytes / LONG_JOURNAL_PART
     }
 
     pub(crate) fn needs_measuring(&self, tree: &Tree) -> bool {
-        tree.written_bytes().abs_diff(self.measured) >= UNMEASURED_BYTES_MAX
+        tree.written_bytes().abs_diff(self.measured) >= self.segment_bytes / UNMEASURED_PART
     }
 
     /// The bytes for a measurement of the disk. Both counts have those of plain writes.
@@ -81,7 +92,7 @@ mod tests {
     fn a_changed_block_counts_once_for_each_checkpoint_that_is_not_stored() {
         let (mut unstored, mut tree) = (Unstored::default(), Tree::new());
         for key in [b"a", b"b", b"a", b"c"] {
-            tree.insert(key, vec![0; 1000]);
+            tree.insert(key, alloc::vec![0; 1000]);
         }
         assert!(tree.remove(b"c") && tree.rename(b"b", b"d"));
         assert_eq!(unstored.measure(&tree), 2000);
@@ -89,11 +100,11 @@ mod tests {
         unstored.begin_checkpoint(&tree);
         (0..3).for_each(|at| tree.upsert(b"a", |block| block[at] = 1));
         assert!(tree.rename(b"d", b"e") && tree.remove(b"e"));
-        unstored.add_requests(300);
+        unstored.journalled += 300;
         assert_eq!(unstored.measure(&tree), 3000);
         unstored.end_checkpoint();
         assert_eq!(unstored.measure(&tree), 1000);
-        unstored.add_requests(1200);
+        unstored.journalled += 1200;
         assert_eq!((unstored.measure(&tree), unstored.block_bytes()), (1500, 1000));
     }
 }

@@ -5,18 +5,18 @@
 //! Until its first checkpoint is stable, a replica greets the others with a CHECKPOINT for
 //! number 0. That is not signed and never reaches the agreement. Release da18de4 drops it as stale.
 
-use std::collections::{BTreeMap, BTreeSet};
+use alloc::collections::{BTreeMap, BTreeSet};
 
-use bftfs_fs::FileSystem;
 use bftfs_proto::Digest;
 use bftfs_proto::auth::Signature;
 use bftfs_proto::message::{Checkpoint, Message, StateRoot};
 use bftfs_proto::replica::Replica;
+use bftfs_proto::service::Service;
 use bftfs_proto::types::{ReplicaId, Seq};
 
 /// The states with which this replica and the others began.
 #[derive(Debug)]
-pub(crate) struct Origins {
+pub struct Origins {
     /// Zero for an empty file system.
     own: Digest,
     told: BTreeMap<ReplicaId, Digest>,
@@ -30,7 +30,7 @@ impl Origins {
     }
 
     /// What a replica that has just connected is told.
-    pub(crate) fn greeting(&self, me: ReplicaId, replica: &Replica<FileSystem>) -> Option<Message> {
+    pub fn greeting(&self, me: ReplicaId, replica: &Replica<impl Service>) -> Option<Message> {
         let own =
             Checkpoint { replica: me, seq: Seq(0), state: self.own, signature: Signature::NONE };
         is_at_origin(replica).then_some(Message::Checkpoint(own))
@@ -47,13 +47,13 @@ impl Origins {
     }
 
     /// The replicas that say that they began with another state than this one.
-    pub(crate) fn others(&self, replica: &Replica<FileSystem>) -> BTreeSet<u32> {
+    pub fn others(&self, replica: &Replica<impl Service>) -> BTreeSet<u32> {
         let others = self.told.iter().filter(|(_, it)| **it != self.own && is_at_origin(replica));
         others.map(|(id, _)| id.0).collect()
     }
 }
 
 /// Whether the state of a replica still rests on what it began with, not on a quorum.
-fn is_at_origin(replica: &Replica<FileSystem>) -> bool {
+fn is_at_origin(replica: &Replica<impl Service>) -> bool {
     replica.stable() == Seq(0) && !replica.is_recovering()
 }
