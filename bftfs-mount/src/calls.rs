@@ -28,13 +28,13 @@
 //! mount. A quorum has it after an fsync, or when the mount has sent it by itself, about a second
 //! later. In `sync` durability a quorum has it on disk then, in `replicated` durability in memory.
 
+mod attribute_cache;
 mod attributes;
 mod borders;
 mod contents;
 mod directories;
 mod groups;
 mod handles;
-mod kept;
 mod known;
 mod listing;
 mod locks;
@@ -65,9 +65,9 @@ use crate::session::client::Client;
 use crate::session::mapped::Mapped;
 use crate::session::wire::Answer;
 use crate::session::{Backend, Completion, Connection, Error, Session};
+use attribute_cache::AttributeCache;
 use groups::Groups;
 use handles::{Handle, Handles};
-use kept::Kept;
 use known::Known;
 use lookups::Lookups;
 
@@ -81,7 +81,7 @@ struct Inner<C> {
     policy: Policy,
     groups: Groups,
     handles: Handles,
-    kept: Kept,
+    attribute_cache: AttributeCache,
     known: Known,
     lookups: Lookups,
     mapped: Mapped,
@@ -123,7 +123,7 @@ impl<C: Backend> Volume<C> {
             policy,
             groups: Groups::new(policy.kernel_checks),
             handles: Handles::default(),
-            kept: Kept::new(lifetime, (!policy.caches).then_some(cache_bytes)),
+            attribute_cache: AttributeCache::new(lifetime, (!policy.caches).then_some(cache_bytes)),
             known: Known::default(),
             lookups: Lookups::default(),
             mapped: Mapped::default(),
@@ -157,8 +157,8 @@ impl<C: Backend> Volume<C> {
         &self.inner.known
     }
 
-    pub(crate) fn kept(&self) -> &Kept {
-        &self.inner.kept
+    pub(crate) fn attribute_cache(&self) -> &AttributeCache {
+        &self.inner.attribute_cache
     }
 
     pub(crate) fn mapped(&self) -> &Mapped {

@@ -104,7 +104,7 @@ impl<C: Backend> Volume<C> {
         call: Completion<Bytes>,
     ) {
         let has_none = |found: Attributes| !found.has_xattrs && found.kind != FileType::Symlink;
-        if self.kept().attributes(ino).is_some_and(|(kept, _)| has_none(kept)) {
+        if self.attribute_cache().attributes(ino).is_some_and(|(kept, _)| has_none(kept)) {
             return call.finish(none);
         }
         if !self.inner.policy.caches {

@@ -42,21 +42,21 @@ impl<C: Backend> Volume<C> {
         name: &[u8],
         mut call: Completion<Attributes>,
     ) {
-        if self.kept().has_copies() {
+        if self.attribute_cache().has_copies() {
             let (sought, asked) = ((Ino(parent), copied(name)), std::time::Instant::now());
-            if self.kept().is_absent(&sought) {
+            if self.attribute_cache().is_absent(&sought) {
                 return call.finish(Err(Error::NOENT));
             }
             let volume = self.clone();
             call = call.map(move |answer| {
                 if matches!(answer, Err(Error::NOENT)) {
-                    volume.kept().missed(sought, asked);
+                    volume.attribute_cache().missed(sought, asked);
                 }
                 answer
             });
         }
         // With `actimeo` a stat(2) may not ask, and copy what a lookup is just storing.
-        let how = if self.kept().is_on() { FileCall::Plain } else { FileCall::Resolve };
+        let how = if self.attribute_cache().is_on() { FileCall::Plain } else { FileCall::Resolve };
         self.lookup_by(how, process, (parent, name), call);
     }
 
@@ -81,11 +81,11 @@ impl<C: Backend> Volume<C> {
         let began = std::time::Instant::now();
         self.client().start(asked, call, move |call, answer: Result<Attributes, Error>| {
             volume.inner.lookups.found(process, answer.ok());
-            let kept = volume.kept();
-            kept.looked_up(process, answer.ok(), began);
+            let cache = volume.attribute_cache();
+            cache.looked_up(process, answer.ok(), began);
             // After ESTALE the kernel finds what has the name of a removed or lost directory.
             call.finish(answer.map_err(|error| match error {
-                Error::STALE | Error::IO if kept.is_named(parent) => Error::STALE,
+                Error::STALE | Error::IO if cache.is_named(parent) => Error::STALE,
                 error => read_in(parent)(error),
             }));
         });

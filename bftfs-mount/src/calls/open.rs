@@ -87,7 +87,9 @@ impl<C: Backend> Volume<C> {
         };
         let volume = self.clone();
         self.open_by(who.clone(), operation, how, call, move |call, opened| match opened {
-            Err(Error::STALE) if !volume.kept().is_on() => volume.explain_stale(who, parent, call),
+            Err(Error::STALE) if !volume.attribute_cache().is_on() => {
+                volume.explain_stale(who, parent, call)
+            }
             opened => call.finish(opened),
         });
     }
@@ -122,7 +124,7 @@ impl<C: Backend> Volume<C> {
     /// Closes a file. The replicas are told in the background, if they have to be.
     pub fn release(&self, handle: u64) {
         if let Some(file) = self.inner.handles.remove(handle) {
-            self.mapped().closed(file.ino, || self.kept().closed(file.ino));
+            self.mapped().closed(file.ino, || self.attribute_cache().closed(file.ino));
             self.connection().close(file.open, self.inner.lookups.is_sought(file.ino));
         }
     }

@@ -5,7 +5,7 @@
 
 use bftfs_fs::{Attributes, Ino, Operation};
 
-use super::kept::is_empty_file;
+use super::attribute_cache::is_empty_file;
 use super::{Place, Requester, Volume, in_removed};
 use crate::session::{Backend, Completion, Error};
 
@@ -13,7 +13,7 @@ impl<C: Backend> Volume<C> {
     /// How the errors of a change of names reach the kernel. With kept names, another directory may
     /// have taken the place of a removed one.
     pub(super) fn naming_error(&self) -> fn(Error) -> Error {
-        if self.kept().is_on() { |error| error } else { in_removed }
+        if self.attribute_cache().is_on() { |error| error } else { in_removed }
     }
 
     /// The answer to a request for attributes, or ESTALE if the file may hide another one.
@@ -35,7 +35,7 @@ impl<C: Backend> Volume<C> {
                     && !last().is_some_and(|(_, _, found)| is_empty_file(&found))
             }
         };
-        if is_gone && self.kept().is_named(ino) { Err(Error::STALE) } else { answer }
+        if is_gone && self.attribute_cache().is_named(ino) { Err(Error::STALE) } else { answer }
     }
 
     /// Goes on unless the kernel keeps another file under this name than the one that has it.
@@ -46,7 +46,7 @@ impl<C: Backend> Volume<C> {
         call: Completion<()>,
         next: impl FnOnce(Completion<()>) + Send + 'static,
     ) {
-        let kept = place.as_ref().and_then(|place| self.kept().at(place));
+        let kept = place.as_ref().and_then(|place| self.attribute_cache().at(place));
         let Some(((parent, name), kept)) = place.zip(kept) else { return next(call) };
         let judge = move |call: Completion<()>, found: Result<Attributes, Error>| match found {
             Ok(found) if found.ino == kept => next(call),
@@ -66,7 +66,7 @@ impl<C: Backend> Volume<C> {
         to: &Place,
         call: Completion<()>,
     ) -> Completion<()> {
-        let Some(kept) = self.kept().at(from) else { return call };
+        let Some(kept) = self.attribute_cache().at(from) else { return call };
         let (volume, who, to) = (self.clone(), self.credentials(process), to.clone());
         call.then(move |call, moved| {
             if moved.is_err() {
@@ -80,7 +80,7 @@ impl<C: Backend> Volume<C> {
                 call,
                 move |call, found: Result<Attributes, Error>| {
                     if !found.is_ok_and(|found| found.ino == kept) {
-                        keeper.kept().misnamed(kept, to);
+                        keeper.attribute_cache().misnamed(kept, to);
                     }
                     call.finish(Ok(()));
                 },

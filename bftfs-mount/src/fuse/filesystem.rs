@@ -50,7 +50,7 @@ impl<C: Backend> Filesystem for Fuse<C> {
             }
             Err(errno) => {
                 if errno.code() == Errno::ENOENT.code() {
-                    volume.kept().removed(&place);
+                    volume.attribute_cache().removed(&place);
                 }
                 reply.error(kernel.keep_mounts(errno));
             }
@@ -61,7 +61,7 @@ impl<C: Backend> Filesystem for Fuse<C> {
 
     fn forget(&self, _request: &Request, ino: INodeNo, nlookup: u64) {
         self.volume.known().forget(Node(ino.0), nlookup);
-        self.volume.kept().forget(Ino(number(ino)), nlookup);
+        self.volume.attribute_cache().forget(Ino(number(ino)), nlookup);
         self.page_cache.forget(Ino(ino.0), nlookup);
         self.stats.note(Kind::Forget, Instant::now(), false);
     }
@@ -111,7 +111,7 @@ impl<C: Backend> Filesystem for Fuse<C> {
         let changes = convert::changes(mode, uid, gid, size, atime, mtime);
         let (volume, who, handle) = (self.volume.clone(), process(request), handle.map(|h| h.0));
         // fchmod(2) and futimens(2) have no handle either.
-        let is_by_name = self.volume.kept().is_on()
+        let is_by_name = self.volume.attribute_cache().is_on()
             && handle.is_none()
             && (size.is_some() || !self.volume.mapped().is_open(Ino(ino.0)));
         let set = move |call| volume.setattr(who, number(ino), handle, changes, call);

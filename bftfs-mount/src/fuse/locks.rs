@@ -40,7 +40,7 @@ impl<C: Backend> Fuse<C> {
         if self.kernel.last_pages.is_ending() {
             return;
         }
-        if lock.kind != LockKind::Unlock && self.volume.kept().lock(Ino(node.0)) {
+        if lock.kind != LockKind::Unlock && self.volume.attribute_cache().lock(Ino(node.0)) {
             self.kernel.expire(node);
         }
         call = self.refreshing((node, handle), &lock, call);

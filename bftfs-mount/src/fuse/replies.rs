@@ -41,12 +41,12 @@ pub(super) fn entry<C: Backend>(
     asked: Instant,
 ) {
     volume.follow_kernel(attributes.ino.0, |pages| pages.sized(attributes.size));
-    let kept = volume.kept();
-    let of_name = kept.named(&place, attributes, asked);
+    let cache = volume.attribute_cache();
+    let of_name = cache.named(&place, attributes, asked);
     // fuser takes the node from the attributes. If it is not their number, stat(2) asks again.
     let ino = INodeNo(volume.node(place, attributes).0);
     let is_exact = ino.0 == attributes.ino.0;
-    let of_attributes = if is_exact { kept.told(attributes, asked) } else { Duration::ZERO };
+    let of_attributes = if is_exact { cache.told(attributes, asked) } else { Duration::ZERO };
     let attributes = FileAttr { ino, ..convert::attributes(attributes) };
     reply.entry_with_ttls(&of_attributes, &of_name, &attributes, GENERATION);
 }
@@ -59,12 +59,13 @@ impl<C: Backend> Fuse<C> {
         kind: Kind,
         reply: impl FnOnce(Result<T, Errno>) + Send + 'static,
     ) -> Completion<T> {
-        let keeper = self.volume.kept().is_on().then(|| (self.volume.clone(), process(request)));
+        let keeper =
+            self.volume.attribute_cache().is_on().then(|| (self.volume.clone(), process(request)));
         let reply = move |result: Result<T, Error>| {
             if let Some((volume, who)) = keeper
                 && matches!(result, Err(Error::STALE))
             {
-                volume.kept().refused(who, None);
+                volume.attribute_cache().refused(who, None);
             }
             reply(result.map_err(convert::errno));
         };
@@ -107,7 +108,7 @@ impl<C: Backend> Fuse<C> {
         self.call(request, Kind::Rename, move |result| match result {
             Ok(()) => {
                 moves.into_iter().flatten().for_each(|(node, to)| volume.known().moved(node, to));
-                volume.kept().renamed(&from, &to, exchanges);
+                volume.attribute_cache().renamed(&from, &to, exchanges);
                 reply.ok();
             }
             Err(errno) => reply.error(errno),
@@ -129,10 +130,10 @@ impl<C: Backend> Fuse<C> {
                     _ => pages.sized(attributes.size),
                 });
                 if matches!(kind, Kind::Setattr) {
-                    volume.kept().resized(&attributes);
+                    volume.attribute_cache().resized(&attributes);
                 }
                 volume.known().seen(&attributes);
-                let lifetime = volume.kept().told(&attributes, asked);
+                let lifetime = volume.attribute_cache().told(&attributes, asked);
                 reply.attr(&lifetime, &convert::attributes(&attributes));
             }
             Err(errno) => reply.error(errno),
@@ -171,7 +172,7 @@ impl<C: Backend> Fuse<C> {
                 if is_index {
                     cache.found(made.ino);
                 }
-                let (name, rest) = volume.kept().created(place.as_ref(), &made, asked);
+                let (name, rest) = volume.attribute_cache().created(place.as_ref(), &made, asked);
                 let (made, flags) = (convert::attributes(&made), page_cache::flags(how));
                 reply.created_with_ttls(&rest, &name, &made, GENERATION, FileHandle(handle), flags);
             }
@@ -192,7 +193,10 @@ impl<C: Backend> Fuse<C> {
             Ok(attributes) => {
                 volume.follow_kernel(attributes.ino.0, |pages| pages.sized(attributes.size));
                 volume.known().seen(&attributes);
-                reply.statx(&volume.kept().told(&attributes, asked), &convert::statx(&attributes));
+                reply.statx(
+                    &volume.attribute_cache().told(&attributes, asked),
+                    &convert::statx(&attributes),
+                );
             }
             Err(errno) => reply.error(errno),
         })

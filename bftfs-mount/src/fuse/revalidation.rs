@@ -24,13 +24,13 @@ impl<C: Backend> Fuse<C> {
         nodes: [INodeNo; N],
         call: Completion<T>,
     ) -> Completion<T> {
-        if !self.volume.kept().is_on() {
+        if !self.volume.attribute_cache().is_on() {
             return call;
         }
         let (volume, kernel) = (self.volume.clone(), self.kernel.clone());
         call.map(move |result| {
             for node in nodes {
-                volume.kept().changed(Ino(number(node)));
+                volume.attribute_cache().changed(Ino(number(node)));
                 kernel.expire(node);
             }
             result
@@ -43,12 +43,12 @@ impl<C: Backend> Fuse<C> {
         parents: [INodeNo; N],
         call: Completion<()>,
     ) -> Completion<()> {
-        if !self.volume.kept().is_on() {
+        if !self.volume.attribute_cache().is_on() {
             return call;
         }
         let volume = self.volume.clone();
         self.changing(parents, call).map(move |result| {
-            volume.kept().unlinked();
+            volume.attribute_cache().unlinked();
             result
         })
     }
@@ -60,12 +60,12 @@ impl<C: Backend> Fuse<C> {
         name: &OsStr,
         call: Completion<()>,
     ) -> Completion<()> {
-        if !self.volume.kept().is_on() {
+        if !self.volume.attribute_cache().is_on() {
             return call;
         }
         let (volume, place) = (self.volume.clone(), place(parent, name));
         self.unlinking([parent], call)
-            .map(move |result| result.inspect(|()| volume.kept().removed(&place)))
+            .map(move |result| result.inspect(|()| volume.attribute_cache().removed(&place)))
     }
 
     /// The kernel gives the new name to the file that it keeps under the old one, whichever the
@@ -94,20 +94,23 @@ impl<C: Backend> Fuse<C> {
 
     /// A call that may update atime.
     pub(super) fn touching<T: 'static>(&self, node: INodeNo, call: Completion<T>) -> Completion<T> {
-        if self.volume.policy().touch == Touch::Never || !self.volume.kept().has_copies() {
+        if self.volume.policy().touch == Touch::Never || !self.volume.attribute_cache().has_copies()
+        {
             return call;
         }
         let volume = self.volume.clone();
-        call.map(move |result| result.inspect(|_| volume.kept().touched(Ino(number(node)))))
+        call.map(move |result| {
+            result.inspect(|_| volume.attribute_cache().touched(Ino(number(node))))
+        })
     }
 
     /// A call after which a program expects the names that other mounts have made.
     pub(super) fn revealing<T: 'static>(&self, call: Completion<T>) -> Completion<T> {
-        if !self.volume.kept().has_copies() {
+        if !self.volume.attribute_cache().has_copies() {
             return call;
         }
         let volume = self.volume.clone();
-        call.map(move |result| result.inspect(|_| volume.kept().void_absent()))
+        call.map(move |result| result.inspect(|_| volume.attribute_cache().void_absent()))
     }
 
     /// Also returns whether the kernel would repeat the call after ESTALE.
@@ -117,7 +120,7 @@ impl<C: Backend> Fuse<C> {
         ino: Ino,
         call: Completion<T>,
     ) -> (Completion<T>, bool) {
-        if !self.volume.kept().first_try(who, ino) {
+        if !self.volume.attribute_cache().first_try(who, ino) {
             return (call, false);
         }
         let volume = self.volume.clone();
@@ -126,9 +129,9 @@ impl<C: Backend> Fuse<C> {
                 // The next call without a number may be another thread's, by the same kept name.
                 // But one through `/proc/self/fd` has to pass.
                 if who.pid != 0 || volume.mapped().is_open(ino) {
-                    volume.kept().refused(who, Some(ino));
+                    volume.attribute_cache().refused(who, Some(ino));
                 } else {
-                    volume.kept().expect(ino);
+                    volume.attribute_cache().expect(ino);
                 }
             }
             result
@@ -171,7 +174,7 @@ impl<C: Backend> Fuse<C> {
         node: INodeNo,
         call: impl FnOnce(Instant) -> Completion<Attributes>,
     ) {
-        match self.volume.kept().untold(Ino(number(node))) {
+        match self.volume.attribute_cache().untold(Ino(number(node))) {
             Some((attributes, asked)) => call(asked).finish(Ok(attributes)),
             None => self.volume.getattr(who, number(node), call(Instant::now())),
         }
@@ -187,11 +190,11 @@ impl<C: Backend> Fuse<C> {
     ) {
         let (volume, kernel, asked) = (self.volume.clone(), self.kernel.clone(), Instant::now());
         let judge = Completion::new(move |found: Result<Attributes, Error>| match found {
-            Ok(found) if is_first && volume.kept().has_untrue_name(&found) => {
+            Ok(found) if is_first && volume.attribute_cache().has_untrue_name(&found) => {
                 call.finish(Err(Error::STALE));
             }
             Ok(found) => {
-                volume.kept().opened(&found, asked, || kernel.expire(node));
+                volume.attribute_cache().opened(&found, asked, || kernel.expire(node));
                 next(call);
             }
             Err(error) => call.finish(Err(error)),
@@ -208,7 +211,7 @@ impl<C: Backend> Fuse<C> {
     ) {
         let volume = self.volume.clone();
         let open = move |call| volume.opendir(who, number(node), how, call);
-        if self.volume.kept().is_on() {
+        if self.volume.attribute_cache().is_on() {
             self.examine(who, node, self.trying(who, Ino(number(node)), call), open);
         } else {
             open(call);
@@ -232,7 +235,7 @@ impl<C: Backend> Fuse<C> {
             .if_killed(move |(_, handle)| volume.release(handle));
         let volume = self.volume.clone();
         let open = move |call| volume.open_as(who, number(node), how, call, |opened| opened);
-        if !self.volume.kept().is_on() {
+        if !self.volume.attribute_cache().is_on() {
             return open(call);
         }
         let (call, is_first) = self.trying(who, Ino(node.0), call);
@@ -245,17 +248,18 @@ impl<C: Backend> Fuse<C> {
                 Error::ACCESS if is_first && who.pid != 0 => Error::STALE,
                 error => error,
             })?;
-            let kept = volume.kept();
+            let cache = volume.attribute_cache();
             if how.truncate {
-                kept.resized(&found);
-                kept.told(&found, asked);
-            } else if is_first && (kept.has_untrue_name(&found) || !kept.knows_size(&found, asked))
+                cache.resized(&found);
+                cache.told(&found, asked);
+            } else if is_first
+                && (cache.has_untrue_name(&found) || !cache.knows_size(&found, asked))
             {
                 // Only a lookup tells the kernel the size, at which mappings and splice end.
                 volume.release(handle);
                 return Err(Error::STALE);
             } else {
-                kept.opened(&found, asked, || kernel.expire(node));
+                cache.opened(&found, asked, || kernel.expire(node));
             }
             Ok((found, handle))
         });
@@ -278,18 +282,18 @@ impl<C: Backend> Fuse<C> {
         reply: ReplyData,
     ) {
         let how = ReadHow { is_for_pages, keeps_atime: convert::keeps_atime(flags) };
-        let (kept, ino) = (self.volume.kept(), Ino(node.0));
+        let (cache, ino) = (self.volume.attribute_cache(), Ino(node.0));
         let call = self.data(request, Kind::Read, reply);
         if !is_for_pages && !convert::is_direct(flags) {
-            if let Some(contents) = kept.contents(ino) {
+            if let Some(contents) = cache.contents(ino) {
                 return call.finish(Ok(part(&contents, offset, length)));
             }
             // A program that begins elsewhere may follow a file that keeps changing.
-            if let Some(whole) = kept.whole_read(ino).filter(|_| offset == 0) {
+            if let Some(whole) = cache.whole_read(ino).filter(|_| offset == 0) {
                 let (volume, asked) = (self.volume.clone(), Instant::now());
                 let call = self.touching(node, call).map(move |result| {
                     let contents = result?;
-                    volume.kept().fetched(ino, &contents, asked);
+                    volume.attribute_cache().fetched(ino, &contents, asked);
                     Ok(part(&contents, 0, length))
                 });
                 return self.volume.read_as(handle, (0, whole.max(length)), how, call);

@@ -47,7 +47,7 @@ impl<C: Backend> Fuse<C> {
                 Ok(Written { count, .. }) => {
                     let end = offset + u64::from(count);
                     volume.follow_kernel(ino.0, |pages| pages.written(end));
-                    volume.kept().extended(Ino(ino.0), end);
+                    volume.attribute_cache().extended(Ino(ino.0), end);
                     reply.written(count);
                 }
                 Err(errno) => {
@@ -68,7 +68,7 @@ impl<C: Backend> Fuse<C> {
         data: &[u8],
         call: Completion<Written>,
     ) -> Completion<Written> {
-        if !self.volume.kept().has_copies() {
+        if !self.volume.attribute_cache().has_copies() {
             return self.changing([node], call);
         }
         let (volume, kernel, asked) = (self.volume.clone(), self.kernel.clone(), Instant::now());
@@ -76,8 +76,8 @@ impl<C: Backend> Fuse<C> {
         let start = may_be_all.then(|| data.to_vec());
         call.map(move |result| {
             match result.as_ref().ok().and_then(|written| written.after) {
-                Some(after) => volume.kept().written(&after, start.as_deref(), asked),
-                None => volume.kept().changed(Ino(node.0)),
+                Some(after) => volume.attribute_cache().written(&after, start.as_deref(), asked),
+                None => volume.attribute_cache().changed(Ino(node.0)),
             }
             kernel.expire(node);
             result
@@ -116,7 +116,7 @@ impl<C: Backend> Fuse<C> {
             Ok(written) => {
                 let end = offset_out + u64::from(written);
                 volume.follow_kernel(ino_out.0, |pages| pages.written(end));
-                volume.kept().extended(Ino(ino_out.0), end);
+                volume.attribute_cache().extended(Ino(ino_out.0), end);
                 reply.written(written);
             }
             // The kernel copies by itself, from pages that may be old. Those of a mapping stay:

@@ -24,7 +24,7 @@ use retries::Retries;
 
 /// See the module. It has a record for each file that the kernel knows.
 #[derive(Debug, Default)]
-pub(crate) struct Kept {
+pub(crate) struct AttributeCache {
     lifetime: Duration,
     table: Mutex<Table>,
 }
@@ -173,7 +173,7 @@ impl Table {
     }
 }
 
-impl Kept {
+impl AttributeCache {
     /// `bytes_max` is the memory for contents, if the mount has no cache.
     pub(super) fn new(lifetime: Duration, bytes_max: Option<usize>) -> Self {
         let root = File { answers: 1, changed: Some(Instant::now()), ..File::default() };

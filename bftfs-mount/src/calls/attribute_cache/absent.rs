@@ -9,7 +9,7 @@ use std::time::Instant;
 use bftfs_fs::Ino;
 use bytes::Bytes;
 
-use super::Kept;
+use super::AttributeCache;
 
 /// The most names that are kept.
 const NAMES_MAX: usize = 16_384;
@@ -22,7 +22,7 @@ pub(super) struct Absent {
     voided: Option<Instant>,
 }
 
-impl Kept {
+impl AttributeCache {
     /// A lookup has found nothing.
     pub(in crate::calls) fn missed(&self, name: (Ino, Bytes), asked: Instant) {
         let Some(mut table) = self.table() else { return };
