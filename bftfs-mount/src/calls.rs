@@ -49,7 +49,7 @@ mod truncate;
 
 use std::fmt;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use bftfs_fs::client::is_of_snapshots;
 use bftfs_fs::{Ino, Operation};
@@ -65,7 +65,7 @@ use crate::session::client::Client;
 use crate::session::mapped::Mapped;
 use crate::session::wire::Answer;
 use crate::session::{Backend, Completion, Connection, Error, Session};
-use attribute_cache::AttributeCache;
+use attribute_cache::{AttributeCache, CacheAccess};
 use groups::Groups;
 use handles::{Handle, Handles};
 use known::Known;
@@ -118,12 +118,13 @@ impl<C: Backend> Volume<C> {
         lifetime: Duration,
         cache_bytes: usize,
     ) -> Self {
+        let bytes_max = (!policy.caches).then_some(cache_bytes);
         let inner = Inner {
             session: Session::new(connection, policy.of_reads()),
             policy,
             groups: Groups::new(policy.kernel_checks),
             handles: Handles::default(),
-            attribute_cache: AttributeCache::new(lifetime, (!policy.caches).then_some(cache_bytes)),
+            attribute_cache: AttributeCache::new(lifetime, bytes_max, Instant::now()),
             known: Known::default(),
             lookups: Lookups::default(),
             mapped: Mapped::default(),
@@ -157,8 +158,9 @@ impl<C: Backend> Volume<C> {
         &self.inner.known
     }
 
-    pub(crate) fn attribute_cache(&self) -> &AttributeCache {
-        &self.inner.attribute_cache
+    /// The cache of `-o actimeo` at the present time. Do not hold the result across a wait.
+    pub(crate) fn attribute_cache(&self) -> CacheAccess<'_> {
+        self.inner.attribute_cache.as_of(Instant::now())
     }
 
     pub(crate) fn mapped(&self) -> &Mapped {

@@ -29,6 +29,13 @@ pub(crate) struct AttributeCache {
     table: Mutex<Table>,
 }
 
+/// An [`AttributeCache`] with the time of one event, such as a request or an answer.
+pub(crate) struct CacheAccess<'a> {
+    lifetime: Duration,
+    table: &'a Mutex<Table>,
+    now: Instant,
+}
+
 #[derive(Debug, Default)]
 struct Table {
     files: HashMap<Ino, File>,
@@ -120,6 +127,11 @@ fn is_same_version(one: &Attributes, other: &Attributes) -> bool {
     Attributes { atime: other.atime, ..*one } == *other
 }
 
+/// Threads read the clock before they lock the table, so their times can arrive out of order.
+fn advance(time: &mut Option<Instant>, now: Instant) {
+    *time = Some(now).max(*time);
+}
+
 impl Table {
     /// Notes which file the kernel keeps under a name, and returns the former one.
     fn name(&mut self, place: &Place, ino: Option<Ino>) -> Option<Ino> {
@@ -137,20 +149,20 @@ impl Table {
         former
     }
 
-    fn void(&mut self, ino: Ino) {
+    fn void(&mut self, ino: Ino, now: Instant) {
         let Some(file) = self.files.get_mut(&ino) else { return };
-        file.changed = Some(Instant::now());
+        advance(&mut file.changed, now);
         let copy = file.version.take().and_then(|version| version.copy);
         copy.zip(self.copies.as_mut()).into_iter().for_each(|(copy, copies)| copies.remove(copy));
     }
 
     /// Notes an answer, and returns its version if that is kept. Answers can overtake each other,
     /// so neither of two is kept that differ and were under way together.
-    fn see(&mut self, found: &Attributes, asked: Instant) -> Option<&mut Version> {
+    fn see(&mut self, found: &Attributes, asked: Instant, now: Instant) -> Option<&mut Version> {
         let file = self.files.get(&found.ino).filter(|file| !file.is_locked)?;
         if !file.version.as_ref().is_some_and(|old| is_same_version(&old.attributes, found)) {
             let is_latest = Some(asked) > file.changed;
-            self.void(found.ino);
+            self.void(found.ino, now);
             is_latest.then_some(())?;
         }
         let new = Version { attributes: *found, asked, is_opened: false, copy: None };
@@ -175,13 +187,20 @@ impl Table {
 
 impl AttributeCache {
     /// `bytes_max` is the memory for contents, if the mount has no cache.
-    pub(super) fn new(lifetime: Duration, bytes_max: Option<usize>) -> Self {
-        let root = File { answers: 1, changed: Some(Instant::now()), ..File::default() };
+    pub(super) fn new(lifetime: Duration, bytes_max: Option<usize>, now: Instant) -> Self {
+        let root = File { answers: 1, changed: Some(now), ..File::default() };
         let files = HashMap::from([(ROOT, root)]);
         let copies = bytes_max.map(|bytes_max| Copies { bytes_max, ..Copies::default() });
         Self { lifetime, table: Mutex::new(Table { files, copies, ..Table::default() }) }
     }
 
+    /// `now` must not be earlier than the answers and changes that the caller goes on to report.
+    pub(super) fn as_of(&self, now: Instant) -> CacheAccess<'_> {
+        CacheAccess { lifetime: self.lifetime, table: &self.table, now }
+    }
+}
+
+impl CacheAccess<'_> {
     pub(crate) fn is_on(&self) -> bool {
         !self.lifetime.is_zero()
     }
@@ -195,7 +214,7 @@ impl AttributeCache {
     }
 
     fn left(&self, asked: Instant) -> Duration {
-        self.lifetime.saturating_sub(asked.elapsed())
+        self.lifetime.saturating_sub(self.now.saturating_duration_since(asked))
     }
 
     /// The kernel is about to be told what a name stands for. Returns the lifetime of the name.
@@ -219,7 +238,7 @@ impl AttributeCache {
 
     fn count(&self, place: Option<&Place>, ino: Ino, keeps_name: bool, asked: Instant) -> Duration {
         let Some(mut table) = self.table() else { return Duration::ZERO };
-        let keeps_name = keeps_name && !table.retries.is_expected(ino, Instant::now());
+        let keeps_name = keeps_name && !table.retries.is_expected(ino, self.now);
         let file = table.files.entry(ino).or_default();
         file.answers += 1;
         file.wrong.retain(|wrong| Some(wrong) != place);
@@ -279,7 +298,7 @@ impl AttributeCache {
             for place in std::mem::take(&mut file.places) {
                 table.names.remove(&place);
             }
-            table.void(ino);
+            table.void(ino, self.now);
             table.files.remove(&ino);
         }
     }
@@ -292,7 +311,8 @@ impl AttributeCache {
             let is_certain = file.size == Some(found.size) || Some(asked) > file.changed;
             file.size = is_certain.then_some(found.size);
         });
-        let is_kept = self.table().is_some_and(|mut table| table.see(found, asked).is_some());
+        let is_kept =
+            self.table().is_some_and(|mut table| table.see(found, asked, self.now).is_some());
         if is_kept && !is_empty_file(found) { self.left(asked) } else { Duration::ZERO }
     }
 
@@ -308,7 +328,7 @@ impl AttributeCache {
         let Some(file) = table.files.get_mut(&found.ino) else { return expire() };
         file.is_untold = true;
         let is_locked = file.is_locked;
-        let version = table.see(found, asked);
+        let version = table.see(found, asked, self.now);
         if !is_locked && version.is_none_or(|it| !std::mem::replace(&mut it.is_opened, true)) {
             expire();
         }
@@ -318,21 +338,21 @@ impl AttributeCache {
     pub(super) fn closed(&self, ino: Ino) {
         self.with(ino, |file| {
             if std::mem::take(&mut file.is_locked) {
-                file.changed = Some(Instant::now());
+                advance(&mut file.changed, self.now);
             }
         });
     }
 
     /// This mount has changed a file, or may have.
     pub(crate) fn changed(&self, ino: Ino) {
-        self.table().into_iter().for_each(|mut table| table.void(ino));
+        self.table().into_iter().for_each(|mut table| table.void(ino, self.now));
     }
 
     /// The same for a write that has left these attributes. It began the file with `start`.
     pub(crate) fn written(&self, after: &Attributes, start: Option<&[u8]>, asked: Instant) {
         self.with(after.ino, |file| file.is_untold = true);
         if let Some(mut table) = self.table()
-            && table.see(after, asked).is_some()
+            && table.see(after, asked, self.now).is_some()
             && let Some(contents) = start
         {
             table.copy(after.ino, contents);
@@ -341,12 +361,12 @@ impl AttributeCache {
 
     /// This mount has removed or moved a name, or may have.
     pub(crate) fn unlinked(&self) {
-        self.table().into_iter().for_each(|mut table| table.unlinked = Some(Instant::now()));
+        self.table().into_iter().for_each(|mut table| advance(&mut table.unlinked, self.now));
     }
 
     /// A read may have updated the atime of a file.
     pub(crate) fn touched(&self, ino: Ino) {
-        self.with(ino, |file| file.touched = Some(Instant::now()));
+        self.with(ino, |file| advance(&mut file.touched, self.now));
     }
 
     /// The kernel learns that a write ended here.
@@ -421,7 +441,7 @@ impl AttributeCache {
     /// ESTALE, which it does only once.
     pub(crate) fn first_try(&self, process: Requester, ino: Ino) -> bool {
         self.table().is_some_and(|mut table| {
-            let is_repeated = table.retries.take(process.pid, ino, Instant::now());
+            let is_repeated = table.retries.take(process.pid, ino, self.now);
             !is_repeated && table.files.get(&ino).is_some_and(|file| file.is_named)
         })
     }
@@ -429,14 +449,14 @@ impl AttributeCache {
     /// A request gets ESTALE. The repetition may come to `ino` without a lookup.
     pub(crate) fn refused(&self, process: Requester, ino: Option<Ino>) {
         if let Some(mut table) = self.table() {
-            table.retries.refused(process.pid, ino, Instant::now());
+            table.retries.refused(process.pid, ino, self.now);
         }
     }
 
     /// Some thread is about to repeat a call on this file.
     pub(crate) fn expect(&self, ino: Ino) {
         if let Some(mut table) = self.table() {
-            table.retries.expect(ino, Instant::now());
+            table.retries.expect(ino, self.now);
         }
     }
 
@@ -448,7 +468,7 @@ impl AttributeCache {
         if table.retries.is_about(process.pid, found.ino)
             || !table.files.get(&found.ino).is_some_and(File::is_misnamed)
         {
-            table.retries.found(process.pid, (found.ino, found.kind), asked, Instant::now());
+            table.retries.found(process.pid, (found.ino, found.kind), asked, self.now);
         }
     }
 }

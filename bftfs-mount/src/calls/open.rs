@@ -88,7 +88,7 @@ impl<C: Backend> Volume<C> {
         let volume = self.clone();
         self.open_by(who.clone(), operation, how, call, move |call, opened| match opened {
             Err(Error::STALE) if !volume.attribute_cache().is_on() => {
-                volume.explain_stale(who, parent, call)
+                volume.explain_stale(who, parent, call);
             }
             opened => call.finish(opened),
         });

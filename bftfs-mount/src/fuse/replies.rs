@@ -41,12 +41,12 @@ pub(super) fn entry<C: Backend>(
     asked: Instant,
 ) {
     volume.follow_kernel(attributes.ino.0, |pages| pages.sized(attributes.size));
-    let cache = volume.attribute_cache();
-    let of_name = cache.named(&place, attributes, asked);
+    let of_name = volume.attribute_cache().named(&place, attributes, asked);
     // fuser takes the node from the attributes. If it is not their number, stat(2) asks again.
     let ino = INodeNo(volume.node(place, attributes).0);
     let is_exact = ino.0 == attributes.ino.0;
-    let of_attributes = if is_exact { cache.told(attributes, asked) } else { Duration::ZERO };
+    let of_attributes =
+        if is_exact { volume.attribute_cache().told(attributes, asked) } else { Duration::ZERO };
     let attributes = FileAttr { ino, ..convert::attributes(attributes) };
     reply.entry_with_ttls(&of_attributes, &of_name, &attributes, GENERATION);
 }

@@ -9,7 +9,7 @@ use std::time::Instant;
 use bftfs_fs::Ino;
 use bytes::Bytes;
 
-use super::AttributeCache;
+use super::{CacheAccess, advance};
 
 /// The most names that are kept.
 const NAMES_MAX: usize = 16_384;
@@ -22,7 +22,7 @@ pub(super) struct Absent {
     voided: Option<Instant>,
 }
 
-impl AttributeCache {
+impl CacheAccess<'_> {
     /// A lookup has found nothing.
     pub(in crate::calls) fn missed(&self, name: (Ino, Bytes), asked: Instant) {
         let Some(mut table) = self.table() else { return };
@@ -44,6 +44,6 @@ impl AttributeCache {
 
     /// Every absent name is looked up again.
     pub(crate) fn void_absent(&self) {
-        self.table().into_iter().for_each(|mut table| table.absent.voided = Some(Instant::now()));
+        self.table().into_iter().for_each(|mut table| advance(&mut table.absent.voided, self.now));
     }
 }
