@@ -1,12 +1,14 @@
-//! What is kept with `-o actimeo`, and for how long (decision 0020).
+//! The attribute cache: what `-o actimeo` keeps, and for how long (decision 0020).
 //!
 //! The kernel keeps names and attributes. It takes no attributes from the reply to an open or a
-//! write, and its pages cannot be dropped safely. So a mount without a cache keeps the attributes
-//! too, and the contents of small files. A mount with a cache has both there, and never stale.
+//! write, and its pages cannot be dropped safely. So this module keeps the attributes too, and the
+//! contents of small files, unless the file client has a cache, in which both are never stale.
 //!
 //! A kept name sends no lookup, so it starts no prefetch of the files beside it.
 //!
 //! Without the option there are no records, and every lifetime is zero.
+//!
+//! This module reads no clock. `asked` is always a time before the request went to the replicas.
 
 mod absent;
 mod retries;
@@ -22,7 +24,7 @@ use super::{Place, Requester};
 use absent::Absent;
 use retries::Retries;
 
-/// See the module. It has a record for each file that the kernel knows.
+/// The state of `-o actimeo`, with a record for each file that the kernel knows.
 #[derive(Debug, Default)]
 pub(crate) struct AttributeCache {
     lifetime: Duration,
@@ -41,7 +43,7 @@ struct Table {
     files: HashMap<Ino, File>,
     /// The names that the kernel may keep. A rename does not say which file it has in mind.
     names: HashMap<Place, Ino>,
-    /// `None` in a mount with a cache.
+    /// The contents of small files. `None` if the file client has a cache.
     copies: Option<Copies>,
     /// When a name was last removed or moved. The mount does not learn which file that changed.
     unlinked: Option<Instant>,
@@ -51,23 +53,23 @@ struct Table {
 
 #[derive(Debug, Default)]
 struct File {
-    /// How often the kernel was told of it.
+    /// The kernel's lookup count: the replies that named the file and are not yet forgotten.
     answers: u64,
-    /// The kernel may keep a name of it.
+    /// The kernel may keep a name of the file.
     is_named: bool,
-    /// Its entries in [`Table::names`].
+    /// The file's entries in [`Table::names`].
     places: HashSet<Place>,
-    /// Names that renames have given it in the kernel, but that other files have.
+    /// Names that renames have given the file in the kernel, but that other files have.
     wrong: Vec<Place>,
     /// The size that the kernel knows, if that is certain.
     size: Option<u64>,
-    /// It was opened or written since the kernel was last told attributes.
+    /// The file was opened or written since the kernel was last told its attributes.
     is_untold: bool,
-    /// This holds until its last close.
+    /// A lock was requested, and the file has been open ever since.
     is_locked: bool,
-    /// Answers to questions from before then may be outdated.
+    /// When the file was last seen to change. Answers to earlier requests may be outdated.
     changed: Option<Instant>,
-    /// The same for their atime.
+    /// When a read last ended. Answers to earlier requests may have an outdated atime.
     touched: Option<Instant>,
     version: Option<Version>,
 }
@@ -82,15 +84,15 @@ impl File {
 #[derive(Debug)]
 struct Version {
     attributes: Attributes,
-    /// When they were last asked for. Their lifetime counts from then.
+    /// When the attributes were last asked for. Their lifetime counts from then.
     asked: Instant,
     /// An open has had the kernel drop the attributes of earlier versions.
     is_opened: bool,
-    /// The number of its contents, which may have been evicted.
+    /// The key in [`Copies`] of this version's contents, which may have been evicted.
     copy: Option<u64>,
 }
 
-/// Contents of files, numbered as they came.
+/// Contents of files, numbered in order of arrival. The oldest are evicted first.
 #[derive(Debug, Default)]
 struct Copies {
     contents: BTreeMap<u64, Bytes>,
@@ -117,8 +119,8 @@ impl Copies {
     }
 }
 
-/// Neither its name nor its attributes are kept. SQLite takes an empty journal for an absent one,
-/// and would not roll back what another mount has left unfinished.
+/// An empty file's name and attributes are not kept. SQLite takes an empty journal for an absent
+/// one, and would not roll back what another mount has left unfinished.
 pub(super) fn is_empty_file(found: &Attributes) -> bool {
     found.kind == FileType::Regular && found.size == 0
 }
@@ -173,7 +175,7 @@ impl Table {
         Some(version)
     }
 
-    /// Keeps bytes from the start of the present version, if they are all that it has.
+    /// Keeps `contents`, which begin at offset 0, if they are the file's whole present version.
     fn copy(&mut self, ino: Ino, contents: &[u8]) {
         if let Some(version) = self.files.get_mut(&ino).and_then(|file| file.version.as_mut())
             && let Some(copies) = &mut self.copies
@@ -186,7 +188,7 @@ impl Table {
 }
 
 impl AttributeCache {
-    /// `bytes_max` is the memory for contents, if the mount has no cache.
+    /// `bytes_max` is the memory for contents, or `None` if the file client has a cache.
     pub(super) fn new(lifetime: Duration, bytes_max: Option<usize>, now: Instant) -> Self {
         let root = File { answers: 1, changed: Some(now), ..File::default() };
         let files = HashMap::from([(ROOT, root)]);
@@ -222,8 +224,8 @@ impl CacheAccess<'_> {
         self.count(Some(place), found.ino, !is_empty_file(found), asked)
     }
 
-    /// The same for a file that is created and opened, and for its attributes. The kernel takes
-    /// them even if it has later ones, as it may of a file that was there already.
+    /// Returns the lifetimes of the name and attributes in the reply to a create. The kernel takes
+    /// the attributes even if it has later ones, as it may of a file that was there already.
     pub(crate) fn created(
         &self,
         place: Option<&Place>,
@@ -322,7 +324,7 @@ impl CacheAccess<'_> {
     }
 
     /// An open has found these attributes. Calls `expire` if the kernel may keep earlier ones.
-    /// Other opens wait for that.
+    /// Other opens wait until `expire` returns.
     pub(crate) fn opened(&self, found: &Attributes, asked: Instant, expire: impl FnOnce()) {
         let Some(mut table) = self.table() else { return };
         let Some(file) = table.files.get_mut(&found.ino) else { return expire() };
@@ -348,7 +350,7 @@ impl CacheAccess<'_> {
         self.table().into_iter().for_each(|mut table| table.void(ino, self.now));
     }
 
-    /// The same for a write that has left these attributes. It began the file with `start`.
+    /// A write of this mount has left the attributes `after`. `start` is its data, if at offset 0.
     pub(crate) fn written(&self, after: &Attributes, start: Option<&[u8]>, asked: Instant) {
         self.with(after.ino, |file| file.is_untold = true);
         if let Some(mut table) = self.table()
@@ -369,7 +371,7 @@ impl CacheAccess<'_> {
         self.with(ino, |file| advance(&mut file.touched, self.now));
     }
 
-    /// The kernel learns that a write ended here.
+    /// The kernel learns that a write ended at the offset `end`.
     pub(crate) fn extended(&self, ino: Ino, end: u64) {
         self.with(ino, |file| file.size = file.size.map(|size| size.max(end)));
     }
@@ -409,8 +411,8 @@ impl CacheAccess<'_> {
         (Some(asked) > outdated).then_some((attributes, asked))
     }
 
-    /// The same if they come from an open or a write, and the kernel has not had them. Otherwise it
-    /// may ask because it doubts its own, as before it refuses an exec.
+    /// The kept attributes, if they come from an open or a write and the kernel has not had them.
+    /// Otherwise the kernel may ask because it doubts its own, as before it refuses an exec.
     pub(crate) fn untold(&self, ino: Ino) -> Option<(Attributes, Instant)> {
         self.with(ino, |file| file.is_untold)?.then(|| self.attributes(ino))?
     }
@@ -428,7 +430,7 @@ impl CacheAccess<'_> {
         u32::try_from(size).ok()?.checked_add(1).filter(|length| *length <= READ_BYTES_MAX)
     }
 
-    /// The answer to such a read.
+    /// A read of the length from [`Self::whole_read`] has returned `contents`.
     pub(crate) fn fetched(&self, ino: Ino, contents: &[u8], asked: Instant) {
         if let Some(mut table) = self.table()
             && table.files.get(&ino).is_some_and(|file| Some(asked) > file.changed)
@@ -437,8 +439,8 @@ impl CacheAccess<'_> {
         }
     }
 
-    /// A call begins. True if it may have come by a kept name, and the kernel would repeat it after
-    /// ESTALE, which it does only once.
+    /// Whether a call that begins may have come by a kept name, and would be repeated after ESTALE.
+    /// The kernel repeats a call only once.
     pub(crate) fn first_try(&self, process: Requester, ino: Ino) -> bool {
         self.table().is_some_and(|mut table| {
             let is_repeated = table.retries.take(process.pid, ino, self.now);

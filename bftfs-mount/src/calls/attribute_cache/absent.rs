@@ -1,6 +1,6 @@
 //! The names that a mount without a cache has found absent.
 //!
-//! The kernel does not keep them, because it could not be made to drop them when a lock is granted.
+//! The kernel keeps no absent names, because it cannot be made to drop them when a lock is granted.
 //! That is when SQLite looks for the journal of a writer that died on another mount.
 
 use std::collections::HashMap;
@@ -11,14 +11,14 @@ use bytes::Bytes;
 
 use super::{CacheAccess, advance};
 
-/// The most names that are kept.
+/// The most absent names that are kept.
 const NAMES_MAX: usize = 16_384;
 
 #[derive(Debug, Default)]
 pub(super) struct Absent {
-    /// When each was asked for.
+    /// When the lookup of each absent name began, by directory and name.
     names: HashMap<(Ino, Bytes), Instant>,
-    /// Answers to questions from before then do not count.
+    /// When a lock or a listing last ended. Lookups that began earlier do not count.
     voided: Option<Instant>,
 }
 

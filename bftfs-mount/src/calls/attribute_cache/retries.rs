@@ -11,14 +11,14 @@ use bftfs_fs::{FileType, Ino};
 
 /// The most threads, and the most files, that are remembered.
 const RETRIES_MAX: usize = 1024;
-/// A later request is no repetition.
+/// How long after ESTALE or a lookup a request can count as a repetition.
 const RETRY_TIMEOUT: Duration = Duration::from_secs(5);
 /// How often one repetition finds a regular file. The kernel asks again if it had another one.
 const FINDS_MAX: u32 = 8;
 
 #[derive(Debug, Default)]
 pub(super) struct Retries {
-    /// Threads of other PID namespaces share the number 0.
+    /// The expected repetitions, by thread. Threads of other PID namespaces share the number 0.
     threads: HashMap<u32, Retry>,
     /// The files on which calls are repeated, and until when.
     files: HashMap<Ino, Instant>,
@@ -53,7 +53,7 @@ impl Retries {
         }
     }
 
-    /// While this holds, a name of the file gets no lifetime.
+    /// Whether a repetition is expected on the file. Meanwhile its names get no lifetime.
     pub(super) fn is_expected(&self, ino: Ino, now: Instant) -> bool {
         self.files.get(&ino).is_some_and(|until| now < *until)
     }
@@ -75,8 +75,8 @@ impl Retries {
         }
     }
 
-    /// A thread's path no longer leads to the refused file, but another kept name may. After a
-    /// find, this is the new name of a link.
+    /// A thread's lookup has failed: its path no longer leads to the refused file, but another kept
+    /// name may. After a find, the failed lookup is that of a link's new name.
     pub(super) fn missed(&mut self, thread: u32) {
         if let Some(retry) = self.threads.get_mut(&thread)
             && thread != 0
