@@ -47,6 +47,9 @@ struct Table {
     copies: Option<Copies>,
     /// When a name was last removed or moved. The mount does not learn which file that changed.
     unlinked: Option<Instant>,
+    /// The latest change of any forgotten file. New records start from this time, because the
+    /// answer to a lookup can outlast both a change of its file and the file's record.
+    forgotten: Option<Instant>,
     retries: Retries,
     absent: Absent,
 }
@@ -241,7 +244,8 @@ impl CacheAccess<'_> {
     fn count(&self, place: Option<&Place>, ino: Ino, keeps_name: bool, asked: Instant) -> Duration {
         let Some(mut table) = self.table() else { return Duration::ZERO };
         let keeps_name = keeps_name && !table.retries.is_expected(ino, self.now);
-        let file = table.files.entry(ino).or_default();
+        let changed = table.forgotten;
+        let file = table.files.entry(ino).or_insert_with(|| File { changed, ..File::default() });
         file.answers += 1;
         file.wrong.retain(|wrong| Some(wrong) != place);
         if let Some(place) = place {
@@ -297,11 +301,13 @@ impl CacheAccess<'_> {
         let Some(file) = table.files.get_mut(&ino) else { return };
         file.answers = file.answers.saturating_sub(answers);
         if file.answers == 0 {
+            let changed = file.changed;
             for place in std::mem::take(&mut file.places) {
                 table.names.remove(&place);
             }
             table.void(ino, self.now);
             table.files.remove(&ino);
+            table.forgotten = table.forgotten.max(changed).max(table.unlinked);
         }
     }
 
