@@ -12,6 +12,8 @@
 
 mod absent;
 mod retries;
+#[cfg(test)]
+mod tests;
 
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::time::{Duration, Instant};

@@ -139,4 +139,14 @@ mod tests {
         let expected = (1..50).filter(|ino| retries.is_expected(Ino(*ino), now));
         assert!(expected.eq(2..2 + u64::from(FINDS_MAX)));
     }
+
+    #[test]
+    fn repetitions_that_never_come_are_bounded() {
+        let (mut retries, start) = (Retries::default(), Instant::now());
+        for thread in (1..).take(RETRIES_MAX + 10) {
+            let now = start + Duration::from_micros(1) * thread;
+            retries.refused(thread, Some(Ino(thread.into())), now);
+        }
+        assert_eq!([retries.threads.len(), retries.files.len()], [RETRIES_MAX; 2]);
+    }
 }
