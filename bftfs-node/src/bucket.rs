@@ -3,7 +3,6 @@
 //! Nothing here verifies bytes. The store does, by their digests.
 
 mod directory;
-mod error;
 mod http;
 mod s3;
 mod settings;
@@ -17,13 +16,13 @@ use std::thread;
 use std::time::Duration;
 
 use anyhow::Context as _;
+use bftfs_store::bucket::{BucketError, Objects, OpenBucket};
 use bytes::Bytes;
 use parking_lot::Mutex;
 use tokio::runtime::{self, Handle};
 use tokio::sync::oneshot;
 
 use self::directory::Directory;
-pub use self::error::BucketError;
 use self::s3::S3;
 pub use self::settings::ColdSettings;
 use self::settings::Place;
@@ -35,17 +34,10 @@ const BYTES_PER_SECOND_MIN: u64 = 64 << 10;
 /// A disk that hangs blocks at most so many threads.
 const DISK_THREADS_MAX: usize = 32;
 
-impl BucketError {
-    fn absent() -> Self {
-        Self::Lost("the object does not exist".into())
-    }
-
-    fn short() -> Self {
-        Self::Lost("the object is too short".into())
-    }
-
-    fn unavailable(why: impl fmt::Display) -> Self {
-        Self::Unavailable(why.to_string())
+impl ColdSettings {
+    pub(crate) fn open(&self) -> anyhow::Result<OpenBucket> {
+        let Self { settle, scrub_bytes_per_second, .. } = *self;
+        Ok(OpenBucket { objects: Arc::new(Bucket::open(self)?), settle, scrub_bytes_per_second })
     }
 }
 
@@ -54,9 +46,7 @@ enum Backend {
     S3(S3),
 }
 
-/// Objects by name. Calls block, and any number of threads may make them at once.
-///
-/// A name is `TAG/REST`, where the tag is that of the replica's data directory.
+/// An S3 bucket or a directory, with a thread for its calls.
 pub struct Bucket {
     place: String,
     backend: Arc<Backend>,
@@ -78,56 +68,6 @@ impl Bucket {
         let (running, ended) = oneshot::channel();
         let runtime = start_runtime(ended).context("cannot start the thread for cold packs")?;
         Ok(Self { place, backend, timeout: TIMEOUT, runtime, running: Mutex::new(Some(running)) })
-    }
-
-    /// Notes that an earlier run has stored objects under `tag`.
-    ///
-    /// A directory without that subdirectory is then taken for an unmounted disk, and not written.
-    pub fn expect_tag(&self, tag: &str) {
-        if let Backend::Directory(directory) = &*self.backend {
-            directory.expect_tag(tag);
-        }
-    }
-
-    /// Stores the object `name`, whole or not at all, in place of any that has this name.
-    pub fn put(&self, name: &str, bytes: Bytes) -> Result<(), BucketError> {
-        self.call("write", name, bytes.len() as u64, |backend, name| async move {
-            match &*backend {
-                Backend::Directory(directory) => directory.put(&name, bytes).await,
-                Backend::S3(s3) => s3.put(&name, bytes).await,
-            }
-        })
-    }
-
-    /// Reads `range` of the object `name`. The result has exactly the length of the range.
-    pub fn get(&self, name: &str, range: Range<u64>) -> Result<Bytes, BucketError> {
-        let asked = range.end.saturating_sub(range.start);
-        self.call("read", name, asked, |backend, name| async move {
-            let bytes = match &*backend {
-                _ if asked == 0 => Bytes::new(),
-                Backend::Directory(directory) => directory.get(&name, range).await?,
-                Backend::S3(s3) => s3.get(&name, range).await?,
-            };
-            match bytes.len() as u64 {
-                got if got == asked => Ok(bytes),
-                got => Err(BucketError::Unavailable(format!("{got} of {asked} bytes arrived"))),
-            }
-        })
-    }
-
-    /// Removes the object `name`, if it exists.
-    pub fn delete(&self, name: &str) -> Result<(), BucketError> {
-        self.call("delete", name, 0, |backend, name| async move {
-            match &*backend {
-                Backend::Directory(directory) => directory.delete(&name).await,
-                Backend::S3(s3) => s3.delete(&name).await,
-            }
-        })
-    }
-
-    /// Makes present and later calls fail at once. A present one may still take effect.
-    pub fn close(&self) {
-        self.running.lock().take();
     }
 
     fn call<T: Send + 'static, F: Future<Output = Result<T, BucketError>> + Send + 'static>(
@@ -155,6 +95,51 @@ impl Bucket {
             *why = format!("cannot {verb} {name} in {self}: {why}");
             error
         })
+    }
+}
+
+impl Objects for Bucket {
+    fn expect_tag(&self, tag: &str) {
+        if let Backend::Directory(directory) = &*self.backend {
+            directory.expect_tag(tag);
+        }
+    }
+
+    fn put(&self, name: &str, bytes: Bytes) -> Result<(), BucketError> {
+        self.call("write", name, bytes.len() as u64, |backend, name| async move {
+            match &*backend {
+                Backend::Directory(directory) => directory.put(&name, bytes).await,
+                Backend::S3(s3) => s3.put(&name, bytes).await,
+            }
+        })
+    }
+
+    fn get(&self, name: &str, range: Range<u64>) -> Result<Bytes, BucketError> {
+        let asked = range.end.saturating_sub(range.start);
+        self.call("read", name, asked, |backend, name| async move {
+            let bytes = match &*backend {
+                _ if asked == 0 => Bytes::new(),
+                Backend::Directory(directory) => directory.get(&name, range).await?,
+                Backend::S3(s3) => s3.get(&name, range).await?,
+            };
+            match bytes.len() as u64 {
+                got if got == asked => Ok(bytes),
+                got => Err(BucketError::Unavailable(format!("{got} of {asked} bytes arrived"))),
+            }
+        })
+    }
+
+    fn delete(&self, name: &str) -> Result<(), BucketError> {
+        self.call("delete", name, 0, |backend, name| async move {
+            match &*backend {
+                Backend::Directory(directory) => directory.delete(&name).await,
+                Backend::S3(s3) => s3.delete(&name).await,
+            }
+        })
+    }
+
+    fn close(&self) {
+        self.running.lock().take();
     }
 }
 

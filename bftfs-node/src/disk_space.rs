@@ -1,14 +1,12 @@
-//! Measures the disk for the policy (`bftfs-fs`, `policy/disk.rs`), and logs the result.
+//! Fits the store to its disk, and logs what the policy (`bftfs-fs`, `policy/disk.rs`) says of that.
 
 use std::path::Path;
 
 use bftfs_fs::DiskSpace;
 pub use bftfs_fs::policy::DiskReport;
-use bftfs_fs::policy::DiskUse;
+use bftfs_store::DataOptions;
 use rustix::fs::statvfs;
 use tracing::{info, warn};
-
-use crate::disk::DataOptions;
 
 /// The maximum part of a disk for one pack, and for dead blocks.
 const PACK_PART: u64 = 16;
@@ -24,15 +22,6 @@ pub(crate) fn fit_to_disk(options: DataOptions, data: &Path) -> DataOptions {
     let [pack_bytes, dead_bytes] =
         [options.pack_bytes, options.dead_bytes].map(|bytes| bytes.min(most));
     DataOptions { pack_bytes, dead_bytes, ..options }
-}
-
-/// Measures the disk of `data`, to which the store must still write `unstored_bytes`.
-pub(crate) fn measure(data: &Path, unstored_bytes: u64) -> Option<DiskUse> {
-    let failed = |error: &_| warn!("cannot read the free space of {}: {error}", data.display());
-    let disk = statvfs(data).inspect_err(failed).ok()?;
-    let [free_bytes, total_bytes] =
-        [disk.f_bavail, disk.f_blocks].map(|blocks| blocks.saturating_mul(disk.f_frsize));
-    Some(DiskUse { free_bytes, total_bytes, unstored_bytes })
 }
 
 /// Logs that the space on the disk of `data` is another than `before`.

@@ -16,6 +16,9 @@ use bftfs_ops::{OperatorCommand, notify_ready};
 use bftfs_proto::Digest;
 use bftfs_proto::engine::{Input, Release, To};
 use bftfs_proto::types::{Mono, Now, Principal, ReplicaId, Seq, View};
+use bftfs_store::data::note_promises_ended;
+use bftfs_store::writer::{StoreWriter, WriterError};
+use bftfs_store::{Owner, StoreBlocks, system};
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::sync::mpsc;
 use tokio::time::MissedTickBehavior;
@@ -23,16 +26,14 @@ use tracing::{error, info, warn};
 
 use crate::backup::BlockSocket;
 use crate::certified::Certified;
-use crate::data::Owner;
 use crate::disk_space;
 use crate::evidence::Witness;
-use crate::last_run::promises_ended;
 use crate::level::levels;
 use crate::members::MemberWatch;
 use crate::ops::{Agreed, Order, Reception, StatusReport, Verdict, caught, cpu_us};
+use crate::site::site;
 use crate::startup::Node;
-use crate::store::StoreBlocks;
-use crate::writer::{BlockServer, Done, JournalWriter, StoreWriter};
+use crate::writer::{BlockServer, Done, JournalWriter};
 
 /// Maximum number of inputs to handle before records are written and messages sent.
 const INPUTS_MAX: usize = 128;
@@ -166,7 +167,10 @@ impl Driver {
             block_server: BlockServer::new(node.store.reader(), links.clone(), done.clone()),
             links,
             journal: JournalWriter::start(node.journal, node.file.durability, done.clone())?,
-            store: StoreWriter::start(node.store, node.data.clone(), owner, done)?,
+            store: StoreWriter::start(node.store, &site(&node.data), owner, move |stored| {
+                // The replica may have stopped.
+                let _ = done.send(Done::Store(stored));
+            })?,
             data: node.data.clone(),
             executed_at: [Seq(0); REMEMBERED_TICKS],
             diverged: false,
@@ -288,9 +292,9 @@ impl Driver {
     fn on_done(&mut self, done: Done) -> anyhow::Result<()> {
         match done {
             Done::Journal(written) => self.replica.on_durable(written.context(JOURNAL_FAILED)?),
+            Done::Store(Err(WriterError::Format(why))) => return Err(why).context(FORMAT_FAILED),
             Done::Store(seq) => self.step(Input::CheckpointDurable(seq.context(STORE_FAILED)?)),
             Done::Served(to, bytes) => self.step(Input::Served(to, bytes)),
-            Done::Format(raised) => raised.context(FORMAT_FAILED)?,
         }
         Ok(())
     }
@@ -494,11 +498,10 @@ impl Driver {
     async fn stop(self) {
         let are_promises_over = self.replica.are_promises_over();
         self.links.close().await;
-        self.blocks.stop_waiting();
         self.store.finish();
         self.journal.finish();
         if are_promises_over {
-            promises_ended(&self.data);
+            note_promises_ended(&system::disk(&self.data));
         }
         info!("replica {} stopped", self.me);
     }

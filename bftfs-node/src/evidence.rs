@@ -11,15 +11,14 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant, SystemTime};
 
-use bftfs_net::Durability;
 use bftfs_proto::Digest;
 use bftfs_proto::evidence::Evidence;
 use bftfs_proto::types::{Principal, ReplicaId};
+use bftfs_store::{DataError, system};
 use serde::{Deserialize, Serialize};
 use tokio::task::spawn_blocking;
 use tracing::{error, warn};
 
-use crate::disk::{DataError, Disk, make_directory};
 use crate::ops::Caught;
 
 pub(crate) use show::list;
@@ -159,12 +158,12 @@ fn add(seen: &mut Seen, before: &Caught, caught: &Caught, now: u64) {
 
 /// Writes a file atomically.
 fn save(directory: &Path, name: &str, bytes: &[u8]) -> Result<(), DataError> {
-    make_directory(directory)?;
-    let disk = Disk::new(directory, Durability::Sync);
+    system::disk(directory).make()?;
+    let disk = system::disk(directory);
     let new = format!("{name}.new");
     let write = || {
         let file = disk.create(&new)?;
-        disk.write(&file, bytes, 0)?;
+        file.write(bytes, 0)?;
         disk.sync(&file)?;
         disk.rename(&new, name)?;
         disk.sync_names()

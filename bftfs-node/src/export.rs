@@ -18,17 +18,16 @@ use bftfs_proto::replica::{Loaded, Replica, Setup};
 use bftfs_proto::types::{Now, ReplicaId, Seq, View};
 use bftfs_proto::{Digest, codec};
 use bftfs_state::{Block, Difference, Differing, Met, OpenError, Part, Source};
+use bftfs_store::{LoadedCheckpoint, Owner, Store, StoreBlocks};
 use bytes::Bytes;
 use parking_lot::Mutex;
 
 use crate::archive;
 use crate::checked::check;
-use crate::data::Owner;
 use crate::level::known_level;
 use crate::migrate::{OldDirectory, Replayed};
 use crate::scratch::Scratch;
 use crate::startup;
-use crate::store::{LoadedCheckpoint, Store, StoreBlocks};
 use crate::tools::{StoppedReplica, progress_bar};
 
 const DAMAGED: &str = "part of the file system is damaged: export it from another replica";

@@ -2,9 +2,7 @@
 //!
 //! A replica: the protocol of `bftfs-proto` over the links of `bftfs-net`, with a disk.
 //!
-//! [`data::open`] opens the replica's data directory, which holds the journal of its votes and the
-//! store of its checkpoints; `docs/on-disk.md` specifies both formats. [`startup`] recovers the
-//! replica from them and [`driver`] runs it.
+//! [`startup`] recovers the replica from its data directory (`bftfs-store`), and [`driver`] runs it.
 
 mod admin;
 mod archive;
@@ -16,15 +14,11 @@ mod byzantine;
 mod certified;
 mod checked;
 pub mod cli;
-pub mod data;
-mod disk;
 pub mod disk_space;
 pub mod driver;
 mod evidence;
 pub mod export;
 mod history;
-pub mod journal;
-mod last_run;
 mod level;
 mod members;
 mod migrate;
@@ -32,12 +26,10 @@ pub mod ops;
 mod parting;
 mod period;
 mod relaunch;
-mod reopen;
-mod runs;
 mod scratch;
+mod site;
 pub mod startup;
 pub mod storage;
-pub mod store;
 pub mod tools;
 mod used_ids;
 mod writer;

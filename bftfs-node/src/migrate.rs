@@ -15,19 +15,23 @@ use std::sync::Arc;
 
 use anyhow::{Context as _, ensure};
 use bftfs_fs::FileSystem;
-use bftfs_net::Durability;
 use bftfs_proto::message::StateRoot;
 use bftfs_proto::replica::Loaded;
 use bftfs_proto::service::Service as _;
 use bftfs_proto::types::{Seq, Wall};
 use bftfs_proto::{Digest, Tree, codec};
 use bftfs_state::Source;
+use bftfs_store::device::Lock;
+use bftfs_store::disk::{IdentityFile, Seal};
+use bftfs_store::{
+    DataError, DataOptions, Durability, FIRST_FORMAT, LoadedCheckpoint, NewCheckpoint, Owner,
+    Store, system,
+};
 
 use self::journal::Log;
 use self::operations::{DAMAGED, Files};
 use self::sessions::Sessions;
-use crate::disk::{DataError, DataOptions, FIRST_FORMAT, IdentityFile, Lock, Owner, Seal, lock};
-use crate::store::{LoadedCheckpoint, NewCheckpoint, Store};
+use crate::site::site;
 
 /// The key of the record of all subscriptions.
 const SUBSCRIPTIONS_KEY: &[u8] = &[14];
@@ -55,22 +59,27 @@ pub(crate) struct Replayed {
 impl OldDirectory {
     /// Opens the directory at `path`; `None` unless it has format 2.
     pub(crate) fn open(path: &Path, owner: &Owner) -> anyhow::Result<Option<Self>> {
-        let Err(DataError::Format { found: FIRST_FORMAT, .. }) = IdentityFile::read(path, owner)
+        let Err(DataError::Format { found: FIRST_FORMAT, .. }) =
+            IdentityFile::read(&system::disk(path), owner)
         else {
             return Ok(None);
         };
         let file = path.join("lock");
-        let old_lock = match File::open(&file).map(|_| lock(&file)) {
+        let old_lock = match File::open(&file).map(|_| system::disk(&file).lock()) {
             Ok(Err(DataError::Locked(_))) => return Err(DataError::Locked(path.into()).into()),
             Ok(locked) => Some(locked?),
             Err(_) => None,
         };
-        let secret = IdentityFile::read_as(FIRST_FORMAT, path, owner)?.secret;
+        let secret = IdentityFile::read_as(FIRST_FORMAT, &system::disk(path), owner)?.secret;
         let seal = Seal { format: FIRST_FORMAT, ..Seal::new(&secret) };
         let log = Log::read(&path.join("journal"), &seal, &owner.cluster)?;
-        let options = DataOptions { quiet: true, ..DataOptions::new(Durability::Sync) };
-        let (store, checkpoint) =
-            Store::open_read_only(&path.join("store"), seal, options, lock(path)?)?;
+        let options = DataOptions::new(Durability::Sync);
+        let (store, checkpoint) = Store::open_read_only(
+            &site(path).sub("store"),
+            seal,
+            options,
+            system::disk(path).lock()?,
+        )?;
         Ok(Some(Self { store, checkpoint, log, _lock: old_lock }))
     }
 

@@ -6,19 +6,18 @@
 use std::fs;
 use std::path::Path;
 
-use bftfs_net::{ClusterFile, Durability, Identity};
+use bftfs_net::{ClusterFile, Identity};
+use bftfs_store::system;
 use tracing::warn;
-
-use crate::disk::Disk;
 
 const FILE: &str = "parting.toml";
 const NEW: &str = "parting.new";
 
 /// Keeps `file` in the data directory.
 pub(crate) fn keep(data: &Path, file: &ClusterFile) {
-    let disk = Disk::new(data, Durability::Sync);
+    let disk = system::disk(data);
     let written = disk.create(NEW).and_then(|new| {
-        disk.write(&new, file.to_toml().as_bytes(), 0)?;
+        new.write(file.to_toml().as_bytes(), 0)?;
         disk.sync(&new)?;
         disk.rename(NEW, FILE)?;
         disk.sync_names()

@@ -7,8 +7,7 @@ use std::process::{Command, exit};
 
 use bftfs_ops::log::complain;
 use bftfs_state::{Digest, OpenError};
-
-use crate::store::Fatal;
+use bftfs_store::Fatal;
 
 /// Names the block for the next run. A file could not be written to a failing disk.
 const VARIABLE: &str = "BFTFS_UNREADABLE_BLOCK";

@@ -1,24 +1,21 @@
 //! A map for tools that moves to disk when it becomes large.
 
 use std::collections::BTreeMap;
-use std::fs::{self, File};
+use std::fs::File;
 use std::marker::PhantomData;
-use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::{env, fmt, io};
+use std::{fmt, io};
 
+use bftfs_store::system::runs::{add_run, cause};
+use bftfs_store::system::{reopen, temporary};
 use fjall::compaction::Leveled;
 use fjall::config::PartitioningPolicy;
 use fjall::{Database, Keyspace, KeyspaceCreateOptions, Slice};
-use rustix::process::geteuid;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tempfile::TempDir;
 use tracing::warn;
-
-use crate::reopen;
-use crate::runs::{add_run, cause};
 
 /// Bytes of entries that stay in memory. Unit tests must reach it.
 const RECENT_BYTES_MAX: usize = if cfg!(test) { 128 << 10 } else { 16 << 20 };
@@ -30,22 +27,11 @@ const CACHE_BYTES: u64 = 16 << 20;
 const OPEN_FILES_MAX: usize = 128;
 /// New tables that are merged together. Each merge rewrites much of the older ones.
 const MERGED_MIN: u8 = 12;
-const PREFIX: &str = "bftfs-scratch-";
 
 /// A map cannot be read or written. That says nothing about what the tool works on.
 #[derive(Debug, thiserror::Error)]
 #[error("{0}")]
 pub(crate) struct ScratchError(String);
-
-impl ScratchError {
-    pub(crate) fn of_temporary(error: impl fmt::Display) -> Self {
-        Self(format!(
-            "cannot use a temporary index in {}: {error}. Set TMPDIR to a directory on a local \
-             disk with free space",
-            temporary_root().display()
-        ))
-    }
-}
 
 impl From<ScratchError> for io::Error {
     fn from(error: ScratchError) -> Self {
@@ -86,7 +72,7 @@ impl<V: Serialize + DeserializeOwned + 'static> Scratch<V> {
             Some(home) => {
                 ScratchError(format!("cannot use the index in {}: {error}", home.display()))
             }
-            None => ScratchError::of_temporary(error),
+            None => ScratchError(temporary::advice(&error)),
         }
     }
 
@@ -139,7 +125,9 @@ impl<V: Serialize + DeserializeOwned + 'static> Scratch<V> {
         let (keys, database) = match (&mut self.disk, &self.home) {
             (Some(disk), _) => disk,
             (none, Some(home)) => none.insert(open(home)?),
-            (none, None) => none.insert(open(self.temporary.insert(temporary()?).0.path())?),
+            (none, None) => {
+                none.insert(open(self.temporary.insert(temporary::directory()?).0.path())?)
+            }
         };
         let entries = self.recent.iter().map(|(key, value)| (key.clone(), Some(value.clone())));
         add_run(database, keys, entries)?;
@@ -194,36 +182,6 @@ fn open(dir: &Path) -> fjall::Result<(Keyspace, Database)> {
     Ok((database.keyspace("map", options)?, database))
 }
 
-/// Not `/tmp`, which may be memory.
-fn temporary_root() -> PathBuf {
-    env::var_os("TMPDIR").filter(|dir| !dir.is_empty()).unwrap_or_else(|| "/var/tmp".into()).into()
-}
-
-/// A directory that a later command removes if this one is killed, and its lock.
-pub(crate) fn temporary() -> io::Result<(TempDir, File)> {
-    let root = temporary_root();
-    remove_abandoned(&root);
-    let private = fs::Permissions::from_mode(0o700);
-    let dir = tempfile::Builder::new().prefix(PREFIX).permissions(private).tempdir_in(root)?;
-    let lock = File::open(&dir)?;
-    lock.lock()?;
-    Ok((dir, lock))
-}
-
-/// Removes what killed commands of this user have left, as far as that is possible.
-fn remove_abandoned(root: &Path) {
-    for entry in fs::read_dir(root).into_iter().flatten().flatten() {
-        if entry.file_name().to_string_lossy().starts_with(PREFIX)
-            && entry.metadata().is_ok_and(|it| it.is_dir() && it.uid() == geteuid().as_raw())
-            // An empty one may be about to be locked.
-            && fs::read_dir(entry.path()).is_ok_and(|mut names| names.next().is_some())
-            && File::open(entry.path()).is_ok_and(|dir| dir.try_lock().is_ok())
-        {
-            let _removed = fs::remove_dir_all(entry.path());
-        }
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -257,13 +215,18 @@ mod tests {
     }
 
     #[test]
-    fn only_abandoned_maps_are_removed() {
-        let root = TempDir::new().unwrap();
-        let dirs = ["bftfs-scratch-a", "bftfs-scratch-b", "other"].map(|it| root.path().join(it));
-        dirs.iter().for_each(|dir| fs::create_dir_all(dir.join("tables")).unwrap());
-        let lock = File::open(&dirs[0]).unwrap();
-        lock.lock().unwrap();
-        remove_abandoned(root.path());
-        assert_eq!(dirs.map(|dir| dir.exists()), [true, false, true]);
+    fn a_map_needs_no_temporary_directory() {
+        const NAME: &str = "scratch::tests::a_map_needs_no_temporary_directory";
+        const NOWHERE: &str = "/dev/null/none";
+        // Only another process can have another environment.
+        if std::env::var_os("TMPDIR").is_none_or(|dir| dir != NOWHERE) {
+            let mut child = std::process::Command::new(std::env::current_exe().unwrap());
+            let said = child.arg(NAME).env("TMPDIR", NOWHERE).output().unwrap().stdout;
+            return assert!(String::from_utf8(said).unwrap().contains(" 1 passed"));
+        }
+        let mut seen = Scratch::new();
+        for n in 0..20_000_u32 {
+            assert_eq!(seen.insert(&(n % 10_000).to_be_bytes()).unwrap(), n < 10_000);
+        }
     }
 }

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use anyhow::{Context as _, anyhow, ensure};
 use bftfs_fs::{FileSystem, highest_level};
-use bftfs_host::{HostSetup, RecoveryError, Remains, ReplicaHost};
+use bftfs_host::{HostSetup, RecoveryError, ReplicaHost};
 use bftfs_net::{Clock, ClusterFile, Identity};
 use bftfs_proto::engine::{Record, Recovery};
 use bftfs_proto::level::{Feature, LEVEL_MIN};
@@ -15,23 +15,24 @@ use bftfs_proto::replica::{Loaded, Replica, Setup};
 use bftfs_proto::types::{ReplicaId, Seq, Wall};
 use bftfs_proto::{Digest, Tree, codec};
 use bftfs_state::Source;
+use bftfs_store::data::{self, Fill, Opened};
+use bftfs_store::journal::Journal;
+use bftfs_store::records::entry;
+use bftfs_store::{
+    DataError, DataOptions, Durability, LoadedCheckpoint, Owner, Store, StoreBlocks,
+};
 use tokio::sync::mpsc::UnboundedReceiver;
-use tracing::warn;
 
 use crate::archive;
 use crate::bucket::ColdSettings;
-use crate::data::{self, DataOptions, Opened};
 use crate::disk_space;
-use crate::journal::{Entry, Journal};
-use crate::last_run::take_promises_ended;
 use crate::level::{known_level, levels};
 use crate::migrate;
 use crate::parting;
 use crate::relaunch;
+use crate::site::site;
 use crate::storage::Storage;
-use crate::store::{LoadedCheckpoint, Store, StoreBlocks};
 use crate::used_ids;
-use crate::writer::entry;
 
 /// The paths of a replica's files.
 #[derive(Clone, Debug)]
@@ -85,26 +86,12 @@ impl Node {
         let options = storage.apply(options, &paths.data, &owner)?;
         let alone = file.replicas.len() == 1;
         let options = DataOptions { others: !alone, ..options };
-        let Opened { mut journal, records, lost, mut store, checkpoint } =
-            data::open(&paths.data, &owner, &options)?;
+        let site = site(&paths.data);
+        let mut opened = data::open(&site, &owner, &options)?;
+        let mut remains = opened.remains(&site.disk)?;
+        remains.unreadable = remains.unreadable.or_else(relaunch::unreadable_block);
+        let Opened { journal, mut store, .. } = opened;
         let damaged = store.take_damaged().expect("it is taken only here");
-        let records = records.iter().map(|bytes| codec::decode(bytes)).collect::<Result<_, _>>();
-        let checkpoint = checkpoint.map(|it| codec::decode(&it.meta)).transpose();
-        let mut remains = Remains {
-            records: records.with_context(|| unusable("the journal", &paths.data))?,
-            checkpoint: checkpoint.with_context(|| unusable("the checkpoint", &paths.data))?,
-            unreadable: store.unreadable_page().or_else(relaunch::unreadable_block),
-            has_lost_votes: false,
-            are_promises_over: take_promises_ended(&paths.data),
-        };
-        if let Some(lost) = lost {
-            warn!(
-                "{lost}. This replica may have forgotten votes: it listens until it may vote again"
-            );
-            remains.forget_votes();
-            let entries: Vec<Entry> = remains.records.iter().map(entry).collect();
-            journal.restart(&entries).context("the journal cannot be restarted")?;
-        }
         let blocks = store.blocks();
         blocks.serve(if alone { relaunch::alone } else { relaunch::among_others });
         let (cluster, signer) = (file.cluster(), identity.signer());
@@ -132,12 +119,13 @@ impl Node {
 }
 
 fn explain(error: RecoveryError, data: &Path) -> anyhow::Error {
+    let unusable = |what| DataError::Unusable { what, path: data.to_owned() };
     match error {
         RecoveryError::UnknownCheckpoint => {
-            anyhow!(unusable("the journal, which has no record of the checkpoint,", data))
+            anyhow!(unusable("the journal, which has no record of the checkpoint,"))
         }
-        RecoveryError::Checkpoint(why) => anyhow!(why).context(unusable("the checkpoint", data)),
-        RecoveryError::Journal(why) => anyhow!(why).context(unusable("the journal", data)),
+        RecoveryError::Checkpoint(why) => anyhow!(why).context(unusable("the checkpoint")),
+        RecoveryError::Journal(why) => anyhow!(why).context(unusable("the journal")),
         RecoveryError::Outdated(stable_seq) => anyhow!(outdated(data, stable_seq)),
     }
 }
@@ -193,7 +181,7 @@ pub fn format(paths: &Paths, me: ReplicaId, lost: bool) -> anyhow::Result<()> {
     if !lost {
         used_ids::check(&paths.data, &owner)?;
     }
-    data::format(&paths.data, &owner, &options, &records)?;
+    data::format(&site(&paths.data), &owner, &options, &records)?;
     used_ids::note(&paths.data, &owner);
     Ok(())
 }
@@ -259,8 +247,14 @@ pub(crate) fn import_with(
             None => known_level(&loaded.service),
         }
     };
-    data::format_with(&paths.data, &owner, &options, &[], Some((&mut fill, cold)))
-        .with_context(|| format!("the archive {} is not imported", archive.display()))?;
+    data::format_with(
+        &site(&paths.data),
+        &owner,
+        &options,
+        &[],
+        Some(Fill { write: &mut fill, cold }),
+    )
+    .with_context(|| format!("the archive {} is not imported", archive.display()))?;
     used_ids::note(&paths.data, &owner);
     Ok(())
 }
@@ -269,7 +263,7 @@ pub(crate) fn import_with(
 pub(crate) struct Member {
     pub(crate) file: ClusterFile,
     identity: Identity,
-    pub(crate) owner: data::Owner,
+    pub(crate) owner: Owner,
     pub(crate) options: DataOptions,
 }
 
@@ -306,8 +300,11 @@ impl Member {
             levels().0
         );
         identity.require_replica(&file, me)?;
-        let owner = data::Owner { cluster: file.id, replica: me.0 };
-        let options = DataOptions::new(file.durability);
+        let owner = Owner { cluster: file.id, replica: me.0 };
+        let options = DataOptions::new(match file.durability {
+            bftfs_net::Durability::Sync => Durability::Sync,
+            bftfs_net::Durability::Replicated => Durability::Replicated,
+        });
         Ok(Self { file, identity, owner, options })
     }
 }
@@ -317,14 +314,6 @@ fn outdated(data: &Path, stable_seq: Seq) -> String {
         "the store in {} is older than the journal: it lacks checkpoint {stable_seq}, and there is \
          no other replica to fetch it from. Nothing was removed: `bftfs-node verify` names the \
          damaged file. Restore it, or the whole directory, from a backup",
-        data.display()
-    )
-}
-
-fn unusable(what: &str, data: &Path) -> String {
-    format!(
-        "{what} in {} cannot be used: it was written by another version of this program, or is \
-         damaged; move the directory away and run `bftfs-node recover`",
         data.display()
     )
 }

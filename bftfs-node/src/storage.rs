@@ -7,13 +7,13 @@ use bftfs_net::cluster_file::parse_bytes;
 use bftfs_proto::codec;
 use bftfs_proto::engine::Record;
 use bftfs_proto::types::Seq;
+use bftfs_store::disk::IdentityFile;
+use bftfs_store::{DataOptions, FORMAT, Owner, data, remember_settings, system};
 use clap::Args;
 
 use crate::bucket::ColdSettings;
-use crate::data::{self, DataOptions, FORMAT, Owner};
-use crate::disk::{IdentityFile, lock};
 use crate::disk_space::fit_to_disk;
-use crate::store::remember_settings;
+use crate::site::site;
 
 /// Why `--cold` is refused.
 const COLD_NEEDS_LEVEL: &str = "\
@@ -68,17 +68,19 @@ impl Storage {
 
 fn enable_cold(settings: &Path, data: &Path, owner: &Owner) -> anyhow::Result<()> {
     ColdSettings::load(settings)?;
-    if !IdentityFile::read(data, owner).is_ok_and(|identity| identity.format == FORMAT) {
+    if !IdentityFile::read(&system::disk(data), owner)
+        .is_ok_and(|identity| identity.format == FORMAT)
+    {
         raise_if_empty(data, owner)?;
     }
-    let _lock = lock(data)?;
+    let _lock = system::disk(data).lock()?;
     let failed = || format!("cannot note the place of cold packs in {}", data.display());
-    remember_settings(&data.join("store"), settings).with_context(failed)
+    remember_settings(&system::disk(data).sub("store"), settings).with_context(failed)
 }
 
 /// Reads the whole journal.
 fn raise_if_empty(data: &Path, owner: &Owner) -> anyhow::Result<()> {
-    let found = data::open_read_only(data, owner)?;
+    let found = data::open_read_only(&site(data), owner)?;
     if found.format < FORMAT {
         // It learns the level only with a state, which may not fit its disk. And it has nothing
         // that an earlier release would miss.
@@ -87,7 +89,7 @@ fn raise_if_empty(data: &Path, owner: &Owner) -> anyhow::Result<()> {
         };
         let has_state = found.has_checkpoint()? || found.records?.iter().any(is_first);
         ensure!(!has_state, COLD_NEEDS_LEVEL);
-        IdentityFile::raise(data, owner, FORMAT)?;
+        IdentityFile::raise(&system::disk(data), owner, FORMAT)?;
     }
     Ok(())
 }

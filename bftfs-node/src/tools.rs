@@ -14,14 +14,15 @@ use bftfs_proto::message::StateRoot;
 use bftfs_proto::service::{Context, Service as _};
 use bftfs_proto::types::{ClientId, ReplicaId, Seq, SessionId, View};
 use bftfs_proto::{Tree, codec};
+use bftfs_store::data::{self, ReadOnlyData};
+use bftfs_store::disk::IdentityFile;
+use bftfs_store::journal::Gap;
+use bftfs_store::{Damage, DataError, Owner, ScrubReport, StoreContents, system};
 use indicatif::{ProgressBar, ProgressStyle};
 use serde::{Deserialize, Serialize};
 
 use crate::checked::check;
-use crate::data::{self, DataError, ReadOnlyData};
-use crate::disk::IdentityFile;
-use crate::journal::Gap;
-use crate::store::{Damage, ScrubReport, StoreContents};
+use crate::site::site;
 
 /// The contents of a data directory.
 #[derive(Debug, Serialize)]
@@ -83,8 +84,8 @@ impl StoppedReplica {
             let path = cluster.display();
             bail!("{path} has no replica {me}: its {n} have the ids 0 to {}", n - 1);
         }
-        let owner = data::Owner { cluster: file.id, replica: me.0 };
-        match data::open_read_only(data, &owner) {
+        let owner = Owner { cluster: file.id, replica: me.0 };
+        match data::open_read_only(&site(data), &owner) {
             Ok(stored_data) => Ok(Ok(Self { file, stored_data })),
             Err(DataError::Damaged { path, reason }) => {
                 Ok(Err(Damage::new(&path, None, reason, RECOVER)))
@@ -96,8 +97,8 @@ impl StoppedReplica {
 
 /// The replica whose data is in a directory.
 pub(crate) fn owner(cluster: &Path, data: &Path) -> anyhow::Result<ReplicaId> {
-    let first = data::Owner { cluster: ClusterFile::load(cluster)?.id, replica: 0 };
-    match IdentityFile::read(data, &first) {
+    let first = Owner { cluster: ClusterFile::load(cluster)?.id, replica: 0 };
+    match IdentityFile::read(&system::disk(data), &first) {
         Err(DataError::Foreign { found, .. }) => Ok(ReplicaId(found.replica)),
         // Damage is reported alike for every id.
         Ok(_) | Err(DataError::Damaged { .. }) if data.join("identity").exists() => {

@@ -11,9 +11,8 @@ use std::io::{self, Write as _};
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, ensure};
+use bftfs_store::Owner;
 use tracing::warn;
-
-use crate::data::Owner;
 
 /// The suffix of the list's name, after the name of the data directory.
 const SUFFIX: &str = ".ids";

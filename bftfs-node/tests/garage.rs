@@ -5,7 +5,8 @@ use std::time::Duration;
 use std::{env, fs, thread};
 
 use bftfs_dev::{BucketFault, Garage, Proxy};
-use bftfs_node::bucket::{Bucket, BucketError, ColdSettings};
+use bftfs_node::bucket::{Bucket, ColdSettings};
+use bftfs_store::bucket::{BucketError, Objects as _};
 use bytes::Bytes;
 use tempfile::TempDir;
 

@@ -3,9 +3,9 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use bftfs_net::Durability;
-use bftfs_node::data::{self, DataError, DataOptions, Opened, Owner};
 use bftfs_state::Digest;
+use bftfs_store::data::{self, Opened};
+use bftfs_store::{DataError, DataOptions, Durability, Owner, system};
 use tempfile::TempDir;
 
 use crate::pick::Pick;
@@ -55,7 +55,7 @@ impl Disk {
             dead_bytes: 4096,
             ..DataOptions::new(Durability::Replicated)
         };
-        data::open(self.0.path(), &IDENTITY, &options)
+        data::open(&system::site(self.0.path()), &IDENTITY, &options)
     }
 
     /// Replaces a file.

@@ -1,7 +1,7 @@
 //! The journal on a disk that loses or alters data.
 
-use bftfs_node::data::DataError;
-use bftfs_node::journal::{Entry, Journal, Keep};
+use bftfs_store::DataError;
+use bftfs_store::journal::{Entry, Journal, Keep};
 
 use crate::disk::{Disk, PAGE};
 use crate::pick::Pick;

@@ -1,8 +1,8 @@
 //! The store of checkpoints on a disk that loses or alters data.
 
-use bftfs_node::data::Opened;
-use bftfs_node::store::{LoadedCheckpoint, NewCheckpoint, Reader, Store};
 use bftfs_state::{Block, Digest, Tree};
+use bftfs_store::data::Opened;
+use bftfs_store::{LoadedCheckpoint, NewCheckpoint, Reader, Store};
 
 use crate::disk::Disk;
 use crate::pick::Pick;

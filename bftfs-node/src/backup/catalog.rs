@@ -13,13 +13,13 @@ use std::time::SystemTime;
 
 use anyhow::{Context as _, ensure};
 use bftfs_state::Digest;
+use bftfs_store::disk::Disk;
 use bytes::Bytes;
 use rustix::process::geteuid;
 use serde::{Deserialize, Serialize};
 use tracing::warn;
 
 use super::packs::{Place, pack_names, read_block, read_list};
-use crate::disk::Disk;
 use crate::scratch::Scratch;
 
 /// The key of the [`Head`]. Its number changes with the encoding.
@@ -271,16 +271,16 @@ impl Catalog {
 
 #[cfg(test)]
 mod tests {
-    use bftfs_net::Durability;
     use bftfs_state::value_digest;
+    use bftfs_store::system;
 
     use super::*;
     use crate::backup::packs::PackWriter;
 
     #[test]
     fn a_list_that_decays_without_a_new_stamp_is_noticed_behind_many_others() {
-        let dir = crate::disk::record::memory();
-        let (disk, digest) = (Disk::new(dir.path(), Durability::Sync), value_digest(b"a"));
+        let dir = system::record::memory();
+        let (disk, digest) = (system::disk(dir.path()), value_digest(b"a"));
         let mut catalog = Catalog::create(&disk, None).unwrap();
         // As many entries as 8 GiB of contents have.
         let (mut many, other) = (PackWriter::new(&disk, u64::MAX), value_digest(b"b"));

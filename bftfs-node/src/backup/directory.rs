@@ -5,13 +5,13 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, bail, ensure};
-use bftfs_net::Durability;
 use bftfs_proto::codec;
+use bftfs_store::disk::Disk;
+use bftfs_store::system;
 
 use super::packs::{PACK_BYTES, PackWriter, Packs, UNFINISHED, begin_file, file_names, open_file};
 use super::summary::name_of;
 use crate::certified::Certified;
-use crate::disk::{Disk, make_directory};
 
 const MAGIC: [u8; 8] = *b"bftfs-BK";
 const VERSION: u32 = 1;
@@ -41,11 +41,10 @@ pub(super) struct Directory {
 impl Directory {
     /// Waits for commands that cannot run at the same time.
     pub(super) fn open(path: &Path, access: Access) -> anyhow::Result<Self> {
-        let [packs, backups] =
-            ["packs", "backups"].map(|name| Disk::new(&path.join(name), Durability::Sync));
+        let [packs, backups] = ["packs", "backups"].map(|name| system::disk(&path.join(name)));
         if access == Access::Create {
-            make_directory(packs.dir())?;
-            make_directory(backups.dir())?;
+            packs.make()?;
+            backups.make()?;
         }
         let shown = path.display();
         match fs::metadata(backups.dir()) {
@@ -109,7 +108,7 @@ impl Directory {
         // Also the names of packs that a killed command has written.
         self.packs.sync_names()?;
         let (file, bytes) = (begin_file(&self.backups)?, encode(backup));
-        self.backups.write(&file, &bytes, 0)?;
+        file.write(&bytes, 0)?;
         self.backups.sync(&file)?;
         self.backups.rename(UNFINISHED, &name_of(backup))?;
         self.backups.sync_names()?;

@@ -14,9 +14,9 @@ use anyhow::{Context as _, anyhow, ensure};
 use bftfs_state::{
     Block, Children, Digest, MAX_VALUE, OpenError, Source, block_children, is_block,
 };
+use bftfs_store::disk::{Disk, DiskFile};
 use bytes::Bytes;
 
-use crate::disk::{Disk, DiskFile};
 use crate::scratch::{Scratch, ScratchError};
 
 /// Size at which a pack is full, in bytes.
@@ -303,7 +303,7 @@ impl PackWriter {
 
     fn flush(&mut self) -> io::Result<DiskFile> {
         let file = self.file.take().map_or_else(|| begin_file(&self.disk), Ok)?;
-        self.disk.write(&file, &self.buffer, self.len)?;
+        file.write(&self.buffer, self.len)?;
         self.len += self.buffer.len() as u64;
         self.buffer.clear();
         Ok(file)

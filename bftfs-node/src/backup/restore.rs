@@ -12,6 +12,8 @@ use bftfs_proto::message::StateRoot;
 use bftfs_proto::types::{ReplicaId, Seq};
 use bftfs_proto::{Tree, codec};
 use bftfs_state::Block;
+use bftfs_store::data::{self, Fill};
+use bftfs_store::{LoadedCheckpoint, Store};
 use serde::Serialize;
 
 use super::directory::{Access, Directory};
@@ -22,10 +24,10 @@ use crate::certified::{Certified, Signers};
 use crate::checked::open_untrusted;
 use crate::level::known_level;
 use crate::scratch::Scratch;
+use crate::site::site;
 use crate::startup::{Member, Paths};
-use crate::store::{LoadedCheckpoint, Store};
 use crate::tools::progress_bar;
-use crate::{data, used_ids};
+use crate::used_ids;
 
 /// Which backup to restore, and whom to believe.
 #[derive(Clone, Debug, clap::Args)]
@@ -160,7 +162,13 @@ fn create(
         known_level(&tree)
     };
     let options = member.options_for(&paths.data);
-    data::format_with(&paths.data, &member.owner, &options, &[], Some((&mut fill, cold)))?;
+    data::format_with(
+        &site(&paths.data),
+        &member.owner,
+        &options,
+        &[],
+        Some(Fill { write: &mut fill, cold }),
+    )?;
     Ok(admitted.expect("the store was filled"))
 }
 

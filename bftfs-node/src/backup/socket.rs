@@ -21,10 +21,9 @@ use std::time::Duration;
 
 use anyhow::{Context as _, anyhow, ensure};
 use bftfs_state::{Digest, MAX_VALUE, is_block};
+use bftfs_store::StoreBlocks;
 use bytes::Bytes;
 use tracing::{debug, warn};
-
-use crate::store::StoreBlocks;
 
 const NAME: &str = "blocks.sock";
 const MAGIC: [u8; 8] = *b"bftfs-B1";

@@ -12,6 +12,8 @@ use bftfs_host::CheckpointRequests;
 use bftfs_net::ClusterFile;
 use bftfs_ops::{OperatorCommand, ask};
 use bftfs_state::{Difference, Differing, Digest, Met, Side};
+use bftfs_store::disk::IdentityFile;
+use bftfs_store::{Owner, Pinned, system};
 use bytes::Bytes;
 use indicatif::ProgressBar;
 use serde::{Deserialize, Serialize};
@@ -23,10 +25,7 @@ use super::packs::PackWriter;
 use super::socket::Held;
 use super::summary::Summary;
 use crate::certified::Certified;
-use crate::data::Owner;
-use crate::disk::IdentityFile;
 use crate::scratch::ScratchError;
-use crate::store::Pinned;
 use crate::tools::progress_count;
 
 /// Interval at which the replica and its store are looked at.
@@ -99,7 +98,7 @@ pub(super) fn fresh_checkpoint(
     );
     let owner = Owner { cluster: file.id, replica: first.id };
     // Finds a wrong directory before the cluster has any work.
-    IdentityFile::read(data, &owner)?;
+    IdentityFile::read(&system::disk(data), &owner)?;
     let before = Status::ask(socket, OperatorCommand::Checkpoint)?.requests()?.requested;
     let bar = ProgressBar::new_spinner().with_message("waiting for a quorum to sign a checkpoint");
     let certificate = |seq| Status::ask(socket, OperatorCommand::Certificate { seq });
@@ -138,7 +137,8 @@ fn hold(
     Ok(match Held::connect(data)? {
         Some(held) if held.seq < least => None,
         Some(held) => Some((held.seq, Box::new(move |digest| held.read(digest)))),
-        None => Pinned::open(data, owner, least)?.map(|pinned| (pinned.seq, read_pinned(pinned))),
+        None => Pinned::open(&system::disk(data), owner, least)?
+            .map(|pinned| (pinned.seq, read_pinned(pinned))),
     })
 }
 

@@ -12,13 +12,15 @@ use std::thread;
 
 use bftfs_certs::{ClusterPlan, Subject, cluster_path, init, leaf_paths, renew_id};
 use bftfs_fs::{Call, Credentials, FileSystem, Ino, Operation, ROOT, decode_outcome};
-use bftfs_net::{ClusterFile, Durability};
+use bftfs_net::ClusterFile;
 use bftfs_proto::auth::Signer;
 use bftfs_proto::members::{Change, Former};
 use bftfs_proto::message::{Checkpoint, StateRoot, Succession};
 use bftfs_proto::service::{Context, Service as _};
 use bftfs_proto::types::{ClientId, ReplicaId, Seq, SessionId, Wall};
 use bftfs_proto::{Digest, Tree};
+use bftfs_store::system::record;
+use bftfs_store::{DataOptions, Durability, NewCheckpoint, Owner, Pinned, Store, data, system};
 use tempfile::TempDir;
 
 use super::directory::{Access, Directory};
@@ -27,10 +29,8 @@ use super::restore::{Restore, Restored, restore};
 use super::take::{ReadBlock, Taken, read_pinned, take};
 use super::verify::{Verified, verify};
 use crate::certified::Certified;
-use crate::data::{self, DataOptions, Owner};
-use crate::disk::record;
+use crate::site::site;
 use crate::startup::Paths;
-use crate::store::{NewCheckpoint, Pinned, Store};
 
 const BLOCK: usize = 32 << 10;
 /// The first file.
@@ -71,7 +71,9 @@ impl World {
             ..DataOptions::new(Durability::Replicated)
         };
         let owner = Owner { cluster: file.id, replica: 0 };
-        let store = data::open_or_format(&dir.path().join("data"), &owner, &options).unwrap().store;
+        let site = site(&dir.path().join("data"));
+        data::format(&site, &owner, &options, &[]).unwrap();
+        let store = data::open(&site, &owner, &options).unwrap().store;
         let mut tree = Tree::new();
         FileSystem::new(1 << 40, 1 << 20).genesis(&mut tree);
         let (first, keys, chain, time) = (file.clone(), [0, 1, 2, 3], Vec::new(), 20_000 * DAY);
@@ -143,7 +145,11 @@ impl World {
 
     fn pin(&self) -> Box<ReadBlock<'static>> {
         let owner = Owner { cluster: self.file.id, replica: 0 };
-        read_pinned(Pinned::open(&self.dir.path().join("data"), &owner, self.seq).unwrap().unwrap())
+        read_pinned(
+            Pinned::open(&system::disk(&self.dir.path().join("data")), &owner, self.seq)
+                .unwrap()
+                .unwrap(),
+        )
     }
 
     fn backups(&self) -> PathBuf {

@@ -12,11 +12,10 @@ use bftfs_proto::auth::Signature;
 use bftfs_proto::message::{Batch, Checkpoint, Vote};
 use bftfs_proto::types::{ClientId, ReplicaId, Seq, SessionId, SlotIndex, View, Wall};
 use bftfs_proto::{Digest, codec};
+use bftfs_store::disk::Seal;
+use bftfs_store::journal::parse_entries;
 use bytes::Bytes;
 use serde::Deserialize;
-
-use crate::disk::Seal;
-use crate::journal::parse_entries;
 
 const PAGE_BYTES: usize = 4096;
 const HASH_AT: usize = 88;

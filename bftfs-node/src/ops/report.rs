@@ -12,6 +12,7 @@ use bftfs_proto::config::{CHECKPOINT_INTERVAL_SEQS, quorum};
 use bftfs_proto::replica::ReplicaStatus;
 use bftfs_proto::types::{Principal, ReplicaId, Wall};
 use bftfs_state::Tree;
+use bftfs_store::StoreReport;
 use rustix::time::{ClockId, clock_gettime};
 use serde::Serialize;
 
@@ -20,7 +21,6 @@ use super::views::why_not_begun;
 use crate::certified::Certified;
 use crate::disk_space::DiskReport;
 use crate::history::HistoryReport;
-use crate::store::StoreReport;
 
 /// The lag above which a replica is not ready, in batches.
 const LAG_MAX: u64 = CHECKPOINT_INTERVAL_SEQS;

@@ -86,7 +86,7 @@ struct SeenDisk {
 struct SeenStore {
     live_bytes: u64,
     damaged: u64,
-    cold: Option<crate::store::ColdReport>,
+    cold: Option<bftfs_store::ColdReport>,
 }
 
 /// Returns the status of the replicas behind these sockets as text.

@@ -461,7 +461,7 @@ fn the_version_names_the_formats_that_are_written() {
     succeed(&mut cluster.export(0, "archive"));
     let archive = fs::read(cluster.path("archive")).unwrap()[8];
     let said = Command::new(NODE).arg("--version").output().unwrap().stdout;
-    let formats = format!(" (disk {}, archive {archive}, wire ", bftfs_node::data::FORMAT);
+    let formats = format!(" (disk {}, archive {archive}, wire ", bftfs_store::FORMAT);
     let said = String::from_utf8(said).unwrap();
     assert!(said.starts_with("bftfs-node 0.") && said.contains(&formats), "{said}");
 }

@@ -12,17 +12,17 @@ use std::time::Duration;
 
 use bftfs_certs::{ClusterPlan, Subject, cluster_path, init, leaf_paths};
 use bftfs_dev::wait_until;
-use bftfs_net::{ClusterFile, Durability};
-use bftfs_node::data::{self, DataOptions, Opened, Owner};
+use bftfs_net::ClusterFile;
 use bftfs_node::export::export;
-use bftfs_node::journal::{self, Keep};
 use bftfs_node::startup::{self, Paths};
-use bftfs_node::store::{NewCheckpoint, Store};
 use bftfs_node::tools::{inspect, verify};
 use bftfs_proto::engine::{Record, Snapshots};
 use bftfs_proto::level::Feature;
 use bftfs_proto::types::ReplicaId;
 use bftfs_proto::{Digest, codec};
+use bftfs_store::data::{self, Opened};
+use bftfs_store::journal::{self, Keep};
+use bftfs_store::{DataOptions, Durability, NewCheckpoint, Owner, Store, system};
 use serde_json::Value;
 use tempfile::TempDir;
 
@@ -71,7 +71,8 @@ pub(crate) fn fill(
     records: &[Vec<u8>],
     checkpoints: &[Snapshots],
 ) {
-    let Opened { mut journal, mut store, .. } = data::open(directory, owner, &options()).unwrap();
+    let Opened { mut journal, mut store, .. } =
+        data::open(&system::site(directory), owner, &options()).unwrap();
     let entry = |bytes: &Vec<u8>| {
         let seq = codec::decode::<Record>(bytes).unwrap().seq();
         let keep = seq.map_or(Keep::Latest(bytes[0]), |seq| Keep::Until(seq.0));
@@ -100,7 +101,8 @@ pub(crate) fn make_cold(release: &Path, new: &Path, bucket: &Path) {
     fs::create_dir(bucket).unwrap();
     put(&lists.join("settings"), bucket.as_os_str().as_encoded_bytes());
     let options = DataOptions { cold: true, pack_bytes: 80 << 10, ..options() };
-    let mut store = data::open(copy.path(), &owner(release), &options).unwrap().store;
+    let mut store =
+        data::open(&system::site(copy.path()), &owner(release), &options).unwrap().store;
     store_all(&mut store, &first_scene(release).checkpoints[..1]);
     let has_moved = || store.blocks().report().cold.unwrap().packs == 1;
     assert!(wait_until(Duration::from_secs(60), has_moved), "no pack goes cold");
@@ -137,7 +139,10 @@ fn unpack(release: &Path) -> TempDir {
 }
 
 fn records(release: &Path, directory: &Path) -> Vec<Vec<u8>> {
-    data::open_read_only(directory, &owner(release)).expect(RULE).records.expect(RULE)
+    data::open_read_only(&system::site(directory), &owner(release))
+        .expect(RULE)
+        .records
+        .expect(RULE)
 }
 
 /// What today's tools find in the files at `place`.

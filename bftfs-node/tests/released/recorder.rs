@@ -20,13 +20,13 @@ use std::fs;
 use std::path::Path;
 use std::process::Command;
 
-use bftfs_node::data;
 use bftfs_node::export::export;
 use bftfs_proto::evidence::Evidence;
 use bftfs_proto::level::{LEVEL, cluster_id, joint_id_at_level};
 use bftfs_proto::message::Checkpoint;
 use bftfs_proto::types::{ReplicaId, Seq};
 use bftfs_proto::{Digest, codec};
+use bftfs_store::{data, system};
 
 use crate::disk::put;
 use crate::player::{LEVEL_1, ME, signer};
@@ -173,7 +173,7 @@ fn cluster_file() -> String {
 
 fn make_files(release: &Path, place: &Path) {
     let (directory, owner) = (place.join("data"), disk::owner(release));
-    data::format(&directory, &owner, &disk::options(), &[]).unwrap();
+    data::format(&system::site(&directory), &owner, &disk::options(), &[]).unwrap();
     for (path, bytes) in disk::files(&directory) {
         put(&place.join("new").join(path), &bytes);
     }

@@ -7,15 +7,14 @@ use std::time::SystemTime;
 use bftfs_certs::renew_id;
 use bftfs_fs::{FileSystem, Lock, LockKind, RegisteredClient, Response, Rule};
 use bftfs_net::{ClusterFile, Identity};
-use bftfs_node::data::{self, DataOptions, Owner};
-use bftfs_node::journal::{Entry, Keep};
-use bftfs_node::store::NewCheckpoint;
 use bftfs_proto::auth::Signer;
 use bftfs_proto::engine::Record;
 use bftfs_proto::message::{Checkpoint, StateRoot, Succession};
 use bftfs_proto::service::{Context, Service as _};
 use bftfs_proto::types::{ClientId, Seq, SessionId, Wall};
 use bftfs_proto::{Digest, Tree, codec};
+use bftfs_store::journal::{Entry, Keep};
+use bftfs_store::{DataOptions, Durability, NewCheckpoint, Owner, data, system};
 
 use super::*;
 
@@ -114,14 +113,18 @@ impl Past {
         let entry =
             |(kind, record)| Entry { keep: Keep::Latest(kind), bytes: codec::encode(&record) };
         let owner = Owner { cluster: self.file.id, replica };
-        let options = DataOptions::new(self.file.durability);
-        data::format(path, &owner, &options, &records.map(entry)).unwrap();
+        let options = DataOptions::new(Durability::Sync);
+        data::format(&system::site(path), &owner, &options, &records.map(entry)).unwrap();
         let mut sessions = Tree::new();
         sessions.seal();
         let (meta, trees) = (&codec::encode(&root), &[sessions.snapshot(), self.tree.snapshot()]);
         let checkpoint =
             NewCheckpoint { seq: root.seq.0, meta, added: &[], freed: &[], trees, rewrite: true };
-        data::open(path, &owner, &options).unwrap().store.write_checkpoint(&checkpoint).unwrap();
+        data::open(&system::site(path), &owner, &options)
+            .unwrap()
+            .store
+            .write_checkpoint(&checkpoint)
+            .unwrap();
     }
 }
 
@@ -196,13 +199,13 @@ fn a_replica_that_knows_of_a_state_and_has_not_fetched_it_is_not_exported() {
     past.replace(ReplicaId(0), invented(4));
     let (root, certificate) = past.certify();
     let members = Record::Members(past.file.members.clone(), past.chain.clone());
-    let options = DataOptions::new(past.file.durability);
+    let options = DataOptions::new(Durability::Sync);
     for (replica, kind, record) in [(0_u32, 5, members), (1, 0, Record::Stable(certificate, root))]
     {
         let (id, owner) = (replica as usize, Owner { cluster: past.file.id, replica });
         let entry = Entry { keep: Keep::Latest(kind), bytes: codec::encode(&record) };
         fs::remove_dir_all(cluster.data(id)).unwrap();
-        data::format(&cluster.data(id), &owner, &options, &[entry]).unwrap();
+        data::format(&system::site(&cluster.data(id)), &owner, &options, &[entry]).unwrap();
         let said = tools::exported(&cluster, id).unwrap_err();
         assert!(said.contains("has not fetched the state yet"), "{said}");
     }

@@ -8,12 +8,12 @@ use std::time::{Duration, SystemTime};
 use anyhow::{Result, anyhow};
 use bftfs_fs::{Call, Credentials, FileSystem, LEVEL, Operation, Response, decode_outcome};
 use bftfs_net::ClusterFile;
-use bftfs_node::data::{self, DataOptions, Opened, Owner};
-use bftfs_node::store::NewCheckpoint;
 use bftfs_proto::message::StateRoot;
 use bftfs_proto::service::{Context, Service as _};
 use bftfs_proto::types::{Seq, SessionId, Wall};
 use bftfs_proto::{Digest, Tree, codec};
+use bftfs_store::data::{self, Opened};
+use bftfs_store::{DataOptions, Durability, NewCheckpoint, Owner, system};
 
 use crate::interrupt;
 use crate::progress::Progress;
@@ -59,12 +59,12 @@ impl State {
     fn new(testbed: &Testbed) -> Result<Self> {
         let cluster = testbed.cluster();
         let file = ClusterFile::load(&cluster.cluster_file())?;
-        let (options, mut replicas) = (DataOptions::new(file.durability), Vec::new());
+        let (options, mut replicas) = (DataOptions::new(Durability::Sync), Vec::new());
         for replica in 0..cluster.replicas() {
             let (path, owner) = (cluster.data_dir(replica), Owner { cluster: file.id, replica });
             fs::remove_dir_all(&path)?;
-            data::format(&path, &owner, &options, &[])?;
-            replicas.push(data::open(&path, &owner, &options)?);
+            data::format(&system::site(&path), &owner, &options, &[])?;
+            replicas.push(data::open(&system::site(&path), &owner, &options)?);
         }
         let mut service = FileSystem::new(1 << 50, 1 << 40);
         (service.administrators, service.founders) = (file.administrators(), replicas.len());

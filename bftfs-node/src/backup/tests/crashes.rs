@@ -1,7 +1,8 @@
 //! A kill or a power failure at every change of a file.
 
+use bftfs_store::system::record::{Disks, Fate};
+
 use super::*;
-use crate::disk::record::{Disks, Fate};
 
 /// Three backups in many small packs, each of which has blocks that the last one needs.
 fn world() -> (World, Vec<String>) {

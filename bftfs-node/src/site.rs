@@ -1,0 +1,25 @@
+//! Data directories on this machine.
+
+use std::io;
+use std::path::Path;
+use std::sync::Arc;
+
+use bftfs_store::bucket::{Buckets, OpenBucket};
+use bftfs_store::{Site, system};
+
+use crate::bucket::ColdSettings;
+
+/// A data directory whose packs may be in S3, or in another directory.
+pub(crate) fn site(data: &Path) -> Site {
+    Site { buckets: Some(Arc::new(RealBuckets)), ..system::site(data) }
+}
+
+#[derive(Debug)]
+struct RealBuckets;
+
+impl Buckets for RealBuckets {
+    fn open(&self, settings: &Path) -> io::Result<OpenBucket> {
+        let opened = ColdSettings::load(settings).and_then(|settings| settings.open());
+        opened.map_err(|error| io::Error::other(format!("{error:#}")))
+    }
+}

@@ -1,0 +1,12 @@
+//! Blocks by digest. Any thread reads them through `map`; one at a time changes them in `append`.
+
+pub(crate) mod append;
+pub(crate) mod count;
+pub(crate) mod entries;
+pub(crate) mod handles;
+pub(crate) mod hosted;
+pub(crate) mod listing;
+pub(crate) mod map;
+pub(crate) mod passes;
+pub(crate) mod progress;
+pub(crate) mod stamp;

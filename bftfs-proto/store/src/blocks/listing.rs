@@ -1,0 +1,85 @@
+//! Visiting the blocks of one pack, wherever it is.
+
+use std::io;
+
+use bytes::Bytes;
+use tracing::warn;
+
+use super::map::BlockMap;
+use crate::bucket::BucketError;
+use crate::cold::reads::WindowKey;
+use crate::index::packs::{Pack, PackHome, Tier};
+use crate::layout::object::LONG_WINDOW;
+use crate::layout::pack::{self, BlockPlace};
+
+/// The blocks of a pack. Waits for the bucket only if the list of a cold one is damaged.
+pub(crate) fn list(map: &BlockMap, id: u32, pack: &Pack) -> io::Result<Vec<BlockPlace>> {
+    let (len, mends) = (pack.sizes.len, !map.options.read_only);
+    let mut blocks = match &pack.home {
+        PackHome::Local(file) => pack::blocks(&map.disk, file, id, len, &map.seal).0.blocks,
+        &PackHome::Cold(name) => {
+            map.cold().read_list(name).or_else(|_| map.cold().scan(name, mends))?
+        }
+    };
+    blocks.retain(|block| block.at + u64::from(block.len) <= len - pack.sizes.missing);
+    Ok(blocks)
+}
+
+/// Writes the list of a full pack again if it is damaged, and the headers are not. Returns the
+/// blocks, if the pack is local, full and not truncated.
+pub(crate) fn mend_list(map: &BlockMap, id: u32) -> Option<Vec<BlockPlace>> {
+    let pack =
+        map.index().packs.of(Tier::Local).get(&id).filter(|pack| pack.sizes.missing == 0).cloned();
+    let Pack { home: PackHome::Local(file), sizes, full: true, .. } = pack? else { return None };
+    let (scan, is_listed) = pack::blocks(&map.disk, &file, id, sizes.len, &map.seal);
+    if !is_listed && scan.bad.is_empty() {
+        write_list(map, id, sizes.len, &scan.blocks);
+    }
+    Some(scan.blocks)
+}
+
+/// Writes the list of a full pack. If this fails, the pack is read instead.
+pub(super) fn write_list(map: &BlockMap, id: u32, len: u64, blocks: &[BlockPlace]) {
+    let write = || {
+        let list = pack::encode_list(blocks, len, &map.seal)?;
+        let file = map.disk.create(&pack::list_name(id))?;
+        file.write(&list, 0)
+    };
+    if let Err(error) = write() {
+        warn!("cannot write the list of pack {id}, so reading it takes longer: {error}");
+    }
+}
+
+/// Reads and verifies blocks of a pack past all caches, best in ascending order.
+#[derive(Debug)]
+pub(crate) struct PackReader {
+    home: PackHome,
+    /// The result of the last GET, if the pack is cold.
+    window: Option<(WindowKey, Result<Bytes, BucketError>)>,
+}
+
+impl PackReader {
+    pub(crate) fn new(pack: &Pack) -> Self {
+        Self { home: pack.home.clone(), window: None }
+    }
+
+    pub(crate) fn read(&mut self, map: &BlockMap, block: &BlockPlace) -> io::Result<Bytes> {
+        let name = match &self.home {
+            PackHome::Local(file) => {
+                return pack::read_block(file, block.at, block.len, &block.digest).map(Bytes::from);
+            }
+            PackHome::Cold(name) => *name,
+        };
+        let range = name.window(block.at, LONG_WINDOW);
+        let key = WindowKey { name, start: range.start };
+        self.window
+            .take_if(|(of, got)| *of != key || matches!(got, Err(BucketError::Unavailable(_))));
+        let (_, window) = self.window.get_or_insert_with(|| (key, map.cold().get(name, range)));
+        map.cold().cut(key, window, block)
+    }
+
+    /// Whether the header of a block is intact. Those of cold packs are not checked.
+    pub(crate) fn has_header(&self, block: &BlockPlace) -> bool {
+        !matches!(&self.home, PackHome::Local(file) if !pack::has_header(file, block))
+    }
+}

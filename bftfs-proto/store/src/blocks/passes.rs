@@ -1,0 +1,75 @@
+//! The requests for passes of scrubbing, and their progress.
+
+use std::sync::Arc;
+
+use parking_lot::Mutex;
+use serde::{Deserialize, Serialize};
+
+use crate::runtime::Alarm;
+
+/// Progress of scrubbing.
+#[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
+pub struct ScrubReport {
+    /// A pass is in progress.
+    pub running: bool,
+    /// Bytes that it has read.
+    pub done_bytes: u64,
+    /// Bytes that it must read.
+    pub total_bytes: u64,
+    /// Damaged blocks found by the current or last pass.
+    pub damaged: u64,
+    /// Number of completed passes.
+    pub passes: u64,
+    /// The number of the last requested pass.
+    pub requested: u64,
+    /// The number of the last requested pass that is complete.
+    pub finished: u64,
+}
+
+impl ScrubReport {
+    /// Adds the progress with the cold packs to that with the local ones.
+    pub(super) fn with_cold(self, cold: Self) -> Self {
+        Self {
+            running: self.running || cold.running,
+            done_bytes: self.done_bytes + cold.done_bytes,
+            total_bytes: self.total_bytes + cold.total_bytes,
+            damaged: self.damaged + cold.damaged,
+            finished: self.finished.min(cold.finished),
+            ..self
+        }
+    }
+}
+
+/// The passes over the local packs, or over the cold ones.
+#[derive(Debug, Default)]
+pub(crate) struct Passes {
+    report: Mutex<ScrubReport>,
+    pub(crate) requested: Arc<Alarm>,
+}
+
+impl Passes {
+    pub(crate) fn report(&self) -> ScrubReport {
+        *self.report.lock()
+    }
+
+    pub(super) fn request(&self) {
+        self.report.lock().requested += 1;
+        self.requested.ring();
+    }
+
+    pub(crate) fn begin(&self, total_bytes: u64) {
+        let report = &mut *self.report.lock();
+        *report = ScrubReport { running: true, done_bytes: 0, total_bytes, damaged: 0, ..*report };
+    }
+
+    pub(crate) fn count(&self, bytes: u64, is_damaged: bool) {
+        let report = &mut *self.report.lock();
+        report.done_bytes += bytes;
+        report.damaged += u64::from(is_damaged);
+    }
+
+    pub(crate) fn finish(&self, request: u64) {
+        let report = &mut *self.report.lock();
+        (report.running, report.passes, report.finished) = (false, report.passes + 1, request);
+    }
+}

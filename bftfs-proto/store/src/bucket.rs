@@ -1,0 +1,86 @@
+//! The third way out of this package: the bucket for cold packs.
+
+use std::ops::Range;
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+use std::{fmt, io};
+
+use bytes::Bytes;
+
+/// Objects by name. Calls block, and any number of threads may make them at once.
+///
+/// A name is `TAG/REST`, where the tag is that of the replica's data directory.
+pub trait Objects: fmt::Debug + fmt::Display + Send + Sync {
+    /// Notes that an earlier run has stored objects under `tag`. A directory without that
+    /// subdirectory is then taken for an unmounted disk, and not written.
+    fn expect_tag(&self, _tag: &str) {}
+    /// Stores an object, whole or not at all, in place of any that has this name.
+    fn put(&self, name: &str, bytes: Bytes) -> Result<(), BucketError>;
+    /// Reads a range of an object. The result has exactly the length of the range.
+    fn get(&self, name: &str, range: Range<u64>) -> Result<Bytes, BucketError>;
+    /// Removes an object, if it exists.
+    fn delete(&self, name: &str) -> Result<(), BucketError>;
+    /// Makes present and later calls fail at once. A present one may still take effect.
+    fn close(&self) {}
+}
+
+/// A bucket with its settings.
+#[derive(Clone, Debug)]
+pub struct OpenBucket {
+    /// Its objects.
+    pub objects: Arc<dyn Objects>,
+    /// The time that its server may take to make an object durable.
+    pub settle: Duration,
+    /// The rate at which it is scrubbed without a request; 0 for never.
+    pub scrub_bytes_per_second: u64,
+}
+
+/// Opens buckets.
+pub trait Buckets: fmt::Debug + Send + Sync {
+    /// Opens the one that the path of `--cold` describes.
+    fn open(&self, settings: &Path) -> io::Result<OpenBucket>;
+}
+
+/// Why a call of a bucket failed.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum BucketError {
+    /// The store says that the object is absent, or shorter than the range. That is damage.
+    #[error("{0}")]
+    Lost(String),
+    /// Any other failure. It says nothing about the object, so try again later.
+    #[error("{0}")]
+    Unavailable(String),
+}
+
+impl BucketError {
+    /// There is no such object.
+    pub fn absent() -> Self {
+        Self::Lost("the object does not exist".into())
+    }
+
+    /// The object ends before the range does.
+    pub fn short() -> Self {
+        Self::Lost("the object is too short".into())
+    }
+
+    /// Any other failure.
+    pub fn unavailable(why: impl fmt::Display) -> Self {
+        Self::Unavailable(why.to_string())
+    }
+}
+
+/// The kind of the errors that say nothing about an object (C5).
+pub(crate) const UNAVAILABLE: io::ErrorKind = io::ErrorKind::HostUnreachable;
+
+/// Whether the bucket failed in a way that is no damage.
+pub fn is_unavailable(error: &io::Error) -> bool {
+    error.kind() == UNAVAILABLE
+}
+
+pub(crate) fn to_io(error: &BucketError) -> io::Error {
+    match error {
+        BucketError::Lost(_) => io::Error::new(io::ErrorKind::InvalidData, error.to_string()),
+        BucketError::Unavailable(_) => io::Error::new(UNAVAILABLE, error.to_string()),
+    }
+}

@@ -1,0 +1,5 @@
+//! Cold packs: full packs of contents in a bucket. `docs/on-disk.md` has the rules C1 to C6.
+
+pub(crate) mod health;
+pub(crate) mod objects;
+pub(crate) mod reads;

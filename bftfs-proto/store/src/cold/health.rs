@@ -1,0 +1,87 @@
+//! What `status` says of the bucket.
+
+use std::sync::Arc;
+
+use bftfs_proto::types::Mono;
+use parking_lot::Mutex;
+use tracing::{info, warn};
+
+use crate::bucket::BucketError;
+use crate::runtime::{Runtime, SECOND};
+
+/// A call is slow after this time, and a microsecond for each byte.
+const PATIENCE_NANOS: u64 = 2 * SECOND;
+const SLOW: &str = "the bucket is slow";
+
+/// Each kind of call can fail by itself: a full bucket is still read.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum BucketCall {
+    Get,
+    Put,
+    /// Comparing a new object with its pack.
+    Compare,
+    Delete,
+}
+
+#[derive(Debug, Default)]
+struct LastCalls {
+    /// How the last call of each kind failed.
+    problems: [Option<String>; 4],
+    /// When each call under way becomes slow.
+    deadlines: Vec<Mono>,
+    closing: bool,
+}
+
+#[derive(Debug)]
+pub(crate) struct BucketHealth {
+    calls: Mutex<LastCalls>,
+    runtime: Arc<dyn Runtime>,
+}
+
+impl BucketHealth {
+    pub(super) fn new(runtime: Arc<dyn Runtime>) -> Self {
+        Self { calls: Mutex::default(), runtime }
+    }
+
+    pub(crate) fn problem(&self) -> Option<String> {
+        let (calls, now) = (self.calls.lock(), self.runtime.now().mono);
+        let is_slow = calls.deadlines.iter().any(|deadline| *deadline < now);
+        calls.problems.iter().flatten().next().cloned().or_else(|| is_slow.then(|| SLOW.into()))
+    }
+
+    pub(crate) fn watch<T>(
+        &self,
+        kind: BucketCall,
+        bytes: u64,
+        call: impl FnOnce() -> Result<T, BucketError>,
+    ) -> Result<T, BucketError> {
+        let deadline = self.runtime.now().mono.after(PATIENCE_NANOS + 1000 * bytes);
+        self.calls.lock().deadlines.push(deadline);
+        let result = call();
+        self.calls.lock().deadlines.retain(|other| *other != deadline);
+        let problem = match &result {
+            Err(error @ BucketError::Unavailable(_)) => Some(error.to_string()),
+            Ok(_) | Err(BucketError::Lost(_)) => {
+                (deadline < self.runtime.now().mono).then(|| SLOW.into())
+            }
+        };
+        self.set(kind, problem);
+        result
+    }
+
+    pub(crate) fn set(&self, kind: BucketCall, problem: Option<String>) {
+        let mut calls = self.calls.lock();
+        let was_well = calls.problems.iter().all(Option::is_none);
+        calls.problems[kind as usize] = problem;
+        match calls.problems.iter().flatten().next() {
+            Some(problem) if was_well && !calls.closing => warn!("cold packs: {problem}"),
+            None if !was_well => info!("cold packs: the bucket works again"),
+            Some(_) | None => {}
+        }
+    }
+
+    /// Calls fail from now on, which is no news.
+    pub(crate) fn close(&self) {
+        self.calls.lock().closing = true;
+    }
+}

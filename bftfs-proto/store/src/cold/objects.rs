@@ -1,0 +1,303 @@
+//! The objects of a store in its bucket, and their lists on the local disk.
+
+use std::collections::BTreeSet;
+use std::ffi::OsStr;
+use std::io;
+use std::ops::Range;
+use std::os::unix::ffi::OsStrExt as _;
+use std::path::Path;
+use std::sync::Arc;
+
+use bftfs_proto::contents::PIECE_BYTES;
+use bftfs_state::{is_block, value_digest};
+use bytes::Bytes;
+use parking_lot::Mutex;
+use serde::{Deserialize, Serialize};
+use tracing::info;
+
+use super::health::{BucketCall, BucketHealth};
+use super::reads::{ColdReads, IfCold, Located, READER, WindowKey};
+use crate::bucket::{BucketError, OpenBucket, UNAVAILABLE, to_io};
+use crate::disk::{Blob, Disk, Seal};
+use crate::error::DataError;
+use crate::layout::object::{DIRECTORY, LISTED, LOOSE, ObjectName, ObjectNames, STRIDE, WINDOW};
+use crate::layout::pack::{self, BlockPlace};
+use crate::layout::superblock::SLOTS;
+use crate::options::DataOptions;
+use crate::runtime::Runtime;
+use crate::site::Site;
+
+/// The file beside the lists with the path that `--cold` named last.
+const SETTINGS: &str = "settings";
+
+/// Tells a store that is not open where the settings of its bucket are.
+pub fn remember_settings(store: &Disk, settings: &Path) -> io::Result<()> {
+    let (disk, path) = (store.sub(DIRECTORY), std::path::absolute(settings)?);
+    let path = path.as_os_str().as_bytes();
+    if disk.open(SETTINGS).and_then(|file| file.read_all()).is_ok_and(|known| known == path) {
+        return Ok(());
+    }
+    disk.make().map_err(io::Error::other)?;
+    write_file(&disk, SETTINGS, path)
+}
+
+fn open_bucket(store: &Site) -> io::Result<OpenBucket> {
+    let path = store.disk.sub(DIRECTORY).open(SETTINGS)?.read_all()?;
+    let buckets = store.buckets.as_ref().ok_or(io::ErrorKind::Unsupported)?;
+    buckets.open(OsStr::from_bytes(&path).as_ref())
+}
+
+fn tag_name(tag: [u8; 16]) -> String {
+    format!("{:032x}", u128::from_be_bytes(tag))
+}
+
+/// Deletes all objects of a store that no replica has run with. Its secret may be lost.
+pub(crate) fn delete_objects(store: &Site) -> io::Result<()> {
+    let ObjectNames { listed, loose } = ObjectNames::read(&store.disk)?;
+    if listed.is_empty() && loose.is_empty() {
+        return Ok(());
+    }
+    let tag = tag_name(Blob::unverified_tag(&store.disk, SLOTS[0])?);
+    let delete = || {
+        let objects = open_bucket(store)?.objects;
+        if !listed.is_empty() {
+            objects.expect_tag(&tag);
+        }
+        let mut names = listed.iter().chain(&loose);
+        names.try_for_each(|name| objects.delete(&name.key(&tag))).map_err(io::Error::other)
+    };
+    delete().map_err(|why| io::Error::other(format!("delete those below {tag}/ yourself: {why}")))
+}
+
+fn write_file(disk: &Disk, name: &str, bytes: &[u8]) -> io::Result<()> {
+    let file = disk.create(name)?;
+    file.write(bytes, 0)?;
+    disk.sync(&file)?;
+    disk.sync_names()
+}
+
+/// The cold packs in a replica's status.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub struct ColdReport {
+    /// Number of packs in the bucket.
+    pub packs: usize,
+    /// Their total size.
+    pub bytes: u64,
+    /// Size of the full packs that are yet to go there.
+    pub waiting_bytes: u64,
+    /// How the bucket fails, or that it is slow.
+    pub problem: Option<String>,
+}
+
+/// The bucket of a store, and the lists of its objects.
+#[derive(Debug)]
+pub(crate) struct ColdStore {
+    bucket: OpenBucket,
+    runtime: Arc<dyn Runtime>,
+    seal: Seal,
+    lists: Disk,
+    pub(crate) reads: ColdReads,
+    health: BucketHealth,
+    /// Objects that the mover must delete, unless their packs are still local.
+    loose: Mutex<BTreeSet<ObjectName>>,
+    /// Packs of which a block was lost, and so probably all.
+    suspects: Mutex<BTreeSet<u32>>,
+}
+
+impl ColdStore {
+    /// Opens the bucket of a store that has these objects, or is to get some.
+    pub(crate) fn find(
+        store: &Site,
+        seal: Seal,
+        options: &DataOptions,
+        names: &ObjectNames,
+    ) -> io::Result<Option<Arc<Self>>> {
+        if !options.cold && names.listed.is_empty() {
+            return Ok(None);
+        }
+        let advise = |why| format!("{why}; `bftfs-node run --cold` says where they are");
+        let bucket = open_bucket(store).map_err(advise).map_err(io::Error::other)?;
+        if !names.listed.is_empty() {
+            bucket.objects.expect_tag(&tag_name(seal.tag));
+        }
+        Ok(Some(Arc::new(Self {
+            bucket,
+            runtime: store.runtime.clone(),
+            seal,
+            lists: store.disk.sub(DIRECTORY),
+            reads: ColdReads::new(options.cache_bytes / 2),
+            health: BucketHealth::new(store.runtime.clone()),
+            loose: Mutex::new(names.loose.iter().copied().collect()),
+            suspects: Mutex::default(),
+        })))
+    }
+
+    /// Takes over from the last run, which may have ended between a rename and its sync.
+    pub(crate) fn resume(&self) -> io::Result<()> {
+        info!("cold packs are in {}, below {}/", self.bucket.objects, tag_name(self.seal.tag));
+        self.lists.sync_names()
+    }
+
+    pub(crate) fn close(&self) {
+        self.health.close();
+        self.bucket.objects.close();
+        self.reads.close();
+    }
+
+    pub(crate) fn settle_nanos(&self) -> u64 {
+        u64::try_from(self.bucket.settle.as_nanos()).unwrap_or(u64::MAX)
+    }
+
+    pub(crate) fn scrub_rate(&self) -> u64 {
+        self.bucket.scrub_bytes_per_second
+    }
+
+    pub(crate) fn problem(&self) -> Option<String> {
+        self.health.problem()
+    }
+
+    pub(crate) fn set_problem(&self, call: BucketCall, problem: Option<String>) {
+        self.health.set(call, problem);
+    }
+
+    pub(crate) fn suspect(&self, id: u32) {
+        self.suspects.lock().insert(id);
+    }
+
+    pub(crate) fn take_suspect(&self) -> Option<u32> {
+        self.suspects.lock().pop_first()
+    }
+
+    fn key(&self, name: ObjectName) -> String {
+        name.key(&tag_name(self.seal.tag))
+    }
+
+    pub(crate) fn describe(&self, name: ObjectName) -> String {
+        format!("{} in {}", self.key(name), self.bucket.objects)
+    }
+
+    /// Uploads an object, after its list is durable as a loose one (C3).
+    pub(crate) fn put(&self, name: ObjectName, list: &[u8], bytes: Bytes) -> io::Result<()> {
+        write_file(&self.lists, &name.file(LOOSE), list)?;
+        self.loose.lock().insert(name);
+        let put = || self.bucket.objects.put(&self.key(name), bytes);
+        self.health
+            .watch(BucketCall::Put, name.len, put)
+            .map_err(|why| io::Error::new(UNAVAILABLE, why))
+    }
+
+    /// Makes a loose object the copy of its pack that counts, durably (C3).
+    pub(crate) fn adopt(&self, name: ObjectName) -> io::Result<()> {
+        self.lists.rename(&name.file(LOOSE), &name.file(LISTED))?;
+        self.lists.sync_names()?;
+        self.loose.lock().remove(&name);
+        Ok(())
+    }
+
+    /// Has an object deleted that no superblock needs (C4).
+    pub(crate) fn give_up(&self, name: ObjectName) -> io::Result<()> {
+        match self.lists.rename(&name.file(LISTED), &name.file(LOOSE)) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => {}
+            renamed => renamed?,
+        }
+        self.loose.lock().insert(name);
+        Ok(())
+    }
+
+    pub(crate) fn loose(&self) -> BTreeSet<ObjectName> {
+        self.loose.lock().clone()
+    }
+
+    /// Deletes loose objects, and then their lists.
+    pub(crate) fn delete(&self, names: &[ObjectName]) -> io::Result<()> {
+        // No list may come back after a crash (C4).
+        self.lists.sync_names()?;
+        for &name in names {
+            // A copy of the directory that was put back may have left both files.
+            if !self.lists.exists(&name.file(LISTED))? {
+                let delete = || self.bucket.objects.delete(&self.key(name));
+                let deleted = self.health.watch(BucketCall::Delete, 0, delete);
+                deleted.map_err(|why| io::Error::new(UNAVAILABLE, why))?;
+                // If the file stays, the next run deletes the object again.
+                drop(self.lists.remove(&name.file(LOOSE)));
+            }
+            self.loose.lock().remove(&name);
+        }
+        Ok(())
+    }
+
+    pub(crate) fn get(&self, name: ObjectName, range: Range<u64>) -> Result<Bytes, BucketError> {
+        let bytes = range.end - range.start;
+        self.health
+            .watch(BucketCall::Get, bytes, || self.bucket.objects.get(&self.key(name), range))
+    }
+
+    /// Copies a block out of what a GET from `start` gave, and verifies it.
+    pub(crate) fn cut(
+        &self,
+        WindowKey { name, start }: WindowKey,
+        window: &Result<Bytes, BucketError>,
+        block: &BlockPlace,
+    ) -> io::Result<Bytes> {
+        let from = usize::try_from(block.at - start).map_err(io::Error::other)?;
+        let bytes = window.as_ref().map_err(to_io)?.get(from..from + block.len as usize);
+        bytes.filter(|it| is_block(&block.digest, it)).map(Bytes::copy_from_slice).ok_or_else(
+            || {
+                let (BlockPlace { digest, at, .. }, object) = (block, self.describe(name));
+                let what = format!("block {digest} at byte {at} of {object} is damaged");
+                io::Error::new(io::ErrorKind::InvalidData, what)
+            },
+        )
+    }
+
+    /// Reads a block through the cache of windows. The flag tells that the object has it intact:
+    /// otherwise the bytes may have come from another replica.
+    pub(crate) fn read(
+        &self,
+        name: ObjectName,
+        block: &BlockPlace,
+        if_cold: IfCold,
+        is_damaged: bool,
+    ) -> io::Result<(Bytes, bool)> {
+        let key = WindowKey { name, start: name.window(block.at, WINDOW).start };
+        let window = match self.reads.locate(key, block, if_cold, is_damaged)? {
+            Located::Block(bytes) => return Ok((bytes, false)),
+            Located::Window(window) => window,
+        };
+        self.runtime.yield_to(READER, &|| window.get().is_some());
+        let read = self.cut(key, window.wait(), block);
+        self.reads.note_read(key, block.digest, read.as_ref().ok());
+        Ok((read?, true))
+    }
+
+    pub(crate) fn read_list(&self, name: ObjectName) -> Result<Vec<BlockPlace>, DataError> {
+        pack::read_list(&self.lists, &name.file(LISTED), name.len, &self.seal)
+    }
+
+    /// Finds the blocks of an object whose list is damaged, and `mends` that.
+    pub(crate) fn scan(&self, name: ObjectName, mends: bool) -> io::Result<Vec<BlockPlace>> {
+        let mut blocks = Vec::new();
+        let len = u32::try_from(PIECE_BYTES).expect("blocks are small");
+        for range in name.long_windows() {
+            let window = match self.get(name, range.clone()) {
+                Err(BucketError::Lost(_)) => continue,
+                window => window.map_err(|error| to_io(&error))?,
+            };
+            for (stored, at) in window.as_chunks::<STRIDE>().0.iter().zip(range.step_by(STRIDE)) {
+                let (header, bytes) = stored.split_at(pack::HEADER);
+                let (digest, at) = (value_digest(bytes), at + pack::HEADER as u64);
+                let is_intact = header == pack::encode(len, &digest);
+                blocks.extend(is_intact.then_some(BlockPlace { digest, at, len }));
+            }
+        }
+        let list = pack::encode_list(&blocks, name.len, &self.seal)?;
+        // Not `create`: the pack may have been given up meanwhile.
+        if ObjectName::new(name.id, name.len, &list) == name
+            && mends
+            && let Ok(file) = self.lists.reopen(&name.file(LISTED))
+        {
+            file.write(&list, 0)?;
+        }
+        Ok(blocks)
+    }
+}

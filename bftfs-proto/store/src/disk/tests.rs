@@ -1,0 +1,80 @@
+//! Direct and vectored writes, and reads into new memory.
+
+use std::io;
+use std::path::Path;
+
+use tempfile::TempDir;
+
+use super::*;
+use crate::device::OpenMode;
+use crate::options::Durability;
+use crate::system;
+use crate::system::record::{self, Failure, Refusal};
+
+/// A tmpfs ignores `O_DIRECT`, or refuses it before Linux 6.6.
+const ON_DISK: &str = "/var/tmp";
+
+/// Writes long and short runs of pages over each other, and reads the file after each. Returns how
+/// many direct writes were tried.
+fn overwrite(durability: Durability, refusal: Option<Refusal>) -> u64 {
+    let dir = TempDir::new_in(ON_DISK).unwrap();
+    record::refuse_direct(dir.path(), refusal);
+    let disk = system::disk(dir.path()).with(durability);
+    let file = disk.create("file").unwrap();
+    let (mut direct, mut buffer) = (disk.direct(&file), AlignedBuffer::default());
+    let mut expected = Vec::new();
+    for (fill, (first, count)) in (1..).zip([(0, 4), (3, 1), (2, 40), (5, 1), (0, 8)]) {
+        let (at, pages) = (first * ALIGNMENT, buffer.get(count * ALIGNMENT));
+        pages.fill(fill);
+        disk.write_pages(&file, &mut direct, pages, at as u64).unwrap();
+        expected.resize(expected.len().max(at + pages.len()), 0);
+        expected[at..at + pages.len()].fill(fill);
+        assert!(file.read_all().unwrap() == expected, "write {fill}");
+    }
+    let tried = record::direct_writes(dir.path());
+    record::forget(dir.path());
+    tried
+}
+
+#[test]
+fn long_synced_writes_are_direct_until_one_is_refused() {
+    let probe = tempfile::NamedTempFile::new_in(ON_DISK).unwrap();
+    let possible =
+        u64::from(system::disk(probe.path()).device().open(probe.path(), OpenMode::Direct).is_ok());
+    assert_eq!(overwrite(Durability::Sync, None), 3 * possible);
+    assert_eq!(overwrite(Durability::Sync, Some(Refusal::AtWrite)), possible);
+    assert_eq!(overwrite(Durability::Sync, Some(Refusal::AtOpen)), 0);
+    assert_eq!(overwrite(Durability::Replicated, None), 0);
+}
+
+#[test]
+fn a_failed_direct_write_is_not_repeated() {
+    let dir = TempDir::new_in(ON_DISK).unwrap();
+    let disk = system::disk(dir.path()).with(Durability::Sync);
+    let (file, mut buffer) = (disk.create("file").unwrap(), AlignedBuffer::default());
+    record::fail_after(dir.path(), 0, Failure::Once(3));
+    let result = disk.write_pages(&file, &mut disk.direct(&file), buffer.get(1 << 16), 0);
+    record::forget(dir.path());
+    assert!(result.unwrap_err().to_string().contains("EIO"));
+}
+
+#[test]
+fn more_parts_than_one_call_takes_are_written_and_read_back() {
+    let dir = TempDir::new().unwrap();
+    let disk = system::disk(dir.path()).with(Durability::Replicated);
+    let file = disk.create("file").unwrap();
+    let parts: Vec<&[u8]> = (0..=3500).map(|n| &b"abcdefg"[..n % 7]).collect();
+    file.write_parts(&parts, 5).unwrap();
+    let whole = parts.concat();
+    assert_eq!(file.read_vec(whole.len(), 5).unwrap(), whole);
+    assert_eq!(file.read_vec(0, 5).unwrap(), b"");
+    assert_eq!(file.read_vec(whole.len(), 6).unwrap_err().kind(), io::ErrorKind::UnexpectedEof);
+}
+
+/// Reads the payload of `identity` and derives the seal from it.
+pub(crate) fn open_identity_for_tests(path: &Path) -> (Vec<u8>, Seal) {
+    let payload =
+        Blob::read(&system::disk(path), "identity", b"bftfs-ID", &Seal::OPEN, 1 << 10).unwrap();
+    let kept: IdentityFile = postcard::from_bytes(&payload).unwrap();
+    (payload, Seal::new(&kept.secret))
+}

@@ -1,0 +1,34 @@
+//! The formats of a data directory, and its owner.
+
+use std::fmt;
+
+use bftfs_proto::level::Feature;
+use bftfs_state::Digest;
+use serde::{Deserialize, Serialize};
+
+/// The newest format of a data directory. That of a directory is that of its `identity`.
+pub const FORMAT: u32 = 5;
+/// The format of a directory below level 3, and of each file whose encoding has not changed since.
+pub(crate) const BASE_FORMAT: u32 = 4;
+/// The format of release 0905bbe, which is only exported.
+pub const FIRST_FORMAT: u32 = 2;
+
+/// The format of a directory at this agreed level. All releases that know the level can open it.
+pub(crate) const fn format_at(level: u32) -> u32 {
+    if Feature::DiskFormat5.holds_at(level) { FORMAT } else { BASE_FORMAT }
+}
+
+/// The owner of a data directory.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Owner {
+    /// The id of the cluster.
+    pub cluster: Digest,
+    /// The id of the replica.
+    pub replica: u32,
+}
+
+impl fmt::Display for Owner {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "replica {} of cluster {:?}", self.replica, self.cluster)
+    }
+}

@@ -1,0 +1,92 @@
+//! The blocks that await repair. A lost disk or bucket has more than fit in memory: scrubbing finds
+//! the others as room becomes free.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use bftfs_state::Digest;
+
+/// Maximum number of blocks that are remembered.
+pub(crate) const REMEMBERED_MAX: usize = if cfg!(test) { 256 } else { 1 << 14 };
+
+#[derive(Debug, Default)]
+pub(crate) struct DamagedBlocks {
+    digests: BTreeSet<Digest>,
+    /// The damaged blocks that were found to be needed since the counts last changed.
+    reviewed: BTreeSet<Digest>,
+    /// Packs that cannot be emptied before this block is repaired.
+    blocked_packs: BTreeMap<u32, Digest>,
+    /// Some damaged blocks were forgotten.
+    has_overflowed: bool,
+    /// The number of damaged blocks that have an intact copy again.
+    repaired: u64,
+}
+
+impl DamagedBlocks {
+    pub(crate) fn digests(&self) -> &BTreeSet<Digest> {
+        &self.digests
+    }
+
+    pub(crate) fn contains(&self, digest: &Digest) -> bool {
+        self.digests.contains(digest)
+    }
+
+    pub(crate) fn is_full(&self) -> bool {
+        self.digests.len() >= REMEMBERED_MAX
+    }
+
+    pub(crate) fn is_empty(&self) -> bool {
+        self.digests.is_empty() && !self.has_overflowed
+    }
+
+    pub(crate) fn repaired(&self) -> u64 {
+        self.repaired
+    }
+
+    /// Returns whether the repair of the block must be requested.
+    pub(crate) fn insert(&mut self, digest: Digest) -> bool {
+        let displaces = self.is_full() && !self.contains(&digest);
+        if displaces {
+            // A reader must see its own block as damaged.
+            self.digests.pop_first();
+            self.has_overflowed = true;
+        }
+        self.digests.insert(digest) && !displaces
+    }
+
+    /// The block has an intact copy.
+    pub(crate) fn mend(&mut self, digest: &Digest) {
+        self.repaired += u64::from(self.digests.remove(digest));
+    }
+
+    pub(crate) fn block_pack(&mut self, id: u32, digest: Digest) {
+        self.blocked_packs.insert(id, digest);
+    }
+
+    pub(crate) fn blocks_pack(&self, id: u32) -> bool {
+        self.blocked_packs.contains_key(&id)
+    }
+
+    pub(crate) fn unreviewed(&self) -> Vec<Digest> {
+        self.digests.difference(&self.reviewed).copied().collect()
+    }
+
+    /// A block that is not needed needs no repair.
+    pub(crate) fn review(&mut self, digest: Digest, is_needed: bool) {
+        if is_needed {
+            self.reviewed.insert(digest);
+        } else {
+            self.digests.remove(&digest);
+        }
+    }
+
+    pub(crate) fn review_again(&mut self) {
+        self.reviewed.clear();
+    }
+
+    /// Returns true once when all remembered blocks are repaired, and others were forgotten.
+    pub(crate) fn end_review(&mut self) -> bool {
+        self.reviewed.retain(|digest| self.digests.contains(digest));
+        self.blocked_packs.retain(|_, digest| self.digests.contains(digest));
+        self.digests.is_empty() && std::mem::take(&mut self.has_overflowed)
+    }
+}

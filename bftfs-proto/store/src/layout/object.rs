@@ -1,0 +1,80 @@
+//! The names of the objects in a bucket, and of their lists.
+//!
+//! `store/cold/` has a list for each object that may exist. It ends in `.list` while the object is
+//! the pack's copy that counts, and in `.loose` before and after. So a crash leaks no object.
+
+use std::io;
+use std::ops::Range;
+
+use bftfs_proto::contents::PIECE_BYTES;
+
+use super::pack;
+use crate::disk::Disk;
+
+pub(crate) const DIRECTORY: &str = "cold";
+pub(crate) const LISTED: &str = "list";
+pub(crate) const LOOSE: &str = "loose";
+/// Size of each block of an object with its header, in bytes.
+pub(crate) const STRIDE: usize = pack::HEADER + PIECE_BYTES;
+/// Bytes that one GET reads for a block, and for a pass over a whole object.
+pub(crate) const WINDOW: u64 = 32 * STRIDE as u64;
+pub(crate) const LONG_WINDOW: u64 = 8 * WINDOW;
+
+/// Names an object, below the tag of the data directory.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub(crate) struct ObjectName {
+    pub(crate) id: u32,
+    pub(crate) len: u64,
+    /// The beginning of the hash of its list, which is keyed by the directory's secret.
+    hash: u64,
+}
+
+impl ObjectName {
+    pub(crate) fn new(id: u32, len: u64, list: &[u8]) -> Self {
+        let hash = *blake3::hash(list).as_bytes().first_chunk().expect("it has 32 bytes");
+        Self { id, len, hash: u64::from_be_bytes(hash) }
+    }
+
+    pub(crate) fn file(self, extension: &str) -> String {
+        format!("{:010}-{}-{:016x}.{extension}", self.id, self.len, self.hash)
+    }
+
+    pub(crate) fn key(self, tag: &str) -> String {
+        format!("{tag}/{}", self.file("pack"))
+    }
+
+    fn parse(file: &str, extension: &str) -> Option<Self> {
+        let mut parts = file.split(['-', '.']);
+        let (id, len) = (parts.next()?.parse().ok()?, parts.next()?.parse().ok()?);
+        let name = Self { id, len, hash: u64::from_str_radix(parts.next()?, 16).ok()? };
+        (name.file(extension) == file).then_some(name)
+    }
+
+    /// The window of this size that has the byte `at`.
+    pub(crate) fn window(self, at: u64, size: u64) -> Range<u64> {
+        let start = at - at % size;
+        start..(start + size).min(self.len)
+    }
+
+    pub(crate) fn long_windows(self) -> impl Iterator<Item = Range<u64>> {
+        (0..self.len.div_ceil(LONG_WINDOW)).map(move |n| self.window(n * LONG_WINDOW, LONG_WINDOW))
+    }
+}
+
+/// The objects of which a store has lists.
+#[derive(Debug, Default)]
+pub(crate) struct ObjectNames {
+    pub(crate) listed: Vec<ObjectName>,
+    pub(crate) loose: Vec<ObjectName>,
+}
+
+impl ObjectNames {
+    pub(crate) fn read(store: &Disk) -> io::Result<Self> {
+        let files = match store.sub(DIRECTORY).list() {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Vec::new(),
+            files => files?,
+        };
+        let with = |end| files.iter().filter_map(|file| ObjectName::parse(file, end)).collect();
+        Ok(Self { listed: with(LISTED), loose: with(LOOSE) })
+    }
+}

@@ -1,0 +1,50 @@
+//! The inside of a program, not a library: any release may change it.
+//!
+//! A replica's data directory; `docs/on-disk.md` specifies its formats. Each layer uses only those
+//! above it in this table, and only [`system`] touches the machine.
+//!
+//! | modules | job |
+//! |---|---|
+//! | [`device`], [`table`], [`bucket`], [`runtime`] | the traits for the ways out, and for time |
+//! | [`disk`], [`journal`] | files and their frames; the records of votes |
+//! | `layout` | the bytes of packs, lists and superblocks |
+//! | `index`, `cold` | what is known of packs and blocks, and when a pack is deleted; the objects |
+//! | `blocks` | reading, appending and counting blocks by digest |
+//! | `tasks` | the steps of cleaner, scrubber, mover and cold readers |
+//! | `store`, [`writer`], [`data`] | checkpoints; the step that writes them; the whole directory |
+//! | [`system`] | Linux, fjall and threads behind the traits |
+
+mod blocks;
+pub mod bucket;
+mod cold;
+pub mod data;
+pub mod device;
+pub mod disk;
+mod error;
+mod format;
+mod index;
+pub mod journal;
+mod layout;
+mod options;
+mod pinned;
+pub mod records;
+pub mod runtime;
+mod site;
+mod store;
+pub mod system;
+pub mod table;
+mod tasks;
+pub mod writer;
+
+pub use blocks::handles::{HeldCheckpoint, Reader, StoreBlocks, StoreContents, StoreReport};
+pub use blocks::map::Fatal;
+pub use blocks::passes::ScrubReport;
+pub use cold::objects::{ColdReport, remember_settings};
+pub use error::DataError;
+pub use format::{FIRST_FORMAT, FORMAT, Owner};
+pub use layout::superblock::LoadedCheckpoint;
+pub use options::{DataOptions, Durability};
+pub use pinned::{Pinned, PinnedBlocks};
+pub use site::Site;
+pub use store::verify::Damage;
+pub use store::{NewCheckpoint, Store};

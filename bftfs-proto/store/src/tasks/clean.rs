@@ -1,0 +1,122 @@
+//! Cleaning: moves live blocks out of mostly dead packs, a limited amount at a time.
+//!
+//! The writer of checkpoints cleans the local packs, and the mover the cold ones. `index/rules.rs`
+//! follows a pack from here to its deletion.
+
+use std::io;
+use std::sync::atomic::Ordering;
+
+use crate::blocks::append::Shared;
+use crate::blocks::listing::{self, PackReader};
+use crate::index::packs::{Pack, PackHome, Tier};
+use crate::layout::pack::{self, BlockPlace};
+use crate::table::IndexEntry;
+
+/// Blocks that are visited at a time, in addition to one for each `BYTES_PER_BLOCK` of the budget.
+const VISITED_BLOCKS: u64 = 1 << 15;
+const BYTES_PER_BLOCK: u64 = 1 << 10;
+
+/// Moves blocks until `budget` bytes are moved or the packs are dense enough, and drops the packs
+/// that became empty.
+pub(crate) fn clean(shared: &Shared, tier: Tier, mut budget: u64) -> io::Result<()> {
+    let mut visits = VISITED_BLOCKS + budget / BYTES_PER_BLOCK;
+    let (total, live) = shared.index().packs.bytes(tier);
+    let mut excess = total.saturating_sub(2 * live + shared.options.dead_bytes);
+    for (live, id) in candidates(shared, tier) {
+        let Some(pack) = shared.index().packs.of(tier).get(&id).cloned() else { continue };
+        // On a full disk, packs that go cold must make room first.
+        if shared.options.cold
+            && !shared.disk.has_free(live.min(budget) + 2 * shared.options.write_bytes())
+        {
+            budget = 0;
+        }
+        let is_worth = live == 0 || budget > 0 && (excess > 0 || is_mixed(shared, &pack));
+        if visits == 0 || !is_worth {
+            continue;
+        }
+        let blocks = listing::list(shared, id, &pack)?;
+        let pinned = blocks.iter().filter(|block| shared.index().holds.is_pinned(&block.digest));
+        let pinned: u64 = pinned.map(|block| pack::size(block.len)).sum();
+        excess = excess.saturating_sub(pack.sizes.len.saturating_sub(live));
+        // Its blocks are not dead, but wait for their checkpoint.
+        if pinned > 0 && 2 * (live + pinned) >= pack.sizes.len {
+            continue;
+        }
+        visits = visits.saturating_sub(blocks.len() as u64);
+        empty(shared, id, &pack, &blocks, &mut budget)?;
+    }
+    Ok(())
+}
+
+/// Whether a pack has many contents that cannot go cold, because of its other blocks.
+fn is_mixed(shared: &Shared, pack: &Pack) -> bool {
+    let (sizes, is_local) = (pack.sizes, matches!(pack.home, PackHome::Local(_)));
+    shared.options.cold && is_local && !sizes.has_only_contents() && 4 * sizes.contents > sizes.len
+}
+
+/// Returns the packs that are mixed or less than half live, the emptiest first.
+fn candidates(shared: &Shared, tier: Tier) -> Vec<(u64, u32)> {
+    let index = shared.index();
+    let full = index.packs.of(tier).iter().filter(|(id, pack)| pack.full && index.may_remove(**id));
+    let sparse =
+        full.filter(|(id, _)| !index.damaged.blocks_pack(**id)).filter_map(|(id, pack)| {
+            let live = index.packs.live(pack);
+            (live == 0 || 2 * live < pack.sizes.len || is_mixed(shared, pack))
+                .then_some((live, *id))
+        });
+    let mut sparse: Vec<_> = sparse.collect();
+    drop(index);
+    sparse.sort_unstable();
+    sparse
+}
+
+/// Appends the needed blocks of a pack to the current one, and forgets the others. Damaged blocks
+/// stay, and their pack with them, until they are repaired.
+fn empty(
+    shared: &Shared,
+    id: u32,
+    pack: &Pack,
+    blocks: &[BlockPlace],
+    budget: &mut u64,
+) -> io::Result<()> {
+    let (mut reader, mut damaged) = (PackReader::new(pack), None);
+    for block in blocks {
+        let stays = shared.appender().update(block.digest, |entry, index| {
+            let is_here = (entry.pack, entry.at) == (id, block.at);
+            let stays = index.is_needed(&block.digest, entry) || !index.may_remove(id);
+            if is_here && !stays {
+                *entry = IndexEntry::default();
+            }
+            is_here && stays
+        })?;
+        if !stays {
+            continue;
+        }
+        if *budget == 0 || !shared.index().may_remove(id) {
+            return shared.appender().flush();
+        }
+        if shared.index().damaged.contains(&block.digest) {
+            damaged = Some(block.digest);
+            continue;
+        }
+        match reader.read(shared, block) {
+            Ok(bytes) => {
+                shared.appender().append(&block.digest, bytes)?;
+                *budget = budget.saturating_sub(pack::size(block.len));
+                shared.moved_bytes.fetch_add(pack::size(block.len), Ordering::Relaxed);
+            }
+            Err(error) if error.kind() == io::ErrorKind::InvalidData => {
+                shared.mark_damaged(block.digest, &error.to_string());
+                damaged = Some(block.digest);
+            }
+            Err(error) => return Err(error),
+        }
+    }
+    let mut appender = shared.appender();
+    appender.flush()?;
+    match damaged {
+        Some(digest) => shared.index().damaged.block_pack(id, digest),
+        None => shared.index().drop_if_dead(id),
+    }
+    Ok(())
+}

@@ -1,0 +1,189 @@
+//! The task that changes the bucket. It holds no lock while it waits for the bucket (C1).
+
+use std::collections::BTreeMap;
+use std::io;
+
+use bftfs_proto::types::Mono;
+
+use super::clean::clean;
+use crate::blocks::append::Shared;
+use crate::blocks::listing::{self, PackReader};
+use crate::bucket::{BucketError, is_unavailable, to_io};
+use crate::cold::health::BucketCall;
+use crate::disk::DiskFile;
+use crate::index::packs::{Pack, PackHome, Tier};
+use crate::layout::object::ObjectName;
+use crate::layout::pack;
+use crate::runtime::{MILLI, NextStep, SECOND};
+
+/// Pause when there is nothing to do. It doubles while the bucket fails.
+const PAUSE_NANOS: u64 = 500 * MILLI;
+/// The longest pause, and the interval at which an idle bucket is tried.
+const PROBE_NANOS: u64 = 10 * SECOND;
+/// Interval at which all cold packs are looked at for cleaning, for each thousand of them.
+const CLEANING_NANOS: u64 = 50 * MILLI;
+/// Maximum number of objects that one step deletes.
+const DELETES_MAX: usize = 64;
+
+#[derive(Debug, Default)]
+pub(crate) struct Mover {
+    /// The local packs that were uploaded, and when.
+    uploaded: BTreeMap<u32, (ObjectName, Mono)>,
+    /// No upload begins before this time, after one that did not read back.
+    distrusts_until: Mono,
+    next_probe: Mono,
+    next_cleaning: Mono,
+    /// The last pause between two steps.
+    pause_nanos: u64,
+}
+
+/// A duty that failed because of the bucket has done nothing, and does not hold up the others.
+fn tolerate(result: io::Result<bool>) -> io::Result<bool> {
+    result.or_else(|error| if is_unavailable(&error) { Ok(false) } else { Err(error) })
+}
+
+/// Unreadable sectors become zeros.
+fn read_local(file: &DiskFile, range: &std::ops::Range<u64>) -> io::Result<Vec<u8>> {
+    let mut bytes = vec![0; usize::try_from(range.end - range.start).map_err(io::Error::other)?];
+    file.read_lossy(&mut bytes, range.start);
+    Ok(bytes)
+}
+
+impl Mover {
+    /// Does a little of each duty. Uploads take long, so it reads the clock itself.
+    ///
+    /// # Errors
+    /// If the local disk fails.
+    pub(crate) fn step(&mut self, shared: &Shared, now: impl Fn() -> Mono) -> io::Result<NextStep> {
+        if self.next_probe <= now() {
+            // No object has this name. The answer shows in the status.
+            drop(shared.cold().get(ObjectName::default(), 0..1));
+            self.next_probe = now().after(PROBE_NANOS);
+        }
+        self.uploaded.retain(|id, _| shared.index().packs.of(Tier::Local).contains_key(id));
+        let mut busy = tolerate(delete_loose(shared))?;
+        busy |= tolerate(check_suspect(shared))?;
+        busy |= tolerate(self.upload(shared, &now))?;
+        busy |= tolerate(self.switch(shared, now()))?;
+        if self.next_cleaning <= now() {
+            let packs = shared.index().packs.of(Tier::Cold).len();
+            // Blocks that move need local room, which a failing bucket does not give back. They
+            // must not take that of clients.
+            let demand = shared.index().space.demand();
+            let needed = demand.needed_bytes.saturating_add(shared.options.headroom());
+            let has_room = shared.disk.has_free(needed)
+                && !demand.is_short
+                && shared.cold().problem().is_none();
+            let budget = if has_room { shared.options.pack_bytes } else { 0 };
+            tolerate(clean(shared, Tier::Cold, budget).map(|()| true))?;
+            let has_cleaned = shared.index().packs.of(Tier::Cold).len() < packs;
+            let pause = if has_cleaned { 0 } else { CLEANING_NANOS * (packs as u64 / 1000) };
+            self.next_cleaning = now().after(pause);
+        }
+        let most = if shared.cold().problem().is_some() { PROBE_NANOS } else { PAUSE_NANOS };
+        self.pause_nanos = if busy { 0 } else { (2 * self.pause_nanos).clamp(PAUSE_NANOS, most) };
+        Ok(if busy { NextStep::Now } else { NextStep::After(self.pause_nanos) })
+    }
+
+    fn upload(&mut self, shared: &Shared, now: impl Fn() -> Mono) -> io::Result<bool> {
+        if !shared.options.cold || self.distrusts_until > now() {
+            return Ok(false);
+        }
+        let (cold, index) = (shared.cold(), shared.index());
+        let next = index.going_cold().find(|(id, _)| !self.uploaded.contains_key(id));
+        let next = next.map(|(id, pack)| (*id, pack.clone()));
+        drop(index);
+        let Some((id, pack @ Pack { home: PackHome::Local(file), sizes, .. })) = &next else {
+            cold.set_problem(BucketCall::Put, None);
+            if self.uploaded.is_empty() {
+                cold.set_problem(BucketCall::Compare, None);
+            }
+            return Ok(false);
+        };
+        let blocks = shared.with_unlisted(*id, pack, listing::list(shared, *id, pack)?)?;
+        let list = pack::encode_list(&blocks, sizes.len, &shared.seal)?;
+        let name = ObjectName::new(*id, sizes.len, &list);
+        let bytes = read_local(file, &(0..name.len))?;
+        // The next scrub of these blocks may be months away.
+        for block in &blocks {
+            let at = usize::try_from(block.at).map_err(io::Error::other)?;
+            let stored = &bytes[at..at + block.len as usize];
+            if !bftfs_state::is_block(&block.digest, stored) && shared.is_in_use(*id, block)? {
+                let what =
+                    format!("block {} in {} is damaged", block.digest, file.path().display());
+                shared.mark_damaged(block.digest, &what);
+            }
+        }
+        match cold.put(name, &list, bytes.into()) {
+            // The list has no room. The packs that were uploaded make some, or the operator does.
+            Err(error) if error.kind() == io::ErrorKind::StorageFull => return Ok(false),
+            put => put?,
+        }
+        self.uploaded.insert(*id, (name, now()));
+        Ok(true)
+    }
+
+    /// Makes a pack cold whose object reads back after the server has had time to sync it (C3).
+    fn switch(&mut self, shared: &Shared, now: Mono) -> io::Result<bool> {
+        let cold = shared.cold();
+        let is_due = |since: Mono| now >= since.after(cold.settle_nanos());
+        let Some(&(name, _)) = self.uploaded.values().find(|(_, since)| is_due(*since)) else {
+            return Ok(false);
+        };
+        let home = shared.index().packs.of(Tier::Local).get(&name.id).map(|pack| pack.home.clone());
+        let Some(PackHome::Local(file)) = home else { return Ok(true) };
+        for range in name.long_windows() {
+            match cold.get(name, range.clone()) {
+                Ok(bytes) if bytes == read_local(&file, &range)? => {}
+                Err(error @ BucketError::Unavailable(_)) => return Err(to_io(&error)),
+                Ok(_) | Err(BucketError::Lost(_)) => {
+                    let problem = format!("{} is not what was written", cold.describe(name));
+                    cold.set_problem(BucketCall::Compare, Some(problem));
+                    self.uploaded.remove(&name.id);
+                    self.distrusts_until = now.after(PROBE_NANOS);
+                    return Ok(false);
+                }
+            }
+        }
+        cold.set_problem(BucketCall::Compare, None);
+        cold.adopt(name)?;
+        // A superblock must see the pack either as local, or its file as leaving.
+        let _no_commit_begins = shared.appender();
+        shared.index().packs.make_cold(name);
+        Ok(true)
+    }
+}
+
+fn delete_loose(shared: &Shared) -> io::Result<bool> {
+    let cold = shared.cold();
+    let loose = cold.loose();
+    let len = |id| shared.index().packs.get(id).map(|pack| pack.sizes.len);
+    let gone = loose.into_iter().filter(|name| len(name.id) != Some(name.len));
+    let gone: Vec<_> = gone.take(DELETES_MAX).collect();
+    if gone.is_empty() {
+        cold.set_problem(BucketCall::Delete, None);
+        return Ok(false);
+    }
+    cold.delete(&gone)?;
+    Ok(true)
+}
+
+/// Has all damaged blocks of one pack repaired, before they are asked for.
+fn check_suspect(shared: &Shared) -> io::Result<bool> {
+    if shared.index().damaged.is_full() {
+        return Ok(false);
+    }
+    let Some(id) = shared.cold().take_suspect() else { return Ok(false) };
+    let Some(pack) = shared.index().packs.of(Tier::Cold).get(&id).cloned() else { return Ok(true) };
+    let mut reader = PackReader::new(&pack);
+    for block in listing::list(shared, id, &pack)? {
+        match reader.read(shared, &block) {
+            Err(error) if is_unavailable(&error) => return Err(error),
+            Err(error) if shared.is_in_use(id, &block)? => {
+                shared.mark_damaged(block.digest, &error.to_string());
+            }
+            Ok(_) | Err(_) => {}
+        }
+    }
+    Ok(true)
+}

@@ -1,0 +1,231 @@
+//! Scrubbing: reads all live blocks slowly, to find damage while other replicas still have intact
+//! copies. Cold packs have passes and a rate of their own, because reading them may cost money.
+//!
+//! A pass over the local packs first looks for blocks that are in no pack, and ends with an audit.
+
+use std::collections::VecDeque;
+use std::io;
+use std::ops::RangeInclusive;
+
+use bftfs_proto::types::{Mono, Now};
+use bftfs_state::{Block, Digest};
+
+use super::audit::Audit;
+use crate::blocks::append::Shared;
+use crate::blocks::listing::{self, PackReader};
+use crate::bucket::is_unavailable;
+use crate::index::packs::{PackHome, Tier};
+use crate::layout::bookmark::{Bookmark, NAMES};
+use crate::layout::pack::{self, BlockPlace};
+use crate::runtime::{MILLI, NextStep, SECOND};
+use crate::table::Entries;
+
+/// Bytes after which a step ends.
+const STEP_BYTES: u64 = 64 << 10;
+/// Bytes after which the scrubber pauses to keep its rate.
+const BURST_BYTES: u64 = 1 << 20;
+/// Pause while the bucket fails, or too many blocks await repair.
+const RETRY_NANOS: u64 = 500 * MILLI;
+
+/// Scrubs the packs of one tier.
+pub(crate) struct Scrubber {
+    tier: Tier,
+    /// Bytes per second of automatic passes; 0 disables them.
+    own_rate: u64,
+    /// The packs of the next automatic pass.
+    left: RangeInclusive<u32>,
+    /// The number of the last request for a pass that was seen.
+    request: u64,
+    /// When the pass goes on, or the next automatic one begins.
+    due: Mono,
+    pass: Option<Pass>,
+}
+
+struct Pass {
+    tier: Tier,
+    /// Bytes per second; 0 is full speed.
+    rate: u64,
+    /// The bytes that were read since the last pause, and the end of that pause.
+    burst_bytes: u64,
+    burst_since: Mono,
+    /// The packs that are yet to be read.
+    packs: VecDeque<u32>,
+    phase: Phase,
+}
+
+enum Phase {
+    FindLost(Entries),
+    NextPack,
+    Blocks(u32, PackReader, VecDeque<BlockPlace>),
+    Audit(Audit),
+}
+
+fn write_bookmark(shared: &Shared, tier: Tier, bookmark: Bookmark) {
+    bookmark.write(&shared.disk, NAMES[tier as usize], &shared.seal);
+}
+
+impl Scrubber {
+    /// Goes on where the last run has stopped. Without its bookmark, a pause begins.
+    pub(crate) fn resume(shared: &Shared, tier: Tier, now: Now) -> Self {
+        let found = Bookmark::read(&shared.disk, NAMES[tier as usize], &shared.seal);
+        let bookmark = found.unwrap_or_else(|| Bookmark::paused(now.wall));
+        let rate = shared.options.scrub_bytes_per_second;
+        if found.is_none() && rate > 0 {
+            write_bookmark(shared, tier, bookmark);
+        }
+        let left = match bookmark {
+            Bookmark::Reading { next, last } => next..=last,
+            Bookmark::PausedAt(_) => 0..=u32::MAX,
+        };
+        let own_rate = if tier == Tier::Local { rate } else { shared.cold().scrub_rate() };
+        let due = now.mono.after(bookmark.pause_nanos(now.wall));
+        Self { tier, own_rate, left, request: 0, due, pass: None }
+    }
+
+    pub(crate) fn step(&mut self, shared: &Shared, now: Now) -> io::Result<NextStep> {
+        let (tier, passes) = (self.tier, shared.passes(self.tier));
+        let requested = passes.report().requested;
+        if requested > self.request {
+            // A request replaces the pass that is under way.
+            let rate = shared.options.scrub_bytes_per_second;
+            self.pass = Some(Pass::begin(shared, tier, &(0..=u32::MAX), rate, now.mono)?);
+            (self.request, self.due) = (requested, now.mono);
+        }
+        let pass = match &mut self.pass {
+            None if self.own_rate == 0 => return Ok(NextStep::Idle),
+            _ if now.mono < self.due => return Ok(NextStep::IdleUntil(self.due)),
+            None => {
+                self.pass.insert(Pass::begin(shared, tier, &self.left, self.own_rate, now.mono)?)
+            }
+            Some(pass) => pass,
+        };
+        self.due = pass.step(shared, now.mono)?.unwrap_or_else(|| {
+            let bookmark = Bookmark::paused(now.wall);
+            write_bookmark(shared, tier, bookmark);
+            passes.finish(self.request);
+            (self.pass, self.left) = (None, 0..=u32::MAX);
+            now.mono.after(bookmark.pause_nanos(now.wall))
+        });
+        Ok(NextStep::Now)
+    }
+}
+
+impl Pass {
+    fn begin(
+        shared: &Shared,
+        tier: Tier,
+        ids: &RangeInclusive<u32>,
+        rate: u64,
+        now: Mono,
+    ) -> io::Result<Self> {
+        let phase = match tier {
+            Tier::Local => Phase::FindLost(shared.appender().entries()?),
+            Tier::Cold => Phase::NextPack,
+        };
+        let all = &shared.index().packs;
+        let chosen = all.of(tier).iter().filter(|(id, _)| ids.contains(id));
+        shared.passes(tier).begin(chosen.clone().map(|(_, pack)| all.live(pack)).sum());
+        let packs = chosen.map(|(id, _)| *id).collect();
+        Ok(Self { tier, rate, burst_bytes: 0, burst_since: now, packs, phase })
+    }
+
+    /// Returns when to go on, or `None` at the end.
+    fn step(&mut self, shared: &Shared, now: Mono) -> io::Result<Option<Mono>> {
+        let end = self.burst_bytes + STEP_BYTES;
+        while self.burst_bytes < end {
+            // A pass must not find more damage than can be remembered.
+            if shared.options.others && shared.index().damaged.is_full() {
+                return Ok(Some(now.after(RETRY_NANOS)));
+            }
+            match self.advance(shared) {
+                Err(error) if is_unavailable(&error) => return Ok(Some(now.after(RETRY_NANOS))),
+                Err(error) => return Err(error),
+                Ok(None) => return Ok(None),
+                Ok(Some(bytes)) => self.burst_bytes += bytes,
+            }
+        }
+        if self.burst_bytes >= BURST_BYTES {
+            let nanos = (self.burst_bytes * SECOND).checked_div(self.rate).unwrap_or(0);
+            (self.burst_bytes, self.burst_since) = (0, self.burst_since.after(nanos).max(now));
+        }
+        Ok(Some(self.burst_since))
+    }
+
+    /// Checks one entry or block. Returns the bytes that were read, or `None` at the end. After a
+    /// failure of the bucket, the next call tries the same again.
+    fn advance(&mut self, shared: &Shared) -> io::Result<Option<u64>> {
+        let passes = shared.passes(self.tier);
+        match &mut self.phase {
+            Phase::FindLost(entries) => match entries.next().transpose()? {
+                Some((digest, entry)) if shared.index().is_lost(&entry) => {
+                    passes.count(0, shared.read(&digest).is_err_and(|it| !is_unavailable(&it)));
+                }
+                Some(_) => {}
+                None => self.phase = Phase::NextPack,
+            },
+            Phase::NextPack => match self.packs.front().zip(self.packs.back()) {
+                Some((&next, &last)) => {
+                    write_bookmark(shared, self.tier, Bookmark::Reading { next, last });
+                    self.phase = open_pack(shared, self.tier, next)?;
+                    self.packs.pop_front();
+                }
+                None if self.tier == Tier::Local => self.phase = Phase::Audit(Audit::new(shared)?),
+                None => return Ok(None),
+            },
+            Phase::Blocks(id, reader, blocks) => match blocks.front() {
+                Some(block) if shared.is_in_use(*id, block)? => {
+                    let bytes = pack::size(block.len);
+                    passes.count(bytes, check_block(shared, *id, reader, block)?);
+                    blocks.pop_front();
+                    return Ok(Some(bytes));
+                }
+                Some(_) => drop(blocks.pop_front()),
+                None => self.phase = Phase::NextPack,
+            },
+            Phase::Audit(audit) => {
+                let read = audit.advance()?;
+                passes.count(0, read.is_none() && audit.conclude(shared));
+                return Ok(read);
+            }
+        }
+        Ok(Some(size_of::<Digest>() as u64))
+    }
+}
+
+fn open_pack(shared: &Shared, tier: Tier, id: u32) -> io::Result<Phase> {
+    // A pack that is being filled has no list yet, and damage would hide its headers.
+    let open = shared.appender().blocks_of(id);
+    // The pack may have been cleaned or moved since the pass began.
+    let pack = shared.index().packs.of(tier).get(&id).cloned();
+    let Some(pack) = pack else { return Ok(Phase::NextPack) };
+    if let PackHome::Local(file) = &pack.home {
+        file.drop_cache();
+    }
+    let known = listing::mend_list(shared, id).or(open);
+    let blocks = known.map_or_else(|| listing::list(shared, id, &pack), Ok)?;
+    Ok(Phase::Blocks(id, PackReader::new(&pack), shared.with_unlisted(id, &pack, blocks)?.into()))
+}
+
+/// Returns whether a block or its header is damaged, and has it repaired then.
+fn check_block(
+    shared: &Shared,
+    id: u32,
+    reader: &mut PackReader,
+    block: &BlockPlace,
+) -> io::Result<bool> {
+    let read = reader.read(shared, block);
+    let is_intact = read.is_ok() && reader.has_header(block);
+    let is_damaged = !is_intact && shared.is_in_use(id, block)?;
+    match read {
+        Err(error) if is_unavailable(&error) => return Err(error),
+        // If the pack lost its list, the block could not be found.
+        Ok(bytes) if is_damaged => {
+            shared.index().queue.push_block(&Block { digest: block.digest, bytes }, true);
+            shared.queued.ring();
+        }
+        Ok(_) => shared.index().damaged.mend(&block.digest),
+        Err(error) if is_damaged => shared.mark_damaged(block.digest, &error.to_string()),
+        Err(_) => {}
+    }
+    Ok(is_damaged)
+}
