@@ -23,16 +23,16 @@ use signal_hook::flag::register_conditional_default;
 use tracing_subscriber::EnvFilter;
 use tracing_subscriber::fmt::writer::BoxMakeWriter;
 
-use crate::admin::{self, Admin, Refresh};
-use crate::backup::{self, Backup, Restore};
 #[cfg(feature = "byzantine")]
-use crate::byzantine;
-use crate::evidence;
-use crate::export::{self, Exported};
-use crate::ops::{self, Reception};
-use crate::startup::{self, Node, Paths};
-use crate::storage::Storage;
-use crate::{driver, tools};
+use crate::server::byzantine;
+use crate::server::driver;
+use crate::server::ops::Reception;
+use crate::server::startup::{self, Node, Paths};
+use crate::server::storage::Storage;
+use crate::tools::admin::{self, Admin, Refresh};
+use crate::tools::backup::{self, Backup, Restore};
+use crate::tools::export::{self, Exported};
+use crate::tools::{evidence, format, inspect, status};
 
 /// The default log filter; `RUST_LOG` overrides it.
 const LOG: &str = "info,quinn=warn,quinn_proto=warn,quinn_udp=error,fjall=error,lsm_tree=error,\
@@ -202,7 +202,7 @@ struct Stopped {
 
 impl Stopped {
     fn id(&self) -> anyhow::Result<ReplicaId> {
-        self.id.map_or_else(|| tools::owner(&self.cluster, &self.data), |id| Ok(ReplicaId(id)))
+        self.id.map_or_else(|| inspect::owner(&self.cluster, &self.data), |id| Ok(ReplicaId(id)))
     }
 }
 
@@ -312,9 +312,9 @@ fn execute(command: Command) -> anyhow::Result<ExitCode> {
         Command::Format { which, import, cold } => {
             let (paths, id) = which.split()?;
             match import {
-                None => startup::format(&paths, id, false)?,
+                None => format::format(&paths, id, false)?,
                 Some(archive) => {
-                    startup::import_with(&paths, id, &archive, cold.as_deref())?;
+                    format::import_with(&paths, id, &archive, cold.as_deref())?;
                     eprintln!("{} {UNSIGNED}", archive.display());
                 }
             }
@@ -342,7 +342,7 @@ fn execute(command: Command) -> anyhow::Result<ExitCode> {
         }
         Command::Recover(which) => {
             let (paths, id) = which.split()?;
-            startup::format(&paths, id, true)?;
+            format::format(&paths, id, true)?;
         }
         Command::Run(options) => run(options)?,
         Command::Inspect(look) => inspect(&look)?,
@@ -360,25 +360,25 @@ fn execute(command: Command) -> anyhow::Result<ExitCode> {
         Command::Admin(admin) => return admin::run(admin),
         Command::Refresh(options) => admin::refresh(&options)?,
         Command::Scrub { socket } => {
-            if !tools::scrub(&socket)? {
+            if !inspect::scrub(&socket)? {
                 return Ok(ExitCode::FAILURE);
             }
         }
         Command::Rotate { socket } => drop(ask(&socket, OperatorCommand::Rotate)?),
-        Command::Status { sockets, watch: true, .. } => ops::watch(&sockets),
+        Command::Status { sockets, watch: true, .. } => status::watch(&sockets),
         Command::Status { sockets, json: true, .. } => {
             for socket in sockets {
                 print!("{}", ask(&socket, OperatorCommand::Status)?);
             }
         }
-        Command::Status { sockets, .. } => print!("{}", ops::status(&sockets)?),
+        Command::Status { sockets, .. } => print!("{}", status::status(&sockets)?),
     }
     Ok(ExitCode::SUCCESS)
 }
 
 fn inspect(look: &Look) -> anyhow::Result<()> {
     let Stopped { cluster, data, .. } = &look.which;
-    let found = tools::inspect(cluster, look.which.id()?, data)?;
+    let found = inspect::inspect(cluster, look.which.id()?, data)?;
     let line = serde_json::to_string(&found)?;
     if look.json {
         println!("{line}");
@@ -397,7 +397,7 @@ fn inspect(look: &Look) -> anyhow::Result<()> {
 
 fn verify(look: &Look) -> anyhow::Result<ExitCode> {
     let Stopped { cluster, data, .. } = &look.which;
-    let damages = tools::verify(cluster, look.which.id()?, data)?;
+    let damages = inspect::verify(cluster, look.which.id()?, data)?;
     if look.json {
         println!("{}", serde_json::to_string(&serde_json::json!({ "damages": damages }))?);
     } else if damages.is_empty() {

@@ -13,9 +13,10 @@ use std::time::Duration;
 use bftfs_certs::{ClusterPlan, Subject, cluster_path, init, leaf_paths};
 use bftfs_dev::wait_until;
 use bftfs_net::ClusterFile;
-use bftfs_node::export::export;
-use bftfs_node::startup::{self, Paths};
-use bftfs_node::tools::{inspect, verify};
+use bftfs_node::server::startup::Paths;
+use bftfs_node::tools::export::export;
+use bftfs_node::tools::format;
+use bftfs_node::tools::inspect::{inspect, verify};
 use bftfs_proto::engine::{Record, Snapshots};
 use bftfs_proto::level::Feature;
 use bftfs_proto::types::ReplicaId;
@@ -180,7 +181,7 @@ fn import(archive: &Path) -> String {
     let (certificate, key) = leaf_paths(place.path(), &Subject::Replica(me));
     let (cluster, data) = (cluster_path(place.path()), place.path().join("data"));
     let paths = Paths { cluster, certificate, key, data };
-    startup::import(&paths, me, archive).expect(RULE);
+    format::import(&paths, me, archive).expect(RULE);
     inspect(&paths.cluster, me, &paths.data).unwrap().checkpoint.unwrap().service
 }
 

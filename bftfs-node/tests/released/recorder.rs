@@ -20,7 +20,7 @@ use std::fs;
 use std::path::Path;
 use std::process::Command;
 
-use bftfs_node::export::export;
+use bftfs_node::tools::export::export;
 use bftfs_proto::evidence::Evidence;
 use bftfs_proto::level::{LEVEL, cluster_id, joint_id_at_level};
 use bftfs_proto::message::Checkpoint;

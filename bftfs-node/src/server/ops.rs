@@ -1,0 +1,80 @@
+//! What a replica tells its operator, and what it does for one. `bftfs-ops` serves it on a socket
+//! and over HTTP (`docs/operations.md`).
+
+mod measure;
+mod report;
+mod verdict;
+mod views;
+
+use std::net::SocketAddr;
+use std::path::PathBuf;
+
+use bftfs_ops::metrics::Metrics;
+use bftfs_ops::{CommandError, Desk, DeskError, Operated, OperatorCommand};
+use tokio::sync::{mpsc, oneshot};
+use tracing::info;
+
+pub use report::StatusReport;
+pub(crate) use report::{Agreed, Caught, caught, cpu_us};
+pub(crate) use verdict::Verdict;
+pub(crate) use views::view_name;
+
+/// Maximum number of commands that wait for the driver.
+const COMMANDS_MAX: usize = 16;
+
+/// Where an operator reaches a replica.
+#[derive(Clone, Debug)]
+pub struct Reception {
+    /// The socket for commands.
+    pub socket: PathBuf,
+    /// The address that serves HTTP, if any does.
+    pub http: Option<SocketAddr>,
+}
+
+/// A command on its way to the driver, and where to send the report from before.
+#[derive(Debug)]
+pub(crate) struct Order {
+    pub(crate) command: OperatorCommand,
+    pub(crate) report: oneshot::Sender<StatusReport>,
+}
+
+/// The operator's end of the channel to the driver.
+struct Commands(mpsc::Sender<Order>);
+
+impl Reception {
+    /// Serves operators until the returned value is dropped.
+    ///
+    /// # Errors
+    /// If the socket or the address cannot be used.
+    pub(crate) fn open(&self) -> Result<(Desk, mpsc::Receiver<Order>), DeskError> {
+        let (sender, orders) = mpsc::channel(COMMANDS_MAX);
+        let desk = Desk::open(Commands(sender), Some(&self.socket), self.http)?;
+        if let Some(address) = desk.http() {
+            info!("metrics, health and status are on http://{address}/");
+        }
+        Ok((desk, orders))
+    }
+}
+
+impl Operated for Commands {
+    type Report = StatusReport;
+    const PAGE: Option<&'static str> = Some(include_str!("ops/page.html"));
+
+    async fn perform(&self, command: OperatorCommand) -> Result<StatusReport, CommandError> {
+        let (report, answer) = oneshot::channel();
+        let sent = self.0.send(Order { command, report }).await;
+        sent.map_err(|_| CommandError::Stopping)?;
+        answer.await.map_err(|_| CommandError::Stopping)
+    }
+
+    fn measure(report: &StatusReport, metrics: &mut Metrics) {
+        measure::replica(report, metrics);
+        measure::process(report, metrics);
+        measure::peers(report, metrics);
+        measure::history(&report.agreed.history, metrics);
+    }
+
+    fn unready(report: &StatusReport) -> Option<String> {
+        report.unready.clone()
+    }
+}

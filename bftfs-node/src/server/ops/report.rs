@@ -1,0 +1,306 @@
+//! The report of a replica.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::SocketAddr;
+
+use bftfs_fs::history::history;
+use bftfs_fs::{Capacity, DiskSpace, agreed_capacity, approvals, registry, reported_disk};
+use bftfs_host::CheckpointRequests;
+use bftfs_net::Links;
+use bftfs_net::counters::CounterReport;
+use bftfs_proto::config::{CHECKPOINT_INTERVAL_SEQS, quorum};
+use bftfs_proto::replica::ReplicaStatus;
+use bftfs_proto::types::{Principal, ReplicaId, Wall};
+use bftfs_state::Tree;
+use bftfs_store::StoreReport;
+use rustix::time::{ClockId, clock_gettime};
+use serde::Serialize;
+
+use super::verdict::{Facts, Seat, Trouble, Verdict};
+use super::views::why_not_begun;
+use crate::certified::Certified;
+use crate::history::HistoryReport;
+use crate::server::disk_space::DiskReport;
+
+/// The lag above which a replica is not ready, in batches.
+const LAG_MAX: u64 = CHECKPOINT_INTERVAL_SEQS;
+
+/// The state of a replica and its counters since the start.
+#[derive(Debug, Serialize)]
+pub struct StatusReport {
+    pub(crate) pid: u32,
+    /// What it had executed some seconds ago. What others said last may be a second old.
+    #[serde(skip)]
+    pub(crate) executed_earlier: u64,
+    #[serde(skip)]
+    pub(crate) awaits_room: bool,
+    /// The version of the program.
+    pub(crate) version: &'static str,
+    /// What this program can do, and what the cluster uses.
+    pub(crate) level: u32,
+    pub(crate) agreed_level: u32,
+    /// The replicas that have not reported the level of this program.
+    pub(crate) below_level: Vec<u32>,
+    /// The name of the cluster.
+    pub(crate) cluster: String,
+    /// The number of replicas of the cluster.
+    pub(crate) replicas: usize,
+    #[serde(flatten)]
+    pub(crate) replica: ReplicaStatus,
+    /// Why it does not take part in the agreement at the moment, if so.
+    pub(crate) unready: Option<String>,
+    /// The replicas that began with another state. The verdict names them.
+    #[serde(skip)]
+    pub(crate) other_origins: BTreeSet<u32>,
+    /// Why there is no link to a replica, as far as that is known. The verdict says it.
+    #[serde(skip)]
+    pub(crate) link_failures: BTreeMap<ReplicaId, String>,
+    /// How many more faults the cluster can take, and what is to be done.
+    pub(crate) verdict: Verdict,
+    #[serde(flatten)]
+    pub(crate) agreed: Agreed,
+    /// The members that are connected, such as "replica 2" and "client 1".
+    pub(crate) connected: BTreeSet<String>,
+    pub(crate) messages_sent: u64,
+    pub(crate) messages_received: u64,
+    pub(crate) bytes_sent: u64,
+    pub(crate) bytes_received: u64,
+    pub(crate) fsyncs: u64,
+    /// Processor time of all threads, in microseconds.
+    pub(crate) cpu_us: u64,
+    /// Lines that the log did not take.
+    pub(crate) log_lines_dropped: u64,
+    /// Whole days until its certificate or that of the CA expires.
+    pub(crate) certificate_days: Option<i64>,
+    pub(crate) disk: DiskReport,
+    pub(crate) store: StoreReport,
+    /// Bytes of blocks that were read from packs, except for scrubbing and cleaning.
+    pub(crate) store_read_bytes: u64,
+    /// Messages that no correct member sends, by sender and reason.
+    pub(crate) caught: Caught,
+    /// The names of the proofs against members that `bftfs-node evidence` shows.
+    pub(crate) proofs: BTreeSet<String>,
+    pub(crate) counters: CounterReport,
+    /// Whether it recovers without its state. `listening` is null until it knows its bounds.
+    pub(crate) recovering: bool,
+    /// The checkpoints that backups have asked for.
+    pub(crate) checkpoints: CheckpointRequests,
+    /// Only for the command `certificate`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) certified: Option<Certified>,
+}
+
+/// What the replicas have agreed on, as far as operators look at it.
+#[derive(Debug, Serialize)]
+pub(crate) struct Agreed {
+    /// By the ids of the replicas.
+    addresses: Vec<SocketAddr>,
+    /// What each replica reports of its disk.
+    disks: Vec<DiskSpace>,
+    /// The names of the clients, by "client 1" and so on.
+    names: BTreeMap<String, String>,
+    capacity: Capacity,
+    /// Requests of administrators that wait for others.
+    waiting_approvals: usize,
+    pub(super) history: HistoryReport,
+}
+
+impl Agreed {
+    /// Reads it from the state. `names` are those of the cluster file.
+    pub(crate) fn of(
+        tree: &Tree,
+        links: &Links,
+        mut names: BTreeMap<String, String>,
+        now: Wall,
+    ) -> Self {
+        let ids = || (0..).map(ReplicaId).take(links.replicas());
+        let named = registry::clients(tree).filter(|(_, client)| !client.name.is_empty());
+        names.extend(named.map(|(id, client)| (Principal::Client(id).to_string(), client.name)));
+        Self {
+            addresses: ids().filter_map(|id| links.address_of(id)).collect(),
+            disks: ids().map(|id| reported_disk(tree, id)).collect(),
+            names,
+            capacity: agreed_capacity(tree),
+            waiting_approvals: approvals::waiting(tree, now),
+            history: HistoryReport::new(&history(tree), now),
+        }
+    }
+
+    fn used_percent(&self) -> u64 {
+        let Capacity { bytes, used_bytes, inodes, used_inodes, memory_bytes, used_memory_bytes } =
+            self.capacity;
+        let parts = [(used_bytes, bytes), (used_inodes, inodes), (used_memory_bytes, memory_bytes)];
+        let percent = |(used, of): (u64, u64)| used.saturating_mul(100) / of.max(1);
+        parts.into_iter().map(percent).max().unwrap_or(0)
+    }
+}
+
+impl StatusReport {
+    /// Judges whether the replica takes part in the agreement, and how the cluster is.
+    pub(crate) fn judged(mut self) -> Self {
+        self.unready = self.why_unready();
+        let seat = |(id, disk): (u32, &DiskSpace)| {
+            let disk = if id == self.replica.id { self.disk.space } else { *disk };
+            Seat { trouble: self.trouble_of(id), disk }
+        };
+        let is_faulty = |who: &&String| self.caught.contains_key(*who) || self.is_proven(who);
+        let faulty =
+            self.connected.iter().filter(|who| who.starts_with("client")).filter(is_faulty);
+        let late = self.agreed.history.schedules.iter().filter(|schedule| schedule.late);
+        let facts = Facts {
+            seats: (0..).zip(&self.agreed.disks).map(seat).collect(),
+            heard: self.heard(),
+            faulty_clients: faulty.cloned().collect(),
+            slow_primaries: self.replica.slow_primaries.clone(),
+            lacks_recovery_bounds: self.replica.listening == Some(None) && self.hears_quorum(),
+            damaged_blocks: self.store.contents.damaged,
+            cold_problem: self.store.cold.as_ref().and_then(|cold| cold.problem.clone()),
+            certificate_days: self.certificate_days,
+            used_percent: self.agreed.used_percent(),
+            waiting_approvals: self.agreed.waiting_approvals,
+            late_schedules: late.map(|schedule| schedule.name.clone()).collect(),
+            snapshots_stop_delegations: self.agreed.history.stops_delegations,
+        };
+        Self { verdict: facts.verdict(), ..self }
+    }
+
+    fn is_proven(&self, who: &str) -> bool {
+        let prefix = format!("{}-", who.replace(' ', "-"));
+        self.proofs.iter().any(|name| name.starts_with(&prefix))
+    }
+
+    fn trouble_of(&self, id: u32) -> Option<Trouble> {
+        if id == self.replica.id {
+            let why = self.unready.clone().filter(|_| self.hears_quorum())?;
+            let waits = why == self.why_not_begun();
+            return Some(if waits { Trouble::Waiting(why) } else { Trouble::Unready(why) });
+        }
+        let name = format!("replica {id}");
+        let peer = self.replica.peers.iter().find(|peer| peer.id == id);
+        let why = match peer {
+            _ if self.is_proven(&name) => return Some(Trouble::Proven),
+            _ if self.caught.contains_key(&name) => return Some(Trouble::Caught),
+            _ if !self.connected.contains(&name) => {
+                let why = self.link_failures.get(&ReplicaId(id));
+                let why = why.filter(|why| !why.ends_with("no answer")).cloned();
+                return Some(why.map_or(Trouble::Down, Trouble::Unlinked));
+            }
+            None => "it does not say how far it is",
+            Some(peer) if peer.listening => "it recovers without its state",
+            Some(peer) if peer.last_stable == 0 && self.other_origins.contains(&id) => {
+                "it began with other files than this one: all must restore the same backup, or \
+                 import the same archive"
+            }
+            Some(peer) if peer.last_executed < self.executed_earlier.saturating_sub(LAG_MAX) => {
+                "it is far behind"
+            }
+            Some(_) => return None,
+        };
+        Some(Trouble::Unready(why.to_owned()))
+    }
+
+    fn why_unready(&self) -> Option<String> {
+        let ReplicaStatus { active, transferring, listening, diverged, .. } = &self.replica;
+        let lag = self.lag();
+        let why = match () {
+            () if *diverged => "its state differs from that of a quorum",
+            () if self.awaits_room => "its disk is full until packs have gone cold",
+            () if listening.is_some() => "it recovers without its state and does not vote",
+            () if *transferring => "it fetches the state from other replicas",
+            () if !self.hears_quorum() => "it hears fewer replicas than a quorum",
+            () if !active => return Some(self.why_not_begun()),
+            () if lag > LAG_MAX => return Some(format!("it is {lag} batches behind")),
+            () if self.replica.promises.silent_ms > 0 => {
+                "it answers nobody yet: clients may rely on promises of its last run"
+            }
+            () => return None,
+        };
+        Some(why.to_owned())
+    }
+
+    fn why_not_begun(&self) -> String {
+        why_not_begun(self.replica.view, self.replica.id, self.replicas, &self.replica.peers)
+    }
+
+    /// Whether a quorum, including this replica, is connected and has said how far it is. Without,
+    /// the lag is unknown.
+    fn hears_quorum(&self) -> bool {
+        self.heard() >= quorum(self.replicas)
+    }
+
+    fn heard(&self) -> usize {
+        let peers = self.replica.peers.iter();
+        let heard = peers.filter(|peer| self.connected.contains(&format!("replica {}", peer.id)));
+        heard.count() + 1
+    }
+
+    /// The number of batches that this replica has not executed although others have. At least one
+    /// of those that say so is correct.
+    pub(crate) fn lag(&self) -> u64 {
+        let executed = self.replica.peers.iter().map(|peer| peer.last_executed);
+        let mut executed: Vec<u64> = executed.collect();
+        executed.sort_unstable_by(|a, b| b.cmp(a));
+        let known = executed.get((self.replicas - 1) / 3).copied().unwrap_or(0);
+        known.saturating_sub(self.replica.last_executed)
+    }
+}
+
+/// Counts by member and reason.
+pub(crate) type Caught = BTreeMap<String, BTreeMap<String, u64>>;
+
+/// Reasons to reject a message that no correct replica gives. Others are normal: a message was late
+/// or repeated, a clock is wrong. A wrong signature may be that of a client whose request was
+/// passed on.
+const REPLICA_FAULTS: &[&str] =
+    &["Mac", "Malformed", "Shape", "Size", "Role", "Conflict", "Hash", "Testimony", "Choice"];
+/// The same for clients. A replica that does not know a client yet rejects its role.
+const CLIENT_FAULTS: &[&str] = &["Mac", "Malformed", "Shape", "Size", "Signature"];
+
+/// Selects the faults from what the core and the links rejected.
+pub(crate) fn caught(core: &Caught, links: &BTreeMap<String, u64>) -> Caught {
+    let core = core.iter().flat_map(|(who, reasons)| {
+        reasons.iter().map(move |(why, count)| (who.as_str(), why.as_str(), *count))
+    });
+    let links = links.iter().filter_map(|(reject, count)| {
+        let (who, why) = reject.split_once(": ")?;
+        Some((who, why, *count))
+    });
+    let mut caught = Caught::new();
+    for (who, why, count) in core.chain(links) {
+        let faults = if who.starts_with("replica") { REPLICA_FAULTS } else { CLIENT_FAULTS };
+        if who != "nobody" && faults.contains(&why) {
+            *caught.entry(who.to_owned()).or_default().entry(why.to_owned()).or_default() += count;
+        }
+    }
+    caught
+}
+
+/// Processor time of this process, in microseconds.
+pub(crate) fn cpu_us() -> u64 {
+    let time = clock_gettime(ClockId::ProcessCPUTime);
+    let seconds = u64::try_from(time.tv_sec).unwrap_or_default();
+    seconds * 1_000_000 + u64::try_from(time.tv_nsec).unwrap_or_default() / 1000
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_what_no_correct_member_sends_is_a_fault() {
+        let reasons = |reasons: &[&str]| -> BTreeMap<String, u64> {
+            reasons.iter().map(|why| ((*why).to_owned(), 2)).collect()
+        };
+        let core = Caught::from([
+            ("replica 2".into(), reasons(&["Stale", "Conflict", "Signature", "Time"])),
+            ("client 1".into(), reasons(&["Signature", "Role"])),
+            ("nobody".into(), reasons(&["Signature"])),
+        ]);
+        let links = reasons(&["replica 2: Mac", "client 1: too many connections", "nobody: Mac"]);
+        let expected = Caught::from([
+            ("replica 2".into(), reasons(&["Conflict", "Mac"])),
+            ("client 1".into(), reasons(&["Signature"])),
+        ]);
+        assert_eq!(caught(&core, &links), expected);
+    }
+}

@@ -1,0 +1,95 @@
+//! What the operator of a replica chooses about its store.
+
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context as _, ensure};
+use bftfs_net::cluster_file::parse_bytes;
+use bftfs_proto::codec;
+use bftfs_proto::engine::Record;
+use bftfs_proto::types::Seq;
+use bftfs_store::disk::IdentityFile;
+use bftfs_store::{DataOptions, FORMAT, Owner, data, remember_settings, system};
+use clap::Args;
+
+use crate::bucket::ColdSettings;
+use crate::server::disk_space::fit_to_disk;
+use crate::site::site;
+
+/// Why `--cold` is refused.
+const COLD_NEEDS_LEVEL: &str = "\
+    `--cold` needs a cluster at level 3, because release 0.2.0 cannot read cold packs. Run all \
+    replicas with this release and without `--cold` until `bftfs-node status` shows that level";
+
+/// The options of `bftfs-node run` for the store. The default does not scrub by itself.
+#[derive(Clone, Debug, Default, Args)]
+pub struct Storage {
+    /// How much of the store is read in a second to find damage; a number alone is in MiB. 0 does
+    /// so only when `scrub` requests it
+    #[arg(long, value_name = "SIZE", default_value = "16M", value_parser = parse_mebibytes)]
+    scrub_rate: u64,
+    /// Memory for cached metadata and contents; a number alone is in MiB [default: 256M]
+    #[arg(long, value_name = "SIZE", value_parser = |text: &str| within(text, "1M", "1T"))]
+    cache: Option<u64>,
+    /// Size of new packs, and so of cold objects; a number alone is in MiB [default: 64M]
+    #[arg(long, value_name = "SIZE", value_parser = |text: &str| within(text, "1M", "256M"))]
+    pack_size: Option<u64>,
+    /// Move full packs of contents to this directory, or to the S3 bucket that this file describes
+    #[arg(long, value_name = "PATH")]
+    cold: Option<PathBuf>,
+}
+
+fn parse_mebibytes(text: &str) -> Result<u64, String> {
+    text.parse::<u32>().map(|mebibytes| u64::from(mebibytes) << 20).or_else(|_| parse_bytes(text))
+}
+
+fn within(text: &str, least: &str, most: &str) -> Result<u64, String> {
+    let (bytes, allowed) = (parse_mebibytes(text)?, parse_bytes(least)?..=parse_bytes(most)?);
+    if allowed.contains(&bytes) { Ok(bytes) } else { Err(format!("choose {least} to {most}")) }
+}
+
+impl Storage {
+    /// Returns the options with which to open `data`, and tells its store of the bucket.
+    pub(crate) fn apply(
+        &self,
+        options: DataOptions,
+        data: &Path,
+        owner: &Owner,
+    ) -> anyhow::Result<DataOptions> {
+        self.cold.iter().try_for_each(|settings| enable_cold(settings, data, owner))?;
+        let options = DataOptions {
+            scrub_bytes_per_second: self.scrub_rate,
+            pack_bytes: self.pack_size.unwrap_or(options.pack_bytes),
+            cold: self.cold.is_some(),
+            ..self.cache.map_or(options, |bytes| options.with_caches(bytes))
+        };
+        Ok(fit_to_disk(options, data))
+    }
+}
+
+fn enable_cold(settings: &Path, data: &Path, owner: &Owner) -> anyhow::Result<()> {
+    ColdSettings::load(settings)?;
+    if !IdentityFile::read(&system::disk(data), owner)
+        .is_ok_and(|identity| identity.format == FORMAT)
+    {
+        raise_if_empty(data, owner)?;
+    }
+    let _lock = system::disk(data).lock()?;
+    let failed = || format!("cannot note the place of cold packs in {}", data.display());
+    remember_settings(&system::disk(data).sub("store"), settings).with_context(failed)
+}
+
+/// Reads the whole journal.
+fn raise_if_empty(data: &Path, owner: &Owner) -> anyhow::Result<()> {
+    let found = data::open_read_only(&site(data), owner)?;
+    if found.format < FORMAT {
+        // It learns the level only with a state, which may not fit its disk. And it has nothing
+        // that an earlier release would miss.
+        let is_first = |record: &Vec<u8>| {
+            codec::decode::<Record>(record).is_ok_and(|it| it.seq() == Some(Seq(1)))
+        };
+        let has_state = found.has_checkpoint()? || found.records?.iter().any(is_first);
+        ensure!(!has_state, COLD_NEEDS_LEVEL);
+        IdentityFile::raise(&system::disk(data), owner, FORMAT)?;
+    }
+    Ok(())
+}

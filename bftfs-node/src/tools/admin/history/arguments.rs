@@ -1,0 +1,128 @@
+//! What administrators type for snapshots and retention. It is checked before anything is sent.
+
+use std::ffi::OsStr;
+use std::os::unix::ffi::OsStrExt as _;
+use std::process;
+
+use anyhow::{Context as _, anyhow, ensure};
+use bftfs_fs::history::{
+    EVERY_SECS_MAX, EVERY_SECS_MIN, SCHEDULE_NAME_BYTES_MAX, SNAPSHOT_NAME_BYTES_MAX,
+    is_scheduled_name, is_snapshot_name,
+};
+use bytes::Bytes;
+use clap::builder::{OsStringValueParser, TypedValueParser as _};
+use clap::{Args, Subcommand};
+
+use crate::period::Period;
+
+#[derive(Subcommand)]
+pub(in crate::tools::admin) enum Command {
+    /// Take a snapshot of the whole file system, with all that was fsynced. Mounts show it as
+    /// .snapshots/NAME in every directory
+    Take {
+        /// Its name: letters, digits and -_.:+
+        #[arg(value_parser = snapshot_name)]
+        name: String,
+        /// How long it stays, in s, min, h, d, w or y, or `forever`. For more than 30d it needs the
+        /// approvals, and is taken with the last of them
+        #[arg(long, value_name = "PERIOD", default_value = "30d", value_parser = keep)]
+        keep: Period,
+    },
+    /// List the snapshots, the oldest first, with the bytes that they take, and the schedules
+    List,
+    /// Remove snapshots before they expire. This needs the approvals
+    Remove {
+        /// Their names
+        #[arg(required = true, value_name = "NAME")]
+        names: Vec<String>,
+    },
+    /// Have a snapshot taken now and then regularly, or change a schedule. This needs the approvals
+    Schedule {
+        /// Its name. Its snapshots are called like NAME-2027-01-31T1200Z
+        #[arg(value_parser = |text: &str| name_within(text, SCHEDULE_NAME_BYTES_MAX))]
+        name: String,
+        /// The interval, such as 15min, 1h or 1d. Snapshots are due at its multiples in UTC
+        #[arg(long, value_name = "PERIOD", value_parser = interval)]
+        every: Period,
+        /// How long each new snapshot stays, such as 2d, 8w or 1y
+        #[arg(long, value_name = "PERIOD", value_parser = keep)]
+        keep: Period,
+    },
+    /// End a schedule. Its snapshots stay until they expire. This needs the approvals
+    Unschedule {
+        /// Its name
+        name: String,
+    },
+}
+
+#[derive(Args)]
+pub(in crate::tools::admin) struct Retain {
+    /// Its name in the root of the file system, such as audit or /audit
+    #[arg(value_parser = OsStringValueParser::new().try_map(|path| name_in_root(&path)))]
+    pub(super) name: Bytes,
+    /// How long a name stays after its file has last grown, in s, min, h, d, w or y (366 days), or
+    /// `forever`. With 0, all can be removed at once
+    #[arg(long = "for", value_name = "PERIOD")]
+    pub(super) period: Period,
+    /// The owner of a new directory, as numbers or as names of this machine; by default root
+    #[arg(long, value_name = "USER:GROUP", value_parser = owner)]
+    pub(super) owner: Option<(u32, u32)>,
+}
+
+fn name_within(text: &str, most: usize) -> anyhow::Result<String> {
+    ensure!(text.len() <= most, "this name can have at most {most} characters");
+    ensure!(
+        is_snapshot_name(text),
+        "a name begins with an ASCII letter or digit, and has only those and -_.:+"
+    );
+    Ok(text.to_owned())
+}
+
+fn snapshot_name(text: &str) -> anyhow::Result<String> {
+    ensure!(!is_scheduled_name(text), "only schedules give names that end so: choose another");
+    name_within(text, SNAPSHOT_NAME_BYTES_MAX)
+}
+
+fn keep(text: &str) -> anyhow::Result<Period> {
+    let period: Period = text.parse()?;
+    ensure!(period.0 > 0, "a snapshot must stay for some time, like 1h or 30d");
+    Ok(period)
+}
+
+fn interval(text: &str) -> anyhow::Result<Period> {
+    let (period, least, most) =
+        (text.parse::<Period>()?, Period(EVERY_SECS_MIN), Period(EVERY_SECS_MAX));
+    ensure!((least.0..=most.0).contains(&period.0), "the interval must be from {least} to {most}");
+    Ok(period)
+}
+
+fn name_in_root(path: &OsStr) -> anyhow::Result<Bytes> {
+    let mut parts = path.as_bytes().split(|&byte| byte == b'/').filter(|part| !part.is_empty());
+    let name = parts.next().filter(|name| !matches!(*name, b"." | b".."));
+    ensure!(
+        parts.next().is_none(),
+        "a retained directory lies directly in the root of the file system: give one name, like \
+         /audit, without the mount point. For another place, make a symbolic link to it"
+    );
+    name.map(Bytes::copy_from_slice).context("name a directory below the root, like /audit")
+}
+
+fn owner(text: &str) -> anyhow::Result<(u32, u32)> {
+    let both = text.split_once(':').filter(|(user, group)| !user.is_empty() && !group.is_empty());
+    let (user, group) = both.context("give a user and a group, like syslog:adm or 104:4")?;
+    Ok((id("user", "passwd", user)?, id("group", "group", group)?))
+}
+
+/// The number of a user or group. getent(1) also knows those of a directory service.
+fn id(kind: &str, database: &str, name: &str) -> anyhow::Result<u32> {
+    if name.trim_start_matches([' ', '+', '-']).bytes().all(|byte| byte.is_ascii_digit()) {
+        // For chown(2), the last number means nobody.
+        let id = name.parse().ok().filter(|&id| id != u32::MAX);
+        return id.with_context(|| format!("the number of a {kind} is from 0 to {}", u32::MAX - 1));
+    }
+    let found = process::Command::new("getent").args(["--", database, name]).output();
+    let found = found.map_err(|error| anyhow!("cannot run getent ({error}): give numbers"))?;
+    let id =
+        String::from_utf8_lossy(&found.stdout).split(':').nth(2).and_then(|id| id.parse().ok());
+    id.with_context(|| format!("this machine knows no {kind} {name:?}: give its number"))
+}

@@ -1,0 +1,22 @@
+//! Backups that need no trust and no stop (`docs/backups.md`; the format is in `docs/on-disk.md`).
+//!
+//! A backup is a stable checkpoint with the signatures of a quorum, and the blocks of its file
+//! system. The backups in one directory share their blocks. Files there are written once, get their
+//! name when they are durable, and are removed only by `prune`.
+
+mod age;
+mod catalog;
+mod command;
+mod directory;
+mod extract;
+mod packs;
+mod prune;
+mod restore;
+mod summary;
+mod take;
+#[cfg(test)]
+mod tests;
+mod verify;
+
+pub(crate) use command::{Backup, run, run_restore};
+pub(crate) use restore::Restore;

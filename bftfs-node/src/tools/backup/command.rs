@@ -1,0 +1,299 @@
+//! The command line of `bftfs-node backup`, and what it prints.
+
+use std::fs::{self, Permissions};
+use std::io;
+use std::os::unix::fs::PermissionsExt as _;
+use std::path::{Path, PathBuf};
+use std::process::ExitCode;
+use std::time::Duration;
+
+use anyhow::{Context as _, ensure};
+use bftfs_net::ClusterFile;
+use bftfs_proto::types::ReplicaId;
+use clap::{Args, Subcommand};
+use indicatif::HumanBytes;
+use serde::Serialize;
+use serde_json::json;
+use tracing::warn;
+
+use super::directory::{Access, Directory};
+use super::prune::{Policy, Pruned, prune};
+use super::restore::{Restore, restore};
+use super::summary::Summary;
+use super::take::{Taken, fresh_checkpoint, previous, take};
+use super::verify::{Verdict, Verified, verify};
+use super::{catalog, extract};
+use crate::server::startup::Paths;
+
+/// The arguments of `bftfs-node backup`.
+#[derive(Args)]
+#[command(args_conflicts_with_subcommands = true, subcommand_negates_reqs = true)]
+pub(crate) struct Backup {
+    #[command(subcommand)]
+    command: Option<Command>,
+    /// The directory of backups. It is created if necessary
+    #[arg(long, value_name = "DIR", required = true)]
+    to: Option<PathBuf>,
+    /// The cluster file
+    #[arg(long, default_value = "/etc/bftfs/cluster.toml")]
+    cluster: PathBuf,
+    /// The replica's data directory
+    #[arg(long, default_value = "/var/lib/bftfs")]
+    data: PathBuf,
+    /// The replica's status socket [default: status.sock in the data directory]
+    #[arg(long)]
+    socket: Option<PathBuf>,
+    /// How long to wait for a quorum to sign a checkpoint
+    #[arg(long, value_name = "TIME", default_value = "2min")]
+    #[arg(value_parser = bftfs_net::input::parse_duration)]
+    patience: Duration,
+    /// Read the blocks that the directory has already, and copy damaged ones again
+    #[arg(long)]
+    recheck: bool,
+    /// After a backup, write its time to this file, for the textfile collector of Prometheus
+    #[arg(long, value_name = "FILE")]
+    metrics: Option<PathBuf>,
+    /// Print one line of JSON
+    #[arg(long)]
+    json: bool,
+}
+
+#[derive(Subcommand)]
+enum Command {
+    /// List the backups in a directory, without checking their signatures
+    List(Common),
+    /// Check signatures, blocks and file systems, as a restore does. Exit code 0 if all is intact,
+    /// 1 if something is damaged or forged, 2 if it cannot be checked
+    Verify {
+        #[command(flatten)]
+        common: Common,
+        /// Check only this backup
+        name: Option<String>,
+        #[command(flatten)]
+        trust: Trust,
+    },
+    /// Write a file or directory of a backup to a local directory, or list what is there. Checks
+    /// the signatures and all that it reads, needs no cluster, and overwrites nothing
+    Extract(Extract),
+    /// Remove backups, and the blocks that no other one needs
+    Prune {
+        #[command(flatten)]
+        common: Common,
+        #[command(flatten)]
+        policy: Policy,
+    },
+}
+
+#[derive(Args)]
+struct Common {
+    /// The directory of backups
+    dir: PathBuf,
+    /// Print one line of JSON
+    #[arg(long)]
+    json: bool,
+}
+
+#[derive(Args)]
+struct Trust {
+    /// The cluster file with whose keys the signatures are checked. It must not come from
+    /// whoever keeps the backups
+    #[arg(long, value_name = "FILE", default_value = "/etc/bftfs/cluster.toml")]
+    #[arg(visible_alias = "cluster")]
+    signed_by: PathBuf,
+    /// Also accept backups that were signed with keys which the replicas no longer have.
+    /// Whoever has collected these keys can have forged them
+    #[arg(long)]
+    accept_former_keys: bool,
+}
+
+#[derive(Args)]
+struct Extract {
+    #[command(flatten)]
+    common: Common,
+    /// The file or directory, from the root of the file system. With /, all that is in the root
+    #[arg(required_unless_present = "list")]
+    path: Option<PathBuf>,
+    /// The local directory in which it gets its name. It is created if necessary. Devices, sockets,
+    /// set-ID bits and security attributes are left out, and only root keeps the owners
+    #[arg(long, value_name = "DIR", required_unless_present = "list")]
+    to: Option<PathBuf>,
+    /// List the snapshots and what is at the path, by default in the root
+    #[arg(long, conflicts_with = "to")]
+    list: bool,
+    /// With --list, also all that is below
+    #[arg(long, conflicts_with = "to")]
+    recursive: bool,
+    /// The backup [default: the newest]
+    #[arg(long, value_name = "NAME")]
+    backup: Option<String>,
+    /// Read this snapshot in the backup
+    #[arg(long, value_name = "NAME")]
+    snapshot: Option<String>,
+    #[command(flatten)]
+    trust: Trust,
+}
+
+impl Backup {
+    /// Whether exit code 1 is a verdict, so that a failure needs another.
+    pub(crate) fn is_check(&self) -> bool {
+        matches!(self.command, Some(Command::Verify { .. }))
+    }
+}
+
+/// Runs `bftfs-node backup`.
+pub(crate) fn run(backup: &Backup) -> anyhow::Result<ExitCode> {
+    let is_intact = match &backup.command {
+        None => {
+            make(backup, backup.to.as_ref().expect("it is required without a command"))?;
+            true
+        }
+        Some(Command::List(common)) => list(common)?,
+        Some(Command::Verify { common, name, trust }) => check(common, name.as_deref(), trust)?,
+        Some(Command::Extract(options)) => {
+            run_extract(options)?;
+            true
+        }
+        Some(Command::Prune { common, policy }) => {
+            remove(common, policy)?;
+            true
+        }
+    };
+    Ok(if is_intact { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+}
+
+/// Runs `bftfs-node restore`.
+pub(crate) fn run_restore(paths: &Paths, me: ReplicaId, what: &Restore) -> anyhow::Result<()> {
+    let restored = restore(paths, me, what)?;
+    if what.json {
+        return print_json(&restored);
+    }
+    print!("{restored}");
+    Ok(())
+}
+
+fn print_json(report: &impl Serialize) -> anyhow::Result<()> {
+    println!("{}", serde_json::to_string(report)?);
+    Ok(())
+}
+
+fn make(options: &Backup, to: &Path) -> anyhow::Result<()> {
+    let file = ClusterFile::load(&options.cluster)?;
+    let socket = options.socket.clone().unwrap_or_else(|| options.data.join("status.sock"));
+    let dir = Directory::open(to, Access::Create)?;
+    let previous = previous(&dir, &file)?;
+    let (mut backup, store) = fresh_checkpoint(&file, (&options.data, &socket), options.patience)?;
+    previous.iter().for_each(|previous| backup.inherit_chain(previous));
+    let home = catalog::home(&options.data, to).inspect_err(|why| {
+        let data = options.data.display();
+        warn!("looking for all blocks, because no catalog can be kept in {data}: {why}");
+    });
+    let taken = take(&dir, &backup, &store, home.ok().as_deref(), options.recheck)?;
+    if let Some(path) = &options.metrics {
+        let failed = || format!("the backup was made, but {} cannot be written", path.display());
+        write_metrics(path, Duration::from_nanos(backup.root.time.0)).with_context(failed)?;
+    }
+    if options.json {
+        return print_json(&taken);
+    }
+    let Taken { backup: Summary { name, digest, .. }, bytes, written_bytes } = taken;
+    let (bytes, written) = (HumanBytes(bytes), HumanBytes(written_bytes));
+    println!("backup {name} has {bytes}; {written} were added to {}", to.display());
+    println!("digest {digest}");
+    Ok(())
+}
+
+/// Replaces the file atomically. The collector runs as another user.
+fn write_metrics(path: &Path, since_epoch: Duration) -> io::Result<()> {
+    const NAME: &str = "bftfs_backup_timestamp_seconds";
+    let (new, seconds) = (path.with_added_extension("new"), since_epoch.as_secs());
+    let head = format!("# HELP {NAME} The time of the last backup\n# TYPE {NAME} gauge");
+    fs::write(&new, format!("{head}\n{NAME} {seconds}\n"))?;
+    fs::set_permissions(&new, Permissions::from_mode(0o644))?;
+    fs::rename(new, path)
+}
+
+/// Returns whether the files of all backups can be read.
+fn list(common: &Common) -> anyhow::Result<bool> {
+    let dir = Directory::open(&common.dir, Access::Read)?;
+    let (mut backups, mut damages) = (Vec::new(), Vec::new());
+    for name in dir.names()? {
+        match dir.read(&name) {
+            Ok(backup) => backups.push(Summary::of(&backup)),
+            Err(error) => damages.push(format!("{error:#}")),
+        }
+    }
+    if common.json {
+        print_json(&json!({ "backups": backups, "damages": damages }))?;
+    } else {
+        backups.iter().for_each(|Summary { name, digest, .. }| println!("{name:<28} {digest}"));
+        damages.iter().for_each(|damage| eprintln!("{damage}"));
+    }
+    Ok(damages.is_empty())
+}
+
+/// Returns whether all is intact.
+fn check(common: &Common, name: Option<&str>, trust: &Trust) -> anyhow::Result<bool> {
+    let Trust { signed_by, accept_former_keys } = trust;
+    let file = ClusterFile::load(signed_by)?;
+    let found = verify(&Directory::open(&common.dir, Access::Read)?, &file, name)?;
+    if common.json {
+        print_json(&found)?;
+    } else {
+        print_verdicts(&found);
+    }
+    let is_unproven = !accept_former_keys && found.backups.iter().any(Verdict::has_former_keys);
+    ensure!(
+        !(is_unproven && found.is_intact()),
+        "whoever has collected former keys can have forged the backups that are signed with them. \
+         If these keys were destroyed, add --accept-former-keys"
+    );
+    Ok(found.is_intact())
+}
+
+fn print_verdicts(found: &Verified) {
+    found.damages.iter().for_each(|damage| println!("{damage}"));
+    for verdict @ Verdict { name, error, .. } in &found.backups {
+        match error {
+            Some(error) => println!("{name}: CANNOT BE RESTORED: {error}"),
+            None if verdict.has_former_keys() => {
+                println!("{name}: intact, signed with former keys");
+            }
+            None => println!("{name}: intact and signed"),
+        }
+    }
+    if !found.damages.is_empty() {
+        println!(
+            "`bftfs-node backup --recheck` copies again what the cluster still has. `bftfs-node \
+             backup prune --compact` then removes the damaged copies"
+        );
+    }
+}
+
+fn run_extract(options: &Extract) -> anyhow::Result<()> {
+    let Extract { common, backup, trust: Trust { signed_by, accept_former_keys }, .. } = options;
+    // Its lock keeps `prune` away until the end.
+    let dir = Directory::open(&common.dir, Access::Read)?;
+    let mut files = extract::open(&dir, backup.as_deref(), signed_by, *accept_former_keys)?;
+    if let Some(name) = &options.snapshot {
+        files.enter_snapshot(name)?;
+    }
+    let path = options.path.clone().unwrap_or_default();
+    match &options.to {
+        Some(to) => extract::write(&files, &path, to, common.json),
+        None => extract::list(&files, &path, options.recursive, common.json),
+    }
+}
+
+fn remove(common: &Common, policy: &Policy) -> anyhow::Result<()> {
+    policy.keep_within.iter().try_for_each(|age| age.confirm(!policy.dry_run && !common.json))?;
+    let access = if policy.dry_run { Access::Read } else { Access::Change };
+    let pruned = prune(&Directory::open(&common.dir, access)?, policy)?;
+    if common.json {
+        return print_json(&pruned);
+    }
+    let Pruned { removed, kept, freed_bytes } = pruned;
+    let verb = if policy.dry_run { "would remove" } else { "removed" };
+    removed.iter().for_each(|name| println!("{verb} {name}"));
+    println!("backups kept: {}; freed: {}", kept.len(), HumanBytes(freed_bytes));
+    Ok(())
+}

@@ -1,0 +1,199 @@
+//! Reading the files of a backup or of one of its snapshots, and verifying each block on the way.
+
+use std::cell::RefCell;
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::{Context as _, anyhow, ensure};
+use bftfs_fs::history::{SnapshotInfo, history};
+use bftfs_fs::{
+    Attributes, Errno, Ino, Operation, READ_BYTES_MAX, READDIR_BYTES_MAX, Response, Sought, Touch,
+    inspect,
+};
+use bftfs_state::{Block, Digest, OpenError, Source, Tree};
+use bytes::Bytes;
+use indicatif::ProgressBar;
+use parking_lot::Mutex;
+
+use crate::level::known_level;
+use crate::tools::backup::packs::Packs;
+use crate::tools::backup::summary::Summary;
+use crate::tools::checked::open_untrusted;
+use crate::tools::scratch::{Scratch, Values};
+
+/// The cookie of `..`, after which the names of a directory begin.
+const COOKIE_PARENT: u64 = 2;
+/// Only a forged name is longer.
+const NAME_BYTES_MAX: usize = 255;
+/// Bytes of pages after which the tree is unloaded.
+const LOADED_BYTES_MAX: u64 = 16 << 20;
+
+/// Remembers why a block could not be read. The tree only learns that it is missing.
+#[derive(Debug)]
+struct Blocks {
+    packs: Packs,
+    failure: Mutex<Option<anyhow::Error>>,
+}
+
+impl Blocks {
+    fn damage(&self) -> Option<anyhow::Error> {
+        let failure = self.failure.lock().take()?;
+        Some(anyhow!("{failure:#}: `bftfs-node backup verify` tells which backups are intact"))
+    }
+}
+
+impl Source for Blocks {
+    fn get(&self, digest: &Digest) -> Option<Bytes> {
+        self.packs.read(digest).map_err(|error| *self.failure.lock() = Some(error)).ok()
+    }
+
+    fn keep(&self, block: &Block) {
+        self.packs.keep(block);
+    }
+
+    fn give_up(&self, error: OpenError) -> ! {
+        self.packs.give_up(error)
+    }
+}
+
+/// The file system in a backup.
+pub(in crate::tools::backup) struct Files {
+    pub(super) backup: Summary,
+    /// The snapshot that is read instead of the files of the backup's time.
+    pub(super) snapshot: Option<SnapshotInfo>,
+    tree: RefCell<Tree>,
+    blocks: Arc<Blocks>,
+}
+
+impl Files {
+    pub(super) fn open(backup: Summary, root: Digest, packs: Packs) -> anyhow::Result<Self> {
+        let bar = ProgressBar::new_spinner().with_message("checking names and attributes");
+        bar.enable_steady_tick(Duration::from_millis(100));
+        let blocks = Arc::new(Blocks { packs, failure: Mutex::default() });
+        let tree = open_untrusted(root, blocks.clone())
+            .map_err(|broken| blocks.damage().unwrap_or(broken))?;
+        known_level(&tree)?;
+        Ok(Self { backup, snapshot: None, tree: tree.into(), blocks })
+    }
+
+    /// The oldest first.
+    pub(super) fn snapshots(&self) -> Vec<SnapshotInfo> {
+        history(&self.tree.borrow()).snapshots
+    }
+
+    /// Reads this snapshot from now on.
+    pub(in crate::tools::backup) fn enter_snapshot(&mut self, name: &str) -> anyhow::Result<()> {
+        let found = self.snapshots().into_iter().find(|snapshot| snapshot.name == name);
+        let missing = || format!("there is no snapshot {name:?} in {}: see --list", self.title());
+        self.snapshot = Some(found.with_context(missing)?);
+        Ok(())
+    }
+
+    /// What is read, for messages.
+    pub(super) fn title(&self) -> String {
+        let snapshot = self.snapshot.as_ref().map(|it| format!("snapshot {} of ", it.name));
+        format!("{}backup {}", snapshot.unwrap_or_default(), self.backup.name)
+    }
+
+    fn ask(&self, read: &Operation) -> anyhow::Result<Response> {
+        let mut tree = self.tree.borrow_mut();
+        tree.unload_above(LOADED_BYTES_MAX);
+        let outcome = inspect(&tree, self.snapshot.as_ref().map(|it| it.number), read);
+        let damage = self.blocks.damage();
+        outcome.map_err(|errno| damage.unwrap_or_else(|| errno.into()))
+    }
+
+    fn ask_attributes(&self, read: &Operation) -> anyhow::Result<Attributes> {
+        match self.ask(read)? {
+            Response::Attributes(attributes) => Ok(attributes),
+            other => unreachable!("{read:?} returned {other:?}"),
+        }
+    }
+
+    fn ask_bytes(&self, read: &Operation) -> anyhow::Result<Bytes> {
+        match self.ask(read)? {
+            Response::Data(data) => Ok(data.to_bytes()),
+            Response::Target(target) => Ok(target),
+            other => unreachable!("{read:?} returned {other:?}"),
+        }
+    }
+
+    pub(super) fn attributes(&self, ino: Ino) -> anyhow::Result<Attributes> {
+        self.ask_attributes(&Operation::Getattr { ino })
+    }
+
+    pub(super) fn lookup(&self, parent: Ino, name: Bytes) -> anyhow::Result<Attributes> {
+        self.ask_attributes(&Operation::Lookup { parent, name })
+    }
+
+    pub(super) fn link_target(&self, ino: Ino) -> anyhow::Result<Bytes> {
+        self.ask_bytes(&Operation::Readlink { ino, touch: Touch::Never })
+    }
+
+    /// The names in a directory, sorted. They are not checked.
+    pub(super) fn names(&self, ino: Ino) -> anyhow::Result<Values<(Bytes, Ino)>> {
+        let (mut names, mut cookie) = (Scratch::new(), COOKIE_PARENT);
+        let (bytes_max, touch) = (READDIR_BYTES_MAX, Touch::Never);
+        loop {
+            match self.ask(&Operation::Readdir { ino, cookie, bytes_max, plus: false, touch })? {
+                Response::Reached(reached) => cookie = reached,
+                Response::Entries { entries, end } => {
+                    cookie = entries.last().map_or(cookie, |last| last.cookie);
+                    for entry in entries {
+                        let name = entry.name.get(..NAME_BYTES_MAX).unwrap_or(&entry.name);
+                        let key = [name, &[0], &entry.cookie.to_be_bytes()].concat();
+                        names.set(&key, &(entry.name, entry.ino))?;
+                    }
+                    if end {
+                        return Ok(names.into_values()?);
+                    }
+                }
+                other => unreachable!("a listing returned {other:?}"),
+            }
+        }
+    }
+
+    /// The names and values of a file's extended attributes.
+    pub(super) fn xattrs(&self, ino: Ino) -> anyhow::Result<Vec<(Bytes, Bytes)>> {
+        let list = self.ask_bytes(&Operation::Listxattr { ino })?;
+        let with_value = |name: Bytes| {
+            self.ask_bytes(&Operation::Getxattr { ino, name: name.clone() }).map(|it| (name, it))
+        };
+        let names = list.split(|byte| *byte == 0).filter(|name| !name.is_empty());
+        names.map(Bytes::copy_from_slice).map(with_value).collect()
+    }
+
+    /// Calls `take` with the offset and the bytes of each part of a file that is no hole.
+    pub(super) fn read(
+        &self,
+        file: &Attributes,
+        mut take: impl FnMut(u64, &[u8]) -> anyhow::Result<()>,
+    ) -> anyhow::Result<()> {
+        let (ino, touch) = (file.ino, Touch::Never);
+        let mut offset = self.seek(file, 0, Sought::Data)?;
+        while offset < file.size {
+            let end = self.seek(file, offset, Sought::Hole)?;
+            ensure!(end > offset, "its blocks are malformed");
+            while offset < end {
+                let length = u32::try_from((end - offset).min(READ_BYTES_MAX.into()))?;
+                take(offset, &self.ask_bytes(&Operation::Read { ino, offset, length, touch })?)?;
+                offset += u64::from(length);
+            }
+            offset = self.seek(file, end, Sought::Data)?;
+        }
+        Ok(())
+    }
+
+    /// The size of the file if there is no such place.
+    fn seek(&self, file: &Attributes, mut offset: u64, sought: Sought) -> anyhow::Result<u64> {
+        loop {
+            match self.ask(&Operation::Seek { ino: file.ino, offset, sought }) {
+                Ok(Response::Reached(reached)) => offset = reached,
+                Ok(Response::Found(found)) => return Ok(found.min(file.size)),
+                Ok(other) => unreachable!("a search returned {other:?}"),
+                Err(error) if error.downcast_ref() == Some(&Errno::ENXIO) => return Ok(file.size),
+                Err(error) => return Err(error),
+            }
+        }
+    }
+}

@@ -1,0 +1,151 @@
+//! Finding a path in a backup, and going through all below it. Trees may have any depth.
+
+use std::iter;
+use std::os::unix::ffi::OsStrExt as _;
+use std::path::Path;
+
+use anyhow::{anyhow, ensure};
+use bftfs_fs::{Attributes, FileType, Ino, ROOT};
+use bytes::Bytes;
+
+use super::files::Files;
+use crate::tools::scratch::{Scratch, Values};
+
+/// A file, with a name that leads nowhere but into its directory.
+pub(super) struct Entry {
+    pub(super) name: Bytes,
+    pub(super) file: Attributes,
+}
+
+pub(super) enum Step {
+    /// Anything but a directory.
+    File(Entry),
+    /// Its names follow only after [`Walk::enter`].
+    Directory(Entry),
+    /// A directory that was entered has no more names.
+    Finished(Entry),
+}
+
+struct Level {
+    /// `None` for the names with which the walk begins.
+    directory: Option<Entry>,
+    rest: Values<(Bytes, Ino)>,
+    /// The length of the directory's path.
+    path_len: usize,
+}
+
+/// Goes through files depth first, in the order of their names.
+pub(super) struct Walk<'a> {
+    files: &'a Files,
+    levels: Vec<Level>,
+    entered: Scratch<()>,
+    /// The path of the last step, as it is [`shown`].
+    pub(super) path: String,
+}
+
+impl<'a> Walk<'a> {
+    /// Begins with the file at a path. Of the root, and with `inside` of any directory, it begins
+    /// with the names in it instead.
+    pub(super) fn new(files: &'a Files, wanted: &Path, inside: bool) -> anyhow::Result<Self> {
+        let (mut file, mut path, mut last) = (files.attributes(ROOT)?, String::new(), None);
+        let names = wanted.as_os_str().as_bytes().split(|byte| *byte == b'/');
+        for name in names.filter(|name| !matches!(*name, b"" | b".")) {
+            ensure!(name != b"..", "give the path from the root of the file system, without `..`");
+            ensure!(
+                file.kind != FileType::Symlink,
+                "{path} is a symbolic link, which is not followed: --list shows where it leads"
+            );
+            let advice = match name {
+                b".snapshots" => "Name a snapshot with --snapshot",
+                _ => "Paths begin at the root of the file system: see --list",
+            };
+            let (name, path_len) = (Bytes::copy_from_slice(name), path.len());
+            path.extend(["/", &shown(&name)]);
+            file = files.lookup(file.ino, name.clone()).map_err(|why| {
+                anyhow!("cannot find {path} in {}: {why}. {advice}", files.title())
+            })?;
+            last = Some((name, path_len));
+        }
+        let only = last.filter(|_| !inside || file.kind != FileType::Directory);
+        let (rest, path_len): (Values<_>, _) = match only {
+            Some((name, path_len)) => (Box::new(iter::once(Ok((name, file.ino)))), path_len),
+            None => (files.names(file.ino)?, path.len()),
+        };
+        let levels = vec![Level { directory: None, rest, path_len }];
+        Ok(Self { files, levels, entered: Scratch::new(), path })
+    }
+
+    /// Goes on in the directory of the last step, if `prepare` succeeds.
+    pub(super) fn enter(
+        &mut self,
+        directory: Entry,
+        prepare: impl FnOnce(Ino) -> anyhow::Result<()>,
+    ) -> anyhow::Result<()> {
+        let ino = directory.file.ino;
+        let is_new = ino != ROOT && self.entered.insert(&ino.0.to_be_bytes())?;
+        ensure!(is_new, "this directory has two names, which no cluster allows");
+        let rest = self.files.names(ino)?;
+        prepare(ino)?;
+        self.levels.push(Level { directory: Some(directory), rest, path_len: self.path.len() });
+        Ok(())
+    }
+
+    /// The entered directory that has the name of the last step.
+    pub(super) fn parent(&self) -> Option<Ino> {
+        Some(self.levels.last()?.directory.as_ref()?.file.ino)
+    }
+
+    /// Only finishes the directories that were entered.
+    pub(super) fn stop(&mut self) {
+        self.levels.iter_mut().for_each(|level| level.rest = Box::new(iter::empty()));
+    }
+
+    fn step(&self, name: Bytes, ino: Ino) -> anyhow::Result<Step> {
+        let is_special = matches!(&name[..], b"" | b"." | b"..");
+        let is_name = !is_special && !name.iter().any(|byte| matches!(byte, 0 | b'/'));
+        ensure!(is_name, "no cluster allows the name \"{}\"", shown(&name));
+        let entry = Entry { name, file: self.files.attributes(ino)? };
+        let is_directory = entry.file.kind == FileType::Directory;
+        Ok(if is_directory { Step::Directory(entry) } else { Step::File(entry) })
+    }
+}
+
+impl Iterator for Walk<'_> {
+    /// An error is about one name: the walk can go on.
+    type Item = anyhow::Result<Step>;
+
+    fn next(&mut self) -> Option<Self::Item> {
+        let level = self.levels.last_mut()?;
+        self.path.truncate(level.path_len);
+        let (name, ino) = match level.rest.next() {
+            Some(Ok(next)) => next,
+            Some(Err(error)) => return Some(Err(error.into())),
+            None => return Some(Ok(Step::Finished(self.levels.pop()?.directory?))),
+        };
+        self.path.extend(["/", &shown(&name)]);
+        Some(self.step(name, ino))
+    }
+}
+
+/// A name as text. Backslashes and all bytes that are no printable UTF-8 become `\xNN`, which
+/// `$'...'` in bash(1) turns back.
+pub(super) fn shown(name: &[u8]) -> String {
+    let escaped = |byte: &u8| format!("\\x{byte:02x}");
+    let is_printable = |letter: char| match letter {
+        ' '..='~' => letter != '\\',
+        // Combining marks count as printable only after another letter.
+        _ => format!("a{letter}").escape_debug().count() == 2,
+    };
+    let mut text = String::new();
+    for chunk in name.utf8_chunks() {
+        for letter in chunk.valid().chars() {
+            if is_printable(letter) {
+                text.push(letter);
+            } else {
+                text.extend(letter.to_string().as_bytes().iter().map(escaped));
+            }
+        }
+        text.extend(chunk.invalid().iter().map(escaped));
+    }
+    text
+}

@@ -1,0 +1,328 @@
+//! The packs in which backups keep their blocks.
+//!
+//! ```text
+//! blocks     one after the other
+//! list       for each: digest 32, length 4
+//! count   4  of the blocks
+//! ```
+//! A pack is named by the hash of its list and count, so no byte can change unnoticed.
+
+use std::fs;
+use std::io;
+
+use anyhow::{Context as _, anyhow, ensure};
+use bftfs_state::{
+    Block, Children, Digest, MAX_VALUE, OpenError, Source, block_children, is_block,
+};
+use bftfs_store::disk::{Disk, DiskFile};
+use bytes::Bytes;
+
+use crate::tools::scratch::{Scratch, ScratchError};
+
+/// Size at which a pack is full, in bytes.
+pub(super) const PACK_BYTES: u64 = 64 << 20;
+/// The name of a file until it is complete and durable.
+pub(super) const UNFINISHED: &str = "unfinished";
+const SUFFIX: &str = ".pack";
+/// Size of an entry of the list, in bytes.
+const LISTED: usize = 36;
+/// Maximum number of blocks in a pack.
+const BLOCKS_MAX: usize = 1 << 18;
+/// Size at which the write buffer is written, in bytes.
+const BUFFER_BYTES: usize = 1 << 20;
+
+/// A copy of a block.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Place {
+    pub(super) digest: Digest,
+    /// An index into [`Packs::names`].
+    pub(super) pack: usize,
+    pub(super) at: u64,
+    pub(super) len: u32,
+}
+
+/// The packs of a directory, as their lists describe them.
+#[derive(Debug)]
+pub(super) struct Packs {
+    pub(super) disk: Disk,
+    pub(super) names: Vec<String>,
+    /// Pack, offset and length by [`key`]. The first copy of a block also has the number of copies.
+    places: Scratch<((usize, u64, u32), u64)>,
+    /// The size of all copies.
+    pub(super) bytes: u64,
+    /// Packs whose lists cannot be used, each with the reason.
+    pub(super) unusable: Vec<(String, String)>,
+}
+
+fn key(digest: &Digest, copy: u64) -> Vec<u8> {
+    [&digest.0[..], &copy.to_be_bytes()].concat()
+}
+
+impl Packs {
+    pub(super) fn open(disk: &Disk) -> anyhow::Result<Self> {
+        let (names, places, unusable) = (Vec::new(), Scratch::new(), Vec::new());
+        let mut packs = Self { disk: disk.clone(), names, places, bytes: 0, unusable };
+        for name in pack_names(disk)? {
+            match read_list(disk, &name, packs.names.len()) {
+                Ok(list) => {
+                    list.into_iter().try_for_each(|place| packs.add(place))?;
+                    packs.names.push(name);
+                }
+                Err(why) => packs.unusable.push((name, format!("{why:#}"))),
+            }
+        }
+        Ok(packs)
+    }
+
+    fn add(&mut self, Place { digest, pack, at, len }: Place) -> Result<(), ScratchError> {
+        let place = (pack, at, len);
+        let (first, copies) = self.places.get(&key(&digest, 0))?.unwrap_or((place, 0));
+        if copies > 0 {
+            self.places.set(&key(&digest, copies), &(place, 0))?;
+        }
+        self.bytes += u64::from(len);
+        self.places.set(&key(&digest, 0), &(first, copies + 1))
+    }
+
+    /// The copies of a block. There are several after damage, or after a `prune` that was killed.
+    pub(super) fn copies(&self, digest: &Digest) -> Result<Vec<Place>, ScratchError> {
+        let (mut copies, mut count) = (Vec::new(), 1);
+        while (copies.len() as u64) < count
+            && let Some(((pack, at, len), all)) =
+                self.places.get(&key(digest, copies.len() as u64))?
+        {
+            copies.push(Place { digest: *digest, pack, at, len });
+            count = count.max(all);
+        }
+        Ok(copies)
+    }
+
+    /// The blocks of a pack, in their order on the disk.
+    pub(super) fn list(&self, pack: usize) -> anyhow::Result<Vec<Place>> {
+        read_list(&self.disk, &self.names[pack], pack)
+    }
+
+    /// Reads a copy and verifies it.
+    pub(super) fn read_at(&self, place: &Place) -> anyhow::Result<Bytes> {
+        read_block(&self.disk, &self.names[place.pack], place)
+    }
+
+    /// Reads an intact copy of a block.
+    pub(super) fn read(&self, digest: &Digest) -> anyhow::Result<Bytes> {
+        let mut failure = None;
+        for place in &self.copies(digest)? {
+            match self.read_at(place) {
+                Ok(bytes) => return Ok(bytes),
+                Err(error) => failure = Some(error),
+            }
+        }
+        Err(failure.unwrap_or_else(|| self.missing(digest)))
+    }
+
+    /// The error for a block of which there is no copy.
+    pub(super) fn missing(&self, digest: &Digest) -> anyhow::Error {
+        match self.unusable.first() {
+            Some((_, why)) => anyhow!("block {digest} is missing, and {why}"),
+            None => anyhow!("block {digest} is missing"),
+        }
+    }
+
+    /// The blocks of a tree that are not in `seen`, in the order of the keys. Adds them to `seen`.
+    /// Reads only pages.
+    pub(super) fn blocks_of(
+        &self,
+        root: Digest,
+        seen: &mut Scratch<()>,
+    ) -> impl Iterator<Item = anyhow::Result<Digest>> {
+        let mut ahead = vec![(root, true)];
+        let mut next = move || {
+            while let Some((digest, is_page)) = ahead.pop() {
+                if !seen.insert(&digest.0)? {
+                    continue;
+                }
+                if is_page {
+                    let children = block_children(&digest, &self.read(&digest)?)?;
+                    let are_pages = matches!(children, Children::Pages(_));
+                    ahead.extend(
+                        children.into_digests().into_iter().rev().map(|it| (it, are_pages)),
+                    );
+                }
+                return Ok(Some(digest));
+            }
+            Ok(None)
+        };
+        std::iter::from_fn(move || next().transpose())
+    }
+}
+
+impl Source for Packs {
+    fn get(&self, digest: &Digest) -> Option<Bytes> {
+        self.read(digest).ok()
+    }
+
+    fn keep(&self, _: &Block) {
+        unreachable!("the tree of a backup is only read");
+    }
+
+    /// All pages were read when the tree was opened.
+    fn give_up(&self, error: OpenError) -> ! {
+        let why = match error {
+            OpenError::Missing(digest) => self.read(&digest).err(),
+            _ => None,
+        };
+        let (why, dir) = (why.unwrap_or_else(|| error.into()), self.disk.dir().display());
+        bftfs_ops::log::complain(&format!(
+            "bftfs-node: {dir} can no longer be read: {why:#}. Check its disk, and try again"
+        ));
+        std::process::exit(1)
+    }
+}
+
+/// Reads a block in the pack of this name, and verifies it.
+pub(super) fn read_block(disk: &Disk, name: &str, place: &Place) -> anyhow::Result<Bytes> {
+    let read = disk.open(name).and_then(|file| file.read_vec(place.len as usize, place.at));
+    let which = || format!("block {} in {}", place.digest, disk.path(name).display());
+    let bytes = read.with_context(|| format!("{} cannot be read", which()))?;
+    ensure!(is_block(&place.digest, &bytes), "{} is damaged or was altered", which());
+    Ok(bytes.into())
+}
+
+pub(super) fn pack_names(disk: &Disk) -> anyhow::Result<impl Iterator<Item = String>> {
+    Ok(file_names(disk)?.into_iter().filter(|name| is_pack(name)))
+}
+
+fn is_pack(name: &str) -> bool {
+    let hash = name.strip_suffix(SUFFIX).unwrap_or_default();
+    hash.len() == 64 && hash.bytes().all(|byte| byte.is_ascii_hexdigit())
+}
+
+fn name_of(list: &[u8]) -> String {
+    format!("{}{SUFFIX}", blake3::hash(list))
+}
+
+/// The blocks in the pack of this name, to which the caller gives the number `pack`.
+pub(super) fn read_list(disk: &Disk, name: &str, pack: usize) -> anyhow::Result<Vec<Place>> {
+    parse_list(disk, name, pack)
+        .with_context(|| format!("{} cannot be used", disk.path(name).display()))
+}
+
+fn parse_list(disk: &Disk, name: &str, pack: usize) -> anyhow::Result<Vec<Place>> {
+    const DAMAGED: &str = "its list is damaged or was altered";
+    let (file, len) = open_file(disk, name)?;
+    let mut count = [0; 4];
+    file.read_exact_at(&mut count, len.checked_sub(4).context(DAMAGED)?)?;
+    let count = u32::from_le_bytes(count) as usize;
+    ensure!(count <= BLOCKS_MAX, DAMAGED);
+    let mut list = vec![0; count * LISTED + 4];
+    let end = len.checked_sub(list.len() as u64).context(DAMAGED)?;
+    file.read_exact_at(&mut list, end)?;
+    ensure!(name_of(&list) == name, DAMAGED);
+    let (mut places, mut at) = (Vec::with_capacity(count), 0);
+    for [digest @ .., a, b, c, d] in list.as_chunks::<LISTED>().0 {
+        let len = u32::from_le_bytes([*a, *b, *c, *d]);
+        ensure!(len as usize <= MAX_VALUE, DAMAGED);
+        places.push(Place { digest: Digest(*digest), pack, at, len });
+        at += u64::from(len);
+    }
+    ensure!(at == end, DAMAGED);
+    Ok(places)
+}
+
+/// The names in a directory, sorted.
+pub(super) fn file_names(disk: &Disk) -> anyhow::Result<Vec<String>> {
+    let list = || -> io::Result<Vec<_>> { fs::read_dir(disk.dir())?.collect() };
+    let entries = list().with_context(|| format!("cannot list {}", disk.dir().display()))?;
+    let names = entries.iter().filter_map(|entry| entry.file_name().into_string().ok());
+    let mut names: Vec<String> = names.collect();
+    names.sort();
+    Ok(names)
+}
+
+/// Opens a file and returns its length. Opening a named pipe would wait for ever.
+pub(super) fn open_file(disk: &Disk, name: &str) -> anyhow::Result<(DiskFile, u64)> {
+    let found = fs::metadata(disk.path(name))?;
+    ensure!(found.is_file(), "it is not a regular file");
+    Ok((disk.open(name)?, found.len()))
+}
+
+/// Removes what a killed command has left.
+pub(super) fn remove_unfinished(disk: &Disk) -> io::Result<()> {
+    match fs::symlink_metadata(disk.path(UNFINISHED)) {
+        Ok(_) => disk.remove(UNFINISHED),
+        Err(_) => Ok(()),
+    }
+}
+
+/// Creates the file [`UNFINISHED`].
+pub(super) fn begin_file(disk: &Disk) -> io::Result<DiskFile> {
+    remove_unfinished(disk)?;
+    disk.create(UNFINISHED)
+}
+
+/// Writes blocks to new packs.
+#[derive(Debug)]
+pub(super) struct PackWriter {
+    disk: Disk,
+    pack_bytes: u64,
+    /// The pack that is being filled, and the bytes in it.
+    file: Option<DiskFile>,
+    len: u64,
+    buffer: Vec<u8>,
+    list: Vec<u8>,
+    /// The packs that are complete.
+    pub(super) names: Vec<String>,
+    /// Their total size.
+    pub(super) bytes: u64,
+}
+
+impl PackWriter {
+    pub(super) fn new(disk: &Disk, pack_bytes: u64) -> Self {
+        let (buffer, list, names) = (Vec::new(), Vec::new(), Vec::new());
+        Self { disk: disk.clone(), pack_bytes, file: None, len: 0, buffer, list, names, bytes: 0 }
+    }
+
+    /// Where the next block goes: an index into [`Self::names`], and the offset.
+    pub(super) fn position(&self) -> (usize, u64) {
+        (self.names.len(), self.len + self.buffer.len() as u64)
+    }
+
+    pub(super) fn add(&mut self, digest: &Digest, bytes: &[u8]) -> io::Result<()> {
+        let len = u32::try_from(bytes.len()).expect("blocks are at most a MiB");
+        self.buffer.extend_from_slice(bytes);
+        self.list.extend_from_slice(&digest.0);
+        self.list.extend_from_slice(&len.to_le_bytes());
+        let is_full = self.len + self.buffer.len() as u64 >= self.pack_bytes;
+        if is_full || self.list.len() == BLOCKS_MAX * LISTED {
+            self.finish()
+        } else if self.buffer.len() >= BUFFER_BYTES {
+            self.flush().map(|file| self.file = Some(file))
+        } else {
+            Ok(())
+        }
+    }
+
+    fn flush(&mut self) -> io::Result<DiskFile> {
+        let file = self.file.take().map_or_else(|| begin_file(&self.disk), Ok)?;
+        file.write(&self.buffer, self.len)?;
+        self.len += self.buffer.len() as u64;
+        self.buffer.clear();
+        Ok(file)
+    }
+
+    /// Completes the present pack. Its name is not durable yet.
+    pub(super) fn finish(&mut self) -> io::Result<()> {
+        let count = u32::try_from(self.list.len() / LISTED).expect("a pack has few blocks");
+        if count == 0 {
+            return Ok(());
+        }
+        self.list.extend_from_slice(&count.to_le_bytes());
+        let name = name_of(&self.list);
+        self.buffer.append(&mut self.list);
+        let file = self.flush()?;
+        self.disk.sync(&file)?;
+        self.disk.rename(UNFINISHED, &name)?;
+        self.names.push(name);
+        self.bytes += std::mem::take(&mut self.len);
+        Ok(())
+    }
+}

@@ -1,0 +1,193 @@
+//! Creating the data directory of a new cluster's replica from a backup.
+
+use std::fmt;
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use anyhow::{Context as _, ensure};
+use bftfs_net::ClusterFile;
+use bftfs_proto::level::{Feature, LEVEL_MIN};
+use bftfs_proto::message::StateRoot;
+use bftfs_proto::types::{ReplicaId, Seq};
+use bftfs_proto::{Tree, codec};
+use bftfs_state::Block;
+use bftfs_store::data::{self, Fill};
+use bftfs_store::{LoadedCheckpoint, Store};
+use serde::Serialize;
+
+use super::directory::{Access, Directory};
+use super::packs::Packs;
+use super::summary::{Admitted, Summary, former_keys};
+use crate::bucket::ColdSettings;
+use crate::certified::{Certified, Signers};
+use crate::level::known_level;
+use crate::server::startup::{Member, Paths};
+use crate::site::site;
+use crate::tools::checked::open_untrusted;
+use crate::tools::progress::progress_bar;
+use crate::tools::scratch::Scratch;
+use crate::tools::used_ids;
+
+/// Which backup to restore, and whom to believe.
+#[derive(Clone, Debug, clap::Args)]
+pub(crate) struct Restore {
+    /// The directory of backups
+    #[arg(long, value_name = "DIR")]
+    pub(super) from: PathBuf,
+    /// The backup. All replicas must start with the same one [default: the newest]
+    #[arg(long, value_name = "NAME")]
+    pub(super) backup: Option<String>,
+    /// A cluster file from before `bftfs-certs new-id`, with whose keys the signatures are checked.
+    /// It must not come from whoever keeps the backups
+    #[arg(long, value_name = "FILE")]
+    pub(super) signed_by: PathBuf,
+    /// Also restore a backup that was signed with keys which the replicas no longer had by then.
+    /// Whoever has collected these keys can have forged it
+    #[arg(long)]
+    pub(super) accept_former_keys: bool,
+    /// As for `run`: contents move there meanwhile, so they need not fit on the local disk
+    #[arg(long, value_name = "PATH")]
+    pub(super) cold: Option<PathBuf>,
+    /// Print one line of JSON
+    #[arg(long)]
+    pub(super) json: bool,
+}
+
+/// What was restored.
+#[derive(Debug, Serialize)]
+pub(super) struct Restored {
+    /// The name of the cluster, from the cluster file that was believed.
+    cluster_name: String,
+    #[serde(flatten)]
+    backup: Summary,
+    #[serde(flatten)]
+    signed: Signers,
+    #[serde(flatten)]
+    pub(super) admitted: Admitted,
+}
+
+/// Checks a backup and creates a data directory with its file system. After an error there is none.
+pub(super) fn restore(paths: &Paths, me: ReplicaId, what: &Restore) -> anyhow::Result<Restored> {
+    let member = Member::load(paths, me)?;
+    let cold = what.cold.as_deref();
+    cold.map(ColdSettings::load).transpose()?;
+    let old = ClusterFile::load(&what.signed_by)?;
+    let dir = Directory::open(&what.from, Access::Read)?;
+    let name = dir.find(what.backup.as_deref())?;
+    let refused = || format!("backup {name} is not restored");
+    let backup = dir.read(&name).with_context(refused)?;
+    ensure!(
+        backup.cluster != member.file.id,
+        "backup {name} was made under this cluster's id: a replica that still has the old data \
+         could undo the restore. Give the cluster a new id first with `bftfs-certs new-id`, which \
+         prints the next steps"
+    );
+    // Programs of that level would forget the approvals.
+    ensure!(
+        Feature::Restores.holds_at(member.file.level()),
+        "a cluster that begins at level {LEVEL_MIN} cannot be restored from a backup: run \
+         `bftfs-certs new-id` of this release again, without `--level`"
+    );
+    // Their administrators have nothing in common.
+    ensure!(
+        old.is_joint() == member.file.is_joint(),
+        "only an archive moves files between a joint cluster and one of a single owner: see \
+         `bftfs-node export`"
+    );
+    used_ids::check(&paths.data, &member.owner)?;
+    let signed = backup.check(&old).with_context(refused)?;
+    check_clients(&old, &member.file).with_context(refused)?;
+    ensure!(
+        !signed.former_keys || what.accept_former_keys,
+        "{}: {}",
+        refused(),
+        former_keys(&backup)
+    );
+    let admitted = create(paths, &member, &backup, &dir.packs()?, cold).with_context(refused)?;
+    used_ids::note(&paths.data, &member.owner);
+    Ok(Restored { cluster_name: old.name, backup: Summary::of(&backup), signed, admitted })
+}
+
+/// Rules belong to the ids of clients, and `bftfs-certs init` assigns those by order.
+fn check_clients(old: &ClusterFile, new: &ClusterFile) -> anyhow::Result<()> {
+    for (id, client) in &old.clients {
+        let found = new.clients.iter().find(|(_, other)| other.name == client.name);
+        ensure!(
+            found.is_none_or(|(now, _)| now == id),
+            "client {} had the id {id}, and has another one in {}, so it would not get its own \
+             rule: give it that id there, on all machines",
+            client.name,
+            new.path.display()
+        );
+    }
+    Ok(())
+}
+
+fn create(
+    paths: &Paths,
+    member: &Member,
+    backup: &Certified,
+    packs: &Packs,
+    cold: Option<&Path>,
+) -> anyhow::Result<Admitted> {
+    let StateRoot { time, service, .. } = backup.root;
+    // Finds a missing page before anything is written.
+    let mut bytes = 0;
+    for digest in packs.blocks_of(service, &mut Scratch::new()) {
+        bytes += packs.copies(&digest?)?.first().map_or(0, |place| u64::from(place.len));
+    }
+    // The new cluster has no sessions. For `members`, see `HostedService::adopt`.
+    let sessions = Tree::new().seal();
+    let members = backup.digest();
+    let root = StateRoot { seq: Seq(0), time, sessions: sessions.root, service, members };
+    let (meta, roots) = (codec::encode(&root), vec![sessions.root, service]);
+    let checkpoint = LoadedCheckpoint { seq: 0, meta, roots };
+    let bar = progress_bar("restoring");
+    bar.set_length(bytes);
+    let failed = |why: anyhow::Error| io::Error::other(format!("{why:#}"));
+    let mut admitted = None;
+    let mut fill = |store: &mut Store| {
+        let mut seen = Scratch::new();
+        let blocks = packs.blocks_of(service, &mut seen).map(|digest| {
+            let digest = digest.map_err(failed)?;
+            let bytes = packs.read(&digest).map_err(failed)?;
+            bar.inc(bytes.len() as u64);
+            Ok(Block { digest, bytes })
+        });
+        store.import(checkpoint.clone(), sessions.added.iter().cloned().map(Ok).chain(blocks))?;
+        drop(seen);
+        let tree = open_untrusted(service, Arc::new(store.blocks())).map_err(failed)?;
+        admitted = Some(Admitted::of(&tree, &member.file));
+        known_level(&tree)
+    };
+    let options = member.options_for(&paths.data);
+    data::format_with(
+        &site(&paths.data),
+        &member.owner,
+        &options,
+        &[],
+        Some(Fill { write: &mut fill, cold }),
+    )?;
+    Ok(admitted.expect("the store was filled"))
+}
+
+impl fmt::Display for Restored {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Summary { name, cluster, time, batch, digest } = &self.backup;
+        let signers: Vec<_> = self.signed.signers.iter().map(u32::to_string).collect();
+        let keys = if self.signed.former_keys { ", with former keys" } else { "" };
+        writeln!(f, "restored   {name}")?;
+        writeln!(f, "cluster    {:?}, which had the id {cluster}", self.cluster_name)?;
+        writeln!(f, "time       {time}, after batch {batch}")?;
+        writeln!(f, "digest     {digest}")?;
+        writeln!(f, "signed by  replicas {}{keys}", signers.join(", "))?;
+        writeln!(f, "approvals  {}", self.admitted.approvals)?;
+        self.admitted.clients.iter().try_for_each(|client| writeln!(f, "client     {client}"))?;
+        writeln!(
+            f,
+            "All replicas must print the same digest. Clients have the access of that time: revoke \
+             again those that were revoked since"
+        )
+    }
+}

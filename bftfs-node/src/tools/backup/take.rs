@@ -1,0 +1,253 @@
+//! Making a backup beside a running replica.
+
+use std::cell::{Cell, LazyCell, RefCell};
+use std::collections::HashMap;
+use std::fs;
+use std::path::Path;
+use std::thread::sleep;
+use std::time::{Duration, Instant};
+
+use anyhow::{Context as _, ensure};
+use bftfs_host::CheckpointRequests;
+use bftfs_net::ClusterFile;
+use bftfs_ops::{OperatorCommand, ask};
+use bftfs_state::{Difference, Differing, Digest, Met, Side};
+use bftfs_store::disk::IdentityFile;
+use bftfs_store::{Owner, Pinned, system};
+use bytes::Bytes;
+use indicatif::ProgressBar;
+use serde::{Deserialize, Serialize};
+use tracing::{info, warn};
+
+use super::catalog::{Catalog, Outdated};
+use super::directory::Directory;
+use super::packs::PackWriter;
+use super::summary::Summary;
+use crate::certified::Certified;
+use crate::server::block_socket::Held;
+use crate::tools::progress::progress_count;
+use crate::tools::scratch::ScratchError;
+
+/// Interval at which the replica and its store are looked at.
+const POLL: Duration = Duration::from_millis(50);
+/// Blocks of a difference among which equal ones cancel out: those of dozens of leaves.
+const WINDOW_BLOCKS: usize = 4096;
+
+const STOPPED: &str = "a backup needs a running replica, because a quorum has to sign it. For a \
+                       stopped one there is `bftfs-node export`, whose archive is not signed";
+const DAMAGED: &str = "the replica's store is damaged: run `bftfs-node scrub` and try again, or \
+                       make the backup beside another replica";
+
+/// Reads a block of the replica's checkpoint, and verifies it.
+pub(super) type ReadBlock<'a> = dyn Fn(&Digest) -> anyhow::Result<Bytes> + 'a;
+
+/// A backup that was made.
+#[derive(Debug, Serialize)]
+pub(super) struct Taken {
+    #[serde(flatten)]
+    pub(super) backup: Summary,
+    /// The size of all its blocks.
+    pub(super) bytes: u64,
+    /// What was added to the directory.
+    pub(super) written_bytes: u64,
+}
+
+/// The part of a replica's status that a backup needs.
+#[derive(Deserialize)]
+struct Status {
+    pid: u32,
+    id: u32,
+    diverged: bool,
+    #[serde(default)]
+    recovering: bool,
+    unready: Option<String>,
+    checkpoints: Option<CheckpointRequests>,
+    certified: Option<Certified>,
+}
+
+impl Status {
+    fn ask(socket: &Path, command: OperatorCommand) -> anyhow::Result<Self> {
+        let line = ask(socket, command).context(STOPPED)?;
+        let other = || format!("{} is not the socket of a replica", socket.display());
+        serde_json::from_str(&line).with_context(other)
+    }
+
+    fn requests(&self) -> anyhow::Result<CheckpointRequests> {
+        self.checkpoints.context(
+            "the replica runs a release without backups: restart it with this program, or stop it \
+             and use `bftfs-node export`",
+        )
+    }
+}
+
+/// Has the cluster reach a checkpoint with everything that it has acknowledged so far, and holds
+/// that in the replica's store.
+pub(super) fn fresh_checkpoint(
+    file: &ClusterFile,
+    (data, socket): (&Path, &Path),
+    patience: Duration,
+) -> anyhow::Result<(Certified, Box<ReadBlock<'static>>)> {
+    let start = Instant::now();
+    let first = Status::ask(socket, OperatorCommand::Status)?;
+    first.requests()?;
+    ensure!(
+        !first.diverged && !first.recovering,
+        "replica {} cannot be backed up, because {}: make the backup beside another one",
+        first.id,
+        first.unready.unwrap_or_default()
+    );
+    let owner = Owner { cluster: file.id, replica: first.id };
+    // Finds a wrong directory before the cluster has any work.
+    IdentityFile::read(&system::disk(data), &owner)?;
+    let before = Status::ask(socket, OperatorCommand::Checkpoint)?.requests()?.requested;
+    let bar = ProgressBar::new_spinner().with_message("waiting for a quorum to sign a checkpoint");
+    let certificate = |seq| Status::ask(socket, OperatorCommand::Certificate { seq });
+    let mut least = None;
+    loop {
+        let status = Status::ask(socket, OperatorCommand::Status)?;
+        ensure!(status.pid == first.pid, "the replica was restarted meanwhile: try again");
+        let requests = status.requests()?;
+        least = least.or_else(|| (requests.served > before).then_some(requests.seq));
+        if let Some(least) = least
+            && let Some((seq, read)) = hold(data, &owner, least)?
+            && let Some(certified) = certificate(seq)?.certified
+        {
+            let unproven = || format!("{} does not prove the checkpoint", file.path.display());
+            certified.check(file).with_context(unproven)?;
+            return Ok((certified, read));
+        }
+        ensure!(
+            start.elapsed() < patience,
+            "no quorum has signed a new checkpoint within {}{}. See `bftfs-node status`. Without a \
+             quorum, stop the replica and use `bftfs-node export`",
+            humantime::format_duration(patience),
+            status.unready.map(|why| format!(", and {why}")).unwrap_or_default()
+        );
+        bar.tick();
+        sleep(POLL);
+    }
+}
+
+/// The newest stored checkpoint, if its batch is at least `least`.
+fn hold(
+    data: &Path,
+    owner: &Owner,
+    least: u64,
+) -> anyhow::Result<Option<(u64, Box<ReadBlock<'static>>)>> {
+    Ok(match Held::connect(data)? {
+        Some(held) if held.seq < least => None,
+        Some(held) => Some((held.seq, Box::new(move |digest| held.read(digest)))),
+        None => Pinned::open(&system::disk(data), owner, least)?
+            .map(|pinned| (pinned.seq, read_pinned(pinned))),
+    })
+}
+
+pub(super) fn read_pinned(pinned: Pinned) -> Box<ReadBlock<'static>> {
+    let blocks = LazyCell::new(|| {
+        info!("the replica serves no blocks, like release 0.2.0: indexing its packs in memory");
+        pinned.index()
+    });
+    Box::new(move |digest| blocks.read(digest).context(DAMAGED))
+}
+
+/// The newest backup that can be read. It must be of this cluster.
+pub(super) fn previous(dir: &Directory, file: &ClusterFile) -> anyhow::Result<Option<Certified>> {
+    let previous = dir.names()?.iter().rev().find_map(|name| dir.read(name).ok());
+    ensure!(
+        previous.as_ref().is_none_or(|previous| previous.cluster == file.id),
+        "{} has the backups of another cluster, or of this one before `bftfs-certs new-id`: use a \
+         new directory",
+        dir.path.display()
+    );
+    Ok(previous)
+}
+
+/// Copies the blocks that the directory lacks, and then adds the backup. With `recheck`, it also
+/// lacks those that are damaged there. `home` is the place of its catalog.
+pub(super) fn take(
+    dir: &Directory,
+    backup: &Certified,
+    read: &ReadBlock<'_>,
+    home: Option<&Path>,
+    recheck: bool,
+) -> anyhow::Result<Taken> {
+    let (root, mut written_bytes) = (backup.root.service, 0);
+    let mut attempt = |catalog| {
+        let mut writer = dir.writer();
+        let copied = copy(catalog, root, read, &mut writer, recheck);
+        written_bytes += writer.bytes;
+        copied.map(|catalog| (catalog, writer.names))
+    };
+    let known = home.filter(|home| !recheck && home.exists());
+    let copied = match known.map(|home| attempt(Catalog::open(&dir.packs, home)?)) {
+        Some(Err(why)) if why.is::<Outdated>() || why.is::<ScratchError>() => {
+            info!("{why}: looking for all blocks");
+            None
+        }
+        other => other,
+    };
+    let (catalog, packs) = copied.unwrap_or_else(|| attempt(Catalog::create(&dir.packs, home)?))?;
+    let bytes = catalog.bytes();
+    written_bytes += dir.add(backup)?;
+    if let Some(home) = home
+        && let Err(why) = catalog.save(root, packs)
+    {
+        warn!("{why}; the next backup takes longer");
+        let _frees_the_disk = fs::remove_dir_all(home);
+    }
+    Ok(Taken { backup: Summary::of(backup), bytes, written_bytes })
+}
+
+/// Goes from the tree that the catalog counts to that of `root`, and writes what no pack has.
+fn copy(
+    catalog: Catalog,
+    root: Digest,
+    read: &ReadBlock<'_>,
+    writer: &mut PackWriter,
+    recheck: bool,
+) -> anyhow::Result<Catalog> {
+    let (old, catalog, failure) = (catalog.root(), RefCell::new(catalog), Cell::new(None));
+    let page = |digest: &Digest| {
+        let counted = catalog.borrow().read_counted(digest).transpose();
+        counted.unwrap_or_else(|| read(digest)).map_err(|why| failure.set(Some(why))).ok()
+    };
+    let bar = progress_count("copying");
+    for Differing { side, digest, met, .. } in net(Difference::new(old, Some(root), page)) {
+        let (len, page) = match met {
+            Met::Page { bytes, .. } => (bytes.len() as u64, Some(bytes)),
+            Met::Value { len } => (len, None),
+            Met::Unreadable(why) => return Err(failure.take().unwrap_or_else(|| why.into())),
+        };
+        let block = (digest, u32::try_from(len)?);
+        if side == Side::Old {
+            catalog.borrow_mut().subtract(block)?;
+            continue;
+        }
+        catalog.borrow_mut().add(block, recheck, || {
+            let position = writer.position();
+            writer.add(&digest, &page.map_or_else(|| read(&digest), Ok)?)?;
+            Ok(position)
+        })?;
+        bar.inc(len);
+    }
+    writer.finish()?;
+    Ok(catalog.into_inner())
+}
+
+/// Leaves out most values that both trees have. A leaf changes with one of its values, and looking
+/// up the others would take most of the time. An unreadable page replaces its window.
+fn net(mut blocks: impl Iterator<Item = Differing>) -> impl Iterator<Item = Differing> {
+    let next = move || {
+        let (mut window, mut sums) = (Vec::new(), HashMap::<Digest, i32>::new());
+        for block in blocks.by_ref().take(WINDOW_BLOCKS) {
+            if matches!(block.met, Met::Unreadable(_)) {
+                return Some(vec![block]);
+            }
+            *sums.entry(block.digest).or_default() += if block.side == Side::New { 1 } else { -1 };
+            window.push(block);
+        }
+        window.retain(|block| sums[&block.digest] != 0);
+        (!sums.is_empty()).then_some(window)
+    };
+    std::iter::from_fn(next).flatten()
+}

@@ -1,0 +1,288 @@
+//! Backups of a real store, with checkpoints that the test signs in the name of the replicas.
+
+mod crashes;
+mod differences;
+mod forgeries;
+mod pruning;
+
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::sync::Barrier;
+use std::thread;
+
+use bftfs_certs::{ClusterPlan, Subject, cluster_path, init, leaf_paths, renew_id};
+use bftfs_fs::{Call, Credentials, FileSystem, Ino, Operation, ROOT, decode_outcome};
+use bftfs_net::ClusterFile;
+use bftfs_proto::auth::Signer;
+use bftfs_proto::members::{Change, Former};
+use bftfs_proto::message::{Checkpoint, StateRoot, Succession};
+use bftfs_proto::service::{Context, Service as _};
+use bftfs_proto::types::{ClientId, ReplicaId, Seq, SessionId, Wall};
+use bftfs_proto::{Digest, Tree};
+use bftfs_store::system::record;
+use bftfs_store::{DataOptions, Durability, NewCheckpoint, Owner, Pinned, Store, data, system};
+use tempfile::TempDir;
+
+use super::directory::{Access, Directory};
+use super::prune::{Policy, prune};
+use super::restore::{Restore, Restored, restore};
+use super::take::{ReadBlock, Taken, read_pinned, take};
+use super::verify::{Verified, verify};
+use crate::certified::Certified;
+use crate::server::startup::Paths;
+use crate::site::site;
+
+const BLOCK: usize = 32 << 10;
+/// The first file.
+const FILE: Ino = Ino(2);
+const DAY: u64 = 86_400_000_000_000;
+
+fn signer(number: u32) -> Signer {
+    Signer::from_seed(&Digest::of(&number.to_le_bytes()).0)
+}
+
+/// A cluster of four with one file, of which there is only one store.
+struct World {
+    dir: TempDir,
+    /// The cluster file at the start, and at present.
+    first: ClusterFile,
+    file: ClusterFile,
+    /// The numbers of the present keys.
+    keys: [u32; 4],
+    chain: Vec<Succession>,
+    tree: Tree,
+    store: Store,
+    seq: u64,
+    time: u64,
+    pack_bytes: u64,
+}
+
+impl World {
+    fn new() -> Self {
+        let dir = record::memory();
+        init(&ClusterPlan::development(dir.path())).unwrap();
+        let mut file = ClusterFile::load(&cluster_path(dir.path())).unwrap();
+        (0..).zip(&mut file.replicas).for_each(|(id, member)| member.key = signer(id).public());
+        renew_id(dir.path()).unwrap();
+        let options = DataOptions {
+            segment_bytes: 4 * 4096,
+            dead_bytes: 0,
+            pack_bytes: 1 << 20,
+            ..DataOptions::new(Durability::Replicated)
+        };
+        let owner = Owner { cluster: file.id, replica: 0 };
+        let site = site(&dir.path().join("data"));
+        data::format(&site, &owner, &options, &[]).unwrap();
+        let store = data::open(&site, &owner, &options).unwrap().store;
+        let mut tree = Tree::new();
+        FileSystem::new(1 << 40, 1 << 20).genesis(&mut tree);
+        let (first, keys, chain, time) = (file.clone(), [0, 1, 2, 3], Vec::new(), 20_000 * DAY);
+        let mut world =
+            Self { dir, first, file, keys, chain, tree, store, seq: 0, time, pack_bytes: 1 << 20 };
+        let (name, mode, mask, exclusive, truncate) = ("f".into(), 0o644, 0, true, false);
+        world.execute(Operation::Create { parent: ROOT, name, mode, mask, exclusive, truncate });
+        world
+    }
+
+    fn execute(&mut self, operation: Operation) {
+        self.time += 1;
+        let (client, session) = (ClientId(1), SessionId(1));
+        let context = Context { client, session, time: Wall(self.time), seq: Seq(self.seq) };
+        let call = Call { credentials: Credentials::default(), operation }.encode();
+        let result =
+            FileSystem::new(0, 0).execute(&mut self.tree, &context, &call, &mut Vec::new());
+        decode_outcome(&result.to_bytes()).unwrap().unwrap();
+    }
+
+    /// Writes bytes that no other block has to the start of a block.
+    fn write(&mut self, block: usize, len: usize) {
+        let data = self.time.to_le_bytes().repeat(len / 8).into();
+        let offset = (block * BLOCK) as u64;
+        self.execute(Operation::Write { ino: FILE, offset, data, append: false });
+    }
+
+    /// The signatures of the first three replicas.
+    fn sign(&self, root: &StateRoot) -> Vec<Checkpoint> {
+        let (id, state) = (self.file.id, root.digest(&self.file.id));
+        let sign = |(by, key)| Checkpoint::sign(&id, &signer(key), ReplicaId(by), root.seq, state);
+        (0..3).zip(self.keys).map(sign).collect()
+    }
+
+    fn root(&self, service: Digest) -> StateRoot {
+        let (seq, time, members) = (Seq(self.seq), Wall(self.time), self.file.members.history);
+        StateRoot { seq, time, sessions: Digest::ZERO, service, members }
+    }
+
+    /// Gives the next replica a new key.
+    fn refresh(&mut self) {
+        let mut members = self.file.members.clone();
+        let (place, before) = (self.chain.len() % 4, members.history);
+        let (old, new) = (self.keys[place], self.keys[place] + 4);
+        let former = Former { key: Some(signer(old).public()), until: Seq(self.seq + 1) };
+        let (key, address) = (Some(signer(new).public()), self.file.replicas[place].address);
+        let change = Change { replica: ReplicaId(old % 4), key, address, former };
+        members.change(&change);
+        self.seq = self.file.cluster().in_effect(former.until).0;
+        self.file.follow(&members);
+        let root = self.root(Digest::ZERO);
+        let (generation, certificate) = (members.generation, self.sign(&root));
+        self.chain.push(Succession { generation, before, change, root, certificate });
+        self.keys[place] = new;
+    }
+
+    /// Stores and signs a checkpoint, a day after the last one.
+    fn checkpoint(&mut self) -> Certified {
+        (self.seq, self.time) = (self.seq + 128, self.time + DAY);
+        let sealed = self.tree.seal();
+        let (seq, added, freed, trees) =
+            (self.seq, &sealed.added, &sealed.freed, &[self.tree.snapshot()]);
+        let checkpoint = NewCheckpoint { seq, meta: &[], added, freed, trees, rewrite: false };
+        self.store.write_checkpoint(&checkpoint).unwrap();
+        let root = self.root(sealed.root);
+        let (certificate, chain) = (self.sign(&root), self.chain.clone());
+        Certified { cluster: self.file.id, root, certificate, chain }
+    }
+
+    fn pin(&self) -> Box<ReadBlock<'static>> {
+        let owner = Owner { cluster: self.file.id, replica: 0 };
+        read_pinned(
+            Pinned::open(&system::disk(&self.dir.path().join("data")), &owner, self.seq)
+                .unwrap()
+                .unwrap(),
+        )
+    }
+
+    fn backups(&self) -> PathBuf {
+        self.dir.path().join("kept")
+    }
+
+    fn open(&self, path: &Path) -> Directory {
+        let mut dir = Directory::open(path, Access::Create).unwrap();
+        dir.pack_bytes = self.pack_bytes;
+        dir
+    }
+
+    fn back_up(&mut self) -> Taken {
+        let backup = self.checkpoint();
+        take(&self.open(&self.backups()), &backup, &self.pin(), None, false).unwrap()
+    }
+
+    fn verify(&self, path: &Path) -> Verified {
+        verify(&self.open(path), &self.first, None).unwrap()
+    }
+
+    /// Restores the newest backup, and removes the result.
+    fn restore(&self, trusted: &ClusterFile, accept_former_keys: bool) -> Result<Restored, String> {
+        let (dir, site) = (self.dir.path(), record::memory());
+        let signed_by = site.path().join("old.toml");
+        fs::write(&signed_by, trusted.to_toml()).unwrap();
+        let (certificate, key) = leaf_paths(dir, &Subject::Replica(ReplicaId(0)));
+        let paths =
+            Paths { cluster: cluster_path(dir), certificate, key, data: site.path().join("d") };
+        let (from, backup) = (self.backups(), None);
+        let what = Restore { from, backup, signed_by, accept_former_keys, cold: None, json: false };
+        let restored = restore(&paths, ReplicaId(0), &what).map_err(|error| format!("{error:#}"));
+        assert_eq!(paths.data.join("identity").exists(), restored.is_ok());
+        restored
+    }
+
+    fn size(&self) -> u64 {
+        record::files(&self.backups()).values().map(|bytes| bytes.len() as u64).sum()
+    }
+}
+
+#[test]
+fn a_second_backup_after_changing_a_hundredth_writes_less_than_three() {
+    let mut world = World::new();
+    (0..1000).for_each(|block| world.write(block, BLOCK));
+    let first = world.back_up();
+    assert!(first.written_bytes > 1000 * BLOCK as u64 && first.written_bytes == world.size());
+    (0..1000).step_by(100).for_each(|block| world.write(block, BLOCK));
+    let second = world.back_up();
+    assert_eq!(first.written_bytes + second.written_bytes, world.size());
+    assert!(100 * second.written_bytes < 3 * second.bytes, "{second:?}");
+    assert!(world.back_up().written_bytes < 1000, "nothing has changed");
+    assert!(world.verify(&world.backups()).is_intact());
+}
+
+#[test]
+fn a_pinned_checkpoint_outlives_its_packs() {
+    let mut world = World::new();
+    (0..100).for_each(|block| world.write(block, BLOCK));
+    let (backup, pinned) = (world.checkpoint(), world.pin());
+    for _ in 0..5 {
+        (0..100).for_each(|block| world.write(block, BLOCK));
+        world.checkpoint();
+    }
+    assert!(!world.dir.path().join("data/store/0000000001.pack").exists());
+    take(&world.open(&world.backups()), &backup, &pinned, None, false).unwrap();
+    assert!(world.verify(&world.backups()).is_intact());
+}
+
+#[test]
+fn no_backup_is_made_of_a_damaged_store() {
+    let mut world = World::new();
+    world.write(0, BLOCK);
+    let backup = world.checkpoint();
+    flip(&world.dir.path().join("data/store/0000000001.pack"), 1000);
+    let dir = world.open(&world.backups());
+    let said = take(&dir, &backup, &world.pin(), None, false).unwrap_err().to_string();
+    assert!(said.contains("bftfs-node scrub"), "{said}");
+    assert_eq!(dir.names().unwrap(), [""; 0]);
+}
+
+fn flip(path: &Path, at: usize) {
+    let mut bytes = fs::read(path).unwrap();
+    bytes[at] ^= 1;
+    fs::write(path, bytes).unwrap();
+}
+
+#[test]
+fn damaged_and_lost_blocks_are_copied_again() {
+    let mut world = World::new();
+    (0..100).for_each(|block| world.write(block, BLOCK));
+    world.back_up();
+    let packs: Vec<_> = record::files(&world.backups().join("packs")).into_iter().collect();
+    fs::remove_file(&packs[0].0).unwrap();
+    flip(&packs[1].0, packs[1].1.len() - 10);
+    assert!(world.verify(&world.backups()).backups[0].error.is_some());
+    world.back_up();
+    assert!(world.verify(&world.backups()).backups.iter().all(|found| found.error.is_none()));
+
+    flip(&packs[2].0, 50_000);
+    let backup = world.checkpoint();
+    assert!(world.verify(&world.backups()).backups[0].error.is_some());
+    let taken = take(&world.open(&world.backups()), &backup, &world.pin(), None, true).unwrap();
+    assert!(taken.written_bytes < 2 * BLOCK as u64, "{taken:?}");
+    let found = world.verify(&world.backups());
+    assert!(!found.is_intact() && found.backups.iter().all(|found| found.error.is_none()));
+    prune(&world.open(&world.backups()), &Policy { compact: true, ..Policy::default() }).unwrap();
+    assert!(world.verify(&world.backups()).is_intact());
+}
+
+/// The keys of the replicas were lost, so `bftfs-certs init` has made a new cluster file.
+#[test]
+fn no_client_gets_the_rule_of_another() {
+    let mut world = World::new();
+    world.back_up();
+    let mut former = world.first.clone();
+    let clients = former.clients.keys().zip(former.clients.values().rev());
+    former.clients = clients.map(|(id, client)| (*id, client.clone())).collect();
+    let said = world.restore(&former, false).unwrap_err();
+    assert!(said.contains("client admin had the id 1"), "{said}");
+}
+
+#[test]
+fn commands_that_begin_at_once_share_a_new_directory() {
+    let (top, barrier) = (record::memory(), Barrier::new(4));
+    let open = |round: u32| {
+        barrier.wait();
+        Directory::open(&top.path().join(format!("{round}/a/b/c")), Access::Create).err()
+    };
+    let errors: Vec<_> = thread::scope(|scope| {
+        let all = || (0..200).filter_map(open).collect::<Vec<_>>();
+        let threads = [(); 4].map(|()| scope.spawn(all));
+        threads.into_iter().flat_map(|thread| thread.join().unwrap()).collect()
+    });
+    assert!(errors.is_empty(), "{:#}", errors[0]);
+}

@@ -1,0 +1,114 @@
+//! Creates the data directory of a replica: empty, or from an archive.
+
+use std::io;
+use std::path::Path;
+use std::sync::Arc;
+
+use anyhow::{Context as _, ensure};
+use bftfs_fs::highest_level;
+use bftfs_proto::engine::{Record, Recovery};
+use bftfs_proto::level::{Feature, LEVEL_MIN};
+use bftfs_proto::message::StateRoot;
+use bftfs_proto::replica::Loaded;
+use bftfs_proto::types::{ReplicaId, Seq, Wall};
+use bftfs_proto::{Digest, Tree, codec};
+use bftfs_state::Source;
+use bftfs_store::data::{self, Fill};
+use bftfs_store::records::entry;
+use bftfs_store::{LoadedCheckpoint, Store};
+
+use super::{archive, migrate, used_ids};
+use crate::bucket::ColdSettings;
+use crate::level::known_level;
+use crate::server::startup::{Member, Paths};
+use crate::site::site;
+
+/// Creates the data directory of a replica: of a new cluster, or of a replica whose data is `lost`.
+/// The latter listens first (`docs/protocol.md`, a lost disk).
+///
+/// # Errors
+/// If a file is missing, malformed or another replica's, or if there is data already.
+pub fn format(paths: &Paths, me: ReplicaId, lost: bool) -> anyhow::Result<()> {
+    let Member { owner, options, .. } = Member::load(paths, me)?;
+    let begun = entry(&Record::Recovery(Recovery::Begun));
+    let records = if lost { vec![begun] } else { Vec::new() };
+    if !lost {
+        used_ids::check(&paths.data, &owner)?;
+    }
+    data::format(&site(&paths.data), &owner, &options, &records)?;
+    used_ids::note(&paths.data, &owner);
+    Ok(())
+}
+
+/// Creates the data directory of a replica of a new cluster that starts with the file system in an
+/// archive. All replicas of the cluster must start with the same archive, under an id that the
+/// cluster has not had before.
+///
+/// # Errors
+/// As [`format()`], or if the archive comes from a cluster with the same id, is truncated or
+/// altered, or contains a broken file system. No data directory is created then.
+pub fn import(paths: &Paths, me: ReplicaId, archive: &Path) -> anyhow::Result<()> {
+    import_with(paths, me, archive, None)
+}
+
+/// Like [`import`]. With the path of a bucket's settings, packs go cold meanwhile.
+pub(crate) fn import_with(
+    paths: &Paths,
+    me: ReplicaId,
+    archive: &Path,
+    cold: Option<&Path>,
+) -> anyhow::Result<()> {
+    let member = Member::load(paths, me)?;
+    cold.map(ColdSettings::load).transpose()?;
+    let options = member.options_for(&paths.data);
+    let Member { file, owner, .. } = member;
+    let unusable = || format!("the archive {} cannot be used", archive.display());
+    used_ids::check(&paths.data, &owner)?;
+    let (reader, head) = archive::Reader::open(archive).with_context(unusable)?;
+    ensure!(
+        head.cluster != Some(owner.cluster),
+        "{} was exported under this cluster's id: a replica that still has the old data could undo \
+         the restoration. Give the cluster a new id first with `bftfs-certs new-id`, which prints \
+         the next steps",
+        archive.display()
+    );
+    // The new cluster has no sessions.
+    let sessions = Tree::new().seal();
+    let time = Wall(head.time);
+    let (sessions_root, service, members) = (sessions.root, head.root, Digest::ZERO);
+    let root = StateRoot { seq: Seq(0), time, sessions: sessions_root, service, members };
+    let roots = vec![root.sessions, root.service];
+    let checkpoint = LoadedCheckpoint { seq: 0, meta: codec::encode(&root), roots };
+    let mut pieces = Some((checkpoint, sessions.added.into_iter().map(Ok).chain(reader)));
+    let mut fill = |store: &mut Store| {
+        let (checkpoint, blocks) = pieces.take().expect("the store is filled once");
+        store.import(checkpoint.clone(), blocks)?;
+        let source: Arc<dyn Source> = Arc::new(store.blocks());
+        let mut loaded = Loaded::open(root, &source).map_err(io::Error::other)?;
+        migrate::convert_imported(store, &mut loaded)?;
+        // Level 1 keeps the level of the archive and the reports of its replicas. These would
+        // raise the level, and stop the older programs for which the cluster begins so low.
+        if !Feature::Restores.holds_at(file.level()) && highest_level(&loaded.service) > LEVEL_MIN {
+            return Err(io::Error::other(
+                "it is of a cluster that had newer programs than those of level 1, at which this \
+                 one begins. Run `bftfs-certs new-id` of this release again, without `--level`",
+            ));
+        }
+        match crate::tools::checked::check(&loaded.service)?.first() {
+            Some(broken) => {
+                Err(io::Error::other(format!("its file system breaks a rule: {broken}")))
+            }
+            None => known_level(&loaded.service),
+        }
+    };
+    data::format_with(
+        &site(&paths.data),
+        &owner,
+        &options,
+        &[],
+        Some(Fill { write: &mut fill, cold }),
+    )
+    .with_context(|| format!("the archive {} is not imported", archive.display()))?;
+    used_ids::note(&paths.data, &owner);
+    Ok(())
+}

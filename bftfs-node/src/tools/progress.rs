@@ -1,0 +1,21 @@
+//! Progress of long work, on a terminal.
+
+use std::io::{IsTerminal as _, stderr};
+
+use indicatif::{ProgressBar, ProgressStyle};
+
+/// A progress bar in bytes on standard error, hidden if that is not a terminal.
+pub(crate) fn progress_bar(what: &'static str) -> ProgressBar {
+    if !stderr().is_terminal() {
+        return ProgressBar::hidden();
+    }
+    let style = "{msg} {wide_bar} {bytes}/{total_bytes} {binary_bytes_per_sec} {eta}";
+    let style = ProgressStyle::with_template(style).expect("the template is valid");
+    ProgressBar::new(0).with_style(style).with_message(what)
+}
+
+/// The same where the total is not known.
+pub(crate) fn progress_count(what: &'static str) -> ProgressBar {
+    let style = ProgressStyle::with_template("{msg} {bytes} {binary_bytes_per_sec}");
+    progress_bar(what).with_style(style.expect("the template is valid"))
+}
