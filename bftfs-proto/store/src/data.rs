@@ -322,7 +322,7 @@ fn create_filled(
     let (mut store, _) = Store::open(&new, seal, options, lock.clone())?;
     store.start()?;
     let filled = write(&mut store).inspect_err(|_| store.finish_upload());
-    let filled = filled.and_then(move |level| store.close().map(|()| level));
+    let filled = filled.and_then(move |level| store.close_filled().map(|()| level));
     if filled.is_err() {
         remove_unfinished(&new)?;
     }

@@ -26,6 +26,13 @@ impl Store {
         self.mover = None;
     }
 
+    /// Closes a store that was filled, with its checkpoint in both superblocks. No journal leads
+    /// there, so a start from the older superblock would have an empty file system.
+    pub(crate) fn close_filled(mut self) -> io::Result<()> {
+        self.commit()?;
+        self.close()
+    }
+
     /// Writes the first checkpoint from `blocks` of another source, in any order.
     ///
     /// # Errors
