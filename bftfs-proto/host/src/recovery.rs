@@ -5,7 +5,7 @@
 //! | votes may be lost | it listens before it votes again | the journal is refused |
 //! | a damaged checkpoint | it fetches the state | it is refused |
 //! | a checkpoint older than the journal | it fetches the state | it is refused |
-//! | a checkpoint that the journal does not know | it is refused | it is refused |
+//! | a checkpoint that the journal does not know | it is refused, unless it listens | it is refused |
 
 use alloc::vec::Vec;
 
@@ -28,8 +28,6 @@ pub struct Remains {
     pub unreadable: Option<Digest>,
     /// The records of the journal, oldest first.
     pub records: Vec<Record>,
-    /// Whether [`Self::forget_votes`] was called.
-    pub has_lost_votes: bool,
     /// Whether the last run has ended its promises to clients that cache.
     pub are_promises_over: bool,
 }
@@ -72,7 +70,12 @@ impl Remains {
         let proofs = self.records.drain(..).filter(|record| stable_seq(record).is_some());
         let last = proofs.max_by_key(stable_seq);
         self.records.extend(last.into_iter().chain([Record::Recovery(Recovery::Begun)]));
-        self.has_lost_votes = true;
+    }
+
+    /// Whether the journal says that it has lost votes, and the replica does not vote yet.
+    fn is_recovering(&self) -> bool {
+        let last = self.records.iter().rfind(|record| matches!(record, Record::Recovery(_)));
+        last.is_some_and(|last| *last != Record::Recovery(Recovery::Done))
     }
 
     fn last_stable(&self) -> Option<Seq> {
@@ -88,7 +91,7 @@ impl Remains {
     ) -> Result<Option<Loaded>, RecoveryError> {
         let Some(root) = self.checkpoint else { return Ok(None) };
         let is_known = self.last_stable() >= Some(root.seq) || root.seq == Seq(0);
-        if !is_known && !self.has_lost_votes {
+        if !is_known && !self.is_recovering() {
             return Err(RecoveryError::UnknownCheckpoint);
         }
         // Nobody serves checkpoint 0, that of a restore or an import.
@@ -144,5 +147,21 @@ impl Remains {
             Some(goal) if goal > replica.executed() => Err(RecoveryError::Outdated(goal)),
             Some(_) | None => Ok(replica),
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_start_knows_of_lost_votes_until_the_replica_votes_again() {
+        let mut first = Remains::default();
+        assert!(!first.is_recovering());
+        first.forget_votes();
+        let mut later = Remains { records: first.records, ..Remains::default() };
+        assert!(later.is_recovering());
+        later.records.push(Record::Recovery(Recovery::Done));
+        assert!(!later.is_recovering());
     }
 }

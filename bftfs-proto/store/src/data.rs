@@ -62,7 +62,6 @@ impl Opened {
             records: records.map_err(|_| undecodable("the journal"))?,
             checkpoint: checkpoint.map_err(|_| undecodable("the checkpoint"))?,
             unreadable: self.store.unreadable_page(),
-            has_lost_votes: false,
             // The file must be gone before this run makes any promise.
             are_promises_over: disk.remove(PROMISES_ENDED).and_then(|()| disk.sync_names()).is_ok(),
         };
