@@ -135,7 +135,7 @@ pub(super) struct SpareSegment {
     disk: Disk,
     id: u64,
     size: u64,
-    created: Arc<Mutex<Option<io::Result<Segment>>>>,
+    created: Arc<Mutex<Option<Segment>>>,
     worker: Option<Worker>,
 }
 
@@ -144,18 +144,17 @@ impl SpareSegment {
         let spare = Self { disk: disk.clone(), id, size, created: Arc::default(), worker: None };
         let created = spare.created.clone();
         let task = move || {
-            *created.lock() = Some(Segment::create(&disk, id, size));
+            *created.lock() = Segment::create(&disk, id, size).ok();
             NextStep::Never
         };
         Self { worker: runtime.spawn("segment", Arc::default(), Box::new(task)).ok(), ..spare }
     }
 
-    /// Waits for the task, or does its work if it has not begun.
+    /// Waits for the task, or does its work if it has not begun or has failed: a disk that was full
+    /// may have room again.
     pub(super) fn finish(self) -> io::Result<Segment> {
         drop(self.worker);
-        self.created
-            .lock()
-            .take()
-            .unwrap_or_else(|| Segment::create(&self.disk, self.id, self.size))
+        let created = self.created.lock().take();
+        created.map_or_else(|| Segment::create(&self.disk, self.id, self.size), Ok)
     }
 }
