@@ -7,7 +7,7 @@ use bftfs_proto::replica::Fault;
 use bftfs_proto::types::ReplicaId;
 use fastrand::Rng;
 
-use crate::faults::{Faulty, Sabotage};
+use crate::faults::{Faulty, Sabotage, StorageFault};
 
 /// Overrides of what the seed would choose.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -40,6 +40,8 @@ pub struct Choices {
     /// A rule that every file client violates in a run with handles.
     #[cfg(feature = "faults")]
     pub file_fault: Option<bftfs_fs::client::FileFault>,
+    /// A past fault that the workload `storage` puts back.
+    pub storage_fault: Option<StorageFault>,
     /// How many of its last events a failed run reports.
     pub events: Option<usize>,
 }

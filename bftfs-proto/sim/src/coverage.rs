@@ -102,6 +102,23 @@ branches! {
 }
 
 branches! {
+    Ordeal "Something that a store may go through in the workload `storage`.":
+    Cleaning "cleaning" "Live blocks move out of a pack.",
+    ColdPack "cold-pack" "A pack goes cold.",
+    WaitForBlock "wait-for-block" "A batch waits for a cold or damaged block.",
+    Refusal "enospc" "A program gets ENOSPC.",
+    WaitForRoom "wait-for-room" "A store waits for packs to go cold.",
+    FullDisk "full-disk" "A replica stops because its disk is full.",
+    PowerCut "power-cut" "The power fails in the middle of a step.",
+    Relaunch "relaunch" "A replica restarts because of damage.",
+    LostDisk "lost-disk" "A replica begins again with an empty disk.",
+    Repair "repair" "A damaged block has an intact copy again.",
+    Transfer "transfer" "A replica has fetched a state.",
+    Backup "backup" "A backup is complete.",
+    Restore "restore" "The cluster is restored from it.",
+}
+
+branches! {
     Sight "Something that the checkers of snapshots and retention may have to judge.":
     Scheduled "scheduled" "A schedule takes a snapshot.",
     BesideHolder "beside-holder" "A snapshot is taken while a mount has a delegation.",

@@ -1,5 +1,6 @@
 //! The faults of a run, chosen from its seed.
 
+use bftfs_store::device::Defect;
 use fastrand::Rng;
 
 use crate::clock::{MILLI, SKEW_MAX};
@@ -156,5 +157,35 @@ impl FaultPlan {
     fn write_time(&self, rng: &mut Rng, most: u64) -> u64 {
         let stalled = self.stalls > 0 && rng.u64(0..1000) < self.stalls;
         rng.u64(0..=if stalled { STALL_MAX } else { most })
+    }
+}
+
+/// A past fault that is put back. It needs the feature `faults`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
+pub enum StorageFault {
+    /// A start replays the batches that its damaged checkpoint contains
+    ReplayStored,
+    /// The replay of a single replica does not wait for cold blocks
+    HastyReplay,
+    /// The blocks of a checkpoint are queued before the wait for room
+    OfferBeforeRoom,
+    /// Obsolete packs stay if the index cannot be written
+    IndexBeforeRoom,
+    /// While the disk is short, a backup keeps no cold pack
+    ShortDiskDropsObjects,
+    /// A full disk takes no small write, and ENOSPC comes no earlier with cold packs
+    NoRoomForRemovals,
+}
+
+impl StorageFault {
+    pub(crate) fn defect(self) -> Option<Defect> {
+        Some(match self {
+            Self::ReplayStored => return None,
+            Self::HastyReplay => Defect::HastyReplay,
+            Self::OfferBeforeRoom => Defect::OfferBeforeRoom,
+            Self::IndexBeforeRoom => Defect::IndexBeforeRoom,
+            Self::ShortDiskDropsObjects => Defect::ShortDiskDropsObjects,
+            Self::NoRoomForRemovals => Defect::NoRoomForRemovals,
+        })
     }
 }

@@ -25,6 +25,7 @@ pub mod past;
 pub mod register;
 pub mod rogue;
 pub mod signatures;
+mod storage;
 pub mod trace;
 pub mod workload;
 pub mod world;

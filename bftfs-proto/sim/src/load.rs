@@ -32,6 +32,8 @@ pub enum Load {
     Handles,
     /// Programs sync, lock and measure their calls for up to 20 minutes, while a replica lies
     Timed,
+    /// Fill, cut and damage the small disks and the buckets of real stores
+    Storage,
 }
 
 impl Load {
@@ -45,6 +47,7 @@ impl Load {
             Self::Files => World::new(seed, choices, FilesLoad::of(seed)).run(),
             Self::Diaries => World::new(seed, choices, DiariesLoad::of(seed)).run(),
             Self::Handles => World::with_handles(seed, choices).run(),
+            Self::Storage => crate::storage::run(seed, choices),
             Self::Timed => World::timed(seed, choices).run(),
             Self::Mixed if seed.is_multiple_of(TIMED_SEEDS) && choices.leave_all_to_seed() => {
                 Self::Timed.run(seed, &Choices { role: Some(Role::Staller), ..*choices })

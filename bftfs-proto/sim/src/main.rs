@@ -8,7 +8,8 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Instant;
 
 use bftfs_adversary::Role;
-use bftfs_sim::faults::Sabotage;
+use bftfs_proto::Digest;
+use bftfs_sim::faults::{Sabotage, StorageFault};
 use bftfs_sim::trace::note_panics;
 use bftfs_sim::{Choices, Load, RunReport};
 use clap::{Parser, ValueEnum as _};
@@ -80,6 +81,9 @@ struct Arguments {
     #[cfg(feature = "faults")]
     #[arg(long, value_name = "NAME")]
     file_fault: Option<bftfs_fs::client::FileFault>,
+    /// With `--workload storage` and the feature `faults`, put back a fault: some runs must fail
+    #[arg(long, value_name = "NAME")]
+    storage_fault: Option<StorageFault>,
     /// Number of last events that a failed seed prints [default: 20]
     #[arg(long)]
     events: Option<usize>,
@@ -190,7 +194,7 @@ fn tell(arguments: &Arguments, seed: u64, report: &RunReport) {
     let print = |text| if arguments.json { eprintln!("{text}") } else { println!("{text}") };
     let Some(violation) = &report.violation else {
         if arguments.verbose {
-            print(format!("seed {seed}: trace {} {report:?}", report.trace));
+            print(format!("seed {seed}: trace {} {report:?}", Digest(report.trace)));
         }
         return;
     };
@@ -216,6 +220,7 @@ fn run(arguments: &Arguments, seed: u64) -> RunReport {
         replace: arguments.replace,
         resize: arguments.resize,
         events: arguments.events,
+        storage_fault: arguments.storage_fault,
         sabotage: arguments.sabotage.and_then(Broken::sabotage),
         #[cfg(feature = "faults")]
         fault: arguments.fault,
@@ -252,6 +257,8 @@ fn options(arguments: &Arguments) -> String {
     add("fault", arguments.fault.map(|fault| fault.to_string()));
     #[cfg(feature = "faults")]
     add("file-fault", arguments.file_fault.map(|fault| fault.name().into()));
+    let fault = arguments.storage_fault.and_then(|fault| fault.to_possible_value());
+    add("storage-fault", fault.map(|fault| fault.get_name().into()));
     add("sabotage", rule.map(|rule| rule.get_name().into()));
     if arguments.backups_only {
         options += " --backups-only";

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use bftfs_proto::config::EPOCH_VIEWS;
 use bftfs_sim::RunReport;
-use bftfs_sim::coverage::{Branch, Case, Sight, pairs};
+use bftfs_sim::coverage::{Branch, Case, Ordeal, Sight, pairs};
 use serde::Serialize;
 
 /// The summary names so many of the pairs that met most seldom.
@@ -81,6 +81,13 @@ impl Totals {
         if let Some(seen) = &report.sights {
             for sight in Sight::ALL {
                 *self.branches.entry(sight.name()).or_default() += u64::from(seen.contains(sight));
+            }
+            return;
+        }
+        if let Some(seen) = &report.ordeals {
+            for ordeal in Ordeal::ALL {
+                *self.branches.entry(ordeal.name()).or_default() +=
+                    u64::from(seen.contains(ordeal));
             }
             return;
         }

@@ -32,7 +32,6 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use bftfs_adversary::Adversary;
-use bftfs_proto::Digest;
 use bftfs_proto::auth::MAC_BYTES;
 use bftfs_proto::config::Cluster;
 use bftfs_proto::engine::{Input, To};
@@ -161,7 +160,8 @@ impl<W: Workload> World<W> {
             cases: self.programs.as_ref().and_then(Programs::cases),
             sights: self.workload.sights(),
             violation,
-            trace: Digest(*self.trace.finalize().as_bytes()),
+            ordeals: None,
+            trace: *self.trace.finalize().as_bytes(),
             events: self.steps,
             nanos: self.now,
             completed: self.counts.completed,

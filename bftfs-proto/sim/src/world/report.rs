@@ -2,19 +2,17 @@
 
 use std::collections::BTreeSet;
 
-use bftfs_proto::Digest;
-
 use crate::cast::Cast;
-use crate::coverage::{Case, Coverage, Sight};
+use crate::coverage::{Case, Coverage, Ordeal, Sight};
 use crate::invariants::Violation;
 
 /// The result of a run.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 pub struct RunReport {
     /// The violated invariant, if any.
     pub violation: Option<Violation>,
     /// A digest of all events: equal for equal seeds.
-    pub trace: Digest,
+    pub trace: [u8; 32],
     /// The last events before the violation.
     pub last_events: Vec<String>,
     /// The faulty members.
@@ -71,6 +69,8 @@ pub struct RunReport {
     pub cases: Option<BTreeSet<Case>>,
     /// What was judged of snapshots and retention, if it had those.
     pub sights: Option<BTreeSet<Sight>>,
+    /// What its stores went through, if they were real.
+    pub ordeals: Option<BTreeSet<Ordeal>>,
 }
 
 /// Running totals for the [`RunReport`].

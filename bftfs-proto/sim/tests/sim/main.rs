@@ -15,5 +15,6 @@ mod history;
 mod honest;
 mod mixed;
 mod search;
+mod storage;
 mod timed;
 mod twins;

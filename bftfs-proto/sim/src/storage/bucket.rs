@@ -1,0 +1,95 @@
+//! A bucket in memory, which may be down, full or slow to answer.
+
+use std::collections::BTreeMap;
+use std::ops::Range;
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+use std::{fmt, io};
+
+use bftfs_store::bucket::{BucketError, Buckets, Objects, OpenBucket};
+use bytes::Bytes;
+use parking_lot::{Mutex, MutexGuard};
+
+use super::device::SimDevice;
+
+/// How a bucket fails.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Outage {
+    Down,
+    /// It takes no new object.
+    Full,
+    /// Changes take effect, but their answers are lost.
+    Mute,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Server {
+    pub(super) objects: BTreeMap<String, Bytes>,
+    pub(super) outage: Option<Outage>,
+}
+
+#[derive(Clone, Debug)]
+pub(super) struct SimBucket {
+    server: Arc<Mutex<Server>>,
+    /// A machine without power makes no call.
+    caller: SimDevice,
+    settle: Duration,
+}
+
+impl SimBucket {
+    pub(super) fn new(caller: SimDevice, settle: Duration) -> Self {
+        Self { server: Arc::default(), caller, settle }
+    }
+
+    pub(super) fn server(&self) -> MutexGuard<'_, Server> {
+        self.server.lock()
+    }
+
+    fn fail_if(&self, outages: &[Outage]) -> Result<(), BucketError> {
+        let fails = self.server().outage.is_some_and(|outage| outages.contains(&outage));
+        if fails || self.caller.files().is_off {
+            Err(BucketError::unavailable("503"))
+        } else {
+            Ok(())
+        }
+    }
+}
+
+impl fmt::Display for SimBucket {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("the simulated bucket")
+    }
+}
+
+impl Buckets for SimBucket {
+    fn open(&self, _: &Path) -> io::Result<OpenBucket> {
+        Ok(OpenBucket {
+            objects: Arc::new(self.clone()),
+            settle: self.settle,
+            scrub_bytes_per_second: 1 << 20,
+        })
+    }
+}
+
+impl Objects for SimBucket {
+    fn put(&self, name: &str, bytes: Bytes) -> Result<(), BucketError> {
+        self.fail_if(&[Outage::Down, Outage::Full])?;
+        self.server().objects.insert(name.into(), bytes);
+        self.fail_if(&[Outage::Mute])
+    }
+
+    fn get(&self, name: &str, range: Range<u64>) -> Result<Bytes, BucketError> {
+        self.fail_if(&[Outage::Down])?;
+        let bytes = self.server().objects.get(name).cloned().ok_or_else(BucketError::absent)?;
+        let [start, end] =
+            [range.start, range.end].map(|at| usize::try_from(at).expect("it is small"));
+        (end <= bytes.len()).then(|| bytes.slice(start..end)).ok_or_else(BucketError::short)
+    }
+
+    fn delete(&self, name: &str) -> Result<(), BucketError> {
+        self.fail_if(&[Outage::Down])?;
+        self.server().objects.remove(name);
+        self.fail_if(&[Outage::Mute])
+    }
+}

@@ -1,0 +1,198 @@
+//! One run of a replica: the driver of a real host, journal and store, as in `bftfs-node`.
+
+use std::error::Error;
+use std::panic::resume_unwind;
+use std::sync::{Arc, mpsc};
+
+use bftfs_fs::FileSystem;
+use bftfs_fs::policy::{PolicyOutput, TICK_NANOS};
+use bftfs_host::ReplicaHost;
+use bftfs_proto::Digest;
+use bftfs_proto::engine::{Input, Record, Release, To};
+use bftfs_proto::message::{Data, Message, StateRoot};
+use bftfs_proto::types::{Lsn, Now, Principal, Seq};
+use bftfs_state::OpenError;
+use bftfs_store::data::{Opened, note_promises_ended};
+use bftfs_store::disk::Disk;
+use bftfs_store::journal::{IDLE_NANOS, Journal};
+use bftfs_store::writer::{StoreWriter, WriterError};
+use bftfs_store::{Fatal, Owner, Reader, Site, StoreBlocks, records};
+use tokio::sync::mpsc::UnboundedReceiver;
+
+use super::runtime::{Exit, SimRuntime};
+use crate::clock::MILLI;
+
+/// The time that a write of the journal takes.
+const SYNC_NANOS: u64 = 2 * MILLI;
+
+/// Why a process ends.
+pub(super) type Failure = Box<dyn Error>;
+
+/// Unwinds the stack of a replica that cannot load this page.
+pub(super) struct Relaunch(pub(super) Digest);
+
+pub(super) fn on_fatal(fatal: &Fatal) -> ! {
+    match fatal {
+        Fatal::Page(OpenError::Missing(page) | OpenError::Mismatch(page)) => {
+            resume_unwind(Box::new(Relaunch(*page)))
+        }
+        Fatal::Page(error) => panic!("{error}"),
+        Fatal::Index { why, .. } => resume_unwind(Box::new(Exit(why.clone()))),
+    }
+}
+
+/// What a replica has done, for the network and the checkers.
+pub(super) enum Deed {
+    Sent(To, Message),
+    Fetched,
+    Stored(StateRoot),
+}
+
+pub(super) struct Process {
+    pub(super) host: ReplicaHost<FileSystem>,
+    pub(super) blocks: StoreBlocks,
+    pub(super) reader: Reader,
+    pub(super) runtime: Arc<SimRuntime>,
+    pub(super) deeds: Vec<Deed>,
+    disk: Disk,
+    journal: Journal,
+    /// The group that is being written. It is durable at `journal_at`; without one, the journal is
+    /// idle from then on.
+    group: Option<(Vec<Record>, Lsn)>,
+    journal_at: u64,
+    tick_at: u64,
+    writer: StoreWriter,
+    storing: Vec<StateRoot>,
+    stored: mpsc::Receiver<Result<Seq, WriterError>>,
+    damaged: UnboundedReceiver<Digest>,
+}
+
+impl Process {
+    pub(super) fn new(
+        host: ReplicaHost<FileSystem>,
+        opened: Opened,
+        site: &Site,
+        runtime: Arc<SimRuntime>,
+        owner: Owner,
+    ) -> Result<Self, Failure> {
+        let Opened { journal, mut store, .. } = opened;
+        let (done, stored) = mpsc::channel();
+        Ok(Self {
+            host,
+            blocks: store.blocks(),
+            reader: store.reader(),
+            damaged: store.take_damaged().expect("it is taken only here"),
+            writer: StoreWriter::start(store, site, owner, move |stored| drop(done.send(stored)))?,
+            runtime,
+            deeds: Vec::new(),
+            disk: site.disk.clone(),
+            journal,
+            group: None,
+            journal_at: u64::MAX,
+            tick_at: 0,
+            storing: Vec::new(),
+            stored,
+        })
+    }
+
+    /// When [`Self::wake`] is due.
+    pub(super) fn due(&self) -> u64 {
+        let timeout = self.host.poll_timeout().map_or(u64::MAX, |due| due.0);
+        timeout.min(self.journal_at).min(self.tick_at).min(self.runtime.due())
+    }
+
+    pub(super) fn wake(&mut self, now: Now) -> Result<(), Failure> {
+        self.runtime.step();
+        if self.journal_at <= now.mono.0 {
+            if let Some((group, last)) = self.group.take() {
+                records::append(&mut self.journal, &group)?;
+                self.host.on_durable(last);
+                self.journal_at = now.mono.0 + IDLE_NANOS;
+            } else {
+                self.journal.mark_durable()?;
+                self.journal_at = u64::MAX;
+            }
+        }
+        if self.host.poll_timeout().is_some_and(|due| due <= now.mono) {
+            self.host.handle(now, Input::Timeout);
+        }
+        if self.tick_at <= now.mono.0 {
+            self.tick_at = now.mono.0 + TICK_NANOS;
+            let outputs = self.host.tick(now);
+            self.submit(now, outputs);
+            if self.damaged.is_empty() {
+                self.host.repeat_repairs(now.mono);
+            }
+        }
+        Ok(())
+    }
+
+    fn submit(&mut self, now: Now, outputs: impl IntoIterator<Item = PolicyOutput>) {
+        for output in outputs {
+            if let PolicyOutput::Submit(request) = output {
+                self.host.handle(now, Input::Message(self.host.own_client(), *request));
+            }
+        }
+    }
+
+    /// Does all that follows from the last inputs and steps.
+    pub(super) fn settle(&mut self, now: Now) -> Result<(), Failure> {
+        loop {
+            self.flush(now);
+            if self.host.needs_measuring() {
+                let outputs = self.host.follow_policy(now);
+                self.submit(now, outputs);
+            } else if self.host.certifier.is_due() {
+                let outputs = self.host.serve_backups(now);
+                self.submit(now, outputs);
+            } else if let Ok(stored) = self.stored.try_recv() {
+                self.host.handle(now, Input::CheckpointDurable(stored?));
+                self.deeds.push(Deed::Stored(self.storing.remove(0)));
+            } else if let Some(block) = self.blocks.try_arrival() {
+                self.host.handle(now, Input::Arrived(block));
+            } else if self.host.accepts_damage_reports()
+                && let Ok(block) = self.damaged.try_recv()
+            {
+                self.host.handle(now, Input::Damaged(block));
+            } else {
+                return Ok(());
+            }
+        }
+    }
+
+    fn flush(&mut self, now: Now) {
+        self.writer.follow_level(self.host.level());
+        self.host.collect(|_, _| {});
+        if let Some(group) = self.host.take_records() {
+            (self.group, self.journal_at) = (Some(group), now.mono.0 + SYNC_NANOS);
+        }
+        for release in self.host.release() {
+            match release {
+                Release::Send(to, message) => self.deeds.push(Deed::Sent(to, message)),
+                Release::Truncate(seq) => self.journal.truncate(seq.0),
+                Release::Checkpoint(snapshots) => {
+                    self.deeds.extend(snapshots.rewrite.then_some(Deed::Fetched));
+                    self.storing.push(snapshots.root);
+                    self.writer.write(snapshots);
+                }
+                Release::Serve(to @ Principal::Replica(_), digest) => {
+                    let block =
+                        self.reader.get(&digest).ok().flatten().map(|it| Data::Block(digest, it));
+                    self.deeds.extend(block.map(|it| Deed::Sent(To::One(to), Message::Data(it))));
+                }
+                Release::Serve(..) | Release::Close(..) | Release::Accuse(..) => {}
+            }
+        }
+    }
+
+    /// Ends as after SIGTERM.
+    pub(super) fn finish(mut self) -> Result<(), Failure> {
+        self.writer.finish();
+        self.group.iter().try_for_each(|(group, _)| records::append(&mut self.journal, group))?;
+        self.journal.close()?;
+        if self.host.are_promises_over() {
+            note_promises_ended(&self.disk);
+        }
+        Ok(())
+    }
+}
