@@ -133,13 +133,12 @@ impl Lag {
     }
 
     /// The certificates above checkpoint `low` to show to all: that of the journal, and that of a
-    /// transfer whose blocks do not come. Nobody stores or serves a state before it is stable
-    /// there, and a faulty replica may have withheld its signature from all who have the state.
-    pub(super) fn unserved(&mut self, low: Seq, now: Mono) -> Vec<Message> {
+    /// transfer. A replica need not serve a state before it is stable there, and a faulty one may
+    /// have withheld its signature from all who have the state, to send the blocks slowly itself.
+    pub(super) fn unserved(&mut self, low: Seq) -> Vec<Message> {
         self.of_journal.take_if(|(_, root)| root.seq <= low);
-        let stalled = self.partial.as_ref().filter(|transfer| transfer.is_stalled(now));
-        let stalled = stalled.map(|transfer| (transfer.certificate.clone(), transfer.root));
-        let shown = self.of_journal.clone().into_iter().chain(stalled);
+        let fetched = self.partial.as_ref().map(|it| (it.certificate.clone(), it.root));
+        let shown = self.of_journal.clone().into_iter().chain(fetched);
         shown.map(|(certificate, root)| Message::Data(Data::Stable(certificate, root))).collect()
     }
 }

@@ -81,3 +81,21 @@ fn a_slow_source_does_not_set_the_pace() {
     let slow = net.sent.iter().filter(|it| is_block(it) && it.from == Machine(0)).count();
     assert!((slow as u64) < BLOCKS / 10, "{slow}");
 }
+
+/// Otherwise a faulty replica can be the only one that knows the state to be stable, and serve it
+/// just fast enough not to look stalled.
+#[test]
+fn a_transfer_shows_its_certificate_although_blocks_arrive() {
+    let net = &mut Net::at_level(4, LEVEL);
+    let mount = net.mount(1);
+    net.lose(|packet| packet.concerns(3));
+    for k in 0..300 {
+        net.call(mount, mkdir(ROOT, &format!("{k:0200}"))).unwrap();
+    }
+    net.rule(|packet| if is_block(packet) { Fate::Delay(60 * MILLI) } else { Fate::Pass });
+    assert!(net.until(5 * SECOND, |net| net.hosts[3].replica.is_transferring()));
+    net.sent.clear();
+    assert!(net.until(SECOND, |net| !net.hosts[3].replica.is_transferring()));
+    let mut sent = net.sent.iter().filter(|it| (it.from, it.to) == (Machine(3), Machine(1)));
+    assert!(sent.any(|packet| matches!(packet.message, Message::Data(Data::Stable(..)))));
+}
