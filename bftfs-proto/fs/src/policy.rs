@@ -27,7 +27,7 @@ use alloc::vec::Vec;
 
 use bftfs_proto::Digest;
 use bftfs_proto::auth::Signer;
-use bftfs_proto::config::SESSION_STEP_NANOS;
+use bftfs_proto::config::{CLIENT_SESSIONS_MAX, SESSION_STEP_NANOS};
 use bftfs_proto::frame::Verified;
 use bftfs_proto::message::Message;
 use bftfs_proto::replica::Replica;
@@ -186,6 +186,7 @@ impl ReplicaPolicy {
             });
             outputs.extend(nudges);
         }
+        self.make_room_for_sessions(replica);
         if self.reporter.is_free() {
             let (me, known) = (self.me, replica.members().generation);
             let (reported, next) = (reported_disk(tree, me), replica.executed().next());
@@ -210,6 +211,16 @@ impl ReplicaPolicy {
         }
         outputs.extend(self.reporter.pending().map(Box::new).map(PolicyOutput::Submit));
         outputs
+    }
+
+    /// Each run leaves up to two sessions behind. A replica that restarts again and again, as on a
+    /// full disk, would soon get none in which to report that.
+    fn make_room_for_sessions<S: Service>(&mut self, replica: &Replica<S>) {
+        let is_own = |id: &SessionId| replica.client_of(*id) == Some(self.me.as_client());
+        let own: Vec<SessionId> = replica.open_sessions().filter(is_own).collect();
+        if own.len() + 2 > CLIENT_SESSIONS_MAX && self.reporter.is_free() {
+            self.reporter.close_former(own[0]);
+        }
     }
 
     /// Follows the sessions that others may wait for.

@@ -52,6 +52,11 @@ impl Reporter {
         self.pending = Some(self.sign(body));
     }
 
+    /// Closes a session of an earlier run, in a slot that no report uses.
+    pub(super) fn close_former(&mut self, session: SessionId) {
+        self.pending = Some(self.sign(Body::Close(session, SlotIndex(1), 1)));
+    }
+
     /// The request to submit, repeatedly until it is answered.
     #[must_use]
     pub fn pending(&self) -> Option<Verified<Message>> {
@@ -80,6 +85,7 @@ impl Reporter {
             return;
         }
         match (tag, answer) {
+            _ if matches!(request.body, Body::Close(..)) => {}
             (Tag::Open(_), Answer::Opened(session)) => {
                 (self.session, self.answered) = (Some(*session), 0);
             }

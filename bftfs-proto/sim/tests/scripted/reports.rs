@@ -52,3 +52,14 @@ fn a_primary_gets_no_evidence_against_a_replica_that_reports() {
     let tags = [level.tag(), disk.tag()];
     assert!(!Evidence::Requests(Box::new([level, disk])).holds(&net.cluster), "{tags:?}");
 }
+
+#[test]
+fn a_replica_that_restarts_often_still_gets_a_session() {
+    let net = &mut Net::new(4);
+    for run in 1..=20 {
+        net.restart(1, key(1));
+        net.hosts[1].replica.certifier.request();
+        let is_served = |net: &Net| net.hosts[1].replica.certifier.requests().served == 1;
+        assert!(net.until(10 * SECOND, is_served), "run {run}");
+    }
+}
