@@ -5,7 +5,7 @@
 //! | votes may be lost | it listens before it votes again | the journal is refused |
 //! | a damaged checkpoint | it fetches the state | it is refused |
 //! | a checkpoint older than the journal | it fetches the state | it is refused |
-//! | a checkpoint that the journal does not know | it is refused, unless it listens | it is refused |
+//! | a checkpoint unknown to the journal | it is refused, unless it listens | it is refused |
 
 use alloc::vec::Vec;
 
@@ -72,10 +72,13 @@ impl Remains {
         self.records.extend(last.into_iter().chain([Record::Recovery(Recovery::Begun)]));
     }
 
-    /// Whether the journal says that it has lost votes, and the replica does not vote yet.
-    fn is_recovering(&self) -> bool {
-        let last = self.records.iter().rfind(|record| matches!(record, Record::Recovery(_)));
-        last.is_some_and(|last| *last != Record::Recovery(Recovery::Done))
+    /// Whether the journal says that it may have lost the record of this checkpoint. With one
+    /// beyond the end of the recovery, the journal is an old copy.
+    fn may_have_lost(&self, checkpoint: Seq) -> bool {
+        match self.records.iter().rfind(|record| matches!(record, Record::Recovery(_))) {
+            Some(Record::Recovery(Recovery::Until(end, _))) => checkpoint < *end,
+            last => last == Some(&Record::Recovery(Recovery::Begun)),
+        }
     }
 
     fn last_stable(&self) -> Option<Seq> {
@@ -91,7 +94,7 @@ impl Remains {
     ) -> Result<Option<Loaded>, RecoveryError> {
         let Some(root) = self.checkpoint else { return Ok(None) };
         let is_known = self.last_stable() >= Some(root.seq) || root.seq == Seq(0);
-        if !is_known && !self.is_recovering() {
+        if !is_known && !self.may_have_lost(root.seq) {
             return Err(RecoveryError::UnknownCheckpoint);
         }
         // Nobody serves checkpoint 0, that of a restore or an import.
@@ -152,16 +155,20 @@ impl Remains {
 
 #[cfg(test)]
 mod tests {
+    use bftfs_proto::types::View;
+
     use super::*;
 
     #[test]
     fn each_start_knows_of_lost_votes_until_the_replica_votes_again() {
         let mut first = Remains::default();
-        assert!(!first.is_recovering());
+        assert!(!first.may_have_lost(Seq(8)));
         first.forget_votes();
         let mut later = Remains { records: first.records, ..Remains::default() };
-        assert!(later.is_recovering());
+        assert!(later.may_have_lost(Seq(8)));
+        later.records.push(Record::Recovery(Recovery::Until(Seq(16), View(2))));
+        assert!(later.may_have_lost(Seq(8)) && !later.may_have_lost(Seq(16)));
         later.records.push(Record::Recovery(Recovery::Done));
-        assert!(!later.is_recovering());
+        assert!(!later.may_have_lost(Seq(8)));
     }
 }
