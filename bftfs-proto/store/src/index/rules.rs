@@ -75,8 +75,7 @@ impl Index {
         self.counts.are_known() && !self.is_transferring() && !is_read
     }
 
-    /// Has a pack leave that the cleaner has emptied. It may still have a live block whose header
-    /// is damaged, and which was therefore in no list.
+    /// Has a pack leave that the cleaner has emptied.
     pub(crate) fn drop_if_dead(&mut self, id: u32) {
         if self.packs.get(id).is_some_and(|it| self.packs.live(it) == 0) && self.may_remove(id) {
             match self.forget_pack(id).home {

@@ -34,7 +34,7 @@ pub(crate) fn clean(shared: &Shared, tier: Tier, mut budget: u64) -> io::Result<
         if visits == 0 || !is_worth {
             continue;
         }
-        let blocks = listing::list(shared, id, &pack)?;
+        let blocks = shared.with_unlisted(id, &pack, listing::list(shared, id, &pack)?)?;
         let pinned = blocks.iter().filter(|block| shared.index().holds.is_pinned(&block.digest));
         let pinned: u64 = pinned.map(|block| pack::size(block.len)).sum();
         excess = excess.saturating_sub(pack.sizes.len.saturating_sub(live));

@@ -477,3 +477,22 @@ fn a_read_for_another_replica_costs_its_block_and_the_window_that_it_begins() {
     assert_eq!(((0..10).map(cost).sum::<u64>() - blocks) >> 20, 3, "a window for each pack");
     assert_eq!((0..10).map(cost).sum::<u64>(), blocks, "the windows are cached");
 }
+
+#[test]
+fn a_pinned_block_with_a_damaged_header_keeps_its_pack() {
+    let (dir, mut world) = (record::memory(), World::new());
+    let mut rig = ColdRig::open(dir.path());
+    let shared = rig.store.shared.clone();
+    (0..4).for_each(|n| rig.store.blocks().keep(&block(n)));
+    shared.appender().write_queued(usize::MAX).unwrap();
+    let id = shared.entry(&block(0).digest).unwrap().pack;
+    shared.disk.remove(&pack::list_name(id)).unwrap();
+    for n in 0..2 {
+        let at = shared.entry(&block(n).digest).unwrap().at;
+        shared.disk.reopen(&pack::name(id)).unwrap().write(&[0xff; 8], at - 48).unwrap();
+    }
+    assert!(rig.store.get(&block(0).digest).unwrap().is_some());
+    while rig.store.reclaim().unwrap() {}
+    rig.write(&mut world, 0..4);
+    rig.check(&world);
+}
