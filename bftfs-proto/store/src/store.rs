@@ -162,13 +162,14 @@ impl Store {
         self.begin()?;
         let shared = &self.shared.clone();
         let roots: Vec<Digest> = checkpoint.trees.iter().map(Snapshot::root).collect();
+        // No cleaner may see a block between its offer and its count: it need not be pinned.
+        let mut appender = shared.appender();
         if checkpoint.rewrite {
             self.offer_unpaged(checkpoint.trees);
         }
         if !shared.disk.has_defect(Defect::OfferBeforeRoom) {
             checkpoint.added.iter().for_each(|block| shared.index().offer(block));
         }
-        let mut appender = shared.appender();
         self.shared.check_tasks()?;
         // Repaired blocks become durable with this checkpoint, too.
         appender.write_queued(usize::MAX)?;
