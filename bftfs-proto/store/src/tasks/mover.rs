@@ -174,6 +174,10 @@ fn check_suspect(shared: &Shared) -> io::Result<bool> {
         return Ok(false);
     }
     let Some(id) = shared.cold().take_suspect() else { return Ok(false) };
+    check_pack(shared, id).inspect_err(|_| shared.cold().suspect(id))
+}
+
+fn check_pack(shared: &Shared, id: u32) -> io::Result<bool> {
     let Some(pack) = shared.index().packs.of(Tier::Cold).get(&id).cloned() else { return Ok(true) };
     let mut reader = PackReader::new(&pack);
     for block in listing::list(shared, id, &pack)? {

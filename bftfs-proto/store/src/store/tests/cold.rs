@@ -496,3 +496,17 @@ fn a_pinned_block_with_a_damaged_header_keeps_its_pack() {
     rig.write(&mut world, 0..4);
     rig.check(&world);
 }
+
+#[test]
+fn a_lost_object_is_checked_after_an_outage() {
+    let dir = record::memory();
+    let (mut rig, _) = ColdRig::filled(dir.path());
+    rig.settle();
+    rig.bucket.objects().keys().for_each(|object| fs::remove_file(object).unwrap());
+    assert!((0..10).any(|n| rig.store.get(&block(n).digest).is_err()));
+    rig.bucket.set(Mood::Down);
+    rig.work();
+    rig.bucket.set(Mood::Well);
+    rig.work();
+    assert_eq!(rig.store.contents().damaged, 3);
+}
