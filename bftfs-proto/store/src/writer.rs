@@ -140,13 +140,13 @@ impl WriterTask {
             None if self.site.runtime.now().mono < self.idle_at => {
                 return Ok(NextStep::IdleUntil(self.idle_at));
             }
-            Some(Job::RaiseFormat(format)) => {
-                IdentityFile::raise(&self.site.disk, &self.owner, format)?;
-            }
             // The wait cleans, so it comes before the blocks of the checkpoint that are not pinned.
             _ if !self.store.write_within_room()? => {
                 job.into_iter().for_each(|job| self.jobs.lock().push_front(job));
                 return Ok(NextStep::After(FULL_PAUSE_NANOS));
+            }
+            Some(Job::RaiseFormat(format)) => {
+                IdentityFile::raise(&self.site.disk, &self.owner, format)?;
             }
             Some(Job::Checkpoint(snapshots)) => {
                 let Snapshots { root, ref trees, ref added, ref freed, rewrite } = *snapshots;

@@ -39,7 +39,7 @@ impl Disk {
         Direct(self.is_synced().then(open).and_then(|it| it.inspect_err(|e| refused(file, e)).ok()))
     }
 
-    /// Like [`DiskFile::write`], but long writes bypass the page cache if the file system allows that.
+    /// Like [`DiskFile::write`], but long writes bypass the page cache where that is allowed.
     /// They still need [`Self::sync`]. `pages` and `at` must be [aligned](ALIGNMENT).
     pub(crate) fn write_pages(
         &self,

@@ -7,10 +7,13 @@
 //!    to an open pack, and forgets the others. A needed block that is damaged keeps the pack.
 //! 3. [`Index::drop_if_dead`] takes the pack out of the index. Its copy is then *leaving*. So is
 //!    the file of a pack that has gone cold (`tasks/mover.rs`).
-//! 4. The next superblock does without that copy, and makes the moved blocks durable. The copy is
+//! 4. The next superblock makes the moved blocks durable, and needs that copy no more. The copy is
 //!    then *obsolete*, but a start may still fall back to the other superblock.
-//! 5. After one more superblock, `Store::commit` removes the file, or has the mover delete the
-//!    object.
+//! 5. After one more superblock, `Store::commit` removes the file. For an object it makes the list
+//!    loose (`layout/object.rs`), and the mover deletes the object.
+//!
+//! At a start, a file that the newest superblock does not list is obsolete. An upload whose pack
+//! was dropped before it went cold is deleted at once, and so is the store of a failed import.
 
 use bftfs_state::{Block, Digest};
 
@@ -23,8 +26,8 @@ use super::queue::WriteQueue;
 use super::space::Space;
 use crate::table::IndexEntry;
 
-/// The parts, under one lock that is not held during I/O. An entry stays until its pack is cleaned,
-/// so there is no list of dead blocks.
+/// The parts, under one lock that only a start holds during I/O. An entry stays until its pack is
+/// cleaned, so there is no list of dead blocks.
 #[derive(Debug, Default)]
 pub(crate) struct Index {
     pub(crate) packs: Packs,
