@@ -126,7 +126,7 @@ fn heal(world: &mut StorageWorld) -> Result<(), Violation> {
     for machine in &world.machines {
         machine.bucket.server().outage = None;
         let mut files = machine.device.files();
-        (files.fuse, files.foreign_bytes) = (None, 0);
+        files.calm_down();
         files.total_bytes += 20_000 * KIB;
     }
     world.is_paused = true;

@@ -1,4 +1,4 @@
-//! A bucket in memory, which may be down, full or slow to answer.
+//! A bucket in memory, which may be down, full or lose its answers and its latest objects.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -8,6 +8,7 @@ use std::time::Duration;
 use std::{fmt, io};
 
 use bftfs_store::bucket::{BucketError, Buckets, Objects, OpenBucket};
+use bftfs_store::runtime::Runtime;
 use bytes::Bytes;
 use parking_lot::{Mutex, MutexGuard};
 
@@ -27,6 +28,27 @@ pub(super) enum Outage {
 pub(super) struct Server {
     pub(super) objects: BTreeMap<String, Bytes>,
     pub(super) outage: Option<Outage>,
+    /// The clock of the present process, and when each object that it has put will be durable.
+    clock: Option<Arc<dyn Runtime>>,
+    unsettled: Vec<(String, u128)>,
+}
+
+impl Server {
+    pub(super) fn follow_clock(&mut self, clock: Arc<dyn Runtime>) {
+        (self.clock, self.unsettled) = (Some(clock), Vec::new());
+    }
+
+    fn nanos(&self) -> u128 {
+        self.clock.as_ref().map_or(0, |clock| clock.now().mono.0.into())
+    }
+
+    /// The server loses the objects that have not settled. That is no fault of a bucket (C3).
+    pub(super) fn lose_power(&mut self) {
+        let now = self.nanos();
+        for (name, _) in self.unsettled.drain(..).filter(|(_, until)| now < *until) {
+            self.objects.remove(&name);
+        }
+    }
 }
 
 #[derive(Clone, Debug)]
@@ -75,6 +97,8 @@ impl Buckets for SimBucket {
 impl Objects for SimBucket {
     fn put(&self, name: &str, bytes: Bytes) -> Result<(), BucketError> {
         self.fail_if(&[Outage::Down, Outage::Full])?;
+        let until = self.server().nanos() + self.settle.as_nanos();
+        self.server().unsettled.push((name.into(), until));
         self.server().objects.insert(name.into(), bytes);
         self.fail_if(&[Outage::Mute])
     }

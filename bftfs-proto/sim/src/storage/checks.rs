@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::iter;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use bftfs_proto::{Digest, codec};
 use bftfs_state::{Difference, Differing, Met, Source as _};
@@ -73,6 +73,21 @@ pub(super) fn is_whole(
         return Err(format!("I53: an unharmed store has found damage: {report:?}"));
     }
     Ok(())
+}
+
+/// I53 (packs): a start finds the packs of either superblock, and the object of each list.
+pub(super) fn has_all_packs(device: &SimDevice, bucket: &SimBucket) -> Result<(), Violation> {
+    let listed = superblocks(device).into_iter().flat_map(|(.., packs)| packs.into_keys());
+    let mut needed: Vec<PathBuf> = listed.map(|id| format!("{id:010}").into()).collect();
+    let (files, server) = (device.files(), bucket.server());
+    needed.extend(
+        files.find("/cold/").into_iter().filter(|it| it.extension() == Some("list".as_ref())),
+    );
+    let packs = files.find(".pack");
+    let copies = packs.iter().map(PathBuf::as_path).chain(server.objects.keys().map(Path::new));
+    let stems: BTreeSet<_> = copies.map(Path::file_stem).collect();
+    let missing = needed.iter().find(|path| !stems.contains(&path.file_stem()));
+    missing.map_or(Ok(()), |path| Err(format!("I53: pack {} is gone", path.display())))
 }
 
 /// I54 (counts): the references in the index equal a recount.

@@ -53,6 +53,8 @@ pub(super) struct Files {
     pub(super) total_bytes: u64,
     /// What another program has taken.
     pub(super) foreign_bytes: u64,
+    /// After so many more writes that need room, that program leaves only so many bytes free.
+    pub(super) squeeze: Option<(u32, u64)>,
     /// After so many more changes, the power fails.
     pub(super) fuse: Option<u32>,
     pub(super) is_off: bool,
@@ -131,6 +133,11 @@ impl Files {
         if self.is_off {
             return Err(io::Error::other("the power is off"));
         }
+        match self.squeeze.take_if(|_| bytes > 0) {
+            Some((0, left)) => self.foreign_bytes += self.free_bytes().saturating_sub(left),
+            Some((writes, left)) => self.squeeze = Some((writes - 1, left)),
+            None => {}
+        }
         if bytes > 0 && self.free_bytes() < bytes as u64 {
             (self.was_full, self.was_shared) = (true, self.foreign_bytes > 0);
             return Err(ErrorKind::StorageFull.into());
@@ -165,6 +172,11 @@ impl Files {
         (self.synced_names, self.unsynced_names) = (self.names.clone(), Vec::new());
     }
 
+    /// Ends what other programs do, and what is planned.
+    pub(super) fn calm_down(&mut self) {
+        (self.fuse, self.squeeze, self.foreign_bytes) = (None, None, 0);
+    }
+
     /// The machine boots after a power cut.
     pub(super) fn reboot(&mut self, rng: &mut Rng) {
         let survivors = self.unsynced_names.drain(..).filter(|_| rng.bool());
@@ -182,6 +194,13 @@ impl Files {
     /// Looks at a file, or damages it.
     pub(super) fn with<T>(&self, path: &Path, look: impl FnOnce(&mut [u8]) -> T) -> T {
         look(&mut self.names[path].lock().bytes)
+    }
+
+    /// A file loses its end.
+    pub(super) fn cut(&self, path: &Path, rng: &mut Rng) {
+        let Inode { bytes, synced_len, replaced } = &mut *self.names[path].lock();
+        bytes.truncate(rng.usize(..=bytes.len()));
+        (*synced_len, *replaced) = (bytes.len(), Vec::new());
     }
 
     pub(super) fn break_tables(&mut self) {

@@ -27,7 +27,7 @@ use super::checks;
 use super::device::SimDevice;
 use super::plan::{KIB, Plan, SEGMENT_BYTES, signer};
 use super::process::{Failure, Process, Relaunch, on_fatal};
-use super::runtime::{Exit, SimRuntime, clocks};
+use super::runtime::{Exit, STILL_WAITS, SimRuntime, clocks};
 use crate::faults::StorageFault;
 use crate::invariants::Violation;
 
@@ -71,7 +71,7 @@ impl Machine {
         let disk_bytes = plan.disk_bytes + rng.u64(..=plan.disk_spread_bytes);
         let device = SimDevice::new(disk_bytes, plan.fault.and_then(StorageFault::defect));
         let is_unsynced = plan.victim == Some(id) && rng.u8(..6) == 0;
-        let pack_bytes = [6, 66, 100, 130, 200][rng.usize(..5)] * KIB;
+        let pack_bytes = [1, 66, 100, 130, 200][rng.usize(..5)] * KIB;
         let options = DataOptions {
             segment_bytes: SEGMENT_BYTES,
             pack_bytes,
@@ -113,15 +113,16 @@ impl Machine {
             (Arc::new(self.device.clone()), Arc::new(SimRuntime::new(self.rng.fork(), nanos)));
         let (disk, bucket) =
             (Disk::new(device.clone(), Path::new(DATA)), Arc::new(self.bucket.clone()));
+        self.bucket.server().follow_clock(runtime.clone());
         (Site { disk, tables: device, buckets: Some(bucket), runtime: runtime.clone() }, runtime)
     }
 
     /// Empties disk and bucket, and creates the data directory: of a new replica, or of one whose
     /// data `is_lost`.
     pub(super) fn format(&mut self, cluster: &Cluster, is_lost: bool) {
-        let mut files = self.device.files();
-        (files.fuse, files.foreign_bytes, self.process, self.unreadable) = (None, 0, None, None);
-        drop(files);
+        self.device.files().calm_down();
+        (self.process, self.unreadable, self.stored) = (None, None, None);
+        self.is_harmed = self.options.durability == Durability::Replicated;
         self.device.remove_directory(Path::new(DATA)).expect("the disk works");
         self.bucket.server().objects.clear();
         let begun = is_lost.then(|| records::entry(&Record::Recovery(Recovery::Begun)));
@@ -151,6 +152,10 @@ impl Machine {
         }
         let mut remains = opened.remains(&site.disk)?;
         remains.unreadable = remains.unreadable.or(self.unreadable.take());
+        let [found, reported] = [remains.checkpoint, self.stored].map(|it| it.map(|root| root.seq));
+        if found < reported && !self.is_harmed {
+            return Err(format!("I53: checkpoint {reported:?} was stored, and is lost").into());
+        }
         self.stored = remains.checkpoint;
         let (blocks, key) = (opened.store.blocks(), signer(self.id.0));
         blocks.serve(on_fatal);
@@ -199,7 +204,7 @@ impl Machine {
                     self.unreadable = Some(*page);
                     (self.is_harmed.then_some(End::Damage), format!("page {page} is unreadable"))
                 }
-                (_, Some(Exit(why))) if self.device.files().was_full => {
+                (_, Some(Exit(why))) if why == STILL_WAITS && self.device.files().was_full => {
                     (Some(End::NoRoom), why.clone())
                 }
                 (_, Some(Exit(why))) => {
@@ -229,8 +234,10 @@ impl Machine {
             return Some(End::NoRoom);
         }
         // Both superblocks are damaged, or the checkpoint of a restore is.
-        let is_refused = matches!(error.downcast_ref(), Some(DataError::Damaged { path, .. }) if path.starts_with("/data/store"))
-            || matches!(error.downcast_ref(), Some(RecoveryError::Checkpoint(_)));
+        let is_refused = match error.downcast_ref() {
+            Some(DataError::Damaged { path, .. }) => path.starts_with("/data/store"),
+            _ => matches!(error.downcast_ref(), Some(RecoveryError::Checkpoint(_))),
+        };
         let needs_bucket = self.bucket.server().outage.is_some() && why.contains("build the index");
         (is_refused.then_some(End::Refused))
             .or(needs_bucket.then_some(End::Damage))

@@ -114,7 +114,7 @@ impl Process {
             }
         }
         if self.host.poll_timeout().is_some_and(|due| due <= now.mono) {
-            self.host.handle(now, Input::Timeout);
+            self.handle(now, Input::Timeout);
         }
         if self.tick_at <= now.mono.0 {
             self.tick_at = now.mono.0 + TICK_NANOS;
@@ -127,10 +127,14 @@ impl Process {
         Ok(())
     }
 
+    pub(super) fn handle(&mut self, now: Now, input: Input) {
+        self.runtime.agree(|| self.host.handle(now, input));
+    }
+
     fn submit(&mut self, now: Now, outputs: impl IntoIterator<Item = PolicyOutput>) {
         for output in outputs {
             if let PolicyOutput::Submit(request) = output {
-                self.host.handle(now, Input::Message(self.host.own_client(), *request));
+                self.handle(now, Input::Message(self.host.own_client(), *request));
             }
         }
     }
@@ -146,14 +150,14 @@ impl Process {
                 let outputs = self.host.serve_backups(now);
                 self.submit(now, outputs);
             } else if let Ok(stored) = self.stored.try_recv() {
-                self.host.handle(now, Input::CheckpointDurable(stored?));
+                self.handle(now, Input::CheckpointDurable(stored?));
                 self.deeds.push(Deed::Stored(self.storing.remove(0)));
             } else if let Some(block) = self.blocks.try_arrival() {
-                self.host.handle(now, Input::Arrived(block));
+                self.handle(now, Input::Arrived(block));
             } else if self.host.accepts_damage_reports()
                 && let Ok(block) = self.damaged.try_recv()
             {
-                self.host.handle(now, Input::Damaged(block));
+                self.handle(now, Input::Damaged(block));
             } else {
                 return Ok(());
             }
@@ -162,7 +166,7 @@ impl Process {
 
     fn flush(&mut self, now: Now) {
         self.writer.follow_level(self.host.level());
-        self.host.collect(|_, _| {});
+        self.runtime.agree(|| self.host.collect(|_, _| {}));
         if let Some(group) = self.host.take_records() {
             (self.group, self.journal_at) = (Some(group), now.mono.0 + SYNC_NANOS);
         }

@@ -41,6 +41,18 @@ fn contents(rng: &mut Rng, len: usize) -> Bytes {
     Bytes::from(word.to_le_bytes().repeat(len.div_ceil(8))).slice(..len)
 }
 
+/// Reads whose results nobody looks at. They are ordered, so the sessions get blocks with them.
+pub(super) fn reads_ahead(call: &Operation) -> impl Iterator<Item = Operation> + use<> {
+    let read = if let Operation::Read { ino, offset, length: 2000, .. } = *call {
+        Some((ino, offset))
+    } else {
+        None
+    };
+    (1001..1005).filter_map(move |length| {
+        read.map(|(ino, offset)| Operation::Read { ino, offset, length, touch: Touch::Never })
+    })
+}
+
 fn index(offset: u64) -> usize {
     usize::try_from(offset).expect("files are small")
 }
@@ -76,8 +88,8 @@ impl Program {
             _ if len > 800 << 10 => remove,
             0..4 => remove,
             4..14 => create,
-            14..24 => Operation::Read { ino, offset: within, length: 2000, touch },
-            24..42 => write(within, contents(rng, 100)),
+            14..28 => Operation::Read { ino, offset: within, length: 2000, touch },
+            28..42 => write(within, contents(rng, 100)),
             42..50 => write(end, contents(rng, some)),
             // A small request that makes several blocks.
             50..70 if len > 0 => Operation::Copy {

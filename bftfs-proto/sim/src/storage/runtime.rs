@@ -16,6 +16,7 @@ use crate::clock::MILLI;
 const LATENESS_NANOS: [u64; 4] = [MILLI, 5 * MILLI, 30 * MILLI, 150 * MILLI];
 /// The operator ends a command that has waited for so long.
 const PATIENCE_NANOS: u64 = 120_000 * MILLI;
+pub(super) const STILL_WAITS: &str = "it waits for room";
 
 pub(super) fn clocks(nanos: u64) -> Now {
     Now { mono: Mono(nanos), wall: Wall(1_800_000_000_000 * MILLI + nanos) }
@@ -46,6 +47,8 @@ struct Tasks {
     /// The time of the world, and how far the sleeps of this process have taken it ahead of that.
     nanos: u64,
     ahead_nanos: u64,
+    /// Whether the code that runs is on the agreement's thread.
+    is_agreeing: bool,
 }
 
 #[derive(Debug)]
@@ -53,16 +56,29 @@ pub(super) struct SimRuntime(Mutex<Tasks>);
 
 impl SimRuntime {
     pub(super) fn new(rng: Rng, nanos: u64) -> Self {
-        Self(Mutex::new(Tasks { slots: Vec::new(), rng, nanos, ahead_nanos: 0 }))
+        Self(Mutex::new(Tasks {
+            slots: Vec::new(),
+            rng,
+            nanos,
+            ahead_nanos: 0,
+            is_agreeing: false,
+        }))
     }
 
     pub(super) fn set_time(&self, nanos: u64) {
         self.0.lock().nanos = nanos;
     }
 
+    /// Runs code that must not wait for the bucket.
+    pub(super) fn agree(&self, code: impl FnOnce()) {
+        self.0.lock().is_agreeing = true;
+        code();
+        self.0.lock().is_agreeing = false;
+    }
+
     /// The next step of the tasks with this name, or of all, and its time in the world.
     fn next(&self, name: Option<&str>) -> Option<(u64, Arc<Slot>)> {
-        let Tasks { slots, rng, nanos, ahead_nanos } = &mut *self.0.lock();
+        let Tasks { slots, rng, nanos, ahead_nanos, .. } = &mut *self.0.lock();
         let slots = slots.iter().filter_map(Weak::upgrade);
         let due = slots.filter(|slot| name.is_none_or(|name| name == slot.name)).map(|slot| {
             let (due, seen) = &mut *slot.next.lock();
@@ -127,12 +143,13 @@ impl Runtime for SimRuntime {
         }
         if self.0.lock().ahead_nanos > PATIENCE_NANOS {
             self.0.lock().slots.clear();
-            self.exit(1, "it waits for room");
+            self.exit(1, STILL_WAITS);
         }
     }
 
     fn yield_to(&self, name: &str, is_done: &dyn Fn() -> bool) {
         while !is_done() {
+            assert!(!self.0.lock().is_agreeing, "C6: the agreement waits for the bucket");
             let next = self.next(Some(name)).filter(|(due, _)| *due < u64::MAX / 2);
             self.run(&next.expect("a thread waits for work that no task does").1);
         }

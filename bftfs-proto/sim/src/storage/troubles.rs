@@ -21,7 +21,7 @@ impl StorageWorld {
         let (any, now) = (self.rng.usize(..self.machines.len()), clocks(self.now));
         let victim = self.plan.victim.map(|id| id.0 as usize);
         let frail = if self.plan.all_crash { Some(any) } else { victim };
-        match (self.rng.u8(..20), frail, victim) {
+        match (self.rng.u8(..21), frail, victim) {
             (0..3, Some(at), _) => self.machines[at].device.files().fuse = Some(self.rng.u32(..40)),
             (3..5, Some(at), _) => self.crash(at),
             (5, Some(at), _) => {
@@ -46,6 +46,7 @@ impl StorageWorld {
                 self.machines[at].format(&self.cluster, true);
                 self.seen.insert(Ordeal::LostDisk);
             }
+            (20, Some(at), _) => self.machines[victim.unwrap_or(at)].bucket.server().lose_power(),
             _ => {}
         }
         Ok(())
@@ -71,9 +72,10 @@ impl StorageWorld {
     /// Another program takes nearly all free space, or gives it back.
     fn take_room(&mut self, at: usize) {
         let mut files = self.machines[at].device.files();
-        let left = [0, 8, 200, 500, 800][self.rng.usize(..5)] * KIB;
-        files.foreign_bytes =
-            if files.foreign_bytes > 0 { 0 } else { files.free_bytes().saturating_sub(left) };
+        let left = [0, 8, 60, 100, 200, 500][self.rng.usize(..6)] * KIB;
+        if std::mem::take(&mut files.foreign_bytes) == 0 || self.rng.bool() {
+            files.squeeze = Some((self.rng.u32(..20), left));
+        }
         drop(files);
         self.note(at, "shares its disk");
     }
@@ -91,6 +93,10 @@ impl StorageWorld {
             }
         } else if kind == "table" {
             files.break_tables();
+        } else if let Some(path) =
+            rng.choice(files.find(kind)).filter(|_| kind == ".pack" && rng.u8(..3) == 0)
+        {
+            files.cut(&path, rng);
         } else if let Some(path) = rng.choice(files.find(kind)) {
             files.with(&path, |bytes| {
                 let (at, len) = (rng.usize(..=bytes.len()), [1, 512, 50_000][rng.usize(..3)]);

@@ -19,7 +19,7 @@ use super::checks;
 use super::machine::{End, Machine};
 use super::plan::{CLIENT, Plan, SECOND, signer};
 use super::process::{Deed, Failure, Process};
-use super::programs::{Phase, Program};
+use super::programs::{Phase, Program, reads_ahead};
 use super::runtime::clocks;
 use crate::clock::MILLI;
 use crate::coverage::Ordeal;
@@ -30,6 +30,8 @@ use crate::trace::Trace;
 const CALL_NANOS_MAX: u64 = 15 * SECOND;
 /// Messages that wait for a replica which takes none. Further ones are lost.
 const INBOX_MAX: usize = 200;
+/// The lowest byte of a ticket is the number of its program, or this one for a read ahead.
+const AHEAD: u8 = u8::MAX;
 
 type Letter = (Principal, Verified<Message>);
 
@@ -163,7 +165,7 @@ impl StorageWorld {
             while let Some((from, message)) =
                 self.inboxes[at].pop_front_if(|_| process.host.takes_messages())
             {
-                process.host.handle(now, Input::Message(from, message));
+                process.handle(now, Input::Message(from, message));
                 process.settle(now)?;
             }
             if process.host.is_diverged() {
@@ -196,6 +198,9 @@ impl StorageWorld {
         let Machine { device, bucket, stored, is_harmed, process, .. } = &mut self.machines[at];
         *stored = Some(root);
         checks::leaks_no_object(device, bucket)?;
+        if !*is_harmed {
+            checks::has_all_packs(device, bucket)?;
+        }
         if let Some(report) = process.as_ref().map(|process| process.blocks.report()) {
             self.seen.extend((report.contents.repaired > 0).then_some(Ordeal::Repair));
             self.seen.extend((report.contents.moved_bytes > 0).then_some(Ordeal::Cleaning));
@@ -254,7 +259,7 @@ impl StorageWorld {
             let (votes, waits) = (host.is_voting(), !host.takes_messages());
             let (disk, store) = (host.disk(), blocks.report());
             format!(
-                "\n  {view:?} {executed:?} {stable:?} votes: {votes} waits: {waits} {disk:?} {store:?}"
+                "\n  {view} {executed} {stable} votes: {votes} waits: {waits} {disk:?} {store:?}"
             )
         };
         self.machines.iter().map(line).collect()
@@ -283,9 +288,15 @@ impl StorageWorld {
                 self.calls += 1;
                 let how =
                     if operation.effect().allows_fast_read() { How::Read } else { How::Ordered };
-                let operation = Call { credentials: Credentials::default(), operation }.encode();
-                let (ticket, deadline) = (2 * self.calls + number, Mono(u64::MAX / 2));
-                self.client.handle(now, ClientInput::Submit { ticket, operation, how, deadline });
+                let ahead = reads_ahead(&operation).map(|read| (read, How::Ordered, AHEAD));
+                for (operation, how, kind) in ahead.chain([(operation, how, number)]) {
+                    let operation =
+                        Call { credentials: Credentials::default(), operation }.encode();
+                    self.sent += 1;
+                    let (ticket, deadline) = (self.sent << 8 | u64::from(kind), Mono(u64::MAX / 2));
+                    self.client
+                        .handle(now, ClientInput::Submit { ticket, operation, how, deadline });
+                }
             }
         }
         if self.client.poll_timeout().is_some_and(|due| due <= now.mono) {
@@ -297,7 +308,8 @@ impl StorageWorld {
                     self.send(Principal::Client(CLIENT), to, &message)
                 }
                 ClientOutput::Complete { ticket, result } => {
-                    let program = &mut self.programs[usize::from(ticket % 2 == 1)];
+                    let number = usize::from(ticket.to_le_bytes()[0]);
+                    let Some(program) = self.programs.get_mut(number) else { continue };
                     let (call, _) = program.call.take().expect("it was submitted");
                     program.due = self.now + self.rng.u64(..150 * MILLI);
                     match result {

@@ -18,7 +18,7 @@ fn seeds_find_each_past_fault() {
     for (fault, replicas, by) in [
         (ReplayStored, 4, &["I54", "I57"][..]),
         (HastyReplay, 1, &["I56"]),
-        (OfferBeforeRoom, 1, &["I53"]),
+        (OfferBeforeRoom, 1, &["I53", "I56"]),
         (IndexBeforeRoom, 1, &["I56"]),
         (ShortDiskDropsObjects, 1, &["I53"]),
         (NoRoomForRemovals, 1, &["I55"]),
