@@ -222,6 +222,12 @@ no_std() {
             status=1
         fi
     done
+    # The store needs std, but only its module `system` may touch the machine.
+    if grep -rnE --exclude-dir=system --exclude-dir=tests --exclude=tests.rs \
+        '\b((fs|thread|process|rustix|fjall|system)::|Instant|SystemTime)|\.(try_)?exists\(\)' \
+        bftfs-proto/store/src; then
+        status=1
+    fi
     return "$status"
 }
 

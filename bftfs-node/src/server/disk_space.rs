@@ -1,4 +1,4 @@
-//! Fits the store to its disk, and logs what the policy (`bftfs-fs`, `policy/disk.rs`) says of that.
+//! Fits the store to its disk, and logs what the policy (`bftfs-fs`, `policy/disk.rs`) finds.
 
 use std::path::Path;
 
