@@ -16,7 +16,7 @@ use std::thread;
 use std::time::Duration;
 
 use anyhow::Context as _;
-use bftfs_store::bucket::{BucketError, Objects, OpenBucket};
+use bftfs_store::bucket::{BucketCalls, BucketError, OpenBucket};
 use bytes::Bytes;
 use parking_lot::Mutex;
 use tokio::runtime::{self, Handle};
@@ -98,7 +98,7 @@ impl Bucket {
     }
 }
 
-impl Objects for Bucket {
+impl BucketCalls for Bucket {
     fn expect_tag(&self, tag: &str) {
         if let Backend::Directory(directory) = &*self.backend {
             directory.expect_tag(tag);

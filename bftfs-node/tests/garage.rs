@@ -6,7 +6,7 @@ use std::{env, fs, thread};
 
 use bftfs_dev::{BucketFault, Garage, Proxy};
 use bftfs_node::bucket::{Bucket, ColdSettings};
-use bftfs_store::bucket::{BucketError, Objects as _};
+use bftfs_store::bucket::{BucketCalls as _, BucketError};
 use bytes::Bytes;
 use tempfile::TempDir;
 

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 
 use bftfs_state::Digest;
 use bftfs_store::data::{self, Opened};
-use bftfs_store::{DataError, DataOptions, Durability, Owner, system};
+use bftfs_store::{DataError, DataOptions, Owner, SyncPolicy, system};
 use tempfile::TempDir;
 
 use crate::pick::Pick;
@@ -53,7 +53,7 @@ impl Disk {
             segment_bytes: (SEGMENT_PAGES * PAGE) as u64,
             journal_bytes: (32 * SEGMENT_PAGES * PAGE) as u64,
             dead_bytes: 4096,
-            ..DataOptions::new(Durability::Replicated)
+            ..DataOptions::new(SyncPolicy::AtStop)
         };
         data::open(&system::site(self.0.path()), &IDENTITY, &options)
     }

@@ -12,7 +12,7 @@ use bftfs_proto::replica::{Replica, Setup};
 use bftfs_proto::types::{ReplicaId, Seq};
 use bftfs_store::data::{self, Opened};
 use bftfs_store::journal::Journal;
-use bftfs_store::{DataError, DataOptions, Durability, Owner, Store, StoreBlocks};
+use bftfs_store::{DataError, DataOptions, Owner, Store, StoreBlocks, SyncPolicy};
 use tokio::sync::mpsc::UnboundedReceiver;
 
 use super::storage::Storage;
@@ -198,8 +198,8 @@ impl Member {
         identity.require_replica(&file, me)?;
         let owner = Owner { cluster: file.id, replica: me.0 };
         let options = DataOptions::new(match file.durability {
-            bftfs_net::Durability::Sync => Durability::Sync,
-            bftfs_net::Durability::Replicated => Durability::Replicated,
+            bftfs_net::Durability::Sync => SyncPolicy::Always,
+            bftfs_net::Durability::Replicated => SyncPolicy::AtStop,
         });
         Ok(Self { file, identity, owner, options })
     }

@@ -21,11 +21,11 @@ use bftfs_proto::service::Service as _;
 use bftfs_proto::types::{Seq, Wall};
 use bftfs_proto::{Digest, Tree, codec};
 use bftfs_state::Source;
-use bftfs_store::device::Lock;
+use bftfs_store::device::DirectoryLock;
 use bftfs_store::disk::{IdentityFile, Seal};
 use bftfs_store::{
-    DataError, DataOptions, Durability, FIRST_FORMAT, LoadedCheckpoint, NewCheckpoint, Owner,
-    Store, system,
+    DataError, DataOptions, FIRST_FORMAT, LoadedCheckpoint, NewCheckpoint, Owner, Store,
+    SyncPolicy, system,
 };
 
 use self::journal::Log;
@@ -42,7 +42,7 @@ pub(crate) struct OldDirectory {
     checkpoint: Option<LoadedCheckpoint>,
     log: Log,
     /// The programs of that release lock the file `lock`, not the directory.
-    _lock: Option<Lock>,
+    _lock: Option<DirectoryLock>,
 }
 
 /// A file system after the batches of a journal.
@@ -73,7 +73,7 @@ impl OldDirectory {
         let secret = IdentityFile::read_as(FIRST_FORMAT, &system::disk(path), owner)?.secret;
         let seal = Seal { format: FIRST_FORMAT, ..Seal::new(&secret) };
         let log = Log::read(&path.join("journal"), &seal, &owner.cluster)?;
-        let options = DataOptions::new(Durability::Sync);
+        let options = DataOptions::new(SyncPolicy::Always);
         let (store, checkpoint) = Store::open_read_only(
             &site(path).sub("store"),
             seal,

@@ -23,7 +23,7 @@ use bftfs_proto::types::ReplicaId;
 use bftfs_proto::{Digest, codec};
 use bftfs_store::data::{self, Opened};
 use bftfs_store::journal::{self, Keep};
-use bftfs_store::{DataOptions, Durability, NewCheckpoint, Owner, Store, system};
+use bftfs_store::{DataOptions, NewCheckpoint, Owner, Store, SyncPolicy, system};
 use serde_json::Value;
 use tempfile::TempDir;
 
@@ -50,7 +50,7 @@ pub(crate) fn owner(release: &Path) -> Owner {
 
 /// Small files, so that a pack gets full and has a list.
 pub(crate) fn options() -> DataOptions {
-    let mut options = DataOptions::new(Durability::Sync);
+    let mut options = DataOptions::new(SyncPolicy::Always);
     (options.segment_bytes, options.pack_bytes) = (128 << 10, 16 << 10);
     options.scrub_bytes_per_second = 0;
     options

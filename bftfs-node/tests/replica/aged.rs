@@ -14,7 +14,7 @@ use bftfs_proto::service::{Context, Service as _};
 use bftfs_proto::types::{ClientId, Seq, SessionId, Wall};
 use bftfs_proto::{Digest, Tree, codec};
 use bftfs_store::journal::{Entry, Keep};
-use bftfs_store::{DataOptions, Durability, NewCheckpoint, Owner, data, system};
+use bftfs_store::{DataOptions, NewCheckpoint, Owner, SyncPolicy, data, system};
 
 use super::*;
 
@@ -113,7 +113,7 @@ impl Past {
         let entry =
             |(kind, record)| Entry { keep: Keep::Latest(kind), bytes: codec::encode(&record) };
         let owner = Owner { cluster: self.file.id, replica };
-        let options = DataOptions::new(Durability::Sync);
+        let options = DataOptions::new(SyncPolicy::Always);
         data::format(&system::site(path), &owner, &options, &records.map(entry)).unwrap();
         let mut sessions = Tree::new();
         sessions.seal();
@@ -199,7 +199,7 @@ fn a_replica_that_knows_of_a_state_and_has_not_fetched_it_is_not_exported() {
     past.replace(ReplicaId(0), invented(4));
     let (root, certificate) = past.certify();
     let members = Record::Members(past.file.members.clone(), past.chain.clone());
-    let options = DataOptions::new(Durability::Sync);
+    let options = DataOptions::new(SyncPolicy::Always);
     for (replica, kind, record) in [(0_u32, 5, members), (1, 0, Record::Stable(certificate, root))]
     {
         let (id, owner) = (replica as usize, Owner { cluster: past.file.id, replica });

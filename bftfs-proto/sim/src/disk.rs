@@ -91,7 +91,7 @@ struct Segment {
 
 /// One replica's disk: journal and checkpoints.
 #[derive(Debug, Default)]
-pub struct Disk {
+pub struct ModelDisk {
     /// Oldest first.
     journal: Vec<Segment>,
     /// The latest record of each kind that survives truncation. The first byte is the kind.
@@ -128,7 +128,7 @@ pub struct Disk {
     accepted: BTreeMap<Seq, Digest>,
 }
 
-impl Disk {
+impl ModelDisk {
     /// An empty disk whose blocks are in `blocks`.
     #[must_use]
     pub fn over(blocks: Arc<Memory>) -> Self {
@@ -436,7 +436,7 @@ impl Disk {
     }
 }
 
-/// The blocks of a [`Disk`], as the host of its replica sees them.
+/// The blocks of a [`ModelDisk`], as the host of its replica sees them.
 #[derive(Debug)]
 struct ModelStore(Arc<Memory>);
 
@@ -451,8 +451,8 @@ mod tests {
     use super::*;
 
     /// A journal of some groups, two records each.
-    fn disk(groups: u64) -> Disk {
-        let mut disk = Disk::default();
+    fn disk(groups: u64) -> ModelDisk {
+        let mut disk = ModelDisk::default();
         for view in 0..groups {
             let prepared =
                 Record::Prepared { view: View(view), seq: Seq(view), digest: Digest::ZERO };
@@ -461,7 +461,7 @@ mod tests {
         disk
     }
 
-    fn views(disk: &mut Disk) -> Option<Vec<u64>> {
+    fn views(disk: &mut ModelDisk) -> Option<Vec<u64>> {
         let view = |record: &Record| match record {
             Record::View(view) => Some(view.0),
             _ => None,

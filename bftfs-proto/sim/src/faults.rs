@@ -1,6 +1,6 @@
 //! The faults of a run, chosen from its seed.
 
-use bftfs_store::device::Defect;
+use bftfs_store::device::StoreDefect;
 use fastrand::Rng;
 
 use crate::clock::{MILLI, SKEW_MAX};
@@ -178,14 +178,14 @@ pub enum StorageFault {
 }
 
 impl StorageFault {
-    pub(crate) fn defect(self) -> Option<Defect> {
+    pub(crate) fn defect(self) -> Option<StoreDefect> {
         Some(match self {
             Self::ReplayStored => return None,
-            Self::HastyReplay => Defect::HastyReplay,
-            Self::OfferBeforeRoom => Defect::OfferBeforeRoom,
-            Self::IndexBeforeRoom => Defect::IndexBeforeRoom,
-            Self::ShortDiskDropsObjects => Defect::ShortDiskDropsObjects,
-            Self::NoRoomForRemovals => Defect::NoRoomForRemovals,
+            Self::HastyReplay => StoreDefect::HastyReplay,
+            Self::OfferBeforeRoom => StoreDefect::OfferBeforeRoom,
+            Self::IndexBeforeRoom => StoreDefect::IndexBeforeRoom,
+            Self::ShortDiskDropsObjects => StoreDefect::ShortDiskDropsObjects,
+            Self::NoRoomForRemovals => StoreDefect::NoRoomForRemovals,
         })
     }
 }

@@ -11,7 +11,7 @@ use bytes::Bytes;
 /// Objects by name. Calls block, and any number of threads may make them at once.
 ///
 /// A name is `TAG/REST`, where the tag is that of the replica's data directory.
-pub trait Objects: fmt::Debug + fmt::Display + Send + Sync {
+pub trait BucketCalls: fmt::Debug + fmt::Display + Send + Sync {
     /// Notes that an earlier run has stored objects under `tag`. A directory without that
     /// subdirectory is then taken for an unmounted disk, and not written.
     fn expect_tag(&self, _tag: &str) {}
@@ -29,7 +29,7 @@ pub trait Objects: fmt::Debug + fmt::Display + Send + Sync {
 #[derive(Clone, Debug)]
 pub struct OpenBucket {
     /// Its objects.
-    pub objects: Arc<dyn Objects>,
+    pub objects: Arc<dyn BucketCalls>,
     /// The time that its server may take to make an object durable.
     pub settle: Duration,
     /// The rate at which it is scrubbed without a request; 0 for never.

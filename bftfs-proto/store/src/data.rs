@@ -15,13 +15,13 @@ use bftfs_proto::level::first_level;
 use tracing::warn;
 
 use crate::cold::objects::remember_settings;
-use crate::device::Lock;
+use crate::device::DirectoryLock;
 use crate::disk::{Disk, IdentityFile, Seal, UNFINISHED};
 use crate::error::DataError;
 use crate::format::{FORMAT, Owner, format_at};
 use crate::journal::{self, DurableMark, Entry, Gap, Journal};
 use crate::layout::superblock::{LoadedCheckpoint, Superblock};
-use crate::options::{DataOptions, Durability};
+use crate::options::{DataOptions, SyncPolicy};
 use crate::records;
 use crate::site::Site;
 use crate::store::import::remove_unfinished;
@@ -188,7 +188,7 @@ pub struct ReadOnlyData {
     store: Site,
     seal: Seal,
     options: DataOptions,
-    lock: Lock,
+    lock: DirectoryLock,
 }
 
 impl ReadOnlyData {
@@ -229,7 +229,7 @@ pub fn open_read_only(site: &Site, identity: &Owner) -> Result<ReadOnlyData, Dat
     let lock = disk.lock()?;
     let IdentityFile { secret, format, .. } = IdentityFile::read(disk, identity)?;
     let seal = Seal::new(&secret);
-    let options = DataOptions { read_only: true, ..DataOptions::new(Durability::Sync) };
+    let options = DataOptions { read_only: true, ..DataOptions::new(SyncPolicy::Always) };
     let mark = DurableMark::read(disk, &seal, options.durability)?;
     let journal = disk.sub("journal").with(options.durability);
     let found = journal::read(&journal, &seal, mark.group())?;
@@ -260,13 +260,13 @@ fn create(
     options: &DataOptions,
     records: &[Entry],
     fill: Option<Fill<'_>>,
-    lock: Lock,
+    lock: DirectoryLock,
 ) -> Result<(), DataError> {
     let (disk, path) = (&site.disk, site.disk.dir());
     let secret = disk.device().new_secret()?;
     let seal = Seal::new(&secret);
     // A new directory is always synced, whatever durability its replica will run with.
-    let options = &DataOptions { durability: Durability::Sync, ..*options };
+    let options = &DataOptions { durability: SyncPolicy::Always, ..*options };
     let journal = disk.sub("journal").with(options.durability);
     journal::create(&journal, options)?;
     let store = site.sub("store");
@@ -304,7 +304,7 @@ fn create_filled(
     site: &Site,
     seal: Seal,
     options: DataOptions,
-    lock: &Lock,
+    lock: &DirectoryLock,
     Fill { write, cold }: Fill<'_>,
 ) -> Result<u32, DataError> {
     let (disk, new, dir) = (&site.disk, site.sub("store.new"), site.disk.path("store"));

@@ -29,7 +29,7 @@ pub struct DeviceSize {
 }
 
 /// Holds the lock on a directory until its last clone is dropped.
-pub type Lock = Arc<dyn fmt::Debug + Send + Sync>;
+pub type DirectoryLock = Arc<dyn fmt::Debug + Send + Sync>;
 
 /// Files as in POSIX. No change is durable before it is synced.
 pub trait Device: fmt::Debug + Send + Sync {
@@ -50,7 +50,7 @@ pub trait Device: fmt::Debug + Send + Sync {
     /// Removes a directory with all that is in it.
     fn remove_directory(&self, dir: &Path) -> io::Result<()>;
     /// Locks a directory against other processes.
-    fn lock(&self, dir: &Path) -> Result<Lock, DataError>;
+    fn lock(&self, dir: &Path) -> Result<DirectoryLock, DataError>;
     /// Removes the access of other users to a directory and all that is in it.
     fn keep_out_others(&self, dir: &Path) -> Result<(), DataError>;
     /// Measures the file system of a directory.
@@ -60,7 +60,7 @@ pub trait Device: fmt::Debug + Send + Sync {
     /// Random bytes for the secret of a new directory.
     fn new_secret(&self) -> Result<[u8; 32], DataError>;
     /// Whether a test has put this defect back for a directory.
-    fn has_defect(&self, _dir: &Path, _defect: Defect) -> bool {
+    fn has_defect(&self, _dir: &Path, _defect: StoreDefect) -> bool {
         false
     }
 }
@@ -85,7 +85,7 @@ pub trait DeviceFile: fmt::Debug + Send + Sync {
 
 /// A defect that tests put back, to prove that they notice it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Defect {
+pub enum StoreDefect {
     /// Data found at startup counts as durable, although an earlier sync may have failed.
     TrustCache,
     /// A durable group that cannot be read is dropped as if a crash had cut it short.

@@ -28,7 +28,7 @@ pub(crate) use self::mark::DurableMark;
 pub(crate) use self::recover::{Found, read};
 pub use self::recover::{Gap, Gaps};
 use self::segment::{Segment, SpareSegment};
-use crate::device::{Defect, Lock};
+use crate::device::{DirectoryLock, StoreDefect};
 use crate::disk::{AlignedBuffer, Disk, Seal};
 use crate::error::DataError;
 use crate::options::DataOptions;
@@ -73,7 +73,7 @@ pub struct Journal {
     failed: bool,
     mark: DurableMark,
     /// Released last, after all writes.
-    _lock: Lock,
+    _lock: DirectoryLock,
 }
 
 /// Creates an empty journal.
@@ -96,7 +96,7 @@ impl Journal {
         seal: Seal,
         options: DataOptions,
         mut mark: DurableMark,
-        lock: Lock,
+        lock: DirectoryLock,
         runtime: Arc<dyn Runtime>,
     ) -> Result<(Self, Vec<Vec<u8>>), DataError> {
         let lost = found.is_lost();
@@ -264,7 +264,7 @@ impl Journal {
         self.write(entries)?;
         // No other segment refers to this one, so `kept` must record it before the append is
         // acknowledged.
-        if self.disk.has_defect(Defect::SilentSegments) { Ok(()) } else { self.mark() }
+        if self.disk.has_defect(StoreDefect::SilentSegments) { Ok(()) } else { self.mark() }
     }
 
     fn write(&mut self, entries: &[impl Encode]) -> io::Result<()> {

@@ -43,7 +43,7 @@ pub use cold::objects::{ColdReport, remember_settings};
 pub use error::DataError;
 pub use format::{FIRST_FORMAT, FORMAT, Owner};
 pub use layout::superblock::LoadedCheckpoint;
-pub use options::{DataOptions, Durability};
+pub use options::{DataOptions, SyncPolicy};
 pub use pinned::{Pinned, PinnedBlocks};
 pub use site::Site;
 pub use store::verify::Damage;

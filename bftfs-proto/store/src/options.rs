@@ -1,19 +1,19 @@
 //! Options of a data directory: sizes and durability.
 
-/// When written data is synced. The cluster file chooses it.
+/// When written data is synced. It follows from the cluster file's `durability`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Durability {
+pub enum SyncPolicy {
     /// Before anything depends on it.
-    Sync,
+    Always,
     /// When the replica stops. Until then, the memory of a quorum has it.
-    Replicated,
+    AtStop,
 }
 
 /// How to keep the data.
 #[derive(Clone, Copy, Debug)]
 pub struct DataOptions {
     /// What written data must have reached before it is acknowledged.
-    pub durability: Durability,
+    pub durability: SyncPolicy,
     /// Size of a new segment of the journal, in bytes; a multiple of 4096. A record can take at
     /// most half of it.
     pub segment_bytes: u64,
@@ -52,7 +52,7 @@ impl DataOptions {
     /// Segments of 32 MiB, a journal of at most 2 GiB, 64 MiB of dead blocks, packs of 64 MiB, 16
     /// MiB moved per checkpoint, caches of 256 MiB, and scrubbing at 16 MiB per second.
     #[must_use]
-    pub fn new(durability: Durability) -> Self {
+    pub fn new(durability: SyncPolicy) -> Self {
         Self {
             durability,
             segment_bytes: SEGMENT_BYTES,

@@ -29,7 +29,7 @@ pub enum NextStep {
 }
 
 /// Does one step.
-pub type Task = Box<dyn FnMut() -> NextStep + Send>;
+pub type BackgroundTask = Box<dyn FnMut() -> NextStep + Send>;
 /// Runs a task. Dropping it waits for the present step, and ends all tasks with the same alarm.
 pub type Worker = Box<dyn fmt::Debug + Send + Sync>;
 
@@ -38,7 +38,12 @@ pub trait Runtime: fmt::Debug + Send + Sync {
     /// The present time.
     fn now(&self) -> Now;
     /// Begins a task, whose first step is due at once.
-    fn spawn(&self, name: &'static str, alarm: Arc<Alarm>, task: Task) -> io::Result<Worker>;
+    fn spawn(
+        &self,
+        name: &'static str,
+        alarm: Arc<Alarm>,
+        task: BackgroundTask,
+    ) -> io::Result<Worker>;
     /// Lets the tasks run for so many nanoseconds. Only for a start or an import.
     fn sleep(&self, nanos: u64);
     /// The caller is about to block until the tasks of this name have made `is_done` true. A

@@ -27,7 +27,7 @@ use crate::blocks::entries::EntryWriter;
 use crate::blocks::handles::{Reader, StoreBlocks, StoreContents};
 use crate::blocks::stamp::IndexStamp;
 use crate::cold::reads::IfCold;
-use crate::device::{Defect, Lock};
+use crate::device::{DirectoryLock, StoreDefect};
 use crate::disk::{Disk, Seal};
 use crate::error::DataError;
 use crate::index::packs::{Obsolete, Tier};
@@ -77,7 +77,7 @@ pub struct Store {
     steps_without_room: u64,
     failed: bool,
     damaged: Option<UnboundedReceiver<Digest>>,
-    _lock: Lock,
+    _lock: DirectoryLock,
 }
 
 /// Creates an empty store.
@@ -167,7 +167,7 @@ impl Store {
         if checkpoint.rewrite {
             self.offer_unpaged(checkpoint.trees);
         }
-        if !shared.disk.has_defect(Defect::OfferBeforeRoom) {
+        if !shared.disk.has_defect(StoreDefect::OfferBeforeRoom) {
             checkpoint.added.iter().for_each(|block| shared.index().offer(block));
         }
         self.shared.check_tasks()?;
@@ -197,7 +197,7 @@ impl Store {
         self.shared.check_tasks()
     }
 
-    /// Only in tests: [`Defect::OfferBeforeRoom`].
+    /// Only in tests: [`StoreDefect::OfferBeforeRoom`].
     pub(crate) fn offer_early(&self, added: &[Block]) {
         if self.steps_without_room == 0 {
             added.iter().for_each(|block| self.shared.index().offer(block));
@@ -342,7 +342,7 @@ impl Store {
         if let Some(writer) = writer
             && let Err(error) = self.write_index(&writer)
         {
-            if shared.disk.has_defect(Defect::IndexBeforeRoom) {
+            if shared.disk.has_defect(StoreDefect::IndexBeforeRoom) {
                 return Err(error);
             }
             // On a full disk only this makes room. A crash in between costs a rebuild.

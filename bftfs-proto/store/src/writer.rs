@@ -10,7 +10,7 @@ use bftfs_proto::types::{Mono, Seq};
 use parking_lot::Mutex;
 use tracing::warn;
 
-use crate::device::Defect;
+use crate::device::StoreDefect;
 use crate::disk::IdentityFile;
 use crate::error::DataError;
 use crate::format::{BASE_FORMAT, Owner, format_at};
@@ -131,7 +131,7 @@ impl WriterTask {
 
     fn try_step(&mut self, stored: &dyn Fn(Seq)) -> Result<NextStep, WriterError> {
         let job = self.jobs.lock().pop_front();
-        if self.site.disk.has_defect(Defect::OfferBeforeRoom)
+        if self.site.disk.has_defect(StoreDefect::OfferBeforeRoom)
             && let Some(Job::Checkpoint(it)) = &job
         {
             self.store.offer_early(&it.added);

@@ -13,7 +13,7 @@ use bftfs_proto::service::{Context, Service as _};
 use bftfs_proto::types::{Seq, SessionId, Wall};
 use bftfs_proto::{Digest, Tree, codec};
 use bftfs_store::data::{self, Opened};
-use bftfs_store::{DataOptions, Durability, NewCheckpoint, Owner, system};
+use bftfs_store::{DataOptions, NewCheckpoint, Owner, SyncPolicy, system};
 
 use crate::interrupt;
 use crate::progress::Progress;
@@ -59,7 +59,7 @@ impl State {
     fn new(testbed: &Testbed) -> Result<Self> {
         let cluster = testbed.cluster();
         let file = ClusterFile::load(&cluster.cluster_file())?;
-        let (options, mut replicas) = (DataOptions::new(Durability::Sync), Vec::new());
+        let (options, mut replicas) = (DataOptions::new(SyncPolicy::Always), Vec::new());
         for replica in 0..cluster.replicas() {
             let (path, owner) = (cluster.data_dir(replica), Owner { cluster: file.id, replica });
             fs::remove_dir_all(&path)?;

@@ -20,7 +20,7 @@ use bftfs_proto::service::{Context, Service as _};
 use bftfs_proto::types::{ClientId, ReplicaId, Seq, SessionId, Wall};
 use bftfs_proto::{Digest, Tree};
 use bftfs_store::system::record;
-use bftfs_store::{DataOptions, Durability, NewCheckpoint, Owner, Pinned, Store, data, system};
+use bftfs_store::{DataOptions, NewCheckpoint, Owner, Pinned, Store, SyncPolicy, data, system};
 use tempfile::TempDir;
 
 use super::directory::{Access, Directory};
@@ -68,7 +68,7 @@ impl World {
             segment_bytes: 4 * 4096,
             dead_bytes: 0,
             pack_bytes: 1 << 20,
-            ..DataOptions::new(Durability::Replicated)
+            ..DataOptions::new(SyncPolicy::AtStop)
         };
         let owner = Owner { cluster: file.id, replica: 0 };
         let site = site(&dir.path().join("data"));

@@ -8,7 +8,7 @@ use bftfs_proto::config::Cluster;
 use bftfs_proto::message::{Basis, Message, NewView, Phase, ViewChange, Vote};
 use bftfs_proto::types::{ReplicaId, Seq, View};
 
-use crate::disk::{Disk, DurableVote};
+use crate::disk::{DurableVote, ModelDisk};
 
 use super::{RunHistory, Violation};
 
@@ -54,7 +54,12 @@ impl RunHistory {
     ///
     /// # Errors
     /// The violation.
-    pub fn sent(&mut self, id: ReplicaId, message: &Message, disk: &Disk) -> Result<(), Violation> {
+    pub fn sent(
+        &mut self,
+        id: ReplicaId,
+        message: &Message,
+        disk: &ModelDisk,
+    ) -> Result<(), Violation> {
         if let Message::ViewChange(change) = message {
             self.promise(id, change, disk)?;
             self.reports_commits(id, change)?;
@@ -68,7 +73,12 @@ impl RunHistory {
         votes.into_iter().try_for_each(|vote| self.voted(id, vote, disk))
     }
 
-    fn voted(&mut self, id: ReplicaId, vote: DurableVote, disk: &Disk) -> Result<(), Violation> {
+    fn voted(
+        &mut self,
+        id: ReplicaId,
+        vote: DurableVote,
+        disk: &ModelDisk,
+    ) -> Result<(), Violation> {
         self.one_vote(id, vote)?;
         let (phase, view, seq, _) = vote;
         if phase == PROPOSED {
@@ -163,7 +173,7 @@ impl RunHistory {
         &mut self,
         id: ReplicaId,
         change: &ViewChange,
-        disk: &Disk,
+        disk: &ModelDisk,
     ) -> Result<(), Violation> {
         if change.view > disk.promised {
             return Err(format!("I9: {id:?} moved to {:?} before it was durable", change.view));
@@ -179,7 +189,7 @@ impl RunHistory {
         &self,
         id: ReplicaId,
         basis: &Basis,
-        disk: &Disk,
+        disk: &ModelDisk,
         is_decided: impl FnOnce(Seq) -> bool,
     ) -> Result<(), Violation> {
         let (phase, view) = match basis.phase {

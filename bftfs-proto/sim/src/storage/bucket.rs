@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use std::{fmt, io};
 
-use bftfs_store::bucket::{BucketError, Buckets, Objects, OpenBucket};
+use bftfs_store::bucket::{BucketCalls, BucketError, Buckets, OpenBucket};
 use bftfs_store::runtime::Runtime;
 use bytes::Bytes;
 use parking_lot::{Mutex, MutexGuard};
@@ -94,7 +94,7 @@ impl Buckets for SimBucket {
     }
 }
 
-impl Objects for SimBucket {
+impl BucketCalls for SimBucket {
     fn put(&self, name: &str, bytes: Bytes) -> Result<(), BucketError> {
         self.fail_if(&[Outage::Down, Outage::Full])?;
         let until = self.server().nanos() + self.settle.as_nanos();

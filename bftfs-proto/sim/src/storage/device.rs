@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use bftfs_proto::Digest;
 use bftfs_store::DataError;
-use bftfs_store::device::{Defect, Device, DeviceFile, DeviceSize, Lock, OpenMode};
+use bftfs_store::device::{Device, DeviceFile, DeviceSize, DirectoryLock, OpenMode, StoreDefect};
 use bftfs_store::disk::SECTOR;
 use bftfs_store::table::{Entries, IndexEntry, IndexTable, IndexTables};
 use fastrand::Rng;
@@ -62,7 +62,7 @@ pub(super) struct Files {
     pub(super) was_full: bool,
     /// Whether another program had taken room at the last such failure.
     pub(super) was_shared: bool,
-    defect: Option<Defect>,
+    defect: Option<StoreDefect>,
 }
 
 #[derive(Clone, Debug)]
@@ -209,7 +209,7 @@ impl Files {
 }
 
 impl SimDevice {
-    pub(super) fn new(total_bytes: u64, defect: Option<Defect>) -> Self {
+    pub(super) fn new(total_bytes: u64, defect: Option<StoreDefect>) -> Self {
         let directories = ["/".into()].into();
         Self(Arc::new(Mutex::new(Files { total_bytes, defect, directories, ..Files::default() })))
     }
@@ -279,7 +279,7 @@ impl Device for SimDevice {
         self.changing(0).map(|mut files| files.move_directory(dir, None))
     }
 
-    fn lock(&self, _: &Path) -> Result<Lock, DataError> {
+    fn lock(&self, _: &Path) -> Result<DirectoryLock, DataError> {
         Ok(Arc::new(()))
     }
 
@@ -301,7 +301,7 @@ impl Device for SimDevice {
         Ok(Digest::of(&self.files().secrets.to_le_bytes()).0)
     }
 
-    fn has_defect(&self, _: &Path, defect: Defect) -> bool {
+    fn has_defect(&self, _: &Path, defect: StoreDefect) -> bool {
         self.files().defect == Some(defect)
     }
 }

@@ -18,7 +18,7 @@ use bftfs_proto::types::ReplicaId;
 use bftfs_store::device::Device as _;
 use bftfs_store::disk::Disk;
 use bftfs_store::{
-    DataError, DataOptions, Durability, Owner, Site, data, records, remember_settings,
+    DataError, DataOptions, Owner, Site, SyncPolicy, data, records, remember_settings,
 };
 use fastrand::Rng;
 
@@ -84,7 +84,7 @@ impl Machine {
             cold: rng.u8(..100) < plan.cold_percent,
             scrub_bytes_per_second: 2048 * KIB,
             others: plan.replicas > 1,
-            ..DataOptions::new(if is_unsynced { Durability::Replicated } else { Durability::Sync })
+            ..DataOptions::new(if is_unsynced { SyncPolicy::AtStop } else { SyncPolicy::Always })
         };
         let bucket = SimBucket::new(device.clone(), Duration::from_nanos(plan.settle_nanos));
         Self {
@@ -122,7 +122,7 @@ impl Machine {
     pub(super) fn format(&mut self, cluster: &Cluster, is_lost: bool) {
         self.device.files().calm_down();
         (self.process, self.unreadable, self.stored) = (None, None, None);
-        self.is_harmed = self.options.durability == Durability::Replicated;
+        self.is_harmed = self.options.durability == SyncPolicy::AtStop;
         self.device.remove_directory(Path::new(DATA)).expect("the disk works");
         self.bucket.server().objects.clear();
         let begun = is_lost.then(|| records::entry(&Record::Recovery(Recovery::Begun)));

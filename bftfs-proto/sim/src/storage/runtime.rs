@@ -6,7 +6,7 @@ use std::sync::{Arc, Weak};
 use std::{fmt, io};
 
 use bftfs_proto::types::{Mono, Now, Wall};
-use bftfs_store::runtime::{Alarm, NextStep, Runtime, Task, Worker};
+use bftfs_store::runtime::{Alarm, BackgroundTask, NextStep, Runtime, Worker};
 use fastrand::Rng;
 use parking_lot::Mutex;
 
@@ -29,7 +29,7 @@ struct Slot {
     name: &'static str,
     alarm: Arc<Alarm>,
     lateness_nanos: u64,
-    task: Mutex<Task>,
+    task: Mutex<BackgroundTask>,
     /// When the next step is due, and the rings of the alarm after which it is due earlier.
     next: Mutex<(u64, Option<u64>)>,
 }
@@ -121,7 +121,12 @@ impl Runtime for SimRuntime {
         clocks(tasks.nanos + tasks.ahead_nanos)
     }
 
-    fn spawn(&self, name: &'static str, alarm: Arc<Alarm>, task: Task) -> io::Result<Worker> {
+    fn spawn(
+        &self,
+        name: &'static str,
+        alarm: Arc<Alarm>,
+        task: BackgroundTask,
+    ) -> io::Result<Worker> {
         let (now, mut tasks) = (self.now().mono.0, self.0.lock());
         let lateness_nanos = LATENESS_NANOS[tasks.rng.usize(..LATENESS_NANOS.len())];
         let next = Mutex::new((now + tasks.rng.u64(..lateness_nanos), None));

@@ -19,7 +19,7 @@ use fastrand::Rng;
 
 use crate::clock::{MILLI, SimClock};
 use crate::coverage::Branch;
-use crate::disk::Disk;
+use crate::disk::ModelDisk;
 use crate::invariants::Said;
 use crate::workload::Admission;
 
@@ -95,7 +95,7 @@ pub(super) struct Node<S> {
     fault: Option<Fault>,
     service: S,
     replica: Option<ReplicaHost<S>>,
-    disk: Disk,
+    disk: ModelDisk,
     /// Counts starts, so that events of a previous run are ignored.
     life: u64,
     syncing: Option<(Vec<Record>, Lsn)>,
@@ -139,7 +139,7 @@ impl<S: HostedService + Clone> Node<S> {
             fault,
             service,
             replica: None,
-            disk: Disk::over(blocks),
+            disk: ModelDisk::over(blocks),
             life: 0,
             syncing: None,
             storing: Vec::new(),
@@ -390,7 +390,7 @@ impl<S: HostedService + Clone> Node<S> {
         away.filter(|digest| self.disk.is_damaged(digest)).collect()
     }
 
-    pub(super) fn disk(&self) -> &Disk {
+    pub(super) fn disk(&self) -> &ModelDisk {
         &self.disk
     }
 
@@ -398,7 +398,7 @@ impl<S: HostedService + Clone> Node<S> {
         self.life
     }
 
-    pub(super) fn disk_mut(&mut self) -> &mut Disk {
+    pub(super) fn disk_mut(&mut self) -> &mut ModelDisk {
         &mut self.disk
     }
 

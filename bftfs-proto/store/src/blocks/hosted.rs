@@ -10,7 +10,7 @@ use bftfs_state::{Digest, OpenError};
 use tracing::warn;
 
 use super::handles::StoreBlocks;
-use crate::device::{Defect, DeviceSize};
+use crate::device::{DeviceSize, StoreDefect};
 use crate::index::packs::Tier;
 use crate::index::space::Demand;
 
@@ -31,7 +31,7 @@ impl HostStore for StoreBlocks {
     }
 
     fn set_replaying(&self, is_replaying: bool) {
-        let waits = is_replaying && !self.0.disk.has_defect(Defect::HastyReplay);
+        let waits = is_replaying && !self.0.disk.has_defect(StoreDefect::HastyReplay);
         self.0.is_replaying.store(waits, Ordering::Relaxed);
     }
 
@@ -56,7 +56,7 @@ impl HostStore for StoreBlocks {
 
     fn measure(&self, mut unstored_bytes: u64) -> Option<DiskUse> {
         let (disk, options) = (&self.0.disk, &self.0.options);
-        if options.cold && !disk.has_defect(Defect::NoRoomForRemovals) {
+        if options.cold && !disk.has_defect(StoreDefect::NoRoomForRemovals) {
             // Clients should get ENOSPC before the store waits for room.
             unstored_bytes += options.free_bytes_min();
         }

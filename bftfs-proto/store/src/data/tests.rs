@@ -16,7 +16,7 @@ use crate::system::site;
 const IDENTITY: Owner = Owner { cluster: Digest([7; 32]), replica: 2 };
 
 fn options() -> DataOptions {
-    DataOptions { segment_bytes: 64 << 10, ..DataOptions::new(Durability::Sync) }
+    DataOptions { segment_bytes: 64 << 10, ..DataOptions::new(SyncPolicy::Always) }
 }
 
 fn open_it(dir: &TempDir) -> Result<Opened, DataError> {

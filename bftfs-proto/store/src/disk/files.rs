@@ -5,9 +5,9 @@ use std::ops::Deref;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use crate::device::{Defect, Device, DeviceFile, Lock, OpenMode};
+use crate::device::{Device, DeviceFile, DirectoryLock, OpenMode, StoreDefect};
 use crate::error::DataError;
-use crate::options::Durability;
+use crate::options::SyncPolicy;
 
 /// The largest unit that a disk writes atomically, in bytes.
 pub const SECTOR: usize = 512;
@@ -17,7 +17,7 @@ pub const SECTOR: usize = 512;
 pub struct Disk {
     device: Arc<dyn Device>,
     dir: Arc<Path>,
-    durability: Durability,
+    durability: SyncPolicy,
 }
 
 /// An open file of a [`Disk`].
@@ -67,12 +67,12 @@ impl DiskFile {
 }
 
 impl Disk {
-    /// A directory with [`Durability::Sync`].
+    /// A directory with [`SyncPolicy::Always`].
     pub fn new(device: Arc<dyn Device>, dir: &Path) -> Self {
-        Self { device, dir: dir.into(), durability: Durability::Sync }
+        Self { device, dir: dir.into(), durability: SyncPolicy::Always }
     }
 
-    pub(crate) fn with(&self, durability: Durability) -> Self {
+    pub(crate) fn with(&self, durability: SyncPolicy) -> Self {
         Self { durability, ..self.clone() }
     }
 
@@ -87,11 +87,11 @@ impl Disk {
     }
 
     pub(crate) fn is_synced(&self) -> bool {
-        self.durability == Durability::Sync
+        self.durability == SyncPolicy::Always
     }
 
     /// Always false outside of tests.
-    pub(crate) fn has_defect(&self, defect: Defect) -> bool {
+    pub(crate) fn has_defect(&self, defect: StoreDefect) -> bool {
         cfg!(any(test, feature = "faults")) && self.device.has_defect(&self.dir, defect)
     }
 
@@ -122,7 +122,7 @@ impl Disk {
     }
 
     /// Locks the directory against other processes.
-    pub fn lock(&self) -> Result<Lock, DataError> {
+    pub fn lock(&self) -> Result<DirectoryLock, DataError> {
         self.device.lock(&self.dir)
     }
 
@@ -159,7 +159,7 @@ impl Disk {
         self.open_as(name, OpenMode::Create)
     }
 
-    /// Makes a file's contents durable; does nothing with [`Durability::Replicated`].
+    /// Makes a file's contents durable; does nothing with [`SyncPolicy::AtStop`].
     ///
     /// After a failure the state of the disk is unknown: the kernel may mark pages as clean that
     /// were never written. This process must therefore not write anything that depends on the file.
@@ -167,7 +167,7 @@ impl Disk {
         if self.is_synced() { file.sync_data() } else { Ok(()) }
     }
 
-    /// Makes the names in the directory durable; does nothing with [`Durability::Replicated`].
+    /// Makes the names in the directory durable; does nothing with [`SyncPolicy::AtStop`].
     pub fn sync_names(&self) -> io::Result<()> {
         if self.is_synced() { self.device.sync_directory(&self.dir) } else { Ok(()) }
     }

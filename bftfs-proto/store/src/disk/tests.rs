@@ -7,16 +7,16 @@ use tempfile::TempDir;
 
 use super::*;
 use crate::device::OpenMode;
-use crate::options::Durability;
+use crate::options::SyncPolicy;
 use crate::system;
-use crate::system::record::{self, Failure, Refusal};
+use crate::system::record::{self, DiskFailure, Refusal};
 
 /// A tmpfs ignores `O_DIRECT`, or refuses it before Linux 6.6.
 const ON_DISK: &str = "/var/tmp";
 
 /// Writes long and short runs of pages over each other, and reads the file after each. Returns how
 /// many direct writes were tried.
-fn overwrite(durability: Durability, refusal: Option<Refusal>) -> u64 {
+fn overwrite(durability: SyncPolicy, refusal: Option<Refusal>) -> u64 {
     let dir = TempDir::new_in(ON_DISK).unwrap();
     record::refuse_direct(dir.path(), refusal);
     let disk = system::disk(dir.path()).with(durability);
@@ -41,18 +41,18 @@ fn long_synced_writes_are_direct_until_one_is_refused() {
     let probe = tempfile::NamedTempFile::new_in(ON_DISK).unwrap();
     let possible =
         u64::from(system::disk(probe.path()).device().open(probe.path(), OpenMode::Direct).is_ok());
-    assert_eq!(overwrite(Durability::Sync, None), 3 * possible);
-    assert_eq!(overwrite(Durability::Sync, Some(Refusal::AtWrite)), possible);
-    assert_eq!(overwrite(Durability::Sync, Some(Refusal::AtOpen)), 0);
-    assert_eq!(overwrite(Durability::Replicated, None), 0);
+    assert_eq!(overwrite(SyncPolicy::Always, None), 3 * possible);
+    assert_eq!(overwrite(SyncPolicy::Always, Some(Refusal::AtWrite)), possible);
+    assert_eq!(overwrite(SyncPolicy::Always, Some(Refusal::AtOpen)), 0);
+    assert_eq!(overwrite(SyncPolicy::AtStop, None), 0);
 }
 
 #[test]
 fn a_failed_direct_write_is_not_repeated() {
     let dir = TempDir::new_in(ON_DISK).unwrap();
-    let disk = system::disk(dir.path()).with(Durability::Sync);
+    let disk = system::disk(dir.path()).with(SyncPolicy::Always);
     let (file, mut buffer) = (disk.create("file").unwrap(), AlignedBuffer::default());
-    record::fail_after(dir.path(), 0, Failure::Once(3));
+    record::fail_after(dir.path(), 0, DiskFailure::Once(3));
     let result = disk.write_pages(&file, &mut disk.direct(&file), buffer.get(1 << 16), 0);
     record::forget(dir.path());
     assert!(result.unwrap_err().to_string().contains("EIO"));
@@ -61,7 +61,7 @@ fn a_failed_direct_write_is_not_repeated() {
 #[test]
 fn more_parts_than_one_call_takes_are_written_and_read_back() {
     let dir = TempDir::new().unwrap();
-    let disk = system::disk(dir.path()).with(Durability::Replicated);
+    let disk = system::disk(dir.path()).with(SyncPolicy::AtStop);
     let file = disk.create("file").unwrap();
     let parts: Vec<&[u8]> = (0..=3500).map(|n| &b"abcdefg"[..n % 7]).collect();
     file.write_parts(&parts, 5).unwrap();

@@ -37,7 +37,7 @@ pub(crate) struct Index {
     pub(crate) space: Space,
     pub(crate) queue: WriteQueue,
     pub(crate) damaged: DamagedBlocks,
-    /// Only in tests: [`crate::device::Defect::ShortDiskDropsObjects`].
+    /// Only in tests: [`crate::device::StoreDefect::ShortDiskDropsObjects`].
     drops_objects: bool,
 }
 

@@ -11,7 +11,7 @@ use std::io;
 
 use crate::disk::{Blob, Disk, Seal};
 use crate::error::DataError;
-use crate::options::Durability;
+use crate::options::SyncPolicy;
 
 const NAME: &str = "kept";
 const MAGIC: [u8; 8] = *b"bftfs-KT";
@@ -35,7 +35,7 @@ enum Last {
 pub(crate) struct DurableMark {
     disk: Disk,
     seal: Seal,
-    durability: Durability,
+    durability: SyncPolicy,
     last: Last,
     /// The last group that is known to be durable.
     group: u64,
@@ -44,20 +44,20 @@ pub(crate) struct DurableMark {
 impl DurableMark {
     /// Creates the file, for a directory in which everything is synced.
     pub(crate) fn create(disk: &Disk, seal: &Seal) -> Result<(), DataError> {
-        let disk = disk.with(Durability::Sync);
+        let disk = disk.with(SyncPolicy::Always);
         let make = || disk.create(NAME).and_then(|_| disk.sync_names());
         make().map_err(DataError::io("create a file in", disk.dir()))?;
-        let (durability, last) = (Durability::Sync, Last::Synced);
-        Self { disk, seal: *seal, durability, last, group: 0 }.write(Durability::Sync, b"")
+        let (durability, last) = (SyncPolicy::Always, Last::Synced);
+        Self { disk, seal: *seal, durability, last, group: 0 }.write(SyncPolicy::Always, b"")
     }
 
     /// Reads the file. If it is damaged, nothing is known.
     pub(crate) fn read(
         disk: &Disk,
         seal: &Seal,
-        durability: Durability,
+        durability: SyncPolicy,
     ) -> Result<Self, DataError> {
-        let disk = disk.with(Durability::Sync);
+        let disk = disk.with(SyncPolicy::Always);
         let said = match Blob::read(&disk, NAME, &MAGIC, seal, MAX) {
             Err(error) if error.is_loss() => None,
             said => Some(said?),
@@ -85,7 +85,7 @@ impl DurableMark {
 
     /// Whether the data that was found must still be synced.
     pub(crate) fn is_doubtful(&self) -> bool {
-        self.last != Last::Synced && self.durability == Durability::Sync
+        self.last != Last::Synced && self.durability == SyncPolicy::Always
     }
 
     /// Records how this process writes, and the last group that it found. Must be called before the
@@ -96,11 +96,11 @@ impl DurableMark {
             self.sync_all()?;
         }
         let boot = match self.durability {
-            Durability::Sync => Vec::new(),
-            Durability::Replicated => self.disk.device().boot_id()?,
+            SyncPolicy::Always => Vec::new(),
+            SyncPolicy::AtStop => self.disk.device().boot_id()?,
         };
         // Must be durable before the first write that is not synced.
-        self.write(Durability::Sync, &boot)?;
+        self.write(SyncPolicy::Always, &boot)?;
         self.last = if boot.is_empty() { Last::Synced } else { Last::ThisBoot };
         Ok(())
     }
@@ -119,7 +119,7 @@ impl DurableMark {
         if self.last != Last::Synced {
             self.sync_all()?;
         }
-        self.write(Durability::Sync, b"")
+        self.write(SyncPolicy::Always, b"")
     }
 
     fn sync_all(&self) -> Result<(), DataError> {
@@ -129,7 +129,7 @@ impl DurableMark {
         Ok(())
     }
 
-    pub(super) fn write(&self, durability: Durability, boot: &[u8]) -> Result<(), DataError> {
+    pub(super) fn write(&self, durability: SyncPolicy, boot: &[u8]) -> Result<(), DataError> {
         let disk = self.disk.with(durability);
         let write = || -> io::Result<()> {
             let payload = [&self.group.to_le_bytes(), boot].concat();

@@ -13,7 +13,7 @@ use tracing::warn;
 use super::entry::Keep;
 use super::group::{self, Hash, Header};
 use super::segment::{PAGE, Segment};
-use crate::device::Defect;
+use crate::device::StoreDefect;
 use crate::disk::{Disk, Seal};
 use crate::error::DataError;
 use crate::options::DataOptions;
@@ -165,7 +165,7 @@ fn chain(disk: &Disk, scans: &[Scan], marked: u64) -> Result<Vec<usize>, Vec<Gap
     let last = with_run().map(|at| run(at).last.number).max().unwrap_or_default();
     let written = scans.iter().map(|scan| scan.highest).max().unwrap_or_default();
     let durable = marked.max(written.saturating_sub(1));
-    if durable > last && !disk.has_defect(Defect::DropTail) {
+    if durable > last && !disk.has_defect(StoreDefect::DropTail) {
         return Err(missing(last + 1));
     }
     // A misdirected write can duplicate a page in another segment. The run that it begins is
@@ -219,7 +219,7 @@ pub(super) fn prepare(
         let mut segment = open(id)?;
         (segment.last, segment.ceiling) = (run.last.number, ceiling);
         let trusted = if Some(id) == current { run.last_at } else { run.end };
-        let from = match (doubtful, disk.has_defect(Defect::TrustCache)) {
+        let from = match (doubtful, disk.has_defect(StoreDefect::TrustCache)) {
             (_, true) => run.end,
             (true, false) => 0,
             (false, false) => trusted,

@@ -10,9 +10,9 @@ use tempfile::TempDir;
 
 use super::segment::PAGE;
 use super::*;
-use crate::system::record::{self, Change, Disks, Fate};
+use crate::system::record::{self, DiskChange, Disks, Fate};
 use crate::system::site;
-use crate::{Durability, Owner, data};
+use crate::{Owner, SyncPolicy, data};
 
 const IDENTITY: Owner = Owner { cluster: Digest([1; 32]), replica: 0 };
 
@@ -20,7 +20,7 @@ fn options() -> DataOptions {
     DataOptions {
         segment_bytes: 16 * PAGE as u64,
         journal_bytes: 64 * 16 * PAGE as u64,
-        ..DataOptions::new(Durability::Replicated)
+        ..DataOptions::new(SyncPolicy::AtStop)
     }
 }
 
@@ -158,7 +158,7 @@ fn script() -> Vec<(Vec<Entry>, Option<u64>)> {
 
 #[test]
 fn a_crash_at_any_change_loses_no_acknowledged_record() {
-    let options = DataOptions { durability: Durability::Sync, ..options() };
+    let options = DataOptions { durability: SyncPolicy::Always, ..options() };
     let (dir, copy) = (record::memory(), record::memory());
     data::format(&site(dir.path()), &IDENTITY, &options, &[]).unwrap();
     let mut disks = Disks::of(dir.path());
@@ -189,7 +189,7 @@ fn a_crash_at_any_change_loses_no_acknowledged_record() {
     let (mut at, mut crashes) = (0, 0_u64);
     for change in record::take(dir.path()) {
         disks.apply(&change);
-        if let Change::Mark(step, done) = change {
+        if let DiskChange::Mark(step, done) = change {
             at = usize::try_from(2 * step).unwrap() - usize::from(!done);
         }
         for fate in [Fate::Lost, Fate::Kept, Fate::Torn(crashes), Fate::Torn(!crashes)] {
@@ -532,7 +532,7 @@ fn free_segments_of_another_size_do_not_stop_the_journal() {
 fn both_durabilities_read_the_same_files() {
     let dir = TempDir::new().unwrap();
     for (round, durability) in
-        [Durability::Sync, Durability::Replicated].iter().cycle().take(4).enumerate()
+        [SyncPolicy::Always, SyncPolicy::AtStop].iter().cycle().take(4).enumerate()
     {
         let options = DataOptions { durability: *durability, ..options() };
         let mut opened = data::open_or_format(&site(dir.path()), &IDENTITY, &options).unwrap();
@@ -546,6 +546,6 @@ fn both_durabilities_read_the_same_files() {
 /// Makes the data directory look as if the machine had been restarted since it was written.
 fn pretend_reboot(dir: &Path) {
     let (_, seal) = crate::disk::open_identity_for_tests(dir);
-    let mark = DurableMark::read(&site(dir).disk, &seal, Durability::Sync).unwrap();
-    mark.write(Durability::Sync, b"another boot").unwrap();
+    let mark = DurableMark::read(&site(dir).disk, &seal, SyncPolicy::Always).unwrap();
+    mark.write(SyncPolicy::Always, b"another boot").unwrap();
 }

@@ -6,7 +6,7 @@ use std::io;
 use bftfs_proto::contents::PIECE_BYTES;
 use bftfs_state::{Digest, MAX_VALUE, is_block};
 
-use crate::device::Defect;
+use crate::device::StoreDefect;
 use crate::disk::{Blob, Disk, DiskFile, Seal};
 use crate::error::DataError;
 
@@ -115,7 +115,7 @@ fn next_intact(disk: &Disk, file: &DiskFile, from: u64, end: u64) -> Option<u64>
     while at + (HEADER as u64) <= end {
         let len = usize::try_from(end - at).map_or(WINDOW, |rest| rest.min(WINDOW));
         let window = &mut window[..len];
-        if disk.has_defect(Defect::StopAtGap) {
+        if disk.has_defect(StoreDefect::StopAtGap) {
             file.read_exact_at(window, at).ok()?;
         }
         file.read_lossy(window, at);

@@ -6,7 +6,7 @@ use bftfs_state::Digest;
 use serde::{Deserialize, Serialize};
 use tracing::warn;
 
-use crate::device::Defect;
+use crate::device::StoreDefect;
 use crate::disk::{Blob, Disk, DiskFile, Seal};
 use crate::error::DataError;
 
@@ -102,7 +102,7 @@ impl Superblock {
         for slot in SLOTS {
             match Self::read(disk, slot, seal) {
                 Ok(superblock) => found.push(superblock),
-                Err(error) if error.is_loss() || disk.has_defect(Defect::AnyFallback) => {
+                Err(error) if error.is_loss() || disk.has_defect(StoreDefect::AnyFallback) => {
                     damaged = Some(error);
                 }
                 Err(error) => return Err(error),

@@ -13,7 +13,7 @@ use crate::blocks::map::BlockMap;
 use crate::blocks::stamp::IndexStamp;
 use crate::cold::objects::ColdStore;
 use crate::cold::reads::{READER, READERS};
-use crate::device::{Defect, Lock};
+use crate::device::{DirectoryLock, StoreDefect};
 use crate::disk::{Disk, Seal};
 use crate::error::DataError;
 use crate::index::packs::{Obsolete, Pack, PackHome, PackSizes, Packs, Tier};
@@ -36,7 +36,7 @@ struct Found<'a> {
     disk: &'a Disk,
     seal: Seal,
     options: DataOptions,
-    lock: Lock,
+    lock: DirectoryLock,
     newest: Superblock,
     has_both_superblocks: bool,
     objects: ObjectNames,
@@ -48,7 +48,7 @@ impl<'a> Found<'a> {
         site: &'a Site,
         seal: Seal,
         options: DataOptions,
-        lock: Lock,
+        lock: DirectoryLock,
     ) -> Result<Self, DataError> {
         let (disk, dir) = (&site.disk, site.disk.dir());
         let (newest, other) = Superblock::newest(disk, &seal)?;
@@ -88,7 +88,7 @@ impl<'a> Found<'a> {
             let sizes = PackSizes::of(len, len.saturating_sub(actual));
             packs.insert(id, full(PackHome::Local(Arc::new(file)), sizes));
         }
-        Ok(Index::new(packs, self.disk.has_defect(Defect::ShortDiskDropsObjects)))
+        Ok(Index::new(packs, self.disk.has_defect(StoreDefect::ShortDiskDropsObjects)))
     }
 
     fn catch_up(
@@ -167,7 +167,7 @@ impl Store {
         site: &Site,
         seal: Seal,
         options: DataOptions,
-        lock: Lock,
+        lock: DirectoryLock,
     ) -> Result<(Self, Option<LoadedCheckpoint>), DataError> {
         let found = Found::read(site, seal, DataOptions { read_only: true, ..options }, lock)?;
         let mut store = found.rebuild()?;
@@ -180,7 +180,7 @@ impl Store {
         site: &Site,
         seal: Seal,
         options: DataOptions,
-        lock: Lock,
+        lock: DirectoryLock,
     ) -> Result<(Self, Option<LoadedCheckpoint>), DataError> {
         Found::read(site, seal, options, lock)?.open()
     }
@@ -189,11 +189,11 @@ impl Store {
     pub(crate) fn start(&mut self) -> Result<(), DataError> {
         let shared = self.shared.clone();
         let (disk, slot) = (&shared.disk, Superblock::slot_of(self.generation));
-        if !disk.has_defect(Defect::TrustCache) {
+        if !disk.has_defect(StoreDefect::TrustCache) {
             let renewed = disk.rewrite(slot).and_then(|()| disk.sync_names());
             renewed.map_err(DataError::io("write the superblock again in", disk.dir()))?;
         }
-        if disk.has_defect(Defect::ClearEarly) {
+        if disk.has_defect(StoreDefect::ClearEarly) {
             std::mem::take(&mut self.obsolete).into_iter().for_each(|it| drop(self.remove(it)));
         }
         self.give_up_transfer().map_err(DataError::io("make room in", disk.dir()))?;

@@ -8,7 +8,7 @@ use std::io;
 use tracing::warn;
 
 use super::Store;
-use crate::device::Defect;
+use crate::device::StoreDefect;
 use crate::index::packs::Tier;
 use crate::tasks::clean::clean;
 use crate::tasks::early::FULL_PAUSE_NANOS;
@@ -24,7 +24,7 @@ impl Store {
             let index = shared.index();
             let is_little = index.space.demand().unstored_bytes.max(index.queue.bytes())
                 < few_bytes
-                && !shared.disk.has_defect(Defect::NoRoomForRemovals);
+                && !shared.disk.has_defect(StoreDefect::NoRoomForRemovals);
             drop(index);
             if !self.make_room(if is_little { 2 * few_bytes } else { options.free_bytes_min() })? {
                 return Ok(false);

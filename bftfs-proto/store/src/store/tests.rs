@@ -21,7 +21,7 @@ use super::*;
 use crate::data::{self, Opened};
 use crate::index::space::Demand;
 use crate::system::site;
-use crate::{ColdReport, DataOptions, Durability, Owner};
+use crate::{ColdReport, DataOptions, Owner, SyncPolicy};
 
 const IDENTITY: Owner = Owner { cluster: Digest([1; 32]), replica: 0 };
 const PATIENCE: Duration = Duration::from_mins(2);
@@ -33,7 +33,7 @@ fn options() -> DataOptions {
         pack_bytes: 30_000,
         clean_bytes: 50_000,
         changed_entries: 20,
-        ..DataOptions::new(Durability::Replicated)
+        ..DataOptions::new(SyncPolicy::AtStop)
     }
 }
 

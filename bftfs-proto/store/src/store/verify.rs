@@ -11,7 +11,7 @@ use super::Store;
 use crate::blocks::append::Shared;
 use crate::blocks::listing::{self, PackReader};
 use crate::bucket::is_unavailable;
-use crate::device::Lock;
+use crate::device::DirectoryLock;
 use crate::disk::Seal;
 use crate::error::DataError;
 use crate::index::packs::{Pack, PackHome, Tier};
@@ -64,7 +64,7 @@ pub(crate) fn verify(
     site: &Site,
     seal: Seal,
     options: DataOptions,
-    lock: Lock,
+    lock: DirectoryLock,
     progress: &mut dyn FnMut(u64, u64),
 ) -> Result<Vec<Damage>, DataError> {
     let (dir, mut damages) = (site.disk.dir(), Vec::new());

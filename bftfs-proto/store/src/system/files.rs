@@ -14,7 +14,7 @@ use tracing::info;
 use super::op::Op;
 #[cfg(any(test, feature = "faults"))]
 use super::record;
-use crate::device::{Device, DeviceFile, DeviceSize, Lock, OpenMode};
+use crate::device::{Device, DeviceFile, DeviceSize, DirectoryLock, OpenMode};
 use crate::error::DataError;
 
 #[derive(Debug)]
@@ -82,7 +82,7 @@ impl Device for LinuxFiles {
     }
 
     /// Locks the directory itself: a lock file in it could be removed, and the lock with it.
-    fn lock(&self, dir: &Path) -> Result<Lock, DataError> {
+    fn lock(&self, dir: &Path) -> Result<DirectoryLock, DataError> {
         let file = File::open(dir).map_err(DataError::io("open", dir))?;
         match file.try_lock() {
             Ok(()) => Ok(Arc::new(file)),
@@ -113,7 +113,7 @@ impl Device for LinuxFiles {
     }
 
     #[cfg(any(test, feature = "faults"))]
-    fn has_defect(&self, dir: &Path, defect: crate::device::Defect) -> bool {
+    fn has_defect(&self, dir: &Path, defect: crate::device::StoreDefect) -> bool {
         record::has_defect(dir, defect)
     }
 }

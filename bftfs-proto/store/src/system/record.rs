@@ -14,12 +14,12 @@ use rustix::io::Errno;
 use tempfile::TempDir;
 
 use super::op::Op;
-use crate::device::Defect;
+use crate::device::StoreDefect;
 use crate::disk::{ALIGNMENT, SECTOR};
 
 /// A recorded [`Op`].
 #[derive(Clone, Debug)]
-pub enum Change {
+pub enum DiskChange {
     Create(PathBuf),
     Write(PathBuf, u64, Vec<u8>),
     Truncate(PathBuf, u64),
@@ -34,7 +34,7 @@ pub enum Change {
     Mark(u64, bool),
 }
 
-impl Change {
+impl DiskChange {
     fn of(op: &Op<'_>) -> Self {
         match *op {
             Op::Create(path) => Self::Create(path.to_owned()),
@@ -52,7 +52,7 @@ impl Change {
 
 /// A kind of disk failure.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Failure {
+pub enum DiskFailure {
     /// One change fails. The seed decides whether it is performed, performed in part or not at all.
     Once(u64),
     /// No file can be created.
@@ -71,13 +71,13 @@ pub enum Refusal {
 /// A watched directory with everything below it.
 #[derive(Debug, Default)]
 struct Watch {
-    record: Option<Vec<Change>>,
+    record: Option<Vec<DiskChange>>,
     /// The number of changes before the failure, and its kind.
-    fails: Option<(u64, Failure)>,
+    fails: Option<(u64, DiskFailure)>,
     failed: bool,
     /// Byte ranges that cannot be read.
     bad: Vec<(PathBuf, Range<u64>)>,
-    put_back: Option<Defect>,
+    put_back: Option<StoreDefect>,
     refusal: Option<Refusal>,
     direct_writes: u64,
 }
@@ -100,13 +100,13 @@ pub fn start(dir: &Path) {
 }
 
 /// Returns the changes below `dir` since the last call or [`start`].
-pub fn drain(dir: &Path) -> Vec<Change> {
+pub fn drain(dir: &Path) -> Vec<DiskChange> {
     let mut watches = watches();
     std::mem::take(watches.get_mut(dir).and_then(|watch| watch.record.as_mut()).expect("started"))
 }
 
 /// Like [`drain`], and stops recording.
-pub fn take(dir: &Path) -> Vec<Change> {
+pub fn take(dir: &Path) -> Vec<DiskChange> {
     let changes = drain(dir);
     forget(dir);
     changes
@@ -120,11 +120,11 @@ pub fn forget(dir: &Path) {
 pub fn mark(dir: &Path, seq: u64, durable: bool) {
     let mut watches = watches();
     let record = watches.get_mut(dir).and_then(|watch| watch.record.as_mut());
-    record.expect("it was started").push(Change::Mark(seq, durable));
+    record.expect("it was started").push(DiskChange::Mark(seq, durable));
 }
 
 /// Lets the disk fail below `dir` after this many changes.
-pub fn fail_after(dir: &Path, changes: u64, failure: Failure) {
+pub fn fail_after(dir: &Path, changes: u64, failure: DiskFailure) {
     let mut watches = watches();
     let watch = watches.entry(dir.to_owned()).or_default();
     (watch.fails, watch.failed) = (Some((changes, failure)), false);
@@ -139,11 +139,11 @@ pub fn mend(dir: &Path) -> bool {
 }
 
 /// Puts a defect back into the code that works below `dir`, or removes it.
-pub fn put_back(dir: &Path, defect: Option<Defect>) {
+pub fn put_back(dir: &Path, defect: Option<StoreDefect>) {
     watches().entry(dir.to_owned()).or_default().put_back = defect;
 }
 
-pub(super) fn has_defect(dir: &Path, defect: Defect) -> bool {
+pub(super) fn has_defect(dir: &Path, defect: StoreDefect) -> bool {
     find(&mut watches(), dir).is_some_and(|watch| watch.put_back == Some(defect))
 }
 
@@ -187,7 +187,7 @@ fn error() -> io::Error {
 
 impl Watch {
     /// The failure of this change, if it fails.
-    fn failure(&mut self, op: &Op<'_>) -> Option<Failure> {
+    fn failure(&mut self, op: &Op<'_>) -> Option<DiskFailure> {
         let (left, failure) = self.fails.as_mut()?;
         if *left > 0 {
             *left -= 1;
@@ -195,9 +195,9 @@ impl Watch {
         }
         let failure = *failure;
         match failure {
-            Failure::Once(_) => self.fails = None,
-            Failure::Full if !matches!(op, Op::Create(_)) => return None,
-            Failure::Full | Failure::Halt => {}
+            DiskFailure::Once(_) => self.fails = None,
+            DiskFailure::Full if !matches!(op, Op::Create(_)) => return None,
+            DiskFailure::Full | DiskFailure::Halt => {}
         }
         self.failed = true;
         Some(failure)
@@ -211,7 +211,7 @@ impl Watch {
         for (sector, at) in sectors.filter(|_| dice.bool()) {
             file.write_all_at(sector, at).unwrap();
             if let Some(record) = &mut self.record {
-                record.push(Change::Write(path.to_owned(), at, sector.to_vec()));
+                record.push(DiskChange::Write(path.to_owned(), at, sector.to_vec()));
             }
         }
     }
@@ -245,15 +245,15 @@ pub(super) fn perform<T>(op: &Op<'_>, act: impl FnOnce() -> io::Result<T>) -> io
         }
     }
     match watch.failure(op) {
-        Some(Failure::Halt) => return Err(error()),
-        Some(Failure::Full) => return Err(io::ErrorKind::StorageFull.into()),
-        Some(Failure::Once(seed)) => {
+        Some(DiskFailure::Halt) => return Err(error()),
+        Some(DiskFailure::Full) => return Err(io::ErrorKind::StorageFull.into()),
+        Some(DiskFailure::Once(seed)) => {
             let change = match op {
-                Op::Sync(path) => Change::SyncFailed((*path).to_owned(), seed),
+                Op::Sync(path) => DiskChange::SyncFailed((*path).to_owned(), seed),
                 // A failed change may still have taken effect.
                 Op::Write(..) | Op::WriteDirect(..) | Op::Create(_) if seed % 2 == 0 => {
                     act()?;
-                    Change::of(op)
+                    DiskChange::of(op)
                 }
                 Op::WriteDirect(_, at, pages) if seed % 4 == 1 => {
                     watch.tear(path, *at, pages, seed);
@@ -267,7 +267,7 @@ pub(super) fn perform<T>(op: &Op<'_>, act: impl FnOnce() -> io::Result<T>) -> io
         None => {}
     }
     let done = act()?;
-    watch.record.iter_mut().for_each(|record| record.push(Change::of(op)));
+    watch.record.iter_mut().for_each(|record| record.push(DiskChange::of(op)));
     Ok(done)
 }
 
@@ -309,7 +309,7 @@ impl Naming {
 #[derive(Clone, Debug, Default)]
 struct Inode {
     durable: Vec<u8>,
-    pending: Vec<Change>,
+    pending: Vec<DiskChange>,
 }
 
 /// A model of a disk, built from recorded changes.
@@ -339,11 +339,11 @@ impl Disks {
         self.pending_names.push(naming);
     }
 
-    pub fn apply(&mut self, change: &Change) {
+    pub fn apply(&mut self, change: &DiskChange) {
         match change {
-            Change::Create(path) => match self.names.get(path) {
+            DiskChange::Create(path) => match self.names.get(path) {
                 Some(inode) => {
-                    let cut = Change::Truncate(path.clone(), 0);
+                    let cut = DiskChange::Truncate(path.clone(), 0);
                     self.inodes[*inode].pending.push(cut);
                 }
                 None => {
@@ -351,26 +351,26 @@ impl Disks {
                     self.inodes.push(Inode::default());
                 }
             },
-            Change::Write(path, ..) | Change::Truncate(path, _) => {
+            DiskChange::Write(path, ..) | DiskChange::Truncate(path, _) => {
                 // An open file may have been removed.
                 let Some(inode) = self.names.get(path) else { return };
                 self.inodes[*inode].pending.push(change.clone());
             }
-            Change::Sync(path) => self.settle(path, Fate::Kept),
-            Change::SyncFailed(path, seed) => self.settle(path, Fate::Torn(*seed)),
-            Change::SyncNames(dir) => {
+            DiskChange::Sync(path) => self.settle(path, Fate::Kept),
+            DiskChange::SyncFailed(path, seed) => self.settle(path, Fate::Torn(*seed)),
+            DiskChange::SyncNames(dir) => {
                 let pending = std::mem::take(&mut self.pending_names);
                 let (synced, rest) = pending.into_iter().partition(|naming| naming.is_in(dir));
                 self.pending_names = rest;
                 let synced: Vec<Naming> = synced;
                 synced.iter().for_each(|naming| naming.apply(&mut self.durable_names));
             }
-            Change::Rename(from, to) => {
+            DiskChange::Rename(from, to) => {
                 let inode = self.names[from];
                 self.name(Naming::Rename(from.clone(), to.clone(), inode));
             }
-            Change::Remove(path) => self.name(Naming::Unlink(path.clone())),
-            Change::Mark(..) => {}
+            DiskChange::Remove(path) => self.name(Naming::Unlink(path.clone())),
+            DiskChange::Mark(..) => {}
         }
     }
 
@@ -452,7 +452,7 @@ fn dice(fate: Fate) -> Rng {
 }
 
 /// Applies changes to a file according to their fate.
-fn write_some(file: &mut Vec<u8>, changes: &[Change], fate: Fate, dice: &mut Rng) {
+fn write_some(file: &mut Vec<u8>, changes: &[DiskChange], fate: Fate, dice: &mut Rng) {
     for change in changes {
         match (fate, dice.u64(..3)) {
             (Fate::Lost, _) | (Fate::Torn(_), 0) => {}
@@ -466,9 +466,9 @@ fn write_some(file: &mut Vec<u8>, changes: &[Change], fate: Fate, dice: &mut Rng
 }
 
 /// Applies a change to a file. Of a write, only the `chosen` sectors are applied.
-fn change_bytes(file: &mut Vec<u8>, change: &Change, mut chosen: impl FnMut(usize) -> bool) {
+fn change_bytes(file: &mut Vec<u8>, change: &DiskChange, mut chosen: impl FnMut(usize) -> bool) {
     match change {
-        Change::Write(_, at, bytes) => {
+        DiskChange::Write(_, at, bytes) => {
             let mut at = usize::try_from(*at).unwrap();
             let mut rest = &bytes[..];
             while !rest.is_empty() {
@@ -480,7 +480,7 @@ fn change_bytes(file: &mut Vec<u8>, change: &Change, mut chosen: impl FnMut(usiz
                 (rest, at) = (&rest[len..], at + len);
             }
         }
-        Change::Truncate(_, len) => file.resize(usize::try_from(*len).unwrap(), 0),
+        DiskChange::Truncate(_, len) => file.resize(usize::try_from(*len).unwrap(), 0),
         other => panic!("{other:?} changes no bytes"),
     }
 }

@@ -6,7 +6,7 @@ use std::{io, process, thread};
 
 use bftfs_proto::types::{Mono, Now, Wall};
 
-use crate::runtime::{Alarm, NextStep, Runtime, Task, Worker};
+use crate::runtime::{Alarm, BackgroundTask, NextStep, Runtime, Worker};
 
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Threads {
@@ -18,7 +18,7 @@ impl Threads {
         Self { began: Instant::now() }
     }
 
-    fn run(self, alarm: &Alarm, mut task: Task) {
+    fn run(self, alarm: &Alarm, mut task: BackgroundTask) {
         let mut rings = Some(0);
         while let Some(seen) = rings {
             match task() {
@@ -45,7 +45,12 @@ impl Runtime for Threads {
         Now { mono: Mono(nanos(self.began.elapsed())), wall: Wall(nanos(since_1970)) }
     }
 
-    fn spawn(&self, name: &'static str, alarm: Arc<Alarm>, task: Task) -> io::Result<Worker> {
+    fn spawn(
+        &self,
+        name: &'static str,
+        alarm: Arc<Alarm>,
+        task: BackgroundTask,
+    ) -> io::Result<Worker> {
         let (threads, own) = (*self, alarm.clone());
         let thread =
             thread::Builder::new().name(name.into()).spawn(move || threads.run(&own, task));

@@ -7,7 +7,7 @@ use bftfs_proto::config::FAST_AFTER_BATCHES;
 use bftfs_proto::message::Message;
 use bftfs_proto::replica::Fault;
 use bftfs_proto::types::{Seq, View};
-use bftfs_sim::disk::{Defect, Disk};
+use bftfs_sim::disk::{Defect, ModelDisk};
 use bftfs_sim::faults::Sabotage;
 use fastrand::Rng;
 
@@ -87,7 +87,7 @@ fn an_answer_waits_for_the_journal() {
 
 /// Replica 1 accepts a batch, and restarts from a disk of the simulator that has suffered `harm`.
 /// The faulty primary proposes another one. Only with the sabotage may it vote for both.
-fn votes_twice_only_with(sabotage: Sabotage, harm: fn(&mut Disk)) {
+fn votes_twice_only_with(sabotage: Sabotage, harm: fn(&mut ModelDisk)) {
     for sabotage in [None, Some(sabotage)] {
         let net = &mut Net::new(4);
         let mount = net.mount(1);
@@ -96,7 +96,7 @@ fn votes_twice_only_with(sabotage: Sabotage, harm: fn(&mut Disk)) {
         liar.propose(net, &[1], &[], false);
         net.run(MILLI);
         assert_eq!(batches_of(net, 1, liar.seq), 1);
-        let (id, mut disk) = (net.cluster.id, Disk::default());
+        let (id, mut disk) = (net.cluster.id, ModelDisk::default());
         disk.sabotage = sabotage;
         net.hosts[1].records.chunks(1).for_each(|group| disk.append(&id, group));
         harm(&mut disk);
@@ -120,5 +120,5 @@ fn several_damaged_groups_at_the_end_are_no_torn_write() {
 
 #[test]
 fn a_journal_that_was_not_synced_is_not_trusted_after_a_power_cut() {
-    votes_twice_only_with(Sabotage::TrustReboot, Disk::lose_unsynced);
+    votes_twice_only_with(Sabotage::TrustReboot, ModelDisk::lose_unsynced);
 }

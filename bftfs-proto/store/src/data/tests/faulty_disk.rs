@@ -12,12 +12,12 @@ use fastrand::Rng;
 use tempfile::TempDir;
 
 use crate::data::{self, Opened};
-use crate::device::Defect;
+use crate::device::StoreDefect;
 use crate::journal::tests::{Model, entry, latest};
 use crate::store::tests::{Contents, World, load};
-use crate::system::record::{self, Disks, Failure, Fate, Refusal};
+use crate::system::record::{self, DiskFailure, Disks, Fate, Refusal};
 use crate::system::site;
-use crate::{DataOptions, Durability, Owner};
+use crate::{DataOptions, Owner, SyncPolicy};
 
 const IDENTITY: Owner = Owner { cluster: Digest([1; 32]), replica: 0 };
 
@@ -30,7 +30,7 @@ fn options() -> DataOptions {
         pack_bytes: 20_000,
         clean_bytes: 20_000,
         cache_bytes: 1 << 16,
-        ..DataOptions::new(Durability::Sync)
+        ..DataOptions::new(SyncPolicy::Always)
     }
 }
 
@@ -49,7 +49,7 @@ struct Subject {
 }
 
 impl Subject {
-    fn new(seed: u64, defect: Option<Defect>) -> Self {
+    fn new(seed: u64, defect: Option<StoreDefect>) -> Self {
         let dir = record::memory();
         data::format(&site(dir.path()), &IDENTITY, &options(), &[]).unwrap();
         let disks = Disks::of(dir.path());
@@ -137,9 +137,9 @@ impl Subject {
     fn run_process(&mut self) {
         let failure = match self.dice.u64(..6) {
             0 => None,
-            1 => Some(Failure::Halt),
-            2 => Some(Failure::Full),
-            _ => Some(Failure::Once(self.dice.u64(..1 << 30))),
+            1 => Some(DiskFailure::Halt),
+            2 => Some(DiskFailure::Full),
+            _ => Some(DiskFailure::Once(self.dice.u64(..1 << 30))),
         };
         if let Some(failure) = failure {
             record::fail_after(self.dir.path(), self.dice.u64(..70), failure);
@@ -150,7 +150,7 @@ impl Subject {
                 self.work(opened, world);
             }
             Err(error) => {
-                let failed = record::mend(self.dir.path()) && failure != Some(Failure::Full);
+                let failed = record::mend(self.dir.path()) && failure != Some(DiskFailure::Full);
                 assert!(failed, "refused: {error}");
             }
         }
@@ -252,7 +252,7 @@ impl Subject {
 }
 
 /// Runs one seed. Panics if anything was lost silently.
-fn run(seed: u64, defect: Option<Defect>) {
+fn run(seed: u64, defect: Option<StoreDefect>) {
     let mut subject = Subject::new(seed, defect);
     for _ in 0..2 + subject.dice.u64(..5) {
         subject.run_process();
@@ -273,11 +273,11 @@ fn no_disk_failure_loses_data_silently() {
 #[test]
 fn every_defect_is_detected() {
     let defects = [
-        (Defect::TrustCache, 1000),
-        (Defect::DropTail, 100),
-        (Defect::SilentSegments, 100),
-        (Defect::ClearEarly, 100),
-        (Defect::AnyFallback, 100),
+        (StoreDefect::TrustCache, 1000),
+        (StoreDefect::DropTail, 100),
+        (StoreDefect::SilentSegments, 100),
+        (StoreDefect::ClearEarly, 100),
+        (StoreDefect::AnyFallback, 100),
     ];
     for (defect, seeds) in defects {
         let detects =

@@ -12,11 +12,11 @@ use bftfs_proto::types::Mono;
 use bftfs_state::{Source as _, value_digest};
 
 use super::*;
-use crate::bucket::{BucketError, Buckets, Objects, OpenBucket};
+use crate::bucket::{BucketCalls, BucketError, Buckets, OpenBucket};
 use crate::cold::reads::READERS;
 use crate::layout::superblock::SLOTS;
 use crate::runtime::NextStep;
-use crate::system::record::{self, Change, Disks, Fate};
+use crate::system::record::{self, DiskChange, Disks, Fate};
 use crate::tasks::mover::Mover;
 use crate::{Site, remember_settings};
 
@@ -86,7 +86,7 @@ impl Buckets for Arc<Folder> {
     }
 }
 
-impl Objects for Folder {
+impl BucketCalls for Folder {
     fn put(&self, name: &str, bytes: Bytes) -> Result<(), BucketError> {
         let file = self.disk.create(&self.enter(name, bytes.len() as u64)?).unwrap();
         file.write(&bytes, 0).unwrap();
@@ -145,7 +145,7 @@ impl ColdRig {
         let disk = site(dir).disk.sub("bucket");
         let (unsynced, asked) = (Vec::new().into(), Vec::new().into());
         let bucket = Arc::new(Folder { disk, mood: Mood::Well.into(), unsynced, asked });
-        let (durability, pack_bytes) = (Durability::Sync, 100_000);
+        let (durability, pack_bytes) = (SyncPolicy::Always, 100_000);
         let options = DataOptions { durability, pack_bytes, cold, ..options() };
         let site = Site { buckets: Some(Arc::new(bucket.clone())), ..site(&path) };
         remember_settings(&site.disk, "/bucket".as_ref()).unwrap();
@@ -290,15 +290,15 @@ fn c3_c4_a_power_cut_at_any_step_loses_no_block_and_leaks_no_object() {
     }
     rig.settle();
     let changes = record::take(dir.path());
-    let is_deletion =
-        |it: &&Change| matches!(it, Change::Remove(it) if it.starts_with(rig.bucket.disk.dir()));
+    let bucket = rig.bucket.disk.dir();
+    let is_deletion = |it: &&_| matches!(it, DiskChange::Remove(it) if it.starts_with(bucket));
     assert!(
         changes.iter().filter(is_deletion).count() >= 2 && rig.store.contents().moved_bytes > 0
     );
     let mut durable = None;
     for (at, change) in changes.iter().enumerate() {
         model.apply(change);
-        if let Change::Mark(seq, _) = change {
+        if let DiskChange::Mark(seq, _) = change {
             durable = Some(*seq);
         }
         let cases = [(Fate::Lost, None), (Fate::Torn(at as u64), None)];

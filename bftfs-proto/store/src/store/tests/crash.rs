@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use bftfs_state::Source as _;
 
 use super::*;
-use crate::system::record::{self, Change, Disks, Failure, Fate};
+use crate::system::record::{self, DiskChange, DiskFailure, Disks, Fate};
 
 /// Small packs, so that several are filled, cleaned and removed.
 fn small() -> DataOptions {
@@ -15,7 +15,7 @@ fn small() -> DataOptions {
         pack_bytes: 20_000,
         clean_bytes: 20_000,
         cache_bytes: 1 << 16,
-        ..DataOptions::new(Durability::Sync)
+        ..DataOptions::new(SyncPolicy::Always)
     }
 }
 
@@ -65,7 +65,7 @@ struct Recorded {
     copy: TempDir,
     /// The files before the first change.
     model: Disks,
-    changes: Vec<Change>,
+    changes: Vec<DiskChange>,
     history: History,
 }
 
@@ -92,7 +92,7 @@ fn check_crash(
 ) -> u64 {
     restore_files(dir, files);
     // Nothing here must survive another crash, so syncs are skipped.
-    let options = DataOptions { durability: Durability::Replicated, ..small() };
+    let options = DataOptions { durability: SyncPolicy::AtStop, ..small() };
     let opened = data::open(&site(dir), &IDENTITY, &options);
     let Opened { mut store, checkpoint, .. } =
         opened.unwrap_or_else(|error| panic!("after {durable}: {error}"));
@@ -112,15 +112,15 @@ fn check_crash(
 #[test]
 fn a_crash_at_any_change_leaves_the_last_or_the_next_checkpoint() {
     let Recorded { copy, mut model, changes, history, .. } = Recorded::new();
-    let removed = changes.iter().filter(|change| matches!(change, Change::Remove(_))).count();
-    let created = changes.iter().filter(|change| matches!(change, Change::Create(_))).count();
+    let removed = changes.iter().filter(|change| matches!(change, DiskChange::Remove(_))).count();
+    let created = changes.iter().filter(|change| matches!(change, DiskChange::Create(_))).count();
     assert!(created > 8 && removed > 4, "{created} files made, {removed} removed");
     let (mut durable, mut under_way, mut crashes, mut ahead) = (0, 0, 0_u64, 0);
     for (at, change) in changes.iter().enumerate() {
         model.apply(change);
         match change {
-            Change::Mark(seq, false) => under_way = *seq,
-            Change::Mark(seq, true) => durable = *seq,
+            DiskChange::Mark(seq, false) => under_way = *seq,
+            DiskChange::Mark(seq, true) => durable = *seq,
             _ => {}
         }
         for fate in [Fate::Lost, Fate::Kept, Fate::Torn(at as u64), Fate::Torn(!at as u64)] {
@@ -164,7 +164,7 @@ fn a_failure_of_any_change_loses_no_reported_checkpoint() {
         data::format(&site(dir.path()), &IDENTITY, &small(), &[]).unwrap();
         let mut store = data::open(&site(dir.path()), &IDENTITY, &small()).unwrap().store;
         let store_dir = dir.path().join("store");
-        record::fail_after(&store_dir, changes, Failure::Once(1));
+        record::fail_after(&store_dir, changes, DiskFailure::Once(1));
         let (mut world, mut history) = (World::new(), History::new());
         let (mut reported, mut failed) = (0, false);
         for _ in 0..6 {

@@ -219,12 +219,12 @@ fn an_unreadable_sector_loses_only_its_own_blocks() {
     let (dir, world) = used();
     let (lost, most) = lose_sectors(&dir, &world, None);
     assert!(lost > 5 && most <= 3, "{most} blocks for a sector, {lost} in all");
-    let (more, _) = lose_sectors(&dir, &world, Some(Defect::StopAtGap));
+    let (more, _) = lose_sectors(&dir, &world, Some(StoreDefect::StopAtGap));
     assert!(more > lost, "the defect makes a difference: {more}");
 }
 
 /// Returns how many blocks are lost with each unreadable sector, in total and at most.
-fn lose_sectors(dir: &TempDir, world: &World, defect: Option<Defect>) -> (usize, usize) {
+fn lose_sectors(dir: &TempDir, world: &World, defect: Option<StoreDefect>) -> (usize, usize) {
     let whole = image(dir.path());
     let (mut lost, mut most) = (0, 0);
     for (path, bytes) in whole.iter().filter(|(path, _)| path.extension().unwrap() == "pack") {
