@@ -10,7 +10,6 @@ use anyhow::{Context as _, bail, ensure};
 use bftfs_net::ClusterFile;
 use bftfs_proto::codec;
 use bftfs_proto::config::{Cluster, MESSAGE_BYTES_MAX};
-use bftfs_proto::evidence::Evidence;
 use bftfs_proto::types::Principal;
 use humantime::format_rfc3339_seconds;
 use serde::Serialize;

@@ -151,7 +151,7 @@ impl Machine {
             checks::counts(&opened)?;
         }
         let mut remains = opened.remains(&site.disk)?;
-        remains.unreadable = remains.unreadable.or(self.unreadable.take());
+        remains.unreadable = self.unreadable.take().or(remains.unreadable);
         let [found, reported] = [remains.checkpoint, self.stored].map(|it| it.map(|root| root.seq));
         if found < reported && !self.is_harmed {
             return Err(format!("I53: checkpoint {reported:?} was stored, and is lost").into());
@@ -239,8 +239,7 @@ impl Machine {
             _ => matches!(error.downcast_ref(), Some(RecoveryError::Checkpoint(_))),
         };
         let needs_bucket = self.bucket.server().outage.is_some() && why.contains("build the index");
-        (is_refused.then_some(End::Refused))
-            .or(needs_bucket.then_some(End::Damage))
-            .filter(|_| self.is_harmed)
+        let end = if is_refused { End::Refused } else { End::Damage };
+        (self.is_harmed && (is_refused || needs_bucket)).then_some(end)
     }
 }

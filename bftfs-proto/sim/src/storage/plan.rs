@@ -44,7 +44,8 @@ pub(super) fn signer(number: u32) -> Signer {
 
 impl Plan {
     pub(super) fn of(rng: &mut Rng, replicas: Option<usize>, fault: Option<StorageFault>) -> Self {
-        let replicas = replicas.unwrap_or([1, 4, 4][rng.usize(..3)]);
+        let drawn = if rng.bool() { 1 } else { 4 };
+        let replicas = replicas.unwrap_or(drawn);
         let all_crash = rng.u8(..4) > 0;
         let has_victim = replicas >= 4 && (all_crash || rng.u8(..3) == 0);
         // A replica whose disk is full is faulty too, so timed runs have only one of both.

@@ -116,7 +116,7 @@ impl Program {
 
     /// I57 (files): a read returns what was written, also after a restore. Only calls that need
     /// room fail, and only with ENOSPC.
-    pub(super) fn complete(&mut self, call: Operation, outcome: Outcome) -> Result<(), Violation> {
+    pub(super) fn complete(&mut self, call: &Operation, outcome: Outcome) -> Result<(), Violation> {
         (self.is_refused, self.last_read) = (outcome == Err(Errno::ENOSPC), None);
         let adds = matches!(
             call,
@@ -124,21 +124,21 @@ impl Program {
         );
         match outcome {
             Err(Errno::ENOSPC) if adds => {}
-            Ok(Response::Done) if call == Operation::Null => {}
-            Ok(Response::Attributes(it)) if let Operation::Mknod { name, .. } = &call => {
+            Ok(Response::Done) if *call == Operation::Null => {}
+            Ok(Response::Attributes(it)) if let Operation::Mknod { name, .. } = call => {
                 self.files.insert(name.clone(), File { ino: it.ino, bytes: Vec::new() });
             }
-            Ok(_) if let Operation::Unlink { name, .. } = &call => drop(self.files.remove(name)),
-            Ok(_) if let Operation::Write { ino, offset, data, .. } = &call => {
-                self.write(*ino, *offset, data)
+            Ok(_) if let Operation::Unlink { name, .. } = call => drop(self.files.remove(name)),
+            Ok(_) if let Operation::Write { ino, offset, data, .. } = call => {
+                self.write(*ino, *offset, data);
             }
             Ok(Response::Written { count, .. })
-                if let Operation::Copy { ino, offset, target_offset, .. } = call =>
+                if let Operation::Copy { ino, offset, target_offset, .. } = *call =>
             {
                 let data = self.bytes_of(ino)[index(offset)..][..count as usize].to_vec();
                 self.write(ino, target_offset, &data);
             }
-            Ok(Response::Data(read)) if let Operation::Read { ino, offset, length, .. } = call => {
+            Ok(Response::Data(read)) if let Operation::Read { ino, offset, length, .. } = *call => {
                 let rest = &self.bytes_of(ino)[index(offset)..];
                 if read.to_bytes() != rest[..rest.len().min(length as usize)] {
                     return Err(format!("I57: {call:?} returns other bytes than were written"));

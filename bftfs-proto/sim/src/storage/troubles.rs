@@ -32,7 +32,7 @@ impl StorageWorld {
                 })?;
             }
             (6, ..) if self.plan.all_crash => {
-                (0..self.machines.len()).for_each(|at| self.crash(at))
+                (0..self.machines.len()).for_each(|at| self.crash(at));
             }
             (7, ..) => self.scrub(any)?,
             (8..12, Some(at), _) => self.take_room(victim.unwrap_or(at)),

@@ -129,7 +129,7 @@ impl StorageWorld {
                     }
                 }
                 (Principal::Client(CLIENT), (Principal::Replica(from), message)) => {
-                    self.client.handle(now, ClientInput::Message(from, message))
+                    self.client.handle(now, ClientInput::Message(from, message));
                 }
                 (Principal::Client(_), _) => {}
             }
@@ -180,7 +180,7 @@ impl StorageWorld {
         for deed in deeds.into_iter().filter(|_| ended.is_none()) {
             match deed {
                 Deed::Sent(to, message) => {
-                    self.send(Principal::Replica(self.machines[at].id), to, &message)
+                    self.send(Principal::Replica(self.machines[at].id), to, &message);
                 }
                 Deed::Fetched => {
                     self.note(at, "has fetched a state");
@@ -305,7 +305,7 @@ impl StorageWorld {
         while let Some(output) = self.client.poll_output() {
             match output {
                 ClientOutput::Send { to, message } => {
-                    self.send(Principal::Client(CLIENT), to, &message)
+                    self.send(Principal::Client(CLIENT), to, &message);
                 }
                 ClientOutput::Complete { ticket, result } => {
                     let number = usize::from(ticket.to_le_bytes()[0]);
@@ -314,7 +314,7 @@ impl StorageWorld {
                     program.due = self.now + self.rng.u64(..150 * MILLI);
                     match result {
                         Ok(bytes) => {
-                            program.complete(call, decode_outcome(&bytes).expect("it is one"))?
+                            program.complete(&call, decode_outcome(&bytes).expect("it is one"))?;
                         }
                         Err(client::Failure::ResultLost) if call.effect().allows_fast_read() => {}
                         Err(failure) => return Err(format!("I57: {}: {failure}", call.name())),
