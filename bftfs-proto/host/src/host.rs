@@ -146,8 +146,7 @@ impl<S: HostedService> ReplicaHost<S> {
     pub fn handle(&mut self, now: Now, input: Input) {
         match &input {
             Input::Message(_, message) if self.origins.hear(message) => return,
-            // The block is fetched again later.
-            Input::Message(_, message) if self.has_no_room_for(message) => return,
+            Input::Message(_, message) if self.ignores(message) => return,
             Input::CheckpointDurable(_) => self.unstored.end_checkpoint(),
             Input::Stop => self.stopping_since = Some(now.mono),
             _ => {}
@@ -159,7 +158,11 @@ impl<S: HostedService> ReplicaHost<S> {
         self.certifier.watch(&self.replica);
     }
 
-    fn has_no_room_for(&self, message: &Message) -> bool {
+    /// Whether a message is dropped, as the network might have done.
+    fn ignores(&self, message: &Message) -> bool {
+        if matches!(message, Message::PrePrepare(_) | Message::Data(Data::Batch(..))) {
+            return self.origins.is_unknown_to(&self.replica);
+        }
         let Message::Data(Data::Block(digest, bytes)) = message else { return false };
         !self.awaits_block() && !self.store.has_room_for(digest, bytes.len())
     }

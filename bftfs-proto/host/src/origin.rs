@@ -46,6 +46,12 @@ impl Origins {
         true
     }
 
+    /// Whether a replica that has lost its disk must not execute the first batches. It cannot know
+    /// whether they began with an empty file system, and the others soon reach a checkpoint for it.
+    pub(crate) fn is_unknown_to(&self, replica: &Replica<impl Service>) -> bool {
+        replica.is_recovering() && replica.stable() == Seq(0) && self.own == Digest::ZERO
+    }
+
     /// The replicas that say that they began with another state than this one.
     pub fn others(&self, replica: &Replica<impl Service>) -> BTreeSet<u32> {
         let others = self.told.iter().filter(|(_, it)| **it != self.own && is_at_origin(replica));

@@ -1,6 +1,7 @@
 //! A certificate that only lagging replicas have does not stop the cluster. Replica 1 is faulty.
 
 use bftfs_fs::ROOT;
+use bftfs_proto::engine::{Record, Recovery};
 use bftfs_proto::message::{Data, Message};
 use bftfs_proto::types::Seq;
 
@@ -68,4 +69,17 @@ fn a_restart_of_the_primary_ends_the_wait_for_a_state() {
     net.run(10 * SECOND);
     net.restart(0, key(0));
     net.call(mount, mkdir(ROOT, "a")).unwrap();
+}
+
+/// The first batches may have been executed on the files of a backup.
+#[test]
+fn a_replica_without_its_disk_executes_nothing_before_it_has_a_state() {
+    let net = &mut Net::new(4);
+    let mount = net.mount(1);
+    net.order_to(mount, 5);
+    net.hosts[3].records = vec![Record::Recovery(Recovery::Begun)];
+    net.restart(3, key(3));
+    assert!(net.until(10 * SECOND, |net| net.hosts[3].replica.reached() > Seq(0)));
+    assert_eq!(net.hosts[3].transfers, 1);
+    assert!(net.until(30 * SECOND, |net| net.hosts[3].replica.is_voting()));
 }
