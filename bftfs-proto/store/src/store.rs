@@ -73,6 +73,8 @@ pub struct Store {
     obsolete: Vec<Obsolete>,
     /// The damaged pages because of which references cannot be counted. Nothing is removed then.
     unreadable: BTreeSet<Digest>,
+    /// Whether both superblocks were intact at the start.
+    had_both_superblocks: bool,
     /// For how long the store has waited for room.
     steps_without_room: u64,
     failed: bool,

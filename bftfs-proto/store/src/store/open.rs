@@ -116,6 +116,7 @@ impl<'a> Found<'a> {
             stamp,
             obsolete: Vec::new(),
             unreadable,
+            had_both_superblocks: self.has_both_superblocks,
             steps_without_room: 0,
             failed: self.options.read_only,
             damaged: Some(damaged),
@@ -196,7 +197,7 @@ impl Store {
         if disk.has_defect(StoreDefect::ClearEarly) {
             std::mem::take(&mut self.obsolete).into_iter().for_each(|it| drop(self.remove(it)));
         }
-        self.give_up_transfer().map_err(DataError::io("make room in", disk.dir()))?;
+        self.free_leftovers().map_err(DataError::io("make room in", disk.dir()))?;
         if !shared.is_full() && shared.index().changed.needs_stamp() {
             let written = self.write_index(&shared.appender());
             written.map_err(DataError::io("write the index in", disk.dir()))?;

@@ -69,28 +69,22 @@ impl Store {
         Ok(())
     }
 
-    /// Whether the disk takes a few more packs.
-    fn has_room(&self) -> bool {
-        self.shared.disk.has_free(self.shared.options.headroom())
-    }
-
-    /// Drops what an interrupted state transfer has fetched, if the disk is full. Much of it may
-    /// belong to states that others have replaced, and would stop every further run, too.
-    pub(super) fn give_up_transfer(&mut self) -> io::Result<()> {
+    /// Frees what earlier runs have left on a full disk: the blocks of checkpoints that they could
+    /// not finish, and if need be those of a state transfer. These would stop each further run too.
+    pub(super) fn free_leftovers(&mut self) -> io::Result<()> {
         let shared = &self.shared.clone();
-        // Neither 0.2.0 nor a rebuilt index tells of one.
-        let may_be_one = shared.options.others || shared.index().is_transferring();
-        if !may_be_one || self.has_room() {
+        let (disk, options) = (&shared.disk, &shared.options);
+        // The only repair of a single replica is to put the damaged superblock back.
+        let may_free = options.others || self.had_both_superblocks;
+        if !may_free || disk.has_free(options.headroom().max(options.free_bytes_min())) {
             return Ok(());
         }
         while self.has_obsolete() {
             self.commit()?;
         }
-        let gets_room = shared.options.cold && shared.index().going_cold().next().is_some();
-        if gets_room || self.has_room() {
-            return Ok(());
-        }
-        if shared.index().holds.end_transfer(u64::MAX) {
+        let gets_room = options.cold && shared.index().going_cold().next().is_some();
+        let has_room = gets_room || disk.has_free(options.headroom());
+        if !has_room && shared.index().holds.end_transfer(u64::MAX) {
             warn!("the disk is full, so the interrupted state transfer begins anew");
         }
         loop {

@@ -315,3 +315,18 @@ fn a_damaged_block_is_looked_up_once_for_each_checkpoint() {
     shared.index().next_round();
     shared.appender().review_damage().unwrap_err();
 }
+
+#[test]
+fn a_single_replica_on_a_full_disk_frees_the_blocks_of_an_unfinished_checkpoint() {
+    let (dir, world) = used();
+    let (store, mut next) = (open(dir.path()).unwrap().0, Tree::new());
+    (0..100_u8).for_each(|n| next.insert(&[n], vec![n; 2000]));
+    next.seal().added.iter().for_each(|block| store.blocks().keep(block));
+    store.shared.appender().write_queued(usize::MAX).unwrap();
+    drop(store);
+    let (before, no_room) =
+        (disk_use(dir.path()), DataOptions { pack_bytes: 1 << 60, ..options() });
+    let opened = data::open(&site(dir.path()), &IDENTITY, &no_room).unwrap();
+    assert!(disk_use(dir.path()) + 140_000 < before);
+    check(&opened.store, opened.checkpoint.as_ref(), world.seq, &world.contents());
+}
