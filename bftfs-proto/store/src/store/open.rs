@@ -99,6 +99,8 @@ impl<'a> Found<'a> {
     ) -> io::Result<Store> {
         let (sender, damaged) = unbounded_channel();
         let Self { site, seal, options, ref cold, .. } = *self;
+        let mut absent = self.newest.packs.clone();
+        absent.retain(|(id, _)| !options.others && index.packs.get(*id).is_none());
         let map = BlockMap::new(site, seal, options, index, table, sender, cold.clone());
         *map.stored_seq() = self.newest.newest.as_ref().map(|checkpoint| checkpoint.seq);
         let shared = Shared::new(Arc::new(map));
@@ -117,6 +119,7 @@ impl<'a> Found<'a> {
             obsolete: Vec::new(),
             unreadable,
             had_both_superblocks: self.has_both_superblocks,
+            absent,
             steps_without_room: 0,
             failed: self.options.read_only,
             damaged: Some(damaged),

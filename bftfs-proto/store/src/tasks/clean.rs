@@ -58,6 +58,9 @@ fn is_mixed(shared: &Shared, pack: &Pack) -> bool {
 fn candidates(shared: &Shared, tier: Tier) -> Vec<(u64, u32)> {
     let index = shared.index();
     let full = index.packs.of(tier).iter().filter(|(id, pack)| pack.full && index.may_remove(**id));
+    // The only repair of a single replica is to put the whole of a short pack back.
+    let awaits_repair = !shared.options.others && !index.damaged.is_empty();
+    let full = full.filter(|(_, pack)| !awaits_repair || pack.sizes.missing == 0);
     let sparse =
         full.filter(|(id, _)| !index.damaged.blocks_pack(**id)).filter_map(|(id, pack)| {
             let live = index.packs.live(pack);

@@ -206,6 +206,27 @@ fn a_single_replica_finds_lost_blocks_in_a_pack_that_is_put_back() {
 }
 
 #[test]
+fn a_single_replica_lists_an_absent_pack_until_it_is_put_back() {
+    let (dir, world) = used();
+    let whole = image(dir.path());
+    for (path, bytes) in whole.iter().filter(|(path, _)| path.extension().unwrap() == "pack") {
+        restore(dir.path(), &whole);
+        fs::remove_file(path).unwrap();
+        for _ in 0..2 {
+            let (mut store, _) = open(dir.path()).unwrap();
+            while store.reclaim().unwrap() {}
+            (0..2).for_each(|_| store.commit().unwrap());
+            store.close().unwrap();
+            // The first try to put it back is interrupted.
+            fs::write(path, []).unwrap();
+        }
+        fs::write(path, bytes).unwrap();
+        let (store, found) = open(dir.path()).unwrap();
+        check(&store, found.as_ref(), world.seq, &world.contents());
+    }
+}
+
+#[test]
 fn obsolete_packs_are_removed_although_the_index_cannot_be_written() {
     let (dir, mut world) = used();
     let (mut store, _) = open(dir.path()).unwrap();
