@@ -12,5 +12,5 @@ mod history;
 mod level;
 mod period;
 pub mod server;
-mod site;
+pub mod site;
 pub mod tools;

@@ -10,7 +10,7 @@ use bftfs_store::{Site, system};
 use crate::bucket::ColdSettings;
 
 /// A data directory whose packs may be in S3, or in another directory.
-pub(crate) fn site(data: &Path) -> Site {
+pub fn site(data: &Path) -> Site {
     Site { buckets: Some(Arc::new(RealBuckets)), ..system::site(data) }
 }
 

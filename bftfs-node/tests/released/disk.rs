@@ -14,6 +14,7 @@ use bftfs_certs::{ClusterPlan, Subject, cluster_path, init, leaf_paths};
 use bftfs_dev::wait_until;
 use bftfs_net::ClusterFile;
 use bftfs_node::server::startup::Paths;
+use bftfs_node::site::site;
 use bftfs_node::tools::export::export;
 use bftfs_node::tools::format;
 use bftfs_node::tools::inspect::{inspect, verify};
@@ -23,7 +24,7 @@ use bftfs_proto::types::ReplicaId;
 use bftfs_proto::{Digest, codec};
 use bftfs_store::data::{self, Opened};
 use bftfs_store::journal::{self, Keep};
-use bftfs_store::{DataOptions, NewCheckpoint, Owner, Store, SyncPolicy, system};
+use bftfs_store::{DataOptions, NewCheckpoint, Owner, Store, SyncPolicy};
 use serde_json::Value;
 use tempfile::TempDir;
 
@@ -73,7 +74,7 @@ pub(crate) fn fill(
     checkpoints: &[Snapshots],
 ) {
     let Opened { mut journal, mut store, .. } =
-        data::open(&system::site(directory), owner, &options()).unwrap();
+        data::open(&site(directory), owner, &options()).unwrap();
     let entry = |bytes: &Vec<u8>| {
         let seq = codec::decode::<Record>(bytes).unwrap().seq();
         let keep = seq.map_or(Keep::Latest(bytes[0]), |seq| Keep::Until(seq.0));
@@ -102,8 +103,7 @@ pub(crate) fn make_cold(release: &Path, new: &Path, bucket: &Path) {
     fs::create_dir(bucket).unwrap();
     put(&lists.join("settings"), bucket.as_os_str().as_encoded_bytes());
     let options = DataOptions { cold: true, pack_bytes: 80 << 10, ..options() };
-    let mut store =
-        data::open(&system::site(copy.path()), &owner(release), &options).unwrap().store;
+    let mut store = data::open(&site(copy.path()), &owner(release), &options).unwrap().store;
     store_all(&mut store, &first_scene(release).checkpoints[..1]);
     let has_moved = || store.blocks().report().cold.unwrap().packs == 1;
     assert!(wait_until(Duration::from_secs(60), has_moved), "no pack goes cold");
@@ -140,10 +140,7 @@ fn unpack(release: &Path) -> TempDir {
 }
 
 fn records(release: &Path, directory: &Path) -> Vec<Vec<u8>> {
-    data::open_read_only(&system::site(directory), &owner(release))
-        .expect(RULE)
-        .records
-        .expect(RULE)
+    data::open_read_only(&site(directory), &owner(release)).expect(RULE).records.expect(RULE)
 }
 
 /// What today's tools find in the files at `place`.
