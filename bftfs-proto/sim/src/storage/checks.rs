@@ -121,12 +121,13 @@ pub(super) fn keeps_no_obsolete_pack(
     device: &SimDevice,
     found_generation: u64,
 ) -> Result<(), Violation> {
-    let listed: BTreeSet<u32> =
-        superblocks(device).into_iter().flat_map(|it| it.2.into_keys()).collect();
+    let lists: Vec<_> = superblocks(device).into_iter().map(|it| it.2).collect();
     let packs = device.files().find(".pack");
     let mut ids = packs.iter().filter_map(|path| path.file_stem()?.to_str()?.parse().ok());
-    // Later ones may be new.
-    match ids.find(|id| !listed.contains(id) && Some(id) < listed.last()) {
+    // Both must have left it out. One that lists no later pack may be older than the pack.
+    let is_left_out =
+        |id: &u32| lists.iter().all(|it| it.range(id..).next().is_some_and(|(next, _)| next > id));
+    match ids.find(|id| !lists.is_empty() && is_left_out(id)) {
         Some(id) if generation(device) > found_generation => Err(format!(
             "I56: a replica stops for room, but keeps pack {id}, which no superblock has"
         )),
