@@ -17,7 +17,7 @@ use super::op::Op;
 use crate::device::StoreDefect;
 use crate::disk::{ALIGNMENT, SECTOR};
 
-/// A recorded [`Op`].
+/// A recorded change of the disk.
 #[derive(Clone, Debug)]
 pub enum DiskChange {
     Create(PathBuf),
