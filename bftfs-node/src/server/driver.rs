@@ -337,6 +337,7 @@ impl Driver {
         ensure!(agreed <= self.level, OUTDATED);
         self.store.follow_level(agreed);
         self.replica.collect(|_, _| {});
+        self.check_divergence();
         self.members.prepare_to_part(&self.replica);
         if let Some((records, last)) = self.replica.take_records()
             && let Some(written) = self.journal.append(records, last)
@@ -379,7 +380,6 @@ impl Driver {
     fn on_tick(&mut self) {
         self.executed_at[0] = self.replica.executed();
         self.executed_at.rotate_left(1);
-        self.check_divergence();
         self.members.expect_moves(&self.replica, &self.links);
         self.step(Input::RoundTrips(self.links.round_trips()));
         self.consult(ReplicaHost::tick);
