@@ -402,7 +402,14 @@ fn saves_mapping(is_under_way: bool) {
                 ends_with(LOST, mount)
             })?;
             let pages = alice.run(&format!("grep -rahx mapped /mnt/{directory} | wc -l"))?;
-            ensure!(pages == "600\n", "{directory}: {pages:?} pages are saved: {log}");
+            // The kernel limits dirty pages, and may have written the first ones before the cut.
+            let unsaved = 600_u32.checked_sub(pages.trim().parse()?).context("too many pages")?;
+            if unsaved > 0 {
+                let first = format!("head -c {} /mnt/bftfs/{directory}/f", 4096 * unsaved);
+                let check = format!("test $({first} | grep -acx mapped) = {unsaved}");
+                let lost = format!("{directory}: only {pages:?} pages are saved: {log}");
+                alice.testbed.shell("bob", &check).context(lost)?;
+            }
             alice.cut(false)?;
         }
         Ok(())
