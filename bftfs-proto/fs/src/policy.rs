@@ -122,7 +122,7 @@ impl ReplicaPolicy {
         Self {
             me,
             level,
-            reporter: Reporter::new(me, cluster, signer),
+            reporter: Reporter::of_policy(me, cluster, signer),
             abandoned: Abandoned::default(),
             disk: Disk::new(reserve_bytes),
             freeing: Freeing::default(),

@@ -36,7 +36,7 @@ pub struct CheckpointRequests {
 pub struct Certifier {
     /// Sequence numbers between two checkpoints.
     interval: u64,
-    /// Orders the operations, in a session of its own.
+    /// Orders the operations, beside the reports of the policy.
     client: Reporter,
     requests: CheckpointRequests,
     /// The number of requests that came before the operation that is under way, if it is their

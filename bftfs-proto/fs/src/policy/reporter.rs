@@ -10,6 +10,12 @@ use bftfs_proto::types::{Principal, ReplicaId, SessionId, SlotIndex, Wall};
 use crate::call::{Call, Credentials};
 use crate::operation::Operation;
 
+/// Two reporters of a replica get the same session if they open one at the same time. With the
+/// same slot, their requests would then have the same numbers.
+const POLICY_SLOT: SlotIndex = SlotIndex(1);
+/// No report uses this slot, so its next number is known after a restart.
+const CLOSING_SLOT: SlotIndex = SlotIndex(2);
+
 /// Sends one report at a time.
 #[derive(Debug)]
 pub struct Reporter {
@@ -17,10 +23,11 @@ pub struct Reporter {
     cluster: Digest,
     signer: Signer,
     session: Option<SessionId>,
+    slot: SlotIndex,
     /// The highest number with which the replica has tried to open a session, if it is ahead of the
     /// clock.
     last_opening: u64,
-    /// Number of requests in this session that were executed.
+    /// Number of requests in this slot that were executed.
     answered: u64,
     /// The request that awaits its reply.
     pending: Option<Request>,
@@ -30,7 +37,21 @@ impl Reporter {
     /// A reporter without a session.
     #[must_use]
     pub fn new(me: ReplicaId, cluster: Digest, signer: Signer) -> Self {
-        Self { me, cluster, signer, session: None, last_opening: 0, answered: 0, pending: None }
+        Self {
+            me,
+            cluster,
+            signer,
+            session: None,
+            slot: SlotIndex(0),
+            last_opening: 0,
+            answered: 0,
+            pending: None,
+        }
+    }
+
+    /// The reporter of the policy, which can run beside another.
+    pub(super) fn of_policy(me: ReplicaId, cluster: Digest, signer: Signer) -> Self {
+        Self { slot: POLICY_SLOT, ..Self::new(me, cluster, signer) }
     }
 
     /// Whether the last request was answered.
@@ -46,15 +67,15 @@ impl Reporter {
             None => Body::Open(now.0.max(self.last_opening.saturating_add(1)), now.0),
             Some(session) => {
                 let call = Call { credentials: Credentials::default(), operation };
-                Body::Operation(session, SlotIndex(0), self.answered + 1, call.encode())
+                Body::Operation(session, self.slot, self.answered + 1, call.encode())
             }
         };
         self.pending = Some(self.sign(body));
     }
 
-    /// Closes a session of an earlier run, in a slot that no report uses.
+    /// Closes a session of an earlier run.
     pub(super) fn close_former(&mut self, session: SessionId) {
-        self.pending = Some(self.sign(Body::Close(session, SlotIndex(1), 1)));
+        self.pending = Some(self.sign(Body::Close(session, CLOSING_SLOT, 1)));
     }
 
     /// The request to submit, repeatedly until it is answered.
@@ -84,8 +105,10 @@ impl Reporter {
         if *tag != request.tag() {
             return;
         }
+        if self.pending.take().is_some_and(|request| matches!(request.body, Body::Close(..))) {
+            return;
+        }
         match (tag, answer) {
-            _ if matches!(request.body, Body::Close(..)) => {}
             (Tag::Open(_), Answer::Opened(session)) => {
                 (self.session, self.answered) = (Some(*session), 0);
             }
@@ -94,6 +117,5 @@ impl Reporter {
             // The session was closed, and its reports are void.
             _ => self.session = None,
         }
-        self.pending = None;
     }
 }

@@ -1,5 +1,7 @@
 //! A replica as its own client believes answers of its own that are undone later.
 
+use std::collections::BTreeMap;
+
 use bftfs_fs::policy::{DiskUse, PolicyOutput, ReplicaPolicy};
 use bftfs_proto::engine::Input;
 use bftfs_proto::evidence::Evidence;
@@ -62,4 +64,22 @@ fn a_replica_that_restarts_often_still_gets_a_session() {
         let is_served = |net: &Net| net.hosts[1].replica.certifier.requests().served == 1;
         assert!(net.until(10 * SECOND, is_served), "run {run}");
     }
+}
+
+/// Both open a session at the same instant, and so get the same one.
+#[test]
+fn reports_and_the_requests_for_a_backup_never_share_a_number() {
+    let net = &mut Net::new(4);
+    let replica = &mut net.hosts[1].replica;
+    replica.policy = Some(ReplicaPolicy::new(ReplicaId(1), net.cluster.id, key(1), 2, None));
+    replica.certifier.request();
+    net.run(3 * SECOND);
+    assert_eq!(net.hosts[1].replica.open_sessions().count(), 1);
+    let mut bodies = BTreeMap::new();
+    for packet in &net.sent {
+        if let Message::Data(Data::Request(request)) = &packet.message {
+            assert_eq!(*bodies.entry(request.tag()).or_insert(&request.body), &request.body);
+        }
+    }
+    assert_eq!(net.hosts[1].replica.certifier.requests().served, 1);
 }
