@@ -78,7 +78,7 @@ impl<S: Service> Replica<S> {
         if peer.granted_view.is_none_or(|(_, last)| last < wanted) {
             peer.granted_view = Some((now, wanted));
         }
-        self.reject_primary();
+        self.suspicions.make_way();
     }
 
     /// Derives the recovery bounds from the STATUS of the others. A STATUS counts once its stable

@@ -99,6 +99,8 @@ pub(super) fn account_of(body: &HeldRequest) -> Option<Account> {
 #[derive(Debug, Default)]
 pub(super) struct Suspicions {
     suspects: bool,
+    /// This replica wants another view for one that recovers.
+    makes_way: bool,
     /// Other replicas that suspect it.
     others: BTreeSet<ReplicaId>,
     /// It signed an invalid message, or the operator wants another primary.
@@ -118,9 +120,21 @@ pub(super) struct Suspicions {
 }
 
 impl Suspicions {
-    /// Whether this replica suspects the primary.
+    /// Whether this replica tells the others that it suspects the primary.
     pub(super) fn suspects(&self) -> bool {
+        self.suspects || self.makes_way
+    }
+
+    /// Whether the suspicion rests on more than the word of a replica that claims to recover. Only
+    /// then does it count here, or that replica could have this one leave its view alone.
+    pub(super) fn has_own_reason(&self) -> bool {
         self.suspects
+    }
+
+    /// Asks the others for the next view, for a replica that recovers.
+    pub(super) fn make_way(&mut self) {
+        self.makes_way = true;
+        *self.counts.entry(Reason::Rejected).or_default() += 1;
     }
 
     /// Whether a batch was decided in the present view.
@@ -157,7 +171,7 @@ impl Suspicions {
 
     /// Forgets everything about the primary, because its view is over.
     pub(super) fn reset(&mut self) {
-        self.suspects = false;
+        (self.suspects, self.makes_way) = (false, false);
         self.others.clear();
         (self.rejected, self.bad_time_at, self.decided_at) = (false, None, None);
         self.lateness = Lateness::default();
@@ -405,6 +419,10 @@ impl<S: Service> Suspicion<'_, S> {
     /// Returns whether the view had begun, and calls were slow in it.
     #[must_use]
     pub(super) fn end_view(&mut self) -> bool {
+        // A faulty replica may find a way to keep its own request from a primary that works.
+        if let Some(at) = self.suspicions.decided_at {
+            self.cluster.ids().for_each(|id| self.pool.note_progress(id.as_client(), at));
+        }
         let half = Standing { timeout: self.at.timeout / 2, is_gone: false, ..self.at };
         let was_slow =
             self.suspicions.lateness.is_high(self.pool.clock(self.at.now), self.at.limits())

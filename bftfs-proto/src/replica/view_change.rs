@@ -112,7 +112,7 @@ impl<S: Service> Replica<S> {
         let gone = |id: &ReplicaId| self.views.changes.get(id).is_some_and(|c| c.view > view);
         let against = |id: &ReplicaId| gone(id) || self.suspicions.is_suspected_by(*id);
         let others = self.cluster.ids().filter(against).count();
-        let enough = others + usize::from(self.suspicions.suspects()) >= self.cluster.weak();
+        let enough = others + usize::from(self.suspicions.has_own_reason()) >= self.cluster.weak();
         if enough || gone(&self.cluster.primary(view)) {
             self.leave_view(self.next_view());
         }

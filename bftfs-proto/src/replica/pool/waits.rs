@@ -165,6 +165,13 @@ impl Pool {
         self.queues.get(&client).map_or(Mono(0), |queue| queue.decided_at)
     }
 
+    /// Has the view timeout for the requests of this client begin no earlier than `at`.
+    pub(in crate::replica) fn note_progress(&mut self, client: ClientId, at: Mono) {
+        if let Some(queue) = self.queues.get_mut(&client) {
+            queue.decided_at = queue.decided_at.max(at);
+        }
+    }
+
     /// Restarts the time for a request that cannot be executed, or not yet, as if it had arrived
     /// now.
     pub(in crate::replica) fn postpone(&mut self, digest: &Digest, now: Mono) {

@@ -1,0 +1,156 @@
+//! Replica 0 is faulty, and tries to make correct primaries look slow. That would lengthen the view
+//! timeout for its own turn.
+
+use bftfs_fs::{LEVEL, Operation, ROOT};
+use bftfs_proto::config::{BATCH_REQUESTS_MAX, VIEW_TIMEOUT_NANOS};
+use bftfs_proto::message::{Body, Data, Message, Request, Status};
+use bftfs_proto::types::{Seq, SessionId, SlotIndex, View};
+
+use super::admin::set;
+use super::liar::Liar;
+use super::net::End::Machine;
+use super::net::*;
+
+const FAULTY: End = Machine(0);
+const CORRECT: [usize; 3] = [1, 2, 3];
+
+fn status(view: u64, suspects: bool, wanted: Option<u64>) -> Message {
+    let (view, recovery_bounds) = (View(view), wanted.map(|view| (Seq(0), View(view))));
+    let (active, stable, executed, slots) = (true, Seq(0), Seq(0), Vec::new());
+    Message::Status(Status { view, active, suspects, recovery_bounds, stable, executed, slots })
+}
+
+fn show(request: &Request) -> Message {
+    Message::Data(Data::Request(request.clone()))
+}
+
+/// A cluster with one mount, whose replicas have nothing more to report.
+fn settled() -> Net {
+    let mut net = Net::at_level(4, LEVEL);
+    net.run(3 * SECOND);
+    net.mount(1);
+    net
+}
+
+fn views(net: &Net) -> [u64; 3] {
+    CORRECT.map(|at| net.hosts[at].replica.view().0)
+}
+
+/// The faulty replica tells `helper` that it recovers, and adds its own suspicion at `told`.
+fn ask_for_view(net: &mut Net, helper: usize, told: &[usize]) {
+    let view = views(net)[0];
+    net.say(FAULTY, Machine(helper), status(view, false, Some(view + 2 - view % 2)));
+    assert!(net.until(2 * SECOND, |net| net.hosts[helper].replica.status().suspects));
+    told.iter().for_each(|to| net.say(FAULTY, Machine(*to), status(view, true, None)));
+    net.run(MILLI);
+}
+
+#[test]
+fn a_claim_to_recover_makes_no_replica_leave_its_view_alone() {
+    for (told, view) in [(1, 2), (2, 2), (3, 1)] {
+        let net = &mut settled();
+        net.hosts[0].runs = false;
+        net.call(0, Operation::Null).unwrap();
+        ask_for_view(net, 3, &[told]);
+        net.run(30 * MILLI);
+        assert_eq!(views(net), [view; 3], "with replica {told}");
+        net.call(0, Operation::Null).unwrap();
+        let timeouts = CORRECT.map(|at| net.hosts[at].replica.status().view_timeout_ms);
+        assert_eq!(timeouts, [VIEW_TIMEOUT_NANOS / MILLI; 3]);
+    }
+}
+
+/// As the primary, the faulty replica orders requests of its own before their session exists. As a
+/// backup it fills its quota with them, whenever the others are about to forward a further one.
+#[test]
+fn requests_that_were_once_refused_count_as_progress() {
+    let net = &mut settled();
+    let session = SessionId(net.users[0].host.client.session().unwrap().0 + 1);
+    let mut liar = Liar::take_over(net, 0);
+    let request = |slot, number| {
+        net.request_of(
+            0,
+            Body::Operation(session, SlotIndex(slot), number, encode(Operation::Null)),
+        )
+    };
+    let stock: Vec<Request> =
+        (1..=4).flat_map(|number| (0..60).map(move |slot| request(slot, number))).collect();
+    let (bait, open) = (request(60, 1), [net.request_of(0, Body::Open(net.now().wall.0, 7))]);
+    for batch in stock.chunks(BATCH_REQUESTS_MAX).chain([&open[..]]) {
+        liar.order(net, &CORRECT, &batch.iter().collect::<Vec<_>>());
+        batch.iter().for_each(|request| liar.say(net, &CORRECT, &show(request)));
+        net.run(30 * MILLI);
+    }
+    net.call(0, Operation::Null).unwrap();
+    net.run(50 * MILLI);
+    liar.say(net, &[2, 3], &show(&bait));
+    liar.say(net, &CORRECT, &status(1, true, None));
+    // Backups forward with their STATUS, every 100 ms.
+    let (mut stock, mut forwards, mut filled) = (stock.iter(), Vec::new(), 0);
+    let step = MILLI / 10;
+    for _ in 0..SECOND / step {
+        net.sent.clear();
+        net.run(step);
+        let mut of_backups = net.sent.iter().filter(|packet| packet.from != Machine(1));
+        if of_backups.any(|packet| matches!(packet.message, Message::Status(_))) {
+            forwards.push(net.nanos + 100 * MILLI);
+        }
+        if forwards.contains(&(net.nanos + step)) && net.nanos > filled + step {
+            filled = net.nanos;
+            stock.by_ref().take(12).for_each(|request| liar.say(net, &[1], &show(request)));
+        }
+    }
+    assert_eq!(views(net), [1; 3]);
+}
+
+/// The script loses the request on its way to the primary, in place of any such trick.
+#[test]
+fn the_request_of_a_replica_makes_no_view_slow_in_which_batches_commit() {
+    let net = &mut settled();
+    let liar = Liar::take_over(net, 0);
+    net.call(0, Operation::Null).unwrap();
+    net.lose(|it| it.to == Machine(1) && matches!(it.message, Message::Data(Data::Request(_))));
+    let bait = net.request_of(0, Body::Open(net.now().wall.0, 7));
+    liar.say(net, &[2, 3], &show(&bait));
+    for _ in 0..20 {
+        net.call(0, Operation::Null).unwrap();
+        if net.until(50 * MILLI, |net| views(net) == [2; 3]) {
+            break;
+        }
+    }
+    assert_eq!(views(net), [2; 3]);
+    assert_eq!(net.hosts[2].replica.status().view_timeout_ms, VIEW_TIMEOUT_NANOS / MILLI);
+}
+
+/// The faulty replica leads the last view of an epoch and the first of the next. It begins both
+/// late, and ignores one call of a busy mount.
+#[test]
+fn a_change_of_replicas_gives_a_faulty_primary_only_one_more_turn() {
+    let net = &mut settled();
+    let (admin, victim) = (net.mount(2), encode(mkdir(ROOT, "victim")));
+    net.rule(move |packet| match &packet.message {
+        Message::Request(request) | Message::Data(Data::Request(request))
+            if packet.to == FAULTY
+                && matches!(&request.body, Body::Operation(.., call) if *call == victim) =>
+        {
+            Fate::Lose
+        }
+        Message::NewView(_) if packet.from == FAULTY => Fate::Delay(990 * MILLI),
+        Message::Status(_) if packet.from == FAULTY => Fate::Lose,
+        _ => Fate::Pass,
+    });
+    for helper in [1, 1, 2, 2] {
+        net.run(100 * MILLI);
+        ask_for_view(net, helper, &CORRECT);
+    }
+    let ticket = net.submit(0, mkdir(ROOT, "victim"));
+    let tenths = (0..80).find(|tenth| {
+        net.submit(0, Operation::Null);
+        if *tenth == 29 {
+            net.submit(admin, set(3, 3, Some(3)));
+        }
+        net.until(100 * MILLI, |net| net.outcomes.contains_key(&ticket))
+    });
+    assert!(tenths.is_some(), "the call takes over 8 s{}", net.summary());
+    assert_eq!(net.hosts[1].replica.view().epoch(), 1);
+}
