@@ -21,6 +21,9 @@ use super::Replica;
 const GRANTED_VIEWS: u64 = 3;
 /// The time after which the view is changed again for the same replica, in nanoseconds.
 const GRANTED_NANOS: u64 = 600_000_000_000;
+/// A view lasts so many nanoseconds before it is changed for a recovering replica. At first, calls
+/// may wait for a backup that the last primary has left behind, and the view would count as slow.
+const VIEW_NANOS_MIN: u64 = 1_000_000_000;
 
 /// The progress of a replica that recovers without its state.
 #[derive(Debug, Default)]
@@ -58,7 +61,8 @@ impl<S: Service> Replica<S> {
     /// but not its view, the others change theirs, although the primary is not faulty. A faulty
     /// replica can ask for that, too, so each gets only a few views, and then none for a long time.
     pub(super) fn change_view_for_recovering(&mut self) {
-        if !self.views.active || self.suspicions.suspects() || !self.may_vote() {
+        let is_new = !self.views.active || self.now.mono < self.views.since.after(VIEW_NANOS_MIN);
+        if is_new || self.suspicions.suspects() || !self.may_vote() {
             return;
         }
         // Or a faulty replica could be the primary again before what it has delayed is decided.

@@ -13,7 +13,7 @@ use alloc::vec::Vec;
 use bftfs_state::Digest;
 
 use crate::auth::Reject;
-use crate::config::{Cluster, PIPELINE_BATCHES, VIEW_TIMEOUT_NANOS_MAX};
+use crate::config::{Cluster, PIPELINE_BATCHES, VIEW_TIMEOUT_NANOS, VIEW_TIMEOUT_NANOS_MAX};
 use crate::message::{Answer, Complaint, Request};
 use crate::service::Service;
 use crate::types::{ClientId, Mono, Principal, ReplicaId, Seq};
@@ -427,7 +427,12 @@ impl<S: Service> Suspicion<'_, S> {
         let was_slow =
             self.suspicions.lateness.is_high(self.pool.clock(self.at.now), self.at.limits())
                 || self.is_overdue(half);
-        if self.at.faults.always_doubles() {
+        let long_ago = Mono(self.at.now.0.saturating_sub(VIEW_TIMEOUT_NANOS / 2));
+        let counts = |body| account_of(body).is_some() || !self.suspicions.has_decided();
+        let was_calm = !was_slow && !self.pool.arrived_by(long_ago).any(|(_, body)| counts(body));
+        let always_doubles = self.at.faults.always_doubles();
+        self.timeout.count_view(was_calm && !always_doubles, self.cluster.weak(), self.at.now);
+        if always_doubles {
             self.timeout.on_slow_view(self.at.primary, 1, self.at.now);
         } else if was_slow {
             self.timeout.on_slow_view(self.at.primary, self.cluster.weak(), self.at.now);

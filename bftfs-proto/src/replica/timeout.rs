@@ -1,7 +1,8 @@
 //! The view timeout, which follows the speed of the correct replicas.
 //!
 //! A faulty replica can end views, and can be slow as a primary. Neither may lengthen the timeout.
-//! So it doubles only once waits were long under w primaries, one of which is correct.
+//! So it doubles only once waits were long under w primaries, one of which is correct. And w
+//! views in a row without such waits reset it: the faulty one may be ending them to get its turn.
 
 use alloc::collections::VecDeque;
 
@@ -25,6 +26,8 @@ pub(super) struct ViewTimeout {
     /// The primaries under which requests have waited for long since they were last prompt, each
     /// with the end of that view. The oldest is first.
     slow: VecDeque<(ReplicaId, Mono)>,
+    /// The number of views in a row that have ended while no request had waited long.
+    calm_views: usize,
     /// When the timeout was last doubled or halved.
     changed_at: Mono,
     /// When a request was last decided that would have been late with the shorter timeout.
@@ -35,7 +38,7 @@ pub(super) struct ViewTimeout {
 impl ViewTimeout {
     pub(super) fn starting_at(now: Mono) -> Self {
         let (nanos, slow) = (VIEW_TIMEOUT_NANOS, VecDeque::new());
-        Self { nanos, slow, changed_at: now, tardy_at: now, prompt_requests: 0 }
+        Self { nanos, slow, calm_views: 0, changed_at: now, tardy_at: now, prompt_requests: 0 }
     }
 
     /// The timeout for a local network, in nanoseconds.
@@ -58,6 +61,14 @@ impl ViewTimeout {
             (self.nanos, self.changed_at) = ((2 * self.nanos).min(VIEW_TIMEOUT_NANOS_MAX), now);
         }
         (self.tardy_at, self.prompt_requests) = (now, 0);
+    }
+
+    /// A view has ended. It `was_calm` if no wait was long even for the shortest timeout.
+    pub(super) fn count_view(&mut self, was_calm: bool, weak: usize, now: Mono) {
+        self.calm_views = if was_calm { self.calm_views + 1 } else { 0 };
+        if self.calm_views >= weak {
+            *self = Self::starting_at(now);
+        }
     }
 
     /// A request was decided. It `is_prompt` if it was in time even for the [`Self::shorter`] one.
@@ -115,6 +126,16 @@ mod tests {
         (0..PROMPT_REQUESTS).for_each(|_| timeout.on_request(true, Mono(2 * PROMPT_NANOS)));
         timeout.on_slow_view(ReplicaId(5), 3, Mono(2 * PROMPT_NANOS));
         assert_eq!(millis(&timeout), 1000);
+    }
+
+    #[test]
+    fn faulty_primaries_alone_cannot_reset_it() {
+        let mut timeout = after(&[1, 2, 3, 4]);
+        let by_view = [true, true, false, true, true, true].map(|was_calm| {
+            timeout.count_view(was_calm, 3, Mono(9));
+            millis(&timeout)
+        });
+        assert_eq!(by_view, [2000, 2000, 2000, 2000, 2000, 500]);
     }
 
     #[test]

@@ -90,7 +90,8 @@ fn the_others_propose_empty_batches_for_a_recovering_replica() {
 /// Whether backup 1 suspects its primary after replica 2 has reported these recovery bounds.
 fn makes_way(node: &mut Node, seq: u64, view: u64) -> bool {
     node.receive(replica(2), &status(0, 0, Some((seq, view))));
-    for _ in 0..3 {
+    // A view must have lasted for a second.
+    for _ in 0..13 {
         node.tick();
     }
     node.replica.status().suspects

@@ -36,6 +36,10 @@ fn views(net: &Net) -> [u64; 3] {
     CORRECT.map(|at| net.hosts[at].replica.view().0)
 }
 
+fn timeouts(net: &Net) -> [u64; 3] {
+    CORRECT.map(|at| net.hosts[at].replica.status().view_timeout_ms * MILLI)
+}
+
 /// The faulty replica tells `helper` that it recovers, and adds its own suspicion at `told`.
 fn ask_for_view(net: &mut Net, helper: usize, told: &[usize]) {
     let view = views(net)[0];
@@ -55,9 +59,57 @@ fn a_claim_to_recover_makes_no_replica_leave_its_view_alone() {
         net.run(30 * MILLI);
         assert_eq!(views(net), [view; 3], "with replica {told}");
         net.call(0, Operation::Null).unwrap();
-        let timeouts = CORRECT.map(|at| net.hosts[at].replica.status().view_timeout_ms);
-        assert_eq!(timeouts, [VIEW_TIMEOUT_NANOS / MILLI; 3]);
+        assert_eq!(timeouts(net), [VIEW_TIMEOUT_NANOS; 3]);
     }
+}
+
+/// The faulty primary leaves replica 3 behind and falls silent. Until the network heals, that one
+/// gets no state, so later views lack a quorum.
+fn leave_behind(net: &mut Net) -> Liar {
+    net.lose(|packet| packet.to == Machine(3));
+    for _ in 0..3 * net.cluster.checkpoint_interval {
+        net.call(0, Operation::Null).unwrap();
+    }
+    let liar = Liar::take_over(net, 0);
+    net.heal();
+    net.lose(|packet| matches!(packet.message, Message::Data(Data::Stable(..))));
+    liar
+}
+
+#[test]
+fn a_timeout_that_grew_during_a_transfer_is_reset_before_the_faulty_replica_leads() {
+    let net = &mut settled();
+    leave_behind(net);
+    let ticket = net.submit(0, Operation::Null);
+    assert!(net.until(2 * SECOND, |net| views(net) == [2; 3]));
+    net.heal();
+    net.wait(ticket).unwrap().unwrap();
+    assert_eq!(timeouts(net)[1], 2 * VIEW_TIMEOUT_NANOS);
+    for primary in 2..4 {
+        net.run(SECOND);
+        // Its own request waits meanwhile, as it can by a full quota at the primary.
+        let bait = show(&net.request_of(0, Body::Open(net.now().wall.0, 7)));
+        let copy = bait.clone();
+        net.lose(move |packet| packet.to == Machine(primary) && packet.message == copy);
+        CORRECT.into_iter().for_each(|to| net.say(FAULTY, Machine(to), bait.clone()));
+        net.run(300 * MILLI);
+        net.call(0, Operation::Null).unwrap();
+        ask_for_view(net, 3, &CORRECT);
+        net.heal();
+    }
+    assert_eq!((views(net), timeouts(net)), ([4; 3], [VIEW_TIMEOUT_NANOS; 3]));
+}
+
+#[test]
+fn a_laggard_has_time_to_catch_up_before_a_view_is_granted() {
+    let net = &mut settled();
+    leave_behind(net).leave(net, &CORRECT, 1, &[]);
+    net.run(100 * MILLI);
+    assert_eq!(views(net), [1; 3]);
+    net.say(FAULTY, Machine(2), status(1, false, Some(4)));
+    let makes_way = |net: &Net| net.hosts[2].replica.status().suspects;
+    assert!(!net.until(850 * MILLI, makes_way));
+    assert!(net.until(SECOND, makes_way), "no claim to lag puts it off");
 }
 
 /// As the primary, the faulty replica orders requests of its own before their session exists. As a
@@ -119,7 +171,7 @@ fn the_request_of_a_replica_makes_no_view_slow_in_which_batches_commit() {
         }
     }
     assert_eq!(views(net), [2; 3]);
-    assert_eq!(net.hosts[2].replica.status().view_timeout_ms, VIEW_TIMEOUT_NANOS / MILLI);
+    assert_eq!(timeouts(net), [VIEW_TIMEOUT_NANOS; 3]);
 }
 
 /// The faulty replica leads the last view of an epoch and the first of the next. It begins both
