@@ -1,4 +1,4 @@
-//! Cold packs: full packs of contents in a bucket. `docs/on-disk.md` has the rules C1 to C6.
+//! Cold packs: full packs of contents in a bucket. `docs/on-disk.md` has the rules C1 to C7.
 
 pub(crate) mod health;
 pub(crate) mod objects;

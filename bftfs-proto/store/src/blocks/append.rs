@@ -184,7 +184,9 @@ impl Appender {
         let Some((bytes, replaces)) = index.queue.get(&digest).cloned() else { return Ok(()) };
         // A copy that has been dead for longer has not been scrubbed.
         let is_recent = index.is_live(&entry) || index.holds.may_be_read(&entry);
-        if !replaces && is_recent && index.is_placed(&digest, &entry) {
+        // A bucket may have lost its copy years ago, unnoticed (C7).
+        let is_local = index.packs.of(Tier::Local).contains_key(&entry.pack);
+        if !replaces && is_recent && is_local && index.is_placed(&digest, &entry) {
             index.queue.remove(&digest);
             return Ok(());
         }

@@ -1,5 +1,7 @@
-//! The rules C1 to C6 of cold packs. The bucket is a folder whose changes are recorded with those
+//! The rules C1 to C7 of cold packs. The bucket is a folder whose changes are recorded with those
 //! of the store, so a power cut hits both.
+
+mod losses;
 
 use std::collections::HashSet;
 use std::fmt;
@@ -322,7 +324,8 @@ fn c4_pins_and_holds_keep_an_object() {
     let (mut rig, mut world) = ColdRig::filled(dir.path());
     rig.settle();
     let held = rig.store.blocks().hold().unwrap();
-    rig.store.blocks().keep(&block(1));
+    let round = rig.store.shared.index().packs.round();
+    rig.store.shared.index().holds.pin(block(1).digest, round);
     (0..10).for_each(|n| assert!(world.trees[1].remove(&[n])));
     (0..3).for_each(|_| rig.write(&mut world, 0..0));
     assert_eq!((rig.settle().packs, rig.bucket.objects().len()), (3, 3));
