@@ -84,3 +84,8 @@ pub(crate) fn to_io(error: &BucketError) -> io::Error {
         BucketError::Unavailable(_) => io::Error::new(UNAVAILABLE, error.to_string()),
     }
 }
+
+/// A duty that failed because of the bucket has done nothing, and does not hold up the others.
+pub(crate) fn tolerate(result: io::Result<bool>) -> io::Result<bool> {
+    result.or_else(|error| if is_unavailable(&error) { Ok(false) } else { Err(error) })
+}

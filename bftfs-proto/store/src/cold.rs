@@ -1,5 +1,7 @@
 //! Cold packs: full packs of contents in a bucket. `docs/on-disk.md` has the rules C1 to C7.
 
+pub(crate) mod backoff;
+mod failures;
 pub(crate) mod health;
 pub(crate) mod objects;
 pub(crate) mod reads;

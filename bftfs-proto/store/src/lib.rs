@@ -10,7 +10,7 @@
 //! | `layout` | the bytes of packs, lists and superblocks |
 //! | `index`, `cold` | what is known of packs and blocks, and when a pack is deleted; the objects |
 //! | `blocks` | reading, appending and counting blocks by digest |
-//! | `tasks` | the steps of cleaner, scrubber, mover and cold readers |
+//! | `tasks` | the steps of cleaner, scrubber, mover, prober and cold readers |
 //! | `store`, [`writer`], [`data`] | checkpoints; the step that writes them; the whole directory |
 //! | [`system`] | Linux, fjall and threads behind the traits |
 

@@ -5,4 +5,5 @@ pub(crate) mod clean;
 pub(crate) mod cold_reader;
 pub(crate) mod early;
 pub(crate) mod mover;
+pub(crate) mod prober;
 pub(crate) mod scrub;

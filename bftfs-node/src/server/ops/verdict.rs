@@ -153,7 +153,11 @@ impl Facts {
                      links, or replace it"
                 )
             }),
-            (damaged > 0).then(|| format!("{damaged} blocks here are damaged: check this disk")),
+            (damaged > 0).then(|| {
+                format!(
+                    "{damaged} blocks here are damaged: check the disk or bucket that the log names"
+                )
+            }),
             self.cold_problem.as_ref().map(|why| format!("check the place of cold packs: {why}")),
             (used >= FULL_PERCENT).then(|| {
                 format!("{used} % of the capacity is used: see `bftfs-node admin capacity`")

@@ -1,4 +1,4 @@
-//! A bucket in memory, which may be down, full or lose its answers and its latest objects.
+//! A bucket in memory, which may be down, full, rotten, or lose its answers and latest objects.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -27,6 +27,8 @@ pub(super) enum Outage {
 #[derive(Debug, Default)]
 pub(super) struct Server {
     pub(super) objects: BTreeMap<String, Bytes>,
+    /// Reads of these bytes fail, as with a server that has checksums of its own.
+    pub(super) unreadable: BTreeMap<String, u64>,
     pub(super) outage: Option<Outage>,
     /// The clock of the present process, and when each object that it has put will be durable.
     clock: Option<Arc<dyn Runtime>>,
@@ -99,6 +101,7 @@ impl BucketCalls for SimBucket {
         self.fail_if(&[Outage::Down, Outage::Full])?;
         let until = self.server().nanos() + self.settle.as_nanos();
         self.server().unsettled.push((name.into(), until));
+        self.server().unreadable.remove(name);
         self.server().objects.insert(name.into(), bytes);
         self.fail_if(&[Outage::Mute])
     }
@@ -106,6 +109,9 @@ impl BucketCalls for SimBucket {
     fn get(&self, name: &str, range: Range<u64>) -> Result<Bytes, BucketError> {
         self.fail_if(&[Outage::Down])?;
         let bytes = self.server().objects.get(name).cloned().ok_or_else(BucketError::absent)?;
+        if self.server().unreadable.get(name).is_some_and(|at| range.contains(at)) {
+            return Err(BucketError::unavailable("500"));
+        }
         let [start, end] =
             [range.start, range.end].map(|at| usize::try_from(at).expect("it is small"));
         (end <= bytes.len()).then(|| bytes.slice(start..end)).ok_or_else(BucketError::short)

@@ -119,10 +119,11 @@ impl StorageWorld {
                 machine.is_harmed = true;
                 let (mut rotten, at) = (bytes.to_vec(), rng.usize(..bytes.len()));
                 rotten[at] ^= 1;
-                match rng.u8(..5) {
+                match rng.u8(..7) {
                     0 => server.objects.clear(),
                     1 => drop(server.objects.remove(&name)),
                     2 => drop(server.objects.insert(name, bytes.slice(..=at))),
+                    3 | 4 => drop(server.unreadable.insert(name, at as u64)),
                     _ => drop(server.objects.insert(name, Bytes::from(rotten))),
                 }
                 "its bucket is damaged".into()

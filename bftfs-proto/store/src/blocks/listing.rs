@@ -9,7 +9,7 @@ use super::map::BlockMap;
 use crate::bucket::BucketError;
 use crate::cold::reads::WindowKey;
 use crate::index::packs::{Pack, PackHome, Tier};
-use crate::layout::object::LONG_WINDOW;
+use crate::layout::object::{LONG_WINDOW, WINDOW};
 use crate::layout::pack::{self, BlockPlace};
 
 /// The blocks of a pack. Waits for the bucket only if the list of a cold one is damaged.
@@ -56,11 +56,12 @@ pub(crate) struct PackReader {
     home: PackHome,
     /// The result of the last GET, if the pack is cold.
     window: Option<(WindowKey, Result<Bytes, BucketError>)>,
+    window_bytes: u64,
 }
 
 impl PackReader {
     pub(crate) fn new(pack: &Pack) -> Self {
-        Self { home: pack.home.clone(), window: None }
+        Self { home: pack.home.clone(), window: None, window_bytes: LONG_WINDOW }
     }
 
     pub(crate) fn read(&mut self, map: &BlockMap, block: &BlockPlace) -> io::Result<Bytes> {
@@ -70,11 +71,16 @@ impl PackReader {
             }
             PackHome::Cold(name) => *name,
         };
-        let range = name.window(block.at, LONG_WINDOW);
+        let range = name.window(block.at, self.window_bytes);
         let key = WindowKey { name, start: range.start };
         self.window
             .take_if(|(of, got)| *of != key || matches!(got, Err(BucketError::Unavailable(_))));
         let (_, window) = self.window.get_or_insert_with(|| (key, map.cold().get(name, range)));
+        if matches!(window, Err(BucketError::Lost(_))) && self.window_bytes > WINDOW {
+            // Only a part of it may be lost.
+            (self.window, self.window_bytes) = (None, WINDOW);
+            return self.read(map, block);
+        }
         map.cold().cut(key, window, block)
     }
 

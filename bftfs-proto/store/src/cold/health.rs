@@ -17,6 +17,10 @@ const SLOW: &str = "the bucket is slow";
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum BucketCall {
     Get,
+    /// Repeating the reads that have failed. Other reads may succeed meanwhile.
+    Reread,
+    /// Looking whether an object is still there.
+    Probe,
     Put,
     /// Comparing a new object with its pack.
     Compare,
@@ -26,7 +30,7 @@ pub(crate) enum BucketCall {
 #[derive(Debug, Default)]
 struct LastCalls {
     /// How the last call of each kind failed.
-    problems: [Option<String>; 4],
+    problems: [Option<String>; BucketCall::Delete as usize + 1],
     /// When each call under way becomes slow.
     deadlines: Vec<Mono>,
     closing: bool,

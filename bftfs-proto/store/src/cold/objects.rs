@@ -9,12 +9,14 @@ use std::path::Path;
 use std::sync::Arc;
 
 use bftfs_proto::contents::PIECE_BYTES;
+use bftfs_proto::types::Mono;
 use bftfs_state::{is_block, value_digest};
 use bytes::Bytes;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tracing::info;
 
+use super::failures::FailedReads;
 use super::health::{BucketCall, BucketHealth};
 use super::reads::{ColdReads, IfCold, Located, READER, WindowKey};
 use crate::bucket::{BucketError, OpenBucket, UNAVAILABLE, to_io};
@@ -98,6 +100,7 @@ pub(crate) struct ColdStore {
     lists: Disk,
     pub(crate) reads: ColdReads,
     health: BucketHealth,
+    failures: Mutex<FailedReads>,
     /// Objects that the mover must delete, unless their packs are still local.
     loose: Mutex<BTreeSet<ObjectName>>,
     /// Packs of which a block was lost, and so probably all.
@@ -127,6 +130,7 @@ impl ColdStore {
             lists: store.disk.sub(DIRECTORY),
             reads: ColdReads::new(options.cache_bytes / 2),
             health: BucketHealth::new(store.runtime.clone()),
+            failures: Mutex::new(FailedReads::new(options)),
             loose: Mutex::new(names.loose.iter().copied().collect()),
             suspects: Mutex::default(),
         })))
@@ -180,6 +184,7 @@ impl ColdStore {
     pub(crate) fn put(&self, name: ObjectName, list: &[u8], bytes: Bytes) -> io::Result<()> {
         write_file(&self.lists, &name.file(LOOSE), list)?;
         self.loose.lock().insert(name);
+        self.with_failures(|failures| failures.forget(name));
         let put = || self.bucket.objects.put(&self.key(name), bytes);
         self.health
             .watch(BucketCall::Put, name.len, put)
@@ -200,6 +205,7 @@ impl ColdStore {
             Err(error) if error.kind() == io::ErrorKind::NotFound => {}
             renamed => renamed?,
         }
+        self.with_failures(|failures| failures.forget(name));
         self.loose.lock().insert(name);
         Ok(())
     }
@@ -226,10 +232,54 @@ impl ColdStore {
         Ok(())
     }
 
+    /// What a bad object does not give while the bucket answers is lost (C5).
     pub(crate) fn get(&self, name: ObjectName, range: Range<u64>) -> Result<Bytes, BucketError> {
-        let bytes = range.end - range.start;
-        self.health
-            .watch(BucketCall::Get, bytes, || self.bucket.objects.get(&self.key(name), range))
+        let is_bad = self.failures.lock().bad().contains(&name);
+        let get = || match self.bucket.objects.get(&self.key(name), range.clone()) {
+            Err(BucketError::Unavailable(why)) if is_bad && self.answers() => {
+                Err(BucketError::Lost(why))
+            }
+            got => got,
+        };
+        let got = self.health.watch(BucketCall::Get, range.end - range.start, get);
+        self.with_failures(|failures| match &got {
+            Err(BucketError::Unavailable(why)) => failures.note_failure(name, range, why.clone()),
+            Ok(_) | Err(BucketError::Lost(_)) => failures.note_answer(name, &range),
+        });
+        got
+    }
+
+    /// Asks for a name that no object has, so that no damage can affect the answer.
+    pub(crate) fn answers(&self) -> bool {
+        let get = || self.bucket.objects.get(&self.key(ObjectName::default()), 0..1);
+        !matches!(self.health.watch(BucketCall::Get, 0, get), Err(BucketError::Unavailable(_)))
+    }
+
+    /// Repeats the reads that have failed, if a round is due.
+    pub(crate) fn reread(&self, now: Mono) {
+        for (name, range) in self.with_failures(|failures| failures.begin_round(now)) {
+            let is_damaged = match self.get(name, range) {
+                Ok(_) => false,
+                Err(BucketError::Lost(_)) => true,
+                Err(_) if self.answers() => self.with_failures(|it| it.blame_object(name)),
+                Err(_) => return self.with_failures(FailedReads::blame_bucket),
+            };
+            if is_damaged {
+                self.suspect(name.id);
+            }
+        }
+    }
+
+    /// The packs whose objects keep failing.
+    pub(crate) fn bad_packs(&self) -> BTreeSet<u32> {
+        self.failures.lock().bad().iter().map(|name| name.id).collect()
+    }
+
+    fn with_failures<T>(&self, change: impl FnOnce(&mut FailedReads) -> T) -> T {
+        let mut failures = self.failures.lock();
+        let result = change(&mut failures);
+        self.health.set(BucketCall::Reread, failures.problem());
+        result
     }
 
     /// Copies a block out of what a GET from `start` gave, and verifies it.

@@ -28,6 +28,7 @@ use crate::table::IndexTable;
 use crate::tasks::cold_reader::ColdReader;
 use crate::tasks::early;
 use crate::tasks::mover::Mover;
+use crate::tasks::prober::Prober;
 use crate::tasks::scrub::Scrubber;
 
 /// A store as it was found.
@@ -218,6 +219,9 @@ impl Store {
             cold.resume().map_err(DataError::io("sync the cold packs of", disk.dir()))?;
             self.start_cold_readers()?;
             self.start_scrub(Tier::Cold)?;
+            let mut prober = Prober::default();
+            let step = move |shared: &Shared| prober.step(shared, shared.runtime.now().mono);
+            self.workers.push(spawn(&shared, "cold-probe", &Arc::default(), step)?);
             let mut mover = Mover::default();
             let step = move |shared: &Shared| mover.step(shared, || shared.runtime.now().mono);
             self.mover = Some(spawn(&shared, "cold", &Arc::default(), step)?);

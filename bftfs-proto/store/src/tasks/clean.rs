@@ -3,6 +3,7 @@
 //! The writer of checkpoints cleans the local packs, and the mover the cold ones. `index/rules.rs`
 //! follows a pack from here to its deletion.
 
+use std::collections::BTreeSet;
 use std::io;
 use std::sync::atomic::Ordering;
 
@@ -22,7 +23,10 @@ pub(crate) fn clean(shared: &Shared, tier: Tier, mut budget: u64) -> io::Result<
     let mut visits = VISITED_BLOCKS + budget / BYTES_PER_BLOCK;
     let (total, live) = shared.index().packs.bytes(tier);
     let mut excess = total.saturating_sub(2 * live + shared.options.dead_bytes);
-    for (live, id) in candidates(shared, tier) {
+    // An object that fails in part would hold up every read that comes near that part.
+    let bad = if tier == Tier::Cold { shared.cold().bad_packs() } else { BTreeSet::new() };
+    let must_go = |id, pack: &Pack| bad.contains(&id) || is_mixed(shared, pack);
+    for (live, id) in candidates(shared, tier, must_go) {
         let Some(pack) = shared.index().packs.of(tier).get(&id).cloned() else { continue };
         // On a full disk, packs that go cold must make room first.
         if shared.options.cold
@@ -30,7 +34,7 @@ pub(crate) fn clean(shared: &Shared, tier: Tier, mut budget: u64) -> io::Result<
         {
             budget = 0;
         }
-        let is_worth = live == 0 || budget > 0 && (excess > 0 || is_mixed(shared, &pack));
+        let is_worth = live == 0 || budget > 0 && (excess > 0 || must_go(id, &pack));
         if visits == 0 || !is_worth {
             continue;
         }
@@ -54,8 +58,12 @@ fn is_mixed(shared: &Shared, pack: &Pack) -> bool {
     shared.options.cold && is_local && !sizes.has_only_contents() && 4 * sizes.contents > sizes.len
 }
 
-/// Returns the packs that are mixed or less than half live, the emptiest first.
-fn candidates(shared: &Shared, tier: Tier) -> Vec<(u64, u32)> {
+/// Returns the packs that must go or are less than half live, the emptiest first.
+fn candidates(
+    shared: &Shared,
+    tier: Tier,
+    must_go: impl Fn(u32, &Pack) -> bool,
+) -> Vec<(u64, u32)> {
     let index = shared.index();
     let full = index.packs.of(tier).iter().filter(|(id, pack)| pack.full && index.may_remove(**id));
     // The only repair of a single replica is to put the whole of a short pack back.
@@ -64,8 +72,7 @@ fn candidates(shared: &Shared, tier: Tier) -> Vec<(u64, u32)> {
     let sparse =
         full.filter(|(id, _)| !index.damaged.blocks_pack(**id)).filter_map(|(id, pack)| {
             let live = index.packs.live(pack);
-            (live == 0 || 2 * live < pack.sizes.len || is_mixed(shared, pack))
-                .then_some((live, *id))
+            (live == 0 || 2 * live < pack.sizes.len || must_go(*id, pack)).then_some((live, *id))
         });
     let mut sparse: Vec<_> = sparse.collect();
     drop(index);

@@ -7,8 +7,9 @@ use bftfs_proto::types::Mono;
 
 use super::clean::clean;
 use crate::blocks::append::Shared;
-use crate::blocks::listing::{self, PackReader};
-use crate::bucket::{BucketError, is_unavailable, to_io};
+use crate::blocks::listing;
+use crate::bucket::{BucketError, to_io, tolerate};
+use crate::cold::backoff::Backoff;
 use crate::cold::health::BucketCall;
 use crate::disk::DiskFile;
 use crate::index::packs::{Pack, PackHome, Tier};
@@ -16,10 +17,8 @@ use crate::layout::object::ObjectName;
 use crate::layout::pack;
 use crate::runtime::{MILLI, NextStep, SECOND};
 
-/// Pause when there is nothing to do. It doubles while the bucket fails.
-const PAUSE_NANOS: u64 = 500 * MILLI;
-/// The longest pause, and the interval at which an idle bucket is tried.
-const PROBE_NANOS: u64 = 10 * SECOND;
+/// The pause of uploads after one that did not read back.
+const DISTRUST_NANOS: u64 = 10 * SECOND;
 /// Interval at which all cold packs are looked at for cleaning, for each thousand of them.
 const CLEANING_NANOS: u64 = 50 * MILLI;
 /// Maximum number of objects that one step deletes.
@@ -31,15 +30,8 @@ pub(crate) struct Mover {
     uploaded: BTreeMap<u32, (ObjectName, Mono)>,
     /// No upload begins before this time, after one that did not read back.
     distrusts_until: Mono,
-    next_probe: Mono,
     next_cleaning: Mono,
-    /// The last pause between two steps.
-    pause_nanos: u64,
-}
-
-/// A duty that failed because of the bucket has done nothing, and does not hold up the others.
-fn tolerate(result: io::Result<bool>) -> io::Result<bool> {
-    result.or_else(|error| if is_unavailable(&error) { Ok(false) } else { Err(error) })
+    backoff: Backoff,
 }
 
 /// Unreadable sectors become zeros.
@@ -55,14 +47,8 @@ impl Mover {
     /// # Errors
     /// If the local disk fails.
     pub(crate) fn step(&mut self, shared: &Shared, now: impl Fn() -> Mono) -> io::Result<NextStep> {
-        if self.next_probe <= now() {
-            // No object has this name. The answer shows in the status.
-            drop(shared.cold().get(ObjectName::default(), 0..1));
-            self.next_probe = now().after(PROBE_NANOS);
-        }
         self.uploaded.retain(|id, _| shared.index().packs.of(Tier::Local).contains_key(id));
         let mut busy = tolerate(delete_loose(shared))?;
-        busy |= tolerate(check_suspect(shared))?;
         busy |= tolerate(self.upload(shared, &now))?;
         busy |= tolerate(self.switch(shared, now()))?;
         if self.next_cleaning <= now() {
@@ -80,9 +66,10 @@ impl Mover {
             let pause = if has_cleaned { 0 } else { CLEANING_NANOS * (packs as u64 / 1000) };
             self.next_cleaning = now().after(pause);
         }
-        let most = if shared.cold().problem().is_some() { PROBE_NANOS } else { PAUSE_NANOS };
-        self.pause_nanos = if busy { 0 } else { (2 * self.pause_nanos).clamp(PAUSE_NANOS, most) };
-        Ok(if busy { NextStep::Now } else { NextStep::After(self.pause_nanos) })
+        if busy || shared.cold().problem().is_none() {
+            self.backoff.reset();
+        }
+        Ok(if busy { NextStep::Now } else { NextStep::After(self.backoff.next_nanos()) })
     }
 
     fn upload(&mut self, shared: &Shared, now: impl Fn() -> Mono) -> io::Result<bool> {
@@ -140,7 +127,7 @@ impl Mover {
                     let problem = format!("{} is not what was written", cold.describe(name));
                     cold.set_problem(BucketCall::Compare, Some(problem));
                     self.uploaded.remove(&name.id);
-                    self.distrusts_until = now.after(PROBE_NANOS);
+                    self.distrusts_until = now.after(DISTRUST_NANOS);
                     return Ok(false);
                 }
             }
@@ -165,29 +152,5 @@ fn delete_loose(shared: &Shared) -> io::Result<bool> {
         return Ok(false);
     }
     cold.delete(&gone)?;
-    Ok(true)
-}
-
-/// Has all damaged blocks of one pack repaired, before they are asked for.
-fn check_suspect(shared: &Shared) -> io::Result<bool> {
-    if shared.index().damaged.is_full() {
-        return Ok(false);
-    }
-    let Some(id) = shared.cold().take_suspect() else { return Ok(false) };
-    check_pack(shared, id).inspect_err(|_| shared.cold().suspect(id))
-}
-
-fn check_pack(shared: &Shared, id: u32) -> io::Result<bool> {
-    let Some(pack) = shared.index().packs.of(Tier::Cold).get(&id).cloned() else { return Ok(true) };
-    let mut reader = PackReader::new(&pack);
-    for block in listing::list(shared, id, &pack)? {
-        match reader.read(shared, &block) {
-            Err(error) if is_unavailable(&error) => return Err(error),
-            Err(error) if shared.is_in_use(id, &block)? => {
-                shared.mark_damaged(block.digest, &error.to_string());
-            }
-            Ok(_) | Err(_) => {}
-        }
-    }
     Ok(true)
 }

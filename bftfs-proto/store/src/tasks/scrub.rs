@@ -14,6 +14,7 @@ use super::audit::Audit;
 use crate::blocks::append::Shared;
 use crate::blocks::listing::{self, PackReader};
 use crate::bucket::is_unavailable;
+use crate::cold::backoff::Backoff;
 use crate::index::packs::{PackHome, Tier};
 use crate::layout::bookmark::{Bookmark, NAMES};
 use crate::layout::pack::{self, BlockPlace};
@@ -24,7 +25,7 @@ use crate::table::Entries;
 const STEP_BYTES: u64 = 64 << 10;
 /// Bytes after which the scrubber pauses to keep its rate.
 const BURST_BYTES: u64 = 1 << 20;
-/// Pause while the bucket fails, or too many blocks await repair.
+/// Pause while too many blocks await repair.
 const RETRY_NANOS: u64 = 500 * MILLI;
 
 /// Scrubs the packs of one tier.
@@ -51,6 +52,7 @@ struct Pass {
     /// The packs that are yet to be read.
     packs: VecDeque<u32>,
     phase: Phase,
+    backoff: Backoff,
 }
 
 enum Phase {
@@ -126,7 +128,8 @@ impl Pass {
         let chosen = all.of(tier).iter().filter(|(id, _)| ids.contains(id));
         shared.passes(tier).begin(chosen.clone().map(|(_, pack)| all.live(pack)).sum());
         let packs = chosen.map(|(id, _)| *id).collect();
-        Ok(Self { tier, rate, burst_bytes: 0, burst_since: now, packs, phase })
+        let backoff = Backoff::default();
+        Ok(Self { tier, rate, burst_bytes: 0, burst_since: now, packs, phase, backoff })
     }
 
     /// Returns when to go on, or `None` at the end.
@@ -138,11 +141,14 @@ impl Pass {
                 return Ok(Some(now.after(RETRY_NANOS)));
             }
             match self.advance(shared) {
-                Err(error) if is_unavailable(&error) => return Ok(Some(now.after(RETRY_NANOS))),
+                Err(error) if is_unavailable(&error) => {
+                    return Ok(Some(now.after(self.backoff.next_nanos())));
+                }
                 Err(error) => return Err(error),
                 Ok(None) => return Ok(None),
                 Ok(Some(bytes)) => self.burst_bytes += bytes,
             }
+            self.backoff.reset();
         }
         if self.burst_bytes >= BURST_BYTES {
             let nanos = (self.burst_bytes * SECOND).checked_div(self.rate).unwrap_or(0);
@@ -152,7 +158,8 @@ impl Pass {
     }
 
     /// Checks one entry or block. Returns the bytes that were read, or `None` at the end. After a
-    /// failure of the bucket, the next call tries the same again.
+    /// failure of the bucket, the next call tries the same again, until the prober finds that
+    /// the object is bad.
     fn advance(&mut self, shared: &Shared) -> io::Result<Option<u64>> {
         let passes = shared.passes(self.tier);
         match &mut self.phase {

@@ -20,6 +20,7 @@ use crate::layout::superblock::SLOTS;
 use crate::runtime::NextStep;
 use crate::system::record::{self, DiskChange, Disks, Fate};
 use crate::tasks::mover::Mover;
+use crate::tasks::prober::Prober;
 use crate::{Site, remember_settings};
 
 const SETTLE: Duration = Duration::from_mins(10);
@@ -29,6 +30,8 @@ enum Mood {
     Well,
     Down,
     Lying,
+    /// Reads of this byte fail in each of the first so many packs, as in an outage.
+    Rotten(u64, u32),
     /// Calls that move blocks do not return.
     Hanging,
     /// One has begun.
@@ -101,6 +104,12 @@ impl BucketCalls for Folder {
         let file = self.disk.open(&self.enter(name, len)?);
         let read = file.and_then(|file| file.read_vec(len.try_into().unwrap(), range.start));
         let mut bytes = read.map_err(|error| BucketError::Lost(error.to_string()))?;
+        if let Mood::Rotten(at, packs) = *self.mood.lock()
+            && range.contains(&at)
+            && name[33..43].parse::<u32>().unwrap() <= packs
+        {
+            return Err(BucketError::unavailable("500"));
+        }
         if self.is(Mood::Lying) {
             bytes.fill(0xee);
         }
@@ -118,11 +127,12 @@ impl BucketCalls for Folder {
     }
 }
 
-/// A store whose mover takes one step at a time, in virtual time.
+/// A store whose mover and prober take one step at a time, in virtual time.
 struct ColdRig {
     store: Store,
     bucket: Arc<Folder>,
     mover: Mover,
+    prober: Prober,
     now: Mono,
 }
 
@@ -137,6 +147,10 @@ impl ColdRig {
     }
 
     fn open_as(dir: &Path, name: &str, cold: bool) -> Self {
+        Self::open_with(dir, name, DataOptions { pack_bytes: 100_000, cold, ..options() })
+    }
+
+    fn open_with(dir: &Path, name: &str, options: DataOptions) -> Self {
         let (path, seal) = (dir.join(name), Seal::new(&Digest::of(name.as_bytes()).0));
         if !path.exists() {
             create(&site(&path).disk, &seal).unwrap();
@@ -147,14 +161,13 @@ impl ColdRig {
         let disk = site(dir).disk.sub("bucket");
         let (unsynced, asked) = (Vec::new().into(), Vec::new().into());
         let bucket = Arc::new(Folder { disk, mood: Mood::Well.into(), unsynced, asked });
-        let (durability, pack_bytes) = (SyncPolicy::Always, 100_000);
-        let options = DataOptions { durability, pack_bytes, cold, ..options() };
+        let options = DataOptions { durability: SyncPolicy::Always, ..options };
         let site = Site { buckets: Some(Arc::new(bucket.clone())), ..site(&path) };
         remember_settings(&site.disk, "/bucket".as_ref()).unwrap();
         let (mut store, _) = Store::open(&site, seal, options, site.disk.lock().unwrap()).unwrap();
         store.shared.cold.iter().for_each(|cold| cold.resume().unwrap());
         store.start_cold_readers().unwrap();
-        Self { store, bucket, mover: Mover::default(), now: Mono(0) }
+        Self { store, bucket, mover: Mover::default(), prober: Prober::default(), now: Mono(0) }
     }
 
     /// With the blocks 0 to 9, of which nine are in three full packs.
@@ -170,6 +183,7 @@ impl ColdRig {
     }
 
     fn work(&mut self) {
+        while self.prober.step(&self.store.shared, self.now).unwrap() == NextStep::Now {}
         while self.mover.step(&self.store.shared, || self.now).unwrap() == NextStep::Now {}
     }
 

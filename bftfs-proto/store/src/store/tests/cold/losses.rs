@@ -1,6 +1,36 @@
 //! Objects that a bucket has lost, or cannot read.
 
+use bftfs_proto::types::Now;
+
 use super::*;
+use crate::layout::object::WINDOW;
+use crate::tasks::scrub::Scrubber;
+
+impl ColdRig {
+    /// One of several replicas, with two packs of three windows.
+    fn with_long_packs(dir: &Path) -> (Self, World) {
+        let options = DataOptions { pack_bytes: 3 * WINDOW, cold: true, others: true, ..options() };
+        let (mut rig, mut world) = (Self::open_with(dir, "store", options), World::new());
+        rig.write(&mut world, 0..193);
+        (rig, world)
+    }
+
+    fn pack_of(&self, n: u8) -> u32 {
+        self.store.shared.entry(&block(n).digest).unwrap().pack
+    }
+
+    fn round(&mut self) -> ColdReport {
+        self.wait();
+        self.work();
+        self.store.cold_report()
+    }
+
+    fn repair(&self) {
+        let is_damaged = |it: &Block| self.store.shared.index().damaged.contains(&it.digest);
+        (0..193).map(block).filter(is_damaged).for_each(|it| self.store.blocks().keep_fetched(&it));
+        self.store.shared.appender().write_queued(usize::MAX).unwrap();
+    }
+}
 
 #[test]
 fn c7_new_bytes_are_stored_although_a_cold_pack_seems_to_have_them() {
@@ -14,4 +44,80 @@ fn c7_new_bytes_are_stored_although_a_cold_pack_seems_to_have_them() {
     ColdRig::open(dir.path()).check(&world);
     discard_index(dir.path());
     ColdRig::open(dir.path()).check(&world);
+}
+
+#[test]
+fn c5_a_scrub_passes_an_object_that_keeps_failing_and_it_is_replaced() {
+    let dir = record::memory();
+    let (mut rig, world) = ColdRig::with_long_packs(dir.path());
+    assert_eq!(rig.settle().packs, 2);
+    let (shared, bad) = (rig.store.shared.clone(), rig.pack_of(0));
+    rig.bucket.set(Mood::Rotten(WINDOW + 5, bad));
+    let mut scrubber = Scrubber::resume(&shared, Tier::Cold, Now::default());
+    rig.store.blocks().scrub();
+    for _ in 0..20 {
+        let now = Now { mono: rig.now, ..Now::default() };
+        while scrubber.step(&shared, now).unwrap() == NextStep::Now {}
+        assert!(rig.round().problem.is_some() || rig.store.contents().damaged > 0);
+    }
+    let scrub = shared.passes(Tier::Cold).report();
+    assert_eq!((scrub.finished, scrub.damaged, rig.store.contents().damaged), (1, 32, 32));
+    assert_ne!(rig.pack_of(0), bad, "the intact blocks have left");
+    rig.repair();
+    assert_eq!((rig.settle().problem, rig.store.contents().damaged), (None, 0));
+    assert!(shared.index().packs.get(bad).is_none());
+    rig.check(&world);
+}
+
+#[test]
+fn c5_a_bucket_that_comes_and_goes_damages_nothing() {
+    let dir = record::memory();
+    let (mut rig, _) = ColdRig::with_long_packs(dir.path());
+    rig.settle();
+    for round in 0..40 {
+        let is_down = round < 10 || round % 7 == 0;
+        rig.bucket.set(if is_down { Mood::Down } else { Mood::Rotten(0, u32::MAX) });
+        assert!(rig.round().problem.is_some() && rig.store.contents().damaged == 0);
+    }
+    rig.bucket.set(Mood::Well);
+    assert_eq!(rig.round().problem, None);
+}
+
+#[test]
+fn c5_a_single_replica_waits_longer_for_an_object() {
+    let dir = record::memory();
+    let (mut rig, _) = ColdRig::filled(dir.path());
+    rig.settle();
+    rig.bucket.set(Mood::Rotten(0, rig.pack_of(0)));
+    for damaged in [0, 3] {
+        (0..100).for_each(|_| drop(rig.round()));
+        assert_eq!(rig.store.contents().damaged, damaged);
+    }
+}
+
+#[test]
+fn an_upload_that_cannot_be_read_back_is_repeated() {
+    let dir = record::memory();
+    let (mut rig, _) = ColdRig::with_long_packs(dir.path());
+    rig.work();
+    rig.bucket.set(Mood::Rotten(0, rig.pack_of(0)));
+    let is_repeated = (0..20).any(|_| {
+        rig.round();
+        !rig.bucket.unsynced.lock().is_empty()
+    });
+    assert!(is_repeated && rig.store.shared.cold().bad_packs().is_empty());
+}
+
+#[test]
+fn an_empty_bucket_is_reported_without_a_read_until_all_is_repaired() {
+    let dir = record::memory();
+    let (mut rig, world) = ColdRig::filled(dir.path());
+    rig.settle();
+    rig.bucket.objects().keys().for_each(|object| fs::remove_file(object).unwrap());
+    for _ in 0..3 {
+        assert!(rig.round().problem.unwrap().contains("prefix"));
+        rig.repair();
+    }
+    assert_eq!((rig.settle().problem, rig.store.contents().repaired), (None, 9));
+    rig.check(&world);
 }
