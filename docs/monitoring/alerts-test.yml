@@ -146,3 +146,51 @@ tests:
           - exp_labels: {severity: warning, instance: c, job: bftfs-node}
             exp_annotations:
               summary: The replica at c left several views within ten minutes
+  # The storage of b fails, while that of a only stumbles. Inodes run short.
+  - interval: 1m
+    input_series:
+      - series: bftfs_cold_problem{instance="a", job="bftfs-node"}
+        values: 0x18 1 0
+      - series: bftfs_cold_problem{instance="b", job="bftfs-node"}
+        values: 1x17 0 1 1
+      - series: bftfs_store_damaged_blocks{instance="a", job="bftfs-node"}
+        values: 0x18 3 3
+      - series: bftfs_store_damaged_blocks{instance="b", job="bftfs-node"}
+        values: 3x20
+      - series: bftfs_store_repaired_blocks_total{instance="a", job="bftfs-node"}
+        values: 7x20
+      - series: bftfs_store_repaired_blocks_total{instance="b", job="bftfs-node"}
+        values: 0x10 7x9
+      - series: bftfs_capacity_limit{instance="a", job="bftfs-node", resource="bytes"}
+        values: 100x20
+      - series: bftfs_capacity_used{instance="a", job="bftfs-node", resource="bytes"}
+        values: 89x20
+      - series: bftfs_capacity_limit{instance="a", job="bftfs-node", resource="inodes"}
+        values: 100x20
+      - series: bftfs_capacity_used{instance="a", job="bftfs-node", resource="inodes"}
+        values: 90x20
+    alert_rule_test:
+      - eval_time: 20m
+        alertname: BftfsBucketFails
+        exp_alerts:
+          - exp_labels: {severity: warning, instance: b, job: bftfs-node}
+            exp_annotations:
+              summary: The bucket of the replica at b fails or is slow
+      - eval_time: 20m
+        alertname: BftfsBlocksDamaged
+        exp_alerts:
+          - exp_labels: {severity: critical, instance: b, job: bftfs-node}
+            exp_annotations:
+              summary: The replica at b has damaged blocks that await repair
+      - eval_time: 20m
+        alertname: BftfsBlocksRepaired
+        exp_alerts:
+          - exp_labels: {severity: warning, instance: b, job: bftfs-node}
+            exp_annotations:
+              summary: The disk or bucket of the replica at b has lost data
+      - eval_time: 20m
+        alertname: BftfsCapacityNearlyUsed
+        exp_alerts:
+          - exp_labels: {severity: warning, resource: inodes, job: bftfs-node}
+            exp_annotations:
+              summary: The file system has nearly used up its quota of inodes

@@ -89,6 +89,30 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: The disk of the replica at {{ $labels.instance }} will soon be full
+      - alert: BftfsCapacityNearlyUsed
+        expr: max by (job, resource) (bftfs_capacity_used / bftfs_capacity_limit) >= 0.9
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: The file system has nearly used up its quota of {{ $labels.resource }}
+      - alert: BftfsBucketFails
+        # A bucket that fails most calls still answers some.
+        expr: avg_over_time(bftfs_cold_problem[10m]) > 0.5
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: The bucket of the replica at {{ $labels.instance }} fails or is slow
+      - alert: BftfsBlocksDamaged
+        expr: bftfs_store_damaged_blocks > 0
+        for: 15m
+        labels: {severity: critical}
+        annotations:
+          summary: The replica at {{ $labels.instance }} has damaged blocks that await repair
+      - alert: BftfsBlocksRepaired
+        expr: increase(bftfs_store_repaired_blocks_total[1h]) > 0
+        labels: {severity: warning}
+        annotations:
+          summary: The disk or bucket of the replica at {{ $labels.instance }} has lost data
       - alert: BftfsCertificateExpires
         expr: bftfs_certificate_validity_seconds < 30 * 86400
         labels: {severity: warning}

@@ -71,6 +71,7 @@ impl Operated for Commands {
         measure::replica(report, metrics);
         measure::process(report, metrics);
         measure::peers(report, metrics);
+        measure::capacity(&report.agreed.capacity, metrics);
         measure::history(&report.agreed.history, metrics);
     }
 

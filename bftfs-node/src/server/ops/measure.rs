@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use bftfs_fs::Capacity;
 use bftfs_ops::metrics::Metrics;
 
 use super::report::StatusReport;
@@ -106,6 +107,19 @@ pub(super) fn peers(report: &StatusReport, metrics: &mut Metrics) {
             let help = "Messages that no correct member sends";
             metrics.count("peer_faults", help, &[("peer", peer), ("reason", why)], *n);
         }
+    }
+}
+
+/// The quota of the file system.
+pub(super) fn capacity(capacity: &Capacity, metrics: &mut Metrics) {
+    for (resource, limit, used) in [
+        ("bytes", capacity.bytes, capacity.used_bytes),
+        ("inodes", capacity.inodes, capacity.used_inodes),
+        ("memory", capacity.memory_bytes, capacity.used_memory_bytes),
+    ] {
+        let labels = [("resource", resource)];
+        metrics.gauge("capacity_limit", "The quota of the file system", &labels, number(limit));
+        metrics.gauge("capacity_used", "What is used of the quota", &labels, number(used));
     }
 }
 

@@ -99,7 +99,7 @@ pub(crate) struct Agreed {
     disks: Vec<DiskSpace>,
     /// The names of the clients, by "client 1" and so on.
     names: BTreeMap<String, String>,
-    capacity: Capacity,
+    pub(super) capacity: Capacity,
     /// Requests of administrators that wait for others.
     waiting_approvals: usize,
     pub(super) history: HistoryReport,
