@@ -53,6 +53,11 @@ impl BucketHealth {
         calls.problems.iter().flatten().next().cloned().or_else(|| is_slow.then(|| SLOW.into()))
     }
 
+    /// Whether the last call of this kind has failed. A slow one has not.
+    pub(super) fn fails(&self, kind: BucketCall) -> bool {
+        self.calls.lock().problems[kind as usize].as_ref().is_some_and(|problem| problem != SLOW)
+    }
+
     pub(crate) fn watch<T>(
         &self,
         kind: BucketCall,

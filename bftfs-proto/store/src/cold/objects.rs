@@ -160,6 +160,10 @@ impl ColdStore {
         self.health.problem()
     }
 
+    pub(crate) fn fails(&self, call: BucketCall) -> bool {
+        self.health.fails(call)
+    }
+
     pub(crate) fn set_problem(&self, call: BucketCall, problem: Option<String>) {
         self.health.set(call, problem);
     }

@@ -9,6 +9,7 @@ use std::sync::atomic::Ordering;
 
 use crate::blocks::append::Shared;
 use crate::blocks::listing::{self, PackReader};
+use crate::cold::health::BucketCall;
 use crate::index::packs::{Pack, PackHome, Tier};
 use crate::layout::pack::{self, BlockPlace};
 use crate::table::IndexEntry;
@@ -22,7 +23,9 @@ const BYTES_PER_BLOCK: u64 = 1 << 10;
 pub(crate) fn clean(shared: &Shared, tier: Tier, mut budget: u64) -> io::Result<()> {
     let mut visits = VISITED_BLOCKS + budget / BYTES_PER_BLOCK;
     let (total, live) = shared.index().packs.bytes(tier);
-    let mut excess = total.saturating_sub(2 * live + shared.options.dead_bytes);
+    let may_be_full = tier == Tier::Cold && shared.cold().fails(BucketCall::Put);
+    let tolerated = if may_be_full { 0 } else { 2 * live + shared.options.dead_bytes };
+    let mut excess = total.saturating_sub(tolerated);
     // An object that fails in part would hold up every read that comes near that part.
     let bad = if tier == Tier::Cold { shared.cold().bad_packs() } else { BTreeSet::new() };
     let must_go = |id, pack: &Pack| bad.contains(&id) || is_mixed(shared, pack);

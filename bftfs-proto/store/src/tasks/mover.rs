@@ -54,12 +54,13 @@ impl Mover {
         if self.next_cleaning <= now() {
             let packs = shared.index().packs.of(Tier::Cold).len();
             // Blocks that move need local room, which a failing bucket does not give back. They
-            // must not take that of clients.
+            // must not take that of clients. But a full bucket shrinks only by cleaning.
+            let calls = [BucketCall::Get, BucketCall::Compare, BucketCall::Delete];
             let demand = shared.index().space.demand();
             let needed = demand.needed_bytes.saturating_add(shared.options.headroom());
             let has_room = shared.disk.has_free(needed)
                 && !demand.is_short
-                && shared.cold().problem().is_none();
+                && !calls.into_iter().any(|call| shared.cold().fails(call));
             let budget = if has_room { shared.options.pack_bytes } else { 0 };
             tolerate(clean(shared, Tier::Cold, budget).map(|()| true))?;
             let has_cleaned = shared.index().packs.of(Tier::Cold).len() < packs;

@@ -2,6 +2,7 @@
 //! of the store, so a power cut hits both.
 
 mod losses;
+mod tidiness;
 
 use std::collections::HashSet;
 use std::fmt;
@@ -30,6 +31,8 @@ enum Mood {
     Well,
     Down,
     Lying,
+    /// It has room for so many objects.
+    Small(usize),
     /// Reads of this byte fail in each of the first so many packs, as in an outage.
     Rotten(u64, u32),
     /// Calls that move blocks do not return.
@@ -93,6 +96,9 @@ impl Buckets for Arc<Folder> {
 
 impl BucketCalls for Folder {
     fn put(&self, name: &str, bytes: Bytes) -> Result<(), BucketError> {
+        if matches!(*self.mood.lock(), Mood::Small(most) if self.objects().len() >= most) {
+            return Err(BucketError::unavailable("403"));
+        }
         let file = self.disk.create(&self.enter(name, bytes.len() as u64)?).unwrap();
         file.write(&bytes, 0).unwrap();
         self.unsynced.lock().push(file);
