@@ -105,7 +105,7 @@ fn serve(mut stream: &UnixStream, blocks: &StoreBlocks) -> io::Result<()> {
     // A backup that was suspended must not hold its blocks for ever.
     stream.set_read_timeout(Some(Duration::from_hours(24)))?;
     loop {
-        let read = held.read(&Digest(array(stream)?));
+        let read = held.read_patiently(&Digest(array(stream)?));
         let failed = [u8::from(read.is_err())];
         let bytes = read.unwrap_or_else(|error| error.to_string().into());
         let len = u32::try_from(bytes.len()).expect("blocks are at most a MiB");

@@ -44,7 +44,7 @@ pub trait Runtime: fmt::Debug + Send + Sync {
         alarm: Arc<Alarm>,
         task: BackgroundTask,
     ) -> io::Result<Worker>;
-    /// Lets the tasks run for so many nanoseconds. Only for a start or an import.
+    /// Lets the tasks run for so many nanoseconds. Only for a start, a tool or a backup.
     fn sleep(&self, nanos: u64);
     /// The caller is about to block until the tasks of this name have made `is_done` true. A
     /// runtime without threads must step them now.

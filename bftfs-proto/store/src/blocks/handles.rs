@@ -309,4 +309,10 @@ impl HeldCheckpoint {
         let gone = || format!("block {digest} is lost, or was removed because the disk is short");
         self.reader.get(digest)?.ok_or_else(|| io::Error::other(gone()))
     }
+
+    /// Like [`Self::read`], but waits some minutes for a bucket that fails.
+    pub fn read_patiently(&self, digest: &Digest) -> io::Result<Bytes> {
+        let read = || self.read(digest);
+        self.reader.0.cold.as_ref().map_or_else(read, |cold| cold.patiently(read, is_unavailable))
+    }
 }

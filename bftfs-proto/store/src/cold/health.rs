@@ -89,6 +89,10 @@ impl BucketHealth {
         }
     }
 
+    pub(super) fn is_closing(&self) -> bool {
+        self.calls.lock().closing
+    }
+
     /// Calls fail from now on, which is no news.
     pub(crate) fn close(&self) {
         self.calls.lock().closing = true;

@@ -16,6 +16,7 @@ use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tracing::info;
 
+use super::backoff::Backoff;
 use super::failures::FailedReads;
 use super::health::{BucketCall, BucketHealth};
 use super::reads::{ColdReads, IfCold, Located, READER, WindowKey};
@@ -26,11 +27,13 @@ use crate::layout::object::{DIRECTORY, LISTED, LOOSE, ObjectName, ObjectNames, S
 use crate::layout::pack::{self, BlockPlace};
 use crate::layout::superblock::SLOTS;
 use crate::options::DataOptions;
-use crate::runtime::Runtime;
+use crate::runtime::{Runtime, SECOND};
 use crate::site::Site;
 
 /// The file beside the lists with the path that `--cold` named last.
 const SETTINGS: &str = "settings";
+/// For how long a tool or a backup repeats a read. A backup waits twice as long for its replica.
+const PATIENCE_NANOS: u64 = 300 * SECOND;
 
 /// Tells a store that is not open where the settings of its bucket are.
 pub fn remember_settings(store: &Disk, settings: &Path) -> io::Result<()> {
@@ -96,6 +99,8 @@ pub struct ColdReport {
 pub(crate) struct ColdStore {
     bucket: OpenBucket,
     runtime: Arc<dyn Runtime>,
+    /// No replica runs that could do without a block for now.
+    is_of_tool: bool,
     seal: Seal,
     lists: Disk,
     pub(crate) reads: ColdReads,
@@ -126,6 +131,7 @@ impl ColdStore {
         Ok(Some(Arc::new(Self {
             bucket,
             runtime: store.runtime.clone(),
+            is_of_tool: options.read_only,
             seal,
             lists: store.disk.sub(DIRECTORY),
             reads: ColdReads::new(options.cache_bytes / 2),
@@ -236,8 +242,32 @@ impl ColdStore {
         Ok(())
     }
 
-    /// What a bad object does not give while the bucket answers is lost (C5).
     pub(crate) fn get(&self, name: ObjectName, range: Range<u64>) -> Result<Bytes, BucketError> {
+        let may_pass = |error: &_| self.is_of_tool && matches!(error, BucketError::Unavailable(_));
+        self.patiently(|| self.get_once(name, range.clone()), may_pass)
+    }
+
+    /// Repeats a read of a long job, with pauses, while it fails in a way that `may_pass`.
+    pub(crate) fn patiently<T, E>(
+        &self,
+        read: impl Fn() -> Result<T, E>,
+        may_pass: impl Fn(&E) -> bool,
+    ) -> Result<T, E> {
+        let now = || self.runtime.now().mono;
+        let (end, mut backoff) = (now().after(PATIENCE_NANOS), Backoff::default());
+        loop {
+            match read() {
+                Err(error) if may_pass(&error) && now() < end && !self.health.is_closing() => {}
+                outcome => return outcome,
+            }
+            self.runtime.sleep(backoff.next_nanos());
+            // A tool has no prober.
+            self.reread(now());
+        }
+    }
+
+    /// What a bad object does not give while the bucket answers is lost (C5).
+    fn get_once(&self, name: ObjectName, range: Range<u64>) -> Result<Bytes, BucketError> {
         let is_bad = self.failures.lock().bad().contains(&name);
         let get = || match self.bucket.objects.get(&self.key(name), range.clone()) {
             Err(BucketError::Unavailable(why)) if is_bad && self.answers() => {
@@ -262,7 +292,7 @@ impl ColdStore {
     /// Repeats the reads that have failed, if a round is due.
     pub(crate) fn reread(&self, now: Mono) {
         for (name, range) in self.with_failures(|failures| failures.begin_round(now)) {
-            let is_damaged = match self.get(name, range) {
+            let is_damaged = match self.get_once(name, range) {
                 Ok(_) => false,
                 Err(BucketError::Lost(_)) => true,
                 Err(_) if self.answers() => self.with_failures(|it| it.blame_object(name)),

@@ -2,6 +2,7 @@
 //! of the store, so a power cut hits both.
 
 mod losses;
+mod patience;
 mod tidiness;
 
 use std::collections::HashSet;
@@ -31,6 +32,8 @@ enum Mood {
     Well,
     Down,
     Lying,
+    /// It is down for so many more calls.
+    Stumbling(usize),
     /// It has room for so many objects.
     Small(usize),
     /// Reads of this byte fail in each of the first so many packs, as in an outage.
@@ -80,6 +83,10 @@ impl Folder {
         };
         assert!(wait_until(PATIENCE, has_turn));
         let down = || BucketError::Unavailable("503".into());
+        if let Mood::Stumbling(calls @ 1..) = &mut *self.mood.lock() {
+            *calls -= 1;
+            return Err(down());
+        }
         if self.is(Mood::Down) { Err(down()) } else { Ok(name.replace('/', "_")) }
     }
 
