@@ -36,8 +36,9 @@ const DISK_THREADS_MAX: usize = 32;
 
 impl ColdSettings {
     pub(crate) fn open(&self) -> anyhow::Result<OpenBucket> {
-        let Self { settle, scrub_bytes_per_second, .. } = *self;
-        Ok(OpenBucket { objects: Arc::new(Bucket::open(self)?), settle, scrub_bytes_per_second })
+        let Self { settle, keep_dead, scrub_bytes_per_second, .. } = *self;
+        let objects = Arc::new(Bucket::open(self)?);
+        Ok(OpenBucket { objects, settle, keep_dead, scrub_bytes_per_second })
     }
 }
 

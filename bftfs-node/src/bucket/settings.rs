@@ -18,7 +18,7 @@ const SETTLE_MAX: Duration = Duration::from_hours(7 * 24);
 const SCRUB_BYTES_PER_SECOND: u64 = 1 << 20;
 const SERVER_NAMES: [&str; 7] =
     ["endpoint", "bucket", "access_key", "secret_key", "region", "prefix", "ca"];
-const OTHER_NAMES: [&str; 3] = ["directory", "settle", "scrub_rate"];
+const OTHER_NAMES: [&str; 4] = ["directory", "settle", "keep_dead", "scrub_rate"];
 
 /// Where cold packs go, and how they are treated there.
 #[derive(Clone, Debug)]
@@ -26,6 +26,8 @@ pub struct ColdSettings {
     pub(super) place: Place,
     /// How long a pack stays local after its upload, before its object is read back.
     pub settle: Duration,
+    /// How long an object stays after it is no longer needed.
+    pub(super) keep_dead: Duration,
     /// How fast cold packs are scrubbed. With 0 they are scrubbed only on request.
     pub scrub_bytes_per_second: u64,
 }
@@ -77,7 +79,12 @@ impl ColdSettings {
             Place::Directory(_) => Duration::ZERO,
             Place::S3(_) => SERVER_SETTLE,
         };
-        Self { place, settle, scrub_bytes_per_second: SCRUB_BYTES_PER_SECOND }
+        Self {
+            place,
+            settle,
+            keep_dead: Duration::ZERO,
+            scrub_bytes_per_second: SCRUB_BYTES_PER_SECOND,
+        }
     }
 
     pub(super) fn parse(text: &str, base: &Path) -> Result<Self> {
@@ -104,6 +111,11 @@ impl ColdSettings {
             let settle = humantime::parse_duration(&settle).ok().filter(|&time| time <= SETTLE_MAX);
             settings.settle =
                 settle.context("write `settle` like \"10min\", and at most 7 days")?;
+        }
+        if let Some(time) = amount(&table, "keep_dead") {
+            // The unit `m` could be meant as months.
+            let time = humantime::parse_duration(&time).ok().filter(|_| !time.ends_with('m'));
+            settings.keep_dead = time.context("write `keep_dead` like \"7days\" or \"30min\"")?;
         }
         if let Some(rate) = amount(&table, "scrub_rate") {
             // A number alone could be meant as bytes or as MiB.

@@ -75,6 +75,15 @@ fn settings_have_defaults_and_may_come_from_windows() {
     assert_eq!(read("directory = '/cold'\nsettle = '1min'"), "/cold 60s 1048576");
 }
 
+#[test]
+fn dead_objects_are_kept_only_for_a_time_with_a_clear_unit() {
+    let kept = |more| parse(&format!("{SERVER}{more}")).unwrap().open().unwrap().keep_dead;
+    assert_eq!(["", "keep_dead = '2days'"].map(kept), [0, 48].map(Duration::from_hours));
+    for time in ["7", "'3m'"] {
+        assert_refused(&format!("{SERVER}keep_dead = {time}"), "write `keep_dead`");
+    }
+}
+
 fn open(path: &Path) -> Bucket {
     Bucket::open(&ColdSettings::load(path).unwrap()).unwrap()
 }

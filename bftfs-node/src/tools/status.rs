@@ -176,6 +176,9 @@ impl Seen {
         if let Some(cold) = &self.store.cold {
             let (moved, waiting) = (mebibytes(cold.bytes), mebibytes(cold.waiting_bytes));
             line("cold", format!("{moved} MiB in {} packs; {waiting} MiB wait", cold.packs));
+            if cold.dead_bytes > 0 {
+                line("dead objects", format!("{} MiB are kept", mebibytes(cold.dead_bytes)));
+            }
         }
         if self.store.damaged > 0 {
             line("DAMAGED", format!("{} blocks await repair", self.store.damaged));

@@ -32,6 +32,8 @@ pub struct OpenBucket {
     pub objects: Arc<dyn BucketCalls>,
     /// The time that its server may take to make an object durable.
     pub settle: Duration,
+    /// For how long an object stays after it is no longer needed.
+    pub keep_dead: Duration,
     /// The rate at which it is scrubbed without a request; 0 for never.
     pub scrub_bytes_per_second: u64,
 }

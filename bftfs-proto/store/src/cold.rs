@@ -3,5 +3,6 @@
 pub(crate) mod backoff;
 mod failures;
 pub(crate) mod health;
+pub(crate) mod loose;
 pub(crate) mod objects;
 pub(crate) mod reads;

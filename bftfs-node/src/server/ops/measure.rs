@@ -67,6 +67,8 @@ pub(super) fn process(report: &StatusReport, metrics: &mut Metrics) {
         let help = "Size of the packs that are cold, or wait for that";
         metrics.gauge("cold_bytes", help, &[("kind", kind)], number(bytes));
     }
+    let help = "Size of the dead objects that are kept for a time";
+    metrics.gauge("cold_dead_bytes", help, &[], number(cold.dead_bytes));
     let fails = number(u64::from(cold.problem.is_some()));
     metrics.gauge("cold_problem", "1 if the bucket fails or is slow", &[], fails);
     metrics.certificate(report.certificate_days);

@@ -91,6 +91,8 @@ impl Buckets for SimBucket {
         Ok(OpenBucket {
             objects: Arc::new(self.clone()),
             settle: self.settle,
+            // Nothing in some runs, and seconds in others.
+            keep_dead: (4 * self.settle).min(Duration::from_secs(5)),
             scrub_bytes_per_second: 1 << 20,
         })
     }

@@ -65,6 +65,7 @@ impl StoreBlocks {
             packs,
             bytes: sizes.0,
             waiting_bytes: self.0.waiting_bytes(),
+            dead_bytes: cold.loose.kept_bytes(),
             problem: cold.problem(),
         });
         let [local, of_cold] = [Tier::Local, Tier::Cold].map(|tier| self.0.passes(tier).report());

@@ -19,6 +19,7 @@ use tracing::info;
 use super::backoff::Backoff;
 use super::failures::FailedReads;
 use super::health::{BucketCall, BucketHealth};
+use super::loose::LooseObjects;
 use super::reads::{ColdReads, IfCold, Located, READER, WindowKey};
 use crate::bucket::{BucketError, OpenBucket, UNAVAILABLE, to_io};
 use crate::disk::{Blob, Disk, Seal};
@@ -58,7 +59,7 @@ fn tag_name(tag: [u8; 16]) -> String {
 
 /// Deletes all objects of a store that no replica has run with. Its secret may be lost.
 pub(crate) fn delete_objects(store: &Site) -> io::Result<()> {
-    let ObjectNames { listed, loose } = ObjectNames::read(&store.disk)?;
+    let ObjectNames { listed, loose, .. } = ObjectNames::read(&store.disk)?;
     if listed.is_empty() && loose.is_empty() {
         return Ok(());
     }
@@ -90,6 +91,9 @@ pub struct ColdReport {
     pub bytes: u64,
     /// Size of the full packs that are yet to go there.
     pub waiting_bytes: u64,
+    /// Size of the dead objects that are kept for a time. Replicas of 0.3.0 do not say.
+    #[serde(default)]
+    pub dead_bytes: u64,
     /// How the bucket fails, or that it is slow.
     pub problem: Option<String>,
 }
@@ -106,8 +110,7 @@ pub(crate) struct ColdStore {
     pub(crate) reads: ColdReads,
     health: BucketHealth,
     failures: Mutex<FailedReads>,
-    /// Objects that the mover must delete, unless their packs are still local.
-    loose: Mutex<BTreeSet<ObjectName>>,
+    pub(crate) loose: LooseObjects,
     /// Packs of which a block was lost, and so probably all.
     suspects: Mutex<BTreeSet<u32>>,
 }
@@ -129,6 +132,7 @@ impl ColdStore {
             bucket.objects.expect_tag(&tag_name(seal.tag));
         }
         Ok(Some(Arc::new(Self {
+            loose: LooseObjects::new(store.disk.sub(DIRECTORY), bucket.keep_dead),
             bucket,
             runtime: store.runtime.clone(),
             is_of_tool: options.read_only,
@@ -137,13 +141,13 @@ impl ColdStore {
             reads: ColdReads::new(options.cache_bytes / 2),
             health: BucketHealth::new(store.runtime.clone()),
             failures: Mutex::new(FailedReads::new(options)),
-            loose: Mutex::new(names.loose.iter().copied().collect()),
             suspects: Mutex::default(),
         })))
     }
 
     /// Takes over from the last run, which may have ended between a rename and its sync.
-    pub(crate) fn resume(&self) -> io::Result<()> {
+    pub(crate) fn resume(&self, store: &Disk) -> io::Result<()> {
+        self.loose.resume(ObjectNames::read(store)?);
         info!("cold packs are in {}, below {}/", self.bucket.objects, tag_name(self.seal.tag));
         self.lists.sync_names()
     }
@@ -193,7 +197,7 @@ impl ColdStore {
     /// Uploads an object, after its list is durable as a loose one (C3).
     pub(crate) fn put(&self, name: ObjectName, list: &[u8], bytes: Bytes) -> io::Result<()> {
         write_file(&self.lists, &name.file(LOOSE), list)?;
-        self.loose.lock().insert(name);
+        self.loose.insert(name);
         self.with_failures(|failures| failures.forget(name));
         let put = || self.bucket.objects.put(&self.key(name), bytes);
         self.health
@@ -205,7 +209,7 @@ impl ColdStore {
     pub(crate) fn adopt(&self, name: ObjectName) -> io::Result<()> {
         self.lists.rename(&name.file(LOOSE), &name.file(LISTED))?;
         self.lists.sync_names()?;
-        self.loose.lock().remove(&name);
+        self.loose.remove(name);
         Ok(())
     }
 
@@ -216,12 +220,8 @@ impl ColdStore {
             renamed => renamed?,
         }
         self.with_failures(|failures| failures.forget(name));
-        self.loose.lock().insert(name);
+        self.loose.insert(name);
         Ok(())
-    }
-
-    pub(crate) fn loose(&self) -> BTreeSet<ObjectName> {
-        self.loose.lock().clone()
     }
 
     /// Deletes loose objects, and then their lists.
@@ -237,7 +237,7 @@ impl ColdStore {
                 // If the file stays, the next run deletes the object again.
                 drop(self.lists.remove(&name.file(LOOSE)));
             }
-            self.loose.lock().remove(&name);
+            self.loose.remove(name);
         }
         Ok(())
     }

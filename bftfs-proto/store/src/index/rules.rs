@@ -10,10 +10,10 @@
 //! 4. The next superblock makes the moved blocks durable, and needs that copy no more. The copy is
 //!    then *obsolete*, but a start may still fall back to the other superblock.
 //! 5. After one more superblock, `Store::commit` removes the file. For an object it makes the list
-//!    loose (`layout/object.rs`), and the mover deletes the object.
+//!    loose (`layout/object.rs`), and the mover deletes the object after `keep_dead`.
 //!
 //! At a start, a file that the newest superblock does not list is obsolete. An upload whose pack
-//! was dropped before it went cold is deleted at once, and so is the store of a failed import.
+//! was dropped before it went cold is dead at once. The store of a failed import is deleted.
 
 use bftfs_state::{Block, Digest};
 

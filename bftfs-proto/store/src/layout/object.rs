@@ -2,6 +2,7 @@
 //!
 //! `store/cold/` has a list for each object that may exist. It ends in `.list` while the object is
 //! the pack's copy that counts, and in `.loose` before and after. So a crash leaks no object.
+//! While a dead object is kept, an empty file that ends in `.dead-SECONDS` says since when.
 
 use std::io;
 use std::ops::Range;
@@ -39,6 +40,17 @@ impl ObjectName {
         format!("{:010}-{}-{:016x}.{extension}", self.id, self.len, self.hash)
     }
 
+    /// The file which says that the object is dead since so many seconds after 1970.
+    pub(crate) fn dead_file(self, since: u64) -> String {
+        self.file(&format!("dead-{since}"))
+    }
+
+    fn parse_dead(file: &str) -> Option<(Self, u64)> {
+        let (_, extension) = file.split_once('.')?;
+        let since = extension.strip_prefix("dead-")?.parse().ok()?;
+        Some((Self::parse(file, extension)?, since))
+    }
+
     pub(crate) fn key(self, tag: &str) -> String {
         format!("{tag}/{}", self.file("pack"))
     }
@@ -66,6 +78,7 @@ impl ObjectName {
 pub(crate) struct ObjectNames {
     pub(crate) listed: Vec<ObjectName>,
     pub(crate) loose: Vec<ObjectName>,
+    pub(crate) dead: Vec<(ObjectName, u64)>,
 }
 
 impl ObjectNames {
@@ -75,6 +88,7 @@ impl ObjectNames {
             files => files?,
         };
         let with = |end| files.iter().filter_map(|file| ObjectName::parse(file, end)).collect();
-        Ok(Self { listed: with(LISTED), loose: with(LOOSE) })
+        let dead = files.iter().filter_map(|file| ObjectName::parse_dead(file)).collect();
+        Ok(Self { listed: with(LISTED), loose: with(LOOSE), dead })
     }
 }

@@ -216,14 +216,14 @@ impl Store {
         })?);
         self.start_scrub(Tier::Local)?;
         if let Some(cold) = &shared.cold {
-            cold.resume().map_err(DataError::io("sync the cold packs of", disk.dir()))?;
+            cold.resume(disk).map_err(DataError::io("sync the cold packs of", disk.dir()))?;
             self.start_cold_readers()?;
             self.start_scrub(Tier::Cold)?;
             let mut prober = Prober::default();
             let step = move |shared: &Shared| prober.step(shared, shared.runtime.now().mono);
             self.workers.push(spawn(&shared, "cold-probe", &Arc::default(), step)?);
             let mut mover = Mover::default();
-            let step = move |shared: &Shared| mover.step(shared, || shared.runtime.now().mono);
+            let step = move |shared: &Shared| mover.step(shared, || shared.runtime.now());
             self.mover = Some(spawn(&shared, "cold", &Arc::default(), step)?);
         }
         let options = &shared.options;

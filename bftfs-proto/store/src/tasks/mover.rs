@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::io;
 
-use bftfs_proto::types::Mono;
+use bftfs_proto::types::{Mono, Now, Wall};
 
 use super::clean::clean;
 use crate::blocks::append::Shared;
@@ -46,10 +46,15 @@ impl Mover {
     ///
     /// # Errors
     /// If the local disk fails.
-    pub(crate) fn step(&mut self, shared: &Shared, now: impl Fn() -> Mono) -> io::Result<NextStep> {
+    pub(crate) fn step(
+        &mut self,
+        shared: &Shared,
+        clock: impl Fn() -> Now,
+    ) -> io::Result<NextStep> {
+        let now = || clock().mono;
         self.uploaded.retain(|id, _| shared.index().packs.of(Tier::Local).contains_key(id));
-        let mut busy = tolerate(delete_loose(shared))?;
-        busy |= tolerate(self.upload(shared, &now))?;
+        let mut busy = tolerate(delete_loose(shared, clock().wall))?;
+        busy |= tolerate(self.upload(shared, now))?;
         busy |= tolerate(self.switch(shared, now()))?;
         if self.next_cleaning <= now() {
             let packs = shared.index().packs.of(Tier::Cold).len();
@@ -142,12 +147,11 @@ impl Mover {
     }
 }
 
-fn delete_loose(shared: &Shared) -> io::Result<bool> {
+fn delete_loose(shared: &Shared, now: Wall) -> io::Result<bool> {
     let cold = shared.cold();
-    let loose = cold.loose();
     let len = |id| shared.index().packs.get(id).map(|pack| pack.sizes.len);
-    let gone = loose.into_iter().filter(|name| len(name.id) != Some(name.len));
-    let gone: Vec<_> = gone.take(DELETES_MAX).collect();
+    let mut gone = cold.loose.expired(now, |name| len(name.id) != Some(name.len));
+    gone.truncate(DELETES_MAX);
     if gone.is_empty() {
         cold.set_problem(BucketCall::Delete, None);
         return Ok(false);

@@ -12,7 +12,7 @@ use std::ops::Range;
 use bftfs_dev::wait_until;
 use bftfs_host::HostStore as _;
 use bftfs_proto::contents::PIECE_BYTES;
-use bftfs_proto::types::Mono;
+use bftfs_proto::types::{Mono, Now, Wall};
 use bftfs_state::{Source as _, value_digest};
 
 use super::*;
@@ -50,6 +50,7 @@ enum Mood {
 #[derive(Debug)]
 struct Folder {
     disk: Disk,
+    keep_dead: Duration,
     mood: parking_lot::Mutex<Mood>,
     unsynced: parking_lot::Mutex<Vec<crate::disk::DiskFile>>,
     /// The objects of all calls that have begun.
@@ -97,7 +98,12 @@ impl Folder {
 
 impl Buckets for Arc<Folder> {
     fn open(&self, _: &Path) -> io::Result<OpenBucket> {
-        Ok(OpenBucket { objects: self.clone(), settle: SETTLE, scrub_bytes_per_second: 0 })
+        Ok(OpenBucket {
+            objects: self.clone(),
+            settle: SETTLE,
+            keep_dead: self.keep_dead,
+            scrub_bytes_per_second: 0,
+        })
     }
 }
 
@@ -160,10 +166,11 @@ impl ColdRig {
     }
 
     fn open_as(dir: &Path, name: &str, cold: bool) -> Self {
-        Self::open_with(dir, name, DataOptions { pack_bytes: 100_000, cold, ..options() })
+        let options = DataOptions { pack_bytes: 100_000, cold, ..options() };
+        Self::open_with(dir, name, options, Duration::ZERO)
     }
 
-    fn open_with(dir: &Path, name: &str, options: DataOptions) -> Self {
+    fn open_with(dir: &Path, name: &str, options: DataOptions, keep_dead: Duration) -> Self {
         let (path, seal) = (dir.join(name), Seal::new(&Digest::of(name.as_bytes()).0));
         if !path.exists() {
             create(&site(&path).disk, &seal).unwrap();
@@ -173,12 +180,12 @@ impl ColdRig {
             .for_each(|it| fs::create_dir_all(it).unwrap());
         let disk = site(dir).disk.sub("bucket");
         let (unsynced, asked) = (Vec::new().into(), Vec::new().into());
-        let bucket = Arc::new(Folder { disk, mood: Mood::Well.into(), unsynced, asked });
+        let bucket = Arc::new(Folder { disk, keep_dead, mood: Mood::Well.into(), unsynced, asked });
         let options = DataOptions { durability: SyncPolicy::Always, ..options };
         let site = Site { buckets: Some(Arc::new(bucket.clone())), ..site(&path) };
         remember_settings(&site.disk, "/bucket".as_ref()).unwrap();
         let (mut store, _) = Store::open(&site, seal, options, site.disk.lock().unwrap()).unwrap();
-        store.shared.cold.iter().for_each(|cold| cold.resume().unwrap());
+        store.shared.cold.iter().for_each(|cold| cold.resume(&site.disk).unwrap());
         store.start_cold_readers().unwrap();
         Self { store, bucket, mover: Mover::default(), prober: Prober::default(), now: Mono(0) }
     }
@@ -196,8 +203,9 @@ impl ColdRig {
     }
 
     fn work(&mut self) {
+        let now = Now { mono: self.now, wall: Wall(self.now.0) };
         while self.prober.step(&self.store.shared, self.now).unwrap() == NextStep::Now {}
-        while self.mover.step(&self.store.shared, || self.now).unwrap() == NextStep::Now {}
+        while self.mover.step(&self.store.shared, || now).unwrap() == NextStep::Now {}
     }
 
     fn wait(&mut self) {
@@ -252,7 +260,7 @@ fn c1_only_stored_packs_are_uploaded_and_no_checkpoint_waits() {
     rig.store.reclaim().unwrap();
     rig.bucket.set(Mood::Hanging);
     std::thread::scope(|scope| {
-        scope.spawn(|| Mover::default().step(&shared, || Mono(0)).unwrap());
+        scope.spawn(|| Mover::default().step(&shared, Now::default).unwrap());
         assert!(wait_until(PATIENCE, || rig.bucket.is(Mood::Hung)));
         (0..4).for_each(|n| rig.write(&mut world, 5 * n..5 * n + 5));
         assert!(wait_until(PATIENCE, || rig.store.cold_report().problem.is_some()), "it is slow");

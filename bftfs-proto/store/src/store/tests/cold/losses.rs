@@ -1,7 +1,5 @@
 //! Objects that a bucket has lost, or cannot read.
 
-use bftfs_proto::types::Now;
-
 use super::*;
 use crate::layout::object::WINDOW;
 use crate::tasks::scrub::Scrubber;
@@ -10,7 +8,8 @@ impl ColdRig {
     /// One of several replicas, with two packs of three windows.
     fn with_long_packs(dir: &Path) -> (Self, World) {
         let options = DataOptions { pack_bytes: 3 * WINDOW, cold: true, others: true, ..options() };
-        let (mut rig, mut world) = (Self::open_with(dir, "store", options), World::new());
+        let (mut rig, mut world) =
+            (Self::open_with(dir, "store", options, Duration::ZERO), World::new());
         rig.write(&mut world, 0..193);
         (rig, world)
     }

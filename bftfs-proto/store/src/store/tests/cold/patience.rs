@@ -2,8 +2,6 @@
 
 use std::sync::atomic::AtomicU64;
 
-use bftfs_proto::types::Now;
-
 use super::*;
 use crate::bucket::is_unavailable;
 use crate::runtime::{Alarm, BackgroundTask, Runtime, Worker};
