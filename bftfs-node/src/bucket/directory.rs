@@ -2,9 +2,12 @@
 //!
 //! The mount point of an unmounted disk is an empty directory. So a file counts as lost only while
 //! the subdirectory is there, and a subdirectory that has held objects is never made again.
+//!
+//! `object_store` writes `NAME#1`, or the next free number, and renames that. After a crash the
+//! store writes or deletes the object again, which removes such files.
 
 use std::collections::BTreeSet;
-use std::fs::{DirBuilder, File};
+use std::fs::{self, DirBuilder, File};
 use std::io::{self, ErrorKind};
 use std::ops::Range;
 use std::os::unix::fs::DirBuilderExt as _;
@@ -46,7 +49,10 @@ impl Directory {
             self.on_disk(tag, make_private).await?;
             self.expect_tag(tag);
         }
-        self.files.put(&name.into(), bytes.into()).await.map(drop).map_err(BucketError::unavailable)
+        let put = self.files.put(&name.into(), bytes.into()).await;
+        // Also after a failure: they may be what fills the disk.
+        let removed = self.on_disk(name, remove_unfinished).await;
+        put.map_err(BucketError::unavailable).and(removed)
     }
 
     pub(super) async fn get(&self, name: &str, range: Range<u64>) -> Result<Bytes, BucketError> {
@@ -65,10 +71,9 @@ impl Directory {
     }
 
     pub(super) async fn delete(&self, name: &str) -> Result<(), BucketError> {
-        match self.files.delete(&name.into()).await {
-            Err(Error::NotFound { .. }) => self.require(self.parent_of(name)).await,
-            outcome => outcome.map_err(BucketError::unavailable),
-        }
+        self.on_disk(name, remove_unfinished).await?;
+        self.on_disk(name, remove_durably).await?;
+        self.require(self.parent_of(name)).await
     }
 
     /// What must exist for an object to count as absent: its subdirectory, if that ever did.
@@ -80,13 +85,13 @@ impl Directory {
         self.on_disk(tag, |path| path.read_dir().map(drop)).await
     }
 
-    /// Calls `act` with the subdirectory of `tag`, on a thread that may block.
+    /// Calls `act` with the path of a tag or an object, on a thread that may block.
     async fn on_disk(
         &self,
-        tag: &str,
+        name: &str,
         act: fn(&Path) -> io::Result<()>,
     ) -> Result<(), BucketError> {
-        let path = self.root.join(tag);
+        let path = self.root.join(name);
         let task = tokio::task::spawn_blocking(move || {
             act(&path).map_err(|error| match error.kind() {
                 ErrorKind::NotFound => format!(
@@ -102,6 +107,24 @@ impl Directory {
 
 fn tag_of(name: &str) -> &str {
     name.split_once('/').map_or("", |(tag, _)| tag)
+}
+
+/// The last goes first, so that a crash leaves no gap in the numbers.
+fn remove_unfinished(object: &Path) -> io::Result<()> {
+    let numbered = |number: u32| {
+        let mut path = object.to_owned();
+        path.as_mut_os_string().push(format!("#{number}"));
+        path
+    };
+    let found: Vec<_> = (1..).map(numbered).take_while(|path| path.exists()).collect();
+    found.iter().rev().try_for_each(|path| remove_durably(path))
+}
+
+fn remove_durably(file: &Path) -> io::Result<()> {
+    match fs::remove_file(file) {
+        Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),
+        removed => removed.and_then(|()| File::open(file.with_file_name("."))?.sync_all()),
+    }
 }
 
 /// Packs contain the files of all users, so only the replica's own user may read them.

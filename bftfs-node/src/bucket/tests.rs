@@ -106,6 +106,18 @@ async fn a_directory_keeps_objects_even_inside_a_runtime() {
 }
 
 #[test]
+fn unfinished_uploads_go_when_their_object_is_written_or_deleted() {
+    let dir = tempfile::tempdir().unwrap();
+    let (bucket, tag) = (open(dir.path()), dir.path().join("tag"));
+    let files = ["1#1", "1#2", "2#1", "3#1"].map(|name| tag.join(name));
+    fs::create_dir(tag).unwrap();
+    files.iter().for_each(|file| fs::write(file, "part").unwrap());
+    bucket.put("tag/1", "whole".into()).unwrap();
+    bucket.delete("tag/2").unwrap();
+    assert_eq!(files.map(|file| file.exists()), [false, false, false, true]);
+}
+
+#[test]
 fn an_unmounted_directory_loses_nothing_and_is_not_written() {
     let dir = tempfile::tempdir().unwrap();
     let (point, away) = (dir.path().join("point"), dir.path().join("away"));
