@@ -12,13 +12,14 @@ mod tests;
 use std::fmt;
 use std::ops::Range;
 use std::sync::{Arc, mpsc};
+use std::task::{Context, Waker};
 use std::thread;
 use std::time::Duration;
 
 use anyhow::Context as _;
 use bftfs_store::bucket::{BucketCalls, BucketError, OpenBucket};
 use bytes::Bytes;
-use parking_lot::Mutex;
+use parking_lot::RwLock;
 use tokio::runtime::{self, Handle};
 use tokio::sync::oneshot;
 
@@ -54,7 +55,7 @@ pub struct Bucket {
     timeout: Duration,
     runtime: Handle,
     /// The runtime ends, and drops its tasks, when this sender is dropped.
-    running: Mutex<Option<oneshot::Sender<()>>>,
+    running: RwLock<Option<oneshot::Sender<()>>>,
 }
 
 impl Bucket {
@@ -68,7 +69,19 @@ impl Bucket {
         let backend = Arc::new(backend.with_context(|| format!("cannot use {place}"))?);
         let (running, ended) = oneshot::channel();
         let runtime = start_runtime(ended).context("cannot start the thread for cold packs")?;
-        Ok(Self { place, backend, timeout: TIMEOUT, runtime, running: Mutex::new(Some(running)) })
+        Ok(Self { place, backend, timeout: TIMEOUT, runtime, running: RwLock::new(Some(running)) })
+    }
+
+    /// The caller does the first step, in which an upload is hashed. On the thread that all calls
+    /// share, that would delay reads.
+    fn begin(&self, task: impl Future<Output = bool> + Send + 'static) {
+        let (mut task, _inside) = (Box::pin(task), self.runtime.enter());
+        let running = self.running.read();
+        if running.is_some()
+            && task.as_mut().poll(&mut Context::from_waker(Waker::noop())).is_pending()
+        {
+            self.runtime.spawn(task);
+        }
     }
 
     fn call<T: Send + 'static, F: Future<Output = Result<T, BucketError>> + Send + 'static>(
@@ -82,10 +95,7 @@ impl Bucket {
         let work = work(Arc::clone(&self.backend), name.to_owned());
         let (done, outcome) = mpsc::channel();
         let task = async move { done.send(tokio::time::timeout(limit, work).await).is_ok() };
-        match *self.running.lock() {
-            Some(_) => drop(self.runtime.spawn(task)),
-            None => drop(task),
-        }
+        self.begin(task);
         let outcome = match outcome.recv() {
             Ok(Ok(outcome)) => outcome,
             Ok(Err(_)) => Err(BucketError::Unavailable(format!("timed out after {limit:?}"))),
@@ -140,7 +150,7 @@ impl BucketCalls for Bucket {
     }
 
     fn close(&self) {
-        self.running.lock().take();
+        self.running.write().take();
     }
 }
 

@@ -6,7 +6,7 @@ use std::ops::Range;
 use std::time::Duration;
 
 use bytes::Bytes;
-use object_store::aws::{AmazonS3, AmazonS3Builder};
+use object_store::aws::{AmazonS3, AmazonS3Builder, Checksum};
 use object_store::prefix::PrefixStore;
 use object_store::{GetOptions, ObjectStore as _, ObjectStoreExt as _, RetryConfig, RetryError};
 use reqwest::StatusCode;
@@ -32,7 +32,7 @@ impl S3 {
             ..RetryConfig::default()
         };
         // Without keys the builder would ask a cloud's metadata address. A `Server` has both.
-        let bucket = AmazonS3Builder::new()
+        let mut builder = AmazonS3Builder::new()
             .with_access_key_id(&server.access_key.0)
             .with_secret_access_key(&server.secret_key.0)
             .with_endpoint(server.endpoint.as_str())
@@ -40,10 +40,14 @@ impl S3 {
             .with_region(&server.region)
             .with_http_connector(Http::new(server, silence)?)
             .with_retry(retry)
-            // The store reads each object back and verifies it. Hashing here would delay reads.
+            // The store reads each object back and verifies it.
             .with_unsigned_payload(true)
-            .with_disable_bulk_delete(true)
-            .build()?;
+            .with_disable_bulk_delete(true);
+        if server.checksum {
+            // Amazon S3 requires one in a bucket with Object Lock.
+            builder = builder.with_checksum_algorithm(Checksum::SHA256);
+        }
+        let bucket = builder.build()?;
         Ok(Self(PrefixStore::new(bucket, server.prefix.as_str())))
     }
 
@@ -93,13 +97,21 @@ fn refusal(error: &object_store::Error) -> Option<(StatusCode, Option<&str>)> {
 fn unavailable(error: &object_store::Error) -> BucketError {
     let Some((status, code)) = refusal(error) else {
         let reason = causes(error).last().unwrap_or(error).to_string();
+        if reason.contains("CaUsedAsEndEntity") {
+            return BucketError::unavailable(
+                "the server's certificate is that of a CA: make one with basicConstraints=CA:FALSE",
+            );
+        }
         return BucketError::Unavailable(reason.chars().take(REASON_CHARS_MAX).collect());
     };
     let advice = match status.as_u16() {
+        _ if code == Some("RequestTimeTooSkewed") => ": check this machine's clock",
+        _ if code == Some("InvalidObjectState") => ": keep the objects out of archive classes",
         300..=399 => ": redirects are not followed, so check `endpoint` and `region`",
-        400 => ": check `region` and this machine's clock",
+        400 => ": check `region` and this machine's clock, or try `checksum = false`",
         401 | 403 => ": check the keys, their permissions and the bucket's quota",
         404 => ": check `endpoint` and `bucket`",
+        501 => ": try `checksum = false`",
         _ => "",
     };
     let code = code.map(|code| format!(" ({code})")).unwrap_or_default();

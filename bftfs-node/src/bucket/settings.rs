@@ -16,8 +16,8 @@ const FILE_BYTES_MAX: u64 = 64 << 10;
 const SERVER_SETTLE: Duration = Duration::from_mins(10);
 const SETTLE_MAX: Duration = Duration::from_hours(7 * 24);
 const SCRUB_BYTES_PER_SECOND: u64 = 1 << 20;
-const SERVER_NAMES: [&str; 7] =
-    ["endpoint", "bucket", "access_key", "secret_key", "region", "prefix", "ca"];
+const SERVER_NAMES: [&str; 8] =
+    ["endpoint", "bucket", "access_key", "secret_key", "region", "prefix", "ca", "checksum"];
 const OTHER_NAMES: [&str; 4] = ["directory", "settle", "keep_dead", "scrub_rate"];
 
 /// Where cold packs go, and how they are treated there.
@@ -47,6 +47,8 @@ pub(super) struct Server {
     pub(super) region: String,
     pub(super) prefix: String,
     pub(super) ca: Option<PathBuf>,
+    /// Whether uploads carry their SHA-256.
+    pub(super) checksum: bool,
 }
 
 #[derive(Clone)]
@@ -167,6 +169,7 @@ fn server(table: &Table, base: &Path) -> Result<Server> {
     ensure!(ca.is_none() || endpoint.scheme() == "https", "`ca` needs an endpoint with https://");
     let prefix = optional(table, "prefix")?.unwrap_or_default().split('/');
     let prefix = prefix.filter(|part| !part.is_empty()).map(|part| word("prefix", part));
+    let checksum = amount(table, "checksum").map_or(Ok(true), |text| text.parse());
     Ok(Server {
         endpoint,
         bucket: word("bucket", required("bucket")?)?,
@@ -175,6 +178,7 @@ fn server(table: &Table, base: &Path) -> Result<Server> {
         region: word("region", optional(table, "region")?.unwrap_or("us-east-1"))?,
         prefix: prefix.collect::<Result<Vec<_>>>()?.join("/"),
         ca,
+        checksum: checksum.ok().context("write `checksum` as true or false")?,
     })
 }
 
@@ -187,7 +191,7 @@ fn optional<'a>(table: &'a Table, name: &str) -> Result<Option<&'a str>> {
     }
 }
 
-/// Zero may be written without quotes.
+/// Zero, true and false may be written without quotes.
 fn amount(table: &Table, name: &str) -> Option<String> {
     table.get(name).map(|value| value.as_str().map_or_else(|| value.to_string(), str::to_owned))
 }

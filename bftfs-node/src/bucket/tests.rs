@@ -159,12 +159,31 @@ fn other_answers_than_no_such_key_prove_no_loss() {
     for (head, body, reason) in [
         ("404 Not Found", "no route", "404"),
         ("403 Forbidden", "<Code>AccessDenied</Code> Access4711", "AccessDenied"),
+        ("403 Forbidden", "<Code>RequestTimeTooSkewed</Code>", "clock"),
+        ("403 Forbidden", "<Code>InvalidObjectState</Code>", "archive"),
         ("500 Error", "<Code>NoSuchKey</Code>", "500"),
         ("307 Elsewhere\r\nlocation: /other", "", "redirects are not followed"),
         (&*format!("{PARTIAL}\r\ncontent-length: 3").leak(), "abc", "expected 1000 bytes"),
     ] {
         let bucket = served(move |mut stream| write!(stream, "HTTP/1.1 {head}\r\n\r\n{body}"));
         assert_unavailable(bucket.get("tag/1", 0..1000), reason);
+    }
+}
+
+#[test]
+fn uploads_carry_a_checksum_unless_that_is_turned_off() {
+    const OF_ABC: &str = "x-amz-checksum-sha256: ungWv48Bz+pBQUDeXa4iI7ADYaOWF3qctBD/YfIAFa0=";
+    for (more, has_checksum) in [("", true), ("checksum = false", false)] {
+        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        let text = SERVER.replace("127.0.0.1:1", &listener.local_addr().unwrap().to_string());
+        let bucket = Bucket::open(&parse(&(text + more)).unwrap()).unwrap();
+        thread::scope(|scope| {
+            scope.spawn(|| bucket.put("tag/1", "abc".into()));
+            let lines = BufReader::new(listener.accept().unwrap().0).lines().map(Result::unwrap);
+            let found = lines.take_while(|line| !line.is_empty()).any(|line| line == OF_ABC);
+            bucket.close();
+            assert_eq!(found, has_checksum);
+        });
     }
 }
 
