@@ -17,7 +17,7 @@ use std::thread;
 use std::time::Duration;
 
 use anyhow::Context as _;
-use bftfs_store::bucket::{BucketCalls, BucketError, OpenBucket};
+use bftfs_store::bucket::{BucketCalls, BucketError, NamePage, OpenBucket};
 use bytes::Bytes;
 use parking_lot::RwLock;
 use tokio::runtime::{self, Handle};
@@ -145,6 +145,15 @@ impl BucketCalls for Bucket {
             match &*backend {
                 Backend::Directory(directory) => directory.delete(&name).await,
                 Backend::S3(s3) => s3.delete(&name).await,
+            }
+        })
+    }
+
+    fn list_page(&self, tag: &str, from: Option<String>) -> Result<NamePage, BucketError> {
+        self.call("list", tag, 0, |backend, tag| async move {
+            match &*backend {
+                Backend::Directory(directory) => directory.list_page(&tag).await,
+                Backend::S3(s3) => s3.list_page(&tag, from).await,
             }
         })
     }

@@ -32,7 +32,7 @@ use crate::server::storage::Storage;
 use crate::tools::admin::{self, Admin, Refresh};
 use crate::tools::backup::{self, Backup, Restore};
 use crate::tools::export::{self, Exported};
-use crate::tools::{evidence, format, inspect, status};
+use crate::tools::{evidence, format, inspect, scrub, status};
 
 /// The default log filter; `RUST_LOG` overrides it.
 const LOG: &str = "info,quinn=warn,quinn_proto=warn,quinn_udp=error,fjall=error,lsm_tree=error,\
@@ -108,6 +108,10 @@ enum Command {
         /// The replica's status socket
         #[arg(long, default_value = "/var/lib/bftfs/status.sock")]
         socket: PathBuf,
+        /// If there is no damage, then remove the objects in its bucket that it does not know,
+        /// below its own name. A data directory that went back in time leaves such objects
+        #[arg(long)]
+        remove_unknown: bool,
     },
     /// Make a running replica ask the others for another primary. The view changes when f+1
     /// replicas ask
@@ -359,8 +363,8 @@ fn execute(command: Command) -> anyhow::Result<ExitCode> {
         }
         Command::Admin(admin) => return admin::run(admin),
         Command::Refresh(options) => admin::refresh(&options)?,
-        Command::Scrub { socket } => {
-            if !inspect::scrub(&socket)? {
+        Command::Scrub { socket, remove_unknown } => {
+            if !scrub::scrub(&socket, remove_unknown)? {
                 return Ok(ExitCode::FAILURE);
             }
         }

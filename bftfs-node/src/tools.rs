@@ -11,5 +11,6 @@ pub mod inspect;
 mod migrate;
 mod progress;
 mod scratch;
+pub(crate) mod scrub;
 pub(crate) mod status;
 mod used_ids;

@@ -1,5 +1,6 @@
 //! A bucket on a real S3 server. These tests need `garage` in `PATH`.
 
+use std::iter::successors;
 use std::process::Command;
 use std::time::Duration;
 use std::{env, fs, thread};
@@ -67,6 +68,21 @@ fn objects_are_written_read_by_many_threads_and_deleted() {
     for _ in 0..2 {
         bucket.delete(NAME).unwrap();
         assert!(is_lost(&bucket.get(NAME, 0..1)));
+    }
+}
+
+#[test]
+fn the_objects_of_one_tag_are_listed_in_pages() {
+    let site = Site::new();
+    for (prefix, objects) in [("prefix = 'one/two'", 65), ("", 1)] {
+        let bucket = site.open(|text| text + prefix);
+        let names: Vec<_> = (0..objects).map(|n| format!("{n:040}")).collect();
+        bucket.put("tags/other", "x".into()).unwrap();
+        names.iter().for_each(|name| bucket.put(&format!("tag/{name}"), "x".into()).unwrap());
+        let pages = successors(Some(bucket.list_page("tag", None).unwrap()), |page| {
+            page.next.clone().map(|next| bucket.list_page("tag", Some(next)).unwrap())
+        });
+        assert_eq!(pages.flat_map(|page| page.names).collect::<Vec<_>>(), names);
     }
 }
 

@@ -20,7 +20,7 @@ use object_store::prefix::PrefixStore;
 use object_store::{Error, ObjectStoreExt as _};
 use parking_lot::Mutex;
 
-use super::BucketError;
+use super::{BucketError, NamePage};
 
 pub(super) struct Directory {
     root: PathBuf,
@@ -76,6 +76,12 @@ impl Directory {
         self.require(self.parent_of(name)).await
     }
 
+    /// All names are on one page. `object_store` would hide those of unfinished uploads.
+    pub(super) async fn list_page(&self, tag: &str) -> Result<NamePage, BucketError> {
+        self.require(self.parent_of(&format!("{tag}/"))).await?;
+        Ok(NamePage { names: self.on_disk(tag, names_in).await?, next: None })
+    }
+
     /// What must exist for an object to count as absent: its subdirectory, if that ever did.
     fn parent_of<'a>(&self, name: &'a str) -> &'a str {
         if self.expected.lock().contains(tag_of(name)) { tag_of(name) } else { "" }
@@ -86,11 +92,11 @@ impl Directory {
     }
 
     /// Calls `act` with the path of a tag or an object, on a thread that may block.
-    async fn on_disk(
+    async fn on_disk<T: Send + 'static>(
         &self,
         name: &str,
-        act: fn(&Path) -> io::Result<()>,
-    ) -> Result<(), BucketError> {
+        act: fn(&Path) -> io::Result<T>,
+    ) -> Result<T, BucketError> {
         let path = self.root.join(name);
         let task = tokio::task::spawn_blocking(move || {
             act(&path).map_err(|error| match error.kind() {
@@ -107,6 +113,13 @@ impl Directory {
 
 fn tag_of(name: &str) -> &str {
     name.split_once('/').map_or("", |(tag, _)| tag)
+}
+
+fn names_in(dir: &Path) -> io::Result<Vec<String>> {
+    match dir.read_dir() {
+        Err(error) if error.kind() == ErrorKind::NotFound => Ok(Vec::new()),
+        entries => entries?.map(|it| Ok(it?.file_name().to_string_lossy().into_owned())).collect(),
+    }
 }
 
 /// The last goes first, so that a crash leaves no gap in the numbers.

@@ -7,22 +7,30 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use object_store::aws::{AmazonS3, AmazonS3Builder, Checksum};
+use object_store::list::{PaginatedListOptions, PaginatedListStore as _};
 use object_store::prefix::PrefixStore;
 use object_store::{GetOptions, ObjectStore as _, ObjectStoreExt as _, RetryConfig, RetryError};
 use reqwest::StatusCode;
 
-use super::BucketError;
 use super::http::Http;
 use super::settings::Server;
+use super::{BucketError, NamePage};
 
 /// One is enough for a connection that the server has closed meanwhile. The store tries again.
 const RETRIES_MAX: usize = 1;
 /// A request that took longer to fail is not repeated.
 const RETRY_WITHIN: Duration = Duration::from_secs(5);
+/// Few enough for the longest answer that the HTTP client takes.
+const PAGE_NAMES: usize = 64;
 const CODE_BYTES_MAX: usize = 64;
 const REASON_CHARS_MAX: usize = 300;
 
-pub(super) struct S3(PrefixStore<AmazonS3>);
+pub(super) struct S3 {
+    objects: PrefixStore<AmazonS3>,
+    /// The parts of `objects`, which cannot list page by page.
+    bucket: AmazonS3,
+    prefix: String,
+}
 
 impl S3 {
     pub(super) fn new(server: &Server, silence: Duration) -> anyhow::Result<Self> {
@@ -48,16 +56,18 @@ impl S3 {
             builder = builder.with_checksum_algorithm(Checksum::SHA256);
         }
         let bucket = builder.build()?;
-        Ok(Self(PrefixStore::new(bucket, server.prefix.as_str())))
+        let objects = PrefixStore::new(bucket.clone(), server.prefix.as_str());
+        Ok(Self { objects, bucket, prefix: server.prefix.clone() })
     }
 
     pub(super) async fn put(&self, name: &str, bytes: Bytes) -> Result<(), BucketError> {
-        self.0.put(&name.into(), bytes.into()).await.map(drop).map_err(|error| unavailable(&error))
+        let put = self.objects.put(&name.into(), bytes.into()).await;
+        put.map(drop).map_err(|error| unavailable(&error))
     }
 
     pub(super) async fn get(&self, name: &str, range: Range<u64>) -> Result<Bytes, BucketError> {
         let options = GetOptions::new().with_range(Some(range.clone()));
-        match self.0.get_opts(&name.into(), options).await {
+        match self.objects.get_opts(&name.into(), options).await {
             Ok(found) if found.meta.size < range.end => Err(BucketError::short()),
             Ok(found) => found.bytes().await.map_err(|error| unavailable(&error)),
             Err(error) => Err(match refusal(&error) {
@@ -68,8 +78,24 @@ impl S3 {
         }
     }
 
+    pub(super) async fn list_page(
+        &self,
+        tag: &str,
+        page_token: Option<String>,
+    ) -> Result<NamePage, BucketError> {
+        let below = format!("{}/{tag}/", self.prefix);
+        let below = below.trim_start_matches('/');
+        let options =
+            PaginatedListOptions { max_keys: Some(PAGE_NAMES), page_token, ..Default::default() };
+        let page = self.bucket.list_paginated(Some(below), options).await;
+        let page = page.map_err(|error| unavailable(&error))?;
+        let keys = page.result.objects.iter().map(|object| object.location.as_ref());
+        let names = keys.filter_map(|key| Some(key.strip_prefix(below)?.to_owned())).collect();
+        Ok(NamePage { names, next: page.page_token })
+    }
+
     pub(super) async fn delete(&self, name: &str) -> Result<(), BucketError> {
-        match self.0.delete(&name.into()).await {
+        match self.objects.delete(&name.into()).await {
             Err(error) if refusal(&error) != Some(NO_SUCH_KEY) => Err(unavailable(&error)),
             _ => Ok(()),
         }

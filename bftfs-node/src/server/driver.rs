@@ -437,6 +437,7 @@ impl Driver {
                 info!("an operator has the store scrubbed");
                 self.blocks.scrub();
             }
+            OperatorCommand::RemoveUnknown => self.blocks.remove_unknown_objects(),
             OperatorCommand::Rotate => {
                 info!("an operator wants another primary");
                 self.step(Input::Rotate);

@@ -1,13 +1,11 @@
-//! Tools for operators: inspecting and checking a stopped replica, and scrubbing a running one.
+//! Tools for operators: inspecting and checking a stopped replica.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::time::Duration;
 
 use anyhow::{Context as _, bail};
 use bftfs_fs::{Call, Credentials, FileSystem, Operation, Response, Statistics, decode_outcome};
 use bftfs_net::ClusterFile;
-use bftfs_ops::{OperatorCommand, ask};
 use bftfs_proto::engine::Record;
 use bftfs_proto::message::StateRoot;
 use bftfs_proto::service::{Context, Service as _};
@@ -16,8 +14,8 @@ use bftfs_proto::{Tree, codec};
 use bftfs_store::data::{self, ReadOnlyData};
 use bftfs_store::disk::IdentityFile;
 use bftfs_store::journal::Gap;
-use bftfs_store::{Damage, DataError, Owner, ScrubReport, StoreContents, system};
-use serde::{Deserialize, Serialize};
+use bftfs_store::{Damage, DataError, Owner, StoreContents, system};
+use serde::Serialize;
 
 use super::progress::progress_bar;
 use crate::site::site;
@@ -42,6 +40,9 @@ pub struct Inspection {
     pub stable: u64,
     /// The highest sequence number that it has voted for.
     pub last_vote: u64,
+    /// The name below which its cold packs are, if it has any.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub cold_name: Option<String>,
     /// Statistics of the store.
     pub store: StoreContents,
     /// The newest checkpoint in the store.
@@ -159,6 +160,7 @@ pub fn inspect(cluster: &Path, me: ReplicaId, data: &Path) -> anyhow::Result<Ins
         view: view.0,
         stable,
         last_vote,
+        cold_name: store.blocks().report().cold.and_then(|cold| cold.name),
         store: store.contents(),
         checkpoint: checkpoint.transpose()?,
     })
@@ -204,55 +206,6 @@ pub fn verify(cluster: &Path, me: ReplicaId, data: &Path) -> anyhow::Result<Vec<
         damages.extend(check_file_system(&stored_data, data)?);
     }
     Ok(damages)
-}
-
-/// Makes a running replica scrub its store and waits for the result. Returns false if there is
-/// damage.
-///
-/// # Errors
-/// If no replica answers.
-pub fn scrub(socket: &Path) -> anyhow::Result<bool> {
-    let before = Scrubbed::parse(&ask(socket, OperatorCommand::Scrub)?)?;
-    let bar = progress_bar("scrubbing");
-    let after = loop {
-        std::thread::sleep(POLL);
-        let now = Scrubbed::parse(&ask(socket, OperatorCommand::Status)?)?;
-        bar.set_length(now.scrub.total_bytes);
-        bar.set_position(now.scrub.done_bytes.min(now.scrub.total_bytes));
-        if now.scrub.finished > before.scrub.requested {
-            break now;
-        }
-    };
-    bar.finish_and_clear();
-    let (read, found) = (after.scrub.total_bytes, after.scrub.damaged);
-    let (left, repaired) = (after.damaged, after.repaired - before.repaired.min(after.repaired));
-    println!(
-        "{read} bytes read: {found} blocks are damaged; {repaired} have been repaired since, \
-         {left} remain"
-    );
-    Ok(found == 0 && left == 0)
-}
-
-/// Interval at which the progress of scrubbing is read.
-const POLL: Duration = Duration::from_millis(200);
-
-/// The store's part of a replica's status.
-#[derive(Deserialize)]
-struct Scrubbed {
-    damaged: u64,
-    repaired: u64,
-    scrub: ScrubReport,
-}
-
-impl Scrubbed {
-    fn parse(line: &str) -> anyhow::Result<Self> {
-        #[derive(Deserialize)]
-        struct Status {
-            store: Scrubbed,
-        }
-        let status: Status = serde_json::from_str(line).context("the answer is malformed")?;
-        Ok(status.store)
-    }
 }
 
 fn check_records(records: &[Vec<u8>], journal: &Path, damages: &mut Vec<Damage>) {

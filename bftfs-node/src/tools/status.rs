@@ -8,6 +8,7 @@ use bftfs_fs::{Capacity, DiskSpace};
 use bftfs_net::input::printable;
 use bftfs_ops::{OperatorCommand, ask};
 use bftfs_proto::replica::SlowPrimary;
+use bftfs_store::ColdReport;
 use comfy_table::{Table, presets};
 use serde::Deserialize;
 
@@ -84,7 +85,7 @@ struct SeenDisk {
 struct SeenStore {
     live_bytes: u64,
     damaged: u64,
-    cold: Option<bftfs_store::ColdReport>,
+    cold: Option<ColdReport>,
 }
 
 /// Returns the status of the replicas behind these sockets as text.
@@ -173,13 +174,7 @@ impl Seen {
         };
         let (free, live) = (mebibytes(self.disk.free_bytes), mebibytes(self.store.live_bytes));
         line("disk", format!("{free} MiB free{scarce}; {live} MiB stored"));
-        if let Some(cold) = &self.store.cold {
-            let (moved, waiting) = (mebibytes(cold.bytes), mebibytes(cold.waiting_bytes));
-            line("cold", format!("{moved} MiB in {} packs; {waiting} MiB wait", cold.packs));
-            if cold.dead_bytes > 0 {
-                line("dead objects", format!("{} MiB are kept", mebibytes(cold.dead_bytes)));
-            }
-        }
+        self.store.cold.iter().for_each(|cold| cold_lines(cold, &mut line));
         if self.store.damaged > 0 {
             line("DAMAGED", format!("{} blocks await repair", self.store.damaged));
         }
@@ -263,6 +258,18 @@ impl Seen {
     fn newest(&self) -> u64 {
         let peers = self.peers.iter().map(|peer| peer.last_executed);
         peers.max().unwrap_or(0).max(self.last_executed)
+    }
+}
+
+fn cold_lines(cold: &ColdReport, line: &mut impl FnMut(&str, String)) {
+    let (moved, waiting) = (mebibytes(cold.bytes), mebibytes(cold.waiting_bytes));
+    line("cold", format!("{moved} MiB in {} packs; {waiting} MiB wait", cold.packs));
+    if cold.dead_bytes > 0 {
+        line("dead objects", format!("{} MiB are kept", mebibytes(cold.dead_bytes)));
+    }
+    cold.name.iter().for_each(|name| line("cold name", name.clone()));
+    if let objects @ 1.. = cold.unknown.objects {
+        line("unknown", format!("{objects} objects: see `bftfs-node scrub --help`"));
     }
 }
 

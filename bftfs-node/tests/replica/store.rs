@@ -223,3 +223,31 @@ fn a_single_replica_reaches_its_stable_checkpoint_through_cold_blocks() {
     let expected = Bytes::from([block(7, 8), block(50, 8)].concat());
     assert_eq!(call(&client, read, How::Read), Ok(Response::Data(expected.into())));
 }
+
+#[test]
+fn unknown_objects_are_shown_and_a_scrub_removes_them_on_request() {
+    let mut cluster = filled(1, 40, PIECE_BYTES);
+    let socket = cluster.data(0).join("status.sock");
+    let run = |words: &str| {
+        let mut command = Command::new(env!("CARGO_BIN_EXE_bftfs-node"));
+        let output = command.args(words.split(' ')).arg("--socket").arg(&socket).output().unwrap();
+        String::from_utf8([output.stdout, output.stderr].concat()).unwrap()
+    };
+    assert!(run("scrub --remove-unknown").contains("runs with --cold"));
+    let (mut command, bucket) = with_bucket(&cluster, 0);
+    cluster.stop(0);
+    cluster.replicas[0] = Some(command.spawn().unwrap());
+    let status = cluster.wait_until(0, |status| status["store"]["cold"]["packs"] == 1);
+    let name = status["store"]["cold"]["name"].as_str().unwrap();
+    cluster.stop(0);
+    assert!(cluster.look("inspect", 0).1.to_string().contains(name));
+    let own = files_ending(&bucket, "pack");
+    let strays = ["0000000098-1-0000000000000000.pack", "0000000099-1-0000000000000000.pack#1"]
+        .map(|file| bucket.join(name).join(file));
+    strays.iter().for_each(|stray| fs::write(stray, "x").unwrap());
+    cluster.replicas[0] = Some(command.spawn().unwrap());
+    cluster.wait_until(0, |status| status["store"]["cold"]["unknown"]["objects"] == 2);
+    assert!(run("status").contains(name) && run("status").contains("2 objects"));
+    assert!(run("scrub --remove-unknown").ends_with("2 unknown objects were removed\n"));
+    assert!(own.iter().all(|it| it.exists()) && !strays.iter().any(|it| it.exists()));
+}

@@ -57,6 +57,8 @@ pub enum OperatorCommand {
         /// Its sequence number.
         seq: u64,
     },
+    /// After a scrub without damage, remove the objects in the bucket that the store does not know.
+    RemoveUnknown,
 }
 
 /// Why a command was not carried out.

@@ -21,8 +21,19 @@ pub trait BucketCalls: fmt::Debug + fmt::Display + Send + Sync {
     fn get(&self, name: &str, range: Range<u64>) -> Result<Bytes, BucketError>;
     /// Removes an object, if it exists.
     fn delete(&self, name: &str) -> Result<(), BucketError>;
+    /// Lists some of the objects below a tag. `from` is the `next` of the page before.
+    fn list_page(&self, tag: &str, from: Option<String>) -> Result<NamePage, BucketError>;
     /// Makes present and later calls fail at once. A present one may still take effect.
     fn close(&self) {}
+}
+
+/// A part of the listing of a tag.
+#[derive(Debug, Default)]
+pub struct NamePage {
+    /// The names of objects, each without `TAG/`.
+    pub names: Vec<String>,
+    /// Where the listing goes on, unless this is its end.
+    pub next: Option<String>,
 }
 
 /// A bucket with its settings.

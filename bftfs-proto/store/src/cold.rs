@@ -1,4 +1,4 @@
-//! Cold packs: full packs of contents in a bucket. `docs/on-disk.md` has the rules C1 to C7.
+//! Cold packs: full packs of contents in a bucket. `docs/on-disk.md` has the rules C1 to C8.
 
 pub(crate) mod backoff;
 mod failures;
@@ -6,3 +6,4 @@ pub(crate) mod health;
 pub(crate) mod loose;
 pub(crate) mod objects;
 pub(crate) mod reads;
+pub(crate) mod report;

@@ -7,3 +7,4 @@ pub(crate) mod early;
 pub(crate) mod mover;
 pub(crate) mod prober;
 pub(crate) mod scrub;
+mod unknown;

@@ -69,6 +69,8 @@ pub(super) fn process(report: &StatusReport, metrics: &mut Metrics) {
     }
     let help = "Size of the dead objects that are kept for a time";
     metrics.gauge("cold_dead_bytes", help, &[], number(cold.dead_bytes));
+    let help = "Objects below the name of this replica that it does not know";
+    metrics.gauge("cold_unknown_objects", help, &[], number(cold.unknown.objects));
     let fails = number(u64::from(cold.problem.is_some()));
     metrics.gauge("cold_problem", "1 if the bucket fails or is slow", &[], fails);
     metrics.certificate(report.certificate_days);

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use std::{fmt, io};
 
-use bftfs_store::bucket::{BucketCalls, BucketError, Buckets, OpenBucket};
+use bftfs_store::bucket::{BucketCalls, BucketError, Buckets, NamePage, OpenBucket};
 use bftfs_store::runtime::Runtime;
 use bytes::Bytes;
 use parking_lot::{Mutex, MutexGuard};
@@ -117,6 +117,12 @@ impl BucketCalls for SimBucket {
         let [start, end] =
             [range.start, range.end].map(|at| usize::try_from(at).expect("it is small"));
         (end <= bytes.len()).then(|| bytes.slice(start..end)).ok_or_else(BucketError::short)
+    }
+
+    fn list_page(&self, tag: &str, _: Option<String>) -> Result<NamePage, BucketError> {
+        self.fail_if(&[Outage::Down])?;
+        let own = |name: &String| Some(name.strip_prefix(tag)?.strip_prefix('/')?.to_owned());
+        Ok(NamePage { names: self.server().objects.keys().filter_map(own).collect(), next: None })
     }
 
     fn delete(&self, name: &str) -> Result<(), BucketError> {

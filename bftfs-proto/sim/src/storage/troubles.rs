@@ -21,7 +21,7 @@ impl StorageWorld {
         let (any, now) = (self.rng.usize(..self.machines.len()), clocks(self.now));
         let victim = self.plan.victim.map(|id| id.0 as usize);
         let frail = if self.plan.all_crash { Some(any) } else { victim };
-        match (self.rng.u8(..21), frail, victim) {
+        match (self.rng.u8(..22), frail, victim) {
             (0..3, Some(at), _) => self.machines[at].device.files().fuse = Some(self.rng.u32(..40)),
             (3..5, Some(at), _) => self.crash(at),
             (5, Some(at), _) => {
@@ -47,6 +47,10 @@ impl StorageWorld {
                 self.seen.insert(Ordeal::LostDisk);
             }
             (20, Some(at), _) => self.machines[victim.unwrap_or(at)].bucket.server().lose_power(),
+            (21, ..) => {
+                let processes = self.machines.iter().filter_map(|it| it.process.as_ref());
+                processes.for_each(|process| process.blocks.remove_unknown_objects());
+            }
             _ => {}
         }
         Ok(())

@@ -11,8 +11,8 @@ use serde::Serialize;
 use super::map::{BlockMap, Fatal, ReadHold};
 use super::passes::ScrubReport;
 use crate::bucket::is_unavailable;
-use crate::cold::objects::ColdReport;
 use crate::cold::reads::{ColdReads, IfCold};
+use crate::cold::report::ColdReport;
 use crate::index::packs::Tier;
 
 /// New blocks are cached while at most this many wait for a checkpoint. More are a bulk write,
@@ -62,11 +62,13 @@ impl StoreBlocks {
         let sizes = self.0.index().packs.bytes(Tier::Cold);
         let packs = self.0.index().packs.of(Tier::Cold).len();
         let cold = self.0.cold.as_ref().map(|cold| ColdReport {
+            name: Some(cold.tag()),
             packs,
             bytes: sizes.0,
             waiting_bytes: self.0.waiting_bytes(),
             dead_bytes: cold.loose.kept_bytes(),
             problem: cold.problem(),
+            unknown: cold.unknown.lock().clone(),
         });
         let [local, of_cold] = [Tier::Local, Tier::Cold].map(|tier| self.0.passes(tier).report());
         let scrub = if cold.is_some() { local.with_cold(of_cold) } else { local };
@@ -96,6 +98,12 @@ impl StoreBlocks {
     /// Starts a new pass of scrubbing, at the configured rate, or at full speed if that is 0.
     pub fn scrub(&self) {
         self.0.request_scrub();
+    }
+
+    /// Has the objects below this store's name removed that it does not know, provided that the
+    /// last requested scrub is complete and found no damage.
+    pub fn remove_unknown_objects(&self) {
+        self.0.cold.iter().for_each(|cold| cold.unknown.lock().requested += 1);
     }
 
     /// Holds the newest stored checkpoint, if there is one.

@@ -13,7 +13,6 @@ use bftfs_proto::types::Mono;
 use bftfs_state::{is_block, value_digest};
 use bytes::Bytes;
 use parking_lot::Mutex;
-use serde::{Deserialize, Serialize};
 use tracing::info;
 
 use super::backoff::Backoff;
@@ -21,7 +20,8 @@ use super::failures::FailedReads;
 use super::health::{BucketCall, BucketHealth};
 use super::loose::LooseObjects;
 use super::reads::{ColdReads, IfCold, Located, READER, WindowKey};
-use crate::bucket::{BucketError, OpenBucket, UNAVAILABLE, to_io};
+use super::report::UnknownReport;
+use crate::bucket::{BucketError, NamePage, OpenBucket, UNAVAILABLE, to_io};
 use crate::disk::{Blob, Disk, Seal};
 use crate::error::DataError;
 use crate::layout::object::{DIRECTORY, LISTED, LOOSE, ObjectName, ObjectNames, STRIDE, WINDOW};
@@ -82,22 +82,6 @@ fn write_file(disk: &Disk, name: &str, bytes: &[u8]) -> io::Result<()> {
     disk.sync_names()
 }
 
-/// The cold packs in a replica's status.
-#[derive(Clone, Debug, Default, Serialize, Deserialize)]
-pub struct ColdReport {
-    /// Number of packs in the bucket.
-    pub packs: usize,
-    /// Their total size.
-    pub bytes: u64,
-    /// Size of the full packs that are yet to go there.
-    pub waiting_bytes: u64,
-    /// Size of the dead objects that are kept for a time. Replicas of 0.3.0 do not say.
-    #[serde(default)]
-    pub dead_bytes: u64,
-    /// How the bucket fails, or that it is slow.
-    pub problem: Option<String>,
-}
-
 /// The bucket of a store, and the lists of its objects.
 #[derive(Debug)]
 pub(crate) struct ColdStore {
@@ -111,6 +95,7 @@ pub(crate) struct ColdStore {
     health: BucketHealth,
     failures: Mutex<FailedReads>,
     pub(crate) loose: LooseObjects,
+    pub(crate) unknown: Mutex<UnknownReport>,
     /// Packs of which a block was lost, and so probably all.
     suspects: Mutex<BTreeSet<u32>>,
 }
@@ -141,6 +126,7 @@ impl ColdStore {
             reads: ColdReads::new(options.cache_bytes / 2),
             health: BucketHealth::new(store.runtime.clone()),
             failures: Mutex::new(FailedReads::new(options)),
+            unknown: Mutex::default(),
             suspects: Mutex::default(),
         })))
     }
@@ -148,7 +134,7 @@ impl ColdStore {
     /// Takes over from the last run, which may have ended between a rename and its sync.
     pub(crate) fn resume(&self, store: &Disk) -> io::Result<()> {
         self.loose.resume(ObjectNames::read(store)?);
-        info!("cold packs are in {}, below {}/", self.bucket.objects, tag_name(self.seal.tag));
+        info!("cold packs are in {}, below {}/", self.bucket.objects, self.tag());
         self.lists.sync_names()
     }
 
@@ -186,8 +172,12 @@ impl ColdStore {
         self.suspects.lock().pop_first()
     }
 
+    pub(crate) fn tag(&self) -> String {
+        tag_name(self.seal.tag)
+    }
+
     fn key(&self, name: ObjectName) -> String {
-        name.key(&tag_name(self.seal.tag))
+        name.key(&self.tag())
     }
 
     pub(crate) fn describe(&self, name: ObjectName) -> String {
@@ -240,6 +230,22 @@ impl ColdStore {
             self.loose.remove(name);
         }
         Ok(())
+    }
+
+    pub(crate) fn list_page(&self, from: Option<String>) -> io::Result<NamePage> {
+        let page = self.bucket.objects.list_page(&self.tag(), from);
+        page.map_err(|why| io::Error::new(UNAVAILABLE, why))
+    }
+
+    /// Only for the mover: other tasks rename a list only in the order in which this looks.
+    pub(crate) fn has_list(&self, name: ObjectName) -> io::Result<bool> {
+        Ok(self.lists.exists(&name.file(LISTED))? || self.lists.exists(&name.file(LOOSE))?)
+    }
+
+    /// Deletes what a listing has named.
+    pub(crate) fn delete_unknown(&self, file: &str) -> io::Result<()> {
+        let deleted = self.bucket.objects.delete(&format!("{}/{file}", self.tag()));
+        deleted.map_err(|why| io::Error::new(UNAVAILABLE, why))
     }
 
     pub(crate) fn get(&self, name: ObjectName, range: Range<u64>) -> Result<Bytes, BucketError> {

@@ -55,6 +55,12 @@ impl ObjectName {
         format!("{tag}/{}", self.file("pack"))
     }
 
+    /// Takes the name of an object without its tag, or that of an unfinished upload: `NAME#1`.
+    pub(crate) fn parse_pack(file: &str) -> Option<Self> {
+        let (file, number) = file.split_once('#').unwrap_or((file, "0"));
+        number.parse::<u32>().ok().and_then(|_| Self::parse(file, "pack"))
+    }
+
     fn parse(file: &str, extension: &str) -> Option<Self> {
         let mut parts = file.split(['-', '.']);
         let (id, len) = (parts.next()?.parse().ok()?, parts.next()?.parse().ok()?);

@@ -6,6 +6,7 @@ use std::io;
 use bftfs_proto::types::{Mono, Now, Wall};
 
 use super::clean::clean;
+use super::unknown::UnknownSearch;
 use crate::blocks::append::Shared;
 use crate::blocks::listing;
 use crate::bucket::{BucketError, to_io, tolerate};
@@ -31,6 +32,7 @@ pub(crate) struct Mover {
     /// No upload begins before this time, after one that did not read back.
     distrusts_until: Mono,
     next_cleaning: Mono,
+    unknown: UnknownSearch,
     backoff: Backoff,
 }
 
@@ -56,6 +58,7 @@ impl Mover {
         let mut busy = tolerate(delete_loose(shared, clock().wall))?;
         busy |= tolerate(self.upload(shared, now))?;
         busy |= tolerate(self.switch(shared, now()))?;
+        busy |= self.unknown.step(shared, now());
         if self.next_cleaning <= now() {
             let packs = shared.index().packs.of(Tier::Cold).len();
             // Blocks that move need local room, which a failing bucket does not give back. They

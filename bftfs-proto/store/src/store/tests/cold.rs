@@ -1,4 +1,4 @@
-//! The rules C1 to C7 of cold packs. The bucket is a folder whose changes are recorded with those
+//! The rules C1 to C8 of cold packs. The bucket is a folder whose changes are recorded with those
 //! of the store, so a power cut hits both.
 
 mod losses;
@@ -16,7 +16,7 @@ use bftfs_proto::types::{Mono, Now, Wall};
 use bftfs_state::{Source as _, value_digest};
 
 use super::*;
-use crate::bucket::{BucketCalls, BucketError, Buckets, OpenBucket};
+use crate::bucket::{BucketCalls, BucketError, Buckets, NamePage, OpenBucket};
 use crate::cold::reads::READERS;
 use crate::layout::superblock::SLOTS;
 use crate::runtime::NextStep;
@@ -139,6 +139,16 @@ impl BucketCalls for Folder {
         drop(self.disk.remove(&self.enter(name, 0)?));
         self.disk.sync_names().unwrap();
         Ok(())
+    }
+
+    /// Each page has two names.
+    fn list_page(&self, tag: &str, from: Option<String>) -> Result<NamePage, BucketError> {
+        let (prefix, mut files) = (self.enter(&format!("{tag}/"), 0)?, self.disk.list().unwrap());
+        files.sort();
+        let own = files.iter().filter_map(|file| file.strip_prefix(&prefix));
+        let later = own.filter(|name| Some(*name) > from.as_deref());
+        let names: Vec<_> = later.take(2).map(str::to_owned).collect();
+        Ok(NamePage { next: names.get(1).cloned(), names })
     }
 
     fn close(&self) {

@@ -1,11 +1,34 @@
 //! What leaves a bucket, and when.
 
 use super::*;
+use crate::UnknownReport;
+use crate::tasks::scrub::Scrubber;
 
 impl ColdRig {
     fn remove(&mut self, world: &mut World, blocks: impl IntoIterator<Item = u8>) {
         blocks.into_iter().for_each(|n| assert!(world.trees[1].remove(&[n])));
         (0..2).for_each(|_| self.write(world, 0..0));
+    }
+
+    fn scrub(&self) {
+        self.store.blocks().scrub();
+        for tier in [Tier::Local, Tier::Cold] {
+            let mut scrubber = Scrubber::resume(&self.store.shared, tier, Now::default());
+            while scrubber.step(&self.store.shared, Now::default()).unwrap() == NextStep::Now {}
+        }
+    }
+
+    /// Returns how many objects are unknown and were removed, and whether it failed.
+    fn listed(&mut self) -> (u64, u64, bool) {
+        (0..3).for_each(|_| drop(self.settle()));
+        let UnknownReport { objects, removed, error, requested, finished } = self.settle().unknown;
+        assert_eq!(finished, requested);
+        (objects, removed, error.is_some())
+    }
+
+    fn remove_unknown(&mut self) -> (u64, u64, bool) {
+        self.store.blocks().remove_unknown_objects();
+        self.listed()
     }
 }
 
@@ -39,4 +62,33 @@ fn c4_dead_objects_are_kept_for_their_time_across_restarts() {
         now = rig.now;
     }
     assert_eq!(record::files(&lists).len(), 1, "only the settings are left");
+}
+
+#[test]
+fn c8_unknown_objects_are_counted_and_go_only_on_request_after_a_clean_scrub() {
+    let (dir, mut world) = (record::memory(), World::new());
+    let options = DataOptions { pack_bytes: 100_000, cold: true, ..options() };
+    let mut rig = ColdRig::open_with(dir.path(), "store", options, Duration::MAX);
+    rig.write(&mut world, 0..10);
+    let (tag, disk) = (rig.settle().name.unwrap(), rig.bucket.disk.clone());
+    rig.remove(&mut world, 0..3);
+    assert!(rig.settle().dead_bytes > 0);
+    let pack = "0000000002-5-0000000000000000.pack";
+    let add = |name: String| drop(disk.create(&name).unwrap());
+    add(format!("{tag}_notes"));
+    add(format!("other_{pack}"));
+    let wanted = rig.bucket.objects();
+    add(format!("{tag}_{pack}"));
+    add(format!("{tag}_{pack}#1"));
+    rig.mover = Mover::default();
+    assert_eq!(rig.listed(), (2, 0, false));
+    assert_eq!(rig.remove_unknown(), (2, 0, true));
+    rig.bucket.set(Mood::Lying);
+    rig.scrub();
+    assert_eq!(rig.remove_unknown(), (2, 0, true));
+    rig.bucket.set(Mood::Well);
+    rig.scrub();
+    rig.bucket.set(Mood::Stumbling(8));
+    assert_eq!(rig.remove_unknown(), (0, 2, false));
+    assert!(rig.bucket.objects() == wanted);
 }

@@ -1,0 +1,87 @@
+//! `bftfs-node scrub`: has a running replica check its store, and tidy its bucket.
+
+use std::path::Path;
+use std::time::Duration;
+
+use anyhow::{Context as _, bail, ensure};
+use bftfs_ops::{OperatorCommand, ask};
+use bftfs_store::{ColdReport, ScrubReport};
+use serde::Deserialize;
+
+use super::progress::progress_bar;
+
+/// Makes a running replica scrub its store and waits for the result. Returns false if there is
+/// damage.
+///
+/// # Errors
+/// If no replica answers.
+pub(crate) fn scrub(socket: &Path, removes_unknown: bool) -> anyhow::Result<bool> {
+    if removes_unknown {
+        // A scrub may take days, so a refusal must come first.
+        ask_of_bucket(socket, OperatorCommand::Status)?;
+    }
+    let before = Scrubbed::parse(&ask(socket, OperatorCommand::Scrub)?)?;
+    let bar = progress_bar("scrubbing");
+    let after = loop {
+        std::thread::sleep(POLL);
+        let now = Scrubbed::parse(&ask(socket, OperatorCommand::Status)?)?;
+        bar.set_length(now.scrub.total_bytes);
+        bar.set_position(now.scrub.done_bytes.min(now.scrub.total_bytes));
+        if now.scrub.finished > before.scrub.requested {
+            break now;
+        }
+    };
+    bar.finish_and_clear();
+    let (read, found) = (after.scrub.total_bytes, after.scrub.damaged);
+    let (left, repaired) = (after.damaged, after.repaired - before.repaired.min(after.repaired));
+    println!(
+        "{read} bytes read: {found} blocks are damaged; {repaired} have been repaired since, \
+         {left} remain"
+    );
+    let is_clean = found == 0 && left == 0;
+    if removes_unknown {
+        ensure!(is_clean, "no object was removed: try again when the damage is repaired");
+        remove_unknown(socket)?;
+    }
+    Ok(is_clean)
+}
+
+fn remove_unknown(socket: &Path) -> anyhow::Result<()> {
+    let request = ask_of_bucket(socket, OperatorCommand::RemoveUnknown)?.unknown.requested + 1;
+    loop {
+        std::thread::sleep(POLL);
+        let now = ask_of_bucket(socket, OperatorCommand::Status)?.unknown;
+        if now.finished >= request {
+            println!("{} unknown objects were removed", now.removed);
+            return now.error.map_or(Ok(()), |why| bail!("others may remain: {why}"));
+        }
+    }
+}
+
+fn ask_of_bucket(socket: &Path, command: OperatorCommand) -> anyhow::Result<ColdReport> {
+    let cold = Scrubbed::parse(&ask(socket, command)?)?.cold.filter(|cold| cold.name.is_some());
+    cold.context("--remove-unknown needs a replica of this release that runs with --cold")
+}
+
+/// Interval at which the progress of scrubbing is read.
+const POLL: Duration = Duration::from_millis(200);
+
+/// The store's part of a replica's status.
+#[derive(Deserialize)]
+struct Scrubbed {
+    damaged: u64,
+    repaired: u64,
+    scrub: ScrubReport,
+    cold: Option<ColdReport>,
+}
+
+impl Scrubbed {
+    fn parse(line: &str) -> anyhow::Result<Self> {
+        #[derive(Deserialize)]
+        struct Status {
+            store: Scrubbed,
+        }
+        let status: Status = serde_json::from_str(line).context("the answer is malformed")?;
+        Ok(status.store)
+    }
+}

@@ -1,0 +1,38 @@
+//! What a replica reports of its cold packs.
+
+use serde::{Deserialize, Serialize};
+
+/// The cold packs in a replica's status. Replicas of 0.3.0 leave out some fields.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct ColdReport {
+    /// The name below which this data directory keeps its objects.
+    pub name: Option<String>,
+    /// Number of packs in the bucket.
+    pub packs: usize,
+    /// Their total size.
+    pub bytes: u64,
+    /// Size of the full packs that are yet to go there.
+    pub waiting_bytes: u64,
+    /// Size of the dead objects that are kept for a time.
+    pub dead_bytes: u64,
+    /// How the bucket fails, or that it is slow.
+    pub problem: Option<String>,
+    /// The objects below its name that it does not know.
+    pub unknown: UnknownReport,
+}
+
+/// The result of the last listing of the bucket.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub struct UnknownReport {
+    /// Number of unknown objects that it left there.
+    pub objects: u64,
+    /// Number of those that it removed.
+    pub removed: u64,
+    /// Why it did not come to its end.
+    pub error: Option<String>,
+    /// The number of the last request to remove them.
+    pub requested: u64,
+    /// The number of the last such request that has ended.
+    pub finished: u64,
+}
