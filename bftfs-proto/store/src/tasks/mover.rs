@@ -152,8 +152,12 @@ impl Mover {
 
 fn delete_loose(shared: &Shared, now: Wall) -> io::Result<bool> {
     let cold = shared.cold();
-    let len = |id| shared.index().packs.get(id).map(|pack| pack.sizes.len);
-    let mut gone = cold.loose.expired(now, |name| len(name.id) != Some(name.len));
+    // After a restart, a new pack may have the number of a dead one.
+    let mut gone = cold.loose.expired(now, |name| match shared.index().packs.get(name.id) {
+        Some(Pack { home: PackHome::Cold(own), .. }) => *own != name,
+        Some(local) => local.sizes.len != name.len,
+        None => true,
+    });
     gone.truncate(DELETES_MAX);
     if gone.is_empty() {
         cold.set_problem(BucketCall::Delete, None);

@@ -65,6 +65,33 @@ fn c4_dead_objects_are_kept_for_their_time_across_restarts() {
 }
 
 #[test]
+fn c4_a_new_pack_may_have_the_number_or_even_the_name_of_a_kept_object() {
+    for blocks in [0..10, 20..30] {
+        let dir = record::memory();
+        let options = DataOptions { pack_bytes: 100_000, cold: true, ..options() };
+        let open = || ColdRig::open_with(dir.path(), "store", options, 20 * SETTLE);
+        let (mut rig, mut world) = (open(), World::new());
+        let ids = |rig: &ColdRig| rig.store.shared.index().packs.last(Tier::Cold);
+        rig.write(&mut world, 0..0);
+        rig.write(&mut world, 0..10);
+        rig.settle();
+        let last = ids(&rig);
+        rig.remove(&mut world, 0..10);
+        // The second run drops the pack that the first was filling.
+        for _ in 0..2 {
+            rig.settle();
+            drop(rig);
+            rig = open();
+        }
+        rig.write(&mut world, blocks);
+        assert!(rig.settle().packs == 3 && ids(&rig) <= last.map(|id| id + 1));
+        (0..8).for_each(|_| drop(rig.settle()));
+        assert_eq!((rig.store.cold_report().dead_bytes, rig.bucket.objects().len()), (0, 3));
+        rig.check(&world);
+    }
+}
+
+#[test]
 fn c8_unknown_objects_are_counted_and_go_only_on_request_after_a_clean_scrub() {
     let (dir, mut world) = (record::memory(), World::new());
     let options = DataOptions { pack_bytes: 100_000, cold: true, ..options() };
