@@ -32,8 +32,10 @@ pub(crate) fn scrub(socket: &Path, removes_unknown: bool) -> anyhow::Result<bool
         }
     };
     bar.finish_and_clear();
-    let (read, found) = (after.scrub.total_bytes, after.scrub.damaged);
     let (left, repaired) = (after.damaged, after.repaired - before.repaired.min(after.repaired));
+    // While the pass waits for a bad object, its blocks may be found damaged, and repaired.
+    let found = after.scrub.damaged.max((left + repaired).saturating_sub(before.damaged));
+    let read = after.scrub.total_bytes;
     println!(
         "{read} bytes read: {found} blocks are damaged; {repaired} have been repaired since, \
          {left} remain"

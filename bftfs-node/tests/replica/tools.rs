@@ -392,8 +392,12 @@ fn a_replica_serves_metrics_health_and_a_page() {
     assert!(get("/readyz").ends_with("\r\n\r\nok\n"));
     assert!(get("/").contains("<title>bftfs</title>"));
     let metrics = get("/metrics");
-    for line in ["bftfs_ready 1.0", "bftfs_is_primary 1.0", "bftfs_sequence{stage=\"stable\"} 0.0"]
-    {
+    for line in [
+        "bftfs_ready 1.0",
+        "bftfs_is_primary 1.0",
+        "bftfs_capacity_used{resource=\"inodes\"} 1.0",
+        "bftfs_sequence{stage=\"stable\"} 0.0",
+    ] {
         assert!(metrics.lines().any(|found| found == line), "{line}: {metrics}");
     }
 }

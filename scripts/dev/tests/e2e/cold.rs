@@ -76,6 +76,21 @@ fn lost_objects_and_wrong_bytes_are_repaired() {
 }
 
 #[test]
+fn rot_in_the_files_of_garage_is_repaired() {
+    with_cold_file(4, 1..2, |site| {
+        let (cluster, mut find) = (&site.lab.cluster, Command::new("find"));
+        find.arg(cluster.beside("garage").join("data")).args(["-size", "+900k", "-print", "-quit"]);
+        let path = String::from_utf8(find.output()?.stdout)?;
+        let mut bytes = fs::read(path.trim_end())?;
+        bytes[1000] ^= 1;
+        fs::write(path.trim_end(), bytes)?;
+        ensure!(site.scrub(1)? == Some(1), "the rot was not found");
+        site.work_until("the rot is repaired", || Ok(site.scrub(1)? == Some(0)))?;
+        run(&mut cluster.backup_command(1, &cluster.beside("backups"))?)
+    });
+}
+
+#[test]
 fn a_bucket_that_is_down_full_or_refuses_the_key_is_reported_and_stops_nobody() {
     with_cold_file(4, 0..1, |site| {
         let down = |is_on: bool| {
