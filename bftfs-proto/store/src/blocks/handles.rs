@@ -2,18 +2,19 @@
 
 use std::io;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
+use std::sync::atomic::{AtomicU32, Ordering};
 
 use bftfs_state::{Block, Digest, OpenError, Source};
 use bytes::Bytes;
 use serde::Serialize;
 
+use super::listing;
 use super::map::{BlockMap, Fatal, ReadHold};
 use super::passes::ScrubReport;
 use crate::bucket::is_unavailable;
 use crate::cold::reads::{ColdReads, IfCold};
 use crate::cold::report::ColdReport;
-use crate::index::packs::Tier;
+use crate::index::packs::{Pack, PackHome, Tier};
 
 /// New blocks are cached while at most this many wait for a checkpoint. More are a bulk write,
 /// which is not worth a copy and would displace the blocks that are in use.
@@ -110,7 +111,8 @@ impl StoreBlocks {
     #[must_use]
     pub fn hold(&self) -> Option<HeldCheckpoint> {
         let (seq, reader) = (self.0.stored_seq(), Reader(self.0.clone()));
-        Some(HeldCheckpoint { reader, seq: (*seq)?, _hold: ReadHold::new(&self.0) })
+        let last_home = AtomicU32::new(0);
+        Some(HeldCheckpoint { reader, seq: (*seq)?, last_home, _hold: ReadHold::new(&self.0) })
     }
 
     /// Waits until the read of a block that [is coming](Source::is_coming) has ended, well or not.
@@ -300,6 +302,8 @@ fn count_read(map: &BlockMap, bytes: &Bytes) {
 pub struct HeldCheckpoint {
     reader: Reader,
     seq: u64,
+    /// The pack in which the last former copy was found.
+    last_home: AtomicU32,
     _hold: ReadHold,
 }
 
@@ -315,8 +319,24 @@ impl HeldCheckpoint {
     /// # Errors
     /// If it is damaged, lost or removed, or the bucket fails.
     pub fn read(&self, digest: &Digest) -> io::Result<Bytes> {
-        let gone = || format!("block {digest} is lost, or was removed because the disk is short");
-        self.reader.get(digest)?.ok_or_else(|| io::Error::other(gone()))
+        self.reader.get(digest)?.map_or_else(|| self.read_former_copy(digest), Ok)
+    }
+
+    /// A cold block that was written again (C7), and has died since, is still in its object.
+    fn read_former_copy(&self, digest: &Digest) -> io::Result<Bytes> {
+        let (map, last) = (&self.reader.0, self.last_home.load(Ordering::Relaxed));
+        let homes = map.index().former_homes.clone();
+        for &id in homes.range(last..).chain(homes.range(..last)) {
+            let pack = map.index().packs.get(id).cloned();
+            let Some(pack @ Pack { home: PackHome::Cold(name), .. }) = pack else { continue };
+            let blocks = listing::list(map, id, &pack)?;
+            if let Some(block) = blocks.iter().find(|block| block.digest == *digest) {
+                self.last_home.store(id, Ordering::Relaxed);
+                return Ok(map.cold().read(name, block, IfCold::Wait, false)?.0);
+            }
+        }
+        let gone = format!("block {digest} is lost, or was removed because the disk is short");
+        Err(io::Error::other(gone))
     }
 
     /// Like [`Self::read`], but waits some minutes for a bucket that fails.

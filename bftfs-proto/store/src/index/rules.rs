@@ -15,6 +15,8 @@
 //! At a start, a file that the newest superblock does not list is obsolete. An upload whose pack
 //! was dropped before it went cold is dead at once. The store of a failed import is deleted.
 
+use std::collections::BTreeSet;
+
 use bftfs_state::{Block, Digest};
 
 use super::changes::ChangedEntries;
@@ -37,6 +39,9 @@ pub(crate) struct Index {
     pub(crate) space: Space,
     pub(crate) queue: WriteQueue,
     pub(crate) damaged: DamagedBlocks,
+    /// The cold packs with former copies of blocks that readers may need. A short disk does not
+    /// keep the new copies for them.
+    pub(crate) former_homes: BTreeSet<u32>,
     /// Only in tests: [`crate::device::StoreDefect::ShortDiskDropsObjects`].
     drops_objects: bool,
 }
@@ -91,6 +96,7 @@ impl Index {
     pub(crate) fn forget_pack(&mut self, id: u32) -> Pack {
         let pack = self.packs.remove(id);
         assert!(pack.full, "pack {id} is still being filled");
+        self.former_homes.remove(&id);
         self.counts.count_removal();
         pack
     }
@@ -113,6 +119,11 @@ impl Index {
     /// Replaces the entry of a block, and keeps the other parts true.
     pub(crate) fn replace(&mut self, digest: Digest, old: &IndexEntry, new: IndexEntry) {
         self.packs.account(old, &new);
+        let leaves_bucket =
+            old.pack != new.pack && self.packs.of(Tier::Cold).contains_key(&old.pack);
+        if leaves_bucket && self.holds.may_be_read(old) {
+            self.former_homes.insert(old.pack);
+        }
         self.holds.follow_block(old, &new);
         if old.pack != 0 && new.pack == 0 {
             self.counts.count_removal();

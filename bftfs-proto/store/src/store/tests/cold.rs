@@ -441,6 +441,8 @@ fn a_short_disk_costs_a_held_checkpoint_no_object() {
     assert_eq!(rig.settle().packs, 3);
     let held = rig.store.blocks().hold().unwrap();
     rig.store.set_demand(true, 0);
+    // These get local copies, which do not stay.
+    rig.write(&mut world, 0..6);
     (0..10).for_each(|n| assert!(world.trees[1].remove(&[n])));
     (0..2).for_each(|_| rig.write(&mut world, 0..0));
     rig.settle();
