@@ -9,6 +9,8 @@ mod catalog;
 mod command;
 mod directory;
 mod extract;
+mod folder;
+mod local;
 mod packs;
 mod prune;
 mod restore;

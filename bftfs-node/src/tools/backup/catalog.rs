@@ -5,6 +5,7 @@
 //! other command reads it or keeps it up to date, so it is compared with the packs before each use.
 
 use std::collections::BTreeMap;
+use std::ffi::OsStr;
 use std::fs::{self, File};
 use std::os::unix::ffi::OsStrExt as _;
 use std::os::unix::fs::MetadataExt as _;
@@ -13,12 +14,12 @@ use std::time::SystemTime;
 
 use anyhow::{Context as _, ensure};
 use bftfs_state::Digest;
-use bftfs_store::disk::Disk;
 use bytes::Bytes;
 use rustix::process::geteuid;
 use serde::{Deserialize, Serialize};
 use tracing::warn;
 
+use super::folder::{Folder, Stamp};
 use super::packs::{Place, pack_names, read_block, read_list};
 use crate::tools::scratch::Scratch;
 
@@ -66,9 +67,6 @@ struct Pack {
     needed: u64,
 }
 
-/// The length of a file, and the time of its last change.
-type Stamp = (u64, i64, i64);
-
 #[derive(Clone, Copy, Serialize, Deserialize)]
 struct Entry {
     pack: usize,
@@ -79,20 +77,20 @@ struct Entry {
 }
 
 pub(super) struct Catalog {
-    disk: Disk,
+    folder: Folder,
     records: Scratch<Record>,
     head: Head,
 }
 
 /// The place for the catalog of a directory of backups. Only the replica's user has one: the
 /// replica does not start with files that it cannot read.
-pub(super) fn home(data: &Path, backups: &Path) -> anyhow::Result<PathBuf> {
+pub(super) fn home(data: &Path, identity: &OsStr) -> anyhow::Result<PathBuf> {
     ensure!(fs::metadata(data)?.uid() == geteuid().as_raw(), "it belongs to another user");
     let all = data.join("catalogs");
     fs::create_dir_all(&all)?;
     // Fails if it is read-only.
     File::open(&all)?.set_modified(SystemTime::now())?;
-    let name = blake3::hash(backups.canonicalize()?.as_os_str().as_bytes());
+    let name = blake3::hash(identity.as_bytes());
     let home = all.join(&name.to_hex()[..32]);
     if let Ok(used) = File::open(&home) {
         used.set_modified(SystemTime::now())?;
@@ -104,42 +102,38 @@ pub(super) fn home(data: &Path, backups: &Path) -> anyhow::Result<PathBuf> {
     Ok(home)
 }
 
-fn stamp(disk: &Disk, name: &str) -> Option<Stamp> {
-    fs::metadata(disk.path(name)).ok().map(|it| (it.len(), it.ctime(), it.ctime_nsec()))
-}
-
 impl Catalog {
     /// Reads the lists of all packs. Replaces what is at `home`.
-    pub(super) fn create(disk: &Disk, home: Option<&Path>) -> anyhow::Result<Self> {
+    pub(super) fn create(folder: &Folder, home: Option<&Path>) -> anyhow::Result<Self> {
         if let Some(old) = home.filter(|home| home.exists()) {
             fs::remove_dir_all(old).with_context(|| format!("cannot remove {}", old.display()))?;
         }
         let records = home.map_or_else(|| Ok(Scratch::new()), Scratch::at)?;
-        Self { disk: disk.clone(), records, head: Head::default() }.follow_packs()
+        Self { folder: folder.clone(), records, head: Head::default() }.follow_packs()
     }
 
     /// Checks the lists of all packs, and takes in those that are new or have changed.
-    pub(super) fn open(disk: &Disk, home: &Path) -> anyhow::Result<Self> {
+    pub(super) fn open(folder: &Folder, home: &Path) -> anyhow::Result<Self> {
         let mut records = Scratch::at(home)?;
         let Some(Record::Head(Some(head))) = records.get(HEAD)? else {
             return Err(Outdated("the last backup was interrupted").into());
         };
         // This reaches the disk with the first change that does.
         records.set(HEAD, &Record::Head(None))?;
-        Self { disk: disk.clone(), records, head }.follow_packs()
+        Self { folder: folder.clone(), records, head }.follow_packs()
     }
 
     fn follow_packs(mut self) -> anyhow::Result<Self> {
-        let stamped = |name: String| stamp(&self.disk, &name).map(|stamp| (name, stamp));
-        let mut new: BTreeMap<_, _> = pack_names(&self.disk)?.filter_map(stamped).collect();
+        let stamped = |name: String| self.folder.stamp(&name).map(|stamp| (name, stamp));
+        let mut new: BTreeMap<_, _> = pack_names(&self.folder)?.filter_map(stamped).collect();
         for (&number, pack) in &mut self.head.packs {
             // A failing disk changes no stamp, and no block can be restored without its list.
             let is_same = new.get(&pack.name) == pack.stamp.as_ref()
-                && read_list(&self.disk, &pack.name, number).is_ok();
+                && read_list(&self.folder, &pack.name, number).is_ok();
             pack.stamp = if is_same { new.remove(&pack.name) } else { None };
         }
         for (name, stamp) in new {
-            match read_list(&self.disk, &name, self.head.next) {
+            match read_list(&self.folder, &name, self.head.next) {
                 Ok(list) => self.add_pack(name, stamp, &list)?,
                 Err(why) => warn!("{why:#}; run `bftfs-node backup verify`"),
             }
@@ -191,7 +185,7 @@ impl Catalog {
 
     fn read_at(&self, digest: Digest, Entry { pack, at, len, .. }: Entry) -> Option<Bytes> {
         let name = &self.head.packs.get(&pack).filter(|pack| pack.stamp.is_some())?.name;
-        read_block(&self.disk, name, &Place { digest, pack, at, len }).ok()
+        read_block(&self.folder, name, &Place { digest, pack, at, len }).ok()
     }
 
     /// Reads a page if it is counted. A tree has each page once, so it is then of the old tree,
@@ -256,7 +250,7 @@ impl Catalog {
         }
         for name in new {
             let pack = self.head.packs.entry(self.head.next).or_default();
-            (pack.stamp, pack.name) = (stamp(&self.disk, &name), name);
+            (pack.stamp, pack.name) = (self.folder.stamp(&name), name);
             self.head.next += 1;
         }
         let is_new = self.head.root.replace(root).is_none();
@@ -271,6 +265,8 @@ impl Catalog {
 
 #[cfg(test)]
 mod tests {
+    use std::sync::Arc;
+
     use bftfs_state::value_digest;
     use bftfs_store::system;
 
@@ -280,21 +276,22 @@ mod tests {
     #[test]
     fn a_list_that_decays_without_a_new_stamp_is_noticed_behind_many_others() {
         let dir = system::record::memory();
-        let (disk, digest) = (system::disk(dir.path()), value_digest(b"a"));
-        let mut catalog = Catalog::create(&disk, None).unwrap();
+        let folder: Folder = Arc::new(system::disk(dir.path()));
+        let digest = value_digest(b"a");
+        let mut catalog = Catalog::create(&folder, None).unwrap();
         // As many entries as 8 GiB of contents have.
-        let (mut many, other) = (PackWriter::new(&disk, u64::MAX), value_digest(b"b"));
+        let (mut many, other) = (PackWriter::new(&folder, u64::MAX), value_digest(b"b"));
         (0..1 << 18).for_each(|_| many.add(&other, b"b").unwrap());
         let name = &many.names[0];
-        catalog.add_pack(name.clone(), stamp(&disk, name).unwrap(), &[]).unwrap();
-        PackWriter::new(&disk, 1).add(&digest, b"a").unwrap();
+        catalog.add_pack(name.clone(), folder.stamp(name).unwrap(), &[]).unwrap();
+        PackWriter::new(&folder, 1).add(&digest, b"a").unwrap();
         let mut catalog = catalog.follow_packs().unwrap();
         catalog.add((digest, 1), false, || unreachable!()).unwrap();
         let pack = catalog.head.packs.get_mut(&1).unwrap();
-        let mut bytes = fs::read(disk.path(&pack.name)).unwrap();
+        let mut bytes = fs::read(dir.path().join(&pack.name)).unwrap();
         bytes[10] ^= 1;
-        fs::write(disk.path(&pack.name), bytes).unwrap();
-        pack.stamp = stamp(&disk, &pack.name);
+        fs::write(dir.path().join(&pack.name), bytes).unwrap();
+        pack.stamp = folder.stamp(&pack.name);
         assert!(catalog.follow_packs().is_err_and(|why| why.is::<Outdated>()));
     }
 }

@@ -16,7 +16,8 @@ use serde::Serialize;
 use serde_json::json;
 use tracing::warn;
 
-use super::directory::{Access, Directory};
+use super::directory::Directory;
+use super::folder::Access;
 use super::prune::{Policy, Pruned, prune};
 use super::restore::{Restore, restore};
 use super::summary::Summary;
@@ -183,7 +184,7 @@ fn make(options: &Backup, to: &Path) -> anyhow::Result<()> {
     let previous = previous(&dir, &file)?;
     let (mut backup, store) = fresh_checkpoint(&file, (&options.data, &socket), options.patience)?;
     previous.iter().for_each(|previous| backup.inherit_chain(previous));
-    let home = catalog::home(&options.data, to).inspect_err(|why| {
+    let home = catalog::home(&options.data, &dir.folders.identity).inspect_err(|why| {
         let data = options.data.display();
         warn!("looking for all blocks, because no catalog can be kept in {data}: {why}");
     });
@@ -197,7 +198,7 @@ fn make(options: &Backup, to: &Path) -> anyhow::Result<()> {
     }
     let Taken { backup: Summary { name, digest, .. }, bytes, written_bytes } = taken;
     let (bytes, written) = (HumanBytes(bytes), HumanBytes(written_bytes));
-    println!("backup {name} has {bytes}; {written} were added to {}", to.display());
+    println!("backup {name} has {bytes}; {written} were added to {}", dir.folders.shown);
     println!("digest {digest}");
     Ok(())
 }

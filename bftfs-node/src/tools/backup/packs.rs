@@ -7,22 +7,19 @@
 //! ```
 //! A pack is named by the hash of its list and count, so no byte can change unnoticed.
 
-use std::fs;
 use std::io;
 
 use anyhow::{Context as _, anyhow, ensure};
 use bftfs_state::{
     Block, Children, Digest, MAX_VALUE, OpenError, Source, block_children, is_block,
 };
-use bftfs_store::disk::{Disk, DiskFile};
-use bytes::Bytes;
+use bytes::{Buf as _, Bytes};
 
+use super::folder::{Folder, NewFile};
 use crate::tools::scratch::{Scratch, ScratchError};
 
 /// Size at which a pack is full, in bytes.
 pub(super) const PACK_BYTES: u64 = 64 << 20;
-/// The name of a file until it is complete and durable.
-pub(super) const UNFINISHED: &str = "unfinished";
 const SUFFIX: &str = ".pack";
 /// Size of an entry of the list, in bytes.
 const LISTED: usize = 36;
@@ -44,7 +41,7 @@ pub(super) struct Place {
 /// The packs of a directory, as their lists describe them.
 #[derive(Debug)]
 pub(super) struct Packs {
-    pub(super) disk: Disk,
+    pub(super) folder: Folder,
     pub(super) names: Vec<String>,
     /// Pack, offset and length by [`key`]. The first copy of a block also has the number of copies.
     places: Scratch<((usize, u64, u32), u64)>,
@@ -59,11 +56,11 @@ fn key(digest: &Digest, copy: u64) -> Vec<u8> {
 }
 
 impl Packs {
-    pub(super) fn open(disk: &Disk) -> anyhow::Result<Self> {
+    pub(super) fn open(folder: &Folder) -> anyhow::Result<Self> {
         let (names, places, unusable) = (Vec::new(), Scratch::new(), Vec::new());
-        let mut packs = Self { disk: disk.clone(), names, places, bytes: 0, unusable };
-        for name in pack_names(disk)? {
-            match read_list(disk, &name, packs.names.len()) {
+        let mut packs = Self { folder: folder.clone(), names, places, bytes: 0, unusable };
+        for name in pack_names(folder)? {
+            match read_list(folder, &name, packs.names.len()) {
                 Ok(list) => {
                     list.into_iter().try_for_each(|place| packs.add(place))?;
                     packs.names.push(name);
@@ -99,12 +96,12 @@ impl Packs {
 
     /// The blocks of a pack, in their order on the disk.
     pub(super) fn list(&self, pack: usize) -> anyhow::Result<Vec<Place>> {
-        read_list(&self.disk, &self.names[pack], pack)
+        read_list(&self.folder, &self.names[pack], pack)
     }
 
     /// Reads a copy and verifies it.
     pub(super) fn read_at(&self, place: &Place) -> anyhow::Result<Bytes> {
-        read_block(&self.disk, &self.names[place.pack], place)
+        read_block(&self.folder, &self.names[place.pack], place)
     }
 
     /// Reads an intact copy of a block.
@@ -170,7 +167,7 @@ impl Source for Packs {
             OpenError::Missing(digest) => self.read(&digest).err(),
             _ => None,
         };
-        let (why, dir) = (why.unwrap_or_else(|| error.into()), self.disk.dir().display());
+        let (why, dir) = (why.unwrap_or_else(|| error.into()), self.folder.shown(""));
         bftfs_ops::log::complain(&format!(
             "bftfs-node: {dir} can no longer be read: {why:#}. Check its disk, and try again"
         ));
@@ -179,16 +176,16 @@ impl Source for Packs {
 }
 
 /// Reads a block in the pack of this name, and verifies it.
-pub(super) fn read_block(disk: &Disk, name: &str, place: &Place) -> anyhow::Result<Bytes> {
-    let read = disk.open(name).and_then(|file| file.read_vec(place.len as usize, place.at));
-    let which = || format!("block {} in {}", place.digest, disk.path(name).display());
+pub(super) fn read_block(folder: &Folder, name: &str, place: &Place) -> anyhow::Result<Bytes> {
+    let read = folder.read(name, place.at, place.len as usize);
+    let which = || format!("block {} in {}", place.digest, folder.shown(name));
     let bytes = read.with_context(|| format!("{} cannot be read", which()))?;
     ensure!(is_block(&place.digest, &bytes), "{} is damaged or was altered", which());
-    Ok(bytes.into())
+    Ok(bytes)
 }
 
-pub(super) fn pack_names(disk: &Disk) -> anyhow::Result<impl Iterator<Item = String>> {
-    Ok(file_names(disk)?.into_iter().filter(|name| is_pack(name)))
+pub(super) fn pack_names(folder: &Folder) -> anyhow::Result<impl Iterator<Item = String>> {
+    Ok(folder.names()?.into_iter().filter(|name| is_pack(name)))
 }
 
 fn is_pack(name: &str) -> bool {
@@ -201,21 +198,18 @@ fn name_of(list: &[u8]) -> String {
 }
 
 /// The blocks in the pack of this name, to which the caller gives the number `pack`.
-pub(super) fn read_list(disk: &Disk, name: &str, pack: usize) -> anyhow::Result<Vec<Place>> {
-    parse_list(disk, name, pack)
-        .with_context(|| format!("{} cannot be used", disk.path(name).display()))
+pub(super) fn read_list(folder: &Folder, name: &str, pack: usize) -> anyhow::Result<Vec<Place>> {
+    parse_list(folder, name, pack).with_context(|| format!("{} cannot be used", folder.shown(name)))
 }
 
-fn parse_list(disk: &Disk, name: &str, pack: usize) -> anyhow::Result<Vec<Place>> {
+fn parse_list(folder: &Folder, name: &str, pack: usize) -> anyhow::Result<Vec<Place>> {
     const DAMAGED: &str = "its list is damaged or was altered";
-    let (file, len) = open_file(disk, name)?;
-    let mut count = [0; 4];
-    file.read_exact_at(&mut count, len.checked_sub(4).context(DAMAGED)?)?;
-    let count = u32::from_le_bytes(count) as usize;
+    let len = folder.size(name)?;
+    let count = folder.read(name, len.checked_sub(4).context(DAMAGED)?, 4)?.get_u32_le() as usize;
     ensure!(count <= BLOCKS_MAX, DAMAGED);
-    let mut list = vec![0; count * LISTED + 4];
-    let end = len.checked_sub(list.len() as u64).context(DAMAGED)?;
-    file.read_exact_at(&mut list, end)?;
+    let list_len = count * LISTED + 4;
+    let end = len.checked_sub(list_len as u64).context(DAMAGED)?;
+    let list = folder.read(name, end, list_len)?;
     ensure!(name_of(&list) == name, DAMAGED);
     let (mut places, mut at) = (Vec::with_capacity(count), 0);
     for [digest @ .., a, b, c, d] in list.as_chunks::<LISTED>().0 {
@@ -228,44 +222,13 @@ fn parse_list(disk: &Disk, name: &str, pack: usize) -> anyhow::Result<Vec<Place>
     Ok(places)
 }
 
-/// The names in a directory, sorted.
-pub(super) fn file_names(disk: &Disk) -> anyhow::Result<Vec<String>> {
-    let list = || -> io::Result<Vec<_>> { fs::read_dir(disk.dir())?.collect() };
-    let entries = list().with_context(|| format!("cannot list {}", disk.dir().display()))?;
-    let names = entries.iter().filter_map(|entry| entry.file_name().into_string().ok());
-    let mut names: Vec<String> = names.collect();
-    names.sort();
-    Ok(names)
-}
-
-/// Opens a file and returns its length. Opening a named pipe would wait for ever.
-pub(super) fn open_file(disk: &Disk, name: &str) -> anyhow::Result<(DiskFile, u64)> {
-    let found = fs::metadata(disk.path(name))?;
-    ensure!(found.is_file(), "it is not a regular file");
-    Ok((disk.open(name)?, found.len()))
-}
-
-/// Removes what a killed command has left.
-pub(super) fn remove_unfinished(disk: &Disk) -> io::Result<()> {
-    match fs::symlink_metadata(disk.path(UNFINISHED)) {
-        Ok(_) => disk.remove(UNFINISHED),
-        Err(_) => Ok(()),
-    }
-}
-
-/// Creates the file [`UNFINISHED`].
-pub(super) fn begin_file(disk: &Disk) -> io::Result<DiskFile> {
-    remove_unfinished(disk)?;
-    disk.create(UNFINISHED)
-}
-
 /// Writes blocks to new packs.
 #[derive(Debug)]
 pub(super) struct PackWriter {
-    disk: Disk,
+    folder: Folder,
     pack_bytes: u64,
     /// The pack that is being filled, and the bytes in it.
-    file: Option<DiskFile>,
+    file: Option<Box<dyn NewFile>>,
     len: u64,
     buffer: Vec<u8>,
     list: Vec<u8>,
@@ -276,9 +239,18 @@ pub(super) struct PackWriter {
 }
 
 impl PackWriter {
-    pub(super) fn new(disk: &Disk, pack_bytes: u64) -> Self {
+    pub(super) fn new(folder: &Folder, pack_bytes: u64) -> Self {
         let (buffer, list, names) = (Vec::new(), Vec::new(), Vec::new());
-        Self { disk: disk.clone(), pack_bytes, file: None, len: 0, buffer, list, names, bytes: 0 }
+        Self {
+            folder: folder.clone(),
+            pack_bytes,
+            file: None,
+            len: 0,
+            buffer,
+            list,
+            names,
+            bytes: 0,
+        }
     }
 
     /// Where the next block goes: an index into [`Self::names`], and the offset.
@@ -301,9 +273,9 @@ impl PackWriter {
         }
     }
 
-    fn flush(&mut self) -> io::Result<DiskFile> {
-        let file = self.file.take().map_or_else(|| begin_file(&self.disk), Ok)?;
-        file.write(&self.buffer, self.len)?;
+    fn flush(&mut self) -> io::Result<Box<dyn NewFile>> {
+        let mut file = self.file.take().map_or_else(|| self.folder.clone().begin(), Ok)?;
+        file.append(&self.buffer)?;
         self.len += self.buffer.len() as u64;
         self.buffer.clear();
         Ok(file)
@@ -318,9 +290,7 @@ impl PackWriter {
         self.list.extend_from_slice(&count.to_le_bytes());
         let name = name_of(&self.list);
         self.buffer.append(&mut self.list);
-        let file = self.flush()?;
-        self.disk.sync(&file)?;
-        self.disk.rename(UNFINISHED, &name)?;
+        self.flush()?.finish(&name)?;
         self.names.push(name);
         self.bytes += std::mem::take(&mut self.len);
         Ok(())

@@ -11,7 +11,7 @@ use serde::Serialize;
 
 use super::age::Age;
 use super::directory::Directory;
-use super::packs::{Packs, Place, remove_unfinished};
+use super::packs::{Packs, Place};
 use crate::certified::Certified;
 use crate::tools::progress::progress_bar;
 use crate::tools::scratch::{Scratch, ScratchError};
@@ -148,12 +148,12 @@ impl Live {
 
 /// Removes dead blocks and returns their size.
 fn sweep(dir: &Directory, packs: &Packs, live: &Live, compact: bool) -> anyhow::Result<u64> {
-    let disk = &packs.disk;
+    let folder = &packs.folder;
     // The copy that stays may be in a pack of a killed command.
-    disk.sync_names()?;
-    remove_unfinished(disk)?;
+    folder.sync_names()?;
+    folder.remove_unfinished()?;
     if compact {
-        packs.unusable.iter().try_for_each(|(name, _)| disk.remove(name))?;
+        packs.unusable.iter().try_for_each(|(name, _)| folder.remove(name))?;
     }
     let mut sparse = live.sparse(packs, compact)?;
     // Those without live blocks go first: the disk may be full.
@@ -174,10 +174,10 @@ fn sweep(dir: &Directory, packs: &Packs, live: &Live, compact: bool) -> anyhow::
         moved += of.live_bytes;
         if moved == 0 || moved >= dir.pack_bytes || done == sparse.len() {
             writer.finish()?;
-            disk.sync_names()?;
+            folder.sync_names()?;
             // A new pack with the same blocks as an old one has taken its place.
             emptied.retain(|name| !writer.names.contains(name));
-            emptied.drain(..).try_for_each(|name| disk.remove(name))?;
+            emptied.drain(..).try_for_each(|name| folder.remove(name))?;
             moved = 0;
         }
     }

@@ -16,7 +16,8 @@ use bftfs_store::data::{self, Fill};
 use bftfs_store::{LoadedCheckpoint, Store};
 use serde::Serialize;
 
-use super::directory::{Access, Directory};
+use super::directory::Directory;
+use super::folder::Access;
 use super::packs::Packs;
 use super::summary::{Admitted, Summary, former_keys};
 use crate::bucket::ColdSettings;

@@ -157,7 +157,7 @@ pub(super) fn previous(dir: &Directory, file: &ClusterFile) -> anyhow::Result<Op
         previous.as_ref().is_none_or(|previous| previous.cluster == file.id),
         "{} has the backups of another cluster, or of this one before `bftfs-certs new-id`: use a \
          new directory",
-        dir.path.display()
+        dir.folders.shown
     );
     Ok(previous)
 }
@@ -179,14 +179,15 @@ pub(super) fn take(
         copied.map(|catalog| (catalog, writer.names))
     };
     let known = home.filter(|home| !recheck && home.exists());
-    let copied = match known.map(|home| attempt(Catalog::open(&dir.packs, home)?)) {
+    let copied = match known.map(|home| attempt(Catalog::open(&dir.folders.packs, home)?)) {
         Some(Err(why)) if why.is::<Outdated>() || why.is::<ScratchError>() => {
             info!("{why}: looking for all blocks");
             None
         }
         other => other,
     };
-    let (catalog, packs) = copied.unwrap_or_else(|| attempt(Catalog::create(&dir.packs, home)?))?;
+    let (catalog, packs) =
+        copied.unwrap_or_else(|| attempt(Catalog::create(&dir.folders.packs, home)?))?;
     let bytes = catalog.bytes();
     written_bytes += dir.add(backup)?;
     if let Some(home) = home

@@ -23,7 +23,8 @@ use bftfs_store::system::record;
 use bftfs_store::{DataOptions, NewCheckpoint, Owner, Pinned, Store, SyncPolicy, data, system};
 use tempfile::TempDir;
 
-use super::directory::{Access, Directory};
+use super::directory::Directory;
+use super::folder::Access;
 use super::prune::{Policy, prune};
 use super::restore::{Restore, Restored, restore};
 use super::take::{ReadBlock, Taken, read_pinned, take};

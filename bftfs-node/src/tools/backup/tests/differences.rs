@@ -16,7 +16,7 @@ fn large() -> World {
 
 impl World {
     fn home(&self) -> PathBuf {
-        catalog::home(&self.dir.path().join("data"), &self.backups()).unwrap()
+        catalog::home(&self.dir.path().join("data"), self.backups().as_os_str()).unwrap()
     }
 
     /// Makes a backup and checks it. Returns how many blocks it has read from the replica, which

@@ -90,7 +90,7 @@ fn an_empty_block_hides_no_altered_one() {
         writer.add(&place.digest, &bytes).unwrap();
     }
     writer.finish().unwrap();
-    packs.names.iter().for_each(|name| packs.disk.remove(name).unwrap());
+    packs.names.iter().for_each(|name| packs.folder.remove(name).unwrap());
     let found = verify(&dir, &world.first, None).unwrap();
     assert!(found.damages.len() == 1 && found.backups[0].error.is_some(), "{found:?}");
 }

@@ -1,0 +1,62 @@
+//! What backups need of the place that keeps them.
+
+use std::ffi::OsString;
+use std::fmt::Debug;
+use std::io;
+use std::sync::Arc;
+
+use bytes::Bytes;
+
+/// What a command does with the backups.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Access {
+    Read,
+    /// Adds and removes files.
+    Change,
+    /// Only adds files, and creates the place if necessary.
+    Create,
+}
+
+/// An open place, which is locked until this is dropped.
+#[derive(Debug)]
+pub(super) struct Folders {
+    /// Its name in messages.
+    pub(super) shown: String,
+    /// The same however the command line has named it.
+    pub(super) identity: OsString,
+    pub(super) backups: Folder,
+    pub(super) packs: Folder,
+    pub(super) _lock: Box<dyn Debug>,
+}
+
+/// The length of a file, and the time of its last change.
+pub(super) type Stamp = (u64, i64, i64);
+
+pub(super) type Folder = Arc<dyn FolderCalls>;
+
+/// Files that are written once, and get their names when they are whole.
+pub(super) trait FolderCalls: Debug + Send + Sync {
+    /// The name of a file in messages.
+    fn shown(&self, name: &str) -> String;
+    /// Sorted. [`Self::stamp`] and [`Self::size`] may answer as of the last such call.
+    fn names(&self) -> anyhow::Result<Vec<String>>;
+    fn stamp(&self, name: &str) -> Option<Stamp>;
+    /// Fails unless it is a file that can be read without waiting for ever.
+    fn size(&self, name: &str) -> anyhow::Result<u64>;
+    /// Reads exactly `len` bytes.
+    fn read(&self, name: &str, at: u64, len: usize) -> io::Result<Bytes>;
+    /// Begins a file. There is one at a time.
+    fn begin(self: Arc<Self>) -> io::Result<Box<dyn NewFile>>;
+    fn remove(&self, name: &str) -> io::Result<()>;
+    /// Removes what a killed command has begun.
+    fn remove_unfinished(&self) -> io::Result<()>;
+    /// Makes sure that the files which were seen or written so far are there to stay.
+    fn sync_names(&self) -> io::Result<()>;
+}
+
+/// A file that has no name yet.
+pub(super) trait NewFile: Debug {
+    fn append(&mut self, bytes: &[u8]) -> io::Result<()>;
+    /// Makes its contents durable, and gives it the name, in place of any other file.
+    fn finish(self: Box<Self>, name: &str) -> io::Result<()>;
+}
