@@ -5,6 +5,7 @@
 //! name when they are durable, and are removed only by `prune`.
 
 mod age;
+mod calendar;
 mod catalog;
 mod command;
 mod directory;

@@ -10,6 +10,7 @@ use bftfs_state::Digest;
 use serde::Serialize;
 
 use super::age::Age;
+use super::calendar::Calendar;
 use super::directory::Directory;
 use super::packs::{Packs, Place};
 use crate::certified::Certified;
@@ -35,6 +36,8 @@ pub(super) struct Policy {
     /// and remove those that no option keeps. The unit m means minutes
     #[arg(long, value_name = "TIME")]
     pub(super) keep_within: Option<Age>,
+    #[command(flatten)]
+    pub(super) calendar: Calendar,
     /// Leave no block that no backup needs, and no pack that cannot be used [default: a fifth of
     /// each pack may be such blocks]
     #[arg(long)]
@@ -59,21 +62,22 @@ pub(super) fn prune(dir: &Directory, policy: &Policy) -> anyhow::Result<Pruned> 
     rest.retain(|name| !removed.contains(name));
     let packs = dir.packs()?;
     let mut live = Live { blocks: Scratch::new(), chosen: Scratch::new() };
-    let (mut kept, mut newest) = (Vec::new(), None);
+    let (mut kept, mut newest, mut by_date) = (Vec::new(), None, policy.calendar.chooser());
     for (place, name) in (0..).zip(rest.into_iter().rev()) {
         let broken = || format!("backup {name}: {BROKEN}");
         let Certified { cluster, root, .. } = dir.read(&name).with_context(broken)?;
         let (id, time) = *newest.get_or_insert((cluster, root.time));
-        // Backups are ordered by their batches, and each id counts those anew.
-        ensure!(
-            cluster == id || policy.keep.is_none() && policy.keep_within.is_none(),
-            "nothing was removed, because backup {name} is of another cluster than the last one \
-             in `bftfs-node backup list`: name the backups to remove"
-        );
         let age = Duration::from_nanos(time.0.saturating_sub(root.time.0));
         let by_count = policy.keep.map(|keep| place < keep);
         let by_age = policy.keep_within.as_ref().map(|within| age <= within.duration);
-        if by_count.into_iter().chain(by_age).max().unwrap_or(true) {
+        let keeps = by_count.max(by_age).max(by_date(root.time));
+        // Backups are ordered by their batches, and each id counts those anew.
+        ensure!(
+            cluster == id || keeps.is_none(),
+            "nothing was removed, because backup {name} is of another cluster than the last one \
+             in `bftfs-node backup list`: name the backups to remove"
+        );
+        if keeps.unwrap_or(true) {
             match live.keep(&packs, root.service) {
                 Err(error) if error.is::<ScratchError>() => return Err(error),
                 other => other.with_context(broken)?,

@@ -1,6 +1,7 @@
 //! What `prune` keeps, and when it removes nothing.
 
 use super::*;
+use crate::tools::backup::calendar::Calendar;
 
 #[test]
 fn prune_keeps_what_any_option_keeps_and_frees_the_rest() {
@@ -30,6 +31,38 @@ fn prune_keeps_what_any_option_keeps_and_frees_the_rest() {
     assert!(world.size() < whole / 3 + 1000 && world.verify(&world.backups()).is_intact());
     let outside = Policy { names: vec!["../lock".into()], ..none };
     assert!(prune(&world.open(&world.backups()), &outside).is_err());
+}
+
+#[test]
+fn prune_keeps_the_newest_backup_of_days_weeks_and_months() {
+    let mut world = World::new();
+    let times = [
+        "2024-12-15T12:00:00Z",
+        "2025-12-15T12:00:00Z",
+        // A Sunday, and the week from that Monday.
+        "2025-12-28T23:59:59Z",
+        "2025-12-29T00:00:00Z",
+        "2025-12-31T23:59:59Z",
+        "2026-01-01T00:00:00Z",
+        "2026-01-01T23:59:59Z",
+    ];
+    let names = times.map(|time| {
+        let time = humantime::parse_rfc3339(time).unwrap().duration_since(std::time::UNIX_EPOCH);
+        world.time = u64::try_from(time.unwrap().as_nanos()).unwrap() - DAY;
+        world.back_up().backup.name
+    });
+    for (counts, expected) in [
+        ([0, 3, 0, 0], &[3, 4, 6][..]),
+        ([0, 0, 3, 0], &[1, 2, 6]),
+        ([0, 0, 0, 9], &[0, 4, 6]),
+        ([2, 1, 2, 2], &[2, 4, 5, 6]),
+    ] {
+        let [keep, keep_daily, keep_weekly, keep_monthly] = counts.map(|n| (n > 0).then_some(n));
+        let calendar = Calendar { keep_daily, keep_weekly, keep_monthly };
+        let policy = Policy { keep, calendar, dry_run: true, ..Policy::default() };
+        let kept = prune(&world.open(&world.backups()), &policy).unwrap().kept;
+        assert!(kept.iter().eq(expected.iter().map(|&at| &names[at])), "{counts:?}: {kept:?}");
+    }
 }
 
 /// Two backups with different contents. Returns the pack that has only contents of the second one.
