@@ -4,6 +4,7 @@
 
 mod directory;
 mod http;
+pub(crate) mod objects;
 mod s3;
 mod settings;
 #[cfg(test)]

@@ -82,8 +82,8 @@ enum Command {
     /// Check a stopped replica's data directory, without changing it. Exit code 0 if it is intact,
     /// 1 if something is damaged, 2 if it cannot be checked
     Verify(Look),
-    /// Add a signed backup to a directory, beside a running replica: everything that the cluster
-    /// has acknowledged so far. Only what is new is copied
+    /// Add a signed backup to a directory or bucket, beside a running replica: everything that the
+    /// cluster has acknowledged so far. Only what is new is copied
     Backup(Backup),
     /// Check a backup, and create from it the data directory of a replica of a new cluster
     Restore {

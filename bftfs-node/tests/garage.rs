@@ -1,5 +1,8 @@
 //! A bucket on a real S3 server. These tests need `garage` in `PATH`.
 
+#[path = "garage/backups.rs"]
+mod backups;
+
 use std::iter::successors;
 use std::process::Command;
 use std::time::Duration;

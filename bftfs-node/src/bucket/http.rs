@@ -21,7 +21,7 @@ use super::settings::Server;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 /// The longest answer that is not part of an object.
-const MESSAGE_BYTES_MAX: usize = 64 << 10;
+pub(super) const MESSAGE_BYTES_MAX: usize = 64 << 10;
 /// Where Debian, Red Hat, SUSE and Alpine keep the authorities that they trust.
 const SYSTEM_AUTHORITIES: [&str; 4] = [
     "/etc/ssl/certs/ca-certificates.crt",

@@ -105,12 +105,12 @@ impl S3 {
 /// The status alone proves no loss: a missing bucket or a gateway without a route has it too.
 const NO_SUCH_KEY: (StatusCode, Option<&str>) = (StatusCode::NOT_FOUND, Some("NoSuchKey"));
 
-fn causes(error: &object_store::Error) -> impl Iterator<Item = &(dyn Error + 'static)> {
+pub(super) fn causes(error: &object_store::Error) -> impl Iterator<Item = &(dyn Error + 'static)> {
     successors(Some(error as &(dyn Error + 'static)), |&error| error.source())
 }
 
 /// The status and S3's error code. The rest of an answer is never shown, since it may quote keys.
-fn refusal(error: &object_store::Error) -> Option<(StatusCode, Option<&str>)> {
+pub(super) fn refusal(error: &object_store::Error) -> Option<(StatusCode, Option<&str>)> {
     let answer = causes(error).find_map(|cause| cause.downcast_ref::<RetryError>())?;
     let code = answer.body().and_then(|body| {
         let (code, _) = body.split_once("<Code>")?.1.split_once("</Code>")?;
@@ -120,7 +120,7 @@ fn refusal(error: &object_store::Error) -> Option<(StatusCode, Option<&str>)> {
     Some((answer.status()?, code))
 }
 
-fn unavailable(error: &object_store::Error) -> BucketError {
+pub(super) fn unavailable(error: &object_store::Error) -> BucketError {
     let Some((status, code)) = refusal(error) else {
         let reason = causes(error).last().unwrap_or(error).to_string();
         if reason.contains("CaUsedAsEndEntity") {

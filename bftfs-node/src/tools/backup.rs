@@ -2,8 +2,10 @@
 //!
 //! A backup is a stable checkpoint with the signatures of a quorum, and the blocks of its file
 //! system. The backups in one directory share their blocks. Files there are written once, get their
-//! name when they are durable, and are removed only by `prune`.
+//! name when they are durable, and are removed only by `prune`. The directory is `local`, or
+//! `remote` in a bucket.
 
+mod address;
 mod age;
 mod calendar;
 mod catalog;
@@ -14,11 +16,14 @@ mod folder;
 mod local;
 mod packs;
 mod prune;
+#[cfg_attr(not(feature = "cold"), path = "backup/remote/absent.rs")]
+mod remote;
 mod restore;
 mod summary;
 mod take;
 #[cfg(test)]
 mod tests;
+mod unwind;
 mod verify;
 
 pub(crate) use command::{Backup, run, run_restore};

@@ -230,6 +230,27 @@ fn prune_asks_whether_m_means_minutes() {
 }
 
 #[test]
+fn the_address_of_another_machine_is_not_taken_for_a_directory() {
+    let (cluster, here) = (Cluster::start(1), tempfile::tempdir().unwrap());
+    let back_up = |to: &str| {
+        let mut backup = Command::new(env!("CARGO_BIN_EXE_bftfs-node"));
+        backup.current_dir(&here).args(["backup", "--to", to, "--data"]).arg(cluster.data(0));
+        let output =
+            backup.arg("--cluster").arg(cluster_path(cluster.dir.path())).output().unwrap();
+        (output.status.success(), String::from_utf8(output.stderr).unwrap())
+    };
+    for (to, advice) in [("s3://b/c", "`endpoint`"), ("a@b:/c", "mount"), ("a.toml", "settings")] {
+        let (is_made, said) = back_up(to);
+        assert!(!is_made && said.contains(advice), "{said}");
+    }
+    assert_eq!(fs::read_dir(&here).unwrap().count(), 0);
+    for (to, warns) in [("./s3://b/c", false), ("s3://b/c", true), ("12:00/a@b:c", false)] {
+        let (is_made, said) = back_up(to);
+        assert!(is_made && said.contains("on this machine") == warns, "{to}: {said}");
+    }
+}
+
+#[test]
 fn a_backup_leaves_its_time_for_prometheus() {
     use std::os::unix::fs::PermissionsExt as _;
     let cluster = Cluster::start(1);

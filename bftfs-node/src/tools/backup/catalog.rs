@@ -102,6 +102,14 @@ pub(super) fn home(data: &Path, identity: &OsStr) -> anyhow::Result<PathBuf> {
     Ok(home)
 }
 
+/// Keeps other backups to buckets from the catalogs, until the file is closed. The lock of a bucket
+/// does not.
+pub(super) fn claim(home: &Path) -> anyhow::Result<File> {
+    let all = File::open(home.parent().unwrap_or(home))?;
+    all.try_lock().context("another backup may be using the catalog")?;
+    Ok(all)
+}
+
 impl Catalog {
     /// Reads the lists of all packs. Replaces what is at `home`.
     pub(super) fn create(folder: &Folder, home: Option<&Path>) -> anyhow::Result<Self> {
@@ -127,13 +135,16 @@ impl Catalog {
         let stamped = |name: String| self.folder.stamp(&name).map(|stamp| (name, stamp));
         let mut new: BTreeMap<_, _> = pack_names(&self.folder)?.filter_map(stamped).collect();
         for (&number, pack) in &mut self.head.packs {
-            // A failing disk changes no stamp, and no block can be restored without its list.
+            // A failing disk changes no stamp, and no block can be restored without its list. In a
+            // bucket, all lists would cost more than the backup does.
             let is_same = new.get(&pack.name) == pack.stamp.as_ref()
-                && read_list(&self.folder, &pack.name, number).is_ok();
+                && (self.folder.is_remote() || read_list(&self.folder, &pack.name, number).is_ok());
             pack.stamp = if is_same { new.remove(&pack.name) } else { None };
         }
         for (name, stamp) in new {
-            match read_list(&self.folder, &name, self.head.next) {
+            let list = read_list(&self.folder, &name, self.head.next);
+            self.folder.check_reachable()?;
+            match list {
                 Ok(list) => self.add_pack(name, stamp, &list)?,
                 Err(why) => warn!("{why:#}; run `bftfs-node backup verify`"),
             }

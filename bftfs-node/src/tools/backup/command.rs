@@ -23,7 +23,7 @@ use super::restore::{Restore, restore};
 use super::summary::Summary;
 use super::take::{Taken, fresh_checkpoint, previous, take};
 use super::verify::{Verdict, Verified, verify};
-use super::{catalog, extract};
+use super::{catalog, extract, remote, unwind};
 use crate::server::startup::Paths;
 
 /// The arguments of `bftfs-node backup`.
@@ -32,7 +32,8 @@ use crate::server::startup::Paths;
 pub(crate) struct Backup {
     #[command(subcommand)]
     command: Option<Command>,
-    /// The directory of backups. It is created if necessary
+    /// The directory of backups, which is created if necessary, or a file with the settings of a
+    /// bucket, as for `run --cold`
     #[arg(long, value_name = "DIR", required = true)]
     to: Option<PathBuf>,
     /// The cluster file
@@ -61,7 +62,7 @@ pub(crate) struct Backup {
 
 #[derive(Subcommand)]
 enum Command {
-    /// List the backups in a directory, without checking their signatures
+    /// List the backups in a directory or bucket, without checking their signatures
     List(Common),
     /// Check signatures, blocks and file systems, as a restore does. Exit code 0 if all is intact,
     /// 1 if something is damaged or forged, 2 if it cannot be checked
@@ -83,11 +84,23 @@ enum Command {
         #[command(flatten)]
         policy: Policy,
     },
+    /// List the locks in a bucket, or remove those that killed commands have left
+    Unlock {
+        /// The file with the settings of the bucket
+        file: PathBuf,
+        /// Remove these locks. Their commands must have ended: a paused `prune` that goes on
+        /// without its lock can damage backups
+        #[arg(value_name = "LOCK")]
+        names: Vec<String>,
+        /// Print one line of JSON
+        #[arg(long)]
+        json: bool,
+    },
 }
 
 #[derive(Args)]
 struct Common {
-    /// The directory of backups
+    /// The directory of backups, or a file with the settings of their bucket
     dir: PathBuf,
     /// Print one line of JSON
     #[arg(long)]
@@ -151,11 +164,15 @@ pub(crate) fn run(backup: &Backup) -> anyhow::Result<ExitCode> {
         Some(Command::List(common)) => list(common)?,
         Some(Command::Verify { common, name, trust }) => check(common, name.as_deref(), trust)?,
         Some(Command::Extract(options)) => {
-            run_extract(options)?;
+            unwind::catch(|| run_extract(options))?;
             true
         }
         Some(Command::Prune { common, policy }) => {
             remove(common, policy)?;
+            true
+        }
+        Some(Command::Unlock { file, names, json }) => {
+            unlock(file, names, *json)?;
             true
         }
     };
@@ -215,7 +232,7 @@ fn write_metrics(path: &Path, since_epoch: Duration) -> io::Result<()> {
 
 /// Returns whether the files of all backups can be read.
 fn list(common: &Common) -> anyhow::Result<bool> {
-    let dir = Directory::open(&common.dir, Access::Read)?;
+    let dir = Directory::open(&common.dir, Access::List)?;
     let (mut backups, mut damages) = (Vec::new(), Vec::new());
     for name in dir.names()? {
         match dir.read(&name) {
@@ -223,6 +240,7 @@ fn list(common: &Common) -> anyhow::Result<bool> {
             Err(error) => damages.push(format!("{error:#}")),
         }
     }
+    dir.folders.backups.check_reachable()?;
     if common.json {
         print_json(&json!({ "backups": backups, "damages": damages }))?;
     } else {
@@ -273,7 +291,7 @@ fn print_verdicts(found: &Verified) {
 fn run_extract(options: &Extract) -> anyhow::Result<()> {
     let Extract { common, backup, trust: Trust { signed_by, accept_former_keys }, .. } = options;
     // Its lock keeps `prune` away until the end.
-    let dir = Directory::open(&common.dir, Access::Read)?;
+    let dir = Directory::open(&common.dir, if options.list { Access::List } else { Access::Read })?;
     let mut files = extract::open(&dir, backup.as_deref(), signed_by, *accept_former_keys)?;
     if let Some(name) = &options.snapshot {
         files.enter_snapshot(name)?;
@@ -296,5 +314,22 @@ fn remove(common: &Common, policy: &Policy) -> anyhow::Result<()> {
     let verb = if policy.dry_run { "would remove" } else { "removed" };
     removed.iter().for_each(|name| println!("{verb} {name}"));
     println!("backups kept: {}; freed: {}", kept.len(), HumanBytes(freed_bytes));
+    Ok(())
+}
+
+fn unlock(file: &Path, names: &[String], json: bool) -> anyhow::Result<()> {
+    ensure!(
+        file.is_file(),
+        "{} is not a file with the settings of a bucket. The lock of a directory ends with its \
+         command",
+        file.display()
+    );
+    let locks = remote::unlock(file, names)?;
+    if json {
+        return print_json(&json!({ "removed": names, "locks": locks }));
+    }
+    names.iter().for_each(|name| println!("removed {name}"));
+    locks.iter().for_each(|lock| println!("{}", lock.escape_debug()));
+    println!("locks left: {}", locks.len());
     Ok(())
 }

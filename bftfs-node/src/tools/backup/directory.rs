@@ -7,9 +7,9 @@ use anyhow::{Context as _, ensure};
 use bftfs_proto::codec;
 
 use super::folder::{Access, Folders};
-use super::local;
 use super::packs::{PACK_BYTES, PackWriter, Packs};
 use super::summary::name_of;
+use super::{address, local, remote};
 use crate::certified::Certified;
 
 const MAGIC: [u8; 8] = *b"bftfs-BK";
@@ -26,9 +26,22 @@ pub(super) struct Directory {
 }
 
 impl Directory {
-    /// Waits for commands that cannot run at the same time.
+    /// `path` is a directory, or a file with the settings of a bucket. Waits for commands that
+    /// cannot run at the same time.
     pub(super) fn open(path: &Path, access: Access) -> anyhow::Result<Self> {
-        Ok(Self { folders: local::open(path, access)?, pack_bytes: PACK_BYTES })
+        let folders = if path.is_file() {
+            remote::open(path, access)?
+        } else {
+            address::check(path)?;
+            local::open(path, access)?
+        };
+        Ok(Self { folders, pack_bytes: PACK_BYTES })
+    }
+
+    /// Replaces the outcome of reads after an outage, which must not pass for damage.
+    pub(super) fn if_reachable<T>(&self, outcome: anyhow::Result<T>) -> anyhow::Result<T> {
+        self.folders.packs.check_reachable()?;
+        outcome
     }
 
     /// The names of the backups, the oldest first.
@@ -72,7 +85,7 @@ impl Directory {
     /// Makes a backup of blocks that are in the packs.
     pub(super) fn add(&self, backup: &Certified) -> io::Result<u64> {
         // Also the names of packs that a killed command has written.
-        self.folders.packs.sync_names()?;
+        self.folders.packs.confirm_names()?;
         let (mut file, bytes) = (self.folders.backups.clone().begin()?, encode(backup));
         file.append(&bytes)?;
         file.finish(&name_of(backup))?;

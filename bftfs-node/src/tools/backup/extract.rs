@@ -17,6 +17,7 @@ use bftfs_net::ClusterFile;
 
 use super::directory::Directory;
 use super::summary::{Summary, former_keys};
+use super::unwind;
 
 pub(super) use self::files::Files;
 pub(super) use self::list::list;
@@ -37,5 +38,5 @@ pub(super) fn open(
         ensure!(!signed.former_keys || accept_former_keys, former_keys(&backup));
         Files::open(Summary::of(&backup), backup.root.service, dir.packs()?)
     };
-    open().with_context(|| format!("backup {name} is refused"))
+    dir.if_reachable(unwind::catch(open).with_context(|| format!("backup {name} is refused")))
 }

@@ -7,9 +7,15 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
+/// For whoever names a file in place of a directory.
+pub(super) const ARCHIVE: &str = "An archive of `bftfs-node export` is not signed: only \
+                                  `bftfs-node format --import` takes it";
+
 /// What a command does with the backups.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Access {
+    /// Reads names, often into a pipe that ends the command. It takes no lock that could stay.
+    List,
     Read,
     /// Adds and removes files.
     Change,
@@ -50,8 +56,20 @@ pub(super) trait FolderCalls: Debug + Send + Sync {
     fn remove(&self, name: &str) -> io::Result<()>;
     /// Removes what a killed command has begun.
     fn remove_unfinished(&self) -> io::Result<()>;
-    /// Makes sure that the files which were seen or written so far are there to stay.
+    /// Makes the names durable.
     fn sync_names(&self) -> io::Result<()>;
+    /// Makes sure that the files which were listed or written so far are there to stay.
+    fn confirm_names(&self) -> io::Result<()> {
+        self.sync_names()
+    }
+    /// Fails after an outage. Reads that have failed then say nothing about the files.
+    fn check_reachable(&self) -> io::Result<()> {
+        Ok(())
+    }
+    /// Whether each read takes a request, and other commands may add files meanwhile.
+    fn is_remote(&self) -> bool {
+        false
+    }
 }
 
 /// A file that has no name yet.

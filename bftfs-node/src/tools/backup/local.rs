@@ -29,10 +29,6 @@ pub(super) fn open(path: &Path, access: Access) -> anyhow::Result<Folders> {
             "{shown} is not a directory of backups: name one that `bftfs-node backup --to` has \
                  written"
         ),
-        Err(error) if error.kind() == io::ErrorKind::NotADirectory => bail!(
-            "{shown} is a file, not a directory of backups. An archive of `bftfs-node export` \
-                 is not signed: only `bftfs-node format --import` takes it"
-        ),
         Err(error) => bail!("cannot read {shown}: {error}"),
         Ok(_) => {}
     }
@@ -48,7 +44,7 @@ pub(super) fn open(path: &Path, access: Access) -> anyhow::Result<Folders> {
 
 /// NFS locks only files, and exclusively only those that are open for writing.
 fn lock(dir: &Path, access: Access) -> io::Result<Option<File>> {
-    let writes = access != Access::Read;
+    let writes = matches!(access, Access::Change | Access::Create);
     let (path, mut options) = (dir.join("lock"), File::options());
     // Opening a named pipe would wait for ever.
     if fs::symlink_metadata(&path).is_ok_and(|found| !found.is_file()) {

@@ -11,11 +11,13 @@ use std::io;
 
 use anyhow::{Context as _, anyhow, ensure};
 use bftfs_state::{
-    Block, Children, Digest, MAX_VALUE, OpenError, Source, block_children, is_block,
+    Block, Children, Digest, MAX_VALUE, OpenError, Source, block_children, is_block, value_digest,
 };
 use bytes::{Buf as _, Bytes};
+use parking_lot::Mutex;
 
 use super::folder::{Folder, NewFile};
+use super::unwind;
 use crate::tools::scratch::{Scratch, ScratchError};
 
 /// Size at which a pack is full, in bytes.
@@ -49,6 +51,8 @@ pub(super) struct Packs {
     pub(super) bytes: u64,
     /// Packs whose lists cannot be used, each with the reason.
     pub(super) unusable: Vec<(String, String)>,
+    /// The pages that were read from a bucket. A command goes through them several times.
+    pages: Mutex<Scratch<Bytes>>,
 }
 
 fn key(digest: &Digest, copy: u64) -> Vec<u8> {
@@ -58,7 +62,8 @@ fn key(digest: &Digest, copy: u64) -> Vec<u8> {
 impl Packs {
     pub(super) fn open(folder: &Folder) -> anyhow::Result<Self> {
         let (names, places, unusable) = (Vec::new(), Scratch::new(), Vec::new());
-        let mut packs = Self { folder: folder.clone(), names, places, bytes: 0, unusable };
+        let pages = Mutex::new(Scratch::new());
+        let mut packs = Self { folder: folder.clone(), names, places, bytes: 0, unusable, pages };
         for name in pack_names(folder)? {
             match read_list(folder, &name, packs.names.len()) {
                 Ok(list) => {
@@ -68,6 +73,7 @@ impl Packs {
                 Err(why) => packs.unusable.push((name, format!("{why:#}"))),
             }
         }
+        folder.check_reachable()?;
         Ok(packs)
     }
 
@@ -106,6 +112,17 @@ impl Packs {
 
     /// Reads an intact copy of a block.
     pub(super) fn read(&self, digest: &Digest) -> anyhow::Result<Bytes> {
+        if let Some(page) = self.pages.lock().get(&digest.0)? {
+            return Ok(page);
+        }
+        let bytes = self.read_any(digest)?;
+        if self.folder.is_remote() && value_digest(&bytes) != *digest {
+            self.pages.lock().set(&digest.0, &bytes)?;
+        }
+        Ok(bytes)
+    }
+
+    fn read_any(&self, digest: &Digest) -> anyhow::Result<Bytes> {
         let mut failure = None;
         for place in &self.copies(digest)? {
             match self.read_at(place) {
@@ -161,17 +178,12 @@ impl Source for Packs {
         unreachable!("the tree of a backup is only read");
     }
 
-    /// All pages were read when the tree was opened.
     fn give_up(&self, error: OpenError) -> ! {
         let why = match error {
             OpenError::Missing(digest) => self.read(&digest).err(),
             _ => None,
         };
-        let (why, dir) = (why.unwrap_or_else(|| error.into()), self.folder.shown(""));
-        bftfs_ops::log::complain(&format!(
-            "bftfs-node: {dir} can no longer be read: {why:#}. Check its disk, and try again"
-        ));
-        std::process::exit(1)
+        unwind::throw(why.unwrap_or_else(|| error.into()))
     }
 }
 

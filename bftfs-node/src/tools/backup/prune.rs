@@ -65,7 +65,8 @@ pub(super) fn prune(dir: &Directory, policy: &Policy) -> anyhow::Result<Pruned> 
     let (mut kept, mut newest, mut by_date) = (Vec::new(), None, policy.calendar.chooser());
     for (place, name) in (0..).zip(rest.into_iter().rev()) {
         let broken = || format!("backup {name}: {BROKEN}");
-        let Certified { cluster, root, .. } = dir.read(&name).with_context(broken)?;
+        let Certified { cluster, root, .. } =
+            dir.if_reachable(dir.read(&name).with_context(broken))?;
         let (id, time) = *newest.get_or_insert((cluster, root.time));
         let age = Duration::from_nanos(time.0.saturating_sub(root.time.0));
         let by_count = policy.keep.map(|keep| place < keep);
@@ -80,7 +81,7 @@ pub(super) fn prune(dir: &Directory, policy: &Policy) -> anyhow::Result<Pruned> 
         if keeps.unwrap_or(true) {
             match live.keep(&packs, root.service) {
                 Err(error) if error.is::<ScratchError>() => return Err(error),
-                other => other.with_context(broken)?,
+                other => dir.if_reachable(other.with_context(broken))?,
             }
             kept.push(name);
         } else {
@@ -171,7 +172,7 @@ fn sweep(dir: &Directory, packs: &Packs, live: &Live, compact: bool) -> anyhow::
                 continue;
             }
             let damaged = "a backup that is kept is damaged: run `bftfs-node backup verify`";
-            writer.add(&place.digest, &packs.read_at(place).context(damaged)?)?;
+            writer.add(&place.digest, &dir.if_reachable(packs.read_at(place).context(damaged))?)?;
             bar.inc(place.len.into());
         }
         emptied.push(&packs.names[of.pack]);

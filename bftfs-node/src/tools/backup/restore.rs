@@ -33,7 +33,7 @@ use crate::tools::used_ids;
 /// Which backup to restore, and whom to believe.
 #[derive(Clone, Debug, clap::Args)]
 pub(crate) struct Restore {
-    /// The directory of backups
+    /// The directory of backups, or a file with the settings of their bucket
     #[arg(long, value_name = "DIR")]
     pub(super) from: PathBuf,
     /// The backup. All replicas must start with the same one [default: the newest]

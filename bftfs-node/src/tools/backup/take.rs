@@ -19,7 +19,7 @@ use indicatif::ProgressBar;
 use serde::{Deserialize, Serialize};
 use tracing::{info, warn};
 
-use super::catalog::{Catalog, Outdated};
+use super::catalog::{Catalog, Outdated, claim};
 use super::directory::Directory;
 use super::packs::PackWriter;
 use super::summary::Summary;
@@ -159,7 +159,7 @@ pub(super) fn previous(dir: &Directory, file: &ClusterFile) -> anyhow::Result<Op
          new directory",
         dir.folders.shown
     );
-    Ok(previous)
+    dir.if_reachable(Ok(previous))
 }
 
 /// Copies the blocks that the directory lacks, and then adds the backup. With `recheck`, it also
@@ -171,12 +171,15 @@ pub(super) fn take(
     home: Option<&Path>,
     recheck: bool,
 ) -> anyhow::Result<Taken> {
+    let claimed = home.filter(|_| dir.folders.packs.is_remote()).map(claim).transpose();
+    let claimed = claimed.inspect_err(|why| warn!("looking for all blocks, because {why}"));
+    let home = home.filter(|_| claimed.is_ok());
     let (root, mut written_bytes) = (backup.root.service, 0);
     let mut attempt = |catalog| {
         let mut writer = dir.writer();
         let copied = copy(catalog, root, read, &mut writer, recheck);
         written_bytes += writer.bytes;
-        copied.map(|catalog| (catalog, writer.names))
+        dir.if_reachable(copied).map(|catalog| (catalog, writer.names))
     };
     let known = home.filter(|home| !recheck && home.exists());
     let copied = match known.map(|home| attempt(Catalog::open(&dir.folders.packs, home)?)) {

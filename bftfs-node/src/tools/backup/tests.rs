@@ -1,5 +1,7 @@
 //! Backups of a real store, with checkpoints that the test signs in the name of the replicas.
 
+#[cfg(feature = "cold")]
+mod buckets;
 mod crashes;
 mod differences;
 mod forgeries;

@@ -8,6 +8,7 @@ use serde::Serialize;
 
 use super::directory::Directory;
 use super::packs::Packs;
+use super::unwind;
 use crate::certified::Signers;
 use crate::tools::checked::open_untrusted;
 use crate::tools::progress::{progress_bar, progress_count};
@@ -61,6 +62,7 @@ pub(super) fn verify(
             let signers = backup.check(file)?;
             check(&packs, backup.root.service, damaged.as_ref()).map(|()| signers)
         });
+        packs.folder.check_reachable()?;
         backups.push(match checked {
             Ok(signers) => Verdict { name, signed: Some(signers), error: None },
             Err(error) if error.is::<ScratchError>() => return Err(error),
@@ -80,6 +82,7 @@ fn read_all(packs: &Packs, damages: &mut Vec<String>) -> anyhow::Result<Scratch<
     for pack in 0..packs.names.len() {
         for place in packs.list(pack)? {
             if let Err(error) = packs.read_at(&place) {
+                packs.folder.check_reachable()?;
                 damaged.insert(&place.digest.0)?;
                 count += 1;
                 damages.extend((count <= NAMED_MAX).then(|| format!("{error:#}")));
@@ -104,5 +107,5 @@ fn check(packs: &Arc<Packs>, root: Digest, damaged: Option<&Scratch<()>>) -> any
         };
         bar.inc(len);
     }
-    open_untrusted(root, packs.clone()).map(drop)
+    unwind::catch(|| open_untrusted(root, packs.clone())).map(drop)
 }

@@ -18,6 +18,7 @@ use parking_lot::Mutex;
 use crate::level::known_level;
 use crate::tools::backup::packs::Packs;
 use crate::tools::backup::summary::Summary;
+use crate::tools::backup::unwind;
 use crate::tools::checked::open_untrusted;
 use crate::tools::scratch::{Scratch, Values};
 
@@ -38,6 +39,9 @@ struct Blocks {
 impl Blocks {
     fn damage(&self) -> Option<anyhow::Error> {
         let failure = self.failure.lock().take()?;
+        if let Err(outage) = self.packs.folder.check_reachable() {
+            return Some(outage.into());
+        }
         Some(anyhow!("{failure:#}: `bftfs-node backup verify` tells which backups are intact"))
     }
 }
@@ -98,9 +102,15 @@ impl Files {
     fn ask(&self, read: &Operation) -> anyhow::Result<Response> {
         let mut tree = self.tree.borrow_mut();
         tree.unload_above(LOADED_BYTES_MAX);
-        let outcome = inspect(&tree, self.snapshot.as_ref().map(|it| it.number), read);
+        let snapshot = self.snapshot.as_ref().map(|it| it.number);
+        let outcome = unwind::catch(|| Ok(inspect(&tree, snapshot, read)?));
         let damage = self.blocks.damage();
-        outcome.map_err(|errno| damage.unwrap_or_else(|| errno.into()))
+        outcome.map_err(|error| damage.unwrap_or(error))
+    }
+
+    /// Fails after an outage of the bucket. No further file can be read then.
+    pub(super) fn check_reachable(&self) -> std::io::Result<()> {
+        self.blocks.packs.folder.check_reachable()
     }
 
     fn ask_attributes(&self, read: &Operation) -> anyhow::Result<Attributes> {

@@ -71,6 +71,7 @@ pub(in crate::tools::backup) fn write(
             HumanBytes(bytes)
         );
     }
+    files.check_reachable().with_context(|| format!("{to} has only some of the files"))?;
     ensure!(!is_full, "{to} is full, and has only some of the files: extract them elsewhere");
     ensure!(counts.failed == 0, "{to} lacks what is named above. The other files are whole");
     Ok(())
@@ -114,6 +115,8 @@ impl Writing<'_> {
             let kind = error.downcast_ref().map(io::Error::kind);
             if matches!(kind, Some(ErrorKind::StorageFull | ErrorKind::QuotaExceeded)) {
                 is_full = true;
+            }
+            if is_full || self.files.check_reachable().is_err() {
                 self.walk.stop();
             }
         }

@@ -8,14 +8,14 @@ use crate::tools::backup::catalog;
 
 const BLOCKS: usize = 3000;
 
-fn large() -> World {
+pub(super) fn large() -> World {
     let mut world = World { pack_bytes: 100_000, ..World::new() };
     (0..BLOCKS).for_each(|block| world.write(block, 600));
     world
 }
 
 impl World {
-    fn home(&self) -> PathBuf {
+    pub(super) fn home(&self) -> PathBuf {
         catalog::home(&self.dir.path().join("data"), self.backups().as_os_str()).unwrap()
     }
 

@@ -1,0 +1,37 @@
+//! Arguments that are meant for another machine, but are valid names of local directories.
+
+use std::path::Path;
+
+use anyhow::ensure;
+
+/// Refuses such a path, unless earlier releases have put backups there.
+pub(super) fn check(path: &Path) -> anyhow::Result<()> {
+    let shown = path.to_string_lossy();
+    ensure!(
+        !shown.ends_with(".toml") || path.exists(),
+        "cannot find {shown}: name a file with the settings of a bucket, or a directory"
+    );
+    let Some(advice) = advice(&shown) else { return Ok(()) };
+    let mut files = path.join("backups").read_dir().into_iter().flatten().flatten();
+    ensure!(
+        files.any(|file| file.file_name().to_string_lossy().contains('-')),
+        "{shown} would be a directory on this machine. {advice}. For that directory, write \
+         ./{shown}"
+    );
+    eprintln!("warning: {shown} is a directory on this machine, not on another one. {advice}");
+    Ok(())
+}
+
+fn advice(path: &str) -> Option<&'static str> {
+    let (head, _) = path.split_at(path.find('/').unwrap_or(path.len()));
+    if head.ends_with(':') && path[head.len()..].starts_with("//") {
+        Some(
+            "For an S3 bucket, name a file such as /etc/bftfs/backup.toml that sets `endpoint`, \
+             `bucket`, `access_key` and `secret_key`",
+        )
+    } else if head.split_once('@').is_some_and(|(_, host)| host.contains(':')) {
+        Some("For another host, mount its directory, as with NFS, and name the mount point")
+    } else {
+        None
+    }
+}

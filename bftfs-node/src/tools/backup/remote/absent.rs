@@ -1,0 +1,23 @@
+//! Backups without the feature `cold`: the settings of a bucket are refused.
+
+use std::path::Path;
+
+use anyhow::anyhow;
+
+use super::folder::{ARCHIVE, Access, Folders};
+
+fn refusal(settings: &Path) -> anyhow::Error {
+    anyhow!(
+        "{} is a file, and this reduced build of bftfs-node opens no bucket: install the package, \
+         or build it with `cargo build --release`. {ARCHIVE}",
+        settings.display()
+    )
+}
+
+pub(super) fn open(settings: &Path, _: Access) -> anyhow::Result<Folders> {
+    Err(refusal(settings))
+}
+
+pub(super) fn unlock(settings: &Path, _: &[String]) -> anyhow::Result<Vec<String>> {
+    Err(refusal(settings))
+}

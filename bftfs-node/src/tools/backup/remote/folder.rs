@@ -1,0 +1,138 @@
+//! The objects below one prefix, as a folder.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::sync::Arc;
+
+use anyhow::Context as _;
+use bytes::Bytes;
+use parking_lot::Mutex;
+
+use super::ahead::Ahead;
+use super::lock::Lock;
+use crate::tools::backup::folder::{FolderCalls, NewFile, Stamp};
+
+#[derive(Debug)]
+pub(super) struct BucketFolder {
+    lock: Arc<Lock>,
+    name: &'static str,
+    /// The last listing, with this command's changes since.
+    known: Mutex<BTreeMap<String, Stamp>>,
+    ahead: Mutex<Ahead>,
+}
+
+impl BucketFolder {
+    pub(super) fn new(lock: Arc<Lock>, name: &'static str) -> Arc<Self> {
+        Arc::new(Self { lock, name, known: Mutex::default(), ahead: Mutex::default() })
+    }
+
+    fn key(&self, name: &str) -> String {
+        format!("{}/{name}", self.name)
+    }
+}
+
+impl FolderCalls for BucketFolder {
+    fn shown(&self, name: &str) -> String {
+        format!("{}/{}", self.lock.bucket.objects.shown(), self.key(name))
+    }
+
+    fn names(&self) -> anyhow::Result<Vec<String>> {
+        let mut known = self.known.lock();
+        *known = self.lock.bucket.list(self.name)?;
+        Ok(known.keys().cloned().collect())
+    }
+
+    fn stamp(&self, name: &str) -> Option<Stamp> {
+        self.known.lock().get(name).copied()
+    }
+
+    fn size(&self, name: &str) -> anyhow::Result<u64> {
+        Ok(self.stamp(name).context("it is gone")?.0)
+    }
+
+    fn read(&self, name: &str, at: u64, len: usize) -> io::Result<Bytes> {
+        self.check_reachable()?;
+        let (wanted, mut ahead) = (at..at + len as u64, self.ahead.lock());
+        if let Some(bytes) = if len == 0 { Some(Bytes::new()) } else { ahead.get(name, &wanted) } {
+            return Ok(bytes);
+        }
+        let (bucket, key) = (&self.lock.bucket, self.key(name));
+        let wide = ahead.widen(name, &wanted, self.size(name).unwrap_or(0));
+        // Damage further on must not cost this block.
+        match (wide != wanted).then(|| bucket.objects.get(&key, wide.clone())) {
+            Some(Ok(bytes)) => ahead.keep(name, wide, bytes),
+            _ => {
+                let bytes = bucket.get(&key, &wanted).map_err(io::Error::other)?;
+                ahead.keep(name, wanted.clone(), bytes);
+            }
+        }
+        Ok(ahead.get(name, &wanted).expect("the newest piece stays"))
+    }
+
+    fn begin(self: Arc<Self>) -> io::Result<Box<dyn NewFile>> {
+        Ok(Box::new(Upload { folder: self, bytes: Vec::new() }))
+    }
+
+    fn remove(&self, name: &str) -> io::Result<()> {
+        let key = self.key(name);
+        self.known.lock().remove(name);
+        let delete = || self.lock.bucket.objects.delete(&key);
+        self.lock.change(("delete", &key), delete).map_err(io::Error::other)
+    }
+
+    /// An upload is one request, which leaves nothing if it is broken off.
+    fn remove_unfinished(&self) -> io::Result<()> {
+        Ok(())
+    }
+
+    /// What the server has acknowledged is durable.
+    fn sync_names(&self) -> io::Result<()> {
+        Ok(())
+    }
+
+    /// The last request of a killed `prune` may take effect after its lock is gone.
+    fn confirm_names(&self) -> io::Result<()> {
+        let mut known = self.known.lock();
+        let present = self.lock.bucket.list(self.name).map_err(io::Error::other)?;
+        if let Some(gone) = known.keys().find(|name| !present.contains_key(*name)) {
+            return Err(io::Error::other(format!(
+                "{} was removed meanwhile: check that no rule of the bucket expires objects, and \
+                 run the command again",
+                self.shown(gone).escape_debug()
+            )));
+        }
+        *known = present;
+        Ok(())
+    }
+
+    fn check_reachable(&self) -> io::Result<()> {
+        self.lock.bucket.check().map_err(io::Error::other)
+    }
+
+    fn is_remote(&self) -> bool {
+        true
+    }
+}
+
+#[derive(Debug)]
+struct Upload {
+    folder: Arc<BucketFolder>,
+    bytes: Vec<u8>,
+}
+
+impl NewFile for Upload {
+    fn append(&mut self, bytes: &[u8]) -> io::Result<()> {
+        self.bytes.extend_from_slice(bytes);
+        Ok(())
+    }
+
+    fn finish(self: Box<Self>, name: &str) -> io::Result<()> {
+        let (folder, bytes) = (self.folder, Bytes::from(self.bytes));
+        let key = folder.key(name);
+        let put = || folder.lock.bucket.objects.put(&key, bytes.clone());
+        folder.lock.change(("write", &key), put).map_err(io::Error::other)?;
+        folder.known.lock().insert(name.to_owned(), (bytes.len() as u64, 0, 0));
+        folder.ahead.lock().forget(name);
+        Ok(())
+    }
+}

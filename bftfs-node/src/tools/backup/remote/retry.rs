@@ -1,0 +1,115 @@
+//! Repeating the calls of a bucket, and telling a damaged object from an outage.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+use bytes::Bytes;
+use parking_lot::Mutex;
+use tracing::warn;
+
+use crate::bucket::objects::{Failure, ObjectError, Objects};
+use crate::tools::backup::folder::Stamp;
+
+/// The pauses between so many attempts add up to five minutes.
+const ATTEMPTS_MAX: u32 = 17;
+const PAUSE_MIN: Duration = Duration::from_millis(250);
+const PAUSE_MAX: Duration = Duration::from_secs(30);
+/// A read that breaks so often in a row, while the server lists objects, has met damage.
+const BROKEN_MAX: u32 = 5;
+/// Maximum number of objects and parts in a listing: 256 TiB of packs.
+const LISTED_MAX: usize = 1 << 22;
+
+#[derive(Debug)]
+pub(super) struct Retrying {
+    pub(super) objects: Arc<dyn Objects>,
+    /// Why a call has failed for good. All later ones then fail at once, so nothing is changed
+    /// because of what could not be read.
+    outage: OnceLock<ObjectError>,
+    /// Objects in which a read has met damage. Thousands of blocks may lie in the same place.
+    damaged: Mutex<BTreeSet<String>>,
+}
+
+impl Retrying {
+    pub(super) fn new(objects: Arc<dyn Objects>) -> Self {
+        Self { objects, outage: OnceLock::new(), damaged: Mutex::default() }
+    }
+
+    pub(super) fn check(&self) -> Result<(), ObjectError> {
+        self.outage.get().cloned().map_or(Ok(()), Err)
+    }
+
+    /// Repeats a call while that may help. After an outage there is only one attempt.
+    pub(super) fn repeat<T>(
+        &self,
+        (verb, name): (&str, &str),
+        mut call: impl FnMut() -> Result<T, ObjectError>,
+    ) -> Result<T, ObjectError> {
+        let (mut attempts, mut pause) = (1, PAUSE_MIN);
+        loop {
+            let ObjectError { kind, why } = match call() {
+                Err(error) if error.kind != Failure::Lost => error,
+                outcome => return outcome,
+            };
+            let mut why = format!("cannot {verb} {name} in {}: {why}", self.objects.shown());
+            if attempts == ATTEMPTS_MAX {
+                why += &format!(". Gave up after {attempts} attempts: run the command again later");
+            }
+            if attempts == ATTEMPTS_MAX || kind == Failure::Refused || self.check().is_err() {
+                return Err(ObjectError { kind, why });
+            }
+            warn!("{why}; trying again in {pause:?}");
+            self.objects.pause(pause);
+            (attempts, pause) = (attempts + 1, PAUSE_MAX.min(2 * pause));
+        }
+    }
+
+    /// The same for a call without which the command cannot go on.
+    pub(super) fn require<T>(
+        &self,
+        what: (&str, &str),
+        call: impl FnMut() -> Result<T, ObjectError>,
+    ) -> Result<T, ObjectError> {
+        self.check()?;
+        self.repeat(what, call).inspect_err(|error| {
+            if error.kind != Failure::Lost {
+                self.outage.get_or_init(|| error.clone());
+            }
+        })
+    }
+
+    pub(super) fn get(&self, name: &str, range: &Range<u64>) -> Result<Bytes, ObjectError> {
+        let (is_damaged, mut broken) = (self.damaged.lock().contains(name), 0);
+        let get = || self.objects.get(name, range.clone());
+        self.require(("read", name), || {
+            let outcome = if is_damaged { get().or_else(|_| get()) } else { get() };
+            outcome.map_err(|ObjectError { mut kind, why }| {
+                let is_own = kind == Failure::Broken && self.objects.list("backups", None).is_ok();
+                broken = if is_own { broken + 1 } else { 0 };
+                if is_own && (is_damaged || broken == BROKEN_MAX) {
+                    self.damaged.lock().insert(name.to_owned());
+                    kind = Failure::Lost;
+                }
+                ObjectError { kind, why }
+            })
+        })
+    }
+
+    pub(super) fn list(&self, folder: &str) -> Result<BTreeMap<String, Stamp>, ObjectError> {
+        let (mut all, mut next, mut count) = (BTreeMap::new(), None, 0);
+        while count < LISTED_MAX {
+            let part =
+                self.require(("list", folder), || self.objects.list(folder, next.clone()))?;
+            count += 1 + part.objects.len();
+            all.extend(part.objects);
+            next = part.next;
+            if next.is_none() {
+                return Ok(all);
+            }
+        }
+        let bucket = self.objects.shown();
+        let why = format!("{bucket}/{folder} has too many objects: use another `prefix`");
+        Err(ObjectError { kind: Failure::Refused, why })
+    }
+}

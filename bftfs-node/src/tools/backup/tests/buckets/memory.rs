@@ -1,0 +1,130 @@
+//! A bucket in memory. A test acts before each call of a command, and pauses take no time.
+
+use std::collections::BTreeMap;
+use std::fmt;
+use std::ops::Range;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use parking_lot::Mutex;
+
+use crate::bucket::objects::{Failure, Listing, ObjectError, Objects};
+use crate::tools::backup::directory::Directory;
+use crate::tools::backup::folder::Access;
+use crate::tools::backup::remote::open_objects;
+
+const LISTED_MAX: usize = 3;
+
+#[derive(Clone, Debug)]
+pub(super) enum Request {
+    Put(String, usize),
+    Get(String, Range<u64>),
+    Delete,
+    List,
+}
+
+#[derive(Clone, Default)]
+pub(super) struct Memory {
+    pub(super) objects: Arc<Mutex<BTreeMap<String, Bytes>>>,
+    pub(super) requests: Arc<Mutex<Vec<Request>>>,
+    pub(super) pauses: Arc<Mutex<Vec<Duration>>>,
+    pub(super) pack_bytes: u64,
+}
+
+impl Memory {
+    pub(super) fn new(pack_bytes: u64) -> Self {
+        Self { pack_bytes, ..Self::default() }
+    }
+
+    pub(super) fn copy(&self) -> Self {
+        Self { objects: Arc::new(self.objects.lock().clone().into()), ..Self::new(self.pack_bytes) }
+    }
+
+    pub(super) fn keys(&self, prefix: &str) -> Vec<String> {
+        self.objects.lock().keys().filter(|key| key.starts_with(prefix)).cloned().collect()
+    }
+
+    pub(super) fn unlock(&self) {
+        self.objects.lock().retain(|key, _| !key.starts_with("locks/"));
+    }
+
+    pub(super) fn open(&self, access: Access) -> anyhow::Result<Directory> {
+        self.open_with(access, |_, _| None)
+    }
+
+    /// `before` gets each request with its number, and may let it fail.
+    pub(super) fn open_with(
+        &self,
+        access: Access,
+        before: impl Fn(usize, &Request) -> Option<Failure> + Send + Sync + 'static,
+    ) -> anyhow::Result<Directory> {
+        let link = Link { bucket: self.clone(), before, count: Mutex::new(0) };
+        Ok(Directory {
+            folders: open_objects(Arc::new(link), access)?,
+            pack_bytes: self.pack_bytes,
+        })
+    }
+}
+
+struct Link<F> {
+    bucket: Memory,
+    before: F,
+    count: Mutex<usize>,
+}
+
+fn error(kind: Failure) -> ObjectError {
+    ObjectError { kind, why: format!("{kind:?}") }
+}
+
+impl<F: Fn(usize, &Request) -> Option<Failure>> Link<F> {
+    fn send(&self, request: Request) -> Result<&Mutex<BTreeMap<String, Bytes>>, ObjectError> {
+        let mut count = self.count.lock();
+        let failure = (self.before)(*count, &request);
+        *count += 1;
+        self.bucket.requests.lock().push(request);
+        failure.map_or(Ok(&self.bucket.objects), |kind| Err(error(kind)))
+    }
+}
+
+impl<F: Fn(usize, &Request) -> Option<Failure> + Send + Sync> Objects for Link<F> {
+    fn shown(&self) -> &str {
+        "memory"
+    }
+
+    fn put(&self, name: &str, bytes: Bytes) -> Result<(), ObjectError> {
+        self.send(Request::Put(name.into(), bytes.len()))?.lock().insert(name.into(), bytes);
+        Ok(())
+    }
+
+    fn get(&self, name: &str, range: Range<u64>) -> Result<Bytes, ObjectError> {
+        let [start, end] = [range.start, range.end].map(|at| usize::try_from(at).unwrap());
+        let objects = self.send(Request::Get(name.into(), range))?.lock();
+        objects.get(name).map(|it| it.slice(start..end)).ok_or_else(|| error(Failure::Lost))
+    }
+
+    fn delete(&self, name: &str) -> Result<(), ObjectError> {
+        self.send(Request::Delete)?.lock().remove(name);
+        Ok(())
+    }
+
+    fn list(&self, folder: &str, next: Option<String>) -> Result<Listing, ObjectError> {
+        let (all, prefix) = (self.send(Request::List)?.lock(), format!("{folder}/"));
+        let stamped = all.iter().filter_map(|(key, bytes)| {
+            Some((key.strip_prefix(&prefix)?.to_owned(), (bytes.len() as u64, 1, 0)))
+        });
+        let later = stamped.filter(|(name, _)| Some(name) > next.as_ref());
+        let objects: Vec<_> = later.take(LISTED_MAX).collect();
+        Ok(Listing { next: objects.get(LISTED_MAX - 1).map(|(name, _)| name.clone()), objects })
+    }
+
+    fn pause(&self, time: Duration) {
+        self.bucket.pauses.lock().push(time);
+    }
+}
+
+impl<F> fmt::Debug for Link<F> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("Link")
+    }
+}

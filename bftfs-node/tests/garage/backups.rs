@@ -1,0 +1,122 @@
+//! The commands for backups, with a bucket in place of a directory.
+
+use std::fs::File;
+use std::os::unix::process::ExitStatusExt as _;
+
+use bftfs_certs::renew_id;
+use bftfs_dev::{DevCluster, UpOptions};
+use bftfs_fs::{Call, Credentials, Ino, Operation, ROOT, decode_outcome};
+use bftfs_net::ClientHandle;
+use bftfs_proto::client::How;
+use rustix::fs::{CWD, Mode, mkfifoat};
+use rustix::process::{Pid, Signal, kill_process};
+use serde_json::Value;
+
+use super::*;
+
+const BACKUP: &str = "backup --cluster c/cluster.toml --data c/replica-0/data --to";
+const BLOCK: usize = 32 << 10;
+
+impl Site {
+    /// Starts one replica, and writes the file `b.toml` for the bucket.
+    fn cluster(&self) -> DevCluster {
+        let settings = self.garage.settings(&self.proxy).unwrap() + "prefix = 'one/two'";
+        fs::write(self.dir.path().join("b.toml"), settings).unwrap();
+        let options = UpOptions { replicas: 1, ..UpOptions::new(&self.dir.path().join("c")) };
+        let cluster = DevCluster::up(&options).unwrap();
+        fs::copy(cluster.cluster_file(), self.dir.path().join("old.toml")).unwrap();
+        cluster
+    }
+
+    fn node(&self, line: &str) -> Command {
+        let mut node = Command::new(env!("CARGO_BIN_EXE_bftfs-node"));
+        node.current_dir(&self.dir).args(line.split(' '));
+        node
+    }
+
+    fn json(&self, line: &str) -> Value {
+        let output = self.node(line).arg("--json").output().unwrap();
+        assert!(output.status.success(), "{line}: {output:?}");
+        serde_json::from_slice(&output.stdout).unwrap()
+    }
+
+    fn locks(&self) -> Vec<String> {
+        serde_json::from_value(self.json("backup unlock b.toml")["locks"].take()).unwrap()
+    }
+}
+
+#[test]
+fn backups_are_taken_verified_pruned_extracted_and_restored() {
+    let site = Site::new();
+    let cluster = site.cluster();
+    let [file, certificate, key] = cluster.client_files("dev");
+    let client = ClientHandle::spawn(&file, &certificate, &key).unwrap();
+    let call = |operation| {
+        let call = Call { credentials: Credentials::default(), operation }.encode();
+        let result = client.call_blocking(call, How::Ordered, Duration::from_mins(5));
+        decode_outcome(&result.unwrap()).unwrap().unwrap();
+    };
+    let (name, mode, mask, exclusive, truncate) = ("f".into(), 0o644, 0, true, false);
+    call(Operation::Create { parent: ROOT, name, mode, mask, exclusive, truncate });
+    let (mut contents, mut random) = (vec![0; 20 * BLOCK], fastrand::Rng::with_seed(1));
+    for step in [1, 2] {
+        for (block, offset) in contents.chunks_mut(BLOCK).zip((0..).step_by(BLOCK)).step_by(step) {
+            random.fill(block);
+            let data = Bytes::copy_from_slice(block);
+            call(Operation::Write { ino: Ino(2), offset, data, append: false });
+        }
+        let before = site.proxy.written_bytes();
+        site.json(&format!("{BACKUP} b.toml"));
+        let local = site.json(&format!("{BACKUP} local"))["written_bytes"].as_u64().unwrap();
+        let sent = site.proxy.written_bytes() - before;
+        assert!(10 * sent <= 12 * local, "{sent} for {local}");
+    }
+    // These fill the first part of a listing.
+    let bucket = site.open(|text| text + "prefix = 'one/two'");
+    (0..80).for_each(|n| bucket.put(&format!("packs/-{n}"), Bytes::new()).unwrap());
+    let listed = site.json("backup list b.toml")["backups"].take();
+    let pruned = site.json("backup prune b.toml --keep 1");
+    assert_eq!(pruned["removed"][0], listed[0]["name"]);
+    assert!(pruned["freed_bytes"].as_u64() >= Some(10 * BLOCK as u64), "{pruned}");
+
+    let verify = "backup verify b.toml --signed-by old.toml";
+    let faults = [(Some(BucketFault::Error(403)), 2), (None, 0)];
+    for (fault, code) in faults {
+        site.proxy.set(fault);
+        assert_eq!(site.node(verify).output().unwrap().status.code(), Some(code));
+    }
+    site.json("backup extract b.toml f --to out --signed-by old.toml");
+    assert!(fs::read(site.dir.path().join("out/f")).unwrap() == contents);
+    cluster.down().unwrap();
+    renew_id(cluster.dir()).unwrap();
+    let restored = site.json(
+        "restore --from b.toml --signed-by old.toml --cluster c/cluster.toml --data new \
+         --cert c/replica-0/replica.crt --key c/replica-0/replica.key",
+    );
+    assert_eq!(restored["digest"], listed[1]["digest"]);
+    site.garage.set_full(true).unwrap();
+    site.json(&format!("backup prune b.toml {}", listed[1]["name"].as_str().unwrap()));
+    assert_eq!(site.locks(), [""; 0]);
+}
+
+#[test]
+fn only_a_killed_command_leaves_its_lock() {
+    let site = Site::new();
+    let (_cluster, pipe) = (site.cluster(), site.dir.path().join("pipe"));
+    site.json(&format!("{BACKUP} b.toml"));
+    mkfifoat(CWD, &pipe, Mode::RWXU).unwrap();
+    let locks_after = |signal: Signal| {
+        // It opens the cluster file when it has its lock.
+        let mut job = site.node("backup extract b.toml / --to o --signed-by pipe").spawn().unwrap();
+        let _open = File::options().write(true).open(&pipe).unwrap();
+        kill_process(Pid::from_child(&job), signal).unwrap();
+        assert_eq!(job.wait().unwrap().signal(), Some(signal.as_raw()));
+        site.locks()
+    };
+    assert_eq!(locks_after(Signal::TERM), [""; 0]);
+    site.json(&format!("backup unlock b.toml {}", locks_after(Signal::KILL)[0]));
+    assert_eq!(site.locks(), [""; 0]);
+    assert_eq!(locks_after(Signal::KILL).len(), 1);
+    site.json("backup prune b.toml");
+    assert_eq!(site.locks(), [""; 0]);
+}
