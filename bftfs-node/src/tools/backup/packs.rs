@@ -7,6 +7,8 @@
 //! ```
 //! A pack is named by the hash of its list and count, so no byte can change unnoticed.
 
+mod rebuild;
+
 use std::io;
 
 use anyhow::{Context as _, anyhow, ensure};
@@ -15,7 +17,9 @@ use bftfs_state::{
 };
 use bytes::{Buf as _, Bytes};
 use parking_lot::Mutex;
+use tracing::warn;
 
+use self::rebuild::{Rebuilt, rebuild};
 use super::folder::{Folder, NewFile};
 use super::unwind;
 use crate::tools::scratch::{Scratch, ScratchError};
@@ -29,6 +33,10 @@ const LISTED: usize = 36;
 const BLOCKS_MAX: usize = 1 << 18;
 /// Size at which the write buffer is written, in bytes.
 const BUFFER_BYTES: usize = 1 << 20;
+
+#[derive(Debug, thiserror::Error)]
+#[error("its list is damaged or was altered")]
+struct DamagedList;
 
 /// A copy of a block.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -51,6 +59,8 @@ pub(super) struct Packs {
     pub(super) bytes: u64,
     /// Packs whose lists cannot be used, each with the reason.
     pub(super) unusable: Vec<(String, String)>,
+    /// What was found in such packs, by their names. These are also in `names`.
+    rebuilt: Scratch<Rebuilt>,
     /// The pages that were read from a bucket. A command goes through them several times.
     pages: Mutex<Scratch<Bytes>>,
 }
@@ -62,19 +72,45 @@ fn key(digest: &Digest, copy: u64) -> Vec<u8> {
 impl Packs {
     pub(super) fn open(folder: &Folder) -> anyhow::Result<Self> {
         let (names, places, unusable) = (Vec::new(), Scratch::new(), Vec::new());
-        let pages = Mutex::new(Scratch::new());
-        let mut packs = Self { folder: folder.clone(), names, places, bytes: 0, unusable, pages };
+        let (rebuilt, pages) = (Scratch::new(), Mutex::new(Scratch::new()));
+        let mut packs =
+            Self { folder: folder.clone(), names, places, bytes: 0, unusable, rebuilt, pages };
         for name in pack_names(folder)? {
             match read_list(folder, &name, packs.names.len()) {
                 Ok(list) => {
                     list.into_iter().try_for_each(|place| packs.add(place))?;
                     packs.names.push(name);
                 }
-                Err(why) => packs.unusable.push((name, format!("{why:#}"))),
+                Err(why) => {
+                    if why.is::<DamagedList>() {
+                        packs.add_rebuilt(&name)?;
+                    }
+                    packs.unusable.push((name, format!("{why:#}")));
+                }
             }
         }
         folder.check_reachable()?;
         Ok(packs)
+    }
+
+    fn add_rebuilt(&mut self, name: &str) -> anyhow::Result<()> {
+        let len = self.folder.size(name).ok().filter(|len| *len <= rebuild::BYTES_MAX);
+        let bytes = len.and_then(|len| self.folder.read(name, 0, len.try_into().ok()?).ok());
+        let found = rebuild(&bytes.unwrap_or_default());
+        if found.is_empty() {
+            return Ok(());
+        }
+        warn!(
+            "the list of {} is damaged: using the blocks that were found",
+            self.folder.shown(name)
+        );
+        self.rebuilt.set(name.as_bytes(), &found)?;
+        self.names.push(name.to_owned());
+        Ok(self.list(self.names.len() - 1)?.into_iter().try_for_each(|place| self.add(place))?)
+    }
+
+    pub(super) fn is_rebuilt(&self, name: &str) -> Result<bool, ScratchError> {
+        Ok(self.rebuilt.get(name.as_bytes())?.is_some())
     }
 
     fn add(&mut self, Place { digest, pack, at, len }: Place) -> Result<(), ScratchError> {
@@ -102,7 +138,13 @@ impl Packs {
 
     /// The blocks of a pack, in their order on the disk.
     pub(super) fn list(&self, pack: usize) -> anyhow::Result<Vec<Place>> {
-        read_list(&self.folder, &self.names[pack], pack)
+        let Some(found) = self.rebuilt.get(self.names[pack].as_bytes())? else {
+            return read_list(&self.folder, &self.names[pack], pack);
+        };
+        let places = found.into_iter().map(|(digest, at)| {
+            Ok(Place { digest, pack, at: at.start as u64, len: at.len().try_into()? })
+        });
+        places.collect()
     }
 
     /// Reads a copy and verifies it.
@@ -215,23 +257,26 @@ pub(super) fn read_list(folder: &Folder, name: &str, pack: usize) -> anyhow::Res
 }
 
 fn parse_list(folder: &Folder, name: &str, pack: usize) -> anyhow::Result<Vec<Place>> {
-    const DAMAGED: &str = "its list is damaged or was altered";
     let len = folder.size(name)?;
-    let count = folder.read(name, len.checked_sub(4).context(DAMAGED)?, 4)?.get_u32_le() as usize;
-    ensure!(count <= BLOCKS_MAX, DAMAGED);
+    let count =
+        folder.read(name, len.checked_sub(4).context(DamagedList)?, 4)?.get_u32_le() as usize;
+    ensure!(count <= BLOCKS_MAX, DamagedList);
     let list_len = count * LISTED + 4;
-    let end = len.checked_sub(list_len as u64).context(DAMAGED)?;
+    let end = len.checked_sub(list_len as u64).context(DamagedList)?;
     let list = folder.read(name, end, list_len)?;
-    ensure!(name_of(&list) == name, DAMAGED);
+    ensure!(name_of(&list) == name, DamagedList);
     let (mut places, mut at) = (Vec::with_capacity(count), 0);
-    for [digest @ .., a, b, c, d] in list.as_chunks::<LISTED>().0 {
-        let len = u32::from_le_bytes([*a, *b, *c, *d]);
-        ensure!(len as usize <= MAX_VALUE, DAMAGED);
-        places.push(Place { digest: Digest(*digest), pack, at, len });
+    for (digest, len) in list.as_chunks().0.iter().map(parse_entry) {
+        ensure!(len as usize <= MAX_VALUE, DamagedList);
+        places.push(Place { digest, pack, at, len });
         at += u64::from(len);
     }
-    ensure!(at == end, DAMAGED);
+    ensure!(at == end, DamagedList);
     Ok(places)
+}
+
+fn parse_entry([digest @ .., a, b, c, d]: &[u8; LISTED]) -> (Digest, u32) {
+    (Digest(*digest), u32::from_le_bytes([*a, *b, *c, *d]))
 }
 
 /// Writes blocks to new packs.

@@ -135,7 +135,7 @@ impl Live {
             && self.chosen.get(&digest.0)?.is_none_or(|chosen| chosen == (pack, at, len)))
     }
 
-    /// The packs with too many dead bytes.
+    /// The packs with too many dead bytes, or with a damaged list.
     fn sparse(&self, packs: &Packs, compact: bool) -> anyhow::Result<Vec<Use>> {
         let mut sparse = Vec::new();
         for pack in 0..packs.names.len() {
@@ -145,7 +145,8 @@ impl Live {
                 *sum += u64::from(place.len);
             }
             let tolerated = if compact { 0 } else { (live_bytes + dead_bytes) / DEAD_PART };
-            sparse.extend((dead_bytes > tolerated).then_some(Use { pack, live_bytes, dead_bytes }));
+            let goes = dead_bytes > tolerated || packs.is_rebuilt(&packs.names[pack])?;
+            sparse.extend(goes.then_some(Use { pack, live_bytes, dead_bytes }));
         }
         Ok(sparse)
     }
@@ -157,8 +158,10 @@ fn sweep(dir: &Directory, packs: &Packs, live: &Live, compact: bool) -> anyhow::
     // The copy that stays may be in a pack of a killed command.
     folder.sync_names()?;
     folder.remove_unfinished()?;
-    if compact {
-        packs.unusable.iter().try_for_each(|(name, _)| folder.remove(name))?;
+    for (name, _) in &packs.unusable {
+        if compact && !packs.is_rebuilt(name)? {
+            folder.remove(name)?;
+        }
     }
     let mut sparse = live.sparse(packs, compact)?;
     // Those without live blocks go first: the disk may be full.

@@ -33,11 +33,18 @@ fn one_changed_byte_is_found_wherever_it_is() {
         });
         let resized =
             [whole[1..].to_vec(), [whole, &[0][..]].concat(), [&[0], &whole[..]].concat()];
+        let count = u32::from_le_bytes(*whole.last_chunk().unwrap()) as usize;
+        let list_at = path.extension().map(|_| whole.len() - 36 * count - 4);
         for (number, bytes) in resized.into_iter().chain(flipped).enumerate() {
             fs::write(path, bytes).unwrap();
-            assert!(world.verify(&world.backups()).backups[0].error.is_some(), "{number}");
+            // A change in the list or before the first block leaves all blocks to be found.
+            let is_whole = list_at.is_some_and(|at| number == 2 || number >= 3 + at);
+            let found = world.verify(&world.backups());
+            assert!(!found.is_intact(), "{number}");
+            assert_eq!(found.backups[0].error.is_none(), is_whole, "{number}");
             if number % 199 < 3 {
-                assert!(world.restore(&world.first, true).is_err(), "{number} of {path:?}");
+                let restored = world.restore(&world.first, true);
+                assert_eq!(restored.is_ok(), is_whole, "{number} of {path:?}");
             }
         }
         fs::write(path, whole).unwrap();

@@ -110,6 +110,22 @@ fn a_needed_pack_that_cannot_be_read_at_the_moment_stays() {
     assert!(world.verify(&path).is_intact());
 }
 
+#[test]
+fn prune_mends_a_damaged_list() {
+    let mut world = World::new();
+    (0..9).for_each(|block| world.write(block, 1000));
+    world.back_up();
+    let whole = record::files(&world.backups().join("packs"));
+    let (pack, bytes) = whole.iter().next().unwrap();
+    for compact in [false, true] {
+        // Two digests, and a length between them.
+        [20, 6 + 3 * 36, 20 + 6 * 36].iter().for_each(|back| flip(pack, bytes.len() - back));
+        world.restore(&world.first, false).unwrap();
+        prune(&world.open(&world.backups()), &Policy { compact, ..Policy::default() }).unwrap();
+        assert!(record::files(&world.backups().join("packs")) == whole);
+    }
+}
+
 /// After a restore, the numbers of batches begin again. A copy may get the backups of both ids.
 #[test]
 fn backups_of_another_cluster_do_not_displace_the_newest() {
