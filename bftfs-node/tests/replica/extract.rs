@@ -2,6 +2,8 @@
 
 #[path = "extract/made.rs"]
 mod made;
+#[path = "extract/salvage.rs"]
+mod salvage;
 
 use std::fs;
 use std::os::unix::fs::{FileExt as _, MetadataExt as _};

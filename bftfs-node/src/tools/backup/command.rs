@@ -23,7 +23,7 @@ use super::restore::{Restore, restore};
 use super::summary::Summary;
 use super::take::{Taken, fresh_checkpoint, previous, take};
 use super::verify::{Verdict, Verified, verify};
-use super::{catalog, extract, remote, unwind};
+use super::{catalog, extract, remote};
 use crate::server::startup::Paths;
 
 /// The arguments of `bftfs-node backup`.
@@ -164,7 +164,7 @@ pub(crate) fn run(backup: &Backup) -> anyhow::Result<ExitCode> {
         Some(Command::List(common)) => list(common)?,
         Some(Command::Verify { common, name, trust }) => check(common, name.as_deref(), trust)?,
         Some(Command::Extract(options)) => {
-            unwind::catch(|| run_extract(options))?;
+            run_extract(options)?;
             true
         }
         Some(Command::Prune { common, policy }) => {

@@ -6,6 +6,7 @@
 mod attributes;
 mod files;
 mod list;
+mod names;
 mod target;
 mod walk;
 mod write;
@@ -36,7 +37,7 @@ pub(super) fn open(
         let backup = dir.read(&name)?;
         let signed = backup.check(&file)?;
         ensure!(!signed.former_keys || accept_former_keys, former_keys(&backup));
-        Files::open(Summary::of(&backup), backup.root.service, dir.packs()?)
+        Files::open(Summary::of(&backup), backup.root.service, dir.packs()?, !signed.former_keys)
     };
     dir.if_reachable(unwind::catch(open).with_context(|| format!("backup {name} is refused")))
 }

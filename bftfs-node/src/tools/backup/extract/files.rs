@@ -7,9 +7,10 @@ use std::time::Duration;
 use anyhow::{Context as _, anyhow, ensure};
 use bftfs_fs::history::{SnapshotInfo, history};
 use bftfs_fs::{
-    Attributes, Errno, Ino, Operation, READ_BYTES_MAX, READDIR_BYTES_MAX, Response, Sought, Touch,
-    inspect,
+    Attributes, DirectoryEntry, Errno, FileSystem, Ino, Operation, READ_BYTES_MAX, Response,
+    Sought, Touch, inspect,
 };
+use bftfs_proto::service::Service as _;
 use bftfs_state::{Block, Digest, OpenError, Source, Tree};
 use bytes::Bytes;
 use indicatif::ProgressBar;
@@ -20,12 +21,11 @@ use crate::tools::backup::packs::Packs;
 use crate::tools::backup::summary::Summary;
 use crate::tools::backup::unwind;
 use crate::tools::checked::open_untrusted;
-use crate::tools::scratch::{Scratch, Values};
 
-/// The cookie of `..`, after which the names of a directory begin.
-const COOKIE_PARENT: u64 = 2;
-/// Only a forged name is longer.
-const NAME_BYTES_MAX: usize = 255;
+/// The first byte of the keys `directory name`, in `layout.rs` of `bftfs_fs`.
+const DENTRY_TABLE: u8 = 3;
+/// Names that are read between two chances to unload the tree.
+const NAMES_AT_ONCE: usize = 64;
 /// Bytes of pages after which the tree is unloaded.
 const LOADED_BYTES_MAX: u64 = 16 << 20;
 
@@ -70,24 +70,47 @@ pub(in crate::tools::backup) struct Files {
 }
 
 impl Files {
-    pub(super) fn open(backup: Summary, root: Digest, packs: Packs) -> anyhow::Result<Self> {
+    /// If metadata is lost, the rules of the file system cannot be checked. The rest is then read
+    /// only if it `is_vouched_for` by a correct replica.
+    pub(super) fn open(
+        backup: Summary,
+        root: Digest,
+        packs: Packs,
+        is_vouched_for: bool,
+    ) -> anyhow::Result<Self> {
         let bar = ProgressBar::new_spinner().with_message("checking names and attributes");
         bar.enable_steady_tick(Duration::from_millis(100));
         let blocks = Arc::new(Blocks { packs, failure: Mutex::default() });
-        let tree = open_untrusted(root, blocks.clone())
-            .map_err(|broken| blocks.damage().unwrap_or(broken))?;
+        let checked = unwind::catch(|| open_untrusted(root, blocks.clone()));
+        blocks.packs.folder.check_reachable()?;
+        let tree = match (checked, blocks.damage()) {
+            (Err(_), Some(damage)) => {
+                ensure!(
+                    is_vouched_for,
+                    "{damage}. To read the rest, give a cluster file from the time of the backup"
+                );
+                // Nothing is written, so its size in memory does not matter.
+                let Ok(mut tree) = Tree::open_paged(root, blocks.clone(), Some(0)) else {
+                    return Err(damage);
+                };
+                tree.keep_in_memory(FileSystem::new(0, 0).resident())?;
+                bar.suspend(|| eprintln!("warning: metadata is lost, reading the rest: {damage}"));
+                tree
+            }
+            (checked, _) => checked?,
+        };
         known_level(&tree)?;
         Ok(Self { backup, snapshot: None, tree: tree.into(), blocks })
     }
 
     /// The oldest first.
-    pub(super) fn snapshots(&self) -> Vec<SnapshotInfo> {
-        history(&self.tree.borrow()).snapshots
+    pub(super) fn snapshots(&self) -> anyhow::Result<Vec<SnapshotInfo>> {
+        self.with_tree(|tree| Ok(history(tree).snapshots))
     }
 
     /// Reads this snapshot from now on.
     pub(in crate::tools::backup) fn enter_snapshot(&mut self, name: &str) -> anyhow::Result<()> {
-        let found = self.snapshots().into_iter().find(|snapshot| snapshot.name == name);
+        let found = self.snapshots()?.into_iter().find(|snapshot| snapshot.name == name);
         let missing = || format!("there is no snapshot {name:?} in {}: see --list", self.title());
         self.snapshot = Some(found.with_context(missing)?);
         Ok(())
@@ -99,13 +122,16 @@ impl Files {
         format!("{}backup {}", snapshot.unwrap_or_default(), self.backup.name)
     }
 
-    fn ask(&self, read: &Operation) -> anyhow::Result<Response> {
+    fn with_tree<T>(&self, read: impl FnOnce(&Tree) -> anyhow::Result<T>) -> anyhow::Result<T> {
         let mut tree = self.tree.borrow_mut();
         tree.unload_above(LOADED_BYTES_MAX);
-        let snapshot = self.snapshot.as_ref().map(|it| it.number);
-        let outcome = unwind::catch(|| Ok(inspect(&tree, snapshot, read)?));
+        let outcome = unwind::catch(|| read(&tree));
         let damage = self.blocks.damage();
         outcome.map_err(|error| damage.unwrap_or(error))
+    }
+
+    fn ask(&self, read: &Operation) -> anyhow::Result<Response> {
+        self.with_tree(|tree| Ok(inspect(tree, self.snapshot.as_ref().map(|it| it.number), read)?))
     }
 
     /// Fails after an outage of the bucket. No further file can be read then.
@@ -140,27 +166,41 @@ impl Files {
         self.ask_bytes(&Operation::Readlink { ino, touch: Touch::Never })
     }
 
-    /// The names in a directory, sorted. They are not checked.
-    pub(super) fn names(&self, ino: Ino) -> anyhow::Result<Values<(Bytes, Ino)>> {
-        let (mut names, mut cookie) = (Scratch::new(), COOKIE_PARENT);
-        let (bytes_max, touch) = (READDIR_BYTES_MAX, Touch::Never);
-        loop {
-            match self.ask(&Operation::Readdir { ino, cookie, bytes_max, plus: false, touch })? {
-                Response::Reached(reached) => cookie = reached,
-                Response::Entries { entries, end } => {
-                    cookie = entries.last().map_or(cookie, |last| last.cookie);
-                    for entry in entries {
-                        let name = entry.name.get(..NAME_BYTES_MAX).unwrap_or(&entry.name);
-                        let key = [name, &[0], &entry.cookie.to_be_bytes()].concat();
-                        names.set(&key, &(entry.name, entry.ino))?;
-                    }
-                    if end {
-                        return Ok(names.into_values()?);
-                    }
-                }
-                other => unreachable!("a listing returned {other:?}"),
+    /// The entries of a directory after a cookie, and the cookie for the rest, if there is any.
+    pub(super) fn entries(
+        &self,
+        ino: Ino,
+        cookie: u64,
+        bytes_max: u32,
+    ) -> anyhow::Result<(Vec<DirectoryEntry>, Option<u64>)> {
+        let (plus, touch) = (false, Touch::Never);
+        match self.ask(&Operation::Readdir { ino, cookie, bytes_max, plus, touch })? {
+            Response::Reached(reached) => Ok((Vec::new(), Some(reached))),
+            Response::Entries { entries, end } => {
+                let last = entries.last().map_or(cookie, |last| last.cookie);
+                Ok((entries, (!end).then_some(last)))
             }
+            other => unreachable!("a listing returned {other:?}"),
         }
+    }
+
+    /// Calls `take` with each name that a lookup outside of snapshots finds in a directory.
+    pub(super) fn present_names(
+        &self,
+        ino: Ino,
+        mut take: impl FnMut(Bytes) -> anyhow::Result<()>,
+    ) -> anyhow::Result<()> {
+        let key = |ino: u64| [&[DENTRY_TABLE][..], &ino.to_be_bytes()].concat();
+        let (mut next, end) = (Some(key(ino.0)), key(ino.0.saturating_add(1)));
+        while let Some(from) = next.take() {
+            self.with_tree(|tree| {
+                tree.range(&from, &end).take(NAMES_AT_ONCE).try_for_each(|(key, _)| {
+                    next = Some([key, &[0]].concat());
+                    take(Bytes::copy_from_slice(key.get(end.len()..).unwrap_or_default()))
+                })
+            })?;
+        }
+        Ok(())
     }
 
     /// The names and values of a file's extended attributes.

@@ -6,6 +6,7 @@ use std::path::Path;
 use std::time::{Duration, UNIX_EPOCH};
 
 use anyhow::ensure;
+use bftfs_fs::history::SnapshotInfo;
 use bftfs_fs::{Attributes, FileType, Time};
 use serde::Serialize;
 use serde_json::json;
@@ -40,8 +41,10 @@ pub(in crate::tools::backup) fn list(
 ) -> anyhow::Result<()> {
     let mut walk = Walk::new(files, path, true)?;
     let mut out = BufWriter::new(io::stdout().lock());
-    print_head(&mut out, files, json)?;
-    let (mut separator, mut is_whole) = ("", true);
+    let snapshots =
+        files.snapshots().inspect_err(|why| eprintln!("snapshots: NOT LISTED: {why:#}"));
+    print_head(&mut out, files, snapshots.as_deref().unwrap_or_default(), json)?;
+    let (mut separator, mut is_whole) = ("", snapshots.is_ok());
     while let Some(step) = walk.next() {
         let listed = match step {
             Ok(Step::Finished(_)) => continue,
@@ -72,8 +75,12 @@ pub(in crate::tools::backup) fn list(
     Ok(())
 }
 
-fn print_head(out: &mut impl Write, files: &Files, json: bool) -> io::Result<()> {
-    let snapshots = files.snapshots();
+fn print_head(
+    out: &mut impl Write,
+    files: &Files,
+    snapshots: &[SnapshotInfo],
+    json: bool,
+) -> io::Result<()> {
     if json {
         let all = snapshots.iter().map(|it| json!({ "name": it.name, "time": date(it.time) }));
         let (backup, all) = (json!(files.backup), all.collect::<serde_json::Value>());

@@ -9,7 +9,8 @@ use bftfs_fs::{Attributes, FileType, Ino, ROOT};
 use bytes::Bytes;
 
 use super::files::Files;
-use crate::tools::scratch::{Scratch, Values};
+use super::names::{Named, Names, lookup, names};
+use crate::tools::scratch::Scratch;
 
 /// A file, with a name that leads nowhere but into its directory.
 pub(super) struct Entry {
@@ -29,7 +30,9 @@ pub(super) enum Step {
 struct Level {
     /// `None` for the names with which the walk begins.
     directory: Option<Entry>,
-    rest: Values<(Bytes, Ino)>,
+    /// Where its names are looked up.
+    ino: Ino,
+    rest: Names,
     /// The length of the directory's path.
     path_len: usize,
 }
@@ -48,8 +51,8 @@ impl<'a> Walk<'a> {
     /// with the names in it instead.
     pub(super) fn new(files: &'a Files, wanted: &Path, inside: bool) -> anyhow::Result<Self> {
         let (mut file, mut path, mut last) = (files.attributes(ROOT)?, String::new(), None);
-        let names = wanted.as_os_str().as_bytes().split(|byte| *byte == b'/');
-        for name in names.filter(|name| !matches!(*name, b"" | b".")) {
+        let parts = wanted.as_os_str().as_bytes().split(|byte| *byte == b'/');
+        for name in parts.filter(|name| !matches!(*name, b"" | b".")) {
             ensure!(name != b"..", "give the path from the root of the file system, without `..`");
             ensure!(
                 file.kind != FileType::Symlink,
@@ -61,17 +64,20 @@ impl<'a> Walk<'a> {
             };
             let (name, path_len) = (Bytes::copy_from_slice(name), path.len());
             path.extend(["/", &shown(&name)]);
-            file = files.lookup(file.ino, name.clone()).map_err(|why| {
+            file = lookup(files, file.ino, &name).map_err(|why| {
                 anyhow!("cannot find {path} in {}: {why}. {advice}", files.title())
             })?;
             last = Some((name, path_len));
         }
         let only = last.filter(|_| !inside || file.kind != FileType::Directory);
-        let (rest, path_len): (Values<_>, _) = match only {
-            Some((name, path_len)) => (Box::new(iter::once(Ok((name, file.ino)))), path_len),
-            None => (files.names(file.ino)?, path.len()),
+        let (rest, path_len) = match only {
+            Some((name, path_len)) => {
+                let found = Box::new(iter::once(Ok((name, Some(file.ino)))));
+                (Names { found, loss: None }, path_len)
+            }
+            None => (names(files, file.ino)?, path.len()),
         };
-        let levels = vec![Level { directory: None, rest, path_len }];
+        let levels = vec![Level { directory: None, ino: file.ino, rest, path_len }];
         Ok(Self { files, levels, entered: Scratch::new(), path })
     }
 
@@ -84,9 +90,14 @@ impl<'a> Walk<'a> {
         let ino = directory.file.ino;
         let is_new = ino != ROOT && self.entered.insert(&ino.0.to_be_bytes())?;
         ensure!(is_new, "this directory has two names, which no cluster allows");
-        let rest = self.files.names(ino)?;
+        let rest = names(self.files, ino)?;
         prepare(ino)?;
-        self.levels.push(Level { directory: Some(directory), rest, path_len: self.path.len() });
+        self.levels.push(Level {
+            directory: Some(directory),
+            ino,
+            rest,
+            path_len: self.path.len(),
+        });
         Ok(())
     }
 
@@ -97,14 +108,18 @@ impl<'a> Walk<'a> {
 
     /// Only finishes the directories that were entered.
     pub(super) fn stop(&mut self) {
-        self.levels.iter_mut().for_each(|level| level.rest = Box::new(iter::empty()));
+        self.levels.iter_mut().for_each(|level| level.rest.found = Box::new(iter::empty()));
     }
 
-    fn step(&self, name: Bytes, ino: Ino) -> anyhow::Result<Step> {
+    fn step(&self, parent: Ino, (name, ino): Named) -> anyhow::Result<Step> {
         let is_special = matches!(&name[..], b"" | b"." | b"..");
         let is_name = !is_special && !name.iter().any(|byte| matches!(byte, 0 | b'/'));
         ensure!(is_name, "no cluster allows the name \"{}\"", shown(&name));
-        let entry = Entry { name, file: self.files.attributes(ino)? };
+        let file = match ino {
+            Some(ino) => self.files.attributes(ino)?,
+            None => self.files.lookup(parent, name.clone())?,
+        };
+        let entry = Entry { name, file };
         let is_directory = entry.file.kind == FileType::Directory;
         Ok(if is_directory { Step::Directory(entry) } else { Step::File(entry) })
     }
@@ -117,13 +132,18 @@ impl Iterator for Walk<'_> {
     fn next(&mut self) -> Option<Self::Item> {
         let level = self.levels.last_mut()?;
         self.path.truncate(level.path_len);
-        let (name, ino) = match level.rest.next() {
+        if let Some(loss) = level.rest.loss.take() {
+            self.path.push('/');
+            return Some(Err(loss));
+        }
+        let parent = level.ino;
+        let (name, ino) = match level.rest.found.next() {
             Some(Ok(next)) => next,
             Some(Err(error)) => return Some(Err(error.into())),
             None => return Some(Ok(Step::Finished(self.levels.pop()?.directory?))),
         };
         self.path.extend(["/", &shown(&name)]);
-        Some(self.step(name, ino))
+        Some(self.step(parent, (name, ino)))
     }
 }
 
