@@ -61,7 +61,11 @@ pub(super) fn prune(dir: &Directory, policy: &Policy) -> anyhow::Result<Pruned> 
     let mut rest = dir.names()?;
     rest.retain(|name| !removed.contains(name));
     let packs = dir.packs()?;
-    let mut live = Live { blocks: Scratch::new(), chosen: Scratch::new() };
+    let mut unread = Vec::new();
+    for (name, _) in &packs.unusable {
+        unread.extend((policy.compact && !packs.is_rebuilt(name)?).then_some(name.as_str()));
+    }
+    let mut live = Live { blocks: Scratch::new(), chosen: Scratch::new(), unread };
     let (mut kept, mut newest, mut by_date) = (Vec::new(), None, policy.calendar.chooser());
     for (place, name) in (0..).zip(rest.into_iter().rev()) {
         let broken = || format!("backup {name}: {BROKEN}");
@@ -100,10 +104,12 @@ pub(super) fn prune(dir: &Directory, policy: &Policy) -> anyhow::Result<Pruned> 
 }
 
 /// The blocks that stay.
-struct Live {
+struct Live<'a> {
     blocks: Scratch<()>,
     /// Of several copies, the place of an intact one. If there is none, all stay.
     chosen: Scratch<(usize, u64, u32)>,
+    /// Packs that go although nobody knows their blocks. They may have the only intact copy of one.
+    unread: Vec<&'a str>,
 }
 
 /// How much of a pack stays.
@@ -113,7 +119,7 @@ struct Use {
     dead_bytes: u64,
 }
 
-impl Live {
+impl Live<'_> {
     /// Adds the blocks of a backup. One that lacks a block must not displace a whole one, and the
     /// block may be in a pack that only seems unusable.
     fn keep(&mut self, packs: &Packs, root: Digest) -> anyhow::Result<()> {
@@ -121,6 +127,9 @@ impl Live {
             let digest = digest?;
             let copies = packs.copies(&digest)?;
             ensure!(!copies.is_empty(), packs.missing(&digest));
+            if !self.unread.is_empty() {
+                packs.read(&digest)?;
+            }
             if copies.len() > 1
                 && let Some(intact) = copies.iter().find(|place| packs.read_at(place).is_ok())
             {
@@ -153,16 +162,12 @@ impl Live {
 }
 
 /// Removes dead blocks and returns their size.
-fn sweep(dir: &Directory, packs: &Packs, live: &Live, compact: bool) -> anyhow::Result<u64> {
+fn sweep(dir: &Directory, packs: &Packs, live: &Live<'_>, compact: bool) -> anyhow::Result<u64> {
     let folder = &packs.folder;
     // The copy that stays may be in a pack of a killed command.
     folder.sync_names()?;
     folder.remove_unfinished()?;
-    for (name, _) in &packs.unusable {
-        if compact && !packs.is_rebuilt(name)? {
-            folder.remove(name)?;
-        }
-    }
+    live.unread.iter().try_for_each(|name| folder.remove(name))?;
     let mut sparse = live.sparse(packs, compact)?;
     // Those without live blocks go first: the disk may be full.
     sparse.sort_by_key(|of| of.live_bytes);

@@ -257,3 +257,25 @@ fn a_bucket_gets_the_bytes_that_a_directory_gets() {
         assert!(fs::read(world.backups().join(key)).unwrap() == *bytes, "{key}");
     }
 }
+
+#[test]
+fn a_pack_that_fails_for_a_while_may_have_the_only_intact_copy() {
+    let (mut world, bucket) = (World::new(), Memory::new(u64::MAX));
+    world.write(0, BLOCK);
+    Job::backup(&mut world).run(&bucket).unwrap();
+    let old = bucket.keys("packs/").remove(0);
+    let mut bytes = bucket.objects.lock()[&old].to_vec();
+    bytes[BLOCK / 2] ^= 1;
+    bucket.objects.lock().insert(old.clone(), bytes.into());
+    let backup = world.checkpoint();
+    take(&bucket.open(Access::Create).unwrap(), &backup, &world.pin(), None, true).unwrap();
+    let before = bucket.keys("packs/");
+    let said = Job::Prune.run_with(&bucket, move |_, request| {
+        matches!(request, Request::Get(name, _) if name.starts_with("packs/") && *name != old)
+            .then_some(Failure::Broken)
+    });
+    assert_eq!(bucket.keys("packs/"), before, "{said:?}");
+    assert!(said.unwrap_err().to_string().contains("nothing was removed"));
+    Job::Prune.run(&bucket).unwrap();
+    assert_intact(&world, &bucket, 0);
+}
