@@ -20,6 +20,7 @@ use std::time::Duration;
 use anyhow::Context as _;
 use bftfs_store::bucket::{BucketCalls, BucketError, NamePage, OpenBucket};
 use bytes::Bytes;
+use nix::sys::signal::{SigSet, Signal};
 use parking_lot::RwLock;
 use tokio::runtime::{self, Handle};
 use tokio::sync::oneshot;
@@ -170,7 +171,9 @@ fn start_runtime(ended: oneshot::Receiver<()>) -> anyhow::Result<Handle> {
     thread::Builder::new().name("bucket".into()).spawn(move || {
         let mut builder = runtime::Builder::new_current_thread();
         builder.enable_all().thread_name("bucket-disk").max_blocking_threads(DISK_THREADS_MAX);
-        match builder.build() {
+        // SIGPIPE ends a tool, and writev(2) raises it here if the server breaks off an upload.
+        let blocked = SigSet::from(Signal::SIGPIPE).thread_block();
+        match blocked.map_err(Into::into).and_then(|()| builder.build()) {
             Ok(runtime) => {
                 let _ = started.send(Ok(runtime.handle().clone()));
                 let _ = runtime.block_on(ended);

@@ -246,3 +246,11 @@ fn a_server_with_tls_is_trusted_only_under_its_authority() {
     assert_unavailable(trusting(&other.cert.pem()).unwrap().delete("tag/1"), "certificate");
     assert!(format!("{:#}", trusting("").unwrap_err()).contains("has no certificate"));
 }
+
+#[test]
+fn the_thread_that_writes_to_connections_gets_no_sigpipe() {
+    let (_running, ended) = oneshot::channel();
+    let runtime = start_runtime(ended).unwrap();
+    let blocked = runtime.block_on(runtime.spawn(async { SigSet::thread_get_mask() }));
+    assert!(blocked.unwrap().unwrap().contains(Signal::SIGPIPE));
+}
