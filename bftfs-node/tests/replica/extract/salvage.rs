@@ -69,3 +69,22 @@ fn a_lost_page_costs_only_what_it_describes() {
     made.file.follow(&members);
     made.assert_fails("$EXTRACT --list --accept-former-keys", &["is refused", "To read the rest"]);
 }
+
+#[test]
+fn lost_attributes_cost_no_contents() {
+    let mut made = Made::new();
+    made.create(ROOT, "plain", b"proven");
+    let other = made.create(ROOT, "other", b"");
+    // These keep the first attribute away from the contents and from the level.
+    for n in 0..100 {
+        made.symlink(ROOT, &n.to_string(), &name(n));
+        made.setxattr(other, &format!("user.{}", name(n)), b"");
+    }
+    let pack = made.back_up();
+    let mut bytes = fs::read(&pack).unwrap();
+    let at = bytes.windows(8).position(|it| it == b"user.000").unwrap();
+    bytes[at] ^= 1;
+    fs::write(pack, bytes).unwrap();
+    made.assert_fails("$EXTRACT plain --to out", &["/plain: NOT EXTRACTED: its extended attr"]);
+    assert_eq!(made.run("cat out/plain; stat -c %a out/plain"), "proven600\n");
+}

@@ -110,8 +110,7 @@ impl Writing<'_> {
         let mut is_full = false;
         while let Some(step) = self.walk.next() {
             let Err(error) = step.and_then(|step| self.take(step)) else { continue };
-            self.bar.suspend(|| eprintln!("{}: NOT EXTRACTED: {error:#}", self.walk.path));
-            self.counts.failed += 1;
+            self.fail(&error);
             let kind = error.downcast_ref().map(io::Error::kind);
             if matches!(kind, Some(ErrorKind::StorageFull | ErrorKind::QuotaExceeded)) {
                 is_full = true;
@@ -135,6 +134,11 @@ impl Writing<'_> {
             Step::Finished(entry) => self.finish_directory(&entry),
             Step::File(entry) => self.file(&entry).inspect_err(|_| target.discard(entry.file.ino)),
         }
+    }
+
+    fn fail(&mut self, error: &anyhow::Error) {
+        self.bar.suspend(|| eprintln!("{}: NOT EXTRACTED: {error:#}", self.walk.path));
+        self.counts.failed += 1;
     }
 
     fn leave_out(&mut self, all: impl IntoIterator<Item = String>) {
@@ -181,7 +185,13 @@ impl Writing<'_> {
     /// Makes a whole file in the stage. Returns false if it is left out.
     fn make(&mut self, file: &Attributes) -> anyhow::Result<bool> {
         let (files, target, ino) = (self.files, self.target, file.ino);
-        let xattrs = files.xattrs(ino)?;
+        let (xattrs, mode, loss) = match files.xattrs(ino) {
+            Ok(xattrs) => (xattrs, file.mode, None),
+            // The bits alone may allow what a lost ACL has refused.
+            Err(why) => (Vec::new(), file.mode & !0o077, Some(why)),
+        };
+        files.check_reachable()?;
+        let file = &Attributes { mode, ..*file };
         match file.kind {
             FileType::Regular => {
                 let local = target.make_file(ino)?;
@@ -209,6 +219,9 @@ impl Writing<'_> {
                 self.leave_out([what.to_owned()]);
                 return Ok(false);
             }
+        }
+        if let Some(why) = loss {
+            self.fail(&why.context("its extended attributes, if it has any"));
         }
         Ok(true)
     }
