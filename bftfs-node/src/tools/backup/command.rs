@@ -232,15 +232,7 @@ fn write_metrics(path: &Path, since_epoch: Duration) -> io::Result<()> {
 
 /// Returns whether the files of all backups can be read.
 fn list(common: &Common) -> anyhow::Result<bool> {
-    let dir = Directory::open(&common.dir, Access::List)?;
-    let (mut backups, mut damages) = (Vec::new(), Vec::new());
-    for name in dir.names()? {
-        match dir.read(&name) {
-            Ok(backup) => backups.push(Summary::of(&backup)),
-            Err(error) => damages.push(format!("{error:#}")),
-        }
-    }
-    dir.folders.backups.check_reachable()?;
+    let (backups, damages) = Directory::open(&common.dir, Access::List)?.summaries()?;
     if common.json {
         print_json(&json!({ "backups": backups, "damages": damages }))?;
     } else {

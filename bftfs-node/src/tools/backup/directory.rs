@@ -8,7 +8,7 @@ use bftfs_proto::codec;
 
 use super::folder::{Access, Folders};
 use super::packs::{PACK_BYTES, PackWriter, Packs};
-use super::summary::name_of;
+use super::summary::{Summary, name_of};
 use super::{address, local, remote};
 use crate::certified::Certified;
 
@@ -80,6 +80,23 @@ impl Directory {
             Ok(backup)
         };
         read().with_context(|| format!("{} cannot be used", self.folders.backups.shown(name)))
+    }
+
+    /// The backups whose files can be read, and why the others cannot.
+    pub(super) fn summaries(&self) -> anyhow::Result<(Vec<Summary>, Vec<String>)> {
+        let (mut backups, mut damages) = (Vec::new(), Vec::new());
+        for name in self.names()? {
+            match self.read(&name) {
+                Ok(backup) => backups.push(Summary::of(&backup)),
+                Err(error) => damages.push((name, format!("{error:#}"))),
+            }
+        }
+        if !damages.is_empty() {
+            // In a bucket, no lock keeps `prune` away.
+            let left = self.names()?;
+            damages.retain(|(name, _)| left.contains(name));
+        }
+        self.if_reachable(Ok((backups, damages.into_iter().map(|(_, why)| why).collect())))
     }
 
     /// Makes a backup of blocks that are in the packs.

@@ -279,3 +279,14 @@ fn a_pack_that_fails_for_a_while_may_have_the_only_intact_copy() {
     Job::Prune.run(&bucket).unwrap();
     assert_intact(&world, &bucket, 0);
 }
+
+#[test]
+fn a_backup_that_is_pruned_during_a_listing_is_no_damage() {
+    let (_world, bucket, _) = scene();
+    let same = bucket.clone();
+    let dir = bucket.open_with(Access::List, move |_, request| {
+        matches!(request, Request::Get(..)).then(|| Job::Prune.run(&same).unwrap()).and(None)
+    });
+    let (backups, damages) = dir.unwrap().summaries().unwrap();
+    assert_eq!((backups.len(), damages), (1, Vec::new()));
+}
