@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, anyhow, bail};
 use bytes::Bytes;
-use object_store::aws::{AmazonS3, AmazonS3Builder, Checksum};
+use object_store::aws::AmazonS3;
 use object_store::client::{HttpError, HttpErrorKind};
 use object_store::list::{PaginatedListOptions, PaginatedListStore as _};
 use object_store::path::Path as Key;
@@ -16,8 +16,8 @@ use object_store::{ObjectMeta, ObjectStoreExt as _, RetryConfig};
 use tokio::runtime::Handle;
 use tokio::sync::oneshot;
 
-use super::http::{Http, MESSAGE_BYTES_MAX};
-use super::s3::{causes, refusal, unavailable};
+use super::http::MESSAGE_BYTES_MAX;
+use super::s3::{builder, causes, refusal, unavailable};
 use super::settings::{ColdSettings, Place};
 use super::{BYTES_PER_SECOND_MIN, TIMEOUT, start_runtime};
 
@@ -81,18 +81,9 @@ impl S3Objects {
         let ColdSettings { place, .. } =
             ColdSettings::load(settings).map_err(|error| anyhow!("{}", error.root_cause()))?;
         let Place::S3(server) = &place else { bail!("it has `directory`: name {place} itself") };
-        let bucket = AmazonS3Builder::new()
-            .with_access_key_id(&server.access_key.0)
-            .with_secret_access_key(&server.secret_key.0)
-            .with_endpoint(server.endpoint.as_str())
-            .with_bucket_name(&server.bucket)
-            .with_region(&server.region)
-            .with_http_connector(Http::new(server, TIMEOUT)?)
-            .with_retry(RetryConfig { max_retries: 0, ..RetryConfig::default() })
-            // No upload is read back, so the server has to verify it.
-            .with_checksum_algorithm(Checksum::SHA256)
-            .with_disable_bulk_delete(true)
-            .build()?;
+        let retry = RetryConfig { max_retries: 0, ..RetryConfig::default() };
+        // No upload is read back, so its signature covers the contents.
+        let bucket = builder(server, TIMEOUT)?.with_retry(retry).build()?;
         let (_running, ended) = oneshot::channel();
         let runtime = start_runtime(ended).context("cannot start the thread for the bucket")?;
         let prefix = server.prefix.clone();

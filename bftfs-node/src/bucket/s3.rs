@@ -25,6 +25,21 @@ const PAGE_NAMES: usize = 64;
 const CODE_BYTES_MAX: usize = 64;
 const REASON_CHARS_MAX: usize = 300;
 
+/// The settings of the S3 client that cold packs and backups share.
+pub(super) fn builder(server: &Server, silence: Duration) -> anyhow::Result<AmazonS3Builder> {
+    // Without keys the builder would ask a cloud's metadata address. A `Server` has both.
+    let builder = AmazonS3Builder::new()
+        .with_access_key_id(&server.access_key.0)
+        .with_secret_access_key(&server.secret_key.0)
+        .with_endpoint(server.endpoint.as_str())
+        .with_bucket_name(&server.bucket)
+        .with_region(&server.region)
+        .with_http_connector(Http::new(server, silence)?)
+        .with_disable_bulk_delete(true);
+    // Amazon S3 requires a checksum in a bucket with Object Lock.
+    Ok(if server.checksum { builder.with_checksum_algorithm(Checksum::SHA256) } else { builder })
+}
+
 pub(super) struct S3 {
     objects: PrefixStore<AmazonS3>,
     /// The parts of `objects`, which cannot list page by page.
@@ -39,23 +54,9 @@ impl S3 {
             retry_timeout: RETRY_WITHIN,
             ..RetryConfig::default()
         };
-        // Without keys the builder would ask a cloud's metadata address. A `Server` has both.
-        let mut builder = AmazonS3Builder::new()
-            .with_access_key_id(&server.access_key.0)
-            .with_secret_access_key(&server.secret_key.0)
-            .with_endpoint(server.endpoint.as_str())
-            .with_bucket_name(&server.bucket)
-            .with_region(&server.region)
-            .with_http_connector(Http::new(server, silence)?)
-            .with_retry(retry)
-            // The store reads each object back and verifies it.
-            .with_unsigned_payload(true)
-            .with_disable_bulk_delete(true);
-        if server.checksum {
-            // Amazon S3 requires one in a bucket with Object Lock.
-            builder = builder.with_checksum_algorithm(Checksum::SHA256);
-        }
-        let bucket = builder.build()?;
+        // The store reads each object back and verifies it.
+        let bucket =
+            builder(server, silence)?.with_retry(retry).with_unsigned_payload(true).build()?;
         let objects = PrefixStore::new(bucket.clone(), server.prefix.as_str());
         Ok(Self { objects, bucket, prefix: server.prefix.clone() })
     }
