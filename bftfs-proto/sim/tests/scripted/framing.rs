@@ -91,7 +91,8 @@ fn a_timeout_that_grew_during_a_transfer_is_reset_before_the_faulty_replica_lead
         let bait = show(&net.request_of(0, Body::Open(net.now().wall.0, 7)));
         let copy = bait.clone();
         net.lose(move |packet| packet.to == Machine(primary) && packet.message == copy);
-        CORRECT.into_iter().for_each(|to| net.say(FAULTY, Machine(to), bait.clone()));
+        let backups = CORRECT.into_iter().filter(|at| *at != primary);
+        backups.for_each(|to| net.say(FAULTY, Machine(to), bait.clone()));
         net.run(300 * MILLI);
         net.call(0, Operation::Null).unwrap();
         ask_for_view(net, 3, &CORRECT);
