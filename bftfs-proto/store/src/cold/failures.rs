@@ -17,8 +17,6 @@ use crate::runtime::SECOND;
 const ROUND_NANOS: u64 = 2 * SECOND;
 /// The rounds after which an object is bad. A mistake costs the fetching of one pack.
 const ROUNDS: u32 = 8;
-/// The same for a single replica, where a mistake makes calls fail that would have waited.
-const ROUNDS_ALONE: u32 = 150;
 /// Maximum number of reads that are repeated. Others are noted when they fail again.
 const READS_MAX: usize = 16;
 
@@ -33,14 +31,15 @@ struct FailedRead {
 pub(super) struct FailedReads {
     reads: BTreeMap<ObjectName, FailedRead>,
     bad: BTreeSet<ObjectName>,
-    rounds_max: u32,
+    /// A single replica finds no object bad. It has nobody to fetch from, and a call that failed
+    /// for an outage would succeed when its batch is replayed.
+    is_alone: bool,
     next_round: Mono,
 }
 
 impl FailedReads {
     pub(super) fn new(options: &DataOptions) -> Self {
-        let rounds_max = if options.others || options.read_only { ROUNDS } else { ROUNDS_ALONE };
-        Self { rounds_max, ..Self::default() }
+        Self { is_alone: !options.others && !options.read_only, ..Self::default() }
     }
 
     pub(super) fn problem(&self) -> Option<String> {
@@ -77,8 +76,8 @@ impl FailedReads {
     /// A read has failed again while the bucket answers. Returns true if its object is bad now.
     pub(super) fn blame_object(&mut self, name: ObjectName) -> bool {
         let Some(read) = self.reads.get_mut(&name) else { return false };
-        read.rounds += 1;
-        let is_bad = read.rounds >= self.rounds_max;
+        read.rounds += u32::from(!self.is_alone);
+        let is_bad = read.rounds >= ROUNDS;
         if is_bad {
             self.reads.remove(&name);
             self.bad.insert(name);

@@ -83,15 +83,15 @@ fn c5_a_bucket_that_comes_and_goes_damages_nothing() {
 }
 
 #[test]
-fn c5_a_single_replica_waits_longer_for_an_object() {
+fn c5_a_single_replica_reports_an_object_that_keeps_failing_and_waits_for_it() {
     let dir = record::memory();
     let (mut rig, _) = ColdRig::filled(dir.path());
     rig.settle();
     rig.bucket.set(Mood::Rotten(0, rig.pack_of(0)));
-    for damaged in [0, 3] {
-        (0..100).for_each(|_| drop(rig.round()));
-        assert_eq!(rig.store.contents().damaged, damaged);
-    }
+    (0..200).for_each(|_| drop(rig.round()));
+    assert!(rig.round().problem.is_some() && rig.store.contents().damaged == 0);
+    rig.bucket.set(Mood::Well);
+    assert_eq!(rig.round().problem, None);
 }
 
 #[test]
