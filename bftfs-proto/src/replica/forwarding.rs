@@ -50,8 +50,10 @@ impl<S: Service> Suspicion<'_, S> {
         }
     }
 
-    /// Repeats the request that was forwarded first, in case it was lost.
+    /// Repeats the request that was forwarded first, in case it was lost. Those that the primary
+    /// rightly ignores by now are passed over.
     fn repeat_oldest(&mut self) {
+        while self.pool.oldest_forwarded().is_some_and(|it| !self.must_be_served(&it.digest)) {}
         let Some(oldest) = self.pool.oldest_forwarded() else { return };
         let is_costly = self.pool.get(&oldest.digest).is_some_and(is_costly);
         let pause = if is_costly { self.at.timeout / 2 } else { self.at.distance.pause() };

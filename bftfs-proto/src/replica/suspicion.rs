@@ -101,6 +101,8 @@ pub(super) struct Suspicions {
     suspects: bool,
     /// This replica wants another view for one that recovers.
     makes_way: bool,
+    /// The overdue requests that [prove nothing](Suspicion::proves_nothing).
+    unserved: BTreeSet<Digest>,
     /// Other replicas that suspect it.
     others: BTreeSet<ReplicaId>,
     /// It signed an invalid message, or the operator wants another primary.
@@ -122,11 +124,11 @@ pub(super) struct Suspicions {
 impl Suspicions {
     /// Whether this replica tells the others that it suspects the primary.
     pub(super) fn suspects(&self) -> bool {
-        self.suspects || self.makes_way
+        self.suspects || self.makes_way || !self.unserved.is_empty()
     }
 
-    /// Whether the suspicion rests on more than the word of a replica that claims to recover. Only
-    /// then does it count here, or that replica could have this one leave its view alone.
+    /// Whether the suspicion rests on more than what another replica asks for. Only then does it
+    /// count here, or that replica could have this one leave its view alone.
     pub(super) fn has_own_reason(&self) -> bool {
         self.suspects
     }
@@ -135,6 +137,13 @@ impl Suspicions {
     pub(super) fn make_way(&mut self) {
         self.makes_way = true;
         *self.counts.entry(Reason::Rejected).or_default() += 1;
+    }
+
+    fn note_unserved(&mut self, request: Digest) {
+        if !self.suspects() {
+            *self.counts.entry(Reason::Overdue).or_default() += 1;
+        }
+        self.unserved.insert(request);
     }
 
     /// Whether a batch was decided in the present view.
@@ -172,6 +181,7 @@ impl Suspicions {
     /// Forgets everything about the primary, because its view is over.
     pub(super) fn reset(&mut self) {
         (self.suspects, self.makes_way) = (false, false);
+        self.unserved.clear();
         self.others.clear();
         (self.rejected, self.bad_time_at, self.decided_at) = (false, None, None);
         self.lateness = Lateness::default();
@@ -279,10 +289,23 @@ impl<S: Service> Suspicion<'_, S> {
             if self.must_be_served(&oldest.digest)
                 && !self.pool.restart_timeout(&oldest.digest, began.after(FORWARD_NANOS))
             {
-                return true;
+                // If its timeout has just begun anew, then the end of the epoch is overdue.
+                if !self.pool.get(&oldest.digest).is_some_and(|body| self.proves_nothing(body))
+                    || !self.pool.restart_timeout(&oldest.digest, at.now.after(FORWARD_NANOS))
+                {
+                    return true;
+                }
+                self.suspicions.note_unserved(oldest.digest);
             }
         }
         false
+    }
+
+    /// Whether this is another replica's request, under a primary that has had a batch decided. A
+    /// faulty replica can keep its request from a correct primary, by filling its quota there.
+    fn proves_nothing(&self, body: &HeldRequest) -> bool {
+        self.suspicions.has_decided()
+            && body.request.client.as_replica().is_some_and(|id| id != self.me)
     }
 
     fn is_late(&self) -> bool {
@@ -299,6 +322,8 @@ impl<S: Service> Suspicion<'_, S> {
     #[must_use]
     pub(super) fn observe(&mut self) -> bool {
         self.charge_waiting();
+        let waits = |digest: &Digest| self.pool.get(digest).is_some_and(|it| !it.is_executed());
+        self.suspicions.unserved.retain(waits);
         let why = self.urgent_reason().or_else(|| self.bad_service());
         if self.suspicions.suspects {
             self.suspicions.suspects = why.is_some();
@@ -419,17 +444,13 @@ impl<S: Service> Suspicion<'_, S> {
     /// Returns whether the view had begun, and calls were slow in it.
     #[must_use]
     pub(super) fn end_view(&mut self) -> bool {
-        // A faulty replica may find a way to keep its own request from a primary that works.
-        if let Some(at) = self.suspicions.decided_at {
-            self.cluster.ids().for_each(|id| self.pool.note_progress(id.as_client(), at));
-        }
         let half = Standing { timeout: self.at.timeout / 2, is_gone: false, ..self.at };
         let was_slow =
             self.suspicions.lateness.is_high(self.pool.clock(self.at.now), self.at.limits())
                 || self.is_overdue(half);
         let long_ago = Mono(self.at.now.0.saturating_sub(VIEW_TIMEOUT_NANOS / 2));
-        let counts = |body| account_of(body).is_some() || !self.suspicions.has_decided();
-        let was_calm = !was_slow && !self.pool.arrived_by(long_ago).any(|(_, body)| counts(body));
+        let was_calm =
+            !was_slow && self.pool.arrived_by(long_ago).all(|(_, body)| self.proves_nothing(body));
         let always_doubles = self.at.faults.always_doubles();
         self.timeout.count_view(was_calm && !always_doubles, self.cluster.weak(), self.at.now);
         if always_doubles {

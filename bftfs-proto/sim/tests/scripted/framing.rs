@@ -156,23 +156,61 @@ fn requests_that_were_once_refused_count_as_progress() {
     assert_eq!(views(net), [1; 3]);
 }
 
-/// The script loses the request on its way to the primary, in place of any such trick.
-#[test]
-fn the_request_of_a_replica_makes_no_view_slow_in_which_batches_commit() {
-    let net = &mut settled();
-    let liar = Liar::take_over(net, 0);
+/// Has replica 1 lead, and shows `told` requests that do not reach it. The script loses them, in
+/// place of any such trick.
+fn lay_bait(told: &[usize], baits: u64) -> Net {
+    let mut net = settled();
+    let liar = Liar::take_over(&mut net, 0);
     net.call(0, Operation::Null).unwrap();
     net.lose(|it| it.to == Machine(1) && matches!(it.message, Message::Data(Data::Request(_))));
-    let bait = net.request_of(0, Body::Open(net.now().wall.0, 7));
-    liar.say(net, &[2, 3], &show(&bait));
-    for _ in 0..20 {
-        net.call(0, Operation::Null).unwrap();
-        if net.until(50 * MILLI, |net| views(net) == [2; 3]) {
-            break;
-        }
+    for nonce in 0..baits {
+        let bait = net.request_of(0, Body::Open(100 + nonce, nonce));
+        liar.say(&mut net, told, &show(&bait));
+        net.run(110 * MILLI);
     }
-    assert_eq!(views(net), [2; 3]);
-    assert_eq!(timeouts(net), [VIEW_TIMEOUT_NANOS; 3]);
+    net
+}
+
+#[test]
+fn the_request_of_another_replica_ends_a_view_but_does_not_make_it_slow() {
+    let mut net = lay_bait(&[2, 3], 1);
+    assert!(net.until(SECOND, |net| views(net) == [2; 3]));
+    assert_eq!(timeouts(&net), [VIEW_TIMEOUT_NANOS; 3]);
+}
+
+#[test]
+fn the_request_of_another_replica_makes_none_leave_its_view_alone() {
+    let mut net = lay_bait(&[3], 1);
+    net.say(FAULTY, Machine(3), status(1, true, None));
+    net.run(SECOND);
+    assert_eq!((views(&net), net.hosts[3].replica.status().suspects), ([1; 3], true));
+    net.heal();
+    assert!(net.until(2 * SECOND, |net| !net.hosts[3].replica.status().suspects));
+}
+
+/// Or a primary could hide the report of a correct replica behind requests of its own.
+#[test]
+fn serving_one_replica_does_not_end_the_suspicion_for_another() {
+    let mut net = lay_bait(&[3], 1);
+    let later = show(&net.request_of(2, Body::Open(net.now().wall.0, 7)));
+    net.say(Machine(2), Machine(3), later.clone());
+    let suspects = |net: &Net| net.hosts[3].replica.status().suspects;
+    assert!(net.until(SECOND, suspects));
+    net.run(250 * MILLI);
+    net.say(Machine(2), Machine(1), later);
+    assert!(!net.until(SECOND, |net| !suspects(net)));
+    assert_eq!(net.hosts[3].replica.status().waiting, 1);
+}
+
+#[test]
+fn a_needless_request_keeps_no_other_from_being_forwarded_again() {
+    let mut net = lay_bait(&[3], 2);
+    net.run(100 * MILLI);
+    net.heal();
+    // It has the nonce of the first.
+    net.say(FAULTY, Machine(1), show(&net.request_of(0, Body::Open(50, 0))));
+    net.run(220 * MILLI);
+    assert_eq!(net.hosts[3].replica.status().waiting, 0);
 }
 
 /// The faulty replica leads the last view of an epoch and the first of the next. It begins both

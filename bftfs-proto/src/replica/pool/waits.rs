@@ -165,10 +165,10 @@ impl Pool {
         self.queues.get(&client).map_or(Mono(0), |queue| queue.decided_at)
     }
 
-    /// Has the view timeout for the requests of this client begin no earlier than `at`.
-    pub(in crate::replica) fn note_progress(&mut self, client: ClientId, at: Mono) {
+    /// Notes that a request of this client has taken effect in a decided batch.
+    pub(in crate::replica) fn note_progress(&mut self, client: ClientId, now: Mono) {
         if let Some(queue) = self.queues.get_mut(&client) {
-            queue.decided_at = queue.decided_at.max(at);
+            queue.decided_at = now;
         }
     }
 
