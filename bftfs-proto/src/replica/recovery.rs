@@ -61,8 +61,7 @@ impl<S: Service> Replica<S> {
     /// but not its view, the others change theirs, although the primary is not faulty. A faulty
     /// replica can ask for that, too, so each gets only a few views, and then none for a long time.
     pub(super) fn change_view_for_recovering(&mut self) {
-        let is_new = !self.views.active || self.now.mono < self.views.since.after(VIEW_NANOS_MIN);
-        if is_new || self.suspicions.suspects() || !self.may_vote() {
+        if !self.views.active || self.suspicions.suspects() || !self.may_vote() {
             return;
         }
         // Or a faulty replica could be the primary again before what it has delayed is decided.
@@ -70,11 +69,12 @@ impl<S: Service> Replica<S> {
             return;
         }
         let (low, view, now) = (self.log.low(), self.view, self.now.mono);
+        let has_lasted = now >= self.views.since.after(VIEW_NANOS_MIN);
         let near = View(view.0 + GRANTED_VIEWS);
         let due = self.peers.recovering().find(|(_, peer, (seq, wanted))| {
             let recent = peer.granted_view.is_some_and(|(at, _)| now < at.after(GRANTED_NANOS));
             let within = peer.granted_view.is_some_and(|(_, last)| *wanted <= last);
-            let may = !recent || within || self.faults.grants_any_view();
+            let may = has_lasted && (!recent || within) || self.faults.grants_any_view();
             *seq <= low && (view.next()..=near).contains(wanted) && may
         });
         let Some((id, _, (_, wanted))) = due else { return };

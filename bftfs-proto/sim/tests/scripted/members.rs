@@ -235,6 +235,11 @@ fn cached_read(replaced: bool) {
     if replaced {
         net.call(writer, set(3, 3, Some(13))).unwrap();
         while !net.hosts[new].replica.is_voting() {
+            // Operators hurry the views, or the promises would be over by then.
+            let bounds = net.hosts[new].replica.status().listening.flatten();
+            if bounds.is_some_and(|(_, view)| net.hosts[0].replica.view().0 < view) {
+                (0..3).for_each(|at| net.step(at, Input::Rotate));
+            }
             net.call(writer, Operation::Null).unwrap();
         }
     }
