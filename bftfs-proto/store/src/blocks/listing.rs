@@ -6,7 +6,7 @@ use bytes::Bytes;
 use tracing::warn;
 
 use super::map::BlockMap;
-use crate::bucket::BucketError;
+use crate::bucket::{BucketError, is_unavailable};
 use crate::cold::reads::WindowKey;
 use crate::index::packs::{Pack, PackHome, Tier};
 use crate::layout::object::{LONG_WINDOW, WINDOW};
@@ -23,6 +23,14 @@ pub(crate) fn list(map: &BlockMap, id: u32, pack: &Pack) -> io::Result<Vec<Block
     };
     blocks.retain(|block| block.at + u64::from(block.len) <= len - pack.sizes.missing);
     Ok(blocks)
+}
+
+/// Like [`list`], before the prober runs. While the bucket answers, it repeats a read until the
+/// object is found bad (C5), which would otherwise end every start.
+pub(super) fn list_at_start(map: &BlockMap, id: u32, pack: &Pack) -> io::Result<Vec<BlockPlace>> {
+    let read = || list(map, id, pack);
+    let Some(cold) = map.cold.as_ref().filter(|_| map.options.others) else { return read() };
+    cold.patiently(read, |error| is_unavailable(error) && cold.answers())
 }
 
 /// Writes the list of a full pack again if it is damaged, and the headers are not. Returns the

@@ -138,7 +138,8 @@ impl IndexStamp {
         drop(index);
         let mut work = LongWork::new(&*map.runtime, "reading the lists of packs");
         for (id, pack) in grown {
-            for block in listing::list(map, id, &pack)?.iter().filter(|block| block.at > known(id))
+            for block in
+                listing::list_at_start(map, id, &pack)?.iter().filter(|block| block.at > known(id))
             {
                 writer.update(block.digest, |entry, index| {
                     index.packs.grow(id, pack.sizes.len, block.contents());
@@ -162,7 +163,7 @@ fn forget(map: &BlockMap, writer: &EntryWriter, id: u32) -> io::Result<()> {
     if pack.sizes.referenced > 0 {
         return Err(stale("a pack that it needs was dropped"));
     }
-    listing::list(map, id, &pack)?.iter().try_for_each(|block| {
+    listing::list_at_start(map, id, &pack)?.iter().try_for_each(|block| {
         writer.update(block.digest, |entry, _| {
             if entry.pack == id {
                 *entry = IndexEntry::default();

@@ -55,6 +55,31 @@ fn a_tool_waits_for_a_bucket_but_not_for_ever_and_finds_a_bad_object() {
 }
 
 #[test]
+fn a_replica_starts_although_its_index_a_list_and_that_object_are_damaged() {
+    let dir = record::memory();
+    let (mut rig, _) = ColdRig::filled(dir.path());
+    rig.settle();
+    let (bucket, seal) = (rig.bucket.clone(), rig.store.shared.seal);
+    let bad = rig.store.shared.entry(&block(0).digest).unwrap().pack;
+    drop(rig);
+    for list in record::files(&dir.path().join("store/cold")).keys() {
+        if !list.ends_with("settings") {
+            fs::write(list, b"damaged").unwrap();
+        }
+    }
+    discard_index(dir.path());
+    bucket.set(Mood::Rotten(0, bad));
+    let mut site = site(&dir.path().join("store"));
+    site.buckets = Some(Arc::new(bucket));
+    site.runtime = Arc::new(Sleepless(site.runtime, AtomicU64::new(0)));
+    let (options, lock) = (DataOptions { others: true, ..options() }, site.disk.lock().unwrap());
+    let (mut store, _) = Store::open(&site, seal, options, lock).unwrap();
+    store.start_cold_readers().unwrap();
+    assert!(store.get(&block(0).digest).is_err());
+    assert_eq!(store.get(&block(3).digest).unwrap(), Some(block(3).bytes));
+}
+
+#[test]
 fn a_backup_waits_for_a_bucket_until_the_store_is_closed() {
     let dir = record::memory();
     let (mut rig, _) = ColdRig::filled(dir.path());
