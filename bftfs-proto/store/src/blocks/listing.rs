@@ -79,11 +79,11 @@ impl PackReader {
             }
             PackHome::Cold(name) => *name,
         };
-        let range = name.window(block.at, self.window_bytes);
-        let key = WindowKey { name, start: range.start };
+        let key = WindowKey::around(name, block.at, self.window_bytes);
         self.window
             .take_if(|(of, got)| *of != key || matches!(got, Err(BucketError::Unavailable(_))));
-        let (_, window) = self.window.get_or_insert_with(|| (key, map.cold().get(name, range)));
+        let (_, window) =
+            self.window.get_or_insert_with(|| (key, map.cold().get(name, key.range())));
         if matches!(window, Err(BucketError::Lost(_))) && self.window_bytes > WINDOW {
             // Only a part of it may be lost.
             (self.window, self.window_bytes) = (None, WINDOW);

@@ -24,7 +24,7 @@ use super::report::UnknownReport;
 use crate::bucket::{BucketError, NamePage, OpenBucket, UNAVAILABLE, to_io};
 use crate::disk::{Blob, Disk, Seal};
 use crate::error::DataError;
-use crate::layout::object::{DIRECTORY, LISTED, LOOSE, ObjectName, ObjectNames, STRIDE, WINDOW};
+use crate::layout::object::{DIRECTORY, LISTED, LOOSE, ObjectName, ObjectNames, STRIDE};
 use crate::layout::pack::{self, BlockPlace};
 use crate::layout::superblock::SLOTS;
 use crate::options::DataOptions;
@@ -325,7 +325,7 @@ impl ColdStore {
     /// Copies a block out of what a GET from `start` gave, and verifies it.
     pub(crate) fn cut(
         &self,
-        WindowKey { name, start }: WindowKey,
+        WindowKey { name, start, .. }: WindowKey,
         window: &Result<Bytes, BucketError>,
         block: &BlockPlace,
     ) -> io::Result<Bytes> {
@@ -349,7 +349,7 @@ impl ColdStore {
         if_cold: IfCold,
         is_damaged: bool,
     ) -> io::Result<(Bytes, bool)> {
-        let key = WindowKey { name, start: name.window(block.at, WINDOW).start };
+        let key = self.reads.window_for(name, block.at);
         let window = match self.reads.locate(key, block, if_cold, is_damaged)? {
             Located::Block(bytes) => return Ok((bytes, false)),
             Located::Window(window) => window,

@@ -1,10 +1,11 @@
-//! Reading cold blocks. Tasks of their own get the window around a block, and those after it if
-//! reads are sequential. The agreement's thread never waits for them (C6).
+//! Reading cold blocks. Tasks of their own get a short window around a block. If reads are
+//! sequential, they get whole windows, also ahead. The agreement's thread never waits for them (C6).
 //!
 //! The blocks that a batch waits for go before all others, and stay until it is executed.
 
 use std::cell::Cell;
 use std::collections::{HashMap, HashSet, VecDeque};
+use std::ops::Range;
 use std::sync::{Arc, OnceLock};
 use std::{io, mem};
 
@@ -14,7 +15,7 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 use crate::bucket::{BucketError, UNAVAILABLE};
-use crate::layout::object::{ObjectName, WINDOW};
+use crate::layout::object::{ObjectName, SHORT_WINDOW, WINDOW};
 use crate::layout::pack::BlockPlace;
 use crate::runtime::Alarm;
 
@@ -38,11 +39,23 @@ thread_local! {
     static ASKED_BYTES: Cell<u64> = const { Cell::new(0) };
 }
 
-/// An object, and the first byte of a window in it.
+/// A window of an object. The last one has fewer bytes than its size.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub(crate) struct WindowKey {
     pub(crate) name: ObjectName,
     pub(crate) start: u64,
+    size: u64,
+}
+
+impl WindowKey {
+    /// The window of this size that has the byte `at`.
+    pub(crate) fn around(name: ObjectName, at: u64, size: u64) -> Self {
+        Self { name, start: name.window(at, size).start, size }
+    }
+
+    pub(crate) fn range(self) -> Range<u64> {
+        self.name.window(self.start, self.size)
+    }
 }
 
 /// What a read of a block in the bucket does.
@@ -97,6 +110,12 @@ impl ColdWindows {
             self.queued.push_back(key);
             ColdWindow::default()
         })
+    }
+
+    /// Whether so many windows before this one are here or coming.
+    fn follows(&self, key: WindowKey, windows: u64) -> bool {
+        let is_known = |start| self.all.contains_key(&WindowKey { start, ..key });
+        (1..=windows).all(|n| key.start.checked_sub(n * key.size).is_some_and(is_known))
     }
 
     fn forget(&mut self, key: WindowKey) {
@@ -199,11 +218,20 @@ impl ColdReads {
         }
     }
 
+    /// The window in which the byte `at` is read.
+    pub(super) fn window_for(&self, name: ObjectName, at: u64) -> WindowKey {
+        let [short, whole] = [SHORT_WINDOW, WINDOW].map(|size| WindowKey::around(name, at, size));
+        let windows = self.windows.lock();
+        let is_sequence = windows.all.contains_key(&whole)
+            || windows.follows(whole, 1)
+            || windows.follows(short, 2);
+        if is_sequence && !windows.all.contains_key(&short) { whole } else { short }
+    }
+
     /// Has a window read, unless it is here or coming.
     fn start(&self, windows: &mut ColdWindows, key: WindowKey) -> WindowBytes {
         let bytes = windows.window(key).bytes.clone();
-        let before = key.start.checked_sub(WINDOW);
-        if before.is_some_and(|start| windows.all.contains_key(&WindowKey { start, ..key })) {
+        if key.size == WINDOW && windows.follows(key, 1) {
             for start in (1..=AHEAD).map(|n| key.start + n * WINDOW).filter(|at| *at < key.name.len)
             {
                 if windows.queued.len() < READERS {
@@ -242,7 +270,7 @@ impl ColdReads {
         let waits = if_cold == IfCold::Wait;
         let queued = windows.queued.len();
         let window = (has_room || waits).then(|| self.start(&mut windows, key));
-        ASKED_BYTES.set(ASKED_BYTES.get() + (windows.queued.len() - queued) as u64 * WINDOW);
+        ASKED_BYTES.set(ASKED_BYTES.get() + (windows.queued.len() - queued) as u64 * key.size);
         let Some(window) = window.filter(|window| waits || window.get().is_some()) else {
             windows.missed.extend((!is_damaged).then_some((key, *block)));
             if !is_damaged && windows.coming.insert(digest) {

@@ -17,7 +17,8 @@ pub(crate) const LISTED: &str = "list";
 pub(crate) const LOOSE: &str = "loose";
 /// Size of each block of an object with its header, in bytes.
 pub(crate) const STRIDE: usize = pack::HEADER + PIECE_BYTES;
-/// Bytes that one GET reads for a block, and for a pass over a whole object.
+/// Bytes that one GET reads for a block, for blocks in sequence, and for a pass over an object.
+pub(crate) const SHORT_WINDOW: u64 = 2 * STRIDE as u64;
 pub(crate) const WINDOW: u64 = 32 * STRIDE as u64;
 pub(crate) const LONG_WINDOW: u64 = 8 * WINDOW;
 

@@ -5,7 +5,6 @@ use std::io;
 use crate::blocks::map::BlockMap;
 use crate::bucket::{BucketError, is_unavailable};
 use crate::cold::reads::WindowKey;
-use crate::layout::object::WINDOW;
 use crate::runtime::{MILLI, NextStep};
 
 /// A failure is reported so late, which paces the attempts.
@@ -26,7 +25,7 @@ impl ColdReader {
             (key, Err(error))
         } else {
             let Some(key) = cold.reads.next_window() else { return Ok(NextStep::Idle) };
-            match cold.get(key.name, key.name.window(key.start, WINDOW)) {
+            match cold.get(key.name, key.range()) {
                 Err(error @ BucketError::Unavailable(_)) => {
                     self.failed = Some((key, error));
                     return Ok(NextStep::After(RETRY_NANOS));
