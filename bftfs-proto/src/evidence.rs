@@ -22,7 +22,7 @@ pub enum Evidence {
     ViewChanges(Vec<ViewChange>),
     /// A NEW-VIEW that does not follow from its VIEW-CHANGEs, or two for one view.
     NewViews(Vec<NewView>),
-    /// Two requests of one client with the same number.
+    /// Two requests of one client with the same number, of which neither cancels the other.
     Requests(Box<[Request; 2]>),
 }
 

@@ -6,7 +6,7 @@
 //! | [`Read`] | client → replicas | MAC | 5.1, read-only operations |
 //! | [`Ask`](Message::Ask) | client → one replica | MAC | 5.1, digest replies |
 //! | [`Offer`](Message::Offer) | client → replicas | MAC | own |
-//! | [`Want`](Message::Want) | replica → client | MAC | own |
+//! | [`Want`](Message::Want), [`Lacks`](Message::Lacks) | replica → client | MAC | own |
 //! | [`Reply`] | replica → client | MAC | 4.1, 5.1 |
 //! | [`Complaint`] | client → replicas that have replied | MAC | own |
 //! | [`Nudge`](Message::Nudge) | replica → client | MAC; accepted from w replicas | own |
@@ -107,6 +107,9 @@ pub enum Message {
     Members(Vec<Succession>),
     /// A client lacks a quorum of replies. Links of wire version `bftfs/5` do not carry this.
     Complaint(Complaint),
+    /// A replica lacks blocks for this call. If any are damaged, it names the lowest digest. Links
+    /// of wire version `bftfs/5` do not carry this.
+    Lacks(Tag, Option<Digest>),
 }
 
 /// The lease under which a replica keeps its promises to a session.
@@ -436,7 +439,9 @@ impl Message {
         match self {
             Self::Request(request) => request.tag().session(),
             Self::Read(read) => Some(read.session),
-            Self::Ask(tag) | Self::Offer(tag, _) | Self::Want(tag) => tag.session(),
+            Self::Ask(tag) | Self::Offer(tag, _) | Self::Want(tag) | Self::Lacks(tag, _) => {
+                tag.session()
+            }
             Self::Reply(Reply { tag, .. }) | Self::Complaint(Complaint { tag, .. }) => {
                 tag.session()
             }
@@ -522,6 +527,7 @@ impl Message {
             | Self::Ask(_)
             | Self::Offer(..)
             | Self::Want(_)
+            | Self::Lacks(..)
             | Self::Renew(..)
             | Self::Renewed(..)
             | Self::Dropped(..)

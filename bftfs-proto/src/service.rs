@@ -119,6 +119,10 @@ pub trait Service: Caching {
         self.query(state, context, operation)
     }
 
+    /// Reads the values that an operation would read, from a copy of the state. If any is missing,
+    /// the request waits for it before it is ordered, so that execution does not have to.
+    fn dry_run(&self, _copy: &mut Tree, _context: &Context, _operation: &Bytes) {}
+
     /// The result of an operation that needs a part of the state which is damaged and which no
     /// other replica has. Such an operation changes nothing. The default has no bytes: a service
     /// that also has such results must return an error of its own.

@@ -140,6 +140,7 @@ fn use_message(from: Principal, message: &Message, bytes: usize) {
         | Message::Fetch(_)
         | Message::Data(Data::Block(..))
         | Message::Offer(..)
+        | Message::Lacks(..)
         | Message::Want(_)
         | Message::Renew(..)
         | Message::Renewed(..)

@@ -30,6 +30,7 @@ use crate::level::levels;
 use crate::server::disk_space;
 use crate::server::evidence::Witness;
 use crate::server::members::MemberWatch;
+use crate::server::ops::stall::Stall;
 use crate::server::ops::{Agreed, Order, Reception, StatusReport, Verdict, caught, cpu_us};
 use crate::server::startup::Node;
 use crate::server::writer::{BlockServer, Done, JournalWriter};
@@ -468,6 +469,7 @@ impl Driver {
             cluster: self.cluster.clone(),
             replicas: self.links.replicas(),
             unready: None,
+            stall: Stall::of(&self.replica),
             other_origins: self.replica.origins.others(&self.replica),
             link_failures: self.links.failures(),
             verdict: Verdict::default(),

@@ -3,6 +3,7 @@
 
 mod measure;
 mod report;
+pub(crate) mod stall;
 mod verdict;
 mod views;
 

@@ -84,6 +84,7 @@ impl Environment {
             | Message::Complaint(_)
             | Message::Offer(..)
             | Message::AskMembers(_)
+            | Message::Lacks(..)
             | Message::Want(_) => {}
         }
     }

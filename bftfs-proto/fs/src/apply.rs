@@ -88,6 +88,34 @@ impl Executor for Ordered<'_> {
     }
 }
 
+/// Reads the contents that a call would read. Not so for a holder's log, which must not fail.
+pub(crate) fn dry_run(copy: &mut Tree, circumstances: &Circumstances, mut admitted: Admitted) {
+    if let Ok(()) | Err(Errno::EBUSY) = admitted.check_place_in(copy, circumstances.session) {
+        admitted.sweeps = false;
+        let ordered =
+            Ordered { tree: copy, admitted: &admitted, circumstances, nudges: &mut Vec::new() };
+        admitted.call.operation.execute(DryRun(ordered));
+    }
+}
+
+struct DryRun<'a>(Ordered<'a>);
+
+impl Executor for DryRun<'_> {
+    type Output = ();
+
+    fn access(self, _: Option<Ino>, _: Touch, read: impl FnOnce(Reader<'_>) -> Outcome) {
+        let Ordered { tree, admitted, circumstances, .. } = self.0;
+        // A delegation may end before the call is executed.
+        drop(read(admitted.reader(tree, circumstances.session).anywhere()));
+    }
+
+    fn store(self, contents: bool, change: impl FnOnce(&mut Writer<'_>) -> Outcome) {
+        if contents {
+            drop(self.0.change(change));
+        }
+    }
+}
+
 /// Answers an operation without ordering; `None` if it has to be ordered.
 struct Unordered<'a> {
     reader: Reader<'a>,

@@ -36,6 +36,7 @@ mod replay;
 mod rules;
 mod service;
 mod sessions;
+mod stall;
 mod state;
 
 pub use admin::approvals::{approved_level, level_approval};
@@ -67,3 +68,4 @@ pub use sessions::delegation::{
 pub use sessions::locks::{
     FILE_LOCKS_MAX, LockNudge, SESSION_LOCKS_MAX, SESSION_WAITS_MAX, nudged_owner,
 };
+pub use stall::awaited_file;

@@ -17,7 +17,7 @@ use crate::admin::guard;
 use crate::admin::raise;
 use crate::admin::registry;
 use crate::admin::replicas;
-use crate::apply::{execute, query};
+use crate::apply::{dry_run, execute, query};
 use crate::attributes::{FileType, ROOT, Time};
 use crate::call::{Credentials, encode_outcome, encode_result};
 use crate::errno::Errno;
@@ -128,13 +128,7 @@ impl Service for FileSystem {
         nudges: &mut Vec<Nudge>,
         keys: &mut Keys<'_>,
     ) -> Contents {
-        let circumstances = Circumstances {
-            client: context.client,
-            session: context.session,
-            now: context.time.into(),
-            seq: context.seq,
-            founders: self.founders,
-        };
+        let circumstances = self.circumstances(context);
         let admitted = match admit(state, context.client, operation, self.level_of) {
             Err(errno @ Errno::EOPNOTSUPP) => {
                 admit_raise(state, &circumstances, operation).ok_or(errno)
@@ -161,6 +155,12 @@ impl Service for FileSystem {
 
     fn query_digest(&self, state: &Tree, context: &Context, operation: &Bytes) -> Option<Reading> {
         self.reading(state, context, operation, true)
+    }
+
+    fn dry_run(&self, copy: &mut Tree, context: &Context, operation: &Bytes) {
+        if let Ok(admitted) = admit(copy, context.client, operation, self.level_of) {
+            dry_run(copy, &self.circumstances(context), admitted);
+        }
     }
 
     fn unreadable(&self) -> Bytes {
@@ -233,6 +233,16 @@ impl Service for FileSystem {
 }
 
 impl FileSystem {
+    fn circumstances(&self, context: &Context) -> Circumstances {
+        Circumstances {
+            client: context.client,
+            session: context.session,
+            now: context.time.into(),
+            seq: context.seq,
+            founders: self.founders,
+        }
+    }
+
     fn reading(
         &self,
         state: &Tree,

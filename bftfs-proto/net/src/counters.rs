@@ -140,5 +140,6 @@ pub(crate) fn kind(message: &Message) -> &'static str {
         Message::AskMembers(_) => "ask-members",
         Message::Members(_) => "members",
         Message::Complaint(_) => "complaint",
+        Message::Lacks(..) => "lacks",
     }
 }

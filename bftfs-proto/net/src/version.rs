@@ -76,7 +76,7 @@ fn chosen_name(quic: &quinn::Connection) -> Vec<u8> {
 
 /// Whether the wire version of a connection has this kind of message.
 pub(crate) fn carries(quic: &quinn::Connection, message: &Message) -> bool {
-    !matches!(message, Message::Complaint(_))
+    !matches!(message, Message::Complaint(_) | Message::Lacks(..))
         || chosen_name(quic).split(|byte| *byte == b' ').next()
             != Some(WITHOUT_COMPLAINTS.as_bytes())
 }

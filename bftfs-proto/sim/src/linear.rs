@@ -133,6 +133,10 @@ impl<S: Service> Service for Marked<S> {
         self.0.query_digest(state, context, &plain(context, operation))
     }
 
+    fn dry_run(&self, copy: &mut Tree, context: &Context, operation: &Bytes) {
+        self.0.dry_run(copy, context, &plain(context, operation));
+    }
+
     fn unreadable(&self) -> Bytes {
         self.0.unreadable()
     }

@@ -12,6 +12,7 @@ use crate::types::{Mono, ReplicaId};
 
 use super::How;
 use super::complaints::Complaints;
+use super::lacks::Lacks;
 use super::parked::Parking;
 use super::repliers::Mark;
 use super::retry::BYTE_NANOS_MAX;
@@ -26,7 +27,7 @@ pub(super) fn excused_nanos_max(backlog: u64) -> u64 {
 }
 
 /// An operation that was submitted by the user or by the client itself.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(super) struct Submission {
     /// The user's name for the operation. `None` for the client's own operations, and after the
     /// user was told that the deadline has passed. An ordered request continues all the same: only
@@ -139,6 +140,7 @@ pub(super) struct Call {
     /// Replicas that the request was offered to, and that may ask for it.
     pub(super) offered: BTreeSet<ReplicaId>,
     pub(super) parking: Parking,
+    pub(super) lacks: Lacks,
     pub(super) complaints: Complaints,
     pub(super) pause: u64,
     pub(super) retry_at: Mono,
@@ -165,6 +167,7 @@ impl Call {
             asks: 0,
             offered: BTreeSet::new(),
             parking: Parking::default(),
+            lacks: Lacks::default(),
             complaints: Complaints::default(),
             pause: 0,
             retry_at: now,
@@ -175,6 +178,12 @@ impl Call {
     /// A request to open or close a session.
     pub(super) fn own(tag: Tag, request: Request, now: Mono) -> Self {
         Self::new(Submission::own(Bytes::new()), tag, Question::Request(request), now)
+    }
+
+    /// Whether an empty request has taken the place of the user's. The answer may be that of either.
+    pub(super) fn is_cancelled(&self) -> bool {
+        self.submission.is_given_up()
+            && matches!(&self.question, Question::Request(request) if request.is_empty())
     }
 
     /// Designates a replica to send the full answer.
@@ -364,7 +373,8 @@ impl Calls {
         tag.and_then(|tag| self.give_up(tag)).is_some()
     }
 
-    fn give_up(&mut self, tag: Tag) -> Option<u64> {
+    /// Gives up a call, and returns its ticket if its user still waited.
+    pub(super) fn give_up(&mut self, tag: Tag) -> Option<u64> {
         let submission = &mut self.by_tag.get_mut(&tag)?.submission;
         let ticket = submission.ticket.take();
         submission.deadline = None;

@@ -1,7 +1,7 @@
 //! Fast reads that replicas have parked, because they wait for cold blocks.
 //!
-//! Ordering such a read makes it no faster, and stalls all others. So it is repeated, in rounds,
-//! while replicas say in each that they wait. Fewer than w may lie, and get only a few rounds.
+//! Ordering such a read makes it no faster, and below level 4 stalls all others. So it is repeated,
+//! in rounds, while replicas say in each that they wait. Fewer than w may lie, and get only a few.
 //!
 //! A read whose answers differ is still ordered. Clients of release 0.2.0 ignore the WANT by which
 //! a replica says that it waits, and order a slow read.

@@ -315,6 +315,7 @@ impl Client {
         let Some(call) = self.calls.get_mut(&tag) else { return };
         if matches!(tag, Tag::Read(..)) {
             call.parking.by.insert(from);
+            call.lacks.note(from, None, self.now);
             if from == call.question.replier() {
                 self.repliers.parked(from);
             }

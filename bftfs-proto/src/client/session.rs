@@ -113,14 +113,22 @@ impl Client {
     pub(super) fn renewal_due(&self) -> Option<Mono> {
         let idle = self.session.is_some() && self.slots.values().all(|(_, free)| *free);
         let wanted = idle && self.leaving == Leaving::No;
-        wanted.then(|| self.used.after(self.cluster.session_nanos / USE_PART.1 * USE_PART.0))
+        wanted.then(|| self.use_due())
+    }
+
+    pub(super) fn use_due(&self) -> Mono {
+        self.used.after(self.cluster.session_nanos / USE_PART.1 * USE_PART.0)
     }
 
     pub(super) fn renew_session(&mut self) {
         if self.renewal_due().is_some_and(|due| due <= self.now) {
-            self.queue.push(Submission::own(Bytes::new()));
-            self.fill_slots();
+            self.use_session();
         }
+    }
+
+    pub(super) fn use_session(&mut self) {
+        self.queue.push(Submission::own(Bytes::new()));
+        self.fill_slots();
     }
 
     /// The user leaves. Operations that were not sent are given up.

@@ -135,6 +135,11 @@ impl Request {
         }
     }
 
+    /// Whether it has an empty operation, which only uses its session and its number.
+    pub(crate) fn is_empty(&self) -> bool {
+        matches!(&self.body, Body::Operation(.., operation) if operation.is_empty())
+    }
+
     pub(super) fn check(&self) -> Result<(), Reject> {
         if self.siblings.len() > SIGNED_DEPTH_MAX {
             return Err(Reject::Shape);

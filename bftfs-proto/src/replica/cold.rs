@@ -1,6 +1,6 @@
 //! Waiting for blocks that the source reads from slow storage (`docs/protocol.md`, cold blocks).
 //!
-//! A batch or a fast read runs to its end, so that all its reads start together. It runs again when
+//! A batch or a parked call runs to its end, so that all its reads start together. It runs again when
 //! the last of them has ended. Other replicas are asked for a block that is late.
 
 use alloc::collections::{BTreeMap, BTreeSet};
@@ -8,14 +8,14 @@ use alloc::vec::Vec;
 
 use bftfs_state::Digest;
 
-use crate::message::Fetch;
+use crate::message::{Fetch, Request};
 use crate::service::Service;
 use crate::types::Mono;
 
 use super::Replica;
 use super::fetch::Fetching;
 
-/// How long a batch waits for a block before other replicas are asked, in nanoseconds.
+/// How long a batch or request waits for a block before other replicas are asked, in nanoseconds.
 pub(super) const BATCH_PATIENCE_NANOS: u64 = 200_000_000;
 /// The same for a fast read. Its client can ask others itself.
 pub(super) const READ_PATIENCE_NANOS: u64 = 1_000_000_000;
@@ -91,6 +91,14 @@ impl<S: Service> Replica<S> {
         self.repair.stalled_nanos
     }
 
+    /// For how many nanoseconds the next batch has waited for blocks, and its requests.
+    #[must_use]
+    pub fn stalled_batch(&self) -> Option<(u64, Vec<Request>)> {
+        let slot = self.log.get(self.state.executed().next()).filter(|_| self.awaits_block())?;
+        let digest = slot.decided.or_else(|| Some(slot.executable()?.1))?;
+        Some((self.repair.batch_nanos, self.pool.copies(&slot.batch(&digest)?.requests)))
+    }
+
     /// The read of a cold block has ended.
     pub(super) fn on_arrived(&mut self, digest: Digest) {
         if self.repair.cold.awaited.contains_key(&digest) && self.is_here_or_damaged(&digest) {
@@ -107,9 +115,10 @@ impl<S: Service> Replica<S> {
     /// those of which no read is under way.
     pub(super) fn review_cold_blocks(&mut self) {
         self.parked.expire(self.now.mono);
-        let of_reads = self.parked.blocks();
+        let of_calls = self.parked.blocks();
+        self.repair.of_parked.retain(|digest| of_calls.contains(digest));
         let is_over = |digest: &Digest| {
-            let is_needed = self.repair.stalled.contains(digest) || of_reads.contains(digest);
+            let is_needed = self.repair.stalled.contains(digest) || of_calls.contains(digest);
             !is_needed || !self.source.is_coming(digest) && self.is_here_or_damaged(digest)
         };
         let over: Vec<Digest> = self.repair.cold.awaited.keys().copied().filter(is_over).collect();
@@ -120,7 +129,7 @@ impl<S: Service> Replica<S> {
     pub(super) fn end_waits(&mut self, blocks: &[Digest]) {
         let was_stalled = self.awaits_block();
         blocks.iter().for_each(|digest| self.fetching().forget_block(digest));
-        self.resume_reads(blocks);
+        self.resume_parked(blocks);
         if was_stalled && !self.awaits_block() {
             self.execute_ready();
         }

@@ -73,6 +73,7 @@ impl Evidence {
                 };
                 // Two mounts with one certificate may open their sessions with the same number.
                 !matches!(one.body, Body::Open(..))
+                    && !requests.iter().any(Request::is_empty)
                     && (one.client, one.tag()) == (other.client, other.tag())
                     && one.digest(&cluster.id) != other.digest(&cluster.id)
                     && requests.iter().all(signed)

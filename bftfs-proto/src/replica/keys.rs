@@ -39,6 +39,7 @@ impl<S: Service> Replica<S> {
         let all = self.signatures.former.entry(client).or_default();
         all.insert(0, (former, self.now.mono));
         all.truncate(FORMER_MAX);
+        self.parked.forget(client);
         self.pool.forget_checks(client);
         // No correct primary proposes those of another key any more, but it may have some in
         // flight.

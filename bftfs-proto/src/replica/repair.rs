@@ -27,11 +27,15 @@ const ATTEMPTS_MAX: u32 = 6;
 pub(super) struct Repair {
     /// Damaged blocks.
     damaged: BTreeSet<Digest>,
+    /// Those that parked requests wait for. They take no room from the others.
+    pub(super) of_parked: BTreeSet<Digest>,
     pub(super) cold: Cold,
     /// The damaged and cold blocks that execution waits for.
     pub(super) stalled: BTreeSet<Digest>,
     /// For how long it has waited since the start, in nanoseconds.
     pub(super) stalled_nanos: u64,
+    /// The same since it last executed a batch.
+    pub(super) batch_nanos: u64,
     /// When it last waited.
     pub(super) stalled_at: Mono,
     /// The number of blocks that were repaired.
@@ -43,6 +47,7 @@ impl Repair {
     pub(super) fn drop_all(&mut self) {
         self.damaged.clear();
         self.stalled.clear();
+        self.batch_nanos = 0;
     }
 
     pub(super) fn is_stalled(&self) -> bool {
@@ -53,13 +58,18 @@ impl Repair {
     pub(super) fn pass_time(&mut self, before: Mono, now: Mono) {
         if self.is_stalled() {
             self.stalled_nanos += now.0.saturating_sub(before.0);
+            self.batch_nanos += now.0.saturating_sub(before.0);
             self.stalled_at = now;
         }
     }
 
     /// Whether other replicas are asked for this block.
     pub(super) fn awaits(&self, digest: &Digest) -> bool {
-        self.damaged.contains(digest) || self.cold.is_asked_for(digest)
+        self.is_damaged(digest) || self.cold.is_asked_for(digest)
+    }
+
+    fn is_damaged(&self, digest: &Digest) -> bool {
+        self.damaged.contains(digest) || self.of_parked.contains(digest)
     }
 
     /// The number of blocks under repair.
@@ -82,6 +92,12 @@ impl Fetching<'_> {
         }
     }
 
+    /// Fetches a damaged block for as long as a parked request waits for it.
+    pub(super) fn repair_for_parked(&mut self, digest: Digest) {
+        self.repair.of_parked.insert(digest);
+        self.fetch(Fetch::Block(digest));
+    }
+
     /// Whether to stop fetching `what`: a damaged block that no replica seems to have and that
     /// nothing waits for.
     pub(super) fn gives_up_on(&mut self, what: &Fetch, attempts: u32) -> bool {
@@ -91,7 +107,7 @@ impl Fetching<'_> {
             return false;
         }
         self.repair.damaged.remove(digest);
-        true
+        !self.repair.of_parked.contains(digest)
     }
 
     /// Suspends execution until these blocks are here. The next attempt finds the damaged ones
@@ -114,6 +130,7 @@ impl Fetching<'_> {
     /// Neither repairs this block any longer, nor waits for it.
     pub(super) fn forget_block(&mut self, digest: &Digest) {
         self.repair.damaged.remove(digest);
+        self.repair.of_parked.remove(digest);
         self.repair.stalled.remove(digest);
         self.repair.cold.remove(digest);
         if !self.lag.misses(digest) {
@@ -130,7 +147,7 @@ impl Fetching<'_> {
         if !is_block(&digest, &bytes) && !self.faults.accepts_any_block() {
             return Err(Reject::Hash);
         }
-        self.repair.repaired += u64::from(self.repair.damaged.contains(&digest));
+        self.repair.repaired += u64::from(self.repair.is_damaged(&digest));
         self.source.keep_fetched(&Block { digest, bytes });
         Ok(())
     }

@@ -321,6 +321,16 @@ impl<S: Service> State<S> {
         Ok(reading.map_or(Answer::NotRead, answer))
     }
 
+    /// The missing blocks that a request would need if it were executed next.
+    pub(super) fn dry_run(&self, request: &Request) -> BTreeSet<Digest> {
+        let Body::Operation(session, .., operation) = &request.body else { return BTreeSet::new() };
+        let (time, seq) = (Wall(self.time.0.saturating_add(1)), self.executed.next());
+        let context = Context { client: request.client, session: *session, time, seq };
+        let mut copy = self.tree.clone();
+        self.service.dry_run(&mut copy, &context, operation);
+        copy.all_missed().into_iter().collect()
+    }
+
     /// The objects that were read and changed since this was last called.
     pub(super) fn footprint(&self) -> Footprint {
         let Objects { read, changed } = self.tree.objects();

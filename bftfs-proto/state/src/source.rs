@@ -42,6 +42,11 @@ pub trait Source: fmt::Debug + Send + Sync {
         false
     }
 
+    /// Whether any block is in slow storage, or known to be damaged.
+    fn may_lack(&self) -> bool {
+        false
+    }
+
     /// Bytes of pages that a replica keeps in memory. With `None` its tree is not paged.
     fn page_budget(&self) -> Option<u64> {
         None

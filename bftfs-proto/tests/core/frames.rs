@@ -84,6 +84,7 @@ fn of_replicas() -> Vec<Message> {
         certificate(3),
         Message::Data(Data::Block(Digest::ZERO, b"block"[..].into())),
         Message::Want(Tag::Open(1)),
+        Message::Lacks(Tag::Open(1), None),
     ]
 }
 

@@ -312,6 +312,7 @@ impl<S: HostedService + Clone> Node<S> {
             message,
             Message::Reply(_)
                 | Message::Nudge(..)
+                | Message::Lacks(..)
                 | Message::Want(_)
                 | Message::Renewed(..)
                 | Message::Recall(..)

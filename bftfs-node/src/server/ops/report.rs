@@ -16,6 +16,7 @@ use bftfs_store::StoreReport;
 use rustix::time::{ClockId, clock_gettime};
 use serde::Serialize;
 
+use super::stall::Stall;
 use super::verdict::{Facts, Seat, Trouble, Verdict};
 use super::views::why_not_begun;
 use crate::certified::Certified;
@@ -49,6 +50,7 @@ pub struct StatusReport {
     pub(crate) replica: ReplicaStatus,
     /// Why it does not take part in the agreement at the moment, if so.
     pub(crate) unready: Option<String>,
+    pub(crate) stall: Option<Stall>,
     /// The replicas that began with another state. The verdict names them.
     #[serde(skip)]
     pub(crate) other_origins: BTreeSet<u32>,
@@ -153,6 +155,7 @@ impl StatusReport {
             faulty_clients: faulty.cloned().collect(),
             slow_primaries: self.replica.slow_primaries.clone(),
             lacks_recovery_bounds: self.replica.listening == Some(None) && self.hears_quorum(),
+            stall: self.stall.as_ref().map(Stall::describe),
             damaged_blocks: self.store.contents.damaged,
             cold_problem: self.store.cold.as_ref().and_then(|cold| cold.problem.clone()),
             certificate_days: self.certificate_days,
@@ -208,6 +211,10 @@ impl StatusReport {
             () if listening.is_some() => "it recovers without its state and does not vote",
             () if *transferring => "it fetches the state from other replicas",
             () if !self.hears_quorum() => "it hears fewer replicas than a quorum",
+            () if self.stall.is_some() => {
+                "it waits for contents. Bring back a bucket or replica that has them, or see \
+                 docs/lost-files.md"
+            }
             () if !active => return Some(self.why_not_begun()),
             () if lag > LAG_MAX => return Some(format!("it is {lag} batches behind")),
             () if self.replica.promises.silent_ms > 0 => {

@@ -68,6 +68,8 @@ pub(crate) struct Facts {
     pub(crate) slow_primaries: Vec<SlowPrimary>,
     /// This replica recovers without its state, and does not know yet from when it may vote.
     pub(crate) lacks_recovery_bounds: bool,
+    /// What execution waits for.
+    pub(crate) stall: Option<String>,
     pub(crate) damaged_blocks: usize,
     pub(crate) cold_problem: Option<String>,
     pub(crate) certificate_days: Option<i64>,
@@ -108,6 +110,7 @@ impl Facts {
             _ if heard < needed => {
                 (Health::Bad, format!("No quorum: it hears {heard} of {n} replicas, not {needed}"))
             }
+            _ if let Some(why) = &self.stall => (Health::Bad, format!("Stalled: {why}")),
             _ if faults > f && f > 0 => {
                 let what = format!("{faults} replicas are faulty or away, and it tolerates {f}");
                 (Health::Bad, format!("At risk: {what}"))

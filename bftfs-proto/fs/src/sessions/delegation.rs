@@ -91,7 +91,7 @@ pub(crate) struct Holder {
 }
 
 /// The delegation that a file belongs to, and its key.
-fn find(tree: &Tree, ino: Ino) -> Option<(Ino, Delegation)> {
+pub(crate) fn find(tree: &Tree, ino: Ino) -> Option<(Ino, Delegation)> {
     let ino = in_first(tree, ino);
     let (key, record) =
         tree.range(&layout::delegation_key(ino), &[table::DELEGATION + 1]).next()?;

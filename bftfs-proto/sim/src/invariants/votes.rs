@@ -272,6 +272,7 @@ fn votes_in(cluster: &Digest, message: &Message) -> Vec<DurableVote> {
         | Message::Offer(..)
         | Message::AskMembers(_)
         | Message::Members(_)
+        | Message::Lacks(..)
         | Message::Want(_) => Vec::new(),
     }
 }

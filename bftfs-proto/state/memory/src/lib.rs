@@ -205,6 +205,11 @@ impl Source for Memory {
         self.blocks().coming.contains(digest)
     }
 
+    fn may_lack(&self) -> bool {
+        let blocks = self.blocks();
+        !blocks.cold.is_empty() || !blocks.damaged.is_empty()
+    }
+
     fn page_budget(&self) -> Option<u64> {
         self.blocks().page_budget
     }

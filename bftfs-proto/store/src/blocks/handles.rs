@@ -197,6 +197,11 @@ impl Source for StoreBlocks {
         self.0.cold.as_ref().is_some_and(|cold| cold.reads.is_coming(digest))
     }
 
+    fn may_lack(&self) -> bool {
+        let index = self.0.index();
+        !index.packs.of(Tier::Cold).is_empty() || !index.damaged.digests().is_empty()
+    }
+
     /// Also replaces a damaged or lost copy. The bytes may be a slice of a large buffer: they are
     /// held only until they are written.
     fn keep(&self, block: &Block) {

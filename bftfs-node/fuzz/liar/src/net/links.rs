@@ -73,7 +73,9 @@ impl Kind {
 
     fn of(message: &Message) -> Self {
         match message {
-            Message::Request(_) | Message::Offer(..) | Message::Want(_) => Self::Request,
+            Message::Request(_) | Message::Offer(..) | Message::Lacks(..) | Message::Want(_) => {
+                Self::Request
+            }
             Message::Read(_) | Message::Ask(_) | Message::Complaint(_) => Self::Read,
             Message::Reply(_) => Self::Reply,
             Message::Renew(..) | Message::Renewed(..) => Self::Lease,

@@ -124,7 +124,9 @@ impl Step<'_> {
         }
         let Some(Scan { plan, .. }) = self.session.prefetch.scans.get_mut(&number) else { return };
         // The link is too slow for prefetch, or others change these files.
-        if let Err(Failure::NotRead | Failure::Deadline) | Ok(Err(Errno::EAGAIN)) = answer {
+        if let Err(Failure::NotRead | Failure::Deadline | Failure::ContentsUnavailable)
+        | Ok(Err(Errno::EAGAIN)) = answer
+        {
             plan.forfeit();
         }
         match answer {

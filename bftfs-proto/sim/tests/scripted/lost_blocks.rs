@@ -1,0 +1,176 @@
+//! Blocks that no replica can read, for a time or for good.
+
+use bftfs_fs::{Allocation, Ino, Operation, ROOT, Response, SetAttributes, Touch, awaited_file};
+use bftfs_proto::client::{ClientInput, Failure, How};
+use bftfs_proto::message::{Body, Data, Message};
+use bftfs_proto::types::{Mono, View};
+
+use super::cold::*;
+use super::net::End::Machine;
+use super::net::*;
+
+const TIMEOUT: u64 = 30 * SECOND;
+
+fn lose_on(net: &Net, hosts: impl IntoIterator<Item = usize>) {
+    for host in hosts.into_iter().map(|at| &net.hosts[at]) {
+        let values = host.replica.tree().prefix(&[]).filter_map(|(_, value)| value.away());
+        values.for_each(|digest| host.blocks.damage(digest));
+    }
+}
+
+fn set_buckets(net: &mut Net, work: bool) {
+    net.hosts.iter_mut().for_each(|host| host.bucket.1 = work);
+}
+
+fn read_all(ino: Ino, touch: Touch) -> Operation {
+    Operation::Read { ino, offset: 0, length: BLOCKS * BLOCK, touch }
+}
+
+fn overwrite(ino: Ino, bytes: usize) -> Operation {
+    Operation::Write { ino, offset: 100, append: false, data: vec![7; bytes].into() }
+}
+
+/// An operation of each kind that needs the contents of this file.
+fn uses_of(net: &mut Net, ino: Ino) -> Vec<Operation> {
+    let cut = SetAttributes { size: Some(7), ..SetAttributes::default() };
+    let mut uses =
+        [Touch::Never, Touch::Relative, Touch::Always].map(|it| read_all(ino, it)).to_vec();
+    uses.extend([
+        read(ino, 100, 5000),
+        overwrite(ino, 1),
+        overwrite(ino, 100_000),
+        Operation::WriteBack { ino, offset: 0, runs: vec![(9, 1)], data: "x".into() },
+        Operation::Allocate { ino, offset: 5, length: 5, how: Allocation::Punch },
+        Operation::Setattr { ino, set: cut, open: false },
+        copy(ino, create(net, "copy")),
+    ]);
+    uses
+}
+
+#[track_caller]
+fn is_served_within(net: &mut Net, mount: usize, how: How, nanos: u64) {
+    net.counter += 1;
+    let (ticket, operation) = (net.counter, encode(Operation::Null));
+    net.tell(mount, ClientInput::Submit { ticket, operation, how, deadline: Mono(u64::MAX) });
+    assert!(net.until(nanos, |net| net.outcomes.contains_key(&ticket)), "{}", net.summary());
+}
+
+/// Each use fails in this way and time. Meanwhile another mount works, and afterwards the same one.
+fn all_fail_alone(mut net: Net, ino: Ino, why: Failure, nanos: u64) {
+    let other = net.mount(2);
+    for operation in uses_of(&mut net, ino) {
+        let (name, end) = (operation.name(), net.nanos + nanos);
+        let ticket = net.submit_within(0, operation, TIMEOUT);
+        while net.nanos <= end {
+            net.run(SECOND);
+            is_served_within(&mut net, other, How::Ordered, 20 * MILLI);
+        }
+        assert_eq!(net.failures.get(&ticket), Some(&why), "{name}");
+        is_served_within(&mut net, 0, How::Fenced, 20 * MILLI);
+    }
+    net.call(0, Operation::Unlink { parent: ROOT, name: "cold".into(), keep: false }).unwrap();
+    net.order_to(0, 4 * net.cluster.checkpoint_interval);
+    assert!(net.hosts[0].replica.stable().0 >= 4 * net.cluster.checkpoint_interval);
+    assert_eq!((net.hosts[0].replica.view(), &net.accused[..]), (View(0), &[][..]));
+}
+
+#[test]
+fn a_call_that_needs_a_lost_block_fails_soon_and_alone() {
+    let (net, ino) = with_cold_file(4, 20 * MILLI);
+    lose_on(&net, 0..4);
+    all_fail_alone(net, ino, Failure::ContentsLost, SECOND);
+}
+
+#[test]
+fn in_an_outage_of_all_buckets_it_fails_at_its_deadline_and_alone() {
+    for n in [1, 4] {
+        let (mut net, ino) = with_cold_file(n, 200 * MILLI);
+        set_buckets(&mut net, false);
+        all_fail_alone(net, ino, Failure::ContentsUnavailable, TIMEOUT);
+    }
+}
+
+#[test]
+fn a_block_is_not_lost_while_a_replica_is_silent() {
+    let (mut net, ino) = with_cold_file(4, 20 * MILLI);
+    lose_on(&net, 0..3);
+    net.hosts[3].runs = false;
+    all_fail_alone(net, ino, Failure::ContentsUnavailable, TIMEOUT);
+}
+
+#[test]
+fn one_copy_is_enough() {
+    for (keeper, kind) in [0, 2].into_iter().flat_map(|it| (0..10).map(move |kind| (it, kind))) {
+        let (mut net, ino) = with_cold_file(4, 20 * MILLI);
+        lose_on(&net, (0..4).filter(|at| *at != keeper));
+        let operation = uses_of(&mut net, ino).swap_remove(kind);
+        let ticket = net.submit_within(0, operation, 3 * SECOND);
+        assert!(matches!(net.wait(ticket), Some(Ok(_))), "{keeper} {kind}: {:?}", net.failures);
+    }
+}
+
+#[test]
+fn a_slow_bucket_delays_only_the_call_that_needs_it() {
+    let (mut net, ino) = with_cold_file(4, 5 * SECOND);
+    let ticket = net.submit(0, read_all(ino, Touch::Always));
+    net.run(SECOND);
+    is_served_within(&mut net, 0, How::Ordered, 20 * MILLI);
+    assert!(net.wait(ticket) == Some(Ok(Response::Data(contents(0, BLOCKS * BLOCK).into()))));
+    assert_eq!(net.hosts[1].replica.view(), View(0));
+}
+
+#[test]
+fn a_backup_cannot_have_a_parked_request_ordered() {
+    let (mut net, ino) = with_cold_file(4, 20 * MILLI);
+    lose_on(&net, 0..4);
+    net.lose(|packet| matches!(packet.message, Message::Request(_)));
+    net.submit(0, overwrite(ino, 1));
+    net.say(Machine(3), Machine(0), Message::Data(Data::Request(net.last_request(0))));
+    net.run(SECOND);
+    assert!(!net.hosts[0].replica.awaits_block());
+}
+
+#[test]
+fn a_mount_that_waits_out_an_outage_keeps_its_session() {
+    for (touch, calls) in [(Touch::Always, 1), (Touch::Relative, 100)] {
+        let (mut net, ino) = with_cold_file(4, SECOND);
+        let session = net.users[0].host.client.session();
+        set_buckets(&mut net, false);
+        let read = Operation::Read { ino, offset: 0, length: 10, touch };
+        let tickets: Vec<u64> = (0..calls).map(|_| net.submit(0, read.clone())).collect();
+        net.run(if calls == 1 { 200 * SECOND } else { 5 * SECOND });
+        is_served_within(&mut net, 0, How::Ordered, 2 * SECOND);
+        set_buckets(&mut net, true);
+        for ticket in tickets {
+            assert!(net.wait(ticket) == Some(Ok(Response::Data(contents(0, 10).into()))));
+        }
+        assert_eq!(net.users[0].host.client.session(), session);
+    }
+}
+
+#[test]
+fn a_client_whose_cancellation_comes_too_late_is_not_accused() {
+    let (mut net, ino) = with_cold_file(4, SECOND);
+    net.lose(|packet| matches!(packet.message, Message::PrePrepare(_)));
+    let ticket = net.submit_within(0, overwrite(ino, 1), 1100 * MILLI);
+    net.run(1150 * MILLI);
+    net.heal();
+    assert_eq!(net.failures[&ticket], Failure::ContentsUnavailable);
+    is_served_within(&mut net, 0, How::Fenced, 5 * SECOND);
+    net.run(SECOND);
+    assert!(net.call(0, read(ino, 100, 1)) == Ok(Response::Data(vec![7].into())));
+    assert_eq!(net.accused, []);
+}
+
+#[test]
+fn below_level_4_a_batch_waits_and_its_file_is_named() {
+    let (mut net, ino) = with_cold_batches(4, 20 * MILLI);
+    lose_on(&net, 0..4);
+    net.submit(0, overwrite(ino, 1));
+    net.run(10 * SECOND);
+    let replica = &net.hosts[1].replica;
+    let (nanos, requests) = replica.stalled_batch().unwrap();
+    let Body::Operation(.., call) = &requests[0].body else { panic!() };
+    let file = awaited_file(replica.tree(), call, |block| replica.awaits(block));
+    assert_eq!((nanos / SECOND, file), (9, Some((ino, Some("/cold".into())))));
+}
