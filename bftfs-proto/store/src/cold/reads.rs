@@ -23,8 +23,6 @@ use crate::runtime::Alarm;
 pub(crate) const READER: &str = "cold-read";
 /// Number of GETs at a time.
 pub(crate) const READERS: usize = 16;
-/// Number of windows that are read ahead.
-const AHEAD: u64 = 6;
 /// The least number of windows that are cached.
 const WINDOWS_MIN: usize = 16;
 /// Maximum number of windows that wait for a reader, and that with those of batches.
@@ -64,6 +62,17 @@ pub(crate) enum IfCold {
     Wait,
     /// It fails with [`io::ErrorKind::WouldBlock`], and the block's arrival is reported.
     Request,
+}
+
+impl IfCold {
+    /// After how many windows in sequence it reads ahead, and how many. Most mounts read ahead
+    /// themselves, and may ask another replica for the next piece.
+    const fn read_ahead(self) -> (u64, u64) {
+        match self {
+            Self::Wait => (1, 6),
+            Self::Request => (6, 1),
+        }
+    }
 }
 
 /// Where the bytes of a cold block are.
@@ -229,10 +238,11 @@ impl ColdReads {
     }
 
     /// Has a window read, unless it is here or coming.
-    fn start(&self, windows: &mut ColdWindows, key: WindowKey) -> WindowBytes {
+    fn start(&self, windows: &mut ColdWindows, key: WindowKey, if_cold: IfCold) -> WindowBytes {
         let bytes = windows.window(key).bytes.clone();
-        if key.size == WINDOW && windows.follows(key, 1) {
-            for start in (1..=AHEAD).map(|n| key.start + n * WINDOW).filter(|at| *at < key.name.len)
+        let (after, ahead) = if_cold.read_ahead();
+        if key.size == WINDOW && windows.follows(key, after) {
+            for start in (1..=ahead).map(|n| key.start + n * WINDOW).filter(|at| *at < key.name.len)
             {
                 if windows.queued.len() < READERS {
                     windows.window(WindowKey { start, ..key });
@@ -269,7 +279,7 @@ impl ColdReads {
         let has_room = windows.queued.len() < QUEUED_MAX || windows.all.contains_key(&key);
         let waits = if_cold == IfCold::Wait;
         let queued = windows.queued.len();
-        let window = (has_room || waits).then(|| self.start(&mut windows, key));
+        let window = (has_room || waits).then(|| self.start(&mut windows, key, if_cold));
         ASKED_BYTES.set(ASKED_BYTES.get() + (windows.queued.len() - queued) as u64 * key.size);
         let Some(window) = window.filter(|window| waits || window.get().is_some()) else {
             windows.missed.extend((!is_damaged).then_some((key, *block)));
@@ -369,6 +379,29 @@ impl ColdReads {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    /// The number of blocks that the bucket is asked for when these are read.
+    fn asked_for(blocks: impl IntoIterator<Item = u64>, if_cold: IfCold) -> u64 {
+        let (reads, stride) = (ColdReads::new(0), SHORT_WINDOW / 2);
+        for at in blocks.into_iter().map(|block| block * stride) {
+            let key = reads.window_for(ObjectName::new(1, 64 * WINDOW, &[]), at);
+            drop(reads.locate(
+                key,
+                &BlockPlace { digest: Digest::ZERO, at, len: 0 },
+                if_cold,
+                false,
+            ));
+        }
+        std::iter::from_fn(|| reads.next_window()).map(|key| key.size / stride).sum()
+    }
+
+    #[test]
+    fn only_reads_in_sequence_take_whole_windows_and_read_ahead() {
+        assert_eq!(asked_for([5, 6, 40, 70], IfCold::Request), 8);
+        assert_eq!(asked_for(0..64, IfCold::Request), 4 + 64);
+        assert_eq!(asked_for(0..256, IfCold::Request), 4 + 256 + 32);
+        assert_eq!(asked_for(0..64, IfCold::Wait), 4 + 64 + 6 * 32);
+    }
 
     #[test]
     fn other_blocks_displace_none_of_a_waiting_batch() {
