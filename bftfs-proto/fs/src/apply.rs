@@ -10,7 +10,7 @@ use crate::errno::Errno;
 use crate::execute::{Effect, Executor};
 use crate::history::snapshots;
 use crate::layout::REMOVED_BLOCKS_MAX;
-use crate::operation::{Outcome, Response, Touch};
+use crate::operation::{Operation, Outcome, Response, Touch};
 use crate::rules::Admitted;
 use crate::state::{Circumstances, Reader, Writer};
 
@@ -89,12 +89,20 @@ impl Executor for Ordered<'_> {
 }
 
 /// Reads the contents that a call would read. Not so for a holder's log, which must not fail.
+///
+/// Before the call is executed, a delegation may end, and the target of a copy may be made.
 pub(crate) fn dry_run(copy: &mut Tree, circumstances: &Circumstances, mut admitted: Admitted) {
-    if let Ok(()) | Err(Errno::EBUSY) = admitted.check_place_in(copy, circumstances.session) {
-        admitted.sweeps = false;
+    let session = circumstances.session;
+    (admitted.reach, admitted.sweeps) = (admitted.reader(copy, session).anywhere().reach, false);
+    if admitted.check_place_in(copy, session).is_ok() {
         let ordered =
             Ordered { tree: copy, admitted: &admitted, circumstances, nudges: &mut Vec::new() };
         admitted.call.operation.execute(DryRun(ordered));
+    }
+    if let Operation::Copy { ino, offset, length, touch, .. } = admitted.call.operation {
+        let length = u32::try_from(length).unwrap_or(u32::MAX);
+        admitted.call.operation = Operation::Read { ino, offset, length, touch };
+        dry_run(copy, circumstances, admitted);
     }
 }
 
@@ -104,9 +112,7 @@ impl Executor for DryRun<'_> {
     type Output = ();
 
     fn access(self, _: Option<Ino>, _: Touch, read: impl FnOnce(Reader<'_>) -> Outcome) {
-        let Ordered { tree, admitted, circumstances, .. } = self.0;
-        // A delegation may end before the call is executed.
-        drop(read(admitted.reader(tree, circumstances.session).anywhere()));
+        drop(self.0.read(read));
     }
 
     fn store(self, contents: bool, change: impl FnOnce(&mut Writer<'_>) -> Outcome) {

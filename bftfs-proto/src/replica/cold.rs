@@ -8,9 +8,10 @@ use alloc::vec::Vec;
 
 use bftfs_state::Digest;
 
-use crate::message::{Fetch, Request};
+use crate::config::BATCH_REQUESTS_MAX;
+use crate::message::{Batch, Fetch, Message, Request};
 use crate::service::Service;
-use crate::types::Mono;
+use crate::types::{Mono, ReplicaId};
 
 use super::Replica;
 use super::fetch::Fetching;
@@ -61,6 +62,19 @@ impl Fetching<'_> {
         }
     }
 
+    /// Asks one replica at once for awaited blocks, and the others if it does not send them.
+    pub(super) fn fetch_from(&mut self, holder: ReplicaId, blocks: BTreeSet<Digest>) {
+        let (cold, mut wanted) = (&mut self.repair.cold, Vec::new());
+        for digest in blocks.into_iter().take(BATCH_REQUESTS_MAX) {
+            if cold.awaited.get(&digest).is_some_and(|late| cold.unasked.remove(&(*late, digest))) {
+                cold.asked.insert(digest);
+                self.fetches.add(Fetch::Block(digest), self.now.after(BATCH_PATIENCE_NANOS));
+            }
+            wanted.push(Fetch::Block(digest));
+        }
+        self.outputs.send_to(holder, Message::Fetch(wanted));
+    }
+
     pub(super) fn fetch_late_blocks(&mut self) {
         while self.repair.cold.due().is_some_and(|due| due <= self.now)
             && let Some((_, digest)) = self.repair.cold.unasked.pop_first()
@@ -94,9 +108,14 @@ impl<S: Service> Replica<S> {
     /// For how many nanoseconds the next batch has waited for blocks, and its requests.
     #[must_use]
     pub fn stalled_batch(&self) -> Option<(u64, Vec<Request>)> {
+        Some((self.repair.batch_nanos, self.pool.copies(&self.waiting_batch()?.requests)))
+    }
+
+    /// The batch that has missed blocks, unless it is no longer the next one.
+    fn waiting_batch(&self) -> Option<&Batch> {
         let slot = self.log.get(self.state.executed().next()).filter(|_| self.awaits_block())?;
-        let digest = slot.decided.or_else(|| Some(slot.executable()?.1))?;
-        Some((self.repair.batch_nanos, self.pool.copies(&slot.batch(&digest)?.requests)))
+        let digest = slot.decided.or_else(|| Some(slot.executable()?.1));
+        slot.batch(&digest.filter(|digest| Some(*digest) == self.repair.batch)?)
     }
 
     /// The read of a cold block has ended.
@@ -115,6 +134,9 @@ impl<S: Service> Replica<S> {
     /// those of which no read is under way.
     pub(super) fn review_cold_blocks(&mut self) {
         self.parked.expire(self.now.mono);
+        if self.waiting_batch().is_none() {
+            self.repair.stalled.clear();
+        }
         let of_calls = self.parked.blocks();
         self.repair.of_parked.retain(|digest| of_calls.contains(digest));
         let is_over = |digest: &Digest| {

@@ -1,8 +1,9 @@
 //! Calls that wait for cold or damaged blocks without being ordered.
 //!
 //! In a batch such a call would make all execution wait, and for good if the block is lost. So its
-//! client is told to be patient. When the blocks are here, the call is handled as if the network had
-//! delayed it until then. A request that a batch names is taken at once.
+//! client is told to be patient. When the blocks are here, the call is handled as if the network
+//! had delayed it until then. So a backup does not accept a batch with such a request either, until
+//! a correct replica has.
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
@@ -13,7 +14,7 @@ use bytes::Bytes;
 use crate::level::Feature;
 use crate::message::{Message, Read, Request, Tag};
 use crate::service::Service;
-use crate::types::{ClientId, Lsn, Mono, Principal};
+use crate::types::{ClientId, Lsn, Mono, Principal, ReplicaId};
 
 use super::Replica;
 use super::cold::{BATCH_PATIENCE_NANOS, READ_PATIENCE_NANOS};
@@ -24,7 +25,7 @@ const CLIENT_CALLS_MAX: usize = 128;
 const READ_BYTES_MAX: usize = 8 << 10;
 /// How long a call stays parked unless its client repeats it, in nanoseconds.
 const PARKED_NANOS: u64 = 10_000_000_000;
-/// The damaged blocks of one request that are fetched at once.
+/// The damaged blocks of one call that are fetched at once.
 const DAMAGED_MAX: usize = 8;
 
 #[derive(Debug)]
@@ -38,15 +39,12 @@ impl Call {
         if let Self::Read(read) = self { Some(read) } else { None }
     }
 
-    fn request(&self) -> Option<(&Digest, &Request)> {
-        if let Self::Request(digest, request) = self { Some((digest, request)) } else { None }
+    fn digest(&self) -> Option<&Digest> {
+        if let Self::Request(digest, _) = self { Some(digest) } else { None }
     }
 
     fn repeats(&self, other: &Self) -> bool {
-        match (self, other) {
-            (Self::Request(one, _), Self::Request(other, _)) => one == other,
-            _ => self.read() == other.read(),
-        }
+        (self.digest(), self.read()) == (other.digest(), other.read())
     }
 }
 
@@ -55,6 +53,14 @@ struct ParkedCall {
     call: Call,
     missed: BTreeSet<Digest>,
     received: Mono,
+    /// The replicas that have sent this request, and were asked for its blocks.
+    asked: BTreeSet<ReplicaId>,
+}
+
+/// The blocks that a call waits for, each kind in the order of the digests.
+struct Missed {
+    cold: Vec<Digest>,
+    damaged: Vec<Digest>,
 }
 
 /// See the module.
@@ -75,9 +81,13 @@ impl Parked {
         self.0.values().flatten().flat_map(|parked| &parked.missed).copied().collect()
     }
 
-    pub(super) fn request(&self, client: ClientId, digest: &Digest) -> Option<&Request> {
-        let mut requests = self.0.get(&client)?.iter().filter_map(|parked| parked.call.request());
-        requests.find_map(|(of, request)| (of == digest).then_some(request))
+    fn find(&mut self, client: ClientId, digest: &Digest) -> Option<&mut ParkedCall> {
+        self.0.get_mut(&client)?.iter_mut().find(|parked| parked.call.digest() == Some(digest))
+    }
+
+    pub(super) fn request(&mut self, client: ClientId, digest: &Digest) -> Option<Request> {
+        let Call::Request(_, request) = &self.find(client, digest)?.call else { return None };
+        Some(request.clone())
     }
 
     /// Returns false if there is no room.
@@ -103,7 +113,7 @@ impl Parked {
 }
 
 impl<S: Service> Replica<S> {
-    /// The fast reads that wait for cold blocks.
+    /// The fast reads that wait for blocks.
     pub fn parked_reads(&self) -> impl Iterator<Item = (ClientId, &Read)> {
         self.parked.0.iter().flat_map(|(client, calls)| {
             calls.iter().filter_map(|parked| Some((*client, parked.call.read()?)))
@@ -118,17 +128,17 @@ impl<S: Service> Replica<S> {
         missed: BTreeSet<Digest>,
         received: Option<Mono>,
     ) {
+        let (tag, missed) = (Tag::Read(read.session, read.number), self.sort(missed));
         if received.is_none() {
-            self.notify(client, Message::Want(Tag::Read(read.session, read.number)));
+            self.notify(client, Message::Want(tag));
         }
-        if read.operation.len() > READ_BYTES_MAX {
-            return;
+        if let Some(block) = missed.damaged.first() {
+            self.notify(client, Message::Lacks(tag, Some(*block)));
         }
-        // A slice would keep its whole buffer alive.
-        let call = Call::Read(Read { operation: Bytes::copy_from_slice(&read.operation), ..*read });
-        let received = received.unwrap_or(self.now.mono);
-        if self.parked.insert(client, ParkedCall { call, missed: missed.clone(), received }) {
-            missed.into_iter().for_each(|it| self.fetching().await_cold(it, READ_PATIENCE_NANOS));
+        if read.operation.len() <= READ_BYTES_MAX {
+            // A slice would keep its whole buffer alive.
+            let read = Read { operation: Bytes::copy_from_slice(&read.operation), ..*read };
+            self.park(client, Call::Read(read), missed, received);
         }
     }
 
@@ -143,33 +153,62 @@ impl<S: Service> Replica<S> {
         if !self.source.may_lack()
             || !Feature::ParkedRequests.holds_at(self.level())
             || self.pool.get(&digest).is_some()
-            || self.fetches.blocked().contains_key(&digest)
+            || self.is_vouched_for(&digest)
         {
             return false;
         }
-        let (cold, mut damaged): (Vec<_>, Vec<_>) =
-            self.state.dry_run(request).into_iter().partition(|it| self.source.is_coming(it));
-        // A single replica executes such a request, with an error as its result.
-        damaged.truncate(if self.cluster.n() > 1 { DAMAGED_MAX } else { 0 });
+        let missed = self.sort(self.state.dry_run(request));
         // Its cold blocks have all come once. Only for a batch does the source keep them together.
-        if damaged.is_empty() && (cold.is_empty() || received.is_some()) {
+        if missed.damaged.is_empty() && (missed.cold.is_empty() || received.is_some()) {
             return false;
         }
-        self.notify(request.client, Message::Lacks(request.tag(), damaged.first().copied()));
-        let parked = ParkedCall {
-            call: Call::Request(digest, request.clone()),
-            missed: cold.iter().chain(&damaged).copied().collect(),
-            received: received.unwrap_or(self.now.mono),
-        };
-        if self.parked.insert(request.client, parked) {
-            cold.into_iter().for_each(|it| self.fetching().await_cold(it, BATCH_PATIENCE_NANOS));
+        self.notify(request.client, Message::Lacks(request.tag(), missed.damaged.first().copied()));
+        self.park(request.client, Call::Request(digest, request.clone()), missed, received);
+        true
+    }
+
+    fn sort(&self, missed: BTreeSet<Digest>) -> Missed {
+        let (cold, mut damaged): (Vec<_>, Vec<_>) =
+            missed.into_iter().partition(|it| self.source.is_coming(it));
+        // A single replica answers such a call with an error.
+        damaged.truncate(if self.cluster.n() > 1 { DAMAGED_MAX } else { 0 });
+        Missed { cold, damaged }
+    }
+
+    fn park(
+        &mut self,
+        client: ClientId,
+        call: Call,
+        Missed { cold, damaged }: Missed,
+        received: Option<Mono>,
+    ) {
+        let patience = call.read().map_or(BATCH_PATIENCE_NANOS, |_| READ_PATIENCE_NANOS);
+        let missed = cold.iter().chain(&damaged).copied().collect();
+        let (received, asked) = (received.unwrap_or(self.now.mono), BTreeSet::new());
+        if self.parked.insert(client, ParkedCall { call, missed, received, asked }) {
+            cold.into_iter().for_each(|it| self.fetching().await_cold(it, patience));
             damaged.into_iter().for_each(|it| self.fetching().repair_for_parked(it));
+        }
+    }
+
+    /// Another replica sends a request. If that is parked here, asks the sender for its blocks, and
+    /// returns true.
+    pub(super) fn asks_sender(
+        &mut self,
+        from: ReplicaId,
+        client: ClientId,
+        digest: &Digest,
+    ) -> bool {
+        let Some(parked) = self.parked.find(client, digest) else { return false };
+        if parked.asked.insert(from) {
+            let missed = parked.missed.clone();
+            self.fetching().fetch_from(from, missed);
         }
         true
     }
 
     /// Tells a client why its call waits. That depends on no record.
-    pub(super) fn notify(&mut self, client: ClientId, notice: Message) {
+    fn notify(&mut self, client: ClientId, notice: Message) {
         self.outputs.send_after(Lsn(0), Principal::Client(client), notice);
     }
 
@@ -181,14 +220,15 @@ impl<S: Service> Replica<S> {
         self.handle_again(ready);
     }
 
-    /// Goes on with the requests that a batch names. Its primary has their blocks.
-    pub(super) fn resume_proposed(&mut self) {
-        let named = self.fetches.blocked();
-        if !named.is_empty() {
-            let is_named = |(digest, _): (&Digest, &Request)| named.contains_key(digest);
-            let ready = self.parked.take(|parked| parked.call.request().is_some_and(is_named));
-            self.handle_again(ready);
+    /// Goes on with the requests that a correct replica has accepted. That one has their blocks.
+    pub(super) fn resume_vouched(&mut self) {
+        if self.fetches.blocked().is_empty() {
+            return;
         }
+        let parked = self.parked.0.values().flatten().filter_map(|parked| parked.call.digest());
+        let vouched: Vec<Digest> = parked.filter(|it| self.is_vouched_for(it)).copied().collect();
+        let ready = self.parked.take(|it| it.call.digest().is_some_and(|of| vouched.contains(of)));
+        self.handle_again(ready);
     }
 
     fn handle_again(&mut self, calls: Vec<(ClientId, ParkedCall)>) {

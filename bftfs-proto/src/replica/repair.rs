@@ -27,14 +27,16 @@ const ATTEMPTS_MAX: u32 = 6;
 pub(super) struct Repair {
     /// Damaged blocks.
     damaged: BTreeSet<Digest>,
-    /// Those that parked requests wait for. They take no room from the others.
+    /// Those that parked calls wait for. They take no room from the others.
     pub(super) of_parked: BTreeSet<Digest>,
     pub(super) cold: Cold,
     /// The damaged and cold blocks that execution waits for.
     pub(super) stalled: BTreeSet<Digest>,
+    /// The batch that last missed any.
+    pub(super) batch: Option<Digest>,
     /// For how long it has waited since the start, in nanoseconds.
     pub(super) stalled_nanos: u64,
-    /// The same since it last executed a batch.
+    /// The same for that batch.
     pub(super) batch_nanos: u64,
     /// When it last waited.
     pub(super) stalled_at: Mono,
@@ -47,7 +49,6 @@ impl Repair {
     pub(super) fn drop_all(&mut self) {
         self.damaged.clear();
         self.stalled.clear();
-        self.batch_nanos = 0;
     }
 
     pub(super) fn is_stalled(&self) -> bool {
@@ -92,7 +93,7 @@ impl Fetching<'_> {
         }
     }
 
-    /// Fetches a damaged block for as long as a parked request waits for it.
+    /// Fetches a damaged block for as long as a parked call waits for it.
     pub(super) fn repair_for_parked(&mut self, digest: Digest) {
         self.repair.of_parked.insert(digest);
         self.fetch(Fetch::Block(digest));
@@ -112,7 +113,10 @@ impl Fetching<'_> {
 
     /// Suspends execution until these blocks are here. The next attempt finds the damaged ones
     /// again for which there is no room now.
-    pub(super) fn stall_for(&mut self, missed: BTreeSet<Digest>) {
+    pub(super) fn stall_for(&mut self, batch: Digest, missed: BTreeSet<Digest>) {
+        if self.repair.batch.replace(batch) != Some(batch) {
+            self.repair.batch_nanos = 0;
+        }
         for digest in missed {
             if self.source.is_coming(&digest) {
                 self.await_cold(digest, BATCH_PATIENCE_NANOS);

@@ -40,6 +40,14 @@ fn asked(node: &mut Node) -> Option<(Principal, Fetch)> {
     })
 }
 
+/// The first read of client 1 gets no reply. It is only told to wait, and for what.
+fn lacks(node: &mut Node, read: &Message, block: Digest) {
+    let tag = Tag::Read(SessionId(1), 1);
+    let notices = [Message::Want(tag), Message::Lacks(tag, Some(block))];
+    assert_eq!(node.receive(client(1), read), notices.map(|it| to_one(client(1), it, 0)));
+    assert_eq!(node.replica.status().rejects["Damaged"], 1);
+}
+
 #[test]
 fn only_operations_that_need_a_damaged_block_wait() {
     let (mut node, block, bytes) = with_a_block();
@@ -104,11 +112,10 @@ fn in_a_cluster_of_one_only_operations_that_need_a_damaged_block_fail() {
 fn a_fast_read_of_a_damaged_block_gets_no_reply_until_the_repair() {
     let (mut node, block, bytes) = with_a_block();
     node.blocks.damage(block);
-    node.refuses(client(1), &read(1, GET), "Damaged");
+    lacks(&mut node, &read(1, GET), block);
     let (of, wanted) = asked(&mut node).expect("it fetches the block");
     assert_eq!(wanted, Fetch::Block(block));
-    node.receive(of, &Message::Data(Data::Block(block, bytes)));
-    assert_eq!(answers(&node.receive(client(1), &read(2, GET))).len(), 1);
+    assert_eq!(answers(&node.receive(of, &Message::Data(Data::Block(block, bytes)))).len(), 1);
 }
 
 #[test]
@@ -129,7 +136,7 @@ fn only_the_replier_of_a_fast_read_needs_its_whole_blocks() {
     node.blocks.damage(block);
     assert_eq!(reply_to(&mut node, &other), Some(Reply { answer: None, ..whole.clone() }));
     assert_eq!(node.replica.status().lacking, 0);
-    node.refuses(client(1), &own, "Damaged");
+    lacks(&mut node, &own, block);
     let (of, _) = asked(&mut node).expect("it fetches the block");
     node.receive(of, &Message::Data(Data::Block(block, bytes)));
     assert_eq!(reply_to(&mut node, &own).and_then(|reply| reply.answer), whole.answer);

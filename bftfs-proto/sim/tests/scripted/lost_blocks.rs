@@ -1,12 +1,15 @@
 //! Blocks that no replica can read, for a time or for good.
 
-use bftfs_fs::{Allocation, Ino, Operation, ROOT, Response, SetAttributes, Touch, awaited_file};
+use bftfs_fs::{
+    Allocation, Ino, Logged, Operation, ROOT, Response, SetAttributes, Touch, awaited_file,
+};
 use bftfs_proto::client::{ClientInput, Failure, How};
 use bftfs_proto::message::{Body, Data, Message};
 use bftfs_proto::types::{Mono, View};
 
 use super::cold::*;
-use super::net::End::Machine;
+use super::liar::Liar;
+use super::net::End::{Machine, Mount};
 use super::net::*;
 
 const TIMEOUT: u64 = 30 * SECOND;
@@ -53,6 +56,17 @@ fn is_served_within(net: &mut Net, mount: usize, how: How, nanos: u64) {
     let (ticket, operation) = (net.counter, encode(Operation::Null));
     net.tell(mount, ClientInput::Submit { ticket, operation, how, deadline: Mono(u64::MAX) });
     assert!(net.until(nanos, |net| net.outcomes.contains_key(&ticket)), "{}", net.summary());
+}
+
+/// A file and its path.
+type Named = (Ino, Option<Vec<u8>>);
+
+/// For how many seconds execution has waited, and for what.
+fn awaited(net: &Net) -> (u64, Option<Named>) {
+    let replica = &net.hosts[1].replica;
+    let (nanos, requests) = replica.stalled_batch().unwrap();
+    let Body::Operation(.., call) = &requests[0].body else { panic!() };
+    (nanos / SECOND, awaited_file(replica.tree(), call, |block| replica.awaits(block)))
 }
 
 /// Each use fails in this way and time. Meanwhile another mount works, and afterwards the same one.
@@ -131,6 +145,106 @@ fn a_backup_cannot_have_a_parked_request_ordered() {
 }
 
 #[test]
+fn nor_can_a_primary() {
+    let (mut net, ino) = with_cold_file(4, 20 * MILLI);
+    lose_on(&net, 0..4);
+    let mut liar = Liar::take_over(&mut net, 0);
+    net.submit(0, overwrite(ino, 1));
+    net.run(100 * MILLI);
+    let request = net.last_request(0);
+    liar.order(&mut net, &[1, 2, 3], &[&request]);
+    is_served_within(&mut net, 0, How::Ordered, 2 * SECOND);
+}
+
+#[test]
+fn the_primary_may_crash_with_the_only_copy() {
+    for millis in [30, 150] {
+        let (mut net, ino) = with_cold_file(4, 20 * MILLI);
+        (1..4).for_each(|at| net.hosts[at].bucket = (200 * MILLI, false));
+        net.submit(0, overwrite(ino, 1));
+        net.run(millis * MILLI);
+        net.hosts[0].runs = false;
+        is_served_within(&mut net, 0, How::Ordered, 2 * SECOND);
+    }
+}
+
+#[test]
+fn a_primary_that_has_not_noticed_the_loss_goes_on_as_a_backup() {
+    let (mut net, ino) = with_cold_file(4, 20 * MILLI);
+    net.call(0, read_all(ino, Touch::Always)).unwrap();
+    net.run(SECOND);
+    lose_on(&net, 1..4);
+    net.hosts[0].blocks.damage_next_read(true);
+    net.submit(0, overwrite(ino, 1));
+    assert!(net.until(SECOND, |net| net.hosts[0].replica.awaits_block()));
+    is_served_within(&mut net, 0, How::Ordered, 2 * SECOND);
+    net.hosts[3].runs = false;
+    is_served_within(&mut net, 0, How::Ordered, 2 * SECOND);
+}
+
+#[test]
+fn a_replica_that_does_not_know_the_target_of_a_copy_yet_parks_it_too() {
+    let (mut net, ino) = with_cold_file(4, 20 * MILLI);
+    lose_on(&net, 0..4);
+    net.lose(|packet| packet.is_between_machines() && packet.to == Machine(1));
+    let to = create(&mut net, "copy");
+    let ticket = net.submit(0, copy(ino, to));
+    net.run(SECOND);
+    assert_eq!(net.failures.get(&ticket), Some(&Failure::ContentsLost));
+}
+
+#[test]
+fn a_change_is_parked_although_its_file_is_still_delegated() {
+    let (mut net, _) = with_cold_file(4, 20 * MILLI);
+    let holder = net.mount(2);
+    let ((parent, _), name) = (net.work_alone(holder), "f".into());
+    let ino = Ino(parent.0 + 1);
+    let log = |net: &mut Net, first, operation| {
+        let (data, time) = (encode(operation), net.now().wall);
+        let entries = vec![Logged { time, bytes: data.len().try_into().unwrap() }];
+        net.submit(holder, Operation::Log { first, entries, returned: vec![], data });
+        net.run(SECOND);
+    };
+    let (exclusive, truncate, data) = (true, false, contents(1, BLOCK).into());
+    log(&mut net, 0, Operation::Create { parent, name, mode: 0o644, exclusive, mask: 0, truncate });
+    log(&mut net, 1, Operation::Write { ino, offset: 0, append: false, data });
+    net.order_to(0, 2 * net.cluster.checkpoint_interval);
+    lose_on(&net, 0..4);
+    let ticket = net.submit(0, overwrite(ino, 1));
+    net.run(SECOND);
+    assert_eq!(net.failures.get(&ticket), Some(&Failure::ContentsLost));
+    // The holder's own change cannot fail.
+    log(&mut net, 2, overwrite(ino, 1));
+    assert_eq!(awaited(&net), (0, Some((ino, Some("/top/f".into())))));
+}
+
+#[test]
+fn a_mount_of_an_earlier_release_does_not_have_its_read_ordered() {
+    let (mut net, ino) = with_cold_file(4, 20 * MILLI);
+    lose_on(&net, 0..4);
+    net.lose(|packet| packet.to == Mount(0) && matches!(packet.message, Message::Lacks(..)));
+    for operation in [read(ino, 100, 10), read_all(ino, Touch::Never)] {
+        net.submit_within(0, operation, TIMEOUT);
+    }
+    net.run(TIMEOUT + SECOND);
+    assert_eq!((net.failures.len(), net.users[0].host.client.stats().fallbacks), (2, 0));
+}
+
+#[test]
+fn buckets_of_changing_speed_depose_nobody() {
+    for millis in [20..120, 50..450] {
+        let ((mut net, ino), mut dice) = (with_cold_file(4, 0), fastrand::Rng::with_seed(7));
+        for _ in 0..30 {
+            net.hosts.iter_mut().for_each(|host| host.bucket.0 = dice.u64(millis.clone()) * MILLI);
+            chill(&net);
+            let offset = u64::from(dice.u32(..BLOCKS) * BLOCK);
+            net.call(0, Operation::Read { ino, offset, length: 9, touch: Touch::Always }).unwrap();
+        }
+        assert_eq!(net.hosts[1].replica.view(), View(0), "{millis:?}");
+    }
+}
+
+#[test]
 fn a_mount_that_waits_out_an_outage_keeps_its_session() {
     for (touch, calls) in [(Touch::Always, 1), (Touch::Relative, 100)] {
         let (mut net, ino) = with_cold_file(4, SECOND);
@@ -168,9 +282,5 @@ fn below_level_4_a_batch_waits_and_its_file_is_named() {
     lose_on(&net, 0..4);
     net.submit(0, overwrite(ino, 1));
     net.run(10 * SECOND);
-    let replica = &net.hosts[1].replica;
-    let (nanos, requests) = replica.stalled_batch().unwrap();
-    let Body::Operation(.., call) = &requests[0].body else { panic!() };
-    let file = awaited_file(replica.tree(), call, |block| replica.awaits(block));
-    assert_eq!((nanos / SECOND, file), (9, Some((ino, Some("/cold".into())))));
+    assert_eq!(awaited(&net), (9, Some((ino, Some("/cold".into())))));
 }

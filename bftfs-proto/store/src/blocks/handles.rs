@@ -292,7 +292,8 @@ impl Reader {
     /// for.
     pub fn get_with_cost(&self, digest: &Digest) -> (io::Result<Option<Bytes>>, u64) {
         let before = ColdReads::asked_bytes();
-        let read = self.get(digest);
+        // This replica may have accepted a batch with a block that only its cache still has.
+        let read = self.0.cache.peek(digest).map_or_else(|| self.get(digest), |it| Ok(Some(it)));
         let len = read.iter().flatten().map(Bytes::len).sum::<usize>();
         (read, len as u64 + ColdReads::asked_bytes() - before)
     }

@@ -524,8 +524,18 @@ fn a_read_for_another_replica_costs_its_block_and_the_window_that_it_begins() {
     assert_eq!(rig.settle().packs, 3);
     let cost = |n| rig.store.reader().get_with_cost(&block(n).digest).1;
     let blocks = 10 * PIECE_BYTES as u64;
-    assert_eq!(((0..10).map(cost).sum::<u64>() - blocks) >> 20, 3, "a window for each pack");
+    assert_eq!(((0..10).map(cost).sum::<u64>() - blocks) >> 16, 5, "a window for two blocks");
     assert_eq!((0..10).map(cost).sum::<u64>(), blocks, "the windows are cached");
+}
+
+#[test]
+fn another_replica_gets_a_block_that_only_the_cache_has() {
+    let dir = record::memory();
+    let (mut rig, _) = ColdRig::filled(dir.path());
+    rig.settle();
+    let cached = rig.store.blocks().get(&block(0).digest).unwrap();
+    rig.store.shared.cold().close();
+    assert_eq!(rig.store.reader().get_with_cost(&block(0).digest).0.unwrap(), Some(cached));
 }
 
 #[test]
