@@ -134,6 +134,7 @@ impl Catalog {
     fn follow_packs(mut self) -> anyhow::Result<Self> {
         let stamped = |name: String| self.folder.stamp(&name).map(|stamp| (name, stamp));
         let mut new: BTreeMap<_, _> = pack_names(&self.folder)?.filter_map(stamped).collect();
+        new.retain(|name, _| !self.folder.is_doomed(name));
         for (&number, pack) in &mut self.head.packs {
             // A failing disk changes no stamp, and no block can be restored without its list. In a
             // bucket, all lists would cost more than the backup does.

@@ -62,6 +62,10 @@ pub(super) trait FolderCalls: Debug + Send + Sync {
     fn confirm_names(&self) -> io::Result<()> {
         self.sync_names()
     }
+    /// Whether a file of this name may vanish at any time, even one that is written later.
+    fn is_doomed(&self, _name: &str) -> bool {
+        false
+    }
     /// Fails after an outage. Reads that have failed then say nothing about the files.
     fn check_reachable(&self) -> io::Result<()> {
         Ok(())

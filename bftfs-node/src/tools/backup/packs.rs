@@ -321,7 +321,8 @@ impl PackWriter {
         self.list.extend_from_slice(&digest.0);
         self.list.extend_from_slice(&len.to_le_bytes());
         let is_full = self.len + self.buffer.len() as u64 >= self.pack_bytes;
-        if is_full || self.list.len() == BLOCKS_MAX * LISTED {
+        // The list keeps room for the empty blocks of `finish`.
+        if is_full || self.list.len() == BLOCKS_MAX / 2 * LISTED {
             self.finish()
         } else if self.buffer.len() >= BUFFER_BYTES {
             self.flush().map(|file| self.file = Some(file))
@@ -346,6 +347,11 @@ impl PackWriter {
         }
         self.list.extend_from_slice(&count.to_le_bytes());
         let name = name_of(&self.list);
+        if self.folder.is_doomed(&name) {
+            // An empty block gives it another name.
+            self.list.truncate(self.list.len() - size_of_val(&count));
+            return self.add(&value_digest(&[]), &[]).and_then(|()| self.finish());
+        }
         self.buffer.append(&mut self.list);
         self.flush()?.finish(&name)?;
         self.names.push(name);

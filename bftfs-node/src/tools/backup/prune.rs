@@ -125,7 +125,8 @@ impl Live<'_> {
     fn keep(&mut self, packs: &Packs, root: Digest) -> anyhow::Result<()> {
         for digest in packs.blocks_of(root, &mut self.blocks) {
             let digest = digest?;
-            let copies = packs.copies(&digest)?;
+            let mut copies = packs.copies(&digest)?;
+            copies.sort_by_key(|place| packs.folder.is_doomed(&packs.names[place.pack]));
             ensure!(!copies.is_empty(), packs.missing(&digest));
             if !self.unread.is_empty() {
                 packs.read(&digest)?;
@@ -144,7 +145,7 @@ impl Live<'_> {
             && self.chosen.get(&digest.0)?.is_none_or(|chosen| chosen == (pack, at, len)))
     }
 
-    /// The packs with too many dead bytes, or with a damaged list.
+    /// The packs with too many dead bytes or a damaged list, and those that may vanish.
     fn sparse(&self, packs: &Packs, compact: bool) -> anyhow::Result<Vec<Use>> {
         let mut sparse = Vec::new();
         for pack in 0..packs.names.len() {
@@ -154,7 +155,9 @@ impl Live<'_> {
                 *sum += u64::from(place.len);
             }
             let tolerated = if compact { 0 } else { (live_bytes + dead_bytes) / DEAD_PART };
-            let goes = dead_bytes > tolerated || packs.is_rebuilt(&packs.names[pack])?;
+            let name = &packs.names[pack];
+            let goes =
+                dead_bytes > tolerated || packs.is_rebuilt(name)? || packs.folder.is_doomed(name);
             sparse.extend(goes.then_some(Use { pack, live_bytes, dead_bytes }));
         }
         Ok(sparse)

@@ -1,6 +1,7 @@
 //! Backups in an S3 bucket (decision 0041). Its objects are the files of a directory of backups.
 
 mod ahead;
+mod doomed;
 mod folder;
 mod holder;
 mod lock;
@@ -11,6 +12,7 @@ use std::sync::Arc;
 
 use anyhow::{Context as _, anyhow, ensure};
 
+use self::doomed::DoomedPacks;
 use self::folder::BucketFolder;
 use self::lock::Lock;
 use self::retry::Retrying;
@@ -46,7 +48,10 @@ fn open_with(lock: Arc<Lock>, access: Access) -> anyhow::Result<Folders> {
         "there is no backup in {shown}: check `bucket` and `prefix`"
     );
     lock.acquire(access).with_context(|| format!("cannot lock {shown}"))?;
-    let [backups, packs] = ["backups", "packs"].map(|name| BucketFolder::new(lock.clone(), name));
+    let writes = matches!(access, Access::Create | Access::Change);
+    let doomed = writes.then(|| DoomedPacks::list(&lock)).transpose()?;
+    let backups = BucketFolder::new(lock.clone(), "backups", None);
+    let packs = BucketFolder::new(lock.clone(), "packs", doomed);
     Ok(Folders { identity: shown.clone().into(), shown, backups, packs, _lock: Box::new(lock) })
 }
 

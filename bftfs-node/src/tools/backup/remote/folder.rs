@@ -9,6 +9,7 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 
 use super::ahead::Ahead;
+use super::doomed::DoomedPacks;
 use super::lock::Lock;
 use crate::tools::backup::folder::{FolderCalls, NewFile, Stamp};
 
@@ -19,11 +20,17 @@ pub(super) struct BucketFolder {
     /// The last listing, with this command's changes since.
     known: Mutex<BTreeMap<String, Stamp>>,
     ahead: Mutex<Ahead>,
+    /// Only for packs, in a command that writes.
+    doomed: Option<DoomedPacks>,
 }
 
 impl BucketFolder {
-    pub(super) fn new(lock: Arc<Lock>, name: &'static str) -> Arc<Self> {
-        Arc::new(Self { lock, name, known: Mutex::default(), ahead: Mutex::default() })
+    pub(super) fn new(
+        lock: Arc<Lock>,
+        name: &'static str,
+        doomed: Option<DoomedPacks>,
+    ) -> Arc<Self> {
+        Arc::new(Self { lock, name, known: Mutex::default(), ahead: Mutex::default(), doomed })
     }
 
     fn key(&self, name: &str) -> String {
@@ -76,6 +83,9 @@ impl FolderCalls for BucketFolder {
     fn remove(&self, name: &str) -> io::Result<()> {
         let key = self.key(name);
         self.known.lock().remove(name);
+        if let Some(doomed) = &self.doomed {
+            return doomed.delete(&self.lock, name, &key).map_err(io::Error::other);
+        }
         let delete = || self.lock.bucket.objects.delete(&key);
         self.lock.change(("delete", &key), delete).map_err(io::Error::other)
     }
@@ -90,11 +100,15 @@ impl FolderCalls for BucketFolder {
         Ok(())
     }
 
-    /// The last request of a killed `prune` may take effect after its lock is gone.
+    fn is_doomed(&self, name: &str) -> bool {
+        self.doomed.as_ref().is_some_and(|doomed| doomed.contains(name))
+    }
+
     fn confirm_names(&self) -> io::Result<()> {
         let mut known = self.known.lock();
         let present = self.lock.bucket.list(self.name).map_err(io::Error::other)?;
-        if let Some(gone) = known.keys().find(|name| !present.contains_key(*name)) {
+        let mut trusted = known.keys().filter(|name| !self.is_doomed(name));
+        if let Some(gone) = trusted.find(|name| !present.contains_key(*name)) {
             return Err(io::Error::other(format!(
                 "{} was removed meanwhile: check that no rule of the bucket expires objects, and \
                  run the command again",

@@ -1,5 +1,6 @@
 //! Commands on a bucket that are killed or paused at each request, and a bucket that fails.
 
+mod late;
 mod memory;
 
 use std::collections::{BTreeSet, HashMap};
@@ -58,7 +59,11 @@ impl Job {
 
 /// Two backups, and a third to be made. It needs blocks that `prune` would remove, and new ones.
 fn scene() -> (World, Memory, Job) {
-    let (mut world, bucket) = (World::new(), Memory::new(2000));
+    scene_with(2000)
+}
+
+fn scene_with(pack_bytes: u64) -> (World, Memory, Job) {
+    let (mut world, bucket) = (World::new(), Memory::new(pack_bytes));
     let [first, second, third] = [[1, 2, 3, 4], [1, 5, 3, 6], [7, 2, 3, 4]].map(|contents| {
         for (offset, byte) in (0..).step_by(BLOCK).zip(contents) {
             let data = vec![byte; 1000].into();
@@ -241,7 +246,7 @@ fn a_bucket_gets_the_bytes_that_a_directory_gets() {
             match request {
                 Request::Put(_, bytes) => sent += bytes as u64,
                 Request::Get(name, _) => reads += usize::from(name.starts_with("packs/")),
-                Request::Delete | Request::List => {}
+                Request::Delete(_) | Request::List => {}
             }
         }
         assert_eq!(sent, local.written_bytes);
@@ -261,21 +266,25 @@ fn a_bucket_gets_the_bytes_that_a_directory_gets() {
 #[test]
 fn a_pack_that_fails_for_a_while_may_have_the_only_intact_copy() {
     let (mut world, bucket) = (World::new(), Memory::new(u64::MAX));
-    world.write(0, BLOCK);
+    (0..2).for_each(|block| world.write(block, BLOCK));
     Job::backup(&mut world).run(&bucket).unwrap();
     let old = bucket.keys("packs/").remove(0);
     let mut bytes = bucket.objects.lock()[&old].to_vec();
     bytes[BLOCK / 2] ^= 1;
+    bytes[3 * BLOCK / 2] ^= 1;
     bucket.objects.lock().insert(old.clone(), bytes.into());
     let backup = world.checkpoint();
     take(&bucket.open(Access::Create).unwrap(), &backup, &world.pin(), None, true).unwrap();
     let before = bucket.keys("packs/");
-    let said = Job::Prune.run_with(&bucket, move |_, request| {
-        matches!(request, Request::Get(name, _) if name.starts_with("packs/") && *name != old)
-            .then_some(Failure::Broken)
-    });
-    assert_eq!(bucket.keys("packs/"), before, "{said:?}");
-    assert!(said.unwrap_err().to_string().contains("nothing was removed"));
+    for readable in [0, BLOCK as u64] {
+        let new = before.iter().find(|name| **name != old).unwrap().clone();
+        let said = Job::Prune.run_with(&bucket, move |_, request| {
+            matches!(request, Request::Get(name, at) if *name == new && at.end > readable)
+                .then_some(Failure::Broken)
+        });
+        assert_eq!(bucket.keys("packs/"), before, "{said:?}");
+        assert!(said.unwrap_err().to_string().contains("nothing was removed"));
+    }
     Job::Prune.run(&bucket).unwrap();
     assert_intact(&world, &bucket, 0);
 }

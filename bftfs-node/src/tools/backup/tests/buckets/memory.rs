@@ -20,7 +20,7 @@ const LISTED_MAX: usize = 3;
 pub(super) enum Request {
     Put(String, usize),
     Get(String, Range<u64>),
-    Delete,
+    Delete(String),
     List,
 }
 
@@ -104,7 +104,7 @@ impl<F: Fn(usize, &Request) -> Option<Failure> + Send + Sync> Objects for Link<F
     }
 
     fn delete(&self, name: &str) -> Result<(), ObjectError> {
-        self.send(Request::Delete)?.lock().remove(name);
+        self.send(Request::Delete(name.into()))?.lock().remove(name);
         Ok(())
     }
 
