@@ -8,6 +8,7 @@
 //! A pack is named by the hash of its list and count, so no byte can change unnoticed.
 
 mod rebuild;
+mod remains;
 
 use std::io;
 
@@ -19,7 +20,7 @@ use bytes::{Buf as _, Bytes};
 use parking_lot::Mutex;
 use tracing::warn;
 
-use self::rebuild::{Rebuilt, rebuild};
+use self::rebuild::Rebuilt;
 use super::folder::{Folder, NewFile};
 use super::unwind;
 use crate::tools::scratch::{Scratch, ScratchError};
@@ -34,9 +35,7 @@ const BLOCKS_MAX: usize = 1 << 18;
 /// Size at which the write buffer is written, in bytes.
 const BUFFER_BYTES: usize = 1 << 20;
 
-#[derive(Debug, thiserror::Error)]
-#[error("its list is damaged or was altered")]
-struct DamagedList;
+const DAMAGED: &str = "its list is damaged or was altered";
 
 /// A copy of a block.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -61,6 +60,8 @@ pub(super) struct Packs {
     pub(super) unusable: Vec<(String, String)>,
     /// What was found in such packs, by their names. These are also in `names`.
     rebuilt: Scratch<Rebuilt>,
+    /// A part of one of them could not be read, perhaps only for now.
+    pub(super) has_holes: bool,
     /// The pages that were read from a bucket. A command goes through them several times.
     pages: Mutex<Scratch<Bytes>>,
 }
@@ -73,8 +74,16 @@ impl Packs {
     pub(super) fn open(folder: &Folder) -> anyhow::Result<Self> {
         let (names, places, unusable) = (Vec::new(), Scratch::new(), Vec::new());
         let (rebuilt, pages) = (Scratch::new(), Mutex::new(Scratch::new()));
-        let mut packs =
-            Self { folder: folder.clone(), names, places, bytes: 0, unusable, rebuilt, pages };
+        let mut packs = Self {
+            folder: folder.clone(),
+            names,
+            places,
+            bytes: 0,
+            unusable,
+            rebuilt,
+            has_holes: false,
+            pages,
+        };
         for name in pack_names(folder)? {
             match read_list(folder, &name, packs.names.len()) {
                 Ok(list) => {
@@ -82,9 +91,7 @@ impl Packs {
                     packs.names.push(name);
                 }
                 Err(why) => {
-                    if why.is::<DamagedList>() {
-                        packs.add_rebuilt(&name)?;
-                    }
+                    packs.add_rebuilt(&name)?;
                     packs.unusable.push((name, format!("{why:#}")));
                 }
             }
@@ -94,12 +101,12 @@ impl Packs {
     }
 
     fn add_rebuilt(&mut self, name: &str) -> anyhow::Result<()> {
-        let len = self.folder.size(name).ok().filter(|len| *len <= rebuild::BYTES_MAX);
-        let bytes = len.and_then(|len| self.folder.read(name, 0, len.try_into().ok()?).ok());
-        let found = rebuild(&bytes.unwrap_or_default());
+        self.folder.check_reachable()?;
+        let (found, has_holes) = remains::find_blocks(&self.folder, name);
         if found.is_empty() {
             return Ok(());
         }
+        self.has_holes |= has_holes;
         warn!(
             "the list of {} is damaged: using the blocks that were found",
             self.folder.shown(name)
@@ -258,20 +265,19 @@ pub(super) fn read_list(folder: &Folder, name: &str, pack: usize) -> anyhow::Res
 
 fn parse_list(folder: &Folder, name: &str, pack: usize) -> anyhow::Result<Vec<Place>> {
     let len = folder.size(name)?;
-    let count =
-        folder.read(name, len.checked_sub(4).context(DamagedList)?, 4)?.get_u32_le() as usize;
-    ensure!(count <= BLOCKS_MAX, DamagedList);
+    let count = folder.read(name, len.checked_sub(4).context(DAMAGED)?, 4)?.get_u32_le() as usize;
+    ensure!(count <= BLOCKS_MAX, DAMAGED);
     let list_len = count * LISTED + 4;
-    let end = len.checked_sub(list_len as u64).context(DamagedList)?;
+    let end = len.checked_sub(list_len as u64).context(DAMAGED)?;
     let list = folder.read(name, end, list_len)?;
-    ensure!(name_of(&list) == name, DamagedList);
+    ensure!(name_of(&list) == name, DAMAGED);
     let (mut places, mut at) = (Vec::with_capacity(count), 0);
     for (digest, len) in list.as_chunks().0.iter().map(parse_entry) {
-        ensure!(len as usize <= MAX_VALUE, DamagedList);
+        ensure!(len as usize <= MAX_VALUE, DAMAGED);
         places.push(Place { digest, pack, at, len });
         at += u64::from(len);
     }
-    ensure!(at == end, DamagedList);
+    ensure!(at == end, DAMAGED);
     Ok(places)
 }
 

@@ -128,7 +128,7 @@ impl Live<'_> {
             let mut copies = packs.copies(&digest)?;
             copies.sort_by_key(|place| packs.folder.is_doomed(&packs.names[place.pack]));
             ensure!(!copies.is_empty(), packs.missing(&digest));
-            if !self.unread.is_empty() {
+            if !self.unread.is_empty() || packs.has_holes {
                 packs.read(&digest)?;
             }
             if copies.len() > 1

@@ -16,8 +16,9 @@ use crate::tools::backup::folder::Stamp;
 const ATTEMPTS_MAX: u32 = 17;
 const PAUSE_MIN: Duration = Duration::from_millis(250);
 const PAUSE_MAX: Duration = Duration::from_secs(30);
-/// A read that breaks so often in a row, while the server lists objects, has met damage.
-const BROKEN_MAX: u32 = 5;
+/// A read that breaks so often in a row, while the server lists objects, has met damage. The
+/// pauses add up to over 15 seconds, as for cold packs.
+const BROKEN_MAX: u32 = 7;
 /// Maximum number of objects and parts in a listing: 256 TiB of packs.
 const LISTED_MAX: usize = 1 << 22;
 

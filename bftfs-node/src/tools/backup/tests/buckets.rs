@@ -2,6 +2,7 @@
 
 mod late;
 mod memory;
+mod rot;
 
 use std::collections::{BTreeSet, HashMap};
 use std::sync::{Arc, OnceLock};
