@@ -105,15 +105,20 @@ fn only_a_killed_command_leaves_its_lock() {
     let (_cluster, pipe) = (site.cluster(), site.dir.path().join("pipe"));
     site.json(&format!("{BACKUP} b.toml"));
     mkfifoat(CWD, &pipe, Mode::RWXU).unwrap();
-    let locks_after = |signal: Signal| {
+    let end = |hangups: &str, signals: &[Signal]| {
         // It opens the cluster file when it has its lock.
-        let mut job = site.node("backup extract b.toml / --to o --signed-by pipe").spawn().unwrap();
+        let node = site.node("backup extract b.toml / --to o --signed-by pipe");
+        let mut job = Command::new("env");
+        job.arg(format!("--{hangups}-signal=HUP")).arg(node.get_program()).args(node.get_args());
+        let mut job = job.current_dir(&site.dir).spawn().unwrap();
         let _open = File::options().write(true).open(&pipe).unwrap();
-        kill_process(Pid::from_child(&job), signal).unwrap();
-        assert_eq!(job.wait().unwrap().signal(), Some(signal.as_raw()));
+        signals.iter().for_each(|signal| kill_process(Pid::from_child(&job), *signal).unwrap());
+        assert_eq!(job.wait().unwrap().signal(), signals.last().map(|it| it.as_raw()));
         site.locks()
     };
-    assert_eq!(locks_after(Signal::TERM), [""; 0]);
+    assert_eq!(end("ignore", &[Signal::HUP, Signal::TERM]), [""; 0]);
+    assert_eq!(end("default", &[Signal::HUP, Signal::HUP]), [""; 0]);
+    let locks_after = |signal| end("default", &[signal]);
     site.json(&format!("backup unlock b.toml {}", locks_after(Signal::KILL)[0]));
     assert_eq!(site.locks(), [""; 0]);
     assert_eq!(locks_after(Signal::KILL).len(), 1);

@@ -6,12 +6,12 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
-use std::{io, thread};
+use std::{fs, io, thread};
 
 use anyhow::{bail, ensure};
 use bytes::Bytes;
 use parking_lot::Mutex;
-use signal_hook::consts::{SIGINT, SIGTERM};
+use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
 use signal_hook::flag::register_conditional_default;
 use signal_hook::iterator::Signals;
 use signal_hook::low_level::emulate_default_handler;
@@ -115,14 +115,17 @@ impl Lock {
         }
     }
 
-    /// Ctrl-C and a shutdown wait for the present change, and leave no lock. A second signal ends
-    /// the process at once.
+    /// Ctrl-C, a hangup and a shutdown wait for the present change, and leave no lock. A second
+    /// signal ends the process at once, except SIGHUP, which both the shell and the kernel send.
     pub(super) fn release_on_signal(self: &Arc<Self>) -> io::Result<()> {
         let (lock, is_ending) = (Arc::downgrade(self), Arc::new(AtomicBool::new(false)));
         for signal in [SIGINT, SIGTERM] {
             register_conditional_default(signal, is_ending.clone())?;
         }
         let mut signals = Signals::new([SIGINT, SIGTERM])?;
+        if ends_on_hangup() {
+            signals.add_signal(SIGHUP)?;
+        }
         let end = move || {
             let Some(signal) = signals.forever().next() else { return Ok(()) };
             is_ending.store(true, Ordering::SeqCst);
@@ -139,6 +142,14 @@ impl Drop for Lock {
     fn drop(&mut self) {
         self.release(&mut self.own.lock());
     }
+}
+
+/// A handler would undo nohup(1). Asking sigaction(2) needs `unsafe`.
+fn ends_on_hangup() -> bool {
+    let status = fs::read_to_string("/proc/self/status").unwrap_or_default();
+    let ignored = status.lines().find_map(|line| line.strip_prefix("SigIgn:"));
+    let ignored = ignored.and_then(|mask| u128::from_str_radix(mask.trim(), 16).ok());
+    ignored.is_some_and(|mask| mask & (1 << (SIGHUP - 1)) == 0)
 }
 
 fn delete(bucket: &Retrying, name: &str) -> Result<(), ObjectError> {
