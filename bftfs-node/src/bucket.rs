@@ -26,6 +26,7 @@ use tokio::runtime::{self, Handle};
 use tokio::sync::oneshot;
 
 use self::directory::Directory;
+use self::objects::{Failure, Listing, ObjectError};
 use self::s3::S3;
 pub use self::settings::ColdSettings;
 use self::settings::Place;
@@ -66,7 +67,7 @@ impl Bucket {
         let place = settings.place.to_string();
         let backend = match &settings.place {
             Place::Directory(path) => Directory::new(path).map(Backend::Directory),
-            Place::S3(server) => S3::new(server, TIMEOUT).map(Backend::S3),
+            Place::S3(server) => S3::for_cold_packs(server).map(Backend::S3),
         };
         let backend = Arc::new(backend.with_context(|| format!("cannot use {place}"))?);
         let (running, ended) = oneshot::channel();
@@ -93,16 +94,11 @@ impl Bucket {
         bytes: u64,
         work: impl FnOnce(Arc<Backend>, String) -> F,
     ) -> Result<T, BucketError> {
-        let limit = self.timeout + Duration::from_secs(bytes / BYTES_PER_SECOND_MIN);
-        let work = work(Arc::clone(&self.backend), name.to_owned());
+        let work = in_time(self.timeout, bytes, work(Arc::clone(&self.backend), name.to_owned()));
         let (done, outcome) = mpsc::channel();
-        let task = async move { done.send(tokio::time::timeout(limit, work).await).is_ok() };
-        self.begin(task);
-        let outcome = match outcome.recv() {
-            Ok(Ok(outcome)) => outcome,
-            Ok(Err(_)) => Err(BucketError::Unavailable(format!("timed out after {limit:?}"))),
-            Err(_) => Err(BucketError::unavailable("the replica is stopping")),
-        };
+        self.begin(async move { done.send(work.await).is_ok() });
+        let stopping = |_| Err(BucketError::unavailable("the replica is stopping"));
+        let outcome = outcome.recv().unwrap_or_else(stopping);
         outcome.map_err(|mut error| {
             let (BucketError::Lost(why) | BucketError::Unavailable(why)) = &mut error;
             *why = format!("cannot {verb} {name} in {self}: {why}");
@@ -122,7 +118,7 @@ impl BucketCalls for Bucket {
         self.call("write", name, bytes.len() as u64, |backend, name| async move {
             match &*backend {
                 Backend::Directory(directory) => directory.put(&name, bytes).await,
-                Backend::S3(s3) => s3.put(&name, bytes).await,
+                Backend::S3(s3) => Ok(s3.put(&name, bytes).await?),
             }
         })
     }
@@ -146,7 +142,7 @@ impl BucketCalls for Bucket {
         self.call("delete", name, 0, |backend, name| async move {
             match &*backend {
                 Backend::Directory(directory) => directory.delete(&name).await,
-                Backend::S3(s3) => s3.delete(&name).await,
+                Backend::S3(s3) => Ok(s3.delete(&name).await?),
             }
         })
     }
@@ -155,7 +151,13 @@ impl BucketCalls for Bucket {
         self.call("list", tag, 0, |backend, tag| async move {
             match &*backend {
                 Backend::Directory(directory) => directory.list_page(&tag).await,
-                Backend::S3(s3) => s3.list_page(&tag, from).await,
+                Backend::S3(s3) => {
+                    let Listing { objects, next } = s3.list(&tag, from).await?;
+                    Ok(NamePage {
+                        names: objects.into_iter().map(|(name, _)| name).collect(),
+                        next,
+                    })
+                }
             }
         })
     }
@@ -163,6 +165,17 @@ impl BucketCalls for Bucket {
     fn close(&self) {
         self.running.write().take();
     }
+}
+
+/// Gives a call that moves so many bytes its time.
+async fn in_time<T, E: From<ObjectError>>(
+    timeout: Duration,
+    bytes: u64,
+    call: impl Future<Output = Result<T, E>>,
+) -> Result<T, E> {
+    let limit = timeout + Duration::from_secs(bytes / BYTES_PER_SECOND_MIN);
+    let late = |_| ObjectError { kind: Failure::Busy, why: format!("timed out after {limit:?}") };
+    tokio::time::timeout(limit, call).await.map_err(late)?
 }
 
 /// The thread makes and drops the runtime, since the caller may be inside another.

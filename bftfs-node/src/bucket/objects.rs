@@ -8,21 +8,12 @@ use std::time::Duration;
 
 use anyhow::{Context as _, anyhow, bail};
 use bytes::Bytes;
-use object_store::aws::AmazonS3;
-use object_store::client::{HttpError, HttpErrorKind};
-use object_store::list::{PaginatedListOptions, PaginatedListStore as _};
-use object_store::path::Path as Key;
-use object_store::{ObjectMeta, ObjectStoreExt as _, RetryConfig};
 use tokio::runtime::Handle;
 use tokio::sync::oneshot;
 
-use super::http::MESSAGE_BYTES_MAX;
-use super::s3::{builder, causes, refusal, unavailable};
+use super::s3::S3;
 use super::settings::{ColdSettings, Place};
-use super::{BYTES_PER_SECOND_MIN, TIMEOUT, start_runtime};
-
-/// What an object may take in a listing, besides its prefix.
-const LISTED_BYTES_MAX: usize = 800;
+use super::{BucketError, TIMEOUT, in_time, start_runtime};
 
 /// Objects with names of the form `FOLDER/NAME`. A change that fails may still take effect.
 pub(crate) trait Objects: fmt::Debug + Send + Sync {
@@ -54,6 +45,12 @@ pub(crate) struct ObjectError {
     pub(crate) why: String,
 }
 
+impl From<ObjectError> for BucketError {
+    fn from(ObjectError { kind, why }: ObjectError) -> Self {
+        if kind == Failure::Lost { Self::Lost(why) } else { Self::Unavailable(why) }
+    }
+}
+
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Failure {
     /// The object is absent or damaged.
@@ -68,8 +65,7 @@ pub(crate) enum Failure {
 
 pub(crate) struct S3Objects {
     shown: String,
-    bucket: AmazonS3,
-    prefix: String,
+    bucket: S3,
     runtime: Handle,
     _running: oneshot::Sender<()>,
 }
@@ -81,50 +77,18 @@ impl S3Objects {
         let ColdSettings { place, .. } =
             ColdSettings::load(settings).map_err(|error| anyhow!("{}", error.root_cause()))?;
         let Place::S3(server) = &place else { bail!("it has `directory`: name {place} itself") };
-        let retry = RetryConfig { max_retries: 0, ..RetryConfig::default() };
-        // No upload is read back, so its signature covers the contents.
-        let bucket = builder(server, TIMEOUT)?.with_retry(retry).build()?;
+        let bucket = S3::for_backups(server)?;
         let (_running, ended) = oneshot::channel();
         let runtime = start_runtime(ended).context("cannot start the thread for the bucket")?;
-        let prefix = server.prefix.clone();
-        Ok(Self { shown: place.to_string(), bucket, prefix, runtime, _running })
-    }
-
-    fn key(&self, name: &str) -> Key {
-        format!("{}/{name}", self.prefix).into()
+        Ok(Self { shown: place.to_string(), bucket, runtime, _running })
     }
 
     fn call<T>(
         &self,
         bytes: u64,
-        work: impl Future<Output = object_store::Result<T>>,
+        work: impl Future<Output = Result<T, ObjectError>>,
     ) -> Result<T, ObjectError> {
-        let limit = TIMEOUT + Duration::from_secs(bytes / BYTES_PER_SECOND_MIN);
-        let (kind, why) =
-            match self.runtime.block_on(async { tokio::time::timeout(limit, work).await }) {
-                Ok(Ok(result)) => return Ok(result),
-                Ok(Err(error)) => match kind_of(&error) {
-                    Failure::Lost => (Failure::Lost, "it is gone, or too short".into()),
-                    kind => (kind, unavailable(&error).to_string()),
-                },
-                Err(_) => (Failure::Busy, format!("timed out after {limit:?}")),
-            };
-        Err(ObjectError { kind, why })
-    }
-}
-
-fn kind_of(error: &object_store::Error) -> Failure {
-    match refusal(error).map(|(status, code)| (status.as_u16(), code)) {
-        Some((404, Some("NoSuchKey")) | (416, _)) => Failure::Lost,
-        // Insufficient Storage.
-        Some((507, _)) => Failure::Refused,
-        Some((500, _)) => Failure::Broken,
-        Some((400, Some("RequestTimeout")) | (408 | 409 | 429 | 502.., _)) => Failure::Busy,
-        Some(_) => Failure::Refused,
-        None => match causes(error).find_map(|it| it.downcast_ref().map(HttpError::kind)) {
-            Some(HttpErrorKind::Connect | HttpErrorKind::Timeout) => Failure::Busy,
-            _ => Failure::Broken,
-        },
+        self.runtime.block_on(in_time(TIMEOUT, bytes, work))
     }
 }
 
@@ -134,39 +98,19 @@ impl Objects for S3Objects {
     }
 
     fn put(&self, name: &str, bytes: Bytes) -> Result<(), ObjectError> {
-        self.call(bytes.len() as u64, self.bucket.put(&self.key(name), bytes.into())).map(drop)
+        self.call(bytes.len() as u64, self.bucket.put(name, bytes))
     }
 
     fn get(&self, name: &str, range: Range<u64>) -> Result<Bytes, ObjectError> {
-        let asked = range.end - range.start;
-        let bytes = self.call(asked, self.bucket.get_range(&self.key(name), range))?;
-        if bytes.len() as u64 != asked {
-            let why = format!("{} of {asked} bytes arrived", bytes.len());
-            return Err(ObjectError { kind: Failure::Broken, why });
-        }
-        Ok(bytes)
+        self.call(range.end - range.start, self.bucket.get(name, range))
     }
 
     fn delete(&self, name: &str) -> Result<(), ObjectError> {
-        match self.call(0, self.bucket.delete(&self.key(name))) {
-            Err(error) if error.kind == Failure::Lost => Ok(()),
-            outcome => outcome,
-        }
+        self.call(0, self.bucket.delete(name))
     }
 
-    fn list(&self, folder: &str, page_token: Option<String>) -> Result<Listing, ObjectError> {
-        let prefix = format!("{}/", self.key(folder));
-        let max_keys = Some(MESSAGE_BYTES_MAX / (LISTED_BYTES_MAX + prefix.len()));
-        let delimiter = Some("/".into());
-        let options =
-            PaginatedListOptions { delimiter, max_keys, page_token, ..Default::default() };
-        let page = self.call(0, self.bucket.list_paginated(Some(&prefix), options))?;
-        let stamped = |ObjectMeta { location, size, last_modified: time, .. }| {
-            let name = location.as_ref().strip_prefix(&prefix)?.to_owned();
-            Some((name, (size, time.timestamp(), time.timestamp_subsec_nanos().into())))
-        };
-        let objects = page.result.objects.into_iter().filter_map(stamped).collect();
-        Ok(Listing { objects, next: page.page_token.filter(|token| !token.is_empty()) })
+    fn list(&self, folder: &str, next: Option<String>) -> Result<Listing, ObjectError> {
+        self.call(0, self.bucket.list(folder, next))
     }
 
     fn pause(&self, time: Duration) {

@@ -7,26 +7,30 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use object_store::aws::{AmazonS3, AmazonS3Builder, Checksum};
+use object_store::client::{HttpError, HttpErrorKind};
 use object_store::list::{PaginatedListOptions, PaginatedListStore as _};
-use object_store::prefix::PrefixStore;
-use object_store::{GetOptions, ObjectStore as _, ObjectStoreExt as _, RetryConfig, RetryError};
+use object_store::path::Path as Key;
+use object_store::{
+    GetOptions, ObjectMeta, ObjectStore as _, ObjectStoreExt as _, RetryConfig, RetryError,
+};
 use reqwest::StatusCode;
 
-use super::http::Http;
+use super::http::{Http, MESSAGE_BYTES_MAX};
+use super::objects::{Failure, Listing, ObjectError};
 use super::settings::Server;
-use super::{BucketError, NamePage};
+use super::{BucketError, TIMEOUT};
 
 /// One is enough for a connection that the server has closed meanwhile. The store tries again.
 const RETRIES_MAX: usize = 1;
 /// A request that took longer to fail is not repeated.
 const RETRY_WITHIN: Duration = Duration::from_secs(5);
-/// Few enough for the longest answer that the HTTP client takes.
-const PAGE_NAMES: usize = 64;
+/// What an object may take in a listing, besides its prefix.
+const LISTED_BYTES_MAX: usize = 800;
 const CODE_BYTES_MAX: usize = 64;
 const REASON_CHARS_MAX: usize = 300;
 
 /// The settings of the S3 client that cold packs and backups share.
-pub(super) fn builder(server: &Server, silence: Duration) -> anyhow::Result<AmazonS3Builder> {
+fn builder(server: &Server) -> anyhow::Result<AmazonS3Builder> {
     // Without keys the builder would ask a cloud's metadata address. A `Server` has both.
     let builder = AmazonS3Builder::new()
         .with_access_key_id(&server.access_key.0)
@@ -34,84 +38,121 @@ pub(super) fn builder(server: &Server, silence: Duration) -> anyhow::Result<Amaz
         .with_endpoint(server.endpoint.as_str())
         .with_bucket_name(&server.bucket)
         .with_region(&server.region)
-        .with_http_connector(Http::new(server, silence)?)
+        .with_http_connector(Http::new(server, TIMEOUT)?)
         .with_disable_bulk_delete(true);
     // Amazon S3 requires a checksum in a bucket with Object Lock.
     Ok(if server.checksum { builder.with_checksum_algorithm(Checksum::SHA256) } else { builder })
 }
 
 pub(super) struct S3 {
-    objects: PrefixStore<AmazonS3>,
-    /// The parts of `objects`, which cannot list page by page.
     bucket: AmazonS3,
     prefix: String,
 }
 
 impl S3 {
-    pub(super) fn new(server: &Server, silence: Duration) -> anyhow::Result<Self> {
+    pub(super) fn for_cold_packs(server: &Server) -> anyhow::Result<Self> {
         let retry = RetryConfig {
             max_retries: RETRIES_MAX,
             retry_timeout: RETRY_WITHIN,
             ..RetryConfig::default()
         };
         // The store reads each object back and verifies it.
-        let bucket =
-            builder(server, silence)?.with_retry(retry).with_unsigned_payload(true).build()?;
-        let objects = PrefixStore::new(bucket.clone(), server.prefix.as_str());
-        Ok(Self { objects, bucket, prefix: server.prefix.clone() })
+        let bucket = builder(server)?.with_retry(retry).with_unsigned_payload(true).build()?;
+        Ok(Self { bucket, prefix: server.prefix.clone() })
     }
 
-    pub(super) async fn put(&self, name: &str, bytes: Bytes) -> Result<(), BucketError> {
-        let put = self.objects.put(&name.into(), bytes.into()).await;
-        put.map(drop).map_err(|error| unavailable(&error))
+    /// Each call is one request, so that the caller knows of every one without an answer.
+    pub(super) fn for_backups(server: &Server) -> anyhow::Result<Self> {
+        let retry = RetryConfig { max_retries: 0, ..RetryConfig::default() };
+        // No upload is read back, so its signature covers the contents.
+        let bucket = builder(server)?.with_retry(retry).build()?;
+        Ok(Self { bucket, prefix: server.prefix.clone() })
     }
 
-    pub(super) async fn get(&self, name: &str, range: Range<u64>) -> Result<Bytes, BucketError> {
+    fn key(&self, name: &str) -> Key {
+        format!("{}/{name}", self.prefix).into()
+    }
+
+    pub(super) async fn put(&self, name: &str, bytes: Bytes) -> Result<(), ObjectError> {
+        self.bucket.put(&self.key(name), bytes.into()).await?;
+        Ok(())
+    }
+
+    pub(super) async fn get(&self, name: &str, range: Range<u64>) -> Result<Bytes, ObjectError> {
         let options = GetOptions::new().with_range(Some(range.clone()));
-        match self.objects.get_opts(&name.into(), options).await {
-            Ok(found) if found.meta.size < range.end => Err(BucketError::short()),
-            Ok(found) => found.bytes().await.map_err(|error| unavailable(&error)),
-            Err(error) => Err(match refusal(&error) {
-                Some(NO_SUCH_KEY) => BucketError::absent(),
-                Some((StatusCode::RANGE_NOT_SATISFIABLE, _)) => BucketError::short(),
-                _ => unavailable(&error),
-            }),
+        let found = self.bucket.get_opts(&self.key(name), options).await?;
+        if found.meta.size < range.end {
+            return Err(ObjectError { kind: Failure::Lost, why: BucketError::short().to_string() });
         }
+        let (asked, bytes) = (range.end - range.start, found.bytes().await?);
+        if bytes.len() as u64 != asked {
+            let why = format!("{} of {asked} bytes arrived", bytes.len());
+            return Err(ObjectError { kind: Failure::Broken, why });
+        }
+        Ok(bytes)
     }
 
-    pub(super) async fn list_page(
+    pub(super) async fn list(
         &self,
-        tag: &str,
+        folder: &str,
         page_token: Option<String>,
-    ) -> Result<NamePage, BucketError> {
-        let below = format!("{}/{tag}/", self.prefix);
-        let below = below.trim_start_matches('/');
+    ) -> Result<Listing, ObjectError> {
+        let prefix = format!("{}/", self.key(folder));
+        let max_keys = Some(MESSAGE_BYTES_MAX / (LISTED_BYTES_MAX + prefix.len()));
+        let delimiter = Some("/".into());
         let options =
-            PaginatedListOptions { max_keys: Some(PAGE_NAMES), page_token, ..Default::default() };
-        let page = self.bucket.list_paginated(Some(below), options).await;
-        let page = page.map_err(|error| unavailable(&error))?;
-        let keys = page.result.objects.iter().map(|object| object.location.as_ref());
-        let names = keys.filter_map(|key| Some(key.strip_prefix(below)?.to_owned())).collect();
-        Ok(NamePage { names, next: page.page_token })
+            PaginatedListOptions { delimiter, max_keys, page_token, ..Default::default() };
+        let page = self.bucket.list_paginated(Some(&prefix), options).await?;
+        let stamped = |ObjectMeta { location, size, last_modified: time, .. }| {
+            let name = location.as_ref().strip_prefix(&prefix)?.to_owned();
+            Some((name, (size, time.timestamp(), time.timestamp_subsec_nanos().into())))
+        };
+        let objects = page.result.objects.into_iter().filter_map(stamped).collect();
+        Ok(Listing { objects, next: page.page_token.filter(|token| !token.is_empty()) })
     }
 
-    pub(super) async fn delete(&self, name: &str) -> Result<(), BucketError> {
-        match self.objects.delete(&name.into()).await {
-            Err(error) if refusal(&error) != Some(NO_SUCH_KEY) => Err(unavailable(&error)),
+    pub(super) async fn delete(&self, name: &str) -> Result<(), ObjectError> {
+        match self.bucket.delete(&self.key(name)).await {
+            Err(error) if kind_of(&error) != Failure::Lost => Err(error.into()),
             _ => Ok(()),
         }
     }
 }
 
-/// The status alone proves no loss: a missing bucket or a gateway without a route has it too.
-const NO_SUCH_KEY: (StatusCode, Option<&str>) = (StatusCode::NOT_FOUND, Some("NoSuchKey"));
+impl From<object_store::Error> for ObjectError {
+    fn from(error: object_store::Error) -> Self {
+        let kind = kind_of(&error);
+        let why = match (kind, refusal(&error)) {
+            (Failure::Lost, Some((StatusCode::NOT_FOUND, _))) => BucketError::absent(),
+            (Failure::Lost, _) => BucketError::short(),
+            _ => unavailable(&error),
+        };
+        Self { kind, why: why.to_string() }
+    }
+}
 
-pub(super) fn causes(error: &object_store::Error) -> impl Iterator<Item = &(dyn Error + 'static)> {
+fn kind_of(error: &object_store::Error) -> Failure {
+    match refusal(error).map(|(status, code)| (status.as_u16(), code)) {
+        // 404 alone proves no loss: a missing bucket or a gateway without a route has it too.
+        Some((404, Some("NoSuchKey")) | (416, _)) => Failure::Lost,
+        // Insufficient Storage.
+        Some((507, _)) => Failure::Refused,
+        Some((500, _)) => Failure::Broken,
+        Some((400, Some("RequestTimeout")) | (408 | 409 | 429 | 502.., _)) => Failure::Busy,
+        Some(_) => Failure::Refused,
+        None => match causes(error).find_map(|it| it.downcast_ref().map(HttpError::kind)) {
+            Some(HttpErrorKind::Connect | HttpErrorKind::Timeout) => Failure::Busy,
+            _ => Failure::Broken,
+        },
+    }
+}
+
+fn causes(error: &object_store::Error) -> impl Iterator<Item = &(dyn Error + 'static)> {
     successors(Some(error as &(dyn Error + 'static)), |&error| error.source())
 }
 
 /// The status and S3's error code. The rest of an answer is never shown, since it may quote keys.
-pub(super) fn refusal(error: &object_store::Error) -> Option<(StatusCode, Option<&str>)> {
+fn refusal(error: &object_store::Error) -> Option<(StatusCode, Option<&str>)> {
     let answer = causes(error).find_map(|cause| cause.downcast_ref::<RetryError>())?;
     let code = answer.body().and_then(|body| {
         let (code, _) = body.split_once("<Code>")?.1.split_once("</Code>")?;
@@ -121,7 +162,7 @@ pub(super) fn refusal(error: &object_store::Error) -> Option<(StatusCode, Option
     Some((answer.status()?, code))
 }
 
-pub(super) fn unavailable(error: &object_store::Error) -> BucketError {
+fn unavailable(error: &object_store::Error) -> BucketError {
     let Some((status, code)) = refusal(error) else {
         let reason = causes(error).last().unwrap_or(error).to_string();
         if reason.contains("CaUsedAsEndEntity") {

@@ -254,3 +254,10 @@ fn the_thread_that_writes_to_connections_gets_no_sigpipe() {
     let blocked = runtime.block_on(runtime.spawn(async { SigSet::thread_get_mask() }));
     assert!(blocked.unwrap().unwrap().contains(Signal::SIGPIPE));
 }
+
+#[test]
+fn an_empty_token_ends_a_listing() {
+    let body = "<ListBucketResult><NextContinuationToken/></ListBucketResult>";
+    let bucket = served(move |mut stream| write!(stream, "HTTP/1.1 200 OK\r\n\r\n{body}"));
+    assert_eq!(bucket.list_page("tag", None).unwrap().next, None);
+}
