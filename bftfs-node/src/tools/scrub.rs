@@ -41,6 +41,9 @@ pub(crate) fn scrub(socket: &Path, removes_unknown: bool) -> anyhow::Result<bool
          {left} remain"
     );
     let is_clean = found == 0 && left == 0;
+    if let Some(problem) = after.cold.and_then(|cold| cold.problem).filter(|_| !is_clean) {
+        eprintln!("the bucket still fails: {}", problem.replace(char::is_control, " "));
+    }
     if removes_unknown {
         ensure!(is_clean, "no object was removed: try again when the damage is repaired");
         remove_unknown(socket)?;

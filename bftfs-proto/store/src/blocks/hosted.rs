@@ -85,6 +85,6 @@ impl HostStore for StoreBlocks {
     }
 
     fn repeat_repairs(&self) {
-        self.0.index().damaged.digests().iter().for_each(|it| self.0.request_repair(*it));
+        self.0.index().damaged.repeat().iter().for_each(|it| self.0.request_repair(*it));
     }
 }

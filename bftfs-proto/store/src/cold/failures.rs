@@ -50,7 +50,19 @@ impl FailedReads {
         &self.bad
     }
 
+    /// Whether the object of this pack would be bad, if the replica were not alone.
+    pub(super) fn keeps_failing(&self, id: u32) -> bool {
+        self.reads.iter().any(|(name, read)| name.id == id && read.rounds >= ROUNDS)
+    }
+
     pub(super) fn note_failure(&mut self, name: ObjectName, range: Range<u64>, why: String) {
+        if self.reads.len() == READS_MAX && !self.reads.contains_key(&name) {
+            // Those of a single replica would stay for ever.
+            let judged = self.reads.iter().filter(|(_, read)| read.rounds >= ROUNDS);
+            if let Some((&oldest, _)) = judged.max_by_key(|(_, read)| read.rounds) {
+                self.reads.remove(&oldest);
+            }
+        }
         if self.reads.len() < READS_MAX {
             self.reads.entry(name).or_insert(FailedRead { range, why, rounds: 0 });
         }
@@ -76,8 +88,8 @@ impl FailedReads {
     /// A read has failed again while the bucket answers. Returns true if its object is bad now.
     pub(super) fn blame_object(&mut self, name: ObjectName) -> bool {
         let Some(read) = self.reads.get_mut(&name) else { return false };
-        read.rounds += u32::from(!self.is_alone);
-        let is_bad = read.rounds >= ROUNDS;
+        read.rounds += 1;
+        let is_bad = read.rounds >= ROUNDS && !self.is_alone;
         if is_bad {
             self.reads.remove(&name);
             self.bad.insert(name);

@@ -315,6 +315,11 @@ impl ColdStore {
         self.failures.lock().bad().iter().map(|name| name.id).collect()
     }
 
+    /// The same for a single replica, whose reads go on waiting for such a pack.
+    pub(crate) fn keeps_failing(&self, id: u32) -> bool {
+        self.failures.lock().keeps_failing(id)
+    }
+
     fn with_failures<T>(&self, change: impl FnOnce(&mut FailedReads) -> T) -> T {
         let mut failures = self.failures.lock();
         let result = change(&mut failures);

@@ -1,5 +1,5 @@
 //! The blocks that await repair. A lost disk or bucket has more than fit in memory: scrubbing finds
-//! the others as room becomes free.
+//! the others as room becomes free. Blocks that no replica has sent give up their room.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -13,6 +13,9 @@ pub(crate) struct DamagedBlocks {
     digests: BTreeSet<Digest>,
     /// The damaged blocks that were found to be needed since the counts last changed.
     reviewed: BTreeSet<Digest>,
+    /// Those whose repair was requested again, and those for which that was in vain too.
+    repeated: BTreeSet<Digest>,
+    unanswered: BTreeSet<Digest>,
     /// Packs that cannot be emptied before this block is repaired.
     blocked_packs: BTreeMap<u32, Digest>,
     /// Some damaged blocks were forgotten.
@@ -34,6 +37,11 @@ impl DamagedBlocks {
         self.digests.len() >= REMEMBERED_MAX
     }
 
+    /// Whether a further block would displace none that may soon be repaired.
+    pub(crate) fn has_room(&self) -> bool {
+        !self.is_full() || !self.unanswered.is_empty()
+    }
+
     pub(crate) fn is_empty(&self) -> bool {
         self.digests.is_empty() && !self.has_overflowed
     }
@@ -44,18 +52,33 @@ impl DamagedBlocks {
 
     /// Returns whether the repair of the block must be requested.
     pub(crate) fn insert(&mut self, digest: Digest) -> bool {
-        let displaces = self.is_full() && !self.contains(&digest);
-        if displaces {
-            // A reader must see its own block as damaged.
-            self.digests.pop_first();
+        let has_room = self.has_room();
+        // A reader must see its own block as damaged.
+        if self.is_full()
+            && !self.contains(&digest)
+            && let Some(&other) = self.unanswered.first().or_else(|| self.digests.first())
+        {
+            self.remove(&other);
             self.has_overflowed = true;
         }
-        self.digests.insert(digest) && !displaces
+        self.digests.insert(digest) && has_room
+    }
+
+    fn remove(&mut self, digest: &Digest) -> bool {
+        self.repeated.remove(digest);
+        self.unanswered.remove(digest);
+        self.digests.remove(digest)
+    }
+
+    /// The replica has taken all requests for repairs. Returns the blocks to request again.
+    pub(crate) fn repeat(&mut self) -> &BTreeSet<Digest> {
+        self.unanswered = std::mem::replace(&mut self.repeated, self.digests.clone());
+        &self.digests
     }
 
     /// The block has an intact copy.
     pub(crate) fn mend(&mut self, digest: &Digest) {
-        self.repaired += u64::from(self.digests.remove(digest));
+        self.repaired += u64::from(self.remove(digest));
     }
 
     pub(crate) fn block_pack(&mut self, id: u32, digest: Digest) {
@@ -75,7 +98,7 @@ impl DamagedBlocks {
         if is_needed {
             self.reviewed.insert(digest);
         } else {
-            self.digests.remove(&digest);
+            self.remove(&digest);
         }
     }
 

@@ -9,6 +9,7 @@ use std::ops::RangeInclusive;
 
 use bftfs_proto::types::{Mono, Now};
 use bftfs_state::{Block, Digest};
+use tracing::warn;
 
 use super::audit::Audit;
 use crate::blocks::append::Shared;
@@ -17,6 +18,7 @@ use crate::bucket::is_unavailable;
 use crate::cold::backoff::Backoff;
 use crate::index::packs::{PackHome, Tier};
 use crate::layout::bookmark::{Bookmark, NAMES};
+use crate::layout::object::LONG_WINDOW;
 use crate::layout::pack::{self, BlockPlace};
 use crate::runtime::{MILLI, NextStep, SECOND};
 use crate::table::Entries;
@@ -27,6 +29,9 @@ const STEP_BYTES: u64 = 64 << 10;
 const BURST_BYTES: u64 = 1 << 20;
 /// Pause while too many blocks await repair.
 const RETRY_NANOS: u64 = 500 * MILLI;
+/// If no block is repaired for so long, a requested pass waits no more, and only counts the damage.
+/// So long after its end, when its result has been read, a pass that waits has that repaired.
+const PATIENCE_NANOS: u64 = 60 * SECOND;
 
 /// Scrubs the packs of one tier.
 pub(crate) struct Scrubber {
@@ -40,6 +45,8 @@ pub(crate) struct Scrubber {
     /// When the pass goes on, or the next automatic one begins.
     due: Mono,
     pass: Option<Pass>,
+    /// The last pass has not waited for repairs.
+    owes_pass: bool,
 }
 
 struct Pass {
@@ -53,6 +60,9 @@ struct Pass {
     packs: VecDeque<u32>,
     phase: Phase,
     backoff: Backoff,
+    /// Since when it has waited for the next repair.
+    waits_since: Option<Mono>,
+    has_stopped_waiting: bool,
 }
 
 enum Phase {
@@ -81,32 +91,38 @@ impl Scrubber {
         };
         let own_rate = if tier == Tier::Local { rate } else { shared.cold().scrub_rate() };
         let due = now.mono.after(bookmark.pause_nanos(now.wall));
-        Self { tier, own_rate, left, request: 0, due, pass: None }
+        Self { tier, own_rate, left, request: 0, due, pass: None, owes_pass: false }
     }
 
     pub(crate) fn step(&mut self, shared: &Shared, now: Now) -> io::Result<NextStep> {
         let (tier, passes) = (self.tier, shared.passes(self.tier));
         let requested = passes.report().requested;
+        let rate = shared.options.scrub_bytes_per_second;
         if requested > self.request {
             // A request replaces the pass that is under way.
-            let rate = shared.options.scrub_bytes_per_second;
             self.pass = Some(Pass::begin(shared, tier, &(0..=u32::MAX), rate, now.mono)?);
             (self.request, self.due) = (requested, now.mono);
         }
         let pass = match &mut self.pass {
-            None if self.own_rate == 0 => return Ok(NextStep::Idle),
+            None if self.own_rate == 0 && !self.owes_pass => return Ok(NextStep::Idle),
             _ if now.mono < self.due => return Ok(NextStep::IdleUntil(self.due)),
             None => {
-                self.pass.insert(Pass::begin(shared, tier, &self.left, self.own_rate, now.mono)?)
+                let rate = if self.owes_pass { rate } else { self.own_rate };
+                self.pass.insert(Pass::begin(shared, tier, &self.left, rate, now.mono)?)
             }
             Some(pass) => pass,
         };
         self.due = pass.step(shared, now.mono)?.unwrap_or_else(|| {
-            let bookmark = Bookmark::paused(now.wall);
+            self.owes_pass = self.pass.take().is_some_and(|pass| pass.has_stopped_waiting);
+            self.left = 0..=u32::MAX;
+            let bookmark = if self.owes_pass {
+                Bookmark::Reading { next: 0, last: u32::MAX }
+            } else {
+                Bookmark::paused(now.wall)
+            };
             write_bookmark(shared, tier, bookmark);
             passes.finish(self.request);
-            (self.pass, self.left) = (None, 0..=u32::MAX);
-            now.mono.after(bookmark.pause_nanos(now.wall))
+            now.mono.after(bookmark.pause_nanos(now.wall).max(PATIENCE_NANOS))
         });
         Ok(NextStep::Now)
     }
@@ -129,20 +145,31 @@ impl Pass {
         shared.passes(tier).begin(chosen.clone().map(|(_, pack)| all.live(pack)).sum());
         let packs = chosen.map(|(id, _)| *id).collect();
         let backoff = Backoff::default();
-        Ok(Self { tier, rate, burst_bytes: 0, burst_since: now, packs, phase, backoff })
+        Ok(Self {
+            tier,
+            rate,
+            burst_bytes: 0,
+            burst_since: now,
+            packs,
+            phase,
+            backoff,
+            waits_since: None,
+            has_stopped_waiting: false,
+        })
     }
 
     /// Returns when to go on, or `None` at the end.
     fn step(&mut self, shared: &Shared, now: Mono) -> io::Result<Option<Mono>> {
         let end = self.burst_bytes + STEP_BYTES;
         while self.burst_bytes < end {
-            // A pass must not find more damage than can be remembered.
-            if shared.options.others && shared.index().damaged.is_full() {
+            if self.awaits_repairs(shared, now) {
                 return Ok(Some(now.after(RETRY_NANOS)));
             }
             match self.advance(shared) {
                 Err(error) if is_unavailable(&error) => {
-                    return Ok(Some(now.after(self.backoff.next_nanos())));
+                    if !self.skip_failing(shared, &error)? {
+                        return Ok(Some(now.after(self.backoff.next_nanos())));
+                    }
                 }
                 Err(error) => return Err(error),
                 Ok(None) => return Ok(None),
@@ -155,6 +182,44 @@ impl Pass {
             (self.burst_bytes, self.burst_since) = (0, self.burst_since.after(nanos).max(now));
         }
         Ok(Some(self.burst_since))
+    }
+
+    /// Damage that cannot be remembered is not repaired.
+    fn awaits_repairs(&mut self, shared: &Shared, now: Mono) -> bool {
+        if self.has_stopped_waiting || !shared.options.others || shared.index().damaged.has_room() {
+            self.waits_since = None;
+            return false;
+        }
+        let report = shared.passes(self.tier).report();
+        let end = self.waits_since.get_or_insert(now).after(PATIENCE_NANOS);
+        self.has_stopped_waiting = report.requested > report.finished && now >= end;
+        !self.has_stopped_waiting
+    }
+
+    /// Passes what a single replica cannot read of an object, and returns whether it did. Those
+    /// blocks are counted but not marked, since execution must go on waiting for them.
+    fn skip_failing(&mut self, shared: &Shared, error: &io::Error) -> io::Result<bool> {
+        let (passes, fails) =
+            (shared.passes(self.tier), |id: &u32| shared.cold().keeps_failing(*id));
+        match &mut self.phase {
+            Phase::Blocks(id, _, blocks) if fails(id) => {
+                let window = blocks[0].at / LONG_WINDOW;
+                let unread = blocks.iter().take_while(|it| it.at / LONG_WINDOW == window).count();
+                for block in blocks.drain(..unread) {
+                    if shared.is_in_use(*id, &block)? {
+                        passes.count(pack::size(block.len), true);
+                    }
+                }
+            }
+            // Its list is damaged too.
+            Phase::NextPack if self.packs.front().is_some_and(fails) => {
+                self.packs.pop_front();
+                passes.count(0, true);
+            }
+            _ => return Ok(false),
+        }
+        warn!("scrubbing passes an object that keeps failing: {error}");
+        Ok(true)
     }
 
     /// Checks one entry or block. Returns the bytes that were read, or `None` at the end. After a
