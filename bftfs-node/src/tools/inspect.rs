@@ -183,7 +183,7 @@ fn statistics(tree: &Tree, root: &StateRoot) -> Option<Statistics> {
 /// # Errors
 /// If it cannot be checked.
 pub fn verify(cluster: &Path, me: ReplicaId, data: &Path) -> anyhow::Result<Vec<Damage>> {
-    let StoppedReplica { stored_data, .. } = match StoppedReplica::open(cluster, me, data)? {
+    let StoppedReplica { file, stored_data } = match StoppedReplica::open(cluster, me, data)? {
         Ok(site) => site,
         Err(damage) => return Ok(vec![damage]),
     };
@@ -197,7 +197,7 @@ pub fn verify(cluster: &Path, me: ReplicaId, data: &Path) -> anyhow::Result<Vec<
         check_records(records, &journal, &mut damages);
     }
     let bar = progress_bar("checking");
-    damages.extend(stored_data.verify_store(&mut |done, total| {
+    damages.extend(stored_data.verify_store(file.replicas.len() > 1, &mut |done, total| {
         bar.set_length(total);
         bar.set_position(done);
     })?);

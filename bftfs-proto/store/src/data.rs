@@ -211,9 +211,11 @@ impl ReadOnlyData {
     /// If the store cannot be checked.
     pub fn verify_store(
         &self,
+        has_others: bool,
         progress: &mut dyn FnMut(u64, u64),
     ) -> Result<Vec<Damage>, DataError> {
-        verify(&self.store, self.seal, self.options, self.lock.clone(), progress)
+        let options = DataOptions { others: has_others, ..self.options };
+        verify(&self.store, self.seal, options, self.lock.clone(), progress)
     }
 }
 

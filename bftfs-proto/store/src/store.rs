@@ -75,9 +75,6 @@ pub struct Store {
     unreadable: BTreeSet<Digest>,
     /// Whether both superblocks were intact at the start.
     had_both_superblocks: bool,
-    /// The packs that a single replica did not find, with their lengths. Its superblocks go on
-    /// listing them, so that they can be put back.
-    absent: Vec<(u32, u64)>,
     /// For how long the store has waited for room.
     steps_without_room: u64,
     failed: bool,
@@ -337,7 +334,7 @@ impl Store {
         }
         let generation = self.generation + 1;
         let (newest, before) = (self.newest.clone(), self.before.clone());
-        let mut packs = [&unsynced.packs[..], &self.absent].concat();
+        let mut packs = [&unsynced.packs[..], &shared.index().absent].concat();
         packs.sort_unstable();
         let superblock = Superblock { generation, newest, before, packs };
         superblock.write(&shared.disk, &shared.seal)?;

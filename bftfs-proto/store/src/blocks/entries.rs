@@ -104,6 +104,20 @@ impl EntryWriter {
         }
         if self.map.index().damaged.end_review() {
             self.map.request_scrub();
+            if !self.map.options.others {
+                // Until the scrub finds them, the cleaner would drop the short pack that had them.
+                self.mark_all_lost()?;
+            }
+        }
+        Ok(())
+    }
+
+    fn mark_all_lost(&self) -> io::Result<()> {
+        for found in self.entries()? {
+            let (digest, entry) = found?;
+            if self.map.index().is_lost(&entry) {
+                self.map.mark_lost(digest);
+            }
         }
         Ok(())
     }

@@ -29,7 +29,9 @@ pub(crate) fn list(map: &BlockMap, id: u32, pack: &Pack) -> io::Result<Vec<Block
 /// object is found bad (C5), which would otherwise end every start.
 pub(super) fn list_at_start(map: &BlockMap, id: u32, pack: &Pack) -> io::Result<Vec<BlockPlace>> {
     let read = || list(map, id, pack);
-    let Some(cold) = map.cold.as_ref().filter(|_| map.options.others) else { return read() };
+    // Each read of a tool is patient by itself.
+    let repeats = map.options.others && !map.options.read_only;
+    let Some(cold) = map.cold.as_ref().filter(|_| repeats) else { return read() };
     cold.patiently(read, |error| is_unavailable(error) && cold.answers())
 }
 

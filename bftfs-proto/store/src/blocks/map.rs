@@ -256,7 +256,9 @@ impl BlockMap {
         let damaged = &mut self.index().damaged;
         if damaged.insert(digest) && !self.options.read_only {
             if damaged.digests().len() <= LOGGED_MAX {
-                warn!("{what}; it will be fetched from another replica");
+                let cure =
+                    self.options.others.then_some("; it will be fetched from another replica");
+                warn!("{what}{}", cure.unwrap_or_default());
             }
             self.request_repair(digest);
         }

@@ -13,7 +13,7 @@ use bftfs_proto::types::Mono;
 use bftfs_state::{is_block, value_digest};
 use bytes::Bytes;
 use parking_lot::Mutex;
-use tracing::info;
+use tracing::{info, warn};
 
 use super::backoff::Backoff;
 use super::failures::FailedReads;
@@ -108,12 +108,19 @@ impl ColdStore {
         options: &DataOptions,
         names: &ObjectNames,
     ) -> io::Result<Option<Arc<Self>>> {
-        if !options.cold && names.listed.is_empty() {
+        let is_needed = options.cold || !names.listed.is_empty();
+        if !is_needed && (options.read_only || names.dead.is_empty()) {
             return Ok(None);
         }
         let advise = |why| format!("{why}; `bftfs-node run --cold` says where they are");
-        let bucket = open_bucket(store).map_err(advise).map_err(io::Error::other)?;
-        if !names.listed.is_empty() {
+        let bucket = match open_bucket(store).map_err(advise) {
+            Err(why) if !is_needed => {
+                warn!("dead objects cannot be deleted: {why}");
+                return Ok(None);
+            }
+            opened => opened.map_err(io::Error::other)?,
+        };
+        if !options.cold || !names.listed.is_empty() {
             bucket.objects.expect_tag(&tag_name(seal.tag));
         }
         Ok(Some(Arc::new(Self {

@@ -42,6 +42,9 @@ pub(crate) struct Index {
     /// The cold packs with former copies of blocks that readers may need. A short disk does not
     /// keep the new copies for them.
     pub(crate) former_homes: BTreeSet<u32>,
+    /// The packs that a single replica did not find, with their lengths. Its superblocks go on
+    /// listing them, and their uploads stay, so that they can be put back.
+    pub(crate) absent: Vec<(u32, u64)>,
     /// Only in tests: [`crate::device::StoreDefect::ShortDiskDropsObjects`].
     drops_objects: bool,
 }

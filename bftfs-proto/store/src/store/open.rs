@@ -77,7 +77,7 @@ impl<'a> Found<'a> {
             let file = match self.disk.open(&pack::name(id)) {
                 Ok(file) => file,
                 Err(error) if error.kind() == io::ErrorKind::NotFound => {
-                    warn!("{} is lost; other replicas have its blocks", path.display());
+                    warn!("{} is lost{}", path.display(), self.other_copy(id, len));
                     continue;
                 }
                 Err(error) => return Err(DataError::io("open", &path)(error)),
@@ -92,16 +92,26 @@ impl<'a> Found<'a> {
         Ok(Index::new(packs, self.disk.has_defect(StoreDefect::ShortDiskDropsObjects)))
     }
 
+    /// Says where the blocks of a lost pack may be.
+    fn other_copy(&self, id: u32, len: u64) -> String {
+        let upload = self.objects.loose.iter().find(|name| (name.id, name.len) == (id, len));
+        match self.cold.as_ref().zip(upload) {
+            _ if self.options.others => "; other replicas have its blocks".to_owned(),
+            Some((cold, name)) => format!("; {} may be a copy of it", cold.describe(*name)),
+            None => String::new(),
+        }
+    }
+
     fn catch_up(
         &self,
-        index: Index,
+        mut index: Index,
         table: Arc<dyn IndexTable>,
         stamp: IndexStamp,
     ) -> io::Result<Store> {
         let (sender, damaged) = unbounded_channel();
         let Self { site, seal, options, ref cold, .. } = *self;
-        let mut absent = self.newest.packs.clone();
-        absent.retain(|(id, _)| !options.others && index.packs.get(*id).is_none());
+        index.absent.clone_from(&self.newest.packs);
+        index.absent.retain(|(id, _)| !options.others && index.packs.get(*id).is_none());
         let map = BlockMap::new(site, seal, options, index, table, sender, cold.clone());
         *map.stored_seq() = self.newest.newest.as_ref().map(|checkpoint| checkpoint.seq);
         let shared = Shared::new(Arc::new(map));
@@ -120,7 +130,6 @@ impl<'a> Found<'a> {
             obsolete: Vec::new(),
             unreadable,
             had_both_superblocks: self.has_both_superblocks,
-            absent,
             steps_without_room: 0,
             failed: self.options.read_only,
             damaged: Some(damaged),

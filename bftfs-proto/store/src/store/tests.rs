@@ -5,6 +5,7 @@ mod cold;
 mod crash;
 mod damage;
 mod index;
+mod overflow;
 mod scrub;
 
 use std::collections::BTreeMap;

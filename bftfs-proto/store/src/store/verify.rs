@@ -58,9 +58,26 @@ const REPAIR: &str = "start the replica: it fetches this from the others";
 const NOTHING: &str = "no action is needed: the running replica writes it again";
 const SCRUB: &str = "start the replica and run `bftfs-node scrub`, which writes this again";
 const RECOVER: &str = "move the data directory away and run `bftfs-node recover`";
+const RESTORE: &str = "put back an intact copy of the damaged file, or restore a backup";
 
 /// Checks the superblocks, packs and lists, all blocks of both checkpoints, and their trees.
 pub(crate) fn verify(
+    site: &Site,
+    seal: Seal,
+    options: DataOptions,
+    lock: DirectoryLock,
+    progress: &mut dyn FnMut(u64, u64),
+) -> Result<Vec<Damage>, DataError> {
+    let mut damages = find_damages(site, seal, options, lock, progress)?;
+    for Damage { remedy, .. } in &mut damages {
+        if !options.others && matches!(remedy.as_str(), REPAIR | RECOVER) {
+            RESTORE.clone_into(remedy);
+        }
+    }
+    Ok(damages)
+}
+
+fn find_damages(
     site: &Site,
     seal: Seal,
     options: DataOptions,

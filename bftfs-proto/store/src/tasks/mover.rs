@@ -152,11 +152,12 @@ impl Mover {
 
 fn delete_loose(shared: &Shared, now: Wall) -> io::Result<bool> {
     let cold = shared.cold();
+    let absent = shared.index().absent.clone();
     // After a restart, a new pack may have the number of a dead one.
     let mut gone = cold.loose.expired(now, |name| match shared.index().packs.get(name.id) {
         Some(Pack { home: PackHome::Cold(own), .. }) => *own != name,
         Some(local) => local.sizes.len != name.len,
-        None => true,
+        None => !absent.contains(&(name.id, name.len)),
     });
     gone.truncate(DELETES_MAX);
     if gone.is_empty() {

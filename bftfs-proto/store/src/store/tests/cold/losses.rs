@@ -1,6 +1,7 @@
 //! Objects that a bucket has lost, or cannot read.
 
 use super::*;
+use crate::bucket::is_unavailable;
 use crate::layout::object::WINDOW;
 use crate::tasks::scrub::Scrubber;
 
@@ -119,4 +120,41 @@ fn an_empty_bucket_is_reported_without_a_read_until_all_is_repaired() {
     }
     assert_eq!((rig.settle().problem, rig.store.contents().repaired), (None, 9));
     rig.check(&world);
+}
+
+#[test]
+fn c5_the_scrub_of_a_single_replica_passes_objects_for_which_reads_wait() {
+    let dir = record::memory();
+    let (mut rig, mut world) = ColdRig::filled(dir.path());
+    rig.write(&mut world, 10..61);
+    assert_eq!(rig.settle().packs, 20);
+    rig.bucket.set(Mood::Rotten(0, u32::MAX));
+    let shared = rig.store.shared.clone();
+    let mut scrubber = Scrubber::resume(&shared, Tier::Cold, Now::default());
+    rig.store.blocks().scrub();
+    for _ in 0..300 {
+        let now = Now { mono: rig.now, ..Now::default() };
+        while scrubber.step(&shared, now).unwrap() == NextStep::Now {}
+        assert!(rig.round().problem.is_some());
+    }
+    let scrub = shared.passes(Tier::Cold).report();
+    assert_eq!((scrub.finished, scrub.damaged, rig.store.contents().damaged), (1, 60, 0));
+    assert!(is_unavailable(&rig.store.get(&block(0).digest).unwrap_err()));
+    rig.bucket.set(Mood::Well);
+    rig.check(&world);
+}
+
+#[test]
+fn a_single_replica_keeps_the_upload_of_a_pack_that_it_has_lost() {
+    let dir = record::memory();
+    let (mut rig, world) = ColdRig::filled(dir.path());
+    rig.work();
+    let (id, uploads) = (rig.pack_of(0), rig.bucket.objects());
+    drop(rig);
+    let path = dir.path().join("store").join(pack::name(id));
+    fs::remove_file(&path).unwrap();
+    ColdRig::open(dir.path()).settle();
+    let upload = uploads.keys().find(|it| it.to_string_lossy().contains(&format!("_{id:010}-")));
+    fs::copy(upload.unwrap(), path).unwrap();
+    ColdRig::open(dir.path()).check(&world);
 }

@@ -119,3 +119,23 @@ fn c8_unknown_objects_are_counted_and_go_only_on_request_after_a_clean_scrub() {
     assert_eq!(rig.remove_unknown(), (0, 2, false));
     assert!(rig.bucket.objects() == wanted);
 }
+
+#[test]
+fn c4_the_last_dead_objects_go_although_no_more_packs_go_cold() {
+    let (dir, mut world) = (record::memory(), World::new());
+    let open = |cold| {
+        let options = DataOptions { pack_bytes: 100_000, cold, ..options() };
+        ColdRig::open_with(dir.path(), "store", options, 9 * SETTLE)
+    };
+    let mut rig = open(true);
+    rig.write(&mut world, 0..10);
+    rig.settle();
+    rig.remove(&mut world, 0..10);
+    assert_eq!((rig.settle().packs, rig.bucket.objects().len()), (0, 3));
+    drop(rig);
+    let mut rig = open(false);
+    (0..5).for_each(|_| drop(rig.settle()));
+    assert!(rig.bucket.objects().is_empty());
+    drop(rig);
+    assert!(open(false).store.shared.cold.is_none());
+}
