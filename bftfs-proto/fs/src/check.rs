@@ -29,8 +29,9 @@ use crate::layout::{
     self, BLOCK_BYTES, DISK_KEY, Dentry, Garbage, INDEX_KEY, Inode, MEMORY_KEY, NAME_BYTES_MAX,
     REGISTRY_KEY, Slot, Superblock, TARGET_BYTES_MAX, table,
 };
-use crate::level::Levels;
+use crate::level::{Feature, Levels};
 use crate::operation::{AdminLogEntry, AdminRequest, DiskSpace, RegisteredClient};
+use crate::salvage::fork_of;
 use crate::sessions::delegation::{Delegation, Holder};
 use crate::sessions::limbo::{Subscriber, Subscriptions};
 use crate::sessions::locks::{FileLocks, Record as _, SessionLocks};
@@ -86,6 +87,10 @@ pub fn check_with(tree: &Tree, tally: &mut dyn CheckNotes) -> Vec<Inconsistency>
     tables.check_index(view);
     tables.check_history(view);
     tables.check_delegations(view);
+    let level = view.get::<Levels>(layout::LEVEL_KEY).unwrap_or_default().agreed;
+    tables.require(!tables.has_lost || Feature::LostContents.holds_at(level), || {
+        format!("contents are marked as lost at level {level}")
+    });
     let more = tables.more_damages;
     tables.damages.extend((more > 0).then(|| Inconsistency(format!("{more} more are broken"))));
     tables.damages
@@ -111,6 +116,7 @@ struct Tables {
     held: u64,
     /// The highest number of an inode or a fork.
     last_number: Option<u64>,
+    has_lost: bool,
     slots: u64,
     targets: u64,
     subscriptions: Option<Subscriptions>,
@@ -169,7 +175,9 @@ impl Tables {
     /// malformed.
     fn read(&mut self, key: &[u8], entry: TreeEntry<'_>) -> Option<()> {
         let read = || entry.try_read().ok();
+        self.has_lost |= entry.is_lost();
         match *key.first()? {
+            _ if entry.is_lost() && fork_of(key).is_none() => return None,
             table::SUPERBLOCK if key.len() == 1 => self.superblock = Some(record(&read()?)?),
             table::INODE => {
                 let (ino, inode) = (layout::number_of(key)?, record::<Inode>(&read()?)?);

@@ -81,6 +81,7 @@ errno! {
 }
 
 /// A replica discards this answer, and executes the operation again when the value is repaired.
+/// The answer stands if the value is marked as lost.
 impl From<bftfs_state::MissingValue> for Errno {
     fn from(_: bftfs_state::MissingValue) -> Self {
         Self::EIO

@@ -34,6 +34,8 @@ pub mod policy;
 mod rate;
 mod replay;
 mod rules;
+#[doc(hidden)]
+pub mod salvage;
 mod service;
 mod sessions;
 mod stall;

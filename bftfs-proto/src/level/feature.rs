@@ -56,6 +56,7 @@ features! {
     2 WhiteoutAcls "A whiteout needs room for the ACL that it inherits.",
     2 LimboClock "Every change advances the clock of unlinked files.",
     3 BlockEdits "A write-back edits each block once, not once for each run.",
+    4 LostContents "A block can be marked as lost. What needs its bytes fails with EIO.",
     // Storage.
     3 DiskFormat5 "A data directory has format 5, which release 0.2.0 refuses.",
     3 RecordedMemory "A checkpoint records the memory that the keys of the service take.",

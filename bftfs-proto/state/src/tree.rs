@@ -7,6 +7,7 @@
 mod difference;
 mod entry;
 mod load;
+mod lost;
 mod node;
 mod notes;
 mod page;
@@ -32,7 +33,8 @@ use crate::{Digest, Found, MissingValue, Source};
 pub use self::difference::{Difference, Differing, Met, Side};
 pub use self::entry::{Shared, TreeEntry};
 pub use self::load::{Children, OpenError, block_children, is_block};
-pub use self::node::value_digest;
+pub use self::lost::lost_mark;
+pub use self::node::{page_digest, value_digest};
 pub use self::notes::{Objects, Seen, Touched};
 pub use self::page::{MAX_KEY, MAX_VALUE};
 pub use self::range::Range;
@@ -490,6 +492,9 @@ fn fetch(
     digest: &Digest,
     missed: &RefCell<Vec<Digest>>,
 ) -> Result<Bytes, MissingValue> {
+    if *digest == lost_mark().digest {
+        return Err(MissingValue(*digest));
+    }
     source.and_then(|source| source.get(digest)).ok_or_else(|| {
         let mut missed = missed.borrow_mut();
         if missed.len() < MISSED_MAX {

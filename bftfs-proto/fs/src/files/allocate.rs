@@ -40,6 +40,7 @@ impl Writer<'_> {
         self.reader().check_append(ino, &inode, inode.size)?;
         if !matches!(how, Allocation::Reserve { .. }) {
             self.reader().check_hole(ino, &inode, (offset, end))?;
+            self.reader().check_lost_edges(inode.fork, offset, end)?;
         }
         self.check_room_to_keep(ino, 0)?;
         if how != Allocation::Punch {

@@ -2,6 +2,8 @@
 
 use alloc::vec::Vec;
 
+use bftfs_state::TreeEntry;
+
 use crate::attributes::Ino;
 use crate::errno::Errno;
 use crate::files::allocate::erase;
@@ -52,13 +54,16 @@ impl Reader<'_> {
         let key = layout::block_key(target.fork, piece.index);
         // It goes on after a missing block, so that all cold ones are read together.
         let mut missing = None;
-        let mut get =
-            |key: &[u8]| self.tree.try_get(key).inspect_err(|it| missing = Some(*it)).ok()?;
-        let mut block = get(&key).map_or_else(Vec::new, |block| Vec::from(&*block));
+        let old = self.tree.entry(&key).filter(|old| !(old.is_lost() && piece.covers(old.len())));
+        let mut read = |block: Option<_>| {
+            TreeEntry::try_read(block?).inspect_err(|it| missing = Some(*it)).ok()
+        };
+        let mut block = read(old).map_or_else(Vec::new, |block| Vec::from(&*block));
         erase(&mut block, piece.start, piece.end());
         let mut at = piece.start;
         for part in pieces(offset, piece.length) {
-            if let Some(bytes) = get(&layout::block_key(source.fork, part.index)) {
+            if let Some(bytes) = read(self.tree.entry(&layout::block_key(source.fork, part.index)))
+            {
                 let there = part.start.min(bytes.len())..part.end().min(bytes.len());
                 overlay(&mut block, at, &bytes[there]);
             }

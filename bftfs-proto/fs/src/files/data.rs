@@ -2,6 +2,7 @@
 
 use alloc::vec::Vec;
 
+use bftfs_state::TreeEntry;
 use bytes::Bytes;
 
 use crate::attributes::Ino;
@@ -10,7 +11,7 @@ use crate::files::inode::check_regular;
 use crate::layout::{self, BLOCK_BYTES, FILE_BYTES_MAX, Garbage, Inode, REMOVED_BLOCKS_MAX};
 use crate::level::{Feature, has};
 use crate::operation::{Outcome, RUNS_MAX, Response, WRITE_BYTES_MAX};
-use crate::state::{Reader, Writer};
+use crate::state::Writer;
 
 /// The whole blocks of a write of this size share the memory of its request, which a replica keeps
 /// until the next checkpoint anyway. Those of smaller writes are copied.
@@ -28,6 +29,11 @@ pub(crate) struct Piece {
 impl Piece {
     pub(crate) fn end(self) -> usize {
         self.start + self.length
+    }
+
+    /// Whether it replaces all of a block of this length.
+    pub(crate) fn covers(self, block_len: usize) -> bool {
+        self.start == 0 && self.length >= block_len
     }
 }
 
@@ -83,24 +89,31 @@ fn bytes_of_blocks(runs: &[(u64, &[u8])]) -> u64 {
     blocks as u64 * BLOCK_BYTES as u64
 }
 
-impl Reader<'_> {
-    /// The number of bytes by which the blocks of a fork grow when these runs are written. Runs are
-    /// sorted.
-    fn growth(&self, fork: u64, runs: &[(u64, &[u8])]) -> u64 {
-        let (mut grown, mut last) = (0, None);
+impl Writer<'_> {
+    /// Checks that these sorted runs can be written, and removes the lost blocks that they replace.
+    /// Returns the number of bytes by which the blocks of the fork grow.
+    fn prepare(&mut self, fork: u64, runs: &[(u64, &[u8])]) -> Result<u64, Errno> {
+        let (mut grown, mut last, mut replaced) = (0, None, Vec::new());
         for piece in runs.iter().flat_map(|(offset, run)| pieces(*offset, run.len())) {
             let length = match last {
                 Some((index, length)) if index == piece.index => length,
-                _ => self.block_len(fork, piece.index),
+                _ => {
+                    let key = layout::block_key(fork, piece.index);
+                    let block = self.tree.entry(&key);
+                    if let Some(lost) = block.filter(TreeEntry::is_lost) {
+                        replaced.push(piece.covers(lost.len()).then_some(key).ok_or(Errno::EIO)?);
+                    }
+                    block.map_or(0, |block| block.len())
+                }
             };
             grown += piece.end().saturating_sub(length) as u64;
             last = Some((piece.index, length.max(piece.end())));
         }
-        grown
+        self.reader().check_room(grown, 0)?;
+        replaced.iter().for_each(|key| self.unset(key));
+        Ok(grown)
     }
-}
 
-impl Writer<'_> {
     pub(crate) fn write(&mut self, ino: Ino, offset: u64, append: bool, data: &Bytes) -> Outcome {
         let mut inode = self.reader().inode(ino)?;
         check_regular(&inode)?;
@@ -114,11 +127,7 @@ impl Writer<'_> {
         if !data.is_empty() {
             self.reader().check_append(ino, &inode, offset)?;
             self.check_room_to_keep(ino, data.len() as u64)?;
-            let grown = |piece: Piece| {
-                piece.end().saturating_sub(self.reader().block_len(inode.fork, piece.index)) as u64
-            };
-            let grown = pieces(offset, data.len()).map(grown).sum();
-            self.reader().check_room(grown, 0)?;
+            let grown = self.prepare(inode.fork, &[(offset, data)])?;
             self.put(inode.fork, data, &[(offset, data)]);
             self.resize_held(&mut inode, grown, 0);
             self.grow(ino, &mut inode, end);
@@ -150,8 +159,7 @@ impl Writer<'_> {
             self.reader().check_append(ino, &inode, first)?;
         }
         self.check_room_to_keep(ino, bytes_of_blocks(&runs).min(inode.held))?;
-        let grown = self.reader().growth(inode.fork, &runs);
-        self.reader().check_room(grown, 0)?;
+        let grown = self.prepare(inode.fork, &runs)?;
         if has(self.tree, Feature::BlockEdits) {
             self.put(inode.fork, data, &runs);
         } else {
@@ -241,7 +249,9 @@ impl Writer<'_> {
             (layout::block_key(inode.fork, 0), layout::block_key(inode.fork, first));
         let end = layout::block_key(inode.fork, u64::MAX);
         let few = self.tree.range(&from, &end).nth(self.removals).is_none();
-        if !few && self.tree.range(&start, &from).nth(REMOVED_BLOCKS_MAX).is_none() {
+        let can_move =
+            |(at, (_, block)): (_, (_, TreeEntry<'_>))| at < REMOVED_BLOCKS_MAX && !block.is_lost();
+        if !few && self.tree.range(&start, &from).enumerate().all(can_move) {
             self.replace_fork(ino, inode, first);
             return true;
         }

@@ -148,6 +148,7 @@ impl Writer<'_> {
         if *set != SetAttributes::default() || self.reader().may_change(ino, &inode) {
             if let Some(size) = set.size.filter(|&size| size != inode.size) {
                 self.reader().check_append(ino, &inode, size)?;
+                self.reader().check_lost_edges(inode.fork, size, inode.size)?;
             }
             if set.size != Some(0) || inode.size == 0 {
                 self.check_room_to_keep(ino, 0)?;

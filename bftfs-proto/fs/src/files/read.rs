@@ -6,6 +6,7 @@ use bftfs_proto::contents::{Contents, PIECE_BYTES, WholePiece};
 use bftfs_state::{MissingValue, TreeEntry, value_digest};
 
 use crate::attributes::Ino;
+use crate::errno::Errno;
 use crate::files::data::{Piece, pieces};
 use crate::files::inode::check_regular;
 use crate::layout::{self, BLOCK_BYTES};
@@ -44,9 +45,9 @@ impl Reader<'_> {
         Ok(Response::Data(Contents::with_pieces(start, whole)))
     }
 
-    /// A block as it is in the tree. `None` if it is short, or needed and missing.
+    /// A block as it is in the tree. `None` if it is short, lost, or needed and missing.
     fn as_piece(&self, block: TreeEntry<'_>) -> Option<WholePiece> {
-        if block.len() != BLOCK_BYTES {
+        if block.len() != BLOCK_BYTES || block.is_lost() {
             return None;
         }
         if !self.is_for_digest {
@@ -55,6 +56,16 @@ impl Reader<'_> {
         // A block in memory has changed since the last checkpoint, and has no digest yet.
         let digest = block.away().or_else(|| Some(value_digest(&block.try_read().ok()?)));
         digest.map(WholePiece::Unread)
+    }
+
+    /// Refuses to remove the bytes from `start` to `end` if that leaves a part of a lost block.
+    pub(crate) fn check_lost_edges(&self, fork: u64, start: u64, end: u64) -> Result<(), Errno> {
+        let splits_lost = |(index, at)| {
+            let block = || self.entry(&layout::block_key(fork, index));
+            at > 0 && self.tree.uncounted(block).is_some_and(|it| it.is_lost() && at < it.len())
+        };
+        let mut edges = [start, end].into_iter().map(layout::place);
+        if edges.any(splits_lost) { Err(Errno::EIO) } else { Ok(()) }
     }
 
     /// The length of a block; 0 if it is missing.

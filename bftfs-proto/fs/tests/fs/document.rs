@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 const DOCUMENT: &str = include_str!("../../../../docs/semantics.md");
-const TESTS: [(&str, &str); 20] = [
+const TESTS: [(&str, &str); 21] = [
     ("acl", include_str!("acl.rs")),
     ("approvals", include_str!("approvals.rs")),
     ("capacity", include_str!("capacity.rs")),
@@ -15,6 +15,7 @@ const TESTS: [(&str, &str); 20] = [
     ("keeping", include_str!("keeping.rs")),
     ("limbo", include_str!("limbo.rs")),
     ("locks", include_str!("locks.rs")),
+    ("lost", include_str!("lost.rs")),
     ("model", include_str!("model.rs")),
     ("model::unnamed", include_str!("model/unnamed.rs")),
     ("names", include_str!("names.rs")),

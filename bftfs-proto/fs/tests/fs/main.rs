@@ -18,6 +18,7 @@ mod level;
 mod limbo;
 mod locks;
 mod long_values;
+mod lost;
 mod model;
 mod names;
 mod pieces;

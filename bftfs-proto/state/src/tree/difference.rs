@@ -116,7 +116,7 @@ impl<F: FnMut(&Digest) -> Option<Bytes>> Difference<F> {
             return Ok(Met::Page { bytes, memory: 0 });
         }
         for value in page.entries.iter().rev().filter_map(RawEntry::reference) {
-            let met = Met::Value { len: value.weight };
+            let met = Met::Value { len: value.block_len() };
             self.values.push(Differing { side, digest: value.digest, met });
         }
         Ok(Met::Page { memory: page::memory(bytes.len(), page.entries.len()), bytes })

@@ -55,6 +55,12 @@ impl<'a> TreeEntry<'a> {
         self.len() == 0
     }
 
+    /// Whether the value is [marked as lost](Tree::mark_lost).
+    #[must_use]
+    pub fn is_lost(&self) -> bool {
+        self.value().is_err_and(Reference::is_lost)
+    }
+
     /// The digest of the value's block, if the value is not in memory.
     #[must_use]
     pub fn away(&self) -> Option<Digest> {
@@ -65,6 +71,7 @@ impl<'a> TreeEntry<'a> {
     ///
     /// # Errors
     /// If it is not in memory and missing in the source. [`Tree::missed`] then names the block.
+    /// Also if it [is lost](Self::is_lost).
     pub fn try_read(self) -> Result<Found<'a>, MissingValue> {
         self.value().map(Found::Here).or_else(|away| self.fetch(away).map(Found::Fetched))
     }

@@ -225,7 +225,8 @@ fn check_entry(entry: &RawEntry<'_>, level: u8) -> Result<(), &'static str> {
             require(value.len() <= MAX_INLINE, "an inline value is too long")
         }
         Payload::Reference(reference) if level == 0 => {
-            let long = MAX_INLINE as u64 + 1..=MAX_VALUE as u64;
+            let least = if reference.is_lost() { 0 } else { MAX_INLINE as u64 + 1 };
+            let long = least..=MAX_VALUE as u64;
             require(long.contains(&reference.weight), "the length of a value is out of bounds")
         }
         Payload::Reference(_) => Ok(()),
@@ -242,7 +243,9 @@ fn load_page<'a>(
     match &mut node {
         Node::Leaf(leaf) => {
             for (at, entry) in page.entries.iter().enumerate() {
-                if let Some(reference) = entry.reference().filter(|_| fetch.values) {
+                if let Some(reference) =
+                    entry.reference().filter(|it| fetch.values && !it.is_lost())
+                {
                     *leaf.link_mut(at) = Some(Value::whole(load_value(reference, fetch)?));
                 }
             }

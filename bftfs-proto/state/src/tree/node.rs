@@ -22,7 +22,8 @@ const PAGE_KEY: &[u8; 32] = b"bftfs state tree: page, format 1";
 const VALUE_KEY: &[u8; 32] = b"bftfs state tree: value format 1";
 
 /// The digest of an encoded page.
-pub(super) fn page_digest(bytes: &[u8]) -> Digest {
+#[must_use]
+pub fn page_digest(bytes: &[u8]) -> Digest {
     Digest(*blake3::keyed_hash(PAGE_KEY, bytes).as_bytes())
 }
 
@@ -291,6 +292,13 @@ impl Leaf {
         change(&mut value);
         check_value(&value);
         self.set(at, value);
+    }
+
+    /// Replaces the value at `at` by a block that is not in memory.
+    pub(super) fn refer(&mut self, at: usize, block: Reference, freed: &mut Vec<Digest>) {
+        free(self.reference(at), freed);
+        self.set_payload(at, Payload::Reference(block));
+        *self.link_mut(at) = None;
     }
 
     /// Removes the entry at `at`.

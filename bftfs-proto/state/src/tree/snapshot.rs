@@ -100,7 +100,7 @@ impl<'a> Parts<'a> {
             })),
             Node::Leaf(page) => self.pending.extend((0..page.len()).filter_map(|at| {
                 let reference = page.reference(at)?;
-                let away = Item::Away(reference.weight);
+                let away = Item::Away(reference.block_len());
                 let item = page.link(at).as_deref().map_or(away, |it| Item::Value(&it.bytes));
                 Some((reference.digest, item))
             })),

@@ -1,0 +1,124 @@
+//! What the tools of bftfs need to name lost contents, and to mark them (decision 0043). It is not
+//! for other programs. The state must have passed [`check`](crate::check()).
+
+use alloc::vec::Vec;
+
+use bftfs_proto::types::Wall;
+use bftfs_state::{Tree, TreeEntry};
+use serde::{Deserialize, Serialize};
+
+use crate::attributes::{FileType, Ino};
+use crate::history::keys::Past;
+use crate::layout::{self, Dentry, Inode, table};
+use crate::level::{Feature, Levels};
+
+/// The prefixes of the keys of all contents: of live files, and of snapshots.
+pub const CONTENTS: [&[u8]; 2] = [&[table::BLOCK], &[table::PAST, table::BLOCK]];
+/// The same for inodes.
+pub const INODES: [&[u8]; 2] = [&[table::INODE], &[table::PAST, table::INODE]];
+/// The same for names.
+pub const NAMES: [&[u8]; 2] = [&[table::DENTRY], &[table::PAST, table::DENTRY]];
+
+/// The numbers of the snapshots that read a record.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Span {
+    first: u64,
+    last: u64,
+}
+
+impl Span {
+    /// The number that stands for the live files.
+    pub const LIVE: u64 = u64::MAX;
+
+    /// That of the record with this key.
+    #[must_use]
+    pub fn of(tree: &Tree, key: &[u8]) -> Self {
+        let (key, last) = Past::decode(key).map_or((key, Self::LIVE), |it| (it.key, it.number));
+        let bound = |number| Past { key, number, is_present: false }.encode();
+        let earlier = tree.range(&bound(0), &bound(last)).last().and_then(|it| Past::decode(it.0));
+        Self { first: earlier.map_or(0, |past| past.number + 1), last }
+    }
+
+    /// Whether it has this number.
+    #[must_use]
+    pub fn contains(self, number: u64) -> bool {
+        (self.first..=self.last).contains(&number)
+    }
+
+    /// The numbers that both have, if there are any.
+    #[must_use]
+    pub fn within(self, other: Self) -> Option<Self> {
+        let (first, last) = (self.first.max(other.first), self.last.min(other.last));
+        (first <= last).then_some(Self { first, last })
+    }
+}
+
+/// The number and the rest of the key of a live or past record in this table.
+fn split(key: &[u8], table: u8) -> Option<(Ino, &[u8])> {
+    let live = Past::decode(key).map_or(Some(key), |past| past.is_present.then_some(past.key))?;
+    layout::split_named(live).filter(|_| live[0] == table)
+}
+
+/// The number of the contents to which a key belongs, if it is that of a block.
+#[must_use]
+pub fn fork_of(key: &[u8]) -> Option<u64> {
+    split(key, table::BLOCK).map(|(fork, _)| fork.0)
+}
+
+/// The inode of a regular file.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct FileRecord {
+    /// Its number.
+    pub ino: Ino,
+    /// The number of its contents.
+    pub fork: u64,
+    /// Its size in bytes.
+    pub size: u64,
+    /// Whether it has a name.
+    pub is_named: bool,
+}
+
+impl FileRecord {
+    /// `None` for any other record.
+    #[must_use]
+    pub fn of(key: &[u8], entry: TreeEntry<'_>) -> Option<Self> {
+        let (ino, _) = split(key, table::INODE)?;
+        let Inode { kind, fork, size, nlink, .. } = layout::decode(entry);
+        (kind == FileType::Regular).then_some(Self { ino, fork, size, is_named: nlink > 0 })
+    }
+}
+
+/// A name in a directory.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct NameRecord {
+    /// The directory.
+    pub parent: Ino,
+    /// The name.
+    pub name: Vec<u8>,
+    /// Its file.
+    pub ino: Ino,
+    /// The type of that.
+    pub kind: FileType,
+}
+
+impl NameRecord {
+    /// `None` for any other record.
+    #[must_use]
+    pub fn of(key: &[u8], entry: TreeEntry<'_>) -> Option<Self> {
+        let (parent, name) = split(key, table::DENTRY)?;
+        let Dentry { ino, kind, .. } = layout::decode(entry);
+        Some(Self { parent, name: name.into(), ino, kind })
+    }
+}
+
+/// Marks a block as lost, and raises the level so that no program reads the mark as contents.
+pub fn mark_lost(tree: &mut Tree, key: &[u8], now: Wall) {
+    let mut levels = Levels::peek(tree);
+    if !Feature::LostContents.holds_at(levels.agreed) {
+        levels.raise(tree, Feature::LostContents.level(), now.into());
+        levels.store(tree);
+    }
+    tree.mark_lost(key);
+}
