@@ -31,8 +31,8 @@ use crate::server::startup::{self, Node, Paths};
 use crate::server::storage::Storage;
 use crate::tools::admin::{self, Admin, Refresh};
 use crate::tools::backup::{self, Backup, Restore};
-use crate::tools::export::{self, Exported};
-use crate::tools::{evidence, format, inspect, scrub, status};
+use crate::tools::salvage::{self, Wanted};
+use crate::tools::{evidence, export, format, inspect, scrub, status};
 
 /// The default log filter; `RUST_LOG` overrides it.
 const LOG: &str = "info,quinn=warn,quinn_proto=warn,quinn_udp=error,fjall=error,lsm_tree=error,\
@@ -82,6 +82,9 @@ enum Command {
     /// Check a stopped replica's data directory, without changing it. Exit code 0 if it is intact,
     /// 1 if something is damaged, 2 if it cannot be checked
     Verify(Look),
+    /// List the files whose contents a stopped replica has lost. Exit code 0 if there are none, 1
+    /// if there are some, 2 if that cannot be told
+    Lost(Look),
     /// Add a signed backup to a directory or bucket, beside a running replica: everything that the
     /// cluster has acknowledged so far. Only what is new is copied
     Backup(Backup),
@@ -101,6 +104,13 @@ enum Command {
         /// The archive to create
         #[arg(long)]
         out: PathBuf,
+        /// Leave out lost contents, which then give EIO, and list their files. Exit code 3 if the
+        /// archive was written but lacks contents
+        #[arg(long)]
+        salvage: bool,
+        /// With --salvage, print one line of JSON
+        #[arg(long, requires = "salvage")]
+        json: bool,
     },
     /// Make a running replica read its whole store to find damage, and wait for the result. Exit
     /// code 0 if there is no damage, 1 if there was some; it is repaired from other replicas
@@ -208,6 +218,10 @@ impl Stopped {
     fn id(&self) -> anyhow::Result<ReplicaId> {
         self.id.map_or_else(|| inspect::owner(&self.cluster, &self.data), |id| Ok(ReplicaId(id)))
     }
+
+    fn salvage(&self, wanted: Wanted<'_>) -> anyhow::Result<ExitCode> {
+        salvage::from_replica(&self.cluster, self.id()?, &self.data, wanted)
+    }
 }
 
 /// A stopped replica to inspect or check.
@@ -270,7 +284,7 @@ pub fn main() -> ExitCode {
         // The replica's files contain the data of all users.
         umask(Mode::RWXG | Mode::RWXO);
     }
-    let unchecked = matches!(command, Command::Verify(_))
+    let unchecked = matches!(command, Command::Verify(_) | Command::Lost(_))
         || matches!(&command, Command::Backup(backup) if backup.is_check());
     match execute(command) {
         Ok(code) => {
@@ -328,21 +342,15 @@ fn execute(command: Command) -> anyhow::Result<ExitCode> {
             let (paths, id) = which.split()?;
             backup::run_restore(&paths, id, &what)?;
         }
-        Command::Export { which, out } => {
-            let id = which.id()?;
-            let Exported { seq, last_vote, blocks, bytes } =
-                export::export(&which.cluster, id, &which.data, &out)?;
-            println!(
-                "{} contains the file system after batch {seq}: {blocks} blocks, {bytes} bytes",
-                out.display(),
-            );
-            if last_vote > seq {
-                println!(
-                    "This replica did not execute batches {} to {last_vote}; others may have. \
-                     Keep an archive that f+1 replicas wrote alike, and without this line",
-                    seq + 1
-                );
-            }
+        Command::Lost(Look { which, json }) => {
+            return which.salvage(Wanted { archive: None, json });
+        }
+        Command::Export { which, out, salvage: true, json } => {
+            return which.salvage(Wanted { archive: Some(&out), json });
+        }
+        Command::Export { which, out, .. } => {
+            let exported = export::export(&which.cluster, which.id()?, &which.data, &out)?;
+            println!("{}", exported.describe(&out));
         }
         Command::Recover(which) => {
             let (paths, id) = which.split()?;

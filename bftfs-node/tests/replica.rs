@@ -30,6 +30,8 @@ mod holders;
 mod mistakes;
 #[path = "replica/parting.rs"]
 mod parting;
+#[path = "replica/salvage.rs"]
+mod salvage;
 #[path = "replica/sessions.rs"]
 mod sessions;
 #[path = "replica/store.rs"]

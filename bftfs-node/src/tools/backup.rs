@@ -19,12 +19,13 @@ mod prune;
 #[cfg_attr(not(feature = "cold"), path = "backup/remote/absent.rs")]
 mod remote;
 mod restore;
+mod salvage;
 mod summary;
 mod take;
 #[cfg(test)]
 mod tests;
-mod unwind;
 mod verify;
 
 pub(crate) use command::{Backup, run, run_restore};
+pub(super) use extract::shown;
 pub(crate) use restore::Restore;

@@ -4,6 +4,7 @@
 //! executes them again in memory; the data directory is not changed.
 
 use std::collections::BTreeMap;
+use std::mem;
 use std::path::Path;
 use std::sync::Arc;
 
@@ -18,6 +19,7 @@ use bftfs_proto::replica::{Loaded, Replica, Setup};
 use bftfs_proto::types::{Now, ReplicaId, Seq, View};
 use bftfs_proto::{Digest, codec};
 use bftfs_state::{Block, Difference, Differing, Met, OpenError, Part, Source};
+use bftfs_store::data::ReadOnlyData;
 use bftfs_store::{LoadedCheckpoint, Owner, Store, StoreBlocks};
 use bytes::Bytes;
 use parking_lot::Mutex;
@@ -28,10 +30,13 @@ use crate::tools::archive;
 use crate::tools::checked::check;
 use crate::tools::inspect::StoppedReplica;
 use crate::tools::migrate::{OldDirectory, Replayed};
-use crate::tools::progress::progress_bar;
+use crate::tools::progress::{progress_bar, progress_count};
+use crate::tools::salvage::warn_of_mark;
 use crate::tools::scratch::Scratch;
+use crate::tools::unwind;
 
-const DAMAGED: &str = "part of the file system is damaged: export it from another replica";
+const DAMAGED: &str = "part of the file system is damaged: export it from another replica. If \
+                       all have lost contents, `export --salvage` writes the rest";
 
 /// Describes an exported archive.
 #[derive(Clone, Copy, Debug)]
@@ -45,6 +50,24 @@ pub struct Exported {
     pub blocks: usize,
     /// Their total size.
     pub bytes: u64,
+}
+
+impl Exported {
+    /// What the operator is told of the archive at this path.
+    pub(crate) fn describe(self, path: &Path) -> String {
+        let (Self { seq, last_vote, blocks, bytes }, path) = (self, path.display());
+        let text = format!(
+            "{path} contains the file system after batch {seq}: {blocks} blocks, {bytes} bytes"
+        );
+        if last_vote <= seq {
+            return text;
+        }
+        format!(
+            "{text}\nThis replica did not execute batches {} to {last_vote}; others may have. Keep \
+             an archive that f+1 replicas wrote alike, and without this line",
+            seq + 1
+        )
+    }
 }
 
 /// The blocks of a stopped replica's store, and new blocks in memory.
@@ -86,50 +109,75 @@ pub fn export(cluster: &Path, me: ReplicaId, data: &Path, out: &Path) -> anyhow:
             Arc::new(Overlay { store: old.store.blocks(), new: Mutex::default() });
         let replayed = old.replay(&startup::service(&file), &source);
         let replayed = replayed.with_context(|| format!("cannot export {}", data.display()))?;
-        return write(replayed, &file, &old.store, &source, out);
+        return write(replayed, file.id, Some(old.store.live()), &source, out);
     }
-    let StoppedReplica { file, stored_data } = match StoppedReplica::open(cluster, me, data)? {
-        Ok(site) => site,
-        Err(damage) => bail!("{damage}"),
-    };
-    let (store, stored) = stored_data.store()?;
-    let records = stored_data.records?;
-    let records = records.iter().map(|bytes| codec::decode(bytes)).collect::<Result<Vec<_>, _>>();
-    let records: Vec<Record> = records.context("the journal was written by another version")?;
-    // It has executed the log from an empty file system, but the cluster may have begun with an
-    // archive.
-    let has_recovered = records.iter().any(|record| matches!(record, Record::Recovery(_)));
-    ensure!(
-        stored.is_some() || !has_recovered,
-        "this replica is recovering and has no checkpoint yet: export from another replica"
-    );
-    let knows_of_more =
-        records.iter().any(|it| matches!(it, Record::Members(..) | Record::Stable(..)));
-    let last_vote = records.iter().filter_map(Record::seq).max().unwrap_or_default();
+    let replica = Journaled::open(cluster, me, data)?;
+    let source: Arc<dyn Source> =
+        Arc::new(Overlay { store: replica.store.blocks(), new: Mutex::default() });
+    let replayed = replica.replay(&source)?;
+    known_level(&replayed.tree).with_context(|| format!("cannot export {}", data.display()))?;
+    write(replayed, file.id, Some(replica.store.live()), &source, out)
+}
 
-    let layer = Overlay { store: store.blocks(), new: Mutex::default() };
-    let source: Arc<dyn Source> = Arc::new(layer);
-    let replica = execute_again(&file, me, &source, stored.as_ref(), records)?;
-    ensure!(
-        stored.is_some() || replica.executed() > Seq(0) || !knows_of_more,
-        "this replica has not fetched the state yet: export from another replica"
-    );
-    ensure!(replica.status().lacking == 0, DAMAGED);
-    known_level(replica.tree()).with_context(|| format!("cannot export {}", data.display()))?;
-    let last_vote = last_vote.max(replica.executed());
-    let (tree, time, seq) = (replica.tree().clone(), replica.time(), replica.executed());
-    write(Replayed { tree, time, seq, last_vote }, &file, &store, &source, out)
+/// The checkpoint and the journal of a stopped replica.
+pub(super) struct Journaled {
+    pub(super) file: ClusterFile,
+    pub(super) store: Store,
+    pub(super) stored: Option<LoadedCheckpoint>,
+    me: ReplicaId,
+    records: Vec<Record>,
+    _lock: ReadOnlyData,
+}
+
+impl Journaled {
+    pub(super) fn open(cluster: &Path, me: ReplicaId, data: &Path) -> anyhow::Result<Self> {
+        let StoppedReplica { file, mut stored_data } =
+            match StoppedReplica::open(cluster, me, data)? {
+                Ok(site) => site,
+                Err(damage) => bail!("{damage}"),
+            };
+        let (store, stored) = stored_data.store()?;
+        let records = mem::replace(&mut stored_data.records, Ok(Vec::new()))?;
+        let records =
+            records.iter().map(|bytes| codec::decode(bytes)).collect::<Result<Vec<_>, _>>();
+        let records: Vec<Record> = records.context("the journal was written by another version")?;
+        // It has executed the log from an empty file system, but the cluster may have begun with an
+        // archive.
+        let has_recovered = records.iter().any(|record| matches!(record, Record::Recovery(_)));
+        ensure!(
+            stored.is_some() || !has_recovered,
+            "this replica is recovering and has no checkpoint yet: export from another replica"
+        );
+        Ok(Self { file, store, stored, me, records, _lock: stored_data })
+    }
+
+    /// The file system after the journal. `source` has the blocks of the store.
+    pub(super) fn replay(&self, source: &Arc<dyn Source>) -> anyhow::Result<Replayed> {
+        let Self { file, stored, me, records, .. } = self;
+        let knows_of_more =
+            records.iter().any(|it| matches!(it, Record::Members(..) | Record::Stable(..)));
+        let last_vote = records.iter().filter_map(Record::seq).max().unwrap_or_default();
+        let replica = execute_again(file, *me, source, stored.as_ref(), records.clone())?;
+        ensure!(
+            stored.is_some() || replica.executed() > Seq(0) || !knows_of_more,
+            "this replica has not fetched the state yet: export from another replica"
+        );
+        ensure!(replica.status().lacking == 0, DAMAGED);
+        let last_vote = last_vote.max(replica.executed());
+        let (tree, time, seq) = (replica.tree().clone(), replica.time(), replica.executed());
+        Ok(Replayed { tree, time, seq, last_vote })
+    }
 }
 
 /// Writes the archive. `source` has the blocks of the file system.
-fn write(
+pub(super) fn write(
     Replayed { mut tree, time, seq, last_vote }: Replayed,
-    file: &ClusterFile,
-    store: &Store,
+    cluster: Digest,
+    expected_bytes: Option<u64>,
     source: &Arc<dyn Source>,
     out: &Path,
 ) -> anyhow::Result<Exported> {
-    let head = archive::Head { time: time.0, root: tree.seal().root, cluster: Some(file.id) };
+    let head = archive::Head { time: time.0, root: tree.seal().root, cluster: Some(cluster) };
     if !tree.is_paged() {
         // It is in memory, and has not given its new pages to the source.
         for part in tree.snapshot().parts() {
@@ -141,10 +189,11 @@ fn write(
 
     let failed = || format!("cannot write {}", out.display());
     let mut writer = archive::Writer::create(out, &head).with_context(failed)?;
-    let bar = progress_bar("exporting");
-    bar.set_length(store.live());
+    let bar =
+        expected_bytes.map_or_else(|| progress_count("exporting"), |_| progress_bar("exporting"));
+    bar.set_length(expected_bytes.unwrap_or(0));
     let (mut blocks, mut bytes) = (0, 0);
-    let mut copy = || -> anyhow::Result<()> {
+    let copy = || -> anyhow::Result<()> {
         let mut written = Scratch::new();
         let all = Difference::new(None, Some(head.root), |page: &Digest| source.get(page));
         for Differing { digest, met, .. } in all {
@@ -156,6 +205,7 @@ fn write(
             // Only values can occur twice.
             if block.is_some() || written.insert(&digest.0)? {
                 blocks += 1;
+                warn_of_mark(&digest);
                 let block = block.or_else(|| source.get(&digest)).context(DAMAGED)?;
                 writer.add(&digest, &block).with_context(failed)?;
                 bytes += block.len() as u64;
@@ -164,7 +214,7 @@ fn write(
         }
         Ok(())
     };
-    let copied = copy();
+    let copied = unwind::catch(copy);
     bar.finish_and_clear();
     if let Err(error) = copied {
         writer.remove();

@@ -8,8 +8,7 @@ pub(super) fn throw(why: anyhow::Error) -> ! {
     resume_unwind(Box::new(why))
 }
 
-/// Runs `read`, which may read the tree of a backup. A page that fails to load leaves the tree as
-/// it was.
+/// Runs `read`, which may read a damaged tree. A page that fails to load leaves the tree as it was.
 pub(super) fn catch<T>(read: impl FnOnce() -> anyhow::Result<T>) -> anyhow::Result<T> {
     catch_unwind(AssertUnwindSafe(read))
         .unwrap_or_else(|thrown| Err(*thrown.downcast().unwrap_or_else(|it| resume_unwind(it))))

@@ -1,5 +1,7 @@
 //! Tests `backup extract`, and backups of a file system with snapshots.
 
+#[path = "extract/lost.rs"]
+mod lost;
 #[path = "extract/made.rs"]
 mod made;
 #[path = "extract/salvage.rs"]

@@ -49,7 +49,7 @@ fn files_below(dir: &Path) -> Vec<PathBuf> {
     paths.flat_map(|path| if path.is_dir() { files_below(&path) } else { vec![path] }).collect()
 }
 
-fn files_ending(dir: &Path, extension: &str) -> Vec<PathBuf> {
+pub(super) fn files_ending(dir: &Path, extension: &str) -> Vec<PathBuf> {
     files_below(dir).into_iter().filter(|it| it.extension() == Some(extension.as_ref())).collect()
 }
 
@@ -168,7 +168,7 @@ fn with_bucket(cluster: &Cluster, id: usize) -> (Command, PathBuf) {
 }
 
 /// Returns when all running replicas have a stable checkpoint of what was executed.
-fn pass_checkpoint(cluster: &Cluster, client: &ClientHandle) {
+pub(super) fn pass_checkpoint(cluster: &Cluster, client: &ClientHandle) {
     let running = || (0..cluster.replicas.len()).filter(|id| cluster.replicas[*id].is_some());
     let all = || running().map(|id| cluster.wait_until(id, |_| true));
     let written = all().filter_map(|status| status["last_executed"].as_u64()).max();

@@ -20,11 +20,13 @@ use super::directory::Directory;
 use super::folder::Access;
 use super::prune::{Policy, Pruned, prune};
 use super::restore::{Restore, restore};
+use super::salvage::salvage;
 use super::summary::Summary;
 use super::take::{Taken, fresh_checkpoint, previous, take};
 use super::verify::{Verdict, Verified, verify};
 use super::{catalog, extract, remote};
 use crate::server::startup::Paths;
+use crate::tools::salvage::Wanted;
 
 /// The arguments of `bftfs-node backup`.
 #[derive(Args)]
@@ -77,6 +79,18 @@ enum Command {
     /// Write a file or directory of a backup to a local directory, or list what is there. Checks
     /// the signatures and all that it reads, needs no cluster, and overwrites nothing
     Extract(Extract),
+    /// List the files whose contents a backup has lost. Exit code 0 if there are none, 1 if there
+    /// are some, 2 if that cannot be told
+    Lost(Chosen),
+    /// Write a backup without its lost contents to an archive for `format --import`, and list their
+    /// files. Exit code 3 if the archive was written but lacks contents
+    Salvage {
+        #[command(flatten)]
+        chosen: Chosen,
+        /// The archive to create
+        #[arg(long)]
+        out: PathBuf,
+    },
     /// Remove backups, and the blocks that no other one needs
     Prune {
         #[command(flatten)]
@@ -121,6 +135,17 @@ struct Trust {
 }
 
 #[derive(Args)]
+struct Chosen {
+    #[command(flatten)]
+    common: Common,
+    /// The backup [default: the newest]
+    #[arg(long, value_name = "NAME")]
+    backup: Option<String>,
+    #[command(flatten)]
+    trust: Trust,
+}
+
+#[derive(Args)]
 struct Extract {
     #[command(flatten)]
     common: Common,
@@ -150,7 +175,7 @@ struct Extract {
 impl Backup {
     /// Whether exit code 1 is a verdict, so that a failure needs another.
     pub(crate) fn is_check(&self) -> bool {
-        matches!(self.command, Some(Command::Verify { .. }))
+        matches!(self.command, Some(Command::Verify { .. } | Command::Lost(_)))
     }
 }
 
@@ -167,6 +192,8 @@ pub(crate) fn run(backup: &Backup) -> anyhow::Result<ExitCode> {
             run_extract(options)?;
             true
         }
+        Some(Command::Lost(chosen)) => return run_salvage(chosen, None),
+        Some(Command::Salvage { chosen, out }) => return run_salvage(chosen, Some(out)),
         Some(Command::Prune { common, policy }) => {
             remove(common, policy)?;
             true
@@ -293,6 +320,15 @@ fn run_extract(options: &Extract) -> anyhow::Result<()> {
         Some(to) => extract::write(&files, &path, to, common.json),
         None => extract::list(&files, &path, options.recursive, common.json),
     }
+}
+
+fn run_salvage(chosen: &Chosen, archive: Option<&Path>) -> anyhow::Result<ExitCode> {
+    let Chosen { common, backup, trust: Trust { signed_by, accept_former_keys } } = chosen;
+    let dir = Directory::open(&common.dir, Access::Read)?;
+    extract::with_signed(&dir, backup.as_deref(), signed_by, *accept_former_keys, |backup, _| {
+        eprintln!("reading backup {}", Summary::of(backup).name);
+        salvage(backup, dir.packs()?, Wanted { archive, json: common.json })
+    })
 }
 
 fn remove(common: &Common, policy: &Policy) -> anyhow::Result<()> {

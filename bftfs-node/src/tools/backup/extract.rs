@@ -18,10 +18,12 @@ use bftfs_net::ClusterFile;
 
 use super::directory::Directory;
 use super::summary::{Summary, former_keys};
-use super::unwind;
+use crate::certified::{Certified, Signers};
+use crate::tools::unwind;
 
 pub(super) use self::files::Files;
 pub(super) use self::list::list;
+pub(in crate::tools) use self::walk::shown;
 pub(super) use self::write::write;
 
 /// Checks the signatures and the file system of a backup, by default the newest. Reads no contents.
@@ -31,13 +33,26 @@ pub(super) fn open(
     signed_by: &Path,
     accept_former_keys: bool,
 ) -> anyhow::Result<Files> {
+    with_signed(dir, name, signed_by, accept_former_keys, |backup, signed| {
+        Files::open(Summary::of(backup), backup.root.service, dir.packs()?, !signed.former_keys)
+    })
+}
+
+/// Calls `read`, which may [throw](unwind::throw), with a backup whose signatures hold.
+pub(super) fn with_signed<T>(
+    dir: &Directory,
+    name: Option<&str>,
+    signed_by: &Path,
+    accept_former_keys: bool,
+    read: impl FnOnce(&Certified, &Signers) -> anyhow::Result<T>,
+) -> anyhow::Result<T> {
     let file = ClusterFile::load(signed_by)?;
     let name = dir.find(name)?;
     let open = || {
         let backup = dir.read(&name)?;
         let signed = backup.check(&file)?;
         ensure!(!signed.former_keys || accept_former_keys, former_keys(&backup));
-        Files::open(Summary::of(&backup), backup.root.service, dir.packs()?, !signed.former_keys)
+        read(&backup, &signed)
     };
     dir.if_reachable(unwind::catch(open).with_context(|| format!("backup {name} is refused")))
 }

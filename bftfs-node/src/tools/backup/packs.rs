@@ -22,8 +22,8 @@ use tracing::warn;
 
 use self::rebuild::Rebuilt;
 use super::folder::{Folder, NewFile};
-use super::unwind;
 use crate::tools::scratch::{Scratch, ScratchError};
+use crate::tools::unwind;
 
 /// Size at which a pack is full, in bytes.
 pub(super) const PACK_BYTES: u64 = 64 << 20;

@@ -27,6 +27,7 @@ use crate::server::startup::{Member, Paths};
 use crate::site::site;
 use crate::tools::checked::open_untrusted;
 use crate::tools::progress::progress_bar;
+use crate::tools::salvage::warn_of_mark;
 use crate::tools::scratch::Scratch;
 use crate::tools::used_ids;
 
@@ -152,7 +153,12 @@ fn create(
         let mut seen = Scratch::new();
         let blocks = packs.blocks_of(service, &mut seen).map(|digest| {
             let digest = digest.map_err(failed)?;
-            let bytes = packs.read(&digest).map_err(failed)?;
+            warn_of_mark(&digest);
+            let bytes =
+                packs.read(&digest).map_err(|why| match packs.folder.check_reachable() {
+                    Ok(()) => io::Error::other(format!("{why:#}. See `bftfs-node backup salvage`")),
+                    Err(_) => failed(why),
+                })?;
             bar.inc(bytes.len() as u64);
             Ok(Block { digest, bytes })
         });

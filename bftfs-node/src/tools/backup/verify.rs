@@ -8,11 +8,11 @@ use serde::Serialize;
 
 use super::directory::Directory;
 use super::packs::Packs;
-use super::unwind;
 use crate::certified::Signers;
 use crate::tools::checked::open_untrusted;
 use crate::tools::progress::{progress_bar, progress_count};
 use crate::tools::scratch::{Scratch, ScratchError};
+use crate::tools::unwind;
 
 /// Damaged blocks that are named one by one.
 const NAMED_MAX: usize = 20;

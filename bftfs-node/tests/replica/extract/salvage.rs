@@ -88,3 +88,18 @@ fn lost_attributes_cost_no_contents() {
     made.assert_fails("$EXTRACT plain --to out", &["/plain: NOT EXTRACTED: its extended attr"]);
     assert_eq!(made.run("cat out/plain; stat -c %a out/plain"), "proven600\n");
 }
+
+#[test]
+fn a_lost_page_of_a_listing_costs_a_snapshot_no_name() {
+    let mut made = Made::new();
+    let dir = made.mkdir(ROOT, "d");
+    for n in 0..FILES {
+        made.create(dir, name(n), b"x");
+    }
+    made.snapshot("s");
+    made.unlink(dir, &name(201));
+    made.create(dir, "later", b"");
+    assert!(crate::salvage::flip(&made.back_up(), &[&[64], name(200).as_bytes()].concat()));
+    let found = made.run("$EXTRACT d --snapshot s --to out >&2; ls out/d");
+    assert!(found.lines().eq((0..FILES).map(name)), "{found}");
+}

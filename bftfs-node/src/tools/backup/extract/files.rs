@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, anyhow, ensure};
 use bftfs_fs::history::{SnapshotInfo, history};
+use bftfs_fs::salvage::{NAMES, NameRecord, Span};
 use bftfs_fs::{
     Attributes, DirectoryEntry, Errno, FileSystem, Ino, Operation, READ_BYTES_MAX, Response,
     Sought, Touch, inspect,
@@ -19,11 +20,9 @@ use parking_lot::Mutex;
 use crate::level::known_level;
 use crate::tools::backup::packs::Packs;
 use crate::tools::backup::summary::Summary;
-use crate::tools::backup::unwind;
 use crate::tools::checked::open_untrusted;
+use crate::tools::unwind;
 
-/// The first byte of the keys `directory name`, in `layout.rs` of `bftfs_fs`.
-const DENTRY_TABLE: u8 = 3;
 /// Names that are read between two chances to unload the tree.
 const NAMES_AT_ONCE: usize = 64;
 /// Bytes of pages after which the tree is unloaded.
@@ -127,7 +126,12 @@ impl Files {
         tree.unload_above(LOADED_BYTES_MAX);
         let outcome = unwind::catch(|| read(&tree));
         let damage = self.blocks.damage();
-        outcome.map_err(|error| damage.unwrap_or(error))
+        outcome.map_err(|error| match damage {
+            None if error.downcast_ref() == Some(&Errno::EIO) => {
+                anyhow!("its contents were lost before this backup was made")
+            }
+            damage => damage.unwrap_or(error),
+        })
     }
 
     fn ask(&self, read: &Operation) -> anyhow::Result<Response> {
@@ -184,21 +188,26 @@ impl Files {
         }
     }
 
-    /// Calls `take` with each name that a lookup outside of snapshots finds in a directory.
+    /// Calls `take` with each name that a lookup finds in a directory.
     pub(super) fn present_names(
         &self,
         ino: Ino,
         mut take: impl FnMut(Bytes) -> anyhow::Result<()>,
     ) -> anyhow::Result<()> {
-        let key = |ino: u64| [&[DENTRY_TABLE][..], &ino.to_be_bytes()].concat();
-        let (mut next, end) = (Some(key(ino.0)), key(ino.0.saturating_add(1)));
-        while let Some(from) = next.take() {
-            self.with_tree(|tree| {
-                tree.range(&from, &end).take(NAMES_AT_ONCE).try_for_each(|(key, _)| {
-                    next = Some([key, &[0]].concat());
-                    take(Bytes::copy_from_slice(key.get(end.len()..).unwrap_or_default()))
-                })
-            })?;
+        let snapshot = self.snapshot.as_ref().map(|it| it.number);
+        for table in &NAMES[..=usize::from(snapshot.is_some())] {
+            let key = |ino: u64| [table, &ino.to_be_bytes()[..]].concat();
+            let (mut next, end) = (Some(key(ino.0)), key(ino.0.saturating_add(1)));
+            while let Some(from) = next.take() {
+                self.with_tree(|tree| {
+                    tree.range(&from, &end).take(NAMES_AT_ONCE).try_for_each(|(key, entry)| {
+                        next = Some([key, &[0]].concat());
+                        let is_read = snapshot.is_none_or(|it| Span::of(tree, key).contains(it));
+                        let found = NameRecord::of(key, entry).filter(|_| is_read);
+                        found.map_or(Ok(()), |found| take(found.name.into()))
+                    })
+                })?;
+            }
         }
         Ok(())
     }

@@ -50,7 +50,7 @@ pub(super) fn names(files: &Files, ino: Ino) -> anyhow::Result<Names> {
 fn salvage(files: &Files, ino: Ino, why: anyhow::Error) -> anyhow::Result<Names> {
     let mut names = Scratch::<Named>::new();
     let add = |name: Bytes| Ok(names.set(&key(&name, 0), &(name, None))?);
-    let is_whole = files.snapshot.is_none() && files.present_names(ino, add).is_ok();
+    let is_whole = files.present_names(ino, add).is_ok();
     let read = |cookie| files.entries(ino, cookie, READDIR_BYTES_MIN);
     let mut next = (!is_whole).then_some(COOKIE_PARENT);
     while let Some(cookie) = next {

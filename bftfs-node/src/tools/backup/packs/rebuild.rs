@@ -7,14 +7,12 @@
 use std::collections::BTreeSet;
 use std::ops::Range;
 
-use bftfs_state::{Digest, MAX_VALUE, block_children, is_block, value_digest};
+use bftfs_state::{Digest, MAX_VALUE, block_children, is_block, page_digest, value_digest};
 
 use super::{BLOCKS_MAX, LISTED, PACK_BYTES, parse_entry};
 
 /// No pack is longer.
 pub(super) const BYTES_MAX: u64 = PACK_BYTES + (MAX_VALUE + BLOCKS_MAX * LISTED + 4) as u64;
-/// The key with which `bftfs_state` hashes pages. It is part of the stored formats.
-const PAGE_KEY: &[u8; 32] = b"bftfs state tree: page, format 1";
 
 /// The digests and places of blocks, in their order in the pack.
 pub(super) type Rebuilt = Vec<(Digest, Range<usize>)>;
@@ -46,7 +44,7 @@ fn find(blocks: &[u8], list: &[u8]) -> (usize, Rebuilt) {
         let gap = end..next.as_ref().map_or(blocks.len(), |(_, at)| at.start);
         if let Some(bytes) = bytes(&gap).filter(|it| !it.is_empty()) {
             // Contents may look like a page.
-            let page = Digest(blake3::keyed_hash(PAGE_KEY, bytes).into());
+            let page = page_digest(bytes);
             found.extend(block_children(&page, bytes).is_ok().then(|| (page, gap.clone())));
             found.push((value_digest(bytes), gap));
         }

@@ -1,0 +1,123 @@
+//! Salvage from a stopped replica, whose journal may change, cut or copy lost blocks.
+//!
+//! Such an operation may have been acknowledged, and later ones depend on its outcome. But no
+//! outcome of a change depends on the bytes of contents. So the journal is executed twice, with
+//! different bytes in place of the lost ones. The blocks in which the results differ are lost too.
+
+use std::io::ErrorKind;
+use std::path::Path;
+use std::process::ExitCode;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use bftfs_fs::salvage::CONTENTS;
+use bftfs_proto::codec;
+use bftfs_proto::message::StateRoot;
+use bftfs_proto::types::ReplicaId;
+use bftfs_state::{Block, Digest, OpenError, Source, Tree};
+use bytes::Bytes;
+use parking_lot::Mutex;
+
+use super::{Damaged, LOADED_BYTES_MAX, Remains, Unread, Wanted, scan};
+use crate::tools::export::Journaled;
+use crate::tools::scratch::Scratch;
+use crate::tools::unwind::{catch, throw};
+
+/// Runs `bftfs-node lost` or `bftfs-node export --salvage`.
+pub(crate) fn from_replica(
+    cluster: &Path,
+    me: ReplicaId,
+    data: &Path,
+    wanted: Wanted<'_>,
+) -> anyhow::Result<ExitCode> {
+    let replica = Journaled::open(cluster, me, data)?;
+    let reader = replica.store.reader();
+    let remains = Remains::new(move |digest| match reader.get(digest) {
+        Ok(found) => found.ok_or_else(|| Unread::Lost(format!("block {digest} is missing"))),
+        Err(why) if why.kind() == ErrorKind::InvalidData => Err(Unread::Lost(why.to_string())),
+        Err(why) => Err(Unread::Failed(why.into())),
+    });
+    let root =
+        replica.stored.as_ref().map(|it| codec::decode::<StateRoot>(&it.meta)).transpose()?;
+    let filler = Arc::new(Filler {
+        remains: remains.clone(),
+        root: root.map(|root| root.service),
+        lengths: Mutex::default(),
+        byte: Mutex::default(),
+        has_missed: AtomicBool::new(false),
+    });
+    // A single replica does not wait: it has refused such operations, and does so at each start.
+    let is_alone = replica.file.replicas.len() == 1;
+    let replay = |byte| {
+        *filler.byte.lock() = (!is_alone).then_some(byte);
+        let source: Arc<dyn Source> = filler.clone();
+        let mut state = replica.replay(&source)?;
+        *filler.byte.lock() = None;
+        state.tree.seal();
+        anyhow::Ok(state)
+    };
+    catch(|| {
+        let state = replay(0)?;
+        let has_missed = filler.has_missed.load(Ordering::Relaxed);
+        if has_missed && is_alone {
+            eprintln!("warning: leaving out the requests in the journal that need lost blocks");
+        }
+        let twin = (has_missed && !is_alone).then(|| replay(u8::MAX)).transpose()?;
+        let twin = twin.map(|twin| twin.tree);
+        Damaged { state, twin, cluster: replica.file.id, remains }.salvage(wanted)
+    })
+}
+
+/// Makes up lost contents while the journal is executed.
+#[derive(Debug)]
+struct Filler {
+    remains: Arc<Remains>,
+    /// The file system in the checkpoint.
+    root: Option<Digest>,
+    /// The lengths of its blocks of contents, once one is needed.
+    lengths: Mutex<Option<Scratch<usize>>>,
+    /// What lost blocks consist of at present.
+    byte: Mutex<Option<u8>>,
+    has_missed: AtomicBool,
+}
+
+impl Filler {
+    fn length(&self, digest: &Digest) -> anyhow::Result<usize> {
+        let mut known = self.lengths.lock();
+        if let (None, Some(root)) = (&*known, self.root) {
+            let lengths = known.insert(Scratch::new());
+            let tree = Tree::open_paged(root, self.remains.clone(), Some(0))?;
+            scan(&tree, &CONTENTS, |_, _, entry| {
+                Ok(entry.away().map_or(Ok(()), |block| lengths.set(&block.0, &entry.len()))?)
+            })?;
+        }
+        let length = known.as_ref().map_or(Ok(None), |lengths| lengths.get(&digest.0))?;
+        length.ok_or_else(|| self.remains.refusal(&OpenError::Missing(*digest)))
+    }
+}
+
+impl Source for Filler {
+    fn get(&self, digest: &Digest) -> Option<Bytes> {
+        self.remains.get(digest).or_else(|| {
+            self.has_missed.store(true, Ordering::Relaxed);
+            let byte = (*self.byte.lock())?;
+            Some(vec![byte; self.length(digest).unwrap_or_else(|why| throw(why))].into())
+        })
+    }
+
+    fn get_now(&self, digest: &Digest) -> Option<Bytes> {
+        self.remains.get(digest).or_else(|| self.give_up(OpenError::Missing(*digest)))
+    }
+
+    fn keep(&self, block: &Block) {
+        self.remains.keep(block);
+    }
+
+    fn page_budget(&self) -> Option<u64> {
+        Some(LOADED_BYTES_MAX)
+    }
+
+    fn give_up(&self, error: OpenError) -> ! {
+        self.remains.give_up(error)
+    }
+}

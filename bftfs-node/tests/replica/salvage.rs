@@ -1,0 +1,137 @@
+//! Tests `lost` and `export --salvage`, and the cluster that begins with such an archive.
+
+use std::fs;
+
+use bftfs_fs::{Ino, Response, SetAttributes, Touch};
+
+use super::store::{files_ending, pass_checkpoint};
+use super::tools::write_file;
+use super::*;
+
+/// Flips a bit where a file has the start of these bytes. Returns whether it has.
+pub(super) fn flip(path: &Path, wanted: &[u8]) -> bool {
+    let (mut bytes, wanted) = (fs::read(path).unwrap(), &wanted[..wanted.len().min(100)]);
+    let Some(at) = bytes.windows(wanted.len()).position(|it| it == wanted) else { return false };
+    bytes[at] ^= 1;
+    fs::write(path, bytes).unwrap();
+    true
+}
+
+fn contents(name: &str) -> Bytes {
+    name.bytes().cycle().take(2000).collect()
+}
+
+fn ino(client: &ClientHandle, name: &str) -> Ino {
+    let Ok(Response::Attributes(file)) = lookup(client, name) else { panic!("no {name}") };
+    file.ino
+}
+
+fn read(client: &ClientHandle, name: &str, how: How) -> Result<Bytes, Errno> {
+    let (ino, touch) = (ino(client, name), Touch::Never);
+    match call(client, Operation::Read { ino, offset: 0, length: 9000, touch }, how)? {
+        Response::Data(data) => Ok(data.to_bytes()),
+        other => panic!("{other:?}"),
+    }
+}
+
+fn paths(report: &Value) -> Vec<&str> {
+    let lost = report["lost"].as_array().unwrap_or_else(|| panic!("{report}"));
+    lost.iter().map(|file| file["path"].as_str().unwrap()).collect()
+}
+
+impl Cluster {
+    fn lose_contents(&self, name: &str) {
+        let packs = files_ending(&self.data(0), "pack");
+        assert!(packs.iter().any(|pack| flip(pack, &contents(name))), "{name}");
+    }
+
+    /// Exports replica 0. Returns the archive and standard error.
+    #[track_caller]
+    fn export(&self, options: &[&str], status: i32) -> (PathBuf, String) {
+        let (mut export, archive) =
+            (Command::new(env!("CARGO_BIN_EXE_bftfs-node")), self.dir.path().join("archive"));
+        export.args(["export", "--cluster"]).arg(cluster_path(self.dir.path())).args(options);
+        let output =
+            export.arg("--data").arg(self.data(0)).arg("--out").arg(&archive).output().unwrap();
+        assert_eq!(output.status.code(), Some(status), "{output:?}");
+        (archive, String::from_utf8(output.stderr).unwrap())
+    }
+}
+
+#[test]
+fn acknowledged_changes_of_lost_blocks_cost_only_what_depends_on_their_bytes() {
+    const LOST: [&str; 4] = ["/copy", "/cut", "/patched", "/source"];
+    let mut old = Cluster::start(4);
+    let client = old.client("alice");
+    let names = ["cut", "patched", "source", "rewritten", "copy", "intact"];
+    names.iter().for_each(|name| write_file(&client, name, &contents(name)));
+    pass_checkpoint(&old, &client);
+    let [cut, patched, source, rewritten, target, _] = names.map(|name| ino(&client, name));
+    let write =
+        |ino, offset| Operation::Write { ino, offset, data: vec![0; 1000].into(), append: false };
+    let (set, touch) = (SetAttributes { size: Some(10), ..SetAttributes::default() }, Touch::Never);
+    for change in [
+        Operation::Setattr { ino: cut, set, open: false },
+        Operation::Copy { ino: source, offset: 0, target, target_offset: 5, length: 1, touch },
+        write(patched, 1500),
+        write(rewritten, 0),
+        write(rewritten, 1000),
+    ] {
+        call(&client, change, How::Ordered).unwrap();
+    }
+    write_file(&client, "later", &contents("later"));
+    let executed = |status: &Value| status["last_executed"].as_u64();
+    let last = (0..4).filter_map(|id| executed(&old.status(id)?)).max();
+    old.wait_until(0, |status| executed(status) >= last);
+    old.stop(0);
+    assert_eq!(old.look("lost", 0).0, 0);
+    names[..4].iter().for_each(|name| old.lose_contents(name));
+    assert!(old.export(&[], 1).1.contains("--salvage"));
+    let (code, report) = old.look("lost", 0);
+    assert_eq!((code, paths(&report)), (1, LOST.into()));
+    assert_eq!([1, 2].map(|at| &report["lost"][at]["size"]), [10, 2500]);
+
+    let mut new = Cluster::start_from(4, Some(&old.export(&["--salvage"], 3).0));
+    assert!(fs::read_to_string(new.log(0)).unwrap().contains("INCOMPLETE"));
+    let client = new.client("alice");
+    for how in [How::Read, How::Ordered] {
+        assert_eq!(LOST.map(|it| read(&client, &it[1..], how).err()), [Some(Errno::EIO); 4]);
+        assert_eq!(read(&client, "rewritten", how).unwrap(), [0; 2000][..]);
+        for name in ["intact", "later"] {
+            assert_eq!(read(&client, name, how), Ok(contents(name)));
+        }
+    }
+
+    // The marks outlast a backup and an export, and are no damage.
+    new.back_up(0, "1min").unwrap();
+    let [trusted, out] = [cluster_path(new.dir.path()), new.dir.path().join("out")];
+    let trust = format!("--signed-by={}", trusted.display());
+    new.keep("verify", &[&trust]).unwrap();
+    let (_, said) = new.keep("extract", &[&trust, "/", "--to", out.to_str().unwrap()]).unwrap_err();
+    assert_eq!(said.matches("lost before this backup").count(), 4, "{said}");
+    assert_eq!(fs::read_dir(out).unwrap().count(), 3);
+    new.stop(0);
+    assert_eq!(new.look("verify", 0).0, 0);
+    let (archive, said) = new.export(&[], 0);
+    assert!(said.contains("INCOMPLETE"), "{said}");
+    assert_eq!(paths(&Cluster::format(1, Some(&archive), LEVEL).look("lost", 0).1), LOST);
+}
+
+#[test]
+fn what_a_single_replica_has_refused_stays_refused() {
+    let mut cluster = Cluster::start(1);
+    let client = cluster.client("alice");
+    write_file(&client, "file", &contents("file"));
+    pass_checkpoint(&cluster, &client);
+    cluster.stop(0);
+    cluster.lose_contents("file");
+    cluster.start_all();
+    let client = cluster.client("alice");
+    let append =
+        Operation::Write { ino: ino(&client, "file"), offset: 0, data: "x".into(), append: true };
+    assert_eq!(call(&client, append, How::Ordered), Err(Errno::EIO));
+    cluster.stop(0);
+    let (_, report) = cluster.look("lost", 0);
+    assert_eq!(report["lost"][0]["size"], 2000, "{report}");
+    assert!(cluster.export(&["--salvage"], 3).1.contains("leaving out the requests"));
+}
