@@ -163,7 +163,7 @@ fn lose_all(Lab { cluster }: &Lab) -> Result<PathBuf> {
 }
 
 /// A command on the machine of a replica.
-fn node(lab: &Lab, verb: &str, id: u32) -> Result<Command> {
+pub(crate) fn node(lab: &Lab, verb: &str, id: u32) -> Result<Command> {
     let mut node = command("bftfs-node", None)?;
     node.current_dir(lab.cluster.replica_dir(id));
     node.args([verb, "--data", "data", "--cluster"]).arg(lab.cluster.cluster_file());

@@ -2,6 +2,7 @@
 
 mod joint;
 mod life;
+mod losses;
 mod old_trees;
 mod short_disks;
 
