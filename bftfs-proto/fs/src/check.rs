@@ -66,6 +66,7 @@ pub fn check(tree: &Tree) -> Vec<Inconsistency> {
 pub fn check_with(tree: &Tree, tally: &mut dyn CheckNotes) -> Vec<Inconsistency> {
     let (view, mut tables) = (&View::new(tree, tally), Tables::default());
     let read = |key: &[u8], record: TreeEntry<'_>| {
+        tables.has_lost |= record.is_lost();
         if tables.read(key, record).is_none() {
             tables.damage(match record.try_read() {
                 Ok(_) => format!("key {key:02x?} or its record is malformed"),
@@ -175,7 +176,6 @@ impl Tables {
     /// malformed.
     fn read(&mut self, key: &[u8], entry: TreeEntry<'_>) -> Option<()> {
         let read = || entry.try_read().ok();
-        self.has_lost |= entry.is_lost();
         match *key.first()? {
             _ if entry.is_lost() && fork_of(key).is_none() => return None,
             table::SUPERBLOCK if key.len() == 1 => self.superblock = Some(record(&read()?)?),
