@@ -4,6 +4,7 @@ use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 
+use bftfs_proto::contents::PIECE_BYTES;
 use bftfs_state::{Block, Digest, OpenError, Source};
 use bytes::Bytes;
 use serde::Serialize;
@@ -240,7 +241,13 @@ impl Source for StoreBlocks {
 
     fn has(&self, digest: &Digest) -> bool {
         let is_queued = self.0.index().queue.get(digest).is_some();
-        is_queued || self.0.entry(digest).is_ok_and(|it| self.0.index().is_placed(digest, &it))
+        is_queued
+            || self.0.entry(digest).is_ok_and(|entry| {
+                let index = self.0.index();
+                // A transfer leaves such contents to repairs, since all replicas may have lost them.
+                let is_contents = entry.references > 0 && entry.len as usize == PIECE_BYTES;
+                index.is_placed(digest, &entry) || is_contents && index.damaged.contains(digest)
+            })
     }
 
     fn page_budget(&self) -> Option<u64> {

@@ -522,9 +522,11 @@ fn a_read_for_another_replica_costs_its_block_and_the_window_that_it_begins() {
     let dir = record::memory();
     let (mut rig, _) = ColdRig::filled(dir.path());
     assert_eq!(rig.settle().packs, 3);
+    drop(rig);
+    let rig = ColdRig::open(dir.path());
     let cost = |n| rig.store.reader().get_with_cost(&block(n).digest).1;
     let blocks = 10 * PIECE_BYTES as u64;
-    assert_eq!(((0..10).map(cost).sum::<u64>() - blocks) >> 16, 5, "a window for two blocks");
+    assert_eq!(((0..10).map(cost).sum::<u64>() - blocks) >> 16, 6, "two windows for each pack");
     assert_eq!((0..10).map(cost).sum::<u64>(), blocks, "the windows are cached");
 }
 
@@ -536,6 +538,18 @@ fn another_replica_gets_a_block_that_only_the_cache_has() {
     let cached = rig.store.blocks().get(&block(0).digest).unwrap();
     rig.store.shared.cold().close();
     assert_eq!(rig.store.reader().get_with_cost(&block(0).digest).0.unwrap(), Some(cached));
+}
+
+#[test]
+fn a_transfer_does_not_wait_for_contents_that_are_under_repair() {
+    let dir = record::memory();
+    let (mut rig, _) = ColdRig::filled(dir.path());
+    rig.settle();
+    let is_here = [0, 99].map(|n| {
+        rig.store.shared.mark_lost(block(n).digest);
+        rig.store.blocks().has(&block(n).digest)
+    });
+    assert_eq!(is_here, [true, false], "only the first belongs to its state");
 }
 
 #[test]
