@@ -14,6 +14,7 @@ use bftfs_dev::{
     BucketFault, ColdStatus, Garage, MountGuard, MountMode, Proxy, command, wait_until,
 };
 use bftfs_proto::config::CHECKPOINT_INTERVAL_SEQS;
+use rustix::io::Errno;
 
 use crate::admin::admin;
 use crate::lab::{Lab, with_cluster};
@@ -72,6 +73,25 @@ fn lost_objects_and_wrong_bytes_are_repaired() {
         site.compare("0", &contents(0), MountMode::Strict)?;
         site.proxy.set(None);
         site.work_until("the wrong bytes are repaired", || Ok(site.scrub(1)? == Some(0)))
+    });
+}
+
+#[test]
+fn a_file_that_all_buckets_have_lost_fails_alone_and_can_be_removed() {
+    with_cold_file(4, 0..4, |site| {
+        site.garage.lose_objects()?;
+        site.restart()?;
+        for mode in [MountMode::default(), MountMode::Strict] {
+            let reader = mount(site.lab, "reader", mode)?;
+            let read = fs::read(reader.point().join("0")).map(drop);
+            ensure!(read.is_err_and(|it| Errno::from_io_error(&it) == Some(Errno::IO)));
+            let has_cause = || reader.process().log_tail().contains("all replicas have lost");
+            ensure!(wait_until(bound(PATIENCE), has_cause), "the log lacks the cause");
+            fs::write(reader.point().join("other"), "works")?;
+            reader.unmount()?;
+        }
+        fs::remove_file(site.mount.point().join("0"))?;
+        site.work_until("no damage is left", || Ok(site.scrub(0)? == Some(0)))
     });
 }
 

@@ -8,7 +8,7 @@ use std::collections::{HashSet, VecDeque};
 use std::ops::Range;
 
 use bftfs_proto::contents::PIECE_BYTES;
-use bftfs_state::{Digest, MAX_VALUE, value_digest};
+use bftfs_state::{Digest, MAX_VALUE, page_digest, value_digest};
 use bytes::Buf as _;
 
 use super::rebuild::{BYTES_MAX, Rebuilt, rebuild};
@@ -24,7 +24,6 @@ const HASHED_BYTES_MAX: u64 = 64 * BYTES_MAX;
 const DOUBTFUL_MAX: usize = 4;
 
 // The stored format of pages, from docs/on-disk.md.
-const PAGE_KEY: &[u8; 32] = b"bftfs state tree: page, format 1";
 const PAGE_BYTES_MIN: usize = 1024;
 const PAGE_BYTES_MAX: usize = 4096;
 const INLINE_BYTES_MAX: u16 = 512;
@@ -113,8 +112,7 @@ impl Page {
                 ends.push(len);
             }
         }
-        let hash =
-            |len: &usize| (Digest(blake3::keyed_hash(PAGE_KEY, &bytes[..*len]).into()), *len);
+        let hash = |len: &usize| (page_digest(&bytes[..*len]), *len);
         let longest = hash(ends.last()?);
         let mut shorter = ends.iter().rev().skip(1).take(DOUBTFUL_MAX).map(hash);
         let (digest, len) = shorter.find(|(it, _)| expected.contains(it)).unwrap_or(longest);

@@ -61,13 +61,21 @@ fn rot_and_an_emptied_bucket_cost_nothing() {
 fn a_cluster_that_waits_for_a_file_which_all_buckets_have_lost_comes_back() {
     with_site(|site| {
         let (lab, lost) = (site.lab, FILES[2]);
+        let mount = lab.mount_with("waits", MountMode::default(), &["--timeout", "20s"])?;
+        // The mount gets a delegation, and its own copy of a block.
+        for _ in 0..CHECKPOINT_INTERVAL_SEQS {
+            File::create(mount.point().join("cases/busy"))?.sync_all()?;
+        }
+        fs::write(mount.point().join("last"), "acknowledged")?;
+        let file = File::options().read(true).write(true).open(mount.point().join(&lost[1..]))?;
+        file.read_exact_at(&mut [0], MIDDLE as u64)?;
         (0..4).try_for_each(|id| site.rot(id, lost))?;
         site.start()?;
-        let mount = lab.mount_with("waits", MountMode::Strict, &["--timeout", "10s"])?;
-        fs::write(mount.point().join("last"), "acknowledged")?;
-        let file = File::options().write(true).open(mount.point().join(&lost[1..]))?;
-        let written = file.write_all_at(b"x", MIDDLE as u64);
-        ensure!(written.is_err() && fs::create_dir(mount.point().join("no")).is_err());
+        file.write_all_at(b"x", MIDDLE as u64).context("the mount has no delegation")?;
+        ensure!(file.sync_all().is_err());
+        let mut status = command("bftfs-node", None)?;
+        let [said, _] = run(status.args(["status", "--socket"]).arg(lab.cluster.socket(0)), 0)?;
+        ensure!(said.contains(&format!(" s for contents of {lost:?}")), "{said}");
         drop((file, mount));
 
         site.stop()?;
