@@ -205,6 +205,9 @@ fn arguments(path: &dyn Fn(Ino, Option<&[u8]>) -> String, operation: &Operation)
         | O::Snapshots { .. }
         | O::RetainedTop { .. }
         | O::ListHistory
+        | O::AskHistory(_)
+        | O::Gather
+        | O::Gathered { .. }
         | O::ChangeHistory(_)
         | O::ReportHistory { .. }
         | O::GetLockOf { .. } => String::new(),

@@ -19,6 +19,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, bail, ensure};
 use bftfs_client::{Connection, undelegated};
+use bftfs_fs::history::HistoryChange;
 use bftfs_fs::{Call, Credentials, Errno, LEVEL, Operation, Outcome, Response};
 use bftfs_net::input::{parse_bytes, parse_count};
 use bftfs_net::{ClientHandle, ClusterFile, Identity};
@@ -132,7 +133,8 @@ enum Command {
     /// Have approvals also cover the access of clients and the capacity, and log all changes. A
     /// joint cluster is guarded from its beginning. This cannot be undone
     Guard,
-    /// List the latest changes of a guarded cluster, with who asked for and who approved each
+    /// List the latest changes, with who asked for and who approved each. Below level 4, only a
+    /// guarded cluster has them
     Log,
     /// Raise the cluster to the level of this program, although up to f replicas have not reported
     /// it. One that still runs an older program then counts as faulty: stop it first. When all have
@@ -162,10 +164,18 @@ enum Command {
         command: history::Command,
     },
     /// Make a directory in the root in which files only grow and names stay, even for root, or
-    /// change its period. This needs the approvals
+    /// change its period and options. This needs the approvals
     Retain(history::Retain),
-    /// List the retained directories and their periods
+    /// List the retained directories with their periods, options and holds
     Retained,
+    /// Put a retained file, or a directory with all below it, on hold: it has no grace, and stays
+    /// until it is released. This needs the approvals
+    Hold(history::RetainedPath),
+    /// End a hold. This needs the approvals
+    Release(history::RetainedPath),
+    /// Remove a retained file or empty directory before its period has passed, and name the
+    /// snapshots that still have it. This needs the approvals
+    Erase(history::RetainedPath),
 }
 
 /// Runs a command of an administrator.
@@ -195,6 +205,9 @@ pub(crate) fn run(admin: Admin) -> anyhow::Result<ExitCode> {
         Command::Snapshot { command } => session.snapshot(command, admin.json),
         Command::Retain(retain) => session.retain(retain),
         Command::Retained => session.list_retained(admin.json),
+        Command::Hold(it) => session.change_history(&HistoryChange::Hold { path: it.path }),
+        Command::Release(it) => session.change_history(&HistoryChange::Release { path: it.path }),
+        Command::Erase(it) => session.erase(it.path),
     };
     session.close();
     match done {

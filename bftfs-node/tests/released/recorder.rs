@@ -123,6 +123,8 @@ fn stream() -> String {
     script.first_scene("the level rises", (LEVEL_1, 1), levels::rise);
     script.first_scene("administrators raise the level", (LEVEL_1, 1), levels::raise);
     scenes_of_level_3(&mut script);
+    script.first_scene("grace, holds and erasure", (id(), 1), retention::options);
+    script.scene("holders are asked for their changes", retention::gathering);
     assert!(script.surprises.is_empty(), "scenes miss their rules: {:#?}", script.surprises);
     script.text
 }

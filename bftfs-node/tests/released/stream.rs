@@ -18,7 +18,7 @@ pub(crate) const FILE: &str = "stream.txt";
 /// damaged block in a cluster of one.
 const UNREACHED: [&str; 3] = ["EMLINK", "ELOOP", "EIO"];
 /// The tables of the file service are numbered from 1 to this, at each level from 1 on.
-const TABLES: [u8; LEVEL as usize] = [24, 27, 34, 34];
+const TABLES: [u8; LEVEL as usize] = [24, 27, 34, 35];
 
 const RULE: &str = "What replicas execute must stay as released, down to an error number: old and \
                     new replicas would compute different states, and their cluster would stop. \

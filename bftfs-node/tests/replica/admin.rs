@@ -357,7 +357,8 @@ fn a_cluster_of_one_owner_is_guarded_on_request_and_logs_who_agreed() {
     done(&cluster, &["approvals", "2"]);
     done(&cluster, &["capacity", "--bytes", "1G"]);
     let log = || serde_json::from_str::<Value>(&done(&cluster, &["log", "--json"])).unwrap();
-    assert_eq!(log(), serde_json::json!({ "guarded": false, "entries": [] }));
+    assert_eq!(log()["guarded"], false);
+    assert_eq!(log()["entries"][2]["what"], "have a capacity of 1073741824 bytes");
     let agree = |change: &[&str]| {
         let asked = admin(&cluster, "alice", &[change, &["--json"]].concat());
         assert_eq!(asked.status.code(), Some(3), "{asked:?}");
@@ -370,7 +371,8 @@ fn a_cluster_of_one_owner_is_guarded_on_request_and_logs_who_agreed() {
     mkdir(&cluster.client("carol"), "hers").unwrap();
     done(&cluster, &["revoke", "carol"]);
 
-    let entries = log()["entries"].clone();
+    let all = log()["entries"].as_array().unwrap().clone();
+    let entries = Value::from(&all[all.len() - 3..]);
     let what = |at: usize| entries[at]["what"].as_str().unwrap();
     assert!(what(0).starts_with("guard the cluster"), "{entries}");
     assert_eq!(
@@ -380,7 +382,10 @@ fn a_cluster_of_one_owner_is_guarded_on_request_and_logs_who_agreed() {
     let who = (&entries[1]["asked_by"]["name"], &entries[1]["approved_by"][0]["name"]);
     assert_eq!(who, (&"alice".into(), &"admin".into()));
     let text = done(&cluster, &["log"]);
-    assert!(text.contains("asked for by alice, approved by admin\n3 20"), "{text}");
+    assert!(
+        text.contains(&format!("asked for by alice, approved by admin\n{} 20", all.len())),
+        "{text}"
+    );
     assert!(text.ends_with("revoked\n    by admin alone\n"), "{text}");
 }
 

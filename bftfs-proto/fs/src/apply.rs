@@ -44,9 +44,11 @@ impl Executor for Ordered<'_> {
         touch: Touch,
         read: impl FnOnce(Reader<'_>) -> Outcome,
     ) -> Outcome {
-        let reader = self.admitted.reader(self.tree, self.circumstances.session);
+        let &Circumstances { client, session, now, .. } = self.circumstances;
+        let order = Some((client, now));
+        let reader = Reader { order, ..self.admitted.reader(self.tree, session) };
         let touch = self.admitted.touch(touch);
-        if !may_move_atime(reader, file, touch, self.circumstances.now) {
+        if !may_move_atime(reader, file, touch, now) {
             return read(reader);
         }
         self.change(|writer| {
@@ -175,6 +177,6 @@ pub(crate) fn query(state: &Tree, context: &Context, mut admitted: Admitted) -> 
     let now = context.time.into();
     let outcome =
         admitted.call.operation.execute(Unordered { reader, admitted: &admitted, now })?;
-    // Only an ordered operation tells the holder that others want its files.
+    // Only an ordered operation tells the holder that others want its files, or knows the time.
     (outcome != Err(Errno::EBUSY)).then(|| admitted.show(state, outcome))
 }

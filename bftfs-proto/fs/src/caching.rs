@@ -305,6 +305,9 @@ fn scope(operation: &Operation) -> Scope {
         | Operation::Snapshots { .. }
         | Operation::RetainedTop { .. }
         | Operation::ListHistory
+        | Operation::AskHistory(_)
+        | Operation::Gather
+        | Operation::Gathered { .. }
         | Operation::ReportHistory { .. }
         | Operation::Reclaim { .. } => Vec::new(),
         Operation::Delegate { .. }

@@ -167,7 +167,9 @@ fn block_end(key: &[u8], entry: TreeEntry<'_>) -> Option<u64> {
 fn read_guard(key: &[u8], bytes: &[u8]) -> Option<()> {
     match layout::number_of(key) {
         Some(number) => (record::<AdminLogEntry>(bytes)?.number == number).then_some(()),
-        None => record::<u64>(bytes).filter(|_| key.len() == 1).map(drop),
+        None => record::<u64>(bytes)
+            .filter(|_| matches!(key, layout::GUARD_KEY | layout::UNGUARDED_KEY))
+            .map(drop),
     }
 }
 
@@ -220,6 +222,7 @@ impl Tables {
             table::LEVEL if key.len() == 1 => drop(record::<Levels>(&read()?)?),
             table::REPLICAS if key.len() == 1 => drop(record::<Replicas>(&read()?)?),
             table::APPROVALS if key.len() == 1 => self.approvals = record(&read()?)?,
+            table::MAKING => history::read_making(key, entry)?,
             table::GUARD => read_guard(key, &read()?)?,
             table::CLIENT if key == REGISTRY_KEY => self.registry = Some(record(&read()?)?),
             table::CLIENT => {

@@ -233,9 +233,13 @@ impl Operation {
             Self::Snapshots { ino, ref name } => {
                 on.read(|fs| fs.snapshots_of(ino, name.as_deref()))
             }
-            Self::RetainedTop { ino } => {
-                on.read(|fs| Ok(Response::RetainedTop(fs.retained_top(ino).map(|top| top.0))))
-            }
+            Self::RetainedTop { ino } => on.read(|fs| {
+                fs.note_unversioned();
+                Ok(Response::RetainedTop(fs.retained_top(ino).map(|top| top.0)))
+            }),
+            Self::AskHistory(ref question) => on.read(|fs| fs.ask_history(question)),
+            Self::Gather => on.change(|fs| Ok(fs.gather())),
+            Self::Gathered { round } => on.change(|fs| Ok(fs.gathered(round))),
             Self::ListHistory => on.read(|fs| Ok(fs.list_history())),
             Self::ChangeHistory(ref change) => on.change(|fs| fs.change_history(change)),
             Self::ReportHistory { is_disk_short } => {

@@ -61,12 +61,13 @@ pub(crate) fn lockers(tree: &Tree) -> impl Iterator<Item = SessionId> {
 
 impl Writer<'_> {
     /// Releases files that this session kept. If that is too much work for one operation, the
-    /// following ones free the rest.
+    /// following ones free the rest. It has closed them, so those that it made are finished.
     pub(crate) fn release(&mut self, inos: &[Ino]) -> Outcome {
         if inos.len() > RELEASES_MAX {
             return Err(Errno::EINVAL);
         }
         for &ino in inos {
+            self.finish(ino);
             let later = layout::orphan_key(RELEASED, ino);
             if !self.is_spent() || self.tree.contains(&later) {
                 self.free_orphan(self.session, ino);

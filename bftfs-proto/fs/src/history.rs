@@ -3,7 +3,9 @@
 //!
 //! - `past` keeps the old value of each record that changes after a snapshot, and `view` reads it.
 //! - `snapshots` takes, finds and removes snapshots, and `schedules` takes them regularly.
-//! - `retention` refuses changes below retained directories.
+//!   `gathering` has mounts send their changes first.
+//! - `retention` refuses changes below retained directories. `terms` has their options, `making`
+//!   the grace of new files, `holds` holds and erasure, and `questions` what others can ask.
 //! - `room` keeps snapshots within the quota, the memory and the disks.
 //! - `age` is the clock by which periods end.
 //!
@@ -11,12 +13,17 @@
 //! for an operation on files takes no steps, because holders of delegations know none of them.
 
 pub(crate) mod age;
+pub(crate) mod gathering;
+mod holds;
 pub(crate) mod keys;
+pub(crate) mod making;
 pub(crate) mod past;
+mod questions;
 pub(crate) mod retention;
 pub(crate) mod room;
 pub(crate) mod schedules;
 pub(crate) mod snapshots;
+pub(crate) mod terms;
 mod view;
 
 use bftfs_proto::types::Wall;
@@ -29,15 +36,21 @@ use crate::operation::{Operation, Outcome, Response};
 use crate::state::{Reader, Writer};
 
 pub use self::age::{FOR_EVER, MARGIN_SECS};
+pub use self::holds::HOLDS_MAX;
+pub use self::questions::RETENTION_XATTR;
 pub use self::retention::RETAINED_MAX;
 pub use self::schedules::{
-    EVERY_SECS_MAX, EVERY_SECS_MIN, LATE_SECS, SCHEDULE_NAME_BYTES_MAX, SCHEDULED_MAX,
+    EVERY_SECS_MAX, EVERY_SECS_MIN, LATE_SECS, PLACES_MAX, SCHEDULE_NAME_BYTES_MAX, SCHEDULED_MAX,
     is_scheduled_name, places,
 };
 pub use self::snapshots::{
     MANUAL_MAX, REMOVED_MAX, SNAPSHOT_NAME_BYTES_MAX, UNAPPROVED_SECS_MAX, is_snapshot_name,
 };
-pub use crate::operation::{History, HistoryChange, RetainedDirectory, Schedule, SnapshotInfo};
+pub use self::terms::{GRACE_SECS_MAX, HOLE_BYTES_MAX};
+pub use crate::operation::{
+    History, HistoryChange, HistoryQuestion, LegalHold, RetainedDirectory, Retention,
+    RetentionTerms, Schedule, SnapshotInfo,
+};
 
 /// The record that exists while there is a snapshot, its garbage, a schedule or a retained
 /// directory.
@@ -115,8 +128,18 @@ impl Writer<'_> {
             }
             HistoryChange::Unschedule { ref name } => self.unschedule(name, request),
             HistoryChange::Retain { ref name, period_secs, owner } => {
-                self.retain(name, period_secs, owner, request)
+                self.retain(name, period_secs, owner, (None, None), request)
             }
+            HistoryChange::RetainWith {
+                ref name,
+                period_secs,
+                owner,
+                is_append_only,
+                grace_secs,
+            } => self.retain(name, period_secs, owner, (is_append_only, grace_secs), request),
+            HistoryChange::Hold { ref path } => self.begin_hold(path),
+            HistoryChange::Release { ref path } => self.end_hold(path),
+            HistoryChange::Erase { ref path, ino } => self.erase(path, ino),
         }
     }
 

@@ -20,8 +20,16 @@ pub fn inspect(tree: &Tree, snapshot: Option<u64>, read: &Operation) -> Outcome 
     let at = snapshot.map(|number| snapshots::open(tree, number, &FREE)).transpose()?;
     let reach = Reach::Delegated(Delegated::numbers(Ino(0), Ino(u64::MAX)));
     let who = &Credentials::default();
-    let reader =
-        Reader { tree, who, rule: &FREE, session: SessionId(0), reach, at, is_for_digest: false };
+    let reader = Reader {
+        tree,
+        who,
+        rule: &FREE,
+        session: SessionId(0),
+        reach,
+        at,
+        order: None,
+        is_for_digest: false,
+    };
     let outcome = read.clone().for_snapshot().ok_or(Errno::EROFS)?.execute(Reading(reader));
     // Nobody else takes the notes.
     tree.objects();

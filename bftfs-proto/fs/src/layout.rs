@@ -36,6 +36,7 @@
 //! replicas      23                  Replicas: those that got another key or address
 //! approvals     24                  Approvals: changes that administrators ask for
 //! guard         25                  number of logged changes, if the cluster is guarded
+//!               25 0                the same if it is not
 //!               25 number           AdminLogEntry: a change, and who asked for it
 //! granted       26 session          Rule: under which its delegations were granted, unless free
 //! intact        27 top              empty: no directory was moved out of this home
@@ -43,7 +44,7 @@
 //!               33 last             Later: more numbers of a home, up to this one
 //! custody       34 last             Custody: one session keeps the locks of files up to this one
 //! ```
-//! `history/keys.rs` has the tables from 28 to 32.
+//! `history/keys.rs` has the tables from 28 to 32, and 35.
 //!
 //! A fork is the contents of a file. Its number is that of the file at first. A big file that is
 //! truncated gets a new fork, so that the old blocks can be removed later. Bytes without a block,
@@ -135,10 +136,11 @@ pub(crate) mod table {
         HISTORY = 28, versioned: true;
         PAST = 29, versioned: true;
         KEPT = 30, versioned: false;
-        RETAINED = 31, versioned: false;
+        RETAINED = 31, versioned: true;
         SHORT_DISKS = 32, versioned: false;
         RANGE = 33, versioned: true;
         CUSTODY = 34, versioned: false;
+        MAKING = 35, versioned: false;
     }
 }
 
@@ -429,6 +431,8 @@ pub(crate) const REPLICAS_KEY: &[u8] = &[table::REPLICAS];
 pub(crate) const APPROVALS_KEY: &[u8] = &[table::APPROVALS];
 /// Only a guarded cluster has this key.
 pub(crate) const GUARD_KEY: &[u8] = &[table::GUARD];
+/// Any other counts its logged changes here.
+pub(crate) const UNGUARDED_KEY: &[u8] = &[table::GUARD, 0];
 
 /// The key of the delegation whose last number this is. Looking for a number finds the delegation
 /// that it may belong to.

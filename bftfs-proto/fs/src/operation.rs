@@ -22,7 +22,10 @@ pub use arguments::{
     SetAttributes, Sought, Touch, XattrMode, masked,
 };
 pub use clients::{IdRange, RANGES_MAX, RegisteredClient, Rule};
-pub use history::{History, HistoryChange, RetainedDirectory, Schedule, SnapshotInfo};
+pub use history::{
+    History, HistoryChange, HistoryQuestion, LegalHold, RetainedDirectory, Retention,
+    RetentionTerms, Schedule, SnapshotInfo,
+};
 pub use reply::{AdminLogEntry, AdminRequest, Capacity, DirectoryEntry, Outcome, Response};
 
 /// Maximum number of bytes of one [`Operation::Read`]. A longer read returns this many.
@@ -247,8 +250,8 @@ pub enum Operation {
         #[serde(skip)]
         data: Bytes,
     },
-    /// Releases files without names that this session kept. Ignores others. Returns
-    /// [`Response::Done`].
+    /// Releases files without names that this session kept. It also finishes those that it made in
+    /// an append-only directory, and ignores others. Returns [`Response::Done`].
     Release {
         /// At most [`RELEASES_MAX`].
         inos: Vec<Ino>,
@@ -674,5 +677,15 @@ pub enum Operation {
         /// With more files, the result is [`crate::Errno::EFBIG`]. In a large directory, removed
         /// files may count too.
         files_max: u64,
+    },
+    /// For administrators. Each question says what it returns.
+    AskHistory(HistoryQuestion),
+    /// Asks all holders of delegations to send their changes; see [`HistoryQuestion::Awaited`]. For
+    /// administrators. Returns [`Response::Done`].
+    Gather,
+    /// This session has sent all that it had when it was asked. Returns [`Response::Done`].
+    Gathered {
+        /// The number in the nudge.
+        round: u64,
     },
 }

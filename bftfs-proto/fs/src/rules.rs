@@ -111,6 +111,8 @@ impl Rule {
             | Operation::Withdraw
             | Operation::RaiseLevel { .. }
             | Operation::ListHistory
+            | Operation::AskHistory(_)
+            | Operation::Gather
             | Operation::ChangeHistory(_)
             | Operation::SetCapacity { .. } => {
                 return if self.admin { Ok(()) } else { Err(Errno::EPERM) };
@@ -138,6 +140,7 @@ impl Rule {
             | Operation::Records { .. }
             | Operation::Blocks { .. }
             | Operation::Budget
+            | Operation::Gathered { .. }
             | Operation::GetLockOf { .. }
             | Operation::Accessed { .. }
             | Operation::At { .. }
@@ -306,6 +309,7 @@ impl Admitted {
             session,
             reach: self.reach,
             at: self.at,
+            order: None,
             is_for_digest: self.is_for_digest,
         }
     }
@@ -355,6 +359,7 @@ impl Admitted {
             session: NO_SESSION,
             reach: self.reach,
             at: self.at,
+            order: None,
             is_for_digest: false,
         };
         let is_in = |ino| reader.is_within(ino, top) || is_kept(ino);
@@ -442,6 +447,7 @@ impl Admitted {
             | Response::Snapshots(_)
             | Response::RetainedTop(_)
             | Response::History(_)
+            | Response::Retention(_)
             | Response::Replayed { .. } => {}
         }
         outcome

@@ -23,7 +23,7 @@ use crate::call::{Credentials, encode_outcome, encode_result};
 use crate::errno::Errno;
 use crate::files::inode::mode_bits;
 use crate::garbage::{sessions, unswept_session};
-use crate::history::{keys, snapshots};
+use crate::history::{keys, snapshots, terms};
 use crate::layout::{
     self, COOKIE_FIRST, Inode, REMOVED_BLOCKS_MAX, SUPERBLOCK_KEY, Superblock, mark, table,
 };
@@ -223,6 +223,7 @@ impl Service for FileSystem {
     /// archive can have put any key into it, so the founders are the only clients then.
     fn begin_jointly(&self, state: &mut Tree) {
         if !guard::is_guarded(state) {
+            guard::forget(state);
             registry::clear(state);
             registry::begin(state, &self.administrators, true);
             let needed = weak(self.founders).min(self.administrators.len());
@@ -282,6 +283,7 @@ impl FileSystem {
     pub fn begin_restored(&self, state: &mut Tree, time: Wall) {
         state.remove(layout::REPLICAS_KEY);
         state.remove(keys::SHORT_DISKS);
+        terms::forget_makers(state);
         approvals::begin(state, approvals::needed(state));
         for session in sessions(state) {
             self.session_closed(state, session, time, &mut Vec::new());

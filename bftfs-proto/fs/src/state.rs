@@ -90,6 +90,8 @@ pub(crate) struct Reader<'a> {
     pub(crate) reach: Reach,
     /// The snapshot that it reads, or none for the live files.
     pub(crate) at: Option<Moment>,
+    /// The client and the agreed time, if the operation is ordered.
+    pub(crate) order: Option<(ClientId, Time)>,
     /// Only the digest of a long answer is needed.
     pub(crate) is_for_digest: bool,
 }
@@ -124,6 +126,11 @@ pub(crate) struct Writer<'a> {
 impl Reader<'_> {
     pub(crate) fn superblock(&self) -> Superblock {
         Superblock::of(self.tree)
+    }
+
+    /// Gives the answer the version of the whole state, and keeps it out of caches.
+    pub(crate) fn note_unversioned(&self) {
+        self.tree.uncounted(|| self.superblock());
     }
 
     /// Reads an inode that a client named.
@@ -176,7 +183,8 @@ impl Writer<'_> {
 
     pub(crate) fn reader(&self) -> Reader<'_> {
         let &Self { who, rule, session, reach, .. } = self;
-        Reader { tree: self.tree, who, rule, session, reach, at: None, is_for_digest: false }
+        let order = Some((self.client, self.now));
+        Reader { tree: self.tree, who, rule, session, reach, at: None, order, is_for_digest: false }
     }
 
     pub(crate) fn save(&mut self, ino: Ino, inode: &Inode) {

@@ -57,6 +57,12 @@ features! {
     2 LimboClock "Every change advances the clock of unlinked files.",
     3 BlockEdits "A write-back edits each block once, not once for each run.",
     4 LostContents "A block can be marked as lost. What needs its bytes fails with EIO.",
+    // Snapshots and retention.
+    4 RetainedOpens "An open for writing is refused if retention would refuse the writes.",
+    4 FrozenTemporaries "A chmod also freezes a file that gets its retained name afterwards.",
+    4 RetentionAttribute "A file tells of its retention in an extended attribute.",
+    4 MorePlaces "Schedules have 512 places, not 192.",
+    4 UnguardedLog "The changes of administrators are logged also if the cluster is not guarded.",
     // Storage.
     3 DiskFormat5 "A data directory has format 5, which release 0.2.0 refuses.",
     3 RecordedMemory "A checkpoint records the memory that the keys of the service take.",

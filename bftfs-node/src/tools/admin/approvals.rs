@@ -8,7 +8,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 
 use anyhow::{Context as _, bail};
 use bftfs_fs::approvals::REQUESTS_MAX;
-use bftfs_fs::history::History;
+use bftfs_fs::history::{History, HistoryChange};
 use bftfs_fs::{AdminRequest, Errno, Operation, Response, approved_level};
 use bftfs_net::Identity;
 use bftfs_net::cluster_file::ReplicaMember;
@@ -222,6 +222,9 @@ impl Session {
         } else if let Operation::RaiseLevel { level } = *change {
             self.raise_level(level, identity, as_json)
         } else if let Operation::ChangeHistory(change) = change {
+            if let HistoryChange::Take { .. } = change {
+                self.gather()?;
+            }
             self.change_history(change)
         } else {
             bail!("the replicas run another version")

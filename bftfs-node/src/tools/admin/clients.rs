@@ -231,8 +231,8 @@ impl Session {
             }),
             None if options.is_whole() => Ok(Rule::default()),
             None => bail!(
-                "the access of \"{name}\" was revoked and its rule deleted: {GIVE_RULE}. In a \
-                 joint or guarded cluster, --as-before takes its last rule from the log"
+                "the access of \"{name}\" was revoked and its rule deleted: {GIVE_RULE}. If \
+                 `bftfs-node admin log` has its last rule, --as-before takes that"
             ),
         }
     }

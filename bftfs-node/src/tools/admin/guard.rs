@@ -77,8 +77,10 @@ impl Session {
             return Ok(());
         }
         match entries.first().map(|first| first.number) {
-            None if guarded => println!("nothing has been changed yet"),
-            None => println!("changes are logged after `bftfs-node admin guard`"),
+            None if guarded || self.retention()?.is_some() => {
+                println!("nothing has been changed yet")
+            }
+            None => println!("changes are logged from level 4, or after `bftfs-node admin guard`"),
             Some(1) => {}
             Some(first) => println!("the changes before number {first} are forgotten"),
         }

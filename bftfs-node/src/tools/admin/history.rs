@@ -1,10 +1,14 @@
-//! `bftfs-node admin snapshot`, `retain` and `retained`.
+//! `bftfs-node admin snapshot`, and what all changes of snapshots and retention share.
 
 mod arguments;
+mod retention;
 mod wording;
 
+use std::thread;
+use std::time::{Duration, Instant};
+
 use anyhow::{Context as _, bail};
-use bftfs_fs::history::{History, HistoryChange};
+use bftfs_fs::history::{History, HistoryChange, HistoryQuestion, PLACES_MAX, SCHEDULED_MAX};
 use bftfs_fs::{Errno, Operation, Response};
 use bftfs_net::Clock;
 use comfy_table::{Table, presets};
@@ -15,7 +19,7 @@ use super::{NO_ADMINISTRATOR, Session};
 use crate::history::{HistoryReport, NO_DELEGATIONS};
 use crate::period::date;
 
-pub(super) use arguments::{Command, Retain};
+pub(super) use arguments::{Command, Retain, RetainedPath};
 pub(super) use wording::describe;
 
 const TOO_EARLY: &str = "snapshots and retained directories need a cluster of level 3: upgrade the \
@@ -24,6 +28,10 @@ const WAITING: &str = "waiting for the replicas; if room is short, mounts first 
                        their delegations";
 const ALONE: &str = "warning: one administrator alone can remove snapshots and end retention. To \
                      prevent that, appoint another and run `bftfs-node admin approvals 2`";
+/// How long a snapshot waits for mounts. Those of earlier releases never answer, but by default
+/// they have sent their changes by then.
+const GATHERING: Duration = Duration::from_secs(3);
+const POLL: Duration = Duration::from_millis(20);
 
 impl Session {
     pub(super) fn history(&self) -> anyhow::Result<History> {
@@ -39,7 +47,12 @@ impl Session {
     pub(super) fn snapshot(&self, command: Command, as_json: bool) -> anyhow::Result<()> {
         let change = match command {
             Command::List => return self.list_snapshots(as_json),
-            Command::Take { name, keep } => HistoryChange::Take { name, keep_secs: keep.0 },
+            Command::Take { name, keep, no_wait } => {
+                if !no_wait {
+                    self.gather()?;
+                }
+                HistoryChange::Take { name, keep_secs: keep.0 }
+            }
             Command::Remove { names } => HistoryChange::Remove { numbers: self.numbers(&names)? },
             Command::Schedule { name, every, keep } => {
                 HistoryChange::Schedule { name, every_secs: every.0, keep_secs: keep.0 }
@@ -49,8 +62,27 @@ impl Session {
         self.change_history(&change)
     }
 
-    pub(super) fn retain(&self, Retain { name, period, owner }: Retain) -> anyhow::Result<()> {
-        self.change_history(&HistoryChange::Retain { name, period_secs: period.0, owner })
+    /// Has the mounts send their changes, and waits briefly for that.
+    pub(super) fn gather(&self) -> anyhow::Result<()> {
+        // Below level 4 they cannot be asked. Any other refusal meets the snapshot too.
+        if self.request(Operation::Gather)?.is_err() {
+            return Ok(());
+        }
+        let began = Instant::now();
+        while let Ok(Response::Found(mounts @ 1..)) =
+            self.request(Operation::AskHistory(HistoryQuestion::Awaited))?
+        {
+            if began.elapsed() >= GATHERING {
+                eprintln!(
+                    "warning: {mounts} of the mounts did not answer within {GATHERING:?}, so the \
+                     snapshot may lack what was not fsynced there. They are slow, cut off, or of \
+                     release 0.3.0 or earlier"
+                );
+                break;
+            }
+            thread::sleep(POLL);
+        }
+        Ok(())
     }
 
     /// The numbers of these snapshots, ascending. Others approve numbers, since a name can come to
@@ -73,16 +105,24 @@ impl Session {
         let (before, needed) = (self.history()?, self.requests()?.needed);
         let operation = Operation::ChangeHistory(change.clone());
         if let Err(errno) = self.request_patiently(operation, WAITING)? {
-            bail!("nothing was changed: {}", wording::refusal(change, errno, &before));
+            let places = if self.retention()?.is_some() { PLACES_MAX } else { SCHEDULED_MAX };
+            bail!("nothing was changed: {}", wording::refusal(change, errno, &before, places));
         }
         println!("done: {}", describe(change, Some(&before)));
+        if let HistoryChange::Erase { ino, .. } = *change {
+            self.name_keepers(ino)?;
+        }
         let takes = matches!(change, HistoryChange::Take { .. } | HistoryChange::Schedule { .. });
         if takes && before.is_disk_short {
             eprintln!("warning: {NO_DELEGATIONS}");
         }
-        if needed == 1
-            && (takes || matches!(change, HistoryChange::Retain { period_secs: 1.., .. }))
-        {
+        let retains = matches!(
+            change,
+            HistoryChange::Retain { period_secs: 1.., .. }
+                | HistoryChange::RetainWith { period_secs: 1.., .. }
+                | HistoryChange::Hold { .. }
+        );
+        if needed == 1 && (takes || retains) {
             eprintln!("{ALONE}");
         }
         Ok(())
@@ -133,18 +173,6 @@ impl Session {
         schedules.iter().for_each(|schedule| println!("schedule {schedule}"));
         if history.is_disk_short {
             println!("{NO_DELEGATIONS}");
-        }
-        Ok(())
-    }
-
-    pub(super) fn list_retained(&self, as_json: bool) -> anyhow::Result<()> {
-        let retained = report(&self.history()?).retained;
-        if as_json {
-            println!("{}", json!({ "retained": retained }));
-        } else if retained.is_empty() {
-            println!("there are no retained directories");
-        } else {
-            retained.iter().for_each(|directory| println!("{directory}"));
         }
         Ok(())
     }

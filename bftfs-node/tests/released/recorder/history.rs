@@ -3,7 +3,7 @@
 use bftfs_fs::Errno::{EACCES, EEXIST, EINVAL, ENOENT, EPERM, ERANGE, EROFS, ESTALE};
 use bftfs_fs::history::{
     EVERY_SECS_MAX, EVERY_SECS_MIN, FOR_EVER, History, HistoryChange, MANUAL_MAX, MARGIN_SECS,
-    REMOVED_MAX, RETAINED_MAX, SCHEDULE_NAME_BYTES_MAX, SCHEDULED_MAX, SNAPSHOT_NAME_BYTES_MAX,
+    PLACES_MAX, REMOVED_MAX, RETAINED_MAX, SCHEDULE_NAME_BYTES_MAX, SNAPSHOT_NAME_BYTES_MAX,
     UNAPPROVED_SECS_MAX,
 };
 use bftfs_fs::{IdRange, Ino, Operation, ROOT, RenameMode, Response, Sought, Touch, XattrMode};
@@ -265,14 +265,14 @@ pub(super) fn limits(s: &mut Script) {
     ];
     s.refuse(admin, EINVAL, wrong);
     let name = &long(SCHEDULE_NAME_BYTES_MAX);
-    let most = (SCHEDULED_MAX - 1) * EVERY_SECS_MIN - MARGIN_SECS;
+    let most = (PLACES_MAX - 1) * EVERY_SECS_MIN - MARGIN_SECS;
     s.refuse(admin, ERANGE, [most + 1, FOR_EVER].map(|keep| schedule(name, EVERY_SECS_MIN, keep)));
     s.succeed(admin, [schedule(name, EVERY_SECS_MAX, 1), schedule(name, EVERY_SECS_MIN, most)]);
     s.refuse(admin, ERANGE, [schedule("more", DAY_SECS, 1)]);
     s.succeed(admin, [unschedule(name)]);
     // Outages leave so many snapshots that the fifth round is cut short.
     let daily = |number: u64| schedule(&number.to_string(), DAY_SECS, DAY_SECS / 2);
-    s.together(admin, (0..SCHEDULED_MAX / 2).map(daily));
+    s.together(admin, (1..PLACES_MAX / 2).map(daily));
     for _ in 0..5 {
         s.idle(1, DAY_SECS * SECOND);
         s.succeed(replica, [report(false)]);

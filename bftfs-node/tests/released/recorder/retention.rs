@@ -1,7 +1,9 @@
 //! Scenes with retained directories.
 
 use bftfs_fs::Errno::{EEXIST, EINVAL, ENAMETOOLONG, EOPNOTSUPP, EPERM};
-use bftfs_fs::history::{FOR_EVER, HistoryChange, MARGIN_SECS};
+use bftfs_fs::history::{
+    FOR_EVER, HOLE_BYTES_MAX, HistoryChange, HistoryQuestion, MARGIN_SECS, RETENTION_XATTR,
+};
 use bftfs_fs::{Allocation, Ino, Operation, ROOT, RenameMode, XattrMode};
 
 use super::administration::{CONFINED, set_client};
@@ -150,4 +152,58 @@ pub(super) fn names(s: &mut Script) {
     for who in [root, confined] {
         s.all(who, [ROOT, top, stays, leaves, empty].map(|ino| Operation::RetainedTop { ino }));
     }
+}
+
+pub(super) fn options(s: &mut Script) {
+    let (admin, root) = (s.open(1), s.open(2));
+    let change = Operation::ChangeHistory;
+    let with = HistoryChange::RetainWith {
+        name: bytes("a"),
+        period_secs: 60,
+        owner: None,
+        is_append_only: Some(true),
+        grace_secs: Some(10),
+    };
+    s.succeed(admin, [change(with)]);
+    let top = s.file(root, lookup(ROOT, "a"));
+    let case = s.file(root, mkdir(top, "new"));
+    let [held, ino] = [case, top].map(|parent| s.file(root, create(parent, "f", 0o444)));
+    let open = Operation::Open { ino, mask: 6, truncate: false };
+    let moved = rename((top, "new"), (top, "case"), RenameMode::Replace);
+    let drafts = [write(ino, 0, 9), write(ino, 0, 1), open.clone(), moved];
+    s.refuse(admin, EPERM, drafts.clone());
+    s.succeed(root, drafts);
+
+    let (path, name) = (bytes("a/case"), bytes(RETENTION_XATTR));
+    s.succeed(admin, [change(HistoryChange::Hold { path: path.clone() })]);
+    s.succeed(root, [held, ino].map(|ino| Operation::Getxattr { ino, name: name.clone() }));
+    let questions = [
+        HistoryQuestion::Retention,
+        HistoryQuestion::Find { path: path.clone() },
+        HistoryQuestion::Keepers { ino },
+    ];
+    s.succeed(admin, questions.map(Operation::AskHistory));
+    let erase = change(HistoryChange::Erase { path: bytes("a/case/f"), ino: held });
+    s.refuse(admin, EPERM, [erase.clone()]);
+    s.succeed(admin, [change(HistoryChange::Release { path })]);
+    s.refuse(root, EPERM, [unlink(case, "f", false)]);
+    s.succeed(admin, [erase, Operation::AdminLog { after: 0 }]);
+    s.restore();
+
+    s.idle(1, 10 * SECOND);
+    s.refuse(root, EPERM, [write(ino, 0, 1), open, resize(ino, HOLE_BYTES_MAX + 10)]);
+    s.succeed(root, [resize(ino, HOLE_BYTES_MAX), Operation::Release { inos: vec![ino] }]);
+    s.refuse(root, EPERM, [write(ino, HOLE_BYTES_MAX, 1)]);
+}
+
+pub(super) fn gathering(s: &mut Script) {
+    let (admin, holder) = (s.open(1), s.open(2));
+    let awaited = Operation::AskHistory(HistoryQuestion::Awaited);
+    s.succeed(holder, [mkdir_delegated(ROOT, "held")]);
+    s.refuse(holder, EPERM, [Operation::Gather]);
+    s.succeed(admin, [Operation::Gather]);
+    s.succeed(holder, [Operation::Gathered { round: 0 }]);
+    s.succeed(admin, [awaited.clone()]);
+    s.close(holder);
+    s.succeed(admin, [awaited, Operation::Gather]);
 }

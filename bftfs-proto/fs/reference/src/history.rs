@@ -106,6 +106,14 @@ impl Reference {
             HistoryChange::Retain { name, period_secs, owner } => {
                 self.retain(at, name, *period_secs, *owner)?;
             }
+            HistoryChange::RetainWith { name, period_secs, owner, is_append_only, grace_secs } => {
+                when(Errno::EINVAL, *grace_secs > Some(30 * 86_400))?;
+                let top = self.retain(at, name, *period_secs, *owner)?;
+                self.set_options(top, (*is_append_only, *grace_secs), at.now);
+            }
+            HistoryChange::Hold { path } => self.set_hold(path, true, at.now)?,
+            HistoryChange::Release { path } => self.set_hold(path, false, at.now)?,
+            HistoryChange::Erase { path, ino } => self.erase(at, path, *ino)?,
             other => panic!("the model has no {other:?}"),
         }
         Ok(Response::Done)

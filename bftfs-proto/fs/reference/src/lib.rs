@@ -7,6 +7,7 @@
 //! tests of the file service compare the two after every operation; the simulator does so in the
 //! order that the replicas agreed on.
 
+mod grace;
 mod history;
 mod limbo;
 mod locks;
@@ -101,6 +102,8 @@ pub struct Reference {
     /// Whether disks are nearly full, so that contents may not even be replaced.
     scarce: bool,
     level: u32,
+    /// The client and the session of the present operation.
+    caller: (u32, u64),
     numbers: numbers::Numbers,
     /// Files without a name, by the session that keeps them.
     kept: BTreeSet<(u64, u64)>,
@@ -173,6 +176,7 @@ impl Reference {
             full: false,
             scarce: false,
             level: 1,
+            caller: (0, 0),
             numbers: numbers::Numbers::default(),
             kept: BTreeSet::new(),
             limbo: limbo::Limbo::default(),
@@ -189,6 +193,11 @@ impl Reference {
     /// every change moves the clock of files in limbo, so its tests must be shorter than 90 steps.
     pub fn set_level(&mut self, level: u32) {
         self.level = level;
+    }
+
+    /// Sets the client of the following operations. Only the grace of retained files asks for it.
+    pub fn set_client(&mut self, client: u32) {
+        self.caller.0 = client;
     }
 
     /// Sets whether the replicas lack memory for more.
@@ -272,6 +281,9 @@ impl Reference {
     }
 
     fn add_name(&mut self, now: Time, dir: u64, name: &Bytes, ino: u64) {
+        self.at(ino).term.since = self.at(ino).term.since.map(|_| self.history.age(now));
+        self.note_change(dir);
+        self.note_change(ino);
         let file = self.at(dir);
         file.names.insert(file.next_cookie, (name.clone(), ino));
         file.next_cookie += 1;
@@ -284,8 +296,10 @@ impl Reference {
     fn take_name(&mut self, now: Time, dir: u64, name: &Bytes) {
         let file = self.at(dir);
         let cookie = file.cookie(name).unwrap();
-        file.names.remove(&cookie);
+        let (_, ino) = file.names.remove(&cookie).unwrap();
         (file.stat.mtime, file.stat.ctime) = (now, now);
+        self.at(ino).term.former_top = self.top(dir).or_else(|| self.top(ino));
+        self.note_change(ino);
     }
 
     /// Handles the loss of a name, which may be the last one of the file.
@@ -388,6 +402,7 @@ impl Reference {
         file.target = Bytes::copy_from_slice(target);
         file.size = target.len() as u64;
         self.add_name(at.now, dir.0, name, ino);
+        self.note_maker(ino, at.now);
         self.reply(ino)
     }
 
@@ -474,7 +489,7 @@ impl Reference {
                 needed = Some(if whiteout { more } else { (added, 0) });
             }
         }
-        [ino, to.0].into_iter().chain(target).try_for_each(|ino| self.when_retained(ino, true))?;
+        [ino].into_iter().chain(target).try_for_each(|ino| self.may_move(ino, to.0))?;
         needed.map_or(Ok(()), |(bytes, inodes)| self.room(bytes, inodes))?;
         self.take_name(at.now, from.0, name);
         if target.is_some() {

@@ -17,6 +17,8 @@ impl Reference {
     /// take no room, and it has no schedules.
     pub fn perform(&mut self, at: Circumstances<'_>, operation: &Operation) -> Outcome {
         when(Errno::EOPNOTSUPP, operation.level() > self.level)?;
+        self.caller.1 = at.session;
+        self.end_graces(at.now);
         let outcome = self.dispatch(at, operation);
         self.note_growth(at.now);
         outcome
@@ -52,7 +54,11 @@ impl Reference {
                 match self.find(who, *parent, name)? {
                     Some(_) if *exclusive => Err(Errno::EEXIST),
                     Some(ino) => self.create_existing(at, ino, *mask, *truncate),
-                    None => self.make(at, (*parent, name), (FileType::Regular, *mode, 0), b""),
+                    None => {
+                        self.find_free(who, *parent, name)?;
+                        self.may_open_new(parent.0, *mask)?;
+                        self.make(at, (*parent, name), (FileType::Regular, *mode, 0), b"")
+                    }
                 }
             }
             Operation::Mknod { parent, name, kind, mode, rdev } => {
@@ -113,6 +119,9 @@ impl Reference {
             Operation::ReportHistory { .. } => Ok(self.report_history(at.now)),
             Operation::SetClient { .. }
             | Operation::ListHistory
+            | Operation::AskHistory(_)
+            | Operation::Gather
+            | Operation::Gathered { .. }
             | Operation::RevokeClient { .. }
             | Operation::ListClients { .. }
             | Operation::SetReplica { .. }
@@ -239,6 +248,9 @@ impl Reference {
     fn release(&mut self, at: Circumstances<'_>, inos: &[Ino]) -> Response {
         for ino in inos {
             self.kept.remove(&(at.session, ino.0));
+            if let Some(file) = self.files.get_mut(&ino.0) {
+                file.term.writer.take_if(|writer| *writer == at.session);
+            }
         }
         self.bury();
         Response::Done
@@ -273,7 +285,6 @@ impl Reference {
         when(Errno::ENOTDIR, directory && !file.is_dir())?;
         when(Errno::ENOTEMPTY, !file.names.is_empty())?;
         self.may_lose_name(ino, at.now)?;
-        self.at(ino).term.former_top = self.top(ino);
         self.take_name(at.now, dir.0, name);
         self.settle(at, ino, keep)
     }
@@ -298,6 +309,7 @@ impl Reference {
         when(Errno::EISDIR, file.is_dir() && mask & 2 != 0)?;
         when(Errno::EINVAL, truncate && file.stat.kind != FileType::Regular || mask > 7)?;
         may(at.who, file, mask)?;
+        self.may_open(ino, mask)?;
         if truncate {
             self.cut(at, ino, 0)?;
             self.at(ino.0).stat.ctime = at.now;
@@ -308,6 +320,7 @@ impl Reference {
     fn cut(&mut self, at: Circumstances<'_>, ino: Ino, size: u64) -> Result<(), Errno> {
         if size != self.file(ino)?.size {
             self.may_change_from(ino, size)?;
+            self.may_become(ino, size, self.file(ino)?.held())?;
         }
         let file = self.at(ino.0);
         file.resize(size);
@@ -353,6 +366,7 @@ impl Reference {
             when(Errno::EPERM, !owns && (set.atime.is_some() || set.mtime.is_some()))?;
         }
 
+        let was_finished = file.size > 0 && self.is_finished(ino.0);
         let nothing = *set == SetAttributes::default();
         if nothing && !owns && may(at.who, file, 2).is_err() {
             let mut after = stat;
@@ -387,7 +401,7 @@ impl Reference {
         }
         stat.ctime = at.now;
         if set.mode.is_some() {
-            self.note_mode(ino, at.now);
+            self.note_mode(ino, at.now, was_finished);
         }
         self.reply(ino.0)
     }
@@ -399,7 +413,6 @@ impl Reference {
         when(Errno::ENOENT, self.stat(ino.0).nlink == 0)?;
         when(Errno::EPERM, self.top(ino.0) != self.top(dir.0))?;
         self.room(64 + name.len() as u64, 0)?;
-        self.at(ino.0).term.since = self.file(ino)?.term.since.map(|_| self.history.age(at.now));
         self.add_name(at.now, dir.0, name, ino.0);
         self.at(ino.0).stat.ctime = at.now;
         self.reply(ino.0)
@@ -423,6 +436,7 @@ impl Reference {
             let mut after = file.clone();
             after.write(offset, data);
             let after_held = after.held();
+            self.may_become(ino, after.size, after_held)?;
             self.room(after_held - file.held(), 0)?;
             if at.who.uid != 0 {
                 strip_privileges(at.who, &mut after.stat);

@@ -83,6 +83,12 @@ impl Reference {
         if !matches!(how, Allocation::Reserve { .. }) {
             self.may_erase(ino, &(offset..end))?;
         }
+        let extends = matches!(
+            how,
+            Allocation::Reserve { keep_size: false } | Allocation::Zero { keep_size: false }
+        );
+        let size = if extends { file.size.max(end) } else { file.size };
+        self.may_become(ino, size, file.held())?;
         if how != Allocation::Punch {
             let contents = file.held() - file.held_by_xattrs() as u64;
             self.room(length.saturating_sub(contents), 0)?;
@@ -91,11 +97,7 @@ impl Reference {
         if !matches!(how, Allocation::Reserve { .. }) {
             file.erase(&(offset..end));
         }
-        if let Allocation::Reserve { keep_size: false } | Allocation::Zero { keep_size: false } =
-            how
-        {
-            file.size = file.size.max(end);
-        }
+        file.size = size;
         file.written_now(at);
         Ok(Response::Done)
     }
@@ -160,6 +162,7 @@ impl Reference {
             }
             after.size = after.size.max(target + length);
             self.room(after.held().saturating_sub(file.held()), 0)?;
+            self.may_become(to, after.size, after.held())?;
             after.written_now(at);
             self.files.insert(to.0, after);
             self.touch(from, at.now, touch);

@@ -20,6 +20,15 @@ pub(crate) struct Term {
     pub(crate) is_frozen: bool,
     /// The retained directory below which it has lost a name.
     pub(crate) former_top: Option<u64>,
+    /// The client that may still do anything to it, and until when.
+    pub(crate) grace: Option<(u32, Time)>,
+    /// The session that has made it in an append-only directory, and not closed it.
+    pub(crate) writer: Option<u64>,
+    pub(crate) is_on_hold: bool,
+    /// When it was last released.
+    pub(crate) released: Option<Time>,
+    /// Of a retained directory itself: whether it is append-only, and its grace in seconds.
+    pub(crate) options: (bool, u64),
 }
 
 impl Reference {
@@ -29,18 +38,21 @@ impl Reference {
         present.or_else(|| self.files.get(&ino)?.term.former_top)
     }
 
-    fn leads_to(&self, from: u64, to: u64) -> bool {
+    pub(crate) fn leads_to(&self, from: u64, to: u64) -> bool {
         from == to || self.files[&from].names.values().any(|name| self.leads_to(name.1, to))
     }
 
-    /// EPERM if the file is retained and this would be wrong then.
+    /// EPERM if the file is retained, the caller has no grace, and this would be wrong then.
     pub(crate) fn when_retained(&self, ino: u64, wrong: bool) -> Result<(), Errno> {
-        when(Errno::EPERM, wrong && self.top(ino).is_some())
+        when(Errno::EPERM, wrong && self.top(ino).is_some() && !self.has_grace(ino))
     }
 
     pub(crate) fn may_change_from(&self, ino: Ino, offset: u64) -> Result<(), Errno> {
         let file = self.file(ino)?;
-        self.when_retained(ino.0, offset < file.size || file.term.is_frozen)
+        self.when_retained(
+            ino.0,
+            offset < file.size || file.term.is_frozen || self.is_finished(ino.0),
+        )
     }
 
     pub(crate) fn may_erase(&self, ino: Ino, range: &Range<u64>) -> Result<(), Errno> {
@@ -51,26 +63,33 @@ impl Reference {
     }
 
     pub(crate) fn may_lose_name(&self, ino: u64, now: Time) -> Result<(), Errno> {
+        when(Errno::EPERM, self.is_held(ino))?;
         let Some((top, since)) = self.top(ino).zip(self.files[&ino].term.since) else {
             return Ok(());
         };
         let period = self.history.periods[&top];
         let is_over = ino != top && has_passed(period, since, self.history.age(now));
-        when(Errno::EPERM, period > 0 && !is_over)
+        self.when_retained(ino, period > 0 && !is_over)
     }
 
     /// The mode of a file was set.
-    pub(crate) fn note_mode(&mut self, ino: Ino, now: Time) {
+    pub(crate) fn note_mode(&mut self, ino: Ino, now: Time, was_finished: bool) {
+        self.note_change(ino.0);
+        let thaws = self.has_grace(ino.0) && self.stat(ino.0).nlink > 0;
         let age = self.history.age(now);
         let file = self.at(ino.0);
         file.term.since.get_or_insert(age);
+        file.term.is_frozen = (file.term.is_frozen || was_finished) && !thaws;
         file.term.is_frozen |= file.stat.mode & 0o222 == 0 && file.size > 0;
     }
 
     /// Begins the periods of files that have grown anew.
     pub(crate) fn note_growth(&mut self, now: Time) {
-        for file in self.files.values_mut().filter(|file| file.size > file.term.size) {
-            (file.term.since, file.term.size) = (Some(self.history.age(now)), file.size);
+        for file in self.files.values_mut() {
+            if file.size > std::mem::replace(&mut file.term.size, file.size) {
+                file.term.since = Some(self.history.age(now));
+                file.term.grace.take_if(|grace| grace.0 != self.caller.0);
+            }
         }
     }
 
@@ -80,7 +99,7 @@ impl Reference {
         name: &Bytes,
         period_secs: u64,
         owner: Option<(u32, u32)>,
-    ) -> Result<(), Errno> {
+    ) -> Result<u64, Errno> {
         let who = &Credentials::default();
         let is_new = self.find(who, ROOT, name)?.and_then(|old| self.top(old)).is_none();
         if is_new {
@@ -100,6 +119,6 @@ impl Reference {
         }
         when(Errno::EINVAL, owner.is_some_and(|owner| owner != (stat.uid, stat.gid)))?;
         self.history.periods.insert(top, period_secs);
-        Ok(())
+        Ok(top)
     }
 }

@@ -195,15 +195,17 @@ impl Writer<'_> {
         inodes: Option<u64>,
         memory_bytes: Option<u64>,
     ) -> Outcome {
-        if is_guarded(self.tree) {
+        if is_guarded(self.tree) || has(self.tree, Feature::UnguardedLog) {
             let now = self.reader().capacity();
             let bounds =
                 [(bytes, now.bytes), (inodes, now.inodes), (memory_bytes, now.memory_bytes)];
-            if bounds.iter().any(|(new, now)| new.is_some_and(|new| new != *now))
-                && let Some(answer) =
-                    self.ask(&Operation::SetCapacity { bytes, inodes, memory_bytes })
-            {
-                return Ok(answer);
+            if bounds.iter().any(|(new, now)| new.is_some_and(|new| new != *now)) {
+                let change = Operation::SetCapacity { bytes, inodes, memory_bytes };
+                if !is_guarded(self.tree) {
+                    self.log_change(&change, Vec::new());
+                } else if let Some(answer) = self.ask(&change) {
+                    return Ok(answer);
+                }
             }
         }
         let used_bytes = self.tree.uncounted(|| self.reader().capacity().used_bytes);

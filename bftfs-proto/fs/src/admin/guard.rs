@@ -2,15 +2,17 @@
 //! 0033). One administrator alone can only take access away. Clients that only cluster files list
 //! keep their access, so `admin guard` first gives each of them a record.
 //!
-//! It also has a log of the latest changes, with those who asked for them. Requests are not logged
-//! before they take effect, so nobody can push the past out of it by asking.
+//! It also has a log of the latest changes, with those who asked for them, as every cluster has
+//! from level 4. Requests are not logged before they take effect, so nobody can push the past out
+//! of it by asking.
 
 use alloc::vec::Vec;
 
 use bftfs_proto::types::ClientId;
 use bftfs_state::Tree;
 
-use crate::layout::{self, GUARD_KEY, table};
+use crate::layout::{self, GUARD_KEY, UNGUARDED_KEY, table};
+use crate::level::{Feature, has};
 use crate::operation::{AdminLogEntry, Operation, RegisteredClient, Response, Rule};
 use crate::state::{Reader, Writer};
 
@@ -28,7 +30,11 @@ pub(crate) fn is_guarded(tree: &Tree) -> bool {
 
 /// Guards the cluster from now on.
 pub(crate) fn begin(tree: &mut Tree) {
-    layout::store(tree, GUARD_KEY, &0_u64);
+    let logged = tree.uncounted(|| layout::load::<u64>(tree, UNGUARDED_KEY));
+    if logged.is_some() {
+        tree.remove(UNGUARDED_KEY);
+    }
+    layout::store(tree, GUARD_KEY, &logged.unwrap_or(0));
 }
 
 /// Removes all that this module has written.
@@ -74,12 +80,19 @@ impl Writer<'_> {
 
     /// Logs a change that this administrator makes, and for which these others asked before.
     pub(crate) fn log_change(&mut self, change: &Operation, mut others: Vec<ClientId>) {
-        let last = self.tree.uncounted(|| layout::load::<u64>(self.tree, GUARD_KEY));
-        let Some(number) = last.map(|last| last.saturating_add(1)) else { return };
+        let counter = if is_guarded(self.tree) {
+            GUARD_KEY
+        } else if has(self.tree, Feature::UnguardedLog) {
+            UNGUARDED_KEY
+        } else {
+            return;
+        };
+        let last = self.tree.uncounted(|| layout::load::<u64>(self.tree, counter));
+        let number = last.unwrap_or(0).saturating_add(1);
         others.push(self.client);
         let (asked_by, time, change) = (others.remove(0), self.now, change.clone());
         let entry = AdminLogEntry { number, time, change, asked_by, approved_by: others };
-        layout::store(self.tree, GUARD_KEY, &number);
+        layout::store(self.tree, counter, &number);
         layout::store(self.tree, &entry_key(number), &entry);
         if let Some(oldest) = number.checked_sub(ADMIN_LOG_ENTRIES_MAX) {
             self.tree.remove(&entry_key(oldest));

@@ -9,14 +9,18 @@ use bftfs_state::TreeEntry;
 use super::view::{View, decoded};
 use super::{Tables, is_name, record};
 use crate::attributes::{Ino, ROOT};
+use crate::history::gathering::Gathering;
 use crate::history::keys::{self, Past};
+use crate::history::making::Making;
 use crate::history::past::record_bytes;
 use crate::history::retention::Retained;
 use crate::history::room::ShortDisks;
 use crate::history::schedules::TAKEN_MAX;
 use crate::history::snapshots::Taken;
+use crate::history::terms::Terms;
 use crate::history::{
-    Head, MANUAL_MAX, RETAINED_MAX, RetainedDirectory, SCHEDULED_MAX, Schedule, is_snapshot_name,
+    GRACE_SECS_MAX, HOLDS_MAX, Head, LegalHold, MANUAL_MAX, PLACES_MAX, RETAINED_MAX,
+    RetainedDirectory, Schedule, is_snapshot_name,
 };
 use crate::layout::{self, FILE_BYTES_MAX, Garbage, Inode, table};
 use crate::sessions::home::Home;
@@ -34,6 +38,16 @@ pub(super) struct HistoryTables {
     /// The key that the last past record must have there.
     last_kept: Vec<u8>,
     tops: BTreeMap<Ino, RetainedDirectory>,
+    holds: Vec<LegalHold>,
+}
+
+pub(super) fn read_making(key: &[u8], entry: TreeEntry<'_>) -> Option<()> {
+    match layout::split_named(key)?.1 {
+        [] => decoded::<Making>(entry).map(drop),
+        [0] => entry.is_empty().then_some(()),
+        [1] => decoded::<u64>(entry).map(drop),
+        _ => None,
+    }
 }
 
 impl HistoryTables {
@@ -41,6 +55,7 @@ impl HistoryTables {
         let read = || entry.try_read().ok();
         let is_sound = match key {
             keys::HEAD => self.head.replace(record(&read()?)?).is_none(),
+            keys::GATHERING => record::<Gathering>(&read()?).is_some(),
             keys::SHORT_DISKS => record::<ShortDisks>(&read()?).is_some(),
             [table::PAST, ..] => return self.read_past(Past::decode(key)?, entry),
             [table::KEPT, ..] => {
@@ -60,6 +75,16 @@ impl HistoryTables {
                 let schedule: Schedule = record(&read()?)?;
                 self.schedules += 1;
                 key == keys::schedule(&schedule.name) && schedule.is_valid()
+            }
+            _ if key.starts_with(keys::TERMS) => {
+                record::<Terms>(&read()?)?.options.grace_secs <= GRACE_SECS_MAX
+                    && self.tops.keys().any(|top| key == keys::terms(*top))
+            }
+            _ if key.starts_with(keys::HOLDS) => {
+                let hold: LegalHold = record(&read()?)?;
+                let is_sound = key == keys::hold(hold.top, hold.ino);
+                self.holds.push(hold);
+                is_sound
             }
             _ => {
                 let top: RetainedDirectory = record(&read()?)?;
@@ -111,7 +136,8 @@ impl Tables {
         });
         let is_bounded = last < 3 << 62
             && snapshots.len() <= MANUAL_MAX + TAKEN_MAX
-            && *schedules as u64 <= SCHEDULED_MAX
+            && *schedules as u64 <= PLACES_MAX
+            && history.holds.len() <= HOLDS_MAX
             && tops.len() <= RETAINED_MAX;
         self.require(is_bounded, || "the history exceeds a limit".into());
         let is_past = self.last_garbage <= Some(Garbage::Snapshot(last));
@@ -128,6 +154,19 @@ impl Tables {
         let names: BTreeSet<_> = snapshots.values().map(|taken| &taken.name).collect();
         self.require(names.len() == snapshots.len(), || "snapshots share a name".into());
         self.check_retention(view, tops);
+        for &LegalHold { top, ino, .. } in &history.holds {
+            let is_sound =
+                view.get::<Retained>(&keys::retained(ino)).is_some_and(|it| it.top == top)
+                    && view.inode(ino).is_some_and(|inode| inode.nlink > 0);
+            self.require(is_sound, || {
+                format!("file {ino} is on hold, but is gone or not retained")
+            });
+        }
+        for ino in view.owners(table::MAKING) {
+            self.require(view.inode(ino).is_some(), || {
+                format!("file {ino} is gone but has a maker")
+            });
+        }
     }
 
     /// Exactly the tops and the files below them are retained, and none can be delegated.

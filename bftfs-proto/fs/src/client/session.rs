@@ -14,12 +14,14 @@
 //! | reads, listings and prefetch | `prefetch.rs` |
 //! | callers whose groups are unknown | `groups.rs` |
 //! | the directory of snapshots | `snapshots.rs` |
+//! | sending all changes before a snapshot | `gathering.rs` |
 //!
 //! Each duty adds methods to [`Step`]. None is entered again while it runs: an answer that is at
 //! hand goes through a queue, unless nothing follows from it.
 
 mod atime;
 mod fences;
+mod gathering;
 mod groups;
 mod jobs;
 mod locks;
@@ -45,6 +47,7 @@ use crate::behind::WriteBehind;
 use crate::behind::output::FileOutput;
 use crate::call::{Call, Credentials, decode_outcome};
 use crate::errno::Errno;
+use crate::history::gathering::nudged_round;
 use crate::operation::{Operation, Outcome, Response};
 
 use super::calls::{Notice, OpenId};
@@ -83,6 +86,8 @@ enum Pending {
     Lock(locks::Asked),
     Atime(atime::Phase, atime::Update),
     Prefetch(prefetch::Asked),
+    /// The log is sent for this round.
+    Gather(u64),
     /// Its answer does not matter.
     Nothing,
 }
@@ -276,6 +281,7 @@ impl<'a> Step<'a> {
             Some(Pending::Lock(asked)) => self.lock_answered(asked, answer),
             Some(Pending::Atime(phase, update)) => self.atime_answered(phase, update, &answer),
             Some(Pending::Prefetch(asked)) => self.prefetched(asked, &answer),
+            Some(Pending::Gather(round)) => self.gathered(round, &answer),
             Some(Pending::Nothing) => {}
         }
     }
@@ -307,7 +313,10 @@ impl<'a> Step<'a> {
     pub(super) fn handle(&mut self, event: &ClientEvent) {
         match event {
             _ if !self.session.is_used => {}
-            ClientEvent::Nudge(about) => self.notified(about),
+            ClientEvent::Nudge(about) => match nudged_round(about) {
+                Some(round) => self.gather(round),
+                None => self.notified(about),
+            },
             ClientEvent::SessionLost => {
                 self.lose_locks();
                 self.restart_renewal();

@@ -42,6 +42,9 @@ impl Writer<'_> {
             self.reader().check_hole(ino, &inode, (offset, end))?;
             self.reader().check_lost_edges(inode.fork, offset, end)?;
         }
+        if how.extends() {
+            self.reader().check_sparseness(ino, &inode, end, 0)?;
+        }
         self.check_room_to_keep(ino, 0)?;
         if how != Allocation::Punch {
             let contents = inode.held - self.reader().held_by_xattrs(ino);

@@ -104,6 +104,8 @@ impl Writer<'_> {
         self.reader().check_room(added.saturating_sub(removed), 0)?;
 
         if length > 0 {
+            let (end, stored) = (to.1 + length as u64, added.saturating_sub(removed));
+            self.reader().check_sparseness(to.0, &target, end, stored)?;
             for (key, block) in blocks {
                 if block.is_empty() {
                     self.unset(&key);
@@ -112,7 +114,7 @@ impl Writer<'_> {
                 }
             }
             self.resize_held(&mut target, added, removed);
-            self.grow(to.0, &mut target, to.1 + length as u64);
+            self.grow(to.0, &mut target, end);
             self.lose_privileges(to.0, &mut target);
             (target.mtime, target.ctime) = (self.now, self.now);
             self.save_contents(to.0, &target);

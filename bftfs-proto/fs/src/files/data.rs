@@ -91,14 +91,14 @@ fn bytes_of_blocks(runs: &[(u64, &[u8])]) -> u64 {
 
 impl Writer<'_> {
     /// Checks that these sorted runs can be written, and removes the lost blocks that they replace.
-    /// Returns the number of bytes by which the blocks of the fork grow.
-    fn prepare(&mut self, fork: u64, runs: &[(u64, &[u8])]) -> Result<u64, Errno> {
+    /// Returns the number of bytes by which the blocks of the file grow.
+    fn prepare(&mut self, ino: Ino, inode: &Inode, runs: &[(u64, &[u8])]) -> Result<u64, Errno> {
         let (mut grown, mut last, mut replaced) = (0, None, Vec::new());
         for piece in runs.iter().flat_map(|(offset, run)| pieces(*offset, run.len())) {
             let length = match last {
                 Some((index, length)) if index == piece.index => length,
                 _ => {
-                    let key = layout::block_key(fork, piece.index);
+                    let key = layout::block_key(inode.fork, piece.index);
                     let block = self.tree.entry(&key);
                     if let Some(lost) = block.filter(TreeEntry::is_lost) {
                         replaced.push(piece.covers(lost.len()).then_some(key).ok_or(Errno::EIO)?);
@@ -109,6 +109,8 @@ impl Writer<'_> {
             grown += piece.end().saturating_sub(length) as u64;
             last = Some((piece.index, length.max(piece.end())));
         }
+        let end = runs.last().map_or(0, |(offset, run)| offset + run.len() as u64);
+        self.reader().check_sparseness(ino, inode, end, grown)?;
         self.reader().check_room(grown, 0)?;
         replaced.iter().for_each(|key| self.unset(key));
         Ok(grown)
@@ -127,7 +129,7 @@ impl Writer<'_> {
         if !data.is_empty() {
             self.reader().check_append(ino, &inode, offset)?;
             self.check_room_to_keep(ino, data.len() as u64)?;
-            let grown = self.prepare(inode.fork, &[(offset, data)])?;
+            let grown = self.prepare(ino, &inode, &[(offset, data)])?;
             self.put(inode.fork, data, &[(offset, data)]);
             self.resize_held(&mut inode, grown, 0);
             self.grow(ino, &mut inode, end);
@@ -159,7 +161,7 @@ impl Writer<'_> {
             self.reader().check_append(ino, &inode, first)?;
         }
         self.check_room_to_keep(ino, bytes_of_blocks(&runs).min(inode.held))?;
-        let grown = self.prepare(inode.fork, &runs)?;
+        let grown = self.prepare(ino, &inode, &runs)?;
         if has(self.tree, Feature::BlockEdits) {
             self.put(inode.fork, data, &runs);
         } else {

@@ -1,9 +1,9 @@
 //! The index of names: the directories in which a file has names. It tells whether a file lies
 //! within a subtree.
 //!
-//! The index is started when a client is first confined to a subtree, and the operations that
-//! follow build it step by step. It covers the names before its cursor in the table of names. A
-//! cluster that confines no client has no index. Directories are not indexed: they know their
+//! The index is started when a client is first confined to a subtree or a directory is put on hold,
+//! and the operations that follow build it step by step. It covers the names before its cursor in
+//! the table of names. Other clusters have no index. Directories are not indexed: they know their
 //! parent.
 
 use alloc::vec::Vec;

@@ -92,6 +92,7 @@ impl Reader<'_> {
             check_regular(&inode)?;
         }
         self.access(ino, mask)?;
+        self.check_open(ino, &inode, mask)?;
         Ok(Response::Attributes(self.attributes(ino, &inode)))
     }
 
@@ -149,6 +150,7 @@ impl Writer<'_> {
             if let Some(size) = set.size.filter(|&size| size != inode.size) {
                 self.reader().check_append(ino, &inode, size)?;
                 self.reader().check_lost_edges(inode.fork, size, inode.size)?;
+                self.reader().check_sparseness(ino, &inode, size, 0)?;
             }
             if set.size != Some(0) || inode.size == 0 {
                 self.check_room_to_keep(ino, 0)?;

@@ -11,7 +11,7 @@ use crate::files::directory::entry_bytes;
 use crate::files::inode::mode_bits;
 use crate::files::permissions;
 use crate::files::xattr::xattr_bytes;
-use crate::layout::{self, COOKIE_FIRST, Inode, LINKS_MAX, TARGET_BYTES_MAX, mark};
+use crate::layout::{self, COOKIE_FIRST, Dentry, Inode, LINKS_MAX, TARGET_BYTES_MAX, mark};
 use crate::operation::{Outcome, Response, access, unmasked};
 use crate::state::{Reader, Writer};
 
@@ -135,7 +135,11 @@ impl Writer<'_> {
         mask: u8,
         truncate: bool,
     ) -> Outcome {
-        let made = self.mknod(parent, name, FileType::Regular, mode, 0);
+        let made = if self.reader().refuses_new_open(parent, mask, self.now) {
+            self.reader().find_free(parent, name).and(Err(Errno::EPERM))
+        } else {
+            self.mknod(parent, name, FileType::Regular, mode, 0)
+        };
         if made != Err(Errno::EEXIST) || exclusive {
             return made;
         }
@@ -276,9 +280,7 @@ impl Writer<'_> {
             return Err(Errno::EISDIR);
         }
         self.check_expired(dentry.ino)?;
-        self.detach(parent, name, dentry);
-        self.edit_superblock(|superblock| superblock.used_bytes -= entry_bytes(name));
-        Ok(Response::Removed { kept: self.lose_name(dentry.ino, parent, keep) })
+        Ok(Response::Removed { kept: self.remove_name(parent, name, dentry, keep) })
     }
 
     pub(crate) fn rmdir(&mut self, parent: Ino, name: &[u8], keep: bool) -> Outcome {
@@ -289,8 +291,20 @@ impl Writer<'_> {
             _ => return Err(Errno::ENOTEMPTY),
         }
         self.check_expired(dentry.ino)?;
+        Ok(Response::Removed { kept: self.remove_name(parent, name, dentry, keep) })
+    }
+
+    /// Removes a name. Returns the file if this session keeps it.
+    pub(crate) fn remove_name(
+        &mut self,
+        parent: Ino,
+        name: &[u8],
+        dentry: Dentry,
+        keep: bool,
+    ) -> Option<Ino> {
+        self.end_grace_of_others(dentry.ino);
         self.detach(parent, name, dentry);
         self.edit_superblock(|superblock| superblock.used_bytes -= entry_bytes(name));
-        Ok(Response::Removed { kept: self.lose_name(dentry.ino, parent, keep) })
+        self.lose_name(dentry.ino, parent, keep)
     }
 }

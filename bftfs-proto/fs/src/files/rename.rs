@@ -137,7 +137,7 @@ impl Writer<'_> {
         }
         check_subdirectory(&to.directory, inode.kind)?;
         let replaced = to.there.map(|(there, _)| there.ino);
-        reader.check_movable([dentry.ino, to.parent].into_iter().chain(replaced))?;
+        reader.check_movable(dentry.ino, to.parent, replaced)?;
         for ino in [dentry.ino, from.parent, to.parent].into_iter().chain(replaced) {
             self.check_room_to_keep(ino, 0)?;
         }
@@ -197,5 +197,6 @@ impl Writer<'_> {
                 inode.parent = spot.parent;
             }
         });
+        self.retain_name(dentry.ino, spot.parent, false);
     }
 }

@@ -11,6 +11,7 @@ use crate::errno::Errno;
 use crate::files::acl::AclKind;
 use crate::files::directory::entry_bytes;
 use crate::files::permissions::S_ISVTX;
+use crate::history::RETENTION_XATTR;
 use crate::layout::{self, Inode, NAME_BYTES_MAX, mark};
 use crate::operation::{Outcome, Response, XattrMode, access};
 use crate::state::{Reader, Writer};
@@ -74,6 +75,9 @@ fn has_user_attributes(inode: &Inode) -> bool {
 impl Reader<'_> {
     pub(crate) fn getxattr(&self, ino: Ino, name: &[u8]) -> Outcome {
         let inode = self.inode(ino)?;
+        if name == RETENTION_XATTR.as_bytes() {
+            return self.retention_xattr(ino, &inode);
+        }
         match Namespace::of(name)? {
             Namespace::User if !has_user_attributes(&inode) => return Err(Errno::ENODATA),
             Namespace::User => self.check(ino, &inode, access::READ)?,

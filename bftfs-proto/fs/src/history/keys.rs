@@ -6,10 +6,16 @@
 //!            28 0 !number             Taken: a snapshot
 //!            28 1 name                Schedule
 //!            28 2 top                 RetainedDirectory
+//!            28 3 top                 Terms, if it ever had any or a hold
+//!            28 4 top ino             LegalHold
 //! past       29 key 0 number present  the value that the key had in that snapshot, if present
 //! kept       30 number !table rest    empty: there is such a past record
 //! retained   31 ino                   Retained: a file at or below a retained directory
 //! short      32                       ShortDisks: replicas without room for a copy of the files
+//!            32 0                     Gathering: holders that were asked for their changes
+//! making     35 ino                   Making: what the maker of a retained file may still do
+//!            35 ino 0                 empty: this file from O_TMPFILE is frozen when it is linked
+//!            35 ino 1                 the turn of the terms that began when its hold was released
 //! ```
 //! Names have no NUL, so past records sort like their keys.
 
@@ -22,7 +28,10 @@ pub(crate) const HEAD: &[u8] = &[table::HISTORY];
 pub(crate) const SNAPSHOTS: &[u8] = &[table::HISTORY, 0];
 pub(crate) const SCHEDULES: &[u8] = &[table::HISTORY, 1];
 pub(crate) const TOPS: &[u8] = &[table::HISTORY, 2];
+pub(crate) const TERMS: &[u8] = &[table::HISTORY, 3];
+pub(crate) const HOLDS: &[u8] = &[table::HISTORY, 4];
 pub(crate) const SHORT_DISKS: &[u8] = &[table::SHORT_DISKS];
+pub(crate) const GATHERING: &[u8] = &[table::SHORT_DISKS, 0];
 
 pub(crate) fn snapshot(number: u64) -> Vec<u8> {
     [SNAPSHOTS, &(!number).to_be_bytes()].concat()
@@ -38,6 +47,32 @@ pub(crate) fn top(ino: Ino) -> Vec<u8> {
 
 pub(crate) fn retained(ino: Ino) -> [u8; 9] {
     one(table::RETAINED, ino.0)
+}
+
+pub(crate) fn terms(top: Ino) -> Vec<u8> {
+    [TERMS, &top.0.to_be_bytes()].concat()
+}
+
+/// The prefix of the holds in a retained directory.
+pub(crate) fn holds(top: Ino) -> Vec<u8> {
+    [HOLDS, &top.0.to_be_bytes()].concat()
+}
+
+pub(crate) fn hold(top: Ino, ino: Ino) -> Vec<u8> {
+    [HOLDS, &top.0.to_be_bytes(), &ino.0.to_be_bytes()].concat()
+}
+
+/// Also the prefix of the next two.
+pub(crate) fn making(ino: Ino) -> [u8; 9] {
+    one(table::MAKING, ino.0)
+}
+
+pub(crate) fn freezes(ino: Ino) -> Vec<u8> {
+    [&making(ino)[..], &[0]].concat()
+}
+
+pub(crate) fn released(ino: Ino) -> Vec<u8> {
+    [&making(ino)[..], &[1]].concat()
 }
 
 /// The key of a past record.

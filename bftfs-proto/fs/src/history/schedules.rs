@@ -11,14 +11,19 @@ use super::age::{MARGIN_SECS, secs};
 use super::{SNAPSHOT_NAME_BYTES_MAX, Schedule, is_snapshot_name, keys, snapshots};
 use crate::errno::Errno;
 use crate::layout;
+use crate::level::{Feature, has};
 use crate::operation::{Operation, Outcome, Response};
 use crate::state::Writer;
 
 /// The most [`places`] that all schedules together may need.
+pub const PLACES_MAX: u64 = 512;
+/// The same at level 3.
 pub const SCHEDULED_MAX: u64 = 192;
 /// With so many of their snapshots, schedules wait. Outages and former schedules leave more than
 /// were planned.
-pub(crate) const TAKEN_MAX: usize = 448;
+pub(crate) const TAKEN_MAX: usize = 1024;
+/// The same at level 3.
+const TAKEN_AT_LEVEL_3: usize = 448;
 /// The shortest interval of a schedule. Names tell the minute.
 pub const EVERY_SECS_MIN: u64 = 60;
 /// The longest one: ten years.
@@ -66,6 +71,11 @@ impl Schedule {
 
 /// The name of a schedule's snapshot at this time, in UTC.
 fn name_at(schedule: &str, secs: u64) -> String {
+    format!("{schedule}-{}T{:02}{:02}Z", day_at(secs), secs / 3600 % 24, secs / 60 % 60)
+}
+
+/// The day of a time in UTC, like 2027-01-31.
+pub(super) fn day_at(secs: u64) -> String {
     let (mut year, mut month, mut day) = (1970_u64, 1, secs / 86_400);
     loop {
         let days = match month {
@@ -76,8 +86,7 @@ fn name_at(schedule: &str, secs: u64) -> String {
         let Some(rest) = day.checked_sub(days) else { break };
         (year, month, day) = (year + month / 12, month % 12 + 1, rest);
     }
-    let (day, hour, minute) = (day + 1, secs / 3600 % 24, secs / 60 % 60);
-    format!("{schedule}-{year}-{month:02}-{day:02}T{hour:02}{minute:02}Z")
+    format!("{year}-{month:02}-{:02}", day + 1)
 }
 
 pub(super) fn all(tree: &Tree) -> impl Iterator<Item = Schedule> {
@@ -89,8 +98,12 @@ fn taken(tree: &Tree) -> Vec<String> {
     snapshots::all(tree).filter(|taken| taken.by.is_none()).map(|taken| taken.name).collect()
 }
 
+fn taken_max(tree: &Tree) -> usize {
+    if has(tree, Feature::MorePlaces) { TAKEN_MAX } else { TAKEN_AT_LEVEL_3 }
+}
+
 pub(super) fn is_due(tree: &Tree, now: Wall) -> bool {
-    all(tree).any(|schedule| schedule.due_secs <= secs(now)) && taken(tree).len() < TAKEN_MAX
+    all(tree).any(|schedule| schedule.due_secs <= secs(now)) && taken(tree).len() < taken_max(tree)
 }
 
 impl Writer<'_> {
@@ -110,7 +123,8 @@ impl Writer<'_> {
         }
         let others = all(self.tree).filter(|other| other.name != name);
         let others = others.map(|other| places(other.every_secs, other.keep_secs));
-        if others.fold(places(every_secs, keep_secs), u64::saturating_add) > SCHEDULED_MAX {
+        let most = if has(self.tree, Feature::MorePlaces) { PLACES_MAX } else { SCHEDULED_MAX };
+        if others.fold(places(every_secs, keep_secs), u64::saturating_add) > most {
             return Err(Errno::ERANGE);
         }
         if let Some(answer) = self.ask(request) {
@@ -138,7 +152,8 @@ impl Writer<'_> {
         let (now, taken) = (secs(self.now.to_wall()), taken(self.tree));
         // A restored state may come from a cluster whose time had run ahead.
         let due = all(self.tree).filter(|it| it.due_secs <= now || it.is_ahead_of(now));
-        for mut schedule in due.take(TAKEN_MAX.saturating_sub(taken.len())).collect::<Vec<_>>() {
+        let free = taken_max(self.tree).saturating_sub(taken.len());
+        for mut schedule in due.take(free).collect::<Vec<_>>() {
             let name = name_at(&schedule.name, now);
             if !taken.contains(&name) {
                 self.reader().check_room_for_snapshot()?;

@@ -106,6 +106,9 @@ impl Operation {
             | Self::At { .. }
             | Self::Snapshots { .. }
             | Self::ListHistory
+            | Self::AskHistory(_)
+            | Self::Gather
+            | Self::Gathered { .. }
             | Self::ChangeHistory(_)
             | Self::ReportHistory { .. }
             | Self::TakeCustody { .. }

@@ -53,6 +53,95 @@ pub enum HistoryChange {
         /// The user and group of a new one, by default root. EINVAL if it exists with others.
         owner: Option<(u32, u32)>,
     },
+    /// As [`Self::Retain`], and changes the [terms](RetentionTerms) that are given.
+    RetainWith {
+        /// Its name.
+        name: Bytes,
+        /// How long names stay.
+        period_secs: u64,
+        /// The user and group of a new one.
+        owner: Option<(u32, u32)>,
+        /// Whether it is append-only.
+        is_append_only: Option<bool>,
+        /// The grace of files that are made from now on, up to [`crate::history::GRACE_SECS_MAX`].
+        grace_secs: Option<u64>,
+    },
+    /// Puts a file, or a directory with all below it, on hold. EBUSY while the index of names is
+    /// built: repeat it.
+    Hold {
+        /// See [`HistoryQuestion::Find`].
+        path: Bytes,
+    },
+    /// Ends a hold. ENODATA if this very file or directory has none.
+    Release {
+        /// See [`HistoryQuestion::Find`].
+        path: Bytes,
+    },
+    /// Removes a name before its period has passed. EPERM if the file is held, ENOTEMPTY if it is a
+    /// directory with entries, and EISDIR if it is the retained directory itself.
+    Erase {
+        /// See [`HistoryQuestion::Find`].
+        path: Bytes,
+        /// The file that is meant. ESTALE if another one has the name by now.
+        ino: Ino,
+    },
+}
+
+/// What administrators can ask beyond [`History`].
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub enum HistoryQuestion {
+    /// Returns [`crate::Response::Retention`].
+    Retention,
+    /// Returns [`crate::Response::Attributes`] of a retained file, or the errors of a lookup.
+    /// EINVAL if the path does not begin with a retained directory.
+    Find {
+        /// Names from the root on, with one `/` between them. No symbolic link is followed.
+        path: Bytes,
+    },
+    /// Returns [`crate::Response::Snapshots`] with those in which a file has any name.
+    Keepers {
+        /// The file, which may be gone.
+        ino: Ino,
+    },
+    /// Returns [`crate::Response::Found`] with the number of holders that have not answered the
+    /// last [`crate::Operation::Gather`].
+    Awaited,
+}
+
+/// What holds in retained directories beside their periods.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct Retention {
+    /// The terms of each directory.
+    pub terms: Vec<(Ino, RetentionTerms)>,
+    /// At most [`crate::history::HOLDS_MAX`].
+    pub holds: Vec<LegalHold>,
+}
+
+/// The options of a retained directory.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct RetentionTerms {
+    /// Files cannot be opened with `O_RDWR`, those without write bits grow only until their maker
+    /// closes them, and holes are bounded.
+    pub is_append_only: bool,
+    /// How long the client that has made a file may still change, rename and remove it.
+    pub grace_secs: u64,
+}
+
+/// A file or directory that keeps its names until it is released.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct LegalHold {
+    /// Its retained directory.
+    pub top: Ino,
+    /// Its inode.
+    pub ino: Ino,
+    /// Its path. A very long one has `...` for its middle.
+    pub path: Bytes,
+    /// When it was put on hold.
+    pub since: Time,
 }
 
 /// All snapshots, schedules and retained directories.

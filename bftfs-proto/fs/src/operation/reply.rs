@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 use crate::attributes::{Attributes, FileType, Ino, Statistics, Time};
 use crate::errno::Errno;
 
-use super::{History, Lock, Operation, RegisteredClient, Rule};
+use super::{History, Lock, Operation, RegisteredClient, Retention, Rule};
 
 /// The result of a call.
 pub type Outcome = Result<Response, Errno>;
@@ -155,9 +155,9 @@ pub enum Response {
         /// The agreed time.
         time: Time,
     },
-    /// What administrators have changed since the cluster was guarded.
+    /// What administrators have changed since the cluster was guarded or reached level 4.
     AdminLog {
-        /// Whether it is. Otherwise there are no entries.
+        /// Whether it is guarded.
         guarded: bool,
         /// The oldest first, at most [`crate::ADMIN_LOG_ENTRIES_MAX`].
         entries: Vec<AdminLogEntry>,
@@ -208,6 +208,8 @@ pub enum Response {
         /// The rule of the client.
         rule: Rule,
     },
+    /// The terms of retained directories, and all holds.
+    Retention(Retention),
 }
 
 /// A change that administrators have made.

@@ -4,7 +4,7 @@ use alloc::vec::Vec;
 
 use bytes::Bytes;
 
-use super::{HistoryChange, Operation};
+use super::{HistoryChange, HistoryQuestion, Operation};
 use crate::attributes::Ino;
 
 /// Size of a listing that is only read to update the time of last access. Any name fits.
@@ -87,6 +87,9 @@ impl Operation {
             | Self::At { .. }
             | Self::Snapshots { .. }
             | Self::ListHistory
+            | Self::AskHistory(_)
+            | Self::Gather
+            | Self::Gathered { .. }
             | Self::ChangeHistory(_)
             | Self::ReportHistory { .. }
             | Self::TakeCustody { .. }
@@ -169,6 +172,9 @@ impl Operation {
             | Self::At { .. }
             | Self::Snapshots { .. }
             | Self::ListHistory
+            | Self::AskHistory(_)
+            | Self::Gather
+            | Self::Gathered { .. }
             | Self::ChangeHistory(_)
             | Self::ReportHistory { .. }
             | Self::TakeCustody { .. }
@@ -251,6 +257,9 @@ impl Operation {
             Self::Snapshots { .. } => "snapshots",
             Self::RetainedTop { .. } => "retained-top",
             Self::ListHistory => "list history",
+            Self::AskHistory(_) => "ask history",
+            Self::Gather => "gather",
+            Self::Gathered { .. } => "gathered",
             Self::ChangeHistory(_) => "change history",
             Self::ReportHistory { .. } => "report history",
         }
@@ -343,6 +352,20 @@ impl Operation {
             | Self::ReturnCustody { .. }
             | Self::RedelegateRanges { .. }
             | Self::RetainedTop { .. } => 3,
+            Self::AskHistory(
+                HistoryQuestion::Retention
+                | HistoryQuestion::Find { .. }
+                | HistoryQuestion::Keepers { .. }
+                | HistoryQuestion::Awaited,
+            )
+            | Self::Gather
+            | Self::Gathered { .. }
+            | Self::ChangeHistory(
+                HistoryChange::RetainWith { .. }
+                | HistoryChange::Hold { .. }
+                | HistoryChange::Release { .. }
+                | HistoryChange::Erase { .. },
+            ) => 4,
         }
     }
 
@@ -420,6 +443,9 @@ impl Operation {
             | Self::At { .. }
             | Self::Snapshots { .. }
             | Self::ListHistory
+            | Self::AskHistory(_)
+            | Self::Gather
+            | Self::Gathered { .. }
             | Self::ChangeHistory(_)
             | Self::ReportHistory { .. }
             | Self::TakeCustody { .. }
@@ -443,6 +469,7 @@ impl Operation {
                 | Self::Statfs
                 | Self::Records { .. }
                 | Self::ListHistory
+                | Self::AskHistory(_)
                 | Self::RetainedTop { .. }
                 | Self::Blocks { .. }
         );
@@ -526,6 +553,9 @@ impl Operation {
             | Self::At { .. }
             | Self::Snapshots { .. }
             | Self::ListHistory
+            | Self::AskHistory(_)
+            | Self::Gather
+            | Self::Gathered { .. }
             | Self::ChangeHistory(_)
             | Self::ReportHistory { .. }
             | Self::TakeCustody { .. }

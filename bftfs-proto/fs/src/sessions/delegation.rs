@@ -119,6 +119,14 @@ pub fn unsent_bytes(tree: &Tree) -> u64 {
     holders(tree).saturating_mul(UNSENT_BYTES_MAX)
 }
 
+/// The sessions that have delegations.
+pub(crate) fn holding_sessions(tree: &Tree) -> impl Iterator<Item = SessionId> {
+    tree.prefix(HOLDERS_KEY).filter_map(|(key, holder)| {
+        let session = SessionId(layout::number_of(key)?);
+        (layout::decode::<Holder>(holder).delegations > 0).then_some(session)
+    })
+}
+
 /// The delegations that others have asked for, by their directories.
 pub fn wanted_delegations(tree: &Tree) -> impl Iterator<Item = Ino> {
     wanted(tree).map(|wanted| wanted.top)

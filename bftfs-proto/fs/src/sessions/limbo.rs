@@ -118,6 +118,7 @@ pub(crate) fn is_overdue(tree: &Tree) -> bool {
         session: SessionId(0),
         reach: Reach::Shared,
         at: None,
+        order: None,
         is_for_digest: false,
     };
     reader.leaving_limbo().is_some()

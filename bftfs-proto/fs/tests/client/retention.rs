@@ -1,9 +1,9 @@
-//! Writers in retained directories.
+//! Writers in retained directories, and before snapshots.
 
-use bftfs_fs::history::HistoryChange;
-use bftfs_fs::{Errno, Operation};
+use bftfs_fs::history::{HistoryChange, HistoryQuestion};
+use bftfs_fs::{Errno, Operation, ROOT, Response, SetAttributes};
 
-use crate::rig::calls::{DONE, File, attributes, lookup, write};
+use crate::rig::calls::{DONE, File, attributes, lookup, plain, write};
 use crate::rig::{MILLI, Rig, kind};
 
 fn retained_file() -> (Rig, File) {
@@ -54,4 +54,62 @@ fn a_piece_that_fails_leaves_no_hole_before_the_next() {
     rig.answer_held(&Err(Errno::ENOSPC));
     rig.resume();
     assert_eq!(rig.call(0, file.change([first])).err(), None);
+}
+
+#[test]
+fn the_last_close_finishes_a_file_without_write_bits_and_costs_others_nothing() {
+    for (made, mode, releases) in [(0o444, 0o444, 1), (0o644, 0o444, 1), (0o644, 0o644, 0)] {
+        let mut rig = Rig::writing_behind();
+        let retain = HistoryChange::RetainWith {
+            name: "audit".into(),
+            period_secs: 3600,
+            owner: None,
+            is_append_only: Some(true),
+            grace_secs: None,
+        };
+        assert_eq!(rig.administer(Operation::ChangeHistory(retain)), DONE);
+        let (parent, name) = (attributes(rig.call(0, lookup("audit"))).ino, "f".into());
+        let create = Operation::Create {
+            parent,
+            name,
+            mode: made,
+            exclusive: true,
+            mask: 2,
+            truncate: false,
+        };
+        let ticket = rig.start_open(0, create);
+        let first @ File { ino, .. } = rig.opened(0, ticket);
+        let set = SetAttributes { mode: Some(mode), ..SetAttributes::default() };
+        rig.call(0, plain(Operation::Setattr { ino, set, open: false })).unwrap();
+        let open = Operation::Open { ino, mask: 2, truncate: false };
+        let ticket = rig.start_open(0, open.clone());
+        let second = rig.opened(0, ticket);
+        rig.close(first);
+        rig.call(0, second.write("all")).unwrap();
+        rig.close(second);
+        assert_eq!(rig.sent(kind!(Release)), releases);
+        let again = rig.start_open(0, open);
+        assert_eq!(rig.outcome(again).err(), (releases > 0).then_some(Errno::EPERM));
+    }
+}
+
+#[test]
+fn a_holder_answers_when_the_replicas_have_its_changes_and_keeps_its_delegation() {
+    let mut rig = Rig::writing_behind();
+    let mkdir = Operation::Mkdir { parent: ROOT, name: "top".into(), mode: 0o755 };
+    let top = attributes(rig.call(0, plain(mkdir))).ino;
+    let file = rig.create(0, top, "a");
+    let awaited = |rig: &mut Rig| rig.administer(Operation::AskHistory(HistoryQuestion::Awaited));
+    rig.hold(kind!(Log));
+    for _ in 0..2 {
+        rig.call(0, file.write("unsent")).unwrap();
+        assert_eq!(rig.administer(Operation::Gather), DONE);
+    }
+    let [first, ..] = rig.all_held()[..] else { panic!("no log was sent") };
+    rig.deliver(first);
+    assert_eq!(awaited(&mut rig), Ok(Response::Found(1)), "it has answered only the first");
+    rig.resume();
+    assert_eq!(awaited(&mut rig), Ok(Response::Found(0)));
+    rig.call(0, file.write("later")).unwrap();
+    assert_eq!(rig.hosts[0].client.status().unsent, 1);
 }

@@ -3,23 +3,28 @@
 use std::collections::BTreeSet;
 
 const DOCUMENT: &str = include_str!("../../../../docs/semantics.md");
-const TESTS: [(&str, &str); 21] = [
+const TESTS: [(&str, &str); 26] = [
     ("acl", include_str!("acl.rs")),
+    ("append_only", include_str!("history/append_only.rs")),
     ("approvals", include_str!("approvals.rs")),
     ("capacity", include_str!("capacity.rs")),
     ("classes", include_str!("classes.rs")),
     ("contents", include_str!("contents.rs")),
     ("damage", include_str!("damage.rs")),
+    ("grace", include_str!("history/grace.rs")),
     ("guard", include_str!("guard.rs")),
+    ("holds", include_str!("history/holds.rs")),
     ("homes", include_str!("homes.rs")),
     ("keeping", include_str!("keeping.rs")),
     ("limbo", include_str!("limbo.rs")),
     ("locks", include_str!("locks.rs")),
     ("lost", include_str!("lost.rs")),
+    ("makers", include_str!("history/makers.rs")),
     ("model", include_str!("model.rs")),
     ("model::unnamed", include_str!("model/unnamed.rs")),
     ("names", include_str!("names.rs")),
     ("ranges", include_str!("ranges.rs")),
+    ("retention", include_str!("history/retention.rs")),
     ("rights", include_str!("rights.rs")),
     ("rules", include_str!("rules.rs")),
     ("temporary", include_str!("temporary.rs")),

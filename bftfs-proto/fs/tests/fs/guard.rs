@@ -213,11 +213,11 @@ fn administrators_guard_a_cluster_from_level_2_on() {
     ask(&mut host, 1, &Operation::SetApprovals { needed: 2 }).unwrap();
     assert_eq!(ask(&mut host, 3, &Operation::Guard), requested(1, 2));
     assert_eq!(ask(&mut host, 4, &set(7, false, 7)), Ok(Response::Done));
-    assert_eq!(log(&mut host, 0), []);
+    assert_eq!(log(&mut host, 0).len(), 2, "the changes, but not the request");
     assert_eq!(ask(&mut host, 2, &Operation::Guard), Ok(Response::Done));
     assert_eq!(ask(&mut host, 4, &Operation::Guard), Ok(Response::Done), "it is so already");
     assert_eq!(ask(&mut host, 4, &set(7, false, 8)), requested(1, 2));
-    assert_eq!(log(&mut host, 0).len(), 1);
+    assert_eq!(log(&mut host, 2).len(), 1);
 }
 
 #[test]

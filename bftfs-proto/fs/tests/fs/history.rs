@@ -1,11 +1,15 @@
 //! Snapshots and retained directories.
 
 mod administration;
+mod append_only;
 mod changes;
 mod damage;
 mod digests;
 mod expiry;
+mod grace;
+mod holds;
 mod ledger;
+mod makers;
 mod model;
 mod overlaps;
 mod reading;

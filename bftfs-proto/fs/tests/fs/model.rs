@@ -161,6 +161,9 @@ pub(super) fn aim(operation: &mut Operation, model: &Reference) {
         | Operation::Blocks { .. }
         | Operation::At { .. }
         | Operation::ListHistory
+        | Operation::AskHistory(_)
+        | Operation::Gather
+        | Operation::Gathered { .. }
         | Operation::ChangeHistory(_)
         | Operation::ReportHistory { .. }
         | Operation::Records { .. } => {}

@@ -126,7 +126,7 @@ impl Scene<'_> {
         for change in ["set dev --admin", "set mallory --admin", &quota, "guard", "approvals 2"] {
             self.admin(HONEST[0], change, 0)?;
         }
-        // `--as-before` finds only rules that were set since the cluster is guarded.
+        // `--as-before` finds only rules that the log has.
         self.agree("set carol --uids 0-999")?;
         self.agree("retain audit --for 7y")
     }

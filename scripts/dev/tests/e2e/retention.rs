@@ -1,9 +1,12 @@
 //! Retained directories as programs see them.
 
+use anyhow::ensure;
 use bftfs_dev::MountMode;
+use rustix::fs::getxattr;
+use rustix::io::Errno;
 
 use crate::admin::admin;
-use crate::lab::with_cluster;
+use crate::lab::{Lab, with_cluster};
 use crate::tools::bash;
 
 const FILL: &str = r#"
@@ -42,5 +45,73 @@ fn tools_fill_a_retained_directory_and_cannot_change_what_is_there() {
         }
         bash(lab, FILL)?;
         bash(lab, REFUSALS)
+    });
+}
+
+const OPTIONS: &str = r#"
+    sample local
+    rsync -aH local/ a/cases/17; same local b/cases/17
+    sed -i s/1/one/ a/cases/17/large; echo wrong >a/cases/bad
+    fails 'not permitted' rm b/cases/bad
+    cp local/sub/closed/fixed a/logs; echo line >>a/logs/log; echo line >>b/logs/log
+    for mount in b a; do
+        fails 'not permitted' tee -a $mount/logs/fixed
+        fails 'not permitted' bash -c ": <>$mount/logs/log"
+        fails 'not permitted' truncate -s 2G $mount/logs/log
+    done
+    cp -r local a/unsent
+"#;
+
+const HELD: &str = r#"
+    diff -r local b/.snapshots/before/unsent
+    fails 'not permitted' rm a/cases/17/text
+    [[ ! -e a/cases/bad && ! -e b/cases/bad ]]
+    cp -a a/cases/17 a/copy
+"#;
+
+fn retention(lab: &Lab, path: &str) -> Result<String, Errno> {
+    let mut value = [0; 256];
+    let len = getxattr(lab.cluster.beside(path), "system.bftfs.retention", &mut value)?;
+    Ok(value[..len].escape_ascii().to_string())
+}
+
+#[test]
+fn a_case_arrives_within_its_grace_and_is_held_and_a_wrong_file_is_erased() {
+    with_cluster(4, |lab| {
+        let mut other = lab.cluster.mount_request("b", MountMode::Relatime)?;
+        other.client = Some("admin".into());
+        let _mounts = [lab.mount("a", MountMode::Relatime)?, lab.cluster.mount(&other)?];
+        let says = |line: &str, status: i32, text: &str| {
+            let output = lab.cluster.admin_as("admin")?.args(line.split(' ')).output()?;
+            let said = String::from_utf8([output.stdout, output.stderr].concat())?;
+            ensure!(output.status.code() == Some(status) && said.contains(text), "{line}: {said}");
+            Ok(())
+        };
+        says("retain cases --for 7y --append-only --grace 1h", 0, "append-only; for 1h")?;
+        says("retain --append-only logs --for 7y", 0, "append-only")?;
+        bash(lab, OPTIONS)?;
+        says("snapshot take before", 0, "done")?;
+        says("hold /cases/17/", 0, "put \"/cases/17\" on hold")?;
+        says("erase cases/bad", 0, "these snapshots still have it: before")?;
+        bash(lab, HELD)?;
+        let answer = retention(lab, "b/cases/17/sub/closed/fixed")?;
+        ensure!(answer.ends_with("Z append-only frozen held"), "{answer}");
+        ensure!(retention(lab, "a/copy/text") == Err(Errno::NODATA));
+        for (line, status, text) in [
+            ("retain cases --for 8y", 0, "extend"),
+            ("retained", 0, "for 8y, append-only, grace 1h\n    \"/cases/17\" on hold since"),
+            ("retained --json", 0, r#""path":"/cases/17""#),
+            ("erase cases/17/text", 1, "a hold covers"),
+            ("erase cases/bad", 1, "there is no"),
+            ("hold /mnt/cases", 1, "in no retained directory"),
+            ("hold cases/../logs", 2, "without `..`"),
+            ("retain cases --for 8y --grace forever", 2, "the longest grace is 30d"),
+            ("release cases/17", 0, "RELEASE"),
+            ("erase cases/17/text", 0, "has 2 names"),
+            ("log", 0, "ERASE \"/cases/bad\""),
+        ] {
+            says(line, status, text)?;
+        }
+        Ok(())
     });
 }

@@ -6,8 +6,8 @@ use std::process;
 
 use anyhow::{Context as _, anyhow, ensure};
 use bftfs_fs::history::{
-    EVERY_SECS_MAX, EVERY_SECS_MIN, SCHEDULE_NAME_BYTES_MAX, SNAPSHOT_NAME_BYTES_MAX,
-    is_scheduled_name, is_snapshot_name,
+    EVERY_SECS_MAX, EVERY_SECS_MIN, GRACE_SECS_MAX, SCHEDULE_NAME_BYTES_MAX,
+    SNAPSHOT_NAME_BYTES_MAX, is_scheduled_name, is_snapshot_name,
 };
 use bytes::Bytes;
 use clap::builder::{OsStringValueParser, TypedValueParser as _};
@@ -17,8 +17,8 @@ use crate::period::Period;
 
 #[derive(Subcommand)]
 pub(in crate::tools::admin) enum Command {
-    /// Take a snapshot of the whole file system, with all that was fsynced. Mounts show it as
-    /// .snapshots/NAME in every directory
+    /// Take a snapshot of the whole file system, after mounts have sent their changes. They show
+    /// it as .snapshots/NAME in every directory
     Take {
         /// Its name: letters, digits and -_.:+
         #[arg(value_parser = snapshot_name)]
@@ -27,6 +27,9 @@ pub(in crate::tools::admin) enum Command {
         /// approvals, and is taken with the last of them
         #[arg(long, value_name = "PERIOD", default_value = "30d", value_parser = keep)]
         keep: Period,
+        /// Do not wait for mounts. The snapshot still has all that was fsynced
+        #[arg(long)]
+        no_wait: bool,
     },
     /// List the snapshots, the oldest first, with the bytes that they take, and the schedules
     List,
@@ -67,6 +70,38 @@ pub(in crate::tools::admin) struct Retain {
     /// The owner of a new directory, as numbers or as names of this machine; by default root
     #[arg(long, value_name = "USER:GROUP", value_parser = owner)]
     pub(super) owner: Option<(u32, u32)>,
+    /// Outside the grace of a file, also refuse O_RDWR, appends to a read-only file that its maker
+    /// has closed, and more than 1 GiB of holes. If not given, it stays unchanged
+    #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true)]
+    #[arg(default_missing_value = "true")]
+    pub(super) append_only: Option<bool>,
+    /// How long the client that has made a file may still rewrite, rename and remove it, such as
+    /// 10min; 0 for not at all. Not for logs. If not given, it stays unchanged
+    #[arg(long, value_name = "TIME", value_parser = grace)]
+    pub(super) grace: Option<Period>,
+}
+
+#[derive(Args)]
+pub(in crate::tools::admin) struct RetainedPath {
+    /// Its path without the mount point, such as /audit/cases/17. No symbolic link is followed
+    #[arg(value_parser = OsStringValueParser::new().try_map(|path| path_from_root(&path)))]
+    pub(in crate::tools::admin) path: Bytes,
+}
+
+fn grace(text: &str) -> anyhow::Result<Period> {
+    let period: Period = text.parse()?;
+    ensure!(period.0 <= GRACE_SECS_MAX, "the longest grace is {}", Period(GRACE_SECS_MAX));
+    Ok(period)
+}
+
+fn path_from_root(path: &OsStr) -> anyhow::Result<Bytes> {
+    let names = path.as_bytes().split(|&byte| byte == b'/');
+    let names: Vec<_> = names.filter(|name| !matches!(*name, b"" | b".")).collect();
+    ensure!(
+        !names.is_empty() && !names.contains(&&b".."[..]),
+        "give a path from the root of the file system, without `..`, like /audit/cases/17"
+    );
+    Ok(names.join(&b'/').into())
 }
 
 fn name_within(text: &str, most: usize) -> anyhow::Result<String> {

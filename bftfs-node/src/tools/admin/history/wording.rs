@@ -4,7 +4,7 @@ use std::cmp::Ordering;
 
 use bftfs_fs::Errno;
 use bftfs_fs::history::{
-    FOR_EVER, History, HistoryChange, MANUAL_MAX, REMOVED_MAX, RETAINED_MAX, SCHEDULED_MAX, places,
+    FOR_EVER, HOLDS_MAX, History, HistoryChange, MANUAL_MAX, REMOVED_MAX, RETAINED_MAX, places,
 };
 use bftfs_proto::types::Wall;
 
@@ -12,6 +12,9 @@ use crate::history::quoted_path;
 use crate::period::{Period, date};
 
 pub(super) const SEE_LIST: &str = "see `bftfs-node admin snapshot list`";
+const SEE_RETAINED: &str = "see `bftfs-node admin retained`";
+const TOO_EARLY: &str = "--append-only, --grace, holds and erasure need a cluster of level 4: \
+                         upgrade the replicas that `bftfs-node status` names";
 
 /// Says what an administrator approves. `before` is what it changes, which the log does not know.
 pub(in crate::tools::admin) fn describe(
@@ -40,7 +43,26 @@ pub(in crate::tools::admin) fn describe(
             let ends = if period_secs == 0 { "; all in it can be removed at once" } else { "" };
             retention(name, Period(period_secs), owner, before) + ends
         }
+        HistoryChange::RetainWith { ref name, period_secs, owner, is_append_only, grace_secs } => {
+            let plain = HistoryChange::Retain { name: name.clone(), period_secs, owner };
+            describe(&plain, before) + &options(is_append_only, grace_secs)
+        }
+        HistoryChange::Hold { ref path } => format!("put {} on hold", quoted_path(path)),
+        HistoryChange::Release { ref path } => format!("RELEASE the hold of {}", quoted_path(path)),
+        HistoryChange::Erase { ref path, ino } => {
+            format!("ERASE {} (inode {ino})", quoted_path(path))
+        }
         _ => format!("{change:?}"),
+    }
+}
+
+fn options(is_append_only: Option<bool>, grace_secs: Option<u64>) -> String {
+    let kind =
+        is_append_only.map_or("", |it| if it { "; append-only" } else { "; NOT append-only" });
+    match grace_secs.map(Period) {
+        None => kind.into(),
+        Some(Period(0)) => format!("{kind}; new files get no grace"),
+        Some(grace) => format!("{kind}; for {grace}, its client can still CHANGE each new file"),
     }
 }
 
@@ -86,8 +108,8 @@ fn retention(
     }
 }
 
-/// What an error of the replicas means, and what to do.
-pub(super) fn refusal(change: &HistoryChange, errno: Errno, before: &History) -> String {
+/// What an error of the replicas means, and what to do. Schedules have `most` places.
+pub(super) fn refusal(change: &HistoryChange, errno: Errno, before: &History, most: u64) -> String {
     match (change, errno) {
         (HistoryChange::Take { name, .. }, Errno::EEXIST) => {
             format!("there is a snapshot {name:?} already: choose another name")
@@ -110,15 +132,23 @@ pub(super) fn refusal(change: &HistoryChange, errno: Errno, before: &History) ->
             let taken: u64 = others.map(|it| places(it.every_secs, it.keep_secs)).sum();
             format!(
                 "the schedule {name:?} would have up to {} snapshots at once, and {} of the \
-                 {SCHEDULED_MAX} places for schedules are free: raise --every or lower --keep",
+                 {most} places for schedules are free: raise --every or lower --keep",
                 places(*every_secs, *keep_secs),
-                SCHEDULED_MAX.saturating_sub(taken)
+                most.saturating_sub(taken)
             )
         }
         (HistoryChange::Unschedule { name }, Errno::ENOENT) => {
             format!("there is no schedule {name:?}: {SEE_LIST}")
         }
-        (HistoryChange::Retain { name, .. }, _) => refused_retention(&quoted_path(name), errno),
+        (
+            HistoryChange::Hold { path }
+            | HistoryChange::Release { path }
+            | HistoryChange::Erase { path, .. },
+            _,
+        ) => refused_path(path, errno),
+        (HistoryChange::Retain { name, .. } | HistoryChange::RetainWith { name, .. }, _) => {
+            refused_retention(&quoted_path(name), errno)
+        }
         _ => format!("cannot {}: {errno}", describe(change, Some(before))),
     }
 }
@@ -135,8 +165,29 @@ fn refused_retention(path: &str, errno: Errno) -> String {
         Errno::ERANGE => format!(
             "there can be {RETAINED_MAX} retained directories: use a subdirectory of one for {path}"
         ),
+        Errno::EOPNOTSUPP => TOO_EARLY.into(),
         Errno::ENAMETOOLONG => format!("the name {path} is too long: choose a shorter one"),
         Errno::ENOSPC => format!("there is no room for {path}: see `bftfs-node admin capacity`"),
         _ => format!("cannot retain {path}: {errno}"),
+    }
+}
+
+/// Why a path cannot be held, released or erased.
+pub(super) fn refused_path(path: &[u8], errno: Errno) -> String {
+    let path = quoted_path(path);
+    match errno {
+        Errno::EOPNOTSUPP => TOO_EARLY.into(),
+        Errno::EINVAL => {
+            format!("{path} is in no retained directory: leave out the mount point; {SEE_RETAINED}")
+        }
+        Errno::ENOENT => format!("there is no {path}"),
+        Errno::ENOTDIR => format!("{path} leads through a file or link: give the real path"),
+        Errno::ENODATA => format!("{path} has no hold of its own: {SEE_RETAINED}"),
+        Errno::EPERM => format!("a hold covers {path}: release that first; {SEE_RETAINED}"),
+        Errno::ENOTEMPTY => format!("{path} is not empty: erase its files first"),
+        Errno::EISDIR => format!("{path} is a retained directory: give it the period 0, and rmdir"),
+        Errno::ESTALE => format!("{path} is another file by now: look at it, and ask again"),
+        Errno::ERANGE => format!("there can be {HOLDS_MAX} holds: hold a directory above several"),
+        _ => format!("cannot use {path}: {errno}"),
     }
 }

@@ -153,6 +153,9 @@ fn needs(Call { credentials, operation }: &Call) -> Vec<Need> {
         | Operation::Snapshots { .. }
         | Operation::RetainedTop { .. }
         | Operation::ListHistory
+        | Operation::AskHistory(_)
+        | Operation::Gather
+        | Operation::Gathered { .. }
         | Operation::ChangeHistory(_)
         | Operation::ReportHistory { .. }
         | Operation::ReclaimGrant { .. } => Vec::new(),

@@ -45,6 +45,9 @@ pub(super) struct OpenFile {
     /// The replicas may keep it for this client, so it must be released at the last close. That
     /// stays true if it gets a name: the name may be lost.
     pub(super) may_be_kept: bool,
+    /// It was written or opened for that without a write bit. If it lies in an append-only
+    /// directory, the release at its last close finishes it.
+    is_unfinished: bool,
     /// How many of its losses an fsync has reported to any writer. Mappings share their pages, and
     /// the kernel writes them back through any of their handles.
     pub(super) reported: u64,
@@ -69,6 +72,13 @@ pub(super) struct Handle {
 }
 
 impl Files {
+    /// A writer has learned these attributes of its file.
+    pub(super) fn note_writer(&mut self, found: &Attributes) {
+        if found.mode & 0o222 == 0 {
+            self.open.entry(found.ino).and_modify(|file| file.is_unfinished = true);
+        }
+    }
+
     /// The replicas may keep `ino` as an orphan. True if it is not open here: release it.
     pub(super) fn orphaned(&mut self, ino: Ino) -> bool {
         self.open.get_mut(&ino).map(|open| open.may_be_kept = true).is_none()
@@ -170,6 +180,9 @@ impl Step<'_> {
         let handle = self.add_handle(job, open, found.ino);
         (handle.is_file, handle.writes, handle.reading) = (true, writes, Reading::new(found.size));
         handle.growth.size = found.size;
+        if writes {
+            self.session.files.note_writer(&found);
+        }
         self.end_job(job, Ok(Ok(Response::Attributes(found))));
     }
 
@@ -201,8 +214,12 @@ impl Step<'_> {
         let files = &mut self.session.files.open;
         let Some(file) = files.get_mut(&ino) else { return };
         file.opens -= 1;
-        if file.opens == 0 && files.remove(&ino).is_some_and(|file| file.may_be_kept) {
-            self.release(ino, is_sought);
+        // No retained file is delegated.
+        if file.opens == 0
+            && let Some(file) = files.remove(&ino)
+            && (file.may_be_kept || file.is_unfinished && !self.behind.owns(ino))
+        {
+            self.release(ino, is_sought && file.may_be_kept);
         }
     }
 

@@ -131,6 +131,7 @@ impl Step<'_> {
                 if let Response::Written { count, attributes } = &mut response {
                     *count = count.saturating_add(written.map_or(0, |(before, _)| before));
                     change.written = Some((*count, *attributes));
+                    self.session.files.note_writer(attributes);
                     if let Some(handle) = self.session.files.handles.get_mut(&writer.open) {
                         handle.growth.size = attributes.size;
                     }

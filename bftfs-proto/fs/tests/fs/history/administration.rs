@@ -1,7 +1,7 @@
 //! Schedules, limits, approvals and levels.
 
 use bftfs_fs::history::{
-    FOR_EVER, MANUAL_MAX, MARGIN_SECS, RETAINED_MAX, SCHEDULED_MAX, UNAPPROVED_SECS_MAX, history,
+    FOR_EVER, MANUAL_MAX, MARGIN_SECS, PLACES_MAX, RETAINED_MAX, UNAPPROVED_SECS_MAX, history,
     places,
 };
 use bftfs_fs::{Errno, Operation, ROOT, Response};
@@ -117,7 +117,7 @@ fn all_have_their_limits_and_no_administrator_crowds_out_a_schedule() {
     let mut host = unchecked();
     (0..RETAINED_MAX).for_each(|at| host.order_as(ADMIN, &retain(&at.to_string(), DAY)));
     (0..MANUAL_MAX).for_each(|at| host.order_as(ADMIN, &take(&at.to_string(), DAY)));
-    let keep = (SCHEDULED_MAX - 1) * HOUR - MARGIN_SECS;
+    let keep = (PLACES_MAX - 1) * HOUR - MARGIN_SECS;
     host.order_as(ADMIN, &schedule("h", HOUR, keep));
     let schedules = [schedule("h", HOUR, keep + 1), schedule("more", DAY, 1)];
     for more in schedules.iter().chain(&[retain("more", DAY), take("more", DAY)]) {
@@ -158,5 +158,14 @@ fn snapshots_of_a_schedule_fit_its_places_and_keep_their_periods_when_it_changes
     host.wait(HOUR);
     assert_eq!(host.snapshots().last(), Some(&newest));
     host.wait(2 * HOUR);
-    assert_eq!(host.tree.memory(), memory);
+    assert_eq!(host.tree_without_log().memory(), memory);
+}
+
+#[test]
+fn from_level_4_a_year_of_daily_snapshots_fits_beside_two_days_of_hourly_ones() {
+    for (level, outcome) in [(3, Err(Errno::ERANGE)), (4, DONE)] {
+        let mut host = host_at(level);
+        host.order_as(ADMIN, &schedule("hourly", HOUR, 2 * DAY));
+        assert_eq!(host.by(ADMIN, schedule("daily", DAY, 366 * DAY)), outcome);
+    }
 }

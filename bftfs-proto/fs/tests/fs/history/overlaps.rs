@@ -171,7 +171,7 @@ fn an_archive_that_removes_a_future_snapshot_is_refused() {
 fn an_archive_with_countless_schedules_is_refused() {
     let mut host = unchecked();
     host.take();
-    for at in 0..200 {
+    for at in 0..=bftfs_fs::history::PLACES_MAX {
         let name = format!("s{at}");
         let record =
             postcard::to_allocvec(&(name.as_str(), DAY, DAY, host.time / 1_000_000_000 + 60));

@@ -2,15 +2,16 @@
 
 use std::ops::Range;
 
-use bftfs_fs::history::{FOR_EVER, HistoryChange, history};
+use bftfs_fs::history::{FOR_EVER, HistoryChange, RETENTION_XATTR, history};
 use bftfs_fs::{
-    Call, Credentials, FileSystem, Ino, LEVEL, Logged, OPERATION_STEPS_MAX, Operation, Outcome,
-    ROOT, RegisteredClient, Response, Rule, Touch, decode_outcome,
+    Call, Credentials, Errno, FileSystem, Ino, LEVEL, Logged, OPERATION_STEPS_MAX, Operation,
+    Outcome, ROOT, RegisteredClient, Response, Rule, Touch, decode_outcome,
 };
+use bftfs_proto::Tree;
 use bftfs_proto::service::Service as _;
 use bftfs_proto::types::{ClientId, ReplicaId, Wall};
 
-use crate::harness::{ADMIN, Host, attributes, create, lookup, name, root, truncate};
+use crate::harness::{ADMIN, Host, attributes, create, getxattr, lookup, name, root, truncate};
 
 /// The second administrator.
 pub(super) const DEPUTY: ClientId = ClientId(10);
@@ -102,10 +103,44 @@ impl Host {
         self.ino(lookup(ROOT, name))
     }
 
+    /// Makes the directory `a`, which is retained for a day with these options.
+    pub(super) fn retain_with(&mut self, is_append_only: bool, grace_secs: u64) -> Ino {
+        self.order_as(ADMIN, &retain_with(DAY, is_append_only, grace_secs));
+        self.ino(lookup(ROOT, "a"))
+    }
+
+    #[track_caller]
+    pub(super) fn refuses(&mut self, operations: impl IntoIterator<Item = Operation>) {
+        for operation in operations {
+            assert_eq!(self.order(operation.clone()), Err(Errno::EPERM), "{operation:?}");
+        }
+    }
+
+    /// What a file says of its retention.
+    pub(super) fn says(&mut self, ino: Ino) -> String {
+        let answer = self.root(getxattr(ino, RETENTION_XATTR));
+        let Ok(Response::Data(text)) = answer else { panic!("{answer:?}") };
+        String::from_utf8(text.to_bytes().into()).unwrap()
+    }
+
     pub(super) fn ino(&mut self, operation: Operation) -> Ino {
         attributes(self.order(operation)).ino
     }
 
+    pub(super) fn tmpfile(&mut self, parent: Ino, mode: u32) -> Ino {
+        let made = self.order(Operation::Tmpfile { parent, mode });
+        let Ok(Response::Unnamed(file)) = made else { panic!("{made:?}") };
+        file.ino
+    }
+
+    /// The state without the log of the administrators.
+    pub(super) fn tree_without_log(&self) -> Tree {
+        let mut tree = self.tree.clone();
+        self.tree.prefix(&[25]).for_each(|(key, _)| assert!(tree.remove(key)));
+        tree
+    }
+
+    #[track_caller]
     pub(super) fn must(&mut self, operation: Operation) {
         self.order(operation).expect("it is possible");
     }
@@ -170,6 +205,33 @@ pub(super) fn unschedule(name: &str) -> Operation {
 
 pub(super) fn retain(at: &str, period_secs: u64) -> Operation {
     Operation::ChangeHistory(HistoryChange::Retain { name: name(at), period_secs, owner: None })
+}
+
+pub(super) fn retain_with(period_secs: u64, is_append_only: bool, grace_secs: u64) -> Operation {
+    let (name, is_append_only, grace_secs) = (name("a"), Some(is_append_only), Some(grace_secs));
+    Operation::ChangeHistory(HistoryChange::RetainWith {
+        name,
+        period_secs,
+        owner: None,
+        is_append_only,
+        grace_secs,
+    })
+}
+
+pub(super) fn hold(path: &str) -> Operation {
+    Operation::ChangeHistory(HistoryChange::Hold { path: name(path) })
+}
+
+pub(super) fn release(path: &str) -> Operation {
+    Operation::ChangeHistory(HistoryChange::Release { path: name(path) })
+}
+
+pub(super) fn erase(path: &str, ino: Ino) -> Operation {
+    Operation::ChangeHistory(HistoryChange::Erase { path: name(path), ino })
+}
+
+pub(super) fn open(ino: Ino, mask: u8) -> Operation {
+    Operation::Open { ino, mask, truncate: false }
 }
 
 pub(super) fn confine(top: Ino) -> Operation {

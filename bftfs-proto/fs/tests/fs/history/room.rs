@@ -24,7 +24,7 @@ fn temporary_files_leave_nothing() {
     host.order_as(ADMIN, &confine(top));
     host.take();
     host.must(chmod(top, 0o777));
-    let before = (host.kept_bytes(), host.tree.len());
+    let before = (host.kept_bytes(), host.tree_without_log().len());
     for (blocks, is_rewritten) in [(1, false), (600, false), (300, true)] {
         let directory = host.ino(mkdir(top, "d", 0o777));
         let file = host.large_file(directory, "f", blocks);
@@ -40,7 +40,7 @@ fn temporary_files_leave_nothing() {
         host.must(unlink_kept(top, "l"));
         host.must(Operation::Release { inos: vec![file] });
         host.sweep();
-        assert_eq!((host.kept_bytes(), host.tree.len()), before, "{blocks} blocks");
+        assert_eq!((host.kept_bytes(), host.tree_without_log().len()), before, "{blocks} blocks");
     }
 }
 
@@ -49,7 +49,7 @@ fn a_file_goes_with_the_last_snapshot_that_has_it() {
     let mut host = host();
     host.take();
     host.must(chmod(ROOT, 0o777));
-    let before = (host.kept_bytes(), host.tree.len());
+    let before = (host.kept_bytes(), host.tree_without_log().len());
     host.large_file(ROOT, "f", 300);
     let snapshots = [host.take(), host.take()];
     host.must(unlink(ROOT, "f"));
@@ -61,7 +61,7 @@ fn a_file_goes_with_the_last_snapshot_that_has_it() {
     assert_eq!(history(&host.tree).snapshots.iter().map(|it| it.bytes).sum::<u64>(), kept);
     host.order_as(ADMIN, &remove(&snapshots[..1]));
     host.sweep();
-    assert_eq!((host.kept_bytes(), host.tree.len()), before);
+    assert_eq!((host.kept_bytes(), host.tree_without_log().len()), before);
 }
 
 #[test]

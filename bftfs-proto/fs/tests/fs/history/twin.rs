@@ -152,6 +152,7 @@ impl Twins {
             self.administer(ADMIN, &remove(&[number]));
         }
         self.both(Host::sweep);
+        self.both(|host| host.tree = host.tree_without_log());
         self.both(|host| (host.statistics(), host.tree.memory(), host.tree.len()));
         for (one, other) in self.host.tree.prefix(&[]).zip(self.twin.tree.prefix(&[])) {
             let [one, other] = [one, other].map(|(key, it)| (key, it.try_read().unwrap().to_vec()));

@@ -1,0 +1,171 @@
+//! Holds and erasure: administrators make one path stay longer than its period, or go earlier.
+//!
+//! A hold is one record, however much lies below it. A file finds the holds above it through the
+//! index of names, which the first hold of a directory starts.
+
+use alloc::collections::BTreeSet;
+use alloc::vec::Vec;
+
+use bytes::Bytes;
+
+use super::retention::{self, permit};
+use super::terms::Terms;
+use super::{HistoryChange, LegalHold, keys};
+use crate::attributes::{Ino, ROOT};
+use crate::errno::Errno;
+use crate::layout::{self, Dentry, Inode, TARGET_BYTES_MAX, table};
+use crate::operation::{Operation, Outcome, Response};
+use crate::state::{Reader, Writer};
+
+/// Maximum number of holds. One answer has room for all.
+pub const HOLDS_MAX: usize = 1024;
+/// A file with more directories above its names counts as held beside any hold.
+const ABOVE_MAX: usize = 1024;
+/// The bytes at each end of a path that the log and the list of holds keep.
+const PATH_END_BYTES: usize = 400;
+
+/// Where a path leads.
+pub(super) struct Place<'a> {
+    top: Ino,
+    parent: Ino,
+    name: &'a [u8],
+    pub(super) dentry: Dentry,
+}
+
+fn shortened(path: &Bytes) -> Bytes {
+    if path.len() <= 2 * PATH_END_BYTES {
+        return path.clone();
+    }
+    [&path[..PATH_END_BYTES], b"...", &path[path.len() - PATH_END_BYTES..]].concat().into()
+}
+
+impl Reader<'_> {
+    pub(super) fn place<'a>(&self, path: &'a [u8]) -> Result<Place<'a>, Errno> {
+        if path.len() > TARGET_BYTES_MAX {
+            return Err(Errno::ENAMETOOLONG);
+        }
+        let mut names = path.split(|&byte| byte == b'/');
+        let first = names.next().unwrap_or_default();
+        let top = retention::all(self.tree).find(|top| top.name == first).ok_or(Errno::EINVAL)?.ino;
+        let step = |parent, name| {
+            Ok(Place {
+                top,
+                parent,
+                name,
+                dentry: self.find(parent, name)?.1.ok_or(Errno::ENOENT)?,
+            })
+        };
+        names.fold(step(ROOT, first), |above, name| step(above?.dentry.ino, name))
+    }
+
+    /// Whether a file is on hold, or a directory above any of its names.
+    pub(super) fn is_held(&self, ino: Ino, top: Ino) -> bool {
+        self.was_held_since(ino, top, u64::MAX)
+    }
+
+    /// The same, also for holds that were released after this turn had begun.
+    pub(super) fn was_held_since(&self, ino: Ino, top: Ino, turn: u64) -> bool {
+        let tree = self.tree;
+        let has_holds = tree.uncounted(|| tree.prefix(&keys::holds(top)).next().is_some());
+        if !has_holds && Terms::of(tree, top).turn <= turn {
+            return false;
+        }
+        let (mut left, mut seen) = (Vec::from([ino]), BTreeSet::from([ROOT]));
+        while let Some(ino) = left.pop() {
+            let is_held = || {
+                tree.contains(&keys::hold(top, ino))
+                    || layout::load(tree, &keys::released(ino)) > Some(turn)
+            };
+            if seen.len() > ABOVE_MAX + 1 || tree.uncounted(is_held) {
+                return true;
+            }
+            left.extend(self.parents(ino).take(ABOVE_MAX + 1).filter(|it| seen.insert(*it)));
+        }
+        false
+    }
+
+    /// The directories that have a file, as far as the index knows.
+    fn parents(&self, ino: Ino) -> impl Iterator<Item = Ino> {
+        let inode = layout::load(self.tree, &layout::inode_key(ino)).filter(Inode::is_directory);
+        let from = move |first: u64| {
+            let below = layout::one(table::INDEX, ino.0 + 1);
+            let (key, _) =
+                self.tree.range(&layout::named_key(ino, Ino(first), 0), &below).next()?;
+            layout::split_indexed(key).map(|(_, directory, _)| directory)
+        };
+        let first = inode.map_or_else(|| from(0), |directory| Some(directory.parent));
+        core::iter::successors(first, move |last| inode.is_none().then(|| from(last.0 + 1))?)
+    }
+}
+
+impl Writer<'_> {
+    /// As [`Self::ask`], for a change whose path may be too long for the log.
+    fn ask_about(
+        &mut self,
+        path: &Bytes,
+        change: impl Fn(Bytes) -> HistoryChange,
+    ) -> Option<Response> {
+        match self.count_request(&Operation::ChangeHistory(change(path.clone()))) {
+            Ok(others) => {
+                self.log_change(&Operation::ChangeHistory(change(shortened(path))), others);
+                None
+            }
+            Err((asked, needed)) => Some(Response::Requested { asked, needed }),
+        }
+    }
+
+    pub(super) fn begin_hold(&mut self, path: &Bytes) -> Outcome {
+        let Place { top, dentry: Dentry { ino, .. }, .. } = self.reader().place(path)?;
+        if self.tree.contains(&keys::hold(top, ino)) {
+            return Ok(Response::Done);
+        }
+        if self.tree.prefix(keys::HOLDS).count() >= HOLDS_MAX {
+            return Err(Errno::ERANGE);
+        }
+        if self.reader().inode(ino)?.is_directory() {
+            self.start_index();
+            if !self.reader().is_indexed() {
+                return Err(Errno::EBUSY);
+            }
+        }
+        if let Some(answer) = self.ask_about(path, |path| HistoryChange::Hold { path }) {
+            return Ok(answer);
+        }
+        let hold = LegalHold { top, ino, path: shortened(path), since: self.now };
+        layout::store(self.tree, &keys::hold(top, ino), &hold);
+        Ok(Response::Done)
+    }
+
+    pub(super) fn end_hold(&mut self, path: &Bytes) -> Outcome {
+        let Place { top, dentry: Dentry { ino, .. }, .. } = self.reader().place(path)?;
+        if !self.tree.contains(&keys::hold(top, ino)) {
+            return Err(Errno::ENODATA);
+        }
+        if let Some(answer) = self.ask_about(path, |path| HistoryChange::Release { path }) {
+            return Ok(answer);
+        }
+        self.tree.remove(&keys::hold(top, ino));
+        // No grace below it comes back.
+        let terms = Terms::of(self.tree, top);
+        let turn = terms.turn.saturating_add(1);
+        Terms { turn, ..terms }.save(self.tree, top);
+        layout::store(self.tree, &keys::released(ino), &turn);
+        Ok(Response::Done)
+    }
+
+    pub(super) fn erase(&mut self, path: &Bytes, ino: Ino) -> Outcome {
+        let Place { top, parent, name, dentry } = self.reader().place(path)?;
+        let inode = self.reader().inode(dentry.ino)?;
+        match ino {
+            _ if ino != dentry.ino => return Err(Errno::ESTALE),
+            _ if ino == top => return Err(Errno::EISDIR),
+            _ if inode.is_directory() && inode.size > 0 => return Err(Errno::ENOTEMPTY),
+            _ => permit(!self.reader().is_held(ino, top))?,
+        }
+        if let Some(answer) = self.ask_about(path, |path| HistoryChange::Erase { path, ino }) {
+            return Ok(answer);
+        }
+        self.remove_name(parent, name, dentry, false);
+        Ok(Response::Done)
+    }
+}

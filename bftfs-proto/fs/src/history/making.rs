@@ -1,0 +1,114 @@
+//! What the maker of a retained file may do and nobody else (decision 0044).
+//!
+//! The end of a grace is fixed when the file is made, and nothing writes a later one. It is in
+//! agreed time: the age stands still during an outage, which would prolong it.
+
+use alloc::vec::Vec;
+
+use bftfs_proto::types::{ClientId, SessionId};
+use serde::{Deserialize, Serialize};
+
+use super::keys;
+use super::terms::Terms;
+use crate::attributes::{FileType, Ino, Time};
+use crate::layout::{self, Dentry};
+use crate::operation::OPERATION_STEPS_MAX;
+use crate::state::{Reader, Writer};
+
+/// Maximum number of names below a retained directory that is renamed.
+const MOVED_MAX: usize = 4096;
+
+/// The record of a file that was made under [`Terms`], while it gives any right.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Making {
+    /// The [`Terms::turn`] in which it was made.
+    turn: u64,
+    /// Who may extend it without a write bit, in an append-only directory.
+    session: Option<SessionId>,
+    /// Who may change, rename and remove it, and until when.
+    grace: Option<(ClientId, Time)>,
+}
+
+impl Reader<'_> {
+    /// The record and the retained directory of a file, unless it was made before a restore.
+    fn making(&self, ino: Ino) -> Option<(Making, Ino)> {
+        let making: Making = self.tree.uncounted(|| layout::load(self.tree, &keys::making(ino)))?;
+        let top = self.retained_top(ino)?;
+        (making.turn >= Terms::of(self.tree, top).restored).then_some((making, top))
+    }
+
+    pub(super) fn making_session(&self, ino: Ino) -> Option<SessionId> {
+        self.making(ino)?.0.session
+    }
+
+    /// The client and the end of a grace that nothing has cut short. It may have passed.
+    pub(super) fn grace(&self, ino: Ino) -> Option<(ClientId, Time)> {
+        let (making, top) = self.making(ino)?;
+        making.grace.filter(|_| !self.was_held_since(ino, top, making.turn))
+    }
+
+    /// Whether this client is exempt from the retention of a file now.
+    pub(super) fn is_in_grace(&self, ino: Ino) -> bool {
+        let both = self.grace(ino).zip(self.order);
+        both.is_some_and(|((maker, until), (client, now))| maker == client && now < until)
+    }
+
+    /// The same for a file and all below it. False if that is too much to look at.
+    pub(super) fn is_all_in_grace(&self, ino: Ino) -> bool {
+        let (began, mut left, mut seen) = (self.tree.steps(), Vec::from([ino]), 0);
+        while let Some(ino) = left.pop() {
+            if !self.is_in_grace(ino) {
+                return false;
+            }
+            for (_, dentry) in self.tree.prefix(&layout::dentry_key(ino, b"")).take(MOVED_MAX + 1) {
+                left.push(layout::decode::<Dentry>(dentry).ino);
+                seen += 1;
+            }
+            if seen > MOVED_MAX || self.tree.steps() - began > OPERATION_STEPS_MAX / 4 {
+                return false;
+            }
+        }
+        true
+    }
+}
+
+impl Writer<'_> {
+    fn save_making(&mut self, ino: Ino, making: Making) {
+        if making.session.is_some() || making.grace.is_some() {
+            layout::store(self.tree, &keys::making(ino), &making);
+        } else {
+            self.tree.remove(&keys::making(ino));
+        }
+    }
+
+    /// A file has got its first name below `top`.
+    pub(super) fn begin_making(&mut self, ino: Ino, top: Ino) {
+        let terms = Terms::of(self.tree, top);
+        if terms != Terms::default() {
+            let inode = self.reader().inode(ino).expect("the inode was seen by this operation");
+            let may_finish = terms.options.is_append_only && inode.kind == FileType::Regular;
+            let session = may_finish.then_some(self.session);
+            let grace = terms.grace_from(inode.btime).map(|until| (self.client, until));
+            self.save_making(ino, Making { turn: terms.turn, session, grace });
+        }
+    }
+
+    /// This client changes a file. Unless that is within its own grace, no grace is left: the
+    /// maker could undo the change, and a name that is removed may be the one that was held.
+    pub(crate) fn end_grace_of_others(&mut self, ino: Ino) {
+        if let Some((making @ Making { grace: Some(_), .. }, _)) = self.reader().making(ino)
+            && !self.reader().is_in_grace(ino)
+        {
+            self.save_making(ino, Making { grace: None, ..making });
+        }
+    }
+
+    /// This session has closed a file.
+    pub(crate) fn finish(&mut self, ino: Ino) {
+        if let Some((making, _)) = self.reader().making(ino)
+            && making.session == Some(self.session)
+        {
+            self.save_making(ino, Making { session: None, ..making });
+        }
+    }
+}

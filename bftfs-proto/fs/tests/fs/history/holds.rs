@@ -1,0 +1,87 @@
+//! Holds and erasure, and the log that has them.
+
+use bftfs_fs::history::HistoryQuestion;
+use bftfs_fs::{AdminLogEntry, Errno, Operation, Response};
+
+use super::rig::*;
+use crate::harness::*;
+
+fn log(host: &mut Host) -> Vec<AdminLogEntry> {
+    let answer = host.by(ADMIN, Operation::AdminLog { after: 0 });
+    let Ok(Response::AdminLog { entries, .. }) = answer else { panic!("{answer:?}") };
+    entries
+}
+
+/// One administrator does not suffice.
+fn agree(host: &mut Host, change: &Operation) {
+    assert_eq!(host.by(GUEST, change.clone()), Err(Errno::EPERM));
+    assert_eq!(host.by(ADMIN, change.clone()), Ok(Response::Requested { asked: 1, needed: 2 }));
+    assert_eq!(host.by(DEPUTY, change.clone()), DONE);
+    let last = log(host).pop().unwrap();
+    assert_eq!((&last.change, last.asked_by, last.approved_by), (change, ADMIN, vec![DEPUTY]));
+}
+
+#[test]
+fn a_hold_keeps_all_names_of_all_below_it_whatever_the_period_is() {
+    let mut host = host();
+    let top = host.retain("a");
+    let case = host.ino(mkdir(top, "case", 0o777));
+    let [file, _] = [case, top].map(|parent| host.ino(create(parent, "f", 0o644)));
+    host.must(link(file, top, "twin"));
+    host.order_as(ADMIN, &Operation::SetApprovals { needed: 2 });
+    agree(&mut host, &hold("a/case"));
+    agree(&mut host, &retain_with(0, false, 60));
+    host.must(create(case, "later", 0o644));
+    host.refuses([unlink(case, "f"), unlink(top, "twin"), unlink(case, "later")]);
+    assert_eq!(host.by(ADMIN, erase("a/twin", file)), Err(Errno::EPERM));
+    assert_eq!(host.by(ADMIN, release("a/case/f")), Err(Errno::ENODATA));
+    host.must(write(file, 0, "it still grows"));
+    host.must(unlink(top, "f"));
+    agree(&mut host, &release("a/case"));
+    host.must(unlink(case, "f"));
+}
+
+#[test]
+fn one_file_is_erased_and_the_snapshots_that_have_it_are_known() {
+    let mut host = host();
+    let top = host.retain("a");
+    host.take();
+    let [ino, other] = ["bad", "good"].map(|name| host.ino(create(top, name, 0o644)));
+    let keeper = host.take();
+    assert_eq!(host.by(ADMIN, erase("a/bad", other)), Err(Errno::ESTALE));
+    host.order_as(ADMIN, &Operation::SetApprovals { needed: 2 });
+    agree(&mut host, &erase("a/bad", ino));
+    host.take();
+    assert_eq!(host.order(Operation::Getattr { ino }), Err(Errno::ESTALE));
+    host.refuses([unlink(top, "good")]);
+    let keepers = host.by(ADMIN, Operation::AskHistory(HistoryQuestion::Keepers { ino }));
+    assert!(
+        matches!(keepers, Ok(Response::Snapshots(all)) if all.len() == 1 && all[0].0 == keeper)
+    );
+}
+
+#[test]
+fn the_longest_path_fits_into_the_log_and_depth_escapes_no_hold() {
+    let mut host = unchecked();
+    let top = host.retain("a");
+    let deepest = (0..2046).fold(top, |parent, _| host.ino(mkdir(parent, "d", 0o777)));
+    let file = host.ino(create(deepest, "f", 0o644));
+    host.order_as(ADMIN, &retain("a", 0));
+    let answers = [(); 3].map(|()| host.by(ADMIN, hold("a/d")));
+    assert_eq!(answers, [Err(Errno::EBUSY), Err(Errno::EBUSY), DONE]);
+    host.refuses([unlink(deepest, "f")]);
+    host.order_as(ADMIN, &release("a/d"));
+    host.order_as(ADMIN, &erase(&format!("a/{}f", "d/".repeat(2046)), file));
+    assert!(postcard::to_allocvec(&log(&mut host).pop()).unwrap().len() < 900);
+}
+
+#[test]
+fn from_level_4_every_cluster_has_a_log_which_the_guard_continues() {
+    for (level, numbers) in [(3, &[1][..]), (4, &[1, 2, 3])] {
+        let mut host = host_at(level);
+        host.retain("a");
+        host.order_as(ADMIN, &capacity(CAPACITY / 2, u64::MAX));
+        host.order_as(ADMIN, &Operation::Guard);
+        assert_eq!(Vec::from_iter(log(&mut host).iter().map(|entry| entry.number)), numbers);
+    }
+}
