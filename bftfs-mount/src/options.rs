@@ -40,6 +40,7 @@ const IGNORED: &[&str] = &[
 ];
 /// The beginnings of such options.
 const IGNORED_PREFIXES: &[&str] = &["x-", "X-", "comment=", "user="];
+const ASYNC_APPEND: &str = "async_append";
 /// `NAME_MAX` of limits.h.
 const NAME_BYTES_MAX: usize = 255;
 
@@ -101,7 +102,7 @@ pub enum OptionsError {
          suid, nosuid, exec, noexec, nosymfollow, hard, soft, rdirplus, nordirplus, strictatime, \
          relatime, noatime, diratime, nodiratime, cache=none, cache=read, cache=all, commit=TIME, \
          sync, async, dirsync, lazytime, page_cache, actimeo=SECONDS, snapdir=NAME, fsname=NAME, \
-         subtype=NAME"
+         subtype=NAME, async_append"
     )]
     Unknown(String),
     /// An option whose value is missing or has a comma, backslash or control character.
@@ -175,8 +176,8 @@ impl MountOptions {
             "async" => self.sync = false,
             "symfollow" => self.symfollow = true,
             "nosymfollow" => self.symfollow = false,
-            // It is the default of `--timeout`.
-            "hard" => {}
+            // The first is the default of `--timeout`. For the second, see `has_async_append`.
+            "hard" | ASYNC_APPEND => {}
             "cache=none" => self.cache = Some(CacheLevel::None),
             "cache=read" => self.cache = Some(CacheLevel::Read),
             "cache=all" => self.cache = Some(CacheLevel::All),
@@ -319,6 +320,11 @@ pub(crate) fn snapshot_directory(words: &[String]) -> Option<SnapshotDirectory> 
 pub(crate) fn actimeo(words: &[String]) -> Duration {
     let value = words.iter().rev().find_map(|word| word.strip_prefix("actimeo="));
     value.and_then(|value| parse_duration(value).ok()).unwrap_or_default()
+}
+
+/// Whether the options have `async_append`, which has no field either.
+pub(crate) fn has_async_append(words: &[String]) -> bool {
+    words.iter().any(|word| word == ASYNC_APPEND)
 }
 
 fn flag_if(yes: bool, flag: MountFlags) -> MountFlags {

@@ -61,9 +61,7 @@ enum Loss {
 impl Loss {
     fn name(&self) -> String {
         match self {
-            Self::Directory(rescue) => {
-                format!("the directory {}", list::quoted(rescue.directory().0))
-            }
+            Self::Directory(rescue) => list::subject(rescue),
             Self::Pages(_) => "mapped files".to_owned(),
         }
     }

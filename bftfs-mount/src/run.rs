@@ -22,7 +22,7 @@ use crate::ending::Ending;
 use crate::fuse::{Fuse, Kernel};
 use crate::mappings::Mappings;
 use crate::ops::{MountFacts, OperatedMount};
-use crate::options::{CacheLevel, MountOptions, actimeo, snapshot_directory};
+use crate::options::{CacheLevel, MountOptions, actimeo, has_async_append, snapshot_directory};
 use crate::rescue::{RescuePlaces, Rescuer};
 use crate::serve::Watch;
 use crate::session::{Backend, Completion, Connection, Error, Mode};
@@ -71,6 +71,10 @@ impl<T, E: Into<anyhow::Error>> OrStatus<T> for Result<T, E> {
 /// The reason and the exit status.
 pub fn run(cli: Cli) -> Result<(), MountError> {
     let (mode, options) = cli.settle().or_status(EXIT_USAGE)?;
+    if options.sync && has_async_append(&cli.options) {
+        let error = anyhow!("-o async_append contradicts -o sync and -o dirsync: give only one");
+        return Err(MountError { status: EXIT_USAGE, error });
+    }
     let cli = with_absolute_paths(cli).or_status(EXIT_SYSTEM)?;
     let _log = log::start(cli.log.as_deref(), cli.background).or_status(EXIT_SYSTEM)?;
     if cli.background {
@@ -95,6 +99,9 @@ pub fn run(cli: Cli) -> Result<(), MountError> {
     let connection = Connection::new(&client, cli.timeout, behind(&cli, &options, caching));
     if let Some(directory) = snapshot_directory(&cli.options) {
         connection.show_snapshots(directory);
+    }
+    if has_async_append(&cli.options) {
+        connection.enable_async_append();
     }
     let policy = options.policy(mode).with_cache_bytes(cli.cache_bytes);
     let volume =
@@ -233,7 +240,8 @@ impl Mount {
         if let Some(warning) = request_timeout::warning() {
             warn!("{warning}");
         }
-        let writes_behind = self.options.caching(self.mode) == CacheLevel::All;
+        let writes_behind = self.options.caching(self.mode) == CacheLevel::All
+            || self.backlog.connection.has_async_append();
         let which = sent_writes(writes_behind.then_some(self.options.commit));
         match self.cluster.durability {
             Durability::Sync => info!("durability sync: {which} are on the disks of a quorum"),

@@ -292,7 +292,7 @@ impl<C: Backend> Filesystem for Fuse<C> {
         owner: LockOwner,
         reply: ReplyEmpty,
     ) {
-        // Closing a file sends no data. It releases the locks of the process, and reports losses.
+        // A close waits only for appends. It releases the locks of the process, and reports losses.
         // At the end, locks cover the last pages until the session is closed.
         let call = self.empty(request, Kind::Flush, reply);
         if !self.kernel.last_pages.is_ending() {

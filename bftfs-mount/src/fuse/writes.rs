@@ -68,7 +68,10 @@ impl<C: Backend> Fuse<C> {
         data: &[u8],
         call: Completion<Written>,
     ) -> Completion<Written> {
-        if !self.volume.attribute_cache().has_copies() {
+        // An append that returns at once only guesses the attributes.
+        if !self.volume.attribute_cache().has_copies()
+            || self.volume.connection().has_async_append()
+        {
             return self.changing([node], call);
         }
         let (volume, kernel, asked) = (self.volume.clone(), self.kernel.clone(), Instant::now());

@@ -23,6 +23,14 @@ pub(super) fn quoted(bytes: &[u8]) -> String {
     format!("{:?}", OsStr::from_bytes(bytes))
 }
 
+/// What has lost changes, for the log.
+pub(super) fn subject(rescue: &Rescue) -> String {
+    match rescue.appends() {
+        Some((Ino(ino), _)) => format!("inode {ino}"),
+        None => format!("the directory {}", quoted(rescue.directory().0)),
+    }
+}
+
 /// The first part of the list.
 pub(super) fn changes(rescue: &Rescue, mountpoint: &Path) -> String {
     let (changes, named): (Vec<_>, _) = (rescue.changes().collect(), RefCell::new(BTreeSet::new()));
@@ -41,6 +49,15 @@ pub(super) fn changes(rescue: &Rescue, mountpoint: &Path) -> String {
         lines.push(format!("{} uid {uid} {what} {arguments}\n", time(*at)));
     }
     lines.reverse();
+    if let Some((Ino(ino), cause)) = rescue.appends() {
+        return format!(
+            "Lost appends to inode {ino} of {mountpoint:?}: {cause}.\n\
+             Look for the file with `find -inum {ino}`. Offsets leave out what others appended.\n\
+             If only the answer of the replicas was lost, they have the first change.\n\n\
+             Changes:\n{}",
+            lines.concat()
+        );
+    }
     for (Attributes { ino, size, .. }, _) in rescue.parts() {
         let path = rescue.path(ino).map(|names| quoted(&names.join(&b'/'))).unwrap_or_default();
         lines.push(format!(

@@ -48,11 +48,11 @@ impl Spares {
                 is_complete = false;
                 continue;
             };
-            let (name, top) = rescue.directory();
+            let (_, top) = rescue.directory();
             warn!(
-                "the replicas have not confirmed the changes of the directory {}; in case this \
-                 process is killed, they are copied to {directory:?}",
-                list::quoted(name)
+                "the replicas have not confirmed the changes of {}; in case this process is \
+                 killed, they are copied to {directory:?}",
+                list::subject(rescue)
             );
             self.0.push(Spare { top, changes: rescue.changes().collect(), directory });
         }

@@ -127,6 +127,17 @@ impl<B> Connection<B> {
         self.shared.state.lock().files.show_snapshots(directory);
     }
 
+    /// See [`FileClient::enable_async_append`].
+    pub fn enable_async_append(&self) {
+        self.shared.state.lock().files.enable_async_append();
+    }
+
+    /// See [`FileClient::has_async_append`].
+    #[must_use]
+    pub fn has_async_append(&self) -> bool {
+        self.shared.state.lock().files.has_async_append()
+    }
+
     /// See [`FileClient::stop_renewal`].
     pub fn stop_renewal(&self) {
         self.shared.state.lock().files.stop_renewal();

@@ -13,9 +13,11 @@
 //!   locks, unless this mount keeps them itself (`custody.rs`).
 //! - No more is acknowledged than the link carries in about a second (`pace.rs`), and than the
 //!   budget allows that the replicas gave (`terms.rs`). Without a budget, nothing is.
+//! - As an option, appends to other files are acknowledged early too (`appends.rs`).
 
 mod absent;
 mod answers;
+mod appends;
 mod credit;
 mod custody;
 mod encoded;
@@ -60,6 +62,7 @@ pub use self::log::{CALL_BYTES_MAX, write_bytes_max};
 pub use self::rescue::Rescue;
 pub(crate) use self::route::Route;
 
+use self::appends::Appends;
 use self::credit::Credit;
 use self::custody::Custodies;
 use self::existing::Wish;
@@ -185,6 +188,7 @@ pub struct WriteBehind {
     /// `None` while that cannot have happened.
     strays: Option<BTreeSet<Ino>>,
     log: Log,
+    pub(crate) appends: Appends,
     pub(crate) custodies: Custodies,
     pace: Pace,
     terms: Terms,
@@ -225,6 +229,7 @@ impl WriteBehind {
             held: BTreeMap::new(),
             strays: None,
             log: Log::default(),
+            appends: Appends::default(),
             custodies: Custodies::default(),
             pace: Pace::default(),
             terms: Terms::default(),
@@ -263,7 +268,8 @@ impl WriteBehind {
     /// The status for operators.
     #[must_use]
     pub fn status(&self) -> BehindStatus {
-        let (unsent, unsent_bytes) = (self.log.len(), self.log.bytes());
+        let (appends, bytes) = self.appends.unsent();
+        let (unsent, unsent_bytes) = (self.log.len() + appends, self.log.bytes() + bytes);
         BehindStatus { delegations: self.held.len(), unsent, unsent_bytes, ..self.status }
     }
 
@@ -299,6 +305,9 @@ impl WriteBehind {
         self.measure(sent_at, &request, &result);
         match request {
             Request::Pass(submission) => {
+                if let Err(failure) = result {
+                    self.doubt_batch(submission.ticket, failure);
+                }
                 let result = self.decode(result);
                 self.on_result(submission, result);
             }
@@ -324,6 +333,7 @@ impl WriteBehind {
             Request::Budget => self.on_budget(sent_at, &result),
             Request::Knock => self.knocks.answered(),
         }
+        self.settle_appends(known);
         self.send_log();
         self.pass_large();
     }
@@ -355,7 +365,7 @@ impl WriteBehind {
         matches!(
             request,
             Some(Request::Log(_) | Request::Grant | Request::Budget | Request::Custody(_))
-        )
+        ) || matches!(request, Some(Request::Pass(it)) if self.appends.is_batch(it.ticket))
     }
 
     /// Whether a file is delegated to this mount.
@@ -379,7 +389,11 @@ impl WriteBehind {
         if self.lost.tell(ino) {
             return self.fail(ticket);
         }
-        self.wait_for_log(Waiting::Flush { ticket, ino, since: now });
+        let flush = Waiting::Flush { ticket, ino, since: now };
+        match self.appends.hold(self.appends.files(), flush) {
+            Some(flush) => self.wait_for_log(flush),
+            None => self.log.hurry(),
+        }
         self.settle();
         self.send_log();
     }
@@ -410,7 +424,7 @@ impl WriteBehind {
     /// Returns all delegations after an unmount.
     pub fn leave(&mut self, now: Mono) {
         self.now = now;
-        self.settings.delegates = false;
+        (self.settings.delegates, self.appends.is_on) = (false, false);
         self.give_all_back();
         self.send_log();
     }
@@ -420,14 +434,18 @@ impl WriteBehind {
     pub fn session_lost(&mut self, now: Mono, known: CachedRead<'_>) {
         (self.now, self.void_until) = (now, self.last_request);
         self.fail_changes(|_| true);
+        self.lose_all_appends();
         self.lose_all(known);
+        self.settle_appends(known);
         self.terms.is_barred = false;
     }
 
     /// Gives up everything that the replicas have not confirmed, before the mount ends.
     pub fn abandon(&mut self, now: Mono, known: CachedRead<'_>) {
-        (self.now, self.settings.delegates) = (now, false);
+        (self.now, self.settings.delegates, self.appends.is_on) = (now, false, false);
+        self.lose_all_appends();
         self.lose_all(known);
+        self.settle_appends(known);
     }
 
     /// The time of [`Self::poll_timeout`] has come.
@@ -441,6 +459,7 @@ impl WriteBehind {
         }
         self.knock();
         self.end_late_waits();
+        self.settle_appends(known);
         self.send_log();
     }
 
@@ -454,6 +473,9 @@ impl WriteBehind {
     fn complete(&mut self, ticket: u64, result: Result<Outcome, Failure>) {
         self.knocks.end(ticket);
         self.withdrawn.remove(&ticket);
+        if self.appends.is_batch(ticket) {
+            return self.appends.end(ticket, result);
+        }
         self.outputs.push_back(FileOutput::Complete { ticket, result });
     }
 

@@ -54,6 +54,7 @@ impl FileClient {
     pub fn breaking(mut self, fault: Option<FileFault>) -> Self {
         self.session.fault = fault;
         self.behind.custodies.forgets = fault == Some(FileFault::ForgetLocalLocks);
+        self.behind.appends.are_overtaken = fault == Some(FileFault::OvertakeAppends);
         self
     }
 
@@ -62,6 +63,19 @@ impl FileClient {
     /// one gives EROFS, every lock is granted, and a read of a removed snapshot gives ESTALE.
     pub fn show_snapshots(&mut self, directory: SnapshotDirectory) {
         self.session.snapshots.directory = Some(directory);
+    }
+
+    /// From now on, a [`FileCall::Change`] that writes at the end of an undelegated file ends at
+    /// once, with the attributes that it is expected to leave. Syncs, closes, locks and this
+    /// client's other calls on the file wait for it. A refusal is a write-back error.
+    pub fn enable_async_append(&mut self) {
+        self.behind.appends.is_on = true;
+    }
+
+    /// Whether [`Self::enable_async_append`] is in force.
+    #[must_use]
+    pub fn has_async_append(&self) -> bool {
+        self.behind.appends.is_on
     }
 
     fn step<'a>(&'a mut self, now: Mono, cache: &'a dyn Cache, input: impl FnOnce(&mut Step<'a>)) {
@@ -154,7 +168,7 @@ impl FileClient {
         (ino, offset, length): (Ino, u64, u32),
         cache: &impl AnswerStore,
     ) -> Option<Bytes> {
-        if self.owns(ino) {
+        if self.owns(ino) || self.behind.appends.has(ino) {
             return None;
         }
         cache.contents(who, None, (ino, offset, length))
@@ -228,7 +242,8 @@ impl FileClient {
         self.behind.leave(now);
     }
 
-    /// A copy of what [`Self::abandon`] would lose now, for each delegated directory.
+    /// A copy of what [`Self::abandon`] would lose now, for each delegated directory and for each
+    /// file with appends.
     #[must_use]
     pub fn unconfirmed(&self) -> Vec<Rescue> {
         self.behind.unconfirmed()

@@ -99,6 +99,8 @@ branches! {
     Prefetched "prefetched" "A scan opens a file that was prefetched.",
     DelegationListed "delegation-listed" "A scan lists the parent of a delegation.",
     ReadAhead "read-ahead" "A mount reads ahead.",
+    AppendedAtOnce "appended-at-once" "A write to an undelegated file takes no time.",
+    AppendLost "append-lost" "A logger's file lacks records that were acknowledged.",
 }
 
 branches! {

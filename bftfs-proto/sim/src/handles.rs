@@ -11,6 +11,7 @@
 //!
 //! `timed` is another workload on the same processes.
 
+mod appends;
 mod kernel;
 mod locks;
 mod process;
@@ -66,18 +67,24 @@ impl fmt::Debug for Programs {
 fn any_mount(rng: &mut Rng, timeout_nanos: u64, is_idle: bool) -> MountPlan {
     let (mut policy, kind) = (ReadPolicy::default(), rng.u8(0..12));
     (policy.is_strict, policy.caches) = (kind == 0, kind > 2);
-    MountPlan { policy, writes_behind: kind > 3, timeout_nanos, is_idle }
+    MountPlan { policy, writes_behind: kind > 3, async_append: false, timeout_nanos, is_idle }
 }
 
 impl Programs {
     /// Those of the workload `handles`. If `replicas_fail`, mounts have the default timeout. A
-    /// failed run reports so many `events`.
-    pub(crate) fn new(mut rng: Rng, replicas_fail: bool, events: Option<usize>) -> Self {
-        let jobs: Vec<Job> = (0..rng.u8(1..4)).filter_map(|_| rng.choice(Job::MIX)).collect();
+    /// failed run reports so many `events`. With `async_append`, loggers join them.
+    pub(crate) fn new(
+        mut rng: Rng,
+        (replicas_fail, async_append): (bool, bool),
+        events: Option<usize>,
+    ) -> Self {
+        let mut jobs: Vec<Job> = (0..rng.u8(1..4)).filter_map(|_| rng.choice(Job::MIX)).collect();
+        jobs.extend(async_append.then_some(Job::Append));
         let points: Vec<_> = jobs.iter().filter_map(|job| job.point()).collect();
         let timeout = if rng.u8(0..3) == 0 || replicas_fail { TIMEOUT_NANOS } else { SECOND };
         let (count, idles) = (rng.u8(2..4), rng.u8(0..12) == 0);
-        let mounts = (0..count).map(|at| any_mount(&mut rng, timeout, idles && at == 2)).collect();
+        let mounts = (0..count).map(|at| any_mount(&mut rng, timeout, idles && at == 2));
+        let mounts = mounts.map(|plan| MountPlan { async_append, ..plan }).collect();
         let kernel = Rc::new(RefCell::new(Kernel::new(rng, mounts, &points, events)));
         let shared = Rc::clone(&kernel);
         let script = Box::pin(async move { script::run(&shared, &jobs).await });

@@ -52,6 +52,9 @@ impl<B: Backend> Shared<B> {
                 }
                 FileOutput::Late(result) => late.push(result),
                 FileOutput::Rescue(rescue) => {
+                    if let Some((ino, cause)) = rescue.appends() {
+                        error!("lost appends to inode {ino}: {cause}. Its writers get EIO");
+                    }
                     if let Some(rescuer) = &state.rescuer {
                         rescuer(rescue);
                     }
@@ -60,6 +63,8 @@ impl<B: Backend> Shared<B> {
                     "a quorum of replicas sent an answer that cannot be decoded; do they run \
                      another version?"
                 ),
+                // The rescue that follows says more.
+                FileOutput::Lost { name, .. } if name.is_empty() => {}
                 FileOutput::Lost { name, changes } => error!(
                     "lost {changes} changes in the directory {:?}: the replicas did not confirm \
                      them in time, refused them, or gave the directory to others. While the mount \

@@ -36,8 +36,11 @@ pub(super) struct Lost {
 impl Lost {
     fn add(&mut self, entries: &[&Entry]) {
         self.made.extend(entries.iter().flat_map(|entry| entry.made.clone().map(Ino)));
-        let changed = entries.iter().flat_map(|entry| entry.changed.iter().copied());
-        for ino in changed.chain([ROOT]).collect::<BTreeSet<_>>() {
+        self.add_files(entries.iter().flat_map(|entry| entry.changed.iter().copied()));
+    }
+
+    pub(super) fn add_files(&mut self, changed: impl IntoIterator<Item = Ino>) {
+        for ino in changed.into_iter().chain([ROOT]).collect::<BTreeSet<_>>() {
             self.untold.insert(ino);
             self.unseen.insert(ino);
             *self.counts.entry(ino).or_default() += 1;
@@ -98,13 +101,13 @@ impl WriteBehind {
         request <= self.void_until && submission().is_some_and(|it| changes(it, |_| true))
     }
 
-    /// What would be lost if the mount ended now, for each delegated directory.
+    /// What would be lost if the mount ended now, for each delegated directory or appended file.
     pub(crate) fn unconfirmed(&self) -> Vec<Rescue> {
         let rescue = |(last, held): (&Ino, _)| {
             let own = durable_entries(&self.log, *last, usize::MAX);
             (!own.is_empty()).then(|| Rescue::new(held, &own))
         };
-        self.held.iter().filter_map(rescue).collect()
+        self.held.iter().filter_map(rescue).chain(self.appends.unconfirmed()).collect()
     }
 
     /// The first `among` changes in the log are lost, or may be. Changes that wait in a delegation
@@ -141,23 +144,40 @@ impl WriteBehind {
         self.large.retain(&mut stays);
         self.held.values_mut().for_each(|held| held.waiting.retain(&mut stays));
         self.retries.retain(|(_, retry)| stays(retry));
-        self.waiting.retain(|(_, waiting)| match waiting {
+        let mut waits_on = |waiting: &Waiting| match waiting {
             Waiting::Operation(submission) => stays(submission),
             Waiting::Flush { .. } | Waiting::Answer { .. } => true,
-        });
+        };
+        self.waiting.retain(|(_, waiting)| waits_on(waiting));
+        self.appends.waiting.retain(|(_, waiting)| waits_on(waiting));
         failed.into_iter().for_each(|ticket| self.fail(ticket));
     }
 
-    /// Changes were lost: the flushes that wait for the log fail, whatever their files are.
+    /// Changes were lost: the flushes that wait fail, whatever their files are.
+    pub(super) fn fail_flushes(&mut self) {
+        let mut failed = Vec::new();
+        let mut stays = |waiting: &Waiting| {
+            let Waiting::Flush { ticket, ino, .. } = *waiting else { return true };
+            failed.push((ticket, ino));
+            false
+        };
+        self.waiting.retain(|(_, waiting)| stays(waiting));
+        self.appends.waiting.retain(|(_, waiting)| stays(waiting));
+        for (ticket, ino) in failed {
+            self.lost.tell(ino);
+            self.fail(ticket);
+        }
+    }
+
+    /// They were in the log, so the changes that wait for its answer fail too.
     fn fail_waits(&mut self) {
+        self.fail_flushes();
         for (position, waiting) in core::mem::take(&mut self.waiting) {
             match waiting {
-                Waiting::Flush { ticket, ino, .. } => {
-                    self.lost.tell(ino);
-                    self.fail(ticket);
-                }
                 Waiting::Answer { ticket, .. } => self.fail(ticket),
-                Waiting::Operation(_) => self.waiting.push_back((position, waiting)),
+                Waiting::Operation(_) | Waiting::Flush { .. } => {
+                    self.waiting.push_back((position, waiting))
+                }
             }
         }
     }

@@ -37,7 +37,7 @@ pub enum FileOutput {
     /// Acknowledged changes were lost: the replicas refused them, or had reclaimed the delegation.
     /// Changes also count as lost if the answer is lost that would have told.
     Lost {
-        /// The name of the delegated directory.
+        /// The name of the delegated directory. Empty for appends to an undelegated file.
         name: Bytes,
         /// How many.
         changes: u64,

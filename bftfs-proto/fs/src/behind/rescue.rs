@@ -1,6 +1,7 @@
 //! What a mount still has of lost changes.
 
 use alloc::collections::{BTreeMap, BTreeSet};
+use alloc::string::String;
 use alloc::vec::Vec;
 
 use bftfs_state::Tree;
@@ -14,7 +15,7 @@ use super::held::Held;
 use super::log::Entry;
 
 /// The changes in one delegated directory that never reached the replicas, and its files as
-/// programs on this mount last saw them.
+/// programs on this mount last saw them. Or the lost appends to one undelegated file.
 #[derive(Debug)]
 pub struct Rescue {
     name: Bytes,
@@ -26,6 +27,8 @@ pub struct Rescue {
     partial: BTreeMap<Ino, File>,
     /// The directory and a name of each file.
     names: BTreeMap<Ino, (Ino, Bytes)>,
+    /// Why they were lost, if they are appends.
+    cause: Option<String>,
 }
 
 /// A copy of a regular file. A tree would keep [`BehindOutput`](super::BehindOutput) from being
@@ -70,10 +73,34 @@ impl Rescue {
             files: changed.iter().filter_map(copy).collect(),
             partial: partial.iter().filter_map(copy).collect(),
             names: names.collect(),
+            cause: None,
         }
     }
 
-    /// The name of the delegated directory, and its inode.
+    pub(super) fn of_appends(
+        attributes: Attributes,
+        changes: Vec<(Time, Call)>,
+        blocks: Vec<(u64, Vec<u8>)>,
+        cause: String,
+    ) -> Self {
+        Self {
+            name: Bytes::new(),
+            top: attributes.ino,
+            changes,
+            files: BTreeMap::new(),
+            partial: BTreeMap::from([(attributes.ino, File { attributes, blocks })]),
+            names: BTreeMap::new(),
+            cause: Some(cause),
+        }
+    }
+
+    /// The file and the cause of the loss, if these are appends. [`Self::parts`] has their bytes.
+    #[must_use]
+    pub fn appends(&self) -> Option<(Ino, &str)> {
+        Some((self.top, self.cause.as_deref()?))
+    }
+
+    /// The name of the delegated directory, and its inode. For appends, no name and the file.
     #[must_use]
     pub fn directory(&self) -> (&Bytes, Ino) {
         (&self.name, self.top)
@@ -88,6 +115,9 @@ impl Rescue {
     /// it has no name there.
     #[must_use]
     pub fn path(&self, mut ino: Ino) -> Option<Vec<Bytes>> {
+        if self.cause.is_some() {
+            return None;
+        }
         let mut path = Vec::new();
         while ino != self.top {
             let (directory, name) =

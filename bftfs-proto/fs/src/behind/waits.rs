@@ -21,7 +21,7 @@ use super::{Submission, WriteBehind};
 /// After this part of its patience without an answer, the mount asks.
 const SILENT_PART: u64 = 4;
 
-/// What waits until the log before it was executed.
+/// What waits until the log before it was executed, or the appends.
 #[derive(Debug)]
 pub(super) enum Waiting {
     /// It is sent on then.
@@ -91,7 +91,8 @@ impl WriteBehind {
         let submissions = self.held.values().flat_map(|held| &held.waiting).chain(&self.blocked);
         let submitted =
             submissions.chain(&self.large).map(|submission| (submission.ticket, submission.since));
-        submitted.chain(self.waiting.iter().map(|(_, waiting)| waiting.caller()))
+        let held = self.appends.waiting.iter().map(|(_, waiting)| waiting.caller());
+        submitted.chain(self.waiting.iter().map(|(_, waiting)| waiting.caller())).chain(held)
     }
 
     fn deadline(&self, since: Mono) -> Mono {
@@ -136,6 +137,7 @@ impl WriteBehind {
         self.held.values_mut().for_each(|held| held.waiting.retain(stays));
         self.blocked.retain(stays);
         self.large.retain(stays);
+        self.appends.waiting.retain(|(_, waiting)| !ends(waiting.caller()));
         self.waiting.retain(|(_, waiting)| {
             let stays = !ends(waiting.caller());
             if let (Waiting::Answer { outcome, .. }, false) = (waiting, stays) {

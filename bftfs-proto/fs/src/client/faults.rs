@@ -81,4 +81,9 @@ faults! {
     PrefetchDelegated = "prefetch-delegated";
     /// Read-ahead begins far beyond the read.
     FarAhead = "far-ahead";
+    /// Operations do not wait for the appends that were acknowledged.
+    #[cfg_attr(not(feature = "faults"), expect(dead_code, reason = "only `breaking` names it"))]
+    OvertakeAppends = "overtake-appends";
+    /// Nor does a close.
+    EarlyClose = "early-close";
 }

@@ -8,6 +8,7 @@
 //! | the release of orphans | `releases.rs` |
 //! | renewal, and files that other clients unlink | `renewal.rs` |
 //! | writes, fsync and write-back errors | `writes.rs` |
+//! | appends that return at once | `appends.rs` |
 //! | locks | `locks.rs` |
 //! | paths through directories that change | `paths.rs` |
 //! | atime updates | `atime.rs` |
@@ -19,6 +20,7 @@
 //! Each duty adds methods to [`Step`]. None is entered again while it runs: an answer that is at
 //! hand goes through a queue, unless nothing follows from it.
 
+mod appends;
 mod atime;
 mod fences;
 mod gathering;
@@ -88,6 +90,10 @@ enum Pending {
     Prefetch(prefetch::Asked),
     /// The log is sent for this round.
     Gather(u64),
+    /// The close of a descriptor, with its ticket, waits for appends.
+    Flush(u64, OpenId),
+    /// So does the last close of a file, with whether that was just looked up.
+    Close(Ino, bool),
     /// Its answer does not matter.
     Nothing,
 }
@@ -152,6 +158,9 @@ impl Session {
 
     /// Takes the outputs of the layer below, and keeps the answers that are for the session.
     pub(super) fn collect(&mut self, behind: &mut WriteBehind) {
+        if let Some(failure) = behind.appends.failure.take() {
+            self.timeouts.note(&Err(failure), false);
+        }
         while let Some(output) = behind.outputs.pop_front() {
             match output {
                 FileOutput::Complete { ticket, result }
@@ -282,6 +291,8 @@ impl<'a> Step<'a> {
             Some(Pending::Atime(phase, update)) => self.atime_answered(phase, update, &answer),
             Some(Pending::Prefetch(asked)) => self.prefetched(asked, &answer),
             Some(Pending::Gather(round)) => self.gathered(round, &answer),
+            Some(Pending::Flush(ticket, open)) => self.flushed(ticket, open, answer),
+            Some(Pending::Close(ino, is_sought)) => self.close_file(ino, is_sought),
             Some(Pending::Nothing) => {}
         }
     }

@@ -80,6 +80,7 @@ pub(super) fn submit(
     let known = |key: &Bytes| cache.encoded(key);
     let cached = |call: &Call| if how.is_read() { cache.outcome(call) } else { None };
     let submission = behind.begin(now, ticket, call, how);
+    let submission = behind.after_appends(submission)?;
     let outcome = match behind.route(submission, &known) {
         Route::Taken(outcome) => outcome,
         Route::Replicas(submission) => match cached(&submission.call) {

@@ -1,5 +1,6 @@
 //! Tests of the file client through the calls of programs, against the real file service.
 
+mod appends;
 mod atime;
 mod closes;
 mod custody;

@@ -9,7 +9,7 @@ pub(crate) mod calls;
 
 use std::collections::BTreeMap;
 
-use bftfs_fs::behind::BehindSettings;
+use bftfs_fs::behind::{BehindSettings, Rescue};
 use bftfs_fs::client::{FileCall, FileClient, FileOutput, Notice, ReadPolicy};
 use bftfs_fs::{
     Call, FileSystem, Ino, LEVEL, Operation, Outcome, check, decode_outcome, encode_outcome,
@@ -74,6 +74,7 @@ pub(crate) struct Request {
 pub(crate) struct Rig {
     pub(crate) hosts: Vec<Host>,
     pub(crate) requests: Vec<Request>,
+    pub(crate) rescues: Vec<Rescue>,
     pub(crate) now: u64,
     pub(crate) drops_nudges: bool,
     /// A request that is withdrawn stays on its way until the test ends it.
@@ -127,6 +128,7 @@ impl Rig {
         Self {
             hosts: (1..=3).map(host).collect(),
             requests: Vec::new(),
+            rescues: Vec::new(),
             now: 0,
             drops_nudges: false,
             delays_withdrawals: false,
@@ -204,7 +206,8 @@ impl Rig {
                     assert_eq!(self.results.insert(ticket, result), None, "a call ends once");
                 }
                 FileOutput::Undecodable => panic!("outcomes are well-formed"),
-                FileOutput::Lost { .. } | FileOutput::Rescue(_) | FileOutput::Late(_) => {}
+                FileOutput::Rescue(rescue) => self.rescues.push(*rescue),
+                FileOutput::Lost { .. } | FileOutput::Late(_) => {}
             }
         }
         let Host { client, notices, .. } = &mut self.hosts[at];

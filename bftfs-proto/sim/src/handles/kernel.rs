@@ -32,6 +32,7 @@ pub(crate) enum Command {
 pub(crate) struct MountPlan {
     pub(crate) policy: ReadPolicy,
     pub(crate) writes_behind: bool,
+    pub(crate) async_append: bool,
     pub(crate) timeout_nanos: u64,
     /// Its only program sleeps for longer than a session lasts.
     pub(crate) is_idle: bool,

@@ -8,6 +8,7 @@ use std::task::Poll;
 use bftfs_fs::client::FileCall;
 use bftfs_fs::{FileType, Ino, Operation, ROOT};
 
+use super::appends::Appends;
 use super::kernel::Kernel;
 use super::locks::{Locks, sleep_with_lock};
 use super::process::{Process, Returns, call_of};
@@ -26,6 +27,8 @@ pub(super) enum Job {
     Lock,
     Atime,
     Scan,
+    /// Only where mounts have `async_append`.
+    Append,
 }
 
 impl Job {
@@ -38,7 +41,7 @@ impl Job {
     pub(super) fn point(self) -> Option<Point> {
         match self {
             Self::Spool => Some(Point::Removed),
-            Self::Sync => Some(Point::Wrote),
+            Self::Sync | Self::Append => Some(Point::Wrote),
             Self::Lock => Some(Point::Locked),
             Self::Atime | Self::Scan => None,
         }
@@ -69,6 +72,7 @@ struct Script<'a> {
     syncs: Syncs,
     locks: Locks,
     scans: Option<Scans>,
+    appends: Option<Appends>,
 }
 
 /// Runs all programs.
@@ -97,6 +101,8 @@ impl<'a> Script<'a> {
         }
         let locks = Locks::new(&first, homes[0], jobs.contains(&Job::Lock)).await?;
         let scans = if jobs.contains(&Job::Scan) { Some(Scans::new(&first).await?) } else { None };
+        let has_loggers = jobs.contains(&Job::Append);
+        let appends = if has_loggers { Some(Appends::new(&first, homes[0]).await?) } else { None };
         first.exit().await;
         let (at_home, (shells, spool, syncs)) = (first.pick(&[0, 2, 4, 4]), Default::default());
         Ok(Self {
@@ -110,6 +116,7 @@ impl<'a> Script<'a> {
             syncs,
             locks,
             scans,
+            appends,
         })
     }
 
@@ -156,6 +163,10 @@ impl<'a> Script<'a> {
             Job::Spool => self.spool.work(&me, place, self.interval_nanos + 2 * SECOND).await,
             Job::Sync => self.syncs.work(&me, home).await,
             Job::Lock => self.locks.work(&me).await,
+            Job::Append => {
+                let reader = self.process((me.mount + 1) % self.homes.len());
+                self.appends.as_ref().expect("it was made").work(&me, &reader).await
+            }
             Job::Atime => read_and_stat(&me, place).await,
             Job::Scan => self.scans.as_ref().expect("it was made").work(&me).await,
         };
@@ -208,6 +219,9 @@ impl<'a> Script<'a> {
         // After this and its own walk, no mount has anything that the replicas lack.
         spool::walk(&other, ROOT).await?;
         self.syncs.audit(&me).await?;
+        if let Some(appends) = &self.appends {
+            appends.audit(&me).await?;
+        }
         self.locks.audit(&me).await?;
         me.exit().await;
         spool::audit(&me).await

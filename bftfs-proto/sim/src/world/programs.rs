@@ -28,6 +28,8 @@ use super::{Event, FAULTS_NANOS, Mount, World};
 const MEMORY_BYTES: u32 = 16 << 20;
 /// One seed of so many has four replicas. The others have one, which costs far less.
 const REPLICATED_SEEDS: u64 = 8;
+/// In one seed of so many, the mounts have `async_append`.
+const APPENDING_SEEDS: u64 = 9;
 /// Of so many runs with several replicas, one has none that fails.
 const SOUND_RUNS: u8 = 4;
 /// How long the roles that stall are played in the workload `timed`: twice the time after which a
@@ -58,7 +60,8 @@ impl World<DiariesLoad> {
         let replicas = if seed.is_multiple_of(REPLICATED_SEEDS) { 4 } else { 1 };
         let rough = FaultPlan::of(&mut rng, choices.replicas.or(Some(replicas)));
         let fail = rough.replicas > 1 && (rng.u8(0..SOUND_RUNS) > 0 || choices.role.is_some());
-        let programs = Programs::new(of_programs, fail, choices.events);
+        let async_append = seed.is_multiple_of(APPENDING_SEEDS);
+        let programs = Programs::new(of_programs, (fail, async_append), choices.events);
         let crash_mean = if fail { rough.crash_mean } else { 0 };
         let plan = FaultPlan { checkpoint_interval: 64, crash_mean, ..rough.calm() };
         let choices = Choices { liars: if fail { choices.liars } else { Some(0) }, ..*choices };
@@ -136,12 +139,15 @@ impl<W: Workload> World<W> {
         if plan.policy.caches {
             client = client.with_cache(Arc::new(self.workload.service()), MEMORY_BYTES as usize);
         }
-        let files = FileClient::new(BehindSettings {
+        let mut files = FileClient::new(BehindSettings {
             delegates: plan.writes_behind,
             commit_nanos: 1000 * MILLI,
             patience_nanos: plan.timeout_nanos,
             bytes_max: MEMORY_BYTES.into(),
         });
+        if plan.async_append {
+            files.enable_async_append();
+        }
         #[cfg(feature = "faults")]
         let files = files.breaking(self.choices.file_fault);
         let mut host = ClientHost::new(client, Some(files));

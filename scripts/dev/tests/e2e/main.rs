@@ -6,6 +6,7 @@
 mod actimeo;
 mod admin;
 mod andrew;
+mod appends;
 mod behind;
 mod bench;
 mod cold;

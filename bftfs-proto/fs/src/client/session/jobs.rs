@@ -35,7 +35,9 @@ pub(super) struct Job {
     pub(super) marks: Vec<(Key, u64)>,
     /// It is past the point at which it could overtake a change that timed out.
     pub(super) is_fenced: bool,
-    state: State,
+    /// For a lookup, the files that had unconfirmed appends when it began.
+    pub(super) appended: Vec<Ino>,
+    pub(super) state: State,
     /// Whether an answer was not at hand.
     pub(super) has_waited: bool,
     pub(super) is_cancelled: bool,
@@ -111,6 +113,8 @@ pub(super) enum State {
     /// Its fence was sent after so many timeouts.
     Fencing(u64),
     Checking(Box<Check>),
+    /// Its lookup is repeated after the appends to the file that it has found.
+    AfterAppends,
     Sent,
 }
 
@@ -146,6 +150,7 @@ impl Step<'_> {
             waits: Vec::new(),
             marks: Vec::new(),
             is_fenced: false,
+            appended: Vec::new(),
             state: State::Waiting,
             has_waited: false,
             is_cancelled: false,
@@ -192,6 +197,7 @@ impl Step<'_> {
             return self.start_remove(job, call, false);
         } else if let Operation::Lookup { parent, name } = operation {
             self.look_up(&mut job, (*parent, name.clone()));
+            job.appended = self.behind.appends.files();
         } else if let Operation::Statfs = operation {
             // Removed files that nobody has open must not count.
             job.waits.push(Key::Releases);
@@ -286,6 +292,9 @@ impl Step<'_> {
             }
             _ => {}
         }
+        if let Some(written) = self.append(&job) {
+            return self.conclude(job, Ok(Ok(written)));
+        }
         let (call, how) = (job.call.clone(), job.policy.how(&job.call.operation));
         // The request has a copy of its own.
         if let Operation::Write { data, .. } | Operation::WriteBack { data, .. } =
@@ -342,7 +351,8 @@ impl Step<'_> {
                 }
                 self.conclude(job, answer);
             }
-            State::Fencing(_) | State::Waiting => self.conclude(job, answer),
+            State::AfterAppends if answer == DONE => self.perform(job),
+            State::Fencing(_) | State::AfterAppends | State::Waiting => self.conclude(job, answer),
         }
     }
 
@@ -359,6 +369,9 @@ impl Step<'_> {
                 if let (Operation::Lookup { parent, name }, Some(found)) =
                     (&job.call.operation, attributes(&answer))
                 {
+                    if job.appended.contains(&found.ino) && !job.is_cancelled {
+                        return self.look_up_again(job, found.ino);
+                    }
                     self.note_name((*parent, name), found.ino);
                     self.note_lookup(&job, *parent, found.ino);
                 } else if let Operation::Getattr { ino } = job.call.operation

@@ -94,6 +94,8 @@ struct Close {
     result: Answer,
     /// The owners whose locks are still to be marked as pending release.
     unmarked: Vec<Owner>,
+    /// The handle that is closed and its file, if that has appends to wait for.
+    appended: Option<(OpenId, Ino)>,
 }
 
 /// What an operation about locks is for.

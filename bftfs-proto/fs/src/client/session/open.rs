@@ -27,7 +27,7 @@ use super::jobs::{Job, Kind};
 use super::order::{Key, Name};
 use super::prefetch::Reading;
 use super::writes::Growth;
-use super::{Answer, INVALID, Step};
+use super::{Answer, INVALID, Pending, Step};
 
 /// The open files of one client.
 #[derive(Debug, Default)]
@@ -51,6 +51,8 @@ pub(super) struct OpenFile {
     /// How many of its losses an fsync has reported to any writer. Mappings share their pages, and
     /// the kernel writes them back through any of their handles.
     pub(super) reported: u64,
+    /// Its attributes at the last open, or after the last write through a handle.
+    pub(super) seen: Option<Attributes>,
 }
 
 /// An open file or directory.
@@ -77,6 +79,10 @@ impl Files {
         if found.mode & 0o222 == 0 {
             self.open.entry(found.ino).and_modify(|file| file.is_unfinished = true);
         }
+    }
+
+    pub(super) fn see(&mut self, found: Attributes) {
+        self.open.entry(found.ino).and_modify(|file| file.seen = Some(found));
     }
 
     /// The replicas may keep `ino` as an orphan. True if it is not open here: release it.
@@ -183,6 +189,7 @@ impl Step<'_> {
         if writes {
             self.session.files.note_writer(&found);
         }
+        self.session.files.see(found);
         self.end_job(job, Ok(Ok(Response::Attributes(found))));
     }
 
@@ -213,6 +220,10 @@ impl Step<'_> {
     pub(super) fn close_file(&mut self, ino: Ino, is_sought: bool) {
         let files = &mut self.session.files.open;
         let Some(file) = files.get_mut(&ino) else { return };
+        // The close of its descriptor has timed out, or was left out.
+        if file.opens == 1 && self.behind.appends.has(ino) {
+            return self.after_appends(ino, Pending::Close(ino, is_sought));
+        }
         file.opens -= 1;
         // No retained file is delegated.
         if file.opens == 0

@@ -95,7 +95,7 @@ impl Step<'_> {
         let (at_once, later) = policy.split(touch);
         reading.follow_link(self.session.prefetch.is_slow);
         let is_remote = !self.behind.owns(ino);
-        let caches = policy.caches && is_remote;
+        let caches = policy.caches && is_remote && !self.behind.appends.has(ino);
         let find = || self.session.snapshots.contents(self.cache, &who, (ino, offset, length));
         let cached = caches.then(find).flatten();
         let misses = caches && cached.is_none();

@@ -132,6 +132,7 @@ impl Step<'_> {
                     *count = count.saturating_add(written.map_or(0, |(before, _)| before));
                     change.written = Some((*count, *attributes));
                     self.session.files.note_writer(attributes);
+                    self.session.files.see(*attributes);
                     if let Some(handle) = self.session.files.handles.get_mut(&writer.open) {
                         handle.growth.size = attributes.size;
                     }

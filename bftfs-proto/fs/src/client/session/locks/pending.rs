@@ -70,8 +70,10 @@ impl Step<'_> {
     }
 
     pub(super) fn end_close(&mut self, ticket: u64) {
-        if let Some(close) = self.session.locks.closes.remove(&ticket) {
-            self.session.complete(ticket, close.result);
+        let Some(close) = self.session.locks.closes.remove(&ticket) else { return };
+        match close.appended.filter(|_| close.result == DONE) {
+            Some((open, ino)) => self.after_appends(ino, Pending::Flush(ticket, open)),
+            None => self.session.complete(ticket, close.result),
         }
     }
 

@@ -30,7 +30,8 @@ impl Step<'_> {
         if !self.session.locks.owners.contains_key(&owner) {
             return self.session.complete(ticket, DONE);
         }
-        self.session.locks.closes.insert(ticket, Close { result: DONE, unmarked: Vec::new() });
+        let close = Close { result: DONE, unmarked: Vec::new(), appended: None };
+        self.session.locks.closes.insert(ticket, close);
         self.unlock(owner, call, Some(ticket));
     }
 
@@ -44,7 +45,8 @@ impl Step<'_> {
         let owner = Owner { ino: handle.ino, number };
         let result = if self.close_fails(open) { IO_ERROR } else { DONE };
         let unmarked = self.other_owners(owner, open);
-        self.session.locks.closes.insert(ticket, Close { result, unmarked });
+        let appended = self.appended_through(open).map(|ino| (open, ino));
+        self.session.locks.closes.insert(ticket, Close { result, unmarked, appended });
         // First: the call may end early, and its owner number go to another process.
         if self.session.locks.owners.contains_key(&owner) {
             self.unlock_all(owner, Some(ticket));

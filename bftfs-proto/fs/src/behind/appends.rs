@@ -1,0 +1,344 @@
+//! Appends to undelegated files that are acknowledged before the replicas have them (decision
+//! 0045).
+//!
+//! Each file has a queue of batches, and only the first is under way. A batch is an ordinary write,
+//! which is routed like any other: its file may have become delegated meanwhile. Its request has no
+//! deadline, because an append that may have been executed can be neither repeated nor skipped.
+//!
+//! Appends are numbered. Other operations wait only for earlier ones, so no logger starves them.
+
+use alloc::boxed::Box;
+use alloc::collections::{BTreeMap, VecDeque};
+use alloc::string::{String, ToString as _};
+use alloc::vec::Vec;
+
+use bftfs_proto::client::{Failure, How};
+use bftfs_proto::types::Mono;
+use bytes::Bytes;
+
+use crate::attributes::{Attributes, Ino, Time};
+use crate::call::{Call, Credentials};
+use crate::operation::{Operation, Outcome, Response};
+
+use super::locks::locked_file;
+use super::output::FileOutput;
+use super::waits::Waiting;
+use super::{CachedRead, Rescue, Submission, WriteBehind, write_bytes_max};
+
+/// The queues of all files hold what the link carries in a second, within these bounds.
+const QUEUED_BYTES_MIN: u64 = 256 << 10;
+const QUEUED_BYTES_MAX: u64 = 8 << 20;
+/// About the memory that a batch and its queue take besides contents and groups.
+const BATCH_BYTES: u64 = 512;
+/// The pause before a batch is routed again that has waited in vain, in nanoseconds.
+const RETRY_NANOS: u64 = 100_000_000;
+/// The tickets of batches begin here, far above those of the session.
+const TICKETS: u64 = 3 << 62;
+const UNCONFIRMED: &str = "the replicas have not confirmed them";
+
+/// See the module.
+#[derive(Debug, Default)]
+pub(crate) struct Appends {
+    pub(crate) is_on: bool,
+    /// A test has injected the fault that operations do not wait.
+    pub(crate) are_overtaken: bool,
+    /// Why the request of a batch has failed. The session may have to fence it.
+    pub(crate) failure: Option<Failure>,
+    last_number: u64,
+    /// None is empty.
+    queues: BTreeMap<Ino, Queue>,
+    /// The memory that they take.
+    bytes: u64,
+    /// The files of the batches under way, by ticket.
+    sent: BTreeMap<u64, Ino>,
+    /// Those that have a result.
+    ended: VecDeque<(u64, Ino, Result<Outcome, Failure>)>,
+    pub(super) waiting: VecDeque<(Awaited, Waiting)>,
+}
+
+/// The appends to these files, up to the one with this number.
+#[derive(Debug)]
+pub(super) struct Awaited(Vec<Ino>, u64);
+
+#[derive(Debug)]
+struct Queue {
+    /// Those that the last append is expected to leave.
+    attributes: Attributes,
+    batches: VecDeque<Batch>,
+}
+
+/// Consecutive writes of one user, none of which is ever cut.
+#[derive(Debug)]
+struct Batch {
+    /// The number and the time of the first.
+    number: u64,
+    time: Time,
+    writes: u64,
+    who: Credentials,
+    /// With `append` it is only expected: other mounts may append too.
+    offset: u64,
+    append: bool,
+    data: Vec<u8>,
+}
+
+impl Batch {
+    fn call(&self, ino: Ino) -> Call {
+        let (append, data) = (self.append, Bytes::copy_from_slice(&self.data));
+        let offset = if append { 0 } else { self.offset };
+        let operation = Operation::Write { ino, offset, append, data };
+        Call { credentials: self.who.clone(), operation }
+    }
+
+    fn bytes(&self) -> u64 {
+        BATCH_BYTES + (self.data.len() + size_of_val(&self.who.groups[..])) as u64
+    }
+
+    fn is_continued_by(&self, next: &Self) -> bool {
+        (&self.who, self.append) == (&next.who, next.append)
+            && (self.append || self.offset + self.data.len() as u64 == next.offset)
+            && self.data.len() + next.data.len() <= write_bytes_max(&self.who)
+    }
+}
+
+impl Queue {
+    fn writes(&self) -> u64 {
+        self.batches.iter().map(|batch| batch.writes).sum()
+    }
+
+    fn rescue(&self, cause: String) -> Rescue {
+        let changes = self.batches.iter().map(|it| (it.time, it.call(self.attributes.ino)));
+        let parts = self.batches.iter().map(|it| (it.offset, it.data.clone()));
+        Rescue::of_appends(self.attributes, changes.collect(), parts.collect(), cause)
+    }
+}
+
+impl Appends {
+    /// Whether a file has appends that the replicas have not confirmed.
+    pub(crate) fn has(&self, ino: Ino) -> bool {
+        self.queues.contains_key(&ino)
+    }
+
+    /// All such files.
+    pub(crate) fn files(&self) -> Vec<Ino> {
+        self.queues.keys().copied().collect()
+    }
+
+    /// The number of those appends, and their size.
+    pub(super) fn unsent(&self) -> (u64, u64) {
+        (self.queues.values().map(Queue::writes).sum(), self.bytes)
+    }
+
+    pub(super) fn unconfirmed(&self) -> impl Iterator<Item = Rescue> {
+        self.queues.values().map(|queue| queue.rescue(UNCONFIRMED.into()))
+    }
+
+    /// Whether this is the ticket of a batch.
+    pub(super) fn is_batch(&self, ticket: u64) -> bool {
+        self.sent.contains_key(&ticket)
+    }
+
+    /// Keeps the result of a batch for [`WriteBehind::settle_appends`].
+    pub(super) fn end(&mut self, ticket: u64, result: Result<Outcome, Failure>) {
+        self.ended.extend(self.sent.remove(&ticket).map(|ino| (ticket, ino, result)));
+    }
+
+    /// Has something wait for the present appends to these files. Returns it if there are none.
+    pub(super) fn hold(&mut self, files: Vec<Ino>, waiting: Waiting) -> Option<Waiting> {
+        let awaited = Awaited(files, self.last_number);
+        if self.are_over(&awaited) {
+            return Some(waiting);
+        }
+        self.waiting.push_back((awaited, waiting));
+        None
+    }
+
+    fn first(&self, ino: Ino) -> Option<&Batch> {
+        self.queues.get(&ino)?.batches.front()
+    }
+
+    /// Not so if its queue was lost.
+    fn is_first(&self, ticket: u64, ino: Ino) -> bool {
+        self.first(ino).is_some_and(|first| TICKETS + first.number == ticket)
+    }
+
+    fn are_over(&self, Awaited(files, number): &Awaited) -> bool {
+        files.iter().all(|ino| self.first(*ino).is_none_or(|first| first.number > *number))
+    }
+
+    /// Returns whether it is the first of its queue.
+    fn push(&mut self, attributes: Attributes, batch: Batch) -> bool {
+        let new = Queue { attributes, batches: VecDeque::new() };
+        let queue = self.queues.entry(attributes.ino).or_insert(new);
+        (queue.attributes, self.last_number) = (attributes, batch.number);
+        if let Some(last) = queue.batches.iter_mut().skip(1).next_back()
+            && last.is_continued_by(&batch)
+        {
+            self.bytes += batch.data.len() as u64;
+            last.data.extend(batch.data);
+            last.writes += 1;
+        } else {
+            self.bytes += batch.bytes();
+            queue.batches.push_back(batch);
+        }
+        queue.batches.len() == 1
+    }
+
+    fn pop(&mut self, ino: Ino) {
+        let Some(queue) = self.queues.get_mut(&ino) else { return };
+        self.bytes -= queue.batches.pop_front().map_or(0, |first| first.bytes());
+        if queue.batches.is_empty() {
+            self.queues.remove(&ino);
+        }
+    }
+}
+
+impl WriteBehind {
+    /// Acknowledges a write at the end of a file that was last `seen` so. `None` if it is another
+    /// call or there is no room: it is then submitted as usual, which slows its program.
+    pub(crate) fn append(
+        &mut self,
+        (now, time): (Mono, Time),
+        Call { credentials, operation }: &Call,
+        seen: Attributes,
+        known: CachedRead<'_>,
+    ) -> Option<Response> {
+        let &Operation::Write { ino, offset, append, ref data } = operation else { return None };
+        let is_at_end = append || offset == seen.size;
+        if !is_at_end || self.owns(ino) || !(1..=write_bytes_max(credentials)).contains(&data.len())
+        {
+            return None;
+        }
+        let (number, who) = (self.appends.last_number + 1, credentials.clone());
+        let batch =
+            Batch { number, time, writes: 1, who, offset: seen.size, append, data: data.to_vec() };
+        let room = self.pace.window(now).clamp(QUEUED_BYTES_MIN, QUEUED_BYTES_MAX);
+        if self.appends.bytes + batch.bytes() > room {
+            return None;
+        }
+        let count = u32::try_from(data.len()).ok()?;
+        let size = seen.size.checked_add(count.into())?;
+        let attributes = Attributes { size, mtime: time, ctime: time, ..seen };
+        self.now = now;
+        self.status.local += 1;
+        if self.appends.push(attributes, batch) {
+            self.send_batch(ino, known);
+            self.settle_appends(known);
+            self.send_log();
+        }
+        Some(Response::Written { count, attributes })
+    }
+
+    /// The first batch of a file. It counts as under way from now on.
+    fn begin_batch(&mut self, ino: Ino) -> Option<Submission> {
+        let first = self.appends.first(ino)?;
+        let (ticket, call) = (TICKETS + first.number, first.call(ino));
+        self.appends.sent.insert(ticket, ino);
+        Some(self.begin(self.now, ticket, call, How::Ordered))
+    }
+
+    fn send_batch(&mut self, ino: Ino, known: CachedRead<'_>) {
+        if let Some(batch) = self.begin_batch(ino) {
+            self.again(batch, known);
+        }
+    }
+
+    /// Returns a new operation, unless it has to wait for appends.
+    pub(crate) fn after_appends(&mut self, mut submission: Submission) -> Option<Submission> {
+        if self.appends.queues.is_empty() || self.appends.are_overtaken {
+            return Some(submission);
+        }
+        let files = self.appends_before(&mut submission.call.operation);
+        if files.is_empty() {
+            return Some(submission);
+        }
+        self.appends.hold(files, Waiting::Operation(submission));
+        None
+    }
+
+    /// The files whose appends an operation must not overtake. A lock may protect any file, and a
+    /// name may be that of any file, or serve as a lock.
+    fn appends_before(&self, operation: &mut Operation) -> Vec<Ino> {
+        if locked_file(operation).is_some() {
+            return self.appends.files();
+        }
+        if let Operation::Rename { .. }
+        | Operation::Unlink { .. }
+        | Operation::Rmdir { .. }
+        | Operation::Create { exclusive: false, .. } = operation
+        {
+            // A logger must not slow the work in a delegated directory.
+            let (mut files, is_local) = (self.appends.files(), self.has_files(operation));
+            files.retain(|ino| !is_local || self.owns(*ino));
+            return files;
+        }
+        operation.inos().map(|ino| *ino).filter(|ino| self.appends.has(*ino)).collect()
+    }
+
+    /// Completes `ticket` once the present appends to a file are executed or lost.
+    pub(crate) fn wait_for_appends(&mut self, now: Mono, ticket: u64, ino: Ino) {
+        let answer = Waiting::Answer { ticket, outcome: Ok(Response::Done), since: now };
+        if self.appends.hold(Vec::from([ino]), answer).is_some() {
+            self.complete(ticket, Ok(Ok(Response::Done)));
+        }
+    }
+
+    /// A request has failed. If it carried a batch, the replicas may or may not have that.
+    pub(super) fn doubt_batch(&mut self, ticket: u64, failure: Failure) {
+        let Some(&ino) = self.appends.sent.get(&ticket) else { return };
+        self.appends.failure = Some(failure);
+        if self.appends.is_first(ticket, ino) {
+            self.lose_appends(ino, failure.to_string());
+        }
+    }
+
+    /// Follows the results of batches: sends the next ones, and resumes what has waited.
+    pub(super) fn settle_appends(&mut self, known: CachedRead<'_>) {
+        while let Some((ticket, ino, result)) = self.appends.ended.pop_front() {
+            match result {
+                _ if !self.appends.is_first(ticket, ino) => {}
+                Ok(Ok(_)) => {
+                    self.appends.pop(ino);
+                    self.send_batch(ino, known);
+                }
+                Ok(Err(errno)) => self.lose_appends(ino, errno.to_string()),
+                Err(failure @ Failure::Refused) => self.lose_appends(ino, failure.to_string()),
+                // It has waited for the log or a delegation, and was not executed.
+                Err(_) => {
+                    let batch = self.begin_batch(ino);
+                    self.retries.extend(batch.map(|batch| (self.now.after(RETRY_NANOS), batch)));
+                }
+            }
+        }
+        for (awaited, waiting) in core::mem::take(&mut self.appends.waiting) {
+            match waiting {
+                _ if !self.appends.are_over(&awaited) => {
+                    self.appends.waiting.push_back((awaited, waiting));
+                }
+                Waiting::Operation(submission) => self.again(submission, known),
+                Waiting::Answer { ticket, outcome, .. } => self.complete(ticket, Ok(outcome)),
+                Waiting::Flush { .. } => {
+                    self.wait_for_log(waiting);
+                    self.settle();
+                }
+            }
+        }
+    }
+
+    /// Gives up the whole queue of a file: what follows a lost batch would leave a gap.
+    fn lose_appends(&mut self, ino: Ino, cause: String) {
+        let Some(queue) = self.appends.queues.remove(&ino) else { return };
+        self.appends.bytes -= queue.batches.iter().map(Batch::bytes).sum::<u64>();
+        self.lost.add_files([ino]);
+        self.status.lost += queue.writes();
+        self.outputs.push_back(FileOutput::Lost { name: Bytes::new(), changes: queue.writes() });
+        self.outputs.push_back(FileOutput::Rescue(Box::new(queue.rescue(cause))));
+        self.fail_flushes();
+        self.fail_changes(|changed| changed == ino);
+    }
+
+    pub(super) fn lose_all_appends(&mut self) {
+        for ino in self.appends.files() {
+            self.lose_appends(ino, UNCONFIRMED.into());
+        }
+    }
+}

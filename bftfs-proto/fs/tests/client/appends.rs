@@ -1,0 +1,192 @@
+//! Appends that return before the replicas have them.
+
+use bftfs_fs::behind::Rescue;
+use bftfs_fs::client::FileCall;
+use bftfs_fs::{Errno, Operation, ROOT, Response, Touch};
+use bftfs_proto::client::{Failure, How};
+use bytes::Bytes;
+
+use crate::rig::calls::{
+    DONE, EIO, File, TIMED_OUT, attributes, lookup, plain, stat, truncate, unlink, write,
+};
+use crate::rig::{Rig, SECOND, kind};
+
+/// All clients have the option, and their writes are held.
+fn logger() -> (Rig, File) {
+    let mut rig = Rig::writing_behind();
+    rig.hosts.iter_mut().for_each(|host| host.client.enable_async_append());
+    let file = rig.create(0, ROOT, "log");
+    rig.hold(kind!(Write));
+    (rig, file)
+}
+
+fn append(file: File, data: impl Into<Bytes>) -> FileCall {
+    file.change([Operation::Write { ino: file.ino, offset: 0, append: true, data: data.into() }])
+}
+
+/// Appends each letter by itself. None may wait.
+#[track_caller]
+fn log(rig: &mut Rig, file: File, letters: &str) {
+    for letter in letters.bytes() {
+        let written = rig.call(file.at, append(file, vec![letter]));
+        assert!(matches!(written, Ok(Response::Written { count: 1, .. })), "{written:?}");
+    }
+}
+
+fn saved(rescues: &[Rescue]) -> Vec<(u64, Vec<u8>)> {
+    rescues.iter().flat_map(Rescue::parts).flat_map(|(_, parts)| parts).collect()
+}
+
+#[test]
+fn appends_of_two_mounts_are_joined_and_keep_their_order() {
+    let (mut rig, file) = logger();
+    let other = rig.open(1, file.ino);
+    log(&mut rig, file, "abc");
+    log(&mut rig, other, "XYZ");
+    assert_eq!(rig.hosts[0].client.status().unsent, 3);
+    rig.held::<2>().into_iter().for_each(|first| rig.deliver(first));
+    rig.resume();
+    assert_eq!((rig.contents(file.ino), rig.sent(kind!(Write))), ("aXbcYZ".into(), 4));
+    assert_eq!(rig.hosts[0].client.status().unsent_bytes, 0);
+}
+
+#[test]
+fn only_a_write_at_the_end_that_is_not_synchronous_returns_at_once() {
+    for (offset, synced, waits, after) in [
+        (2, false, false, "abc"),
+        (2, true, true, "abc"),
+        (1, false, true, "ac"),
+        (3, false, true, "ab\0c"),
+    ] {
+        let (mut rig, file) = logger();
+        log(&mut rig, file, "ab");
+        let parts = vec![write(file.ino, offset, "c")];
+        let ticket = rig.start(0, FileCall::Change { open: file.open, parts, synced });
+        assert_eq!(rig.result(ticket).is_none(), waits);
+        rig.resume();
+        assert_eq!(rig.contents(file.ino), after);
+    }
+}
+
+#[test]
+fn calls_wait_for_earlier_appends_but_not_for_later_ones() {
+    let (mut rig, file) = logger();
+    let other = rig.create(0, ROOT, "other");
+    let looks = [file.read(0, 9, Touch::Never), stat(file.ino), lookup("log")];
+    for call in looks.iter().cloned().chain([other.lock(7)]) {
+        rig.call(0, call).unwrap();
+    }
+    log(&mut rig, file, "ab");
+    rig.call(0, lookup("other")).unwrap();
+    let looks = looks.map(|call| rig.start(0, call));
+    let others = [file.sync(), other.sync(), file.flush(1), other.unlock(7), unlink("other")];
+    let others = others.map(|call| rig.start(0, call));
+    rig.deliver(rig.held::<1>()[0]);
+    log(&mut rig, file, "c");
+    assert!(looks.iter().chain(&others).all(|ticket| rig.result(*ticket).is_none()));
+    rig.deliver(rig.held::<1>()[0]);
+    assert!(others.iter().all(|ticket| rig.outcome(*ticket).is_ok()));
+    let [read, stat, found] = looks.map(|ticket| rig.outcome(ticket));
+    assert_eq!(read, Ok(Response::Data(Bytes::from("ab").into())));
+    assert_eq!([attributes(stat).size, attributes(found).size], [2, 2]);
+}
+
+#[test]
+fn a_refused_append_and_all_behind_it_are_rescued_and_reported() {
+    let (mut rig, file) = logger();
+    log(&mut rig, file, "abc");
+    rig.deliver(rig.held::<1>()[0]);
+    log(&mut rig, file, "de");
+    let waiting = [file.flush(1), file.change([truncate(file.ino, 9)])].map(|it| rig.start(0, it));
+    rig.answer_held(&Err(Errno::ENOSPC));
+    rig.resume();
+    assert_eq!(waiting.map(|ticket| rig.outcome(ticket)), [EIO, EIO]);
+    assert_eq!(saved(&rig.rescues), [(1, b"bcde".to_vec())]);
+    assert_eq!(rig.hosts[0].client.status().lost, 4);
+    let calls = [append(file, "f"), file.sync(), file.sync()];
+    assert_eq!(calls.map(|call| rig.call(0, call)), [EIO, EIO, DONE]);
+    log(&mut rig, file, "g");
+    assert_eq!(rig.contents(file.ino), "ag");
+}
+
+#[test]
+fn appends_without_an_answer_are_rescued_and_never_repeated() {
+    let troubles: [(fn(&mut Rig), bool); 3] = [
+        (|rig| rig.lose_session(0), false),
+        (|rig| rig.fail(rig.held::<1>()[0], Failure::Refused), true),
+        (|rig| rig.step(0, bftfs_fs::client::FileClient::abandon), false),
+    ];
+    for (trouble, needs_fence) in troubles {
+        let (mut rig, file) = logger();
+        log(&mut rig, file, "abc");
+        assert_eq!(saved(&rig.hosts[0].client.unconfirmed()), [(0, b"abc".to_vec())]);
+        let sync = rig.start(0, file.sync());
+        trouble(&mut rig);
+        rig.resume();
+        rig.pass(SECOND);
+        assert_eq!((rig.outcome(sync), rig.sent(kind!(Write))), (EIO, 1));
+        assert_eq!(saved(&rig.rescues), [(0, b"abc".to_vec())]);
+        log(&mut rig, file, "d");
+        assert_eq!(rig.requests.iter().any(|it| it.how == How::Fenced), needs_fence);
+    }
+}
+
+#[test]
+fn an_outage_fails_the_calls_that_wait_and_loses_nothing() {
+    let (mut rig, file) = logger();
+    let mkdir = Operation::Mkdir { parent: ROOT, name: "d".into(), mode: 0o755 };
+    let home = attributes(rig.call(0, plain(mkdir))).ino;
+    // The appends have to wait for the log.
+    rig.create(0, home, "f");
+    rig.hold(|_| true);
+    log(&mut rig, file, "abc");
+    let waiting = [file.sync(), file.flush(1), stat(file.ino)].map(|call| rig.start(0, call));
+    rig.pass(100 * SECOND);
+    assert_eq!(waiting.map(|ticket| rig.result(ticket)), [TIMED_OUT; 3]);
+    rig.close(file);
+    assert_eq!(rig.hosts[0].client.open_files(), 2);
+    rig.resume();
+    assert_eq!((rig.contents(file.ino), rig.hosts[0].client.open_files()), ("abc".into(), 1));
+}
+
+#[test]
+fn memory_is_bounded_and_no_append_is_cut() {
+    const BYTES: usize = 100_000;
+    let (mut rig, file) = logger();
+    let mut most = 0;
+    for _ in 0..300 {
+        let ticket = rig.start(0, append(file, vec![1; BYTES]));
+        most = most.max(rig.hosts[0].client.status().unsent_bytes);
+        while rig.result(ticket).is_none() {
+            rig.deliver(rig.held::<1>()[0]);
+        }
+    }
+    rig.resume();
+    assert!((7 << 20..=8 << 20).contains(&most), "{most}");
+    assert_eq!(attributes(rig.call(0, stat(file.ino))).size, 300 * BYTES as u64);
+    let is_cut =
+        |it: &Operation| matches!(it, Operation::Write { data, .. } if data.len() % BYTES > 0);
+    assert_eq!(rig.sent(is_cut), 0);
+}
+
+#[test]
+fn appends_follow_their_file_into_a_delegation() {
+    let (mut rig, _) = logger();
+    let mkdir = Operation::Mkdir { parent: ROOT, name: "d".into(), mode: 0o755 };
+    let home = attributes(rig.call(1, plain(mkdir))).ino;
+    rig.step(1, |client, now, _| client.leave(now));
+    rig.pass(10 * SECOND);
+    let file = rig.create(0, home, "f");
+    log(&mut rig, file, "abc");
+    rig.execute(rig.held::<1>()[0]);
+    for name in ["g", "h", "i"] {
+        let symlink = Operation::Symlink { parent: home, name: name.into(), target: "f".into() };
+        rig.call(0, plain(symlink)).unwrap();
+    }
+    assert!(rig.hosts[0].client.owns(file.ino));
+    let later = [append(file, "d"), file.sync()].map(|call| rig.start(0, call));
+    rig.resume();
+    assert_eq!((rig.outcome(later[1]), rig.sent(kind!(Write))), (DONE, 1));
+    rig.step(0, |client, now, _| client.leave(now));
+    assert_eq!(rig.contents(file.ino), "abcd");
+}
