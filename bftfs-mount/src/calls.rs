@@ -51,7 +51,6 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use bftfs_fs::client::is_of_snapshots;
 use bftfs_fs::{Ino, Operation};
 
 pub use contents::{ReadHow, WriteTo};
@@ -180,6 +179,12 @@ impl<C: Backend> Volume<C> {
         self.client().ask(self.credentials(process), operation, call, Completion::finish);
     }
 
+    /// As [`in_removed`], for a read of `directory`. A removed snapshot must not look empty: a
+    /// program that is copying it would report success.
+    fn read_in(&self, directory: Ino, error: Error) -> Error {
+        if self.connection().is_in_snapshot(directory) { error } else { in_removed(error) }
+    }
+
     /// The open file behind a handle. EIO if its locks were lost.
     fn usable(&self, handle: u64) -> Result<Arc<Handle>, Error> {
         let file = self.inner.handles.get(handle)?;
@@ -190,10 +195,4 @@ impl<C: Backend> Volume<C> {
 /// The error for a name in a removed directory: no name exists there, and none can be made.
 fn in_removed(error: Error) -> Error {
     if error == Error::STALE { Error::NOENT } else { error }
-}
-
-/// The same for a read of `directory`. A removed snapshot must not look empty: a program that is
-/// copying it would report success.
-fn read_in(directory: Ino) -> impl Fn(Error) -> Error {
-    move |error| if is_of_snapshots(directory) { error } else { in_removed(error) }
 }

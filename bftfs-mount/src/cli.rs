@@ -37,10 +37,11 @@ pub struct Cli {
     /// Mount options: allow_other, default_permissions, ro, rw, dev, nodev, suid, nosuid, exec,
     /// noexec, nosymfollow, hard, rdirplus, nordirplus, strictatime, relatime, noatime, nodiratime,
     /// cache=all, cache=read, cache=none, commit=TIME, sync, page_cache, snapdir=NAME, fsname=NAME,
-    /// subtype=NAME, actimeo=SECONDS, async_append. See mount(8), mount.fuse3(8) and
+    /// subtype=NAME, actimeo=SECONDS, async_append, snapshot=NAME. See mount(8), mount.fuse3(8) and
     /// nfs(5). With actimeo, changes of other mounts may show that much later, until the file is
     /// opened or locked. It excludes allow_other. With async_append, writes at the end of a file
-    /// return before the replicas have them. It excludes sync.
+    /// return before the replicas have them. It excludes sync. With snapshot, the mount shows that
+    /// snapshot, read-only and with the inode numbers of the live files.
     #[arg(short = 'o', value_name = "OPTION,…", value_delimiter = ',')]
     pub options: Vec<String>,
     /// Memory for files in directories that only this mount uses, such as 512M; an eighth of the

@@ -40,6 +40,7 @@ const IGNORED: &[&str] = &[
 ];
 /// The beginnings of such options.
 const IGNORED_PREFIXES: &[&str] = &["x-", "X-", "comment=", "user="];
+const SNAPSHOT: &str = "snapshot=";
 const ASYNC_APPEND: &str = "async_append";
 /// `NAME_MAX` of limits.h.
 const NAME_BYTES_MAX: usize = 255;
@@ -102,7 +103,7 @@ pub enum OptionsError {
          suid, nosuid, exec, noexec, nosymfollow, hard, soft, rdirplus, nordirplus, strictatime, \
          relatime, noatime, diratime, nodiratime, cache=none, cache=read, cache=all, commit=TIME, \
          sync, async, dirsync, lazytime, page_cache, actimeo=SECONDS, snapdir=NAME, fsname=NAME, \
-         subtype=NAME, async_append"
+         subtype=NAME, async_append, snapshot=NAME"
     )]
     Unknown(String),
     /// An option whose value is missing or has a comma, backslash or control character.
@@ -149,9 +150,13 @@ impl MountOptions {
     /// The first option that is unknown or lacks its value.
     pub fn parse<'a>(words: impl IntoIterator<Item = &'a str>) -> Result<Self, OptionsError> {
         let mut options = Self::default();
+        let mut is_snapshot = false;
         for word in words {
             options.set(word)?;
+            is_snapshot |= word.starts_with(SNAPSHOT);
         }
+        // mount(8) passes `rw` unless it is told otherwise.
+        options.read_only |= is_snapshot;
         Ok(options)
     }
 
@@ -210,14 +215,17 @@ impl MountOptions {
             return if is_valid { Ok(()) } else { Err(OptionsError::Name(word.to_owned())) };
         }
         let place = match key {
-            "fsname" => &mut self.fsname,
-            "subtype" => &mut self.subtype,
+            "fsname" => Some(&mut self.fsname),
+            "subtype" => Some(&mut self.subtype),
+            "snapshot" => None,
             _ => return Err(OptionsError::Unknown(word.to_owned())),
         };
         if value.is_empty() || value.contains(|c: char| c == ',' || c == '\\' || c.is_control()) {
             return Err(OptionsError::Value(word.to_owned()));
         }
-        value.clone_into(place);
+        if let Some(place) = place {
+            value.clone_into(place);
+        }
         Ok(())
     }
 
@@ -325,6 +333,11 @@ pub(crate) fn actimeo(words: &[String]) -> Duration {
 /// Whether the options have `async_append`, which has no field either.
 pub(crate) fn has_async_append(words: &[String]) -> bool {
     words.iter().any(|word| word == ASYNC_APPEND)
+}
+
+/// The name of the snapshot that valid options mount.
+pub(crate) fn snapshot(words: &[String]) -> Option<&str> {
+    words.iter().rev().find_map(|word| word.strip_prefix(SNAPSHOT))
 }
 
 fn flag_if(yes: bool, flag: MountFlags) -> MountFlags {

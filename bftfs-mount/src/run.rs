@@ -6,8 +6,8 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, anyhow, bail};
 use bftfs_client::Replicas;
-use bftfs_fs::FileSystem;
 use bftfs_fs::behind::BehindSettings;
+use bftfs_fs::{Call, Credentials, Errno, FileSystem, Operation, Response};
 use bftfs_net::{AnswerCache, ClientHandle, ClusterFile, Durability, Identity};
 use bftfs_ops::Desk;
 use bftfs_proto::client;
@@ -22,7 +22,9 @@ use crate::ending::Ending;
 use crate::fuse::{Fuse, Kernel};
 use crate::mappings::Mappings;
 use crate::ops::{MountFacts, OperatedMount};
-use crate::options::{CacheLevel, MountOptions, actimeo, has_async_append, snapshot_directory};
+use crate::options::{
+    CacheLevel, MountOptions, actimeo, has_async_append, snapshot, snapshot_directory,
+};
 use crate::rescue::{RescuePlaces, Rescuer};
 use crate::serve::Watch;
 use crate::session::{Backend, Completion, Connection, Error, Mode};
@@ -157,6 +159,9 @@ impl Mount {
         let rescuer = self.backlog.rescuer.clone();
         self.backlog.connection.rescue_with(move |rescue| rescuer.save(rescue));
         reach(&self.client, &self.volume, cli.connect_timeout).or_status(EXIT_MOUNT)?;
+        if let Some(name) = snapshot(&cli.options) {
+            show_snapshot(&self.backlog.connection, name).or_status(EXIT_MOUNT)?;
+        }
         keep_session(&self.volume, cli.renewal, cli.connect_timeout);
         let desk = self.open_desk(cli).or_status(EXIT_SYSTEM)?;
         let (watch, client) = (Watch::start().or_status(EXIT_SYSTEM)?, self.client.clone());
@@ -356,6 +361,29 @@ fn reach(
         Ok(Err(error)) => Err(anyhow!(error).context("cannot read the root directory")),
         Err(_) => bail!("{readiness}, but no quorum of equal answers within {timeout:?}"),
     }
+}
+
+/// Puts the snapshot with this name in place of the live files.
+fn show_snapshot(connection: &Connection<Replicas>, name: &str) -> anyhow::Result<()> {
+    let (uid, gid) = (rustix::process::geteuid().as_raw(), rustix::process::getegid().as_raw());
+    let credentials = Credentials { uid, gid, groups: Vec::new() };
+    let operation =
+        Operation::Snapshots { ino: bftfs_fs::ROOT, name: Some(name.to_owned().into()) };
+    let failed = || format!("cannot look for the snapshot {name:?}");
+    let found = match connection.ask(Call { credentials, operation }).with_context(failed)? {
+        Ok(Response::Snapshots(list)) => list.first().map(|(number, _)| *number),
+        // Below level 3 there are none.
+        Ok(_) | Err(Errno::ENOENT | Errno::EOPNOTSUPP) => None,
+        Err(errno) => bail!("{}: {errno}", failed()),
+    };
+    let Some(number) = found else {
+        bail!(
+            "this client sees no snapshot {name:?}: `ls .snapshots` in the root of an ordinary \
+             mount lists those that it does"
+        );
+    };
+    connection.show_only_snapshot(number);
+    Ok(())
 }
 
 /// Renews the session from now on. The first renewal comes before any file can be open. If the

@@ -1,6 +1,6 @@
 //! Calls about attributes, extended attributes included.
 
-use bftfs_fs::client::{FileCall, is_of_snapshots};
+use bftfs_fs::client::FileCall;
 use bftfs_fs::{Attributes, FileType, Ino, Operation, SetAttributes, Statistics, XattrMode};
 use bytes::Bytes;
 
@@ -13,7 +13,7 @@ impl<C: Backend> Volume<C> {
         self.inner.lookups.examined(process, Ino(ino));
         let (ino, volume) = (Ino(ino), self.clone());
         let next = move |call: Completion<_>, answer| {
-            let removed = answer == Err(Error::STALE) && !is_of_snapshots(ino);
+            let removed = answer == Err(Error::STALE) && !volume.connection().is_in_snapshot(ino);
             let known = removed.then(|| volume.last_known(process, ino)).flatten();
             call.finish(volume.unless_stale(process, ino, known.map_or(answer, Ok)));
         };

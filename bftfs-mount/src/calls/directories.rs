@@ -5,7 +5,7 @@ use bftfs_fs::{Ino, Touch};
 
 use super::handles::Handle;
 use super::listing::Listing;
-use super::{OpenHow, Requester, Volume, read_in};
+use super::{OpenHow, Requester, Volume};
 use crate::session::wire::Part;
 use crate::session::{Backend, Completion, Error};
 
@@ -35,9 +35,10 @@ impl<C: Backend> Volume<C> {
         let touch =
             if handle.how.keeps_atime { Touch::Never } else { self.inner.policy.touch_directories };
         let list = FileCall::List { open: handle.open, cookie, touch };
+        let volume = self.clone();
         self.client().start(list, call, move |call, part: Result<Part, Error>| {
             let fetched = |part: Part| handle.directory.fetched(cookie, part.entries, part.end);
-            call.finish(part.map(fetched).map_err(read_in(handle.ino)));
+            call.finish(part.map(fetched).map_err(|error| volume.read_in(handle.ino, error)));
         });
     }
 

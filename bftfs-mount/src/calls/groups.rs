@@ -96,6 +96,10 @@ impl<C: Backend> Volume<C> {
             return with_groups(process, visible(process).unwrap_or_else(|| vec![UNKNOWN_GROUPS]));
         }
         let is_same_for_all_groups = |who: &Credentials| {
+            // The cache would tell of the live directory.
+            if self.connection().is_in_snapshot(directory) {
+                return false;
+            }
             let exact = self.client().attributes_at_hand(who, directory);
             let rights = || self.connection().cached_rights(who, directory);
             let Some(found) = exact.or_else(rights) else {

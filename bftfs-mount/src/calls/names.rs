@@ -4,7 +4,7 @@ use bftfs_fs::client::FileCall;
 use bftfs_fs::{Attributes, Call, Credentials, FileType, Ino, Operation, RenameMode, Touch};
 use bytes::Bytes;
 
-use super::{Requester, Volume, read_in};
+use super::{Requester, Volume};
 use crate::session::wire::{Answer, Part};
 use crate::session::{Backend, Completion, Error};
 
@@ -86,7 +86,7 @@ impl<C: Backend> Volume<C> {
             // After ESTALE the kernel finds what has the name of a removed or lost directory.
             call.finish(answer.map_err(|error| match error {
                 Error::STALE | Error::IO if cache.is_named(parent) => Error::STALE,
-                error => read_in(parent)(error),
+                error => volume.read_in(parent, error),
             }));
         });
     }
@@ -147,7 +147,7 @@ impl<C: Backend> Volume<C> {
                 Ok(found) if found.kind == FileType::Symlink && lookups > 0 => found.ino,
                 // After ESTALE the kernel looks the name up again.
                 Ok(_) => return call.finish(Err(Error::STALE)),
-                Err(error) => return call.finish(Err(read_in(parent)(error))),
+                Err(error) => return call.finish(Err(volume.read_in(parent, error))),
             };
             let (again, who) = (volume.clone(), reader.clone());
             let operation = Operation::Readlink { ino, touch: volume.inner.policy.touch };

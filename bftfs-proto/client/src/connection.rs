@@ -127,6 +127,17 @@ impl<B> Connection<B> {
         self.shared.state.lock().files.show_snapshots(directory);
     }
 
+    /// See [`FileClient::show_only_snapshot`].
+    pub fn show_only_snapshot(&self, snapshot: u64) {
+        self.shared.state.lock().files.show_only_snapshot(snapshot);
+    }
+
+    /// See [`FileClient::is_in_snapshot`].
+    #[must_use]
+    pub fn is_in_snapshot(&self, ino: Ino) -> bool {
+        self.shared.state.lock().files.is_in_snapshot(ino)
+    }
+
     /// See [`FileClient::enable_async_append`].
     pub fn enable_async_append(&self) {
         self.shared.state.lock().files.enable_async_append();

@@ -65,6 +65,18 @@ impl FileClient {
         self.session.snapshots.directory = Some(directory);
     }
 
+    /// Has the calls of [`Self::start`] find the files of one snapshot in place of the live ones,
+    /// under the same inode numbers. Use it before any file is open.
+    pub fn show_only_snapshot(&mut self, snapshot: u64) {
+        self.session.snapshots.show_only(snapshot);
+    }
+
+    /// As [`is_of_snapshots`], but true of all files after [`Self::show_only_snapshot`].
+    #[must_use]
+    pub fn is_in_snapshot(&self, ino: Ino) -> bool {
+        self.session.snapshots.has(ino)
+    }
+
     /// From now on, a [`FileCall::Change`] that writes at the end of an undelegated file ends at
     /// once, with the attributes that it is expected to leave. Syncs, closes, locks and this
     /// client's other calls on the file wait for it. A refusal is a write-back error.

@@ -256,3 +256,30 @@ fn a_cancelled_lookup_asks_no_further_question() {
     assert_eq!(rig.sent(kind!(Snapshots)), 0);
     assert!(rig.result(ticket).is_some());
 }
+
+#[test]
+fn versions_differ_in_the_bits_that_archivers_keep() {
+    let mut rig = showing(Rig::new());
+    rig.with_versions(0o755);
+    let paths = ["d/f", ".snapshots/one/d/f", ".snapshots/two/d/f"];
+    let [live, one, two] = paths.map(|path| rig.find(0, path).unwrap().0 % (1 << 32));
+    assert!(live != one && live != two && one != two);
+}
+
+#[test]
+fn a_single_snapshot_has_the_live_numbers_and_nothing_else_of_the_live_files() {
+    let mut rig = showing(Rig::caching());
+    rig.with_versions(0o755);
+    assert_eq!(rig.text("d/f"), data("new"));
+    let live = rig.find(0, "d/f");
+    let Ok(Response::Snapshots(list)) =
+        rig.outside(Operation::Snapshots { ino: ROOT, name: Some("one".into()) })
+    else {
+        panic!("it exists")
+    };
+    rig.hosts[0].client.show_only_snapshot(list[0].0);
+    assert_eq!((rig.find(0, "d/f"), rig.text("d/f")), (live, data("one")));
+    let file = rig.reader("d/f");
+    assert_eq!(rig.call(0, file.write("x")), Err(Errno::EROFS));
+    assert_eq!((rig.call(0, file.lock(1)), rig.is_locked(file.ino)), (DONE, false));
+}

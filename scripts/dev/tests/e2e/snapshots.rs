@@ -106,3 +106,23 @@ fn old_permissions_apply_without_privileges_and_options_choose_the_name() {
         bash(lab, RIGHTS)
     });
 }
+
+#[test]
+fn a_mounted_snapshot_has_the_live_inode_numbers_until_it_is_removed() {
+    with_cluster(1, |lab| {
+        let _a = lab.mount("a", MountMode::Relatime)?;
+        let mount = || lab.mount_with("old", MountMode::Relatime, &["-osnapshot=first,rw"]);
+        ensure!(mount().is_err(), "there is no such snapshot");
+        bash(lab, "sample local; cp -a local a/tree; sync a; ls -iR a/tree | grep -v : >numbers")?;
+        admin(lab, &["snapshot", "take", "first"])?;
+        bash(lab, "echo changed >a/tree/text; rm -r a/tree/sub; sync a")?;
+        let old = mount()?;
+        bash(lab, "same local old/tree; ls -iR old/tree | grep -v : | diff - numbers")?;
+        bash(lab, "fails 'Read-only file system' touch old/new; df old")?;
+        let mut listing = fs::read_dir(old.point().join("tree"))?;
+        admin(lab, &["snapshot", "remove", "first"])?;
+        let error = listing.find_map(Result::err);
+        ensure!(error.as_ref().and_then(Errno::from_io_error) == Some(Errno::STALE), "{error:?}");
+        Ok(())
+    });
+}

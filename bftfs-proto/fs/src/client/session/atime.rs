@@ -24,7 +24,6 @@ use crate::operation::{Operation, Response};
 
 use super::jobs::{Job, Kind};
 use super::order::{Key, Name};
-use super::snapshots::is_of_snapshots;
 use super::{Answer, OWN_TICKETS, Pending, SECOND_NANOS, Step, Timer, Work, attributes, call_of};
 
 /// How long updates are put off. Other clients see an atime that is older by this.
@@ -75,7 +74,7 @@ impl Atimes {
 impl Step<'_> {
     /// A file is read without an update. Has one follow if that is due.
     pub(super) fn note_read(&mut self, ino: Ino, who: &Credentials, read: Operation) {
-        if is_of_snapshots(ino) {
+        if self.session.snapshots.has(ino) {
             return;
         }
         let (number, time) = (self.session.number(), self.session.time());

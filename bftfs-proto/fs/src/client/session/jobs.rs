@@ -312,6 +312,7 @@ impl Step<'_> {
         let outcome = if let (State::Checking(_), &Operation::Getattr { ino }) =
             (&state, &call.operation)
             && !self.behind.owns(ino)
+            && !self.session.snapshots.has(ino)
             && let Some(rights) = self.cache.rights(&call.credentials, ino)
         {
             Some(Ok(Response::Attributes(rights)))

@@ -23,6 +23,7 @@ impl Step<'_> {
         let may_be_cached = job.policy.caches
             && !job.policy.is_strict
             && !self.behind.owns(parent)
+            && !self.session.snapshots.has(parent)
             && self.session.snapshots.hidden_in(parent) != Some(name);
         let found = match may_be_cached.then(|| self.cache.way(&job.call)).flatten() {
             Some(Way::Exact(found)) if !self.behind.owns(found.ino) => found,

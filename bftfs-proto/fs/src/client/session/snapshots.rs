@@ -105,10 +105,19 @@ fn of_list(ino: Ino, Call { credentials, operation }: &Call) -> Next {
 }
 
 impl Snapshots {
+    pub(in crate::client) fn show_only(&mut self, snapshot: u64) {
+        self.numbers.only = Some(snapshot);
+    }
+
+    /// Whether this number is not that of a live file.
+    pub(in crate::client) fn has(&self, ino: Ino) -> bool {
+        self.numbers.only.is_some() || is_of_snapshots(ino)
+    }
+
     /// The name of the real entries that programs do not see in this directory.
     pub(super) fn hidden_in(&self, ino: Ino) -> Option<&Bytes> {
         let Some(SnapshotDirectory::Always(name)) = &self.directory else { return None };
-        (!is_of_snapshots(ino)).then_some(name)
+        (!self.has(ino)).then_some(name)
     }
 
     /// Contents of a file, live or in a snapshot, if the cache has them.

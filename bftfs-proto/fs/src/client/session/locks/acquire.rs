@@ -18,7 +18,6 @@ use crate::call::{Call, Credentials};
 use crate::client::calls::OpenId;
 use crate::client::faults::FileFault;
 use crate::client::session::order::Key;
-use crate::client::session::snapshots::is_of_snapshots;
 use crate::client::session::{
     Answer, DONE, INVALID, IO_ERROR, MILLI_NANOS, OWN_TICKETS, Pending, RETRY_NANOS, SECOND_NANOS,
     Step, Timer, call_of,
@@ -111,7 +110,7 @@ impl Step<'_> {
             return self.session.complete(ticket, INVALID);
         };
         // Nobody can write there, so a lock has nothing to keep out.
-        if is_of_snapshots(handle.ino) {
+        if self.session.snapshots.has(handle.ino) {
             return self.session.complete(ticket, DONE);
         }
         let (ino, who) = (handle.ino, handle.who.clone());

@@ -4,6 +4,9 @@
 //! and diff(1) would take both for the same. So it keeps only the lower bits. The upper ones name
 //! an entry of a table, which has the snapshot and the bits that they replace. One entry serves the
 //! files of thousands of homes, so none is ever removed.
+//!
+//! Each entry also inverts other lower bits. Archivers such as cpio(1) store only 32 bits, and
+//! would take the versions of a file for hard links.
 
 use alloc::collections::BTreeMap;
 
@@ -42,26 +45,44 @@ pub(super) type Origin = (Option<u64>, Ino);
 
 /// See the module.
 #[derive(Debug, Default)]
-pub(super) struct Numbers(BTreeMap<u64, Origin>);
+pub(super) struct Numbers {
+    entries: BTreeMap<u64, Origin>,
+    /// The snapshot that is shown in place of the live files. Its files keep their numbers.
+    pub(super) only: Option<u64>,
+}
+
+/// The lower bits of a number, before or after this entry. No two entries invert the same bits, and
+/// each inverts some, because the factor is odd.
+const fn inverted(ino: u64, index: u64) -> u64 {
+    (ino ^ (index + 1).wrapping_mul(SPREAD)) & KEPT
+}
 
 impl Numbers {
     /// Indexes are hashed, not counted: a file handle of NFS outlasts the mount, and should not
     /// lead into another snapshot afterwards.
     pub(super) fn number(&mut self, (snapshot, Ino(ino)): Origin) -> Result<Ino, Errno> {
+        if self.only.is_some() {
+            return Ok(Ino(ino));
+        }
         let entry = (snapshot, Ino(ino & !KEPT));
         let mixed = snapshot.unwrap_or(0).wrapping_mul(SPREAD) ^ (ino >> KEPT_BITS);
         let first = mixed.wrapping_mul(SPREAD) >> (u64::BITS - INDEX_BITS);
         let mut indexes = (first..first + PROBES_MAX)
             .map(|index| index % INDEXES)
             .filter(|index| index.is_multiple_of(LIST_SHARE) == snapshot.is_none());
-        let index = indexes.find(|index| *self.0.entry(*index).or_insert(entry) == entry);
-        Ok(Ino(MARK | index.ok_or(Errno::ERANGE)? << KEPT_BITS | ino & KEPT))
+        let index = indexes.find(|index| *self.entries.entry(*index).or_insert(entry) == entry);
+        let index = index.ok_or(Errno::ERANGE)?;
+        Ok(Ino(MARK | index << KEPT_BITS | inverted(ino, index)))
     }
 
     /// `None` for a live file. The replicas answer a number of an earlier mount with ESTALE.
     pub(super) fn origin(&self, ino: Ino) -> Option<Origin> {
+        if self.only.is_some() {
+            return Some((self.only, ino));
+        }
         let index = is_of_snapshots(ino).then_some((ino.0 >> KEPT_BITS) % INDEXES)?;
-        self.0.get(&index).map(|&(snapshot, upper)| (snapshot, Ino(upper.0 | ino.0 & KEPT)))
+        let &(snapshot, upper) = self.entries.get(&index)?;
+        Some((snapshot, Ino(upper.0 | inverted(ino.0, index))))
     }
 }
 
