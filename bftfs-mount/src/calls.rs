@@ -46,9 +46,11 @@ mod ranges;
 mod stale;
 mod syncs;
 mod truncate;
+mod wal;
 
 use std::fmt;
 use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
 use std::time::{Duration, Instant};
 
 use bftfs_fs::{Ino, Operation};
@@ -59,6 +61,7 @@ pub(crate) use known::{Node, Place};
 pub use listing::Listing;
 pub use open::OpenHow;
 pub use policy::Policy;
+pub(crate) use wal::enters_index;
 
 use crate::session::client::Client;
 use crate::session::mapped::Mapped;
@@ -84,6 +87,8 @@ struct Inner<C> {
     known: Known,
     lookups: Lookups,
     mapped: Mapped,
+    /// The index of SQLite whose refusal was logged last.
+    refused_index: AtomicU64,
 }
 
 impl<C> Clone for Volume<C> {
@@ -127,6 +132,7 @@ impl<C: Backend> Volume<C> {
             known: Known::default(),
             lookups: Lookups::default(),
             mapped: Mapped::default(),
+            refused_index: AtomicU64::new(0),
         };
         Self { inner: Arc::new(inner) }
     }

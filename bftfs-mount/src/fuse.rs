@@ -11,6 +11,7 @@
 
 mod convert;
 mod filesystem;
+mod indexes;
 mod kernel;
 mod last_pages;
 mod locks;
@@ -35,6 +36,7 @@ pub(crate) use kernel::Kernel;
 pub(crate) use last_pages::Extent;
 pub(crate) use page_cache::NEEDS_PAGE_CACHE;
 
+use indexes::Indexes;
 use locks::Interrupts;
 use page_cache::PageCache;
 
@@ -72,6 +74,7 @@ pub struct Fuse<C> {
     kernel: Kernel,
     interrupts: Interrupts,
     page_cache: PageCache,
+    indexes: Indexes,
     ended: Mutex<Option<Box<dyn FnOnce() + Send + Sync>>>,
 }
 
@@ -90,13 +93,14 @@ impl<C: Backend> Fuse<C> {
         stats: Arc<Stats>,
         ended: impl FnOnce() + Send + Sync + 'static,
     ) -> Self {
-        let (kernel, interrupts, page_cache) = Default::default();
+        let (kernel, interrupts, page_cache, indexes) = Default::default();
         Self {
             volume,
             stats,
             kernel,
             interrupts,
             page_cache,
+            indexes,
             ended: Mutex::new(Some(Box::new(ended))),
         }
     }

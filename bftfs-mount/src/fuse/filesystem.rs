@@ -15,6 +15,7 @@ use fuser::{
     WriteFlags,
 };
 
+use super::indexes::is_index;
 use super::page_cache::PageCache;
 use super::replies::{self, number, place, process};
 use super::{Fuse, configure, convert};
@@ -41,11 +42,11 @@ impl<C: Backend> Filesystem for Fuse<C> {
 
     fn lookup(&self, request: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEntry) {
         let (kernel, volume) = (self.kernel.clone(), self.volume.clone());
-        let cache = self.page_cache.follows(name.as_bytes()).then(|| self.page_cache.clone());
+        let indexes = is_index(name.as_bytes()).then(|| self.indexes.clone());
         let (place, asked) = (place(parent, name), Instant::now());
         let answer = move |result: Result<Attributes, Errno>| match result {
             Ok(attributes) => {
-                cache.inspect(|cache| cache.found(attributes.ino));
+                indexes.inspect(|indexes| indexes.found(attributes.ino));
                 replies::entry(&volume, reply, place, &attributes, asked);
             }
             Err(errno) => {
@@ -62,7 +63,7 @@ impl<C: Backend> Filesystem for Fuse<C> {
     fn forget(&self, _request: &Request, ino: INodeNo, nlookup: u64) {
         self.volume.known().forget(Node(ino.0), nlookup);
         self.volume.attribute_cache().forget(Ino(number(ino)), nlookup);
-        self.page_cache.forget(Ino(ino.0), nlookup);
+        self.indexes.forget(Ino(ino.0), nlookup);
         self.stats.note(Kind::Forget, Instant::now(), false);
     }
 
@@ -215,7 +216,8 @@ impl<C: Backend> Filesystem for Fuse<C> {
     }
 
     fn open(&self, request: &Request, ino: INodeNo, flags: OpenFlags, _: bool, reply: ReplyOpen) {
-        self.open_file(request, ino, self.page_cache.open(Ino(ino.0), flags), reply);
+        let how = self.page_cache.open(self.indexes.contains(Ino(ino.0)), flags);
+        self.open_file(request, ino, how, reply);
     }
 
     fn create(
@@ -230,8 +232,8 @@ impl<C: Backend> Filesystem for Fuse<C> {
         _owner: Owner,
         reply: ReplyCreate,
     ) {
-        let is_index = self.page_cache.follows(name.as_bytes());
-        let (mode, how) = (masked(mode, umask), self.page_cache.create(is_index, OpenFlags(flags)));
+        let is_index = is_index(name.as_bytes());
+        let (mode, how) = (masked(mode, umask), self.page_cache.open(is_index, OpenFlags(flags)));
         let kind = (Kind::Create, Some(place(parent, name)));
         let call = self.created(request, kind, (how, is_index), reply);
         let call = self.changing([parent], call);
@@ -249,7 +251,7 @@ impl<C: Backend> Filesystem for Fuse<C> {
         _owner: Owner,
         reply: ReplyCreate,
     ) {
-        let (mode, how) = (masked(mode, umask), self.page_cache.create(false, OpenFlags(flags)));
+        let (mode, how) = (masked(mode, umask), self.page_cache.open(false, OpenFlags(flags)));
         let call = self.created(request, (Kind::Tmpfile, None), (how, false), reply);
         self.volume.tmpfile(process(request), number(parent), mode, how, call);
     }

@@ -8,6 +8,7 @@ use fuser::{FileHandle, INodeNo, ReplyEmpty, Request, RequestId};
 use parking_lot::Mutex;
 
 use super::Fuse;
+use crate::calls::enters_index;
 use crate::session::{Backend, Error, Interrupt};
 use crate::stats::Kind;
 
@@ -42,6 +43,9 @@ impl<C: Backend> Fuse<C> {
         }
         if lock.kind != LockKind::Unlock && self.volume.attribute_cache().lock(Ino(node.0)) {
             self.kernel.expire(node);
+        }
+        if !waits && enters_index(&lock) && self.indexes.contains(Ino(node.0)) {
+            return self.volume.enter_index(handle.0, lock, call);
         }
         call = self.refreshing((node, handle), &lock, call);
         let wait = waits.then(Interrupt::default);

@@ -166,11 +166,11 @@ impl<C: Backend> Fuse<C> {
         (how, is_index): (OpenHow, bool),
         reply: ReplyCreate,
     ) -> Completion<(Attributes, u64)> {
-        let (cache, volume, asked) = (self.page_cache.clone(), self.volume.clone(), Instant::now());
+        let (indexes, volume, asked) = (self.indexes.clone(), self.volume.clone(), Instant::now());
         let reply = move |result: Result<(Attributes, u64), _>| match result {
             Ok((made, handle)) => {
                 if is_index {
-                    cache.found(made.ino);
+                    indexes.found(made.ino);
                 }
                 let (name, rest) = volume.attribute_cache().created(place.as_ref(), &made, asked);
                 let (made, flags) = (convert::attributes(&made), page_cache::flags(how));

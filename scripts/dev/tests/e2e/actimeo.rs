@@ -91,3 +91,22 @@ mod long {
         share_a_database((MountMode::Strict, "none"), (MountMode::RoLookup, "none"));
     }
 }
+
+/// The first connection stays open while two others try.
+const WAL: &str = r#"
+    mkdir a/d; sql a/d/db 'pragma journal_mode=wal; create table t(n, filler)'
+    echo "sqlite3 a/d/db 'insert into t values (1, 1)'
+          sqlite3 b/d/db 'insert into t values (-1, 1)' 2>said" >others
+    sql a/d/db 'insert into t values (0, 0)' '.system sh others' 'insert into t values (2, 2)'
+    grep -E 'locking protocol|database is locked' said
+    for turn in b a b; do count $turn/d/db 'pragma wal_autocheckpoint=8'; done
+    has a/d/db 33
+"#;
+
+#[test]
+fn a_second_mount_is_refused_a_database_in_wal_mode_until_its_turn() {
+    with_cluster(1, |lab| {
+        let _mounts = (lab.mount("a", MountMode::Relatime)?, lab.mount("b", MountMode::Relatime)?);
+        bash(lab, &format!("{FUNCTIONS}{WAL}"))
+    });
+}
