@@ -47,7 +47,7 @@ impl Lines {
             me.write(file, (!is_shared).then_some(index), record, false).await?;
             self.written += 1;
             me.note(Case::AppendedAtOnce, !is_shared && me.now() == began);
-            let outage = me.tempt(Point::Wrote).filter(|_| me.one_in(2));
+            let outage = me.tempt(Point::Appended).filter(|_| me.one_in(2));
             match me.draw(0..10) {
                 0 => self.judge(me, me.read(file, 0..4096, Touch::Relative).await?, "for a read"),
                 1 => {

@@ -41,7 +41,8 @@ impl Job {
     pub(super) fn point(self) -> Option<Point> {
         match self {
             Self::Spool => Some(Point::Removed),
-            Self::Sync | Self::Append => Some(Point::Wrote),
+            Self::Append => Some(Point::Appended),
+            Self::Sync => Some(Point::Wrote),
             Self::Lock => Some(Point::Locked),
             Self::Atime | Self::Scan => None,
         }

@@ -25,6 +25,7 @@ pub(super) enum Point {
     Removed,
     Wrote,
     Locked,
+    Appended,
 }
 
 /// A mount is disconnected.
@@ -62,16 +63,19 @@ impl Troubles {
         // It outlasts nothing, a session or a delegation.
         let lasts = match (rng.u8(0..12), point) {
             (0, _) => Some(rng.u64(SECOND..6 * SECOND)),
-            (1, _) | (2 | 3, Some(Point::Locked)) => {
+            (1, _) | (2 | 3, Some(Point::Locked)) | (2..6, Some(Point::Appended)) => {
                 Some(SESSION_NANOS + rng.u64(4 * SECOND..8 * SECOND))
             }
-            (2..5, _) | (5..8, Some(Point::Wrote)) => Some(rng.u64(19 * SECOND..22 * SECOND)),
+            (2..5, _) | (5..8, Some(Point::Wrote)) | (6 | 7, Some(Point::Appended)) => {
+                Some(rng.u64(19 * SECOND..22 * SECOND))
+            }
             _ => None,
         };
         let names: &[&str] = match point {
             Some(Point::Removed) => &["release", "release", "link", "hold", "tmpfile", ""],
             Some(Point::Wrote) => &["mkdir", "log", "write", "delegate", ""],
             Some(Point::Locked) => &["lock", "write", ""],
+            Some(Point::Appended) => &["write", "write", "log", "delegate", ""],
             None => &[""],
         };
         Self {

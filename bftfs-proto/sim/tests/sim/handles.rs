@@ -72,7 +72,7 @@ fn each_fault_of_the_file_client_is_found() {
             FileFault::PrefetchDelegated => ("I44", 6),
             FileFault::FarAhead => ("I45", 6),
             FileFault::OvertakeAppends => ("I58", 9),
-            FileFault::EarlyClose => ("I58", 18),
+            FileFault::EarlyClose => ("I58", 9),
         };
         let run = |seed, file_fault| {
             let choices = Choices { file_fault, ..Choices::honest(Some(1)) };
