@@ -4,7 +4,6 @@ use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 
-use bftfs_proto::contents::PIECE_BYTES;
 use bftfs_state::{Block, Digest, OpenError, Source};
 use bytes::Bytes;
 use serde::Serialize;
@@ -153,6 +152,12 @@ impl StoreBlocks {
             })
     }
 
+    /// Whether it is queued, or a pack has a copy that is not known to be damaged.
+    fn is_stored(&self, digest: &Digest) -> bool {
+        let is_queued = self.0.index().queue.get(digest).is_some();
+        is_queued || self.0.entry(digest).is_ok_and(|it| self.0.index().is_placed(digest, &it))
+    }
+
     fn cached(&self, digest: &Digest, if_cold: IfCold) -> Option<Bytes> {
         let loaded = |bytes: &Bytes| {
             count_read(&self.0, bytes);
@@ -188,7 +193,7 @@ impl Source for StoreBlocks {
 
     fn get_now(&self, digest: &Digest) -> Option<Bytes> {
         // A transfer must not take a page for stored that is only in the cache.
-        if self.0.index().is_transferring() && !self.has(digest) {
+        if self.0.index().is_transferring() && !self.is_stored(digest) {
             self.0.cache.remove(digest);
         }
         self.cached(digest, IfCold::Wait)
@@ -239,15 +244,11 @@ impl Source for StoreBlocks {
         }
     }
 
+    /// A transfer leaves a damaged value of the stored state to repairs: all may have lost it.
     fn has(&self, digest: &Digest) -> bool {
-        let is_queued = self.0.index().queue.get(digest).is_some();
-        is_queued
-            || self.0.entry(digest).is_ok_and(|entry| {
-                let index = self.0.index();
-                // A transfer leaves such contents to repairs, since all replicas may have lost them.
-                let is_contents = entry.references > 0 && entry.len as usize == PIECE_BYTES;
-                index.is_placed(digest, &entry) || is_contents && index.damaged.contains(digest)
-            })
+        let is_damaged = self.0.index().damaged.contains(digest);
+        self.is_stored(digest)
+            || is_damaged && self.0.entry(digest).is_ok_and(|it| it.references > 0)
     }
 
     fn page_budget(&self) -> Option<u64> {

@@ -543,13 +543,16 @@ fn another_replica_gets_a_block_that_only_the_cache_has() {
 #[test]
 fn a_transfer_does_not_wait_for_contents_that_are_under_repair() {
     let dir = record::memory();
-    let (mut rig, _) = ColdRig::filled(dir.path());
+    let (mut rig, mut world) = ColdRig::filled(dir.path());
+    world.trees[1].insert(b"short", vec![1; 20_000]);
+    rig.write(&mut world, 0..0);
     rig.settle();
-    let is_here = [0, 99].map(|n| {
-        rig.store.shared.mark_lost(block(n).digest);
-        rig.store.blocks().has(&block(n).digest)
+    let short = bftfs_state::value_digest(&vec![1; 20_000]);
+    let is_here = [block(0).digest, short, block(99).digest].map(|digest| {
+        rig.store.shared.mark_lost(digest);
+        rig.store.blocks().has(&digest)
     });
-    assert_eq!(is_here, [true, false], "only the first belongs to its state");
+    assert_eq!(is_here, [true, true, false], "the last is no part of its state");
 }
 
 #[test]
