@@ -444,6 +444,11 @@ impl HostStore for ModelStore {
     fn distrust(&self, _: u64, _: &OpenError) {
         self.0.note_loaded(BTreeSet::new());
     }
+
+    /// The real store then waits for its bucket, so that no block is cold.
+    fn set_replaying(&self, is_replaying: bool) {
+        self.0.set_inspected(is_replaying);
+    }
 }
 
 #[cfg(test)]
