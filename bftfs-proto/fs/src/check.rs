@@ -226,8 +226,7 @@ impl Tables {
             table::GUARD => read_guard(key, &read()?)?,
             table::CLIENT if key == REGISTRY_KEY => self.registry = Some(record(&read()?)?),
             table::CLIENT => {
-                let (client, _) = registry::decode(&read()?)?;
-                self.clients.insert(layout::client_of(key)?, client);
+                self.clients.insert(layout::client_of(key)?, registry::decode(&read()?)?.0);
             }
             table::INDEX if key == INDEX_KEY && !entry.is_empty() => {
                 self.indexed_below = Some(read()?.to_vec());

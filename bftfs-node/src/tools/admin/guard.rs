@@ -78,7 +78,7 @@ impl Session {
         }
         match entries.first().map(|first| first.number) {
             None if guarded || self.retention()?.is_some() => {
-                println!("nothing has been changed yet")
+                println!("nothing has been changed yet");
             }
             None => println!("changes are logged from level 4, or after `bftfs-node admin guard`"),
             Some(1) => {}

@@ -176,7 +176,7 @@ impl WriteBehind {
             match waiting {
                 Waiting::Answer { ticket, .. } => self.fail(ticket),
                 Waiting::Operation(_) | Waiting::Flush { .. } => {
-                    self.waiting.push_back((position, waiting))
+                    self.waiting.push_back((position, waiting));
                 }
             }
         }

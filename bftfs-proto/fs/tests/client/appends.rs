@@ -111,7 +111,8 @@ fn a_refused_append_and_all_behind_it_are_rescued_and_reported() {
 
 #[test]
 fn appends_without_an_answer_are_rescued_and_never_repeated() {
-    let troubles: [(fn(&mut Rig), bool); 3] = [
+    type Trouble = fn(&mut Rig);
+    let troubles: [(Trouble, bool); 3] = [
         (|rig| rig.lose_session(0), false),
         (|rig| rig.fail(rig.held::<1>()[0], Failure::Refused), true),
         (|rig| rig.step(0, bftfs_fs::client::FileClient::abandon), false),

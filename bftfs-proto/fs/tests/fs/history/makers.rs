@@ -86,7 +86,7 @@ impl Watcher {
             match self.contents.insert(ino, new.clone()) {
                 None => self.graces.extend([(ino, (client, now + self.grace_secs * SECOND_NANOS))]),
                 Some(old) if own.contains(&ino) => {
-                    self.counts[1] += usize::from(!new.starts_with(&old))
+                    self.counts[1] += usize::from(!new.starts_with(&old));
                 }
                 Some(old) if old == new => {}
                 Some(old) => {

@@ -547,7 +547,7 @@ fn a_transfer_does_not_wait_for_contents_that_are_under_repair() {
     world.trees[1].insert(b"short", vec![1; 20_000]);
     rig.write(&mut world, 0..0);
     rig.settle();
-    let short = bftfs_state::value_digest(&vec![1; 20_000]);
+    let short = value_digest(&vec![1; 20_000]);
     let is_here = [block(0).digest, short, block(99).digest].map(|digest| {
         rig.store.shared.mark_lost(digest);
         rig.store.blocks().has(&digest)
