@@ -3,7 +3,7 @@
 use bftfs_fs::history::{HistoryChange, HistoryQuestion};
 use bftfs_fs::{Errno, Operation, ROOT, Response, SetAttributes};
 
-use crate::rig::calls::{DONE, File, attributes, lookup, plain, write};
+use crate::rig::calls::{DONE, File, attributes, lookup, plain, truncate, write};
 use crate::rig::{MILLI, Rig, kind};
 
 fn retained_file() -> (Rig, File) {
@@ -112,4 +112,50 @@ fn a_holder_answers_when_the_replicas_have_its_changes_and_keeps_its_delegation(
     assert_eq!(awaited(&mut rig), Ok(Response::Found(0)));
     rig.call(0, file.write("later")).unwrap();
     assert_eq!(rig.hosts[0].client.status().unsent, 1);
+}
+
+fn append_only_file(rig: &mut Rig, name: &'static str, mode: u32) -> File {
+    let retain = HistoryChange::RetainWith {
+        name: "audit".into(),
+        period_secs: 3600,
+        owner: None,
+        is_append_only: Some(true),
+        grace_secs: None,
+    };
+    assert_eq!(rig.administer(Operation::ChangeHistory(retain)), DONE);
+    let (parent, name) = (attributes(rig.call(0, lookup("audit"))).ino, name.into());
+    let create =
+        Operation::Create { parent, name, mode, exclusive: true, mask: 2, truncate: false };
+    let ticket = rig.start_open(0, create);
+    rig.opened(0, ticket)
+}
+
+fn chmod(File { ino, .. }: File, mode: u32) -> Operation {
+    let set = SetAttributes { mode: Some(mode), ..SetAttributes::default() };
+    Operation::Setattr { ino, set, open: false }
+}
+
+fn reopen(rig: &mut Rig, File { ino, .. }: File) -> Option<Errno> {
+    let ticket = rig.start_open(0, Operation::Open { ino, mask: 2, truncate: false });
+    rig.resume();
+    rig.outcome(ticket).err()
+}
+
+#[test]
+fn the_last_close_finishes_a_file_that_lost_its_write_bits_while_it_was_empty() {
+    let fills: [fn(&mut Rig, File); 3] = [
+        |rig, file| drop(rig.call(0, file.write("all")).unwrap()),
+        |rig, file| drop(rig.call(0, file.change([truncate(file.ino, 3)])).unwrap()),
+        |_, _| {},
+    ];
+    let errors = fills.map(|fill| {
+        let mut rig = Rig::writing_behind();
+        rig.hosts[0].client.enable_async_append();
+        let file = append_only_file(&mut rig, "f", 0o644);
+        rig.call(0, plain(chmod(file, 0o444))).unwrap();
+        fill(&mut rig, file);
+        rig.close(file);
+        reopen(&mut rig, file)
+    });
+    assert_eq!(errors, [Some(Errno::EPERM); 3]);
 }

@@ -359,6 +359,14 @@ impl Step<'_> {
 
     /// The operation of a job has an answer, or could not be sent.
     pub(super) fn conclude(&mut self, mut job: Box<Job>, mut answer: Answer) {
+        // A chmod freezes no empty file, and appends that return at once do not learn its mode.
+        if let Operation::Setattr { set, .. } = &job.call.operation
+            && let Ok(Ok(Response::Attributes(found))) = &answer
+            && set.mode.is_some()
+            && found.size == 0
+        {
+            self.session.files.note_writer(found);
+        }
         if job.goes_on(&answer) {
             return self.advance(job);
         }
