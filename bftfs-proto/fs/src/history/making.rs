@@ -30,9 +30,13 @@ pub(crate) struct Making {
 }
 
 impl Reader<'_> {
+    fn stored_making(&self, ino: Ino) -> Option<Making> {
+        self.tree.uncounted(|| layout::load(self.tree, &keys::making(ino)))
+    }
+
     /// The record and the retained directory of a file, unless it was made before a restore.
     fn making(&self, ino: Ino) -> Option<(Making, Ino)> {
-        let making: Making = self.tree.uncounted(|| layout::load(self.tree, &keys::making(ino)))?;
+        let making = self.stored_making(ino)?;
         let top = self.retained_top(ino)?;
         (making.turn >= Terms::of(self.tree, top).restored).then_some((making, top))
     }
@@ -96,7 +100,7 @@ impl Writer<'_> {
     /// This client changes a file. Unless that is within its own grace, no grace is left: the
     /// maker could undo the change, and a name that is removed may be the one that was held.
     pub(crate) fn end_grace_of_others(&mut self, ino: Ino) {
-        if let Some((making @ Making { grace: Some(_), .. }, _)) = self.reader().making(ino)
+        if let Some(making @ Making { grace: Some(_), .. }) = self.reader().stored_making(ino)
             && !self.reader().is_in_grace(ino)
         {
             self.save_making(ino, Making { grace: None, ..making });

@@ -67,3 +67,14 @@ fn a_directory_is_renamed_with_a_bounded_number_of_names() {
     host.must(link(file, directory, "more"));
     host.refuses([moved((top, "e"), (top, "d"))]);
 }
+
+#[test]
+fn no_grace_from_before_a_restore_comes_back_when_the_retained_directory_goes() {
+    let (mut host, [top, directory, file]) = drafts();
+    host.begin_anew();
+    host.order_as(ADMIN, &retain("a", 0));
+    for removal in [unlink_kept(directory, "f"), rmdir(top, "d"), rmdir(ROOT, "a")] {
+        host.must(removal);
+    }
+    host.refuses([open(file, 2), write(file, 0, "x")]);
+}
