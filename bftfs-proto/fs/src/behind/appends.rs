@@ -203,6 +203,9 @@ impl WriteBehind {
         known: CachedRead<'_>,
     ) -> Option<Response> {
         let &Operation::Write { ino, offset, append, ref data } = operation else { return None };
+        // The answer to an open lacks the appends that came after its question.
+        let size = self.appends.queues.get(&ino).map_or(seen.size, |queue| queue.attributes.size);
+        let seen = Attributes { size, ..seen };
         let is_at_end = append || offset == seen.size;
         if !is_at_end || self.owns(ino) || !(1..=write_bytes_max(credentials)).contains(&data.len())
         {

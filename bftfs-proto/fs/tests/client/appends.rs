@@ -7,7 +7,7 @@ use bftfs_proto::client::{Failure, How};
 use bytes::Bytes;
 
 use crate::rig::calls::{
-    DONE, EIO, File, TIMED_OUT, attributes, lookup, plain, stat, truncate, unlink, write,
+    DONE, EIO, File, TIMED_OUT, attributes, lookup, open, plain, stat, truncate, unlink, write,
 };
 use crate::rig::{Rig, SECOND, kind};
 
@@ -190,4 +190,16 @@ fn appends_follow_their_file_into_a_delegation() {
     assert_eq!((rig.outcome(later[1]), rig.sent(kind!(Write))), (DONE, 1));
     rig.step(0, |client, now, _| client.leave(now));
     assert_eq!(rig.contents(file.ino), "abcd");
+}
+
+#[test]
+fn rescued_appends_do_not_overlap_after_an_open_has_found_an_older_size() {
+    let (mut rig, file) = logger();
+    rig.hold(kind!(Write | Open));
+    rig.start_open(0, open(file.ino));
+    log(&mut rig, file, "a");
+    rig.deliver(rig.held::<2>()[0]);
+    log(&mut rig, file, "bc");
+    rig.answer_held(&Err(Errno::ENOSPC));
+    assert_eq!(saved(&rig.rescues), [(0, b"abc".to_vec())]);
 }
