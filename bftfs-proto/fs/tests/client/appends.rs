@@ -2,7 +2,7 @@
 
 use bftfs_fs::behind::Rescue;
 use bftfs_fs::client::FileCall;
-use bftfs_fs::{Errno, Operation, ROOT, Response, Touch};
+use bftfs_fs::{Errno, Operation, ROOT, Response, SetAttributes, Touch};
 use bftfs_proto::client::{Failure, How};
 use bytes::Bytes;
 
@@ -202,4 +202,17 @@ fn rescued_appends_do_not_overlap_after_an_open_has_found_an_older_size() {
     log(&mut rig, file, "bc");
     rig.answer_held(&Err(Errno::ENOSPC));
     assert_eq!(saved(&rig.rescues), [(0, b"abc".to_vec())]);
+}
+
+#[test]
+fn appends_know_of_an_earlier_truncation_and_mode() {
+    let (mut rig, file @ File { ino, .. }) = logger();
+    rig.resume();
+    log(&mut rig, file, "abc");
+    let set = SetAttributes { mode: Some(0o444), size: Some(0), ..SetAttributes::default() };
+    rig.call(0, plain(Operation::Setattr { ino, set, open: false })).unwrap();
+    let Ok(Response::Written { attributes, .. }) = rig.call(0, append(file, "d")) else { panic!() };
+    // In an append-only directory, the release finishes the file.
+    rig.close(file);
+    assert_eq!((attributes.size, rig.sent(kind!(Release))), (1, 1));
 }

@@ -373,6 +373,10 @@ impl Step<'_> {
         if let Ok(Ok(Response::Reached(_))) = answer {
             answer = self.session.error(answer);
         }
+        if let (Operation::Setattr { .. }, Some(found)) = (&job.call.operation, attributes(&answer))
+        {
+            self.session.files.see(found);
+        }
         match core::mem::replace(&mut job.kind, Kind::Plain) {
             Kind::Plain | Kind::Resolve | Kind::Wait => {
                 if let (Operation::Lookup { parent, name }, Some(found)) =

@@ -51,7 +51,7 @@ pub(super) struct OpenFile {
     /// How many of its losses an fsync has reported to any writer. Mappings share their pages, and
     /// the kernel writes them back through any of their handles.
     pub(super) reported: u64,
-    /// Its attributes at the last open, or after the last write through a handle.
+    /// Its attributes at the last open, or after the last write or setattr of this client.
     pub(super) seen: Option<Attributes>,
 }
 
