@@ -152,8 +152,9 @@ impl StoreBlocks {
             })
     }
 
-    /// Whether it is queued, or a pack has a copy that is not known to be damaged.
-    fn is_stored(&self, digest: &Digest) -> bool {
+    /// Whether a block is queued, or a pack has a copy that is not known to be damaged.
+    #[must_use]
+    pub fn is_stored(&self, digest: &Digest) -> bool {
         let is_queued = self.0.index().queue.get(digest).is_some();
         is_queued || self.0.entry(digest).is_ok_and(|it| self.0.index().is_placed(digest, &it))
     }
@@ -245,10 +246,12 @@ impl Source for StoreBlocks {
     }
 
     /// A transfer leaves a damaged value of the stored state to repairs: all may have lost it.
+    /// Not so if that state cannot be loaded, since the value may then be metadata.
     fn has(&self, digest: &Digest) -> bool {
         let is_damaged = self.0.index().damaged.contains(digest);
         self.is_stored(digest)
-            || is_damaged && self.0.entry(digest).is_ok_and(|it| it.references > 0)
+            || is_damaged
+                && self.0.entry(digest).is_ok_and(|it| self.0.index().counts.is_complete(&it))
     }
 
     fn page_budget(&self) -> Option<u64> {
