@@ -14,5 +14,6 @@ pub(crate) mod salvage;
 mod scratch;
 pub(crate) mod scrub;
 pub(crate) mod status;
+mod text;
 mod unwind;
 mod used_ids;

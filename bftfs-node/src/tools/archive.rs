@@ -18,7 +18,7 @@ use std::io::{self, BufReader, BufWriter, Read, Write};
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 
-use bftfs_state::{Block, Digest, MAX_VALUE, is_block};
+use bftfs_state::{Block, Digest, MAX_VALUE, is_block, lost_mark};
 use tracing::warn;
 
 use crate::tools::scratch::Scratch;
@@ -177,6 +177,16 @@ impl Iterator for Reader {
         let read = self.read().transpose();
         self.done = !matches!(read, Some(Ok(_)));
         read
+    }
+}
+
+/// Says so if a block that is copied shows that its file system was salvaged.
+pub(super) fn warn_of_mark(block: &Digest) {
+    if *block == lost_mark().digest {
+        eprintln!(
+            "warning: this file system is INCOMPLETE: contents were lost, and reading them gives \
+             EIO. `bftfs-node lost` names the files"
+        );
     }
 }
 

@@ -27,5 +27,4 @@ mod tests;
 mod verify;
 
 pub(crate) use command::{Backup, run, run_restore};
-pub(super) use extract::shown;
 pub(crate) use restore::Restore;

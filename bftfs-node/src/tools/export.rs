@@ -31,7 +31,6 @@ use crate::tools::checked::check;
 use crate::tools::inspect::StoppedReplica;
 use crate::tools::migrate::{OldDirectory, Replayed};
 use crate::tools::progress::{progress_bar, progress_count};
-use crate::tools::salvage::warn_of_mark;
 use crate::tools::scratch::Scratch;
 use crate::tools::unwind;
 
@@ -205,7 +204,7 @@ pub(super) fn write(
             // Only values can occur twice.
             if block.is_some() || written.insert(&digest.0)? {
                 blocks += 1;
-                warn_of_mark(&digest);
+                archive::warn_of_mark(&digest);
                 let block = block.or_else(|| source.get(&digest)).context(DAMAGED)?;
                 writer.add(&digest, &block).with_context(failed)?;
                 bytes += block.len() as u64;

@@ -17,7 +17,6 @@ use bftfs_store::data::{self, Fill};
 use bftfs_store::records::entry;
 use bftfs_store::{LoadedCheckpoint, Store};
 
-use super::salvage::warn_of_mark;
 use super::{archive, migrate, used_ids};
 use crate::bucket::ColdSettings;
 use crate::level::known_level;
@@ -80,7 +79,8 @@ pub(crate) fn import_with(
     let root = StateRoot { seq: Seq(0), time, sessions: sessions_root, service, members };
     let roots = vec![root.sessions, root.service];
     let checkpoint = LoadedCheckpoint { seq: 0, meta: codec::encode(&root), roots };
-    let reader = reader.inspect(|read| read.iter().for_each(|it| warn_of_mark(&it.digest)));
+    let reader =
+        reader.inspect(|read| read.iter().for_each(|it| archive::warn_of_mark(&it.digest)));
     let mut pieces = Some((checkpoint, sessions.added.into_iter().map(Ok).chain(reader)));
     let mut fill = |store: &mut Store| {
         let (checkpoint, blocks) = pieces.take().expect("the store is filled once");

@@ -12,7 +12,7 @@ use std::sync::Arc;
 
 use anyhow::{bail, ensure};
 use bftfs_fs::salvage::{Span, fork_of, mark_lost};
-use bftfs_state::{Digest, MAX_KEY, Source, Tree, TreeEntry, lost_mark};
+use bftfs_state::{Digest, MAX_KEY, Source, Tree, TreeEntry};
 
 use self::paths::LostBytes;
 pub(super) use self::remains::{Remains, Unread};
@@ -45,16 +45,6 @@ pub(super) struct Damaged {
     pub(super) twin: Option<Tree>,
     pub(super) cluster: Digest,
     pub(super) remains: Arc<Remains>,
-}
-
-/// Says so if a block that is copied shows that its file system was salvaged.
-pub(super) fn warn_of_mark(block: &Digest) {
-    if *block == lost_mark().digest {
-        eprintln!(
-            "warning: this file system is INCOMPLETE: contents were lost, and reading them gives \
-             EIO. `bftfs-node lost` names the files"
-        );
-    }
 }
 
 impl Damaged {

@@ -37,7 +37,6 @@ use crate::state::{Reader, Writer};
 
 pub use self::age::{FOR_EVER, MARGIN_SECS};
 pub use self::holds::HOLDS_MAX;
-pub use self::questions::RETENTION_XATTR;
 pub use self::retention::RETAINED_MAX;
 pub use self::schedules::{
     EVERY_SECS_MAX, EVERY_SECS_MIN, LATE_SECS, PLACES_MAX, SCHEDULE_NAME_BYTES_MAX, SCHEDULED_MAX,
@@ -47,6 +46,7 @@ pub use self::snapshots::{
     MANUAL_MAX, REMOVED_MAX, SNAPSHOT_NAME_BYTES_MAX, UNAPPROVED_SECS_MAX, is_snapshot_name,
 };
 pub use self::terms::{GRACE_SECS_MAX, HOLE_BYTES_MAX};
+pub use crate::files::xattr::RETENTION_XATTR;
 pub use crate::operation::{
     History, HistoryChange, HistoryQuestion, LegalHold, RetainedDirectory, Retention,
     RetentionTerms, Schedule, SnapshotInfo,

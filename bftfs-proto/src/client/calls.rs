@@ -180,7 +180,7 @@ impl Call {
         Self::new(Submission::own(Bytes::new()), tag, Question::Request(request), now)
     }
 
-    /// Whether an empty request has taken the place of the user's. The answer may be that of either.
+    /// Whether an empty request has replaced the user's. The answer may be that of either.
     pub(super) fn is_cancelled(&self) -> bool {
         self.submission.is_given_up()
             && matches!(&self.question, Question::Request(request) if request.is_empty())

@@ -1,7 +1,7 @@
 //! Waiting for blocks that the source reads from slow storage (`docs/protocol.md`, cold blocks).
 //!
-//! A batch or a parked call runs to its end, so that all its reads start together. It runs again when
-//! the last of them has ended. Other replicas are asked for a block that is late.
+//! A batch or a parked call runs to its end, so that all its reads start together. It runs again
+//! when the last of them has ended. Other replicas are asked for a block that is late.
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;

@@ -24,7 +24,7 @@ pub(crate) fn violations(files: &[Text]) -> Vec<String> {
 
 fn stated(cell: &str) -> Option<u64> {
     let (number, unit) = cell.split_once(' ').unwrap_or((cell, ""));
-    let shift = ["", "KiB", "MiB"].iter().position(|known| *known == unit)?;
+    let shift = ["", "KiB", "MiB", "GiB"].iter().position(|known| *known == unit)?;
     Some(number.replace(',', "").parse::<u64>().ok()? << (10 * shift))
 }
 

@@ -158,8 +158,8 @@ impl Facts {
             }),
             (damaged > 0).then(|| {
                 format!(
-                    "{damaged} blocks here are damaged: check the disk or bucket that the log names. \
-                     If no replica has them, see docs/lost-files.md"
+                    "{damaged} blocks here are damaged: check the disk or bucket that the log \
+                     names. If no replica has them, see docs/lost-files.md"
                 )
             }),
             self.cold_problem.as_ref().map(|why| format!("check the place of cold packs: {why}")),

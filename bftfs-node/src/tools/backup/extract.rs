@@ -23,7 +23,6 @@ use crate::tools::unwind;
 
 pub(super) use self::files::Files;
 pub(super) use self::list::list;
-pub(in crate::tools) use self::walk::shown;
 pub(super) use self::write::write;
 
 /// Checks the signatures and the file system of a backup, by default the newest. Reads no contents.

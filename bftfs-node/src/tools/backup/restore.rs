@@ -25,9 +25,9 @@ use crate::certified::{Certified, Signers};
 use crate::level::known_level;
 use crate::server::startup::{Member, Paths};
 use crate::site::site;
+use crate::tools::archive::warn_of_mark;
 use crate::tools::checked::open_untrusted;
 use crate::tools::progress::progress_bar;
-use crate::tools::salvage::warn_of_mark;
 use crate::tools::scratch::Scratch;
 use crate::tools::used_ids;
 

@@ -12,8 +12,8 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use super::scan;
-use crate::tools::backup::shown;
 use crate::tools::scratch::{Scratch, ScratchError, Values};
+use crate::tools::text::shown;
 
 /// Files are sorted by so many bytes of their paths.
 const SORTED_BYTES_MAX: usize = 4096;

@@ -11,11 +11,12 @@ use crate::errno::Errno;
 use crate::files::acl::AclKind;
 use crate::files::directory::entry_bytes;
 use crate::files::permissions::S_ISVTX;
-use crate::history::RETENTION_XATTR;
 use crate::layout::{self, Inode, NAME_BYTES_MAX, mark};
 use crate::operation::{Outcome, Response, XattrMode, access};
 use crate::state::{Reader, Writer};
 
+/// The extended attribute that only retained files have. It is not listed, and cannot be set.
+pub const RETENTION_XATTR: &str = "system.bftfs.retention";
 /// Maximum length of a value in bytes (`XATTR_SIZE_MAX`).
 pub(crate) const VALUE_BYTES_MAX: usize = 64 << 10;
 /// Maximum number of attributes of a file. Their names always fit into the list that listxattr(2)

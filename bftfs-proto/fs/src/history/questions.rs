@@ -15,8 +15,6 @@ use crate::level::{Feature, has};
 use crate::operation::{Outcome, Response};
 use crate::state::Reader;
 
-/// The extended attribute that only retained files have. It is not listed, and cannot be set.
-pub const RETENTION_XATTR: &str = "system.bftfs.retention";
 /// The end of the year 9999. RFC 3339 has no later date.
 const DATE_SECS_MAX: i64 = 253_402_300_799;
 
@@ -51,7 +49,7 @@ impl Reader<'_> {
         }
     }
 
-    /// The value of [`RETENTION_XATTR`].
+    /// The value of [`super::RETENTION_XATTR`].
     pub(crate) fn retention_xattr(&self, ino: Ino, inode: &Inode) -> Outcome {
         // A holder does not know the level, but it has no retained file.
         if self.reach.is_shared() && !has(self.tree, Feature::RetentionAttribute) {

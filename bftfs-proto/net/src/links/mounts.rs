@@ -33,7 +33,10 @@ impl Topic {
             Message::Request(request) => Some(request.tag().into()),
             Message::Reply(reply) => Some(reply.tag.into()),
             Message::Complaint(complaint) => Some(complaint.tag.into()),
-            Message::Ask(tag) | Message::Offer(tag, _) | Message::Want(tag) | Message::Lacks(tag, _) => Some((*tag).into()),
+            Message::Ask(tag)
+            | Message::Offer(tag, _)
+            | Message::Want(tag)
+            | Message::Lacks(tag, _) => Some((*tag).into()),
             Message::Read(read) => Some(Self::Session(read.session)),
             Message::Renew(session, _)
             | Message::Renewed(session, _)

@@ -1,5 +1,5 @@
 //! Reading cold blocks. Tasks of their own get a short window around a block. If reads are
-//! sequential, they get whole windows, also ahead. The agreement's thread never waits for them (C6).
+//! sequential, they get whole windows, also ahead. The agreement's thread never waits (C6).
 //!
 //! The blocks that a batch waits for go before all others, and stay until it is executed.
 

@@ -11,7 +11,7 @@ use rustix::fs::{
 };
 use rustix::process::geteuid;
 
-use super::walk::shown;
+use crate::tools::text::shown;
 
 const ACCESS_ACL: &[u8] = b"system.posix_acl_access";
 pub(super) const DEFAULT_ACL: &[u8] = b"system.posix_acl_default";

@@ -12,7 +12,8 @@ use serde::Serialize;
 use serde_json::json;
 
 use super::files::Files;
-use super::walk::{Step, Walk, shown};
+use super::walk::{Step, Walk};
+use crate::tools::text::shown;
 
 /// The first second of the year 10000.
 const SECONDS_MAX: u64 = 253_402_300_800;

@@ -21,7 +21,8 @@ use rustix::io::Errno;
 use rustix::process::geteuid;
 
 use super::attributes::DEFAULT_ACL;
-use super::walk::{Entry, shown};
+use super::walk::Entry;
+use crate::tools::text::shown;
 
 const PRIVATE: Mode = Mode::RUSR.union(Mode::WUSR);
 const NO_LINK: OFlags = OFlags::NOFOLLOW.union(OFlags::CLOEXEC);

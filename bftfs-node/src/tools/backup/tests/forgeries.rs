@@ -37,7 +37,7 @@ fn one_changed_byte_is_found_wherever_it_is() {
         let list_at = path.extension().map(|_| whole.len() - 36 * count - 4);
         for (number, bytes) in resized.into_iter().chain(flipped).enumerate() {
             fs::write(path, bytes).unwrap();
-            // A change in or after the list, or before the first block, leaves all blocks to be found.
+            // A change in or after the list, or before the first block, costs no block.
             let is_whole = list_at.is_some_and(|at| matches!(number, 1 | 2) || number >= 3 + at);
             let found = world.verify(&world.backups());
             assert!(!found.is_intact(), "{number}");
