@@ -51,6 +51,7 @@ pub enum Output {
     /// before this output.
     Truncate(Seq),
     /// Send this block of a stored checkpoint as [`crate::message::Data::Block`], if it exists.
+    /// If it is damaged, send [`crate::message::Data::Lost`].
     Serve(Principal, Digest),
     /// Close the connection on which this client sent the request with this tag: its signature was
     /// wrong.

@@ -394,6 +394,8 @@ pub enum Data {
     Stable(Vec<Checkpoint>, StateRoot),
     /// A block of the state, and the digest by which it was fetched.
     Block(Digest, Bytes),
+    /// In place of a block: the sender's state has it, but its copy is damaged or gone.
+    Lost(Digest),
 }
 
 /// The parts of a checkpoint's digest (OSDI'99 section 4.3). None of them is local to a replica or
@@ -532,7 +534,7 @@ impl Message {
             | Self::Renewed(..)
             | Self::Dropped(..)
             | Self::Checkpoint(_)
-            | Self::Data(Data::Block(..)) => Ok(()),
+            | Self::Data(Data::Block(..) | Data::Lost(_)) => Ok(()),
         }
     }
 }

@@ -138,7 +138,7 @@ fn use_message(from: Principal, message: &Message, bytes: usize) {
         | Message::Status(_)
         | Message::Decided(_)
         | Message::Fetch(_)
-        | Message::Data(Data::Block(..))
+        | Message::Data(Data::Block(..) | Data::Lost(_))
         | Message::Offer(..)
         | Message::Lacks(..)
         | Message::Want(_)

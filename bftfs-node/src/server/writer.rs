@@ -9,7 +9,7 @@ use std::time::Duration;
 use bftfs_net::{Durability, Links};
 use bftfs_proto::config::FETCH_BLOCKS_MAX;
 use bftfs_proto::engine::{Record, To};
-use bftfs_proto::message::{Data, Message};
+use bftfs_proto::message::Message;
 use bftfs_proto::types::{Lsn, Principal, ReplicaId, Seq};
 use bftfs_state::Digest;
 use bftfs_store::journal::{IDLE_NANOS, Journal};
@@ -197,12 +197,9 @@ fn serve_blocks(
         while links.waiting(Principal::Replica(peer)) > UNSENT_BYTES_MAX {
             sleep(UNSENT_PAUSE);
         }
-        let (read, cost) = reader.get_with_cost(&digest);
-        match read {
-            Ok(Some(bytes)) => {
-                let to = To::One(Principal::Replica(peer));
-                links.send(to, &Message::Data(Data::Block(digest, bytes)));
-            }
+        let (answer, cost) = reader.answer(&digest);
+        match answer {
+            Ok(Some(data)) => links.send(To::One(Principal::Replica(peer)), &Message::Data(data)),
             Ok(None) => {}
             Err(error) => warn!("cannot read block {digest} for replica {peer}: {error}"),
         }

@@ -2,7 +2,7 @@
 //! compares the cluster and, between replicas, their settings.
 
 use bftfs_proto::level::Feature;
-use bftfs_proto::message::Message;
+use bftfs_proto::message::{Data, Message};
 use bftfs_proto::types::Principal;
 use bftfs_proto::{Digest, codec};
 use quinn::crypto::rustls::HandshakeData;
@@ -76,7 +76,7 @@ fn chosen_name(quic: &quinn::Connection) -> Vec<u8> {
 
 /// Whether the wire version of a connection has this kind of message.
 pub(crate) fn carries(quic: &quinn::Connection, message: &Message) -> bool {
-    !matches!(message, Message::Complaint(_) | Message::Lacks(..))
+    !matches!(message, Message::Complaint(_) | Message::Lacks(..) | Message::Data(Data::Lost(_)))
         || chosen_name(quic).split(|byte| *byte == b' ').next()
             != Some(WITHOUT_COMPLAINTS.as_bytes())
 }

@@ -238,7 +238,7 @@ impl<S: Service> Replica<S> {
     /// fetched.
     pub(super) fn on_data(&mut self, from: ReplicaId, data: Data) -> Result<(), Reject> {
         // Certificates are also sent without being fetched.
-        let answers = !matches!(data, Data::Stable(..));
+        let answers = !matches!(data, Data::Stable(..) | Data::Lost(_));
         match data {
             Data::Request(request) => self.on_request_body(from, request),
             Data::Batch(batch) => self.on_batch(&batch),
@@ -247,6 +247,12 @@ impl<S: Service> Replica<S> {
                 progress.map(|progress| self.on_progress(progress))
             }
             Data::Block(digest, bytes) => self.on_block(from, digest, bytes),
+            Data::Lost(digest) => {
+                if self.transfer().on_lost(from, digest) {
+                    self.fetching().fetch_elsewhere(from, &Fetch::Block(digest));
+                }
+                Ok(())
+            }
         }?;
         if answers {
             self.fetches.on_answer(from);

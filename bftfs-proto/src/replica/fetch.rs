@@ -171,6 +171,11 @@ impl Fetches {
         }
     }
 
+    /// The least time that one of `n` replicas gets for a block of a transfer, in nanoseconds.
+    pub(super) fn block_pause(&self, n: usize) -> u64 {
+        self.delays.pause(n)
+    }
+
     /// Notes that `from` sent content that it was asked for.
     pub(super) fn on_answer(&mut self, from: ReplicaId) {
         if let Some(unanswered) = self.unanswered.get_mut(&from) {

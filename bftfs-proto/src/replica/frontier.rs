@@ -9,10 +9,10 @@
 //! The source is told of each page below which nothing is missing. Such a page is not visited
 //! again, for a newer state or after a restart.
 
-use alloc::collections::BTreeMap;
+use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
 
-use bftfs_state::{Children, Digest, Source, block_children};
+use bftfs_state::{Children, Digest, Source, block_children, keys_of_child};
 
 /// The way to a block: the number of its tree, and its position on each level.
 type Path = Vec<u16>;
@@ -116,6 +116,31 @@ impl Frontier {
     /// Awaits a block that was here and is damaged.
     pub(super) fn await_again(&mut self, digest: Digest) {
         self.awaited.entry(digest).or_default();
+    }
+
+    /// Whether an awaited block was met only as a value, in trees and under keys that are `chosen`.
+    pub(super) fn is_value_of(
+        &self,
+        source: &dyn Source,
+        digest: Digest,
+        chosen: impl Fn(u16, &[u8]) -> bool,
+    ) -> bool {
+        let leaf_of = |(path, item): &(Path, Item)| {
+            let (leaf, _) = self.open.get(path.split_last()?.1)?;
+            matches!(item, Item::Value(_)).then_some((path[0], *leaf))
+        };
+        let is_chosen = |(tree, leaf)| {
+            let bytes = source.get_now(&leaf);
+            bytes.is_some_and(|it| keys_of_child(leaf, &it, digest).all(|key| chosen(tree, key)))
+        };
+        let places = self.awaited.get(&digest).into_iter().flatten();
+        let leaves: BTreeSet<_> = places.map(leaf_of).collect();
+        !leaves.is_empty() && leaves.into_iter().all(|leaf| leaf.is_some_and(is_chosen))
+    }
+
+    /// Goes on without an awaited value.
+    pub(super) fn skip(&mut self, source: &dyn Source, digest: &Digest) {
+        self.arrived(source, digest, &Children::Values(Vec::new()));
     }
 
     /// An awaited block with these children has arrived, and is kept in `source`.

@@ -220,7 +220,7 @@ impl<S: Service> Replica<S> {
         self.handle_again(ready);
     }
 
-    /// Goes on with the requests that a correct replica has accepted. That one has their blocks.
+    /// Goes on with the requests that a correct replica has accepted: they may be decided.
     pub(super) fn resume_vouched(&mut self) {
         if self.fetches.blocked().is_empty() {
             return;

@@ -27,6 +27,7 @@ use super::faults::Faults;
 use super::fetch::Fetches;
 use super::frontier::Frontier;
 use super::log::Log;
+use super::losses::{Losses, PATIENCE_NANOS};
 use super::pool::Pool;
 use super::repair::Repair;
 use super::restart::{Loaded, Proven};
@@ -38,6 +39,8 @@ const RECEIVING_NANOS: u64 = 2_000_000_000;
 /// A replica that is behind a stable checkpoint keeps to its log while it executes so many batches
 /// in a STATUS period. The others may have dropped them, and a faulty one could send them slowly.
 const LOG_PACE_BATCHES: u64 = 64;
+/// The number of the service's tree in a [`Frontier`].
+const SERVICE_TREE: u16 = 1;
 
 /// A state that is being fetched.
 #[derive(Debug)]
@@ -47,6 +50,7 @@ struct PartialState {
     /// The replicas whose offers have begun this transfer, and those that it replaced.
     offered_by: BTreeSet<ReplicaId>,
     frontier: Frontier,
+    losses: Losses,
     /// When the last blocks arrived, the oldest first. Initially, when the transfer began.
     came: [Mono; SLOW.0],
     /// When the visit of local pages was interrupted, to let other inputs in.
@@ -60,10 +64,12 @@ impl PartialState {
     }
 
     /// Whether no blocks arrive any more, or hardly any: a faulty replica may send single blocks of
-    /// a state that no other replica still has.
+    /// a state that no other replica still has. The wait for a lost block ends by itself, and would
+    /// begin again with each newer state.
     fn is_stalled(&self, now: Mono) -> bool {
         let [first, .., last] = self.came;
-        last.after(STATUS_BUSY_NANOS) < now || first.after(SLOW.1) < now
+        self.losses.due().is_none()
+            && (last.after(STATUS_BUSY_NANOS) < now || first.after(SLOW.1) < now)
     }
 }
 
@@ -113,7 +119,8 @@ impl Lag {
 
     /// When the transfer continues without a block.
     pub(super) fn due(&self) -> Option<Mono> {
-        self.partial.as_ref()?.paused
+        let transfer = self.partial.as_ref()?;
+        transfer.paused.or_else(|| transfer.losses.due())
     }
 
     pub(super) fn is_behind(&self) -> bool {
@@ -301,9 +308,9 @@ impl<S: Service> Transfer<'_, S> {
         let frontier = Frontier::new(&[root.sessions, root.service], earlier);
         self.drop_target();
         self.source.hold_until(root.seq.0);
-        let (came, paused) = ([self.now; SLOW.0], None);
+        let (losses, came, paused) = (Losses::default(), [self.now; SLOW.0], None);
         self.lag.partial =
-            Some(PartialState { certificate, root, offered_by, frontier, came, paused });
+            Some(PartialState { certificate, root, offered_by, frontier, losses, came, paused });
         self.continue_transfer()
     }
 
@@ -317,13 +324,44 @@ impl<S: Service> Transfer<'_, S> {
             Err(_) => return Err(Reject::Hash),
         };
         transfer.note_progress(self.now);
+        transfer.losses.forget(&digest);
         self.fetches.remove(&Fetch::Block(digest));
         self.source.keep_fetched(&Block { digest, bytes });
         transfer.frontier.arrived(&**self.source, &digest, &children);
         Ok(self.continue_transfer())
     }
 
+    /// `from` says that it has lost a block. Returns whether that is news to a transfer.
+    pub(super) fn on_lost(&mut self, from: ReplicaId, digest: Digest) -> bool {
+        let transfer = self.lag.partial.as_mut().filter(|it| it.frontier.awaits(&digest));
+        let Some(PartialState { losses, .. }) = transfer else { return false };
+        let is_news = losses.note(from, digest);
+        if is_news {
+            let patience = PATIENCE_NANOS.max(self.fetches.block_pause(self.cluster.n()));
+            losses.judge(digest, self.cluster, self.now, patience);
+        }
+        is_news
+    }
+
+    /// Leaves lost values to repairs, if only operations read them: nothing else can wait.
+    fn skip_lost(&mut self) {
+        let Some(transfer) = &mut self.lag.partial else { return };
+        let is_resident = self.service.resident();
+        let can_wait = |tree, key: &[u8]| tree == SERVICE_TREE && !is_resident(key);
+        for digest in transfer.losses.take_due(self.now) {
+            if transfer.frontier.is_value_of(&**self.source, digest, can_wait) {
+                transfer.note_progress(self.now);
+                transfer.losses.forget(&digest);
+                transfer.frontier.skip(&**self.source, &digest);
+                if !self.repair.awaits(&digest) {
+                    self.fetches.remove(&Fetch::Block(digest));
+                }
+            }
+        }
+    }
+
     pub(super) fn continue_transfer(&mut self) -> Progress {
+        self.skip_lost();
         let Some(transfer) = &mut self.lag.partial else { return Progress::Waiting };
         let asked = self.fetches.iter().filter(|what| matches!(what, Fetch::Block(_))).count();
         transfer.frontier.resume();

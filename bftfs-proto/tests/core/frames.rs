@@ -83,6 +83,7 @@ fn of_replicas() -> Vec<Message> {
         Message::Data(Data::Batch(batch(&[]))),
         certificate(3),
         Message::Data(Data::Block(Digest::ZERO, b"block"[..].into())),
+        Message::Data(Data::Lost(Digest::ZERO)),
         Message::Want(Tag::Open(1)),
         Message::Lacks(Tag::Open(1), None),
     ]

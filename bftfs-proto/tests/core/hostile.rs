@@ -149,6 +149,7 @@ fn data() -> impl Strategy<Value = Data> {
         stable,
         mixed.prop_map(|(root, claims)| Data::Stable(claims, root)),
         (digest(), vec(any::<u8>(), 0..64)).prop_map(|(d, bytes)| Data::Block(d, bytes.into())),
+        digest().prop_map(Data::Lost),
     ]
 }
 

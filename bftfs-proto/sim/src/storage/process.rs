@@ -9,7 +9,7 @@ use bftfs_fs::policy::{PolicyOutput, TICK_NANOS};
 use bftfs_host::ReplicaHost;
 use bftfs_proto::Digest;
 use bftfs_proto::engine::{Input, Record, Release, To};
-use bftfs_proto::message::{Data, Message, StateRoot};
+use bftfs_proto::message::{Message, StateRoot};
 use bftfs_proto::types::{Lsn, Now, Principal, Seq};
 use bftfs_state::OpenError;
 use bftfs_store::data::{Opened, note_promises_ended};
@@ -180,8 +180,7 @@ impl Process {
                     self.writer.write(snapshots);
                 }
                 Release::Serve(to @ Principal::Replica(_), digest) => {
-                    let block =
-                        self.reader.get(&digest).ok().flatten().map(|it| Data::Block(digest, it));
+                    let block = self.reader.answer(&digest).0.ok().flatten();
                     self.deeds.extend(block.map(|it| Deed::Sent(To::One(to), Message::Data(it))));
                 }
                 Release::Serve(..) | Release::Close(..) | Release::Accuse(..) => {}

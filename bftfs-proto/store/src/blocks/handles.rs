@@ -4,6 +4,7 @@ use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 
+use bftfs_proto::message::Data;
 use bftfs_state::{Block, Digest, OpenError, Source};
 use bytes::Bytes;
 use serde::Serialize;
@@ -299,14 +300,21 @@ impl Reader {
         self.0.read_with(digest, IfCold::Wait, |bytes| count_read(&self.0, bytes))
     }
 
-    /// Like [`Self::get`], with the bytes that it took: the block's, and what the bucket was asked
-    /// for.
-    pub fn get_with_cost(&self, digest: &Digest) -> (io::Result<Option<Bytes>>, u64) {
+    /// The answer to a replica that fetches a block, with the bytes that it took: the block's, and
+    /// what the bucket was asked for. There is none for an unknown block, and an error for one that
+    /// cannot be read at present.
+    pub fn answer(&self, digest: &Digest) -> (io::Result<Option<Data>>, u64) {
         let before = ColdReads::asked_bytes();
         // This replica may have accepted a batch with a block that only its cache still has.
         let read = self.0.cache.peek(digest).map_or_else(|| self.get(digest), |it| Ok(Some(it)));
         let len = read.iter().flatten().map(Bytes::len).sum::<usize>();
-        (read, len as u64 + ColdReads::asked_bytes() - before)
+        let answer = match read {
+            Err(error) if error.kind() == io::ErrorKind::InvalidData => {
+                Ok(Some(Data::Lost(*digest)))
+            }
+            read => read.map(|found| found.map(|bytes| Data::Block(*digest, bytes))),
+        };
+        (answer, len as u64 + ColdReads::asked_bytes() - before)
     }
 }
 

@@ -125,6 +125,8 @@ impl Net {
                         host.replica.handle(now, Input::Served(to, bytes.len() as u64));
                     }
                     self.send(Machine(at), To::One(to), &Message::Data(Data::Block(digest, bytes)));
+                } else if host.blocks.is_damaged(&digest) {
+                    self.send(Machine(at), To::One(to), &Message::Data(Data::Lost(digest)));
                 }
             }
             Release::Accuse(whom, _) => self.accused.push(whom),

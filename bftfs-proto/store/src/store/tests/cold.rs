@@ -524,7 +524,7 @@ fn a_read_for_another_replica_costs_its_block_and_the_window_that_it_begins() {
     assert_eq!(rig.settle().packs, 3);
     drop(rig);
     let rig = ColdRig::open(dir.path());
-    let cost = |n| rig.store.reader().get_with_cost(&block(n).digest).1;
+    let cost = |n| rig.store.reader().answer(&block(n).digest).1;
     let blocks = 10 * PIECE_BYTES as u64;
     assert_eq!(((0..10).map(cost).sum::<u64>() - blocks) >> 16, 6, "two windows for each pack");
     assert_eq!((0..10).map(cost).sum::<u64>(), blocks, "the windows are cached");
@@ -537,7 +537,8 @@ fn another_replica_gets_a_block_that_only_the_cache_has() {
     rig.settle();
     let cached = rig.store.blocks().get(&block(0).digest).unwrap();
     rig.store.shared.cold().close();
-    assert_eq!(rig.store.reader().get_with_cost(&block(0).digest).0.unwrap(), Some(cached));
+    let (answer, _) = rig.store.reader().answer(&block(0).digest);
+    assert_eq!(answer.unwrap(), Some(bftfs_proto::message::Data::Block(block(0).digest, cached)));
 }
 
 #[test]
