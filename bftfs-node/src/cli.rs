@@ -108,6 +108,10 @@ enum Command {
         /// archive was written but lacks contents
         #[arg(long)]
         salvage: bool,
+        /// In a cluster of one replica, also execute the requests that need lost blocks, although
+        /// they may have failed. Larger clusters always do
+        #[arg(long, requires = "salvage")]
+        whole_journal: bool,
         /// With --salvage, print one line of JSON
         #[arg(long, requires = "salvage")]
         json: bool,
@@ -219,8 +223,8 @@ impl Stopped {
         self.id.map_or_else(|| inspect::owner(&self.cluster, &self.data), |id| Ok(ReplicaId(id)))
     }
 
-    fn salvage(&self, wanted: Wanted<'_>) -> anyhow::Result<ExitCode> {
-        salvage::from_replica(&self.cluster, self.id()?, &self.data, wanted)
+    fn salvage(&self, wanted: Wanted<'_>, whole_journal: bool) -> anyhow::Result<ExitCode> {
+        salvage::from_replica(&self.cluster, self.id()?, &self.data, wanted, whole_journal)
     }
 }
 
@@ -343,10 +347,10 @@ fn execute(command: Command) -> anyhow::Result<ExitCode> {
             backup::run_restore(&paths, id, &what)?;
         }
         Command::Lost(Look { which, json }) => {
-            return which.salvage(Wanted { archive: None, json });
+            return which.salvage(Wanted { archive: None, json }, false);
         }
-        Command::Export { which, out, salvage: true, json } => {
-            return which.salvage(Wanted { archive: Some(&out), json });
+        Command::Export { which, out, salvage: true, whole_journal, json } => {
+            return which.salvage(Wanted { archive: Some(&out), json }, whole_journal);
         }
         Command::Export { which, out, .. } => {
             let exported = export::export(&which.cluster, which.id()?, &which.data, &out)?;

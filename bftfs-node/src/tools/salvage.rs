@@ -1,11 +1,13 @@
 //! Names the files whose contents are lost, and writes an archive of the rest
 //! (`docs/lost-files.md`, decision 0043). The replica or backup is only read.
 
+mod left_out;
 mod paths;
 mod remains;
 mod replica;
 mod report;
 
+use std::collections::BTreeSet;
 use std::path::Path;
 use std::process::ExitCode;
 use std::sync::Arc;
@@ -43,6 +45,8 @@ pub(super) struct Damaged {
     pub(super) state: Replayed,
     /// The same with other bytes in place of lost ones, if the journal has used any.
     pub(super) twin: Option<Tree>,
+    /// The paths that lack changes from the journal.
+    pub(super) left_out: BTreeSet<String>,
     pub(super) cluster: Digest,
     pub(super) remains: Arc<Remains>,
 }
@@ -63,7 +67,8 @@ impl Damaged {
         let source: Arc<dyn Source> = self.remains.clone();
         let write = |out| export::write(self.state, self.cluster, None, &source, out);
         let written = wanted.archive.map(write).transpose()?;
-        let is_whole = report::print(files, self.remains.first_cause(), written, wanted)?;
+        let cause = self.remains.first_cause();
+        let is_whole = report::print(files, &self.left_out, cause, written, wanted)?;
         Ok(match (is_whole, written) {
             (true, _) => ExitCode::SUCCESS,
             (false, None) => ExitCode::FAILURE,

@@ -133,5 +133,31 @@ fn what_a_single_replica_has_refused_stays_refused() {
     cluster.stop(0);
     let (_, report) = cluster.look("lost", 0);
     assert_eq!(report["lost"][0]["size"], 2000, "{report}");
-    assert!(cluster.export(&["--salvage"], 3).1.contains("leaving out the requests"));
+    assert_eq!(report["left_out"], serde_json::json!(["/file"]));
+}
+
+#[test]
+fn what_a_single_replica_has_acknowledged_is_named_and_can_be_kept() {
+    let mut cluster = Cluster::start(1);
+    let client = cluster.client("alice");
+    ["source", "copy"].iter().for_each(|name| write_file(&client, name, &contents(name)));
+    pass_checkpoint(&cluster, &client);
+    let ([ino, target], touch) = (["source", "copy"].map(|name| ino(&client, name)), Touch::Never);
+    let set = SetAttributes { size: Some(0), ..SetAttributes::default() };
+    for change in [
+        Operation::Copy { ino, offset: 0, target, target_offset: 2000, length: 5, touch },
+        Operation::Setattr { ino, set, open: false },
+    ] {
+        call(&client, change, How::Ordered).unwrap();
+    }
+    write_file(&client, "later", &contents("later"));
+    cluster.stop(0);
+    cluster.lose_contents("source");
+    let (code, report) = cluster.look("lost", 0);
+    assert_eq!((code, paths(&report)), (1, vec![]));
+    assert_eq!(report["left_out"], serde_json::json!(["/copy"]));
+    fs::remove_file(cluster.export(&["--salvage"], 3).0).unwrap();
+    let (archive, _) = cluster.export(&["--salvage", "--whole-journal"], 3);
+    let (_, report) = Cluster::format(1, Some(&archive), LEVEL).look("lost", 0);
+    assert_eq!((paths(&report), &report["lost"][0]["size"]), (vec!["/copy"], &2005.into()));
 }

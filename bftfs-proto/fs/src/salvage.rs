@@ -65,6 +65,12 @@ pub fn fork_of(key: &[u8]) -> Option<u64> {
     split(key, table::BLOCK).map(|(fork, _)| fork.0)
 }
 
+/// The file to which a key belongs, if it is that of an inode.
+#[must_use]
+pub fn ino_of(key: &[u8]) -> Option<Ino> {
+    split(key, table::INODE).map(|(ino, _)| ino)
+}
+
 /// The inode of a regular file.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 #[non_exhaustive]
@@ -83,7 +89,7 @@ impl FileRecord {
     /// `None` for any other record.
     #[must_use]
     pub fn of(key: &[u8], entry: TreeEntry<'_>) -> Option<Self> {
-        let (ino, _) = split(key, table::INODE)?;
+        let ino = ino_of(key)?;
         let Inode { kind, fork, size, nlink, .. } = layout::decode(entry);
         (kind == FileType::Regular).then_some(Self { ino, fork, size, is_named: nlink > 0 })
     }

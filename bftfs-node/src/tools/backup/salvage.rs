@@ -37,7 +37,8 @@ pub(super) fn salvage(
     let tree = Tree::open_paged(service, remains.clone(), None);
     let tree = tree.map_err(|why| remains.refusal(&why))?;
     let state = Replayed { tree, time, seq, last_vote: seq };
-    Damaged { state, twin: None, cluster: backup.cluster, remains }.salvage(wanted)
+    let (twin, left_out) = (None, [].into());
+    Damaged { state, twin, left_out, cluster: backup.cluster, remains }.salvage(wanted)
 }
 
 /// Whether a failure says nothing about the bytes of a pack. One that was listed and is not found

@@ -71,7 +71,7 @@ impl LostBytes {
 pub(super) fn lost_files(tree: &Tree, lost: &LostBytes) -> anyhow::Result<Values<LostFile>> {
     let snapshots = history(tree).snapshots;
     let mut list = List { lost, snapshots, sorted: Scratch::new(), count: 0 };
-    let (mut files, mut directories) = (Versions::new(), Versions::new());
+    let mut files = Versions::new();
     scan(tree, &INODES, |tree, key, entry| {
         if let Some(file) = FileRecord::of(key, entry)
             && !lost.of(file.fork)?.is_empty()
@@ -84,14 +84,11 @@ pub(super) fn lost_files(tree: &Tree, lost: &LostBytes) -> anyhow::Result<Values
         }
         Ok(())
     })?;
-    let names = if files.count == 0 { &[] } else { &NAMES[..] };
-    scan(tree, names, |tree, key, entry| match NameRecord::of(key, entry) {
-        Some(name) if name.kind == FileType::Directory => {
-            directories.edit(name.ino.0, |all| all.push((Span::of(tree, key), name)))
-        }
-        _ => Ok(()),
-    })?;
-    scan(tree, names, |tree, key, entry| {
+    if files.count == 0 {
+        return Ok(list.sorted.into_values()?);
+    }
+    let directories = directories(tree)?;
+    scan(tree, &NAMES, |tree, key, entry| {
         let Some(name) = NameRecord::of(key, entry) else { return Ok(()) };
         let inodes = files.of(name.ino.0)?;
         if inodes.is_empty() {
@@ -103,8 +100,20 @@ pub(super) fn lost_files(tree: &Tree, lost: &LostBytes) -> anyhow::Result<Values
     Ok(list.sorted.into_values()?)
 }
 
+/// The names of all directories, by their inodes.
+pub(super) fn directories(tree: &Tree) -> anyhow::Result<Versions<NameRecord>> {
+    let mut directories = Versions::new();
+    scan(tree, &NAMES, |tree, key, entry| match NameRecord::of(key, entry) {
+        Some(name) if name.kind == FileType::Directory => {
+            directories.edit(name.ino.0, |all| all.push((Span::of(tree, key), name)))
+        }
+        _ => Ok(()),
+    })?;
+    Ok(directories)
+}
+
 /// The paths of a name. There are several if a directory above it has moved between snapshots.
-fn paths(
+pub(super) fn paths(
     directories: &Versions<NameRecord>,
     span: Span,
     name: NameRecord,

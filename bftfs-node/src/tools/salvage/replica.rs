@@ -18,6 +18,7 @@ use bftfs_state::{Block, Digest, OpenError, Source, Tree};
 use bytes::Bytes;
 use parking_lot::Mutex;
 
+use super::left_out::changed_paths;
 use super::{Damaged, LOADED_BYTES_MAX, Remains, Unread, Wanted, scan};
 use crate::tools::export::Journaled;
 use crate::tools::scratch::Scratch;
@@ -29,6 +30,7 @@ pub(crate) fn from_replica(
     me: ReplicaId,
     data: &Path,
     wanted: Wanted<'_>,
+    whole_journal: bool,
 ) -> anyhow::Result<ExitCode> {
     let replica = Journaled::open(cluster, me, data)?;
     let reader = replica.store.reader();
@@ -46,10 +48,10 @@ pub(crate) fn from_replica(
         byte: Mutex::default(),
         has_missed: AtomicBool::new(false),
     });
-    // A single replica does not wait: it has refused such operations, and does so at each start.
-    let is_alone = replica.file.replicas.len() == 1;
+    // A single replica does not wait: it may have refused such operations, as each start does.
+    let refuses = replica.file.replicas.len() == 1 && !whole_journal;
     let replay = |byte| {
-        *filler.byte.lock() = (!is_alone).then_some(byte);
+        *filler.byte.lock() = byte;
         let source: Arc<dyn Source> = filler.clone();
         let mut state = replica.replay(&source)?;
         *filler.byte.lock() = None;
@@ -57,14 +59,13 @@ pub(crate) fn from_replica(
         anyhow::Ok(state)
     };
     catch(|| {
-        let state = replay(0)?;
+        let state = replay((!refuses).then_some(0))?;
         let has_missed = filler.has_missed.load(Ordering::Relaxed);
-        if has_missed && is_alone {
-            eprintln!("warning: leaving out the requests in the journal that need lost blocks");
-        }
-        let twin = (has_missed && !is_alone).then(|| replay(u8::MAX)).transpose()?;
-        let twin = twin.map(|twin| twin.tree);
-        Damaged { state, twin, cluster: replica.file.id, remains }.salvage(wanted)
+        let (twin, left_out) = match has_missed.then(|| replay(Some(u8::MAX))).transpose()? {
+            Some(whole) if refuses => (None, changed_paths(&state.tree, &whole.tree)?),
+            twin => (twin.map(|twin| twin.tree), [].into()),
+        };
+        Damaged { state, twin, left_out, cluster: replica.file.id, remains }.salvage(wanted)
     })
 }
 

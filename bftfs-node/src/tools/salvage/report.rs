@@ -1,5 +1,6 @@
 //! What `lost` and salvage print. The list may be larger than memory.
 
+use std::collections::BTreeSet;
 use std::fmt;
 use std::io::{BufWriter, Write as _, stdout};
 
@@ -10,21 +11,25 @@ use super::paths::LostFile;
 use crate::tools::export::Exported;
 use crate::tools::scratch::Values;
 
+const LEFT_OUT: &str = "A single replica does not record whether it refused those changes. If they \
+                        succeeded before the loss, `export --salvage --whole-journal` keeps them";
+
 /// Returns whether no file has lost anything.
 pub(super) fn print(
     files: Values<LostFile>,
+    left_out: &BTreeSet<String>,
     cause: Option<&str>,
     written: Option<Exported>,
     wanted: Wanted<'_>,
 ) -> anyhow::Result<bool> {
     let (mut out, mut files) = (BufWriter::new(stdout().lock()), files.peekable());
-    let is_whole = files.peek().is_none();
+    let is_whole = files.peek().is_none() && left_out.is_empty();
     if wanted.json {
         let archive = json!(written.map(|Exported { seq, last_vote, blocks, bytes }| {
             json!({ "batch": seq, "last_vote": last_vote, "blocks": blocks, "bytes": bytes })
         }));
         write!(out, r#"{{"complete":{is_whole},"first_cause":{},"#, json!(cause))?;
-        write!(out, r#""archive":{archive},"lost":["#)?;
+        write!(out, r#""archive":{archive},"left_out":{},"lost":["#, json!(left_out))?;
         for (at, file) in files.enumerate() {
             write!(out, "{}{}", if at == 0 { "" } else { "," }, serde_json::to_string(&file?)?)?;
         }
@@ -32,6 +37,12 @@ pub(super) fn print(
     } else {
         for file in files {
             writeln!(out, "{}", file?)?;
+        }
+        for path in left_out {
+            writeln!(out, "{path}: changes in the journal are left out")?;
+        }
+        if !left_out.is_empty() {
+            writeln!(out, "{LEFT_OUT}")?;
         }
         if is_whole {
             writeln!(out, "no file has lost contents")?;
