@@ -26,6 +26,8 @@ mod backups;
 mod extract;
 #[path = "replica/holders.rs"]
 mod holders;
+#[path = "replica/losses.rs"]
+mod losses;
 #[path = "replica/mistakes.rs"]
 mod mistakes;
 #[path = "replica/parting.rs"]

@@ -17,16 +17,16 @@ pub(super) fn flip(path: &Path, wanted: &[u8]) -> bool {
     true
 }
 
-fn contents(name: &str) -> Bytes {
+pub(super) fn contents(name: &str) -> Bytes {
     name.bytes().cycle().take(2000).collect()
 }
 
-fn ino(client: &ClientHandle, name: &str) -> Ino {
+pub(super) fn ino(client: &ClientHandle, name: &str) -> Ino {
     let Ok(Response::Attributes(file)) = lookup(client, name) else { panic!("no {name}") };
     file.ino
 }
 
-fn read(client: &ClientHandle, name: &str, how: How) -> Result<Bytes, Errno> {
+pub(super) fn read(client: &ClientHandle, name: &str, how: How) -> Result<Bytes, Errno> {
     let (ino, touch) = (ino(client, name), Touch::Never);
     match call(client, Operation::Read { ino, offset: 0, length: 9000, touch }, how)? {
         Response::Data(data) => Ok(data.to_bytes()),

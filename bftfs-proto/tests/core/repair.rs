@@ -275,6 +275,12 @@ fn a_start_without_a_state_fetches_only_a_damaged_resident_value() {
     let (of, _) = asked(&mut node).expect("it asks for the state");
     node.receive(of, &Message::Data(Data::Stable(certificate, root)));
     assert_eq!(fetches(node.tick()), [Fetch::Block(block)]);
+    // It does not go on without that value, although all others have lost it.
+    for id in [0, 2, 3] {
+        node.receive(replica(id), &Message::Data(Data::Lost(block)));
+    }
+    assert!((0..10).any(|_| fetches(node.tick()).contains(&Fetch::Block(block))));
+    assert_eq!(node.replica.executed(), Seq(0));
     assert!(!node.blocks.has_subtree(&root.service) && node.blocks.has_subtree(&root.sessions));
     node.receive(of, &Message::Data(Data::Block(block, value)));
     assert_eq!(node.replica.executed(), Seq(K));
