@@ -145,7 +145,9 @@ fn what_a_single_replica_has_acknowledged_is_named_and_can_be_kept() {
     let ([ino, target], touch) = (["source", "copy"].map(|name| ino(&client, name)), Touch::Never);
     let set = SetAttributes { size: Some(0), ..SetAttributes::default() };
     for change in [
-        Operation::Copy { ino, offset: 0, target, target_offset: 2000, length: 5, touch },
+        Operation::Copy { ino, offset: 0, target, target_offset: 100, length: 5, touch },
+        // The inode is then the same with and without the copy.
+        Operation::Write { ino: target, offset: 0, data: "x".into(), append: true },
         Operation::Setattr { ino, set, open: false },
     ] {
         call(&client, change, How::Ordered).unwrap();
@@ -159,5 +161,5 @@ fn what_a_single_replica_has_acknowledged_is_named_and_can_be_kept() {
     fs::remove_file(cluster.export(&["--salvage"], 3).0).unwrap();
     let (archive, _) = cluster.export(&["--salvage", "--whole-journal"], 3);
     let (_, report) = Cluster::format(1, Some(&archive), LEVEL).look("lost", 0);
-    assert_eq!((paths(&report), &report["lost"][0]["size"]), (vec!["/copy"], &2005.into()));
+    assert_eq!((paths(&report), &report["lost"][0]["size"]), (vec!["/copy"], &2001.into()));
 }

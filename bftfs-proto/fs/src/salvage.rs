@@ -65,10 +65,12 @@ pub fn fork_of(key: &[u8]) -> Option<u64> {
     split(key, table::BLOCK).map(|(fork, _)| fork.0)
 }
 
-/// The file to which a key belongs, if it is that of an inode.
+/// The file to which a key belongs, if it is that of its inode, an entry, a target or an extended
+/// attribute.
 #[must_use]
 pub fn ino_of(key: &[u8]) -> Option<Ino> {
-    split(key, table::INODE).map(|(ino, _)| ino)
+    let tables = [table::INODE, table::DENTRY, table::TARGET, table::XATTR];
+    tables.into_iter().find_map(|table| Some(split(key, table)?.0))
 }
 
 /// The inode of a regular file.
@@ -89,7 +91,7 @@ impl FileRecord {
     /// `None` for any other record.
     #[must_use]
     pub fn of(key: &[u8], entry: TreeEntry<'_>) -> Option<Self> {
-        let ino = ino_of(key)?;
+        let (ino, _) = split(key, table::INODE)?;
         let Inode { kind, fork, size, nlink, .. } = layout::decode(entry);
         (kind == FileType::Regular).then_some(Self { ino, fork, size, is_named: nlink > 0 })
     }

@@ -3,23 +3,29 @@
 use std::collections::BTreeSet;
 
 use bftfs_fs::ROOT;
-use bftfs_fs::salvage::{INODES, NAMES, NameRecord, Span, ino_of};
+use bftfs_fs::salvage::{FileRecord, INODES, NAMES, NameRecord, Span, fork_of, ino_of};
 use bftfs_state::Tree;
 
 use super::paths::{directories, paths};
-use super::{LOADED_BYTES_MAX, scan};
+use super::{differs, scan};
 
-/// The paths, in either tree, of the files whose inodes differ. Each change of a file changes its
-/// inode. Only files that the journal changes can differ, so they fit in memory.
+/// The paths, in either tree, of the files that differ. Only those that the journal changes can, so
+/// they fit in memory.
 pub(super) fn changed_paths(one: &Tree, other: &Tree) -> anyhow::Result<BTreeSet<String>> {
     let mut changed = BTreeSet::new();
     for (tree, mut other) in [(one, other.clone()), (other, one.clone())] {
+        let mut forks = BTreeSet::new();
         other.unload();
-        scan(tree, &INODES, |_, key, entry| {
-            other.unload_above(LOADED_BYTES_MAX);
-            if other.try_get(key)?.as_deref() != Some(&*entry.try_read()?) {
+        scan(tree, &[&[]], |_, key, entry| {
+            if other.entry(key).is_none() || differs(&mut other, key, entry)? {
                 changed.extend(ino_of(key));
+                forks.extend(fork_of(key));
             }
+            Ok(())
+        })?;
+        scan(tree, &INODES, |_, key, entry| {
+            let file = FileRecord::of(key, entry).filter(|file| forks.contains(&file.fork));
+            changed.extend(file.map(|file| file.ino));
             Ok(())
         })?;
     }

@@ -23,7 +23,8 @@ pub(super) fn print(
     wanted: Wanted<'_>,
 ) -> anyhow::Result<bool> {
     let (mut out, mut files) = (BufWriter::new(stdout().lock()), files.peekable());
-    let is_whole = files.peek().is_none() && left_out.is_empty();
+    let has_marks = files.peek().is_some();
+    let is_whole = !has_marks && left_out.is_empty();
     if wanted.json {
         let archive = json!(written.map(|Exported { seq, last_vote, blocks, bytes }| {
             json!({ "batch": seq, "last_vote": last_vote, "blocks": blocks, "bytes": bytes })
@@ -52,7 +53,10 @@ pub(super) fn print(
         }
         if let Some((path, written)) = wanted.archive.zip(written) {
             writeln!(out, "{}", written.describe(path))?;
-            if !is_whole {
+            if !left_out.is_empty() {
+                writeln!(out, "It is INCOMPLETE: it lacks the changes above")?;
+            }
+            if has_marks {
                 writeln!(out, "It is INCOMPLETE: the lost parts of the files above give EIO")?;
             }
         }
