@@ -248,9 +248,8 @@ impl<S: Service> Replica<S> {
             }
             Data::Block(digest, bytes) => self.on_block(from, digest, bytes),
             Data::Lost(digest) => {
-                if self.transfer().on_lost(from, digest) {
-                    self.fetching().fetch_elsewhere(from, &Fetch::Block(digest));
-                }
+                let progress = self.transfer().on_lost(from, digest);
+                self.on_progress(progress);
                 Ok(())
             }
         }?;

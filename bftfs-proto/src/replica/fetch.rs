@@ -51,6 +51,8 @@ struct Pending {
     asked: Vec<ReplicaId>,
     /// When each replica was last asked.
     asked_at: BTreeMap<ReplicaId, Mono>,
+    /// For a block: the replicas that say they have lost it.
+    lost_by: BTreeSet<ReplicaId>,
 }
 
 /// Everything that this replica is fetching.
@@ -171,9 +173,14 @@ impl Fetches {
         }
     }
 
-    /// The least time that one of `n` replicas gets for a block of a transfer, in nanoseconds.
-    pub(super) fn block_pause(&self, n: usize) -> u64 {
-        self.delays.pause(n)
+    /// `from` says that it has lost a block. The first time, the next replica is asked at once.
+    /// Returns how many have said so.
+    pub(super) fn on_lost(&mut self, from: ReplicaId, digest: Digest, now: Mono) -> usize {
+        let Some(pending) = self.pending.get_mut(&Fetch::Block(digest)) else { return 0 };
+        if pending.lost_by.insert(from) && pending.asked.last() == Some(&from) {
+            pending.due = now;
+        }
+        pending.lost_by.len()
     }
 
     /// Notes that `from` sent content that it was asked for.

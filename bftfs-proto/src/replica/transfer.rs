@@ -27,7 +27,6 @@ use super::faults::Faults;
 use super::fetch::Fetches;
 use super::frontier::Frontier;
 use super::log::Log;
-use super::losses::{Losses, PATIENCE_NANOS};
 use super::pool::Pool;
 use super::repair::Repair;
 use super::restart::{Loaded, Proven};
@@ -50,7 +49,6 @@ struct PartialState {
     /// The replicas whose offers have begun this transfer, and those that it replaced.
     offered_by: BTreeSet<ReplicaId>,
     frontier: Frontier,
-    losses: Losses,
     /// When the last blocks arrived, the oldest first. Initially, when the transfer began.
     came: [Mono; SLOW.0],
     /// When the visit of local pages was interrupted, to let other inputs in.
@@ -64,12 +62,10 @@ impl PartialState {
     }
 
     /// Whether no blocks arrive any more, or hardly any: a faulty replica may send single blocks of
-    /// a state that no other replica still has. The wait for a lost block ends by itself, and would
-    /// begin again with each newer state.
+    /// a state that no other replica still has.
     fn is_stalled(&self, now: Mono) -> bool {
         let [first, .., last] = self.came;
-        self.losses.due().is_none()
-            && (last.after(STATUS_BUSY_NANOS) < now || first.after(SLOW.1) < now)
+        last.after(STATUS_BUSY_NANOS) < now || first.after(SLOW.1) < now
     }
 }
 
@@ -119,8 +115,7 @@ impl Lag {
 
     /// When the transfer continues without a block.
     pub(super) fn due(&self) -> Option<Mono> {
-        let transfer = self.partial.as_ref()?;
-        transfer.paused.or_else(|| transfer.losses.due())
+        self.partial.as_ref()?.paused
     }
 
     pub(super) fn is_behind(&self) -> bool {
@@ -308,9 +303,9 @@ impl<S: Service> Transfer<'_, S> {
         let frontier = Frontier::new(&[root.sessions, root.service], earlier);
         self.drop_target();
         self.source.hold_until(root.seq.0);
-        let (losses, came, paused) = (Losses::default(), [self.now; SLOW.0], None);
+        let (came, paused) = ([self.now; SLOW.0], None);
         self.lag.partial =
-            Some(PartialState { certificate, root, offered_by, frontier, losses, came, paused });
+            Some(PartialState { certificate, root, offered_by, frontier, came, paused });
         self.continue_transfer()
     }
 
@@ -324,44 +319,33 @@ impl<S: Service> Transfer<'_, S> {
             Err(_) => return Err(Reject::Hash),
         };
         transfer.note_progress(self.now);
-        transfer.losses.forget(&digest);
         self.fetches.remove(&Fetch::Block(digest));
         self.source.keep_fetched(&Block { digest, bytes });
         transfer.frontier.arrived(&**self.source, &digest, &children);
         Ok(self.continue_transfer())
     }
 
-    /// `from` says that it has lost a block. Returns whether that is news to a transfer.
-    pub(super) fn on_lost(&mut self, from: ReplicaId, digest: Digest) -> bool {
-        let transfer = self.lag.partial.as_mut().filter(|it| it.frontier.awaits(&digest));
-        let Some(PartialState { losses, .. }) = transfer else { return false };
-        let is_news = losses.note(from, digest);
-        if is_news {
-            let patience = PATIENCE_NANOS.max(self.fetches.block_pause(self.cluster.n()));
-            losses.judge(digest, self.cluster, self.now, patience);
-        }
-        is_news
-    }
-
-    /// Leaves lost values to repairs, if only operations read them: nothing else can wait.
-    fn skip_lost(&mut self) {
-        let Some(transfer) = &mut self.lag.partial else { return };
+    /// `from` says that it has lost a block. If w replicas do, all may have, and the transfer would
+    /// never end. So it leaves the block to repairs, if only operations read it: nothing else can
+    /// wait. Silence is no reason for that, since a link or a bucket may be down.
+    pub(super) fn on_lost(&mut self, from: ReplicaId, digest: Digest) -> Progress {
         let is_resident = self.service.resident();
         let can_wait = |tree, key: &[u8]| tree == SERVICE_TREE && !is_resident(key);
-        for digest in transfer.losses.take_due(self.now) {
-            if transfer.frontier.is_value_of(&**self.source, digest, can_wait) {
-                transfer.note_progress(self.now);
-                transfer.losses.forget(&digest);
-                transfer.frontier.skip(&**self.source, &digest);
-                if !self.repair.awaits(&digest) {
-                    self.fetches.remove(&Fetch::Block(digest));
-                }
+        if self.fetches.on_lost(from, digest, self.now) >= self.cluster.weak()
+            && let Some(transfer) = &mut self.lag.partial
+            && transfer.frontier.is_value_of(&**self.source, digest, can_wait)
+        {
+            transfer.note_progress(self.now);
+            transfer.frontier.skip(&**self.source, &digest);
+            if !self.repair.awaits(&digest) {
+                self.fetches.remove(&Fetch::Block(digest));
             }
+            return self.continue_transfer();
         }
+        Progress::Waiting
     }
 
     pub(super) fn continue_transfer(&mut self) -> Progress {
-        self.skip_lost();
         let Some(transfer) = &mut self.lag.partial else { return Progress::Waiting };
         let asked = self.fetches.iter().filter(|what| matches!(what, Fetch::Block(_))).count();
         transfer.frontier.resume();
