@@ -306,7 +306,7 @@ impl WriteBehind {
         match request {
             Request::Pass(submission) => {
                 if let Err(failure) = result {
-                    self.doubt_batch(submission.ticket, failure);
+                    self.doubt_run(submission.ticket, failure);
                 }
                 let result = self.decode(result);
                 self.on_result(submission, result);
@@ -365,7 +365,7 @@ impl WriteBehind {
         matches!(
             request,
             Some(Request::Log(_) | Request::Grant | Request::Budget | Request::Custody(_))
-        ) || matches!(request, Some(Request::Pass(it)) if self.appends.is_batch(it.ticket))
+        ) || matches!(request, Some(Request::Pass(it)) if self.appends.is_run(it.ticket))
     }
 
     /// Whether a file is delegated to this mount.
@@ -473,7 +473,7 @@ impl WriteBehind {
     fn complete(&mut self, ticket: u64, result: Result<Outcome, Failure>) {
         self.knocks.end(ticket);
         self.withdrawn.remove(&ticket);
-        if self.appends.is_batch(ticket) {
+        if self.appends.is_run(ticket) {
             return self.appends.end(ticket, result);
         }
         self.outputs.push_back(FileOutput::Complete { ticket, result });

@@ -1,9 +1,10 @@
 //! Appends to undelegated files that are acknowledged before the replicas have them (decision
 //! 0045).
 //!
-//! Each file has a queue of batches, and only the first is under way. A batch is an ordinary write,
-//! which is routed like any other: its file may have become delegated meanwhile. Its request has no
-//! deadline, because an append that may have been executed can be neither repeated nor skipped.
+//! Consecutive appends are joined into runs. Each file has a queue of runs, and only the first is
+//! under way. A run is an ordinary write, which is routed like any other: its file may have become
+//! delegated meanwhile. Its request has no deadline, because an append that may have been executed
+//! can be neither repeated nor skipped.
 //!
 //! Appends are numbered. Other operations wait only for earlier ones, so no logger starves them.
 
@@ -28,11 +29,11 @@ use super::{CachedRead, Rescue, Submission, WriteBehind, write_bytes_max};
 /// The queues of all files hold what the link carries in a second, within these bounds.
 const QUEUED_BYTES_MIN: u64 = 256 << 10;
 const QUEUED_BYTES_MAX: u64 = 8 << 20;
-/// About the memory that a batch and its queue take besides contents and groups.
-const BATCH_BYTES: u64 = 512;
-/// The pause before a batch is routed again that has waited in vain, in nanoseconds.
+/// About the memory that a run and its queue take besides contents and groups.
+const RUN_BYTES: u64 = 512;
+/// The pause before a run is routed again that has waited in vain, in nanoseconds.
 const RETRY_NANOS: u64 = 100_000_000;
-/// The tickets of batches begin here, far above those of the session.
+/// The tickets of runs begin here, far above those of the session.
 const TICKETS: u64 = 3 << 62;
 const UNCONFIRMED: &str = "the replicas have not confirmed them";
 
@@ -42,14 +43,14 @@ pub(crate) struct Appends {
     pub(crate) is_on: bool,
     /// A test has injected the fault that operations do not wait.
     pub(crate) are_overtaken: bool,
-    /// Why the request of a batch has failed. The session may have to fence it.
+    /// Why the request of a run has failed. The session may have to fence it.
     pub(crate) failure: Option<Failure>,
     last_number: u64,
     /// None is empty.
     queues: BTreeMap<Ino, Queue>,
     /// The memory that they take.
     bytes: u64,
-    /// The files of the batches under way, by ticket.
+    /// The files of the runs under way, by ticket.
     sent: BTreeMap<u64, Ino>,
     /// Those that have a result.
     ended: VecDeque<(u64, Ino, Result<Outcome, Failure>)>,
@@ -64,12 +65,12 @@ pub(super) struct Awaited(Vec<Ino>, u64);
 struct Queue {
     /// Those that the last append is expected to leave.
     attributes: Attributes,
-    batches: VecDeque<Batch>,
+    runs: VecDeque<Run>,
 }
 
 /// Consecutive writes of one user, none of which is ever cut.
 #[derive(Debug)]
-struct Batch {
+struct Run {
     /// The number and the time of the first.
     number: u64,
     time: Time,
@@ -81,7 +82,7 @@ struct Batch {
     data: Vec<u8>,
 }
 
-impl Batch {
+impl Run {
     fn call(&self, ino: Ino) -> Call {
         let (append, data) = (self.append, Bytes::copy_from_slice(&self.data));
         let offset = if append { 0 } else { self.offset };
@@ -90,7 +91,7 @@ impl Batch {
     }
 
     fn bytes(&self) -> u64 {
-        BATCH_BYTES + (self.data.len() + size_of_val(&self.who.groups[..])) as u64
+        RUN_BYTES + (self.data.len() + size_of_val(&self.who.groups[..])) as u64
     }
 
     fn is_continued_by(&self, next: &Self) -> bool {
@@ -102,12 +103,12 @@ impl Batch {
 
 impl Queue {
     fn writes(&self) -> u64 {
-        self.batches.iter().map(|batch| batch.writes).sum()
+        self.runs.iter().map(|run| run.writes).sum()
     }
 
     fn rescue(&self, cause: String) -> Rescue {
-        let changes = self.batches.iter().map(|it| (it.time, it.call(self.attributes.ino)));
-        let parts = self.batches.iter().map(|it| (it.offset, it.data.clone()));
+        let changes = self.runs.iter().map(|it| (it.time, it.call(self.attributes.ino)));
+        let parts = self.runs.iter().map(|it| (it.offset, it.data.clone()));
         Rescue::of_appends(self.attributes, changes.collect(), parts.collect(), cause)
     }
 }
@@ -132,12 +133,12 @@ impl Appends {
         self.queues.values().map(|queue| queue.rescue(UNCONFIRMED.into()))
     }
 
-    /// Whether this is the ticket of a batch.
-    pub(super) fn is_batch(&self, ticket: u64) -> bool {
+    /// Whether this is the ticket of a run.
+    pub(super) fn is_run(&self, ticket: u64) -> bool {
         self.sent.contains_key(&ticket)
     }
 
-    /// Keeps the result of a batch for [`WriteBehind::settle_appends`].
+    /// Keeps the result of a run for [`WriteBehind::settle_appends`].
     pub(super) fn end(&mut self, ticket: u64, result: Result<Outcome, Failure>) {
         self.ended.extend(self.sent.remove(&ticket).map(|ino| (ticket, ino, result)));
     }
@@ -152,8 +153,8 @@ impl Appends {
         None
     }
 
-    fn first(&self, ino: Ino) -> Option<&Batch> {
-        self.queues.get(&ino)?.batches.front()
+    fn first(&self, ino: Ino) -> Option<&Run> {
+        self.queues.get(&ino)?.runs.front()
     }
 
     /// Not so if its queue was lost.
@@ -166,27 +167,27 @@ impl Appends {
     }
 
     /// Returns whether it is the first of its queue.
-    fn push(&mut self, attributes: Attributes, batch: Batch) -> bool {
-        let new = Queue { attributes, batches: VecDeque::new() };
+    fn push(&mut self, attributes: Attributes, run: Run) -> bool {
+        let new = Queue { attributes, runs: VecDeque::new() };
         let queue = self.queues.entry(attributes.ino).or_insert(new);
-        (queue.attributes, self.last_number) = (attributes, batch.number);
-        if let Some(last) = queue.batches.iter_mut().skip(1).next_back()
-            && last.is_continued_by(&batch)
+        (queue.attributes, self.last_number) = (attributes, run.number);
+        if let Some(last) = queue.runs.iter_mut().skip(1).next_back()
+            && last.is_continued_by(&run)
         {
-            self.bytes += batch.data.len() as u64;
-            last.data.extend(batch.data);
+            self.bytes += run.data.len() as u64;
+            last.data.extend(run.data);
             last.writes += 1;
         } else {
-            self.bytes += batch.bytes();
-            queue.batches.push_back(batch);
+            self.bytes += run.bytes();
+            queue.runs.push_back(run);
         }
-        queue.batches.len() == 1
+        queue.runs.len() == 1
     }
 
     fn pop(&mut self, ino: Ino) {
         let Some(queue) = self.queues.get_mut(&ino) else { return };
-        self.bytes -= queue.batches.pop_front().map_or(0, |first| first.bytes());
-        if queue.batches.is_empty() {
+        self.bytes -= queue.runs.pop_front().map_or(0, |first| first.bytes());
+        if queue.runs.is_empty() {
             self.queues.remove(&ino);
         }
     }
@@ -212,10 +213,10 @@ impl WriteBehind {
             return None;
         }
         let (number, who) = (self.appends.last_number + 1, credentials.clone());
-        let batch =
-            Batch { number, time, writes: 1, who, offset: seen.size, append, data: data.to_vec() };
+        let run =
+            Run { number, time, writes: 1, who, offset: seen.size, append, data: data.to_vec() };
         let room = self.pace.window(now).clamp(QUEUED_BYTES_MIN, QUEUED_BYTES_MAX);
-        if self.appends.bytes + batch.bytes() > room {
+        if self.appends.bytes + run.bytes() > room {
             return None;
         }
         let count = u32::try_from(data.len()).ok()?;
@@ -223,25 +224,25 @@ impl WriteBehind {
         let attributes = Attributes { size, mtime: time, ctime: time, ..seen };
         self.now = now;
         self.status.local += 1;
-        if self.appends.push(attributes, batch) {
-            self.send_batch(ino, known);
+        if self.appends.push(attributes, run) {
+            self.send_run(ino, known);
             self.settle_appends(known);
             self.send_log();
         }
         Some(Response::Written { count, attributes })
     }
 
-    /// The first batch of a file. It counts as under way from now on.
-    fn begin_batch(&mut self, ino: Ino) -> Option<Submission> {
+    /// The first run of a file. It counts as under way from now on.
+    fn begin_run(&mut self, ino: Ino) -> Option<Submission> {
         let first = self.appends.first(ino)?;
         let (ticket, call) = (TICKETS + first.number, first.call(ino));
         self.appends.sent.insert(ticket, ino);
         Some(self.begin(self.now, ticket, call, How::Ordered))
     }
 
-    fn send_batch(&mut self, ino: Ino, known: CachedRead<'_>) {
-        if let Some(batch) = self.begin_batch(ino) {
-            self.again(batch, known);
+    fn send_run(&mut self, ino: Ino, known: CachedRead<'_>) {
+        if let Some(run) = self.begin_run(ino) {
+            self.again(run, known);
         }
     }
 
@@ -285,8 +286,8 @@ impl WriteBehind {
         }
     }
 
-    /// A request has failed. If it carried a batch, the replicas may or may not have that.
-    pub(super) fn doubt_batch(&mut self, ticket: u64, failure: Failure) {
+    /// A request has failed. If it carried a run, the replicas may or may not have that.
+    pub(super) fn doubt_run(&mut self, ticket: u64, failure: Failure) {
         let Some(&ino) = self.appends.sent.get(&ticket) else { return };
         self.appends.failure = Some(failure);
         if self.appends.is_first(ticket, ino) {
@@ -294,21 +295,21 @@ impl WriteBehind {
         }
     }
 
-    /// Follows the results of batches: sends the next ones, and resumes what has waited.
+    /// Follows the results of runs: sends the next ones, and resumes what has waited.
     pub(super) fn settle_appends(&mut self, known: CachedRead<'_>) {
         while let Some((ticket, ino, result)) = self.appends.ended.pop_front() {
             match result {
                 _ if !self.appends.is_first(ticket, ino) => {}
                 Ok(Ok(_)) => {
                     self.appends.pop(ino);
-                    self.send_batch(ino, known);
+                    self.send_run(ino, known);
                 }
                 Ok(Err(errno)) => self.lose_appends(ino, errno.to_string()),
                 Err(failure @ Failure::Refused) => self.lose_appends(ino, failure.to_string()),
                 // It has waited for the log or a delegation, and was not executed.
                 Err(_) => {
-                    let batch = self.begin_batch(ino);
-                    self.retries.extend(batch.map(|batch| (self.now.after(RETRY_NANOS), batch)));
+                    let run = self.begin_run(ino);
+                    self.retries.extend(run.map(|run| (self.now.after(RETRY_NANOS), run)));
                 }
             }
         }
@@ -327,10 +328,10 @@ impl WriteBehind {
         }
     }
 
-    /// Gives up the whole queue of a file: what follows a lost batch would leave a gap.
+    /// Gives up the whole queue of a file: what follows a lost run would leave a gap.
     fn lose_appends(&mut self, ino: Ino, cause: String) {
         let Some(queue) = self.appends.queues.remove(&ino) else { return };
-        self.appends.bytes -= queue.batches.iter().map(Batch::bytes).sum::<u64>();
+        self.appends.bytes -= queue.runs.iter().map(Run::bytes).sum::<u64>();
         self.lost.add_files([ino]);
         self.status.lost += queue.writes();
         self.outputs.push_back(FileOutput::Lost { name: Bytes::new(), changes: queue.writes() });

@@ -212,8 +212,8 @@ impl WriteBehind {
         self.credit.changed();
         self.credit.used(bytes as u64);
         self.make_room();
-        // A batch of appends is acknowledged already.
-        if is_carried || self.appends.is_batch(ticket) {
+        // A run of appends is acknowledged already.
+        if is_carried || self.appends.is_run(ticket) {
             return Some(outcome);
         }
         self.wait_for_log(Waiting::Answer { ticket, outcome, since });
