@@ -359,23 +359,20 @@ impl Step<'_> {
 
     /// The operation of a job has an answer, or could not be sent.
     pub(super) fn conclude(&mut self, mut job: Box<Job>, mut answer: Answer) {
-        // A chmod freezes no empty file, and appends that return at once do not learn its mode.
-        if let Operation::Setattr { set, .. } = &job.call.operation
-            && let Ok(Ok(Response::Attributes(found))) = &answer
-            && set.mode.is_some()
-            && found.size == 0
-        {
-            self.session.files.note_writer(found);
-        }
         if job.goes_on(&answer) {
             return self.advance(job);
         }
         if let Ok(Ok(Response::Reached(_))) = answer {
             answer = self.session.error(answer);
         }
-        if let (Operation::Setattr { .. }, Some(found)) = (&job.call.operation, attributes(&answer))
+        if let Operation::Setattr { set, .. } = &job.call.operation
+            && let Some(found) = attributes(&answer)
         {
             self.session.files.see(found);
+            // A chmod freezes no empty file, so its last close has to.
+            if set.mode.is_some() && found.size == 0 {
+                self.session.files.note_writer(&found);
+            }
         }
         match core::mem::replace(&mut job.kind, Kind::Plain) {
             Kind::Plain | Kind::Resolve | Kind::Wait => {
