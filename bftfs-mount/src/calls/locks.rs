@@ -61,6 +61,9 @@ impl<C: Backend> Volume<C> {
     pub fn flush(&self, _ino: u64, handle: u64, owner: u64, call: Completion<()>) {
         let Ok(file) = self.inner.handles.get(handle) else { return call.finish(Ok(())) };
         self.client().drain.note_thread();
+        if self.connection().has_async_append() {
+            call.delay_exit();
+        }
         let flush = FileCall::Flush { open: file.open, owner };
         self.client().start_anyway(flush, |answer| call.finish(answer));
     }

@@ -38,6 +38,7 @@ struct Unanswered<T> {
     /// The latest request to the cluster.
     ticket: Option<u64>,
     is_interruptible: bool,
+    delays_exit: bool,
 }
 
 /// Counts one call in the statistics.
@@ -57,7 +58,13 @@ impl<T: 'static> Completion<T> {
     /// A call whose result is passed to `reply`.
     pub fn new(reply: impl FnOnce(Result<T, Error>) + Send + 'static) -> Self {
         let reply: Option<Reply<T>> = Some(Box::new(reply));
-        let state = Unanswered { reply, meter: None, ticket: None, is_interruptible: false };
+        let state = Unanswered {
+            reply,
+            meter: None,
+            ticket: None,
+            is_interruptible: false,
+            delays_exit: false,
+        };
         let caller = Arc::new(Caller(Mutex::new(state)));
         Self { caller, unclaimed: None, steps: Vec::new(), afterwards: Vec::new(), permit: None }
     }
@@ -154,6 +161,11 @@ impl<T: 'static> Completion<T> {
         self.caller.lock().is_interruptible = true;
     }
 
+    /// From now on the call ends early only if a signal ends its process.
+    pub(crate) fn delay_exit(&self) {
+        self.caller.lock().delays_exit = true;
+    }
+
     pub(super) fn has_permit(&self) -> bool {
         self.permit.is_some()
     }
@@ -197,6 +209,10 @@ impl<T> Watched for Caller<T> {
 
     fn is_interruptible(&self) -> bool {
         self.lock().is_interruptible
+    }
+
+    fn delays_exit(&self) -> bool {
+        self.lock().delays_exit
     }
 
     fn sent(&self, ticket: u64) -> bool {

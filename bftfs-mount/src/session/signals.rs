@@ -1,24 +1,45 @@
 //! Whether a thread is ending, read from `/proc`.
 
 use std::fs;
+use std::os::unix::process::ExitStatusExt as _;
+use std::process::ExitStatus;
+use std::str::FromStr;
 
 /// SIGKILL in a set of signals. The kernel adds it for every signal that ends a process.
 const KILL: u64 = 1 << 8;
 
-/// Whether a thread was killed, or is exiting: it closes its files and waits for that. False if it
-/// cannot be seen.
-pub(crate) fn is_ending(thread: u32) -> bool {
-    let read = |file| fs::read_to_string(format!("/proc/{thread}/{file}")).unwrap_or_default();
-    is_killed(&read("status")) || is_exiting(&read("stat"))
+/// How a thread ends. It closes its files then, and waits for that.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Ending {
+    Exit,
+    Signal,
 }
 
-/// Parses `/proc/TID/stat`, proc(5). The name of the program may contain spaces.
+pub(crate) fn is_ending(thread: u32) -> bool {
+    ending(thread).is_some()
+}
+
+/// `None` if the thread is not ending, or cannot be seen.
+pub(super) fn ending(thread: u32) -> Option<Ending> {
+    let read = |file| fs::read_to_string(format!("/proc/{thread}/{file}")).unwrap_or_default();
+    let stat = read("stat");
+    if !is_exiting(&stat) {
+        return is_killed(&read("status")).then_some(Ending::Signal);
+    }
+    // Only the status of wait(2) tells: `exit_group` ends the other threads with a signal.
+    let status = field(&stat, 52).map(ExitStatus::from_raw);
+    Some(if status.is_some_and(|it| it.code().is_some()) { Ending::Exit } else { Ending::Signal })
+}
+
+/// A field of `/proc/TID/stat` by its number in proc(5). The program's name may contain spaces.
+fn field<T: FromStr>(stat: &str, number: usize) -> Option<T> {
+    stat.rsplit(')').next()?.split_ascii_whitespace().nth(number - 3)?.parse().ok()
+}
+
 fn is_exiting(stat: &str) -> bool {
     /// The kernel's `PF_EXITING`, and `PF_SIGNALED`, which it sets before it dumps core.
     const EXITING: u32 = 4 | 0x400;
-    let fields = stat.rsplit(')').next().unwrap_or_default();
-    let flags = fields.split_ascii_whitespace().nth(6).and_then(|flags| flags.parse().ok());
-    flags.is_some_and(|flags: u32| flags & EXITING != 0)
+    field(stat, 9).is_some_and(|flags: u32| flags & EXITING != 0)
 }
 
 /// Parses `/proc/TID/status`, proc(5).
@@ -62,7 +83,7 @@ mod tests {
         assert!(!is_ending(child.id()));
         child.kill().expect("killed");
         // A zombie: its status was not collected yet.
-        while !is_ending(child.id()) {
+        while ending(child.id()) != Some(Ending::Signal) {
             std::thread::yield_now();
         }
         child.wait().expect("reaped");

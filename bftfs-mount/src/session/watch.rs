@@ -15,7 +15,7 @@ use std::time::{Duration, Instant};
 
 use parking_lot::{Mutex, MutexGuard};
 
-use super::signals::is_ending;
+use super::signals::{Ending, ending};
 use super::timer::{Ticket, Timer};
 use super::{Backend, Connection};
 
@@ -35,6 +35,9 @@ pub(super) trait Watched: Send + Sync {
 
     /// Whether it ends in another way when its thread does.
     fn is_interruptible(&self) -> bool;
+
+    /// Whether a process that exits by itself waits for it.
+    fn delays_exit(&self) -> bool;
 
     /// A request was sent for the call. False if the call was killed before.
     fn sent(&self, ticket: u64) -> bool;
@@ -139,10 +142,11 @@ impl<C: Backend> ThreadWatch<C> {
         let late = table.late();
         drop(table);
         // Without the lock: files in `/proc` are read, and calls are answered.
-        let mut threads: BTreeMap<u32, bool> = BTreeMap::new();
+        let mut threads: BTreeMap<u32, Option<Ending>> = BTreeMap::new();
         for Waiting { thread, call, .. } in late {
-            if *threads.entry(thread).or_insert_with(|| is_ending(thread))
+            if let Some(how) = *threads.entry(thread).or_insert_with(|| ending(thread))
                 && let Some(call) = call.upgrade()
+                && (how == Ending::Signal || !call.delays_exit())
             {
                 call.kill(&|ticket| self.connection.withdraw(ticket));
             }

@@ -23,6 +23,33 @@ const REFUSAL: &str = r"
     grep Lost.appends.to.inode.$(stat -c %i a/audit/f) saved/*/changes.txt
 ";
 
+/// Both end with their files open while the replica is stopped. The mount looks at late calls in
+/// order, so it has passed over the first when the second is gone.
+const EXITS: &str = r#"
+    mkfifo opened go; exec 4<>opened 5<>go
+    script='open LOG, ">>", shift; print "\n"; close STDOUT; sysread STDIN, $_, 1;
+        syswrite LOG, "last"; kill shift, $$; POSIX::_exit 0'
+    perl -MPOSIX -e "$script" a/exits 0 >&4 <&5 & exits=$!
+    mkfifo next; exec 6<>next
+    perl -MPOSIX -e "$script" a/dies TERM >&4 <&6 & dies=$!
+    read -r <&4; read -r <&4
+    trap 'kill -CONT $replica' EXIT; kill -STOP $replica
+    echo >&5; while [[ -e /proc/$exits/exe ]]; do sleep 0.1; done; sleep 0.5
+    echo >&6; wait $dies || [[ $? == 143 ]]
+    grep '^State:.[SD]' /proc/$exits/status
+    kill -CONT $replica; wait $exits
+    [[ $(<b/exits) == last && $(<a/dies) == last ]]
+"#;
+
+#[test]
+fn an_exit_waits_for_appends_unless_a_signal_causes_it() {
+    with_cluster(1, |lab| {
+        let _a = lab.mount_with("a", MountMode::Relatime, &["-oasync_append", "--timeout=1h"])?;
+        let _b = lab.mount("b", MountMode::Strict)?;
+        bash(lab, &format!("replica={}{EXITS}", lab.cluster.pids()[0]))
+    });
+}
+
 #[test]
 fn loggers_share_a_retained_file_and_a_refused_append_is_saved() {
     with_cluster(4, |lab| {
