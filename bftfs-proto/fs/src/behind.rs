@@ -383,14 +383,15 @@ impl WriteBehind {
 
     /// Completes `ticket` once everything that was acknowledged so far is at the replicas. The
     /// result is EIO if any change is lost meanwhile, or if changes of `ino` were lost and nobody
-    /// was told. For the root, changes of all files count.
+    /// was told. For the root, changes of all files count. Appends to other undelegated files are
+    /// covered only for the root, and for inode 0.
     pub fn flush(&mut self, now: Mono, ticket: u64, ino: Ino) {
         self.now = now;
         if self.lost.tell(ino) {
             return self.fail(ticket);
         }
         let flush = Waiting::Flush { ticket, ino, since: now };
-        match self.appends.hold(self.appends.files(), flush) {
+        match self.appends.hold(self.appends.flushed_with(ino), flush) {
             Some(flush) => self.wait_for_log(flush),
             None => self.log.hurry(),
         }

@@ -7,6 +7,7 @@
 //! can be neither repeated nor skipped.
 //!
 //! Appends are numbered. Other operations wait only for earlier ones, so no logger starves them.
+//! They wait only for those of the files that they concern, since a file can be stuck for long.
 
 use alloc::boxed::Box;
 use alloc::collections::{BTreeMap, VecDeque};
@@ -17,11 +18,11 @@ use bftfs_proto::client::{Failure, How};
 use bftfs_proto::types::Mono;
 use bytes::Bytes;
 
-use crate::attributes::{Attributes, Ino, Time};
+use crate::attributes::{Attributes, Ino, ROOT, Time};
 use crate::call::{Call, Credentials};
 use crate::operation::{Operation, Outcome, Response};
 
-use super::locks::locked_file;
+use super::locks::{locked_file, takes_lock};
 use super::output::FileOutput;
 use super::waits::Waiting;
 use super::{CachedRead, Rescue, Submission, WriteBehind, write_bytes_max};
@@ -50,6 +51,8 @@ pub(crate) struct Appends {
     queues: BTreeMap<Ino, Queue>,
     /// The memory that they take.
     bytes: u64,
+    /// The files on which this mount may hold locks, with the number of the last append before.
+    locked: BTreeMap<Ino, u64>,
     /// The files of the runs under way, by ticket.
     sent: BTreeMap<u64, Ino>,
     /// Those that have a result.
@@ -65,6 +68,7 @@ pub(super) struct Awaited(Vec<Ino>, u64);
 struct Queue {
     /// Those that the last append is expected to leave.
     attributes: Attributes,
+    last_number: u64,
     runs: VecDeque<Run>,
 }
 
@@ -124,7 +128,29 @@ impl Appends {
         self.queues.keys().copied().collect()
     }
 
-    /// The number of those appends, and their size.
+    /// The files that a flush covers. That of the root, or of no file, covers all.
+    pub(super) fn flushed_with(&self, ino: Ino) -> Vec<Ino> {
+        if [ROOT, Ino(0)].contains(&ino) { self.files() } else { Vec::from([ino]) }
+    }
+
+    /// The files whose appends an operation must not overtake: those that it names. A lock may also
+    /// protect any file that was appended to while it was held.
+    fn before(&self, operation: &mut Operation) -> Vec<Ino> {
+        let Some(locked) = locked_file(operation) else {
+            return operation.inos().map(|ino| *ino).filter(|ino| self.has(*ino)).collect();
+        };
+        let since = self.locked.get(&locked).copied().unwrap_or(self.last_number);
+        let queues = self.queues.iter();
+        let protected = queues.filter(|(ino, queue)| **ino == locked || queue.last_number > since);
+        protected.map(|(ino, _)| *ino).collect()
+    }
+
+    /// This mount has no locks on a file any more.
+    pub(crate) fn note_unlocked(&mut self, ino: Ino) {
+        self.locked.remove(&ino);
+    }
+
+    /// The number of unconfirmed appends, and their size.
     pub(super) fn unsent(&self) -> (u64, u64) {
         (self.queues.values().map(Queue::writes).sum(), self.bytes)
     }
@@ -168,9 +194,10 @@ impl Appends {
 
     /// Returns whether it is the first of its queue.
     fn push(&mut self, attributes: Attributes, run: Run) -> bool {
-        let new = Queue { attributes, runs: VecDeque::new() };
+        let new = Queue { attributes, last_number: 0, runs: VecDeque::new() };
         let queue = self.queues.entry(attributes.ino).or_insert(new);
         (queue.attributes, self.last_number) = (attributes, run.number);
+        queue.last_number = run.number;
         if let Some(last) = queue.runs.iter_mut().skip(1).next_back()
             && last.is_continued_by(&run)
         {
@@ -195,7 +222,7 @@ impl Appends {
 
 impl WriteBehind {
     /// Acknowledges a write at the end of a file that was last `seen` so. `None` if it is another
-    /// call or there is no room: it is then submitted as usual, which slows its program.
+    /// call or there is no room.
     pub(crate) fn append(
         &mut self,
         (now, time): (Mono, Time),
@@ -248,10 +275,17 @@ impl WriteBehind {
 
     /// Returns a new operation, unless it has to wait for appends.
     pub(crate) fn after_appends(&mut self, mut submission: Submission) -> Option<Submission> {
+        let operation = &mut submission.call.operation;
+        if self.appends.is_on
+            && takes_lock(operation)
+            && let Some(ino) = locked_file(operation)
+        {
+            self.appends.locked.entry(ino).or_insert(self.appends.last_number);
+        }
         if self.appends.queues.is_empty() || self.appends.are_overtaken {
             return Some(submission);
         }
-        let files = self.appends_before(&mut submission.call.operation);
+        let files = self.appends.before(operation);
         if files.is_empty() {
             return Some(submission);
         }
@@ -259,23 +293,14 @@ impl WriteBehind {
         None
     }
 
-    /// The files whose appends an operation must not overtake. A lock may protect any file, and a
-    /// name may be that of any file, or serve as a lock.
-    fn appends_before(&self, operation: &mut Operation) -> Vec<Ino> {
-        if locked_file(operation).is_some() {
-            return self.appends.files();
+    /// The files with unconfirmed appends, and the `open` ones with a loss that no program can know
+    /// of. Each has the number of its losses before that.
+    pub(crate) fn unsettled_files(&self, open: impl Iterator<Item = Ino>) -> BTreeMap<Ino, u64> {
+        let mut files = self.appends.files();
+        if self.appends.is_on && !self.lost.is_seen() {
+            files.extend(open.filter(|ino| self.lost.is_unseen(*ino)));
         }
-        if let Operation::Rename { .. }
-        | Operation::Unlink { .. }
-        | Operation::Rmdir { .. }
-        | Operation::Create { exclusive: false, .. } = operation
-        {
-            // A logger must not slow the work in a delegated directory.
-            let (mut files, is_local) = (self.appends.files(), self.has_files(operation));
-            files.retain(|ino| !is_local || self.owns(*ino));
-            return files;
-        }
-        operation.inos().map(|ino| *ino).filter(|ino| self.appends.has(*ino)).collect()
+        files.into_iter().map(|ino| (ino, self.lost.count_seen(ino))).collect()
     }
 
     /// Completes `ticket` once the present appends to a file are executed or lost.

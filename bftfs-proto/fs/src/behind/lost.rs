@@ -52,6 +52,15 @@ impl Lost {
         self.counts.get(&ino).copied().unwrap_or(0)
     }
 
+    /// The same without a loss that nobody has asked about, which stays so.
+    pub(super) fn count_seen(&self, ino: Ino) -> u64 {
+        self.counts.get(&ino).map_or(0, |count| count - u64::from(self.is_unseen(ino)))
+    }
+
+    pub(super) fn is_unseen(&self, ino: Ino) -> bool {
+        self.unseen.contains(&ino)
+    }
+
     /// Whether changes of a file were lost and nobody was told yet.
     pub(super) fn tell(&mut self, ino: Ino) -> bool {
         self.unseen.remove(&ino);

@@ -90,8 +90,8 @@ enum Pending {
     Prefetch(prefetch::Asked),
     /// The log is sent for this round.
     Gather(u64),
-    /// The close of a descriptor, with its ticket, waits for appends.
-    Flush(u64, OpenId),
+    /// The close of a descriptor waits for appends, under the ticket of its call.
+    Flush(OpenId),
     /// So does the last close of a file, with whether that was just looked up.
     Close(Ino, bool),
     /// Its answer does not matter.
@@ -291,7 +291,7 @@ impl<'a> Step<'a> {
             Some(Pending::Atime(phase, update)) => self.atime_answered(phase, update, &answer),
             Some(Pending::Prefetch(asked)) => self.prefetched(asked, &answer),
             Some(Pending::Gather(round)) => self.gathered(round, &answer),
-            Some(Pending::Flush(ticket, open)) => self.flushed(ticket, open, answer),
+            Some(Pending::Flush(open)) => self.flushed(ticket, open, answer),
             Some(Pending::Close(ino, is_sought)) => self.close_file(ino, is_sought),
             Some(Pending::Nothing) => {}
         }

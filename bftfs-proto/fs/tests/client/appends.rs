@@ -1,8 +1,9 @@
 //! Appends that return before the replicas have them.
 
 use bftfs_fs::behind::Rescue;
-use bftfs_fs::client::FileCall;
-use bftfs_fs::{Errno, Operation, ROOT, Response, SetAttributes, Touch};
+use bftfs_fs::client::{FileCall, OpenId};
+use bftfs_fs::history::HistoryQuestion;
+use bftfs_fs::{Credentials, Errno, Operation, ROOT, RenameMode, Response, SetAttributes, Touch};
 use bftfs_proto::client::{Failure, How};
 use bytes::Bytes;
 
@@ -31,6 +32,16 @@ fn log(rig: &mut Rig, file: File, letters: &str) {
         let written = rig.call(file.at, append(file, vec![letter]));
         assert!(matches!(written, Ok(Response::Written { count: 1, .. })), "{written:?}");
     }
+}
+
+fn rename(from: &'static str, to: &'static str, mode: RenameMode) -> FileCall {
+    let (name, new_name) = (from.into(), to.into());
+    plain(Operation::Rename { parent: ROOT, name, new_parent: ROOT, new_name, mode, keep: false })
+}
+
+fn overwrite(name: &'static str) -> Operation {
+    let name = name.into();
+    Operation::Create { parent: ROOT, name, mode: 0o644, exclusive: false, mask: 2, truncate: true }
 }
 
 fn saved(rescues: &[Rescue]) -> Vec<(u64, Vec<u8>)> {
@@ -72,6 +83,9 @@ fn only_a_write_at_the_end_that_is_not_synchronous_returns_at_once() {
 fn calls_wait_for_earlier_appends_but_not_for_later_ones() {
     let (mut rig, file) = logger();
     let other = rig.create(0, ROOT, "other");
+    let root = File { open: OpenId(u64::MAX), ino: ROOT, ..file };
+    let who = Credentials::default();
+    rig.call(0, FileCall::OpenDirectory { open: root.open, who, ino: ROOT }).unwrap();
     let looks = [file.read(0, 9, Touch::Never), stat(file.ino), lookup("log")];
     for call in looks.iter().cloned().chain([other.lock(7)]) {
         rig.call(0, call).unwrap();
@@ -79,7 +93,7 @@ fn calls_wait_for_earlier_appends_but_not_for_later_ones() {
     log(&mut rig, file, "ab");
     rig.call(0, lookup("other")).unwrap();
     let looks = looks.map(|call| rig.start(0, call));
-    let others = [file.sync(), other.sync(), file.flush(1), other.unlock(7), unlink("other")];
+    let others = [file.sync(), root.sync(), file.flush(1), other.unlock(7), file.lock(8)];
     let others = others.map(|call| rig.start(0, call));
     rig.deliver(rig.held::<1>()[0]);
     log(&mut rig, file, "c");
@@ -215,4 +229,108 @@ fn appends_know_of_an_earlier_truncation_and_mode() {
     // In an append-only directory, the release finishes the file.
     rig.close(file);
     assert_eq!((attributes.size, rig.sent(kind!(Release))), (1, 1));
+}
+
+#[test]
+fn a_file_gets_no_new_name_behind_a_refused_append() {
+    let calls: [fn(File) -> FileCall; 3] = [
+        |_| rename("log", "good", RenameMode::Replace),
+        |_| rename("good", "log", RenameMode::Exchange),
+        |File { ino, .. }| plain(Operation::Link { ino, parent: ROOT, name: "new".into() }),
+    ];
+    for (call, waits) in calls.into_iter().flat_map(|call| [(call, true), (call, false)]) {
+        let (mut rig, file) = logger();
+        let good = rig.make("good");
+        log(&mut rig, file, "abc");
+        let early = waits.then(|| rig.start(0, call(file)));
+        rig.answer_held(&Err(Errno::ENOSPC));
+        rig.call(0, lookup("log")).unwrap();
+        let ticket = early.unwrap_or_else(|| rig.start(0, call(file)));
+        assert_eq!(rig.outcome(ticket), EIO);
+        assert_eq!(attributes(rig.call(0, lookup("good"))).ino, good);
+        // The log can still be rotated, and its writer still hears of the loss.
+        rig.call(0, call(file)).unwrap();
+        assert_eq!(rig.call(0, file.sync()), EIO);
+    }
+}
+
+#[test]
+fn a_stuck_append_holds_up_no_other_file() {
+    let (mut rig, file) = logger();
+    let other = rig.create(0, ROOT, "other");
+    let locking = || [other.lock(1), other.unlock(1), other.lock(1), other.flush(1)];
+    assert!(locking().into_iter().all(|call| rig.call(0, call).is_ok()));
+    log(&mut rig, file, "ab");
+    let ticket = rig.start_open(0, overwrite("new"));
+    rig.opened(0, ticket);
+    let moved = rename("other", "new", RenameMode::Replace);
+    for call in locking().into_iter().chain([other.sync(), moved, unlink("new"), unlink("log")]) {
+        rig.call(0, call).unwrap();
+    }
+    rig.resume();
+    assert_eq!((rig.call(0, file.sync()), rig.contents(file.ino)), (DONE, "ab".into()));
+}
+
+#[test]
+fn a_truncation_by_name_does_not_overtake_an_append_in_doubt() {
+    let (mut rig, file) = logger();
+    log(&mut rig, file, "abc");
+    let ticket = rig.start_open(0, overwrite("log"));
+    rig.hold(kind!(Null));
+    rig.fail(rig.held::<1>()[0], Failure::ContentsUnavailable);
+    assert_eq!(rig.outcome(ticket), EIO);
+    let ticket = rig.start_open(0, overwrite("log"));
+    assert_eq!((rig.requests[rig.held::<1>()[0]].how, rig.result(ticket)), (How::Fenced, None));
+    rig.resume();
+    assert_eq!(rig.opened(0, ticket).ino, file.ino);
+}
+
+#[test]
+fn cancelled_calls_end_and_the_appends_go_on() {
+    let (mut rig, file) = logger();
+    log(&mut rig, file, "ab");
+    let moved = rename("log", "new", RenameMode::Replace);
+    for call in [file.flush(1), file.sync(), lookup("log"), file.write("X"), moved] {
+        let ticket = rig.start(0, call);
+        rig.cancel(0, ticket);
+        assert_eq!(rig.result(ticket), TIMED_OUT);
+    }
+    rig.resume();
+    assert_eq!((rig.contents(file.ino), rig.sent(kind!(Rename))), ("ab".into(), 0));
+}
+
+#[test]
+fn a_cancelled_close_ends_with_its_unlock() {
+    let (mut rig, file) = logger();
+    rig.call(0, file.lock(1)).unwrap();
+    log(&mut rig, file, "a");
+    let ticket = rig.start(0, file.flush(1));
+    rig.cancel(0, ticket);
+    log(&mut rig, file, "b");
+    rig.deliver(rig.held::<1>()[0]);
+    assert_eq!((rig.result(ticket), rig.is_locked(file.ino)), (TIMED_OUT, false));
+}
+
+#[test]
+fn an_append_without_room_returns_when_there_is_some() {
+    let (mut rig, file) = logger();
+    let large = || append(file, vec![1; 200_000]);
+    rig.call(0, large()).unwrap();
+    let ticket = rig.start(0, large());
+    assert_eq!(rig.result(ticket), None);
+    rig.deliver(rig.held::<1>()[0]);
+    assert!(rig.outcome(ticket).is_ok());
+}
+
+#[test]
+fn a_holder_sends_its_appends_too_before_a_snapshot() {
+    let (mut rig, file) = logger();
+    rig.call(0, plain(Operation::Mkdir { parent: ROOT, name: "d".into(), mode: 0o755 })).unwrap();
+    log(&mut rig, file, "abc");
+    rig.administer(Operation::Gather).unwrap();
+    for mounts in [1, 0] {
+        let awaited = rig.administer(Operation::AskHistory(HistoryQuestion::Awaited));
+        assert_eq!(awaited, Ok(Response::Found(mounts)));
+        rig.resume();
+    }
 }

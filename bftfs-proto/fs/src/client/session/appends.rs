@@ -1,17 +1,47 @@
-//! Appends that return at once, and the lookups and closes that wait for them.
+//! Appends that return at once, and the calls that wait for them.
 //!
-//! The layer below keeps the appends, and holds back the operations that name their files
-//! (`behind/appends.rs`).
+//! The layer below keeps the appends, and holds back the operations that have the numbers of their
+//! files (`behind/appends.rs`). A call that has only a name finds its file first, and waits here.
+//! An unlink need not wait: the file counts as open, so it is kept.
 
 use alloc::boxed::Box;
+use alloc::collections::BTreeMap;
+use alloc::vec::Vec;
+
+use bftfs_proto::client::Failure;
 
 use crate::attributes::Ino;
-use crate::client::calls::OpenId;
+use crate::client::calls::{FileCall, OpenId};
 use crate::client::faults::FileFault;
-use crate::operation::Response;
+use crate::operation::{Operation, RenameMode, Response};
 
 use super::jobs::{Job, Kind, State};
-use super::{Answer, IO_ERROR, OWN_TICKETS, Pending, Step};
+use super::order::Name;
+use super::{Answer, IO_ERROR, Pending, Step, attributes, call_of};
+
+/// The appends that a job must not overtake.
+#[derive(Debug, Default)]
+pub(super) struct Appended {
+    /// The files that had some when it began, each with the number of its known losses.
+    files: BTreeMap<Ino, u64>,
+    /// What it still has to look up, and to wait for.
+    names: Vec<Name>,
+    awaited: Vec<Ino>,
+    has_sought_room: bool,
+}
+
+impl Appended {
+    pub(super) fn is_awaited(&self) -> bool {
+        !self.names.is_empty() || !self.awaited.is_empty()
+    }
+
+    /// The job concerns this file. Returns whether it has to wait for it.
+    pub(super) fn note_found(&mut self, ino: Ino) -> bool {
+        let waits = self.files.contains_key(&ino);
+        self.awaited.extend(waits.then_some(ino));
+        waits
+    }
+}
 
 impl Step<'_> {
     /// The response to the operation of a job, if that is an append which need not wait.
@@ -26,12 +56,80 @@ impl Step<'_> {
         self.behind.append(now, &job.call, seen, &|key| self.cache.encoded(key))
     }
 
-    /// A lookup has found a file whose size may lack earlier appends. It is repeated after them.
-    pub(super) fn look_up_again(&mut self, mut job: Box<Job>, found: Ino) {
-        job.appended.retain(|ino| *ino != found);
-        job.state = State::AfterAppends;
-        self.behind.wait_for_appends(self.session.now, job.ticket, found);
-        self.session.jobs.insert(job.ticket, job);
+    /// Whether a write that has not returned at once tries again when the queue of its file is
+    /// empty. By itself it would take a whole round trip. It tries once, so that none starves.
+    pub(super) fn seeks_room(&self, job: &mut Job) -> bool {
+        let (Kind::Change(_), &Operation::Write { ino, .. }) = (&job.kind, &job.call.operation)
+        else {
+            return false;
+        };
+        let seeks = self.behind.appends.has(ino)
+            && !core::mem::replace(&mut job.appended.has_sought_room, true);
+        job.appended.awaited.extend(seeks.then_some(ino));
+        seeks
+    }
+
+    /// What a new call may have to wait for, if it finds a file by a name or gives it one.
+    pub(super) fn appended_before(&self, call: &FileCall) -> Appended {
+        let (FileCall::Plain(call)
+        | FileCall::Resolve(call)
+        | FileCall::Remove { call, .. }
+        | FileCall::Open { call, .. }) = call
+        else {
+            return Appended::default();
+        };
+        let files = self.behind.unsettled_files(self.session.files.open.keys().copied());
+        let mut appended = Appended { files, ..Appended::default() };
+        if appended.files.is_empty() {
+            return appended;
+        }
+        let operation = &call.operation;
+        if let Operation::Rename { parent, name, new_parent, new_name, mode, .. } = operation {
+            appended.names.push((*parent, name.clone()));
+            if *mode == RenameMode::Exchange {
+                appended.names.push((*new_parent, new_name.clone()));
+            }
+        } else if let Operation::Create { parent, name, exclusive: false, .. } = operation {
+            appended.names.push((*parent, name.clone()));
+        } else if let Operation::Link { ino, .. } = *operation {
+            appended.note_found(ino);
+        }
+        appended
+    }
+
+    /// Takes the next step of a job for which [`Appended::is_awaited`] holds.
+    pub(super) fn await_appends(&mut self, mut job: Box<Job>) {
+        if let Some((parent, name)) = job.appended.names.pop() {
+            let lookup = call_of(&job.call.credentials, Operation::Lookup { parent, name });
+            let how = job.policy.how(&lookup.operation);
+            self.send(job, State::Finding, lookup, how);
+        } else if let Some(ino) = job.appended.awaited.pop().filter(|_| !job.is_cancelled) {
+            job.state = State::AfterAppends(ino);
+            self.behind.wait_for_appends(self.session.now, job.ticket, ino);
+            self.session.jobs.insert(job.ticket, job);
+        } else {
+            self.conclude(job, Err(Failure::Deadline));
+        }
+    }
+
+    /// A name was looked up. After an error, the operation goes on to meet that itself.
+    pub(super) fn found_appended(&mut self, mut job: Box<Job>, answer: &Answer) {
+        if let Some(found) = attributes(answer) {
+            job.appended.note_found(found.ino);
+        }
+        self.advance(job);
+    }
+
+    /// A change fails behind a loss that its program cannot know of. It could publish an incomplete
+    /// file, or rely on the locks of a lost session.
+    pub(super) fn appends_ended(&mut self, mut job: Box<Job>, ino: Ino) {
+        if let Some(known) = job.appended.files.remove(&ino)
+            && !matches!(job.call.operation, Operation::Lookup { .. })
+            && self.behind.losses(ino) > known
+        {
+            return self.conclude(job, IO_ERROR);
+        }
+        self.advance(job);
     }
 
     /// The file whose appends the close of a descriptor has to wait for.
@@ -42,8 +140,7 @@ impl Step<'_> {
     }
 
     /// Has `pending` answered when the present appends to a file are executed or lost.
-    pub(super) fn after_appends(&mut self, ino: Ino, pending: Pending) {
-        let ticket = OWN_TICKETS + self.session.number();
+    pub(super) fn after_appends(&mut self, ticket: u64, ino: Ino, pending: Pending) {
         self.session.pending.insert(ticket, pending);
         self.behind.wait_for_appends(self.session.now, ticket, ino);
     }

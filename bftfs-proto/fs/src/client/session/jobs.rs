@@ -14,6 +14,7 @@ use crate::client::calls::{FileCall, OpenId, ReadPolicy};
 use crate::client::faults::FileFault;
 use crate::operation::{Operation, Response};
 
+use super::appends::Appended;
 use super::fences::is_change;
 use super::groups::Check;
 use super::order::{Key, Name, Waiter};
@@ -35,8 +36,7 @@ pub(super) struct Job {
     pub(super) marks: Vec<(Key, u64)>,
     /// It is past the point at which it could overtake a change that timed out.
     pub(super) is_fenced: bool,
-    /// For a lookup, the files that had unconfirmed appends when it began.
-    pub(super) appended: Vec<Ino>,
+    pub(super) appended: Appended,
     pub(super) state: State,
     /// Whether an answer was not at hand.
     pub(super) has_waited: bool,
@@ -113,8 +113,10 @@ pub(super) enum State {
     /// Its fence was sent after so many timeouts.
     Fencing(u64),
     Checking(Box<Check>),
-    /// Its lookup is repeated after the appends to the file that it has found.
-    AfterAppends,
+    /// It looks up a name, which may be that of a file with appends.
+    Finding,
+    /// It waits for the appends to this file.
+    AfterAppends(Ino),
     Sent,
 }
 
@@ -150,7 +152,7 @@ impl Step<'_> {
             waits: Vec::new(),
             marks: Vec::new(),
             is_fenced: false,
-            appended: Vec::new(),
+            appended: self.appended_before(&call),
             state: State::Waiting,
             has_waited: false,
             is_cancelled: false,
@@ -197,7 +199,6 @@ impl Step<'_> {
             return self.start_remove(job, call, false);
         } else if let Operation::Lookup { parent, name } = operation {
             self.look_up(&mut job, (*parent, name.clone()));
-            job.appended = self.behind.appends.files();
         } else if let Operation::Statfs = operation {
             // Removed files that nobody has open must not count.
             job.waits.push(Key::Releases);
@@ -233,6 +234,9 @@ impl Step<'_> {
                 self.session.jobs.insert(job.ticket, job);
                 return self.hasten_atime(&key);
             }
+        }
+        if job.appended.is_awaited() {
+            return self.await_appends(job);
         }
         let may_overtake =
             self.session.timeouts.are_open() || self.session.order.is_running(&Key::Cancelled);
@@ -295,6 +299,9 @@ impl Step<'_> {
         if let Some(written) = self.append(&job) {
             return self.conclude(job, Ok(Ok(written)));
         }
+        if self.seeks_room(&mut job) {
+            return self.await_appends(job);
+        }
         let (call, how) = (job.call.clone(), job.policy.how(&job.call.operation));
         // The request has a copy of its own.
         if let Operation::Write { data, .. } | Operation::WriteBack { data, .. } =
@@ -352,8 +359,11 @@ impl Step<'_> {
                 }
                 self.conclude(job, answer);
             }
-            State::AfterAppends if answer == DONE => self.perform(job),
-            State::Fencing(_) | State::AfterAppends | State::Waiting => self.conclude(job, answer),
+            State::Finding if answer.is_ok() => self.found_appended(job, &answer),
+            State::AfterAppends(ino) if answer == DONE => self.appends_ended(job, ino),
+            State::Fencing(_) | State::Finding | State::AfterAppends(_) | State::Waiting => {
+                self.conclude(job, answer);
+            }
         }
     }
 
@@ -379,8 +389,9 @@ impl Step<'_> {
                 if let (Operation::Lookup { parent, name }, Some(found)) =
                     (&job.call.operation, attributes(&answer))
                 {
-                    if job.appended.contains(&found.ino) && !job.is_cancelled {
-                        return self.look_up_again(job, found.ino);
+                    // Its size may lack earlier appends, so the lookup is repeated after them.
+                    if job.appended.note_found(found.ino) {
+                        return self.await_appends(job);
                     }
                     self.note_name((*parent, name), found.ino);
                     self.note_lookup(&job, *parent, found.ino);
@@ -421,6 +432,7 @@ impl Step<'_> {
     pub(in crate::client) fn cancel(&mut self, ticket: u64) {
         let Some(mut job) = self.session.jobs.remove(&ticket) else {
             self.cancel_lock(ticket);
+            self.cancel_close(ticket);
             return self.behind.cancel(ticket);
         };
         job.is_cancelled = true;

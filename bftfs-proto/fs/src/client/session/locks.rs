@@ -195,6 +195,9 @@ impl Step<'_> {
         }
         if !known.may_hold {
             self.session.locks.owners.remove(&owner);
+            if self.session.locks.owners.range(of_file(owner.ino)).next().is_none() {
+                self.behind.appends.note_unlocked(owner.ino);
+            }
         } else if known.handles.is_empty() || !known.was_granted {
             self.unlock_all(owner, None);
         }

@@ -27,7 +27,7 @@ use super::jobs::{Job, Kind};
 use super::order::{Key, Name};
 use super::prefetch::Reading;
 use super::writes::Growth;
-use super::{Answer, INVALID, Pending, Step};
+use super::{Answer, INVALID, OWN_TICKETS, Pending, Step};
 
 /// The open files of one client.
 #[derive(Debug, Default)]
@@ -222,7 +222,8 @@ impl Step<'_> {
         let Some(file) = files.get_mut(&ino) else { return };
         // The close of its descriptor has timed out, or was left out.
         if file.opens == 1 && self.behind.appends.has(ino) {
-            return self.after_appends(ino, Pending::Close(ino, is_sought));
+            let ticket = OWN_TICKETS + self.session.number();
+            return self.after_appends(ticket, ino, Pending::Close(ino, is_sought));
         }
         file.opens -= 1;
         // No retained file is delegated.

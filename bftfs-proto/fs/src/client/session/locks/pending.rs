@@ -6,7 +6,7 @@
 
 use alloc::vec::Vec;
 
-use bftfs_proto::client::How;
+use bftfs_proto::client::{Failure, How};
 
 use crate::client::calls::{Notice, OpenId};
 use crate::client::faults::FileFault;
@@ -72,8 +72,17 @@ impl Step<'_> {
     pub(super) fn end_close(&mut self, ticket: u64) {
         let Some(close) = self.session.locks.closes.remove(&ticket) else { return };
         match close.appended.filter(|_| close.result == DONE) {
-            Some((open, ino)) => self.after_appends(ino, Pending::Flush(ticket, open)),
+            Some((open, ino)) => self.after_appends(ticket, ino, Pending::Flush(open)),
             None => self.session.complete(ticket, close.result),
+        }
+    }
+
+    /// A cancelled close still releases its locks, but then waits for no appends.
+    pub(in super::super) fn cancel_close(&mut self, ticket: u64) {
+        if let Some(close) = self.session.locks.closes.get_mut(&ticket)
+            && close.appended.is_some()
+        {
+            close.result = Err(Failure::Deadline);
         }
     }
 
