@@ -1,7 +1,7 @@
 //! The default mount beside sshfs over long links, and many mounts of one cluster.
 
 use std::num::NonZeroU64;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context as _, Result};
@@ -19,6 +19,7 @@ mod limit;
 mod mounts;
 mod near;
 mod report;
+mod retained;
 mod rounds;
 mod site;
 mod steps;
@@ -29,8 +30,8 @@ use site::Site;
 /// Options of `bftfs-bench far`.
 #[derive(Debug, Args, Serialize)]
 pub(crate) struct Options {
-    /// The parts to measure; by default all but bulk and near. All but mounts need root, and
-    /// install sshfs with apt-get if it is missing
+    /// The parts to measure; by default all but bulk, near and retained. All but mounts need root,
+    /// and most install sshfs with apt-get if it is missing
     #[arg(long, value_name = "PART,PART", value_delimiter = ',')]
     only: Vec<Part>,
     /// Interleaved rounds over every column; medians are reported
@@ -62,6 +63,9 @@ pub(crate) struct Options {
     /// near: roles that the last replica also plays. They need bftfs-node-byzantine
     #[arg(long, value_name = "ROLE,ROLE", value_delimiter = ',')]
     roles: Vec<String>,
+    /// retained: a directory with the programs of an earlier release, to compare with
+    #[arg(long, value_name = "DIR")]
+    old: Option<PathBuf>,
     /// git: files in the repository, 100 to a directory
     #[arg(long, value_name = "FILES", default_value_t = 10_000)]
     #[arg(value_parser = value_parser!(u32).range(100..))]
@@ -98,6 +102,8 @@ enum Part {
     Bulk,
     /// Read a large file while the last replica is near, down or lies
     Near,
+    /// Log, unpack and copy into a retained directory, also with appends that return at once
+    Retained,
     /// git status, an incremental build and git checkout in a large repository
     Git,
     /// Many mounts on the loopback interface: in one directory, and idle
@@ -106,7 +112,7 @@ enum Part {
 
 impl Options {
     fn has(&self, part: Part) -> bool {
-        let is_usual = !matches!(part, Part::Bulk | Part::Near);
+        let is_usual = !matches!(part, Part::Bulk | Part::Near | Part::Retained);
         (self.only.is_empty() && is_usual) || self.only.contains(&part)
     }
 
@@ -118,6 +124,7 @@ impl Options {
             (Part::Large, self.large_bytes.0.saturating_mul(2 * rounds)),
             (Part::Bulk, self.large_bytes.0.saturating_mul(rounds)),
             (Part::Near, self.large_bytes.0.saturating_mul(near::cases(self).len() as u64)),
+            (Part::Retained, rounds * (32 << 20)),
             (Part::Git, u64::from(self.repository_files) * (8 << 10)),
         ];
         // Each replica has a journal and a store; sshfs and the original have a copy each.
@@ -144,6 +151,9 @@ pub(crate) fn run(options: &Options) -> Result<()> {
     let mut report = json!({"settings": machine::describe(), "options": options});
     if options.has(Part::Near) {
         report["near"] = json!(near::measure(options, &path)?);
+    }
+    if options.has(Part::Retained) {
+        report["retained"] = json!(retained::measure(options, &path)?);
     }
     on_testbed(options, &path, &mut report)?;
     if options.has(Part::Mounts) {

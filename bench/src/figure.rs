@@ -31,7 +31,7 @@ pub(crate) struct Figure {
     what: String,
     /// `CASE / BASE`.
     cases: String,
-    /// Ends with the unit: `seconds`, `bytes`, `rate` (bytes per second) or `per byte`.
+    /// Ends with the unit: `seconds`, `bytes`, `rate` (bytes a second), `per byte` or `operations`.
     quantity: &'static str,
     value: f64,
     base: f64,
@@ -70,11 +70,16 @@ impl Figure {
                 format!("{:.1} MB/s", number / 1e6)
             } else if self.quantity.ends_with("per byte") {
                 format!("{number:.3}")
+            } else if self.quantity.ends_with("operations") {
+                format!("{number:.4}")
             } else {
                 format!("{:.2?}", Duration::from_secs_f64(number))
             }
         });
-        let ratio = self.ratio.map(|it| format!("{:.3}", it.median));
+        let ratio = self.ratio.map(|Summary { median, .. }| {
+            let digits = if median > 0.0 && median < 0.01 { 5 } else { 3 };
+            format!("{median:.digits$}")
+        });
         let spread = self.ratio.filter(|it| it.iqr > 0.0).map(|it| format!("{:.3}", it.iqr));
         let [ratio, spread] = [ratio, spread].map(|cell| cell.unwrap_or_else(|| "–".into()));
         [self.what.clone(), self.cases.clone(), self.quantity.into(), value, base, ratio, spread]

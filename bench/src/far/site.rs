@@ -13,7 +13,7 @@ use crate::peers::{Peer, PeerMount, Peers};
 use crate::target::Backing as _;
 
 /// The host on which a [`DevCluster`] has its mounts.
-const MOUNTS_HOST: &str = "alice";
+pub(super) const MOUNTS_HOST: &str = "alice";
 /// The users of [`Column::Restricted`]. The benchmark runs as root.
 const UIDS: &str = "0,1000";
 

@@ -122,6 +122,15 @@ mod long {
     }
 
     #[test]
+    fn a_retained_log_takes_fewer_operations_with_async_append() -> Result<()> {
+        let report = run(&["far", "--only=retained", "--rounds=1", "--delay=2ms"])?;
+        let line = &report["retained"][2];
+        assert_eq!(line["quantity"], "ordered operations");
+        assert!(line["base"].as_f64() >= Some(1.0) && line["value"].as_f64() < Some(0.5), "{line}");
+        Ok(())
+    }
+
+    #[test]
     fn large_and_old_trees_are_compared_with_small_and_new_ones() -> Result<()> {
         let sizes = "trees --runs=2 --sample=10 --files=55 --base-files=20 --removed=30";
         let (report, text) = run_and_read(&Vec::from_iter(sizes.split(' ')))?;
