@@ -84,6 +84,7 @@ impl Writer<'_> {
     pub(crate) fn close_session(&mut self) {
         self.end_custodies();
         self.forget_holder();
+        self.finish_all();
         self.unsubscribe();
         self.sweep_locks(self.session);
         let orphans = Garbage::Session(self.session);

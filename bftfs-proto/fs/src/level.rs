@@ -10,7 +10,7 @@ use alloc::collections::BTreeMap;
 
 pub(crate) use bftfs_proto::level::Feature;
 use bftfs_proto::level::LEVEL_MIN;
-use bftfs_proto::types::ReplicaId;
+use bftfs_proto::types::{Object, ReplicaId};
 use bftfs_state::Tree;
 use serde::{Deserialize, Serialize};
 
@@ -63,6 +63,10 @@ impl Levels {
         note_old_numbers(tree, self.agreed, level);
         (self.agreed, self.since) = (level, now);
         tree.note_changed(objects::LEVEL.0);
+        // An answer that a new rule changes cannot name the level: those of older replicas do not.
+        if Feature::RecallingRise.holds_at(level) {
+            tree.note_changed(Object::ALL.0);
+        }
     }
 
     pub(crate) fn of(&self, ReplicaId(replica): ReplicaId) -> u32 {

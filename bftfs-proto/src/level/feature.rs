@@ -34,6 +34,7 @@ features! {
     2 LevelApprovals "The approval of a level is no request for a name.",
     2 SettledRise "The level does not rise by itself during a change of the members.",
     3 VersionedRise "No answer has a version from before its operation existed.",
+    4 RecallingRise "The rise recalls all cached answers.",
     4 ParkedRequests "A request that lacks blocks waits unordered, and its client may cancel it.",
     // Delegations.
     2 Budgets "A log has a budget, and a refused change ends the delegations of its session.",

@@ -42,9 +42,7 @@ impl Reference {
     pub(crate) fn end_graces(&mut self, now: Time) {
         let graces = self.files.iter().filter_map(|(ino, it)| Some((*ino, it.term.grace?.1)));
         for (ino, until) in graces.collect::<Vec<_>>() {
-            let born = Some(self.files[&ino].stat.btime);
-            let mut released = self.files.iter().filter(|(_, it)| it.term.released > born);
-            if until <= now || self.is_held(ino) || released.any(|it| self.leads_to(*it.0, ino)) {
+            if until <= now || self.is_held(ino) {
                 self.at(ino).term.grace = None;
             }
         }
@@ -65,6 +63,18 @@ impl Reference {
         file.stat.mode & 0o222 == 0
             && file.term.writer != Some(self.caller.1)
             && self.options(ino).0
+    }
+
+    /// Whether a file stays frozen whatever mode it gets.
+    pub(crate) fn is_final(&self, ino: u64) -> bool {
+        let file = &self.files[&ino];
+        file.size > 0 && file.stat.mode & 0o222 == 0 && self.options(ino).0
+    }
+
+    pub(crate) fn may_link(&self, ino: u64, dir: u64) -> Result<(), Errno> {
+        when(Errno::EPERM, self.top(ino) != self.top(dir))?;
+        let mut held = self.files.iter().filter(|(_, it)| it.term.is_on_hold).map(|(it, _)| *it);
+        self.when_retained(ino, held.any(|it| self.leads_to(it, dir) && !self.leads_to(it, ino)))
     }
 
     pub(crate) fn may_move(&self, ino: u64, to: u64) -> Result<(), Errno> {
@@ -105,12 +115,9 @@ impl Reference {
         Ok(place)
     }
 
-    pub(crate) fn set_hold(&mut self, path: &Bytes, holds: bool, now: Time) -> Result<(), Errno> {
+    pub(crate) fn set_hold(&mut self, path: &Bytes, holds: bool) -> Result<(), Errno> {
         let term = &mut self.at(self.follow(path)?.2).term;
-        if !holds {
-            when(Errno::ENODATA, !term.is_on_hold)?;
-            term.released = Some(now);
-        }
+        when(Errno::ENODATA, !holds && !term.is_on_hold)?;
         term.is_on_hold = holds;
         Ok(())
     }

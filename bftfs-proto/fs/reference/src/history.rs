@@ -111,8 +111,8 @@ impl Reference {
                 let top = self.retain(at, name, *period_secs, *owner)?;
                 self.set_options(top, (*is_append_only, *grace_secs), at.now);
             }
-            HistoryChange::Hold { path } => self.set_hold(path, true, at.now)?,
-            HistoryChange::Release { path } => self.set_hold(path, false, at.now)?,
+            HistoryChange::Hold { path } => self.set_hold(path, true)?,
+            HistoryChange::Release { path } => self.set_hold(path, false)?,
             HistoryChange::Erase { path, ino } => self.erase(at, path, *ino)?,
             other => panic!("the model has no {other:?}"),
         }

@@ -366,7 +366,7 @@ impl Reference {
             when(Errno::EPERM, !owns && (set.atime.is_some() || set.mtime.is_some()))?;
         }
 
-        let was_finished = file.size > 0 && self.is_finished(ino.0);
+        let was_finished = self.is_final(ino.0);
         let nothing = *set == SetAttributes::default();
         if nothing && !owns && may(at.who, file, 2).is_err() {
             let mut after = stat;
@@ -411,7 +411,7 @@ impl Reference {
         self.find_free(at.who, dir, name)?;
         when(Errno::EPERM, is_dir)?;
         when(Errno::ENOENT, self.stat(ino.0).nlink == 0)?;
-        when(Errno::EPERM, self.top(ino.0) != self.top(dir.0))?;
+        self.may_link(ino.0, dir.0)?;
         self.room(64 + name.len() as u64, 0)?;
         self.add_name(at.now, dir.0, name, ino.0);
         self.at(ino.0).stat.ctime = at.now;

@@ -25,8 +25,6 @@ pub(crate) struct Term {
     /// The session that has made it in an append-only directory, and not closed it.
     pub(crate) writer: Option<u64>,
     pub(crate) is_on_hold: bool,
-    /// When it was last released.
-    pub(crate) released: Option<Time>,
     /// Of a retained directory itself: whether it is append-only, and its grace in seconds.
     pub(crate) options: (bool, u64),
 }

@@ -214,7 +214,7 @@ impl Reference {
         when(Errno::ENOSPC, after.xattrs().len() > 256)?;
         self.room(after.held().saturating_sub(before.held()), 0)?;
         after.stat.ctime = at.now;
-        let was_finished = before.size > 0 && self.is_finished(ino.0);
+        let was_finished = self.is_final(ino.0);
         self.files.insert(ino.0, after);
         if name == ACCESS {
             self.note_mode(ino, at.now, was_finished);

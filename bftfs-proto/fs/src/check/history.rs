@@ -42,6 +42,9 @@ pub(super) struct HistoryTables {
 }
 
 pub(super) fn read_making(key: &[u8], entry: TreeEntry<'_>) -> Option<()> {
+    if let Some(session) = key.strip_prefix(&keys::making(keys::NO_FILE)) {
+        return (session.len() == 8 && entry.is_empty()).then_some(());
+    }
     match layout::split_named(key)?.1 {
         [] => decoded::<Making>(entry).map(drop),
         [0] => entry.is_empty().then_some(()),
@@ -162,7 +165,7 @@ impl Tables {
                 format!("file {ino} is on hold, but is gone or not retained")
             });
         }
-        for ino in view.owners(table::MAKING) {
+        for ino in view.owners(table::MAKING).filter(|ino| *ino != keys::NO_FILE) {
             self.require(view.inode(ino).is_some(), || {
                 format!("file {ino} is gone but has a maker")
             });

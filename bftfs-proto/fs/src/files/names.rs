@@ -219,6 +219,7 @@ impl Writer<'_> {
 
         let ino = self.allocate((!new.is_top).then_some(parent), bytes);
         let mut inode = self.new_inode(ino, parent, (gid, mode), new);
+        self.begin_grace(ino, parent);
         for (kind, acl) in acls {
             self.put_xattr(ino, &mut inode, kind.name(), Some(acl));
         }
@@ -261,7 +262,11 @@ impl Writer<'_> {
         reader.check_linkable(ino, &inode, parent)?;
         reader.check_room(entry_bytes(name), 0)?;
 
+        self.carry_grace(ino);
         if inode.is_temporary() {
+            if self.reader().retained_top(parent).is_none() {
+                self.forget_retained(ino);
+            }
             self.tree.remove(&orphan);
             inode.parent = Ino(0);
         }

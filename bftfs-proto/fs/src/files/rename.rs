@@ -150,6 +150,7 @@ impl Writer<'_> {
         } else if more || is_new {
             reader.check_room(added, u64::from(more))?;
         }
+        [dentry.ino].into_iter().chain(replaced).for_each(|ino| self.carry_grace(ino));
         let kept = self.apply_rename(dentry, &from, &to, mode, keep);
         if more {
             self.leave_whiteout(from.parent, from.name);

@@ -11,6 +11,7 @@ use bytes::Bytes;
 use super::retention::{self, permit};
 use super::terms::Terms;
 use super::{HistoryChange, LegalHold, keys};
+use crate::admin::approvals::approvers;
 use crate::attributes::{Ino, ROOT};
 use crate::errno::Errno;
 use crate::layout::{self, Dentry, Inode, TARGET_BYTES_MAX, table};
@@ -19,7 +20,8 @@ use crate::state::{Reader, Writer};
 
 /// Maximum number of holds. One answer has room for all.
 pub const HOLDS_MAX: usize = 1024;
-/// A file with more directories above its names counts as held beside any hold.
+/// A file with more directories above its names counts as held beside any hold, but not for
+/// an erasure.
 const ABOVE_MAX: usize = 1024;
 /// The bytes at each end of a path that the log and the list of holds keep.
 const PATH_END_BYTES: usize = 400;
@@ -70,18 +72,38 @@ impl Reader<'_> {
         if !has_holds && Terms::of(tree, top).turn <= turn {
             return false;
         }
+        let was_held = |ino| {
+            self.has_hold(ino, top)
+                || tree.uncounted(|| layout::load(tree, &keys::released(ino))) > Some(turn)
+        };
+        self.upwards(ino).enumerate().any(|(seen, ino)| seen > ABOVE_MAX || was_held(ino))
+    }
+
+    /// Whether a name in `parent` may bring a file under a further hold. No client may do that to
+    /// an old file: it could not be erased any more.
+    pub(super) fn adds_hold(&self, ino: Ino, parent: Ino, top: Ino) -> bool {
+        self.is_held(parent, top)
+            && (self.upwards(parent).nth(ABOVE_MAX + 1).is_some()
+                || !self.holds_over(parent, top).is_subset(&self.holds_over(ino, top)))
+    }
+
+    fn has_hold(&self, ino: Ino, top: Ino) -> bool {
+        self.tree.uncounted(|| self.tree.contains(&keys::hold(top, ino)))
+    }
+
+    /// The holds that cover a file, as far as [`ABOVE_MAX`] lets it look.
+    fn holds_over(&self, ino: Ino, top: Ino) -> BTreeSet<Ino> {
+        self.upwards(ino).take(ABOVE_MAX + 1).filter(|it| self.has_hold(*it, top)).collect()
+    }
+
+    /// A file and the directories above its names, each once, without the root.
+    fn upwards(&self, ino: Ino) -> impl Iterator<Item = Ino> {
         let (mut left, mut seen) = (Vec::from([ino]), BTreeSet::from([ROOT]));
-        while let Some(ino) = left.pop() {
-            let is_held = || {
-                tree.contains(&keys::hold(top, ino))
-                    || layout::load(tree, &keys::released(ino)) > Some(turn)
-            };
-            if seen.len() > ABOVE_MAX + 1 || tree.uncounted(is_held) {
-                return true;
-            }
+        core::iter::from_fn(move || {
+            let ino = left.pop()?;
             left.extend(self.parents(ino).take(ABOVE_MAX + 1).filter(|it| seen.insert(*it)));
-        }
-        false
+            Some(ino)
+        })
     }
 
     /// The directories that have a file, as far as the index knows.
@@ -122,7 +144,11 @@ impl Writer<'_> {
         if self.tree.prefix(keys::HOLDS).count() >= HOLDS_MAX {
             return Err(Errno::ERANGE);
         }
-        if self.reader().inode(ino)?.is_directory() {
+        let change = Operation::ChangeHistory(HistoryChange::Hold { path: path.clone() });
+        let is_due =
+            approvers(self.tree, self.client, self.now, |it| it.change == change).is_some();
+        // The index stays for good, so a mere request must not start it.
+        if is_due && self.reader().inode(ino)?.is_directory() {
             self.start_index();
             if !self.reader().is_indexed() {
                 return Err(Errno::EBUSY);
@@ -160,8 +186,10 @@ impl Writer<'_> {
             _ if ino != dentry.ino => return Err(Errno::ESTALE),
             _ if ino == top => return Err(Errno::EISDIR),
             _ if inode.is_directory() && inode.size > 0 => return Err(Errno::ENOTEMPTY),
-            _ => permit(!self.reader().is_held(ino, top))?,
+            _ => permit(self.reader().holds_over(ino, top).is_empty())?,
         }
+        // That may have missed a hold, but no name below one may go. The path bounds this search.
+        permit(!self.reader().upwards(parent).any(|above| self.reader().has_hold(above, top)))?;
         if let Some(answer) = self.ask_about(path, |path| HistoryChange::Erase { path, ino }) {
             return Ok(answer);
         }

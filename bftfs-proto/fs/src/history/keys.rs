@@ -13,6 +13,7 @@
 //! retained   31 ino                   Retained: a file at or below a retained directory
 //! short      32                       ShortDisks: replicas without room for a copy of the files
 //!            32 0                     Gathering: holders that were asked for their changes
+//! makers     35 0 session             empty: it has made append-only files, and has not ended
 //! making     35 ino                   Making: what the maker of a retained file may still do
 //!            35 ino 0                 empty: this file from O_TMPFILE is frozen when it is linked
 //!            35 ino 1                 the turn of the terms that began when its hold was released
@@ -20,6 +21,8 @@
 //! Names have no NUL, so past records sort like their keys.
 
 use alloc::vec::Vec;
+
+use bftfs_proto::types::SessionId;
 
 use crate::attributes::Ino;
 use crate::layout::{one, table};
@@ -60,6 +63,13 @@ pub(crate) fn holds(top: Ino) -> Vec<u8> {
 
 pub(crate) fn hold(top: Ino, ino: Ino) -> Vec<u8> {
     [HOLDS, &top.0.to_be_bytes(), &ino.0.to_be_bytes()].concat()
+}
+
+/// No file has this number, so the makers are kept under it.
+pub(crate) const NO_FILE: Ino = Ino(0);
+
+pub(crate) fn maker(session: SessionId) -> Vec<u8> {
+    [&making(NO_FILE)[..], &session.0.to_be_bytes()].concat()
 }
 
 /// Also the prefix of the next two.

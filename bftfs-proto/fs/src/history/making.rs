@@ -21,7 +21,7 @@ const MOVED_MAX: usize = 4096;
 /// The record of a file that was made under [`Terms`], while it gives any right.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Making {
-    /// The [`Terms::turn`] in which it was made.
+    /// The [`Terms::turn`] in which it was made, or last moved within its grace.
     turn: u64,
     /// Who may extend it without a write bit, in an append-only directory.
     session: Option<SessionId>,
@@ -42,7 +42,13 @@ impl Reader<'_> {
     }
 
     pub(super) fn making_session(&self, ino: Ino) -> Option<SessionId> {
-        self.making(ino)?.0.session
+        let lasts = |it: &SessionId| self.tree.uncounted(|| self.tree.contains(&keys::maker(*it)));
+        self.making(ino)?.0.session.filter(lasts)
+    }
+
+    /// The grace that a file was made with, before it has a name.
+    pub(super) fn stored_grace(&self, ino: Ino) -> Option<(ClientId, Time)> {
+        self.stored_making(ino)?.grace
     }
 
     /// The client and the end of a grace that nothing has cut short. It may have passed.
@@ -85,6 +91,32 @@ impl Writer<'_> {
         }
     }
 
+    /// A file is made in `parent`. One from `O_TMPFILE` may get its name under other terms.
+    pub(crate) fn begin_grace(&mut self, ino: Ino, parent: Ino) {
+        let Some(top) = self.reader().retained_top(parent) else { return };
+        let terms = Terms::of(self.tree, top);
+        if let Some(until) = terms.grace_from(self.now) {
+            let grace = Some((self.client, until));
+            self.save_making(ino, Making { turn: terms.turn, session: None, grace });
+        }
+    }
+
+    /// A file is about to get another name. Holds that were released there have never covered it,
+    /// and must not end its grace. The caller has checked all below it for that grace.
+    pub(crate) fn carry_grace(&mut self, ino: Ino) {
+        let Some(top) = self.reader().retained_top(ino) else { return };
+        let Terms { turn, restored, .. } = Terms::of(self.tree, top);
+        let mut left =
+            Vec::from_iter((turn > restored && self.reader().is_in_grace(ino)).then_some(ino));
+        while let Some(ino) = left.pop() {
+            if let Some(making) = self.reader().stored_making(ino).filter(|it| it.turn < turn) {
+                self.save_making(ino, Making { turn, ..making });
+            }
+            let names = layout::dentry_key(ino, b"");
+            left.extend(self.tree.prefix(&names).map(|(_, it)| layout::decode::<Dentry>(it).ino));
+        }
+    }
+
     /// A file has got its first name below `top`.
     pub(super) fn begin_making(&mut self, ino: Ino, top: Ino) {
         let terms = Terms::of(self.tree, top);
@@ -92,7 +124,10 @@ impl Writer<'_> {
             let inode = self.reader().inode(ino).expect("the inode was seen by this operation");
             let may_finish = terms.options.is_append_only && inode.kind == FileType::Regular;
             let session = may_finish.then_some(self.session);
-            let grace = terms.grace_from(inode.btime).map(|until| (self.client, until));
+            if may_finish && !self.tree.contains(&keys::maker(self.session)) {
+                self.tree.insert(&keys::maker(self.session), Vec::new());
+            }
+            let grace = self.reader().stored_grace(ino);
             self.save_making(ino, Making { turn: terms.turn, session, grace });
         }
     }
@@ -104,6 +139,14 @@ impl Writer<'_> {
             && !self.reader().is_in_grace(ino)
         {
             self.save_making(ino, Making { grace: None, ..making });
+        }
+    }
+
+    /// This session has ended.
+    pub(crate) fn finish_all(&mut self) {
+        let key = keys::maker(self.session);
+        if self.tree.uncounted(|| self.tree.contains(&key)) {
+            self.tree.remove(&key);
         }
     }
 

@@ -22,7 +22,7 @@ use super::{GRACE_SECS_MAX, RetainedDirectory, RetentionTerms, age, keys};
 use crate::attributes::{FileType, Ino, ROOT};
 use crate::errno::Errno;
 use crate::layout::{self, Inode};
-use crate::level::{Feature, has};
+use crate::level::{Feature, Levels, has};
 use crate::operation::{Operation, Outcome, Response, access};
 use crate::state::{Reach, Reader, Writer};
 
@@ -87,6 +87,8 @@ impl Reader<'_> {
         {
             return Ok(());
         }
+        // The refusal is no older than the rise.
+        self.tree.uncounted(|| Levels::load(self.tree));
         // The time of an idle cluster stands still until something is ordered.
         if self.order.is_none() && self.grace(ino).is_some() {
             return Err(Errno::EBUSY);
@@ -123,9 +125,11 @@ impl Reader<'_> {
     pub(crate) fn check_linkable(&self, ino: Ino, inode: &Inode, parent: Ino) -> Result<(), Errno> {
         let top = self.retained_top(parent);
         permit(if inode.is_temporary() {
-            top.is_none() || top == self.retained_top(inode.parent) && self.may_enter(inode, parent)
+            top.is_none()
+                || top == self.retained_top(inode.parent) && self.may_enter(ino, inode, parent)
         } else {
             top == self.retained_top(ino)
+                && top.is_none_or(|top| !self.adds_hold(ino, parent, top) || self.is_in_grace(ino))
         })
     }
 }
@@ -194,8 +198,8 @@ impl Writer<'_> {
         };
         retained.since.get_or_insert_with(|| self.age());
         let before = self.tree.uncounted(|| reader.inode(ino)).expect("the inode was seen");
-        // Or a write bit would open a finished file again.
-        retained.is_frozen |= before.size > 0 && reader.is_finished(ino, &before, retained.top);
+        // Or a write bit would open a finished file again, or keep it from being finished.
+        retained.is_frozen |= freezes(&before) && reader.is_append_only(retained.top);
         retained.is_frozen &= inode.nlink == 0 || !reader.is_in_grace(ino);
         retained.is_frozen |= freezes(inode);
         self.save_retained(ino, retained);
@@ -228,7 +232,7 @@ impl Writer<'_> {
         }
     }
 
-    /// A file is freed.
+    /// A file is freed, or one from `O_TMPFILE` gets a name that is not retained.
     pub(crate) fn forget_retained(&mut self, ino: Ino) {
         self.tree.change_uncounted(|tree| {
             tree.remove(&keys::retained(ino));

@@ -58,6 +58,10 @@ pub(crate) fn forget_makers(tree: &mut Tree) {
     if tree.prefix(&[layout::table::MAKING]).next().is_none() {
         return;
     }
+    let makers = tree.prefix(&keys::making(keys::NO_FILE)).map(|(key, _)| key.to_vec());
+    for key in makers.collect::<Vec<_>>() {
+        tree.remove(&key);
+    }
     for top in retention::all(tree).collect::<Vec<_>>() {
         let terms = Terms::of(tree, top.ino);
         let turn = terms.turn.saturating_add(1);
@@ -72,18 +76,19 @@ impl Reader<'_> {
         exists && Terms::of(self.tree, top).options.is_append_only
     }
 
-    /// Whether the rules hold at once for a file of this birth time that gets a name in `parent`.
-    fn binds_new(&self, parent: Ino, made: Time) -> bool {
+    /// Whether the rules hold at once for a file that gets a name in `parent`, given the end of
+    /// its grace.
+    fn binds_new(&self, parent: Ino, until: impl FnOnce(Terms) -> Option<Time>) -> bool {
         self.retained_top(parent).zip(self.order).is_some_and(|(top, (_, now))| {
             let terms = Terms::of(self.tree, top);
-            terms.options.is_append_only
-                && (terms.grace_from(made) <= Some(now) || self.is_held(parent, top))
+            terms.options.is_append_only && (until(terms) <= Some(now) || self.is_held(parent, top))
         })
     }
 
     /// Rule 1 for a file that is about to be made, so that a refusal leaves no empty one.
     pub(crate) fn refuses_new_open(&self, parent: Ino, mask: u8, now: Time) -> bool {
-        mask & (READ | WRITE) == READ | WRITE && self.binds_new(parent, now)
+        mask & (READ | WRITE) == READ | WRITE
+            && self.binds_new(parent, |terms| terms.grace_from(now))
     }
 
     /// Whether rule 2 keeps this session from extending a file.
@@ -111,8 +116,8 @@ impl Reader<'_> {
     }
 
     /// Rule 3 for a file from `O_TMPFILE`.
-    pub(super) fn may_enter(&self, inode: &Inode, parent: Ino) -> bool {
+    pub(super) fn may_enter(&self, ino: Ino, inode: &Inode, parent: Ino) -> bool {
         inode.size.saturating_sub(inode.held) <= HOLE_BYTES_MAX
-            || !self.binds_new(parent, inode.btime)
+            || !self.binds_new(parent, |_| Some(self.stored_grace(ino)?.1))
     }
 }

@@ -159,3 +159,54 @@ fn the_last_close_finishes_a_file_that_lost_its_write_bits_while_it_was_empty() 
     });
     assert_eq!(errors, [Some(Errno::EPERM); 3]);
 }
+
+/// Two closed files without write bits. The release of the second waits behind that of the first.
+fn closed_but_not_finished() -> (Rig, File) {
+    let mut rig = Rig::writing_behind();
+    let files = ["f", "g"].map(|name| append_only_file(&mut rig, name, 0o444));
+    rig.hold(kind!(Release));
+    for file in files {
+        rig.call(0, file.write("all")).unwrap();
+        rig.close(file);
+    }
+    (rig, files[1])
+}
+
+#[test]
+fn nothing_overtakes_the_release_that_finishes_a_file() {
+    let calls: [fn(&mut Rig, File) -> u64; 5] = [
+        |rig, file| rig.start_open(0, Operation::Open { ino: file.ino, mask: 2, truncate: false }),
+        |rig, file| rig.start_open(0, Operation::Open { ino: file.ino, mask: 4, truncate: false }),
+        |rig, file| rig.start(0, plain(chmod(file, 0o644))),
+        |rig, file| rig.start(0, plain(truncate(file.ino, 9))),
+        |rig, _| {
+            let (parent, name) = (attributes(rig.call(0, lookup("audit"))).ino, "g".into());
+            let (exclusive, truncate) = (false, false);
+            let create = Operation::Create { parent, name, mode: 0, exclusive, mask: 2, truncate };
+            rig.start_open(0, create)
+        },
+    ];
+    for has_failed in [false, true] {
+        let ends = calls.map(|call| {
+            let (mut rig, file) = closed_but_not_finished();
+            if has_failed {
+                rig.drop_held();
+            }
+            let ticket = call(&mut rig, file);
+            rig.resume();
+            rig.pass(5000 * MILLI);
+            assert!(rig.result(ticket).is_some());
+            (reopen(&mut rig, file), rig.contents(file.ino).len())
+        });
+        assert_eq!(ends, [(Some(Errno::EPERM), 3); 5]);
+    }
+}
+
+#[test]
+fn an_open_does_not_wait_for_ever_for_releases_that_fail() {
+    let (mut rig, File { ino, .. }) = closed_but_not_finished();
+    let ticket = rig.start_open(0, Operation::Open { ino, mask: 4, truncate: false });
+    assert_eq!(rig.result(ticket), None);
+    rig.drop_held();
+    assert_eq!(attributes(rig.outcome(ticket)).size, 3);
+}

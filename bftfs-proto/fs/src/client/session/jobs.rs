@@ -209,6 +209,12 @@ impl Step<'_> {
                 self.note_read(ino, &call.credentials, Operation::Readlink { ino, touch });
             }
         } else if is_change(operation) {
+            if let Operation::Setattr { ino, set, .. } = operation
+                && set.size.is_some()
+            {
+                self.finish_first(*ino, true);
+                job.waits.push(Key::Release(*ino));
+            }
             operation.inos().for_each(|ino| self.after_atime(&mut job, *ino));
         }
         job.call = call;

@@ -94,6 +94,7 @@ impl Files {
 impl Step<'_> {
     pub(super) fn start_open(&mut self, mut job: Box<Job>, call: Call, open: OpenId, writes: bool) {
         if let Operation::Open { ino, truncate, .. } = call.operation {
+            self.finish_first(ino, writes);
             self.session.files.open.entry(ino).or_default().opens += 1;
             job.waits.extend([Key::Discards, Key::Release(ino)]);
             if truncate {
@@ -122,6 +123,7 @@ impl Step<'_> {
             return self.end_job(&job, error);
         };
         let Operation::Open { ino, mask, truncate } = job.call.operation else {
+            self.finish_first(found.ino, new.1);
             let file = self.session.files.open.entry(found.ino).or_default();
             file.opens += 1;
             file.may_be_kept |= matches!(job.call.operation, Operation::Tmpfile { .. });
@@ -226,12 +228,17 @@ impl Step<'_> {
             return self.after_appends(ticket, ino, Pending::Close(ino, is_sought));
         }
         file.opens -= 1;
-        // No retained file is delegated.
         if file.opens == 0
             && let Some(file) = files.remove(&ino)
-            && (file.may_be_kept || file.is_unfinished && !self.behind.owns(ino))
         {
-            self.release(ino, is_sought && file.may_be_kept);
+            // No retained file is delegated.
+            let finishes = file.is_unfinished && !self.behind.owns(ino);
+            if finishes {
+                self.session.releases.unfinished.insert(ino, file.may_be_kept);
+            }
+            if finishes || file.may_be_kept {
+                self.release(ino, is_sought && file.may_be_kept);
+            }
         }
     }
 

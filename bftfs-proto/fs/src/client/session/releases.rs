@@ -2,6 +2,9 @@
 //!
 //! An orphan is a file without a name that exists because it is open. Nothing else would free it
 //! while the session lasts, so a release that fails is sent again until it succeeds.
+//!
+//! A release also finishes a file without write bits in an append-only directory. An orphan that is
+//! opened again is not released, but such a file must be: the open waits for that.
 
 use alloc::collections::{BTreeMap, VecDeque};
 use alloc::vec::Vec;
@@ -25,6 +28,8 @@ pub(super) struct Releases {
     /// They go with the next operation, so many files are released with few.
     waiting: VecDeque<(Ino, u64)>,
     sent: Vec<(Ino, u64)>,
+    /// The files that a release has yet to finish, and whether they may be orphans too.
+    pub(super) unfinished: BTreeMap<Ino, bool>,
     /// The files whose releases have ended during creates, each with a number from that moment.
     recent: VecDeque<(Ino, u64)>,
     /// The last release failed. It is reported once.
@@ -66,6 +71,17 @@ impl Step<'_> {
         }
     }
 
+    /// If a file is closed and not finished yet, has its release count as under way, so that it is
+    /// sent before what waits for [`Key::Release`]. A reader may still keep an orphan.
+    pub(super) fn finish_first(&mut self, ino: Ino, writes: bool) {
+        let may_be_kept = self.session.releases.unfinished.get(&ino);
+        if may_be_kept.is_some_and(|may_be_kept| writes || !may_be_kept)
+            && !self.session.files.open.contains_key(&ino)
+        {
+            self.session.order.begin(Key::Release(ino), 0);
+        }
+    }
+
     pub(super) fn release_put_off(&mut self, ino: Ino) {
         let releases = &mut self.session.releases;
         releases.waiting.extend(releases.put_off.remove_entry(&ino));
@@ -86,7 +102,10 @@ impl Step<'_> {
         while session.releases.sent.len() < RELEASES_MAX
             && let Some((ino, number)) = session.releases.waiting.pop_front()
         {
-            if session.files.orphaned(ino) || session.breaks(FileFault::ReleaseOpen) {
+            if session.order.is_running(&Key::Release(ino))
+                || session.files.orphaned(ino)
+                || session.breaks(FileFault::ReleaseOpen)
+            {
                 if !session.breaks(FileFault::OvertakeRelease) {
                     session.order.begin(Key::Release(ino), 0);
                 }
@@ -116,13 +135,17 @@ impl Step<'_> {
         recent.drain(..recent.partition_point(|(_, number)| *number < oldest));
         let had_failed = core::mem::replace(&mut session.releases.has_failed, *answer != DONE);
         if *answer == DONE {
+            for (ino, _) in &sent {
+                session.releases.unfinished.remove(ino);
+            }
             return self.send_releases();
         }
         if !had_failed {
             session.note_retry("release unlinked files", answer);
         }
         // Nobody shall wait for those that are not tried while this one fails.
-        for (_, number) in session.releases.waiting.clone() {
+        for (ino, number) in session.releases.waiting.clone() {
+            session.end(Key::Release(ino), 0);
             session.end(Key::Releases, number);
         }
         session.releases.waiting.extend(sent);

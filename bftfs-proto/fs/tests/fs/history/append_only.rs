@@ -1,8 +1,9 @@
 //! What an append-only directory refuses beyond other retained ones.
 
-use bftfs_fs::history::HOLE_BYTES_MAX;
+use bftfs_fs::history::{HOLE_BYTES_MAX, RETENTION_XATTR};
 use bftfs_fs::{Allocation, Call, Errno, FileType, Ino, Operation, ROOT, Touch};
-use bftfs_proto::types::SessionId;
+use bftfs_proto::service::{Context, Service as _};
+use bftfs_proto::types::{Object, Seq, SessionId, Wall};
 
 use super::rig::*;
 use crate::harness::*;
@@ -74,4 +75,44 @@ fn holes_are_bounded_however_they_are_made_and_the_log_goes_on() {
         link(unnamed, top, "next"),
     ]);
     host.must(write(ino, end, "line"));
+}
+
+#[test]
+fn a_chmod_or_the_end_of_its_session_finishes_a_file_that_was_never_closed() {
+    let ends: [fn(&mut Host, Ino); 2] =
+        [|host, ino| host.must(chmod(ino, 0o644)), |host, _| host.close(host.session)];
+    let says_frozen = ends.map(|end| {
+        let mut host = host();
+        let top = host.retain_with(true, 0);
+        let ino = file(&mut host, top, "f", 0o444);
+        host.must(write(ino, 0, "a"));
+        assert!(!host.says(ino).contains("frozen"));
+        end(&mut host, ino);
+        host.session.0 += 1;
+        host.says(ino).contains("frozen") && host.order(write(ino, 1, "b")) == Err(Errno::EPERM)
+    });
+    assert_eq!(says_frozen, [true; 2]);
+}
+
+#[test]
+fn the_rise_to_level_4_empties_the_caches_and_gives_changed_answers_a_new_version() {
+    let mut host = host_at(3);
+    let top = host.retain("a");
+    let ino = file(&mut host, top, "f", 0o644);
+    host.must(write(ino, 0, "a"));
+    host.must(chmod(ino, 0o444));
+    let readings = |host: &Host| {
+        let (client, session, time) = (host.client, host.session, Wall(host.time));
+        let context = Context { client, session, time, seq: Seq(0) };
+        [open(ino, 6), getxattr(ino, RETENTION_XATTR)].map(|operation| {
+            let call = Call { credentials: root(), operation }.encode();
+            host.service.query(&host.tree, &context, &call).unwrap().version
+        })
+    };
+    let before = readings(&host);
+    for id in 0..4 {
+        host.by(replica(id), Operation::ReportLevel { level: 4 }).unwrap();
+    }
+    assert!(host.tree.objects().changed.contains(&Object::ALL.0));
+    assert!(before.iter().zip(readings(&host)).all(|(before, after)| *before < after));
 }

@@ -1,6 +1,6 @@
 //! The grace of new files, and what ends it.
 
-use bftfs_fs::{Errno, Ino, Operation, ROOT, RenameMode};
+use bftfs_fs::{Errno, Ino, OPERATION_STEPS_MAX, Operation, ROOT, RenameMode};
 
 use super::rig::*;
 use crate::harness::*;
@@ -69,6 +69,25 @@ fn a_directory_is_renamed_with_a_bounded_number_of_names() {
 }
 
 #[test]
+fn an_exchange_after_a_release_keeps_both_graces_within_the_steps_of_an_operation() {
+    let mut host = unchecked();
+    let top = host.retain_with(false, 60);
+    let case = host.ino(mkdir(top, "case", 0o777));
+    let fill = |host: &mut Host, parent| {
+        let directory = host.ino(mkdir(parent, "d", 0o777));
+        Vec::from_iter((0..1200).map(|at| host.ino(create(directory, &at.to_string(), 0o644))))
+    };
+    host.order_as(ADMIN, &hold("a/case"));
+    let early = fill(&mut host, top);
+    host.order_as(ADMIN, &release("a/case"));
+    let late = fill(&mut host, case);
+    let began = host.tree.steps();
+    host.must(rename((case, "d"), (top, "d"), RenameMode::Exchange));
+    assert!(host.tree.steps() - began < OPERATION_STEPS_MAX / 2);
+    assert!([early[0], late[0]].iter().all(|file| host.says(*file).contains("grace=")));
+}
+
+#[test]
 fn no_grace_from_before_a_restore_comes_back_when_the_retained_directory_goes() {
     let (mut host, [top, directory, file]) = drafts();
     host.begin_anew();
@@ -77,4 +96,39 @@ fn no_grace_from_before_a_restore_comes_back_when_the_retained_directory_goes() 
         host.must(removal);
     }
     host.refuses([open(file, 2), write(file, 0, "x")]);
+}
+
+#[test]
+fn a_hold_ends_only_the_grace_of_what_was_below_it_before_its_release() {
+    let ways: [fn([Ino; 3], Ino) -> Operation; 3] = [
+        |[top, ..], case| moved((top, "d"), (case, "d")),
+        |[_, directory, _], case| moved((directory, "f"), (case, "f")),
+        |[.., file], case| link(file, case, "f"),
+    ];
+    for (way, is_late) in ways.into_iter().flat_map(|way| [(way, false), (way, true)]) {
+        let (mut host, all @ [top, _, file]) = drafts();
+        let case = host.ino(mkdir(top, "case", 0o777));
+        host.order_as(ADMIN, &hold("a/case"));
+        let mut steps = [(host.client, way(all, case)), (ADMIN, release("a/case"))];
+        steps.rotate_left(is_late.into());
+        steps.iter().for_each(|(client, step)| host.order_as(*client, step));
+        assert_eq!(host.order(write(file, 0, "final")).is_ok(), is_late);
+        host.wait(60);
+        host.refuses([write(file, 0, "x")]);
+    }
+}
+
+#[test]
+fn a_temporary_file_has_the_grace_that_was_set_when_it_was_made() {
+    for (made, linked, is_free) in [(0, HOUR, false), (60, HOUR, false), (HOUR, 0, true)] {
+        let mut host = host();
+        let top = host.retain_with(true, made);
+        let [small, sparse] = [(); 2].map(|()| host.tmpfile(top, 0o644));
+        host.must(truncate(sparse, 1 << 40));
+        host.wait(120);
+        host.retain_with(true, linked);
+        host.must(link(small, top, "u"));
+        let changes = [unlink(top, "u"), link(sparse, top, "s")];
+        assert_eq!(changes.map(|change| host.order(change).is_ok()), [is_free; 2]);
+    }
 }

@@ -70,8 +70,10 @@ fn the_longest_path_fits_into_the_log_and_depth_escapes_no_hold() {
     let answers = [(); 3].map(|()| host.by(ADMIN, hold("a/d")));
     assert_eq!(answers, [Err(Errno::EBUSY), Err(Errno::EBUSY), DONE]);
     host.refuses([unlink(deepest, "f")]);
+    let erasure = erase(&format!("a/{}f", "d/".repeat(2046)), file);
+    assert_eq!(host.by(ADMIN, erasure.clone()), Err(Errno::EPERM));
     host.order_as(ADMIN, &release("a/d"));
-    host.order_as(ADMIN, &erase(&format!("a/{}f", "d/".repeat(2046)), file));
+    host.order_as(ADMIN, &erasure);
     assert!(postcard::to_allocvec(&log(&mut host).pop()).unwrap().len() < 900);
 }
 
@@ -84,4 +86,38 @@ fn from_level_4_every_cluster_has_a_log_which_the_guard_continues() {
         host.order_as(ADMIN, &Operation::Guard);
         assert_eq!(Vec::from_iter(log(&mut host).iter().map(|entry| entry.number)), numbers);
     }
+}
+
+#[test]
+fn no_link_brings_a_file_under_a_hold() {
+    let mut host = unchecked();
+    let top = host.retain("a");
+    let [case, other] = ["case", "other"].map(|name| host.ino(mkdir(top, name, 0o777)));
+    let [free, held] = [top, other].map(|parent| host.ino(create(parent, "f", 0o644)));
+    [hold("a/case"), hold("a/other")].iter().for_each(|it| host.order_as(ADMIN, it));
+    host.refuses([link(free, case, "g"), link(held, case, "g")]);
+    let new = host.tmpfile(top, 0o644);
+    for allowed in [link(held, other, "g"), link(held, top, "g"), link(new, case, "new")] {
+        host.must(allowed);
+    }
+    // So many names hide the hold of one file, and make the other look held.
+    for at in 0..1100 {
+        let directory = host.ino(mkdir(top, &at.to_string(), 0o777));
+        [free, held].into_iter().for_each(|it| host.must(link(it, directory, &it.to_string())));
+    }
+    assert_eq!(host.by(ADMIN, erase("a/f", free)), DONE);
+    assert_eq!(host.by(ADMIN, erase("a/other/f", held)), Err(Errno::EPERM));
+}
+
+#[test]
+fn only_the_last_approval_of_a_hold_starts_the_index() {
+    const INDEX: &[u8] = &[13];
+    let mut host = unchecked();
+    let top = host.retain("a");
+    (0..2100).for_each(|at| host.must(create(top, &at.to_string(), 0o644)));
+    host.order_as(ADMIN, &Operation::SetApprovals { needed: 2 });
+    assert_eq!(host.by(ADMIN, hold("a")), Ok(Response::Requested { asked: 1, needed: 2 }));
+    assert!(!host.has_keys(INDEX));
+    let answers = [(); 3].map(|()| host.by(DEPUTY, hold("a")));
+    assert_eq!(answers, [Err(Errno::EBUSY), Err(Errno::EBUSY), DONE]);
 }

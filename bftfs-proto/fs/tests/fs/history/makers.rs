@@ -28,6 +28,8 @@ struct Watcher {
     host: Host,
     model: Reference,
     grace_secs: u64,
+    /// The session of each of [`MAKERS`].
+    sessions: [u64; 3],
     paths: BTreeMap<String, Attributes>,
     contents: BTreeMap<Ino, Bytes>,
     /// Who may still change each file, and until when.
@@ -46,6 +48,7 @@ impl Watcher {
             host: unchecked(),
             model,
             grace_secs: 60,
+            sessions: [1, 2, 3],
             paths,
             contents,
             graces,
@@ -106,7 +109,7 @@ impl Watcher {
             0 => {
                 self.host.begin_anew();
                 // It has also ended the sessions.
-                (1..=3).for_each(|session| self.model.close(session));
+                self.sessions.into_iter().for_each(|session| self.model.close(session));
                 self.model.forget_makers();
                 self.graces.clear();
             }
@@ -127,6 +130,13 @@ impl Watcher {
                 self.paths.remove(&path);
                 self.counts[2] += 1;
             }
+            12 => {
+                let session = &mut self.sessions[rng.usize(..3)];
+                self.host.close(SessionId(*session));
+                self.model.close(*session);
+                *session += 3;
+                self.host.session = SessionId(*session);
+            }
             _ => self.host.time += rng.u64(..40) * SECOND_NANOS,
         }
         self.audit(ADMIN);
@@ -134,7 +144,7 @@ impl Watcher {
 
     fn attempt(&mut self, rng: &mut Rng) {
         let maker = rng.choice([0, 0, 0, 1, 2]).unwrap();
-        self.host.session = SessionId(maker as u64 + 1);
+        self.host.session = SessionId(self.sessions[maker]);
         let mut changes = Changes::new(rng, &self.host.tree, &[]);
         let (any, (ino, _), parent) = (changes.any(), changes.place(), changes.directory());
         let operation = match rng.u8(..100) {
@@ -142,6 +152,7 @@ impl Watcher {
             6..9 => Operation::Release { inos: vec![ino] },
             9..13 => mkdir(parent, rng.choice(NAMES).unwrap(), 0o777),
             13 => truncate(ino, HOLE_BYTES_MAX + rng.u64(..2)),
+            14..19 => link(ino, parent, rng.choice(NAMES).unwrap()),
             _ => any,
         };
         // Nothing is made outside, where most changes would then go.
