@@ -93,28 +93,39 @@ impl<'a> Agent<'a> {
     /// Has the administrators take a snapshot. Returns whether they know that they have.
     pub(crate) fn take_snapshot(&mut self, name: &str, id: u32) -> bool {
         let action = Action::Change { id, sync: false, wait: false };
-        self.administer(name, action, |cluster| cluster.take_snapshot(name))
+        let op = Op::new(Kind::Snapshot, name, action);
+        self.administer(op, |cluster| cluster.take_snapshot(name).map(|()| Outcome::Done))
     }
 
     /// The same for a removal.
     pub(crate) fn remove_snapshot(&mut self, name: &str) -> bool {
-        self.administer(name, Action::Remove, |cluster| cluster.remove_snapshots(&[name]))
+        let op = Op::new(Kind::Snapshot, name, Action::Remove);
+        self.administer(op, |cluster| cluster.remove_snapshots(&[name]).map(|()| Outcome::Done))
     }
 
-    fn administer(
-        &mut self,
-        name: &str,
-        action: Action,
-        command: impl FnOnce(&Cluster) -> Result<()>,
-    ) -> bool {
-        let (op, start) = (Op::new(Kind::Snapshot, name, action), self.cluster.clock.now());
-        let failure = command(self.cluster).err().map(|error| Failure {
+    /// The same for a hold, a release or an erasure.
+    pub(crate) fn administer_case(&mut self, path: &str, action: Action) -> bool {
+        let from_root = path.trim_start_matches('.');
+        self.administer(Op::new(Kind::Case, path, action), |cluster| {
+            let verb = match action {
+                Action::EraseHeld => return cluster.erase_held(from_root),
+                Action::Hold => "hold",
+                Action::Release => "release",
+                _ => "erase",
+            };
+            cluster.change_path(verb, from_root).map(|()| Outcome::Done)
+        })
+    }
+
+    fn administer(&mut self, op: Op, command: impl FnOnce(&Cluster) -> Result<Outcome>) -> bool {
+        let start = self.cluster.clock.now();
+        let result = command(self.cluster).map_err(|error| Failure {
             call: "admin".to_owned(),
             errno: None,
             text: format!("{error:#}"),
         });
-        let (is_done, span) = (failure.is_none(), Span { start, end: self.cluster.clock.now() });
-        let outcome = failure.map_or(Outcome::Done, Outcome::Failed);
+        let (is_done, span) = (result.is_ok(), Span { start, end: self.cluster.clock.now() });
+        let outcome = result.unwrap_or_else(Outcome::Failed);
         self.calls.push(Call { mount: self.mount, op, span, outcome });
         is_done
     }

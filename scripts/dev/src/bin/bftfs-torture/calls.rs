@@ -1,5 +1,6 @@
 //! The system calls behind each operation.
 
+mod cases;
 mod database;
 mod large;
 
@@ -65,6 +66,8 @@ impl Program {
             (Action::Change { sync, .. }, Kind::Large) => {
                 large::write(path, &op.path, sync).map(done)
             }
+            (Action::Change { id, .. }, Kind::Receipt) => cases::receipt(path, id).map(done),
+            (Action::Change { id, .. }, Kind::Case) => cases::case(path, id).map(done),
             (Action::Change { id, .. }, Kind::Database) => commit(path, id, self.clock),
             (Action::Change { id, sync, wait }, Kind::Flocked | Kind::Locked) => {
                 self.append_locked(path, op.kind, id, sync, wait)
@@ -81,7 +84,11 @@ impl Program {
             (Action::Sync, _) => sync_directory(path).map(done),
             (Action::Lock, kind) => wait_for_lock(path, kind).map(done),
             (Action::Remove, _) => found("remove", fs::remove_dir_all(path)).map(|_| Outcome::Done),
-            (Action::Describe, _) => describe(path, &op.path).map(Outcome::Files),
+            (Action::Describe, _) => describe(path, &op.path, false).map(Outcome::Files),
+            (Action::Identify, _) => describe(path, &op.path, true).map(Outcome::Files),
+            (Action::Hold | Action::Release | Action::EraseHeld, _) => {
+                unreachable!("administrators use no mount")
+            }
             (Action::Attack(how), _) => attack(path, how),
         };
         outcome.unwrap_or_else(Outcome::Failed)
@@ -200,6 +207,9 @@ fn attack(path: &Path, how: Attack) -> Tried<Outcome> {
         Attack::Punch => open().and_then(|file| Ok(rustix::fs::fallocate(file, punch, 0, 8)?)),
         Attack::Rename => fs::rename(path, with_suffix(path, ".old")),
         Attack::Unlink => fs::remove_file(path),
+        Attack::Map => OpenOptions::new().read(true).write(true).open(path).map(drop),
+        Attack::Inflate => open().and_then(|file| file.set_len(2 << 30)),
+        Attack::Extend => OpenOptions::new().append(true).open(path).map(drop),
     };
     match result {
         Err(error) if Errno::from_io_error(&error) == Some(Errno::PERM) => Ok(Outcome::Refused),
@@ -215,7 +225,9 @@ fn read(path: &Path, kind: Kind) -> Tried<Outcome> {
     Ok(match kind {
         Kind::Database => sqlite(path, ROWS)?,
         Kind::Names => list(names(path)?.iter().map(String::as_str)),
-        Kind::Contents | Kind::Replaced => contents::parse_value(&read_once(path)?),
+        Kind::Contents | Kind::Replaced | Kind::Receipt | Kind::Case => {
+            contents::parse_value(&read_once(path)?)
+        }
         Kind::Symlink => {
             number(found("readlink", fs::read_link(path))?.map(|to| to.display().to_string()))
         }
@@ -305,7 +317,7 @@ fn compare(top: &Path, tree: &str, bytes: bool) -> Tried<Outcome> {
     Ok(short.first().map_or(Outcome::Whole, |first| Outcome::Partial(partial(first))))
 }
 
-fn describe(path: &Path, name: &str) -> Tried<Vec<String>> {
+fn describe(path: &Path, name: &str, identifies: bool) -> Tried<Vec<String>> {
     let file = tried("stat", fs::symlink_metadata(path))?;
     let mut lines = vec![format!(
         "{name}: mode {:o}, owner {}:{}, {} links, {} bytes, mtime {}.{:09}",
@@ -317,9 +329,12 @@ fn describe(path: &Path, name: &str) -> Tried<Vec<String>> {
         file.mtime(),
         file.mtime_nsec()
     )];
+    if identifies {
+        lines[0] += &format!(", inode {}", file.ino());
+    }
     if file.is_dir() {
         for entry in names(path)? {
-            lines.extend(describe(&path.join(&entry), &format!("{name}/{entry}"))?);
+            lines.extend(describe(&path.join(&entry), &format!("{name}/{entry}"), identifies)?);
         }
     } else if file.is_symlink() {
         lines[0] += &format!(", target {:?}", tried("readlink", fs::read_link(path))?);

@@ -4,6 +4,7 @@
 //! Every value is written once, so a read names its write and no search is needed. Rounds share no
 //! files and have a bounded length: the cost of a run is linear in its length.
 
+mod cases;
 mod excuses;
 mod lists;
 mod registers;
@@ -78,7 +79,7 @@ pub(crate) fn round(calls: &[Call], episodes: &[Episode]) -> Verdict {
                 let text = format!("{call}: {}: {}", failure.call, failure.text);
                 verdict.add(Breach::Error, call, text);
             }
-            Outcome::Done if matches!(call.op.action, Action::Attack(_)) => {
+            Outcome::Done if matches!(call.op.action, Action::Attack(_) | Action::EraseHeld) => {
                 verdict.add(Breach::Changed, call, format!("{call} was not refused"));
             }
             _ => {}
@@ -103,6 +104,7 @@ pub(crate) fn round(calls: &[Call], episodes: &[Episode]) -> Verdict {
                 registers::check(calls, &excuses, &mut verdict);
             }
             Kind::Tree | Kind::Large => tree(calls, &excuses, &mut verdict),
+            Kind::Receipt | Kind::Case => cases::check(calls, &mut verdict),
             Kind::Directory | Kind::Snapshot => {}
         }
     }

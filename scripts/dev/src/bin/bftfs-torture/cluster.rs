@@ -39,6 +39,8 @@ pub(crate) const GOOD_LINK: Link =
     Link { delay: Duration::from_millis(1), rate: NonZeroU64::new(100_000_000), cut: false };
 /// The mount whose client is confined to [`SUBTREE`], in which all work is done.
 pub(crate) const CONFINED: usize = 2;
+/// The mount that has `-o async_append`, if its release has that.
+const APPENDER: usize = 0;
 const SUBTREE: &str = "work";
 /// The mount that runs the earlier release in a mixed cluster, and all hosts that do.
 pub(crate) const OLD_MOUNT: usize = 1;
@@ -58,6 +60,8 @@ pub(crate) struct Cluster {
     pub(crate) old: Option<PathBuf>,
     /// Whether several organisations own it.
     is_joint: bool,
+    /// Whether it has level 4, and so the options of retention and of mounts that came with it.
+    pub(crate) has_cases: bool,
     buckets: Option<Buckets>,
     testbed: Mutex<Testbed>,
     /// The host of each replica, in the order of their ids.
@@ -85,13 +89,14 @@ impl Cluster {
         fs::create_dir(dir.join("logs"))?;
         let hosts = REPLICAS.into_iter().chain(SPARES).chain(MOUNTS);
         let pipes = hosts.map(|host| Ok((host, LogPipe::to(&log(dir, host))?)));
-        let cluster = Self {
+        let mut cluster = Self {
             dir: dir.to_owned(),
             clock,
             hangs: AtomicBool::new(false),
             programs: programs.to_owned(),
             old,
             is_joint,
+            has_cases: false,
             buckets: is_cold.then(|| Buckets::start(dir, &testbed)).transpose()?,
             testbed: Mutex::new(testbed),
             members: Mutex::new(REPLICAS.to_vec()),
@@ -104,6 +109,7 @@ impl Cluster {
         cluster.format(&["format"])?;
         cluster.admit_users()?;
         cluster.confine()?;
+        cluster.has_cases = cluster.supports_cases()?;
         (0..MOUNTS.len()).try_for_each(|mount| cluster.mount(mount))?;
         Ok(cluster)
     }
@@ -185,8 +191,13 @@ impl Cluster {
         self.spawn(host, command)
     }
 
-    /// Mounts with the default options, in place of a dead mount if there is one.
+    /// Mounts the live files, in place of a dead mount if there is one.
     pub(crate) fn mount(&self, mount: usize) -> Result<()> {
+        let appends = self.has_cases && mount == APPENDER;
+        self.mount_with(mount, if appends { &["-o", "async_append"] } else { &[] })
+    }
+
+    pub(crate) fn mount_with(&self, mount: usize, options: &[&str]) -> Result<()> {
         let (host, point) = (MOUNTS[mount], self.point(mount));
         if is_mounted(&point) {
             rustix::mount::unmount(&point, UnmountFlags::DETACH)?;
@@ -195,7 +206,7 @@ impl Cluster {
         // Without a quorum the program gives up after some seconds.
         let began = self.clock.now();
         while Duration::from_micros(self.clock.now() - began) < PATIENCE {
-            let mut command = self.program_of(host, "bftfs-mount", &[]);
+            let mut command = self.program_of(host, "bftfs-mount", options);
             command.args(credentials(&format!("keys/client-{host}"), "client")).arg(&point);
             self.spawn(host, command)?;
             wait_until(PATIENCE, || is_mounted(&point) || self.status(host).is_some());

@@ -86,9 +86,13 @@ pub(crate) enum Kind {
     Retained,
     /// A snapshot, whose name is the path. A change takes it.
     Snapshot,
+    /// A read-only file in an append-only directory, which is written once, in many appends.
+    Receipt,
+    /// The same in a new directory, after a draft that needs a grace.
+    Case,
 }
 
-/// What root tries with a retained log.
+/// What root tries with a retained file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum Attack {
@@ -98,12 +102,23 @@ pub(crate) enum Attack {
     Punch,
     Rename,
     Unlink,
+    /// Opens it as a shared mapping needs it.
+    Map,
+    /// Makes it too long to hash.
+    Inflate,
+    Extend,
 }
 
-pub(crate) const ATTACKS: [Attack; 6] = {
-    use Attack::{Overwrite, Punch, Recreate, Rename, Truncate, Unlink};
-    [Overwrite, Truncate, Recreate, Punch, Rename, Unlink]
+/// What a finished file refuses.
+pub(crate) const ATTACKS: [Attack; 9] = {
+    use Attack::{Extend, Inflate, Map, Overwrite, Punch, Recreate, Rename, Truncate, Unlink};
+    [Overwrite, Truncate, Recreate, Punch, Rename, Unlink, Map, Inflate, Extend]
 };
+
+/// Those that a log refuses.
+pub(crate) fn attacks_on_log(is_append_only: bool) -> &'static [Attack] {
+    &ATTACKS[..if is_append_only { 8 } else { 6 }]
+}
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
@@ -120,10 +135,18 @@ pub(crate) enum Action {
     Sync,
     /// Waits for the lock of a file, and changes nothing.
     Lock,
-    /// Removes a tree or a snapshot.
+    /// Removes a tree or a snapshot, or erases a case.
     Remove,
     /// Describes all files below a directory.
     Describe,
+    /// The same, with their inode numbers.
+    Identify,
+    /// Administrators put a path on hold.
+    Hold,
+    /// They release it.
+    Release,
+    /// They try to erase a held file. Has to be refused.
+    EraseHeld,
     /// Has to be refused.
     Attack(Attack),
 }

@@ -33,8 +33,8 @@ use crate::run::Run;
 /// The exit status if this machine cannot run the test, as in Automake.
 const CANNOT_RUN: u8 = 77;
 
-/// Works on three mounts with the default options while links, mounts and replicas fail, and checks
-/// that programs saw one correct file system. Needs root
+/// Works on three mounts while links, mounts and replicas fail, and checks that programs saw one
+/// correct file system. Needs root
 #[derive(Debug, Parser)]
 #[command(name = "bftfs-torture", version)]
 #[command(after_help = "Exit status: 0 passed, 1 failed, 2 wrong usage, 77 cannot run here.")]

@@ -24,6 +24,13 @@ pub(crate) struct Work {
     reads: usize,
 }
 
+/// What administrators did to cases while the nemesis was at work.
+#[derive(Clone, Copy, Debug, Default, Serialize)]
+pub(crate) struct CaseWork {
+    pub(crate) held: usize,
+    pub(crate) erased: usize,
+}
+
 #[derive(Debug, Default, Serialize)]
 pub(crate) struct Report {
     pub(crate) seed: u64,
@@ -41,6 +48,8 @@ pub(crate) struct Report {
     pub(crate) handovers: usize,
     /// Whether the cluster has snapshots and retention.
     pub(crate) keeps_past: bool,
+    /// Set if it also has graces, holds and erasure.
+    pub(crate) cases: Option<CaseWork>,
     /// Whether large files are written.
     pub(crate) large: bool,
     /// Set if replicas have cold packs.
@@ -81,6 +90,10 @@ impl Report {
                     self.refused_attacks += usize::from(call.outcome == Outcome::Refused);
                 }
                 _ => {}
+            }
+            if let (Kind::Case, Some(cases)) = (call.op.kind, &mut self.cases) {
+                cases.held += usize::from(call.op.action == Action::Hold);
+                cases.erased += usize::from(call.op.action == Action::Remove);
             }
             self.syncs += usize::from(call.synced());
         }
@@ -140,9 +153,15 @@ impl fmt::Display for Report {
         writeln!(f, "{local} commits under local locks, {handovers} followed by another mount's")?;
         if self.keeps_past {
             let (removed, refused) = (self.removed_snapshots, self.refused_attacks);
-            writeln!(f, "{removed} snapshots removed, {refused} attacks on retained logs refused")?;
+            writeln!(
+                f,
+                "{removed} snapshots removed, {refused} attacks on retained files refused"
+            )?;
         } else {
             writeln!(f, "snapshots and retention, which need level 3, were not used")?;
+        }
+        if let Some(CaseWork { held, erased }) = self.cases {
+            writeln!(f, "{held} cases held, {erased} erased")?;
         }
         if let Some(cold) = self.cold {
             let (written, read) = (cold.written_bytes >> 20, cold.read_bytes >> 20);

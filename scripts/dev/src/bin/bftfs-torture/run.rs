@@ -18,8 +18,8 @@ use crate::cluster::{CONFINED, Cluster, OLD_MOUNT};
 use crate::history::{Action, Call, Episode, Kind, MOUNTS, Micros, Op, Outcome, SECOND};
 use crate::nemesis::{self, Nemesis};
 use crate::plan::{self, Lane, Planner, Temper};
-use crate::report::Report;
-use crate::workload::{RETAINED, Round, SHARED};
+use crate::report::{CaseWork, Report};
+use crate::workload::{GRACES, RETAINED, Round, SHARED};
 
 /// The faults of a round take this long at most, unless it has to wait for a liar or a change.
 const ROUND: Micros = 55 * SECOND;
@@ -48,6 +48,8 @@ pub(crate) struct Run<'a> {
     /// The description of a directory in the snapshot from the end of the last round, and the live
     /// files of that time.
     kept: Option<(Op, Vec<String>)>,
+    /// The same files with their inode numbers, if a snapshot can be mounted.
+    identified: Option<Vec<String>>,
 }
 
 impl<'a> Run<'a> {
@@ -58,7 +60,13 @@ impl<'a> Run<'a> {
     ) -> Result<Self> {
         report.keeps_past = cluster.keeps_past()?;
         if report.keeps_past {
-            cluster.retain(RETAINED)?;
+            cluster.retain(RETAINED, cluster.has_cases.then_some("--append-only").as_slice())?;
+        }
+        if cluster.has_cases {
+            report.cases = Some(CaseWork::default());
+            for (name, grace) in GRACES {
+                cluster.retain(name, &["--append-only", "--grace", grace])?;
+            }
         }
         let auditors = (0..MOUNTS.len()).map(|mount| Agent::start(cluster, mount));
         let auditors = auditors.collect::<Result<_>>()?;
@@ -75,6 +83,7 @@ impl<'a> Run<'a> {
             judged: 0,
             past,
             kept,
+            identified: None,
         })
     }
 
@@ -107,6 +116,12 @@ impl<'a> Run<'a> {
             ensure!(removes, "no snapshot was removed during the faults");
             ensure!(self.report.refused_attacks > 0, "no attack was refused during the faults");
         }
+        if let Some(cases) = self.report.cases.filter(|_| self.report.rounds >= REMOVAL_ROUNDS) {
+            ensure!(
+                cases.held > 0 && cases.erased > 0,
+                "no case was held or erased during the faults"
+            );
+        }
         if let Some(cold) = self.report.cold {
             ensure!(!cold.packs.contains(&0), "a replica never had a cold pack");
             // Each object is read back once.
@@ -133,7 +148,8 @@ impl<'a> Run<'a> {
         // On a mount of 0.2.0, a call that fails may keep its lock until the unmount.
         let may_keep_locks = self.cluster.old.is_some() && plan::has_long_absence(&lanes);
         let waits = !plan::kills_a_mount(&lanes) && !may_keep_locks;
-        let round = Round::new(self.past.len() + 1, waits, self.report.keeps_past);
+        let round =
+            Round::new(self.past.len() + 1, waits, self.report.keeps_past, self.cluster.has_cases);
         round.prepare(&mut self.auditors)?;
         self.work(&round, &lanes, &mut random, self.cluster.clock.now() + length)?;
         self.cluster.ensure_alive()?;
@@ -170,8 +186,13 @@ impl<'a> Run<'a> {
     /// Replaces all snapshots by one of the present files, which are synced.
     fn renew_snapshot(&mut self, round: &Round, mount: usize) -> Result<()> {
         let (name, op) = (round.top(), description(&round.place(SHARED)));
+        if self.cluster.has_cases {
+            self.identified = Some(files(&mut self.auditors[mount], &identification(&op.path))?);
+        }
         let files = files(&mut self.auditors[mount], &op)?;
         self.cluster.take_snapshot(&name)?;
+        // Or the live files could pass for the snapshot.
+        self.auditors[mount].call(Kind::Directory, &format!("{}/later", op.path), Action::Make)?;
         self.kept = Some((op.at(&name), files));
         self.cluster.keep_only(&name)
     }
@@ -181,6 +202,18 @@ impl<'a> Run<'a> {
         let after = files(&mut self.auditors[mount], op)?;
         let when = format!("in its snapshot {when}");
         self.report.violations.extend(check::same_files(&op.path, before, &after, &when));
+        Ok(())
+    }
+
+    /// Mounts that snapshot in place of the first mount, which is not mounted.
+    fn compare_mounted_snapshot(&mut self, when: &str) -> Result<()> {
+        let Some((Op { path, snapshot: Some(name), .. }, _)) = &self.kept else { return Ok(()) };
+        let Some(before) = &self.identified else { return Ok(()) };
+        self.cluster.mount_with(0, &["-o", &format!("snapshot={name}")])?;
+        let after = files(&mut self.auditors[0], &identification(path))?;
+        let when = format!("on a mount of its snapshot {when}");
+        self.report.violations.extend(check::same_files(path, before, &after, &when));
+        self.episodes.push(nemesis::unmount(self.cluster, 0)?);
         Ok(())
     }
 
@@ -246,18 +279,23 @@ impl<'a> Run<'a> {
         for mount in 0..MOUNTS.len() {
             self.episodes.push(nemesis::unmount(self.cluster, mount)?);
         }
-        self.compare("at the end of the run")?;
+        self.compare(false)?;
         self.cluster.back_up_and_restore()?;
-        self.report.restored_files = self.compare("in the restored backup")?;
+        self.report.restored_files = self.compare(true)?;
         Ok(())
     }
 
     /// Compares the files with what their rounds left, through a new mount. Returns their number.
-    fn compare(&mut self, when: &str) -> Result<usize> {
+    fn compare(&mut self, is_restored: bool) -> Result<usize> {
+        let when = if is_restored { "in the restored backup" } else { "at the end of the run" };
+        self.compare_mounted_snapshot(when)?;
         self.cluster.mount(0)?;
         self.compare_snapshot(0, when)?;
         if let Some((first, _)) = self.past.first().filter(|(round, _)| round.keeps_past) {
             first.attack(&mut self.auditors[0])?;
+            if is_restored {
+                first.attack_restored_cases(&mut self.auditors[0])?;
+            }
         }
         for (round, before) in &self.past {
             let after = describe(&mut self.auditors[0], round)?;
@@ -279,8 +317,8 @@ impl<'a> Run<'a> {
 
 fn describe(agent: &mut Agent<'_>, round: &Round) -> Result<Vec<String>> {
     let mut all = files(agent, &description(&round.top()))?;
-    for home in round.homes() {
-        all.extend(files(agent, &description(&home))?);
+    for path in round.homes().into_iter().chain(round.kept_cases()) {
+        all.extend(files(agent, &description(&path))?);
     }
     if round.keeps_past {
         all.extend(files(agent, &description(&round.retained_log()))?);
@@ -290,6 +328,10 @@ fn describe(agent: &mut Agent<'_>, round: &Round) -> Result<Vec<String>> {
 
 fn description(path: &str) -> Op {
     Op::new(Kind::Directory, path, Action::Describe)
+}
+
+fn identification(path: &str) -> Op {
+    Op::new(Kind::Directory, path, Action::Identify)
 }
 
 fn files(agent: &mut Agent<'_>, op: &Op) -> Result<Vec<String>> {

@@ -7,8 +7,11 @@
 //! round-N/NAME/       the same, changed by one mount and seldom read by others
 //! round-N-NAME/       a database of one mount, which another visits
 //! ../retained/round-N a log that root attacks
+//! ../cases/round-N-N/ a file with a long grace, which may be held and erased
+//! ../receipts/        files whose grace runs out
 //! ```
 
+mod cases;
 mod large;
 mod past;
 mod visits;
@@ -26,6 +29,7 @@ use crate::agent::Agent;
 use crate::cluster::CONFINED;
 use crate::history::{Action, Kind, MOUNTS, Micros};
 use crate::plan::pick;
+pub(crate) use cases::GRACES;
 pub(crate) use past::RETAINED;
 
 pub(crate) const SHARED: &str = "shared";
@@ -71,6 +75,9 @@ pub(crate) struct Round {
     large: [Mutex<Vec<large::LargeFile>>; MOUNTS.len()],
     /// Whether the cluster has snapshots and retention.
     pub(crate) keeps_past: bool,
+    /// Whether it also has append-only directories, graces, holds and erasure.
+    has_cases: bool,
+    cases: cases::Cases,
     /// The snapshots that the program on each mount has taken, and has not tried to remove.
     snapshots: [Mutex<Vec<past::Taken>>; MOUNTS.len()],
     alone: [Mutex<visits::Alone>; MOUNTS.len()],
@@ -79,7 +86,7 @@ pub(crate) struct Round {
 }
 
 impl Round {
-    pub(crate) fn new(number: usize, waits: bool, keeps_past: bool) -> Self {
+    pub(crate) fn new(number: usize, waits: bool, keeps_past: bool, has_cases: bool) -> Self {
         let (trees, large, snapshots, alone, has_killed) = Default::default();
         Self {
             number,
@@ -88,6 +95,8 @@ impl Round {
             trees,
             large,
             keeps_past,
+            has_cases,
+            cases: cases::Cases::default(),
             snapshots,
             alone,
             has_killed,
@@ -98,7 +107,8 @@ impl Round {
     pub(crate) fn jobs(&self, large: bool) -> impl Iterator<Item = Job> {
         let past = past::JOBS.into_iter().filter(|_| self.keeps_past);
         let large = large::JOBS.into_iter().filter(move |_| large);
-        JOBS.into_iter().chain(visits::JOBS).chain(past).chain(large)
+        let cases = self.has_cases.then_some(cases::JOB);
+        JOBS.into_iter().chain(visits::JOBS).chain(past).chain(large).chain(cases)
     }
 
     pub(crate) fn top(&self) -> String {
@@ -119,6 +129,9 @@ impl Round {
             agent.insist(Kind::Directory, &self.place(place), Action::Sync)?;
         }
         self.prepare_visits(agents)?;
+        if self.has_cases {
+            self.prepare_cases(agents)?;
+        }
         if self.keeps_past { self.prepare_past(agents) } else { Ok(()) }
     }
 
@@ -146,6 +159,9 @@ impl Round {
         }
         if self.keeps_past {
             self.audit_past(agents)?;
+        }
+        if self.has_cases {
+            self.audit_cases(agents)?;
         }
         for agent in agents {
             self.audit_large_files(agent)?;

@@ -58,7 +58,7 @@ impl<'a> Excuses<'a> {
 
     pub(super) fn may_fail(&self, call: &Call, failure: &Failure) -> bool {
         // An episode does not tell whether it has cut the administrators off.
-        if call.op.kind == Kind::Snapshot {
+        if call.op.kind == Kind::Snapshot || failure.call == "admin" {
             return self.episodes.iter().any(|episode| episode.span.overlaps(call.span));
         }
         let may_be = |errno: Errno| failure.errno.is_none_or(|it| it == errno.raw_os_error());

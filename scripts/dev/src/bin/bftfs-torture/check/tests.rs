@@ -341,3 +341,24 @@ fn nothing_excuses_a_change_of_a_retained_log() {
     assert_eq!(attacked(Outcome::Done, &[1]), [Changed]);
     assert_eq!(attacked(Outcome::Refused, &[]), [Lost]);
 }
+
+#[test]
+fn a_case_stays_until_it_is_erased_and_no_longer() {
+    let killed = [fault(Effect::Killed(ALICE), 0, 99)];
+    let after = |command: &Call, found| {
+        let calls = [synced(ALICE, 1, 1), command.clone(), read(BOB, 9, Outcome::Value(found))];
+        judge(Kind::Case, &calls, &killed)
+    };
+    let refused = call(BOB, 3, Action::EraseHeld, Outcome::Refused);
+    let erased = call(BOB, 3, Action::Remove, Outcome::Done);
+    let unsure = failed(erased.clone(), "admin", Errno::TIMEDOUT);
+    for (command, found) in
+        [(&refused, Some(1)), (&erased, None), (&unsure, None), (&unsure, Some(1))]
+    {
+        assert_eq!(after(command, found), []);
+    }
+    assert_eq!(after(&refused, None), [Changed]);
+    assert_eq!(after(&unsure, Some(2)), [Changed]);
+    assert_eq!(after(&erased, Some(1)), [NotLinearizable]);
+    assert_eq!(after(&Call { outcome: Outcome::Done, ..refused }, Some(1)), [Changed]);
+}

@@ -2,17 +2,21 @@
 //! their own cluster file, and other administrators: each has one request at a time.
 
 use std::fs;
-use std::process::Stdio;
+use std::process::{Command, Stdio};
 
 use anyhow::{Context as _, Result, ensure};
+use bftfs_dev::testbed::WAITS;
 use bftfs_dev::{query, wait_until};
 use serde_json::Value;
 
 use super::keys::FOUNDERS;
 use super::{Cluster, PATIENCE, REPLICAS, SPARES};
+use crate::history::Outcome;
 
 /// The level that has both.
 const LEVEL: u64 = 3;
+/// The one that has their options, holds and erasure.
+const CASES_LEVEL: u64 = 4;
 /// Where the commands run. Its link fails only in hostile runs.
 const OFFICE: &str = SPARES[1];
 const FILE: &str = "keys/snapshots.toml";
@@ -20,13 +24,39 @@ const FILE: &str = "keys/snapshots.toml";
 impl Cluster {
     /// Whether a new cluster has snapshots and retention. Those of earlier releases have not.
     pub(crate) fn keeps_past(&self) -> Result<bool> {
-        let status = || query(&self.socket(REPLICAS[0]));
-        wait_until(PATIENCE, || status().is_ok());
-        Ok(status()?.other.get("agreed_level").and_then(Value::as_u64) >= Some(LEVEL))
+        self.has_level(LEVEL)
     }
 
-    pub(crate) fn retain(&self, name: &str) -> Result<()> {
-        self.command(&["retain", name, "--for", "1y"], true).map(drop)
+    pub(super) fn supports_cases(&self) -> Result<bool> {
+        self.has_level(CASES_LEVEL)
+    }
+
+    fn has_level(&self, level: u64) -> Result<bool> {
+        let status = || query(&self.socket(REPLICAS[0]));
+        wait_until(PATIENCE, || status().is_ok());
+        Ok(status()?.other.get("agreed_level").and_then(Value::as_u64) >= Some(level))
+    }
+
+    pub(crate) fn retain(&self, name: &str, options: &[&str]) -> Result<()> {
+        self.command(&[&["retain", name, "--for", "1y"], options].concat(), true).map(drop)
+    }
+
+    /// Holds, releases or erases.
+    pub(crate) fn change_path(&self, verb: &str, path: &str) -> Result<()> {
+        self.command(&[verb, path], true).map(drop)
+    }
+
+    /// The replicas must refuse even the first request.
+    pub(crate) fn erase_held(&self, path: &str) -> Result<Outcome> {
+        let _alone = self.snapshot_command.lock();
+        fs::copy(self.dir.join("keys/cluster.toml"), self.dir.join(FILE))?;
+        let output = self.in_office(&["erase", path])?.stderr(Stdio::piped()).output()?;
+        if output.status.success() || output.status.code() == Some(WAITS.into()) {
+            return Ok(Outcome::Done);
+        }
+        let text = String::from_utf8_lossy(&output.stderr);
+        ensure!(text.contains("a hold covers"), "erase {path} failed: {text}");
+        Ok(Outcome::Refused)
     }
 
     pub(crate) fn take_snapshot(&self, name: &str) -> Result<()> {
@@ -48,6 +78,11 @@ impl Cluster {
         if others.is_empty() { Ok(()) } else { self.remove_snapshots(&others) }
     }
 
+    fn in_office(&self, words: &[&str]) -> Result<Command> {
+        let name = FOUNDERS[if self.is_joint { 2 } else { 0 }];
+        self.on_host(OFFICE, self.admin_as((name, FILE), words))
+    }
+
     /// Returns what it prints.
     fn command(&self, words: &[&str], needs_approval: bool) -> Result<Vec<u8>> {
         let _alone = self.snapshot_command.lock();
@@ -55,9 +90,7 @@ impl Cluster {
         if self.is_joint && needs_approval {
             self.request(OFFICE, (FOUNDERS[3], FILE), words)?;
         }
-        let name = FOUNDERS[if self.is_joint { 2 } else { 0 }];
-        let mut admin = self.on_host(OFFICE, self.admin_as((name, FILE), words))?;
-        let output = admin.stdout(Stdio::piped()).output()?;
+        let output = self.in_office(words)?.stdout(Stdio::piped()).output()?;
         let status = output.status;
         ensure!(status.success(), "{words:?} failed ({status}): see logs/{OFFICE}.log");
         Ok(output.stdout)

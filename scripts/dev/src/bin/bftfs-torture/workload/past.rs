@@ -6,7 +6,7 @@ use fastrand::Rng;
 use super::{Job, PLAIN, Round, SHARED};
 use crate::agent::Agent;
 use crate::cluster::CONFINED;
-use crate::history::{ATTACKS, Action, Kind, MOUNTS, Op};
+use crate::history::{Action, Kind, MOUNTS, Op, attacks_on_log};
 use crate::plan::pick;
 
 /// The retained directory. It is in the root, so the confined mount does not see it.
@@ -56,7 +56,7 @@ impl Round {
     }
 
     pub(crate) fn attack(&self, agent: &mut Agent<'_>) -> Result<()> {
-        for attack in ATTACKS {
+        for &attack in attacks_on_log(self.has_cases) {
             agent.insist(Kind::Retained, &self.retained_log(), Action::Attack(attack))?;
         }
         Ok(())
@@ -89,7 +89,8 @@ impl Round {
 
     fn use_retained_log(&self, agent: &mut Agent<'_>, random: &mut Rng) -> Result<()> {
         if agent.mount != CONFINED {
-            for action in [self.append(), Action::Attack(pick(random, &ATTACKS)), Action::Read] {
+            let attack = pick(random, attacks_on_log(self.has_cases));
+            for action in [self.append(), Action::Attack(attack), Action::Read] {
                 agent.call(Kind::Retained, &self.retained_log(), action)?;
             }
         }
