@@ -125,6 +125,11 @@ impl Writer<'_> {
         }
     }
 
+    /// Whether a change lacks only the request of this administrator.
+    pub(crate) fn is_last_request(&self, change: &Operation) -> bool {
+        approvers(self.tree, self.client, self.now, |it| it.change == *change).is_some()
+    }
+
     /// Notes the request. Returns the others who ask for the same if they are enough, or else how
     /// many have asked and how many have to.
     pub(crate) fn count_request(

@@ -11,7 +11,6 @@ use bytes::Bytes;
 use super::retention::{self, permit};
 use super::terms::Terms;
 use super::{HistoryChange, LegalHold, keys};
-use crate::admin::approvals::approvers;
 use crate::attributes::{Ino, ROOT};
 use crate::errno::Errno;
 use crate::layout::{self, Dentry, Inode, TARGET_BYTES_MAX, table};
@@ -145,10 +144,8 @@ impl Writer<'_> {
             return Err(Errno::ERANGE);
         }
         let change = Operation::ChangeHistory(HistoryChange::Hold { path: path.clone() });
-        let is_due =
-            approvers(self.tree, self.client, self.now, |it| it.change == change).is_some();
         // The index stays for good, so a mere request must not start it.
-        if is_due && self.reader().inode(ino)?.is_directory() {
+        if self.is_last_request(&change) && self.reader().inode(ino)?.is_directory() {
             self.start_index();
             if !self.reader().is_indexed() {
                 return Err(Errno::EBUSY);
