@@ -1,6 +1,7 @@
 //! `bftfs-node admin`: manages the clients of a cluster, its capacity, replicas and snapshots.
 
 mod approvals;
+mod authors;
 mod clients;
 mod guard;
 mod handout;
@@ -168,6 +169,15 @@ enum Command {
     Retain(history::Retain),
     /// List the retained directories with their periods, options and holds
     Retained,
+    /// Show which client has added each byte of a retained file, or of all below a directory. Each
+    /// line has: path, start, end, `made` or `wrote`, client, key, user, time, the client's name
+    Authors {
+        #[command(flatten)]
+        file: history::RetainedPath,
+        /// As it was in this snapshot
+        #[arg(long, value_name = "NAME")]
+        snapshot: Option<String>,
+    },
     /// Put a retained file, or a directory with all below it, on hold: it has no grace, and stays
     /// until it is released. This needs the approvals
     Hold(history::RetainedPath),
@@ -205,6 +215,9 @@ pub(crate) fn run(admin: Admin) -> anyhow::Result<ExitCode> {
         Command::Snapshot { command } => session.snapshot(command, admin.json),
         Command::Retain(retain) => session.retain(retain),
         Command::Retained => session.list_retained(admin.json),
+        Command::Authors { file, snapshot } => {
+            session.authors(&file.path, snapshot.as_deref(), admin.json)
+        }
         Command::Hold(it) => session.change_history(&HistoryChange::Hold { path: it.path }),
         Command::Release(it) => session.change_history(&HistoryChange::Release { path: it.path }),
         Command::Erase(it) => session.erase(it.path),

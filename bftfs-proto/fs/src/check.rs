@@ -1,5 +1,6 @@
 //! Consistency check of the whole state: recomputes every invariant of the tables.
 
+mod authors;
 mod delegations;
 mod files;
 mod history;
@@ -82,6 +83,7 @@ pub fn check_with(tree: &Tree, tally: &mut dyn CheckNotes) -> Vec<Inconsistency>
     tables.check_subscriptions();
     tables.check_xattrs(view);
     tables.check_forks(view);
+    tables.check_authors(view);
     tables.check_locks(view);
     tables.check_superblock();
     tables.check_clients();
@@ -223,6 +225,7 @@ impl Tables {
             table::REPLICAS if key.len() == 1 => drop(record::<Replicas>(&read()?)?),
             table::APPROVALS if key.len() == 1 => self.approvals = record(&read()?)?,
             table::MAKING => history::read_making(key, entry)?,
+            table::AUTHORS => authors::read(key, entry)?,
             table::GUARD => read_guard(key, &read()?)?,
             table::CLIENT if key == REGISTRY_KEY => self.registry = Some(record(&read()?)?),
             table::CLIENT => {

@@ -9,7 +9,7 @@ use bftfs_state::Tree;
 use crate::admin::capacity::reports;
 use crate::attributes::Ino;
 use crate::errno::Errno;
-use crate::history::{past, snapshots};
+use crate::history::{keys, past, snapshots};
 use crate::layout::{self, Garbage, table};
 use crate::operation::{Outcome, RELEASES_MAX, Response};
 use crate::sessions::limbo;
@@ -102,9 +102,22 @@ impl Writer<'_> {
 
     /// Removes garbage at once if it is small. Otherwise leaves it to later operations.
     pub(crate) fn discard(&mut self, garbage: Garbage) {
-        let keeper = self.keeper_of(&garbage.prefix());
-        if self.tree.prefix(&garbage.prefix()).nth(self.removals).is_none() {
-            self.remove_below(&garbage.prefix(), keeper);
+        self.prefixes(garbage).for_each(|prefix| self.discard_below(&prefix, garbage));
+    }
+
+    /// The prefixes of the keys to remove. A file without authors takes no step for them.
+    fn prefixes(&self, garbage: Garbage) -> impl Iterator<Item = [u8; 9]> + use<> {
+        let runs = match garbage {
+            Garbage::Xattrs(ino) => self.reader().has_runs(ino).then(|| keys::runs(ino)),
+            Garbage::Fork(_) | Garbage::Session(_) | Garbage::Snapshot(_) => None,
+        };
+        [garbage.prefix()].into_iter().chain(runs)
+    }
+
+    fn discard_below(&mut self, prefix: &[u8], garbage: Garbage) {
+        let keeper = self.keeper_of(prefix);
+        if self.tree.prefix(prefix).nth(self.removals).is_none() {
+            self.remove_below(prefix, keeper);
         } else if let Some(keeper) = keeper {
             layout::store(self.tree, &garbage.key(), &keeper);
         } else {
@@ -136,7 +149,7 @@ impl Writer<'_> {
                 Garbage::Fork(_) | Garbage::Xattrs(_) => {
                     let keeper = (!keeper.is_empty()).then(|| layout::decode(keeper));
                     let keeper = keeper.and_then(|it| snapshots::newest_up_to(self.tree, it));
-                    self.remove_below(&garbage.prefix(), keeper);
+                    self.prefixes(garbage).for_each(|prefix| self.remove_below(&prefix, keeper));
                 }
                 Garbage::Snapshot(number) => self.sweep_snapshot(number),
                 Garbage::Session(session) => self.sweep_session(session),

@@ -6,6 +6,7 @@
 //!   `gathering` has mounts send their changes first.
 //! - `retention` refuses changes below retained directories. `terms` has their options, `making`
 //!   the grace of new files, `holds` holds and erasure, and `questions` what others can ask.
+//! - `authors` records who has added each byte there.
 //! - `room` keeps snapshots within the quota, the memory and the disks.
 //! - `age` is the clock by which periods end.
 //!
@@ -13,6 +14,7 @@
 //! for an operation on files takes no steps, because holders of delegations know none of them.
 
 pub(crate) mod age;
+pub(crate) mod authors;
 pub(crate) mod gathering;
 mod holds;
 pub(crate) mod keys;
@@ -36,6 +38,7 @@ use crate::operation::{Operation, Outcome, Response};
 use crate::state::{Reader, Writer};
 
 pub use self::age::{FOR_EVER, MARGIN_SECS};
+pub use self::authors::AUTHOR_RUNS_PAGE;
 pub use self::holds::HOLDS_MAX;
 pub use self::retention::RETAINED_MAX;
 pub use self::schedules::{
@@ -48,7 +51,7 @@ pub use self::snapshots::{
 pub use self::terms::{GRACE_SECS_MAX, HOLE_BYTES_MAX};
 pub use crate::files::xattr::RETENTION_XATTR;
 pub use crate::operation::{
-    History, HistoryChange, HistoryQuestion, LegalHold, RetainedDirectory, Retention,
+    AuthorRun, History, HistoryChange, HistoryQuestion, LegalHold, RetainedDirectory, Retention,
     RetentionTerms, Schedule, SnapshotInfo,
 };
 

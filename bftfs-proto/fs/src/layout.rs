@@ -44,7 +44,7 @@
 //!               33 last             Later: more numbers of a home, up to this one
 //! custody       34 last             Custody: one session keeps the locks of files up to this one
 //! ```
-//! `history/keys.rs` has the tables from 28 to 32, and 35.
+//! `history/keys.rs` has the tables from 28 to 32, and from 35 on.
 //!
 //! A fork is the contents of a file. Its number is that of the file at first. A big file that is
 //! truncated gets a new fork, so that the old blocks can be removed later. Bytes without a block,
@@ -141,6 +141,7 @@ pub(crate) mod table {
         RANGE = 33, versioned: true;
         CUSTODY = 34, versioned: false;
         MAKING = 35, versioned: false;
+        AUTHORS = 37, versioned: true;
     }
 }
 
@@ -265,7 +266,7 @@ pub(crate) enum Garbage {
     Fork(u64),
     /// The orphans and locks of a closed session.
     Session(SessionId),
-    /// The extended attributes of an inode that no longer exists.
+    /// The extended attributes and the authors of an inode that no longer exists.
     Xattrs(Ino),
     /// The past records of a removed snapshot. They come last: the others may add some.
     Snapshot(u64),
@@ -320,7 +321,7 @@ pub(crate) fn one(table: u8, number: u64) -> [u8; 9] {
     key
 }
 
-fn two(table: u8, first: u64, second: u64) -> [u8; 17] {
+pub(crate) fn two(table: u8, first: u64, second: u64) -> [u8; 17] {
     let mut key = [table; 17];
     key[1..9].copy_from_slice(&first.to_be_bytes());
     key[9..].copy_from_slice(&second.to_be_bytes());

@@ -1,6 +1,7 @@
 //! Operations: the requests of clients, as data.
 
 mod arguments;
+mod authors;
 mod clients;
 mod history;
 mod reply;
@@ -21,6 +22,7 @@ pub use arguments::{
     Allocation, DiskSpace, Lock, LockClass, LockKind, LockQuestion, Logged, RenameMode,
     SetAttributes, Sought, Touch, XattrMode, masked,
 };
+pub use authors::AuthorRun;
 pub use clients::{IdRange, RANGES_MAX, RegisteredClient, Rule};
 pub use history::{
     History, HistoryChange, HistoryQuestion, LegalHold, RetainedDirectory, Retention,

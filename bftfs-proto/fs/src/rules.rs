@@ -448,6 +448,7 @@ impl Admitted {
             | Response::RetainedTop(_)
             | Response::History(_)
             | Response::Retention(_)
+            | Response::Authors(_)
             | Response::Replayed { .. } => {}
         }
         outcome

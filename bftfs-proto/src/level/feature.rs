@@ -62,6 +62,7 @@ features! {
     4 RetainedOpens "An open for writing is refused if retention would refuse the writes.",
     4 FrozenTemporaries "A chmod also freezes a file that gets its retained name afterwards.",
     4 RetentionAttribute "A file tells of its retention in an extended attribute.",
+    4 Authors "The client, key, user and time of each retained byte are recorded.",
     4 MorePlaces "Schedules have 512 places, not 192.",
     4 UnguardedLog "The changes of administrators are logged also if the cluster is not guarded.",
     // Storage.

@@ -181,6 +181,7 @@ pub(super) fn options(s: &mut Script) {
         HistoryQuestion::Retention,
         HistoryQuestion::Find { path: path.clone() },
         HistoryQuestion::Keepers { ino },
+        HistoryQuestion::Authors { ino, snapshot: None, skip: 0 },
     ];
     s.succeed(admin, questions.map(Operation::AskHistory));
     let erase = change(HistoryChange::Erase { path: bytes("a/case/f"), ino: held });

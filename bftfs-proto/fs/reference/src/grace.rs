@@ -100,7 +100,8 @@ impl Reference {
     pub(crate) fn may_become(&self, ino: Ino, size: u64, held: u64) -> Result<(), Errno> {
         let file = self.file(ino)?;
         let (before, after) = (file.size.saturating_sub(file.held()), size.saturating_sub(held));
-        self.when_retained(ino.0, after > before && after > 1 << 30 && self.options(ino.0).0)
+        self.when_retained(ino.0, after > before && after > 1 << 30 && self.options(ino.0).0)?;
+        self.room((self.level >= 4 && size > file.size && self.top(ino.0).is_some()).into(), 0)
     }
 
     /// The directory, the last name and the file of a path.

@@ -7,6 +7,7 @@
 //! tests of the file service compare the two after every operation; the simulator does so in the
 //! order that the replicas agreed on.
 
+mod authors;
 mod grace;
 mod history;
 mod limbo;
@@ -46,6 +47,7 @@ struct File {
     acl: Option<Acl>,
     default_acl: Option<Acl>,
     term: retention::Term,
+    authors: authors::Authors,
 }
 
 impl File {
@@ -195,7 +197,7 @@ impl Reference {
         self.level = level;
     }
 
-    /// Sets the client of the following operations. Only the grace of retained files asks for it.
+    /// Sets the client of the following operations. Only retained directories ask for it.
     pub fn set_client(&mut self, client: u32) {
         self.caller.0 = client;
     }
@@ -371,6 +373,7 @@ impl Reference {
             acl: None,
             default_acl: None,
             term: retention::Term::default(),
+            authors: authors::Authors::default(),
         };
         self.files.insert(ino, file);
         ino

@@ -20,6 +20,7 @@ impl Reference {
         self.caller.1 = at.session;
         self.end_graces(at.now);
         let outcome = self.dispatch(at, operation);
+        self.note_authors(at, operation);
         self.note_growth(at.now);
         outcome
     }

@@ -102,7 +102,7 @@ impl HistoryTables {
         let has_form = match past.key[0] {
             table::INODE | table::TARGET => rest.is_empty(),
             table::DENTRY | table::XATTR => is_name(rest),
-            table::SLOT => rest.len() == 8,
+            table::SLOT | table::AUTHORS => rest.len() == 8,
             table::BLOCK => layout::split_two(past.key)?.1 <= layout::place(FILE_BYTES_MAX).0,
             table::INDEX => layout::split_indexed(past.key)?.1 < Ino(u64::MAX),
             _ => false,

@@ -53,7 +53,10 @@ impl Writer<'_> {
 
         let reached = match how {
             Allocation::Reserve { .. } => end,
-            Allocation::Punch | Allocation::Zero { .. } => self.punch(&mut inode, offset, end),
+            Allocation::Punch | Allocation::Zero { .. } => {
+                self.note_rewrite(ino, &inode, offset);
+                self.punch(&mut inode, offset, end)
+            }
         };
         if reached == end && how.extends() {
             self.grow(ino, &mut inode, end);

@@ -106,6 +106,7 @@ impl Writer<'_> {
         if length > 0 {
             let (end, stored) = (to.1 + length as u64, added.saturating_sub(removed));
             self.reader().check_sparseness(to.0, &target, end, stored)?;
+            self.note_rewrite(to.0, &target, to.1);
             for (key, block) in blocks {
                 if block.is_empty() {
                     self.unset(&key);

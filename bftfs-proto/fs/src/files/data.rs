@@ -113,6 +113,7 @@ impl Writer<'_> {
         self.reader().check_sparseness(ino, inode, end, grown)?;
         self.reader().check_room(grown, 0)?;
         replaced.iter().for_each(|key| self.unset(key));
+        self.note_rewrite(ino, inode, runs.first().map_or(inode.size, |(offset, _)| *offset));
         Ok(grown)
     }
 
@@ -217,6 +218,7 @@ impl Writer<'_> {
     /// the file keeps its size, with a hole where blocks were removed; the client repeats the
     /// operation.
     pub(crate) fn cut(&mut self, ino: Ino, inode: &mut Inode, size: u64) {
+        self.note_rewrite(ino, inode, size);
         if size < inode.size && inode.held > 0 {
             let (index, end) = layout::place(size);
             let removed = self.shorten_block(inode.fork, index, end);

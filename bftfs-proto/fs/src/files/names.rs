@@ -263,6 +263,7 @@ impl Writer<'_> {
         reader.check_room(entry_bytes(name), 0)?;
 
         self.carry_grace(ino);
+        self.remake_in_grace(ino);
         if inode.is_temporary() {
             if self.reader().retained_top(parent).is_none() {
                 self.forget_retained(ino);

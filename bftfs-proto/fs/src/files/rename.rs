@@ -199,5 +199,6 @@ impl Writer<'_> {
             }
         });
         self.retain_name(dentry.ino, spot.parent, false);
+        self.note_made(dentry.ino);
     }
 }

@@ -17,6 +17,8 @@
 //! making     35 ino                   Making: what the maker of a retained file may still do
 //!            35 ino 0                 empty: this file from O_TMPFILE is frozen when it is linked
 //!            35 ino 1                 the turn of the terms that began when its hold was released
+//! authors    37 ino 0                 LastRun: who has added the last bytes of a retained file
+//!            37 ino number            AuthorRun: an earlier one, counted from 1
 //! ```
 //! Names have no NUL, so past records sort like their keys.
 
@@ -25,7 +27,7 @@ use alloc::vec::Vec;
 use bftfs_proto::types::SessionId;
 
 use crate::attributes::Ino;
-use crate::layout::{one, table};
+use crate::layout::{one, table, two};
 
 pub(crate) const HEAD: &[u8] = &[table::HISTORY];
 pub(crate) const SNAPSHOTS: &[u8] = &[table::HISTORY, 0];
@@ -83,6 +85,15 @@ pub(crate) fn freezes(ino: Ino) -> Vec<u8> {
 
 pub(crate) fn released(ino: Ino) -> Vec<u8> {
     [&making(ino)[..], &[1]].concat()
+}
+
+/// The prefix of the runs of a file.
+pub(crate) fn runs(ino: Ino) -> [u8; 9] {
+    one(table::AUTHORS, ino.0)
+}
+
+pub(crate) fn run(ino: Ino, number: u64) -> [u8; 17] {
+    two(table::AUTHORS, ino.0, number)
 }
 
 /// The key of a past record.

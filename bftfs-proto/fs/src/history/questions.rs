@@ -25,7 +25,10 @@ fn date(time: Time) -> String {
 
 impl Reader<'_> {
     pub(crate) fn ask_history(&self, question: &HistoryQuestion) -> Outcome {
-        self.note_unversioned();
+        // Replicas give the same version of a snapshot's authors, however busy they are.
+        if !matches!(question, HistoryQuestion::Authors { snapshot: Some(_), .. }) {
+            self.note_unversioned();
+        }
         let tree = self.tree;
         match *question {
             HistoryQuestion::Retention => {
@@ -45,6 +48,7 @@ impl Reader<'_> {
                 keepers.reverse();
                 Ok(Response::Snapshots(keepers))
             }
+            HistoryQuestion::Authors { ino, snapshot, skip } => self.authors(ino, snapshot, skip),
             HistoryQuestion::Awaited => Ok(Response::Found(gathering::awaited(tree))),
         }
     }

@@ -69,6 +69,7 @@ impl Reader<'_> {
 
     /// Whether the bytes of a file may change from this offset on.
     pub(crate) fn check_append(&self, ino: Ino, inode: &Inode, offset: u64) -> Result<(), Errno> {
+        self.check_sole_author(ino, inode)?;
         let grows = |it| offset >= inode.size && self.may_grow(ino, inode, it);
         permit(self.retained(ino).is_none_or(grows) || self.is_in_grace(ino))
     }
@@ -168,6 +169,7 @@ impl Writer<'_> {
         self.save_retained(ino, Retained { top, since, is_frozen });
         if before.is_none() {
             self.begin_making(ino, top);
+            self.note_made(ino);
         }
         [ino, parent].into_iter().for_each(|ino| self.end_grace_of_others(ino));
     }
@@ -181,6 +183,7 @@ impl Writer<'_> {
     /// Makes a file at least so long. If it grows, its period begins anew.
     pub(crate) fn grow(&mut self, ino: Ino, inode: &mut Inode, size: u64) {
         if size > inode.size {
+            self.note_growth(ino, inode.size);
             inode.size = size;
             if let Some(retained) = self.reader().retained(ino) {
                 self.save_retained(ino, Retained { since: Some(self.age()), ..retained });

@@ -112,7 +112,8 @@ impl Reader<'_> {
             empty_end <= inode.size.max(inode.held.saturating_add(HOLE_BYTES_MAX))
                 || !is_bounded()
                 || self.is_in_grace(ino),
-        )
+        )?;
+        self.check_room_for_run(ino, end > inode.size && stored == 0)
     }
 
     /// Rule 3 for a file from `O_TMPFILE`.

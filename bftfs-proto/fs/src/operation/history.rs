@@ -107,6 +107,16 @@ pub enum HistoryQuestion {
     /// Returns [`crate::Response::Found`] with the number of holders that have not answered the
     /// last [`crate::Operation::Gather`].
     Awaited,
+    /// Returns [`crate::Response::Authors`], which is empty if a file has no recorded author.
+    /// ESTALE if the file or the snapshot does not exist.
+    Authors {
+        /// The file.
+        ino: Ino,
+        /// The number of a snapshot, or `None` for the live file.
+        snapshot: Option<u64>,
+        /// How many runs to leave out.
+        skip: u64,
+    },
 }
 
 /// What holds in retained directories beside their periods.

@@ -356,6 +356,7 @@ impl Operation {
                 HistoryQuestion::Retention
                 | HistoryQuestion::Find { .. }
                 | HistoryQuestion::Keepers { .. }
+                | HistoryQuestion::Authors { .. }
                 | HistoryQuestion::Awaited,
             )
             | Self::Gather

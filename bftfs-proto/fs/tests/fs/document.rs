@@ -3,10 +3,11 @@
 use std::collections::BTreeSet;
 
 const DOCUMENT: &str = include_str!("../../../../docs/semantics.md");
-const TESTS: [(&str, &str); 26] = [
+const TESTS: [(&str, &str); 27] = [
     ("acl", include_str!("acl.rs")),
     ("append_only", include_str!("history/append_only.rs")),
     ("approvals", include_str!("approvals.rs")),
+    ("authors", include_str!("history/authors.rs")),
     ("capacity", include_str!("capacity.rs")),
     ("classes", include_str!("classes.rs")),
     ("contents", include_str!("contents.rs")),

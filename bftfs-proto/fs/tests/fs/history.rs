@@ -2,6 +2,7 @@
 
 mod administration;
 mod append_only;
+mod authors;
 mod changes;
 mod damage;
 mod digests;

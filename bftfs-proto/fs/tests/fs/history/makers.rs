@@ -140,6 +140,7 @@ impl Watcher {
             _ => self.host.time += rng.u64(..40) * SECOND_NANOS,
         }
         self.audit(ADMIN);
+        self.host.compare_authors(&self.model);
     }
 
     fn attempt(&mut self, rng: &mut Rng) {

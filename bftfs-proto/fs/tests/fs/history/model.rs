@@ -32,6 +32,7 @@ impl Pair {
 
     fn call(&mut self, client: ClientId, who: &Credentials, operation: &Operation) {
         self.host.client = client;
+        self.model.set_client(client.0);
         let found = self.host.call(who, operation.clone());
         let at = Circumstances { who, session: self.host.session.0, now: self.host.now() };
         let mut expected = self.model.perform(at, operation);
@@ -107,5 +108,6 @@ proptest! {
             assert_eq!(bftfs_fs::check(&pair.host.tree), []);
         }
         pair.compare();
+        pair.host.compare_authors(&pair.model);
     }
 }
