@@ -15,7 +15,7 @@ use crate::level::{Feature, has, has_operation};
 use crate::operation::{Logged, OPERATION_STEPS_MAX, Operation, Outcome, Response, Rule};
 use crate::rules::Admitted;
 use crate::sessions::delegation::{
-    Delegation, NUMBERS_AT_ONCE, UNSENT_BYTES_MAX, swap_next_number,
+    Delegation, Holder, NUMBERS_AT_ONCE, UNSENT_BYTES_MAX, swap_next_number,
 };
 use crate::sessions::ranges;
 use crate::state::{Circumstances, Delegated, Reach, Writer, limit};
@@ -77,7 +77,7 @@ impl Writer<'_> {
             let outcome = if is_broken {
                 Err(Errno::ESTALE)
             } else if has_budget {
-                self.replay_within((&call, &granted), holder.last, &mut holder.spare, is_short)
+                self.replay_within((&call, &granted), &mut holder, is_short)
             } else {
                 self.replay_at_level_1(&call, holder.last, is_short.then_some(&mut holder.spare))
             };
@@ -128,8 +128,7 @@ impl Writer<'_> {
     fn replay_within(
         &mut self,
         (call, rule): (&Bytes, &Rule),
-        time: Time,
-        spare: &mut u64,
+        Holder { last: time, spare, .. }: &mut Holder,
         is_short: bool,
     ) -> Outcome {
         let mut decoded = Call::decode(call).map_err(|_| Errno::EOPNOTSUPP)?;
@@ -146,7 +145,11 @@ impl Writer<'_> {
         let mut admitted = Admitted::by_holder(decoded, reach, rule)?;
         admitted.sweeps = false;
         // So it is never the time of another change that anybody has seen.
-        let circumstances = self.circumstances(time.max(after(since)).min(self.now));
+        let circumstances = self.circumstances(after(since).max(*time).min(self.now));
+        if circumstances.now != *time && has(self.tree, Feature::RisingTimes) {
+            // Or the next change could get the same ctime, and hide behind it after a snapshot.
+            *time = circumstances.now;
+        }
         self.with_numbers_of((last, delegation), |fs| {
             let budget = (charge, *spare);
             let (outcome, taken) =

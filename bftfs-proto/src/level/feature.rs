@@ -51,6 +51,7 @@ features! {
     2 LongTurns "A delegation counts as used after 250 ms, not 20 ms.",
     3 LaterRanges "A home that has used up its inode numbers gets another range.",
     3 LockCustody "Operations on locks are refused while a session keeps those itself.",
+    4 RisingTimes "No change in a log gets the time of one in an earlier log.",
     4 BoundedGrants "A grant reads a bounded number of records, and each takes a step.",
     // Files.
     2 RenamesAcrossRanges "A delegated rename finds a loop through directories of other ranges.",

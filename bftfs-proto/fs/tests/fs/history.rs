@@ -17,5 +17,6 @@ mod reading;
 mod retention;
 mod rig;
 mod room;
+mod times;
 mod twin;
 mod work;

@@ -1,0 +1,34 @@
+//! A holder cannot hide a change between two snapshots by the times in its log.
+
+use bftfs_fs::{Call, Ino, Logged, Operation, ROOT, Response, Time};
+use bftfs_proto::types::Wall;
+
+use super::rig::*;
+use crate::harness::*;
+
+/// The ctimes that a file has in snapshots, each taken after a logged write that claims a time.
+fn ctimes(level: u32, mut claim: impl FnMut(u64) -> u64) -> Vec<Time> {
+    let mut host = Host { checked: false, ..host_at(level) };
+    let home = host.ino(mkdir(ROOT, "home", 0o777));
+    let ino: Ino = host.ino(create(home, "f", 0o644));
+    host.must(redelegate(home));
+    let granted = host.time;
+    let change = |first| {
+        let data = Call { credentials: root(), operation: write(ino, 0, "x") }.encode();
+        let entry = Logged { time: Wall(claim(granted)), bytes: data.len().try_into().unwrap() };
+        let log = Operation::Log { first, entries: vec![entry], returned: vec![], data };
+        assert!(matches!(host.order(log), Ok(Response::Replayed { refused: 0, .. })));
+        let snapshot = host.take();
+        attributes(host.at(snapshot, Operation::Getattr { ino })).ctime
+    };
+    (0..6).map(change).collect()
+}
+
+#[test]
+fn each_log_gives_a_later_ctime_from_level_4() {
+    assert!(ctimes(3, |_| 0).is_sorted_by(|one, next| one == next));
+    for mut rng in seeds(16) {
+        let times = ctimes(4, |at| rng.choice([0, 0, at, at + 1, at + 2, u64::MAX]).unwrap());
+        assert!(times.is_sorted_by(|one, next| one < next), "{times:?}");
+    }
+}
