@@ -11,6 +11,7 @@ pub mod cli;
 mod history;
 mod level;
 mod period;
+mod reservations;
 pub mod server;
 pub mod site;
 pub mod tools;

@@ -121,6 +121,38 @@ tests:
           - exp_labels: {severity: warning, instance: b, job: bftfs-node, schedule: hourly}
             exp_annotations:
               summary: The replica at b misses a snapshot of hourly
+  # A client spends its reservation. All others have none on purpose.
+  - interval: 1m
+    input_series:
+      - series: bftfs_reservation_set{directory="/a", client="2", resource="bytes"}
+        values: 100x20
+      - series: bftfs_reservation_left{directory="/a", client="2", resource="bytes"}
+        values: 20x9 19x10
+      - series: bftfs_reservation_set{directory="/a", client="others", resource="bytes"}
+        values: 0x20
+      - series: bftfs_reservation_left{directory="/a", client="others", resource="bytes"}
+        values: 0x20
+      - series: bftfs_capacity_limit{resource="bytes"}
+        values: 200x20
+      - series: bftfs_capacity_used{resource="bytes"}
+        values: 170x20
+      - series: bftfs_capacity_reserved{resource="bytes"}
+        values: 19x20
+    alert_rule_test:
+      - eval_time: 16m
+        alertname: BftfsCapacityNearlyUsed
+        exp_alerts:
+          - exp_labels: {severity: warning, resource: bytes}
+            exp_annotations:
+              summary: The file system has nearly used up its quota of bytes
+      - eval_time: 14m
+        alertname: BftfsReservationLow
+      - eval_time: 16m
+        alertname: BftfsReservationLow
+        exp_alerts:
+          - exp_labels: {severity: warning, directory: /a, client: "2", resource: bytes}
+            exp_annotations:
+              summary: Client 2 runs out of bytes in /a
   # Views change at a because its cluster is slow, and at b for other reasons. c runs 0.3.0.
   - interval: 1m
     input_series:

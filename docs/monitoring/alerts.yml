@@ -47,6 +47,14 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: The replica at {{ $labels.instance }} misses a snapshot of {{ $labels.schedule }}
+      - alert: BftfsReservationLow
+        expr: min without (instance) (bftfs_reservation_left / bftfs_reservation_set) < 0.2
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: >-
+            Client {{ $labels.client }} runs out of {{ $labels.resource }}
+            in {{ $labels.directory }}
       - alert: BftfsReplicaNotReady
         expr: bftfs_ready{job="bftfs-node"} == 0
         for: 5m
@@ -90,7 +98,10 @@ groups:
         annotations:
           summary: The disk of the replica at {{ $labels.instance }} will soon be full
       - alert: BftfsCapacityNearlyUsed
-        expr: max by (job, resource) (bftfs_capacity_used / bftfs_capacity_limit) >= 0.9
+        # Replicas up to 0.3.0 report nothing as reserved.
+        expr: >-
+          max by (job, resource) ((bftfs_capacity_used + bftfs_capacity_reserved
+          or bftfs_capacity_used) / bftfs_capacity_limit) >= 0.9
         for: 5m
         labels: {severity: warning}
         annotations:

@@ -74,6 +74,7 @@ impl Operated for Commands {
         measure::peers(report, metrics);
         measure::capacity(&report.agreed.capacity, metrics);
         measure::history(&report.agreed.history, metrics);
+        measure::reservations(&report.agreed, metrics);
     }
 
     fn unready(report: &StatusReport) -> Option<String> {

@@ -147,7 +147,7 @@ enum Command {
         level: u32,
     },
     /// Show the capacity of the file system and its use, or change it. Options that are not given
-    /// stay unchanged; bytes and inodes are never set below what is in use
+    /// stay unchanged; bytes and inodes are never set below what is in use or reserved
     Capacity {
         /// Maximum size of all files, such as 200M or 1T
         #[arg(long, value_parser = parse_bytes)]
@@ -169,6 +169,11 @@ enum Command {
     Retain(history::Retain),
     /// List the retained directories with their periods, options and holds
     Retained,
+    /// Set the room that a client has left in a retained directory. Nobody else can take it, and
+    /// the client gets no more. This needs the approvals
+    Reserve(history::Reserve),
+    /// List the reservations, and what is left of each
+    Reservations,
     /// Show which client has added each byte of a retained file, or of all below a directory. Each
     /// line has: path, start, end, `made` or `wrote`, client, key, user, time, the client's name
     Authors {
@@ -215,6 +220,8 @@ pub(crate) fn run(admin: Admin) -> anyhow::Result<ExitCode> {
         Command::Snapshot { command } => session.snapshot(command, admin.json),
         Command::Retain(retain) => session.retain(retain),
         Command::Retained => session.list_retained(admin.json),
+        Command::Reserve(reserve) => session.reserve(reserve),
+        Command::Reservations => session.list_reservations(admin.json),
         Command::Authors { file, snapshot } => {
             session.authors(&file.path, snapshot.as_deref(), admin.json)
         }

@@ -13,6 +13,7 @@ use comfy_table::{Table, presets};
 use serde::Deserialize;
 
 use crate::history::HistoryReport;
+use crate::reservations::ReservationReport;
 use crate::server::ops::{Caught, Verdict, view_name};
 
 /// Interval at which `--watch` asks again.
@@ -63,6 +64,8 @@ struct Seen {
     /// Replicas up to 0.3.0 do not say.
     #[serde(default)]
     slow_primaries: Vec<SlowPrimary>,
+    #[serde(default)]
+    reservations: Vec<ReservationReport>,
 }
 
 #[derive(Debug, Deserialize)]
@@ -166,6 +169,7 @@ impl Seen {
             line("snapshots", snapshots(history));
             history.schedules.iter().for_each(|it| line("schedule", it.to_string()));
             history.retained.iter().for_each(|it| line("retained", it.to_string()));
+            self.reservations.iter().for_each(|it| line("reserved", it.to_string()));
         }
         let scarce = match self.disk.space {
             DiskSpace::Enough => "",

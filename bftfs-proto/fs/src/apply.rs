@@ -12,7 +12,7 @@ use crate::history::snapshots;
 use crate::layout::REMOVED_BLOCKS_MAX;
 use crate::operation::{Operation, Outcome, Response, Touch};
 use crate::rules::Admitted;
-use crate::state::{Circumstances, Reader, Writer};
+use crate::state::{Circumstances, Reach, Reader, Writer};
 
 /// Executes a call in the agreed order, or that of the session that holds its files.
 pub(crate) fn execute(
@@ -69,6 +69,7 @@ impl Executor for Ordered<'_> {
         let mut writer = Writer {
             removals: REMOVED_BLOCKS_MAX,
             began: self.tree.steps(),
+            balance: None,
             newest: snapshots::newest(self.tree),
             tree: self.tree,
             who: &call.credentials,
@@ -82,7 +83,8 @@ impl Executor for Ordered<'_> {
             nudges: self.nudges,
         };
         let refused = contents && reach.is_shared() && writer.reader().is_disk_scarce();
-        let outcome = if refused { Err(Errno::ENOSPC) } else { change(&mut writer) };
+        let outcome =
+            if refused { Err(Errno::ENOSPC) } else { writer.charged(&call.operation, change) };
         if sweeps {
             writer.sweep();
         }
@@ -96,6 +98,10 @@ impl Executor for Ordered<'_> {
 pub(crate) fn dry_run(copy: &mut Tree, circumstances: &Circumstances, mut admitted: Admitted) {
     let session = circumstances.session;
     (admitted.reach, admitted.sweeps) = (admitted.reader(copy, session).anywhere().reach, false);
+    if let Reach::Delegated(all) = &mut admitted.reach {
+        // A reservation may pay for what the quota has no room for.
+        all.room = Some((u64::MAX, u64::MAX));
+    }
     if admitted.check_place_in(copy, session).is_ok() {
         let ordered =
             Ordered { tree: copy, admitted: &admitted, circumstances, nudges: &mut Vec::new() };

@@ -6,6 +6,7 @@ mod files;
 mod history;
 mod limbo;
 mod locks;
+mod reservations;
 mod view;
 
 use alloc::collections::{BTreeMap, BTreeSet};
@@ -89,6 +90,7 @@ pub fn check_with(tree: &Tree, tally: &mut dyn CheckNotes) -> Vec<Inconsistency>
     tables.check_clients();
     tables.check_index(view);
     tables.check_history(view);
+    tables.check_reservations(view);
     tables.check_delegations(view);
     let level = view.get::<Levels>(layout::LEVEL_KEY).unwrap_or_default().agreed;
     tables.require(!tables.has_lost || Feature::LostContents.holds_at(level), || {
@@ -226,6 +228,7 @@ impl Tables {
             table::APPROVALS if key.len() == 1 => self.approvals = record(&read()?)?,
             table::MAKING => history::read_making(key, entry)?,
             table::AUTHORS => authors::read(key, entry)?,
+            table::RESERVED => reservations::read(key, entry)?,
             table::GUARD => read_guard(key, &read()?)?,
             table::CLIENT if key == REGISTRY_KEY => self.registry = Some(record(&read()?)?),
             table::CLIENT => {

@@ -6,7 +6,7 @@
 //!   `gathering` has mounts send their changes first.
 //! - `retention` refuses changes below retained directories. `terms` has their options, `making`
 //!   the grace of new files, `holds` holds and erasure, and `questions` what others can ask.
-//! - `authors` records who has added each byte there.
+//! - `authors` records who has added each byte there, and `reservations` keeps room for them.
 //! - `room` keeps snapshots within the quota, the memory and the disks.
 //! - `age` is the clock by which periods end.
 //!
@@ -21,6 +21,7 @@ pub(crate) mod keys;
 pub(crate) mod making;
 pub(crate) mod past;
 mod questions;
+pub(crate) mod reservations;
 pub(crate) mod retention;
 pub(crate) mod room;
 pub(crate) mod schedules;
@@ -40,6 +41,7 @@ use crate::state::{Reader, Writer};
 pub use self::age::{FOR_EVER, MARGIN_SECS};
 pub use self::authors::AUTHOR_RUNS_PAGE;
 pub use self::holds::HOLDS_MAX;
+pub use self::reservations::{BALANCE_MAX, RESERVATIONS_MAX, reservations};
 pub use self::retention::RETAINED_MAX;
 pub use self::schedules::{
     EVERY_SECS_MAX, EVERY_SECS_MIN, LATE_SECS, PLACES_MAX, SCHEDULE_NAME_BYTES_MAX, SCHEDULED_MAX,
@@ -51,8 +53,8 @@ pub use self::snapshots::{
 pub use self::terms::{GRACE_SECS_MAX, HOLE_BYTES_MAX};
 pub use crate::files::xattr::RETENTION_XATTR;
 pub use crate::operation::{
-    AuthorRun, History, HistoryChange, HistoryQuestion, LegalHold, RetainedDirectory, Retention,
-    RetentionTerms, Schedule, SnapshotInfo,
+    AuthorRun, Balance, History, HistoryChange, HistoryQuestion, LegalHold, Reservation,
+    RetainedDirectory, Retention, RetentionTerms, Schedule, SnapshotInfo,
 };
 
 /// The record that exists while there is a snapshot, its garbage, a schedule or a retained
@@ -140,6 +142,9 @@ impl Writer<'_> {
                 is_append_only,
                 grace_secs,
             } => self.retain(name, period_secs, owner, (is_append_only, grace_secs), request),
+            HistoryChange::Reserve { ref name, client, balance } => {
+                self.reserve(name, client, balance, request)
+            }
             HistoryChange::Hold { ref path } => self.begin_hold(path),
             HistoryChange::Release { ref path } => self.end_hold(path),
             HistoryChange::Erase { ref path, ino } => self.erase(path, ino),

@@ -28,6 +28,7 @@ pub fn inspect(tree: &Tree, snapshot: Option<u64>, read: &Operation) -> Outcome 
         reach,
         at,
         order: None,
+        balance: None,
         is_for_digest: false,
     };
     let outcome = read.clone().for_snapshot().ok_or(Errno::EROFS)?.execute(Reading(reader));

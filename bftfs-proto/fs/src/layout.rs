@@ -142,6 +142,7 @@ pub(crate) mod table {
         CUSTODY = 34, versioned: false;
         MAKING = 35, versioned: false;
         AUTHORS = 37, versioned: true;
+        RESERVED = 38, versioned: false;
     }
 }
 

@@ -5,6 +5,7 @@ mod authors;
 mod clients;
 mod history;
 mod reply;
+mod reservations;
 mod traits;
 
 use alloc::vec::Vec;
@@ -29,6 +30,7 @@ pub use history::{
     RetentionTerms, Schedule, SnapshotInfo,
 };
 pub use reply::{AdminLogEntry, AdminRequest, Capacity, DirectoryEntry, Outcome, Response};
+pub use reservations::{Balance, Reservation};
 
 /// Maximum number of bytes of one [`Operation::Read`]. A longer read returns this many.
 pub const READ_BYTES_MAX: u32 = 1 << 20;

@@ -310,6 +310,7 @@ impl Admitted {
             reach: self.reach,
             at: self.at,
             order: None,
+            balance: None,
             is_for_digest: self.is_for_digest,
         }
     }
@@ -360,6 +361,7 @@ impl Admitted {
             reach: self.reach,
             at: self.at,
             order: None,
+            balance: None,
             is_for_digest: false,
         };
         let is_in = |ino| reader.is_within(ino, top) || is_kept(ino);
@@ -449,6 +451,7 @@ impl Admitted {
             | Response::History(_)
             | Response::Retention(_)
             | Response::Authors(_)
+            | Response::Reservations(_)
             | Response::Replayed { .. } => {}
         }
         outcome

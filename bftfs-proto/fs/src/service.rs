@@ -23,7 +23,7 @@ use crate::call::{Credentials, encode_outcome, encode_result};
 use crate::errno::Errno;
 use crate::files::inode::mode_bits;
 use crate::garbage::{sessions, unswept_session};
-use crate::history::{keys, snapshots, terms};
+use crate::history::{keys, reservations, snapshots, terms};
 use crate::layout::{
     self, COOKIE_FIRST, Inode, REMOVED_BLOCKS_MAX, SUPERBLOCK_KEY, Superblock, mark, table,
 };
@@ -177,6 +177,7 @@ impl Service for FileSystem {
         let mut writer = Writer {
             removals: REMOVED_BLOCKS_MAX,
             began: state.steps(),
+            balance: None,
             newest: snapshots::newest(state),
             tree: state,
             who: &Credentials::default(),
@@ -225,6 +226,7 @@ impl Service for FileSystem {
         if !guard::is_guarded(state) {
             guard::forget(state);
             registry::clear(state);
+            reservations::cancel(state, |it| it.client.is_some());
             registry::begin(state, &self.administrators, true);
             let needed = weak(self.founders).min(self.administrators.len());
             approvals::begin(state, u32::try_from(needed).expect("replicas are few"));

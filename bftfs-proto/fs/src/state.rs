@@ -12,7 +12,7 @@ use crate::call::Credentials;
 use crate::errno::Errno;
 use crate::layout::{self, Inode, SUPERBLOCK_KEY, Superblock};
 use crate::objects;
-use crate::operation::{OPERATION_STEPS_MAX, Rule};
+use crate::operation::{Balance, OPERATION_STEPS_MAX, Rule};
 
 /// A limit, or a small one in the unit tests of this package, whose random calls must reach it.
 pub(crate) const fn limit(usual: u64, small: u64) -> u64 {
@@ -92,6 +92,8 @@ pub(crate) struct Reader<'a> {
     pub(crate) at: Option<Moment>,
     /// The client and the agreed time, if the operation is ordered.
     pub(crate) order: Option<(ClientId, Time)>,
+    /// What is left of the reservation that pays for this change, if one does.
+    pub(crate) balance: Option<&'a Balance>,
     /// Only the digest of a long answer is needed.
     pub(crate) is_for_digest: bool,
 }
@@ -117,6 +119,8 @@ pub(crate) struct Writer<'a> {
     pub(crate) removals: usize,
     /// The steps of the tree at the start of the operation.
     pub(crate) began: u64,
+    /// What is left of the reservation that pays for this change, if one does.
+    pub(crate) balance: Option<Balance>,
     /// The number of the newest snapshot.
     pub(crate) newest: Option<u64>,
     /// Sessions to nudge because they got a lock that they waited for.
@@ -184,7 +188,17 @@ impl Writer<'_> {
     pub(crate) fn reader(&self) -> Reader<'_> {
         let &Self { who, rule, session, reach, .. } = self;
         let order = Some((self.client, self.now));
-        Reader { tree: self.tree, who, rule, session, reach, at: None, order, is_for_digest: false }
+        Reader {
+            tree: self.tree,
+            who,
+            rule,
+            session,
+            reach,
+            at: None,
+            order,
+            balance: self.balance.as_ref(),
+            is_for_digest: false,
+        }
     }
 
     pub(crate) fn save(&mut self, ino: Ino, inode: &Inode) {

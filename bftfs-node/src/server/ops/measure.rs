@@ -5,8 +5,9 @@ use std::collections::BTreeMap;
 use bftfs_fs::Capacity;
 use bftfs_ops::metrics::Metrics;
 
-use super::report::StatusReport;
+use super::report::{Agreed, StatusReport};
 use crate::history::HistoryReport;
+use crate::reservations::ReservationReport;
 
 /// Reasons for a suspicion. Their counters begin at zero, or `increase` would miss the first one.
 /// Only releases up to 0.3.0 count `Unfair`.
@@ -145,6 +146,22 @@ pub(super) fn history(history: &HistoryReport, metrics: &mut Metrics) {
     }
     let retained = number(history.retained.len() as u64);
     metrics.gauge("retained_directories", "Retained directories that exist", &[], retained);
+}
+
+/// The balances of reservations. One that is overdrawn has 0 left.
+pub(super) fn reservations(agreed: &Agreed, metrics: &mut Metrics) {
+    for (part, resource) in ["bytes", "inodes", "memory"].into_iter().enumerate() {
+        let (help, sum) = ("What all reservations have left", number(agreed.reserved()[part]));
+        metrics.gauge("capacity_reserved", help, &[("resource", resource)], sum);
+        for ReservationReport { directory, client, set, left, .. } in &agreed.reservations {
+            let client = client.map_or_else(|| "others".into(), |id| id.to_string());
+            let labels =
+                [("directory", &**directory), ("client", &*client), ("resource", resource)];
+            let [set, left] = [set, left].map(|it| number(it.parts()[part].max(0).unsigned_abs()));
+            metrics.gauge("reservation_set", "What a reservation was last set to", &labels, set);
+            metrics.gauge("reservation_left", "What is left of a reservation", &labels, left);
+        }
+    }
 }
 
 /// A number as Prometheus keeps it. Above 2^53 it is rounded.

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 
-use bftfs_fs::history::history;
+use bftfs_fs::history::{history, reservations};
 use bftfs_fs::{Capacity, DiskSpace, agreed_capacity, approvals, registry, reported_disk};
 use bftfs_host::CheckpointRequests;
 use bftfs_net::Links;
@@ -21,6 +21,7 @@ use super::verdict::{Facts, Seat, Trouble, Verdict};
 use super::views::why_not_begun;
 use crate::certified::Certified;
 use crate::history::HistoryReport;
+use crate::reservations::ReservationReport;
 use crate::server::disk_space::DiskReport;
 
 /// The lag above which a replica is not ready, in batches.
@@ -105,6 +106,7 @@ pub(crate) struct Agreed {
     /// Requests of administrators that wait for others.
     waiting_approvals: usize,
     pub(super) history: HistoryReport,
+    pub(super) reservations: Vec<ReservationReport>,
 }
 
 impl Agreed {
@@ -118,22 +120,35 @@ impl Agreed {
         let ids = || (0..).map(ReplicaId).take(links.replicas());
         let named = registry::clients(tree).filter(|(_, client)| !client.name.is_empty());
         names.extend(named.map(|(id, client)| (Principal::Client(id).to_string(), client.name)));
+        let history = history(tree);
+        let name_of = |id| names.get(&Principal::Client(id).to_string()).cloned();
         Self {
+            reservations: ReservationReport::all(&reservations(tree), &history, name_of),
             addresses: ids().filter_map(|id| links.address_of(id)).collect(),
             disks: ids().map(|id| reported_disk(tree, id)).collect(),
             names,
             capacity: agreed_capacity(tree),
             waiting_approvals: approvals::waiting(tree, now),
-            history: HistoryReport::new(&history(tree), now),
+            history: HistoryReport::new(&history, now),
         }
     }
 
+    /// The bytes, inodes and memory that are left of all reservations.
+    pub(super) fn reserved(&self) -> [u64; 3] {
+        let left =
+            |it: &ReservationReport, part: usize| it.left.parts()[part].max(0).unsigned_abs();
+        std::array::from_fn(|part| self.reservations.iter().map(|it| left(it, part)).sum())
+    }
+
+    /// What is reserved counts as used.
     fn used_percent(&self) -> u64 {
         let Capacity { bytes, used_bytes, inodes, used_inodes, memory_bytes, used_memory_bytes } =
             self.capacity;
         let parts = [(used_bytes, bytes), (used_inodes, inodes), (used_memory_bytes, memory_bytes)];
-        let percent = |(used, of): (u64, u64)| used.saturating_mul(100) / of.max(1);
-        parts.into_iter().map(percent).max().unwrap_or(0)
+        let percent = |((used, of), reserved): ((u64, u64), u64)| {
+            used.saturating_add(reserved).saturating_mul(100) / of.max(1)
+        };
+        parts.into_iter().zip(self.reserved()).map(percent).max().unwrap_or(0)
     }
 }
 
@@ -149,6 +164,7 @@ impl StatusReport {
         let faulty =
             self.connected.iter().filter(|who| who.starts_with("client")).filter(is_faulty);
         let late = self.agreed.history.schedules.iter().filter(|schedule| schedule.late);
+        let low = self.agreed.reservations.iter().filter(|reservation| reservation.low);
         let facts = Facts {
             seats: (0..).zip(&self.agreed.disks).map(seat).collect(),
             heard: self.heard(),
@@ -162,6 +178,7 @@ impl StatusReport {
             used_percent: self.agreed.used_percent(),
             waiting_approvals: self.agreed.waiting_approvals,
             late_schedules: late.map(|schedule| schedule.name.clone()).collect(),
+            low_reservations: low.map(ReservationReport::title).collect(),
             snapshots_stop_delegations: self.agreed.history.stops_delegations,
         };
         Self { verdict: facts.verdict(), ..self }

@@ -77,6 +77,7 @@ pub(crate) struct Facts {
     pub(crate) used_percent: u64,
     pub(crate) waiting_approvals: usize,
     pub(crate) late_schedules: Vec<String>,
+    pub(crate) low_reservations: Vec<String>,
     pub(crate) snapshots_stop_delegations: bool,
 }
 
@@ -178,7 +179,10 @@ impl Facts {
                  `bftfs-node admin snapshot list`"
             )
         });
-        let warnings = disks.chain(late).chain(others.into_iter().flatten());
+        let low = self.low_reservations.iter().map(|whose| {
+            format!("the reservation of {whose} is low: renew it with `bftfs-node admin reserve`")
+        });
+        let warnings = disks.chain(late).chain(low).chain(others.into_iter().flatten());
         troubles.chain(clients).chain(warnings.map(|text| (Health::Warning, text))).collect()
     }
 }

@@ -258,6 +258,13 @@ pub(super) fn describe_among(
     change: &Operation,
     before: Option<&History>,
 ) -> String {
+    if let Operation::ChangeHistory(HistoryChange::Reserve { client: Some(id), .. }) = change {
+        return format!(
+            "{} (client {id} is {:?})",
+            describe(change, before),
+            name_of(clients, *id)
+        );
+    }
     let mut change = change.clone();
     if let Operation::SetClient { client, record } = &mut change
         && record.name.is_empty()

@@ -74,7 +74,7 @@ impl Session {
     }
 
     /// Finds a client by its id or name.
-    fn find(&self, which: &str) -> anyhow::Result<KnownClient> {
+    pub(super) fn find(&self, which: &str) -> anyhow::Result<KnownClient> {
         find(self.clients()?, which)
     }
 

@@ -1,6 +1,7 @@
 //! `bftfs-node admin snapshot`, and what all changes of snapshots and retention share.
 
 mod arguments;
+mod reservations;
 mod retention;
 mod wording;
 
@@ -20,6 +21,7 @@ use crate::history::{HistoryReport, NO_DELEGATIONS};
 use crate::period::date;
 
 pub(super) use arguments::{Command, Retain, RetainedPath};
+pub(super) use reservations::Reserve;
 pub(super) use wording::describe;
 
 const TOO_EARLY: &str = "snapshots and retained directories need a cluster of level 3: upgrade the \

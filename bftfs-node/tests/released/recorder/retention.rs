@@ -2,7 +2,7 @@
 
 use bftfs_fs::Errno::{EEXIST, EINVAL, ENAMETOOLONG, EOPNOTSUPP, EPERM};
 use bftfs_fs::history::{
-    FOR_EVER, HOLE_BYTES_MAX, HistoryChange, HistoryQuestion, MARGIN_SECS, RETENTION_XATTR,
+    Balance, FOR_EVER, HOLE_BYTES_MAX, HistoryChange, HistoryQuestion, MARGIN_SECS, RETENTION_XATTR,
 };
 use bftfs_fs::{Allocation, Ino, Operation, ROOT, RenameMode, XattrMode};
 
@@ -164,7 +164,9 @@ pub(super) fn options(s: &mut Script) {
         is_append_only: Some(true),
         grace_secs: Some(10),
     };
-    s.succeed(admin, [change(with)]);
+    let balance = Some(Balance { bytes: 9000, inodes: 9, memory_bytes: 9000 });
+    let reserve = HistoryChange::Reserve { name: bytes("a"), client: None, balance };
+    s.succeed(admin, [change(with), change(reserve)]);
     let top = s.file(root, lookup(ROOT, "a"));
     let case = s.file(root, mkdir(top, "new"));
     let [held, ino] = [case, top].map(|parent| s.file(root, create(parent, "f", 0o444)));
@@ -179,6 +181,7 @@ pub(super) fn options(s: &mut Script) {
     s.succeed(root, [held, ino].map(|ino| Operation::Getxattr { ino, name: name.clone() }));
     let questions = [
         HistoryQuestion::Retention,
+        HistoryQuestion::Reservations,
         HistoryQuestion::Find { path: path.clone() },
         HistoryQuestion::Keepers { ino },
         HistoryQuestion::Authors { ino, snapshot: None, skip: 0 },

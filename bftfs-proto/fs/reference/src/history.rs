@@ -114,6 +114,9 @@ impl Reference {
             HistoryChange::Hold { path } => self.set_hold(path, true)?,
             HistoryChange::Release { path } => self.set_hold(path, false)?,
             HistoryChange::Erase { path, ino } => self.erase(at, path, *ino)?,
+            HistoryChange::Reserve { name, client, balance } => {
+                self.reserve(name, client.map(|id| id.0), *balance)?;
+            }
             other => panic!("the model has no {other:?}"),
         }
         Ok(Response::Done)

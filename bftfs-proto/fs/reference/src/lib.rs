@@ -16,6 +16,7 @@ mod looks;
 mod numbers;
 mod perform;
 mod ranges;
+mod reservations;
 mod retention;
 mod xattr;
 
@@ -112,6 +113,7 @@ pub struct Reference {
     limbo: limbo::Limbo,
     locks: locks::Locks,
     history: history::History,
+    reservations: reservations::Reservations,
 }
 
 fn may(who: &Credentials, file: &File, mask: u8) -> Result<(), Errno> {
@@ -184,6 +186,7 @@ impl Reference {
             limbo: limbo::Limbo::default(),
             locks: locks::Locks::default(),
             history: history::History::default(),
+            reservations: reservations::Reservations::default(),
         };
         let root = Credentials::default();
         let at = Circumstances { who: &root, session: 0, now: Time::default() };
@@ -255,9 +258,10 @@ impl Reference {
     }
 
     fn room(&self, bytes: u64, inodes: u64) -> Result<(), Errno> {
-        let full = self.used() + bytes > self.bytes_max
-            || self.files.len() as u64 + inodes > self.inodes_max
-            || (self.full || self.scarce) && bytes + inodes > 0;
+        let (free, lacks_memory) = self.free();
+        let full = bytes > free.0
+            || inodes > free.1
+            || (lacks_memory || self.scarce) && bytes + inodes > 0;
         when(Errno::ENOSPC, full)
     }
 

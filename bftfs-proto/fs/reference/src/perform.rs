@@ -19,7 +19,7 @@ impl Reference {
         when(Errno::EOPNOTSUPP, operation.level() > self.level)?;
         self.caller.1 = at.session;
         self.end_graces(at.now);
-        let outcome = self.dispatch(at, operation);
+        let outcome = self.charged(operation, |model| model.dispatch(at, operation));
         self.note_authors(at, operation);
         self.note_growth(at.now);
         outcome

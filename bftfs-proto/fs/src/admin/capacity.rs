@@ -22,6 +22,7 @@ use bftfs_state::Tree;
 use crate::admin::guard::is_guarded;
 use crate::errno::Errno;
 use crate::history::kept_bytes;
+use crate::history::reservations::reserved;
 use crate::layout::{self, DISK_KEY, MEMORY_KEY, Superblock, table};
 use crate::level::{Feature, has};
 use crate::operation::{Capacity, DiskSpace, Operation, Outcome, Response};
@@ -82,8 +83,18 @@ impl Reader<'_> {
 
     /// Whether the state may take more memory.
     pub(crate) fn has_memory(&self) -> bool {
+        self.has_memory_beside(0)
+    }
+
+    /// The same beside all reservations, and so many more bytes.
+    pub(crate) fn has_shared_memory(&self, bytes: u64) -> bool {
+        let [.., reserved] = reserved(self.tree);
+        self.has_memory_beside(reserved + bytes)
+    }
+
+    fn has_memory_beside(&self, bytes: u64) -> bool {
         let bound = layout::load(self.tree, MEMORY_KEY);
-        bound.is_none_or(|bound: u64| self.tree.memory() < bound)
+        bound.is_none_or(|bound: u64| self.tree.memory().saturating_add(bytes) < bound)
     }
 
     /// What correct replicas report about their disks.
@@ -112,13 +123,14 @@ impl Reader<'_> {
         }
     }
 
-    /// ENOSPC if this would exceed the quota.
+    /// ENOSPC if this would exceed what reservations leave of the quota.
     pub(crate) fn check_capacity(&self, bytes: u64, inodes: u64) -> Result<(), Errno> {
         let superblock = self.superblock();
-        let bytes = superblock.used_bytes.checked_add(bytes);
-        let inodes = superblock.used_inodes.checked_add(inodes);
-        let fits = bytes.is_some_and(|bytes| bytes <= superblock.capacity_bytes)
-            && inodes.is_some_and(|inodes| inodes <= superblock.capacity_inodes);
+        let [reserved_bytes, reserved_inodes, _] = reserved(self.tree);
+        let free_bytes = superblock.capacity_bytes.checked_sub(superblock.used_bytes);
+        let free_inodes = superblock.capacity_inodes.checked_sub(superblock.used_inodes);
+        let fits = free_bytes.is_some_and(|free| bytes <= free.saturating_sub(reserved_bytes))
+            && free_inodes.is_some_and(|free| inodes <= free.saturating_sub(reserved_inodes));
         if fits { Ok(()) } else { Err(Errno::ENOSPC) }
     }
 }
@@ -187,8 +199,8 @@ impl Writer<'_> {
     }
 
     /// Changes the capacity; `None` leaves a bound unchanged. The quota never becomes lower than
-    /// what is in use. In a guarded cluster several administrators may have to ask, also for a
-    /// higher bound: it spends the disks and the memory of all.
+    /// what is in use and reserved. In a guarded cluster several administrators may have to ask,
+    /// also for a higher bound: it spends the disks and the memory of all.
     pub(crate) fn set_capacity(
         &mut self,
         bytes: Option<u64>,
@@ -208,10 +220,16 @@ impl Writer<'_> {
                 }
             }
         }
-        let used_bytes = self.tree.uncounted(|| self.reader().capacity().used_bytes);
-        self.set_quota(bytes.map(|bytes| bytes.max(used_bytes)), inodes);
+        let now = self.tree.uncounted(|| self.reader().capacity());
+        let [reserved_bytes, reserved_inodes, reserved_memory] = reserved(self.tree);
+        self.set_quota(
+            bytes.map(|it| it.max(now.used_bytes.saturating_add(reserved_bytes))),
+            inodes.map(|it| it.max(now.used_inodes.saturating_add(reserved_inodes))),
+        );
         if let Some(memory_bytes) = memory_bytes {
-            bound_memory(self.tree, memory_bytes);
+            let least =
+                if reserved_memory > 0 { now.used_memory_bytes + reserved_memory } else { 0 };
+            bound_memory(self.tree, memory_bytes.max(least));
         }
         if has(self.tree, Feature::RoomRecalls) && !self.reader().has_room(0) {
             want_all(self.tree, self.now, self.nudges);

@@ -19,12 +19,15 @@
 //!            35 ino 1                 the turn of the terms that began when its hold was released
 //! authors    37 ino 0                 LastRun: who has added the last bytes of a retained file
 //!            37 ino number            AuthorRun: an earlier one, counted from 1
+//! reserved   38                       the bytes, inodes and memory that all reservations have left
+//!            38 top                   Reservation of all clients without their own
+//!            38 top client            Reservation
 //! ```
 //! Names have no NUL, so past records sort like their keys.
 
 use alloc::vec::Vec;
 
-use bftfs_proto::types::SessionId;
+use bftfs_proto::types::{ClientId, SessionId};
 
 use crate::attributes::Ino;
 use crate::layout::{one, table, two};
@@ -35,6 +38,7 @@ pub(crate) const SCHEDULES: &[u8] = &[table::HISTORY, 1];
 pub(crate) const TOPS: &[u8] = &[table::HISTORY, 2];
 pub(crate) const TERMS: &[u8] = &[table::HISTORY, 3];
 pub(crate) const HOLDS: &[u8] = &[table::HISTORY, 4];
+pub(crate) const RESERVED: &[u8] = &[table::RESERVED];
 pub(crate) const SHORT_DISKS: &[u8] = &[table::SHORT_DISKS];
 pub(crate) const GATHERING: &[u8] = &[table::SHORT_DISKS, 0];
 
@@ -94,6 +98,11 @@ pub(crate) fn runs(ino: Ino) -> [u8; 9] {
 
 pub(crate) fn run(ino: Ino, number: u64) -> [u8; 17] {
     two(table::AUTHORS, ino.0, number)
+}
+
+pub(crate) fn reservation(top: Ino, client: Option<ClientId>) -> Vec<u8> {
+    let client = client.into_iter().flat_map(|id| id.0.to_be_bytes());
+    one(table::RESERVED, top.0).into_iter().chain(client).collect()
 }
 
 /// The key of a past record.

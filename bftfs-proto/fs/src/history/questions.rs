@@ -49,6 +49,7 @@ impl Reader<'_> {
                 Ok(Response::Snapshots(keepers))
             }
             HistoryQuestion::Authors { ino, snapshot, skip } => self.authors(ino, snapshot, skip),
+            HistoryQuestion::Reservations => Ok(Response::Reservations(super::reservations(tree))),
             HistoryQuestion::Awaited => Ok(Response::Found(gathering::awaited(tree))),
         }
     }

@@ -231,6 +231,7 @@ impl Writer<'_> {
         if ino == retained.top {
             self.tree.remove(&keys::top(ino));
             Terms::default().save(self.tree, ino);
+            super::reservations::cancel(self.tree, |it| it.top == ino);
             self.end_history();
         }
     }

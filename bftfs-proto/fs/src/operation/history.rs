@@ -7,6 +7,7 @@ use bftfs_proto::types::ClientId;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
+use super::Balance;
 use crate::attributes::{Ino, Time};
 
 /// A change of snapshots, schedules or retained directories. Each needs the approvals, except as
@@ -85,6 +86,17 @@ pub enum HistoryChange {
         /// The file that is meant. ESTALE if another one has the name by now.
         ino: Ino,
     },
+    /// Sets what is left of a reservation. To raise it needs that much room: ENOSPC, or EBUSY to be
+    /// repeated.
+    Reserve {
+        /// The name of a retained directory. ENOENT if there is none.
+        name: Bytes,
+        /// `None` for all clients together that have no reservation of their own there.
+        client: Option<ClientId>,
+        /// Each part is from 0 to [`crate::history::BALANCE_MAX`]. `None` removes the reservation,
+        /// or gives ENODATA.
+        balance: Option<Balance>,
+    },
 }
 
 /// What administrators can ask beyond [`History`].
@@ -117,6 +129,8 @@ pub enum HistoryQuestion {
         /// How many runs to leave out.
         skip: u64,
     },
+    /// Returns [`crate::Response::Reservations`].
+    Reservations,
 }
 
 /// What holds in retained directories beside their periods.

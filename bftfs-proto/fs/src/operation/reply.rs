@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 use crate::attributes::{Attributes, FileType, Ino, Statistics, Time};
 use crate::errno::Errno;
 
-use super::{AuthorRun, History, Lock, Operation, RegisteredClient, Retention, Rule};
+use super::{AuthorRun, History, Lock, Operation, RegisteredClient, Reservation, Retention, Rule};
 
 /// The result of a call.
 pub type Outcome = Result<Response, Errno>;
@@ -212,6 +212,8 @@ pub enum Response {
     Retention(Retention),
     /// Runs in the order of their offsets, at most [`crate::history::AUTHOR_RUNS_PAGE`].
     Authors(Vec<AuthorRun>),
+    /// All reservations.
+    Reservations(Vec<Reservation>),
 }
 
 /// A change that administrators have made.

@@ -357,12 +357,14 @@ impl Operation {
                 | HistoryQuestion::Find { .. }
                 | HistoryQuestion::Keepers { .. }
                 | HistoryQuestion::Authors { .. }
+                | HistoryQuestion::Reservations
                 | HistoryQuestion::Awaited,
             )
             | Self::Gather
             | Self::Gathered { .. }
             | Self::ChangeHistory(
                 HistoryChange::RetainWith { .. }
+                | HistoryChange::Reserve { .. }
                 | HistoryChange::Hold { .. }
                 | HistoryChange::Release { .. }
                 | HistoryChange::Erase { .. },

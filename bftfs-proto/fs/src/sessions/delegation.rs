@@ -238,6 +238,10 @@ impl Reader<'_> {
     /// ENOSPC if this does not fit. From level 2 on, EBUSY if it fits once the holders have
     /// returned the room that is set aside for them.
     pub(crate) fn check_shared_room(&self, bytes: u64, inodes: u64) -> Result<(), Errno> {
+        if let Some(balance) = self.balance {
+            let fits = balance.covers(bytes, inodes) && !self.is_disk_scarce();
+            return if fits { Ok(()) } else { Err(Errno::ENOSPC) };
+        }
         let beside = self.check_room_beside_holders(bytes, inodes);
         if beside.is_err()
             && has(self.tree, Feature::RoomRecalls)
@@ -259,7 +263,11 @@ impl Reader<'_> {
 
     fn check_all_room(&self, bytes: u64, inodes: u64) -> Result<(), Errno> {
         self.check_capacity(bytes.saturating_add(self.kept_bytes()), inodes)?;
-        if self.has_memory() && !self.is_disk_scarce() { Ok(()) } else { Err(Errno::ENOSPC) }
+        if self.has_shared_memory(0) && !self.is_disk_scarce() {
+            Ok(())
+        } else {
+            Err(Errno::ENOSPC)
+        }
     }
 
     /// Whether the quota has what is set aside for the holders.

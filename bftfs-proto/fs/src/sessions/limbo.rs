@@ -119,6 +119,7 @@ pub(crate) fn is_overdue(tree: &Tree) -> bool {
         reach: Reach::Shared,
         at: None,
         order: None,
+        balance: None,
         is_for_digest: false,
     };
     reader.leaving_limbo().is_some()

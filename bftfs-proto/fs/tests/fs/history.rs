@@ -14,6 +14,7 @@ mod makers;
 mod model;
 mod overlaps;
 mod reading;
+mod reservations;
 mod retention;
 mod rig;
 mod room;

@@ -125,6 +125,50 @@ fn the_status_and_the_metrics_show_a_schedule_its_first_snapshot_and_retention()
 }
 
 #[test]
+fn a_log_spends_its_reservation_and_names_its_author() {
+    with_cluster(1, |lab| {
+        let address = TcpListener::bind("127.0.0.1:0")?.local_addr()?;
+        let programs = with_more_options("bftfs-node", &format!("--http {}", address.port()))?;
+        lab.cluster.install(0, Some(programs.path()))?;
+        lab.cluster.restart(0)?;
+        run(lab, "retain a\"b --for 7y")?;
+        run(lab, "reserve a\"b --client dev --bytes 1000")?;
+        let mount = lab.mount("mnt", MountMode::Strict)?;
+        let mut log = fs::File::create(mount.point().join("a\"b/x y\n"))?;
+        run(lab, "snapshot take empty")?;
+        log.write_all(&[1; 400])?;
+        assert_eq!(log.write(&[1; 600]).map_err(|it| it.kind()), Err(io::ErrorKind::StorageFull));
+
+        has(&run(lab, "authors a\"b")?, &["\n/a\"b/x\\x20y\\x0a 0 400 wrote ", "Z dev\n"]);
+        let made = json_of(lab, "authors a\"b --snapshot empty")?;
+        ensure!(made["action"] == "made" && made["client"]["name"] == "dev", "{made}");
+        for (line, status, why) in [
+            ("authors a\"b/z", REFUSED, "there is no \"/a"),
+            ("authors a\"b --snapshot z", REFUSED, "no snapshot \"z\""),
+            ("authors z", REFUSED, "in no retained directory"),
+            ("reserve z --bytes 1", REFUSED, "is no retained directory"),
+            ("reserve a\"b --client z --bytes 1", REFUSED, "no client \"z\""),
+            ("reserve a\"b --remove", REFUSED, "no reservation of all other"),
+            ("reserve a\"b --bytes 1P", REFUSED, "free and unreserved"),
+            ("reserve a\"b --bytes 5P", USAGE, "can be reserved"),
+        ] {
+            has(&run_as(lab, "admin", line, status)?, &[why]);
+        }
+        let all = &json_of(lab, "reservations")?["reservations"];
+        ensure!(
+            all[0]["set"]["bytes"] == 1000 && all[0]["low"] == true && all[1].is_null(),
+            "{all}"
+        );
+        has(&status(lab)?, &["of 1000 B left, 63 of 64 inodes", "is low: renew it"]);
+        let mut http = TcpStream::connect(address)?;
+        write!(http, "GET /metrics HTTP/1.0\r\nHost: {address}\r\n\r\n")?;
+        has(&io::read_to_string(http)?, &[r#"bftfs_reservation_left{directory="/a\\\"b",client="#]);
+        run(lab, "reserve a\"b --client dev --remove")?;
+        Ok(log.write_all(&[1; 600])?)
+    });
+}
+
+#[test]
 fn an_approver_sees_what_is_asked_and_nothing_changes_before() {
     with_cluster(1, |lab| {
         for line in

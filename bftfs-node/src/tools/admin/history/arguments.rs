@@ -131,7 +131,7 @@ fn interval(text: &str) -> anyhow::Result<Period> {
     Ok(period)
 }
 
-fn name_in_root(path: &OsStr) -> anyhow::Result<Bytes> {
+pub(super) fn name_in_root(path: &OsStr) -> anyhow::Result<Bytes> {
     let mut parts = path.as_bytes().split(|&byte| byte == b'/').filter(|part| !part.is_empty());
     let name = parts.next().filter(|name| !matches!(*name, b"." | b".."));
     ensure!(

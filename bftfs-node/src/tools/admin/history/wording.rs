@@ -8,6 +8,7 @@ use bftfs_fs::history::{
 };
 use bftfs_proto::types::Wall;
 
+use super::reservations;
 use crate::history::quoted_path;
 use crate::period::{Period, date};
 
@@ -46,6 +47,9 @@ pub(in crate::tools::admin) fn describe(
         HistoryChange::RetainWith { ref name, period_secs, owner, is_append_only, grace_secs } => {
             let plain = HistoryChange::Retain { name: name.clone(), period_secs, owner };
             describe(&plain, before) + &options(is_append_only, grace_secs)
+        }
+        HistoryChange::Reserve { ref name, client, balance } => {
+            reservations::describe(name, client, balance)
         }
         HistoryChange::Hold { ref path } => format!("put {} on hold", quoted_path(path)),
         HistoryChange::Release { ref path } => format!("RELEASE the hold of {}", quoted_path(path)),
@@ -148,6 +152,9 @@ pub(super) fn refusal(change: &HistoryChange, errno: Errno, before: &History, mo
         ) => refused_path(path, errno),
         (HistoryChange::Retain { name, .. } | HistoryChange::RetainWith { name, .. }, _) => {
             refused_retention(&quoted_path(name), errno)
+        }
+        (HistoryChange::Reserve { name, client, .. }, _) => {
+            reservations::refusal(name, *client, errno)
         }
         _ => format!("cannot {}: {errno}", describe(change, Some(before))),
     }

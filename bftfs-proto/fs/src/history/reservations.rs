@@ -1,0 +1,174 @@
+//! Reservations: prepaid room of one client in one retained directory (decision 0048).
+//!
+//! 1. A change with a *payer* asks only whether that reservation suffices.
+//! 2. All other changes, and the holders, count what is left of all reservations as used.
+//! 3. A payer is charged what its change has added, before any garbage is removed. So spending
+//!    takes nothing from others, except for one operation that overdraws.
+
+use alloc::vec::Vec;
+use core::array;
+
+use bftfs_proto::types::ClientId;
+use bftfs_state::Tree;
+
+use super::{Balance, Reservation, kept_bytes, keys, retention};
+use crate::errno::Errno;
+use crate::layout::{self, Inode, Superblock};
+use crate::operation::{Operation, Outcome, Response};
+use crate::state::{Reader, Writer};
+
+/// Maximum number of reservations. One answer has room for all.
+pub const RESERVATIONS_MAX: usize = 1024;
+/// The largest part of a reservation.
+pub const BALANCE_MAX: i64 = 1 << 52;
+const _: () = assert!(BALANCE_MAX.unsigned_abs().checked_mul(RESERVATIONS_MAX as u64).is_some());
+
+impl Balance {
+    /// Its parts, with 0 for those that are overdrawn.
+    pub(crate) fn credit(self) -> [u64; 3] {
+        self.parts().map(|part| part.try_into().unwrap_or(0))
+    }
+
+    /// Whether administrators can set it.
+    pub(crate) fn is_valid(self) -> bool {
+        self.parts().iter().all(|part| (0..=BALANCE_MAX).contains(part))
+    }
+
+    /// Rule 1. What a change takes of the memory is known only afterwards.
+    pub(crate) fn covers(self, bytes: u64, inodes: u64) -> bool {
+        let [bytes_left, inodes_left, memory_left] = self.credit();
+        bytes <= bytes_left && inodes <= inodes_left && memory_left > 0
+    }
+}
+
+/// All reservations, by directory and client.
+#[must_use]
+pub fn reservations(tree: &Tree) -> Vec<Reservation> {
+    tree.prefix(keys::RESERVED).skip(1).map(|(_, record)| layout::decode(record)).collect()
+}
+
+/// The bytes, inodes and memory that are left of all reservations.
+pub(crate) fn reserved(tree: &Tree) -> [u64; 3] {
+    tree.uncounted(|| layout::load(tree, keys::RESERVED)).unwrap_or_default()
+}
+
+/// Makes, changes or removes a reservation that had this credit. The sums exist while any does.
+fn replace(tree: &mut Tree, key: &[u8], old: [u64; 3], new: Option<Reservation>) {
+    let (sums, credit) = (reserved(tree), new.map(|it| it.left.credit()).unwrap_or_default());
+    let sums: [u64; 3] = array::from_fn(|part| sums[part] - old[part] + credit[part]);
+    layout::store(tree, keys::RESERVED, &sums);
+    if let Some(new) = new {
+        layout::store(tree, key, &new);
+    } else if tree.remove(key) && tree.prefix(keys::RESERVED).nth(1).is_none() {
+        tree.remove(keys::RESERVED);
+    }
+}
+
+/// Removes some of the reservations.
+pub(crate) fn cancel(tree: &mut Tree, which: impl Fn(&Reservation) -> bool) {
+    tree.change_uncounted(|tree| {
+        for old in reservations(tree).into_iter().filter(which) {
+            replace(tree, &keys::reservation(old.top, old.client), old.left.credit(), None);
+        }
+    });
+}
+
+/// What is in use, and whether the files alone exceed the quota.
+fn used(tree: &Tree) -> ([u64; 3], bool) {
+    let Superblock { capacity_bytes, capacity_inodes, used_bytes, used_inodes, .. } =
+        tree.uncounted(|| Superblock::of(tree));
+    let is_over = used_bytes > capacity_bytes || used_inodes > capacity_inodes;
+    ([used_bytes.saturating_add(kept_bytes(tree)), used_inodes, tree.memory()], is_over)
+}
+
+impl Reader<'_> {
+    fn payer(&self, client: ClientId, operation: &Operation) -> Option<Reservation> {
+        let may_pay = |_: &_| self.reach.is_shared() && self.tree.contains(keys::RESERVED);
+        let ino = operation.charged_file().filter(may_pay)?;
+        // A file from `O_TMPFILE` is not retained yet, and its directory may be gone.
+        let top = self.retained_top(self.rule.subtree.unwrap_or(ino)).or_else(|| {
+            let inode: Inode = layout::load(self.tree, &layout::inode_key(ino))?;
+            self.retained_top(if inode.is_temporary() { inode.parent } else { ino })
+        })?;
+        let of = |client| layout::load(self.tree, &keys::reservation(top, client));
+        of(Some(client)).or_else(|| of(None))
+    }
+}
+
+impl Writer<'_> {
+    /// Makes a change, and charges it to its payer if it has one.
+    pub(crate) fn charged(
+        &mut self,
+        operation: &Operation,
+        change: impl FnOnce(&mut Self) -> Outcome,
+    ) -> Outcome {
+        let Some(payer) = self.tree.uncounted(|| self.reader().payer(self.client, operation))
+        else {
+            return change(self);
+        };
+        let Reservation { top, client, set, left: old } = payer;
+        // Some changes ask for no room, and still take a little.
+        if old.parts().iter().any(|part| *part < 0) {
+            return Err(Errno::ENOSPC);
+        }
+        let (before, _) = used(self.tree);
+        self.balance = Some(old);
+        let outcome = change(self);
+        self.balance = None;
+        let (after, is_over) = used(self.tree);
+        let [bytes, inodes, memory_bytes] =
+            array::from_fn(|part| after[part].wrapping_sub(before[part]).cast_signed());
+        let left = Balance {
+            // What a truncation seems to free may go to a snapshot in later operations.
+            bytes: old.bytes - bytes.max(0),
+            inodes: old.inodes - inodes.max(0),
+            // Records grow and shrink with the numbers in them, which must not add up.
+            memory_bytes: (old.memory_bytes - memory_bytes).min(set.memory_bytes),
+        };
+        if left != old {
+            let (key, new) = (keys::reservation(top, client), Reservation { left, ..payer });
+            self.tree.change_uncounted(|tree| replace(tree, &key, old.credit(), Some(new)));
+        }
+        if is_over {
+            // Holders may have taken more than there was.
+            self.set_quota(None, None);
+        }
+        outcome
+    }
+
+    /// [`super::HistoryChange::Reserve`].
+    pub(super) fn reserve(
+        &mut self,
+        name: &[u8],
+        client: Option<ClientId>,
+        balance: Option<Balance>,
+        request: &Operation,
+    ) -> Outcome {
+        let top = retention::all(self.tree).find(|top| top.name == name).ok_or(Errno::ENOENT)?.ino;
+        let key = keys::reservation(top, client);
+        let old = layout::load::<Reservation>(self.tree, &key);
+        let credit = old.map(|old| old.left.credit()).unwrap_or_default();
+        if let Some(balance) = balance {
+            if !balance.is_valid() || client.is_some_and(|id| id.as_replica().is_some()) {
+                return Err(Errno::EINVAL);
+            }
+            if old.is_none() && reservations(self.tree).len() >= RESERVATIONS_MAX {
+                return Err(Errno::ERANGE);
+            }
+            let [bytes, inodes, memory_bytes] =
+                array::from_fn(|part| balance.credit()[part].saturating_sub(credit[part]));
+            if memory_bytes > 0 && !self.reader().has_shared_memory(memory_bytes) {
+                return Err(Errno::ENOSPC);
+            }
+            self.reader().check_room(bytes, inodes)?;
+        } else if old.is_none() {
+            return Err(Errno::ENODATA);
+        }
+        if let Some(answer) = self.ask(request) {
+            return Ok(answer);
+        }
+        let new = balance.map(|set| Reservation { top, client, set, left: set });
+        replace(self.tree, &key, credit, new);
+        Ok(Response::Done)
+    }
+}
