@@ -144,6 +144,11 @@ impl Reader<'_> {
         registry(self.tree).admins
     }
 
+    /// The key of a client, unless only the cluster file has that. Asking takes no step.
+    pub(crate) fn registered_key(&self, id: ClientId) -> Option<PublicKey> {
+        self.tree.uncounted(|| client(self.tree, id))?.key
+    }
+
     /// Lists the clients after the given one. For administrators.
     pub(crate) fn list_clients(&self, after: Option<ClientId>) -> Outcome {
         let mut rest = clients_after(self.tree, after);

@@ -9,7 +9,6 @@ use serde::{Deserialize, Serialize};
 
 use super::retention::permit;
 use super::{AuthorRun, keys, snapshots};
-use crate::admin::registry;
 use crate::attributes::{FileType, Ino};
 use crate::errno::Errno;
 use crate::layout::{self, Dentry, Inode, REMOVED_BLOCKS_MAX};
@@ -90,7 +89,7 @@ impl Reader<'_> {
 impl Writer<'_> {
     fn new_run(&self, start: u64, is_made: bool) -> AuthorRun {
         let (client, uid, time) = (self.client, self.who.uid, self.now);
-        let key = self.tree.uncounted(|| registry::client(self.tree, client)).and_then(|it| it.key);
+        let key = self.reader().registered_key(client);
         AuthorRun { start, end: start, is_made, client, key, uid, time }
     }
 
