@@ -34,6 +34,7 @@ use bftfs_state::Tree;
 use serde::{Deserialize, Serialize};
 
 use crate::attributes::Time;
+use crate::errno::Errno;
 use crate::layout::{self, Garbage, table};
 use crate::operation::{Operation, Outcome, Response};
 use crate::state::{Reader, Writer};
@@ -145,6 +146,7 @@ impl Writer<'_> {
             HistoryChange::Reserve { ref name, client, balance } => {
                 self.reserve(name, client, balance, request)
             }
+            HistoryChange::Restored { .. } => Err(Errno::EINVAL),
             HistoryChange::Hold { ref path } => self.begin_hold(path),
             HistoryChange::Release { ref path } => self.end_hold(path),
             HistoryChange::Erase { ref path, ino } => self.erase(path, ino),

@@ -8,7 +8,7 @@ use bftfs_proto::level::LEVEL_MIN;
 use bftfs_proto::members::Members;
 use bftfs_proto::service::{Context, Keys, Nudge, Reading, Service};
 use bftfs_proto::types::{ClientId, Seq, SessionId, Wall};
-use bftfs_state::{Seen, Tree};
+use bftfs_state::{Digest, Seen, Tree};
 use bytes::Bytes;
 
 use crate::admin::approvals;
@@ -278,6 +278,13 @@ impl FileSystem {
         approvals::begin(state, 1);
         guard::forget(state);
         self.begin_restored(state, time);
+    }
+
+    /// [`Self::begin_restored`] for the backup with this time and digest. If that has level 4 or
+    /// more, the administrators' log tells of it.
+    pub fn begin_from_backup(&self, state: &mut Tree, time: Wall, backup: Digest) {
+        self.begin_restored(state, time);
+        guard::log_restore(state, time.into(), backup);
     }
 
     /// Like [`Self::begin_anew`], but the same changes need as many administrators as before. What

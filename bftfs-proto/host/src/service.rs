@@ -33,7 +33,7 @@ impl HostedService for FileSystem {
         let StateRoot { seq, time, members, .. } = loaded.root;
         match (seq, members) {
             (Seq(0), Digest::ZERO) => self.begin_anew(&mut loaded.service, time),
-            (Seq(0), _) => self.begin_restored(&mut loaded.service, time),
+            (Seq(0), backup) => self.begin_from_backup(&mut loaded.service, time, backup),
             _ => {}
         }
     }

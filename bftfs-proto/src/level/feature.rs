@@ -64,6 +64,7 @@ features! {
     4 FrozenTemporaries "A chmod also freezes a file that gets its retained name afterwards.",
     4 RetentionAttribute "A file tells of its retention in an extended attribute.",
     4 Authors "The client, key, user and time of each retained byte are recorded.",
+    4 LoggedPast "The log has restores, and the snapshots that one administrator takes alone.",
     4 MorePlaces "Schedules have 512 places, not 192.",
     4 UnguardedLog "The changes of administrators are logged also if the cluster is not guarded.",
     // Storage.

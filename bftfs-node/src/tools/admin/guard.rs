@@ -1,6 +1,7 @@
 //! `bftfs-node admin guard` and `log`: approvals for clients and capacity, and who gave them.
 
 use anyhow::{Context as _, bail};
+use bftfs_fs::history::HistoryChange;
 use bftfs_fs::{AdminLogEntry, Errno, Operation, Response, Rule};
 use bftfs_proto::types::ClientId;
 use serde_json::{Value, json};
@@ -14,6 +15,11 @@ use crate::period::date;
 pub(super) const GUARDED: &str = "approvals also cover the access of clients and the capacity, and \
                                   changes are logged";
 const TOO_EARLY: &str = "this needs a cluster of level 2: see `bftfs-node status`";
+const OPERATORS: &str = "the operators of the replicas";
+
+fn is_restore(change: &Operation) -> bool {
+    matches!(change, Operation::ChangeHistory(HistoryChange::Restored { .. }))
+}
 
 impl Session {
     /// Whether the cluster is guarded, and its log after a number. `None` below level 2.
@@ -65,11 +71,16 @@ impl Session {
         if as_json {
             let who = |id: &ClientId| json!({ "id": id.0, "name": name(id) });
             let entries = entries.iter().map(|entry| {
+                let asked_by = if is_restore(&entry.change) {
+                    json!({ "id": null, "name": OPERATORS })
+                } else {
+                    who(&entry.asked_by)
+                };
                 json!({
                     "number": entry.number,
                     "time": date(entry.time),
                     "what": describe_among(&clients, &entry.change, None),
-                    "asked_by": who(&entry.asked_by),
+                    "asked_by": asked_by,
                     "approved_by": Value::from_iter(entry.approved_by.iter().map(who)),
                 })
             });
@@ -88,6 +99,7 @@ impl Session {
             println!("{number} {} {}", date(*time), describe_among(&clients, change, None));
             let others: Vec<_> = approved_by.iter().map(name).collect();
             match others.join(", ").as_str() {
+                _ if is_restore(change) => println!("    by {OPERATORS}"),
                 "" => println!("    by {} alone", name(asked_by)),
                 others => println!("    asked for by {}, approved by {others}", name(asked_by)),
             }

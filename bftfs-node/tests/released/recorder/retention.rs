@@ -5,6 +5,7 @@ use bftfs_fs::history::{
     Balance, FOR_EVER, HOLE_BYTES_MAX, HistoryChange, HistoryQuestion, MARGIN_SECS, RETENTION_XATTR,
 };
 use bftfs_fs::{Allocation, Ino, Operation, ROOT, RenameMode, XattrMode};
+use bftfs_proto::Digest;
 
 use super::administration::{CONFINED, set_client};
 use super::history::age;
@@ -189,6 +190,7 @@ pub(super) fn options(s: &mut Script) {
     s.succeed(admin, questions.map(Operation::AskHistory));
     let erase = change(HistoryChange::Erase { path: bytes("a/case/f"), ino: held });
     s.refuse(admin, EPERM, [erase.clone()]);
+    s.refuse(admin, EINVAL, [change(HistoryChange::Restored { backup: Digest::ZERO })]);
     s.succeed(admin, [change(HistoryChange::Release { path })]);
     s.refuse(root, EPERM, [unlink(case, "f", false)]);
     s.succeed(admin, [erase, Operation::AdminLog { after: 0 }]);

@@ -8,16 +8,20 @@
 
 use alloc::vec::Vec;
 
+use bftfs_proto::Digest;
 use bftfs_proto::types::ClientId;
 use bftfs_state::Tree;
 
+use crate::attributes::Time;
 use crate::layout::{self, GUARD_KEY, UNGUARDED_KEY, table};
 use crate::level::{Feature, has};
-use crate::operation::{AdminLogEntry, Operation, RegisteredClient, Response, Rule};
+use crate::operation::{AdminLogEntry, HistoryChange, Operation, RegisteredClient, Response, Rule};
 use crate::state::{Reader, Writer};
 
 /// Entries of the log that are kept. Each has less than 1 KiB, so one answer has room for all.
 pub const ADMIN_LOG_ENTRIES_MAX: u64 = 1024;
+/// Further entries, for snapshots that one administrator took alone. Each has less than 128 bytes.
+const LOGGED_SNAPSHOTS_MAX: u64 = 400;
 
 fn entry_key(number: u64) -> [u8; 9] {
     layout::one(table::GUARD, number)
@@ -56,8 +60,7 @@ pub(crate) fn only_takes_away(old: &RegisteredClient, new: &RegisteredClient) ->
 impl Reader<'_> {
     /// The entries of the log after this number. For administrators.
     pub(crate) fn admin_log(&self, after: u64) -> Response {
-        let later = self.tree.range(&entry_key(after.saturating_add(1)), &[table::GUARD + 1]);
-        let entries = later.map(|(_, entry)| layout::decode(entry)).collect();
+        let entries = entries(self.tree, after).collect();
         Response::AdminLog { guarded: is_guarded(self.tree), entries }
     }
 }
@@ -80,22 +83,58 @@ impl Writer<'_> {
 
     /// Logs a change that this administrator makes, and for which these others asked before.
     pub(crate) fn log_change(&mut self, change: &Operation, mut others: Vec<ClientId>) {
-        let counter = if is_guarded(self.tree) {
-            GUARD_KEY
-        } else if has(self.tree, Feature::UnguardedLog) {
-            UNGUARDED_KEY
-        } else {
-            return;
-        };
-        let last = self.tree.uncounted(|| layout::load::<u64>(self.tree, counter));
-        let number = last.unwrap_or(0).saturating_add(1);
         others.push(self.client);
-        let (asked_by, time, change) = (others.remove(0), self.now, change.clone());
-        let entry = AdminLogEntry { number, time, change, asked_by, approved_by: others };
-        layout::store(self.tree, counter, &number);
-        layout::store(self.tree, &entry_key(number), &entry);
-        if let Some(oldest) = number.checked_sub(ADMIN_LOG_ENTRIES_MAX) {
-            self.tree.remove(&entry_key(oldest));
-        }
+        let asked_by = others.remove(0);
+        log(self.tree, self.now, change.clone(), asked_by, others);
     }
+}
+
+/// Logs a restore, if the level of the backup has that.
+pub(crate) fn log_restore(tree: &mut Tree, time: Time, backup: Digest) {
+    if has(tree, Feature::LoggedPast) {
+        let change = Operation::ChangeHistory(HistoryChange::Restored { backup });
+        log(tree, time, change, ClientId(0), Vec::new());
+    }
+}
+
+fn log(tree: &mut Tree, time: Time, change: Operation, by: ClientId, approved_by: Vec<ClientId>) {
+    let counter = if is_guarded(tree) {
+        GUARD_KEY
+    } else if has(tree, Feature::UnguardedLog) {
+        UNGUARDED_KEY
+    } else {
+        return;
+    };
+    let last = tree.uncounted(|| layout::load::<u64>(tree, counter));
+    let number = last.unwrap_or(0).saturating_add(1);
+    let entry = AdminLogEntry { number, time, change, asked_by: by, approved_by };
+    layout::store(tree, counter, &number);
+    layout::store(tree, &entry_key(number), &entry);
+    if let Some(oldest) = displaced(tree, &entry) {
+        tree.remove(&entry_key(oldest));
+    }
+}
+
+/// The number of the entry that makes way for a new one. Snapshots without approvals displace only
+/// each other, or one administrator could push everything out of the log.
+fn displaced(tree: &Tree, new: &AdminLogEntry) -> Option<u64> {
+    let is_lone = |entry: &AdminLogEntry| {
+        matches!(entry.change, Operation::ChangeHistory(HistoryChange::Take { .. }))
+            && entry.approved_by.is_empty()
+    };
+    if !has(tree, Feature::LoggedPast) {
+        return new.number.checked_sub(ADMIN_LOG_ENTRIES_MAX);
+    }
+    let most = if is_lone(new) { LOGGED_SNAPSHOTS_MAX } else { ADMIN_LOG_ENTRIES_MAX };
+    if new.number <= most {
+        return None;
+    }
+    let mut alike = entries(tree, 0).filter(|entry| is_lone(entry) == is_lone(new));
+    let oldest = alike.next()?.number;
+    (alike.count() as u64 >= most).then_some(oldest)
+}
+
+fn entries(tree: &Tree, after: u64) -> impl Iterator<Item = AdminLogEntry> {
+    let later = tree.range(&entry_key(after.saturating_add(1)), &[table::GUARD + 1]);
+    later.map(|(_, entry)| layout::decode(entry))
 }

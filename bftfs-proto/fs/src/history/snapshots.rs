@@ -12,6 +12,7 @@ use super::{Head, SnapshotInfo, is_scheduled_name, keys};
 use crate::attributes::{Ino, ROOT};
 use crate::errno::Errno;
 use crate::layout::{self, Garbage};
+use crate::level::{Feature, has};
 use crate::objects;
 use crate::operation::{Operation, Outcome, Response, Rule, access};
 use crate::state::{Moment, Reader, Writer};
@@ -153,11 +154,12 @@ impl Writer<'_> {
             return Err(Errno::ERANGE);
         }
         self.reader().check_room_for_snapshot()?;
-        // What one administrator can do is not logged, or it could push the rest out of the log.
-        if keep_secs > UNAPPROVED_SECS_MAX
-            && let Some(answer) = self.ask(request)
-        {
-            return Ok(answer);
+        if keep_secs > UNAPPROVED_SECS_MAX {
+            if let Some(answer) = self.ask(request) {
+                return Ok(answer);
+            }
+        } else if has(self.tree, Feature::LoggedPast) {
+            self.log_change(request, Vec::new());
         }
         self.add_snapshot(name.into(), keep_secs, Some(self.client));
         Ok(Response::Done)

@@ -3,6 +3,7 @@
 use alloc::string::String;
 use alloc::vec::Vec;
 
+use bftfs_proto::Digest;
 use bftfs_proto::types::ClientId;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -96,6 +97,12 @@ pub enum HistoryChange {
         /// Each part is from 0 to [`crate::history::BALANCE_MAX`]. `None` removes the reservation,
         /// or gives ENODATA.
         balance: Option<Balance>,
+    },
+    /// The cluster began again from a backup. Only the log has this, with the time of the backup
+    /// and no meaningful administrator. Asking for it gives EINVAL.
+    Restored {
+        /// The digest of the backup.
+        backup: Digest,
     },
 }
 

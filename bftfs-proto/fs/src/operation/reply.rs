@@ -159,7 +159,7 @@ pub enum Response {
     AdminLog {
         /// Whether it is guarded.
         guarded: bool,
-        /// The oldest first, at most [`crate::ADMIN_LOG_ENTRIES_MAX`].
+        /// The oldest first, at most [`crate::ADMIN_LOG_ENTRIES_MAX`] beside those of snapshots.
         entries: Vec<AdminLogEntry>,
     },
     /// The attributes of a new file without a name, which this session keeps.

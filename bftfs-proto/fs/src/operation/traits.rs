@@ -366,6 +366,7 @@ impl Operation {
                 HistoryChange::RetainWith { .. }
                 | HistoryChange::Reserve { .. }
                 | HistoryChange::Hold { .. }
+                | HistoryChange::Restored { .. }
                 | HistoryChange::Release { .. }
                 | HistoryChange::Erase { .. },
             ) => 4,

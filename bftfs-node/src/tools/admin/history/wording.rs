@@ -51,6 +51,9 @@ pub(in crate::tools::admin) fn describe(
         HistoryChange::Reserve { ref name, client, balance } => {
             reservations::describe(name, client, balance)
         }
+        HistoryChange::Restored { backup } => {
+            format!("RESTORE the backup of this time, digest {backup}; what followed it is gone")
+        }
         HistoryChange::Hold { ref path } => format!("put {} on hold", quoted_path(path)),
         HistoryChange::Release { ref path } => format!("RELEASE the hold of {}", quoted_path(path)),
         HistoryChange::Erase { ref path, ino } => {

@@ -1,7 +1,9 @@
 //! Holds and erasure, and the log that has them.
 
-use bftfs_fs::history::HistoryQuestion;
+use bftfs_fs::history::{HistoryChange, HistoryQuestion};
 use bftfs_fs::{AdminLogEntry, Errno, Operation, Response};
+use bftfs_proto::Digest;
+use bftfs_proto::types::Wall;
 
 use super::rig::*;
 use crate::harness::*;
@@ -120,4 +122,36 @@ fn only_the_last_approval_of_a_hold_starts_the_index() {
     assert!(!host.has_keys(INDEX));
     let answers = [(); 3].map(|()| host.by(DEPUTY, hold("a")));
     assert_eq!(answers, [Err(Errno::EBUSY), Err(Errno::EBUSY), DONE]);
+}
+
+fn brief_snapshot(number: u64) -> Operation {
+    Operation::ChangeHistory(HistoryChange::Take { name: format!("s{number}"), keep_secs: 1 })
+}
+
+#[test]
+fn from_level_4_the_log_has_snapshots_and_restores() {
+    let backup = Digest::of(b"backup");
+    let restored = Operation::ChangeHistory(HistoryChange::Restored { backup });
+    let all = [Operation::Guard, brief_snapshot(0), restored];
+    for (level, logged, refusal) in [(3, 1, Errno::EOPNOTSUPP), (4, 3, Errno::EINVAL)] {
+        let mut host = host_at(level);
+        all[..2].iter().for_each(|change| host.order_as(ADMIN, change));
+        assert_eq!(host.by(ADMIN, all[2].clone()), Err(refusal));
+        host.service.begin_from_backup(&mut host.tree, Wall(host.time), backup);
+        assert_eq!(Vec::from_iter(log(&mut host).into_iter().map(|it| it.change)), all[..logged]);
+    }
+}
+
+#[test]
+fn the_snapshots_of_one_administrator_push_nothing_else_out_of_the_log() {
+    let mut host = unchecked();
+    host.order_as(ADMIN, &Operation::Guard);
+    for number in 2..=1030 {
+        host.order_as(ADMIN, &brief_snapshot(number));
+        if number % 60 == 0 {
+            host.wait(HOUR);
+        }
+    }
+    host.retain("a");
+    assert!(log(&mut host).iter().map(|it| it.number).eq([1].into_iter().chain(631..=1031)));
 }

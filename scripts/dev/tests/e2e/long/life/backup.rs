@@ -36,7 +36,9 @@ impl Life<'_> {
         })?;
         self.on_each_replica(|host| self.wait_until_ready(host))?;
         let after = access()?;
-        ensure!(after == before, "the clients and the log were\n{before}and are\n{after}");
+        let added = after.strip_prefix(&before).unwrap_or_default();
+        let is_logged = added.lines().count() == 2 && added.contains(digest.trim());
+        ensure!(is_logged, "the clients and the log were\n{before}and are\n{after}");
         [ALICE, BOB].iter().try_for_each(|user| self.bash(user, MOUNT))
     }
 }
