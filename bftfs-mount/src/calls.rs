@@ -63,6 +63,7 @@ pub use open::OpenHow;
 pub use policy::Policy;
 pub(crate) use wal::enters_index;
 
+use crate::ids::IdMap;
 use crate::session::client::Client;
 use crate::session::mapped::Mapped;
 use crate::session::wire::Answer;
@@ -122,11 +123,21 @@ impl<C: Backend> Volume<C> {
         lifetime: Duration,
         cache_bytes: usize,
     ) -> Self {
+        Self::with_ids(connection, policy, (lifetime, cache_bytes), IdMap::default())
+    }
+
+    /// The same with a map of ids. It applies to requesters; the caller maps all other ids.
+    pub(crate) fn with_ids(
+        connection: Connection<C>,
+        policy: Policy,
+        (lifetime, cache_bytes): (Duration, usize),
+        ids: IdMap,
+    ) -> Self {
         let bytes_max = (!policy.caches).then_some(cache_bytes);
         let inner = Inner {
             session: Session::new(connection, policy.of_reads()),
             policy,
-            groups: Groups::new(policy.kernel_checks),
+            groups: Groups::new(policy.kernel_checks, ids),
             handles: Handles::default(),
             attribute_cache: AttributeCache::new(lifetime, bytes_max, Instant::now()),
             known: Known::default(),

@@ -42,6 +42,8 @@ pub struct Cli {
     /// opened or locked. It excludes allow_other. With async_append, writes at the end of a file
     /// return before the replicas have them. It excludes sync. With snapshot, the mount shows that
     /// snapshot, read-only and with the inode numbers of the live files.
+    /// uidmap=LOCAL:CLUSTER:COUNT and gidmap=LOCAL:CLUSTER:COUNT map a range of ids of this machine
+    /// to one of the cluster, and can be repeated. Other ids show as nobody, and get no access.
     #[arg(short = 'o', value_name = "OPTION,…", value_delimiter = ',')]
     pub options: Vec<String>,
     /// Memory for files in directories that only this mount uses, such as 512M; an eighth of the

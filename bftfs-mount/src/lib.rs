@@ -29,6 +29,7 @@ pub mod daemon;
 mod ending;
 pub mod fuse;
 pub mod helper;
+mod ids;
 mod log;
 mod mappings;
 mod memory;

@@ -103,7 +103,7 @@ pub enum OptionsError {
          suid, nosuid, exec, noexec, nosymfollow, hard, soft, rdirplus, nordirplus, strictatime, \
          relatime, noatime, diratime, nodiratime, cache=none, cache=read, cache=all, commit=TIME, \
          sync, async, dirsync, lazytime, page_cache, actimeo=SECONDS, snapdir=NAME, fsname=NAME, \
-         subtype=NAME, async_append, snapshot=NAME"
+         subtype=NAME, async_append, snapshot=NAME, uidmap=RANGE, gidmap=RANGE"
     )]
     Unknown(String),
     /// An option whose value is missing or has a comma, backslash or control character.
@@ -217,7 +217,7 @@ impl MountOptions {
         let place = match key {
             "fsname" => Some(&mut self.fsname),
             "subtype" => Some(&mut self.subtype),
-            "snapshot" => None,
+            "snapshot" | "uidmap" | "gidmap" => None,
             _ => return Err(OptionsError::Unknown(word.to_owned())),
         };
         if value.is_empty() || value.contains(|c: char| c == ',' || c == '\\' || c.is_control()) {

@@ -20,6 +20,7 @@ use crate::cli::Cli;
 use crate::control::{Control, Followers};
 use crate::ending::Ending;
 use crate::fuse::{Fuse, Kernel};
+use crate::ids::IdMap;
 use crate::mappings::Mappings;
 use crate::ops::{MountFacts, OperatedMount};
 use crate::options::{
@@ -77,6 +78,8 @@ pub fn run(cli: Cli) -> Result<(), MountError> {
         let error = anyhow!("-o async_append contradicts -o sync and -o dirsync: give only one");
         return Err(MountError { status: EXIT_USAGE, error });
     }
+    let (uid, gid) = (rustix::process::geteuid().as_raw(), rustix::process::getegid().as_raw());
+    let ids = IdMap::parse(&cli.options, uid, gid).or_status(EXIT_USAGE)?;
     let cli = with_absolute_paths(cli).or_status(EXIT_SYSTEM)?;
     let _log = log::start(cli.log.as_deref(), cli.background).or_status(EXIT_SYSTEM)?;
     if cli.background {
@@ -107,7 +110,7 @@ pub fn run(cli: Cli) -> Result<(), MountError> {
     }
     let policy = options.policy(mode).with_cache_bytes(cli.cache_bytes);
     let volume =
-        Volume::with_actimeo(connection.clone(), policy, actimeo(&cli.options), cli.cache_bytes);
+        Volume::with_ids(connection.clone(), policy, (actimeo(&cli.options), cli.cache_bytes), ids);
     let backlog = Arc::new(Backlog::new(connection, rescuer));
     let (stats, followers) = Default::default();
     let mount =
@@ -160,7 +163,8 @@ impl Mount {
         self.backlog.connection.rescue_with(move |rescue| rescuer.save(rescue));
         reach(&self.client, &self.volume, cli.connect_timeout).or_status(EXIT_MOUNT)?;
         if let Some(name) = snapshot(&cli.options) {
-            show_snapshot(&self.backlog.connection, name).or_status(EXIT_MOUNT)?;
+            show_snapshot(&self.backlog.connection, self.volume.ids(), name)
+                .or_status(EXIT_MOUNT)?;
         }
         keep_session(&self.volume, cli.renewal, cli.connect_timeout);
         let desk = self.open_desk(cli).or_status(EXIT_SYSTEM)?;
@@ -364,8 +368,9 @@ fn reach(
 }
 
 /// Puts the snapshot with this name in place of the live files.
-fn show_snapshot(connection: &Connection<Replicas>, name: &str) -> anyhow::Result<()> {
+fn show_snapshot(connection: &Connection<Replicas>, ids: &IdMap, name: &str) -> anyhow::Result<()> {
     let (uid, gid) = (rustix::process::geteuid().as_raw(), rustix::process::getegid().as_raw());
+    let (uid, gid) = (ids.users.of_caller(uid), ids.groups.of_caller(gid));
     let credentials = Credentials { uid, gid, groups: Vec::new() };
     let operation =
         Operation::Snapshots { ino: bftfs_fs::ROOT, name: Some(name.to_owned().into()) };

@@ -16,6 +16,7 @@ use bftfs_proto::client::How;
 use parking_lot::Mutex;
 
 use super::Volume;
+use crate::ids::IdMap;
 use crate::session::Backend;
 
 /// The most processes whose groups are remembered.
@@ -41,6 +42,7 @@ pub struct Requester {
 pub(super) struct Groups {
     /// The kernel has checked each call with the true groups.
     kernel_checks: bool,
+    ids: IdMap,
     /// The groups that were read last, the newest first.
     recent: Mutex<VecDeque<(Requester, Vec<u32>)>>,
     /// The attributes of a directory are being fetched.
@@ -48,22 +50,32 @@ pub(super) struct Groups {
 }
 
 impl Groups {
-    pub(super) fn new(kernel_checks: bool) -> Self {
-        Self { kernel_checks, recent: Mutex::default(), is_fetching: AtomicBool::new(false) }
+    pub(super) fn new(kernel_checks: bool, ids: IdMap) -> Self {
+        Self { kernel_checks, ids, recent: Mutex::default(), is_fetching: AtomicBool::new(false) }
     }
 
     /// The groups that `process` has now. The superuser needs none.
     fn present(&self, process: Requester) -> Vec<u32> {
-        if process.uid == 0 {
+        if self.is_superuser(process) {
             return Vec::new();
         }
         let unknown = || Vec::from_iter((!self.kernel_checks).then_some(UNKNOWN_GROUPS));
-        let groups = visible(process).unwrap_or_else(unknown);
+        let groups = self.visible(process).unwrap_or_else(unknown);
         let mut recent = self.recent.lock();
         recent.retain(|(known, _)| *known != process);
         recent.truncate(PROCESSES_MAX - 1);
         recent.push_front((process, groups.clone()));
         groups
+    }
+
+    fn is_superuser(&self, process: Requester) -> bool {
+        self.ids.users.of_caller(process.uid) == 0
+    }
+
+    /// The groups of a process in the cluster, unless `/proc` hides them.
+    fn visible(&self, process: Requester) -> Option<Vec<u32>> {
+        let local = parse(&status(process.pid)?, process)?.into_iter();
+        Some(local.filter_map(|gid| self.ids.groups.to_cluster(gid)).take(GROUPS_MAX).collect())
     }
 
     fn former(&self, process: Requester) -> Option<Vec<u32>> {
@@ -73,15 +85,24 @@ impl Groups {
 }
 
 impl<C: Backend> Volume<C> {
+    pub(crate) fn ids(&self) -> &IdMap {
+        &self.inner.groups.ids
+    }
+
+    fn with_groups(&self, Requester { uid, gid, .. }: Requester, groups: Vec<u32>) -> Credentials {
+        let ids = self.ids();
+        Credentials { uid: ids.users.of_caller(uid), gid: ids.groups.of_caller(gid), groups }
+    }
+
     /// The credentials that `process` has now.
     pub(super) fn credentials(&self, process: Requester) -> Credentials {
-        with_groups(process, self.inner.groups.present(process))
+        self.with_groups(process, self.inner.groups.present(process))
     }
 
     /// Credentials for a call that needs no permission.
     pub(super) fn last_credentials(&self, process: Requester) -> Credentials {
         let groups = &self.inner.groups;
-        with_groups(process, groups.former(process).unwrap_or_else(|| groups.present(process)))
+        self.with_groups(process, groups.former(process).unwrap_or_else(|| groups.present(process)))
     }
 
     /// Credentials for a `lookup` in `directory`.
@@ -91,9 +112,10 @@ impl<C: Backend> Volume<C> {
         directory: Ino,
         lookup: &Operation,
     ) -> Credentials {
-        if lists_snapshots(directory) && process.uid != 0 {
+        if lists_snapshots(directory) && !self.inner.groups.is_superuser(process) {
             // Neither its mode nor the kernel's checks tell of the directories that were above it.
-            return with_groups(process, visible(process).unwrap_or_else(|| vec![UNKNOWN_GROUPS]));
+            let groups = self.inner.groups.visible(process);
+            return self.with_groups(process, groups.unwrap_or_else(|| vec![UNKNOWN_GROUPS]));
         }
         let is_same_for_all_groups = |who: &Credentials| {
             // The cache would tell of the live directory.
@@ -110,7 +132,8 @@ impl<C: Backend> Volume<C> {
             };
             found.uid == who.uid || !found.has_xattrs && found.mode & ALL_SEARCH == ALL_SEARCH
         };
-        let former = self.inner.groups.former(process).map(|groups| with_groups(process, groups));
+        let former =
+            self.inner.groups.former(process).map(|groups| self.with_groups(process, groups));
         former
             .filter(|who| self.inner.policy.caches && is_same_for_all_groups(who))
             .unwrap_or_else(|| self.credentials(process))
@@ -130,17 +153,6 @@ impl<C: Backend> Volume<C> {
         let operation = Operation::Open { ino, mask: 0, truncate: false };
         self.connection().submit(Call { credentials: who.clone(), operation }, How::Guess, next);
     }
-}
-
-/// The groups of a process, unless `/proc` hides them.
-fn visible(process: Requester) -> Option<Vec<u32>> {
-    let mut groups = parse(&status(process.pid)?, process)?;
-    groups.truncate(GROUPS_MAX);
-    Some(groups)
-}
-
-fn with_groups(Requester { uid, gid, .. }: Requester, groups: Vec<u32>) -> Credentials {
-    Credentials { uid, gid, groups }
 }
 
 /// `/proc/PID/status` (proc(5)). The name of the program in it may be any bytes.
@@ -183,7 +195,7 @@ mod tests {
 
     #[test]
     fn memory_is_bounded_and_the_superuser_needs_no_groups() {
-        let groups = Groups::new(false);
+        let groups = Groups::new(false, IdMap::default());
         for pid in 1..500 {
             groups.present(Requester { pid, uid: 1, gid: 1 });
             assert!(groups.present(Requester { pid, uid: 0, gid: 1 }).is_empty());

@@ -20,6 +20,7 @@ use super::page_cache::PageCache;
 use super::replies::{self, number, place, process};
 use super::{Fuse, configure, convert};
 use crate::calls::{Listing, Node};
+use crate::ids::is_acl;
 use crate::session::{Backend, Error};
 use crate::stats::Kind;
 
@@ -110,6 +111,9 @@ impl<C: Backend> Filesystem for Fuse<C> {
         let call = self.attr(request, Kind::Setattr, Instant::now(), reply);
         let call = self.changing([ino], call);
         let changes = convert::changes(mode, uid, gid, size, atime, mtime);
+        let Some(changes) = self.volume.ids().stored(changes) else {
+            return call.finish(Err(Error::INVAL));
+        };
         let (volume, who, handle) = (self.volume.clone(), process(request), handle.map(|h| h.0));
         // fchmod(2) and futimens(2) have no handle either.
         let is_by_name = self.volume.attribute_cache().is_on()
@@ -467,6 +471,10 @@ impl<C: Backend> Filesystem for Fuse<C> {
         reply: ReplyEmpty,
     ) {
         let call = self.changing([ino], self.empty(request, Kind::Setxattr, reply));
+        let acl = is_acl(name.as_bytes()).then(|| self.volume.ids().stored_acl(value));
+        let Some(value) = acl.as_ref().map_or(Some(value), Option::as_deref) else {
+            return call.finish(Err(Error::INVAL));
+        };
         match convert::xattr_mode(flags) {
             Ok(mode) => {
                 let name = name.as_bytes();
@@ -484,12 +492,12 @@ impl<C: Backend> Filesystem for Fuse<C> {
         size: u32,
         reply: ReplyXattr,
     ) {
-        let call = self.xattr(request, Kind::Getxattr, size, reply);
+        let call = self.xattr(request, (Kind::Getxattr, is_acl(name.as_bytes())), size, reply);
         self.volume.getxattr(process(request), number(ino), name.as_bytes(), call);
     }
 
     fn listxattr(&self, request: &Request, ino: INodeNo, size: u32, reply: ReplyXattr) {
-        let call = self.xattr(request, Kind::Listxattr, size, reply);
+        let call = self.xattr(request, (Kind::Listxattr, false), size, reply);
         self.volume.listxattr(process(request), number(ino), call);
     }
 

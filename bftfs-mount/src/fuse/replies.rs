@@ -23,6 +23,28 @@ pub(super) fn process(request: &Request) -> Requester {
     Requester { pid: request.pid(), uid, gid }
 }
 
+/// Whether a call needs no rights, or has those of whoever opened its file.
+fn is_for_anybody(kind: Kind) -> bool {
+    matches!(
+        kind,
+        Kind::Getattr
+            | Kind::Statfs
+            | Kind::Read
+            | Kind::Write
+            | Kind::Flush
+            | Kind::Release
+            | Kind::Fsync
+            | Kind::Readdir
+            | Kind::Releasedir
+            | Kind::Fsyncdir
+            | Kind::Lseek
+            | Kind::Fallocate
+            | Kind::CopyFileRange
+            | Kind::Getlk
+            | Kind::Setlk
+    )
+}
+
 /// The inode number of a node that may be a directory. For other files they are the same.
 pub(super) fn number(node: INodeNo) -> u64 {
     Node(node.0).ino().0
@@ -47,7 +69,7 @@ pub(super) fn entry<C: Backend>(
     let is_exact = ino.0 == attributes.ino.0;
     let of_attributes =
         if is_exact { volume.attribute_cache().told(attributes, asked) } else { Duration::ZERO };
-    let attributes = FileAttr { ino, ..convert::attributes(attributes) };
+    let attributes = FileAttr { ino, ..convert::attributes(&volume.ids().shown(attributes)) };
     reply.entry_with_ttls(&of_attributes, &of_name, &attributes, GENERATION);
 }
 
@@ -74,7 +96,11 @@ impl<C: Backend> Fuse<C> {
         if self.kernel.last_pages.is_ending() {
             call.refuse(Error::NOTCONN);
         }
-        self.volume.begin(process(request), call)
+        let who = process(request);
+        if !self.volume.ids().has(who.uid, who.gid) && !is_for_anybody(kind) {
+            call.refuse(Error::ACCESS);
+        }
+        self.volume.begin(who, call)
     }
 
     pub(super) fn entry(
@@ -134,7 +160,7 @@ impl<C: Backend> Fuse<C> {
                 }
                 volume.known().seen(&attributes);
                 let lifetime = volume.attribute_cache().told(&attributes, asked);
-                reply.attr(&lifetime, &convert::attributes(&attributes));
+                reply.attr(&lifetime, &convert::attributes(&volume.ids().shown(&attributes)));
             }
             Err(errno) => reply.error(errno),
         })
@@ -173,7 +199,8 @@ impl<C: Backend> Fuse<C> {
                     indexes.found(made.ino);
                 }
                 let (name, rest) = volume.attribute_cache().created(place.as_ref(), &made, asked);
-                let (made, flags) = (convert::attributes(&made), page_cache::flags(how));
+                let (made, flags) =
+                    (convert::attributes(&volume.ids().shown(&made)), page_cache::flags(how));
                 reply.created_with_ttls(&rest, &name, &made, GENERATION, FileHandle(handle), flags);
             }
             Err(errno) => reply.error(errno),
@@ -195,7 +222,7 @@ impl<C: Backend> Fuse<C> {
                 volume.known().seen(&attributes);
                 reply.statx(
                     &volume.attribute_cache().told(&attributes, asked),
-                    &convert::statx(&attributes),
+                    &convert::statx(&volume.ids().shown(&attributes)),
                 );
             }
             Err(errno) => reply.error(errno),
@@ -205,11 +232,13 @@ impl<C: Backend> Fuse<C> {
     pub(super) fn xattr(
         &self,
         request: &Request,
-        kind: Kind,
+        (kind, is_acl): (Kind, bool),
         room: u32,
         reply: ReplyXattr,
     ) -> Completion<Bytes> {
+        let volume = self.volume.clone();
         self.call(request, kind, move |result: Result<Bytes, _>| match result {
+            Ok(acl) if is_acl => convert::xattr(reply, room, &volume.ids().shown_acl(&acl)),
             Ok(bytes) => convert::xattr(reply, room, &bytes),
             Err(errno) => reply.error(errno),
         })

@@ -24,6 +24,7 @@ mod history_admin;
 mod history_space;
 mod history_survives;
 mod holder;
+mod ids;
 mod joint;
 mod lab;
 mod liars;
