@@ -3,14 +3,18 @@
 mod approvals;
 mod authors;
 mod clients;
+mod diff;
 mod guard;
 mod handout;
 mod history;
 mod level;
+mod past;
 mod presence;
+mod receipt;
 mod refresh;
 mod replicas;
 mod rule;
+mod walk;
 
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
@@ -159,11 +163,14 @@ enum Command {
         #[arg(long, value_parser = parse_bytes)]
         memory: Option<u64>,
     },
-    /// Take, list, remove and schedule snapshots: read-only states of the whole file system
+    /// Take, list, compare, remove and schedule snapshots: read-only states of all files
     Snapshot {
         #[command(subcommand)]
         command: history::Command,
     },
+    /// State what a file or tree was in a snapshot, and sign that. With the signatures of f+1
+    /// organisations, bftfs-check-receipt convinces an outsider without the cluster
+    Receipt(receipt::Receipt),
     /// Make a directory in the root in which files only grow and names stay, even for root, or
     /// change its period and options. This needs the approvals
     Retain(history::Retain),
@@ -218,6 +225,7 @@ pub(crate) fn run(admin: Admin) -> anyhow::Result<ExitCode> {
         Command::RaiseLevel { level } => session.raise_level(level, &identity, admin.json),
         Command::Capacity { bytes, inodes, memory } => session.capacity(bytes, inodes, memory),
         Command::Snapshot { command } => session.snapshot(command, admin.json),
+        Command::Receipt(receipt) => session.receipt(&receipt, admin.json),
         Command::Retain(retain) => session.retain(retain),
         Command::Retained => session.list_retained(admin.json),
         Command::Reserve(reserve) => session.reserve(reserve),

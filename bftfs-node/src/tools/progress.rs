@@ -19,3 +19,9 @@ pub(crate) fn progress_count(what: &'static str) -> ProgressBar {
     let style = ProgressStyle::with_template("{msg} {bytes} {binary_bytes_per_sec}");
     progress_bar(what).with_style(style.expect("the template is valid"))
 }
+
+/// The same for a number of names.
+pub(crate) fn progress_names(what: &'static str) -> ProgressBar {
+    let style = ProgressStyle::with_template("{msg} {human_pos} names, {elapsed}");
+    progress_bar(what).with_style(style.expect("the template is valid"))
+}

@@ -112,6 +112,9 @@ fn an_idle_cluster_is_restored_with_all_that_it_acknowledged() {
     assert!(facts.iter().chain(&clients).all(|fact| said.contains(fact)), "{said}");
     cluster.wait_until(0, |status| status["verdict"]["faults_tolerated"] == 1);
 
+    let log = admin::done(&cluster, &["log"]);
+    assert!(log.contains(facts[2]) && log.ends_with("by the operators of the replicas\n"), "{log}");
+
     let alice = cluster.client("alice");
     assert!(lookup(&alice, "first").is_ok());
     assert!(

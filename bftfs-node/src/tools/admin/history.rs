@@ -49,6 +49,7 @@ impl Session {
     pub(super) fn snapshot(&self, command: Command, as_json: bool) -> anyhow::Result<()> {
         let change = match command {
             Command::List => return self.list_snapshots(as_json),
+            Command::Diff(diff) => return self.diff(&diff, as_json),
             Command::Take { name, keep, no_wait } => {
                 if !no_wait {
                     self.gather()?;

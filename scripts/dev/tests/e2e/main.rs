@@ -44,6 +44,7 @@ mod page;
 mod paths;
 mod posix;
 mod ransom;
+mod receipts;
 mod refusals;
 mod replacement;
 mod retention;

@@ -14,6 +14,7 @@ use clap::builder::{OsStringValueParser, TypedValueParser as _};
 use clap::{Args, Subcommand};
 
 use crate::period::Period;
+use crate::tools::admin::diff::Diff;
 
 #[derive(Subcommand)]
 pub(in crate::tools::admin) enum Command {
@@ -33,6 +34,8 @@ pub(in crate::tools::admin) enum Command {
     },
     /// List the snapshots, the oldest first, with the bytes that they take, and the schedules
     List,
+    /// List the names that were added (+), removed (-) and changed (M) between two snapshots
+    Diff(Diff),
     /// Remove snapshots before they expire. This needs the approvals
     Remove {
         /// Their names

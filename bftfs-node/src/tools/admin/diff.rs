@@ -1,0 +1,169 @@
+//! `bftfs-node admin snapshot diff`: the names that two snapshots differ in.
+
+use std::cmp::Ordering;
+use std::io::{self, Write as _};
+
+use anyhow::{Context as _, bail};
+use bftfs_fs::{Attributes, Errno, FileType, Operation, READ_BYTES_MAX, Response, Sought};
+use clap::Args;
+use indicatif::ProgressBar;
+use serde_json::json;
+
+use super::Session;
+use super::past::{Names, Past, Pending, UNEXPECTED, absent, directory};
+use super::walk::{Visit, Walk};
+use crate::tools::progress::progress_names;
+use crate::tools::text::shown;
+
+const TOO_EARLY: &str = "warning: below level 4, a faulty client can hide a change from this list. \
+                         --contents finds it";
+
+#[derive(Args)]
+pub(super) struct Diff {
+    /// The earlier snapshot
+    old: String,
+    /// The later snapshot
+    new: String,
+    /// A file or directory, without the mount point. No symbolic link is followed
+    #[arg(default_value = "/", value_parser = Names::parser())]
+    path: Names,
+    /// Also compare the bytes and extended attributes of files that seem unchanged. This is slow,
+    /// and needed only if OLD is from before level 4
+    #[arg(long)]
+    contents: bool,
+}
+
+/// The sign of a change, and its word in JSON.
+type Change = (char, &'static str);
+const ADDED: Change = ('+', "added");
+const REMOVED: Change = ('-', "removed");
+const CHANGED: Change = ('M', "changed");
+
+impl Session {
+    pub(super) fn diff(&self, diff: &Diff, as_json: bool) -> anyhow::Result<()> {
+        let history = self.history()?;
+        let [old, new] = [&diff.old, &diff.new].map(|name| Past::named(self, &history, name));
+        let both = [old?, new?];
+        let tops = [both[0].find(&diff.path)?, both[1].find(&diff.path)?];
+        if tops == [None, None] {
+            return Err(absent(&diff.path, "either snapshot"));
+        }
+        if !diff.contents && self.retention()?.is_none() {
+            eprintln!("{TOO_EARLY}");
+        }
+        let is_tree = tops.iter().flatten().any(|top| directory(top).is_some());
+        let name = if is_tree { b".".to_vec() } else { diff.path.last() };
+        let walks = [0, 1].map(|side| Walk::new(both[side], &name, tops[side]));
+        let mut list = List { bar: progress_names("comparing"), as_json, is_empty: true };
+        let done = compare(walks, diff.contents.then_some(both), &mut list);
+        list.bar.finish_and_clear();
+        let is_unread = |error: &io::Error| error.kind() == io::ErrorKind::BrokenPipe;
+        match done.and_then(|()| Ok(list.end()?)) {
+            Err(error) if error.downcast_ref().is_some_and(is_unread) => Ok(()),
+            other => other,
+        }
+    }
+}
+
+/// Prints changes as they are found, so that their number takes no memory.
+struct List {
+    bar: ProgressBar,
+    as_json: bool,
+    is_empty: bool,
+}
+
+impl List {
+    const START: &str = r#"{"changes":["#;
+
+    fn add(&mut self, (sign, change): Change, path: &[u8]) -> io::Result<()> {
+        let (path, is_first) = (shown(path), std::mem::take(&mut self.is_empty));
+        if self.as_json {
+            let before = if is_first { Self::START } else { "," };
+            if io::IsTerminal::is_terminal(&io::stdout()) {
+                // It would overwrite the unfinished line.
+                std::mem::replace(&mut self.bar, ProgressBar::hidden()).finish_and_clear();
+            }
+            write!(io::stdout(), "{before}{}", json!({ "change": change, "path": path }))
+        } else {
+            self.bar.suspend(|| writeln!(io::stdout(), "{sign} {path}"))
+        }
+    }
+
+    fn end(&self) -> io::Result<()> {
+        let before = if self.is_empty { Self::START } else { "" };
+        if self.as_json { writeln!(io::stdout(), "{before}]}}") } else { Ok(()) }
+    }
+}
+
+/// The order of a walk, in which `a/b` precedes `a.b`.
+fn order(one: &Visit, other: &Visit) -> Ordering {
+    let is_slash = |byte: &u8| *byte == b'/';
+    one.path.split(is_slash).cmp(other.path.split(is_slash))
+}
+
+fn compare(
+    [mut olds, mut news]: [Walk<'_>; 2],
+    contents: Option<[Past<'_>; 2]>,
+    list: &mut List,
+) -> anyhow::Result<()> {
+    let (mut next_old, mut next_new) = (olds.step()?, news.step()?);
+    loop {
+        list.bar.inc(1);
+        match (&next_old, &next_new) {
+            (Some(old), Some(new)) if old.path == new.path => {
+                let is_same = old.file == new.file
+                    && contents
+                        .map_or(Ok(true), |both| has_same_contents(both, &new.file))
+                        .with_context(|| format!("cannot compare {}", shown(&new.path)))?;
+                if !is_same {
+                    list.add(CHANGED, &new.path)?;
+                }
+                (next_old, next_new) = (olds.step()?, news.step()?);
+            }
+            (Some(old), new) if new.as_ref().is_none_or(|new| order(old, new).is_lt()) => {
+                list.add(REMOVED, &old.path)?;
+                next_old = olds.step()?;
+            }
+            (_, Some(new)) => {
+                list.add(ADDED, &new.path)?;
+                next_new = news.step()?;
+            }
+            (_, None) => return Ok(()),
+        }
+    }
+}
+
+/// For a file with the same attributes in both snapshots. The target of a link never changes.
+fn has_same_contents(both: [Past<'_>; 2], file: &Attributes) -> anyhow::Result<bool> {
+    let common = |[old, new]: [Pending; 2]| {
+        let old = old.bytes()?;
+        anyhow::Ok((old == new.bytes()?).then_some(old))
+    };
+    let (ino, ask) = (file.ino, |read: Operation| both.map(|past| past.start(read.clone())));
+    if file.has_xattrs {
+        let Some(names) = common(ask(Operation::Listxattr { ino }))? else { return Ok(false) };
+        for name in names.split(|&byte| byte == 0).filter(|name| !name.is_empty()) {
+            if common(ask(Operation::Getxattr { ino, name: names.slice_ref(name) }))?.is_none() {
+                return Ok(false);
+            }
+        }
+    }
+    let next_data = |seek: Pending| match seek.unless(Errno::ENXIO)? {
+        Some(Response::Found(offset) | Response::Reached(offset)) => Ok(offset),
+        None => Ok(file.size),
+        Some(_) => bail!(UNEXPECTED),
+    };
+    let mut offset = 0;
+    while file.kind == FileType::Regular && offset < file.size {
+        let Some(piece) = common(both.map(|past| past.read(file, offset)))? else {
+            return Ok(false);
+        };
+        offset += u64::from(READ_BYTES_MAX);
+        // A hole can be too long to read.
+        if offset < file.size && piece.last() == Some(&0) {
+            let [old, new] = ask(Operation::Seek { ino, offset, sought: Sought::Data });
+            offset = next_data(old)?.min(next_data(new)?);
+        }
+    }
+    Ok(true)
+}

@@ -1,0 +1,161 @@
+//! Reads the files of a snapshot from a quorum. No mount is involved, so no client can fake them.
+
+use std::ffi::OsStr;
+use std::os::unix::ffi::OsStrExt as _;
+use std::sync::mpsc::{self, Receiver};
+
+use anyhow::{Context as _, anyhow, bail, ensure};
+use bftfs_fs::history::{History, SnapshotInfo};
+use bftfs_fs::{
+    Attributes, Call, Credentials, Errno, FileType, Ino, Operation, Outcome, READ_BYTES_MAX, ROOT,
+    Response, Touch,
+};
+use bftfs_proto::client::{Failure, How};
+use bytes::Bytes;
+use clap::builder::{OsStringValueParser, TypedValueParser};
+
+use super::Session;
+use crate::tools::text::shown;
+
+pub(super) const UNEXPECTED: &str = "the replicas sent an unexpected reply";
+
+/// A path from the root of the file system.
+#[derive(Clone)]
+pub(super) struct Names(pub(super) Vec<Bytes>);
+
+impl Names {
+    pub(super) fn parser() -> impl TypedValueParser<Value = Self> {
+        OsStringValueParser::new().try_map(|path| Self::parse(&path))
+    }
+
+    fn parse(path: &OsStr) -> anyhow::Result<Self> {
+        let names = path.as_bytes().split(|&byte| byte == b'/');
+        let names: Vec<_> = names.filter(|name| !matches!(*name, b"" | b".")).collect();
+        // An unset variable in a script must not stand for everybody's files.
+        ensure!(
+            !path.is_empty() && !names.contains(&&b".."[..]),
+            "give a path from the root of the file system, without `..`, like /audit/cases/17"
+        );
+        Ok(Self(names.into_iter().map(Bytes::copy_from_slice).collect()))
+    }
+
+    pub(super) fn absolute(&self) -> Vec<u8> {
+        [b"/", &self.0.join(&b'/')[..]].concat()
+    }
+
+    /// The path from the parent directory.
+    pub(super) fn last(&self) -> Vec<u8> {
+        [&b"./"[..], self.0.last().map_or(&[][..], |name| &name[..])].concat()
+    }
+}
+
+/// One snapshot.
+#[derive(Clone, Copy)]
+pub(super) struct Past<'a> {
+    pub(super) session: &'a Session,
+    pub(super) snapshot: &'a SnapshotInfo,
+}
+
+/// A read that is under way.
+pub(super) struct Pending(Receiver<Result<Outcome, Failure>>);
+
+impl<'a> Past<'a> {
+    pub(super) fn named(
+        session: &'a Session,
+        history: &'a History,
+        name: &str,
+    ) -> anyhow::Result<Self> {
+        let snapshot = history.snapshots.iter().find(|it| it.name == name).with_context(|| {
+            format!("there is no snapshot {name:?}: see `bftfs-node admin snapshot list`")
+        })?;
+        Ok(Self { session, snapshot })
+    }
+
+    pub(super) fn start(self, read: Operation) -> Pending {
+        let operation = read.at(self.snapshot.number).expect("snapshots answer this read");
+        let call = Call { credentials: Credentials::default(), operation };
+        let (done, outcome) = mpsc::sync_channel(1);
+        self.session.connection.submit(call, How::Read, move |result| drop(done.send(result)));
+        Pending(outcome)
+    }
+
+    /// Starts the longest possible read of contents.
+    pub(super) fn read(self, file: &Attributes, offset: u64) -> Pending {
+        let length = piece_bytes(file, offset);
+        self.start(Operation::Read { ino: file.ino, offset, length, touch: Touch::Never })
+    }
+
+    /// The file with this path, if there is one. No symbolic link is followed.
+    pub(super) fn find(self, path: &Names) -> anyhow::Result<Option<Attributes>> {
+        let find = || {
+            let mut found = self.start(Operation::Getattr { ino: ROOT }).attributes()?;
+            for name in &path.0 {
+                let Some(parent) = found.as_ref().and_then(directory) else { return Ok(None) };
+                found =
+                    self.start(Operation::Lookup { parent, name: name.clone() }).attributes()?;
+            }
+            anyhow::Ok(found)
+        };
+        find().with_context(|| self.cannot_read(&path.absolute()))
+    }
+
+    pub(super) fn cannot_read(self, path: &[u8]) -> String {
+        format!("cannot read {} in the snapshot {:?}", shown(path), self.snapshot.name)
+    }
+}
+
+/// The length of [`Past::read`].
+pub(super) fn piece_bytes(file: &Attributes, offset: u64) -> u32 {
+    u32::try_from(file.size.saturating_sub(offset)).unwrap_or(u32::MAX).min(READ_BYTES_MAX)
+}
+
+pub(super) fn directory(file: &Attributes) -> Option<Ino> {
+    (file.kind == FileType::Directory).then_some(file.ino)
+}
+
+/// The error for a path that was not found in `place`.
+pub(super) fn absent(path: &Names, place: &str) -> anyhow::Error {
+    anyhow!(
+        "there is no {} in {place}: give a path without the mount point and without symbolic links",
+        shown(&path.absolute())
+    )
+}
+
+impl Pending {
+    /// The response, or `None` for this error.
+    pub(super) fn unless(self, expected: Errno) -> anyhow::Result<Option<Response>> {
+        match self.0.recv().unwrap_or(Err(Failure::Deadline))? {
+            Ok(response) => Ok(Some(response)),
+            Err(errno) if errno == expected => Ok(None),
+            Err(Errno::ESTALE) => bail!("the snapshot was removed, or is hidden from this client"),
+            Err(Errno::EIO) => {
+                bail!("its contents are lost or out of reach: see `bftfs-node status`")
+            }
+            Err(errno @ (Errno::EACCES | Errno::EPERM)) => {
+                bail!("{errno}: this needs an administrator whose rule lets it read as root")
+            }
+            Err(errno) => bail!("{errno}"),
+        }
+    }
+
+    pub(super) fn wait(self) -> anyhow::Result<Response> {
+        self.unless(Errno::ENOENT)?.context(UNEXPECTED)
+    }
+
+    /// Contents, an extended attribute, or the target of a link.
+    pub(super) fn bytes(self) -> anyhow::Result<Bytes> {
+        match self.wait()? {
+            Response::Data(data) => Ok(data.to_bytes()),
+            Response::Target(target) => Ok(target),
+            _ => bail!(UNEXPECTED),
+        }
+    }
+
+    fn attributes(self) -> anyhow::Result<Option<Attributes>> {
+        match self.unless(Errno::ENOENT)? {
+            Some(Response::Attributes(found)) => Ok(Some(found)),
+            None => Ok(None),
+            Some(_) => bail!(UNEXPECTED),
+        }
+    }
+}

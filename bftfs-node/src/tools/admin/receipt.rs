@@ -1,0 +1,187 @@
+//! `bftfs-node admin receipt`: states and signs what a path was in a snapshot (decision 0049).
+
+mod format;
+mod reading;
+
+use std::fs::{self, File, Permissions};
+use std::io::Write as _;
+use std::os::unix::fs::PermissionsExt as _;
+use std::path::{Path, PathBuf};
+use std::process::{Command, Stdio};
+
+use anyhow::{Context as _, bail, ensure};
+use bftfs_fs::history::History;
+use bftfs_fs::{Attributes, FileType, ROOT};
+use bftfs_net::input::parse_bytes;
+use clap::Args;
+use serde_json::json;
+
+use super::Session;
+use super::past::{Names, Past, absent};
+use crate::tools::text::shown;
+use format::{Lists, NAMESPACE, STATEMENT};
+
+/// What a schedule appends to its name.
+const SCHEDULED_SUFFIX: &str = "-2027-01-31T1200Z";
+const SIGNER_BYTES_MAX: usize = 64;
+
+#[derive(Args)]
+pub(super) struct Receipt {
+    /// The snapshot; with --latest, a schedule
+    snapshot: String,
+    /// A file or directory, without the mount point. No symbolic link is followed
+    #[arg(value_parser = Names::parser())]
+    path: Names,
+    /// The new directory for the receipt
+    #[arg(long, value_name = "DIR")]
+    out: PathBuf,
+    /// Sign it with this SSH key: a private one, or the public one of a key in ssh-agent
+    #[arg(long, value_name = "KEY", requires = "signer")]
+    sign: Option<PathBuf>,
+    /// The name of your organisation in the lists of those who check receipts
+    #[arg(long, value_name = "NAME", requires = "sign", value_parser = signer)]
+    signer: Option<String>,
+    /// Make DIR/SNAPSHOT for each of so many latest snapshots of a schedule, unless it exists
+    #[arg(long, value_name = "COUNT", value_parser = clap::value_parser!(u16).range(1..))]
+    latest: Option<u16>,
+    /// Fail if the files are longer than this together, with their holes
+    #[arg(long, value_name = "SIZE", default_value = "1T", value_parser = parse_bytes)]
+    max_bytes: u64,
+}
+
+fn signer(name: &str) -> anyhow::Result<String> {
+    ensure!(
+        name.len() <= SIGNER_BYTES_MAX
+            && name.starts_with(|first: char| first.is_ascii_alphanumeric())
+            && name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_.@".contains(&byte)),
+        "a name has up to {SIGNER_BYTES_MAX} characters: an ASCII letter or digit, then those \
+         and -_.@"
+    );
+    Ok(name.to_owned())
+}
+
+impl Session {
+    pub(super) fn receipt(&self, receipt: &Receipt, as_json: bool) -> anyhow::Result<()> {
+        let history = self.history()?;
+        let own = self.clients()?.into_iter().find(|known| known.id == self.id);
+        ensure!(
+            own.and_then(|own| own.client.rule?.subtree).is_none_or(|top| top == ROOT),
+            "this administrator is confined to a subtree, so it would state a wrong path: use \
+             another one"
+        );
+        if let Some(key) = &receipt.sign {
+            File::open(key).with_context(|| format!("cannot read the key {}", key.display()))?;
+        }
+        if let Some(count) = receipt.latest {
+            return self.latest_receipts(receipt, &history, count, as_json);
+        }
+        let past = Past::named(self, &history, &receipt.snapshot)?;
+        receipt.make(past, &receipt.out, as_json).context("no receipt was made")
+    }
+
+    /// One that fails does not keep the others from being made.
+    fn latest_receipts(
+        &self,
+        receipt: &Receipt,
+        history: &History,
+        count: u16,
+        as_json: bool,
+    ) -> anyhow::Result<()> {
+        let schedule = &receipt.snapshot;
+        let scheduled = history.snapshots.iter().rev().filter(|it| {
+            it.taken_by.is_none()
+                && it.name.strip_prefix(schedule).map(str::len) == Some(SCHEDULED_SUFFIX.len())
+        });
+        let latest: Vec<_> = scheduled.take(count.into()).collect();
+        ensure!(
+            !latest.is_empty(),
+            "no snapshot is of a schedule {schedule:?}: see `bftfs-node admin snapshot list`"
+        );
+        let mut failed = 0;
+        for (age, snapshot) in latest.into_iter().enumerate() {
+            let (past, out) = (Past { session: self, snapshot }, receipt.out.join(&snapshot.name));
+            // The path may be younger than the schedule.
+            if out.join(STATEMENT).exists()
+                || age > 0 && matches!(past.find(&receipt.path), Ok(None))
+            {
+                continue;
+            }
+            if let Err(error) = receipt.make(past, &out, as_json) {
+                eprintln!("{}: {error:#}", out.display());
+                failed += 1;
+            }
+        }
+        ensure!(failed == 0, "{failed} of the receipts could not be made");
+        Ok(())
+    }
+}
+
+impl Receipt {
+    fn top(&self, past: Past<'_>) -> anyhow::Result<Attributes> {
+        match past.find(&self.path)? {
+            None => Err(absent(&self.path, &format!("the snapshot {:?}", past.snapshot.name))),
+            Some(top) if top.kind == FileType::Symlink => {
+                bail!("{} is a symbolic link: give its target", shown(&self.path.absolute()))
+            }
+            Some(top) => Ok(top),
+        }
+    }
+
+    /// The receipt gets its name only when it is whole, signed and durable.
+    fn make(&self, past: Past<'_>, out: &Path, as_json: bool) -> anyhow::Result<()> {
+        let (top, place) = (self.top(past)?, out.display());
+        ensure!(out.symlink_metadata().is_err(), "{place} exists: give --out a new directory");
+        let cannot_write = || format!("cannot write {place}");
+        let whole = std::path::absolute(out).with_context(cannot_write)?;
+        let parent = whole.parent().with_context(cannot_write)?;
+        if self.latest.is_some() {
+            fs::create_dir_all(parent).with_context(cannot_write)?;
+        }
+        let mut draft = tempfile::Builder::new()
+            .prefix(".unfinished-receipt-")
+            .permissions(Permissions::from_mode(0o777))
+            .tempdir_in(parent)
+            .with_context(cannot_write)?;
+        let mut lists = Lists::create(draft.path())?;
+        let (names, bytes) = reading::fill(&mut lists, past, (&self.path, top), self.max_bytes)?;
+        let time = past.snapshot.time;
+        let digest = lists.finish(past.session.file.id, time, top.kind, &self.path.absolute())?;
+        if let Some((key, signer)) = self.sign.as_ref().zip(self.signer.as_ref()) {
+            sign(draft.path(), key, signer)
+                .with_context(|| format!("cannot sign with {}", key.display()))?;
+        }
+        let sync = |directory: &Path| File::open(directory)?.sync_all();
+        let moved = sync(draft.path()).and_then(|()| fs::rename(draft.path(), out));
+        draft.disable_cleanup(moved.is_ok());
+        moved.and_then(|()| sync(parent)).with_context(cannot_write)?;
+        if as_json {
+            let made = json!({
+                "out": place.to_string(),
+                "snapshot": past.snapshot.name,
+                "names": names,
+                "bytes": bytes,
+                "statement": digest,
+                "signer": self.signer,
+            });
+            println!("{made}");
+        } else {
+            let by = self
+                .signer
+                .as_ref()
+                .map_or_else(|| "not signed".into(), |it| format!("signed by {it}"));
+            println!("{place}: {names} names, {bytes} bytes, {by}\nstatement {digest}");
+        }
+        Ok(())
+    }
+}
+
+fn sign(receipt: &Path, key: &Path, signer: &str) -> anyhow::Result<()> {
+    let mut command = Command::new("ssh-keygen");
+    command.args(["-q", "-Y", "sign", "-n", NAMESPACE, "-f"]).arg(key);
+    command.stdin(File::open(receipt.join(STATEMENT))?).stderr(Stdio::inherit());
+    let signed = command.output().context("cannot run ssh-keygen: install openssh-client")?;
+    ensure!(signed.status.success(), "ssh-keygen failed ({})", signed.status);
+    let mut signature = File::create_new(receipt.join(format!("{signer}.sig")))?;
+    signature.write_all(&signed.stdout)?;
+    Ok(signature.sync_all()?)
+}

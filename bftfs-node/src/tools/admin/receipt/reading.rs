@@ -1,0 +1,126 @@
+//! Reads all that a receipt covers. Reads run ahead of the hashing, also across files.
+
+use std::collections::VecDeque;
+use std::rc::Rc;
+
+use anyhow::{Context as _, ensure};
+use bftfs_fs::{Attributes, FileType, Operation, READ_BYTES_MAX, Touch};
+use indicatif::ProgressBar;
+
+use super::format::{Lists, Sum};
+use crate::tools::admin::past::{Names, Past, Pending, UNEXPECTED, piece_bytes};
+use crate::tools::admin::walk::{Visit, Walk};
+use crate::tools::progress::progress_count;
+use crate::tools::text::shown;
+
+/// Bounds on what has been asked for and is not written yet.
+const AHEAD_STEPS_MAX: usize = 256;
+const AHEAD_BYTES_MAX: u32 = 8 << 20;
+/// No program can open a longer path (`PATH_MAX`), so nobody could check the receipt.
+const PATH_BYTES_MAX: usize = 4095;
+
+/// What has to be written or hashed for a name.
+enum Step {
+    /// So many bytes of contents.
+    Piece(Pending, u32),
+    /// The name itself, after its contents, with the target of a link.
+    Entry(Option<Pending>),
+}
+
+struct Pipeline<'a> {
+    past: Past<'a>,
+    lists: &'a mut Lists,
+    steps: VecDeque<(Rc<Visit>, Step)>,
+    ahead_bytes: u32,
+    /// Of the file that the first step belongs to.
+    sum: Sum,
+    bar: ProgressBar,
+}
+
+/// Lists a file, or all below a directory. Returns the number of names and of bytes.
+pub(super) fn fill(
+    lists: &mut Lists,
+    past: Past<'_>,
+    (path, top): (&Names, Attributes),
+    bytes_max: u64,
+) -> anyhow::Result<(u64, u64)> {
+    let (steps, ahead_bytes, sum) = Default::default();
+    let bar = progress_count("reading");
+    let mut pipeline = Pipeline { past, lists, steps, ahead_bytes, sum, bar };
+    let is_tree = top.kind == FileType::Directory;
+    let mut walk = Walk::new(past, &if is_tree { b".".into() } else { path.last() }, Some(top));
+    if is_tree {
+        walk.step()?;
+    }
+    let (mut names, mut bytes) = (0, 0);
+    while let Some(visit) = walk.step()? {
+        let size = if visit.file.kind == FileType::Regular { visit.file.size } else { 0 };
+        ensure!(
+            size <= bytes_max - bytes,
+            "with the {size} bytes of {}, the files have more than {bytes_max}: raise --max-bytes, \
+             or give a path without it",
+            shown(&visit.path)
+        );
+        ensure!(
+            visit.path.len() <= PATH_BYTES_MAX,
+            "nobody could check a path of more than {PATH_BYTES_MAX} bytes, so give a directory \
+             nearer to it, or without it: {}",
+            shown(&visit.path)
+        );
+        (names, bytes) = (names + 1, bytes + size);
+        pipeline.bar.set_message(format!("reading {names} names,"));
+        pipeline.begin(&Rc::new(visit), size)?;
+    }
+    pipeline.finish_until(0)?;
+    Ok((names, bytes))
+}
+
+impl Pipeline<'_> {
+    fn begin(&mut self, visit: &Rc<Visit>, size: u64) -> anyhow::Result<()> {
+        let (past, file) = (self.past, &visit.file);
+        for offset in (0..size).step_by(READ_BYTES_MAX as usize) {
+            let length = piece_bytes(file, offset);
+            self.ahead_bytes += length;
+            self.push(visit, Step::Piece(past.read(file, offset), length))?;
+        }
+        let target = || past.start(Operation::Readlink { ino: file.ino, touch: Touch::Never });
+        self.push(visit, Step::Entry((file.kind == FileType::Symlink).then(target)))
+    }
+
+    fn push(&mut self, visit: &Rc<Visit>, step: Step) -> anyhow::Result<()> {
+        self.steps.push_back((Rc::clone(visit), step));
+        // Small reads that start together share their packets.
+        let is_full = self.steps.len() >= AHEAD_STEPS_MAX;
+        self.finish_until(if is_full { AHEAD_STEPS_MAX / 2 } else { AHEAD_STEPS_MAX })
+    }
+
+    fn finish_until(&mut self, steps: usize) -> anyhow::Result<()> {
+        while (self.steps.len() > steps || self.ahead_bytes > AHEAD_BYTES_MAX)
+            && let Some((visit, step)) = self.steps.pop_front()
+        {
+            self.finish(&visit, step)?;
+        }
+        Ok(())
+    }
+
+    fn finish(&mut self, visit: &Visit, step: Step) -> anyhow::Result<()> {
+        let unread = || self.past.cannot_read(&visit.path);
+        match step {
+            Step::Piece(read, length) => {
+                let piece = read.bytes().with_context(unread)?;
+                ensure!(piece.len() == length as usize, "{}: {UNEXPECTED}", unread());
+                self.sum.add(&piece);
+                self.ahead_bytes -= length;
+                self.bar.inc(length.into());
+            }
+            Step::Entry(target) => {
+                let target = target.map(Pending::bytes).transpose().with_context(unread)?;
+                self.lists.add_entry(visit, &target.unwrap_or_default())?;
+                if visit.file.kind == FileType::Regular {
+                    self.lists.add_sum(&visit.path, std::mem::take(&mut self.sum))?;
+                }
+            }
+        }
+        Ok(())
+    }
+}

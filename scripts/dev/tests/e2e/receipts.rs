@@ -1,0 +1,128 @@
+//! Receipts and their checker, and `admin snapshot diff`.
+
+use std::process::Command;
+
+use anyhow::Result;
+use bftfs_dev::{MountMode, find};
+
+use crate::lab::{Lab, alone, with_cluster};
+use crate::tools::{bash, run_script};
+
+const PACKAGE: &str = env!("CARGO_MANIFEST_DIR");
+
+/// Defines `admin`, which acts as the client `$who`, and the `$id` of the cluster.
+fn prelude(lab: &Lab) -> Result<String> {
+    let node = find("bftfs-node")?;
+    Ok(format!(
+        r#"PATH="$(dirname {node:?}):{PACKAGE}/..:$PATH" cluster={:?} who=admin
+        keys() {{
+            echo --cluster $cluster/cluster.toml --cert $cluster/client-$who/client.crt \
+                --key $cluster/client-$who/client.key
+        }}
+        admin() {{ bftfs-node admin $(keys) "$@"; }}
+        id=$(sed -n 's/^id = "\(.*\)"/\1/p' $cluster/cluster.toml)
+        fixture() {{ tar xf {PACKAGE:?}/tests/e2e/receipt-1.tar.gz; }}
+        "#,
+        lab.cluster.dir()
+    ))
+}
+
+fn on_a_mount(script: &str) {
+    with_cluster(1, |lab| {
+        let _mount = lab.mount("m", MountMode::Relatime)?;
+        bash(lab, &(prelude(lab)? + script))
+    });
+}
+
+/// The fixture is never made again: receipts outlive releases.
+#[test]
+fn the_kept_receipt_is_accepted_and_no_change_of_it() -> Result<()> {
+    let script = r#"
+        check() { "$PACKAGE"/../bftfs-check-receipt signers "${needed-2}" "$(<id)" receipt copy; }
+        fresh() { cd "$(mktemp -dp .)"; tar xf "$PACKAGE"/tests/e2e/receipt-1.tar.gz; }
+        after() (fresh; eval "$1"; fails "$2" check)
+        (fresh; [[ $(check) == 'time 2'*$'Z\ntree /audit/case\\x2017\nsigned by east north' ]])
+        after 'echo First >copy/log' "other contents: './log: FAILED'"
+        after 'mv copy/log copy/log2' "other names, types or sizes: 'f 6 ./log'"
+        after $': >copy/\e' 'f 0 ./\E'
+        after 'rmdir copy/empty' 'd ./empty'
+        after 'ln -sf log copy/link' 'l ./link//'
+        after 'mv copy/log .; ln -s ../log copy' 'other names'
+        for list in entries SHA256SUMS authors; do
+            after "echo >>receipt/$list" "a list was changed: '$list"
+        done
+        after 'sed -i 3s/2/1/ receipt/statement' '0 of 2'
+        after 'cp receipt/{east,north}.sig' '1 of 2'
+        after 'sed -i s/^north/east/ signers' '1 of 2'
+        after 'sed -i "1{p;s/^east/west/}" signers' 'listed twice'
+        after 'echo 00 >id' 'another format or cluster'
+        after needed=3 '2 of 3'
+        after needed=0 usage
+    "#;
+    let (_alone, dir) = alone();
+    run_script(Command::new("bash").current_dir(dir.path()).env("PACKAGE", PACKAGE), script)
+}
+
+#[test]
+fn a_receipt_has_the_bytes_of_the_kept_one_and_is_whole_or_absent() {
+    on_a_mount(
+        r#"
+        fixture; admin retain audit --for 1d; cp -r copy 'm/audit/case 17'
+        mkdir m/other; truncate -s 4E m/other/huge; seq 400000 >m/long; ln -s audit m/link
+        admin snapshot take s; echo later >>'m/audit/case 17/log'
+        admin receipt s '/audit//case 17/' --out r
+        cmp {r,receipt}/entries; cmp {r,receipt}/SHA256SUMS
+        shape() { sed 2,3y/123456789abcdef/000000000000000/\;7d $1/statement; }
+        cmp <(shape r) <(shape receipt)
+
+        ssh-keygen -q -t ed25519 -N '' -f key; echo "east $(<key.pub)" >signers
+        admin receipt s long --out one --sign key --signer east --json | grep '"bytes":2688895'
+        mkdir just; cp m/long just; bftfs-check-receipt signers 1 $id one just | grep '^file /long'
+
+        mkdir none
+        fails 'no snapshot "t"' admin receipt t long --out none/r
+        fails 'no /a\x0ab in' admin receipt s $'a\nb' --out none/r
+        fails 'symbolic link' admin receipt s link --out none/r
+        fails 'symbolic link' admin receipt s 'link/case 17' --out none/r
+        fails 'from the root' admin receipt s '' --out none/r
+        fails './huge' admin receipt s other --out none/r
+        fails 'cannot sign' admin receipt s long --out none/r --sign signers --signer east
+        fails exists admin receipt s long --out none
+        fails 'no snapshot is of' admin receipt s long --latest 1 --out none/r
+        who=dev fails 'not an administrator' admin receipt s long --out none/r
+        admin set dev --admin --subtree /other
+        who=dev fails confined admin receipt s / --out none/r
+        rmdir none
+
+        for name in day day-2; do admin snapshot schedule $name --every 1y --keep 1y; done
+        until admin snapshot list | grep day-2-; do sleep 0.1; done
+        admin receipt day long --latest 7 --out all/long
+        [[ -z $(admin receipt day long --latest 7 --out all/long) ]]
+        cmp all/long/*/SHA256SUMS one/SHA256SUMS
+        "#,
+    );
+}
+
+#[test]
+fn a_diff_lists_what_was_added_removed_and_changed() {
+    on_a_mount(
+        r#"
+        mkdir -p m/t/{a,many}; cd m/t; (cd many; set +x; printf '%0250d\n' {1..1400} | xargs touch)
+        for name in a/x a.b hidden kind same; do echo 100 >$name; done
+        truncate -s 4E huge; setfacl -m u:5:r same; touch -d 2020-01-01 hidden
+        sync .; admin snapshot take one
+        rm a/x kind; mkdir kind; touch kind/$'\n'; cat same
+        echo 999 >hidden; touch -d 2020-01-01 hidden
+        sync .; admin snapshot take two
+        for more in '' --contents; do
+            admin snapshot diff one two t $more |
+                cmp - <(printf '%s\n' 'M .' 'M ./a' '- ./a/x' 'M ./'{hidden,kind} '+ ./kind/\x0a')
+        done
+        json() { admin snapshot diff "$@" --json; }
+        [[ $(json two one t/a/x) == '{"changes":[{"change":"added","path":"./x"}]}' ]]
+        [[ $(json one two t/same) == '{"changes":[]}' ]]
+        fails 'no /u in either' json one two u
+        fails 'no snapshot "three"' json one three
+        "#,
+    );
+}
