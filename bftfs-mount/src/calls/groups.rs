@@ -14,6 +14,7 @@ use bftfs_fs::client::{UNKNOWN_GROUPS, lists_snapshots};
 use bftfs_fs::{Call, Credentials, GROUPS_MAX, Ino, Operation};
 use bftfs_proto::client::How;
 use parking_lot::Mutex;
+use rustix::process::{getegid, geteuid};
 
 use super::Volume;
 use crate::ids::IdMap;
@@ -101,6 +102,11 @@ impl<C: Backend> Volume<C> {
 
     /// Credentials for a call that needs no permission.
     pub(super) fn last_credentials(&self, process: Requester) -> Credentials {
+        if !self.ids().has(process.uid, process.gid) {
+            // The client's rule would refuse it fstat(2). The map has the mount's own ids.
+            let own = Requester { pid: 0, uid: geteuid().as_raw(), gid: getegid().as_raw() };
+            return self.with_groups(own, Vec::new());
+        }
         let groups = &self.inner.groups;
         self.with_groups(process, groups.former(process).unwrap_or_else(|| groups.present(process)))
     }

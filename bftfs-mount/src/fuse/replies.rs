@@ -28,7 +28,6 @@ fn is_for_anybody(kind: Kind) -> bool {
     matches!(
         kind,
         Kind::Getattr
-            | Kind::Statfs
             | Kind::Read
             | Kind::Write
             | Kind::Flush

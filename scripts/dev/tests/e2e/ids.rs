@@ -23,7 +23,7 @@ const SCRIPT: &str = r#"
     done
     for stranger in '999 7' '66000 7' '101000 7' '1000 2000'; do
         fails denied as $stranger 7 touch mapped/new
-        as $stranger 7 bash -c 'read -r line' <mapped/public
+        as $stranger 7 cat <mapped/public
     done
     [[ ! -e plain/new ]]
 
