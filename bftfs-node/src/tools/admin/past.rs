@@ -5,7 +5,7 @@ use std::os::unix::ffi::OsStrExt as _;
 use std::sync::mpsc::{self, Receiver};
 
 use anyhow::{Context as _, anyhow, bail, ensure};
-use bftfs_fs::history::{History, SnapshotInfo};
+use bftfs_fs::history::{History, HistoryQuestion, SnapshotInfo};
 use bftfs_fs::{
     Attributes, Call, Credentials, Errno, FileType, Ino, Operation, Outcome, READ_BYTES_MAX, ROOT,
     Response, Touch,
@@ -72,7 +72,16 @@ impl<'a> Past<'a> {
     }
 
     pub(super) fn start(self, read: Operation) -> Pending {
-        let operation = read.at(self.snapshot.number).expect("snapshots answer this read");
+        self.submit(read.at(self.snapshot.number).expect("snapshots answer this read"))
+    }
+
+    /// Asks for the first page of a file's runs.
+    pub(super) fn runs(self, ino: Ino) -> Pending {
+        let snapshot = Some(self.snapshot.number);
+        self.submit(Operation::AskHistory(HistoryQuestion::Authors { ino, snapshot, skip: 0 }))
+    }
+
+    fn submit(self, operation: Operation) -> Pending {
         let call = Call { credentials: Credentials::default(), operation };
         let (done, outcome) = mpsc::sync_channel(1);
         self.session.connection.submit(call, How::Read, move |result| drop(done.send(result)));
@@ -127,7 +136,7 @@ impl Pending {
         match self.0.recv().unwrap_or(Err(Failure::Deadline))? {
             Ok(response) => Ok(Some(response)),
             Err(errno) if errno == expected => Ok(None),
-            Err(Errno::ESTALE) => bail!("the snapshot was removed, or is hidden from this client"),
+            Err(Errno::ESTALE) => bail!("the snapshot was removed meanwhile"),
             Err(Errno::EIO) => {
                 bail!("its contents are lost or out of reach: see `bftfs-node status`")
             }

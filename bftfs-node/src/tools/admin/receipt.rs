@@ -11,7 +11,7 @@ use std::process::{Command, Stdio};
 
 use anyhow::{Context as _, bail, ensure};
 use bftfs_fs::history::History;
-use bftfs_fs::{Attributes, FileType, ROOT};
+use bftfs_fs::{Attributes, FileType};
 use bftfs_net::input::parse_bytes;
 use clap::Args;
 use serde_json::json;
@@ -63,12 +63,6 @@ fn signer(name: &str) -> anyhow::Result<String> {
 impl Session {
     pub(super) fn receipt(&self, receipt: &Receipt, as_json: bool) -> anyhow::Result<()> {
         let history = self.history()?;
-        let own = self.clients()?.into_iter().find(|known| known.id == self.id);
-        ensure!(
-            own.and_then(|own| own.client.rule?.subtree).is_none_or(|top| top == ROOT),
-            "this administrator is confined to a subtree, so it would state a wrong path: use \
-             another one"
-        );
         if let Some(key) = &receipt.sign {
             File::open(key).with_context(|| format!("cannot read the key {}", key.display()))?;
         }

@@ -11,7 +11,7 @@ use crate::tools::{bash, run_script};
 const PACKAGE: &str = env!("CARGO_MANIFEST_DIR");
 
 /// Defines `admin`, which acts as the client `$who`, and the `$id` of the cluster.
-fn prelude(lab: &Lab) -> Result<String> {
+pub(crate) fn prelude(lab: &Lab) -> Result<String> {
     let node = find("bftfs-node")?;
     Ok(format!(
         r#"PATH="$(dirname {node:?}):{PACKAGE}/..:$PATH" cluster={:?} who=admin
@@ -67,6 +67,7 @@ fn the_kept_receipt_is_accepted_and_no_change_of_it() -> Result<()> {
 fn a_receipt_has_the_bytes_of_the_kept_one_and_is_whole_or_absent() {
     on_a_mount(
         r#"
+        admin set dev --certificate $cluster/client-dev/client.crt
         fixture; admin retain audit --for 1d; cp -r copy 'm/audit/case 17'
         mkdir m/other; truncate -s 4E m/other/huge; seq 400000 >m/long; ln -s audit m/link
         admin snapshot take s; echo later >>'m/audit/case 17/log'
@@ -74,6 +75,8 @@ fn a_receipt_has_the_bytes_of_the_kept_one_and_is_whole_or_absent() {
         cmp {r,receipt}/entries; cmp {r,receipt}/SHA256SUMS
         shape() { sed 2,3y/123456789abcdef/000000000000000/\;7d $1/statement; }
         cmp <(shape r) <(shape receipt)
+        runs() { sed -E 's/ [0-9a-f]{64} 0 [-0-9]{10}T[:0-9]{8}\.[0-9]{9}Z$//' $1/authors; }
+        cmp <(runs r) <(runs receipt); runs r | grep -x './log 0 6 wrote 1'
 
         ssh-keygen -q -t ed25519 -N '' -f key; echo "east $(<key.pub)" >signers
         admin receipt s long --out one --sign key --signer east --json | grep '"bytes":2688895'
@@ -90,8 +93,6 @@ fn a_receipt_has_the_bytes_of_the_kept_one_and_is_whole_or_absent() {
         fails exists admin receipt s long --out none
         fails 'no snapshot is of' admin receipt s long --latest 1 --out none/r
         who=dev fails 'not an administrator' admin receipt s long --out none/r
-        admin set dev --admin --subtree /other
-        who=dev fails confined admin receipt s / --out none/r
         rmdir none
 
         for name in day day-2; do admin snapshot schedule $name --every 1y --keep 1y; done

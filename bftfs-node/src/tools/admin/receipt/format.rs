@@ -7,10 +7,12 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, UNIX_EPOCH};
 
 use anyhow::Context as _;
+use bftfs_fs::history::AuthorRun;
 use bftfs_fs::{FileType, Time};
 use bftfs_proto::Digest;
 use ring::digest::{Context, SHA256};
 
+use crate::tools::admin::authors::format_run;
 use crate::tools::admin::walk::Visit;
 
 pub(super) const STATEMENT: &str = "statement";
@@ -113,6 +115,10 @@ impl Lists {
         }
         let mark = if quoted == path { "" } else { "\\" };
         self.sums.add(&[mark.as_bytes(), sum.hex().as_bytes(), b"  ", &quoted, b"\n"])
+    }
+
+    pub(super) fn add_run(&mut self, path: &[u8], run: &AuthorRun) -> anyhow::Result<()> {
+        self.authors.add(&[format!("{} {}\n", escaped(path), format_run(run)).as_bytes()])
     }
 
     /// Writes the statement, and returns its SHA-256.

@@ -3,8 +3,11 @@
 use std::collections::VecDeque;
 use std::rc::Rc;
 
-use anyhow::{Context as _, ensure};
-use bftfs_fs::{Attributes, FileType, Operation, READ_BYTES_MAX, Touch};
+use anyhow::{Context as _, bail, ensure};
+use bftfs_fs::history::{AUTHOR_RUNS_PAGE, AuthorRun};
+use bftfs_fs::{
+    Attributes, FileType, Operation, READ_BYTES_MAX, READDIR_BYTES_MAX, ROOT, Response, Touch,
+};
 use indicatif::ProgressBar;
 
 use super::format::{Lists, Sum};
@@ -25,6 +28,8 @@ enum Step {
     Piece(Pending, u32),
     /// The name itself, after its contents, with the target of a link.
     Entry(Option<Pending>),
+    /// The first page of its authors.
+    Runs(Pending),
 }
 
 struct Pipeline<'a> {
@@ -32,6 +37,7 @@ struct Pipeline<'a> {
     lists: &'a mut Lists,
     steps: VecDeque<(Rc<Visit>, Step)>,
     ahead_bytes: u32,
+    may_have_runs: bool,
     /// Of the file that the first step belongs to.
     sum: Sum,
     bar: ProgressBar,
@@ -46,7 +52,8 @@ pub(super) fn fill(
 ) -> anyhow::Result<(u64, u64)> {
     let (steps, ahead_bytes, sum) = Default::default();
     let bar = progress_count("reading");
-    let mut pipeline = Pipeline { past, lists, steps, ahead_bytes, sum, bar };
+    let may_have_runs = may_have_runs(past, path)?;
+    let mut pipeline = Pipeline { past, lists, steps, ahead_bytes, may_have_runs, sum, bar };
     let is_tree = top.kind == FileType::Directory;
     let mut walk = Walk::new(past, &if is_tree { b".".into() } else { path.last() }, Some(top));
     if is_tree {
@@ -75,6 +82,26 @@ pub(super) fn fill(
     Ok((names, bytes))
 }
 
+/// False only where asking would find none, so that it cannot change a receipt.
+fn may_have_runs(past: Past<'_>, path: &Names) -> anyhow::Result<bool> {
+    if past.session.retention()?.is_none() {
+        return Ok(false);
+    }
+    let Some(name) = path.0.first() else { return Ok(true) };
+    let ino = past.find(&Names(vec![name.clone()]))?.context(UNEXPECTED)?.ino;
+    // A directory is retained from its making to its removal. So one that is not retained now, and
+    // has its name afterwards, never was. Unlike a lookup, a listing ends no delegation.
+    if past.session.history()?.retained.iter().any(|it| it.ino == ino) {
+        return Ok(true);
+    }
+    let (bytes_max, touch) = (READDIR_BYTES_MAX, Touch::Never);
+    let list = Operation::Readdir { ino: ROOT, cookie: 0, bytes_max, plus: false, touch };
+    let Ok(Response::Entries { entries, .. }) = past.session.request(list)? else {
+        return Ok(true);
+    };
+    Ok(entries.iter().all(|entry| entry.ino != ino))
+}
+
 impl Pipeline<'_> {
     fn begin(&mut self, visit: &Rc<Visit>, size: u64) -> anyhow::Result<()> {
         let (past, file) = (self.past, &visit.file);
@@ -82,6 +109,9 @@ impl Pipeline<'_> {
             let length = piece_bytes(file, offset);
             self.ahead_bytes += length;
             self.push(visit, Step::Piece(past.read(file, offset), length))?;
+        }
+        if self.may_have_runs {
+            self.push(visit, Step::Runs(past.runs(file.ino)))?;
         }
         let target = || past.start(Operation::Readlink { ino: file.ino, touch: Touch::Never });
         self.push(visit, Step::Entry((file.kind == FileType::Symlink).then(target)))
@@ -112,6 +142,18 @@ impl Pipeline<'_> {
                 self.sum.add(&piece);
                 self.ahead_bytes -= length;
                 self.bar.inc(length.into());
+            }
+            Step::Runs(page) => {
+                let Response::Authors(runs) = page.wait().with_context(unread)? else {
+                    bail!("{}: {UNEXPECTED}", unread())
+                };
+                let add = |run: &AuthorRun| self.lists.add_run(&visit.path, run);
+                if runs.len() < AUTHOR_RUNS_PAGE {
+                    return runs.iter().try_for_each(add);
+                }
+                let Past { session, snapshot } = self.past;
+                let all = session.for_each_run(visit.file.ino, Some(snapshot.number), add);
+                all.with_context(unread)?;
             }
             Step::Entry(target) => {
                 let target = target.map(Pending::bytes).transpose().with_context(unread)?;
