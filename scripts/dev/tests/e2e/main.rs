@@ -7,6 +7,7 @@ mod actimeo;
 mod admin;
 mod andrew;
 mod appends;
+mod audit;
 mod behind;
 mod bench;
 mod cold;
