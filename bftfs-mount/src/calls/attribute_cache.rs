@@ -266,6 +266,11 @@ impl CacheAccess<'_> {
         self.table()?.names.get(place).copied()
     }
 
+    /// Up to two of the names that the kernel may keep of a file.
+    pub(crate) fn some_places(&self, ino: Ino) -> Vec<Place> {
+        self.with(ino, |file| file.places.iter().take(2).cloned().collect()).unwrap_or_default()
+    }
+
     /// The kernel is about to move what it has under these names.
     pub(crate) fn renamed(&self, from: &Place, to: &Place, exchanges: bool) {
         let Some(mut table) = self.table() else { return };

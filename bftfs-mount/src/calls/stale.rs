@@ -57,6 +57,23 @@ impl<C: Backend> Volume<C> {
         self.client().ask(self.credentials(process), lookup, call, judge);
     }
 
+    /// Goes on if a file still has this name. Otherwise the repetition may create another.
+    pub(crate) fn confirm_file<T: 'static>(
+        &self,
+        process: Requester,
+        (ino, (parent, name)): (Ino, Place),
+        call: Completion<T>,
+        next: impl FnOnce(Completion<T>) + Send + 'static,
+    ) {
+        let judge = move |call: Completion<T>, found: Result<Attributes, Error>| match found {
+            Ok(found) if found.ino == ino => next(call),
+            Ok(_) | Err(Error::NOENT) => call.finish(Err(Error::STALE)),
+            Err(error) => call.finish(Err(error)),
+        };
+        let lookup = Operation::Lookup { parent: parent.ino(), name };
+        self.client().ask(self.credentials(process), lookup, call, judge);
+    }
+
     /// A rename that moves a confirmed name. Another mount may still replace the file first, and
     /// the answer does not say which one was moved.
     pub(crate) fn moving(

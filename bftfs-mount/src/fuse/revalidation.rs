@@ -264,11 +264,16 @@ impl<C: Backend> Fuse<C> {
             Ok((found, handle))
         });
         let call = if how.truncate { self.changing([node], call) } else { call };
-        // Others may still read a file that was replaced.
-        if how.truncate && is_first {
-            self.examine(who, node, (call, is_first), open);
-        } else {
-            open(call);
+        if !(how.truncate && is_first) {
+            return open(call);
+        }
+        // A file that was renamed or replaced has to keep its contents. An open does not say by
+        // which name it came, and only a thread with a number is sure to get through a repetition.
+        let ino = Ino(node.0);
+        match (&self.volume.attribute_cache().some_places(ino)[..], who.pid) {
+            ([], _) | (_, 0) => self.examine(who, node, (call, is_first), open),
+            ([place], _) => self.volume.confirm_file(who, (ino, place.clone()), call, open),
+            _ => call.finish(Err(Error::STALE)),
         }
     }
 

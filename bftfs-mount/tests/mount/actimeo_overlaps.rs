@@ -283,6 +283,23 @@ fn o_trunc_and_chmod_spare_a_replaced_file_also_after_a_repetition_that_ended_in
 }
 
 #[test]
+fn o_trunc_spares_a_file_that_another_mount_has_renamed() {
+    for (knows_both, is_replaced) in [(false, false), (false, true), (true, false), (true, true)] {
+        let Some((_, here, there)) = pair() else { return };
+        put(&here, "result", "first");
+        rename(&there, "result", "kept");
+        if is_replaced {
+            put(&there, "result", "other");
+        }
+        if knows_both {
+            put(&here, "kept", "first");
+        }
+        put(&here, "result", "second");
+        assert_eq!(["kept", "result"].map(|name| text(&there, name)), ["first", "second"]);
+    }
+}
+
+#[test]
 fn a_small_read_after_a_write_does_not_fetch_the_rest() {
     let Some((_, here, there)) = pair() else { return };
     let file = File::options().read(true).write(true).open(here.at("f")).expect("open");
