@@ -153,7 +153,7 @@ struct Extract {
     #[arg(required_unless_present = "list")]
     path: Option<PathBuf>,
     /// The local directory in which it gets its name. It is created if necessary. Devices, sockets,
-    /// set-ID bits and security attributes are left out, and only root keeps the owners
+    /// set-ID bits of files and security attributes are left out, and only root keeps the owners
     #[arg(long, value_name = "DIR", required_unless_present = "list")]
     to: Option<PathBuf>,
     /// List the snapshots and what is at the path, by default in the root

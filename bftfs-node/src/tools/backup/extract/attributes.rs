@@ -3,11 +3,11 @@
 use std::fs::File;
 use std::os::fd::OwnedFd;
 
-use bftfs_fs::{Attributes, Time};
+use bftfs_fs::{Attributes, FileType, Time};
 use bytes::Bytes;
 use rustix::fs::{
     AtFlags, Gid, Mode, Timespec, Timestamps, Uid, XattrFlags, chownat, fchmod, fchown, fsetxattr,
-    futimens, utimensat,
+    fstat, futimens, utimensat,
 };
 use rustix::process::geteuid;
 
@@ -35,8 +35,12 @@ pub(super) fn set(local: &File, file: &Attributes, xattrs: &[(Bytes, Bytes)]) ->
             }
         }
     }
-    left_out.extend(mode.intersects(SET_ID).then(|| "the set-ID bits".to_owned()));
-    left_out.extend(failure("mode", fchmod(local, mode - SET_ID)));
+    // On a directory, set-group-ID only passes on the group, which has to be the right one.
+    let passes_group =
+        file.kind == FileType::Directory && fstat(local).is_ok_and(|it| it.st_gid == file.gid);
+    let dropped = if passes_group { Mode::SUID } else { SET_ID };
+    left_out.extend(mode.intersects(dropped).then(|| "the set-ID bits".to_owned()));
+    left_out.extend(failure("mode", fchmod(local, mode - dropped)));
     left_out.extend(failure("times", futimens(local, &times(file))));
     left_out
 }

@@ -12,10 +12,11 @@ use std::path::{Path, PathBuf};
 use std::time::UNIX_EPOCH;
 
 use anyhow::{Context as _, ensure};
+use bftfs_fs::history::RETENTION_XATTR;
 use bftfs_fs::{FileType, Ino};
 use rustix::fs::{
-    AtFlags, Dir, Mode, OFlags, RenameFlags, fremovexattr, fstat, fsync, linkat, mkdirat, mknodat,
-    open, openat, renameat, renameat_with, statat, symlinkat, syncfs, unlinkat,
+    AtFlags, Dir, Mode, OFlags, RenameFlags, fremovexattr, fstat, fsync, getxattr, linkat, mkdirat,
+    mknodat, open, openat, renameat, renameat_with, statat, symlinkat, syncfs, unlinkat,
 };
 use rustix::io::Errno;
 use rustix::process::geteuid;
@@ -37,6 +38,7 @@ pub(super) struct Target {
 impl Target {
     /// Creates the directory if necessary, and its stage. Refuses if it has one of these names.
     pub(super) fn open(path: &Path, tops: impl Iterator<Item = Entry>) -> anyhow::Result<Self> {
+        ensure!(!is_retained(path), "it is retained: extract elsewhere, and copy the files");
         let dir = || open(path, OFlags::DIRECTORY | OFlags::CLOEXEC, Mode::empty());
         if matches!(dir(), Err(Errno::NOENT)) {
             fs::create_dir_all(path)?;
@@ -52,7 +54,7 @@ impl Target {
         }
         let unique = UNIX_EPOCH.elapsed().unwrap_or_default().as_nanos();
         let stage_name = format!("bftfs-unfinished-{unique:x}");
-        // A trial: otherwise a retained directory would keep all files under their numbers.
+        // Below level 4, only a trial shows retention. It would keep all files under their numbers.
         mkdirat(&dir, &stage_name, Mode::RWXU)?;
         unlinkat(&dir, &stage_name, AtFlags::REMOVEDIR)
             .context("names cannot be removed there: extract elsewhere, and copy the files")?;
@@ -129,6 +131,14 @@ impl Target {
             .with_context(|| format!("remove {}, which has unfinished files", left.display()))?;
         fsync(&self.dir).with_context(|| format!("cannot sync {}", self.path.display()))
     }
+}
+
+/// Whether a directory is retained, or would be if it were made. A grace does not count, because it
+/// may end before the files have their names.
+fn is_retained(path: &Path) -> bool {
+    let ask = |dir: &Path| getxattr(dir, RETENTION_XATTR, &mut [0_u8; 0]);
+    let path = Path::new(".").join(path);
+    matches!(path.ancestors().map(ask).find(|answer| *answer != Err(Errno::NOENT)), Some(Ok(_)))
 }
 
 /// Whoever may write to the target can have put another directory in the place of the new one.
