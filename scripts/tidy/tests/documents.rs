@@ -25,8 +25,16 @@ pub(crate) fn missing_names(files: &[Text]) -> Vec<String> {
 /// Options in documents that no source has, as text or as a field of a command line.
 pub(crate) fn missing_options(files: &[Text]) -> Vec<String> {
     /// Of docker, git, rsync and getfattr.
-    const FOREIGN: [&str; 6] =
-        ["cap-add", "security-opt", "stop-timeout", "short", "append-verify", "only-values"];
+    const FOREIGN: [&str; 8] = [
+        "cap-add",
+        "security-opt",
+        "stop-timeout",
+        "short",
+        "append-verify",
+        "only-values",
+        "chmod",
+        "no-implied-dirs",
+    ];
     let (documents, sources): (Vec<_>, Vec<_>) =
         files.iter().partition(|file| file.path.ends_with(".md"));
     let fields = sources.iter().flat_map(|file| file.text.lines());

@@ -1,0 +1,116 @@
+//! The recipes of the manual. The scripts in `recipes/` take their commands from the page.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use anyhow::{Result, ensure};
+use bftfs_dev::find;
+
+use crate::lab::with_options;
+use crate::tools::run_script;
+
+fn page() -> PathBuf {
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/recipes.md")
+}
+
+fn scripts() -> PathBuf {
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/e2e/recipes")
+}
+
+/// Runs a script on a new cluster. Where it asks for an outage, that lasts so long.
+fn follow(script: &str, outage_secs: u32) {
+    with_options(
+        |options| options.clients = vec!["alice".into(), "bob".into()],
+        |lab| {
+            let mut bash = Command::new("bash");
+            bash.current_dir(lab.cluster.beside("."));
+            bash.env("PAGE", page()).env("SCRIPTS", scripts());
+            bash.env("DEV", find("bftfs-dev")?).env("NODE", find("bftfs-node")?);
+            bash.env("OUTAGE_SECS", outage_secs.to_string());
+            run_script(&mut bash, &format!(r#". "$SCRIPTS/common.sh"; . "$SCRIPTS/{script}.sh""#))
+        },
+    );
+}
+
+#[test]
+fn every_block_of_the_page_is_used() -> Result<()> {
+    let mut all = String::new();
+    for entry in fs::read_dir(scripts())? {
+        all += &fs::read_to_string(entry?.path())?;
+    }
+    let uses = ["printed '", "recipe '"].into_iter().flat_map(|call| all.split(call).skip(1));
+    let keys: Vec<_> = uses.filter_map(|rest| rest.split('\'').next()).collect();
+    for block in fs::read_to_string(page())?.split("```").skip(1).step_by(2) {
+        ensure!(keys.iter().any(|key| block.contains(key)), "no script uses {block}");
+    }
+    Ok(())
+}
+
+#[test]
+fn a_log_keeps_every_line() {
+    follow("logs", 0);
+}
+
+#[test]
+fn evidence_arrives_whole_or_fails_its_audit() {
+    follow("evidence", 0);
+}
+
+#[test]
+fn many_files_arrive_side_by_side() {
+    follow("many", 0);
+}
+
+#[test]
+fn no_replica_stores_a_secret() {
+    follow("secret", 0);
+}
+
+#[test]
+fn tar_and_sqlite_keep_all_changes() {
+    follow("data", 0);
+}
+
+mod long {
+    use super::follow;
+
+    /// Longer than the default timeout of a mount.
+    const OUTAGE_SECS: u32 = 40;
+
+    /// rsyslog gets over the first timeouts by itself.
+    #[test]
+    fn a_log_outlasts_an_outage() {
+        follow("logs", 100);
+    }
+
+    #[test]
+    fn evidence_outlasts_an_outage() {
+        follow("evidence", OUTAGE_SECS);
+    }
+
+    #[test]
+    fn many_copies_outlast_an_outage() {
+        follow("many", OUTAGE_SECS);
+    }
+
+    #[test]
+    fn age_outlasts_an_outage() {
+        follow("secret", OUTAGE_SECS);
+    }
+
+    #[test]
+    fn tar_and_sqlite_outlast_an_outage() {
+        follow("data", OUTAGE_SECS);
+    }
+
+    #[test]
+    fn samba_takes_uploads_and_shows_previous_versions() {
+        follow("samba", OUTAGE_SECS);
+    }
+
+    #[test]
+    fn restic_skips_the_unchanged_files_of_a_snapshot() {
+        follow("restic", OUTAGE_SECS);
+    }
+}

@@ -1,0 +1,113 @@
+# shellcheck shell=bash
+# shellcheck disable=SC2154 # common.sh sets job
+
+# It is noon for rsyslog, so that the day does not end during the test.
+TZ=NOON$(($(date -u +%-H) - 12))
+export TZ
+
+# serve HOST: starts an rsyslogd with the settings in the file `rules`.
+serve() {
+    cat - rules >rsyslog.conf <<END
+global(workDirectory="$TOP" localHostname="$1" processInternalMessages="on")
+module(load="imuxsock" SysSock.Use="off")
+input(type="imuxsock" Socket="$TOP/socket" RateLimit.Interval="0")
+if \$programname startswith "rsyslogd" then action(type="omfile" file="$TOP/$1.errors")
+END
+    rm -f socket rsyslogd.pid
+    start rsyslogd -n -f "$TOP/rsyslog.conf" -i "$TOP/rsyslogd.pid"
+    await test -S socket -a -s rsyslogd.pid
+}
+send() { seq "$1" "$2" | logger --socket=socket --socket-errors=on --tag=audit; }
+# has FIRST LAST FILE: it gets these lines, each once and in order.
+has() {
+    await grep -qs " $2\$" "$3"
+    diff <(seq "$1" "$2") <(awk '{ print $NF }' "$3")
+}
+has_closed() { [[ -z $(find "/proc/$job/fd" -lname "*/$1" 2>/dev/null) ]]; }
+log_of() { echo "b/logs/$1-$(date +%F).log"; }
+
+recipe 'retain logs'
+recipe 'retain logs'
+printed 'dynaFile' >rules
+log=$(log_of one)
+serve one
+send 1 20
+has 1 20 "$log"
+
+refused truncate -s 0 "$log"
+refused truncate -s 1T "$log"
+refused rm "$log"
+for how in create copytruncate; do
+    printf '%s {\nrotate 3\n%s\n}\n' "$TOP/$log" $how >rotation
+    refused logrotate --force --state=state rotation
+done
+
+trickle() {
+    for line in {21..40}; do
+        send "$line" "$line"
+        sleep $((OUTAGE_SECS / 20))
+    done
+}
+through_outage trickle
+has 1 40 "$log"
+interrupt KILL
+
+# The second run ships the log, too.
+printed 'imfile' >>rules
+echo "if \$syslogtag == 'shipped' then action(type=\"omfile\" file=\"$TOP/shipped\")" >>rules
+serve one
+has 1 40 shipped
+send 41 60
+has 1 60 "$log"
+has 1 60 shipped
+
+# The steps of auditd's rotation freeze the log. Lines come before and after rsyslog reopens it.
+chmod 400 "$log"
+refused mv "$log" "$log.old"
+chmod 600 "$log"
+refused tee -a "$log"
+send 61 70
+await grep -q 'not permitted' one.errors
+kill -HUP "$job"
+send 71 80
+has 1 80 audit-copy.log
+has 1 60 "$log"
+interrupt KILL
+
+# bob has taken the name for a link to a file that he could empty.
+printed 'dynaFile' >rules
+touch b/elsewhere
+ln -s ../elsewhere "$(log_of two)"
+serve two
+send 81 90
+await grep -qs 'symbolic links' two.errors
+has 1 90 audit-copy.log
+[[ ! -s b/elsewhere ]]
+interrupt KILL
+
+recipe 'set bob'
+fails 'Read-only' ln -s ../elsewhere "$(log_of three)"
+serve three
+send 1 10
+has 1 10 "$(log_of three)"
+fails 'Read-only' chmod a-w "$(log_of three)"
+send 11 20
+has 1 20 "$(log_of three)"
+interrupt KILL
+
+recipe 'async_append'
+for line in {1..50}; do echo "line $line"; done >>fast/logs/fast
+has 1 50 b/logs/fast
+
+mkdir a/app
+echo "if \$programname == 'audit' then action(type=\"omfile\" file=\"$TOP/a/app/app.log\")" >rules
+printed 'postrotate' >rotation
+serve four
+for first in 1 11; do
+    send $first $((first + 9))
+    has $first $((first + 9)) b/app/app.log
+    logrotate --force --state=state rotation
+    await has_closed app.log.1
+done
+zcat -f b/app/app.log.{2.gz,1} >rotated
+has 1 20 rotated
