@@ -13,13 +13,13 @@ chmod 550 18/plain
 find 18 -type f -exec chmod a-w {} +
 find 18 -exec touch -h -d 2020-01-01 {} +
 
-are_two_under_way() { (($(compgen -G 'b/cases/18/.image*' | wc -l) > 1)); }
+are_two_under_way() { (($(find b/cases -name 'image*' -size -400k | wc -l) > 1)); }
 start with rsync --bwlimit=10 copy
 await are_two_under_way
 interrupt KILL
 through_outage copy
-[[ -z $(find b/cases/18 ! -name '.*' -newermt 2020-01-02) ]]
-diff -r --no-dereference --exclude='.*' 18 b/cases/18
+[[ -z $(find b/cases/18 -newermt 2020-01-02) ]]
+same 18 b/cases/18
 bash -c "$(printed '>17.manifest' | sed 's/\([ >]\)17/\118/g')"
 same 18 b/cases/18
 refused tee -a b/cases/18/image
