@@ -113,7 +113,7 @@ impl IdMap {
     }
 
     pub(crate) fn has(&self, uid: u32, gid: u32) -> bool {
-        self.users.to_cluster(uid).and(self.groups.to_cluster(gid)).is_some()
+        self.users.to_cluster(uid).is_some() && self.groups.to_cluster(gid).is_some()
     }
 
     /// Attributes for the kernel. No program runs as nobody because of a foreign owner.

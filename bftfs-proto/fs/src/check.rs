@@ -213,14 +213,7 @@ impl Tables {
             table::LOCKS => {
                 self.locks.insert(Ino(layout::number_of(key)?), FileLocks::decode(&read()?)?);
             }
-            table::SESSION_LOCKS if key.len() == 9 => {
-                let locks = SessionLocks::decode(&read()?)?;
-                self.session_locks.insert(SessionId(layout::number_of(key)?), locks);
-            }
-            table::SESSION_LOCKS if entry.is_empty() => {
-                let (session, ino) = layout::split_two(key)?;
-                self.locked.insert((SessionId(session), Ino(ino)));
-            }
+            table::SESSION_LOCKS => self.read_session_locks(key, &read()?)?,
             table::CUSTODY => self.read_custody(key, &read()?)?,
             table::MEMORY | table::DISK => self.read_capacity(key, &read()?)?,
             table::LEVEL if key.len() == 1 => drop(record::<Levels>(&read()?)?),
@@ -251,6 +244,17 @@ impl Tables {
             | table::INTACT
             | table::RANGE => self.read_delegation(key, &read()?)?,
             _ => return None,
+        }
+        Some(())
+    }
+
+    fn read_session_locks(&mut self, key: &[u8], bytes: &[u8]) -> Option<()> {
+        if key.len() == 9 {
+            let locks = SessionLocks::decode(bytes)?;
+            self.session_locks.insert(SessionId(layout::number_of(key)?), locks);
+        } else {
+            let (session, ino) = layout::split_two(key).filter(|_| bytes.is_empty())?;
+            self.locked.insert((SessionId(session), Ino(ino)));
         }
         Some(())
     }
