@@ -292,7 +292,7 @@ impl<'a> Step<'a> {
             Some(Pending::Prefetch(asked)) => self.prefetched(asked, &answer),
             Some(Pending::Gather(round)) => self.gathered(round, &answer),
             Some(Pending::Flush(open)) => self.flushed(ticket, open, answer),
-            Some(Pending::Close(ino, is_sought)) => self.close_file(ino, is_sought),
+            Some(Pending::Close(ino, is_sought)) => self.resume_close(ino, is_sought),
             Some(Pending::Nothing) => {}
         }
     }

@@ -210,3 +210,35 @@ fn an_open_does_not_wait_for_ever_for_releases_that_fail() {
     rig.drop_held();
     assert_eq!(attributes(rig.outcome(ticket)).size, 3);
 }
+
+/// A file with an append under way.
+fn appended_file(mode: u32) -> (Rig, File) {
+    let mut rig = Rig::writing_behind();
+    rig.hosts[0].client.enable_async_append();
+    let file = append_only_file(&mut rig, "f", mode);
+    rig.hold(kind!(Write));
+    rig.call(0, file.write("all")).unwrap();
+    (rig, file)
+}
+
+#[test]
+fn nothing_overtakes_a_last_close_that_waits_for_appends() {
+    let calls: [fn(&mut Rig, File) -> u64; 2] = [
+        |rig, file| rig.start_open(0, Operation::Open { ino: file.ino, mask: 2, truncate: false }),
+        |rig, file| rig.start(0, plain(truncate(file.ino, 9))),
+    ];
+    for (call, has_outage) in calls.into_iter().flat_map(|call| [(call, false), (call, true)]) {
+        let (mut rig, file) = appended_file(0o444);
+        rig.close(file);
+        if has_outage {
+            rig.hold(|_| true);
+            let ticket = call(&mut rig, file);
+            rig.pass(100_000 * MILLI);
+            assert!(rig.result(ticket).is_some_and(|result| result.is_err()));
+        }
+        let ticket = call(&mut rig, file);
+        rig.resume();
+        assert_eq!(rig.outcome(ticket), Err(Errno::EPERM));
+        assert_eq!((rig.contents(file.ino), rig.hosts[0].client.open_files()), ("all".into(), 0));
+    }
+}

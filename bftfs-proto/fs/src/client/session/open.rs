@@ -48,6 +48,8 @@ pub(super) struct OpenFile {
     /// It was written or opened for that without a write bit. If it lies in an append-only
     /// directory, the release at its last close finishes it.
     is_unfinished: bool,
+    /// That close waits for appends, and its release counts as under way meanwhile.
+    is_finishing: bool,
     /// How many of its losses an fsync has reported to any writer. Mappings share their pages, and
     /// the kernel writes them back through any of their handles.
     pub(super) reported: u64,
@@ -224,6 +226,10 @@ impl Step<'_> {
         let Some(file) = files.get_mut(&ino) else { return };
         // The close of its descriptor has timed out, or was left out.
         if file.opens == 1 && self.behind.appends.has(ino) {
+            file.is_finishing = file.is_unfinished && !file.may_be_kept;
+            if file.is_finishing {
+                self.session.order.begin(Key::Release(ino), 0);
+            }
             let ticket = OWN_TICKETS + self.session.number();
             return self.after_appends(ticket, ino, Pending::Close(ino, is_sought));
         }
@@ -240,6 +246,21 @@ impl Step<'_> {
                 self.release(ino, is_sought && file.may_be_kept);
             }
         }
+    }
+
+    /// A last close has waited for appends, perhaps in vain. The opens that have come since must
+    /// find the file finished, unless that could free it.
+    pub(super) fn resume_close(&mut self, ino: Ino, is_sought: bool) {
+        if let Some(file) = self.session.files.open.get_mut(&ino)
+            && core::mem::take(&mut file.is_finishing)
+        {
+            if file.may_be_kept || self.behind.appends.has(ino) {
+                self.session.end(Key::Release(ino), 0);
+            } else {
+                self.release(ino, false);
+            }
+        }
+        self.close_file(ino, is_sought);
     }
 
     /// A lookup begins. It may find the file before a removal in progress takes its name.
