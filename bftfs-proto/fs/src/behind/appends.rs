@@ -46,6 +46,8 @@ pub(crate) struct Appends {
     pub(crate) are_overtaken: bool,
     /// Why the request of a run has failed. The session may have to fence it.
     pub(crate) failure: Option<Failure>,
+    /// The attributes that runs have really left, until the session takes them.
+    pub(crate) written: Vec<Attributes>,
     last_number: u64,
     /// None is empty.
     queues: BTreeMap<Ino, Queue>,
@@ -325,7 +327,10 @@ impl WriteBehind {
         while let Some((ticket, ino, result)) = self.appends.ended.pop_front() {
             match result {
                 _ if !self.appends.is_first(ticket, ino) => {}
-                Ok(Ok(_)) => {
+                Ok(Ok(response)) => {
+                    if let Response::Written { attributes, .. } = response {
+                        self.appends.written.push(attributes);
+                    }
                     self.appends.pop(ino);
                     self.send_run(ino, known);
                 }

@@ -161,6 +161,7 @@ impl Session {
         if let Some(failure) = behind.appends.failure.take() {
             self.timeouts.note(&Err(failure), false);
         }
+        behind.appends.written.drain(..).for_each(|found| self.files.note_writer(&found));
         while let Some(output) = behind.outputs.pop_front() {
             match output {
                 FileOutput::Complete { ticket, result }

@@ -242,3 +242,12 @@ fn nothing_overtakes_a_last_close_that_waits_for_appends() {
         assert_eq!((rig.contents(file.ino), rig.hosts[0].client.open_files()), ("all".into(), 0));
     }
 }
+
+#[test]
+fn the_answer_to_an_append_tells_that_its_file_has_to_be_finished() {
+    let (mut rig, file) = appended_file(0o644);
+    rig.outside(chmod(file, 0o444)).unwrap();
+    rig.resume();
+    rig.close(file);
+    assert_eq!(reopen(&mut rig, file), Some(Errno::EPERM));
+}
