@@ -1,7 +1,7 @@
 //! Writers in retained directories, and before snapshots.
 
 use bftfs_fs::history::{HistoryChange, HistoryQuestion};
-use bftfs_fs::{Errno, Operation, ROOT, Response, SetAttributes};
+use bftfs_fs::{Errno, Operation, ROOT, Response, SetAttributes, XattrMode};
 
 use crate::rig::calls::{DONE, File, attributes, lookup, plain, truncate, write};
 use crate::rig::{MILLI, Rig, kind};
@@ -250,4 +250,19 @@ fn the_answer_to_an_append_tells_that_its_file_has_to_be_finished() {
     rig.resume();
     rig.close(file);
     assert_eq!(reopen(&mut rig, file), Some(Errno::EPERM));
+}
+
+#[test]
+fn the_last_close_finishes_an_empty_file_that_an_acl_made_read_only() {
+    for (rights, error) in [(4, Some(Errno::EPERM)), (6, None)] {
+        let mut rig = Rig::writing_behind();
+        let file @ File { ino, .. } = append_only_file(&mut rig, "f", 0o600);
+        let entries = [1, 4, 32].map(|tag| [tag, 0, rights, 0, 255, 255, 255, 255]);
+        let value = [&[2_u8, 0, 0, 0][..], entries.as_flattened()].concat().into();
+        let (name, mode) = ("system.posix_acl_access".into(), XattrMode::Set);
+        rig.call(0, plain(Operation::Setxattr { ino, name, value, mode })).unwrap();
+        rig.close(file);
+        assert_eq!(rig.sent(kind!(Release)), usize::from(error.is_some()));
+        assert_eq!(reopen(&mut rig, file), error);
+    }
 }

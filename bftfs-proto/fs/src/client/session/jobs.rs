@@ -389,6 +389,10 @@ impl Step<'_> {
             if set.mode.is_some() && found.size == 0 {
                 self.session.files.note_writer(&found);
             }
+        } else if let Operation::Setxattr { ino, name, value, .. } = &job.call.operation
+            && answer == DONE
+        {
+            self.session.files.note_xattr(*ino, name, value);
         }
         match core::mem::replace(&mut job.kind, Kind::Plain) {
             Kind::Plain | Kind::Resolve | Kind::Wait => {

@@ -21,6 +21,7 @@ use crate::attributes::{Attributes, Ino};
 use crate::call::{Call, Credentials};
 use crate::client::calls::OpenId;
 use crate::errno::Errno;
+use crate::files::acl::{Acl, AclKind};
 use crate::operation::{Operation, Response, access};
 
 use super::jobs::{Job, Kind};
@@ -80,6 +81,16 @@ impl Files {
     pub(super) fn note_writer(&mut self, found: &Attributes) {
         if found.mode & 0o222 == 0 {
             self.open.entry(found.ino).and_modify(|file| file.is_unfinished = true);
+        }
+    }
+
+    /// An extended attribute was set. An ACL is a chmod, which freezes no empty file.
+    pub(super) fn note_xattr(&mut self, ino: Ino, name: &[u8], value: &[u8]) {
+        if let Some(file) = self.open.get_mut(&ino)
+            && file.seen.is_some_and(|seen| seen.size == 0)
+            && name == AclKind::Access.name()
+        {
+            file.is_unfinished |= Acl::decode(value).is_ok_and(|acl| acl.mode() & 0o222 == 0);
         }
     }
 
