@@ -255,7 +255,11 @@ impl Writer<'_> {
         let few = self.tree.range(&from, &end).nth(self.removals).is_none();
         let can_move =
             |(at, (_, block)): (_, (_, TreeEntry<'_>))| at < REMOVED_BLOCKS_MAX && !block.is_lost();
-        if !few && self.tree.range(&start, &from).enumerate().all(can_move) {
+        // A snapshot would keep a copy of the moved blocks, and a payer's charge would miss that.
+        let is_unpaid = first > 0
+            && self.balance.is_some()
+            && self.keeper_of(&layout::inode_key(ino)).is_some();
+        if !few && !is_unpaid && self.tree.range(&start, &from).enumerate().all(can_move) {
             self.replace_fork(ino, inode, first);
             return true;
         }

@@ -250,3 +250,21 @@ fn they_survive_a_restore_but_not_new_ids_or_their_directory() {
     host.must(rmdir(ROOT, "a"));
     assert!(!host.has_keys(RESERVED));
 }
+
+/// The bytes and the memory that are used or reserved, once all garbage is gone.
+fn taken(host: &mut Host) -> [i64; 2] {
+    host.sweep();
+    let (used, [bytes, _, memory_bytes]) = (agreed_capacity(&host.tree), host.left(PAYER));
+    [used.used_bytes.cast_signed() + bytes, used.used_memory_bytes.cast_signed() + memory_bytes]
+}
+
+#[test]
+fn a_truncation_makes_no_unpaid_copy_for_a_snapshot() {
+    let (mut host, _, log) = with_log(AMPLE);
+    host.checked = false;
+    (0..15).for_each(|_| host.must(append(log, 1 << 20)));
+    host.take();
+    let [before, _] = taken(&mut host);
+    assert!((0..3).any(|_| attributes(host.order(truncate(log, 6 << 20))).size == 6 << 20));
+    assert_eq!(taken(&mut host)[0] - before, 0);
+}
