@@ -38,7 +38,9 @@ fn on_a_mount(script: &str) {
 #[test]
 fn the_kept_receipt_is_accepted_and_no_change_of_it() -> Result<()> {
     let script = r#"
-        check() { "$PACKAGE"/../bftfs-check-receipt signers "${needed-2}" "$(<id)" receipt copy; }
+        check() {
+            "$PACKAGE"/../bftfs-check-receipt signers "${needed-2}" "$(<id)" receipt "copy${end-}"
+        }
         fresh() { cd "$(mktemp -dp .)"; tar xf "$PACKAGE"/tests/e2e/receipt-1.tar.gz; }
         after() (fresh; eval "$1"; fails "$2" check)
         (fresh; [[ $(check) == 'time 2'*$'Z\ntree /audit/case\\x2017\nsigned by east north' ]])
@@ -58,6 +60,9 @@ fn the_kept_receipt_is_accepted_and_no_change_of_it() -> Result<()> {
         after 'echo 00 >id' 'another format or cluster'
         after needed=3 '2 of 3'
         after needed=0 usage
+        (fresh; mkdir $'copy\n'; end=$'\n' fails 'other names' check)
+        (fresh; echo >>signers; sed -i 's/$/\r/; 1s/^/\xef\xbb\xbf/' signers; check)
+        after 'ssh-keygen() { echo broken >&2; false; }; export -f ssh-keygen' "east.sig: 'broken'"
     "#;
     let (_alone, dir) = alone();
     run_script(Command::new("bash").current_dir(dir.path()).env("PACKAGE", PACKAGE), script)
