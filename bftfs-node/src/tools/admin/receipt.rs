@@ -94,13 +94,15 @@ impl Session {
         let mut failed = 0;
         for (age, snapshot) in latest.into_iter().enumerate() {
             let (past, out) = (Past { session: self, snapshot }, receipt.out.join(&snapshot.name));
-            // The path may be younger than the schedule.
-            if out.join(STATEMENT).exists()
-                || age > 0 && matches!(past.find(&receipt.path), Ok(None))
-            {
+            let done = if let Ok(statement) = fs::read_to_string(out.join(STATEMENT)) {
+                receipt.check_earlier(&out, &statement)
+            } else if age > 0 && matches!(past.find(&receipt.path), Ok(None)) {
+                // The path may be younger than the schedule.
                 continue;
-            }
-            if let Err(error) = receipt.make(past, &out, as_json) {
+            } else {
+                receipt.make(past, &out, as_json)
+            };
+            if let Err(error) = done {
                 eprintln!("{}: {error:#}", out.display());
                 failed += 1;
             }
@@ -111,6 +113,23 @@ impl Session {
 }
 
 impl Receipt {
+    /// Whether a receipt that exists already is the one that was asked for.
+    fn check_earlier(&self, out: &Path, statement: &str) -> anyhow::Result<()> {
+        let path = self.path.absolute();
+        ensure!(
+            format::is_about(statement, &path),
+            "it is no receipt of {}: give each path its own --out",
+            shown(&path)
+        );
+        if let Some(signer) = &self.signer {
+            ensure!(
+                out.join(format!("{signer}.sig")).exists(),
+                "it is not signed by {signer}: move it away, and repeat this to derive your own"
+            );
+        }
+        Ok(())
+    }
+
     fn top(&self, past: Past<'_>) -> anyhow::Result<Attributes> {
         match past.find(&self.path)? {
             None => Err(absent(&self.path, &format!("the snapshot {:?}", past.snapshot.name))),

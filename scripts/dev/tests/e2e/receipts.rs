@@ -105,6 +105,10 @@ fn a_receipt_has_the_bytes_of_the_kept_one_and_is_whole_or_absent() {
         admin receipt day long --latest 7 --out all/long
         [[ -z $(admin receipt day long --latest 7 --out all/long) ]]
         cmp all/long/*/SHA256SUMS one/SHA256SUMS
+        again() { admin receipt day "$@" --latest 7 --out all/long; }
+        fails 'not signed by east' again long --sign key --signer east
+        fails 'no receipt of /audit' again audit
+        rm -r all; again long --sign key --signer east; again long --sign key --signer east
         "#,
     );
 }

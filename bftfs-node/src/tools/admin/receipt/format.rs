@@ -142,6 +142,12 @@ impl Lists {
     }
 }
 
+/// Whether a statement has this path.
+pub(super) fn is_about(statement: &str, path: &[u8]) -> bool {
+    let line = statement.lines().nth(3).and_then(|line| line.split_once(' '));
+    line.is_some_and(|(_, stated)| stated == escaped(path))
+}
+
 fn exact(time: Time) -> anyhow::Result<String> {
     let nanos = u64::try_from(i128::from(time.sec) * 1_000_000_000 + i128::from(time.nsec));
     let since = Duration::from_nanos(nanos.context("the cluster has stored an impossible time")?);
