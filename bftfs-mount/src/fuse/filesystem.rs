@@ -115,6 +115,9 @@ impl<C: Backend> Filesystem for Fuse<C> {
             return call.finish(Err(Error::INVAL));
         };
         let (volume, who, handle) = (self.volume.clone(), process(request), handle.map(|h| h.0));
+        if handle.is_none() && !volume.ids().has(who.uid, who.gid) {
+            return call.finish(Err(Error::ACCESS));
+        }
         // fchmod(2) and futimens(2) have no handle either.
         let is_by_name = self.volume.attribute_cache().is_on()
             && handle.is_none()

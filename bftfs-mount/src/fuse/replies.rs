@@ -23,11 +23,13 @@ pub(super) fn process(request: &Request) -> Requester {
     Requester { pid: request.pid(), uid, gid }
 }
 
-/// Whether a call needs no rights, or has those of whoever opened its file.
+/// Whether a call needs no rights, or has those of whoever opened its file. `setattr` does so only
+/// with a handle, and refuses the rest itself.
 fn is_for_anybody(kind: Kind) -> bool {
     matches!(
         kind,
         Kind::Getattr
+            | Kind::Setattr
             | Kind::Read
             | Kind::Write
             | Kind::Flush

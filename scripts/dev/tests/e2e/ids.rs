@@ -24,6 +24,9 @@ const SCRIPT: &str = r#"
     for stranger in '999 7' '66000 7' '101000 7' '1000 2000'; do
         fails denied as $stranger 7 touch mapped/new
         as $stranger 7 cat <mapped/public
+        echo text >mapped/open
+        as $stranger 7 perl -e 'truncate STDIN, 2 or die $!; die if chmod 0, *STDIN' <>mapped/open
+        [[ $(<plain/open) == te ]]
     done
     [[ ! -e plain/new ]]
 
