@@ -124,11 +124,12 @@ impl IdMap {
         Attributes { uid: uid.unwrap_or(NOBODY), gid: gid.unwrap_or(NOBODY), mode, ..*file }
     }
 
-    /// A change for the cluster. `None` if it names an id outside the map.
+    /// A change for the cluster. `None` if it names an id outside the map, or nobody: `sed -i` and
+    /// `cp -p` write back what they were shown, which would give a foreign file to that user.
     pub(crate) fn stored(&self, mut set: SetAttributes) -> Option<SetAttributes> {
         for (id, ranges) in [(&mut set.uid, &self.users), (&mut set.gid, &self.groups)] {
             if let Some(id) = id {
-                *id = ranges.to_cluster(*id)?;
+                *id = ranges.to_cluster(*id).filter(|_| *id != NOBODY || ranges.0.is_empty())?;
             }
         }
         Some(set)

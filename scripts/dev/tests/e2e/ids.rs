@@ -37,6 +37,7 @@ const SCRIPT: &str = r#"
 
     install -o 1000 -g 7 -m 6770 /dev/null plain/foreign
     [[ $(stat -c '%u:%g %a' mapped/foreign) == '65534:65534 770' ]]
+    fails 'Invalid argument' chown 65534 mapped/open
     setfacl -m u:1001:r,u:101002:r plain/own/f
     [[ $(acl mapped/own/f) == 'user:1002:r-- user:65534:r--' ]]
     for user in 1000 65534; do fails denied as $user 7 7 cat mapped/foreign; done
