@@ -264,7 +264,7 @@ fn a_stuck_append_holds_up_no_other_file() {
     let ticket = rig.start_open(0, overwrite("new"));
     rig.opened(0, ticket);
     let moved = rename("other", "new", RenameMode::Replace);
-    for call in locking().into_iter().chain([other.sync(), moved, unlink("new"), unlink("log")]) {
+    for call in locking().into_iter().chain([other.sync(), moved, unlink("new")]) {
         rig.call(0, call).unwrap();
     }
     rig.resume();

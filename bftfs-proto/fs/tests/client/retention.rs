@@ -266,3 +266,12 @@ fn the_last_close_finishes_an_empty_file_that_an_acl_made_read_only() {
         assert_eq!(reopen(&mut rig, file), error);
     }
 }
+
+#[test]
+fn an_unlink_does_not_overtake_the_append_that_begins_a_period() {
+    let (mut rig, file) = appended_file(0);
+    let (parent, name) = (attributes(rig.call(0, lookup("audit"))).ino, "f".into());
+    let ticket = rig.start(0, plain(Operation::Unlink { parent, name, keep: false }));
+    rig.resume();
+    assert_eq!((rig.outcome(ticket), rig.call(0, file.sync())), (Err(Errno::EPERM), DONE));
+}

@@ -2,7 +2,7 @@
 //!
 //! The layer below keeps the appends, and holds back the operations that have the numbers of their
 //! files (`behind/appends.rs`). A call that has only a name finds its file first, and waits here.
-//! An unlink need not wait: the file counts as open, so it is kept.
+//! So does an unlink, since an append begins the period of a retained file.
 
 use alloc::boxed::Box;
 use alloc::collections::BTreeMap;
@@ -89,7 +89,9 @@ impl Step<'_> {
             if *mode == RenameMode::Exchange {
                 appended.names.push((*new_parent, new_name.clone()));
             }
-        } else if let Operation::Create { parent, name, exclusive: false, .. } = operation {
+        } else if let Operation::Create { parent, name, exclusive: false, .. }
+        | Operation::Unlink { parent, name, .. } = operation
+        {
             appended.names.push((*parent, name.clone()));
         } else if let Operation::Link { ino, .. } = *operation {
             appended.note_found(ino);
@@ -124,7 +126,7 @@ impl Step<'_> {
     /// file, or rely on the locks of a lost session.
     pub(super) fn appends_ended(&mut self, mut job: Box<Job>, ino: Ino) {
         if let Some(known) = job.appended.files.remove(&ino)
-            && !matches!(job.call.operation, Operation::Lookup { .. })
+            && !matches!(job.call.operation, Operation::Lookup { .. } | Operation::Unlink { .. })
             && self.behind.losses(ino) > known
         {
             return self.conclude(job, IO_ERROR);
