@@ -10,7 +10,7 @@ use crate::attributes::{Ino, Time};
 use crate::budget::{charge, execute_within};
 use crate::call::Call;
 use crate::errno::Errno;
-use crate::layout;
+use crate::layout::{self, Inode};
 use crate::level::{Feature, has, has_operation};
 use crate::operation::{Logged, OPERATION_STEPS_MAX, Operation, Outcome, Response, Rule};
 use crate::rules::Admitted;
@@ -142,10 +142,9 @@ impl Writer<'_> {
         let (last, delegation) = self.delegation_of(&mut decoded.operation)?;
         let since = delegation.since;
         let reach = Reach::Delegated(Delegated { top: delegation.top, last, since, room: None });
+        let circumstances = self.circumstances(self.time_of(&mut decoded.operation, *time, since));
         let mut admitted = Admitted::by_holder(decoded, reach, rule)?;
         admitted.sweeps = false;
-        // So it is never the time of another change that anybody has seen.
-        let circumstances = self.circumstances(after(since).max(*time).min(self.now));
         if circumstances.now != *time && has(self.tree, Feature::RisingTimes) {
             // Or the next change could get the same ctime, and hide behind it after a snapshot.
             *time = circumstances.now;
@@ -159,6 +158,21 @@ impl Writer<'_> {
             *spare = spare.saturating_sub(taken);
             outcome
         })
+    }
+
+    /// The time of a change in a delegation that was granted at `since`. It is never that of
+    /// another change that anybody has seen.
+    fn time_of(&self, operation: &mut Operation, claimed: Time, since: Time) -> Time {
+        let first = after(since);
+        let has_first = |ino: &Ino| {
+            let inode = self.tree.uncounted(|| layout::load(self.tree, &layout::inode_key(*ino)));
+            inode.is_some_and(|inode: Inode| inode.ctime == first)
+        };
+        // Below level 4, a change could get the first time without a note in its holder's record.
+        let is_taken = claimed <= first
+            && has(self.tree, Feature::RisingTimes)
+            && operation.files().iter().flatten().any(has_first);
+        if is_taken { after(first) } else { first.max(claimed) }.min(self.now)
     }
 
     /// The delegation of this session in which a logged operation is executed. Of a read, only its

@@ -28,7 +28,7 @@ pub(super) struct Diff {
     #[arg(default_value = "/", value_parser = Names::parser())]
     path: Names,
     /// Also compare the bytes and extended attributes of files that seem unchanged. This is slow,
-    /// and needed only across a restore, or if OLD or a mount is from before level 4
+    /// and needed only across a restore, or if OLD is from before level 4
     #[arg(long)]
     contents: bool,
 }

@@ -32,3 +32,21 @@ fn each_log_gives_a_later_ctime_from_level_4() {
         assert!(times.is_sorted_by(|one, next| one < next), "{times:?}");
     }
 }
+
+#[test]
+fn a_delegation_from_level_3_hides_no_change_between_snapshots_of_level_4() {
+    let mut host = host_at(3);
+    let home = host.ino(mkdir(ROOT, "home", 0o777));
+    let ino = host.ino(create(home, "f", 0o644));
+    host.must(redelegate(home));
+    let [old, new] = [(0, "x"), (1, "y")].map(|(first, text)| {
+        let data = Call { credentials: root(), operation: write(ino, 0, text) }.encode();
+        let entry = Logged { time: Wall(0), bytes: data.len().try_into().unwrap() };
+        let log = Operation::Log { first, entries: vec![entry], returned: vec![], data };
+        assert!(matches!(host.order(log), Ok(Response::Replayed { refused: 0, .. })));
+        (0..4).for_each(|id| host.order_as(replica(id), &Operation::ReportLevel { level: 4 }));
+        let snapshot = host.take();
+        attributes(host.at(snapshot, Operation::Getattr { ino }))
+    });
+    assert_ne!(old.ctime, new.ctime);
+}
