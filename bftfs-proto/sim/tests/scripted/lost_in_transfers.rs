@@ -104,7 +104,8 @@ fn it_never_goes_on_without_a_page() {
     let (mut net, blocks) = with_laggard(&[]);
     let root = net.hosts[0].stored.unwrap().service;
     net.lose(move |it| matches!(it.message, Message::Data(Data::Block(of, _)) if of == root));
-    let asks = |packet: &Packet| matches!(&packet.message, Message::Fetch(all) if all.contains(&Fetch::Block(root)));
+    let page = Fetch::Block(root);
+    let asks = |it: &Packet| matches!(&it.message, Message::Fetch(all) if all.contains(&page));
     assert!(net.until(5 * SECOND, |net| net.sent.iter().rev().take(50).any(asks)));
     (0..3).for_each(|at| net.say(Machine(at), Machine(3), Message::Data(Data::Lost(root))));
     assert!(!catches_up(&mut net, 5 * SECOND));

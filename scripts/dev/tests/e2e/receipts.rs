@@ -14,7 +14,7 @@ const PACKAGE: &str = env!("CARGO_MANIFEST_DIR");
 pub(crate) fn prelude(lab: &Lab) -> Result<String> {
     let node = find("bftfs-node")?;
     Ok(format!(
-        r#"PATH="$(dirname {node:?}):{PACKAGE}/..:$PATH" cluster={:?} who=admin
+        r#"PATH="$(dirname {node:?}):$PATH:{PACKAGE}/.." cluster={:?} who=admin
         keys() {{
             echo --cluster $cluster/cluster.toml --cert $cluster/client-$who/client.crt \
                 --key $cluster/client-$who/client.key
