@@ -362,6 +362,10 @@ fn reach(
     match answered.recv_timeout(timeout) {
         Ok(Ok(_)) => Ok(()),
         Ok(Err(Error::USERS)) => Err(client::Failure::TooManySessions.into()),
+        Ok(Err(error @ Error::PERM)) => bail!(
+            "cannot read the root directory: {error}. This client may not act as the user or group \
+             that mounts: map them with `uidmap` and `gidmap`, or ask for `admin set --squash`"
+        ),
         Ok(Err(error)) => Err(anyhow!(error).context("cannot read the root directory")),
         Err(_) => bail!("{readiness}, but no quorum of equal answers within {timeout:?}"),
     }
