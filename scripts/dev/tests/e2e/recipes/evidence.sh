@@ -40,7 +40,7 @@ cannot_change() {
     done
 }
 cannot_change b
-admin hold cases
+recipe 'admin hold'
 store
 cannot_change a
 chmod u+w b/cases/17.manifest
