@@ -331,7 +331,10 @@ impl<S: Service> Transfer<'_, S> {
     pub(super) fn on_lost(&mut self, from: ReplicaId, digest: Digest) -> Progress {
         let is_resident = self.service.resident();
         let can_wait = |tree, key: &[u8]| tree == SERVICE_TREE && !is_resident(key);
-        if self.fetches.on_lost(from, digest, self.now) >= self.cluster.weak()
+        // Once a replica without a state votes, a refresh wipes the next, which may have the block.
+        let needed =
+            if self.settled == Seq(0) { self.cluster.n() - 1 } else { self.cluster.weak() };
+        if self.fetches.on_lost(from, digest, self.now) >= needed
             && let Some(transfer) = &mut self.lag.partial
             && transfer.frontier.is_value_of(&**self.source, digest, can_wait)
         {

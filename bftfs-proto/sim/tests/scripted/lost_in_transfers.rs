@@ -13,6 +13,7 @@ use super::net::*;
 fn without_replica_3() -> Net {
     let mut net = Net::at_level(4, LEVEL);
     net.mount(1);
+    net.run(SECOND);
     net.lose(|packet| packet.concerns(3));
     net
 }
@@ -40,7 +41,10 @@ fn lose(net: &Net, losers: &[usize], blocks: &[Digest]) {
 /// Replica 3 has missed a file with more blocks than are fetched at once, which the `losers` have
 /// lost. Returns those blocks.
 fn with_laggard(losers: &[usize]) -> (Net, Vec<Digest>) {
-    let mut net = without_replica_3();
+    with_laggard_in(without_replica_3(), losers)
+}
+
+fn with_laggard_in(mut net: Net, losers: &[usize]) -> (Net, Vec<Digest>) {
     let (_, blocks) = file_of(&mut net, "file", 200);
     pass_checkpoints(&mut net, 3);
     lose(&net, losers, &blocks);
@@ -97,6 +101,22 @@ fn it_does_not_believe_one_replica_while_the_buckets_of_the_others_are_down() {
     net.heal();
     assert!(catches_up(&mut net, 20 * SECOND), "{}", net.summary());
     assert!(blocks.iter().all(|block| net.hosts[3].blocks.holds(block)));
+}
+
+#[test]
+fn a_replica_without_a_state_waits_for_the_last_copy() {
+    for is_lost in [false, true] {
+        let mut net = Net::at_level(4, LEVEL);
+        net.lose(|packet| packet.concerns(3));
+        net.mount(1);
+        let (mut net, blocks) = with_laggard_in(net, &[0, 1]);
+        silence(&mut net, &[2]);
+        assert!(!catches_up(&mut net, 10 * SECOND));
+        lose(&net, &[2], if is_lost { &blocks } else { &[] });
+        net.heal();
+        assert!(catches_up(&mut net, 20 * SECOND), "{}", net.summary());
+        assert!(blocks.iter().all(|block| net.hosts[3].blocks.holds(block) != is_lost));
+    }
 }
 
 #[test]
