@@ -152,6 +152,9 @@ impl IdMap {
             (u16::from_le_bytes([t0, t1]), u32::from_le_bytes(id))
         };
         let mut acl = acl.to_vec();
+        if self.users.0.is_empty() && self.groups.0.is_empty() {
+            return Some(acl);
+        }
         let (entries, _) = acl.get_mut(ACL_HEADER_BYTES..).unwrap_or_default().as_chunks_mut();
         for entry in &mut *entries {
             let (ranges, id) = match split(entry) {
