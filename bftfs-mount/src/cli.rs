@@ -44,6 +44,8 @@ pub struct Cli {
     /// snapshot, read-only and with the inode numbers of the live files.
     /// uidmap=LOCAL:CLUSTER:COUNT and gidmap=LOCAL:CLUSTER:COUNT map a range of ids of this machine
     /// to one of the cluster, and can be repeated. Other ids show as nobody, and get no access.
+    /// The option compress sends large writes compressed, for thin links. Their sizes on the
+    /// network then tell something of their contents.
     #[arg(short = 'o', value_name = "OPTION,…", value_delimiter = ',')]
     pub options: Vec<String>,
     /// Memory for files in directories that only this mount uses, such as 512M; an eighth of the

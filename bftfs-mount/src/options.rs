@@ -42,6 +42,7 @@ const IGNORED: &[&str] = &[
 const IGNORED_PREFIXES: &[&str] = &["x-", "X-", "comment=", "user="];
 const SNAPSHOT: &str = "snapshot=";
 const ASYNC_APPEND: &str = "async_append";
+const COMPRESS: &str = "compress";
 /// `NAME_MAX` of limits.h.
 const NAME_BYTES_MAX: usize = 255;
 
@@ -103,7 +104,7 @@ pub enum OptionsError {
          suid, nosuid, exec, noexec, nosymfollow, hard, soft, rdirplus, nordirplus, strictatime, \
          relatime, noatime, diratime, nodiratime, cache=none, cache=read, cache=all, commit=TIME, \
          sync, async, dirsync, lazytime, page_cache, actimeo=SECONDS, snapdir=NAME, fsname=NAME, \
-         subtype=NAME, async_append, snapshot=NAME, uidmap=RANGE, gidmap=RANGE"
+         subtype=NAME, async_append, compress, snapshot=NAME, uidmap=RANGE, gidmap=RANGE"
     )]
     Unknown(String),
     /// An option whose value is missing or has a comma, backslash or control character.
@@ -181,8 +182,8 @@ impl MountOptions {
             "async" => self.sync = false,
             "symfollow" => self.symfollow = true,
             "nosymfollow" => self.symfollow = false,
-            // The first is the default of `--timeout`. For the second, see `has_async_append`.
-            "hard" | ASYNC_APPEND => {}
+            // The first is the default of `--timeout`. The others have no fields.
+            "hard" | ASYNC_APPEND | COMPRESS => {}
             "cache=none" => self.cache = Some(CacheLevel::None),
             "cache=read" => self.cache = Some(CacheLevel::Read),
             "cache=all" => self.cache = Some(CacheLevel::All),
@@ -333,6 +334,11 @@ pub(crate) fn actimeo(words: &[String]) -> Duration {
 /// Whether the options have `async_append`, which has no field either.
 pub(crate) fn has_async_append(words: &[String]) -> bool {
     words.iter().any(|word| word == ASYNC_APPEND)
+}
+
+/// Whether the options have `compress`.
+pub(crate) fn has_compress(words: &[String]) -> bool {
+    words.iter().any(|word| word == COMPRESS)
 }
 
 /// The name of the snapshot that valid options mount.

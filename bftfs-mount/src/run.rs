@@ -24,7 +24,7 @@ use crate::ids::IdMap;
 use crate::mappings::Mappings;
 use crate::ops::{MountFacts, OperatedMount};
 use crate::options::{
-    CacheLevel, MountOptions, actimeo, has_async_append, snapshot, snapshot_directory,
+    CacheLevel, MountOptions, actimeo, has_async_append, has_compress, snapshot, snapshot_directory,
 };
 use crate::rescue::{RescuePlaces, Rescuer};
 use crate::serve::Watch;
@@ -101,6 +101,9 @@ pub fn run(cli: Cli) -> Result<(), MountError> {
     });
     let client = ClientHandle::spawn_with(&cli.cluster, &cli.cert, &cli.key, cache);
     let client = client.or_status(EXIT_SYSTEM)?;
+    if has_compress(&cli.options) {
+        client.enable_compression();
+    }
     let connection = Connection::new(&client, cli.timeout, behind(&cli, &options, caching));
     if let Some(directory) = snapshot_directory(&cli.options) {
         connection.show_snapshots(directory);

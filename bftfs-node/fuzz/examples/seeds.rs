@@ -32,6 +32,11 @@ fn main() {
     for (at, page) in pages().iter().enumerate() {
         write("tree", at, &[&[1], &page[..]].concat());
     }
+    // An LZ4 block of 16,385 letters, a frame with it, and text.
+    let block = [&b"\x1fa\x01\x00"[..], &[255; 64], b"\x28\x50aaaaa"].concat();
+    write("compressed", 0, &block);
+    write("compressed", 1, &[&[1, 64, 0, 0, 75, 0, 0, 0][..], &block, &[0; 2048]].concat());
+    write("compressed", 2, b"sshd[811]: session opened\nsshd[811]: session closed\n");
     let mut rng = Rng::with_seed(1);
     for target in ["client", "fs", "handle", "journal", "store", "tree"] {
         for at in 100..116 {

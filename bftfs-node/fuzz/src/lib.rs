@@ -9,6 +9,7 @@
 //! | target | source of the data | what must hold |
 //! |---|---|---|
 //! | [`message`] | a peer | an accepted message has one meaning and keeps its limits |
+//! | [`compressed`] | a client | a frame expands within its limits, to what was compressed |
 //! | [`handle`] | peers, clients, time, crashes | votes are consistent, and durable when sent |
 //! | [`client`] | replicas, users, time | a quorum agrees on every result |
 //! | [`fs`] | clients | the file system stays sound and deterministic |
@@ -21,6 +22,7 @@
 pub mod cast;
 pub mod client;
 pub mod cluster_file;
+pub mod compressed;
 pub mod disk;
 pub mod fs;
 pub mod handle;
@@ -34,9 +36,10 @@ pub mod tree;
 pub type Target = (&'static str, fn(&[u8]));
 
 /// All targets.
-pub const TARGETS: [Target; 8] = [
+pub const TARGETS: [Target; 9] = [
     ("client", client::run),
     ("cluster_file", cluster_file::run),
+    ("compressed", compressed::run),
     ("fs", fs::run),
     ("handle", handle::run),
     ("journal", journal::run),

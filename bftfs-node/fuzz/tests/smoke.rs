@@ -85,6 +85,7 @@ macro_rules! smoke {
 smoke! {
     client: 800,
     cluster_file: 20_000,
+    compressed: 2_000,
     fs: 10_000,
     handle: 1_500,
     journal: 5_000,

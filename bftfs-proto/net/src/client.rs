@@ -141,6 +141,7 @@ enum Job {
     Ready { deadline: Mono, reply: oneshot::Sender<Readiness> },
     Report(oneshot::Sender<ClientReport>),
     Listen(Listener),
+    Compress,
     Close(oneshot::Sender<bool>),
 }
 
@@ -335,6 +336,13 @@ impl ClientHandle {
     /// not guaranteed.
     pub fn listen(&self, listener: Listener) {
         let _ = self.jobs.send(Job::Listen(listener));
+    }
+
+    /// From now on, requests of more than 16 KiB are sent compressed if that makes them smaller,
+    /// unless a replica of 0.3.0 or earlier is connected. Whoever watches the network then learns
+    /// something of their contents from their sizes.
+    pub fn enable_compression(&self) {
+        let _ = self.jobs.send(Job::Compress);
     }
 
     /// Waits until a quorum of replicas answered, at most for `timeout`, and returns which ones
@@ -561,6 +569,7 @@ impl Driver {
                 let _ = reply.send(report);
             }
             Job::Listen(listener) => self.listener = Some(listener),
+            Job::Compress => self.links.enable_compression(),
             Job::Close(reply) => {
                 self.closer = Some(reply);
                 self.leave();

@@ -8,10 +8,14 @@ use bftfs_proto::config::{BULK_BYTES, MESSAGE_BYTES_MAX};
 use bftfs_proto::message::Message;
 use bytes::Bytes;
 
+use crate::compression;
+
 /// Size of the length field that starts a frame, little-endian.
 pub(crate) const LENGTH_BYTES: usize = 4;
 /// Size that a frame adds to its messages.
 pub(crate) const OVERHEAD_BYTES: usize = LENGTH_BYTES + MAC_BYTES;
+/// The bit of the length field that marks a compressed frame.
+const COMPRESSED: usize = 1 << 31;
 
 /// An encoded message for any number of peers.
 #[derive(Clone, Debug)]
@@ -21,6 +25,8 @@ pub(crate) struct Encoded {
     rest: Vec<Bytes>,
     /// Of a large message, which has a frame of its own: it is hashed once for all peers.
     digest: Option<Digest>,
+    /// The bytes that compression has saved. The digest is that of the plain message.
+    saved: usize,
 }
 
 impl Encoded {
@@ -32,7 +38,20 @@ impl Encoded {
             }
             Digest(hasher.finalize().into())
         });
-        Self { bytes, rest, digest }
+        Self { bytes, rest, digest, saved: 0 }
+    }
+
+    /// Whether it has a frame of its own.
+    pub(crate) fn is_bulk(&self) -> bool {
+        self.digest.is_some()
+    }
+
+    /// The same message in fewer bytes, if it compresses.
+    pub(crate) fn compressed(&self) -> Option<Self> {
+        let parts: Vec<_> = [&self.bytes].into_iter().chain(&self.rest).map(|it| &it[..]).collect();
+        let bytes = compression::compress(&parts)?;
+        let saved = size(&self.bytes, &self.rest) - bytes.len();
+        Some(Self { bytes, rest: Vec::new(), digest: self.digest, saved })
     }
 }
 
@@ -61,17 +80,25 @@ pub(crate) struct Parcel {
     pub encoded: Bytes,
     /// The other parts. Only a message with a header has any.
     pub rest: Vec<Bytes>,
+    /// The bytes that compression has saved.
+    pub saved: usize,
 }
 
 impl Parcel {
     /// Prepares an encoded message for the connection with this key.
-    pub(crate) fn new(key: &MacKey, Encoded { bytes, rest, digest }: &Encoded) -> Self {
-        let header = digest.map(|digest| header(key, size(bytes, rest), &digest));
-        Self { header, encoded: bytes.clone(), rest: rest.clone() }
+    pub(crate) fn new(key: &MacKey, Encoded { bytes, rest, digest, saved }: &Encoded) -> Self {
+        let mark = if *saved > 0 { COMPRESSED } else { 0 };
+        let header = digest.map(|digest| header(key, size(bytes, rest) | mark, &digest));
+        Self { header, encoded: bytes.clone(), rest: rest.clone(), saved: *saved }
     }
 
-    /// Returns the size of the encoded message.
+    /// Returns the size of the plain message, which decides its stream and counts for the queue.
     pub(crate) fn message_bytes(&self) -> usize {
+        self.sent_bytes() + self.saved
+    }
+
+    /// Returns the size of the message as it is sent.
+    pub(crate) fn sent_bytes(&self) -> usize {
         size(&self.encoded, &self.rest)
     }
 
@@ -81,7 +108,8 @@ impl Parcel {
     }
 }
 
-/// Returns length and MAC of a frame whose messages have this size and digest.
+/// Returns length and MAC of a frame whose messages have this size and digest. The size may be
+/// marked as [`COMPRESSED`].
 fn header(key: &MacKey, bytes: usize, digest: &Digest) -> [u8; OVERHEAD_BYTES] {
     let mut header = [0; OVERHEAD_BYTES];
     let length = u32::try_from(MAC_BYTES + bytes).expect("our own frames are far below 4 GiB");
@@ -138,17 +166,25 @@ pub(crate) struct Decoder {
     length: Vec<u8>,
     /// What has arrived after it.
     frame: Vec<u8>,
+    /// Whether the peer may send compressed frames. Otherwise their mark is a wrong length.
+    expands: bool,
 }
 
 impl Decoder {
+    pub(crate) fn new(expands: bool) -> Self {
+        Self { expands, ..Self::default() }
+    }
+
     /// Takes bytes from `received` until a frame is complete, and returns it: MAC and messages.
-    /// `None` if it has taken all and needs more.
+    /// `None` if it has taken all and needs more. A compressed frame is returned as a plain one.
     ///
     /// A length over the limit is refused before memory is allocated for it.
     pub(crate) fn next(&mut self, received: &mut &[u8]) -> Result<Option<Bytes>, Reject> {
         fill(&mut self.length, LENGTH_BYTES, received);
         let Some(length) = self.length.first_chunk() else { return Ok(None) };
         let length = u32::from_le_bytes(*length) as usize;
+        let is_compressed = self.expands && length >= COMPRESSED;
+        let length = if is_compressed { length - COMPRESSED } else { length };
         if length > MAC_BYTES + MESSAGE_BYTES_MAX {
             return Err(Reject::Size);
         }
@@ -157,7 +193,8 @@ impl Decoder {
             return Ok(None);
         }
         self.length.clear();
-        Ok(Some(mem::take(&mut self.frame).into()))
+        let frame = mem::take(&mut self.frame);
+        Ok(Some(if is_compressed { compression::expand(&frame)? } else { frame.into() }))
     }
 }
 

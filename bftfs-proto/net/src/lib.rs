@@ -6,6 +6,8 @@
 pub mod client;
 pub mod clock;
 pub mod cluster_file;
+#[doc(hidden)]
+pub mod compression;
 pub mod counters;
 mod frame;
 pub mod hosts;

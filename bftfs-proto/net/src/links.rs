@@ -8,6 +8,7 @@
 mod accept;
 mod arrivals;
 pub(crate) mod closed;
+mod compressing;
 mod connection;
 mod dial;
 mod endpoint;
@@ -48,6 +49,7 @@ use crate::presented;
 use crate::tls::{TlsError, Trust};
 use crate::version::Protocols;
 
+use compressing::Compressing;
 use connection::{Connection, Queued};
 use endpoint::Endpoints;
 pub use events::{EventSender, Events, event_queue};
@@ -160,6 +162,7 @@ struct Shared {
     refusals: accept::Throttle,
     /// Whether each connection begins with a question for the members.
     asks_first: bool,
+    compressing: Compressing,
 }
 
 /// A handle to the links. Clones share them.
@@ -258,6 +261,7 @@ impl Links {
             events,
             turns: AtomicU64::new(0),
             asks_first,
+            compressing: Compressing::default(),
             peers,
             refusals,
         });
@@ -300,8 +304,12 @@ impl Links {
                 .enqueue(to, topic, kind(message), |link| Some(link.enqueue_twice(&encoded)));
         }
         let follows = matches!(message, Message::Offer(..));
+        let compressed = self.compressed(&encoded);
         self.enqueue(to, topic, kind(message), |connection| {
-            connection.carries(message).then(|| connection.enqueue(&encoded, follows))
+            // An earlier release may have connected meanwhile.
+            let compressed = compressed.as_ref().filter(|_| connection.has_compression);
+            let encoded = compressed.unwrap_or(&encoded);
+            connection.carries(message).then(|| connection.enqueue(encoded, follows))
         });
     }
 

@@ -77,8 +77,16 @@ fn chosen_name(quic: &quinn::Connection) -> Vec<u8> {
 /// Whether the wire version of a connection has this kind of message.
 pub(crate) fn carries(quic: &quinn::Connection, message: &Message) -> bool {
     !matches!(message, Message::Complaint(_) | Message::Lacks(..) | Message::Data(Data::Lost(_)))
-        || chosen_name(quic).split(|byte| *byte == b' ').next()
-            != Some(WITHOUT_COMPLAINTS.as_bytes())
+        || !is_of_earlier_release(quic)
+}
+
+/// Whether the wire version of a connection lets a client send compressed frames.
+pub(crate) fn has_compression(quic: &quinn::Connection) -> bool {
+    !is_of_earlier_release(quic)
+}
+
+fn is_of_earlier_release(quic: &quinn::Connection) -> bool {
+    chosen_name(quic).split(|byte| *byte == b' ').next() == Some(WITHOUT_COMPLAINTS.as_bytes())
 }
 
 /// A name with a digest of all settings, then one without the last setting, and so on. The first

@@ -2,6 +2,8 @@
 
 #[path = "links/addresses.rs"]
 mod addresses;
+#[path = "links/compression.rs"]
+mod compression;
 #[path = "links/files.rs"]
 mod files;
 #[path = "links/joint.rs"]

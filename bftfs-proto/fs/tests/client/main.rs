@@ -3,6 +3,7 @@
 mod appends;
 mod atime;
 mod closes;
+mod compression;
 mod custody;
 mod custody_overlaps;
 mod input;

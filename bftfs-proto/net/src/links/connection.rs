@@ -146,7 +146,7 @@ impl Lane {
 /// The effect of queueing a message.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Queued {
-    /// Size of the encoded message.
+    /// Size of the message as it is sent.
     pub(super) bytes: usize,
     /// Older messages that were dropped for it.
     pub(super) dropped: u64,
@@ -180,6 +180,8 @@ pub(super) struct Connection {
     is_known: bool,
     /// That key, if the peer is a known replica.
     pub(super) replica_key: Option<PublicKey>,
+    /// Whether its wire version has compressed frames.
+    pub(super) has_compression: bool,
     /// A question that it has not answered.
     is_asked: AtomicBool,
     /// The last topics that the peer mentioned.
@@ -222,6 +224,7 @@ impl Connection {
             key_out: MacKey::derive(&secret, cluster, me, peer),
             is_known,
             replica_key,
+            has_compression: version::has_compression(&quic),
             is_asked: AtomicBool::new(false),
             quic,
             last_topics: Mutex::default(),
@@ -269,7 +272,7 @@ impl Connection {
         let parcel = Parcel::new(&self.key_out, encoded);
         let dropped = self.lanes().map(|lane| lane.push_kept(parcel.clone())).iter().sum();
         self.speaks.notify_one();
-        Queued { bytes: parcel.message_bytes(), dropped }
+        Queued { bytes: parcel.sent_bytes(), dropped }
     }
 
     /// Queues a parcel.
@@ -277,7 +280,7 @@ impl Connection {
         let bulk = follows || parcel.message_bytes() > BULK_BYTES;
         let lane = if bulk { &self.bulk } else { &self.control };
         self.speaks.notify_one();
-        Queued { bytes: parcel.message_bytes(), dropped: lane.push(parcel) }
+        Queued { bytes: parcel.sent_bytes(), dropped: lane.push(parcel) }
     }
 
     /// Waits until a message was queued since the last call.
@@ -408,7 +411,8 @@ impl Connection {
         stream: &mut RecvStream,
         is_bulk: bool,
     ) -> Result<(), Reject> {
-        let mut decoder = Decoder::default();
+        let is_client = matches!(self.peer, Principal::Client(_));
+        let mut decoder = Decoder::new(self.has_compression && is_client);
         let mut chunks: [Bytes; READ_CHUNKS] = Default::default();
         while let Ok(Some(count)) = stream.read_chunks(&mut chunks).await {
             if is_bulk {
@@ -530,11 +534,11 @@ mod tests {
 
     fn parcel(bytes: usize) -> Parcel {
         let encoded = Bytes::from(vec![0; bytes - OVERHEAD_BYTES]);
-        Parcel { header: None, encoded, rest: Vec::new() }
+        Parcel { header: None, encoded, rest: Vec::new(), saved: 0 }
     }
 
     fn message(byte: u8) -> Parcel {
-        Parcel { header: None, encoded: Bytes::from(vec![byte; 4]), rest: Vec::new() }
+        Parcel { header: None, encoded: Bytes::from(vec![byte; 4]), rest: Vec::new(), saved: 0 }
     }
 
     #[test]

@@ -44,7 +44,7 @@ fn raw(bytes: &Bytes) -> Parcel {
     header[..LENGTH_BYTES].copy_from_slice(&length.to_le_bytes());
     let mac = bytes.len().min(MAC_BYTES);
     header[LENGTH_BYTES..][..mac].copy_from_slice(&bytes[..mac]);
-    Parcel { header: Some(header), encoded: bytes.slice(mac..), rest: Vec::new() }
+    Parcel { header: Some(header), encoded: bytes.slice(mac..), rest: Vec::new(), saved: 0 }
 }
 
 impl Links {

@@ -11,6 +11,7 @@ mod audit;
 mod behind;
 mod bench;
 mod cold;
+mod compression;
 mod crashes;
 mod custody;
 mod damage;
