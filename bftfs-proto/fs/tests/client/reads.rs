@@ -163,3 +163,36 @@ fn a_late_probe_does_not_displace_the_large_piece() {
     rig.call(0, file.read(0, LARGE, Touch::Never)).unwrap();
     assert_eq!(rig.sent(kind!(Read)), 2);
 }
+
+/// The requests and bytes that are fetched for 4 MiB in reads of this length, if a write through
+/// another handle follows each of the first reads.
+fn fetched_while_rewriting(length: u32, writes: usize) -> (usize, u32) {
+    let mut rig = Rig::caching();
+    let ino = rig.make("a");
+    rig.outside(truncate(ino, (4 * LARGE).into())).unwrap();
+    let [reader, writer] = [(); 2].map(|()| rig.open(0, ino));
+    for (step, offset) in (0..4 * LARGE).step_by(length as usize).enumerate() {
+        rig.call(0, reader.read(offset.into(), length, Touch::Never)).unwrap();
+        if step < writes {
+            rig.call(0, writer.write("x")).unwrap();
+        }
+    }
+    let lengths = rig.requests.iter().map(|request| {
+        if let Operation::Read { length, .. } = request.operation { length } else { 0 }
+    });
+    (rig.sent(kind!(Read)), lengths.sum())
+}
+
+#[test]
+fn a_file_that_is_being_rewritten_is_fetched_once() {
+    for length in [SMALL / 4, SMALL, SMALL + 4] {
+        let (_, bytes) = fetched_while_rewriting(length, usize::MAX);
+        assert!(bytes <= 4 * LARGE + 4 * SMALL, "{bytes} in reads of {length}");
+    }
+}
+
+#[test]
+fn pieces_grow_again_when_the_writes_end() {
+    let (requests, bytes) = fetched_while_rewriting(4096, 1);
+    assert!(requests <= 44 && bytes <= 4 * LARGE + 8 * SMALL, "{requests}, {bytes}");
+}

@@ -56,6 +56,8 @@ pub(super) struct OpenFile {
     pub(super) reported: u64,
     /// Its attributes at the last open, or after the last write or setattr of this client.
     pub(super) seen: Option<Attributes>,
+    /// The changes through its handles.
+    pub(super) changes: u64,
 }
 
 /// An open file or directory.

@@ -94,6 +94,7 @@ impl Step<'_> {
         let (reading, policy) = (&mut handle.reading, job.policy);
         let (at_once, later) = policy.split(touch);
         reading.follow_link(self.session.prefetch.is_slow);
+        reading.follow_changes(self.session.files.open.get(&ino).map_or(0, |file| file.changes));
         let is_remote = !self.behind.owns(ino);
         let caches = policy.caches && is_remote && !self.behind.appends.has(ino);
         let find = || self.session.snapshots.contents(self.cache, &who, (ino, offset, length));

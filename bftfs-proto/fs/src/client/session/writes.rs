@@ -95,6 +95,7 @@ impl Step<'_> {
         {
             writer.reported = writer.reported.max(file.reported);
         }
+        self.session.files.open.entry(writer.ino).and_modify(|file| file.changes += 1);
         self.mark(&mut job, Key::Writes(writer.ino));
         self.after_atime(&mut job, writer.ino);
         job.kind = Kind::Change(Change { writer, rest, written: None, synced, continues });

@@ -3,6 +3,9 @@
 //! Programs read in steps of a few kilobytes. So a small read fetches an aligned piece, in which
 //! the next ones find their bytes. Pieces grow with what the program has read in sequence. One that
 //! reads a large file at random places, or follows a growing one, gets just what it asks for.
+//!
+//! A change voids all that is cached of its file. So after one by this client, no more is fetched
+//! in advance than the reads since then justify.
 
 use alloc::vec::Vec;
 
@@ -20,6 +23,8 @@ const SMALL_FILE: u64 = 1 << 20;
 /// ahead. From its start, both happen at once.
 const PIECES_AFTER: u64 = 8 << 10;
 const AHEAD_AFTER: u64 = 64 << 10;
+/// After a change, at most this part of what was read since is fetched ahead.
+const CALM_PART: u64 = 2;
 
 /// How an open file is read.
 #[derive(Debug)]
@@ -33,11 +38,32 @@ pub(in super::super) struct Reading {
     missed: u64,
     /// Whether all pieces are small, because the link is slow.
     is_slow: bool,
+    /// How often this client had changed the file at the last read.
+    changes: Option<u64>,
+    /// The bytes that were read since it last changed between two reads, or the largest number.
+    calm_bytes: u64,
+    /// The reads before that change, and after it.
+    reads: [u64; 2],
 }
 
 impl Reading {
     pub(in super::super) fn new(size: u64) -> Self {
-        Self { size, start: 0, end: 0, missed: u64::MAX, is_slow: false }
+        Self {
+            size,
+            start: 0,
+            end: 0,
+            missed: u64::MAX,
+            is_slow: false,
+            changes: None,
+            calm_bytes: u64::MAX,
+            reads: [0; 2],
+        }
+    }
+
+    pub(super) fn follow_changes(&mut self, changes: u64) {
+        if self.changes.replace(changes).is_some_and(|before| before != changes) {
+            (self.calm_bytes, self.reads) = (0, [self.reads[1], 0]);
+        }
     }
 
     pub(super) fn follow_link(&mut self, is_slow: bool) {
@@ -48,7 +74,7 @@ impl Reading {
     fn piece(&self, start: u64, offset: u64) -> (u64, u32) {
         let large = offset - offset % u64::from(LARGE_PIECE);
         let is_long = large >= start.saturating_add((LARGE_PIECE / 4).into());
-        if is_long && !self.is_slow {
+        if is_long && !self.is_slow && self.calm_bytes / CALM_PART >= LARGE_PIECE.into() {
             (large, LARGE_PIECE)
         } else {
             (offset - offset % u64::from(SMALL_PIECE), SMALL_PIECE)
@@ -76,7 +102,8 @@ impl Reading {
         let is_shared = self.size <= SMALL_FILE || self.continues(offset, PIECES_AFTER);
         let is_again = core::mem::replace(&mut self.missed, from) == from;
         let follows = is_again && offset >= self.size;
-        if fits && is_shared && !follows { (from, size) } else { (offset, length) }
+        let alternates = self.reads == [1, 0];
+        if fits && is_shared && !follows && !alternates { (from, size) } else { (offset, length) }
     }
 
     /// The second small piece of this range, if the file has it. In the cache, the first would
@@ -94,6 +121,9 @@ impl Reading {
         let is_long = self.continues(offset, AHEAD_AFTER);
         self.start = start;
         self.end = end;
+        let mut left = self.calm_bytes / CALM_PART;
+        self.calm_bytes = self.calm_bytes.saturating_add(length.into());
+        self.reads[1] += 1;
         let piece = |offset| self.piece(start, offset);
         let begins = piece(offset).0 == offset || piece(offset) != piece(end);
         if !is_long || !begins || length == 0 {
@@ -103,7 +133,11 @@ impl Reading {
         let present = piece(end.saturating_sub(1));
         let count = if present.1 == LARGE_PIECE { count } else { count.min(PIECES_MIN) };
         let pieces = core::iter::successors(Some(present), next);
-        pieces.skip(1).take(count).take_while(|(from, _)| *from < self.size).collect()
+        let fits = |(from, length): (u64, u32)| {
+            left = left.checked_sub(length.into())?;
+            (from < self.size).then_some((from, length))
+        };
+        pieces.skip(1).take(count).map_while(fits).collect()
     }
 }
 
