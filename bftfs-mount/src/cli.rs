@@ -49,8 +49,8 @@ pub struct Cli {
     #[arg(short = 'o', value_name = "OPTION,…", value_delimiter = ',')]
     pub options: Vec<String>,
     /// Memory for files in directories that only this mount uses, such as 512M; an eighth of the
-    /// machine's, or of the cgroup's limit, if it is not given. With more, changes of the largest
-    /// directories wait for the replicas.
+    /// machine's, or of the cgroup's limit, if it is not given. With more, contents of large files
+    /// are dropped, and then changes of the largest directories wait for the replicas.
     #[arg(long, value_name = "SIZE", value_parser = parse_bytes)]
     pub own_bytes: Option<u64>,
     /// Memory for cached answers of the replicas. The default is 256M, or a quarter of the

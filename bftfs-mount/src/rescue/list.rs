@@ -200,6 +200,7 @@ fn arguments(path: &dyn Fn(Ino, Option<&[u8]>) -> String, operation: &Operation)
         | O::RedelegateRanges { .. }
         | O::Records { .. }
         | O::Blocks { .. }
+        | O::FullBlocks { .. }
         | O::ReportLevel { .. }
         | O::SetReplica { .. }
         | O::ListReplicas

@@ -32,6 +32,7 @@ mod new_names;
 pub(crate) mod output;
 mod outside;
 mod pace;
+mod recency;
 mod rescue;
 mod rewrites;
 mod route;
@@ -65,7 +66,7 @@ pub(crate) use self::route::Route;
 use self::appends::Appends;
 use self::credit::Credit;
 use self::custody::Custodies;
-use self::existing::Wish;
+use self::existing::{Form, Wish};
 use self::held::Held;
 use self::knocks::Knocks;
 use self::log::{Log, Sent};
@@ -89,7 +90,8 @@ pub struct BehindSettings {
     /// nanoseconds. While they do, it waits for a log or a delegation up to
     /// [`WANTED_NANOS_MAX`](crate::WANTED_NANOS_MAX) longer.
     pub patience_nanos: u64,
-    /// The bytes that files may take here. With more, the largest delegations are returned.
+    /// The bytes that files may take here. With more, blocks of large files are dropped, and then
+    /// the largest delegations are returned.
     pub bytes_max: u64,
 }
 
@@ -144,7 +146,7 @@ enum Request {
     /// The records of all files of a delegation.
     Copy(Ino),
     /// Blocks of one of its files.
-    Blocks(Ino, Ino, Range<u64>),
+    Blocks(Ino, Ino, Range<u64>, Form),
     /// A lookup in a delegation that leads to this file outside of it.
     Outside(Submission, Ino),
     Log(Sent),
@@ -323,7 +325,9 @@ impl WriteBehind {
             Request::Grant => self.on_granted(sent_at, &result),
             Request::Retained(ino) => self.on_retained(ino, &result),
             Request::Copy(last) => self.on_copied(last, &result, known),
-            Request::Blocks(last, of, blocks) => self.on_blocks(last, (of, blocks), &result, known),
+            Request::Blocks(last, of, blocks, form) => {
+                self.on_blocks(last, (of, blocks), form, &result, known);
+            }
             Request::Outside(submission, ino) => {
                 let result = self.decode(result);
                 self.on_outside(submission, ino, result, known);

@@ -300,6 +300,7 @@ fn scope(operation: &Operation) -> Scope {
         | Operation::Holds { .. }
         | Operation::Records { .. }
         | Operation::Blocks { .. }
+        | Operation::FullBlocks { .. }
         | Operation::ReclaimGrant { .. }
         | Operation::At { .. }
         | Operation::Snapshots { .. }

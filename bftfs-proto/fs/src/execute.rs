@@ -147,6 +147,9 @@ impl Operation {
                 on.change(|fs| fs.redelegate(ino, files_max, true))
             }
             Self::Blocks { top, of, first, end } => on.read(|fs| fs.blocks(top, of, first..end)),
+            Self::FullBlocks { top, of, first, end } => {
+                on.read(|fs| fs.full_blocks(top, of, first..end))
+            }
             Self::Records { top, of, ref after } => on.read(|fs| fs.records(top, of, after)),
             Self::Symlink { parent, ref name, ref target } => {
                 on.change(|fs| fs.symlink(parent, name, target))

@@ -692,4 +692,16 @@ pub enum Operation {
         /// The number in the nudge.
         round: u64,
     },
+    /// As [`Self::Blocks`], for a holder that knows their lengths. Returns [`Response::Data`] with
+    /// 32 KiB for each index, or [`crate::Errno::EINVAL`] for more than [`READ_BYTES_MAX`].
+    FullBlocks {
+        /// The delegated directory.
+        top: Ino,
+        /// The file.
+        of: Ino,
+        /// The index of the first block.
+        first: u64,
+        /// The index after the last.
+        end: u64,
+    },
 }

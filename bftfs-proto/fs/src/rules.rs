@@ -139,6 +139,7 @@ impl Rule {
             | Operation::Holds { .. }
             | Operation::Records { .. }
             | Operation::Blocks { .. }
+            | Operation::FullBlocks { .. }
             | Operation::Budget
             | Operation::Gathered { .. }
             | Operation::GetLockOf { .. }

@@ -42,6 +42,7 @@ branches! {
     CachedRead "cached-read" "A read is answered from a cache.",
     Recall "recall" "A replica recalls what a client caches.",
     Log "log" "A mount sends changes that it has acknowledged.",
+    ReadBack "read-back" "A holder asks for full blocks that it has dropped.",
     Wanted "wanted" "A replica asks a holder to return its delegation.",
     Reclaim "reclaim" "A replica reports a holder that does not.",
     Loss "loss" "A mount reports lost changes.",

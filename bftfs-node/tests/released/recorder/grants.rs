@@ -33,6 +33,7 @@ pub(super) fn in_use(s: &mut Script) {
     let test = Operation::GetLockOf { ino, lock: lock(LockKind::Write, 6, 0, 9), class };
     s.all(holder, [blocks(0, 1), blocks(1, 9), blocks(2, 2), take(LockKind::Write), test]);
     s.all(holder, [Operation::Budget, Operation::Release { inos: vec![gone] }]);
+    s.all(holder, [3, 33].map(|end| Operation::FullBlocks { top, of: ino, first: 2, end }));
     s.all(other, [blocks(0, 1), take(LockKind::Read)]);
     s.all(replicas[1], [Operation::ReclaimGrant { ino: top, since: Time::default() }]);
     for replica in [0, 2, 3] {

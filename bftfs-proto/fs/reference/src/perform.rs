@@ -156,6 +156,7 @@ impl Reference {
             | Operation::Redelegate { .. }
             | Operation::RedelegateRanges { .. }
             | Operation::Blocks { .. }
+            | Operation::FullBlocks { .. }
             | Operation::Records { .. } => panic!("the model has no {}", operation.name()),
         }
     }

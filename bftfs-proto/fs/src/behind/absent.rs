@@ -1,7 +1,8 @@
 //! The blocks of delegated files that only the replicas have.
 //!
-//! A holder copies a block before it reads or changes it. So a block that it lacks is still as it
-//! was at the grant, however much of the log the replicas have executed.
+//! A holder copies a block before it reads or edits it, and drops only blocks whose changes are
+//! confirmed. So a block that it lacks is the same however much of the log the replicas have
+//! executed.
 
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
@@ -33,7 +34,7 @@ pub(super) enum Asked {
     Needed,
 }
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 struct File {
     /// The bytes that are not here.
     bytes: u64,
@@ -42,6 +43,8 @@ struct File {
     /// Where the blocks end that were last asked for, and how many of them were guessed.
     reached: u64,
     ahead: u64,
+    /// All blocks that are not here were dropped, so the tree has their lengths.
+    is_marked: bool,
 }
 
 impl File {
@@ -93,9 +96,27 @@ impl Absent {
     pub(super) fn add(&mut self, ino: Ino, size: u64, bytes: u64) {
         if size > 0 && bytes > 0 {
             let gaps = [(0, (size.div_ceil(BLOCK_BYTES as u64), Asked::No))].into();
-            self.files.insert(ino, File { bytes, gaps, reached: 0, ahead: 0 });
+            self.files.insert(ino, File { bytes, gaps, ..File::default() });
             self.bytes += bytes;
         }
+    }
+
+    /// A block with so many bytes is no longer here.
+    pub(super) fn dropped(&mut self, ino: Ino, index: u64, bytes: u64) {
+        let new = || File { is_marked: true, ..File::default() };
+        let file = self.files.entry(ino).or_insert_with(new);
+        let before = file.gaps.range(..index).next_back().filter(|it| *it.1 == (index, Asked::No));
+        let (first, mut end) = (before.map_or(index, |(first, _)| *first), index + 1);
+        if let Some(&(further, Asked::No)) = file.gaps.get(&end) {
+            file.gaps.remove(&end);
+            end = further;
+        }
+        file.gaps.insert(first, (end, Asked::No));
+        (file.bytes, self.bytes) = (file.bytes + bytes, self.bytes + bytes);
+    }
+
+    pub(super) fn is_marked(&self, ino: Ino) -> bool {
+        self.files.get(&ino).is_some_and(|file| file.is_marked)
     }
 
     pub(super) fn remove(&mut self, ino: Ino) {

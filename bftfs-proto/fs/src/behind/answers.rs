@@ -112,7 +112,7 @@ impl WriteBehind {
 
     /// The replicas granted a delegation. Returns whether it is kept.
     pub(super) fn hold(&mut self, last: Ino, mut held: Held, asked_at: Mono) -> bool {
-        held.used = self.now;
+        (held.used, held.small_file_bytes) = (self.now, self.settings.small_file_bytes());
         let is_stray = self.strays.as_mut().is_some_and(|strays| strays.remove(&held.top()));
         self.held.insert(last, held);
         let has_room = self.terms.short_at.is_none_or(|short_at| short_at < asked_at);

@@ -12,6 +12,7 @@ use bytes::Bytes;
 
 use crate::attributes::Ino;
 use crate::errno::Errno;
+use crate::layout::BLOCK_BYTES;
 use crate::operation::{Operation, Response};
 use crate::sessions::home::TURN_NANOS;
 use crate::sessions::ranges::Ranges;
@@ -37,6 +38,15 @@ const PAUSE_NANOS: u64 = 5_000_000_000;
 const LATE_NANOS: u64 = 30_000_000;
 /// The most files whose refusals are remembered.
 const REFUSED_MAX: usize = 1024;
+
+/// How blocks were asked for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Form {
+    /// With their keys and lengths. Every replica reads and hashes them.
+    Records,
+    /// Only their bytes, which one replica reads.
+    Full,
+}
 
 /// The changes that a mount has sent to the replicas one by one.
 #[derive(Debug, Default)]
@@ -240,21 +250,35 @@ impl WriteBehind {
 
     fn copy_blocks(&mut self, last: Ino, (of, blocks): (Ino, Range<u64>)) {
         let Some(held) = self.held.get(&last) else { return };
-        let operation =
-            Operation::Blocks { top: held.top(), of, first: blocks.start, end: blocks.end };
-        self.ask(Request::Blocks(last, of, blocks), operation, How::Read);
+        let (top, first, end) = (held.top(), blocks.start, blocks.end);
+        let are_full = !self.terms.lacks_full_blocks(self.now) && held.are_full(&(of, first..end));
+        let (form, operation) = if are_full {
+            (Form::Full, Operation::FullBlocks { top, of, first, end })
+        } else {
+            (Form::Records, Operation::Blocks { top, of, first, end })
+        };
+        self.ask(Request::Blocks(last, of, blocks, form), operation, How::Read);
     }
 
     pub(super) fn on_blocks(
         &mut self,
         last: Ino,
         (of, blocks): (Ino, Range<u64>),
+        form: Form,
         result: &Result<Bytes, Failure>,
         known: CachedRead<'_>,
     ) {
         let Some(held) = self.held.get_mut(&last) else { return };
+        let full = outcome_of(result).filter(|_| form == Form::Full);
+        if let Some(Err(Errno::EOPNOTSUPP)) = full {
+            self.terms.full_blocks_refused_at = Some(self.now);
+            return self.copy_blocks(last, (of, blocks));
+        }
         // A file that was removed meanwhile lacks nothing.
-        if let Some(records) = records_in(result) {
+        if let Some(Ok(Response::Data(data))) = full {
+            let bytes = data.to_bytes();
+            held.fill(of, &blocks, blocks.clone().zip(bytes.chunks(BLOCK_BYTES).map(Vec::from)));
+        } else if let Some(records) = records_in(result) {
             let rest = held.insert_blocks(of, blocks, records);
             if held.absent.lacks(of, &rest) && !held.is_returning {
                 self.copy_blocks(last, (of, rest));
@@ -267,8 +291,8 @@ impl WriteBehind {
 
     /// Takes the operations again that wait for records.
     fn resume(&mut self, last: Ino, known: CachedRead<'_>) {
-        let waiting = self.held.get_mut(&last).map(|held| core::mem::take(&mut held.waiting));
         self.make_room();
+        let waiting = self.held.get_mut(&last).map(|held| core::mem::take(&mut held.waiting));
         waiting.into_iter().flatten().for_each(|submission| self.again(submission, known));
     }
 }

@@ -1,5 +1,7 @@
 //! The files of one delegation, as the file service of this mount keeps them.
 
+mod dropping;
+
 use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
 use core::ops::Range;
@@ -18,7 +20,7 @@ use crate::layout::{
     self, BLOCK_BYTES, Dentry, Inode, REMOVED_BLOCKS_MAX, SUPERBLOCK_KEY, Superblock, table,
 };
 use crate::level::{self, Feature};
-use crate::operation::{Allocation, Operation, Outcome, READ_BYTES_MAX, Rule};
+use crate::operation::{Allocation, COPY_BYTES_MAX, Operation, Outcome, READ_BYTES_MAX, Rule};
 use crate::rules::Admitted;
 use crate::service::FileSystem;
 use crate::sessions::delegation::{NUMBERS_AT_ONCE, new_top, swap_next_number};
@@ -30,6 +32,7 @@ use crate::state::{Circumstances, Delegated, Reach};
 use super::Submission;
 use super::absent::{ALL, Absent};
 use super::custody::CALLS;
+use super::recency::{Recency, Usage};
 use super::terms::BUDGET_LEVEL;
 
 /// There is only one session here.
@@ -90,6 +93,9 @@ pub(super) struct Held {
     /// Records are still being copied from the replicas.
     is_incomplete: bool,
     pub(super) absent: Absent,
+    recency: Recency,
+    /// No block of a file of this size is dropped.
+    pub(super) small_file_bytes: u64,
     /// The bytes that were copied, less those that programs have read since.
     pub(super) unread: u64,
     /// The changes that were made in it.
@@ -139,6 +145,8 @@ impl Held {
             waiting: Vec::new(),
             is_incomplete: true,
             absent: Absent::default(),
+            recency: Recency::default(),
+            small_file_bytes: u64::MAX,
             unread: 0,
             changes: 0,
             locks_to_custody: CALLS,
@@ -186,16 +194,31 @@ impl Held {
     ) -> Range<u64> {
         let index = |key: &[u8]| layout::split_two(key).map(|(_, index)| index);
         let end = continuation(&records).and_then(|key| index(&key)).map_or(asked.end, |it| it + 1);
+        let blocks = records.into_iter().filter_map(|(key, block)| Some((index(&key)?, block)));
+        self.fill(ino, &(asked.start..end), blocks);
+        end..asked.end
+    }
+
+    /// Adds those of the blocks that are absent. The replicas have no others in this range.
+    pub(super) fn fill(
+        &mut self,
+        ino: Ino,
+        range: &Range<u64>,
+        blocks: impl Iterator<Item = (u64, Vec<u8>)>,
+    ) {
+        let Some(inode) = self.inode(ino) else { return };
         let mut bytes = 0;
-        for (key, block) in records {
-            if index(&key).is_some_and(|index| self.absent.lacks(ino, &(index..index + 1))) {
+        for (index, block) in blocks {
+            if self.absent.lacks(ino, &(index..index + 1)) {
                 bytes += block.len() as u64;
-                self.tree.insert(&key, block);
+                self.tree.insert(&layout::block_key(inode.fork, index), block);
+                if inode.size > self.small_file_bytes {
+                    self.recency.note((ino, index), Usage::Needed, 0);
+                }
             }
         }
-        self.absent.arrived(ino, &(asked.start..end), bytes);
+        self.absent.arrived(ino, range, bytes);
         self.weigh();
-        end..asked.end
     }
 
     fn count_files(&mut self) {
@@ -235,9 +258,9 @@ impl Held {
         self.named(*parent, name).filter(|ino| !self.ranges.contains(*ino))
     }
 
-    /// The files without contents here that an operation may remove, each with the most blocks
-    /// that the replicas would remove at once.
-    fn removes_absent(&self, operation: &Operation) -> Vec<(Ino, u64)> {
+    /// The files that an operation may remove, each with the most absent blocks that the replicas
+    /// would remove at once.
+    fn removes(&self, operation: &Operation) -> Vec<(Ino, u64)> {
         let removed = if let Operation::Unlink { parent, name, .. }
         | Operation::Rename { new_parent: parent, new_name: name, .. } = operation
         {
@@ -248,7 +271,7 @@ impl Held {
             Vec::new()
         };
         let with_blocks = |ino| {
-            let bytes = self.absent.bytes_of(ino)?;
+            let Some(bytes) = self.absent.bytes_of(ino) else { return Some((ino, 0)) };
             let blocks = self.inode(ino)?.size.div_ceil(BLOCK_BYTES as u64);
             Some((ino, blocks.min(bytes).min(REMOVED_BLOCKS_MAX as u64)))
         };
@@ -268,12 +291,19 @@ impl Held {
             return Missing::Nothing;
         }
         let mut used = self.blocks_of(operation).into_iter().flatten();
-        let lacking = used.find(|(ino, blocks)| self.absent.lacks(*ino, blocks));
+        let lacking = used.find(|(ino, blocks)| {
+            self.absent.lacks(*ino, blocks) && !self.do_marks_suffice(operation, *ino)
+        });
         lacking.map_or(Missing::Nothing, |(ino, blocks)| Missing::Blocks(ino, blocks))
     }
 
     /// An operation has all that it needs. Prefetch learns from that.
     pub(super) fn note_use(&mut self, operation: &Operation) {
+        if let Operation::Read { .. } = operation
+            && let [Some((ino, blocks)), _] = self.blocks_of(operation)
+        {
+            self.recency.read(ino, &blocks);
+        }
         if let Operation::Lookup { parent, .. } = *operation {
             self.absent.directory = Some(parent);
         } else if !self.absent.is_empty() {
@@ -301,8 +331,9 @@ impl Held {
             set.size.is_some_and(|new| new < size(ino)).then_some((ino, ALL))
         } else if let Operation::Create { parent, ref name, truncate: true, .. } = *operation {
             self.named(parent, name).map(|ino| (ino, ALL))
-        } else if let Operation::Copy { ino, target, .. } = *operation {
-            return [Some((ino, ALL)), Some((target, ALL))];
+        } else if let Operation::Copy { ino, target, target_offset, length, .. } = *operation {
+            let written = span(target_offset, length.min(COPY_BYTES_MAX));
+            return [Some((ino, ALL)), Some((target, written))];
         } else if let Operation::Seek { ino, .. }
         | Operation::Allocate {
             ino,
@@ -381,20 +412,23 @@ impl Held {
         })
     }
 
-    /// Executes a change with this charge, for which so much of the budget is left.
+    /// Executes a change with this charge, for which so much of the budget is left. `until` is
+    /// the position in the log after it.
     pub(super) fn change(
         &mut self,
         last: Ino,
         call: Call,
         time: Wall,
         budget: (u64, u64),
+        until: u64,
     ) -> Executed {
         let next = Superblock::of(&self.tree).next_number;
         if next + NUMBERS_AT_ONCE > ranges::end(&self.tree, last, next) {
             return Executed::failed(Errno::EBUSY);
         }
         let circumstances = circumstances(time);
-        let (removed, before) = (self.removes_absent(&call.operation), self.tree.steps());
+        let edits = self.edits_of(&call.operation);
+        let (removed, before) = (self.removes(&call.operation), self.tree.steps());
         let admitted = match self.admit(last, call) {
             Ok(admitted) => admitted,
             Err(errno) => return Executed::failed(errno),
@@ -406,7 +440,11 @@ impl Held {
             if self.inode(ino).is_none() {
                 steps += blocks * BLOCK_STEPS;
                 self.absent.remove(ino);
+                self.recency.remove_file(ino);
             }
+        }
+        if outcome.is_ok() {
+            edits.into_iter().flatten().for_each(|edit| self.note_edit(edit, until));
         }
         // A whiteout may have raised the quota.
         let superblock = Superblock::of(&self.tree);

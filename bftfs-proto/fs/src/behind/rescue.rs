@@ -10,6 +10,7 @@ use bytes::Bytes;
 use crate::attributes::{Attributes, FileType, Ino, Time};
 use crate::call::Call;
 use crate::layout::{self, BLOCK_BYTES, Inode, Slot, table};
+use crate::operation::Operation;
 
 use super::held::Held;
 use super::log::Entry;
@@ -42,11 +43,12 @@ struct File {
 impl File {
     fn copy(tree: &Tree, ino: Ino) -> Option<Self> {
         let inode: Inode = layout::load(tree, &layout::inode_key(ino))?;
-        let blocks = tree.prefix(&layout::one(table::BLOCK, inode.fork)).map(|(key, block)| {
-            let (_, index) = layout::split_two(key).expect("a block's key has two numbers");
-            let block = block.try_read().expect("the tree of a mount is in memory");
-            (index * BLOCK_BYTES as u64, Vec::from(&*block))
-        });
+        let blocks =
+            tree.prefix(&layout::one(table::BLOCK, inode.fork)).filter_map(|(key, block)| {
+                let (_, index) = layout::split_two(key).expect("a block's key has two numbers");
+                // Only a dropped block cannot be read.
+                Some((index * BLOCK_BYTES as u64, Vec::from(&*block.try_read().ok()?)))
+            });
         (inode.kind == FileType::Regular)
             .then(|| Self { attributes: inode.attributes(ino), blocks: blocks.collect() })
     }
@@ -56,7 +58,8 @@ impl Rescue {
     pub(super) fn new(held: &Held, lost: &[&Entry]) -> Self {
         let (tree, is_absent) = (held.tree(), |ino| held.absent.bytes_of(ino).is_some());
         let copy = |ino: &Ino| Some((*ino, File::copy(tree, *ino)?));
-        let written = lost.iter().filter(|entry| entry.call.operation.data().is_some());
+        let writes = |it: &Operation| it.data().is_some() || matches!(it, Operation::Copy { .. });
+        let written = lost.iter().filter(|entry| writes(&entry.call.operation));
         let written = written.flat_map(|entry| entry.changed.iter().copied());
         let partial: BTreeSet<Ino> = written.filter(|ino| is_absent(*ino)).collect();
         let changed = lost.iter().flat_map(|entry| entry.changed.iter().copied());

@@ -187,7 +187,7 @@ impl WriteBehind {
             held.edit_blocks();
         }
         let Executed { outcome, charge, steps, made } = if needed(&call.operation, charge) <= left {
-            held.change(last, call, time, (charge, left))
+            held.change(last, call, time, (charge, left), self.log.end() + 1)
         } else {
             Executed::failed(Errno::ENOSPC)
         };

@@ -96,6 +96,7 @@ impl WriteBehind {
         if executed >= sent.end {
             sent.returned.iter().for_each(|top| self.on_returned(*top, known));
         }
+        self.drop_blocks();
         let blocked = core::mem::take(&mut self.blocked);
         blocked.into_iter().for_each(|submission| self.again(submission, known));
     }
@@ -143,8 +144,13 @@ impl WriteBehind {
         }
     }
 
-    /// Returns the largest delegations while the files take too much memory.
+    /// Drops blocks, and then returns the largest delegations, while the files take too much
+    /// memory.
     pub(super) fn make_room(&mut self) {
+        if self.held.values().map(Held::bytes).sum::<u64>() <= self.settings.bytes_max {
+            return;
+        }
+        self.drop_blocks();
         let kept = self.held.iter().filter(|(_, held)| !held.is_returning);
         let sizes = kept.map(|(last, held)| (held.bytes(), *last));
         let mut bytes: u64 = sizes.clone().map(|(bytes, _)| bytes).sum();

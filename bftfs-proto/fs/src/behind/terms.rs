@@ -37,6 +37,8 @@ pub(super) struct Terms {
     pub(super) is_barred: bool,
     /// When the replicas last refused a lock because it names a class.
     pub(super) classless_at: Option<Mono>,
+    /// When they last did not know [`Operation::FullBlocks`].
+    pub(super) full_blocks_refused_at: Option<Mono>,
     /// The replicas are known to edit each block of a write-back once.
     pub(super) edits_blocks: bool,
     /// When they were last asked for that.
@@ -50,6 +52,10 @@ impl Terms {
 
     pub(super) fn lacks_classes(&self, now: Mono) -> bool {
         self.classless_at.is_some_and(|at| now < at.after(TERMS_NANOS))
+    }
+
+    pub(super) fn lacks_full_blocks(&self, now: Mono) -> bool {
+        self.full_blocks_refused_at.is_some_and(|at| now < at.after(TERMS_NANOS))
     }
 
     /// When the replicas were last asked. `None` while they have not answered.

@@ -22,7 +22,10 @@ impl Reader<'_> {
         self.check_read_open(ino, &inode)?;
         let wanted = u64::from(length.min(READ_BYTES_MAX));
         let length = usize::try_from(wanted.min(inode.size.saturating_sub(offset)));
-        let length = length.expect("at most what is wanted");
+        self.read_fork(inode.fork, offset, length.expect("at most what is wanted"))
+    }
+
+    pub(crate) fn read_fork(&self, fork: u64, offset: u64, length: usize) -> Outcome {
         // An answer is hashed in pieces from its end. They are blocks only if it ends with one.
         let is_aligned = layout::place(offset + length as u64).1 == 0;
         let mut start = Vec::with_capacity(if is_aligned { length % BLOCK_BYTES } else { length });
@@ -30,7 +33,7 @@ impl Reader<'_> {
         // It goes on after a missing block, so that all cold ones are read together.
         let mut read = Ok(());
         for piece in pieces(offset, length) {
-            let block = self.entry(&layout::block_key(inode.fork, piece.index));
+            let block = self.entry(&layout::block_key(fork, piece.index));
             if !is_aligned || piece.length < BLOCK_BYTES {
                 read = append(&mut start, block, piece).and(read);
             } else if let Some(block) = block.and_then(|block| self.as_piece(block)) {

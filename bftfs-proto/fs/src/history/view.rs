@@ -103,6 +103,7 @@ impl Operation {
             | Self::Redelegate { .. }
             | Self::RedelegateRanges { .. }
             | Self::Blocks { .. }
+            | Self::FullBlocks { .. }
             | Self::At { .. }
             | Self::Snapshots { .. }
             | Self::ListHistory

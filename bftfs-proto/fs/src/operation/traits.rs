@@ -84,6 +84,7 @@ impl Operation {
             | Self::Redelegate { .. }
             | Self::RedelegateRanges { .. }
             | Self::Blocks { .. }
+            | Self::FullBlocks { .. }
             | Self::At { .. }
             | Self::Snapshots { .. }
             | Self::ListHistory
@@ -169,6 +170,7 @@ impl Operation {
             | Self::Redelegate { .. }
             | Self::RedelegateRanges { .. }
             | Self::Blocks { .. }
+            | Self::FullBlocks { .. }
             | Self::At { .. }
             | Self::Snapshots { .. }
             | Self::ListHistory
@@ -252,7 +254,7 @@ impl Operation {
             Self::Delegate { .. } | Self::Redelegate { .. } | Self::RedelegateRanges { .. } => {
                 "delegate"
             }
-            Self::Records { .. } | Self::Blocks { .. } => "records",
+            Self::Records { .. } | Self::Blocks { .. } | Self::FullBlocks { .. } => "records",
             Self::At { .. } => "snapshot-read",
             Self::Snapshots { .. } => "snapshots",
             Self::RetainedTop { .. } => "retained-top",
@@ -352,7 +354,8 @@ impl Operation {
             | Self::ReturnCustody { .. }
             | Self::RedelegateRanges { .. }
             | Self::RetainedTop { .. } => 3,
-            Self::AskHistory(
+            Self::FullBlocks { .. }
+            | Self::AskHistory(
                 HistoryQuestion::Retention
                 | HistoryQuestion::Find { .. }
                 | HistoryQuestion::Keepers { .. }
@@ -444,6 +447,7 @@ impl Operation {
             | Self::Redelegate { .. }
             | Self::RedelegateRanges { .. }
             | Self::Blocks { .. }
+            | Self::FullBlocks { .. }
             | Self::At { .. }
             | Self::Snapshots { .. }
             | Self::ListHistory
@@ -476,6 +480,7 @@ impl Operation {
                 | Self::AskHistory(_)
                 | Self::RetainedTop { .. }
                 | Self::Blocks { .. }
+                | Self::FullBlocks { .. }
         );
         self.effect().allows_fast_read() && !depends_on_more
     }
@@ -554,6 +559,7 @@ impl Operation {
             | Self::Redelegate { .. }
             | Self::RedelegateRanges { .. }
             | Self::Blocks { .. }
+            | Self::FullBlocks { .. }
             | Self::At { .. }
             | Self::Snapshots { .. }
             | Self::ListHistory

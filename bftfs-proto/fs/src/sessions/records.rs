@@ -7,10 +7,10 @@ use bytes::Bytes;
 
 use crate::attributes::Ino;
 use crate::errno::Errno;
-use crate::layout::{self, Inode, one, table};
+use crate::layout::{self, BLOCK_BYTES, Inode, one, table};
 use crate::level::{Feature, has};
 use crate::objects;
-use crate::operation::{Outcome, Response};
+use crate::operation::{Outcome, READ_BYTES_MAX, Response};
 use crate::sessions::ranges::Ranges;
 use crate::state::Reader;
 
@@ -36,7 +36,9 @@ pub(crate) fn continuation(records: &[Record]) -> Option<Bytes> {
 
 /// Decodes what [`Reader::records`] returns.
 pub(crate) fn decode_records(bytes: &[u8]) -> Option<Vec<Record>> {
-    postcard::from_bytes(bytes).ok()
+    // Serde would fill a vector byte by byte.
+    let records: Vec<(&[u8], &[u8])> = postcard::from_bytes(bytes).ok()?;
+    Some(records.into_iter().map(|(key, value)| (key.into(), value.into())).collect())
 }
 
 impl Reader<'_> {
@@ -64,6 +66,18 @@ impl Reader<'_> {
         }
         let keys = (layout::block_key(fork, indexes.start), layout::block_key(fork, indexes.end));
         self.collect(&[keys], &[])
+    }
+
+    /// The same as a read gives them: without keys, and filled up with zeros.
+    pub(crate) fn full_blocks(&self, top: Ino, of: Ino, indexes: Range<u64>) -> Outcome {
+        let fork = self.fork_within(&self.held_ranges(top)?, of)?;
+        let [start, end] =
+            [indexes.start, indexes.end].map(|index| index.checked_mul(BLOCK_BYTES as u64));
+        let (start, end) = start.zip(end).ok_or(Errno::EINVAL)?;
+        match u32::try_from(end.saturating_sub(start)) {
+            Ok(length @ 1..=READ_BYTES_MAX) => self.read_fork(fork, start, length as usize),
+            _ => Err(Errno::EINVAL),
+        }
     }
 
     /// The numbers that this session holds with `top`.
@@ -103,7 +117,10 @@ impl Reader<'_> {
             }
         }
         read?;
-        let encoded = postcard::to_allocvec(&records).expect("records serialise into memory");
-        Ok(Response::Data(encoded.into()))
+        // The encoding is that of vectors, which serde would write byte by byte.
+        let records: Vec<(Bytes, Bytes)> =
+            records.into_iter().map(|(key, value)| (key.into(), value.into())).collect();
+        let encoded = postcard::to_extend(&records, Vec::<u8>::with_capacity(bytes));
+        Ok(Response::Data(encoded.expect("records serialise into memory").into()))
     }
 }

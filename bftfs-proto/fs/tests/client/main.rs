@@ -6,6 +6,7 @@ mod closes;
 mod compression;
 mod custody;
 mod custody_overlaps;
+mod dropping;
 mod input;
 mod late;
 mod locks;

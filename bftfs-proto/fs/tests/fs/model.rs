@@ -159,6 +159,7 @@ pub(super) fn aim(operation: &mut Operation, model: &Reference) {
         | Operation::Redelegate { .. }
         | Operation::RedelegateRanges { .. }
         | Operation::Blocks { .. }
+        | Operation::FullBlocks { .. }
         | Operation::At { .. }
         | Operation::ListHistory
         | Operation::AskHistory(_)

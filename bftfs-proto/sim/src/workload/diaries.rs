@@ -26,11 +26,14 @@ use crate::linear::{Calls, Invocation};
 use crate::order::Order;
 
 /// Bytes of a file that a read returns: all.
-const READ_BYTES: u32 = 1 << 16;
+const READ_BYTES: u32 = 1 << 20;
 /// The largest write that only loads a link.
 const BALLAST_BYTES_MAX: usize = 96 << 10;
 /// In one seed of so many, the mounts are far from the replicas.
 const FAR_SEEDS: u64 = 3;
+/// In one seed of so many, an append repeats its ticket so often that holders drop blocks.
+const WIDE_SEEDS: u64 = 4;
+const WIDE_COPIES: usize = 1536;
 
 /// Mounts that make directories and files, and append to their own and to those of others.
 #[derive(Debug)]
@@ -50,6 +53,8 @@ pub struct DiariesLoad {
     /// The mounts that the run has made unhealthy.
     excused: BTreeSet<u64>,
     is_far: bool,
+    /// How often an append has its ticket.
+    copies: usize,
 }
 
 impl DiariesLoad {
@@ -57,7 +62,8 @@ impl DiariesLoad {
     #[must_use]
     pub fn of(seed: u64) -> Self {
         let service = FileSystem { root_mode: 0o777, ..FileSystem::new(1 << 40, 1 << 30) };
-        Self::on(service, seed.is_multiple_of(FAR_SEEDS))
+        let copies = if seed % WIDE_SEEDS == 1 { WIDE_COPIES } else { 1 };
+        Self { copies, ..Self::on(service, seed.is_multiple_of(FAR_SEEDS)) }
     }
 
     pub(crate) fn on(service: FileSystem, is_far: bool) -> Self {
@@ -71,6 +77,7 @@ impl DiariesLoad {
             eras: BTreeMap::new(),
             excused: BTreeSet::new(),
             is_far,
+            copies: 1,
         }
     }
 
@@ -99,7 +106,7 @@ impl DiariesLoad {
         match rng.u8(0..10) {
             0 => Operation::Null,
             1..6 => {
-                let data = Bytes::copy_from_slice(&ticket.to_le_bytes());
+                let data = ticket.to_le_bytes().repeat(self.copies).into();
                 Operation::Write { ino, offset: 0, append: true, data }
             }
             _ => read(ino),
@@ -170,8 +177,13 @@ pub(super) fn encode(operation: Operation) -> Bytes {
     Call { credentials: Credentials::default(), operation }.encode()
 }
 
-fn tickets(contents: &[u8]) -> Vec<u64> {
-    contents.as_chunks().0.iter().map(|ticket| u64::from_le_bytes(*ticket)).collect()
+/// A record whose copies differ gives 0, which is no ticket.
+fn tickets(contents: &[u8], copies: usize) -> Vec<u64> {
+    let records = contents.as_chunks::<8>().0.chunks_exact(copies);
+    let ticket = |all: &[[u8; 8]]| {
+        if all[1..] == all[..copies - 1] { u64::from_le_bytes(all[0]) } else { 0 }
+    };
+    records.map(ticket).collect()
 }
 
 impl Workload for DiariesLoad {
@@ -268,7 +280,7 @@ impl Workload for DiariesLoad {
             delegates: true,
             commit_nanos: 300 * MILLI,
             patience_nanos: u64::MAX,
-            bytes_max: 1 << 20,
+            bytes_max: if self.copies > 1 { 256 << 10 } else { 1 << 20 },
         })
     }
 
@@ -314,16 +326,16 @@ fn file_of(call: &Invocation) -> Option<Ino> {
 
 impl<'a> Diary<'a> {
     fn of(load: &'a DiariesLoad, ino: Ino, state: &Tree) -> Self {
-        let list = tickets(&load.contents(ino, state).unwrap_or_default());
+        let list = tickets(&load.contents(ino, state).unwrap_or_default(), load.copies);
         let (appends, reads, flushes) = (BTreeMap::new(), Vec::new(), Vec::new());
         let mut diary = Self { ino, list, appends, reads, flushes, failures: Vec::new() };
         for (ticket, call) in load.calls.iter() {
-            diary.add(ticket, call);
+            diary.add(ticket, call, load.copies);
         }
         diary
     }
 
-    fn add(&mut self, ticket: u64, call: &'a Invocation) {
+    fn add(&mut self, ticket: u64, call: &'a Invocation, copies: usize) {
         let result = outcome_of(call);
         let operation = Call::decode(&call.operation).map(|call| call.operation);
         let Ok(operation) = operation else { return };
@@ -336,7 +348,7 @@ impl<'a> Diary<'a> {
             && ino == self.ino
             && let Some(Ok(Response::Data(seen))) = result
         {
-            self.reads.push((ticket, call, tickets(&seen.to_bytes())));
+            self.reads.push((ticket, call, tickets(&seen.to_bytes(), copies)));
         } else if operation == Operation::Null && matches!(result, Some(Ok(_))) {
             self.flushes.push((ticket, call));
         } else if operation == Operation::Null && matches!(result, Some(Err(_))) {

@@ -20,6 +20,10 @@ pub(super) fn is_log(operation: &Bytes) -> bool {
     matches!(operation, Ok(Operation::Log { entries, .. }) if !entries.is_empty())
 }
 
+pub(super) fn is_read_back(operation: &Bytes) -> bool {
+    Call::decode(operation).is_ok_and(|call| matches!(call.operation, Operation::FullBlocks { .. }))
+}
+
 impl<W: Workload> World<W> {
     /// The file client of a mount, if it has one.
     pub(super) fn files(&self, id: Mount) -> Option<&FileClient> {

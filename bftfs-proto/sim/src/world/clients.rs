@@ -19,7 +19,7 @@ use crate::invariants::Violation;
 use crate::rogue::Rogue;
 use crate::workload::{Workload, first_ticket};
 
-use super::behind::is_log;
+use super::behind::{is_log, is_read_back};
 use super::operator::TOOL;
 use super::{Event, Mount, World};
 
@@ -145,6 +145,9 @@ impl<W: Workload> World<W> {
                     self.complete(ticket, result.map(|outcome| encode_outcome(&outcome)))?;
                 }
                 HostOutput::Requested(call, _) if is_log(&call) => self.reach(Branch::Log),
+                HostOutput::Requested(call, _) if is_read_back(&call) => {
+                    self.reach(Branch::ReadBack);
+                }
                 HostOutput::Requested(..) | HostOutput::Notice(_) => {}
                 HostOutput::Lost(changes) => {
                     self.reach(Branch::Loss);

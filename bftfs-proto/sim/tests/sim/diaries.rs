@@ -1,5 +1,6 @@
 //! Mounts that write behind.
 
+use bftfs_sim::coverage::Branch;
 use bftfs_sim::faults::Sabotage;
 use bftfs_sim::workload::DiariesLoad;
 use bftfs_sim::{Choices, Load, World};
@@ -29,6 +30,16 @@ fn broken_rules_of_mounts_are_found() {
 #[test]
 fn replicas_that_reclaim_after_five_seconds_are_found() {
     is_found("I28", Sabotage::ReclaimEarly);
+}
+
+#[test]
+fn holders_read_back_what_they_have_dropped() {
+    let reads_back = |seed: &u64| {
+        let report = Load::Diaries.run(*seed, &Choices::default());
+        assert_eq!(report.violation, None, "seed {seed}");
+        report.coverage.has(Branch::ReadBack)
+    };
+    assert_eq!((1..200).step_by(4).filter(reads_back).take(2).count(), 2);
 }
 
 mod long {

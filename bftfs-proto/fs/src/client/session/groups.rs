@@ -149,6 +149,7 @@ fn needs(Call { credentials, operation }: &Call) -> Vec<Need> {
         | Operation::Redelegate { .. }
         | Operation::RedelegateRanges { .. }
         | Operation::Blocks { .. }
+        | Operation::FullBlocks { .. }
         | Operation::At { .. }
         | Operation::Snapshots { .. }
         | Operation::RetainedTop { .. }

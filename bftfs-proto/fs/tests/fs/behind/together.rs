@@ -364,6 +364,8 @@ fn contents_that_were_never_copied_free_no_memory() {
     world.root(0, unlink_kept(top, "old")).unwrap();
     world.root(0, Operation::Release { inos: vec![old] }).unwrap();
     let new = world.make(0, create(top, "new", 0o644));
+    // No block of a file without a name is dropped.
+    world.root(0, unlink_kept(top, "new")).unwrap();
     for at in 0..6 {
         world.root(0, write(new, at << 19, vec![7; 1 << 19])).unwrap();
     }
