@@ -20,6 +20,11 @@ impl Setting {
     pub(crate) const PEER: Self = Self { cache: "its own", durability: "its own" };
     /// A directory that the user named.
     pub(crate) const UNKNOWN: Self = Self { cache: "unknown", durability: "unknown" };
+
+    /// The cache for readers, to whom "none" would say that a mount with `actimeo` keeps nothing.
+    pub(crate) fn cache_in_words(self) -> String {
+        self.cache.replace("none,actimeo", "like NFS")
+    }
 }
 
 /// The settings of columns, by their names.
@@ -51,7 +56,8 @@ impl Settings {
         (groups.len() > 1 || peers > 1).then(|| {
             let mut text =
                 "Not like for like: these columns differ in cache or durability.".to_owned();
-            for (Setting { cache, durability }, names) in &groups {
+            for (setting, names) in &groups {
+                let (cache, durability) = (setting.cache_in_words(), setting.durability);
                 text +=
                     &format!("\n  {}: cache {cache}, durability {durability}", names.join(", "));
             }

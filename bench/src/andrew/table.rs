@@ -151,7 +151,7 @@ fn lines(
     if columns.iter().any(|column| column.samples.get(TOTAL).is_some_and(|runs| runs.len() > 1)) {
         lines.push(line(SPREAD, &spread));
     }
-    lines.push(line("cache", &|column| Some(column.setting.cache.to_owned())));
+    lines.push(line("cache", &|column| Some(column.setting.cache_in_words())));
     lines.push(line("durability", &|column| Some(column.setting.durability.to_owned())));
     if columns.iter().any(|column| column.cpu.is_some()) {
         lines.push(line("CPU seconds", &|c| number(c.cpu.as_ref()?.get(TOTAL), 2)));
