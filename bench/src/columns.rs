@@ -76,6 +76,11 @@ impl Chosen {
         Ok(machine::pinning(self.pin.as_deref()))
     }
 
+    /// Returns the peers, unless one of them has no servers.
+    pub(crate) fn network_peers(&self) -> Option<Vec<Peer>> {
+        self.peers.iter().map(Column::peer).collect()
+    }
+
     /// Returns own columns with each number of replicas, followed by the remaining peers.
     fn all(&self) -> Vec<Column> {
         let grown = self.columns.iter().flat_map(|column| match column {

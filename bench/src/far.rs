@@ -16,6 +16,7 @@ use crate::free_space::FreeSpace;
 use crate::{links, machine, output};
 
 mod limit;
+mod log;
 mod mounts;
 mod near;
 mod report;
@@ -30,8 +31,8 @@ use site::Site;
 /// Options of `bftfs-bench far`.
 #[derive(Debug, Args, Serialize)]
 pub(crate) struct Options {
-    /// The parts to measure; by default all but bulk, near and retained. All but mounts need root,
-    /// and most install sshfs with apt-get if it is missing
+    /// The parts to measure; by default all but bulk, near, retained and log. All but mounts need
+    /// root, and most install sshfs with apt-get if it is missing
     #[arg(long, value_name = "PART,PART", value_delimiter = ',')]
     only: Vec<Part>,
     /// Interleaved rounds over every column; medians are reported
@@ -49,7 +50,7 @@ pub(crate) struct Options {
     /// tree: files of 6 kB, ten to a directory
     #[arg(long, default_value_t = 300, value_parser = value_parser!(u32).range(1..))]
     files: u32,
-    /// large, bulk, near: the size of the file
+    /// large, bulk, near, log: the size of the file
     #[arg(long, value_name = "SIZE", default_value = "48MiB")]
     large_bytes: Bytes,
     /// large: how many of a thousand packets the link of the mounts' host loses
@@ -63,7 +64,7 @@ pub(crate) struct Options {
     /// near: roles that the last replica also plays. They need bftfs-node-byzantine
     #[arg(long, value_name = "ROLE,ROLE", value_delimiter = ',')]
     roles: Vec<String>,
-    /// retained: a directory with the programs of an earlier release, to compare with
+    /// retained, log: a directory with the programs of an earlier release, to compare with
     #[arg(long, value_name = "DIR")]
     old: Option<PathBuf>,
     /// git: files in the repository, 100 to a directory
@@ -104,6 +105,8 @@ enum Part {
     Near,
     /// Log, unpack and copy into a retained directory, also with appends that return at once
     Retained,
+    /// Write a large log with and without -o compress
+    Log,
     /// git status, an incremental build and git checkout in a large repository
     Git,
     /// Many mounts on the loopback interface: in one directory, and idle
@@ -112,7 +115,7 @@ enum Part {
 
 impl Options {
     fn has(&self, part: Part) -> bool {
-        let is_usual = !matches!(part, Part::Bulk | Part::Near | Part::Retained);
+        let is_usual = !matches!(part, Part::Bulk | Part::Near | Part::Retained | Part::Log);
         (self.only.is_empty() && is_usual) || self.only.contains(&part)
     }
 
@@ -124,6 +127,7 @@ impl Options {
             (Part::Large, self.large_bytes.0.saturating_mul(2 * rounds)),
             (Part::Bulk, self.large_bytes.0.saturating_mul(rounds)),
             (Part::Near, self.large_bytes.0.saturating_mul(near::cases(self).len() as u64)),
+            (Part::Log, self.large_bytes.0.saturating_mul(2 * rounds)),
             (Part::Retained, rounds * (32 << 20)),
             (Part::Git, u64::from(self.repository_files) * (8 << 10)),
         ];
@@ -154,6 +158,9 @@ pub(crate) fn run(options: &Options) -> Result<()> {
     }
     if options.has(Part::Retained) {
         report["retained"] = json!(retained::measure(options, &path)?);
+    }
+    if options.has(Part::Log) {
+        report["log"] = json!(log::measure(options, &path)?);
     }
     on_testbed(options, &path, &mut report)?;
     if options.has(Part::Mounts) {

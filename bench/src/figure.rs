@@ -67,7 +67,7 @@ impl Figure {
             if self.quantity.ends_with("bytes") {
                 bytes::show(number)
             } else if self.quantity.ends_with("rate") {
-                format!("{:.1} MB/s", number / 1e6)
+                format!("{:.*} MB/s", if number < 1e7 { 2 } else { 1 }, number / 1e6)
             } else if self.quantity.ends_with("per byte") {
                 format!("{number:.3}")
             } else if self.quantity.ends_with("operations") {
@@ -113,9 +113,20 @@ pub(crate) fn compare_quantities<const N: usize, const Q: usize>(
     quantities: [&'static str; Q],
     cases: &[String],
     runs: usize,
-    mut measure: impl FnMut(usize, usize) -> Result<Vec<[f64; Q]>>,
+    measure: impl FnMut(usize, usize) -> Result<Vec<[f64; Q]>>,
 ) -> Result<Vec<Figure>> {
-    let what = &steps.join(", ");
+    let runs = interleave(&steps.join(", "), cases, runs, measure)?;
+    let to_first = |case| ratios(&steps, &quantities, cases, [0, case], &runs);
+    Ok((1..cases.len()).flat_map(to_first).collect())
+}
+
+/// Returns what `measure` returns, by run and case.
+pub(crate) fn interleave<T: Clone>(
+    what: &str,
+    cases: &[String],
+    runs: usize,
+    mut measure: impl FnMut(usize, usize) -> Result<Vec<T>>,
+) -> Result<Vec<Vec<Vec<T>>>> {
     let (progress, start) = (Progress::new(1), Instant::now());
     progress.begin(what);
     let mut times = vec![vec![Vec::new(); cases.len()]; runs];
@@ -126,17 +137,26 @@ pub(crate) fn compare_quantities<const N: usize, const Q: usize>(
         }
     }
     progress.end(&format!("{what}: {runs} runs in {:.1?}", start.elapsed()));
+    Ok(times)
+}
+
+/// Compares two cases of the `runs` of [`interleave`]. The first of `sides` is the base.
+pub(crate) fn ratios(
+    steps: &[&str],
+    quantities: &[&'static str],
+    cases: &[String],
+    sides: [usize; 2],
+    runs: &[Vec<Vec<impl AsRef<[f64]>>>],
+) -> Vec<Figure> {
+    let names = format!("{} / {}", cases[sides[1]], cases[sides[0]]);
     let mut figures = Vec::new();
-    for (case, name) in cases.iter().enumerate().skip(1) {
-        let names = format!("{name} / {}", cases[0]);
-        for (step, what) in steps.into_iter().enumerate() {
-            for (at, quantity) in quantities.into_iter().enumerate() {
-                let pairs = times.iter().map(|run| [0, case].map(|side| run[side][step][at]));
-                figures.push(Figure::new(what, &names, quantity, &Vec::from_iter(pairs)));
-            }
+    for (step, what) in steps.iter().enumerate() {
+        for (at, quantity) in quantities.iter().enumerate() {
+            let pairs = runs.iter().map(|run| sides.map(|side| run[side][step].as_ref()[at]));
+            figures.push(Figure::new(what, &names, quantity, &Vec::from_iter(pairs)));
         }
     }
-    Ok(figures)
+    figures
 }
 
 /// Prints a table of the figures, and `notes` below it.

@@ -63,12 +63,14 @@ pub(crate) struct Options {
     /// One small round as a functional test; its numbers are meaningless
     #[arg(long, conflicts_with_all = ["count", "rounds", "entries", "mebibytes"])]
     quick: bool,
-    /// Compare only the sequential write and a cold read, with the programs of an earlier release
+    /// Compare only the sequential write and a read, with the programs of an earlier release
     /// in this directory, on new clusters with default mounts
     #[arg(long, value_name = "DIR")]
-    #[arg(conflicts_with_all = ["targets", "pids", "columns", "peers", "replicas", "pin"])]
+    #[arg(conflicts_with_all = ["targets", "pids", "columns", "replicas", "pin"])]
     #[arg(conflicts_with_all = ["only", "in_flight", "count", "entries", "minutes"])]
     old: Option<PathBuf>,
+    #[command(flatten)]
+    variant: large::Variant,
 }
 
 /// The operation that is measured.
@@ -143,7 +145,7 @@ pub(crate) fn run(options: &Options) -> Result<()> {
     let plan = Plan::new(options)?;
     let pinning = options.chosen.pin()?;
     if let Some(old) = &options.old {
-        return large::run(old, plan.sizes.mebibytes, plan.rounds, &options.chosen.paths);
+        return large::run(old, plan.sizes.mebibytes, plan.rounds, options);
     }
     let setup = columns::set_up(&options.chosen)?;
     let cases = cases(options);

@@ -157,6 +157,16 @@ impl Peers {
         Self { dir: dir.to_owned(), installed, nfs: None, gluster: None }
     }
 
+    /// Sets the MTU of the loopback interface in the namespaces, never that of the machine.
+    pub(crate) fn set_mtu(&self, bytes: u16) -> Result<()> {
+        match self.installed.first() {
+            // It has a version only if the namespaces were entered.
+            Some((peer, _)) => drop(self.version(*peer)?),
+            None => sandbox::enter(&subdirectory(&self.dir, "state")?)?,
+        }
+        daemon::run("ip", &["link", "set", "lo", "mtu", &bytes.to_string()]).map(drop)
+    }
+
     /// Mounts a peer that was prepared. Returns the mount and a description.
     ///
     /// # Errors

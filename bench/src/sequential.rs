@@ -9,13 +9,14 @@ use std::time::{Duration, Instant};
 use anyhow::{Result, ensure};
 use rustix::fs::Advice;
 
-use crate::fill::CHUNK_BYTES;
+use crate::fill::{CHUNK_BYTES, Noise};
 use crate::interrupt;
 
 /// Where programs that read or write a chunk at once let their buffers begin.
 const PAGE_BYTES: usize = 4 << 10;
 
 /// Each page begins with a stamp that no other has, in any file: bftfs stores equal blocks once.
+/// The rest is random, and repeats only after a chunk, which is too far for LZ4.
 #[derive(Clone, Debug)]
 pub(crate) struct Sequential {
     path: PathBuf,
@@ -29,10 +30,16 @@ impl Sequential {
         Self { path: dir.join("file"), chunks, salt: RandomState::new().hash_one(dir) }
     }
 
+    /// The same file, as another mount shows it in `dir`.
+    pub(crate) fn seen_in(&self, dir: &Path) -> Self {
+        Self { path: dir.join("file"), ..*self }
+    }
+
     /// Makes the file. Returns a function that writes a chunk, and syncs after the last one.
     pub(crate) fn writer(self) -> Result<impl FnMut(usize) -> Result<()>> {
         let file = File::create_new(&self.path)?;
-        let mut buffer = vec![0x5a; CHUNK_BYTES + PAGE_BYTES];
+        let mut buffer = vec![0; CHUNK_BYTES + PAGE_BYTES];
+        Noise::new(self.salt).fill(0, chunk_in(&mut buffer));
         Ok(move |index| {
             let chunk = chunk_in(&mut buffer);
             for (page, stamp) in chunk.chunks_mut(PAGE_BYTES).zip(self.stamps(index)) {

@@ -32,7 +32,7 @@ pub(crate) struct Options {
     /// The parts to measure; all by default
     #[arg(long, value_name = "PART,PART", value_delimiter = ',')]
     only: Vec<Part>,
-    /// Folder with a bftfs-node of level 2, such as that of 0.2.0; its bftfs-mount is used if it
+    /// Folder with a bftfs-node of release 0.2.0 or a later one; its bftfs-mount is used if it
     /// has one. Without this, the base is a cluster of this release without snapshots
     #[arg(long, value_name = "DIR")]
     old: Option<PathBuf>,
@@ -69,6 +69,8 @@ enum Part {
     Service,
     /// Writes with fsync
     Fsync,
+    /// Ordered writes, 64 in flight
+    Ordered,
     /// The Andrew benchmark
     Andrew,
     /// tar from the oldest snapshot

@@ -12,7 +12,7 @@ use bftfs_dev::{DevCluster, MountGuard, MountMode, MountRequest, UpOptions, wait
 use super::Options;
 use super::limit::Shell;
 use super::site::MOUNTS_HOST;
-use crate::clusters::TESTBED_PORT;
+use crate::clusters::{TESTBED_PORT, check_old};
 use crate::figure::{self, Figure, compare_quantities, timed};
 
 const QUANTITIES: [&str; 3] = ["wall seconds", "CPU seconds", "ordered operations"];
@@ -65,32 +65,18 @@ const STEPS: [[&str; 3]; 5] = [
 ];
 
 /// A cluster with the retained directory `audit`.
-struct Case {
+pub(super) struct Case {
     /// Those of [`CLIENTS`]. They end before the cluster.
-    mounts: Vec<MountGuard>,
+    pub mounts: Vec<MountGuard>,
     cluster: DevCluster,
 }
 
 /// Measures all cases on a testbed in `dir`, and prints their table.
 pub(super) fn measure(options: &Options, dir: &Path) -> Result<Vec<Figure>> {
-    if let Some(old) = &options.old {
-        for name in ["bftfs-node", "bftfs-mount", "bftfs-certs"] {
-            ensure!(old.join(name).is_file(), "--old {}: it has no {name}", old.display());
-        }
-    }
     let dir = dir.join("retained");
-    let link = Link { delay: options.delay, rate: Some(options.rate), cut: false };
-    let testbed = Testbed::start_with(&dir.join("testbed"), link, Isolation::Network)?;
-    let old = options.old.clone().map(|old| ("old", Some(old), None));
+    let old = options.old.as_deref().map(|old| ("old", Some(old), None));
     let new = [("new", None, None), ("async_append", None, Some("-oasync_append"))];
-    let (mut names, mut cases) = (Vec::new(), Vec::new());
-    for ((name, programs, option), port) in old.into_iter().chain(new).zip(TESTBED_PORT..) {
-        eprintln!("setting up {name}");
-        let clients = CLIENTS.map(String::from).into();
-        let up = UpOptions { clients, port, programs, ..UpOptions::new(&dir.join(name).join("c")) };
-        cases.push(Case::start(&testbed, &up, option).context(name)?);
-        names.push(name.to_owned());
-    }
+    let (_testbed, names, cases) = start(options, &dir, old.into_iter().chain(new))?;
     let (steps, rounds) = (STEPS.map(|[name, ..]| name), options.rounds.into());
     let figures = compare_quantities(steps, QUANTITIES, &names, rounds, |round, case| {
         eprintln!("retained {}/{rounds} {}", round + 1, names[case]);
@@ -99,6 +85,26 @@ pub(super) fn measure(options: &Options, dir: &Path) -> Result<Vec<Figure>> {
     let trip = 2 * options.delay;
     figure::print(&figures, &format!("Round trip {trip:?}. CPU time is of replicas and mounts."));
     Ok(figures)
+}
+
+/// Starts a testbed in `dir`, and on it a case for each name, folder of programs and mount option.
+pub(super) fn start<'a>(
+    options: &Options,
+    dir: &Path,
+    wanted: impl IntoIterator<Item = (&'a str, Option<&'a Path>, Option<&'a str>)>,
+) -> Result<(Testbed, Vec<String>, Vec<Case>)> {
+    options.old.as_deref().map_or(Ok(()), check_old)?;
+    let link = Link { delay: options.delay, rate: Some(options.rate), cut: false };
+    let testbed = Testbed::start_with(&dir.join("testbed"), link, Isolation::Network)?;
+    let (mut names, mut cases) = (Vec::new(), Vec::new());
+    for ((name, programs, option), port) in wanted.into_iter().zip(TESTBED_PORT..) {
+        eprintln!("setting up {name}");
+        let (clients, programs) = (CLIENTS.map(String::from).into(), programs.map(Path::to_owned));
+        let up = UpOptions { clients, port, programs, ..UpOptions::new(&dir.join(name).join("c")) };
+        cases.push(Case::start(&testbed, &up, option).with_context(|| name.to_owned())?);
+        names.push(name.to_owned());
+    }
+    Ok((testbed, names, cases))
 }
 
 impl Case {

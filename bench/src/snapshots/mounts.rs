@@ -6,6 +6,7 @@ use std::fs::{self, File};
 use std::io::{self, Write as _};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
+use std::thread;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
@@ -15,8 +16,8 @@ use bftfs_fs::history::{HistoryChange, MANUAL_MAX};
 
 use super::{KEEP_SECS, Options, Part, take};
 use crate::andrew::{self, Phase};
-use crate::clusters::REPLICAS;
-use crate::figure::{Figure, compare, timed};
+use crate::clusters::{REPLICAS, wait_for_level};
+use crate::figure::{Figure, compare, compare_quantities, timed};
 use crate::fill::Noise;
 use crate::interrupt;
 use crate::store::testbed::Testbed;
@@ -26,24 +27,31 @@ const LOG: &str = "logs/log";
 const DIRECTORY_FILES: usize = 50;
 const FILE_BYTES: usize = 8 << 10;
 const WRITE_BYTES: usize = 4 << 10;
+const IN_FLIGHT: usize = 64;
+const WRITES_EACH: usize = 100;
 /// The interval of schedules, of which only the first snapshot is wanted.
 const EVERY_SECS: u64 = 3650 * 24 * 3600;
-/// Time in which replicas agree on their level, and take the snapshots that are due.
+/// Time in which replicas take the snapshots that are due.
 const PATIENCE: Duration = Duration::from_secs(30);
 
 pub(super) fn measure(options: &Options, figures: &mut Vec<Figure>) -> Result<()> {
-    if ![Part::Fsync, Part::Andrew, Part::Tar].into_iter().any(|part| options.has(part)) {
+    if ![Part::Fsync, Part::Ordered, Part::Andrew, Part::Tar]
+        .into_iter()
+        .any(|part| options.has(part))
+    {
         return Ok(());
     }
     let sources = andrew::choose_tree(options.tree.as_deref())?;
     let (mut cases, mut testbeds) = (Vec::new(), Vec::new());
-    let old = options.old.as_deref().map(|old| ("level 2".into(), Some(old), false));
+    let old = options.old.as_deref().map(|old| ("old".into(), Some(old), false));
     let kept = format!("{} snapshots", options.snapshots);
     let new = [("no snapshot".into(), None, false), (kept, None, true)];
     for (case, programs, has_snapshots) in old.into_iter().chain(new) {
         eprintln!("setting up: {case}");
-        testbeds.push(set_up(options, programs, has_snapshots)?);
-        cases.push(case);
+        let testbed = set_up(options, programs, has_snapshots)?;
+        let level = wait_for_level(testbed.cluster())?;
+        cases.push(programs.map_or(case, |_| format!("level {level}")));
+        testbeds.push(testbed);
     }
     if options.has(Part::Fsync) {
         figures.extend(writes(options, &cases, &testbeds, true)?);
@@ -57,6 +65,17 @@ pub(super) fn measure(options: &Options, figures: &mut Vec<Figure>) -> Result<()
                 sync(&root)
             })
         })?);
+    }
+    if options.has(Part::Ordered) {
+        let what = format!("{IN_FLIGHT} threads × {WRITES_EACH} writes");
+        let quantities = ["wall seconds", "CPU seconds", "ordered operations"];
+        figures.extend(compare_quantities(
+            [&what],
+            quantities,
+            &cases,
+            options.runs,
+            |run, case| Ok(vec![ordered_writes(&testbeds[case], run)?]),
+        )?);
     }
     if options.has(Part::Tar) {
         let testbed = testbeds.last_mut().expect("the one with snapshots");
@@ -83,14 +102,9 @@ fn sync(dir: &Path) -> Result<()> {
 /// Starts a cluster and writes the tree. Before each snapshot, whether it is taken or not, another
 /// share of the files is written anew: the oldest one has nearly nothing of the live tree.
 fn set_up(options: &Options, old: Option<&Path>, has_snapshots: bool) -> Result<Testbed> {
-    let mut testbed = Testbed::with_programs(&options.plan(REPLICAS), old)?;
-    if let Some(old) = old {
-        let level = || testbed.counters().ok()?.other.get("agreed_level")?.as_u64();
-        let has_it = wait_until(PATIENCE, || level() == Some(2));
-        ensure!(has_it, "--old {}: not of level 2; give the programs of 0.2.0", old.display());
-        // It may have been mounted at level 1, where it does not write behind.
-        testbed.remount()?;
-    }
+    let mut testbed = Testbed::unmounted(&options.plan(REPLICAS), old)?;
+    wait_for_level(testbed.cluster())?;
+    testbed.remount()?;
     let (admin, noise) = (testbed.admin()?, Noise::new(0));
     let write = |path: PathBuf, chunk: usize| -> Result<()> {
         interrupt::check()?;
@@ -144,6 +158,21 @@ fn writes(
             Ok(())
         })
     })
+}
+
+/// Each thread writes to a file of its own in the top directory, which is not delegated.
+fn ordered_writes(testbed: &Testbed, run: usize) -> Result<[f64; 3]> {
+    let create = |number| File::create(testbed.point().join(format!("ordered-{run}-{number}")));
+    let files = (0..IN_FLIGHT).map(create).collect::<io::Result<Vec<_>>>()?;
+    let write = |mut file: &File| (0..WRITES_EACH).try_for_each(|_| file.write_all(&[b'x'; 100]));
+    let before = testbed.ordered()?;
+    let [wall, cpu] = timed(&testbed.pids(), || {
+        thread::scope(|scope| {
+            let threads = Vec::from_iter(files.iter().map(|file| scope.spawn(move || write(file))));
+            Ok(threads.into_iter().try_for_each(|it| it.join().expect("it does not panic"))?)
+        })
+    })?;
+    Ok([wall, cpu, testbed.ordered()? - before])
 }
 
 /// Archives the tree into a pipe: for `/dev/null`, tar(1) would read no contents.

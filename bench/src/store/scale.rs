@@ -2,6 +2,7 @@
 
 mod cold;
 mod copies;
+mod mock;
 mod seed;
 
 use std::time::Duration;
@@ -45,7 +46,7 @@ pub(crate) struct Options {
     /// contents: their size; the base has a quarter. The disk needs five times as much
     #[arg(long, value_name = "MIB", default_value_t = 8192, value_parser = up_to(MEBIBYTES_MAX))]
     contents: usize,
-    /// cold: the size of the file. The disk needs twelve times as much
+    /// cold: the size of the file. The disk needs twenty times as much
     #[arg(long, value_name = "MIB", default_value_t = 512, value_parser = up_to(MEBIBYTES_MAX))]
     cold_contents: usize,
     /// cold: the time that is added to each request to the bucket

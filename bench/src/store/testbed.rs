@@ -103,18 +103,14 @@ pub(crate) struct Memory {
 impl Testbed {
     /// Sets up a cluster and mounts it.
     pub(crate) fn new(plan: &Plan) -> Result<Self> {
-        Self::with_programs(plan, None)
-    }
-
-    /// The same with the `bftfs-node` of a folder, and its `bftfs-mount` if it has one.
-    pub(crate) fn with_programs(plan: &Plan, folder: Option<&Path>) -> Result<Self> {
-        let mut testbed = Self::unmounted(plan, folder)?;
+        let mut testbed = Self::unmounted(plan, None)?;
         testbed.remount()?;
         Ok(testbed)
     }
 
-    /// The same without a mount, until [`Self::remount`].
-    pub(super) fn unmounted(plan: &Plan, folder: Option<&Path>) -> Result<Self> {
+    /// The same without a mount, until [`Self::remount`]. It uses the `bftfs-node` of `folder`, and
+    /// its `bftfs-mount` if it has one.
+    pub(crate) fn unmounted(plan: &Plan, folder: Option<&Path>) -> Result<Self> {
         let cluster = DevCluster::temporary(&plan.parent, |options| UpOptions {
             replicas: plan.replicas,
             durability: plan.durability,
@@ -128,11 +124,11 @@ impl Testbed {
     }
 
     /// Takes effect with the next mount.
-    pub(super) fn add_mount_option(&mut self, option: &str) {
+    pub(crate) fn add_mount_option(&mut self, option: &str) {
         self.options.extra.extend(["-o", option].map(str::to_owned));
     }
 
-    pub(super) fn cluster(&self) -> &DevCluster {
+    pub(crate) fn cluster(&self) -> &DevCluster {
         &self.cluster
     }
 
@@ -165,6 +161,19 @@ impl Testbed {
         self.unmount()?;
         self.mount = Some(self.cluster.mount(&self.options)?);
         Ok(())
+    }
+
+    /// Returns a second mount with the same program and options.
+    pub(crate) fn other_mount(&self) -> Result<MountGuard> {
+        let request = self.cluster.mount_request("other", self.options.mode)?;
+        let (programs, extra) = (self.options.programs.clone(), self.options.extra.clone());
+        self.cluster.mount(&MountRequest { programs, extra, ..request })
+    }
+
+    /// Returns the ordered operations of the mount so far.
+    pub(crate) fn ordered(&self) -> Result<f64> {
+        let counters = self.mount.as_ref().context("it is not mounted")?.counters()?;
+        counters.other["operations"]["ordered"].as_f64().context("the mount counts no operations")
     }
 
     pub(super) fn process(&self) -> Result<Daemon> {

@@ -10,7 +10,7 @@ use anyhow::{Result, bail, ensure};
 use bftfs_dev::harness::output::RunPaths;
 use bftfs_dev::harness::progress::Progress;
 use bftfs_dev::harness::{local_disk, machine};
-use bftfs_dev::{MountGuard, MountMode, say};
+use bftfs_dev::{DevCluster, MountGuard, MountMode, say};
 use clap::Args;
 use serde_json::json;
 
@@ -39,10 +39,14 @@ pub struct WorkloadsOptions {
     skip: Vec<&'static Workload>,
     /// Run the full amount of work instead of a few minutes in total
     #[arg(long)]
-    full: bool,
+    pub full: bool,
+    /// The amount of work in the workload's own unit, such as files of many-files or rows of hdf5
+    #[arg(long, value_name = "N", requires = "only")]
+    #[arg(value_parser = clap::value_parser!(u32).range(1..))]
+    pub size: Option<u32>,
     /// Interleaved runs of each workload; medians are reported
     #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u16).range(1..=1000))]
-    runs: u16,
+    pub runs: u16,
     /// How the mounts execute reads
     #[arg(long, value_enum, default_value_t)]
     mode: MountMode,
@@ -52,11 +56,23 @@ pub struct WorkloadsOptions {
     /// Print the available workloads
     #[arg(long)]
     list: bool,
+    /// Where the data and the report go.
     #[command(flatten)]
-    paths: RunPaths,
+    pub paths: RunPaths,
 }
 
 impl WorkloadsOptions {
+    /// Whether a list is asked for, and no work.
+    #[must_use]
+    pub fn only_lists(&self) -> bool {
+        self.list || self.list_packages
+    }
+
+    /// The names of the chosen workloads.
+    pub fn names(&self) -> impl Iterator<Item = &'static str> {
+        self.chosen().into_iter().map(|workload| workload.name)
+    }
+
     fn chosen(&self) -> Vec<&'static Workload> {
         let mut chosen =
             if self.only.is_empty() { ALL.iter().collect() } else { self.only.clone() };
@@ -81,11 +97,12 @@ pub fn run(options: &WorkloadsOptions, write_lua: fn(&Path) -> Result<()>) -> Re
         catalog::packages(&chosen).iter().for_each(say);
         return Ok(());
     }
-    let workspace = Workspace::new(options, write_lua)?;
+    let workspace = Workspace::new(options, None, |_| Ok(()), write_lua)?;
     let mut settings = machine::describe();
     settings.extend([
         ("mode", json!(options.mode.name())),
         ("full", json!(options.full)),
+        ("size", json!(options.size)),
         ("runs", json!(options.runs)),
         ("local", json!(local_disk::file_system(&workspace.local))),
     ]);
@@ -107,7 +124,8 @@ pub fn run(options: &WorkloadsOptions, write_lua: fn(&Path) -> Result<()>) -> Re
 }
 
 /// The directories for the workloads: a local one, and one of a cluster with two mounts.
-struct Workspace {
+#[derive(Debug)]
+pub struct Workspace {
     mounts: [MountGuard; 2],
     local: PathBuf,
     shell: Shell,
@@ -115,11 +133,21 @@ struct Workspace {
 }
 
 impl Workspace {
-    fn new(options: &WorkloadsOptions, write_lua: fn(&Path) -> Result<()>) -> Result<Self> {
-        let testbed = Testbed::start(&options.paths)?;
+    /// Starts a cluster, with the `programs` of a folder if given, and mounts it after `wait`.
+    ///
+    /// # Errors
+    /// If one of these steps fails.
+    pub fn new(
+        options: &WorkloadsOptions,
+        programs: Option<&Path>,
+        wait: fn(&DevCluster) -> Result<()>,
+        write_lua: fn(&Path) -> Result<()>,
+    ) -> Result<Self> {
+        let testbed = Testbed::with_programs(&options.paths, programs)?;
+        wait(&testbed.cluster)?;
         let input = testbed.cluster.directory("input")?;
         write_lua(&input.join("lua"))?;
-        let shell = Shell::new(&input, &testbed.cluster.directory("logs")?, options.full)?;
+        let shell = Shell::new(&input, &testbed.cluster.directory("logs")?, options)?;
         let mounts =
             [testbed.mount("mnt", options.mode)?, testbed.mount("mnt-other", options.mode)?];
         for mount in &mounts {
@@ -127,6 +155,39 @@ impl Workspace {
         }
         let local = testbed.cluster.directory("local")?;
         Ok(Self { mounts, local, shell, testbed })
+    }
+
+    /// Prepares a workload. Returns a function that runs it on the mounts, and syncs.
+    ///
+    /// # Errors
+    /// If the workload is unknown, lacks a program, or cannot be prepared.
+    pub fn job(&self, name: &str) -> Result<impl Fn() -> Result<()>> {
+        let workload = catalog::find(name).map_err(anyhow::Error::msg)?;
+        let missing = workload.missing(&self.shell);
+        ensure!(missing.is_empty(), "{name} needs {}", missing.join(", "));
+        if let Some(failure) = self.shell.prepare(workload)? {
+            bail!("{name}: the preparation failed: {failure}");
+        }
+        let points = self.mounts.each_ref().map(MountGuard::point);
+        Ok(move || match self.work_in(workload, points)?.failure {
+            Some(failure) => bail!("{failure}"),
+            None => Ok(fs::File::open(points[0])?.sync_all()?),
+        })
+    }
+
+    /// The processes of replicas and mounts.
+    #[must_use]
+    pub fn pids(&self) -> Vec<u32> {
+        let mounts = self.mounts.iter().filter_map(|mount| mount.process().pid());
+        mounts.chain(self.testbed.cluster.pids()).collect()
+    }
+
+    /// What both mounts have received so far.
+    ///
+    /// # Errors
+    /// If one does not answer.
+    pub fn received_bytes(&self) -> Result<u64> {
+        self.mounts.iter().map(|mount| Ok(mount.counters()?.bytes_received)).sum()
     }
 
     /// Runs one workload in both directories in turn, `runs` times or until it fails.

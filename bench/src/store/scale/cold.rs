@@ -1,4 +1,4 @@
-//! A cluster whose replicas all keep their contents on Garage, beside one with local packs.
+//! Clusters whose replicas keep their contents on Garage or on a mock, beside one with local packs.
 
 use std::fs::{self, File};
 use std::os::unix::fs::FileExt as _;
@@ -6,10 +6,12 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use anyhow::{Result, ensure};
-use bftfs_dev::{BucketFault, Durability, Garage, MountMode};
+use bftfs_dev::{BucketFault, Durability, Garage};
 
 use super::Options;
+use super::mock::Mock;
 use crate::figure::{Figure, compare_quantities};
+use crate::procstat;
 use crate::sequential::Sequential;
 use crate::store::testbed::Testbed;
 
@@ -27,26 +29,32 @@ pub(super) fn measure(options: &Options) -> Result<Vec<Figure>> {
     ensure!(size >= MEBIBYTES_MIN, "--cold-contents must be at least {MEBIBYTES_MIN}");
     let dir = tempfile::Builder::new().prefix("bftfs-bench-").tempdir_in(&options.paths.dir)?;
     let garage = Garage::start(&dir.path().join("garage"))?;
-    let (proxy, settings) = (garage.proxy()?, dir.path().join("cold.toml"));
-    fs::write(&settings, garage.settings(&proxy)? + "scrub_rate = 0")?;
-    let flags = [
-        format!("--cache={}", (size / OVERSIZE).min(128)),
-        format!("--pack-size={}", (size / MEBIBYTES_MIN).min(64)),
-        format!("--cold={}", settings.display()),
-    ];
-    let flags = flags.each_ref().map(String::as_str);
-    let mut sites = [filled(options, &flags[..2])?, filled(options, &flags)?];
-    wait_until_cold(&sites[1].0, ((size as u64) << 20) / OVERSIZE as u64)?;
+    let proxy = garage.proxy()?;
+    let (mock, mock_settings) = Mock::start(dir.path().join("mock"), options.delay)?;
+    let cache = format!("--cache={}", (size / OVERSIZE).min(128));
+    let packs = format!("--pack-size={}", (size / MEBIBYTES_MIN).min(64));
+    let mut sites = vec![filled(options, &[&cache, &packs])?];
+    for settings in [garage.settings(&proxy)?, mock_settings] {
+        let file = dir.path().join(format!("cold-{}.toml", sites.len()));
+        fs::write(&file, settings + "scrub_rate = 0")?;
+        let site = filled(options, &[&cache, &packs, &format!("--cold={}", file.display())])?;
+        wait_until_cold(&site.0, ((size as u64) << 20) / OVERSIZE as u64)?;
+        sites.push(site);
+    }
     proxy.set(Some(BucketFault::Delay(options.delay)));
 
-    let cases = ["local packs".to_owned(), format!("bucket at {:?}", options.delay)];
-    let quantities = ["rate", "mean fsync seconds", "from the bucket per byte"];
+    let far = |name| format!("{name} at {:?}", options.delay);
+    let cases = ["local packs".to_owned(), far("bucket"), far("mock")];
+    let quantities = ["rate", "mean fsync seconds", "from the bucket per byte", "CPU seconds"];
+    let sent = |case: usize| [0, proxy.read_bytes(), mock.read_bytes()][case];
     compare_quantities(["sequential read"], quantities, &cases, options.runs, |_, case| {
         let (testbed, file) = &mut sites[case];
         testbed.remount()?;
-        let before = proxy.read_bytes();
+        let pids = testbed.pids();
+        let (before, cpu) = (sent(case), procstat::cpu_time(&pids)?);
         let (rate, fsync) = read_beside_fsyncs(testbed, file)?;
-        Ok(vec![[rate, fsync, (proxy.read_bytes() - before) as f64 / (size << 20) as f64]])
+        let cpu = procstat::cpu_time(&pids)?.saturating_sub(cpu).as_secs_f64();
+        Ok(vec![[rate, fsync, (sent(case) - before) as f64 / (size << 20) as f64, cpu]])
     })
 }
 
@@ -89,8 +97,7 @@ fn wait_until_cold(testbed: &Testbed, local_bytes: u64) -> Result<()> {
 
 /// Returns the rate of the read, and the mean time of another mount's 4 KiB with fsync meanwhile.
 fn read_beside_fsyncs(testbed: &Testbed, file: &Sequential) -> Result<(f64, f64)> {
-    let cluster = testbed.cluster();
-    let other = cluster.mount(&cluster.mount_request("other", MountMode::default())?)?;
+    let other = testbed.other_mount()?;
     let small = File::create(other.point().join("small"))?;
     small.sync_all()?;
     thread::scope(|scope| {

@@ -226,9 +226,17 @@ pub(super) const ALL: &[Workload] = &[
     },
     Workload {
         name: "tar",
-        about: "a tree with sparse files, links and odd names goes into an archive and back",
+        about: "links, odd names and a sparse file are archived; most time goes to reading holes",
         script: script!("tar"),
         needs: &[need("tar", "tar")],
+        wants: &[],
+        seconds: [300, 1800],
+    },
+    Workload {
+        name: "tar-extract",
+        about: "a real tree is extracted: the headers of Linux, or all of /usr/include in full",
+        script: script!("tar-extract"),
+        needs: &[need("tar", "tar"), need("g++", "g++")],
         wants: &[],
         seconds: [300, 1800],
     },
