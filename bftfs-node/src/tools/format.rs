@@ -24,7 +24,7 @@ use crate::server::startup::{Member, Paths};
 use crate::site::site;
 
 /// Creates the data directory of a replica: of a new cluster, or of a replica whose data is `lost`.
-/// The latter listens first (`docs/protocol.md`, a lost disk).
+/// The latter listens first (`docs/protocol.md`, recovery without state).
 ///
 /// # Errors
 /// If a file is missing, malformed or another replica's, or if there is data already.

@@ -94,6 +94,12 @@ impl DataOptions {
         self.segment_bytes + 3 * self.write_bytes()
     }
 
+    /// Of the blocks that wait for a checkpoint, so many bytes always go through the page cache:
+    /// 16 MiB by default.
+    pub(crate) fn bulk_bytes(&self) -> u64 {
+        self.pack_bytes / 4
+    }
+
     /// The room for a few more packs.
     pub(crate) fn headroom(&self) -> u64 {
         4 * self.pack_bytes

@@ -1,7 +1,7 @@
 //! Appending blocks to the current pack.
 //!
-//! Packs are written through the page cache. The agreement's thread reads them, and would wait for
-//! the disk after a direct write.
+//! The contents of large writes bypass the page cache (decision 0052). Other blocks go through it:
+//! the agreement's thread reads them again soon, and would wait for the disk.
 
 use std::io;
 use std::ops::Deref;
@@ -15,7 +15,7 @@ use parking_lot::{Mutex, MutexGuard};
 use super::entries::EntryWriter;
 use super::listing::write_list;
 use super::map::BlockMap;
-use crate::disk::{Disk, DiskFile};
+use crate::disk::{AlignedBuffer, Direct, Disk, DiskFile};
 use crate::index::packs::{Pack, PackHome, PackSizes, Tier};
 use crate::index::queue::QueuedWrite;
 use crate::layout::pack::{self, BlockPlace};
@@ -44,8 +44,14 @@ impl Deref for Shared {
 impl Shared {
     pub(crate) fn new(map: Arc<BlockMap>) -> Self {
         let (writer, dirty) = (EntryWriter::new(map.clone()), Vec::new());
-        let appender =
-            Appender { writer, current: [None, None], next_id: 0, dirty, new_names: false };
+        let appender = Appender {
+            writer,
+            current: [None, None],
+            next_id: 0,
+            dirty,
+            new_names: false,
+            aligned: AlignedBuffer::default(),
+        };
         Self { map, appender: Arc::new(Mutex::new(appender)) }
     }
 
@@ -85,6 +91,8 @@ pub(crate) struct Appender {
     dirty: Vec<Arc<DiskFile>>,
     /// Files were created since their names were last synced.
     new_names: bool,
+    /// The memory for direct writes.
+    aligned: AlignedBuffer,
 }
 
 /// The pack that is being filled.
@@ -92,6 +100,8 @@ pub(crate) struct Appender {
 pub(crate) struct OpenPack {
     id: u32,
     file: Arc<DiskFile>,
+    /// The descriptor for direct writes, from the first one on.
+    direct: Option<Direct>,
     /// Size of the file and the buffer, in bytes.
     len: u64,
     /// All of its blocks.
@@ -110,7 +120,7 @@ impl OpenPack {
     /// A new pack.
     fn new(id: u32, file: Arc<DiskFile>) -> Self {
         let (len, blocks, written, buffer) = (0, Vec::new(), 0, Vec::new());
-        Self { id, file, len, blocks, written, buffer, synced: 0, found: false }
+        Self { id, file, direct: None, len, blocks, written, buffer, synced: 0, found: false }
     }
 
     /// A pack that was found with these blocks in its first `len` bytes.
@@ -247,8 +257,14 @@ impl Appender {
             current.clear(&self.writer.map().disk, at)?;
         }
         let parts = current.buffer.iter().flat_map(|(header, bytes)| [&header[..], &bytes[..]]);
-        current.file.write_parts(&parts.collect::<Vec<_>>(), at)?;
+        let (parts, map) = (parts.collect::<Vec<_>>(), self.writer.map());
         let blocks = current.blocks[current.blocks.len() - current.buffer.len()..].to_vec();
+        if map.index().queue.is_mostly_bulk(&blocks) {
+            let direct = current.direct.get_or_insert_with(|| map.disk.direct(&current.file));
+            map.disk.write_uncached(&current.file, direct, &mut self.aligned, &parts, at)?;
+        } else {
+            current.file.write_parts(&parts, at)?;
+        }
         current.buffer.clear();
         current.written = current.len;
         if !self.dirty.iter().any(|file| Arc::ptr_eq(file, &current.file)) {

@@ -4,6 +4,7 @@ use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 
+use bftfs_proto::contents::PIECE_BYTES;
 use bftfs_proto::message::Data;
 use bftfs_state::{Block, Digest, OpenError, Source};
 use bytes::Bytes;
@@ -227,6 +228,12 @@ impl Source for StoreBlocks {
 
     fn keep_slice(&self, block: &Block) -> bool {
         self.keep(block);
+        // Only a block that a request wrote whole is a slice. An edited one may be edited again.
+        let mut index = self.0.index();
+        let is_large = (index.holds.pinned() * PIECE_BYTES) as u64 > self.0.options.bulk_bytes();
+        if is_large && block.bytes.len() == PIECE_BYTES {
+            index.queue.mark_bulk(block.digest);
+        }
         true
     }
 

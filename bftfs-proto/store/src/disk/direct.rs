@@ -1,4 +1,4 @@
-//! Writes that bypass the page cache (`O_DIRECT`), for data that is synced at once and not read.
+//! Writes that bypass the page cache (`O_DIRECT`), for data that is synced soon and seldom read.
 
 use std::io::{self, ErrorKind};
 
@@ -56,6 +56,32 @@ impl Disk {
             direct.0 = None;
         }
         file.write(pages, at)
+    }
+
+    /// Writes `parts` one behind the other, at any offset. Whole pages go to
+    /// [`Self::write_pages`], and both ends through the page cache.
+    pub(crate) fn write_uncached(
+        &self,
+        file: &DiskFile,
+        direct: &mut Direct,
+        buffer: &mut AlignedBuffer,
+        parts: &[&[u8]],
+        at: u64,
+    ) -> io::Result<()> {
+        let len: usize = parts.iter().map(|part| part.len()).sum();
+        if direct.0.is_none() || len < DIRECT_BYTES_MIN + 2 * ALIGNMENT {
+            return file.write_parts(parts, at);
+        }
+        let skip = usize::try_from(at % ALIGNMENT as u64).expect("it is less than a page");
+        let (bytes, base, mut end) = (buffer.get(skip + len), at - skip as u64, skip);
+        for part in parts {
+            bytes[end..end + part.len()].copy_from_slice(part);
+            end += part.len();
+        }
+        let (first, last) = (skip.next_multiple_of(ALIGNMENT), end - end % ALIGNMENT);
+        file.write(&bytes[skip..first], at)?;
+        self.write_pages(file, direct, &bytes[first..last], base + first as u64)?;
+        file.write(&bytes[last..], base + last as u64)
     }
 }
 

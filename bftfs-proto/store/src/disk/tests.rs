@@ -48,6 +48,23 @@ fn long_synced_writes_are_direct_until_one_is_refused() {
 }
 
 #[test]
+fn uncached_appends_begin_and_end_anywhere_in_a_page() {
+    let dir = TempDir::new_in(ON_DISK).unwrap();
+    let disk = system::disk(dir.path());
+    let file = disk.create("file").unwrap();
+    let (mut direct, mut buffer) = (disk.direct(&file), AlignedBuffer::default());
+    let (mut expected, mut dice) = (Vec::new(), fastrand::Rng::with_seed(1));
+    for more in [0, 1, ALIGNMENT - 2, 1, 48, 0] {
+        let mut bytes = vec![0; 8 * ALIGNMENT + more];
+        dice.fill(&mut bytes);
+        let (parts, at) = (Vec::from_iter(bytes.chunks(5000)), expected.len() as u64);
+        disk.write_uncached(&file, &mut direct, &mut buffer, &parts, at).unwrap();
+        expected.extend(bytes);
+        assert!(file.read_all().unwrap() == expected, "at {at}");
+    }
+}
+
+#[test]
 fn a_failed_direct_write_is_not_repeated() {
     let dir = TempDir::new_in(ON_DISK).unwrap();
     let disk = system::disk(dir.path()).with(SyncPolicy::Always);

@@ -1,10 +1,12 @@
 //! What waits for the background writer. Only the writer asks the index whether a block is new, so
 //! the agreement's thread does not wait for that.
 
-use std::collections::{HashMap, VecDeque};
+use std::collections::{HashMap, HashSet, VecDeque};
 
 use bftfs_state::{Block, Digest};
 use bytes::Bytes;
+
+use crate::layout::pack::BlockPlace;
 
 /// A job of the writer.
 #[derive(Clone, Copy, Debug)]
@@ -18,6 +20,8 @@ pub(crate) enum QueuedWrite {
 pub(crate) struct WriteQueue {
     /// Each block, and whether it replaces a copy that seems intact.
     blocks: HashMap<Digest, (Bytes, bool)>,
+    /// The queued blocks that are contents of a large write.
+    bulk: HashSet<Digest>,
     jobs: VecDeque<QueuedWrite>,
     bytes: usize,
 }
@@ -30,6 +34,16 @@ impl WriteQueue {
             (block.bytes.clone(), replaces)
         });
         queued.1 |= replaces;
+    }
+
+    /// Notes that a block belongs to a large write, if it is queued.
+    pub(crate) fn mark_bulk(&mut self, digest: Digest) {
+        self.bulk.extend(self.blocks.contains_key(&digest).then_some(digest));
+    }
+
+    /// Whether most of these blocks belong to a large write. The pages that list them lie between.
+    pub(crate) fn is_mostly_bulk(&self, blocks: &[BlockPlace]) -> bool {
+        2 * blocks.iter().filter(|block| self.bulk.contains(&block.digest)).count() > blocks.len()
     }
 
     pub(crate) fn push_subtree(&mut self, page: Digest, removals: u64) {
@@ -55,6 +69,7 @@ impl WriteQueue {
 
     /// A pack has the block.
     pub(crate) fn remove(&mut self, digest: &Digest) {
+        self.bulk.remove(digest);
         self.bytes -= self.blocks.remove(digest).map_or(0, |(bytes, _)| bytes.len());
     }
 }

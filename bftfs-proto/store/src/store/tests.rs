@@ -4,6 +4,7 @@ mod cache;
 mod cold;
 mod crash;
 mod damage;
+mod direct;
 mod index;
 mod overflow;
 mod scrub;
