@@ -458,6 +458,8 @@ impl Tree {
             self.freed.push(self.digest);
             self.digest = Digest::ZERO;
         }
+        // A tree that was never sealed or stored has no block to free, not even that of a mark.
+        let is_new = self.freed.is_empty() && self.source.is_none();
         let (memory, written) = (&mut self.memory, &mut self.written);
         let change = |leaf: &mut Leaf, at: Result<usize, usize>, freed: &mut Vec<Digest>| {
             let (before, unsealed) = (leaf.memory(), leaf.unsealed_bytes(at, key));
@@ -468,6 +470,9 @@ impl Tree {
         };
         let pager = self.pager.as_deref();
         let result = Arc::make_mut(&mut self.root).edit(key, pager, &mut self.freed, change);
+        if is_new {
+            self.freed.clear();
+        }
         Node::settle_root(&mut self.root);
         result
     }

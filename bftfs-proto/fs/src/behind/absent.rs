@@ -71,6 +71,18 @@ impl File {
         self.gaps.extend(gaps.filter_map(|(gap, asked)| Some((gap.start, (gap.end, asked?)))));
     }
 
+    /// The blocks to copy after these: twice as many as lead up to their end without a gap. So any
+    /// number of programs can go through the file, also across holes and blocks that are here.
+    fn after(&self, needed: &Range<u64>) -> Range<u64> {
+        let mut before = self.gaps.range(..needed.start).rev().map(|(_, gap)| *gap);
+        let run = match before.find(|(_, asked)| *asked == Asked::No) {
+            Some((end, _)) if end >= needed.start => 0,
+            Some((end, _)) => needed.end - end,
+            None => needed.end,
+        };
+        needed.end..needed.end.saturating_add(run.saturating_mul(2).min(AHEAD_BLOCKS_MAX))
+    }
+
     /// At most so many bytes are in these blocks.
     fn bytes_of(&self, blocks: u64) -> u64 {
         blocks.saturating_mul(BLOCK_BYTES as u64).min(self.bytes)
@@ -178,6 +190,9 @@ impl Absent {
     pub(super) fn guess(&mut self, ino: Ino, needed: &Range<u64>) -> Vec<(Ino, Range<u64>)> {
         let has_missed = core::mem::replace(&mut self.has_missed, true);
         let Some(file) = self.files.get_mut(&ino) else { return Vec::new() };
+        if file.is_marked {
+            return [(ino, file.after(needed))].into();
+        }
         if file.bytes > SMALL_BYTES {
             let goes_on = (needed.start..=needed.end).contains(&file.reached);
             file.ahead = if goes_on { (2 * file.ahead).clamp(2, AHEAD_BLOCKS_MAX) } else { 0 };

@@ -18,7 +18,7 @@ use crate::sessions::home::TURN_NANOS;
 use crate::sessions::ranges::Ranges;
 use crate::sessions::records::{Record, continuation, decode_records};
 
-use super::absent::Asked;
+use super::absent::{ALL, Asked};
 use super::answers::outcome_of;
 use super::held::Held;
 use super::{CachedRead, Request, Submission, WriteBehind};
@@ -236,9 +236,11 @@ impl WriteBehind {
         let is_new = held.absent.unasked_bytes(of, &blocks) > 0;
         let guesses = if is_new { held.absent.guess(of, &blocks) } else { Vec::new() };
         let guesses = guesses.into_iter().map(|(ino, blocks)| (ino, blocks, Asked::Guessed));
+        // What was dropped is read like any file, not copied for the sake of the delegation.
+        let is_free = blocks != ALL && held.absent.is_marked(of);
         let mut requests = Vec::new();
         for (ino, blocks, why) in [(of, blocks, Asked::Needed)].into_iter().chain(guesses) {
-            let bytes = held.absent.unasked_bytes(ino, &blocks);
+            let bytes = if is_free { 0 } else { held.absent.unasked_bytes(ino, &blocks) };
             if why == Asked::Needed || self.credit.covers(bytes) {
                 held.unread += bytes;
                 self.credit.copied(bytes);

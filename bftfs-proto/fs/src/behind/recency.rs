@@ -67,7 +67,11 @@ impl Recency {
 
     pub(super) fn remove_file(&mut self, ino: Ino) {
         self.wholes.remove(&ino);
-        self.within(ino, &ALL).into_iter().for_each(|block| self.remove(block));
+        self.remove_from(ino, 0);
+    }
+
+    pub(super) fn remove_from(&mut self, ino: Ino, first: u64) {
+        self.within(ino, &(first..ALL.end)).into_iter().for_each(|block| self.remove(block));
     }
 
     pub(super) fn bytes(&self, usage: Usage) -> u64 {

@@ -3,6 +3,7 @@
 use std::ops::Range;
 
 use bftfs_fs::{Allocation, Errno, Ino, LEVEL, Operation, ROOT, Response, Sought, Touch};
+use bftfs_state::Tree;
 use bytes::Bytes;
 use fastrand::Rng;
 
@@ -71,6 +72,17 @@ impl Holder {
         }
     }
 
+    /// Reads a block at each of these offsets. Returns how many reads waited for the replicas.
+    fn misses(&mut self, offsets: impl Iterator<Item = usize>) -> usize {
+        let misses = |at: &usize| {
+            let before = self.fetched();
+            let ticket = self.start_read(*at, BLOCK);
+            self.judge(ticket, *at, BLOCK);
+            self.fetched() != before
+        };
+        offsets.filter(misses).count()
+    }
+
     /// The bytes that were asked for as records, and as full blocks.
     fn fetched(&self) -> [usize; 2] {
         let mut blocks = [0, 0];
@@ -121,9 +133,67 @@ fn what_was_read_is_fetched_once_at_every_level() {
         holder.fill(0..4 * MIB);
         holder.read_all();
         // The first read and its guess are refused.
-        let expected = if level < 4 { [2 * MIB, STEP + 2 * BLOCK] } else { [0, 2 * MIB] };
+        let expected = if level < 4 { [2 * MIB, 3 * STEP] } else { [0, 2 * MIB] };
         assert_eq!((holder.fetched(), holder.holds()), (expected, true), "level {level}");
     }
+}
+
+#[test]
+fn scattered_reads_do_not_end_reading_ahead() {
+    let mut holder = Holder::at(LEVEL, 20 * MIB);
+    (6 * MIB..19 * MIB).step_by(BLOCK).rev().for_each(|at| _ = holder.start_read(at, 1));
+    assert_eq!(holder.fetched(), [0, 13 * MIB]);
+    let misses = holder.misses((0..6 * MIB).step_by(BLOCK));
+    assert!(misses <= 6, "{misses}");
+}
+
+#[test]
+fn two_readers_of_one_file_both_read_ahead() {
+    let mut holder = Holder::at(LEVEL, 9 * MIB);
+    let misses = holder.misses((0..4 * MIB).step_by(BLOCK).flat_map(|at| [at, at + 4 * MIB]));
+    assert!(misses <= 12, "{misses}");
+}
+
+#[test]
+fn holes_do_not_end_reading_ahead() {
+    let mut holder = Holder::at(LEVEL, 0);
+    (0..8 * MIB).step_by(2 * BLOCK).for_each(|at| _ = holder.write(at, BLOCK));
+    holder.fill(8 * MIB..9 * MIB);
+    let misses = holder.misses((0..8 * MIB).step_by(BLOCK));
+    assert!(misses <= 6, "{misses}");
+}
+
+/// Each would need a request of its own, and so would the next append to an idle log.
+#[test]
+fn short_blocks_stay() {
+    let mut holder = Holder::at(LEVEL, 0);
+    (2 * MIB..10 * MIB).step_by(2 * BLOCK).for_each(|at| _ = holder.write(at, 100));
+    holder.fill(0..MIB);
+    holder.write(holder.model.len(), 1);
+    holder.read_all();
+    assert_eq!(holder.fetched(), [0, 0]);
+}
+
+#[test]
+fn what_is_written_after_a_truncation_does_not_count_as_read() {
+    let mut holder = Holder::at(LEVEL, 4 * MIB);
+    holder.read_all();
+    holder.rig.call(0, plain(truncate(holder.file.ino, STEP as u64))).unwrap();
+    holder.fill(STEP..4 * MIB);
+    holder.write(4 * MIB, 1);
+    assert_eq!(holder.rescued(), [(0, STEP), (3 * MIB, MIB + 1)]);
+}
+
+/// A holder never seals its tree, so the list would grow with all that it writes and reads.
+#[test]
+fn marks_that_are_gone_leave_nothing_in_the_tree() {
+    let mut tree = Tree::new();
+    for _ in 0..3 {
+        tree.insert(b"block", vec![1; BLOCK]);
+        tree.mark_lost(b"block");
+    }
+    tree.remove(b"block");
+    assert_eq!(tree.seal().freed, []);
 }
 
 #[test]

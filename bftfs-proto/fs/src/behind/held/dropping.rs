@@ -90,8 +90,9 @@ impl Held {
         // If the link that names a file is lost, the replicas free what they have of it.
         let Some(inode) = self.inode(ino).filter(|inode| inode.nlink > 0) else { return };
         let key = layout::block_key(inode.fork, index);
-        if let Some(block) = self.tree.entry(&key).filter(|block| !block.is_lost()) {
-            self.absent.dropped(ino, index, block.len() as u64);
+        // A short block would free little, and cost a request of its own.
+        if self.tree.entry(&key).is_some_and(|it| !it.is_lost() && it.len() == BLOCK_BYTES) {
+            self.absent.dropped(ino, index, BLOCK);
             self.tree.mark_lost(&key);
         }
     }
@@ -160,6 +161,7 @@ impl Held {
             self.recency.remove_file(ino);
         } else if blocks == ALL {
             self.recency.keep_whole(ino, until);
+            self.recency.remove_from(ino, size.div_ceil(BLOCK));
         } else {
             let blocks = if before <= self.small_file_bytes { ALL } else { blocks };
             for (index, _) in self.lengths(&(ino, blocks), false) {
