@@ -9,7 +9,7 @@ const CHANGE_BYTES: u64 = 8 << 10;
 /// A file of this size is always copied, in bytes.
 const SMALL_BYTES: u64 = 64 << 10;
 /// No more is copied at once, in bytes.
-const FILE_BYTES_MAX: u64 = 8 << 20;
+pub(super) const FILE_BYTES_MAX: u64 = 8 << 20;
 /// The credit of a new mount and the most, in bytes: for such a file and the records beside it.
 const MAX: i64 = 10 << 20;
 const DEBT_MAX: i64 = 2 << 20;

@@ -18,7 +18,7 @@ use crate::sessions::home::TURN_NANOS;
 use crate::sessions::ranges::Ranges;
 use crate::sessions::records::{Record, continuation, decode_records};
 
-use super::absent::{ALL, Asked};
+use super::absent::Asked;
 use super::answers::outcome_of;
 use super::held::Held;
 use super::{CachedRead, Request, Submission, WriteBehind};
@@ -237,7 +237,7 @@ impl WriteBehind {
         let guesses = if is_new { held.absent.guess(of, &blocks) } else { Vec::new() };
         let guesses = guesses.into_iter().map(|(ino, blocks)| (ino, blocks, Asked::Guessed));
         // What was dropped is read like any file, not copied for the sake of the delegation.
-        let is_free = blocks != ALL && held.absent.is_marked(of);
+        let is_free = held.absent.is_marked(of);
         let mut requests = Vec::new();
         for (ino, blocks, why) in [(of, blocks, Asked::Needed)].into_iter().chain(guesses) {
             let bytes = if is_free { 0 } else { held.absent.unasked_bytes(ino, &blocks) };

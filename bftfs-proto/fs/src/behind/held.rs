@@ -331,9 +331,14 @@ impl Held {
             set.size.is_some_and(|new| new < size(ino)).then_some((ino, ALL))
         } else if let Operation::Create { parent, ref name, truncate: true, .. } = *operation {
             self.named(parent, name).map(|ino| (ino, ALL))
-        } else if let Operation::Copy { ino, target, target_offset, length, .. } = *operation {
-            let written = span(target_offset, length.min(COPY_BYTES_MAX));
-            return [Some((ino, ALL)), Some((target, written))];
+        } else if let Operation::Copy { ino, offset, target, target_offset, length, .. } =
+            *operation
+        {
+            let [read, written] =
+                [offset, target_offset].map(|at| span(at, length.min(COPY_BYTES_MAX)));
+            // A large file that was never here is better copied at the replicas.
+            let was_here = self.absent.bytes_of(ino).is_none() || self.absent.is_marked(ino);
+            return [Some((ino, if was_here { read } else { ALL })), Some((target, written))];
         } else if let Operation::Seek { ino, .. }
         | Operation::Allocate {
             ino,
@@ -427,7 +432,7 @@ impl Held {
             return Executed::failed(Errno::EBUSY);
         }
         let circumstances = circumstances(time);
-        let edits = self.edits_of(&call.operation);
+        let edit = self.edit_of(&call.operation);
         let (removed, before) = (self.removes(&call.operation), self.tree.steps());
         let admitted = match self.admit(last, call) {
             Ok(admitted) => admitted,
@@ -443,8 +448,8 @@ impl Held {
                 self.recency.remove_file(ino);
             }
         }
-        if outcome.is_ok() {
-            edits.into_iter().flatten().for_each(|edit| self.note_edit(edit, until));
+        if let Some(edit) = edit.filter(|_| outcome.is_ok()) {
+            self.note_edit(edit, until);
         }
         // A whiteout may have raised the quota.
         let superblock = Superblock::of(&self.tree);

@@ -16,6 +16,7 @@ use crate::errno::Errno;
 use crate::operation::{Operation, Outcome, Response, access};
 
 use super::absent::ALL;
+use super::credit::FILE_BYTES_MAX;
 use super::held::{Executed, Missing};
 use super::locks::{is_of_locks, locked_file, with_class, without_class};
 use super::log::{CALL_BYTES_MAX, Entry, size_in_log};
@@ -137,11 +138,13 @@ impl WriteBehind {
         {
             call.operation = Operation::Getattr { ino: held.top() };
         }
+        let is_worth_copying = |of| {
+            let bytes = held.absent.unasked_bytes(of, &ALL);
+            self.credit.covers(bytes) || held.absent.is_marked(of) && bytes <= FILE_BYTES_MAX
+        };
         match held.missing(&call.operation) {
             Missing::Nothing => held.note_use(&call.operation),
-            Missing::Blocks(of, blocks)
-                if blocks != ALL || self.credit.covers(held.absent.unasked_bytes(of, &blocks)) =>
-            {
+            Missing::Blocks(of, blocks) if blocks != ALL || is_worth_copying(of) => {
                 self.wait_for_blocks(last, (of, blocks), submission);
                 return None;
             }

@@ -163,6 +163,33 @@ fn holes_do_not_end_reading_ahead() {
     assert!(misses <= 6, "{misses}");
 }
 
+#[test]
+fn a_copy_of_dropped_blocks_keeps_the_delegation() {
+    let mut holder = Holder::at(LEVEL, 10 * MIB);
+    let (ino, touch) = (holder.file.ino, Touch::Never);
+    holder.file = holder.rig.create(0, holder.top, "copy");
+    for offset in (0..10 << 20).step_by(MIB) {
+        let (target, target_offset, length) = (holder.file.ino, offset, 1 << 20);
+        let copy = Operation::Copy { ino, offset, target, target_offset, length, touch };
+        holder.rig.call(0, holder.file.change([copy])).unwrap();
+    }
+    holder.rig.call(0, holder.file.sync()).unwrap();
+    holder.read_all();
+    assert!(holder.holds());
+}
+
+#[test]
+fn shortening_several_files_keeps_the_delegation() {
+    let mut holder = Holder::at(LEVEL, 6 * MIB);
+    let first = holder.file.ino;
+    holder.file = holder.rig.create(0, holder.top, "second");
+    holder.fill(0..6 * MIB);
+    for ino in [first, holder.file.ino] {
+        holder.rig.call(0, plain(truncate(ino, 1))).unwrap();
+    }
+    assert!(holder.holds());
+}
+
 /// Each would need a request of its own, and so would the next append to an idle log.
 #[test]
 fn short_blocks_stay() {

@@ -135,7 +135,7 @@ impl Held {
     }
 
     /// What [`Self::note_edit`] must know from before a change.
-    pub(super) fn edits_of(&self, operation: &Operation) -> [Option<Edit>; 2] {
+    pub(super) fn edit_of(&self, operation: &Operation) -> Option<Edit> {
         let edit = |blocks: Blocks| {
             let size = self.inode(blocks.0)?.size;
             let replaces = blocks.1 != ALL && self.absent.lacks(blocks.0, &blocks.1);
@@ -143,9 +143,11 @@ impl Held {
         };
         // The name may be its first, and may still be lost.
         if let Operation::Link { ino, .. } = *operation {
-            return [edit((ino, ALL)), None];
+            return edit((ino, ALL));
         }
-        self.blocks_of(operation).map(|blocks| blocks.and_then(edit))
+        // The source of a copy does not change.
+        let [used, target] = self.blocks_of(operation);
+        edit(target.or(used)?)
     }
 
     /// A change has succeeded, and gets the position before `until` in the log.
