@@ -53,9 +53,19 @@ impl Testbed {
         mode: MountMode,
         subtype: &str,
     ) -> Result<MountGuard> {
+        self.mount_with(name, mode, &["-o", &format!("subtype={subtype}")])
+    }
+
+    /// Mounts with these further arguments.
+    pub(crate) fn mount_with(
+        &self,
+        name: &str,
+        mode: MountMode,
+        arguments: &[&str],
+    ) -> Result<MountGuard> {
         let mut options = self.cluster.mount_request(name, mode)?;
-        let words = format!("allow_other,suid,dev,subtype={subtype}");
-        options.extra = vec!["-o".to_owned(), words];
+        let all = ["-o", "allow_other,suid,dev"].iter().chain(arguments);
+        options.extra = all.map(|&word| word.to_owned()).collect();
         options.programs.clone_from(&self.programs);
         self.cluster.mount(&options)
     }

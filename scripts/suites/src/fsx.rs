@@ -29,6 +29,8 @@ const RUN_OPERATIONS: u64 = 10_000;
 const RUN_LIMIT: Duration = Duration::from_secs(600);
 /// Operations of the run that detects whether the mount supports an operation.
 const TRIAL_OPERATIONS: u64 = 40;
+/// The file of 256 KiB stays delegated, but each block that was only written is dropped.
+const LITTLE_MEMORY: &[&str] = &["--own-bytes", "400K", "-o", "cache=all"];
 
 /// Operations that every mount must support.
 const ALWAYS: [&str; 8] =
@@ -90,7 +92,8 @@ pub fn exercise(options: &FsxOptions) -> Result<()> {
     // All modes run concurrently on one file system, which gives the replicas more to agree on.
     let mut mounts = Vec::new();
     for mode in modes {
-        mounts.push((mode.name(), testbed.mount(mode.name(), *mode)?));
+        let arguments = if *mode == MountMode::RoLookup { LITTLE_MEMORY } else { &[] };
+        mounts.push((mode.name(), testbed.mount_with(mode.name(), *mode, arguments)?));
     }
     let exercises = thread::scope(|scope| {
         let begin = |(mode, mount): &(_, MountGuard)| {

@@ -33,7 +33,7 @@ const BALLAST_BYTES_MAX: usize = 96 << 10;
 const FAR_SEEDS: u64 = 3;
 /// In one seed of so many, an append repeats its ticket so often that holders drop blocks.
 const WIDE_SEEDS: u64 = 4;
-const WIDE_COPIES: usize = 1536;
+const WIDE_COPIES: usize = 4608;
 
 /// Mounts that make directories and files, and append to their own and to those of others.
 #[derive(Debug)]
@@ -105,12 +105,18 @@ impl DiariesLoad {
         };
         match rng.u8(0..10) {
             0 => Operation::Null,
-            1..6 => {
+            1..6 if self.has_room(ino) => {
                 let data = ticket.to_le_bytes().repeat(self.copies).into();
                 Operation::Write { ino, offset: 0, append: true, data }
             }
             _ => read(ino),
         }
+    }
+
+    /// Whether one read would return all of a file after another append.
+    fn has_room(&self, ino: Ino) -> bool {
+        let calls = self.calls.iter().filter(|(_, call)| file_of(call) == Some(ino));
+        self.copies == 1 || (calls.count() + 1) * self.copies * 8 <= READ_BYTES as usize
     }
 
     /// I28: a healthy mount loses nothing, and no call of it fails as if it had. A mount is

@@ -39,8 +39,9 @@ pub(crate) const GOOD_LINK: Link =
     Link { delay: Duration::from_millis(1), rate: NonZeroU64::new(100_000_000), cut: false };
 /// The mount whose client is confined to [`SUBTREE`], in which all work is done.
 pub(crate) const CONFINED: usize = 2;
-/// The mount that has `-o async_append`, if its release has that.
-const APPENDER: usize = 0;
+/// The options of each mount from level 4. With little memory, it drops most of a large file.
+const OPTIONS: [&[&str]; MOUNTS.len()] =
+    [&["-o", "async_append,compress"], &[], &["--own-bytes", "16M"]];
 const SUBTREE: &str = "work";
 /// The mount that runs the earlier release in a mixed cluster, and all hosts that do.
 pub(crate) const OLD_MOUNT: usize = 1;
@@ -193,8 +194,7 @@ impl Cluster {
 
     /// Mounts the live files, in place of a dead mount if there is one.
     pub(crate) fn mount(&self, mount: usize) -> Result<()> {
-        let appends = self.has_cases && mount == APPENDER;
-        self.mount_with(mount, if appends { &["-o", "async_append"] } else { &[] })
+        self.mount_with(mount, if self.has_cases { OPTIONS[mount] } else { &[] })
     }
 
     pub(crate) fn mount_with(&self, mount: usize, options: &[&str]) -> Result<()> {

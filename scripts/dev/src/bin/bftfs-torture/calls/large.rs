@@ -21,6 +21,8 @@ fn segment(name: &str) -> (u64, Vec<u8>) {
     let number = name.rsplit('/').next().and_then(|number| number.parse::<u64>().ok());
     let mut bytes = vec![0; SEGMENT_BYTES];
     Rng::with_seed(hash(name)).fill(&mut bytes);
+    // The first half compresses.
+    bytes[..SEGMENT_BYTES / 2].chunks_mut(1024).for_each(|line| line[64..].fill(b' '));
     (number.expect("the workload numbers them") * SEGMENT_BYTES as u64, bytes)
 }
 

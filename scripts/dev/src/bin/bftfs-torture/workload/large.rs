@@ -1,4 +1,4 @@
-//! Large files. One mount appends and syncs a segment at a time, and the others read them.
+//! Large files. One mount appends and syncs a segment at a time, and all read them.
 
 use anyhow::Result;
 use fastrand::Rng;
@@ -44,7 +44,7 @@ impl Round {
         Ok(())
     }
 
-    fn append_a_segment(&self, agent: &mut Agent<'_>, _: &mut Rng) -> Result<()> {
+    fn append_a_segment(&self, agent: &mut Agent<'_>, random: &mut Rng) -> Result<()> {
         let own = &self.large[agent.mount];
         let mut files = own.lock();
         if !files.last().is_some_and(|file| file.is_whole) {
@@ -57,6 +57,10 @@ impl Round {
         drop(files);
         let is_whole = agent.call(Kind::Large, &segment, self.append())?.succeeded();
         own.lock()[last].is_whole = is_whole;
+        // While the mount holds the file, this fetches the blocks that it has dropped.
+        if is_whole && random.bool() {
+            agent.call(Kind::Large, &segment, Action::Read)?;
+        }
         Ok(())
     }
 
