@@ -40,7 +40,8 @@ fn key_of(run: &AuthorRun) -> Option<String> {
     run.key.map(|key| Digest(key.0).to_string())
 }
 
-fn exact_date(time: Time) -> String {
+/// A time in UTC, to the nanosecond, as receipts have it.
+pub(super) fn exact_date(time: Time) -> String {
     date(time).replace('Z', &format!(".{:09}Z", time.nsec))
 }
 

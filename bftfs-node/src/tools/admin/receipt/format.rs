@@ -4,7 +4,6 @@
 use std::fs::File;
 use std::io::{BufWriter, Write as _};
 use std::path::{Path, PathBuf};
-use std::time::{Duration, UNIX_EPOCH};
 
 use anyhow::Context as _;
 use bftfs_fs::history::AuthorRun;
@@ -12,7 +11,7 @@ use bftfs_fs::{FileType, Time};
 use bftfs_proto::Digest;
 use ring::digest::{Context, SHA256};
 
-use crate::tools::admin::authors::format_run;
+use crate::tools::admin::authors::{exact_date, format_run};
 use crate::tools::admin::walk::Visit;
 
 pub(super) const STATEMENT: &str = "statement";
@@ -130,7 +129,7 @@ impl Lists {
         path: &[u8],
     ) -> anyhow::Result<String> {
         let kind = if kind == FileType::Directory { "tree" } else { "file" };
-        let (time, path) = (exact(time)?, escaped(path));
+        let (time, path) = (exact_date(time), escaped(path));
         let head = format!("bftfs receipt 1\ncluster {cluster}\ntime {time}\n{kind} {path}\n");
         let mut statement = Part::create(&self.directory, STATEMENT)?;
         statement.add(&[head.as_bytes()])?;
@@ -146,12 +145,6 @@ impl Lists {
 pub(super) fn is_about(statement: &str, path: &[u8]) -> bool {
     let line = statement.lines().nth(3).and_then(|line| line.split_once(' '));
     line.is_some_and(|(_, stated)| stated == escaped(path))
-}
-
-fn exact(time: Time) -> anyhow::Result<String> {
-    let nanos = u64::try_from(i128::from(time.sec) * 1_000_000_000 + i128::from(time.nsec));
-    let since = Duration::from_nanos(nanos.context("the cluster has stored an impossible time")?);
-    Ok(humantime::format_rfc3339_nanos(UNIX_EPOCH + since).to_string())
 }
 
 /// Unlike names in messages, this depends on no version of Unicode.
