@@ -32,6 +32,8 @@ mod losses;
 mod mistakes;
 #[path = "replica/parting.rs"]
 mod parting;
+#[path = "replica/requests.rs"]
+mod requests;
 #[path = "replica/salvage.rs"]
 mod salvage;
 #[path = "replica/sessions.rs"]

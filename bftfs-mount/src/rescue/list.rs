@@ -225,6 +225,7 @@ fn arguments(path: &dyn Fn(Ino, Option<&[u8]>) -> String, operation: &Operation)
         | O::ListHistory
         | O::AskHistory(_)
         | O::Gather
+        | O::WithdrawRequest { .. }
         | O::Gathered { .. }
         | O::ChangeHistory(_)
         | O::ReportHistory { .. }

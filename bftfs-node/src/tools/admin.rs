@@ -13,7 +13,10 @@ mod presence;
 mod receipt;
 mod refresh;
 mod replicas;
+mod requests;
+mod review;
 mod rule;
+mod slips;
 mod walk;
 
 use std::path::{Path, PathBuf};
@@ -22,13 +25,12 @@ use std::sync::mpsc::{self, RecvTimeoutError};
 use std::thread;
 use std::time::Duration;
 
-use anyhow::{Context as _, bail, ensure};
+use anyhow::{bail, ensure};
 use bftfs_client::{Connection, undelegated};
 use bftfs_fs::history::HistoryChange;
-use bftfs_fs::{Call, Credentials, Errno, LEVEL, Operation, Outcome, Response};
+use bftfs_fs::{Call, Capacity, Credentials, Errno, LEVEL, Operation, Outcome, Response};
 use bftfs_net::input::{parse_bytes, parse_count};
 use bftfs_net::{ClientHandle, ClusterFile, Identity};
-use bftfs_proto::Digest;
 use bftfs_proto::client::Failure;
 use bftfs_proto::types::ClientId;
 use bytes::Bytes;
@@ -127,19 +129,21 @@ enum Command {
     },
     /// Ask for exactly the change that another administrator asks for. It is made when enough do
     Approve {
-        /// Its number, from `approvals`
-        change: String,
+        /// Its number, from `approvals`; or several; or the number that `approvals` prints for all
+        /// requests of one administrator, which covers none that came later
+        #[arg(required = true, value_name = "CHANGE")]
+        changes: Vec<String>,
         /// Do not check first that a new replica answers, and that a quorum is left
         #[arg(long)]
         unchecked: bool,
     },
-    /// Withdraw what you asked for last, if it still waits for other administrators
-    Withdraw,
-    /// Have approvals also cover the access of clients and the capacity, and log all changes. A
-    /// joint cluster is guarded from its beginning. This cannot be undone
+    /// Withdraw what you asked for last, or other requests of yours
+    Withdraw(requests::Withdraw),
+    /// Have approvals also cover the access of clients and the capacity. Below level 4, this also
+    /// starts `log`. A joint cluster is guarded from its beginning. This cannot be undone
     Guard,
     /// List the latest changes, with who asked for and who approved each. Below level 4, only a
-    /// guarded cluster has them
+    /// guarded cluster has them, and without restores and snapshots for up to 30 days
     Log,
     /// Raise the cluster to the level of this program, although up to f replicas have not reported
     /// it. One that still runs an older program then counts as faulty: stop it first. When all have
@@ -204,6 +208,9 @@ enum Command {
 pub(crate) fn run(admin: Admin) -> anyhow::Result<ExitCode> {
     let session = Session::start(&admin.cluster, &admin.cert, &admin.key, admin.timeout)?;
     let identity = Identity::load(&admin.cert, &admin.key)?;
+    if !matches!(admin.command, Command::Approvals { .. } | Command::Withdraw(_)) {
+        session.remind();
+    }
     let done = match admin.command {
         Command::List => session.list(admin.json),
         Command::Add { certificate, name, out, rule } => {
@@ -216,12 +223,12 @@ pub(crate) fn run(admin: Admin) -> anyhow::Result<ExitCode> {
         Command::Replica { command } => session.replica(&command, &identity, admin.json),
         Command::Approvals { administrators: None } => session.list_requests(admin.json),
         Command::Approvals { administrators: Some(needed) } => session.set_approvals(needed),
-        Command::Approve { change, unchecked } => {
-            session.approve(&change, unchecked, &identity, admin.json)
+        Command::Approve { changes, unchecked } => {
+            session.approve(&changes, unchecked, &identity, admin.json)
         }
         Command::Guard => session.guard(),
         Command::Log => session.show_log(admin.json),
-        Command::Withdraw => session.withdraw(),
+        Command::Withdraw(which) => session.withdraw(&which),
         Command::RaiseLevel { level } => session.raise_level(level, &identity, admin.json),
         Command::Capacity { bytes, inodes, memory } => session.capacity(bytes, inodes, memory),
         Command::Snapshot { command } => session.snapshot(command, admin.json),
@@ -242,6 +249,14 @@ pub(crate) fn run(admin: Admin) -> anyhow::Result<ExitCode> {
         Ok(()) => Ok(ExitCode::SUCCESS),
         Err(error) => Ok(error.downcast::<Requested>()?.report(admin.json)),
     }
+}
+
+/// Only reads the capacity.
+const CAPACITY: Operation =
+    Operation::SetCapacity { bytes: None, inodes: None, memory_bytes: None };
+
+fn is_change(operation: &Operation) -> bool {
+    !operation.effect().allows_fast_read() && *operation != CAPACITY
 }
 
 fn encode(operation: Operation) -> Bytes {
@@ -281,23 +296,18 @@ impl Session {
 
     /// Has an operation executed. An error says so if other administrators have to ask for it, too.
     fn request(&self, operation: Operation) -> anyhow::Result<Outcome> {
+        if is_change(&operation) { self.change(&operation) } else { self.send(operation) }
+    }
+
+    /// The same for an operation that never needs approvals.
+    fn send(&self, operation: Operation) -> anyhow::Result<Outcome> {
+        let is_change = is_change(&operation);
         let call = Call { credentials: Credentials::default(), operation };
-        let shows = Operation::SetCapacity { bytes: None, inodes: None, memory_bytes: None };
-        let is_change = !call.operation.effect().allows_fast_read() && call.operation != shows;
-        let outcome = self.connection.ask(call.clone()).map_err(|failure| match failure {
+        self.connection.ask(call).map_err(|failure| match failure {
             Failure::TooManySessions | Failure::TooLarge => failure.into(),
             _ if is_change => anyhow::Error::new(failure).context(Unconfirmed),
             _ => failure.into(),
-        });
-        match outcome? {
-            Ok(Response::Requested { asked, needed }) => {
-                // The replicas record a revocation as the record that it leads to.
-                let recorded = self.requests().context(Unconfirmed)?.digest_of(self.id);
-                let change = recorded.unwrap_or_else(|| Digest::of(&call.encode()));
-                Err(Requested { asked, needed, change }.into())
-            }
-            outcome => Ok(outcome),
-        }
+        })
     }
 
     /// The same for an operation that the connection repeats while mounts return delegations. If
@@ -316,6 +326,15 @@ impl Session {
         let outcome = self.request(operation);
         drop(waits);
         outcome
+    }
+
+    fn read_capacity(&self) -> anyhow::Result<Capacity> {
+        match self.send(CAPACITY)? {
+            Ok(Response::Capacity(capacity)) => Ok(capacity),
+            Err(Errno::EPERM) => bail!(NO_ADMINISTRATOR),
+            Err(errno) => bail!("cannot read the capacity: {errno}"),
+            Ok(_) => bail!("the replicas sent an unexpected reply"),
+        }
     }
 
     fn capacity(

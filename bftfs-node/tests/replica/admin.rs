@@ -65,7 +65,7 @@ fn a_client_is_admitted_confined_and_revoked_and_a_restart_keeps_it() {
     let (certificate_text, out) = (certificate.to_str().unwrap(), file.to_str().unwrap());
     let add = ["add", "--certificate", certificate_text, "carol", "--subtree", "/hers"];
     let said = done(&cluster, &[&add[..], &["--read-only", "--out", out]].concat());
-    let rule = "read-only, within directory 2, as any user, as any group";
+    let rule = "read-only, within directory 2 \"/hers\", as any user, as any group";
     assert!(said.starts_with(&format!("client 3 \"carol\": {rule}\n")), "{said}");
     let twice = refused(&cluster, "admin", &add);
     assert!(twice.contains("already belongs to client 3"), "{twice}");
@@ -75,10 +75,10 @@ fn a_client_is_admitted_confined_and_revoked_and_a_restart_keeps_it() {
     assert_eq!(lookup(&carol, "outside"), Err(Errno::ENOENT));
     assert_eq!(mkdir(&carol, "d"), Err(Errno::EROFS));
     let said = done(&cluster, &["set", "carol", "--uids", "0,7-9"]);
-    let only_that = "read-only, within directory 2, as users 0-0 7-9, as any group\n";
+    let only_that = "read-only, within directory 2 \"/hers\", as users 0-0 7-9, as any group\n";
     assert!(said.ends_with(only_that), "{said}");
     let said = done(&cluster, &["set", "carol", "--read-write"]);
-    assert!(said.contains("read-write, within directory 2, as users 0-0 7-9"), "{said}");
+    assert!(said.contains("read-write, within directory 2 \"/hers\", as users 0-0 7-9"), "{said}");
     mkdir(&carol, "d").unwrap();
     assert!(lookup(&alice, "d").is_err() && lookup(&carol, "d").is_ok());
 

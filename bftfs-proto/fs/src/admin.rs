@@ -3,6 +3,9 @@
 pub mod approvals;
 pub(crate) mod capacity;
 pub(crate) mod guard;
+mod level_approvals;
+mod paths;
 pub(crate) mod raise;
 pub mod registry;
 pub(crate) mod replicas;
+pub(crate) mod requests;

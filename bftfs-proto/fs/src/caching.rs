@@ -308,6 +308,7 @@ fn scope(operation: &Operation) -> Scope {
         | Operation::ListHistory
         | Operation::AskHistory(_)
         | Operation::Gather
+        | Operation::WithdrawRequest { .. }
         | Operation::Gathered { .. }
         | Operation::ReportHistory { .. }
         | Operation::Reclaim { .. } => Vec::new(),

@@ -22,9 +22,11 @@ use serde::de::DeserializeOwned;
 
 use self::files::Xattrs;
 use self::view::View;
-use crate::admin::approvals::{Approvals, REQUESTS_MAX, approved_level};
+use crate::admin::approvals::{REQUESTS_MAX, approved_level};
+use crate::admin::guard::Lone;
 use crate::admin::registry::{self, Registry};
 use crate::admin::replicas::Replicas;
+use crate::admin::requests::{Approvals, Requests, fit};
 use crate::attributes::{FileType, Ino};
 use crate::files::xattr::VALUE_BYTES_MAX;
 use crate::layout::{
@@ -135,6 +137,7 @@ struct Tables {
     registry: Option<Registry>,
     clients: BTreeMap<ClientId, RegisteredClient>,
     approvals: Approvals,
+    requests: Requests,
     /// The agreed disk space and what replicas report, if it is not enough.
     disk: Option<DiskSpace>,
     disks: BTreeMap<u64, DiskSpace>,
@@ -171,6 +174,7 @@ fn block_end(key: &[u8], entry: TreeEntry<'_>) -> Option<u64> {
 fn read_guard(key: &[u8], bytes: &[u8]) -> Option<()> {
     match layout::number_of(key) {
         Some(number) => (record::<AdminLogEntry>(bytes)?.number == number).then_some(()),
+        None if key == layout::LONE_KEY => record::<Lone>(bytes).map(drop),
         None => record::<u64>(bytes)
             .filter(|_| matches!(key, layout::GUARD_KEY | layout::UNGUARDED_KEY))
             .map(drop),
@@ -219,6 +223,7 @@ impl Tables {
             table::LEVEL if key.len() == 1 => drop(record::<Levels>(&read()?)?),
             table::REPLICAS if key.len() == 1 => drop(record::<Replicas>(&read()?)?),
             table::APPROVALS if key.len() == 1 => self.approvals = record(&read()?)?,
+            table::APPROVALS => self.read_requests(key, &read()?)?,
             table::MAKING => history::read_making(key, entry)?,
             table::AUTHORS => authors::read(key, entry)?,
             table::RESERVED => reservations::read(key, entry)?,
@@ -324,19 +329,33 @@ impl Tables {
         self.check_approvals(admins);
     }
 
-    /// Enough administrators can ask for a change, each has at most one request, and fewer than
-    /// needed ask for the same.
+    fn read_requests(&mut self, key: &[u8], bytes: &[u8]) -> Option<()> {
+        let (id, own) = (layout::number_of(key)?, record::<Requests>(bytes)?);
+        own.administrators().all(|it| u64::from(it.0) == id).then_some(())?;
+        self.requests.waiting.extend(own.waiting);
+        self.requests.ended.extend(own.ended);
+        Some(())
+    }
+
+    /// Enough administrators can ask for a change, their requests are within the limits, and fewer
+    /// than needed ask for the same, each once.
     fn check_approvals(&mut self, admins: usize) {
-        let Approvals { needed, requests } = core::mem::take(&mut self.approvals);
+        let Approvals { needed, mut requests } = core::mem::take(&mut self.approvals);
         let by: BTreeSet<_> = requests.iter().map(|request| request.administrator).collect();
+        let has_one_each = by.len() == requests.len() && requests.len() <= REQUESTS_MAX;
+        requests.append(&mut self.requests.waiting);
+        let votes: BTreeSet<_> =
+            requests.iter().map(|it| (it.administrator, it.digest())).collect();
         let is_admin = |id| self.clients.get(id).is_some_and(RegisteredClient::is_admin);
         let needed = needed as usize;
         let sound = requests.iter().all(|AdminRequest { change, .. }| {
             let same = requests.iter().filter(|other| other.change == *change);
             same.filter(|other| approved_level(other).is_none()).count() < needed
-        }) && by.len() == requests.len()
-            && by.iter().all(is_admin)
-            && requests.len() <= REQUESTS_MAX
+        }) && has_one_each
+            && votes.len() == requests.len()
+            && votes.iter().all(|(id, _)| is_admin(id))
+            && fit(&requests)
+            && fit(self.requests.ended.iter().map(|it| &it.request))
             && (1..=admins.max(1)).contains(&needed);
         self.require(sound, || {
             format!("{needed} of {admins} administrators have to agree, and ask for {requests:?}")

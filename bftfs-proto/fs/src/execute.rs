@@ -209,9 +209,10 @@ impl Operation {
             Self::ReportVoting => on.change(report_voting),
             Self::SetApprovals { needed } => on.change(|fs| fs.set_approvals(needed)),
             Self::ListRequests => on.read(|fs| fs.list_requests()),
-            Self::Guard => on.change(|fs| Ok(fs.guard())),
+            Self::Guard => on.change(|fs| fs.guard()),
             Self::AdminLog { after } => on.read(|fs| Ok(fs.admin_log(after))),
             Self::Withdraw => on.change(withdraw),
+            Self::WithdrawRequest { change } => on.change(|fs| fs.withdraw_request(change)),
             Self::RaiseLevel { level } => on.change(|fs| fs.raise_level(level)),
             Self::Budget => on.change(|fs| Ok(fs.budget())),
             Self::SetLockOf { ino, lock, wait, class } => {

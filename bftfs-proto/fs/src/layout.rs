@@ -35,8 +35,10 @@
 //! level         22                  Levels: what the programs of the replicas can do
 //! replicas      23                  Replicas: those that got another key or address
 //! approvals     24                  Approvals: changes that administrators ask for
+//!               24 client           Requests: those of one administrator, from level 4
 //! guard         25                  number of logged changes, if the cluster is guarded
 //!               25 0                the same if it is not
+//!               25 0 0              Lone: the entries for snapshots without approvals
 //!               25 number           AdminLogEntry: a change, and who asked for it
 //! granted       26 session          Rule: under which its delegations were granted, unless free
 //! intact        27 top              empty: no directory was moved out of this home
@@ -435,6 +437,8 @@ pub(crate) const APPROVALS_KEY: &[u8] = &[table::APPROVALS];
 pub(crate) const GUARD_KEY: &[u8] = &[table::GUARD];
 /// Any other counts its logged changes here.
 pub(crate) const UNGUARDED_KEY: &[u8] = &[table::GUARD, 0];
+/// The logged snapshots that needed no approvals.
+pub(crate) const LONE_KEY: &[u8] = &[table::GUARD, 0, 0];
 
 /// The key of the delegation whose last number this is. Looking for a number finds the delegation
 /// that it may belong to.

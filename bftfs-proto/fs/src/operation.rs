@@ -5,12 +5,14 @@ mod authors;
 mod clients;
 mod history;
 mod reply;
+mod requests;
 mod reservations;
 mod traits;
 
 use alloc::vec::Vec;
 use core::net::SocketAddr;
 
+use bftfs_proto::Digest;
 use bftfs_proto::auth::PublicKey;
 use bftfs_proto::types::{ClientId, ReplicaId};
 use bytes::Bytes;
@@ -30,6 +32,7 @@ pub use history::{
     RetentionTerms, Schedule, SnapshotInfo,
 };
 pub use reply::{AdminLogEntry, AdminRequest, Capacity, DirectoryEntry, Outcome, Response};
+pub use requests::{EndedRequest, Ending};
 pub use reservations::{Balance, Reservation};
 
 /// Maximum number of bytes of one [`Operation::Read`]. A longer read returns this many.
@@ -515,8 +518,10 @@ pub enum Operation {
         needed: u32,
     },
     /// Lists the changes that administrators ask for. For them. Returns [`Response::Requests`].
+    /// From level 4 the newest comes first, and changes that release 0.3.0 cannot decode are left
+    /// out: [`HistoryQuestion::Requests`] has all.
     ListRequests,
-    /// Ends the request of the administrator who sends this. Returns [`Response::Done`], or
+    /// Ends the last request of the administrator who sends this. Returns [`Response::Done`], or
     /// [`crate::Errno::ENOENT`] if there is none.
     Withdraw,
     /// Raises the agreed level once all but f replicas have reported it, and enough administrators
@@ -703,5 +708,11 @@ pub enum Operation {
         first: u64,
         /// The index after the last.
         end: u64,
+    },
+    /// Removes one request of the administrator who sends this, also one that has ended. Returns
+    /// [`Response::Done`], or [`crate::Errno::ENOENT`].
+    WithdrawRequest {
+        /// See [`AdminRequest::digest`].
+        change: Digest,
     },
 }

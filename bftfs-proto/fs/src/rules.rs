@@ -113,6 +113,7 @@ impl Rule {
             | Operation::ListHistory
             | Operation::AskHistory(_)
             | Operation::Gather
+            | Operation::WithdrawRequest { .. }
             | Operation::ChangeHistory(_)
             | Operation::SetCapacity { .. } => {
                 return if self.admin { Ok(()) } else { Err(Errno::EPERM) };
@@ -453,6 +454,8 @@ impl Admitted {
             | Response::Retention(_)
             | Response::Authors(_)
             | Response::Reservations(_)
+            | Response::AllRequests { .. }
+            | Response::Paths(_)
             | Response::Replayed { .. } => {}
         }
         outcome

@@ -288,12 +288,12 @@ impl FileSystem {
     }
 
     /// Like [`Self::begin_anew`], but the same changes need as many administrators as before. What
-    /// they had asked for is forgotten.
+    /// they had asked for no longer counts.
     pub fn begin_restored(&self, state: &mut Tree, time: Wall) {
         state.remove(layout::REPLICAS_KEY);
         state.remove(keys::SHORT_DISKS);
         terms::forget_makers(state);
-        approvals::begin(state, approvals::needed(state));
+        approvals::begin_restored(state, time.into());
         for session in sessions(state) {
             self.session_closed(state, session, time, &mut Vec::new());
             state.unload();

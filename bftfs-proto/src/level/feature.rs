@@ -36,6 +36,7 @@ features! {
     3 VersionedRise "No answer has a version from before its operation existed.",
     4 RecallingRise "The rise recalls all cached answers.",
     4 ParkedRequests "A request that lacks blocks waits unordered, and its client may cancel it.",
+    4 SeveralRequests "An administrator has several requests, and learns why one has ended.",
     // Delegations.
     2 Budgets "A log has a budget, and a refused change ends the delegations of its session.",
     2 RoomRecalls "Holders return the room that is set aside for them when others need it.",

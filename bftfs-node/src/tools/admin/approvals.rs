@@ -1,26 +1,23 @@
-//! `bftfs-node admin approvals`, `approve` and `withdraw`: changes for which several administrators
-//! have to ask.
+//! `bftfs-node admin approvals` and `approve`: changes for which several administrators have to
+//! ask.
 
 use std::collections::BTreeSet;
 use std::fmt;
 use std::process::ExitCode;
-use std::time::{SystemTime, UNIX_EPOCH};
 
-use anyhow::{Context as _, bail};
+use anyhow::{bail, ensure};
 use bftfs_fs::approvals::REQUESTS_MAX;
-use bftfs_fs::history::{History, HistoryChange};
-use bftfs_fs::{AdminRequest, Errno, Operation, Response, approved_level};
+use bftfs_fs::history::HistoryChange;
+use bftfs_fs::{AdminRequest, Errno, Operation};
 use bftfs_net::Identity;
 use bftfs_net::cluster_file::ReplicaMember;
 use bftfs_proto::Digest;
-use bftfs_proto::auth::PublicKey;
-use bftfs_proto::types::ClientId;
 use serde_json::{Value, json};
 
-use super::clients::{KnownClient, name_of};
 use super::guard::GUARDED;
-use super::level::WARNING;
-use super::{NO_ADMINISTRATOR, Session, encode, history, replicas};
+use super::requests::{Ended, Requests};
+use super::review::{Review, describe};
+use super::{NO_ADMINISTRATOR, Session, Unconfirmed, encode, replicas};
 use crate::period::date;
 
 /// The exit status if a change waits for other administrators.
@@ -62,109 +59,90 @@ impl fmt::Display for Requested {
 
 impl std::error::Error for Requested {}
 
-/// What administrators ask for.
-pub(super) struct Requests {
-    /// How many have to ask for the same.
-    pub(super) needed: u32,
-    requests: Vec<AdminRequest>,
-    /// The snapshots, schedules and retained directories, if a request concerns them.
-    history: Option<History>,
-}
-
-impl Requests {
-    /// How many ask for this change beside `own`.
-    pub(super) fn others(&self, own: ClientId, change: &Operation) -> u32 {
-        let others = self.requests.iter().filter(|request| request.administrator != own);
-        others.map(|request| u32::from(request.change == *change)).sum()
-    }
-
-    /// The digest of what this administrator asks for.
-    pub(super) fn digest_of(&self, own: ClientId) -> Option<Digest> {
-        let request = self.requests.iter().find(|request| request.administrator == own);
-        request.map(|request| digest(&request.change))
-    }
-
-    /// The clients that administrators ask for, each with its key.
-    pub(super) fn clients(&self) -> impl Iterator<Item = (ClientId, Option<PublicKey>)> {
-        self.requests.iter().filter_map(|request| {
-            let Operation::SetClient { client, record } = &request.change else { return None };
-            Some((*client, record.key))
-        })
-    }
-
-    /// Each change, with those who ask for it.
-    fn changes(&self) -> impl Iterator<Item = (Digest, &Operation, Vec<&AdminRequest>)> {
-        let mut seen = BTreeSet::new();
-        let new = self.requests.iter().filter(move |request| seen.insert(digest(&request.change)));
-        new.map(|AdminRequest { change, .. }| {
-            let by = self.requests.iter().filter(|request| request.change == *change);
-            (digest(change), change, by.collect())
-        })
-    }
-
-    fn to_json(&self, guarded: bool) -> Value {
-        let changes = self.changes().map(|(digest, change, by)| {
-            let by = by.into_iter().map(|AdminRequest { administrator, until, .. }| {
-                json!({ "administrator": administrator.0, "until": date(*until) })
-            });
-            let (digest, what) = (digest.to_string(), describe(change, self.history.as_ref()));
-            json!({ "change": digest, "what": what, "asked": Value::from_iter(by) })
-        });
-        json!({ "needed": self.needed, "guarded": guarded, "changes": Value::from_iter(changes) })
-    }
-}
-
 pub(super) fn digest(change: &Operation) -> Digest {
     Digest::of(&encode(change.clone()))
 }
 
-impl Session {
-    pub(super) fn requests(&self) -> anyhow::Result<Requests> {
-        let (needed, mut requests) = match self.request(Operation::ListRequests)? {
-            Ok(Response::Requests { needed, requests }) => (needed, requests),
-            Err(Errno::EPERM) => bail!(NO_ADMINISTRATOR),
-            Err(errno) => bail!("cannot list the requests: {errno}"),
-            Ok(_) => bail!("the replicas sent an unexpected reply"),
-        };
-        let now = SystemTime::now().duration_since(UNIX_EPOCH)?.as_secs();
-        requests.retain(|request| request.until.sec.try_into().is_ok_and(|until: u64| until > now));
-        for request in &mut requests {
-            if let Some(level) = approved_level(request) {
-                request.change = Operation::RaiseLevel { level };
+fn to_json(all: &Requests, review: &Review, guarded: bool) -> Value {
+    let changes = all.changes().map(|(change, by)| {
+        let by = by.into_iter().map(|AdminRequest { administrator, until, .. }| {
+            json!({ "administrator": administrator.0, "until": date(*until) })
+        });
+        json!({
+            "change": digest(change).to_string(),
+            "what": describe(change, review.history.as_ref()),
+            "summary": review.summary(change),
+            "warnings": Value::from_iter(review.slips(change, all).into_iter().map(|it| it.what)),
+            "asked": Value::from_iter(by),
+        })
+    });
+    let together = all.askers().into_iter().map(|id| {
+        let number = all.joint_numbers(id).last().map(ToString::to_string);
+        json!({ "administrator": id.0, "change": number })
+    });
+    let ended = all.ended.iter().map(|it| {
+        json!({
+            "change": it.request.digest().to_string(),
+            "summary": review.summary(&it.request.change),
+            "administrator": it.request.administrator.0,
+            "time": date(it.time),
+            "reason": it.reason().0,
+        })
+    });
+    json!({
+        "needed": all.needed,
+        "guarded": guarded,
+        "changes": Value::from_iter(changes),
+        "together": Value::from_iter(together),
+        "ended": Value::from_iter(ended),
+    })
+}
+
+fn show_waiting(all: &Requests, review: &Review) {
+    for (change, by) in all.changes() {
+        println!("\n{}", review.summary(change));
+        if let Operation::SetClient { client, record } = change
+            && let Some(now) = review.clients.iter().find(|known| known.id == *client)
+        {
+            println!("    in place of {}", now.shown(&review.paths));
+            if now.client.key != record.key {
+                println!("    with ANOTHER KEY: ask its owner");
             }
         }
-        let is_of_history = |it: &AdminRequest| matches!(it.change, Operation::ChangeHistory(_));
-        let history = requests.iter().any(is_of_history).then(|| self.history()).transpose()?;
-        Ok(Requests { needed, requests, history })
+        for slip in review.slips(change, all) {
+            println!("    warning: {}", slip.what);
+        }
+        for AdminRequest { administrator, until, .. } in by {
+            println!("    asked for by {} until {}", review.name(*administrator), date(*until));
+        }
+        println!("    to agree: bftfs-node admin approve {}", digest(change));
     }
+}
 
-    /// Lists what administrators ask for.
+impl Session {
+    /// Lists what administrators ask for, after what has ended without effect.
     pub(super) fn list_requests(&self, as_json: bool) -> anyhow::Result<()> {
         let (all, guarded) = (self.requests()?, self.is_guarded()?);
+        let review = self.review(all.with_ended().map(|it| &it.change))?;
         if as_json {
-            println!("{}", all.to_json(guarded));
+            println!("{}", to_json(&all, &review, guarded));
             return Ok(());
         }
-        let clients = self.clients()?;
-        let name = |id| name_of(&clients, id);
         println!("{}", rule(all.needed));
         if guarded {
             println!("{GUARDED}");
         }
-        for (digest, change, by) in all.changes() {
-            println!("\n{}", describe_among(&clients, change, all.history.as_ref()));
-            if let Operation::SetClient { client, record } = change
-                && let Some(now) = clients.iter().find(|known| known.id == *client)
-            {
-                println!("    in place of {now}");
-                if now.client.key != record.key {
-                    println!("    with ANOTHER KEY: ask its owner");
-                }
+        for ended @ Ended { request, time, .. } in &all.ended {
+            let (name, why) = (review.name(request.administrator), ended.reason().1);
+            println!("\nNOT MADE: {}", review.summary(&request.change));
+            println!("    the request of {name} ended at {}: {why}", date(*time));
+        }
+        show_waiting(&all, &review);
+        for id in all.askers().into_iter().filter(|id| *id != self.id) {
+            if let numbers @ [_, .., last] = &all.joint_numbers(id)[..] {
+                println!("\nto agree to all {} requests of {}:", numbers.len(), review.name(id));
+                println!("bftfs-node admin approve {last}");
             }
-            for AdminRequest { administrator, until, .. } in by {
-                println!("    asked for by {} until {}", name(*administrator), date(*until));
-            }
-            println!("    to agree: bftfs-node admin approve {digest}");
         }
         Ok(())
     }
@@ -183,23 +161,55 @@ impl Session {
         Ok(())
     }
 
-    /// Asks for the change of this digest, which another administrator asks for.
+    /// Asks for the changes with these numbers, which other administrators ask for.
     pub(super) fn approve(
         &self,
-        which: &str,
+        numbers: &[String],
         unchecked: bool,
         identity: &Identity,
         as_json: bool,
     ) -> anyhow::Result<()> {
-        let all = self.requests()?;
-        let change = all.changes().find(|(digest, ..)| digest.to_string() == which);
-        let (_, change, _) = change.with_context(|| {
-            format!(
-                "nobody asks for {which}: it was made or withdrawn, or is older than a day. See \
-                 `bftfs-node admin approvals`"
-            )
-        })?;
-        println!("{}", describe_among(&self.clients()?, change, all.history.as_ref()));
+        let (all, mut changes, mut seen) = (self.requests()?, Vec::new(), BTreeSet::new());
+        for number in numbers {
+            changes.extend(all.named(number)?.into_iter().filter(|it| seen.insert(digest(it))));
+        }
+        let review = self.review(changes.iter().copied())?;
+        if let [change] = changes[..] {
+            println!("{}", review.summary(change));
+            return self.agree(change, unchecked, identity, as_json);
+        }
+        // These would end the other requests.
+        changes.sort_by_key(|change| review.is_of_administrators(change));
+        let (mut made, mut waiting) = (0, Vec::new());
+        for change in &changes {
+            println!("{}", review.summary(change));
+            // It may have ended meanwhile, and must not become a new request.
+            let waits = self.requests()?.named(&digest(change).to_string()).map(drop);
+            let agreed = waits.and_then(|()| self.agree(change, unchecked, identity, as_json));
+            match agreed.map_err(anyhow::Error::downcast::<Requested>) {
+                Ok(()) => made += 1,
+                Err(Ok(requested)) => waiting.push(requested),
+                Err(Err(error)) if error.is::<Unconfirmed>() => return Err(error),
+                Err(Err(error)) => eprintln!("not approved: {}: {error:#}", review.summary(change)),
+            }
+        }
+        let (count, failed) = (changes.len(), changes.len() - made - waiting.len());
+        println!("{made} of {count} changes are made");
+        let last = waiting.pop_if(|_| failed == 0);
+        for requested in waiting {
+            requested.report(as_json);
+        }
+        ensure!(failed == 0, "{failed} of {count} changes were not approved: see above");
+        last.map_or(Ok(()), |requested| Err(requested.into()))
+    }
+
+    fn agree(
+        &self,
+        change: &Operation,
+        unchecked: bool,
+        identity: &Identity,
+        as_json: bool,
+    ) -> anyhow::Result<()> {
         if let Operation::SetReplica { replica, key, address, former } = *change {
             let new = key.map(|key| ReplicaMember { key, address });
             let file = self.agreed()?.file;
@@ -230,80 +240,14 @@ impl Session {
             bail!("the replicas run another version")
         }
     }
-
-    pub(super) fn withdraw(&self) -> anyhow::Result<()> {
-        match self.request(Operation::Withdraw)? {
-            Ok(_) => println!("your request was withdrawn"),
-            Err(Errno::ENOENT) => bail!("you ask for nothing"),
-            Err(Errno::EPERM) => bail!(NO_ADMINISTRATOR),
-            Err(errno) => bail!("your request was not withdrawn: {errno}"),
-        }
-        Ok(())
-    }
 }
 
-fn rule(needed: u32) -> String {
+pub(super) fn rule(needed: u32) -> String {
     match needed {
         1 => "one administrator changes replicas and administrators".to_owned(),
         _ => format!(
             "{needed} administrators have to ask for a change of replicas, administrators, \
              schedules or periods, to remove a snapshot, and to raise the level"
         ),
-    }
-}
-
-/// As [`describe`], with the names of the first administrators, which their records lack.
-pub(super) fn describe_among(
-    clients: &[KnownClient],
-    change: &Operation,
-    before: Option<&History>,
-) -> String {
-    if let Operation::ChangeHistory(HistoryChange::Reserve { client: Some(id), .. }) = change {
-        return format!(
-            "{} (client {id} is {:?})",
-            describe(change, before),
-            name_of(clients, *id)
-        );
-    }
-    let mut change = change.clone();
-    if let Operation::SetClient { client, record } = &mut change
-        && record.name.is_empty()
-    {
-        record.name = name_of(clients, *client);
-    }
-    describe(&change, before)
-}
-
-/// Says what an administrator approves, with the keys. See [`history::describe`] for `before`.
-fn describe(change: &Operation, before: Option<&History>) -> String {
-    if let Operation::SetReplica { replica, key, address, former } = change {
-        match (key, former) {
-            (None, _) => format!("remove replica {replica}"),
-            (Some(key), None) => {
-                format!("add replica {replica} at {address}, key {}", Digest(key.0))
-            }
-            (Some(key), Some(_)) => {
-                format!("have replica {replica} at {address}, key {}", Digest(key.0))
-            }
-        }
-    } else if let Operation::SetClient { client: id, record: client } = change.clone() {
-        let key = client.key.map(|key| format!(", key {}", Digest(key.0))).unwrap_or_default();
-        format!("{}{key}", KnownClient { id, client, listed_only: false })
-    } else if let Operation::RevokeClient { client } = change {
-        format!("revoke all access of client {client}")
-    } else if let Operation::SetApprovals { needed } = *change {
-        rule(needed)
-    } else if let Operation::SetCapacity { bytes, inodes, memory_bytes } = *change {
-        let bounds = [(bytes, "bytes"), (inodes, "inodes"), (memory_bytes, "bytes of memory")];
-        let given = bounds.iter().filter_map(|(bound, unit)| Some(format!("{} {unit}", (*bound)?)));
-        format!("have a capacity of {}", given.collect::<Vec<_>>().join(", "))
-    } else if let Operation::RaiseLevel { level } = change {
-        format!("raise the level to {level}; then {WARNING}")
-    } else if *change == Operation::Guard {
-        format!("guard the cluster: {GUARDED}")
-    } else if let Operation::ChangeHistory(change) = change {
-        history::describe(change, before)
-    } else {
-        change.name().to_owned()
     }
 }

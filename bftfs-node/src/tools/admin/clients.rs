@@ -18,12 +18,19 @@ use serde_json::{Value, json};
 
 use super::approvals::Requested;
 use super::handout::Handout;
+use super::review::Paths;
 use super::rule::RuleOptions;
+use super::slips::Slip;
 use super::{NO_ADMINISTRATOR, Session, Unconfirmed};
+use crate::history::quoted_path;
 
 const GIVE_RULE: &str = "give a complete rule with --read-only or --read-write, --subtree, --uids, \
                          --gids and --squash. A rule without restrictions is `--read-write \
                          --subtree / --uids any --gids any --squash none`";
+
+#[derive(Debug, thiserror::Error)]
+#[error("you ask to admit another client under the same id: withdraw that, or use `admin add`")]
+struct IdTaken;
 
 /// A client that is in the registry or in the cluster file.
 pub(super) struct KnownClient {
@@ -80,25 +87,28 @@ impl Session {
 
     pub(super) fn list(&self, as_json: bool) -> anyhow::Result<()> {
         let clients = self.clients()?;
+        let paths = self.paths(clients.iter().map(|known| &known.client))?;
         if as_json {
-            let all: Vec<Value> = clients.iter().map(|known| self.to_json(known)).collect();
+            let all: Vec<Value> = clients.iter().map(|known| self.to_json(known, &paths)).collect();
             println!("{}", Value::Array(all));
         } else {
-            clients.iter().for_each(|known| println!("{known}"));
+            clients.iter().for_each(|known| println!("{}", known.shown(&paths)));
         }
         Ok(())
     }
 
-    fn to_json(&self, known: &KnownClient) -> Value {
+    fn to_json(&self, known: &KnownClient, paths: &Paths) -> Value {
         let KnownClient { id, client, listed_only } = known;
         let pinned = || self.file.clients.get(id).map(|member| member.key);
         let key = client.key.or_else(pinned).map(|key| Digest(key.0).to_string());
+        let path = client.rule.as_ref().and_then(|rule| paths.get(&rule.subtree?));
         json!({
             "id": id.0,
             "name": client.name,
             "key": key,
             "revoked": client.rule.is_none(),
             "rule": client.rule,
+            "subtree_path": path.map(|path| format!("/{}", String::from_utf8_lossy(path))),
             "only_in_cluster_file": listed_only,
         })
     }
@@ -116,13 +126,22 @@ impl Session {
         );
         ensure!(name.parse::<u32>().is_err(), "the name \"{name}\" would be taken for an id");
         let key = self.client_key(certificate)?;
-        let clients = self.clients()?;
         // The users of a joint cluster make their certificates themselves.
         let allotted = allotted_id(certificate).filter(|_| !self.file.is_joint());
-        let id = self.choose_id(&key, name, allotted, &clients)?;
+        let mut id = self.choose_id(&key, name, allotted)?;
         let rule = self.rule(options, Rule::default())?;
         let client = RegisteredClient { name: name.into(), key: Some(key), rule: Some(rule) };
-        self.change_client(id, client, Some(key), out)
+        loop {
+            match self.change_client(id, client.clone(), Some(key), Some(certificate), out) {
+                // A concurrent command was first.
+                Err(error) if error.is::<IdTaken>() => {
+                    let next = self.choose_id(&key, name, allotted)?;
+                    ensure!(next != id, IdTaken);
+                    id = next;
+                }
+                done => return done,
+            }
+        }
     }
 
     /// Has a record written, and says what the user with this key needs.
@@ -131,15 +150,20 @@ impl Session {
         id: ClientId,
         client: RegisteredClient,
         key: Option<PublicKey>,
+        certificate: Option<&Path>,
         out: Option<&Path>,
     ) -> anyhow::Result<()> {
+        let paths = self.paths([&client])?;
         let handout = key.map(|key| self.hand_out(id, &client.name, key, out)).transpose()?;
         let written = self.write_client(id, &client);
         if written.as_ref().is_err_and(|it| !it.is::<Requested>() && !it.is::<Unconfirmed>()) {
             handout.iter().for_each(Handout::withdraw);
+        } else if let Some(slip) = certificate.and_then(|it| Slip::of_certificate(it, &client.name))
+        {
+            slip.warn(written.as_ref().err().and_then(anyhow::Error::downcast_ref));
         }
         written?;
-        println!("{}", KnownClient { id, client, listed_only: false });
+        println!("{}", KnownClient { id, client, listed_only: false }.shown(&paths));
         if let Some(handout) = handout {
             println!("{handout}");
         }
@@ -153,8 +177,9 @@ impl Session {
         key: &PublicKey,
         name: &str,
         allotted: Option<ClientId>,
-        clients: &[KnownClient],
     ) -> anyhow::Result<ClientId> {
+        // In this order, a client that is being approved is in at least one of them.
+        let (requests, clients) = (self.requests()?, &self.clients()?);
         let listed = match self.file.principal(key) {
             Some(Principal::Client(id)) => Some(id),
             _ => None,
@@ -173,7 +198,7 @@ impl Session {
             );
         }
         let is_new = |id: &ClientId| clients.iter().all(|known| known.id != *id);
-        let asked: Vec<_> = self.requests()?.clients().filter(|(id, _)| is_new(id)).collect();
+        let asked: Vec<_> = requests.clients().filter(|(id, _)| is_new(id)).collect();
         let same = asked.iter().find(|(_, other)| *other == Some(*key)).map(|(id, _)| *id);
         let mut free = allotted.filter(is_new).into_iter().chain(free_ids(clients));
         let next = || free.find(|id| asked.iter().all(|(other, _)| other != id));
@@ -209,10 +234,14 @@ impl Session {
         let key = client.key.or(pinned).filter(|_| certificate.is_some() || out.is_some());
         if let Some(key) = key.filter(|_| client == known.client && known.listed_only) {
             // A record for it would need approvals.
-            println!("{known}\n{}", self.hand_out(id, &client.name, key, out)?);
+            println!(
+                "{}\n{}",
+                known.shown(&Paths::new()),
+                self.hand_out(id, &client.name, key, out)?
+            );
             return Ok(());
         }
-        self.change_client(id, client, key, out)
+        self.change_client(id, client, key, certificate, out)
     }
 
     /// The rule to which the options of `set` are applied.
@@ -336,7 +365,7 @@ pub(super) fn name_of(clients: &[KnownClient], id: ClientId) -> String {
     known.map_or_else(|| id.to_string(), |known| known.client.name.clone())
 }
 
-fn is_admin(client: &RegisteredClient) -> bool {
+pub(super) fn is_admin(client: &RegisteredClient) -> bool {
     client.rule.as_ref().is_some_and(|rule| rule.admin)
 }
 
@@ -349,6 +378,7 @@ fn check_outcome(name: &str, outcome: &Outcome) -> anyhow::Result<()> {
              appoint another one first"
         ),
         Err(Errno::EEXIST) => bail!("another client already has the key of \"{name}\""),
+        Err(Errno::EAGAIN) => Err(IdTaken.into()),
         Err(Errno::ENOSPC) => bail!("the cluster has the maximum number of clients"),
         Err(Errno::ENOTDIR) => bail!("the subtree of \"{name}\" is not a directory"),
         Err(Errno::EINVAL) => bail!(
@@ -359,14 +389,24 @@ fn check_outcome(name: &str, outcome: &Outcome) -> anyhow::Result<()> {
     }
 }
 
-impl fmt::Display for KnownClient {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+impl KnownClient {
+    /// One line with its name and rule.
+    pub(super) fn shown(&self, paths: &Paths) -> String {
+        let mut line = String::new();
+        self.write(&mut line, paths).expect("a string takes all");
+        line
+    }
+
+    fn write(&self, f: &mut impl fmt::Write, paths: &Paths) -> fmt::Result {
         write!(f, "client {} \"{}\": ", self.id, self.client.name)?;
         let Some(rule) = &self.client.rule else { return f.write_str("revoked") };
         f.write_str(if rule.read_only { "read-only" } else { "read-write" })?;
         match rule.subtree {
             Some(top) => write!(f, ", within directory {top}")?,
             None => f.write_str(", the whole file system")?,
+        }
+        if let Some(path) = rule.subtree.and_then(|top| paths.get(&top)) {
+            write!(f, " {}", quoted_path(path))?;
         }
         for (what, ranges) in [("user", &rule.uids), ("group", &rule.gids)] {
             let ranges: Vec<_> =

@@ -6,8 +6,7 @@ use bftfs_fs::{AdminLogEntry, Errno, Operation, Response, Rule};
 use bftfs_proto::types::ClientId;
 use serde_json::{Value, json};
 
-use super::approvals::describe_among;
-use super::clients::name_of;
+use super::review::describe_among;
 use super::{NO_ADMINISTRATOR, Session};
 use crate::period::date;
 
@@ -66,8 +65,10 @@ impl Session {
 
     pub(super) fn show_log(&self, as_json: bool) -> anyhow::Result<()> {
         let (guarded, entries) = self.read_log(0)?.context(TOO_EARLY)?;
-        let clients = self.clients()?;
-        let name = |id: &ClientId| name_of(&clients, *id);
+        // The present periods and bounds are not those that these changes have replaced.
+        let changes = entries.iter().map(|entry| &entry.change);
+        let review = self.review(changes.filter(|it| matches!(it, Operation::SetClient { .. })))?;
+        let name = |id: &ClientId| review.name(*id);
         if as_json {
             let who = |id: &ClientId| json!({ "id": id.0, "name": name(id) });
             let entries = entries.iter().map(|entry| {
@@ -79,7 +80,7 @@ impl Session {
                 json!({
                     "number": entry.number,
                     "time": date(entry.time),
-                    "what": describe_among(&clients, &entry.change, None),
+                    "what": describe_among(&review.clients, &entry.change, None),
                     "asked_by": asked_by,
                     "approved_by": Value::from_iter(entry.approved_by.iter().map(who)),
                 })
@@ -96,7 +97,7 @@ impl Session {
             Some(first) => println!("the changes before number {first} are forgotten"),
         }
         for AdminLogEntry { number, time, change, asked_by, approved_by, .. } in &entries {
-            println!("{number} {} {}", date(*time), describe_among(&clients, change, None));
+            println!("{number} {} {}", date(*time), review.summary(change));
             let others: Vec<_> = approved_by.iter().map(name).collect();
             match others.join(", ").as_str() {
                 _ if is_restore(change) => println!("    by {OPERATORS}"),

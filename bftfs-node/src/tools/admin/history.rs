@@ -68,7 +68,7 @@ impl Session {
     /// Has the mounts send their changes, and waits briefly for that.
     pub(super) fn gather(&self) -> anyhow::Result<()> {
         // Below level 4 they cannot be asked. Any other refusal meets the snapshot too.
-        if self.request(Operation::Gather)?.is_err() {
+        if self.send(Operation::Gather)?.is_err() {
             return Ok(());
         }
         let began = Instant::now();

@@ -1,11 +1,14 @@
 //! Scenes of administrators and replicas: rules, approvals and members.
 
-use bftfs_fs::{DiskSpace, IdRange, Ino, LockKind, Operation, ROOT, RegisteredClient, Rule};
+use bftfs_fs::history::HistoryQuestion;
+use bftfs_fs::{
+    AdminRequest, DiskSpace, IdRange, Ino, LockKind, Operation, ROOT, RegisteredClient, Rule, Time,
+};
 use bftfs_proto::types::{ClientId, ReplicaId};
 use bytes::Bytes;
 
 use super::script::{
-    SECOND, Script, create, list, lock, lookup, mkdir, mkdir_delegated, read, unlink, write,
+    Actor, SECOND, Script, create, list, lock, lookup, mkdir, mkdir_delegated, read, unlink, write,
 };
 use crate::player::signer;
 
@@ -191,4 +194,30 @@ pub(super) fn joint(s: &mut Script) {
     let appoint = set_client(6, Some(106), |rule| rule.admin = true);
     s.all(one, [appoint.clone()]);
     s.all(two, [appoint, Operation::ListRequests, Operation::AdminLog { after: 0 }]);
+    several_requests(s, [one, two, three]);
+}
+
+/// Requests are withdrawn, replaced and outdated, and expire.
+fn several_requests(s: &mut Script, [one, two, three]: [Actor; 3]) {
+    let admit = |client, key| set_client(client, Some(key), |_| ());
+    let all = || Operation::AskHistory(HistoryQuestion::Requests);
+    let first =
+        AdminRequest { administrator: ClientId(1), change: admit(10, 110), until: Time::default() };
+    let withdraw = || Operation::WithdrawRequest { change: first.digest() };
+    s.succeed(one, [admit(10, 110), admit(11, 111), admit(12, 112), admit(13, 113)]);
+    s.all(one, [Operation::Withdraw, withdraw(), withdraw(), admit(11, 121)]);
+    s.succeed(two, [admit(12, 122), Operation::ListRequests]);
+    s.succeed(three, [admit(12, 122), all()]);
+    s.idle(1, 86_401 * SECOND);
+    // The last is one too many.
+    s.all(one, (100..165).map(revoke));
+    s.succeed(
+        two,
+        [
+            all(),
+            Operation::AskHistory(HistoryQuestion::Paths {
+                directories: vec![ROOT, Ino(2), Ino(99)],
+            }),
+        ],
+    );
 }

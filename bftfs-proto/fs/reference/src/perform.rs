@@ -122,6 +122,7 @@ impl Reference {
             | Operation::ListHistory
             | Operation::AskHistory(_)
             | Operation::Gather
+            | Operation::WithdrawRequest { .. }
             | Operation::Gathered { .. }
             | Operation::RevokeClient { .. }
             | Operation::ListClients { .. }

@@ -1,72 +1,47 @@
 //! Changes for which several administrators have to ask: of the replicas, of administrators, and of
 //! how many have to ask (decision 0028). In a guarded cluster there are more (`guard.rs`).
 //!
-//! Each administrator has at most one request. A change is made when enough of them have the same.
+//! A change is made when enough of them have the same request. Below level 4 each has at most one;
+//! `requests.rs` has the rules from then on.
 
-use alloc::format;
 use alloc::vec::Vec;
 
+use bftfs_proto::Digest;
 use bftfs_proto::types::{ClientId, Wall};
 use bftfs_state::Tree;
-use serde::{Deserialize, Serialize};
 
+use crate::admin::requests::{Approvals, Requests, Tally, head};
 use crate::attributes::Time;
+use crate::call::{Call, Credentials};
 use crate::errno::Errno;
 use crate::layout::{self, APPROVALS_KEY};
 use crate::level::{Feature, has};
-use crate::operation::{AdminRequest, Operation, Outcome, RegisteredClient, Response};
+use crate::operation::{AdminRequest, Operation, Outcome, Response};
 use crate::state::{Reader, Writer};
+
+pub use crate::admin::level_approvals::{approved_level, level_approval};
+pub use crate::admin::requests::{ASKERS_MAX, WAITING_BYTES_MAX, WAITING_MAX};
+pub use crate::operation::{EndedRequest, Ending};
 
 /// How long a request counts, in agreed time: a day.
 pub const REQUEST_NANOS: u64 = 24 * 3600 * 1_000_000_000;
-/// Maximum number of administrators who have to ask, and of requests. The oldest one ends for a new
-/// one.
+/// Maximum number of administrators who have to ask, and below level 4 of requests. There the
+/// oldest one ends for a new one.
 pub const REQUESTS_MAX: usize = 16;
-
-const APPROVAL: &str = "asks-for-level-";
-
-/// The request with which the administrator `own`, whose record is given, approves that the level
-/// is raised: a request to be called `asks-for-level-N`. It waits and expires like any request that
-/// lacks approvals. At level 1, others who ask for the same make it a change of the name. It must
-/// not be sent where one administrator suffices.
-#[must_use]
-pub fn level_approval(own: ClientId, record: RegisteredClient, level: u32) -> Operation {
-    // An older program lets others approve the name itself. Asking for the present one is void.
-    let (name, other) = (format!("{APPROVAL}{level}"), format!("{APPROVAL}0{level}"));
-    let name = if record.name == name { other } else { name };
-    Operation::SetClient { client: own, record: RegisteredClient { name, ..record } }
-}
-
-/// The level that a request approves, if it is a [`level_approval`].
-#[must_use]
-pub fn approved_level(request: &AdminRequest) -> Option<u32> {
-    let Operation::SetClient { client, record } = &request.change else { return None };
-    let level = record.name.strip_prefix(APPROVAL)?.parse().ok();
-    level.filter(|_| *client == request.administrator)
-}
-
-/// How many administrators have to ask for a change, and what they ask for.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Approvals {
-    pub(crate) needed: u32,
-    /// Sorted by time.
-    pub(crate) requests: Vec<AdminRequest>,
-}
-
-impl Default for Approvals {
-    fn default() -> Self {
-        Self { needed: 1, requests: Vec::new() }
-    }
-}
+const _: () = assert!(REQUESTS_MAX <= ASKERS_MAX);
 
 fn load(tree: &Tree) -> Approvals {
-    layout::load(tree, APPROVALS_KEY).unwrap_or_default()
+    let mut all = head(tree);
+    if has(tree, Feature::SeveralRequests) {
+        all.requests = Requests::load(tree).waiting;
+    }
+    all
 }
 
 /// The number of administrators who have to ask for a change.
 #[must_use]
 pub fn needed(tree: &Tree) -> u32 {
-    load(tree).needed
+    head(tree).needed
 }
 
 /// The number of requests that wait for other administrators at this time.
@@ -77,10 +52,23 @@ pub fn waiting(tree: &Tree, now: Wall) -> usize {
 
 /// Sets that number in an initial state, in which nobody asks for anything.
 pub(crate) fn begin(tree: &mut Tree, needed: u32) {
+    let keys: Vec<_> = tree.prefix(APPROVALS_KEY).map(|(key, _)| key.to_vec()).collect();
+    for key in keys.iter().filter(|key| *key != APPROVALS_KEY) {
+        tree.remove(key);
+    }
     if needed > 1 {
         layout::store(tree, APPROVALS_KEY, &Approvals { needed, ..Approvals::default() });
     } else {
         tree.remove(APPROVALS_KEY);
+    }
+}
+
+/// Ends the requests in a backup of this time. They may have been withdrawn since.
+pub(crate) fn begin_restored(tree: &mut Tree, time: Time) {
+    if has(tree, Feature::SeveralRequests) {
+        Requests::edit(tree, time, |all, _| all.end(Ending::Restored, time, |_| true));
+    } else {
+        begin(tree, needed(tree));
     }
 }
 
@@ -98,6 +86,14 @@ pub(crate) fn approvers(
 }
 
 impl AdminRequest {
+    /// The digest by which administrators name its change.
+    #[must_use]
+    pub fn digest(&self) -> Digest {
+        let raise = approved_level(self).map(|level| Operation::RaiseLevel { level });
+        let operation = raise.unwrap_or_else(|| self.change.clone());
+        Digest::of(&Call { credentials: Credentials::default(), operation }.encode())
+    }
+
     /// Whether it still counts when this administrator makes a request.
     fn counts_beside(&self, administrator: ClientId, now: Time) -> bool {
         self.administrator != administrator && self.until > now
@@ -107,7 +103,12 @@ impl AdminRequest {
 impl Reader<'_> {
     /// Lists what administrators ask for, including requests that no longer count. For them.
     pub(crate) fn list_requests(&self) -> Outcome {
-        let Approvals { needed, requests } = load(self.tree);
+        let Approvals { needed, mut requests } = load(self.tree);
+        if has(self.tree, Feature::SeveralRequests) {
+            // Release 0.3.0 takes the first of its administrator for the one that it has just made.
+            requests.retain(|it| !Feature::SeveralRequests.holds_at(it.change.level()));
+            requests.reverse();
+        }
         Ok(Response::Requests { needed, requests })
     }
 }
@@ -115,13 +116,22 @@ impl Reader<'_> {
 impl Writer<'_> {
     /// Notes that this administrator asks for a change that is possible now. Returns the answer if
     /// more of them have to, and nothing if the change is to be made.
-    pub(crate) fn ask(&mut self, change: &Operation) -> Option<Response> {
-        match self.count_request(change) {
-            Ok(others) => {
-                self.log_change(change, others);
-                None
+    pub(crate) fn ask(&mut self, change: &Operation) -> Result<Option<Response>, Errno> {
+        self.ask_and_log(change, change)
+    }
+
+    /// The same for a change that the log has in another form.
+    pub(crate) fn ask_and_log(
+        &mut self,
+        change: &Operation,
+        logged: &Operation,
+    ) -> Result<Option<Response>, Errno> {
+        match self.count_request(change)? {
+            Tally::Enough(others) => {
+                self.log_change(logged, others);
+                Ok(None)
             }
-            Err((asked, needed)) => Some(Response::Requested { asked, needed }),
+            Tally::Waits { asked, needed } => Ok(Some(Response::Requested { asked, needed })),
         }
     }
 
@@ -130,20 +140,19 @@ impl Writer<'_> {
         approvers(self.tree, self.client, self.now, |it| it.change == *change).is_some()
     }
 
-    /// Notes the request. Returns the others who ask for the same if they are enough, or else how
-    /// many have asked and how many have to.
-    pub(crate) fn count_request(
-        &mut self,
-        change: &Operation,
-    ) -> Result<Vec<ClientId>, (u32, u32)> {
-        let Approvals { needed, mut requests } = load(self.tree);
-        if needed == 1 {
-            return Ok(Vec::new());
-        }
+    /// Notes the request, and counts those who ask for the same.
+    pub(crate) fn count_request(&mut self, change: &Operation) -> Result<Tally, Errno> {
         let (administrator, now) = (self.client, self.now);
-        requests.retain(|request| request.counts_beside(administrator, now));
         let until = Wall(now.to_wall().0.saturating_add(REQUEST_NANOS)).into();
         let own = AdminRequest { administrator, change: change.clone(), until };
+        if has(self.tree, Feature::SeveralRequests) {
+            return Requests::edit(self.tree, now, |all, tree| all.count(tree, own, now));
+        }
+        let Approvals { needed, mut requests } = head(self.tree);
+        if needed == 1 {
+            return Ok(Tally::Enough(Vec::new()));
+        }
+        requests.retain(|request| request.counts_beside(administrator, now));
         // Whoever approves a level has not asked for the name that says so.
         let is_meant = |it: &AdminRequest| {
             approved_level(it).is_none() || !has(self.tree, Feature::LevelApprovals)
@@ -161,7 +170,7 @@ impl Writer<'_> {
             requests.push(own);
         }
         layout::store(self.tree, APPROVALS_KEY, &Approvals { needed, requests });
-        if asked < needed { Err((asked, needed)) } else { Ok(others) }
+        Ok(if asked < needed { Tally::Waits { asked, needed } } else { Tally::Enough(others) })
     }
 
     /// Ends the requests of a client and those that concern it, because its record changes:
@@ -174,9 +183,19 @@ impl Writer<'_> {
         self.end_requests(|request| request.administrator == client || is_about(&request.change));
     }
 
-    /// Ends some requests. Returns whether there were any.
-    pub(crate) fn end_requests(&mut self, ends: impl Fn(&AdminRequest) -> bool) -> bool {
-        let mut approvals = load(self.tree);
+    /// Ends some requests because of a change of the administrators.
+    pub(crate) fn end_requests(&mut self, ends: impl Fn(&AdminRequest) -> bool) {
+        if has(self.tree, Feature::SeveralRequests) {
+            let now = self.now;
+            Requests::edit(self.tree, now, |all, _| all.end(Ending::Administrators, now, ends));
+        } else {
+            self.drop_requests(ends);
+        }
+    }
+
+    /// Removes some requests below level 4. Returns whether there were any.
+    fn drop_requests(&mut self, ends: impl Fn(&AdminRequest) -> bool) -> bool {
+        let mut approvals = head(self.tree);
         let before = approvals.requests.len();
         approvals.requests.retain(|request| !ends(request));
         let ended = approvals.requests.len() < before;
@@ -196,17 +215,24 @@ impl Writer<'_> {
         if needed == self::needed(self.tree) {
             return Ok(Response::Done);
         }
-        if let Some(answer) = self.ask(&Operation::SetApprovals { needed }) {
+        if let Some(answer) = self.ask(&Operation::SetApprovals { needed })? {
             return Ok(answer);
+        }
+        if has(self.tree, Feature::SeveralRequests) {
+            self.end_requests(|_| true);
         }
         layout::store(self.tree, APPROVALS_KEY, &Approvals { needed, ..Approvals::default() });
         Ok(Response::Done)
     }
 }
 
-/// Ends the request of the administrator who asks. ENOENT if there is none.
+/// Ends the last request of the administrator who asks. ENOENT if there is none.
 pub(crate) fn withdraw(fs: &mut Writer<'_>) -> Outcome {
     let administrator = fs.client;
-    let ended = fs.end_requests(|request| request.administrator == administrator);
+    if has(fs.tree, Feature::SeveralRequests) {
+        let last = load(fs.tree).requests.into_iter().rfind(|it| it.administrator == administrator);
+        return fs.withdraw_request(last.ok_or(Errno::ENOENT)?.digest());
+    }
+    let ended = fs.drop_requests(|request| request.administrator == administrator);
     if ended { Ok(Response::Done) } else { Err(Errno::ENOENT) }
 }

@@ -215,7 +215,7 @@ impl Writer<'_> {
                 let change = Operation::SetCapacity { bytes, inodes, memory_bytes };
                 if !is_guarded(self.tree) {
                     self.log_change(&change, Vec::new());
-                } else if let Some(answer) = self.ask(&change) {
+                } else if let Some(answer) = self.ask(&change)? {
                     return Ok(answer);
                 }
             }

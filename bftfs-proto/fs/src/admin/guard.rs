@@ -11,17 +11,30 @@ use alloc::vec::Vec;
 use bftfs_proto::Digest;
 use bftfs_proto::types::ClientId;
 use bftfs_state::Tree;
+use serde::{Deserialize, Serialize};
 
+use crate::admin::requests::Tally;
 use crate::attributes::Time;
-use crate::layout::{self, GUARD_KEY, UNGUARDED_KEY, table};
+use crate::layout::{self, GUARD_KEY, LONE_KEY, UNGUARDED_KEY, table};
 use crate::level::{Feature, has};
-use crate::operation::{AdminLogEntry, HistoryChange, Operation, RegisteredClient, Response, Rule};
+use crate::operation::{
+    AdminLogEntry, HistoryChange, Operation, Outcome, RegisteredClient, Response, Rule,
+};
 use crate::state::{Reader, Writer};
 
 /// Entries of the log that are kept. Each has less than 1 KiB, so one answer has room for all.
 pub const ADMIN_LOG_ENTRIES_MAX: u64 = 1024;
 /// Further entries, for snapshots that one administrator took alone. Each has less than 128 bytes.
 const LOGGED_SNAPSHOTS_MAX: u64 = 400;
+
+/// The entries for those snapshots.
+#[derive(Default, Serialize, Deserialize)]
+pub(crate) struct Lone {
+    /// How many there have been.
+    count: u64,
+    /// The numbers of those that are kept, ascending.
+    kept: Vec<u64>,
+}
 
 fn entry_key(number: u64) -> [u8; 9] {
     layout::one(table::GUARD, number)
@@ -67,17 +80,17 @@ impl Reader<'_> {
 
 impl Writer<'_> {
     /// Guards the cluster, if enough administrators ask for that.
-    pub(crate) fn guard(&mut self) -> Response {
+    pub(crate) fn guard(&mut self) -> Outcome {
         if is_guarded(self.tree) {
-            return Response::Done;
+            return Ok(Response::Done);
         }
-        match self.count_request(&Operation::Guard) {
-            Ok(others) => {
+        match self.count_request(&Operation::Guard)? {
+            Tally::Enough(others) => {
                 begin(self.tree);
                 self.log_change(&Operation::Guard, others);
-                Response::Done
+                Ok(Response::Done)
             }
-            Err((asked, needed)) => Response::Requested { asked, needed },
+            Tally::Waits { asked, needed } => Ok(Response::Requested { asked, needed }),
         }
     }
 
@@ -110,28 +123,32 @@ fn log(tree: &mut Tree, time: Time, change: Operation, by: ClientId, approved_by
     let entry = AdminLogEntry { number, time, change, asked_by: by, approved_by };
     layout::store(tree, counter, &number);
     layout::store(tree, &entry_key(number), &entry);
-    if let Some(oldest) = displaced(tree, &entry) {
+    if let Some(oldest) = displace(tree, &entry) {
         tree.remove(&entry_key(oldest));
     }
 }
 
 /// The number of the entry that makes way for a new one. Snapshots without approvals displace only
 /// each other, or one administrator could push everything out of the log.
-fn displaced(tree: &Tree, new: &AdminLogEntry) -> Option<u64> {
-    let is_lone = |entry: &AdminLogEntry| {
-        matches!(entry.change, Operation::ChangeHistory(HistoryChange::Take { .. }))
-            && entry.approved_by.is_empty()
-    };
+fn displace(tree: &mut Tree, new: &AdminLogEntry) -> Option<u64> {
     if !has(tree, Feature::LoggedPast) {
         return new.number.checked_sub(ADMIN_LOG_ENTRIES_MAX);
     }
-    let most = if is_lone(new) { LOGGED_SNAPSHOTS_MAX } else { ADMIN_LOG_ENTRIES_MAX };
-    if new.number <= most {
+    let mut lone: Lone = layout::load(tree, LONE_KEY).unwrap_or_default();
+    let takes = matches!(new.change, Operation::ChangeHistory(HistoryChange::Take { .. }));
+    if takes && new.approved_by.is_empty() {
+        lone.count = lone.count.saturating_add(1);
+        lone.kept.push(new.number);
+        let oldest = (lone.count > LOGGED_SNAPSHOTS_MAX).then(|| lone.kept.remove(0));
+        layout::store(tree, LONE_KEY, &lone);
+        return oldest;
+    }
+    if new.number.saturating_sub(lone.count) <= ADMIN_LOG_ENTRIES_MAX {
         return None;
     }
-    let mut alike = entries(tree, 0).filter(|entry| is_lone(entry) == is_lone(new));
-    let oldest = alike.next()?.number;
-    (alike.count() as u64 >= most).then_some(oldest)
+    let keys = tree.range(&entry_key(1), &[table::GUARD + 1]);
+    keys.filter_map(|(key, _)| layout::number_of(key))
+        .find(|it| lone.kept.binary_search(it).is_err())
 }
 
 fn entries(tree: &Tree, after: u64) -> impl Iterator<Item = AdminLogEntry> {

@@ -20,6 +20,7 @@ use crate::objects;
 use crate::operation::{Operation, Outcome, RegisteredClient, Response, Rule};
 use crate::state::{Reader, Writer};
 
+pub use crate::admin::paths::PATHS_MAX;
 pub use crate::deprecated::clients::*;
 
 /// Maximum number of clients that have a record. From level 2 on, as many again can be revoked.
@@ -196,33 +197,33 @@ impl Writer<'_> {
                 return Err(Errno::EBUSY);
             }
         }
-        Ok(self.record(id, new))
+        self.record(id, new)
     }
 
     /// Revokes all access of a client. Its key stays in the record, so that it is still recognised.
     pub(crate) fn revoke_client(&mut self, id: ClientId) -> Outcome {
         let new = RegisteredClient { rule: None, ..client(self.tree, id).unwrap_or_default() };
         self.reader().check_client(id, &new)?;
-        Ok(self.record(id, &new))
+        self.record(id, &new)
     }
 
     /// Writes a record. Several administrators may have to ask for one that makes, changes or
     /// removes an administrator. In a guarded cluster they also have to ask for all that does not
     /// just take access away. That includes a first record without access: otherwise one of them
     /// could fill the registry, or take each number under which the others are admitting somebody.
-    fn record(&mut self, id: ClientId, new: &RegisteredClient) -> Response {
+    fn record(&mut self, id: ClientId, new: &RegisteredClient) -> Outcome {
         let old = client(self.tree, id);
         if old.as_ref() == Some(new) {
-            return Response::Done;
+            return Ok(Response::Done);
         }
         let was_admin = old.as_ref().is_some_and(RegisteredClient::is_admin);
         let of_admin = new.is_admin() || was_admin;
         let takes_away = old.as_ref().is_some_and(|old| only_takes_away(old, new));
         let change = Operation::SetClient { client: id, record: new.clone() };
         if !of_admin && (takes_away || !is_guarded(self.tree)) {
-            self.log_change(&change, Vec::new());
-        } else if let Some(answer) = self.ask(&change) {
-            return answer;
+            self.make_alone(&change);
+        } else if let Some(answer) = self.ask(&change)? {
+            return Ok(answer);
         }
         self.end_requests_of(id);
         // A newcomer could complete a request for another key of its own, and have two votes.
@@ -232,7 +233,7 @@ impl Writer<'_> {
         }
         put(self.tree, id, new, self.now);
         if !has(self.tree, Feature::ClientChanges) {
-            return Response::Done;
+            return Ok(Response::Done);
         }
         let keys = old.as_ref().and_then(|old| old.key).zip(new.key);
         if new.rule.is_none() || keys.is_some_and(|(old, new)| old != new) {
@@ -242,6 +243,6 @@ impl Writer<'_> {
         if before.is_some_and(|old| new.rule.as_ref().is_none_or(|new| !new.is_like(&old))) {
             self.stop_holders_of(id);
         }
-        Response::Done
+        Ok(Response::Done)
     }
 }

@@ -209,7 +209,8 @@ impl Writer<'_> {
         {
             return Err(Errno::EAGAIN);
         }
-        if let Some(answer) = self.ask(&Operation::SetReplica { replica: id, key, address, former })
+        if let Some(answer) =
+            self.ask(&Operation::SetReplica { replica: id, key, address, former })?
         {
             return Ok(answer);
         }

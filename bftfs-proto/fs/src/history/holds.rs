@@ -125,14 +125,9 @@ impl Writer<'_> {
         &mut self,
         path: &Bytes,
         change: impl Fn(Bytes) -> HistoryChange,
-    ) -> Option<Response> {
-        match self.count_request(&Operation::ChangeHistory(change(path.clone()))) {
-            Ok(others) => {
-                self.log_change(&Operation::ChangeHistory(change(shortened(path))), others);
-                None
-            }
-            Err((asked, needed)) => Some(Response::Requested { asked, needed }),
-        }
+    ) -> Result<Option<Response>, Errno> {
+        let with = |path| Operation::ChangeHistory(change(path));
+        self.ask_and_log(&with(path.clone()), &with(shortened(path)))
     }
 
     pub(super) fn begin_hold(&mut self, path: &Bytes) -> Outcome {
@@ -151,7 +146,7 @@ impl Writer<'_> {
                 return Err(Errno::EBUSY);
             }
         }
-        if let Some(answer) = self.ask_about(path, |path| HistoryChange::Hold { path }) {
+        if let Some(answer) = self.ask_about(path, |path| HistoryChange::Hold { path })? {
             return Ok(answer);
         }
         let hold = LegalHold { top, ino, path: shortened(path), since: self.now };
@@ -164,7 +159,7 @@ impl Writer<'_> {
         if !self.tree.contains(&keys::hold(top, ino)) {
             return Err(Errno::ENODATA);
         }
-        if let Some(answer) = self.ask_about(path, |path| HistoryChange::Release { path }) {
+        if let Some(answer) = self.ask_about(path, |path| HistoryChange::Release { path })? {
             return Ok(answer);
         }
         self.tree.remove(&keys::hold(top, ino));
@@ -187,7 +182,7 @@ impl Writer<'_> {
         }
         // That may have missed a hold, but no name below one may go. The path bounds this search.
         permit(!self.reader().upwards(parent).any(|above| self.reader().has_hold(above, top)))?;
-        if let Some(answer) = self.ask_about(path, |path| HistoryChange::Erase { path, ino }) {
+        if let Some(answer) = self.ask_about(path, |path| HistoryChange::Erase { path, ino })? {
             return Ok(answer);
         }
         self.remove_name(parent, name, dentry, false);

@@ -50,6 +50,8 @@ impl Reader<'_> {
             }
             HistoryQuestion::Authors { ino, snapshot, skip } => self.authors(ino, snapshot, skip),
             HistoryQuestion::Reservations => Ok(Response::Reservations(super::reservations(tree))),
+            HistoryQuestion::Requests => Ok(self.all_requests()),
+            HistoryQuestion::Paths { ref directories } => self.paths_of(directories),
             HistoryQuestion::Awaited => Ok(Response::Found(gathering::awaited(tree))),
         }
     }

@@ -164,7 +164,7 @@ impl Writer<'_> {
         } else if old.is_none() {
             return Err(Errno::ENODATA);
         }
-        if let Some(answer) = self.ask(request) {
+        if let Some(answer) = self.ask(request)? {
             return Ok(answer);
         }
         let new = balance.map(|set| Reservation { top, client, set, left: set });

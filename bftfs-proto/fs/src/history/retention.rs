@@ -277,7 +277,7 @@ impl Writer<'_> {
         } else {
             self.reader().check_mkdir_without_home(ROOT, name)?;
         }
-        if let Some(answer) = self.ask(request) {
+        if let Some(answer) = self.ask(request)? {
             return Ok(answer);
         }
         let ino = old.map_or_else(|| self.make_top(name, owner.unwrap_or((0, 0))), |old| old.ino);

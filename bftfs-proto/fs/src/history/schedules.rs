@@ -127,7 +127,7 @@ impl Writer<'_> {
         if others.fold(places(every_secs, keep_secs), u64::saturating_add) > most {
             return Err(Errno::ERANGE);
         }
-        if let Some(answer) = self.ask(request) {
+        if let Some(answer) = self.ask(request)? {
             return Ok(answer);
         }
         self.begin_history();
@@ -139,7 +139,7 @@ impl Writer<'_> {
         if !all(self.tree).any(|schedule| schedule.name == name) {
             return Err(Errno::ENOENT);
         }
-        if let Some(answer) = self.ask(request) {
+        if let Some(answer) = self.ask(request)? {
             return Ok(answer);
         }
         self.tree.remove(&keys::schedule(name));

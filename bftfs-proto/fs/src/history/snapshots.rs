@@ -155,11 +155,11 @@ impl Writer<'_> {
         }
         self.reader().check_room_for_snapshot()?;
         if keep_secs > UNAPPROVED_SECS_MAX {
-            if let Some(answer) = self.ask(request) {
+            if let Some(answer) = self.ask(request)? {
                 return Ok(answer);
             }
         } else if has(self.tree, Feature::LoggedPast) {
-            self.log_change(request, Vec::new());
+            self.make_alone(request);
         }
         self.add_snapshot(name.into(), keep_secs, Some(self.client));
         Ok(Response::Done)
@@ -191,7 +191,7 @@ impl Writer<'_> {
         if numbers.iter().any(|&number| load(self.tree, number).is_none()) {
             return Err(Errno::ENOENT);
         }
-        if let Some(answer) = self.ask(request) {
+        if let Some(answer) = self.ask(request)? {
             return Ok(answer);
         }
         numbers.iter().for_each(|&number| self.remove_snapshot(number));

@@ -138,6 +138,13 @@ pub enum HistoryQuestion {
     },
     /// Returns [`crate::Response::Reservations`].
     Reservations,
+    /// Returns [`crate::Response::AllRequests`].
+    Requests,
+    /// Returns [`crate::Response::Paths`]. No delegation is recalled, and the search is bounded.
+    Paths {
+        /// At most [`crate::registry::PATHS_MAX`], or EINVAL.
+        directories: Vec<Ino>,
+    },
 }
 
 /// What holds in retained directories beside their periods.

@@ -12,7 +12,10 @@ use serde::{Deserialize, Serialize};
 use crate::attributes::{Attributes, FileType, Ino, Statistics, Time};
 use crate::errno::Errno;
 
-use super::{AuthorRun, History, Lock, Operation, RegisteredClient, Reservation, Retention, Rule};
+use super::{
+    AuthorRun, EndedRequest, History, Lock, Operation, RegisteredClient, Reservation, Retention,
+    Rule,
+};
 
 /// The result of a call.
 pub type Outcome = Result<Response, Errno>;
@@ -214,6 +217,17 @@ pub enum Response {
     Authors(Vec<AuthorRun>),
     /// All reservations.
     Reservations(Vec<Reservation>),
+    /// As [`Self::Requests`], with those that have ended.
+    AllRequests {
+        /// How many administrators have to ask for a change.
+        needed: u32,
+        /// The oldest first. Some may have expired.
+        requests: Vec<AdminRequest>,
+        /// In the order in which they ended.
+        ended: Vec<EndedRequest>,
+    },
+    /// The path of each directory without the first `/`, if it was found.
+    Paths(Vec<Option<Bytes>>),
 }
 
 /// A change that administrators have made.

@@ -116,6 +116,7 @@ impl Operation {
             | Self::ListHistory
             | Self::AskHistory(_)
             | Self::Gather
+            | Self::WithdrawRequest { .. }
             | Self::Gathered { .. }
             | Self::ChangeHistory(_)
             | Self::ReportHistory { .. }

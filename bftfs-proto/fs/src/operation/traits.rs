@@ -90,6 +90,7 @@ impl Operation {
             | Self::ListHistory
             | Self::AskHistory(_)
             | Self::Gather
+            | Self::WithdrawRequest { .. }
             | Self::Gathered { .. }
             | Self::ChangeHistory(_)
             | Self::ReportHistory { .. }
@@ -176,6 +177,7 @@ impl Operation {
             | Self::ListHistory
             | Self::AskHistory(_)
             | Self::Gather
+            | Self::WithdrawRequest { .. }
             | Self::Gathered { .. }
             | Self::ChangeHistory(_)
             | Self::ReportHistory { .. }
@@ -261,6 +263,7 @@ impl Operation {
             Self::ListHistory => "list history",
             Self::AskHistory(_) => "ask history",
             Self::Gather => "gather",
+            Self::WithdrawRequest { .. } => "withdraw request",
             Self::Gathered { .. } => "gathered",
             Self::ChangeHistory(_) => "change history",
             Self::ReportHistory { .. } => "report history",
@@ -361,9 +364,12 @@ impl Operation {
                 | HistoryQuestion::Keepers { .. }
                 | HistoryQuestion::Authors { .. }
                 | HistoryQuestion::Reservations
+                | HistoryQuestion::Requests
+                | HistoryQuestion::Paths { .. }
                 | HistoryQuestion::Awaited,
             )
             | Self::Gather
+            | Self::WithdrawRequest { .. }
             | Self::Gathered { .. }
             | Self::ChangeHistory(
                 HistoryChange::RetainWith { .. }
@@ -453,6 +459,7 @@ impl Operation {
             | Self::ListHistory
             | Self::AskHistory(_)
             | Self::Gather
+            | Self::WithdrawRequest { .. }
             | Self::Gathered { .. }
             | Self::ChangeHistory(_)
             | Self::ReportHistory { .. }
@@ -565,6 +572,7 @@ impl Operation {
             | Self::ListHistory
             | Self::AskHistory(_)
             | Self::Gather
+            | Self::WithdrawRequest { .. }
             | Self::Gathered { .. }
             | Self::ChangeHistory(_)
             | Self::ReportHistory { .. }

@@ -12,7 +12,7 @@ use super::approvals::{ask, key, replace, requested, requests, revoke, set};
 use super::harness::*;
 
 /// A cluster of one owner, whose administrators have the numbers from 1.
-fn owned(replicas: u32) -> Host {
+pub(crate) fn owned(replicas: u32) -> Host {
     let (founders, administrators) = (replicas as usize, (1..=replicas).map(ClientId).collect());
     let plain = FileSystem::new(1 << 40, 1 << 20);
     let mut host = Host::with(FileSystem { founders, administrators, ..plain });
@@ -20,14 +20,14 @@ fn owned(replicas: u32) -> Host {
     host
 }
 
-fn joint(replicas: u32) -> Host {
+pub(crate) fn joint(replicas: u32) -> Host {
     let mut host = owned(replicas);
     host.service.begin_jointly(&mut host.tree);
     host
 }
 
 /// Two administrators make a change.
-fn agree(host: &mut Host, change: &Operation) {
+pub(crate) fn agree(host: &mut Host, change: &Operation) {
     assert_eq!(ask(host, 1, change), requested(1, 2), "{change:?}");
     let made = ask(host, 2, change);
     assert!(matches!(made, Ok(Response::Done | Response::Capacity(_))), "{change:?}: {made:?}");
@@ -43,7 +43,11 @@ fn carol(edit: impl FnOnce(&mut RegisteredClient, &mut Rule)) -> Operation {
     Operation::SetClient { client: ClientId(7), record }
 }
 
-fn capacity(bytes: Option<u64>, inodes: Option<u64>, memory_bytes: Option<u64>) -> Operation {
+pub(crate) fn capacity(
+    bytes: Option<u64>,
+    inodes: Option<u64>,
+    memory_bytes: Option<u64>,
+) -> Operation {
     Operation::SetCapacity { bytes, inodes, memory_bytes }
 }
 

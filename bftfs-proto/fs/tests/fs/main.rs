@@ -24,6 +24,7 @@ mod names;
 mod pieces;
 mod ranges;
 mod replicas;
+mod requests;
 mod rights;
 mod rules;
 mod sharing;

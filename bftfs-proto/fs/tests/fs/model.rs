@@ -164,6 +164,7 @@ pub(super) fn aim(operation: &mut Operation, model: &Reference) {
         | Operation::ListHistory
         | Operation::AskHistory(_)
         | Operation::Gather
+        | Operation::WithdrawRequest { .. }
         | Operation::Gathered { .. }
         | Operation::ChangeHistory(_)
         | Operation::ReportHistory { .. }

@@ -13,8 +13,8 @@ use serde_json::json;
 use super::arguments::name_in_root;
 use crate::history::quoted_path;
 use crate::reservations::{ReservationReport, payer, size};
+use crate::tools::admin::Session;
 use crate::tools::admin::clients::name_of;
-use crate::tools::admin::{NO_ADMINISTRATOR, Session};
 
 const SEE: &str = "see `bftfs-node admin reservations`";
 /// The least defaults. A small share of a large cluster would not suffice for one file.
@@ -115,13 +115,7 @@ impl Session {
 
     /// So many bytes, and the same share of the cluster's other bounds.
     fn share(&self, bytes: i64) -> anyhow::Result<Balance> {
-        let shows = Operation::SetCapacity { bytes: None, inodes: None, memory_bytes: None };
-        let capacity = match self.request(shows)? {
-            Ok(Response::Capacity(capacity)) => capacity,
-            Err(Errno::EPERM) => bail!(NO_ADMINISTRATOR),
-            Err(errno) => bail!("cannot read the capacity: {errno}"),
-            Ok(_) => bail!("the replicas sent an unexpected reply"),
-        };
+        let capacity = self.read_capacity()?;
         let of = |bound: u64| {
             let share = i128::from(bound) * i128::from(bytes) / i128::from(capacity.bytes.max(1));
             i64::try_from(share).unwrap_or(i64::MAX)

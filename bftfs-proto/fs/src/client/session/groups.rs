@@ -156,6 +156,7 @@ fn needs(Call { credentials, operation }: &Call) -> Vec<Need> {
         | Operation::ListHistory
         | Operation::AskHistory(_)
         | Operation::Gather
+        | Operation::WithdrawRequest { .. }
         | Operation::Gathered { .. }
         | Operation::ChangeHistory(_)
         | Operation::ReportHistory { .. }

@@ -1,0 +1,205 @@
+//! Warnings about changes that are valid, but probably not what was meant.
+
+use std::path::Path;
+
+use bftfs_fs::history::{History, HistoryChange, is_snapshot_name};
+use bftfs_fs::{Capacity, Operation};
+use bftfs_net::identity::dns_names;
+use indicatif::BinaryBytes;
+
+use super::Session;
+use super::approvals::Requested;
+use super::clients::is_admin;
+use super::requests::Requests;
+use super::review::Review;
+use crate::history::quoted_path;
+use crate::period::Period;
+
+/// A smaller size was probably typed without its unit.
+const LIKELY_BYTES_MIN: u64 = 1 << 20;
+const NO_UNIT: &str = " (a number without a unit means bytes)";
+/// Shorter names often differ in one letter on purpose.
+const MISTYPED_BYTES_MIN: usize = 5;
+
+pub(super) struct Slip {
+    pub(super) what: String,
+    /// What undoes the change once it is made.
+    undo: String,
+}
+
+impl Slip {
+    fn new(what: String, command: &str) -> Self {
+        Self { what, undo: format!("`bftfs-node admin {command}`") }
+    }
+
+    /// A certificate that was made for another name than that of its client.
+    pub(super) fn of_certificate(certificate: &Path, name: &str) -> Option<Self> {
+        let names = dns_names(certificate).ok()?;
+        let owner =
+            names.iter().find_map(|it| it.strip_prefix("client-")?.strip_suffix(".bftfs"))?;
+        let what =
+            format!("the certificate names {owner:?}, but its key gets the access of {name:?}");
+        (owner != name).then(|| Self::new(what, &format!("set {name} --certificate RIGHT-FILE")))
+    }
+
+    /// Tells of it after the change was requested, or else made.
+    pub(super) fn warn(&self, requested: Option<&Requested>) {
+        let withdraw = |it: &Requested| format!("`bftfs-node admin withdraw {}`", it.change);
+        let undo = requested.map_or_else(|| self.undo.clone(), withdraw);
+        eprintln!("warning: {}. To undo this, run {undo}", self.what);
+    }
+}
+
+impl Session {
+    /// The slips in a change that is about to be sent.
+    pub(super) fn slips(&self, change: &Operation, all: &Requests) -> anyhow::Result<Vec<Slip>> {
+        use Operation::{ChangeHistory, SetApprovals, SetCapacity};
+        if !matches!(change, ChangeHistory(_) | SetApprovals { .. } | SetCapacity { .. }) {
+            return Ok(Vec::new());
+        }
+        Ok(self.review([change])?.slips(change, all))
+    }
+}
+
+impl Review {
+    pub(super) fn slips(&self, change: &Operation, all: &Requests) -> Vec<Slip> {
+        if let Operation::SetCapacity { bytes, inodes, memory_bytes } = *change
+            && let Some(now) = &self.capacity
+        {
+            of_capacity([bytes, inodes, memory_bytes], now)
+        } else if let (Operation::ChangeHistory(change), Some(now)) = (change, &self.history) {
+            of_history(change, now, all)
+        } else if let Operation::SetApprovals { needed: needed @ 2.. } = *change
+            && needed != all.needed
+            && self.clients.iter().filter(|it| is_admin(&it.client)).count() == needed as usize
+        {
+            let what = format!(
+                "all {needed} administrators are needed, so until another is appointed, one lost \
+                 key stops all approvals"
+            );
+            vec![Slip::new(what, &format!("approvals {}", all.needed))]
+        } else {
+            Vec::new()
+        }
+    }
+}
+
+fn of_capacity(new: [Option<u64>; 3], now: &Capacity) -> Vec<Slip> {
+    let parts = [
+        ("bytes", true, now.bytes, now.used_bytes),
+        ("inodes", false, now.inodes, now.used_inodes),
+        ("memory", true, now.memory_bytes, now.used_memory_bytes),
+    ];
+    let slips = parts.into_iter().zip(new).filter_map(|((option, is_size, old, used), new)| {
+        let new = new.filter(|new| *new != old)?;
+        let shown = |it: u64| if is_size { BinaryBytes(it).to_string() } else { it.to_string() };
+        let is_tiny = is_size && new < LIKELY_BYTES_MIN;
+        let (bound, unit) = (shown(new), if is_tiny { NO_UNIT } else { "" });
+        let effect = if new <= used { "no room for new files" } else { "little room" };
+        let what = format!(
+            "--{option} is {bound}{unit}. With {} in use, that leaves {effect}",
+            shown(used)
+        );
+        (new <= used || is_tiny).then(|| Slip::new(what, &format!("capacity --{option} {old}")))
+    });
+    slips.collect()
+}
+
+fn of_history(change: &HistoryChange, now: &History, all: &Requests) -> Vec<Slip> {
+    use HistoryChange::{Reserve, Retain, RetainWith, Schedule};
+    let mut directories: Vec<_> = now.retained.iter().map(|it| &it.name[..]).collect();
+    let mut schedules: Vec<_> = now.schedules.iter().map(|it| it.name.as_str()).collect();
+    for request in &all.waiting {
+        if let Operation::ChangeHistory(Retain { name, .. } | RetainWith { name, .. }) =
+            &request.change
+        {
+            directories.push(name);
+        } else if let Operation::ChangeHistory(Schedule { name, .. }) = &request.change {
+            schedules.push(name);
+        }
+    }
+    match change {
+        Schedule { name, every_secs, keep_secs } => {
+            of_schedule(name, (Period(*every_secs), Period(*keep_secs)), now, &schedules)
+        }
+        Retain { name, period_secs, .. } | RetainWith { name, period_secs, .. } => {
+            Vec::from_iter(of_retention(name, Period(*period_secs), now, &directories))
+        }
+        Reserve { name, client, balance: Some(balance) }
+            if (1..LIKELY_BYTES_MIN).contains(&balance.bytes.unsigned_abs()) =>
+        {
+            let what = format!("writes stop after {} bytes{NO_UNIT}", balance.bytes);
+            let client = client.map(|id| format!(" --client {id}")).unwrap_or_default();
+            vec![Slip::new(what, &format!("reserve {}{client} --bytes RIGHT-SIZE", word(name)))]
+        }
+        _ => Vec::new(),
+    }
+}
+
+fn of_schedule(
+    name: &str,
+    (every, keep): (Period, Period),
+    now: &History,
+    names: &[&str],
+) -> Vec<Slip> {
+    let old = now.schedules.iter().find(|it| it.name == name);
+    let old = old.map(|old| (Period(old.every_secs), Period(old.keep_secs)));
+    let undo = match old {
+        Some((a, b)) if (a.0, b.0) == (every.0, keep.0) => return Vec::new(),
+        Some((every, keep)) => format!("snapshot schedule {name} --every {every} --keep {keep}"),
+        None => format!("snapshot unschedule {name}"),
+    };
+    let gaps = (keep.0 < every.0).then(|| {
+        format!(
+            "--keep {keep} is shorter than --every {every}, so a snapshot may be gone before the \
+             next is taken"
+        )
+    });
+    let alike =
+        names.iter().find(|it| old.is_none() && is_mistyped(name.as_bytes(), it.as_bytes()));
+    let alike = alike.map(|other| format!("{name:?} is a new schedule beside {other:?}"));
+    gaps.into_iter().chain(alike).map(|what| Slip::new(what, &undo)).collect()
+}
+
+fn of_retention(name: &[u8], new: Period, now: &History, names: &[&[u8]]) -> Option<Slip> {
+    let (path, word) = (quoted_path(name), word(name));
+    if let Some(old) = now.retained.iter().find(|it| it.name == name) {
+        let old = Period(old.period_secs);
+        let what = format!("existing files in {path} can be removed after {new} too, not {old}");
+        return (1..old.0)
+            .contains(&new.0)
+            .then(|| Slip::new(what, &format!("retain {word} --for {old}")));
+    }
+    let other = quoted_path(names.iter().find(|other| is_mistyped(name, other))?);
+    Some(Slip {
+        what: format!("{path} is a new, empty directory, and this does not change {other}"),
+        undo: format!("`bftfs-node admin retain {word} --for 0`, and then rmdir on a mount"),
+    })
+}
+
+/// A name in a command, if that is safe to paste into a shell.
+fn word(name: &[u8]) -> &str {
+    str::from_utf8(name).ok().filter(|name| is_snapshot_name(name)).unwrap_or("NAME")
+}
+
+/// Whether two names differ only in case, or in one wrong, missing or swapped character. Digits
+/// differ on purpose, as in `logs-2027`.
+fn is_mistyped(one: &[u8], other: &[u8]) -> bool {
+    let lower = [one, other].map(<[u8]>::to_ascii_lowercase);
+    let (mut left, mut right) = (&lower[0][..], &lower[1][..]);
+    while !left.is_empty() && left.first() == right.first() {
+        (left, right) = (&left[1..], &right[1..]);
+    }
+    while !left.is_empty() && left.last() == right.last() {
+        (left, right) = (&left[..left.len() - 1], &right[..right.len() - 1]);
+    }
+    let is_near = match (left, right) {
+        ([], []) => return one != other,
+        ([] | [_], [] | [_]) => true,
+        ([a, b], [c, d]) => (a, b) == (d, c),
+        _ => false,
+    };
+    is_near
+        && one.len().max(other.len()) >= MISTYPED_BYTES_MIN
+        && !left.iter().chain(right).any(u8::is_ascii_digit)
+}

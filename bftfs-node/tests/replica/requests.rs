@@ -1,0 +1,127 @@
+//! What `bftfs-node admin` says of several requests, and of likely slips.
+
+use bftfs_certs::make_client;
+
+use super::admin::admin;
+use super::*;
+
+/// Runs the words of `line`, and returns its output and its warnings.
+#[track_caller]
+fn run(cluster: &Cluster, who: &str, line: &str, status: i32) -> (String, String) {
+    let output = admin(cluster, who, &line.split(' ').collect::<Vec<_>>());
+    assert_eq!(output.status.code(), Some(status), "{line}: {output:?}");
+    (String::from_utf8(output.stdout).unwrap(), String::from_utf8(output.stderr).unwrap())
+}
+
+#[track_caller]
+fn has(text: &str, parts: &[&str]) {
+    parts.iter().for_each(|part| assert!(text.contains(part), "no {part:?} in: {text}"));
+}
+
+/// The last command that a text suggests.
+fn suggested(text: &str) -> &str {
+    text.rsplit_once("bftfs-node admin ").unwrap().1.split(['`', '\n']).next().unwrap()
+}
+
+fn with_approvals(cluster: Cluster) -> Cluster {
+    for line in ["set alice --admin", "guard", "approvals 2"] {
+        run(&cluster, "admin", line, 0);
+    }
+    cluster
+}
+
+fn add(cluster: &Cluster, name: &str, owner: &str) -> String {
+    make_client(cluster.dir.path(), owner, 1).unwrap();
+    let (certificate, _) = leaf_paths(cluster.dir.path(), &Subject::Client(owner.into()));
+    format!("add {name} --certificate {}", certificate.display())
+}
+
+#[test]
+fn what_was_reviewed_is_approved_together_and_nothing_later() {
+    let cluster = &with_approvals(Cluster::start(1));
+    let ask = |line: &str| run(cluster, "alice", line, 3);
+    mkdir(&cluster.client("alice"), "hers").unwrap();
+    ask(&(add(cluster, "carol", "carol") + " --subtree /hers"));
+    ask("capacity --bytes 5T");
+    let (stale, _) = run(cluster, "admin", "approvals", 0);
+    has(&ask("capacity --bytes 500T").1, &["replaced it", "5.00 TiB"]);
+    has(&run(cluster, "admin", suggested(&stale), 1).1, &["nobody asks for"]);
+    ask("snapshot schedule rare --every 2d --keep 1h");
+    let (review, _) = run(cluster, "admin", "approvals", 0);
+    has(&review, &["\"/hers\"", "500.00 TiB (until now", "warning: --keep 1h", "all 3 requests"]);
+    let (late, _) = ask("retain late --for 1d");
+    let (said, warned) = run(cluster, "admin", suggested(&review), 0);
+    has(&(said + &warned), &["3 of 3 changes are made", "unschedule rare"]);
+    has(&run(cluster, "admin", "list --json", 0).0, &[r#""subtree_path":"/hers""#]);
+    assert_eq!(suggested(&run(cluster, "admin", "approvals", 0).0), suggested(&late));
+
+    let (_, warned) = ask("retain Late --for 1d");
+    ask("set carol --uids 7");
+    has(&run(cluster, "alice", suggested(&warned), 0).0, &["withdrawn", "/Late"]);
+    has(&run(cluster, "admin", "revoke carol", 0).1, &["of alice no longer waits", "users 7-7"]);
+    has(&run(cluster, "alice", "approvals", 0).0, &["NOT MADE: client 3 \"carol\""]);
+    let (_, reminded) = run(cluster, "alice", "list", 0);
+    run(cluster, "alice", suggested(&reminded), 0);
+    assert_eq!(run(cluster, "alice", "list", 0).1, "");
+    has(&run(cluster, "alice", "withdraw --all", 0).0, &["/late"]);
+    run(cluster, "alice", "withdraw", 1);
+}
+
+#[test]
+fn a_new_administrator_is_approved_last_and_a_refusal_stops_no_other() {
+    let cluster = &with_approvals(Cluster::start(1));
+    for line in
+        [&(add(cluster, "dave", "dave") + " --admin"), "retain a --for 1d", "retain b --for 1d"]
+    {
+        run(cluster, "alice", line, 3);
+    }
+    mkdir(&cluster.client("alice"), "a").unwrap();
+    let (said, warned) =
+        run(cluster, "admin", suggested(&run(cluster, "admin", "approvals", 0).0), 1);
+    has(&(said + &warned), &["2 of 3 changes are made", "\"/a\" exists"]);
+}
+
+#[test]
+fn below_level_4_the_replaced_request_is_named() {
+    let cluster = Cluster::start_three_at_level_1();
+    run(&cluster, "admin", "raise-level --level 3", 0);
+    let cluster = &with_approvals(cluster);
+    run(cluster, "alice", "snapshot schedule hourly --every 1h --keep 2d", 3);
+    let (said, warned) = run(cluster, "alice", "retain audit --for 7y", 3);
+    has(&warned, &["only one at a time", "\"hourly\""]);
+    run(cluster, "admin", "retain other --for 7y", 3);
+    has(&run(cluster, "admin", suggested(&said), 0).1, &["even an approval", "/other"]);
+}
+
+#[test]
+fn a_likely_slip_is_named_with_a_command_that_undoes_it() {
+    let cluster = &Cluster::start(1);
+    let slip = |line: &str| {
+        let (_, warned) = run(cluster, "admin", line, 0);
+        warned.lines().find(|it| it.contains("To undo")).unwrap_or_default().to_owned()
+    };
+    for line in [
+        "retain audit --for 7y",
+        "retain audit2 --for 7y",
+        "snapshot schedule daily --every 1d --keep 1d",
+        "capacity --bytes 1G",
+        &(add(cluster, "dave", "dave") + " --read-only"),
+    ] {
+        assert_eq!(slip(line), "", "{line}");
+    }
+    for (line, words) in [
+        ("capacity --memory 100", "means bytes"),
+        ("capacity --inodes 1", "no room"),
+        ("retain Audit --for forever", "does not change \"/audit\""),
+        ("retain audit --for 7d", "not 7y"),
+        ("snapshot schedule dialy --every 1d --keep 2d", "beside \"daily\""),
+        ("snapshot schedule daily --every 2d --keep 1h", "--every 1d --keep 1d"),
+    ] {
+        let warned = slip(line);
+        has(&warned, &[words]);
+        assert_eq!(slip(suggested(&warned)), "", "{warned}");
+    }
+    has(&slip("reserve audit --bytes 100"), &["means bytes"]);
+    has(&slip(&(add(cluster, "bob", "carol") + " --admin")), &["names \"carol\""]);
+    has(&slip("approvals 2"), &["one lost key"]);
+}
