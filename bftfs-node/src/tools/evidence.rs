@@ -131,17 +131,20 @@ impl Listing {
         }
         if self.proofs.is_empty() && self.seen.is_empty() {
             line("nothing is known against any member".to_owned());
-        } else {
-            line(String::new());
-            line(EXPLANATION.to_owned());
+        }
+        let proven = self.proofs.iter().any(|proof| proof.flaw.is_none()).then_some(PROVEN_MEANS);
+        let seen = (!self.seen.is_empty()).then_some(SEEN_MEANS);
+        let legend: Vec<_> = proven.into_iter().chain(seen).collect();
+        if !legend.is_empty() {
+            line(format!("\n{}", legend.join("\n")));
         }
         text
     }
 }
 
-const EXPLANATION: &str = "PROVEN: anybody with the cluster file can check the signatures with \
-                           `bftfs-node evidence --cluster FILE PROOF`.\nSEEN: only this replica \
-                           saw it, which proves nothing to others.";
+const PROVEN_MEANS: &str = "PROVEN: anybody with the cluster file can check the signatures with \
+                            `bftfs-node evidence --cluster FILE PROOF`.";
+const SEEN_MEANS: &str = "SEEN: only this replica saw it, which proves nothing to others.";
 
 fn date(seconds: u64) -> String {
     // Later dates cannot be written.
