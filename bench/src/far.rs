@@ -7,6 +7,7 @@ use std::time::Duration;
 use anyhow::{Context as _, Result};
 use bftfs_dev::say;
 use bftfs_dev::testbed::{Link, REPLICA_HOSTS};
+use bftfs_net::input::TimeKind;
 use clap::{Args, ValueEnum, value_parser};
 use serde::Serialize;
 use serde_json::json;
@@ -139,7 +140,7 @@ impl Options {
 }
 
 fn time(text: &str) -> Result<Duration, String> {
-    let time = humantime::parse_duration(text).ok().filter(|time| !time.is_zero());
+    let time = TimeKind::WithUnit.parse(text).ok().filter(|time| !time.is_zero());
     time.ok_or_else(|| "expected a positive time with its unit, such as 30s".to_owned())
 }
 

@@ -4,6 +4,7 @@ use std::num::NonZeroU64;
 use std::time::Duration;
 
 use bftfs_dev::testbed::{Link, parse_rate};
+use bftfs_net::input::TimeKind;
 use clap::Args;
 
 /// The longest delay. With it, a column without caches takes many hours.
@@ -46,7 +47,7 @@ impl Links {
 
 /// Parses the delay of a link.
 pub(crate) fn delay(text: &str) -> Result<Duration, String> {
-    match humantime::parse_duration(text) {
+    match TimeKind::WithUnit.parse(text) {
         Ok(delay) if delay <= DELAY_MAX => Ok(delay),
         _ => Err(format!("expected a time with its unit, such as 2ms, of at most {DELAY_MAX:?}")),
     }

@@ -11,7 +11,7 @@ fn main() -> io::Result<()> {
     let directory = std::env::args_os().nth(1).map(PathBuf::from);
     let directory = directory.ok_or_else(|| io::Error::other("name the directory"))?;
     std::fs::create_dir_all(&directory)?;
-    let mut command = bftfs_mount::cli::Cli::command();
+    let mut command = bftfs_mount::cli::command();
     for shell in [Shell::Bash, Shell::Fish, Shell::Zsh] {
         clap_complete::generate_to(shell, &mut command, "bftfs-mount", &directory)?;
     }

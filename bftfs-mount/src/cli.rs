@@ -1,13 +1,17 @@
 //! The command line.
 
+use std::ffi::OsString;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use bftfs_net::dir_option;
 use bftfs_net::input::{parse_bytes, parse_duration};
 use bftfs_ops::parse_http;
-use clap::{Parser, ValueEnum};
+use clap::parser::ValueSource;
+use clap::{CommandFactory as _, FromArgMatches as _, Parser, ValueEnum};
 
+use crate::files_in_use;
 use crate::options::{CacheLevel, MountOptions, OptionsError, actimeo};
 use crate::session::Mode;
 
@@ -88,7 +92,8 @@ pub struct Cli {
     #[arg(long, value_name = "FILE")]
     pub log: Option<PathBuf>,
     /// Mount nothing, but report which replicas answer, and how fast the cluster and a mount on
-    /// this directory do. Exit status 32 if the cluster does not work.
+    /// this directory do. It takes that mount's cluster file and key, unless an option names
+    /// others. Exit status 32 if the cluster does not work.
     #[arg(long, conflicts_with = "daemon")]
     pub check: bool,
     /// Set by `--daemon` in the process that serves: its standard output is a pipe to the process
@@ -166,6 +171,35 @@ impl Cli {
         }
         Ok((mode, options))
     }
+}
+
+/// The command line of the program: that of [`Cli`], and `--dir`.
+#[must_use]
+pub fn command() -> clap::Command {
+    dir_option::add(Cli::command())
+}
+
+/// Parses the program's [`command`] line. Files that it does not name are taken from `--dir`, from
+/// the mount that `--check` looks at, from `BFTFS_DIR`, or from /etc/bftfs.
+///
+/// # Errors
+/// Wrong usage, or a request for help.
+pub fn parse_arguments(arguments: &[OsString]) -> Result<Cli, clap::Error> {
+    let matches = dir_option::matches(command(), arguments, |dir, file| dir.join(file))?;
+    let mut cli = Cli::from_arg_matches(&matches)?;
+    let is_given = |id| matches.value_source(id) == Some(ValueSource::CommandLine);
+    if cli.check && !["cluster", "cert", "key", dir_option::ID].into_iter().any(is_given) {
+        match files_in_use::find(&cli.mountpoint) {
+            Ok(Some(files)) => [cli.cluster, cli.cert, cli.key] = files,
+            Ok(None) => {}
+            Err(why) => bftfs_ops::log::complain(&format!(
+                "bftfs-mount: cannot tell which files the mount on {:?} uses: {why}. This checks \
+                 {:?}; --dir names others",
+                cli.mountpoint, cli.cluster
+            )),
+        }
+    }
+    Ok(cli)
 }
 
 fn memory(text: &str) -> Result<usize, String> {

@@ -8,7 +8,7 @@ use clap::error::ErrorKind;
 use clap::{CommandFactory as _, Parser};
 use rustix::mount::MountFlags;
 
-use crate::cli::Cli;
+use crate::cli;
 use crate::options::{MountOptions, OptionsError};
 
 /// The name under which mount(8) runs this program.
@@ -94,13 +94,15 @@ impl HelperCli {
         let source = remote.unwrap_or_else(|_| self.source.clone());
         let is_file = !source.is_dir() && source.extension().is_some();
         let cluster = if is_file { source } else { source.join("cluster.toml") };
+        let dir = self.options.iter().rev().find_map(|option| option.strip_prefix("dir="));
+        let cluster = dir.map_or(cluster, |dir| Path::new(dir).join("cluster.toml"));
         let (cert, key) =
             (cluster.with_file_name("client.crt"), cluster.with_file_name("client.key"));
         let files = [("cluster", cluster), ("cert", cert), ("key", key)];
         let mut flags = Vec::from(files.map(|(name, path)| (name.to_owned(), path.into())));
         // mount(8) compares the source with /etc/fstab to see what is mounted.
         let mut options = vec![format!("fsname={}", self.source.display())];
-        let program = Cli::command();
+        let program = cli::command();
         for option in self.options {
             let flag = option.split_once('=').and_then(|(name, value)| {
                 let name = name.replace('_', "-");
@@ -128,6 +130,7 @@ impl HelperCli {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::cli::Cli;
 
     fn task(line: &str) -> Result<Task, clap::Error> {
         translate(line.split(' ').map(OsString::from).collect())

@@ -27,6 +27,7 @@ pub mod cli;
 mod control;
 pub mod daemon;
 mod ending;
+mod files_in_use;
 pub mod fuse;
 pub mod helper;
 mod ids;

@@ -4,7 +4,7 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 
 use anyhow::anyhow;
-use bftfs_mount::cli::Cli;
+use bftfs_mount::cli::parse_arguments;
 use bftfs_mount::helper::Task;
 use bftfs_mount::sync::{self, SyncCli};
 use bftfs_mount::umount::{self, UmountCli};
@@ -38,7 +38,7 @@ fn mount() -> ExitCode {
         Ok(Task::Nothing) => return ExitCode::SUCCESS,
         Err(error) => return explain(&error),
     };
-    let cli = match Cli::try_parse_from(&arguments) {
+    let cli = match parse_arguments(&arguments) {
         Ok(cli) => cli,
         Err(error) => return explain(&error),
     };

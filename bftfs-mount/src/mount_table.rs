@@ -1,9 +1,9 @@
-//! The mounts of this namespace, from proc_pid_mountinfo(5). No file system is asked.
+//! The mounts of this namespace, from proc_pid_mountinfo(5). Only `resolve` asks a file system.
 
 use std::ffi::OsString;
 use std::io;
 use std::os::unix::ffi::OsStringExt as _;
-use std::path::{Path, PathBuf};
+use std::path::{Path, PathBuf, absolute};
 
 /// A FUSE mount.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -48,6 +48,11 @@ pub(crate) fn all() -> io::Result<Vec<Mounted>> {
 pub(crate) fn find(point: &Path) -> io::Result<Mounted> {
     let found = all()?.into_iter().rfind(|mounted| mounted.point == point);
     found.ok_or_else(|| io::Error::other("it is not the mount point of a bftfs mount"))
+}
+
+/// The mount on a path. Links are resolved only if that is needed, since it may ask the mount.
+pub(crate) fn resolve(point: &Path) -> io::Result<Mounted> {
+    find(&absolute(point)?).or_else(|_| find(&point.canonicalize()?))
 }
 
 pub(crate) fn parse(table: &[u8]) -> Vec<Entry> {

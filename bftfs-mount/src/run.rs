@@ -1,5 +1,6 @@
 //! Runs the command: from its arguments to the end of the mount.
 
+use std::fs::File;
 use std::path::{PathBuf, absolute};
 use std::sync::{Arc, mpsc};
 use std::time::{Duration, Instant};
@@ -31,7 +32,7 @@ use crate::serve::Watch;
 use crate::session::{Backend, Completion, Connection, Error, Mode};
 use crate::stats::Stats;
 use crate::stopping::Stopping;
-use crate::{daemon, log, memory, mount_table, mountpoint, request_timeout};
+use crate::{daemon, files_in_use, log, memory, mount_table, mountpoint, request_timeout};
 
 /// Exit status for wrong usage (mount(8)).
 pub const EXIT_USAGE: u8 = 1;
@@ -119,11 +120,11 @@ pub fn run(cli: Cli) -> Result<(), MountError> {
     let mount =
         Mount { mode, options, mountpoint, cluster, client, backlog, volume, stats, followers };
     let (desk, watch, stopping) = mount.prepare(&cli).inspect_err(|_| mount.close())?;
-    let (kernel, control) = mount.begin(&cli, &watch).inspect_err(|_| mount.close())?;
+    let (kernel, control, files) = mount.begin(&cli, &watch).inspect_err(|_| mount.close())?;
     let served = watch.wait(&mount.mountpoint).or_status(EXIT_SYSTEM);
     let last_control = Control::open_ending(Arc::clone(&mount.backlog), mount.followers.clone());
     // The next mount may want the same sockets.
-    drop((desk, control));
+    drop((desk, control, files));
     let cleared = mount.clear(&watch);
     let left = mount.leave(&watch, &stopping, &kernel);
     drop(last_control);
@@ -177,10 +178,17 @@ impl Mount {
     }
 
     /// Mounts, and says so.
-    fn begin(&self, cli: &Cli, watch: &Watch) -> Result<(Kernel, Option<Control>), MountError> {
+    fn begin(
+        &self,
+        cli: &Cli,
+        watch: &Watch,
+    ) -> Result<(Kernel, Option<Control>, Option<File>), MountError> {
         let kernel = self.start(watch).or_status(EXIT_MOUNT)?;
+        let mut files = None;
         let control = mount_table::find(&self.mountpoint).and_then(|mounted| {
             watch.mounted(mounted.device.clone());
+            // If this fails, `--check` says that it does not know them.
+            files = files_in_use::publish(&mounted, [&cli.cluster, &cli.cert, &cli.key]).ok();
             Control::open(&mounted, Arc::clone(&self.backlog), self.followers.clone())
         });
         if let Err(why) = &control {
@@ -194,7 +202,7 @@ impl Mount {
             error!("{why:#}");
             self.unmount();
         }
-        Ok((kernel, control.ok()))
+        Ok((kernel, control.ok(), files))
     }
 
     /// Fails if the mount has ended without an unmount.

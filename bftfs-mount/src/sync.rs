@@ -5,7 +5,7 @@ use std::fs::File;
 use std::io::{self, BufRead as _, BufReader, Write as _};
 use std::os::unix::net::UnixStream;
 use std::os::unix::process::CommandExt as _;
-use std::path::{Path, PathBuf, absolute};
+use std::path::{Path, PathBuf};
 use std::process::{Command, ExitCode, Stdio};
 use std::thread;
 use std::time::{Duration, Instant};
@@ -97,14 +97,10 @@ impl SyncCli {
             all.dedup_by(|one, other| one.device == other.device);
             return Ok(all);
         }
-        let one = |point: &PathBuf| find(point).inspect_err(|error| say(point, error));
+        let one =
+            |point: &PathBuf| mount_table::resolve(point).inspect_err(|error| say(point, error));
         self.mountpoints.iter().map(one).collect::<Result<_, _>>().map_err(|_| EXIT_USAGE)
     }
-}
-
-/// The mount on a path. Links are resolved only if that is needed, since it may ask the mount.
-pub(crate) fn find(point: &Path) -> io::Result<Mounted> {
-    mount_table::find(&absolute(point)?).or_else(|_| mount_table::find(&point.canonicalize()?))
 }
 
 /// Tells the user about a mount.

@@ -13,8 +13,9 @@ use std::process::{Command, ExitCode};
 
 use clap::Parser;
 
+use crate::mount_table;
 use crate::run::EXIT_SYSTEM;
-use crate::sync::{self, Wait, say};
+use crate::sync::{Wait, say};
 
 /// The name under which umount(8) runs this program.
 pub const NAME: &str = "umount.fuse.bftfs";
@@ -54,7 +55,7 @@ impl UmountCli {
     #[must_use]
     pub fn run(self) -> ExitCode {
         let waits = !self.lazy && !self.force && self.namespace.is_none();
-        let found = waits.then(|| sync::find(&self.mountpoint).ok()).flatten();
+        let found = waits.then(|| mount_table::resolve(&self.mountpoint).ok()).flatten();
         let Some(mounted) = found.filter(|mounted| mounted.is_bftfs) else {
             return self.unmount().into();
         };

@@ -1,5 +1,6 @@
 //! The command line of the real program: errors, their messages and exit status.
 
+use std::os::unix::process::CommandExt as _;
 use std::path::Path;
 use std::process::{Command, Output};
 
@@ -66,4 +67,36 @@ fn a_missing_cluster_file_is_status_2_and_named() {
     let directory = tempfile::tempdir().expect("temporary directory");
     std::fs::create_dir(directory.path().join("mnt")).expect("mkdir");
     refused(&["--mode", "strict", "mnt"], directory.path(), 2, "cluster.toml");
+}
+
+#[test]
+fn files_come_from_their_option_the_directory_or_the_variable() {
+    let directory = tempfile::tempdir().expect("temporary directory");
+    for (program, line, file) in [
+        ("bftfs-mount", ". --daemon", "variable/cluster.toml"),
+        ("bftfs-mount", ". --check", "variable/cluster.toml"),
+        ("bftfs-mount", ". --dir option", "option/cluster.toml"),
+        ("bftfs-mount", "--cluster own.toml . --dir option", "own.toml"),
+        ("mount.bftfs", "source .", "source/cluster.toml"),
+        ("mount.bftfs", "source . -o dir=option", "option/cluster.toml"),
+        ("mount.bftfs", "source . -o cluster=own.toml,dir=option", "own.toml"),
+    ] {
+        let mut command = Command::new(env!("CARGO_BIN_EXE_bftfs-mount"));
+        command.arg0(program).args(line.split(' ')).env("BFTFS_DIR", "variable");
+        let output = command.current_dir(&directory).output().expect("the program runs");
+        let said = String::from_utf8_lossy(&output.stderr);
+        assert!(said.contains(&format!("{file}: there is no such file")), "{line}: {said}");
+    }
+}
+
+#[test]
+fn released_times_and_sizes_keep_their_meaning() {
+    for (text, secs, bytes) in [("90", 90, 90), ("2m", 120, 2 << 20)] {
+        let line = "m . --timeout X --connect-timeout X -o commit=X --own-bytes X --cache-bytes X";
+        let words: Vec<_> = line.replace('X', text).split(' ').map(Into::into).collect();
+        let cli = bftfs_mount::cli::parse_arguments(&words).expect("usage");
+        let times = [cli.timeout, cli.connect_timeout, cli.settle().expect("options").1.commit];
+        assert_eq!(times.map(|time| time.as_secs()), [secs; 3]);
+        assert_eq!((cli.own_bytes, cli.cache_bytes as u64), (Some(bytes), bytes));
+    }
 }

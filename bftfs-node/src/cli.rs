@@ -2,19 +2,20 @@
 
 use std::io::{IsTerminal as _, stderr};
 use std::net::SocketAddr;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, LazyLock};
 
 use anyhow::Context as _;
-use bftfs_net::Links;
+use bftfs_certs::{ADMIN, Subject};
 use bftfs_net::cluster_file::parse_bytes;
 use bftfs_net::log::Lines;
+use bftfs_net::{Links, dir_option};
 use bftfs_ops::log::{self, QueuedLog};
 use bftfs_ops::{OperatorCommand, ask, parse_http};
 use bftfs_proto::types::ReplicaId;
-use clap::{Args, CommandFactory as _, Parser, Subcommand};
+use clap::{Args, CommandFactory as _, FromArgMatches as _, Parser, Subcommand};
 use rustix::fs::Mode;
 use rustix::process::umask;
 use serde_json::Value;
@@ -26,7 +27,7 @@ use tracing_subscriber::fmt::writer::BoxMakeWriter;
 #[cfg(feature = "byzantine")]
 use crate::server::byzantine;
 use crate::server::driver;
-use crate::server::ops::Reception;
+use crate::server::ops::{Reception, organisations};
 use crate::server::startup::{self, Node, Paths};
 use crate::server::storage::Storage;
 use crate::tools::admin::{self, Admin, Refresh};
@@ -169,6 +170,10 @@ enum Command {
         /// Show it again every second, with rates, until Ctrl-C
         #[arg(long, conflicts_with = "json")]
         watch: bool,
+        /// For monitoring: print the verdict in the first line, and exit as a Nagios plugin does,
+        /// with 0 (OK), 1 (WARNING), 2 (CRITICAL) or 3 (UNKNOWN)
+        #[arg(long, conflicts_with_all = ["json", "watch"])]
+        check: bool,
     },
 }
 
@@ -251,6 +256,10 @@ struct Run {
     /// Listen here instead of on the replica's address in the cluster file, as behind NAT
     #[arg(long, value_name = "IP:PORT")]
     listen: Option<SocketAddr>,
+    /// Who runs a replica, for `status` and its page, such as 3=centre. May be repeated [default:
+    /// in a joint cluster its founder, while that is an administrator]
+    #[arg(long, value_name = "ID=NAME", value_parser = organisations::parse)]
+    organisation: Vec<(ReplicaId, String)>,
     #[command(flatten)]
     storage: Storage,
     /// Disk space to keep free, such as 500M or 1T. With less, the replica asks the others to
@@ -266,13 +275,33 @@ struct Run {
 /// The command line, for manual pages.
 #[must_use]
 pub fn command() -> clap::Command {
-    Cli::command()
+    dir_option::add(Cli::command())
+}
+
+/// Ends the process after wrong usage, or a request for help.
+fn parse() -> Cli {
+    let arguments = Vec::from_iter(std::env::args_os());
+    let matches = dir_option::matches(command(), &arguments, locate);
+    matches.and_then(|matches| Cli::from_arg_matches(&matches)).unwrap_or_else(|error| {
+        let is_check = ["status", "--check"].iter().all(|word| arguments.contains(&word.into()));
+        if is_check && error.use_stderr() {
+            status::check::exit_after(&error);
+        }
+        error.exit()
+    })
+}
+
+/// The directory that `bftfs-certs init` made has the files of its administrator one level down.
+fn locate(dir: &Path, file: &str) -> PathBuf {
+    let below = dir.join(Subject::Client(ADMIN.into()).dir());
+    let is_below = file.starts_with("client.") && !dir.join(file).exists() && below.exists();
+    if is_below { below.join(file) } else { dir.join(file) }
 }
 
 /// Runs the program.
 #[must_use]
 pub fn main() -> ExitCode {
-    let command = Cli::parse().command;
+    let command = parse().command;
     // The result of a tool matters, not its connections.
     let is_client = matches!(command, Command::Admin(_) | Command::Refresh(_));
     if let Err(error) = start_log(is_client, matches!(command, Command::Run(_))) {
@@ -381,6 +410,7 @@ fn execute(command: Command) -> anyhow::Result<ExitCode> {
             }
         }
         Command::Rotate { socket } => drop(ask(&socket, OperatorCommand::Rotate)?),
+        Command::Status { sockets, check: true, .. } => return Ok(status::check::run(&sockets)),
         Command::Status { sockets, watch: true, .. } => status::watch(&sockets),
         Command::Status { sockets, json: true, .. } => {
             for socket in sockets {
@@ -429,7 +459,8 @@ fn run(options: Run) -> anyhow::Result<()> {
     options.byzantine_options.pretend();
     let (paths, id) = options.which.split()?;
     let socket = options.status_socket.unwrap_or_else(|| paths.data.join("status.sock"));
-    let reception = Reception { socket, http: options.http };
+    let organisations = options.organisation.into_iter().collect();
+    let reception = Reception { socket, http: options.http, organisations };
     let node = Node::open(&paths, id, &options.storage)?;
     let node = Node { reserve_bytes: options.reserve, ..node };
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;

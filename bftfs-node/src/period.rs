@@ -6,16 +6,16 @@ use std::time::{Duration, UNIX_EPOCH};
 
 use bftfs_fs::Time;
 use bftfs_fs::history::FOR_EVER;
+use bftfs_net::input::{BadTime, PERIOD_YEAR_DAYS, TimeKind};
 use humantime::format_rfc3339_seconds;
 
 const DAY_SECS: u64 = 24 * 3600;
-/// No year of the calendar is longer, so nothing expires before the date that was meant.
-const YEAR_SECS: u64 = 366 * DAY_SECS;
+const YEAR_SECS: u64 = PERIOD_YEAR_DAYS as u64 * DAY_SECS;
 /// The longest period that ends.
 const YEARS_MAX: u64 = 1000;
-/// The longest first.
-const UNITS: [(&str, u64); 6] =
-    [("y", YEAR_SECS), ("w", 7 * DAY_SECS), ("d", DAY_SECS), ("h", 3600), ("min", 60), ("s", 1)];
+/// The units that are shown, the longest first. 30d is easier to read than 4w2d.
+const UNITS: [(&str, u64); 5] =
+    [("y", YEAR_SECS), ("d", DAY_SECS), ("h", 3600), ("min", 60), ("s", 1)];
 /// The end of the year 9999. RFC 3339 has no later date.
 const DATE_SECS_MAX: u64 = 253_402_300_799;
 
@@ -26,10 +26,10 @@ pub(crate) struct Period(pub(crate) u64);
 /// Why a text is no period.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum BadPeriod {
-    #[error("write whole numbers with the units s, min, h, d, w or y, like 30d or 1h30min")]
-    Form,
-    #[error("m could mean minutes or months: write min for minutes, and months as days, like 31d")]
-    Ambiguous,
+    #[error(transparent)]
+    Time(BadTime),
+    #[error("a period has whole seconds")]
+    Fraction,
     #[error("the longest period is {YEARS_MAX}y: write `forever` for one that never ends")]
     TooLong,
 }
@@ -38,26 +38,15 @@ impl FromStr for Period {
     type Err = BadPeriod;
 
     fn from_str(text: &str) -> Result<Self, BadPeriod> {
-        match text {
-            "" => return Err(BadPeriod::Form),
-            "0" => return Ok(Self(0)),
-            "forever" => return Ok(Self(FOR_EVER)),
-            _ => {}
+        if text.trim().eq_ignore_ascii_case("forever") {
+            return Ok(Self(FOR_EVER));
         }
-        let (mut secs, mut rest) = (0_u64, text);
-        while !rest.is_empty() {
-            let digits = rest.find(|c: char| !c.is_ascii_digit()).filter(|&digits| digits > 0);
-            let (number, after) = rest.split_at(digits.ok_or(BadPeriod::Form)?);
-            let letters = after.find(|c: char| c.is_ascii_digit()).unwrap_or(after.len());
-            let (unit, after) = after.split_at(letters);
-            if unit.eq_ignore_ascii_case("m") {
-                return Err(BadPeriod::Ambiguous);
-            }
-            let (_, unit) = UNITS.iter().find(|(name, _)| *name == unit).ok_or(BadPeriod::Form)?;
-            let number: u64 = number.parse().map_err(|_| BadPeriod::TooLong)?;
-            (secs, rest) = (secs.saturating_add(number.saturating_mul(*unit)), after);
+        match TimeKind::Period.parse(text) {
+            Ok(time) if time.subsec_nanos() > 0 => Err(BadPeriod::Fraction),
+            Ok(time) if time.as_secs() <= YEARS_MAX * YEAR_SECS => Ok(Self(time.as_secs())),
+            Ok(_) | Err(BadTime::TooLong) => Err(BadPeriod::TooLong),
+            Err(error) => Err(BadPeriod::Time(error)),
         }
-        if secs > YEARS_MAX * YEAR_SECS { Err(BadPeriod::TooLong) } else { Ok(Self(secs)) }
     }
 }
 
@@ -69,9 +58,8 @@ impl fmt::Display for Period {
             FOR_EVER => return f.write_str("forever"),
             secs => secs,
         };
-        // 30d is easier to read than 4w2d.
-        for (name, unit) in UNITS.iter().filter(|(name, _)| *name != "w") {
-            if rest >= *unit {
+        for (name, unit) in UNITS {
+            if rest >= unit {
                 write!(f, "{}{name}", rest / unit)?;
             }
             rest %= unit;
@@ -119,11 +107,11 @@ mod tests {
 
     #[test]
     fn what_could_be_misread_is_refused() {
-        for text in ["", "30", "d", "-1d", "1.5d", "1 d", "1h30", "1month", "5ms", "1\u{e9}"] {
-            assert_eq!(text.parse::<Period>(), Err(BadPeriod::Form), "{text}");
+        for text in ["", "30", "d", "-1d", "1,5d", "1h30", "1\u{e9}"] {
+            assert_eq!(text.parse::<Period>(), Err(BadPeriod::Time(BadTime::Form)), "{text}");
         }
         for text in ["6m", "6M", "1y6m"] {
-            assert_eq!(text.parse::<Period>(), Err(BadPeriod::Ambiguous), "{text}");
+            assert_eq!(text.parse::<Period>(), Err(BadPeriod::Time(BadTime::Ambiguous)), "{text}");
         }
         for text in ["1000y1s", "18446744073709551615s", "18446744073709551616s", "583344214029y"] {
             assert_eq!(text.parse::<Period>(), Err(BadPeriod::TooLong), "{text}");

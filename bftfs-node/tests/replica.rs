@@ -22,6 +22,8 @@ mod admin;
 mod aged;
 #[path = "replica/backups.rs"]
 mod backups;
+#[path = "replica/commands.rs"]
+mod commands;
 #[path = "replica/extract.rs"]
 mod extract;
 #[path = "replica/holders.rs"]
@@ -38,6 +40,8 @@ mod requests;
 mod salvage;
 #[path = "replica/sessions.rs"]
 mod sessions;
+#[path = "replica/spellings.rs"]
+mod spellings;
 #[path = "replica/store.rs"]
 mod store;
 #[path = "../../bftfs-mount/tests/mount/timing.rs"]

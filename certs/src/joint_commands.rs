@@ -9,7 +9,7 @@ use bftfs_certs::{cluster_path, former_cluster_path};
 use bftfs_net::cluster_file::{ClusterFile, Durability, parse_bytes};
 use bftfs_net::hosts::{Host, Hosts, Place};
 use bftfs_net::identity::Certificate;
-use bftfs_net::input::parse_count;
+use bftfs_net::input::{parse_count, parse_days};
 use bftfs_proto::Digest;
 use bftfs_proto::level::Feature;
 use bftfs_proto::types::ReplicaId;
@@ -28,7 +28,7 @@ struct Machine {
     #[arg(long, default_value = DIR)]
     dir: PathBuf,
     /// Days until its certificates expire
-    #[arg(long, default_value_t = 365)]
+    #[arg(long, default_value_t = 365, value_parser = parse_days)]
     days: u32,
 }
 

@@ -16,19 +16,20 @@ use bftfs_certs::{
     renew_id_at_level, replace_key, replace_replica, subjects,
 };
 use bftfs_net::cluster_file::{ClusterFile, Durability, parse_bytes};
+use bftfs_net::dir_option;
 use bftfs_net::hosts::{Hosts, Machine, Place};
 use bftfs_net::identity::Certificate;
-use bftfs_net::input::parse_count;
+use bftfs_net::input::{parse_count, parse_days};
 use bftfs_proto::Digest;
 use bftfs_proto::level::LEVEL;
 use bftfs_proto::types::ReplicaId;
-use clap::{Parser, Subcommand};
+use clap::{CommandFactory as _, FromArgMatches as _, Parser, Subcommand};
 use signal_hook::consts::SIGPIPE;
 use signal_hook::flag::register_conditional_default;
 
 /// Creates and shows the certificates of a bftfs cluster.
 #[derive(Parser)]
-#[command(version = bftfs_net::VERSION)]
+#[command(version = bftfs_net::VERSION, after_help = "BFTFS_DIR is the default of every --dir.")]
 struct Cli {
     #[command(subcommand)]
     command: Command,
@@ -70,7 +71,7 @@ enum Command {
         #[arg(long, value_enum, default_value_t)]
         durability: Durability,
         /// Days until the certificates expire
-        #[arg(long, default_value_t = 365)]
+        #[arg(long, default_value_t = 365, value_parser = parse_days)]
         days: u32,
         /// Maximum size of all files, such as 200M or 1T. Each replica's disk needs twice as much
         /// and 1G, because replaced data is removed later
@@ -94,7 +95,7 @@ enum Command {
         #[arg(long)]
         dir: PathBuf,
         /// Days until its certificate expires
-        #[arg(long, default_value_t = 365)]
+        #[arg(long, default_value_t = 365, value_parser = parse_days)]
         days: u32,
         /// Leave the client out of the cluster file. An administrator admits it with an access rule
         /// (`bftfs-node admin add`)
@@ -114,7 +115,7 @@ enum Command {
         #[arg(long, default_value = joint_commands::DIR)]
         dir: PathBuf,
         /// Days until they expire
-        #[arg(long, default_value_t = 365)]
+        #[arg(long, default_value_t = 365, value_parser = parse_days)]
         days: u32,
         /// The owners, such as replica-0 or client-alice [default: all in the directory]
         members: Vec<String>,
@@ -135,7 +136,7 @@ enum Command {
         #[arg(long)]
         dir: PathBuf,
         /// Days until its certificate expires
-        #[arg(long, default_value_t = 365)]
+        #[arg(long, default_value_t = 365, value_parser = parse_days)]
         days: u32,
         /// The client's name
         name: String,
@@ -147,11 +148,11 @@ enum Command {
         #[arg(long, default_value = joint_commands::DIR)]
         dir: PathBuf,
         /// Days until its certificate expires
-        #[arg(long, default_value_t = 365)]
+        #[arg(long, default_value_t = 365, value_parser = parse_days)]
         days: u32,
-        /// The address of the new machine, IP:PORT or NAME:PORT [default: the present one, if there
-        /// is one]
-        #[arg(long, value_parser = Place::with_port)]
+        /// The IP address or host name of the new machine, and :PORT if the port is not 4800
+        /// [default: the present address, if there is one]
+        #[arg(long)]
         address: Option<Place>,
         /// The replica's id. The next one after the last is that of an additional replica
         replica: u32,
@@ -193,7 +194,10 @@ fn next_address(place: Option<&Place>, replica: u32) -> Option<SocketAddr> {
 fn main() -> ExitCode {
     // When a reader such as head(1) closes the pipe, the program ends silently.
     let _registered = register_conditional_default(SIGPIPE, Arc::new(AtomicBool::new(true)));
-    match run(Cli::parse().command) {
+    let arguments = Vec::from_iter(std::env::args_os());
+    let matches = dir_option::matches(Cli::command(), &arguments, |dir, file| dir.join(file));
+    let cli = matches.and_then(|matches| Cli::from_arg_matches(&matches));
+    match run(cli.unwrap_or_else(|error| error.exit()).command) {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
             eprintln!("bftfs-certs: {error:#}");
@@ -355,21 +359,21 @@ const AFTER_NEW_REPLICA: &str = "\
 To add it while the cluster runs:
   1. copy OWN to /etc/bftfs of its machine
   2. there: bftfs-node format, and start the replica
-  3. bftfs-node admin --cluster DIR/cluster.toml ... \
+  3. bftfs-node admin --dir DIR \
        replica add --certificate CERTIFICATE --address ADDRESS";
 
 const AFTER_NEW_MACHINE: &str = "\
 To replace its machine while the cluster runs:
   1. copy OWN to /etc/bftfs of the new machine
   2. there: bftfs-node format, and start the replica
-  3. bftfs-node admin --cluster DIR/cluster.toml ... \\
+  3. bftfs-node admin --dir DIR \\
        replica set ID --certificate CERTIFICATE --address ADDRESS
 The old machine stops by itself";
 
 const AFTER_NEW_REPLICA_KEY: &str = "\
 To replace its old key while the cluster runs:
   1. copy OWN to /etc/bftfs of its machine; the running replica still uses the old key
-  2. bftfs-node admin --cluster DIR/cluster.toml ... \\
+  2. bftfs-node admin --dir DIR \\
        replica set ID --certificate CERTIFICATE
 The replica stops, and uses the new key when it is started again, as systemd does";
 

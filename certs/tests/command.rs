@@ -33,6 +33,18 @@ fn a_script_is_warned_of_full_access() {
 }
 
 #[test]
+fn the_directory_and_the_usual_port_need_not_be_given() {
+    let dir = tempfile::tempdir().unwrap();
+    for line in ["init --days 2years", "replica 1 --address 127.0.0.2"] {
+        let mut command = Command::new(env!("CARGO_BIN_EXE_bftfs-certs"));
+        let output = command.args(line.split(' ')).env("BFTFS_DIR", dir.path()).output().unwrap();
+        assert!(output.status.success(), "{output:?}");
+    }
+    let file = std::fs::read_to_string(dir.path().join("replica-1/cluster.toml")).unwrap();
+    assert!(file.contains("127.0.0.2:4800"), "{file}");
+}
+
+#[test]
 fn the_bound_on_metadata_follows_the_capacity_from_level_3_on() {
     for (options, gibibytes) in [
         ("init", 12),

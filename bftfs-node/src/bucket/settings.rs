@@ -1,15 +1,20 @@
 //! The argument of `--cold`. No error quotes a value, since any may be a misplaced key.
 
+use std::collections::BTreeSet;
 use std::fmt;
 use std::fs::File;
-use std::io::Read as _;
+use std::io::{self, Read as _};
+use std::os::unix::fs::MetadataExt as _;
 use std::path::{self, Component, Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, anyhow, bail, ensure};
-use bftfs_net::input::parse_bytes;
+use bftfs_net::input::{TimeKind, parse_bytes};
+use parking_lot::Mutex;
 use reqwest::Url;
+use rustix::process::geteuid;
 use toml::{Table, Value};
+use tracing::warn;
 
 const FILE_BYTES_MAX: u64 = 64 << 10;
 /// Some servers acknowledge an object before they sync it.
@@ -68,10 +73,14 @@ impl ColdSettings {
             let mut bytes = Vec::new();
             File::open(&path)
                 .and_then(|file| file.take(FILE_BYTES_MAX + 1).read_to_end(&mut bytes))
-                .map_err(|error| anyhow!("{error}: name a directory or a file of settings"))?;
+                .map_err(|error| unreadable(&error))?;
             ensure!(bytes.len() as u64 <= FILE_BYTES_MAX, "it is too long for a file of settings");
             let text = str::from_utf8(&bytes).ok().context("save it as UTF-8")?;
-            Self::parse(text, path.parent().unwrap_or(&path))
+            let settings = Self::parse(text, path.parent().unwrap_or(&path))?;
+            if let Place::S3(_) = settings.place {
+                warn_if_public(&path);
+            }
+            Ok(settings)
         };
         load().with_context(|| format!("cannot use {} for cold packs", path.display()))
     }
@@ -110,13 +119,12 @@ impl ColdSettings {
             None => Place::S3(Box::new(server(&table, base)?)),
         });
         if let Some(settle) = amount(&table, "settle") {
-            let settle = humantime::parse_duration(&settle).ok().filter(|&time| time <= SETTLE_MAX);
+            let settle = TimeKind::WithUnit.parse(&settle).ok().filter(|&time| time <= SETTLE_MAX);
             settings.settle =
                 settle.context("write `settle` like \"10min\", and at most 7 days")?;
         }
         if let Some(time) = amount(&table, "keep_dead") {
-            // The unit `m` could be meant as months.
-            let time = humantime::parse_duration(&time).ok().filter(|_| !time.ends_with('m'));
+            let time = TimeKind::Period.parse(&time).ok();
             settings.keep_dead = time.context("write `keep_dead` like \"7days\" or \"30min\"")?;
         }
         if let Some(rate) = amount(&table, "scrub_rate") {
@@ -127,6 +135,27 @@ impl ColdSettings {
                 rate.context("write `scrub_rate` like \"1MiB/s\", or 0 for only on request")?;
         }
         Ok(settings)
+    }
+}
+
+fn unreadable(error: &io::Error) -> anyhow::Error {
+    match error.kind() {
+        io::ErrorKind::PermissionDenied => anyhow!(
+            "user {} may not read it: give it to that user with chown, and check the directories \
+             above it",
+            geteuid().as_raw()
+        ),
+        io::ErrorKind::NotFound => anyhow!("{error}: name a directory or a file of settings"),
+        _ => anyhow!("{error}"),
+    }
+}
+
+fn warn_if_public(path: &Path) {
+    // A command reads its settings several times.
+    static WARNED: Mutex<BTreeSet<PathBuf>> = Mutex::new(BTreeSet::new());
+    let is_public = path.metadata().is_ok_and(|file| file.mode() & 0o004 != 0);
+    if is_public && WARNED.lock().insert(path.to_owned()) {
+        warn!("{path:?} has a secret key, and its mode lets everybody read it: use `chmod o-r`");
     }
 }
 

@@ -30,6 +30,7 @@ use crate::level::levels;
 use crate::server::disk_space;
 use crate::server::evidence::Witness;
 use crate::server::members::MemberWatch;
+use crate::server::ops::organisations::Organisations;
 use crate::server::ops::stall::Stall;
 use crate::server::ops::{Agreed, Order, Reception, StatusReport, Verdict, caught, cpu_us};
 use crate::server::startup::Node;
@@ -73,7 +74,7 @@ pub async fn run(
         at.last_executed
     );
     let status = format!("replica {} of {}", node.me, node.file.name);
-    let (driver, done, damaged) = Driver::start(node, links)?;
+    let (driver, done, damaged) = Driver::start(node, links, reception)?;
     notify_ready(&status);
     let result = driver.run(events, done, orders, damaged, &mut signals).await;
     drop(desk);
@@ -117,6 +118,7 @@ struct Driver {
     cluster_id: Digest,
     /// The names of the clients in the cluster file.
     names: BTreeMap<String, String>,
+    organisations: Organisations,
     identity: Identity,
     /// The certificate of the CA.
     ca: Option<PathBuf>,
@@ -146,6 +148,7 @@ impl Driver {
     fn start(
         node: Node,
         links: Links,
+        reception: &Reception,
     ) -> io::Result<(Self, mpsc::UnboundedReceiver<Done>, mpsc::UnboundedReceiver<Digest>)> {
         let (done, receiver) = mpsc::unbounded_channel();
         let signer = node.identity.signer();
@@ -156,6 +159,7 @@ impl Driver {
         let owner = Owner { cluster: node.file.id, replica: node.me.0 };
         let mut driver = Self {
             names: names.collect(),
+            organisations: Organisations::new(&node.file, reception.organisations.clone()),
             me: node.me,
             cluster: node.file.name.clone(),
             cluster_id: node.file.id,
@@ -473,7 +477,13 @@ impl Driver {
             other_origins: self.replica.origins.others(&self.replica),
             link_failures: self.links.failures(),
             verdict: Verdict::default(),
-            agreed: Agreed::of(self.replica.tree(), &self.links, self.names.clone(), now),
+            agreed: Agreed::of(
+                self.replica.tree(),
+                &self.links,
+                self.names.clone(),
+                &self.organisations,
+                now,
+            ),
             connected: self.links.connected().iter().map(ToString::to_string).collect(),
             messages_sent: sent.messages,
             messages_received: received.messages,

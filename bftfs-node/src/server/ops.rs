@@ -2,22 +2,25 @@
 //! and over HTTP (`docs/operations.md`).
 
 mod measure;
+pub(crate) mod organisations;
 mod report;
 pub(crate) mod stall;
 mod verdict;
 mod views;
 
+use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 
 use bftfs_ops::metrics::Metrics;
 use bftfs_ops::{CommandError, Desk, DeskError, Operated, OperatorCommand};
+use bftfs_proto::types::ReplicaId;
 use tokio::sync::{mpsc, oneshot};
 use tracing::info;
 
 pub use report::StatusReport;
 pub(crate) use report::{Agreed, Caught, caught, cpu_us};
-pub(crate) use verdict::Verdict;
+pub(crate) use verdict::{Health, Verdict};
 pub(crate) use views::view_name;
 
 /// Maximum number of commands that wait for the driver.
@@ -30,6 +33,8 @@ pub struct Reception {
     pub socket: PathBuf,
     /// The address that serves HTTP, if any does.
     pub http: Option<SocketAddr>,
+    /// Who runs replicas, as far as the operator has said that.
+    pub organisations: BTreeMap<ReplicaId, String>,
 }
 
 /// A command on its way to the driver, and where to send the report from before.

@@ -43,6 +43,9 @@ use rule::RuleOptions;
 /// After so long, the user is told what the command waits for.
 const QUIET: Duration = Duration::from_secs(1);
 
+/// The help of a command lists its own options before those that all commands have.
+const LAST: usize = 100;
+
 /// No reply tells what became of a change. Replicas cut an administrator off as soon as it has
 /// replaced or revoked its own key, which may be before their replies have left.
 #[derive(Debug, thiserror::Error)]
@@ -53,20 +56,20 @@ struct Unconfirmed;
 #[derive(Args)]
 pub(crate) struct Admin {
     /// The cluster file
-    #[arg(long, default_value = "/etc/bftfs/cluster.toml")]
+    #[arg(long, default_value = "/etc/bftfs/cluster.toml", global = true, display_order = LAST)]
     cluster: PathBuf,
     /// The administrator's certificate (PEM)
-    #[arg(long, default_value = "/etc/bftfs/client.crt")]
+    #[arg(long, default_value = "/etc/bftfs/client.crt", global = true, display_order = LAST)]
     cert: PathBuf,
     /// The administrator's private key (PEM)
-    #[arg(long, default_value = "/etc/bftfs/client.key")]
+    #[arg(long, default_value = "/etc/bftfs/client.key", global = true, display_order = LAST)]
     key: PathBuf,
     /// How long to wait for a quorum, and for each reply
-    #[arg(long, value_name = "TIME", default_value = "30s")]
+    #[arg(long, value_name = "TIME", default_value = "30s", global = true, display_order = LAST)]
     #[arg(value_parser = bftfs_net::input::parse_duration)]
     timeout: Duration,
     /// Print lists, and what waits for other administrators, as a line of JSON
-    #[arg(long, global = true)]
+    #[arg(long, global = true, display_order = LAST)]
     json: bool,
     #[command(subcommand)]
     command: Command,

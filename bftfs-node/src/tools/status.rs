@@ -1,5 +1,7 @@
 //! `bftfs-node status`: the cluster as a replica sees it, once or again every second.
 
+pub(crate) mod check;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
@@ -64,6 +66,8 @@ struct Seen {
     /// Replicas up to 0.3.0 do not say.
     #[serde(default)]
     slow_primaries: Vec<SlowPrimary>,
+    #[serde(default)]
+    organisations: Vec<Option<String>>,
     #[serde(default)]
     reservations: Vec<ReservationReport>,
 }
@@ -215,10 +219,12 @@ impl Seen {
         let mut table = Table::new();
         table.load_style(presets::NOTHING);
         let columns = ["replica", "role", "link", "view", "executed", "behind", "suspects"];
-        table.set_header(columns.into_iter().chain(["address"]));
+        let last = self.organisations.iter().any(Option::is_some).then_some("organisation");
+        table.set_header(columns.into_iter().chain(["address"]).chain(last));
         for id in 0..self.replicas {
             let address = self.addresses.get(id as usize).cloned();
-            table.add_row(self.row(id).into_iter().chain(address));
+            let organisation = self.organisations.get(id as usize).cloned().flatten();
+            table.add_row(self.row(id).into_iter().chain(address).chain(organisation));
         }
         table
     }

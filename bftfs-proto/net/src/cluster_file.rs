@@ -3,6 +3,7 @@
 //! Every replica and every client reads the same file. It pins the public key of each member, so
 //! that a certificate of the cluster's CA alone makes nobody a member. A joint cluster has no CA.
 
+mod amount;
 mod check;
 mod members;
 mod problem;
@@ -141,7 +142,7 @@ pub(crate) fn unreadable(error: &io::Error) -> String {
     match error.kind() {
         io::ErrorKind::NotFound => {
             "there is no such file. `bftfs-certs` makes the files of a machine: have them in \
-             /etc/bftfs, or say where they are"
+             /etc/bftfs, or say where they are with --dir"
                 .to_owned()
         }
         io::ErrorKind::PermissionDenied => {
@@ -195,9 +196,12 @@ struct Schema {
     durability: String,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     ca: Option<PathBuf>,
+    #[serde(deserialize_with = "amount::read")]
     capacity_bytes: u64,
+    #[serde(deserialize_with = "amount::read")]
     capacity_inodes: u64,
     #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[serde(deserialize_with = "amount::read")]
     memory_bytes: Option<u64>,
     #[serde(default, skip_serializing_if = "is_zero")]
     generation: u64,

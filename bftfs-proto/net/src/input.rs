@@ -1,32 +1,57 @@
 //! What people type and save: sizes, times and text files. All programs read them here, so that a
 //! spelling means the same everywhere.
 
+mod time;
+
 use std::fs::File;
 use std::io::{self, Read as _};
 use std::time::Duration;
 
 use bytesize::ByteSize;
 
+pub use time::{BadTime, PERIOD_YEAR_DAYS, TimeKind};
+
 /// The byte order mark with which editors on Windows begin a file in UTF-8.
 const UTF8_MARK: &[u8] = b"\xef\xbb\xbf";
 /// The longest text of a file that a message repeats in one line, in characters.
 const QUOTED_MAX: usize = 200;
+/// What may stand before "byte", and its unit.
+const SIZE_WORDS: [(&str, &str); 11] = [
+    ("kilo", "kb"),
+    ("mega", "mb"),
+    ("giga", "gb"),
+    ("tera", "tb"),
+    ("peta", "pb"),
+    ("kibi", "kib"),
+    ("mebi", "mib"),
+    ("gibi", "gib"),
+    ("tebi", "tib"),
+    ("pebi", "pib"),
+    ("", "b"),
+];
 
-/// Parses a size such as `1500000`, `200M`, `1.5T` or `10GB`. As in dd(1), `G` and `GiB` count in
-/// units of 1024 and `GB` in units of 1000. Case does not matter.
+/// Parses a size such as `1500000`, `200M`, `1.5 TiB` or `10 gigabytes`. As in dd(1), `G` and `GiB`
+/// count in units of 1024 and `GB` in units of 1000. Case does not matter.
 ///
 /// # Errors
 /// With an explanation, if it is not a size.
 pub fn parse_bytes(text: &str) -> Result<u64, String> {
-    let trimmed = text.trim();
-    // `bytesize` counts a letter alone in units of 1000.
-    let bare = trimmed.ends_with(|c: char| "KMGTP".contains(c.to_ascii_uppercase()));
-    let full = if bare { format!("{trimmed}iB") } else { trimmed.to_owned() };
+    let full = with_full_unit(text.trim().to_ascii_lowercase());
     let has_unit = full.ends_with(|c: char| c.is_ascii_alphabetic());
     let bytes = if has_unit { full.parse().ok().map(|ByteSize(n)| n) } else { full.parse().ok() };
     // TOML integers are signed.
     let bytes = bytes.filter(|bytes| i64::try_from(*bytes).is_ok());
     bytes.ok_or_else(|| format!("{text:?} is no number of bytes like 1500000, 200M or 1T"))
+}
+
+/// Writes the unit as `bytesize` needs it, which counts a letter alone in units of 1000.
+fn with_full_unit(text: String) -> String {
+    if text.ends_with(['k', 'm', 'g', 't', 'p']) {
+        return text + "ib";
+    }
+    let start = text.strip_suffix("bytes").or_else(|| text.strip_suffix("byte"));
+    let short = |(word, unit): &(&str, &str)| Some(format!("{}{unit}", start?.strip_suffix(word)?));
+    SIZE_WORDS.iter().find_map(short).unwrap_or(text)
 }
 
 /// Parses a number of things, with the multiples of [`parse_bytes`]: `1M` is 1,048,576.
@@ -42,11 +67,22 @@ pub fn parse_count(text: &str) -> Result<u64, String> {
 /// # Errors
 /// With an explanation, if it is not a time.
 pub fn parse_duration(text: &str) -> Result<Duration, String> {
-    let trimmed = text.trim();
-    let is_number = trimmed.chars().all(|c| c.is_ascii_digit() || c == '.');
-    let full = if is_number { format!("{trimmed}s") } else { trimmed.to_owned() };
-    humantime::parse_duration(&full)
+    TimeKind::Wait
+        .parse(text)
         .map_err(|_| format!("{text:?} is no time like 30 (seconds), 500ms, 2min or 7days"))
+}
+
+/// Parses a [period](TimeKind::Period) of whole days, such as `2 years`. A number alone is in days.
+///
+/// # Errors
+/// With an explanation, if it is no such period.
+pub fn parse_days(text: &str) -> Result<u32, String> {
+    let day = Duration::from_hours(24).as_nanos();
+    let days = text.parse().ok().or_else(|| {
+        let nanos = TimeKind::Period.parse(text).ok()?.as_nanos();
+        u32::try_from(nanos / day).ok().filter(|_| nanos.is_multiple_of(day))
+    });
+    days.ok_or_else(|| format!("{text:?} is no number of whole days like 90, 6months or 2years"))
 }
 
 /// Returns `text` with its control characters escaped, so that a terminal only shows it.

@@ -9,6 +9,9 @@ pub mod cluster_file;
 #[doc(hidden)]
 pub mod compression;
 pub mod counters;
+#[cfg(feature = "clap")]
+#[doc(hidden)]
+pub mod dir_option;
 mod frame;
 pub mod hosts;
 pub mod identity;

@@ -16,6 +16,7 @@ use bftfs_store::StoreReport;
 use rustix::time::{ClockId, clock_gettime};
 use serde::Serialize;
 
+use super::organisations::Organisations;
 use super::stall::Stall;
 use super::verdict::{Facts, Seat, Trouble, Verdict};
 use super::views::why_not_begun;
@@ -98,6 +99,8 @@ pub struct StatusReport {
 pub(crate) struct Agreed {
     /// By the ids of the replicas.
     addresses: Vec<SocketAddr>,
+    /// Who runs each replica, if that is known.
+    organisations: Vec<Option<String>>,
     /// What each replica reports of its disk.
     disks: Vec<DiskSpace>,
     /// The names of the clients, by "client 1" and so on.
@@ -115,6 +118,7 @@ impl Agreed {
         tree: &Tree,
         links: &Links,
         mut names: BTreeMap<String, String>,
+        organisations: &Organisations,
         now: Wall,
     ) -> Self {
         let ids = || (0..).map(ReplicaId).take(links.replicas());
@@ -125,6 +129,7 @@ impl Agreed {
         Self {
             reservations: ReservationReport::all(&reservations(tree), &history, name_of),
             addresses: ids().filter_map(|id| links.address_of(id)).collect(),
+            organisations: ids().map(|id| organisations.of(id, tree)).collect(),
             disks: ids().map(|id| reported_disk(tree, id)).collect(),
             names,
             capacity: agreed_capacity(tree),
@@ -167,6 +172,7 @@ impl StatusReport {
         let low = self.agreed.reservations.iter().filter(|reservation| reservation.low);
         let facts = Facts {
             seats: (0..).zip(&self.agreed.disks).map(seat).collect(),
+            organisations: self.agreed.organisations.clone(),
             heard: self.heard(),
             faulty_clients: faulty.cloned().collect(),
             slow_primaries: self.replica.slow_primaries.clone(),

@@ -62,6 +62,7 @@ pub(crate) struct Seat {
 pub(crate) struct Facts {
     /// By the ids of the replicas.
     pub(crate) seats: Vec<Seat>,
+    pub(crate) organisations: Vec<Option<String>>,
     /// The replicas that this one hears, including itself.
     pub(crate) heard: usize,
     pub(crate) faulty_clients: Vec<String>,
@@ -124,6 +125,13 @@ impl Facts {
         Verdict { health, faults_tolerated, summary, advice }
     }
 
+    fn replica(&self, id: u32) -> String {
+        match self.organisations.get(id as usize) {
+            Some(Some(name)) => format!("replica {id} ({name})"),
+            _ => format!("replica {id}"),
+        }
+    }
+
     fn slowest_primary(&self) -> Option<&SlowPrimary> {
         self.slow_primaries.iter().find(|slow| {
             let others = self.slow_primaries.iter().filter(|other| other.id != slow.id);
@@ -134,7 +142,8 @@ impl Facts {
 
     fn advice(&self) -> Vec<(Health, String)> {
         let seats = || (0_u32..).zip(&self.seats);
-        let troubles = seats().filter_map(|(id, seat)| Some(seat.trouble.as_ref()?.advice(id)));
+        let troubles =
+            seats().filter_map(|(id, seat)| Some(seat.trouble.as_ref()?.advice(&self.replica(id))));
         let clients = self.faulty_clients.iter().map(|who| {
             (
                 Health::Bad,
@@ -144,7 +153,8 @@ impl Facts {
         let disks = seats().filter_map(|(id, seat)| match seat.disk {
             DiskSpace::Enough => None,
             DiskSpace::Low | DiskSpace::Scarce => Some(format!(
-                "the disk of replica {id} is nearly full: enlarge it, or remove files"
+                "the disk of {} is nearly full: enlarge it, or remove files",
+                self.replica(id)
             )),
         });
         let Self { damaged_blocks: damaged, used_percent: used, waiting_approvals: asked, .. } =
@@ -153,8 +163,9 @@ impl Facts {
             self.lacks_recovery_bounds.then(|| KEPT_FROM_VOTING.into()),
             self.slowest_primary().map(|SlowPrimary { id, views, .. }| {
                 format!(
-                    "calls were slow in {views} views of replica {id}: check its machine and its \
-                     links, or replace it"
+                    "calls were slow in {views} views of {}: check its machine and its links, or \
+                     replace it",
+                    self.replica(*id)
                 )
             }),
             (damaged > 0).then(|| {
@@ -188,7 +199,7 @@ impl Facts {
 }
 
 impl Trouble {
-    fn advice(&self, id: u32) -> (Health, String) {
+    fn advice(&self, replica: &str) -> (Health, String) {
         let (health, what) = match self {
             Self::Proven => (
                 Health::Bad,
@@ -201,14 +212,14 @@ impl Trouble {
             ),
             Self::Down => (Health::Warning, "is not connected: start it, or check the network"),
             Self::Unlinked(why) => {
-                return (Health::Warning, format!("replica {id} is not connected: {why}"));
+                return (Health::Warning, format!("{replica} is not connected: {why}"));
             }
             Self::Waiting(why) => return (Health::Warning, why.clone()),
             Self::Unready(why) => {
-                return (Health::Warning, format!("replica {id} does not take part: {why}"));
+                return (Health::Warning, format!("{replica} does not take part: {why}"));
             }
         };
-        (health, format!("replica {id} {what}"))
+        (health, format!("{replica} {what}"))
     }
 }
 

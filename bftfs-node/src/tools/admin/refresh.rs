@@ -23,7 +23,7 @@ use bftfs_certs::{
     ADMIN, BACKDATING, Subject, cluster_path, forget_keys, leaf_paths, replace_replica,
 };
 use bftfs_net::identity::Certificate;
-use bftfs_net::input::parse_duration;
+use bftfs_net::input::{parse_days, parse_duration};
 use bftfs_net::{ClusterFile, Identity};
 use bftfs_proto::types::ReplicaId;
 use clap::Args;
@@ -63,7 +63,7 @@ pub(crate) struct Refresh {
     #[arg(long, value_name = "TIME", default_value = "1h", value_parser = parse_duration)]
     patience: Duration,
     /// Days until the new certificates expire
-    #[arg(long, default_value_t = 365)]
+    #[arg(long, default_value_t = 365, value_parser = parse_days)]
     days: u32,
     /// Print a line of JSON for each replica that was refreshed
     #[arg(long)]

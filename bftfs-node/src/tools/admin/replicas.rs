@@ -57,8 +57,8 @@ pub(super) struct Addition {
     /// The certificate of its key (PEM), from `bftfs-certs replica`
     #[arg(long)]
     certificate: PathBuf,
-    /// Its address, IP:PORT or NAME:PORT
-    #[arg(long, value_parser = Place::with_port)]
+    /// Its IP address or host name, and :PORT if the port is not 4800
+    #[arg(long)]
     address: Place,
     /// Do not check first that the certificate names this replica, and that it and all others
     /// answer
@@ -73,8 +73,8 @@ pub(super) struct Change {
     /// The certificate of its new key (PEM), from `bftfs-certs replica`
     #[arg(long, required_unless_present = "address")]
     certificate: Option<PathBuf>,
-    /// Its new address, IP:PORT or NAME:PORT
-    #[arg(long, value_parser = Place::with_port)]
+    /// Its new IP address or host name, and :PORT if the port is not 4800
+    #[arg(long)]
     address: Option<Place>,
     /// Do not check first that the certificate names this replica, that a new machine answers, and
     /// that a quorum is left. Without one, the change cannot be undone

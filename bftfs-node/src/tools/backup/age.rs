@@ -5,6 +5,7 @@ use std::str::FromStr;
 use std::time::Duration;
 
 use anyhow::ensure;
+use bftfs_net::input::{BadTime, TimeKind};
 
 /// A time with a unit, and how it was written.
 #[derive(Clone, Debug)]
@@ -14,10 +15,10 @@ pub(super) struct Age {
 }
 
 impl FromStr for Age {
-    type Err = humantime::DurationError;
+    type Err = BadTime;
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
-        Ok(Self { duration: humantime::parse_duration(text)?, text: text.into() })
+        Ok(Self { duration: TimeKind::WithUnit.parse(text)?, text: text.into() })
     }
 }
 

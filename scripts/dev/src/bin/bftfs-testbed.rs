@@ -10,6 +10,7 @@ use std::time::Duration;
 use anyhow::{Context as _, Result};
 use bftfs_dev::testbed::{Isolation, Link, Testbed, parse_rate, run_switch};
 use bftfs_dev::{interrupt, say};
+use bftfs_net::input::TimeKind;
 use clap::{Args, Parser, Subcommand};
 use comfy_table::{Table, presets};
 
@@ -77,7 +78,7 @@ enum Command {
 struct LinkOptions {
     /// Delay of a packet in one direction, such as 20ms. Between two hosts, the longer one of their
     /// links counts
-    #[arg(long, value_parser = humantime::parse_duration)]
+    #[arg(long, value_parser = |text: &str| TimeKind::WithUnit.parse(text))]
     delay: Option<Duration>,
     /// Bits per second in each direction, such as 100mbit or 1gbit
     #[arg(long, value_parser = parse_rate)]

@@ -21,7 +21,8 @@ const BROWSERS: [&str; 3] = ["chromium", "chromium-browser", "google-chrome"];
 fn the_page_shows_every_replica_and_how_many_may_fail() {
     with_cluster(4, |lab| {
         let port = TcpListener::bind("127.0.0.1:0")?.local_addr()?.port();
-        let programs = with_more_options("bftfs-node", &format!("--http {port}"))?;
+        let programs =
+            with_more_options("bftfs-node", &format!("--http {port} --organisation 2=south"))?;
         lab.cluster.install(0, Some(programs.path()))?;
         lab.cluster.restart(0)?;
         let (address, profile) = (format!("http://127.0.0.1:{port}/"), lab.directory("browser")?);
@@ -46,6 +47,7 @@ fn the_page_shows_every_replica_and_how_many_may_fail() {
             ". 1 replica may fail<",
             ">primary<",
             ">itself<",
+            ">2 (south)<",
         ])?;
         lab.cluster.kill(2)?;
         lab.cluster.kill(3)?;

@@ -24,7 +24,7 @@ pub(in crate::tools::admin) enum Command {
         /// Its name: letters, digits and -_.:+
         #[arg(value_parser = snapshot_name)]
         name: String,
-        /// How long it stays, in s, min, h, d, w or y, or `forever`. For more than 30d it needs the
+        /// How long it stays, such as 12h or 6months, or `forever`. For more than 30d it needs the
         /// approvals, and is taken with the last of them
         #[arg(long, value_name = "PERIOD", default_value = "30d", value_parser = keep)]
         keep: Period,
@@ -66,8 +66,8 @@ pub(in crate::tools::admin) struct Retain {
     /// Its name in the root of the file system, such as audit or /audit
     #[arg(value_parser = OsStringValueParser::new().try_map(|path| name_in_root(&path)))]
     pub(super) name: Bytes,
-    /// How long a name stays after its file has last grown, in s, min, h, d, w or y (366 days), or
-    /// `forever`. With 0, all can be removed at once
+    /// How long a name stays after its file has last grown, such as 90days or "7 years", or
+    /// `forever`. A month has 31 days and a year 366. With 0, all can be removed at once
     #[arg(long = "for", value_name = "PERIOD")]
     pub(super) period: Period,
     /// The owner of a new directory, as numbers or as names of this machine; by default root
