@@ -7,6 +7,8 @@ use std::str::FromStr;
 
 /// SIGKILL in a set of signals. The kernel adds it for every signal that ends a process.
 const KILL: u64 = 1 << 8;
+/// The signals that end no process by default: SIGCHLD to SIGURG, and SIGWINCH.
+const HARMLESS: u64 = (0x7f << 16) | (1 << 27);
 
 /// How a thread ends. It closes its files then, and waits for that.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -26,9 +28,23 @@ pub(super) fn ending(thread: u32) -> Option<Ending> {
     if !is_exiting(&stat) {
         return is_killed(&read("status")).then_some(Ending::Signal);
     }
-    // Only the status of wait(2) tells: `exit_group` ends the other threads with a signal.
-    let status = field(&stat, 52).map(ExitStatus::from_raw);
-    Some(if status.is_some_and(|it| it.code().is_some()) { Ending::Exit } else { Ending::Signal })
+    // The flags do not tell: `exit_group` ends the other threads with a signal.
+    let is_signal = match field(&stat, 52) {
+        // Also what Linux shows to those who may not trace the thread.
+        Some(0) => has_fatal_signal(&stat, &read("status")),
+        status => status.map(ExitStatus::from_raw).is_none_or(|it| it.code().is_none()),
+    };
+    Some(if is_signal { Ending::Signal } else { Ending::Exit })
+}
+
+/// What all users can see of a signal that ends a process: it stays pending, or dumps core.
+fn has_fatal_signal(stat: &str, status: &str) -> bool {
+    /// The kernel's `PF_DUMPCORE`, which it sets even if no core is written.
+    const DUMPS_CORE: u32 = 0x200;
+    let set = |name| signals(status, name);
+    let pending = (set("SigPnd") & !KILL) | set("ShdPnd");
+    pending & !(set("SigBlk") | set("SigIgn") | set("SigCgt") | HARMLESS) != 0
+        || field(stat, 9).is_some_and(|flags: u32| flags & DUMPS_CORE != 0)
 }
 
 /// A field of `/proc/TID/stat` by its number in proc(5). The program's name may contain spaces.
@@ -42,13 +58,14 @@ fn is_exiting(stat: &str) -> bool {
     field(stat, 9).is_some_and(|flags: u32| flags & EXITING != 0)
 }
 
-/// Parses `/proc/TID/status`, proc(5).
+/// A set of signals in `/proc/TID/status`, proc(5).
+fn signals(status: &str, name: &str) -> u64 {
+    let line = status.lines().find_map(|line| line.strip_prefix(name)).unwrap_or_default();
+    u64::from_str_radix(line.trim_start_matches(':').trim(), 16).unwrap_or(0)
+}
+
 fn is_killed(status: &str) -> bool {
-    let set = |name: &str| {
-        let line = status.lines().find_map(|line| line.strip_prefix(name)).unwrap_or_default();
-        u64::from_str_radix(line.trim_start_matches(':').trim(), 16).unwrap_or(0)
-    };
-    (set("SigPnd") | set("ShdPnd")) & KILL != 0
+    (signals(status, "SigPnd") | signals(status, "ShdPnd")) & KILL != 0
 }
 
 #[cfg(test)]
@@ -74,6 +91,20 @@ mod tests {
         assert!(is_exiting(&stat(4_194_308)));
         assert!(!is_exiting(&stat(4_194_304)));
         assert!(!is_exiting("") && !is_exiting("nonsense"));
+    }
+
+    #[test]
+    fn a_signal_is_told_from_an_exit_without_the_status_of_the_process() {
+        for end in ["kill -KILL $$", "kill -TERM $$", "kill -ABRT $$", "exit 0", "exit 9"] {
+            let script = format!("ulimit -c 0; {end}");
+            let mut child = Command::new("sh").args(["-c", &script]).spawn().expect("sh runs");
+            let read = |file| fs::read_to_string(format!("/proc/{}/{file}", child.id())).unwrap();
+            while field(&read("stat"), 3) != Some('Z') {
+                std::thread::yield_now();
+            }
+            let is_signal = has_fatal_signal(&read("stat"), &read("status"));
+            assert_eq!(is_signal, child.wait().expect("reaped").code().is_none(), "{end}");
+        }
     }
 
     #[test]
