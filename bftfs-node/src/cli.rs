@@ -72,6 +72,9 @@ enum Command {
         /// disk
         #[arg(long, value_name = "PATH", requires = "import")]
         cold: Option<PathBuf>,
+        /// As for `restore`: the administrators in the cluster file replace those of the archive
+        #[arg(long, requires = "import")]
+        new_administrators: bool,
     },
     /// Create the data directory of a replica that lost its data. It listens to the other replicas
     /// and votes again once it cannot contradict its earlier votes
@@ -360,12 +363,12 @@ fn abort_on_panic() {
 
 fn execute(command: Command) -> anyhow::Result<ExitCode> {
     match command {
-        Command::Format { which, import, cold } => {
+        Command::Format { which, import, cold, new_administrators } => {
             let (paths, id) = which.split()?;
             match import {
                 None => format::format(&paths, id, false)?,
                 Some(archive) => {
-                    format::import_with(&paths, id, &archive, cold.as_deref())?;
+                    format::import_with(&paths, id, &archive, cold.as_deref(), new_administrators)?;
                     eprintln!("{} {UNSIGNED}", archive.display());
                 }
             }

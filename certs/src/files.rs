@@ -2,8 +2,10 @@
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Write as _};
-use std::os::unix::fs::{MetadataExt as _, OpenOptionsExt as _, lchown};
+use std::os::unix::fs::{MetadataExt as _, OpenOptionsExt as _, fchown};
 use std::path::{Path, PathBuf};
+
+use bftfs_net::nofollow;
 
 use crate::CertsError;
 
@@ -40,15 +42,19 @@ pub(crate) fn set_aside(path: &Path) -> Result<(), CertsError> {
 
 /// Reads a text file.
 pub(crate) fn read(path: &Path) -> Result<String, CertsError> {
-    fs::read_to_string(path).map_err(failed("read", path))
+    nofollow::read(path).map_err(failed("read", path))
 }
 
 /// Creates a file that must not exist yet, and syncs it.
 pub(crate) fn create(path: &Path, text: &str, mode: u32) -> Result<(), CertsError> {
+    create_open(path, text, mode).map(drop)
+}
+
+fn create_open(path: &Path, text: &str, mode: u32) -> Result<File, CertsError> {
     let opened = OpenOptions::new().write(true).create_new(true).mode(mode).open(path);
     let written = opened.and_then(|mut file| {
         file.write_all(text.as_bytes())?;
-        file.sync_all()
+        file.sync_all().map(|()| file)
     });
     written.map_err(|error| match error.kind() {
         io::ErrorKind::AlreadyExists => CertsError::Exists(path.into()),
@@ -75,12 +81,17 @@ pub(crate) type Planned = (PathBuf, String, u32);
 
 /// Writes several files of a locked directory. None is changed unless there is room for all. They
 /// belong to the owner of the directory if possible: root may do this for the user of a service.
+/// But a replica's user does not get the key of an administrator.
 pub(crate) fn replace_all(dir: &Path, files: &[Planned]) -> Result<(), CertsError> {
     let owner = fs::metadata(dir).map_err(failed("read", dir))?;
+    let is_of_replica = dir.join("replica.key").exists()
+        || files.iter().any(|(path, ..)| path.ends_with("replica.key"));
     let drafted = files.iter().try_for_each(|(path, text, mode)| {
         remove(&draft(path))?;
-        create(&draft(path), text, *mode)?;
-        let _ = lchown(draft(path), Some(owner.uid()), Some(owner.gid()));
+        let file = create_open(&draft(path), text, *mode)?;
+        if !(is_of_replica && path.ends_with("client.key")) {
+            let _ = fchown(file, Some(owner.uid()), Some(owner.gid()));
+        }
         Ok(())
     });
     if drafted.is_err() {

@@ -183,9 +183,11 @@ pub(crate) fn new_id(dir: &Path, level: Option<u32>) -> anyhow::Result<()> {
     let file = joint::renew_id(dir).context("the cluster keeps its id")?;
     println!("cluster {:?} has the new id {}", file.name, file.id);
     println!("fingerprint {}", fingerprint(&file));
-    println!("Every organisation and user runs this command once. {COMPARE}.");
+    println!("Every organisation runs this command once. {COMPARE}.");
     println!("Then stop each replica, move its data away, restore the same backup, and start it:");
     println!("  bftfs-node restore --from BACKUPS --signed-by {}", former.display());
+    println!("Each user gets a copy of {}, and mounts with", file.path.display());
+    println!("  -o restored=COPY,fingerprint={}", fingerprint(&file).replace(' ', "-"));
     Ok(())
 }
 

@@ -16,6 +16,7 @@ mod client_ids;
 mod deprecated;
 mod error;
 mod files;
+mod follow;
 pub mod joint;
 mod plan;
 
@@ -37,6 +38,7 @@ pub use authority::{Authority, BACKDATING, Key, Period, Subject};
 pub use client_ids::allotted_id;
 pub use deprecated::*;
 pub use error::CertsError;
+pub use follow::follow;
 pub use plan::{ClusterPlan, metadata_bound};
 
 /// Maximum number of days for which a certificate is valid.
@@ -241,7 +243,11 @@ pub fn replace_key(dir: &Path, name: &str, days: u32) -> Result<bool, CertsError
     let authority = Authority::load(dir, &file.name)?;
     let subject = Subject::Client(name.into());
     let id = allotted_id(&leaf_paths(dir, &subject).0);
-    files::set_aside(&dir.join(subject.dir()))?;
+    let own = dir.join(subject.dir());
+    // It may be lost with the key.
+    if own.exists() || file.clients.values().all(|member| member.name != name) {
+        files::set_aside(&own)?;
+    }
     let key = authority.make_leaf_with_id(dir, &file.name, &subject, period, id)?;
     let Some(member) = file.clients.values_mut().find(|member| member.name == name) else {
         copy_ca(dir, &subject)?;

@@ -168,6 +168,18 @@ enum Command {
         #[arg(long)]
         level: Option<u32>,
     },
+    /// Give a client's machine the cluster file of its restored cluster, and keep its own entry.
+    /// `bftfs-mount -o restored=FILE` does the same, and mounts
+    Follow {
+        /// The directory of this machine
+        #[arg(long, default_value = joint_commands::DIR)]
+        dir: PathBuf,
+        /// The fingerprint of a joint cluster, from organisations other than the file's sender
+        #[arg(long, value_name = "DIGITS")]
+        fingerprint: Option<String>,
+        /// The new cluster file
+        file: PathBuf,
+    },
     /// Show the members of a cluster
     Show {
         /// The directory of the cluster's owner, or of this machine in a joint cluster
@@ -284,6 +296,7 @@ fn run_other(command: Command) -> anyhow::Result<()> {
             new_replica(&dir, days, next_address(address.as_ref(), replica), ReplicaId(replica))?;
         }
         Command::NewId { dir, level } => new_id(&dir, level)?,
+        Command::Follow { dir, fingerprint, file } => follow(&dir, &file, fingerprint.as_deref())?,
         Command::Show { dir } => show(&dir, &ClusterFile::load(&cluster_path(&dir))?),
     }
     Ok(())
@@ -297,6 +310,14 @@ fn new_id(dir: &Path, level: Option<u32>) -> anyhow::Result<()> {
     println!("its former cluster file is kept as {}", old.display());
     let steps = AFTER_NEW_ID.replace("FILE", &file.path.display().to_string());
     println!("{}", steps.replace("by FORMER", &format!("by {}", old.display())));
+    Ok(())
+}
+
+fn follow(dir: &Path, restored: &Path, fingerprint: Option<&str>) -> anyhow::Result<()> {
+    let path = cluster_path(dir);
+    let is_new = bftfs_certs::follow(&path, &dir.join("client.crt"), restored, fingerprint);
+    let when = if is_new.context("nothing was changed")? { "now" } else { "already" };
+    println!("{} {when} has the id {}", path.display(), ClusterFile::load(&path)?.id);
     Ok(())
 }
 
@@ -399,15 +420,14 @@ There is a new CA, and DIR/ca.crt trusts it beside the old one. No restart is ne
   3. bftfs-certs new-ca --dir DIR --finish, and copy DIR/ca.crt once more";
 
 const AFTER_NEW_ID: &str = "\
-Now, on every machine of the cluster:
+Next:
   1. unmount the file system, stop the replicas, and move their data directories away
-  2. replace the old cluster file with FILE, unless it is the same file
+  2. copy FILE and the former file to each replica
   3. for each replica: bftfs-node restore --from BACKUPS --signed-by FORMER ...
      or bftfs-node format --import ARCHIVE ..., all with the same backup or archive
      (without --import, the cluster starts empty)
-  4. start the replicas and mount again. Certificates and keys stay valid
-Clients with a cluster file of their own (`bftfs-node admin add --out`) need a new one, too:
-bftfs-node admin list, then admin set NAME --out";
+  4. start the replicas. Certificates and keys stay valid
+  5. each user gets a copy of FILE, and mounts with -o restored=COPY";
 
 /// Asks for confirmation before a client gets full access. A script is only warned.
 fn confirm(name: &str) -> anyhow::Result<()> {

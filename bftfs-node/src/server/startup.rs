@@ -1,5 +1,6 @@
 //! Recovers a replica from its cluster file, certificate and data directory.
 
+use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -13,7 +14,9 @@ use bftfs_proto::types::{ReplicaId, Seq};
 use bftfs_store::data::{self, Opened};
 use bftfs_store::journal::Journal;
 use bftfs_store::{DataError, DataOptions, Owner, Store, StoreBlocks, SyncPolicy};
+use rustix::process::geteuid;
 use tokio::sync::mpsc::UnboundedReceiver;
+use tracing::warn;
 
 use super::storage::Storage;
 use super::{disk_space, parting, relaunch};
@@ -72,6 +75,7 @@ impl Node {
         let options = storage.apply(options, &paths.data, &owner)?;
         let alone = file.replicas.len() == 1;
         let options = DataOptions { others: !alone, ..options };
+        warn_of_other_owner(&paths.data);
         let site = site(&paths.data);
         let mut opened = data::open(&site, &owner, &options)?;
         let mut remains = opened.remains(&site.disk)?;
@@ -101,6 +105,17 @@ impl Node {
             damaged,
             store,
         })
+    }
+}
+
+fn warn_of_other_owner(data: &Path) {
+    let owner = data.join("identity").metadata().map(|it| it.uid());
+    if let (Ok(owner @ 1..), true) = (owner, geteuid().is_root()) {
+        let data = data.display();
+        warn!(
+            "root runs the replica of user {owner}, who cannot use the files that it makes. Before \
+             that user runs it again: chown -R {owner} {data}"
+        );
     }
 }
 

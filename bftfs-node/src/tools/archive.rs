@@ -13,11 +13,12 @@
 //!     hash    32   BLAKE3 of all before it
 //! ```
 
-use std::fs::{self, File, Permissions};
+use std::fs::{self, File};
 use std::io::{self, BufReader, BufWriter, Read, Write};
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 
+use bftfs_net::nofollow;
 use bftfs_state::{Block, Digest, MAX_VALUE, is_block, lost_mark};
 use tracing::warn;
 
@@ -55,10 +56,8 @@ impl Writer {
         let mut name = path.file_name().unwrap_or_default().to_owned();
         name.push(".new");
         let new = path.with_file_name(name);
-        let file = File::create(&new)?;
-        // The archive contains the files of all users. A file left by an earlier attempt may have
-        // another mode.
-        file.set_permissions(Permissions::from_mode(0o600))?;
+        // The archive contains the files of all users.
+        let file = nofollow::create(&new, 0o600)?;
         let mut file = Hashed::new(BufWriter::with_capacity(BUFFER, file));
         file.write_all(&MAGIC)?;
         let version = if head.cluster.is_some() { VERSION } else { 1 };

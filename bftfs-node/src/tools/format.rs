@@ -17,7 +17,8 @@ use bftfs_store::data::{self, Fill};
 use bftfs_store::records::entry;
 use bftfs_store::{LoadedCheckpoint, Store};
 
-use super::{archive, migrate, used_ids};
+use super::owner::as_owner;
+use super::{archive, migrate, succession, used_ids};
 use crate::bucket::ColdSettings;
 use crate::level::known_level;
 use crate::server::startup::{Member, Paths};
@@ -35,7 +36,7 @@ pub fn format(paths: &Paths, me: ReplicaId, lost: bool) -> anyhow::Result<()> {
     if !lost {
         used_ids::check(&paths.data, &owner)?;
     }
-    data::format(&site(&paths.data), &owner, &options, &records)?;
+    as_owner(&paths.data, || data::format(&site(&paths.data), &owner, &options, &records))?;
     used_ids::note(&paths.data, &owner);
     Ok(())
 }
@@ -48,7 +49,7 @@ pub fn format(paths: &Paths, me: ReplicaId, lost: bool) -> anyhow::Result<()> {
 /// As [`format()`], or if the archive comes from a cluster with the same id, is truncated or
 /// altered, or contains a broken file system. No data directory is created then.
 pub fn import(paths: &Paths, me: ReplicaId, archive: &Path) -> anyhow::Result<()> {
-    import_with(paths, me, archive, None)
+    import_with(paths, me, archive, None, false)
 }
 
 /// Like [`import`]. With the path of a bucket's settings, packs go cold meanwhile.
@@ -57,6 +58,7 @@ pub(crate) fn import_with(
     me: ReplicaId,
     archive: &Path,
     cold: Option<&Path>,
+    new_administrators: bool,
 ) -> anyhow::Result<()> {
     let member = Member::load(paths, me)?;
     cold.map(ColdSettings::load).transpose()?;
@@ -100,17 +102,17 @@ pub(crate) fn import_with(
             Some(broken) => {
                 Err(io::Error::other(format!("its file system breaks a rule: {broken}")))
             }
+            // A joint cluster takes no clients from an archive anyway.
+            None if new_administrators && !file.is_joint() => {
+                known_level(&loaded.service)?;
+                known_level(&succession::appoint(store, loaded.root, &file)?)
+            }
             None => known_level(&loaded.service),
         }
     };
-    data::format_with(
-        &site(&paths.data),
-        &owner,
-        &options,
-        &[],
-        Some(Fill { write: &mut fill, cold }),
-    )
-    .with_context(|| format!("the archive {} is not imported", archive.display()))?;
+    let fill = Some(Fill { write: &mut fill, cold });
+    as_owner(&paths.data, || data::format_with(&site(&paths.data), &owner, &options, &[], fill))
+        .with_context(|| format!("the archive {} is not imported", archive.display()))?;
     used_ids::note(&paths.data, &owner);
     Ok(())
 }

@@ -142,9 +142,11 @@ fn convert(tree: &mut Tree) -> bool {
 
 /// Converts the file system that was just imported into `store`, if it is of that release.
 pub(crate) fn convert_imported(store: &mut Store, loaded: &mut Loaded) -> io::Result<()> {
-    if !convert(&mut loaded.service) {
-        return Ok(());
-    }
+    if convert(&mut loaded.service) { store_changed(store, loaded) } else { Ok(()) }
+}
+
+/// Replaces the checkpoint of an import or a restore, whose file system was changed.
+pub(super) fn store_changed(store: &mut Store, loaded: &mut Loaded) -> io::Result<()> {
     let sealed = loaded.service.seal();
     loaded.root = StateRoot { service: sealed.root, ..loaded.root };
     store.write_checkpoint(&NewCheckpoint {

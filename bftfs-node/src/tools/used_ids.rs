@@ -12,6 +12,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, ensure};
 use bftfs_store::Owner;
+use rustix::fs::{Mode, OFlags, fchmod, open};
 use tracing::warn;
 
 /// The suffix of the list's name, after the name of the data directory.
@@ -48,7 +49,14 @@ pub(crate) fn check(data: &Path, owner: &Owner) -> anyhow::Result<()> {
 /// Records that this replica has started.
 pub(crate) fn note(data: &Path, owner: &Owner) {
     let path = list(data);
-    let appended = File::options().create(true).append(true).open(&path).and_then(|mut file| {
+    let flags = OFlags::WRONLY | OFlags::CREATE | OFlags::APPEND | OFlags::NOFOLLOW;
+    let public = Mode::from_raw_mode(0o644);
+    let opened = open(&path, flags | OFlags::CLOEXEC, public).map_err(io::Error::from);
+    let appended = opened.map(File::from).and_then(|mut file| {
+        if file.metadata()?.len() == 0 {
+            // In spite of the umask: the replica's user may run the next command.
+            let _ = fchmod(&file, public);
+        }
         writeln!(file, "{}", line(owner))?;
         file.sync_all()
     });

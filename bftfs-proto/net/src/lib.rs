@@ -19,6 +19,8 @@ pub mod input;
 pub mod links;
 pub mod log;
 mod members;
+#[doc(hidden)]
+pub mod nofollow;
 mod presented;
 mod reread;
 mod roots;

@@ -12,7 +12,7 @@ use std::path::Path;
 use bftfs_host::Remains;
 use bftfs_proto::codec;
 use bftfs_proto::level::first_level;
-use tracing::warn;
+use tracing::{info, warn};
 
 use crate::cold::objects::remember_settings;
 use crate::device::DirectoryLock;
@@ -281,10 +281,7 @@ fn create(
     if let Some(fill) = fill {
         let brought = create_filled(site, seal, *options, &lock, fill)?;
         if brought > level {
-            warn!(
-                "these files are of a cluster at level {brought}, so this one begins there and not \
-                 at level {level}: every replica needs a program of level {brought}"
-            );
+            info!("these files are of level {brought}: every replica needs a program that has it");
             level = brought;
         }
     }

@@ -361,6 +361,10 @@ fn free_ids(clients: &[KnownClient]) -> impl Iterator<Item = ClientId> {
 
 /// The name of a client, or else its id.
 pub(super) fn name_of(clients: &[KnownClient], id: ClientId) -> String {
+    // `restore --new-administrators` logs its changes under this id.
+    if id == ClientId(0) && clients.iter().all(|known| known.id != id) {
+        return super::guard::OPERATORS.into();
+    }
     let known = clients.iter().find(|known| known.id == id && !known.client.name.is_empty());
     known.map_or_else(|| id.to_string(), |known| known.client.name.clone())
 }

@@ -14,7 +14,7 @@ use crate::period::date;
 pub(super) const GUARDED: &str = "approvals also cover the access of clients and the capacity, and \
                                   changes are logged";
 const TOO_EARLY: &str = "this needs a cluster of level 2: see `bftfs-node status`";
-const OPERATORS: &str = "the operators of the replicas";
+pub(super) const OPERATORS: &str = "the operators of the replicas";
 
 fn is_restore(change: &Operation) -> bool {
     matches!(change, Operation::ChangeHistory(HistoryChange::Restored { .. }))

@@ -1,7 +1,7 @@
 //! The command line of `bftfs-node backup`, and what it prints.
 
 use std::fs::{self, Permissions};
-use std::io;
+use std::io::{self, Write as _};
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
@@ -252,8 +252,9 @@ fn write_metrics(path: &Path, since_epoch: Duration) -> io::Result<()> {
     const NAME: &str = "bftfs_backup_timestamp_seconds";
     let (new, seconds) = (path.with_added_extension("new"), since_epoch.as_secs());
     let head = format!("# HELP {NAME} The time of the last backup\n# TYPE {NAME} gauge");
-    fs::write(&new, format!("{head}\n{NAME} {seconds}\n"))?;
-    fs::set_permissions(&new, Permissions::from_mode(0o644))?;
+    let mut file = bftfs_net::nofollow::create(&new, 0o644)?;
+    writeln!(file, "{head}\n{NAME} {seconds}")?;
+    file.set_permissions(Permissions::from_mode(0o644))?;
     fs::rename(new, path)
 }
 

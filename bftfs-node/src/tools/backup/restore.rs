@@ -2,7 +2,7 @@
 
 use std::fmt;
 use std::io;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::sync::Arc;
 
 use anyhow::{Context as _, ensure};
@@ -15,6 +15,7 @@ use bftfs_state::Block;
 use bftfs_store::data::{self, Fill};
 use bftfs_store::{LoadedCheckpoint, Store};
 use serde::Serialize;
+use tracing::warn;
 
 use super::directory::Directory;
 use super::folder::Access;
@@ -27,9 +28,10 @@ use crate::server::startup::{Member, Paths};
 use crate::site::site;
 use crate::tools::archive::warn_of_mark;
 use crate::tools::checked::open_untrusted;
+use crate::tools::owner::as_owner;
 use crate::tools::progress::progress_bar;
 use crate::tools::scratch::Scratch;
-use crate::tools::used_ids;
+use crate::tools::{succession, used_ids};
 
 /// Which backup to restore, and whom to believe.
 #[derive(Clone, Debug, clap::Args)]
@@ -48,6 +50,10 @@ pub(crate) struct Restore {
     /// Whoever has collected these keys can have forged it
     #[arg(long)]
     pub(super) accept_former_keys: bool,
+    /// For lost keys: the administrators in the cluster file replace all those of the backup. Give
+    /// it on every replica or on none
+    #[arg(long)]
+    pub(super) new_administrators: bool,
     /// As for `run`: contents move there meanwhile, so they need not fit on the local disk
     #[arg(long, value_name = "PATH")]
     pub(super) cold: Option<PathBuf>,
@@ -72,8 +78,7 @@ pub(super) struct Restored {
 /// Checks a backup and creates a data directory with its file system. After an error there is none.
 pub(super) fn restore(paths: &Paths, me: ReplicaId, what: &Restore) -> anyhow::Result<Restored> {
     let member = Member::load(paths, me)?;
-    let cold = what.cold.as_deref();
-    cold.map(ColdSettings::load).transpose()?;
+    what.cold.as_deref().map(ColdSettings::load).transpose()?;
     let old = ClusterFile::load(&what.signed_by)?;
     let dir = Directory::open(&what.from, Access::Read)?;
     let name = dir.find(what.backup.as_deref())?;
@@ -106,7 +111,8 @@ pub(super) fn restore(paths: &Paths, me: ReplicaId, what: &Restore) -> anyhow::R
         refused(),
         former_keys(&backup)
     );
-    let admitted = create(paths, &member, &backup, &dir.packs()?, cold).with_context(refused)?;
+    let admitted =
+        create(paths, &member, &backup, &dir.packs()?, &old, what).with_context(refused)?;
     used_ids::note(&paths.data, &member.owner);
     Ok(Restored { cluster_name: old.name, backup: Summary::of(&backup), signed, admitted })
 }
@@ -131,7 +137,8 @@ fn create(
     member: &Member,
     backup: &Certified,
     packs: &Packs,
-    cold: Option<&Path>,
+    old: &ClusterFile,
+    what: &Restore,
 ) -> anyhow::Result<Admitted> {
     let StateRoot { time, service, .. } = backup.root;
     // Finds a missing page before anything is written.
@@ -164,18 +171,23 @@ fn create(
         });
         store.import(checkpoint.clone(), sessions.added.iter().cloned().map(Ok).chain(blocks))?;
         drop(seen);
-        let tree = open_untrusted(service, Arc::new(store.blocks())).map_err(failed)?;
+        let mut tree = open_untrusted(service, Arc::new(store.blocks())).map_err(failed)?;
+        let level = known_level(&tree)?;
+        if what.new_administrators {
+            tree = succession::appoint(store, root, &member.file)?;
+        }
+        for name in succession::locked_out(&tree, old, &member.file) {
+            warn!(
+                "the key of {name:?} in the cluster file cannot administer. If too few others can, \
+                 restore again, under another id and with --new-administrators"
+            );
+        }
         admitted = Some(Admitted::of(&tree, &member.file));
-        known_level(&tree)
+        Ok(level)
     };
-    let options = member.options_for(&paths.data);
-    data::format_with(
-        &site(&paths.data),
-        &member.owner,
-        &options,
-        &[],
-        Some(Fill { write: &mut fill, cold }),
-    )?;
+    let (site, options) = (site(&paths.data), member.options_for(&paths.data));
+    let fill = Some(Fill { write: &mut fill, cold: what.cold.as_deref() });
+    as_owner(&paths.data, || data::format_with(&site, &member.owner, &options, &[], fill))?;
     Ok(admitted.expect("the store was filled"))
 }
 

@@ -183,7 +183,15 @@ impl World {
         let paths =
             Paths { cluster: cluster_path(dir), certificate, key, data: site.path().join("d") };
         let (from, backup) = (self.backups(), None);
-        let what = Restore { from, backup, signed_by, accept_former_keys, cold: None, json: false };
+        let what = Restore {
+            from,
+            backup,
+            signed_by,
+            accept_former_keys,
+            new_administrators: false,
+            cold: None,
+            json: false,
+        };
         let restored = restore(&paths, ReplicaId(0), &what).map_err(|error| format!("{error:#}"));
         assert_eq!(paths.data.join("identity").exists(), restored.is_ok());
         restored

@@ -110,7 +110,13 @@ pub(crate) fn log_restore(tree: &mut Tree, time: Time, backup: Digest) {
     }
 }
 
-fn log(tree: &mut Tree, time: Time, change: Operation, by: ClientId, approved_by: Vec<ClientId>) {
+pub(super) fn log(
+    tree: &mut Tree,
+    time: Time,
+    change: Operation,
+    by: ClientId,
+    approved_by: Vec<ClientId>,
+) {
     let counter = if is_guarded(tree) {
         GUARD_KEY
     } else if has(tree, Feature::UnguardedLog) {

@@ -21,6 +21,7 @@ use crate::operation::{Operation, Outcome, RegisteredClient, Response, Rule};
 use crate::state::{Reader, Writer};
 
 pub use crate::admin::paths::PATHS_MAX;
+pub use crate::admin::succession::replace_administrators;
 pub use crate::deprecated::clients::*;
 
 /// Maximum number of clients that have a record. From level 2 on, as many again can be revoked.
@@ -127,7 +128,7 @@ pub(crate) fn clear(tree: &mut Tree) {
     tree.remove(REGISTRY_KEY);
 }
 
-fn put(tree: &mut Tree, id: ClientId, new: &RegisteredClient, now: Time) {
+pub(super) fn put(tree: &mut Tree, id: ClientId, new: &RegisteredClient, now: Time) {
     let old = client(tree, id);
     let mut registry = registry(tree);
     registry.generation += 1;

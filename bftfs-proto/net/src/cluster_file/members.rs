@@ -2,9 +2,9 @@
 //! anew, so that they find the others again after a restart.
 
 use std::collections::BTreeMap;
-use std::fs::{self, File, OpenOptions};
+use std::fs::{self, File};
 use std::io::{self, Write as _};
-use std::os::unix::fs::{MetadataExt as _, OpenOptionsExt as _, PermissionsExt as _, fchown};
+use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _, fchown};
 use std::path::Path;
 use std::sync::{Mutex, PoisonError};
 
@@ -16,6 +16,7 @@ use tracing::{info, warn};
 
 use super::check::Checker;
 use super::{ClusterFile, FormerSchema, Problem, RemovedSchema, ReplicaMember, Schema, hex};
+use crate::nofollow;
 
 /// More changes than any cluster has.
 const GENERATION_MAX: u64 = 1 << 32;
@@ -94,14 +95,12 @@ fn update(
     }
     file.follow(members);
     // A link is followed, so that it stays one.
-    let path = fs::canonicalize(path)?;
-    let former = fs::metadata(&path)?;
+    let (path, former) = nofollow::resolve(path)?;
     let mode = former.mode();
     let mut name = path.file_name().unwrap_or_default().to_owned();
     name.push(format!(".{}", std::process::id()));
     let new = path.with_file_name(name);
-    let written = OpenOptions::new().write(true).create(true).truncate(true).mode(mode).open(&new);
-    let written = written.and_then(|mut new| {
+    let written = nofollow::create(&new, mode).and_then(|mut new| {
         // Root's mount and a replica may share the file. Only root can give it away, and others
         // only to their own groups.
         let _kept = fchown(&new, Some(former.uid()), Some(former.gid()))

@@ -34,7 +34,8 @@ fn keep_out(path: &Path, mended: &mut usize) -> Result<(), DataError> {
         for entry in fs::read_dir(path).map_err(DataError::io("read", path))? {
             let entry = entry.map_err(DataError::io("read", path))?;
             let kind = entry.file_type().map_err(DataError::io("examine", path))?;
-            if kind.is_dir() || kind.is_file() {
+            // That of a new disk is root's.
+            if kind.is_dir() && entry.file_name() != "lost+found" || kind.is_file() {
                 match keep_out(&entry.path(), mended) {
                     // A backup may be changing its catalog.
                     Err(error) if error.is_loss() => {}

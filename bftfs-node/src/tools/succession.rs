@@ -1,0 +1,54 @@
+//! `--new-administrators`: those of the cluster file replace those of a backup or archive.
+
+use std::io;
+use std::sync::Arc;
+
+use bftfs_fs::{RegisteredClient, registry};
+use bftfs_net::ClusterFile;
+use bftfs_proto::Tree;
+use bftfs_proto::message::StateRoot;
+use bftfs_proto::replica::Loaded;
+use bftfs_state::Source;
+use bftfs_store::Store;
+
+use super::migrate::store_changed;
+use crate::server::startup::service;
+
+/// Changes the checked state that a new store begins with, and returns its file system.
+pub(super) fn appoint(store: &mut Store, root: StateRoot, file: &ClusterFile) -> io::Result<Tree> {
+    let source: Arc<dyn Source> = Arc::new(store.blocks());
+    let loaded = Loaded::open(root, &source).and_then(|it| it.with_resident(&service(file)));
+    let mut loaded = loaded.map_err(io::Error::other)?;
+    let (new, path) = (file.administrators(), file.path.display());
+    if new.is_empty() {
+        return Err(io::Error::other(format!("{path} has no client with `admin = true`")));
+    }
+    for id in &new {
+        let name = &file.clients[id].name;
+        let is_another = |it: &RegisteredClient| it.key.is_some() && it.name != *name;
+        if let Some(other) = registry::client(&loaded.service, *id).filter(is_another) {
+            return Err(io::Error::other(format!(
+                "{path} gives the administrator {name:?} the id {id}, which {:?} has: make that \
+                 file again, with just the clients or founders that the cluster began with",
+                other.name
+            )));
+        }
+    }
+    registry::replace_administrators(&mut loaded.service, &new, file.is_joint(), root.time);
+    store_changed(store, &mut loaded)?;
+    Ok(loaded.service)
+}
+
+/// The administrators in `new` whose keys this state does not accept. One that was dismissed counts
+/// only if it has got a new key since `old`.
+pub(super) fn locked_out(tree: &Tree, old: &ClusterFile, new: &ClusterFile) -> Vec<String> {
+    let refused = new.clients.iter().filter(|(_, listed)| listed.admin).filter(|(id, listed)| {
+        let record = registry::client(tree, **id).unwrap_or_default();
+        if record.rule.is_some_and(|rule| rule.admin) {
+            record.key.is_some_and(|key| key != listed.key)
+        } else {
+            old.principal(&listed.key).is_none()
+        }
+    });
+    refused.map(|(_, listed)| listed.name.clone()).collect()
+}
