@@ -9,6 +9,7 @@ mod attack;
 mod backup;
 mod check;
 mod cold;
+mod receipt;
 mod replicas;
 mod users;
 
@@ -23,7 +24,7 @@ use bftfs_dev::{Garage, Proxy, say};
 use bftfs_proto::level::LEVEL;
 
 use self::users::{ALICE, AUDITOR, BOB, MOUNT, THIEF};
-use super::{RELEASE_0_2_0, released};
+use super::{RELEASE_0_2_0, RELEASE_0_3_0, released};
 use crate::joint::{EAST, Hosts, NEWCOMER, NORTH, SOUTH, WEST};
 use crate::testbed::with_bare_testbed;
 use crate::timing::bound;
@@ -49,7 +50,7 @@ struct Life<'a> {
 #[test]
 fn every_synced_byte_outlives_all_that_happens_to_a_cluster() -> Result<()> {
     Garage::require()?;
-    let old = released(RELEASE_0_2_0)?;
+    let (old, next) = (released(RELEASE_0_2_0)?, released(RELEASE_0_3_0)?);
     with_bare_testbed(Link::default(), |testbed, dir| {
         let mut life = Life {
             hosts: Hosts::new(testbed),
@@ -60,15 +61,17 @@ fn every_synced_byte_outlives_all_that_happens_to_a_cluster() -> Result<()> {
             seen: BTreeSet::new(),
         };
         life.step("found a cluster with 0.2.0, and fill it", |life| life.found(&old))?;
-        life.step("upgrade under load", |life| life.upgrade())?;
+        life.step("upgrade to 0.3.0 under load", |life| life.upgrade(Some(&next), 2, 3))?;
         life.step("retain a log, and schedule snapshots", Life::keep_history)?;
+        life.step("upgrade from 0.3.0 under load", |life| life.upgrade(None, 3, LEVEL))?;
         life.step("move two replicas to Garage", Life::move_to_garage)?;
         life.step("lose a disk", |life| life.lose_disk())?;
         life.step("replace an organisation", Life::replace_west)?;
         life.step("a client destroys all it can", Life::suffer_attack)?;
         life.step("restore from a snapshot", |life| life.restore_snapshot())?;
         life.step("restore from a backup", |life| life.restore_backup())?;
-        life.step("work on", Life::work_on)
+        life.step("work on", Life::work_on)?;
+        life.step("prove the log to an outsider", |life| life.prove_log())
     });
     Ok(())
 }
@@ -97,23 +100,26 @@ impl Life<'_> {
         self.under_load(|| self.back_up().map(drop))
     }
 
-    /// `docs/upgrading.md`.
-    fn upgrade(&self) -> Result<()> {
+    /// `docs/upgrading.md`: to a release or to today's programs, and so from one level to another.
+    fn upgrade(&self, release: Option<&Path>, from: u32, to: u32) -> Result<()> {
         self.under_load(|| {
             for host in self.replicas {
-                ensure!(self.status(host)?["agreed_level"] == 2, "the level rose without {host}");
-                self.hosts.testbed.install(host, None)?;
+                ensure!(
+                    self.status(host)?["agreed_level"] == from,
+                    "the level rose without {host}"
+                );
+                self.hosts.testbed.install(host, release)?;
                 self.restart(host)?;
                 self.wait_for_work()?;
             }
             self.on_each_replica(|host| {
                 eventually(|| {
-                    ensure!(self.status(host)?["agreed_level"] == LEVEL, "the level does not rise");
+                    ensure!(self.status(host)?["agreed_level"] == to, "the level does not rise");
                     Ok(())
                 })
             })
         })?;
-        self.hosts.testbed.install(ALICE, None)?;
+        self.hosts.testbed.install(ALICE, release)?;
         self.bash(ALICE, &format!("umount $mount; {MOUNT}"))
     }
 

@@ -24,10 +24,12 @@ impl Life<'_> {
 
     /// Waits for what `docs/upgrading.md` asks before the next replica's turn.
     pub(super) fn wait_until_ready(&self, host: &str) -> Result<()> {
+        let program = self.hosts.run(host, "bftfs-node --version")?;
+        let version = program.split_whitespace().nth(1).context("no version")?;
         eventually(|| {
             let said = self.hosts.run(host, "bftfs-node status")?;
             let is_ready = !said.contains("NOT READY") && !said.contains("DOWN");
-            ensure!(is_ready && said.contains(env!("CARGO_PKG_VERSION")), "{host}: {said}");
+            ensure!(is_ready && said.contains(version), "{host}: {said}");
             Ok(())
         })
     }
