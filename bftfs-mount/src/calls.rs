@@ -33,6 +33,7 @@ mod attributes;
 mod borders;
 mod contents;
 mod directories;
+mod failures;
 mod groups;
 mod handles;
 mod known;
@@ -49,13 +50,14 @@ mod truncate;
 mod wal;
 
 use std::fmt;
-use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
+use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
 use bftfs_fs::{Ino, Operation};
 
 pub use contents::{ReadHow, WriteTo};
+pub(crate) use failures::{Attempt, LogErrors};
 pub use groups::Requester;
 pub(crate) use known::{Node, Place};
 pub use listing::Listing;
@@ -69,6 +71,7 @@ use crate::session::mapped::Mapped;
 use crate::session::wire::Answer;
 use crate::session::{Backend, Completion, Connection, Error, Session};
 use attribute_cache::{AttributeCache, CacheAccess};
+use failures::FailureLog;
 use groups::Groups;
 use handles::{Handle, Handles};
 use known::Known;
@@ -90,6 +93,7 @@ struct Inner<C> {
     mapped: Mapped,
     /// The index of SQLite whose refusal was logged last.
     refused_index: AtomicU64,
+    failures: OnceLock<FailureLog>,
 }
 
 impl<C> Clone for Volume<C> {
@@ -144,6 +148,7 @@ impl<C: Backend> Volume<C> {
             lookups: Lookups::default(),
             mapped: Mapped::default(),
             refused_index: AtomicU64::new(0),
+            failures: OnceLock::new(),
         };
         Self { inner: Arc::new(inner) }
     }

@@ -50,6 +50,9 @@ pub struct Cli {
     /// to one of the cluster, and can be repeated. Other ids show as nobody, and get no access.
     /// The option compress sends large writes compressed, for thin links. Their sizes on the
     /// network then tell something of their contents.
+    /// With log_errors, each failed call is logged with its cause; log_errors=all includes lookups
+    /// of absent names. After a restore, restored=FILE replaces the cluster file with that one, but
+    /// keeps this client's entry. A joint cluster also needs fingerprint=DIGITS.
     #[arg(short = 'o', value_name = "OPTION,…", value_delimiter = ',')]
     pub options: Vec<String>,
     /// Memory for files in directories that only this mount uses, such as 512M; an eighth of the

@@ -9,6 +9,7 @@
 //! Requests that are not implemented are answered with ENOSYS. The kernel remembers that and uses a
 //! fallback.
 
+mod asked;
 mod convert;
 mod filesystem;
 mod indexes;

@@ -8,7 +8,7 @@ use bftfs_net::input::parse_duration;
 use fuser::{Config, MountOption, SessionACL};
 use rustix::mount::MountFlags;
 
-use crate::calls::Policy;
+use crate::calls::{LogErrors, Policy};
 use crate::session::Mode;
 
 /// Options without an effect here: for programs that read /etc/fstab, or for what always holds.
@@ -43,6 +43,8 @@ const IGNORED_PREFIXES: &[&str] = &["x-", "X-", "comment=", "user="];
 const SNAPSHOT: &str = "snapshot=";
 const ASYNC_APPEND: &str = "async_append";
 const COMPRESS: &str = "compress";
+const LOG_ERRORS: &str = "log_errors";
+const LOG_ALL_ERRORS: &str = "log_errors=all";
 /// `NAME_MAX` of limits.h.
 const NAME_BYTES_MAX: usize = 255;
 
@@ -104,7 +106,8 @@ pub enum OptionsError {
          suid, nosuid, exec, noexec, nosymfollow, hard, soft, rdirplus, nordirplus, strictatime, \
          relatime, noatime, diratime, nodiratime, cache=none, cache=read, cache=all, commit=TIME, \
          sync, async, dirsync, lazytime, page_cache, actimeo=SECONDS, snapdir=NAME, fsname=NAME, \
-         subtype=NAME, async_append, compress, snapshot=NAME, uidmap=RANGE, gidmap=RANGE"
+         subtype=NAME, async_append, compress, snapshot=NAME, uidmap=RANGE, gidmap=RANGE, \
+         log_errors, log_errors=all, restored=FILE, fingerprint=DIGITS"
     )]
     Unknown(String),
     /// An option whose value is missing or has a comma, backslash or control character.
@@ -183,7 +186,7 @@ impl MountOptions {
             "symfollow" => self.symfollow = true,
             "nosymfollow" => self.symfollow = false,
             // The first is the default of `--timeout`. The others have no fields.
-            "hard" | ASYNC_APPEND | COMPRESS => {}
+            "hard" | ASYNC_APPEND | COMPRESS | LOG_ERRORS | LOG_ALL_ERRORS => {}
             "cache=none" => self.cache = Some(CacheLevel::None),
             "cache=read" => self.cache = Some(CacheLevel::Read),
             "cache=all" => self.cache = Some(CacheLevel::All),
@@ -218,7 +221,7 @@ impl MountOptions {
         let place = match key {
             "fsname" => Some(&mut self.fsname),
             "subtype" => Some(&mut self.subtype),
-            "snapshot" | "uidmap" | "gidmap" => None,
+            "snapshot" | "uidmap" | "gidmap" | "restored" | "fingerprint" => None,
             _ => return Err(OptionsError::Unknown(word.to_owned())),
         };
         if value.is_empty() || value.contains(|c: char| c == ',' || c == '\\' || c.is_control()) {
@@ -344,6 +347,20 @@ pub(crate) fn has_compress(words: &[String]) -> bool {
 /// The name of the snapshot that valid options mount.
 pub(crate) fn snapshot(words: &[String]) -> Option<&str> {
     words.iter().rev().find_map(|word| word.strip_prefix(SNAPSHOT))
+}
+
+/// Which failed calls the options have logged.
+pub(crate) fn log_errors(words: &[String]) -> Option<LogErrors> {
+    words.iter().rev().find_map(|word| match word.as_str() {
+        LOG_ERRORS => Some(LogErrors::Unusual),
+        LOG_ALL_ERRORS => Some(LogErrors::All),
+        _ => None,
+    })
+}
+
+/// The values of `restored` and `fingerprint`.
+pub(crate) fn restored(words: &[String]) -> [Option<&str>; 2] {
+    ["restored=", "fingerprint="].map(|key| words.iter().rev().find_map(|it| it.strip_prefix(key)))
 }
 
 fn flag_if(yes: bool, flag: MountFlags) -> MountFlags {

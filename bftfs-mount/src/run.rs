@@ -25,7 +25,8 @@ use crate::ids::IdMap;
 use crate::mappings::Mappings;
 use crate::ops::{MountFacts, OperatedMount};
 use crate::options::{
-    CacheLevel, MountOptions, actimeo, has_async_append, has_compress, snapshot, snapshot_directory,
+    CacheLevel, MountOptions, actimeo, has_async_append, has_compress, log_errors, restored,
+    snapshot, snapshot_directory,
 };
 use crate::rescue::{RescuePlaces, Rescuer};
 use crate::serve::Watch;
@@ -83,6 +84,7 @@ pub fn run(cli: Cli) -> Result<(), MountError> {
     let ids = IdMap::parse(&cli.options, uid, gid).or_status(EXIT_USAGE)?;
     let cli = with_absolute_paths(cli).or_status(EXIT_SYSTEM)?;
     let _log = log::start(cli.log.as_deref(), cli.background).or_status(EXIT_SYSTEM)?;
+    follow_restore(&cli)?;
     if cli.background {
         let left = std::env::set_current_dir("/").context("cannot leave the working directory");
         left.or_status(EXIT_SYSTEM)?;
@@ -136,6 +138,22 @@ pub fn run(cli: Cli) -> Result<(), MountError> {
     })
 }
 
+/// Installs the cluster file of `-o restored`.
+fn follow_restore(cli: &Cli) -> Result<(), MountError> {
+    match restored(&cli.options) {
+        [None, None] => Ok(()),
+        [None, Some(_)] => Err(anyhow!("-o fingerprint is that of -o restored=FILE: give both"))
+            .or_status(EXIT_USAGE),
+        [Some(file), fingerprint] => {
+            let is_new = bftfs_certs::follow(&cli.cluster, &cli.cert, file.as_ref(), fingerprint);
+            if is_new.context("-o restored").or_status(EXIT_SYSTEM)? {
+                info!("{} is now that of the restored cluster", cli.cluster.display());
+            }
+            Ok(())
+        }
+    }
+}
+
 /// A mount and its parts.
 struct Mount {
     mode: Mode,
@@ -169,6 +187,12 @@ impl Mount {
         if let Some(name) = snapshot(&cli.options) {
             show_snapshot(&self.backlog.connection, self.volume.ids(), name)
                 .or_status(EXIT_MOUNT)?;
+        }
+        if let Some(which) = log_errors(&cli.options) {
+            self.volume
+                .log_errors(which)
+                .context("cannot start a thread")
+                .or_status(EXIT_SYSTEM)?;
         }
         keep_session(&self.volume, cli.renewal, cli.connect_timeout);
         let desk = self.open_desk(cli).or_status(EXIT_SYSTEM)?;

@@ -31,6 +31,12 @@ kinds! {
     Getlk "getlk", Setlk "setlk", Tmpfile "tmpfile",
 }
 
+impl Kind {
+    pub(crate) fn name(self) -> &'static str {
+        KINDS[self as usize].1
+    }
+}
+
 /// Requests of one kind.
 #[derive(Debug)]
 struct Meter {

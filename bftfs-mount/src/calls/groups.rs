@@ -90,7 +90,11 @@ impl<C: Backend> Volume<C> {
         &self.inner.groups.ids
     }
 
-    fn with_groups(&self, Requester { uid, gid, .. }: Requester, groups: Vec<u32>) -> Credentials {
+    pub(super) fn with_groups(
+        &self,
+        Requester { uid, gid, .. }: Requester,
+        groups: Vec<u32>,
+    ) -> Credentials {
         let ids = self.ids();
         Credentials { uid: ids.users.of_caller(uid), gid: ids.groups.of_caller(gid), groups }
     }

@@ -15,6 +15,7 @@ use fuser::{
     WriteFlags,
 };
 
+use super::asked::Asked;
 use super::indexes::is_index;
 use super::page_cache::PageCache;
 use super::replies::{self, number, place, process};
@@ -42,6 +43,7 @@ impl<C: Backend> Filesystem for Fuse<C> {
     }
 
     fn lookup(&self, request: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEntry) {
+        let request = &Asked::named(request, parent, name);
         let (kernel, volume) = (self.kernel.clone(), self.volume.clone());
         let indexes = is_index(name.as_bytes()).then(|| self.indexes.clone());
         let (place, asked) = (place(parent, name), Instant::now());
@@ -64,11 +66,15 @@ impl<C: Backend> Filesystem for Fuse<C> {
     fn forget(&self, _request: &Request, ino: INodeNo, nlookup: u64) {
         self.volume.known().forget(Node(ino.0), nlookup);
         self.volume.attribute_cache().forget(Ino(number(ino)), nlookup);
+        if let Some(mut paths) = self.volume.paths() {
+            paths.forget(Ino(number(ino)), nlookup);
+        }
         self.indexes.forget(Ino(ino.0), nlookup);
         self.stats.note(Kind::Forget, Instant::now(), false);
     }
 
     fn getattr(&self, request: &Request, ino: INodeNo, of: Option<FileHandle>, reply: ReplyAttr) {
+        let request = &Asked::of(request, ino, of);
         let call = |asked| self.attr(request, Kind::Getattr, asked, reply);
         // A read from the page cache asks for nothing else.
         if of.is_some_and(|handle| self.volume.has_unusable_pages(handle.0)) {
@@ -86,6 +92,7 @@ impl<C: Backend> Filesystem for Fuse<C> {
         _mask: StatxMask,
         reply: ReplyStatx,
     ) {
+        let request = &Asked::of(request, ino, None);
         self.stat(process(request), ino, |asked| self.statx_of(request, asked, reply));
     }
 
@@ -108,6 +115,7 @@ impl<C: Backend> Filesystem for Fuse<C> {
         _kill_suid_gid: bool,
         reply: ReplyAttr,
     ) {
+        let request = &Asked::of(request, ino, handle);
         let call = self.attr(request, Kind::Setattr, Instant::now(), reply);
         let call = self.changing([ino], call);
         let changes = convert::changes(mode, uid, gid, size, atime, mtime);
@@ -135,6 +143,7 @@ impl<C: Backend> Filesystem for Fuse<C> {
     }
 
     fn readlink(&self, request: &Request, ino: INodeNo, reply: ReplyData) {
+        let request = &Asked::of(request, ino, None);
         let call = self.touching(ino, self.data(request, Kind::Readlink, reply));
         self.volume.readlink(process(request), number(ino), call);
     }
@@ -150,6 +159,7 @@ impl<C: Backend> Filesystem for Fuse<C> {
         _owner: Owner,
         reply: ReplyEntry,
     ) {
+        let request = &Asked::named(request, parent, name);
         let call = self.entry(request, Kind::Mknod, place(parent, name), reply);
         let mode = masked(mode, umask);
         self.volume.mknod(process(request), number(parent), name.as_bytes(), mode, rdev, call);
@@ -165,17 +175,20 @@ impl<C: Backend> Filesystem for Fuse<C> {
         _owner: Owner,
         reply: ReplyEntry,
     ) {
+        let request = &Asked::named(request, parent, name);
         let call = self.entry(request, Kind::Mkdir, place(parent, name), reply);
         let mode = masked(mode, umask);
         self.volume.mkdir(process(request), number(parent), name.as_bytes(), mode, call);
     }
 
     fn unlink(&self, request: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEmpty) {
+        let request = &Asked::named(request, parent, name);
         let call = self.removing(parent, name, self.empty(request, Kind::Unlink, reply));
         self.volume.unlink(process(request), number(parent), name.as_bytes(), call);
     }
 
     fn rmdir(&self, request: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEmpty) {
+        let request = &Asked::named(request, parent, name);
         let call = self.removing(parent, name, self.empty(request, Kind::Rmdir, reply));
         self.volume.rmdir(process(request), number(parent), name.as_bytes(), call);
     }
@@ -189,6 +202,7 @@ impl<C: Backend> Filesystem for Fuse<C> {
         _owner: Owner,
         reply: ReplyEntry,
     ) {
+        let request = &Asked::named(request, parent, name);
         let call = self.entry(request, Kind::Symlink, place(parent, name), reply);
         let target = target.as_os_str().as_bytes();
         self.volume.symlink(process(request), number(parent), name.as_bytes(), target, call);
@@ -205,6 +219,7 @@ impl<C: Backend> Filesystem for Fuse<C> {
         _owner: Option<Owner>,
         reply: ReplyEmpty,
     ) {
+        let request = &Asked::named(request, parent, name).to(new_parent, new_name);
         let places = [place(parent, name), place(new_parent, new_name)];
         let call = self.renamed(request, places.clone(), flags, reply);
         self.move_name(process(request), places, flags, call);
@@ -218,11 +233,13 @@ impl<C: Backend> Filesystem for Fuse<C> {
         new_name: &OsStr,
         reply: ReplyEntry,
     ) {
+        let request = &Asked::of(request, ino, None).to(new_parent, new_name);
         let call = self.entry(request, Kind::Link, place(new_parent, new_name), reply);
         self.link_file(process(request), ino, place(new_parent, new_name), call);
     }
 
     fn open(&self, request: &Request, ino: INodeNo, flags: OpenFlags, _: bool, reply: ReplyOpen) {
+        let request = &Asked::of(request, ino, None);
         let how = self.page_cache.open(self.indexes.contains(Ino(ino.0)), flags);
         self.open_file(request, ino, how, reply);
     }
@@ -239,6 +256,7 @@ impl<C: Backend> Filesystem for Fuse<C> {
         _owner: Owner,
         reply: ReplyCreate,
     ) {
+        let request = &Asked::named(request, parent, name);
         let is_index = is_index(name.as_bytes());
         let (mode, how) = (masked(mode, umask), self.page_cache.open(is_index, OpenFlags(flags)));
         let kind = (Kind::Create, Some(place(parent, name)));
@@ -258,6 +276,7 @@ impl<C: Backend> Filesystem for Fuse<C> {
         _owner: Owner,
         reply: ReplyCreate,
     ) {
+        let request = &Asked::of(request, parent, None);
         let (mode, how) = (masked(mode, umask), self.page_cache.open(false, OpenFlags(flags)));
         let call = self.created(request, (Kind::Tmpfile, None), (how, false), reply);
         self.volume.tmpfile(process(request), number(parent), mode, how, call);
@@ -274,6 +293,7 @@ impl<C: Backend> Filesystem for Fuse<C> {
         owner: Option<LockOwner>,
         reply: ReplyData,
     ) {
+        let request = &Asked::of(request, ino, Some(handle));
         // A read for the page cache has no lock owner.
         self.read_file(request, (ino, handle), (offset, size), (flags, owner.is_none()), reply);
     }
@@ -290,6 +310,7 @@ impl<C: Backend> Filesystem for Fuse<C> {
         _owner: Option<LockOwner>,
         reply: ReplyWrite,
     ) {
+        let request = &Asked::of(request, ino, Some(handle));
         self.write_file(request, (ino, handle, offset), data, (write_flags, flags), reply);
     }
 
@@ -301,6 +322,7 @@ impl<C: Backend> Filesystem for Fuse<C> {
         owner: LockOwner,
         reply: ReplyEmpty,
     ) {
+        let request = &Asked::of(request, ino, Some(handle));
         // A close waits only for appends. It releases the locks of the process, and reports losses.
         // At the end, locks cover the last pages until the session is closed.
         let call = self.empty(request, Kind::Flush, reply);
@@ -312,7 +334,7 @@ impl<C: Backend> Filesystem for Fuse<C> {
     fn getlk(
         &self,
         request: &Request,
-        _ino: INodeNo,
+        ino: INodeNo,
         handle: FileHandle,
         owner: LockOwner,
         start: u64,
@@ -321,6 +343,7 @@ impl<C: Backend> Filesystem for Fuse<C> {
         pid: u32,
         reply: ReplyLock,
     ) {
+        let request = &Asked::of(request, ino, Some(handle));
         let call = self.call(request, Kind::Getlk, move |result| match result {
             Ok(found) => convert::conflict(reply, found),
             Err(errno) => reply.error(errno),
@@ -344,6 +367,7 @@ impl<C: Backend> Filesystem for Fuse<C> {
         wait: bool,
         reply: ReplyEmpty,
     ) {
+        let request = &Asked::of(request, ino, Some(handle));
         let lock = convert::lock(owner, (start, end), kind, pid);
         self.set_lock(request, (ino, handle), (lock, LockClass::Fcntl), wait, reply);
     }
@@ -359,6 +383,7 @@ impl<C: Backend> Filesystem for Fuse<C> {
         wait: bool,
         reply: ReplyEmpty,
     ) {
+        let request = &Asked::of(request, ino, Some(handle));
         let lock = convert::lock(owner, (0, i64::MAX.cast_unsigned()), kind, pid);
         self.set_lock(request, (ino, handle), (lock, LockClass::Flock), wait, reply);
     }
@@ -366,13 +391,14 @@ impl<C: Backend> Filesystem for Fuse<C> {
     fn release(
         &self,
         request: &Request,
-        _ino: INodeNo,
+        ino: INodeNo,
         handle: FileHandle,
         _flags: OpenFlags,
         _owner: Option<LockOwner>,
         _flush: bool,
         reply: ReplyEmpty,
     ) {
+        let request = &Asked::of(request, ino, Some(handle));
         // The last pages are written through it.
         if !self.kernel.last_pages.is_ending() {
             self.volume.release(handle.0);
@@ -383,15 +409,17 @@ impl<C: Backend> Filesystem for Fuse<C> {
     fn fsync(
         &self,
         request: &Request,
-        _ino: INodeNo,
+        ino: INodeNo,
         handle: FileHandle,
         _data_only: bool,
         reply: ReplyEmpty,
     ) {
+        let request = &Asked::of(request, ino, Some(handle));
         self.volume.fsync(handle.0, self.empty(request, Kind::Fsync, reply));
     }
 
     fn opendir(&self, request: &Request, ino: INodeNo, flags: OpenFlags, reply: ReplyOpen) {
+        let request = &Asked::of(request, ino, None);
         let volume = self.volume.clone();
         let opened = move |result| match result {
             Ok(handle) => {
@@ -415,6 +443,7 @@ impl<C: Backend> Filesystem for Fuse<C> {
         offset: u64,
         mut reply: ReplyDirectory,
     ) {
+        let request = &Asked::of(request, ino, Some(handle));
         let call =
             self.call(request, Kind::Readdir, move |result: Result<Listing, _>| match result {
                 Ok(listing) => {
@@ -434,6 +463,7 @@ impl<C: Backend> Filesystem for Fuse<C> {
         _flags: OpenFlags,
         reply: ReplyEmpty,
     ) {
+        let request = &Asked::of(request, ino, Some(handle));
         self.volume.known().closed(Node(ino.0));
         self.volume.releasedir(handle.0);
         self.empty(request, Kind::Releasedir, reply).finish(Ok(()));
@@ -442,15 +472,17 @@ impl<C: Backend> Filesystem for Fuse<C> {
     fn fsyncdir(
         &self,
         request: &Request,
-        _ino: INodeNo,
+        ino: INodeNo,
         handle: FileHandle,
         _data_only: bool,
         reply: ReplyEmpty,
     ) {
+        let request = &Asked::of(request, ino, Some(handle));
         self.volume.fsync(handle.0, self.empty(request, Kind::Fsyncdir, reply));
     }
 
-    fn statfs(&self, request: &Request, _ino: INodeNo, reply: ReplyStatfs) {
+    fn statfs(&self, request: &Request, ino: INodeNo, reply: ReplyStatfs) {
+        let request = &Asked::of(request, ino, None);
         let call = self.call(request, Kind::Statfs, move |result| match result {
             Ok(capacity) => convert::statfs(reply, &capacity),
             Err(errno) => reply.error(errno),
@@ -459,6 +491,7 @@ impl<C: Backend> Filesystem for Fuse<C> {
     }
 
     fn access(&self, request: &Request, ino: INodeNo, mask: AccessFlags, reply: ReplyEmpty) {
+        let request = &Asked::of(request, ino, None);
         let call = self.empty(request, Kind::Access, reply);
         self.volume.access(process(request), number(ino), convert::mask(mask), call);
     }
@@ -473,6 +506,7 @@ impl<C: Backend> Filesystem for Fuse<C> {
         _position: u32,
         reply: ReplyEmpty,
     ) {
+        let request = &Asked::of(request, ino, None);
         let call = self.changing([ino], self.empty(request, Kind::Setxattr, reply));
         let acl = is_acl(name.as_bytes()).then(|| self.volume.ids().stored_acl(value));
         let Some(value) = acl.as_ref().map_or(Some(value), Option::as_deref) else {
@@ -495,16 +529,19 @@ impl<C: Backend> Filesystem for Fuse<C> {
         size: u32,
         reply: ReplyXattr,
     ) {
+        let request = &Asked::of(request, ino, None);
         let call = self.xattr(request, (Kind::Getxattr, is_acl(name.as_bytes())), size, reply);
         self.volume.getxattr(process(request), number(ino), name.as_bytes(), call);
     }
 
     fn listxattr(&self, request: &Request, ino: INodeNo, size: u32, reply: ReplyXattr) {
+        let request = &Asked::of(request, ino, None);
         let call = self.xattr(request, (Kind::Listxattr, false), size, reply);
         self.volume.listxattr(process(request), number(ino), call);
     }
 
     fn removexattr(&self, request: &Request, ino: INodeNo, name: &OsStr, reply: ReplyEmpty) {
+        let request = &Asked::of(request, ino, None);
         let call = self.changing([ino], self.empty(request, Kind::Removexattr, reply));
         self.volume.removexattr(process(request), number(ino), name.as_bytes(), call);
     }
@@ -512,12 +549,13 @@ impl<C: Backend> Filesystem for Fuse<C> {
     fn lseek(
         &self,
         request: &Request,
-        _ino: INodeNo,
+        ino: INodeNo,
         handle: FileHandle,
         offset: i64,
         whence: i32,
         reply: ReplyLseek,
     ) {
+        let request = &Asked::of(request, ino, Some(handle));
         let call = self.call(request, Kind::Lseek, move |result: Result<u64, _>| match result {
             Ok(found) => reply.offset(i64::try_from(found).unwrap_or(i64::MAX)),
             Err(errno) => reply.error(errno),
@@ -538,6 +576,7 @@ impl<C: Backend> Filesystem for Fuse<C> {
         mode: i32,
         reply: ReplyEmpty,
     ) {
+        let request = &Asked::of(request, ino, Some(handle));
         let how = convert::allocation(mode);
         let call = self.allocated(request, ino, offset..offset.saturating_add(length), how, reply);
         match how {
@@ -561,6 +600,7 @@ impl<C: Backend> Filesystem for Fuse<C> {
         flags: CopyFileRangeFlags,
         reply: ReplyWrite,
     ) {
+        let request = &Asked::of(request, ino_out, Some(handle_out));
         let call = self.copied(request, ino_in, (ino_out, offset_out), reply);
         if flags.bits() != 0 {
             return call.finish(Err(Error::INVAL));

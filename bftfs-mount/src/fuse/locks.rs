@@ -4,10 +4,11 @@ use std::collections::HashMap;
 use std::sync::Arc;
 
 use bftfs_fs::{Ino, Lock, LockClass, LockKind};
-use fuser::{FileHandle, INodeNo, ReplyEmpty, Request, RequestId};
+use fuser::{FileHandle, INodeNo, ReplyEmpty, RequestId};
 use parking_lot::Mutex;
 
 use super::Fuse;
+use super::asked::Asked;
 use crate::calls::enters_index;
 use crate::session::{Backend, Error, Interrupt};
 use crate::stats::Kind;
@@ -30,7 +31,7 @@ impl<C: Backend> Fuse<C> {
     /// Takes, changes or releases a lock. It is `None` if its kind is unknown.
     pub(super) fn set_lock(
         &self,
-        request: &Request,
+        request: &Asked<'_>,
         (node, handle): (INodeNo, FileHandle),
         (lock, class): (Option<Lock>, LockClass),
         waits: bool,

@@ -11,6 +11,7 @@ use fuser::{
     ReplyEmpty, ReplyEntry, ReplyStatx, ReplyXattr, Request,
 };
 
+use super::asked::Asked;
 use super::{Fuse, GENERATION, convert, page_cache};
 use crate::calls::{Node, OpenHow, Place, Requester, Volume};
 use crate::session::{Backend, Completion, Error};
@@ -64,6 +65,9 @@ pub(super) fn entry<C: Backend>(
     asked: Instant,
 ) {
     volume.follow_kernel(attributes.ino.0, |pages| pages.sized(attributes.size));
+    if let Some(mut paths) = volume.paths() {
+        paths.found(attributes.ino, Some(&place));
+    }
     let of_name = volume.attribute_cache().named(&place, attributes, asked);
     // fuser takes the node from the attributes. If it is not their number, stat(2) asks again.
     let ino = INodeNo(volume.node(place, attributes).0);
@@ -78,7 +82,7 @@ impl<C: Backend> Fuse<C> {
     /// Begins a call and passes its result to `reply`.
     pub(super) fn call<T: 'static>(
         &self,
-        request: &Request,
+        request: &Asked<'_>,
         kind: Kind,
         reply: impl FnOnce(Result<T, Errno>) + Send + 'static,
     ) -> Completion<T> {
@@ -92,7 +96,12 @@ impl<C: Backend> Fuse<C> {
             }
             reply(result.map_err(convert::errno));
         };
-        let call = Completion::new(reply).measured(&self.stats, kind);
+        let mut call = Completion::new(reply).measured(&self.stats, kind);
+        if self.volume.logs_errors() {
+            let (volume, attempt) = (self.volume.clone(), request.attempt(kind));
+            call =
+                call.if_failed(move |error, failure| volume.log_failure(attempt, error, failure));
+        }
         // The last pages of mappings would undo what it changes.
         if self.kernel.last_pages.is_ending() {
             call.refuse(Error::NOTCONN);
@@ -106,7 +115,7 @@ impl<C: Backend> Fuse<C> {
 
     pub(super) fn entry(
         &self,
-        request: &Request,
+        request: &Asked<'_>,
         kind: Kind,
         place: Place,
         reply: ReplyEntry,
@@ -123,7 +132,7 @@ impl<C: Backend> Fuse<C> {
     /// move.
     pub(super) fn renamed(
         &self,
-        request: &Request,
+        request: &Asked<'_>,
         [from, to]: [Place; 2],
         flags: RenameFlags,
         reply: ReplyEmpty,
@@ -136,6 +145,9 @@ impl<C: Backend> Fuse<C> {
             Ok(()) => {
                 moves.into_iter().flatten().for_each(|(node, to)| volume.known().moved(node, to));
                 volume.attribute_cache().renamed(&from, &to, exchanges);
+                if let Some(mut paths) = volume.paths() {
+                    paths.renamed(&from, &to, exchanges);
+                }
                 reply.ok();
             }
             Err(errno) => reply.error(errno),
@@ -144,7 +156,7 @@ impl<C: Backend> Fuse<C> {
 
     pub(super) fn attr(
         &self,
-        request: &Request,
+        request: &Asked<'_>,
         kind: Kind,
         asked: Instant,
         reply: ReplyAttr,
@@ -167,7 +179,12 @@ impl<C: Backend> Fuse<C> {
         })
     }
 
-    pub(super) fn empty(&self, request: &Request, kind: Kind, reply: ReplyEmpty) -> Completion<()> {
+    pub(super) fn empty(
+        &self,
+        request: &Asked<'_>,
+        kind: Kind,
+        reply: ReplyEmpty,
+    ) -> Completion<()> {
         self.call(request, kind, move |result| match result {
             Ok(()) => reply.ok(),
             Err(errno) => reply.error(errno),
@@ -176,7 +193,7 @@ impl<C: Backend> Fuse<C> {
 
     pub(super) fn data(
         &self,
-        request: &Request,
+        request: &Asked<'_>,
         kind: Kind,
         reply: ReplyData,
     ) -> Completion<Bytes> {
@@ -188,7 +205,7 @@ impl<C: Backend> Fuse<C> {
 
     pub(super) fn created(
         &self,
-        request: &Request,
+        request: &Asked<'_>,
         (kind, place): (Kind, Option<Place>),
         (how, is_index): (OpenHow, bool),
         reply: ReplyCreate,
@@ -198,6 +215,9 @@ impl<C: Backend> Fuse<C> {
             Ok((made, handle)) => {
                 if is_index {
                     indexes.found(made.ino);
+                }
+                if let Some(mut paths) = volume.paths() {
+                    paths.found(made.ino, place.as_ref());
                 }
                 let (name, rest) = volume.attribute_cache().created(place.as_ref(), &made, asked);
                 let (made, flags) =
@@ -212,7 +232,7 @@ impl<C: Backend> Fuse<C> {
 
     pub(super) fn statx_of(
         &self,
-        request: &Request,
+        request: &Asked<'_>,
         asked: Instant,
         reply: ReplyStatx,
     ) -> Completion<Attributes> {
@@ -232,7 +252,7 @@ impl<C: Backend> Fuse<C> {
 
     pub(super) fn xattr(
         &self,
-        request: &Request,
+        request: &Asked<'_>,
         (kind, is_acl): (Kind, bool),
         room: u32,
         reply: ReplyXattr,

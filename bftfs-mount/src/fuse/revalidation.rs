@@ -8,8 +8,9 @@ use std::time::Instant;
 
 use bftfs_fs::{Attributes, Ino, Touch};
 use bytes::Bytes;
-use fuser::{FileHandle, INodeNo, OpenFlags, RenameFlags, ReplyData, ReplyOpen, Request};
+use fuser::{FileHandle, INodeNo, OpenFlags, RenameFlags, ReplyData, ReplyOpen};
 
+use super::asked::Asked;
 use super::replies::{number, place, process};
 use super::{Fuse, convert, page_cache};
 use crate::calls::{OpenHow, Place, ReadHow, Requester};
@@ -220,7 +221,7 @@ impl<C: Backend> Fuse<C> {
 
     pub(super) fn open_file(
         &self,
-        request: &Request,
+        request: &Asked<'_>,
         node: INodeNo,
         how: OpenHow,
         reply: ReplyOpen,
@@ -280,7 +281,7 @@ impl<C: Backend> Fuse<C> {
     /// Reads from the contents that the mount keeps, or else from the file client.
     pub(super) fn read_file(
         &self,
-        request: &Request,
+        request: &Asked<'_>,
         (node, FileHandle(handle)): (INodeNo, FileHandle),
         (offset, length): (u64, u32),
         (flags, is_for_pages): (OpenFlags, bool),

@@ -4,8 +4,9 @@ use std::ops::Range;
 use std::time::Instant;
 
 use bftfs_fs::{Allocation, Ino};
-use fuser::{Errno, FileHandle, INodeNo, OpenFlags, ReplyEmpty, ReplyWrite, Request, WriteFlags};
+use fuser::{Errno, FileHandle, INodeNo, OpenFlags, ReplyEmpty, ReplyWrite, WriteFlags};
 
+use super::asked::Asked;
 use super::replies::process;
 use super::{Extent, Fuse, convert};
 use crate::calls::WriteTo;
@@ -19,7 +20,7 @@ const ATOMIC_BYTES_MAX: usize = 1000 << 10;
 impl<C: Backend> Fuse<C> {
     pub(super) fn write_file(
         &self,
-        request: &Request,
+        request: &Asked<'_>,
         (ino, FileHandle(handle), offset): (INodeNo, FileHandle, u64),
         data: &[u8],
         (write_flags, flags): (WriteFlags, OpenFlags),
@@ -89,7 +90,7 @@ impl<C: Backend> Fuse<C> {
 
     pub(super) fn allocated(
         &self,
-        request: &Request,
+        request: &Asked<'_>,
         ino: INodeNo,
         range: Range<u64>,
         how: Result<Allocation, Error>,
@@ -109,7 +110,7 @@ impl<C: Backend> Fuse<C> {
 
     pub(super) fn copied(
         &self,
-        request: &Request,
+        request: &Asked<'_>,
         ino_in: INodeNo,
         (ino_out, offset_out): (INodeNo, u64),
         reply: ReplyWrite,

@@ -95,7 +95,10 @@ impl<C: Backend> Client<C> {
             }
         }
         let caller = call.watched();
-        let ticket = self.start_anyway(asked, move |answer| next(call, answer));
+        let ticket = self.connection.start((asked, self.policy), move |result| {
+            call.note_failure(result.as_ref().err().copied());
+            next(call, wire::answer(result));
+        });
         // The process may have been killed before there was a ticket to withdraw.
         if caller.upgrade().is_some_and(|caller| !caller.sent(ticket)) {
             self.connection.withdraw(ticket);

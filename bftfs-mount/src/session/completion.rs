@@ -4,6 +4,7 @@ use std::fmt;
 use std::sync::{Arc, Weak};
 use std::time::Instant;
 
+use bftfs_proto::client::Failure;
 use parking_lot::{Mutex, MutexGuard};
 
 use super::Error;
@@ -26,6 +27,8 @@ pub struct Completion<T> {
     afterwards: Vec<Action>,
     /// Taken with the first operation of the call.
     permit: Option<Permit>,
+    /// Why its latest request had no answer, if anybody wants to know.
+    failure: Option<Arc<Mutex<Option<Failure>>>>,
 }
 
 /// The part that is shared with the watch: it answers the call if the process is killed.
@@ -66,7 +69,14 @@ impl<T: 'static> Completion<T> {
             delays_exit: false,
         };
         let caller = Arc::new(Caller(Mutex::new(state)));
-        Self { caller, unclaimed: None, steps: Vec::new(), afterwards: Vec::new(), permit: None }
+        Self {
+            caller,
+            unclaimed: None,
+            steps: Vec::new(),
+            afterwards: Vec::new(),
+            permit: None,
+            failure: None,
+        }
     }
 
     /// Counts the call in the statistics, with the time from now on.
@@ -96,6 +106,25 @@ impl<T: 'static> Completion<T> {
         }
         drop(call);
         self
+    }
+
+    /// Passes an error to `failed` before the reply, and why the latest request had no answer.
+    #[must_use]
+    pub(crate) fn if_failed(
+        mut self,
+        failed: impl FnOnce(Error, Option<Failure>) + Send + 'static,
+    ) -> Self {
+        let noted = Arc::clone(self.failure.get_or_insert_default());
+        self.map(move |result| {
+            let failure = *noted.lock();
+            result.inspect_err(|error| failed(*error, failure))
+        })
+    }
+
+    pub(super) fn note_failure(&self, failure: Option<Failure>) {
+        if let Some(noted) = &self.failure {
+            *noted.lock() = failure;
+        }
     }
 
     /// Passes the call and its result to `step`, which may send more and has to finish it again.

@@ -1,0 +1,149 @@
+//! The recipes for a restore in `docs/backups.md`, by root for a replica of another user.
+
+use std::process::Command;
+
+use anyhow::Result;
+use bftfs_dev::{find, free_ports};
+
+use crate::lab::alone;
+use crate::tools::run_script;
+
+/// Each directory stands for the `/etc/bftfs` of a machine. The service's user is 900.
+const FUNCTIONS: &str = r#"
+    umask 022; chmod 755 .; mkdir mnt; cp "$NODE" node; pids=()
+    of() { echo --cluster $1/cluster.toml --cert $1/$2.crt --key $1/$2.key; }
+    certs() { "$CERTS" "${@:2}" --dir $1; }
+    node() { ./node "${@:2}" $(of $1 replica) --data $1/data; }
+    admin() { ./node admin --timeout 60 $(of $1 client) "${@:2}"; }
+    agree() { admin $1 "${@:3}" || [[ $? == 3 ]]; admin "${@:2}"; }
+    mount() {
+        flock -s alive "$MOUNT" --daemon --connect-timeout 60 --log log $(of $1 client) "${@:2}" mnt
+    }
+    unmount() { umount mnt; flock alive true; }
+    back_up() { ./node backup --to backups --cluster $1/cluster.toml --data $1/data; }
+    new_disk() {
+        rm -rf $1/data; install -d -m700 -o900 -g900 $1/data; mkdir -m700 $1/data/lost+found
+    }
+    start() {
+        chown 900 $1 $1/replica.key
+        setpriv --reuid 900 --regid 900 --clear-groups ./node run $(of $1 replica) --data $1/data \
+            &>>log &
+        pids+=($!)
+    }
+    stop() { kill -KILL "${pids[@]}" || :; wait; pids=(); }
+    trap 'set +x; umount -li mnt 2>/dev/null || :; stop 2>/dev/null' EXIT
+"#;
+
+const OWNER: &str = r#"
+    certs ca init --replicas 1 --port $PORT
+    r=ca/replica-0 a=ca/client-admin c=ca/client-carol
+    new_disk $r; node $r format; start $r
+    certs ca client --unlisted carol
+    admin $a add carol --certificate $c/client.crt --out $c/cluster.toml
+    admin $a set admin --certificate $a/client.crt
+    admin $a set alice --admin; admin $a approvals 2
+    mount $c; echo kept >mnt/file; unmount
+    back_up $r; stop; cp ca/cluster.toml former.toml
+    ./node export --out archive --cluster former.toml --data $r/data
+
+    rm -r $a; certs ca new-key admin
+    restore='restore --from backups --signed-by former.toml'
+    certs ca new-id; new_disk $r; node $r $restore 2>said
+    grep 'the key of "admin" in the cluster file cannot administer' said
+    for command in "$restore" 'format --import archive'; do
+        certs ca new-id; new_disk $r; node $r $command --new-administrators
+        ./node verify --cluster ca/cluster.toml --data $r/data
+        [[ $(find $r/data ! -user 900) == $r/data/lost+found ]]
+        start $r
+        admin $a list | grep '"alice": revoked'
+        admin $a set carol --admin
+        mount $c -o restored=ca/cluster.toml; grep kept mnt/file; unmount; stop
+        fails 'has left' certs $c follow former.toml
+    done
+"#;
+
+const JOINT: &str = r#"
+    all='east north south west'
+    found() {
+        port=$PORT
+        for it in $all; do rm -rf $it; certs $it member $it --address 127.0.0.1:$((port++)); done
+        for it in $all; do certs $it found --name test */*.member; done
+    }
+    restore() {
+        for it in $all; do
+            new_disk $it; node $it restore --from backups --signed-by former.toml "$@" 2>>said
+            start $it
+        done
+        print=$(certs north show | sed -n 's/^fingerprint //p' | tr ' ' -)
+        fails 'give its fingerprint' mount carol -o restored=east/cluster.toml
+        sed 's/127.0.0.1/127.0.0.2/' east/cluster.toml >other.toml
+        fails 'another fingerprint' mount carol -o restored=other.toml,fingerprint=$print
+        mount carol -o restored=east/cluster.toml,fingerprint=$print
+        grep kept mnt/file; unmount
+        certs carol follow east/cluster.toml --fingerprint $print | grep already
+    }
+    found
+    for it in $all; do new_disk $it; node $it format; start $it; done
+    certs carol request carol; certs centre request centre
+    agree east north add carol --certificate carol/client.crt
+    admin east set carol --out carol/cluster.toml
+    agree east north revoke west
+    agree east north add centre --certificate centre/client.crt --admin --read-only
+    mount carol; echo kept >mnt/file; unmount
+    back_up east; stop; cp east/cluster.toml former.toml
+
+    for it in $all; do certs $it new-id; done
+    restore
+    admin east list | grep '"west": revoked'
+    stop; found; restore --new-administrators
+    admin west list | grep '"centre": revoked'
+    [[ $(admin west log | grep -c 'by the operators') == 6 ]]
+    admin west capacity --bytes 5G && exit 1
+    admin south capacity --bytes 5G
+    [[ $(<said) != *WARN* ]]
+"#;
+
+const LINKS: &str = r#"
+    link() { ln -sf $PWD/$1 $2; chown -h 900 $2; }
+    mkdir -m775 roots; echo mine >roots/file
+    for it in 1 2 3 4; do certs m$it member m$it --address 127.0.0.1:$((PORT + it - 1)); done
+    certs m1 found --name test */*.member; chown 900 m1
+    for name in data/journal data/store data; do
+        new_disk m1; rm -rf m1/$name; link roots m1/$name
+        fails 'as user 900' node m1 recover
+    done
+    new_disk m1; link roots/file m1/data.ids; node m1 format
+    link roots/file archive.new
+    ./node export --out archive --cluster m1/cluster.toml --data m1/data
+    [[ $(ls roots) == file && $(<roots/file) == mine && $(stat -c %a roots) == 775 ]]
+
+    rm m1/client.*; certs m1 request again; certs m1 replica 0
+    [[ $(stat -c %u m1/{client,replica}.key | xargs) == '0 900' ]]
+    link m1/client.key m1/replica.key
+    fails 'root does not follow' certs m1 replica 0
+"#;
+
+fn run(script: &str) -> Result<()> {
+    let (_alone, dir) = alone();
+    let mut bash = Command::new("bash");
+    for name in ["node", "certs", "mount"] {
+        bash.env(name.to_uppercase(), find(&format!("bftfs-{name}"))?);
+    }
+    bash.env("PORT", free_ports(4)?.to_string()).current_dir(dir.path());
+    run_script(&mut bash, &format!("{FUNCTIONS}{script}"))
+}
+
+#[test]
+fn an_owner_without_the_keys_of_its_administrators_gets_a_new_one() -> Result<()> {
+    run(OWNER)
+}
+
+#[test]
+fn a_user_follows_a_joint_cluster_through_restores_with_and_without_its_keys() -> Result<()> {
+    run(JOINT)
+}
+
+#[test]
+fn root_writes_nothing_through_the_links_of_a_replicas_user() -> Result<()> {
+    run(LINKS)
+}
