@@ -221,7 +221,7 @@ fn a_mistake_is_named_and_changes_nothing() {
             (&format!("snapshot take {long:.65}"), USAGE, "at most 64"),
             ("snapshot take a-2027-01-31T1200Z", USAGE, "only schedules"),
             ("snapshot take a --keep 0", USAGE, "must stay"),
-            ("snapshot take a --keep 30", USAGE, "with the units"),
+            ("snapshot take a --keep 30", USAGE, "numbers with units"),
             ("snapshot take one", REFUSED, "a snapshot \"one\" already"),
             ("snapshot remove one two", REFUSED, "no snapshot \"two\""),
             (&format!("snapshot schedule {long:.48} --every 1h --keep 1d"), USAGE, "at most 47"),
