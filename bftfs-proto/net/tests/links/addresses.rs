@@ -83,3 +83,19 @@ async fn a_moved_replica_is_reached_at_its_former_address_until_it_stops() {
     zero.links.close().await;
     Node::replica_of(&dir, &moved, 0).connected(&[R1]).await;
 }
+
+#[test]
+fn a_cluster_file_is_rewritten_through_its_own_link_but_not_through_one_at_its_draft() {
+    let dir = Dir::new(2);
+    let file = dir.file();
+    let draft = format!("cluster.toml.{}", std::process::id());
+    let [link, other, draft] = ["link", "other", &draft].map(|it| file.path.with_file_name(it));
+    std::os::unix::fs::symlink("cluster.toml", &link).unwrap();
+    std::os::unix::fs::symlink(&other, draft).unwrap();
+    let (key, address) = (Some(file.replicas[1].key), ([127, 0, 0, 3], 4800).into());
+    let (mut members, former) = (Members::default(), Former { key, until: Seq(9) });
+    members.change(&Change { replica: ReplicaId(1), key, address, former });
+    ClusterFile::update(&link, &members);
+    assert_eq!(dir.file().members.generation, 1);
+    assert!(link.is_symlink() && !other.exists());
+}
