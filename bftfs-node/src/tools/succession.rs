@@ -34,7 +34,7 @@ pub(super) fn appoint(store: &mut Store, root: StateRoot, file: &ClusterFile) ->
             )));
         }
     }
-    registry::replace_administrators(&mut loaded.service, &new, file.is_joint(), root.time);
+    bftfs_fs::replace_administrators(&mut loaded.service, &new, file.is_joint(), root.time);
     store_changed(store, &mut loaded)?;
     Ok(loaded.service)
 }

@@ -9,4 +9,4 @@ pub(crate) mod raise;
 pub mod registry;
 pub(crate) mod replicas;
 pub(crate) mod requests;
-mod succession;
+pub(crate) mod succession;

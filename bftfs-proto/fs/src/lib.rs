@@ -46,6 +46,7 @@ pub use admin::capacity::{agreed_capacity, reported_disk};
 pub use admin::guard::ADMIN_LOG_ENTRIES_MAX;
 pub use admin::raise::replicas_below;
 pub use admin::replicas::voting_report;
+pub use admin::succession::replace_administrators;
 pub use admin::{approvals, registry};
 pub use attributes::{Attributes, FileType, Ino, ROOT, SetTime, Statistics, Time};
 pub use call::{BadEncoding, Call, Credentials, GROUPS_MAX, decode_outcome, encode_outcome};
