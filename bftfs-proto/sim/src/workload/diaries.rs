@@ -62,8 +62,12 @@ impl DiariesLoad {
     #[must_use]
     pub fn of(seed: u64) -> Self {
         let service = FileSystem { root_mode: 0o777, ..FileSystem::new(1 << 40, 1 << 30) };
-        let copies = if seed % WIDE_SEEDS == 1 { WIDE_COPIES } else { 1 };
-        Self { copies, ..Self::on(service, seed.is_multiple_of(FAR_SEEDS)) }
+        Self::on(service, seed.is_multiple_of(FAR_SEEDS)).widened(seed % WIDE_SEEDS == 1)
+    }
+
+    /// Chooses whether appends are so long that holders drop blocks.
+    pub(super) fn widened(self, is_wide: bool) -> Self {
+        Self { copies: if is_wide { WIDE_COPIES } else { 1 }, ..self }
     }
 
     pub(crate) fn on(service: FileSystem, is_far: bool) -> Self {

@@ -54,7 +54,7 @@ impl MixedLoad {
         let write_behind = [rng.u8(0..3) > 0, rng.bool()];
         let is_far = write_behind.contains(&true) && rng.u8(0..8) == 0;
         Self {
-            diaries: DiariesLoad::on(service.clone(), is_far),
+            diaries: DiariesLoad::on(service.clone(), is_far).widened(!is_far && seed % 16 == 13),
             files: FilesLoad::beside_diaries(service.clone(), rng.u8(0..4) == 0),
             service,
             level: (LEVEL_MIN + u32::from(rng.u8(0..4))).min(LEVEL),
@@ -68,6 +68,7 @@ impl MixedLoad {
     /// level, and so perhaps without snapshots.
     pub(super) fn for_history(mut self, seed: u64) -> Self {
         self.service.administrators.extend([ClientId(1), ClientId(2)]);
+        self.diaries = self.diaries.widened(false);
         if !seed.is_multiple_of(8) {
             self.level = LEVEL;
         }
