@@ -88,7 +88,8 @@ fn a_check_has_the_exit_status_of_a_plugin_and_names_the_organisation() {
     let names = serde_json::json!(["east", "centre", "south", null]);
     cluster.wait_until(0, |status| status["organisations"] == names);
     let stop = |id: usize| {
-        kill_process(Pid::from_child(cluster.replicas[id].as_ref().unwrap()), Signal::TERM).unwrap()
+        kill_process(Pid::from_child(cluster.replicas[id].as_ref().unwrap()), Signal::TERM)
+            .unwrap();
     };
     stop(2);
     comes_to(&cluster, "", 1, "is tolerated; replica 2 (south) is not connected");

@@ -4,6 +4,7 @@
 //! types enforce it: a reading operation gets a [`Reader`], which cannot change anything.
 
 use crate::admin::approvals::withdraw;
+use crate::admin::guard::guard;
 use crate::admin::replicas::report_voting;
 use crate::attributes::Ino;
 use crate::errno::Errno;
@@ -209,7 +210,7 @@ impl Operation {
             Self::ReportVoting => on.change(report_voting),
             Self::SetApprovals { needed } => on.change(|fs| fs.set_approvals(needed)),
             Self::ListRequests => on.read(|fs| fs.list_requests()),
-            Self::Guard => on.change(|fs| fs.guard()),
+            Self::Guard => on.change(guard),
             Self::AdminLog { after } => on.read(|fs| Ok(fs.admin_log(after))),
             Self::Withdraw => on.change(withdraw),
             Self::WithdrawRequest { change } => on.change(|fs| fs.withdraw_request(change)),

@@ -78,22 +78,22 @@ impl Reader<'_> {
     }
 }
 
-impl Writer<'_> {
-    /// Guards the cluster, if enough administrators ask for that.
-    pub(crate) fn guard(&mut self) -> Outcome {
-        if is_guarded(self.tree) {
-            return Ok(Response::Done);
-        }
-        match self.count_request(&Operation::Guard)? {
-            Tally::Enough(others) => {
-                begin(self.tree);
-                self.log_change(&Operation::Guard, others);
-                Ok(Response::Done)
-            }
-            Tally::Waits { asked, needed } => Ok(Response::Requested { asked, needed }),
-        }
+/// Guards the cluster, if enough administrators ask for that.
+pub(crate) fn guard(fs: &mut Writer<'_>) -> Outcome {
+    if is_guarded(fs.tree) {
+        return Ok(Response::Done);
     }
+    match fs.count_request(&Operation::Guard)? {
+        Tally::Enough(others) => {
+            begin(fs.tree);
+            fs.log_change(&Operation::Guard, others);
+            Ok(Response::Done)
+        }
+        Tally::Waits { asked, needed } => Ok(Response::Requested { asked, needed }),
+    }
+}
 
+impl Writer<'_> {
     /// Logs a change that this administrator makes, and for which these others asked before.
     pub(crate) fn log_change(&mut self, change: &Operation, mut others: Vec<ClientId>) {
         others.push(self.client);
