@@ -104,6 +104,8 @@ fn a_period_never_ends_before_the_date_that_was_meant() {
     for (text, why) in [
         ("30", "with units"),
         ("1h30", "with units"),
+        ("7 1y", "with units"),
+        ("1h30 5s", "with units"),
         ("6m", "minutes or months"),
         ("6 M", "minutes or months"),
         ("5ms", "whole seconds"),

@@ -60,6 +60,10 @@ impl TimeKind {
     }
 
     fn term(self, number: &str, unit: &str) -> Result<Duration, BadTime> {
+        // `humantime` reads "7 1y" as 71 years. The other kinds were released with that.
+        if self == Self::Period && number.trim().contains(char::is_whitespace) {
+            return Err(BadTime::Form);
+        }
         let lower = unit.to_ascii_lowercase();
         let (unit, factor) = match (self, lower.as_str()) {
             (Self::Period, "m") => return Err(BadTime::Ambiguous),
