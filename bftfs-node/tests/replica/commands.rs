@@ -99,6 +99,17 @@ fn a_check_has_the_exit_status_of_a_plugin_and_names_the_organisation() {
     assert!(code == 0 && text.lines().any(|row| row.trim_end().ends_with(" east")), "{text}");
 }
 
+/// Each earlier check stays in the queue of a replica that hangs.
+#[tokio::test]
+async fn a_check_ends_although_the_queue_of_the_socket_is_full() {
+    let cluster = Cluster { dir: tempfile::tempdir().unwrap(), replicas: Vec::new() };
+    let path = cluster.dir.path().join("full");
+    let _listener = std::os::unix::net::UnixListener::bind(&path).unwrap();
+    while tokio::net::UnixStream::connect(&path).await.is_ok() {}
+    let (code, text) = said(&mut node(&cluster, "status --check --socket full"));
+    assert!(code == 2 && text.contains("no process answers"), "{text}");
+}
+
 #[test]
 fn nothing_is_called_proven_after_a_file_that_is_no_proof() {
     let cluster = Cluster::format(1, None, LEVEL);

@@ -12,6 +12,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
+use socket2::{Domain, SockAddr, Socket, Type};
 use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader};
 use tokio::net::{UnixListener, UnixStream};
 use tokio::time::timeout;
@@ -51,8 +52,16 @@ pub fn ask(socket: &Path, command: OperatorCommand) -> Result<String, AskError> 
     }
 }
 
+/// The queue of a process that hangs fills up, and connect(2) would then wait without end.
+fn connect(path: &Path) -> io::Result<StdStream> {
+    let socket = Socket::new(Domain::UNIX, Type::STREAM, None)?;
+    socket.set_write_timeout(Some(TIMEOUT))?;
+    socket.connect(&SockAddr::unix(path)?)?;
+    Ok(socket.into())
+}
+
 fn exchange(socket: &Path, command: OperatorCommand) -> io::Result<String> {
-    let mut stream = StdStream::connect(socket)?;
+    let mut stream = connect(socket)?;
     stream.set_read_timeout(Some(2 * TIMEOUT))?;
     writeln!(stream, "{}", serde_json::to_string(&command)?)?;
     stream.shutdown(Shutdown::Write)?;
