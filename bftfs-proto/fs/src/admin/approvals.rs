@@ -56,6 +56,11 @@ pub(crate) fn begin(tree: &mut Tree, needed: u32) {
     for key in keys.iter().filter(|key| *key != APPROVALS_KEY) {
         tree.remove(key);
     }
+    begin_with(tree, needed);
+}
+
+/// The same, but the requests that have ended are kept. None may wait.
+pub(super) fn begin_with(tree: &mut Tree, needed: u32) {
     if needed > 1 {
         layout::store(tree, APPROVALS_KEY, &Approvals { needed, ..Approvals::default() });
     } else {

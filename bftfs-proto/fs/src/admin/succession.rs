@@ -24,5 +24,6 @@ pub fn replace_administrators(tree: &mut Tree, new: &[ClientId], read_only: bool
         guard::log(tree, time.into(), change, ClientId(0), Vec::new());
     }
     let all = u32::try_from(new.len()).unwrap_or(u32::MAX);
-    approvals::begin(tree, approvals::needed(tree).min(all));
+    approvals::begin_restored(tree, time.into());
+    approvals::begin_with(tree, approvals::needed(tree).min(all));
 }

@@ -144,6 +144,18 @@ fn a_request_that_ends_leaves_its_reason() {
 }
 
 #[test]
+fn new_administrators_learn_what_the_former_ones_had_asked_for() {
+    let host = &mut joint(4);
+    ask(host, 1, &revoke(3)).unwrap();
+    ask(host, 4, &retain("a", 1)).unwrap();
+    let (new, time) = ([ClientId(1), ClientId(2)], Wall(host.time));
+    bftfs_fs::replace_administrators(&mut host.tree, &new, true, time);
+    host.service.begin_restored(&mut host.tree, time);
+    assert_eq!(all(host), (vec![], vec![Ending::Restored; 2]));
+    assert_eq!(ask(host, 2, &retain("a", 1)), requested(1, 2));
+}
+
+#[test]
 fn a_request_outlasts_the_rise_and_released_programs_find_their_last() {
     let (administrators, plain) = (vec![ClientId(1), ClientId(2)], FileSystem::new(1 << 40, 99));
     let host = &mut Host::with(FileSystem { administrators, ..plain });
