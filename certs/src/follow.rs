@@ -65,6 +65,9 @@ fn check(old: &ClusterFile, new: &ClusterFile, told: Option<&str>) -> Result<(),
     }
     let digits = |text: &str| text.replace([' ', '-'], "").to_ascii_lowercase();
     match (new.is_joint(), told) {
+        (false, None) if old.name != new.name => {
+            Err("is of a cluster with another name: ask the owner of this one for its file")
+        }
         (false, None) => Ok(()),
         (false, Some(_)) => Err("is of one owner, and has no fingerprint: leave that out"),
         (true, None) => Err("is of a joint cluster: also give its fingerprint, as organisations \

@@ -16,7 +16,7 @@ use rustix::thread::{
 const NOGROUP: u32 = 65534;
 
 /// Calls `write`. If this is root and `dir` is another user's, this thread and those that it starts
-/// write with the rights of that user. They can still read all that root can, such as its backups.
+/// write with the rights of that user. They can still read root's files on local disks.
 pub(super) fn as_owner<T, E: Into<anyhow::Error>>(
     dir: &Path,
     write: impl FnOnce() -> Result<T, E>,

@@ -25,6 +25,15 @@ pub(super) fn appoint(store: &mut Store, root: StateRoot, file: &ClusterFile) ->
     }
     for id in &new {
         let name = &file.clients[id].name;
+        // Even a revoked record takes precedence over the cluster file.
+        let mut kept = registry::clients(&loaded.service).filter(|(id, _)| !new.contains(id));
+        if let Some((_, other)) = kept.find(|(_, it)| it.key == Some(file.clients[id].key)) {
+            return Err(io::Error::other(format!(
+                "{path} gives the administrator {name:?} the key of {:?}: make that file again, \
+                 with a new key",
+                other.name
+            )));
+        }
         let is_another = |it: &RegisteredClient| it.key.is_some() && it.name != *name;
         if let Some(other) = registry::client(&loaded.service, *id).filter(is_another) {
             return Err(io::Error::other(format!(
@@ -51,4 +60,15 @@ pub(super) fn locked_out(tree: &Tree, old: &ClusterFile, new: &ClusterFile) -> V
         }
     });
     refused.map(|(_, listed)| listed.name.clone()).collect()
+}
+
+/// The administrators in `new` with a key of `old` that no longer administers in this state.
+pub(super) fn dismissed(tree: &Tree, old: &ClusterFile, new: &ClusterFile) -> Vec<String> {
+    let kept = new.clients.iter().filter(|(_, it)| it.admin && old.principal(&it.key).is_some());
+    let dismissed = kept.filter(|(id, listed)| {
+        registry::client(tree, **id).is_some_and(|it| {
+            it.rule.is_none_or(|rule| !rule.admin) || it.key.is_some_and(|key| key != listed.key)
+        })
+    });
+    dismissed.map(|(_, listed)| listed.name.clone()).collect()
 }

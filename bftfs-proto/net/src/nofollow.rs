@@ -21,6 +21,11 @@ fn open(path: &Path, flags: OFlags) -> io::Result<File> {
 
 /// Follows the links at the end of a path. Root follows only its own.
 pub(crate) fn resolve(path: &Path) -> io::Result<(PathBuf, Metadata)> {
+    resolve_for(path, 0)
+}
+
+/// The same, but root also follows the links of `owner`.
+fn resolve_for(path: &Path, owner: u32) -> io::Result<(PathBuf, Metadata)> {
     let mut path = std::path::absolute(path)?;
     for _ in 0..LINKS_MAX {
         let name = open(&path, OFlags::PATH)?;
@@ -28,7 +33,7 @@ pub(crate) fn resolve(path: &Path) -> io::Result<(PathBuf, Metadata)> {
         if !found.is_symlink() {
             return Ok((path, found));
         }
-        if geteuid().is_root() && found.uid() != 0 {
+        if geteuid().is_root() && ![0, owner].contains(&found.uid()) {
             let (path, user) = (path.display(), found.uid());
             return Err(io::Error::other(format!(
                 "{path} is a link of user {user}, which root does not follow. If it is right, run \
@@ -44,9 +49,14 @@ pub(crate) fn resolve(path: &Path) -> io::Result<(PathBuf, Metadata)> {
 /// Reads a text file.
 ///
 /// # Errors
-/// If that fails, or if root would follow a link of another user.
+/// If that fails, or if root would follow another user's link to a file that is not that user's.
 pub fn read(path: &Path) -> io::Result<String> {
-    io::read_to_string(open(&resolve(path)?.0, OFlags::RDONLY)?)
+    let owner = fs::metadata(path)?.uid();
+    let file = open(&resolve_for(path, owner)?.0, OFlags::RDONLY)?;
+    if file.metadata()?.uid() != owner {
+        return Err(io::Error::other("it was replaced meanwhile: try again"));
+    }
+    io::read_to_string(file)
 }
 
 /// Creates a file in the place of whatever has its name.

@@ -1,9 +1,9 @@
 //! Creating the data directory of a new cluster's replica from a backup.
 
-use std::fmt;
-use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::sync::mpsc::{self, Receiver};
+use std::{fmt, io, iter, thread};
 
 use anyhow::{Context as _, ensure};
 use bftfs_net::ClusterFile;
@@ -32,6 +32,9 @@ use crate::tools::owner::as_owner;
 use crate::tools::progress::progress_bar;
 use crate::tools::scratch::Scratch;
 use crate::tools::{succession, used_ids};
+
+/// Blocks that are read, and not yet written.
+const READ_AHEAD_BLOCKS: usize = 64;
 
 /// Which backup to restore, and whom to believe.
 #[derive(Clone, Debug, clap::Args)]
@@ -152,11 +155,13 @@ fn create(
     let root = StateRoot { seq: Seq(0), time, sessions: sessions.root, service, members };
     let (meta, roots) = (codec::encode(&root), vec![sessions.root, service]);
     let checkpoint = LoadedCheckpoint { seq: 0, meta, roots };
-    let bar = progress_bar("restoring");
+    let bar = &progress_bar("restoring");
     bar.set_length(bytes);
     let failed = |why: anyhow::Error| io::Error::other(format!("{why:#}"));
     let mut admitted = None;
-    let mut fill = |store: &mut Store| {
+    // Another thread reads, so that it keeps root's rights. `None` says that nothing is missing.
+    let (sender, receiver) = mpsc::sync_channel(READ_AHEAD_BLOCKS);
+    let read = move || {
         let mut seen = Scratch::new();
         let blocks = packs.blocks_of(service, &mut seen).map(|digest| {
             let digest = digest.map_err(failed)?;
@@ -169,11 +174,22 @@ fn create(
             bar.inc(bytes.len() as u64);
             Ok(Block { digest, bytes })
         });
+        // It fails only if the writer has given up.
+        let _ = blocks.map(Some).chain([None]).try_for_each(|block| sender.send(block));
+    };
+    let mut fill = |store: &mut Store, receiver: &Receiver<Option<io::Result<Block>>>| {
+        let next = || receiver.recv().unwrap_or_else(|error| Some(Err(io::Error::other(error))));
+        let blocks = iter::from_fn(next).fuse();
         store.import(checkpoint.clone(), sessions.added.iter().cloned().map(Ok).chain(blocks))?;
-        drop(seen);
         let mut tree = open_untrusted(service, Arc::new(store.blocks())).map_err(failed)?;
         let level = known_level(&tree)?;
         if what.new_administrators {
+            for name in succession::dismissed(&tree, old, &member.file) {
+                warn!(
+                    "{name:?} administers again, with a key that had lost this right. If that is \
+                     not meant, do not start this replica: make new keys, and restore again"
+                );
+            }
             tree = succession::appoint(store, root, &member.file)?;
         }
         for name in succession::locked_out(&tree, old, &member.file) {
@@ -186,8 +202,13 @@ fn create(
         Ok(level)
     };
     let (site, options) = (site(&paths.data), member.options_for(&paths.data));
-    let fill = Some(Fill { write: &mut fill, cold: what.cold.as_deref() });
-    as_owner(&paths.data, || data::format_with(&site, &member.owner, &options, &[], fill))?;
+    thread::scope(|scope| {
+        let receiver = receiver;
+        thread::Builder::new().spawn_scoped(scope, read)?;
+        let write = &mut |store: &mut Store| fill(store, &receiver);
+        let fill = Some(Fill { write, cold: what.cold.as_deref() });
+        as_owner(&paths.data, || data::format_with(&site, &member.owner, &options, &[], fill))
+    })?;
     Ok(admitted.expect("the store was filled"))
 }
 

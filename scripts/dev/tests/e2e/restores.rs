@@ -123,6 +123,19 @@ const LINKS: &str = r#"
     fails 'root does not follow' certs m1 replica 0
 "#;
 
+/// A backup in which alice has revoked the first administrator, and carol administers too.
+const SUCCEEDED: &str = r#"
+    certs ca init --replicas 1 --port $PORT
+    r=ca/replica-0 a=ca/client-admin c=ca/client-carol
+    new_disk $r; node $r format; start $r
+    certs ca client --unlisted carol
+    admin $a add carol --certificate $c/client.crt --out $c/cluster.toml --admin
+    admin $a set alice --admin; admin ca/client-alice revoke admin
+    back_up $r; stop; cp ca/cluster.toml former.toml
+    certs ca new-id; new_disk $r
+    restore='restore --from backups --signed-by former.toml'
+"#;
+
 fn run(script: &str) -> Result<()> {
     let (_alone, dir) = alone();
     let mut bash = Command::new("bash");
@@ -146,4 +159,54 @@ fn a_user_follows_a_joint_cluster_through_restores_with_and_without_its_keys() -
 #[test]
 fn root_writes_nothing_through_the_links_of_a_replicas_user() -> Result<()> {
     run(LINKS)
+}
+
+#[test]
+fn a_new_administrator_cannot_have_the_key_of_another_client() -> Result<()> {
+    let script = r#"
+        key() { grep -A2 "^name = .$1" $c/cluster.toml | grep -o '[0-9a-f]\{64\}'; }
+        sed -i "s/$(key admin)/$(key carol)/" $r/cluster.toml
+        fails 'the key of "carol"' node $r $restore --new-administrators
+    "#;
+    run(&format!("{SUCCEEDED}{script}"))
+}
+
+#[test]
+fn a_dismissed_key_that_administers_again_is_named() -> Result<()> {
+    let script = r#"
+        node $r $restore --new-administrators 2>said
+        grep '"admin" administers again' said
+    "#;
+    run(&format!("{SUCCEEDED}{script}"))
+}
+
+/// Docker withholds this capability, and it means nothing to NFS or FUSE.
+#[test]
+fn root_reads_its_backups_as_itself() -> Result<()> {
+    let script = r"
+        chmod -R go= backups
+        setpriv --bounding-set -dac_read_search --inh-caps -dac_read_search \
+            ./node $restore $(of $r replica) --data $r/data
+    ";
+    let large = "mount $c; head -c 3M /dev/urandom >mnt/file; unmount; back_up";
+    run(&(SUCCEEDED.replace("back_up", large) + script))
+}
+
+#[test]
+fn root_reads_a_users_file_through_that_users_link() -> Result<()> {
+    run(r"
+        certs ca init --replicas 1 --port $PORT
+        mv ca/ca.key safe; ln -s ../safe ca/ca.key; chown -h 900 ca/ca.key
+        fails 'root does not follow' certs ca client bob
+        chown 900 safe; certs ca client bob
+    ")
+}
+
+#[test]
+fn a_user_does_not_follow_the_file_of_an_unrelated_cluster() -> Result<()> {
+    run(r"
+        for it in one two; do certs $it init --name $it --replicas 1 --port $PORT; done
+        fails 'another name' certs one/client-alice follow two/cluster.toml
+        cmp one/cluster.toml one/client-alice/cluster.toml
+    ")
 }
