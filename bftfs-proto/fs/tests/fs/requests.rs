@@ -141,10 +141,8 @@ fn a_request_that_ends_leaves_its_reason() {
     assert_eq!(all(host).1, endings[2..]);
     host.begin_anew();
     assert_eq!(all(host), (vec![], vec![]));
-}
 
-#[test]
-fn new_administrators_learn_what_the_former_ones_had_asked_for() {
+    // Also if the restore replaces the administrators.
     let host = &mut joint(4);
     ask(host, 1, &revoke(3)).unwrap();
     ask(host, 4, &retain("a", 1)).unwrap();
