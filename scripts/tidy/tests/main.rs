@@ -10,6 +10,7 @@ mod cycles;
 mod documents;
 mod limits;
 mod links;
+mod messages;
 mod names;
 mod source;
 mod text;
@@ -51,6 +52,11 @@ fn links_lead_to_what_exists() {
 #[test]
 fn the_page_of_limits_has_the_values_of_the_code() {
     report(&limits::violations(&tracked()));
+}
+
+#[test]
+fn the_page_of_troubles_has_the_messages_of_the_code() {
+    report(&messages::violations(&tracked()));
 }
 
 #[test]
