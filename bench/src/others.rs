@@ -21,7 +21,7 @@ pub(crate) enum Other {
     Growth(growth::Options),
     /// Effects on a mount when replicas crash, lie or return
     Faults(faults::FaultsOptions),
-    /// The bad days of docs/operations.md: what operators do, and what users notice
+    /// The bad days of docs/recovery.md: what operators do, and what users notice
     Rehearse(faults::rehearse::RehearseOptions),
     /// Cost of a replica's store: many files, large files, checkpoints and starts
     Store(store::Options),

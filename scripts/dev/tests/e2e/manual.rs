@@ -43,7 +43,9 @@ fn commands(document: &str) -> Vec<Vec<&str>> {
     });
     let command = |line: &'_ str| line.split(" #").next().map_or(0, str::len);
     let words = code.map(|line| {
-        let words = line[..command(line)].split_whitespace().skip_while(|word| *word == "sudo");
+        let words = line[..command(line)]
+            .split_whitespace()
+            .skip_while(|word| *word == "sudo" || word.ends_with('$'));
         let words: Vec<&str> = words.collect();
         if words.first() == Some(&"admin") { [vec!["bftfs-node"], words].concat() } else { words }
     });

@@ -1,4 +1,4 @@
-//! The recipes for a restore in `docs/backups.md`, by root for a replica of another user.
+//! The recipes for a restore in `docs/restore.md`, by root for a replica of another user.
 
 use std::process::Command;
 

@@ -1,4 +1,4 @@
-//! What needs hosts of their own: the deploy document, and links that are cut.
+//! What needs hosts of their own: host names, and links that are cut.
 
 use std::fs;
 use std::num::NonZeroU64;
@@ -59,17 +59,6 @@ fn catches_up(testbed: &Testbed, replica: u32) -> Result<()> {
     let done = || counters(testbed, replica).is_ok_and(|c| c.active && c.last_executed >= target);
     ensure!(wait_until(bound(PATIENCE), done), "replica {replica} does not reach {target}");
     Ok(())
-}
-
-#[test]
-fn the_deploy_document_leads_to_a_cluster_of_four_hosts() {
-    with_testbed(Link::default(), |testbed| {
-        testbed.shell("bob", "echo from bob >/mnt/bftfs/answer")?;
-        let answer = testbed.shell("alice", "cat /mnt/bftfs/answer")?;
-        ensure!(answer == "from bob\n", "alice reads {answer:?}");
-        testbed.shell("replica-2", "grep 'no interface has the address' /var/log/bftfs.log")?;
-        (0..4).try_for_each(|replica| catches_up(testbed, replica))
-    });
 }
 
 #[test]

@@ -1,4 +1,4 @@
-//! The bad days of `docs/operations.md`, rehearsed: something breaks while users work, the operator
+//! The bad days of `docs/recovery.md`, rehearsed: something breaks while users work, the operator
 //! does what the document says, and the longest time for which users waited is reported.
 
 use std::collections::BTreeMap;

@@ -132,7 +132,7 @@ impl Life<'_> {
         self.under_load(|| self.cannot_change_the_log(BOB))
     }
 
-    /// "Bad days" in `docs/operations.md`. The replica has cold packs, as has one of its sources.
+    /// `docs/recovery.md`. The replica has cold packs, as has one of its sources.
     fn lose_disk(&self) -> Result<()> {
         self.under_load(|| {
             self.destroy_disk(NORTH)?;
