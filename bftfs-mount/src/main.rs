@@ -11,9 +11,6 @@ use bftfs_mount::umount::{self, UmountCli};
 use bftfs_mount::{check, daemon, helper, mountpoint, run, sentinel};
 use clap::Parser;
 
-#[global_allocator]
-static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
-
 fn main() -> ExitCode {
     if let Some(status) = sentinel::take_over() {
         return status;

@@ -131,14 +131,3 @@ fn a_secret_key_that_everybody_may_read_brings_a_warning() {
         assert_eq!(text.matches("chmod o-r").count(), warnings, "{text}");
     }
 }
-
-/// Under `ulimit -v`, the reserves of two allocators leave no room for the stacks of threads.
-#[test]
-fn a_replica_reserves_addresses_for_one_allocator() {
-    let cluster = Cluster::start(1);
-    cluster.wait_until(0, |_| true);
-    let pid = cluster.replicas[0].as_ref().unwrap().id();
-    let status = fs::read_to_string(format!("/proc/{pid}/status")).unwrap();
-    let size = status.split_whitespace().skip_while(|word| *word != "VmSize:").nth(1).unwrap();
-    assert!(size.parse::<u64>().unwrap() < 1_400_000, "{size} KiB");
-}
