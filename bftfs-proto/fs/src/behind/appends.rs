@@ -9,6 +9,8 @@
 //! Appends are numbered. Other operations wait only for earlier ones, so no logger starves them.
 //! They wait only for those of the files that they concern, since a file can be stuck for long.
 
+mod run;
+
 use alloc::boxed::Box;
 use alloc::collections::{BTreeMap, VecDeque};
 use alloc::string::{String, ToString as _};
@@ -19,9 +21,11 @@ use bftfs_proto::types::Mono;
 use bytes::Bytes;
 
 use crate::attributes::{Attributes, Ino, ROOT, Time};
-use crate::call::{Call, Credentials};
+use crate::call::Call;
+use crate::errno::Errno;
 use crate::operation::{Operation, Outcome, Response};
 
+use self::run::Run;
 use super::locks::{locked_file, takes_lock};
 use super::output::FileOutput;
 use super::waits::Waiting;
@@ -30,8 +34,6 @@ use super::{CachedRead, Rescue, Submission, WriteBehind, write_bytes_max};
 /// The queues of all files hold what the link carries in a second, within these bounds.
 const QUEUED_BYTES_MIN: u64 = 256 << 10;
 const QUEUED_BYTES_MAX: u64 = 8 << 20;
-/// About the memory that a run and its queue take besides contents and groups.
-const RUN_BYTES: u64 = 512;
 /// The pause before a run is routed again that has waited in vain, in nanoseconds.
 const RETRY_NANOS: u64 = 100_000_000;
 /// The tickets of runs begin here, far above those of the session.
@@ -74,42 +76,9 @@ struct Queue {
     runs: VecDeque<Run>,
 }
 
-/// Consecutive writes of one user, none of which is ever cut.
-#[derive(Debug)]
-struct Run {
-    /// The number and the time of the first.
-    number: u64,
-    time: Time,
-    writes: u64,
-    who: Credentials,
-    /// With `append` it is only expected: other mounts may append too.
-    offset: u64,
-    append: bool,
-    data: Vec<u8>,
-}
-
-impl Run {
-    fn call(&self, ino: Ino) -> Call {
-        let (append, data) = (self.append, Bytes::copy_from_slice(&self.data));
-        let offset = if append { 0 } else { self.offset };
-        let operation = Operation::Write { ino, offset, append, data };
-        Call { credentials: self.who.clone(), operation }
-    }
-
-    fn bytes(&self) -> u64 {
-        RUN_BYTES + (self.data.len() + size_of_val(&self.who.groups[..])) as u64
-    }
-
-    fn is_continued_by(&self, next: &Self) -> bool {
-        (&self.who, self.append) == (&next.who, next.append)
-            && (self.append || self.offset + self.data.len() as u64 == next.offset)
-            && self.data.len() + next.data.len() <= write_bytes_max(&self.who)
-    }
-}
-
 impl Queue {
     fn writes(&self) -> u64 {
-        self.runs.iter().map(|run| run.writes).sum()
+        self.runs.iter().map(|run| 1 + run.joined.len() as u64).sum()
     }
 
     fn rescue(&self, cause: String) -> Rescue {
@@ -203,14 +172,24 @@ impl Appends {
         if let Some(last) = queue.runs.iter_mut().skip(1).next_back()
             && last.is_continued_by(&run)
         {
-            self.bytes += run.data.len() as u64;
-            last.data.extend(run.data);
-            last.writes += 1;
+            self.bytes -= last.bytes();
+            last.join(run);
+            self.bytes += last.bytes();
         } else {
             self.bytes += run.bytes();
             queue.runs.push_back(run);
         }
         queue.runs.len() == 1
+    }
+
+    /// Makes two runs of the first one. Returns false if it is a single write.
+    fn halve_first(&mut self, ino: Ino) -> bool {
+        let Some(Queue { runs, .. }) = self.queues.get_mut(&ino) else { return false };
+        let before = runs[0].bytes();
+        let Some(later) = runs[0].halve() else { return false };
+        self.bytes += runs[0].bytes() + later.bytes() - before;
+        runs.insert(1, later);
+        true
     }
 
     fn pop(&mut self, ino: Ino) {
@@ -242,8 +221,15 @@ impl WriteBehind {
             return None;
         }
         let (number, who) = (self.appends.last_number + 1, credentials.clone());
-        let run =
-            Run { number, time, writes: 1, who, offset: seen.size, append, data: data.to_vec() };
+        let run = Run {
+            number,
+            time,
+            joined: Vec::new(),
+            who,
+            offset: size,
+            append,
+            data: data.to_vec(),
+        };
         let room = self.pace.window(now).clamp(QUEUED_BYTES_MIN, QUEUED_BYTES_MAX);
         if self.appends.bytes + run.bytes() > room {
             return None;
@@ -333,6 +319,10 @@ impl WriteBehind {
                     }
                     self.appends.pop(ino);
                     self.send_run(ino, known);
+                }
+                // A refused write has changed nothing, and its first appends may fit.
+                Ok(Err(Errno::ENOSPC)) if self.appends.halve_first(ino) => {
+                    self.send_run(ino, known)
                 }
                 Ok(Err(errno)) => self.lose_appends(ino, errno.to_string()),
                 Err(failure @ Failure::Refused) => self.lose_appends(ino, failure.to_string()),

@@ -112,7 +112,7 @@ fn a_refused_append_and_all_behind_it_are_rescued_and_reported() {
     rig.deliver(rig.held::<1>()[0]);
     log(&mut rig, file, "de");
     let waiting = [file.flush(1), file.change([truncate(file.ino, 9)])].map(|it| rig.start(0, it));
-    rig.answer_held(&Err(Errno::ENOSPC));
+    rig.answer_held(&Err(Errno::EPERM));
     rig.resume();
     assert_eq!(waiting.map(|ticket| rig.outcome(ticket)), [EIO, EIO]);
     assert_eq!(saved(&rig.rescues), [(1, b"bcde".to_vec())]);
@@ -121,6 +121,40 @@ fn a_refused_append_and_all_behind_it_are_rescued_and_reported() {
     assert_eq!(calls.map(|call| rig.call(0, call)), [EIO, EIO, DONE]);
     log(&mut rig, file, "g");
     assert_eq!(rig.contents(file.ino), "ag");
+}
+
+#[test]
+fn joined_appends_are_stored_as_far_as_there_is_room() {
+    let lines = ["a", "bb", "ccc", "d", "ee", "fff", "g"];
+    for (room, is_appending) in (0..=13).flat_map(|room| [(room, true), (room, false)]) {
+        let (mut rig, file) = logger();
+        let mut ends = vec![0];
+        for line in lines {
+            let end = ends[ends.len() - 1];
+            let at_end = file.change([write(file.ino, end as u64, line)]);
+            rig.call(0, if is_appending { append(file, line) } else { at_end }).unwrap();
+            ends.push(end + line.len());
+        }
+        let sync = rig.start(0, file.sync());
+        while rig.result(sync).is_none() {
+            let [id] = rig.held();
+            let Operation::Write { data, .. } = rig.requests[id].operation.clone() else {
+                panic!()
+            };
+            if data.len() + rig.contents(file.ino).len() <= room {
+                rig.deliver(id);
+            } else {
+                rig.answer_held(&Err(Errno::ENOSPC));
+            }
+        }
+        let all = lines.concat();
+        let (stored, rest) = all.split_at(ends.into_iter().rfind(|end| *end <= room).unwrap());
+        assert_eq!(rig.contents(file.ino), stored);
+        assert_eq!(rig.outcome(sync), if rest.is_empty() { DONE } else { EIO });
+        let rescued = (!rest.is_empty()).then(|| (stored.len() as u64, Vec::from(rest)));
+        assert_eq!(saved(&rig.rescues), Vec::from_iter(rescued));
+        assert_eq!(rig.hosts[0].client.status().unsent_bytes, 0);
+    }
 }
 
 #[test]
