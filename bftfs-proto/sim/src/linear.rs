@@ -80,6 +80,10 @@ impl<S: Caching> Caching for Marked<S> {
         self.0.scope(&unmark(operation).1)
     }
 
+    fn is_urgent(&self, operation: &Bytes) -> bool {
+        self.0.is_urgent(&unmark(operation).1)
+    }
+
     fn hides_others(&self, object: Object) -> bool {
         self.0.hides_others(object)
     }

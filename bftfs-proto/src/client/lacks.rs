@@ -77,10 +77,7 @@ impl Client {
             self.start_read(submission, session);
         } else if self.use_due() <= self.now {
             self.used = self.now;
-            match self.free_slot() {
-                Some(_) => self.use_session(),
-                None => self.fail(tag, Failure::ContentsUnavailable),
-            }
+            self.use_session();
         }
     }
 

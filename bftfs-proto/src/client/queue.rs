@@ -1,41 +1,59 @@
-//! Ordered operations that wait for a free slot, in the order of submission.
+//! Ordered operations that wait for a free slot, by priority and in the order of submission.
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
 
-use crate::types::Mono;
+use crate::config::SESSION_SLOTS;
+use crate::types::{Mono, SlotIndex};
 
 use super::How;
 use super::calls::Submission;
 
+/// Only urgent operations use this slot. Parked requests can keep all others for hours.
+const URGENT_SLOT: SlotIndex = SlotIndex(SESSION_SLOTS - 1);
+
+/// See [`Caching::is_urgent`](crate::caching::Caching::is_urgent).
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Priority {
+    Urgent,
+    Normal,
+}
+
+type Place = (Priority, u64);
+
 /// The submissions that were not sent yet.
 #[derive(Debug, Default)]
 pub(super) struct Queue {
-    submissions: BTreeMap<u64, Submission>,
+    submissions: BTreeMap<Place, Submission>,
     /// The submissions that have a deadline, ordered by it.
-    by_deadline: BTreeSet<(Mono, u64)>,
+    by_deadline: BTreeSet<(Mono, Place)>,
     last: u64,
 }
 
 impl Queue {
-    pub(super) fn push(&mut self, submission: Submission) {
+    pub(super) fn push(&mut self, submission: Submission, priority: Priority) {
         self.last += 1;
-        self.insert(self.last, submission);
+        self.insert((priority, self.last), submission);
     }
 
-    fn insert(&mut self, place: u64, submission: Submission) {
+    fn insert(&mut self, place: Place, submission: Submission) {
         self.by_deadline.extend(submission.deadline.map(|deadline| (deadline, place)));
         self.submissions.insert(place, submission);
     }
 
-    /// Removes the oldest submission. Fenced ones stay while `is_closed`.
-    pub(super) fn pop(&mut self, is_closed: impl Fn() -> bool) -> Option<Submission> {
-        let mut all = self.submissions.iter();
+    /// Removes the next submission for a free slot. Fenced ones stay while `is_closed`.
+    pub(super) fn pop(
+        &mut self,
+        slot: SlotIndex,
+        is_closed: impl Fn() -> bool,
+    ) -> Option<Submission> {
+        let last = if slot == URGENT_SLOT { Priority::Urgent } else { Priority::Normal };
+        let mut all = self.submissions.range(..=(last, u64::MAX));
         let (place, _) = all.find(|(_, next)| next.how != How::Fenced || !is_closed())?;
         self.remove(*place)
     }
 
-    fn remove(&mut self, place: u64) -> Option<Submission> {
+    fn remove(&mut self, place: Place) -> Option<Submission> {
         let submission = self.submissions.remove(&place)?;
         submission.deadline.map(|deadline| self.by_deadline.remove(&(deadline, place)));
         Some(submission)

@@ -12,6 +12,7 @@ use crate::message::{Body, Tag};
 use crate::types::{Mono, SessionId, SlotIndex};
 
 use super::calls::{Call, Submission};
+use super::queue::Priority;
 use super::retry::{RETRY_NANOS, RETRY_NANOS_MAX};
 use super::{Client, ClientEvent, ClientOutput, Failure};
 
@@ -127,7 +128,7 @@ impl Client {
     }
 
     pub(super) fn use_session(&mut self) {
-        self.queue.push(Submission::own(Bytes::new()));
+        self.queue.push(Submission::own(Bytes::new()), Priority::Urgent);
         self.fill_slots();
     }
 

@@ -524,11 +524,11 @@ fn a_fenced_operation_waits_for_those_that_were_given_up() {
     assert_eq!(outputs, [late, operation(2, b"unlock")]);
 }
 
-/// A client with requests in all its slots, submitted at once with a deadline in one second, and
-/// one that waits for a slot.
+/// A client with requests in all slots but the urgent one, submitted at once with a deadline in one
+/// second, and one that waits for a slot.
 fn crowded() -> Mount {
     let mut mount = Mount::new();
-    for ticket in 0..=u64::from(SESSION_SLOTS) {
+    for ticket in 0..u64::from(SESSION_SLOTS) {
         let (operation, how) = (Bytes::from_static(b"x"), How::Ordered);
         let deadline = Mono(SECOND);
         mount.input(ClientInput::Submit { ticket, operation, how, deadline });
@@ -540,7 +540,7 @@ fn crowded() -> Mount {
 fn a_queued_operation_is_not_late_while_others_complete() {
     for served in [false, true] {
         let mut mount = crowded();
-        let last = u64::from(SESSION_SLOTS);
+        let last = u64::from(SESSION_SLOTS - 1);
         mount.now = at(SECOND * 3 / 4);
         if served {
             // The slot goes to the queued operation, whose deadline restarts.
@@ -559,7 +559,7 @@ fn a_queued_operation_is_not_late_while_others_complete() {
 #[test]
 fn a_withdrawn_operation_is_not_sent_or_reported_late() {
     let mut mount = crowded();
-    let last = u64::from(SESSION_SLOTS);
+    let last = u64::from(SESSION_SLOTS - 1);
     let given_up = |ticket| [Sent::Done(ticket, Err(Failure::Deadline))];
     assert_eq!(mount.input(ClientInput::Withdraw(last)), given_up(last));
     assert_eq!(mount.input(ClientInput::Withdraw(last)), [], "once");

@@ -263,6 +263,24 @@ fn a_mount_that_waits_out_an_outage_keeps_its_session() {
 }
 
 #[test]
+fn parked_changes_leave_a_slot_for_the_log_and_the_session() {
+    let (mut net, ino) = with_cold_file(4, SECOND);
+    let holder = net.mount_with(2, key(102), true);
+    let (_, log) = net.work_alone(holder);
+    set_buckets(&mut net, false);
+    let tickets: Vec<u64> = (0..70).map(|_| net.submit(holder, overwrite(ino, 1))).collect();
+    net.run(100 * SECOND);
+    let sent = net.submit(holder, log);
+    net.run(100 * MILLI);
+    let replayed = Response::Replayed { executed: 1, refused: 0, is_short: false };
+    assert_eq!(net.outcomes.get(&sent), Some(&Ok(replayed)));
+    set_buckets(&mut net, true);
+    for ticket in tickets {
+        assert!(matches!(net.wait(ticket), Some(Ok(_))), "{:?}", net.failures);
+    }
+}
+
+#[test]
 fn a_client_whose_cancellation_comes_too_late_is_not_accused() {
     let (mut net, ino) = with_cold_file(4, SECOND);
     net.lose(|packet| matches!(packet.message, Message::PrePrepare(_)));

@@ -210,7 +210,7 @@ fn junk_does_not_hold_a_read_whose_answer_is_here() {
 #[test]
 fn a_queued_call_waits_while_large_replies_arrive() {
     let mut it = Stage::new(4);
-    let calls: Vec<_> = (0..SESSION_SLOTS).map(|_| it.submit(How::Ordered)).collect();
+    let calls: Vec<_> = (1..SESSION_SLOTS).map(|_| it.submit(How::Ordered)).collect();
     let vote = Reply { answer: None, ..whole(calls[0].0, MIB) };
     for (tag, replier) in calls {
         (0..4)
@@ -254,7 +254,7 @@ fn only_beside_bulk_does_a_repetition_name_no_replier() {
 /// The seconds until a call fails that waits for a slot, while nothing is ordered.
 fn queued_call_fails_after(up: &[u32]) -> u64 {
     let mut it = Stage { up: up.into(), ..Stage::new(4) };
-    (0..SESSION_SLOTS).for_each(|_| _ = it.submit(How::Ordered));
+    (1..SESSION_SLOTS).for_each(|_| _ = it.submit(How::Ordered));
     let (operation, deadline) = (Bytes::from_static(GET), Mono(it.now + it.timeout));
     it.input(ClientInput::Submit { ticket: 0, operation, how: How::Ordered, deadline });
     while !it.failed.iter().any(|it| it.0 == 0) && it.now < 600 * SECOND {
