@@ -105,7 +105,7 @@ pub(crate) fn import_with(
             // A joint cluster takes no clients from an archive anyway.
             None if new_administrators && !file.is_joint() => {
                 known_level(&loaded.service)?;
-                known_level(&succession::appoint(store, loaded.root, &file)?)
+                known_level(&succession::appoint(store, loaded.root, &file)?.service)
             }
             None => known_level(&loaded.service),
         }

@@ -14,8 +14,12 @@ use bftfs_store::Store;
 use super::migrate::store_changed;
 use crate::server::startup::service;
 
-/// Changes the checked state that a new store begins with, and returns its file system.
-pub(super) fn appoint(store: &mut Store, root: StateRoot, file: &ClusterFile) -> io::Result<Tree> {
+/// Changes the checked state that a new store begins with, and returns the result.
+pub(super) fn appoint(
+    store: &mut Store,
+    root: StateRoot,
+    file: &ClusterFile,
+) -> io::Result<Loaded> {
     let source: Arc<dyn Source> = Arc::new(store.blocks());
     let loaded = Loaded::open(root, &source).and_then(|it| it.with_resident(&service(file)));
     let mut loaded = loaded.map_err(io::Error::other)?;
@@ -45,7 +49,7 @@ pub(super) fn appoint(store: &mut Store, root: StateRoot, file: &ClusterFile) ->
     }
     bftfs_fs::replace_administrators(&mut loaded.service, &new, file.is_joint(), root.time);
     store_changed(store, &mut loaded)?;
-    Ok(loaded.service)
+    Ok(loaded)
 }
 
 /// The administrators in `new` whose keys this state does not accept. One that was dismissed counts

@@ -10,7 +10,7 @@ use bftfs_net::ClusterFile;
 use bftfs_proto::level::{Feature, LEVEL_MIN};
 use bftfs_proto::message::StateRoot;
 use bftfs_proto::types::{ReplicaId, Seq};
-use bftfs_proto::{Tree, codec};
+use bftfs_proto::{Digest, Tree, codec};
 use bftfs_state::Block;
 use bftfs_store::data::{self, Fill};
 use bftfs_store::{LoadedCheckpoint, Store};
@@ -72,6 +72,8 @@ pub(super) struct Restored {
     cluster_name: String,
     #[serde(flatten)]
     backup: Summary,
+    /// The digest of the state that was stored. `--new-administrators` changes it.
+    state: String,
     #[serde(flatten)]
     signed: Signers,
     #[serde(flatten)]
@@ -114,10 +116,11 @@ pub(super) fn restore(paths: &Paths, me: ReplicaId, what: &Restore) -> anyhow::R
         refused(),
         former_keys(&backup)
     );
-    let admitted =
+    let (state, admitted) =
         create(paths, &member, &backup, &dir.packs()?, &old, what).with_context(refused)?;
     used_ids::note(&paths.data, &member.owner);
-    Ok(Restored { cluster_name: old.name, backup: Summary::of(&backup), signed, admitted })
+    let (backup, state) = (Summary::of(&backup), state.to_string());
+    Ok(Restored { cluster_name: old.name, backup, state, signed, admitted })
 }
 
 /// Rules belong to the ids of clients, and `bftfs-certs init` assigns those by order.
@@ -135,6 +138,7 @@ fn check_clients(old: &ClusterFile, new: &ClusterFile) -> anyhow::Result<()> {
     Ok(())
 }
 
+/// Returns the digest of the stored state, and who has access to it.
 fn create(
     paths: &Paths,
     member: &Member,
@@ -142,7 +146,7 @@ fn create(
     packs: &Packs,
     old: &ClusterFile,
     what: &Restore,
-) -> anyhow::Result<Admitted> {
+) -> anyhow::Result<(Digest, Admitted)> {
     let StateRoot { time, service, .. } = backup.root;
     // Finds a missing page before anything is written.
     let mut bytes = 0;
@@ -158,7 +162,7 @@ fn create(
     let bar = &progress_bar("restoring");
     bar.set_length(bytes);
     let failed = |why: anyhow::Error| io::Error::other(format!("{why:#}"));
-    let mut admitted = None;
+    let (mut stored, mut admitted) = (root, None);
     // Another thread reads, so that it keeps root's rights. `None` says that nothing is missing.
     let (sender, receiver) = mpsc::sync_channel(READ_AHEAD_BLOCKS);
     let read = move || {
@@ -190,7 +194,8 @@ fn create(
                      not meant, do not start this replica: make new keys, and restore again"
                 );
             }
-            tree = succession::appoint(store, root, &member.file)?;
+            let changed = succession::appoint(store, root, &member.file)?;
+            (stored, tree) = (changed.root, changed.service);
         }
         for name in succession::locked_out(&tree, old, &member.file) {
             warn!(
@@ -209,7 +214,7 @@ fn create(
         let fill = Some(Fill { write, cold: what.cold.as_deref() });
         as_owner(&paths.data, || data::format_with(&site, &member.owner, &options, &[], fill))
     })?;
-    Ok(admitted.expect("the store was filled"))
+    Ok((Digest::of(&codec::encode(&stored)), admitted.expect("the store was filled")))
 }
 
 impl fmt::Display for Restored {
@@ -221,13 +226,14 @@ impl fmt::Display for Restored {
         writeln!(f, "cluster    {:?}, which had the id {cluster}", self.cluster_name)?;
         writeln!(f, "time       {time}, after batch {batch}")?;
         writeln!(f, "digest     {digest}")?;
+        writeln!(f, "state      {}", self.state)?;
         writeln!(f, "signed by  replicas {}{keys}", signers.join(", "))?;
         writeln!(f, "approvals  {}", self.admitted.approvals)?;
         self.admitted.clients.iter().try_for_each(|client| writeln!(f, "client     {client}"))?;
         writeln!(
             f,
-            "All replicas must print the same digest. Clients have the access of that time: revoke \
-             again those that were revoked since"
+            "All replicas must print the same digest and state. Clients have the access of that \
+             time: revoke again those that were revoked since"
         )
     }
 }

@@ -73,7 +73,8 @@ const JOINT: &str = r#"
         for it in $all; do
             new_disk $it; node $it restore --from backups --signed-by former.toml "$@" 2>>said
             start $it
-        done
+        done >printed
+        grep ^state printed | uniq >>states; grep ^digest printed >>digests
         print=$(certs north show | sed -n 's/^fingerprint //p' | tr ' ' -)
         fails 'give its fingerprint' mount carol -o restored=east/cluster.toml
         sed 's/127.0.0.1/127.0.0.2/' east/cluster.toml >other.toml
@@ -101,6 +102,7 @@ const JOINT: &str = r#"
     admin west capacity --bytes 5G && exit 1
     admin south capacity --bytes 5G
     [[ $(<said) != *WARN* ]]
+    [[ $(wc -l <states) == 2 && $(uniq states | wc -l) == 2 && $(uniq digests | wc -l) == 1 ]]
 "#;
 
 const LINKS: &str = r#"
