@@ -105,6 +105,7 @@ pub(crate) fn import_with(
             // A joint cluster takes no clients from an archive anyway.
             None if new_administrators && !file.is_joint() => {
                 known_level(&loaded.service)?;
+                succession::warn_of_dismissed(&loaded.service, None, &file);
                 known_level(&succession::appoint(store, loaded.root, &file)?.service)
             }
             None => known_level(&loaded.service),

@@ -10,6 +10,7 @@ use bftfs_proto::message::StateRoot;
 use bftfs_proto::replica::Loaded;
 use bftfs_state::Source;
 use bftfs_store::Store;
+use tracing::warn;
 
 use super::migrate::store_changed;
 use crate::server::startup::service;
@@ -66,13 +67,24 @@ pub(super) fn locked_out(tree: &Tree, old: &ClusterFile, new: &ClusterFile) -> V
     refused.map(|(_, listed)| listed.name.clone()).collect()
 }
 
-/// The administrators in `new` with a key of `old` that no longer administers in this state.
-pub(super) fn dismissed(tree: &Tree, old: &ClusterFile, new: &ClusterFile) -> Vec<String> {
-    let kept = new.clients.iter().filter(|(_, it)| it.admin && old.principal(&it.key).is_some());
-    let dismissed = kept.filter(|(id, listed)| {
-        registry::client(tree, **id).is_some_and(|it| {
-            it.rule.is_none_or(|rule| !rule.admin) || it.key.is_some_and(|key| key != listed.key)
-        })
-    });
-    dismissed.map(|(_, listed)| listed.name.clone()).collect()
+/// Warns of the administrators in `new` whose keys may have lost that right in this state. Only
+/// `old` has the first keys of the clients, and an import has no such file.
+pub(super) fn warn_of_dismissed(tree: &Tree, old: Option<&ClusterFile>, new: &ClusterFile) {
+    for (id, listed) in new.clients.iter().filter(|(_, it)| it.admin) {
+        let known = old.and_then(|old| old.clients.iter().find(|(_, it)| it.key == listed.key));
+        let Some(record) = registry::client(tree, *known.map_or(id, |(id, _)| id)) else {
+            continue;
+        };
+        let may_be_old = old.is_none() || known.is_some() || record.key == Some(listed.key);
+        let administers = record.rule.is_some_and(|rule| rule.admin)
+            && record.key.is_none_or(|key| key == listed.key);
+        if may_be_old && !administers {
+            warn!(
+                "{:?} administers again, with a key that may have been revoked or replaced. Unless \
+                 that key is new or you trust it, do not start this replica: make a new key and a \
+                 new id, and repeat this command with an empty data directory",
+                listed.name
+            );
+        }
+    }
 }

@@ -188,12 +188,7 @@ fn create(
         let mut tree = open_untrusted(service, Arc::new(store.blocks())).map_err(failed)?;
         let level = known_level(&tree)?;
         if what.new_administrators {
-            for name in succession::dismissed(&tree, old, &member.file) {
-                warn!(
-                    "{name:?} administers again, with a key that had lost this right. If that is \
-                     not meant, do not start this replica: make new keys, and restore again"
-                );
-            }
+            succession::warn_of_dismissed(&tree, Some(old), &member.file);
             let changed = succession::appoint(store, root, &member.file)?;
             (stored, tree) = (changed.root, changed.service);
         }

@@ -178,8 +178,29 @@ fn a_dismissed_key_that_administers_again_is_named() -> Result<()> {
     let script = r#"
         node $r $restore --new-administrators 2>said
         grep '"admin" administers again' said
+        certs ca new-id; new_disk $r; node $r format --import archive --new-administrators 2>said
+        grep '"admin" administers again' said
+        certs ca new-key admin; certs ca new-id; new_disk $r
+        node $r $restore --new-administrators 2>said
+        [[ $(<said) != *WARN* ]]
     "#;
-    run(&format!("{SUCCEEDED}{script}"))
+    let export = "stop; ./node export --out archive --cluster ca/cluster.toml --data $r/data;";
+    run(&(SUCCEEDED.replace("stop;", export) + script))
+}
+
+#[test]
+fn a_dismissed_key_is_named_although_the_former_file_is_older() -> Result<()> {
+    run(r#"
+        certs ca init --replicas 1 --port $PORT; cp ca/cluster.toml former.toml
+        r=ca/replica-0 a=ca/client-admin
+        new_disk $r; node $r format; start $r
+        admin $a set alice --admin; certs ca new-key admin
+        admin ca/client-alice set admin --certificate $a/client.crt
+        admin ca/client-alice revoke admin
+        back_up $r; stop; certs ca new-id; new_disk $r
+        node $r restore --from backups --signed-by former.toml --new-administrators 2>said
+        grep '"admin" administers again' said
+    "#)
 }
 
 /// Docker withholds this capability, and it means nothing to NFS or FUSE.
