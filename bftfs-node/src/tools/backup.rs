@@ -13,6 +13,7 @@ mod command;
 mod directory;
 mod extract;
 mod folder;
+mod keeper;
 mod local;
 mod packs;
 mod prune;

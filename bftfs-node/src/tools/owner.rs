@@ -1,11 +1,12 @@
 //! Root writes a data directory as the user who owns it (decision 0054). So the files are that
 //! user's from the start, and a link that the user has put there gives no right to write.
 
-use std::fs;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
+use std::{fs, thread};
 
 use anyhow::Context as _;
+use rustix::fs::{Access, AtFlags, CWD, accessat};
 use rustix::process::{Gid, Uid, getegid, geteuid, getgroups};
 use rustix::thread::{
     CapabilitySet, capabilities, set_capabilities, set_thread_groups, set_thread_res_gid,
@@ -37,6 +38,17 @@ pub(super) fn as_owner<T, E: Into<anyhow::Error>>(
     set_thread_res_gid(None, group, None)?;
     set_thread_groups(&groups)?;
     written.with_context(|| format!("as {whom}"))
+}
+
+/// Whether [`as_owner`] can write to all these paths. A container or a FUSE mount may forbid that.
+pub(super) fn owner_can_write(dir: &Path, paths: &[&Path]) -> bool {
+    let check = |path: &&Path| accessat(CWD, *path, Access::WRITE_OK, AtFlags::EACCESS);
+    let attempt = || as_owner(dir, || paths.iter().try_for_each(check)).is_ok();
+    // A failure may leave its thread with some of the owner's ids.
+    thread::scope(|scope| {
+        let started = thread::Builder::new().spawn_scoped(scope, attempt);
+        started.is_ok_and(|it| it.join().unwrap_or(false))
+    })
 }
 
 /// The real ids stay, so the user can neither signal nor trace this process.

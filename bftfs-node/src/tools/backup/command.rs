@@ -24,7 +24,7 @@ use super::salvage::salvage;
 use super::summary::Summary;
 use super::take::{Taken, fresh_checkpoint, previous, take};
 use super::verify::{Verdict, Verified, verify};
-use super::{catalog, extract, remote};
+use super::{catalog, extract, keeper, remote};
 use crate::server::startup::Paths;
 use crate::tools::salvage::Wanted;
 
@@ -224,15 +224,19 @@ fn print_json(report: &impl Serialize) -> anyhow::Result<()> {
 fn make(options: &Backup, to: &Path) -> anyhow::Result<()> {
     let file = ClusterFile::load(&options.cluster)?;
     let socket = options.socket.clone().unwrap_or_else(|| options.data.join("status.sock"));
-    let dir = Directory::open(to, Access::Create)?;
-    let previous = previous(&dir, &file)?;
-    let (mut backup, store) = fresh_checkpoint(&file, (&options.data, &socket), options.patience)?;
-    previous.iter().for_each(|previous| backup.inherit_chain(previous));
-    let home = catalog::home(&options.data, &dir.folders.identity).inspect_err(|why| {
-        let data = options.data.display();
-        warn!("looking for all blocks, because no catalog can be kept in {data}: {why}");
-    });
-    let taken = take(&dir, &backup, &store, home.ok().as_deref(), options.recheck)?;
+    let replica = (options.data.as_path(), socket.as_path());
+    let (dir, backup, taken) = keeper::taking(to, replica, || {
+        let dir = Directory::open(to, Access::Create)?;
+        let previous = previous(&dir, &file)?;
+        let (mut backup, store) = fresh_checkpoint(&file, replica, options.patience)?;
+        previous.iter().for_each(|previous| backup.inherit_chain(previous));
+        let home = catalog::home(&options.data, &dir.folders.identity).inspect_err(|why| {
+            let data = options.data.display();
+            warn!("looking for all blocks, because no catalog can be kept in {data}: {why}");
+        });
+        let taken = take(&dir, &backup, &store, home.ok().as_deref(), options.recheck)?;
+        Ok((dir, backup, taken))
+    })?;
     if let Some(path) = &options.metrics {
         let failed = || format!("the backup was made, but {} cannot be written", path.display());
         write_metrics(path, Duration::from_nanos(backup.root.time.0)).with_context(failed)?;
@@ -335,7 +339,8 @@ fn run_salvage(chosen: &Chosen, archive: Option<&Path>) -> anyhow::Result<ExitCo
 fn remove(common: &Common, policy: &Policy) -> anyhow::Result<()> {
     policy.keep_within.iter().try_for_each(|age| age.confirm(!policy.dry_run && !common.json))?;
     let access = if policy.dry_run { Access::Read } else { Access::Change };
-    let pruned = prune(&Directory::open(&common.dir, access)?, policy)?;
+    let pruned =
+        keeper::pruning(&common.dir, || prune(&Directory::open(&common.dir, access)?, policy))?;
     if common.json {
         return print_json(&pruned);
     }

@@ -233,3 +233,25 @@ fn a_user_does_not_follow_the_file_of_an_unrelated_cluster() -> Result<()> {
         cmp one/cluster.toml one/client-alice/cluster.toml
     ")
 }
+
+#[test]
+fn roots_backups_belong_to_the_replicas_user_only_in_that_users_directory() -> Result<()> {
+    run(r#"
+        certs ca init --replicas 1 --port $PORT
+        r=ca/replica-0; new_disk $r; node $r format; start $r
+        install -d -o900 backups
+        for size in 1G 2G; do admin ca/client-admin capacity --bytes $size; back_up $r; done
+        rm backups/lock; ./node backup prune backups --keep 1 --compact
+        [[ -z $(find backups $r/data ! -user 900 ! -name lost+found) ]]
+
+        take="./node backup --cluster $r/cluster.toml --data $r/data --to"
+        $take backups/new --metrics metrics
+        setpriv --bounding-set -setuid --inh-caps -setuid $take backups/confined
+        install -d -o901 other; $take other
+        [[ $(stat -c %u {backups/new,backups/confined,other}/packs | xargs) == '900 0 0' ]]
+
+        chown -R 0 backups/*; back_up $r 2>said; grep 'chown -R 900' said
+        ./node backup prune backups --keep 1 --compact
+        ./node backup verify backups --signed-by ca/cluster.toml
+    "#)
+}
