@@ -5,7 +5,7 @@ mod joint_commands;
 use std::io::{IsTerminal as _, stdin};
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
-use std::process::ExitCode;
+use std::process::{self, ExitCode};
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 
@@ -177,6 +177,10 @@ enum Command {
         /// The fingerprint of a joint cluster, from organisations other than the file's sender
         #[arg(long, value_name = "DIGITS")]
         fingerprint: Option<String>,
+        /// Then start or restart this unit of systemd, such as bftfs-mount@srv-files. May be
+        /// repeated
+        #[arg(long, value_name = "UNIT")]
+        restart: Vec<String>,
         /// The new cluster file
         file: PathBuf,
     },
@@ -296,7 +300,10 @@ fn run_other(command: Command) -> anyhow::Result<()> {
             new_replica(&dir, days, next_address(address.as_ref(), replica), ReplicaId(replica))?;
         }
         Command::NewId { dir, level } => new_id(&dir, level)?,
-        Command::Follow { dir, fingerprint, file } => follow(&dir, &file, fingerprint.as_deref())?,
+        Command::Follow { dir, fingerprint, restart, file } => {
+            follow(&dir, &file, fingerprint.as_deref())?;
+            restart_units(&restart)?;
+        }
         Command::Show { dir } => show(&dir, &ClusterFile::load(&cluster_path(&dir))?),
     }
     Ok(())
@@ -310,6 +317,18 @@ fn new_id(dir: &Path, level: Option<u32>) -> anyhow::Result<()> {
     println!("its former cluster file is kept as {}", old.display());
     let steps = AFTER_NEW_ID.replace("FILE", &file.path.display().to_string());
     println!("{}", steps.replace("by FORMER", &format!("by {}", old.display())));
+    Ok(())
+}
+
+fn restart_units(units: &[String]) -> anyhow::Result<()> {
+    if units.is_empty() {
+        return Ok(());
+    }
+    let failed = format!("the cluster file is in place, but restarting {} failed", units.join(" "));
+    let status = process::Command::new("systemctl").args(["restart", "--"]).args(units).status();
+    if !status.with_context(|| format!("{failed}: cannot run systemctl"))?.success() {
+        bail!("{failed}: see `systemctl status`");
+    }
     Ok(())
 }
 

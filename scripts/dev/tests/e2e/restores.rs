@@ -255,3 +255,18 @@ fn roots_backups_belong_to_the_replicas_user_only_in_that_users_directory() -> R
         ./node backup verify backups --signed-by ca/cluster.toml
     "#)
 }
+
+#[test]
+fn a_service_is_restarted_only_once_it_has_the_new_file() -> Result<()> {
+    run(r#"
+        certs ca init --replicas 1 --port $PORT; certs other init --name other --replicas 1
+        cp -r ca/client-alice own; certs ca new-id; mkdir bin
+        follow() { PATH=$PWD/bin certs own follow $1/cluster.toml --restart a --restart b; }
+        printf '#!/bin/sh\necho "$@" >asked; /bin/cp own/cluster.toml seen' >bin/systemctl
+        chmod +x bin/systemctl
+        fails 'another name' follow other; [[ ! -e asked ]]
+        follow ca; [[ $(<asked) == 'restart -- a b' ]]
+        grep -F "$(grep -m1 '^id = ' ca/cluster.toml)" seen
+        echo '; exit 1' >>bin/systemctl; fails 'restarting a b failed' follow ca
+    "#)
+}
