@@ -19,6 +19,7 @@ mod rule;
 mod slips;
 mod walk;
 
+use std::io::{IsTerminal as _, stdout};
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::sync::mpsc::{self, RecvTimeoutError};
@@ -35,6 +36,7 @@ use bftfs_proto::client::Failure;
 use bftfs_proto::types::ClientId;
 use bytes::Bytes;
 use clap::{Args, Subcommand};
+use indicatif::HumanBytes;
 
 use approvals::Requested;
 pub(crate) use refresh::{Refresh, refresh};
@@ -352,14 +354,21 @@ impl Session {
             Err(errno) => bail!("the capacity was not changed: {errno}"),
             Ok(_) => bail!("the replicas sent an unexpected reply"),
         };
-        println!("bytes   {} of {}", capacity.used_bytes, capacity.bytes);
+        let Capacity { used_bytes, bytes, used_memory_bytes: used, .. } = capacity;
+        println!("bytes   {used_bytes} of {bytes}{}", with_units(&[used_bytes, bytes]));
         println!("inodes  {} of {}", capacity.used_inodes, capacity.inodes);
         match capacity.memory_bytes {
-            u64::MAX => println!("memory  {} bytes, unbounded", capacity.used_memory_bytes),
-            bound => println!("memory  {} of {bound} bytes", capacity.used_memory_bytes),
+            u64::MAX => println!("memory  {used} bytes{}, unbounded", with_units(&[used])),
+            bound => println!("memory  {used} of {bound} bytes{}", with_units(&[used, bound])),
         }
         Ok(())
     }
+}
+
+/// Such as " (4.33 KiB of 1.00 GiB)". Only a terminal gets it, because scripts parse these lines.
+fn with_units(sizes: &[u64]) -> String {
+    let sizes: Vec<_> = sizes.iter().map(|it| HumanBytes(*it).to_string()).collect();
+    if stdout().is_terminal() { format!(" ({})", sizes.join(" of ")) } else { String::new() }
 }
 
 const NO_ADMINISTRATOR: &str = "this certificate is not an administrator's. The first \

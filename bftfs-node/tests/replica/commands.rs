@@ -131,3 +131,12 @@ fn a_secret_key_that_everybody_may_read_brings_a_warning() {
         assert_eq!(text.matches("chmod o-r").count(), warnings, "{text}");
     }
 }
+
+#[test]
+fn a_terminal_gets_the_capacity_with_units() {
+    let cluster = Cluster::start(1);
+    let line = format!("{} admin --dir . capacity --bytes 2G", env!("CARGO_BIN_EXE_bftfs-node"));
+    let mut script = Command::new("script");
+    let (code, text) = said(script.args(["-qec", &line, "/dev/null"]).current_dir(&cluster.dir));
+    assert!(code == 0 && text.contains(" of 2.00 GiB)"), "{text}");
+}
