@@ -44,6 +44,8 @@ const UNSIGNED: &str = "is not signed: whoever has kept it can have changed it. 
                         joint cluster takes no clients. `bftfs-node backup` makes backups \
                         that are signed";
 
+const RECOVERS: &str = "Start the replica: it then fetches the state from the others";
+
 static VERSION: LazyLock<String> = LazyLock::new(|| {
     let lacks = if cfg!(feature = "cold") { "" } else { ", reduced: no cold packs" };
     format!("{}{lacks}", bftfs_net::VERSION)
@@ -391,6 +393,7 @@ fn execute(command: Command) -> anyhow::Result<ExitCode> {
         Command::Recover(which) => {
             let (paths, id) = which.split()?;
             format::format(&paths, id, true)?;
+            eprintln!("{} is ready. {RECOVERS}", paths.data.display());
         }
         Command::Run(options) => run(options)?,
         Command::Inspect(look) => inspect(&look)?,
