@@ -101,13 +101,16 @@ fn a_check_has_the_exit_status_of_a_plugin_and_names_the_organisation() {
 
 /// Each earlier check stays in the queue of a replica that hangs.
 #[tokio::test]
-async fn a_check_ends_although_the_queue_of_the_socket_is_full() {
-    let cluster = Cluster { dir: tempfile::tempdir().unwrap(), replicas: Vec::new() };
+async fn a_check_and_a_successor_end_although_the_queue_of_the_socket_is_full() {
+    let cluster = Cluster::format(1, None, LEVEL);
     let path = cluster.dir.path().join("full");
     let _listener = std::os::unix::net::UnixListener::bind(&path).unwrap();
     while tokio::net::UnixStream::connect(&path).await.is_ok() {}
     let (code, text) = said(&mut node(&cluster, "status --check --socket full"));
     assert!(code == 2 && text.contains("no process answers"), "{text}");
+    let run = "run --dir replica-0 --data replica-0/data --status-socket full";
+    let (code, text) = said(&mut node(&cluster, run));
+    assert!(code == 1 && text.contains("another process"), "{text}");
 }
 
 #[test]

@@ -70,7 +70,12 @@ fn exchange(socket: &Path, command: OperatorCommand) -> io::Result<String> {
     if line.ends_with('\n') { Ok(line) } else { Err(io::ErrorKind::UnexpectedEof.into()) }
 }
 
-/// Creates the socket. One on which no process answers is replaced.
+/// Whether a process listens, even one that hangs.
+fn is_in_use(path: &Path) -> bool {
+    connect(path).err().is_none_or(|error| error.kind() == io::ErrorKind::WouldBlock)
+}
+
+/// Creates the socket. One on which no process listens is replaced.
 pub(crate) fn listen(path: &Path) -> Result<UnixListener, DeskError> {
     let failed = |error| DeskError::Socket(path.into(), error);
     match fs::symlink_metadata(path) {
@@ -79,7 +84,7 @@ pub(crate) fn listen(path: &Path) -> Result<UnixListener, DeskError> {
         Ok(there) if !there.file_type().is_socket() => {
             return Err(DeskError::NoSocket(path.into()));
         }
-        Ok(_) if StdStream::connect(path).is_ok() => return Err(DeskError::Answered(path.into())),
+        Ok(_) if is_in_use(path) => return Err(DeskError::Answered(path.into())),
         Ok(_) => fs::remove_file(path).map_err(failed)?,
     }
     UnixListener::bind(path).map_err(failed)
