@@ -209,14 +209,23 @@ impl Session {
             AdminRequest { administrator: self.id, change: change.clone(), until: Time::default() };
         let others: Vec<_> = before.waiting.iter().filter(|it| !is_same(it, &sent)).collect();
         let waits = matches!(response, Response::Requested { .. });
-        if let Err(error) = self.name_ended(others, waits) {
+        let unknown = |error: &anyhow::Error| {
             eprintln!("warning: cannot tell whether this has ended other requests: {error:#}");
-        }
+        };
+        let look = || {
+            let after = self.requests().inspect_err(unknown)?;
+            self.name_ended(&others, &after, waits).unwrap_or_else(|error| unknown(&error));
+            anyhow::Ok(after)
+        };
         let Response::Requested { asked, needed } = response else {
+            if !others.is_empty() {
+                // The change is made, even if this fails.
+                drop(look());
+            }
             slips.iter().for_each(|slip| slip.warn(None));
             return Ok(Ok(response));
         };
-        let after = self.requests().context(Unconfirmed)?;
+        let after = look().context(Unconfirmed)?;
         let change = after.of(self.id).find(|it| is_same(it, &sent)).unwrap_or(&sent).digest();
         let requested = Requested { asked, needed, change };
         slips.iter().for_each(|slip| slip.warn(Some(&requested)));
@@ -224,12 +233,13 @@ impl Session {
     }
 
     /// Names those of some requests that have just ended, beside a change that `waits` or is made.
-    fn name_ended(&self, mut gone: Vec<&AdminRequest>, waits: bool) -> anyhow::Result<()> {
-        if gone.is_empty() {
-            return Ok(());
-        }
-        let now = self.requests()?;
-        gone.retain(|it| !now.waiting.contains(it));
+    fn name_ended(
+        &self,
+        some: &[&AdminRequest],
+        now: &Requests,
+        waits: bool,
+    ) -> anyhow::Result<()> {
+        let gone: Vec<_> = some.iter().copied().filter(|it| !now.waiting.contains(it)).collect();
         if gone.is_empty() {
             return Ok(());
         }
