@@ -12,7 +12,7 @@ use clap::parser::ValueSource;
 use clap::{CommandFactory as _, FromArgMatches as _, Parser, ValueEnum};
 
 use crate::files_in_use;
-use crate::options::{CacheLevel, MountOptions, OptionsError, actimeo};
+use crate::options::{CacheLevel, FurtherOptions, MountOptions, OptionsError};
 use crate::session::Mode;
 
 /// Mounts a bftfs cluster on a directory.
@@ -156,7 +156,11 @@ impl Cli {
     /// # Errors
     /// Unknown or contradicting options.
     pub fn settle(&self) -> Result<(Mode, MountOptions), UsageError> {
-        let options = MountOptions::parse(self.options.iter().map(String::as_str))?;
+        self.settle_all().map(|(mode, options, _)| (mode, options))
+    }
+
+    pub(crate) fn settle_all(&self) -> Result<(Mode, MountOptions, FurtherOptions), UsageError> {
+        let (options, further) = MountOptions::parse_all(self.options.iter().map(String::as_str))?;
         let asked = self.mode.map(Mode::from);
         if let (Some(mode), Some(other)) = (asked, options.mode)
             && mode != other
@@ -169,10 +173,10 @@ impl Cli {
         {
             return Err(UsageError::StrictCache);
         }
-        if options.allow_other && !actimeo(&self.options).is_zero() {
+        if options.allow_other && !further.actimeo.is_zero() {
             return Err(UsageError::SharedNames);
         }
-        Ok((mode, options))
+        Ok((mode, options, further))
     }
 }
 

@@ -40,11 +40,6 @@ const IGNORED: &[&str] = &[
 ];
 /// The beginnings of such options.
 const IGNORED_PREFIXES: &[&str] = &["x-", "X-", "comment=", "user="];
-const SNAPSHOT: &str = "snapshot=";
-const ASYNC_APPEND: &str = "async_append";
-const COMPRESS: &str = "compress";
-const LOG_ERRORS: &str = "log_errors";
-const LOG_ALL_ERRORS: &str = "log_errors=all";
 /// `NAME_MAX` of limits.h.
 const NAME_BYTES_MAX: usize = 255;
 
@@ -95,6 +90,32 @@ pub struct MountOptions {
     pub fsname: String,
     /// The file system's type in the mount table, after `fuse.`.
     pub subtype: String,
+}
+
+/// The options for which [`MountOptions`] cannot get fields, because programs construct that.
+#[derive(Debug, Default)]
+pub(crate) struct FurtherOptions {
+    pub(crate) actimeo: Duration,
+    pub(crate) async_append: bool,
+    pub(crate) compress: bool,
+    pub(crate) log_errors: Option<LogErrors>,
+    snapdir: Option<String>,
+    /// The name of the snapshot to mount.
+    pub(crate) snapshot: Option<String>,
+    /// The path of a restored cluster's file.
+    pub(crate) restored: Option<String>,
+    pub(crate) fingerprint: Option<String>,
+}
+
+impl FurtherOptions {
+    /// Where snapshots are shown.
+    pub(crate) fn snapshot_directory(&self) -> Option<SnapshotDirectory> {
+        match self.snapdir.as_deref() {
+            None => Some(SnapshotDirectory::UnlessTaken(".snapshots".into())),
+            Some("") => None,
+            Some(name) => Some(SnapshotDirectory::Always(name.to_owned().into())),
+        }
+    }
 }
 
 /// An error in the options after `-o`.
@@ -153,18 +174,22 @@ impl MountOptions {
     /// # Errors
     /// The first option that is unknown or lacks its value.
     pub fn parse<'a>(words: impl IntoIterator<Item = &'a str>) -> Result<Self, OptionsError> {
-        let mut options = Self::default();
-        let mut is_snapshot = false;
-        for word in words {
-            options.set(word)?;
-            is_snapshot |= word.starts_with(SNAPSHOT);
-        }
-        // mount(8) passes `rw` unless it is told otherwise.
-        options.read_only |= is_snapshot;
-        Ok(options)
+        Self::parse_all(words).map(|(options, _)| options)
     }
 
-    fn set(&mut self, word: &str) -> Result<(), OptionsError> {
+    pub(crate) fn parse_all<'a>(
+        words: impl IntoIterator<Item = &'a str>,
+    ) -> Result<(Self, FurtherOptions), OptionsError> {
+        let (mut options, mut further) = (Self::default(), FurtherOptions::default());
+        for word in words {
+            options.set(word, &mut further)?;
+        }
+        // mount(8) passes `rw` unless it is told otherwise.
+        options.read_only |= further.snapshot.is_some();
+        Ok((options, further))
+    }
+
+    fn set(&mut self, word: &str, further: &mut FurtherOptions) -> Result<(), OptionsError> {
         match word {
             "allow_other" => self.allow_other = true,
             "default_permissions" => self.default_permissions = true,
@@ -185,8 +210,12 @@ impl MountOptions {
             "async" => self.sync = false,
             "symfollow" => self.symfollow = true,
             "nosymfollow" => self.symfollow = false,
-            // The first is the default of `--timeout`. The others have no fields.
-            "hard" | ASYNC_APPEND | COMPRESS | LOG_ERRORS | LOG_ALL_ERRORS => {}
+            // The default of `--timeout`.
+            "hard" => {}
+            "async_append" => further.async_append = true,
+            "compress" => further.compress = true,
+            "log_errors" => further.log_errors = Some(LogErrors::Unusual),
+            "log_errors=all" => further.log_errors = Some(LogErrors::All),
             "cache=none" => self.cache = Some(CacheLevel::None),
             "cache=read" => self.cache = Some(CacheLevel::Read),
             "cache=all" => self.cache = Some(CacheLevel::All),
@@ -198,12 +227,12 @@ impl MountOptions {
             "atime" => self.unset(Mode::RoLookup),
             other if IGNORED.contains(&other) => {}
             other if IGNORED_PREFIXES.iter().any(|prefix| other.starts_with(prefix)) => {}
-            other => self.set_value(other)?,
+            other => self.set_value(other, further)?,
         }
         Ok(())
     }
 
-    fn set_value(&mut self, word: &str) -> Result<(), OptionsError> {
+    fn set_value(&mut self, word: &str, further: &mut FurtherOptions) -> Result<(), OptionsError> {
         let (key, value) = word.split_once('=').unwrap_or((word, ""));
         let time = || parse_duration(value).map_err(|_| OptionsError::Seconds(word.to_owned()));
         if key == "commit" {
@@ -211,17 +240,23 @@ impl MountOptions {
             return Ok(());
         }
         if key == "actimeo" {
-            return time().map(drop);
+            further.actimeo = time()?;
+            return Ok(());
         }
         if key == "snapdir" {
             let is_name = value.len() <= NAME_BYTES_MAX && !value.contains(['/', '\0']);
             let is_valid = is_name && word != key && !matches!(value, "." | "..");
+            further.snapdir = Some(value.to_owned());
             return if is_valid { Ok(()) } else { Err(OptionsError::Name(word.to_owned())) };
         }
         let place = match key {
             "fsname" => Some(&mut self.fsname),
             "subtype" => Some(&mut self.subtype),
-            "snapshot" | "uidmap" | "gidmap" | "restored" | "fingerprint" => None,
+            "snapshot" => Some(further.snapshot.get_or_insert_default()),
+            "restored" => Some(further.restored.get_or_insert_default()),
+            "fingerprint" => Some(further.fingerprint.get_or_insert_default()),
+            // `IdMap` parses these.
+            "uidmap" | "gidmap" => None,
             _ => return Err(OptionsError::Unknown(word.to_owned())),
         };
         if value.is_empty() || value.contains(|c: char| c == ',' || c == '\\' || c.is_control()) {
@@ -316,51 +351,6 @@ impl MountOptions {
         }
         data
     }
-}
-
-/// Where valid options have snapshots shown. [`MountOptions`] cannot get a field for it, because
-/// programs construct that.
-pub(crate) fn snapshot_directory(words: &[String]) -> Option<SnapshotDirectory> {
-    match words.iter().rev().find_map(|word| word.strip_prefix("snapdir=")) {
-        None => Some(SnapshotDirectory::UnlessTaken(".snapshots".into())),
-        Some("") => None,
-        Some(name) => Some(SnapshotDirectory::Always(name.to_owned().into())),
-    }
-}
-
-/// The time of `actimeo` in valid options, which has no field for the same reason.
-pub(crate) fn actimeo(words: &[String]) -> Duration {
-    let value = words.iter().rev().find_map(|word| word.strip_prefix("actimeo="));
-    value.and_then(|value| parse_duration(value).ok()).unwrap_or_default()
-}
-
-/// Whether the options have `async_append`, which has no field either.
-pub(crate) fn has_async_append(words: &[String]) -> bool {
-    words.iter().any(|word| word == ASYNC_APPEND)
-}
-
-/// Whether the options have `compress`.
-pub(crate) fn has_compress(words: &[String]) -> bool {
-    words.iter().any(|word| word == COMPRESS)
-}
-
-/// The name of the snapshot that valid options mount.
-pub(crate) fn snapshot(words: &[String]) -> Option<&str> {
-    words.iter().rev().find_map(|word| word.strip_prefix(SNAPSHOT))
-}
-
-/// Which failed calls the options have logged.
-pub(crate) fn log_errors(words: &[String]) -> Option<LogErrors> {
-    words.iter().rev().find_map(|word| match word.as_str() {
-        LOG_ERRORS => Some(LogErrors::Unusual),
-        LOG_ALL_ERRORS => Some(LogErrors::All),
-        _ => None,
-    })
-}
-
-/// The values of `restored` and `fingerprint`.
-pub(crate) fn restored(words: &[String]) -> [Option<&str>; 2] {
-    ["restored=", "fingerprint="].map(|key| words.iter().rev().find_map(|it| it.strip_prefix(key)))
 }
 
 fn flag_if(yes: bool, flag: MountFlags) -> MountFlags {

@@ -24,10 +24,7 @@ use crate::fuse::{Fuse, Kernel};
 use crate::ids::IdMap;
 use crate::mappings::Mappings;
 use crate::ops::{MountFacts, OperatedMount};
-use crate::options::{
-    CacheLevel, MountOptions, actimeo, has_async_append, has_compress, log_errors, restored,
-    snapshot, snapshot_directory,
-};
+use crate::options::{CacheLevel, FurtherOptions, MountOptions};
 use crate::rescue::{RescuePlaces, Rescuer};
 use crate::serve::Watch;
 use crate::session::{Backend, Completion, Connection, Error, Mode};
@@ -75,8 +72,8 @@ impl<T, E: Into<anyhow::Error>> OrStatus<T> for Result<T, E> {
 /// # Errors
 /// The reason and the exit status.
 pub fn run(cli: Cli) -> Result<(), MountError> {
-    let (mode, options) = cli.settle().or_status(EXIT_USAGE)?;
-    if options.sync && has_async_append(&cli.options) {
+    let (mode, options, further) = cli.settle_all().or_status(EXIT_USAGE)?;
+    if options.sync && further.async_append {
         let error = anyhow!("-o async_append contradicts -o sync and -o dirsync: give only one");
         return Err(MountError { status: EXIT_USAGE, error });
     }
@@ -84,7 +81,7 @@ pub fn run(cli: Cli) -> Result<(), MountError> {
     let ids = IdMap::parse(&cli.options, uid, gid).or_status(EXIT_USAGE)?;
     let cli = with_absolute_paths(cli).or_status(EXIT_SYSTEM)?;
     let _log = log::start(cli.log.as_deref(), cli.background).or_status(EXIT_SYSTEM)?;
-    follow_restore(&cli)?;
+    follow_restore(&cli, &further)?;
     if cli.background {
         let left = std::env::set_current_dir("/").context("cannot leave the working directory");
         left.or_status(EXIT_SYSTEM)?;
@@ -104,24 +101,24 @@ pub fn run(cli: Cli) -> Result<(), MountError> {
     });
     let client = ClientHandle::spawn_with(&cli.cluster, &cli.cert, &cli.key, cache);
     let client = client.or_status(EXIT_SYSTEM)?;
-    if has_compress(&cli.options) {
+    if further.compress {
         client.enable_compression();
     }
     let connection = Connection::new(&client, cli.timeout, behind(&cli, &options, caching));
-    if let Some(directory) = snapshot_directory(&cli.options) {
+    if let Some(directory) = further.snapshot_directory() {
         connection.show_snapshots(directory);
     }
-    if has_async_append(&cli.options) {
+    if further.async_append {
         connection.enable_async_append();
     }
     let policy = options.policy(mode).with_cache_bytes(cli.cache_bytes);
     let volume =
-        Volume::with_ids(connection.clone(), policy, (actimeo(&cli.options), cli.cache_bytes), ids);
+        Volume::with_ids(connection.clone(), policy, (further.actimeo, cli.cache_bytes), ids);
     let backlog = Arc::new(Backlog::new(connection, rescuer));
     let (stats, followers) = Default::default();
     let mount =
         Mount { mode, options, mountpoint, cluster, client, backlog, volume, stats, followers };
-    let (desk, watch, stopping) = mount.prepare(&cli).inspect_err(|_| mount.close())?;
+    let (desk, watch, stopping) = mount.prepare(&cli, &further).inspect_err(|_| mount.close())?;
     let (kernel, control, files) = mount.begin(&cli, &watch).inspect_err(|_| mount.close())?;
     let served = watch.wait(&mount.mountpoint).or_status(EXIT_SYSTEM);
     let last_control = Control::open_ending(Arc::clone(&mount.backlog), mount.followers.clone());
@@ -139,8 +136,8 @@ pub fn run(cli: Cli) -> Result<(), MountError> {
 }
 
 /// Installs the cluster file of `-o restored`.
-fn follow_restore(cli: &Cli) -> Result<(), MountError> {
-    match restored(&cli.options) {
+fn follow_restore(cli: &Cli, further: &FurtherOptions) -> Result<(), MountError> {
+    match [further.restored.as_deref(), further.fingerprint.as_deref()] {
         [None, None] => Ok(()),
         [None, Some(_)] => Err(anyhow!("-o fingerprint is that of -o restored=FILE: give both"))
             .or_status(EXIT_USAGE),
@@ -180,15 +177,19 @@ fn behind(cli: &Cli, options: &MountOptions, caching: CacheLevel) -> BehindSetti
 
 impl Mount {
     /// Connects the parts, and waits for the replicas.
-    fn prepare(&self, cli: &Cli) -> Result<(Desk, Watch, Arc<Stopping>), MountError> {
+    fn prepare(
+        &self,
+        cli: &Cli,
+        further: &FurtherOptions,
+    ) -> Result<(Desk, Watch, Arc<Stopping>), MountError> {
         let rescuer = self.backlog.rescuer.clone();
         self.backlog.connection.rescue_with(move |rescue| rescuer.save(rescue));
         reach(&self.client, &self.volume, cli.connect_timeout).or_status(EXIT_MOUNT)?;
-        if let Some(name) = snapshot(&cli.options) {
+        if let Some(name) = further.snapshot.as_deref() {
             show_snapshot(&self.backlog.connection, self.volume.ids(), name)
                 .or_status(EXIT_MOUNT)?;
         }
-        if let Some(which) = log_errors(&cli.options) {
+        if let Some(which) = further.log_errors {
             self.volume
                 .log_errors(which)
                 .context("cannot start a thread")
