@@ -39,10 +39,10 @@ use crate::tools::{evidence, export, format, inspect, scrub, status};
 const LOG: &str = "info,quinn=warn,quinn_proto=warn,quinn_udp=error,fjall=error,lsm_tree=error,\
                    object_store=error";
 
-const UNSIGNED: &str = "is not signed: whoever has kept it can have changed it. Clients have the \
-                        access of its time, and one administrator suffices for every change; a \
-                        joint cluster takes no clients. `bftfs-node backup` makes backups \
-                        that are signed";
+const UNSIGNED: &str = "is not signed: whoever has kept it can have changed it. In a cluster of \
+                        one owner, clients now have the access of its time, and one administrator \
+                        suffices for every change. A joint cluster begins with its founders \
+                        alone. `bftfs-node backup` makes backups that are signed";
 
 const RECOVERS: &str = "Start the replica: it then fetches the state from the others";
 

@@ -98,18 +98,18 @@ pub(crate) fn import_with(
                  one begins. Run `bftfs-certs new-id` of this release again, without `--level`",
             ));
         }
-        match crate::tools::checked::check(&loaded.service)?.first() {
-            Some(broken) => {
-                Err(io::Error::other(format!("its file system breaks a rule: {broken}")))
-            }
-            // A joint cluster takes no clients from an archive anyway.
-            None if new_administrators && !file.is_joint() => {
-                known_level(&loaded.service)?;
-                succession::warn_of_dismissed(&loaded.service, None, &file);
-                known_level(&succession::appoint(store, loaded.root, &file)?.service)
-            }
-            None => known_level(&loaded.service),
+        if let Some(broken) = crate::tools::checked::check(&loaded.service)?.first() {
+            return Err(io::Error::other(format!("its file system breaks a rule: {broken}")));
         }
+        let level = known_level(&loaded.service)?;
+        // A joint cluster always begins with its founders, and takes no clients from an archive.
+        if new_administrators || file.is_joint() {
+            succession::warn_of_dismissed(&loaded.service, None, &file);
+        }
+        if new_administrators && !file.is_joint() {
+            return known_level(&succession::appoint(store, loaded.root, &file)?.service);
+        }
+        Ok(level)
     };
     let fill = Some(Fill { write: &mut fill, cold });
     as_owner(&paths.data, || data::format_with(&site(&paths.data), &owner, &options, &[], fill))

@@ -93,6 +93,11 @@ const JOINT: &str = r#"
     mount carol; echo kept >mnt/file; unmount
     back_up east; stop; cp east/cluster.toml former.toml
 
+    ./node export --out archive --cluster former.toml --data east/data
+    mkdir trial; cp east/{cluster.toml,replica.*} trial; certs trial new-id; new_disk trial
+    node trial format --import archive 2>warned
+    [[ $(grep -o '"[a-z]*" administers again' warned) == '"west" administers again' ]]
+
     for it in $all; do certs $it new-id; done
     restore
     admin east list | grep '"west": revoked'
