@@ -376,7 +376,7 @@ fn reach(
         if readiness.is_revoked() {
             bail!(
                 "{}: an administrator has revoked this client or replaced its key, and has to \
-                 admit it again: {readiness}",
+                 admit it again",
                 std::io::Error::from(rustix::io::Errno::ACCESS)
             );
         }
@@ -400,7 +400,8 @@ fn reach(
         Ok(Err(Error::USERS)) => Err(client::Failure::TooManySessions.into()),
         Ok(Err(error @ Error::PERM)) => bail!(
             "cannot read the root directory: {error}. This client may not act as the user or group \
-             that mounts: map them with `uidmap` and `gidmap`, or ask for `admin set --squash`"
+             that mounts: map them with `uidmap` and `gidmap`. For root, an administrator can \
+             instead use `admin set --squash`"
         ),
         Ok(Err(error)) => Err(anyhow!(error).context("cannot read the root directory")),
         Err(_) => bail!("{readiness}, but no quorum of equal answers within {timeout:?}"),

@@ -68,7 +68,8 @@ pub(super) fn changes(rescue: &Rescue, mountpoint: &Path) -> String {
     let (name, Ino(top)) = rescue.directory();
     format!(
         "Lost changes in the directory {} (inode {top}) of {mountpoint:?}.\n\
-         Paths begin in that directory. A change has those of its time, a saved file its last.\n\
+         Paths begin in that directory. A change shows the paths at its time.\n\
+         A saved file has its last path.\n\
          If only the answer of the replicas was lost, they have the first changes.\n\n\
          Changes:\n{}",
         quoted(name),

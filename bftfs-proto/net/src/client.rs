@@ -117,7 +117,7 @@ impl fmt::Display for Readiness {
         if self.answered.is_empty() && !self.missing.iter().any(|(_, why)| is_refusal(why)) {
             f.write_str(
                 ". If the replicas have other addresses now, copy the cluster file of another \
-                 member to this machine",
+                 member to this machine. If the cluster was restored, see docs/restore.md",
             )?;
         }
         Ok(())

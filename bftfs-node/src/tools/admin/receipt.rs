@@ -182,7 +182,8 @@ impl Receipt {
                 .signer
                 .as_ref()
                 .map_or_else(|| "not signed".into(), |it| format!("signed by {it}"));
-            println!("{place}: {names} names, {bytes} bytes, {by}\nstatement {digest}");
+            let noun = if names == 1 { "name" } else { "names" };
+            println!("{place}: {names} {noun}, {bytes} bytes, {by}\nstatement {digest}");
         }
         Ok(())
     }
