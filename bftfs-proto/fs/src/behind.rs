@@ -432,6 +432,7 @@ impl WriteBehind {
         (self.settings.delegates, self.appends.is_on) = (false, false);
         self.give_all_back();
         self.send_log();
+        self.pass_large();
     }
 
     /// The replicas closed the session: it holds nothing any more. Changes that wait here fail like

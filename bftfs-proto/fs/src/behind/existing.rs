@@ -36,6 +36,8 @@ const FILE_BYTES: u64 = 512;
 const PAUSE_NANOS: u64 = 5_000_000_000;
 /// How long nudges may arrive after the answer to the operation that caused them, in nanoseconds.
 const LATE_NANOS: u64 = 30_000_000;
+/// For how long an operation without an answer excuses nudges, in nanoseconds. It may be parked.
+const UNANSWERED_NANOS: u64 = 5_000_000_000;
 /// The most files whose refusals are remembered.
 const REFUSED_MAX: usize = 1024;
 
@@ -188,8 +190,11 @@ impl WriteBehind {
     /// Whether a nudge may be for an operation of this mount that the grant has overtaken. Those
     /// for other mounts are repeated.
     pub(super) fn may_be_own_nudge(&self, held: &Held) -> bool {
-        let mut early = self.requests.range(..=held.last_early).map(|(_, (_, request))| request);
-        self.now < held.settled || early.any(|request| request.submission().is_some())
+        let mut early = self.requests.range(..=held.last_early);
+        self.now < held.settled
+            || early.any(|(_, (sent_at, request))| {
+                request.submission().is_some() && self.now < sent_at.after(UNANSWERED_NANOS)
+            })
     }
 
     /// An operation that was sent as this request has its answer.

@@ -83,7 +83,9 @@ impl WriteBehind {
     }
 
     fn may_pass(&self, bytes: u64) -> bool {
-        !self.pace.is_passing() || self.pace.carries(self.now, bytes)
+        // What is under way may be parked. A mount that leaves has no time to wait for that.
+        let has_sent_last_log = !self.settings.delegates && self.log.is_empty();
+        has_sent_last_log || !self.pace.is_passing() || self.pace.carries(self.now, bytes)
     }
 
     /// Sends the large operations for which the link has room by now.

@@ -368,3 +368,44 @@ fn a_holder_sends_its_appends_too_before_a_snapshot() {
         rig.resume();
     }
 }
+
+#[test]
+fn a_stuck_append_keeps_no_later_delegation_from_being_returned() {
+    let (mut rig, file) = logger();
+    let mkdir = Operation::Mkdir { parent: ROOT, name: "d".into(), mode: 0o755 };
+    let home = attributes(rig.call(1, plain(mkdir))).ino;
+    rig.step(1, |client, now, _| client.leave(now));
+    log(&mut rig, file, "a");
+    rig.pass(10 * SECOND);
+    for name in ["e", "f", "g", "h", "i"] {
+        let symlink = Operation::Symlink { parent: home, name: name.into(), target: "x".into() };
+        rig.call(0, plain(symlink)).unwrap();
+    }
+    assert!(rig.hosts[0].client.owns(home));
+    rig.pass(10 * SECOND);
+    let wanted = rig.start(2, stat(home));
+    rig.pass(SECOND);
+    assert!(matches!(rig.result(wanted), Some(Ok(Ok(_)))), "the holder ignores the nudges");
+}
+
+#[test]
+fn calls_behind_a_stuck_append_time_out_although_the_replicas_answer() {
+    let (mut rig, file) = logger();
+    log(&mut rig, file, "a");
+    let sync = rig.start(0, file.sync());
+    rig.pass(bftfs_fs::WANTED_NANOS_MAX + 60 * SECOND);
+    assert_eq!(rig.result(sync), TIMED_OUT);
+}
+
+#[test]
+fn a_large_stuck_append_keeps_no_other_from_being_sent_at_unmount() {
+    let (mut rig, file) = logger();
+    let other = rig.create(0, ROOT, "other");
+    rig.call(0, append(file, vec![1; 40_000])).unwrap();
+    rig.hold(|_| false);
+    rig.call(0, append(other, vec![2; 20_000])).unwrap();
+    rig.pass(10 * SECOND);
+    rig.step(0, |client, now, _| client.leave(now));
+    rig.pass(30 * SECOND);
+    assert_eq!(attributes(rig.outside(Operation::Getattr { ino: other.ino })).size, 20_000);
+}
