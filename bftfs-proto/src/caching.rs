@@ -77,12 +77,6 @@ pub trait Caching {
         Scope::Everything
     }
 
-    /// Whether the client loses something that it holds if this operation is long delayed. Such an
-    /// operation passes the queued ones, and a slot is kept for it. Replicas must never park it.
-    fn is_urgent(&self, _operation: &Bytes) -> bool {
-        false
-    }
-
     /// Whether this object says that others cannot be read for the time being. When it changes,
     /// answers may become possible that do not name it. So every fast read depends on that change.
     fn hides_others(&self, _object: Object) -> bool {

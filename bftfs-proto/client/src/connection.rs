@@ -98,6 +98,7 @@ impl Connection {
     /// Changes are sent later only if `settings` delegate and `client` has a cache.
     #[must_use]
     pub fn new(client: &ClientHandle, timeout: Duration, settings: BehindSettings) -> Self {
+        client.set_urgent(bftfs_fs::is_urgent);
         let connection = Self::with_backend(Replicas { client: client.clone(), timeout }, settings);
         // Otherwise the client would keep itself from being dropped.
         let shared = Arc::downgrade(&connection.shared);

@@ -32,20 +32,6 @@ impl Caching for FileSystem {
         Call::decode(operation).map_or(Scope::Everything, |call| scope(&call.operation))
     }
 
-    /// Replicas and other mounts wait for these only for a time.
-    fn is_urgent(&self, operation: &Bytes) -> bool {
-        matches!(
-            Call::decode(operation).map(|call| call.operation),
-            Ok(Operation::Log { .. }
-                | Operation::Gathered { .. }
-                | Operation::TakeCustody { .. }
-                | Operation::ReturnCustody { .. }
-                | Operation::ConfirmLocks { .. }
-                | Operation::Subscribe { .. }
-                | Operation::Hold { .. })
-        )
-    }
-
     /// Nothing that a file's reader looks at records the end of its delegation.
     fn hides_others(&self, object: Object) -> bool {
         objects::is_delegation(object)

@@ -146,3 +146,19 @@ fn encode<T: Serialize>(value: &T, room: usize) -> Vec<u8> {
 fn append<T: Serialize>(value: &T, bytes: Vec<u8>) -> Vec<u8> {
     postcard::to_extend(value, bytes).expect("our own types serialise to memory")
 }
+
+/// Whether replicas or other mounts wait for this encoded call only for a time, so that a mount
+/// loses something if it is late. See [`bftfs_proto::client::Client::set_urgent`].
+#[must_use]
+pub fn is_urgent(call: &Bytes) -> bool {
+    matches!(
+        Call::decode(call).map(|call| call.operation),
+        Ok(Operation::Log { .. }
+            | Operation::Gathered { .. }
+            | Operation::TakeCustody { .. }
+            | Operation::ReturnCustody { .. }
+            | Operation::ConfirmLocks { .. }
+            | Operation::Subscribe { .. }
+            | Operation::Hold { .. })
+    )
+}

@@ -49,7 +49,9 @@ pub use admin::replicas::voting_report;
 pub use admin::succession::replace_administrators;
 pub use admin::{approvals, registry};
 pub use attributes::{Attributes, FileType, Ino, ROOT, SetTime, Statistics, Time};
-pub use call::{BadEncoding, Call, Credentials, GROUPS_MAX, decode_outcome, encode_outcome};
+pub use call::{
+    BadEncoding, Call, Credentials, GROUPS_MAX, decode_outcome, encode_outcome, is_urgent,
+};
 pub use check::{CheckNotes, Inconsistency, check, check_with, open_checked};
 pub use deprecated::clients::*;
 pub use deprecated::*;

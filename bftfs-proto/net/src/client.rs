@@ -345,6 +345,11 @@ impl ClientHandle {
         let _ = self.jobs.send(Job::Compress);
     }
 
+    /// See [`Client::set_urgent`].
+    pub fn set_urgent(&self, is_urgent: fn(&Bytes) -> bool) {
+        lock(&self.core).set_urgent(is_urgent);
+    }
+
     /// Waits until a quorum of replicas answered, at most for `timeout`, and returns which ones
     /// did.
     pub async fn ready(&self, timeout: Duration) -> Readiness {

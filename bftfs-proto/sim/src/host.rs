@@ -89,7 +89,8 @@ pub struct ClientHost {
 impl ClientHost {
     /// A host whose requests have no deadline.
     #[must_use]
-    pub fn new(client: Client, files: Option<FileClient>) -> Self {
+    pub fn new(mut client: Client, files: Option<FileClient>) -> Self {
+        client.set_urgent(bftfs_fs::is_urgent);
         Self {
             client,
             files,

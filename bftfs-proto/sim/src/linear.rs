@@ -54,7 +54,7 @@ pub fn mark(ticket: u64, operation: &[u8]) -> Bytes {
 }
 
 /// Splits an operation into its ticket and the rest.
-fn unmark(operation: &Bytes) -> (u64, Bytes) {
+pub(crate) fn unmark(operation: &Bytes) -> (u64, Bytes) {
     match operation.first_chunk() {
         Some(ticket) => (u64::from_le_bytes(*ticket), operation.slice(ticket.len()..)),
         None => (0, operation.clone()),
@@ -78,10 +78,6 @@ impl<S: Caching> Caching for Marked<S> {
 
     fn scope(&self, operation: &Bytes) -> Scope {
         self.0.scope(&unmark(operation).1)
-    }
-
-    fn is_urgent(&self, operation: &Bytes) -> bool {
-        self.0.is_urgent(&unmark(operation).1)
     }
 
     fn hides_others(&self, object: Object) -> bool {

@@ -163,6 +163,11 @@ pub trait Workload {
         operation
     }
 
+    /// Whether such bytes are [urgent](bftfs_fs::is_urgent).
+    fn is_urgent(wrapped: &Bytes) -> bool {
+        bftfs_fs::is_urgent(wrapped)
+    }
+
     /// A mount reports that acknowledged changes were lost.
     fn lost(&mut self, _mount: u32, _changes: u64) {}
 

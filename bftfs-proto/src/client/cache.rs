@@ -21,7 +21,6 @@ use crate::replica::Fault;
 use crate::types::{Mono, Object, Principal, ReplicaId, SessionId};
 
 use super::calls::Call;
-use super::queue::Priority;
 use super::session::Leaving;
 use super::{Client, ClientOutput};
 
@@ -395,11 +394,6 @@ impl Client {
         if let Some(cache) = &mut self.cache {
             cache.changing.insert(tag, cache.service.scope(operation));
         }
-    }
-
-    pub(super) fn priority(&self, operation: &Bytes) -> Priority {
-        let is_urgent = self.cache.as_ref().is_some_and(|it| it.service.is_urgent(operation));
-        if is_urgent { Priority::Urgent } else { Priority::Normal }
     }
 
     pub(super) fn change_ends(&mut self, tag: Tag) {

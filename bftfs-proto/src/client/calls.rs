@@ -141,6 +141,8 @@ pub(super) struct Call {
     pub(super) offered: BTreeSet<ReplicaId>,
     pub(super) parking: Parking,
     pub(super) lacks: Lacks,
+    /// When a correct replica was first known to have parked the request.
+    pub(super) parked_at: Option<Mono>,
     pub(super) complaints: Complaints,
     pub(super) pause: u64,
     pub(super) retry_at: Mono,
@@ -168,6 +170,7 @@ impl Call {
             offered: BTreeSet::new(),
             parking: Parking::default(),
             lacks: Lacks::default(),
+            parked_at: None,
             complaints: Complaints::default(),
             pause: 0,
             retry_at: now,
@@ -346,6 +349,8 @@ impl Calls {
         let backlog = self.announced();
         for tag in self.due_by(now) {
             let Some(call) = self.by_tag.get_mut(&tag) else { continue };
+            // The link has carried a request that is parked.
+            let served = call.parked_at.map_or(served, |at| at.min(served));
             let sent = (call.submission.operation.len() > BULK_BYTES).then_some(served);
             let received = bulk.and_then(|(first, heard)| (first <= call.sent_at).then_some(heard));
             if let Some(at) = sent.max(received) {

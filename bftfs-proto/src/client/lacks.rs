@@ -58,6 +58,7 @@ impl Client {
                 self.calls.retry_by(tag, self.now);
             }
         } else if call.lacks.is_believed(&self.cluster, self.now) && call.agreed.is_none() {
+            call.parked_at.get_or_insert(self.now);
             self.on_parked(tag);
         }
     }

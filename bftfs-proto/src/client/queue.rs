@@ -10,9 +10,9 @@ use super::How;
 use super::calls::Submission;
 
 /// Only urgent operations use this slot. Parked requests can keep all others for hours.
-const URGENT_SLOT: SlotIndex = SlotIndex(SESSION_SLOTS - 1);
+pub(super) const URGENT_SLOT: SlotIndex = SlotIndex(SESSION_SLOTS - 1);
 
-/// See [`Caching::is_urgent`](crate::caching::Caching::is_urgent).
+/// See [`super::Client::set_urgent`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Priority {
     Urgent,

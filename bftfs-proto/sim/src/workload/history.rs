@@ -304,6 +304,10 @@ impl Workload for HistoryLoad {
         MixedLoad::wrap(operation)
     }
 
+    fn is_urgent(wrapped: &Bytes) -> bool {
+        MixedLoad::is_urgent(wrapped)
+    }
+
     fn lost(&mut self, mount: u32, changes: u64) {
         self.mixed.lost(mount, changes);
     }

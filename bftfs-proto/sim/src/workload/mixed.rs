@@ -25,7 +25,7 @@ use super::{
 };
 use crate::dice::{Concern, Dice};
 use crate::invariants::Violation;
-use crate::linear::{Calls, Marked, Model, mark};
+use crate::linear::{Calls, Marked, Model, mark, unmark};
 use crate::order::{Order, State};
 
 /// The workload of the default run.
@@ -204,6 +204,10 @@ impl Workload for MixedLoad {
 
     fn wrap(operation: Bytes) -> Bytes {
         mark(0, &operation)
+    }
+
+    fn is_urgent(wrapped: &Bytes) -> bool {
+        bftfs_fs::is_urgent(&unmark(wrapped).1)
     }
 
     fn lost(&mut self, mount: u32, changes: u64) {

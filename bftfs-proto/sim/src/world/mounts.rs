@@ -41,6 +41,7 @@ impl<W: Workload> World<W> {
         let settings = (id != TOOL).then(|| self.workload.mount(id.0, *name)).flatten();
         let mut host = ClientHost::new(client, settings.map(FileClient::new));
         host.wrap = W::wrap;
+        host.client.set_urgent(W::is_urgent);
         if self.plan.sabotage == Some(Sabotage::TrustDelegation) {
             host.forged = Some(encode_outcome(&Ok(Response::Done)));
         }

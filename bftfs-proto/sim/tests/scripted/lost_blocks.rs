@@ -302,3 +302,54 @@ fn below_level_4_a_batch_waits_and_its_file_is_named() {
     net.run(10 * SECOND);
     assert_eq!(awaited(&net), (9, Some((ino, Some("/cold".into())))));
 }
+
+#[test]
+fn renewals_do_not_prolong_a_call_that_waits_for_a_slot() {
+    let (mut net, ino) = with_cold_file(4, SECOND);
+    let mount = net.mount_with(2, key(102), true);
+    set_buckets(&mut net, false);
+    // Like runs of appends, these have no deadline.
+    (0..64).for_each(|_| _ = net.submit(mount, overwrite(ino, 1)));
+    let queued = net.submit_within(mount, mkdir(ROOT, "d"), 3 * SECOND);
+    for _ in 0..5 {
+        net.submit(mount, Operation::Subscribe { seen: 0 });
+        net.run(2 * SECOND);
+    }
+    assert_eq!(net.failures.get(&queued), Some(&Failure::Deadline));
+}
+
+#[test]
+fn cancellations_do_not_prolong_a_call_that_waits_for_a_slot() {
+    let (mut net, ino) = with_cold_file(4, SECOND);
+    set_buckets(&mut net, false);
+    for _ in 0..63 {
+        net.submit_within(0, overwrite(ino, 1), 3 * SECOND);
+    }
+    net.run(SECOND);
+    let queued = net.submit_within(0, overwrite(ino, 1), 3 * SECOND);
+    net.run(4 * SECOND);
+    assert!(net.failures.contains_key(&queued));
+}
+
+#[test]
+fn a_large_parked_write_fails_at_its_deadline_while_others_are_served() {
+    let (mut net, ino) = with_cold_file(4, SECOND);
+    set_buckets(&mut net, false);
+    let ticket = net.submit_within(0, overwrite(ino, 100_000), 3 * SECOND);
+    for _ in 0..10 {
+        net.run(SECOND);
+        // A mount asks this by itself while a large write is under way.
+        net.call(0, Operation::Budget).unwrap();
+    }
+    assert_eq!(net.failures.get(&ticket), Some(&Failure::ContentsUnavailable));
+}
+
+#[test]
+fn a_mount_without_a_cache_renews_its_subscription_beside_parked_requests() {
+    let (mut net, ino) = with_cold_file(4, SECOND);
+    set_buckets(&mut net, false);
+    (0..63).for_each(|_| _ = net.submit(0, overwrite(ino, 1)));
+    let renewal = net.submit(0, Operation::Subscribe { seen: 0 });
+    net.run(2 * SECOND);
+    assert!(matches!(net.outcomes.get(&renewal), Some(Ok(Response::Unlinked { .. }))));
+}
