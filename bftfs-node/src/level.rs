@@ -4,7 +4,8 @@ use std::io;
 #[cfg(feature = "byzantine")]
 use std::sync::OnceLock;
 
-use bftfs_fs::{LEVEL, LevelOf, Operation, agreed_level};
+use bftfs_fs::{LEVEL, LevelOf, Operation, claimed_level};
+use bftfs_proto::level::LEVEL_MIN;
 use bftfs_state::Tree;
 
 #[cfg(feature = "byzantine")]
@@ -29,9 +30,10 @@ pub(crate) fn levels() -> (u32, LevelOf) {
     (LEVEL, Operation::level)
 }
 
-/// The agreed level of a state. Refuses one whose rules this program does not know.
+/// The agreed level of a state. Refuses one whose rules this program does not know. Call it
+/// before the state is checked, or records of a later level would count as damage.
 pub(crate) fn known_level(tree: &Tree) -> io::Result<u32> {
-    let (agreed, own) = (agreed_level(tree), levels().0);
+    let (agreed, own) = (claimed_level(tree).unwrap_or(LEVEL_MIN), levels().0);
     if agreed > own {
         return Err(io::Error::other(format!(
             "it is of a cluster at level {agreed}, and this program has level {own}: use a later \

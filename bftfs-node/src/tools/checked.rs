@@ -7,6 +7,7 @@ use bftfs_fs::{CheckNotes, FileSystem, Inconsistency, check_with};
 use bftfs_proto::service::Service as _;
 use bftfs_state::{Digest, Source, Tree};
 
+use crate::level::known_level;
 use crate::tools::scratch::{Scratch, ScratchError};
 
 /// Holds the first failure in place of the map.
@@ -41,10 +42,33 @@ pub(crate) fn check(tree: &Tree) -> Result<Vec<Inconsistency>, ScratchError> {
 pub(crate) fn open_untrusted(root: Digest, source: Arc<dyn Source>) -> anyhow::Result<Tree> {
     const BROKEN: &str = "its file system breaks a rule";
     let mut tree = Tree::open_paged(root, source, None).context(BROKEN)?;
+    known_level(&tree)?;
     if let Some(broken) = check(&tree)?.first() {
         bail!("{BROKEN}: {broken}");
     }
     // Only now: the check reports a missing record, but a tree that needs it gives up.
     tree.keep_in_memory(FileSystem::new(0, 0).resident())?;
     Ok(tree)
+}
+
+#[cfg(test)]
+mod tests {
+    use bftfs_fs::LEVEL;
+    use bftfs_state_memory::Memory;
+
+    use super::*;
+
+    #[test]
+    fn an_unknown_record_is_no_damage_at_a_later_level() {
+        for (level, said) in [(LEVEL, "breaks a rule"), (LEVEL + 1, "use a later version")] {
+            let (service, mut tree) = (FileSystem::new(1 << 20, 100), Tree::new());
+            service.genesis(&mut tree);
+            service.begin_at_level(&mut tree, level);
+            tree.insert(&[200], [1]);
+            let (sealed, blocks) = (tree.seal(), Memory::default());
+            sealed.added.iter().for_each(|block| blocks.keep(block));
+            let error = open_untrusted(sealed.root, Arc::new(blocks)).unwrap_err().to_string();
+            assert!(error.contains(said), "{error}");
+        }
+    }
 }

@@ -90,6 +90,7 @@ pub(crate) fn import_with(
         let source: Arc<dyn Source> = Arc::new(store.blocks());
         let mut loaded = Loaded::open(root, &source).map_err(io::Error::other)?;
         migrate::convert_imported(store, &mut loaded)?;
+        let level = known_level(&loaded.service)?;
         // Level 1 keeps the level of the archive and the reports of its replicas. These would
         // raise the level, and stop the older programs for which the cluster begins so low.
         if !Feature::Restores.holds_at(file.level()) && highest_level(&loaded.service) > LEVEL_MIN {
@@ -101,7 +102,6 @@ pub(crate) fn import_with(
         if let Some(broken) = crate::tools::checked::check(&loaded.service)?.first() {
             return Err(io::Error::other(format!("its file system breaks a rule: {broken}")));
         }
-        let level = known_level(&loaded.service)?;
         // A joint cluster always begins with its founders, and takes no clients from an archive.
         if new_administrators || file.is_joint() {
             succession::warn_of_dismissed(&loaded.service, None, &file);

@@ -18,6 +18,7 @@ use bftfs_store::{Damage, DataError, Owner, StoreContents, system};
 use serde::Serialize;
 
 use super::progress::progress_bar;
+use crate::level::known_level;
 use crate::site::site;
 use crate::tools::checked::check;
 
@@ -237,6 +238,7 @@ fn check_file_system(stored_data: &ReadOnlyData, data: &Path) -> anyhow::Result<
         damages.push(Damage::new(&data.join("journal"), None, what, RECOVER));
     }
     let tree = Tree::open_paged(root.service, Arc::new(store.blocks()), None)?;
+    known_level(&tree).with_context(|| format!("cannot verify {}", data.display()))?;
     for broken in check(&tree)? {
         let what = format!("the file system of checkpoint {} breaks a rule: {broken}", found.seq);
         damages.push(Damage::new(&path, None, what, RECOVER));

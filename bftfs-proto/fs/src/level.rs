@@ -96,6 +96,14 @@ pub fn agreed_level(tree: &Tree) -> u32 {
     Levels::load(tree).agreed
 }
 
+/// The same for a state that is not checked yet, and may be of a later release. `None` if it has no
+/// record of a level that can be read.
+#[must_use]
+pub fn claimed_level(tree: &Tree) -> Option<u32> {
+    let record = tree.try_get(LEVEL_KEY).ok()??;
+    postcard::take_from_bytes(&record).ok().map(|(agreed, _)| agreed)
+}
+
 /// The highest level that is agreed or that a replica has reported.
 #[must_use]
 pub fn highest_level(tree: &Tree) -> u32 {
