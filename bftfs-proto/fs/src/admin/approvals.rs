@@ -111,7 +111,7 @@ impl Reader<'_> {
         let Approvals { needed, mut requests } = load(self.tree);
         if has(self.tree, Feature::SeveralRequests) {
             // Release 0.3.0 takes the first of its administrator for the one that it has just made.
-            requests.retain(|it| !Feature::SeveralRequests.holds_at(it.change.level()));
+            requests.retain(|it| is_known_to_level_3(&it.change));
             requests.reverse();
         }
         Ok(Response::Requests { needed, requests })
@@ -231,11 +231,19 @@ impl Writer<'_> {
     }
 }
 
-/// Ends the last request of the administrator who asks. ENOENT if there is none.
+/// Whether programs that know only one request for each administrator can decode this change.
+fn is_known_to_level_3(change: &Operation) -> bool {
+    !Feature::SeveralRequests.holds_at(change.level())
+}
+
+/// Ends the last request that [`Reader::list_requests`] shows of the administrator who asks. ENOENT
+/// if there is none.
 pub(crate) fn withdraw(fs: &mut Writer<'_>) -> Outcome {
     let administrator = fs.client;
     if has(fs.tree, Feature::SeveralRequests) {
-        let last = load(fs.tree).requests.into_iter().rfind(|it| it.administrator == administrator);
+        let mut all = load(fs.tree).requests.into_iter();
+        let last =
+            all.rfind(|it| it.administrator == administrator && is_known_to_level_3(&it.change));
         return fs.withdraw_request(last.ok_or(Errno::ENOENT)?.digest());
     }
     let ended = fs.drop_requests(|request| request.administrator == administrator);

@@ -163,7 +163,7 @@ fn a_request_outlasts_the_rise_and_released_programs_find_their_last() {
     ask(host, 1, &retain("dropped", 1)).unwrap();
     ask(host, 1, &retain("a", 1)).unwrap();
     host.order_as(ReplicaId(0).as_client(), &Operation::ReportLevel { level: 4 });
-    for change in [hold("held"), retain("b", 1)] {
+    for change in [retain("b", 1), hold("held")] {
         assert_eq!(ask(host, 1, &change), requested(1, 2));
     }
     assert!(requests(host).into_iter().map(|it| it.change).eq([retain("b", 1), retain("a", 1)]));
