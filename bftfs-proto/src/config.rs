@@ -7,7 +7,7 @@ use bftfs_state::Digest;
 
 use crate::auth::{PublicKey, Reject, Signature};
 use crate::members::{FORMER_KEYS_MAX, Members};
-use crate::types::{ClientId, Principal, ReplicaId, View};
+use crate::types::{ClientId, Principal, ReplicaId, SlotIndex, View};
 
 pub use crate::deprecated::config::*;
 
@@ -59,6 +59,8 @@ pub const RESULT_INLINE_BYTES_MAX: usize = 1024;
 pub const RESULT_CACHED_BYTES_MAX: usize = 4096;
 /// Slots of a session: the ordered requests that one mount may have outstanding.
 pub const SESSION_SLOTS: u16 = 64;
+/// Clients keep this slot for urgent operations. Parked requests can keep all others for hours.
+pub(crate) const URGENT_SLOT: SlotIndex = SlotIndex(SESSION_SLOTS - 1);
 /// Sessions of one client. Opening one more is refused.
 pub const CLIENT_SESSIONS_MAX: usize = 16;
 /// How long a session may go unused before it is closed, in nanoseconds of agreed time during which

@@ -3,14 +3,11 @@
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
 
-use crate::config::SESSION_SLOTS;
+use crate::config::URGENT_SLOT;
 use crate::types::{Mono, SlotIndex};
 
 use super::How;
 use super::calls::Submission;
-
-/// Only urgent operations use this slot. Parked requests can keep all others for hours.
-pub(super) const URGENT_SLOT: SlotIndex = SlotIndex(SESSION_SLOTS - 1);
 
 /// See [`super::Client::set_urgent`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

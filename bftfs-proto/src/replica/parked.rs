@@ -11,6 +11,7 @@ use alloc::vec::Vec;
 use bftfs_state::Digest;
 use bytes::Bytes;
 
+use crate::config::URGENT_SLOT;
 use crate::level::Feature;
 use crate::message::{Message, Read, Request, Tag};
 use crate::service::Service;
@@ -159,7 +160,11 @@ impl<S: Service> Replica<S> {
         }
         let missed = self.sort(self.state.dry_run(request));
         // Its cold blocks have all come once. Only for a batch does the source keep them together.
-        if missed.damaged.is_empty() && (missed.cold.is_empty() || received.is_some()) {
+        let has_waited = received.is_some();
+        // Mounts up to 0.3.0 use this slot when all others are taken. Without it, they would lose
+        // their session and their unsent changes.
+        let is_last = matches!(request.tag(), Tag::Ordered(_, URGENT_SLOT, _));
+        if missed.damaged.is_empty() && (missed.cold.is_empty() || has_waited || is_last) {
             return false;
         }
         self.notify(request.client, Message::Lacks(request.tag(), missed.damaged.first().copied()));

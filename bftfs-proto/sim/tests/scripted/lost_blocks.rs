@@ -219,7 +219,7 @@ fn a_change_is_parked_although_its_file_is_still_delegated() {
 }
 
 #[test]
-fn a_mount_of_an_earlier_release_does_not_have_its_read_ordered() {
+fn a_mount_of_an_earlier_release_does_not_order_a_read_just_because_it_waits() {
     let (mut net, ino) = with_cold_file(4, 20 * MILLI);
     lose_on(&net, 0..4);
     net.lose(|packet| packet.to == Mount(0) && matches!(packet.message, Message::Lacks(..)));
@@ -352,4 +352,40 @@ fn a_mount_without_a_cache_renews_its_subscription_beside_parked_requests() {
     let renewal = net.submit(0, Operation::Subscribe { seen: 0 });
     net.run(2 * SECOND);
     assert!(matches!(net.outcomes.get(&renewal), Some(Ok(Response::Unlinked { .. }))));
+}
+
+/// A mount that uses all slots alike and cancels nothing has filled them with overwrites.
+fn crowd_like_an_earlier_release(net: &mut Net, ino: Ino) -> Vec<u64> {
+    net.users[0].host.client.set_urgent(|_| true);
+    net.lose(|packet| packet.to == Mount(0) && matches!(packet.message, Message::Lacks(..)));
+    (0..70).map(|_| net.submit(0, overwrite(ino, 1))).collect()
+}
+
+#[test]
+fn a_mount_of_an_earlier_release_keeps_its_session_in_an_outage_of_all_buckets() {
+    let (mut net, ino) = with_cold_file(4, SECOND);
+    let (session, other) = (net.users[0].host.client.session(), net.mount(2));
+    set_buckets(&mut net, false);
+    let tickets = crowd_like_an_earlier_release(&mut net, ino);
+    for _ in 0..150 {
+        net.submit(other, mkdir(ROOT, "d"));
+        net.run(SECOND);
+    }
+    set_buckets(&mut net, true);
+    for ticket in tickets {
+        assert!(matches!(net.wait(ticket), Some(Ok(_))), "{:?}", net.failures);
+    }
+    assert_eq!(net.users[0].host.client.session(), session);
+}
+
+#[test]
+fn such_a_mount_stalls_nobody_with_a_block_that_is_known_to_be_lost() {
+    let (mut net, ino) = with_cold_file(4, 20 * MILLI);
+    let other = net.mount(2);
+    lose_on(&net, 0..4);
+    net.submit(other, overwrite(ino, 1));
+    net.run(SECOND);
+    crowd_like_an_earlier_release(&mut net, ino);
+    net.run(5 * SECOND);
+    is_served_within(&mut net, other, How::Ordered, 20 * MILLI);
 }
