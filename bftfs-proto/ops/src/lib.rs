@@ -18,6 +18,7 @@ use std::convert::Infallible;
 use std::fmt::Display;
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::panic::resume_unwind;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::thread;
@@ -128,6 +129,19 @@ impl Desk {
     /// # Errors
     /// If either is in use or cannot be created.
     pub fn open(
+        process: impl Operated,
+        socket: Option<&Path>,
+        http: Option<SocketAddr>,
+    ) -> Result<Self, DeskError> {
+        // An error drops the new runtime, which panics on the thread of another one.
+        thread::scope(|scope| {
+            let start = || Self::start(process, socket, http);
+            let started = thread::Builder::new().spawn_scoped(scope, start);
+            started.map_err(DeskError::Thread)?.join().unwrap_or_else(|it| resume_unwind(it))
+        })
+    }
+
+    fn start(
         process: impl Operated,
         socket: Option<&Path>,
         http: Option<SocketAddr>,
