@@ -345,12 +345,19 @@ impl Calls {
     /// Restarts the time until the deadline for calls that a slow link takes long to carry: for a
     /// large operation when another was `served`; for a large answer, and whatever may queue behind
     /// it, when [`bulk`](super::Client::bulk_under_way) last arrived.
-    pub(super) fn excuse_large(&mut self, now: Mono, served: Mono, bulk: Option<(Mono, Mono)>) {
+    pub(super) fn excuse_large(
+        &mut self,
+        cluster: &Cluster,
+        now: Mono,
+        served: Mono,
+        bulk: Option<(Mono, Mono)>,
+    ) {
         let backlog = self.announced();
         for tag in self.due_by(now) {
             let Some(call) = self.by_tag.get_mut(&tag) else { continue };
             // The link has carried a request that is parked.
-            let served = call.parked_at.map_or(served, |at| at.min(served));
+            let parked_at = call.parked_at.filter(|_| call.lacks.is_believed(cluster, now));
+            let served = parked_at.map_or(served, |at| at.min(served));
             let sent = (call.submission.operation.len() > BULK_BYTES).then_some(served);
             let received = bulk.and_then(|(first, heard)| (first <= call.sent_at).then_some(heard));
             if let Some(at) = sent.max(received) {

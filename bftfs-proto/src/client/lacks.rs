@@ -34,7 +34,7 @@ impl Lacks {
     }
 
     /// Whether a correct replica lacks blocks.
-    fn is_believed(&self, cluster: &Cluster, now: Mono) -> bool {
+    pub(super) fn is_believed(&self, cluster: &Cluster, now: Mono) -> bool {
         self.current(cluster, now).count() >= cluster.weak()
     }
 

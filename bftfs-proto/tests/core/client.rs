@@ -763,3 +763,40 @@ fn a_replica_that_is_always_almost_too_late_closes_the_fast_path() {
     assert_eq!(first_repeated(|_| 400_000), None, "the fast path still pays");
     assert_eq!(first_repeated(|number| u64::from(number % 20 == 0) * 4_900_000), None);
 }
+
+/// Replica 0 has fetched a cold block at once, and replica 3 lies. The link still carries the
+/// request to the others.
+#[test]
+fn a_large_request_that_was_parked_for_a_moment_still_waits_for_a_slow_link() {
+    const LARGE: &[u8] = &[b'x'; 2 * BULK_BYTES];
+    for lacking in [&[3][..], &[0, 3]] {
+        let mut mount = Mount::new();
+        mount.submit(1, How::Ordered, LARGE);
+        mount.now = at(SECOND);
+        for by in lacking {
+            mount.receive(*by, &Message::Lacks(ordered(1), None));
+        }
+        mount.now = at(50 * SECOND);
+        mount.submit(2, How::Ordered, b"x");
+        let answer = reply(Tag::Ordered(SessionId(1), SlotIndex(1), 1), result(b"x"));
+        (0..3).for_each(|by| drop(mount.receive(by, &answer)));
+        mount.now = at(70 * SECOND);
+        let outputs = mount.input(ClientInput::Timeout);
+        assert!(!outputs.iter().any(|it| matches!(it, Sent::Done(1, _))), "{lacking:?}");
+    }
+}
+
+/// Nothing is parked: the link is busy with logs.
+#[test]
+fn a_queued_operation_is_not_late_while_the_link_carries_logs() {
+    const LOG: &[u8] = &[b'l'; 2 * BULK_BYTES];
+    let mut mount = crowded();
+    mount.client.set_urgent(|operation| operation.starts_with(b"l"));
+    mount.submit(100, How::Ordered, LOG);
+    mount.now = at(SECOND * 3 / 4);
+    let answer = reply(Tag::Ordered(SessionId(1), SlotIndex(SESSION_SLOTS - 1), 1), result(b"x"));
+    (0..3).for_each(|by| drop(mount.receive(by, &answer)));
+    mount.now = at(SECOND);
+    let late = Sent::Done(u64::from(SESSION_SLOTS - 1), Err(Failure::Deadline));
+    assert!(!mount.input(ClientInput::Timeout).contains(&late));
+}

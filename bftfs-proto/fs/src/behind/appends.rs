@@ -322,7 +322,7 @@ impl WriteBehind {
                 }
                 // A refused write has changed nothing, and its first appends may fit.
                 Ok(Err(Errno::ENOSPC)) if self.appends.halve_first(ino) => {
-                    self.send_run(ino, known)
+                    self.send_run(ino, known);
                 }
                 Ok(Err(errno)) => self.lose_appends(ino, errno.to_string()),
                 Err(failure @ Failure::Refused) => self.lose_appends(ino, failure.to_string()),

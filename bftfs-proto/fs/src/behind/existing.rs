@@ -37,7 +37,8 @@ const PAUSE_NANOS: u64 = 5_000_000_000;
 /// How long nudges may arrive after the answer to the operation that caused them, in nanoseconds.
 const LATE_NANOS: u64 = 30_000_000;
 /// For how long an operation without an answer excuses nudges, in nanoseconds. It may be parked.
-const UNANSWERED_NANOS: u64 = 5_000_000_000;
+/// The largest write takes 34 s at 1 Mbit/s.
+const UNANSWERED_NANOS: u64 = 40_000_000_000;
 /// The most files whose refusals are remembered.
 const REFUSED_MAX: usize = 1024;
 

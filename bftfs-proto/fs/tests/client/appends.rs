@@ -382,7 +382,7 @@ fn a_stuck_append_keeps_no_later_delegation_from_being_returned() {
         rig.call(0, plain(symlink)).unwrap();
     }
     assert!(rig.hosts[0].client.owns(home));
-    rig.pass(10 * SECOND);
+    rig.pass(30 * SECOND);
     let wanted = rig.start(2, stat(home));
     rig.pass(SECOND);
     assert!(matches!(rig.result(wanted), Some(Ok(Ok(_)))), "the holder ignores the nudges");
@@ -408,4 +408,29 @@ fn a_large_stuck_append_keeps_no_other_from_being_sent_at_unmount() {
     rig.step(0, |client, now, _| client.leave(now));
     rig.pass(30 * SECOND);
     assert_eq!(attributes(rig.outside(Operation::Getattr { ino: other.ino })).size, 20_000);
+}
+
+#[test]
+fn a_slow_write_that_the_grant_has_overtaken_does_not_end_the_delegation() {
+    for seconds in [1, 8] {
+        let mut rig = Rig::writing_behind();
+        let mkdir = Operation::Mkdir { parent: ROOT, name: "d".into(), mode: 0o755 };
+        let parent = attributes(rig.call(1, plain(mkdir))).ino;
+        rig.step(1, |client, now, _| client.leave(now));
+        let file = rig.create(0, parent, "file");
+        rig.pass(10 * SECOND);
+        rig.hold(kind!(Write));
+        rig.start(0, file.write("slow"));
+        let [slow] = rig.held();
+        for name in ["e", "f", "g", "h", "i"] {
+            let symlink = Operation::Symlink { parent, name: name.into(), target: "x".into() };
+            rig.call(0, plain(symlink)).unwrap();
+        }
+        rig.pass(seconds * SECOND);
+        assert!(rig.hosts[0].client.owns(parent));
+        // Its nudge arrives before its answer.
+        rig.execute(slow);
+        rig.pass(SECOND / 1000);
+        assert!(rig.hosts[0].client.owns(parent), "returned after {seconds} s");
+    }
 }

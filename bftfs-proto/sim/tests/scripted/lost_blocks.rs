@@ -322,7 +322,7 @@ fn renewals_do_not_prolong_a_call_that_waits_for_a_slot() {
 fn cancellations_do_not_prolong_a_call_that_waits_for_a_slot() {
     let (mut net, ino) = with_cold_file(4, SECOND);
     set_buckets(&mut net, false);
-    for _ in 0..63 {
+    for _ in 0..64 {
         net.submit_within(0, overwrite(ino, 1), 3 * SECOND);
     }
     net.run(SECOND);
@@ -348,7 +348,7 @@ fn a_large_parked_write_fails_at_its_deadline_while_others_are_served() {
 fn a_mount_without_a_cache_renews_its_subscription_beside_parked_requests() {
     let (mut net, ino) = with_cold_file(4, SECOND);
     set_buckets(&mut net, false);
-    (0..63).for_each(|_| _ = net.submit(0, overwrite(ino, 1)));
+    (0..64).for_each(|_| _ = net.submit(0, overwrite(ino, 1)));
     let renewal = net.submit(0, Operation::Subscribe { seen: 0 });
     net.run(2 * SECOND);
     assert!(matches!(net.outcomes.get(&renewal), Some(Ok(Response::Unlinked { .. }))));
