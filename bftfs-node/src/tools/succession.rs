@@ -75,7 +75,10 @@ pub(super) fn warn_of_dismissed(tree: &Tree, old: Option<&ClusterFile>, new: &Cl
         let Some(record) = registry::client(tree, *known.map_or(id, |(id, _)| id)) else {
             continue;
         };
-        let may_be_old = old.is_none() || known.is_some() || record.key == Some(listed.key);
+        // No file has the keys between that of `old` and the last one.
+        let is_outdated =
+            |old: &ClusterFile| record.key.is_some_and(|it| old.principal(&it).is_none());
+        let may_be_old = known.is_some() || old.is_none_or(is_outdated);
         let administers = record.rule.is_some_and(|rule| rule.admin)
             && record.key.is_none_or(|key| key == listed.key);
         if may_be_old && !administers {

@@ -275,3 +275,19 @@ fn a_service_is_restarted_only_once_it_has_the_new_file() -> Result<()> {
         echo '; exit 1' >>bin/systemctl; fails 'restarting a b failed' follow ca
     "#)
 }
+
+#[test]
+fn a_replaced_key_is_named_although_the_former_file_is_older() -> Result<()> {
+    run(r#"
+        certs ca init --replicas 1 --port $PORT; cp ca/cluster.toml former.toml
+        r=ca/replica-0 a=ca/client-admin
+        new_disk $r; node $r format; start $r
+        admin $a set alice --admin; certs ca new-key admin
+        admin ca/client-alice set admin --certificate $a/client.crt
+        certs ca client --unlisted third
+        admin ca/client-alice set admin --certificate ca/client-third/client.crt
+        back_up $r; stop; certs ca new-id; new_disk $r
+        node $r restore --from backups --signed-by former.toml --new-administrators 2>said
+        grep '"admin" administers again' said
+    "#)
+}
