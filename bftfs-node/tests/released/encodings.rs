@@ -84,6 +84,7 @@ pub(crate) fn describe(kind: &str, bytes: &Bytes) -> Option<Vec<String>> {
         "outcome" => outcome(bytes),
         "command" => command(bytes),
         "frame" => opened(bytes),
+        "compressed" => expanded(bytes),
         "signed-together" => Some(signed_together(bytes)),
         "long-answer" => Some(long_answer(bytes)),
         other => panic!("there are no samples of the kind {other}"),
@@ -182,6 +183,11 @@ fn opened(bytes: &[u8]) -> Option<Vec<String>> {
     }
     lines.push(format!("sealed {}", hex(&key.seal(&encoded))));
     Some(lines)
+}
+
+/// The plain form of a compressed frame. Later releases may compress it otherwise.
+fn expanded(bytes: &[u8]) -> Option<Vec<String>> {
+    Some(vec![hex(&bftfs_net::compression::expand(bytes).ok()?)])
 }
 
 /// Requests with one signature, one for each of these nonces.

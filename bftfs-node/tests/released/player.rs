@@ -11,24 +11,35 @@
 //! read                                      a fast read:
 //!   call CLIENT SESSION 0 0 NAME BYTES
 //! restore LEVEL                             what an import and a restore make of a copy
+//! adopt BACKUP LOST...                      go on from a backup, or with zeros from an archive,
+//!                                           in which the blocks with these indexes are lost
+//! repeat TIME ROUNDS                        batches that repeat these calls of one session,
+//!                                           with the round in place of `#####`
+//! lease CLIENT SESSION                      the session caches what it reads from now on
+//! lack                                      all contents are damaged, and these calls arrive
 //! ```
 //! Times are in nanoseconds. NAME is for people. Before any `begin`, the cluster is [`LEVEL_1`].
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use bftfs_fs::salvage::{CONTENTS, mark_lost};
 use bftfs_fs::{FileSystem, LockNudge, decode_outcome, nudged_delegation, nudged_owner};
+use bftfs_host::HostedService as _;
 use bftfs_proto::auth::{MacKey, Signer};
 use bftfs_proto::config::Cluster;
 use bftfs_proto::engine::{Input, Output, Record, Snapshots};
 use bftfs_proto::message::{
-    Answer, Batch, Body, Checkpoint, Data, Decided, Message, Read, Reply, Request, Tag,
+    Answer, Batch, Body, Checkpoint, Data, Decided, Lease, Message, Read, Reply, Request,
+    StateRoot, Tag,
 };
-use bftfs_proto::replica::{Replica, Setup};
+use bftfs_proto::replica::{Loaded, Replica, Setup};
 use bftfs_proto::service::Service as _;
-use bftfs_proto::types::{ClientId, Mono, Now, Principal, ReplicaId, SessionId, SlotIndex, Wall};
+use bftfs_proto::types::{
+    ClientId, Mono, Now, Principal, ReplicaId, Seq, SessionId, SlotIndex, Wall,
+};
 use bftfs_proto::{Digest, codec, frame};
-use bftfs_state::Source as _;
+use bftfs_state::{Source as _, Tree};
 use bftfs_state_memory::Memory;
 use bytes::Bytes;
 
@@ -39,6 +50,10 @@ pub(crate) const LEVEL_1: Digest = Digest([0xc2; 32]);
 pub(crate) const ME: ReplicaId = ReplicaId(1);
 /// The clients of the cluster file are 1 to this. The first ones are administrators.
 const CLIENTS: u8 = 9;
+/// Stands for the round in the calls of `repeat`.
+pub(crate) const ROUND: &str = "#####";
+/// The requests in its batches. The replica looks at all of them whenever one arrives.
+const REPEATED_AT_ONCE: usize = 16;
 
 /// Replicas have the keys 0 to 3 at first, and clients those from 101 on.
 pub(crate) fn signer(number: u8) -> Signer {
@@ -73,21 +88,21 @@ pub(crate) struct Player {
 
 impl Player {
     pub(crate) fn new() -> Self {
-        Self::of(LEVEL_1, 1)
+        Self::of(LEVEL_1, 1, Memory::new(), None)
     }
 
     /// A new cluster of four.
-    fn of(id: Digest, administrators: u32) -> Self {
+    fn of(id: Digest, administrators: u32, blocks: Arc<Memory>, loaded: Option<Loaded>) -> Self {
         let replicas = (0..4).map(|id| signer(id).public()).collect();
         let clients = (1..=CLIENTS).map(|id| (ClientId(id.into()), signer(100 + id).public()));
         let mut cluster = Cluster::new(id, replicas, clients.collect());
         // Signatures are not part of the state.
         cluster.verify = |_, _, _| Ok(());
-        let (blocks, now) = (Memory::new(), Now::default());
+        let now = Now::default();
         let setup = Setup { cluster, me: ME, signer: signer(1), source: blocks.clone() };
         Self {
             id,
-            replica: Replica::recover(setup, service(administrators), now, None, Vec::new())
+            replica: Replica::recover(setup, service(administrators), now, loaded, Vec::new())
                 .unwrap(),
             blocks,
             now,
@@ -106,8 +121,13 @@ impl Player {
         if let Some(cluster) = step.head.strip_prefix("begin ") {
             let (id, administrators) = split(cluster, 1);
             let id = Digest(unhex(id).try_into().unwrap());
-            let new = Self::of(id, administrators[0].try_into().unwrap());
+            let new = Self::of(id, administrators[0].try_into().unwrap(), Memory::new(), None);
             *self = Self { tables: std::mem::take(&mut self.tables), ..new };
+            return vec![self.state()];
+        }
+        if let Some(source) = step.head.strip_prefix("adopt ") {
+            let (backup, lost) = split(source, usize::MAX);
+            self.adopt(Digest(unhex(backup).try_into().unwrap()), &lost);
             return vec![self.state()];
         }
         let requests: Vec<Request> = step.given.iter().map(|line| request(line)).collect();
@@ -119,6 +139,13 @@ impl Player {
                 (0..batches).for_each(|batch| self.decide(time + batch * pause, &[]));
             }
             ("restore", &[level]) => return self.restore(level.try_into().unwrap()),
+            ("repeat", &[time, rounds]) => tags = self.repeat(time, rounds, &requests),
+            ("lease", &[client, session]) => {
+                let lease = Lease { number: 0, asked: self.now.mono };
+                let from = Principal::Client(ClientId(client.try_into().unwrap()));
+                self.receive(from, &Message::Renew(SessionId(session), lease));
+            }
+            ("lack", []) => self.lack(requests),
             ("read", []) => tags = requests.iter().map(|request| self.read(request)).collect(),
             _ => panic!("{}: this is no step", step.place),
         }
@@ -151,6 +178,52 @@ impl Player {
         states.into()
     }
 
+    fn adopt(&mut self, members: Digest, lost: &[u64]) {
+        let (mut tree, mut sessions) = (self.replica.tree().clone(), Tree::new());
+        let time = self.replica.time();
+        let keys: Vec<_> = tree.prefix(CONTENTS[0]).map(|(key, _)| key.to_vec()).collect();
+        for index in lost {
+            mark_lost(&mut tree, &keys[usize::try_from(*index).unwrap()], time);
+        }
+        let roots = [sessions.seal().root, tree.seal().root];
+        let root = StateRoot { seq: Seq(0), time, sessions: roots[0], service: roots[1], members };
+        let mut loaded = Loaded { root, sessions, service: tree };
+        service(1).adopt(&mut loaded);
+        let new = Self::of(self.id, 1, self.blocks.clone(), Some(loaded));
+        *self = Self { tables: std::mem::take(&mut self.tables), ..new };
+        self.replica.forget_earlier_promises();
+    }
+
+    /// Returns the tags of the last round. The other replies are dropped.
+    fn repeat(&mut self, time: u64, rounds: u64, calls: &[Request]) -> Vec<Tag> {
+        let in_round = |call: &Request, round: u64| {
+            let Body::Operation(session, slot, first, bytes) = &call.body else {
+                panic!("only calls are repeated");
+            };
+            let (mut bytes, number) = (bytes.to_vec(), first + round * calls.len() as u64);
+            if let Some(at) = bytes.windows(ROUND.len()).position(|it| it == ROUND.as_bytes()) {
+                bytes[at..at + ROUND.len()].copy_from_slice(format!("{round:05}").as_bytes());
+            }
+            Request::new(call.client, Body::Operation(*session, *slot, number, bytes.into()), ME)
+        };
+        let all = (0..rounds).flat_map(|round| calls.iter().map(move |it| in_round(it, round)));
+        let all: Vec<Request> = all.collect();
+        let last: Vec<Tag> = all[all.len() - calls.len()..].iter().map(Request::tag).collect();
+        for (time, batch) in (time..).step_by(1000).zip(all.chunks(REPEATED_AT_ONCE)) {
+            self.decide(time, batch);
+            self.replies.retain(|reply| last.contains(&reply.tag));
+        }
+        last
+    }
+
+    fn lack(&mut self, requests: Vec<Request>) {
+        let contents = self.replica.tree().prefix(CONTENTS[0]);
+        contents.filter_map(|(_, block)| block.away()).for_each(|it| self.blocks.damage(it));
+        for request in requests {
+            self.receive(Principal::Client(request.client), &Message::Request(request));
+        }
+    }
+
     fn decide(&mut self, time: u64, requests: &[Request]) {
         // Slowly enough that an epoch outlasts a lease. Otherwise answers would wait.
         self.now = Now { mono: Mono(self.now.mono.0 + 10_000_000), wall: Wall(time) };
@@ -181,7 +254,7 @@ impl Player {
         let key = MacKey::derive(&[0; 32], &self.id, from, Principal::Replica(ME));
         let verified = frame::verify(&key, from, &key.seal(&message.encode())).unwrap();
         self.replica.handle(self.now, Input::Message(from, verified));
-        let mut claims = Vec::new();
+        let (mut claims, mut dropped) = (Vec::new(), Vec::new());
         while let Some(output) = self.replica.poll_output() {
             match output {
                 Output::Send { message: Message::Reply(reply), .. } => self.replies.push(reply),
@@ -190,6 +263,14 @@ impl Player {
                     self.lock_nudge = LockNudge::decode(&about).or(self.lock_nudge);
                 }
                 Output::Send { message: Message::Checkpoint(claim), .. } => claims.push(claim),
+                Output::Send { message: Message::Recall(session, number, objects), .. } => {
+                    let what = if objects.is_empty() { "all" } else { "some" };
+                    self.said.push(format!("recall {what} from {}", session.0));
+                    dropped.push((session, number));
+                }
+                Output::Send { message: Message::Lacks(_, Some(block)), .. } => {
+                    self.said.push(format!("lacks {block}"));
+                }
                 Output::Append(record) => self.records.push(record),
                 Output::Checkpoint(snapshots) => {
                     snapshots.added.iter().for_each(|block| self.blocks.keep(block));
@@ -197,6 +278,10 @@ impl Player {
                 }
                 _ => {}
             }
+        }
+        for (session, number) in dropped {
+            let client = Principal::Client(self.replica.client_of(session).unwrap());
+            self.receive(client, &Message::Dropped(session, number));
         }
         for claim in claims {
             self.said.push(format!("checkpoint {} {}", claim.seq, claim.state));

@@ -1,19 +1,25 @@
 //! Records the data of a release with the code at hand.
 
 mod administration;
+mod authors;
 mod custody;
 mod delegations;
 mod files;
 mod grants;
 mod history;
+mod level4;
 mod levels;
+mod lost;
 mod random;
 mod ranges;
+mod requests;
+mod reservations;
 mod retention;
 mod samples;
 mod script;
 mod sharing;
 mod space;
+mod terms;
 
 use std::fmt::Write as _;
 use std::fs;
@@ -123,8 +129,7 @@ fn stream() -> String {
     script.first_scene("the level rises", (LEVEL_1, 1), levels::rise);
     script.first_scene("administrators raise the level", (LEVEL_1, 1), levels::raise);
     scenes_of_level_3(&mut script);
-    script.first_scene("grace, holds and erasure", (id(), 1), retention::options);
-    script.scene("holders are asked for their changes", retention::gathering);
+    scenes_of_level_4(&mut script);
     assert!(script.surprises.is_empty(), "scenes miss their rules: {:#?}", script.surprises);
     script.text
 }
@@ -152,6 +157,31 @@ fn scenes_of_level_3(script: &mut Script) {
     script.first_scene("level 2 rises to 3", of_level_2, levels::rise_to_3);
     script.first_scene("administrators raise level 2 to 3", of_level_2, levels::raise_to_3);
     script.first_scene("level 1 rises to 3", (LEVEL_1, 1), levels::leap_to_3);
+}
+
+fn scenes_of_level_4(script: &mut Script) {
+    let (new, of_level_3) = ((id(), 1), (cluster_id(LEVEL_1.0, 3), 1));
+    script.first_scene("grace, holds and erasure", new, retention::options);
+    script.scene("holders are asked for their changes", retention::gathering);
+    script.first_scene("the ends of a grace", new, terms::grace);
+    script.scene("append-only", terms::append_only);
+    script.scene("holds", terms::holds);
+    script.scene("limits of holds and of the log", terms::limits);
+    script.first_scene("authors", new, authors::runs);
+    script.scene("authors during a grace", authors::grace);
+    script.first_scene("reservations are charged", new, reservations::charges);
+    script.first_scene("reservations and the quota", new, reservations::quota);
+    script.first_scene("limits of reservations", new, reservations::limits);
+    script.first_scene("rules for the next scene", new, administration::rules);
+    script.scene("random with a grace, holds and a reservation", random::with_terms);
+    script.first_scene("rival requests", (id(), 3), requests::rivals);
+    script.first_scene("the ends of requests", (id(), 3), requests::endings);
+    script.first_scene("snapshots in the log", new, requests::snapshots);
+    script.first_scene("lost contents", of_level_3, lost::marks);
+    script.first_scene("a request lacks a block", of_level_3, lost::parked);
+    script.first_scene("level 3 rises to 4", (of_level_3.0, 2), level4::rise);
+    script.first_scene("times in logs", of_level_3, level4::times);
+    script.first_scene("the grant of a large tree", of_level_3, level4::large_grant);
 }
 
 fn cluster_file() -> String {

@@ -6,6 +6,7 @@ use std::collections::BTreeSet;
 use std::path::Path;
 
 use bftfs_fs::{Call, LEVEL, decode_outcome};
+use bftfs_proto::level::Feature;
 use bftfs_proto::message::Body;
 
 use crate::player::{self, Player};
@@ -15,10 +16,12 @@ use crate::{disk, encodings};
 pub(crate) const FILE: &str = "stream.txt";
 
 /// The stream reaches all errors but these. They need 65,000 links, 4096 nested directories, and a
-/// damaged block in a cluster of one.
+/// damaged block in a cluster of one. From level 4, lost contents give the last.
 const UNREACHED: [&str; 3] = ["EMLINK", "ELOOP", "EIO"];
 /// The tables of the file service are numbered from 1 to this, at each level from 1 on.
-const TABLES: [u8; LEVEL as usize] = [24, 27, 34, 35];
+const TABLES: [u8; LEVEL as usize] = [24, 27, 34, 38];
+/// No table has this number.
+const NO_TABLE: u8 = 36;
 
 const RULE: &str = "What replicas execute must stay as released, down to an error number: old and \
                     new replicas would compute different states, and their cluster would stop. \
@@ -42,7 +45,8 @@ pub(crate) fn check(release: &Path) {
         }
     }
     let last = TABLES[disk::cluster(release).level() as usize - 1];
-    let missing: Vec<u8> = (1..=last).filter(|table| !player.tables.contains(table)).collect();
+    let missing: Vec<u8> =
+        (1..=last).filter(|table| *table != NO_TABLE && !player.tables.contains(table)).collect();
     assert!(missing.is_empty(), "the stream makes no record in the tables {missing:?}");
 }
 
@@ -83,6 +87,8 @@ pub(crate) fn check_coverage(release: &Path) {
     };
     assert_eq!(missing("Operation", calls.collect()), [""; 0], "operations that never succeed");
     assert_eq!(missing("Response", of("ok")), [""; 0], "responses that are never given");
-    assert_eq!(missing("Errno", of("error")), UNREACHED, "errors that are never given");
+    let has_lost = Feature::LostContents.holds_at(disk::cluster(release).level());
+    let unreached = &UNREACHED[..UNREACHED.len() - usize::from(has_lost)];
+    assert_eq!(missing("Errno", of("error")), unreached, "errors that are never given");
     assert_eq!(missing("Answer", of("answer")), ["Result", "Read"], "these are shown as outcomes");
 }

@@ -9,11 +9,13 @@ use fastrand::Rng;
 
 use super::administration::{CONFINED, MAPPED, READER};
 use super::history::{at, remove, snapshot};
-use super::retention::retained;
+use super::reservations::reserve;
+use super::retention::{retain, retained};
 use super::script::{
     Actor, Script, bytes, list, lock, lookup, mkdir, mkdir_delegated, read, redelegate, rename,
     set, setxattr, unlink, write,
 };
+use super::terms::{hold, release, with_options};
 
 const SEED: u64 = 19;
 const STEPS: usize = 1200;
@@ -48,6 +50,28 @@ pub(super) fn with_history(s: &mut Script) {
             for read in at(dice.pick(&numbers), reads) {
                 s.read(who, &who.encode(read));
             }
+        }
+    });
+}
+
+/// The same in a retained directory whose options change, and which is on hold at times.
+pub(super) fn with_terms(s: &mut Script) {
+    let admin = s.open(1);
+    let top = retained(s, admin, "terms");
+    s.succeed(admin, [set(top, |set| set.mode = Some(0o777))]);
+    run(s, STEPS / 2, |s, dice, step| {
+        dice.directories.extend([top; 3]);
+        match step % 100 {
+            0 => {
+                with_options(s, admin, "terms", step % 200 > 0, 1);
+                s.succeed(admin, [reserve("terms", Some(2), [40_000, 5, 9000])]);
+                // Few names would be left otherwise.
+                s.succeed(admin, [retain("terms", if step % 300 == 0 { 60 } else { 0 }, None)]);
+                snapshot(s, admin, &step.to_string());
+            }
+            70 => s.succeed(admin, [hold("terms")]),
+            80 => s.succeed(admin, [release("terms")]),
+            _ => {}
         }
     });
 }

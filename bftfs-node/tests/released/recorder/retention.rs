@@ -4,7 +4,7 @@ use bftfs_fs::Errno::{EEXIST, EINVAL, ENAMETOOLONG, EOPNOTSUPP, EPERM};
 use bftfs_fs::history::{
     Balance, FOR_EVER, HOLE_BYTES_MAX, HistoryChange, HistoryQuestion, MARGIN_SECS, RETENTION_XATTR,
 };
-use bftfs_fs::{Allocation, Ino, Operation, ROOT, RenameMode, XattrMode};
+use bftfs_fs::{Allocation, Ino, Operation, ROOT, RenameMode, Response, XattrMode};
 use bftfs_proto::Digest;
 
 use super::administration::{CONFINED, set_client};
@@ -24,7 +24,7 @@ pub(super) fn retained(s: &mut Script, admin: Actor, name: &str) -> Ino {
     s.file(admin, lookup(ROOT, name))
 }
 
-fn chmod(ino: Ino, mode: u32) -> Operation {
+pub(super) fn chmod(ino: Ino, mode: u32) -> Operation {
     set(ino, |set| set.mode = Some(mode))
 }
 
@@ -210,6 +210,11 @@ pub(super) fn gathering(s: &mut Script) {
     s.succeed(admin, [Operation::Gather]);
     s.succeed(holder, [Operation::Gathered { round: 0 }]);
     s.succeed(admin, [awaited.clone()]);
+    s.succeed(admin, [Operation::Gather]);
+    s.succeed(holder, [Operation::Gathered { round: s.time }]);
+    let left = s.call(admin, awaited.clone());
+    s.expect(left == Ok(Response::Found(0)), &left);
+    s.succeed(admin, [Operation::Gather]);
     s.close(holder);
     s.succeed(admin, [awaited, Operation::Gather]);
 }

@@ -6,7 +6,9 @@
 use std::collections::VecDeque;
 
 use bftfs_fs::{Call, Outcome, encode_outcome};
+use bftfs_net::compression::compress;
 use bftfs_ops::OperatorCommand;
+use bftfs_proto::auth::MAC_BYTES;
 use bftfs_proto::codec;
 use bftfs_proto::contents::PIECE_BYTES;
 use bftfs_proto::engine::Record;
@@ -273,6 +275,8 @@ pub(crate) fn samples() -> String {
     samples.push(("frame", "of two messages".to_owned(), frame));
     samples.push(("signed-together", "three requests".to_owned(), vec![11, 12, 13]));
     let long = [vec![1; 100], vec![2; PIECE_BYTES], vec![3; PIECE_BYTES]].concat();
+    let compressed = [&[7; MAC_BYTES][..], &compress(&[&long, &long]).unwrap()].concat();
+    samples.push(("compressed", "frame with padding".to_owned(), compressed));
     samples.push(("long-answer", "of two pieces".to_owned(), long));
     // These are JSON with a tag, which the maker cannot explore.
     for command in [
@@ -281,6 +285,7 @@ pub(crate) fn samples() -> String {
         OperatorCommand::Rotate,
         OperatorCommand::Checkpoint,
         OperatorCommand::Certificate { seq: 384 },
+        OperatorCommand::RemoveUnknown,
     ] {
         samples.push(("command", variant(&command), serde_json::to_vec(&command).unwrap()));
     }

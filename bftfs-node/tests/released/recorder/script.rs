@@ -116,6 +116,45 @@ impl Script {
         self.step(format!("restore {LEVEL}"), Vec::new());
     }
 
+    /// Goes on from a backup with this digest, or with zeros from an archive. The blocks of live
+    /// files with these indexes are lost.
+    pub(super) fn adopt(&mut self, backup: Digest, lost: &[u64]) {
+        let mut head = format!("adopt {backup}");
+        lost.iter().for_each(|index| write!(head, " {index}").unwrap());
+        self.numbers.clear();
+        self.step(head, Vec::new());
+    }
+
+    /// Orders operations so many times. The last has to succeed.
+    #[track_caller]
+    pub(super) fn repeat(&mut self, rounds: usize, calls: &[(Actor, Operation)]) {
+        let requests = calls.iter().map(|(who, it)| self.request(*who, &who.encode(it.clone())));
+        let requests = requests.collect();
+        *self.numbers.entry(calls[0].0.session).or_default() += ((rounds - 1) * calls.len()) as u64;
+        self.time += PAUSE_NANOS;
+        let last = outcome(self.step(format!("repeat {} {rounds}", self.time), requests));
+        self.expect(last.is_ok(), &last);
+    }
+
+    pub(super) fn lease(&mut self, Actor { client, session, .. }: Actor) {
+        self.step(format!("lease {client} {session}"), Vec::new());
+    }
+
+    /// Sends a call while all contents are damaged, and cancels it.
+    pub(super) fn lack(&mut self, who: Actor, operation: Operation) {
+        let next = self.next(who);
+        let request = |call| vec![format!("call {next} {}", named(&call))];
+        self.step("lack".to_owned(), request(who.encode(operation)));
+        self.batch(request(Bytes::new()));
+    }
+
+    /// Whether a line of what comes of these steps begins so.
+    pub(super) fn says(&mut self, words: &str, play: impl FnOnce(&mut Self)) -> bool {
+        let before = self.text.len();
+        play(self);
+        self.text[before..].contains(&format!("= {words}"))
+    }
+
     /// Waits for the start of a second, so that the next steps have the same age.
     pub(super) fn next_second(&mut self) {
         self.idle(1, SECOND - self.time % SECOND);
