@@ -7,8 +7,9 @@ use bftfs_fs::{Errno, Operation, decode_outcome};
 use bftfs_net::ClientHandle;
 use bftfs_proto::client::How;
 
+use crate::level4::Terms;
 use crate::listing::{Ask, Seen, crc32};
-use crate::{NODE, PATIENCE, Recorded, call, succeed};
+use crate::{FROM_0_3_0, NODE, PATIENCE, Recorded, call, succeed};
 
 /// Periods are in seconds. They do not pass while no replica runs.
 const HISTORY: [&str; 5] = [
@@ -32,7 +33,10 @@ impl Recorded {
     }
 
     pub(crate) fn see(&self, ask: Ask<'_>) -> Seen {
-        if self.has_history() { Seen::with_history(ask) } else { Seen::through(ask) }
+        let mut seen =
+            if self.has_history() { Seen::with_history(ask) } else { Seen::through(ask) };
+        seen.terms = self.has_level_4().then(|| Terms::through(ask, &seen));
+        seen
     }
 
     /// The snapshot `recent` is only in the journals.
@@ -43,7 +47,12 @@ impl Recorded {
         let mut history = HISTORY.to_vec();
         history.retain(|line| has_journal || !line.contains("recent"));
         assert_eq!(seen.history, history);
-        assert_eq!(seen.retained.iter().map(|it| &it.0).collect::<Vec<_>>(), RETAINED);
+        let mut retained = RETAINED.to_vec();
+        if let Some(terms) = &seen.terms {
+            retained.push("./audit/draft");
+            self.assert_terms(terms, has_journal);
+        }
+        assert_eq!(seen.retained.iter().map(|it| &it.0).collect::<Vec<_>>(), retained);
         self.assert_snapshots(&seen.snapshots, |line| has_journal || !line.starts_with("recent"));
     }
 
@@ -69,14 +78,15 @@ pub(crate) fn assert_enforced(client: &ClientHandle, seen: &Seen) {
 }
 
 #[test]
-fn a_removed_file_is_extracted_from_a_snapshot_in_the_backup_of_0_3_0() {
-    let cluster = Recorded::unpack("0.3.0");
-    assert_eq!(cluster.listing("./stored/removed"), [""; 0]);
-    let extract = "backup extract backup /stored/removed --snapshot stored --to old \
+fn a_removed_file_is_extracted_from_a_snapshot_in_a_backup() {
+    for cluster in FROM_0_3_0.map(Recorded::unpack) {
+        assert_eq!(cluster.listing("./stored/removed"), [""; 0]);
+        let extract = "backup extract backup /stored/removed --snapshot stored --to old \
                    --signed-by ca/cluster.toml";
-    succeed(Command::new(NODE).args(extract.split(' ')).current_dir(cluster.path("")));
-    let listing = fs::read_to_string(cluster.path("snapshots.txt")).unwrap();
-    let line = listing.lines().find(|line| line.starts_with("stored/stored/removed ")).unwrap();
-    let checksum = crc32(&fs::read(cluster.path("old/removed")).unwrap());
-    assert!(line.ends_with(&format!(" {checksum}")), "{line}");
+        succeed(Command::new(NODE).args(extract.split(' ')).current_dir(cluster.path("")));
+        let listing = fs::read_to_string(cluster.path("snapshots.txt")).unwrap();
+        let line = listing.lines().find(|line| line.starts_with("stored/stored/removed ")).unwrap();
+        let checksum = crc32(&fs::read(cluster.path("old/removed")).unwrap());
+        assert!(line.ends_with(&format!(" {checksum}")), "{line}");
+    }
 }

@@ -9,6 +9,8 @@ use bftfs_fs::{
 };
 use bytes::Bytes;
 
+use crate::level4::Terms;
+
 /// Of a longer file, only three places are compared.
 const WHOLE_BYTES_MAX: u32 = 1 << 20;
 const TOUCH: Touch = Touch::Never;
@@ -27,6 +29,8 @@ pub(crate) struct Seen {
     pub(crate) history: Vec<String>,
     /// The retained files.
     pub(crate) retained: Vec<(String, Ino)>,
+    /// What level 4 adds.
+    pub(crate) terms: Option<Terms>,
     /// Whether any file has a lock.
     pub(crate) is_locked: bool,
     /// The number of files without names.

@@ -2,6 +2,7 @@
 
 mod format5;
 mod history;
+mod level4;
 mod listing;
 
 use std::collections::BTreeMap;
@@ -28,6 +29,8 @@ use crate::listing::{Seen, crc32};
 
 const NODE: &str = env!("CARGO_BIN_EXE_bftfs-node");
 const PATIENCE: Duration = Duration::from_secs(60);
+/// The releases with snapshots and disk format 5.
+const FROM_0_3_0: [&str; 2] = ["0.3.0", "0.4.0"];
 /// The replicas that were stopped and killed, with the archives that the release made of them.
 const EXPORTED: [(u32, &str); 2] = [(0, "stopped.archive"), (2, "killed.archive")];
 
@@ -146,7 +149,7 @@ fn node(verb: &str, id: u32, Paths { cluster, certificate, key, data }: &Paths) 
     let mut command = Command::new(NODE);
     command.args([verb, "--id", &id.to_string()]);
     command.arg("--cluster").arg(cluster).arg("--data").arg(data);
-    if !["export", "verify"].contains(&verb) {
+    if !["export", "verify", "lost"].contains(&verb) {
         command.arg("--cert").arg(certificate).arg("--key").arg(key);
     }
     command
@@ -200,7 +203,7 @@ impl Drop for Running {
 
 #[test]
 fn the_directories_of_every_release_are_exported_whole_and_stay_unchanged() {
-    for release in ["0905bbe", "da18de4", "0.2.0", "0.3.0"] {
+    for release in ["0905bbe", "da18de4", "0.2.0", "0.3.0", "0.4.0"] {
         let cluster = Recorded::unpack(release);
         for (id, _) in EXPORTED {
             let data = cluster.path(&format!("data/{id}"));
@@ -229,7 +232,7 @@ fn the_archives_of_0905bbe_bring_its_last_checkpoint() {
 
 #[test]
 fn the_archives_of_later_releases_bring_everything() {
-    for cluster in ["da18de4", "0.2.0", "0.3.0"].map(Recorded::unpack) {
+    for cluster in ["da18de4", "0.2.0", "0.3.0", "0.4.0"].map(Recorded::unpack) {
         renew_id(&cluster.path("ca")).unwrap();
         for (_, archive) in EXPORTED {
             cluster.assert_whole(&cluster.restore(archive));
@@ -239,18 +242,21 @@ fn the_archives_of_later_releases_bring_everything() {
 
 #[test]
 fn backups_are_verified_and_restored() {
-    for cluster in ["0.2.0", "0.3.0"].map(Recorded::unpack) {
+    for cluster in ["0.2.0", "0.3.0", "0.4.0"].map(Recorded::unpack) {
         cluster
             .restore_backup("backup", &cluster.paths(0, "new"), |dir| drop(renew_id(dir).unwrap()));
         let seen = cluster.open("new");
         assert!(!seen.is_locked && seen.unnamed == 0, "the sessions have ended");
+        if let Some(terms) = &seen.terms {
+            cluster.assert_restored_terms(terms);
+        }
         cluster.assert_stored(seen);
     }
 }
 
 #[test]
 fn files_are_extracted_from_backups() {
-    ["0.2.0", "0.3.0"].map(Recorded::unpack).iter().for_each(extract_files);
+    ["0.2.0", "0.3.0", "0.4.0"].map(Recorded::unpack).iter().for_each(extract_files);
 }
 
 fn extract_files(cluster: &Recorded) {
@@ -278,10 +284,11 @@ fn the_joint_cluster_of_0_2_0_keeps_its_fingerprint_and_its_administration() {
 }
 
 #[test]
-fn the_joint_cluster_of_0_3_0_keeps_its_fingerprint_and_its_administration() {
-    let cluster = Recorded::unpack("0.3.0");
-    let renewed = ClusterFile::load(&cluster.path("joint/renewed.toml")).unwrap();
-    restore_joint(&cluster, &renewed.id.to_string(), 5);
+fn later_joint_clusters_keep_their_fingerprints_and_their_administration() {
+    for cluster in FROM_0_3_0.map(Recorded::unpack) {
+        let renewed = ClusterFile::load(&cluster.path("joint/renewed.toml")).unwrap();
+        restore_joint(&cluster, &renewed.id.to_string(), 5);
+    }
 }
 
 fn restore_joint(cluster: &Recorded, renewed_id: &str, format: u8) {
@@ -307,6 +314,11 @@ fn restore_joint(cluster: &Recorded, renewed_id: &str, format: u8) {
     assert_eq!(read(Operation::ListRequests), Response::Requests { needed: 2, requests: vec![] });
     let log = read(Operation::AdminLog { after: 0 });
     let Response::AdminLog { guarded: true, entries } = log else { panic!("{log:?}") };
+    let mut entries = &entries[..];
+    if cluster.has_level_4() {
+        entries = level4::before_restore(entries);
+        level4::assert_ended_requests(&read);
+    }
     let asked: Vec<_> = entries.iter().map(|it| (it.asked_by, &it.approved_by[..])).collect();
     assert_eq!(asked, [(ClientId(1), &[ClientId(2)][..])]);
 }
@@ -324,6 +336,11 @@ fn the_cluster_of_0_2_0_goes_on_in_place() {
 #[test]
 fn the_cluster_of_0_3_0_goes_on_in_place() {
     goes_on_in_place("0.3.0");
+}
+
+#[test]
+fn the_cluster_of_0_4_0_goes_on_in_place() {
+    goes_on_in_place("0.4.0");
 }
 
 fn goes_on_in_place(release: &str) {
@@ -358,6 +375,9 @@ fn goes_on_in_place(release: &str) {
     assert!(seen.is_locked && seen.unnamed == 1, "the sessions go on");
     if cluster.has_history() {
         history::assert_enforced(&client, &seen);
+    }
+    if let Some(terms) = &seen.terms {
+        cluster.assert_running_terms(terms);
     }
 
     // Whoever upgrades stops the next replica when the last one is ready.
