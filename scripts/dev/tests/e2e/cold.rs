@@ -170,6 +170,8 @@ fn a_recovered_replica_fetches_from_cold_peers() {
 }
 
 mod long {
+    mod guides;
+
     #[test]
     fn every_figure_of_scale_is_measured() {
         let words = "scale --runs=1 --sample=10 --files=10000 --changed-among=1000 --contents=8 \

@@ -13,7 +13,7 @@ use bftfs_dev::testbed::WAITS;
 /// Time in which a status has to become what the page shows.
 const PATIENCE: Duration = Duration::from_secs(120);
 /// A reader copies the rest of the line after these words into later commands.
-const COPIED: [&str; 2] = ["admin approve ", "fingerprint "];
+const COPIED: [&str; 4] = ["admin approve ", "fingerprint ", "backup_", "cold name    "];
 
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct Step {
@@ -114,6 +114,8 @@ impl Reader {
             let of = |it: &str| Some(it.rsplit_once(words)?.1.lines().next()?.replace(' ', "-"));
             self.copied.extend(of(&step.shown).zip(of(&said)));
         }
+        let damaged_backup = |it: &str| Some(it.split_once(": CANNOT BE")?.0.trim().to_owned());
+        self.copied.extend(damaged_backup(&step.shown).zip(damaged_backup(&said)));
         Ok(())
     }
 

@@ -11,7 +11,8 @@ use crate::console::{Reader, Step, block, page, steps};
 use crate::joint::{EAST, NORTH, SOUTH, WEST};
 use crate::testbed::with_testbed;
 
-const STORIES: [&str; 4] = ["routine", "recovery", "replicas", "owner"];
+const STORIES: [&str; 9] =
+    ["routine", "recovery", "replicas", "owner", "cold", "bucket", "upgrade", "raise", "0905bbe"];
 
 fn read(name: &str) -> Result<String> {
     let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/e2e/guides");
@@ -40,7 +41,7 @@ fn hosts(machine: &str) -> Vec<&str> {
     }
 }
 
-fn follow(testbed: &Testbed, story: &str) -> Result<()> {
+pub(crate) fn follow(testbed: &Testbed, story: &str) -> Result<()> {
     let (mut reader, prelude) = (Reader::default(), read("prelude.sh")?);
     for (at, part) in read(story)?.split("\n@ ").enumerate() {
         let mut all = Vec::new();
@@ -53,7 +54,9 @@ fn follow(testbed: &Testbed, story: &str) -> Result<()> {
         }
         for step in all.into_iter().chain(block(part)) {
             for host in hosts(&step.machine) {
-                reader.enter(&step, testbed.command(host, "bash")?, &prelude)?;
+                let mut bash = testbed.command(host, "bash")?;
+                bash.env("CHECKOUT", concat!(env!("CARGO_MANIFEST_DIR"), "/../.."));
+                reader.enter(&step, bash, &prelude)?;
             }
         }
     }
@@ -98,5 +101,10 @@ mod long {
     #[test]
     fn the_tasks_of_one_owner_go_as_shown() {
         with_bare_testbed(Link::default(), |testbed, _| follow(testbed, "owner"));
+    }
+
+    #[test]
+    fn the_data_of_0905bbe_moves_as_shown() {
+        with_bare_testbed(Link::default(), |testbed, _| follow(testbed, "0905bbe"));
     }
 }

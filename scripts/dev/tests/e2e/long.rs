@@ -1,5 +1,6 @@
 //! Tests with today's release programs and with those of earlier releases: `scripts/test --long`.
 
+mod guides;
 mod joint;
 mod life;
 mod losses;

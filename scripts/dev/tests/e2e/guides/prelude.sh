@@ -11,10 +11,11 @@ admin() {
 
 # The hosts have no systemd. Like the service, this starts a replica again if it fails.
 systemctl() {
-    local lock=/var/log/bftfs.lock
+    local lock=/var/log/bftfs.lock run
     case $* in
     'start bftfs-node' | 'enable --now bftfs-node')
-        flock $lock sh -c 'bftfs-node run || bftfs-node run' &>>/var/log/bftfs.log &
+        run="bftfs-node run $(grep -soP '^OPTIONS=\K.*' /etc/default/bftfs-node | tail -n 1)"
+        flock $lock sh -c "$run || $run" &>>/var/log/bftfs.log &
         until bftfs-node status &>/dev/null; do kill -0 $!; sleep 0.1; done
         ;;
     'stop bftfs-node')
@@ -24,8 +25,43 @@ systemctl() {
         fi
         flock $lock true
         ;;
+    'restart bftfs-node')
+        systemctl stop bftfs-node
+        systemctl start bftfs-node
+        ;;
+    daemon-reload) ;;
     *) false ;;
     esac
+}
+
+# On a host that began with 0.3.0, a link to an old program hides the one of this build.
+apt-get() {
+    local file name links=/mnt/bftfs-programs
+    if [[ -L $links ]]; then
+        mv $links /mnt/old && mkdir $links && ln -s /mnt/old/* $links
+    fi
+    for file; do
+        name=${file%%_*}
+        case $file in
+        ./*_0.3.0_*.deb) ln -sf "/mnt/old/$name" $links ;;
+        ./*.deb) rm -f "$links/$name" ;;
+        esac
+    done
+}
+
+# Changes the mount until the replicas have made two checkpoints.
+checkpoints() { for _ in {1..270}; do touch /mnt/bftfs/greeting; done; }
+
+# Waits until less than a pack is left on the local disk.
+moved() {
+    until (($(du -sm /var/lib/bftfs/store | cut -f1) < 64)); do ((SECONDS < 120)); sleep 0.2; done
+}
+
+# s3 METHOD PATH: a request to the bucket of the story.
+s3() {
+    setting() { grep -oP "^$1 = \"\K[^\"]*" /etc/garage.toml; }
+    curl -fsS --noproxy '*' -X "$1" "$(setting endpoint)/cold/$2" --aws-sigv4 aws:amz:garage:s3 \
+        -u "$(setting access_key):$(setting secret_key)" -H 'x-amz-content-sha256: UNSIGNED-PAYLOAD'
 }
 
 healthy() { timeout 120 sh -c 'until bftfs-node status --check; do sleep 0.2; done' >/dev/null; }
