@@ -37,8 +37,9 @@ const PAUSE_NANOS: u64 = 5_000_000_000;
 /// How long nudges may arrive after the answer to the operation that caused them, in nanoseconds.
 const LATE_NANOS: u64 = 30_000_000;
 /// For how long an operation without an answer excuses nudges, in nanoseconds. It may be parked.
-/// The largest write takes 34 s at 1 Mbit/s.
-const UNANSWERED_NANOS: u64 = 40_000_000_000;
+const UNANSWERED_NANOS: u64 = 2_000_000_000;
+/// The time in addition for each byte of a large one. A link of 1 Mbit/s to four replicas takes it.
+const BYTE_NANOS: u64 = 32_000;
 /// The most files whose refusals are remembered.
 const REFUSED_MAX: usize = 1024;
 
@@ -194,7 +195,8 @@ impl WriteBehind {
         let mut early = self.requests.range(..=held.last_early);
         self.now < held.settled
             || early.any(|(_, (sent_at, request))| {
-                request.submission().is_some() && self.now < sent_at.after(UNANSWERED_NANOS)
+                let bytes = request.submission().map(Submission::bulk_bytes);
+                bytes.is_some_and(|it| self.now < sent_at.after(UNANSWERED_NANOS + it * BYTE_NANOS))
             })
     }
 

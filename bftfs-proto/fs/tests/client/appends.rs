@@ -382,7 +382,7 @@ fn a_stuck_append_keeps_no_later_delegation_from_being_returned() {
         rig.call(0, plain(symlink)).unwrap();
     }
     assert!(rig.hosts[0].client.owns(home));
-    rig.pass(30 * SECOND);
+    rig.pass(SECOND);
     let wanted = rig.start(2, stat(home));
     rig.pass(SECOND);
     assert!(matches!(rig.result(wanted), Some(Ok(Ok(_)))), "the holder ignores the nudges");
@@ -420,7 +420,7 @@ fn a_slow_write_that_the_grant_has_overtaken_does_not_end_the_delegation() {
         let file = rig.create(0, parent, "file");
         rig.pass(10 * SECOND);
         rig.hold(kind!(Write));
-        rig.start(0, file.write("slow"));
+        rig.start(0, append(file, vec![1; 256 << 10]));
         let [slow] = rig.held();
         for name in ["e", "f", "g", "h", "i"] {
             let symlink = Operation::Symlink { parent, name: name.into(), target: "x".into() };
