@@ -30,15 +30,28 @@ pub(crate) fn levels() -> (u32, LevelOf) {
     (LEVEL, Operation::level)
 }
 
+#[derive(Debug, thiserror::Error)]
+#[error(
+    "it is of a cluster at level {agreed}, and this program has level {own}: use a later version \
+     of this program"
+)]
+struct LaterLevel {
+    agreed: u32,
+    own: u32,
+}
+
+/// Whether this is the refusal of [`known_level`], which says nothing about damage.
+pub(crate) fn is_later_level(error: &anyhow::Error) -> bool {
+    let inner = error.downcast_ref().and_then(io::Error::get_ref);
+    matches!(inner, Some(inner) if inner.is::<LaterLevel>())
+}
+
 /// The agreed level of a state. Refuses one whose rules this program does not know. Call it
 /// before the state is checked, or records of a later level would count as damage.
 pub(crate) fn known_level(tree: &Tree) -> io::Result<u32> {
     let (agreed, own) = (claimed_level(tree).unwrap_or(LEVEL_MIN), levels().0);
     if agreed > own {
-        return Err(io::Error::other(format!(
-            "it is of a cluster at level {agreed}, and this program has level {own}: use a later \
-             version of this program"
-        )));
+        return Err(io::Error::other(LaterLevel { agreed, own }));
     }
     Ok(agreed)
 }

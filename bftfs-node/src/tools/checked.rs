@@ -67,8 +67,9 @@ mod tests {
             tree.insert(&[200], [1]);
             let (sealed, blocks) = (tree.seal(), Memory::default());
             sealed.added.iter().for_each(|block| blocks.keep(block));
-            let error = open_untrusted(sealed.root, Arc::new(blocks)).unwrap_err().to_string();
-            assert!(error.contains(said), "{error}");
+            let error = open_untrusted(sealed.root, Arc::new(blocks)).unwrap_err();
+            assert_eq!(crate::level::is_later_level(&error), level > LEVEL);
+            assert!(error.to_string().contains(said), "{error}");
         }
     }
 }

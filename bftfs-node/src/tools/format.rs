@@ -91,6 +91,9 @@ pub(crate) fn import_with(
         let mut loaded = Loaded::open(root, &source).map_err(io::Error::other)?;
         migrate::convert_imported(store, &mut loaded)?;
         let level = known_level(&loaded.service)?;
+        if let Some(broken) = crate::tools::checked::check(&loaded.service)?.first() {
+            return Err(io::Error::other(format!("its file system breaks a rule: {broken}")));
+        }
         // Level 1 keeps the level of the archive and the reports of its replicas. These would
         // raise the level, and stop the older programs for which the cluster begins so low.
         if !Feature::Restores.holds_at(file.level()) && highest_level(&loaded.service) > LEVEL_MIN {
@@ -98,9 +101,6 @@ pub(crate) fn import_with(
                 "it is of a cluster that had newer programs than those of level 1, at which this \
                  one begins. Run `bftfs-certs new-id` of this release again, without `--level`",
             ));
-        }
-        if let Some(broken) = crate::tools::checked::check(&loaded.service)?.first() {
-            return Err(io::Error::other(format!("its file system breaks a rule: {broken}")));
         }
         // A joint cluster always begins with its founders, and takes no clients from an archive.
         if new_administrators || file.is_joint() {

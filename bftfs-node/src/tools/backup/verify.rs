@@ -9,6 +9,7 @@ use serde::Serialize;
 use super::directory::Directory;
 use super::packs::Packs;
 use crate::certified::Signers;
+use crate::level::is_later_level;
 use crate::tools::checked::open_untrusted;
 use crate::tools::progress::{progress_bar, progress_count};
 use crate::tools::scratch::{Scratch, ScratchError};
@@ -65,7 +66,9 @@ pub(super) fn verify(
         packs.folder.check_reachable()?;
         backups.push(match checked {
             Ok(signers) => Verdict { name, signed: Some(signers), error: None },
-            Err(error) if error.is::<ScratchError>() => return Err(error),
+            Err(error) if error.is::<ScratchError>() || is_later_level(&error) => {
+                return Err(error);
+            }
             Err(error) => Verdict { name, signed: None, error: Some(format!("{error:#}")) },
         });
     }
