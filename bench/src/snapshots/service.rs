@@ -16,6 +16,8 @@ use crate::figure::{Figure, compare, timed};
 use crate::interrupt;
 
 const ADMIN: ClientId = ClientId(1);
+/// The keys of the administrators' log begin with this byte. The released format fixes it.
+const LOG_TABLE: u8 = 25;
 const DIRECTORY_FILES: usize = 1000;
 
 pub(super) fn measure(options: &Options, figures: &mut Vec<Figure>) -> Result<()> {
@@ -38,7 +40,7 @@ pub(super) fn measure(options: &Options, figures: &mut Vec<Figure>) -> Result<()
 }
 
 /// Changes all files and removes half of them, perhaps between snapshots. Returns the bytes of the
-/// quota and of memory that are in use when those are gone.
+/// quota and of memory that are in use when those are gone, apart from the log that records them.
 fn rest(options: &Options, has_snapshots: bool) -> Result<[f64; 2]> {
     let (mut state, steps) = (State::with_files(options.files)?, options.snapshots.min(MANUAL_MAX));
     for step in 0..steps {
@@ -53,6 +55,10 @@ fn rest(options: &Options, has_snapshots: bool) -> Result<[f64; 2]> {
         }
     }
     state.remove_snapshots()?;
+    let log: Vec<_> = state.tree.prefix(&[LOG_TABLE]).map(|(key, _)| key.to_vec()).collect();
+    for key in log {
+        state.tree.remove(&key);
+    }
     let capacity = agreed_capacity(&state.tree);
     Ok([capacity.used_bytes, capacity.used_memory_bytes].map(|bytes| bytes as f64))
 }

@@ -150,7 +150,7 @@ mod long {
         let arguments: Vec<_> = sizes.split(' ').chain(["--large-bytes=16MiB", &old]).collect();
         let (report, text) = with_tiny_tree("snapshots", &arguments)?;
         let figures = report["figures"].as_array().context("figures")?;
-        assert_eq!(figures.len(), 24, "{text}");
+        assert_eq!(figures.len(), 30, "{text}");
         for figure in figures {
             let value = figure["value"].as_f64().context("a value")?;
             match figure["quantity"].as_str().context("a quantity")? {
