@@ -119,8 +119,8 @@ impl RunHistory {
     }
 
     /// I14 (section 4.5.2): while Byzantine *backups* and clients are the only fault, no correct
-    /// replica leaves its view, except for the `granted` views that may be changed for replicas
-    /// that claim to have lost their disks.
+    /// replica leaves its view, except for the `granted` views that the threat model lets them
+    /// change.
     ///
     /// # Errors
     /// The violation.

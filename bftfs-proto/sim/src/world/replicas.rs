@@ -298,7 +298,7 @@ impl<W: Workload> World<W> {
             self.history.progress(id, view, replica.stable())?;
         }
         if view > View(0) && self.is_undisturbed() {
-            let excused = self.views_for_former_keys();
+            let excused = self.views_for_former_keys() + self.views_for_late_requests();
             // Such a view change may bring a Byzantine primary.
             if (1..=excused).all(|view| self.is_correct(self.cluster.primary(View(view)))) {
                 self.history.undisturbed(id, view, self.granted_views() + excused)?;

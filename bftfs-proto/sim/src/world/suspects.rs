@@ -14,6 +14,8 @@ use super::World;
 /// send such messages for faulty.
 const NEVER_OF_CORRECT: &[&str] =
     &["Shape", "Size", "Role", "Conflict", "Hash", "Testimony", "Choice"];
+/// For so long requests must be late before a primary counts as slow.
+const SLOW_NANOS: u64 = 2_000_000_000;
 
 impl<W: Workload> World<W> {
     /// A correct replica has rejected no message of another one for a reason that only faults have.
@@ -51,6 +53,21 @@ impl<W: Workload> World<W> {
         let refusing = self.cluster.ids().filter(has_refused).count();
         let is_blocked = refusing > 0 && refusing + self.cast.liars.len() > self.cluster.f();
         if is_blocked { self.operator.omitted_barriers } else { 0 }
+    }
+
+    /// What I14 allows for Byzantine clients, which can make requests late under any primary
+    /// (`docs/protocol.md`, the view timeout).
+    ///
+    /// Each view change needs a correct replica that has found its primary slow, and the time that
+    /// this takes. No other reason for a suspicion is excused.
+    pub(super) fn views_for_late_requests(&self) -> u64 {
+        if self.rogues.is_empty() {
+            return 0;
+        }
+        let correct = self.cluster.ids().filter(|id| self.is_correct(*id));
+        let replicas = correct.filter_map(|id| self.node(id).replica());
+        let suspicions = replicas.filter_map(|replica| replica.status().suspicions.remove("Slow"));
+        suspicions.sum::<u64>().min(self.now / SLOW_NANOS)
     }
 
     /// Evidence of a correct replica holds against a key that a Byzantine member has or had. That
