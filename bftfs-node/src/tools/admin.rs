@@ -361,6 +361,14 @@ impl Session {
             u64::MAX => println!("memory  {used} bytes{}, unbounded", with_units(&[used])),
             bound => println!("memory  {used} of {bound} bytes{}", with_units(&[used, bound])),
         }
+        let reserved @ [bytes, inodes, memory] = self.reserved();
+        if reserved != [0; 3] {
+            let [bytes, memory] = [bytes, memory].map(HumanBytes);
+            eprintln!(
+                "{bytes}, {inodes} inodes and {memory} memory of the rest are reserved: see \
+                 `bftfs-node admin reservations`"
+            );
+        }
         Ok(())
     }
 }

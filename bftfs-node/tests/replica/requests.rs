@@ -122,6 +122,9 @@ fn a_likely_slip_is_named_with_a_command_that_undoes_it() {
         assert_eq!(slip(suggested(&warned)), "", "{warned}");
     }
     has(&slip("reserve audit --bytes 100"), &["means bytes"]);
+    assert_eq!(slip("reserve audit --bytes 8M"), "");
+    has(&slip("capacity --bytes 4M"), &["8.00 MiB reserved", "no room"]);
+    has(&run(cluster, "admin", "capacity --bytes 1G", 0).1, &["8.00 MiB", "are reserved"]);
     has(&slip(&(add(cluster, "bob", "carol") + " --admin")), &["names \"carol\""]);
     has(&slip("approvals 2"), &["one lost key"]);
 }

@@ -26,6 +26,8 @@ pub(super) struct Review {
     pub(super) paths: Paths,
     pub(super) history: Option<History>,
     pub(super) capacity: Option<Capacity>,
+    /// The bytes, inodes and memory of that capacity that are reserved.
+    pub(super) reserved: [u64; 3],
 }
 
 impl Session {
@@ -42,6 +44,7 @@ impl Session {
                 review.history = Some(self.history()?);
             } else if matches!(change, Operation::SetCapacity { .. }) && review.capacity.is_none() {
                 review.capacity = Some(self.read_capacity()?);
+                review.reserved = self.reserved();
             }
         }
         Ok(Review { paths: self.paths(records)?, clients, ..review })

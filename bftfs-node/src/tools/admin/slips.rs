@@ -66,7 +66,7 @@ impl Review {
         if let Operation::SetCapacity { bytes, inodes, memory_bytes } = *change
             && let Some(now) = &self.capacity
         {
-            of_capacity([bytes, inodes, memory_bytes], now)
+            of_capacity([bytes, inodes, memory_bytes], now, self.reserved)
         } else if let (Operation::ChangeHistory(change), Some(now)) = (change, &self.history) {
             of_history(change, now, all)
         } else if let Operation::SetApprovals { needed: needed @ 2.. } = *change
@@ -84,23 +84,27 @@ impl Review {
     }
 }
 
-fn of_capacity(new: [Option<u64>; 3], now: &Capacity) -> Vec<Slip> {
+fn of_capacity(new: [Option<u64>; 3], now: &Capacity, reserved: [u64; 3]) -> Vec<Slip> {
     let parts = [
         ("bytes", true, now.bytes, now.used_bytes),
         ("inodes", false, now.inodes, now.used_inodes),
         ("memory", true, now.memory_bytes, now.used_memory_bytes),
     ];
-    let slips = parts.into_iter().zip(new).filter_map(|((option, is_size, old, used), new)| {
+    let slips = parts.into_iter().zip(new).zip(reserved).filter_map(|((part, new), reserved)| {
+        let (option, is_size, old, used) = part;
         let new = new.filter(|new| *new != old)?;
         let shown = |it: u64| if is_size { BinaryBytes(it).to_string() } else { it.to_string() };
         let is_tiny = is_size && new < LIKELY_BYTES_MIN;
         let (bound, unit) = (shown(new), if is_tiny { NO_UNIT } else { "" });
-        let effect = if new <= used { "no room for new files" } else { "little room" };
+        let is_full = new <= used.saturating_add(reserved);
+        let reserved = (reserved > 0).then(|| format!(" and {} reserved", shown(reserved)));
+        let effect = if is_full { "no room for new files" } else { "little room" };
         let what = format!(
-            "--{option} is {bound}{unit}. With {} in use, that leaves {effect}",
-            shown(used)
+            "--{option} is {bound}{unit}. With {} in use{}, that leaves {effect}",
+            shown(used),
+            reserved.unwrap_or_default()
         );
-        (new <= used || is_tiny).then(|| Slip::new(what, &format!("capacity --{option} {old}")))
+        (is_full || is_tiny).then(|| Slip::new(what, &format!("capacity --{option} {old}")))
     });
     slips.collect()
 }

@@ -1,7 +1,9 @@
 //! `bftfs-node admin reserve` and `reservations`.
 
 use anyhow::{Context as _, bail};
-use bftfs_fs::history::{BALANCE_MAX, Balance, HistoryChange, HistoryQuestion, RESERVATIONS_MAX};
+use bftfs_fs::history::{
+    BALANCE_MAX, Balance, HistoryChange, HistoryQuestion, RESERVATIONS_MAX, Reservation,
+};
 use bftfs_fs::{Errno, Operation, Response};
 use bftfs_net::input::{parse_bytes, parse_count};
 use bftfs_proto::types::ClientId;
@@ -130,15 +132,30 @@ impl Session {
         Ok(Balance { bytes, inodes, memory_bytes: within(memory_bytes, MEMORY_BYTES_MIN) })
     }
 
-    pub(in crate::tools::admin) fn list_reservations(&self, as_json: bool) -> anyhow::Result<()> {
-        let clients = self.clients()?;
-        let all = match self.request(Operation::AskHistory(HistoryQuestion::Reservations))? {
-            Ok(Response::Reservations(all)) => {
-                ReservationReport::all(&all, &self.history()?, |id| Some(name_of(&clients, id)))
-            }
-            Err(Errno::EOPNOTSUPP) => Vec::new(),
+    fn reservations(&self) -> anyhow::Result<Vec<Reservation>> {
+        match self.send(Operation::AskHistory(HistoryQuestion::Reservations))? {
+            Ok(Response::Reservations(all)) => Ok(all),
+            Err(Errno::EOPNOTSUPP) => Ok(Vec::new()),
             Err(errno) => bail!("cannot list the reservations: {errno}"),
             Ok(_) => bail!("the replicas sent an unexpected reply"),
+        }
+    }
+
+    /// The bytes, inodes and memory that are left of all reservations. They only serve as advice,
+    /// so a failure to read them, as from replicas of earlier releases, counts as none.
+    pub(in crate::tools::admin) fn reserved(&self) -> [u64; 3] {
+        let all = self.reservations().unwrap_or_default();
+        std::array::from_fn(|part| {
+            all.iter().map(|it| it.left.parts()[part].max(0).unsigned_abs()).sum()
+        })
+    }
+
+    pub(in crate::tools::admin) fn list_reservations(&self, as_json: bool) -> anyhow::Result<()> {
+        let clients = self.clients()?;
+        let all = match &self.reservations()?[..] {
+            // Below level 3 there is no history to ask for.
+            [] => Vec::new(),
+            all => ReservationReport::all(all, &self.history()?, |id| Some(name_of(&clients, id))),
         };
         if as_json {
             println!("{}", json!({ "reservations": all }));
