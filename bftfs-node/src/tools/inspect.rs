@@ -14,7 +14,7 @@ use bftfs_proto::{Tree, codec};
 use bftfs_store::data::{self, ReadOnlyData};
 use bftfs_store::disk::IdentityFile;
 use bftfs_store::journal::Gap;
-use bftfs_store::{Damage, DataError, Owner, StoreContents, system};
+use bftfs_store::{Damage, DataError, FIRST_FORMAT, Owner, StoreContents, system};
 use serde::Serialize;
 
 use super::progress::progress_bar;
@@ -99,7 +99,12 @@ impl StoppedReplica {
 /// The replica whose data is in a directory.
 pub(crate) fn owner(cluster: &Path, data: &Path) -> anyhow::Result<ReplicaId> {
     let first = Owner { cluster: ClusterFile::load(cluster)?.id, replica: 0 };
-    match IdentityFile::read(&system::disk(data), &first) {
+    let disk = system::disk(data);
+    let mut read = IdentityFile::read(&disk, &first);
+    if matches!(read, Err(DataError::Format { found: FIRST_FORMAT, .. })) {
+        read = IdentityFile::read_as(FIRST_FORMAT, &disk, &first);
+    }
+    match read {
         Err(DataError::Foreign { found, .. }) => Ok(ReplicaId(found.replica)),
         // Damage is reported alike for every id.
         Ok(_) | Err(DataError::Damaged { .. }) if data.join("identity").exists() => {

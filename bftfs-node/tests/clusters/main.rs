@@ -147,7 +147,11 @@ impl Recorded {
 
 fn node(verb: &str, id: u32, Paths { cluster, certificate, key, data }: &Paths) -> Command {
     let mut command = Command::new(NODE);
-    command.args([verb, "--id", &id.to_string()]);
+    command.arg(verb);
+    // The data directory of every release tells whose it is.
+    if verb != "export" {
+        command.args(["--id", &id.to_string()]);
+    }
     command.arg("--cluster").arg(cluster).arg("--data").arg(data);
     if !["export", "verify", "lost"].contains(&verb) {
         command.arg("--cert").arg(certificate).arg("--key").arg(key);
