@@ -14,5 +14,6 @@ fn main() -> io::Result<()> {
     for shell in [Shell::Bash, Shell::Fish, Shell::Zsh] {
         clap_complete::generate_to(shell, &mut command, "bftfs-node", &directory)?;
     }
-    clap_mangen::generate_to(command, &directory)
+    // With its formats, the version is too long for the footer of a page.
+    clap_mangen::generate_to(command.version(env!("CARGO_PKG_VERSION")), &directory)
 }
