@@ -35,12 +35,14 @@ pub(crate) fn scrub(socket: &Path, removes_unknown: bool) -> anyhow::Result<bool
     let (left, repaired) = (after.damaged, after.repaired - before.repaired.min(after.repaired));
     // While the pass waits for a bad object, its blocks may be found damaged, and repaired.
     let found = after.scrub.damaged.max((left + repaired).saturating_sub(before.damaged));
+    let is_clean = found == 0 && left == 0;
+    // A repair that began earlier may have mended blocks before the pass reached them.
+    let found = if is_clean { 0 } else { found.max(left + repaired) };
     let read = after.scrub.total_bytes;
     println!(
         "{read} bytes read: {found} blocks are damaged; {repaired} have been repaired since, \
          {left} remain"
     );
-    let is_clean = found == 0 && left == 0;
     if let Some(problem) = after.cold.and_then(|cold| cold.problem).filter(|_| !is_clean) {
         eprintln!("the bucket still fails: {}", problem.replace(char::is_control, " "));
     }

@@ -39,7 +39,8 @@ pub(crate) fn check(data: &Path, owner: &Owner) -> anyhow::Result<()> {
         text.lines().all(|known| known != line(owner)),
         "replica {} has already started under this cluster's id, according to {}. If it lost its \
          data, run `bftfs-node recover`. To start the whole cluster again, empty or from an \
-         archive, give it a new id first with `bftfs-certs new-id`",
+         archive, it needs a new id first: found a joint cluster again (docs/joint-clusters.md), \
+         or else use `bftfs-certs new-id`",
         owner.replica,
         path.display()
     );

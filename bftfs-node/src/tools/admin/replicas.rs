@@ -136,8 +136,8 @@ impl Session {
         ensure!(
             replica == last,
             "only the last replica, {last}, can be removed, because ids have no gaps. To retire \
-             the machine of replica {replica}, first give its place to the machine of replica \
-             {last} or a new one, with `admin replica set`"
+             the machine of replica {replica}, give its place to another with `admin replica \
+             set`: to a new machine, or to that of replica {last} once that is removed"
         );
         ensure!(n > 4, "{n} replicas are the fewest that can tolerate a faulty one");
         check_awaited(awaited.filter(|awaited| *awaited != replica))?;
