@@ -200,7 +200,7 @@ impl<S: Service> Replica<S> {
     /// Whether it may have executed more than [`Self::executed`] before it was restarted.
     #[must_use]
     pub fn is_behind_its_past(&self) -> bool {
-        self.executed() < self.start.read_barrier
+        self.executed() < self.read_barrier()
     }
 
     /// The digest of the batch that was decided for `seq`, while it is in the log.

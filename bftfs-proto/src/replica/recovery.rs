@@ -109,8 +109,8 @@ impl<S: Service> Replica<S> {
         let last = recovering.views.values().copied().max().unwrap_or_default();
         let bounds = (Seq(proven.0 + 2 * self.cluster.window), last.next().next());
         recovering.bounds = Some(bounds);
-        // What this replica executed and answered reads from lies below as well.
-        self.start.read_barrier = bounds.0;
+        // What this replica answered before it lost its disk lies below as well.
+        self.start.read_barrier = self.start.read_barrier.max(bounds.0);
         self.outputs.append(Record::Recovery(Recovery::Until(bounds.0, bounds.1)));
     }
 

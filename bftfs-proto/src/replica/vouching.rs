@@ -11,7 +11,7 @@ use crate::config::RECALL_OBJECTS_MAX;
 use crate::contents::Contents;
 use crate::message::Promise;
 use crate::service::Service;
-use crate::types::{ClientId, Object, SessionId};
+use crate::types::{ClientId, Object, Seq, SessionId};
 
 use super::Replica;
 
@@ -24,13 +24,20 @@ impl<S: Service> Replica<S> {
         let faults = self.faults;
         let reached =
             if faults.passes_undecided() { self.state.executed() } else { self.settled() };
-        let restarted = reached < self.start.read_barrier && !faults.ignores_read_barrier();
+        let restarted = reached < self.read_barrier() && !faults.ignores_read_barrier();
         let undone = reached < self.undecided.undone_to && !faults.forgets_undone();
         // Machines that are gone have answered the batches before the epoch, and the next epoch may
         // have begun without this replica.
         let in_epoch =
             self.is_member() && reached >= self.cluster.begun() && !self.membership().has_ended();
         !restarted && !undone && in_epoch && !self.lag.is_transferring()
+    }
+
+    /// The last batch that an earlier run may have answered. After the loss of a disk that may be
+    /// any, until the recovery has its bounds.
+    pub(super) fn read_barrier(&self) -> Seq {
+        let is_unknown = self.recovering.as_ref().is_some_and(|it| it.bounds.is_none());
+        if is_unknown { Seq(u64::MAX) } else { self.start.read_barrier }
     }
 
     /// An operation of a session had this result. Recalls what it changed, and returns the promise

@@ -147,3 +147,22 @@ fn operators_of_w_replicas_can_change_the_view() {
     node.receive(replica(3), &Message::Status(suspects));
     assert_eq!(node.replica.status().view, 1);
 }
+
+#[test]
+fn a_restart_beyond_the_bound_does_not_let_it_read_an_older_state() {
+    let learned = |seq, request| Record::Learned {
+        seq: Seq(seq),
+        batch: batch(&[&request]),
+        requests: vec![request],
+    };
+    let until = Record::Recovery(Recovery::Until(Seq(1), View(2)));
+    let mut records = vec![until, learned(1, open(1, 9))];
+    let (node, _) = Node::with_journal(2, 4, records.clone());
+    assert!(!node.replica.is_behind_its_past());
+    // The gap stands for a fetched state that was not stored yet.
+    records.push(learned(3, append(1, b"x")));
+    let (mut node, _) = Node::with_journal(2, 4, records);
+    assert_eq!(node.replica.executed(), Seq(1));
+    assert!(node.replica.is_behind_its_past());
+    node.refuses(client(1), &read(1, GET), "Stale");
+}
