@@ -67,7 +67,7 @@ impl<W: Workload> World<W> {
         let correct = self.cluster.ids().filter(|id| self.is_correct(*id));
         let replicas = correct.filter_map(|id| self.node(id).replica());
         let suspicions = replicas.filter_map(|replica| replica.status().suspicions.remove("Slow"));
-        suspicions.sum::<u64>().min(self.now / SLOW_NANOS)
+        suspicions.max().unwrap_or(0).min(self.now / SLOW_NANOS)
     }
 
     /// Evidence of a correct replica holds against a key that a Byzantine member has or had. That
