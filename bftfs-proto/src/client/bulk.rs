@@ -9,6 +9,7 @@
 //!   replier has been alone on the link for half of the timeout or has answered a later read.
 //! - If w replicas owe large answers, no more are asked until a later answer has arrived. If none
 //!   arrives in time, the link has become slow, and all known rates are forgotten.
+//! - An answer that a quorum has forgotten is still awaited, for at most 16 s.
 //! - Missing votes are waited for, until a later call has overtaken them.
 //! - The timeout of such a read and of later calls restarts, for 150 s and 17 s for each MiB that
 //!   other replicas have announced.
@@ -28,7 +29,7 @@ use super::Client;
 use super::calls::Call;
 use super::repliers::PIECE_BYTES;
 use super::retry::{
-    ASKS_MAX, BYTE_NANOS_MAX, REPLIER_NANOS, REPLIER_NANOS_MAX, RETRY_NANOS_MAX, has_wrong_answer,
+    ASKS_MAX, BYTE_NANOS_MAX, REPLIER_NANOS, REPLIER_NANOS_MAX, RETRY_NANOS_MAX, has_replier_failed,
 };
 
 /// Bulk may take so many times as long as the pace of the link predicts.
@@ -79,8 +80,13 @@ impl Client {
     /// for doubles the time.
     pub(super) fn excused_until(&self, call: &Call) -> Option<Mono> {
         let (since, copies, most) = match call.announced {
-            _ if has_wrong_answer(call) => return None,
-            Some(_) if call.tally.is_forgotten(&self.cluster) => return None,
+            _ if has_replier_failed(call) => return None,
+            // It may have been sent before it was forgotten.
+            Some((since, _)) if call.tally.is_forgotten(&self.cluster) => {
+                let heard = self.repliers.heard(1).filter(|_| call.asks >= ASKS_MAX)?;
+                let most = call.submission.halfway(since).min(since.after(REPLIER_NANOS_MAX));
+                return Some(heard.after(GAP_NANOS).min(most));
+            }
             Some((since, _)) => (since, 1 << call.asks.min(ASKS_MAX), REPLIER_NANOS_MAX),
             None if call.quorum_at.is_some() => return None,
             None => (call.sent_at, 1, RETRY_NANOS_MAX),

@@ -144,6 +144,8 @@ pub(super) struct Call {
     /// When a correct replica was first known to have parked the request.
     pub(super) parked_at: Option<Mono>,
     pub(super) complaints: Complaints,
+    /// When the request was last repeated for lack of an agreed answer.
+    pub(super) repeated_at: Option<Mono>,
     pub(super) pause: u64,
     pub(super) retry_at: Mono,
     /// The time under which [`Calls::by_due`] lists this call.
@@ -172,6 +174,7 @@ impl Call {
             lacks: Lacks::default(),
             parked_at: None,
             complaints: Complaints::default(),
+            repeated_at: None,
             pause: 0,
             retry_at: now,
             indexed: now,

@@ -56,9 +56,11 @@ pub(super) struct Delays {
     pub(super) last_agreed: Mono,
 }
 
-/// Whether the replier has sent another answer than the agreed one, and others are left to ask.
-pub(super) fn has_wrong_answer(call: &Call) -> bool {
-    call.agreed.is_some() && call.owed_since().is_none() && call.asks < ASKS_MAX
+/// Whether the replier has forgotten the agreed answer or sent another, and others are left to ask.
+pub(super) fn has_replier_failed(call: &Call) -> bool {
+    let is_vain =
+        call.owed_since().is_none() || call.tally.is_forgotten_by(call.question.replier());
+    call.agreed.is_some() && is_vain && call.asks < ASKS_MAX
 }
 
 impl Client {
@@ -170,20 +172,23 @@ impl Client {
         {
             let took = self.now.0.saturating_sub(asked.at.0);
             let is_ordered = !matches!(reply.tag, Tag::Read(..));
-            if !(is_ordered && may_be_ordering(took, bytes)) {
+            // The time of a request that had to be repeated may be that of an outage.
+            let is_repeated = Some(asked.at) < call.repeated_at;
+            if !(is_ordered && (is_repeated || may_be_ordering(took, bytes))) {
                 self.repliers.measure_link(from, bytes, asked, self.now);
             }
             self.repliers.delivered(from, bytes, (asked, call.missed), self.now);
         }
     }
 
-    /// The agreed answer is missing. Does not wait for a replier that has sent another, nor
+    /// The agreed answer is missing. Does not wait for a replier that will not send it, nor
     /// long for the last replicas if a quorum has forgotten it.
     pub(super) fn retry_if_wrong(&mut self, tag: Tag) {
         let Some(call) = self.calls.get(&tag) else { return };
-        if has_wrong_answer(call) {
+        let is_gone = self.cluster.ids().all(|id| call.tally.is_forgotten_by(id));
+        if has_replier_failed(call) {
             self.calls.retry_by(tag, self.now);
-        } else if call.asks > ASKS_MAX && call.tally.is_forgotten(&self.cluster) {
+        } else if is_gone || call.asks > ASKS_MAX && call.tally.is_forgotten(&self.cluster) {
             self.calls.retry_by(tag, self.now.after(RETRY_NANOS));
         }
     }
@@ -240,6 +245,7 @@ impl Client {
             }
             return self.order_read(tag);
         }
+        call.repeated_at = Some(self.now);
         let message = match &call.question {
             Question::Request(request) if request.bytes() > self.cluster.bulk_bytes => {
                 call.offered = self.cluster.ids().collect();
@@ -271,7 +277,7 @@ impl Client {
             return match tag {
                 Tag::Read(..) => self.order_read(tag),
                 _ if call.tally.is_forgotten(&self.cluster) => self.finish(tag, Answer::Forgotten),
-                // The client may be cut off. Unlike an ASK, a request gets a reply in any case.
+                // The client may be cut off. Replicas of all releases reply to a request.
                 Tag::Ordered(..) | Tag::Open(_) => {
                     let request = call.question.message();
                     self.resend(tag, To::Replicas, request);

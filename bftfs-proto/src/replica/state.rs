@@ -470,7 +470,7 @@ impl<S: Service> State<S> {
         }
     }
 
-    fn slot_state(
+    pub(super) fn slot_state(
         &self,
         client: ClientId,
         session: SessionId,

@@ -262,6 +262,23 @@ fn an_answer_that_a_quorum_has_forgotten_is_asked_for_once() {
 }
 
 #[test]
+fn a_forgotten_answer_is_not_given_up_while_it_may_be_arriving() {
+    let mut mount = Mount::new();
+    mount.submit(1, How::Ordered, b"x");
+    let Message::Reply(vote) = digest_only() else { unreachable!() };
+    for size in [1 << 20, u32::MAX] {
+        let vote = Message::Reply(Reply { size, ..vote.clone() });
+        (0..3).for_each(|by| drop(mount.receive(by, &vote)));
+    }
+    let lost_at = (1..300).find(|tenth| {
+        mount.now = at(tenth * SECOND / 10);
+        mount.client.note_bulk(ReplicaId(3), mount.now.mono);
+        mount.input(ClientInput::Timeout).contains(&Sent::Done(1, Err(Failure::ResultLost)))
+    });
+    assert_eq!(lost_at, Some(160));
+}
+
+#[test]
 fn an_outage_prolongs_the_wait_for_an_answer_only_if_a_replica_may_have_it() {
     let Message::Reply(kept) = digest_only() else { unreachable!() };
     let forgotten = Message::Reply(Reply { size: u32::MAX, ..kept });

@@ -45,3 +45,20 @@ fn the_agreed_answer_may_come_from_the_former_epoch() {
     net.say(End::Machine(0), late.to, late.message);
     assert_eq!(net.wait(ticket), Some(Ok(Response::Target(vec![7; 3000].into()))));
 }
+
+#[test]
+fn an_answer_that_is_forgotten_after_the_votes_is_given_up_soon() {
+    let (mut net, ino) = super::slow_reads::with_file();
+    let other = net.mount(2);
+    net.lose(|packet| is_long(packet) || matches!(packet.message, Message::Read(_)));
+    let read = Operation::Read { ino, offset: 0, length: 256 << 10, touch: Touch::Never };
+    let ticket = net.submit(0, read);
+    let asks = |packet: &Packet| matches!(packet.message, Message::Ask(Tag::Ordered(..)));
+    assert!(net.until(5 * SECOND, |net| net.sent.iter().any(asks)), "the setup");
+    // After a checkpoint, a restart does not execute it again. The links stay, as in an eviction.
+    net.order_to(other, net.cluster.checkpoint_interval);
+    (0..4).for_each(|id| net.restart(id as usize, key(id)));
+    net.heal();
+    net.run(4 * SECOND);
+    assert_eq!(net.failures.get(&ticket), Some(&bftfs_proto::client::Failure::ResultLost));
+}

@@ -365,3 +365,22 @@ mod long {
         assert_eq!(late, [], "{without} ns without it");
     }
 }
+
+#[test]
+fn an_outage_does_not_make_the_link_look_slow() {
+    let mut mount = Mount::new();
+    let requests: Vec<_> = (1..=8).flat_map(|n| mount.submit(n, How::Ordered, b"x")).collect();
+    assert_eq!(requests.len(), 8);
+    mount.now = at(4 * SECOND);
+    assert_eq!(mount.input(ClientInput::Timeout), requests, "they were lost");
+    let answer = Answer::Result(vec![7; 36 << 10].into());
+    for request in &requests {
+        let Sent::Request(Body::Operation(session, slot, n, _)) = request else { unreachable!() };
+        let tag = Tag::Ordered(*session, *slot, *n);
+        let Message::Reply(vote) = unprepared(tag, answer.clone()) else { unreachable!() };
+        let vote = Message::Reply(Reply { size: answer.size(), ..vote });
+        (0..3).for_each(|by| assert_eq!(mount.receive(by, &vote), []));
+    }
+    mount.now = at(4 * SECOND + 40 * MILLI);
+    assert_eq!(mount.input(ClientInput::Timeout), requests, "replica 3 is silent");
+}
