@@ -249,6 +249,11 @@ impl Workload for DiariesLoad {
         self.calls.complete(ticket, result)
     }
 
+    fn may_be_lost(&self, ticket: u64) -> bool {
+        let call = self.calls.get(ticket).and_then(|call| Call::decode(&call.operation).ok());
+        self.copies > 1 && call.is_some_and(|call| matches!(call.operation, Operation::Read { .. }))
+    }
+
     fn judge(&self, _: &Order, state: &Tree) -> Result<(), Violation> {
         if let Some(damage) = bftfs_fs::check(state).first() {
             return Err(format!("I7: the file system is damaged: {damage:?}"));

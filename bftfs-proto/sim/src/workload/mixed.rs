@@ -174,7 +174,7 @@ impl Workload for MixedLoad {
     }
 
     fn may_be_lost(&self, ticket: u64) -> bool {
-        self.files.may_be_lost(ticket)
+        self.files.may_be_lost(ticket) || self.diaries.may_be_lost(ticket)
     }
 
     fn registry_changes(&self, state: &Tree) -> u64 {
