@@ -144,7 +144,7 @@ pub(super) struct Call {
     /// When a correct replica was first known to have parked the request.
     pub(super) parked_at: Option<Mono>,
     pub(super) complaints: Complaints,
-    /// When the request was last repeated for lack of an agreed answer.
+    /// When the request was last repeated because it or its votes may have been lost.
     pub(super) repeated_at: Option<Mono>,
     pub(super) pause: u64,
     pub(super) retry_at: Mono,

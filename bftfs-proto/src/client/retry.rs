@@ -185,7 +185,7 @@ impl Client {
     /// long for the last replicas if a quorum has forgotten it.
     pub(super) fn retry_if_wrong(&mut self, tag: Tag) {
         let Some(call) = self.calls.get(&tag) else { return };
-        let is_gone = self.cluster.ids().all(|id| call.tally.is_forgotten_by(id));
+        let is_gone = call.tally.is_forgotten_by_all(&self.cluster);
         if has_replier_failed(call) {
             self.calls.retry_by(tag, self.now);
         } else if is_gone || call.asks > ASKS_MAX && call.tally.is_forgotten(&self.cluster) {
@@ -245,7 +245,10 @@ impl Client {
             }
             return self.order_read(tag);
         }
-        call.repeated_at = Some(self.now);
+        // A repetition that only ends the fast path is no sign of an outage.
+        if call.quorum_at.is_none() || call.pause > 0 {
+            call.repeated_at = Some(self.now);
+        }
         let message = match &call.question {
             Question::Request(request) if request.bytes() > self.cluster.bulk_bytes => {
                 call.offered = self.cluster.ids().collect();
@@ -294,7 +297,7 @@ impl Client {
             Question::Request(_) => Message::Ask(tag),
         };
         if asks == ASKS_MAX {
-            let is_gone = self.cluster.ids().all(|id| call.tally.is_forgotten_by(id));
+            let is_gone = call.tally.is_forgotten_by_all(&self.cluster);
             self.resend(tag, To::Replicas, message);
             if is_gone {
                 // The measured delays may be those of the outage in which it was lost.

@@ -384,3 +384,35 @@ fn an_outage_does_not_make_the_link_look_slow() {
     mount.now = at(4 * SECOND + 40 * MILLI);
     assert_eq!(mount.input(ClientInput::Timeout), requests, "replica 3 is silent");
 }
+
+#[test]
+fn a_slow_link_is_measured_by_requests_that_have_left_the_fast_path() {
+    let answer = Answer::Result(vec![7; 36 << 10].into());
+    let announce = |mount: &mut Mount, ticket| {
+        let [Sent::Request(Body::Operation(session, slot, n, _))] =
+            mount.submit(ticket, How::Ordered, b"x")[..]
+        else {
+            unreachable!()
+        };
+        let tag = Tag::Ordered(session, slot, n);
+        let Message::Reply(vote) = unprepared(tag, answer.clone()) else { unreachable!() };
+        let vote = Message::Reply(Reply { size: answer.size(), answer: None, ..vote });
+        (0..3).for_each(|by| assert_eq!(mount.receive(by, &vote), []));
+        tag
+    };
+    let mut mount = Mount::new();
+    let tags: Vec<_> = (1..=8).map(|ticket| announce(&mut mount, ticket)).collect();
+    mount.now = at(40 * MILLI);
+    assert_eq!(mount.input(ClientInput::Timeout).len(), 8, "the last vote is missing");
+    for tenth in 1..=40 {
+        mount.now = at(tenth * SECOND / 10);
+        (0..4).for_each(|by| mount.client.note_bulk(ReplicaId(by), mount.now.mono));
+        assert_eq!(mount.input(ClientInput::Timeout), []);
+    }
+    for tag in tags {
+        (0..4).for_each(|by| drop(mount.receive(by, &unprepared(tag, answer.clone()))));
+    }
+    announce(&mut mount, 9);
+    mount.now = at(4 * SECOND + 40 * MILLI);
+    assert_eq!(mount.input(ClientInput::Timeout), [], "it comes with the answer");
+}
