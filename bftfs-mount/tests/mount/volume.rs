@@ -82,8 +82,12 @@ impl Backend for Held {
 
 impl Held {
     fn new() -> (Self, Volume<Self>) {
+        Self::in_mode(Mode::RoLookup)
+    }
+
+    fn in_mode(mode: Mode) -> (Self, Volume<Self>) {
         let held = Self { double: Arc::default(), queue: Arc::default() };
-        (held.clone(), Volume::new(direct(held), Mode::RoLookup))
+        (held.clone(), Volume::new(direct(held), mode))
     }
 
     fn hold(&self, holding: bool) {
@@ -483,6 +487,26 @@ fn failures_of_the_cluster_are_errors_of_calls() {
     (held.take().2)(Ok(Bytes::from_static(b"\xff\xff\xff")));
     assert_eq!(wait(&answer).map(|_| ()), Err(Error::IO), "the answer cannot be decoded");
     assert!(volume.session().wait_idle(Duration::ZERO));
+}
+
+#[test]
+fn a_read_whose_answer_is_forgotten_is_sent_once_more() {
+    for mode in [Mode::RoLookup, Mode::Strict] {
+        let (held, volume) = Held::in_mode(mode);
+        let (_, handle) = create(&volume, b"f");
+        call(|then| volume.write(handle, WriteTo::End, b"text", then)).expect("write");
+        held.hold(true);
+        let read_with_losses = |losses| {
+            let (then, answer) = slot();
+            volume.read(handle, 0, 10, then);
+            (0..losses).for_each(|_| (held.take().2)(Err(Failure::ResultLost)));
+            answer
+        };
+        assert_eq!(wait(&read_with_losses(2)), Err(Error::IO));
+        let answer = read_with_losses(1);
+        held.execute();
+        assert_eq!(wait(&answer), Ok(Bytes::from_static(b"text")));
+    }
 }
 
 #[test]

@@ -41,6 +41,8 @@ pub(super) struct Job {
     /// Whether an answer was not at hand.
     pub(super) has_waited: bool,
     pub(super) is_cancelled: bool,
+    /// Whether it has sent a read again, because the replicas had forgotten the answer.
+    has_read_again: bool,
 }
 
 /// What a job does with the answer to its operation.
@@ -138,6 +140,15 @@ impl Job {
         };
         core::mem::replace(offset, reached) < reached
     }
+
+    /// Replicas keep a large answer only in memory. If it is lost, a read is sent again, but only
+    /// once, because each attempt has a timeout of its own.
+    fn reads_again(&mut self, answer: &Answer) -> bool {
+        *answer == Err(Failure::ResultLost)
+            && matches!(self.kind, Kind::Plain | Kind::Read { .. } | Kind::List)
+            && !is_change(&self.call.operation)
+            && !core::mem::replace(&mut self.has_read_again, true)
+    }
 }
 
 impl Step<'_> {
@@ -156,6 +167,7 @@ impl Step<'_> {
             state: State::Waiting,
             has_waited: false,
             is_cancelled: false,
+            has_read_again: false,
         });
         if let FileCall::Open { open, .. } | FileCall::OpenDirectory { open, .. } = call {
             let is_open = self.session.files.handles.contains_key(&open);
@@ -357,6 +369,7 @@ impl Step<'_> {
                 None => self.check(job, check),
                 Some(error) => self.conclude(job, error),
             },
+            State::Sent if job.reads_again(&answer) => self.perform(job),
             State::Sent => {
                 // Nothing that follows from the answer can be overtaken.
                 job.is_fenced = true;
