@@ -288,7 +288,8 @@ fn check(common: &Common, name: Option<&str>, trust: &Trust) -> anyhow::Result<b
     ensure!(
         !(is_unproven && found.is_intact()),
         "whoever has collected former keys can have forged the backups that are signed with them. \
-         If these keys were destroyed, add --accept-former-keys"
+         Name a cluster file of that time with --signed-by. Or, if these keys were destroyed, add \
+         --accept-former-keys"
     );
     Ok(found.is_intact())
 }
