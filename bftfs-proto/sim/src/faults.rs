@@ -1,5 +1,6 @@
 //! The faults of a run, chosen from its seed.
 
+use bftfs_proto::config::PIPELINE_BATCHES;
 use bftfs_store::device::StoreDefect;
 use fastrand::Rng;
 
@@ -103,7 +104,7 @@ impl FaultPlan {
         let rough = rng.u64(0..4);
         let delay_max = (1 + rng.u64(0..20) * rough) * MILLI;
         let replicas = replicas.unwrap_or_else(|| [1, 4, 4, 4, 4, 5, 7][rng.usize(0..7)]);
-        Self {
+        let mut plan = Self {
             replicas,
             clients: rng.u32(1..4),
             mounts: rng.u32(1..3),
@@ -125,7 +126,14 @@ impl FaultPlan {
             stalls: [0, 0, 2, 20][rng.usize(0..4)] * rough,
             work_takes_time: rng.u8(0..4) == 0,
             sabotage: None,
+        };
+        // A window of two pipelines is often full, unlike the real one. A proposal then overtakes
+        // the checkpoint that moves the window, and is dropped. With slow disks, that keeps
+        // requests late, which a run without faults must not do.
+        if rough == 0 && plan.sync_max > 20 * MILLI {
+            plan.checkpoint_interval = plan.checkpoint_interval.max(2 * PIPELINE_BATCHES);
         }
+        plan
     }
 
     /// The same without faults, for the liveness phase.
