@@ -412,7 +412,9 @@ fn a_slow_link_is_measured_by_requests_that_have_left_the_fast_path() {
     for tag in tags {
         (0..4).for_each(|by| drop(mount.receive(by, &unprepared(tag, answer.clone()))));
     }
+    // By now, only the measurements tell of the link.
+    mount.now = at(9 * SECOND);
     announce(&mut mount, 9);
-    mount.now = at(4 * SECOND + 40 * MILLI);
+    mount.now = at(9 * SECOND + 40 * MILLI);
     assert_eq!(mount.input(ClientInput::Timeout), [], "it comes with the answer");
 }
