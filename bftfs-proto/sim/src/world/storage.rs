@@ -150,7 +150,10 @@ impl<W: Workload> World<W> {
         let Some(replica) = replica else { return };
         for (client, read) in before.reads {
             if replica.parked_reads().all(|parked| parked != (client, &read)) {
-                self.history.asked(id, client, &read, before.executed);
+                // The same block may first let batches be executed.
+                for executed in [before.executed, replica.executed()] {
+                    self.history.asked(id, client, &read, executed);
+                }
                 self.history.reads(id, read.session, read.number, before.reached);
             }
         }
