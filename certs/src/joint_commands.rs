@@ -186,6 +186,7 @@ pub(crate) fn new_id(dir: &Path, level: Option<u32>) -> anyhow::Result<()> {
     println!("Every organisation runs this command once. {COMPARE}.");
     println!("Then stop each replica, move its data away, restore the same backup, and start it:");
     println!("  bftfs-node restore --from BACKUPS --signed-by {}", former.display());
+    println!("For a backup from before an earlier new-id, name the cluster file of that time.");
     println!("Each user gets a copy of {}, and mounts with", file.path.display());
     println!("  -o restored=COPY,fingerprint={}", fingerprint(&file).replace(' ', "-"));
     Ok(())

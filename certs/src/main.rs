@@ -502,6 +502,7 @@ fn show_certificate(dir: &Path, subject: &Subject) {
         Ok(leaf) => {
             println!("    {}: \"{}\", valid {}", path.display(), leaf.subject, leaf.validity);
         }
+        Err(_) if matches!(path.try_exists(), Ok(false)) => {}
         Err(error) => println!("    {error}"),
     }
 }

@@ -127,6 +127,14 @@ fn a_name_cannot_forge_lines_of_show() {
 }
 
 #[test]
+fn show_does_not_miss_the_certificates_of_other_machines() {
+    let dir = tempfile::tempdir().unwrap();
+    done(dir.path(), &["init"]);
+    let shown = done(&dir.path().join("client-alice"), &["show"]);
+    assert!(shown.contains("replica 3 at") && !shown.contains("cannot read"), "{shown}");
+}
+
+#[test]
 fn a_refused_init_leaves_nothing() {
     let dir = tempfile::tempdir().unwrap();
     let twice = "192.0.2.1,192.0.2.1,192.0.2.2,192.0.2.3";

@@ -60,6 +60,7 @@ fn the_kept_receipt_is_accepted_and_no_change_of_it() -> Result<()> {
         after 'echo 00 >id' 'another format or cluster'
         after needed=3 '2 of 3'
         after needed=0 usage
+        after end=/log 'COPY-DIR is not a directory'
         (fresh; mkdir $'copy\n'; end=$'\n' fails 'other names' check)
         (fresh; echo >>signers; sed -i 's/$/\r/; 1s/^/\xef\xbb\xbf/' signers; check)
         after 'ssh-keygen() { echo broken >&2; false; }; export -f ssh-keygen' "east.sig: 'broken'"
