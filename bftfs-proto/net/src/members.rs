@@ -152,8 +152,8 @@ impl Members {
         }
         let why = format!(
             "it says that the replicas have changed more than {CHAIN_STEPS_MAX} times since {} was \
-             written, so that it cannot prove who they are now: replace that file with the one of \
-             another member, and start again",
+             written, so that it cannot prove who they are now: ask an administrator for a \
+             current file, and start again",
             state.file.path.display()
         );
         if state.out_of_reach.insert(from, why.clone()).is_none() {
