@@ -67,7 +67,7 @@ enum Command {
     /// List the backups in a directory or bucket, without checking their signatures
     List(Common),
     /// Check signatures, blocks and file systems, as a restore does. Exit code 0 if all is intact,
-    /// 1 if something is damaged or forged, 2 if it cannot be checked
+    /// 1 if something is damaged, forged or of another cluster id, 2 if it cannot be checked
     Verify {
         #[command(flatten)]
         common: Common,
