@@ -40,7 +40,7 @@ fn remove_beside_one_that_is_down() -> Option<(Cluster, PathBuf)> {
     cluster.kill(3);
     admin::done(&cluster, &["replica", "remove", "4", "--unchecked"]);
     let said = cluster.last_words(4);
-    assert!(said.ends_with("stop this machine for good"), "{said}");
+    assert!(said.ends_with("disable the replica's service"), "{said}");
     assert!(!cluster.data(4).join("parting.toml").exists(), "the others know");
     let log = std::fs::read_to_string(cluster.log(4)).unwrap();
     log.contains("following generation 1").then_some((cluster, old))

@@ -115,7 +115,7 @@ pub enum IdentityError {
     #[error(
         "replica {replica} was removed, or has another key now than that of {certificate}: if \
          there is a new key for this machine, put it in place of the old one and start the replica \
-         again; otherwise stop this machine for good",
+         again; otherwise disable the replica's service",
         certificate = certificate.display()
     )]
     Replaced {
