@@ -75,7 +75,9 @@ async fn who_has_slept_longer_than_the_chain_reaches_is_told_what_to_do() {
         // It comes on both streams.
         assert_eq!(next_message(&mut alice).await, next_message(&mut alice).await);
         let said = alice.links.failures().remove(&ReplicaId(0)).unwrap_or_default();
-        assert_eq!(said.contains("more than 1024 times") && said.contains("replace"), is_told);
+        for words in ["more than 1024 times", "ask an administrator for a current file"] {
+            assert_eq!(said.contains(words), is_told, "{said}");
+        }
     }
 }
 
