@@ -1,7 +1,8 @@
 # shellcheck shell=bash disable=SC2164 # common.sh says set -e
 audit() (
     cd "$OTHER"
-    hashdeep -c sha256 -r -l -a -vv -k manifest cases | sort
+    # hashdeep's threads count matches without a lock, and can lose one.
+    hashdeep -c sha256 -j0 -r -l -a -vv -k manifest cases | sort
 )
 
 work() {
