@@ -129,6 +129,7 @@ impl Request {
         println!("Hand {} to the administrators. It is public; the key stays here", path.display());
         println!("They run: bftfs-node admin add {name} --certificate FILE --out cluster.toml");
         println!("Put that file in {}, and check it with `bftfs-certs show`", dir.display());
+        println!("An administrator, or a user with a new key, needs other steps: docs/recovery.md");
         Ok(())
     }
 }

@@ -12,7 +12,8 @@ use crate::version::OTHER_ID;
 const QUOTED_CHARS: usize = 200;
 
 /// What a replica means when it refuses a certificate that is valid.
-pub(crate) const STRANGER: &str = "it does not know our key: an administrator has to admit it";
+pub(crate) const STRANGER: &str =
+    "it does not know our key: if no replica does, an administrator has to admit it";
 pub(crate) const REVOKED: &str = "it says that our key was revoked or replaced";
 
 /// Whether the peer reports that our access was revoked, either by closing a connection or by a TLS
