@@ -66,6 +66,13 @@ s3() {
 
 healthy() { timeout 120 sh -c 'until bftfs-node status --check; do sleep 0.2; done' >/dev/null; }
 
+# greets DIR [OPTION...]: installs a client's directory, and reads the greeting through a new mount.
+greets() {
+    rm -rf /etc/bftfs && cp -r "$1" /etc/bftfs &&
+        bftfs-mount --daemon --log /var/log/bftfs-mount.log "${@:2}" /mnt/bftfs &&
+        grep -qx hello /mnt/bftfs/greeting && umount /mnt/bftfs
+}
+
 lose_disk() {
     systemctl stop bftfs-node
     rm -r /var/lib/bftfs/*
