@@ -228,7 +228,7 @@ impl fmt::Display for Restored {
         writeln!(
             f,
             "All replicas must print the same digest and state. Clients have the access of that \
-             time: revoke again those that were revoked since, and those whose key was replaced"
+             time: repeat any later revocations and changes of keys"
         )
     }
 }
