@@ -5,7 +5,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::sync::Arc;
 
-use bftfs_fs::DiskSpace;
 use bftfs_proto::level::LEVEL;
 use bftfs_proto::message::StateRoot;
 use bftfs_proto::types::Seq;
@@ -34,9 +33,8 @@ pub(super) struct Backup {
     /// When it reads the blocks.
     due: u64,
     digests: Vec<Digest>,
-    /// The blocks that were on the local disk at first, and whether that has been short since.
+    /// The blocks that were on the local disk at first.
     local: BTreeSet<Digest>,
-    was_short: bool,
     /// The programs with their files at the checkpoint.
     programs: [Program; 2],
 }
@@ -68,17 +66,8 @@ impl StorageWorld {
                 && !blocks.iter().any(|block| matches!(block.met, Met::Unreadable(_)))
             {
                 let digests = blocks.iter().map(|block| block.digest).collect();
-                backup = Some(Backup {
-                    at,
-                    runtime,
-                    held,
-                    root,
-                    due,
-                    digests,
-                    local,
-                    was_short: false,
-                    programs,
-                });
+                process.was_short = false;
+                backup = Some(Backup { at, runtime, held, root, due, digests, local, programs });
             }
             Ok(())
         })?;
@@ -89,15 +78,12 @@ impl StorageWorld {
     ///
     /// I53 (backups): a held block can be read, unless its disk or bucket has failed, or it was on
     /// a disk that ran short.
-    pub(super) fn continue_backup(
-        &mut self,
-        mut backup: Backup,
-    ) -> Result<Option<Backup>, Violation> {
+    pub(super) fn continue_backup(&mut self, backup: Backup) -> Result<Option<Backup>, Violation> {
         let machine = &self.machines[backup.at];
         let process =
             machine.process.as_ref().filter(|it| Arc::ptr_eq(&it.runtime, &backup.runtime));
         let Some(process) = process else { return Ok(None) };
-        backup.was_short |= process.host.disk().space == DiskSpace::Scarce;
+        let was_short = process.was_short;
         if self.now < backup.due {
             return Ok(Some(backup));
         }
@@ -107,7 +93,7 @@ impl StorageWorld {
             for digest in &backup.digests {
                 match backup.held.read(digest) {
                     Ok(bytes) => drop(blocks.insert(*digest, bytes)),
-                    Err(_) if has_failed || backup.was_short && backup.local.contains(digest) => {}
+                    Err(_) if has_failed || was_short && backup.local.contains(digest) => {}
                     Err(error) => return Err(format!("I53: a backup fails: {error}").into()),
                 }
             }

@@ -55,6 +55,8 @@ pub(super) struct Machine {
     pub(super) due: u64,
     /// Whether anything on its disk or in its bucket was ever damaged.
     pub(super) is_harmed: bool,
+    /// Whether its journal has rotted since it was last written, which can pass for a torn write.
+    pub(super) may_lack_tail: bool,
     /// Whether its last process has ended for lack of room, which no other program had taken.
     pub(super) is_overfull: bool,
     /// Its newest checkpoint.
@@ -95,6 +97,7 @@ impl Machine {
             process: None,
             due: 0,
             is_harmed: is_unsynced,
+            may_lack_tail: false,
             is_overfull: false,
             stored: None,
             found_generation: 0,
@@ -123,6 +126,7 @@ impl Machine {
         self.device.files().calm_down();
         (self.process, self.unreadable, self.stored) = (None, None, None);
         self.is_harmed = self.options.durability == SyncPolicy::AtStop;
+        self.may_lack_tail = false;
         self.device.remove_directory(Path::new(DATA)).expect("the disk works");
         self.bucket.server().objects.clear();
         let begun = is_lost.then(|| records::entry(&Record::Recovery(Recovery::Begun)));
@@ -232,6 +236,9 @@ impl Machine {
         let why = error.to_string();
         if self.device.files().was_full && why.contains("no storage space") {
             return Some(End::NoRoom);
+        }
+        if matches!(error.downcast_ref(), Some(RecoveryError::UnknownCheckpoint)) {
+            return self.may_lack_tail.then_some(End::Refused);
         }
         // Both superblocks are damaged, or the checkpoint of a restore is.
         let is_refused = match error.downcast_ref() {

@@ -4,8 +4,8 @@ use std::error::Error;
 use std::panic::resume_unwind;
 use std::sync::{Arc, mpsc};
 
-use bftfs_fs::FileSystem;
 use bftfs_fs::policy::{PolicyOutput, TICK_NANOS};
+use bftfs_fs::{DiskSpace, FileSystem};
 use bftfs_host::ReplicaHost;
 use bftfs_proto::Digest;
 use bftfs_proto::engine::{Input, Record, Release, To};
@@ -44,6 +44,8 @@ pub(super) fn on_fatal(fatal: &Fatal) -> ! {
 /// What a replica has done, for the network and the checkers.
 pub(super) enum Deed {
     Sent(To, Message),
+    /// A later group or the file `kept` now shows that the journal's earlier groups were durable.
+    Journaled,
     Fetched,
     Stored(StateRoot),
 }
@@ -54,6 +56,8 @@ pub(super) struct Process {
     pub(super) reader: Reader,
     pub(super) runtime: Arc<SimRuntime>,
     pub(super) deeds: Vec<Deed>,
+    /// Whether the disk was short at any moment since the last backup began.
+    pub(super) was_short: bool,
     disk: Disk,
     journal: Journal,
     /// The group that is being written. It is durable at `journal_at`; without one, the journal is
@@ -85,6 +89,7 @@ impl Process {
             writer: StoreWriter::start(store, site, owner, move |stored| drop(done.send(stored)))?,
             runtime,
             deeds: Vec::new(),
+            was_short: false,
             disk: site.disk.clone(),
             journal,
             group: None,
@@ -112,6 +117,7 @@ impl Process {
                 self.journal.mark_durable()?;
                 self.journal_at = u64::MAX;
             }
+            self.deeds.push(Deed::Journaled);
         }
         if self.host.poll_timeout().is_some_and(|due| due <= now.mono) {
             self.handle(now, Input::Timeout);
@@ -142,6 +148,7 @@ impl Process {
     /// Does all that follows from the last inputs and steps.
     pub(super) fn settle(&mut self, now: Now) -> Result<(), Failure> {
         loop {
+            self.was_short |= self.host.disk().space == DiskSpace::Scarce;
             self.flush(now);
             if self.host.needs_measuring() {
                 let outputs = self.host.follow_policy(now);

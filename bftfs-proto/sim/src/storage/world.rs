@@ -182,6 +182,7 @@ impl StorageWorld {
                 Deed::Sent(to, message) => {
                     self.send(Principal::Replica(self.machines[at].id), to, &message);
                 }
+                Deed::Journaled => self.machines[at].may_lack_tail = false,
                 Deed::Fetched => {
                     self.note(at, "has fetched a state");
                     self.seen.insert(Ordeal::Transfer);
