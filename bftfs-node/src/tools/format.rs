@@ -28,9 +28,16 @@ use crate::site::site;
 /// The latter listens first (`docs/protocol.md`, recovery without state).
 ///
 /// # Errors
-/// If a file is missing, malformed or another replica's, or if there is data already.
+/// If a file is missing, malformed or another replica's, if there is data already, or if the data
+/// is `lost` and there is no other replica.
 pub fn format(paths: &Paths, me: ReplicaId, lost: bool) -> anyhow::Result<()> {
-    let Member { owner, options, .. } = Member::load(paths, me)?;
+    let Member { file, owner, options, .. } = Member::load(paths, me)?;
+    ensure!(
+        !lost || file.replicas.len() > 1,
+        "{} lists no other replica, so there is none to fetch the state from. Use `bftfs-node \
+         restore` with a backup instead (docs/restore.md)",
+        paths.cluster.display()
+    );
     let begun = entry(&Record::Recovery(Recovery::Begun));
     let records = if lost { vec![begun] } else { Vec::new() };
     if !lost {

@@ -114,6 +114,17 @@ async fn a_check_and_a_successor_end_although_the_queue_of_the_socket_is_full() 
 }
 
 #[test]
+fn a_single_replica_is_sent_to_its_backups_instead_of_recovering() {
+    for (replicas, status) in [(1, 1), (4, 0)] {
+        let cluster = Cluster::format(replicas, None, LEVEL);
+        let (code, text) = said(&mut node(&cluster, "recover --dir replica-0 --data new"));
+        assert_eq!(code, status, "{text}");
+        assert_eq!(text.contains("`bftfs-node restore`"), replicas == 1, "{text}");
+        assert_eq!(cluster.dir.path().join("new").exists(), replicas > 1);
+    }
+}
+
+#[test]
 fn nothing_is_called_proven_after_a_file_that_is_no_proof() {
     let cluster = Cluster::format(1, None, LEVEL);
     let (code, text) = said(&mut node(&cluster, "evidence --dir . ca.crt"));
