@@ -55,7 +55,10 @@ pub(super) struct Machine {
     pub(super) due: u64,
     /// Whether anything on its disk or in its bucket was ever damaged.
     pub(super) is_harmed: bool,
-    /// Whether its journal has rotted since it was last written, which can pass for a torn write.
+    /// [`Process::has_open_tail`] after the last step, which outlasts a crash.
+    pub(super) has_open_tail: bool,
+    /// Whether its journal has rotted with an open tail, and has not been written since. That can
+    /// pass for a torn write.
     pub(super) may_lack_tail: bool,
     /// Whether its last process has ended for lack of room, which no other program had taken.
     pub(super) is_overfull: bool,
@@ -97,6 +100,7 @@ impl Machine {
             process: None,
             due: 0,
             is_harmed: is_unsynced,
+            has_open_tail: false,
             may_lack_tail: false,
             is_overfull: false,
             stored: None,
@@ -126,7 +130,7 @@ impl Machine {
         self.device.files().calm_down();
         (self.process, self.unreadable, self.stored) = (None, None, None);
         self.is_harmed = self.options.durability == SyncPolicy::AtStop;
-        self.may_lack_tail = false;
+        (self.has_open_tail, self.may_lack_tail) = (false, false);
         self.device.remove_directory(Path::new(DATA)).expect("the disk works");
         self.bucket.server().objects.clear();
         let begun = is_lost.then(|| records::entry(&Record::Recovery(Recovery::Begun)));

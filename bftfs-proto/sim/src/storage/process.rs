@@ -100,6 +100,11 @@ impl Process {
         })
     }
 
+    /// Whether the journal has a group, written or being written, that `kept` does not cover.
+    pub(super) fn has_open_tail(&self) -> bool {
+        self.journal_at != u64::MAX
+    }
+
     /// When [`Self::wake`] is due.
     pub(super) fn due(&self) -> u64 {
         let timeout = self.host.poll_timeout().map_or(u64::MAX, |due| due.0);

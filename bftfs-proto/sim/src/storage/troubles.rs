@@ -87,7 +87,7 @@ impl StorageWorld {
     pub(super) fn rot(&mut self, at: usize, kind: &str) {
         let (machine, rng) = (&mut self.machines[at], &mut self.rng);
         machine.is_harmed = true;
-        machine.may_lack_tail |= kind == ".segment";
+        machine.may_lack_tail |= kind == ".segment" && machine.has_open_tail;
         let mut files = machine.device.files();
         if let Some(root) = machine.stored.filter(|root| kind == "root" && root.seq > Seq(0)) {
             for pack in files.find(".pack") {

@@ -175,7 +175,10 @@ impl StorageWorld {
             self.seen.extend(process.host.awaits_block().then_some(Ordeal::WaitForBlock));
             (deeds, machine.due) = (take(&mut process.deeds), process.due());
             let stopped = machine.process.take_if(|process| process.host.may_stop(now.mono));
-            stopped.map_or(Ok(()), Process::finish)
+            stopped.map_or(Ok(()), Process::finish)?;
+            machine.has_open_tail = machine.process.as_ref().is_some_and(Process::has_open_tail);
+            machine.may_lack_tail &= machine.has_open_tail;
+            Ok(())
         })?;
         for deed in deeds.into_iter().filter(|_| ended.is_none()) {
             match deed {
