@@ -44,6 +44,10 @@ fn what_was_reviewed_is_approved_together_and_nothing_later() {
     ask(&(add(cluster, "carol", "carol") + " --subtree /hers"));
     ask("capacity --bytes 5T");
     let (stale, _) = run(cluster, "admin", "approvals", 0);
+    let shortened = &suggested(&stale)["approve ".len()..][..12];
+    for (who, command) in [("admin", "approve"), ("alice", "withdraw")] {
+        has(&run(cluster, who, &format!("{command} {shortened}"), 1).1, &["copy all 64 digits"]);
+    }
     has(&ask("capacity --bytes 500T").1, &["replaced it", "5.00 TiB"]);
     has(&run(cluster, "admin", suggested(&stale), 1).1, &["nobody asks for"]);
     ask("snapshot schedule rare --every 2d --keep 1h");

@@ -16,6 +16,8 @@ use super::approvals::Requested;
 use super::{NO_ADMINISTRATOR, Session, Unconfirmed};
 
 const SEE: &str = "`bftfs-node admin approvals`";
+/// The length of a request's number, which is a digest in hexadecimal.
+const NUMBER_DIGITS: usize = 2 * size_of::<Digest>();
 /// How long a request that has ended is shown, except to an administrator who still misses it.
 const SHOWN_SECS: i64 = 7 * 86_400;
 
@@ -118,6 +120,7 @@ impl Requests {
 
     /// The waiting changes that a number stands for.
     pub(super) fn named(&self, number: &str) -> anyhow::Result<Vec<&Operation>> {
+        check_whole(number)?;
         let is_it = |digest: Digest| digest.to_string() == number;
         if let Some(request) = self.waiting.iter().find(|it| is_it(it.digest())) {
             return Ok(vec![&request.change]);
@@ -133,6 +136,15 @@ impl Requests {
         );
         bail!("nobody asks for {}: {why}. See {SEE}", number.escape_debug())
     }
+}
+
+/// Refuses a number that was shortened, as the manual's examples are.
+fn check_whole(number: &str) -> anyhow::Result<()> {
+    ensure!(
+        number.len() == NUMBER_DIGITS,
+        "{number:?} is not the number of a request: copy all {NUMBER_DIGITS} digits from {SEE}"
+    );
+    Ok(())
 }
 
 /// Whether two requests are for one change. A revocation is recorded as the record it leads to.
@@ -277,6 +289,7 @@ impl Session {
             all.of(self.id).next_back().or(expired).into_iter().collect()
         } else {
             let has = |it: &AdminRequest, number: &String| it.digest().to_string() == *number;
+            which.changes.iter().try_for_each(|number| check_whole(number))?;
             if let Some(number) = which.changes.iter().find(|n| !own().any(|it| has(it, n))) {
                 bail!("you have no request {number:?}, so none was withdrawn: see {SEE}");
             }
