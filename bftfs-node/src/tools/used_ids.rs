@@ -37,10 +37,11 @@ pub(crate) fn check(data: &Path, owner: &Owner) -> anyhow::Result<()> {
     };
     ensure!(
         text.lines().all(|known| known != line(owner)),
-        "replica {} has already started under this cluster's id, according to {}. If it lost its \
-         data, run `bftfs-node recover`. To start the whole cluster again, empty or from an \
-         archive, it needs a new id first: found a joint cluster again (docs/joint-clusters.md), \
-         or else use `bftfs-certs new-id`",
+        "replica {} has already started under this cluster's id, or was formatted or restored \
+         under it, according to {}. If only this replica needs new data, run `bftfs-node \
+         recover`. To start the whole cluster again, it needs a new id first. For a backup, use \
+         `bftfs-certs new-id`. To start empty or from an archive, found a joint cluster again \
+         (docs/joint-clusters.md); one owner uses `new-id` for that too",
         owner.replica,
         path.display()
     );

@@ -103,7 +103,8 @@ impl fmt::Display for Handout {
         }
         if self.is_joint {
             f.write_str(
-                "\n`bftfs-certs show` has to print the fingerprint there that others have",
+                "\nOn the user's machine, `bftfs-certs show` must print the same fingerprint as on \
+                 others",
             )?;
         }
         Ok(())
