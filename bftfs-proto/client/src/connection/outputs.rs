@@ -67,8 +67,8 @@ impl<B: Backend> Shared<B> {
                 FileOutput::Lost { name, .. } if name.is_empty() => {}
                 FileOutput::Lost { name, changes } => error!(
                     "lost {changes} changes in the directory {:?}: the replicas did not confirm \
-                     them in time, refused them, or gave the directory to others. While the mount \
-                     runs, programs that use its files get EIO",
+                     them in time, refused them, or gave the directory to others. Programs get \
+                     EIO only if they have its files open, or sync them",
                     String::from_utf8_lossy(&name)
                 ),
             }
