@@ -15,7 +15,7 @@ use bftfs_proto::Digest;
 use serde_json::{Value, json};
 
 use super::guard::GUARDED;
-use super::requests::{Ended, Requests};
+use super::requests::{Ended, Requests, parse_numbers};
 use super::review::{Review, describe};
 use super::{NO_ADMINISTRATOR, Session, Unconfirmed, encode, replicas};
 use crate::period::date;
@@ -170,7 +170,7 @@ impl Session {
         as_json: bool,
     ) -> anyhow::Result<()> {
         let (all, mut changes, mut seen) = (self.requests()?, Vec::new(), BTreeSet::new());
-        for number in numbers {
+        for number in parse_numbers(numbers)? {
             changes.extend(all.named(number)?.into_iter().filter(|it| seen.insert(digest(it))));
         }
         let review = self.review(changes.iter().copied())?;
@@ -184,7 +184,7 @@ impl Session {
         for change in &changes {
             println!("{}", review.summary(change));
             // It may have ended meanwhile, and must not become a new request.
-            let waits = self.requests()?.named(&digest(change).to_string()).map(drop);
+            let waits = self.requests()?.named(digest(change)).map(drop);
             let agreed = waits.and_then(|()| self.agree(change, unchecked, identity, as_json));
             match agreed.map_err(anyhow::Error::downcast::<Requested>) {
                 Ok(()) => made += 1,

@@ -119,9 +119,8 @@ impl Requests {
     }
 
     /// The waiting changes that a number stands for.
-    pub(super) fn named(&self, number: &str) -> anyhow::Result<Vec<&Operation>> {
-        check_whole(number)?;
-        let is_it = |digest: Digest| digest.to_string() == number;
+    pub(super) fn named(&self, number: Digest) -> anyhow::Result<Vec<&Operation>> {
+        let is_it = |digest: Digest| digest == number;
         if let Some(request) = self.waiting.iter().find(|it| is_it(it.digest())) {
             return Ok(vec![&request.change]);
         }
@@ -134,17 +133,19 @@ impl Requests {
             "it, or one of the requests that it stands for, was made or withdrawn or has ended",
             |it| it.reason().1,
         );
-        bail!("nobody asks for {}: {why}. See {SEE}", number.escape_debug())
+        bail!("nobody asks for {number}: {why}. See {SEE}")
     }
 }
 
-/// Refuses a number that was shortened, as the manual's examples are.
-fn check_whole(number: &str) -> anyhow::Result<()> {
-    ensure!(
-        number.len() == NUMBER_DIGITS,
-        "{number:?} is not the number of a request: copy all {NUMBER_DIGITS} digits from {SEE}"
-    );
-    Ok(())
+/// Reads the numbers of requests. The manual's examples are shortened, and are refused.
+pub(super) fn parse_numbers(texts: &[String]) -> anyhow::Result<Vec<Digest>> {
+    let parse = |text: &String| match blake3::Hash::from_hex(text) {
+        Ok(hash) => Ok(Digest(hash.into())),
+        Err(_) => bail!(
+            "{text:?} is not the number of a request: copy all {NUMBER_DIGITS} digits from {SEE}"
+        ),
+    };
+    texts.iter().map(parse).collect()
 }
 
 /// Whether two requests are for one change. A revocation is recorded as the record it leads to.
@@ -288,12 +289,11 @@ impl Session {
             let expired = own().next().filter(|_| !all.allows_several);
             all.of(self.id).next_back().or(expired).into_iter().collect()
         } else {
-            let has = |it: &AdminRequest, number: &String| it.digest().to_string() == *number;
-            which.changes.iter().try_for_each(|number| check_whole(number))?;
-            if let Some(number) = which.changes.iter().find(|n| !own().any(|it| has(it, n))) {
-                bail!("you have no request {number:?}, so none was withdrawn: see {SEE}");
+            let numbers = parse_numbers(&which.changes)?;
+            if let Some(number) = numbers.iter().find(|n| !own().any(|it| it.digest() == **n)) {
+                bail!("you have no request {number}, so none was withdrawn: see {SEE}");
             }
-            own().filter(|it| which.changes.iter().any(|number| has(it, number))).collect()
+            own().filter(|it| numbers.contains(&it.digest())).collect()
         };
         let nothing =
             if which.ended { "no request of yours has ended" } else { "you ask for nothing" };
