@@ -63,7 +63,9 @@ fn the_kept_receipt_is_accepted_and_no_change_of_it() -> Result<()> {
         after end=/log 'COPY-DIR is not a directory'
         (fresh; mkdir $'copy\n'; end=$'\n' fails 'other names' check)
         (fresh; echo >>signers; sed -i 's/$/\r/; 1s/^/\xef\xbb\xbf/' signers; check)
-        after 'ssh-keygen() { echo broken >&2; false; }; export -f ssh-keygen' "east.sig: 'broken'"
+        broken='ssh-keygen() { echo broken >&2; false; }; export -f ssh-keygen'
+        after "$broken" "east.sig: 'broken'"
+        (fresh; eval "$broken"; check || status=$?; [[ $status == 2 ]])
     "#;
     let (_alone, dir) = alone();
     run_script(Command::new("bash").current_dir(dir.path()).env("PACKAGE", PACKAGE), script)
