@@ -36,7 +36,8 @@ pub(crate) struct Signers {
 pub(crate) enum Unproven {
     #[error(
         "it is of the cluster with the id {found}, and the cluster file has the id {expected}: use \
-         a cluster file from before `bftfs-certs new-id`"
+         a cluster file with the first id. If `bftfs-certs new-id` has replaced that file, it kept \
+         it as cluster-{found:?}.toml"
     )]
     Foreign { found: Digest, expected: Digest },
     #[error(

@@ -445,6 +445,7 @@ Next:
   3. for each replica: bftfs-node restore --from BACKUPS --signed-by FORMER ...
      or bftfs-node format --import ARCHIVE ..., all with the same backup or archive
      (without --import, the cluster starts empty)
+     For a backup from before an earlier new-id, name the cluster file of that time
   4. start the replicas. Certificates and keys stay valid
   5. each user gets a copy of FILE, and mounts with -o restored=COPY";
 

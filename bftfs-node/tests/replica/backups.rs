@@ -103,7 +103,8 @@ fn an_idle_cluster_is_restored_with_all_that_it_acknowledged() {
     let refusal = |from: &Path, trusted: &Path| cluster.restore(0, from, trusted).unwrap_err();
     assert!(refusal(&cluster.backups(), &present).contains("under this cluster's id"));
     let former = cluster.renew();
-    assert!(refusal(&cluster.backups(), &present).contains("from before `bftfs-certs new-id`"));
+    let kept = former.file_name().unwrap().to_str().unwrap();
+    assert!(refusal(&cluster.backups(), &present).contains(kept));
     assert!(refusal(&present, &former).contains("only `bftfs-node format --import` takes it"));
     let said = cluster.restore_all(&former);
     let facts = ["cluster", "time", "digest"].map(|field| made[field].as_str().unwrap());
