@@ -214,9 +214,9 @@ impl StatusReport {
             None => "it does not say how far it is",
             Some(peer) if peer.listening => "it recovers without its state",
             Some(peer) if peer.last_stable == 0 && self.other_origins.contains(&id) => {
-                "it began with other files than this one. If only one replica differs, recover \
-                 that one. Otherwise all must start again from the same backup or archive, with \
-                 `--new-administrators` on all or on none"
+                "it began with other files than this one. If all replicas but one agree, recover \
+                 the odd one, which may be this one. Otherwise all must start again from the same \
+                 backup or archive, with `--new-administrators` on all or on none"
             }
             Some(peer) if peer.last_executed < self.executed_earlier.saturating_sub(LAG_MAX) => {
                 "it is far behind"

@@ -55,6 +55,7 @@ fn the_kept_receipt_is_accepted_and_no_change_of_it() -> Result<()> {
         done
         after 'sed -i 3s/2/1/ receipt/statement' '0 of 2'
         after 'cp receipt/{east,north}.sig' '1 of 2'
+        after 'truncate -s 2M receipt/east.sig' '1 of 2'
         after 'sed -i s/^north/east/ signers' '1 of 2'
         after 'sed -i "1{p;s/^east/west/}" signers' 'listed twice'
         after 'echo 00 >id' 'another format or cluster'
