@@ -195,7 +195,12 @@ impl Programs {
 
     /// Whether a mount gets this message.
     pub(crate) fn carries_down(&self, now: u64, mount: usize, message: &Message) -> bool {
-        self.kernel.borrow().troubles.carries_down(now, mount, message)
+        self.kernel.borrow_mut().troubles.carries_down(now, mount, message)
+    }
+
+    /// Whether a mount has complained of replies that its own outage has lost.
+    pub(crate) fn misleads_replicas(&self) -> bool {
+        self.kernel.borrow().troubles.misleads_replicas
     }
 
     pub(crate) fn times(&self) -> Times {

@@ -1,6 +1,6 @@
 //! What goes wrong between mounts and replicas, and what that excuses.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
 use bftfs_fs::{Call, nudged_delegation};
@@ -52,6 +52,11 @@ pub(super) struct Troubles {
     stalled: (&'static str, u32),
     /// Until when each request is lost, however often it is repeated.
     arrivals: BTreeMap<Tag, u64>,
+    /// The requests to which the outage has lost a reply.
+    unheard: BTreeSet<Tag>,
+    /// Whether replicas got a complaint about one of these. They cannot tell the outage from a
+    /// primary that withholds its replies.
+    pub(super) misleads_replicas: bool,
     /// When the last trouble that has begun is over.
     last_end: Option<u64>,
 }
@@ -85,6 +90,8 @@ impl Troubles {
             loses_notifications: rng.u8(0..4) == 0,
             stalled: (names[rng.usize(..names.len())], if rng.bool() { rng.u32(1..8) } else { 0 }),
             arrivals: BTreeMap::new(),
+            unheard: BTreeSet::new(),
+            misleads_replicas: false,
             last_end: None,
             rng,
         }
@@ -113,6 +120,9 @@ impl Troubles {
         if self.outage_of(mount).is_some_and(|it| (it.heard_until..it.time.end).contains(&now)) {
             return false;
         }
+        if let Message::Complaint(complaint) = message {
+            self.misleads_replicas |= self.unheard.contains(&complaint.tag);
+        }
         let Message::Request(request) = message else { return true };
         let Body::Operation(.., call) = &request.body else { return true };
         let arrival = self.arrivals.entry(request.tag()).or_insert_with(|| {
@@ -131,10 +141,14 @@ impl Troubles {
     }
 
     /// Whether a mount gets this message.
-    pub(super) fn carries_down(&self, now: u64, mount: usize, message: &Message) -> bool {
+    pub(super) fn carries_down(&mut self, now: u64, mount: usize, message: &Message) -> bool {
         let is_lost = self.loses_notifications
             && matches!(message, Message::Nudge(_, about) if nudged_delegation(about).is_none());
-        !is_lost && self.outage_of(mount).is_none_or(|outage| !outage.time.contains(&now))
+        let is_cut = self.outage_of(mount).is_some_and(|outage| outage.time.contains(&now));
+        if is_cut && let Message::Reply(reply) = message {
+            self.unheard.insert(reply.tag);
+        }
+        !is_lost && !is_cut
     }
 
     /// From when on the troubles so far hold up no call.

@@ -5,6 +5,7 @@ use bftfs_proto::evidence::Evidence;
 use bftfs_proto::types::{Principal, ReplicaId, View};
 
 use crate::coverage::Branch;
+use crate::handles::Programs;
 use crate::invariants::Violation;
 use crate::workload::Workload;
 
@@ -56,12 +57,13 @@ impl<W: Workload> World<W> {
     }
 
     /// What I14 allows for Byzantine clients, which can make requests late under any primary
-    /// (`docs/protocol.md`, the view timeout).
+    /// (`docs/protocol.md`, the view timeout), and for a mount whose link loses replies.
     ///
     /// Each view change needs a correct replica that has found its primary slow, and the time that
     /// this takes. No other reason for a suspicion is excused.
     pub(super) fn views_for_late_requests(&self) -> u64 {
-        if self.rogues.is_empty() {
+        let is_misled = self.programs.as_ref().is_some_and(Programs::misleads_replicas);
+        if self.rogues.is_empty() && !is_misled {
             return 0;
         }
         let correct = self.cluster.ids().filter(|id| self.is_correct(*id));
