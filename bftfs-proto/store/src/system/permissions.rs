@@ -17,7 +17,7 @@ pub(crate) fn keep_out_others(path: &Path) -> Result<(), DataError> {
     keep_out(path, &mut mended)?;
     if mended > 0 {
         let path = path.display();
-        warn!("removed other users' access to {mended} files in {path}");
+        warn!("removed other users' access to {path} or its contents; modes changed: {mended}");
     }
     Ok(())
 }
