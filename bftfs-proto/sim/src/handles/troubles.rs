@@ -5,6 +5,7 @@ use std::ops::Range;
 
 use bftfs_fs::{Call, nudged_delegation};
 use bftfs_proto::message::{Body, Message, Tag};
+use bftfs_proto::types::ReplicaId;
 use fastrand::Rng;
 
 use crate::clock::MILLI;
@@ -54,8 +55,8 @@ pub(super) struct Troubles {
     arrivals: BTreeMap<Tag, u64>,
     /// The requests to which the outage has lost a reply.
     unheard: BTreeSet<Tag>,
-    /// Whether replicas got a complaint about one of these. They cannot tell the outage from a
-    /// primary that withholds its replies.
+    /// Whether replicas were told that one of these has long lacked the first primary's reply. They
+    /// cannot tell the outage from a primary that withholds its replies.
     pub(super) misleads_replicas: bool,
     /// When the last trouble that has begun is over.
     last_end: Option<u64>,
@@ -121,7 +122,9 @@ impl Troubles {
             return false;
         }
         if let Message::Complaint(complaint) = message {
-            self.misleads_replicas |= self.unheard.contains(&complaint.tag);
+            self.misleads_replicas |= self.unheard.contains(&complaint.tag)
+                && complaint.missing.contains(&ReplicaId(0))
+                && complaint.waited_nanos >= SECOND;
         }
         let Message::Request(request) = message else { return true };
         let Body::Operation(.., call) = &request.body else { return true };

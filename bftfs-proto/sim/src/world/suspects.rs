@@ -57,19 +57,17 @@ impl<W: Workload> World<W> {
     }
 
     /// What I14 allows for Byzantine clients, which can make requests late under any primary
-    /// (`docs/protocol.md`, the view timeout), and for a mount whose link loses replies.
+    /// (`docs/protocol.md`, the view timeout). An outage that loses replies explains one view.
     ///
     /// Each view change needs a correct replica that has found its primary slow, and the time that
     /// this takes. No other reason for a suspicion is excused.
     pub(super) fn views_for_late_requests(&self) -> u64 {
         let is_misled = self.programs.as_ref().is_some_and(Programs::misleads_replicas);
-        if self.rogues.is_empty() && !is_misled {
-            return 0;
-        }
+        let most = if self.rogues.is_empty() { is_misled.into() } else { u64::MAX };
         let correct = self.cluster.ids().filter(|id| self.is_correct(*id));
         let replicas = correct.filter_map(|id| self.node(id).replica());
         let suspicions = replicas.filter_map(|replica| replica.status().suspicions.remove("Slow"));
-        suspicions.max().unwrap_or(0).min(self.now / SLOW_NANOS)
+        suspicions.max().unwrap_or(0).min(self.now / SLOW_NANOS).min(most)
     }
 
     /// Evidence of a correct replica holds against a key that a Byzantine member has or had. That
