@@ -1,7 +1,6 @@
 //! The command line of `bftfs-node`.
 
 use std::io::{IsTerminal as _, stderr};
-use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::sync::atomic::AtomicBool;
@@ -9,11 +8,12 @@ use std::sync::{Arc, LazyLock};
 
 use anyhow::Context as _;
 use bftfs_certs::{ADMIN, Subject};
-use bftfs_net::cluster_file::parse_bytes;
+use bftfs_net::dir_option;
 use bftfs_net::log::Lines;
-use bftfs_net::{Links, dir_option};
+use bftfs_node_server::RunOptions;
+use bftfs_node_server::startup::{self, Paths};
 use bftfs_ops::log::{self, QueuedLog};
-use bftfs_ops::{OperatorCommand, ask, parse_http};
+use bftfs_ops::{OperatorCommand, ask};
 use bftfs_proto::types::ReplicaId;
 use clap::{Args, CommandFactory as _, FromArgMatches as _, Parser, Subcommand};
 use rustix::fs::Mode;
@@ -24,12 +24,6 @@ use signal_hook::flag::register_conditional_default;
 use tracing_subscriber::EnvFilter;
 use tracing_subscriber::fmt::writer::BoxMakeWriter;
 
-#[cfg(feature = "byzantine")]
-use crate::server::byzantine;
-use crate::server::driver;
-use crate::server::ops::{Reception, organisations};
-use crate::server::startup::{self, Node, Paths};
-use crate::server::storage::Storage;
 use crate::tools::admin::{self, Admin, Refresh};
 use crate::tools::backup::{self, Backup, Restore};
 use crate::tools::salvage::{self, Wanted};
@@ -82,7 +76,12 @@ enum Command {
     /// and votes again once it cannot contradict its earlier votes
     Recover(Which),
     /// Run a replica until SIGTERM or SIGINT
-    Run(Run),
+    Run {
+        #[command(flatten)]
+        which: Which,
+        #[command(flatten)]
+        options: RunOptions,
+    },
     /// Show the contents of a stopped replica's data directory, without changing it
     Inspect(Look),
     /// Check a stopped replica's data directory, without changing it. Exit code 0 if it is intact,
@@ -248,35 +247,6 @@ struct Look {
     json: bool,
 }
 
-#[derive(Args)]
-struct Run {
-    #[command(flatten)]
-    which: Which,
-    /// The replica's status socket [default: status.sock in the data directory]
-    #[arg(long)]
-    status_socket: Option<PathBuf>,
-    /// Serve metrics, health and status over HTTP, on 127.0.0.1 if this is only a port
-    #[arg(long, value_name = "[IP:]PORT", value_parser = parse_http)]
-    http: Option<SocketAddr>,
-    /// Listen here instead of on the replica's address in the cluster file, as behind NAT
-    #[arg(long, value_name = "IP:PORT")]
-    listen: Option<SocketAddr>,
-    /// Who runs a replica, for `status` and its page, such as 3=centre. May be repeated [default:
-    /// in a joint cluster its founder, while that is an administrator]
-    #[arg(long, value_name = "ID=NAME", value_parser = organisations::parse)]
-    organisation: Vec<(ReplicaId, String)>,
-    #[command(flatten)]
-    storage: Storage,
-    /// Disk space to keep free, such as 500M or 1T. With less, the replica asks the others to
-    /// refuse new file contents. Refused writes can fill up to 320M [default: from 320M on a disk
-    /// of 1G to 1088M on one of 64G]
-    #[arg(long, value_parser = parse_bytes)]
-    reserve: Option<u64>,
-    #[cfg(feature = "byzantine")]
-    #[command(flatten)]
-    byzantine_options: byzantine::ByzantineOptions,
-}
-
 /// The command line, for manual pages.
 #[must_use]
 pub fn command() -> clap::Command {
@@ -309,12 +279,12 @@ pub fn main() -> ExitCode {
     let command = parse().command;
     // The result of a tool matters, not its connections.
     let is_client = matches!(command, Command::Admin(_) | Command::Refresh(_));
-    if let Err(error) = start_log(is_client, matches!(command, Command::Run(_))) {
+    if let Err(error) = start_log(is_client, matches!(command, Command::Run { .. })) {
         log::complain(&format!("bftfs-node: cannot start the thread that writes the log: {error}"));
         return ExitCode::FAILURE;
     }
     abort_on_panic();
-    if !matches!(command, Command::Run(_)) {
+    if !matches!(command, Command::Run { .. }) {
         // When a reader such as head(1) closes the pipe, a tool ends silently. A replica must not.
         let _registered = register_conditional_default(SIGPIPE, Arc::new(AtomicBool::new(true)));
     }
@@ -395,7 +365,10 @@ fn execute(command: Command) -> anyhow::Result<ExitCode> {
             format::format(&paths, id, true)?;
             eprintln!("{} is ready. {RECOVERS}", paths.data.display());
         }
-        Command::Run(options) => run(options)?,
+        Command::Run { which, options } => {
+            let (paths, id) = which.split()?;
+            bftfs_node_server::run(&paths, id, options)?;
+        }
         Command::Inspect(look) => inspect(&look)?,
         Command::Verify(look) => return verify(&look),
         Command::Evidence { cluster, data, json, files } => {
@@ -458,25 +431,6 @@ fn verify(look: &Look) -> anyhow::Result<ExitCode> {
         damages.iter().for_each(|damage| println!("{damage}"));
     }
     Ok(if damages.is_empty() { ExitCode::SUCCESS } else { ExitCode::FAILURE })
-}
-
-fn run(options: Run) -> anyhow::Result<()> {
-    #[cfg(feature = "byzantine")]
-    options.byzantine_options.pretend();
-    let (paths, id) = options.which.split()?;
-    let socket = options.status_socket.unwrap_or_else(|| paths.data.join("status.sock"));
-    let organisations = options.organisation.into_iter().collect();
-    let reception = Reception { socket, http: options.http, organisations };
-    let node = Node::open(&paths, id, &options.storage)?;
-    let node = Node { reserve_bytes: options.reserve, ..node };
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-    runtime.block_on(async {
-        let (links, events) = Links::serve_on(&node.file, &node.identity, node.me, options.listen)?;
-        #[cfg(feature = "byzantine")]
-        let (links, events) =
-            byzantine::interpose(&node, options.byzantine_options, links, events)?;
-        driver::run(node, &reception, links, events).await
-    })
 }
 
 /// Prints the plain fields of a JSON object, one per line.

@@ -1,4 +1,4 @@
-//! The operator's commands. The server uses none of them.
+//! The operator's commands.
 
 pub(crate) mod admin;
 pub(crate) mod archive;

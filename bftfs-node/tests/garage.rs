@@ -9,7 +9,7 @@ use std::time::Duration;
 use std::{env, fs, thread};
 
 use bftfs_dev::{BucketFault, Garage, Proxy};
-use bftfs_node::bucket::{Bucket, ColdSettings};
+use bftfs_node_server::bucket::{Bucket, ColdSettings};
 use bftfs_store::bucket::{BucketCalls as _, BucketError};
 use bytes::Bytes;
 use tempfile::TempDir;

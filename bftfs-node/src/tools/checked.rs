@@ -4,10 +4,10 @@ use std::sync::Arc;
 
 use anyhow::{Context as _, bail};
 use bftfs_fs::{CheckNotes, FileSystem, Inconsistency, check_with};
+use bftfs_node_server::level::known_level;
 use bftfs_proto::service::Service as _;
 use bftfs_state::{Digest, Source, Tree};
 
-use crate::level::known_level;
 use crate::tools::scratch::{Scratch, ScratchError};
 
 /// Holds the first failure in place of the map.
@@ -68,7 +68,7 @@ mod tests {
             let (sealed, blocks) = (tree.seal(), Memory::default());
             sealed.added.iter().for_each(|block| blocks.keep(block));
             let error = open_untrusted(sealed.root, Arc::new(blocks)).unwrap_err();
-            assert_eq!(crate::level::is_later_level(&error), level > LEVEL);
+            assert_eq!(bftfs_node_server::level::is_later_level(&error), level > LEVEL);
             assert!(error.to_string().contains(said), "{error}");
         }
     }

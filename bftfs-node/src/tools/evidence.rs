@@ -8,13 +8,12 @@ use std::time::{Duration, UNIX_EPOCH};
 
 use anyhow::{Context as _, bail, ensure};
 use bftfs_net::ClusterFile;
+use bftfs_node_server::evidence::{DIRECTORY, MAGIC, Proof, Seen, offence, proofs, read_seen};
 use bftfs_proto::codec;
 use bftfs_proto::config::{Cluster, MESSAGE_BYTES_MAX};
 use bftfs_proto::types::Principal;
 use humantime::format_rfc3339_seconds;
 use serde::Serialize;
-
-use crate::server::evidence::{DIRECTORY, MAGIC, Proof, Seen, offence, proofs, read_seen};
 
 /// What is known against the members of a cluster.
 #[derive(Debug, Serialize)]

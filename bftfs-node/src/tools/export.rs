@@ -12,6 +12,8 @@ use anyhow::{Context as _, bail, ensure};
 use bftfs_fs::FileSystem;
 use bftfs_host::HostedService as _;
 use bftfs_net::ClusterFile;
+use bftfs_node_server::level::known_level;
+use bftfs_node_server::startup;
 use bftfs_proto::auth::Signer;
 use bftfs_proto::engine::Record;
 use bftfs_proto::message::{Batch, Request, StateRoot, Vote};
@@ -24,8 +26,6 @@ use bftfs_store::{LoadedCheckpoint, Owner, Store, StoreBlocks};
 use bytes::Bytes;
 use parking_lot::Mutex;
 
-use crate::level::known_level;
-use crate::server::startup;
 use crate::tools::archive;
 use crate::tools::checked::check;
 use crate::tools::inspect::StoppedReplica;

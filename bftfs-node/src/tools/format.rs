@@ -6,6 +6,10 @@ use std::sync::Arc;
 
 use anyhow::{Context as _, ensure};
 use bftfs_fs::highest_level;
+use bftfs_node_server::bucket::ColdSettings;
+use bftfs_node_server::level::known_level;
+use bftfs_node_server::site::site;
+use bftfs_node_server::startup::{Member, Paths};
 use bftfs_proto::engine::{Record, Recovery};
 use bftfs_proto::level::{Feature, LEVEL_MIN};
 use bftfs_proto::message::StateRoot;
@@ -19,10 +23,6 @@ use bftfs_store::{LoadedCheckpoint, Store};
 
 use super::owner::as_owner;
 use super::{archive, migrate, succession, used_ids};
-use crate::bucket::ColdSettings;
-use crate::level::known_level;
-use crate::server::startup::{Member, Paths};
-use crate::site::site;
 
 /// Creates the data directory of a replica: of a new cluster, or of a replica whose data is `lost`.
 /// The latter listens first (`docs/protocol.md`, recovery without state).

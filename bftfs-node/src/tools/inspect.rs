@@ -6,6 +6,8 @@ use std::sync::Arc;
 use anyhow::{Context as _, bail};
 use bftfs_fs::{Call, Credentials, FileSystem, Operation, Response, Statistics, decode_outcome};
 use bftfs_net::ClusterFile;
+use bftfs_node_server::level::known_level;
+use bftfs_node_server::site::site;
 use bftfs_proto::engine::Record;
 use bftfs_proto::message::StateRoot;
 use bftfs_proto::service::{Context, Service as _};
@@ -18,8 +20,6 @@ use bftfs_store::{Damage, DataError, FIRST_FORMAT, Owner, StoreContents, system}
 use serde::Serialize;
 
 use super::progress::progress_bar;
-use crate::level::known_level;
-use crate::site::site;
 use crate::tools::checked::check;
 
 /// The contents of a data directory.

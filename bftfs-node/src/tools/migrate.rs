@@ -15,6 +15,7 @@ use std::sync::Arc;
 
 use anyhow::{Context as _, ensure};
 use bftfs_fs::FileSystem;
+use bftfs_node_server::site::site;
 use bftfs_proto::message::StateRoot;
 use bftfs_proto::replica::Loaded;
 use bftfs_proto::service::Service as _;
@@ -31,7 +32,6 @@ use bftfs_store::{
 use self::journal::Log;
 use self::operations::{DAMAGED, Files};
 use self::sessions::Sessions;
-use crate::site::site;
 
 /// The key of the record of all subscriptions.
 const SUBSCRIPTIONS_KEY: &[u8] = &[14];

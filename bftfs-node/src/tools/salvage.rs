@@ -14,6 +14,7 @@ use std::sync::Arc;
 
 use anyhow::{bail, ensure};
 use bftfs_fs::salvage::{Span, fork_of, mark_lost};
+use bftfs_node_server::level::known_level;
 use bftfs_state::{Digest, MAX_KEY, Source, Tree, TreeEntry};
 
 use self::paths::LostBytes;
@@ -23,7 +24,6 @@ use super::checked::check;
 use super::export;
 use super::migrate::Replayed;
 use super::progress::progress_count;
-use crate::level::known_level;
 
 /// Bytes of pages after which a tree is unloaded.
 const LOADED_BYTES_MAX: u64 = 16 << 20;

@@ -8,15 +8,14 @@ use std::time::{Duration, Instant};
 
 use bftfs_fs::{Capacity, DiskSpace};
 use bftfs_net::input::printable;
+use bftfs_node_server::history::HistoryReport;
+use bftfs_node_server::ops::{Caught, Verdict, view_name};
+use bftfs_node_server::reservations::ReservationReport;
 use bftfs_ops::{OperatorCommand, ask};
 use bftfs_proto::replica::SlowPrimary;
 use bftfs_store::ColdReport;
 use comfy_table::{Table, presets};
 use serde::Deserialize;
-
-use crate::history::HistoryReport;
-use crate::reservations::ReservationReport;
-use crate::server::ops::{Caught, Verdict, view_name};
 
 /// Interval at which `--watch` asks again.
 const PERIOD: Duration = Duration::from_secs(1);

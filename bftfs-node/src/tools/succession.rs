@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use bftfs_fs::{RegisteredClient, registry};
 use bftfs_net::ClusterFile;
+use bftfs_node_server::startup::service;
 use bftfs_proto::Tree;
 use bftfs_proto::message::StateRoot;
 use bftfs_proto::replica::Loaded;
@@ -13,7 +14,6 @@ use bftfs_store::Store;
 use tracing::warn;
 
 use super::migrate::store_changed;
-use crate::server::startup::service;
 
 /// Changes the checked state that a new store begins with, and returns the result.
 pub(super) fn appoint(

@@ -17,7 +17,7 @@ use bftfs_certs::{Subject, cluster_path, former_cluster_path, joint, leaf_paths,
 use bftfs_dev::{free_ports, wait_until};
 use bftfs_fs::{Call, Credentials, FileSystem, LEVEL, Operation, Response, decode_outcome};
 use bftfs_net::{ClientHandle, ClusterFile};
-use bftfs_node::server::startup::{Node, Paths};
+use bftfs_node_server::startup::{Node, Paths};
 use bftfs_ops::{OperatorCommand, ask};
 use bftfs_proto::client::How;
 use bftfs_proto::service::{Context, Service as _};
@@ -162,7 +162,7 @@ fn node(verb: &str, id: u32, Paths { cluster, certificate, key, data }: &Paths) 
 /// Opens replica 0, and answers the reads of an administrator from its state.
 fn reader(paths: &Paths) -> impl Fn(Operation) -> Response + use<> {
     let node =
-        Node::open(paths, ReplicaId(0), &bftfs_node::server::storage::Storage::default()).unwrap();
+        Node::open(paths, ReplicaId(0), &bftfs_node_server::storage::Storage::default()).unwrap();
     move |operation| {
         let Node { replica, file, .. } = &node;
         let (client, time) = (file.administrators()[0], replica.time());

@@ -4,7 +4,7 @@ use std::fs;
 
 use bftfs_net::ClusterFile;
 use bftfs_net::input::{TimeKind, parse_bytes, parse_days};
-use bftfs_node::bucket::ColdSettings;
+use bftfs_node_server::bucket::ColdSettings;
 
 use super::commands::{node, said};
 use super::*;

@@ -11,6 +11,7 @@ use bftfs_fs::history::HistoryChange;
 use bftfs_fs::{AdminRequest, Errno, Operation};
 use bftfs_net::Identity;
 use bftfs_net::cluster_file::ReplicaMember;
+use bftfs_node_server::period::date;
 use bftfs_proto::Digest;
 use serde_json::{Value, json};
 
@@ -18,7 +19,6 @@ use super::guard::GUARDED;
 use super::requests::{Ended, Requests, parse_numbers};
 use super::review::{Review, describe};
 use super::{NO_ADMINISTRATOR, Session, Unconfirmed, encode, replicas};
-use crate::period::date;
 
 /// The exit status if a change waits for other administrators.
 const REQUESTED: u8 = 3;

@@ -8,14 +8,14 @@ use bftfs_fs::{
     Attributes, Errno, FileType, Ino, Operation, Outcome, READDIR_BYTES_MAX, ROOT, Response, Time,
     Touch,
 };
+use bftfs_node_server::history::quoted_path;
+use bftfs_node_server::period::date;
 use bftfs_proto::Digest;
 use bytes::Bytes;
 use serde_json::{Value, json};
 
 use super::Session;
 use super::clients::KnownClient;
-use crate::history::quoted_path;
-use crate::period::date;
 use crate::tools::progress::progress_count;
 use crate::tools::text::shown;
 

@@ -11,6 +11,7 @@ use bftfs_fs::{
 };
 use bftfs_net::cluster_file::is_client_name;
 use bftfs_net::identity::{Certificate, dns_names};
+use bftfs_node_server::history::quoted_path;
 use bftfs_proto::Digest;
 use bftfs_proto::auth::PublicKey;
 use bftfs_proto::types::{ClientId, Principal};
@@ -22,7 +23,6 @@ use super::review::Paths;
 use super::rule::RuleOptions;
 use super::slips::Slip;
 use super::{NO_ADMINISTRATOR, Session, Unconfirmed};
-use crate::history::quoted_path;
 
 const GIVE_RULE: &str = "give a complete rule with --read-only or --read-write, --subtree, --uids, \
                          --gids and --squash. A rule without restrictions is `--read-write \

@@ -3,12 +3,12 @@
 use anyhow::{Context as _, bail};
 use bftfs_fs::history::HistoryChange;
 use bftfs_fs::{AdminLogEntry, Errno, Operation, Response, Rule};
+use bftfs_node_server::period::date;
 use bftfs_proto::types::ClientId;
 use serde_json::{Value, json};
 
 use super::review::describe_among;
 use super::{NO_ADMINISTRATOR, Session};
-use crate::period::date;
 
 /// What guarding means.
 pub(super) const GUARDED: &str = "approvals also cover the access of clients and the capacity, and \

@@ -12,13 +12,13 @@ use anyhow::{Context as _, bail};
 use bftfs_fs::history::{History, HistoryChange, HistoryQuestion, PLACES_MAX, SCHEDULED_MAX};
 use bftfs_fs::{Errno, Operation, Response};
 use bftfs_net::Clock;
+use bftfs_node_server::history::{HistoryReport, NO_DELEGATIONS};
+use bftfs_node_server::period::date;
 use comfy_table::{Table, presets};
 use serde_json::{Value, json};
 
 use super::clients::name_of;
 use super::{NO_ADMINISTRATOR, Session};
-use crate::history::{HistoryReport, NO_DELEGATIONS};
-use crate::period::date;
 
 pub(super) use arguments::{Command, Retain, RetainedPath};
 pub(super) use reservations::Reserve;

@@ -5,6 +5,8 @@ use std::path::Path;
 use bftfs_fs::history::{History, HistoryChange, is_snapshot_name};
 use bftfs_fs::{Capacity, Operation};
 use bftfs_net::identity::dns_names;
+use bftfs_node_server::history::quoted_path;
+use bftfs_node_server::period::Period;
 use indicatif::BinaryBytes;
 
 use super::Session;
@@ -12,8 +14,6 @@ use super::approvals::Requested;
 use super::clients::is_admin;
 use super::requests::Requests;
 use super::review::Review;
-use crate::history::quoted_path;
-use crate::period::Period;
 
 /// A smaller size was probably typed without its unit.
 const LIKELY_BYTES_MIN: u64 = 1 << 20;

@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
 use bftfs_net::ClusterFile;
+use bftfs_node_server::startup::Paths;
 use bftfs_proto::types::ReplicaId;
 use clap::{Args, Subcommand};
 use indicatif::HumanBytes;
@@ -25,7 +26,6 @@ use super::summary::Summary;
 use super::take::{Taken, fresh_checkpoint, previous, take};
 use super::verify::{Verdict, Verified, verify};
 use super::{catalog, extract, keeper, remote};
-use crate::server::startup::Paths;
 use crate::tools::salvage::Wanted;
 
 /// The arguments of `bftfs-node backup`.

@@ -4,13 +4,13 @@ use std::io;
 use std::path::Path;
 
 use anyhow::{Context as _, ensure};
+use bftfs_node_server::certified::Certified;
 use bftfs_proto::codec;
 
 use super::folder::{Access, Folders};
 use super::packs::{PACK_BYTES, PackWriter, Packs};
 use super::summary::{Summary, name_of};
 use super::{address, local, remote};
-use crate::certified::Certified;
 
 const MAGIC: [u8; 8] = *b"bftfs-BK";
 const VERSION: u32 = 1;

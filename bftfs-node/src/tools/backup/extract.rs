@@ -15,10 +15,10 @@ use std::path::Path;
 
 use anyhow::{Context as _, ensure};
 use bftfs_net::ClusterFile;
+use bftfs_node_server::certified::{Certified, Signers};
 
 use super::directory::Directory;
 use super::summary::{Summary, former_keys};
-use crate::certified::{Certified, Signers};
 use crate::tools::unwind;
 
 pub(super) use self::files::Files;

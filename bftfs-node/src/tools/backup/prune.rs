@@ -6,6 +6,7 @@
 use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
+use bftfs_node_server::certified::Certified;
 use bftfs_state::Digest;
 use serde::Serialize;
 
@@ -13,7 +14,6 @@ use super::age::Age;
 use super::calendar::Calendar;
 use super::directory::Directory;
 use super::packs::{Packs, Place};
-use crate::certified::Certified;
 use crate::tools::progress::progress_bar;
 use crate::tools::scratch::{Scratch, ScratchError};
 

@@ -11,13 +11,13 @@ use std::path::Path;
 use std::sync::Arc;
 
 use anyhow::{Context as _, anyhow, ensure};
+use bftfs_node_server::bucket::objects::{Objects, S3Objects};
 
 use self::doomed::DoomedPacks;
 use self::folder::BucketFolder;
 use self::lock::Lock;
 use self::retry::Retrying;
 use super::folder::{ARCHIVE, Access, Folders};
-use crate::bucket::objects::{Objects, S3Objects};
 
 fn connect(settings: &Path) -> anyhow::Result<Arc<dyn Objects>> {
     let objects = S3Objects::open(settings).map_err(|why| {

@@ -3,11 +3,11 @@
 use std::io::{self, ErrorKind};
 use std::process::ExitCode;
 
+use bftfs_node_server::certified::Certified;
 use bftfs_proto::message::StateRoot;
 use bftfs_state::Tree;
 
 use super::packs::{Packs, read_list};
-use crate::certified::Certified;
 use crate::tools::migrate::Replayed;
 use crate::tools::salvage::{Damaged, Remains, Unread, Wanted};
 use crate::tools::scratch::ScratchError;

@@ -5,10 +5,9 @@ use std::time::{Duration, SystemTime};
 
 use bftfs_fs::{RegisteredClient, Rule, approvals, registry};
 use bftfs_net::ClusterFile;
+use bftfs_node_server::certified::Certified;
 use bftfs_proto::Tree;
 use serde::Serialize;
-
-use crate::certified::Certified;
 
 /// A backup, as its file describes it.
 #[derive(Clone, Debug, Serialize)]

@@ -10,6 +10,8 @@ use std::time::{Duration, Instant};
 use anyhow::{Context as _, ensure};
 use bftfs_host::CheckpointRequests;
 use bftfs_net::ClusterFile;
+use bftfs_node_server::block_socket::Held;
+use bftfs_node_server::certified::Certified;
 use bftfs_ops::{OperatorCommand, ask};
 use bftfs_state::{Difference, Differing, Digest, Met, Side};
 use bftfs_store::disk::IdentityFile;
@@ -23,8 +25,6 @@ use super::catalog::{Catalog, Outdated, claim};
 use super::directory::Directory;
 use super::packs::PackWriter;
 use super::summary::Summary;
-use crate::certified::Certified;
-use crate::server::block_socket::Held;
 use crate::tools::progress::progress_count;
 use crate::tools::scratch::ScratchError;
 

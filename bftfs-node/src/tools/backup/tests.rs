@@ -15,6 +15,9 @@ use std::thread;
 use bftfs_certs::{ClusterPlan, Subject, cluster_path, init, leaf_paths, renew_id};
 use bftfs_fs::{Call, Credentials, FileSystem, Ino, Operation, ROOT, decode_outcome};
 use bftfs_net::ClusterFile;
+use bftfs_node_server::certified::Certified;
+use bftfs_node_server::site::site;
+use bftfs_node_server::startup::Paths;
 use bftfs_proto::auth::Signer;
 use bftfs_proto::members::{Change, Former};
 use bftfs_proto::message::{Checkpoint, StateRoot, Succession};
@@ -31,9 +34,6 @@ use super::prune::{Policy, prune};
 use super::restore::{Restore, Restored, restore};
 use super::take::{ReadBlock, Taken, read_pinned, take};
 use super::verify::{Verified, verify};
-use crate::certified::Certified;
-use crate::server::startup::Paths;
-use crate::site::site;
 
 const BLOCK: usize = 32 << 10;
 /// The first file.

@@ -3,13 +3,13 @@
 use std::sync::Arc;
 
 use bftfs_net::ClusterFile;
+use bftfs_node_server::certified::Signers;
+use bftfs_node_server::level::is_later_level;
 use bftfs_state::Digest;
 use serde::Serialize;
 
 use super::directory::Directory;
 use super::packs::Packs;
-use crate::certified::Signers;
-use crate::level::is_later_level;
 use crate::tools::checked::open_untrusted;
 use crate::tools::progress::{progress_bar, progress_count};
 use crate::tools::scratch::{Scratch, ScratchError};

@@ -6,10 +6,10 @@ use std::path::{Path, PathBuf};
 use std::process::{self, ExitCode};
 
 use bftfs_net::input::printable;
+use bftfs_node_server::ops::{Health, Verdict};
 use bftfs_ops::AskError;
 
 use super::{Seen, look};
-use crate::server::ops::{Health, Verdict};
 
 /// The least urgent first.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]

@@ -9,11 +9,11 @@ use bftfs_fs::history::{
     EVERY_SECS_MAX, EVERY_SECS_MIN, GRACE_SECS_MAX, SCHEDULE_NAME_BYTES_MAX,
     SNAPSHOT_NAME_BYTES_MAX, is_scheduled_name, is_snapshot_name,
 };
+use bftfs_node_server::period::Period;
 use bytes::Bytes;
 use clap::builder::{OsStringValueParser, TypedValueParser as _};
 use clap::{Args, Subcommand};
 
-use crate::period::Period;
 use crate::tools::admin::diff::Diff;
 
 #[derive(Subcommand)]

@@ -6,6 +6,8 @@ use bftfs_fs::history::{
 };
 use bftfs_fs::{Errno, Operation, Response};
 use bftfs_net::input::{parse_bytes, parse_count};
+use bftfs_node_server::history::quoted_path;
+use bftfs_node_server::reservations::{ReservationReport, payer, size};
 use bftfs_proto::types::ClientId;
 use bytes::Bytes;
 use clap::Args;
@@ -13,8 +15,6 @@ use clap::builder::{OsStringValueParser, TypedValueParser as _};
 use serde_json::json;
 
 use super::arguments::name_in_root;
-use crate::history::quoted_path;
-use crate::reservations::{ReservationReport, payer, size};
 use crate::tools::admin::Session;
 use crate::tools::admin::clients::name_of;
 

@@ -3,12 +3,12 @@
 use anyhow::bail;
 use bftfs_fs::history::{HistoryChange, HistoryQuestion, Retention};
 use bftfs_fs::{Errno, FileType, Ino, Operation, Response};
+use bftfs_node_server::history::quoted_path;
+use bftfs_node_server::period::{Period, date};
 use bytes::Bytes;
 use serde_json::json;
 
 use super::{Retain, report, wording};
-use crate::history::quoted_path;
-use crate::period::{Period, date};
 use crate::tools::admin::{NO_ADMINISTRATOR, Session};
 
 impl Session {

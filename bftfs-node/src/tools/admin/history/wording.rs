@@ -6,11 +6,11 @@ use bftfs_fs::Errno;
 use bftfs_fs::history::{
     FOR_EVER, HOLDS_MAX, History, HistoryChange, MANUAL_MAX, REMOVED_MAX, RETAINED_MAX, places,
 };
+use bftfs_node_server::history::quoted_path;
+use bftfs_node_server::period::{Period, date};
 use bftfs_proto::types::Wall;
 
 use super::reservations;
-use crate::history::quoted_path;
-use crate::period::{Period, date};
 
 pub(super) const SEE_LIST: &str = "see `bftfs-node admin snapshot list`";
 const SEE_RETAINED: &str = "see `bftfs-node admin retained`";

@@ -11,13 +11,13 @@ use bftfs_fs::{
     Attributes, DirectoryEntry, Errno, FileSystem, Ino, Operation, READ_BYTES_MAX, Response,
     Sought, Touch, inspect,
 };
+use bftfs_node_server::level::known_level;
 use bftfs_proto::service::Service as _;
 use bftfs_state::{Block, Digest, OpenError, Source, Tree};
 use bytes::Bytes;
 use indicatif::ProgressBar;
 use parking_lot::Mutex;
 
-use crate::level::known_level;
 use crate::tools::backup::packs::Packs;
 use crate::tools::backup::summary::Summary;
 use crate::tools::checked::open_untrusted;

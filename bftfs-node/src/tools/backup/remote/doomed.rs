@@ -7,13 +7,13 @@
 use std::cell::Cell;
 use std::collections::BTreeSet;
 
+use bftfs_node_server::bucket::objects::{Failure, ObjectError};
 use bytes::Bytes;
 use parking_lot::Mutex;
 use tracing::warn;
 
 use super::holder::random;
 use super::lock::Lock;
-use crate::bucket::objects::{Failure, ObjectError};
 
 const MARKS: &str = "doomed";
 

@@ -9,6 +9,7 @@ use std::time::Duration;
 use std::{fs, io, thread};
 
 use anyhow::{bail, ensure};
+use bftfs_node_server::bucket::objects::{Failure, ObjectError};
 use bytes::Bytes;
 use parking_lot::Mutex;
 use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
@@ -19,7 +20,6 @@ use tracing::warn;
 
 use super::holder;
 use super::retry::Retrying;
-use crate::bucket::objects::{Failure, ObjectError};
 use crate::tools::backup::folder::Access;
 
 const LOCKS: &str = "locks";

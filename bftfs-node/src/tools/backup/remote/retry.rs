@@ -5,11 +5,11 @@ use std::ops::Range;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use bftfs_node_server::bucket::objects::{Failure, ObjectError, Objects};
 use bytes::Bytes;
 use parking_lot::Mutex;
 use tracing::warn;
 
-use crate::bucket::objects::{Failure, ObjectError, Objects};
 use crate::tools::backup::folder::Stamp;
 
 /// The pauses between so many attempts add up to five minutes.

@@ -8,11 +8,11 @@ use std::collections::{BTreeSet, HashMap};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use bftfs_node_server::bucket::objects::Failure;
 use bytes::Bytes;
 
 use self::memory::{Memory, Request};
 use super::*;
-use crate::bucket::objects::Failure;
 use crate::tools::backup::catalog::claim;
 use crate::tools::backup::summary::name_of;
 

@@ -2,13 +2,13 @@
 
 use std::process::ExitCode;
 
+use bftfs_node_server::certified::Unproven;
 use bftfs_proto::members::FORMER_KEYS_MAX;
 use bftfs_state::value_digest;
 use clap::Parser;
 use rustix::fs::{CWD, FileType, Mode, mknodat};
 
 use super::*;
-use crate::certified::Unproven;
 use crate::tools::backup::{Backup, run};
 
 fn with_backup() -> World {

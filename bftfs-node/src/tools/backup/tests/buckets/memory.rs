@@ -6,10 +6,10 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
+use bftfs_node_server::bucket::objects::{Failure, Listing, ObjectError, Objects};
 use bytes::Bytes;
 use parking_lot::Mutex;
 
-use crate::bucket::objects::{Failure, Listing, ObjectError, Objects};
 use crate::tools::backup::directory::Directory;
 use crate::tools::backup::folder::Access;
 use crate::tools::backup::remote::open_objects;

@@ -120,14 +120,15 @@ fn array<const N: usize>(mut stream: &UnixStream) -> io::Result<[u8; N]> {
 
 /// The backup's end: a checkpoint that the replica holds for it.
 #[derive(Debug)]
-pub(crate) struct Held {
-    pub(crate) seq: u64,
+pub struct Held {
+    /// The last batch of the checkpoint.
+    pub seq: u64,
     stream: UnixStream,
 }
 
 impl Held {
     /// `None` if nobody listens, as with a replica of release 0.2.0.
-    pub(crate) fn connect(data: &Path) -> anyhow::Result<Option<Self>> {
+    pub fn connect(data: &Path) -> anyhow::Result<Option<Self>> {
         let path = data.join(NAME);
         let unheard = [ErrorKind::NotFound, ErrorKind::ConnectionRefused];
         let stream = match at(data, UnixStream::connect_addr) {
@@ -144,7 +145,7 @@ impl Held {
     }
 
     /// Reads a block and verifies it.
-    pub(crate) fn read(&self, digest: &Digest) -> anyhow::Result<Bytes> {
+    pub fn read(&self, digest: &Digest) -> anyhow::Result<Bytes> {
         let wrong = || format!("the replica sent wrong bytes for block {digest}: use another one");
         let mut stream = &self.stream;
         stream.write_all(&digest.0).context(GONE)?;

@@ -41,14 +41,14 @@ struct LaterLevel {
 }
 
 /// Whether this is the refusal of [`known_level`], which says nothing about damage.
-pub(crate) fn is_later_level(error: &anyhow::Error) -> bool {
+pub fn is_later_level(error: &anyhow::Error) -> bool {
     let inner = error.downcast_ref().and_then(io::Error::get_ref);
     matches!(inner, Some(inner) if inner.is::<LaterLevel>())
 }
 
 /// The agreed level of a state. Refuses one whose rules this program does not know. Call it
 /// before the state is checked, or records of a later level would count as damage.
-pub(crate) fn known_level(tree: &Tree) -> io::Result<u32> {
+pub fn known_level(tree: &Tree) -> io::Result<u32> {
     let (agreed, own) = (claimed_level(tree).unwrap_or(LEVEL_MIN), levels().0);
     if agreed > own {
         return Err(io::Error::other(LaterLevel { agreed, own }));

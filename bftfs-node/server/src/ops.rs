@@ -18,23 +18,23 @@ use bftfs_proto::types::ReplicaId;
 use tokio::sync::{mpsc, oneshot};
 use tracing::info;
 
-pub use report::StatusReport;
-pub(crate) use report::{Agreed, Caught, caught, cpu_us};
-pub(crate) use verdict::{Health, Verdict};
-pub(crate) use views::view_name;
+pub use report::Caught;
+pub(crate) use report::{Agreed, StatusReport, caught, cpu_us};
+pub use verdict::{Health, Verdict};
+pub use views::view_name;
 
 /// Maximum number of commands that wait for the driver.
 const COMMANDS_MAX: usize = 16;
 
 /// Where an operator reaches a replica.
 #[derive(Clone, Debug)]
-pub struct Reception {
+pub(crate) struct Reception {
     /// The socket for commands.
-    pub socket: PathBuf,
+    pub(crate) socket: PathBuf,
     /// The address that serves HTTP, if any does.
-    pub http: Option<SocketAddr>,
+    pub(crate) http: Option<SocketAddr>,
     /// Who runs replicas, as far as the operator has said that.
-    pub organisations: BTreeMap<ReplicaId, String>,
+    pub(crate) organisations: BTreeMap<ReplicaId, String>,
 }
 
 /// A command on its way to the driver, and where to send the report from before.

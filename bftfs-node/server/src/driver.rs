@@ -24,18 +24,18 @@ use tokio::sync::mpsc;
 use tokio::time::MissedTickBehavior;
 use tracing::{error, info, warn};
 
-use super::block_socket::BlockSocket;
+use crate::block_socket::BlockSocket;
 use crate::certified::Certified;
+use crate::disk_space;
+use crate::evidence::Witness;
 use crate::level::levels;
-use crate::server::disk_space;
-use crate::server::evidence::Witness;
-use crate::server::members::MemberWatch;
-use crate::server::ops::organisations::Organisations;
-use crate::server::ops::stall::Stall;
-use crate::server::ops::{Agreed, Order, Reception, StatusReport, Verdict, caught, cpu_us};
-use crate::server::startup::Node;
-use crate::server::writer::{BlockServer, Done, JournalWriter};
+use crate::members::MemberWatch;
+use crate::ops::organisations::Organisations;
+use crate::ops::stall::Stall;
+use crate::ops::{Agreed, Order, Reception, StatusReport, Verdict, caught, cpu_us};
 use crate::site::site;
+use crate::startup::Node;
+use crate::writer::{BlockServer, Done, JournalWriter};
 
 /// Maximum number of inputs to handle before records are written and messages sent.
 const INPUTS_MAX: usize = 128;
@@ -50,7 +50,7 @@ const REMEMBERED_TICKS: usize = 15;
 /// # Errors
 /// If operators cannot be served as `reception` says, or the disk fails or is full. The state of
 /// the disk is then unknown, so the replica must stop.
-pub async fn run(
+pub(crate) async fn run(
     node: Node,
     reception: &Reception,
     links: Links,

@@ -24,7 +24,7 @@ const KEPT_FROM_VOTING: &str = "this replica cannot vote until enough others hav
 /// How urgent it is to act.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub(crate) enum Health {
+pub enum Health {
     /// Nothing is to be done.
     #[default]
     Good,
@@ -84,13 +84,15 @@ pub(crate) struct Facts {
 
 /// The state of the cluster, as one replica sees it.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Verdict {
-    pub(crate) health: Health,
+pub struct Verdict {
+    /// How urgent the advice is.
+    pub health: Health,
     /// How many more replicas may fail in any way.
-    pub(crate) faults_tolerated: usize,
-    pub(crate) summary: String,
+    pub faults_tolerated: usize,
+    /// The state in one line.
+    pub summary: String,
     /// What to do, the most urgent first.
-    pub(crate) advice: Vec<String>,
+    pub advice: Vec<String>,
 }
 
 impl Facts {

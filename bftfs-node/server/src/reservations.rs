@@ -9,8 +9,9 @@ use serde::{Deserialize, Serialize};
 
 use crate::history::quoted_path;
 
+/// One reservation.
 #[derive(Debug, Serialize, Deserialize)]
-pub(crate) struct ReservationReport {
+pub struct ReservationReport {
     /// The path, with escapes.
     pub(crate) directory: String,
     /// `None` for all other clients together.
@@ -24,7 +25,8 @@ pub(crate) struct ReservationReport {
 }
 
 impl ReservationReport {
-    pub(crate) fn all(
+    /// Those of the directories that `history` retains.
+    pub fn all(
         reservations: &[Reservation],
         history: &History,
         name_of: impl Fn(ClientId) -> Option<String>,
@@ -52,12 +54,12 @@ impl ReservationReport {
 }
 
 /// Who has a reservation.
-pub(crate) fn payer(client: Option<ClientId>) -> String {
+pub fn payer(client: Option<ClientId>) -> String {
     client.map_or_else(|| "all other clients".into(), |id| format!("client {id}"))
 }
 
 /// Bytes of a balance, for people.
-pub(crate) fn size(bytes: i64) -> String {
+pub fn size(bytes: i64) -> String {
     format!("{}{}", if bytes < 0 { "-" } else { "" }, BinaryBytes(bytes.unsigned_abs()))
 }
 

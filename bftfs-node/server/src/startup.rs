@@ -18,10 +18,10 @@ use rustix::process::geteuid;
 use tokio::sync::mpsc::UnboundedReceiver;
 use tracing::warn;
 
-use super::storage::Storage;
-use super::{disk_space, parting, relaunch};
 use crate::level::levels;
 use crate::site::site;
+use crate::storage::Storage;
+use crate::{disk_space, parting, relaunch};
 
 /// The paths of a replica's files.
 #[derive(Clone, Debug)]
@@ -132,7 +132,7 @@ fn explain(error: RecoveryError, data: &Path) -> anyhow::Error {
 }
 
 /// Reads the cluster file and the identity with which a replica runs.
-pub(crate) fn identify(paths: &Paths) -> anyhow::Result<(ClusterFile, Identity)> {
+pub fn identify(paths: &Paths) -> anyhow::Result<(ClusterFile, Identity)> {
     let file = ClusterFile::load(&paths.cluster)?;
     let identity = Identity::load(&paths.certificate, &paths.key)?;
     Ok((parting::choose(file, &identity, &paths.data), identity))
@@ -160,7 +160,7 @@ fn follow(
 }
 
 /// The file service with the limits of a cluster.
-pub(crate) fn service(file: &ClusterFile) -> FileSystem {
+pub fn service(file: &ClusterFile) -> FileSystem {
     FileSystem {
         administrators: file.administrators(),
         memory_bytes: file.memory_bytes.unwrap_or(u64::MAX),
@@ -171,21 +171,26 @@ pub(crate) fn service(file: &ClusterFile) -> FileSystem {
 }
 
 /// The configuration of a replica.
-pub(crate) struct Member {
-    pub(crate) file: ClusterFile,
+#[derive(Debug)]
+pub struct Member {
+    /// Its cluster.
+    pub file: ClusterFile,
     identity: Identity,
-    pub(crate) owner: Owner,
-    pub(crate) options: DataOptions,
+    /// Whose its data directory has to be.
+    pub owner: Owner,
+    /// How that is opened.
+    pub options: DataOptions,
 }
 
 impl Member {
-    pub(crate) fn load(paths: &Paths, me: ReplicaId) -> anyhow::Result<Self> {
+    /// Reads the files of replica `me`.
+    pub fn load(paths: &Paths, me: ReplicaId) -> anyhow::Result<Self> {
         let file = ClusterFile::load(&paths.cluster)?;
         Self::new(file, Identity::load(&paths.certificate, &paths.key)?, me)
     }
 
     /// The options for a data directory that may not exist yet.
-    pub(crate) fn options_for(&self, data: &Path) -> DataOptions {
+    pub fn options_for(&self, data: &Path) -> DataOptions {
         disk_space::fit_to_disk(
             self.options,
             data.ancestors().find(|it| it.exists()).unwrap_or(data),

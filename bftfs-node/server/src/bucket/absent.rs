@@ -5,10 +5,13 @@ use std::path::Path;
 use anyhow::{Result, bail};
 use bftfs_store::bucket::OpenBucket;
 
-pub(crate) enum ColdSettings {}
+/// The settings of a bucket.
+#[derive(Debug)]
+pub enum ColdSettings {}
 
 impl ColdSettings {
-    pub(crate) fn load(path: &Path) -> Result<Self> {
+    /// Refuses them.
+    pub fn load(path: &Path) -> Result<Self> {
         bail!(
             "cannot use {} for cold packs: this is a reduced build of bftfs-node; install the \
              package, or build it with `cargo build --release`",

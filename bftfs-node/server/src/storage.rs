@@ -12,7 +12,7 @@ use bftfs_store::{DataOptions, FORMAT, Owner, data, remember_settings, system};
 use clap::Args;
 
 use crate::bucket::ColdSettings;
-use crate::server::disk_space::fit_to_disk;
+use crate::disk_space::fit_to_disk;
 use crate::site::site;
 
 /// Why `--cold` is refused.

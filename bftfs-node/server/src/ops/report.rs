@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 
 use bftfs_fs::history::{history, reservations};
+use bftfs_fs::policy::DiskReport;
 use bftfs_fs::{Capacity, DiskSpace, agreed_capacity, approvals, registry, reported_disk};
 use bftfs_host::CheckpointRequests;
 use bftfs_net::Links;
@@ -23,14 +24,13 @@ use super::views::why_not_begun;
 use crate::certified::Certified;
 use crate::history::HistoryReport;
 use crate::reservations::ReservationReport;
-use crate::server::disk_space::DiskReport;
 
 /// The lag above which a replica is not ready, in batches.
 const LAG_MAX: u64 = CHECKPOINT_INTERVAL_SEQS;
 
 /// The state of a replica and its counters since the start.
 #[derive(Debug, Serialize)]
-pub struct StatusReport {
+pub(crate) struct StatusReport {
     pub(crate) pid: u32,
     /// What it had executed some seconds ago. What others said last may be a second old.
     #[serde(skip)]
@@ -277,7 +277,7 @@ impl StatusReport {
 }
 
 /// Counts by member and reason.
-pub(crate) type Caught = BTreeMap<String, BTreeMap<String, u64>>;
+pub type Caught = BTreeMap<String, BTreeMap<String, u64>>;
 
 /// Reasons to reject a message that no correct replica gives. Others are normal: a message was late
 /// or repeated, a clock is wrong. A wrong signature may be that of a client whose request was

@@ -4,7 +4,7 @@
 
 mod directory;
 mod http;
-pub(crate) mod objects;
+pub mod objects;
 mod s3;
 mod settings;
 #[cfg(test)]

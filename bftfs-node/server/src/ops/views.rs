@@ -4,7 +4,7 @@ use bftfs_proto::config::{EPOCH_VIEWS, quorum};
 use bftfs_proto::replica::PeerStatus;
 
 /// Views begin at 0 again with each change of the replicas.
-pub(crate) fn view_name(view: u64) -> String {
+pub fn view_name(view: u64) -> String {
     match (view / EPOCH_VIEWS, view % EPOCH_VIEWS) {
         (0, view) => view.to_string(),
         (epoch, view) => format!("{epoch}.{view}"),

@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use bftfs_fs::DiskSpace;
-pub use bftfs_fs::policy::DiskReport;
+use bftfs_fs::policy::DiskReport;
 use bftfs_store::DataOptions;
 use rustix::fs::statvfs;
 use tracing::{info, warn};

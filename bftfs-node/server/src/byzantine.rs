@@ -19,7 +19,7 @@ use tokio::time::{interval, sleep};
 use tracing::warn;
 
 use crate::level;
-use crate::server::startup::Node;
+use crate::startup::Node;
 use confession::Confession;
 
 /// Interval at which the adversary may send messages of its own.

@@ -16,7 +16,7 @@ use super::settings::{ColdSettings, Place};
 use super::{BucketError, TIMEOUT, in_time, start_runtime};
 
 /// Objects with names of the form `FOLDER/NAME`. A change that fails may still take effect.
-pub(crate) trait Objects: fmt::Debug + Send + Sync {
+pub trait Objects: fmt::Debug + Send + Sync {
     /// The address of the bucket, with the prefix.
     fn shown(&self) -> &str;
     /// Stores an object, whole or not at all.
@@ -32,17 +32,22 @@ pub(crate) trait Objects: fmt::Debug + Send + Sync {
 }
 
 /// A part of a folder.
-pub(crate) struct Listing {
+#[derive(Debug)]
+pub struct Listing {
     /// Each with its size, and the seconds and nanoseconds of its upload.
-    pub(crate) objects: Vec<(String, (u64, i64, i64))>,
-    pub(crate) next: Option<String>,
+    pub objects: Vec<(String, (u64, i64, i64))>,
+    /// Where the listing goes on, unless it is complete.
+    pub next: Option<String>,
 }
 
+/// Why a call to a bucket has failed.
 #[derive(Clone, Debug, thiserror::Error)]
 #[error("{why}")]
-pub(crate) struct ObjectError {
-    pub(crate) kind: Failure,
-    pub(crate) why: String,
+pub struct ObjectError {
+    /// Whether another attempt can help.
+    pub kind: Failure,
+    /// The cause, for people.
+    pub why: String,
 }
 
 impl From<ObjectError> for BucketError {
@@ -51,8 +56,9 @@ impl From<ObjectError> for BucketError {
     }
 }
 
+/// The kind of an [`ObjectError`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Failure {
+pub enum Failure {
     /// The object is absent or damaged.
     Lost,
     /// The server is away or overloaded.
@@ -63,7 +69,8 @@ pub(crate) enum Failure {
     Refused,
 }
 
-pub(crate) struct S3Objects {
+/// The objects in an S3 bucket.
+pub struct S3Objects {
     shown: String,
     bucket: S3,
     runtime: Handle,
@@ -72,7 +79,7 @@ pub(crate) struct S3Objects {
 
 impl S3Objects {
     /// Reads a file like that of `--cold`. It does not touch the network.
-    pub(crate) fn open(settings: &Path) -> anyhow::Result<Self> {
+    pub fn open(settings: &Path) -> anyhow::Result<Self> {
         // The outermost context speaks of cold packs.
         let ColdSettings { place, .. } =
             ColdSettings::load(settings).map_err(|error| anyhow!("{}", error.root_cause()))?;

@@ -11,26 +11,30 @@ use serde::{Deserialize, Serialize};
 use crate::period::{Period, date_at};
 
 /// What [`HistoryReport::stops_delegations`] means.
-pub(crate) const NO_DELEGATIONS: &str = "the disks have no room for a second copy of the files, so \
+pub const NO_DELEGATIONS: &str = "the disks have no room for a second copy of the files, so \
                                          nothing is delegated while there are snapshots, and \
                                          mounts wait for each change: enlarge the disks";
 
 /// All but the list of snapshots, which may be long.
 #[derive(Debug, Serialize, Deserialize)]
-pub(crate) struct HistoryReport {
-    pub(crate) snapshots: usize,
+pub struct HistoryReport {
+    /// How many there are.
+    pub snapshots: usize,
     /// The name of the newest one.
-    pub(crate) newest: Option<String>,
+    pub newest: Option<String>,
     /// What they take of the quota.
-    pub(crate) bytes: u64,
+    pub bytes: u64,
     /// There are snapshots, and the disks are too small for delegations beside them.
-    pub(crate) stops_delegations: bool,
-    pub(crate) schedules: Vec<ScheduleReport>,
-    pub(crate) retained: Vec<RetainedReport>,
+    pub stops_delegations: bool,
+    /// The schedules.
+    pub schedules: Vec<ScheduleReport>,
+    /// The retained directories.
+    pub retained: Vec<RetainedReport>,
 }
 
+/// A schedule of snapshots.
 #[derive(Debug, Serialize, Deserialize)]
-pub(crate) struct ScheduleReport {
+pub struct ScheduleReport {
     pub(crate) name: String,
     every: String,
     every_secs: u64,
@@ -41,8 +45,9 @@ pub(crate) struct ScheduleReport {
     pub(crate) late: bool,
 }
 
+/// A retained directory.
 #[derive(Debug, Serialize, Deserialize)]
-pub(crate) struct RetainedReport {
+pub struct RetainedReport {
     /// With U+FFFD for what is not UTF-8.
     name: String,
     period: String,
@@ -52,7 +57,7 @@ pub(crate) struct RetainedReport {
 
 impl HistoryReport {
     /// Judges the schedules by the clock of this machine: the agreed time may stand still.
-    pub(crate) fn new(history: &History, now: Wall) -> Self {
+    pub fn new(history: &History, now: Wall) -> Self {
         let schedule = |schedule: &Schedule| ScheduleReport {
             name: schedule.name.clone(),
             every: Period(schedule.every_secs).to_string(),
@@ -94,6 +99,6 @@ impl fmt::Display for RetainedReport {
 }
 
 /// The path of a name in the root. It is escaped, so that no name can pass for more of a sentence.
-pub(crate) fn quoted_path(name: &[u8]) -> String {
+pub fn quoted_path(name: &[u8]) -> String {
     format!("{:?}", OsStr::from_bytes(&[b"/", name].concat()))
 }

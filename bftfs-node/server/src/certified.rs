@@ -11,29 +11,32 @@ use serde::{Deserialize, Serialize};
 
 /// A stable checkpoint, its certificate, and the chain of members that leads to the signers.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Certified {
+pub struct Certified {
     /// The id of the cluster.
-    pub(crate) cluster: Digest,
-    pub(crate) root: StateRoot,
+    pub cluster: Digest,
+    /// The state that is certified.
+    pub root: StateRoot,
     /// The signatures of a quorum.
-    pub(crate) certificate: Vec<Checkpoint>,
+    pub certificate: Vec<Checkpoint>,
     /// The changes of the members before the checkpoint, the oldest first. The first ones may be
     /// missing.
-    pub(crate) chain: Vec<Succession>,
+    pub chain: Vec<Succession>,
 }
 
 /// Who has signed a checkpoint.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
-pub(crate) struct Signers {
-    pub(crate) signers: BTreeSet<u32>,
+pub struct Signers {
+    /// The ids of the replicas.
+    pub signers: BTreeSet<u32>,
     /// Too few of them still have these keys to rule out a forgery: whoever has collected former
     /// keys can sign any past.
-    pub(crate) former_keys: bool,
+    pub former_keys: bool,
 }
 
 /// Why a cluster file does not prove a checkpoint.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-pub(crate) enum Unproven {
+#[expect(missing_docs, reason = "the messages describe the variants")]
+pub enum Unproven {
     #[error(
         "it is of the cluster with the id {found}, and the cluster file has the id {expected}: use \
          a cluster file with the first id. If `bftfs-certs new-id` has replaced that file, it kept \
@@ -58,12 +61,12 @@ pub(crate) enum Unproven {
 
 impl Certified {
     /// What the replicas have signed.
-    pub(crate) fn digest(&self) -> Digest {
+    pub fn digest(&self) -> Digest {
         self.root.digest(&self.cluster)
     }
 
     /// Checks the signatures with the keys in `file`, or with those that provably follow them.
-    pub(crate) fn check(&self, file: &ClusterFile) -> Result<Signers, Unproven> {
+    pub fn check(&self, file: &ClusterFile) -> Result<Signers, Unproven> {
         if self.cluster != file.id {
             return Err(Unproven::Foreign { found: self.cluster, expected: file.id });
         }
@@ -107,7 +110,7 @@ impl Certified {
 
     /// Takes over the steps from an earlier checkpoint that the replicas have forgotten since, as
     /// far as they lead to the known ones: `earlier` may be forged.
-    pub(crate) fn inherit_chain(&mut self, earlier: &Self) {
+    pub fn inherit_chain(&mut self, earlier: &Self) {
         let Some(mut first) = self.chain.first() else { return };
         let mut inherited = Vec::new();
         for step in earlier.chain.iter().rev() {

@@ -15,7 +15,7 @@ use bftfs_proto::types::{Mono, ReplicaId};
 use tokio::task::spawn_blocking;
 use tracing::{error, info};
 
-use crate::server::parting;
+use crate::parting;
 
 const UNHEARD: &str = "\
     The other replicas have not confirmed that they know this. If the cluster waits, start this \

@@ -21,11 +21,12 @@ const DATE_SECS_MAX: u64 = 253_402_300_799;
 
 /// So many seconds, or [`FOR_EVER`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Period(pub(crate) u64);
+pub struct Period(pub u64);
 
 /// Why a text is no period.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
-pub(crate) enum BadPeriod {
+#[expect(missing_docs, reason = "the messages describe the variants")]
+pub enum BadPeriod {
     #[error(transparent)]
     Time(BadTime),
     #[error("a period has whole seconds")]
@@ -70,13 +71,13 @@ impl fmt::Display for Period {
 
 impl Period {
     /// "for 30d" or "forever".
-    pub(crate) fn how_long(self) -> String {
+    pub fn how_long(self) -> String {
         if self.0 == FOR_EVER { self.to_string() } else { format!("for {self}") }
     }
 }
 
 /// A time in UTC, to the second.
-pub(crate) fn date(time: Time) -> String {
+pub fn date(time: Time) -> String {
     date_at(time.sec.try_into().unwrap_or(0))
 }
 

@@ -17,14 +17,14 @@ use serde::{Deserialize, Serialize};
 use tokio::task::spawn_blocking;
 use tracing::{error, warn};
 
-use crate::server::ops::Caught;
+use crate::ops::Caught;
 
 /// The directory in the data directory.
-pub(crate) const DIRECTORY: &str = "evidence";
+pub const DIRECTORY: &str = "evidence";
 /// The file for what was counted.
 const SEEN: &str = "seen.json";
 /// The first bytes of a proof.
-pub(crate) const MAGIC: &[u8] = b"bftfs evidence 1\n";
+pub const MAGIC: &[u8] = b"bftfs evidence 1\n";
 /// Maximum number of proofs. Each is at most two messages, and there is one for each member and
 /// offence.
 const PROOFS_MAX: usize = 256;
@@ -33,24 +33,28 @@ const SEEN_PERIOD: Duration = Duration::from_secs(10);
 
 /// A file with evidence.
 #[derive(Debug, Serialize, Deserialize)]
-pub(crate) struct Proof {
+pub struct Proof {
     /// The cluster to which the signatures belong.
-    pub(crate) cluster: Digest,
+    pub cluster: Digest,
     /// When it was caught, in seconds since the epoch, on this replica's clock.
-    pub(crate) caught: u64,
-    pub(crate) evidence: Evidence,
+    pub caught: u64,
+    /// The signed messages.
+    pub evidence: Evidence,
 }
 
 /// How often a member was caught at something, and when, in seconds since the epoch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Sighting {
-    pub(crate) times: u64,
-    pub(crate) first: u64,
-    pub(crate) last: u64,
+pub struct Sighting {
+    /// How often.
+    pub times: u64,
+    /// The first time.
+    pub first: u64,
+    /// The latest time.
+    pub last: u64,
 }
 
 /// Sightings by member and reason.
-pub(crate) type Seen = BTreeMap<String, BTreeMap<String, Sighting>>;
+pub type Seen = BTreeMap<String, BTreeMap<String, Sighting>>;
 
 /// Keeps evidence on the disk of a running replica.
 #[derive(Debug)]
@@ -167,7 +171,8 @@ fn save(directory: &Path, name: &str, bytes: &[u8]) -> Result<(), DataError> {
     write().map_err(DataError::io("write", &directory.join(name)))
 }
 
-pub(crate) fn read_seen(directory: &Path) -> anyhow::Result<Seen> {
+/// The sightings that are kept in this directory.
+pub fn read_seen(directory: &Path) -> anyhow::Result<Seen> {
     let path = directory.join(SEEN);
     match fs::read(&path) {
         Ok(bytes) => serde_json::from_slice(&bytes)
@@ -178,7 +183,7 @@ pub(crate) fn read_seen(directory: &Path) -> anyhow::Result<Seen> {
 }
 
 /// The names of the proofs in a directory.
-pub(crate) fn proofs(directory: &Path) -> Result<BTreeSet<String>, DataError> {
+pub fn proofs(directory: &Path) -> Result<BTreeSet<String>, DataError> {
     let entries = match fs::read_dir(directory) {
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(BTreeSet::new()),
         entries => entries.map_err(DataError::io("read", directory))?,
@@ -188,7 +193,7 @@ pub(crate) fn proofs(directory: &Path) -> Result<BTreeSet<String>, DataError> {
 }
 
 /// What the accused did, as the end of a sentence.
-pub(crate) fn offence(evidence: &Evidence) -> String {
+pub fn offence(evidence: &Evidence) -> String {
     match evidence {
         Evidence::State(claim, others) => match &others[..] {
             [_] => format!("signed two states after batch {}", claim.seq),
