@@ -8,9 +8,12 @@ root=$(cd "$(dirname "${BASH_SOURCE[0]}")/.." && pwd)
 programs=(bftfs-node bftfs-mount bftfs-certs bftfs-dev bftfs-testbed bftfs-bench)
 
 # What only tests need: Byzantine replicas, rules that can be broken, and the end-to-end tests.
-# Every command of the test profile names the whole workspace and these features. With any other
-# choice, dependencies get other features and are compiled again.
 test_features=bftfs-node/byzantine,bftfs-sim/faults,bftfs-liar/faults,bftfs-dev/e2e
+
+# Cargo gives dependencies the features that the chosen packages and tests need, and compiles them
+# again for each other choice. With these options, any choice gets the features of all tests. The
+# two packages have no library, so they add nothing to --lib.
+workspace_features=(--package=bftfs-{bench,tidy} --features=bftfs-tidy/workspace)
 
 # What scripts/quickstart runs.
 first_programs=(bftfs-node bftfs-mount bftfs-certs bftfs-dev bftfs-bench)
@@ -36,8 +39,27 @@ If you have rustup already:
 MESSAGE
         exit 1
     fi
-    target=$(cargo metadata --manifest-path "$root/Cargo.toml" --format-version 1 --no-deps |
-        sed -n 's/.*"target_directory":"\([^"]*\)".*/\1/p')
+    target=$(cargo_directory target)
+}
+
+# cargo_directory target|build: prints where cargo puts programs, or intermediate files.
+cargo_directory() {
+    cargo metadata --manifest-path "$root/Cargo.toml" --format-version 1 --no-deps |
+        sed -n 's/.*"'"$1"'_directory":"\([^"]*\)".*/\1/p'
+}
+
+# use_build edit|optimised: chooses one of the two builds for tests, after need_rust. Sets
+# `test_build` to its options for cargo, and `built` to the directory of its programs. Both keep
+# their intermediate files in one directory, and so share compiled dependencies.
+use_build() {
+    local shared
+    export BFTFS_BUILD=$1
+    test_build=(--locked --features "$test_features") built=$target/debug
+    [[ $1 == optimised ]] || return 0
+    export RUSTC_WRAPPER=${RUSTC_WRAPPER-$root/scripts/rustc-wrapper}
+    shared=$(cargo_directory build)
+    test_build+=(--config "$root/.cargo/optimised.toml" --config "build.build-dir=\"$shared\"")
+    test_build+=(--target-dir "$target/optimised") built=$target/optimised/debug
 }
 
 # need_commit COMMIT: ends the script, as one that cannot run here, if the clone lacks this commit.

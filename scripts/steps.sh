@@ -4,11 +4,12 @@
 # shellcheck source=scripts/lib.sh
 . "$(dirname "${BASH_SOURCE[0]}")/lib.sh"
 cd "$root" || exit
-export RUSTC_WRAPPER=${RUSTC_WRAPPER-$root/scripts/rustc-wrapper}
 
 child='' background='' listing=no
 # The names of the steps to run. If empty, all run.
 chosen=()
+# The options of cargo that choose what `tests` builds.
+selection=(--workspace)
 # Results are kept in files, because steps also run in the background.
 notes=$(mktemp -d)
 touch "$notes"/{results,failed,missing,reasons}
@@ -155,8 +156,7 @@ step_with() {
 tests() {
     is_due "$1" || return 0
     if command -v cargo-nextest >/dev/null; then
-        step "$1" "$2" cargo nextest run --workspace --features "$test_features" --locked \
-            --filterset "${@:3}"
+        step "$1" "$2" cargo nextest run "${selection[@]}" "${test_build[@]}" --filterset "${@:3}"
     else
         broken "$1" "cargo-nextest is missing: cargo install --locked cargo-nextest"
     fi
@@ -249,8 +249,7 @@ check_text() {
 }
 
 lints() {
-    step lints 40 cargo clippy --workspace --all-targets --features "$test_features" --locked \
-        -- -D warnings
+    step lints 40 cargo clippy --workspace --all-targets "${test_build[@]}" -- -D warnings
 }
 
 # Prints the result and the time of every step, and ends the script.
