@@ -14,6 +14,7 @@ mod messages;
 mod names;
 mod source;
 mod text;
+mod unbuilt;
 mod wildcards;
 
 use source::{Source, tracked};
@@ -72,4 +73,9 @@ fn modules_do_not_import_each_other_in_a_circle() {
 #[test]
 fn no_match_over_operations_or_messages_has_a_wildcard() {
     report(&wildcards::violations(&Source::released()));
+}
+
+#[test]
+fn no_test_is_in_a_target_whose_tests_are_not_built() {
+    report(&unbuilt::violations(&tracked()));
 }
