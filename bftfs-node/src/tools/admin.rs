@@ -212,7 +212,6 @@ enum Command {
 /// Runs a command of an administrator.
 pub(crate) fn run(admin: Admin) -> anyhow::Result<ExitCode> {
     let session = Session::start(&admin.cluster, &admin.cert, &admin.key, admin.timeout)?;
-    let identity = Identity::load(&admin.cert, &admin.key)?;
     if !matches!(admin.command, Command::Approvals { .. } | Command::Withdraw(_)) {
         session.remind();
     }
@@ -225,16 +224,14 @@ pub(crate) fn run(admin: Admin) -> anyhow::Result<ExitCode> {
             session.set(&client, certificate.as_deref(), out.as_deref(), as_before, &rule)
         }
         Command::Revoke { client } => session.revoke(&client),
-        Command::Replica { command } => session.replica(&command, &identity, admin.json),
+        Command::Replica { command } => session.replica(&command, admin.json),
         Command::Approvals { administrators: None } => session.list_requests(admin.json),
         Command::Approvals { administrators: Some(needed) } => session.set_approvals(needed),
-        Command::Approve { changes, unchecked } => {
-            session.approve(&changes, unchecked, &identity, admin.json)
-        }
+        Command::Approve { changes, unchecked } => session.approve(&changes, unchecked, admin.json),
         Command::Guard => session.guard(),
         Command::Log => session.show_log(admin.json),
         Command::Withdraw(which) => session.withdraw(&which),
-        Command::RaiseLevel { level } => session.raise_level(level, &identity, admin.json),
+        Command::RaiseLevel { level } => session.raise_level(level, admin.json),
         Command::Capacity { bytes, inodes, memory } => session.capacity(bytes, inodes, memory),
         Command::Snapshot { command } => session.snapshot(command, admin.json),
         Command::Receipt(receipt) => session.receipt(&receipt, admin.json),
@@ -271,6 +268,7 @@ fn encode(operation: Operation) -> Bytes {
 /// An administrator's connection to the cluster.
 struct Session {
     id: ClientId,
+    identity: Identity,
     file: ClusterFile,
     client: ClientHandle,
     connection: Connection,
@@ -285,12 +283,13 @@ impl Session {
         timeout: Duration,
     ) -> anyhow::Result<Self> {
         let file = ClusterFile::load(cluster)?;
-        let id = Identity::load(certificate, key)?.require_client(&file)?;
+        let identity = Identity::load(certificate, key)?;
+        let id = identity.require_client(&file)?;
         let client = ClientHandle::spawn(cluster, certificate, key)?;
         let readiness = client.ready_blocking(timeout);
         ensure!(readiness.is_ready(), "no quorum within {timeout:?}: {readiness}");
         let connection = Connection::new(&client, timeout, undelegated(timeout));
-        Ok(Self { id, file, client, connection, timeout })
+        Ok(Self { id, identity, file, client, connection, timeout })
     }
 
     /// Closes the session.

@@ -9,7 +9,6 @@ use anyhow::{bail, ensure};
 use bftfs_fs::approvals::REQUESTS_MAX;
 use bftfs_fs::history::HistoryChange;
 use bftfs_fs::{AdminRequest, Errno, Operation};
-use bftfs_net::Identity;
 use bftfs_net::cluster_file::ReplicaMember;
 use bftfs_node_server::period::date;
 use bftfs_proto::Digest;
@@ -166,7 +165,6 @@ impl Session {
         &self,
         numbers: &[String],
         unchecked: bool,
-        identity: &Identity,
         as_json: bool,
     ) -> anyhow::Result<()> {
         let (all, mut changes, mut seen) = (self.requests()?, Vec::new(), BTreeSet::new());
@@ -176,7 +174,7 @@ impl Session {
         let review = self.review(changes.iter().copied())?;
         if let [change] = changes[..] {
             println!("{}", review.summary(change));
-            return self.agree(change, unchecked, identity, as_json);
+            return self.agree(change, unchecked, as_json);
         }
         // These would end the other requests.
         changes.sort_by_key(|change| review.is_of_administrators(change));
@@ -185,7 +183,7 @@ impl Session {
             println!("{}", review.summary(change));
             // It may have ended meanwhile, and must not become a new request.
             let waits = self.requests()?.named(digest(change)).map(drop);
-            let agreed = waits.and_then(|()| self.agree(change, unchecked, identity, as_json));
+            let agreed = waits.and_then(|()| self.agree(change, unchecked, as_json));
             match agreed.map_err(anyhow::Error::downcast::<Requested>) {
                 Ok(()) => made += 1,
                 Err(Ok(requested)) => waiting.push(requested),
@@ -203,20 +201,14 @@ impl Session {
         last.map_or(Ok(()), |requested| Err(requested.into()))
     }
 
-    fn agree(
-        &self,
-        change: &Operation,
-        unchecked: bool,
-        identity: &Identity,
-        as_json: bool,
-    ) -> anyhow::Result<()> {
+    fn agree(&self, change: &Operation, unchecked: bool, as_json: bool) -> anyhow::Result<()> {
         if let Operation::SetReplica { replica, key, address, former } = *change {
             let new = key.map(|key| ReplicaMember { key, address });
             let file = self.agreed()?.file;
             // Whoever asked may have left out this check.
             new.map_or(Ok(()), |new| replicas::check(&file, replica, new))?;
             if !unchecked {
-                self.check_answers(&file, identity, replica, new)?;
+                self.check_answers(&file, replica, new)?;
             }
             self.change_replica(replica, key, address, former)
         } else if let Operation::SetClient { client, record } = change {
@@ -230,7 +222,7 @@ impl Session {
         } else if let Operation::SetCapacity { bytes, inodes, memory_bytes } = *change {
             self.capacity(bytes, inodes, memory_bytes)
         } else if let Operation::RaiseLevel { level } = *change {
-            self.raise_level(level, identity, as_json)
+            self.raise_level(level, as_json)
         } else if let Operation::ChangeHistory(change) = change {
             if let HistoryChange::Take { .. } = change {
                 self.gather()?;

@@ -3,8 +3,7 @@
 
 use anyhow::{Context as _, bail};
 use bftfs_fs::{Errno, Operation, Response, level_approval};
-use bftfs_net::Identity;
-use bftfs_proto::types::{ClientId, ReplicaId};
+use bftfs_proto::types::ReplicaId;
 use serde_json::json;
 
 use super::approvals::{Requested, digest};
@@ -16,15 +15,10 @@ pub(super) const WARNING: &str = "a replica that still runs an older program cou
 
 impl Session {
     /// Raises the level, or records that this administrator asks for that.
-    pub(super) fn raise_level(
-        &self,
-        level: u32,
-        identity: &Identity,
-        as_json: bool,
-    ) -> anyhow::Result<()> {
+    pub(super) fn raise_level(&self, level: u32, as_json: bool) -> anyhow::Result<()> {
         let (agreed, below) = match self.try_raise(level)? {
             Some(raised) => raised,
-            None => self.ask_for_level(level, identity)?,
+            None => self.ask_for_level(level)?,
         };
         if as_json {
             if !below.is_empty() {
@@ -56,22 +50,17 @@ impl Session {
     }
 
     /// Records this administrator's approval if too few others ask for the level.
-    fn ask_for_level(
-        &self,
-        level: u32,
-        identity: &Identity,
-    ) -> anyhow::Result<(u32, Vec<ReplicaId>)> {
+    fn ask_for_level(&self, level: u32) -> anyhow::Result<(u32, Vec<ReplicaId>)> {
         let change = Operation::RaiseLevel { level };
         let requests = self.requests()?;
-        let own = identity.require_client(&self.file)?;
-        let (asked, needed) = (requests.others(own, &change) + 1, requests.needed);
+        let (asked, needed) = (requests.others(self.id, &change) + 1, requests.needed);
         if asked >= needed {
             bail!(
                 "the level was not raised: all but f replicas must have reported level {level}. \
                  Upgrade more of them; `bftfs-node status` on an upgraded one names the rest"
             );
         }
-        self.approve_level(own, level)?;
+        self.approve_level(level)?;
         // Another administrator may have asked meanwhile.
         self.try_raise(level)?.ok_or_else(|| {
             eprintln!("when the level is raised, {WARNING}");
@@ -79,13 +68,13 @@ impl Session {
         })
     }
 
-    fn approve_level(&self, own: ClientId, level: u32) -> anyhow::Result<()> {
-        let known = self.clients()?.into_iter().find(|known| known.id == own);
+    fn approve_level(&self, level: u32) -> anyhow::Result<()> {
+        let known = self.clients()?.into_iter().find(|known| known.id == self.id);
         let record = known.context(NO_ADMINISTRATOR)?.client;
-        match self.request(level_approval(own, record.clone(), level)) {
+        match self.request(level_approval(self.id, record.clone(), level)) {
             Err(error) => error.downcast::<Requested>().map(drop),
             // One administrator suffices by now, so the name was changed.
-            Ok(Ok(_)) => self.write_client(own, &record),
+            Ok(Ok(_)) => self.write_client(self.id, &record),
             Ok(Err(errno)) => bail!("the approval was not recorded: {errno}"),
         }
     }

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
 use bftfs_fs::{Call, Credentials, Operation};
-use bftfs_net::{ClusterFile, Event, Identity, Links};
+use bftfs_net::{ClusterFile, Event, Links};
 use bftfs_proto::config::quorum;
 use bftfs_proto::engine::To;
 use bftfs_proto::message::{Message, Read, Tag};
@@ -26,11 +26,10 @@ impl Session {
     pub(super) fn check_presence(
         &self,
         file: &ClusterFile,
-        identity: &Identity,
         excused: Option<ReplicaId>,
     ) -> anyhow::Result<()> {
         let others = file.cluster().ids().filter(|id| Some(*id) != excused).collect();
-        let absent = self.absent(file, identity, others, None, 0)?;
+        let absent = self.absent(file, others, None, 0)?;
         ensure!(
             absent.is_empty(),
             "{}. One replica may be away only if all others work",
@@ -45,14 +44,13 @@ impl Session {
     pub(super) fn check_quorum(
         &self,
         next: &ClusterFile,
-        identity: &Identity,
         changed: ReplicaId,
     ) -> anyhow::Result<()> {
         let n = next.replicas.len();
         let all: BTreeSet<_> = (0..).map(ReplicaId).take(n).collect();
         // A single replica refuses its change by itself, and says why.
         let spare = if n == 1 { 1 } else { n - quorum(n) };
-        let absent = self.absent(next, identity, all, Some(changed), spare)?;
+        let absent = self.absent(next, all, Some(changed), spare)?;
         ensure!(
             absent.len() <= spare,
             "the change of replica {changed} would leave no quorum ({} of {n}), and then it could \
@@ -71,7 +69,6 @@ impl Session {
     fn absent(
         &self,
         file: &ClusterFile,
-        identity: &Identity,
         mut silent: BTreeSet<ReplicaId>,
         newcomer: Option<ReplicaId>,
         spare: usize,
@@ -83,7 +80,7 @@ impl Session {
         };
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
         runtime.block_on(async {
-            let (links, _, mut events) = Links::client(file, identity)?;
+            let (links, _, mut events) = Links::client(file, &self.identity)?;
             let mut again = interval(PERIOD);
             let enough_answer = async {
                 while silent.len() > spare {

@@ -22,9 +22,9 @@ use anyhow::{Context as _, ensure};
 use bftfs_certs::{
     ADMIN, BACKDATING, Subject, cluster_path, forget_keys, leaf_paths, replace_replica,
 };
+use bftfs_net::ClusterFile;
 use bftfs_net::identity::Certificate;
 use bftfs_net::input::{parse_days, parse_duration};
-use bftfs_net::{ClusterFile, Identity};
 use bftfs_proto::types::ReplicaId;
 use clap::Args;
 use humantime::format_duration;
@@ -122,7 +122,6 @@ enum State {
 /// What is done for one replica. Each visit begins with a new session and the present members.
 struct Visit<'a> {
     options: &'a Refresh,
-    identity: Identity,
     session: Session,
     agreed: Agreed,
 }
@@ -130,7 +129,6 @@ struct Visit<'a> {
 impl<'a> Visit<'a> {
     fn begin(options: &'a Refresh) -> anyhow::Result<Self> {
         let (certificate, key) = leaf_paths(&options.dir, &Subject::Client(options.admin.clone()));
-        let identity = Identity::load(&certificate, &key)?;
         let cluster = cluster_path(&options.dir);
         let session = Session::start(&cluster, &certificate, &key, TIMEOUT)?;
         let agreed = session.agreed()?;
@@ -139,7 +137,7 @@ impl<'a> Visit<'a> {
             session.write_members(&agreed.file.members),
             "the last change of a replica is not in effect yet: run the round again"
         );
-        Ok(Self { options, identity, session, agreed })
+        Ok(Self { options, session, agreed })
     }
 
     fn next(&self) -> anyhow::Result<Option<(ReplicaId, State)>> {
@@ -170,8 +168,8 @@ impl<'a> Visit<'a> {
         let started = Instant::now();
         let Agreed { file, .. } = &self.agreed;
         let absent = (state != State::Due).then_some(replica);
-        self.session.check_presence(file, &self.identity, absent)?;
-        if state != State::Awaited || answers(file, &self.identity, replica).is_err() {
+        self.session.check_presence(file, absent)?;
+        if state != State::Awaited || answers(&self.session, file, replica).is_err() {
             self.give_key(replica)?;
         }
         self.tell(replica, "answers with its new key, and fetches the state");
@@ -217,7 +215,7 @@ impl<'a> Visit<'a> {
         );
         next.replicas[replica.0 as usize] = new;
         let started = Instant::now();
-        while let Err(silent) = answers(&next, &self.identity, replica) {
+        while let Err(silent) = answers(&self.session, &next, replica) {
             ensure!(started.elapsed() < *patience, silent);
             sleep(PERIOD);
         }

@@ -12,7 +12,7 @@ use bftfs_fs::{Errno, Operation, Response};
 use bftfs_net::cluster_file::ReplicaMember;
 use bftfs_net::hosts::Place;
 use bftfs_net::identity::{Certificate, dns_names};
-use bftfs_net::{ClusterFile, Identity, Links};
+use bftfs_net::{ClusterFile, Links};
 use bftfs_proto::Digest;
 use bftfs_proto::auth::PublicKey;
 use bftfs_proto::config::REPLICAS_MAX;
@@ -90,24 +90,19 @@ pub(super) struct Agreed {
 }
 
 impl Session {
-    pub(super) fn replica(
-        &self,
-        command: &Command,
-        identity: &Identity,
-        as_json: bool,
-    ) -> anyhow::Result<()> {
+    pub(super) fn replica(&self, command: &Command, as_json: bool) -> anyhow::Result<()> {
         match command {
             Command::List => self.list_replicas(as_json),
-            Command::Set(change) => self.set_replica(change, identity),
-            Command::Add(addition) => self.add_replica(addition, identity),
+            Command::Set(change) => self.set_replica(change),
+            Command::Add(addition) => self.add_replica(addition),
             Command::Remove { replica, unchecked } => {
-                self.remove_replica(ReplicaId(*replica), *unchecked, identity)
+                self.remove_replica(ReplicaId(*replica), *unchecked)
             }
         }
     }
 
     /// Adds a replica after the last one.
-    fn add_replica(&self, addition: &Addition, identity: &Identity) -> anyhow::Result<()> {
+    fn add_replica(&self, addition: &Addition) -> anyhow::Result<()> {
         let Agreed { file, awaited } = self.agreed()?;
         let replica = ReplicaId(u32::try_from(file.count())?);
         let key = Certificate::load(&addition.certificate)?.key;
@@ -118,18 +113,13 @@ impl Session {
         check_awaited(awaited)?;
         if !addition.unchecked {
             check_name(&addition.certificate, replica)?;
-            self.check_answers(&file, identity, replica, Some(new))?;
+            self.check_answers(&file, replica, Some(new))?;
         }
         self.change_replica(replica, Some(key), new.address, None)
     }
 
     /// Removes the last replica.
-    fn remove_replica(
-        &self,
-        replica: ReplicaId,
-        unchecked: bool,
-        identity: &Identity,
-    ) -> anyhow::Result<()> {
+    fn remove_replica(&self, replica: ReplicaId, unchecked: bool) -> anyhow::Result<()> {
         let Agreed { file, awaited } = self.agreed()?;
         let n = file.count();
         let last = ReplicaId(u32::try_from(n)? - 1);
@@ -142,7 +132,7 @@ impl Session {
         ensure!(n > 4, "{n} replicas are the fewest that can tolerate a faulty one");
         check_awaited(awaited.filter(|awaited| *awaited != replica))?;
         if !unchecked {
-            self.check_answers(&file, identity, replica, None)?;
+            self.check_answers(&file, replica, None)?;
         }
         let ReplicaMember { key, address } = file.replicas[replica.0 as usize];
         self.change_replica(replica, None, address, Some(key))
@@ -153,7 +143,6 @@ impl Session {
     pub(super) fn check_answers(
         &self,
         file: &ClusterFile,
-        identity: &Identity,
         replica: ReplicaId,
         new: Option<ReplicaMember>,
     ) -> anyhow::Result<()> {
@@ -172,9 +161,9 @@ impl Session {
             known.is_none_or(|known| known.key != new.key && known.address != new.address)
         };
         if new.is_some_and(is_new_machine) {
-            answers(&next, identity, replica)?;
+            answers(self, &next, replica)?;
         }
-        self.check_quorum(&next, identity, replica)
+        self.check_quorum(&next, replica)
     }
 
     /// Checks that all other replicas answer. While one more or one less counts, there may be no
@@ -233,7 +222,7 @@ impl Session {
         Ok(())
     }
 
-    fn set_replica(&self, change: &Change, identity: &Identity) -> anyhow::Result<()> {
+    fn set_replica(&self, change: &Change) -> anyhow::Result<()> {
         let Agreed { file, awaited } = self.agreed()?;
         let replica = ReplicaId(change.replica);
         check_file(&file)?;
@@ -253,7 +242,7 @@ impl Session {
         check_awaited(awaited.filter(|awaited| *awaited != replica))?;
         if !change.unchecked {
             change.certificate.iter().try_for_each(|path| check_name(path, replica))?;
-            self.check_answers(&file, identity, replica, Some(new))?;
+            self.check_answers(&file, replica, Some(new))?;
         }
         self.change_replica(replica, Some(new.key), new.address, Some(known.key))
     }
@@ -428,13 +417,13 @@ pub(super) fn check(
 
 /// Checks that a replica answers as `file` describes it.
 pub(super) fn answers(
+    session: &Session,
     file: &ClusterFile,
-    identity: &Identity,
     replica: ReplicaId,
 ) -> anyhow::Result<()> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     runtime.block_on(async {
-        let (links, _, _events) = Links::client(file, identity)?;
+        let (links, _, _events) = Links::client(file, &session.identity)?;
         let reached = async {
             while !links.has_reached(replica) {
                 tokio::time::sleep(PERIOD / 10).await;
