@@ -24,7 +24,8 @@ use signal_hook::flag::register_conditional_default;
 use tracing_subscriber::EnvFilter;
 use tracing_subscriber::fmt::writer::BoxMakeWriter;
 
-use crate::tools::admin::{self, Admin, Refresh};
+use crate::tools::admin::commands::dispatch::{self, Admin};
+use crate::tools::admin::commands::refresh::{Refresh, refresh};
 use crate::tools::backup::{self, Backup, Restore};
 use crate::tools::salvage::{self, Wanted};
 use crate::tools::{evidence, export, format, inspect, scrub, status};
@@ -381,8 +382,8 @@ fn execute(command: Command) -> anyhow::Result<ExitCode> {
                 return Ok(ExitCode::FAILURE);
             }
         }
-        Command::Admin(admin) => return admin::run(admin),
-        Command::Refresh(options) => admin::refresh(&options)?,
+        Command::Admin(admin) => return dispatch::run(admin),
+        Command::Refresh(options) => refresh(&options)?,
         Command::Scrub { socket, remove_unknown } => {
             if !scrub::scrub(&socket, remove_unknown)? {
                 return Ok(ExitCode::FAILURE);

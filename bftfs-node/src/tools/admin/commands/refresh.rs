@@ -30,8 +30,9 @@ use clap::Args;
 use humantime::format_duration;
 use serde_json::json;
 
-use super::Session;
-use super::replicas::{Agreed, answers};
+use super::replicas::{answers, submit, votes_within, write_members};
+use crate::tools::admin::connection::Session;
+use crate::tools::admin::connection::replicas::Agreed;
 
 /// How long to wait for the replicas, and for each of their replies.
 const TIMEOUT: Duration = Duration::from_secs(30);
@@ -134,7 +135,7 @@ impl<'a> Visit<'a> {
         let agreed = session.agreed()?;
         // The new replicas get a copy.
         ensure!(
-            session.write_members(&agreed.file.members),
+            write_members(&session, &agreed.file.members),
             "the last change of a replica is not in effect yet: run the round again"
         );
         Ok(Self { options, session, agreed })
@@ -174,7 +175,7 @@ impl<'a> Visit<'a> {
         }
         self.tell(replica, "answers with its new key, and fetches the state");
         ensure!(
-            self.session.votes_within(replica, self.options.patience)?,
+            votes_within(&self.session, replica, self.options.patience)?,
             "replica {replica} does not vote yet: its log says why. Run the round again to go on \
              waiting"
         );
@@ -221,7 +222,7 @@ impl<'a> Visit<'a> {
         }
         // Whoever has the keys of several replicas can forge the answers of the cluster.
         forget_keys(dir, replica)?;
-        self.session.submit(replica, Some(new.key), new.address, Some(known.key))
+        submit(&self.session, replica, Some(new.key), new.address, Some(known.key))
     }
 
     fn tell(&self, replica: ReplicaId, what: &str) {

@@ -1,85 +1,42 @@
 //! Says what a change does, in terms of the present names, paths and sizes.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
 
-use bftfs_fs::history::{History, HistoryChange, HistoryQuestion};
-use bftfs_fs::registry::PATHS_MAX;
-use bftfs_fs::{Capacity, Ino, Operation, RegisteredClient, Response};
+use bftfs_fs::history::{History, HistoryChange};
+use bftfs_fs::{Capacity, IdRange, Operation, RegisteredClient};
+use bftfs_node_server::history::quoted_path;
 use bftfs_proto::Digest;
 use bftfs_proto::types::ClientId;
-use bytes::Bytes;
 use indicatif::BinaryBytes;
 
-use super::approvals::rule;
-use super::clients::{KnownClient, is_admin, name_of};
-use super::guard::GUARDED;
-use super::level::WARNING;
-use super::{Session, history};
+use super::history;
+use crate::tools::admin::connection::clients::{KnownClient, Paths, is_admin, name_of};
 
-/// The paths of directories, without the first `/`.
-pub(super) type Paths = BTreeMap<Ino, Bytes>;
+/// What guarding means.
+pub(crate) const GUARDED: &str = "approvals also cover the access of clients and the capacity, and \
+                                  changes are logged";
+/// What raising the level costs.
+pub(crate) const WARNING: &str = "a replica that still runs an older program counts as \
+                                  faulty, until it is upgraded";
 
 /// As much of the present state as some changes concern.
 #[derive(Default)]
-pub(super) struct Review {
-    pub(super) clients: Vec<KnownClient>,
-    pub(super) paths: Paths,
-    pub(super) history: Option<History>,
-    pub(super) capacity: Option<Capacity>,
+pub(crate) struct Review {
+    pub(crate) clients: Vec<KnownClient>,
+    pub(crate) paths: Paths,
+    pub(crate) history: Option<History>,
+    pub(crate) capacity: Option<Capacity>,
     /// The bytes, inodes and memory of that capacity that are reserved.
-    pub(super) reserved: [u64; 3],
-}
-
-impl Session {
-    pub(super) fn review<'a>(
-        &self,
-        changes: impl IntoIterator<Item = &'a Operation>,
-    ) -> anyhow::Result<Review> {
-        let (clients, mut review, mut records) = (self.clients()?, Review::default(), Vec::new());
-        for change in changes {
-            if let Operation::SetClient { client, record } = change {
-                records.push(record);
-                records.extend(clients.iter().find(|it| it.id == *client).map(|it| &it.client));
-            } else if matches!(change, Operation::ChangeHistory(_)) && review.history.is_none() {
-                review.history = Some(self.history()?);
-            } else if matches!(change, Operation::SetCapacity { .. }) && review.capacity.is_none() {
-                review.capacity = Some(self.read_capacity()?);
-                review.reserved = self.reserved();
-            }
-        }
-        Ok(Review { paths: self.paths(records)?, clients, ..review })
-    }
-
-    /// The paths of the subtrees in these records, as far as the replicas find them. Below level 4
-    /// they find none.
-    pub(super) fn paths<'a>(
-        &self,
-        records: impl IntoIterator<Item = &'a RegisteredClient>,
-    ) -> anyhow::Result<Paths> {
-        let subtrees = records.into_iter().filter_map(|it| it.rule.as_ref()?.subtree);
-        let (mut left, mut paths) = (subtrees.collect::<BTreeSet<_>>(), Paths::new());
-        while !left.is_empty() {
-            let asked: Vec<_> = left.iter().copied().take(PATHS_MAX).collect();
-            let question = HistoryQuestion::Paths { directories: asked.clone() };
-            let Ok(Response::Paths(found)) = self.send(Operation::AskHistory(question))? else {
-                break;
-            };
-            // The search may have ended after the last one that it found, or in the first.
-            let tried = found.iter().rposition(Option::is_some).unwrap_or(0);
-            left = left.into_iter().skip(tried + 1).collect();
-            paths.extend(asked.into_iter().zip(found).filter_map(|(ino, it)| Some((ino, it?))));
-        }
-        Ok(paths)
-    }
+    pub(crate) reserved: [u64; 3],
 }
 
 impl Review {
-    pub(super) fn name(&self, id: ClientId) -> String {
+    pub(crate) fn name(&self, id: ClientId) -> String {
         name_of(&self.clients, id)
     }
 
     /// Whether a change concerns who approves, or how many.
-    pub(super) fn is_of_administrators(&self, change: &Operation) -> bool {
+    pub(crate) fn is_of_administrators(&self, change: &Operation) -> bool {
         let Operation::SetClient { client, record } = change else {
             return matches!(change, Operation::SetApprovals { .. });
         };
@@ -87,7 +44,7 @@ impl Review {
     }
 
     /// Says what an administrator approves.
-    pub(super) fn summary(&self, change: &Operation) -> String {
+    pub(crate) fn summary(&self, change: &Operation) -> String {
         if let Operation::SetClient { client, mut record } = change.clone() {
             if record.name.is_empty() {
                 record.name = self.name(client);
@@ -121,11 +78,11 @@ fn bounds(bytes: Option<u64>, inodes: Option<u64>, memory_bytes: Option<u64>) ->
 
 fn with_key(id: ClientId, client: RegisteredClient, paths: &Paths) -> String {
     let key = client.key.map(|key| format!(", key {}", Digest(key.0))).unwrap_or_default();
-    format!("{}{key}", KnownClient { id, client, listed_only: false }.shown(paths))
+    format!("{}{key}", shown(&KnownClient { id, client, listed_only: false }, paths))
 }
 
 /// As [`describe`], with the names of the first administrators, which their records lack.
-pub(super) fn describe_among(
+pub(crate) fn describe_among(
     clients: &[KnownClient],
     change: &Operation,
     before: Option<&History>,
@@ -147,7 +104,7 @@ pub(super) fn describe_among(
 }
 
 /// The field `what` of JSON, with keys and plain numbers. See [`history::describe`] for `before`.
-pub(super) fn describe(change: &Operation, before: Option<&History>) -> String {
+pub(crate) fn describe(change: &Operation, before: Option<&History>) -> String {
     if let Operation::SetReplica { replica, key, address, former } = change {
         match (key, former) {
             (None, _) => format!("remove replica {replica}"),
@@ -177,4 +134,53 @@ pub(super) fn describe(change: &Operation, before: Option<&History>) -> String {
     } else {
         change.name().to_owned()
     }
+}
+
+pub(crate) fn rule(needed: u32) -> String {
+    match needed {
+        1 => "one administrator changes replicas and administrators".to_owned(),
+        _ => format!(
+            "{needed} administrators have to ask for a change of replicas, administrators, \
+             schedules or periods, to remove a snapshot, and to raise the level"
+        ),
+    }
+}
+
+/// One line with a client's name and rule.
+pub(crate) fn shown(known: &KnownClient, paths: &Paths) -> String {
+    let mut line = String::new();
+    write(known, &mut line, paths).expect("a string takes all");
+    line
+}
+
+fn write(known: &KnownClient, f: &mut impl fmt::Write, paths: &Paths) -> fmt::Result {
+    write!(f, "client {} \"{}\": ", known.id, known.client.name)?;
+    let Some(rule) = &known.client.rule else { return f.write_str("revoked") };
+    f.write_str(if rule.read_only { "read-only" } else { "read-write" })?;
+    match rule.subtree {
+        Some(top) => write!(f, ", within directory {top}")?,
+        None => f.write_str(", the whole file system")?,
+    }
+    if let Some(path) = rule.subtree.and_then(|top| paths.get(&top)) {
+        write!(f, " {}", quoted_path(path))?;
+    }
+    for (what, ranges) in [("user", &rule.uids), ("group", &rule.gids)] {
+        let ranges: Vec<_> =
+            ranges.iter().map(|IdRange { first, last }| format!("{first}-{last}")).collect();
+        if ranges.is_empty() {
+            write!(f, ", as any {what}")?;
+        } else {
+            write!(f, ", as {what}s {}", ranges.join(" "))?;
+        }
+    }
+    if let Some((uid, gid)) = rule.squash {
+        write!(f, ", root acts as {uid}:{gid}")?;
+    }
+    if rule.admin {
+        f.write_str(", administrator")?;
+    }
+    if known.listed_only {
+        f.write_str(" (only in the cluster file)")?;
+    }
+    Ok(())
 }

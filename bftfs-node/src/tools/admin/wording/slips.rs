@@ -1,19 +1,14 @@
 //! Warnings about changes that are valid, but probably not what was meant.
 
-use std::path::Path;
-
 use bftfs_fs::history::{History, HistoryChange, is_snapshot_name};
 use bftfs_fs::{Capacity, Operation};
-use bftfs_net::identity::dns_names;
 use bftfs_node_server::history::quoted_path;
 use bftfs_node_server::period::Period;
 use indicatif::BinaryBytes;
 
-use super::Session;
-use super::approvals::Requested;
-use super::clients::is_admin;
-use super::requests::Requests;
 use super::review::Review;
+use crate::tools::admin::connection::clients::is_admin;
+use crate::tools::admin::connection::requests::Requests;
 
 /// A smaller size was probably typed without its unit.
 const LIKELY_BYTES_MIN: u64 = 1 << 20;
@@ -21,10 +16,10 @@ const NO_UNIT: &str = " (a number without a unit means bytes)";
 /// Shorter names often differ in one letter on purpose.
 const MISTYPED_BYTES_MIN: usize = 5;
 
-pub(super) struct Slip {
-    pub(super) what: String,
+pub(crate) struct Slip {
+    pub(crate) what: String,
     /// What undoes the change once it is made.
-    undo: String,
+    pub(crate) undo: String,
 }
 
 impl Slip {
@@ -32,9 +27,8 @@ impl Slip {
         Self { what, undo: format!("`bftfs-node admin {command}`") }
     }
 
-    /// A certificate that was made for another name than that of its client.
-    pub(super) fn of_certificate(certificate: &Path, name: &str) -> Option<Self> {
-        let names = dns_names(certificate).ok()?;
+    /// A certificate with these DNS names that was made for another name than that of its client.
+    pub(crate) fn of_certificate(names: &[String], name: &str) -> Option<Self> {
         let owner =
             names.iter().find_map(|it| it.strip_prefix("client-")?.strip_suffix(".bftfs"))?;
         let what =
@@ -42,42 +36,23 @@ impl Slip {
         (owner != name).then(|| Self::new(what, &format!("set {name} --certificate RIGHT-FILE")))
     }
 
-    /// Tells of it after the change was requested, or else made.
-    pub(super) fn warn(&self, requested: Option<&Requested>) {
-        let withdraw = |it: &Requested| format!("`bftfs-node admin withdraw {}`", it.change);
-        let undo = requested.map_or_else(|| self.undo.clone(), withdraw);
-        eprintln!("warning: {}. To undo this, run {undo}", self.what);
-    }
-}
-
-impl Session {
-    /// The slips in a change that is about to be sent.
-    pub(super) fn slips(&self, change: &Operation, all: &Requests) -> anyhow::Result<Vec<Slip>> {
-        use Operation::{ChangeHistory, SetApprovals, SetCapacity};
-        if !matches!(change, ChangeHistory(_) | SetApprovals { .. } | SetCapacity { .. }) {
-            return Ok(Vec::new());
-        }
-        Ok(self.review([change])?.slips(change, all))
-    }
-}
-
-impl Review {
-    pub(super) fn slips(&self, change: &Operation, all: &Requests) -> Vec<Slip> {
+    /// The slips in a change, beside `all` requests.
+    pub(crate) fn of_change(review: &Review, change: &Operation, all: &Requests) -> Vec<Self> {
         if let Operation::SetCapacity { bytes, inodes, memory_bytes } = *change
-            && let Some(now) = &self.capacity
+            && let Some(now) = &review.capacity
         {
-            of_capacity([bytes, inodes, memory_bytes], now, self.reserved)
-        } else if let (Operation::ChangeHistory(change), Some(now)) = (change, &self.history) {
+            of_capacity([bytes, inodes, memory_bytes], now, review.reserved)
+        } else if let (Operation::ChangeHistory(change), Some(now)) = (change, &review.history) {
             of_history(change, now, all)
         } else if let Operation::SetApprovals { needed: needed @ 2.. } = *change
             && needed != all.needed
-            && self.clients.iter().filter(|it| is_admin(&it.client)).count() == needed as usize
+            && review.clients.iter().filter(|it| is_admin(&it.client)).count() == needed as usize
         {
             let what = format!(
                 "all {needed} administrators are needed, so until another is appointed, one lost \
                  key stops all approvals"
             );
-            vec![Slip::new(what, &format!("approvals {}", all.needed))]
+            vec![Self::new(what, &format!("approvals {}", all.needed))]
         } else {
             Vec::new()
         }

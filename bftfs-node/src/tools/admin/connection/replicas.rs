@@ -1,18 +1,19 @@
-//! Which replicas take part in the agreement, as a client can see it.
+//! Which replicas the cluster has, and which take part in the agreement, as a client can see it.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use anyhow::{Context as _, ensure};
-use bftfs_fs::{Call, Credentials, Operation};
+use anyhow::{Context as _, bail, ensure};
+use bftfs_fs::{Call, Credentials, Errno, Operation, Response};
 use bftfs_net::{ClusterFile, Event, Links};
 use bftfs_proto::config::quorum;
 use bftfs_proto::engine::To;
+use bftfs_proto::members::Members;
 use bftfs_proto::message::{Message, Read, Tag};
 use bftfs_proto::types::{Principal, ReplicaId};
 use tokio::time::{interval, timeout};
 
-use super::Session;
+use super::{NO_ADMINISTRATOR, Session};
 
 /// How long the replicas have to answer.
 const PATIENCE: Duration = Duration::from_secs(10);
@@ -21,9 +22,36 @@ const PERIOD: Duration = Duration::from_millis(200);
 /// A client numbers its reads from 1.
 const NUMBER: u64 = 0;
 
+/// The replicas as the cluster has agreed on them.
+pub(crate) struct Agreed {
+    pub(crate) file: ClusterFile,
+    /// The one that was changed last, until it votes again.
+    pub(crate) awaited: Option<ReplicaId>,
+}
+
 impl Session {
+    pub(crate) fn agreed(&self) -> anyhow::Result<Agreed> {
+        let (members, awaited): (Members, _) = match self.send(Operation::ListReplicas)? {
+            Ok(Response::Replicas { members, awaited }) => (members, awaited),
+            Err(Errno::EPERM) => bail!(NO_ADMINISTRATOR),
+            Err(errno) => bail!("cannot list the replicas: {errno}"),
+            Ok(_) => bail!("the replicas sent an unexpected reply"),
+        };
+        let mut file = self.file.clone();
+        file.follow(&members);
+        if file.is_joint() {
+            // An administrator may share the file with a replica that waits for its place.
+            let agreed = file.cluster().replicas;
+            file.replicas.truncate(agreed.len());
+            file.replicas.iter_mut().zip(agreed).for_each(|(replica, key)| replica.key = key);
+            file.replaces.clear();
+            file.joins = false;
+        }
+        Ok(Agreed { file, awaited })
+    }
+
     /// Checks that all replicas except `excused` take part in the agreement.
-    pub(super) fn check_presence(
+    pub(crate) fn check_presence(
         &self,
         file: &ClusterFile,
         excused: Option<ReplicaId>,
@@ -41,7 +69,7 @@ impl Session {
     /// Checks that the replicas of `next` have a quorum once `changed` is changed. What has its
     /// place now has no say. It counts only if it already answers with its next key at its next
     /// address: without a quorum, nobody can correct those.
-    pub(super) fn check_quorum(
+    pub(crate) fn check_quorum(
         &self,
         next: &ClusterFile,
         changed: ReplicaId,

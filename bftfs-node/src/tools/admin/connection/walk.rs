@@ -18,10 +18,10 @@ const AHEAD_ENTRIES_MAX: u64 = 128;
 const AHEAD_DEPTH_MAX: usize = 12;
 
 /// A name in the tree.
-pub(super) struct Visit {
-    pub(super) path: Vec<u8>,
+pub(crate) struct Visit {
+    pub(crate) path: Vec<u8>,
     /// Without an atime, which would only be the snapshot's time.
-    pub(super) file: Attributes,
+    pub(crate) file: Attributes,
 }
 
 struct Child {
@@ -39,7 +39,7 @@ struct Level {
     rest: Values<(Bytes, Attributes)>,
 }
 
-pub(super) struct Walk<'a> {
+pub(crate) struct Walk<'a> {
     past: Past<'a>,
     path: Vec<u8>,
     levels: Vec<Level>,
@@ -47,14 +47,14 @@ pub(super) struct Walk<'a> {
 
 impl<'a> Walk<'a> {
     /// Begins with `top` itself, under this name.
-    pub(super) fn new(past: Past<'a>, name: &[u8], top: Option<Attributes>) -> Self {
+    pub(crate) fn new(past: Past<'a>, name: &[u8], top: Option<Attributes>) -> Self {
         let top = top.map(|file| Ok((Bytes::copy_from_slice(name), without_atime(file))));
         let level =
             Level { path_bytes: 0, ahead: VecDeque::new(), rest: Box::new(top.into_iter()) };
         Self { past, path: Vec::new(), levels: vec![level] }
     }
 
-    pub(super) fn step(&mut self) -> anyhow::Result<Option<Visit>> {
+    pub(crate) fn step(&mut self) -> anyhow::Result<Option<Visit>> {
         let Some(Child { name, file, listing }) = self.next_child()? else { return Ok(None) };
         self.path.extend_from_slice(&name);
         let path = self.path.clone();

@@ -17,14 +17,14 @@ use clap::builder::{OsStringValueParser, TypedValueParser};
 use super::Session;
 use crate::tools::text::shown;
 
-pub(super) const UNEXPECTED: &str = "the replicas sent an unexpected reply";
+pub(crate) const UNEXPECTED: &str = "the replicas sent an unexpected reply";
 
 /// A path from the root of the file system.
 #[derive(Clone)]
-pub(super) struct Names(pub(super) Vec<Bytes>);
+pub(crate) struct Names(pub(crate) Vec<Bytes>);
 
 impl Names {
-    pub(super) fn parser() -> impl TypedValueParser<Value = Self> {
+    pub(crate) fn parser() -> impl TypedValueParser<Value = Self> {
         OsStringValueParser::new().try_map(|path| Self::parse(&path))
     }
 
@@ -39,28 +39,28 @@ impl Names {
         Ok(Self(names.into_iter().map(Bytes::copy_from_slice).collect()))
     }
 
-    pub(super) fn absolute(&self) -> Vec<u8> {
+    pub(crate) fn absolute(&self) -> Vec<u8> {
         [b"/", &self.0.join(&b'/')[..]].concat()
     }
 
     /// The path from the parent directory.
-    pub(super) fn last(&self) -> Vec<u8> {
+    pub(crate) fn last(&self) -> Vec<u8> {
         [&b"./"[..], self.0.last().map_or(&[][..], |name| &name[..])].concat()
     }
 }
 
 /// One snapshot.
 #[derive(Clone, Copy)]
-pub(super) struct Past<'a> {
-    pub(super) session: &'a Session,
-    pub(super) snapshot: &'a SnapshotInfo,
+pub(crate) struct Past<'a> {
+    pub(crate) session: &'a Session,
+    pub(crate) snapshot: &'a SnapshotInfo,
 }
 
 /// A read that is under way.
-pub(super) struct Pending(Receiver<Result<Outcome, Failure>>);
+pub(crate) struct Pending(Receiver<Result<Outcome, Failure>>);
 
 impl<'a> Past<'a> {
-    pub(super) fn named(
+    pub(crate) fn named(
         session: &'a Session,
         history: &'a History,
         name: &str,
@@ -71,12 +71,12 @@ impl<'a> Past<'a> {
         Ok(Self { session, snapshot })
     }
 
-    pub(super) fn start(self, read: Operation) -> Pending {
+    pub(crate) fn start(self, read: Operation) -> Pending {
         self.submit(read.at(self.snapshot.number).expect("snapshots answer this read"))
     }
 
     /// Asks for the first page of a file's runs.
-    pub(super) fn runs(self, ino: Ino) -> Pending {
+    pub(crate) fn runs(self, ino: Ino) -> Pending {
         let snapshot = Some(self.snapshot.number);
         self.submit(Operation::AskHistory(HistoryQuestion::Authors { ino, snapshot, skip: 0 }))
     }
@@ -89,13 +89,13 @@ impl<'a> Past<'a> {
     }
 
     /// Starts the longest possible read of contents.
-    pub(super) fn read(self, file: &Attributes, offset: u64) -> Pending {
+    pub(crate) fn read(self, file: &Attributes, offset: u64) -> Pending {
         let length = piece_bytes(file, offset);
         self.start(Operation::Read { ino: file.ino, offset, length, touch: Touch::Never })
     }
 
     /// The file with this path, if there is one. No symbolic link is followed.
-    pub(super) fn find(self, path: &Names) -> anyhow::Result<Option<Attributes>> {
+    pub(crate) fn find(self, path: &Names) -> anyhow::Result<Option<Attributes>> {
         let find = || {
             let mut found = self.start(Operation::Getattr { ino: ROOT }).attributes()?;
             for name in &path.0 {
@@ -108,22 +108,22 @@ impl<'a> Past<'a> {
         find().with_context(|| self.cannot_read(&path.absolute()))
     }
 
-    pub(super) fn cannot_read(self, path: &[u8]) -> String {
+    pub(crate) fn cannot_read(self, path: &[u8]) -> String {
         format!("cannot read {} in the snapshot {:?}", shown(path), self.snapshot.name)
     }
 }
 
 /// The length of [`Past::read`].
-pub(super) fn piece_bytes(file: &Attributes, offset: u64) -> u32 {
+pub(crate) fn piece_bytes(file: &Attributes, offset: u64) -> u32 {
     u32::try_from(file.size.saturating_sub(offset)).unwrap_or(u32::MAX).min(READ_BYTES_MAX)
 }
 
-pub(super) fn directory(file: &Attributes) -> Option<Ino> {
+pub(crate) fn directory(file: &Attributes) -> Option<Ino> {
     (file.kind == FileType::Directory).then_some(file.ino)
 }
 
 /// The error for a path that was not found in `place`.
-pub(super) fn absent(path: &Names, place: &str) -> anyhow::Error {
+pub(crate) fn absent(path: &Names, place: &str) -> anyhow::Error {
     anyhow!(
         "there is no {} in {place}: give a path without the mount point and without symbolic links",
         shown(&path.absolute())
@@ -132,7 +132,7 @@ pub(super) fn absent(path: &Names, place: &str) -> anyhow::Error {
 
 impl Pending {
     /// The response, or `None` for this error.
-    pub(super) fn unless(self, expected: Errno) -> anyhow::Result<Option<Response>> {
+    pub(crate) fn unless(self, expected: Errno) -> anyhow::Result<Option<Response>> {
         match self.0.recv().unwrap_or(Err(Failure::Deadline))? {
             Ok(response) => Ok(Some(response)),
             Err(errno) if errno == expected => Ok(None),
@@ -147,12 +147,12 @@ impl Pending {
         }
     }
 
-    pub(super) fn wait(self) -> anyhow::Result<Response> {
+    pub(crate) fn wait(self) -> anyhow::Result<Response> {
         self.unless(Errno::ENOENT)?.context(UNEXPECTED)
     }
 
     /// Contents, an extended attribute, or the target of a link.
-    pub(super) fn bytes(self) -> anyhow::Result<Bytes> {
+    pub(crate) fn bytes(self) -> anyhow::Result<Bytes> {
         match self.wait()? {
             Response::Data(data) => Ok(data.to_bytes()),
             Response::Target(target) => Ok(target),

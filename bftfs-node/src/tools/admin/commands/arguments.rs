@@ -14,10 +14,10 @@ use bytes::Bytes;
 use clap::builder::{OsStringValueParser, TypedValueParser as _};
 use clap::{Args, Subcommand};
 
-use crate::tools::admin::diff::Diff;
+use super::diff::Diff;
 
 #[derive(Subcommand)]
-pub(in crate::tools::admin) enum Command {
+pub(super) enum Command {
     /// Take a snapshot of the whole file system, after mounts have sent their changes. They show
     /// it as .snapshots/NAME in every directory
     Take {
@@ -62,7 +62,7 @@ pub(in crate::tools::admin) enum Command {
 }
 
 #[derive(Args)]
-pub(in crate::tools::admin) struct Retain {
+pub(super) struct Retain {
     /// Its name in the root of the file system, such as audit or /audit
     #[arg(value_parser = OsStringValueParser::new().try_map(|path| name_in_root(&path)))]
     pub(super) name: Bytes,
@@ -85,10 +85,10 @@ pub(in crate::tools::admin) struct Retain {
 }
 
 #[derive(Args)]
-pub(in crate::tools::admin) struct RetainedPath {
+pub(super) struct RetainedPath {
     /// Its path without the mount point, such as /audit/cases/17. No symbolic link is followed
     #[arg(value_parser = OsStringValueParser::new().try_map(|path| path_from_root(&path)))]
-    pub(in crate::tools::admin) path: Bytes,
+    pub(super) path: Bytes,
 }
 
 fn grace(text: &str) -> anyhow::Result<Period> {

@@ -8,7 +8,8 @@ use bftfs_fs::{IdRange, Ino, Operation, ROOT, Response, Rule};
 use bytes::Bytes;
 use clap::Args;
 
-use super::Session;
+use super::change::request_patiently;
+use crate::tools::admin::connection::Session;
 
 /// An access rule. A new client may do everything except administer, unless restricted here.
 #[derive(Args)]
@@ -89,45 +90,43 @@ impl FromStr for Squash {
     }
 }
 
-impl Session {
-    /// Applies the options to the rule `before`.
-    pub(super) fn rule(&self, options: &RuleOptions, before: Rule) -> anyhow::Result<Rule> {
-        let subtree = match &options.subtree {
-            Some(path) => Some(self.directory(path)?).filter(|ino| *ino != ROOT),
-            None => before.subtree,
-        };
-        let ranges = |ids: &Option<Ids>| ids.as_ref().map(|ids| ids.0.clone());
-        let rule = Rule {
-            read_only: options.read_only || before.read_only && !options.read_write,
-            subtree,
-            uids: ranges(&options.uids).unwrap_or(before.uids),
-            gids: ranges(&options.gids).unwrap_or(before.gids),
-            squash: options.squash.map_or(before.squash, |Squash(pair)| pair),
-            admin: options.admin || before.admin && !options.no_admin,
-        };
-        ensure!(
-            !rule.admin || rule.subtree.is_none(),
-            "an administrator cannot be confined to a subtree: give --subtree / or --no-admin"
-        );
-        Ok(rule)
-    }
+/// Applies the options to the rule `before`.
+pub(super) fn rule(session: &Session, options: &RuleOptions, before: Rule) -> anyhow::Result<Rule> {
+    let subtree = match &options.subtree {
+        Some(path) => Some(directory(session, path)?).filter(|ino| *ino != ROOT),
+        None => before.subtree,
+    };
+    let ranges = |ids: &Option<Ids>| ids.as_ref().map(|ids| ids.0.clone());
+    let rule = Rule {
+        read_only: options.read_only || before.read_only && !options.read_write,
+        subtree,
+        uids: ranges(&options.uids).unwrap_or(before.uids),
+        gids: ranges(&options.gids).unwrap_or(before.gids),
+        squash: options.squash.map_or(before.squash, |Squash(pair)| pair),
+        admin: options.admin || before.admin && !options.no_admin,
+    };
+    ensure!(
+        !rule.admin || rule.subtree.is_none(),
+        "an administrator cannot be confined to a subtree: give --subtree / or --no-admin"
+    );
+    Ok(rule)
+}
 
-    /// Returns the directory at a path in the file system.
-    fn directory(&self, path: &Path) -> anyhow::Result<Ino> {
-        use std::os::unix::ffi::OsStrExt as _;
-        let mut at = ROOT;
-        for part in path.iter().filter(|part| *part != "/") {
-            let name = Bytes::copy_from_slice(part.as_bytes());
-            let waiting = "waiting for a mount that has to return the subtree";
-            match self.request_patiently(Operation::Lookup { parent: at, name }, waiting)? {
-                Ok(Response::Attributes(found)) => at = found.ino,
-                Err(errno) => {
-                    let (part, path) = (part.display(), path.display());
-                    bail!("cannot find the subtree {path}: {part}: {errno}");
-                }
-                Ok(_) => bail!("the replicas sent an unexpected reply"),
+/// Returns the directory at a path in the file system.
+fn directory(session: &Session, path: &Path) -> anyhow::Result<Ino> {
+    use std::os::unix::ffi::OsStrExt as _;
+    let mut at = ROOT;
+    for part in path.iter().filter(|part| *part != "/") {
+        let name = Bytes::copy_from_slice(part.as_bytes());
+        let waiting = "waiting for a mount that has to return the subtree";
+        match request_patiently(session, Operation::Lookup { parent: at, name }, waiting)? {
+            Ok(Response::Attributes(found)) => at = found.ino,
+            Err(errno) => {
+                let (part, path) = (part.display(), path.display());
+                bail!("cannot find the subtree {path}: {part}: {errno}");
             }
+            Ok(_) => bail!("the replicas sent an unexpected reply"),
         }
-        Ok(at)
     }
+    Ok(at)
 }

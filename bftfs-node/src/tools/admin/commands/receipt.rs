@@ -16,8 +16,8 @@ use bftfs_net::input::parse_bytes;
 use clap::Args;
 use serde_json::json;
 
-use super::Session;
-use super::past::{Names, Past, absent};
+use crate::tools::admin::connection::Session;
+use crate::tools::admin::connection::past::{Names, Past, absent};
 use crate::tools::text::shown;
 use format::{Lists, NAMESPACE, STATEMENT};
 
@@ -60,56 +60,54 @@ fn signer(name: &str) -> anyhow::Result<String> {
     Ok(name.to_owned())
 }
 
-impl Session {
-    pub(super) fn receipt(&self, receipt: &Receipt, as_json: bool) -> anyhow::Result<()> {
-        let history = self.history()?;
-        if let Some(key) = &receipt.sign {
-            File::open(key).with_context(|| format!("cannot read the key {}", key.display()))?;
-        }
-        if let Some(count) = receipt.latest {
-            return self.latest_receipts(receipt, &history, count, as_json);
-        }
-        let past = Past::named(self, &history, &receipt.snapshot)?;
-        receipt.make(past, &receipt.out, as_json).context("no receipt was made")
+pub(super) fn receipt(session: &Session, receipt: &Receipt, as_json: bool) -> anyhow::Result<()> {
+    let history = session.history()?;
+    if let Some(key) = &receipt.sign {
+        File::open(key).with_context(|| format!("cannot read the key {}", key.display()))?;
     }
+    if let Some(count) = receipt.latest {
+        return latest_receipts(session, receipt, &history, count, as_json);
+    }
+    let past = Past::named(session, &history, &receipt.snapshot)?;
+    receipt.make(past, &receipt.out, as_json).context("no receipt was made")
+}
 
-    /// One that fails does not keep the others from being made.
-    fn latest_receipts(
-        &self,
-        receipt: &Receipt,
-        history: &History,
-        count: u16,
-        as_json: bool,
-    ) -> anyhow::Result<()> {
-        let schedule = &receipt.snapshot;
-        let scheduled = history.snapshots.iter().rev().filter(|it| {
-            it.taken_by.is_none()
-                && it.name.strip_prefix(schedule).map(str::len) == Some(SCHEDULED_SUFFIX.len())
-        });
-        let latest: Vec<_> = scheduled.take(count.into()).collect();
-        ensure!(
-            !latest.is_empty(),
-            "no snapshot is of a schedule {schedule:?}: see `bftfs-node admin snapshot list`"
-        );
-        let mut failed = 0;
-        for (age, snapshot) in latest.into_iter().enumerate() {
-            let (past, out) = (Past { session: self, snapshot }, receipt.out.join(&snapshot.name));
-            let done = if let Ok(statement) = fs::read_to_string(out.join(STATEMENT)) {
-                receipt.check_earlier(&out, &statement)
-            } else if age > 0 && matches!(past.find(&receipt.path), Ok(None)) {
-                // The path may be younger than the schedule.
-                continue;
-            } else {
-                receipt.make(past, &out, as_json)
-            };
-            if let Err(error) = done {
-                eprintln!("{}: {error:#}", out.display());
-                failed += 1;
-            }
+/// One that fails does not keep the others from being made.
+fn latest_receipts(
+    session: &Session,
+    receipt: &Receipt,
+    history: &History,
+    count: u16,
+    as_json: bool,
+) -> anyhow::Result<()> {
+    let schedule = &receipt.snapshot;
+    let scheduled = history.snapshots.iter().rev().filter(|it| {
+        it.taken_by.is_none()
+            && it.name.strip_prefix(schedule).map(str::len) == Some(SCHEDULED_SUFFIX.len())
+    });
+    let latest: Vec<_> = scheduled.take(count.into()).collect();
+    ensure!(
+        !latest.is_empty(),
+        "no snapshot is of a schedule {schedule:?}: see `bftfs-node admin snapshot list`"
+    );
+    let mut failed = 0;
+    for (age, snapshot) in latest.into_iter().enumerate() {
+        let (past, out) = (Past { session, snapshot }, receipt.out.join(&snapshot.name));
+        let done = if let Ok(statement) = fs::read_to_string(out.join(STATEMENT)) {
+            receipt.check_earlier(&out, &statement)
+        } else if age > 0 && matches!(past.find(&receipt.path), Ok(None)) {
+            // The path may be younger than the schedule.
+            continue;
+        } else {
+            receipt.make(past, &out, as_json)
+        };
+        if let Err(error) = done {
+            eprintln!("{}: {error:#}", out.display());
+            failed += 1;
         }
-        ensure!(failed == 0, "{failed} of the receipts could not be made");
-        Ok(())
     }
+    ensure!(failed == 0, "{failed} of the receipts could not be made");
+    Ok(())
 }
 
 impl Receipt {

@@ -11,8 +11,8 @@ use bftfs_fs::{
 use indicatif::ProgressBar;
 
 use super::format::{Lists, Sum};
-use crate::tools::admin::past::{Names, Past, Pending, UNEXPECTED, piece_bytes};
-use crate::tools::admin::walk::{Visit, Walk};
+use crate::tools::admin::connection::past::{Names, Past, Pending, UNEXPECTED, piece_bytes};
+use crate::tools::admin::connection::walk::{Visit, Walk};
 use crate::tools::progress::progress_count;
 use crate::tools::text::shown;
 
@@ -96,7 +96,7 @@ fn may_have_runs(past: Past<'_>, path: &Names) -> anyhow::Result<bool> {
     }
     let (bytes_max, touch) = (READDIR_BYTES_MAX, Touch::Never);
     let list = Operation::Readdir { ino: ROOT, cookie: 0, bytes_max, plus: false, touch };
-    let Ok(Response::Entries { entries, .. }) = past.session.request(list)? else {
+    let Ok(Response::Entries { entries, .. }) = past.session.send(list)? else {
         return Ok(true);
     };
     Ok(entries.iter().all(|entry| entry.ino != ino))

@@ -4,24 +4,22 @@ use std::cmp::Ordering;
 
 use bftfs_fs::Errno;
 use bftfs_fs::history::{
-    FOR_EVER, HOLDS_MAX, History, HistoryChange, MANUAL_MAX, REMOVED_MAX, RETAINED_MAX, places,
+    Balance, FOR_EVER, HOLDS_MAX, History, HistoryChange, MANUAL_MAX, REMOVED_MAX,
+    RESERVATIONS_MAX, RETAINED_MAX, places,
 };
 use bftfs_node_server::history::quoted_path;
 use bftfs_node_server::period::{Period, date};
-use bftfs_proto::types::Wall;
+use bftfs_node_server::reservations::{payer, size};
+use bftfs_proto::types::{ClientId, Wall};
 
-use super::reservations;
-
-pub(super) const SEE_LIST: &str = "see `bftfs-node admin snapshot list`";
+pub(crate) const SEE_LIST: &str = "see `bftfs-node admin snapshot list`";
 const SEE_RETAINED: &str = "see `bftfs-node admin retained`";
+const SEE_RESERVED: &str = "see `bftfs-node admin reservations`";
 const TOO_EARLY: &str = "--append-only, --grace, holds and erasure need a cluster of level 4: \
                          upgrade the replicas that `bftfs-node status` names";
 
 /// Says what an administrator approves. `before` is what it changes, which the log does not know.
-pub(in crate::tools::admin) fn describe(
-    change: &HistoryChange,
-    before: Option<&History>,
-) -> String {
+pub(crate) fn describe(change: &HistoryChange, before: Option<&History>) -> String {
     match *change {
         HistoryChange::Take { ref name, keep_secs } => {
             format!("take the snapshot {name:?}, and keep it {}", Period(keep_secs).how_long())
@@ -48,9 +46,7 @@ pub(in crate::tools::admin) fn describe(
             let plain = HistoryChange::Retain { name: name.clone(), period_secs, owner };
             describe(&plain, before) + &options(is_append_only, grace_secs)
         }
-        HistoryChange::Reserve { ref name, client, balance } => {
-            reservations::describe(name, client, balance)
-        }
+        HistoryChange::Reserve { ref name, client, balance } => reservation(name, client, balance),
         HistoryChange::Restored { backup } => {
             format!("RESTORE the backup of this time, digest {backup}; what followed it is gone")
         }
@@ -116,7 +112,7 @@ fn retention(
 }
 
 /// What an error of the replicas means, and what to do. Schedules have `most` places.
-pub(super) fn refusal(change: &HistoryChange, errno: Errno, before: &History, most: u64) -> String {
+pub(crate) fn refusal(change: &HistoryChange, errno: Errno, before: &History, most: u64) -> String {
     match (change, errno) {
         (HistoryChange::Take { name, .. }, Errno::EEXIST) => {
             format!("there is a snapshot {name:?} already: choose another name")
@@ -157,7 +153,7 @@ pub(super) fn refusal(change: &HistoryChange, errno: Errno, before: &History, mo
             refused_retention(&quoted_path(name), errno)
         }
         (HistoryChange::Reserve { name, client, .. }, _) => {
-            reservations::refusal(name, *client, errno)
+            refused_reservation(name, *client, errno)
         }
         _ => format!("cannot {}: {errno}", describe(change, Some(before))),
     }
@@ -183,7 +179,7 @@ fn refused_retention(path: &str, errno: Errno) -> String {
 }
 
 /// Why a path cannot be held, released or erased.
-pub(super) fn refused_path(path: &[u8], errno: Errno) -> String {
+pub(crate) fn refused_path(path: &[u8], errno: Errno) -> String {
     let path = quoted_path(path);
     match errno {
         Errno::EOPNOTSUPP => TOO_EARLY.into(),
@@ -199,5 +195,39 @@ pub(super) fn refused_path(path: &[u8], errno: Errno) -> String {
         Errno::ESTALE => format!("{path} is another file by now: look at it, and ask again"),
         Errno::ERANGE => format!("there can be {HOLDS_MAX} holds: hold a directory above several"),
         _ => format!("cannot use {path}: {errno}"),
+    }
+}
+
+fn reservation(name: &[u8], client: Option<ClientId>, balance: Option<Balance>) -> String {
+    let which = format!("the reservation of {} in {}", payer(client), quoted_path(name));
+    let Some(Balance { bytes, inodes, memory_bytes }) = balance else {
+        return format!("REMOVE {which}");
+    };
+    let stops = if bytes == 0 || memory_bytes == 0 { "; this STOPS their writes" } else { "" };
+    format!(
+        "set {which} to {}, {inodes} inodes and {} memory{stops}",
+        size(bytes),
+        size(memory_bytes)
+    )
+}
+
+fn refused_reservation(name: &[u8], client: Option<ClientId>, errno: Errno) -> String {
+    let (path, payer) = (quoted_path(name), payer(client));
+    match errno {
+        Errno::EOPNOTSUPP => "reservations need a cluster of level 4: upgrade the replicas that \
+                              `bftfs-node status` names"
+            .into(),
+        Errno::ENOENT => {
+            format!("{path} is no retained directory: see `bftfs-node admin retained`")
+        }
+        Errno::ENODATA => format!("there is no reservation of {payer} in {path}: {SEE_RESERVED}"),
+        Errno::ERANGE => {
+            format!("there can be {RESERVATIONS_MAX} reservations: remove one; {SEE_RESERVED}")
+        }
+        Errno::ENOSPC => format!(
+            "the cluster has not that many bytes, inodes or memory free and unreserved: reserve \
+             less, or raise `bftfs-node admin capacity`; {SEE_RESERVED}"
+        ),
+        _ => format!("cannot reserve room for {payer} in {path}: {errno}"),
     }
 }

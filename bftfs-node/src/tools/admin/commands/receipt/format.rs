@@ -11,8 +11,8 @@ use bftfs_fs::{FileType, Time};
 use bftfs_proto::Digest;
 use ring::digest::{Context, SHA256};
 
-use crate::tools::admin::authors::{exact_date, format_run};
-use crate::tools::admin::walk::Visit;
+use crate::tools::admin::connection::walk::Visit;
+use crate::tools::admin::wording::runs::{exact_date, format_run};
 
 pub(super) const STATEMENT: &str = "statement";
 /// Keeps a signature from serving another purpose (ssh-keygen(1)).

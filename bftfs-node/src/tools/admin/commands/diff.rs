@@ -9,9 +9,9 @@ use clap::Args;
 use indicatif::ProgressBar;
 use serde_json::json;
 
-use super::Session;
-use super::past::{Names, Past, Pending, UNEXPECTED, absent, directory};
-use super::walk::{Visit, Walk};
+use crate::tools::admin::connection::Session;
+use crate::tools::admin::connection::past::{Names, Past, Pending, UNEXPECTED, absent, directory};
+use crate::tools::admin::connection::walk::{Visit, Walk};
 use crate::tools::progress::progress_names;
 use crate::tools::text::shown;
 
@@ -39,29 +39,27 @@ const ADDED: Change = ('+', "added");
 const REMOVED: Change = ('-', "removed");
 const CHANGED: Change = ('M', "changed");
 
-impl Session {
-    pub(super) fn diff(&self, diff: &Diff, as_json: bool) -> anyhow::Result<()> {
-        let history = self.history()?;
-        let [old, new] = [&diff.old, &diff.new].map(|name| Past::named(self, &history, name));
-        let both = [old?, new?];
-        let tops = [both[0].find(&diff.path)?, both[1].find(&diff.path)?];
-        if tops == [None, None] {
-            return Err(absent(&diff.path, "either snapshot"));
-        }
-        if !diff.contents && self.retention()?.is_none() {
-            eprintln!("{TOO_EARLY}");
-        }
-        let is_tree = tops.iter().flatten().any(|top| directory(top).is_some());
-        let name = if is_tree { b".".to_vec() } else { diff.path.last() };
-        let walks = [0, 1].map(|side| Walk::new(both[side], &name, tops[side]));
-        let mut list = List { bar: progress_names("comparing"), as_json, is_empty: true };
-        let done = compare(walks, diff.contents.then_some(both), &mut list);
-        list.bar.finish_and_clear();
-        let is_unread = |error: &io::Error| error.kind() == io::ErrorKind::BrokenPipe;
-        match done.and_then(|()| Ok(list.end()?)) {
-            Err(error) if error.downcast_ref().is_some_and(is_unread) => Ok(()),
-            other => other,
-        }
+pub(super) fn diff(session: &Session, diff: &Diff, as_json: bool) -> anyhow::Result<()> {
+    let history = session.history()?;
+    let [old, new] = [&diff.old, &diff.new].map(|name| Past::named(session, &history, name));
+    let both = [old?, new?];
+    let tops = [both[0].find(&diff.path)?, both[1].find(&diff.path)?];
+    if tops == [None, None] {
+        return Err(absent(&diff.path, "either snapshot"));
+    }
+    if !diff.contents && session.retention()?.is_none() {
+        eprintln!("{TOO_EARLY}");
+    }
+    let is_tree = tops.iter().flatten().any(|top| directory(top).is_some());
+    let name = if is_tree { b".".to_vec() } else { diff.path.last() };
+    let walks = [0, 1].map(|side| Walk::new(both[side], &name, tops[side]));
+    let mut list = List { bar: progress_names("comparing"), as_json, is_empty: true };
+    let done = compare(walks, diff.contents.then_some(both), &mut list);
+    list.bar.finish_and_clear();
+    let is_unread = |error: &io::Error| error.kind() == io::ErrorKind::BrokenPipe;
+    match done.and_then(|()| Ok(list.end()?)) {
+        Err(error) if error.downcast_ref().is_some_and(is_unread) => Ok(()),
+        other => other,
     }
 }
 

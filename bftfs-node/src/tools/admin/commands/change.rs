@@ -1,0 +1,189 @@
+//! The way of every change that may need approvals: it is made or recorded, with warnings.
+
+use std::process::ExitCode;
+use std::sync::mpsc::{self, RecvTimeoutError};
+use std::thread;
+use std::time::Duration;
+
+use anyhow::{Context as _, bail};
+use bftfs_fs::approvals::{ASKERS_MAX, WAITING_BYTES_MAX, WAITING_MAX};
+use bftfs_fs::{AdminRequest, Call, Credentials, Errno, Operation, Outcome, Response, Time};
+use bftfs_proto::Digest;
+use serde_json::json;
+
+use crate::tools::admin::connection::requests::{Requests, SEE};
+use crate::tools::admin::connection::{Session, Unconfirmed, is_change};
+use crate::tools::admin::wording::review::Review;
+use crate::tools::admin::wording::slips::Slip;
+
+/// After so long, the user is told what the command waits for.
+const QUIET: Duration = Duration::from_secs(1);
+/// The exit status if a change waits for other administrators.
+const REQUESTED: u8 = 3;
+
+/// A change waits for other administrators. Ends a command as errors do.
+#[derive(Debug, thiserror::Error)]
+#[error(
+    "recorded: {asked} of {needed} administrators. Within a day, another one runs:\n\
+     bftfs-node admin approve {change}"
+)]
+pub(super) struct Requested {
+    pub(super) asked: u32,
+    pub(super) needed: u32,
+    /// The digest of the operation, by which others approve exactly this change.
+    pub(super) change: Digest,
+}
+
+impl Requested {
+    /// Says what others have to do.
+    pub(super) fn report(&self, as_json: bool) -> ExitCode {
+        let Self { asked, needed, change } = self;
+        if as_json {
+            let change = change.to_string();
+            println!("{}", json!({ "asked": asked, "needed": needed, "change": change }));
+        } else {
+            println!("{self}");
+        }
+        ExitCode::from(REQUESTED)
+    }
+}
+
+pub(super) fn digest(change: &Operation) -> Digest {
+    Digest::of(&Call { credentials: Credentials::default(), operation: change.clone() }.encode())
+}
+
+/// Has an operation executed. An error says so if other administrators have to ask for it, too.
+pub(super) fn request(session: &Session, operation: Operation) -> anyhow::Result<Outcome> {
+    if is_change(&operation) { change(session, &operation) } else { session.send(operation) }
+}
+
+/// The same for an operation that the connection repeats while mounts return delegations. If
+/// that takes long, says `waiting`.
+pub(super) fn request_patiently(
+    session: &Session,
+    operation: Operation,
+    waiting: &'static str,
+) -> anyhow::Result<Outcome> {
+    let (waits, answered) = mpsc::channel::<()>();
+    thread::spawn(move || {
+        if answered.recv_timeout(QUIET) == Err(RecvTimeoutError::Timeout) {
+            eprintln!("{waiting}");
+        }
+    });
+    let outcome = request(session, operation);
+    drop(waits);
+    outcome
+}
+
+/// Has a change made or recorded. Warns of likely slips, and of the requests that it ends.
+fn change(session: &Session, change: &Operation) -> anyhow::Result<Outcome> {
+    use Operation::{ChangeHistory, SetApprovals, SetCapacity};
+    let (before, mut slips) = (session.requests()?, Vec::new());
+    if matches!(change, ChangeHistory(_) | SetApprovals { .. } | SetCapacity { .. }) {
+        slips = Slip::of_change(&review(session, [change])?, change, &before);
+    }
+    let response = match session.send(change.clone())? {
+        Err(Errno::E2BIG) => bail!(
+            "your request was not recorded: an administrator can have {WAITING_MAX} waiting, \
+             of {} KiB together, and {ASKERS_MAX} administrators can have any. Have some \
+             approved, or withdraw some; see {SEE}",
+            WAITING_BYTES_MAX >> 10
+        ),
+        Err(errno) => return Ok(Err(errno)),
+        Ok(response) => response,
+    };
+    let sent =
+        AdminRequest { administrator: session.id, change: change.clone(), until: Time::default() };
+    let others: Vec<_> = before.waiting.iter().filter(|it| !is_same(it, &sent)).collect();
+    let waits = matches!(response, Response::Requested { .. });
+    let unknown = |error: &anyhow::Error| {
+        eprintln!("warning: cannot tell whether this has ended other requests: {error:#}");
+    };
+    let look = || {
+        let after = session.requests().inspect_err(unknown)?;
+        name_ended(session, &others, &after, waits).unwrap_or_else(|error| unknown(&error));
+        anyhow::Ok(after)
+    };
+    let Response::Requested { asked, needed } = response else {
+        if !others.is_empty() {
+            // The change is made, even if this fails.
+            drop(look());
+        }
+        slips.iter().for_each(|slip| warn(slip, None));
+        return Ok(Ok(response));
+    };
+    let after = look().context(Unconfirmed)?;
+    let change = after.of(session.id).find(|it| is_same(it, &sent)).unwrap_or(&sent).digest();
+    let requested = Requested { asked, needed, change };
+    slips.iter().for_each(|slip| warn(slip, Some(&requested)));
+    Err(requested.into())
+}
+
+/// Whether two requests are for one change. A revocation is recorded as the record it leads to.
+fn is_same(recorded: &AdminRequest, sent: &AdminRequest) -> bool {
+    let Operation::RevokeClient { client: id } = sent.change else {
+        return recorded.digest() == sent.digest();
+    };
+    matches!(&recorded.change, Operation::SetClient { client, record }
+        if *client == id && record.rule.is_none())
+}
+
+/// Names those of some requests that have just ended, beside a change that `waits` or is made.
+fn name_ended(
+    session: &Session,
+    some: &[&AdminRequest],
+    now: &Requests,
+    waits: bool,
+) -> anyhow::Result<()> {
+    let gone: Vec<_> = some.iter().copied().filter(|it| !now.waiting.contains(it)).collect();
+    if gone.is_empty() {
+        return Ok(());
+    }
+    let review = review(session, gone.iter().map(|it| &it.change))?;
+    for request in gone {
+        let why = match now.ended.iter().find(|it| it.request == *request) {
+            Some(ended) => ended.reason().1,
+            // Another command has made or withdrawn it.
+            None if now.allows_several => continue,
+            None if waits && request.administrator == session.id => {
+                "below level 4, an administrator has only one at a time"
+            }
+            None if request.administrator == session.id => {
+                "below level 4, even an approval replaces it"
+            }
+            None => "it ended with this change, or at the same moment",
+        };
+        let (name, what) = (review.name(request.administrator), review.summary(&request.change));
+        eprintln!(
+            "warning: this request of {name} no longer waits ({why}). If it is still wanted, \
+             ask for it again:\n    {what}"
+        );
+    }
+    Ok(())
+}
+
+pub(super) fn review<'a>(
+    session: &Session,
+    changes: impl IntoIterator<Item = &'a Operation>,
+) -> anyhow::Result<Review> {
+    let (clients, mut review, mut records) = (session.clients()?, Review::default(), Vec::new());
+    for change in changes {
+        if let Operation::SetClient { client, record } = change {
+            records.push(record);
+            records.extend(clients.iter().find(|it| it.id == *client).map(|it| &it.client));
+        } else if matches!(change, Operation::ChangeHistory(_)) && review.history.is_none() {
+            review.history = Some(session.history()?);
+        } else if matches!(change, Operation::SetCapacity { .. }) && review.capacity.is_none() {
+            review.capacity = Some(session.read_capacity()?);
+            review.reserved = session.reserved();
+        }
+    }
+    Ok(Review { paths: session.paths(records)?, clients, ..review })
+}
+
+/// Tells of a slip after the change was requested, or else made.
+pub(super) fn warn(slip: &Slip, requested: Option<&Requested>) {
+    let withdraw = |it: &Requested| format!("`bftfs-node admin withdraw {}`", it.change);
+    let undo = requested.map_or_else(|| slip.undo.clone(), withdraw);
+    eprintln!("warning: {}. To undo this, run {undo}", slip.what);
+}

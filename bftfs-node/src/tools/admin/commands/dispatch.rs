@@ -1,0 +1,206 @@
+//! The commands of `bftfs-node admin` with their options, and the function that runs each.
+
+use std::path::PathBuf;
+use std::process::ExitCode;
+use std::time::Duration;
+
+use bftfs_fs::LEVEL;
+use bftfs_fs::history::HistoryChange;
+use bftfs_net::input::{parse_bytes, parse_count};
+use clap::{Args, Subcommand};
+
+use super::capacity::capacity;
+use super::change::Requested;
+use super::history::change_history;
+use super::{
+    approvals, arguments, authors, clients, guard, history, level, receipt, replicas, reservations,
+    retention,
+};
+use crate::tools::admin::connection::Session;
+use crate::tools::admin::connection::requests::SEE;
+
+/// The help of a command lists its own options before those that all commands have.
+const LAST: usize = 100;
+
+/// The cluster, the administrator and the command.
+#[derive(Args)]
+pub(crate) struct Admin {
+    /// The cluster file
+    #[arg(long, default_value = "/etc/bftfs/cluster.toml", global = true, display_order = LAST)]
+    cluster: PathBuf,
+    /// The administrator's certificate (PEM)
+    #[arg(long, default_value = "/etc/bftfs/client.crt", global = true, display_order = LAST)]
+    cert: PathBuf,
+    /// The administrator's private key (PEM)
+    #[arg(long, default_value = "/etc/bftfs/client.key", global = true, display_order = LAST)]
+    key: PathBuf,
+    /// How long to wait for a quorum, and for each reply
+    #[arg(long, value_name = "TIME", default_value = "30s", global = true, display_order = LAST)]
+    #[arg(value_parser = bftfs_net::input::parse_duration)]
+    timeout: Duration,
+    /// Print lists, and what waits for other administrators, as a line of JSON
+    #[arg(long, global = true, display_order = LAST)]
+    json: bool,
+    #[command(subcommand)]
+    command: Command,
+}
+
+#[derive(Subcommand)]
+enum Command {
+    /// List the clients and their access rules
+    List,
+    /// Admit a client by its certificate (`bftfs-certs request`, or `bftfs-certs client
+    /// --unlisted`), and print what its user needs
+    Add(clients::Add),
+    /// Change the access rule of a client. Options that are not given stay unchanged. To restore
+    /// access after `revoke`, give a complete rule or --as-before
+    Set(clients::Set),
+    /// Revoke all access of a client immediately and delete its rule. `set` can give it a new one
+    Revoke {
+        /// The client's id or name
+        client: String,
+    },
+    /// List the replicas; add, remove or replace one while the cluster runs
+    Replica {
+        #[command(subcommand)]
+        command: replicas::Command,
+    },
+    /// List what waits for other administrators, or set how many have to ask for a change of a
+    /// replica, of an administrator, of the level, of snapshots, of retention, or of this number. A
+    /// joint cluster begins with f+1, who also have to ask for access of clients and for capacity;
+    /// any other with one
+    Approvals {
+        /// How many
+        administrators: Option<u32>,
+    },
+    /// Ask for exactly the change that another administrator asks for. It is made when enough do
+    Approve {
+        /// Its number, from `approvals`; or several; or the number that `approvals` prints for all
+        /// requests of one administrator, which covers none that came later
+        #[arg(required = true, value_name = "CHANGE")]
+        changes: Vec<String>,
+        /// Do not check first that a new replica answers, and that a quorum is left
+        #[arg(long)]
+        unchecked: bool,
+    },
+    /// Withdraw what you asked for last, or other requests of yours
+    Withdraw(approvals::Withdraw),
+    /// Have approvals also cover the access of clients and the capacity. Below level 4, this also
+    /// starts `log`. A joint cluster is guarded from its beginning. This cannot be undone
+    Guard,
+    /// List the latest changes, with who asked for and who approved each. Below level 4, only a
+    /// guarded cluster has them, and without restores and snapshots for up to 30 days
+    Log,
+    /// Raise the cluster to the level of this program, although up to f replicas have not reported
+    /// it. One that still runs an older program then counts as faulty: stop it first. When all have
+    /// reported a level, the cluster rises to it by itself
+    RaiseLevel {
+        /// A lower level than that of this program, if more replicas have reported that
+        #[arg(long, default_value_t = LEVEL)]
+        #[arg(value_parser = clap::value_parser!(u32).range(2..=i64::from(LEVEL)))]
+        level: u32,
+    },
+    /// Show the capacity of the file system and its use, or change it. Options that are not given
+    /// stay unchanged; bytes and inodes are never set below what is in use or reserved
+    Capacity {
+        /// Maximum size of all files, such as 200M or 1T
+        #[arg(long, value_parser = parse_bytes)]
+        bytes: Option<u64>,
+        /// Maximum number of files
+        #[arg(long, value_parser = parse_count)]
+        inodes: Option<u64>,
+        /// Maximum size of the metadata: names, attributes and references to contents
+        #[arg(long, value_parser = parse_bytes)]
+        memory: Option<u64>,
+    },
+    /// Take, list, compare, remove and schedule snapshots: read-only states of all files
+    Snapshot {
+        #[command(subcommand)]
+        command: arguments::Command,
+    },
+    /// State what a file or tree was in a snapshot, and sign that. With the signatures of f+1
+    /// organisations, bftfs-check-receipt convinces an outsider without the cluster
+    Receipt(receipt::Receipt),
+    /// Make a directory in the root in which files only grow and names stay, even for root, or
+    /// change its period and options. This needs the approvals
+    Retain(arguments::Retain),
+    /// List the retained directories with their periods, options and holds
+    Retained,
+    /// Set the room that a client has left in a retained directory. Nobody else can take it, and
+    /// the client gets no more. This needs the approvals
+    Reserve(reservations::Reserve),
+    /// List the reservations, and what is left of each
+    Reservations,
+    /// Show which client has added each byte of a retained file, or of all below a directory. Each
+    /// line has: path, start, end, `made` or `wrote`, client, key, user, time, the client's name
+    Authors {
+        #[command(flatten)]
+        file: arguments::RetainedPath,
+        /// As it was in this snapshot
+        #[arg(long, value_name = "NAME")]
+        snapshot: Option<String>,
+    },
+    /// Put a retained file, or a directory with all below it, on hold: it has no grace, and stays
+    /// until it is released. This needs the approvals
+    Hold(arguments::RetainedPath),
+    /// End a hold. This needs the approvals
+    Release(arguments::RetainedPath),
+    /// Remove a retained file or empty directory before its period has passed, and name the
+    /// snapshots that still have it. This needs the approvals
+    Erase(arguments::RetainedPath),
+}
+
+/// Runs a command of an administrator.
+pub(crate) fn run(admin: Admin) -> anyhow::Result<ExitCode> {
+    let session = &Session::start(&admin.cluster, &admin.cert, &admin.key, admin.timeout)?;
+    if !matches!(admin.command, Command::Approvals { .. } | Command::Withdraw(_)) {
+        remind(session);
+    }
+    let json = admin.json;
+    let done = match admin.command {
+        Command::List => clients::list(session, json),
+        Command::Add(add) => clients::add(session, &add),
+        Command::Set(set) => clients::set(session, &set),
+        Command::Revoke { client } => clients::revoke(session, &client),
+        Command::Replica { command } => replicas::replica(session, &command, json),
+        Command::Approvals { administrators: None } => approvals::list_requests(session, json),
+        Command::Approvals { administrators: Some(it) } => approvals::set_approvals(session, it),
+        Command::Approve { changes, unchecked } => {
+            approvals::approve(session, &changes, unchecked, json)
+        }
+        Command::Guard => guard::guard(session),
+        Command::Log => guard::show_log(session, json),
+        Command::Withdraw(which) => approvals::withdraw(session, &which),
+        Command::RaiseLevel { level } => level::raise_level(session, level, json),
+        Command::Capacity { bytes, inodes, memory } => capacity(session, bytes, inodes, memory),
+        Command::Snapshot { command } => history::snapshot(session, command, json),
+        Command::Receipt(receipt) => receipt::receipt(session, &receipt, json),
+        Command::Retain(retain) => retention::retain(session, retain),
+        Command::Retained => retention::list_retained(session, json),
+        Command::Reserve(reserve) => reservations::reserve(session, reserve),
+        Command::Reservations => reservations::list_reservations(session, json),
+        Command::Authors { file, snapshot } => {
+            authors::authors(session, &file.path, snapshot.as_deref(), json)
+        }
+        Command::Hold(it) => change_history(session, &HistoryChange::Hold { path: it.path }),
+        Command::Release(it) => change_history(session, &HistoryChange::Release { path: it.path }),
+        Command::Erase(it) => retention::erase(session, it.path),
+    };
+    session.close();
+    match done {
+        Ok(()) => Ok(ExitCode::SUCCESS),
+        Err(error) => Ok(error.downcast::<Requested>()?.report(json)),
+    }
+}
+
+/// Warns of this administrator's requests that have ended. Any error is left to the command.
+fn remind(session: &Session) {
+    let ended = session.requests().map(|all| all.ended).unwrap_or_default();
+    let count = ended.iter().filter(|it| it.is_missed_by(session.id)).count();
+    if count > 0 {
+        eprintln!(
+            "warning: {count} of your earlier requests ended without effect: see {SEE}. Ask \
+             again, or run `bftfs-node admin withdraw --ended`"
+        );
+    }
+}

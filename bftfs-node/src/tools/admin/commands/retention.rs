@@ -1,0 +1,83 @@
+//! `bftfs-node admin retain`, `retained` and `erase`.
+
+use anyhow::bail;
+use bftfs_fs::history::{HistoryChange, HistoryQuestion};
+use bftfs_fs::{Errno, FileType, Operation, Response};
+use bftfs_node_server::history::quoted_path;
+use bftfs_node_server::period::{Period, date};
+use bytes::Bytes;
+use serde_json::json;
+
+use super::arguments::Retain;
+use super::history::{change_history, report};
+use crate::tools::admin::connection::{NO_ADMINISTRATOR, Session};
+use crate::tools::admin::wording::history::refused_path;
+
+pub(super) fn retain(session: &Session, retain: Retain) -> anyhow::Result<()> {
+    let Retain { name, period: Period(period_secs), owner, append_only, grace } = retain;
+    change_history(
+        session,
+        &match (append_only, grace.map(|grace| grace.0)) {
+            (None, None) => HistoryChange::Retain { name, period_secs, owner },
+            (is_append_only, grace_secs) => {
+                HistoryChange::RetainWith { name, period_secs, owner, is_append_only, grace_secs }
+            }
+        },
+    )
+}
+
+/// Others approve the inode too, since a path can come to stand for another file.
+pub(super) fn erase(session: &Session, path: Bytes) -> anyhow::Result<()> {
+    let find = HistoryQuestion::Find { path: path.clone() };
+    let file = match session.send(Operation::AskHistory(find))? {
+        Ok(Response::Attributes(file)) => file,
+        Err(Errno::EPERM) => bail!(NO_ADMINISTRATOR),
+        Err(errno) => bail!("nothing was changed: {}", refused_path(&path, errno)),
+        Ok(_) => bail!("the replicas sent an unexpected reply"),
+    };
+    if file.kind != FileType::Directory && file.nlink > 1 {
+        eprintln!(
+            "warning: the file has {} names, and stays until all are erased: `find -inum {}` \
+             on a mount lists them",
+            file.nlink, file.ino
+        );
+    }
+    change_history(session, &HistoryChange::Erase { path, ino: file.ino })
+}
+
+pub(super) fn list_retained(session: &Session, as_json: bool) -> anyhow::Result<()> {
+    let (history, retention) = (session.history()?, session.retention()?.unwrap_or_default());
+    let (mut objects, mut lines) = (Vec::new(), Vec::new());
+    for (directory, shown) in history.retained.iter().zip(report(&history).retained) {
+        let terms = retention.terms.iter().find(|(top, _)| *top == directory.ino);
+        let terms = terms.map(|(_, terms)| *terms).unwrap_or_default();
+        let (mut object, mut words) = (json!(shown), vec![shown.to_string()]);
+        if terms.is_append_only {
+            object["append_only"] = true.into();
+            words.push("append-only".into());
+        }
+        if terms.grace_secs > 0 {
+            object["grace_secs"] = terms.grace_secs.into();
+            words.push(format!("grace {}", Period(terms.grace_secs)));
+        }
+        lines.push(words.join(", "));
+        let mut holds = Vec::new();
+        for hold in retention.holds.iter().filter(|hold| hold.top == directory.ino) {
+            let (path, since) = (String::from_utf8_lossy(&hold.path), date(hold.since));
+            lines.push(format!("    {} on hold since {since}", quoted_path(&hold.path)));
+            holds.push(json!({ "path": format!("/{path}"), "since": since }));
+        }
+        if !holds.is_empty() {
+            object["holds"] = holds.into();
+        }
+        objects.push(object);
+    }
+    if as_json {
+        println!("{}", json!({ "retained": objects }));
+    } else if lines.is_empty() {
+        println!("there are no retained directories");
+    } else {
+        println!("{}", lines.join("\n"));
+    }
+    Ok(())
+}
