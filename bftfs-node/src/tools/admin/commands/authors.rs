@@ -4,21 +4,19 @@ use std::io::{self, BufWriter, Write as _};
 
 use anyhow::{Context as _, bail, ensure};
 use bftfs_fs::history::AuthorRun;
-use bftfs_fs::{
-    Attributes, Errno, FileType, Ino, Operation, READDIR_BYTES_MAX, ROOT, Response, Touch,
-};
+use bftfs_fs::{Attributes, Errno, FileType, Operation, ROOT, Response};
 use bftfs_node_server::history::quoted_path;
 use bytes::Bytes;
 use serde_json::{Value, json};
 
 use crate::tools::admin::connection::Session;
 use crate::tools::admin::connection::clients::KnownClient;
+use crate::tools::admin::connection::past::Past;
+use crate::tools::admin::connection::walk::{Tree, Visit, Walk};
 use crate::tools::admin::wording::runs::{action, exact_date, format_run, key_of};
 use crate::tools::progress::progress_count;
 use crate::tools::text::shown;
 
-/// The cookie of `..`, after which the names of a directory begin.
-const COOKIE_PARENT: u64 = 2;
 const NO_KEY: &str = "note: no key is recorded for a client that only the cluster file lists. For \
                       later bytes, run `bftfs-node admin set CLIENT --certificate FILE`";
 
@@ -43,7 +41,8 @@ pub(super) fn authors(
 ) -> anyhow::Result<()> {
     let (snapshot, file) = find_authored(session, path, snapshot)?;
     let is_closed = |it: &io::Error| it.kind() == io::ErrorKind::BrokenPipe;
-    match print_authors(session, (path.to_vec(), file), snapshot, as_json) {
+    let walk = Walk::new(Tree::OnDemand(session, snapshot), path, Some(file));
+    match print_authors(session, walk, snapshot, as_json) {
         Err(error) if error.downcast_ref().is_some_and(is_closed) => Ok(()),
         printed => printed,
     }
@@ -51,15 +50,15 @@ pub(super) fn authors(
 
 fn print_authors(
     session: &Session,
-    top: (Vec<u8>, Attributes),
+    mut walk: Walk<'_>,
     snapshot: Option<u64>,
     as_json: bool,
 ) -> anyhow::Result<()> {
     let (clients, mut out) = (session.clients()?, BufWriter::new(io::stdout()));
-    let (mut left, mut unknown, mut lacks_key) = (vec![top], 0_u64, false);
+    let (mut unknown, mut lacks_key) = (0_u64, false);
     // On a terminal, the lines show the progress.
     let bar = (!io::IsTerminal::is_terminal(out.get_ref())).then(|| progress_count("tracing"));
-    while let Some((path, file)) = left.pop() {
+    while let Some(Visit { path, file }) = walk.step()? {
         let text = format!("/{}", shown(&path));
         let size = if file.kind == FileType::Regular { file.size } else { 0 };
         let mut first = size;
@@ -79,9 +78,7 @@ fn print_authors(
         unknown = unknown.saturating_add(first);
         bar.iter().for_each(|bar| bar.inc(size));
         if file.kind == FileType::Directory {
-            let below = sorted_entries(session, file.ino, snapshot).with_context(failed)?;
-            let join = |(name, file): (Bytes, _)| ([&path[..], &name[..]].join(&b'/'), file);
-            left.extend(below.into_iter().rev().map(join));
+            walk.enter(&file, None).with_context(failed)?;
         }
     }
     drop(bar);
@@ -120,11 +117,7 @@ fn find_authored(
         session.retention()?.is_some(),
         "authors need a cluster of level 4: upgrade the replicas that `bftfs-node status` names"
     );
-    let number = |name| {
-        history.snapshots.iter().find(|it| it.name == name).map(|it| it.number).with_context(|| {
-            format!("there is no snapshot {name:?}: see `bftfs-node admin snapshot list`")
-        })
-    };
+    let number = |name| Past::named(session, &history, name).map(|it| it.snapshot.number);
     let snapshot = snapshot.map(number).transpose()?;
     let mut names = path.split(|&byte| byte == b'/').map(Bytes::copy_from_slice);
     let top = names.next().unwrap_or_default();
@@ -144,28 +137,4 @@ fn find_authored(
         Ok(_) => bail!("the replicas sent an unexpected reply"),
     };
     Ok((snapshot, names.try_fold(find(ROOT, top)?, |above, name| find(above.ino, name))?))
-}
-
-fn sorted_entries(
-    session: &Session,
-    ino: Ino,
-    snapshot: Option<u64>,
-) -> anyhow::Result<Vec<(Bytes, Attributes)>> {
-    let (mut all, mut next) = (Vec::new(), Some(COOKIE_PARENT));
-    while let Some(cookie) = next {
-        let (bytes_max, touch) = (READDIR_BYTES_MAX, Touch::Never);
-        let read = Operation::Readdir { ino, cookie, bytes_max, plus: true, touch };
-        match session.read_in(snapshot, read)?? {
-            Response::Reached(cookie) => next = Some(cookie),
-            Response::Entries { entries, end } => {
-                next = entries.last().filter(|_| !end).map(|last| last.cookie);
-                for entry in entries {
-                    all.push((entry.name, entry.attributes.ok_or(Errno::EACCES)?));
-                }
-            }
-            _ => bail!("the replicas sent an unexpected reply"),
-        }
-    }
-    all.sort_by(|one, other| one.0.cmp(&other.0));
-    Ok(all)
 }

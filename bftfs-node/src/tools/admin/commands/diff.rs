@@ -11,7 +11,7 @@ use serde_json::json;
 
 use crate::tools::admin::connection::Session;
 use crate::tools::admin::connection::past::{Names, Past, Pending, UNEXPECTED, absent, directory};
-use crate::tools::admin::connection::walk::{Visit, Walk};
+use crate::tools::admin::connection::walk::{Tree, Visit, Walk};
 use crate::tools::progress::progress_names;
 use crate::tools::text::shown;
 
@@ -52,7 +52,7 @@ pub(super) fn diff(session: &Session, diff: &Diff, as_json: bool) -> anyhow::Res
     }
     let is_tree = tops.iter().flatten().any(|top| directory(top).is_some());
     let name = if is_tree { b".".to_vec() } else { diff.path.last() };
-    let walks = [0, 1].map(|side| Walk::new(both[side], &name, tops[side]));
+    let walks = [0, 1].map(|side| Walk::new(Tree::Whole(both[side]), &name, tops[side]));
     let mut list = List { bar: progress_names("comparing"), as_json, is_empty: true };
     let done = compare(walks, diff.contents.then_some(both), &mut list);
     list.bar.finish_and_clear();

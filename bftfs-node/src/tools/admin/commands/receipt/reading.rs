@@ -12,7 +12,7 @@ use indicatif::ProgressBar;
 
 use super::format::{Lists, Sum};
 use crate::tools::admin::connection::past::{Names, Past, Pending, UNEXPECTED, piece_bytes};
-use crate::tools::admin::connection::walk::{Visit, Walk};
+use crate::tools::admin::connection::walk::{Tree, Visit, Walk};
 use crate::tools::progress::progress_count;
 use crate::tools::text::shown;
 
@@ -55,7 +55,8 @@ pub(super) fn fill(
     let may_have_runs = may_have_runs(past, path)?;
     let mut pipeline = Pipeline { past, lists, steps, ahead_bytes, may_have_runs, sum, bar };
     let is_tree = top.kind == FileType::Directory;
-    let mut walk = Walk::new(past, &if is_tree { b".".into() } else { path.last() }, Some(top));
+    let name = if is_tree { b".".into() } else { path.last() };
+    let mut walk = Walk::new(Tree::Whole(past), &name, Some(top));
     if is_tree {
         walk.step()?;
     }
