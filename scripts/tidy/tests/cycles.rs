@@ -9,8 +9,12 @@ use crate::source::Source;
 
 type Graph = BTreeMap<String, BTreeSet<String>>;
 
+/// The package whose listed modules may add methods to each other's types, as `count` does.
+const SHARES_TYPES: &str = "bftfs-proto/store";
+
 /// Circles among the top modules of each package. Files below a module are one room with it, unless
-/// it only lists them: then they must not form a circle either.
+/// it only lists them: then they must not form a circle either, nor add methods to each other's
+/// types.
 pub(crate) fn violations(sources: &[Source]) -> Vec<String> {
     let only_lists =
         |source: &&Source| source.syntax.items.iter().all(|item| matches!(item, syn::Item::Mod(_)));
@@ -34,9 +38,26 @@ fn imports<'a>(modules: impl Iterator<Item = &'a Source>, parent: &[String]) -> 
         let Some(own) = child(&source.module) else { continue };
         let mut found = Imports { module: &source.module, found: BTreeSet::new() };
         found.visit_file(&source.syntax);
+        let is_strict = !parent.is_empty() && source.package != SHARES_TYPES;
+        // Methods are called without an import, so the type's own module is taken to use them.
+        for path in found.found.iter().filter(|path| is_strict && extends(source, path)) {
+            if let Some(home) = child(path) {
+                graph.entry(home).or_default().insert(own.clone());
+            }
+        }
         graph.entry(own).or_default().extend(found.found.iter().filter_map(|path| child(path)));
     }
     graph
+}
+
+/// Whether a module adds methods to the type that it imports from `path`.
+fn extends(source: &Source, path: &[String]) -> bool {
+    source.syntax.items.iter().any(|item| {
+        let syn::Item::Impl(block) = item else { return false };
+        let syn::Type::Path(name) = &*block.self_ty else { return false };
+        let names = name.path.segments.last().zip(path.last());
+        block.trait_.is_none() && names.is_some_and(|(name, imported)| name.ident == imported)
+    })
 }
 
 /// The strongly connected components with more than one module.
@@ -144,4 +165,18 @@ fn a_circle_below_a_list_of_modules_is_found() {
     };
     assert_eq!(below("mod b; mod c;"), ["p/src: break the circle b, c"]);
     assert!(below("mod b; mod c; struct A;").is_empty());
+}
+
+#[test]
+fn methods_for_the_type_of_a_listed_module_are_a_circle() {
+    use crate::source::example;
+    let with = |block| {
+        violations(&[
+            example("p/src/a.rs", "mod b; mod c;"),
+            example("p/src/a/b.rs", "struct B;"),
+            example("p/src/a/c.rs", &format!("use super::b::B; {block}")),
+        ])
+    };
+    assert_eq!(with("impl B {}"), ["p/src: break the circle b, c"]);
+    assert!(with("impl Copy for B {}").is_empty());
 }
