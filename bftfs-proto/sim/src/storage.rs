@@ -19,7 +19,7 @@ mod world;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use bftfs_proto::Digest;
-use bftfs_state::Differing;
+use bftfs_state::{Differing, Source as _};
 use bftfs_store::{StoreReport, data};
 use fastrand::Rng;
 
@@ -177,7 +177,7 @@ fn repair(world: &mut StorageWorld, at: usize) -> Result<(), Violation> {
                     let StoreReport { scrub, contents, .. } = blocks.report();
                     // No other replica may have the blocks of the previous checkpoint any more.
                     let is_whole =
-                        || stored_blocks(machine).iter().all(|it| blocks.is_stored(&it.digest));
+                        || stored_blocks(machine).iter().all(|it| blocks.has(&it.digest));
                     scrub.finished == scrub.requested
                         && (contents.damaged == 0 || scrub.requested == 0 || is_whole())
                 })

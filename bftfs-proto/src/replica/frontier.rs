@@ -101,6 +101,8 @@ impl Frontier {
     fn visit(&mut self, source: &dyn Source, path: &[u16], item: Item) -> bool {
         self.work += 1;
         match item {
+            // All replicas may have lost it, and the transfer would then never end.
+            Item::Value(digest) if source.is_under_repair(&digest) => self.complete(source, path),
             Item::Value(digest) if !source.has(&digest) => return false,
             Item::Page(digest) if !source.has_subtree(&digest) => {
                 let page = source.get_now(&digest).map(|bytes| block_children(&digest, &bytes));
@@ -296,6 +298,37 @@ mod tests {
         copying.frontier.arrived(&*copying.to, &values[0].digest, &Children::Values(Vec::new()));
         copying.finish(4);
         assert!(pages.iter().all(|page| copying.to.has_subtree(&page.digest)));
+    }
+
+    /// A store with one value under repair.
+    #[derive(Debug)]
+    struct Repairing(Arc<Memory>, Digest);
+
+    impl Source for Repairing {
+        fn get(&self, digest: &Digest) -> Option<bytes::Bytes> {
+            self.0.get(digest)
+        }
+
+        fn keep(&self, _: &Block) {}
+
+        fn is_under_repair(&self, digest: &Digest) -> bool {
+            *digest == self.1
+        }
+    }
+
+    #[test]
+    fn a_damaged_value_is_fetched_unless_it_is_under_repair() {
+        let (mut tree, memory) = (Tree::new(), Memory::new());
+        (0..2).for_each(|key| tree.insert(&[key], [key; 600]));
+        let sealed = tree.seal();
+        sealed.added.iter().for_each(|block| memory.keep(block));
+        let values = [0, 1].map(|key| bftfs_state::value_digest(&[key; 600]));
+        values.iter().for_each(|value| memory.damage(*value));
+        let (source, mut frontier) =
+            (Repairing(memory, values[0]), Frontier::new(&[sealed.root], None));
+        assert_eq!(frontier.next_missing(&source), Some(values[1]));
+        frontier.arrived(&source, &values[1], &Children::Values(Vec::new()));
+        assert!(frontier.is_empty());
     }
 
     #[test]

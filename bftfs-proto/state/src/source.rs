@@ -25,9 +25,16 @@ pub trait Source: fmt::Debug + Send + Sync {
         false
     }
 
-    /// Whether the source has the block, without verifying it. Cheaper than reading it.
+    /// Whether the source has a copy of the block that is not known to be damaged. Does not verify
+    /// it, and is cheaper than reading it.
     fn has(&self, digest: &Digest) -> bool {
         self.get(digest).is_some()
+    }
+
+    /// Whether the block is known to be damaged or lost, and belongs to a stored state that can be
+    /// loaded without it. The source reports such a block for repair.
+    fn is_under_repair(&self, _digest: &Digest) -> bool {
+        false
     }
 
     /// Like [`Source::get`], for a page or a value that is kept in memory. No operation can wait

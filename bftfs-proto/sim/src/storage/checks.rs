@@ -5,7 +5,7 @@ use std::iter;
 use std::path::{Path, PathBuf};
 
 use bftfs_proto::{Digest, codec};
-use bftfs_state::{Difference, Differing, Met};
+use bftfs_state::{Difference, Differing, Met, Source as _};
 use bftfs_store::data::Opened;
 use bftfs_store::{LoadedCheckpoint, Reader, StoreBlocks};
 
@@ -62,7 +62,7 @@ pub(super) fn is_whole(
     is_harmed: bool,
 ) -> Result<(), Violation> {
     for Differing { digest, met, .. } in walk(reader, roots) {
-        let is_there = !matches!(met, Met::Unreadable(_)) && blocks.is_stored(&digest);
+        let is_there = !matches!(met, Met::Unreadable(_)) && blocks.has(&digest);
         if !is_there && (!is_harmed || matches!(reader.get(&digest), Ok(None))) {
             return Err(format!("I53: block {digest} of a stored checkpoint is gone"));
         }

@@ -154,13 +154,6 @@ impl StoreBlocks {
             })
     }
 
-    /// Whether a block is queued, or a pack has a copy that is not known to be damaged.
-    #[must_use]
-    pub fn is_stored(&self, digest: &Digest) -> bool {
-        let is_queued = self.0.index().queue.get(digest).is_some();
-        is_queued || self.0.entry(digest).is_ok_and(|it| self.0.index().is_placed(digest, &it))
-    }
-
     fn cached(&self, digest: &Digest, if_cold: IfCold) -> Option<Bytes> {
         let loaded = |bytes: &Bytes| {
             count_read(&self.0, bytes);
@@ -196,7 +189,7 @@ impl Source for StoreBlocks {
 
     fn get_now(&self, digest: &Digest) -> Option<Bytes> {
         // A transfer must not take a page for stored that is only in the cache.
-        if self.0.index().is_transferring() && !self.is_stored(digest) {
+        if self.0.index().is_transferring() && !self.has(digest) {
             self.0.cache.remove(digest);
         }
         self.cached(digest, IfCold::Wait)
@@ -253,13 +246,15 @@ impl Source for StoreBlocks {
         }
     }
 
-    /// A transfer leaves a damaged value of the stored state to repairs: all may have lost it.
-    /// Not so if that state cannot be loaded, since the value may then be metadata.
     fn has(&self, digest: &Digest) -> bool {
+        let is_queued = self.0.index().queue.get(digest).is_some();
+        is_queued || self.0.entry(digest).is_ok_and(|it| self.0.index().is_placed(digest, &it))
+    }
+
+    /// If the stored state cannot be loaded, none is: any value may then be metadata.
+    fn is_under_repair(&self, digest: &Digest) -> bool {
         let is_damaged = self.0.index().damaged.contains(digest);
-        self.is_stored(digest)
-            || is_damaged
-                && self.0.entry(digest).is_ok_and(|it| self.0.index().counts.is_complete(&it))
+        is_damaged && self.0.entry(digest).is_ok_and(|it| self.0.index().counts.is_complete(&it))
     }
 
     fn page_budget(&self) -> Option<u64> {

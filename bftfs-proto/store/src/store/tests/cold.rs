@@ -549,11 +549,13 @@ fn a_transfer_does_not_wait_for_contents_that_are_under_repair() {
     rig.write(&mut world, 0..0);
     rig.settle();
     let short = value_digest(&vec![1; 20_000]);
-    let is_here = [block(0).digest, short, block(99).digest].map(|digest| {
-        rig.store.shared.mark_lost(digest);
-        rig.store.blocks().has(&digest)
-    });
-    assert_eq!(is_here, [true, true, false], "the last is no part of its state");
+    let (blocks, lost) = (rig.store.blocks(), [block(0).digest, short, block(99).digest]);
+    lost.iter().for_each(|digest| rig.store.shared.mark_lost(*digest));
+    assert_eq!(lost.map(|digest| blocks.has(&digest)), [false; 3]);
+    let are_under_repair = || lost.map(|digest| blocks.is_under_repair(&digest));
+    assert_eq!(are_under_repair(), [true, true, false], "the last is no part of its state");
+    rig.store.shared.index().counts.set_lacks_page(true);
+    assert_eq!(are_under_repair(), [false; 3], "a state that cannot be loaded may need them");
 }
 
 #[test]
