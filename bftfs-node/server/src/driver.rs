@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, ensure};
 use bftfs_fs::policy::{Lapse, PolicyOutput, ReplicaPolicy, TICK_NANOS};
-use bftfs_fs::{FileSystem, registry, replicas_below};
+use bftfs_fs::{AwaitedFiles, FileSystem, registry, replicas_below};
 use bftfs_host::{HostStore as _, ReplicaHost};
 use bftfs_net::identity::days_left;
 use bftfs_net::{Clock, Event, Events, Identity, Links, Standing};
@@ -133,6 +133,7 @@ struct Driver {
     data: PathBuf,
     /// The last batch at each of the latest ticks, the oldest first.
     executed_at: [Seq; REMEMBERED_TICKS],
+    awaited_files: AwaitedFiles,
     diverged: bool,
     /// The last view that was logged, and whether it was active.
     view: (View, bool),
@@ -178,6 +179,7 @@ impl Driver {
             })?,
             data: node.data.clone(),
             executed_at: [Seq(0); REMEMBERED_TICKS],
+            awaited_files: AwaitedFiles::default(),
             diverged: false,
             registry_version: 0,
             members: MemberWatch::new(node.me, &node.file, &node.data),
@@ -457,7 +459,7 @@ impl Driver {
         replicas_below(tree, founders, seq, self.level).iter().map(|id| id.0).collect()
     }
 
-    fn report(&self) -> StatusReport {
+    fn report(&mut self) -> StatusReport {
         let own_days = self.identity.days_left();
         let (replica, counters) = (self.replica.status(), self.links.counters());
         let (sent, received) = (counters.total_sent(), counters.total_received());
@@ -473,7 +475,7 @@ impl Driver {
             cluster: self.cluster.clone(),
             replicas: self.links.replicas(),
             unready: None,
-            stall: Stall::of(&self.replica),
+            stall: Stall::of(&self.replica, &mut self.awaited_files),
             other_origins: self.replica.origins.others(&self.replica),
             link_failures: self.links.failures(),
             verdict: Verdict::default(),

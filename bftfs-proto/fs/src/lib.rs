@@ -73,4 +73,4 @@ pub use sessions::delegation::{
 pub use sessions::locks::{
     FILE_LOCKS_MAX, LockNudge, SESSION_LOCKS_MAX, SESSION_WAITS_MAX, nudged_owner,
 };
-pub use stall::awaited_file;
+pub use stall::{AwaitedFiles, awaited_file};

@@ -2,6 +2,10 @@
 
 use alloc::vec::Vec;
 
+use bftfs_proto::message::{Body, Request};
+use bftfs_proto::replica::Replica;
+use bftfs_proto::service::Service;
+use bftfs_proto::types::Seq;
 use bftfs_state::{Digest, Tree};
 use bytes::Bytes;
 
@@ -16,6 +20,45 @@ const NEAR_BLOCKS: u64 = REMOVED_BLOCKS_MAX as u64;
 /// The names that are searched for a path. A file does not know its directory.
 const NAMES_MAX: usize = 1 << 18;
 
+/// Names the files for which one replica waits. It remembers its last search for a path, which is
+/// too costly to repeat for each report of a stall.
+#[derive(Debug, Default)]
+pub struct AwaitedFiles {
+    /// The state and the file of the last search.
+    searched: Option<(Seq, Ino)>,
+    path: Option<Vec<u8>>,
+    searches: u64,
+}
+
+impl AwaitedFiles {
+    /// The first [`awaited_file`] of these requests of a [stalled batch](Replica::stalled_batch).
+    pub fn find<S: Service>(
+        &mut self,
+        replica: &Replica<S>,
+        requests: &[Request],
+    ) -> Option<(Ino, Option<Vec<u8>>)> {
+        // The copy takes the notes.
+        let tree = &replica.tree().clone();
+        // Not remembered: when the blocks of one file arrive, the batch may wait for another.
+        let ino = requests.iter().find_map(|request| {
+            let Body::Operation(.., call) = &request.body else { return None };
+            awaited_ino(tree, call, |block| replica.awaits(block))
+        })?;
+        let wanted = (replica.executed(), ino);
+        if self.searched.replace(wanted) != Some(wanted) {
+            self.path = path_of(tree, ino);
+            self.searches += 1;
+        }
+        Some((ino, self.path.clone()))
+    }
+
+    /// The number of its searches for a path.
+    #[must_use]
+    pub fn searches(&self) -> u64 {
+        self.searches
+    }
+}
+
 /// The file of which this call needs a block that `is_awaited`, with its path if a bounded search
 /// finds one.
 pub fn awaited_file(
@@ -25,6 +68,10 @@ pub fn awaited_file(
 ) -> Option<(Ino, Option<Vec<u8>>)> {
     // The copy takes the notes.
     let tree = &tree.clone();
+    awaited_ino(tree, call, is_awaited).map(|ino| (ino, path_of(tree, ino)))
+}
+
+fn awaited_ino(tree: &Tree, call: &Bytes, is_awaited: impl Fn(&Digest) -> bool) -> Option<Ino> {
     let mut places = unwrapped(call).into_iter().flat_map(|operation| places(&operation));
     let (ino, _) = places.find(|&(ino, offset)| {
         let Some(Inode { fork, .. }) = layout::load(tree, &layout::inode_key(ino)) else {
@@ -35,7 +82,7 @@ pub fn awaited_file(
         let below = layout::block_key(fork, index + NEAR_BLOCKS);
         tree.range(&from, &below).any(|(_, block)| block.away().is_some_and(|it| is_awaited(&it)))
     })?;
-    Some((ino, path_of(tree, ino)))
+    Some(ino)
 }
 
 /// The operations in a log, the read in a call for a snapshot, or else the operation of the call.

@@ -3,8 +3,7 @@
 use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt as _;
 
-use bftfs_fs::{FileSystem, awaited_file};
-use bftfs_proto::message::Body;
+use bftfs_fs::{AwaitedFiles, FileSystem};
 use bftfs_proto::replica::Replica;
 use serde::Serialize;
 
@@ -20,14 +19,10 @@ pub(crate) struct Stall {
 }
 
 impl Stall {
-    pub(crate) fn of(replica: &Replica<FileSystem>) -> Option<Self> {
+    pub(crate) fn of(replica: &Replica<FileSystem>, files: &mut AwaitedFiles) -> Option<Self> {
         let (nanos, requests) = replica.stalled_batch()?;
         let seconds = Some(nanos / 1_000_000_000).filter(|it| *it >= REPORTED_SECONDS)?;
-        let file = requests.iter().find_map(|request| {
-            let Body::Operation(.., call) = &request.body else { return None };
-            awaited_file(replica.tree(), call, |block| replica.awaits(block))
-        });
-        let (ino, path) = file.unzip();
+        let (ino, path) = files.find(replica, &requests).unzip();
         let path = path.flatten().map(|path| OsStr::from_bytes(&path).display().to_string());
         Some(Self { seconds, inode: ino.map(|ino| ino.0), path })
     }

@@ -1,7 +1,8 @@
 //! Blocks that no replica can read, for a time or for good.
 
 use bftfs_fs::{
-    Allocation, Ino, Logged, Operation, ROOT, Response, SetAttributes, Touch, awaited_file,
+    Allocation, AwaitedFiles, Ino, Logged, Operation, ROOT, RenameMode, Response, SetAttributes,
+    Touch, awaited_file,
 };
 use bftfs_proto::client::{ClientInput, Failure, How};
 use bftfs_proto::message::{Body, Data, Message};
@@ -301,6 +302,43 @@ fn below_level_4_a_batch_waits_and_its_file_is_named() {
     net.submit(0, overwrite(ino, 1));
     net.run(10 * SECOND);
     assert_eq!(awaited(&net), (9, Some((ino, Some("/cold".into())))));
+}
+
+#[test]
+fn a_path_is_searched_once_for_each_stall_and_file() {
+    let (mut net, ino) = with_cold_batches(4, 20 * MILLI);
+    let (target, data) = (create(&mut net, "target"), vec![1; BLOCK as usize]);
+    let lost = bftfs_state::value_digest(&data);
+    net.call(0, Operation::Write { ino: target, offset: 0, append: false, data: data.into() })
+        .unwrap();
+    net.order_to(0, 2 * net.cluster.checkpoint_interval);
+    let mut files = AwaitedFiles::default();
+    let mut reports = |net: &mut Net, ino, path: &str, searches| {
+        for _ in 0..3 {
+            net.run(SECOND);
+            let replica = &net.hosts[1].replica;
+            let found = files.find(replica, &replica.stalled_batch().unwrap().1);
+            assert_eq!((found, files.searches()), (Some((ino, Some(path.into()))), searches));
+        }
+    };
+    set_buckets(&mut net, false);
+    let ticket = net.submit(0, overwrite(ino, 1));
+    reports(&mut net, ino, "/cold", 1);
+    set_buckets(&mut net, true);
+    net.wait(ticket).unwrap().unwrap();
+
+    let (name, new_name, mode) = ("cold".into(), "moved".into(), RenameMode::Replace);
+    let (parent, new_parent, keep) = (ROOT, ROOT, false);
+    net.call(0, Operation::Rename { parent, name, new_parent, new_name, mode, keep }).unwrap();
+    set_buckets(&mut net, false);
+    net.hosts.iter().for_each(|host| host.blocks.damage(lost));
+    let (offset, touch) = ((3 * BLOCK).into(), Touch::Never);
+    net.submit(0, Operation::Copy { ino, offset, target, target_offset: 5, length: 5, touch });
+    reports(&mut net, ino, "/moved", 2);
+    // The same batch goes on to wait for its other file.
+    set_buckets(&mut net, true);
+    net.run(10 * SECOND);
+    reports(&mut net, target, "/target", 3);
 }
 
 #[test]
