@@ -9,7 +9,7 @@ use rustix::fs::{AtFlags, CWD, StatxFlags, XattrFlags, setxattr, statx};
 
 use crate::double::Double;
 use crate::kernel::{as_user, chmod};
-use crate::mounted::{Mounted, has_fuse};
+use crate::mounted::{Mounted, need_fuse};
 use crate::script::xattr::acl;
 use crate::setting::{Setting, in_every_setting};
 
@@ -76,9 +76,6 @@ const SCRIPT: &str = r#"
 "#;
 
 fn users_get_what_acls_grant_as_on_a_local_file_system(setting: Setting) {
-    if !has_fuse() {
-        return;
-    }
     let local = tempfile::tempdir().expect("temporary directory");
     lay_out(local.path());
     let expected = as_user(local.path(), SCRIPT);
@@ -100,9 +97,7 @@ fn users_get_what_acls_grant_as_on_a_local_file_system(setting: Setting) {
 
 #[test]
 fn the_kernel_keeps_no_names_or_attributes() {
-    if !has_fuse() {
-        return;
-    }
+    need_fuse!();
     let (mount, _) = Mounted::by_default(&Double::default());
     // The owner may read and write, group and others nothing.
     let acl = acl(&[(0x01, 6, NO_ID), (0x04, 0, NO_ID), (0x20, 0, NO_ID)]);

@@ -13,7 +13,7 @@ use rustix::fd::{AsRawFd as _, OwnedFd};
 use rustix::fs::{FallocateFlags, OFlags, XattrFlags};
 
 use crate::locker::Locker;
-use crate::mounted::{KEPT_BYTES, Mounted, has_fuse};
+use crate::mounted::{KEPT_BYTES, Mounted, need_fuse};
 use crate::script;
 use crate::setting::{Setting, in_every_setting};
 
@@ -34,18 +34,18 @@ in_every_setting! {
 }
 
 /// Two mounts that both have read the file `f`.
-fn two_with(setting: Setting, option: &str) -> Option<[Mounted; 2]> {
+fn two_with(setting: Setting, option: &str) -> [Mounted; 2] {
     let double = setting.double();
     let mount = |mode| Mounted::with_option(&double, mode, option);
-    let mounts = has_fuse().then(|| [Mode::RoLookup, Mode::Strict].map(mount))?;
+    let mounts = [Mode::RoLookup, Mode::Strict].map(mount);
     fs::write(mounts[0].at("f"), "first").expect("write");
     for mount in &mounts {
         assert_eq!((read(&mount.at("f")), size(&mount.at("f"))), ("first".to_owned(), 5));
     }
-    Some(mounts)
+    mounts
 }
 
-fn two(setting: Setting) -> Option<[Mounted; 2]> {
+fn two(setting: Setting) -> [Mounted; 2] {
     two_with(setting, OPTION)
 }
 
@@ -89,9 +89,6 @@ fn meanwhile(work: impl FnOnce() + Send, look: impl Fn()) {
 }
 
 fn every_call_does_what_it_does_on_a_local_file_system(setting: Setting) {
-    if !has_fuse() {
-        return;
-    }
     let expected = script::run_locally();
     for (mode, more) in [(Mode::Strict, "default_permissions"), (Mode::RoLookup, "rw")] {
         let mount = Mounted::with_option(&setting.double(), mode, &format!("{OPTION},{more}"));
@@ -102,7 +99,7 @@ fn every_call_does_what_it_does_on_a_local_file_system(setting: Setting) {
 }
 
 fn own_changes_show_at_once_while_another_thread_looks(setting: Setting) {
-    let Some([here, _]) = two(setting) else { return };
+    let [here, _] = two(setting);
     let (path, link, directory) = (here.at("f"), here.at("g"), here.at("d"));
     let (reader, file) = (File::open(&path).expect("open"), writer(&path));
     let stat = |path: &Path| fs::metadata(path).expect("stat");
@@ -141,7 +138,7 @@ fn own_changes_show_at_once_while_another_thread_looks(setting: Setting) {
 }
 
 fn a_repeated_stat_does_not_reach_the_mount(setting: Setting) {
-    let Some([here, there]) = two(setting) else { return };
+    let [here, there] = two(setting);
     let requests = || [Kind::Lookup, Kind::Getattr].map(|kind| here.stats.count(kind));
     let _pinned = pin(&here.at("f"));
     assert_eq!(size(&here.at("f")), 5);
@@ -151,7 +148,7 @@ fn a_repeated_stat_does_not_reach_the_mount(setting: Setting) {
 }
 
 fn changes_of_others_show_when_the_time_is_over(setting: Setting) {
-    let Some([here, there]) = two_with(setting, "actimeo=0.2") else { return };
+    let [here, there] = two_with(setting, "actimeo=0.2");
     let file = File::open(here.at("f")).expect("open");
     assert_eq!(contents(&file), "first");
     assert!(!here.at("g").exists());
@@ -164,7 +161,7 @@ fn changes_of_others_show_when_the_time_is_over(setting: Setting) {
 }
 
 fn an_open_shows_new_contents_and_attributes(setting: Setting) {
-    let Some([here, there]) = two(setting) else { return };
+    let [here, there] = two(setting);
     let (path, other) = (here.at("f"), writer(&there.at("f")));
     let modified = other.metadata().and_then(|seen| seen.modified()).expect("mtime");
     other.write_all_at(b"FIRST", 0).expect("write");
@@ -181,7 +178,7 @@ fn an_open_shows_new_contents_and_attributes(setting: Setting) {
 }
 
 fn an_open_or_a_chmod_finds_what_has_replaced_a_file(setting: Setting) {
-    let Some([here, there]) = two(setting) else { return };
+    let [here, there] = two(setting);
     let (path, other) = (here.at("f"), there.at("f"));
     // The replicas keep the old file while it is open.
     let replaced =
@@ -215,7 +212,7 @@ fn an_open_or_a_chmod_finds_what_has_replaced_a_file(setting: Setting) {
 }
 
 fn a_file_that_is_replaced_again_and_again_can_always_be_opened(setting: Setting) {
-    let Some([here, _]) = two(setting) else { return };
+    let [here, _] = two(setting);
     let path = here.at("f");
     meanwhile(
         || (0..50).for_each(|_| replace(&path, "first")),
@@ -224,7 +221,7 @@ fn a_file_that_is_replaced_again_and_again_can_always_be_opened(setting: Setting
 }
 
 fn empty_files_are_never_stale_nor_are_new_names_with_a_cache(setting: Setting) {
-    let Some([here, there]) = two(setting) else { return };
+    let [here, there] = two(setting);
     let (path, other) = (here.at("journal"), there.at("journal"));
     assert!(!path.exists());
     let _old = File::create(&other).expect("create");
@@ -245,7 +242,7 @@ fn a_lock_shows_new_contents_and_attributes(setting: Setting) {
         ["ofd-wait 3 w 0 0", "ofd-set 3 r 0 0", "ofd-wait 3 r 0 0"],
         ["flock 3 2", "flock 3 8", "flock 3 1"],
     ] {
-        let Some([here, there]) = two(setting) else { return };
+        let [here, there] = two(setting);
         let file = File::open(here.at("f")).expect("open");
         let [mut reader, mut other] = [&here, &there].map(|mount| Locker::with(&mount.at("f")));
         assert_eq!([contents(&file), reader.ask("fstat 3")], ["first", "ok 5"]);
@@ -258,7 +255,7 @@ fn a_lock_shows_new_contents_and_attributes(setting: Setting) {
 }
 
 fn appends_go_to_the_true_end(setting: Setting) {
-    let Some(mounts) = two(setting) else { return };
+    let mounts = two(setting);
     let open = |mount: &Mounted| File::options().read(true).append(true).open(mount.at("f"));
     let files = mounts.each_ref().map(|mount| open(mount).expect("open"));
     let mut expected = "first".to_owned();
@@ -272,12 +269,13 @@ fn appends_go_to_the_true_end(setting: Setting) {
 
 #[test]
 fn contents_are_stale_only_without_a_cache_and_without_o_direct() {
+    need_fuse!();
     for (setting, flags, expected) in [
         (Setting::Uncached, OFlags::empty(), "first"),
         (Setting::Uncached, OFlags::DIRECT, "second"),
         (Setting::New, OFlags::empty(), "second"),
     ] {
-        let Some([here, there]) = two(setting) else { return };
+        let [here, there] = two(setting);
         let file = rustix::fs::open(here.at("f"), flags, rustix::fs::Mode::empty()).expect("open");
         fs::write(there.at("f"), "second").expect("write");
         assert_eq!(contents(&file.into()), expected);
@@ -286,9 +284,7 @@ fn contents_are_stale_only_without_a_cache_and_without_o_direct() {
 
 #[test]
 fn without_a_cache_reading_a_small_file_again_costs_only_the_open() {
-    if !has_fuse() {
-        return;
-    }
+    need_fuse!();
     for mode in Setting::Uncached.modes() {
         let double = Setting::Uncached.double();
         let mount = Mounted::with_option(&double, mode, OPTION);

@@ -14,7 +14,7 @@ use rustix::fs::{CWD, FlockOperation, OFlags, RenameFlags, flock, renameat_with}
 use crate::double::Double;
 use crate::kernel::eventually;
 use crate::locker::Locker;
-use crate::mounted::{Mounted, has_fuse};
+use crate::mounted::{Mounted, has_fuse, need_fuse};
 use crate::setting::Setting;
 
 const OPTION: &str = "actimeo=86400";
@@ -106,9 +106,7 @@ fn truncate_by_name_spares_the_replaced_file_that_another_mount_reads() {
 
 #[test]
 fn names_that_were_lost_lead_to_what_the_replicas_have() {
-    if !has_fuse() {
-        return;
-    }
+    need_fuse!();
     let double = Setting::New.double();
     let here = Mounted::with_option(&double, Mode::Relatime, OPTION);
     let work = Ino(fs::metadata(here.path()).expect("stat").ino());

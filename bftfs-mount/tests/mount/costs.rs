@@ -8,7 +8,7 @@ use bftfs_mount::session::Mode;
 use rustix::fs::{Access, FallocateFlags, SeekFrom, XattrFlags, copy_file_range};
 
 use crate::double::Double;
-use crate::mounted::{Mounted, has_fuse};
+use crate::mounted::{Mounted, need_fuse};
 
 /// Operations that were ordered and operations that were read.
 type Operations = (u64, u64);
@@ -256,9 +256,7 @@ fn requests(mount: &Mounted) -> Vec<(String, u64)> {
 
 #[test]
 fn calls_cost_what_is_written_down() {
-    if !has_fuse() {
-        return;
-    }
+    need_fuse!();
     for mode in [Mode::Strict, Mode::Relatime, Mode::RoLookup] {
         let double = Double::default();
         let mount = Mounted::new(&double, mode);

@@ -13,7 +13,7 @@ use rustix::fs::{XattrFlags, setxattr};
 
 use crate::double::Double;
 use crate::kernel::chmod;
-use crate::mounted::{Mounted, has_fuse};
+use crate::mounted::{Mounted, need_fuse};
 use crate::script::xattr::acl;
 use crate::volume::call;
 
@@ -43,9 +43,7 @@ fn run(directory: &Path, groups: &str, script: &str) -> String {
 
 #[test]
 fn each_call_has_the_groups_that_its_thread_has_then() {
-    if !has_fuse() {
-        return;
-    }
+    need_fuse!();
     let (mount, _) = Mounted::by_default(&Double::default());
     for place in ["", "new/"] {
         for (name, mode) in [("for", 0o640), ("against", 0o604), ("d/", 0o750), ("d/f", 0o644)] {
@@ -61,9 +59,7 @@ fn each_call_has_the_groups_that_its_thread_has_then() {
 
 #[test]
 fn a_group_beyond_those_that_a_call_can_carry_still_denies() {
-    if !has_fuse() {
-        return;
-    }
+    need_fuse!();
     let mount = Mounted::new(&Double::default(), Mode::Relatime);
     make(&mount, "against", 0o604);
     make(&mount, "all", 0o644);
@@ -120,9 +116,7 @@ fn try_all(mount: &Mounted, who: Requester, is_denied: bool) -> Vec<Result<(), E
 
 #[test]
 fn a_caller_with_unknown_groups_gets_nothing_that_a_group_could_deny() {
-    if !has_fuse() {
-        return;
-    }
+    need_fuse!();
     let mount = Mounted::new(&Double::default(), Mode::Relatime);
     // The kernel acts for another user than `/proc` shows, as in a thread of its NFS server.
     let lent = Requester { pid: std::process::id(), ..UNSEEN };
@@ -137,9 +131,7 @@ fn a_caller_with_unknown_groups_gets_nothing_that_a_group_could_deny() {
 #[test]
 fn nor_what_an_entry_of_an_acl_could_deny() {
     const NO_ID: u32 = u32::MAX;
-    if !has_fuse() {
-        return;
-    }
+    need_fuse!();
     let (mount, _) = Mounted::by_default(&Double::default());
     let ino = make(&mount, "new/f", 0o644);
     // An entry for a user, one for a group, the mask, and whether the file may be read.
@@ -168,9 +160,7 @@ fn nor_what_an_entry_of_an_acl_could_deny() {
 /// The kernel checks only the directories that are above it now.
 #[test]
 fn nor_the_snapshots_of_a_directory_below_the_root() {
-    if !has_fuse() {
-        return;
-    }
+    need_fuse!();
     let mount = Mounted::with_option(&Double::default(), Mode::Relatime, "default_permissions");
     mount.behind.show_snapshots(SnapshotDirectory::Always("past".into()));
     let find = |parent, name: &[u8]| call(|then| mount.volume.lookup(UNSEEN, parent, name, then));

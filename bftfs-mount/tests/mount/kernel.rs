@@ -13,7 +13,7 @@ use bftfs_mount::session::Mode;
 use rustix::fs::{AtFlags, CWD, Timespec, Timestamps};
 
 use crate::double::Double;
-use crate::mounted::{Mounted, has_fuse};
+use crate::mounted::{Mounted, need_fuse};
 use crate::script;
 use crate::setting::{Setting, in_every_setting};
 use crate::timing::bound;
@@ -36,9 +36,6 @@ in_every_setting! {
 }
 
 fn every_call_does_what_it_does_on_a_local_file_system(setting: Setting) {
-    if !has_fuse() {
-        return;
-    }
     let expected = script::run_locally();
     for (mode, option) in setting.variants(&[
         (Mode::Strict, "rw"),
@@ -118,9 +115,6 @@ fn lay_out(root: &Path) {
 }
 
 fn permissions_of_others_are_those_of_a_local_file_system(setting: Setting) {
-    if !has_fuse() {
-        return;
-    }
     let both = [PERMISSIONS, KERNEL_PERMISSIONS].concat();
     for (mode, (script, option)) in setting.variants(&[
         (Mode::Strict, (PERMISSIONS, "rw")),
@@ -145,9 +139,6 @@ pub(crate) fn chmod(path: &Path, mode: u32) {
 }
 
 fn changes_of_one_mount_are_seen_by_another_at_once(setting: Setting) {
-    if !has_fuse() {
-        return;
-    }
     for mode in setting.modes() {
         let double = setting.double();
         let (here, there) = (Mounted::new(&double, mode), Mounted::new(&double, mode));
@@ -202,9 +193,7 @@ mod a_listing_ends_while_its_entries_are_renamed {
 fn a_listing_ends_while_its_entries_are_renamed(setting: Setting) {
     // More names than the mount fetches at once.
     const NAMES: usize = 5000;
-    if !has_fuse() {
-        return;
-    }
+    need_fuse!();
     for mode in setting.modes() {
         let mount = Mounted::new(&setting.double(), mode);
         for i in 0..NAMES {
@@ -227,9 +216,6 @@ fn a_listing_ends_while_its_entries_are_renamed(setting: Setting) {
 }
 
 fn a_program_that_another_mount_replaced_runs_in_its_new_version(setting: Setting) {
-    if !has_fuse() {
-        return;
-    }
     for mode in setting.modes() {
         let double = setting.double();
         let (here, there) = (Mounted::new(&double, mode), Mounted::new(&double, mode));
@@ -245,9 +231,6 @@ fn a_program_that_another_mount_replaced_runs_in_its_new_version(setting: Settin
 }
 
 fn the_earliest_and_the_latest_times_are_kept(setting: Setting) {
-    if !has_fuse() {
-        return;
-    }
     let mount = Mounted::new(&setting.double(), Mode::RoLookup);
     fs::write(mount.at("f"), b"x").expect("write");
     for tv_sec in [i64::MIN, i64::MIN + 1, i64::MAX] {
@@ -260,9 +243,6 @@ fn the_earliest_and_the_latest_times_are_kept(setting: Setting) {
 }
 
 fn appends_of_two_mounts_do_not_overwrite_each_other(setting: Setting) {
-    if !has_fuse() {
-        return;
-    }
     let double = setting.double();
     let mounts = [Mode::Strict, Mode::RoLookup].map(|mode| Mounted::new(&double, mode));
     fs::write(mounts[0].at("log"), b"").expect("create");
@@ -283,9 +263,6 @@ fn appends_of_two_mounts_do_not_overwrite_each_other(setting: Setting) {
 }
 
 fn appends_of_two_mounts_are_whole(setting: Setting) {
-    if !has_fuse() {
-        return;
-    }
     // Whatever its alignment, it covers no more pages than fit into one request.
     const RECORD: usize = 255 * 4096;
     let double = setting.double();
@@ -308,9 +285,6 @@ fn appends_of_two_mounts_are_whole(setting: Setting) {
 }
 
 fn atime_moves_as_the_mode_says(setting: Setting) {
-    if !has_fuse() {
-        return;
-    }
     for mode in setting.modes() {
         let mount = Mounted::new(&setting.double(), mode);
         fs::create_dir(mount.at("d")).expect("mkdir");
@@ -351,9 +325,6 @@ fn atime_moves_as_the_mode_says(setting: Setting) {
 }
 
 fn nodiratime_leaves_the_atime_of_directories(setting: Setting) {
-    if !has_fuse() {
-        return;
-    }
     let mount = Mounted::with_option(&setting.double(), Mode::Strict, "nodiratime");
     fs::create_dir(mount.at("d")).expect("mkdir");
     fs::write(mount.at("d/f"), b"x").expect("write");
@@ -369,9 +340,6 @@ fn nodiratime_leaves_the_atime_of_directories(setting: Setting) {
 }
 
 fn nothing_changes_through_a_read_only_mount(setting: Setting) {
-    if !has_fuse() {
-        return;
-    }
     for mode in setting.modes() {
         nothing_changes_through_a_read_only_mount_in(&setting.double(), mode);
     }
@@ -418,9 +386,6 @@ int main(void) {
 "#;
 
 fn programs_are_compiled_run_and_map_files(setting: Setting) {
-    if !has_fuse() {
-        return;
-    }
     for mode in setting.modes() {
         let mount = Mounted::new(&setting.double(), mode);
         fs::write(mount.at("p.c"), PROGRAM).expect("write");
@@ -441,9 +406,6 @@ fn programs_are_compiled_run_and_map_files(setting: Setting) {
 }
 
 fn unlinked_files_are_released_at_the_last_close(setting: Setting) {
-    if !has_fuse() {
-        return;
-    }
     let mount = Mounted::new(&setting.double(), Mode::RoLookup);
     let used = || rustix::fs::statvfs(mount.path()).map(|s| s.f_files - s.f_ffree).expect("statfs");
     let before = used();
@@ -472,9 +434,6 @@ pub(crate) fn eventually(what: &str, holds: impl Fn() -> bool) {
 }
 
 fn calls_time_out_without_replicas_and_work_again_afterwards(setting: Setting) {
-    if !has_fuse() {
-        return;
-    }
     let double = setting.double();
     let mount = Mounted::new(&double, Mode::RoLookup);
     fs::write(mount.at("f"), b"kept").expect("write");
@@ -497,9 +456,6 @@ fn calls_time_out_without_replicas_and_work_again_afterwards(setting: Setting) {
 }
 
 fn a_mount_point_in_use_is_refused_and_unmounted_lazily(setting: Setting) {
-    if !has_fuse() {
-        return;
-    }
     let mount = Mounted::new(&setting.double(), Mode::RoLookup);
     let taken = mountpoint::check(mount.point()).expect_err("taken");
     assert!(matches!(taken, MountPointError::AlreadyMounted(_)), "{taken}");

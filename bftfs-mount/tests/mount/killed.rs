@@ -14,7 +14,7 @@ use rustix::process::{Pid, Signal, kill_process};
 use crate::double::Double;
 use crate::kernel::eventually;
 use crate::locker::Locker;
-use crate::mounted::{Mounted, has_fuse};
+use crate::mounted::{Mounted, need_fuse};
 use crate::setting::{Setting, in_every_setting};
 use crate::timing::bound;
 
@@ -66,9 +66,6 @@ fn gone(child: &mut Child) -> bool {
 }
 
 fn killed_processes_end_without_answers_and_others_keep_waiting(setting: Setting) {
-    if !has_fuse() {
-        return;
-    }
     for (mode, ()) in setting.variants(&[(Mode::Strict, ()), (Mode::RoLookup, ())]) {
         let double = setting.double();
         let mount = Mounted::new(&double, mode);
@@ -114,9 +111,7 @@ fn killed_processes_end_without_answers_and_others_keep_waiting(setting: Setting
 
 #[test]
 fn calls_do_not_wait_for_many_writes_of_others() {
-    if !has_fuse() {
-        return;
-    }
+    need_fuse!();
     let double = Double::default();
     let mount = Mounted::new(&double, Mode::RoLookup);
     fs::write(mount.at("f"), b"text").expect("write");
@@ -144,9 +139,6 @@ fn calls_do_not_wait_for_many_writes_of_others() {
 }
 
 fn a_killed_process_with_locks_ends_without_answers(setting: Setting) {
-    if !has_fuse() {
-        return;
-    }
     let double = setting.double();
     let mount = Mounted::new(&double, Mode::RoLookup);
     fs::write(mount.at("f"), b"text").expect("write");

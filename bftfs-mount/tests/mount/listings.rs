@@ -9,7 +9,7 @@ use bftfs_mount::session::Mode;
 use rustix::fs::Dir;
 
 use crate::double::Double;
-use crate::mounted::{Mounted, has_fuse};
+use crate::mounted::{Mounted, need_fuse};
 
 fn files(directory: &mut Dir) -> Vec<String> {
     directory.rewind();
@@ -31,9 +31,7 @@ fn list_after_changes(listed: &Path, changed: &Path) {
 
 #[test]
 fn a_listing_is_not_older_than_its_start() {
-    if !has_fuse() {
-        return;
-    }
+    need_fuse!();
     let double = Double::default();
     let (mount, _) = Mounted::by_default(&double);
     let other = Mounted::new(&double, Mode::RoLookup);
@@ -46,9 +44,7 @@ fn a_listing_is_not_older_than_its_start() {
 
 #[test]
 fn only_listing_a_directory_moves_its_atime() {
-    if !has_fuse() {
-        return;
-    }
+    need_fuse!();
     let (mount, _) = Mounted::by_default(&Double::default());
     for place in ["new", ""] {
         let path = mount.at(place);
@@ -64,9 +60,7 @@ fn only_listing_a_directory_moves_its_atime() {
 
 #[test]
 fn a_listing_has_the_directories_that_another_mount_holds_also_with_rdirplus() {
-    if !has_fuse() {
-        return;
-    }
+    need_fuse!();
     let double = Double::default();
     let (_holder, behind) = Mounted::by_default(&double);
     let other = Mounted::with_option(&double, Mode::Relatime, "rdirplus");

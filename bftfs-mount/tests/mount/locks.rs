@@ -14,7 +14,7 @@ use rustix::process::Signal;
 use crate::double::Double;
 use crate::kernel::eventually;
 use crate::locker::Locker;
-use crate::mounted::{Mounted, has_fuse};
+use crate::mounted::{Mounted, need_fuse};
 use crate::setting::{Setting, in_every_setting};
 use crate::timing::bound;
 use crate::volume::call;
@@ -54,15 +54,12 @@ struct Two {
 }
 
 impl Two {
-    fn mount(setting: Setting) -> Option<Self> {
-        if !has_fuse() {
-            return None;
-        }
+    fn mount(setting: Setting) -> Self {
         let double = setting.double();
         let here = Mounted::new(&double, Mode::Strict);
         let there = Mounted::new(&double, Mode::RoLookup);
         fs::write(here.at("f"), b"contents").expect("write");
-        Some(Self { double, here, there })
+        Self { double, here, there }
     }
 
     fn here(&self) -> Locker {
@@ -82,7 +79,7 @@ const WHOLE: [[&str; 3]; 3] = [
 ];
 
 fn every_kind_of_lock_excludes_processes_on_this_and_other_mounts(setting: Setting) {
-    let Some(two) = Two::mount(setting) else { return };
+    let two = Two::mount(setting);
     for [take, _, release] in WHOLE {
         let (mut holder, mut neighbour, mut other) = (two.here(), two.here(), two.there());
         assert_eq!(holder.ask(take), "ok", "{take}");
@@ -104,9 +101,7 @@ fn every_kind_of_lock_excludes_processes_on_this_and_other_mounts(setting: Setti
 
 #[test]
 fn at_level_1_a_flock_is_a_lock_of_the_whole_file() {
-    if !has_fuse() {
-        return;
-    }
+    need_fuse!();
     let double = Double::at_level_1();
     let [here, there] = [(); 2].map(|()| Mounted::new(&double, Mode::Relatime));
     let [mut holder, mut other] = [&here, &there].map(|mount| Locker::with(&mount.at("f")));
@@ -126,7 +121,8 @@ fn at_level_1_a_flock_is_a_lock_of_the_whole_file() {
 
 #[test]
 fn a_signal_ends_the_wait_of_a_process_that_the_mount_cannot_see() {
-    let Some(two) = Two::mount(Setting::New) else { return };
+    need_fuse!();
+    let two = Two::mount(Setting::New);
     let mut holder = two.here();
     assert_eq!(holder.ask("flock 3 6"), "ok");
     let volume = &two.here.volume;
@@ -146,7 +142,7 @@ fn a_signal_ends_the_wait_of_a_process_that_the_mount_cannot_see() {
 }
 
 fn ranges_are_locked_separately_and_conflicting_locks_are_reported(setting: Setting) {
-    let Some(two) = Two::mount(setting) else { return };
+    let two = Two::mount(setting);
     let (mut one, mut neighbour, mut other) = (two.here(), two.here(), two.there());
     assert_eq!(one.ask("set 3 w 10 10"), "ok");
     assert_eq!(one.ask("set 3 r 15 2"), "ok");
@@ -167,7 +163,7 @@ fn ranges_are_locked_separately_and_conflicting_locks_are_reported(setting: Sett
 }
 
 fn a_waiting_call_gets_the_lock_as_soon_as_it_is_released(setting: Setting) {
-    let Some(two) = Two::mount(setting) else { return };
+    let two = Two::mount(setting);
     for [take, wait, release] in WHOLE {
         let (mut holder, mut waiter) = (two.here(), two.there());
         assert_eq!(holder.ask(take), "ok");
@@ -180,7 +176,7 @@ fn a_waiting_call_gets_the_lock_as_soon_as_it_is_released(setting: Setting) {
 }
 
 fn a_posix_lock_is_released_when_its_process_closes_any_descriptor_of_the_file(setting: Setting) {
-    let Some(two) = Two::mount(setting) else { return };
+    let two = Two::mount(setting);
     let (mut one, mut other) = (two.here(), two.there());
     let again = format!("open {}", two.here.at("f").display());
     for by in [again.as_str(), "dup 3"] {
@@ -196,7 +192,7 @@ fn a_posix_lock_is_released_when_its_process_closes_any_descriptor_of_the_file(s
 }
 
 fn locks_of_open_files_are_released_with_the_last_descriptor(setting: Setting) {
-    let Some(two) = Two::mount(setting) else { return };
+    let two = Two::mount(setting);
     for [take, wait, _] in &WHOLE[1..] {
         let (mut one, mut other) = (two.here(), two.there());
         assert_eq!(one.ask(take), "ok");
@@ -213,7 +209,7 @@ fn locks_of_open_files_are_released_with_the_last_descriptor(setting: Setting) {
 }
 
 fn a_killed_process_leaves_no_lock_and_no_wait(setting: Setting) {
-    let Some(two) = Two::mount(setting) else { return };
+    let two = Two::mount(setting);
     for [take, wait, _] in WHOLE {
         let (mut holder, mut waiter, mut last) = (two.here(), two.there(), two.there());
         assert_eq!(holder.ask(take), "ok");
@@ -230,7 +226,7 @@ fn a_killed_process_leaves_no_lock_and_no_wait(setting: Setting) {
 }
 
 fn a_signal_ends_or_restarts_the_wait_as_its_handler_says(setting: Setting) {
-    let Some(two) = Two::mount(setting) else { return };
+    let two = Two::mount(setting);
     let (mut holder, mut waiter, mut third) = (two.here(), two.there(), two.here());
     assert_eq!(holder.ask("set 3 w 0 0"), "ok");
     waiter.begin("wait 3 w 0 0");
@@ -251,7 +247,7 @@ fn a_signal_ends_or_restarts_the_wait_as_its_handler_says(setting: Setting) {
 }
 
 fn a_signal_ends_a_wait_that_has_no_answer_yet(setting: Setting) {
-    let Some(two) = Two::mount(setting) else { return };
+    let two = Two::mount(setting);
     let mut waiter = two.there();
     assert_eq!(waiter.ask("set 3 w 0 0"), "ok");
     two.double.set_dead(true);
@@ -272,7 +268,8 @@ fn a_signal_ends_a_wait_that_has_no_answer_yet(setting: Setting) {
 
 #[test]
 fn a_wait_that_ends_with_an_error_gets_no_lock() {
-    let Some(two) = Two::mount(Setting::Uncached) else { return };
+    need_fuse!();
+    let two = Two::mount(Setting::Uncached);
     let mut holder = two.here();
     assert_eq!(holder.ask("flock 3 6"), "ok");
     let (volume, user) = (&two.there.volume, Requester { pid: 0, uid: 7, gid: 7 });
@@ -291,7 +288,7 @@ fn a_wait_that_ends_with_an_error_gets_no_lock() {
 }
 
 fn deadlocks_are_reported(setting: Setting) {
-    let Some(two) = Two::mount(setting) else { return };
+    let two = Two::mount(setting);
     let (mut one, mut other) = (two.here(), two.there());
     assert_eq!(one.ask("set 3 w 0 1"), "ok");
     assert_eq!(other.ask("set 3 w 1 1"), "ok");
@@ -306,7 +303,7 @@ fn deadlocks_are_reported(setting: Setting) {
 }
 
 fn files_that_had_locks_fail_after_the_session_was_lost(setting: Setting) {
-    let Some(two) = Two::mount(setting) else { return };
+    let two = Two::mount(setting);
     let (mut one, mut neighbour, mut other) = (two.here(), two.here(), two.there());
     let mut unlocked = Locker::with(&two.here.path().join("unlocked"));
     assert_eq!(one.ask("set 3 w 0 0"), "ok");
@@ -327,7 +324,7 @@ fn files_that_had_locks_fail_after_the_session_was_lost(setting: Setting) {
 }
 
 fn a_wait_survives_an_outage_and_can_be_killed_during_it(setting: Setting) {
-    let Some(two) = Two::mount(setting) else { return };
+    let two = Two::mount(setting);
     let (mut holder, mut waiter, mut victim) = (two.here(), two.there(), two.there());
     assert_eq!(holder.ask("set 3 w 0 0"), "ok");
     for waits in [&mut waiter, &mut victim] {
@@ -346,7 +343,7 @@ fn a_wait_survives_an_outage_and_can_be_killed_during_it(setting: Setting) {
 }
 
 fn a_failed_unlock_is_repeated_when_the_replicas_are_back(setting: Setting) {
-    let Some(two) = Two::mount(setting) else { return };
+    let two = Two::mount(setting);
     for (failure, error) in [
         (Failure::Deadline, "error 110"),
         (Failure::Refused, "error 13"),
@@ -364,7 +361,7 @@ fn a_failed_unlock_is_repeated_when_the_replicas_are_back(setting: Setting) {
 }
 
 fn an_overdue_unlock_does_not_release_a_new_lock(setting: Setting) {
-    let Some(two) = Two::mount(setting) else { return };
+    let two = Two::mount(setting);
     let (mut one, mut other) = (two.here(), two.there());
     assert_eq!(one.ask("set 3 w 0 0"), "ok");
     two.double.set_dead(true);
@@ -378,7 +375,8 @@ fn an_overdue_unlock_does_not_release_a_new_lock(setting: Setting) {
 
 #[test]
 fn the_cost_of_a_lock_does_not_grow_with_the_calls_that_wait() {
-    let Some(two) = Two::mount(Setting::Uncached) else { return };
+    need_fuse!();
+    let two = Two::mount(Setting::Uncached);
     const WAITERS: usize = 40;
     let mut holder = two.here();
     assert_eq!(holder.ask("set 3 w 0 0"), "ok");
@@ -398,7 +396,7 @@ fn the_cost_of_a_lock_does_not_grow_with_the_calls_that_wait() {
 }
 
 fn counting_under_locks_loses_nothing(setting: Setting) {
-    let Some(two) = Two::mount(setting) else { return };
+    let two = Two::mount(setting);
     for how in ["fcntl", "flock"] {
         fs::write(two.here.at("f"), b"0").expect("write");
         let mut lockers = [two.here(), two.there(), two.there()];
@@ -413,7 +411,7 @@ fn counting_under_locks_loses_nothing(setting: Setting) {
 }
 
 fn files_without_locks_cost_no_lock_operations(setting: Setting) {
-    let Some(two) = Two::mount(setting) else { return };
+    let two = Two::mount(setting);
     let (mut one, mut other) = (two.here(), two.there());
     assert_eq!(other.ask("set 3 w 0 0"), "ok");
     let (before, flushes) = (two.double.counts(), two.here.stats.count(Kind::Flush));

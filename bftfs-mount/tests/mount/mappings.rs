@@ -13,7 +13,7 @@ use rustix::io::Errno;
 
 use crate::double::Double;
 use crate::locker::Locker;
-use crate::mounted::{Mounted, has_fuse};
+use crate::mounted::{Mounted, need_fuse};
 
 /// In the root, and in a delegated directory.
 const PLACES: [&str; 2] = ["", "new/"];
@@ -32,9 +32,7 @@ fn mapping(path: &Path, size: usize) -> Locker {
 
 #[test]
 fn two_mounts_change_alternate_bytes_of_the_same_pages() {
-    if !has_fuse() {
-        return;
-    }
+    need_fuse!();
     let double = Double::default();
     let (here, _) = Mounted::by_default(&double);
     fs::rename(here.at("new"), here.at("first")).expect("rename");
@@ -68,9 +66,7 @@ const ERASERS: [Eraser; 5] = [
 
 #[test]
 fn a_mapping_writes_again_what_another_call_erased() {
-    if !has_fuse() {
-        return;
-    }
+    need_fuse!();
     let (mount, _) = Mounted::by_default(&Double::default());
     for place in PLACES {
         for (what, erase) in ERASERS {
@@ -93,9 +89,7 @@ fn a_mapping_writes_again_what_another_call_erased() {
 #[test]
 fn what_a_mapping_wrote_is_found_and_copied() {
     const AT: u64 = 1 << 20;
-    if !has_fuse() {
-        return;
-    }
+    need_fuse!();
     let (mount, _) = Mounted::by_default(&Double::default());
     for place in PLACES {
         let path = mount.at(&format!("{place}f"));
@@ -117,9 +111,7 @@ fn what_a_mapping_wrote_is_found_and_copied() {
 
 #[test]
 fn a_copy_into_a_mapped_file_has_what_another_mount_wrote_last() {
-    if !has_fuse() {
-        return;
-    }
+    need_fuse!();
     let double = Double::default();
     let (here, _) = Mounted::by_default(&double);
     let there = Mounted::new(&double, Mode::Relatime);
@@ -137,9 +129,7 @@ fn a_copy_into_a_mapped_file_has_what_another_mount_wrote_last() {
 
 #[test]
 fn a_read_into_a_mapping_survives_lseek_and_fallocate() {
-    if !has_fuse() {
-        return;
-    }
+    need_fuse!();
     let (mount, _) = Mounted::by_default(&Double::default());
     let slow = Double::default();
     let source = Mounted::new(&slow, Mode::Relatime);
@@ -161,9 +151,7 @@ fn a_read_into_a_mapping_survives_lseek_and_fallocate() {
 
 #[test]
 fn a_mapping_of_a_file_that_grows_keeps_what_others_appended() {
-    if !has_fuse() {
-        return;
-    }
+    need_fuse!();
     let ways: [fn(&File); 2] = [
         |file| fallocate(file, FallocateFlags::empty(), 8192, 100).expect("allocate"),
         |file| file.set_len(9000).expect("grow"),
@@ -183,9 +171,7 @@ fn a_mapping_of_a_file_that_grows_keeps_what_others_appended() {
 
 #[test]
 fn a_copy_keeps_what_a_mapping_writes_beside_it_meanwhile() {
-    if !has_fuse() {
-        return;
-    }
+    need_fuse!();
     let double = Double::default();
     let (mount, _) = Mounted::by_default(&double);
     let path = mount.at("f");
@@ -211,9 +197,7 @@ fn a_copy_keeps_what_a_mapping_writes_beside_it_meanwhile() {
 
 #[test]
 fn a_mapping_writes_again_what_failed_or_was_lost_and_nothing_else() {
-    if !has_fuse() {
-        return;
-    }
+    need_fuse!();
     for (name, error) in [("new/f", Errno::IO), ("f", Errno::TIMEDOUT)] {
         let double = Double::default();
         let (here, _) = Mounted::by_default(&double);

@@ -57,6 +57,17 @@ pub(crate) fn has_fuse() -> bool {
     false
 }
 
+/// Ends a test that is skipped, as [`has_fuse`] decides.
+macro_rules! need_fuse {
+    () => {
+        if !$crate::mounted::has_fuse() {
+            return;
+        }
+    };
+}
+
+pub(crate) use need_fuse;
+
 /// A new session of `double`. It writes behind if it has a time after which it sends changes.
 fn connect(double: &Double, commit_nanos: Option<u64>) -> (Connection<Double>, Session) {
     let double = double.clone();

@@ -11,7 +11,7 @@ use rustix::io::{Errno, ReadWriteFlags};
 
 use crate::double::Double;
 use crate::locker::Locker;
-use crate::mounted::{Mounted, has_fuse};
+use crate::mounted::{Mounted, need_fuse};
 use crate::setting::{Setting, in_every_setting};
 
 in_every_setting! {
@@ -39,9 +39,7 @@ fn cut(path: &Path, size: u64) {
 
 #[test]
 fn a_failed_write_removes_nothing_that_others_appended() {
-    if !has_fuse() {
-        return;
-    }
+    need_fuse!();
     for mode in Setting::Uncached.modes() {
         let double = Double::with_capacity(200_000);
         let (here, there) = (Mounted::new(&double, mode), Mounted::new(&double, mode));
@@ -63,9 +61,6 @@ fn a_failed_write_removes_nothing_that_others_appended() {
 type Change = (&'static str, fn(&Path), fn(&mut [u8]));
 
 fn a_mapping_does_not_overwrite_bytes_that_others_wrote(setting: Setting) {
-    if !has_fuse() {
-        return;
-    }
     let changes: [Change; 3] = [
         ("append", |path| append(path, &[b'b'; 200]), |all| all[100..300].fill(b'b')),
         ("write", |path| write_at(path, b"B", 50), |all| all[50] = b'B'),
@@ -105,9 +100,6 @@ fn a_mapping_does_not_overwrite_bytes_that_others_wrote(setting: Setting) {
 fn every_byte_has_the_value_of_its_only_writer(setting: Setting) {
     // The bytes that a process here changes in its mapping, and those that another mount writes.
     const SIZE: usize = 5 * 4096 + 100;
-    if !has_fuse() {
-        return;
-    }
     for mut random in 1..=4_u64 {
         let double = setting.double();
         let (here, there) =
@@ -148,9 +140,7 @@ fn every_byte_has_the_value_of_its_only_writer(setting: Setting) {
 
 #[test]
 fn a_mapped_write_without_space_is_reported_by_msync_and_close() {
-    if !has_fuse() {
-        return;
-    }
+    need_fuse!();
     let mount = Mounted::new(&Double::with_capacity(20_000), Mode::Relatime);
     let no_space = format!("error {}", Errno::NOSPC.raw_os_error());
     for (name, orders) in [("a", &["msync"][..]), ("b", &["munmap", "close 3"])] {
@@ -164,9 +154,6 @@ fn a_mapped_write_without_space_is_reported_by_msync_and_close() {
 }
 
 fn times_and_modes_set_after_a_mapped_write_stay(setting: Setting) {
-    if !has_fuse() {
-        return;
-    }
     let mount = Mounted::new(&setting.double(), Mode::Relatime);
     fs::write(mount.at("f"), [0; 8192]).expect("write");
     let mut program = Locker::with(&mount.at("f"));
@@ -189,9 +176,6 @@ fn send(file: &File) -> Vec<u8> {
 }
 
 fn sendfile_from_an_open_file_sends_what_the_kernel_last_saw(setting: Setting) {
-    if !has_fuse() {
-        return;
-    }
     for mode in setting.modes() {
         let double = setting.double();
         let (here, there) = (Mounted::new(&double, mode), Mounted::new(&double, mode));
@@ -213,9 +197,6 @@ fn sendfile_from_an_open_file_sends_what_the_kernel_last_saw(setting: Setting) {
 }
 
 fn the_kernel_uses_the_end_of_file_that_it_last_saw(setting: Setting) {
-    if !has_fuse() {
-        return;
-    }
     let double = setting.double();
     let (here, there) =
         (Mounted::new(&double, Mode::Relatime), Mounted::new(&double, Mode::Relatime));

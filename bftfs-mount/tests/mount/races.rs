@@ -12,7 +12,7 @@ use bftfs_mount::session::{Completion, Mode};
 use rustix::io::Errno;
 
 use crate::effort::rounds;
-use crate::mounted::{Mounted, has_fuse};
+use crate::mounted::Mounted;
 use crate::setting::{Setting, in_every_setting};
 
 in_every_setting! {
@@ -123,17 +123,11 @@ fn race_all(mounts: [&Path; 2]) {
 }
 
 fn no_handle_is_stale_when_names_change_on_one_mount(setting: Setting) {
-    if !has_fuse() {
-        return;
-    }
     let mount = Mounted::new(&setting.double(), Mode::Relatime);
     race_all([mount.path(); 2]);
 }
 
 fn no_handle_is_stale_when_names_change_on_two_mounts(setting: Setting) {
-    if !has_fuse() {
-        return;
-    }
     let double = setting.double();
     let [here, there] = [(); 2].map(|()| {
         let mount = Mounted::new(&double, Mode::Relatime);
@@ -144,9 +138,6 @@ fn no_handle_is_stale_when_names_change_on_two_mounts(setting: Setting) {
 }
 
 fn two_mounts_remove_one_tree_at_once(setting: Setting) {
-    if !has_fuse() {
-        return;
-    }
     let double = setting.double();
     let (here, there) =
         (Mounted::new(&double, Mode::Relatime), Mounted::new(&double, Mode::RoLookup));
@@ -176,9 +167,6 @@ fn two_mounts_remove_one_tree_at_once(setting: Setting) {
 }
 
 fn a_removed_directory_that_is_open_is_empty(setting: Setting) {
-    if !has_fuse() {
-        return;
-    }
     let double = setting.double();
     let (here, there) =
         (Mounted::new(&double, Mode::Relatime), Mounted::new(&double, Mode::RoLookup));
@@ -195,9 +183,6 @@ fn a_removed_directory_that_is_open_is_empty(setting: Setting) {
 }
 
 fn a_removed_pipe_has_no_links(setting: Setting) {
-    if !has_fuse() {
-        return;
-    }
     let double = setting.double();
     let [here, there] = [(); 2].map(|()| Mounted::new(&double, Mode::Relatime));
     for remover in [&here, &there] {
@@ -210,9 +195,6 @@ fn a_removed_pipe_has_no_links(setting: Setting) {
 }
 
 fn a_removed_working_directory_is_empty(setting: Setting) {
-    if !has_fuse() {
-        return;
-    }
     let double = setting.double();
     let [here, there] = [(); 2].map(|()| Mounted::new(&double, Mode::Relatime));
     for remover in [&here, &there] {

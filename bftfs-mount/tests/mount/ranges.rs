@@ -12,7 +12,7 @@ use rustix::fs::{FallocateFlags, OFlags, SeekFrom, copy_file_range, fallocate, f
 use rustix::io::Errno;
 
 use crate::double::Double;
-use crate::mounted::{Mounted, has_fuse};
+use crate::mounted::{Mounted, need_fuse};
 use crate::setting::{Setting, in_every_setting};
 use crate::syncs::O_DSYNC;
 
@@ -34,9 +34,6 @@ fn create(path: &Path) -> File {
 }
 
 fn data_and_holes_are_found(setting: Setting) {
-    if !has_fuse() {
-        return;
-    }
     let mount = Mounted::new(&setting.double(), Mode::Relatime);
     let file = create(&mount.at("f"));
     file.write_all_at(b"data", 3 * BLOCK).expect("write");
@@ -62,9 +59,7 @@ fn data_and_holes_are_found(setting: Setting) {
 
 #[test]
 fn a_big_hole_is_punched_in_steps() {
-    if !has_fuse() {
-        return;
-    }
+    need_fuse!();
     let double = Double::default();
     let mount = Mounted::new(&double, Mode::Relatime);
     let file = create(&mount.at("f"));
@@ -81,9 +76,7 @@ fn a_big_hole_is_punched_in_steps() {
 
 #[test]
 fn a_long_file_is_cut_in_its_middle_in_several_operations() {
-    if !has_fuse() {
-        return;
-    }
+    need_fuse!();
     let double = Double::default();
     let mount = Mounted::new(&double, Mode::Relatime);
     let file = create(&mount.at("f"));
@@ -100,9 +93,6 @@ fn a_long_file_is_cut_in_its_middle_in_several_operations() {
 }
 
 fn operations_without_a_fuse_request_are_not_supported(setting: Setting) {
-    if !has_fuse() {
-        return;
-    }
     let mount = Mounted::new(&setting.double(), Mode::Relatime);
     let file = create(&mount.at("f"));
     file.write_all_at(&[1; 1 << 17], 0).expect("write");
@@ -119,9 +109,7 @@ fn operations_without_a_fuse_request_are_not_supported(setting: Setting) {
 
 #[test]
 fn copies_are_made_by_the_replicas() {
-    if !has_fuse() {
-        return;
-    }
+    need_fuse!();
     let double = Double::default();
     let mount = Mounted::new(&double, Mode::Relatime);
     let contents: Vec<u8> = (0..3_000_000_u32).map(|i| (i % 251) as u8).collect();
@@ -149,9 +137,7 @@ fn copies_are_made_by_the_replicas() {
 
 #[test]
 fn a_small_copy_between_two_delegations_ends_neither() {
-    if !has_fuse() {
-        return;
-    }
+    need_fuse!();
     let (mount, connection) = Mounted::by_default(&Double::default());
     fs::create_dir(mount.at("other")).expect("mkdir");
     let (from, to) = (mount.at("new/file"), mount.at("other/file"));
@@ -167,9 +153,6 @@ fn a_small_copy_between_two_delegations_ends_neither() {
 }
 
 fn direct_and_synchronous_files_work(setting: Setting) {
-    if !has_fuse() {
-        return;
-    }
     for mode in setting.modes() {
         let mount = Mounted::new(&setting.double(), mode);
         for flags in [OFlags::DIRECT, OFlags::SYNC, O_DSYNC, OFlags::DIRECT | OFlags::SYNC] {
@@ -191,9 +174,6 @@ fn direct_and_synchronous_files_work(setting: Setting) {
 }
 
 fn files_are_as_large_as_offsets_go(setting: Setting) {
-    if !has_fuse() {
-        return;
-    }
     let mount = Mounted::new(&setting.double(), Mode::Relatime);
     let file = create(&mount.at("f"));
     file.set_len(MOST).expect("the largest size");
@@ -259,9 +239,6 @@ int main(void) {
 "#;
 
 fn mappings_and_reads_show_each_others_writes(setting: Setting) {
-    if !has_fuse() {
-        return;
-    }
     let tools = tempfile::tempdir().expect("temporary directory");
     fs::write(tools.path().join("p.c"), MAPPINGS).expect("write");
     let compiled = Command::new("cc").args(["p.c", "-o", "p"]).current_dir(tools.path()).status();

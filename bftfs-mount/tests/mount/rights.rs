@@ -8,7 +8,7 @@ use bftfs_mount::session::Mode;
 use rustix::fs::{XattrFlags, getxattr, setxattr};
 
 use crate::kernel::{as_user, chmod};
-use crate::mounted::{Mounted, has_fuse};
+use crate::mounted::Mounted;
 use crate::setting::{Setting, in_every_setting};
 
 in_every_setting! {
@@ -51,9 +51,6 @@ fn lose(root: &Path, owner: u32, mode: u32, change: &str) -> (String, u32, bool)
 }
 
 fn programs_lose_their_rights_as_on_a_local_file_system(setting: Setting) {
-    if !has_fuse() {
-        return;
-    }
     let local = tempfile::tempdir().expect("temporary directory");
     let mount = Mounted::new(&setting.double(), Mode::Relatime);
     let roots = [local.path(), mount.path()];
@@ -73,9 +70,6 @@ fn programs_lose_their_rights_as_on_a_local_file_system(setting: Setting) {
 }
 
 fn an_owner_lists_only_what_it_may_read(setting: Setting) {
-    if !has_fuse() {
-        return;
-    }
     let double = setting.double();
     let (maker, mount) =
         (Mounted::new(&double, Mode::Strict), Mounted::new(&double, Mode::Relatime));

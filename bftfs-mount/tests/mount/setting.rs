@@ -47,30 +47,35 @@ impl Setting {
     }
 }
 
-/// Makes a test for each setting of each of these functions.
+/// Makes a test for each setting of each of these functions. They need FUSE.
 macro_rules! in_every_setting {
     ($($name:ident,)*) => {
         $(mod $name {
             use $crate::setting::Setting;
 
+            fn run(setting: Setting) {
+                $crate::mounted::need_fuse!();
+                super::$name(setting);
+            }
+
             #[test]
             fn uncached() {
-                super::$name(Setting::Uncached);
+                run(Setting::Uncached);
             }
 
             #[test]
             fn new_directory() {
-                super::$name(Setting::New);
+                run(Setting::New);
             }
 
             #[test]
             fn existing_directory() {
-                super::$name(Setting::Existing);
+                run(Setting::Existing);
             }
 
             #[test]
             fn page_cache() {
-                super::$name(Setting::PageCache);
+                run(Setting::PageCache);
             }
         })*
     };

@@ -9,7 +9,7 @@ use bftfs_mount::session::Mode;
 use rustix::mount::{MountFlags, UnmountFlags, mount, mount_bind, unmount};
 
 use crate::locker::Locker;
-use crate::mounted::{Mounted, has_fuse};
+use crate::mounted::Mounted;
 use crate::setting::{Setting, in_every_setting};
 
 in_every_setting! {
@@ -29,9 +29,6 @@ impl Drop for Submount {
 }
 
 fn overlayfs_keeps_its_changes_on_a_mount(setting: Setting) {
-    if !has_fuse() {
-        return;
-    }
     let local = tempfile::tempdir().expect("temporary directory");
     fs::create_dir_all(local.path().join("lower/dir")).expect("mkdir");
     fs::create_dir(local.path().join("merged")).expect("mkdir");
@@ -67,9 +64,6 @@ fn overlayfs_keeps_its_changes_on_a_mount(setting: Setting) {
 }
 
 fn files_are_found_by_handles_that_the_kernel_forgot(setting: Setting) {
-    if !has_fuse() {
-        return;
-    }
     let double = setting.double();
     let here = Mounted::new(&double, Mode::Relatime);
     fs::create_dir_all(here.at("a/b")).expect("mkdir");
@@ -88,9 +82,6 @@ fn files_are_found_by_handles_that_the_kernel_forgot(setting: Setting) {
 }
 
 fn mounts_on_a_mount_survive_an_outage(setting: Setting) {
-    if !has_fuse() {
-        return;
-    }
     let double = setting.double();
     let here = Mounted::new(&double, Mode::Relatime);
     fs::create_dir_all(here.at("a/memory")).expect("mkdir");

@@ -14,7 +14,7 @@ use rustix::io::{Errno, ReadWriteFlags, pwrite, pwritev2};
 use crate::double::Double;
 use crate::kernel::eventually;
 use crate::locker::Locker;
-use crate::mounted::{Mounted, has_fuse};
+use crate::mounted::{Mounted, need_fuse};
 use crate::volume::{BOTH, ROOT, call};
 
 /// As in Linux's `asm-generic/fcntl.h`. In rustix, `OFlags::DSYNC` is `O_SYNC`.
@@ -43,9 +43,7 @@ pub(crate) const CHANGES: [Change; 5] = [
 
 #[test]
 fn synchronous_changes_are_at_the_replicas_when_they_return() {
-    if !has_fuse() {
-        return;
-    }
+    need_fuse!();
     let (mount, behind) = Mounted::by_default(&Double::default());
     for name in ["f", "new/f"] {
         for flags in [OFlags::empty(), O_DSYNC, OFlags::SYNC, O_DSYNC | OFlags::DIRECT] {
@@ -66,9 +64,7 @@ fn synchronous_changes_are_at_the_replicas_when_they_return() {
 
 #[test]
 fn a_volume_syncs_one_write_through_an_ordinary_handle() {
-    if !has_fuse() {
-        return;
-    }
+    need_fuse!();
     let (mount, behind) = Mounted::by_default(&Double::default());
     let (volume, parent) = (&mount.volume, fs::metadata(mount.at("new")).expect("stat").ino());
     let (_, handle) =
@@ -82,9 +78,7 @@ fn a_volume_syncs_one_write_through_an_ordinary_handle() {
 
 #[test]
 fn a_synchronous_write_fails_if_the_replicas_refuse_it() {
-    if !has_fuse() {
-        return;
-    }
+    need_fuse!();
     let ways = [(O_DSYNC, ReadWriteFlags::empty()), (OFlags::empty(), ReadWriteFlags::DSYNC)];
     for (of_file, of_write) in ways {
         let double = Double::default();
@@ -106,9 +100,7 @@ fn a_synchronous_write_fails_if_the_replicas_refuse_it() {
 
 #[test]
 fn every_kind_of_sync_fails_if_the_replicas_refuse_what_it_sends() {
-    if !has_fuse() {
-        return;
-    }
+    need_fuse!();
     let eio = Errno::IO.raw_os_error();
     for sync in ["fsync", "fdatasync", "msync", "directory", "mount point"] {
         let double = Double::default();
@@ -139,9 +131,7 @@ fn every_kind_of_sync_fails_if_the_replicas_refuse_what_it_sends() {
 
 #[test]
 fn a_sync_survives_an_outage() {
-    if !has_fuse() {
-        return;
-    }
+    need_fuse!();
     let double = Double::default();
     let (mount, behind) = Mounted::by_default(&double);
     let file = File::create(mount.at("new/f")).expect("create");
@@ -157,9 +147,7 @@ fn a_sync_survives_an_outage() {
 
 #[test]
 fn each_open_file_is_told_of_a_loss_once_whoever_closes_the_file() {
-    if !has_fuse() {
-        return;
-    }
+    need_fuse!();
     let double = Double::default();
     let (mount, _) = Mounted::by_default(&double);
     let path = mount.at("new/f");
@@ -179,9 +167,7 @@ fn each_open_file_is_told_of_a_loss_once_whoever_closes_the_file() {
 
 #[test]
 fn a_synchronous_write_fails_if_changes_of_other_files_are_lost_while_it_waits() {
-    if !has_fuse() {
-        return;
-    }
+    need_fuse!();
     let double = Double::default();
     let (mount, _) = Mounted::by_default(&double);
     let journal = open(&mount.at("journal"), OFlags::SYNC);

@@ -14,7 +14,7 @@ use rustix::io::{Errno, Result};
 
 use crate::double::Double;
 use crate::kernel::eventually;
-use crate::mounted::{Mounted, has_fuse};
+use crate::mounted::{Mounted, need_fuse};
 use crate::setting::{Setting, in_every_setting};
 use crate::unlinked::outlives_its_removal;
 use crate::volume::call;
@@ -37,9 +37,6 @@ fn name(file: &File, path: &Path) -> Result<()> {
 }
 
 fn a_temporary_file_is_freed_at_its_last_close(setting: Setting) {
-    if !has_fuse() {
-        return;
-    }
     let mount = Mounted::new(&setting.double(), Mode::Relatime);
     let free = || statvfs(mount.path()).expect("statvfs").f_ffree;
     let before = free();
@@ -57,9 +54,6 @@ fn a_temporary_file_is_freed_at_its_last_close(setting: Setting) {
 }
 
 fn a_temporary_file_that_got_a_name_is_like_any_other(setting: Setting) {
-    if !has_fuse() {
-        return;
-    }
     let double = setting.double();
     let [here, there] = [(); 2].map(|()| Mounted::new(&double, Mode::Relatime));
     let renew = |then: Completion<()>| here.volume.session().keep(Duration::from_millis(20), then);
@@ -87,18 +81,14 @@ fn a_temporary_file_that_got_a_name_is_like_any_other(setting: Setting) {
 
 #[test]
 fn at_level_1_there_are_no_temporary_files() {
-    if !has_fuse() {
-        return;
-    }
+    need_fuse!();
     let mount = Mounted::new(&Double::at_level_1(), Mode::Relatime);
     assert_eq!(temporary(mount.path(), OFlags::empty()).map(drop), Err(Errno::OPNOTSUPP));
 }
 
 #[test]
 fn a_temporary_file_whose_name_is_lost_is_freed() {
-    if !has_fuse() {
-        return;
-    }
+    need_fuse!();
     let double = Double::default();
     let (mount, _) = Mounted::by_default(&double);
     let directory = mount.at("new");
@@ -115,9 +105,7 @@ fn a_temporary_file_whose_name_is_lost_is_freed() {
 
 #[test]
 fn a_published_file_that_is_opened_just_after_its_close_is_kept() {
-    if !has_fuse() {
-        return;
-    }
+    need_fuse!();
     let double = Double::default();
     let mount = Mounted::new(&double, Mode::Relatime);
     let (file, path) = (temporary(mount.path(), OFlags::empty()).expect("open"), mount.at("f"));
@@ -159,9 +147,7 @@ fn is_readable(mount: &Mounted, reader: &File) {
 
 #[test]
 fn a_lost_release_spares_an_open_file_whose_name_was_lost_too() {
-    if !has_fuse() {
-        return;
-    }
+    need_fuse!();
     let (mount, _, reader) = reopened(&Double::default(), false);
     assert!(reader.sync_all().is_err());
     is_readable(&mount, &reader);
@@ -170,9 +156,7 @@ fn a_lost_release_spares_an_open_file_whose_name_was_lost_too() {
 
 #[test]
 fn a_lost_release_spares_an_open_file_that_is_unlinked_meanwhile() {
-    if !has_fuse() {
-        return;
-    }
+    need_fuse!();
     let (mount, top, reader) = reopened(&Double::default(), true);
     let root = bftfs_mount::calls::Requester { pid: 0, uid: 0, gid: 0 };
     call(|then| mount.volume.unlink(root, top, b"f", then)).expect("unlink");

@@ -10,7 +10,7 @@ use bftfs_mount::session::Mode;
 use rustix::fs::{Dir, OFlags, copy_file_range};
 
 use crate::double::Double;
-use crate::mounted::{Mounted, has_fuse};
+use crate::mounted::{Mounted, need_fuse};
 use crate::setting::{Setting, in_every_setting};
 
 fn long_ago() -> SystemTime {
@@ -38,9 +38,7 @@ fn make_private(path: &Path) {
 
 #[test]
 fn a_read_is_older_than_the_changes_that_follow_it() {
-    if !has_fuse() {
-        return;
-    }
+    need_fuse!();
     let (mount, _) = Mounted::by_default(&Double::default());
     for directory in [mount.at(""), mount.at("new")] {
         let file = directory.join("f");
@@ -68,9 +66,7 @@ fn a_read_is_older_than_the_changes_that_follow_it() {
 
 #[test]
 fn a_read_is_older_than_the_changes_of_names_that_follow_it() {
-    if !has_fuse() {
-        return;
-    }
+    need_fuse!();
     let (mount, _) = Mounted::by_default(&Double::default());
     for directory in [mount.at(""), mount.at("new")] {
         let [first, second, other] = ["first", "second", "other"].map(|it| directory.join(it));
@@ -96,9 +92,7 @@ fn a_read_is_older_than_the_changes_of_names_that_follow_it() {
 
 #[test]
 fn a_read_does_not_undo_what_another_mount_does_to_the_times_afterwards() {
-    if !has_fuse() {
-        return;
-    }
+    need_fuse!();
     let double = Double::default();
     let ((here, _), there) = (Mounted::by_default(&double), Mounted::new(&double, Mode::Relatime));
     for change in [set_atime, append, make_private] {
@@ -118,9 +112,6 @@ in_every_setting! {
 }
 
 fn o_noatime_leaves_the_time_of_last_access(setting: Setting) {
-    if !has_fuse() {
-        return;
-    }
     for mode in setting.modes().into_iter().filter(|mode| *mode != Mode::RoLookup) {
         let mount = Mounted::new(&setting.double(), mode);
         let (file, directory) = (mount.at("f"), mount.at("d"));
@@ -147,9 +138,6 @@ fn o_noatime_leaves_the_time_of_last_access(setting: Setting) {
 }
 
 fn a_file_keeps_its_birth_time(setting: Setting) {
-    if !has_fuse() {
-        return;
-    }
     let double = setting.double();
     let [here, there] = [(); 2].map(|()| Mounted::new(&double, Mode::Relatime));
     let made = File::create(here.at("f")).and_then(|file| file.metadata()).expect("create");

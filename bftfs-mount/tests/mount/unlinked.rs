@@ -11,7 +11,7 @@ use bftfs_mount::session::{Error, Mode};
 
 use crate::double::{Double, direct};
 use crate::kernel::eventually;
-use crate::mounted::{Mounted, has_fuse};
+use crate::mounted::{Mounted, need_fuse};
 use crate::setting::{Setting, in_every_setting};
 use crate::timing::bound;
 use crate::volume::call;
@@ -45,9 +45,6 @@ fn used(mount: &Mounted) -> u64 {
 }
 
 fn a_removed_file_takes_no_space_although_a_thread_had_looked_at_it(setting: Setting) {
-    if !has_fuse() {
-        return;
-    }
     let double = setting.double();
     let mount = Mounted::new(&double, Mode::Relatime);
     let (before, path) = (used(&mount), mount.at("f"));
@@ -66,9 +63,6 @@ fn a_removed_file_takes_no_space_although_a_thread_had_looked_at_it(setting: Set
 }
 
 fn an_open_directory_without_a_name_has_no_links(setting: Setting) {
-    if !has_fuse() {
-        return;
-    }
     let double = setting.double();
     let mount = Mounted::new(&double, Mode::Relatime);
     let [old, new] = ["old", "new"].map(|name| mount.at(name));
@@ -81,9 +75,6 @@ fn an_open_directory_without_a_name_has_no_links(setting: Setting) {
 }
 
 fn a_file_that_another_mount_unlinks_lives_until_it_is_closed(setting: Setting) {
-    if !has_fuse() {
-        return;
-    }
     for mode in setting.modes() {
         let double = setting.double();
         let (here, there, open) = two_mounts(&double, mode);
@@ -108,9 +99,6 @@ fn a_file_that_another_mount_unlinks_lives_until_it_is_closed(setting: Setting) 
 }
 
 fn a_file_that_another_mount_replaces_lives_until_it_is_closed_on_all(setting: Setting) {
-    if !has_fuse() {
-        return;
-    }
     let double = setting.double();
     let (here, there, open) = two_mounts(&double, Mode::Relatime);
     let own = File::open(here.at("f")).expect("open");
@@ -129,9 +117,6 @@ fn a_file_that_another_mount_replaces_lives_until_it_is_closed_on_all(setting: S
 }
 
 fn an_orphan_is_freed_when_the_session_that_keeps_it_ends(setting: Setting) {
-    if !has_fuse() {
-        return;
-    }
     let double = setting.double();
     let (here, there, open) = two_mounts(&double, Mode::RoLookup);
     let before = used(&here);
@@ -161,9 +146,7 @@ fn an_orphan_is_freed_when_the_session_that_keeps_it_ends(setting: Setting) {
 
 #[test]
 fn a_new_session_is_renewed_without_waiting_for_the_interval() {
-    if !has_fuse() {
-        return;
-    }
+    need_fuse!();
     let mount = Mounted::new(&Double::default(), Mode::Strict);
     call(|then| mount.volume.session().keep(Duration::from_hours(24), then)).expect("renewed");
     mount.replicas.lose();
@@ -173,9 +156,6 @@ fn a_new_session_is_renewed_without_waiting_for_the_interval() {
 }
 
 fn many_files_that_another_mount_unlinks_are_freed_soon(setting: Setting) {
-    if !has_fuse() {
-        return;
-    }
     let double = setting.double();
     let (here, there, open) = two_mounts(&double, Mode::RoLookup);
     let before = used(&here);
@@ -205,9 +185,7 @@ pub(crate) fn outlives_its_removal(double: &Double, mount: &Mounted, name: &str,
 
 #[test]
 fn an_open_file_whose_unlink_was_lost_is_kept_when_another_mount_unlinks_it() {
-    if !has_fuse() {
-        return;
-    }
+    need_fuse!();
     let double = Double::default();
     let (mount, _) = Mounted::by_default(&double);
     let top = Ino(fs::metadata(mount.at("new")).expect("stat").ino());
