@@ -10,466 +10,192 @@ use crate::attributes::Ino;
 /// Size of a listing that is only read to update the time of last access. Any name fits.
 const TOUCH_BYTES: u32 = 512;
 
+/// `Some` of a field, or `None` without one.
+macro_rules! optional {
+    () => {
+        None
+    };
+    ($field:ident) => {
+        Some($field)
+    };
+}
+
+/// Makes a method of each column of the table below. Each is a `match` on all operations, so one
+/// without a row does not compile. The last two columns name fields.
+macro_rules! properties {
+    ($(
+        $variant:ident $(($inner:ident))?: $name:literal, $level:expr, $logged:literal,
+        $reads:literal, [$($data:ident)?], [$($first:ident $(, $second:ident)?)?];
+    )*) => {
+        impl Operation {
+            /// The name of the operation, for counters and logs.
+            #[must_use]
+            pub const fn name(&self) -> &'static str {
+                match self { $(Self::$variant { .. } => $name,)* }
+            }
+
+            /// The level at which the operation was added ([`crate::LEVEL`]). That of a new one is
+            /// one more than the level of the last release. So is that of an old one with a new
+            /// variant in it.
+            #[must_use]
+            pub const fn level(&self) -> u32 {
+                match self { $(Self::$variant { $(0: $inner,)? .. } => $level,)* }
+            }
+
+            /// Whether a holder may log the operation, if it uses only delegated files. Replicas
+            /// execute this, so the answer for a released operation never changes: that for all of
+            /// level 1 is yes.
+            pub(crate) const fn may_be_logged(&self) -> bool {
+                match self { $(Self::$variant { .. } => $logged,)* }
+            }
+
+            /// Whether the operation looks up a name, or reads the contents of a file, directory or
+            /// symbolic link. In strict mode, mounts have these operations ordered even though they
+            /// only read.
+            #[must_use]
+            pub const fn reads_contents(&self) -> bool {
+                match self { $(Self::$variant { .. } => $reads,)* }
+            }
+
+            /// The data that the operation writes. [`crate::Call::encode`] appends it to the call.
+            pub(crate) const fn data(&self) -> Option<&Bytes> {
+                match self { $(Self::$variant { $($data,)? .. } => optional!($($data)?),)* }
+            }
+
+            /// The inodes that the operation names and that must lie in the client's subtree.
+            ///
+            /// Operations that release what the session itself keeps or has locked give none. An
+            /// operation without inodes is executed without credentials.
+            pub(crate) fn inos(&mut self) -> impl Iterator<Item = &mut Ino> {
+                let (first, second) = match self {
+                    $(Self::$variant { $($first, $($second,)?)? .. } => {
+                        (optional!($($first)?), optional!($($($second)?)?))
+                    })*
+                };
+                first.into_iter().chain(second)
+            }
+        }
+    };
+}
+
+properties! {
+    // operation       name                   level       logged reads  data    inos
+    Null:              "null",                1,          true,  false, [],     [];
+    Lookup:            "lookup",              1,          true,  true,  [],     [parent];
+    Getattr:           "getattr",             1,          true,  false, [],     [ino];
+    Access:            "access",              1,          true,  false, [],     [ino];
+    Readlink:          "readlink",            1,          true,  true,  [],     [ino];
+    Read:              "read",                1,          true,  true,  [],     [ino];
+    Readdir:           "readdir",             1,          true,  true,  [],     [ino];
+    Statfs:            "statfs",              1,          true,  false, [],     [];
+    Open:              "open",                1,          true,  false, [],     [ino];
+    Setattr:           "setattr",             1,          true,  false, [],     [ino];
+    Create:            "create",              1,          true,  false, [],     [parent];
+    Mknod:             "mknod",               1,          true,  false, [],     [parent];
+    Mkdir:             "mkdir",               1,          true,  false, [],     [parent];
+    Symlink:           "symlink",             1,          true,  false, [],     [parent];
+    Link:              "link",                1,          true,  false, [],     [ino, parent];
+    Unlink:            "unlink",              1,          true,  false, [],     [parent];
+    Rmdir:             "rmdir",               1,          true,  false, [],     [parent];
+    Rename:            "rename",              1,          true,  false, [], [parent, new_parent];
+    Write:             "write",               1,          true,  false, [data], [ino];
+    Release:           "release",             1,          true,  false, [],     [];
+    Setxattr:          "setxattr",            1,          true,  false, [],     [ino];
+    Getxattr:          "getxattr",            1,          true,  false, [],     [ino];
+    Listxattr:         "listxattr",           1,          true,  false, [],     [ino];
+    Removexattr:       "removexattr",         1,          true,  false, [],     [ino];
+    Seek:              "seek",                1,          true,  false, [],     [ino];
+    Allocate:          "allocate",            1,          true,  false, [],     [ino];
+    Copy:              "copy",                1,          true,  false, [],     [ino, target];
+    SetLock:           "set-lock",            1,          true,  false, [],     [ino];
+    GetLock:           "get-lock",            1,          true,  false, [],     [ino];
+    CancelLock:        "cancel-lock",         1,          true,  false, [],     [];
+    ReleaseLocks:      "release-locks",       1,          true,  false, [],     [];
+    SetClient:         "set client",          1,          true,  false, [],     [];
+    RevokeClient:      "revoke client",       1,          true,  false, [],     [];
+    ListClients:       "list clients",        1,          true,  false, [],     [];
+    Subscribe:         "subscribe",           1,          true,  false, [],     [];
+    Hold:              "hold",                1,          true,  false, [],     [];
+    WriteBack:         "write back",          1,          true,  false, [data], [ino];
+    SetCapacity:       "set capacity",        1,          true,  false, [],     [];
+    ReportDisk:        "report disk",         1,          true,  false, [],     [];
+    MkdirDelegated:    "mkdir-delegated",     1,          true,  false, [],     [parent];
+    Log:               "log",                 1,          true,  false, [data], [];
+    Holds:             "holds",               1,          true,  false, [],     [];
+    Reclaim:           "reclaim",             1,          true,  false, [],     [];
+    Delegate:          "delegate",            1,          true,  false, [],     [];
+    Records:           "records",             1,          true,  false, [],     [];
+    ReportLevel:       "report level",        1,          true,  false, [],     [];
+    SetReplica:        "set replica",         1,          true,  false, [],     [];
+    ListReplicas:      "list replicas",       1,          true,  false, [],     [];
+    ReportVoting:      "report voting",       1,          true,  false, [],     [];
+    SetApprovals:      "set approvals",       1,          true,  false, [],     [];
+    ListRequests:      "list requests",       1,          true,  false, [],     [];
+    Withdraw:          "withdraw",            1,          true,  false, [],     [];
+    RaiseLevel:        "raise level",         2,          false, false, [],     [];
+    Budget:            "budget",              2,          false, false, [],     [];
+    SetLockOf:         "set-lock",            2,          false, false, [],     [ino];
+    GetLockOf:         "get-lock",            2,          false, false, [],     [ino];
+    ReclaimGrant:      "reclaim",             2,          false, false, [],     [];
+    Accessed:          "accessed",            2,          true,  false, [],     [ino];
+    Guard:             "guard",               2,          false, false, [],     [];
+    AdminLog:          "admin log",           2,          false, false, [],     [];
+    CancelLockOf:      "cancel-lock",         2,          false, false, [],     [];
+    Tmpfile:           "tmpfile",             2,          true,  false, [],     [parent];
+    Redelegate:        "delegate",            2,          false, false, [],     [];
+    Blocks:            "records",             2,          false, false, [],     [];
+    DoubtLocks:        "doubt-locks",         2,          false, false, [],     [];
+    ConfirmLocks:      "confirm-locks",       2,          false, false, [],     [];
+    At:                "snapshot-read",       3,          false, false, [],     [];
+    Snapshots:         "snapshots",           3,          false, false, [],     [];
+    RetainedTop:       "retained-top",        3,          false, false, [],     [ino];
+    ListHistory:       "list history",        3,          false, false, [],     [];
+    ChangeHistory(it): "change history",      it.level(), false, false, [],     [];
+    ReportHistory:     "report history",      3,          false, false, [],     [];
+    TakeCustody:       "take-lock-custody",   3,          false, false, [],     [];
+    ReturnCustody:     "return-lock-custody", 3,          false, false, [],     [];
+    RedelegateRanges:  "delegate",            3,          false, false, [],     [];
+    AskHistory(it):    "ask history",         it.level(), false, false, [],     [];
+    Gather:            "gather",              4,          false, false, [],     [];
+    Gathered:          "gathered",            4,          false, false, [],     [];
+    FullBlocks:        "records",             4,          false, false, [],     [];
+    WithdrawRequest:   "withdraw request",    4,          false, false, [],     [];
+}
+
+impl HistoryChange {
+    const fn level(&self) -> u32 {
+        match self {
+            Self::Take { .. }
+            | Self::Remove { .. }
+            | Self::Schedule { .. }
+            | Self::Unschedule { .. }
+            | Self::Retain { .. } => 3,
+            Self::RetainWith { .. }
+            | Self::Reserve { .. }
+            | Self::Hold { .. }
+            | Self::Restored { .. }
+            | Self::Release { .. }
+            | Self::Erase { .. } => 4,
+        }
+    }
+}
+
+impl HistoryQuestion {
+    const fn level(&self) -> u32 {
+        match self {
+            Self::Retention
+            | Self::Find { .. }
+            | Self::Keepers { .. }
+            | Self::Authors { .. }
+            | Self::Reservations
+            | Self::Requests
+            | Self::Paths { .. }
+            | Self::Awaited => 4,
+        }
+    }
+}
+
 impl Operation {
-    /// Whether the operation looks up a name, or reads the contents of a file, directory or
-    /// symbolic link. In strict mode, mounts have these operations ordered even though they only
-    /// read.
-    #[must_use]
-    #[expect(clippy::too_many_lines, reason = "a table: one line for each operation")]
-    pub const fn reads_contents(&self) -> bool {
-        match self {
-            Self::Lookup { .. }
-            | Self::Readlink { .. }
-            | Self::Read { .. }
-            | Self::Readdir { .. } => true,
-            Self::Null
-            | Self::Getattr { .. }
-            | Self::Access { .. }
-            | Self::Statfs
-            | Self::Open { .. }
-            | Self::Setattr { .. }
-            | Self::Create { .. }
-            | Self::Mknod { .. }
-            | Self::Mkdir { .. }
-            | Self::Symlink { .. }
-            | Self::Link { .. }
-            | Self::Unlink { .. }
-            | Self::Rmdir { .. }
-            | Self::Rename { .. }
-            | Self::Write { .. }
-            | Self::Release { .. }
-            | Self::Setxattr { .. }
-            | Self::Getxattr { .. }
-            | Self::Listxattr { .. }
-            | Self::Removexattr { .. }
-            | Self::Seek { .. }
-            | Self::Allocate { .. }
-            | Self::Copy { .. }
-            | Self::SetLock { .. }
-            | Self::GetLock { .. }
-            | Self::CancelLock { .. }
-            | Self::ReleaseLocks { .. }
-            | Self::SetClient { .. }
-            | Self::RevokeClient { .. }
-            | Self::ListClients { .. }
-            | Self::SetReplica { .. }
-            | Self::ListReplicas
-            | Self::ReportVoting
-            | Self::SetApprovals { .. }
-            | Self::ListRequests
-            | Self::Guard
-            | Self::AdminLog { .. }
-            | Self::Withdraw
-            | Self::RaiseLevel { .. }
-            | Self::Budget
-            | Self::SetLockOf { .. }
-            | Self::GetLockOf { .. }
-            | Self::CancelLockOf { .. }
-            | Self::DoubtLocks { .. }
-            | Self::ConfirmLocks { .. }
-            | Self::Tmpfile { .. }
-            | Self::Accessed { .. }
-            | Self::Subscribe { .. }
-            | Self::Hold { .. }
-            | Self::WriteBack { .. }
-            | Self::SetCapacity { .. }
-            | Self::ReportDisk { .. }
-            | Self::ReportLevel { .. }
-            | Self::MkdirDelegated { .. }
-            | Self::Log { .. }
-            | Self::Holds { .. }
-            | Self::ReclaimGrant { .. }
-            | Self::Reclaim { .. }
-            | Self::Delegate { .. }
-            | Self::Redelegate { .. }
-            | Self::RedelegateRanges { .. }
-            | Self::Blocks { .. }
-            | Self::FullBlocks { .. }
-            | Self::At { .. }
-            | Self::Snapshots { .. }
-            | Self::ListHistory
-            | Self::AskHistory(_)
-            | Self::Gather
-            | Self::WithdrawRequest { .. }
-            | Self::Gathered { .. }
-            | Self::ChangeHistory(_)
-            | Self::ReportHistory { .. }
-            | Self::TakeCustody { .. }
-            | Self::ReturnCustody { .. }
-            | Self::RetainedTop { .. }
-            | Self::Records { .. } => false,
-        }
-    }
-
-    /// The data that the operation writes. [`crate::Call::encode`] appends it to the call.
-    #[expect(clippy::too_many_lines, reason = "a table: one line for each operation")]
-    pub(crate) const fn data(&self) -> Option<&Bytes> {
-        match self {
-            Self::Write { data, .. } | Self::WriteBack { data, .. } | Self::Log { data, .. } => {
-                Some(data)
-            }
-            Self::Null
-            | Self::Lookup { .. }
-            | Self::Getattr { .. }
-            | Self::Access { .. }
-            | Self::Readlink { .. }
-            | Self::Read { .. }
-            | Self::Readdir { .. }
-            | Self::Statfs
-            | Self::Open { .. }
-            | Self::Setattr { .. }
-            | Self::Create { .. }
-            | Self::Mknod { .. }
-            | Self::Mkdir { .. }
-            | Self::Symlink { .. }
-            | Self::Link { .. }
-            | Self::Unlink { .. }
-            | Self::Rmdir { .. }
-            | Self::Rename { .. }
-            | Self::Release { .. }
-            | Self::Setxattr { .. }
-            | Self::Getxattr { .. }
-            | Self::Listxattr { .. }
-            | Self::Removexattr { .. }
-            | Self::Seek { .. }
-            | Self::Allocate { .. }
-            | Self::Copy { .. }
-            | Self::SetLock { .. }
-            | Self::GetLock { .. }
-            | Self::CancelLock { .. }
-            | Self::ReleaseLocks { .. }
-            | Self::SetClient { .. }
-            | Self::RevokeClient { .. }
-            | Self::ListClients { .. }
-            | Self::SetReplica { .. }
-            | Self::ListReplicas
-            | Self::ReportVoting
-            | Self::SetApprovals { .. }
-            | Self::ListRequests
-            | Self::Guard
-            | Self::AdminLog { .. }
-            | Self::Withdraw
-            | Self::RaiseLevel { .. }
-            | Self::Budget
-            | Self::SetLockOf { .. }
-            | Self::GetLockOf { .. }
-            | Self::CancelLockOf { .. }
-            | Self::DoubtLocks { .. }
-            | Self::ConfirmLocks { .. }
-            | Self::Tmpfile { .. }
-            | Self::Accessed { .. }
-            | Self::Subscribe { .. }
-            | Self::Hold { .. }
-            | Self::SetCapacity { .. }
-            | Self::ReportDisk { .. }
-            | Self::ReportLevel { .. }
-            | Self::MkdirDelegated { .. }
-            | Self::Holds { .. }
-            | Self::ReclaimGrant { .. }
-            | Self::Reclaim { .. }
-            | Self::Delegate { .. }
-            | Self::Redelegate { .. }
-            | Self::RedelegateRanges { .. }
-            | Self::Blocks { .. }
-            | Self::FullBlocks { .. }
-            | Self::At { .. }
-            | Self::Snapshots { .. }
-            | Self::ListHistory
-            | Self::AskHistory(_)
-            | Self::Gather
-            | Self::WithdrawRequest { .. }
-            | Self::Gathered { .. }
-            | Self::ChangeHistory(_)
-            | Self::ReportHistory { .. }
-            | Self::TakeCustody { .. }
-            | Self::ReturnCustody { .. }
-            | Self::RetainedTop { .. }
-            | Self::Records { .. } => None,
-        }
-    }
-
-    /// The name of the operation, for counters and logs.
-    #[must_use]
-    #[expect(clippy::too_many_lines, reason = "a table: one line for each operation")]
-    pub const fn name(&self) -> &'static str {
-        match self {
-            Self::Null => "null",
-            Self::Lookup { .. } => "lookup",
-            Self::Getattr { .. } => "getattr",
-            Self::Access { .. } => "access",
-            Self::Readlink { .. } => "readlink",
-            Self::Read { .. } => "read",
-            Self::Readdir { .. } => "readdir",
-            Self::Statfs => "statfs",
-            Self::Open { .. } => "open",
-            Self::Setattr { .. } => "setattr",
-            Self::Create { .. } => "create",
-            Self::Mknod { .. } => "mknod",
-            Self::Mkdir { .. } => "mkdir",
-            Self::Symlink { .. } => "symlink",
-            Self::Link { .. } => "link",
-            Self::Unlink { .. } => "unlink",
-            Self::Rmdir { .. } => "rmdir",
-            Self::Rename { .. } => "rename",
-            Self::Write { .. } => "write",
-            Self::Release { .. } => "release",
-            Self::Setxattr { .. } => "setxattr",
-            Self::Getxattr { .. } => "getxattr",
-            Self::Listxattr { .. } => "listxattr",
-            Self::Removexattr { .. } => "removexattr",
-            Self::Seek { .. } => "seek",
-            Self::Allocate { .. } => "allocate",
-            Self::Copy { .. } => "copy",
-            Self::SetLock { .. } | Self::SetLockOf { .. } => "set-lock",
-            Self::GetLock { .. } | Self::GetLockOf { .. } => "get-lock",
-            Self::CancelLock { .. } | Self::CancelLockOf { .. } => "cancel-lock",
-            Self::ReleaseLocks { .. } => "release-locks",
-            Self::DoubtLocks { .. } => "doubt-locks",
-            Self::ConfirmLocks { .. } => "confirm-locks",
-            Self::TakeCustody { .. } => "take-lock-custody",
-            Self::ReturnCustody { .. } => "return-lock-custody",
-            Self::SetClient { .. } => "set client",
-            Self::RevokeClient { .. } => "revoke client",
-            Self::ListClients { .. } => "list clients",
-            Self::Subscribe { .. } => "subscribe",
-            Self::Hold { .. } => "hold",
-            Self::WriteBack { .. } => "write back",
-            Self::SetCapacity { .. } => "set capacity",
-            Self::ReportDisk { .. } => "report disk",
-            Self::ReportLevel { .. } => "report level",
-            Self::SetReplica { .. } => "set replica",
-            Self::ListReplicas => "list replicas",
-            Self::ReportVoting => "report voting",
-            Self::SetApprovals { .. } => "set approvals",
-            Self::ListRequests => "list requests",
-            Self::Guard => "guard",
-            Self::AdminLog { .. } => "admin log",
-            Self::Withdraw => "withdraw",
-            Self::RaiseLevel { .. } => "raise level",
-            Self::Budget => "budget",
-            Self::Tmpfile { .. } => "tmpfile",
-            Self::Accessed { .. } => "accessed",
-            Self::MkdirDelegated { .. } => "mkdir-delegated",
-            Self::Log { .. } => "log",
-            Self::Holds { .. } => "holds",
-            Self::Reclaim { .. } | Self::ReclaimGrant { .. } => "reclaim",
-            Self::Delegate { .. } | Self::Redelegate { .. } | Self::RedelegateRanges { .. } => {
-                "delegate"
-            }
-            Self::Records { .. } | Self::Blocks { .. } | Self::FullBlocks { .. } => "records",
-            Self::At { .. } => "snapshot-read",
-            Self::Snapshots { .. } => "snapshots",
-            Self::RetainedTop { .. } => "retained-top",
-            Self::ListHistory => "list history",
-            Self::AskHistory(_) => "ask history",
-            Self::Gather => "gather",
-            Self::WithdrawRequest { .. } => "withdraw request",
-            Self::Gathered { .. } => "gathered",
-            Self::ChangeHistory(_) => "change history",
-            Self::ReportHistory { .. } => "report history",
-        }
-    }
-
-    /// The level at which the operation was added ([`crate::LEVEL`]). That of a new one is one more
-    /// than the level of the last release. So is that of an old one with a new variant in it.
-    #[must_use]
-    #[expect(clippy::too_many_lines, reason = "a table: one line for each operation")]
-    pub const fn level(&self) -> u32 {
-        match self {
-            Self::Null
-            | Self::Lookup { .. }
-            | Self::Getattr { .. }
-            | Self::Access { .. }
-            | Self::Readlink { .. }
-            | Self::Read { .. }
-            | Self::Readdir { .. }
-            | Self::Statfs
-            | Self::Open { .. }
-            | Self::Setattr { .. }
-            | Self::Create { .. }
-            | Self::Mknod { .. }
-            | Self::Mkdir { .. }
-            | Self::Symlink { .. }
-            | Self::Link { .. }
-            | Self::Unlink { .. }
-            | Self::Rmdir { .. }
-            | Self::Rename { .. }
-            | Self::Write { .. }
-            | Self::Release { .. }
-            | Self::Setxattr { .. }
-            | Self::Getxattr { .. }
-            | Self::Listxattr { .. }
-            | Self::Removexattr { .. }
-            | Self::Seek { .. }
-            | Self::Allocate { .. }
-            | Self::Copy { .. }
-            | Self::SetLock { .. }
-            | Self::GetLock { .. }
-            | Self::CancelLock { .. }
-            | Self::ReleaseLocks { .. }
-            | Self::SetClient { .. }
-            | Self::RevokeClient { .. }
-            | Self::ListClients { .. }
-            | Self::SetReplica { .. }
-            | Self::ListReplicas
-            | Self::ReportVoting
-            | Self::SetApprovals { .. }
-            | Self::ListRequests
-            | Self::Withdraw
-            | Self::Subscribe { .. }
-            | Self::Hold { .. }
-            | Self::WriteBack { .. }
-            | Self::SetCapacity { .. }
-            | Self::ReportDisk { .. }
-            | Self::ReportLevel { .. }
-            | Self::MkdirDelegated { .. }
-            | Self::Log { .. }
-            | Self::Holds { .. }
-            | Self::Reclaim { .. }
-            | Self::Delegate { .. }
-            | Self::Records { .. } => 1,
-            Self::RaiseLevel { .. }
-            | Self::Budget
-            | Self::SetLockOf { .. }
-            | Self::GetLockOf { .. }
-            | Self::Accessed { .. }
-            | Self::Guard
-            | Self::AdminLog { .. }
-            | Self::CancelLockOf { .. }
-            | Self::DoubtLocks { .. }
-            | Self::ConfirmLocks { .. }
-            | Self::Tmpfile { .. }
-            | Self::Redelegate { .. }
-            | Self::Blocks { .. }
-            | Self::ReclaimGrant { .. } => 2,
-            Self::At { .. }
-            | Self::Snapshots { .. }
-            | Self::ListHistory
-            | Self::ChangeHistory(
-                HistoryChange::Take { .. }
-                | HistoryChange::Remove { .. }
-                | HistoryChange::Schedule { .. }
-                | HistoryChange::Unschedule { .. }
-                | HistoryChange::Retain { .. },
-            )
-            | Self::ReportHistory { .. }
-            | Self::TakeCustody { .. }
-            | Self::ReturnCustody { .. }
-            | Self::RedelegateRanges { .. }
-            | Self::RetainedTop { .. } => 3,
-            Self::FullBlocks { .. }
-            | Self::AskHistory(
-                HistoryQuestion::Retention
-                | HistoryQuestion::Find { .. }
-                | HistoryQuestion::Keepers { .. }
-                | HistoryQuestion::Authors { .. }
-                | HistoryQuestion::Reservations
-                | HistoryQuestion::Requests
-                | HistoryQuestion::Paths { .. }
-                | HistoryQuestion::Awaited,
-            )
-            | Self::Gather
-            | Self::WithdrawRequest { .. }
-            | Self::Gathered { .. }
-            | Self::ChangeHistory(
-                HistoryChange::RetainWith { .. }
-                | HistoryChange::Reserve { .. }
-                | HistoryChange::Hold { .. }
-                | HistoryChange::Restored { .. }
-                | HistoryChange::Release { .. }
-                | HistoryChange::Erase { .. },
-            ) => 4,
-        }
-    }
-
-    /// Whether a holder may log the operation, if it uses only delegated files. Replicas execute
-    /// this, so the answer for a released operation never changes: that for all of level 1 is yes.
-    #[expect(clippy::too_many_lines, reason = "a table: one line for each operation")]
-    pub(crate) const fn may_be_logged(&self) -> bool {
-        match self {
-            Self::Null
-            | Self::Lookup { .. }
-            | Self::Getattr { .. }
-            | Self::Access { .. }
-            | Self::Readlink { .. }
-            | Self::Read { .. }
-            | Self::Readdir { .. }
-            | Self::Statfs
-            | Self::Open { .. }
-            | Self::Setattr { .. }
-            | Self::Create { .. }
-            | Self::Mknod { .. }
-            | Self::Mkdir { .. }
-            | Self::Symlink { .. }
-            | Self::Link { .. }
-            | Self::Unlink { .. }
-            | Self::Rmdir { .. }
-            | Self::Rename { .. }
-            | Self::Write { .. }
-            | Self::Release { .. }
-            | Self::Setxattr { .. }
-            | Self::Getxattr { .. }
-            | Self::Listxattr { .. }
-            | Self::Removexattr { .. }
-            | Self::Seek { .. }
-            | Self::Allocate { .. }
-            | Self::Copy { .. }
-            | Self::SetLock { .. }
-            | Self::GetLock { .. }
-            | Self::CancelLock { .. }
-            | Self::ReleaseLocks { .. }
-            | Self::SetClient { .. }
-            | Self::RevokeClient { .. }
-            | Self::ListClients { .. }
-            | Self::SetReplica { .. }
-            | Self::ListReplicas
-            | Self::ReportVoting
-            | Self::SetApprovals { .. }
-            | Self::ListRequests
-            | Self::Withdraw
-            | Self::Subscribe { .. }
-            | Self::Hold { .. }
-            | Self::WriteBack { .. }
-            | Self::SetCapacity { .. }
-            | Self::ReportDisk { .. }
-            | Self::ReportLevel { .. }
-            | Self::MkdirDelegated { .. }
-            | Self::Log { .. }
-            | Self::Holds { .. }
-            | Self::Reclaim { .. }
-            | Self::Delegate { .. }
-            | Self::Records { .. }
-            | Self::Accessed { .. }
-            | Self::Tmpfile { .. } => true,
-            Self::RaiseLevel { .. }
-            | Self::Budget
-            | Self::SetLockOf { .. }
-            | Self::GetLockOf { .. }
-            | Self::Guard
-            | Self::AdminLog { .. }
-            | Self::CancelLockOf { .. }
-            | Self::DoubtLocks { .. }
-            | Self::ConfirmLocks { .. }
-            | Self::Redelegate { .. }
-            | Self::RedelegateRanges { .. }
-            | Self::Blocks { .. }
-            | Self::FullBlocks { .. }
-            | Self::At { .. }
-            | Self::Snapshots { .. }
-            | Self::ListHistory
-            | Self::AskHistory(_)
-            | Self::Gather
-            | Self::WithdrawRequest { .. }
-            | Self::Gathered { .. }
-            | Self::ChangeHistory(_)
-            | Self::ReportHistory { .. }
-            | Self::TakeCustody { .. }
-            | Self::ReturnCustody { .. }
-            | Self::RetainedTop { .. }
-            | Self::ReclaimGrant { .. } => false,
-        }
-    }
-
     /// Whether clients cache its answer: it reads, and depends only on the objects that it notes.
     pub(crate) fn is_cached(&self) -> bool {
         let depends_on_more = matches!(
@@ -490,97 +216,6 @@ impl Operation {
                 | Self::FullBlocks { .. }
         );
         self.effect().allows_fast_read() && !depends_on_more
-    }
-
-    /// The inodes that the operation names and that must lie in the client's subtree.
-    ///
-    /// Operations that release what the session itself keeps or has locked give none. An operation
-    /// without inodes is executed without credentials.
-    #[expect(clippy::too_many_lines, reason = "a table: one line for each operation")]
-    pub(crate) fn inos(&mut self) -> impl Iterator<Item = &mut Ino> {
-        let (first, second) = match self {
-            Self::Lookup { parent: ino, .. }
-            | Self::Getattr { ino }
-            | Self::Access { ino, .. }
-            | Self::Readlink { ino, .. }
-            | Self::Read { ino, .. }
-            | Self::Readdir { ino, .. }
-            | Self::Open { ino, .. }
-            | Self::Setattr { ino, .. }
-            | Self::Create { parent: ino, .. }
-            | Self::Mknod { parent: ino, .. }
-            | Self::Tmpfile { parent: ino, .. }
-            | Self::Mkdir { parent: ino, .. }
-            | Self::MkdirDelegated { parent: ino, .. }
-            | Self::Symlink { parent: ino, .. }
-            | Self::Unlink { parent: ino, .. }
-            | Self::Rmdir { parent: ino, .. }
-            | Self::Write { ino, .. }
-            | Self::WriteBack { ino, .. }
-            | Self::Setxattr { ino, .. }
-            | Self::Getxattr { ino, .. }
-            | Self::Listxattr { ino }
-            | Self::Removexattr { ino, .. }
-            | Self::Seek { ino, .. }
-            | Self::Allocate { ino, .. }
-            | Self::SetLock { ino, .. }
-            | Self::SetLockOf { ino, .. }
-            | Self::GetLockOf { ino, .. }
-            | Self::Accessed { ino, .. }
-            | Self::RetainedTop { ino }
-            | Self::GetLock { ino, .. } => (Some(ino), None),
-            Self::Copy { ino, target, .. } => (Some(ino), Some(target)),
-            Self::Link { ino, parent, .. } => (Some(ino), Some(parent)),
-            Self::Rename { parent, new_parent, .. } => (Some(parent), Some(new_parent)),
-            Self::Null
-            | Self::Statfs
-            | Self::Release { .. }
-            | Self::CancelLock { .. }
-            | Self::CancelLockOf { .. }
-            | Self::DoubtLocks { .. }
-            | Self::ConfirmLocks { .. }
-            | Self::ReleaseLocks { .. }
-            | Self::SetClient { .. }
-            | Self::RevokeClient { .. }
-            | Self::ListClients { .. }
-            | Self::SetReplica { .. }
-            | Self::ListReplicas
-            | Self::ReportVoting
-            | Self::SetApprovals { .. }
-            | Self::ListRequests
-            | Self::Guard
-            | Self::AdminLog { .. }
-            | Self::Withdraw
-            | Self::RaiseLevel { .. }
-            | Self::Budget
-            | Self::Subscribe { .. }
-            | Self::Hold { .. }
-            | Self::SetCapacity { .. }
-            | Self::ReportDisk { .. }
-            | Self::ReportLevel { .. }
-            | Self::Log { .. }
-            | Self::Holds { .. }
-            | Self::ReclaimGrant { .. }
-            | Self::Reclaim { .. }
-            | Self::Delegate { .. }
-            | Self::Redelegate { .. }
-            | Self::RedelegateRanges { .. }
-            | Self::Blocks { .. }
-            | Self::FullBlocks { .. }
-            | Self::At { .. }
-            | Self::Snapshots { .. }
-            | Self::ListHistory
-            | Self::AskHistory(_)
-            | Self::Gather
-            | Self::WithdrawRequest { .. }
-            | Self::Gathered { .. }
-            | Self::ChangeHistory(_)
-            | Self::ReportHistory { .. }
-            | Self::TakeCustody { .. }
-            | Self::ReturnCustody { .. }
-            | Self::Records { .. } => (None, None),
-        };
-        first.into_iter().chain(second)
     }
 
     /// All files that the operation names, if it uses no others but those in them. A session that
