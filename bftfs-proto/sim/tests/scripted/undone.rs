@@ -2,6 +2,7 @@
 //! Replica 0 is a faulty primary.
 
 use bftfs_fs::{Errno, ROOT};
+use bftfs_proto::config::UNDECIDED_BATCHES_MAX;
 use bftfs_proto::message::{Batch, Body, Data, Decided, Lease, Message, Request};
 use bftfs_proto::types::{ClientId, ReplicaId, Seq, SlotIndex};
 
@@ -135,7 +136,8 @@ fn reads_after_undo(batches: usize) {
     }
     net.call(mount, mkdir(ROOT, "a")).unwrap();
     net.run(20 * SECOND);
-    let undone = net.hosts[3].replica.undone();
+    let executed = batches.min(UNDECIDED_BATCHES_MAX) as u64;
+    assert_eq!(net.hosts[3].replica.undone(), executed, "{}", net.summary());
     let read = |_| {
         let began = net.nanos;
         net.call(mount, lookup(ROOT, "a")).unwrap();
@@ -143,7 +145,7 @@ fn reads_after_undo(batches: usize) {
     };
     let millis: Vec<u64> = (0..80).map(read).collect();
     let total: u64 = millis.iter().sum();
-    assert!(total < 2000, "{undone} undone; reads took {total} ms of virtual time: {millis:?}");
+    assert!(total < 2000, "reads took {total} ms of virtual time: {millis:?}");
 }
 
 #[test]
