@@ -1,5 +1,7 @@
 //! The checks on frames: MAC, size, encoding, shape, and sender.
 
+use std::collections::BTreeSet;
+
 use bftfs_proto::auth::{MAC_BYTES, MacKey, Reject};
 use bftfs_proto::config::{
     BATCH_REQUESTS_MAX, MESSAGE_BYTES_MAX, OPERATION_BYTES_MAX, REPLICAS_MAX, RESULT_BYTES_MAX,
@@ -7,13 +9,15 @@ use bftfs_proto::config::{
 };
 use bftfs_proto::frame::{self, Verified, verify};
 use bftfs_proto::message::{
-    Answer, Batch, Body, Complaint, Data, Decided, Fetch, Message, Read, SlotStatus, Status, Tag,
+    Answer, Batch, Body, Complaint, Data, Decided, Fetch, Lease, Message, Read, SlotStatus, Status,
+    Tag,
 };
 use bftfs_proto::types::{Principal, ReplicaId, Seq, SessionId, SlotIndex, View, Wall};
 use bftfs_proto::{Digest, codec};
 use proptest::prelude::*;
 
 use super::support::*;
+use super::view_change::{change, new_view};
 
 const TO: Principal = replica(1);
 
@@ -67,15 +71,18 @@ fn certificate(claims: usize) -> Message {
     Message::Data(Data::Stable(vec![claim(0, K, Digest::ZERO); claims], root))
 }
 
-/// One message of each kind that a replica may send.
+/// One message of each kind that only a replica may send.
 fn of_replicas() -> Vec<Message> {
     let request = signed(1, Body::Open(1, 1));
+    let change = change(0, 1, &[], &[vote(1, &batch(&[]))]);
     vec![
         reply(Tag::Open(1), result(b"x")),
         pre_prepare(1, &batch(&[])),
         prepare(1, &batch(&[])),
         commit(1, &batch(&[])),
         Message::Checkpoint(claim(0, K, Digest::ZERO)),
+        Message::ViewChange(change.clone()),
+        Message::NewView(new_view(1, vec![change], vec![Digest::ZERO])),
         status(1),
         decided(1),
         Message::Fetch(vec![Fetch::Stable(Seq(1))]),
@@ -86,10 +93,14 @@ fn of_replicas() -> Vec<Message> {
         Message::Data(Data::Lost(Digest::ZERO)),
         Message::Want(Tag::Open(1)),
         Message::Lacks(Tag::Open(1), None),
+        Message::Nudge(SessionId(1), b"about"[..].into()),
+        Message::Renewed(SessionId(1), Lease::default()),
+        Message::Recall(SessionId(1), 1, Vec::new()),
+        Message::Members(Vec::new()),
     ]
 }
 
-/// One message of each kind that a client may send.
+/// One message of each kind that only a client may send.
 fn of_clients() -> Vec<Message> {
     let offer = Message::Offer(Tag::Open(9), open(1, 9).digest(&id()));
     let complaint = Complaint { tag: Tag::Open(9), waited_nanos: 1, missing: Vec::new() };
@@ -99,7 +110,32 @@ fn of_clients() -> Vec<Message> {
         Message::Ask(Tag::Open(1)),
         offer,
         Message::Complaint(complaint),
+        Message::Renew(SessionId(1), Lease::default()),
+        Message::Dropped(SessionId(1), 1),
     ]
+}
+
+/// Messages of all kinds, each with one who may send it.
+fn of_all() -> Vec<(Principal, Message)> {
+    let sent = |from, own: Vec<Message>| {
+        own.into_iter().chain([Message::AskMembers(0)]).map(move |message| (from, message))
+    };
+    sent(replica(0), of_replicas()).chain(sent(client(1), of_clients())).collect()
+}
+
+/// The first bytes of their encodings.
+fn kinds() -> Vec<u8> {
+    let kinds: BTreeSet<u8> = of_all().iter().map(|(_, message)| message.encode()[0]).collect();
+    kinds.into_iter().collect()
+}
+
+#[test]
+fn every_kind_of_message_is_drawn() {
+    // For a kind that it knows, the decoder asks for more bytes.
+    let is_known = |kind: &u8| {
+        postcard::from_bytes::<Message>(&[*kind]) != Err(postcard::Error::SerdeDeCustom)
+    };
+    assert_eq!(kinds(), Vec::from_iter((0..128).filter(is_known)));
 }
 
 #[test]
@@ -151,12 +187,12 @@ fn a_frame_too_short_for_a_mac_or_longer_than_any_message_is_refused() {
 
 #[test]
 fn trailing_and_missing_bytes_are_malformed() {
-    for message in of_replicas() {
+    for (from, message) in of_all() {
         let encoded = message.encode();
         let longer = [&encoded[..], &[0]].concat();
-        assert_eq!(receive(replica(0), &longer), Err(Reject::Malformed));
+        assert_eq!(receive(from, &longer), Err(Reject::Malformed));
         let shorter = &encoded[..encoded.len() - 1];
-        assert_eq!(receive(replica(0), shorter), Err(Reject::Malformed));
+        assert_eq!(receive(from, shorter), Err(Reject::Malformed));
     }
     assert_eq!(receive(replica(0), &[]), Err(Reject::Malformed));
 }
@@ -217,7 +253,7 @@ proptest! {
     /// are one, decoding and encoding preserve it.
     #[test]
     fn random_bytes_with_a_valid_mac_never_panic(
-        kind in 0_u8..14,
+        kind in prop::sample::select(kinds()),
         bytes in proptest::collection::vec(any::<u8>(), 0..512),
     ) {
         let encoded = [&[kind], &bytes[..]].concat();
@@ -230,15 +266,14 @@ proptest! {
 
     #[test]
     fn a_changed_frame_never_verifies(
-        which in any::<prop::sample::Index>(),
+        (from, message) in prop::sample::select(of_all()),
         place in any::<prop::sample::Index>(),
         flip in 1_u8..,
         cut in any::<prop::sample::Index>(),
         tail in proptest::collection::vec(any::<u8>(), 1..32),
     ) {
-        let (from, messages) = (replica(0), of_replicas());
         let key = link(from, TO);
-        let frame = key.seal(&which.get(&messages).encode());
+        let frame = key.seal(&message.encode());
         prop_assert!(verify(&key, from, &frame).is_ok());
         let mut flipped = frame.clone();
         flipped[place.index(frame.len())] ^= flip;
