@@ -16,7 +16,7 @@ use bftfs_state::Digest;
 pub use feature::Feature;
 
 /// The level of this program.
-pub const LEVEL: u32 = 4;
+pub const LEVEL: u32 = 5;
 /// The level of the releases up to da18de4.
 pub const LEVEL_MIN: u32 = 1;
 

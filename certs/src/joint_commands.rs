@@ -89,8 +89,8 @@ pub(crate) struct Found {
     /// derived from capacity and inodes, 12G with their defaults; 1G below level 3]
     #[arg(long, value_parser = parse_bytes)]
     memory: Option<u64>,
-    /// The level at which the cluster begins: 2 if a founder has release 0.2.0, else 3 if one has
-    /// 0.3.0 [default: the newest]
+    /// The level at which the cluster begins: that of the founders' oldest release, which is 2 for
+    /// 0.2.0, 3 for 0.3.0 and 4 for 0.4.0 [default: the newest]
     #[arg(long)]
     level: Option<u32>,
     #[command(flatten)]

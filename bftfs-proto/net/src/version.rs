@@ -12,11 +12,11 @@ use crate::cluster_file::ClusterFile;
 /// What `--version` prints after the name of a program: the release, and the newest formats and
 /// level that it knows.
 pub const VERSION: &str =
-    concat!(env!("CARGO_PKG_VERSION"), " (disk 5, archive 2, wire bftfs/6, level 4)");
+    concat!(env!("CARGO_PKG_VERSION"), " (disk 5, archive 2, wire bftfs/7, level 5)");
 
 /// The wire versions that this program speaks, the newest first. None is ever taken out: a peer
 /// that shares none of them would be taken for one of [`FIRST`].
-const SPOKEN: &[&str] = &["bftfs/6", WITHOUT_COMPLAINTS];
+const SPOKEN: &[&str] = &["bftfs/7", "bftfs/6", WITHOUT_COMPLAINTS];
 /// The wire version of the releases up to 0.3.0, which close a connection for an unknown message.
 const WITHOUT_COMPLAINTS: &str = "bftfs/5";
 /// The wire version of release 0905bbe, whose protocol could give wrong answers.
@@ -77,15 +77,15 @@ fn chosen_name(quic: &quinn::Connection) -> Vec<u8> {
 /// Whether the wire version of a connection has this kind of message.
 pub(crate) fn carries(quic: &quinn::Connection, message: &Message) -> bool {
     !matches!(message, Message::Complaint(_) | Message::Lacks(..) | Message::Data(Data::Lost(_)))
-        || !is_of_earlier_release(quic)
+        || !is_up_to_0_3_0(quic)
 }
 
 /// Whether the wire version of a connection lets a client send compressed frames.
 pub(crate) fn has_compression(quic: &quinn::Connection) -> bool {
-    !is_of_earlier_release(quic)
+    !is_up_to_0_3_0(quic)
 }
 
-fn is_of_earlier_release(quic: &quinn::Connection) -> bool {
+fn is_up_to_0_3_0(quic: &quinn::Connection) -> bool {
     chosen_name(quic).split(|byte| *byte == b' ').next() == Some(WITHOUT_COMPLAINTS.as_bytes())
 }
 

@@ -498,17 +498,34 @@ async fn a_replica_chooses_a_wire_version_and_tells_the_first_release_what_to_do
     let dir = Dir::new(1);
     let _zero = Node::replica(&dir, 0);
     let alice = support::files(dir.path(), &Subject::Client("alice".into()));
-    let [later, today] = [7, 6].map(|version| format!("bftfs/{version} {}", dir.file().id));
+    let [later, today] = [8, 7].map(|version| format!("bftfs/{version} {}", dir.file().id));
     support::dial_offering(&dir, &alice, 0, &[&later, &today, "bftfs/1"]).await.unwrap();
     let told = support::dial_offering(&dir, &alice, 0, &["bftfs/1"]).await.unwrap_err();
-    assert!(told.contains("speaks bftfs/1 (release 0905bbe) and the other bftfs/6"), "{told}");
+    assert!(told.contains("speaks bftfs/1 (release 0905bbe) and the other bftfs/7"), "{told}");
     assert!(told.contains("docs/upgrading.md"), "{told}");
+}
+
+#[tokio::test]
+async fn a_peer_of_one_wire_version_connects_or_learns_that_its_cluster_is_another() {
+    let dir = Dir::new(1);
+    let _zero = Node::replica(&dir, 0);
+    let alice = support::files(dir.path(), &Subject::Client("alice".into()));
+    for version in ["bftfs/5", "bftfs/6", "bftfs/7"] {
+        let [own, other] = [dir.file().id, Digest::ZERO].map(|id| format!("{version} {id}"));
+        support::dial_offering(&dir, &alice, 0, &[&own, version, "bftfs/1"]).await.unwrap();
+        let told = support::dial_offering(&dir, &alice, 0, &[&other, version, "bftfs/1"]).await;
+        assert!(told.unwrap_err().contains("its cluster has another id"), "{version}");
+    }
 }
 
 #[tokio::test]
 async fn a_client_tells_the_first_release_from_another_cluster() {
     let of_da18de4 = format!("bftfs/5 {}", Digest::ZERO);
-    for (name, told) in [("bftfs/1", "bftfs/1 (release 0905bbe)"), (&of_da18de4, "another id")] {
+    for (name, told) in [
+        ("bftfs/1", "bftfs/1 (release 0905bbe)"),
+        (&of_da18de4, "another id"),
+        ("bftfs/6", "another id"),
+    ] {
         let dir = Dir::new(1);
         let _zero = support::accept_only(&dir, name);
         let mut alice = Node::client(&dir, "alice");
@@ -518,8 +535,9 @@ async fn a_client_tells_the_first_release_from_another_cluster() {
 }
 
 #[tokio::test]
-async fn a_replica_of_an_earlier_release_gets_no_complaints() {
-    for (version, kinds) in [(5, &["ask"][..]), (6, &["ask", "complaint"])] {
+async fn only_a_replica_up_to_0_3_0_gets_no_complaints() {
+    let both = &["ask", "complaint"][..];
+    for (version, kinds) in [(5, &["ask"][..]), (6, both), (7, both)] {
         let dir = Dir::new(1);
         let _zero = support::accept_only(&dir, &format!("bftfs/{version} {}", dir.file().id));
         let mut alice = Node::client(&dir, "alice");

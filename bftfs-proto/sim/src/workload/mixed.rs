@@ -57,7 +57,7 @@ impl MixedLoad {
             diaries: DiariesLoad::on(service.clone(), is_far).widened(!is_far && seed % 16 == 13),
             files: FilesLoad::beside_diaries(service.clone(), rng.u8(0..4) == 0),
             service,
-            level: (LEVEL_MIN + u32::from(rng.u8(0..4))).min(LEVEL),
+            level: rng.u32(LEVEL_MIN..=LEVEL),
             write_behind,
             writers: BTreeMap::new(),
             excused: BTreeSet::new(),
