@@ -29,6 +29,8 @@ const PATIENCE: Duration = Duration::from_secs(60);
 pub(crate) const RELEASE_0_2_0: &str = "89d5f491";
 /// The commit of release 0.3.0.
 const RELEASE_0_3_0: &str = "5a8c8a0c";
+/// The commit of release 0.4.0.
+const RELEASE_0_4_0: &str = "e2ca6283";
 
 /// What a replica says when the cluster has risen above its level.
 const OUTDATED: &str = "a later version of this program";
@@ -59,6 +61,11 @@ fn a_replica_of_0_2_0_stays_in_step_until_the_level_is_raised() {
 #[test]
 fn a_replica_of_0_3_0_stays_in_step_until_the_level_is_raised() {
     stays_in_step(RELEASE_0_3_0, |lab| has_ended_with(lab, 3, OUTDATED));
+}
+
+#[test]
+fn a_replica_of_0_4_0_stays_in_step_until_the_level_is_raised() {
+    stays_in_step(RELEASE_0_4_0, |lab| has_ended_with(lab, 3, OUTDATED));
 }
 
 fn stays_in_step(commit: &str, is_left_behind: fn(&Lab) -> bool) {
@@ -104,6 +111,11 @@ fn a_replica_can_go_back_to_0_2_0_until_the_level_rises() {
 #[test]
 fn a_replica_can_go_back_to_0_3_0_until_the_level_rises() {
     goes_back(RELEASE_0_3_0, 3, 5, OUTDATED);
+}
+
+#[test]
+fn a_replica_can_go_back_to_0_4_0_until_the_level_rises() {
+    goes_back(RELEASE_0_4_0, 4, 5, OUTDATED);
 }
 
 /// The release has this level and disk format, and ends with `refusal` after the rise.

@@ -34,7 +34,7 @@ systemctl() {
     esac
 }
 
-# On a host that began with 0.3.0, a link to an old program hides the one of this build.
+# On a host that began with a release, a link to an old program hides the one of this build.
 apt-get() {
     local file name links=/mnt/bftfs-programs
     if [[ -L $links ]]; then
@@ -43,7 +43,7 @@ apt-get() {
     for file; do
         name=${file%%_*}
         case $file in
-        ./*_0.3.0_*.deb) ln -sf "/mnt/old/$name" $links ;;
+        ./*_0.4.0_*.deb) ln -sf "/mnt/old/$name" $links ;;
         ./*.deb) rm -f "$links/$name" ;;
         esac
     done

@@ -24,7 +24,7 @@ use bftfs_dev::{Garage, Proxy, say};
 use bftfs_proto::level::LEVEL;
 
 use self::users::{ALICE, AUDITOR, BOB, MOUNT, THIEF};
-use super::{RELEASE_0_2_0, RELEASE_0_3_0, released};
+use super::{RELEASE_0_2_0, RELEASE_0_3_0, RELEASE_0_4_0, released};
 use crate::joint::{EAST, Hosts, NEWCOMER, NORTH, SOUTH, WEST};
 use crate::testbed::with_bare_testbed;
 use crate::timing::bound;
@@ -51,6 +51,7 @@ struct Life<'a> {
 fn every_synced_byte_outlives_all_that_happens_to_a_cluster() -> Result<()> {
     Garage::require()?;
     let (old, next) = (released(RELEASE_0_2_0)?, released(RELEASE_0_3_0)?);
+    let last = released(RELEASE_0_4_0)?;
     with_bare_testbed(Link::default(), |testbed, dir| {
         let mut life = Life {
             hosts: Hosts::new(testbed),
@@ -63,7 +64,8 @@ fn every_synced_byte_outlives_all_that_happens_to_a_cluster() -> Result<()> {
         life.step("found a cluster with 0.2.0, and fill it", |life| life.found(&old))?;
         life.step("upgrade to 0.3.0 under load", |life| life.upgrade(Some(&next), 2, 3))?;
         life.step("retain a log, and schedule snapshots", Life::keep_history)?;
-        life.step("upgrade from 0.3.0 under load", |life| life.upgrade(None, 3, LEVEL))?;
+        life.step("upgrade to 0.4.0 under load", |life| life.upgrade(Some(&last), 3, 4))?;
+        life.step("upgrade from 0.4.0 under load", |life| life.upgrade(None, 4, LEVEL))?;
         life.step("move two replicas to Garage", Life::move_to_garage)?;
         life.step("lose a disk", |life| life.lose_disk())?;
         life.step("replace an organisation", Life::replace_west)?;
