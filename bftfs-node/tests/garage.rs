@@ -2,6 +2,8 @@
 
 #[path = "garage/backups.rs"]
 mod backups;
+#[path = "garage/released.rs"]
+mod released;
 
 use std::iter::successors;
 use std::process::Command;

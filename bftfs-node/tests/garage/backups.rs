@@ -34,13 +34,13 @@ impl Site {
         node
     }
 
-    fn json(&self, line: &str) -> Value {
+    pub(crate) fn json(&self, line: &str) -> Value {
         let output = self.node(line).arg("--json").output().unwrap();
         assert!(output.status.success(), "{line}: {output:?}");
         serde_json::from_slice(&output.stdout).unwrap()
     }
 
-    fn locks(&self) -> Vec<String> {
+    pub(crate) fn locks(&self) -> Vec<String> {
         serde_json::from_value(self.json("backup unlock b.toml")["locks"].take()).unwrap()
     }
 }

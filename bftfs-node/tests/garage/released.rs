@@ -1,0 +1,83 @@
+//! Backups that the programs of a release made in a bucket (`clusters/README.md`).
+
+use serde_json::Value;
+
+use super::*;
+
+/// The releases that make backups in a bucket.
+const RELEASES: &[&str] = &["0.4.0"];
+/// The options of the replica that the release has restored.
+const REPLICA: &str = "--cluster ca/cluster.toml --data new";
+
+impl Site {
+    /// Unpacks a recording, puts its objects into the bucket, and writes `b.toml` for that.
+    fn of_release(release: &str) -> Self {
+        let site = Self::new();
+        let packed =
+            format!("{}/tests/clusters/{release}-bucket.tar.xz", env!("CARGO_MANIFEST_DIR"));
+        site.output("tar", &["-xJf", &packed]);
+        let bucket = site.open(|text| text);
+        for key in site.output("find", &["objects", "-type", "f", "-printf", "%P\\n"]).lines() {
+            let object = fs::read(site.dir.path().join("objects").join(key)).unwrap();
+            bucket.put(key, object.into()).unwrap();
+        }
+        let settings = site.garage.settings(&site.proxy).unwrap() + "prefix = 'one/two'";
+        fs::write(site.dir.path().join("b.toml"), settings).unwrap();
+        site
+    }
+
+    fn output(&self, program: &str, arguments: &[&str]) -> String {
+        let output = Command::new(program).args(arguments).current_dir(&self.dir).output().unwrap();
+        assert!(output.status.success(), "{program} {arguments:?}: {output:?}");
+        String::from_utf8(output.stdout).unwrap()
+    }
+
+    fn recorded(&self, name: &str) -> Value {
+        serde_json::from_slice(&fs::read(self.dir.path().join(name)).unwrap()).unwrap()
+    }
+
+    /// Compares the files of a backup with the directory `copy`.
+    fn assert_extracted(&self, backup: &Value, copy: &str) {
+        let name = backup["name"].as_str().unwrap();
+        self.json(&format!(
+            "backup extract b.toml files --backup {name} --to out --signed-by former.toml"
+        ));
+        self.output("diff", &["--recursive", "--brief", copy, "out/files"]);
+        fs::remove_dir_all(self.dir.path().join("out")).unwrap();
+    }
+}
+
+#[test]
+fn backups_of_releases_are_listed_verified_extracted_restored_and_pruned() {
+    for site in RELEASES.iter().copied().map(Site::of_release) {
+        let (verify, listed) =
+            ("backup verify b.toml --signed-by former.toml", "backup list b.toml");
+        let recorded = site.recorded("listed.json")["backups"].take();
+        let [first, second] = [&recorded[0], &recorded[1]];
+        assert_eq!(site.json(listed)["backups"], recorded);
+        site.json(verify);
+        site.assert_extracted(first, "first");
+        site.assert_extracted(second, "second");
+
+        let restored = site.json(&format!(
+            "restore --from b.toml --signed-by former.toml {REPLICA} \
+             --cert ca/replica-0/replica.crt --key ca/replica-0/replica.key"
+        ));
+        // Replicas of both releases can then begin one cluster.
+        let state = site.recorded("restored.json")["state"].take();
+        assert!(state.is_string());
+        assert_eq!([&restored["digest"], &restored["state"]], [&second["digest"], &state]);
+        site.json(&format!("verify {REPLICA}"));
+
+        // The lock of the release's reader has been in the way of none of these.
+        let [lock] = site.locks().try_into().unwrap();
+        site.json(&format!("backup unlock b.toml {lock}"));
+        let pruned = site.json("backup prune b.toml --keep 1");
+        assert_eq!(pruned["removed"], Value::from([first["name"].clone()]));
+        // The second backup lacks a file of five blocks.
+        assert!(pruned["freed_bytes"].as_u64() >= Some(5 * (32 << 10)), "{pruned}");
+        assert_eq!(site.json(listed)["backups"], Value::from([second.clone()]));
+        site.json(verify);
+        site.assert_extracted(second, "second");
+    }
+}
