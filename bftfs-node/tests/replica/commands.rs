@@ -99,6 +99,14 @@ fn a_check_has_the_exit_status_of_a_plugin_and_names_the_organisation() {
     assert!(code == 0 && text.lines().any(|row| row.trim_end().ends_with(" east")), "{text}");
 }
 
+#[test]
+fn a_log_filter_for_0_4_0_selects_the_server() {
+    let mut cluster = Cluster::format(1, None, LEVEL);
+    let mut run = cluster.command(0);
+    cluster.replicas[0] = Some(run.env("RUST_LOG", "bftfs_node::server=info").spawn().unwrap());
+    cluster.wait_until(0, |_| fs::read_to_string(cluster.log(0)).unwrap().contains("listens on"));
+}
+
 /// Each earlier check stays in the queue of a replica that hangs.
 #[tokio::test]
 async fn a_check_and_a_successor_end_although_the_queue_of_the_socket_is_full() {
