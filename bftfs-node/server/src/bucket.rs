@@ -26,7 +26,7 @@ use tokio::runtime::{self, Handle};
 use tokio::sync::oneshot;
 
 use self::directory::Directory;
-use self::objects::{Failure, Listing, ObjectError};
+use self::objects::{ObjectError, ObjectFailure, ObjectListing};
 use self::s3::S3;
 pub use self::settings::ColdSettings;
 use self::settings::Place;
@@ -152,7 +152,7 @@ impl BucketCalls for Bucket {
             match &*backend {
                 Backend::Directory(directory) => directory.list_page(&tag).await,
                 Backend::S3(s3) => {
-                    let Listing { objects, next } = s3.list(&tag, from).await?;
+                    let ObjectListing { objects, next } = s3.list(&tag, from).await?;
                     Ok(NamePage {
                         names: objects.into_iter().map(|(name, _)| name).collect(),
                         next,
@@ -174,7 +174,8 @@ async fn in_time<T, E: From<ObjectError>>(
     call: impl Future<Output = Result<T, E>>,
 ) -> Result<T, E> {
     let limit = timeout + Duration::from_secs(bytes / BYTES_PER_SECOND_MIN);
-    let late = |_| ObjectError { kind: Failure::Busy, why: format!("timed out after {limit:?}") };
+    let late =
+        |_| ObjectError { kind: ObjectFailure::Busy, why: format!("timed out after {limit:?}") };
     tokio::time::timeout(limit, call).await.map_err(late)?
 }
 

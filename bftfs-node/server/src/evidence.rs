@@ -54,7 +54,7 @@ pub struct Sighting {
 }
 
 /// Sightings by member and reason.
-pub type Seen = BTreeMap<String, BTreeMap<String, Sighting>>;
+pub type Sightings = BTreeMap<String, BTreeMap<String, Sighting>>;
 
 /// Keeps evidence on the disk of a running replica.
 #[derive(Debug)]
@@ -63,7 +63,7 @@ pub(crate) struct Witness {
     cluster: Digest,
     /// The names of the proofs.
     proofs: BTreeSet<String>,
-    seen: Seen,
+    seen: Sightings,
     /// The part of `seen` that was counted since the start.
     counted: Caught,
     looked: Instant,
@@ -75,7 +75,7 @@ impl Witness {
         let directory = data.join(DIRECTORY);
         let seen = read_seen(&directory).unwrap_or_else(|error| {
             warn!("{error:#}; counting begins anew");
-            Seen::new()
+            Sightings::new()
         });
         let proofs = proofs(&directory).unwrap_or_default();
         let (counted, looked) = (Caught::new(), Instant::now());
@@ -141,7 +141,7 @@ impl Witness {
 }
 
 /// Adds what was caught since `before`.
-fn add(seen: &mut Seen, before: &Caught, caught: &Caught, now: u64) {
+fn add(seen: &mut Sightings, before: &Caught, caught: &Caught, now: u64) {
     for (who, reasons) in caught {
         for (why, count) in reasons {
             let known = before.get(who).and_then(|reasons| reasons.get(why)).copied();
@@ -172,12 +172,12 @@ fn save(directory: &Path, name: &str, bytes: &[u8]) -> Result<(), DataError> {
 }
 
 /// The sightings that are kept in this directory.
-pub fn read_seen(directory: &Path) -> anyhow::Result<Seen> {
+pub fn read_seen(directory: &Path) -> anyhow::Result<Sightings> {
     let path = directory.join(SEEN);
     match fs::read(&path) {
         Ok(bytes) => serde_json::from_slice(&bytes)
             .map_err(|error| anyhow::anyhow!("{} is damaged: {error}", path.display())),
-        Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(Seen::new()),
+        Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(Sightings::new()),
         Err(error) => Err(DataError::io("read", &path)(error).into()),
     }
 }

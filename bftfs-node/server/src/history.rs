@@ -8,7 +8,7 @@ use bftfs_fs::history::{FOR_EVER, History, RetainedDirectory, Schedule};
 use bftfs_proto::types::Wall;
 use serde::{Deserialize, Serialize};
 
-use crate::period::{Period, date_at};
+use crate::period::{HistoryPeriod, date_at};
 
 /// What [`HistoryReport::stops_delegations`] means.
 pub const NO_DELEGATIONS: &str = "the disks have no room for a second copy of the files, so \
@@ -60,16 +60,16 @@ impl HistoryReport {
     pub fn new(history: &History, now: Wall) -> Self {
         let schedule = |schedule: &Schedule| ScheduleReport {
             name: schedule.name.clone(),
-            every: Period(schedule.every_secs).to_string(),
+            every: HistoryPeriod(schedule.every_secs).to_string(),
             every_secs: schedule.every_secs,
-            keep: Period(schedule.keep_secs).to_string(),
+            keep: HistoryPeriod(schedule.keep_secs).to_string(),
             keep_secs: schedule.keep_secs,
             due: date_at(schedule.due_secs),
             late: schedule.is_late(now),
         };
         let retained = |directory: &RetainedDirectory| RetainedReport {
             name: String::from_utf8_lossy(&directory.name).into_owned(),
-            period: Period(directory.period_secs).to_string(),
+            period: HistoryPeriod(directory.period_secs).to_string(),
             period_secs: Some(directory.period_secs).filter(|&secs| secs != FOR_EVER),
         };
         Self {
@@ -93,7 +93,7 @@ impl fmt::Display for ScheduleReport {
 
 impl fmt::Display for RetainedReport {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let period = Period(self.period_secs.unwrap_or(FOR_EVER));
+        let period = HistoryPeriod(self.period_secs.unwrap_or(FOR_EVER));
         write!(f, "{} {}", quoted_path(self.name.as_bytes()), period.how_long())
     }
 }

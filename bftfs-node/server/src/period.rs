@@ -21,7 +21,7 @@ const DATE_SECS_MAX: u64 = 253_402_300_799;
 
 /// So many seconds, or [`FOR_EVER`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Period(pub u64);
+pub struct HistoryPeriod(pub u64);
 
 /// Why a text is no period.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
@@ -35,7 +35,7 @@ pub enum BadPeriod {
     TooLong,
 }
 
-impl FromStr for Period {
+impl FromStr for HistoryPeriod {
     type Err = BadPeriod;
 
     fn from_str(text: &str) -> Result<Self, BadPeriod> {
@@ -52,7 +52,7 @@ impl FromStr for Period {
 }
 
 /// Exact, because administrators approve what they read.
-impl fmt::Display for Period {
+impl fmt::Display for HistoryPeriod {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let mut rest = match self.0 {
             0 => return f.write_str("0s"),
@@ -69,7 +69,7 @@ impl fmt::Display for Period {
     }
 }
 
-impl Period {
+impl HistoryPeriod {
     /// "for 30d" or "forever".
     pub fn how_long(self) -> String {
         if self.0 == FOR_EVER { self.to_string() } else { format!("for {self}") }
@@ -100,22 +100,30 @@ mod tests {
             ("7y1s", 221_356_801, "7y1s"),
             ("forever", FOR_EVER, "forever"),
         ] {
-            assert_eq!(text.parse(), Ok(Period(secs)));
-            assert_eq!(Period(secs).to_string(), shown);
-            assert_eq!(shown.parse(), Ok(Period(secs)));
+            assert_eq!(text.parse(), Ok(HistoryPeriod(secs)));
+            assert_eq!(HistoryPeriod(secs).to_string(), shown);
+            assert_eq!(shown.parse(), Ok(HistoryPeriod(secs)));
         }
     }
 
     #[test]
     fn what_could_be_misread_is_refused() {
         for text in ["", "30", "d", "-1d", "1,5d", "1h30", "1\u{e9}"] {
-            assert_eq!(text.parse::<Period>(), Err(BadPeriod::Time(BadTime::Form)), "{text}");
+            assert_eq!(
+                text.parse::<HistoryPeriod>(),
+                Err(BadPeriod::Time(BadTime::Form)),
+                "{text}"
+            );
         }
         for text in ["6m", "6M", "1y6m"] {
-            assert_eq!(text.parse::<Period>(), Err(BadPeriod::Time(BadTime::Ambiguous)), "{text}");
+            assert_eq!(
+                text.parse::<HistoryPeriod>(),
+                Err(BadPeriod::Time(BadTime::Ambiguous)),
+                "{text}"
+            );
         }
         for text in ["1000y1s", "18446744073709551615s", "18446744073709551616s", "583344214029y"] {
-            assert_eq!(text.parse::<Period>(), Err(BadPeriod::TooLong), "{text}");
+            assert_eq!(text.parse::<HistoryPeriod>(), Err(BadPeriod::TooLong), "{text}");
         }
     }
 

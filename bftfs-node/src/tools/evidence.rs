@@ -8,7 +8,7 @@ use std::time::{Duration, UNIX_EPOCH};
 
 use anyhow::{Context as _, bail, ensure};
 use bftfs_net::ClusterFile;
-use bftfs_node_server::evidence::{DIRECTORY, MAGIC, Proof, Seen, offence, proofs, read_seen};
+use bftfs_node_server::evidence::{DIRECTORY, MAGIC, Proof, Sightings, offence, proofs, read_seen};
 use bftfs_proto::codec;
 use bftfs_proto::config::{Cluster, MESSAGE_BYTES_MAX};
 use bftfs_proto::types::Principal;
@@ -20,7 +20,7 @@ use serde::Serialize;
 pub(crate) struct Listing {
     proofs: Vec<Listed>,
     /// What only this replica saw. Empty if files were named.
-    seen: Seen,
+    seen: Sightings,
 }
 
 /// A proof that was checked.
@@ -46,7 +46,7 @@ pub(crate) fn list(cluster: &Path, data: &Path, files: Vec<PathBuf>) -> anyhow::
     let file = ClusterFile::load(cluster)?;
     if !files.is_empty() {
         let proofs = files.into_iter().map(|path| check(&file, path)).collect();
-        return Ok(Listing { proofs, seen: Seen::new() });
+        return Ok(Listing { proofs, seen: Sightings::new() });
     }
     let identity = data.join("identity");
     File::open(&identity).with_context(|| {

@@ -7,9 +7,10 @@ use bftfs_store::bucket::OpenBucket;
 
 /// The settings of a bucket.
 #[derive(Debug)]
-pub enum ColdSettings {}
+pub enum NoSettings {}
+pub use NoSettings as ColdSettings;
 
-impl ColdSettings {
+impl NoSettings {
     /// Refuses them.
     pub fn load(path: &Path) -> Result<Self> {
         bail!(

@@ -16,7 +16,7 @@ use super::settings::{ColdSettings, Place};
 use super::{BucketError, TIMEOUT, in_time, start_runtime};
 
 /// Objects with names of the form `FOLDER/NAME`. A change that fails may still take effect.
-pub trait Objects: fmt::Debug + Send + Sync {
+pub trait ObjectCalls: fmt::Debug + Send + Sync {
     /// The address of the bucket, with the prefix.
     fn shown(&self) -> &str;
     /// Stores an object, whole or not at all.
@@ -25,15 +25,15 @@ pub trait Objects: fmt::Debug + Send + Sync {
     fn get(&self, name: &str, range: Range<u64>) -> Result<Bytes, ObjectError>;
     /// Removes an object, if it exists.
     fn delete(&self, name: &str) -> Result<(), ObjectError>;
-    /// Lists the first objects of a folder, or those at [`Listing::next`].
-    fn list(&self, folder: &str, next: Option<String>) -> Result<Listing, ObjectError>;
+    /// Lists the first objects of a folder, or those at [`ObjectListing::next`].
+    fn list(&self, folder: &str, next: Option<String>) -> Result<ObjectListing, ObjectError>;
     /// Waits before another attempt.
     fn pause(&self, time: Duration);
 }
 
 /// A part of a folder.
 #[derive(Debug)]
-pub struct Listing {
+pub struct ObjectListing {
     /// Each with its size, and the seconds and nanoseconds of its upload.
     pub objects: Vec<(String, (u64, i64, i64))>,
     /// Where the listing goes on, unless it is complete.
@@ -45,20 +45,20 @@ pub struct Listing {
 #[error("{why}")]
 pub struct ObjectError {
     /// Whether another attempt can help.
-    pub kind: Failure,
+    pub kind: ObjectFailure,
     /// The cause, for people.
     pub why: String,
 }
 
 impl From<ObjectError> for BucketError {
     fn from(ObjectError { kind, why }: ObjectError) -> Self {
-        if kind == Failure::Lost { Self::Lost(why) } else { Self::Unavailable(why) }
+        if kind == ObjectFailure::Lost { Self::Lost(why) } else { Self::Unavailable(why) }
     }
 }
 
 /// The kind of an [`ObjectError`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Failure {
+pub enum ObjectFailure {
     /// The object is absent or damaged.
     Lost,
     /// The server is away or overloaded.
@@ -99,7 +99,7 @@ impl S3Objects {
     }
 }
 
-impl Objects for S3Objects {
+impl ObjectCalls for S3Objects {
     fn shown(&self) -> &str {
         &self.shown
     }
@@ -116,7 +116,7 @@ impl Objects for S3Objects {
         self.call(0, self.bucket.delete(name))
     }
 
-    fn list(&self, folder: &str, next: Option<String>) -> Result<Listing, ObjectError> {
+    fn list(&self, folder: &str, next: Option<String>) -> Result<ObjectListing, ObjectError> {
         self.call(0, self.bucket.list(folder, next))
     }
 

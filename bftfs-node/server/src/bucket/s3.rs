@@ -16,7 +16,7 @@ use object_store::{
 use reqwest::StatusCode;
 
 use super::http::{Http, MESSAGE_BYTES_MAX};
-use super::objects::{Failure, Listing, ObjectError};
+use super::objects::{ObjectError, ObjectFailure, ObjectListing};
 use super::settings::Server;
 use super::{BucketError, TIMEOUT};
 
@@ -82,12 +82,15 @@ impl S3 {
         let options = GetOptions::new().with_range(Some(range.clone()));
         let found = self.bucket.get_opts(&self.key(name), options).await?;
         if found.meta.size < range.end {
-            return Err(ObjectError { kind: Failure::Lost, why: BucketError::short().to_string() });
+            return Err(ObjectError {
+                kind: ObjectFailure::Lost,
+                why: BucketError::short().to_string(),
+            });
         }
         let (asked, bytes) = (range.end - range.start, found.bytes().await?);
         if bytes.len() as u64 != asked {
             let why = format!("{} of {asked} bytes arrived", bytes.len());
-            return Err(ObjectError { kind: Failure::Broken, why });
+            return Err(ObjectError { kind: ObjectFailure::Broken, why });
         }
         Ok(bytes)
     }
@@ -96,7 +99,7 @@ impl S3 {
         &self,
         folder: &str,
         page_token: Option<String>,
-    ) -> Result<Listing, ObjectError> {
+    ) -> Result<ObjectListing, ObjectError> {
         let prefix = format!("{}/", self.key(folder));
         let max_keys = Some(MESSAGE_BYTES_MAX / (LISTED_BYTES_MAX + prefix.len()));
         let delimiter = Some("/".into());
@@ -108,12 +111,12 @@ impl S3 {
             Some((name, (size, time.timestamp(), time.timestamp_subsec_nanos().into())))
         };
         let objects = page.result.objects.into_iter().filter_map(stamped).collect();
-        Ok(Listing { objects, next: page.page_token.filter(|token| !token.is_empty()) })
+        Ok(ObjectListing { objects, next: page.page_token.filter(|token| !token.is_empty()) })
     }
 
     pub(super) async fn delete(&self, name: &str) -> Result<(), ObjectError> {
         match self.bucket.delete(&self.key(name)).await {
-            Err(error) if kind_of(&error) != Failure::Lost => Err(error.into()),
+            Err(error) if kind_of(&error) != ObjectFailure::Lost => Err(error.into()),
             _ => Ok(()),
         }
     }
@@ -123,26 +126,26 @@ impl From<object_store::Error> for ObjectError {
     fn from(error: object_store::Error) -> Self {
         let kind = kind_of(&error);
         let why = match (kind, refusal(&error)) {
-            (Failure::Lost, Some((StatusCode::NOT_FOUND, _))) => BucketError::absent(),
-            (Failure::Lost, _) => BucketError::short(),
+            (ObjectFailure::Lost, Some((StatusCode::NOT_FOUND, _))) => BucketError::absent(),
+            (ObjectFailure::Lost, _) => BucketError::short(),
             _ => unavailable(&error),
         };
         Self { kind, why: why.to_string() }
     }
 }
 
-fn kind_of(error: &object_store::Error) -> Failure {
+fn kind_of(error: &object_store::Error) -> ObjectFailure {
     match refusal(error).map(|(status, code)| (status.as_u16(), code)) {
         // 404 alone proves no loss: a missing bucket or a gateway without a route has it too.
-        Some((404, Some("NoSuchKey")) | (416, _)) => Failure::Lost,
+        Some((404, Some("NoSuchKey")) | (416, _)) => ObjectFailure::Lost,
         // Insufficient Storage.
-        Some((507, _)) => Failure::Refused,
-        Some((500, _)) => Failure::Broken,
-        Some((400, Some("RequestTimeout")) | (408 | 409 | 429 | 502.., _)) => Failure::Busy,
-        Some(_) => Failure::Refused,
+        Some((507, _)) => ObjectFailure::Refused,
+        Some((500, _)) => ObjectFailure::Broken,
+        Some((400, Some("RequestTimeout")) | (408 | 409 | 429 | 502.., _)) => ObjectFailure::Busy,
+        Some(_) => ObjectFailure::Refused,
         None => match causes(error).find_map(|it| it.downcast_ref().map(HttpError::kind)) {
-            Some(HttpErrorKind::Connect | HttpErrorKind::Timeout) => Failure::Busy,
-            _ => Failure::Broken,
+            Some(HttpErrorKind::Connect | HttpErrorKind::Timeout) => ObjectFailure::Busy,
+            _ => ObjectFailure::Broken,
         },
     }
 }

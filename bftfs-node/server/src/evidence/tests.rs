@@ -6,7 +6,7 @@ fn caught(count: u64) -> Caught {
 
 #[test]
 fn counts_of_several_runs_add_up() {
-    let mut seen = Seen::new();
+    let mut seen = Sightings::new();
     add(&mut seen, &Caught::new(), &caught(2), 100);
     add(&mut seen, &caught(2), &caught(3), 200);
     add(&mut seen, &caught(3), &caught(3), 300);
@@ -21,14 +21,14 @@ fn what_was_kept_is_found_again_and_a_damaged_file_is_no_obstacle() {
     let data = tempfile::tempdir().expect("a directory");
     let directory = data.path().join(DIRECTORY);
     assert_eq!(Witness::open(data.path(), Digest::ZERO).proofs().len(), 0);
-    let mut seen = Seen::new();
+    let mut seen = Sightings::new();
     add(&mut seen, &Caught::new(), &caught(2), 100);
     save(&directory, SEEN, &serde_json::to_vec(&seen).expect("JSON")).expect("written");
     save(&directory, "replica-2-state", b"?").expect("written");
     let witness = Witness::open(data.path(), Digest::ZERO);
     assert_eq!((&witness.seen, witness.proofs.len()), (&seen, 1));
     save(&directory, SEEN, b"{").expect("written");
-    assert_eq!(Witness::open(data.path(), Digest::ZERO).seen, Seen::new());
+    assert_eq!(Witness::open(data.path(), Digest::ZERO).seen, Sightings::new());
 }
 
 #[tokio::test]

@@ -11,7 +11,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use anyhow::{Context as _, anyhow, ensure};
-use bftfs_node_server::bucket::objects::{Objects, S3Objects};
+use bftfs_node_server::bucket::objects::{ObjectCalls, S3Objects};
 
 use self::doomed::DoomedPacks;
 use self::folder::BucketFolder;
@@ -19,7 +19,7 @@ use self::lock::Lock;
 use self::retry::Retrying;
 use super::folder::{ARCHIVE, Access, Folders};
 
-fn connect(settings: &Path) -> anyhow::Result<Arc<dyn Objects>> {
+fn connect(settings: &Path) -> anyhow::Result<Arc<dyn ObjectCalls>> {
     let objects = S3Objects::open(settings).map_err(|why| {
         let path = settings.display();
         anyhow!("{path} is a file, but no bucket can be opened with it: {why:#}. {ARCHIVE}")
@@ -35,7 +35,10 @@ pub(super) fn open(settings: &Path, access: Access) -> anyhow::Result<Folders> {
 }
 
 #[cfg(test)]
-pub(super) fn open_objects(objects: Arc<dyn Objects>, access: Access) -> anyhow::Result<Folders> {
+pub(super) fn open_objects(
+    objects: Arc<dyn ObjectCalls>,
+    access: Access,
+) -> anyhow::Result<Folders> {
     open_with(Lock::new(Retrying::new(objects)), access)
 }
 

@@ -9,7 +9,7 @@ use bftfs_fs::history::{
     EVERY_SECS_MAX, EVERY_SECS_MIN, GRACE_SECS_MAX, SCHEDULE_NAME_BYTES_MAX,
     SNAPSHOT_NAME_BYTES_MAX, is_scheduled_name, is_snapshot_name,
 };
-use bftfs_node_server::period::Period;
+use bftfs_node_server::period::HistoryPeriod;
 use bytes::Bytes;
 use clap::builder::{OsStringValueParser, TypedValueParser as _};
 use clap::{Args, Subcommand};
@@ -27,7 +27,7 @@ pub(super) enum Command {
         /// How long it stays, such as 12h or 6months, or `forever`. For more than 30d it needs the
         /// approvals, and is taken with the last of them
         #[arg(long, value_name = "PERIOD", default_value = "30d", value_parser = keep)]
-        keep: Period,
+        keep: HistoryPeriod,
         /// Do not wait for mounts. The snapshot still has all that was fsynced
         #[arg(long)]
         no_wait: bool,
@@ -49,10 +49,10 @@ pub(super) enum Command {
         name: String,
         /// The interval, such as 15min, 1h or 1d. Snapshots are due at its multiples in UTC
         #[arg(long, value_name = "PERIOD", value_parser = interval)]
-        every: Period,
+        every: HistoryPeriod,
         /// How long each new snapshot stays, such as 2d, 8w or 1y
         #[arg(long, value_name = "PERIOD", value_parser = keep)]
-        keep: Period,
+        keep: HistoryPeriod,
     },
     /// End a schedule. Its snapshots stay until they expire. This needs the approvals
     Unschedule {
@@ -69,7 +69,7 @@ pub(super) struct Retain {
     /// How long a name stays after its file has last grown, such as 90days or "7 years", or
     /// `forever`. A month has 31 days and a year 366. With 0, all can be removed at once
     #[arg(long = "for", value_name = "PERIOD")]
-    pub(super) period: Period,
+    pub(super) period: HistoryPeriod,
     /// The owner of a new directory, as numbers or as names of this machine; by default root
     #[arg(long, value_name = "USER:GROUP", value_parser = owner)]
     pub(super) owner: Option<(u32, u32)>,
@@ -81,7 +81,7 @@ pub(super) struct Retain {
     /// How long the client that has made a file may still rewrite, rename and remove it, such as
     /// 10min; 0 for not at all. Not for logs. If not given, it stays unchanged
     #[arg(long, value_name = "TIME", value_parser = grace)]
-    pub(super) grace: Option<Period>,
+    pub(super) grace: Option<HistoryPeriod>,
 }
 
 #[derive(Args)]
@@ -91,9 +91,9 @@ pub(super) struct RetainedPath {
     pub(super) path: Bytes,
 }
 
-fn grace(text: &str) -> anyhow::Result<Period> {
-    let period: Period = text.parse()?;
-    ensure!(period.0 <= GRACE_SECS_MAX, "the longest grace is {}", Period(GRACE_SECS_MAX));
+fn grace(text: &str) -> anyhow::Result<HistoryPeriod> {
+    let period: HistoryPeriod = text.parse()?;
+    ensure!(period.0 <= GRACE_SECS_MAX, "the longest grace is {}", HistoryPeriod(GRACE_SECS_MAX));
     Ok(period)
 }
 
@@ -121,15 +121,18 @@ fn snapshot_name(text: &str) -> anyhow::Result<String> {
     name_within(text, SNAPSHOT_NAME_BYTES_MAX)
 }
 
-fn keep(text: &str) -> anyhow::Result<Period> {
-    let period: Period = text.parse()?;
+fn keep(text: &str) -> anyhow::Result<HistoryPeriod> {
+    let period: HistoryPeriod = text.parse()?;
     ensure!(period.0 > 0, "a snapshot must stay for some time, like 1h or 30d");
     Ok(period)
 }
 
-fn interval(text: &str) -> anyhow::Result<Period> {
-    let (period, least, most) =
-        (text.parse::<Period>()?, Period(EVERY_SECS_MIN), Period(EVERY_SECS_MAX));
+fn interval(text: &str) -> anyhow::Result<HistoryPeriod> {
+    let (period, least, most) = (
+        text.parse::<HistoryPeriod>()?,
+        HistoryPeriod(EVERY_SECS_MIN),
+        HistoryPeriod(EVERY_SECS_MAX),
+    );
     ensure!((least.0..=most.0).contains(&period.0), "the interval must be from {least} to {most}");
     Ok(period)
 }

@@ -4,7 +4,7 @@ use anyhow::bail;
 use bftfs_fs::history::{HistoryChange, HistoryQuestion};
 use bftfs_fs::{Errno, FileType, Operation, Response};
 use bftfs_node_server::history::quoted_path;
-use bftfs_node_server::period::{Period, date};
+use bftfs_node_server::period::{HistoryPeriod, date};
 use bytes::Bytes;
 use serde_json::json;
 
@@ -14,7 +14,7 @@ use crate::tools::admin::connection::{NO_ADMINISTRATOR, Session};
 use crate::tools::admin::wording::history::refused_path;
 
 pub(super) fn retain(session: &Session, retain: Retain) -> anyhow::Result<()> {
-    let Retain { name, period: Period(period_secs), owner, append_only, grace } = retain;
+    let Retain { name, period: HistoryPeriod(period_secs), owner, append_only, grace } = retain;
     change_history(
         session,
         &match (append_only, grace.map(|grace| grace.0)) {
@@ -58,7 +58,7 @@ pub(super) fn list_retained(session: &Session, as_json: bool) -> anyhow::Result<
         }
         if terms.grace_secs > 0 {
             object["grace_secs"] = terms.grace_secs.into();
-            words.push(format!("grace {}", Period(terms.grace_secs)));
+            words.push(format!("grace {}", HistoryPeriod(terms.grace_secs)));
         }
         lines.push(words.join(", "));
         let mut holds = Vec::new();

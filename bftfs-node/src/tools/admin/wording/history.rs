@@ -8,7 +8,7 @@ use bftfs_fs::history::{
     RESERVATIONS_MAX, RETAINED_MAX, places,
 };
 use bftfs_node_server::history::quoted_path;
-use bftfs_node_server::period::{Period, date};
+use bftfs_node_server::period::{HistoryPeriod, date};
 use bftfs_node_server::reservations::{payer, size};
 use bftfs_proto::types::{ClientId, Wall};
 
@@ -22,7 +22,10 @@ const TOO_EARLY: &str = "--append-only, --grace, holds and erasure need a cluste
 pub(crate) fn describe(change: &HistoryChange, before: Option<&History>) -> String {
     match *change {
         HistoryChange::Take { ref name, keep_secs } => {
-            format!("take the snapshot {name:?}, and keep it {}", Period(keep_secs).how_long())
+            format!(
+                "take the snapshot {name:?}, and keep it {}",
+                HistoryPeriod(keep_secs).how_long()
+            )
         }
         HistoryChange::Remove { ref numbers } => {
             let all: Vec<_> = numbers.iter().map(|&number| snapshot(number, before)).collect();
@@ -40,7 +43,7 @@ pub(crate) fn describe(change: &HistoryChange, before: Option<&History>) -> Stri
         }
         HistoryChange::Retain { ref name, period_secs, owner } => {
             let ends = if period_secs == 0 { "; all in it can be removed at once" } else { "" };
-            retention(name, Period(period_secs), owner, before) + ends
+            retention(name, HistoryPeriod(period_secs), owner, before) + ends
         }
         HistoryChange::RetainWith { ref name, period_secs, owner, is_append_only, grace_secs } => {
             let plain = HistoryChange::Retain { name: name.clone(), period_secs, owner };
@@ -62,9 +65,9 @@ pub(crate) fn describe(change: &HistoryChange, before: Option<&History>) -> Stri
 fn options(is_append_only: Option<bool>, grace_secs: Option<u64>) -> String {
     let kind =
         is_append_only.map_or("", |it| if it { "; append-only" } else { "; NOT append-only" });
-    match grace_secs.map(Period) {
+    match grace_secs.map(HistoryPeriod) {
         None => kind.into(),
-        Some(Period(0)) => format!("{kind}; new files get no grace"),
+        Some(HistoryPeriod(0)) => format!("{kind}; new files get no grace"),
         Some(grace) => format!("{kind}; for {grace}, its client can still CHANGE each new file"),
     }
 }
@@ -79,7 +82,7 @@ fn snapshot(number: u64, before: Option<&History>) -> String {
 }
 
 fn terms(every_secs: u64, keep_secs: u64) -> String {
-    format!("every {}, kept {}", Period(every_secs), Period(keep_secs).how_long())
+    format!("every {}, kept {}", HistoryPeriod(every_secs), HistoryPeriod(keep_secs).how_long())
 }
 
 fn former_terms(name: &str, before: Option<&History>) -> String {
@@ -90,7 +93,7 @@ fn former_terms(name: &str, before: Option<&History>) -> String {
 
 fn retention(
     name: &[u8],
-    new: Period,
+    new: HistoryPeriod,
     owner: Option<(u32, u32)>,
     before: Option<&History>,
 ) -> String {
@@ -103,7 +106,7 @@ fn retention(
         let owned = owned(owner.unwrap_or_default());
         return format!("make the directory {path}{owned}, and retain it {how_long}");
     };
-    let old = Period(old.period_secs);
+    let old = HistoryPeriod(old.period_secs);
     match new.0.cmp(&old.0) {
         Ordering::Less => format!("SHORTEN the retention of {path} from {old} to {new}"),
         Ordering::Equal => format!("retain {path} {how_long}, as before"),

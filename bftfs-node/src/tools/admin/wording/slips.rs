@@ -3,7 +3,7 @@
 use bftfs_fs::history::{History, HistoryChange, is_snapshot_name};
 use bftfs_fs::{Capacity, Operation};
 use bftfs_node_server::history::quoted_path;
-use bftfs_node_server::period::Period;
+use bftfs_node_server::period::HistoryPeriod;
 use indicatif::BinaryBytes;
 
 use super::review::Review;
@@ -98,11 +98,14 @@ fn of_history(change: &HistoryChange, now: &History, all: &Requests) -> Vec<Slip
         }
     }
     match change {
-        Schedule { name, every_secs, keep_secs } => {
-            of_schedule(name, (Period(*every_secs), Period(*keep_secs)), now, &schedules)
-        }
+        Schedule { name, every_secs, keep_secs } => of_schedule(
+            name,
+            (HistoryPeriod(*every_secs), HistoryPeriod(*keep_secs)),
+            now,
+            &schedules,
+        ),
         Retain { name, period_secs, .. } | RetainWith { name, period_secs, .. } => {
-            Vec::from_iter(of_retention(name, Period(*period_secs), now, &directories))
+            Vec::from_iter(of_retention(name, HistoryPeriod(*period_secs), now, &directories))
         }
         Reserve { name, client, balance: Some(balance) }
             if (1..LIKELY_BYTES_MIN).contains(&balance.bytes.unsigned_abs()) =>
@@ -117,12 +120,12 @@ fn of_history(change: &HistoryChange, now: &History, all: &Requests) -> Vec<Slip
 
 fn of_schedule(
     name: &str,
-    (every, keep): (Period, Period),
+    (every, keep): (HistoryPeriod, HistoryPeriod),
     now: &History,
     names: &[&str],
 ) -> Vec<Slip> {
     let old = now.schedules.iter().find(|it| it.name == name);
-    let old = old.map(|old| (Period(old.every_secs), Period(old.keep_secs)));
+    let old = old.map(|old| (HistoryPeriod(old.every_secs), HistoryPeriod(old.keep_secs)));
     let undo = match old {
         Some((a, b)) if (a.0, b.0) == (every.0, keep.0) => return Vec::new(),
         Some((every, keep)) => format!("snapshot schedule {name} --every {every} --keep {keep}"),
@@ -140,10 +143,10 @@ fn of_schedule(
     gaps.into_iter().chain(alike).map(|what| Slip::new(what, &undo)).collect()
 }
 
-fn of_retention(name: &[u8], new: Period, now: &History, names: &[&[u8]]) -> Option<Slip> {
+fn of_retention(name: &[u8], new: HistoryPeriod, now: &History, names: &[&[u8]]) -> Option<Slip> {
     let (path, word) = (quoted_path(name), word(name));
     if let Some(old) = now.retained.iter().find(|it| it.name == name) {
-        let old = Period(old.period_secs);
+        let old = HistoryPeriod(old.period_secs);
         let what = format!("existing files in {path} can be removed after {new} too, not {old}");
         return (1..old.0)
             .contains(&new.0)

@@ -7,7 +7,7 @@
 use std::cell::Cell;
 use std::collections::BTreeSet;
 
-use bftfs_node_server::bucket::objects::{Failure, ObjectError};
+use bftfs_node_server::bucket::objects::{ObjectError, ObjectFailure};
 use bytes::Bytes;
 use parking_lot::Mutex;
 use tracing::warn;
@@ -39,7 +39,7 @@ impl DoomedPacks {
         let is_marked = bucket.require(("write", &mark), || {
             match bucket.objects.put(&mark, Bytes::new()) {
                 // With a quota of objects, only a deletion makes room.
-                Err(why) if why.kind == Failure::Refused => {
+                Err(why) if why.kind == ObjectFailure::Refused => {
                     warn!("deleting {key} without a mark in {MARKS}/, because {why}");
                     Ok(false)
                 }

@@ -9,7 +9,7 @@ use std::time::Duration;
 use std::{fs, io, thread};
 
 use anyhow::{bail, ensure};
-use bftfs_node_server::bucket::objects::{Failure, ObjectError};
+use bftfs_node_server::bucket::objects::{ObjectError, ObjectFailure};
 use bytes::Bytes;
 use parking_lot::Mutex;
 use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
@@ -105,7 +105,7 @@ impl Lock {
                 return call();
             }
             let why = "the lock of this command was removed meanwhile: run it again".into();
-            Err(ObjectError { kind: Failure::Refused, why })
+            Err(ObjectError { kind: ObjectFailure::Refused, why })
         })
     }
 

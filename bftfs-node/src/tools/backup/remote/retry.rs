@@ -5,7 +5,7 @@ use std::ops::Range;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use bftfs_node_server::bucket::objects::{Failure, ObjectError, Objects};
+use bftfs_node_server::bucket::objects::{ObjectCalls, ObjectError, ObjectFailure};
 use bytes::Bytes;
 use parking_lot::Mutex;
 use tracing::warn;
@@ -24,7 +24,7 @@ const LISTED_MAX: usize = 1 << 22;
 
 #[derive(Debug)]
 pub(super) struct Retrying {
-    pub(super) objects: Arc<dyn Objects>,
+    pub(super) objects: Arc<dyn ObjectCalls>,
     /// Why a call has failed for good. All later ones then fail at once, so nothing is changed
     /// because of what could not be read.
     outage: OnceLock<ObjectError>,
@@ -33,7 +33,7 @@ pub(super) struct Retrying {
 }
 
 impl Retrying {
-    pub(super) fn new(objects: Arc<dyn Objects>) -> Self {
+    pub(super) fn new(objects: Arc<dyn ObjectCalls>) -> Self {
         Self { objects, outage: OnceLock::new(), damaged: Mutex::default() }
     }
 
@@ -50,14 +50,14 @@ impl Retrying {
         let (mut attempts, mut pause) = (1, PAUSE_MIN);
         loop {
             let ObjectError { kind, why } = match call() {
-                Err(error) if error.kind != Failure::Lost => error,
+                Err(error) if error.kind != ObjectFailure::Lost => error,
                 outcome => return outcome,
             };
             let mut why = format!("cannot {verb} {name} in {}: {why}", self.objects.shown());
             if attempts == ATTEMPTS_MAX {
                 why += &format!(". Gave up after {attempts} attempts: run the command again later");
             }
-            if attempts == ATTEMPTS_MAX || kind == Failure::Refused || self.check().is_err() {
+            if attempts == ATTEMPTS_MAX || kind == ObjectFailure::Refused || self.check().is_err() {
                 return Err(ObjectError { kind, why });
             }
             warn!("{why}; trying again in {pause:?}");
@@ -74,7 +74,7 @@ impl Retrying {
     ) -> Result<T, ObjectError> {
         self.check()?;
         self.repeat(what, call).inspect_err(|error| {
-            if error.kind != Failure::Lost {
+            if error.kind != ObjectFailure::Lost {
                 self.outage.get_or_init(|| error.clone());
             }
         })
@@ -86,11 +86,12 @@ impl Retrying {
         self.require(("read", name), || {
             let outcome = if is_damaged { get().or_else(|_| get()) } else { get() };
             outcome.map_err(|ObjectError { mut kind, why }| {
-                let is_own = kind == Failure::Broken && self.objects.list("backups", None).is_ok();
+                let is_own =
+                    kind == ObjectFailure::Broken && self.objects.list("backups", None).is_ok();
                 broken = if is_own { broken + 1 } else { 0 };
                 if is_own && (is_damaged || broken == BROKEN_MAX) {
                     self.damaged.lock().insert(name.to_owned());
-                    kind = Failure::Lost;
+                    kind = ObjectFailure::Lost;
                 }
                 ObjectError { kind, why }
             })
@@ -111,6 +112,6 @@ impl Retrying {
         }
         let bucket = self.objects.shown();
         let why = format!("{bucket}/{folder} has too many objects: use another `prefix`");
-        Err(ObjectError { kind: Failure::Refused, why })
+        Err(ObjectError { kind: ObjectFailure::Refused, why })
     }
 }

@@ -8,7 +8,7 @@ use std::collections::{BTreeSet, HashMap};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use bftfs_node_server::bucket::objects::Failure;
+use bftfs_node_server::bucket::objects::ObjectFailure;
 use bytes::Bytes;
 
 use self::memory::{Memory, Request};
@@ -38,7 +38,7 @@ impl Job {
     fn run_with(
         &self,
         bucket: &Memory,
-        before: impl Fn(usize, &Request) -> Option<Failure> + Send + Sync + 'static,
+        before: impl Fn(usize, &Request) -> Option<ObjectFailure> + Send + Sync + 'static,
     ) -> anyhow::Result<()> {
         let Self::Backup(backup, blocks) = self else {
             let policy = Policy { keep: Some(1), compact: true, ..Policy::default() };
@@ -89,7 +89,8 @@ fn a_command_that_is_cut_off_at_any_request_harms_no_backup() {
         // The last request only removes the lock.
         for step in 0..job.steps(&bucket) - 1 {
             let bucket = bucket.copy();
-            let cut = job.run_with(&bucket, move |at, _| (at >= step).then_some(Failure::Broken));
+            let cut =
+                job.run_with(&bucket, move |at, _| (at >= step).then_some(ObjectFailure::Broken));
             let said = format!("{:#}", cut.unwrap_err());
             assert!(said.starts_with("cannot") || said.contains("cannot be used"), "{said}");
             assert!(said.contains("again later") && !said.contains("not whole"), "{said}");
@@ -183,7 +184,7 @@ fn a_server_that_does_not_list_a_new_lock_is_refused() {
 #[test]
 fn a_key_that_cannot_write_can_verify() {
     let (world, bucket, _) = scene();
-    let refuse = |_, it: &_| matches!(it, Request::Put(..)).then_some(Failure::Refused);
+    let refuse = |_, it: &_| matches!(it, Request::Put(..)).then_some(ObjectFailure::Refused);
     let dir = bucket.open_with(Access::Read, refuse).unwrap();
     assert!(verify(&dir, &world.first, None).unwrap().is_intact());
     assert!(bucket.open_with(Access::Change, refuse).is_err() && bucket.pauses.lock().is_empty());
@@ -194,7 +195,7 @@ fn passing_errors_are_retried_after_growing_pauses() {
     let (world, bucket, backup) = scene();
     for job in [backup, Job::Prune] {
         // Of every twenty requests, ten in a row fail.
-        job.run_with(&bucket, |at, _| (at % 20 < 10).then_some(Failure::Busy)).unwrap();
+        job.run_with(&bucket, |at, _| (at % 20 < 10).then_some(ObjectFailure::Busy)).unwrap();
         assert_intact(&world, &bucket, 0);
     }
     let seconds: Vec<_> = bucket.pauses.lock().iter().map(Duration::as_secs_f32).collect();
@@ -208,8 +209,8 @@ fn an_outage_at_any_request_gives_no_verdict() {
     assert_intact(&world, &bucket, 0);
     let steps = bucket.requests.lock().len();
     for step in 0..steps {
-        let dir =
-            bucket.open_with(Access::List, move |at, _| (at >= step).then_some(Failure::Broken));
+        let dir = bucket
+            .open_with(Access::List, move |at, _| (at >= step).then_some(ObjectFailure::Broken));
         assert!(dir.and_then(|dir| verify(&dir, &world.first, None)).is_err(), "step {step}");
     }
 }
@@ -229,8 +230,10 @@ fn blocks_are_read_ahead_and_a_broken_answer_costs_only_its_block() {
         });
         verify(&dir.unwrap(), &world.first, None)
     };
-    assert_eq!(verify_with(Failure::Broken).unwrap().damages.len(), 1);
-    assert!(verify_with(Failure::Busy).is_err() && verify_with(Failure::Refused).is_err());
+    assert_eq!(verify_with(ObjectFailure::Broken).unwrap().damages.len(), 1);
+    assert!(
+        verify_with(ObjectFailure::Busy).is_err() && verify_with(ObjectFailure::Refused).is_err()
+    );
 }
 
 #[test]
@@ -281,7 +284,7 @@ fn a_pack_that_fails_for_a_while_may_have_the_only_intact_copy() {
         let new = before.iter().find(|name| **name != old).unwrap().clone();
         let said = Job::Prune.run_with(&bucket, move |_, request| {
             matches!(request, Request::Get(name, at) if *name == new && at.end > readable)
-                .then_some(Failure::Broken)
+                .then_some(ObjectFailure::Broken)
         });
         assert_eq!(bucket.keys("packs/"), before, "{said:?}");
         assert!(said.unwrap_err().to_string().contains("nothing was removed"));

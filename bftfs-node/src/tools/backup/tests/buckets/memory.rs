@@ -6,7 +6,7 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
-use bftfs_node_server::bucket::objects::{Failure, Listing, ObjectError, Objects};
+use bftfs_node_server::bucket::objects::{ObjectCalls, ObjectError, ObjectFailure, ObjectListing};
 use bytes::Bytes;
 use parking_lot::Mutex;
 
@@ -57,7 +57,7 @@ impl Memory {
     pub(super) fn open_with(
         &self,
         access: Access,
-        before: impl Fn(usize, &Request) -> Option<Failure> + Send + Sync + 'static,
+        before: impl Fn(usize, &Request) -> Option<ObjectFailure> + Send + Sync + 'static,
     ) -> anyhow::Result<Directory> {
         let link = Link { bucket: self.clone(), before, count: Mutex::new(0) };
         Ok(Directory {
@@ -73,11 +73,11 @@ struct Link<F> {
     count: Mutex<usize>,
 }
 
-fn error(kind: Failure) -> ObjectError {
+fn error(kind: ObjectFailure) -> ObjectError {
     ObjectError { kind, why: format!("{kind:?}") }
 }
 
-impl<F: Fn(usize, &Request) -> Option<Failure>> Link<F> {
+impl<F: Fn(usize, &Request) -> Option<ObjectFailure>> Link<F> {
     fn send(&self, request: Request) -> Result<&Mutex<BTreeMap<String, Bytes>>, ObjectError> {
         let mut count = self.count.lock();
         let failure = (self.before)(*count, &request);
@@ -87,7 +87,7 @@ impl<F: Fn(usize, &Request) -> Option<Failure>> Link<F> {
     }
 }
 
-impl<F: Fn(usize, &Request) -> Option<Failure> + Send + Sync> Objects for Link<F> {
+impl<F: Fn(usize, &Request) -> Option<ObjectFailure> + Send + Sync> ObjectCalls for Link<F> {
     fn shown(&self) -> &str {
         "memory"
     }
@@ -100,7 +100,7 @@ impl<F: Fn(usize, &Request) -> Option<Failure> + Send + Sync> Objects for Link<F
     fn get(&self, name: &str, range: Range<u64>) -> Result<Bytes, ObjectError> {
         let [start, end] = [range.start, range.end].map(|at| usize::try_from(at).unwrap());
         let objects = self.send(Request::Get(name.into(), range))?.lock();
-        objects.get(name).map(|it| it.slice(start..end)).ok_or_else(|| error(Failure::Lost))
+        objects.get(name).map(|it| it.slice(start..end)).ok_or_else(|| error(ObjectFailure::Lost))
     }
 
     fn delete(&self, name: &str) -> Result<(), ObjectError> {
@@ -108,14 +108,17 @@ impl<F: Fn(usize, &Request) -> Option<Failure> + Send + Sync> Objects for Link<F
         Ok(())
     }
 
-    fn list(&self, folder: &str, next: Option<String>) -> Result<Listing, ObjectError> {
+    fn list(&self, folder: &str, next: Option<String>) -> Result<ObjectListing, ObjectError> {
         let (all, prefix) = (self.send(Request::List)?.lock(), format!("{folder}/"));
         let stamped = all.iter().filter_map(|(key, bytes)| {
             Some((key.strip_prefix(&prefix)?.to_owned(), (bytes.len() as u64, 1, 0)))
         });
         let later = stamped.filter(|(name, _)| Some(name) > next.as_ref());
         let objects: Vec<_> = later.take(LISTED_MAX).collect();
-        Ok(Listing { next: objects.get(LISTED_MAX - 1).map(|(name, _)| name.clone()), objects })
+        Ok(ObjectListing {
+            next: objects.get(LISTED_MAX - 1).map(|(name, _)| name.clone()),
+            objects,
+        })
     }
 
     fn pause(&self, time: Duration) {

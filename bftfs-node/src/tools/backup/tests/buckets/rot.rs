@@ -8,7 +8,7 @@ fn reads_that_fail_for_fifteen_seconds_are_no_damage() {
     let pauses = bucket.pauses.clone();
     let dir = bucket.open_with(Access::Read, move |_, request| {
         let fails = pauses.lock().iter().sum::<Duration>() <= Duration::from_secs(15);
-        (fails && matches!(request, Request::Get(..))).then_some(Failure::Broken)
+        (fails && matches!(request, Request::Get(..))).then_some(ObjectFailure::Broken)
     });
     assert!(verify(&dir.unwrap(), &world.first, None).unwrap().is_intact());
 }
@@ -30,7 +30,7 @@ fn a_pack_whose_end_is_unreadable_or_cut_off_gives_the_blocks_before() {
             cut.objects.lock().get_mut(&key).unwrap().truncate(end);
             let rotten = bucket.open_with(Access::List, move |_, request| {
                 matches!(request, Request::Get(name, at) if *name == key && at.end > end as u64)
-                    .then_some(Failure::Broken)
+                    .then_some(ObjectFailure::Broken)
             });
             for dir in [rotten, cut.open(Access::List)] {
                 let packs = dir.unwrap().packs().unwrap();
