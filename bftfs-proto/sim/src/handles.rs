@@ -195,12 +195,7 @@ impl Programs {
 
     /// Whether a mount gets this message.
     pub(crate) fn carries_down(&self, now: u64, mount: usize, message: &Message) -> bool {
-        self.kernel.borrow_mut().troubles.carries_down(now, mount, message)
-    }
-
-    /// Whether a mount has complained of replies that its own outage has lost.
-    pub(crate) fn misleads_replicas(&self) -> bool {
-        self.kernel.borrow().troubles.misleads_replicas
+        self.kernel.borrow().troubles.carries_down(now, mount, message)
     }
 
     pub(crate) fn times(&self) -> Times {

@@ -96,10 +96,7 @@ impl Mount {
         let mut outputs = Vec::new();
         while let Some(output) = self.client.poll_output() {
             // `members.rs` and the scripted runs test these.
-            if matches!(
-                output,
-                ClientOutput::Send { message: Message::AskMembers(_) | Message::Complaint(_), .. }
-            ) {
+            if matches!(output, ClientOutput::Send { message: Message::AskMembers(_), .. }) {
                 continue;
             }
             outputs.push(match output {
@@ -241,9 +238,7 @@ fn a_long_pause_ends_when_replicas_answer_in_vain() {
         (0..4).for_each(|_| assert_eq!(mount.tick(), [operation(1, b"x")]));
         let since = mount.now.mono;
         (0..).zip(&answers).for_each(|(by, answer)| assert_eq!(mount.receive(by, answer), []));
-        // The timers before it are those of complaints.
-        let repeated = (0..10).map(|_| mount.tick()).find(|sent| !sent.is_empty());
-        assert_eq!(repeated.unwrap(), [operation(1, b"x")]);
+        assert_eq!(mount.tick(), [operation(1, b"x")]);
         assert_eq!(mount.now.mono, since.after(SECOND / 2));
     }
 }

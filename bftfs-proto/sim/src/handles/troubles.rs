@@ -1,11 +1,10 @@
 //! What goes wrong between mounts and replicas, and what that excuses.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::ops::Range;
 
 use bftfs_fs::{Call, nudged_delegation};
 use bftfs_proto::message::{Body, Message, Tag};
-use bftfs_proto::types::ReplicaId;
 use fastrand::Rng;
 
 use crate::clock::MILLI;
@@ -53,11 +52,6 @@ pub(super) struct Troubles {
     stalled: (&'static str, u32),
     /// Until when each request is lost, however often it is repeated.
     arrivals: BTreeMap<Tag, u64>,
-    /// The requests to which the outage has lost a reply.
-    unheard: BTreeSet<Tag>,
-    /// Whether replicas were told that one of these has long lacked the first primary's reply. They
-    /// cannot tell the outage from a primary that withholds its replies.
-    pub(super) misleads_replicas: bool,
     /// When the last trouble that has begun is over.
     last_end: Option<u64>,
 }
@@ -91,8 +85,6 @@ impl Troubles {
             loses_notifications: rng.u8(0..4) == 0,
             stalled: (names[rng.usize(..names.len())], if rng.bool() { rng.u32(1..8) } else { 0 }),
             arrivals: BTreeMap::new(),
-            unheard: BTreeSet::new(),
-            misleads_replicas: false,
             last_end: None,
             rng,
         }
@@ -121,11 +113,6 @@ impl Troubles {
         if self.outage_of(mount).is_some_and(|it| (it.heard_until..it.time.end).contains(&now)) {
             return false;
         }
-        if let Message::Complaint(complaint) = message {
-            self.misleads_replicas |= self.unheard.contains(&complaint.tag)
-                && complaint.missing.contains(&ReplicaId(0))
-                && complaint.waited_nanos >= SECOND;
-        }
         let Message::Request(request) = message else { return true };
         let Body::Operation(.., call) = &request.body else { return true };
         let arrival = self.arrivals.entry(request.tag()).or_insert_with(|| {
@@ -144,13 +131,10 @@ impl Troubles {
     }
 
     /// Whether a mount gets this message.
-    pub(super) fn carries_down(&mut self, now: u64, mount: usize, message: &Message) -> bool {
+    pub(super) fn carries_down(&self, now: u64, mount: usize, message: &Message) -> bool {
         let is_lost = self.loses_notifications
             && matches!(message, Message::Nudge(_, about) if nudged_delegation(about).is_none());
         let is_cut = self.outage_of(mount).is_some_and(|outage| outage.time.contains(&now));
-        if is_cut && let Message::Reply(reply) = message {
-            self.unheard.insert(reply.tag);
-        }
         !is_lost && !is_cut
     }
 

@@ -5,7 +5,6 @@ use bftfs_proto::evidence::Evidence;
 use bftfs_proto::types::{Principal, ReplicaId, View};
 
 use crate::coverage::Branch;
-use crate::handles::Programs;
 use crate::invariants::Violation;
 use crate::workload::Workload;
 
@@ -57,13 +56,12 @@ impl<W: Workload> World<W> {
     }
 
     /// What I14 allows for Byzantine clients, which can make requests late under any primary
-    /// (`docs/protocol.md`, the view timeout). An outage that loses replies explains one view.
+    /// (`docs/protocol.md`, the view timeout).
     ///
     /// Each view change needs a correct replica that has found its primary slow, and the time that
     /// this takes. No other reason for a suspicion is excused.
     pub(super) fn views_for_late_requests(&self) -> u64 {
-        let is_misled = self.programs.as_ref().is_some_and(Programs::misleads_replicas);
-        let most = if self.rogues.is_empty() { is_misled.into() } else { u64::MAX };
+        let most = if self.rogues.is_empty() { 0 } else { u64::MAX };
         let correct = self.cluster.ids().filter(|id| self.is_correct(*id));
         let replicas = correct.filter_map(|id| self.node(id).replica());
         let suspicions = replicas.filter_map(|replica| replica.status().suspicions.remove("Slow"));

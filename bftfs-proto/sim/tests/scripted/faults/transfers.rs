@@ -11,7 +11,7 @@ use crate::liar::Liar;
 use crate::net::End::Machine;
 use crate::net::*;
 
-/// The primary misleads replica 3, and does not answer. Complaints would take 2 s to end its view.
+/// The primary misleads replica 3, and does not answer.
 #[test]
 fn a_backup_that_was_misled_needs_the_decisions_of_the_others() {
     put_back(Fault::HideDecided, |net| {

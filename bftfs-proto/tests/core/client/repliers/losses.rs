@@ -48,10 +48,7 @@ impl Stage {
         self.client.handle(at(self.now), input);
         while let Some(output) = self.client.poll_output() {
             match output {
-                ClientOutput::Send {
-                    message: Message::AskMembers(_) | Message::Complaint(_),
-                    ..
-                } => {}
+                ClientOutput::Send { message: Message::AskMembers(_), .. } => {}
                 ClientOutput::Send {
                     message:
                         Message::Request(Request { body: Body::Operation(s, slot, n, what), .. }),
