@@ -272,6 +272,45 @@ fn a_large_request_is_repeated_only_to_replicas_without_it() {
     assert_eq!(mount.receive(2, &want), [], "it is done");
 }
 
+/// A mount that has offered a large request three times, and has just sent replica 2 a copy.
+fn after_second_copy() -> (Mount, Sent) {
+    static LARGE: [u8; 1 << 20] = [b'x'; 1 << 20];
+    let mut mount = Mount::new();
+    let (operation, deadline) = (Bytes::from_static(&LARGE), Mono(u64::MAX));
+    let submit = ClientInput::Submit { ticket: 1, operation, how: How::Ordered, deadline };
+    let copy = mount.input(submit).pop().unwrap();
+    (0..3).for_each(|_| assert_eq!(mount.tick(), [Sent::Offer(ordered(1))]));
+    assert!(mount.receive(2, &Message::Want(ordered(1))).contains(&copy));
+    (mount, copy)
+}
+
+#[test]
+fn offers_that_are_queued_ahead_of_a_copy_bring_no_further_one() {
+    let (mut mount, copy) = after_second_copy();
+    let copies = [(); 3].map(|()| {
+        assert_eq!(mount.tick(), [Sent::Offer(ordered(1))]);
+        mount.receive(2, &Message::Want(ordered(1))).contains(&copy)
+    });
+    assert_eq!(copies, [false, false, true]);
+}
+
+#[test]
+fn offers_without_an_answer_do_not_keep_a_lost_copy_from_being_repeated() {
+    let (mut mount, copy) = after_second_copy();
+    let until = mount.now.mono.after(17 * SECOND);
+    while mount.now.mono < until {
+        mount.tick();
+    }
+    assert!(mount.receive(2, &Message::Want(ordered(1))).contains(&copy));
+}
+
+#[test]
+fn an_offer_ahead_of_the_copy_on_a_new_link_brings_no_further_one() {
+    let (mut mount, copy) = after_second_copy();
+    assert!(mount.input(ClientInput::Connected(ReplicaId(1))).contains(&copy));
+    assert!(mount.receive(1, &Message::Want(ordered(1))).is_empty());
+}
+
 /// The receiver of the client's next message.
 fn next_to(mount: &mut Mount) -> To {
     let due = mount.client.poll_timeout().expect("something is outstanding");
