@@ -86,8 +86,8 @@ fn control_the_cancellation_comes_first() {
 
 /// Returns the numbers of appends that failed, of those that were executed all the same, and of
 /// state transfers.
-fn random_run(seed: u64) -> [u64; 3] {
-    let (dice, (mut net, files, blocks)) = (&mut Rng::with_seed(seed), with_files(8));
+fn random_run(seed: u64, files: usize) -> [u64; 3] {
+    let (dice, (mut net, files, blocks)) = (&mut Rng::with_seed(seed), with_files(files));
     let (net, mut counts, mut sizes) = (&mut net, [0; 3], Vec::new());
     for (ino, block) in files.iter().copied().zip(&blocks) {
         assert_eq!([WRITER, READER].map(|mount| appended(net, mount, ino)), [0, 0]);
@@ -161,8 +161,17 @@ fn random_run(seed: u64) -> [u64; 3] {
 
 #[test]
 fn no_append_is_executed_twice_or_after_its_fence() {
-    let seeds = std::env::var("SEEDS").map_or(10, |it| it.parse().unwrap());
-    let sums = (0..seeds).map(random_run).fold([0; 3], |a, b| [0, 1, 2].map(|k| a[k] + b[k]));
-    println!("{seeds} seeds: failed, executed all the same, transfers: {sums:?}");
-    assert!(sums.iter().all(|sum| *sum > 0), "the setup");
+    let [failed, _, transfers] = random_run(0, 2);
+    assert!(failed > 0 && transfers > 0, "the setup");
+}
+
+mod long {
+    use super::*;
+
+    #[test]
+    fn no_append_of_many_is_executed_twice_or_after_its_fence() {
+        let counts = (0..10).map(|seed| random_run(seed, 8));
+        let sums = counts.fold([0; 3], |a, b| [0, 1, 2].map(|k| a[k] + b[k]));
+        assert!(sums.iter().all(|sum| *sum > 0), "the setup: {sums:?}");
+    }
 }

@@ -41,12 +41,11 @@ fn random(dice: &mut Rng) -> Operation {
 }
 
 /// The control is a twin without dry runs. The quota is small, and a dry run ignores it.
-#[test]
-fn a_dry_run_with_extreme_numbers_leaves_nothing_behind() {
+fn dry_runs(seeds: u64) {
     let service = FileSystem { administrators: vec![ClientId(1)], ..FileSystem::new(1 << 20, 99) };
     let at = |k| Context { client: ClientId(1), session: SessionId(1), time: Wall(k), seq: Seq(k) };
     let mut misses = 0;
-    for seed in 0..50 {
+    for seed in 0..seeds {
         let (dice, blocks) = (&mut Rng::with_seed(seed), Memory::new());
         let mut twins = [Tree::over(blocks.clone()), Tree::new()];
         for tree in &mut twins {
@@ -60,7 +59,7 @@ fn a_dry_run_with_extreme_numbers_leaves_nothing_behind() {
             away.iter().for_each(|it| blocks.chill(*it));
             let mut copy = twins[0].clone();
             service.dry_run(&mut copy, &at(k), &operation);
-            misses += usize::from(!copy.all_missed().is_empty());
+            misses += u64::from(!copy.all_missed().is_empty());
             drop(copy);
             away.iter().for_each(|it| blocks.end_read(it, true));
             let [tried, plain] = twins.each_mut().map(|tree| {
@@ -70,7 +69,12 @@ fn a_dry_run_with_extreme_numbers_leaves_nothing_behind() {
             assert!(tried == plain, "seed {seed}, operation {k}");
         }
     }
-    assert!(misses > 500, "the setup: {misses}");
+    assert!(misses > 10 * seeds, "the setup: {misses}");
+}
+
+#[test]
+fn a_dry_run_with_extreme_numbers_leaves_nothing_behind() {
+    dry_runs(2);
 }
 
 /// Replica 3 fetches a state. Replica 0 has lost a block of it, and replica 2 is slow to send it.
@@ -111,29 +115,44 @@ fn control_nobody_lies_about_the_block() {
     assert!(!skips_block(false));
 }
 
-/// A mount has a lock when all links fail for ten minutes. Its own comes back so many seconds after
-/// the others. Returns the result of another mount's lock.
-fn lock_after_outage(seconds: u64) -> Outcome {
+/// A mount has a lock when all links fail, and its own comes back later than the others. Takes the
+/// seconds of the outage, of that delay, and until another mount locks. Returns the result of that.
+fn lock_after_outage([outage, delay, calm]: [u64; 3]) -> Outcome {
     let net = &mut Net::at_level(4, LEVEL);
     let (holder, rival) = (net.default_mount(1), net.default_mount(2));
     let (own, same) = (net.open(holder, ROOT, "lock"), net.open(rival, ROOT, "lock"));
     net.lock(own, LockKind::Write).unwrap();
     net.run(29 * SECOND);
     net.lose(|_| true);
-    net.run(600 * SECOND);
+    net.run(outage * SECOND);
     net.lose(move |it| [it.from, it.to].contains(&Mount(holder)));
-    net.run(seconds * SECOND);
+    net.run(delay * SECOND);
     net.heal();
-    net.run(120 * SECOND);
+    net.run(calm * SECOND);
     net.lock(same, LockKind::Write)
 }
 
+/// An unused session is closed within 150 s.
 #[test]
 fn an_outage_closes_no_session() {
-    assert_eq!(lock_after_outage(40), Err(Errno::EAGAIN));
+    assert_eq!(lock_after_outage([150, 40, 5]), Err(Errno::EAGAIN));
 }
 
 #[test]
 fn control_the_mount_stays_away() {
-    lock_after_outage(120).unwrap();
+    lock_after_outage([150, 120, 5]).unwrap();
+}
+
+mod long {
+    use super::*;
+
+    #[test]
+    fn many_dry_runs_leave_nothing_behind() {
+        dry_runs(50);
+    }
+
+    #[test]
+    fn an_outage_of_ten_minutes_closes_no_session() {
+        assert_eq!(lock_after_outage([600, 40, 120]), Err(Errno::EAGAIN));
+    }
 }
