@@ -297,12 +297,14 @@ impl DevCluster {
     /// # Errors
     /// If it cannot be mounted there.
     pub fn mount(&self, options: &MountRequest) -> Result<MountGuard> {
+        let hosts = &self.settings.hosts;
+        let host = options.beside.map_or(hosts.last(), |id| hosts.get(id as usize));
         let source = mount::Source {
             dir: &self.dir,
             cluster_file: self.cluster_file(),
             client: &self.settings.client,
             log: self.settings.log.as_deref(),
-            host: self.settings.hosts.last().map(|host| host.pid),
+            host: host.map(|host| host.pid),
         };
         MountGuard::mount(&source, options)
     }

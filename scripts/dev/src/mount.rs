@@ -58,6 +58,8 @@ pub struct MountRequest {
     pub pin: Option<String>,
     /// The folder with the `bftfs-mount` to run; that of this build if `None`.
     pub programs: Option<PathBuf>,
+    /// On a testbed, the replica whose host the mount shares; that of all mounts if `None`.
+    pub beside: Option<u32>,
     /// Further arguments of `bftfs-mount`.
     pub extra: Vec<String>,
 }
@@ -73,6 +75,7 @@ impl MountRequest {
             cluster_file: None,
             pin: None,
             programs: None,
+            beside: None,
             extra: Vec::new(),
         }
     }

@@ -65,6 +65,8 @@ enum Request {
     Link(String, Link),
     /// Sets how many of a thousand packets the link of a host loses.
     Loss(String, u16),
+    /// Makes the link of a host an uplink with a queue of this length.
+    Uplink(String, Duration),
 }
 
 /// A testbed in a directory. Dropping one that was [`start`](Self::start)ed stops it.
@@ -199,6 +201,15 @@ impl Testbed {
     /// If there is no such host, or the testbed is not running.
     pub fn set_loss(&self, host: &str, permille: u16) -> Result<()> {
         self.ask(&Request::Loss(self.host(host)?.name, permille)).map(drop)
+    }
+
+    /// Makes the rate of a host's link limit only what the host sends. Packets that would wait for
+    /// longer than `queue` are dropped.
+    ///
+    /// # Errors
+    /// If there is no such host, or the testbed is not running.
+    pub fn make_uplink(&self, host: &str, queue: Duration) -> Result<()> {
+        self.ask(&Request::Uplink(self.host(host)?.name, queue)).map(drop)
     }
 
     /// A command that runs `program` on a host.

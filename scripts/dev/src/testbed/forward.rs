@@ -123,6 +123,7 @@ fn serve(mut stream: UnixStream, switch: &Shared, hosts: &[Host]) -> Result<()> 
         Request::Status => {}
         Request::Link(host, link) => *switch.link(port(host)?) = link,
         Request::Loss(host, permille) => switch.set_loss(port(host)?, permille),
+        Request::Uplink(host, queue) => switch.make_uplink(port(host)?, queue),
     }
     let report = |(at, host): (usize, &Host)| HostReport {
         name: host.name.to_owned(),

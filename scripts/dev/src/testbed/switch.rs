@@ -46,6 +46,8 @@ struct Port {
     free_at: [Instant; 2],
     /// How many of a thousand packets are lost.
     loss_permille: u16,
+    /// If it is an uplink, how long packets can wait for it.
+    uplink_queue: Option<Duration>,
     random: fastrand::Rng,
 }
 
@@ -58,10 +60,11 @@ impl Port {
         if self.link.cut || self.random.u16(..1000) < self.loss_permille {
             return None;
         }
-        let Some(rate) = self.link.rate else { return Some(at) };
+        let is_limited = direction == FROM_HOST || self.uplink_queue.is_none();
+        let Some(rate) = self.link.rate.filter(|_| is_limited) else { return Some(at) };
         let time = |bytes: u64| Duration::from_nanos(bytes * 8 * 1_000_000_000 / rate);
         let start = self.free_at[direction].max(at);
-        if start - at > time(QUEUE_BYTES) {
+        if start - at > self.uplink_queue.unwrap_or_else(|| time(QUEUE_BYTES)) {
             return None;
         }
         self.free_at[direction] = start + time(bytes as u64);
@@ -92,7 +95,7 @@ impl Switch {
     pub(crate) fn new(hosts: usize, link: Link, now: Instant) -> Self {
         let port = |host| {
             let random = fastrand::Rng::with_seed(host as u64);
-            Port { link, free_at: [now; 2], loss_permille: 0, random }
+            Port { link, free_at: [now; 2], loss_permille: 0, uplink_queue: None, random }
         };
         let ports = (0..hosts).map(port).collect();
         Self { ports, under_way: BinaryHeap::new(), packets: 0 }
@@ -104,6 +107,10 @@ impl Switch {
 
     pub(crate) fn set_loss(&mut self, host: usize, permille: u16) {
         self.ports[host].loss_permille = permille;
+    }
+
+    pub(crate) fn make_uplink(&mut self, host: usize, queue: Duration) {
+        self.ports[host].uplink_queue = Some(queue);
     }
 
     /// A host sends a packet.
@@ -178,6 +185,14 @@ mod tests {
         switch.link(0).rate = None;
         switch.link(1).rate = None;
         assert_eq!(arrivals(&mut switch, start, &[64 << 10; 20]), [Duration::ZERO; 20]);
+    }
+
+    #[test]
+    fn an_uplink_has_its_own_queue_and_limits_only_what_its_host_sends() {
+        let start = Instant::now();
+        let mut switch = Switch::new(2, Link { rate: mbit(8), ..Link::default() }, start);
+        (0..2).for_each(|host| switch.make_uplink(host, 2 * MS));
+        assert_eq!(arrivals(&mut switch, start, &[1000; 9]), [MS, 2 * MS, 3 * MS]);
     }
 
     #[test]
