@@ -24,6 +24,7 @@ mod report;
 mod retained;
 mod rounds;
 mod site;
+mod sites;
 mod steps;
 mod tcp;
 
@@ -32,8 +33,8 @@ use site::Site;
 /// Options of `bftfs-bench far`.
 #[derive(Debug, Args, Serialize)]
 pub(crate) struct Options {
-    /// The parts to measure; by default all but bulk, near, retained and log. All but mounts need
-    /// root, and most install sshfs with apt-get if it is missing
+    /// The parts to measure; by default all but bulk, near, retained, log and sites. All but mounts
+    /// need root, and most install sshfs with apt-get if it is missing
     #[arg(long, value_name = "PART,PART", value_delimiter = ',')]
     only: Vec<Part>,
     /// Interleaved rounds over every column; medians are reported
@@ -42,7 +43,7 @@ pub(crate) struct Options {
     /// The delay of a packet in one direction
     #[arg(long, value_name = "TIME", default_value = "10ms", value_parser = links::delay)]
     delay: Duration,
-    /// The bits per second of each host in each direction
+    /// The bits per second of each host in each direction; for sites, only of what it sends
     #[arg(long, default_value = "1gbit", value_parser = links::rate)]
     rate: NonZeroU64,
     /// A step on the testbed is ended after this time
@@ -51,7 +52,7 @@ pub(crate) struct Options {
     /// tree: files of 6 kB, ten to a directory
     #[arg(long, default_value_t = 300, value_parser = value_parser!(u32).range(1..))]
     files: u32,
-    /// large, bulk, near, log: the size of the file
+    /// large, bulk, near, log, sites: the size of the file
     #[arg(long, value_name = "SIZE", default_value = "48MiB")]
     large_bytes: Bytes,
     /// large: how many of a thousand packets the link of the mounts' host loses
@@ -65,7 +66,7 @@ pub(crate) struct Options {
     /// near: roles that the last replica also plays. They need bftfs-node-byzantine
     #[arg(long, value_name = "ROLE,ROLE", value_delimiter = ',')]
     roles: Vec<String>,
-    /// retained, log: a directory with the programs of an earlier release, to compare with
+    /// retained, log, sites: a directory with the programs of an earlier release, to compare with
     #[arg(long, value_name = "DIR")]
     old: Option<PathBuf>,
     /// git: files in the repository, 100 to a directory
@@ -108,6 +109,8 @@ enum Part {
     Retained,
     /// Write a large log with and without -o compress
     Log,
+    /// Append and sync lines while all four sites copy a large file, each over its own uplink
+    Sites,
     /// git status, an incremental build and git checkout in a large repository
     Git,
     /// Many mounts on the loopback interface: in one directory, and idle
@@ -116,7 +119,8 @@ enum Part {
 
 impl Options {
     fn has(&self, part: Part) -> bool {
-        let is_usual = !matches!(part, Part::Bulk | Part::Near | Part::Retained | Part::Log);
+        let is_usual =
+            !matches!(part, Part::Bulk | Part::Near | Part::Retained | Part::Log | Part::Sites);
         (self.only.is_empty() && is_usual) || self.only.contains(&part)
     }
 
@@ -129,6 +133,7 @@ impl Options {
             (Part::Bulk, self.large_bytes.0.saturating_mul(rounds)),
             (Part::Near, self.large_bytes.0.saturating_mul(near::cases(self).len() as u64)),
             (Part::Log, self.large_bytes.0.saturating_mul(2 * rounds)),
+            (Part::Sites, self.large_bytes.0.saturating_mul(REPLICA_HOSTS.into())),
             (Part::Retained, rounds * (32 << 20)),
             (Part::Git, u64::from(self.repository_files) * (8 << 10)),
         ];
@@ -162,6 +167,9 @@ pub(crate) fn run(options: &Options) -> Result<()> {
     }
     if options.has(Part::Log) {
         report["log"] = json!(log::measure(options, &path)?);
+    }
+    if options.has(Part::Sites) {
+        report["sites"] = sites::measure(options, &path)?;
     }
     on_testbed(options, &path, &mut report)?;
     if options.has(Part::Mounts) {

@@ -1,0 +1,203 @@
+//! A logger beside a copy at each of four sites. A site has a replica, and one uplink for all.
+
+use std::fs::{self, File};
+use std::io::Write as _;
+use std::path::Path;
+use std::thread;
+use std::time::{Duration, Instant};
+
+use anyhow::{Context as _, Result, ensure};
+use bftfs_dev::testbed::{Isolation, Link, REPLICA_HOSTS, Testbed};
+use bftfs_dev::{DevCluster, MountGuard, MountMode, MountRequest, UpOptions, say};
+use serde::Serialize;
+use serde_json::{Value, json};
+
+use super::Options;
+use crate::clusters::{TESTBED_PORT, check_old, wait_for_level};
+use crate::fill::CHUNK_BYTES;
+use crate::sequential::Sequential;
+use crate::{figure, interrupt, output, stats};
+
+/// Not that of the first primary.
+const LOGGER_SITE: u32 = 2;
+const LINE: &str = "a line\n";
+/// From the end of one line to the next.
+const PAUSE: Duration = Duration::from_millis(200);
+/// For how long packets can wait at an uplink.
+const QUEUE: Duration = Duration::from_millis(40);
+const QUANTITIES: [&str; 4] =
+    ["median line, seconds", "longest line, seconds", "copies, seconds", "replicas send per byte"];
+
+/// The result of one case in one round.
+#[derive(Clone, Copy, Debug, Serialize)]
+struct Turn {
+    case: &'static str,
+    round: usize,
+    lines: usize,
+    median_seconds: f64,
+    longest_seconds: f64,
+    /// Until the last copy is durable.
+    copies_seconds: f64,
+    view_changes: u64,
+    /// The bytes that all replicas have sent, for each byte of the copies.
+    further_copies: f64,
+}
+
+impl Turn {
+    /// Its [`QUANTITIES`].
+    fn quantities(&self) -> [f64; 4] {
+        [self.median_seconds, self.longest_seconds, self.copies_seconds, self.further_copies]
+    }
+
+    fn cells(&self) -> [String; 8] {
+        let time = |seconds| format!("{:.2?}", Duration::from_secs_f64(seconds));
+        [
+            self.case.to_owned(),
+            self.round.to_string(),
+            self.lines.to_string(),
+            time(self.median_seconds),
+            time(self.longest_seconds),
+            time(self.copies_seconds),
+            self.view_changes.to_string(),
+            format!("{:.3}", self.further_copies),
+        ]
+    }
+}
+
+/// Measures these programs and those of `--old` below `dir`, and prints their tables.
+pub(super) fn measure(options: &Options, dir: &Path) -> Result<Value> {
+    options.old.as_deref().map_or(Ok(()), check_old)?;
+    let old = options.old.as_deref().map(|old| ("old", Some(old)));
+    let cases = Vec::from_iter(old.into_iter().chain([("new", None)]));
+    let names = Vec::from_iter(cases.iter().map(|(name, _)| (*name).to_owned()));
+    let chunks = usize::try_from(options.large_bytes.0)?.div_ceil(CHUNK_BYTES).max(1);
+    let mut turns = Vec::new();
+    let runs = figure::interleave("sites", &names, options.rounds.into(), |round, case| {
+        // A cluster would carry its view timeout into the next round.
+        let (own, (name, programs)) = (tempfile::tempdir_in(dir)?, cases[case]);
+        let turn = Sites::start(options, own.path(), programs)?.turn(name, round + 1, chunks)?;
+        turns.push(turn);
+        Ok(vec![turn.quantities()])
+    })?;
+    let heads =
+        ["", "round", "lines", "median", "longest", "copies", "view changes", "further copies"];
+    let mut table = output::table(heads);
+    table.add_rows(turns.iter().map(Turn::cells));
+    say(output::right(table, 1));
+    let (trip, rate) = (2 * options.delay, options.rate.get() as f64 / 1e6);
+    let notes =
+        format!("{chunks} MiB at each site; round trip {trip:?}, uplinks of {rate} Mbit/s.");
+    let figures = old.map(|_| figure::ratios(&["sites"], &QUANTITIES, &names, [0, 1], &runs));
+    match &figures {
+        Some(figures) => figure::print(figures, &notes),
+        None => say(notes),
+    }
+    Ok(json!({"turns": turns, "figures": figures.unwrap_or_default()}))
+}
+
+/// The fields end in their order.
+struct Sites {
+    logger: MountGuard,
+    /// One at each site.
+    copiers: Vec<MountGuard>,
+    cluster: DevCluster,
+    testbed: Testbed,
+}
+
+fn hosts() -> impl Iterator<Item = String> {
+    (0..REPLICA_HOSTS).map(|site| format!("replica-{site}"))
+}
+
+impl Sites {
+    fn start(options: &Options, dir: &Path, programs: Option<&Path>) -> Result<Self> {
+        let link = Link { delay: options.delay, rate: Some(options.rate), cut: false };
+        let testbed = Testbed::start_with(&dir.join("testbed"), link, Isolation::Network)?;
+        hosts().try_for_each(|host| testbed.make_uplink(&host, QUEUE))?;
+        let copier = |site| format!("copier-{site}");
+        let clients = (0..REPLICA_HOSTS).map(copier).chain(["logger".to_owned()]).collect();
+        let programs = programs.map(Path::to_owned);
+        let up =
+            UpOptions { clients, port: TESTBED_PORT, programs, ..UpOptions::new(&dir.join("c")) };
+        let cluster = DevCluster::up_on(&up, &testbed)?;
+        wait_for_level(&cluster)?;
+        let mount = |client: String, site| {
+            let request = cluster.mount_request(&client, MountMode::default())?;
+            let (client, programs) = (Some(client), up.programs.clone());
+            cluster.mount(&MountRequest { client, programs, beside: Some(site), ..request })
+        };
+        let logger = mount("logger".to_owned(), LOGGER_SITE)?;
+        let copiers = (0..REPLICA_HOSTS).map(|site| mount(copier(site), site));
+        Ok(Self { logger, copiers: copiers.collect::<Result<_>>()?, cluster, testbed })
+    }
+
+    fn turn(&self, case: &'static str, round: usize, chunks: usize) -> Result<Turn> {
+        let log =
+            File::options().append(true).create_new(true).open(self.logger.point().join("log"))?;
+        let mut files = Vec::new();
+        for (site, mount) in self.copiers.iter().enumerate() {
+            let dir = mount.point().join(site.to_string());
+            fs::create_dir(&dir)?;
+            files.push(Sequential::new(&dir, chunks));
+        }
+        let before = self.counts()?;
+        let (waits, copies) = log_beside(log, &files)?;
+        let after = self.counts()?;
+        self.check(waits.len(), &files)?;
+        let growth = |at: usize| after.iter().zip(&before).map(move |(a, b)| a[at] - b[at]);
+        Ok(Turn {
+            case,
+            round,
+            lines: waits.len(),
+            median_seconds: stats::median(&waits).context("the logger has written nothing")?,
+            longest_seconds: waits.into_iter().fold(0.0, f64::max),
+            copies_seconds: copies.as_secs_f64(),
+            view_changes: growth(0).max().unwrap_or(0),
+            further_copies: growth(1).sum::<u64>() as f64
+                / (files.len() * chunks * CHUNK_BYTES) as f64,
+        })
+    }
+
+    /// The views that each replica has left, and the bytes that it has sent.
+    fn counts(&self) -> Result<Vec<[u64; 2]>> {
+        let of = |id| {
+            let counters = self.cluster.counters(id)?;
+            let views = counters.other.get("view_changes").and_then(Value::as_u64);
+            Ok([views.context("the replicas count no view changes")?, counters.bytes_sent])
+        };
+        (0..REPLICA_HOSTS).map(of).collect()
+    }
+
+    /// Reads everything on another mount than its writer's, at the full rate.
+    fn check(&self, lines: usize, files: &[Sequential]) -> Result<()> {
+        hosts().try_for_each(|host| self.testbed.change_link(&host, |link| link.rate = None))?;
+        let log = fs::read_to_string(self.copiers[0].point().join("log"))?;
+        ensure!(log == LINE.repeat(lines), "the log does not have its {lines} lines");
+        for (site, file) in files.iter().enumerate() {
+            file.seen_in(&self.logger.point().join(site.to_string())).read(Duration::MAX)?;
+        }
+        Ok(())
+    }
+}
+
+/// Writes all `files` at once, and meanwhile appends and syncs lines. Returns the seconds of each
+/// line, and the time of the slowest file.
+fn log_beside(mut log: File, files: &[Sequential]) -> Result<(Vec<f64>, Duration)> {
+    let start = Instant::now();
+    thread::scope(|scope| {
+        let copy = |file: &Sequential| file.write().map(|_| start.elapsed());
+        let copies = Vec::from_iter(files.iter().map(|file| scope.spawn(move || copy(file))));
+        let mut waits = Vec::new();
+        while copies.iter().any(|copy| !copy.is_finished()) {
+            interrupt::check()?;
+            let began = Instant::now();
+            log.write_all(LINE.as_bytes()).and_then(|()| log.sync_all()).context("the logger")?;
+            waits.push(began.elapsed().as_secs_f64());
+            thread::sleep(PAUSE);
+        }
+        let mut slowest = Duration::ZERO;
+        for copy in copies {
+            slowest = slowest.max(copy.join().expect("it does not panic").context("a copy")?);
+        }
+        Ok((waits, slowest))
+    })
+}
