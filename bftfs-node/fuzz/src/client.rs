@@ -204,8 +204,7 @@ impl World {
             }
             Message::Read(read) => Tag::Read(read.session, read.number),
             Message::Ask(tag) | Message::Offer(tag, _) => *tag,
-            Message::Complaint(complaint) => complaint.tag,
-            Message::AskMembers(_) => return,
+            Message::AskMembers(_) | Message::Offers(_) => return,
             _ => panic!("a client does not send {message:?}"),
         };
         if !self.tags.contains(&tag) {

@@ -140,6 +140,7 @@ fn use_message(from: Principal, message: &Message, bytes: usize) {
         | Message::Fetch(_)
         | Message::Data(Data::Block(..) | Data::Lost(_))
         | Message::Offer(..)
+        | Message::Offers(_)
         | Message::Lacks(..)
         | Message::Want(_)
         | Message::Renew(..)
@@ -151,7 +152,9 @@ fn use_message(from: Principal, message: &Message, bytes: usize) {
         | Message::Nudge(..) => {}
     }
     let may_say = |who| message.check(who).is_ok();
-    let both = matches!(message, Message::AskMembers(_)) || !may_say(from) || !may_say(other(from));
+    let both = matches!(message, Message::AskMembers(_) | Message::Offers(_))
+        || !may_say(from)
+        || !may_say(other(from));
     assert!(both, "only one kind of principal may send it");
 }
 

@@ -284,8 +284,8 @@ impl Driver {
             Event::Silent(id) | Event::Disconnected(Principal::Replica(id)) => {
                 self.step(Input::Silent(id));
             }
-            // Apart from that hint, the protocol does not depend on connections.
             Event::Connected(from @ Principal::Replica(id)) => {
+                self.step(Input::Connected(id, self.links.has_offers(id)));
                 self.replica.parting.set_refusing(id, false);
                 if let Some(greeting) = self.replica.origins.greeting(self.me, &self.replica) {
                     self.links.send(To::One(from), &greeting);

@@ -83,6 +83,7 @@ impl Environment {
             | Message::Dropped(..)
             | Message::Complaint(_)
             | Message::Offer(..)
+            | Message::Offers(_)
             | Message::AskMembers(_)
             | Message::Lacks(..)
             | Message::Want(_) => {}

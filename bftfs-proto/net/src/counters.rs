@@ -140,6 +140,7 @@ pub(crate) fn kind(message: &Message) -> &'static str {
         Message::AskMembers(_) => "ask-members",
         Message::Members(_) => "members",
         Message::Complaint(_) => "complaint",
+        Message::Offers(_) => "offers",
         Message::Lacks(..) => "lacks",
     }
 }

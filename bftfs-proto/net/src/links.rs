@@ -440,6 +440,12 @@ impl Links {
         peers.replicas.iter().map(|(id, to)| (*id, nanos(to).unwrap_or(u64::MAX))).collect()
     }
 
+    /// Whether the connection to this replica carries [`Message::Offers`], or there is none.
+    #[must_use]
+    pub fn has_offers(&self, id: ReplicaId) -> bool {
+        self.shared.peers().replicas.get(&id).is_none_or(|to| to.carries(&Message::Offers(vec![])))
+    }
+
     /// Returns how long ago a part of a large message last arrived from each replica.
     pub(crate) fn bulk_ages(&self) -> Vec<(ReplicaId, Duration)> {
         let peers = self.shared.peers();

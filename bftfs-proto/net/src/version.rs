@@ -16,7 +16,9 @@ pub const VERSION: &str =
 
 /// The wire versions that this program speaks, the newest first. None is ever taken out: a peer
 /// that shares none of them would be taken for one of [`FIRST`].
-const SPOKEN: &[&str] = &["bftfs/7", "bftfs/6", WITHOUT_COMPLAINTS];
+const SPOKEN: &[&str] = &["bftfs/7", WITHOUT_OFFERS, WITHOUT_COMPLAINTS];
+/// The wire version of release 0.4.0.
+const WITHOUT_OFFERS: &str = "bftfs/6";
 /// The wire version of the releases up to 0.3.0, which close a connection for an unknown message.
 const WITHOUT_COMPLAINTS: &str = "bftfs/5";
 /// The wire version of release 0905bbe, whose protocol could give wrong answers.
@@ -76,8 +78,16 @@ fn chosen_name(quic: &quinn::Connection) -> Vec<u8> {
 
 /// Whether the wire version of a connection has this kind of message.
 pub(crate) fn carries(quic: &quinn::Connection, message: &Message) -> bool {
+    if matches!(message, Message::Offers(_)) {
+        return has_offers(quic);
+    }
     !matches!(message, Message::Complaint(_) | Message::Lacks(..) | Message::Data(Data::Lost(_)))
         || !is_up_to_0_3_0(quic)
+}
+
+/// Whether the wire version of a connection has [`Message::Offers`].
+pub(crate) fn has_offers(quic: &quinn::Connection) -> bool {
+    !is_one_of(quic, &[WITHOUT_OFFERS, WITHOUT_COMPLAINTS])
 }
 
 /// Whether the wire version of a connection lets a client send compressed frames.
@@ -86,7 +96,12 @@ pub(crate) fn has_compression(quic: &quinn::Connection) -> bool {
 }
 
 fn is_up_to_0_3_0(quic: &quinn::Connection) -> bool {
-    chosen_name(quic).split(|byte| *byte == b' ').next() == Some(WITHOUT_COMPLAINTS.as_bytes())
+    is_one_of(quic, &[WITHOUT_COMPLAINTS])
+}
+
+fn is_one_of(quic: &quinn::Connection, versions: &[&str]) -> bool {
+    let name = chosen_name(quic);
+    versions.iter().any(|it| name.split(|byte| *byte == b' ').next() == Some(it.as_bytes()))
 }
 
 /// A name with a digest of all settings, then one without the last setting, and so on. The first

@@ -535,15 +535,17 @@ async fn a_client_tells_the_first_release_from_another_cluster() {
 }
 
 #[tokio::test]
-async fn only_a_replica_up_to_0_3_0_gets_no_complaints() {
-    let both = &["ask", "complaint"][..];
-    for (version, kinds) in [(5, &["ask"][..]), (6, both), (7, both)] {
+async fn a_replica_gets_only_the_messages_of_its_wire_version() {
+    let all = &["ask", "complaint", "offers"][..];
+    for (version, kinds) in [(5, &all[..1]), (6, &all[..2]), (7, all)] {
         let dir = Dir::new(1);
         let _zero = support::accept_only(&dir, &format!("bftfs/{version} {}", dir.file().id));
         let mut alice = Node::client(&dir, "alice");
         alice.connected(&[R0]).await;
         let complaint = Complaint { tag: Tag::Open(5), waited_nanos: 1, missing: Vec::new() };
         alice.links.send(To::One(R0), &Message::Complaint(complaint));
+        alice.links.send(To::One(R0), &Message::Offers(Vec::new()));
+        assert_eq!(alice.links.has_offers(ReplicaId(0)), version == 7);
         alice.links.send(To::One(R0), &Message::Ask(Tag::Open(5)));
         assert_eq!(alice.links.counters().sent.into_keys().collect::<Vec<_>>(), kinds);
     }

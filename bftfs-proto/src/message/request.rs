@@ -159,21 +159,32 @@ impl Request {
 /// Signs these requests with one signature, since signing and verifying cost more than anything
 /// else about a small request. Each can be verified without the others.
 pub fn sign_together(cluster: &Digest, signer: &Signer, requests: &mut [&mut Request]) {
+    sign_and_hash(cluster, signer, requests);
+}
+
+/// [`sign_together`], which also returns the digests of the requests.
+pub(crate) fn sign_and_hash(
+    cluster: &Digest,
+    signer: &Signer,
+    requests: &mut [&mut Request],
+) -> Vec<Digest> {
     requests.iter_mut().for_each(|request| request.siblings.clear());
-    let Some(root) = plant(cluster, requests) else { return };
-    let signature = signer.sign(&root);
-    requests.iter_mut().for_each(|request| request.signature = signature);
+    let digests: Vec<Digest> = requests.iter().map(|request| request.digest(cluster)).collect();
+    if let Some(root) = plant(cluster, requests, &digests) {
+        let signature = signer.sign(&root);
+        requests.iter_mut().for_each(|request| request.signature = signature);
+    }
+    digests
 }
 
 /// Makes the tree over these requests, adds to each its siblings, and returns the root.
-fn plant(cluster: &Digest, requests: &mut [&mut Request]) -> Option<Digest> {
-    match requests {
-        [] => return None,
-        [only] => return Some(only.digest(cluster)),
-        _ => {}
+fn plant(cluster: &Digest, requests: &mut [&mut Request], digests: &[Digest]) -> Option<Digest> {
+    if requests.len() < 2 {
+        return digests.first().copied();
     }
     let (left, right) = requests.split_at_mut(requests.len() / 2);
-    let (a, b) = (plant(cluster, left)?, plant(cluster, right)?);
+    let (of_left, of_right) = digests.split_at(left.len());
+    let (a, b) = (plant(cluster, left, of_left)?, plant(cluster, right, of_right)?);
     left.iter_mut().for_each(|request| request.siblings.push(b));
     right.iter_mut().for_each(|request| request.siblings.push(a));
     Some(parent(cluster, a, b))

@@ -145,6 +145,10 @@ faults! {
     AnyBytes = "any-bytes", accepts_any_size;
     /// Proposals are accepted however far they are ahead.
     AnyDistance = "any-distance", accepts_any_distance;
+    /// Large requests are proposed and counted against the primary before others have them.
+    NoOffers = "no-offers", ignores_offers;
+    /// The late requests of one client raise the view timeout for all.
+    SharedTimeout = "shared-timeout", shares_timeouts;
     /// A request that once opened a session opens it again after it was closed.
     OpenTwice = "open-twice";
     /// The view changes whenever a replica claims to need that for its recovery.

@@ -93,7 +93,8 @@ impl<S: Service> Suspicion<'_, S> {
     fn is_queued(&self, body: &HeldRequest) -> bool {
         let now = self.at.now;
         let is_served = now < self.pool.decided_at(body.request.client).after(FORWARD_NANOS);
-        let is_late = self.at.limits().lateness(self.pool.wait_of(body, now)).is_some();
+        let is_late =
+            self.limits(body.request.client).lateness(self.pool.wait_of(body, now)).is_some();
         self.at.is_catching_up || !is_late && (is_served || self.is_primary_busy())
     }
 
@@ -115,6 +116,7 @@ impl<S: Service> Suspicion<'_, S> {
         let backup = self.at.active && !self.at.is_primary && self.at.may_vote;
         let is_own = client == self.me.as_client();
         if backup
+            && self.pool.get(digest).is_some_and(HeldRequest::is_ready)
             && (is_own || self.is_worth_a_copy(digest) && self.pool.take_forward_credit(client))
             && self.must_be_served(digest)
         {
@@ -129,13 +131,16 @@ impl<S: Service> Suspicion<'_, S> {
         self.pool.get(digest).filter(|body| body.is_waiting()).is_some_and(|body| {
             let is_alone = self.pool.wait_of(body, self.at.now).bulk_bytes <= body.request.bytes();
             let balance = account_of(body).map_or(0, |it| self.suspicions.lateness.of(it));
-            !is_costly(body) || is_alone && balance >= self.at.limits().balance / URGENT_PART
+            !is_costly(body)
+                || is_alone && balance >= self.limits(body.request.client).balance / URGENT_PART
         })
     }
 
     fn forward(&mut self, digest: &Digest) {
         let waiting = self.pool.get(digest).filter(|body| body.is_waiting());
-        if let (Some(body), false) = (waiting, self.at.is_primary) {
+        // The primary has what is offered, or fetches one copy.
+        let is_offered = self.offers.is_some_and(|offers| offers.of(digest).is_some());
+        if let Some(body) = waiting.filter(|_| !self.at.is_primary && !is_offered) {
             let message = Message::Data(Data::Request(body.request.clone()));
             self.outputs.send_to(self.at.primary, message);
         }

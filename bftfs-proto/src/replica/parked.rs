@@ -86,6 +86,10 @@ impl Parked {
         self.0.get_mut(&client)?.iter_mut().find(|parked| parked.call.digest() == Some(digest))
     }
 
+    pub(super) fn has(&mut self, client: ClientId, digest: &Digest) -> bool {
+        self.find(client, digest).is_some()
+    }
+
     pub(super) fn request(&mut self, client: ClientId, digest: &Digest) -> Option<Request> {
         let Call::Request(_, request) = &self.find(client, digest)?.call else { return None };
         Some(request.clone())
@@ -196,7 +200,7 @@ impl<S: Service> Replica<S> {
         }
     }
 
-    /// Another replica sends a request. If that is parked here, asks the sender for its blocks, and
+    /// Another replica sends or offers a request. If that is parked here, asks the sender for its blocks, and
     /// returns true.
     pub(super) fn asks_sender(
         &mut self,

@@ -5,19 +5,20 @@ mod waits;
 
 use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
 use alloc::vec::Vec;
+use core::mem;
 
 use bftfs_state::Digest;
 
 use crate::auth::Reject;
 use crate::config::{
-    BATCH_REQUESTS_MAX, CLIENT_PENDING_BYTES_MAX, CLIENT_PENDING_REQUESTS_MAX,
+    BATCH_REQUESTS_MAX, BULK_BYTES, CLIENT_PENDING_BYTES_MAX, CLIENT_PENDING_REQUESTS_MAX,
     REPLICA_PENDING_BYTES_MAX, REPLICA_PENDING_REQUESTS_MAX,
 };
 use crate::message::{Batch, Request};
 use crate::types::{ClientId, Mono, Seq};
 
 pub(super) use waits::Wait;
-use waits::Waits;
+use waits::{Moment, Waits};
 
 /// The progress of a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -47,12 +48,16 @@ pub(super) enum Signed {
 pub(super) struct HeldRequest {
     pub(super) request: Request,
     pub(super) signed: Signed,
-    /// When it arrived.
+    /// When it arrived, or got ready if that was later.
     since: Mono,
-    /// When its wait began, on the clock of [`Wait::until`].
-    began: Mono,
+    /// When its wait began. None while it is not [ready](super::readiness).
+    began: Option<Moment>,
+    /// When this replica accepted it in the present view.
+    accepted: Option<Moment>,
     /// Its size while it counts as a large request that is not decided, else 0.
     own_bulk_bytes: usize,
+    /// The same as a small request.
+    own_small_bytes: usize,
     /// See [`Wait::bulk_bytes`].
     bulk_bytes: usize,
     /// Set once the primary of the present view has it: since when the view timeout runs for it.
@@ -63,15 +68,17 @@ pub(super) struct HeldRequest {
 }
 
 impl HeldRequest {
-    /// A request that has just arrived, and waits.
+    /// A request that has just arrived, and is not ready.
     fn new(request: Request, signed: Signed, now: Mono) -> Self {
         Self {
             request,
             signed,
             since: now,
             forwarded: None,
-            began: now,
+            began: None,
+            accepted: None,
             own_bulk_bytes: 0,
+            own_small_bytes: 0,
             bulk_bytes: 0,
             stage: Stage::Waiting,
             held: None,
@@ -81,6 +88,11 @@ impl HeldRequest {
     /// Whether it is still to be proposed.
     pub(super) fn is_waiting(&self) -> bool {
         self.stage == Stage::Waiting
+    }
+
+    /// Whether it needs no further offers.
+    pub(super) fn is_ready(&self) -> bool {
+        self.began.is_some()
     }
 
     /// Whether its signature was found to be valid.
@@ -102,9 +114,12 @@ impl HeldRequest {
 /// The requests of one client that are not ordered yet, oldest first.
 #[derive(Debug, Default)]
 struct Queue {
+    /// Those that are ready.
     waiting: VecDeque<Digest>,
     count: usize,
     bytes: usize,
+    /// The size of the client's small requests that are not decided.
+    small_bytes: usize,
     /// The last batch that contained a request of this client, or the last one executed when the
     /// client began to wait.
     served: Seq,
@@ -165,6 +180,11 @@ impl Pool {
         self.queues.get(&client).map_or(0, |queue| queue.count)
     }
 
+    /// The size of a client's small requests that are not decided.
+    pub(super) fn small_bytes_of(&self, client: ClientId) -> usize {
+        self.queues.get(&client).map_or(0, |queue| queue.small_bytes)
+    }
+
     /// The number of requests held.
     pub(super) fn len(&self) -> usize {
         self.bodies.len()
@@ -202,8 +222,8 @@ impl Pool {
         digest: Digest,
         request: Request,
         signed: Signed,
-        now: Mono,
-        executed: Seq,
+        (now, executed): (Mono, Seq),
+        is_ready: bool,
     ) -> Result<(), Reject> {
         if let Some(body) = self.bodies.get_mut(&digest) {
             if signed > body.signed {
@@ -222,12 +242,31 @@ impl Pool {
         if queue.count == 0 {
             queue.served = queue.served.max(executed);
         }
-        queue.enter(digest, bytes);
+        (queue.count, queue.bytes) = (queue.count + 1, queue.bytes + bytes);
+        let own_small_bytes = if bytes > BULK_BYTES { 0 } else { bytes };
+        queue.small_bytes += own_small_bytes;
         self.pending.insert((now, digest));
-        let mut body = HeldRequest::new(request, signed, now);
-        self.waits.begin(&mut body);
+        let body = HeldRequest { own_small_bytes, ..HeldRequest::new(request, signed, now) };
         self.bodies.insert(digest, body);
+        if is_ready {
+            self.make_ready(&digest, now);
+        }
         Ok(())
+    }
+
+    /// The request may be proposed, and its wait begins.
+    pub(super) fn make_ready(&mut self, digest: &Digest, now: Mono) {
+        let Some(body) = self.bodies.get_mut(digest).filter(|it| !it.is_ready()) else { return };
+        self.pending.remove(&(mem::replace(&mut body.since, now), *digest));
+        self.pending.insert((now, *digest));
+        self.waits.begin(body);
+        self.queues.entry(body.request.client).or_default().waiting.push_back(*digest);
+    }
+
+    /// The requests that are not ready, in the order of their arrival.
+    pub(super) fn unready(&self) -> Vec<Digest> {
+        let is_unready = |digest: &Digest| self.get(digest).is_some_and(|body| !body.is_ready());
+        self.pending.iter().map(|(_, digest)| *digest).filter(is_unready).collect()
     }
 
     /// Restores a request that this replica accepted under `seq` before a restart.
@@ -235,7 +274,17 @@ impl Pool {
         let held = self.bodies.get(&digest).and_then(|body| body.held).max(Some(seq));
         self.pending.insert((now, digest));
         let body = HeldRequest::new(request, Signed::Unknown, now);
-        self.bodies.insert(digest, HeldRequest { stage: Stage::Ordered, held, ..body });
+        let began = Some(self.waits.moment(now));
+        self.bodies.insert(digest, HeldRequest { stage: Stage::Ordered, held, began, ..body });
+    }
+
+    /// Notes that this replica has accepted the request in the batch `seq`.
+    pub(super) fn accept(&mut self, digest: &Digest, seq: Seq, now: Mono) {
+        self.make_ready(digest, now);
+        self.order(digest, seq);
+        if let Some(body) = self.bodies.get_mut(digest) {
+            body.accepted = Some(self.waits.moment(now));
+        }
     }
 
     /// Notes that the request was put into the batch `seq`. It is held until that is stable.
@@ -257,7 +306,11 @@ impl Pool {
         if body.stage == Stage::Waiting {
             leave(&mut self.queues, &body.request);
         }
+        if let Some(queue) = self.queues.get_mut(&body.request.client) {
+            queue.small_bytes -= mem::take(&mut body.own_small_bytes);
+        }
         body.stage = Stage::Executed;
+        body.began.get_or_insert(self.waits.moment(body.since));
         self.pending.remove(&(body.since, *digest));
         body.forwarded.take().map(|since| self.forwarded.remove(&(since, *digest)));
         self.waits.end(body);
@@ -305,8 +358,11 @@ impl Pool {
             (queue.forward_next, queue.forward_quota) = (0, 0);
         }
         for (_, digest) in &self.pending {
-            let Some(body) = self.bodies.get_mut(digest) else { continue };
-            (body.forwarded, body.began) = (None, self.waits.clock(now));
+            let Some(body) = self.bodies.get_mut(digest).filter(|it| it.is_ready()) else {
+                continue;
+            };
+            (body.forwarded, body.accepted) = (None, None);
+            body.began = Some(self.waits.moment(now));
             let queue = queues.entry(body.request.client).or_default();
             if body.stage == Stage::Waiting {
                 queue.waiting.push_back(*digest);
@@ -415,7 +471,7 @@ impl Pool {
     fn peek(&mut self, client: ClientId) -> Option<Digest> {
         let queue = self.queues.get_mut(&client)?;
         while let Some(digest) = queue.waiting.front() {
-            if self.bodies.get(digest).is_some_and(|body| body.stage == Stage::Waiting) {
+            if self.bodies.get(digest).is_some_and(|body| body.is_waiting() && body.is_ready()) {
                 return Some(*digest);
             }
             queue.waiting.pop_front();

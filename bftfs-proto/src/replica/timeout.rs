@@ -3,11 +3,14 @@
 //! A faulty replica can end views, and can be slow as a primary. Neither may lengthen the timeout.
 //! So it doubles only once waits were long under w primaries, one of which is correct. And w
 //! views in a row without such waits reset it: the faulty one may be ending them to get its turn.
+//!
+//! A client can make its own requests wait for as long as it likes. So those waits lengthen only a
+//! timeout of its own. The common one follows the time that replicas need to agree.
 
-use alloc::collections::VecDeque;
+use alloc::collections::{BTreeMap, VecDeque};
 
 use crate::config::{VIEW_TIMEOUT_NANOS, VIEW_TIMEOUT_NANOS_MAX};
-use crate::types::{Mono, ReplicaId};
+use crate::types::{ClientId, Mono, ReplicaId};
 
 /// The timeout is halved after so many prompt requests in a row.
 const PROMPT_REQUESTS: u32 = 16;
@@ -19,7 +22,48 @@ const KEPT_NANOS: u64 = 60_000_000_000;
 /// For so many nanoseconds a slow view counts. A cluster that stays slow has more by then.
 const COUNTED_NANOS: u64 = 5 * KEPT_NANOS / 2;
 
-/// See the module.
+/// The timeouts of the clients whose requests have waited for long lately.
+#[derive(Debug, Default)]
+pub(super) struct ClientTimeouts(BTreeMap<ClientId, ViewTimeout>);
+
+impl ClientTimeouts {
+    /// The timeout for the requests of a client: its own if that is longer than the `common` one.
+    pub(super) fn of<'a>(&'a self, client: ClientId, common: &'a ViewTimeout) -> &'a ViewTimeout {
+        self.0.get(&client).filter(|own| own.nanos > common.nanos).unwrap_or(common)
+    }
+
+    pub(super) fn get_mut(&mut self, client: ClientId) -> Option<&mut ViewTimeout> {
+        self.0.get_mut(&client)
+    }
+
+    /// The own timeout of a client, made at least as long as the `common` one.
+    pub(super) fn raise(
+        &mut self,
+        client: ClientId,
+        common: &ViewTimeout,
+        now: Mono,
+    ) -> &mut ViewTimeout {
+        let own = self.0.entry(client).or_insert_with(|| ViewTimeout::starting_at(now));
+        own.nanos = own.nanos.max(common.nanos);
+        own
+    }
+
+    /// See [`ViewTimeout::count_view`].
+    pub(super) fn count_view(&mut self, was_calm: bool, weak: usize, now: Mono) {
+        self.0.values_mut().for_each(|own| own.count_view(was_calm, weak, now));
+    }
+
+    /// Called once in a STATUS period.
+    pub(super) fn age(&mut self, now: Mono) {
+        self.0.retain(|_, own| {
+            own.age(now);
+            let counts = |(_, ended): &(_, Mono)| now < ended.after(COUNTED_NANOS);
+            own.nanos > VIEW_TIMEOUT_NANOS || own.slow.iter().any(counts)
+        });
+    }
+}
+
+/// One timeout.
 #[derive(Debug)]
 pub(super) struct ViewTimeout {
     nanos: u64,

@@ -167,7 +167,7 @@ impl World {
                 Some(have) if have.contains(&id) => {}
                 _ => self.tell(id, Message::Want(*tag)),
             },
-            Message::AskMembers(_) => {}
+            Message::AskMembers(_) | Message::Offers(_) => {}
             other => panic!("a client does not send {other:?}"),
         }
     }

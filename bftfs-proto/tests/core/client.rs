@@ -96,7 +96,10 @@ impl Mount {
         let mut outputs = Vec::new();
         while let Some(output) = self.client.poll_output() {
             // `members.rs` and the scripted runs test these.
-            if matches!(output, ClientOutput::Send { message: Message::AskMembers(_), .. }) {
+            if matches!(
+                output,
+                ClientOutput::Send { message: Message::AskMembers(_) | Message::Offers(_), .. }
+            ) {
                 continue;
             }
             outputs.push(match output {

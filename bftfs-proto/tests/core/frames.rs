@@ -9,10 +9,10 @@ use bftfs_proto::config::{
 };
 use bftfs_proto::frame::{self, Verified, verify};
 use bftfs_proto::message::{
-    Answer, Batch, Body, Complaint, Data, Decided, Fetch, Lease, Message, Read, SlotStatus, Status,
-    Tag,
+    Answer, Batch, Body, Complaint, Data, Decided, Fetch, Lease, Message, OfferedRequest, Read,
+    SlotStatus, Status, Tag,
 };
-use bftfs_proto::types::{Principal, ReplicaId, Seq, SessionId, SlotIndex, View, Wall};
+use bftfs_proto::types::{ClientId, Principal, ReplicaId, Seq, SessionId, SlotIndex, View, Wall};
 use bftfs_proto::{Digest, codec};
 use proptest::prelude::*;
 
@@ -118,7 +118,9 @@ fn of_clients() -> Vec<Message> {
 /// Messages of all kinds, each with one who may send it.
 fn of_all() -> Vec<(Principal, Message)> {
     let sent = |from, own: Vec<Message>| {
-        own.into_iter().chain([Message::AskMembers(0)]).map(move |message| (from, message))
+        let (client, digest) = (ClientId(1), open(1, 9).digest(&id()));
+        let offers = Message::Offers(vec![OfferedRequest { client, digest, is_large: true }]);
+        own.into_iter().chain([Message::AskMembers(0), offers]).map(move |message| (from, message))
     };
     sent(replica(0), of_replicas()).chain(sent(client(1), of_clients())).collect()
 }

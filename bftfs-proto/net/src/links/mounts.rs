@@ -55,6 +55,8 @@ impl Topic {
             | Message::Decided(_)
             | Message::Fetch(_)
             | Message::Data(_)
+            // A replica sends no client these.
+            | Message::Offers(_)
             // These concern every mount of a client.
             | Message::AskMembers(_)
             | Message::Members(_) => None,

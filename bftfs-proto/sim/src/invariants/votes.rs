@@ -269,6 +269,7 @@ fn votes_in(cluster: &Digest, message: &Message) -> Vec<DurableVote> {
         | Message::Recall(..)
         | Message::Dropped(..)
         | Message::Complaint(_)
+        | Message::Offers(_)
         | Message::Offer(..)
         | Message::AskMembers(_)
         | Message::Members(_)

@@ -13,7 +13,7 @@ fn add(pool: &mut Pool, client: ClientId, bytes: usize) -> Digest {
     let body = Body::Operation(SessionId(1), SlotIndex(0), number, vec![0; bytes].into());
     let request = Request::new(client, body, ReplicaId(0));
     let digest = request.digest(&Digest::ZERO);
-    assert_eq!(pool.add(digest, request, Signed::Checked, Mono(0), Seq(0)), Ok(()));
+    assert_eq!(pool.add(digest, request, Signed::Checked, (Mono(0), Seq(0)), true), Ok(()));
     digest
 }
 

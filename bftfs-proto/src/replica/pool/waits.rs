@@ -19,12 +19,24 @@ const FORWARDED_MAX: u32 = 2048;
 const PIPELINE_BYTES: usize = 4 * BATCH_BYTES_MAX;
 const _: () = assert!((PIPELINE_BYTES / BATCH_BYTES_MAX) as u64 == PIPELINE_BATCHES);
 
+/// Of the time in which a backup lacks a request that is in flight, a wait leaves out at most so
+/// many nanoseconds. In those, the batches in flight cross a link of 20 Mbit/s.
+const COPYING_NANOS_MAX: u64 = 2_500_000_000;
+
+/// A point in time, on the clocks of [`Waits`].
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Moment {
+    /// See [`Wait::until`].
+    at: Mono,
+    copying_nanos: u64,
+}
+
 /// The wait of a request in the present view.
 #[derive(Clone, Copy, Debug)]
 pub(in crate::replica) struct Wait {
     /// The present time, on a clock that stops while this replica cannot execute.
     pub(in crate::replica) until: Mono,
-    /// The length of the wait on that clock.
+    /// The length of the wait on that clock, less the time for copies to a backup.
     pub(in crate::replica) nanos: u64,
     /// The size of the large requests that a correct primary may order up to this one, of those
     /// that were undecided when it arrived.
@@ -51,6 +63,8 @@ impl HeldRequest {
 pub(super) struct Waits {
     /// For how long this replica could not execute since its start.
     stopped_nanos: u64,
+    /// For how much of the remaining time a backup lacked a request that was in flight.
+    copying_nanos: u64,
     /// The size of the undecided large requests, for each client that has any.
     bulk_bytes: BTreeMap<ClientId, usize>,
 }
@@ -60,7 +74,21 @@ impl Waits {
         Mono(now.0.saturating_sub(self.stopped_nanos))
     }
 
-    /// A request has arrived. Clients take turns, so each other one is ahead of it with no more
+    pub(super) fn moment(&self, now: Mono) -> Moment {
+        Moment { at: self.clock(now), copying_nanos: self.copying_nanos }
+    }
+
+    fn copying_since(&self, began: Moment) -> u64 {
+        (self.copying_nanos - began.copying_nanos).min(COPYING_NANOS_MAX)
+    }
+
+    fn since(&self, began: Option<Moment>, bulk_bytes: usize, now: Mono) -> Wait {
+        let until = self.clock(now);
+        let nanos = |began: Moment| until.0.saturating_sub(began.at.0 + self.copying_since(began));
+        Wait { until, nanos: began.map_or(0, nanos), bulk_bytes }
+    }
+
+    /// A request has got ready. Clients take turns, so each other one is ahead of it with no more
     /// than its own client, and the batches in flight.
     pub(super) fn begin(&mut self, body: &mut HeldRequest) {
         let (client, bytes) = (body.request.client, body.request.bytes());
@@ -71,7 +99,7 @@ impl Waits {
         }
         let most = self.bulk_bytes.get(&client).unwrap_or(&0) + PIPELINE_BYTES;
         body.bulk_bytes = self.bulk_bytes.values().map(|bytes| most.min(*bytes)).sum();
-        body.began = self.clock(body.since);
+        body.began = Some(self.moment(body.since));
     }
 
     pub(super) fn end(&mut self, body: &mut HeldRequest) {
@@ -89,23 +117,39 @@ impl Pool {
         self.waits.stopped_nanos += nanos;
     }
 
+    /// A backup lacked a request in flight for so long, although a quorum had offered it. No primary
+    /// can prevent that.
+    pub(in crate::replica) fn excuse_copying(&mut self, nanos: u64) {
+        self.waits.copying_nanos += nanos;
+    }
+
+    /// How much of that time does not count for a request.
+    pub(in crate::replica) fn copying_nanos(&self, body: &HeldRequest) -> u64 {
+        body.began.map_or(0, |began| self.waits.copying_since(began))
+    }
+
     /// See [`Wait::until`].
     pub(in crate::replica) fn clock(&self, now: Mono) -> Mono {
         self.waits.clock(now)
     }
 
     pub(in crate::replica) fn wait_of(&self, body: &HeldRequest, now: Mono) -> Wait {
-        let until = self.waits.clock(now);
-        Wait { until, nanos: until.0.saturating_sub(body.began.0), bulk_bytes: body.bulk_bytes }
+        self.waits.since(body.began, body.bulk_bytes, now)
     }
 
-    /// The undecided requests that arrived by `until`, the oldest first.
+    /// The part of the wait since this replica accepted the request, if it has in this view.
+    pub(in crate::replica) fn round_of(&self, body: &HeldRequest, now: Mono) -> Option<Wait> {
+        let round = self.waits.since(body.accepted, body.arrival().1, now);
+        body.accepted.and(Some(round))
+    }
+
+    /// The undecided requests that were ready by `until`, the oldest first.
     pub(in crate::replica) fn arrived_by(
         &self,
         until: Mono,
     ) -> impl Iterator<Item = (Digest, &HeldRequest)> {
         let old = self.pending.iter().take_while(move |(since, _)| *since <= until);
-        old.filter_map(|(_, digest)| Some((*digest, self.get(digest)?)))
+        old.filter_map(|(_, digest)| Some((*digest, self.get(digest).filter(|it| it.is_ready())?)))
     }
 
     /// The number of clients with requests that wait to be ordered.
@@ -122,7 +166,7 @@ impl Pool {
     /// Notes that the primary has this request from now on.
     pub(in crate::replica) fn mark_forwarded(&mut self, digest: &Digest, now: Mono) {
         let Some(body) = self.bodies.get_mut(digest) else { return };
-        if body.forwarded.is_none() && !body.is_executed() {
+        if body.forwarded.is_none() && !body.is_executed() && body.is_ready() {
             body.forwarded = Some(now);
             self.forwarded.insert((now, *digest));
         }
@@ -175,11 +219,11 @@ impl Pool {
     /// Restarts the time for a request that cannot be executed, or not yet, as if it had arrived
     /// now.
     pub(in crate::replica) fn postpone(&mut self, digest: &Digest, now: Mono) {
-        let Some(body) = self.bodies.get_mut(digest) else { return };
+        let Some(body) = self.bodies.get_mut(digest).filter(|it| it.is_ready()) else { return };
         body.forwarded.take().map(|since| self.forwarded.remove(&(since, *digest)));
         if self.pending.remove(&(body.since, *digest)) {
             self.pending.insert((now, *digest));
         }
-        (body.since, body.began) = (now, self.waits.clock(now));
+        (body.since, body.began) = (now, Some(self.waits.moment(now)));
     }
 }

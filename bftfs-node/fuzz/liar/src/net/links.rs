@@ -90,7 +90,7 @@ impl Kind {
             Message::Status(_) => Self::Status,
             Message::Decided(_) => Self::Decided,
             Message::Data(Data::Stable(..)) => Self::Stable,
-            Message::Fetch(_) | Message::Data(_) => Self::Content,
+            Message::Fetch(_) | Message::Data(_) | Message::Offers(_) => Self::Content,
         }
     }
 }

@@ -16,7 +16,8 @@ pub(super) const REVOKE: Operation = Operation::RevokeClient { client: ClientId(
 pub(super) struct Rogue {
     pub(super) mount: usize,
     pub(super) session: SessionId,
-    used: u64,
+    /// The last number of each slot.
+    used: [u64; 41],
     skipped: u64,
 }
 
@@ -43,7 +44,7 @@ impl Rogue {
         Self {
             mount,
             session: net.users[mount].host.client.session().unwrap(),
-            used: 0,
+            used: [0; 41],
             skipped: 9,
         }
     }
@@ -54,8 +55,13 @@ impl Rogue {
     }
 
     pub(super) fn next(&mut self, net: &Net, operation: Operation) -> Request {
-        self.used += 1;
-        self.unsigned(40, self.used, encode(operation)).sign(&net.cluster.id, &key(100 + USER))
+        self.next_of(net, 40, operation)
+    }
+
+    pub(super) fn next_of(&mut self, net: &Net, slot: u16, operation: Operation) -> Request {
+        self.used[usize::from(slot)] += 1;
+        let request = self.unsigned(slot, self.used[usize::from(slot)], encode(operation));
+        request.sign(&net.cluster.id, &key(100 + USER))
     }
 
     /// A request with a number out of turn. A primary proposes it, and no backup forwards it.
@@ -75,42 +81,10 @@ impl Rogue {
     pub(super) fn send(&self, net: &mut Net, to: &[usize], request: &Request) {
         self.say(net, to, &Message::Request(request.clone()));
     }
-
-    /// Has one request ordered in each view, and says twice a second that it lacks the replies.
-    pub(super) fn complain(
-        &mut self,
-        scene: &mut Scene,
-        seconds: u64,
-        mut each: impl FnMut(&mut Net),
-    ) -> Tag {
-        let mut last = None;
-        for _ in 0..2 * seconds {
-            let net = &mut scene.net;
-            let view = net.hosts[2].replica.view();
-            last.take_if(|(of, _)| *of != view);
-            let (_, tag) = *last.get_or_insert_with(|| {
-                let request = self.next(net, Operation::Null);
-                self.send(net, &ALL, &request);
-                (view, request.tag())
-            });
-            self.say(net, &ALL, &complaint(tag));
-            each(net);
-            scene.run(SECOND / 2);
-        }
-        last.unwrap().1
-    }
 }
 
 /// An administrator's command opens a session and asks for the revocation. It never gives up.
 pub(super) fn revoke(net: &mut Net) {
     let admin = net.mount(3);
     net.submit(admin, REVOKE);
-}
-
-pub(super) fn print_traces(net: &Net) {
-    let status = net.hosts[2].replica.status();
-    let slow: Vec<_> = status.slow_primaries.iter().map(|it| (it.id, it.views)).collect();
-    let rejects = status.rejects_by.get(&format!("client {USER}"));
-    let (revoked, barred) = (is_revoked(net), status.promises.barred);
-    println!("  revoked: {revoked}, barred: {barred}, slow: {slow:?}, rejects: {rejects:?}");
 }

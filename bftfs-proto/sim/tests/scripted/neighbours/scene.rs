@@ -34,7 +34,6 @@ pub(crate) struct Scene {
 
 /// The logger's calls, in milliseconds. One that is still waiting counts, too.
 #[derive(Debug)]
-#[expect(dead_code, reason = "they are printed")]
 pub(crate) struct Figures {
     pub(crate) calls: usize,
     pub(crate) median: u64,
@@ -152,20 +151,23 @@ impl Scene {
         begun - depth as u64
     }
 
-    /// Prints and returns the figures since they were last asked for. Views count from the start.
-    pub(crate) fn figures(&mut self, name: &str) -> Figures {
+    /// The bytes of requests that replicas have sent from one site to another.
+    pub(crate) fn copied_bytes(&self) -> u64 {
+        self.sites.as_ref().map_or(0, |sites| sites.copied_bytes)
+    }
+
+    /// The figures since they were last asked for. Views count from the start.
+    pub(crate) fn figures(&mut self) -> Figures {
         let mut waits = mem::take(&mut self.waits);
         waits.extend(self.call.1.map(|_| (self.net.nanos - self.call.0) / MILLI));
         waits.sort_unstable();
         let status = self.net.hosts[2].replica.status();
-        let figures = Figures {
+        Figures {
             calls: waits.len(),
             median: waits[waits.len() / 2],
             longest: waits[waits.len() - 1],
             views: status.view,
             highest_timeout: mem::take(&mut self.timeout_ms).max(status.view_timeout_ms),
-        };
-        println!("{name}: {figures:?}");
-        figures
+        }
     }
 }

@@ -1,7 +1,7 @@
 //! Four sites with a replica each, and a fifth without one.
 //!
-//! The connections that leave a site share its uplink equally. Small messages take none of it, and
-//! overtake large ones. There is no congestion control, so real links are worse.
+//! The connections that leave a site share its uplink, equally or by weights that change. Small
+//! messages take none of it, and overtake large ones.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -17,6 +17,10 @@ pub(crate) const AWAY: usize = 4;
 /// As in `docs/network.md`.
 const QUEUED_BYTES_MAX: u64 = 96 << 20;
 const SLICE: u64 = 2 * MILLI;
+/// For so long a connection keeps its weight.
+const WEIGHT_NANOS: u64 = 3 * SECOND;
+/// Requests above this size use the uplink. They overtake larger ones only up to `BULK_BYTES`.
+const FREE_BYTES: usize = 1024;
 
 type Link = (usize, usize);
 
@@ -28,6 +32,8 @@ pub(crate) struct Sites {
     pub(crate) homes: Vec<usize>,
     /// Of the packets to and from [`AWAY`]. Each loss delays its stream until it is repeated.
     pub(crate) lost_percent: u8,
+    /// How many times the share of another connection one may get, for some seconds.
+    pub(crate) unevenness: u64,
     /// The bytes of large requests that replicas have sent each other.
     pub(crate) copied_bytes: u64,
     dice: Rng,
@@ -45,6 +51,14 @@ fn link(packet: &Packet) -> Link {
     (number(packet.from), number(packet.to))
 }
 
+fn size(packet: &Packet) -> usize {
+    match &packet.message {
+        Message::Request(request) | Message::Data(Data::Request(request)) => request.bytes(),
+        Message::Data(Data::Block(_, bytes)) => bytes.len(),
+        _ => 0,
+    }
+}
+
 impl Sites {
     pub(crate) fn new(trip: u64, megabits: u64) -> Self {
         Self {
@@ -52,6 +66,7 @@ impl Sites {
             megabits: [megabits; 5],
             homes: Vec::new(),
             lost_percent: 0,
+            unevenness: 1,
             copied_bytes: 0,
             dice: Rng::with_seed(1),
             queues: Default::default(),
@@ -77,18 +92,17 @@ impl Sites {
     }
 
     pub(crate) fn send(&mut self, now: u64, packet: Packet) {
-        let bytes = match &packet.message {
-            Message::Request(request) | Message::Data(Data::Request(request)) => request.bytes(),
-            Message::Data(Data::Block(_, bytes)) => bytes.len(),
-            _ => 0,
-        };
+        let bytes = size(&packet);
         let [from, to] = self.ends(&packet);
-        if bytes <= BULK_BYTES || from == to {
+        // The repetition of a large request follows that request.
+        if bytes <= FREE_BYTES && !matches!(packet.message, Message::Offer(..)) || from == to {
             return self.launch(now, packet);
         }
         self.copied_bytes += bytes as u64 * u64::from(packet.is_between_machines());
         let queue = self.queues[from].entry(link(&packet)).or_default();
-        queue.push_back((bytes as u64, packet));
+        let is_small = |packet: &Packet| (1..=BULK_BYTES).contains(&size(packet));
+        let ahead = queue.iter().take_while(|(_, it)| is_small(it) || !is_small(&packet)).count();
+        queue.insert(ahead, (bytes as u64, packet));
         while queue.iter().map(|(bytes, _)| bytes).sum::<u64>() > QUEUED_BYTES_MAX {
             queue.remove(1);
         }
@@ -127,9 +141,13 @@ impl Sites {
 
     fn carry(&mut self, now: u64, site: usize) {
         let (queues, mut carried) = (&mut self.queues[site], Vec::new());
-        let share = self.megabits[site] * SLICE / 8000 / queues.len().max(1) as u64;
-        queues.retain(|_, queue| {
-            let mut left = share;
+        let weight = |(from, to): Link| {
+            let seed = (now / WEIGHT_NANOS) << 32 | (from << 16 | to) as u64;
+            Rng::with_seed(seed).u64(1..=self.unevenness)
+        };
+        let all: u64 = queues.keys().copied().map(weight).sum();
+        queues.retain(|link, queue| {
+            let mut left = self.megabits[site] * SLICE / 8000 * weight(*link) / all;
             while let Some((bytes, packet)) = queue.pop_front_if(|(bytes, _)| *bytes <= left) {
                 left -= bytes;
                 carried.push(packet);

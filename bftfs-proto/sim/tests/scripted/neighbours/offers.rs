@@ -1,0 +1,239 @@
+//! A large request reaches only some replicas, or they are told different things about it.
+
+use bftfs_fs::{LEVEL, Operation};
+use bftfs_proto::Digest;
+use bftfs_proto::auth::Signature;
+use bftfs_proto::engine::Input;
+use bftfs_proto::message::{Data, Message, OfferedRequest, Request};
+use bftfs_proto::types::{ClientId, ReplicaId};
+
+use super::rogue::{ALL, Rogue};
+use super::scene::*;
+use crate::net::End::{Machine, Mount};
+use crate::net::*;
+
+const LARGE: usize = 64 << 10;
+
+/// A cluster of this level, and a mount of client 1.
+fn cluster(level: u32) -> (Net, usize) {
+    let mut net = Net::at_level(4, level);
+    let mount = net.mount(1);
+    net.run(SECOND);
+    net.sent.clear();
+    (net, mount)
+}
+
+/// Submits a large request, whose answer is an error.
+fn submit(net: &mut Net, mount: usize) -> (u64, Digest) {
+    let ticket = net.submit(mount, write(bftfs_fs::ROOT, 0, LARGE));
+    (ticket, net.last_request(mount).digest(&net.cluster.id))
+}
+
+/// The milliseconds until a call has ended.
+#[track_caller]
+fn millis(net: &mut Net, ticket: u64) -> u64 {
+    let began = net.nanos;
+    assert!(net.wait(ticket).is_some(), "no answer{}", net.summary());
+    (net.nanos - began) / MILLI
+}
+
+fn is_copy(packet: &Packet) -> bool {
+    matches!(&packet.message, Message::Data(Data::Request(it)) if it.bytes() > LARGE)
+}
+
+fn copies(net: &Net) -> usize {
+    net.sent.iter().filter(|it| is_copy(it)).count()
+}
+
+/// Whether a packet takes a request from a mount to one of these replicas, or repeats one.
+fn brings(packet: &Packet, replicas: &[usize]) -> bool {
+    matches!(packet.message, Message::Request(_) | Message::Offer(..))
+        && replicas.iter().any(|at| packet.to == Machine(*at))
+}
+
+/// The requests that replica 1 was proposed, in order.
+fn proposed(net: &Net) -> Vec<Digest> {
+    let batches = net.sent.iter().filter_map(|it| match &it.message {
+        Message::PrePrepare(proposal) if it.to == Machine(1) => Some(&proposal.batch.requests),
+        _ => None,
+    });
+    batches.flatten().copied().collect()
+}
+
+pub(super) fn offers(client: u32, digests: &[Digest]) -> Message {
+    let offer =
+        |it: &Digest| OfferedRequest { client: ClientId(client), digest: *it, is_large: true };
+    Message::Offers(digests.iter().map(offer).collect())
+}
+
+fn views(net: &Net) -> u64 {
+    net.hosts[2].replica.view().0
+}
+
+#[test]
+fn a_request_that_all_have_is_proposed_at_once() {
+    let (net, mount) = &mut cluster(LEVEL);
+    let (ticket, _) = submit(net, *mount);
+    assert_eq!((millis(net, ticket), copies(net)), (0, 0));
+}
+
+#[test]
+fn a_replica_that_makes_no_offers_is_waited_for_once() {
+    let (net, mount) = &mut cluster(LEVEL);
+    net.hosts[3].runs = false;
+    let waits = [(); 3].map(|()| {
+        let (ticket, _) = submit(net, *mount);
+        millis(net, ticket)
+    });
+    assert_eq!(waits, [301, 0, 0]);
+}
+
+#[test]
+fn one_copy_is_fetched_if_a_replica_is_down_and_the_client_misses_another() {
+    for missed in [0, 2] {
+        let (net, mount) = &mut cluster(LEVEL);
+        net.hosts[3].runs = false;
+        (0..3).for_each(|at| net.step(at, Input::Silent(ReplicaId(3))));
+        net.lose(move |it| brings(it, &[missed]));
+        let (ticket, _) = submit(net, *mount);
+        assert!(millis(net, ticket) < 200);
+        assert_eq!((copies(net), views(net)), (1, 0));
+    }
+}
+
+#[test]
+fn a_request_that_a_faulty_backup_forwards_needs_offers_too() {
+    let scene = &mut Scene::new(true);
+    let request = Rogue::new(&mut scene.net).junk(&scene.net, LARGE);
+    scene.net.hosts[3].runs = false;
+    scene.net.say(Machine(3), Machine(0), Message::Data(Data::Request(request.clone())));
+    scene.net.run(3 * SECOND);
+    let offer = offers(USER, &[request.digest(&scene.net.cluster.id)]);
+    assert!(scene.net.sent.iter().any(|it| it.message == offer), "the setup");
+    assert!(!proposed(&scene.net).contains(&request.digest(&scene.net.cluster.id)));
+}
+
+#[test]
+fn a_restarted_primary_is_offered_the_request_again() {
+    let (net, mount) = &mut cluster(LEVEL);
+    net.hosts[0].runs = false;
+    let (ticket, _) = submit(net, *mount);
+    net.run(50 * MILLI);
+    net.lose(|it| brings(it, &[1]));
+    net.restart(1, key(1));
+    [2, 3].into_iter().for_each(|at| net.step(at, Input::Connected(ReplicaId(1), true)));
+    assert!(millis(net, ticket) < 5000);
+    assert_eq!((copies(net), views(net)), (1, 1));
+}
+
+#[test]
+fn the_offers_and_requests_of_one_client_displace_none_of_another() {
+    let scene = &mut Scene::new(true);
+    let (net, other) = (&mut scene.net, 2);
+    let mut rogue = Rogue::new(net);
+    assert_eq!(net.mount(2), other);
+    net.sent.clear();
+    for round in 0..8_u32 {
+        let digests = (0..256).map(|it| Digest::of(&(round << 8 | it).to_le_bytes()));
+        rogue.say(net, &ALL, &offers(USER, &digests.collect::<Vec<_>>()));
+    }
+    net.run(MILLI);
+    assert!(
+        !net.sent.iter().any(|it| matches!(it.message, Message::Offers(_))),
+        "none is passed on"
+    );
+    for _ in 0..200 {
+        let request = rogue.junk(net, 17 << 10);
+        rogue.send(net, &[1], &request);
+    }
+    let (ticket, _) = submit(net, other);
+    assert_eq!((millis(net, ticket), copies(net)), (0, 0));
+}
+
+#[test]
+fn a_primary_with_a_wrongly_signed_copy_fetches_another_and_stays() {
+    let scene = &mut Scene::new(true);
+    let net = &mut scene.net;
+    let mut rogue = Rogue::new(net);
+    let request = rogue.next(net, write(scene.log, 0, LARGE));
+    rogue.send(net, &[0], &Request { signature: Signature::NONE, ..request.clone() });
+    rogue.send(net, &[1, 2, 3], &request);
+    net.run(5 * SECOND);
+    assert!(proposed(net).contains(&request.digest(&net.cluster.id)));
+    assert_eq!((copies(net), views(net)), (1, 0));
+}
+
+#[test]
+fn a_copy_that_is_on_its_way_during_a_view_change_is_taken() {
+    let (net, mount) = &mut cluster(LEVEL);
+    net.hosts[3].runs = false;
+    (0..3).for_each(|at| net.step(at, Input::Silent(ReplicaId(3))));
+    net.rule(|it| match () {
+        () if brings(it, &[2]) => Fate::Lose,
+        () if is_copy(it) => Fate::Delay(500 * MILLI),
+        () => Fate::Pass,
+    });
+    let (ticket, _) = submit(net, *mount);
+    net.run(300 * MILLI);
+    (0..3).for_each(|at| net.step(at, Input::Rotate));
+    assert!(millis(net, ticket) < 400);
+    assert_eq!((copies(net), views(net)), (1, 1));
+}
+
+#[test]
+fn the_requests_of_a_session_keep_their_order_if_a_backup_offers_only_the_last() {
+    let (net, mount) = &mut cluster(LEVEL);
+    net.hosts[3].runs = false;
+    let digests = [(); 2].map(|()| submit(net, *mount).1);
+    net.run(MILLI);
+    net.say(Machine(3), Machine(0), offers(1, &digests[1..]));
+    net.run(SECOND);
+    assert_eq!(proposed(net), digests);
+}
+
+/// The milliseconds of a large call that only the primary gets, beside a replica without offers.
+fn beside_release_0_4_0(level: u32) -> Option<u64> {
+    let (net, mount) = &mut cluster(level);
+    (0..3).for_each(|at| net.step(at, Input::Connected(ReplicaId(3), false)));
+    net.lose(|it| {
+        brings(it, &[1, 2, 3]) || matches!(it.message, Message::Offers(_)) && it.concerns(3)
+    });
+    let (began, (ticket, _)) = (net.nanos, submit(net, *mount));
+    net.until(SECOND, |net| net.outcomes.contains_key(&ticket)).then(|| (net.nanos - began) / MILLI)
+}
+
+#[test]
+fn offers_are_not_waited_for_while_a_replica_of_0_4_0_may_be_correct() {
+    assert_eq!([beside_release_0_4_0(4), beside_release_0_4_0(5)], [Some(21), None]);
+}
+
+/// It says that it has the request, and never proposes it.
+#[test]
+fn a_primary_that_censors_large_requests_is_replaced() {
+    for is_offered in [true, false] {
+        let (net, mount) = &mut cluster(LEVEL);
+        net.lose(|it| brings(it, &[0]) || is_copy(it));
+        let (ticket, digest) = submit(net, *mount);
+        for to in (1..4).filter(|_| is_offered) {
+            net.say(Machine(0), Machine(to), offers(1, &[digest]));
+        }
+        let waited = millis(net, ticket);
+        assert!(waited < if is_offered { 1500 } else { 2500 }, "{waited}");
+        assert_eq!(views(net), 1);
+    }
+}
+
+#[test]
+fn a_request_that_one_replica_has_is_dropped_after_a_minute() {
+    let scene = &mut Scene::new(true);
+    let net = &mut scene.net;
+    let mut rogue = Rogue::new(net);
+    let request = rogue.next(net, write(scene.log, 0, LARGE));
+    rogue.send(net, &[1], &request);
+    let waiting = [59, 3].map(|seconds| {
+        net.run(seconds * SECOND);
+        net.hosts[1].replica.status().waiting
+    });
+    assert_eq!((waiting, views(net)), ([1, 0], 0));
+    let _ = (Operation::Null, Mount(0));
+}
