@@ -179,6 +179,12 @@ faults! {
     SilentTransfer = "silent-transfer", transfers_silently;
     /// The lease of a client is extended although it has not answered a recall.
     ExtendOwed = "extend-owed", extends_owed_leases;
+    /// A client is not charged for the time in which it has recalls open.
+    FreeRecalls = "free-recalls";
+    /// All clients have one room for their withheld answers.
+    PoolWithheld = "pool-withheld";
+    /// Both of these, with which one client can silence the cluster.
+    SilenceAll = "silence-all";
     /// What replicas said in a former epoch still counts.
     CountFormer = "count-former", counts_former_votes;
     /// Batches are ordered past the checkpoint with which other members take effect (concord-bft
@@ -295,6 +301,16 @@ impl Faults {
         } else {
             self.answers_changes_early()
         }
+    }
+
+    /// Whether open recalls cost their client nothing.
+    pub(super) fn charges_no_recalls(self) -> bool {
+        self.has(Fault::FreeRecalls) || self.has(Fault::SilenceAll)
+    }
+
+    /// Whether the withheld answers of other clients take the room of a client.
+    pub(super) fn pools_withheld(self) -> bool {
+        self.has(Fault::PoolWithheld) || self.has(Fault::SilenceAll)
     }
 
     /// Whether view changes report prepared batches that a later view disproves. Omitting those

@@ -59,7 +59,7 @@ impl<S: Service> Replica<S> {
         if promise.changed.len() > named_max {
             // An answer without a lease ends all promises, but the client need not wait for it.
             if self.faults.ends_leases_silently() {
-                self.promises.end(session, client, now);
+                self.promises.end(session, client);
             } else {
                 self.promises.recall_all_of(session, now);
             }
