@@ -178,6 +178,24 @@ tests:
           - exp_labels: {severity: warning, instance: c, job: bftfs-node}
             exp_annotations:
               summary: The replica at c left several views within ten minutes
+  # Client 7 keeps delaying others, in two ways. Client 8 has just been named.
+  - interval: 1m
+    input_series:
+      - series: bftfs_delay_seconds{instance="a", job="bftfs-node", client="7", cause="recalls"}
+        values: 9x5
+      - series: bftfs_delay_seconds{instance="a", job="bftfs-node", client="7", cause="fetches"}
+        values: 3x5
+      - series: bftfs_delay_seconds{instance="a", job="bftfs-node", client="8", cause="recalls"}
+        values: _x5 6
+    alert_rule_test:
+      - eval_time: 5m
+        alertname: BftfsClientDelaysOthers
+        exp_alerts:
+          - exp_labels: {severity: warning, instance: a, job: bftfs-node, client: "7"}
+            exp_annotations:
+              summary: >-
+                As the replica at a sees it, client 7 delays others. If other replicas agree,
+                `bftfs-node admin revoke 7` stops it
   # The storage of b fails, while that of a only stumbles. Inodes run short.
   - interval: 1m
     input_series:

@@ -92,6 +92,15 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: The replica at {{ $labels.instance }} left several views within ten minutes
+      - alert: BftfsClientDelaysOthers
+        # A bad link to one replica, or a faulty replica, can name a correct client.
+        expr: sum without (cause) (bftfs_delay_seconds) > 0
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: >-
+            As the replica at {{ $labels.instance }} sees it, client {{ $labels.client }} delays
+            others. If other replicas agree, `bftfs-node admin revoke {{ $labels.client }}` stops it
       - alert: BftfsDiskNearlyFull
         expr: bftfs_disk_free_bytes < 2 * bftfs_disk_needed_bytes
         labels: {severity: warning}

@@ -12,7 +12,7 @@ use bftfs_node_server::history::HistoryReport;
 use bftfs_node_server::ops::{Caught, Verdict, view_name};
 use bftfs_node_server::reservations::ReservationReport;
 use bftfs_ops::{OperatorCommand, ask};
-use bftfs_proto::replica::SlowPrimary;
+use bftfs_proto::replica::{DelayingClient, SlowPrimary};
 use bftfs_store::ColdReport;
 use comfy_table::{Table, presets};
 use serde::Deserialize;
@@ -65,6 +65,9 @@ struct Seen {
     /// Replicas up to 0.3.0 do not say.
     #[serde(default)]
     slow_primaries: Vec<SlowPrimary>,
+    /// Replicas up to 0.4.0 do not say.
+    #[serde(default)]
+    delaying_clients: Vec<DelayingClient>,
     #[serde(default)]
     organisations: Vec<Option<String>>,
     #[serde(default)]
@@ -161,6 +164,11 @@ impl Seen {
         line("suspicions", counts(&self.suspicions));
         for SlowPrimary { id, views, seconds_ago, .. } in &self.slow_primaries {
             line("slow views", format!("{views} under replica {id}, the last {seconds_ago} s ago"));
+        }
+        for DelayingClient { id, delay_ms, .. } in &self.delaying_clients {
+            let causes = delay_ms.iter().map(|(cause, millis)| format!("{cause} {millis} ms"));
+            let who = self.named(&format!("client {id}"));
+            line("delays", format!("by {who}: {}", or_none(&causes.collect::<Vec<_>>())));
         }
         let clients = self.connected.iter().filter(|who| who.starts_with("client"));
         line("connected", or_none(&clients.map(|who| self.named(who)).collect::<Vec<_>>()));

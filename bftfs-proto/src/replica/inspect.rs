@@ -14,6 +14,7 @@ use crate::message::{Checkpoint, Fetch, StateRoot, Succession};
 use crate::service::Service;
 use crate::types::{Object, Seq, View, Wall};
 
+use super::delays::DelayingClient;
 use super::peers::PeerStatus;
 use super::promises::PromiseStatus;
 use super::state::Savepoint;
@@ -70,6 +71,8 @@ pub struct ReplicaStatus {
     pub view_timeout_ms: u64,
     /// The primaries under which calls were slow since its start.
     pub slow_primaries: Vec<SlowPrimary>,
+    /// The clients that have made others wait lately.
+    pub delaying_clients: Vec<DelayingClient>,
 }
 
 /// A primary whose views ended after long waits.
@@ -169,6 +172,7 @@ impl<S: Service> Replica<S> {
             peers: self.peers.status(),
             view_timeout_ms: self.standing().timeout / 1_000_000,
             slow_primaries: slow.collect(),
+            delaying_clients: self.delays.status(self.now.mono),
         }
     }
 

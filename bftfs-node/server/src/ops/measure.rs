@@ -95,6 +95,13 @@ pub(super) fn peers(report: &StatusReport, metrics: &mut Metrics) {
     }
     let clients = report.connected.iter().filter(|who| who.starts_with("client")).count();
     metrics.gauge("clients_connected", "Connected clients", &[], number(clients as u64));
+    for client in &report.replica.delaying_clients {
+        let help = "For how long a client that `status` names has delayed others in two minutes";
+        for (cause, millis) in &client.delay_ms {
+            let labels = [("client", &*client.id.to_string()), ("cause", cause)];
+            metrics.gauge("delay_seconds", help, &labels, number(*millis) / 1000.0);
+        }
+    }
     for peer in &report.replica.peers {
         let (name, said) = (format!("replica {}", peer.id), number(peer.last_executed));
         metrics.gauge("peer_sequence", "The last batch it executed", &[("peer", &name)], said);

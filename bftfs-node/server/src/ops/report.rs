@@ -11,7 +11,7 @@ use bftfs_net::Links;
 use bftfs_net::counters::CounterReport;
 use bftfs_proto::config::{CHECKPOINT_INTERVAL_SEQS, quorum};
 use bftfs_proto::replica::ReplicaStatus;
-use bftfs_proto::types::{Principal, ReplicaId, Wall};
+use bftfs_proto::types::{ClientId, Principal, ReplicaId, Wall};
 use bftfs_state::Tree;
 use bftfs_store::StoreReport;
 use rustix::time::{ClockId, clock_gettime};
@@ -105,6 +105,8 @@ pub(crate) struct Agreed {
     disks: Vec<DiskSpace>,
     /// The names of the clients, by "client 1" and so on.
     names: BTreeMap<String, String>,
+    #[serde(skip)]
+    revoked: BTreeSet<ClientId>,
     pub(super) capacity: Capacity,
     /// Requests of administrators that wait for others.
     waiting_approvals: usize,
@@ -124,6 +126,7 @@ impl Agreed {
         let ids = || (0..).map(ReplicaId).take(links.replicas());
         let named = registry::clients(tree).filter(|(_, client)| !client.name.is_empty());
         names.extend(named.map(|(id, client)| (Principal::Client(id).to_string(), client.name)));
+        let revoked = registry::clients(tree).filter(|(_, client)| client.rule.is_none());
         let history = history(tree);
         let name_of = |id| names.get(&Principal::Client(id).to_string()).cloned();
         Self {
@@ -132,6 +135,7 @@ impl Agreed {
             organisations: ids().map(|id| organisations.of(id, tree)).collect(),
             disks: ids().map(|id| reported_disk(tree, id)).collect(),
             names,
+            revoked: revoked.map(|(id, _)| id).collect(),
             capacity: agreed_capacity(tree),
             waiting_approvals: approvals::waiting(tree, now),
             history: HistoryReport::new(&history, now),
@@ -161,6 +165,9 @@ impl StatusReport {
     /// Judges whether the replica takes part in the agreement, and how the cluster is.
     pub(crate) fn judged(mut self) -> Self {
         self.unready = self.why_unready();
+        self.replica.delaying_clients.retain(|it| !self.agreed.revoked.contains(&ClientId(it.id)));
+        let name_of = |id| self.agreed.names.get(&Principal::Client(ClientId(id)).to_string());
+        let delaying = self.replica.delaying_clients.iter();
         let seat = |(id, disk): (u32, &DiskSpace)| {
             let disk = if id == self.replica.id { self.disk.space } else { *disk };
             Seat { trouble: self.trouble_of(id), disk }
@@ -176,6 +183,7 @@ impl StatusReport {
             heard: self.heard(),
             faulty_clients: faulty.cloned().collect(),
             slow_primaries: self.replica.slow_primaries.clone(),
+            delaying_clients: delaying.map(|it| (it.id, name_of(it.id).cloned())).collect(),
             lacks_recovery_bounds: self.replica.listening == Some(None) && self.hears_quorum(),
             stall: self.stall.as_ref().map(Stall::describe),
             damaged_blocks: self.store.contents.damaged,

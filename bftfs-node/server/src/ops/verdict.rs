@@ -2,6 +2,7 @@
 //! done? The command `status`, the page and the metrics all show this one answer.
 
 use bftfs_fs::DiskSpace;
+use bftfs_net::input::printable;
 use bftfs_proto::config::quorum;
 use bftfs_proto::replica::SlowPrimary;
 use serde::{Deserialize, Serialize};
@@ -67,6 +68,8 @@ pub(crate) struct Facts {
     pub(crate) heard: usize,
     pub(crate) faulty_clients: Vec<String>,
     pub(crate) slow_primaries: Vec<SlowPrimary>,
+    /// The ids of the clients that make others wait here, with their names.
+    pub(crate) delaying_clients: Vec<(u32, Option<String>)>,
     /// This replica recovers without its state, and does not know yet from when it may vote.
     pub(crate) lacks_recovery_bounds: bool,
     /// What execution waits for.
@@ -195,7 +198,16 @@ impl Facts {
         let low = self.low_reservations.iter().map(|whose| {
             format!("the reservation of {whose} is low: renew it with `bftfs-node admin reserve`")
         });
-        let warnings = disks.chain(late).chain(low).chain(others.into_iter().flatten());
+        let delaying = self.delaying_clients.iter().map(|(id, name)| {
+            let name = name.as_ref().map(|name| format!(" ({})", printable(name)));
+            format!(
+                "client {id}{} delays others here: check its machine and its links. If other \
+                 replicas name it too, `bftfs-node admin revoke {id}` stops it",
+                name.unwrap_or_default()
+            )
+        });
+        let warnings = delaying.chain(disks).chain(late).chain(low);
+        let warnings = warnings.chain(others.into_iter().flatten());
         troubles.chain(clients).chain(warnings.map(|text| (Health::Warning, text))).collect()
     }
 }
@@ -281,6 +293,16 @@ mod tests {
         };
         assert!(advice([1, 3], 60).starts_with("calls were slow in 3 views of replica 1:"));
         assert_eq!([advice([8, 9], 60), advice([1, 3], 3600)], ["", ""]);
+    }
+
+    #[test]
+    fn a_client_that_delays_others_is_a_warning_with_the_command_that_revokes_it() {
+        let delaying_clients = vec![(7, Some("carol".into()))];
+        let Verdict { health, advice, .. } =
+            Facts { delaying_clients, ..cluster(4, &[]) }.verdict();
+        let expected = "client 7 (carol) delays others here: check its machine and its links. If \
+            other replicas name it too, `bftfs-node admin revoke 7` stops it";
+        assert_eq!((health, advice), (Health::Warning, vec![expected.to_owned()]));
     }
 
     #[test]

@@ -192,3 +192,23 @@ fn a_client_that_fills_the_withheld_replies_can_be_revoked() {
         is_revoked(&it.scene.net)
     });
 }
+
+#[test]
+fn a_client_that_is_late_again_and_again_is_named_until_it_stops() {
+    let it = &mut Withholder::new(1);
+    let named = |it: &Withholder, at: usize| {
+        let all = it.scene.net.hosts[at].replica.status().delaying_clients.into_iter();
+        all.map(|client| (client.id, client.delay_ms.into_keys().collect())).collect::<Vec<_>>()
+    };
+    for _ in 0..4 {
+        assert_eq!(named(it, 2), []);
+        it.overlap(false);
+        it.acknowledge(0, it.scene.recalls);
+        // It waits until it has evened out.
+        it.scene.net.run(14 * SECOND);
+    }
+    let expected = [(USER, vec!["recalls".to_owned()])];
+    assert!(named(it, 2) == expected && named(it, 3) == expected && named(it, 0).is_empty());
+    it.scene.net.run(60 * SECOND);
+    assert_eq!(named(it, 2), []);
+}
