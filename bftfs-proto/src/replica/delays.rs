@@ -29,9 +29,9 @@ const _: () = assert!(NAMED_NANOS > 2 * PERIOD_NANOS_MAX, "one moment may lie in
 pub(super) enum Cause {
     /// It is late to acknowledge a recall, while their replies are withheld.
     Recalls,
-    /// Its request was proposed before it was here, and had to be fetched.
+    /// A batch was late while a backup had to fetch its request.
     Fetches,
-    /// Its request was ordered late, which counted against the primary.
+    /// Its requests were late under several primaries, and views ended for that.
     LateRequests,
 }
 

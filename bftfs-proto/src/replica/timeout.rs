@@ -95,16 +95,19 @@ impl ViewTimeout {
         (self.nanos / 2).max(VIEW_TIMEOUT_NANOS)
     }
 
-    /// The view of this primary has ended with a long wait.
-    pub(super) fn on_slow_view(&mut self, primary: ReplicaId, weak: usize, now: Mono) {
+    /// The view of this primary has ended with a long wait. Returns whether one of a correct primary
+    /// has, too.
+    pub(super) fn on_slow_view(&mut self, primary: ReplicaId, weak: usize, now: Mono) -> bool {
         self.slow.retain(|(id, ended)| *id != primary && now < ended.after(COUNTED_NANOS));
         self.slow.push_back((primary, now));
-        if self.slow.len() >= weak {
+        let doubles = self.slow.len() >= weak;
+        if doubles {
             // Faulty primaries must not use one slow view of a correct one again and again.
             self.slow.pop_front();
             (self.nanos, self.changed_at) = ((2 * self.nanos).min(VIEW_TIMEOUT_NANOS_MAX), now);
         }
         (self.tardy_at, self.prompt_requests) = (now, 0);
+        doubles
     }
 
     /// A view has ended. It `was_calm` if no wait was long even for the shortest timeout.
@@ -147,7 +150,9 @@ mod tests {
     /// The timeout after slow views of these primaries, in a cluster of seven.
     fn after(primaries: &[u32]) -> ViewTimeout {
         let mut timeout = ViewTimeout::starting_at(Mono(0));
-        (0..).zip(primaries).for_each(|(at, id)| timeout.on_slow_view(ReplicaId(*id), 3, Mono(at)));
+        for (at, id) in (0..).zip(primaries) {
+            timeout.on_slow_view(ReplicaId(*id), 3, Mono(at));
+        }
         timeout
     }
 

@@ -11,21 +11,6 @@ use super::sites::Sites;
 use crate::net::End::Machine;
 use crate::net::*;
 
-/// Asserts the logger's longest call, that the view timeout stayed, and that a revocation runs
-/// within 10 s while `attack` goes on.
-#[track_caller]
-fn judge(scene: &mut Scene, longest: u64, mut attack: impl FnMut(&mut Scene)) {
-    let figures = scene.figures();
-    println!("{figures:?}");
-    assert!(figures.longest < longest && figures.highest_timeout == 500, "{figures:?}");
-    let began = scene.net.nanos;
-    scene.net.submit(ADMIN, REVOKE);
-    while !is_revoked(&scene.net) {
-        assert!(scene.net.nanos < began + 10 * SECOND, "not revoked{}", scene.net.summary());
-        attack(scene);
-    }
-}
-
 /// The mount of an administrator.
 const ADMIN: usize = 1;
 
@@ -36,14 +21,30 @@ fn scene() -> (Scene, Rogue) {
     (scene, rogue)
 }
 
-/// Runs `attack` again and again for so many seconds, and then judges.
+/// Runs `attack` again and again. After so many seconds, asserts the logger's longest call, that
+/// the view timeout has stayed, and that a revocation takes under 10 s. Returns the causes for which
+/// replica 2 has named the client before that.
 #[track_caller]
-fn endure(scene: &mut Scene, seconds: u64, longest: u64, mut attack: impl FnMut(&mut Scene)) {
+fn endure(
+    scene: &mut Scene,
+    seconds: u64,
+    longest: u64,
+    mut attack: impl FnMut(&mut Scene),
+) -> Vec<String> {
     let end = scene.net.nanos + seconds * SECOND;
     while scene.net.nanos < end {
         attack(scene);
     }
-    judge(scene, longest, attack);
+    let (figures, named) = (scene.figures(), scene.net.hosts[2].replica.status().delaying_clients);
+    assert!(figures.longest < longest && figures.highest_timeout == 500, "{figures:?}");
+    assert!(named.iter().all(|client| client.id == USER), "{named:?}");
+    let began = scene.net.nanos;
+    scene.net.submit(ADMIN, REVOKE);
+    while !is_revoked(&scene.net) {
+        assert!(scene.net.nanos < began + 10 * SECOND, "not revoked{}", scene.net.summary());
+        attack(scene);
+    }
+    named.into_iter().flat_map(|client| client.delay_ms.into_keys()).collect()
 }
 
 /// Replica 1 begins its views just in time, and proposes nothing.
@@ -83,7 +84,7 @@ pub(crate) fn own_late_requests(stalls: bool, pause: u64) {
     } else {
         |_| false
     };
-    endure(&mut scene, 60, 5000, |scene| {
+    let causes = endure(&mut scene, 60, 5000, |scene| {
         let primary = primary(&scene.net);
         let backups: Vec<usize> = ALL.into_iter().filter(|at| *at != primary).collect();
         for slot in 0..40 {
@@ -93,6 +94,7 @@ pub(crate) fn own_late_requests(stalls: bool, pause: u64) {
         scene.run(4 * SECOND);
     });
     assert!(scene.net.hosts[2].replica.view().0 > 1, "the setup");
+    assert!(stalls || causes == ["late_requests"], "{causes:?}");
 }
 
 #[test]
@@ -164,14 +166,14 @@ fn an_offer_without_a_vote_costs_the_transfer_of_the_batches_in_flight() {
     let (mut scene, mut rogue) = scene();
     scene.spread(Sites::new(20, 20), &[2, 3, 1]);
     scene.net.hosts[1].runs = false;
-    endure(&mut scene, 40, 3000, |scene| {
+    let causes = endure(&mut scene, 40, 3000, |scene| {
         for _ in 0..4 {
-            let (net, request) = (&mut scene.net, &mut None);
-            let request = request.insert(rogue.junk(net, 1 << 20));
-            rogue.send(net, &[0, 2], request);
+            let (request, net) = (rogue.junk(&scene.net, 1 << 20), &mut scene.net);
+            rogue.send(net, &[0, 2], &request);
             let offer = offers(USER, &[request.digest(&net.cluster.id)]);
             ALL.into_iter().for_each(|to| net.say(Machine(1), Machine(to), offer.clone()));
         }
         scene.run(2 * SECOND);
     });
+    assert_eq!(causes, ["fetches"]);
 }

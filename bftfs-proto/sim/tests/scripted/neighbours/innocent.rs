@@ -29,8 +29,7 @@ pub(crate) fn copies(sites: Sites, homes: &[usize], seconds: u64) {
     }
     let (figures, copied) = (scene.figures(), scene.copied_bytes() >> 20);
     let all = format!("{figures:?}, {begun} MiB written, {copied} MiB between replicas");
-    println!("{all}");
-    assert!(figures.longest < 500 && figures.views == 0, "{all}");
+    assert!(figures.median < 250 && figures.longest < 500 && figures.views == 0, "{all}");
     // An uplink carries each byte three or four times.
     assert!(
         2 * copied <= begun && begun >= homes.len() as u64 * seconds * megabits / 8 / 5,

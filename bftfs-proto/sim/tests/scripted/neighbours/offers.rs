@@ -1,6 +1,6 @@
 //! A large request reaches only some replicas, or they are told different things about it.
 
-use bftfs_fs::{LEVEL, Operation};
+use bftfs_fs::LEVEL;
 use bftfs_proto::Digest;
 use bftfs_proto::auth::Signature;
 use bftfs_proto::engine::Input;
@@ -9,7 +9,7 @@ use bftfs_proto::types::{ClientId, ReplicaId};
 
 use super::rogue::{ALL, Rogue};
 use super::scene::*;
-use crate::net::End::{Machine, Mount};
+use crate::net::End::Machine;
 use crate::net::*;
 
 const LARGE: usize = 64 << 10;
@@ -85,7 +85,7 @@ fn a_replica_that_makes_no_offers_is_waited_for_once() {
         let (ticket, _) = submit(net, *mount);
         millis(net, ticket)
     });
-    assert_eq!(waits, [301, 0, 0]);
+    assert_eq!(waits, [300, 0, 0]);
 }
 
 #[test]
@@ -104,7 +104,7 @@ fn one_copy_is_fetched_if_a_replica_is_down_and_the_client_misses_another() {
 #[test]
 fn a_request_that_a_faulty_backup_forwards_needs_offers_too() {
     let scene = &mut Scene::new(true);
-    let request = Rogue::new(&mut scene.net).junk(&scene.net, LARGE);
+    let request = Rogue::new(&mut scene.net).next(&scene.net, write(scene.log, 0, LARGE));
     scene.net.hosts[3].runs = false;
     scene.net.say(Machine(3), Machine(0), Message::Data(Data::Request(request.clone())));
     scene.net.run(3 * SECOND);
@@ -121,8 +121,9 @@ fn a_restarted_primary_is_offered_the_request_again() {
     net.run(50 * MILLI);
     net.lose(|it| brings(it, &[1]));
     net.restart(1, key(1));
+    (1..4).for_each(|at| net.step(at, Input::Silent(ReplicaId(0))));
     [2, 3].into_iter().for_each(|at| net.step(at, Input::Connected(ReplicaId(1), true)));
-    assert!(millis(net, ticket) < 5000);
+    assert!(millis(net, ticket) < 3000);
     assert_eq!((copies(net), views(net)), (1, 1));
 }
 
@@ -204,7 +205,7 @@ fn beside_release_0_4_0(level: u32) -> Option<u64> {
 
 #[test]
 fn offers_are_not_waited_for_while_a_replica_of_0_4_0_may_be_correct() {
-    assert_eq!([beside_release_0_4_0(4), beside_release_0_4_0(5)], [Some(21), None]);
+    assert_eq!([beside_release_0_4_0(4), beside_release_0_4_0(5)], [Some(20), None]);
 }
 
 /// It says that it has the request, and never proposes it.
@@ -235,5 +236,4 @@ fn a_request_that_one_replica_has_is_dropped_after_a_minute() {
         net.hosts[1].replica.status().waiting
     });
     assert_eq!((waiting, views(net)), ([1, 0], 0));
-    let _ = (Operation::Null, Mount(0));
 }
