@@ -32,8 +32,9 @@ pub struct Context {
 pub struct Keys<'a> {
     /// The keys with which the cluster was made, by replica. The same on all replicas.
     pub founders: &'a [PublicKey],
-    /// The operation appends each client that it gives another key, with that key if the state
-    /// has it. The core then closes the client's sessions.
+    /// The operation appends each client that it gives another key, or that enters or leaves
+    /// [`Service::revoked`], with its key if the state has it. The core then closes the client's
+    /// sessions.
     pub changed: Vec<(ClientId, Option<PublicKey>)>,
 }
 
@@ -141,8 +142,8 @@ pub trait Service: Caching {
     );
 
     /// Selects the keys whose values a replica [keeps in memory](Tree::keep_in_memory). They must
-    /// include all that [`Self::members`] and [`Self::level`] read: only an operation can wait for
-    /// a damaged value to be repaired.
+    /// include all that [`Self::members`], [`Self::revoked`] and [`Self::level`] read: only an
+    /// operation can wait for a damaged value to be repaired.
     fn resident(&self) -> fn(&[u8]) -> bool {
         |_| false
     }
@@ -151,6 +152,12 @@ pub trait Service: Caching {
     /// administrators has no such changes.
     fn members(&self, _state: &Tree, _known: u64) -> Option<Members> {
         None
+    }
+
+    /// The clients whose signatures are not valid, whatever their keys. An operation that changes
+    /// this tells of it in [`Keys::changed`].
+    fn revoked(&self, _state: &Tree) -> Vec<ClientId> {
+        Vec::new()
     }
 
     /// The agreed [level](crate::level) of a state. It never becomes lower. Reading it must leave

@@ -139,8 +139,12 @@ impl Service for FileSystem {
             let operation = &admitted.call.operation;
             replicas::check_founders(state, operation, keys.founders)?;
             let before = registry::key_before(state, operation);
+            let may_rise = registry::may_end_revoked_keys(state, operation);
             let outcome = execute(state, &circumstances, admitted, nudges);
             keys.changed.extend(before.and_then(|before| registry::new_key(state, before)));
+            if may_rise {
+                keys.changed.extend(registry::revoked(state));
+            }
             outcome
         });
         if outcome == Err(Errno::EBUSY) {
@@ -201,6 +205,10 @@ impl Service for FileSystem {
 
     fn members(&self, state: &Tree, known: u64) -> Option<Members> {
         replicas::members(state, known)
+    }
+
+    fn revoked(&self, state: &Tree) -> Vec<ClientId> {
+        registry::revoked(state).into_iter().map(|(id, _)| id).collect()
     }
 
     fn level(&self, state: &Tree) -> u32 {

@@ -159,6 +159,10 @@ impl<S: Service> Service for Marked<S> {
         self.0.members(state, known)
     }
 
+    fn revoked(&self, state: &Tree) -> Vec<ClientId> {
+        self.0.revoked(state)
+    }
+
     fn level(&self, state: &Tree) -> u32 {
         self.0.level(state)
     }

@@ -38,6 +38,7 @@ features! {
     4 ParkedRequests "A request that lacks blocks waits unordered, and its client may cancel it.",
     4 SeveralRequests "An administrator has several requests, and learns why one has ended.",
     5 Offers "A replica that connects with a wire version without offers is faulty.",
+    5 RevokedKeys "A revocation ends the client's sessions and its key, from a barrier on.",
     // Delegations.
     2 Budgets "A log has a budget, and a refused change ends the delegations of its session.",
     2 RoomRecalls "Holders return the room that is set aside for them when others need it.",

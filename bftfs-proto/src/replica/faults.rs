@@ -210,6 +210,8 @@ faults! {
     BuryRequests = "bury-requests", buries_requests;
     /// A session may be opened with any number, which stays used when the key changes.
     AnyOpening = "any-opening";
+    /// A revoked client keeps its sessions and its key, so that a replica can speak for it.
+    KeepRevoked = "keep-revoked", keeps_revoked;
     /// An undecided batch owes the answers to requests that it only repeats.
     OweRepeated = "owe-repeated", owes_repeated;
     /// Only its version tells on which undecided batch a fast read depends.

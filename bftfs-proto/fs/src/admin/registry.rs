@@ -60,21 +60,49 @@ pub fn client(tree: &Tree, id: ClientId) -> Option<RegisteredClient> {
 /// A client, and its key unless only the cluster file has that.
 type ClientKey = (ClientId, Option<PublicKey>);
 
-/// From level 2 on, the client to which this operation may give another key.
-pub(crate) fn key_before(tree: &Tree, operation: &Operation) -> Option<ClientKey> {
-    let &Operation::SetClient { client: id, .. } = operation else { return None };
-    has(tree, Feature::ClientChanges).then(|| (id, client(tree, id).and_then(|client| client.key)))
+/// The client whose key this operation may change, with the key and whether it is revoked.
+pub(crate) fn key_before(tree: &Tree, operation: &Operation) -> Option<(ClientKey, bool)> {
+    let (id, feature) = if let &Operation::SetClient { client: id, .. } = operation {
+        (id, Feature::ClientChanges)
+    } else if let &Operation::RevokeClient { client: id } = operation {
+        (id, Feature::RevokedKeys)
+    } else {
+        return None;
+    };
+    has(tree, feature).then(|| {
+        client(tree, id).map_or(((id, None), false), |old| ((id, old.key), old.rule.is_none()))
+    })
 }
 
-/// The client with its present key, if it had another one, whether or not it has access.
+/// The client with its present key, if it had another one, whether or not it has access. From
+/// level 5 on, also if it has lost its access or got it back.
 ///
 /// Replicas may differ about what the cluster file says, so the first key in a record may be the
 /// one that its mounts are using. It counts as new only for an administrator: a late request under
 /// the former key would be an approval.
-pub(crate) fn new_key(tree: &Tree, (id, before): ClientKey) -> Option<ClientKey> {
+pub(crate) fn new_key(
+    tree: &Tree,
+    ((id, before), was_revoked): (ClientKey, bool),
+) -> Option<ClientKey> {
     let client = client(tree, id)?;
     let is_new = client.key != before && (before.is_some() || client.is_admin());
-    is_new.then_some((id, client.key))
+    let has_turned = client.rule.is_none() != was_revoked && has(tree, Feature::RevokedKeys);
+    (is_new || has_turned).then_some((id, client.key))
+}
+
+/// The clients whose keys have ended with their access. There are none below level 5.
+pub(crate) fn revoked(tree: &Tree) -> Vec<ClientKey> {
+    if !has(tree, Feature::RevokedKeys) {
+        return Vec::new();
+    }
+    let revoked = || clients(tree).filter(|(_, client)| client.rule.is_none());
+    tree.uncounted(|| revoked().map(|(id, client)| (id, client.key)).collect())
+}
+
+/// Whether this operation may bring level 5, which ends the keys of those who were revoked before.
+pub(crate) fn may_end_revoked_keys(tree: &Tree, operation: &Operation) -> bool {
+    matches!(operation, Operation::ReportLevel { .. } | Operation::RaiseLevel { .. })
+        && !has(tree, Feature::RevokedKeys)
 }
 
 /// Decodes a record and notes its version.

@@ -5,6 +5,7 @@ use std::panic::catch_unwind;
 
 use bftfs_proto::replica::Fault;
 
+use super::neighbours::revoked;
 use super::net::FAULT;
 use super::{answers, decisions, members, own_requests, primary, reads, successors, vouching};
 
@@ -47,6 +48,12 @@ fn a_buried_request_is_not_answered() {
 fn the_highest_opening_leaves_a_successor_no_session() {
     let scene = successors::a_faulty_replica_leaves_its_successor_numbers_for_sessions;
     fails_with(Fault::AnyOpening, scene, "left: Some(R3)");
+}
+
+#[test]
+fn a_revoked_client_lives_on_through_one_replica() {
+    let scene = revoked::a_backup_does_not_keep_the_lock_of_a_revoked_client;
+    fails_with(Fault::KeepRevoked, scene, "EAGAIN");
 }
 
 #[test]

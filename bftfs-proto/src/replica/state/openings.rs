@@ -96,9 +96,13 @@ impl<S: Service> State<S> {
         session_in(at.map_or(&self.sessions, |at| &at.sessions), *id).is_some()
     }
 
-    /// An operation gave a client another key. The client opens no session in the batches that a
-    /// primary may have proposed before it executed this one.
+    /// An operation gave a client another key, revoked it, or admitted it again. The client opens
+    /// no session in the batches that a primary may have proposed before it executed this one.
     pub(super) fn give_key(&mut self, new @ (client, key): NewKey, time: Wall) {
+        #[cfg(feature = "faults")]
+        if self.keeps_revoked && self.service.revoked(&self.tree).contains(&client) {
+            return;
+        }
         self.end_key(client, time);
         let barrier = Barrier { seq: Seq(self.executed.0 + PIPELINE_BATCHES), key };
         self.sessions.insert(&barrier_key(client), codec::encode(&barrier));
