@@ -260,9 +260,11 @@ fn a_revocation_that_is_undone_ends_nothing() {
     liar.leave(net, BACKUPS, 1, &[]);
     net.call(mount, mkdir(ROOT, "a")).unwrap();
     assert_eq!(net.users[mount].host.client.session(), session);
-    let second = net.mount(USER);
-    net.call(second, mkdir(ROOT, "b")).unwrap();
-    assert_eq!(net.hosts[3].replica.view(), View(1));
+    net.run(50 * MILLI);
+    let held = net.hosts[3].replica.sizes().bodies;
+    net.say(Mount(mount), Machine(3), Message::Request(opening(net, 10)));
+    net.run(MILLI);
+    assert_eq!(net.hosts[3].replica.sizes().bodies, held + 1, "it refuses the client");
 }
 
 #[test]
