@@ -272,9 +272,13 @@ fn a_revoked_client_gets_its_last_rule_from_the_log() {
     let cluster = Cluster::start(1);
     mkdir(&cluster.client("alice"), "hers").unwrap();
     let restore = ["set", "alice", "--as-before"];
+    let first = listed(&cluster, "alice")["rule"].clone();
     assert!(refused(&cluster, "admin", &restore).contains("is not revoked"));
     done(&cluster, &["revoke", "alice"]);
-    assert!(refused(&cluster, "admin", &restore).contains("has no rule of \"alice\""));
+    // Only the cluster file has her key, and has given her a rule.
+    done(&cluster, &restore);
+    assert_eq!(listed(&cluster, "alice")["rule"], first);
+    mkdir(&cluster.client("alice"), "again").unwrap();
     done(&cluster, &["guard"]);
     let whole = "set alice --read-write --subtree /hers --uids 7 --gids any --squash none";
     done(&cluster, &whole.split(' ').collect::<Vec<_>>());
@@ -283,6 +287,14 @@ fn a_revoked_client_gets_its_last_rule_from_the_log() {
     done(&cluster, &["revoke", "alice"]);
     done(&cluster, &restore);
     assert_eq!(listed(&cluster, "alice"), before);
+}
+
+#[test]
+fn without_a_log_no_rule_of_a_revoked_client_is_guessed() {
+    let cluster = Cluster::start_three_at_level_1();
+    done(&cluster, &["revoke", "alice"]);
+    let said = refused(&cluster, "admin", &["set", "alice", "--as-before"]);
+    assert!(said.contains("has no rule of \"alice\""), "{said}");
 }
 
 #[test]

@@ -55,8 +55,8 @@ pub(super) struct Set {
     /// Write the client's cluster file to this new file
     #[arg(long)]
     out: Option<PathBuf>,
-    /// Give a revoked client the last rule that it has in `admin log`. Other options change
-    /// that rule
+    /// Give a revoked client the last rule that it has in `admin log`, or that of the cluster
+    /// file if it never had another. Other options change that rule
     #[arg(long)]
     as_before: bool,
     #[command(flatten)]

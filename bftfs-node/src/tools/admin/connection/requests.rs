@@ -6,7 +6,8 @@ use anyhow::bail;
 use bftfs_fs::approvals::Ending;
 use bftfs_fs::history::HistoryQuestion;
 use bftfs_fs::{
-    AdminLogEntry, AdminRequest, Errno, Operation, Response, Rule, Time, approved_level,
+    AdminLogEntry, AdminRequest, Errno, Operation, RegisteredClient, Response, Rule, Time,
+    approved_level,
 };
 use bftfs_net::Clock;
 use bftfs_proto::auth::PublicKey;
@@ -174,12 +175,21 @@ impl Session {
         Ok(self.read_log(u64::MAX)?.is_some_and(|(guarded, _)| guarded))
     }
 
-    /// The last rule that the log has of a client.
+    /// The last rule that the log has of a client, or else that of the cluster file, if the log
+    /// shows that the client had no other when it was revoked.
     pub(crate) fn logged_rule(&self, id: ClientId) -> anyhow::Result<Option<Rule>> {
         let (_, entries) = self.read_log(0)?.unwrap_or_default();
-        Ok(entries.into_iter().rev().find_map(|entry| {
-            let Operation::SetClient { client, record } = entry.change else { return None };
-            record.rule.filter(|_| client == id)
-        }))
+        let mut records = entries.iter().rev().filter_map(|entry| {
+            let Operation::SetClient { client, record } = &entry.change else { return None };
+            (*client == id).then_some(record)
+        });
+        let logged = records.clone().find_map(|record| record.rule.clone());
+        // Every command that gives a client a rule also records its name.
+        let was_never_set = records.any(|record| *record == RegisteredClient::default());
+        let listed = self.file.clients.get(&id).filter(|_| was_never_set).map(|member| {
+            let (admin, read_only) = (member.admin, self.file.is_joint());
+            Rule { admin, read_only, ..Rule::default() }
+        });
+        Ok(logged.or(listed))
     }
 }
