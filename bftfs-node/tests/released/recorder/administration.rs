@@ -61,7 +61,7 @@ pub(super) fn rules(s: &mut Script) {
     ];
     s.all(admin, changes);
     s.all(free, [revoke(3), Operation::ListClients { after: None }]);
-    s.all(revoked, [Operation::Null, Operation::Statfs]);
+    s.attempt(revoked, Operation::Statfs);
     s.all(confined, [Operation::Getattr { ino: ROOT }, list(ROOT, true), write(inside, 0, 9)]);
     s.all(confined, [read(outside, 0, 1), lookup(ROOT, "outside"), mkdir(ROOT, "below")]);
     s.all(confined, [Operation::Subscribe { seen: 0 }]);

@@ -114,7 +114,11 @@ pub(super) fn rules(s: &mut Script) {
     s.all(holder, [Operation::Holds { ino: top }, s.log(0, &calls[..1], &[])]);
     s.all(admin, [revoke(3)]);
     s.all(admin, set(103, false));
-    s.all(holder, [s.log(1, &calls[1..], &[]), mkdir_delegated(ROOT, "keyed")]);
+    // From level 5 on, its session has ended, and a new one waits for the barrier.
+    s.attempt(holder, s.log(1, &calls[1..], &[]));
+    s.idle(PIPELINE_BATCHES, 1000);
+    let holder = s.open(3);
+    s.all(holder, [mkdir_delegated(ROOT, "keyed")]);
     // Sessions end with their key, and new ones wait until no request with it is under way.
     s.all(admin, set(113, false));
     s.close(holder);

@@ -225,6 +225,14 @@ impl Script {
         operations.into_iter().for_each(|operation| drop(self.call(who, operation)));
     }
 
+    /// Sends an operation in both ways, in a session that may have ended.
+    pub(super) fn attempt(&mut self, who: Actor, operation: Operation) {
+        let call = who.encode(operation);
+        self.read(who, &call);
+        let request = self.request(who, &call);
+        self.batch(vec![request]);
+    }
+
     /// Fails the recording at its end, unless this holds of what was found.
     #[track_caller]
     pub(super) fn expect(&mut self, holds: bool, found: &dyn Debug) {

@@ -137,7 +137,7 @@ fn a_backup_holds_up_no_logger_with_the_key_of_a_revoked_client() {
         }
         scene.run(SECOND / 4);
     }
-    let figures = scene.figures("a backup forwards large requests");
+    let figures = scene.figures();
     assert!(figures.longest < 200 && figures.views == 0, "{figures:?}");
     assert_eq!(scene.net.hosts[2].replica.sessions_opened(), opened);
 }

@@ -110,7 +110,7 @@ impl Withholder {
 
     /// The logger's median is that of an idle cluster, and no call took longer than a recall can.
     fn spares_the_logger(&mut self) -> bool {
-        let figures = self.scene.figures("withholding");
+        let figures = self.scene.figures();
         figures.median < 150 && figures.longest < 3000
     }
 }
