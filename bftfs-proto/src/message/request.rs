@@ -226,7 +226,8 @@ pub struct Reply {
     pub promise: Promise,
 }
 
-/// COMPLAINT: a client has a replica's reply to an ordered request, and still lacks a quorum.
+/// COMPLAINT: a client has a replica's reply to an ordered request, and still lacks a quorum. Only
+/// release 0.4.0 sends and heeds it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Complaint {
     /// The request.

@@ -35,7 +35,6 @@ pub(crate) struct Scene {
 /// The logger's calls, in milliseconds. One that is still waiting counts, too.
 #[derive(Debug)]
 pub(crate) struct Figures {
-    pub(crate) calls: usize,
     pub(crate) median: u64,
     pub(crate) longest: u64,
     pub(crate) views: u64,
@@ -163,7 +162,6 @@ impl Scene {
         waits.sort_unstable();
         let status = self.net.hosts[2].replica.status();
         Figures {
-            calls: waits.len(),
             median: waits[waits.len() / 2],
             longest: waits[waits.len() - 1],
             views: status.view,
